@@ -1,6 +1,6 @@
 //! Everything that dials out: enrolment, control streams to the best brokers, the app connector, and the client.
 //!
-//! Invariants: nothing here listens except on loopback and on a socket private to the user; private keys are generated
+//! Invariants: nothing here listens except on loopback and on local sockets that check their callers; private keys are generated
 //! here and never leave this machine; application bytes leave it only inside the end-to-end TLS session.
 //!
 //! It makes no access decisions: brokers do. By itself it refuses only what its own configuration does not allow.
@@ -8,6 +8,7 @@
 
 pub mod client;
 pub mod connector;
+mod dns;
 mod link;
 mod os;
 pub mod up;

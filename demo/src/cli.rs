@@ -50,7 +50,7 @@ impl Cli {
     /// Prepares a command.
     pub fn command<A: Into<OsString>>(&self, arguments: impl IntoIterator<Item = A>) -> tokio::process::Command {
         let arguments: Vec<OsString> = arguments.into_iter().map(Into::into).collect();
-        let mut command = process::command(&arguments);
+        let mut command = process::command(&[], &arguments);
         command.env("SELVEDGE_HOME", &self.home).env("NO_COLOR", "1");
         command
     }

@@ -16,7 +16,7 @@ const WAITING_MAX: usize = 16;
 /// A request to break, heal or inspect something.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Request {
-    /// `kill`, `stop`, `cont`, `partition`, `heal`, `disable` or `status`.
+    /// `kill`, `stop`, `cont`, `partition`, `heal`, `disable`, `shell` or `status`.
     pub action: String,
     /// Name of a process, region or user; empty for `status`.
     pub name: String,

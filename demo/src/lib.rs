@@ -10,8 +10,10 @@ mod control;
 mod geography;
 mod home;
 mod identity;
+mod laptop;
 mod life;
 mod link;
+mod namespace;
 mod ports;
 mod process;
 mod provision;
@@ -21,9 +23,11 @@ mod tour;
 mod web;
 mod world;
 
+use std::ffi::OsString;
 use std::fmt::Write as _;
 use std::io::Write as _;
-use std::process::ExitCode;
+use std::os::unix::process::CommandExt as _;
+use std::process::{Command, ExitCode};
 use std::time::Duration;
 
 use anyhow::{Context as _, bail};
@@ -33,6 +37,7 @@ use tokio::signal::unix::{SignalKind, signal};
 use control::Request;
 use geography::Region;
 use home::Home;
+use laptop::{LAPTOP, Laptop};
 use world::World;
 
 /// How long to wait after a failure for a signal that may have caused it.
@@ -85,6 +90,14 @@ enum Action {
         /// User, such as `leaver@demo.test`
         user: String,
     },
+    /// Run a command, or a shell, on one of the demo's machines (as root)
+    Shell {
+        /// Machine: `laptop`, on which `client up` runs
+        machine: String,
+        /// Command and its arguments (default: your shell)
+        #[arg(trailing_var_arg = true, allow_hyphen_values = true)]
+        command: Vec<OsString>,
+    },
     /// Show what is running, stopped, down or cut off
     Status,
 }
@@ -112,10 +125,28 @@ pub async fn run(args: Args) -> anyhow::Result<ExitCode> {
         Some(Action::Heal { name }) => request("heal", name),
         Some(Action::Disable { user }) => request("disable", user),
         Some(Action::Status) => request("status", String::new()),
+        Some(Action::Shell { machine, command }) => return shell(&ask(&request("shell", machine)).await?, command),
     };
-    let dir = home::running().context("you are not running a demo; start one with `make demo`")?;
-    say(control::ask(&home::control(&dir), &request).await?.trim_end());
+    say(ask(&request).await?.trim_end());
     Ok(ExitCode::SUCCESS)
+}
+
+async fn ask(request: &Request) -> anyhow::Result<String> {
+    let dir = home::running().context("you are not running a demo; start one with `make demo`")?;
+    control::ask(&home::control(&dir), request).await
+}
+
+/// Becomes a command on one of the demo's machines, where `selvedge` is this binary. `entry` leads there.
+fn shell(entry: &str, mut words: Vec<OsString>) -> anyhow::Result<ExitCode> {
+    if words.is_empty() {
+        words.push(std::env::var_os("SHELL").unwrap_or_else(|| "sh".into()));
+    }
+    let (own, path) = (std::env::current_exe()?, std::env::var_os("PATH").unwrap_or_default());
+    let path = own.parent().map(Into::into).into_iter().chain(std::env::split_paths(&path));
+    let mut command = Command::new("env");
+    command.args(entry.split_whitespace()).arg("--wd=.").args(words).env("PATH", std::env::join_paths(path)?);
+    // The machine's proxy is out of reach there.
+    Err(command.env("no_proxy", "*").exec()).context("cannot enter the machine")
 }
 
 /// Runs the tour.
@@ -145,6 +176,7 @@ async fn demonstrate(keep: bool) -> anyhow::Result<ExitCode> {
         ("remote", world::REMOTE, Region::Singapore),
         ("temp", world::TEMP, Region::Frankfurt),
         ("support", world::SUPPORT, Region::Virginia),
+        (LAPTOP, world::ALLOWED, Region::Frankfurt),
     ];
     let built = tokio::select! {
         built = World::build(&home, &seats, &|text| say(&format!("  {text}"))) => built,
@@ -157,15 +189,17 @@ async fn demonstrate(keep: bool) -> anyhow::Result<ExitCode> {
     let mut requests = control::listen(&home.control())?;
     let mut listeners = show::listeners(&mut world).await?;
     let life = life::start(&mut world).await?;
+    let laptop = Laptop::start(&world).await;
+    let machines = [(LAPTOP, laptop.as_ref().map(|laptop| &laptop.namespace))];
     let status = world.cli.json(&["cluster", "status", "--json"]).await?;
     let leader = status["leader_name"].as_str().unwrap_or(Region::ALL[0].name());
-    say(&show::banner(&world, &listeners, leader, keep));
+    say(&show::banner(&world, &listeners, &machines, leader, keep));
     loop {
         tokio::select! {
             () = ended.wait() => break,
             Some(asked) = requests.recv() => {
                 let answer = tokio::select! {
-                    answer = act(&mut world, &asked.request) => answer,
+                    answer = act(&mut world, &machines, &asked.request) => answer,
                     () = ended.wait() => break,
                 };
                 // Ignored: the caller may have disconnected.
@@ -181,8 +215,21 @@ async fn demonstrate(keep: bool) -> anyhow::Result<ExitCode> {
     Ok(ExitCode::SUCCESS)
 }
 
-async fn act(world: &mut World, request: &Request) -> anyhow::Result<String> {
+/// The demo's other machines by name, or why they do not exist.
+type Machines<'a> = [(&'static str, Result<&'a namespace::Namespace, &'a anyhow::Error>)];
+
+async fn act(world: &mut World, machines: &Machines<'_>, request: &Request) -> anyhow::Result<String> {
     let name = request.name.as_str();
+    if request.action == "shell" {
+        return match machines.iter().find(|(known, _)| *known == name) {
+            Some((_, Ok(machine))) => Ok(machine.entry().join(" ".as_ref()).to_string_lossy().into_owned()),
+            Some((_, Err(error))) => bail!("this demo has no `{name}`, because {error}"),
+            None => {
+                let names: Vec<&str> = machines.iter().map(|(name, _)| *name).collect();
+                bail!("`{name}` not found; choose one of {}", names.join(", "))
+            }
+        };
+    }
     if name == "receiver" {
         match request.action.as_str() {
             "kill" | "stop" => world.receiver.stop().await,

@@ -8,11 +8,15 @@ use anyhow::{Context as _, bail};
 use rustix::process::{Pid, Signal};
 use tokio::process::{Child, Command};
 
+use super::namespace::Namespace;
+
 /// A process that can be killed, stopped and restarted with the same arguments.
 pub struct Process {
     name: String,
     arguments: Vec<OsString>,
     env: Vec<(String, OsString)>,
+    /// The words in front of the command, if it runs in a namespace.
+    entry: Vec<OsString>,
     log: PathBuf,
     child: Option<Child>,
     stopped: bool,
@@ -21,12 +25,18 @@ pub struct Process {
 impl Process {
     /// Describes a process without starting it. Its output is appended to `log`.
     pub fn new(name: impl Into<String>, arguments: Vec<OsString>, log: PathBuf) -> Self {
-        Self { name: name.into(), arguments, env: Vec::new(), log, child: None, stopped: false }
+        Self { name: name.into(), arguments, env: Vec::new(), entry: Vec::new(), log, child: None, stopped: false }
     }
 
     /// Adds an environment variable.
     pub fn with_env(mut self, name: &str, value: impl Into<OsString>) -> Self {
         self.env.push((name.to_owned(), value.into()));
+        self
+    }
+
+    /// Makes the process run on another machine of the demo.
+    pub fn inside(mut self, namespace: &Namespace) -> Self {
+        self.entry = namespace.entry();
         self
     }
 
@@ -36,7 +46,7 @@ impl Process {
             return Ok(());
         }
         let out = std::fs::OpenOptions::new().create(true).append(true).open(&self.log)?;
-        let mut command = command(&self.arguments);
+        let mut command = command(&self.entry, &self.arguments);
         command
             .envs(self.env.iter().map(|(name, value)| (name, value)))
             .stdin(Stdio::null())
@@ -111,11 +121,13 @@ impl Process {
 
 /// Prepares a command of this binary that is killed when the demo ends, however that happens.
 #[allow(unsafe_code)]
-pub fn command(arguments: &[OsString]) -> Command {
+pub fn command(entry: &[OsString], arguments: &[OsString]) -> Command {
     let parent = rustix::process::getpid();
     // This very program, even if a build has replaced its file in the meantime.
-    let mut command = Command::new("/proc/self/exe");
-    command.arg0("selvedge").args(arguments).kill_on_drop(true);
+    let own = OsString::from(format!("/proc/{}/exe", std::process::id()));
+    let words: Vec<&OsString> = entry.iter().chain([&own]).chain(arguments).collect();
+    let mut command = Command::new(words[0]);
+    command.arg0("selvedge").args(&words[1..]).kill_on_drop(true);
     // Ignore environment variables that are meant for another cluster.
     for (name, _) in std::env::vars_os().filter(|(name, _)| is_of_another_cluster(name)) {
         command.env_remove(name);

@@ -4,10 +4,11 @@ use std::fmt::Write as _;
 use std::net::SocketAddr;
 use std::path::Path;
 
-use super::apps;
 use super::geography::Region;
+use super::laptop::LAPTOP;
 use super::process::Process;
 use super::world::World;
+use super::{Machines, apps};
 
 /// The usual ports of the clients' listeners.
 const CRM_PORT: u16 = 8_480;
@@ -34,14 +35,21 @@ pub async fn listeners(world: &mut World) -> anyhow::Result<Vec<Listener>> {
 }
 
 /// Returns the complete banner.
-pub fn banner(world: &World, listeners: &[Listener], leader: &str, keep: bool) -> String {
+pub fn banner(world: &World, listeners: &[Listener], machines: &Machines, leader: &str, keep: bool) -> String {
     let mut text = String::new();
     // Writing to a string cannot fail.
-    let _ = write(&mut text, world, listeners, leader, keep);
+    let _ = write(&mut text, world, listeners, machines, leader, keep);
     text
 }
 
-fn write(text: &mut String, world: &World, listeners: &[Listener], leader: &str, keep: bool) -> std::fmt::Result {
+fn write(
+    text: &mut String,
+    world: &World,
+    listeners: &[Listener],
+    machines: &Machines,
+    leader: &str,
+    keep: bool,
+) -> std::fmt::Result {
     let binary = std::env::current_exe().unwrap_or_else(|_| "selvedge".into());
     let binary = shown(&binary);
     writeln!(text, "\nSelvedge is running: one cluster of three brokers in three regions.\n")?;
@@ -102,6 +110,15 @@ fn write(text: &mut String, world: &World, listeners: &[Listener], leader: &str,
             listener.seat, listener.address, listener.target.0, listener.target.1
         )?;
     }
+    writeln!(text)?;
+    for (name, machine) in machines {
+        match machine {
+            Ok(_) => {
+                writeln!(text, "  `{name}` is a machine of `allowed` on which private names work in every program")?
+            }
+            Err(error) => writeln!(text, "  this demo has no `{name}`, because {error}")?,
+        }
+    }
     for (usual, instead) in world.ports.replaced() {
         writeln!(text, "  port {usual} is in use: using {instead} instead")?;
     }
@@ -113,6 +130,11 @@ fn write(text: &mut String, world: &World, listeners: &[Listener], leader: &str,
     writeln!(text, "\nTry these in another terminal:\n")?;
     if let Some(crm) = listeners.first() {
         writeln!(text, "  curl http://{}/", crm.address)?;
+    }
+    let has = |wanted: &str| machines.iter().any(|(name, machine)| *name == wanted && machine.is_ok());
+    if has(LAPTOP) {
+        writeln!(text, "  {binary} demo shell {LAPTOP} curl -sS {}:{}", apps::CRM.0, apps::CRM.1)?;
+        writeln!(text, "  {binary} demo shell {LAPTOP} selvedge client ping {}", apps::CRM.0)?;
     }
     let home = shown(world.cli.home());
     let web = world.brokers.first().map(|broker| broker.web.to_string()).unwrap_or_default();

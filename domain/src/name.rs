@@ -1,6 +1,6 @@
 //! Names of objects and hosts, and the patterns that match hosts.
 
-use std::net::IpAddr;
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
 use serde::{Deserialize, Serialize};
 
@@ -86,6 +86,19 @@ impl std::fmt::Display for Host {
     }
 }
 
+/// The address that a canonical name below `in-addr.arpa` or `ip6.arpa` stands for.
+///
+/// **Source** RFC 1035, section 3.5; RFC 3596, section 2.5.
+pub fn reversed(name: &str) -> Option<IpAddr> {
+    if let Some(octets) = name.strip_suffix(".in-addr.arpa") {
+        return octets.rsplit('.').collect::<Vec<_>>().join(".").parse::<Ipv4Addr>().ok().map(IpAddr::V4);
+    }
+    let digits: Vec<&str> = name.strip_suffix(".ip6.arpa")?.rsplit('.').collect();
+    let is_whole = digits.len() == 32 && digits.iter().all(|digit| digit.len() == 1);
+    let bits = u128::from_str_radix(&digits.concat(), 16).ok().filter(|_| is_whole)?;
+    Some(Ipv6Addr::from_bits(bits).into())
+}
+
 /// Host names of a segment: one exact name, or every name below a domain (`*.x`, which does not include `x`).
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum Pattern {
@@ -141,6 +154,15 @@ pub fn is_in_zone(name: &str, domain: &str) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn only_a_complete_reverse_name_stands_for_an_address() {
+        assert_eq!(reversed("4.3.2.10.in-addr.arpa"), "10.2.3.4".parse().ok());
+        assert_eq!(reversed(&format!("1.{}d.f.ip6.arpa", "0.".repeat(29))), "fd00::1".parse().ok());
+        for name in ["2.10.in-addr.arpa", "256.3.2.10.in-addr.arpa", "d.f.ip6.arpa", "crm.internal"] {
+            assert_eq!(reversed(name), None, "{name}");
+        }
+    }
 
     #[test]
     fn hosts_are_converted_to_canonical_form() {

@@ -101,7 +101,8 @@ pub struct SegmentIndex {
     networks: BTreeMap<IpNet, Vec<usize>>,
     prefixes_v4: BTreeSet<u8>,
     prefixes_v6: BTreeSet<u8>,
-    zones: BTreeSet<String>,
+    /// Each zone, and whether it is set to `pass`.
+    zones: BTreeMap<String, bool>,
 }
 
 #[derive(Clone, Debug)]
@@ -127,7 +128,7 @@ impl SegmentIndex {
     pub fn build(state: &State) -> Self {
         let mut index = Self { revision: crate::policy::revision(state), ..Self::default() };
         for zone in state.rows::<rows::Zone>() {
-            index.zones.insert(zone.name);
+            index.zones.insert(zone.name, zone.pass);
         }
         for segment in state.rows::<rows::Segment>() {
             index.insert(segment);
@@ -168,7 +169,12 @@ impl SegmentIndex {
     /// The zone that contains a host: the longest one if zones are nested. Addresses are in no zone.
     pub fn zone_of(&self, host: &Host) -> Option<&str> {
         let Host::Name(name) = host else { return None };
-        domains_from(name).find_map(|domain| self.zones.get(domain)).map(String::as_str)
+        domains_from(name).find_map(|domain| self.zones.get_key_value(domain)).map(|(zone, _)| zone.as_str())
+    }
+
+    /// Returns true if the zone that contains a host is set to `pass`.
+    pub fn passes(&self, host: &Host) -> bool {
+        self.zone_of(host).is_some_and(|zone| self.zones[zone])
     }
 
     /// Returns true if a host is in a zone.

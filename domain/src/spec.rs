@@ -159,6 +159,10 @@ pub struct Zone {
     /// The domain.
     #[prost(string, tag = "1")]
     pub name: String,
+    /// Leave names that the caller cannot reach through a broker to the caller's other name servers.
+    #[serde(default, skip_serializing_if = "is_default")]
+    #[prost(bool, tag = "2")]
+    pub pass: bool,
 }
 
 /// Connectors next to the same applications.

@@ -34,7 +34,7 @@ const PAIRS: usize = 5;
 const ASKING: usize = 16;
 const ASK_FOR: Duration = Duration::from_secs(2);
 /// How often the client is killed.
-const KILLS: u64 = 100;
+const KILLS: usize = 100;
 
 fn main() -> anyhow::Result<()> {
     if !network::enter() {
@@ -57,14 +57,8 @@ fn main() -> anyhow::Result<()> {
     let state = world.client("client", "bench@test.example");
     println!("machine: {}; selvedge {}", machine::description(), env!("CARGO_PKG_VERSION"));
 
-    let (before, mut failures) = (network::machine(), 0);
-    let up = ["client", "up", "--state", text(&state)];
-    for round in 0..KILLS {
-        world.spawn("up", &up);
-        std::thread::sleep(Duration::from_millis((round * 37) % 400));
-        world.kill("up");
-    }
-    world.spawn("up", &up);
+    let failures = network::kill_repeatedly(&mut world, &state, "bulk.internal", KILLS).len();
+    world.spawn("up", &["client", "up", "--state", text(&state)]);
     let found = || network::addresses("bulk.internal").into_iter().find(IpAddr::is_ipv6);
     wait("the name", || found().is_some());
     let named = SocketAddr::from((found().context("no address")?, source.address.port()));
@@ -80,19 +74,6 @@ fn main() -> anyhow::Result<()> {
         );
         flows.push(ours / direct);
         questions.push(asked / asked_directly);
-    }
-    world.kill("up");
-    world.spawn("up", &up);
-    wait("the name", || found().is_some());
-    let pid = i32::try_from(world.pid("up")).ok().and_then(rustix::process::Pid::from_raw).context("no process")?;
-    rustix::process::kill_process(pid, rustix::process::Signal::TERM)?;
-    let begun = Instant::now();
-    while network::machine() != before {
-        if begun.elapsed() > Duration::from_secs(10) {
-            failures += 1;
-            break;
-        }
-        std::thread::sleep(Duration::from_millis(50));
     }
     println!(
         "RESULT client throughput_ratio_direct={:.3} dns_ratio_direct={:.3} restore_failures={failures}",

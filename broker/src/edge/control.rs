@@ -21,7 +21,7 @@ use super::ends::{CONTROL_QUEUE_MAX, End, Refused};
 use super::limits::HELLO_TIMEOUT;
 use super::standing::{Caller, Login};
 use super::stream::Attached;
-use super::{Edge, dial, metrics, opens, posture, push, resolve, told};
+use super::{Edge, dial, metrics, opens, posture, push, query, resolve, told};
 use crate::audit::clipped;
 
 /// Supported versions of the control protocol.
@@ -274,6 +274,10 @@ fn take(edge: &Arc<Edge>, end: &Arc<End>, message: In) {
         In::Resolve(ask) if !is_connector => {
             tokio::spawn(resolve::resolve(edge.clone(), end.clone(), ask));
         }
+        In::Query(ask) if !is_connector => {
+            tokio::spawn(query::answer(edge.clone(), end.clone(), ask));
+        }
+        In::QueryAnswer(answer) if is_connector => edge.queries.answered(end.subject, answer),
         In::Open(open) if !is_connector => opens::open(edge, end, open),
         In::Why(ask) if !is_connector => {
             tokio::spawn(resolve::explain(edge.clone(), end.clone(), ask));
@@ -298,6 +302,8 @@ fn take(edge: &Arc<Edge>, end: &Arc<End>, message: In) {
         | In::DialAnswer(_)
         | In::CutDone(_)
         | In::Resolve(_)
+        | In::Query(_)
+        | In::QueryAnswer(_)
         | In::Open(_)
         | In::Why(_)
         | In::Posture(_) => {

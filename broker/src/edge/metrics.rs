@@ -17,6 +17,7 @@ const CUT_UNCONFIRMED: &str = "selvedge_edge_cuts_unconfirmed_total";
 const FENCES_WAITED_FOR: &str = "selvedge_edge_fences_waited_for_total";
 const SECOND_CHOICES: &str = "selvedge_edge_second_choices_total";
 const RESOLVES: &str = "selvedge_edge_resolves_total";
+const QUERIES: &str = "selvedge_edge_queries_total";
 const LIMITED: &str = "selvedge_edge_limited_total";
 const JUDGED: &str = "selvedge_edge_sessions_judged_again_total";
 const PARKED: &str = "selvedge_edge_parked_hops";
@@ -40,6 +41,7 @@ pub(super) fn describe() {
     );
     describe_counter!(SECOND_CHOICES, "sessions that fell back to their second connector");
     describe_counter!(RESOLVES, "names resolved, by outcome");
+    describe_counter!(QUERIES, "queries for SRV, TXT and PTR records, by outcome");
     describe_counter!(LIMITED, "requests refused by a limit, by limit");
     describe_counter!(JUDGED, "sessions re-evaluated after a change");
     describe_gauge!(PARKED, "connectors' hops that are parked until a session needs them");
@@ -103,6 +105,10 @@ pub(super) fn second_choice() {
 
 pub(super) fn resolve(outcome: &'static str) {
     counter!(RESOLVES, "outcome" => outcome).increment(1);
+}
+
+pub(super) fn query(outcome: &'static str) {
+    counter!(QUERIES, "outcome" => outcome).increment(1);
 }
 
 pub(super) fn limited(limit: &'static str) {

@@ -34,6 +34,7 @@ mod owed;
 mod pace;
 mod posture;
 pub mod push;
+mod query;
 mod relay_service;
 mod resolve;
 mod sessions;
@@ -137,6 +138,7 @@ pub struct Edge {
     tickets: Arc<tickets::Tickets>,
     sessions: Arc<sessions::Sessions>,
     dials: dial::Dials,
+    queries: query::Queries,
     owed: Arc<owed::Owed>,
     knocks: knock::Knocks,
     renewals: pace::Pace,
@@ -189,6 +191,7 @@ impl Edge {
             tickets: Arc::default(),
             sessions: Arc::default(),
             dials: dial::Dials::default(),
+            queries: query::Queries::default(),
             owed: Arc::default(),
             knocks: knock::Knocks::default(),
             renewals: pace::Pace::new(control::RENEWAL_INTERVAL_MIN),

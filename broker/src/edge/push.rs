@@ -114,7 +114,7 @@ pub(super) struct Told {
     posture: Option<(u64, u64, u64)>,
 }
 
-/// Exact names outside the zones that an end may use.
+/// Exact names that an end may use, outside the zones or in those that are set to `pass`.
 #[derive(Default)]
 struct Names {
     names: Vec<String>,
@@ -177,7 +177,8 @@ impl Told {
 
     fn send_zones(&self, end: &End, state: &State) {
         let zones = state.rows::<Zone>().map(|zone| zone.name).collect();
-        end.send(Out::Zones(Zones { zones, names: self.names.names.clone() }));
+        let pass = state.rows::<Zone>().filter(|zone| zone.pass).map(|zone| zone.name).collect();
+        end.send(Out::Zones(Zones { zones, names: self.names.names.clone(), pass }));
     }
 
     /// Sends zones and names, or targets, if the policy set or the end's own row has changed.
@@ -229,7 +230,10 @@ fn names(edge: &Edge, end: &End, state: &State) -> Names {
             Ok(Pattern::Exact(name)) => Some(name),
             _ => None,
         })
-        .filter(|name| !indexes.segments.in_zone(&selvedge_domain::name::Host::Name(name.clone())))
+        .filter(|name| {
+            let host = selvedge_domain::name::Host::Name(name.clone());
+            !indexes.segments.in_zone(&host) || indexes.segments.passes(&host)
+        })
         .take(NAMES_TOLD_MAX)
         .collect();
     let may_use = |name: &String| {

@@ -12,16 +12,16 @@ use selvedge_domain::name::Host;
 use selvedge_domain::policy::Context;
 use selvedge_domain::rows::{Connector, Segment, Transport};
 use selvedge_domain::segment::Endpoint;
-use selvedge_proto::control::Dial;
+use selvedge_proto::control::{Dial, QueryAnswer};
 use selvedge_proto::frame::SessionCode;
 use selvedge_proto::relay::relay_server::RelayServer;
-use selvedge_proto::relay::{CutReply, CutRequest, DialReply, DialRequest, SoftState, relay_server};
+use selvedge_proto::relay::{CutReply, CutRequest, DialReply, DialRequest, QueryRequest, SoftState, relay_server};
 use tokio_util::task::AbortOnDropHandle;
 use tonic::{Request, Response, Status};
 use tracing::Instrument as _;
 
 use super::enforce::Hook;
-use super::{Edge, dial, ground, trace};
+use super::{Edge, dial, ground, query, trace};
 
 /// How long a relayed dial waits for this broker to apply the state that the caller decided on.
 pub const POSITION_WAIT: Duration = Duration::from_secs(1);
@@ -70,6 +70,14 @@ impl relay_server::Relay for RelayService {
         let connector: Id = connector.parse().map_err(|_| Status::invalid_argument("connector"))?;
         let cut = cut.ok_or_else(|| Status::invalid_argument("cut"))?;
         Ok(Response::new(CutReply { confirmed: dial::cut_here(edge, connector, cut).await }))
+    }
+
+    async fn query(&self, request: Request<QueryRequest>) -> Result<Response<QueryAnswer>, Status> {
+        let edge = self.edge(&request, request.get_ref().node)?;
+        let QueryRequest { connector, query, .. } = request.into_inner();
+        let connector: Id = connector.parse().map_err(|_| Status::invalid_argument("connector"))?;
+        let query = query.ok_or_else(|| Status::invalid_argument("query"))?;
+        Ok(Response::new(query::ask_here(edge, connector, query).await.unwrap_or_default()))
     }
 
     async fn exchange(&self, request: Request<SoftState>) -> Result<Response<SoftState>, Status> {

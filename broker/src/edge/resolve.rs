@@ -46,8 +46,8 @@ pub(super) async fn resolve(edge: Arc<Edge>, end: Arc<End>, ask: Resolve) {
     }
     metrics::resolve(if address.is_some() { "found" } else { "no_such_name" });
     let number = if address.is_some() && ask.wants_number { number(&edge, &end, &ask.host).await } else { None };
-    let (address, number) = (address.unwrap_or_default(), number.map_or(0, |number| number + 1));
-    end.send(Out::ResolveAnswer(ResolveAnswer { request: ask.request, address, number }));
+    let ((address, port), number) = (address.unwrap_or_default(), number.map_or(0, |number| number + 1));
+    end.send(Out::ResolveAnswer(ResolveAnswer { request: ask.request, address, number, port }));
 }
 
 /// The number of a name's IPv4 address, which it gets if it has none. Keeps it for as long as somebody asks for it.
@@ -67,7 +67,8 @@ async fn number(edge: &Edge, end: &End, host: &str) -> Option<u32> {
     find().map(|row| row.number)
 }
 
-fn address(edge: &Edge, end: &End, host: &str) -> Option<Vec<u8>> {
+/// The address of a name, and the first TCP port that the caller may use there.
+fn address(edge: &Edge, end: &End, host: &str) -> Option<(Vec<u8>, u32)> {
     let caller = end.caller.as_ref()?;
     let state = edge.ground.state();
     let host = Host::parse(host).ok()?;
@@ -80,14 +81,16 @@ fn address(edge: &Edge, end: &End, host: &str) -> Option<Vec<u8>> {
     let healthy = edge.routing.any_healthy(&state, &groups);
     let indexes = edge.decider.indexes(&state);
     let endpoint = Endpoint { host: host.clone(), port: 443, transport: Transport::Tcp };
-    if indexes.segments.in_zone(&host) && indexes.segments.considered(&endpoint).is_empty() {
+    let is_private = indexes.segments.in_zone(&host) && !indexes.segments.passes(&host);
+    if is_private && indexes.segments.considered(&endpoint).is_empty() {
         edge.record_unknown(&state, caller, name);
     }
     if !healthy {
         return None;
     }
     let cluster = state.cluster().map(|row| row.cluster_id).unwrap_or_default();
-    Some(synthetic(&cluster, name).octets().to_vec())
+    let tcp = reach.allowed.iter().find(|(range, _)| range.transport() == Transport::Tcp);
+    Some((synthetic(&cluster, name).octets().to_vec(), tcp.map_or(0, |(range, _)| range.first)))
 }
 
 /// What a caller may reach at a host.

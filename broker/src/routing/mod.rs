@@ -313,16 +313,21 @@ impl Routing {
 
     /// Returns true if a connector of these groups could take a session now.
     pub fn any_healthy(&self, state: &State, groups: &[Id]) -> bool {
+        !self.healthy(state, groups, 1).is_empty()
+    }
+
+    /// Up to `count` connectors of these groups that could take a session now; those attached to this broker come first.
+    pub fn healthy(&self, state: &State, groups: &[Id], count: usize) -> Vec<Id> {
         let soft = self.soft.lock();
-        let reaches = |id: Id| {
-            let connector = state.by_id::<rows::Connector>(id);
+        let reaches = |id: &Id| {
+            let connector = state.by_id::<rows::Connector>(*id);
             connector.is_some_and(|c| !c.revoked && c.group.is_some_and(|group| groups.contains(&group)))
         };
-        soft.connectors.iter().any(|(id, here)| !here.draining && reaches(*id))
-            || soft.brokers.values().filter(|heard| heard.alive()).any(|heard| {
-                let there = heard.state.connectors.iter().filter(|there| !there.draining);
-                there.filter_map(|there| there.connector.parse().ok()).any(reaches)
-            })
+        let here = soft.connectors.iter().filter(|(_, here)| !here.draining).map(|(id, _)| *id);
+        let there = soft.brokers.values().filter(|heard| heard.alive()).flat_map(|heard| &heard.state.connectors);
+        let there = there.filter(|there| !there.draining).filter_map(|there| there.connector.parse().ok());
+        let mut seen = BTreeSet::new();
+        here.chain(there).filter(reaches).filter(|id| seen.insert(*id)).take(count).collect()
     }
 
     /// Weighs every path of a session to `endpoint` in `segment`.

@@ -1,5 +1,6 @@
 //! `selvedge client`: the commands for users and workloads.
 
+mod diagnosis;
 mod signals;
 
 use std::collections::BTreeMap;
@@ -79,8 +80,36 @@ pub enum Command {
     /// Make private names work in every program on this machine, until this ends (Linux, as root)
     Up {
         /// IPv4 addresses for private names; no other network may use them
-        #[arg(long, value_name = "CIDR", default_value = "100.127.0.0/16")]
+        #[arg(long, value_name = "CIDR", default_value = "100.127.0.0/16", value_parser = up::parse_pool)]
         pool: ipnet::Ipv4Net,
+        /// Reach applications directly on a network that meets all of these conditions: dns=ADDRESS, gateway=ADDRESS,
+        /// network=CIDR, separated by commas; may be repeated for other networks
+        #[arg(long, value_name = "CONDITIONS")]
+        trusted: Vec<up::Trusted>,
+        #[command(flatten)]
+        seat: Seat,
+    },
+    /// Restore this machine's name servers after `client up` was killed (as root)
+    Restore,
+    /// Try to reach an application step by step, and show which step fails; exits with 1 if one does
+    Ping {
+        /// Application to try; without a port, the first TCP port that you may use
+        #[arg(value_name = "HOST[:PORT]")]
+        target: String,
+        #[command(flatten)]
+        seat: Seat,
+        /// Print JSON
+        #[arg(long)]
+        json: bool,
+    },
+    /// Write an archive for a support request: this client's state and the network configuration, without secrets
+    Diag {
+        /// Applications to try as `ping` does; the results are included
+        #[arg(value_name = "HOST[:PORT]")]
+        targets: Vec<String>,
+        /// File to create; `-` is standard output
+        #[arg(short, long, value_name = "FILE", default_value = "selvedge-diag.tar.gz")]
+        output: PathBuf,
         #[command(flatten)]
         seat: Seat,
     },
@@ -249,18 +278,22 @@ async fn act(command: Command, global: &Global) -> anyhow::Result<ExitCode> {
             result?;
             Ok(ExitCode::SUCCESS)
         }
-        Command::Up { pool, seat } => {
+        Command::Up { pool, trusted, seat } => {
             let stop = signals::with_grace(Duration::ZERO)?;
             let client = start(seat).await?;
-            let result = up::up(&client, up::Options { pool }, stop.accepting, report).await;
+            let result = up::up(&client, up::Options { pool, trusted }, stop.accepting, report).await;
             client.stop().await;
             result?;
             Ok(ExitCode::SUCCESS)
         }
+        Command::Restore => {
+            up::restore()?;
+            Ok(ExitCode::SUCCESS)
+        }
+        Command::Ping { target, seat, json } => diagnosis::ping(&target, seat, json).await,
+        Command::Diag { targets, output, seat } => diagnosis::archive(&targets, &output, seat).await,
         Command::Status { seat, json } => {
-            let client = start(seat).await?;
-            // Ignored: the status itself shows that no broker is connected.
-            let _ = client.ready(READY_WITHIN).await;
+            let client = diagnosis::Subject::find(seat).await?;
             let status = client.status().await;
             client.stop().await;
             let status = status?;
@@ -280,15 +313,11 @@ async fn act(command: Command, global: &Global) -> anyhow::Result<ExitCode> {
             Ok(ExitCode::SUCCESS)
         }
         Command::Why { target, request, life, seat } => {
-            let (host, port) = match self::target(&target) {
-                Ok((host, port)) => (host, Some(port)),
-                Err(_) => (target, None),
-            };
+            let (host, port) = host_and_port(&target);
             anyhow::ensure!(request.is_none() || port.is_some(), "`--request` needs a port: write HOST:PORT");
             let life_ms = u64::try_from(life.as_millis())?;
             let plea = request.map(|reason| client::Plea { reason, life_ms });
-            let client = start(seat).await?;
-            client.ready(READY_WITHIN).await?;
+            let client = diagnosis::Subject::find(seat).await?;
             let why = client.why(&host, port, plea).await;
             client.stop().await;
             output::line(output::clean(why?.trim_end()))?;
@@ -314,6 +343,9 @@ fn report(report: Report) {
     let text = match report {
         Report::Listening(address) => format!("listening on {address}"),
         Report::Up => "private names work in every program on this machine, until this ends".to_owned(),
+        Report::Direct => "this network is trusted: programs reach applications directly".to_owned(),
+        Report::Waiting(reason) => format!("waiting for a broker: {reason}; this network may have a sign-in page"),
+        Report::Trouble(problem) => format!("warning: {problem}"),
         Report::ProxySettings(url) => format!("browsers: set the automatic proxy configuration URL to {url}"),
         Report::Closing(1) => "waiting for one connection to finish; press Ctrl-C to end it now".to_owned(),
         Report::Closing(open) => format!("waiting for {open} connections to finish; press Ctrl-C to end them now"),
@@ -396,6 +428,10 @@ fn target(text: &str) -> Result<(String, u16), String> {
     let host = host.strip_prefix('[').and_then(|host| host.strip_suffix(']')).unwrap_or(host);
     let port = port.parse().ok().filter(|port| *port != 0).ok_or_else(wrong)?;
     if host.is_empty() { Err(wrong()) } else { Ok((host.to_owned(), port)) }
+}
+
+fn host_and_port(text: &str) -> (String, Option<u16>) {
+    target(text).map_or_else(|_| (text.to_owned(), None), |(host, port)| (host, Some(port)))
 }
 
 /// Parses a local address. `localhost` is never looked up, so it cannot stand for another machine.

@@ -156,6 +156,13 @@ fn next_commands(place: &Place, banner: &str) {
     reaches_crm(banner);
     let line =
         |of: &str| banner.lines().find(|line| line.contains(of)).unwrap_or_else(|| panic!("no `{of}`: {banner}"));
+    for line in banner.lines().filter(|line| line.contains(" demo shell ")) {
+        let begun = Instant::now();
+        while !place.paste(line).status.success() {
+            assert!(begun.elapsed() < Duration::from_secs(60), "{:?}", place.paste(line));
+            std::thread::sleep(Duration::from_millis(100));
+        }
+    }
     let explained = place.paste(line(" explain --user "));
     assert_eq!(explained.status.code(), Some(1), "{}", String::from_utf8_lossy(&explained.stderr));
     assert!(text(&explained).contains("denied"), "{}", text(&explained));
@@ -248,8 +255,11 @@ fn every_step_of_the_tour_succeeds() {
     let pairs: Vec<(&str, &str)> = result.split(' ').map(|pair| pair.split_once('=').expect("`key=value`")).collect();
     assert!(pairs.iter().map(|(key, _)| *key).eq(RESULT_KEYS), "{result}");
     assert!(pairs.iter().all(|(_, value)| value.parse::<f64>().is_ok()), "{result}");
-    for (key, wanted) in [("steps", "21"), ("failed", "0"), ("audit_missing", "0"), ("audit_dup", "0")] {
+    for (key, wanted) in [("steps", "22"), ("failed", "0"), ("audit_missing", "0"), ("audit_dup", "0")] {
         assert!(pairs.contains(&(key, wanted)), "{result}");
+    }
+    if said.contains("skipped, because") {
+        tools::skip("every_step_of_the_tour_succeeds", "root and network namespaces");
     }
     place.is_clean();
 }

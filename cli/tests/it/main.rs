@@ -2,6 +2,7 @@
 
 mod access;
 mod bad_input;
+mod coexistence;
 mod commands;
 mod copies;
 mod drain;
@@ -19,6 +20,7 @@ mod openapi;
 mod operators;
 mod page;
 mod posture;
+mod private_dns;
 mod programs;
 mod receivers;
 mod records;

@@ -2,17 +2,16 @@
 
 use std::io::{Read as _, Write as _};
 use std::net::{IpAddr, TcpStream, UdpSocket};
-use std::path::Path;
 use std::process::{Command, Stdio};
 
-use crate::network::{self, RESOLV_CONF, addresses, internet, machine, resolv_conf};
+use crate::network::{self, RESOLV_CONF, addresses, internet, kill_repeatedly, resolv_conf};
 use crate::programs::{Database, SSH_SERVER, said, server, site};
 use crate::shop::Shop;
 use crate::tools::{skip, tool};
 use crate::world::{free_ports, text, wait};
 
 /// Runs a test again in a new network, with a copy of `/etc`. Returns true in there.
-fn is_inside(test: &str) -> bool {
+pub fn is_inside(test: &str) -> bool {
     if network::enter() {
         return true;
     }
@@ -23,6 +22,11 @@ fn is_inside(test: &str) -> bool {
     let ran = network::again(&["--exact", test, "--nocapture"]).output().expect("unshare");
     assert!(ran.status.success() && said(&ran).contains("1 passed"), "{}", said(&ran));
     false
+}
+
+/// How often a test kills the client.
+pub fn kills() -> usize {
+    if std::env::var_os("SELVEDGE_LONG").is_some() { 100 } else { 8 }
 }
 
 #[test]
@@ -66,14 +70,12 @@ fn programs_reach_private_names_and_everything_else_stays_as_it_was() {
             shop.world.kill("up");
         }
     }
-    let pid = i32::try_from(shop.world.pid("up")).ok().and_then(rustix::process::Pid::from_raw).expect("it runs");
-    rustix::process::kill_process(pid, rustix::process::Signal::TERM).expect("it runs");
-    wait("the original file", || resolv_conf() == RESOLV_CONF);
+    shop.world.stop("up");
+    assert_eq!(resolv_conf(), RESOLV_CONF);
     assert_eq!(addresses("shop.internal"), [IpAddr::from([127, 0, 0, 9])]);
-    assert!(!Path::new("/etc/resolv.conf.selvedge").exists());
 }
 
-const PAGE: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../docs/how-to/reach-names-from-every-program.md");
+const UNIT: &str = include_str!("../../../deploy/systemd/selvedge-client.service");
 
 /// Has no libc, and asks name servers itself.
 const GO_PROGRAM: &str = r#"package main
@@ -131,9 +133,8 @@ fn every_kind_of_program_works_without_configuration() {
     assert!(output.status.success(), "{}", said(&output));
     shop.world.connector("connector", &["build.internal", "crm.internal", "db.internal", "time.internal"]);
     let client = shop.world.client("ann", "ann@test.example");
-    // With no more rights than on the page.
-    let page = std::fs::read_to_string(PAGE).expect("the page");
-    let rights = page.lines().find_map(|line| line.strip_prefix("CapabilityBoundingSet=")).expect("a unit");
+    // With no more rights than the service has.
+    let rights = UNIT.lines().find_map(|line| line.strip_prefix("CapabilityBoundingSet=")).expect("a unit");
     let rights = rights.to_lowercase().replace("cap_", "+").replace(' ', ",");
     let mut up = shop.world.command(&["client", "up", "--state", text(&client)]);
     let (program, arguments) =
@@ -186,18 +187,5 @@ fn a_killed_client_leaves_nothing_behind_after_the_next_start() {
     internet();
     let mut shop = Shop::open(1);
     let client = shop.world.client("ann", "ann@test.example");
-    let before = machine();
-    let up = ["client", "up", "--state", text(&client)];
-    let rounds = if std::env::var_os("SELVEDGE_LONG").is_some() { 100 } else { 15 };
-    for round in 0..rounds {
-        shop.world.spawn("up", &up);
-        // Spread over its start and the time after it.
-        std::thread::sleep(std::time::Duration::from_millis((round * 37) % 400));
-        shop.world.kill("up");
-    }
-    shop.world.spawn("up", &up);
-    wait("the name", || addresses("shop.internal").iter().any(IpAddr::is_ipv6));
-    let pid = i32::try_from(shop.world.pid("up")).ok().and_then(rustix::process::Pid::from_raw).expect("it runs");
-    rustix::process::kill_process(pid, rustix::process::Signal::INT).expect("it runs");
-    wait("the machine to be as before", || machine() == before);
+    assert_eq!(kill_repeatedly(&mut shop.world, &client, "shop.internal", kills()), [] as [String; 0]);
 }

@@ -255,6 +255,22 @@ impl World {
         self.children.iter().find(|(child, _)| child == name).expect("a child of this name").1.id()
     }
 
+    /// Sends a signal to a child.
+    pub fn signal(&self, name: &str, signal: rustix::process::Signal) {
+        let pid = i32::try_from(self.pid(name)).ok().and_then(rustix::process::Pid::from_raw);
+        rustix::process::kill_process(pid.expect("a process id"), signal).expect("the child runs");
+    }
+
+    /// Sends SIGTERM to a child, and waits until it has exited successfully.
+    pub fn stop(&mut self, name: &str) {
+        self.signal(name, rustix::process::Signal::TERM);
+        let at = self.children.iter().position(|(child, _)| child == name).expect("a child of this name");
+        wait("the child to stop", || self.children[at].1.try_wait().expect("it has a status").is_some());
+        let status = self.children.remove(at).1.wait().expect("it has ended");
+        let log = std::fs::read_to_string(self.path(&format!("{name}.log"))).unwrap_or_default();
+        assert!(status.success(), "{status}: {log}");
+    }
+
     /// Sends SIGKILL to a child.
     pub fn kill(&mut self, name: &str) {
         let at = self.children.iter().position(|(child, _)| child == name).expect("a child of this name");
@@ -356,12 +372,13 @@ impl World {
 impl Drop for World {
     fn drop(&mut self) {
         let brokers = self.brokers.iter_mut().filter_map(|broker| broker.process.take());
+        let names: Vec<String> = self.children.iter().map(|(name, _)| name.clone()).collect();
         for mut child in self.children.drain(..).map(|(_, child)| child).chain(brokers) {
             let _ = child.kill();
             let _ = child.wait();
         }
         if std::thread::panicking() {
-            for name in self.brokers.iter().map(|broker| broker.name.clone()) {
+            for name in self.brokers.iter().map(|broker| broker.name.clone()).chain(names) {
                 let log = std::fs::read_to_string(self.path(&format!("{name}.log"))).unwrap_or_default();
                 let tail: Vec<&str> = log.lines().rev().take(20).collect();
                 eprintln!("--- {name}");

@@ -1,11 +1,16 @@
 //! A network with an emulated internet, in namespaces of a process's own.
 
-use std::net::{IpAddr, ToSocketAddrs as _, UdpSocket};
+use std::net::{IpAddr, SocketAddr, ToSocketAddrs, UdpSocket};
 use std::path::Path;
 use std::process::{Command, Stdio};
+use std::time::{Duration, Instant};
+
+use crate::world::{World, text, wait};
 
 /// Set inside the namespaces: a copy of `/etc`.
 const INSIDE: &str = "SELVEDGE_TEST_INSIDE";
+/// Programs here are found first.
+pub const BIN: &str = "/mnt/bin";
 pub const RESOLV_CONF: &str = "# from the network\nsearch office.test\nnameserver 127.0.0.1\noptions timeout:2\n";
 
 /// Returns true if this process may create devices and namespaces.
@@ -17,9 +22,13 @@ pub fn is_permitted() -> bool {
 pub fn again(arguments: &[&str]) -> Command {
     let own = std::env::current_exe().expect("this program");
     let mut command = Command::new("unshare");
-    // The copy of `/etc` disappears with the namespace.
-    let script = "mount -t tmpfs none /mnt && cp -a /etc /mnt/etc && exec \"$0\" \"$@\"";
-    command.args(["--net", "--mount", "--propagation", "private", "sh", "-c", script]).arg(own).args(arguments);
+    // The copy of `/etc` disappears with the namespace. With an empty `/run`, no service of this machine can be reached.
+    let script = "mount -t tmpfs none /mnt && mkdir /mnt/bin && cp -a /etc /mnt/etc && mount -t tmpfs -o mode=755 none /run && \
+        PATH=/mnt/bin:$PATH exec \"$0\" \"$@\"";
+    command
+        .args(["--net", "--mount", "--uts", "--propagation", "private", "sh", "-c", script])
+        .arg(own)
+        .args(arguments);
     command.env(INSIDE, "/mnt/etc");
     command
 }
@@ -27,8 +36,7 @@ pub fn again(arguments: &[&str]) -> Command {
 /// Sets up the network if this process runs in new namespaces, else returns false.
 pub fn enter() -> bool {
     let Ok(etc) = std::env::var(INSIDE) else { return false };
-    run(&["ip", "link", "set", "lo", "up"]);
-    run(&["mount", "--bind", &etc, "/etc"]);
+    sh(&format!("ip link set lo up; mount --bind {etc} /etc"));
     // Not those of this machine, wherever they lead.
     std::fs::remove_file("/etc/resolv.conf").expect("a copy");
     std::fs::write("/etc/resolv.conf", RESOLV_CONF).expect("a file");
@@ -36,14 +44,29 @@ pub fn enter() -> bool {
     true
 }
 
-fn run(command: &[&str]) {
-    let status = Command::new(command[0]).args(&command[1..]).stdout(Stdio::null()).status().expect("a program");
-    assert!(status.success(), "{command:?}");
+/// Runs a script that must succeed, and returns its output.
+pub fn sh(script: &str) -> String {
+    let output = Command::new("sh").args(["-ec", script]).stdin(Stdio::null()).output().expect("a shell");
+    let said = String::from_utf8_lossy(&[output.stdout, output.stderr].concat()).into_owned();
+    assert!(output.status.success(), "{script}: {said}");
+    said
+}
+
+/// Makes a program available under a name.
+pub fn provide(name: &str, command: &str) {
+    std::fs::write(format!("{BIN}/{name}.text"), format!("#!/bin/sh\nexec {command} \"$@\"\n")).expect("a file");
+    // Not written by this process: a child that another thread is starting would keep the file busy.
+    sh(&format!("install {BIN}/{name}.text {BIN}/{name}"));
 }
 
 /// The name server of the emulated internet: every name has the address 127.0.0.9.
 pub fn internet() {
-    let socket = UdpSocket::bind("127.0.0.1:53").expect("nobody else is in this network");
+    name_server("127.0.0.1:53", [127, 0, 0, 9]);
+}
+
+/// Starts a name server for which every name has the same address.
+pub fn name_server(at: impl ToSocketAddrs, address: [u8; 4]) {
+    let socket = UdpSocket::bind(at).expect("nobody else is in this network");
     std::thread::spawn(move || {
         let mut question = [0; 1_500];
         while let Ok((length, from)) = socket.recv_from(&mut question) {
@@ -52,15 +75,21 @@ pub fn internet() {
             let mut answer = question[..name_end + 4].to_vec();
             answer[2..12].copy_from_slice(&[0x81, 0x80, 0, 1, 0, u8::from(is_a), 0, 0, 0, 0]);
             if is_a {
-                answer.extend([0xc0, 12, 0, 1, 0, 1, 0, 0, 0, 9, 0, 4, 127, 0, 0, 9]);
+                answer.extend([0xc0, 12, 0, 1, 0, 1, 0, 0, 0, 0, 0, 4].into_iter().chain(address));
             }
-            socket.send_to(&answer, from).expect("an answer");
+            // The network may be gone.
+            let _ = socket.send_to(&answer, from);
         }
     });
 }
 
 pub fn addresses(name: &str) -> Vec<IpAddr> {
-    (name, 80).to_socket_addrs().map(|all| all.map(|one| one.ip()).collect()).unwrap_or_default()
+    (name, 80).to_socket_addrs().map(|all| all.map(|one: SocketAddr| one.ip()).collect()).unwrap_or_default()
+}
+
+/// Returns true if a name has the addresses that `client up` gives private names.
+pub fn is_carried(name: &str) -> bool {
+    addresses(name).iter().any(|address| matches!(address, IpAddr::V4(v4) if v4.octets()[..2] == [100, 127]))
 }
 
 pub fn resolv_conf() -> String {
@@ -69,13 +98,36 @@ pub fn resolv_conf() -> String {
 
 /// Everything that `client up` could leave behind.
 pub fn machine() -> String {
-    let output = |arguments: &[&str]| {
-        let output = Command::new("ip").args(arguments).output().expect("ip").stdout;
-        String::from_utf8(output).expect("text")
+    sh("cat /etc/resolv.conf; stat -c '%N %i %a %U' /etc/resolv*; ip -4 route show table all; ip -6 route show table all
+        ip rule; ip -6 rule; ip -o link
+        if [ -e /run/systemd/resolve ]; then resolvectl dns; resolvectl domain; ls /run/systemd/resolve/netif; fi")
+}
+
+/// Kills `client up` at random moments: while it starts, runs and stops. After each kill, starts and stops it again.
+/// Returns how the machine looked whenever it then differed from before. `name` is a private name.
+pub fn kill_repeatedly(world: &mut World, state: &Path, name: &str, kills: usize) -> Vec<String> {
+    let (before, up) = (machine(), ["client", "up", "--state", text(state)]);
+    let mut starting = Duration::from_millis(200);
+    let mut round = || {
+        world.spawn("up", &up);
+        if rand::random_ratio(1, 4) {
+            wait("the name", || is_carried(name));
+            world.signal("up", rustix::process::Signal::TERM);
+            std::thread::sleep(Duration::from_micros(rand::random_range(0..5_000)));
+        } else {
+            std::thread::sleep(starting.mul_f64(rand::random_range(0.0..1.5)));
+        }
+        world.kill("up");
+        let begun = Instant::now();
+        world.spawn("up", &up);
+        wait("the name", || is_carried(name));
+        starting = begun.elapsed().min(Duration::from_millis(500));
+        world.stop("up");
+        // systemd-resolved notices a moment later that a device is gone.
+        let deadline = Instant::now() + Duration::from_secs(5);
+        std::iter::repeat_with(machine)
+            .find(|now| *now == before || Instant::now() > deadline)
+            .filter(|now| *now != before)
     };
-    let files = std::fs::read_dir("/etc").expect("a directory").flatten();
-    let files = files.filter(|file| file.file_name().to_string_lossy().starts_with("resolv")).count();
-    let tables = [["-4", "route", "show", "table", "all"], ["-6", "route", "show", "table", "all"]];
-    let routes = tables.map(|table| output(&table)).concat();
-    format!("{}{files}{routes}{}{}", resolv_conf(), output(&["rule"]), output(&["-o", "link"]))
+    (0..kills).filter_map(|_| round()).collect()
 }

@@ -29,6 +29,12 @@ pub enum Report {
     Listening(SocketAddr),
     /// Private names work in every program.
     Up,
+    /// The machine is on a trusted network, so private names are left to that network's name servers.
+    Direct,
+    /// No broker has answered yet, for this reason.
+    Waiting(String),
+    /// Programs may not find private names, for this reason.
+    Trouble(String),
     /// Browsers can load their proxy settings from this URL.
     ProxySettings(String),
     /// No new connections are accepted; this many are still open.

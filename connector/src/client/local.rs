@@ -16,8 +16,9 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
+use prost::Message as _;
 use rustix::fs::{FlockOperation, flock};
-use selvedge_proto::control::{Broker, OpenRefused, Opened};
+use selvedge_proto::control::{Broker, OpenRefused, Opened, QueryAnswer, RecordType};
 use selvedge_proto::hello::Ticket;
 use serde::{Deserialize, Serialize};
 use tokio::io::{AsyncBufReadExt as _, AsyncReadExt as _, AsyncWriteExt as _, BufReader};
@@ -82,6 +83,11 @@ enum Question {
     ResolveNumbered {
         name: String,
     },
+    /// Which DNS records of this type does the name have?
+    Query {
+        name: String,
+        kind: i32,
+    },
     Status,
     /// Use this login grant (base64) from now on; none logs out.
     Adopt {
@@ -119,7 +125,9 @@ enum Reply {
     Why(String),
     Resolved(Option<IpAddr>),
     ResolvedNumbered(Option<Resolved>),
-    Status(Status),
+    /// An encoded `QueryAnswer`.
+    Records(Vec<u8>),
+    Status(Box<Status>),
     Ending(String),
     Adopted,
     Failed(String),
@@ -219,7 +227,7 @@ async fn answer(own: &Arc<Own>, places: &Semaphore, stream: UnixStream) -> io::R
     let Ok(_place) = places.acquire().await else { return Ok(()) };
     let reply = match question {
         Question::Ending { .. } => return Ok(()),
-        Question::Status => Reply::Status(own.status()),
+        Question::Status => Reply::Status(Box::new(own.status())),
         Question::Adopt { grant } => {
             own.adopt(grant).await;
             Reply::Adopted
@@ -234,6 +242,10 @@ async fn answer(own: &Arc<Own>, places: &Semaphore, stream: UnixStream) -> io::R
         },
         Question::ResolveNumbered { name } => match own.resolve(&name, true).await {
             Ok(resolved) => Reply::ResolvedNumbered(resolved),
+            Err(error) => Reply::Failed(error.to_string()),
+        },
+        Question::Query { name, kind } => match own.query(&name, kind.try_into().unwrap_or_default()).await {
+            Ok(answer) => Reply::Records(answer.encode_to_vec()),
             Err(error) => Reply::Failed(error.to_string()),
         },
         Question::Open { host, port, transport, traceparent, initiator, avoid, program } => {
@@ -344,8 +356,16 @@ impl Guest {
         let name = name.to_owned();
         let question = if wants_number { Question::ResolveNumbered { name } } else { Question::Resolve { name } };
         match self.ask(&question).await? {
-            Reply::Resolved(address) => Ok(address.map(|address| Resolved { address, number: None })),
+            Reply::Resolved(address) => Ok(address.map(Resolved::at)),
             Reply::ResolvedNumbered(resolved) => Ok(resolved),
+            Reply::Failed(reason) => Err(Error::Local(reason)),
+            _ => Err(odd()),
+        }
+    }
+
+    pub(super) async fn query(mut self, name: &str, kind: RecordType) -> Result<QueryAnswer, Error> {
+        match self.ask(&Question::Query { name: name.to_owned(), kind: kind.into() }).await? {
+            Reply::Records(bytes) => QueryAnswer::decode(&*bytes).map_err(|_| odd()),
             Reply::Failed(reason) => Err(Error::Local(reason)),
             _ => Err(odd()),
         }
@@ -353,7 +373,7 @@ impl Guest {
 
     pub(super) async fn status(mut self) -> Result<Status, Error> {
         match self.ask(&Question::Status).await? {
-            Reply::Status(status) => Ok(status),
+            Reply::Status(status) => Ok(*status),
             Reply::Failed(reason) => Err(Error::Local(reason)),
             _ => Err(odd()),
         }
@@ -396,7 +416,8 @@ fn odd() -> Error {
     Error::Local("unexpected answer".to_owned())
 }
 
-async fn read<T: for<'de> Deserialize<'de>>(stream: &mut BufReader<UnixStream>) -> io::Result<T> {
+/// Reads one line of JSON.
+pub(crate) async fn read<T: for<'de> Deserialize<'de>>(stream: &mut BufReader<UnixStream>) -> io::Result<T> {
     let mut line = Vec::new();
     stream.take(LINE_BYTES_MAX).read_until(b'\n', &mut line).await?;
     if line.last() != Some(&b'\n') {
@@ -405,7 +426,8 @@ async fn read<T: for<'de> Deserialize<'de>>(stream: &mut BufReader<UnixStream>) 
     Ok(serde_json::from_slice(&line)?)
 }
 
-async fn write<T: Serialize>(stream: &mut BufReader<UnixStream>, value: &T) -> io::Result<()> {
+/// Writes one line of JSON.
+pub(crate) async fn write<T: Serialize>(stream: &mut BufReader<UnixStream>, value: &T) -> io::Result<()> {
     let mut line = serde_json::to_vec(value)?;
     line.push(b'\n');
     stream.write_all(&line).await?;

@@ -8,9 +8,10 @@ mod endings;
 mod error;
 mod forward;
 mod front;
-mod local;
+pub(crate) mod local;
 mod login;
 mod pac;
+mod ping;
 mod posture;
 mod proxy;
 mod sign_in;
@@ -27,6 +28,7 @@ use std::time::{Duration, SystemTime};
 
 use parking_lot::Mutex;
 use selvedge_domain::name::{Host, is_in_zone};
+use selvedge_proto::control::{BrokerList, QueryAnswer, RecordType, Zones};
 use selvedge_proto::frame::Transport;
 use selvedge_proto::identity::{Anchors, Kind, SpiffeId};
 use selvedge_proto::tls::{self, Identity};
@@ -40,6 +42,7 @@ use tracing::debug;
 pub use error::Error;
 pub use front::{Report, connect, nc};
 pub use login::Login;
+pub use ping::Step;
 pub use proxy::proxy;
 pub use sign_in::{LoggedIn, Options as SignInOptions, login, logout};
 pub use tunnel::Tunnel;
@@ -49,6 +52,7 @@ use crate::link::clock::{self, SignedClock};
 use crate::link::dial::Via;
 use crate::link::end::{End, stored_brokers};
 use crate::link::state::{self, State, identity_path};
+pub(crate) use crate::link::stream::Resolved;
 use crate::link::streams::LinkStatus;
 use crate::os;
 use local::{Guest, Running};
@@ -56,8 +60,6 @@ use source::Own;
 
 /// How long to wait for another client that is starting or stopping on the same state directory.
 const GUEST_TIMEOUT: Duration = Duration::from_secs(5);
-/// How often to look for the private zones while there are none.
-const ZONES_INTERVAL: Duration = Duration::from_millis(100);
 /// How long to wait for a broker to say why a session ended; it may first ask the connector.
 const ENDING_TIMEOUT: Duration = Duration::from_secs(2);
 
@@ -133,13 +135,27 @@ pub struct Plea {
     pub life_ms: u64,
 }
 
-/// What stands for a private name.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct Resolved {
-    /// Address, made up by the brokers.
-    pub(crate) address: IpAddr,
-    /// Place of its IPv4 address in the pool; `None` if it has none.
-    pub(crate) number: Option<u32>,
+/// Who answers for a name.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Scope {
+    /// The machine's other name servers.
+    Public,
+    /// Brokers.
+    Private,
+    /// Brokers if the user can reach it through them, else the machine's other name servers.
+    Pass,
+}
+
+impl Scope {
+    fn of(name: &str, known: &Zones) -> Self {
+        let zone = known.zones.iter().filter(|zone| is_in_zone(name, zone)).max_by_key(|zone| zone.len());
+        match zone {
+            Some(zone) if known.pass.contains(zone) => Self::Pass,
+            Some(_) => Self::Private,
+            None if known.names.iter().any(|own| own == name) => Self::Private,
+            None => Self::Public,
+        }
+    }
 }
 
 /// A client's state, as shown to its user.
@@ -151,7 +167,10 @@ pub struct Status {
     pub brokers: Vec<LinkStatus>,
     /// The private zones; `None` until a broker has sent them.
     pub zones: Option<Vec<String>>,
-    /// Names outside the zones that the user may currently reach.
+    /// Those of the zones that are set to `pass`.
+    #[serde(default)]
+    pub pass: Vec<String>,
+    /// Names that the user may currently reach, outside the zones or in those that are set to `pass`.
     pub names: Vec<String>,
     /// When the certificate expires, in milliseconds of Unix time.
     pub certificate_expires_ms: u64,
@@ -163,6 +182,9 @@ pub struct Status {
     pub facts: Option<BTreeMap<String, String>>,
     /// Why the last attempt to attach failed.
     pub last_error: Option<String>,
+    /// What `client up` has set up; `None` unless it runs with this identity.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub machine: Option<crate::up::Setup>,
 }
 
 impl Client {
@@ -247,7 +269,7 @@ impl Client {
         let no_such_name = || Error::no_such_name(host);
         let parsed = Host::parse(host).map_err(|_| no_such_name())?;
         let name = match &parsed {
-            Host::Address(address) => return Ok(Resolved { address: *address, number: None }),
+            Host::Address(address) => return Ok(Resolved::at(*address)),
             Host::Name(name) => name,
         };
         if !self.is_private(&parsed).await? {
@@ -258,6 +280,14 @@ impl Client {
             Source::Guest => self.guest().await?.resolve(name, wants_number).await?,
         };
         address.ok_or_else(no_such_name)
+    }
+
+    /// Looks up DNS records of a private name through a connector.
+    pub(crate) async fn query(&self, name: &str, kind: RecordType) -> Result<QueryAnswer, Error> {
+        match self.source().await? {
+            Source::Own(own) => own.query(name, kind).await,
+            Source::Guest => self.guest().await?.query(name, kind).await,
+        }
     }
 
     /// Explains the decision about a target, as far as policy discloses it. Without a port, about every port that the
@@ -296,30 +326,27 @@ impl Client {
         Ok(zones.iter().any(|zone| is_in_zone(name, zone)) || status.names.contains(name))
     }
 
-    /// Waits until a broker has sent the private zones.
-    pub(crate) async fn has_zones(&self) {
-        while !self.zones().await.is_ok_and(|status| status.zones.is_some()) {
-            sleep(ZONES_INTERVAL).await;
-        }
+    /// Who answers programs that ask about a name. Never brokers for their own names, which this client needs to find
+    /// them.
+    pub(crate) async fn scope(&self, name: &str) -> Scope {
+        let scope = match self.source().await {
+            Ok(Source::Own(own)) => own.end.zones.borrow().as_ref().map(|known| Scope::of(name, known)),
+            Ok(Source::Guest) => self.status().await.ok().map(|Status { zones, names, pass, .. }| {
+                Scope::of(name, &Zones { zones: zones.unwrap_or_default(), names, pass })
+            }),
+            Err(_) => None,
+        };
+        scope.filter(|scope| *scope != Scope::Public && !self.is_broker(name)).unwrap_or(Scope::Public)
     }
 
-    /// Returns true if programs have to ask us about a name: it is in a private zone, or this user may reach it. Not about
-    /// the names of brokers, which this client needs itself.
-    pub(crate) async fn answers_for(&self, name: &str) -> bool {
-        let has = |zones: &[String], names: &[String]| {
-            zones.iter().any(|zone| is_in_zone(name, zone)) || names.iter().any(|own| own == name)
-        };
-        match self.source().await {
-            Ok(Source::Own(own)) => {
-                let is_private = own.end.zones.borrow().as_ref().is_some_and(|known| has(&known.zones, &known.names));
-                let is_at = |edge: &str| edge.rsplit_once(':').is_some_and(|(host, _)| host.eq_ignore_ascii_case(name));
-                is_private && !own.end.brokers().brokers.iter().any(|broker| is_at(&broker.edge))
-            }
-            Ok(Source::Guest) => {
-                let status = self.status().await;
-                status.is_ok_and(|status| has(status.zones.as_deref().unwrap_or_default(), &status.names))
-            }
-            Err(_) => false,
+    fn is_broker(&self, name: &str) -> bool {
+        let is_at = |address: &str| address.rsplit_once(':').is_some_and(|(host, _)| host.eq_ignore_ascii_case(name));
+        let has = |list: &BrokerList| list.brokers.iter().any(|broker| is_at(&broker.edge) || is_at(&broker.web));
+        let source = self.0.source.lock().clone();
+        match source {
+            Source::Own(own) => has(&own.end.brokers()),
+            Source::Guest => State::load(&self.0.options.state_dir)
+                .is_ok_and(|state| stored_brokers(&state).is_ok_and(|list| has(&list))),
         }
     }
 
@@ -429,6 +456,9 @@ impl fmt::Display for Status {
             Some(zones) => writeln!(f, "zones        {}", zones.join(" "))?,
             None => writeln!(f, "zones        not received yet")?,
         }
+        if !self.pass.is_empty() {
+            writeln!(f, "pass         {}", self.pass.join(" "))?;
+        }
         if !self.names.is_empty() {
             writeln!(f, "names        {}", self.names.join(" "))?;
         }
@@ -441,6 +471,6 @@ impl fmt::Display for Status {
             let reason = self.last_error.as_deref().unwrap_or("not attached yet");
             writeln!(f, "broker       none: {reason}")?;
         }
-        Ok(())
+        self.machine.iter().try_for_each(|setup| setup.fmt(f))
     }
 }

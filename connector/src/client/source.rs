@@ -5,7 +5,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use parking_lot::Mutex;
-use selvedge_proto::control::{Broker, Cut, HopFailed, Open, OpenRefused, Opened, Resolve, Why, from_end};
+use selvedge_proto::control::{
+    Broker, Cut, HopFailed, Open, OpenRefused, Opened, Query, QueryAnswer, RecordType, Resolve, Why, from_end,
+};
 use selvedge_proto::frame::SessionCode;
 use selvedge_proto::hello::Ticket;
 use selvedge_proto::identity::Kind;
@@ -88,7 +90,7 @@ impl Waiting {
                     }
                     Verdict::Refused(refused)
                 }
-                Ok(Answer::Why(_) | Answer::Resolved(..)) | Err(_) => Verdict::Lost,
+                Ok(Answer::Why(_) | Answer::Resolved(_) | Answer::Records(_)) | Err(_) => Verdict::Lost,
             },
             Self::Guest(guest) => guest.verdict().await,
         }
@@ -222,7 +224,18 @@ impl Own {
         let link = self.link(name, 0, None).await?;
         let question = |request| from_end::Message::Resolve(Resolve { request, host: name.to_owned(), wants_number });
         match ask(&link, question).await? {
-            Answer::Resolved(address, number) => Ok(address.map(|address| Resolved { address, number })),
+            Answer::Resolved(found) => Ok(found),
+            _ => Err(another_answer()),
+        }
+    }
+
+    /// DNS records of a name, as far as this user may see them.
+    pub(super) async fn query(&self, name: &str, kind: RecordType) -> Result<QueryAnswer, Error> {
+        let link = self.link(name, 0, None).await?;
+        let question =
+            |request| from_end::Message::Query(Query { request, name: name.to_owned(), r#type: kind.into() });
+        match ask(&link, question).await? {
+            Answer::Records(answer) => Ok(answer),
             _ => Err(another_answer()),
         }
     }
@@ -246,11 +259,13 @@ impl Own {
             id: self.end.spiffe.to_string(),
             brokers: self.links.status(),
             zones: zones.as_ref().map(|zones| zones.zones.clone()),
+            pass: zones.as_ref().map(|zones| zones.pass.clone()).unwrap_or_default(),
             names: zones.map(|zones| zones.names).unwrap_or_default(),
             certificate_expires_ms: expires_ms,
             login: Login::of(self.end.dir()).map(|login| login.updated(self.end.login.borrow().as_ref())),
             facts: self.end.posture.borrow().as_ref().map(|told| told.posture.facts.clone().into_iter().collect()),
             last_error: self.links.last_error(),
+            machine: None,
         }
     }
 

@@ -1,5 +1,5 @@
 use std::collections::BTreeMap;
-use std::net::IpAddr;
+use std::net::{IpAddr, SocketAddr};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
@@ -8,6 +8,7 @@ use serde::Deserialize;
 
 use super::Error;
 use super::allow::Allow;
+use crate::dns::upstream;
 use crate::link::dial::Via;
 
 /// Highest `sessions_max` that can be configured.
@@ -30,6 +31,9 @@ pub struct Config {
     /// Addresses of names that this machine's resolver cannot resolve.
     #[serde(default)]
     pub hosts: BTreeMap<String, IpAddr>,
+    /// Name servers to ask for SRV, TXT and PTR records, as `ADDRESS` or `ADDRESS:PORT`; defaults to this machine's.
+    #[serde(default)]
+    pub name_servers: Vec<String>,
     /// Where to dial instead of a broker's advertised edge address.
     #[serde(default)]
     pub via: Via,
@@ -73,6 +77,7 @@ pub struct Valid {
     pub(super) name: String,
     pub(super) allow: Allow,
     pub(super) hosts: BTreeMap<Host, IpAddr>,
+    pub(super) name_servers: Vec<SocketAddr>,
     pub(super) via: Via,
     pub(super) parked_hops: usize,
     pub(super) sessions_max: usize,
@@ -108,6 +113,7 @@ impl Config {
         Ok(Valid {
             allow: Allow::parse(&self.allow).map_err(|reason| Error::Config(format!("`allow`: {reason}")))?,
             hosts: self.hosts.into_iter().map(parse_host).collect::<Result<_, Error>>()?,
+            name_servers: upstream::parse_all(&self.name_servers).map_err(Error::Config)?,
             parked_hops: within("parked_hops", self.parked_hops, 0, PARKED_HOPS_MAX)?,
             sessions_max: within("sessions_max", self.sessions_max, 1, SESSIONS_MAX)?,
             hold: self.hold_ms.map(Duration::from_millis),
@@ -161,6 +167,7 @@ mod tests {
             ("state = '/x'\nallow = ['crm']", "crm"),
             ("state = '/x'\nparked_hops = 99", "parked_hops"),
             ("state = '/x'\nsessions_max = 0", "sessions_max"),
+            ("state = '/x'\nname_servers = ['dns.internal']", "dns.internal"),
             ("state = '/x'\ncheck_ms = 1", "check_ms"),
             ("state = '/x'\n[hosts]\n'a b' = '10.0.0.1'", "a b"),
         ] {

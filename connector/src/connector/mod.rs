@@ -7,6 +7,7 @@ mod allow;
 mod config;
 mod health;
 mod parked;
+mod query;
 mod reload;
 mod session;
 #[cfg(test)]
@@ -188,6 +189,9 @@ impl Role {
                         // If the stream has ended, the broker waits for the lease to expire instead.
                         let _ = link.send(done).await;
                     });
+                }
+                Event::Query(query) => {
+                    tasks.spawn(query::answer(self.clone(), link, query));
                 }
                 Event::Targets(targets) => self.health.take(&link, targets),
                 Event::Attached => {

@@ -17,12 +17,13 @@ use rustls_pki_types::{CertificateDer, PrivateKeyDer};
 use selvedge_domain::limits::LEASE_MS_MAX;
 use selvedge_proto::control::control_client::ControlClient;
 use selvedge_proto::control::{
-    Broker, Cut, Dial, FromBroker, FromEnd, LeaseAsk, OpenRefused, Opened, Ping, Pong, Position, Renew, Renewed,
-    Targets, TicketsWanted, from_broker, from_end,
+    Broker, Cut, Dial, FromBroker, FromEnd, LeaseAsk, OpenRefused, Opened, Ping, Pong, Position, Query, QueryAnswer,
+    Renew, Renewed, Targets, TicketsWanted, from_broker, from_end,
 };
 use selvedge_proto::hello::Ticket;
 use selvedge_proto::identity::Kind;
 use selvedge_proto::{identity, tls};
+use serde::{Deserialize, Serialize};
 use tokio::net::TcpStream;
 use tokio::sync::{Notify, mpsc, oneshot};
 use tokio::time::{MissedTickBehavior, interval, timeout};
@@ -123,6 +124,8 @@ pub(crate) enum Event {
     Dial(Box<Dial>),
     /// Request to cut a session.
     Cut(Cut),
+    /// Request to look up DNS records at this connector.
+    Query(Query),
     /// The targets that this connector should check.
     Targets(Targets),
     /// Tickets have arrived.
@@ -141,8 +144,26 @@ pub(crate) enum Answer {
     Refused(OpenRefused),
     Why(String),
     /// `None` if the name does not exist.
-    /// The address, and the number of the IPv4 address.
-    Resolved(Option<IpAddr>, Option<u32>),
+    Resolved(Option<Resolved>),
+    Records(QueryAnswer),
+}
+
+/// What stands for a private name.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Resolved {
+    /// Address, made up by the brokers.
+    pub(crate) address: IpAddr,
+    /// Place of its IPv4 address in the pool; `None` if it has none.
+    pub(crate) number: Option<u32>,
+    /// The first TCP port that the caller may use.
+    pub(crate) port: Option<u16>,
+}
+
+impl Resolved {
+    /// An address about which nothing else is known.
+    pub(crate) fn at(address: IpAddr) -> Self {
+        Self { address, number: None, port: None }
+    }
 }
 
 /// One attached control stream.
@@ -303,8 +324,12 @@ impl Link {
             Message::WhyAnswer(why) => self.answer(why.request, Answer::Why(why.text)),
             Message::ResolveAnswer(resolved) => {
                 let number = resolved.number.checked_sub(1);
-                self.answer(resolved.request, Answer::Resolved(address(&resolved.address), number));
+                let port = u16::try_from(resolved.port).ok().filter(|port| *port != 0);
+                let found = address(&resolved.address).map(|address| Resolved { address, number, port });
+                self.answer(resolved.request, Answer::Resolved(found));
             }
+            Message::Query(query) => self.tell(events, Event::Query(query)).await,
+            Message::QueryAnswer(answer) => self.answer(answer.request, Answer::Records(answer)),
             Message::Dial(dial) => self.tell(events, Event::Dial(Box::new(dial))).await,
             Message::Cut(cut) => self.tell(events, Event::Cut(cut)).await,
             Message::Targets(targets) => self.tell(events, Event::Targets(targets)).await,

@@ -4,7 +4,7 @@
 mod linux;
 
 #[cfg(target_os = "linux")]
-pub(crate) use linux::name_servers::NameServers;
+pub(crate) use linux::machine::{Linux as ThisMachine, name_servers};
 #[cfg(target_os = "linux")]
 pub(crate) use linux::posture::facts;
 #[cfg(target_os = "linux")]

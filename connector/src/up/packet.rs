@@ -21,10 +21,12 @@ pub(super) enum Protocol<'a> {
         is_first: bool,
     },
     Udp(&'a [u8]),
+    /// ICMP, of which only requests for an echo get an answer.
+    Echo,
 }
 
 impl<'a> Packet<'a> {
-    /// Parses a packet; none if it is neither TCP nor UDP, or malformed.
+    /// Parses a packet; none if it is not TCP, UDP or ICMP, or malformed.
     pub(super) fn parse(bytes: &'a [u8]) -> Option<Self> {
         let (from, to, protocol, payload): (IpAddress, IpAddress, _, _) = match IpVersion::of_packet(bytes).ok()? {
             IpVersion::Ipv4 => {
@@ -49,6 +51,7 @@ impl<'a> Packet<'a> {
                 let packet = UdpPacket::new_checked(payload).ok()?;
                 ((packet.src_port(), packet.dst_port()), Protocol::Udp(packet.payload()))
             }
+            IpProtocol::Icmp | IpProtocol::Icmpv6 => ((0, 0), Protocol::Echo),
             _ => return None,
         };
         let at = |address: IpAddress, port| SocketAddr::new(address.into(), port);

@@ -4,6 +4,7 @@ mod approval;
 mod audit;
 mod console;
 mod directory;
+mod everywhere;
 mod faults;
 mod framing;
 mod login;
@@ -51,7 +52,7 @@ const TALK_LINES: usize = 64;
 const TALK_LINE_BYTES: usize = 4_000;
 
 /// The steps, in order.
-const STEPS: [&str; 21] = [
+const STEPS: [&str; 22] = [
     "transfer 64 MiB without a changed byte",
     "a denied application looks like one that does not exist",
     "a workload reaches its application in another region, and nothing else",
@@ -73,6 +74,7 @@ const STEPS: [&str; 21] = [
     "an administrator sees in the console who was denied, and why",
     "a suggestion narrows a broad permit while people work",
     "a user asks for access, gets it for a while, and loses it",
+    "private names work in every program",
 ];
 
 /// The measurements of the tour.
@@ -99,6 +101,7 @@ pub async fn walk(home: &Home, only: &[usize]) -> anyhow::Result<ExitCode> {
     say(&format!("selvedge {} on {}", env!("CARGO_PKG_VERSION"), machine()));
     let mut seats =
         vec![("denied".to_owned(), DENIED, Region::Frankfurt), (BILLING.to_owned(), BILLING, Region::Virginia)];
+    seats.push((super::laptop::LAPTOP.to_owned(), ALLOWED, Region::Frankfurt));
     for region in Region::ALL {
         seats.push((format!("allowed-{}", region.name()), ALLOWED, region));
         seats.push((format!("leaver-{}", region.name()), LEAVER, region));
@@ -175,6 +178,7 @@ impl Tour {
             19 => self.console_shown().await,
             20 => self.narrowed().await,
             21 => self.approved().await,
+            22 => self.everywhere().await,
             other => bail!("step {other} does not exist"),
         }
     }

@@ -164,14 +164,14 @@ fn put(draft: &mut Draft, object: &Object, compiled: Option<&CompiledPolicy>) ->
             let row = |id| rows::Region { id: Some(id), name: name.clone(), latitude, longitude };
             put_row(draft, &name, row, Event::RegionPut, rows::Region::id);
         }
-        Object::Zone(_) => {
+        Object::Zone(zone) => {
             let Ok(Host::Name(domain)) = Host::parse(&name) else {
                 return Err(invalid(format!("zone `{name}` is not a valid domain")));
             };
             put_row(
                 draft,
                 &domain,
-                |id| rows::Zone { id: Some(id), name: domain.clone() },
+                |id| rows::Zone { id: Some(id), name: domain.clone(), pass: zone.pass },
                 Event::ZonePut,
                 rows::Zone::id,
             );

@@ -49,7 +49,7 @@ impl World {
         world.put(&rows::Workload { id: Some(BILLING), name: "billing".into(), ..Default::default() });
         world.put(&rows::Device { id: Some(LAPTOP), user: Some(ALICE), name: "laptop".into(), ..Default::default() });
         world.put(&rows::SegmentGroup { id: Some(OFFICE), name: "office".into() });
-        world.put(&rows::Zone { id: Some(id(9)), name: "internal".into() });
+        world.put(&rows::Zone { id: Some(id(9)), name: "internal".into(), pass: false });
         world.put(&segment(CRM, "crm", "crm.internal", true, vec![OFFICE]));
         world.put(&segment(WILD, "wild", "*.internal", true, vec![]));
         world

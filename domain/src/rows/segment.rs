@@ -15,6 +15,9 @@ pub struct Zone {
     /// The domain, in canonical form.
     #[prost(string, tag = "2")]
     pub name: String,
+    /// Names that the caller cannot reach through a broker are left to the caller's other name servers.
+    #[prost(bool, tag = "3")]
+    pub pass: bool,
 }
 by_id!(Zone, Table::Zone, |r| vec![IndexKey::name(&r.name)]);
 

@@ -58,7 +58,7 @@ pub(in crate::web) fn row(event: &Event) -> Value {
         Event::RegionPut(r) => json!({
             "id": id(r.id), "name": r.name, "latitude": r.latitude, "longitude": r.longitude,
         }),
-        Event::ZonePut(r) => json!({ "id": id(r.id), "name": r.name }),
+        Event::ZonePut(r) => json!({ "id": id(r.id), "name": r.name, "pass": r.pass }),
         Event::ConnectorGroupPut(r) => json!({ "id": id(r.id), "name": r.name, "region": r.region }),
         Event::SegmentGroupPut(r) => json!({ "id": id(r.id), "name": r.name }),
         Event::SegmentPut(r) => json!({

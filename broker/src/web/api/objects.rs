@@ -79,7 +79,7 @@ pub(super) fn of_kind(state: &State, kind: Option<Kind>) -> Vec<Object> {
             Object::Region(spec::Region { name: row.name, latitude: row.latitude, longitude: row.longitude })
         }),
     );
-    objects.extend(state.rows::<rows::Zone>().map(|row| Object::Zone(spec::Zone { name: row.name })));
+    objects.extend(state.rows::<rows::Zone>().map(|row| Object::Zone(spec::Zone { name: row.name, pass: row.pass })));
     objects.extend(
         state
             .rows::<rows::ConnectorGroup>()

@@ -1,7 +1,9 @@
 //! Linux: a clock that keeps running during suspend, and who is at the other end of a local connection.
 
-pub(super) mod name_servers;
+pub(super) mod machine;
 pub(super) mod posture;
+mod resolv_conf;
+mod resolved;
 
 use std::io;
 use std::net::{IpAddr, SocketAddr};

@@ -1,0 +1,134 @@
+//! `client status`, `why`, `ping` and `diag`: about the user's own client, or about the machine's.
+
+use std::io::Write;
+use std::os::unix::fs::OpenOptionsExt as _;
+use std::path::Path;
+use std::process::ExitCode;
+use std::time::SystemTime;
+
+use anyhow::Context as _;
+use flate2::Compression;
+use flate2::write::GzEncoder;
+use selvedge_connector::client::{Client, Error, Plea, Status, Step};
+use selvedge_connector::state::{self, State};
+use selvedge_connector::up::{self, Running};
+
+use super::{READY_WITHIN, Seat, host_and_port, start, state_dir};
+use crate::output;
+
+/// The client that a question is about.
+pub enum Subject {
+    Own(Client),
+    /// `client up`, which may belong to another user.
+    Machine(Box<Running>),
+}
+
+impl Subject {
+    /// `client up` if it runs with the chosen identity, or if the user has none; else the user's own client.
+    pub async fn find(seat: Seat) -> anyhow::Result<Self> {
+        let own = State::load(&state_dir(seat.state.clone())?);
+        let is_meant = |running: &Running| match &own {
+            Ok(own) => own.spiffe.to_string() == running.status.id,
+            Err(state::Error::NotEnrolled(_)) => seat.state.is_none(),
+            Err(_) => false,
+        };
+        match Running::find().await.filter(is_meant) {
+            Some(running) => Ok(Self::Machine(Box::new(running))),
+            None => start(seat).await.map(Self::Own),
+        }
+    }
+
+    pub async fn status(&self) -> Result<Status, Error> {
+        match self {
+            Self::Own(client) => {
+                // Ignored: the status itself shows that no broker is connected.
+                let _ = client.ready(READY_WITHIN).await;
+                client.status().await
+            }
+            Self::Machine(running) => Ok(running.status.clone()),
+        }
+    }
+
+    pub async fn why(&self, host: &str, port: Option<u16>, plea: Option<Plea>) -> Result<String, Error> {
+        match self {
+            Self::Own(client) => {
+                client.ready(READY_WITHIN).await?;
+                client.why(host, port, plea).await
+            }
+            Self::Machine(running) => running.why(host, port, plea).await,
+        }
+    }
+
+    pub async fn stop(&self) {
+        if let Self::Own(client) = self {
+            client.stop().await;
+        }
+    }
+
+    async fn ping(&self, target: &str) -> Result<Vec<Step>, Error> {
+        let (host, port) = host_and_port(target);
+        match self {
+            Self::Own(client) => Ok(client.ping(&host, port).await),
+            Self::Machine(running) => running.ping(&host, port).await,
+        }
+    }
+}
+
+pub async fn ping(target: &str, seat: Seat, json: bool) -> anyhow::Result<ExitCode> {
+    let subject = Subject::find(seat).await?;
+    let steps = subject.ping(target).await;
+    subject.stop().await;
+    let steps = steps?;
+    if json {
+        output::json(&serde_json::json!({ "steps": steps }))?;
+    } else {
+        output::print(&lines(&steps))?;
+    }
+    Ok(if steps.iter().all(|step| step.ok) { ExitCode::SUCCESS } else { ExitCode::from(crate::NO) })
+}
+
+/// Writes the archive. It is made of what commands print; no file of the state directory is copied.
+pub async fn archive(targets: &[String], path: &Path, seat: Seat) -> anyhow::Result<ExitCode> {
+    let mut files = tokio::task::spawn_blocking(up::describe).await?;
+    files.push(("version.txt", format!("selvedge {}\n", env!("CARGO_PKG_VERSION"))));
+    match Subject::find(seat).await {
+        Ok(subject) => {
+            let status = subject.status().await;
+            files.push(("status.txt", status.map_or_else(|error| format!("{error}\n"), |status| status.to_string())));
+            let mut tried = String::new();
+            for target in targets {
+                let steps = subject.ping(target).await.map_or_else(|error| format!("{error}\n"), |steps| lines(&steps));
+                tried += &format!("{target}\n{steps}\n");
+            }
+            files.push(("ping.txt", tried));
+            subject.stop().await;
+        }
+        // A client that cannot start is a reason to ask for help.
+        Err(error) => files.push(("status.txt", format!("{}\n", output::chain(&error)))),
+    }
+    if path == Path::new("-") {
+        write(std::io::stdout().lock(), &files).map_err(output::Unwritable::from)?;
+        return Ok(ExitCode::SUCCESS);
+    }
+    let file = std::fs::File::options().write(true).create_new(true).mode(0o600).open(path);
+    let failed = || format!("cannot create `{}` (choose another file with `--output`)", path.display());
+    file.and_then(|file| write(file, &files)).with_context(failed)?;
+    output::line(format_args!("wrote {}: it has names and addresses, but no keys or tokens", path.display()))?;
+    Ok(ExitCode::SUCCESS)
+}
+
+fn lines(steps: &[Step]) -> String {
+    steps.iter().map(|step| output::clean(&step.to_string()) + "\n").collect()
+}
+
+fn write(to: impl Write, files: &[(&str, String)]) -> std::io::Result<()> {
+    let mut archive = tar::Builder::new(GzEncoder::new(to, Compression::default()));
+    for (name, text) in files {
+        let mut header = tar::Header::new_gnu();
+        header.set_size(text.len() as u64);
+        header.set_mode(0o600);
+        header.set_mtime(SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default().as_secs());
+        archive.append_data(&mut header, format!("selvedge-diag/{name}"), text.as_bytes())?;
+    }
+    archive.into_inner()?.finish()?.flush()
+}

@@ -1,0 +1,102 @@
+//! `client ping`: tries everything that a connection depends on, in order, and stops at the first failure.
+
+use std::fmt;
+use std::time::{Duration, Instant};
+
+use selvedge_proto::frame::Transport;
+use serde::{Deserialize, Serialize};
+
+use super::{Client, Error};
+
+/// How long to wait for a broker.
+const ATTACH_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// One thing that a connection depends on.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub struct Step {
+    /// What was tried: `broker`, `login`, `name`, `policy`, `session`, `resolver` or `route`.
+    pub step: String,
+    /// True if it works.
+    pub ok: bool,
+    /// What was found, or what to do about a failure.
+    pub detail: String,
+}
+
+impl Step {
+    pub(crate) fn new(step: &str, outcome: Result<String, String>) -> Self {
+        Self { step: step.to_owned(), ok: outcome.is_ok(), detail: outcome.unwrap_or_else(|reason| reason) }
+    }
+}
+
+impl fmt::Display for Step {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{:<5} {:<9} {}", if self.ok { "ok" } else { "FAIL" }, self.step, self.detail.replace('\n', "; "))
+    }
+}
+
+impl Client {
+    /// Tries to reach an application. Without a port, at the first TCP port that the user may use.
+    pub async fn ping(&self, host: &str, port: Option<u16>) -> Vec<Step> {
+        let mut steps = Vec::new();
+        let mut note = |step: &str, outcome: Result<String, String>| {
+            steps.push(Step::new(step, outcome));
+            steps.last().filter(|step| step.ok).map(drop)
+        };
+        self.walk(host, port, &mut note).await;
+        steps
+    }
+
+    async fn walk(
+        &self,
+        host: &str,
+        port: Option<u16>,
+        note: &mut (impl FnMut(&str, Result<String, String>) -> Option<()> + Send),
+    ) -> Option<()> {
+        let status = async { self.ready(ATTACH_TIMEOUT).await.and(self.status().await) }.await;
+        let status = match status {
+            Ok(status) => status,
+            Err(error) => {
+                return note(
+                    "broker",
+                    Err(format!("{error}; if this network has a sign-in page, open it in a browser")),
+                );
+            }
+        };
+        let nearest = status.brokers.iter().filter(|broker| broker.usable).min_by_key(|broker| broker.rtt_us);
+        let nearest = nearest.map(|broker| format!("{}, {:.1} ms", broker.name, broker.rtt_us as f64 / 1_000.0));
+        note("broker", nearest.ok_or_else(|| "the connection to the broker was lost".to_owned()))?;
+        if let Some(login) = &status.login {
+            note("login", if login.is_valid() { Ok(login.to_string()) } else { Err(login.to_string()) })?;
+        }
+        let found = match self.lookup(host, false).await {
+            Ok(found) => found,
+            Err(Error::NoSuchName { .. }) => {
+                let why = self.why(host, port, None).await.unwrap_or_else(|error| error.to_string());
+                return note("name", Err(format!("`{host}` does not resolve: {why}")));
+            }
+            Err(error) => return note("name", Err(error.to_string())),
+        };
+        note("name", Ok(format!("`{host}` is private, and exists for you")))?;
+        let why = self.why(host, port, None).await.unwrap_or_else(|error| error.to_string());
+        let Some(port) = port.or(found.port) else {
+            return note("policy", Err(format!("{why}; there is no TCP port to try")));
+        };
+        let begun = Instant::now();
+        match self.open(host, port, Transport::Tcp).await {
+            Ok(tunnel) => {
+                let took_ms = begun.elapsed().as_secs_f64() * 1_000.0;
+                tunnel.close().await;
+                note("policy", Ok(why))?;
+                note("session", Ok(format!("port {port} accepted a connection after {took_ms:.1} ms")))
+            }
+            Err(Error::NoSuchName { denial, .. }) => note(
+                "policy",
+                Err(format!("port {port} is not available to you; an administrator can look up denial ID {denial}")),
+            ),
+            Err(error @ (Error::Posture { .. } | Error::Approval { .. } | Error::Reauthenticate)) => {
+                note("policy", Err(error.to_string()))
+            }
+            Err(error) => note("session", Err(error.to_string())),
+        }
+    }
+}

@@ -1,0 +1,102 @@
+//! What `client up` needs from an operating system, apart from a TUN device.
+
+use std::io;
+use std::net::{IpAddr, Ipv4Addr, SocketAddr};
+
+use ipnet::Ipv4Net;
+use selvedge_domain::name::is_in_zone;
+
+/// A machine's configuration. All functions block.
+///
+/// **Invariant:** whenever the process ends, [`Machine::restore`] of the next one undoes every change.
+pub(crate) trait Machine: Default + Send + 'static {
+    /// Name of the TUN device.
+    const DEVICE: &str;
+    /// The socket on which all users of the machine can ask `client up`.
+    const SOCKET: &str;
+
+    /// Returns true if the device exists.
+    fn has_device() -> bool;
+
+    /// A route of another device that takes addresses from `pool`, in words for the user.
+    fn overlap(pool: Ipv4Net) -> Option<String>;
+
+    /// The machine's network configuration as files for a support request, by name.
+    fn describe() -> Vec<(&'static str, String)>;
+
+    /// The network that the machine is on. `own` is our name server.
+    fn network(&mut self, own: Ipv4Addr) -> Network;
+
+    /// Makes programs ask `own`, at least about `domains`, and says how. Called again and again, because other software
+    /// changes the same settings.
+    fn redirect(&mut self, own: Ipv4Addr, domains: &[String]) -> io::Result<&'static str>;
+
+    /// Undoes `redirect`, even that of an earlier process.
+    fn restore(&mut self) -> io::Result<()>;
+}
+
+/// The network that a machine is on.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(crate) struct Network {
+    /// Whom programs would ask without us.
+    pub(crate) upstreams: Vec<Upstream>,
+    /// Routers of the default routes.
+    pub(crate) gateways: Vec<IpAddr>,
+}
+
+/// The name servers of one interface, such as another VPN.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(crate) struct Upstream {
+    pub(crate) servers: Vec<SocketAddr>,
+    /// The domains that they are asked about; an empty one stands for all.
+    pub(crate) domains: Vec<String>,
+    /// They are asked about names that are in nobody's domains.
+    pub(crate) is_default: bool,
+}
+
+impl Network {
+    /// The name servers that programs would ask about a name: those with the longest matching domain.
+    pub(crate) fn servers_for(&self, name: &str) -> Vec<SocketAddr> {
+        let rank = |upstream: &Upstream| {
+            let matching = upstream.domains.iter().filter(|domain| domain.is_empty() || is_in_zone(name, domain));
+            let longest = matching.map(|domain| domain.len() + 1).max();
+            longest.or(upstream.is_default.then_some(0)).filter(|_| !upstream.servers.is_empty())
+        };
+        let best = self.upstreams.iter().filter_map(rank).max();
+        let chosen = self.upstreams.iter().filter(|upstream| best.is_some() && rank(upstream) == best);
+        chosen.flat_map(|upstream| upstream.servers.clone()).collect()
+    }
+
+    /// All name servers.
+    pub(crate) fn servers(&self) -> impl Iterator<Item = SocketAddr> {
+        self.upstreams.iter().flat_map(|upstream| upstream.servers.iter().copied())
+    }
+}
+
+/// The address that this machine would send from to reach `to`. Sends nothing.
+pub(super) fn source_for(to: IpAddr) -> Option<IpAddr> {
+    let any: SocketAddr = if to.is_ipv4() { ([0; 4], 0).into() } else { ([0_u16; 8], 0).into() };
+    let socket = std::net::UdpSocket::bind(any).ok()?;
+    socket.connect((to, 9)).ok()?;
+    Some(socket.local_addr().ok()?.ip())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_name_goes_to_the_servers_with_the_longest_matching_domain() {
+        let upstream = |last: u8, domains: &[&str], is_default| Upstream {
+            servers: vec![([192, 0, 2, last], 53).into()],
+            domains: domains.iter().map(|domain| (*domain).to_owned()).collect(),
+            is_default,
+        };
+        let upstreams = vec![upstream(1, &["example"], true), upstream(2, &["corp.example"], false)];
+        let mut network = Network { upstreams, gateways: Vec::new() };
+        assert_eq!(network.servers_for("a.corp.example"), network.upstreams[1].servers);
+        assert_eq!(network.servers_for("other.test"), network.upstreams[0].servers);
+        network.upstreams.push(upstream(3, &[""], false));
+        assert_eq!(network.servers_for("other.test"), network.upstreams[2].servers);
+    }
+}
