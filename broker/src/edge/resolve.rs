@@ -246,8 +246,8 @@ fn why(edge: &Edge, end: &End, ask: &Why) -> String {
 }
 
 /// The answer for denied and unknown targets.
-const NOT_AVAILABLE: &str = "no such application is available to you; if it should be, connect to it (for example \
-    with `selvedge client nc`) and give an administrator the denial ID from the error message";
+const NOT_AVAILABLE: &str = "no such application is available to you; if it should be, run \
+    `selvedge client ping HOST:PORT` and give an administrator the denial ID that it prints";
 
 /// The answer if a policy requires a more recent login.
 const NEEDS_LOGIN: &str = "you may use it after you log in again (`selvedge client login`)";

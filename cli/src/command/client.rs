@@ -15,6 +15,7 @@ use selvedge_connector::enrol::{self, EnrolKind};
 use selvedge_connector::login::{Server, Way};
 use selvedge_connector::state::State;
 use selvedge_connector::up;
+use selvedge_domain::name::Host;
 use selvedge_proto::identity::Pin;
 use serde_json::json;
 use tracing::level_filters::LevelFilter;
@@ -77,7 +78,7 @@ pub enum Command {
         #[command(flatten)]
         seat: Seat,
     },
-    /// Make private names work in every program on this machine, until this ends (Linux, as root)
+    /// Make private names work in every program on this machine, until you stop it (Linux, as root)
     Up {
         /// IPv4 addresses for private names; no other network may use them
         #[arg(long, value_name = "CIDR", default_value = "100.127.0.0/16", value_parser = up::parse_pool)]
@@ -92,6 +93,7 @@ pub enum Command {
     /// Restore this machine's name servers after `client up` was killed (as root)
     Restore,
     /// Try to reach an application step by step, and show which step fails; exits with 1 if one does
+    #[command(after_help = ASKS_UP)]
     Ping {
         /// Application to try; without a port, the first TCP port that you may use
         #[arg(value_name = "HOST[:PORT]")]
@@ -103,6 +105,7 @@ pub enum Command {
         json: bool,
     },
     /// Write an archive for a support request: this client's state and the network configuration, without secrets
+    #[command(after_help = ASKS_UP)]
     Diag {
         /// Applications to try as `ping` does; the results are included
         #[arg(value_name = "HOST[:PORT]")]
@@ -114,6 +117,7 @@ pub enum Command {
         seat: Seat,
     },
     /// Show this client's identity, its connected brokers and the private zones
+    #[command(after_help = ASKS_UP)]
     Status {
         #[command(flatten)]
         seat: Seat,
@@ -129,6 +133,7 @@ pub enum Command {
         seat: Seat,
     },
     /// Explain how this client handles a name: whether it is private and whether it is reachable
+    #[command(after_help = ASKS_UP)]
     Why {
         /// Application to look up; without a port, lists every port that you may use
         #[arg(value_name = "HOST[:PORT]")]
@@ -154,6 +159,9 @@ pub struct Seat {
     #[arg(long, value_name = "BROKER=ADDR", value_parser = via)]
     via: Vec<(String, String)>,
 }
+
+const ASKS_UP: &str =
+    "Asks the running `client up`, unless you have a client of your own or name another with --state.";
 
 const LOGIN_EXAMPLE: &str = "\
 Example:
@@ -288,6 +296,7 @@ async fn act(command: Command, global: &Global) -> anyhow::Result<ExitCode> {
         }
         Command::Restore => {
             up::restore()?;
+            output::line("nothing of `client up` is left on this machine")?;
             Ok(ExitCode::SUCCESS)
         }
         Command::Ping { target, seat, json } => diagnosis::ping(&target, seat, json).await,
@@ -313,7 +322,7 @@ async fn act(command: Command, global: &Global) -> anyhow::Result<ExitCode> {
             Ok(ExitCode::SUCCESS)
         }
         Command::Why { target, request, life, seat } => {
-            let (host, port) = host_and_port(&target);
+            let (host, port) = host_and_port(&target)?;
             anyhow::ensure!(request.is_none() || port.is_some(), "`--request` needs a port: write HOST:PORT");
             let life_ms = u64::try_from(life.as_millis())?;
             let plea = request.map(|reason| client::Plea { reason, life_ms });
@@ -342,7 +351,7 @@ fn report(report: Report) {
     use std::io::Write as _;
     let text = match report {
         Report::Listening(address) => format!("listening on {address}"),
-        Report::Up => "private names work in every program on this machine, until this ends".to_owned(),
+        Report::Up => "private names work in every program on this machine, until you stop this command".to_owned(),
         Report::Direct => "this network is trusted: programs reach applications directly".to_owned(),
         Report::Waiting(reason) => format!("waiting for a broker: {reason}; this network may have a sign-in page"),
         Report::Trouble(problem) => format!("warning: {problem}"),
@@ -430,8 +439,13 @@ fn target(text: &str) -> Result<(String, u16), String> {
     if host.is_empty() { Err(wrong()) } else { Ok((host.to_owned(), port)) }
 }
 
-fn host_and_port(text: &str) -> (String, Option<u16>) {
-    target(text).map_or_else(|_| (text.to_owned(), None), |(host, port)| (host, Some(port)))
+fn host_and_port(text: &str) -> anyhow::Result<(String, Option<u16>)> {
+    let (host, port) = match target(text) {
+        Ok((host, port)) if Host::parse(text).is_err() => (host, Some(port)),
+        _ => (text.to_owned(), None),
+    };
+    anyhow::ensure!(Host::parse(&host).is_ok(), "`{}` is not of the form HOST or HOST:PORT", output::clean(text));
+    Ok((host, port))
 }
 
 /// Parses a local address. `localhost` is never looked up, so it cannot stand for another machine.

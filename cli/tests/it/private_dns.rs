@@ -105,6 +105,10 @@ fn records_come_from_a_connector_and_reveal_no_name_that_is_denied() {
         assert_eq!(sh(&format!("dig +short {question}")), answer, "{question}");
     }
     assert!(is_carried("moved.corp.test"));
+    let told = |arguments: &[&str]| said(&shop.world.run(&[&["client"], arguments].concat()));
+    assert!(told(&["status"]).contains("pass         corp.test"));
+    assert!(["why", "ping"].iter().all(|command| told(&[command, "old.corp.test"]).contains("set to `pass`")));
+    assert!(!told(&["why", "moved.corp.test"]).contains("set to `pass`"));
     let long = sh("dig TXT long.ad.internal");
     assert!(long.contains("Truncated, retrying in TCP mode") && long.matches(&"x".repeat(250)).count() == 10, "{long}");
     for question in ["TXT secret.internal", "TXT unknown.internal", "-x 10.1.0.6", "-x 10.2.0.5", "-x 100.127.255.1"] {
@@ -149,7 +153,8 @@ fn every_user_can_ask_the_client_but_gets_no_secret() {
         ("ping shop.internal".to_owned(), 0, format!("ok    session   port {port} accepted")),
         ("ping shop.internal".to_owned(), 0, "ok    resolver  programs get 100.127.".to_owned()),
         ("ping shop.internal:1".to_owned(), 1, "FAIL  policy".to_owned()),
-        ("ping hr.internal".to_owned(), 1, "FAIL  name".to_owned()),
+        ("ping hr.internal".to_owned(), 1, "FAIL  name      no such name `hr.internal` (denial ID".to_owned()),
+        ("ping http://shop.internal/".to_owned(), 2, "not of the form HOST".to_owned()),
         (format!("why shop.internal:{port} --request please"), 2, "only root".to_owned()),
     ] {
         let (ended, said) = as_nobody(&arguments);

@@ -293,6 +293,23 @@ impl Client {
     /// Explains the decision about a target, as far as policy discloses it. Without a port, about every port that the
     /// user may use at this host. With a `plea`, also requests the approval that access lacks.
     pub async fn why(&self, host: &str, port: Option<u16>, plea: Option<Plea>) -> Result<String, Error> {
+        let text = self.explanation(host, port, plea).await?;
+        let passed = self.passed_on(host).await;
+        let is_passed = !passed.is_empty() && self.lookup(host, false).await.is_err();
+        Ok(if is_passed { text + passed } else { text })
+    }
+
+    /// What to add to the news that a name does not resolve.
+    async fn passed_on(&self, host: &str) -> &'static str {
+        match Host::parse(host) {
+            Ok(Host::Name(name)) if self.scope(&name).await == Scope::Pass => {
+                "\nits zone is set to `pass`, so programs get its address from the machine's other name servers"
+            }
+            _ => "",
+        }
+    }
+
+    async fn explanation(&self, host: &str, port: Option<u16>, plea: Option<Plea>) -> Result<String, Error> {
         if let Ok(name) = Host::parse(host)
             && !self.is_private(&name).await?
         {
@@ -457,7 +474,7 @@ impl fmt::Display for Status {
             None => writeln!(f, "zones        not received yet")?,
         }
         if !self.pass.is_empty() {
-            writeln!(f, "pass         {}", self.pass.join(" "))?;
+            writeln!(f, "pass         {} (other name servers get what you cannot reach here)", self.pass.join(" "))?;
         }
         if !self.names.is_empty() {
             writeln!(f, "names        {}", self.names.join(" "))?;

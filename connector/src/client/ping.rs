@@ -71,16 +71,19 @@ impl Client {
         let found = match self.lookup(host, false).await {
             Ok(found) => found,
             Err(Error::NoSuchName { .. }) => {
-                let why = self.why(host, port, None).await.unwrap_or_else(|error| error.to_string());
-                return note("name", Err(format!("`{host}` does not resolve: {why}")));
+                // Only an attempt leaves a record that an administrator can look up.
+                let reason = match self.open(host, port.unwrap_or(443), Transport::Tcp).await {
+                    Err(error) => error.to_string(),
+                    Ok(_) => "it has just become available: try again".to_owned(),
+                };
+                return note("name", Err(reason + self.passed_on(host).await));
             }
             Err(error) => return note("name", Err(error.to_string())),
         };
-        note("name", Ok(format!("`{host}` is private, and exists for you")))?;
-        let why = self.why(host, port, None).await.unwrap_or_else(|error| error.to_string());
-        let Some(port) = port.or(found.port) else {
-            return note("policy", Err(format!("{why}; there is no TCP port to try")));
-        };
+        note("name", Ok(format!("`{host}` is a private name, and it resolves")))?;
+        let why = self.explanation(host, port, None).await.unwrap_or_else(|error| error.to_string());
+        let advice = if port.is_none() { "; to try another port, write HOST:PORT" } else { "" };
+        let Some(port) = port.or(found.port) else { return note("policy", Err(why)) };
         let begun = Instant::now();
         match self.open(host, port, Transport::Tcp).await {
             Ok(tunnel) => {
@@ -96,7 +99,10 @@ impl Client {
             Err(error @ (Error::Posture { .. } | Error::Approval { .. } | Error::Reauthenticate)) => {
                 note("policy", Err(error.to_string()))
             }
-            Err(error) => note("session", Err(error.to_string())),
+            Err(error) => {
+                note("policy", Ok(why))?;
+                note("session", Err(format!("port {port}: {error}{advice}")))
+            }
         }
     }
 }

@@ -78,7 +78,7 @@ impl Names {
 pub fn parse_pool(text: &str) -> Result<Ipv4Net, String> {
     match text.trim().parse::<Ipv4Net>() {
         Ok(pool) if (8..=16).contains(&pool.prefix_len()) => Ok(pool.trunc()),
-        Ok(_) => Err(format!("`{text}` must have a prefix from /8 to /16: names have fixed places in a /16")),
+        Ok(_) => Err(format!("`{text}` is not between /16 and /8: there must be room for 65,000 names")),
         Err(_) => Err(format!("`{text}` is not an IPv4 network such as `100.127.0.0/16`")),
     }
 }

@@ -43,12 +43,12 @@ impl fmt::Display for Setup {
             (Some(how), _) => format!("private names work in every program, through {how}"),
             (None, _) => "private names do not work yet".to_owned(),
         };
-        writeln!(f, "up           {state}")?;
+        writeln!(f, "client up    {state}")?;
         writeln!(f, "addresses    {} on {}", self.pool, self.device)?;
         let servers: Vec<String> = self.name_servers.iter().map(IpAddr::to_string).collect();
         writeln!(
             f,
-            "other names  {}",
+            "public DNS   {}",
             if servers.is_empty() { "no name server".to_owned() } else { servers.join(" ") }
         )?;
         self.problem.iter().try_for_each(|problem| writeln!(f, "problem      {problem}"))

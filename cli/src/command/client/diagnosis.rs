@@ -34,6 +34,11 @@ impl Subject {
         };
         match Running::find().await.filter(is_meant) {
             Some(running) => Ok(Self::Machine(Box::new(running))),
+            None if seat.state.is_none() && matches!(own, Err(state::Error::NotEnrolled(_))) => {
+                let advice =
+                    "`client up` is not running (if no name resolves, start it or run `selvedge client restore`)";
+                start(seat).await.map(Self::Own).context(advice)
+            }
             None => start(seat).await.map(Self::Own),
         }
     }
@@ -65,11 +70,11 @@ impl Subject {
         }
     }
 
-    async fn ping(&self, target: &str) -> Result<Vec<Step>, Error> {
-        let (host, port) = host_and_port(target);
+    async fn ping(&self, target: &str) -> anyhow::Result<Vec<Step>> {
+        let (host, port) = host_and_port(target)?;
         match self {
             Self::Own(client) => Ok(client.ping(&host, port).await),
-            Self::Machine(running) => running.ping(&host, port).await,
+            Self::Machine(running) => Ok(running.ping(&host, port).await?),
         }
     }
 }
