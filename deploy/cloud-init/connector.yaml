@@ -1,0 +1,113 @@
+#cloud-config
+# A Selvedge connector on Debian or Ubuntu. Edit the first two files; see docs/how-to/deploy-with-cloud-init.md.
+# Do not put the provisioning key here: programs on the machine and the cloud's API can read user data.
+
+package_update: true
+packages: [ca-certificates, curl]
+
+write_files:
+  - path: /etc/selvedge/install.env
+    permissions: "0644"
+    content: |
+      BROKER_WEB='fra-1.brokers.example.com:8443'
+      BINARY_URL='https://downloads.example.com/selvedge'
+      BINARY_SHA256='replace with the output of sha256sum'
+
+  - path: /etc/selvedge/connector.toml
+    permissions: "0644"
+    content: |
+      state = "/var/lib/selvedge-connector"
+      allow = ["10.20.0.0/24:8080"]
+      drain_ms = 20000
+
+  - path: /etc/systemd/system/selvedge-connector.service
+    permissions: "0644"
+    content: |
+      [Unit]
+      Description=Selvedge connector
+      Wants=network-online.target
+      After=network-online.target
+
+      [Service]
+      ExecStart=/usr/local/bin/selvedge connector run --config /etc/selvedge/connector.toml
+      ExecReload=/bin/kill -HUP $MAINPID
+      # Keep this above drain_ms.
+      TimeoutStopSec=30
+      Restart=always
+      RestartSec=1
+      User=selvedge
+      StateDirectory=selvedge-connector
+      StateDirectoryMode=0700
+      LimitNOFILE=131072
+
+      # A connector only dials out, which needs no capability.
+      CapabilityBoundingSet=
+      MemoryDenyWriteExecute=yes
+      NoNewPrivileges=yes
+      PrivateDevices=yes
+      RestrictAddressFamilies=AF_INET AF_INET6 AF_UNIX AF_NETLINK
+      ProtectSystem=strict
+      ProtectHome=yes
+      PrivateTmp=yes
+      ProtectClock=yes
+      ProtectControlGroups=yes
+      ProtectHostname=yes
+      ProtectKernelLogs=yes
+      ProtectKernelModules=yes
+      ProtectKernelTunables=yes
+      ProtectProc=invisible
+      LockPersonality=yes
+      RestrictNamespaces=yes
+      RestrictRealtime=yes
+      RestrictSUIDSGID=yes
+      SystemCallArchitectures=native
+      SystemCallFilter=@system-service
+
+      [Install]
+      WantedBy=multi-user.target
+
+  - path: /usr/local/sbin/selvedge-install
+    permissions: "0755"
+    content: |
+      #!/bin/bash
+      # Installs the binary, and enrols if /etc/selvedge/print-key exists.
+      set -euo pipefail
+      . /etc/selvedge/install.env
+      download=$(mktemp)
+      curl --fail --silent --show-error --location --proto '=https' --retry 10 --retry-connrefused \
+        --output "$download" "$BINARY_URL"
+      echo "$BINARY_SHA256""  $download" | sha256sum --check
+      install -m 0755 "$download" /usr/local/bin/selvedge
+      rm "$download"
+      id selvedge >/dev/null 2>&1 || useradd --system --home-dir / --shell /usr/sbin/nologin selvedge
+      install -d -m 0700 -o selvedge -g selvedge /var/lib/selvedge-connector
+      /usr/local/bin/selvedge connector check --config /etc/selvedge/connector.toml
+
+      if [ ! -x /etc/selvedge/print-key ]; then
+        echo 'not enrolled yet: run /usr/local/sbin/selvedge-enrol with the provisioning key on standard input'
+        exit 0
+      fi
+      attempts=1
+      until /etc/selvedge/print-key | /usr/local/sbin/selvedge-enrol; do
+        if ((attempts++ == 30)); then
+          echo 'cannot enrol: check that the provisioning key is valid and the broker is reachable' >&2
+          exit 1
+        fi
+        sleep 10
+      done
+
+  - path: /usr/local/sbin/selvedge-enrol
+    permissions: "0755"
+    content: |
+      #!/bin/bash
+      # Enrols with the provisioning key on standard input, and starts the service.
+      set -euo pipefail
+      . /etc/selvedge/install.env
+      name=$(uname -n | cut -d . -f 1 | tr '[:upper:]' '[:lower:]')
+      runuser -u selvedge -- /usr/local/bin/selvedge connector enrol --web "$BROKER_WEB" \
+        --secret - --name "$name" --state /var/lib/selvedge-connector
+      systemctl daemon-reload
+      systemctl enable --now --no-block selvedge-connector.service
+
+runcmd:
+  - [/usr/local/sbin/selvedge-install]
