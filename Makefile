@@ -2,7 +2,7 @@
 SHELL := /bin/bash
 .SHELLFLAGS := -euo pipefail -c
 .DEFAULT_GOAL := help
-.PHONY: help demo tour test test-long verify fix bench bench-audit bench-client bench-cluster bench-policy
+.PHONY: help demo tour test test-long verify fix bench bench-audit bench-client bench-cluster bench-gateway bench-policy
 
 help: ## List these commands
 	@sed -n 's/^\([a-z-]*\): ## \(.*\)/\1|\2/p' $(MAKEFILE_LIST) | while IFS='|' read -r name text; do printf '  make %-13s %s\n' "$$name" "$$text"; done
@@ -46,6 +46,10 @@ bench-client: ## Measure what `client up` costs a machine's programs; needs root
 bench-cluster: ## Measure the replicated log against etcd; ARGS="--only commits" runs a part, ARGS=--help shows all options
 	@scripts/bootstrap
 	@scripts/bench bench-cluster $(ARGS)
+
+bench-gateway: ## Measure a gateway against HAProxy as a transparent proxy; needs root
+	@scripts/bootstrap
+	@scripts/bench bench-gateway
 
 bench-policy: ## Measure decisions with 1,000,000 users, and suggestions; ARGS="--roles DIR" measures only those
 	@scripts/bootstrap

@@ -2,6 +2,7 @@
 
 use std::io::{Read as _, Write as _};
 use std::net::{Ipv4Addr, SocketAddr, TcpListener, TcpStream};
+use std::time::Duration;
 
 /// Sends the number of bytes that the first eight bytes request.
 pub struct Source {
@@ -12,6 +13,19 @@ impl Source {
     pub fn start() -> std::io::Result<Self> {
         Ok(Self { address: serve(send)? })
     }
+}
+
+/// Requests a number of bytes on a connection to a [`Source`], and reads them.
+pub fn fetch(mut stream: TcpStream, bytes: u64) -> anyhow::Result<()> {
+    stream.set_read_timeout(Some(Duration::from_secs(30)))?;
+    stream.write_all(&bytes.to_be_bytes())?;
+    let (mut buffer, mut left) = (vec![0; 256 << 10], bytes);
+    while left > 0 {
+        let read = stream.read(&mut buffer)?;
+        anyhow::ensure!(read > 0, "the flow ended {left} bytes early");
+        left -= read as u64;
+    }
+    Ok(())
 }
 
 /// Sends back what it receives.

@@ -8,6 +8,7 @@ use parking_lot::Mutex;
 use selvedge_domain::State;
 use selvedge_domain::policy::{self, Context, Explanation, PolicyIndex, Principal, Request, Verdict};
 use selvedge_domain::segment::{Endpoint, SegmentIndex};
+use selvedge_domain::site::SiteIndex;
 use selvedge_domain::state::Table;
 
 use crate::verdicts::Verdicts;
@@ -20,6 +21,8 @@ pub struct Indexes {
     cluster: Option<Arc<[u8]>>,
     /// Segments and zones.
     pub segments: SegmentIndex,
+    /// Workloads at sites.
+    pub sites: SiteIndex,
     /// Policies.
     pub policies: PolicyIndex,
 }
@@ -60,6 +63,7 @@ impl Decider {
             epoch: state.position().epoch,
             cluster: state.stored(Table::Cluster, &[]).cloned(),
             segments: SegmentIndex::build(state),
+            sites: SiteIndex::build(state),
             policies: before.policies.rebuild(state),
         });
         let mut newest = self.newest.lock();

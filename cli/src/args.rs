@@ -7,8 +7,8 @@ use selvedge_proto::identity::Pin;
 
 use crate::api::Read;
 use crate::command::{
-    apply, audit, client, cluster, connector, context, discover, events, explain, health, identity, import, keys,
-    login, policy, receiver, request, revision, revoke, session, suggest,
+    apply, audit, client, cluster, connector, context, discover, events, explain, gateway, health, identity, import,
+    keys, login, policy, receiver, request, revision, revoke, session, suggest,
 };
 #[cfg(feature = "broker")]
 use crate::command::{broker, config};
@@ -99,6 +99,9 @@ pub enum Command {
     /// Enrol and run an app connector; list, move and delete connectors
     #[command(subcommand)]
     Connector(connector::Command),
+    /// Enrol and run a gateway for a site's workloads; list gateways
+    #[command(subcommand)]
+    Gateway(gateway::Command),
     /// Enrol this machine as a client and connect to applications
     #[command(subcommand)]
     Client(client::Command),
@@ -151,7 +154,7 @@ pub enum Command {
     /// Create or list directories, which push users and groups over SCIM
     #[command(subcommand)]
     Directory(keys::Directory),
-    /// Create, list or revoke enrolment secrets for connectors, workloads, devices and brokers
+    /// Create, list or revoke enrolment secrets for connectors, gateways, workloads, devices and brokers
     #[command(subcommand)]
     Key(keys::Key),
     /// Create one-time codes that let users enrol a device
@@ -172,7 +175,7 @@ pub enum Command {
     /// List or close live sessions
     #[command(subcommand)]
     Session(session::Command),
-    /// Revoke a device, workload, connector or broker: void its certificates and cut its sessions
+    /// Revoke a device, workload, connector, gateway or broker: void its certificates and cut its sessions
     Revoke(revoke::Args),
     /// Print a shell completion script
     Completions {

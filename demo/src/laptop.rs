@@ -1,6 +1,7 @@
 //! A user's machine on which `client up` runs.
 
 use std::path::Path;
+use std::time::Duration;
 
 use anyhow::ensure;
 
@@ -24,7 +25,7 @@ impl Laptop {
         let namespace = Namespace::create(&world.dir().join(LAPTOP), "127.0.0.1").await?;
         ensure!(Path::new("/dev/net/tun").exists(), "it needs /dev/net/tun");
         let seat = world.seat(LAPTOP)?;
-        seat.links.iter().try_for_each(|link| namespace.lead_out(link.address()))?;
+        seat.links.iter().try_for_each(|link| namespace.lead_out(link.address(), link.address(), Duration::ZERO))?;
         let log = world.dir().join("logs/laptop.log");
         let mut client = Process::new(LAPTOP, client_arguments(seat, "up"), log).inside(&namespace);
         client.start()?;

@@ -19,6 +19,7 @@ mod process;
 mod provision;
 mod receiver;
 mod show;
+mod site;
 mod tour;
 mod web;
 mod world;
@@ -38,6 +39,7 @@ use control::Request;
 use geography::Region;
 use home::Home;
 use laptop::{LAPTOP, Laptop};
+use site::{REPORTS, Site};
 use world::World;
 
 /// How long to wait after a failure for a signal that may have caused it.
@@ -92,7 +94,7 @@ enum Action {
     },
     /// Run a command, or a shell, on one of the demo's machines (as root)
     Shell {
-        /// Machine: `laptop`, on which `client up` runs
+        /// Machine: `laptop`, on which `client up` runs, or `reports`, a workload behind a gateway
         machine: String,
         /// Command and its arguments (default: your shell)
         #[arg(trailing_var_arg = true, allow_hyphen_values = true)]
@@ -190,7 +192,11 @@ async fn demonstrate(keep: bool) -> anyhow::Result<ExitCode> {
     let mut listeners = show::listeners(&mut world).await?;
     let life = life::start(&mut world).await?;
     let laptop = Laptop::start(&world).await;
-    let machines = [(LAPTOP, laptop.as_ref().map(|laptop| &laptop.namespace))];
+    let site = Site::start(&mut world).await;
+    let machines = [
+        (LAPTOP, laptop.as_ref().map(|laptop| &laptop.namespace)),
+        (REPORTS, site.as_ref().map(|site| &site.workload)),
+    ];
     let status = world.cli.json(&["cluster", "status", "--json"]).await?;
     let leader = status["leader_name"].as_str().unwrap_or(Region::ALL[0].name());
     say(&show::banner(&world, &listeners, &machines, leader, keep));

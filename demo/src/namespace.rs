@@ -51,10 +51,14 @@ impl Namespace {
 
     /// The words in front of a command that runs on this machine.
     pub fn entry(&self) -> Vec<OsString> {
-        let path = |file: &File| format!("/proc/{}/fd/{}", std::process::id(), file.as_raw_fd());
-        ["nsenter".to_owned(), format!("--net={}", path(&self.net)), format!("--mount={}", path(&self.mount))]
+        ["nsenter".to_owned(), format!("--net={}", self.network()), format!("--mount={}", path(&self.mount))]
             .map(OsString::from)
             .to_vec()
+    }
+
+    /// The path of its network namespace.
+    pub fn network(&self) -> String {
+        path(&self.net)
     }
 
     /// Runs a shell script on this machine, and returns its output.
@@ -68,8 +72,8 @@ impl Namespace {
         Ok(said)
     }
 
-    /// Makes a loopback address of the real machine reachable from this one, under the same address.
-    pub fn lead_out(&self, address: SocketAddr) -> anyhow::Result<()> {
+    /// Makes a loopback address of this machine lead to `target` on the real one, with `delay` in each direction.
+    pub fn lead_out(&self, address: SocketAddr, target: SocketAddr, delay: Duration) -> anyhow::Result<()> {
         // A socket stays in the namespace of the thread that created it.
         let listen = || {
             move_into_link_name_space(self.net.as_fd(), Some(LinkNameSpaceType::Network))?;
@@ -77,7 +81,11 @@ impl Namespace {
         };
         let listener = std::thread::scope(|scope| scope.spawn(listen).join()).ok().context("a thread panicked")??;
         listener.set_nonblocking(true)?;
-        Link::start(listener.try_into()?, address, Duration::ZERO)?;
+        Link::start(listener.try_into()?, target, delay)?;
         Ok(())
     }
+}
+
+fn path(file: &File) -> String {
+    format!("/proc/{}/fd/{}", std::process::id(), file.as_raw_fd())
 }

@@ -229,7 +229,8 @@ impl World {
         )
     }
 
-    async fn secret(&self, kind: &str, name: &str, target: &str, uses: usize) -> anyhow::Result<String> {
+    /// Creates an enrolment secret.
+    pub async fn secret(&self, kind: &str, name: &str, target: &str, uses: usize) -> anyhow::Result<String> {
         let uses = uses.to_string();
         let mut create = vec!["key", "create", "--kind", kind, "--name", name, "--uses", &uses, "--json"];
         if !target.is_empty() {
@@ -270,6 +271,7 @@ fn policy_files(receiver: SocketAddr, agent: &Path) -> Vec<(&'static str, String
         ("regions.yaml", regions.join("---\n")),
         ("segments.yaml", segments.join("---\n")),
         ("policies.yaml", policies.join("---\n")),
+        ("site.yaml", super::site::FILE.to_owned()),
         ("posture.yaml", posture_file(agent)),
         ("receiver.yaml", format!("kind: Receiver\nname: siem\naddress: {receiver}\nformat: json\n")),
     ]

@@ -7,6 +7,7 @@ use std::path::Path;
 use super::geography::Region;
 use super::laptop::LAPTOP;
 use super::process::Process;
+use super::site::REPORTS;
 use super::world::World;
 use super::{Machines, apps};
 
@@ -112,11 +113,13 @@ fn write(
     }
     writeln!(text)?;
     for (name, machine) in machines {
+        let what = match *name {
+            LAPTOP => "a machine of `allowed` on which private names work in every program",
+            _ => "a workload without our software, behind the gateway `vpc-1` of the site `vpc`",
+        };
         match machine {
-            Ok(_) => {
-                writeln!(text, "  `{name}` is a machine of `allowed` on which private names work in every program")?
-            }
-            Err(error) => writeln!(text, "  this demo has no `{name}`, because {error}")?,
+            Ok(_) => writeln!(text, "  `{name}` is {what}")?,
+            Err(error) => writeln!(text, "  `{name}`, {what}, is left out because {error}")?,
         }
     }
     for (usual, instead) in world.ports.replaced() {
@@ -135,6 +138,9 @@ fn write(
     if has(LAPTOP) {
         writeln!(text, "  {binary} demo shell {LAPTOP} curl -sS {}:{}", apps::CRM.0, apps::CRM.1)?;
         writeln!(text, "  {binary} demo shell {LAPTOP} selvedge client ping {}", apps::CRM.0)?;
+    }
+    if has(REPORTS) {
+        writeln!(text, "  {binary} demo shell {REPORTS} curl -sS {}:{}", apps::CRM.0, apps::CRM.1)?;
     }
     let home = shown(world.cli.home());
     let web = world.brokers.first().map(|broker| broker.web.to_string()).unwrap_or_default();

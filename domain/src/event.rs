@@ -27,7 +27,7 @@ pub struct Envelope {
     /// What happened.
     #[prost(
         oneof = "Event",
-        tags = "16, 17, 18, 19, 20, 21, 22, 23, 24, 25, 26, 27, 28, 29, 30, 31, 32, 33, 34, 35, 36, 37, 38, 39, 40, 41, 42, 43, 44, 45, 46, 47, 48, 49"
+        tags = "16, 17, 18, 19, 20, 21, 22, 23, 24, 25, 26, 27, 28, 29, 30, 31, 32, 33, 34, 35, 36, 37, 38, 39, 40, 41, 42, 43, 44, 45, 46, 47, 48, 49, 50, 51, 52"
     )]
     pub event: Option<Event>,
 }
@@ -144,6 +144,15 @@ pub enum Event {
     /// The IPv4 address of a private name.
     #[prost(message, tag = "49")]
     AddressPut(rows::Address),
+    /// A site.
+    #[prost(message, tag = "50")]
+    SitePut(rows::Site),
+    /// The site and addresses of a workload.
+    #[prost(message, tag = "51")]
+    PlacementPut(rows::Placement),
+    /// A gateway.
+    #[prost(message, tag = "52")]
+    GatewayPut(rows::Gateway),
 }
 
 /// An object was deleted.
@@ -253,6 +262,9 @@ impl Event {
             Self::DeviceFactsPut(_) => "device_facts.put",
             Self::AccessRequestPut(_) => "access_request.put",
             Self::AddressPut(_) => "address.put",
+            Self::SitePut(_) => "site.put",
+            Self::PlacementPut(_) => "placement.put",
+            Self::GatewayPut(_) => "gateway.put",
         }
     }
 }

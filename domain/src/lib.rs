@@ -22,6 +22,7 @@ pub mod prune;
 pub mod rows;
 pub mod segment;
 mod sha256;
+pub mod site;
 pub mod spec;
 pub mod state;
 pub mod usage;

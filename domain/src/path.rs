@@ -141,7 +141,7 @@ pub struct Question {
 }
 
 /// The chosen path, with all candidates.
-#[derive(Clone, Debug, PartialEq, Serialize, Deserialize, ToSchema)]
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, ToSchema)]
 pub struct Choice {
     /// The pair that carries the session.
     pub chosen: Option<Pair>,

@@ -6,6 +6,7 @@
 //! rejected.
 //!
 //! **Invariant:** if the most specific segment is exclusive, no less specific one matches, even if it lacks the port.
+//! **Invariant:** an endpoint matches private segments or those on the internet, never both.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
@@ -62,6 +63,8 @@ pub struct Matched {
     pub groups: Vec<Id>,
     /// Connector groups that serve it.
     pub connector_groups: Vec<Id>,
+    /// It is on the internet, so the action is `egress`.
+    pub internet: bool,
 }
 
 /// A segment that has the host, and whether it matched.
@@ -87,7 +90,7 @@ pub enum Fate {
     Matched,
     /// It does not have the port.
     LacksPort,
-    /// Hidden by a more specific, exclusive segment.
+    /// Hidden by a more specific segment that is exclusive, or of the other kind.
     Hidden,
 }
 
@@ -113,6 +116,7 @@ struct Entry {
     inclusive: bool,
     groups: Vec<Id>,
     connector_groups: Vec<Id>,
+    internet: bool,
 }
 
 impl Entry {
@@ -158,6 +162,7 @@ impl SegmentIndex {
             inclusive: segment.inclusive,
             groups: segment.groups,
             connector_groups: segment.connector_groups,
+            internet: segment.internet,
         });
     }
 
@@ -195,6 +200,7 @@ impl SegmentIndex {
                     by: step.by,
                     groups: entry.groups.clone(),
                     connector_groups: entry.connector_groups.clone(),
+                    internet: entry.internet,
                 }
             })
             .collect()
@@ -225,7 +231,7 @@ impl SegmentIndex {
     fn walk(&self, endpoint: &Endpoint) -> Vec<Step> {
         let mut steps = Vec::new();
         let mut seen = BTreeSet::new();
-        let mut ended = false;
+        let (mut ended, mut internet) = (false, None);
         for (depth, (by, level)) in self.levels(&endpoint.host).into_iter().enumerate() {
             // A segment counts only at its most specific level.
             let level: Vec<usize> = level.iter().copied().filter(|&at| seen.insert(at)).collect();
@@ -237,7 +243,10 @@ impl SegmentIndex {
             steps.extend(level.into_iter().map(|at| {
                 let fate = match has_port(at) {
                     _ if ended => Fate::Hidden,
-                    true => Fate::Matched,
+                    true if *internet.get_or_insert(self.segments[at].internet) == self.segments[at].internet => {
+                        Fate::Matched
+                    }
+                    true => Fate::Hidden,
                     false => Fate::LacksPort,
                 };
                 Step { at, by: by.clone(), fate }
@@ -538,7 +547,7 @@ mod tests {
     #[test]
     fn a_zone_contains_its_domain_and_everything_below() {
         let mut index = SegmentIndex::default();
-        index.zones.insert("corp.example".into());
+        index.zones.insert("corp.example".into(), false);
         for (host, inside) in [
             ("corp.example", true),
             ("a.b.corp.example", true),

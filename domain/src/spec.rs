@@ -7,6 +7,7 @@ mod directory;
 mod posture;
 mod receiver;
 mod rule;
+mod site;
 
 use std::marker::PhantomData;
 
@@ -18,7 +19,8 @@ use crate::name::Pattern;
 pub use directory::{Directory, Enrolling, LOGIN_LIFE_S_DEFAULT, UserAttribute};
 pub use posture::{Accepted, CLIENT, Posture, RequiredCertificate, RequiredFile};
 pub use receiver::{Filter, Format, Framing, Hec, HecKind, Lss, Protocol, Receiver, Sasl, SecretText};
-pub use rule::{Conditions, Expected, Hours, Rule};
+pub use rule::{Action, Conditions, Expected, Hours, Rule};
+pub use site::{Site, Workload};
 
 /// One configuration object, tagged by `kind`.
 #[derive(Clone, PartialEq, Serialize, Deserialize, ToSchema, prost::Oneof)]
@@ -53,6 +55,12 @@ pub enum Object {
     /// A group of users that no directory has.
     #[prost(message, tag = "10")]
     Group(Group),
+    /// A site.
+    #[prost(message, tag = "11")]
+    Site(Site),
+    /// A workload behind a site's gateways.
+    #[prost(message, tag = "12")]
+    Workload(Workload),
 }
 
 impl Object {
@@ -80,6 +88,8 @@ impl Object {
             Self::Directory(o) => (Kind::Directory, &o.name),
             Self::Posture(o) => (Kind::Posture, &o.name),
             Self::Group(o) => (Kind::Group, &o.name),
+            Self::Site(o) => (Kind::Site, &o.name),
+            Self::Workload(o) => (Kind::Workload, &o.name),
         };
         Key { kind, name: name.clone() }
     }
@@ -126,6 +136,10 @@ pub enum Kind {
     Posture = 9,
     /// A group of users that no directory has.
     Group = 10,
+    /// A site.
+    Site = 11,
+    /// A workload behind a site's gateways.
+    Workload = 12,
 }
 
 /// Identifies an object.
@@ -226,7 +240,8 @@ pub struct Segment {
     #[serde(default)]
     #[prost(bool, tag = "6")]
     pub inclusive: bool,
-    /// Names of the connector groups that reach it.
+    /// Names of the connector groups that reach it. Optional with `internet`: traffic then leaves from the gateway.
+    #[serde(default)]
     #[prost(string, repeated, tag = "7")]
     pub connector_groups: Vec<String>,
     /// Names of the segment groups that it belongs to.
@@ -250,6 +265,10 @@ pub struct Segment {
     #[serde(default, skip_serializing_if = "is_default")]
     #[prost(string, repeated, tag = "12")]
     pub owners: Vec<String>,
+    /// These are destinations on the internet: only policies with the action `egress` permit them.
+    #[serde(default, skip_serializing_if = "is_default")]
+    #[prost(bool, tag = "13")]
+    pub internet: bool,
 }
 
 /// When connectors check that the applications of a segment respond. An application that is not checked counts as

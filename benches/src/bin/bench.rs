@@ -106,17 +106,7 @@ fn measured(pid: u32, address: SocketAddr) -> anyhow::Result<(f64, f64)> {
 
 /// Fetches the given number of bytes.
 fn flow(address: SocketAddr, bytes: u64) -> anyhow::Result<()> {
-    let mut stream = TcpStream::connect(address)?;
-    stream.set_read_timeout(Some(Duration::from_secs(30)))?;
-    stream.write_all(&bytes.to_be_bytes())?;
-    let mut buffer = vec![0; 256 << 10];
-    let mut left = bytes;
-    while left > 0 {
-        let read = stream.read(&mut buffer)?;
-        ensure!(read > 0, "the flow ended {left} bytes early");
-        left -= read as u64;
-    }
-    Ok(())
+    source::fetch(TcpStream::connect(address)?, bytes)
 }
 
 fn first_byte(address: SocketAddr) -> anyhow::Result<Duration> {

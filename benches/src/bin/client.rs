@@ -17,7 +17,6 @@ mod source;
 #[allow(dead_code, reason = "the tests use the rest")]
 mod world;
 
-use std::io::{Read as _, Write as _};
 use std::net::{IpAddr, SocketAddr, TcpStream, UdpSocket};
 use std::time::{Duration, Instant};
 
@@ -86,15 +85,7 @@ fn main() -> anyhow::Result<()> {
 /// Fetches the given number of bytes, and returns GiB per second.
 fn flow(address: SocketAddr, bytes: u64) -> anyhow::Result<f64> {
     let begun = Instant::now();
-    let mut stream = TcpStream::connect(address)?;
-    stream.set_read_timeout(Some(Duration::from_secs(30)))?;
-    stream.write_all(&bytes.to_be_bytes())?;
-    let (mut buffer, mut left) = (vec![0; 256 << 10], bytes);
-    while left > 0 {
-        let read = stream.read(&mut buffer)?;
-        ensure!(read > 0, "the flow ended {left} bytes early");
-        left -= read as u64;
-    }
+    source::fetch(TcpStream::connect(address)?, bytes)?;
     Ok(bytes as f64 / f64::from(1 << 30) / begun.elapsed().as_secs_f64())
 }
 

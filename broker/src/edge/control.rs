@@ -17,11 +17,11 @@ use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Request, Response, Status, Streaming};
 
-use super::ends::{CONTROL_QUEUE_MAX, End, Refused};
+use super::ends::{CONTROL_QUEUE_MAX, End, GATEWAY_QUEUE_MAX, Refused};
 use super::limits::HELLO_TIMEOUT;
 use super::standing::{Caller, Login};
 use super::stream::Attached;
-use super::{Edge, dial, metrics, opens, posture, push, query, resolve, told};
+use super::{Edge, dial, egress, metrics, opens, posture, push, query, resolve, told};
 use crate::audit::clipped;
 
 /// Supported versions of the control protocol.
@@ -50,7 +50,8 @@ impl control_server::Control for ControlService {
         let attached = attached.ok_or_else(|| Status::unauthenticated("not an edge connection"))?;
         let subject = attached.subject.map_err(|unfit| Status::permission_denied(unfit.as_str()))?;
         attached.asked.cancel();
-        let (out, sent) = mpsc::channel(CONTROL_QUEUE_MAX);
+        let is_gateway = attached.peer.id.kind() == Kind::Gateway;
+        let (out, sent) = mpsc::channel(if is_gateway { GATEWAY_QUEUE_MAX } else { CONTROL_QUEUE_MAX });
         tokio::spawn(serve(self.0.clone(), attached, subject, request.into_inner(), out));
         Ok(Response::new(ReceiverStream::new(sent)))
     }
@@ -107,7 +108,7 @@ async fn greet(
     };
     let (login, grant) = login.unzip();
     let country = edge.countries.load().of(attached.source.ip());
-    let caller = Caller::new(&attached.peer, subject, login, attached.source.ip());
+    let caller = Caller::new(&state, &attached.peer, subject, login, attached.source.ip());
     // Earlier clients do not report it.
     let platform = Some(clipped(&hello.platform)).filter(|platform| !platform.is_empty());
     let caller = caller.map(|caller| Caller { country, platform, ..caller });
@@ -254,7 +255,8 @@ async fn run(edge: &Arc<Edge>, end: &Arc<End>, link: &Link, incoming: &mut Strea
 
 /// Handles a message from an end. Nothing here waits: slow work runs in a task of its own.
 fn take(edge: &Arc<Edge>, end: &Arc<End>, message: In) {
-    let is_connector = end.kind() == Kind::Connector;
+    let (is_connector, is_gateway) = (end.kind() == Kind::Connector, end.kind() == Kind::Gateway);
+    let is_caller = matches!(end.kind(), Kind::Client | Kind::Workload | Kind::Gateway);
     match message {
         In::Hello(_) => end.close("second_hello"),
         In::Ping(Ping { nonce }) => {
@@ -268,18 +270,19 @@ fn take(edge: &Arc<Edge>, end: &Arc<End>, message: In) {
         }
         In::Health(health) if is_connector => edge.routing.health(end.subject, &health),
         In::DialAnswer(answer) if is_connector => edge.dials.answered(end.subject, &answer),
-        In::CutDone(done) if is_connector => edge.dials.cut_done(end.subject, &done.session),
+        In::CutDone(done) if is_connector || is_gateway => edge.dials.cut_done(end.subject, &done.session),
         In::TicketsWanted(_) if is_connector => end.send_tickets(edge.tickets.mint_parking(end.key)),
         In::TicketsWanted(_) => end.send_tickets(edge.tickets.mint(end.key)),
-        In::Resolve(ask) if !is_connector => {
+        In::Resolve(ask) if is_caller => {
             tokio::spawn(resolve::resolve(edge.clone(), end.clone(), ask));
         }
-        In::Query(ask) if !is_connector => {
+        In::Query(ask) if is_caller => {
             tokio::spawn(query::answer(edge.clone(), end.clone(), ask));
         }
         In::QueryAnswer(answer) if is_connector => edge.queries.answered(end.subject, answer),
-        In::Open(open) if !is_connector => opens::open(edge, end, open),
-        In::Why(ask) if !is_connector => {
+        In::Open(open) if is_caller => opens::open(edge, end, open),
+        In::Egress(ask) if is_gateway => egress::ask(edge, end, ask),
+        In::Why(ask) if is_caller => {
             tokio::spawn(resolve::explain(edge.clone(), end.clone(), ask));
         }
         In::Posture(signed) if end.kind() == Kind::Client => posture::take(edge, end, signed),
@@ -290,7 +293,10 @@ fn take(edge: &Arc<Edge>, end: &Arc<End>, message: In) {
                 "an end reported the end of a session"
             );
             let session = dial::session_id(&ended.session).and_then(|id| edge.sessions.find(id));
-            if let Some(session) = session.filter(|session| is_connector && session.connector() == Some(end.subject)) {
+            if let Some(session) = session.filter(|session| session.connector() == Some(end.subject)) {
+                if is_gateway {
+                    session.counters.report(ended.up_bytes, ended.down_bytes);
+                }
                 // Only the first report counts.
                 let _ = session.ended.set(SessionCode::from_wire(ended.code as i32));
             }
@@ -305,6 +311,7 @@ fn take(edge: &Arc<Edge>, end: &Arc<End>, message: In) {
         | In::Query(_)
         | In::QueryAnswer(_)
         | In::Open(_)
+        | In::Egress(_)
         | In::Why(_)
         | In::Posture(_) => {
             end.close("wrong_role");
@@ -362,7 +369,9 @@ async fn renew(edge: &Edge, end: &End, csr: &[u8]) -> Result<(Vec<Vec<u8>>, Vec<
     let of = match end.kind() {
         Kind::Client => Subject::Device(end.subject),
         Kind::Workload => Subject::Workload(end.subject),
-        _ => Subject::Connector(end.subject),
+        Kind::Connector => Subject::Connector(end.subject),
+        Kind::Gateway => Subject::Gateway(end.subject),
+        other => return Err(format!("a {other} cannot renew its certificate here")),
     };
     edge.ground.propose(issued.command(of)).await?;
     let grant = match end.login_grant() {

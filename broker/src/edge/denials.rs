@@ -98,6 +98,8 @@ mod tests {
 
     fn begin() -> Denials {
         let party = Party {
+            site: String::new(),
+            address: String::new(),
             initiator: Initiator::Person,
             principal: "user/1-1".to_owned(),
             name: "ann".to_owned(),

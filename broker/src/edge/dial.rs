@@ -11,6 +11,7 @@ use selvedge_proto::control::from_broker::Message as Out;
 use selvedge_proto::control::{Cut, Dial, DialAnswer};
 use selvedge_proto::frame::SessionCode;
 use selvedge_proto::hello::Ticket;
+use selvedge_proto::identity::Kind;
 use selvedge_proto::relay::{CutRequest, DialRequest};
 use tokio::sync::oneshot;
 use tokio::time::{Instant, sleep_until, timeout};
@@ -251,7 +252,9 @@ pub(super) fn abandon(edge: &Arc<Edge>, session: &Session, connector: Id, code: 
 /// Cuts a session at its connector; true once the connector has confirmed that it forwards nothing more.
 pub(super) async fn cut(edge: &Edge, connector: Id, session: u128, code: SessionCode) -> bool {
     let message = Cut { session: session.to_be_bytes().to_vec(), code: code as u32, reason: String::new() };
-    match edge.routing.via(connector) {
+    // A gateway's session is at the broker that it asked.
+    let is_gateway = edge.ends.connector(connector).is_some_and(|end| end.kind() == Kind::Gateway);
+    match if is_gateway { Some(Via::Here) } else { edge.routing.via(connector) } {
         Some(Via::Here) => cut_here(edge, connector, message).await,
         Some(Via::Broker(node)) => match edge.ground.relay(node) {
             Some(mut relay) => {

@@ -24,6 +24,8 @@ use super::{metrics, opens};
 
 /// Maximum number of queued messages per control stream; when the queue is full, the stream is closed.
 pub const CONTROL_QUEUE_MAX: usize = 256;
+/// The same for gateways, one of which may be told to cut all its sessions at once.
+pub(super) const GATEWAY_QUEUE_MAX: usize = 65_536;
 /// Maximum number of undecided `Open`s per control stream; further ones are `busy`.
 pub const OPENS_IN_FLIGHT_MAX: usize = 256;
 
@@ -50,8 +52,8 @@ pub(super) struct End {
     /// What it says about its build.
     pub(super) build: OnceLock<String>,
     pub(super) in_flight: Arc<Semaphore>,
-    pub(super) opens: Mutex<Bucket>,
-    pub(super) resolves: Mutex<Bucket>,
+    pub(super) opens: Buckets,
+    pub(super) resolves: Buckets,
     why: OnceLock<&'static str>,
     out: mpsc::Sender<Result<FromBroker, Status>>,
 }
@@ -82,8 +84,8 @@ impl End {
             stale: Notify::new(),
             build: OnceLock::new(),
             in_flight: Arc::new(Semaphore::new(OPENS_IN_FLIGHT_MAX)),
-            opens: Mutex::new(Bucket::full()),
-            resolves: Mutex::new(Bucket::full()),
+            opens: Buckets::default(),
+            resolves: Buckets::default(),
             why: OnceLock::new(),
             out,
         })
@@ -183,6 +185,7 @@ type Slot = (String, Option<[u8; 32]>);
 pub(super) struct Ends {
     next_key: AtomicU64,
     attached: RwLock<BTreeMap<Slot, Arc<End>>>,
+    /// Ends that reach applications: connectors, and gateways for the internet.
     connectors: RwLock<BTreeMap<Id, Arc<End>>>,
 }
 
@@ -210,7 +213,7 @@ impl Ends {
             return Err(Refused::Older);
         }
         let replaced = attached.insert(end.slot(), end.clone());
-        if end.kind() == Kind::Connector {
+        if matches!(end.kind(), Kind::Connector | Kind::Gateway) {
             self.connectors.write().insert(end.subject, end.clone());
         }
         drop(attached);
@@ -256,6 +259,19 @@ impl Ends {
 
     pub(super) fn all(&self) -> Vec<Arc<End>> {
         self.attached.read().values().cloned().collect()
+    }
+}
+
+/// A rate limit for each of those whom an end speaks for.
+#[derive(Default)]
+pub(super) struct Buckets(Mutex<BTreeMap<Id, Bucket>>);
+
+impl Buckets {
+    /// Takes a token, or says how long to wait for one.
+    pub(super) fn take(&self, account: Id, now: Instant, per_second: u32) -> Result<(), Duration> {
+        let mut buckets = self.0.lock();
+        let bucket = buckets.entry(account).or_insert_with(Bucket::full);
+        if bucket.take(now, per_second) { Ok(()) } else { Err(bucket.wait(per_second)) }
     }
 }
 

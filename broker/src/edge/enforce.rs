@@ -8,7 +8,7 @@ use std::time::Duration;
 use selvedge_cluster::{Confirmation, Enforcer};
 use selvedge_domain::event::{Deleted, Envelope, Event};
 use selvedge_domain::policy::Principal;
-use selvedge_domain::rows::{Connector, User};
+use selvedge_domain::rows::{Connector, Gateway, User};
 use selvedge_domain::state::{IndexKey, Table};
 use selvedge_domain::{Id, State};
 use selvedge_proto::frame::SessionCode;
@@ -156,7 +156,8 @@ impl Edge {
     /// connector was revoked: its confirmation would mean nothing, and it has been cut off itself.
     fn confirmed(self: &Arc<Self>, session: &Arc<Session>, state: &State) -> Option<JoinHandle<()>> {
         let connector = session.connector()?;
-        state.by_id::<Connector>(connector).filter(|row| !row.revoked)?;
+        let revoked = state.by_id::<Connector>(connector).map(|row| row.revoked);
+        revoked.or_else(|| state.by_id::<Gateway>(connector).map(|row| row.revoked)).filter(|revoked| !revoked)?;
         let owing = self.owed.enter(connector, boottime_ms() + self.ground.lease_left_ms());
         let fence = Duration::from_millis(self.ground.lease_told_over_ms());
         let (edge, session) = (self.clone(), session.clone());
@@ -208,6 +209,8 @@ impl<'a> Found<'a> {
             | Event::ZonePut(_)
             | Event::ConnectorGroupPut(_)
             | Event::PosturePut(_)
+            | Event::SitePut(_)
+            | Event::PlacementPut(_)
             | Event::ClusterPut(_) => self.touched.all = true,
             Event::UserPut(user) => self.user(user.id()),
             Event::MembersChanged(changed) => {
@@ -223,6 +226,7 @@ impl<'a> Found<'a> {
                 self.touched.principals.insert(Principal::Workload(workload.id()));
                 self.presenter(Kind::Workload, workload.id());
             }
+            Event::GatewayPut(gateway) => self.presenter(Kind::Gateway, gateway.id()),
             Event::ConnectorPut(connector) => {
                 self.ends = true;
                 self.touched.connectors.insert(connector.id());

@@ -1,7 +1,7 @@
 //! Evaluates a session against a state: the same checks at its `Open`, after a change, and when its verdict expires.
 
 use selvedge_domain::policy::{Context, Reason, Verdict};
-use selvedge_domain::rows::{Connector, Segment};
+use selvedge_domain::rows::{Connector, Gateway, Segment};
 use selvedge_domain::segment::Endpoint;
 use selvedge_domain::{Id, State};
 use selvedge_proto::frame::SessionCode;
@@ -38,6 +38,9 @@ impl Edge {
             return Err(Refusal::Removed);
         }
         session.caller.check(state, self.ground.now_ms()).map_err(Refusal::Caller)?;
+        if !session.caller.is_in_place(&self.decider.indexes(state)) {
+            return Err(Refusal::Caller(SessionCode::PolicyChanged));
+        }
         let verdict = self.decide(state, &session.caller, &session.endpoint, session.program.clone())?;
         session.is_good(verdict.good_until_ms.min(session.caller.good_until_ms(state)), state.position());
         Ok(verdict)
@@ -118,8 +121,9 @@ impl Edge {
 impl Edge {
     /// The circumstances of a device's user or of a workload who is connected to this broker.
     pub fn circumstances(&self, state: &State, end: Id) -> Option<Context> {
-        let id = |kind| SpiffeId::new(self.anchors.trust_domain(), kind, &end.to_string()).ok();
-        let ids = [Kind::Client, Kind::Workload].into_iter().filter_map(id);
+        let id = |(kind, id): (Kind, Id)| SpiffeId::new(self.anchors.trust_domain(), kind, &id.to_string()).ok();
+        let gateways = state.gateways_of(end).into_iter().map(|gateway| (Kind::Gateway, gateway.id()));
+        let ids = [(Kind::Client, end), (Kind::Workload, end)].into_iter().chain(gateways).filter_map(id);
         let mut attached = ids.flat_map(|id| self.ends.of(&id));
         let caller = attached.find_map(|attached| attached.caller.clone())?;
         Some(caller.context(state, self.ground.now_ms(), &self.region, None))
@@ -132,7 +136,8 @@ impl Edge {
         let ends = |session: &Session| {
             let context = session.caller.context(after, now_ms, &self.region, session.program.clone());
             let verdict = decider.decide(after, session.caller.principal, &session.endpoint, &context);
-            !verdict.allowed || carrier(session, &verdict, after).is_err()
+            let is_in_place = session.caller.is_in_place(&decider.indexes(after));
+            !verdict.allowed || !is_in_place || carrier(session, &verdict, after).is_err()
         };
         self.sessions.all().iter().filter(|session| ends(session)).count()
     }
@@ -145,10 +150,13 @@ fn carrier(session: &Session, verdict: &Verdict, state: &State) -> Result<(), Se
         let is_same = session.segment().is_none_or(|before| verdict.segment == Some(before));
         return if is_same { Ok(()) } else { Err(SessionCode::PolicyChanged) };
     };
-    let connector: Option<Connector> = state.by_id(connector);
-    let connector = connector.filter(|row| !row.revoked).ok_or(SessionCode::Revoked)?;
     let groups = verdict.segment.and_then(|id| state.by_id::<Segment>(id)).map(|row| row.connector_groups);
-    let is_served = serves(connector.group, groups.as_deref().unwrap_or_default());
+    let is_served = if state.by_id::<Gateway>(connector).is_some() {
+        groups.is_some_and(|groups| groups.is_empty())
+    } else {
+        let connector = state.by_id::<Connector>(connector).filter(|row| !row.revoked).ok_or(SessionCode::Revoked)?;
+        serves(connector.group, groups.as_deref().unwrap_or_default())
+    };
     if is_served { Ok(()) } else { Err(SessionCode::PolicyChanged) }
 }
 

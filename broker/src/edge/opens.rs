@@ -9,12 +9,13 @@ use std::time::Instant;
 use selvedge_domain::name::Host;
 use selvedge_domain::path::{Choice, Fate};
 use selvedge_domain::policy::{Reason, Verdict};
-use selvedge_domain::rows::{Connector, Segment, Transport};
+use selvedge_domain::rows::{Connector, Gateway, Segment, Transport};
 use selvedge_domain::segment::{Endpoint, transport_name};
 use selvedge_domain::{Id, State};
 use selvedge_proto::control::Open;
 use selvedge_proto::frame::SessionCode;
 use selvedge_proto::hello::Ticket;
+use tokio::sync::OwnedSemaphorePermit;
 use tracing::Instrument as _;
 
 use super::approval::{self, Unapproved};
@@ -24,10 +25,10 @@ use super::ends::End;
 use super::judge::Refusal;
 use super::limits::REFUSAL_FLOOR;
 use super::posture::Lacking;
-use super::sessions::Session;
+use super::sessions::{Entered, Session};
 use super::standing::Caller;
 use super::{Edge, metrics, random_u128, trace};
-use crate::audit::{self, About, Denials, Denied, NameUnknown, Record, SessionOpen, clipped};
+use crate::audit::{self, About, Appended, Denials, Denied, NameUnknown, Record, SessionOpen, clipped};
 
 /// Minimum retry delay for a caller that is told `busy`.
 const BUSY_RETRY_MS: u64 = 1_000;
@@ -41,22 +42,17 @@ const REASON_UNAVAILABLE: &str = "unavailable";
 /// Decides an `Open` in a task of its own.
 pub(super) fn open(edge: &Arc<Edge>, end: &Arc<End>, open: Open) {
     let begun = Instant::now();
-    let Ok(permit) = end.in_flight.clone().try_acquire_owned() else {
-        metrics::limited("opens_in_flight");
-        return busy(edge, end, &open, BUSY_RETRY_MS);
+    let caller = edge.caller(end, &open.source);
+    let permit = match within_limits(edge, end, caller.as_ref(), begun) {
+        Ok(permit) => permit,
+        Err(refused) => return busy(edge, end, &open, refused),
     };
-    let per_second = edge.limits().opens_per_second;
-    if !end.opens.lock().take(begun, per_second) {
-        metrics::limited("opens");
-        let wait_ms = end.opens.lock().wait(per_second).as_millis() as u64;
-        return busy(edge, end, &open, wait_ms.max(1));
-    }
     let (edge, end) = (edge.clone(), end.clone());
     let span = tracing::info_span!("session", session = tracing::field::Empty, code = tracing::field::Empty);
     let traceparent = trace::accept(&open.traceparent);
     trace::follow(&span, &traceparent);
     let attempt = async move {
-        let admitted = admit(&edge, &end, &open, traceparent, begun).await;
+        let admitted = admit(&edge, &end, caller, &open, traceparent, begun).await;
         // The `Open` is decided; its session no longer counts as in flight.
         drop(permit);
         // A ticket was used: mint a replacement, so that the client keeps its number of unused ones.
@@ -72,11 +68,29 @@ pub(super) fn open(edge: &Arc<Edge>, end: &Arc<End>, open: Open) {
     tokio::spawn(attempt.instrument(span));
 }
 
+/// Counts a request against the limits of its end and its caller, until the permit is dropped.
+pub(super) fn within_limits(
+    edge: &Edge,
+    end: &End,
+    caller: Option<&Caller>,
+    now: Instant,
+) -> Result<OwnedSemaphorePermit, Refused> {
+    let permit = end.in_flight.clone().try_acquire_owned().map_err(|_| {
+        metrics::limited("opens_in_flight");
+        Refused::busy()
+    })?;
+    end.opens.take(edge.account(caller), now, edge.limits().opens_per_second).map_err(|wait| {
+        metrics::limited("opens");
+        Refused { retry_after_ms: (wait.as_millis() as u64).max(1), ..Refused::busy() }
+    })?;
+    Ok(permit)
+}
+
 /// Refuses an `Open` that may be repeated later. Replaces its ticket, because the hop that carries it may be on its way.
-fn busy(edge: &Arc<Edge>, end: &Arc<End>, open: &Open, retry_after_ms: u64) {
+fn busy(edge: &Arc<Edge>, end: &Arc<End>, open: &Open, refused: Refused) {
     drop(Ticket::from_bytes(&open.ticket).and_then(|ticket| edge.tickets.expect(end.key, &ticket)));
     end.send_tickets(edge.tickets.mint(end.key));
-    end.refuse(open, Refused { retry_after_ms, ..Refused::caller(SessionCode::Busy) });
+    end.refuse(open, refused);
 }
 
 /// The refusal that the caller is sent.
@@ -101,6 +115,7 @@ impl Refused {
 async fn admit(
     edge: &Arc<Edge>,
     end: &Arc<End>,
+    caller: Option<Caller>,
     open: &Open,
     traceparent: String,
     begun: Instant,
@@ -109,16 +124,52 @@ async fn admit(
     let hop = ticket.and_then(|ticket| edge.tickets.expect(end.key, &ticket));
     let hop = hop.ok_or_else(|| Refused::caller(SessionCode::ProtocolError))?;
     takes_sessions(edge)?;
-    let caller = end.caller.clone().ok_or_else(|| Refused::caller(SessionCode::Reauthenticate))?;
-    let denial = random_u128().ok_or_else(Refused::busy)?;
-    let denial = Denial { edge, caller: &caller, open, trace: trace::trace_id(&traceparent), id: denial, begun };
+    let caller = caller.ok_or_else(|| Refused::caller(SessionCode::Reauthenticate))?;
+    let denial = Denial::new(edge, &caller, open, &traceparent, begun)?;
+    let Judged { entered, state, verdict, segment } = judge(&denial, traceparent).await?;
+    let session = entered.session.clone();
+    let presenter = caller.peer.id.to_string();
+    edge.say_own();
+    let choice = tracing::debug_span!("path").in_scope(|| {
+        edge.routing.candidates(&state, segment.id(), &session.endpoint, Some(&presenter), session.id as u64)
+    });
+    let Some(chosen) = choice.chosen else {
+        // The broker may have begun to drain, or lost its lease, since the first check.
+        takes_sessions(edge)?;
+        if edge.is_warming(&state) {
+            return Err(Refused::caller(SessionCode::Stale));
+        }
+        return Err(denial.unavailable(&state, &verdict).await);
+    };
+    edge.sessions.set_connector(&session, chosen.connector);
+    tracing::debug!(
+        host = %session.endpoint.host,
+        port = session.endpoint.port,
+        connector = %chosen.connector,
+        segment = segment.name,
+        "session admitted"
+    );
+    let about = about(&session, &state, &verdict, &segment);
+    let record = record_open(edge, &session, &state, &verdict, &about, &choice)?;
+    Ok(Admitted { entered, hop, choice, segment, about, record, begun })
+}
+
+/// A session that policy allows.
+pub(super) struct Judged {
+    pub(super) entered: Entered,
+    pub(super) state: Arc<State>,
+    pub(super) verdict: Verdict,
+    pub(super) segment: Segment,
+}
+
+/// Enters a session for a request and evaluates it. A refusal is recorded.
+pub(super) async fn judge(denial: &Denial<'_>, traceparent: String) -> Result<Judged, Refused> {
+    let Denial { edge, caller, open, .. } = *denial;
     let Some(endpoint) = endpoint_of(open) else {
         return Err(denial.no_such_name().await);
     };
-
-    let program = program_of(open);
     let id = random_u128().ok_or_else(Refused::busy)?;
-    let session = Session::new(id, caller.clone(), endpoint, program, edge.ground.now_ms(), traceparent);
+    let session = Session::new(id, caller.clone(), endpoint, program_of(open), edge.ground.now_ms(), traceparent);
     tracing::Span::current().record("session", session.name());
     let Some(entered) = edge.sessions.enter(&session, edge.limits()) else {
         metrics::limited("sessions");
@@ -139,43 +190,33 @@ async fn admit(
     let segment = verdict.segment.and_then(|id| state.by_id::<Segment>(id));
     let Some(segment) = segment else { return Err(denial.by_policy(&state, &verdict).await) };
     session.set_segment(segment.id());
-    let presenter = caller.peer.id.to_string();
-    edge.say_own();
-    let choice = tracing::debug_span!("path")
-        .in_scope(|| edge.routing.candidates(&state, segment.id(), &session.endpoint, Some(&presenter), id as u64));
-    let Some(chosen) = choice.chosen else {
-        // The broker may have begun to drain, or lost its lease, since the first check.
-        takes_sessions(edge)?;
-        if edge.is_warming(&state) {
-            return Err(Refused::caller(SessionCode::Stale));
-        }
-        return Err(denial.unavailable(&state, &verdict).await);
-    };
-    edge.sessions.set_connector(&session, chosen.connector);
-    tracing::debug!(
-        host = %session.endpoint.host,
-        port = session.endpoint.port,
-        connector = %chosen.connector,
-        segment = segment.name,
-        "session admitted"
-    );
-    let about = about(&session, &state, &verdict, &segment, &choice);
+    Ok(Judged { entered, state, verdict, segment })
+}
+
+/// Records that a session was admitted.
+pub(super) fn record_open(
+    edge: &Edge,
+    session: &Session,
+    state: &State,
+    verdict: &Verdict,
+    about: &About,
+    choice: &Choice,
+) -> Result<Appended, Refused> {
     let record = SessionOpen {
         session: session.name(),
         about: about.clone(),
         position: state.position(),
         revision: verdict.revision,
-        simulated: simulated(&verdict),
-        candidates: candidates(&choice),
+        simulated: simulated(verdict),
+        candidates: candidates(choice),
         decided_ms: verdict.at_ms,
-        inputs: edge.inputs(&state, &caller, session.program.clone(), verdict.at_ms),
+        inputs: edge.inputs(state, &session.caller, session.program.clone(), verdict.at_ms),
     };
-    let record = edge.audit.append(&Record::SessionOpen(Box::new(record))).map_err(|_| Refused::busy())?;
-    Ok(Admitted { entered, hop, choice, segment, about, record, begun })
+    edge.audit.append(&Record::SessionOpen(Box::new(record))).map_err(|_| Refused::busy())
 }
 
 /// Refuses if this broker accepts no new sessions now; another one may.
-fn takes_sessions(edge: &Edge) -> Result<(), Refused> {
+pub(super) fn takes_sessions(edge: &Edge) -> Result<(), Refused> {
     if edge.is_draining() {
         return Err(Refused::caller(SessionCode::BrokerDraining));
     }
@@ -189,7 +230,7 @@ fn program_of(open: &Open) -> Option<String> {
     open.claimed.get("program").map(|program| program.chars().take(PROGRAM_CHARS_MAX).collect())
 }
 
-fn endpoint_of(open: &Open) -> Option<Endpoint> {
+pub(super) fn endpoint_of(open: &Open) -> Option<Endpoint> {
     let transport = match open.transport {
         0 => Transport::Tcp,
         1 => Transport::Udp,
@@ -200,7 +241,7 @@ fn endpoint_of(open: &Open) -> Option<Endpoint> {
 }
 
 /// Records a refusal and waits for the minimum time before it is answered.
-struct Denial<'a> {
+pub(super) struct Denial<'a> {
     edge: &'a Edge,
     caller: &'a Caller,
     open: &'a Open,
@@ -209,25 +250,42 @@ struct Denial<'a> {
     begun: Instant,
 }
 
-impl Denial<'_> {
-    async fn no_such_name(self) -> Refused {
+impl<'a> Denial<'a> {
+    pub(super) fn new(
+        edge: &'a Edge,
+        caller: &'a Caller,
+        open: &'a Open,
+        traceparent: &str,
+        begun: Instant,
+    ) -> Result<Self, Refused> {
+        let id = random_u128().ok_or_else(Refused::busy)?;
+        Ok(Self { edge, caller, open, trace: trace::trace_id(traceparent), id, begun })
+    }
+
+    /// Refuses what policy allows.
+    pub(super) async fn for_reason(&self, state: &State, reason: &str, detail: String, verdict: &Verdict) -> Refused {
+        let record = Denied { detail, policies: Vec::new(), ..self.record(state, reason, Some(verdict)) };
+        self.answer(record, SessionCode::Refused).await
+    }
+
+    async fn no_such_name(&self) -> Refused {
         let state = self.edge.ground.state();
         let record = self.record(&state, Reason::NoSegment.code(), None);
         self.answer(record, SessionCode::Refused).await
     }
 
-    async fn by_policy(self, state: &State, verdict: &Verdict) -> Refused {
+    async fn by_policy(&self, state: &State, verdict: &Verdict) -> Refused {
         let record = self.record(state, verdict.reason.code(), Some(verdict));
         self.answer(record, SessionCode::Refused).await
     }
 
-    async fn by_caller(self, state: &State, code: SessionCode) -> Refused {
+    async fn by_caller(&self, state: &State, code: SessionCode) -> Refused {
         let record = self.record(state, code.as_str(), None);
         // Whatever is wrong with the caller, the remedy is to log in again.
         self.answer(record, SessionCode::Reauthenticate).await
     }
 
-    async fn by_posture(self, state: &State, lacking: Lacking) -> Refused {
+    async fn by_posture(&self, state: &State, lacking: Lacking) -> Refused {
         let record = self.record(state, SessionCode::Posture.as_str(), Some(&lacking.verdict));
         let refused = self
             .answer(Denied { detail: lacking.detail, policies: lacking.denied_by, ..record }, SessionCode::Posture)
@@ -238,7 +296,7 @@ impl Denial<'_> {
         }
     }
 
-    async fn by_approval(self, state: &State, unapproved: Unapproved) -> Refused {
+    async fn by_approval(&self, state: &State, unapproved: Unapproved) -> Refused {
         let record = self.record(state, SessionCode::Approval.as_str(), Some(&unapproved.verdict));
         let remedy = approval::remedy(state, self.caller.principal, unapproved.segment);
         match self.answer(Denied { policies: Vec::new(), ..record }, SessionCode::Approval).await {
@@ -247,7 +305,7 @@ impl Denial<'_> {
         }
     }
 
-    async fn unavailable(self, state: &State, verdict: &Verdict) -> Refused {
+    async fn unavailable(&self, state: &State, verdict: &Verdict) -> Refused {
         let record = self.record(state, REASON_UNAVAILABLE, Some(verdict));
         self.answer(record, SessionCode::Unavailable).await
     }
@@ -278,7 +336,7 @@ impl Denial<'_> {
         format!("{:032x}", self.id)
     }
 
-    async fn answer(self, record: Denied, code: SessionCode) -> Refused {
+    async fn answer(&self, record: Denied, code: SessionCode) -> Refused {
         tracing::debug!(host = record.host, port = record.port, reason = record.reason, "session refused");
         let mut denial = self.name();
         let begin = || Denials {
@@ -326,7 +384,7 @@ fn candidates(choice: &Choice) -> Vec<audit::Candidate> {
     choice.candidates.iter().take(CANDIDATES_RECORDED_MAX).map(one).collect()
 }
 
-fn about(session: &Session, state: &State, verdict: &Verdict, segment: &Segment, choice: &Choice) -> About {
+pub(super) fn about(session: &Session, state: &State, verdict: &Verdict, segment: &Segment) -> About {
     let mut about = About {
         party: session.caller.party(state),
         host: session.endpoint.host.to_string(),
@@ -340,16 +398,17 @@ fn about(session: &Session, state: &State, verdict: &Verdict, segment: &Segment,
         started_ms: session.started_ms,
         trace: session.trace(),
     };
-    if let Some(pair) = choice.chosen {
-        set_connector(&mut about, state, pair.connector);
+    if let Some(connector) = session.connector() {
+        set_connector(&mut about, state, connector);
     }
     about
 }
 
-/// Notes which connector a session uses.
+/// Notes which connector a session uses, or which gateway it leaves from.
 pub(super) fn set_connector(about: &mut About, state: &State, connector: Id) {
     about.connector = connector.to_string();
-    about.connector_name = state.by_id::<Connector>(connector).map(|row| row.name).unwrap_or_default();
+    let name = state.by_id::<Connector>(connector).map(|row| row.name);
+    about.connector_name = name.or_else(|| state.by_id::<Gateway>(connector).map(|row| row.name)).unwrap_or_default();
 }
 
 impl Edge {

@@ -22,6 +22,8 @@ use super::{Edge, knock, posture, resolve, told};
 
 /// Maximum number of names outside the zones that one end is sent.
 pub const NAMES_TOLD_MAX: usize = 1_000;
+/// How often the names of a gateway are determined again, in case a permit depends on the time.
+const GATEWAY_NAMES_MS: u64 = 60_000;
 /// Maximum number of targets that one connector is told to check.
 pub const TARGETS_TOLD_MAX: usize = 1_000;
 /// Maximum number of ports per range that a connector is told to check.
@@ -225,6 +227,7 @@ fn names(edge: &Edge, end: &End, state: &State) -> Names {
     let indexes = edge.decider.indexes(state);
     let hosts: BTreeSet<String> = state
         .rows::<Segment>()
+        .filter(|segment| !segment.internet)
         .flat_map(|segment| segment.hosts)
         .filter_map(|host| match Pattern::parse(&host) {
             Ok(Pattern::Exact(name)) => Some(name),
@@ -238,6 +241,10 @@ fn names(edge: &Edge, end: &End, state: &State) -> Names {
         .collect();
     let may_use = |name: &String| {
         let host = selvedge_domain::name::Host::Name(name.clone());
+        if caller.behind.is_some() {
+            good_until_ms = edge.ground.now_ms() + GATEWAY_NAMES_MS;
+            return edge.any_workload(state, caller, &host).is_some();
+        }
         let reach = resolve::reach(edge, state, caller, &host);
         good_until_ms = good_until_ms.min(reach.good_until_ms);
         reach.segments().next().is_some()
@@ -255,6 +262,8 @@ fn targets(state: &State, connector: Id) -> Targets {
     let mut left = TARGETS_TOLD_MAX;
     for segment in reached {
         let targets = match segment.health_checks() {
+            // Other people's servers are not ours to probe.
+            _ if segment.internet => continue,
             HealthChecks::Always => &mut all.targets,
             HealthChecks::OnAccess => &mut all.on_access,
             HealthChecks::Never => continue,

@@ -70,12 +70,11 @@ impl Queries {
 /// Answers a client's `Query`.
 pub(super) async fn answer(edge: Arc<Edge>, end: Arc<End>, ask: Query) {
     let begun = Instant::now();
-    let within = end.resolves.lock().take(begun, edge.limits().resolves_per_second);
-    let answer = if within {
+    let caller = edge.caller(&end, &ask.source);
+    let answer = if resolve::is_within_limit(&edge, &end, caller.as_ref(), begun) {
         let no_such_name = QueryAnswer { outcome: QueryOutcome::NoSuchName.into(), ..QueryAnswer::default() };
-        look_up(&edge, &end, &ask).await.unwrap_or(no_such_name)
+        look_up(&edge, caller, &ask).await.unwrap_or(no_such_name)
     } else {
-        metrics::limited("resolves");
         QueryAnswer::default()
     };
     metrics::query(match answer.outcome() {
@@ -90,9 +89,9 @@ pub(super) async fn answer(edge: Arc<Edge>, end: Arc<End>, ask: Query) {
 }
 
 /// `None` if the name does not exist for the caller.
-async fn look_up(edge: &Edge, end: &End, ask: &Query) -> Option<QueryAnswer> {
-    let caller = end.caller.as_ref()?;
+async fn look_up(edge: &Edge, caller: Option<Caller>, ask: &Query) -> Option<QueryAnswer> {
     let Host::Name(name) = Host::parse(&ask.name).ok()? else { return None };
+    let caller = &edge.asker(caller?, subjects(&name));
     let connectors = {
         let state = valid_state(edge, caller)?;
         let groups = |host: Host| -> Vec<Id> {
@@ -104,7 +103,7 @@ async fn look_up(edge: &Edge, end: &End, ask: &Query) -> Option<QueryAnswer> {
     };
     let mut answer = None;
     for connector in connectors {
-        let query = Query { request: 0, name: name.clone(), r#type: ask.r#type };
+        let query = Query { name: name.clone(), r#type: ask.r#type, ..Query::default() };
         let answered = answer.insert(ask_connector(edge, connector, query).await.unwrap_or_default());
         if answered.outcome() != QueryOutcome::Failed {
             break;

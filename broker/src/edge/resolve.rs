@@ -11,7 +11,6 @@ use std::time::Instant;
 use aws_lc_rs::digest;
 use selvedge_domain::command::AssignAddress;
 use selvedge_domain::name::Host;
-use selvedge_domain::policy::Principal;
 use selvedge_domain::rows::{Address, PortRange, Segment, Transport};
 use selvedge_domain::segment::Endpoint;
 use selvedge_domain::state::IndexKey;
@@ -34,32 +33,40 @@ pub const PORTS_ASKED_MAX: usize = 64;
 /// Answers a `Resolve`.
 pub(super) async fn resolve(edge: Arc<Edge>, end: Arc<End>, ask: Resolve) {
     let begun = Instant::now();
-    let within = end.resolves.lock().take(begun, edge.limits().resolves_per_second);
-    let address = if within {
-        address(&edge, &end, &ask.host)
+    let caller = edge.caller(&end, &ask.source);
+    let numbered = |number| edge.ground.state().find::<Address>(IndexKey::Number(number)).map(|row| row.name);
+    let host = ask.number.checked_sub(1).map_or(Some(ask.host), numbered).unwrap_or_default();
+    let is_within = is_within_limit(&edge, &end, caller.as_ref(), begun);
+    let caller = caller.filter(|_| is_within).map(|caller| edge.asker(caller, Host::parse(&host)));
+    let mut answer = ResolveAnswer { request: ask.request, ..ResolveAnswer::default() };
+    if let Some(caller) = caller
+        && let Some((address, port)) = address(&edge, &caller, &host)
+    {
+        let number = if ask.wants_number { number(&edge, &caller, &host).await } else { None };
+        let host = if ask.number == 0 { String::new() } else { host };
+        answer = ResolveAnswer { address, number: number.map_or(0, |number| number + 1), port, host, ..answer };
     } else {
-        metrics::limited("resolves");
-        None
-    };
-    if address.is_none() {
         tokio::time::sleep_until((begun + REFUSAL_FLOOR).into()).await;
     }
-    metrics::resolve(if address.is_some() { "found" } else { "no_such_name" });
-    let number = if address.is_some() && ask.wants_number { number(&edge, &end, &ask.host).await } else { None };
-    let ((address, port), number) = (address.unwrap_or_default(), number.map_or(0, |number| number + 1));
-    end.send(Out::ResolveAnswer(ResolveAnswer { request: ask.request, address, number, port }));
+    metrics::resolve(if answer.address.is_empty() { "no_such_name" } else { "found" });
+    end.send(Out::ResolveAnswer(answer));
+}
+
+/// Counts a question about a name against the caller's limit.
+pub(super) fn is_within_limit(edge: &Edge, end: &End, caller: Option<&Caller>, now: Instant) -> bool {
+    let taken = end.resolves.take(edge.account(caller), now, edge.limits().resolves_per_second);
+    taken.inspect_err(|_| metrics::limited("resolves")).is_ok()
 }
 
 /// The number of a name's IPv4 address, which it gets if it has none. Keeps it for as long as somebody asks for it.
-async fn number(edge: &Edge, end: &End, host: &str) -> Option<u32> {
+async fn number(edge: &Edge, caller: &Caller, host: &str) -> Option<u32> {
     let name = Host::parse(host).ok()?.to_string();
     let find = || edge.ground.state().find::<Address>(IndexKey::name(&name));
     let is_fresh = |row: &Address| edge.ground.now_ms() < row.used_ms + DAY_MS;
     if let Some(row) = find().filter(is_fresh) {
         return Some(row.number);
     }
-    let (Principal::User(principal) | Principal::Workload(principal) | Principal::Device(principal)) =
-        end.caller.as_ref()?.principal;
+    let principal = caller.principal.id();
     if let Err(error) = edge.ground.propose(Body::AssignAddress(AssignAddress { name: name.clone(), principal })).await
     {
         tracing::debug!(%error, name, "no IPv4 address");
@@ -68,8 +75,7 @@ async fn number(edge: &Edge, end: &End, host: &str) -> Option<u32> {
 }
 
 /// The address of a name, and the first TCP port that the caller may use there.
-fn address(edge: &Edge, end: &End, host: &str) -> Option<(Vec<u8>, u32)> {
-    let caller = end.caller.as_ref()?;
+fn address(edge: &Edge, caller: &Caller, host: &str) -> Option<(Vec<u8>, u32)> {
     let state = edge.ground.state();
     let host = Host::parse(host).ok()?;
     let Host::Name(name) = &host else { return None };
@@ -115,7 +121,7 @@ impl Reach {
     }
 }
 
-/// Evaluates every port that a segment lists for a host.
+/// Evaluates every port that a private segment lists for a host.
 pub(super) fn reach(edge: &Edge, state: &State, caller: &Caller, host: &Host) -> Reach {
     let indexes = edge.decider.indexes(state);
     let asked = Endpoint { host: host.clone(), port: 443, transport: Transport::Tcp };
@@ -124,6 +130,7 @@ pub(super) fn reach(edge: &Edge, state: &State, caller: &Caller, host: &Host) ->
         .considered(&asked)
         .iter()
         .filter_map(|considered| state.by_id::<Segment>(considered.segment))
+        .filter(|segment| !segment.internet)
         .flat_map(|segment| segment.ports)
         .take(PORTS_ASKED_MAX)
         .collect();
@@ -166,7 +173,7 @@ pub(super) fn reach(edge: &Edge, state: &State, caller: &Caller, host: &Host) ->
         };
         reach.good_until_ms = reach.good_until_ms.min(verdict.good_until_ms);
         let segment = verdict.segment.filter(|_| verdict.allowed).and_then(|id| state.by_id::<Segment>(id));
-        reach.allowed.extend(segment.map(|segment| (range, segment)));
+        reach.allowed.extend(segment.filter(|segment| !segment.internet).map(|segment| (range, segment)));
     }
     reach
 }
@@ -185,13 +192,12 @@ fn synthetic(cluster: &[u8], name: &str) -> Ipv6Addr {
 /// Answers a `Why`, with the same rate limit and delay as a `Resolve` that finds nothing.
 pub(super) async fn explain(edge: Arc<Edge>, end: Arc<End>, ask: Why) {
     let begun = Instant::now();
-    let text = if end.resolves.lock().take(begun, edge.limits().resolves_per_second) {
+    let text = if is_within_limit(&edge, &end, None, begun) {
         match requested(&edge, &end, &ask).await {
             Some(answer) => answer,
             None => why(&edge, &end, &ask),
         }
     } else {
-        metrics::limited("resolves");
         "too many requests: try again in a moment".into()
     };
     tokio::time::sleep_until((begun + REFUSAL_FLOOR).into()).await;

@@ -363,6 +363,7 @@ pub(super) mod tests {
     pub(in crate::edge) fn session_of(id: u128, user: u64, device: u64) -> Arc<Session> {
         let device = Id::new(1, device);
         let caller = Caller {
+            behind: None,
             peer: Peer {
                 id: SpiffeId::new("demo.test", Kind::Client, &device.to_string()).unwrap(),
                 serial: "01".into(),

@@ -6,7 +6,7 @@
 use std::net::IpAddr;
 
 use selvedge_domain::policy::{Claimed, Context, Principal};
-use selvedge_domain::rows::{self, Certificate, Connector, Device, User, Workload};
+use selvedge_domain::rows::{self, Certificate, Connector, Device, Gateway, Site, User, Workload};
 use selvedge_domain::{Id, State};
 use selvedge_proto::control::{LoginGrant, LoginStatus};
 use selvedge_proto::frame::SessionCode;
@@ -61,6 +61,7 @@ pub(crate) fn check(state: &State, peer: &Peer, now_ms: u64) -> Result<Id, Unfit
         Kind::Client => state.by_id::<Device>(id).map(|row| (row.revoked, row.generation, row.vouched_epoch)),
         Kind::Workload => state.by_id::<Workload>(id).map(|row| (row.revoked, row.generation, row.vouched_epoch)),
         Kind::Connector => state.by_id::<Connector>(id).map(|row| (row.revoked, row.generation, row.vouched_epoch)),
+        Kind::Gateway => state.by_id::<Gateway>(id).map(|row| (row.revoked, row.generation, row.vouched_epoch)),
         _ => return Err(Unfit::WrongKind),
     };
     if peer.id.kind() == Kind::Client && state.by_id::<Device>(id).is_some_and(|row| row.disabled && !row.revoked) {
@@ -179,14 +180,30 @@ pub(super) struct Caller {
     pub(super) country: Option<String>,
     /// Operating system that the client reports.
     pub(super) platform: Option<String>,
+    /// Set if the presenter is a gateway.
+    pub(super) behind: Option<Behind>,
+}
+
+/// Where a workload behind a gateway is.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Behind {
+    pub(super) site: Id,
+    /// Its address there; `None` for the gateway itself.
+    pub(super) address: Option<IpAddr>,
 }
 
 impl Caller {
-    /// The caller on a client's or workload's control stream. A client without a login has no permissions of its own.
-    pub(super) fn new(peer: &Peer, subject: Id, login: Option<Login>, source: IpAddr) -> Option<Self> {
+    /// The caller on a client's or workload's control stream. A client without a login has no permissions of its own,
+    /// and a gateway has those of a workload that does not exist.
+    pub(super) fn new(state: &State, peer: &Peer, subject: Id, login: Option<Login>, source: IpAddr) -> Option<Self> {
+        let mut behind = None;
         let (principal, device) = match peer.id.kind() {
             Kind::Client => (Principal::User(login.as_ref()?.user), Some(subject)),
             Kind::Workload => (Principal::Workload(subject), None),
+            Kind::Gateway => {
+                behind = Some(Behind { site: state.by_id::<Gateway>(subject)?.site, address: None });
+                (Principal::Workload(Id::default()), None)
+            }
             _ => return None,
         };
         Some(Self {
@@ -197,6 +214,7 @@ impl Caller {
             source: source.to_canonical(),
             country: None,
             platform: None,
+            behind,
         })
     }
 
@@ -262,8 +280,13 @@ impl Caller {
             Principal::Workload(id) => (Initiator::Workload, state.by_id::<Workload>(id).map(|row| row.name)),
             Principal::Device(id) => (Initiator::Device, state.by_id::<Device>(id).map(|row| row.name)),
         };
+        let site = self.behind.and_then(|behind| state.by_id::<Site>(behind.site)).map(|site| site.name);
+        let address = self.behind.and_then(|behind| behind.address).map(|address| address.to_string());
+        let name = name.or_else(|| Some(format!("unknown ({} at {})", address.as_ref()?, site.as_ref()?)));
         Party {
-            initiator,
+            initiator: if self.behind.is_some() { Initiator::Gateway } else { initiator },
+            site: site.unwrap_or_default(),
+            address: address.unwrap_or_default(),
             principal: self.principal.to_string(),
             name: name.unwrap_or_default(),
             presenter: self.peer.id.to_string(),
@@ -279,6 +302,7 @@ impl Caller {
         let name = id.and_then(|id| match self.peer.id.kind() {
             Kind::Client => state.by_id::<Device>(id).map(|row| row.name),
             Kind::Workload => state.by_id::<Workload>(id).map(|row| row.name),
+            Kind::Gateway => state.by_id::<Gateway>(id).map(|row| row.name),
             _ => None,
         });
         name.unwrap_or_default()

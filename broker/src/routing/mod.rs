@@ -282,13 +282,20 @@ impl Routing {
                 .iter()
                 .filter_map(|(node, heard)| Some(NodeRtt { node: *node, rtt_us: micros(heard.rtt?) }))
                 .collect(),
-            ends: soft
-                .ends
-                .iter()
+            // Gateways first: administrators see from this whether they are up.
+            ends: (soft.ends.iter().filter(|(end, _)| end.contains("/gateway/")))
+                .chain(soft.ends.iter().filter(|(end, _)| !end.contains("/gateway/")))
                 .take(ENDS_TOLD_MAX)
                 .map(|(end, rtt)| EndRtt { end: end.clone(), rtt_us: micros(*rtt) })
                 .collect(),
         }
+    }
+
+    /// Returns true if an end other than a connector is attached to a broker that has been heard from lately.
+    pub fn is_attached(&self, end: &str) -> bool {
+        let soft = self.soft.lock();
+        let told = |heard: &Heard| heard.alive() && heard.state.ends.iter().any(|there| there.end == end);
+        soft.ends.contains_key(end) || soft.brokers.values().any(told)
     }
 
     /// Returns true if a broker has been heard from lately.

@@ -92,6 +92,12 @@ impl Counters {
         self.active_at_ms.load(Ordering::Relaxed)
     }
 
+    /// Takes the totals of a session that did not pass through this broker.
+    pub fn report(&self, up_bytes: u64, down_bytes: u64) {
+        self.up_bytes.store(up_bytes, Ordering::Relaxed);
+        self.down_bytes.store(down_bytes, Ordering::Relaxed);
+    }
+
     fn add_up(&self, len: u64) {
         self.up_bytes.fetch_add(len, Ordering::Relaxed);
         self.touch();

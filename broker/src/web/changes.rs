@@ -3,8 +3,8 @@
 use selvedge_domain::State;
 use selvedge_domain::event::{Envelope, Event};
 use selvedge_domain::rows::{
-    Broker, Connector, ConnectorGroup, Device, Directory, EnrolKey, Group, Policy, Receiver, Region, Segment,
-    SegmentGroup, Token, User, Workload, Zone,
+    Broker, Connector, ConnectorGroup, Device, Directory, EnrolKey, Gateway, Group, Placement, Policy, Receiver,
+    Region, Segment, SegmentGroup, Site, Token, User, Workload, Zone,
 };
 use selvedge_domain::state::Table;
 use serde_json::{Map, Value};
@@ -66,7 +66,8 @@ fn earlier(before: &State, event: &Event) -> Option<(&'static str, Option<Map<St
         SegmentGroup SegmentGroupPut "SegmentGroup", Segment SegmentPut "Segment", Policy PolicyPut "Policy",
         Receiver ReceiverPut "Receiver", User UserPut "user", Group GroupPut "group", Device DevicePut "device",
         Workload WorkloadPut "workload", Connector ConnectorPut "connector", Token TokenPut "token",
-        Directory DirectoryPut "directory", EnrolKey EnrolKeyPut "key",
+        Directory DirectoryPut "directory", EnrolKey EnrolKeyPut "key", Site SitePut "Site",
+        Placement PlacementPut "Workload", Gateway GatewayPut "gateway",
     );
     Some((kind, old.as_ref().map(fields)))
 }

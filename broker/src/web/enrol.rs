@@ -180,6 +180,7 @@ async fn whole(context: &Context, request: EnrolRequest, source: SocketAddr) -> 
 #[derive(Clone, Copy)]
 enum Made {
     Connector(Id),
+    Gateway(Id),
     Workload(Id),
     Device(Id),
     Broker(u64),
@@ -189,6 +190,7 @@ impl Made {
     fn of(kind: EnrolKind, id: Option<Id>, node: u64) -> Result<Self, Problem> {
         match (kind, id) {
             (EnrolKind::Connector, Some(id)) => Ok(Self::Connector(id)),
+            (EnrolKind::Gateway, Some(id)) => Ok(Self::Gateway(id)),
             (EnrolKind::Workload, Some(id)) => Ok(Self::Workload(id)),
             (EnrolKind::Device, Some(id)) => Ok(Self::Device(id)),
             (EnrolKind::Broker, _) => Ok(Self::Broker(node)),
@@ -199,6 +201,7 @@ impl Made {
     fn kind(self) -> Kind {
         match self {
             Self::Connector(_) => Kind::Connector,
+            Self::Gateway(_) => Kind::Gateway,
             Self::Workload(_) => Kind::Workload,
             Self::Device(_) => Kind::Client,
             Self::Broker(_) => Kind::Broker,
@@ -207,7 +210,7 @@ impl Made {
 
     fn id(self) -> String {
         match self {
-            Self::Connector(id) | Self::Workload(id) | Self::Device(id) => id.to_string(),
+            Self::Connector(id) | Self::Gateway(id) | Self::Workload(id) | Self::Device(id) => id.to_string(),
             Self::Broker(node) => node.to_string(),
         }
     }
@@ -215,6 +218,7 @@ impl Made {
     fn subject(self) -> Subject {
         match self {
             Self::Connector(id) => Subject::Connector(id),
+            Self::Gateway(id) => Subject::Gateway(id),
             Self::Workload(id) => Subject::Workload(id),
             Self::Device(id) => Subject::Device(id),
             Self::Broker(node) => Subject::Broker(node),

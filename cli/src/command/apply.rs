@@ -320,7 +320,13 @@ fn summary(object: &Object) -> String {
             let targets: Vec<&str> = segment.hosts.iter().chain(&segment.networks).map(String::as_str).collect();
             let tcp = segment.tcp.iter().map(|port| format!("tcp {port}"));
             let ports: Vec<String> = tcp.chain(segment.udp.iter().map(|port| format!("udp {port}"))).collect();
-            format!("{}  {}  via {}", targets.join(" "), ports.join(" "), segment.connector_groups.join(" "))
+            let via = if segment.connector_groups.is_empty() {
+                "the gateway".into()
+            } else {
+                segment.connector_groups.join(" ")
+            };
+            let internet = if segment.internet { " (internet)" } else { "" };
+            format!("{}  {}  via {via}{internet}", targets.join(" "), ports.join(" "))
         }
         Object::Policy(policy) => {
             let text = policy.cedar.split_whitespace().collect::<Vec<_>>().join(" ");
@@ -336,6 +342,9 @@ fn summary(object: &Object) -> String {
             format!("{}{protocol}{}", receiver.address, if receiver.uses_tls() { " over TLS" } else { "" })
         }
         Object::Directory(directory) => format!("signs in at {}", directory.issuer),
+        Object::Site(site) if site.resolvers.is_empty() => String::new(),
+        Object::Site(site) => format!("resolvers {}", output::some_of(&site.resolvers)),
+        Object::Workload(workload) => format!("{} at {}", output::some_of(&workload.addresses), workload.site),
         Object::Group(group) => output::some_of(&group.users),
         Object::Posture(posture) => {
             let facts = posture.facts.iter().map(|(name, accepted)| format!("{name} {accepted}"));

@@ -21,6 +21,8 @@ pub enum Command {
     Enrol(Enrol),
     /// Run a connector, which dials out to the brokers and reaches only the applications that its configuration allows
     Run(Run),
+    /// Check a connector's configuration file
+    Check(Run),
     /// Move a connector to another connector group
     Move {
         /// ID of the connector, or its name if that is unique
@@ -56,7 +58,7 @@ pub struct Enrol {
     /// Provisioning key, from `selvedge key create`; `-` reads it from standard input
     #[arg(long, env = "SELVEDGE_ENROL_SECRET", hide_env_values = true)]
     secret: String,
-    /// Name for this connector
+    /// Name for this machine
     #[arg(long)]
     name: String,
     /// State directory for the identity, created with mode 0700
@@ -83,7 +85,7 @@ pub async fn run(args: Run, global: &Global) -> anyhow::Result<ExitCode> {
 }
 
 /// SIGHUP reloads the configuration, SIGTERM lets sessions finish, and SIGINT or a second SIGTERM ends them.
-fn signals() -> anyhow::Result<Signals> {
+pub fn signals() -> anyhow::Result<Signals> {
     let mut hangup = signal(SignalKind::hangup())?;
     let mut interrupt = signal(SignalKind::interrupt())?;
     let mut terminate = signal(SignalKind::terminate())?;
@@ -111,14 +113,21 @@ fn signals() -> anyhow::Result<Signals> {
     Ok(signals)
 }
 
+pub async fn enrol(args: Enrol, kind: EnrolKind) -> anyhow::Result<ExitCode> {
+    let secret = super::context::secret(&args.secret)?.to_string();
+    let state =
+        enrol::enrol(Options { web: args.web, secret, kind, name: args.name, state_dir: args.state.clone() }).await?;
+    super::client::say_enrolled(&state, &args.state, args.json)?;
+    Ok(ExitCode::SUCCESS)
+}
+
 pub async fn other(command: Command, global: &Global) -> anyhow::Result<ExitCode> {
     match command {
         Command::Run(args) => run(args, global).await,
-        Command::Enrol(args) => {
-            let (secret, kind) = (super::context::secret(&args.secret)?.to_string(), EnrolKind::Connector);
-            let options = Options { web: args.web, secret, kind, name: args.name, state_dir: args.state.clone() };
-            let state = enrol::enrol(options).await?;
-            super::client::say_enrolled(&state, &args.state, args.json)?;
+        Command::Enrol(args) => enrol(args, EnrolKind::Connector).await,
+        Command::Check(args) => {
+            connector::Config::load(&args.config)?.validate()?;
+            output::line("the configuration is valid")?;
             Ok(ExitCode::SUCCESS)
         }
         Command::Move { connector, group, json } => {

@@ -242,7 +242,7 @@ pub async fn path(args: Path, global: &Global) -> anyhow::Result<ExitCode> {
     let answer: Value = super::client(global)?.read("/api/v1/path", &args.asked.query()).await?;
     let allowed = answer["allowed"] == true;
     // The client moves to a better broker, which may be the only one with a path.
-    let has_path = answer["chosen"].is_object() || answer["better_broker"].is_object();
+    let has_path = answer["chosen"].is_object() || answer["better_broker"].is_object() || answer["direct"] == true;
     let exit = if allowed && has_path { ExitCode::SUCCESS } else { ExitCode::from(NO) };
     if args.json {
         output::json(&answer)?;
@@ -263,6 +263,10 @@ pub async fn path(args: Path, global: &Global) -> anyhow::Result<ExitCode> {
         output::cell(answer.get("segment")),
         name_of(&answer),
     ))?;
+    if answer["direct"] == true {
+        output::line("the traffic leaves from the workload's gateway, through no broker or connector")?;
+        return Ok(exit);
+    }
     if let better @ Value::Object(_) = &answer["better_broker"] {
         let saved = millis(better.get("saves_ms"));
         output::line(format_args!("the client will move to {}, saving {saved} ms\n", name_of(better)))?;

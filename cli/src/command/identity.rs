@@ -255,6 +255,8 @@ pub async fn workload(command: Workload, global: &Global) -> anyhow::Result<Exit
             let columns = [
                 ("id", "/id"),
                 ("name", "/name"),
+                ("site", "/site"),
+                ("addresses", "/addresses"),
                 ("instances", "/instances"),
                 ("revoked", "/revoked"),
                 ("held", "/held"),

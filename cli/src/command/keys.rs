@@ -202,6 +202,8 @@ pub enum Kind {
     Device,
     /// A broker
     Broker,
+    /// A gateway of a site
+    Gateway,
 }
 
 impl Kind {
@@ -211,6 +213,7 @@ impl Kind {
             Self::Workload => "workload",
             Self::Device => "device",
             Self::Broker => "broker",
+            Self::Gateway => "gateway",
         }
     }
 }
@@ -225,10 +228,10 @@ pub enum Key {
     /// Create an enrolment secret; shown only once
     #[command(after_help = KEY_EXAMPLES)]
     Create {
-        /// What the secret enrols: `connector`, `workload`, `device` or `broker`
+        /// What the secret enrols: `connector`, `gateway`, `workload`, `device` or `broker`
         #[arg(long, value_enum, hide_possible_values = true)]
         kind: Kind,
-        /// Connector group, workload, user (`userName` or `directory/userName`) or roles of a broker (default: all)
+        /// Connector group, site, workload, user (`userName` or `directory/userName`) or roles of a broker (default: all)
         #[arg(long, default_value = "", hide_default_value = true)]
         target: String,
         /// Label for the secret (default: the target)

@@ -16,6 +16,7 @@ pub mod discover;
 pub mod doctor;
 pub mod events;
 pub mod explain;
+pub mod gateway;
 pub mod health;
 pub mod identity;
 pub mod import;
@@ -59,6 +60,7 @@ pub async fn run(args: Args) -> anyhow::Result<ExitCode> {
         #[cfg(feature = "broker")]
         Command::Broker(args) => return broker::run(args, &global).await,
         Command::Connector(connector::Command::Run(args)) => return connector::run(args, &global).await,
+        Command::Gateway(gateway::Command::Run(file)) => return gateway::run(file, &global).await,
         Command::Client(command) => return client::run(command, &global).await,
         #[cfg(feature = "broker")]
         Command::Demo(args) => return selvedge_demo::run(args).await,
@@ -78,6 +80,7 @@ pub async fn run(args: Args) -> anyhow::Result<ExitCode> {
         #[cfg(feature = "broker")]
         Command::Config(command) => config::run(command, &global).await,
         Command::Connector(command) => connector::other(command, &global).await,
+        Command::Gateway(command) => gateway::other(command, &global).await,
         Command::Workload(command) => identity::workload(command, &global).await,
         Command::Context(command) => context::run(command),
         Command::Login(args) => login::login(args, &global).await,

@@ -13,6 +13,7 @@ enum Kind {
     Device,
     Workload,
     Connector,
+    Gateway,
     Broker,
 }
 
@@ -38,6 +39,7 @@ pub async fn run(args: Args, global: &Global) -> anyhow::Result<ExitCode> {
         Kind::Device => "device",
         Kind::Workload => "workload",
         Kind::Connector => "connector",
+        Kind::Gateway => "gateway",
         Kind::Broker => "broker",
     };
     let body = json!({ "subject": format!("{kind}/{}", args.id) });

@@ -8,6 +8,7 @@ mod copies;
 mod drain;
 mod durability;
 mod front_ends;
+mod gateway;
 mod installation;
 mod kafka;
 mod keycloak;
@@ -31,6 +32,8 @@ mod requests;
 mod restore;
 mod scim;
 mod shop;
+#[path = "../shared/sites.rs"]
+mod sites;
 mod syslog;
 mod telemetry;
 #[path = "../shared/tools.rs"]

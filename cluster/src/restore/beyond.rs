@@ -5,7 +5,7 @@ use std::path::Path;
 
 use selvedge_domain::command::{Disabled, Subject};
 use selvedge_domain::decide::Beyond;
-use selvedge_domain::rows::{Certificate, Connector, Device, Group, User, Workload};
+use selvedge_domain::rows::{Certificate, Connector, Device, Gateway, Group, User, Workload};
 use selvedge_domain::{Id, State};
 use selvedge_storage::inspect;
 
@@ -50,6 +50,11 @@ fn between(earlier: &State, later: &State) -> Beyond {
         let new = later.by_id::<Connector>(old.id());
         if new.is_none_or(|new| new.revoked || new.generation > old.generation) {
             beyond.revoked.push(Subject::Connector(old.id()));
+        }
+    }
+    for old in earlier.rows::<Gateway>().filter(|row| !row.revoked) {
+        if later.by_id::<Gateway>(old.id()).is_none_or(|new| new.revoked) {
+            beyond.revoked.push(Subject::Gateway(old.id()));
         }
     }
     let mut left = BTreeMap::<Id, Vec<Id>>::new();

@@ -32,7 +32,7 @@ const REPORT_TIMEOUT: Duration = Duration::from_secs(3);
 const ANSWER_GRACE: Duration = Duration::from_secs(1);
 
 /// How an attempt failed.
-enum Failure {
+pub(super) enum Failure {
     /// Retrying is pointless.
     Final(Error),
     /// Another broker may succeed.
@@ -52,12 +52,33 @@ pub(super) async fn open(
     if port == 0 {
         return Err(no_such_name());
     }
+    let outcome = retried(client, |avoid| once(client, &name, port, transport, program, avoid)).await;
+    let code = match &outcome {
+        Ok(_) => "opened",
+        Err(Error::NoSuchName { .. }) => "no_such_name",
+        Err(Error::Session { code, .. }) => code.as_str(),
+        Err(_) => "failed",
+    };
+    if outcome.is_err() {
+        ::metrics::counter!(metrics::SESSIONS_ENDED, "code" => code).increment(1);
+    }
+    outcome
+}
+
+/// Repeats a request while brokers are busy, and at another broker if one fails. `once` gets the broker to avoid.
+pub(super) async fn retried<T, F: Future<Output = Result<T, Failure>>>(
+    client: &Client,
+    once: impl Fn(Option<u64>) -> F,
+) -> Result<T, Error> {
     let (mut avoid, mut left) = (None, ATTEMPTS_MAX);
     let began = Instant::now();
-    let outcome = loop {
+    loop {
         left -= 1;
         let reports = client.first_report();
-        match once(client, &name, port, transport, program, avoid).await {
+        let turn = client.0.turns.acquire().await;
+        let outcome = once(avoid).await;
+        drop(turn);
+        match outcome {
             Err(Failure::Final(Error::Busy { retry_after_ms })) if began.elapsed() < BUSY_TIMEOUT => {
                 // Spread, because a program that opens hundreds of connections at once is told the same for each.
                 let wait = Duration::from_millis(retry_after_ms).max(BUSY_WAIT);
@@ -76,19 +97,17 @@ pub(super) async fn open(
                 avoid = Some(node);
             }
             Err(Failure::Final(error) | Failure::Retry(_, error)) => break Err(error),
-            Ok(tunnel) => break Ok(tunnel),
+            Ok(done) => break Ok(done),
         }
-    };
-    let code = match &outcome {
-        Ok(_) => "opened",
-        Err(Error::NoSuchName { .. }) => "no_such_name",
-        Err(Error::Session { code, .. }) => code.as_str(),
-        Err(_) => "failed",
-    };
-    if outcome.is_err() {
-        ::metrics::counter!(metrics::SESSIONS_ENDED, "code" => code).increment(1);
     }
-    outcome
+}
+
+/// The number of a transport on control streams.
+pub(super) fn on_wire(transport: Transport) -> u32 {
+    match transport {
+        Transport::Tcp => 0,
+        Transport::Udp => 1,
+    }
 }
 
 async fn once(
@@ -102,17 +121,15 @@ async fn once(
     let span = info_span!("session.attempt", traceparent = tracing::field::Empty, session = tracing::field::Empty);
     let traceparent = trace::traceparent(&span);
     span.record("traceparent", &traceparent);
-    let initiator = if client.0.spiffe.kind() == Kind::Workload { "workload" } else { "person" };
+    let initiator = if client.0.spiffe.kind() == Kind::Client { "person" } else { client.0.spiffe.kind().as_str() };
     let wish = Wish {
         host: host.to_owned(),
         port,
-        transport: match transport {
-            Transport::Tcp => 0,
-            Transport::Udp => 1,
-        },
+        transport: on_wire(transport),
         traceparent,
         initiator: initiator.to_owned(),
         program: program.map(str::to_owned),
+        source: client.source_text(),
     };
     attempt(client, &wish, transport, avoid).instrument(span).await
 }
@@ -171,7 +188,7 @@ async fn join(client: &Client, wish: &Wish, transport: Transport, begun: Begun) 
             answer.report(opened.session, SessionCode::HandshakeFailed);
             return Err(Failure::Retry(node, session_error(SessionCode::HandshakeFailed)));
         }
-        Met::Not(Verdict::Refused(refused)) => return Err(refusal(wish, node, &refused)),
+        Met::Not(Verdict::Refused(refused)) => return Err(refusal(&wish.host, node, &refused)),
         Met::Not(_) => {
             let reason = "the control stream or the hop was lost".to_owned();
             return Err(Failure::Retry(node, Error::Detached(reason)));
@@ -209,10 +226,10 @@ async fn finish(
     }
 }
 
-fn refusal(wish: &Wish, node: u64, refused: &OpenRefused) -> Failure {
+pub(super) fn refusal(host: &str, node: u64, refused: &OpenRefused) -> Failure {
     let code = SessionCode::from_wire(i32::try_from(refused.code).unwrap_or(0));
     debug!(%code, denial = refused.denial, "refused");
-    let host = wish.host.clone();
+    let host = host.to_owned();
     match code {
         SessionCode::Refused | SessionCode::NoSuchName => {
             Failure::Final(Error::NoSuchName { host, denial: refused.denial.clone() })
@@ -237,15 +254,7 @@ mod tests {
     use super::*;
 
     fn refused(code: SessionCode) -> Failure {
-        let wish = Wish {
-            host: "crm.internal".into(),
-            port: 1,
-            transport: 0,
-            traceparent: String::new(),
-            initiator: String::new(),
-            program: None,
-        };
-        refusal(&wish, 7, &OpenRefused { code: code as u32, denial: "5f".into(), ..OpenRefused::default() })
+        refusal("crm.internal", 7, &OpenRefused { code: code as u32, denial: "5f".into(), ..OpenRefused::default() })
     }
 
     #[test]

@@ -78,6 +78,9 @@ pub enum Error {
     /// The state directory belongs to something other than a client or workload.
     #[error("`{0}` is not a client's or workload's state directory")]
     NotAClient(String),
+    /// The state directory belongs to something other than a gateway.
+    #[error("`{0}` is not a gateway's state directory")]
+    NotAGateway(String),
     /// TLS setup failed.
     #[error(transparent)]
     Tls(#[from] selvedge_proto::tls::Error),
@@ -108,6 +111,16 @@ impl Error {
     /// The name is not valid, or a resolver found nothing: no denial is recorded.
     pub(super) fn no_such_name(host: &str) -> Self {
         Self::NoSuchName { host: host.to_owned(), denial: String::new() }
+    }
+
+    /// The message for logs, which must not have the names of applications.
+    pub(crate) fn without_names(&self) -> String {
+        match self {
+            Self::Session { code, .. } => code.as_str().to_owned(),
+            Self::Unavailable(_) => "no connector is available".to_owned(),
+            Self::TimedOut(_) => "timed out".to_owned(),
+            other => other.to_string(),
+        }
     }
 
     /// Returns 1 if access is denied or the name does not exist, 2 for everything else.

@@ -236,20 +236,22 @@ async fn answer(own: &Arc<Own>, places: &Semaphore, stream: UnixStream) -> io::R
             Ok(text) => Reply::Why(text),
             Err(error) => Reply::Failed(error.to_string()),
         },
-        Question::Resolve { name } => match own.resolve(&name, false).await {
+        Question::Resolve { name } => match own.resolve(&name, false, String::new()).await {
             Ok(resolved) => Reply::Resolved(resolved.map(|resolved| resolved.address)),
             Err(error) => Reply::Failed(error.to_string()),
         },
-        Question::ResolveNumbered { name } => match own.resolve(&name, true).await {
+        Question::ResolveNumbered { name } => match own.resolve(&name, true, String::new()).await {
             Ok(resolved) => Reply::ResolvedNumbered(resolved),
             Err(error) => Reply::Failed(error.to_string()),
         },
-        Question::Query { name, kind } => match own.query(&name, kind.try_into().unwrap_or_default()).await {
-            Ok(answer) => Reply::Records(answer.encode_to_vec()),
-            Err(error) => Reply::Failed(error.to_string()),
-        },
+        Question::Query { name, kind } => {
+            match own.query(&name, kind.try_into().unwrap_or_default(), String::new()).await {
+                Ok(answer) => Reply::Records(answer.encode_to_vec()),
+                Err(error) => Reply::Failed(error.to_string()),
+            }
+        }
         Question::Open { host, port, transport, traceparent, initiator, avoid, program } => {
-            let wish = Wish { host, port, transport, traceparent, initiator, program };
+            let wish = Wish { host, port, transport, traceparent, initiator, program, source: String::new() };
             match own.begin(&wish, avoid).await {
                 Ok(Begun { broker, ticket, mut answer }) => {
                     let Broker { node, name, host, edge, .. } = broker;
@@ -330,7 +332,7 @@ impl Guest {
     }
 
     pub(super) async fn begin(mut self, wish: &Wish, avoid: Option<u64>) -> Result<Begun, Error> {
-        let Wish { host, port, transport, traceparent, initiator, program } = wish.clone();
+        let Wish { host, port, transport, traceparent, initiator, program, .. } = wish.clone();
         let question = Question::Open { host, port, transport, traceparent, initiator, avoid, program };
         match self.ask(&question).await? {
             Reply::Lane { node, name, host, edge, ticket } => {

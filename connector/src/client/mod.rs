@@ -4,6 +4,7 @@
 //! a denied target looks the same as one that does not exist.
 
 mod attempt;
+pub(crate) mod egress;
 mod endings;
 mod error;
 mod forward;
@@ -33,7 +34,7 @@ use selvedge_proto::frame::Transport;
 use selvedge_proto::identity::{Anchors, Kind, SpiffeId};
 use selvedge_proto::tls::{self, Identity};
 use serde::{Deserialize, Serialize};
-use tokio::sync::watch;
+use tokio::sync::{Semaphore, watch};
 use tokio::time::{Instant, sleep, timeout};
 use tokio_rustls::TlsConnector;
 use tokio_util::sync::CancellationToken;
@@ -60,6 +61,8 @@ use source::Own;
 
 /// How long to wait for another client that is starting or stopping on the same state directory.
 const GUEST_TIMEOUT: Duration = Duration::from_secs(5);
+/// Requests for sessions that a gateway makes at a time.
+const GATEWAY_TURNS: usize = 128;
 /// How long to wait for a broker to say why a session ended; it may first ask the connector.
 const ENDING_TIMEOUT: Duration = Duration::from_secs(2);
 
@@ -77,7 +80,11 @@ pub struct Options {
 /// Of several clients on one state directory, the first holds the control streams and the others request sessions
 /// through it; when it ends, one of them takes over.
 #[derive(Clone)]
-pub struct Client(Arc<Inner>);
+pub struct Client(
+    Arc<Inner>,
+    /// Address of the workload that a gateway speaks for.
+    Option<IpAddr>,
+);
 
 struct Inner {
     options: Options,
@@ -87,6 +94,8 @@ struct Inner {
     hop: Mutex<HopTls>,
     finding: tokio::sync::Mutex<()>,
     programs: os::Programs,
+    /// Requests for sessions beyond these wait, so that a burst does not run out of tickets.
+    turns: Semaphore,
     shutdown: CancellationToken,
 }
 
@@ -196,11 +205,72 @@ impl Client {
         }
         let shutdown = CancellationToken::new();
         let source = Source::find(&options, &shutdown).await?;
-        let anchors = Arc::new(state.anchors);
+        Self::new(options, state, source, shutdown, Semaphore::MAX_PERMITS)
+    }
+
+    /// The same for a gateway, which has its state directory to itself.
+    pub(crate) async fn start_gateway(options: Options) -> Result<Self, Error> {
+        let state = State::load(&options.state_dir)?;
+        if state.spiffe.kind() != Kind::Gateway {
+            return Err(Error::NotAGateway(options.state_dir.display().to_string()));
+        }
+        let shutdown = CancellationToken::new();
+        let own = Own::start(End::open(&options.state_dir, options.via.clone())?, &shutdown);
+        Self::new(options, state, Source::Own(own), shutdown, GATEWAY_TURNS)
+    }
+
+    fn new(
+        options: Options,
+        state: State,
+        source: Source,
+        shutdown: CancellationToken,
+        turns: usize,
+    ) -> Result<Self, Error> {
+        let (anchors, turns) = (Arc::new(state.anchors), Semaphore::new(turns));
         let hop = HopTls::load(&options.state_dir, &anchors, &source)?;
         let (source, hop) = (Mutex::new(source), Mutex::new(hop));
         let (spiffe, finding, programs) = (state.spiffe, tokio::sync::Mutex::default(), os::Programs::default());
-        Ok(Self(Arc::new(Inner { options, spiffe, anchors, source, hop, finding, programs, shutdown })))
+        Ok(Self(Arc::new(Inner { options, spiffe, anchors, source, hop, finding, programs, turns, shutdown }), None))
+    }
+
+    /// A gateway's client that speaks for the workload with this address.
+    pub(crate) fn speaking_for(&self, workload: IpAddr) -> Self {
+        Self(self.0.clone(), Some(workload))
+    }
+
+    /// Address of the workload that it speaks for.
+    pub(crate) fn workload(&self) -> Option<IpAddr> {
+        self.1
+    }
+
+    /// Returns true if a broker has sent this process the private zones.
+    pub(crate) fn knows_zones(&self) -> bool {
+        self.own().is_ok_and(|own| own.end.zones.borrow().is_some())
+    }
+
+    /// Checks that this process has a usable control stream, and the zones.
+    pub(crate) fn is_attached(&self) -> Result<(), Error> {
+        let own = self.own()?;
+        if self.knows_zones() && !own.links.usable().is_empty() { Ok(()) } else { Err(own.detached()) }
+    }
+
+    /// The name whose IPv4 address has this number, if it exists for the caller.
+    pub(crate) async fn numbered(&self, number: u32) -> Result<Option<String>, Error> {
+        match self.source().await? {
+            Source::Own(own) => own.numbered(number, self.source_text()).await,
+            Source::Guest => Ok(None),
+        }
+    }
+
+    fn source_text(&self) -> String {
+        self.1.map(|address| address.to_string()).unwrap_or_default()
+    }
+
+    fn own(&self) -> Result<Arc<Own>, Error> {
+        match &*self.0.source.lock() {
+            Source::Own(own) => Ok(own.clone()),
+            Source::Guest => Err(Error::Local("it has the control streams".to_owned())),
+        }
     }
 
     /// Waits until at least one control stream is usable.
@@ -276,7 +346,7 @@ impl Client {
             return Err(Error::NotPrivate(host.to_owned()));
         }
         let address = match self.source().await? {
-            Source::Own(own) => own.resolve(name, wants_number).await?,
+            Source::Own(own) => own.resolve(name, wants_number, self.source_text()).await?,
             Source::Guest => self.guest().await?.resolve(name, wants_number).await?,
         };
         address.ok_or_else(no_such_name)
@@ -285,7 +355,7 @@ impl Client {
     /// Looks up DNS records of a private name through a connector.
     pub(crate) async fn query(&self, name: &str, kind: RecordType) -> Result<QueryAnswer, Error> {
         match self.source().await? {
-            Source::Own(own) => own.query(name, kind).await,
+            Source::Own(own) => own.query(name, kind, self.source_text()).await,
             Source::Guest => self.guest().await?.query(name, kind).await,
         }
     }
@@ -337,6 +407,10 @@ impl Client {
     /// Returns true if brokers are asked about `host`: an address, a name in a zone, or one that this user may reach.
     pub async fn is_private(&self, host: &Host) -> Result<bool, Error> {
         let Host::Name(name) = host else { return Ok(true) };
+        // The status needs the state file, which is too slow for every DNS question.
+        if let Some(scope) = self.own().ok().and_then(|own| Some(Scope::of(name, own.end.zones.borrow().as_ref()?))) {
+            return Ok(scope != Scope::Public);
+        }
         let status = self.zones().await?;
         // Without zones, brokers are asked about every name.
         let Some(zones) = status.zones else { return Ok(true) };

@@ -17,6 +17,7 @@ use tokio::time::timeout;
 use tokio_util::sync::CancellationToken;
 use tracing::debug;
 
+use super::egress::Cuts;
 use super::endings::Endings;
 use super::local::{self, Guest, Socket};
 use super::login::Login;
@@ -50,6 +51,8 @@ pub(super) struct Wish {
     pub(super) initiator: String,
     /// The program that connects, for policies that ask about it.
     pub(super) program: Option<String>,
+    /// Address of the workload that a gateway speaks for; else empty.
+    pub(super) source: String,
 }
 
 /// A requested session: where to open its hop, and the pending answer.
@@ -90,7 +93,7 @@ impl Waiting {
                     }
                     Verdict::Refused(refused)
                 }
-                Ok(Answer::Why(_) | Answer::Resolved(_) | Answer::Records(_)) | Err(_) => Verdict::Lost,
+                Ok(_) | Err(_) => Verdict::Lost,
             },
             Self::Guest(guest) => guest.verdict().await,
         }
@@ -110,6 +113,7 @@ pub(super) struct Own {
     pub(super) end: Arc<End>,
     pub(super) links: Arc<Links>,
     pub(super) endings: Endings,
+    pub(super) cuts: Cuts,
     running: CancellationToken,
     better: Mutex<BTreeMap<(String, u16), u64>>,
     tasks: Mutex<Vec<JoinHandle<()>>>,
@@ -125,11 +129,13 @@ impl Own {
             end,
             links,
             endings: Endings::default(),
+            cuts: Cuts::default(),
             running,
             better: Mutex::new(BTreeMap::new()),
             tasks: Mutex::new(vec![supervisor]),
         });
-        if let Some(socket) = Socket::bind(own.end.dir()) {
+        let is_gateway = own.end.spiffe.kind() == Kind::Gateway;
+        if !is_gateway && let Some(socket) = Socket::bind(own.end.dir()) {
             own.tasks.lock().push(tokio::spawn(local::serve(own.clone(), socket, own.running.clone())));
         }
         if own.end.spiffe.kind() == Kind::Client {
@@ -137,10 +143,11 @@ impl Own {
         }
         let hearing = Arc::downgrade(&own);
         tokio::spawn(async move {
-            while let Some((_, event)) = happened.recv().await {
-                if let (Event::Cut(Cut { session, reason, .. }), Some(own)) = (event, hearing.upgrade())
-                    && let Ok(session) = session.try_into()
-                {
+            while let Some((link, event)) = happened.recv().await {
+                let (Event::Cut(Cut { session, reason, .. }), Some(own)) = (event, hearing.upgrade()) else { continue };
+                if is_gateway {
+                    tokio::spawn(async move { own.cuts.cut(&link, session).await });
+                } else if let Ok(session) = session.try_into() {
                     own.endings.put(u128::from_be_bytes(session), reason);
                 }
             }
@@ -195,6 +202,7 @@ impl Own {
                     claimed: claims(wish),
                     traceparent: wish.traceparent.clone(),
                     initiator: wish.initiator.clone(),
+                    source: wish.source.clone(),
                 })
             })
             .map_err(|error| Error::Detached(error.to_string()))?;
@@ -220,20 +228,35 @@ impl Own {
     }
 
     /// The address of a name, if it exists for this user, and the number of its IPv4 address, if that is wanted.
-    pub(super) async fn resolve(&self, name: &str, wants_number: bool) -> Result<Option<Resolved>, Error> {
+    pub(super) async fn resolve(
+        &self,
+        name: &str,
+        wants_number: bool,
+        source: String,
+    ) -> Result<Option<Resolved>, Error> {
         let link = self.link(name, 0, None).await?;
-        let question = |request| from_end::Message::Resolve(Resolve { request, host: name.to_owned(), wants_number });
+        let question = |request| {
+            from_end::Message::Resolve(Resolve { request, host: name.to_owned(), wants_number, source, number: 0 })
+        };
         match ask(&link, question).await? {
             Answer::Resolved(found) => Ok(found),
             _ => Err(another_answer()),
         }
     }
 
+    /// The name whose IPv4 address has this number, if it exists for this user.
+    pub(super) async fn numbered(&self, number: u32, source: String) -> Result<Option<String>, Error> {
+        let link = self.link("", 0, None).await?;
+        let question =
+            |request| from_end::Message::Resolve(Resolve { request, source, number: number + 1, ..Resolve::default() });
+        Ok(if let Answer::Named(name) = ask(&link, question).await? { Some(name) } else { None })
+    }
+
     /// DNS records of a name, as far as this user may see them.
-    pub(super) async fn query(&self, name: &str, kind: RecordType) -> Result<QueryAnswer, Error> {
+    pub(super) async fn query(&self, name: &str, kind: RecordType, source: String) -> Result<QueryAnswer, Error> {
         let link = self.link(name, 0, None).await?;
         let question =
-            |request| from_end::Message::Query(Query { request, name: name.to_owned(), r#type: kind.into() });
+            |request| from_end::Message::Query(Query { request, name: name.to_owned(), r#type: kind.into(), source });
         match ask(&link, question).await? {
             Answer::Records(answer) => Ok(answer),
             _ => Err(another_answer()),
@@ -273,7 +296,7 @@ impl Own {
         timeout(within, self.links.any(None)).await.map(drop).map_err(|_| self.detached())
     }
 
-    async fn link(&self, host: &str, port: u16, avoid: Option<u64>) -> Result<Arc<Link>, Error> {
+    pub(super) async fn link(&self, host: &str, port: u16, avoid: Option<u64>) -> Result<Arc<Link>, Error> {
         let remembered = self.better.lock().get(&(host.to_owned(), port)).copied();
         if let Some(link) = remembered.filter(|node| Some(*node) != avoid).and_then(|node| self.links.to(node))
             && link.is_usable()
@@ -293,7 +316,7 @@ impl Own {
         remembered.insert(target, better);
     }
 
-    fn detached(&self) -> Error {
+    pub(super) fn detached(&self) -> Error {
         Error::Detached(self.links.last_error().unwrap_or_else(|| "timed out".to_owned()))
     }
 }
@@ -304,7 +327,7 @@ fn claims(wish: &Wish) -> HashMap<String, String> {
     std::iter::once(os).chain(program).collect()
 }
 
-async fn ask(link: &Link, question: impl FnOnce(u64) -> from_end::Message) -> Result<Answer, Error> {
+pub(super) async fn ask(link: &Link, question: impl FnOnce(u64) -> from_end::Message) -> Result<Answer, Error> {
     let answer = link.ask(question).map_err(|error| Error::Detached(error.to_string()))?;
     match timeout(ASK_TIMEOUT, answer).await {
         Ok(Ok(answer)) => Ok(answer),
@@ -313,6 +336,6 @@ async fn ask(link: &Link, question: impl FnOnce(u64) -> from_end::Message) -> Re
     }
 }
 
-fn another_answer() -> Error {
+pub(super) fn another_answer() -> Error {
     Error::Detached("unexpected answer from the broker".to_owned())
 }

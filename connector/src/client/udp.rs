@@ -11,7 +11,8 @@ use parking_lot::Mutex;
 use selvedge_proto::frame::{DATAGRAM_BYTES_MAX, Datagram, DatagramCodec, Transport};
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::UdpSocket;
-use tokio::time::sleep;
+use tokio::sync::mpsc;
+use tokio::time::{sleep, timeout};
 use tokio_util::codec::{FramedRead, FramedWrite};
 use tokio_util::sync::CancellationToken;
 use tracing::debug;
@@ -21,6 +22,10 @@ use super::{Client, Error};
 
 /// Local addresses served by one front end; a new one replaces the one that has been idle longest.
 pub const FLOWS_MAX: usize = 256;
+/// Packets that wait in an [`Inbox`].
+const QUEUED_MAX: usize = 64;
+/// An [`Inbox`] without packets ends its session after this time.
+const IDLE: Duration = Duration::from_secs(120);
 /// Pause between a failed session and the next attempt.
 const RETRY_PAUSE: Duration = Duration::from_secs(1);
 
@@ -81,6 +86,40 @@ pub(crate) trait Datagrams: Sync {
 
     /// Delivers a packet.
     fn send(&self, payload: &[u8], to: SocketAddr) -> impl Future<Output = io::Result<()>> + Send;
+}
+
+/// Packets of programs that wait for their session.
+pub(crate) struct Inbox(tokio::sync::Mutex<mpsc::Receiver<(SocketAddr, Vec<u8>)>>);
+
+/// Fills an [`Inbox`].
+pub(crate) struct Post(mpsc::Sender<(SocketAddr, Vec<u8>)>);
+
+pub(crate) fn inbox() -> (Post, Inbox) {
+    let (sender, receiver) = mpsc::channel(QUEUED_MAX);
+    (Post(sender), Inbox(receiver.into()))
+}
+
+impl Inbox {
+    /// Like [`Datagrams::receive`]; fails if programs have sent nothing for a long time.
+    pub(crate) async fn receive(&self, buffer: &mut [u8]) -> io::Result<(usize, SocketAddr)> {
+        let mut packets = self.0.lock().await;
+        let (from, payload) = timeout(IDLE, packets.recv()).await?.ok_or(io::ErrorKind::UnexpectedEof)?;
+        let length = payload.len().min(buffer.len());
+        buffer[..length].copy_from_slice(&payload[..length]);
+        Ok((length, from))
+    }
+}
+
+impl Post {
+    /// Drops the packet if too many are waiting, as a network would.
+    pub(crate) fn deliver(&self, from: SocketAddr, payload: &[u8]) {
+        let _ = self.0.try_send((from, payload.to_vec()));
+    }
+
+    /// Returns true if the session has ended.
+    pub(crate) fn is_closed(&self) -> bool {
+        self.0.is_closed()
+    }
 }
 
 impl Datagrams for UdpSocket {

@@ -12,7 +12,7 @@ mod reload;
 mod session;
 #[cfg(test)]
 mod tests;
-mod udp;
+pub(crate) mod udp;
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::net::{IpAddr, SocketAddr};

@@ -2,8 +2,8 @@
 
 use std::sync::Arc;
 
-use hickory_proto::op::{self, Message, ResponseCode};
-use hickory_proto::rr::{Name, RecordType};
+use hickory_proto::op::ResponseCode;
+use hickory_proto::rr::RecordType;
 use prost::Message as _;
 use selvedge_proto::control::{Query, QueryAnswer, QueryOutcome, from_end};
 
@@ -25,19 +25,11 @@ pub(super) async fn answer(role: Arc<Role>, link: Arc<Link>, query: Query) {
 async fn look_up(role: &Role, query: &Query) -> Option<QueryAnswer> {
     let kind = RecordType::from(u16::try_from(query.r#type).ok()?);
     records::kind(kind)?;
-    let mut question = Message::query();
-    question.metadata.recursion_desired = true;
-    question.add_query(op::Query::query(Name::from_ascii(format!("{}.", query.name)).ok()?, kind));
-    let question = question.to_vec().ok()?;
     let mut servers = role.config.load().name_servers.clone();
     if servers.is_empty() {
         servers = tokio::task::spawn_blocking(os::name_servers).await.ok()?;
     }
-    let ask = async |is_stream| Message::from_vec(&upstream::ask(&servers, &question, is_stream).await?).ok();
-    let mut answer = ask(false).await?;
-    if answer.metadata.truncation {
-        answer = ask(true).await?;
-    }
+    let answer = upstream::look_up(&servers, &query.name, kind).await?;
     let outcome = match answer.metadata.response_code {
         ResponseCode::NoError => QueryOutcome::Found,
         ResponseCode::NXDomain => QueryOutcome::NoSuchName,

@@ -1,7 +1,6 @@
 //! One session at the connector: opens the application and the hop at the same time, answers the end-to-end handshake
 //! on the hop, and moves bytes until the session ends.
 
-use std::io;
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -200,22 +199,15 @@ async fn join(role: &Role, link: &Link, request: &Request, entry: &Entry, fence:
         App::Tcp(app) => copy::pump(app, &mut hop, counts, limits).await,
         App::Udp(address) => udp::pump(*address, &mut hop, counts, limits).await,
     };
-    let code = match &ended {
-        Ended::Clean => {
-            if let App::Tcp(app) = &app {
-                dial::close_in_order(app);
-            }
-            return Outcome::Ended(SessionCode::Unspecified);
+    if matches!(ended, Ended::Clean) {
+        if let App::Tcp(app) = &app {
+            dial::close_in_order(app);
         }
-        Ended::First(_) => SessionCode::AppReset,
-        Ended::Second(_) => SessionCode::PeerGone,
-        Ended::Cut => SessionCode::Revoked,
-        Ended::LeaseOver => SessionCode::LeaseOver,
-        Ended::Idle => SessionCode::Expired,
-    };
+        return Outcome::Ended(ended.code());
+    }
     debug!(%ended, "resetting both sides");
     dial::reset_on_close(hop.get_ref().0);
-    Outcome::Ended(code)
+    Outcome::Ended(ended.code())
 }
 
 /// Checks the allow list, then opens the application and the hop at the same time.
@@ -228,8 +220,10 @@ async fn open(role: &Role, request: &Request) -> Result<(App, TcpStream, u64), S
         role.health.accessed(&request.host, request.port);
         let began = Instant::now();
         let span = debug_span!("connector.app_connect");
-        let stream =
-            dial::application(&addresses, request.ready).instrument(span).await.map_err(|error| app_code(&error))?;
+        let stream = dial::application(&addresses, request.ready)
+            .instrument(span)
+            .await
+            .map_err(|error| dial::application_code(&error))?;
         let rtt_us = u64::try_from(began.elapsed().as_micros()).unwrap_or(u64::MAX).max(1);
         Ok((App::Tcp(stream), rtt_us))
     };
@@ -306,14 +300,6 @@ async fn answer(link: &Link, session: Vec<u8>, code: SessionCode, app_rtt_us: u6
     let answer = DialAnswer { session, code: code as u32, app_rtt_us };
     // Fails only if the stream has ended.
     let _ = link.send(from_end::Message::DialAnswer(answer)).await;
-}
-
-fn app_code(error: &io::Error) -> SessionCode {
-    match error.kind() {
-        io::ErrorKind::ConnectionRefused | io::ErrorKind::ConnectionReset => SessionCode::AppRefused,
-        io::ErrorKind::TimedOut => SessionCode::AppTimeout,
-        _ => SessionCode::AppUnreachable,
-    }
 }
 
 #[cfg(test)]

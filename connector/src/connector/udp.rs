@@ -33,7 +33,7 @@ struct Flow {
 }
 
 /// Moves packets until the stream ends or a limit is reached.
-pub(super) async fn pump<S>(target: SocketAddr, hop: &mut S, counts: &Counts, limits: Limits<'_>) -> Ended
+pub(crate) async fn pump<S>(target: SocketAddr, hop: &mut S, counts: &Counts, limits: Limits<'_>) -> Ended
 where
     S: AsyncRead + AsyncWrite + Unpin,
 {

@@ -99,6 +99,11 @@ impl<'a> Question<'a> {
         answer.unwrap_or_else(|| self.refusal(ResponseCode::ServFail))
     }
 
+    /// Returns true if it asks for IPv4 addresses.
+    pub(crate) fn is_for_address(&self) -> bool {
+        self.kind == RecordType::A
+    }
+
     /// An answer without records.
     pub(crate) fn refusal(&self, code: ResponseCode) -> Vec<u8> {
         self.response(code, Vec::new())
@@ -136,7 +141,7 @@ impl<'a> Question<'a> {
 
     /// The name that one of our addresses stands for. Kerberos derives the names of services from it.
     async fn pointer(&self, client: &Client, names: &Names, address: IpAddr) -> Result<Found, Error> {
-        let Some(name) = names.name(address) else { return Ok(None) };
+        let Some(name) = names.find(client, address).await? else { return Ok(None) };
         names.look_up(client, &name, false).await?;
         let target = Name::from_ascii(format!("{name}.")).ok().filter(|_| self.kind == RecordType::PTR);
         Ok(Some(target.map(|target| RData::PTR(PTR(target))).into_iter().collect()))

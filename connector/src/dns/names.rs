@@ -15,12 +15,17 @@ const RESERVED: u32 = 16;
 const REUSED_FOR: Duration = Duration::from_secs(1);
 /// Answers kept for reuse, and IPv6 addresses remembered. Beyond that, the older ones are forgotten.
 const KEPT_MAX: usize = 100_000;
+/// How long an address counts as a name's without asking again. Another name gets it only after a month.
+const TRUSTED_FOR: Duration = Duration::from_secs(24 * 3_600);
+
+/// The address of the workload that asks, if it is behind a gateway, and the name.
+type Asked = (Option<IpAddr>, String);
 
 /// The names that programs have asked for.
 pub(crate) struct Names {
     pool: Ipv4Net,
-    by_address: RwLock<HashMap<IpAddr, String>>,
-    recent: Mutex<HashMap<String, (Resolved, Instant)>>,
+    by_address: RwLock<HashMap<IpAddr, (String, Instant)>>,
+    recent: Mutex<HashMap<Asked, (Resolved, Instant)>>,
 }
 
 impl Names {
@@ -32,7 +37,8 @@ impl Names {
     pub(super) async fn look_up(&self, client: &Client, name: &str, wants_number: bool) -> Result<Resolved, Error> {
         let is_usable =
             |(found, at): &(Resolved, Instant)| at.elapsed() < REUSED_FOR && (found.number.is_some() || !wants_number);
-        if let Some((found, _)) = self.recent.lock().get(name).copied().filter(is_usable) {
+        let asked = (client.workload(), name.to_owned());
+        if let Some((found, _)) = self.recent.lock().get(&asked).copied().filter(is_usable) {
             return Ok(found);
         }
         let found = client.lookup(name, wants_number).await?;
@@ -40,19 +46,30 @@ impl Names {
         if recent.len() >= KEPT_MAX {
             recent.clear();
         }
-        recent.insert(name.to_owned(), (found, Instant::now()));
+        recent.insert(asked, (found, Instant::now()));
         Ok(found)
     }
 
     /// Notes what an address stands for.
     pub(super) fn note(&self, address: IpAddr, name: &str) {
-        if self.name(address).is_none_or(|known| known != name) {
-            let mut by_address = self.by_address.write();
-            if by_address.len() >= 2 * KEPT_MAX {
-                by_address.retain(|address, _| address.is_ipv4());
-            }
-            by_address.insert(address, name.to_owned());
+        let mut by_address = self.by_address.write();
+        if by_address.len() >= 2 * KEPT_MAX {
+            by_address.retain(|address, _| address.is_ipv4());
         }
+        by_address.insert(address, (name.to_owned(), Instant::now()));
+    }
+
+    /// The name that an address stands for. Asks a broker if necessary: the address may be from another gateway, or from
+    /// before this process began.
+    pub(crate) async fn find(&self, client: &Client, address: IpAddr) -> Result<Option<String>, Error> {
+        let known = self.by_address.read().get(&address).cloned();
+        let IpAddr::V4(v4) = address else { return Ok(known.map(|(name, _)| name)) };
+        if let Some((name, _)) = known.filter(|(_, at)| at.elapsed() < TRUSTED_FOR) {
+            return Ok(Some(name));
+        }
+        let number = v4.to_bits().checked_sub(self.pool.network().to_bits() + RESERVED);
+        let Some(number) = number.filter(|_| self.is_in_pool(address)) else { return Ok(None) };
+        Ok(client.numbered(number).await?.inspect(|name| self.note(address, name)))
     }
 
     /// The IPv4 address with a number; none if the pool is too small for it.
@@ -63,7 +80,7 @@ impl Names {
 
     /// The name that an address stands for.
     pub(crate) fn name(&self, address: IpAddr) -> Option<String> {
-        self.by_address.read().get(&address).cloned()
+        self.by_address.read().get(&address).map(|(name, _)| name.clone())
     }
 
     /// Returns true if an address is in the pool.

@@ -4,6 +4,8 @@ use std::io;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::time::Duration;
 
+use hickory_proto::op::{Message, Query};
+use hickory_proto::rr::{Name, RecordType};
 use tokio::net::{TcpStream, UdpSocket};
 use tokio::time::timeout;
 use tracing::debug;
@@ -26,6 +28,20 @@ pub(crate) fn parse(text: &str) -> Option<SocketAddr> {
 pub(crate) fn parse_all(texts: &[String]) -> Result<Vec<SocketAddr>, String> {
     let wrong = |text| format!("`name_servers`: `{text}` is not of the form ADDRESS or ADDRESS:PORT");
     texts.iter().map(|text| parse(text).ok_or_else(|| wrong(text))).collect()
+}
+
+/// Looks up the records of a canonical name, over TCP if they need it.
+pub(crate) async fn look_up(servers: &[SocketAddr], name: &str, kind: RecordType) -> Option<Message> {
+    let mut question = Message::query();
+    question.metadata.recursion_desired = true;
+    question.add_query(Query::query(Name::from_ascii(format!("{name}.")).ok()?, kind));
+    let question = question.to_vec().ok()?;
+    let answer = Message::from_vec(&ask(servers, &question, false).await?).ok()?;
+    if answer.metadata.truncation {
+        Message::from_vec(&ask(servers, &question, true).await?).ok()
+    } else {
+        Some(answer)
+    }
 }
 
 /// Asks one server after the other; none if none of them answers.

@@ -13,6 +13,7 @@ use std::task::{Context, Poll, ready};
 use std::time::{Duration, Instant};
 
 use bytes::{Buf as _, BytesMut};
+use selvedge_proto::frame::SessionCode;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::time::{sleep, timeout};
 use tokio_util::io::poll_read_buf;
@@ -48,6 +49,20 @@ pub(crate) enum Ended {
     LeaseOver,
     /// No bytes moved for too long.
     Idle,
+}
+
+impl Ended {
+    /// What to report about a session whose first side was the application.
+    pub(crate) fn code(&self) -> SessionCode {
+        match self {
+            Self::Clean => SessionCode::Unspecified,
+            Self::First(_) => SessionCode::AppReset,
+            Self::Second(_) => SessionCode::PeerGone,
+            Self::Cut => SessionCode::Revoked,
+            Self::LeaseOver => SessionCode::LeaseOver,
+            Self::Idle => SessionCode::Expired,
+        }
+    }
 }
 
 impl fmt::Display for Ended {

@@ -8,6 +8,7 @@ use std::time::Duration;
 use futures::StreamExt as _;
 use futures::stream::FuturesUnordered;
 use selvedge_proto::control::Broker;
+use selvedge_proto::frame::SessionCode;
 use socket2::{SockRef, TcpKeepalive};
 use tokio::net::TcpStream;
 use tokio::time::timeout;
@@ -48,6 +49,15 @@ pub(crate) async fn application(addresses: &[SocketAddr], within: Duration) -> i
         .map_err(|_| io::Error::new(io::ErrorKind::TimedOut, "connection to the application timed out"))??;
     prepare(&stream)?;
     Ok(stream)
+}
+
+/// What to report if [`application`] has failed.
+pub(crate) fn application_code(error: &io::Error) -> SessionCode {
+    match error.kind() {
+        io::ErrorKind::ConnectionRefused | io::ErrorKind::ConnectionReset => SessionCode::AppRefused,
+        io::ErrorKind::TimedOut => SessionCode::AppTimeout,
+        _ => SessionCode::AppUnreachable,
+    }
 }
 
 /// Tries the next address when an attempt has failed, or after `delay`; earlier attempts continue meanwhile.

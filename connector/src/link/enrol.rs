@@ -109,6 +109,8 @@ pub enum EnrolKind {
     Workload,
     /// A person's device.
     Device,
+    /// A gateway.
+    Gateway,
 }
 
 impl EnrolKind {
@@ -118,6 +120,7 @@ impl EnrolKind {
             Self::Connector => "connector",
             Self::Workload => "workload",
             Self::Device => "device",
+            Self::Gateway => "gateway",
         }
     }
 
@@ -127,6 +130,7 @@ impl EnrolKind {
             Self::Connector => Kind::Connector,
             Self::Workload => Kind::Workload,
             Self::Device => Kind::Client,
+            Self::Gateway => Kind::Gateway,
         }
     }
 }
@@ -141,10 +145,10 @@ impl FromStr for EnrolKind {
     type Err = String;
 
     fn from_str(text: &str) -> Result<Self, String> {
-        [Self::Connector, Self::Workload, Self::Device]
+        [Self::Connector, Self::Workload, Self::Device, Self::Gateway]
             .into_iter()
             .find(|kind| kind.as_str() == text)
-            .ok_or_else(|| format!("`{text}` is not `connector`, `workload` or `device`"))
+            .ok_or_else(|| format!("`{text}` is not `connector`, `workload`, `device` or `gateway`"))
     }
 }
 

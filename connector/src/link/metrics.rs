@@ -12,3 +12,11 @@ pub(crate) const BYTES: &str = "selvedge_end_bytes_total";
 pub(crate) const PARKED_HOPS: &str = "selvedge_connector_parked_hops";
 /// Counter: local connections refused by a front end, by `reason`.
 pub(crate) const FRONT_REFUSED: &str = "selvedge_client_front_refused_total";
+/// Counter: connections and UDP sessions of workloads, by `outcome`.
+pub(crate) const GATEWAY_CONNECTIONS: &str = "selvedge_gateway_connections_total";
+/// Gauge: what workloads have open at a gateway, by `what`.
+pub(crate) const GATEWAY_OPEN: &str = "selvedge_gateway_open";
+/// Counter: what a gateway has refused because of a limit, by `what`.
+pub(crate) const GATEWAY_LIMITED: &str = "selvedge_gateway_limited_total";
+/// Counter: runs of `take_over`, by `outcome`.
+pub(crate) const GATEWAY_TAKE_OVERS: &str = "selvedge_gateway_take_overs_total";

@@ -16,10 +16,12 @@ use rustls_pki_types::pem::PemObject as _;
 use rustls_pki_types::{CertificateDer, PrivateKeyDer};
 use selvedge_domain::limits::LEASE_MS_MAX;
 use selvedge_proto::control::control_client::ControlClient;
+use selvedge_proto::control::egress_answer::Way;
 use selvedge_proto::control::{
     Broker, Cut, Dial, FromBroker, FromEnd, LeaseAsk, OpenRefused, Opened, Ping, Pong, Position, Query, QueryAnswer,
-    Renew, Renewed, Targets, TicketsWanted, from_broker, from_end,
+    Renew, Renewed, SessionEnded, Targets, TicketsWanted, from_broker, from_end,
 };
+use selvedge_proto::frame::SessionCode;
 use selvedge_proto::hello::Ticket;
 use selvedge_proto::identity::Kind;
 use selvedge_proto::{identity, tls};
@@ -145,7 +147,10 @@ pub(crate) enum Answer {
     Why(String),
     /// `None` if the name does not exist.
     Resolved(Option<Resolved>),
+    /// The name that was asked for by its number.
+    Named(String),
     Records(QueryAnswer),
+    Egress(Way),
 }
 
 /// What stands for a private name.
@@ -322,6 +327,19 @@ impl Link {
             Message::Opened(opened) => self.answer(opened.request, Answer::Opened(Box::new(opened))),
             Message::OpenRefused(refused) => self.answer(refused.request, Answer::Refused(refused)),
             Message::WhyAnswer(why) => self.answer(why.request, Answer::Why(why.text)),
+            Message::ResolveAnswer(resolved) if !resolved.host.is_empty() => {
+                self.answer(resolved.request, Answer::Named(resolved.host));
+            }
+            Message::EgressAnswer(answer) => {
+                let way = answer.way.ok_or(Error::Protocol("an `EgressAnswer` without a way"))?;
+                if let Some(Answer::Egress(Way::Direct(direct))) = self.try_answer(answer.request, Answer::Egress(way))
+                {
+                    // Nobody waits for it any more, and the broker has no deadline for it.
+                    let (session, code) = (direct.session, SessionCode::PeerGone as u32);
+                    self.send(from_end::Message::SessionEnded(SessionEnded { session, code, ..Default::default() }))
+                        .await?;
+                }
+            }
             Message::ResolveAnswer(resolved) => {
                 let number = resolved.number.checked_sub(1);
                 let port = u16::try_from(resolved.port).ok().filter(|port| *port != 0);
@@ -476,6 +494,11 @@ impl Link {
         self.closed.cancel();
     }
 
+    /// A token that is cancelled when the stream ends.
+    pub(crate) fn closing(&self) -> CancellationToken {
+        self.closed.child_token()
+    }
+
     /// Opens no new sessions here: the broker is draining.
     pub(crate) fn leave(&self) {
         self.draining.store(true, Ordering::Release);
@@ -497,9 +520,16 @@ impl Link {
     }
 
     fn answer(&self, request: u64, answer: Answer) {
-        let waiting = self.pending.lock().as_mut().and_then(|pending| pending.remove(&request));
         // The requester may have stopped waiting; the broker cleans up after its own deadlines.
-        let _ = waiting.map(|waiting| waiting.send(answer));
+        self.try_answer(request, answer);
+    }
+
+    /// Returns the answer if nobody waits for it.
+    fn try_answer(&self, request: u64, answer: Answer) -> Option<Answer> {
+        match self.pending.lock().as_mut().and_then(|pending| pending.remove(&request)) {
+            Some(waiting) => waiting.send(answer).err(),
+            None => Some(answer),
+        }
     }
 
     async fn tell(self: &Arc<Self>, events: Option<&Events>, event: Event) {

@@ -4,41 +4,30 @@ use std::collections::HashMap;
 use std::io;
 use std::net::SocketAddr;
 use std::sync::Arc;
-use std::time::Duration;
 
 use parking_lot::Mutex;
 use selvedge_proto::frame::Transport;
-use tokio::sync::mpsc;
-use tokio::time::timeout;
 use tracing::debug;
 
-use super::{Flow, QUEUED_MAX, Shared};
-use crate::client::udp::{Datagrams, carry};
+use super::{Flow, Shared};
+use crate::client::udp::{self, Datagrams, Inbox, Post, carry};
 use crate::client::{Error, Report};
-
-/// A session without packets from programs ends after this time.
-const IDLE: Duration = Duration::from_secs(120);
-
-type Queued = (SocketAddr, Vec<u8>);
 
 /// The sessions, by the address that programs send to.
 #[derive(Clone, Default)]
-pub(super) struct Sessions(Arc<Mutex<HashMap<SocketAddr, mpsc::Sender<Queued>>>>);
+pub(super) struct Sessions(Arc<Mutex<HashMap<SocketAddr, Post>>>);
 
 impl Sessions {
     /// Passes a packet to its session, and opens that if there is none. Drops the packet if too many are waiting.
     pub(super) fn pass(&self, shared: &Arc<Shared>, (from, to): Flow, payload: &[u8]) {
-        let packet = (from, payload.to_vec());
         let mut sessions = self.0.lock();
         if let Some(session) = sessions.get(&to).filter(|session| !session.is_closed()) {
-            let _ = session.try_send(packet);
-            return;
+            return session.deliver(from, payload);
         }
         let Some(host) = shared.name_of(to.ip()) else { return };
-        let (sender, packets) = mpsc::channel(QUEUED_MAX);
-        // It is empty.
-        let _ = sender.try_send(packet);
-        sessions.insert(to, sender);
+        let (post, packets) = udp::inbox();
+        post.deliver(from, payload);
+        sessions.insert(to, post);
         let (shared, sessions) = (shared.clone(), self.clone());
         tokio::spawn(async move {
             serve(&shared, &host, to, packets).await;
@@ -47,11 +36,11 @@ impl Sessions {
     }
 }
 
-async fn serve(shared: &Arc<Shared>, host: &str, to: SocketAddr, packets: mpsc::Receiver<Queued>) {
+async fn serve(shared: &Arc<Shared>, host: &str, to: SocketAddr, packets: Inbox) {
     let target = format!("{host}:{}/udp", to.port());
     match shared.client.open(host, to.port(), Transport::Udp).await {
         Ok(tunnel) => {
-            let port = Port { shared, own: to, packets: tokio::sync::Mutex::new(packets) };
+            let port = Port { shared, own: to, packets };
             if let Err(error) = carry(&port, tunnel).await {
                 debug!(%error, target, "session ended");
             }
@@ -65,16 +54,12 @@ async fn serve(shared: &Arc<Shared>, host: &str, to: SocketAddr, packets: mpsc::
 struct Port<'a> {
     shared: &'a Shared,
     own: SocketAddr,
-    packets: tokio::sync::Mutex<mpsc::Receiver<Queued>>,
+    packets: Inbox,
 }
 
 impl Datagrams for Port<'_> {
     async fn receive(&self, buffer: &mut [u8]) -> io::Result<(usize, SocketAddr)> {
-        let mut packets = self.packets.lock().await;
-        let (from, payload) = timeout(IDLE, packets.recv()).await?.ok_or(io::ErrorKind::UnexpectedEof)?;
-        let length = payload.len().min(buffer.len());
-        buffer[..length].copy_from_slice(&payload[..length]);
-        Ok((length, from))
+        self.packets.receive(buffer).await
     }
 
     async fn send(&self, payload: &[u8], to: SocketAddr) -> io::Result<()> {

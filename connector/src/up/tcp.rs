@@ -26,7 +26,9 @@ pub(super) async fn serve(
         let driven = Connection::new(to, first).drive(&shared.device, packets, ours, &is_broken);
         return tokio::join!(answer_questions(shared, theirs), driven).1;
     }
-    let Some(host) = shared.name_of(to.ip()) else { return stack::answer(&shared.device, first, to).await };
+    let Ok(Some(host)) = shared.names.find(&shared.client, to.ip()).await else {
+        return stack::answer(&shared.device, first, to).await;
+    };
     let target = format!("{host}:{}", to.port());
     let program = shared.client.program_at(flow.0, to).await;
     let mut tunnel = match shared.client.open_for(program.as_deref(), &host, to.port()).await {

@@ -7,6 +7,7 @@ mod directory;
 mod everywhere;
 mod faults;
 mod framing;
+mod gateway;
 mod login;
 mod narrowing;
 mod operator;
@@ -52,7 +53,7 @@ const TALK_LINES: usize = 64;
 const TALK_LINE_BYTES: usize = 4_000;
 
 /// The steps, in order.
-const STEPS: [&str; 22] = [
+const STEPS: [&str; 23] = [
     "transfer 64 MiB without a changed byte",
     "a denied application looks like one that does not exist",
     "a workload reaches its application in another region, and nothing else",
@@ -75,6 +76,7 @@ const STEPS: [&str; 22] = [
     "a suggestion narrows a broad permit while people work",
     "a user asks for access, gets it for a while, and loses it",
     "private names work in every program",
+    "a workload without our software reaches its application through a gateway",
 ];
 
 /// The measurements of the tour.
@@ -179,6 +181,7 @@ impl Tour {
             20 => self.narrowed().await,
             21 => self.approved().await,
             22 => self.everywhere().await,
+            23 => self.behind_gateway().await,
             other => bail!("step {other} does not exist"),
         }
     }

@@ -107,7 +107,7 @@ pub struct CertificateIssued {
     #[prost(uint64, tag = "4")]
     pub not_after_ms: u64,
     /// Whom it was issued to.
-    #[prost(oneof = "Subject", tags = "5, 6, 7, 8")]
+    #[prost(oneof = "Subject", tags = "5, 6, 7, 8, 9")]
     pub of: Option<Subject>,
 }
 
@@ -115,7 +115,7 @@ pub struct CertificateIssued {
 #[derive(Clone, PartialEq, prost::Message)]
 pub struct Revoke {
     /// What to revoke.
-    #[prost(oneof = "Subject", tags = "5, 6, 7, 8")]
+    #[prost(oneof = "Subject", tags = "5, 6, 7, 8, 9")]
     pub subject: Option<Subject>,
 }
 
@@ -142,7 +142,7 @@ pub struct DeleteConnector {
 #[derive(Clone, PartialEq, prost::Message)]
 pub struct Release {
     /// A device, workload or connector.
-    #[prost(oneof = "Subject", tags = "5, 6, 7, 8")]
+    #[prost(oneof = "Subject", tags = "5, 6, 7, 8, 9")]
     pub subject: Option<Subject>,
     /// Cluster ID.
     #[prost(bytes = "vec", tag = "2")]
@@ -176,6 +176,9 @@ pub enum Subject {
     /// A broker.
     #[prost(uint64, tag = "8")]
     Broker(u64),
+    /// A gateway.
+    #[prost(message, tag = "9")]
+    Gateway(Id),
 }
 
 /// See `Body::RenameToken`.

@@ -1,6 +1,6 @@
 //! Command kinds.
 
-use crate::rows::{BrokerRole, DeviceFacts};
+use crate::rows::{BrokerRole, DeviceFacts, EnrolKind};
 
 use super::*;
 
@@ -176,6 +176,7 @@ impl Body {
             #[cfg(feature = "next")]
             Self::RenameToken(_) => 3,
             Self::InitCluster(init) => init.version.max(1),
+            Self::CreateEnrolKey(create) if create.kind == EnrolKind::Gateway as i32 => 2,
             body if version_1::knows(body) => 1,
             _ => 2,
         }

@@ -517,7 +517,7 @@ structs! {
         groups: Vec<String>,
         idle_timeout_s: u32,
         absolute_timeout_s: u32,
-    } + { health_checks, owners }
+    } + { health_checks, owners, internet }
     Policy { name: String, cedar: String, simulate: bool } + { allow, deny, tests }
     Receiver { name: String, address: String, tls_ca: String, tls_name: String } + {
         protocol, format, tls, tls_certificate, tls_key, framing, token, path, hec, topic, user, password, sasl, lss,
@@ -536,7 +536,7 @@ impl Layout for Release {
     type Now = now::Release;
 
     fn knows(now: &now::Release) -> bool {
-        now.subject.is_some() || now.cluster_id.len() == 16
+        now.subject.as_ref().map_or(now.cluster_id.len() == 16, Subject::knows)
     }
 
     fn freeze(now: &now::Release) -> Option<Self> {

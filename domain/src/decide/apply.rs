@@ -12,7 +12,7 @@ use crate::rows::{self, Reference, Row, Transport};
 use crate::spec::{self, HealthChecks, Key, Kind, Object};
 use crate::state::{IndexKey, State, Table};
 
-use super::{Draft, check_name, directory, invalid, not_found, posture, reference, revision, secret, user_list};
+use super::{Draft, check_name, directory, invalid, not_found, posture, reference, revision, secret, site, user_list};
 
 pub(super) fn apply(draft: &mut Draft, change: &Apply) -> Result<(), Rejected> {
     draft.need(Permission::Manage)?;
@@ -64,6 +64,7 @@ pub(super) fn apply(draft: &mut Draft, change: &Apply) -> Result<(), Rejected> {
         secret::put_fields(draft, table_of(object.key().kind), &one.secrets)?;
     }
     check_references(draft)?;
+    site::check_placements(draft.state)?;
     posture::check_unused(draft, deletes.iter().filter(|key| key.kind == Kind::Posture))?;
     if draft.state.position() != before {
         revision::next(draft, &change.reason);
@@ -74,8 +75,8 @@ pub(super) fn apply(draft: &mut Draft, change: &Apply) -> Result<(), Rejected> {
 fn rank(kind: Kind) -> u8 {
     match kind {
         Kind::Region => 0,
-        Kind::Zone | Kind::Receiver | Kind::Directory | Kind::Posture => 1,
-        Kind::ConnectorGroup => 2,
+        Kind::Zone | Kind::Receiver | Kind::Directory | Kind::Posture | Kind::Site => 1,
+        Kind::ConnectorGroup | Kind::Workload => 2,
         Kind::SegmentGroup | Kind::Group => 3,
         Kind::Segment => 4,
         Kind::Policy => 5,
@@ -94,6 +95,8 @@ fn table_of(kind: Kind) -> Table {
         Kind::Directory => Table::Directory,
         Kind::Posture => Table::Posture,
         Kind::Group => Table::Group,
+        Kind::Site => Table::Site,
+        Kind::Workload => Table::Placement,
     }
 }
 
@@ -109,12 +112,17 @@ fn delete(draft: &mut Draft, key: &spec::Key) -> Result<(), Rejected> {
         Kind::Policy => state.find::<rows::Policy>(name).map(|row| row.id()),
         Kind::Receiver => state.find::<rows::Receiver>(name).map(|row| row.id()),
         Kind::Posture => state.find::<rows::Posture>(name).map(|row| row.id()),
+        Kind::Site => state.find::<rows::Site>(name).map(|row| row.id()),
+        Kind::Workload => state.find::<rows::Placement>(name).map(|row| row.id()),
         Kind::Directory => return directory::delete(draft, &key.name),
         Kind::Group => return user_list::delete(draft, &key.name),
     };
     let id = id.ok_or_else(|| not_found(&format!("{:?}", key.kind), &key.name))?;
     if key.kind == Kind::ConnectorGroup && draft.state.version() >= 2 {
         check_is_empty(draft, id, &key.name)?;
+    }
+    if key.kind == Kind::Site {
+        site::check_has_no_gateway(draft.state, id, &key.name)?;
     }
     draft.emit(Event::Deleted(Deleted { table: table_of(key.kind) as u32, id: Some(id), name: key.name.clone() }));
     Ok(())
@@ -212,6 +220,8 @@ fn put(draft: &mut Draft, object: &Object, compiled: Option<&CompiledPolicy>) ->
         Object::Directory(settings) => directory::put(draft, settings)?,
         Object::Posture(profile) => posture::put(draft, profile)?,
         Object::Group(group) => user_list::put(draft, group)?,
+        Object::Site(site) => site::put_site(draft, site)?,
+        Object::Workload(workload) => site::put_workload(draft, workload)?,
     }
     Ok(())
 }
@@ -266,7 +276,7 @@ fn segment_row(draft: &Draft, segment: &spec::Segment) -> Result<rows::Segment, 
     }
     let mut networks = Vec::new();
     for network in &segment.networks {
-        let parsed = crate::segment::parse_network(network).filter(|net| net.prefix_len() > 0);
+        let parsed = crate::segment::parse_network(network).filter(|net| net.prefix_len() > 0 || segment.internet);
         let parsed = parsed
             .ok_or_else(|| wrong(format!("`{network}` is not a valid CIDR network with a prefix longer than /0")))?;
         networks.push(parsed.to_string());
@@ -284,7 +294,7 @@ fn segment_row(draft: &Draft, segment: &spec::Segment) -> Result<rows::Segment, 
             }
         }
     }
-    if segment.connector_groups.is_empty() {
+    if segment.connector_groups.is_empty() && !segment.internet {
         return Err(wrong("`connector_groups` is required".to_owned()));
     }
     let mut connector_groups = Vec::new();
@@ -313,6 +323,7 @@ fn segment_row(draft: &Draft, segment: &spec::Segment) -> Result<rows::Segment, 
         absolute_ms: u64::from(segment.absolute_timeout_s) * 1_000,
         health_checks: health_checks as i32,
         owners,
+        internet: segment.internet,
     })
 }
 

@@ -6,11 +6,12 @@ use crate::id::Id;
 use crate::limits::Limit;
 use crate::permission::Permission;
 use crate::rows::{
-    Broker, BrokerRole, Certificate, Connector, ConnectorGroup, Device, EnrolKey, EnrolKind, Enrolment, User, Workload,
+    Broker, BrokerRole, Certificate, Connector, ConnectorGroup, Device, EnrolKey, EnrolKind, Enrolment, Gateway, Site,
+    User, Workload,
 };
 use crate::state::IndexKey;
 
-use super::{Draft, check_name, check_secret, check_sha256, forbidden, invalid, login, not_found, reference};
+use super::{Draft, check_name, check_secret, check_sha256, forbidden, invalid, login, not_found, reference, site};
 
 pub(super) fn create_key(draft: &mut Draft, create: &CreateEnrolKey) -> Result<(), Rejected> {
     draft.need(Permission::Enrol)?;
@@ -39,6 +40,10 @@ pub(super) fn create_key(draft: &mut Draft, create: &CreateEnrolKey) -> Result<(
             let group = draft.state.find::<ConnectorGroup>(IndexKey::name(&create.target));
             Some(group.ok_or_else(|| not_found("connector group", &create.target))?.id())
         }
+        EnrolKind::Gateway => {
+            let site = draft.state.find::<Site>(IndexKey::name(&create.target));
+            Some(site.ok_or_else(|| not_found("site", &create.target))?.id())
+        }
         EnrolKind::Device => Some(find_user(draft, &create.target)?.id()),
         EnrolKind::Workload => {
             check_name(&create.target)?;
@@ -50,15 +55,7 @@ pub(super) fn create_key(draft: &mut Draft, create: &CreateEnrolKey) -> Result<(
                 }
                 Some(workload) => Some(workload.id()),
                 None => {
-                    let id = draft.next_id();
-                    draft.emit(Event::WorkloadPut(Workload {
-                        id: Some(id),
-                        name: create.target.clone(),
-                        instances: 0,
-                        generation: 1,
-                        revoked: false,
-                        vouched_epoch: 0,
-                    }));
+                    let id = site::create_workload(draft, &create.target);
                     reference::appeared(draft, "Workload", None, &create.target);
                     Some(id)
                 }
@@ -150,7 +147,7 @@ fn generation_of(draft: &Draft, kind: EnrolKind, target: Option<Id>) -> u64 {
     let generation = match kind {
         EnrolKind::Device => draft.state.by_id::<User>(target).map(|user| user.generation),
         EnrolKind::Workload => draft.state.by_id::<Workload>(target).map(|workload| workload.generation),
-        EnrolKind::Connector | EnrolKind::Broker | EnrolKind::Unspecified => None,
+        EnrolKind::Connector | EnrolKind::Gateway | EnrolKind::Broker | EnrolKind::Unspecified => None,
     };
     generation.unwrap_or_default()
 }
@@ -171,6 +168,19 @@ fn make(draft: &mut Draft, key: &EnrolKey, name: &str, enrol: &Enrol) -> Result<
                 revoked: false,
                 enrolled_ms,
                 vouched_epoch: 0,
+            }));
+            Ok(Some(id))
+        }
+        EnrolKind::Gateway => {
+            draft.state.by_id::<Site>(target).ok_or_else(|| not_found("site", target))?;
+            draft.emit(Event::GatewayPut(Gateway {
+                id: Some(id),
+                name: name.to_owned(),
+                site: target,
+                key_sha256: enrol.key_sha256.clone(),
+                generation: 1,
+                enrolled_ms,
+                ..Gateway::default()
             }));
             Ok(Some(id))
         }
@@ -241,6 +251,10 @@ pub(super) fn certificate_issued(draft: &mut Draft, issued: &CertificateIssued) 
         Subject::Connector(id) => {
             let connector = draft.state.by_id::<Connector>(id).filter(|connector| !connector.revoked);
             connector.map(|connector| (connector.generation, connector.vouched_epoch, id))
+        }
+        Subject::Gateway(id) => {
+            let gateway = draft.state.by_id::<Gateway>(id).filter(|gateway| !gateway.revoked);
+            gateway.map(|gateway| (gateway.generation, gateway.vouched_epoch, id))
         }
         Subject::Broker(node) => {
             let broker = draft.state.row::<Broker>(&node.to_be_bytes());

@@ -8,8 +8,8 @@ use crate::event::{EpochBegan, Event, MembersChanged};
 use crate::id::Id;
 use crate::permission::Permission;
 use crate::rows::{
-    AdminRole, Availability, Broker, Certificate, Client, Connector, Device, Directory, EnrolKey, Group, Idempotency,
-    Row as _, Token, User, Workload,
+    AdminRole, Availability, Broker, Certificate, Client, Connector, Device, Directory, EnrolKey, Gateway, Group,
+    Idempotency, Row as _, Token, User, Workload,
 };
 use crate::state::{IndexKey, Table};
 
@@ -182,6 +182,7 @@ fn stands(draft: &Draft, subject: Subject) -> bool {
         Subject::Device(id) => draft.state.by_id::<Device>(id).is_some_and(|row| !row.revoked),
         Subject::Workload(id) => draft.state.by_id::<Workload>(id).is_some_and(|row| !row.revoked),
         Subject::Connector(id) => draft.state.by_id::<Connector>(id).is_some_and(|row| !row.revoked),
+        Subject::Gateway(id) => draft.state.by_id::<Gateway>(id).is_some_and(|row| !row.revoked),
         // All earlier brokers are removed anyway.
         Subject::Broker(_) => false,
     }
@@ -223,6 +224,13 @@ pub(super) fn release(draft: &mut Draft, release: &Release) -> Result<(), Reject
             let connector = connector.ok_or_else(|| not_found("connector", id))?;
             if draft.state.is_held(id, connector.vouched_epoch) {
                 draft.emit(Event::ConnectorPut(Connector { vouched_epoch: epoch, ..connector }));
+            }
+        }
+        Subject::Gateway(id) => {
+            let gateway = draft.state.by_id::<Gateway>(id).filter(|row| !row.revoked);
+            let gateway = gateway.ok_or_else(|| not_found("gateway", id))?;
+            if draft.state.is_held(id, gateway.vouched_epoch) {
+                draft.emit(Event::GatewayPut(Gateway { vouched_epoch: epoch, ..gateway }));
             }
         }
         Subject::Broker(_) => return Err(invalid("brokers of an earlier epoch are removed, not held")),

@@ -31,6 +31,7 @@ mod remember_tests;
 mod restored_tests;
 mod revision;
 mod secret;
+mod site;
 #[cfg(test)]
 pub(crate) mod tests;
 mod user;
@@ -269,6 +270,9 @@ impl<'a> Draft<'a> {
             Event::DeviceFactsPut(row) => self.put(row),
             Event::AccessRequestPut(row) => self.put(row),
             Event::AddressPut(row) => self.put(row),
+            Event::SitePut(row) => self.put(row),
+            Event::PlacementPut(row) => self.put(row),
+            Event::GatewayPut(row) => self.put(row),
             Event::JournalCompacted(_) | Event::EpochBegan(_) | Event::TimeSet(_) => {}
             Event::Deleted(gone) => self.evolve_deleted(gone),
         }

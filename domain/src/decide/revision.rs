@@ -70,6 +70,8 @@ fn named(table: Table, row: &[u8]) -> Option<(Id, String)> {
         Table::Policy => named!(rows::Policy, name),
         Table::Receiver => named!(rows::Receiver, name),
         Table::Directory => named!(rows::Directory, name),
+        Table::Site => named!(rows::Site, name),
+        Table::Placement => named!(rows::Placement, name),
         Table::Posture => {
             let row = decoded::<rows::Posture>(row);
             Some((row.id(), row.profile.name))

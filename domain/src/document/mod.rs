@@ -16,7 +16,7 @@ use serde_yaml_ng::{Mapping, Value};
 use crate::spec::{Kind, Object};
 
 /// Every kind that `kind:` accepts.
-pub const KINDS: [Kind; 10] = [
+pub const KINDS: [Kind; 12] = [
     Kind::Region,
     Kind::Zone,
     Kind::ConnectorGroup,
@@ -27,6 +27,8 @@ pub const KINDS: [Kind; 10] = [
     Kind::Directory,
     Kind::Posture,
     Kind::Group,
+    Kind::Site,
+    Kind::Workload,
 ];
 
 /// What has its own `list` command, and is sometimes mistaken for a kind.
@@ -134,6 +136,8 @@ impl Document<'_> {
             Kind::Directory => Object::Directory(Box::new(self.fields(kind, kind_line, fields)?)),
             Kind::Posture => Object::Posture(Box::new(self.fields(kind, kind_line, fields)?)),
             Kind::Group => Object::Group(self.fields(kind, kind_line, fields)?),
+            Kind::Site => Object::Site(self.fields(kind, kind_line, fields)?),
+            Kind::Workload => Object::Workload(self.fields(kind, kind_line, fields)?),
         };
         Ok(Some((self.place(line), object)))
     }
@@ -239,6 +243,8 @@ pub fn yaml(object: &Object) -> Result<String, serde_yaml_ng::Error> {
         Object::Directory(object) => serde_yaml_ng::to_value(object),
         Object::Posture(object) => serde_yaml_ng::to_value(object),
         Object::Group(object) => serde_yaml_ng::to_value(object),
+        Object::Site(object) => serde_yaml_ng::to_value(object),
+        Object::Workload(object) => serde_yaml_ng::to_value(object),
     }?;
     let mut document = Mapping::new();
     document.insert("kind".into(), format!("{:?}", object.key().kind).into());

@@ -8,7 +8,7 @@ use serde::de::Error as _;
 use serde::{Deserialize, Deserializer, Serialize};
 use utoipa::ToSchema;
 
-use super::index::{KINDS, Loaded, Scope};
+use super::index::{Body, KINDS, Loaded, Scope};
 use super::template::Tags;
 use super::{Context, PolicyIndex, PolicyRef, Principal, Request};
 use super::{claims, clock};
@@ -349,17 +349,19 @@ pub(super) struct Asked<'a> {
     endpoint: &'a Endpoint,
     context: &'a Context,
     clocks: Entity,
+    pub is_egress: bool,
 }
 
 impl<'a> Asked<'a> {
     pub fn new(subject: Subject, request: &'a Request, tags: &Tags, matched: &[Matched]) -> Result<Self, Reason> {
         let unanswerable = |message: String| Reason::Unanswerable { message };
+        let is_egress = matched.first().is_some_and(|segment| segment.internet);
         let approval = request.context.approval(matched);
         let context = request.context.to_cedar(&request.endpoint, tags.now, approval);
         let context = context.map_err(|error| unanswerable(error.to_string()))?;
         let cedar = cedar_policy::Request::new(
             uid(subject.kind, subject.id),
-            CONNECT.clone(),
+            if is_egress { EGRESS.clone() } else { CONNECT.clone() },
             endpoint_uid(&request.endpoint),
             context,
             None,
@@ -368,7 +370,7 @@ impl<'a> Asked<'a> {
         let local = |zone: &String| Some((zone.clone(), clock::local(request.context.now_ms, zone)?));
         let clocks = tags.zones.iter().filter_map(local);
         let clocks = Entity::new_with_tags(clocks_uid(), [], [], clocks).map_err(|e| unanswerable(e.to_string()))?;
-        Ok(Self { subject, request: cedar, endpoint: &request.endpoint, context: &request.context, clocks })
+        Ok(Self { subject, request: cedar, endpoint: &request.endpoint, context: &request.context, clocks, is_egress })
     }
 
     /// Completes a verdict, and returns the results of the policies. `known` has those that were evaluated before.
@@ -429,9 +431,15 @@ impl<'a> Asked<'a> {
 
     pub fn ask(&self, loaded: &Loaded, entities: &Entities) -> Outcome {
         match loaded.body() {
+            Ok(body) if !self.counts(body) => Outcome::Unsatisfied,
             Ok(body) => self.ask_alone(&body.alone, entities),
             Err(broken) => Outcome::Failed(broken.to_string()),
         }
+    }
+
+    /// Returns false for permits that must not open the internet: those for any action, and all of them for people.
+    pub fn counts(&self, body: &Body) -> bool {
+        !self.is_egress || body.effect == Effect::Forbid || (body.names_action && self.subject.kind == "Workload")
     }
 
     /// Evaluates the only policy of a set.
@@ -526,6 +534,7 @@ fn good_until_ms(loaded: &Loaded, context: &Context) -> u64 {
 
 static AUTHORIZER: LazyLock<Authorizer> = LazyLock::new(Authorizer::new);
 static CONNECT: LazyLock<EntityUid> = LazyLock::new(|| named("Action", "connect"));
+static EGRESS: LazyLock<EntityUid> = LazyLock::new(|| named("Action", "egress"));
 
 pub(super) fn uid(kind: &str, id: Id) -> EntityUid {
     named(kind, &id.to_string())

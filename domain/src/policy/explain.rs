@@ -249,7 +249,11 @@ fn trace(state: &State, asked: &Asked<'_>, loaded: &Loaded, entities: &Entities,
             let failed = unmet.iter().find(|(_, _, unmet)| unmet.error.is_some()).map(|(_, _, unmet)| unmet.clone());
             Some(failed.unwrap_or_else(|| failure(message)))
         }
-        _ => unmet.first().map(|(_, _, unmet)| unmet.clone()),
+        _ => unmet.first().map(|(_, _, unmet)| unmet.clone()).or_else(|| {
+            let text = "action == Action::\"egress\", for a workload".to_owned();
+            let is_left_out = loaded.body().is_ok_and(|body| !asked.counts(body));
+            is_left_out.then_some(Unmet { part: "action".into(), text, error: None })
+        }),
     };
     let effect = match loaded.body().map(|body| body.effect) {
         Ok(Effect::Permit) => "permit",

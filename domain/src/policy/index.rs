@@ -1,7 +1,7 @@
 use std::collections::BTreeMap;
 use std::sync::{Arc, OnceLock};
 
-use cedar_policy::{Effect, Policy, PolicyId, PolicySet};
+use cedar_policy::{ActionConstraint, Effect, Policy, PolicyId, PolicySet};
 use serde::Deserialize;
 use serde_json::Value;
 
@@ -113,6 +113,8 @@ pub(super) struct Body {
     /// request.
     pub alone: PolicySet,
     pub effect: Effect,
+    /// Its scope names one or more actions.
+    pub names_action: bool,
     pub times: Times,
 }
 
@@ -273,8 +275,9 @@ impl Body {
         let times = Times::read_by(&json);
         let policy = Policy::from_json(Some(PolicyId::new(row.id().to_string())), json).map_err(|e| form(&e))?;
         let effect = policy.effect();
+        let names_action = policy.action_constraint() != ActionConstraint::Any;
         let alone = PolicySet::from_policies([policy]).map_err(|e| form(&e))?;
-        Ok(Self { alone, effect, times })
+        Ok(Self { alone, effect, names_action, times })
     }
 }
 

@@ -48,7 +48,7 @@ pub use explain::{
 pub use index::{Broken, PolicyIndex};
 pub(crate) use names::{directory_of, excludes, resolve, without_names};
 pub use names::{is_there, mistaken, name_now, profiles, rule_now, text_now, unresolved};
-pub use reach::might_reach;
+pub use reach::{might_reach, workloads_that_might_reach};
 pub use repeat::{Inputs, changed_profiles};
 pub use schema::{DEREFERENCES_MAX, SCHEMA};
 
@@ -61,6 +61,14 @@ pub enum Principal {
     Workload(Id),
     /// A device before anyone has logged in on it.
     Device(Id),
+}
+
+impl Principal {
+    /// The ID of the user, workload or device.
+    pub fn id(self) -> Id {
+        let (Self::User(id) | Self::Workload(id) | Self::Device(id)) = self;
+        id
+    }
 }
 
 /// `user/1-42`, `workload/1-43`, `device/1-44`.

@@ -22,10 +22,7 @@ pub fn might_reach(
     let mut found = BTreeSet::new();
     let users = || state.rows::<User>().map(|user| Principal::User(user.id()));
     let workloads = || state.rows::<Workload>().map(|workload| Principal::Workload(workload.id()));
-    let permits = policies.about(&resource_scopes(&segments.matched(endpoint))).into_iter();
-    let permits = permits.filter(|loaded| loaded.body().is_ok_and(|body| body.effect == Effect::Permit));
-    let scopes: BTreeSet<&Scope> = permits.flat_map(|loaded| loaded.principals()).collect();
-    for scope in scopes {
+    for scope in permitted(segments, policies, endpoint) {
         match scope {
             Scope::Any => found.extend(users().chain(workloads())),
             Scope::Kind("User") => found.extend(users()),
@@ -37,6 +34,25 @@ pub fn might_reach(
         }
     }
     found
+}
+
+/// Those of some workloads that a policy might permit to reach an endpoint.
+pub fn workloads_that_might_reach(
+    workloads: impl Iterator<Item = Id>,
+    segments: &SegmentIndex,
+    policies: &PolicyIndex,
+    endpoint: &Endpoint,
+) -> Vec<Id> {
+    let scopes = permitted(segments, policies, endpoint);
+    let all = scopes.contains(&Scope::Any) || scopes.contains(&Scope::Kind("Workload"));
+    workloads.filter(|id| all || scopes.contains(&Scope::Entity(*id, "Workload"))).collect()
+}
+
+/// Whom the permits about an endpoint name.
+fn permitted<'a>(segments: &SegmentIndex, policies: &'a PolicyIndex, endpoint: &Endpoint) -> BTreeSet<&'a Scope> {
+    let permits = policies.about(&resource_scopes(&segments.matched(endpoint))).into_iter();
+    let permits = permits.filter(|loaded| loaded.body().is_ok_and(|body| body.effect == Effect::Permit));
+    permits.flat_map(|loaded| loaded.principals()).collect()
 }
 
 fn members(state: &State, group: Id) -> impl Iterator<Item = Id> {

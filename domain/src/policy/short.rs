@@ -6,7 +6,7 @@ use cedar_policy::EntityId;
 
 use super::clock::{DAYS, is_zone};
 use super::context::{CLIENT_TYPES, PLATFORMS};
-use crate::spec::{Conditions, Hours, Rule};
+use crate::spec::{Action, Conditions, Hours, Rule};
 
 /// Translates a rule.
 ///
@@ -22,7 +22,15 @@ pub(super) fn cedar(rule: &Rule, allows: bool) -> Result<String, String> {
     let (principal, whom) = scope("principal", &people);
     let (resource, place) = scope("resource", &places);
     let effect = if allows { "permit" } else { "forbid" };
-    let mut text = format!("{effect}(\n  {principal},\n  action == Action::\"connect\",\n  {resource}\n)");
+    let action = match (rule.action(), allows) {
+        (Action::Egress, _) if !rule.groups.is_empty() || !rule.users.is_empty() => {
+            return Err("`action: egress` is for `workloads`, not for users or groups".into());
+        }
+        (Action::Egress, _) => "action == Action::\"egress\"",
+        (Action::Connect, _) | (Action::Unspecified, true) => "action == Action::\"connect\"",
+        (Action::Unspecified, false) => "action",
+    };
+    let mut text = format!("{effect}(\n  {principal},\n  {action},\n  {resource}\n)");
     let mut conditions: Vec<String> = whom.into_iter().chain(place).collect();
     if let Some(when) = &rule.when {
         conditions.extend(all_of(when, !allows)?);

@@ -43,7 +43,7 @@ pub struct Workload {
     /// ID.
     #[prost(message, optional, tag = "1")]
     pub id: Option<Id>,
-    /// Unique name. The workload is created with its first enrolment secret.
+    /// Unique name. The workload is created with its first enrolment secret, or when it is placed at a site.
     #[prost(string, tag = "2")]
     pub name: String,
     /// Number of keys enrolled for it.
@@ -105,6 +105,8 @@ pub enum EnrolKind {
     Device = 3,
     /// A broker (a join token).
     Broker = 4,
+    /// A gateway, for a site.
+    Gateway = 5,
 }
 
 /// An enrolment secret: provisioning key, one-time code or join token.
@@ -119,7 +121,7 @@ pub struct EnrolKey {
     /// SHA-256 of the secret.
     #[prost(bytes = "vec", tag = "3")]
     pub secret_sha256: Vec<u8>,
-    /// The connector group, workload or user that it is for.
+    /// The connector group, site, workload or user that it is for.
     #[prost(message, optional, tag = "4")]
     pub target: Option<Id>,
     /// Maximum number of uses.

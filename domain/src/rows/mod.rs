@@ -15,6 +15,7 @@ mod posture;
 mod revision;
 mod secret;
 mod segment;
+mod site;
 
 pub use address::Address;
 pub use admin::{AdminRole, Cursor, Receiver, Token};
@@ -32,6 +33,7 @@ pub use posture::{DeviceFacts, Posture};
 pub use revision::{Replaced, Revision};
 pub use secret::{KeyShare, Sealed, Secret, SecretKey, SecretScope};
 pub use segment::{ConnectorGroup, PortRange, Segment, SegmentGroup, Transport, Zone};
+pub use site::{Gateway, Placement, Site};
 
 use crate::state::{IndexKey, Table};
 

@@ -84,6 +84,9 @@ pub struct Segment {
     /// Groups whose members answer requests for access.
     #[prost(message, repeated, tag = "12")]
     pub owners: Vec<Reference>,
+    /// Destinations on the internet, for the action `egress`. Without connector groups, traffic leaves from the gateway.
+    #[prost(bool, tag = "13")]
+    pub internet: bool,
 }
 by_id!(Segment, Table::Segment, |r| vec![IndexKey::name(&r.name)]);
 
@@ -112,6 +115,7 @@ impl Segment {
             absolute_timeout_s: seconds(self.absolute_ms),
             health_checks: self.health_checks,
             owners: self.owners.iter().map(|owner| name_now(state, owner)).collect(),
+            internet: self.internet,
         }
     }
 }

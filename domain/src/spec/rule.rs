@@ -6,8 +6,8 @@ use serde::de::Error as _;
 use serde::{Deserialize, Deserializer, Serialize};
 use utoipa::ToSchema;
 
-use super::is_default;
 use super::posture::Accepted;
+use super::{Named, is_default};
 
 /// Whom a policy concerns, where, and on which conditions. In each list, any match is enough.
 #[derive(Clone, PartialEq, Serialize, Deserialize, ToSchema, prost::Message)]
@@ -41,6 +41,25 @@ pub struct Rule {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[prost(message, optional, tag = "7")]
     pub unless: Option<Conditions>,
+    /// If omitted, `allow` is about `connect` and `deny` about both.
+    #[serde(default, with = "Named::<Action>", skip_serializing_if = "is_default")]
+    #[schema(value_type = Action)]
+    #[prost(enumeration = "Action", tag = "8")]
+    pub action: i32,
+}
+
+/// What a rule is about.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, ToSchema, prost::Enumeration)]
+#[serde(rename_all = "snake_case")]
+#[repr(i32)]
+pub enum Action {
+    /// Not given.
+    #[serde(skip_deserializing)]
+    Unspecified = 0,
+    /// Connections to private applications.
+    Connect = 1,
+    /// Connections of workloads to the internet.
+    Egress = 2,
 }
 
 /// Conditions of a rule.

@@ -118,6 +118,12 @@ tables! {
     AccessRequest = 32: rows::AccessRequest,
     /// IPv4 addresses of private names.
     Address = 33: rows::Address,
+    /// Sites.
+    Site = 34: rows::Site,
+    /// Sites and addresses of workloads.
+    Placement = 35: rows::Placement,
+    /// Gateways.
+    Gateway = 36: rows::Gateway,
 }
 
 /// A secondary index key of a row.

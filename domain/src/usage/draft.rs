@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use crate::id::Id;
 use crate::policy::{Permit, Principal};
 use crate::rows::{self, User, Workload};
-use crate::spec::{self, Rule};
+use crate::spec::{self, Action, Rule};
 use crate::state::IndexKey;
 
 use super::groups::Groups;
@@ -133,10 +133,13 @@ impl Survey<'_> {
             let why = match &row.allow {
                 _ if is_wanted => "you want to keep it",
                 None if has_conditions(&row) => "its conditions are written in Cedar",
+                None if row.template.contains("\"egress\"") => "its actions are written in Cedar",
                 _ if self.is_entangled(row.id()) => "its segment is inside another one, which is inclusive",
                 rule => {
                     let when = rule.as_ref().map(|rule| (rule.when.clone(), rule.unless.clone()));
-                    conditions.insert(row.id(), when.unwrap_or_default());
+                    let (when, unless) = when.unwrap_or_default();
+                    let action = rule.as_ref().map_or(Action::Unspecified, |rule| rule.action());
+                    conditions.insert(row.id(), (when, unless, action));
                     continue;
                 }
             };
@@ -178,7 +181,7 @@ impl Survey<'_> {
         let applying = one.permits.iter().filter(counts).filter(|_| exists);
         let applying: Vec<&When> = applying.map(|permit| conditions.get(&permit.policy)).collect::<Option<_>>()?;
         // None, if one of them has none.
-        applying.into_iter().min_by_key(|(when, unless)| when.is_some() || unless.is_some())
+        applying.into_iter().min_by_key(|(when, unless, _)| when.is_some() || unless.is_some())
     }
 
     /// Tests a draft from the first part of the period on the rest. Returns what it would have denied, too.
@@ -201,7 +204,7 @@ impl Survey<'_> {
     }
 
     fn policy(&self, plan: &Plan, whom: &[Who], places: &[usize], when: &When, taken: &mut Names) -> spec::Policy {
-        let mut rule = Rule { when: when.0.clone(), unless: when.1.clone(), ..Rule::default() };
+        let mut rule = Rule { when: when.0.clone(), unless: when.1.clone(), action: when.2.into(), ..Rule::default() };
         for who in whom {
             match who {
                 Who::Group(number) => {

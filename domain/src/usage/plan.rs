@@ -14,8 +14,8 @@ use super::groups::{Groups, user_of};
 use super::names::{Names, joined};
 use super::{Part, Survey, Use, cover};
 
-/// Conditions under which a permit applies: `when` and `unless`.
-pub(super) type When = (Option<Conditions>, Option<Conditions>);
+/// Conditions under which a permit applies: `when`, `unless` and `action`.
+pub(super) type When = (Option<Conditions>, Option<Conditions>, spec::Action);
 
 /// Whom a policy concerns.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]

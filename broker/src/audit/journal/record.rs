@@ -140,6 +140,12 @@ pub struct Party {
     pub presenter_name: String,
     /// Source address of the control stream.
     pub source: String,
+    /// For workloads behind a gateway, the name of their site.
+    #[serde(default, skip_serializing_if = "String::is_empty")]
+    pub site: String,
+    /// For workloads behind a gateway, their address at the site.
+    #[serde(default, skip_serializing_if = "String::is_empty")]
+    pub address: String,
 }
 
 /// A candidate path.

@@ -18,6 +18,8 @@ pub fn samples(now_ms: u64) -> Vec<Record> {
         presenter: text("spiffe://selvedge.invalid/client/0-2"),
         presenter_name: text("test-laptop"),
         source: text("192.0.2.1"),
+        site: text("test-site"),
+        address: text("10.0.0.1"),
     };
     let about = About {
         party: party.clone(),

@@ -47,7 +47,9 @@ async fn names_exist_only_for_those_who_may_use_them() {
     let world = world().await;
     let mut client = world.attach(&world.client, 1).await;
     let ask = async |client: &mut Attached, host: &str| {
-        client.send(FromE::Resolve(Resolve { request: 5, host: host.into(), wants_number: false })).await;
+        client
+            .send(FromE::Resolve(Resolve { request: 5, host: host.into(), wants_number: false, ..Default::default() }))
+            .await;
         client
             .until(|message| match message {
                 FromB::ResolveAnswer(answer) => Some(answer.clone()),

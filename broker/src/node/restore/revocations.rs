@@ -8,7 +8,7 @@ use std::path::Path;
 use selvedge_cluster::restore::in_directory;
 use selvedge_domain::command::{Disabled, Subject};
 use selvedge_domain::decide::Beyond;
-use selvedge_domain::rows::{Connector, Device, Group, User, Workload};
+use selvedge_domain::rows::{Connector, Device, Gateway, Group, User, Workload};
 use selvedge_domain::state::IndexKey;
 use selvedge_domain::{Id, State};
 use serde_json::Value;
@@ -85,6 +85,7 @@ fn take_event(line: &Value, state: &State, beyond: &mut Beyond) -> bool {
         "connector.put" if revoked || state.by_id::<Connector>(of).is_some_and(|old| generation > old.generation) => {
             beyond.revoked.push(Subject::Connector(of));
         }
+        "gateway.put" if revoked => beyond.revoked.push(Subject::Gateway(of)),
         "user.put"
             if row["active"] == false || state.by_id::<User>(of).is_some_and(|old| generation > old.generation) =>
         {
@@ -139,6 +140,11 @@ fn revoke(kind: &str, which: &str, state: &State, beyond: &mut Beyond) {
         ("device", Some(id)) => beyond.revoked.push(Subject::Device(id)),
         ("workload", Some(id)) => beyond.revoked.push(Subject::Workload(id)),
         ("connector", Some(id)) => beyond.revoked.push(Subject::Connector(id)),
+        ("gateway", Some(id)) => beyond.revoked.push(Subject::Gateway(id)),
+        ("gateway", None) => {
+            let named = state.rows::<Gateway>().filter(|row| row.name == which);
+            beyond.revoked.extend(named.map(|row| Subject::Gateway(row.id())));
+        }
         ("device", None) => {
             let named = state.rows::<Device>().filter(|row| row.name == which);
             beyond.revoked.extend(named.map(|row| Subject::Device(row.id())));

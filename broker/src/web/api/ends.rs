@@ -7,7 +7,9 @@ use axum::extract::State;
 use axum::http::StatusCode;
 use axum::response::Response;
 use selvedge_domain::command::{self, Body, DeleteConnector, MoveConnector, Release, Subject};
-use selvedge_domain::rows::{Availability, Broker, Connector, ConnectorGroup, Device, Segment, User, Workload};
+use selvedge_domain::rows::{
+    Availability, Broker, Connector, ConnectorGroup, Device, Gateway, Placement, Segment, User, Workload,
+};
 use selvedge_domain::state::IndexKey;
 use selvedge_domain::{Id, State as Applied};
 use serde::{Deserialize, Serialize};
@@ -104,6 +106,10 @@ pub(super) struct WorkloadView {
     id: String,
     /// Name of the workload.
     name: String,
+    /// Its site, if it is behind a gateway.
+    site: Option<String>,
+    /// Its addresses there.
+    addresses: Vec<String>,
     /// Number of instances enrolled.
     instances: u64,
     /// True if it was revoked.
@@ -122,12 +128,18 @@ pub(super) struct WorkloadList {
 /// Lists workloads.
 #[utoipa::path(get, path = "/api/v1/workloads", tag = "identity", responses((status = 200, body = WorkloadList)))]
 pub(super) async fn workloads(Seen(state): Seen) -> Json<WorkloadList> {
-    let view = |row: Workload| WorkloadView {
-        id: row.id().to_string(),
-        held: !row.revoked && state.is_held(row.id(), row.vouched_epoch),
-        instances: row.instances,
-        revoked: row.revoked,
-        name: row.name,
+    let view = |row: Workload| {
+        let placed = state.find::<Placement>(IndexKey::name(&row.name)).map(|placement| placement.spec(&state));
+        let (site, addresses) = placed.map(|placed| (placed.site, placed.addresses)).unzip();
+        WorkloadView {
+            id: row.id().to_string(),
+            site,
+            addresses: addresses.unwrap_or_default(),
+            held: !row.revoked && state.is_held(row.id(), row.vouched_epoch),
+            instances: row.instances,
+            revoked: row.revoked,
+            name: row.name,
+        }
     };
     Json(WorkloadList { workloads: state.rows::<Workload>().map(view).collect() })
 }
@@ -377,7 +389,8 @@ pub(super) async fn release(
 }
 
 pub(super) fn subject(state: &Applied, text: &str) -> Result<Subject, Problem> {
-    let wrong = || Problem::invalid("specify `device/ID`, `workload/NAME`, `connector/NAME` or `broker/NAME`");
+    let wrong =
+        || Problem::invalid("specify `device/ID`, `workload/NAME`, `connector/NAME`, `gateway/NAME` or `broker/NAME`");
     let (kind, which) = text.split_once('/').ok_or_else(wrong)?;
     let id = which.parse::<Id>().ok();
     let text = crate::audit::clipped(text);
@@ -393,6 +406,10 @@ pub(super) fn subject(state: &Applied, text: &str) -> Result<Subject, Problem> {
         "connector" => {
             let named = state.rows::<Connector>().filter(|row| !row.revoked && row.name == which).map(|row| row.id());
             Ok(Subject::Connector(id.map_or_else(|| only(&text, named), Ok)?))
+        }
+        "gateway" => {
+            let named = state.rows::<Gateway>().filter(|row| !row.revoked && row.name == which).map(|row| row.id());
+            Ok(Subject::Gateway(id.map_or_else(|| only(&text, named), Ok)?))
         }
         "broker" => {
             let named = state.rows::<Broker>().filter(|row| !row.removed && row.name == which).map(|row| row.node);

@@ -62,7 +62,7 @@ pub(in crate::web) fn row(event: &Event) -> Value {
         Event::ConnectorGroupPut(r) => json!({ "id": id(r.id), "name": r.name, "region": r.region }),
         Event::SegmentGroupPut(r) => json!({ "id": id(r.id), "name": r.name }),
         Event::SegmentPut(r) => json!({
-            "id": id(r.id), "name": r.name, "hosts": r.hosts, "networks": r.networks,
+            "id": id(r.id), "name": r.name, "hosts": r.hosts, "networks": r.networks, "internet": r.internet,
             "ports": r.ports.iter().map(|range| json!({
                 "transport": if range.transport() == Transport::Udp { "udp" } else { "tcp" },
                 "first": range.first, "last": range.last,
@@ -144,6 +144,16 @@ pub(in crate::web) fn row(event: &Event) -> Value {
         Event::SecretPut(r) => json!({
             "table": table(r.table), "object": id(Some(r.object)), "field": r.field, "value": { "sealed": true },
         }),
+        Event::SitePut(r) => json!({ "id": id(r.id), "name": r.name, "resolvers": r.resolvers }),
+        Event::PlacementPut(r) => json!({
+            "id": id(r.id), "name": r.name, "workload": r.workload.to_string(), "site": r.site.to_string(),
+            "addresses": r.addresses,
+        }),
+        Event::GatewayPut(r) => json!({
+            "id": id(r.id), "name": r.name, "site": r.site.to_string(), "key_sha256": hex::encode(&r.key_sha256),
+            "generation": r.generation, "revoked": r.revoked, "enrolled_ms": r.enrolled_ms,
+            "vouched_epoch": r.vouched_epoch,
+        }),
         Event::PosturePut(r) => json!({ "id": id(r.id), "profile": r.profile }),
         Event::DeviceFactsPut(r) => json!({
             "device": id(Some(r.device)), "source": r.source, "at_ms": r.at_ms, "facts": r.facts,
@@ -184,6 +194,8 @@ fn table(number: u32) -> &'static str {
         Some(Table::Group) => "group",
         Some(Table::Directory) => "directory",
         Some(Table::Login) => "login",
+        Some(Table::Site) => "site",
+        Some(Table::Placement) => "placement",
         Some(Table::Posture) => "posture",
         _ => "other",
     }

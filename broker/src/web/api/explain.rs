@@ -133,6 +133,8 @@ pub(super) struct PathView {
     reason: String,
     /// Segment whose connectors are considered.
     segment: Option<String>,
+    /// True if the traffic leaves from the workload's gateway, and takes no path through a broker.
+    direct: bool,
     /// Node ID of the answering broker. Paths are rated as for a client connected to it.
     broker: String,
     /// Name of the answering broker.
@@ -222,10 +224,12 @@ pub(super) async fn path(
         broker_name: broker_name(better.node),
         saves_ms: better.saves_ms,
     };
+    let row = segment.and_then(|id| state.by_id::<selvedge_domain::rows::Segment>(id));
     Ok(Json(PathView {
+        direct: row.as_ref().is_some_and(|row| row.connector_groups.is_empty()),
         allowed: verdict.allowed,
         reason: verdict.reason.to_string(),
-        segment: segment.and_then(|id| state.by_id::<selvedge_domain::rows::Segment>(id)).map(|row| row.name),
+        segment: row.map(|row| row.name),
         broker: context.cluster.node().to_string(),
         broker_name: broker_name(context.cluster.node()),
         chosen: choice.as_ref().and_then(|choice| choice.chosen).map(pair),
@@ -399,7 +403,11 @@ fn ends(context: &Context, state: &Applied, principal: Principal) -> Vec<String>
             let devices = state.devices_of(id).filter(|device| !device.revoked);
             devices.map(|device| format!("spiffe://{domain}/client/{}", device.id())).collect()
         }
-        Principal::Workload(id) => vec![format!("spiffe://{domain}/workload/{id}")],
+        Principal::Workload(id) => {
+            let gateways =
+                state.gateways_of(id).into_iter().map(|row| format!("spiffe://{domain}/gateway/{}", row.id()));
+            gateways.chain([format!("spiffe://{domain}/workload/{id}")]).collect()
+        }
         Principal::Device(id) => vec![format!("spiffe://{domain}/client/{id}")],
     }
 }

@@ -9,7 +9,7 @@ use axum::response::Response;
 use selvedge_domain::command::{Body, CreateEnrolKey, RevokeEnrolKey};
 use selvedge_domain::limits::NAME_CHARS_MAX;
 use selvedge_domain::name::check_object;
-use selvedge_domain::rows::{BrokerRole, ConnectorGroup, EnrolKey, EnrolKind, User, Workload};
+use selvedge_domain::rows::{BrokerRole, ConnectorGroup, EnrolKey, EnrolKind, Site, User, Workload};
 use selvedge_domain::{Id, State as Applied};
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
@@ -35,6 +35,8 @@ pub(in crate::web) enum Kind {
     Device,
     /// A broker.
     Broker,
+    /// A gateway, for a site.
+    Gateway,
 }
 
 impl From<Kind> for EnrolKind {
@@ -44,6 +46,7 @@ impl From<Kind> for EnrolKind {
             Kind::Workload => Self::Workload,
             Kind::Device => Self::Device,
             Kind::Broker => Self::Broker,
+            Kind::Gateway => Self::Gateway,
         }
     }
 }
@@ -56,6 +59,7 @@ pub(in crate::web) fn kind_name(kind: EnrolKind) -> &'static str {
         EnrolKind::Workload => "workload",
         EnrolKind::Device => "device",
         EnrolKind::Broker => "broker",
+        EnrolKind::Gateway => "gateway",
     }
 }
 
@@ -150,6 +154,7 @@ pub(super) async fn list(Seen(state): Seen) -> Json<KeyList> {
 fn target_name(state: &Applied, kind: EnrolKind, target: Id) -> String {
     let name = match kind {
         EnrolKind::Connector => state.by_id::<ConnectorGroup>(target).map(|row| row.name),
+        EnrolKind::Gateway => state.by_id::<Site>(target).map(|row| row.name),
         EnrolKind::Workload => state.by_id::<Workload>(target).map(|row| row.name),
         EnrolKind::Device => state.by_id::<User>(target).map(|row| row.user_name),
         EnrolKind::Broker | EnrolKind::Unspecified => None,

@@ -10,6 +10,7 @@ mod ends;
 pub(super) mod event_json;
 mod events;
 mod explain;
+mod gateways;
 pub(super) mod health;
 pub(super) mod keys;
 mod names;
@@ -92,6 +93,7 @@ pub(super) fn routes() -> Vec<Described> {
         entry(Report, routes!(posture::report_posture)),
         entry(Read, routes!(ends::workloads)),
         entry(Read, routes!(ends::connectors)),
+        entry(Read, routes!(gateways::list)),
         entry(Manage, routes!(ends::revoke)),
         entry(Manage, routes!(ends::move_connector)),
         entry(Manage, routes!(ends::delete_connector)),

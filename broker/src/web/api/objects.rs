@@ -36,6 +36,8 @@ pub(super) fn changed_by(events: Vec<Envelope>) -> Vec<ObjectChange> {
                 return Some(ObjectChange { kind: Kind::Directory, name: row.name, change: "deleted" });
             }
             Event::DirectoryPut(row) => (Kind::Directory, row.name, row.id),
+            Event::SitePut(row) => (Kind::Site, row.name, row.id),
+            Event::PlacementPut(row) => (Kind::Workload, row.name, row.id),
             Event::PosturePut(row) => (Kind::Posture, row.profile.name, row.id),
             Event::GroupPut(row) if row.directory.is_none() => (Kind::Group, row.display_name, row.id),
             Event::Deleted(gone) => {
@@ -60,6 +62,8 @@ pub(super) fn kind_of_table(number: u32) -> Option<Kind> {
         Table::Policy => Some(Kind::Policy),
         Table::Receiver => Some(Kind::Receiver),
         Table::Directory => Some(Kind::Directory),
+        Table::Site => Some(Kind::Site),
+        Table::Placement => Some(Kind::Workload),
         Table::Posture => Some(Kind::Posture),
         Table::Group => Some(Kind::Group),
         _ => None,
@@ -112,6 +116,9 @@ pub(super) fn of_kind(state: &State, kind: Option<Kind>) -> Vec<Object> {
         let users = row.users.iter().map(|user| policy::name_now(state, user)).collect();
         Object::Group(spec::Group { name: row.display_name, users })
     }));
+    let site = |row: rows::Site| Object::Site(spec::Site { name: row.name, resolvers: row.resolvers });
+    objects.extend(state.rows::<rows::Site>().map(site));
+    objects.extend(state.rows::<rows::Placement>().map(|row| Object::Workload(row.spec(state))));
     objects.retain(|object| kind.is_none_or(|kind| kind == object.key().kind));
     objects.sort_by_cached_key(Object::key);
     objects

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use selvedge_domain::rows::{ConnectorGroup, Directory, Group, PortRange, Segment, SegmentGroup, Transport, User};
 use selvedge_domain::segment::{Endpoint, Fate, SegmentIndex, transport_name};
-use selvedge_domain::spec::{Conditions, Kind, Object};
+use selvedge_domain::spec::{Action, Conditions, Kind, Object};
 use selvedge_domain::state::IndexKey;
 use selvedge_domain::{Id, State};
 use serde_json::Value;
@@ -34,7 +34,9 @@ pub(super) fn surprises(before: &State, after: &State, applied: &[&Object], has_
     let idle = applied.iter().filter_map(|object| idle(after, object, has_countries));
     let unknown = applied.iter().filter_map(|object| unknown_attribute(after, object));
     let unlimited = applied.iter().filter_map(|object| unlimited(object));
+    let futile = applied.iter().filter_map(|object| wrong_action(after, object));
     taken
+        .chain(futile)
         .chain(stranded)
         .chain(ownerless)
         .chain(lonely)
@@ -114,7 +116,8 @@ fn stranded(before: &State, after: &State, segment: &Segment) -> Option<String> 
         all.any(|connector| !connector.revoked)
     };
     let old: Segment = before.by_id(segment.id())?;
-    let is_stranded = has_connectors(before, &old) && !has_connectors(after, segment);
+    let is_stranded =
+        has_connectors(before, &old) && !has_connectors(after, segment) && !segment.connector_groups.is_empty();
     is_stranded
         .then(|| format!("segment `{}` moves to connector groups without connectors: its sessions end", segment.name))
 }
@@ -134,6 +137,17 @@ fn unlimited(object: &Object) -> Option<String> {
     let rule = policy.allow.as_ref()?;
     (rule.segments.is_empty() && rule.segment_groups.is_empty())
         .then(|| format!("policy `{}` permits every application, including future ones", policy.name))
+}
+
+/// A policy whose action does not fit one of its segments.
+fn wrong_action(state: &State, object: &Object) -> Option<String> {
+    let Object::Policy(policy) = object else { return None };
+    let rule = policy.allow.as_ref().or(policy.deny.as_ref().filter(|rule| rule.action() != Action::Unspecified))?;
+    let is_egress = rule.action() == Action::Egress;
+    let mut segments = rule.segments.iter().filter_map(|name| state.find::<Segment>(IndexKey::name(name)));
+    let segment = segments.find(|segment| segment.internet != is_egress)?;
+    let advice = if is_egress { "is not on the internet" } else { "is on the internet and needs `action: egress`" };
+    Some(format!("policy `{}` does not apply to segment `{}`, which {advice}", policy.name, segment.name))
 }
 
 /// A policy that can never apply.

@@ -101,7 +101,7 @@ pub(super) async fn page(
     }
     let wanted = asked.find.trim().to_lowercase();
     let row = |segment: &Segment| {
-        let (state, is_down) = summary(&reaching(index, segment, &connectors));
+        let (state, is_down) = summary(segment, &reaching(index, segment, &connectors));
         Row {
             link: link("/console/applications", &[("name", &segment.name)]),
             name: segment.name.clone(),
@@ -166,9 +166,10 @@ fn concerns(index: &SegmentIndex, segment: &Segment, target: &str) -> bool {
     segment_of(index, target).is_some_and(|matched| matched.name == segment.name)
 }
 
-fn summary(connectors: &[Reaches]) -> (String, bool) {
+fn summary(segment: &Segment, connectors: &[Reaches]) -> (String, bool) {
     let down = connectors.iter().filter(|one| one.is_down).count();
     match (connectors.len(), down) {
+        (0, _) if segment.connector_groups.is_empty() => ("leaves from the gateway".to_owned(), false),
         (0, _) => ("no connector".to_owned(), true),
         (all, 0) => (count(all, "connector"), false),
         (all, down) => (format!("{} of {} reach it", all - down, count(all, "connector")), true),

@@ -20,6 +20,7 @@ use crate::web::Context;
 struct Page {
     frame: Frame,
     rows: Vec<Row>,
+    gateways: Vec<GatewayRow>,
     groups: Vec<String>,
     may_enrol: bool,
 }
@@ -37,20 +38,34 @@ struct Row {
     acts: Vec<Act>,
 }
 
+struct GatewayRow {
+    name: String,
+    site: String,
+    state: &'static str,
+    is_down: bool,
+    sessions: usize,
+    acts: Vec<Act>,
+}
+
 pub(super) async fn page(State(context): State<Arc<Context>>, visitor: Visitor) -> Response {
     let ask = &visitor.ask;
     let answers = tokio::try_join!(
         ask.all("/api/v1/connectors"),
         ask.all("/api/v1/sessions"),
-        ask.own("/api/v1/objects?kind=ConnectorGroup")
+        ask.own("/api/v1/objects?kind=ConnectorGroup"),
+        ask.own("/api/v1/gateways")
     );
-    let (connectors, sessions, groups) = match answers {
+    let (connectors, sessions, groups, gateways) = match answers {
         Ok(answers) => answers,
         Err(refused) => return refused.page(),
     };
     let mut load = BTreeMap::<&str, usize>::new();
     for (_, session) in sessions.rows("sessions") {
         *load.entry(session["connector"].as_str().unwrap_or_default()).or_default() += 1;
+        let gateway = session["presenter"].as_str().and_then(|presenter| presenter.split_once("/gateway/"));
+        if let Some((_, id)) = gateway.filter(|(_, id)| session["connector"] != *id) {
+            *load.entry(id).or_default() += 1;
+        }
     }
     // Only the brokers to which a connector is attached know its build and certificate.
     let mut attached = BTreeMap::<String, (String, u64)>::new();
@@ -67,7 +82,7 @@ pub(super) async fn page(State(context): State<Arc<Context>>, visitor: Visitor) 
         Row {
             sessions: load.get(id.as_str()).copied().unwrap_or_default(),
             certificate: certificate(ends_ms, now_ms),
-            acts: if may_manage { acts(connector) } else { Vec::new() },
+            acts: if may_manage { acts("connector", connector) } else { Vec::new() },
             name: text(connector, "name"),
             group: text(connector, "group"),
             build,
@@ -88,7 +103,19 @@ pub(super) async fn page(State(context): State<Arc<Context>>, visitor: Visitor) 
     let frame = Frame::new(&visitor, "/console/connectors", title, "selvedge connector list");
     let frame = frame.without([connectors.missing.clone(), sessions.missing.clone()].concat()).live();
     let groups = list(&groups, "objects").map(|object| text(&object["ConnectorGroup"], "name")).collect();
-    show(StatusCode::OK, &Page { frame, rows, groups, may_enrol: visitor.may(Permission::Enrol) })
+    let gateway = |gateway: &Value| {
+        let (state, is_down) = match ["revoked", "held", "up"].map(|name| flag(gateway, name)) {
+            [true, ..] => ("is revoked", false),
+            [_, true, _] => ("is held since a restore", true),
+            [.., true] => ("is online", false),
+            _ => ("is offline", true),
+        };
+        let acts = if may_manage && !flag(gateway, "revoked") { acts("gateway", gateway) } else { Vec::new() };
+        let sessions = load.get(text(gateway, "id").as_str()).copied().unwrap_or_default();
+        GatewayRow { name: text(gateway, "name"), site: text(gateway, "site"), state, is_down, sessions, acts }
+    };
+    let gateways = list(&gateways, "gateways").map(gateway).collect();
+    show(StatusCode::OK, &Page { frame, rows, gateways, groups, may_enrol: visitor.may(Permission::Enrol) })
 }
 
 /// Certificates are renewed long before they have so little time left.
@@ -128,15 +155,15 @@ fn state_of(connector: &Value, now_ms: u64) -> (String, bool) {
     }
 }
 
-fn acts(connector: &Value) -> Vec<Act> {
+fn acts(kind: &str, connector: &Value) -> Vec<Act> {
     let back = "/console/connectors".to_owned();
     let id = text(connector, "id");
     let act = match (flag(connector, "revoked"), flag(connector, "held")) {
         (true, _) => Act { action: "delete-connector", subject: id, label: "Delete", warning: "", back },
-        (_, true) => Act { action: "release", subject: format!("connector/{id}"), label: "Release", warning: "", back },
+        (_, true) => Act { action: "release", subject: format!("{kind}/{id}"), label: "Release", warning: "", back },
         _ => {
             let warning = "For good: its sessions end, and it must be enrolled again.";
-            Act { action: "revoke", subject: format!("connector/{id}"), label: "Revoke", warning, back }
+            Act { action: "revoke", subject: format!("{kind}/{id}"), label: "Revoke", warning, back }
         }
     };
     vec![act]

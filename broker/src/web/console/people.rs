@@ -338,7 +338,10 @@ pub(super) async fn workload(
     let page = Person {
         frame: Frame::new(&visitor, "/console/people", title, "selvedge workload list").without(records.missing),
         name: name.clone(),
-        about: vec!["Workload".to_owned(), count(number(workload, "instances") as usize, "instance")],
+        about: match workload["site"].as_str() {
+            Some(site) => vec![format!("Workload at {site}"), words::some_of(&texts(workload, "addresses"))],
+            None => vec!["Workload".to_owned(), count(number(workload, "instances") as usize, "instance")],
+        },
         acts: if visitor.may(Permission::Manage) && !revoked { vec![act] } else { Vec::new() },
         enrols: can_enrol.then_some(Enrols {
             kind: "workload",

@@ -1,0 +1,80 @@
+//! `selvedge gateway`
+
+use std::path::PathBuf;
+use std::process::ExitCode;
+use std::sync::OnceLock;
+
+use metrics_exporter_prometheus::{PrometheusBuilder, PrometheusHandle};
+use selvedge_connector::enrol::EnrolKind;
+use selvedge_connector::gateway::{self, Config};
+use serde_json::Value;
+use tracing::level_filters::LevelFilter;
+
+use super::connector::{self, Enrol};
+use crate::args::Global;
+use crate::output;
+
+static METRICS: OnceLock<PrometheusHandle> = OnceLock::new();
+
+#[derive(Debug, clap::Subcommand)]
+pub enum Command {
+    /// Enrol this machine as a gateway of a site, with a provisioning key
+    Enrol(Enrol),
+    /// Run a gateway, which carries the connections of its site's workloads (Linux, as root)
+    Run(File),
+    /// Check a gateway's configuration file
+    Check(File),
+    /// Remove the firewall rules of a gateway that was killed together with all its processes (as root)
+    Restore,
+    /// List gateways
+    List {
+        /// Print JSON
+        #[arg(long)]
+        json: bool,
+    },
+}
+
+#[derive(Debug, clap::Args)]
+pub struct File {
+    /// Configuration file of the gateway (TOML)
+    #[arg(long, env = "SELVEDGE_GATEWAY_CONFIG", value_name = "FILE")]
+    config: PathBuf,
+}
+
+pub async fn run(file: File, global: &Global) -> anyhow::Result<ExitCode> {
+    let telemetry = super::logs(global, LevelFilter::INFO, "selvedge-gateway")?;
+    let _ = METRICS.set(PrometheusBuilder::new().install_recorder()?);
+    let metrics = || METRICS.get().map(PrometheusHandle::render).unwrap_or_default();
+    let result = gateway::run(Config::load(&file.config)?, connector::signals()?, metrics).await;
+    telemetry.stop().await;
+    result?;
+    Ok(ExitCode::SUCCESS)
+}
+
+pub async fn other(command: Command, global: &Global) -> anyhow::Result<ExitCode> {
+    match command {
+        Command::Run(file) => return run(file, global).await,
+        Command::Enrol(args) => return connector::enrol(args, EnrolKind::Gateway).await,
+        Command::Check(file) => {
+            Config::load(&file.config)?;
+            output::line("the configuration is valid")?;
+        }
+        Command::Restore => {
+            gateway::restore()?;
+            output::line("nothing of a gateway is left on this machine")?;
+        }
+        Command::List { json } => {
+            let answer: Value = super::client(global)?.read("/api/v1/gateways", &[]).await?;
+            let columns = [
+                ("id", "/id"),
+                ("name", "/name"),
+                ("site", "/site"),
+                ("up", "/up"),
+                ("revoked", "/revoked"),
+                ("held", "/held"),
+            ];
+            output::list(&answer, "gateways", &columns, json)?;
+        }
+    }
+    Ok(ExitCode::SUCCESS)
+}

@@ -1,0 +1,59 @@
+//! The health port: `/readyz` for load balancers and the other gateway, and `/metrics` for this machine only.
+
+use std::convert::Infallible;
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use http_body_util::Full;
+use hyper::server::conn::http1;
+use hyper::service::service_fn;
+use hyper::{Response, StatusCode};
+use hyper_util::rt::TokioIo;
+use tokio::net::TcpListener;
+use tokio::time::{sleep, timeout};
+
+use super::Gateway;
+use super::places::Places;
+
+/// Connections at a time, in all and from one address.
+const CONNECTIONS_MAX: (usize, usize) = (256, 8);
+/// Time limit for a request and its response.
+const TIMEOUT: Duration = Duration::from_secs(2);
+
+pub(super) async fn serve(gateway: Arc<Gateway>, listener: TcpListener, metrics: fn() -> String) {
+    let places = Places::new("health", CONNECTIONS_MAX.0, CONNECTIONS_MAX.1);
+    loop {
+        let Ok((stream, from)) = listener.accept().await else {
+            sleep(Duration::from_millis(50)).await;
+            continue;
+        };
+        let Some(place) = places.take(from.ip()) else { continue };
+        let (gateway, is_local) = (gateway.clone(), from.ip().to_canonical().is_loopback());
+        let respond = service_fn(move |request: hyper::Request<_>| {
+            let (status, text) = match (request.uri().path(), gateway.trouble()) {
+                ("/readyz", None) => (StatusCode::OK, "ready\n".to_owned()),
+                // Workloads can reach this port, and the reason may name brokers.
+                ("/readyz", Some(why)) => (
+                    StatusCode::SERVICE_UNAVAILABLE,
+                    if is_local { format!("not ready: {why}\n") } else { "not ready\n".into() },
+                ),
+                ("/metrics", _) if is_local => (StatusCode::OK, metrics()),
+                _ => (StatusCode::NOT_FOUND, "not found\n".to_owned()),
+            };
+            let mut response = Response::new(Full::new(Bytes::from(text)));
+            *response.status_mut() = status;
+            response.headers_mut().insert("content-type", hyper::header::HeaderValue::from_static("text/plain"));
+            async { Ok::<_, Infallible>(response) }
+        });
+        tokio::spawn(async move {
+            // A caller that misbehaves misses only its own response.
+            let _ = timeout(
+                TIMEOUT,
+                http1::Builder::new().keep_alive(false).serve_connection(TokioIo::new(stream), respond),
+            )
+            .await;
+            drop(place);
+        });
+    }
+}

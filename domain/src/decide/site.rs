@@ -1,0 +1,157 @@
+//! Sites, and the addresses of their workloads.
+
+use std::collections::BTreeMap;
+
+use crate::command::{Rejected, RejectedCode};
+use crate::event::Event;
+use crate::id::Id;
+use crate::limits::Limit;
+use crate::rows::{Gateway, Placement, Site, Workload};
+use crate::segment::parse_network;
+use crate::spec;
+use crate::state::{IndexKey, Shared, State};
+
+use super::apply::put_row;
+use super::{Draft, invalid, not_found, reference};
+
+pub(super) fn put_site(draft: &mut Draft, site: &spec::Site) -> Result<(), Rejected> {
+    let resolvers = networks(draft, &site.resolvers).map_err(|why| invalid(format!("site `{}`: {why}", site.name)))?;
+    let row = |id| Site { id: Some(id), name: site.name.clone(), resolvers };
+    put_row(draft, &site.name, row, Event::SitePut, Site::id);
+    Ok(())
+}
+
+pub(super) fn put_workload(draft: &mut Draft, workload: &spec::Workload) -> Result<(), Rejected> {
+    let name = &workload.name;
+    let wrong = |why: String| invalid(format!("workload `{name}`: {why}"));
+    let site = draft.state.find::<Site>(IndexKey::name(&workload.site));
+    let site = site.ok_or_else(|| not_found("site", &workload.site))?.id();
+    if workload.addresses.is_empty() {
+        return Err(wrong("`addresses` is required".to_owned()));
+    }
+    let addresses = networks(draft, &workload.addresses).map_err(wrong)?;
+    // A revoked one keeps its addresses, so that they do not count as those of a larger network's workload.
+    let workload = match draft.state.find::<Workload>(IndexKey::name(name)) {
+        Some(known) => known.id(),
+        None => {
+            let id = create_workload(draft, name);
+            let waiting = reference::awaiting(draft, "Workload", None, name);
+            waiting.into_iter().for_each(|policy| draft.emit(Event::PolicyPut(policy)));
+            id
+        }
+    };
+    let row = |id| Placement { id: Some(id), name: name.clone(), workload, site, addresses };
+    put_row(draft, name, row, Event::PlacementPut, Placement::id);
+    Ok(())
+}
+
+/// Creates the identity of a workload.
+pub(super) fn create_workload(draft: &mut Draft, name: &str) -> Id {
+    let id = draft.next_id();
+    draft.emit(Event::WorkloadPut(Workload {
+        id: Some(id),
+        name: name.to_owned(),
+        generation: 1,
+        ..Workload::default()
+    }));
+    id
+}
+
+/// Rejects deleting a site that has gateways: they would not join a new site of the same name.
+pub(super) fn check_has_no_gateway(state: &State, site: Id, name: &str) -> Result<(), Rejected> {
+    match state.sharing::<Gateway>(&Shared::Owner(site)).into_iter().find(|gateway| !gateway.revoked) {
+        Some(gateway) => {
+            let message = format!("site `{name}` still has the gateway `{}`: revoke it first", gateway.name);
+            Err(Rejected::new(RejectedCode::InUse, message))
+        }
+        None => Ok(()),
+    }
+}
+
+/// After all changes: every workload's site exists, and no two workloads of a site have the same network.
+pub(super) fn check_placements(state: &State) -> Result<(), Rejected> {
+    let mut taken = BTreeMap::new();
+    for Placement { name, site, addresses, .. } in state.rows::<Placement>() {
+        if state.by_id::<Site>(site).is_none() {
+            let message = format!("workload `{name}` is at a site that is being deleted");
+            return Err(Rejected::new(RejectedCode::InUse, message));
+        }
+        for network in addresses {
+            if let Some(other) = taken.insert((site, network.clone()), name.clone()).filter(|other| *other != name) {
+                let message =
+                    format!("workloads `{other}` and `{name}` are at the same site and both have `{network}`");
+                return Err(Rejected::new(RejectedCode::Conflict, message));
+            }
+        }
+    }
+    Ok(())
+}
+
+fn networks(draft: &Draft, texts: &[String]) -> Result<Vec<String>, String> {
+    let count_max = draft.limit(Limit::SegmentTargets);
+    if texts.len() > count_max {
+        return Err(format!("at most {count_max} addresses and networks"));
+    }
+    let wrong = |text| format!("`{text}` is not a valid address or CIDR network");
+    texts.iter().map(|text| parse_network(text).map(|network| network.to_string()).ok_or_else(|| wrong(text))).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::command::{Apply, ApplyPut, Body};
+    use crate::decide::tests::{World, apply};
+    use crate::site::SiteIndex;
+    use crate::spec::{Key, Kind, Object};
+
+    fn site(name: &str) -> ApplyPut {
+        ApplyPut::new(Object::Site(spec::Site { name: name.to_owned(), resolvers: Vec::new() }), None)
+    }
+
+    fn workload(name: &str, site: &str, address: &str) -> ApplyPut {
+        let (name, site, addresses) = (name.to_owned(), site.to_owned(), vec![address.to_owned()]);
+        ApplyPut::new(Object::Workload(spec::Workload { name, site, addresses }), None)
+    }
+
+    fn delete(kind: Kind, name: &str) -> Body {
+        Body::Apply(Apply { deletes: vec![Key { kind, name: name.to_owned() }.into()], ..Apply::default() })
+    }
+
+    fn at(world: &World, site: &str, address: &str) -> Option<String> {
+        let site = world.state.find::<Site>(IndexKey::name(site)).unwrap().id();
+        let found = SiteIndex::build(&world.state).workload(site, address.parse().unwrap());
+        found.map(|id| world.state.by_id::<Workload>(id).unwrap().name)
+    }
+
+    #[test]
+    fn an_address_stands_for_the_workload_with_the_smallest_network_at_its_own_site() {
+        let mut world = World::new();
+        let owner = world.owner();
+        let workloads =
+            [workload("web", "a", "10.0.0.0/24"), workload("db", "a", "10.0.0.5"), workload("other", "b", "10.0.0.5")];
+        world.done(owner.clone(), apply([site("a"), site("b")].into_iter().chain(workloads).collect()));
+        let found = [("a", "10.0.0.5"), ("a", "10.0.0.6"), ("b", "10.0.0.5"), ("b", "10.0.0.6")];
+        assert_eq!(
+            found.map(|(site, address)| at(&world, site, address).unwrap_or_default()),
+            ["db", "web", "other", ""]
+        );
+
+        let twin = apply(vec![workload("twin", "a", "10.0.0.5/32")]);
+        assert_eq!(world.refused(owner.clone(), twin), RejectedCode::Conflict);
+        assert_eq!(world.refused(owner.clone(), apply(vec![workload("x", "a", "web")])), RejectedCode::Invalid);
+        assert_eq!(world.refused(owner.clone(), delete(Kind::Site, "b")), RejectedCode::InUse);
+    }
+
+    #[test]
+    fn a_workload_that_is_deleted_and_applied_again_is_the_same_principal() {
+        let mut world = World::new();
+        let owner = world.owner();
+        let identity = |world: &World| world.state.find::<Workload>(IndexKey::name("db")).unwrap().id();
+        world.done(owner.clone(), apply(vec![site("a"), workload("db", "a", "10.0.0.5")]));
+        let before = identity(&world);
+        world.done(owner.clone(), delete(Kind::Workload, "db"));
+        assert_eq!(at(&world, "a", "10.0.0.5"), None);
+        world.done(owner, apply(vec![workload("db", "a", "10.0.0.6")]));
+        assert_eq!((identity(&world), at(&world, "a", "10.0.0.6")), (before, Some("db".to_owned())));
+    }
+}

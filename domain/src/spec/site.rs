@@ -1,0 +1,35 @@
+//! Sites, and the workloads behind their gateways.
+
+use serde::{Deserialize, Serialize};
+use utoipa::ToSchema;
+
+use super::is_default;
+
+/// A VPC, data centre or office, whose gateways speak for its workloads.
+#[derive(Clone, PartialEq, Serialize, Deserialize, ToSchema, prost::Message)]
+#[serde(deny_unknown_fields)]
+pub struct Site {
+    /// Unique name.
+    #[prost(string, tag = "1")]
+    pub name: String,
+    /// Addresses or networks of name servers that ask on behalf of the site's workloads. A name exists for them if it does
+    /// for any of these workloads.
+    #[serde(default, skip_serializing_if = "is_default")]
+    #[prost(string, repeated, tag = "2")]
+    pub resolvers: Vec<String>,
+}
+
+/// A workload that is identified by its source address at a site's gateways.
+#[derive(Clone, PartialEq, Serialize, Deserialize, ToSchema, prost::Message)]
+#[serde(deny_unknown_fields)]
+pub struct Workload {
+    /// Unique name, by which policies refer to it.
+    #[prost(string, tag = "1")]
+    pub name: String,
+    /// Name of its site.
+    #[prost(string, tag = "2")]
+    pub site: String,
+    /// Its addresses or networks in CIDR form. If several workloads of a site have an address, the smallest network counts.
+    #[prost(string, repeated, tag = "3")]
+    pub addresses: Vec<String>,
+}
