@@ -40,6 +40,20 @@ pub enum Host {
     Address(IpAddr),
 }
 
+/// Returns true for addresses that mean something only within one network or machine, and so are not on the internet.
+pub fn is_private(address: IpAddr) -> bool {
+    match address.to_canonical() {
+        IpAddr::V4(v4) => {
+            // The last is the shared address space of RFC 6598.
+            v4.is_private()
+                || v4.is_loopback()
+                || v4.is_link_local()
+                || matches!(v4.octets(), [0, ..] | [100, 64..=127, ..])
+        }
+        IpAddr::V6(v6) => v6.is_unique_local() || v6.is_loopback() || v6.is_unicast_link_local() || v6.is_unspecified(),
+    }
+}
+
 impl Host {
     /// Parses a host as written by a person or program, and converts it to canonical form.
     ///

@@ -6,7 +6,8 @@
 //! rejected.
 //!
 //! **Invariant:** if the most specific segment is exclusive, no less specific one matches, even if it lacks the port.
-//! **Invariant:** an endpoint matches private segments or those on the internet, never both.
+//! **Invariant:** an endpoint matches private segments or those on the internet, never both. A private address is never on
+//! the internet.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
@@ -232,9 +233,11 @@ impl SegmentIndex {
         let mut steps = Vec::new();
         let mut seen = BTreeSet::new();
         let (mut ended, mut internet) = (false, None);
+        let is_private = matches!(endpoint.host, Host::Address(address) if crate::name::is_private(address));
         for (depth, (by, level)) in self.levels(&endpoint.host).into_iter().enumerate() {
+            let level = level.iter().copied().filter(|&at| !(is_private && self.segments[at].internet));
             // A segment counts only at its most specific level.
-            let level: Vec<usize> = level.iter().copied().filter(|&at| seen.insert(at)).collect();
+            let level: Vec<usize> = level.filter(|&at| seen.insert(at)).collect();
             let has_port = |at: usize| self.segments[at].has_port(endpoint.transport, endpoint.port);
             // If any segment of this level has the port, only those that do decide whether the level is exclusive.
             let some_have_port = level.iter().any(|&at| has_port(at));

@@ -292,7 +292,8 @@ fn take(edge: &Arc<Edge>, end: &Arc<End>, message: In) {
                 end = %end.peer.id, up = ended.up_bytes, down = ended.down_bytes,
                 "an end reported the end of a session"
             );
-            let session = dial::session_id(&ended.session).and_then(|id| edge.sessions.find(id));
+            let find = |id| edge.sessions.find(id).or_else(|| end.totals_due.lock().get(&id).cloned());
+            let session = dial::session_id(&ended.session).and_then(find);
             if let Some(session) = session.filter(|session| session.connector() == Some(end.subject)) {
                 if is_gateway {
                     session.counters.report(ended.up_bytes, ended.down_bytes);

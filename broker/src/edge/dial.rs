@@ -200,6 +200,7 @@ fn message(
         traceparent: trace::onward(&session.traceparent),
         deadline_ms: READY_TIMEOUT.as_millis() as u64,
         idle_ms: segment.idle_ms,
+        internet: segment.internet,
     }
 }
 

@@ -11,7 +11,7 @@ use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
 use selvedge_domain::State;
-use selvedge_domain::name::Host;
+use selvedge_domain::name::{Host, is_private};
 use selvedge_domain::path::Choice;
 use selvedge_domain::rows::Segment;
 use selvedge_domain::segment::Endpoint;
@@ -28,6 +28,8 @@ use crate::audit::{About, Record, SessionClose, Setup};
 
 /// The recorded reason if an address does not belong to the server name.
 const REASON_MISMATCH: &str = "name_mismatch";
+/// How long the record of a session that was cut waits for the gateway's byte counts.
+const TOTALS_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// A session that leaves from the gateway.
 struct Leaving {
@@ -68,6 +70,7 @@ pub(super) fn ask(edge: &Arc<Edge>, end: &Arc<End>, ask: Egress) {
 }
 
 /// The host that the decision is about: the server name if an internet segment has it, or if no segment has the address.
+/// No name counts for a private address.
 fn destination(edge: &Edge, ask: &Egress) -> String {
     let segments = &edge.decider.indexes(&edge.ground.state()).segments;
     let is_internet = |host: &str| {
@@ -80,7 +83,8 @@ fn destination(edge: &Edge, ask: &Egress) -> String {
         (Some(true), _) => true,
         (None, by_address) => by_address.is_none(),
     };
-    if is_name && counts { ask.name.clone() } else { ask.address.clone() }
+    let is_public = ask.address.parse().is_ok_and(|address| !is_private(address));
+    if is_name && counts && is_public { ask.name.clone() } else { ask.address.clone() }
 }
 
 async fn decide(edge: &Edge, end: &End, ask: &Egress, denial: Denial<'_>) -> Result<(Way, Option<Leaving>), Refused> {
@@ -95,6 +99,14 @@ async fn decide(edge: &Edge, end: &End, ask: &Egress, denial: Denial<'_>) -> Res
             let detail = format!("the name does not have the address {}", crate::audit::clipped(&ask.address));
             return Err(denial.for_reason(&state, REASON_MISMATCH, detail, &verdict).await);
         }
+    }
+    if let Ok(host) = Host::parse(&ask.address) {
+        session.dialled.get_or_init(|| Endpoint { host, ..session.endpoint.clone() });
+    }
+    // In the newest state: a change since the verdict did not know the address.
+    if let Some(forbidden) = edge.forbids_dialled(&session, &edge.ground.state()) {
+        drop(entered);
+        return Err(denial.by_policy(&state, &forbidden).await);
     }
     if !segment.connector_groups.is_empty() {
         return Ok((Way::Session(session.endpoint.host.to_string()), None));
@@ -115,7 +127,8 @@ async fn decide(edge: &Edge, end: &End, ask: &Egress, denial: Denial<'_>) -> Res
             return Ok((Way::Direct(Direct { session, lease_left_ms, idle_ms: segment.idle_ms }), Some(leaving)));
         }
     };
-    close(edge, leaving, failure.as_str());
+    drop(leaving.entered);
+    close(edge, &session, leaving.about, failure.as_str());
     Err(Refused::caller(failure))
 }
 
@@ -145,16 +158,19 @@ async fn watch(edge: &Arc<Edge>, end: &End, leaving: Leaving) {
             () = tokio::time::sleep(next_look(age, Duration::ZERO, 0, absolute_ms, verdict_left_ms)) => {}
         }
     };
-    close(edge, leaving, why);
+    // Enforcement waits until the session has left the indexes, which must not depend on the gateway.
+    end.totals_due.lock().insert(session.id, session.clone());
+    drop(leaving.entered);
+    let _ = end.closed.run_until_cancelled(tokio::time::timeout(TOTALS_TIMEOUT, session.ended.wait())).await;
+    end.totals_due.lock().remove(&session.id);
+    close(edge, &session, leaving.about, why);
 }
 
 fn absolute_ms(state: &State, session: &Session) -> u64 {
     session.segment().and_then(|id| state.by_id::<Segment>(id)).map_or(0, |segment| segment.absolute_ms)
 }
 
-fn close(edge: &Edge, Leaving { entered, about }: Leaving, why: &str) {
-    let session = entered.session.clone();
-    drop(entered);
+fn close(edge: &Edge, session: &Session, about: About, why: &str) {
     let closed = SessionClose {
         session: session.name(),
         about: Some(about),

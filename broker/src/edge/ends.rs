@@ -18,6 +18,7 @@ use tokio_util::sync::CancellationToken;
 use tonic::Status;
 
 use super::limits::Limits;
+use super::sessions::Session;
 use super::standing::Caller;
 use super::tickets::StreamKey;
 use super::{metrics, opens};
@@ -54,6 +55,8 @@ pub(super) struct End {
     pub(super) in_flight: Arc<Semaphore>,
     pub(super) opens: Buckets,
     pub(super) resolves: Buckets,
+    /// A gateway's sessions that are over, but whose byte counts it has not reported yet.
+    pub(super) totals_due: Mutex<BTreeMap<u128, Arc<Session>>>,
     why: OnceLock<&'static str>,
     out: mpsc::Sender<Result<FromBroker, Status>>,
 }
@@ -86,6 +89,7 @@ impl End {
             in_flight: Arc::new(Semaphore::new(OPENS_IN_FLIGHT_MAX)),
             opens: Buckets::default(),
             resolves: Buckets::default(),
+            totals_due: Mutex::default(),
             why: OnceLock::new(),
             out,
         })

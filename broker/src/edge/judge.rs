@@ -42,8 +42,20 @@ impl Edge {
             return Err(Refusal::Caller(SessionCode::PolicyChanged));
         }
         let verdict = self.decide(state, &session.caller, &session.endpoint, session.program.clone())?;
+        if let Some(forbidden) = self.forbids_dialled(session, state) {
+            return Err(Refusal::Policy(forbidden));
+        }
         session.is_good(verdict.good_until_ms.min(session.caller.good_until_ms(state)), state.position());
         Ok(verdict)
+    }
+
+    /// The verdict if a policy forbids the address behind a session's server name.
+    pub(super) fn forbids_dialled(&self, session: &Session, state: &State) -> Option<Box<Verdict>> {
+        let dialled = session.dialled.get().filter(|dialled| dialled.host != session.endpoint.host)?;
+        match self.decide(state, &session.caller, dialled, None) {
+            Err(Refusal::Policy(verdict)) if matches!(verdict.reason, Reason::Forbidden { .. }) => Some(verdict),
+            _ => None,
+        }
     }
 
     /// Evaluates policy for a caller who is valid.

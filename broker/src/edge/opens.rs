@@ -274,7 +274,7 @@ impl<'a> Denial<'a> {
         self.answer(record, SessionCode::Refused).await
     }
 
-    async fn by_policy(&self, state: &State, verdict: &Verdict) -> Refused {
+    pub(super) async fn by_policy(&self, state: &State, verdict: &Verdict) -> Refused {
         let record = self.record(state, verdict.reason.code(), Some(verdict));
         self.answer(record, SessionCode::Refused).await
     }
@@ -347,7 +347,7 @@ impl<'a> Denial<'a> {
             targets: Vec::new(),
         };
         let target = format!("{}:{}", record.host, record.port);
-        let turn = self.edge.denials.take(self.caller.principal, &target, self.begun, begin);
+        let turn = self.edge.denials.take(self.caller.counted_as(), &target, self.begun, begin);
         let recorded = match turn {
             Turn::Own => self.edge.audit.append_durable(&Record::SessionDenied(Box::new(record))).await,
             Turn::First(more) => self.edge.audit.append_durable(&Record::SessionDenials(more)).await,
@@ -397,6 +397,7 @@ pub(super) fn about(session: &Session, state: &State, verdict: &Verdict, segment
         connector_name: String::new(),
         started_ms: session.started_ms,
         trace: session.trace(),
+        destination: session.dialled.get().map(|dialled| dialled.host.to_string()).unwrap_or_default(),
     };
     if let Some(connector) = session.connector() {
         set_connector(&mut about, state, connector);
@@ -420,7 +421,7 @@ impl Edge {
             let since_ms = self.ground.now_ms();
             Denials { denial, party: party.clone(), count: 0, since_ms, targets: Vec::new() }
         };
-        let record = match self.denials.take(caller.principal, name, Instant::now(), begin) {
+        let record = match self.denials.take(caller.counted_as(), name, Instant::now(), begin) {
             Turn::Own => Record::NameUnknown(NameUnknown { party, host: clipped(name) }),
             Turn::First(more) => Record::SessionDenials(more),
             Turn::Counted(_) => return,

@@ -27,6 +27,8 @@ use super::{Edge, metrics};
 
 /// How often a name's use is noted.
 const DAY_MS: u64 = 24 * 3_600_000;
+/// A site's resolvers may ask as often as this many workloads.
+const RESOLVER_SHARES: u32 = 10;
 /// Maximum number of a host's port ranges that are evaluated when a name is resolved.
 pub const PORTS_ASKED_MAX: usize = 64;
 
@@ -38,7 +40,7 @@ pub(super) async fn resolve(edge: Arc<Edge>, end: Arc<End>, ask: Resolve) {
     let host = ask.number.checked_sub(1).map_or(Some(ask.host), numbered).unwrap_or_default();
     let is_within = is_within_limit(&edge, &end, caller.as_ref(), begun);
     let caller = caller.filter(|_| is_within).map(|caller| edge.asker(caller, Host::parse(&host)));
-    let mut answer = ResolveAnswer { request: ask.request, ..ResolveAnswer::default() };
+    let mut answer = ResolveAnswer { request: ask.request, busy: !is_within, ..ResolveAnswer::default() };
     if let Some(caller) = caller
         && let Some((address, port)) = address(&edge, &caller, &host)
     {
@@ -54,7 +56,11 @@ pub(super) async fn resolve(edge: Arc<Edge>, end: Arc<End>, ask: Resolve) {
 
 /// Counts a question about a name against the caller's limit.
 pub(super) fn is_within_limit(edge: &Edge, end: &End, caller: Option<&Caller>, now: Instant) -> bool {
-    let taken = end.resolves.take(edge.account(caller), now, edge.limits().resolves_per_second);
+    let is_resolver = caller
+        .filter(|caller| caller.behind.is_some())
+        .is_some_and(|caller| caller.resolver_of(&edge.decider.indexes(&edge.ground.state())).is_some());
+    let per_second = edge.limits().resolves_per_second.saturating_mul(if is_resolver { RESOLVER_SHARES } else { 1 });
+    let taken = end.resolves.take(edge.account(caller), now, per_second);
     taken.inspect_err(|_| metrics::limited("resolves")).is_ok()
 }
 

@@ -28,6 +28,8 @@ pub(super) struct Session {
     pub(super) id: u128,
     pub(super) caller: Caller,
     pub(super) endpoint: Endpoint,
+    /// The real address that a workload has dialled at its gateway.
+    pub(super) dialled: OnceLock<Endpoint>,
     pub(super) program: Option<String>,
     pub(super) started: Instant,
     pub(super) started_ms: u64,
@@ -87,6 +89,7 @@ impl Session {
             carried: AtomicBool::new(false),
             route: Mutex::default(),
             code: OnceLock::new(),
+            dialled: OnceLock::new(),
             lacking: OnceLock::new(),
             reported: OnceLock::new(),
             setup: OnceLock::new(),

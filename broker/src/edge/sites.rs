@@ -71,8 +71,14 @@ impl Caller {
         address.and_then(|address| indexes.sites.workload(site, address)).unwrap_or_default() == self.principal.id()
     }
 
+    /// Whose refusals the caller's are counted with. Addresses that no workload has are counted for each site.
+    pub(super) fn counted_as(&self) -> Principal {
+        let unknown = self.behind.filter(|_| self.principal.id() == Id::default());
+        unknown.map_or(self.principal, |behind| Principal::Workload(behind.site))
+    }
+
     /// The site, if the caller is one of its resolvers.
-    fn resolver_of(&self, indexes: &Indexes) -> Option<Id> {
+    pub(super) fn resolver_of(&self, indexes: &Indexes) -> Option<Id> {
         let Behind { site, address } = self.behind?;
         indexes.sites.is_resolver(site, address?).then_some(site)
     }

@@ -209,7 +209,7 @@ fn first_steps(place: &Place, banner: &str) {
             }
             // Access is denied, or verdicts differ.
             let wanted = i32::from(rest.starts_with("explain --user denied@") || rest.starts_with("policy simulate"));
-            assert_eq!(done.status.code(), Some(wanted), "{line}: {}", String::from_utf8_lossy(&done.stderr));
+            assert_eq!(done.status.code(), Some(wanted), "{line}: {done:?}");
             assert!(!done.stdout.is_empty(), "{line}");
         }
     }

@@ -69,7 +69,7 @@ impl Sites {
         sites::gateway(&world, "gb", "vpc-b", ("10.0.1.2", "203.0.113.22"), "other_names = 'refuse'");
         sites::machine("dc", "203.0.113.1", &[("wan", "203.0.113.30")], "203.0.113.1");
         let dc = format!(
-            "allow = ['127.0.0.1', '{PUBLIC}']\n[hosts]\n'crm.internal' = '127.0.0.1'\n'db.internal' = '127.0.0.1'"
+            "allow = ['127.0.0.1', '{PUBLIC}']\n[hosts]\n'crm.example' = '127.0.0.1'\n'crm.internal' = '127.0.0.1'\n'db.internal' = '127.0.0.1'"
         );
         let vpc = "allow = ['10.0.1.10']\n[hosts]\n'jobs.internal' = '10.0.1.10'";
         for (name, group, machine, config) in [("dc-1", "dc", "dc", dc.as_str()), ("vpc-b-1", "vpc-b", "gb", vpc)] {
@@ -270,6 +270,7 @@ fn workloads_reach_what_policy_permits_and_nothing_else() {
     sites.world.kill("a1");
     wait("the other gateway", || on("a", &format!("curl -sS -m 1 {}:8080", jobs.trim())).0);
     wait("the machine to be as before", || configuration("a1") == before);
+    wait("the finding", || said(&sites.world.run(&["health"])).contains("gateway `a1` is offline"));
     start_gateway(&mut sites.world, "a1");
     sites.world.signal("a2", Signal::STOP);
     wait("the first one again", || on("a", "curl -sS -m 1 crm.internal:8080").0);
@@ -324,6 +325,30 @@ fn the_internet_is_closed_unless_a_policy_with_the_action_egress_names_it() {
     let path = sites.world.ok(&["path", "--workload", "web", "--host", "eu.api.example", "--port", "80"]);
     assert!(path.contains("leaves from the workload's gateway"), "{path}");
 
+    assert_eq!(closed["destination"], PUBLIC);
+
+    // Private addresses are not the internet, whatever name they have, and a name does not override a denied address.
+    sh("ip address add 172.16.0.1 dev lo");
+    let wide = "{kind: Segment, name: all, internet: true, networks: [0.0.0.0/0], tcp: ['80']}
+        {kind: Segment, name: inside, internet: true, hosts: [crm.example], tcp: ['8080'], connector_groups: [dc]}
+        {kind: Policy, name: all, allow: {action: egress, workloads: [printers], segments: [all, api, inside]}}";
+    apply(&sites.world, wide);
+    let printer = |target: &str| format!("--interface 10.0.1.11 {target}");
+    works("a", &format!("curl -sS {}", printer("198.51.100.20 eu.api.example")), "internet sees");
+    is_refused("a", &printer("172.16.0.1"));
+    is_refused("a", &printer("crm.example:8080"));
+    let no = format!("{{kind: Segment, name: bad, internet: true, networks: [{PUBLIC}], tcp: ['80']}}");
+    apply(
+        &sites.world,
+        &format!("{no}\n{{kind: Policy, name: bad, deny: {{workloads: [printers], segments: [bad]}}}}"),
+    );
+    is_refused("a", &printer("eu.api.example"));
+    let private = sites.world.apply("{kind: Segment, name: x, internet: true, networks: [10.0.0.0/8], tcp: ['80']}");
+    assert!(said(&private).contains("is private"), "{}", said(&private));
+    for (kind, name) in [("Policy", "bad"), ("Segment", "bad"), ("Policy", "all"), ("Segment", "all")] {
+        sites.world.ok(&["delete", kind, name]);
+    }
+
     // A suggestion for the wildcard keeps what is used, and closes the rest.
     assert!(sites.world.ok(&["discover"]).contains("eu.api.example"));
     let mut open = connection(&format!("{PUBLIC}:80"), "eu.api.example");
@@ -336,6 +361,8 @@ fn the_internet_is_closed_unless_a_policy_with_the_action_egress_names_it() {
     assert!(sites.world.ok(&["session", "list"]).contains("eu.api.example"));
     apply(&sites.world, "{kind: Policy, name: stop, deny: {workloads: [web]}}");
     assert!(is_cut(&mut open));
+    let cut = sites.record("session.close", |record| record["why"] == "policy_changed");
+    assert!(cut["down_bytes"].as_u64() > Some(0), "{cut}");
     sites.world.ok(&["delete", "Policy", "stop", "--wait", "enforced"]);
     let mut open = connection(&format!("{PUBLIC}:80"), "eu.api.example");
     sites.world.kill_broker(0);

@@ -75,7 +75,7 @@ pub(super) async fn retried<T, F: Future<Output = Result<T, Failure>>>(
     loop {
         left -= 1;
         let reports = client.first_report();
-        let turn = client.0.turns.acquire().await;
+        let turn = client.0.turns.take(client.1).await;
         let outcome = once(avoid).await;
         drop(turn);
         match outcome {

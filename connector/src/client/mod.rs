@@ -18,6 +18,7 @@ mod proxy;
 mod sign_in;
 mod source;
 mod tunnel;
+mod turns;
 pub(crate) mod udp;
 
 use std::collections::BTreeMap;
@@ -34,7 +35,7 @@ use selvedge_proto::frame::Transport;
 use selvedge_proto::identity::{Anchors, Kind, SpiffeId};
 use selvedge_proto::tls::{self, Identity};
 use serde::{Deserialize, Serialize};
-use tokio::sync::{Semaphore, watch};
+use tokio::sync::watch;
 use tokio::time::{Instant, sleep, timeout};
 use tokio_rustls::TlsConnector;
 use tokio_util::sync::CancellationToken;
@@ -58,11 +59,10 @@ use crate::link::streams::LinkStatus;
 use crate::os;
 use local::{Guest, Running};
 use source::Own;
+use turns::Turns;
 
 /// How long to wait for another client that is starting or stopping on the same state directory.
 const GUEST_TIMEOUT: Duration = Duration::from_secs(5);
-/// Requests for sessions that a gateway makes at a time.
-const GATEWAY_TURNS: usize = 128;
 /// How long to wait for a broker to say why a session ended; it may first ask the connector.
 const ENDING_TIMEOUT: Duration = Duration::from_secs(2);
 
@@ -94,8 +94,7 @@ struct Inner {
     hop: Mutex<HopTls>,
     finding: tokio::sync::Mutex<()>,
     programs: os::Programs,
-    /// Requests for sessions beyond these wait, so that a burst does not run out of tickets.
-    turns: Semaphore,
+    turns: Turns,
     shutdown: CancellationToken,
 }
 
@@ -156,13 +155,15 @@ pub(crate) enum Scope {
 }
 
 impl Scope {
-    fn of(name: &str, known: &Zones) -> Self {
+    /// `is_shared` says that the names are those of a whole site, so the one who asks may be unable to reach them.
+    fn of(name: &str, known: &Zones, is_shared: bool) -> Self {
         let zone = known.zones.iter().filter(|zone| is_in_zone(name, zone)).max_by_key(|zone| zone.len());
         match zone {
             Some(zone) if known.pass.contains(zone) => Self::Pass,
             Some(_) => Self::Private,
-            None if known.names.iter().any(|own| own == name) => Self::Private,
-            None => Self::Public,
+            None if !known.names.iter().any(|own| own == name) => Self::Public,
+            None if is_shared => Self::Pass,
+            None => Self::Private,
         }
     }
 }
@@ -205,7 +206,7 @@ impl Client {
         }
         let shutdown = CancellationToken::new();
         let source = Source::find(&options, &shutdown).await?;
-        Self::new(options, state, source, shutdown, Semaphore::MAX_PERMITS)
+        Self::new(options, state, source, shutdown)
     }
 
     /// The same for a gateway, which has its state directory to itself.
@@ -216,17 +217,11 @@ impl Client {
         }
         let shutdown = CancellationToken::new();
         let own = Own::start(End::open(&options.state_dir, options.via.clone())?, &shutdown);
-        Self::new(options, state, Source::Own(own), shutdown, GATEWAY_TURNS)
+        Self::new(options, state, Source::Own(own), shutdown)
     }
 
-    fn new(
-        options: Options,
-        state: State,
-        source: Source,
-        shutdown: CancellationToken,
-        turns: usize,
-    ) -> Result<Self, Error> {
-        let (anchors, turns) = (Arc::new(state.anchors), Semaphore::new(turns));
+    fn new(options: Options, state: State, source: Source, shutdown: CancellationToken) -> Result<Self, Error> {
+        let (anchors, turns) = (Arc::new(state.anchors), Turns::default());
         let hop = HopTls::load(&options.state_dir, &anchors, &source)?;
         let (source, hop) = (Mutex::new(source), Mutex::new(hop));
         let (spiffe, finding, programs) = (state.spiffe, tokio::sync::Mutex::default(), os::Programs::default());
@@ -256,6 +251,7 @@ impl Client {
 
     /// The name whose IPv4 address has this number, if it exists for the caller.
     pub(crate) async fn numbered(&self, number: u32) -> Result<Option<String>, Error> {
+        let _turn = self.0.turns.take(self.1).await;
         match self.source().await? {
             Source::Own(own) => own.numbered(number, self.source_text()).await,
             Source::Guest => Ok(None),
@@ -408,7 +404,9 @@ impl Client {
     pub async fn is_private(&self, host: &Host) -> Result<bool, Error> {
         let Host::Name(name) = host else { return Ok(true) };
         // The status needs the state file, which is too slow for every DNS question.
-        if let Some(scope) = self.own().ok().and_then(|own| Some(Scope::of(name, own.end.zones.borrow().as_ref()?))) {
+        if let Some(scope) =
+            self.own().ok().and_then(|own| Some(Scope::of(name, own.end.zones.borrow().as_ref()?, false)))
+        {
             return Ok(scope != Scope::Public);
         }
         let status = self.zones().await?;
@@ -421,9 +419,11 @@ impl Client {
     /// them.
     pub(crate) async fn scope(&self, name: &str) -> Scope {
         let scope = match self.source().await {
-            Ok(Source::Own(own)) => own.end.zones.borrow().as_ref().map(|known| Scope::of(name, known)),
+            Ok(Source::Own(own)) => {
+                own.end.zones.borrow().as_ref().map(|known| Scope::of(name, known, self.1.is_some()))
+            }
             Ok(Source::Guest) => self.status().await.ok().map(|Status { zones, names, pass, .. }| {
-                Scope::of(name, &Zones { zones: zones.unwrap_or_default(), names, pass })
+                Scope::of(name, &Zones { zones: zones.unwrap_or_default(), names, pass }, false)
             }),
             Err(_) => None,
         };

@@ -330,6 +330,7 @@ fn claims(wish: &Wish) -> HashMap<String, String> {
 pub(super) async fn ask(link: &Link, question: impl FnOnce(u64) -> from_end::Message) -> Result<Answer, Error> {
     let answer = link.ask(question).map_err(|error| Error::Detached(error.to_string()))?;
     match timeout(ASK_TIMEOUT, answer).await {
+        Ok(Ok(Answer::Busy)) => Err(Error::Detached("too many questions about names".to_owned())),
         Ok(Ok(answer)) => Ok(answer),
         Ok(Err(_)) => Err(Error::Detached("the control stream was lost".to_owned())),
         Err(_) => Err(Error::TimedOut(link.broker.name.clone())),

@@ -115,6 +115,7 @@ struct Request {
     lease_left_ms: u64,
     ready: Duration,
     idle: Option<Duration>,
+    is_on_internet: bool,
 }
 
 impl Request {
@@ -136,6 +137,7 @@ impl Request {
             lease_left_ms: dial.lease_left_ms,
             ready: if deadline.is_zero() { READY_MAX } else { deadline.min(READY_MAX) },
             idle: (dial.idle_ms > 0).then(|| Duration::from_millis(dial.idle_ms)),
+            is_on_internet: dial.internet,
         })
     }
 
@@ -212,7 +214,12 @@ async fn join(role: &Role, link: &Link, request: &Request, entry: &Entry, fence:
 
 /// Checks the allow list, then opens the application and the hop at the same time.
 async fn open(role: &Role, request: &Request) -> Result<(App, TcpStream, u64), SessionCode> {
-    let addresses = role.permitted(&request.host, request.port).await?;
+    let mut addresses = role.permitted(&request.host, request.port).await?;
+    // Whoever owns a public name decides which addresses it has.
+    addresses.retain(|address| !(request.is_on_internet && selvedge_domain::name::is_private(address.ip())));
+    if addresses.is_empty() {
+        return Err(SessionCode::NotAllowed);
+    }
     let app = async {
         if request.transport == Transport::Udp {
             return Ok((App::Udp(addresses[0]), 0));

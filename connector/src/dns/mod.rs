@@ -67,7 +67,7 @@ impl<'a> Question<'a> {
     ) -> Option<Vec<u8>> {
         let own = reversed(&self.name).filter(|address| names.is_in_pool(*address) || names.name(*address).is_some());
         let scope = if own.is_some() { Scope::Private } else { client.scope(&self.name).await };
-        let is_query = self.message.metadata.op_code == OpCode::Query;
+        let is_query = self.is_query();
         match scope {
             Scope::Public => return None,
             Scope::Pass if !is_query => return None,
@@ -97,6 +97,11 @@ impl<'a> Question<'a> {
     pub(crate) async fn forward(&self, servers: &[std::net::SocketAddr]) -> Vec<u8> {
         let answer = upstream::ask(servers, self.bytes, self.is_stream).await;
         answer.unwrap_or_else(|| self.refusal(ResponseCode::ServFail))
+    }
+
+    /// Returns false for updates and other operations.
+    pub(crate) fn is_query(&self) -> bool {
+        self.message.metadata.op_code == OpCode::Query
     }
 
     /// Returns true if it asks for IPv4 addresses.
@@ -181,5 +186,5 @@ async fn read(stream: &mut (impl AsyncRead + Unpin)) -> io::Result<Vec<u8>> {
 /// Writes a message to a stream.
 pub(crate) async fn write(stream: &mut (impl AsyncWrite + Unpin), message: &[u8]) -> io::Result<()> {
     let length = u16::try_from(message.len()).map_err(|_| io::ErrorKind::InvalidInput)?;
-    stream.write_all(&[&length.to_be_bytes(), message].concat()).await
+    timeout(IDLE, stream.write_all(&[&length.to_be_bytes(), message].concat())).await?
 }

@@ -4,7 +4,7 @@
 //! process, which identifies the workload by its source address and asks a broker about each connection.
 //!
 //! **Invariant:** no packet is routed. What arrives ends in a socket of this process, or nowhere.
-//! **Invariant:** no byte of a workload leaves before a broker has permitted its connection.
+//! **Invariant:** except for DNS questions, no byte of a workload leaves before a broker has permitted its connection.
 
 mod carry;
 mod config;

@@ -1,8 +1,9 @@
-//! UDP of workloads: all packets from one address to one application share a session.
+//! UDP of workloads: all packets from one address to one private application share a session. Towards the internet,
+//! each source port needs sockets of its own, and so is a session that counts against the limits.
 
 use std::collections::HashMap;
 use std::io;
-use std::net::{IpAddr, SocketAddr};
+use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -22,7 +23,7 @@ const DENIED_FOR: Duration = Duration::from_secs(1);
 
 /// Carries packets, for as long as it is polled.
 pub(super) async fn serve(gateway: Arc<Gateway>, socket: UdpSocket) {
-    let (mut posts, mut sessions) = (HashMap::<(IpAddr, SocketAddr), Post>::new(), JoinSet::new());
+    let (mut posts, mut sessions) = (HashMap::<(SocketAddr, SocketAddr), Post>::new(), JoinSet::new());
     let mut buffer = vec![0; DATAGRAM_BYTES_MAX];
     loop {
         let (length, flow) = sockets::receive(&socket, &mut buffer).await;
@@ -31,7 +32,8 @@ pub(super) async fn serve(gateway: Arc<Gateway>, socket: UdpSocket) {
                 posts.remove(&key);
             }
         }
-        let key = (flow.from.ip(), flow.to);
+        let port = if gateway.names.is_in_pool(flow.to.ip()) { 0 } else { flow.from.port() };
+        let key = (SocketAddr::new(flow.from.ip(), port), flow.to);
         if posts.get(&key).is_none_or(Post::is_closed) {
             let Some(place) = gateway.connections.take(flow.from.ip()) else { continue };
             let ((post, inbox), gateway) = (udp::inbox(), gateway.clone());

@@ -149,6 +149,8 @@ pub(crate) enum Answer {
     Resolved(Option<Resolved>),
     /// The name that was asked for by its number.
     Named(String),
+    /// Too many questions about names.
+    Busy,
     Records(QueryAnswer),
     Egress(Way),
 }
@@ -282,14 +284,14 @@ impl Link {
                     if pings.len() < 8 {
                         pings.push_back((nonce, Instant::now()));
                     }
-                    self.try_send(from_end::Message::Ping(Ping { nonce }))?;
+                    self.send_if_room(from_end::Message::Ping(Ping { nonce }))?;
                     // A broker without tickets to give does not answer: ask again.
                     self.tickets_asked.store(0, Ordering::Release);
                     self.ask_for_tickets();
                     if self.fence.sessions() > 0 {
                         lease_asks.truncate(LEASE_ASKS_MAX);
                         lease_asks.push_front((nonce, clock::boot_ms()));
-                        self.try_send(from_end::Message::LeaseAsk(LeaseAsk { nonce }))?;
+                        self.send_if_room(from_end::Message::LeaseAsk(LeaseAsk { nonce }))?;
                     }
                     continue;
                 }
@@ -327,6 +329,7 @@ impl Link {
             Message::Opened(opened) => self.answer(opened.request, Answer::Opened(Box::new(opened))),
             Message::OpenRefused(refused) => self.answer(refused.request, Answer::Refused(refused)),
             Message::WhyAnswer(why) => self.answer(why.request, Answer::Why(why.text)),
+            Message::ResolveAnswer(resolved) if resolved.busy => self.answer(resolved.request, Answer::Busy),
             Message::ResolveAnswer(resolved) if !resolved.host.is_empty() => {
                 self.answer(resolved.request, Answer::Named(resolved.host));
             }
@@ -408,6 +411,11 @@ impl Link {
             mpsc::error::TrySendError::Full(_) => Error::Busy,
             mpsc::error::TrySendError::Closed(_) => Error::Closed,
         })
+    }
+
+    /// Sends a message that the next tick repeats. A burst may fill the queue; a broker that is gone falls silent.
+    fn send_if_room(&self, message: from_end::Message) -> Result<(), Error> {
+        self.try_send(message).or_else(|error| if matches!(error, Error::Busy) { Ok(()) } else { Err(error) })
     }
 
     /// Sends a request. `question` builds it from the number under which it will be answered.

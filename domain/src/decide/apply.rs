@@ -279,6 +279,10 @@ fn segment_row(draft: &Draft, segment: &spec::Segment) -> Result<rows::Segment, 
         let parsed = crate::segment::parse_network(network).filter(|net| net.prefix_len() > 0 || segment.internet);
         let parsed = parsed
             .ok_or_else(|| wrong(format!("`{network}` is not a valid CIDR network with a prefix longer than /0")))?;
+        let ends = [parsed.network(), parsed.broadcast()];
+        if segment.internet && parsed.prefix_len() >= 8 && ends.into_iter().all(crate::name::is_private) {
+            return Err(wrong(format!("`{network}` is private, so it cannot be in a segment with `internet`")));
+        }
         networks.push(parsed.to_string());
     }
     let mut ports = Vec::new();

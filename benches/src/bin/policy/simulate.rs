@@ -110,6 +110,7 @@ fn open(number: u64, about: u64, inputs: &str) -> anyhow::Result<SessionOpen> {
             connector_name: "dc-1".to_owned(),
             started_ms: NOW_MS,
             trace: format!("{number:032x}"),
+            destination: String::new(),
         },
         position: Id::new(1, 1),
         revision: 1,

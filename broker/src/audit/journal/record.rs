@@ -188,6 +188,9 @@ pub struct About {
     pub started_ms: u64,
     /// OpenTelemetry trace ID of the attempt.
     pub trace: String,
+    /// The address that was connected to, if the connection left from a gateway.
+    #[serde(default, skip_serializing_if = "String::is_empty")]
+    pub destination: String,
 }
 
 /// A session was admitted.

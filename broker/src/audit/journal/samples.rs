@@ -33,6 +33,7 @@ pub fn samples(now_ms: u64) -> Vec<Record> {
         connector_name: text("test-connector"),
         started_ms: now_ms,
         trace: "0".repeat(32),
+        destination: String::new(),
     };
     let (session, position, stream) = ("0".repeat(32), Id::new(0, 1), format!("{:016x}-{:016x}", 0, 0));
     let change = |old, new| match (old, new) {

@@ -40,17 +40,19 @@ pub(super) struct GatewayList {
 /// Lists gateways.
 #[utoipa::path(get, path = "/api/v1/gateways", tag = "identity", responses((status = 200, body = GatewayList)))]
 pub(super) async fn list(State(context): State<Arc<Context>>, Seen(state): Seen) -> Json<GatewayList> {
-    let view = |row: Gateway| {
-        let spiffe = format!("spiffe://{}/gateway/{}", context.anchors.trust_domain(), row.id());
-        GatewayView {
-            id: row.id().to_string(),
-            site: state.by_id::<Site>(row.site).map(|site| site.name).unwrap_or_default(),
-            up: context.routing.as_ref().is_some_and(|routing| routing.is_attached(&spiffe)),
-            enrolled_ms: row.enrolled_ms,
-            revoked: row.revoked,
-            held: !row.revoked && state.is_held(row.id(), row.vouched_epoch),
-            name: row.name,
-        }
+    let view = |row: Gateway| GatewayView {
+        id: row.id().to_string(),
+        site: state.by_id::<Site>(row.site).map(|site| site.name).unwrap_or_default(),
+        up: is_up(&context, &row),
+        enrolled_ms: row.enrolled_ms,
+        revoked: row.revoked,
+        held: !row.revoked && state.is_held(row.id(), row.vouched_epoch),
+        name: row.name,
     };
     Json(GatewayList { gateways: state.rows::<Gateway>().map(view).collect() })
+}
+
+pub(super) fn is_up(context: &Context, gateway: &Gateway) -> bool {
+    let spiffe = format!("spiffe://{}/gateway/{}", context.anchors.trust_domain(), gateway.id());
+    context.routing.as_ref().is_some_and(|routing| routing.is_attached(&spiffe))
 }

@@ -11,7 +11,7 @@ use axum::extract::State;
 use selvedge_cluster::Status;
 use selvedge_domain::name::Host;
 use selvedge_domain::rows::{
-    Availability, Broker, Certificate, Connector, ConnectorGroup, Receiver, Segment, Transport,
+    Availability, Broker, Certificate, Connector, ConnectorGroup, Gateway, Receiver, Segment, Transport,
 };
 use selvedge_domain::segment::{Endpoint, Matched, SegmentIndex};
 use selvedge_domain::spec::Kind;
@@ -20,8 +20,8 @@ use serde::Serialize;
 use utoipa::ToSchema;
 
 use super::ends::reports;
-use super::some_of;
 use super::unresolved::unresolved;
+use super::{gateways, some_of};
 use crate::audit::Exporter;
 use crate::issuer::{BROKER_LIFETIME_MS, DEVICE_LIFETIME_MS};
 use crate::routing::Routing;
@@ -99,6 +99,7 @@ fn examine(context: &Context) -> Health {
     findings.extend(versions(&state, &status));
     findings.extend(fleet.groups());
     findings.extend(fleet.applications(&context.decider.indexes(&state).segments));
+    findings.extend(gateways(context, &state));
     findings.extend(certificates(&state, &fleet, context.anchors.trust_domain(), status.now_ms));
     let web_end_ms = context.certificates.get().map(|certificates| certificates.end_ms());
     if let Some(end_ms) = web_end_ms.filter(|end_ms| *end_ms < status.now_ms + WEB_LEFT_MS_MIN) {
@@ -128,6 +129,16 @@ fn members(state: &Applied, status: &Status, routing: Option<&Routing>) -> Vec<F
         }
     }
     findings
+}
+
+fn gateways(context: &Context, state: &Applied) -> Vec<Finding> {
+    let finding = |Gateway { name, .. }| {
+        let next = "start it and check its log; if it is gone for good, run `selvedge revoke gateway`";
+        Finding::new("gateway_offline", &name, format!("gateway `{name}` is offline"), next)
+    };
+    // Only brokers with an edge hear which gateways are attached.
+    let is_offline = |row: &Gateway| context.routing.is_some() && !row.revoked && !gateways::is_up(context, row);
+    state.rows::<Gateway>().filter(is_offline).map(finding).collect()
 }
 
 fn versions(state: &Applied, status: &Status) -> Vec<Finding> {
