@@ -16,14 +16,15 @@ use selvedge_domain::segment::Endpoint;
 use selvedge_domain::state::IndexKey;
 use selvedge_domain::{Body, Id, State};
 use selvedge_proto::control::from_broker::Message as Out;
-use selvedge_proto::control::{Resolve, ResolveAnswer, Why, WhyAnswer};
+use selvedge_proto::control::{Open, Resolve, ResolveAnswer, Why, WhyAnswer};
 
 use super::approval;
 use super::ends::End;
 use super::judge::Refusal;
 use super::limits::REFUSAL_FLOOR;
+use super::opens::{self, Denial};
 use super::standing::Caller;
-use super::{Edge, metrics};
+use super::{Edge, metrics, trace};
 
 /// How often a name's use is noted.
 const DAY_MS: u64 = 24 * 3_600_000;
@@ -42,7 +43,7 @@ pub(super) async fn resolve(edge: Arc<Edge>, end: Arc<End>, ask: Resolve) {
     let caller = caller.filter(|_| is_within).map(|caller| edge.asker(caller, Host::parse(&host)));
     let mut answer = ResolveAnswer { request: ask.request, busy: !is_within, ..ResolveAnswer::default() };
     if let Some(caller) = caller
-        && let Some((address, port)) = address(&edge, &caller, &host)
+        && let Some((address, port)) = address(&edge, &caller, &host, ask.wants_number)
     {
         let number = if ask.wants_number { number(&edge, &caller, &host).await } else { None };
         let host = if ask.number == 0 { String::new() } else { host };
@@ -81,7 +82,7 @@ async fn number(edge: &Edge, caller: &Caller, host: &str) -> Option<u32> {
 }
 
 /// The address of a name, and the first TCP port that the caller may use there.
-fn address(edge: &Edge, caller: &Caller, host: &str) -> Option<(Vec<u8>, u32)> {
+fn address(edge: &Arc<Edge>, caller: &Caller, host: &str, wants_number: bool) -> Option<(Vec<u8>, u32)> {
     let state = edge.ground.state();
     let host = Host::parse(host).ok()?;
     let Host::Name(name) = &host else { return None };
@@ -94,8 +95,13 @@ fn address(edge: &Edge, caller: &Caller, host: &str) -> Option<(Vec<u8>, u32)> {
     let indexes = edge.decider.indexes(&state);
     let endpoint = Endpoint { host: host.clone(), port: 443, transport: Transport::Tcp };
     let is_private = indexes.segments.in_zone(&host) && !indexes.segments.passes(&host);
-    if is_private && indexes.segments.considered(&endpoint).is_empty() {
-        edge.record_unknown(&state, caller, name);
+    let nearest = indexes.segments.considered(&endpoint).first().and_then(|one| state.by_id::<Segment>(one.segment));
+    match nearest.filter(|_| is_private) {
+        None if is_private => edge.record_unknown(&state, caller, name),
+        Some(segment) if caller.behind.is_some() && wants_number && reach.segments().next().is_none() => {
+            tokio::spawn(record_denied(edge.clone(), caller.clone(), name.clone(), segment));
+        }
+        _ => {}
     }
     if !healthy {
         return None;
@@ -103,6 +109,17 @@ fn address(edge: &Edge, caller: &Caller, host: &str) -> Option<(Vec<u8>, u32)> {
     let cluster = state.cluster().map(|row| row.cluster_id).unwrap_or_default();
     let tcp = reach.allowed.iter().find(|(range, _)| range.transport() == Transport::Tcp);
     Some((synthetic(&cluster, name).octets().to_vec(), tcp.map_or(0, |(range, _)| range.first)))
+}
+
+/// Records a lookup like a connection to the segment's first port: a workload behind a gateway gets no further than this.
+async fn record_denied(edge: Arc<Edge>, caller: Caller, host: String, segment: Segment) -> Option<()> {
+    let range = segment.ports.first()?;
+    let open = Open { host, port: range.first, transport: range.transport() as u32, ..Open::default() };
+    let state = edge.ground.state();
+    if let Err(Refusal::Policy(verdict)) = edge.decide(&state, &caller, &opens::endpoint_of(&open)?, None) {
+        Denial::new(&edge, &caller, &open, &trace::accept(""), Instant::now()).ok()?.by_policy(&state, &verdict).await;
+    }
+    Some(())
 }
 
 /// What a caller may reach at a host.

@@ -20,7 +20,7 @@ struct Asked {
     /// Name of a workload, instead of a user
     #[arg(long, conflicts_with = "user")]
     workload: Option<String>,
-    /// ID of the user's device; by default, the only one on which the user is logged in
+    /// ID of the user's device; by default, one on which the user is logged in, if possible one that is allowed
     #[arg(long, conflicts_with = "workload")]
     device: Option<String>,
     /// Host name or address of the application

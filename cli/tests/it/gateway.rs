@@ -219,6 +219,7 @@ fn workloads_reach_what_policy_permits_and_nothing_else() {
     ] {
         works(machine, &format!("dig {question}"), &format!("status: {status}"));
     }
+    sites.record("session.denied", |record| record["party"]["name"] == "web" && record["host"] == "db.internal");
     is_refused("b", &format!("{crm}:8080"));
     assert!(!on("a", &format!("psql -h {db} -U ann -c 'select 1' postgres")).0);
     assert!(!on("b", &udp_script(crm)).0);

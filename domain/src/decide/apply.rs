@@ -299,7 +299,7 @@ fn segment_row(draft: &Draft, segment: &spec::Segment) -> Result<rows::Segment, 
         }
     }
     if segment.connector_groups.is_empty() && !segment.internet {
-        return Err(wrong("`connector_groups` is required".to_owned()));
+        return Err(wrong("`connector_groups` is required, except with `internet: true`".to_owned()));
     }
     let mut connector_groups = Vec::new();
     for group in &segment.connector_groups {

@@ -73,7 +73,7 @@ pub(super) fn check_placements(state: &State) -> Result<(), Rejected> {
     let mut taken = BTreeMap::new();
     for Placement { name, site, addresses, .. } in state.rows::<Placement>() {
         if state.by_id::<Site>(site).is_none() {
-            let message = format!("workload `{name}` is at a site that is being deleted");
+            let message = format!("the site still has the workload `{name}`: delete or move it first");
             return Err(Rejected::new(RejectedCode::InUse, message));
         }
         for network in addresses {
@@ -92,8 +92,21 @@ fn networks(draft: &Draft, texts: &[String]) -> Result<Vec<String>, String> {
     if texts.len() > count_max {
         return Err(format!("at most {count_max} addresses and networks"));
     }
-    let wrong = |text| format!("`{text}` is not a valid address or CIDR network");
-    texts.iter().map(|text| parse_network(text).map(|network| network.to_string()).ok_or_else(|| wrong(text))).collect()
+    texts.iter().map(|text| network(text)).collect()
+}
+
+fn network(text: &str) -> Result<String, String> {
+    let network = parse_network(text).ok_or_else(|| format!("`{text}` is not a valid address or CIDR network"))?;
+    if network.addr().is_ipv6() {
+        return Err(format!("`{text}` is not IPv4, and gateways carry nothing else"));
+    }
+    // `ip address` prints a single machine in this form.
+    match text.parse::<ipnet::Ipv4Net>() {
+        Ok(given) if given != given.trunc() => {
+            Err(format!("`{text}` is ambiguous: write `{}` for one machine, or `{network}` for all", given.addr()))
+        }
+        _ => Ok(network.to_string()),
+    }
 }
 
 #[cfg(test)]
@@ -138,7 +151,9 @@ mod tests {
 
         let twin = apply(vec![workload("twin", "a", "10.0.0.5/32")]);
         assert_eq!(world.refused(owner.clone(), twin), RejectedCode::Conflict);
-        assert_eq!(world.refused(owner.clone(), apply(vec![workload("x", "a", "web")])), RejectedCode::Invalid);
+        for wrong in ["web", "10.0.7.5/16", "fd00::1"] {
+            assert_eq!(world.refused(owner.clone(), apply(vec![workload("x", "a", wrong)])), RejectedCode::Invalid);
+        }
         assert_eq!(world.refused(owner.clone(), delete(Kind::Site, "b")), RejectedCode::InUse);
     }
 

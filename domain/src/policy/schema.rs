@@ -25,6 +25,6 @@ mod tests {
         let (_, warnings) = Schema::from_cedarschema_str(SCHEMA).unwrap();
         let warnings: Vec<String> = warnings.map(|w| w.to_string()).collect();
         assert!(warnings.is_empty(), "{warnings:?}");
-        assert_eq!(VALIDATOR.schema().actions().count(), 1);
+        assert_eq!(VALIDATOR.schema().actions().count(), 2);
     }
 }

@@ -91,15 +91,7 @@ pub(super) async fn explain(
         }
     };
     let (principal, endpoint) = (principal(&state, &asked)?, endpoint(&asked)?);
-    let mut circumstances = match asked.device.as_deref() {
-        Some(device) => circumstances(&context, &state, principal, Some(device))?,
-        None => {
-            let mut each = on_each_device(&context, &state, principal)?;
-            let is_allowed = |one: &Circumstances| context.decider.decide(&state, principal, &endpoint, one).allowed;
-            let place = each.iter().position(is_allowed).unwrap_or_default();
-            each.swap_remove(place)
-        }
-    };
+    let mut circumstances = at_best(&context, &state, principal, &endpoint, asked.device.as_deref())?;
     if let Some(then) = then {
         let Circumstances { source, country, claimed, .. } = then;
         circumstances = Circumstances { source, country, claimed, ..circumstances };
@@ -205,7 +197,7 @@ pub(super) async fn path(
         .as_ref()
         .ok_or_else(|| Problem::unavailable("no_edge", "this broker has no edge; ask another broker"))?;
     let (principal, endpoint) = (principal(&state, &asked)?, endpoint(&asked)?);
-    let circumstances = circumstances(&context, &state, principal, asked.device.as_deref())?;
+    let circumstances = at_best(&context, &state, principal, &endpoint, asked.device.as_deref())?;
     let verdict = context.decider.decide(&state, principal, &endpoint, &circumstances);
     // Show paths for a denied request too, using the segment that matches the host, if any.
     let segment = verdict.segment.or_else(|| verdict.matched.first().map(|matched| matched.segment));
@@ -237,6 +229,23 @@ pub(super) async fn path(
         better_broker: choice.as_ref().and_then(|choice| choice.better_broker).map(better),
         candidates: choice.into_iter().flat_map(|choice| choice.candidates).map(candidate).collect(),
     }))
+}
+
+/// The circumstances on this device, or else on one of the user's, if possible one that is allowed.
+fn at_best(
+    context: &Context,
+    state: &Applied,
+    principal: Principal,
+    endpoint: &Endpoint,
+    device: Option<&str>,
+) -> Result<Circumstances, Problem> {
+    if device.is_some() {
+        return circumstances(context, state, principal, device);
+    }
+    let mut each = on_each_device(context, state, principal)?;
+    let is_allowed = |one: &Circumstances| context.decider.decide(state, principal, endpoint, one).allowed;
+    let place = each.iter().position(is_allowed).unwrap_or_default();
+    Ok(each.swap_remove(place))
 }
 
 fn candidate(candidate: Candidate) -> CandidateView {

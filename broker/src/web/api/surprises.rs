@@ -135,8 +135,9 @@ fn ownerless(state: &State, segment: &Segment) -> Option<String> {
 fn unlimited(object: &Object) -> Option<String> {
     let Object::Policy(policy) = object else { return None };
     let rule = policy.allow.as_ref()?;
+    let what = if rule.action() == Action::Egress { "segment on the internet" } else { "application" };
     (rule.segments.is_empty() && rule.segment_groups.is_empty())
-        .then(|| format!("policy `{}` permits every application, including future ones", policy.name))
+        .then(|| format!("policy `{}` permits every {what}, including future ones", policy.name))
 }
 
 /// A policy whose action does not fit one of its segments.
