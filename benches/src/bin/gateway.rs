@@ -69,7 +69,9 @@ fn main() -> anyhow::Result<()> {
     let rival = start_haproxy(&mut world, text(&haproxy), source.address.port())?;
     let version = sh(&format!("{} -v | head -1", text(&haproxy)));
     println!("machine: {}; selvedge {}; {}", machine::description(), env!("CARGO_PKG_VERSION"), version.trim());
-    wait("a first flow", || [bulk, outside, rival].into_iter().all(|to| within("host", || flow(to, 1 << 20)).is_ok()));
+    for to in [bulk, outside, rival] {
+        wait(&format!("a first flow from {to}"), || within("host", || flow(to, 1 << 20)).is_ok());
+    }
 
     let mut costs = [const { Vec::new() }; 3];
     for pair in 1..=PAIRS {
@@ -88,7 +90,9 @@ fn main() -> anyhow::Result<()> {
     // The gateway needs two files for each.
     let wanted = HELD.min(files.map_or(HELD, |files| files.saturating_sub(200) / 2));
     let (before, mut held) = (rss_bytes(world.pid("g1"))?, Vec::new());
-    within("host", || (0..wanted).try_for_each(|_| exchange(echo, None).map(|stream| held.push(stream))))?;
+    let opened = within("host", || (0..wanted).try_for_each(|_| exchange(echo, None).map(|stream| held.push(stream))));
+    // A panic prints the logs.
+    assert!(opened.is_ok(), "after {} connections: {opened:?}", held.len());
     held.iter_mut().try_for_each(echoes).context("a connection that was held open")?;
     let each_kib = rss_bytes(world.pid("g1"))?.saturating_sub(before) / wanted / 1_024;
     println!("{wanted} connections at once (limit on open files: {files:?}), {each_kib} KiB each");
@@ -120,7 +124,7 @@ fn set_up(bulk: u16, echo: u16) -> anyhow::Result<World> {
     );
     ensure!(world.apply(&files).status.success(), "the configuration was refused");
     sites::internet(&world);
-    sh(&format!("nft add rule ip brokers edge tcp dport {bulk} dnat to 127.0.0.1"));
+    sh(&format!("nft add rule ip brokers edge iifname wan tcp dport {bulk} dnat to 127.0.0.1"));
     sites::host("host", "site", &["10.0.1.10"]);
     for (name, own, other) in [("g1", 2, 3), ("g2", 3, 2)] {
         let more = format!(
@@ -132,7 +136,10 @@ fn set_up(bulk: u16, echo: u16) -> anyhow::Result<World> {
     sites::machine("proxy", "203.0.113.1", &[("site", "10.0.1.4"), ("wan", "203.0.113.14")], "203.0.113.1");
     let connector = "sessions_max = 20000\nallow = ['127.0.0.1']\n[hosts]\n'bulk.internal' = '127.0.0.1'\n'echo.internal' = '127.0.0.1'";
     sites::enrol(&world, "connector", "connector", "here", connector);
-    world.spawn("connector", &["connector", "run", "--config", text(&world.path("connector.toml"))]);
+    // It runs next to the broker, and needs no `via`.
+    let config = world.path("connector.toml");
+    std::fs::write(&config, format!("state = {:?}\n{connector}", world.path("connector")))?;
+    world.spawn("connector", &["connector", "run", "--config", text(&config)]);
     sites::start_gateway(&mut world, "g1");
     Ok(world)
 }
