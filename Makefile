@@ -2,7 +2,7 @@
 SHELL := /bin/bash
 .SHELLFLAGS := -euo pipefail -c
 .DEFAULT_GOAL := help
-.PHONY: help demo tour test test-long verify fix bench bench-audit bench-client bench-cluster bench-gateway bench-policy
+.PHONY: help demo tour test test-long verify fix bench bench-agent bench-audit bench-client bench-cluster bench-gateway bench-policy
 
 help: ## List these commands
 	@sed -n 's/^\([a-z-]*\): ## \(.*\)/\1|\2/p' $(MAKEFILE_LIST) | while IFS='|' read -r name text; do printf '  make %-13s %s\n' "$$name" "$$text"; done
@@ -34,6 +34,10 @@ fix: ## Apply the formatter and automatic lint fixes
 bench: ## Measure a broker against HAProxy
 	@scripts/bootstrap
 	@scripts/bench bench
+
+bench-agent: ## Measure suggested policies in a synthetic data centre, and what agents cost; needs root
+	@scripts/bootstrap
+	@scripts/bench bench-agent
 
 bench-audit: ## Measure the delivery of audit records against rsyslog
 	@scripts/bootstrap

@@ -7,8 +7,8 @@ use selvedge_proto::identity::Pin;
 
 use crate::api::Read;
 use crate::command::{
-    apply, audit, client, cluster, connector, context, discover, events, explain, gateway, health, identity, import,
-    keys, login, policy, receiver, request, revision, revoke, session, suggest,
+    agent, apply, audit, client, cluster, connector, context, discover, events, explain, flows, gateway, health,
+    identity, import, keys, login, policy, receiver, request, revision, revoke, session, suggest,
 };
 #[cfg(feature = "broker")]
 use crate::command::{broker, config};
@@ -102,6 +102,9 @@ pub enum Command {
     /// Enrol and run a gateway for a site's workloads; list gateways
     #[command(subcommand)]
     Gateway(gateway::Command),
+    /// Enrol and run an agent, which separates the programs of a host; list agents and set their modes
+    #[command(subcommand)]
+    Agent(agent::Command),
     /// Enrol this machine as a client and connect to applications
     #[command(subcommand)]
     Client(client::Command),
@@ -133,7 +136,9 @@ pub enum Command {
     Explain(explain::Explain),
     /// Show what is used through broad segments, and by whom
     Discover(discover::Discover),
-    /// Suggest narrow segments and policies that permit what is used, and little else
+    /// Show which programs talk to which, as agents have reported it
+    Flows(flows::Flows),
+    /// Suggest narrow segments, software identities and policies that permit what is used, and little else
     Suggest(suggest::Suggest),
     /// List, approve and refuse requests for access
     #[command(subcommand)]
@@ -154,7 +159,7 @@ pub enum Command {
     /// Create or list directories, which push users and groups over SCIM
     #[command(subcommand)]
     Directory(keys::Directory),
-    /// Create, list or revoke enrolment secrets for connectors, gateways, workloads, devices and brokers
+    /// Create, list or revoke enrolment secrets for connectors, gateways, agents, workloads, devices and brokers
     #[command(subcommand)]
     Key(keys::Key),
     /// Create one-time codes that let users enrol a device
@@ -175,7 +180,7 @@ pub enum Command {
     /// List or close live sessions
     #[command(subcommand)]
     Session(session::Command),
-    /// Revoke a device, workload, connector, gateway or broker: void its certificates and cut its sessions
+    /// Revoke a device, workload, connector, gateway, agent or broker: void its certificates and cut its sessions
     Revoke(revoke::Args),
     /// Print a shell completion script
     Completions {

@@ -1,12 +1,16 @@
-//! Everything that dials out: enrolment, control streams to the best brokers, the app connector, the client and the gateway.
+//! Everything that dials out: enrolment, control streams to the best brokers, the app connector, the client, the gateway
+//! and the agent.
 //!
 //! Invariants: apart from a gateway, everything listens only on loopback and on sockets that check their callers;
 //! private keys are generated
 //! here and never leave this machine; application bytes leave it only inside the end-to-end TLS session.
 //!
-//! It makes no access decisions: brokers do. By itself it refuses only what its own configuration does not allow.
+//! Brokers decide about sessions; by itself an end refuses only what its own configuration does not allow. An agent decides
+//! about its host's connections, with rules from a broker.
 #![warn(missing_docs)]
 
+#[cfg(target_os = "linux")]
+pub mod agent;
 pub mod client;
 pub mod connector;
 mod dns;

@@ -9,6 +9,7 @@ mod clock;
 mod control;
 mod geography;
 mod home;
+mod hosts;
 mod identity;
 mod laptop;
 mod life;
@@ -38,6 +39,7 @@ use tokio::signal::unix::{SignalKind, signal};
 use control::Request;
 use geography::Region;
 use home::Home;
+use hosts::{Hosts, SHOP, STOCK};
 use laptop::{LAPTOP, Laptop};
 use site::{REPORTS, Site};
 use world::World;
@@ -94,7 +96,7 @@ enum Action {
     },
     /// Run a command, or a shell, on one of the demo's machines (as root)
     Shell {
-        /// Machine: `laptop`, on which `client up` runs, or `reports`, a workload behind a gateway
+        /// Machine: `laptop`, on which `client up` runs; `reports`, a workload behind a gateway; `shop` or `stock`, with agents
         machine: String,
         /// Command and its arguments (default: your shell)
         #[arg(trailing_var_arg = true, allow_hyphen_values = true)]
@@ -193,9 +195,12 @@ async fn demonstrate(keep: bool) -> anyhow::Result<ExitCode> {
     let life = life::start(&mut world).await?;
     let laptop = Laptop::start(&world).await;
     let site = Site::start(&mut world).await;
+    let hosts = Hosts::start(&mut world).await;
     let machines = [
         (LAPTOP, laptop.as_ref().map(|laptop| &laptop.namespace)),
         (REPORTS, site.as_ref().map(|site| &site.workload)),
+        (SHOP, hosts.as_ref().map(|hosts| &hosts.shop)),
+        (STOCK, hosts.as_ref().map(|hosts| &hosts.stock)),
     ];
     let status = world.cli.json(&["cluster", "status", "--json"]).await?;
     let leader = status["leader_name"].as_str().unwrap_or(Region::ALL[0].name());
@@ -214,6 +219,9 @@ async fn demonstrate(keep: bool) -> anyhow::Result<ExitCode> {
         }
     }
     drop(life);
+    if let Ok(hosts) = hosts {
+        hosts.end().await;
+    }
     for listener in &mut listeners {
         listener.process.kill().await?;
     }

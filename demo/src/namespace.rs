@@ -4,7 +4,7 @@ use std::ffi::OsString;
 use std::fs::File;
 use std::net::SocketAddr;
 use std::os::fd::{AsFd as _, AsRawFd as _};
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::process::Stdio;
 use std::time::Duration;
 
@@ -24,6 +24,8 @@ for cache in /run/nscd /var/run/nscd; do [ ! -d $cache ] || mount -t tmpfs none 
 pub struct Namespace {
     net: File,
     mount: File,
+    /// A script that moves a command to this machine's cgroup, if it has one.
+    joining: Option<PathBuf>,
 }
 
 impl Namespace {
@@ -46,14 +48,22 @@ impl Namespace {
         let [net, mount] = ["net", "mnt"].map(|kind| File::open(format!("/proc/{pid}/ns/{kind}")));
         let said = holder.wait_with_output().await?.stderr;
         ensure!(is_ready, "it needs network namespaces: {}", String::from_utf8_lossy(&said).trim());
-        Ok(Self { net: net?, mount: mount? })
+        Ok(Self { net: net?, mount: mount?, joining: None })
+    }
+
+    /// Creates a cgroup for the commands that run on this machine from now on. Its file begins with `prefix`.
+    pub fn join(&mut self, cgroup: &Path, prefix: &Path) -> std::io::Result<()> {
+        std::fs::create_dir(cgroup)?;
+        let script = self.joining.insert(prefix.with_added_extension("join"));
+        std::fs::write(script, format!("echo $$ >{cgroup:?}/cgroup.procs && exec \"$@\"\n"))
     }
 
     /// The words in front of a command that runs on this machine.
     pub fn entry(&self) -> Vec<OsString> {
-        ["nsenter".to_owned(), format!("--net={}", self.network()), format!("--mount={}", path(&self.mount))]
-            .map(OsString::from)
-            .to_vec()
+        let enter =
+            ["nsenter".to_owned(), format!("--net={}", self.network()), format!("--mount={}", path(&self.mount))];
+        let join = self.joining.iter().flat_map(|script| ["sh".into(), script.into()]);
+        join.chain(enter.map(OsString::from)).collect()
     }
 
     /// The path of its network namespace.

@@ -272,6 +272,7 @@ fn policy_files(receiver: SocketAddr, agent: &Path) -> Vec<(&'static str, String
         ("segments.yaml", segments.join("---\n")),
         ("policies.yaml", policies.join("---\n")),
         ("site.yaml", super::site::FILE.to_owned()),
+        ("hosts.yaml", super::hosts::FILE.to_owned()),
         ("posture.yaml", posture_file(agent)),
         ("receiver.yaml", format!("kind: Receiver\nname: siem\naddress: {receiver}\nformat: json\n")),
     ]

@@ -5,6 +5,7 @@ use std::net::SocketAddr;
 use std::path::Path;
 
 use super::geography::Region;
+use super::hosts::{SHOP, STOCK, STOCK_API};
 use super::laptop::LAPTOP;
 use super::process::Process;
 use super::site::REPORTS;
@@ -115,6 +116,8 @@ fn write(
     for (name, machine) in machines {
         let what = match *name {
             LAPTOP => "a machine of `allowed` on which private names work in every program",
+            SHOP => "a host of the site `dc` with an agent, whose program `checkout` keeps calling `stock`",
+            STOCK => "a host of the site `dc` with an agent, on which `stock-api` listens",
             _ => "a workload without our software, behind the gateway `vpc-1` of the site `vpc`",
         };
         match machine {
@@ -143,6 +146,10 @@ fn write(
         writeln!(text, "  {binary} demo shell {REPORTS} curl -sS {}:{}", apps::CRM.0, apps::CRM.1)?;
     }
     let home = shown(world.cli.home());
+    if has(SHOP) {
+        writeln!(text, "  {binary} demo shell {SHOP} curl -sS {STOCK_API}")?;
+        writeln!(text, "  SELVEDGE_HOME={home} {binary} flows")?;
+    }
     let web = world.brokers.first().map(|broker| broker.web.to_string()).unwrap_or_default();
     writeln!(
         text,

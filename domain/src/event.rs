@@ -27,7 +27,7 @@ pub struct Envelope {
     /// What happened.
     #[prost(
         oneof = "Event",
-        tags = "16, 17, 18, 19, 20, 21, 22, 23, 24, 25, 26, 27, 28, 29, 30, 31, 32, 33, 34, 35, 36, 37, 38, 39, 40, 41, 42, 43, 44, 45, 46, 47, 48, 49, 50, 51, 52"
+        tags = "16, 17, 18, 19, 20, 21, 22, 23, 24, 25, 26, 27, 28, 29, 30, 31, 32, 33, 34, 35, 36, 37, 38, 39, 40, 41, 42, 43, 44, 45, 46, 47, 48, 49, 50, 51, 52, 53, 54, 55"
     )]
     pub event: Option<Event>,
 }
@@ -153,6 +153,15 @@ pub enum Event {
     /// A gateway.
     #[prost(message, tag = "52")]
     GatewayPut(rows::Gateway),
+    /// A software identity.
+    #[prost(message, tag = "53")]
+    SoftwarePut(rows::Software),
+    /// An agent.
+    #[prost(message, tag = "54")]
+    AgentPut(rows::Agent),
+    /// The mode of a host, a site or a policy.
+    #[prost(message, tag = "55")]
+    EnforcementPut(rows::Enforcement),
 }
 
 /// An object was deleted.
@@ -265,6 +274,9 @@ impl Event {
             Self::SitePut(_) => "site.put",
             Self::PlacementPut(_) => "placement.put",
             Self::GatewayPut(_) => "gateway.put",
+            Self::SoftwarePut(_) => "software.put",
+            Self::AgentPut(_) => "agent.put",
+            Self::EnforcementPut(_) => "enforcement.put",
         }
     }
 }

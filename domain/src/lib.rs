@@ -6,6 +6,7 @@
 #![warn(missing_docs)]
 #![deny(clippy::iter_over_hash_type)]
 
+pub mod agent;
 pub mod command;
 pub mod credential;
 pub mod decide;

@@ -318,6 +318,15 @@ fn targets(segment: &rows::Segment) -> BTreeSet<Target> {
     hosts.chain(networks).collect()
 }
 
+/// Parses a port, or a range such as `8000-8099`, as its first and last port.
+pub fn parse_ports(text: &str) -> Result<(u16, u16), String> {
+    let (first, last) = text.split_once('-').unwrap_or((text, text));
+    match (first.trim().parse(), last.trim().parse()) {
+        (Ok(first), Ok(last)) if first > 0 && first <= last => Ok((first, last)),
+        _ => Err(format!("`{text}` is not a valid port or port range")),
+    }
+}
+
 /// Parses an address or network, without host bits; IPv4-mapped networks become IPv4.
 pub fn parse_network(text: &str) -> Option<IpNet> {
     let network = match text.parse::<IpNet>() {

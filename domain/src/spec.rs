@@ -8,6 +8,7 @@ mod posture;
 mod receiver;
 mod rule;
 mod site;
+mod software;
 
 use std::marker::PhantomData;
 
@@ -21,6 +22,7 @@ pub use posture::{Accepted, CLIENT, Posture, RequiredCertificate, RequiredFile};
 pub use receiver::{Filter, Format, Framing, Hec, HecKind, Lss, Protocol, Receiver, Sasl, SecretText};
 pub use rule::{Action, Conditions, Expected, Hours, Rule};
 pub use site::{Site, Workload};
+pub use software::Software;
 
 /// One configuration object, tagged by `kind`.
 #[derive(Clone, PartialEq, Serialize, Deserialize, ToSchema, prost::Oneof)]
@@ -61,6 +63,9 @@ pub enum Object {
     /// A workload behind a site's gateways.
     #[prost(message, tag = "12")]
     Workload(Workload),
+    /// A software identity.
+    #[prost(message, boxed, tag = "13")]
+    Software(Box<Software>),
 }
 
 impl Object {
@@ -90,6 +95,7 @@ impl Object {
             Self::Group(o) => (Kind::Group, &o.name),
             Self::Site(o) => (Kind::Site, &o.name),
             Self::Workload(o) => (Kind::Workload, &o.name),
+            Self::Software(o) => (Kind::Software, &o.name),
         };
         Key { kind, name: name.clone() }
     }
@@ -140,6 +146,8 @@ pub enum Kind {
     Site = 11,
     /// A workload behind a site's gateways.
     Workload = 12,
+    /// A software identity.
+    Software = 13,
 }
 
 /// Identifies an object.

@@ -91,6 +91,8 @@ pub fn sentence(record: &Value, names: &Value) -> String {
         }
         "session.lost" => format!("{} used {}; the end was not recorded", who(), target()),
         "name.unknown" => format!("{} asked for {}, which no segment has", who(), text("/host")),
+        "flow.passed" | "flow.denied" => flow(record),
+        "agent.alert" => format!("agent {}: {}", text("/agent_name"), text("/message")),
         "admin.change" => change(record),
         "enforce.receipt" => {
             let broker = cell(with_names(&record["broker"], names).as_str().map(Value::from).as_ref());
@@ -113,6 +115,26 @@ pub fn sentence(record: &Value, names: &Value) -> String {
             format!("{kind} {}", with_names(&Value::Object(fields), names))
         }
     }
+}
+
+fn flow(record: &Value) -> String {
+    let end = |end: &Value| {
+        let program = end["software"][0].as_str().or(end["program"]["path"].as_str());
+        match (program, end["host"].as_str()) {
+            (Some(program), Some(host)) => format!("{program} on {host}"),
+            (None, Some(host)) => host.to_owned(),
+            (_, None) => format!("{} (unmanaged)", cell(end.get("address"))),
+        }
+    };
+    let udp = if record["transport"] == "udp" { "/udp" } else { "" };
+    let verdict = cell(record.get("verdict")).replace("would_deny", "would be denied");
+    let times = record["count"].as_u64().filter(|count| *count > 1).map(|count| format!(", {count} times"));
+    let (from, to, port) = (end(&record["from"]), end(&record["to"]), &record["port"]);
+    format!(
+        "{from} to {to}, port {port}{udp}: {verdict} at the {}{}",
+        cell(record.get("side")),
+        times.unwrap_or_default()
+    )
 }
 
 fn change(record: &Value) -> String {

@@ -7,6 +7,7 @@ pub mod copies;
 mod decisions;
 mod encode;
 mod export;
+mod flows;
 mod journal;
 mod metrics;
 mod query;
@@ -15,9 +16,10 @@ mod tests;
 
 pub use decisions::{Decision, each_decision, inputs_in, inputs_of};
 pub use export::{Delivered, Exporter, LOST_AFTER, Orphans, Sealer, check};
+pub use flows::RecordedFlows;
 pub use journal::{
-    About, AccessRequested, AdminChange, Appended, Candidate, Change, DecisionInputs, Denials, Denied, EnforceReceipt,
-    Error, ExportGap, Initiator, Left, Log, NameUnknown, Party, Record, SessionClose, SessionLost, SessionOpen,
-    SessionTraffic, Setup, Strangers, clipped, retention,
+    About, AccessRequested, AdminChange, AgentAlert, AgentFlow, Appended, Candidate, Change, DecisionInputs, Denials,
+    Denied, EnforceReceipt, Error, ExportGap, Initiator, Left, Log, NameUnknown, Party, Record, SessionClose,
+    SessionLost, SessionOpen, SessionTraffic, Setup, Strangers, clipped, retention,
 };
 pub use query::{FAILED, Found, Query, each_block, index_all};

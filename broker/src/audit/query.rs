@@ -178,8 +178,17 @@ fn dir(root: &Path) -> PathBuf {
     root.with_file_name(DIR)
 }
 
-const USER: [&str; 5] = ["/party/name", "/party/principal", "/actor_name", "/actor", "/target"];
-const APPLICATION: [&str; 2] = ["/segment_name", "/host"];
+const USER: [&str; 8] = [
+    "/party/name",
+    "/party/principal",
+    "/actor_name",
+    "/actor",
+    "/target",
+    "/agent_name",
+    "/from/host",
+    "/from/software/0",
+];
+const APPLICATION: [&str; 4] = ["/segment_name", "/host", "/to/host", "/to/software/0"];
 const ID: [&str; 4] = ["/session", "/denial", "/trace", "/hash"];
 
 /// The words of a record by which it can be found.
@@ -191,7 +200,7 @@ fn words(record: &Record) -> Vec<String> {
 }
 
 /// The word for a kind of record, which no name can be.
-fn kind_word(kind: &str) -> String {
+pub(super) fn kind_word(kind: &str) -> String {
     format!("kind\n{kind}")
 }
 

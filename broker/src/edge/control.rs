@@ -21,7 +21,7 @@ use super::ends::{CONTROL_QUEUE_MAX, End, GATEWAY_QUEUE_MAX, Refused};
 use super::limits::HELLO_TIMEOUT;
 use super::standing::{Caller, Login};
 use super::stream::Attached;
-use super::{Edge, dial, egress, metrics, opens, posture, push, query, resolve, told};
+use super::{Edge, agents, dial, egress, metrics, opens, posture, push, query, resolve, told};
 use crate::audit::clipped;
 
 /// Supported versions of the control protocol.
@@ -146,7 +146,7 @@ async fn greet(
             edge.routing.copied(end.subject);
         }
         end.send_tickets(edge.tickets.mint_parking(end.key));
-    } else {
+    } else if kind != Kind::Agent {
         end.send_tickets(edge.tickets.mint(end.key));
     }
     Ok(end)
@@ -173,6 +173,9 @@ fn detach(edge: &Arc<Edge>, end: &Arc<End>) {
     match end.kind() {
         Kind::Connector => edge.routing.detach(end.subject, end.number),
         _ => edge.routing.end_gone(&end.peer.id.to_string()),
+    }
+    if end.kind() == Kind::Agent {
+        tokio::spawn(agents::watch_for_return(edge.clone(), end.subject));
     }
     metrics::control_closed(end.why_closed());
     tracing::debug!(end = %end.peer.id, stream = end.number, why = end.why_closed(), "control stream ended");
@@ -241,6 +244,7 @@ async fn run(edge: &Arc<Edge>, end: &Arc<End>, link: &Link, incoming: &mut Strea
                 told.refresh_names(edge, end);
                 told.refresh_login(edge, end);
                 told.refresh_posture(edge, end);
+                told.refresh_rules(edge, end);
             }
             changed = lists.changed() => if changed.is_ok() {
                 let list = lists.borrow_and_update().clone();
@@ -272,7 +276,7 @@ fn take(edge: &Arc<Edge>, end: &Arc<End>, message: In) {
         In::DialAnswer(answer) if is_connector => edge.dials.answered(end.subject, &answer),
         In::CutDone(done) if is_connector || is_gateway => edge.dials.cut_done(end.subject, &done.session),
         In::TicketsWanted(_) if is_connector => end.send_tickets(edge.tickets.mint_parking(end.key)),
-        In::TicketsWanted(_) => end.send_tickets(edge.tickets.mint(end.key)),
+        In::TicketsWanted(_) if is_caller => end.send_tickets(edge.tickets.mint(end.key)),
         In::Resolve(ask) if is_caller => {
             tokio::spawn(resolve::resolve(edge.clone(), end.clone(), ask));
         }
@@ -286,6 +290,9 @@ fn take(edge: &Arc<Edge>, end: &Arc<End>, message: In) {
             tokio::spawn(resolve::explain(edge.clone(), end.clone(), ask));
         }
         In::Posture(signed) if end.kind() == Kind::Client => posture::take(edge, end, signed),
+        In::HostReport(report) if end.kind() == Kind::Agent => {
+            tokio::spawn(agents::take(edge.clone(), end.clone(), report));
+        }
         In::HopFailed(failed) => hop_failed(edge, end, &failed),
         In::SessionEnded(ended) => {
             tracing::trace!(
@@ -314,6 +321,8 @@ fn take(edge: &Arc<Edge>, end: &Arc<End>, message: In) {
         | In::Open(_)
         | In::Egress(_)
         | In::Why(_)
+        | In::TicketsWanted(_)
+        | In::HostReport(_)
         | In::Posture(_) => {
             end.close("wrong_role");
         }
@@ -372,6 +381,7 @@ async fn renew(edge: &Edge, end: &End, csr: &[u8]) -> Result<(Vec<Vec<u8>>, Vec<
         Kind::Workload => Subject::Workload(end.subject),
         Kind::Connector => Subject::Connector(end.subject),
         Kind::Gateway => Subject::Gateway(end.subject),
+        Kind::Agent => Subject::Agent(end.subject),
         other => return Err(format!("a {other} cannot renew its certificate here")),
     };
     edge.ground.propose(issued.command(of)).await?;

@@ -227,6 +227,7 @@ impl<'a> Found<'a> {
                 self.presenter(Kind::Workload, workload.id());
             }
             Event::GatewayPut(gateway) => self.presenter(Kind::Gateway, gateway.id()),
+            Event::AgentPut(agent) => self.presenter(Kind::Agent, agent.id()),
             Event::ConnectorPut(connector) => {
                 self.ends = true;
                 self.touched.connectors.insert(connector.id());
@@ -261,6 +262,8 @@ impl<'a> Found<'a> {
             | Event::SecretKeyPut(_)
             | Event::SecretKeyGone(_)
             | Event::AddressPut(_)
+            | Event::SoftwarePut(_)
+            | Event::EnforcementPut(_)
             | Event::SecretPut(_) => {}
         }
     }

@@ -57,7 +57,7 @@ pub(super) async fn serve(edge: Arc<Edge>, listener: TcpListener, stop: Cancella
     let (accepted, connections) = mpsc::channel::<io::Result<EdgeStream>>(ACCEPTED_QUEUE_MAX);
     let service = ControlServer::new(ControlService(edge.clone()))
         .max_decoding_message_size(CONTROL_MESSAGE_BYTES_MAX)
-        .max_encoding_message_size(CONTROL_MESSAGE_BYTES_MAX * 4);
+        .max_encoding_message_size(CONTROL_MESSAGE_BYTES_MAX * 16);
     let server = tonic::transport::Server::builder()
         .max_concurrent_streams(STREAMS_PER_CONNECTION_MAX)
         .http2_keepalive_interval(Some(HTTP2_KEEPALIVE))

@@ -9,6 +9,7 @@
 //!
 //! This module cannot read the data of a session.
 
+mod agents;
 mod approval;
 mod availability;
 mod carry;
@@ -137,6 +138,7 @@ pub struct Edge {
     gate: Arc<ground::LeaseGate>,
     runtime: tokio::runtime::Handle,
     ends: ends::Ends,
+    agents: agents::Agents,
     tickets: Arc<tickets::Tickets>,
     sessions: Arc<sessions::Sessions>,
     dials: dial::Dials,
@@ -190,6 +192,7 @@ impl Edge {
             relay,
             runtime: tokio::runtime::Handle::current(),
             ends: ends::Ends::default(),
+            agents: agents::Agents::default(),
             tickets: Arc::default(),
             sessions: Arc::default(),
             dials: dial::Dials::default(),

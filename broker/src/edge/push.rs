@@ -1,10 +1,11 @@
-//! What ends are sent without asking: brokers, zones, knock keys, targets.
+//! What ends are sent without asking: brokers, zones, knock keys, targets, rules.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
 use prost::Message as _;
+use selvedge_domain::agent::SiteRules;
 use selvedge_domain::name::Pattern;
 use selvedge_domain::policy::Principal;
 use selvedge_domain::posture::Standing;
@@ -18,7 +19,7 @@ use selvedge_proto::identity::Kind;
 use tokio_util::sync::CancellationToken;
 
 use super::ends::End;
-use super::{Edge, knock, posture, resolve, told};
+use super::{Edge, agents, knock, posture, resolve, told};
 
 /// Maximum number of names outside the zones that one end is sent.
 pub const NAMES_TOLD_MAX: usize = 1_000;
@@ -114,6 +115,7 @@ pub(super) struct Told {
     login: Option<LoginStatus>,
     /// Policy revision, and number and time of the device's last report.
     posture: Option<(u64, u64, u64)>,
+    rules: Option<Arc<SiteRules>>,
 }
 
 /// Exact names that an end may use, outside the zones or in those that are set to `pass`.
@@ -177,6 +179,13 @@ impl Told {
         }
     }
 
+    /// Sends an agent its rules, if they have changed.
+    pub(super) fn refresh_rules(&mut self, edge: &Edge, end: &End) {
+        if end.kind() == Kind::Agent {
+            agents::tell(edge, end, &mut self.rules);
+        }
+    }
+
     fn send_zones(&self, end: &End, state: &State) {
         let zones = state.rows::<Zone>().map(|zone| zone.name).collect();
         let pass = state.rows::<Zone>().filter(|zone| zone.pass).map(|zone| zone.name).collect();
@@ -188,6 +197,7 @@ impl Told {
         self.refresh_keys(edge, end);
         self.refresh_login(edge, end);
         self.refresh_posture(edge, end);
+        self.refresh_rules(edge, end);
         let revision = (policy::revision(state), own_row(state, end), own_posture(state, end, edge.ground.now_ms()));
         if self.revision.as_ref() == Some(&revision) {
             return;
@@ -195,7 +205,7 @@ impl Told {
         self.revision = Some(revision);
         if end.kind() == Kind::Connector {
             end.send(Out::Targets(targets(state, end.subject)));
-        } else {
+        } else if end.kind() != Kind::Agent {
             self.names = names(edge, end, state);
             self.send_zones(end, state);
         }

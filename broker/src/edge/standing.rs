@@ -6,7 +6,7 @@
 use std::net::IpAddr;
 
 use selvedge_domain::policy::{Claimed, Context, Principal};
-use selvedge_domain::rows::{self, Certificate, Connector, Device, Gateway, Site, User, Workload};
+use selvedge_domain::rows::{self, Agent, Certificate, Connector, Device, Gateway, Site, User, Workload};
 use selvedge_domain::{Id, State};
 use selvedge_proto::control::{LoginGrant, LoginStatus};
 use selvedge_proto::frame::SessionCode;
@@ -62,6 +62,7 @@ pub(crate) fn check(state: &State, peer: &Peer, now_ms: u64) -> Result<Id, Unfit
         Kind::Workload => state.by_id::<Workload>(id).map(|row| (row.revoked, row.generation, row.vouched_epoch)),
         Kind::Connector => state.by_id::<Connector>(id).map(|row| (row.revoked, row.generation, row.vouched_epoch)),
         Kind::Gateway => state.by_id::<Gateway>(id).map(|row| (row.revoked, row.generation, row.vouched_epoch)),
+        Kind::Agent => state.by_id::<Agent>(id).map(|row| (row.revoked, row.generation, row.vouched_epoch)),
         _ => return Err(Unfit::WrongKind),
     };
     if peer.id.kind() == Kind::Client && state.by_id::<Device>(id).is_some_and(|row| row.disabled && !row.revoked) {

@@ -282,9 +282,9 @@ impl Routing {
                 .iter()
                 .filter_map(|(node, heard)| Some(NodeRtt { node: *node, rtt_us: micros(heard.rtt?) }))
                 .collect(),
-            // Gateways first: administrators see from this whether they are up.
-            ends: (soft.ends.iter().filter(|(end, _)| end.contains("/gateway/")))
-                .chain(soft.ends.iter().filter(|(end, _)| !end.contains("/gateway/")))
+            // Gateways and agents first: administrators see from this whether they are up.
+            ends: (soft.ends.iter().filter(|(end, _)| is_watched(end)))
+                .chain(soft.ends.iter().filter(|(end, _)| !is_watched(end)))
                 .take(ENDS_TOLD_MAX)
                 .map(|(end, rtt)| EndRtt { end: end.clone(), rtt_us: micros(*rtt) })
                 .collect(),
@@ -296,6 +296,14 @@ impl Routing {
         let soft = self.soft.lock();
         let told = |heard: &Heard| heard.alive() && heard.state.ends.iter().any(|there| there.end == end);
         soft.ends.contains_key(end) || soft.brokers.values().any(told)
+    }
+
+    /// The agents that are attached to a broker that has been heard from lately.
+    pub fn attached_agents(&self) -> BTreeSet<Id> {
+        let soft = self.soft.lock();
+        let there = soft.brokers.values().filter(|heard| heard.alive()).flat_map(|heard| &heard.state.ends);
+        let all = soft.ends.keys().chain(there.map(|there| &there.end));
+        all.filter_map(|end| end.split_once("/agent/")?.1.parse().ok()).collect()
     }
 
     /// Returns true if a broker has been heard from lately.
@@ -467,6 +475,10 @@ fn smoothed(before: Option<Duration>, sample: Duration) -> Duration {
         Some(before) => before - before / (1 << RTT_SMOOTHING) + sample / (1 << RTT_SMOOTHING),
         None => sample,
     }
+}
+
+fn is_watched(end: &str) -> bool {
+    end.contains("/gateway/") || end.contains("/agent/")
 }
 
 fn micros(rtt: Duration) -> u64 {

@@ -3,8 +3,8 @@
 use selvedge_domain::State;
 use selvedge_domain::event::{Envelope, Event};
 use selvedge_domain::rows::{
-    Broker, Connector, ConnectorGroup, Device, Directory, EnrolKey, Gateway, Group, Placement, Policy, Receiver,
-    Region, Segment, SegmentGroup, Site, Token, User, Workload, Zone,
+    Agent, Broker, Connector, ConnectorGroup, Device, Directory, Enforcement, EnrolKey, Gateway, Group, Placement,
+    Policy, Receiver, Region, Segment, SegmentGroup, Site, Software, Token, User, Workload, Zone,
 };
 use selvedge_domain::state::Table;
 use serde_json::{Map, Value};
@@ -67,7 +67,8 @@ fn earlier(before: &State, event: &Event) -> Option<(&'static str, Option<Map<St
         Receiver ReceiverPut "Receiver", User UserPut "user", Group GroupPut "group", Device DevicePut "device",
         Workload WorkloadPut "workload", Connector ConnectorPut "connector", Token TokenPut "token",
         Directory DirectoryPut "directory", EnrolKey EnrolKeyPut "key", Site SitePut "Site",
-        Placement PlacementPut "Workload", Gateway GatewayPut "gateway",
+        Placement PlacementPut "Workload", Gateway GatewayPut "gateway", Software SoftwarePut "Software",
+        Agent AgentPut "agent", Enforcement EnforcementPut "mode",
     );
     Some((kind, old.as_ref().map(fields)))
 }

@@ -181,6 +181,7 @@ async fn whole(context: &Context, request: EnrolRequest, source: SocketAddr) -> 
 enum Made {
     Connector(Id),
     Gateway(Id),
+    Agent(Id),
     Workload(Id),
     Device(Id),
     Broker(u64),
@@ -191,6 +192,7 @@ impl Made {
         match (kind, id) {
             (EnrolKind::Connector, Some(id)) => Ok(Self::Connector(id)),
             (EnrolKind::Gateway, Some(id)) => Ok(Self::Gateway(id)),
+            (EnrolKind::Agent, Some(id)) => Ok(Self::Agent(id)),
             (EnrolKind::Workload, Some(id)) => Ok(Self::Workload(id)),
             (EnrolKind::Device, Some(id)) => Ok(Self::Device(id)),
             (EnrolKind::Broker, _) => Ok(Self::Broker(node)),
@@ -202,6 +204,7 @@ impl Made {
         match self {
             Self::Connector(_) => Kind::Connector,
             Self::Gateway(_) => Kind::Gateway,
+            Self::Agent(_) => Kind::Agent,
             Self::Workload(_) => Kind::Workload,
             Self::Device(_) => Kind::Client,
             Self::Broker(_) => Kind::Broker,
@@ -210,7 +213,9 @@ impl Made {
 
     fn id(self) -> String {
         match self {
-            Self::Connector(id) | Self::Gateway(id) | Self::Workload(id) | Self::Device(id) => id.to_string(),
+            Self::Connector(id) | Self::Gateway(id) | Self::Agent(id) | Self::Workload(id) | Self::Device(id) => {
+                id.to_string()
+            }
             Self::Broker(node) => node.to_string(),
         }
     }
@@ -219,6 +224,7 @@ impl Made {
         match self {
             Self::Connector(id) => Subject::Connector(id),
             Self::Gateway(id) => Subject::Gateway(id),
+            Self::Agent(id) => Subject::Agent(id),
             Self::Workload(id) => Subject::Workload(id),
             Self::Device(id) => Subject::Device(id),
             Self::Broker(node) => Subject::Broker(node),

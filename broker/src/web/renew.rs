@@ -79,7 +79,12 @@ async fn whole(context: &Context, renewal: &Renewal, source: SocketAddr) -> Resu
         Err(error) => return Err(error.into()),
     };
     let of = stands(context, &state, &peer)?;
-    if let Subject::Device(id) | Subject::Workload(id) | Subject::Connector(id) | Subject::Gateway(id) = of {
+    if let Subject::Device(id)
+    | Subject::Workload(id)
+    | Subject::Connector(id)
+    | Subject::Gateway(id)
+    | Subject::Agent(id) = of
+    {
         take(context, Who::Renewals(id))?;
     }
     let now_ms = context.cluster.now_ms();
@@ -161,6 +166,7 @@ fn subject(state: &Applied, peer: &Peer, now_ms: u64) -> Result<Subject, Unfit> 
         Kind::Workload => Ok(Subject::Workload(id)),
         Kind::Connector => Ok(Subject::Connector(id)),
         Kind::Gateway => Ok(Subject::Gateway(id)),
+        Kind::Agent => Ok(Subject::Agent(id)),
         _ => Err(Unfit::WrongKind),
     }
 }

@@ -345,6 +345,14 @@ fn summary(object: &Object) -> String {
         Object::Site(site) if site.resolvers.is_empty() => String::new(),
         Object::Site(site) => format!("resolvers {}", output::some_of(&site.resolvers)),
         Object::Workload(workload) => format!("{} at {}", output::some_of(&workload.addresses), workload.site),
+        Object::Software(software) => {
+            let fields = serde_json::json!(software);
+            let facts = fields.as_object().into_iter().flatten().filter(|(field, _)| *field != "name");
+            facts
+                .map(|(field, values)| format!("{field} {}", output::cell(Some(values))))
+                .collect::<Vec<_>>()
+                .join("; ")
+        }
         Object::Group(group) => output::some_of(&group.users),
         Object::Posture(posture) => {
             let facts = posture.facts.iter().map(|(name, accepted)| format!("{name} {accepted}"));

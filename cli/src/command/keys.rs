@@ -204,6 +204,8 @@ pub enum Kind {
     Broker,
     /// A gateway of a site
     Gateway,
+    /// An agent of a site
+    Agent,
 }
 
 impl Kind {
@@ -214,6 +216,7 @@ impl Kind {
             Self::Device => "device",
             Self::Broker => "broker",
             Self::Gateway => "gateway",
+            Self::Agent => "agent",
         }
     }
 }
@@ -228,7 +231,7 @@ pub enum Key {
     /// Create an enrolment secret; shown only once
     #[command(after_help = KEY_EXAMPLES)]
     Create {
-        /// What the secret enrols: `connector`, `gateway`, `workload`, `device` or `broker`
+        /// What the secret enrols: `connector`, `gateway`, `agent`, `workload`, `device` or `broker`
         #[arg(long, value_enum, hide_possible_values = true)]
         kind: Kind,
         /// Connector group, site, workload, user (`userName` or `directory/userName`) or roles of a broker (default: all)

@@ -1,5 +1,6 @@
 //! One file per group of commands.
 
+pub mod agent;
 pub mod apply;
 pub mod audit;
 #[cfg(feature = "broker")]
@@ -16,6 +17,7 @@ pub mod discover;
 pub mod doctor;
 pub mod events;
 pub mod explain;
+pub mod flows;
 pub mod gateway;
 pub mod health;
 pub mod identity;
@@ -61,6 +63,7 @@ pub async fn run(args: Args) -> anyhow::Result<ExitCode> {
         Command::Broker(args) => return broker::run(args, &global).await,
         Command::Connector(connector::Command::Run(args)) => return connector::run(args, &global).await,
         Command::Gateway(gateway::Command::Run(file)) => return gateway::run(file, &global).await,
+        Command::Agent(agent::Command::Run(file)) => return agent::run(file, &global).await,
         Command::Client(command) => return client::run(command, &global).await,
         #[cfg(feature = "broker")]
         Command::Demo(args) => return selvedge_demo::run(args).await,
@@ -81,6 +84,7 @@ pub async fn run(args: Args) -> anyhow::Result<ExitCode> {
         Command::Config(command) => config::run(command, &global).await,
         Command::Connector(command) => connector::other(command, &global).await,
         Command::Gateway(command) => gateway::other(command, &global).await,
+        Command::Agent(command) => agent::other(command, &global).await,
         Command::Workload(command) => identity::workload(command, &global).await,
         Command::Context(command) => context::run(command),
         Command::Login(args) => login::login(args, &global).await,
@@ -93,6 +97,7 @@ pub async fn run(args: Args) -> anyhow::Result<ExitCode> {
         Command::Health(args) => health::run(args, &global).await,
         Command::Explain(args) => explain::explain(args, &global).await,
         Command::Discover(args) => discover::run(args, &global).await,
+        Command::Flows(args) => flows::run(args, &global).await,
         Command::Suggest(args) => suggest::run(args, &global).await,
         Command::Import(command) => import::run(command),
         Command::Request(command) => request::run(command, &global).await,

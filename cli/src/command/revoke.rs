@@ -14,6 +14,7 @@ enum Kind {
     Workload,
     Connector,
     Gateway,
+    Agent,
     Broker,
 }
 
@@ -40,6 +41,7 @@ pub async fn run(args: Args, global: &Global) -> anyhow::Result<ExitCode> {
         Kind::Workload => "workload",
         Kind::Connector => "connector",
         Kind::Gateway => "gateway",
+        Kind::Agent => "agent",
         Kind::Broker => "broker",
     };
     let body = json!({ "subject": format!("{kind}/{}", args.id) });

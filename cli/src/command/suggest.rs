@@ -28,13 +28,19 @@ pub struct Suggest {
     /// Leave this broad policy as it is; may be repeated
     #[arg(long, value_name = "POLICY")]
     keep: Vec<String>,
+    /// Only policies for the `applications` of users and workloads, or only those for the `software` that agents see
+    #[arg(long, value_name = "KIND", value_parser = ["applications", "software"], hide_possible_values = true)]
+    only: Option<String>,
     /// Print JSON, with how well each policy fits
     #[arg(long)]
     json: bool,
 }
 
 pub async fn run(args: Suggest, global: &Global) -> anyhow::Result<ExitCode> {
-    let request = json!({ "since_ms": args.since, "keep": args.keep });
+    let mut request = json!({ "since_ms": args.since, "keep": args.keep });
+    if let Some(only) = args.only {
+        request["only"] = only.into();
+    }
     let answer = super::client(global)?.ask("/api/v1/suggest", &request).await?;
     if args.json {
         output::json(&answer)?;
@@ -45,8 +51,9 @@ pub async fn run(args: Suggest, global: &Global) -> anyhow::Result<ExitCode> {
         let (policy, why) = (output::cell(kept.get("policy")), output::cell(kept.get("why")));
         warn(format_args!("policy `{policy}` stays as it is: {why}"));
     }
-    if list(&answer, "suggestions").next().is_none() {
-        warn("nothing to suggest: no broad policy permits anything that was used");
+    list(&answer, "left_out").for_each(|why| warn(format_args!("left out: {}", output::cell(Some(why)))));
+    if list(&answer, "objects").next().is_none() {
+        warn("nothing to suggest: no broad policy permits anything that was used, and no flow needs a policy");
         return Ok(ExitCode::SUCCESS);
     }
     output::print(&file(&answer)?)?;
@@ -109,6 +116,8 @@ fn file(answer: &Value) -> anyhow::Result<String> {
             }
         } else if matches!(object, Object::Policy(_)) && replaced.contains(&name) {
             text.push_str("# No longer permits anything; `selvedge suggest` uses it to find what is still missing.\n");
+        } else if matches!(&object, Object::Policy(policy) if policy.simulate) {
+            text.push_str("# Seen only once or twice. Permits nothing until you remove `simulate`.\n");
         }
         text.push_str(&document::yaml(&object)?);
     }

@@ -13,7 +13,7 @@ const PHONE = { width: 360, height: 740 };
 /** Every page that has a fixed address. */
 const PAGES = [
   '', '/sessions', '/why', '/people', '/directories', '/applications', '/policies', '/policies/edit', '/policies/history',
-  '/connectors', '/audit', '/cluster', '/start', '/discover', '/requests',
+  '/connectors', '/audit', '/cluster', '/start', '/discover', '/requests', '/flows',
 ];
 /** Pages about one thing: where a link leads to them, and which link. */
 const DETAILS = {

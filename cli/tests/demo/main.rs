@@ -55,9 +55,9 @@ impl Place {
         command.args(args).env("TMPDIR", self.dir.path()).stdin(Stdio::null());
         command.env("SELVEDGE_CONTEXT", "another").env("SELVEDGE_ENDPOINT", "https://192.0.2.1:1");
         command.env("SELVEDGE_TOKEN", "svt_of_another").env("SELVEDGE_STATE", "/nowhere");
-        if let Some(nft) = tools::tool("nft").as_deref().and_then(std::path::Path::parent) {
-            command.env("PATH", format!("{}:{}", std::env::var("PATH").unwrap_or_default(), nft.display()));
-        }
+        let tools = ["nft", "iptables"].into_iter().filter_map(|name| Some(tools::tool(name)?.parent()?.to_owned()));
+        let path = std::env::var_os("PATH").unwrap_or_default();
+        command.env("PATH", std::env::join_paths(std::env::split_paths(&path).chain(tools)).expect("directories"));
         command
     }
 
@@ -258,7 +258,7 @@ fn every_step_of_the_tour_succeeds() {
     let pairs: Vec<(&str, &str)> = result.split(' ').map(|pair| pair.split_once('=').expect("`key=value`")).collect();
     assert!(pairs.iter().map(|(key, _)| *key).eq(RESULT_KEYS), "{result}");
     assert!(pairs.iter().all(|(_, value)| value.parse::<f64>().is_ok()), "{result}");
-    for (key, wanted) in [("steps", "23"), ("failed", "0"), ("audit_missing", "0"), ("audit_dup", "0")] {
+    for (key, wanted) in [("steps", "24"), ("failed", "0"), ("audit_missing", "0"), ("audit_dup", "0")] {
         assert!(pairs.contains(&(key, wanted)), "{result}");
     }
     if said.contains("skipped, because") {

@@ -1,6 +1,7 @@
 //! Tests of the binary as users run it, without access to the internals of any crate.
 
 mod access;
+mod agent;
 mod bad_input;
 mod coexistence;
 mod commands;
@@ -9,6 +10,8 @@ mod drain;
 mod durability;
 mod front_ends;
 mod gateway;
+#[path = "../shared/hosts.rs"]
+mod hosts;
 mod installation;
 mod kafka;
 mod keycloak;

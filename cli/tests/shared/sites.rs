@@ -53,7 +53,7 @@ pub fn gateway(world: &World, name: &str, site: &str, (inside, outside): (&str, 
     enrol(world, "gateway", name, site, &format!("interfaces = [\"eth0\"]\n{more}"));
 }
 
-/// Enrols a gateway or connector, and writes its configuration.
+/// Enrols a gateway, connector or agent, and writes its configuration.
 pub fn enrol(world: &World, kind: &str, name: &str, target: &str, more: &str) {
     let (secret, state, web) = (world.secret(kind, target), world.path(name), world.brokers[0].web.to_string());
     world.ok(&[kind, "enrol", "--web", &web, "--secret", &secret, "--name", name, "--state", text(&state)]);

@@ -5,7 +5,7 @@ use std::path::Path;
 
 use selvedge_domain::command::{Disabled, Subject};
 use selvedge_domain::decide::Beyond;
-use selvedge_domain::rows::{Certificate, Connector, Device, Gateway, Group, User, Workload};
+use selvedge_domain::rows::{Agent, Certificate, Connector, Device, Gateway, Group, User, Workload};
 use selvedge_domain::{Id, State};
 use selvedge_storage::inspect;
 
@@ -55,6 +55,11 @@ fn between(earlier: &State, later: &State) -> Beyond {
     for old in earlier.rows::<Gateway>().filter(|row| !row.revoked) {
         if later.by_id::<Gateway>(old.id()).is_none_or(|new| new.revoked) {
             beyond.revoked.push(Subject::Gateway(old.id()));
+        }
+    }
+    for old in earlier.rows::<Agent>().filter(|row| !row.revoked) {
+        if later.by_id::<Agent>(old.id()).is_none_or(|new| new.revoked) {
+            beyond.revoked.push(Subject::Agent(old.id()));
         }
     }
     let mut left = BTreeMap::<Id, Vec<Id>>::new();

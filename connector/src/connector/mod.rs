@@ -194,6 +194,7 @@ impl Role {
                     tasks.spawn(query::answer(self.clone(), link, query));
                 }
                 Event::Targets(targets) => self.health.take(&link, targets),
+                Event::Rules(_) => {}
                 Event::Attached => {
                     self.parked.forget(link.broker.node);
                     self.health.changed();

@@ -111,6 +111,8 @@ pub enum EnrolKind {
     Device,
     /// A gateway.
     Gateway,
+    /// An agent.
+    Agent,
 }
 
 impl EnrolKind {
@@ -121,6 +123,7 @@ impl EnrolKind {
             Self::Workload => "workload",
             Self::Device => "device",
             Self::Gateway => "gateway",
+            Self::Agent => "agent",
         }
     }
 
@@ -131,6 +134,7 @@ impl EnrolKind {
             Self::Workload => Kind::Workload,
             Self::Device => Kind::Client,
             Self::Gateway => Kind::Gateway,
+            Self::Agent => Kind::Agent,
         }
     }
 }
@@ -145,10 +149,10 @@ impl FromStr for EnrolKind {
     type Err = String;
 
     fn from_str(text: &str) -> Result<Self, String> {
-        [Self::Connector, Self::Workload, Self::Device, Self::Gateway]
+        [Self::Connector, Self::Workload, Self::Device, Self::Gateway, Self::Agent]
             .into_iter()
             .find(|kind| kind.as_str() == text)
-            .ok_or_else(|| format!("`{text}` is not `connector`, `workload`, `device` or `gateway`"))
+            .ok_or_else(|| format!("`{text}` is not `connector`, `workload`, `device`, `gateway` or `agent`"))
     }
 }
 

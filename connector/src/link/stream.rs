@@ -130,6 +130,8 @@ pub(crate) enum Event {
     Query(Query),
     /// The targets that this connector should check.
     Targets(Targets),
+    /// The encoded rules of an agent.
+    Rules(Vec<u8>),
     /// Tickets have arrived.
     Tickets,
     /// The stream has ended.
@@ -153,6 +155,8 @@ pub(crate) enum Answer {
     Busy,
     Records(QueryAnswer),
     Egress(Way),
+    /// Whether an agent's report was stored.
+    Stored(bool),
 }
 
 /// What stands for a private name.
@@ -354,6 +358,8 @@ impl Link {
             Message::Dial(dial) => self.tell(events, Event::Dial(Box::new(dial))).await,
             Message::Cut(cut) => self.tell(events, Event::Cut(cut)).await,
             Message::Targets(targets) => self.tell(events, Event::Targets(targets)).await,
+            Message::HostRules(rules) => self.tell(events, Event::Rules(rules.rules)).await,
+            Message::HostReportAnswer(answer) => self.answer(answer.request, Answer::Stored(answer.stored)),
             Message::Tickets(tickets) => {
                 self.keep(&tickets.tickets);
                 self.tell(events, Event::Tickets).await;

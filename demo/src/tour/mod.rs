@@ -1,5 +1,6 @@
 //! `selvedge tour`: tests and measures every promise of Selvedge, and fails if one is not kept.
 
+mod agent;
 mod approval;
 mod audit;
 mod console;
@@ -53,7 +54,7 @@ const TALK_LINES: usize = 64;
 const TALK_LINE_BYTES: usize = 4_000;
 
 /// The steps, in order.
-const STEPS: [&str; 23] = [
+const STEPS: [&str; 24] = [
     "transfer 64 MiB without a changed byte",
     "a denied application looks like one that does not exist",
     "a workload reaches its application in another region, and nothing else",
@@ -77,6 +78,7 @@ const STEPS: [&str; 23] = [
     "a user asks for access, gets it for a while, and loses it",
     "private names work in every program",
     "a workload without our software reaches its application through a gateway",
+    "agents let one program through, and refuse its copy on the same host",
 ];
 
 /// The measurements of the tour.
@@ -182,6 +184,7 @@ impl Tour {
             21 => self.approved().await,
             22 => self.everywhere().await,
             23 => self.behind_gateway().await,
+            24 => self.between_programs().await,
             other => bail!("step {other} does not exist"),
         }
     }

@@ -1,6 +1,6 @@
 //! Command kinds.
 
-use crate::rows::{BrokerRole, DeviceFacts, EnrolKind};
+use crate::rows::{BrokerRole, DeviceFacts, EnrolKind, Inventory};
 
 use super::*;
 
@@ -156,6 +156,15 @@ pub enum Body {
     /// Gives a private name an IPv4 address, or notes that it is still used.
     #[prost(message, tag = "63")]
     AssignAddress(AssignAddress),
+    /// Records what an agent reports about its host. Changes only the state: no journal row.
+    #[prost(message, tag = "64")]
+    ReportInventory(Inventory),
+    /// Sets the mode of a host, a site or a policy. A change that begins to enforce rolls back unless it is confirmed.
+    #[prost(message, tag = "65")]
+    SetMode(SetMode),
+    /// Confirms such a change.
+    #[prost(message, tag = "66")]
+    ConfirmMode(ConfirmMode),
     /// Renames an administrator token.
     #[cfg(feature = "next")]
     #[prost(message, tag = "1000")]
@@ -176,7 +185,7 @@ impl Body {
             #[cfg(feature = "next")]
             Self::RenameToken(_) => 3,
             Self::InitCluster(init) => init.version.max(1),
-            Self::CreateEnrolKey(create) if create.kind == EnrolKind::Gateway as i32 => 2,
+            Self::CreateEnrolKey(create) if matches!(create.kind(), EnrolKind::Gateway | EnrolKind::Agent) => 2,
             body if version_1::knows(body) => 1,
             _ => 2,
         }
@@ -186,7 +195,7 @@ impl Body {
     pub fn proposer_role(&self) -> Option<BrokerRole> {
         match self {
             Self::Enrol(_) | Self::CertificateIssued(_) => Some(BrokerRole::Issuer),
-            Self::Availability(_) => Some(BrokerRole::Edge),
+            Self::Availability(_) | Self::ReportInventory(_) => Some(BrokerRole::Edge),
             // Proposed by the leader.
             Self::CompactJournal(_) => Some(BrokerRole::Voter),
             // Proposed by brokers on their own behalf.

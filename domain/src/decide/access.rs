@@ -4,7 +4,7 @@ use crate::command::{CreateToken, MoveConnector, PutDirectory, Rejected, Rejecte
 use crate::event::{Deleted, Event};
 use crate::id::Id;
 use crate::permission::Permission;
-use crate::rows::{AdminRole, Broker, Connector, ConnectorGroup, Device, Directory, Gateway, Token, Workload};
+use crate::rows::{AdminRole, Agent, Broker, Connector, ConnectorGroup, Device, Directory, Gateway, Token, Workload};
 use crate::state::{IndexKey, Table};
 
 use super::{Draft, check_name, check_secret, invalid, not_found, secret};
@@ -147,6 +147,15 @@ pub(super) fn void(draft: &mut Draft, subject: Subject) -> Result<(), Rejected> 
         Subject::Gateway(id) => {
             let gateway = draft.state.by_id::<Gateway>(id).ok_or_else(|| not_found("gateway", id))?;
             draft.emit(Event::GatewayPut(Gateway { revoked: true, generation: gateway.generation + 1, ..gateway }));
+        }
+        Subject::Agent(id) => {
+            let agent = draft.state.by_id::<Agent>(id).ok_or_else(|| not_found("agent", id))?;
+            draft.emit(Event::AgentPut(Agent { revoked: true, generation: agent.generation + 1, ..agent }));
+            for table in [Table::Inventory, Table::Enforcement] {
+                if draft.state.stored(table, &id.key()).is_some() {
+                    draft.delete_quiet(table, id.key().to_vec());
+                }
+            }
         }
         Subject::Broker(node) => {
             let mut broker = draft.state.row::<Broker>(&node.to_be_bytes()).ok_or_else(|| not_found("broker", node))?;

@@ -12,7 +12,9 @@ use crate::rows::{self, Reference, Row, Transport};
 use crate::spec::{self, HealthChecks, Key, Kind, Object};
 use crate::state::{IndexKey, State, Table};
 
-use super::{Draft, check_name, directory, invalid, not_found, posture, reference, revision, secret, site, user_list};
+use super::{
+    Draft, agent, check_name, directory, invalid, not_found, posture, reference, revision, secret, site, user_list,
+};
 
 pub(super) fn apply(draft: &mut Draft, change: &Apply) -> Result<(), Rejected> {
     draft.need(Permission::Manage)?;
@@ -76,7 +78,7 @@ fn rank(kind: Kind) -> u8 {
     match kind {
         Kind::Region => 0,
         Kind::Zone | Kind::Receiver | Kind::Directory | Kind::Posture | Kind::Site => 1,
-        Kind::ConnectorGroup | Kind::Workload => 2,
+        Kind::ConnectorGroup | Kind::Workload | Kind::Software => 2,
         Kind::SegmentGroup | Kind::Group => 3,
         Kind::Segment => 4,
         Kind::Policy => 5,
@@ -97,6 +99,7 @@ fn table_of(kind: Kind) -> Table {
         Kind::Group => Table::Group,
         Kind::Site => Table::Site,
         Kind::Workload => Table::Placement,
+        Kind::Software => Table::Software,
     }
 }
 
@@ -114,6 +117,7 @@ fn delete(draft: &mut Draft, key: &spec::Key) -> Result<(), Rejected> {
         Kind::Posture => state.find::<rows::Posture>(name).map(|row| row.id()),
         Kind::Site => state.find::<rows::Site>(name).map(|row| row.id()),
         Kind::Workload => state.find::<rows::Placement>(name).map(|row| row.id()),
+        Kind::Software => state.find::<rows::Software>(name).map(|row| row.id()),
         Kind::Directory => return directory::delete(draft, &key.name),
         Kind::Group => return user_list::delete(draft, &key.name),
     };
@@ -122,7 +126,10 @@ fn delete(draft: &mut Draft, key: &spec::Key) -> Result<(), Rejected> {
         check_is_empty(draft, id, &key.name)?;
     }
     if key.kind == Kind::Site {
-        site::check_has_no_gateway(draft.state, id, &key.name)?;
+        site::check_has_no_end(draft.state, id, &key.name)?;
+    }
+    if draft.state.by_id::<rows::Enforcement>(id).is_some() {
+        draft.delete_quiet(Table::Enforcement, id.key().to_vec());
     }
     draft.emit(Event::Deleted(Deleted { table: table_of(key.kind) as u32, id: Some(id), name: key.name.clone() }));
     Ok(())
@@ -222,6 +229,7 @@ fn put(draft: &mut Draft, object: &Object, compiled: Option<&CompiledPolicy>) ->
         Object::Group(group) => user_list::put(draft, group)?,
         Object::Site(site) => site::put_site(draft, site)?,
         Object::Workload(workload) => site::put_workload(draft, workload)?,
+        Object::Software(software) => agent::put_software(draft, software)?,
     }
     Ok(())
 }
@@ -288,14 +296,8 @@ fn segment_row(draft: &Draft, segment: &spec::Segment) -> Result<rows::Segment, 
     let mut ports = Vec::new();
     for (transport, list) in [(Transport::Tcp, &segment.tcp), (Transport::Udp, &segment.udp)] {
         for text in list {
-            let (first, last) = text.split_once('-').unwrap_or((text, text));
-            match (first.trim().parse::<u16>(), last.trim().parse::<u16>()) {
-                (Ok(first), Ok(last)) if first > 0 && first <= last => {
-                    let (first, last) = (first.into(), last.into());
-                    ports.push(rows::PortRange { transport: transport as i32, first, last });
-                }
-                _ => return Err(wrong(format!("`{text}` is not a valid port or port range"))),
-            }
+            let (first, last) = crate::segment::parse_ports(text).map_err(wrong)?;
+            ports.push(rows::PortRange { transport: transport as i32, first: first.into(), last: last.into() });
         }
     }
     if segment.connector_groups.is_empty() && !segment.internet {
@@ -372,6 +374,7 @@ fn check_references(draft: &Draft) -> Result<(), Rejected> {
             let gone = match reference.kind.as_str() {
                 "Segment" => state.by_id::<rows::Segment>(id).is_none(),
                 "SegmentGroup" => state.by_id::<rows::SegmentGroup>(id).is_none(),
+                "Software" => state.by_id::<rows::Software>(id).is_none(),
                 _ => false,
             };
             if gone {

@@ -6,8 +6,8 @@ use crate::id::Id;
 use crate::limits::Limit;
 use crate::permission::Permission;
 use crate::rows::{
-    Broker, BrokerRole, Certificate, Connector, ConnectorGroup, Device, EnrolKey, EnrolKind, Enrolment, Gateway, Site,
-    User, Workload,
+    Agent, Broker, BrokerRole, Certificate, Connector, ConnectorGroup, Device, EnrolKey, EnrolKind, Enrolment, Gateway,
+    Site, User, Workload,
 };
 use crate::state::IndexKey;
 
@@ -40,7 +40,7 @@ pub(super) fn create_key(draft: &mut Draft, create: &CreateEnrolKey) -> Result<(
             let group = draft.state.find::<ConnectorGroup>(IndexKey::name(&create.target));
             Some(group.ok_or_else(|| not_found("connector group", &create.target))?.id())
         }
-        EnrolKind::Gateway => {
+        EnrolKind::Gateway | EnrolKind::Agent => {
             let site = draft.state.find::<Site>(IndexKey::name(&create.target));
             Some(site.ok_or_else(|| not_found("site", &create.target))?.id())
         }
@@ -147,7 +147,9 @@ fn generation_of(draft: &Draft, kind: EnrolKind, target: Option<Id>) -> u64 {
     let generation = match kind {
         EnrolKind::Device => draft.state.by_id::<User>(target).map(|user| user.generation),
         EnrolKind::Workload => draft.state.by_id::<Workload>(target).map(|workload| workload.generation),
-        EnrolKind::Connector | EnrolKind::Gateway | EnrolKind::Broker | EnrolKind::Unspecified => None,
+        EnrolKind::Connector | EnrolKind::Gateway | EnrolKind::Agent | EnrolKind::Broker | EnrolKind::Unspecified => {
+            None
+        }
     };
     generation.unwrap_or_default()
 }
@@ -181,6 +183,19 @@ fn make(draft: &mut Draft, key: &EnrolKey, name: &str, enrol: &Enrol) -> Result<
                 generation: 1,
                 enrolled_ms,
                 ..Gateway::default()
+            }));
+            Ok(Some(id))
+        }
+        EnrolKind::Agent => {
+            draft.state.by_id::<Site>(target).ok_or_else(|| not_found("site", target))?;
+            draft.emit(Event::AgentPut(Agent {
+                id: Some(id),
+                name: name.to_owned(),
+                site: target,
+                key_sha256: enrol.key_sha256.clone(),
+                generation: 1,
+                enrolled_ms,
+                ..Agent::default()
             }));
             Ok(Some(id))
         }
@@ -255,6 +270,10 @@ pub(super) fn certificate_issued(draft: &mut Draft, issued: &CertificateIssued) 
         Subject::Gateway(id) => {
             let gateway = draft.state.by_id::<Gateway>(id).filter(|gateway| !gateway.revoked);
             gateway.map(|gateway| (gateway.generation, gateway.vouched_epoch, id))
+        }
+        Subject::Agent(id) => {
+            let agent = draft.state.by_id::<Agent>(id).filter(|agent| !agent.revoked);
+            agent.map(|agent| (agent.generation, agent.vouched_epoch, id))
         }
         Subject::Broker(node) => {
             let broker = draft.state.row::<Broker>(&node.to_be_bytes());

@@ -8,8 +8,8 @@ use crate::event::{EpochBegan, Event, MembersChanged};
 use crate::id::Id;
 use crate::permission::Permission;
 use crate::rows::{
-    AdminRole, Availability, Broker, Certificate, Client, Connector, Device, Directory, EnrolKey, Gateway, Group,
-    Idempotency, Row as _, Token, User, Workload,
+    AdminRole, Agent, Availability, Broker, Certificate, Client, Connector, Device, Directory, EnrolKey, Gateway,
+    Group, Idempotency, Row as _, Token, User, Workload,
 };
 use crate::state::{IndexKey, Table};
 
@@ -183,6 +183,7 @@ fn stands(draft: &Draft, subject: Subject) -> bool {
         Subject::Workload(id) => draft.state.by_id::<Workload>(id).is_some_and(|row| !row.revoked),
         Subject::Connector(id) => draft.state.by_id::<Connector>(id).is_some_and(|row| !row.revoked),
         Subject::Gateway(id) => draft.state.by_id::<Gateway>(id).is_some_and(|row| !row.revoked),
+        Subject::Agent(id) => draft.state.by_id::<Agent>(id).is_some_and(|row| !row.revoked),
         // All earlier brokers are removed anyway.
         Subject::Broker(_) => false,
     }
@@ -231,6 +232,13 @@ pub(super) fn release(draft: &mut Draft, release: &Release) -> Result<(), Reject
             let gateway = gateway.ok_or_else(|| not_found("gateway", id))?;
             if draft.state.is_held(id, gateway.vouched_epoch) {
                 draft.emit(Event::GatewayPut(Gateway { vouched_epoch: epoch, ..gateway }));
+            }
+        }
+        Subject::Agent(id) => {
+            let agent = draft.state.by_id::<Agent>(id).filter(|row| !row.revoked);
+            let agent = agent.ok_or_else(|| not_found("agent", id))?;
+            if draft.state.is_held(id, agent.vouched_epoch) {
+                draft.emit(Event::AgentPut(Agent { vouched_epoch: epoch, ..agent }));
             }
         }
         Subject::Broker(_) => return Err(invalid("brokers of an earlier epoch are removed, not held")),

@@ -6,6 +6,7 @@
 
 mod access;
 mod address;
+mod agent;
 mod apply;
 mod approval;
 mod availability;
@@ -273,6 +274,9 @@ impl<'a> Draft<'a> {
             Event::SitePut(row) => self.put(row),
             Event::PlacementPut(row) => self.put(row),
             Event::GatewayPut(row) => self.put(row),
+            Event::SoftwarePut(row) => self.put(row),
+            Event::AgentPut(row) => self.put(row),
+            Event::EnforcementPut(row) => self.put(row),
             Event::JournalCompacted(_) | Event::EpochBegan(_) | Event::TimeSet(_) => {}
             Event::Deleted(gone) => self.evolve_deleted(gone),
         }
@@ -507,6 +511,9 @@ pub(crate) fn decide(draft: &mut Draft, command: &Command) -> Result<(), Rejecte
         Body::RequestAccess(ask) => approval::request(draft, ask),
         Body::AnswerAccess(given) => approval::answer(draft, given),
         Body::AssignAddress(ask) => address::assign(draft, ask),
+        Body::ReportInventory(inventory) => agent::report(draft, inventory),
+        Body::SetMode(set) => agent::set_mode(draft, set),
+        Body::ConfirmMode(confirm) => agent::confirm_mode(draft, confirm),
         #[cfg(feature = "next")]
         Body::RenameToken(rename) => access::rename_token(draft, rename.id, &rename.name),
     }

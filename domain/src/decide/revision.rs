@@ -72,6 +72,10 @@ fn named(table: Table, row: &[u8]) -> Option<(Id, String)> {
         Table::Directory => named!(rows::Directory, name),
         Table::Site => named!(rows::Site, name),
         Table::Placement => named!(rows::Placement, name),
+        Table::Software => {
+            let row = decoded::<rows::Software>(row);
+            Some((row.id(), row.spec.name))
+        }
         Table::Posture => {
             let row = decoded::<rows::Posture>(row);
             Some((row.id(), row.profile.name))

@@ -2,11 +2,13 @@
 
 use std::collections::BTreeMap;
 
+use ipnet::IpNet;
+
 use crate::command::{Rejected, RejectedCode};
 use crate::event::Event;
 use crate::id::Id;
 use crate::limits::Limit;
-use crate::rows::{Gateway, Placement, Site, Workload};
+use crate::rows::{Agent, Gateway, Placement, Site, Workload};
 use crate::segment::parse_network;
 use crate::spec;
 use crate::state::{IndexKey, Shared, State};
@@ -57,11 +59,13 @@ pub(super) fn create_workload(draft: &mut Draft, name: &str) -> Id {
     id
 }
 
-/// Rejects deleting a site that has gateways: they would not join a new site of the same name.
-pub(super) fn check_has_no_gateway(state: &State, site: Id, name: &str) -> Result<(), Rejected> {
-    match state.sharing::<Gateway>(&Shared::Owner(site)).into_iter().find(|gateway| !gateway.revoked) {
-        Some(gateway) => {
-            let message = format!("site `{name}` still has the gateway `{}`: revoke it first", gateway.name);
+/// Rejects deleting a site that has gateways or agents: they would not join a new site of the same name.
+pub(super) fn check_has_no_end(state: &State, site: Id, name: &str) -> Result<(), Rejected> {
+    let gateways = state.sharing::<Gateway>(&Shared::Owner(site)).into_iter().filter(|row| !row.revoked);
+    let agents = state.sharing::<Agent>(&Shared::Owner(site)).into_iter().filter(|row| !row.revoked);
+    match gateways.map(|row| ("gateway", row.name)).chain(agents.map(|row| ("agent", row.name))).next() {
+        Some((kind, end)) => {
+            let message = format!("site `{name}` still has the {kind} `{end}`: revoke it first");
             Err(Rejected::new(RejectedCode::InUse, message))
         }
         None => Ok(()),
@@ -92,20 +96,21 @@ fn networks(draft: &Draft, texts: &[String]) -> Result<Vec<String>, String> {
     if texts.len() > count_max {
         return Err(format!("at most {count_max} addresses and networks"));
     }
-    texts.iter().map(|text| network(text)).collect()
+    let ipv4 = |text: &String| match network(text)? {
+        IpNet::V4(network) => Ok(network.to_string()),
+        IpNet::V6(_) => Err(format!("`{text}` is not IPv4, and gateways carry nothing else")),
+    };
+    texts.iter().map(ipv4).collect()
 }
 
-fn network(text: &str) -> Result<String, String> {
+pub(super) fn network(text: &str) -> Result<IpNet, String> {
     let network = parse_network(text).ok_or_else(|| format!("`{text}` is not a valid address or CIDR network"))?;
-    if network.addr().is_ipv6() {
-        return Err(format!("`{text}` is not IPv4, and gateways carry nothing else"));
-    }
     // `ip address` prints a single machine in this form.
-    match text.parse::<ipnet::Ipv4Net>() {
+    match text.parse::<IpNet>() {
         Ok(given) if given != given.trunc() => {
             Err(format!("`{text}` is ambiguous: write `{}` for one machine, or `{network}` for all", given.addr()))
         }
-        _ => Ok(network.to_string()),
+        _ => Ok(network),
     }
 }
 

@@ -16,7 +16,7 @@ use serde_yaml_ng::{Mapping, Value};
 use crate::spec::{Kind, Object};
 
 /// Every kind that `kind:` accepts.
-pub const KINDS: [Kind; 12] = [
+pub const KINDS: [Kind; 13] = [
     Kind::Region,
     Kind::Zone,
     Kind::ConnectorGroup,
@@ -29,6 +29,7 @@ pub const KINDS: [Kind; 12] = [
     Kind::Group,
     Kind::Site,
     Kind::Workload,
+    Kind::Software,
 ];
 
 /// What has its own `list` command, and is sometimes mistaken for a kind.
@@ -138,6 +139,7 @@ impl Document<'_> {
             Kind::Group => Object::Group(self.fields(kind, kind_line, fields)?),
             Kind::Site => Object::Site(self.fields(kind, kind_line, fields)?),
             Kind::Workload => Object::Workload(self.fields(kind, kind_line, fields)?),
+            Kind::Software => Object::Software(Box::new(self.fields(kind, kind_line, fields)?)),
         };
         Ok(Some((self.place(line), object)))
     }
@@ -245,6 +247,7 @@ pub fn yaml(object: &Object) -> Result<String, serde_yaml_ng::Error> {
         Object::Group(object) => serde_yaml_ng::to_value(object),
         Object::Site(object) => serde_yaml_ng::to_value(object),
         Object::Workload(object) => serde_yaml_ng::to_value(object),
+        Object::Software(object) => serde_yaml_ng::to_value(object),
     }?;
     let mut document = Mapping::new();
     document.insert("kind".into(), format!("{:?}", object.key().kind).into());

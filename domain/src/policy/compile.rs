@@ -1,10 +1,11 @@
 use std::collections::BTreeMap;
 
-use cedar_policy::{Policy, PolicyId, PolicySet, ValidationMode, ValidationWarning};
+use cedar_policy::{ActionConstraint, Policy, PolicyId, PolicySet, ValidationMode, ValidationWarning};
 
 use super::nesting::{BRACKETS_DEPTH_MAX, OPERATORS_MAX, is_shallow};
-use super::schema::{DEREFERENCES_MAX, VALIDATOR};
+use super::schema::{DEREFERENCES_MAX, TALK_VALIDATOR, VALIDATOR};
 use super::short;
+use super::talk::TALK;
 use super::template::{REFERENCED_KINDS, each_entity, unknown_tag};
 use crate::command::{CompiledPolicy, PolicyReference};
 use crate::limits::POLICY_BYTES_MAX;
@@ -47,8 +48,8 @@ pub enum Error {
     },
     /// Refers to an entity of a kind that has no name.
     #[error(
-        "policy `{name}` refers to {kind}::\"{id}\": only users, groups, workloads, segments and segment groups \
-         have names"
+        "policy `{name}` refers to {kind}::\"{id}\": only users, groups, workloads, segments, segment groups \
+         and software have names"
     )]
     Entity {
         /// The policy.
@@ -171,7 +172,13 @@ fn validate(name: &str, policy: &Policy) -> Result<(), Error> {
     let prefix = format!("for policy `{name}`, ");
     let invalid = |message: String| Error::Invalid { name: name.to_owned(), message: message.replace(&prefix, "") };
     let set = PolicySet::from_policies([policy.clone()]).map_err(|error| invalid(error.to_string()))?;
-    let result = VALIDATOR.validate_with_level(&set, ValidationMode::Strict, DEREFERENCES_MAX);
+    let is_talk = policy.action_constraint() == ActionConstraint::Eq(TALK.clone());
+    let is_for_agents = |uid: &cedar_policy::EntityUid| *uid == *TALK || uid.type_name().basename() == "Software";
+    if !is_talk && policy.entity_literals().iter().any(is_for_agents) {
+        return Err(invalid("a policy about software must say `action == Action::\"talk\"` in its scope".into()));
+    }
+    let validator = if is_talk { &TALK_VALIDATOR } else { &VALIDATOR };
+    let result = validator.validate_with_level(&set, ValidationMode::Strict, DEREFERENCES_MAX);
     let errors: Vec<String> = result.validation_errors().map(ToString::to_string).collect();
     if !errors.is_empty() {
         return Err(invalid(joined(errors.into_iter())));

@@ -444,12 +444,7 @@ impl<'a> Asked<'a> {
 
     /// Evaluates the only policy of a set.
     pub fn ask_alone(&self, alone: &PolicySet, entities: &Entities) -> Outcome {
-        let response = AUTHORIZER.is_authorized(&self.request, alone, entities);
-        let diagnostics = response.diagnostics();
-        if let Some(error) = diagnostics.errors().next() {
-            return Outcome::Failed(error.to_string());
-        }
-        if diagnostics.reason().next().is_some() { Outcome::Satisfied } else { Outcome::Unsatisfied }
+        outcome(&self.request, alone, entities)
     }
 
     /// Only the entities of this request: the principal with its groups, the endpoint with its segments and their
@@ -478,8 +473,18 @@ impl<'a> Asked<'a> {
     }
 }
 
+/// Evaluates the only policy of a set.
+pub(super) fn outcome(request: &cedar_policy::Request, alone: &PolicySet, entities: &Entities) -> Outcome {
+    let response = AUTHORIZER.is_authorized(request, alone, entities);
+    let diagnostics = response.diagnostics();
+    if let Some(error) = diagnostics.errors().next() {
+        return Outcome::Failed(error.to_string());
+    }
+    if diagnostics.reason().next().is_some() { Outcome::Satisfied } else { Outcome::Unsatisfied }
+}
+
 /// A failure denies, a forbid overrides every permit, and without a permit nothing is allowed.
-fn conclude<'a>(
+pub(super) fn conclude<'a>(
     outcomes: impl Iterator<Item = &'a (&'a Arc<Loaded>, Outcome)> + Clone,
 ) -> (Reason, Vec<&'a Arc<Loaded>>) {
     let failure = outcomes.clone().find_map(|(loaded, outcome)| match outcome {
@@ -555,7 +560,7 @@ static TYPES: LazyLock<Vec<(&str, EntityTypeName)>> = LazyLock::new(|| {
     KINDS.iter().chain(&["Action", "Clocks"]).map(parse).collect()
 });
 
-fn named(kind: &str, id: &str) -> EntityUid {
+pub(super) fn named(kind: &str, id: &str) -> EntityUid {
     let known = TYPES.iter().find(|(known, _)| *known == kind).map(|(_, parsed)| parsed.clone());
     EntityUid::from_type_name_and_id(known.expect("the list is complete"), EntityId::new(id))
 }

@@ -45,8 +45,8 @@ pub(super) enum Scope {
 }
 
 /// Entity types in the schema that can be in a scope.
-pub(super) const KINDS: [&str; 8] =
-    ["User", "Group", "Workload", "Process", "Device", "Endpoint", "Segment", "SegmentGroup"];
+pub(super) const KINDS: [&str; 9] =
+    ["User", "Group", "Workload", "Process", "Device", "Endpoint", "Segment", "SegmentGroup", "Software"];
 
 /// The scope of a stored policy; reading it takes a fraction of the time that loading the policy takes.
 #[derive(Deserialize)]
@@ -127,7 +127,7 @@ impl PolicyIndex {
     /// Builds the index of another state; unchanged policies are not loaded again.
     pub fn rebuild(&self, state: &State) -> Self {
         let mut index = Self { revision: super::revision(state), ..Self::default() };
-        for row in state.rows::<rows::Policy>() {
+        for row in state.rows::<rows::Policy>().filter(|row| !super::is_about_talk(row)) {
             let loaded = match self.by_id.get(&row.id()) {
                 Some(loaded) if loaded.row == row => loaded.clone(),
                 _ => Arc::new(Loaded::new(row)),
@@ -224,7 +224,7 @@ impl PolicyIndex {
 }
 
 impl Loaded {
-    fn new(row: rows::Policy) -> Self {
+    pub fn new(row: rows::Policy) -> Self {
         let head = serde_json::from_str::<Head>(&row.template).ok();
         let scopes = head.and_then(|head| Some([head.principal.scope(&row)?, head.resource.scope(&row)?]));
         let mut scopes = scopes.unwrap_or([Scope::Any, Scope::Any]).map(|scope| vec![scope]);
@@ -244,7 +244,7 @@ impl Loaded {
             tags.scan(&serde_json::from_str(&row.template).unwrap_or_default());
         }
         // A policy about many groups and many segments would have an entry for each pair.
-        if scopes[0].len() * scopes[1].len() > ENTRIES_MAX {
+        if scopes[0].len() * scopes[1].len() > ENTRIES_MAX && !super::is_about_talk(&row) {
             scopes[1] = vec![Scope::Any];
         }
         Self { scopes, tags, row, body: OnceLock::new() }
@@ -257,6 +257,11 @@ impl Loaded {
     /// What the principal must be or belong to: one of these.
     pub fn principals(&self) -> &[Scope] {
         &self.scopes[0]
+    }
+
+    /// The same for the resource.
+    pub fn resources(&self) -> &[Scope] {
+        &self.scopes[1]
     }
 
     pub fn policy_ref(&self) -> PolicyRef {

@@ -26,6 +26,7 @@ mod reach;
 mod repeat;
 mod schema;
 mod short;
+mod talk;
 mod template;
 
 #[cfg(test)]
@@ -51,6 +52,7 @@ pub use names::{is_there, mistaken, name_now, profiles, rule_now, text_now, unre
 pub use reach::{might_reach, workloads_that_might_reach};
 pub use repeat::{Inputs, changed_profiles};
 pub use schema::{DEREFERENCES_MAX, SCHEMA};
+pub use talk::{Talk, TalkPolicies, is_about_talk};
 
 /// The identity whose permissions apply.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]

@@ -22,6 +22,7 @@ pub(crate) fn resolve(state: &State, kind: &str, name: &str) -> Result<Id, Unnam
         "Workload" => state.find::<rows::Workload>(index).map(|row| row.id()),
         "Segment" => state.find::<rows::Segment>(index).map(|row| row.id()),
         "SegmentGroup" => state.find::<rows::SegmentGroup>(index).map(|row| row.id()),
+        "Software" => state.find::<rows::Software>(index).map(|row| row.id()),
         _ => None,
     };
     found.ok_or(Unnamed::Unknown)
@@ -46,6 +47,7 @@ fn object(state: &State, reference: &Reference) -> Option<(Option<Id>, String)> 
         "Workload" => state.by_id::<rows::Workload>(id).map(|row| (None, row.name)),
         "Segment" => state.by_id::<rows::Segment>(id).map(|row| (None, row.name)),
         "SegmentGroup" => state.by_id::<rows::SegmentGroup>(id).map(|row| (None, row.name)),
+        "Software" => state.by_id::<rows::Software>(id).map(|row| (None, row.spec.name)),
         _ => None,
     }
 }

@@ -6,12 +6,19 @@ use cedar_policy::EntityId;
 
 use super::clock::{DAYS, is_zone};
 use super::context::{CLIENT_TYPES, PLATFORMS};
+use crate::segment::parse_ports;
 use crate::spec::{Action, Conditions, Hours, Rule};
 
 /// Translates a rule.
 ///
 /// **Errors** say what is wrong, for the author of the policy.
 pub(super) fn cedar(rule: &Rule, allows: bool) -> Result<String, String> {
+    if rule.action() == Action::Talk || !rule.software.is_empty() || !rule.to.is_empty() {
+        return talk(rule, allows);
+    }
+    if !rule.tcp.is_empty() || !rule.udp.is_empty() {
+        return Err("`tcp` and `udp` go with `software` or `to`; the ports of an application are in its segment".into());
+    }
     let people = [("Group", &rule.groups), ("User", &rule.users), ("Workload", &rule.workloads)];
     if allows && people.iter().all(|(_, names)| names.is_empty()) {
         return Err(
@@ -28,7 +35,7 @@ pub(super) fn cedar(rule: &Rule, allows: bool) -> Result<String, String> {
         }
         (Action::Egress, _) => "action == Action::\"egress\"",
         (Action::Connect, _) | (Action::Unspecified, true) => "action == Action::\"connect\"",
-        (Action::Unspecified, false) => "action",
+        (Action::Unspecified | Action::Talk, _) => "action",
     };
     let mut text = format!("{effect}(\n  {principal},\n  {action},\n  {resource}\n)");
     let mut conditions: Vec<String> = whom.into_iter().chain(place).collect();
@@ -47,6 +54,38 @@ pub(super) fn cedar(rule: &Rule, allows: bool) -> Result<String, String> {
     }
     text.push(';');
     Ok(text)
+}
+
+/// Translates a rule about software.
+fn talk(rule: &Rule, allows: bool) -> Result<String, String> {
+    let Rule { software, to, tcp, udp, action, .. } = rule.clone();
+    let is_talk = matches!(rule.action(), Action::Talk | Action::Unspecified);
+    if !is_talk || *rule != (Rule { software, to, tcp, udp, action, ..Rule::default() }) {
+        return Err("a rule about `talk` has only `software`, `to`, `tcp` and `udp`".into());
+    }
+    if allows && rule.software.is_empty() {
+        return Err("`allow` needs `software`; to allow every program and host, write the policy in Cedar".into());
+    }
+    let (principal, whom) = scope("principal", &[("Software", &rule.software)]);
+    let (resource, place) = scope("resource", &[("Software", &rule.to)]);
+    let mut ports = Vec::new();
+    for (transport, texts) in [("tcp", &rule.tcp), ("udp", &rule.udp)].into_iter().filter(|(_, all)| !all.is_empty()) {
+        let ranges: Vec<(u16, u16)> = texts.iter().map(|text| parse_ports(text)).collect::<Result<_, _>>()?;
+        let (single, wide): (Vec<_>, Vec<_>) = ranges.into_iter().partition(|(first, last)| first == last);
+        let single: Vec<String> = single.iter().map(|(port, _)| port.to_string()).collect();
+        let single = (!single.is_empty()).then(|| format!("[{}].contains(context.port)", single.join(", ")));
+        let wide = wide.iter().map(|(first, last)| format!("context.port >= {first} && context.port <= {last}"));
+        let any = any_of(&single.into_iter().chain(wide).collect::<Vec<_>>());
+        ports.push(format!("context.transport == \"{transport}\" && {any}"));
+    }
+    let ports = (!ports.is_empty()).then(|| any_of(&ports));
+    let conditions: Vec<String> = whom.into_iter().chain(place).chain(ports).collect();
+    let when = match conditions.is_empty() {
+        true => String::new(),
+        false => format!("\nwhen {{\n  {}\n}}", conditions.join(" &&\n  ")),
+    };
+    let effect = if allows { "permit" } else { "forbid" };
+    Ok(format!("{effect}(\n  {principal},\n  action == Action::\"talk\",\n  {resource}\n){when};"))
 }
 
 /// The scope for a variable and, if one entity does not say it all, a condition.

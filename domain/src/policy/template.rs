@@ -7,7 +7,7 @@ use serde_json::{Value, json};
 use super::clock::is_zone;
 
 /// Entity types that policies refer to by name, and that are stored as references.
-pub(super) const REFERENCED_KINDS: [&str; 5] = ["User", "Group", "Workload", "Segment", "SegmentGroup"];
+pub(super) const REFERENCED_KINDS: [&str; 6] = ["User", "Group", "Workload", "Segment", "SegmentGroup", "Software"];
 
 /// Calls `change` with the type and ID of each entity that a policy names, in a fixed order.
 ///

@@ -107,6 +107,8 @@ pub enum EnrolKind {
     Broker = 4,
     /// A gateway, for a site.
     Gateway = 5,
+    /// An agent, for a site.
+    Agent = 6,
 }
 
 /// An enrolment secret: provisioning key, one-time code or join token.

@@ -5,6 +5,7 @@
 
 mod address;
 mod admin;
+mod agent;
 mod approval;
 mod cluster;
 mod end;
@@ -19,6 +20,7 @@ mod site;
 
 pub use address::Address;
 pub use admin::{AdminRole, Cursor, Receiver, Token};
+pub use agent::{Agent, Enforcement, Inventory, Listener, Mode, Overhead, Software};
 pub use approval::{AccessRequest, Answer};
 pub(crate) use cluster::ClusterVersion;
 pub use cluster::{

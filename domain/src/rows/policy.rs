@@ -61,7 +61,7 @@ by_id!(Policy, Table::Policy, |r| {
 /// A reference from a policy to an object. It stays bound to the object even if that is renamed.
 #[derive(Clone, PartialEq, prost::Message)]
 pub struct Reference {
-    /// Cedar entity type (`User`, `Group`, `Workload`, `Segment`, `SegmentGroup`).
+    /// Cedar entity type (`User`, `Group`, `Workload`, `Segment`, `SegmentGroup`, `Software`).
     #[prost(string, tag = "1")]
     pub kind: String,
     /// The object, which may have been deleted; none while the reference waits for an object of this name.

@@ -41,11 +41,28 @@ pub struct Rule {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[prost(message, optional, tag = "7")]
     pub unless: Option<Conditions>,
-    /// If omitted, `allow` is about `connect` and `deny` about both.
+    /// If omitted, a rule with `software` or `to` is about `talk`, any other `allow` about `connect`, and any other `deny`
+    /// about `connect` and `egress`.
     #[serde(default, with = "Named::<Action>", skip_serializing_if = "is_default")]
     #[schema(value_type = Action)]
     #[prost(enumeration = "Action", tag = "8")]
     pub action: i32,
+    /// Names of the software that connects, for agents.
+    #[serde(default, deserialize_with = "some", skip_serializing_if = "is_default")]
+    #[prost(string, repeated, tag = "9")]
+    pub software: Vec<String>,
+    /// Names of the software that it connects to.
+    #[serde(default, deserialize_with = "some", skip_serializing_if = "is_default")]
+    #[prost(string, repeated, tag = "10")]
+    pub to: Vec<String>,
+    /// With `software` or `to`: TCP ports, such as `443` or `8000-8099`. Every port if neither these nor UDP ports are named.
+    #[serde(default, deserialize_with = "ports", skip_serializing_if = "is_default")]
+    #[prost(string, repeated, tag = "11")]
+    pub tcp: Vec<String>,
+    /// UDP ports.
+    #[serde(default, deserialize_with = "ports", skip_serializing_if = "is_default")]
+    #[prost(string, repeated, tag = "12")]
+    pub udp: Vec<String>,
 }
 
 /// What a rule is about.
@@ -60,6 +77,8 @@ pub enum Action {
     Connect = 1,
     /// Connections of workloads to the internet.
     Egress = 2,
+    /// Connections between programs, which agents decide about.
+    Talk = 3,
 }
 
 /// Conditions of a rule.
@@ -177,11 +196,17 @@ pub struct Expected {
 }
 
 /// Refuses an empty list: without its restriction, a rule would concern everybody or everything.
-fn some<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Vec<String>, D::Error> {
+pub(super) fn some<'de, D: Deserializer<'de>, T: Deserialize<'de>>(deserializer: D) -> Result<Vec<T>, D::Error> {
     let list = Vec::deserialize(deserializer)?;
     if list.is_empty() {
         Err(D::Error::custom("the list is empty: name at least one, or leave the field out if all are meant"))
     } else {
         Ok(list)
     }
+}
+
+/// Ports are text, because of ranges, but are mostly written as numbers.
+fn ports<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Vec<String>, D::Error> {
+    let text = |port: serde_json::Value| port.as_str().map_or_else(|| port.to_string(), str::to_owned);
+    Ok(some(deserializer)?.into_iter().map(text).collect())
 }

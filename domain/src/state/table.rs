@@ -124,6 +124,14 @@ tables! {
     Placement = 35: rows::Placement,
     /// Gateways.
     Gateway = 36: rows::Gateway,
+    /// Software identities.
+    Software = 37: rows::Software,
+    /// Agents.
+    Agent = 38: rows::Agent,
+    /// What runs on the hosts of agents.
+    Inventory = 39: rows::Inventory,
+    /// Modes of hosts, sites and policies.
+    Enforcement = 40: rows::Enforcement,
 }
 
 /// A secondary index key of a row.

@@ -31,6 +31,7 @@ use crate::state::State;
 pub use applications::{Application, Part};
 pub use cover::{Block, cover};
 pub use draft::{Draft, Kept, Later, Suggestion};
+pub(crate) use names::Names;
 
 /// Ports of a segment above which it counts as broad.
 const PORTS_MAX: u32 = 100;

@@ -2,14 +2,14 @@
 
 use std::collections::BTreeSet;
 
-use crate::rows::{Group, Policy, Segment, User};
+use crate::rows::{Group, Policy, Segment, Software, User};
 use crate::state::State;
 
 /// Longest name, in characters: longer ones are hard to read in tables.
 const CHARS_MAX: usize = 60;
 
 /// Names that are taken.
-pub(super) struct Names(BTreeSet<String>);
+pub(crate) struct Names(BTreeSet<String>);
 
 impl Names {
     pub(super) fn of_segments(state: &State) -> Self {
@@ -20,18 +20,26 @@ impl Names {
         Self(state.rows::<Group>().map(|row| row.display_name.to_lowercase()).collect())
     }
 
-    pub(super) fn of_policies(state: &State) -> Self {
+    pub(crate) fn of_software(state: &State) -> Self {
+        Self(state.rows::<Software>().map(|row| row.spec.name.to_lowercase()).collect())
+    }
+
+    pub(crate) fn of_policies(state: &State) -> Self {
         Self(state.rows::<Policy>().map(|row| row.name.to_lowercase()).collect())
     }
 
     /// Takes this name, or a similar one if it is taken.
-    pub(super) fn take(&mut self, wanted: &str) -> String {
+    pub(crate) fn take(&mut self, wanted: &str) -> String {
         let plain = plain(wanted);
         let numbered = (2..).map(|number| format!("{plain}-{number}"));
         let free = std::iter::once(plain.clone()).chain(numbered).find(|name| !self.0.contains(name));
         let name = free.unwrap_or(plain);
         self.0.insert(name.clone());
         name
+    }
+
+    pub(crate) fn is_taken(&self, wanted: &str) -> bool {
+        self.0.contains(&plain(wanted))
     }
 }
 

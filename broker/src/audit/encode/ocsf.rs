@@ -17,6 +17,7 @@ type Code<'a> = (u32, &'a str);
 
 const BASE_EVENT: Code<'_> = (0, "Base Event");
 const EVENT_LOG: Code<'_> = (1008, "Event Log Activity");
+const FINDING: Code<'_> = (2004, "Detection Finding");
 const ACCOUNT_CHANGE: Code<'_> = (3001, "Account Change");
 const AUTHENTICATION: Code<'_> = (3002, "Authentication");
 const ENTITY: Code<'_> = (3004, "Entity Management");
@@ -54,6 +55,8 @@ pub(super) fn event(of: &Entry<'_>, host: &str, record: &Value) -> Value {
     let Meaning { class, activity, status, control, reason, mut attributes } = match kind {
         "session.open" | "session.traffic" | "session.close" | "session.lost" | "session.denied"
         | "session.denials" | "name.unknown" | "edge.strangers" => network(of, kind, &mut fields),
+        "flow.passed" | "flow.denied" => flow(&mut fields),
+        "agent.alert" => alert(of, &mut fields),
         "admin.change" => admin(&mut fields),
         "enforce.receipt" => receipt(&mut fields),
         "export.gap" => gap(&mut fields),
@@ -62,7 +65,7 @@ pub(super) fn event(of: &Entry<'_>, host: &str, record: &Value) -> Value {
         _ => logged(BASE_EVENT, (99, kind), json!({})),
     };
     let severity = match kind {
-        "session.denials" | "export.gap" => (3, "Medium"),
+        "session.denials" | "export.gap" | "agent.alert" => (3, "Medium"),
         _ if control == ALLOWED || control == LOGGED => (1, "Informational"),
         _ => (2, "Low"),
     };
@@ -219,6 +222,42 @@ fn access(kind: &str, reason: &str) -> (Code<'static>, Code<'static>, Control) {
         ("session.denied", "no_permit" | "forbidden" | "reauthenticate") => (REFUSE, FAILURE, UNAUTHORIZED),
         _ => (REFUSE, FAILURE, BLOCKED),
     }
+}
+
+fn flow<'a>(fields: &mut Fields<'a>) -> Meaning<'a> {
+    let reason = fields.text("/verdict");
+    let (activity, status, control) = match reason {
+        Some("allowed") => (OPEN, SUCCESS, ALLOWED),
+        Some("denied") if fields.record["established"] == true => (RESET, FAILURE, REVOKED),
+        Some("denied") => (REFUSE, FAILURE, BLOCKED),
+        _ => (OPEN, SUCCESS, LOGGED),
+    };
+    let [source, mut destination] = ["from", "to"].map(|end| {
+        let mut place =
+            endpoint(fields.address(&format!("/{end}/address")), None, fields.text(&format!("/{end}/host")));
+        place["svc_name"] = fields.record[end]["software"][0].clone();
+        place
+    });
+    destination["port"] = fields.number("/port", u16::MAX.into()).into();
+    let (direction_id, direction) =
+        if fields.text("/side") == Some("client") { (2, "Outbound") } else { (1, "Inbound") };
+    let attributes = json!({
+        "src_endpoint": source,
+        "dst_endpoint": destination,
+        "connection_info": { "direction_id": direction_id, "direction": direction, "protocol_name": fields.text("/transport") },
+        "policy": { "name": fields.record["policies"][0] },
+        "count": fields.number("/count", i64::MAX),
+        "start_time": fields.number("/since_ms", i64::MAX),
+    });
+    Meaning { class: NETWORK, activity, status, control, reason, attributes }
+}
+
+fn alert<'a>(of: &Entry<'_>, fields: &mut Fields<'a>) -> Meaning<'a> {
+    let attributes = json!({
+        "finding_info": { "uid": of.id, "title": fields.text("/message") },
+        "resources": [{ "uid": fields.text("/agent"), "name": fields.text("/agent_name") }],
+    });
+    Meaning { status: (1, "New"), reason: fields.text("/alert"), ..logged(FINDING, (1, "Create"), attributes) }
 }
 
 fn admin<'a>(fields: &mut Fields<'a>) -> Meaning<'a> {

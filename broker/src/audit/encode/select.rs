@@ -9,8 +9,8 @@ use crate::audit::journal::KINDS;
 /// Kinds that are sent only to receivers that name them: they serve this cluster's own analyses.
 const INTERNAL: [&str; 1] = ["decision.inputs"];
 /// Kinds about someone who got what they asked for, and about someone who did not.
-const ALLOWED: [&str; 4] = ["session.open", "session.traffic", "session.close", "session.lost"];
-const DENIED: [&str; 4] = ["session.denied", "session.denials", "name.unknown", "edge.strangers"];
+const ALLOWED: [&str; 5] = ["session.open", "session.traffic", "session.close", "session.lost", "flow.passed"];
+const DENIED: [&str; 5] = ["session.denied", "session.denials", "name.unknown", "edge.strangers", "flow.denied"];
 
 /// A receiver's filter.
 pub(super) struct Selection(Filter);

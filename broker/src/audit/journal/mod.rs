@@ -11,8 +11,8 @@ use super::metrics;
 pub use left::Left;
 pub use log::{Appended, Error, Log};
 pub use record::{
-    About, AccessRequested, AdminChange, Candidate, Change, DecisionInputs, Denials, Denied, EnforceReceipt, ExportGap,
-    Initiator, KINDS, NameUnknown, Party, Record, SCHEMA_VERSION, SessionClose, SessionLost, SessionOpen,
-    SessionTraffic, Setup, Strangers, clipped,
+    About, AccessRequested, AdminChange, AgentAlert, AgentFlow, Candidate, Change, DecisionInputs, Denials, Denied,
+    EnforceReceipt, ExportGap, Initiator, KINDS, NameUnknown, Party, Record, SCHEMA_VERSION, SessionClose, SessionLost,
+    SessionOpen, SessionTraffic, Setup, Strangers, clipped,
 };
 pub(super) use samples::samples;

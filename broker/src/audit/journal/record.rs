@@ -2,6 +2,7 @@
 
 use serde::{Deserialize, Serialize};
 
+use selvedge_domain::agent::{Alert, Flow};
 use selvedge_domain::rows::{AccessRequest, Segment, User};
 use selvedge_domain::state::Shared;
 use selvedge_domain::{Id, State};
@@ -40,6 +41,15 @@ pub enum Record {
     /// A name in a configured zone that matches no segment.
     #[serde(rename = "name.unknown")]
     NameUnknown(NameUnknown),
+    /// Connections that an agent let pass.
+    #[serde(rename = "flow.passed")]
+    FlowPassed(Box<AgentFlow>),
+    /// Connections that an agent refused or closed.
+    #[serde(rename = "flow.denied")]
+    FlowDenied(Box<AgentFlow>),
+    /// Something on an agent's host needs attention.
+    #[serde(rename = "agent.alert")]
+    AgentAlert(Box<AgentAlert>),
     /// What decisions were based on.
     #[serde(rename = "decision.inputs")]
     DecisionInputs(Box<DecisionInputs>),
@@ -61,7 +71,7 @@ pub enum Record {
 }
 
 /// All kinds of records, and `seal`, which only receivers get.
-pub const KINDS: [&str; 14] = [
+pub const KINDS: [&str; 17] = [
     "session.open",
     "session.traffic",
     "session.close",
@@ -69,6 +79,9 @@ pub const KINDS: [&str; 14] = [
     "session.denials",
     "session.lost",
     "name.unknown",
+    "flow.passed",
+    "flow.denied",
+    "agent.alert",
     "decision.inputs",
     "admin.change",
     "enforce.receipt",
@@ -89,6 +102,9 @@ impl Record {
             Self::SessionDenials(_) => "session.denials",
             Self::SessionLost(_) => "session.lost",
             Self::NameUnknown(_) => "name.unknown",
+            Self::FlowPassed(_) => "flow.passed",
+            Self::FlowDenied(_) => "flow.denied",
+            Self::AgentAlert(_) => "agent.alert",
             Self::DecisionInputs(_) => "decision.inputs",
             Self::AdminChange(_) => "admin.change",
             Self::EnforceReceipt(_) => "enforce.receipt",
@@ -356,6 +372,32 @@ pub struct NameUnknown {
     pub party: Party,
     /// The name, canonical if it is valid.
     pub host: String,
+}
+
+/// Connections that an agent has reported.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub struct AgentFlow {
+    /// ID of the agent.
+    pub agent: String,
+    /// Its name.
+    pub agent_name: String,
+    /// The connections.
+    #[serde(flatten)]
+    pub flow: Flow,
+}
+
+/// Something on an agent's host needs attention.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub struct AgentAlert {
+    /// ID of the agent.
+    pub agent: String,
+    /// Its name.
+    pub agent_name: String,
+    /// Name of its site.
+    pub site: String,
+    /// What happened.
+    #[serde(flatten)]
+    pub alert: Alert,
 }
 
 /// An administrator or a directory changed something, or tried to.

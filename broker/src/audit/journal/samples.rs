@@ -1,11 +1,13 @@
 //! One record of each kind, to try out receivers with.
 
 use selvedge_domain::Id;
+use selvedge_domain::agent::{self, Alert, AlertKind, Flow, Program, Protocol, Side, Verdict};
 use serde_json::json;
 
 use super::{
-    About, AccessRequested, AdminChange, Candidate, Change, DecisionInputs, Denials, Denied, EnforceReceipt, ExportGap,
-    Initiator, NameUnknown, Party, Record, SessionClose, SessionLost, SessionOpen, SessionTraffic, Setup, Strangers,
+    About, AccessRequested, AdminChange, AgentAlert, AgentFlow, Candidate, Change, DecisionInputs, Denials, Denied,
+    EnforceReceipt, ExportGap, Initiator, NameUnknown, Party, Record, SessionClose, SessionLost, SessionOpen,
+    SessionTraffic, Setup, Strangers,
 };
 
 /// A record of each kind, about people and applications that cannot exist.
@@ -42,6 +44,42 @@ pub fn samples(now_ms: u64) -> Vec<Record> {
         }
         _ => unreachable!("both are objects"),
     };
+    let program = Program {
+        path: text("/usr/bin/test"),
+        sha256: "0".repeat(64),
+        package: text("test"),
+        version: text("1.0"),
+        modified: true,
+        unit: text("test.service"),
+        container: text("test"),
+        user: text("test"),
+        parent: text("/usr/lib/systemd/systemd"),
+    };
+    let flow = |verdict| {
+        let end = |host, address: [u8; 4]| agent::Party {
+            host: text(host),
+            address: Some(address.into()),
+            program: Some(program.clone()),
+            software: vec![text("test")],
+        };
+        let flow = Flow {
+            site: text("test-site"),
+            side: Side::Client,
+            from: end("test-1", [192, 0, 2, 1]),
+            to: end("test-2", [192, 0, 2, 2]),
+            port: 443,
+            transport: Protocol::Tcp,
+            verdict,
+            simulated: Some(verdict == Verdict::Denied),
+            policies: vec![text("test")],
+            established: false,
+            count: 1,
+            since_ms: now_ms,
+        };
+        Box::new(AgentFlow { agent: text("0-8"), agent_name: text("test-1"), flow })
+    };
+    let alert =
+        Alert { alert: AlertKind::ModifiedProgram, message: text("this is a test"), program: Some(program.clone()) };
     vec![
         Record::SessionOpen(Box::new(SessionOpen {
             session: session.clone(),
@@ -101,6 +139,14 @@ pub fn samples(now_ms: u64) -> Vec<Record> {
         })),
         Record::SessionLost(Box::new(SessionLost { session, about: Some(about), stream: stream.clone() })),
         Record::NameUnknown(NameUnknown { party, host: text("unknown.selvedge.invalid") }),
+        Record::FlowPassed(flow(Verdict::Allowed)),
+        Record::FlowDenied(flow(Verdict::Denied)),
+        Record::AgentAlert(Box::new(AgentAlert {
+            agent: text("0-8"),
+            agent_name: text("test-1"),
+            site: text("test-site"),
+            alert,
+        })),
         Record::DecisionInputs(Box::new(DecisionInputs { hash: "0".repeat(64), inputs: json!({}) })),
         Record::AdminChange(AdminChange {
             actor: text("token/0-5"),

@@ -8,7 +8,7 @@ use axum::http::StatusCode;
 use axum::response::Response;
 use selvedge_domain::command::{self, Body, DeleteConnector, MoveConnector, Release, Subject};
 use selvedge_domain::rows::{
-    Availability, Broker, Connector, ConnectorGroup, Device, Gateway, Placement, Segment, User, Workload,
+    Agent, Availability, Broker, Connector, ConnectorGroup, Device, Gateway, Placement, Segment, User, Workload,
 };
 use selvedge_domain::state::IndexKey;
 use selvedge_domain::{Id, State as Applied};
@@ -389,8 +389,11 @@ pub(super) async fn release(
 }
 
 pub(super) fn subject(state: &Applied, text: &str) -> Result<Subject, Problem> {
-    let wrong =
-        || Problem::invalid("specify `device/ID`, `workload/NAME`, `connector/NAME`, `gateway/NAME` or `broker/NAME`");
+    let wrong = || {
+        Problem::invalid(
+            "specify `device/ID`, `workload/NAME`, `connector/NAME`, `gateway/NAME`, `agent/NAME` or `broker/NAME`",
+        )
+    };
     let (kind, which) = text.split_once('/').ok_or_else(wrong)?;
     let id = which.parse::<Id>().ok();
     let text = crate::audit::clipped(text);
@@ -410,6 +413,10 @@ pub(super) fn subject(state: &Applied, text: &str) -> Result<Subject, Problem> {
         "gateway" => {
             let named = state.rows::<Gateway>().filter(|row| !row.revoked && row.name == which).map(|row| row.id());
             Ok(Subject::Gateway(id.map_or_else(|| only(&text, named), Ok)?))
+        }
+        "agent" => {
+            let named = state.rows::<Agent>().filter(|row| !row.revoked && row.name == which).map(|row| row.id());
+            Ok(Subject::Agent(id.map_or_else(|| only(&text, named), Ok)?))
         }
         "broker" => {
             let named = state.rows::<Broker>().filter(|row| !row.removed && row.name == which).map(|row| row.node);

@@ -154,6 +154,19 @@ pub(in crate::web) fn row(event: &Event) -> Value {
             "generation": r.generation, "revoked": r.revoked, "enrolled_ms": r.enrolled_ms,
             "vouched_epoch": r.vouched_epoch,
         }),
+        Event::AgentPut(r) => json!({
+            "id": id(r.id), "name": r.name, "site": r.site.to_string(), "key_sha256": hex::encode(&r.key_sha256),
+            "generation": r.generation, "revoked": r.revoked, "enrolled_ms": r.enrolled_ms,
+            "vouched_epoch": r.vouched_epoch,
+        }),
+        Event::SoftwarePut(r) => {
+            let mut fields = json!(r.spec);
+            fields["id"] = json!(id(r.id));
+            fields
+        }
+        Event::EnforcementPut(r) => {
+            json!({ "id": id(r.id), "mode": r.mode(), "until_ms": r.until_ms, "before": r.before() })
+        }
         Event::PosturePut(r) => json!({ "id": id(r.id), "profile": r.profile }),
         Event::DeviceFactsPut(r) => json!({
             "device": id(Some(r.device)), "source": r.source, "at_ms": r.at_ms, "facts": r.facts,
@@ -196,6 +209,7 @@ fn table(number: u32) -> &'static str {
         Some(Table::Login) => "login",
         Some(Table::Site) => "site",
         Some(Table::Placement) => "placement",
+        Some(Table::Software) => "software",
         Some(Table::Posture) => "posture",
         _ => "other",
     }

@@ -21,7 +21,7 @@ use utoipa::ToSchema;
 
 use super::ends::reports;
 use super::unresolved::unresolved;
-use super::{gateways, some_of};
+use super::{agents, gateways, some_of};
 use crate::audit::Exporter;
 use crate::issuer::{BROKER_LIFETIME_MS, DEVICE_LIFETIME_MS};
 use crate::routing::Routing;
@@ -100,6 +100,7 @@ fn examine(context: &Context) -> Health {
     findings.extend(fleet.groups());
     findings.extend(fleet.applications(&context.decider.indexes(&state).segments));
     findings.extend(gateways(context, &state));
+    findings.extend(agents(context, &state));
     findings.extend(certificates(&state, &fleet, context.anchors.trust_domain(), status.now_ms));
     let web_end_ms = context.certificates.get().map(|certificates| certificates.end_ms());
     if let Some(end_ms) = web_end_ms.filter(|end_ms| *end_ms < status.now_ms + WEB_LEFT_MS_MIN) {
@@ -139,6 +140,29 @@ fn gateways(context: &Context, state: &Applied) -> Vec<Finding> {
     // Only brokers with an edge hear which gateways are attached.
     let is_offline = |row: &Gateway| context.routing.is_some() && !row.revoked && !gateways::is_up(context, row);
     state.rows::<Gateway>().filter(is_offline).map(finding).collect()
+}
+
+fn agents(context: &Context, state: &Applied) -> Vec<Finding> {
+    let (agents::AgentList { agents, modes }, mut findings) = (agents::listed(context, state), Vec::new());
+    for agents::AgentView { name, up, modified, .. } in agents.into_iter().filter(|agent| !agent.revoked) {
+        if !up && context.routing.is_some() {
+            let next = "start it and check its log; if the host is gone for good, run `selvedge revoke agent`";
+            findings.push(Finding::new("agent_offline", &name, format!("agent `{name}` is offline"), next));
+        }
+        if !modified.is_empty() {
+            let message =
+                format!("programs on `{name}` differ from their packages: {}", some_of(&modified, "programs"));
+            let next = "find out who changed them, then install the packages again";
+            findings.push(Finding::new("agent_modified_program", &name, message, next));
+        }
+    }
+    for mode in modes.into_iter().filter(|mode| mode.rolled_back) {
+        let subject = mode.subject.replacen('/', " ", 1);
+        let message = format!("the enforcement for {subject} was not confirmed, and has rolled back");
+        let next = format!("set the mode again with `selvedge agent mode MODE --{subject}`");
+        findings.push(Finding::new("agent_rolled_back", mode.subject, message, next).since(mode.until_ms));
+    }
+    findings
 }
 
 fn versions(state: &Applied, status: &Status) -> Vec<Finding> {

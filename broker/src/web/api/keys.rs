@@ -37,6 +37,8 @@ pub(in crate::web) enum Kind {
     Broker,
     /// A gateway, for a site.
     Gateway,
+    /// An agent, for a site.
+    Agent,
 }
 
 impl From<Kind> for EnrolKind {
@@ -47,6 +49,7 @@ impl From<Kind> for EnrolKind {
             Kind::Device => Self::Device,
             Kind::Broker => Self::Broker,
             Kind::Gateway => Self::Gateway,
+            Kind::Agent => Self::Agent,
         }
     }
 }
@@ -60,6 +63,7 @@ pub(in crate::web) fn kind_name(kind: EnrolKind) -> &'static str {
         EnrolKind::Device => "device",
         EnrolKind::Broker => "broker",
         EnrolKind::Gateway => "gateway",
+        EnrolKind::Agent => "agent",
     }
 }
 
@@ -154,7 +158,7 @@ pub(super) async fn list(Seen(state): Seen) -> Json<KeyList> {
 fn target_name(state: &Applied, kind: EnrolKind, target: Id) -> String {
     let name = match kind {
         EnrolKind::Connector => state.by_id::<ConnectorGroup>(target).map(|row| row.name),
-        EnrolKind::Gateway => state.by_id::<Site>(target).map(|row| row.name),
+        EnrolKind::Gateway | EnrolKind::Agent => state.by_id::<Site>(target).map(|row| row.name),
         EnrolKind::Workload => state.by_id::<Workload>(target).map(|row| row.name),
         EnrolKind::Device => state.by_id::<User>(target).map(|row| row.user_name),
         EnrolKind::Broker | EnrolKind::Unspecified => None,

@@ -1,6 +1,7 @@
 //! The administrators' API: one file per resource, one table of routes.
 
 mod access;
+mod agents;
 mod audit;
 mod brokers;
 mod config;
@@ -10,6 +11,7 @@ mod ends;
 pub(super) mod event_json;
 mod events;
 mod explain;
+pub(super) mod flows;
 mod gateways;
 pub(super) mod health;
 pub(super) mod keys;
@@ -94,6 +96,9 @@ pub(super) fn routes() -> Vec<Described> {
         entry(Read, routes!(ends::workloads)),
         entry(Read, routes!(ends::connectors)),
         entry(Read, routes!(gateways::list)),
+        entry(Read, routes!(agents::list)),
+        entry(Manage, routes!(agents::set_mode)),
+        entry(Manage, routes!(agents::confirm)),
         entry(Manage, routes!(ends::revoke)),
         entry(Manage, routes!(ends::move_connector)),
         entry(Manage, routes!(ends::delete_connector)),
@@ -106,6 +111,8 @@ pub(super) fn routes() -> Vec<Described> {
         local(entry(Read, routes!(usage::discover))),
         local(entry(Read, routes!(usage::suggest))),
         local(entry(Read, routes!(usage::of_policies))),
+        local(entry(Read, routes!(flows::recorded))),
+        local(entry(Read, routes!(flows::list))),
         entry(Read, routes!(reach::who_can)),
         entry(Read, routes!(reach::what_can)),
         local(entry(Read, routes!(explain::path))),

@@ -38,6 +38,7 @@ pub(super) fn changed_by(events: Vec<Envelope>) -> Vec<ObjectChange> {
             Event::DirectoryPut(row) => (Kind::Directory, row.name, row.id),
             Event::SitePut(row) => (Kind::Site, row.name, row.id),
             Event::PlacementPut(row) => (Kind::Workload, row.name, row.id),
+            Event::SoftwarePut(row) => (Kind::Software, row.spec.name, row.id),
             Event::PosturePut(row) => (Kind::Posture, row.profile.name, row.id),
             Event::GroupPut(row) if row.directory.is_none() => (Kind::Group, row.display_name, row.id),
             Event::Deleted(gone) => {
@@ -64,6 +65,7 @@ pub(super) fn kind_of_table(number: u32) -> Option<Kind> {
         Table::Directory => Some(Kind::Directory),
         Table::Site => Some(Kind::Site),
         Table::Placement => Some(Kind::Workload),
+        Table::Software => Some(Kind::Software),
         Table::Posture => Some(Kind::Posture),
         Table::Group => Some(Kind::Group),
         _ => None,
@@ -119,6 +121,7 @@ pub(super) fn of_kind(state: &State, kind: Option<Kind>) -> Vec<Object> {
     let site = |row: rows::Site| Object::Site(spec::Site { name: row.name, resolvers: row.resolvers });
     objects.extend(state.rows::<rows::Site>().map(site));
     objects.extend(state.rows::<rows::Placement>().map(|row| Object::Workload(row.spec(state))));
+    objects.extend(state.rows::<rows::Software>().map(|row| Object::Software(row.spec.into())));
     objects.retain(|object| kind.is_none_or(|kind| kind == object.key().kind));
     objects.sort_by_cached_key(Object::key);
     objects

@@ -8,8 +8,9 @@ use std::time::Duration;
 
 use axum::extract::State;
 use axum::{Extension, Json};
+use selvedge_domain::agent;
 use selvedge_domain::name::Host;
-use selvedge_domain::policy::{Permit, Principal};
+use selvedge_domain::policy::{Permit, Principal, is_about_talk};
 use selvedge_domain::rows::{self, Revision, Transport, User, Workload};
 use selvedge_domain::segment::{Endpoint, transport_name};
 // `utoipa` takes any type called `Object` for an arbitrary JSON object, so schemas need another name.
@@ -22,6 +23,7 @@ use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 use utoipa::ToSchema;
 
+use super::flows;
 use super::objects::of_kind;
 use crate::usage::{Deciding, Recorded, read};
 use crate::web::ask::{Api, Ask, Refused};
@@ -30,7 +32,7 @@ use crate::web::input::Input;
 use crate::web::{Context, Problem};
 
 /// Longest wait for the records of another broker.
-const ANSWER_TIMEOUT: Duration = Duration::from_secs(90);
+pub(super) const ANSWER_TIMEOUT: Duration = Duration::from_secs(90);
 /// Uses in one answer, the latest ones.
 const USES_MAX: usize = 200_000;
 /// Users listed for each part of an application, those with the most sessions.
@@ -41,7 +43,7 @@ const USERS_MAX: usize = 100;
 #[serde(deny_unknown_fields)]
 pub(super) struct Since {
     /// Time of the earliest records: cluster time in milliseconds.
-    since_ms: u64,
+    pub since_ms: u64,
 }
 
 /// What one broker has recorded, in a compact form.
@@ -219,7 +221,7 @@ impl From<Refused> for Problem {
 
 impl Caller {
     /// Questions to all brokers on behalf of this caller.
-    fn ask(&self, context: &Arc<Context>, Api(api): Api) -> Ask {
+    pub(super) fn ask(&self, context: &Arc<Context>, Api(api): Api) -> Ask {
         Ask { context: context.clone(), api, credential: self.credential.reveal().to_owned(), source: self.source }
     }
 }
@@ -372,10 +374,22 @@ pub(super) struct SuggestRequest {
     /// Names of broad policies that stay as they are.
     #[serde(default)]
     keep: Vec<String>,
+    /// Suggest policies of this kind only.
+    only: Option<Only>,
+}
+
+/// Kinds of suggestions.
+#[derive(Clone, Copy, PartialEq, Eq, Deserialize, ToSchema)]
+#[serde(rename_all = "snake_case")]
+pub(in crate::web) enum Only {
+    /// Narrow policies for users and workloads, in place of broad ones.
+    Applications,
+    /// Software identities, and policies for the flows that agents have reported.
+    Software,
 }
 
 /// Narrow segments and policies in place of broad ones.
-#[derive(Serialize, ToSchema)]
+#[derive(Default, Serialize, ToSchema)]
 pub(in crate::web) struct Suggested {
     /// Everything used since this time is permitted: cluster time in milliseconds.
     pub since_ms: u64,
@@ -393,6 +407,8 @@ pub(in crate::web) struct Suggested {
     /// How policies suggested from the first four fifths of the period would have done in the rest; null if nothing new
     /// was used then.
     pub later: Option<LaterView>,
+    /// Flows between programs that no suggested policy permits, and why.
+    pub left_out: Vec<String>,
 }
 
 /// How well a suggested policy fits.
@@ -437,13 +453,34 @@ pub(super) async fn suggest(
     State(context): State<Arc<Context>>,
     Extension(api): Extension<Api>,
     caller: Caller,
-    Input(SuggestRequest { since_ms, keep }): Input<SuggestRequest>,
+    Input(SuggestRequest { since_ms, keep, only }): Input<SuggestRequest>,
 ) -> Result<Json<Suggested>, Problem> {
-    Ok(Json(suggested(&caller.ask(&context, api), since_ms, keep).await?))
+    Ok(Json(suggested(&caller.ask(&context, api), since_ms, keep, only).await?))
 }
 
 /// Suggestions from what all brokers have recorded.
-pub(in crate::web) async fn suggested(ask: &Ask, since_ms: u64, keep: Vec<String>) -> Result<Suggested, Refused> {
+pub(in crate::web) async fn suggested(
+    ask: &Ask,
+    since_ms: u64,
+    keep: Vec<String>,
+    only: Option<Only>,
+) -> Result<Suggested, Refused> {
+    let mut all = match only {
+        Some(Only::Software) => Suggested::default(),
+        _ => narrowed(ask, since_ms, keep).await?,
+    };
+    if only != Some(Only::Applications) {
+        let (proposal, since_ms, missing) = flows::examined(ask, since_ms, agent::suggest).await?;
+        all.objects.extend(proposal.software.into_iter().map(|software| Object::Software(software.into())));
+        all.objects.extend(proposal.policies.into_iter().map(Object::Policy));
+        all.missing.retain(|broker| !missing.contains(broker));
+        all.missing.extend(missing);
+        (all.since_ms, all.left_out) = (all.since_ms.max(since_ms), proposal.left_out);
+    }
+    Ok(all)
+}
+
+async fn narrowed(ask: &Ask, since_ms: u64, keep: Vec<String>) -> Result<Suggested, Refused> {
     let state = ask.context.cluster.state();
     if let Some(name) = keep.iter().find(|name| state.find::<rows::Policy>(IndexKey::name(name)).is_none()) {
         return Err(Refused { status: http::StatusCode::NOT_FOUND, why: format!("policy `{name}` not found") });
@@ -479,6 +516,7 @@ pub(in crate::web) async fn suggested(ask: &Ask, since_ms: u64, keep: Vec<String
             replaced,
             kept: kept.into_iter().map(|kept| KeptView { policy: kept.policy, why: kept.why.to_owned() }).collect(),
             later: later.map(|later| LaterView { from_ms: later.from_ms, new: later.new, missed: later.missed }),
+            left_out: Vec::new(),
         }
     };
     surveyed(&ask.context, uses, work).await
@@ -512,7 +550,7 @@ pub(super) struct PolicyUseView {
     created_ms: Option<u64>,
 }
 
-/// Lists all policies with the sessions and denials that they decided.
+/// Lists all policies, except those for agents, with the sessions and denials that they decided.
 #[utoipa::path(post, path = "/api/v1/policies/usage", tag = "policy", request_body = Since,
     responses((status = 200, body = PolicyUsage)))]
 pub(super) async fn of_policies(
@@ -537,7 +575,8 @@ pub(super) async fn of_policies(
                 name: row.name,
             }
         };
-        let mut policies: Vec<PolicyUseView> = state.rows::<rows::Policy>().map(view).collect();
+        let for_sessions = state.rows::<rows::Policy>().filter(|row| !is_about_talk(row));
+        let mut policies: Vec<PolicyUseView> = for_sessions.map(view).collect();
         policies.sort_by(|a, b| (a.last_ms, &a.name).cmp(&(b.last_ms, &b.name)));
         Json(PolicyUsage { since_ms: collected.since_ms, missing: collected.missing, policies })
     });

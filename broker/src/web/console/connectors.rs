@@ -15,6 +15,8 @@ use super::frame::{Frame, When, count, flag, list, number, show, span, text, tex
 use super::visitor::Visitor;
 use crate::web::Context;
 
+const PATH: &str = "/console/connectors";
+
 #[derive(Template)]
 #[template(path = "console/connectors.html")]
 struct Page {
@@ -82,7 +84,7 @@ pub(super) async fn page(State(context): State<Arc<Context>>, visitor: Visitor) 
         Row {
             sessions: load.get(id.as_str()).copied().unwrap_or_default(),
             certificate: certificate(ends_ms, now_ms),
-            acts: if may_manage { acts("connector", connector) } else { Vec::new() },
+            acts: if may_manage { acts("connector", connector, PATH) } else { Vec::new() },
             name: text(connector, "name"),
             group: text(connector, "group"),
             build,
@@ -100,7 +102,7 @@ pub(super) async fn page(State(context): State<Arc<Context>>, visitor: Visitor) 
         (_, [one]) => format!("{} {}", one.name, one.state),
         (all, down) => format!("{} of {} need attention", down.len(), count(all, "connector")),
     };
-    let frame = Frame::new(&visitor, "/console/connectors", title, "selvedge connector list");
+    let frame = Frame::new(&visitor, PATH, title, "selvedge connector list");
     let frame = frame.without([connectors.missing.clone(), sessions.missing.clone()].concat()).live();
     let groups = list(&groups, "objects").map(|object| text(&object["ConnectorGroup"], "name")).collect();
     let gateway = |gateway: &Value| {
@@ -110,7 +112,7 @@ pub(super) async fn page(State(context): State<Arc<Context>>, visitor: Visitor) 
             [.., true] => ("is online", false),
             _ => ("is offline", true),
         };
-        let acts = if may_manage && !flag(gateway, "revoked") { acts("gateway", gateway) } else { Vec::new() };
+        let acts = if may_manage && !flag(gateway, "revoked") { acts("gateway", gateway, PATH) } else { Vec::new() };
         let sessions = load.get(text(gateway, "id").as_str()).copied().unwrap_or_default();
         GatewayRow { name: text(gateway, "name"), site: text(gateway, "site"), state, is_down, sessions, acts }
     };
@@ -155,14 +157,18 @@ fn state_of(connector: &Value, now_ms: u64) -> (String, bool) {
     }
 }
 
-fn acts(kind: &str, connector: &Value) -> Vec<Act> {
-    let back = "/console/connectors".to_owned();
+/// What can be done with a connector, gateway or agent, on the page `back`.
+pub(super) fn acts(kind: &str, connector: &Value, back: &str) -> Vec<Act> {
+    let back = back.to_owned();
     let id = text(connector, "id");
     let act = match (flag(connector, "revoked"), flag(connector, "held")) {
         (true, _) => Act { action: "delete-connector", subject: id, label: "Delete", warning: "", back },
         (_, true) => Act { action: "release", subject: format!("{kind}/{id}"), label: "Release", warning: "", back },
         _ => {
-            let warning = "For good: its sessions end, and it must be enrolled again.";
+            let warning = match kind {
+                "agent" => "For good: its host counts as unmanaged, and it must be enrolled again.",
+                _ => "For good: its sessions end, and it must be enrolled again.",
+            };
             Act { action: "revoke", subject: format!("{kind}/{id}"), label: "Revoke", warning, back }
         }
     };

@@ -15,7 +15,7 @@ use super::frame::{Frame, When, count, moment, show, stopped};
 use super::review::{Draft, reviewed};
 use super::visitor::Visitor;
 use crate::web::Context;
-use crate::web::api::usage::{ApplicationView, PartView, discovered, suggested};
+use crate::web::api::usage::{ApplicationView, Only, PartView, discovered, suggested};
 
 const PATH: &str = "/console/discover";
 /// Rows in the table; the command line shows them all.
@@ -110,23 +110,26 @@ impl Row {
 #[derive(Deserialize)]
 pub(super) struct Wanted {
     days: u64,
+    only: Option<Only>,
 }
 
 /// Suggests narrow policies, and shows what they would do.
 pub(super) async fn suggest(
     State(context): State<Arc<Context>>,
     visitor: Visitor,
-    Form(Wanted { days }): Form<Wanted>,
+    Form(Wanted { days, only }): Form<Wanted>,
 ) -> Response {
     let since_ms = context.cluster.now_ms().saturating_sub(days.saturating_mul(DAY_MS));
-    let found = match suggested(&visitor.ask, since_ms, Vec::new()).await {
+    let found = match suggested(&visitor.ask, since_ms, Vec::new(), only.or(Some(Only::Applications))).await {
         Ok(found) => found,
         Err(refused) => return refused.page(),
     };
     let kept = found.kept.iter().map(|kept| format!("Policy {} stays as it is: {}", kept.policy, kept.why));
-    let mut warnings: Vec<String> = kept.collect();
-    if found.suggestions.is_empty() {
-        let why = if warnings.is_empty() {
+    let mut warnings: Vec<String> = kept.chain(found.left_out.iter().map(|why| format!("Left out: {why}"))).collect();
+    if found.objects.is_empty() {
+        let why = if warnings.is_empty() && only == Some(Only::Software) {
+            "Policies permit or forbid every flow already.".to_owned()
+        } else if warnings.is_empty() {
             "No broad policy permits anything that was used.".to_owned()
         } else {
             warnings.join(". ")
@@ -146,5 +149,6 @@ pub(super) async fn suggest(
         ));
     }
     let objects: Vec<Object> = found.objects;
-    reviewed(visitor, Draft::of(objects, &[], "narrowed to what is used".to_owned()), warnings).await
+    let reason = if only == Some(Only::Software) { "permits what programs use" } else { "narrowed to what is used" };
+    reviewed(visitor, Draft::of(objects, &[], reason.to_owned()), warnings).await
 }

@@ -47,6 +47,7 @@ impl Frame {
             ("/console/directories", "Directories"),
             ("/console/applications", "Applications"),
             ("/console/discover", "Discover"),
+            ("/console/flows", "Flows"),
             ("/console/policies", "Policies"),
             ("/console/connectors", "Connectors"),
             ("/console/audit", "Audit"),

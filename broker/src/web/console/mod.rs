@@ -14,6 +14,8 @@ mod connectors;
 mod directories;
 mod discover;
 mod find;
+mod flow_map;
+mod flows;
 mod frame;
 mod history;
 mod keys;
@@ -49,6 +51,7 @@ pub(super) fn routes() -> Vec<Route> {
         route("/console/console.js", get(assets::script)),
         route("/console/discover/suggest", post(discover::suggest)),
         route("/console/find", get(find::page)),
+        route("/console/flows", get(flows::page)),
         route("/console/icon.svg", get(assets::icon)),
         route("/console/keys", post(keys::create)),
         route("/console/land.svg", get(assets::land)),

@@ -157,6 +157,7 @@ fn findings(health: &Answers) -> Vec<Need> {
 fn place_of(kind: &str) -> String {
     let page = match kind.split('_').next().unwrap_or_default() {
         "connector" | "gateway" | "certificate" => "connectors",
+        "agent" => "flows",
         "application" => "applications",
         "policy" => "policies",
         _ => "cluster",

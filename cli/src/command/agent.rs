@@ -1,0 +1,193 @@
+//! `selvedge agent`
+
+use std::path::PathBuf;
+use std::process::ExitCode;
+use std::time::Duration;
+
+use reqwest::Method;
+use selvedge_connector::agent::{self, Config};
+use selvedge_connector::enrol::EnrolKind;
+use serde_json::{Value, json};
+use tracing::level_filters::LevelFilter;
+
+use super::connector::{self, Enrol};
+use crate::api::Wait;
+use crate::args::Global;
+use crate::{duration, output};
+
+const MODE_EXAMPLES: &str = "\
+Examples:
+  selvedge agent mode simulate --site frankfurt
+  selvedge agent mode enforce --host db-1
+  selvedge agent confirm --host db-1";
+
+#[derive(Debug, clap::Subcommand)]
+pub enum Command {
+    /// Enrol this host's agent for a site, with a provisioning key
+    Enrol(Enrol),
+    /// Run an agent, which reports and enforces which programs talk on this host (Linux, as root)
+    Run(File),
+    /// Check an agent's configuration file
+    Check(File),
+    /// Let all connections pass on a host whose agent has died (as root)
+    Restore(File),
+    /// Started by `run`: enforces the last rules if the agent dies
+    #[command(hide = true)]
+    Standby(File),
+    /// List agents with their modes and overhead
+    List {
+        /// Print JSON
+        #[arg(long)]
+        json: bool,
+    },
+    /// Set the mode of a host, a site or a policy
+    #[command(after_help = MODE_EXAMPLES)]
+    Mode {
+        /// The new mode
+        #[arg(value_enum)]
+        mode: Mode,
+        #[command(flatten)]
+        subject: Subject,
+        /// A change that begins to enforce rolls back after this long, unless it is confirmed
+        #[arg(long, value_name = "TIME", value_parser = duration::parse, default_value = "5m")]
+        confirm_within: Duration,
+        /// Print JSON
+        #[arg(long)]
+        json: bool,
+    },
+    /// Confirm a new enforcement, so that it does not roll back
+    Confirm {
+        #[command(flatten)]
+        subject: Subject,
+        /// Print JSON
+        #[arg(long)]
+        json: bool,
+    },
+}
+
+#[derive(Debug, clap::Args)]
+pub struct File {
+    /// Configuration file of the agent (TOML)
+    #[arg(long, env = "SELVEDGE_AGENT_CONFIG", value_name = "FILE")]
+    config: PathBuf,
+}
+
+#[derive(Clone, Copy, Debug, clap::ValueEnum, serde::Serialize)]
+#[serde(rename_all = "lowercase")]
+pub enum Mode {
+    /// Record connections
+    Observe,
+    /// Also record which ones the policies would deny
+    Simulate,
+    /// Refuse those
+    Enforce,
+    /// No mode of its own: a host follows its site, and a policy each host
+    Inherit,
+}
+
+#[derive(Debug, clap::Args)]
+#[group(required = true, multiple = false)]
+pub struct Subject {
+    /// One agent, by name or ID
+    #[arg(long)]
+    host: Option<String>,
+    /// All hosts of a site that have no mode of their own
+    #[arg(long)]
+    site: Option<String>,
+    /// On all hosts: what a `deny` forbids, or every connection to the software that an `allow` names in `to`
+    #[arg(long)]
+    policy: Option<String>,
+}
+
+impl Subject {
+    /// As the API takes it.
+    fn text(self) -> String {
+        let given = [("host", self.host), ("site", self.site), ("policy", self.policy)];
+        given.into_iter().find_map(|(kind, name)| Some(format!("{kind}/{}", name?))).unwrap_or_default()
+    }
+}
+
+pub async fn run(file: File, global: &Global) -> anyhow::Result<ExitCode> {
+    let telemetry = super::logs(global, LevelFilter::INFO, "selvedge-agent")?;
+    let result = agent::run(Config::load(&file.config)?, connector::signals()?).await;
+    telemetry.stop().await;
+    result?;
+    Ok(ExitCode::SUCCESS)
+}
+
+pub async fn other(command: Command, global: &Global) -> anyhow::Result<ExitCode> {
+    match command {
+        Command::Run(file) => return run(file, global).await,
+        Command::Enrol(args) => return connector::enrol(args, EnrolKind::Agent).await,
+        Command::Check(file) => {
+            Config::load(&file.config)?;
+            output::line("the configuration is valid")?;
+        }
+        Command::Restore(file) => {
+            agent::restore(&Config::load(&file.config)?)?;
+            output::line("all connections pass until the agent starts again")?;
+        }
+        Command::Standby(file) => agent::standby(Config::load(&file.config)?)?,
+        Command::List { json } => list(&super::client(global)?.read("/api/v1/agents", &[]).await?, json)?,
+        Command::Mode { mode, subject, confirm_within, json } => {
+            let (client, within_ms) = (super::client(global)?, confirm_within.as_millis() as u64);
+            let body = json!({ "subject": subject.text(), "mode": mode, "confirm_within_ms": within_ms });
+            let answer = client.change(Method::POST, "/api/v1/agents/mode", &body, Wait::Committed).await?;
+            let code = super::changed(&answer, "mode set", json)?;
+            if !json {
+                let all: Value = client.read("/api/v1/agents", &[]).await?;
+                modes(&all)
+                    .filter(|mode| !mode["until_ms"].is_null())
+                    .try_for_each(|mode| output::line(in_words(mode)))?;
+            }
+            return Ok(code);
+        }
+        Command::Confirm { subject, json } => {
+            let (client, body) = (super::client(global)?, json!({ "subject": subject.text() }));
+            let answer = client.change(Method::POST, "/api/v1/agents/confirm", &body, Wait::Committed).await?;
+            return super::changed(&answer, "confirmed", json);
+        }
+    }
+    Ok(ExitCode::SUCCESS)
+}
+
+fn list(answer: &Value, json: bool) -> anyhow::Result<()> {
+    if json {
+        return output::json(answer);
+    }
+    let row = |agent: &Value| {
+        let text = |name: &str| output::cell(agent.get(name));
+        let state = ["revoked", "held", "up"].into_iter().find(|name| agent[name] == true).unwrap_or("offline");
+        let overhead = &agent["overhead"];
+        let cost = overhead["cpu_pct"].as_f64().zip(overhead["memory_bytes"].as_u64()).map(|(cpu, bytes)| {
+            format!("{cpu:.1} % CPU, {} MiB, {} us per connection", bytes >> 20, overhead["decision_us"])
+        });
+        vec![
+            text("id"),
+            text("name"),
+            text("site"),
+            state.to_owned(),
+            text("mode"),
+            cost.unwrap_or_default(),
+            text("modified"),
+        ]
+    };
+    let headers = ["id", "name", "site", "state", "mode", "overhead", "modified programs"];
+    output::table(&headers, answer["agents"].as_array().into_iter().flatten().map(row))?;
+    modes(answer).try_for_each(|mode| output::line(in_words(mode)))
+}
+
+fn modes(answer: &Value) -> impl Iterator<Item = &Value> {
+    answer["modes"].as_array().into_iter().flatten()
+}
+
+fn in_words(mode: &Value) -> String {
+    let (subject, now) = (output::cell(mode.get("subject")).replacen('/', " ", 1), output::cell(mode.get("mode")));
+    output::clean(&match mode["until_ms"].as_u64().map(|ms| output::moment(ms / 1_000 * 1_000)) {
+        Some(at) if mode["rolled_back"] == true => {
+            format!("{subject}: rolled back to {now} at {at}, for lack of a confirmation")
+        }
+        Some(at) => format!("{subject}: {now}; rolls back at {at} unless you run `selvedge agent confirm --{subject}`"),
+        None => format!("{subject}: {now}"),
+    })
+}

@@ -1,0 +1,145 @@
+//! Keeps the host filtered: the queue is served, and the firewall rules and open connections match the agent's rules.
+
+use std::io;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use selvedge_domain::agent::{AlertKind, Judge, Rules};
+use tracing::{error, info, warn};
+
+use super::config::OnFailure;
+use super::guard::{Current, Guard};
+use super::queue::Queue;
+use super::sweep::{Record, sweep};
+use super::{Config, Error, firewall, now_ms};
+
+/// Threads that decide. Most wait: they are there so that hashing a large program delays no other.
+const THREADS: usize = 8;
+/// How long to wait for the standby of an earlier run to give up the queue.
+const QUEUE_TIMEOUT: Duration = Duration::from_secs(5);
+/// How often to look for new addresses and containers, and for firewall rules that were removed.
+const CHECK_INTERVAL: Duration = Duration::from_secs(10);
+/// How often open connections are recorded.
+const SWEEP_INTERVAL: Duration = Duration::from_secs(3_600);
+
+pub(super) struct Filter {
+    pub(super) guard: Arc<Guard>,
+    queue: Arc<Queue>,
+    /// Whether the firewall rules have `bypass`, and how they are listed.
+    installed: Option<(bool, Vec<String>)>,
+    checked: Instant,
+    swept: Option<Instant>,
+    /// Connections that were decided just before a change may have been half open during its sweep.
+    sweeps_again: bool,
+}
+
+impl Filter {
+    /// Begins to filter with these rules; with the default ones, it observes.
+    pub(super) fn start(config: Config, rules: Rules) -> Result<Self, Error> {
+        let own = rules.site.peers.iter().find(|peer| peer.id == rules.agent);
+        let clients =
+            own.into_iter().flat_map(|own| &own.clients).filter_map(|at| rules.site.programs.get(*at as usize));
+        let clients: Vec<_> = clients.cloned().map(Arc::new).collect();
+        let guard = Arc::new(Guard::new(config, Judge::new(rules))?);
+        clients.iter().filter(|program| !program.modified).for_each(|program| guard.note(program, true));
+        let queue = Arc::new(bind()?);
+        for _ in 0..THREADS {
+            let (guard, queue) = (guard.clone(), queue.clone());
+            std::thread::Builder::new().name("decide".to_owned()).spawn(move || {
+                let error = queue.serve(|packet| guard.passes(packet));
+                error!(%error, "cannot read the queue of packets");
+                // The standby takes over.
+                std::process::exit(1);
+            })?;
+        }
+        let mut filter =
+            Self { guard, queue, installed: None, checked: Instant::now(), swept: None, sweeps_again: false };
+        let needs = "this needs `iptables`, and a kernel with NFQUEUE";
+        filter
+            .follow()
+            .map_err(|error| Error::Machine(format!("cannot install the firewall rules ({needs}): {error}")))?;
+        Ok(filter)
+    }
+
+    /// Replaces the rules. If `is_new_policy`, open connections are decided again.
+    pub(super) fn set_rules(&mut self, rules: Rules, is_new_policy: bool) -> io::Result<()> {
+        self.notice_rollback();
+        let before = self.guard.current.swap(Current::new(Arc::new(Judge::new(rules))));
+        let mode = self.guard.current.load().judge.mode(now_ms());
+        if mode != before.judge.mode(now_ms()) {
+            info!(?mode, "the mode has changed");
+        }
+        self.sweeps_again |= is_new_policy;
+        self.follow()?;
+        if is_new_policy && self.swept.is_some() { sweep(&self.guard, Record::Unwanted) } else { Ok(()) }
+    }
+
+    /// Does what is due. To be called every second.
+    pub(super) fn maintain(&mut self) -> io::Result<()> {
+        self.notice_rollback();
+        if self.checked.elapsed() >= CHECK_INTERVAL {
+            self.checked = Instant::now();
+            self.guard.refresh_networks();
+            if self.installed.as_ref().is_some_and(|(_, listing)| firewall::listing().ok().as_ref() != Some(listing)) {
+                self.guard
+                    .alert(AlertKind::RulesRemoved, "somebody has changed the firewall rules; installing them again");
+                (self.installed, self.sweeps_again) = (None, true);
+            }
+        }
+        self.follow()?;
+        // Without rules, it does not know which hosts have an agent.
+        if self.guard.current.load().judge.has_rules() && self.swept.is_none_or(|at| at.elapsed() >= SWEEP_INTERVAL) {
+            self.swept = Some(Instant::now());
+            sweep(&self.guard, Record::All)?;
+        } else if self.sweeps_again {
+            sweep(&self.guard, Record::Closed)?;
+            self.sweeps_again = false;
+        }
+        Ok(())
+    }
+
+    fn notice_rollback(&self) {
+        let (guard, current) = (&self.guard, self.guard.current.load_full());
+        if current.until_ms <= now_ms() {
+            guard.current.store(Current::new(current.judge.clone()));
+            if current.judge.enforced(current.until_ms - 1) != current.judge.enforced(now_ms()) {
+                guard.alert(AlertKind::RolledBack, "the enforcement was not confirmed in time, and has rolled back");
+            }
+        }
+    }
+
+    /// Makes the kernel fail open or closed, as the rules require.
+    fn follow(&mut self) -> io::Result<()> {
+        let (Guard { config, .. }, judge) = (&*self.guard, self.guard.current.load().judge.clone());
+        self.queue.set_fail_open(judge.enforced(now_ms()).is_empty())?;
+        // Only a process can roll back, so the kernel must not hold on to what is not confirmed.
+        let bypass = config.on_failure == OnFailure::Pass || judge.enforced(u64::MAX).is_empty();
+        if self.installed.as_ref().is_none_or(|(installed, _)| *installed != bypass) {
+            firewall::install(&config.essentials, bypass)?;
+            self.installed = Some((bypass, firewall::listing()?));
+        }
+        Ok(())
+    }
+}
+
+/// Logs a failure that the next round may not have.
+pub(super) fn retrying(result: io::Result<()>) {
+    if let Err(error) = result {
+        warn!(%error, "cannot keep the host's firewall rules and connections up to date; retrying");
+    }
+}
+
+/// Takes the queue, as soon as a standby has given it up.
+pub(super) fn bind() -> Result<Queue, Error> {
+    let deadline = Instant::now() + QUEUE_TIMEOUT;
+    loop {
+        match Queue::bind() {
+            Ok(queue) => return Ok(queue),
+            Err(_) if Instant::now() < deadline => std::thread::sleep(Duration::from_millis(10)),
+            Err(error) => {
+                let why = "is another agent running on this host, or does the kernel lack NFQUEUE?";
+                return Err(Error::Machine(format!("cannot open the queue of packets ({error}): {why}")));
+            }
+        }
+    }
+}

@@ -1,0 +1,96 @@
+//! A second process that goes on with the last rules if the agent dies, until a new agent starts.
+
+use std::io::{self, Read as _, Write as _};
+use std::os::unix::process::CommandExt as _;
+use std::process::{Child, Command, Stdio};
+use std::sync::mpsc::{self, RecvTimeoutError};
+use std::time::{Duration, Instant};
+
+use rustix::process::{Signal, getppid, kill_process};
+use selvedge_domain::agent::Judge;
+use tracing::{info, warn};
+
+use super::config::OnFailure;
+use super::filter::{Filter, retrying};
+use super::stored::Stored;
+use super::{Config, Error, TICK, now_ms};
+
+/// An agent that shows no sign of life for this many seconds is killed, because connections are waiting for it.
+const SILENCE_S_MAX: u32 = 10;
+/// How quickly it gives way to a new agent.
+const POLL: Duration = Duration::from_millis(50);
+
+/// The agent's end of its standby.
+pub(super) struct Standby(Child);
+
+impl Standby {
+    pub(super) fn start(config: &Config) -> io::Result<Self> {
+        // This still works after an upgrade has replaced the file.
+        let mut command = Command::new("/proc/self/exe");
+        command.arg0("selvedge").args(["agent", "standby", "--config"]).arg(&config.file);
+        let child = command.process_group(0).stdin(Stdio::piped()).stdout(Stdio::null()).spawn()?;
+        if let Some(pipe) = &child.stdin {
+            rustix::io::ioctl_fionbio(pipe, true)?;
+        }
+        Ok(Self(child))
+    }
+
+    /// Shows a sign of life, and starts another standby if this one has ended.
+    pub(super) fn reassure(&mut self, config: &Config) -> io::Result<()> {
+        if self.0.try_wait()?.is_some() {
+            *self = Self::start(config)?;
+        }
+        self.0.stdin.as_mut().map_or(Ok(()), |pipe| pipe.write_all(b"."))
+    }
+
+    pub(super) fn dismiss(&mut self) -> io::Result<()> {
+        self.0.kill()?;
+        self.0.wait().map(drop)
+    }
+}
+
+/// Runs the standby of the agent that started this process. Blocks.
+///
+/// **Errors** if it cannot take over.
+pub fn standby(config: Config) -> Result<(), Error> {
+    let (stored, agent) = (Stored::new(&config.state), getppid());
+    let Some(agent) = agent.filter(|pid| stored.pid() == Some(pid.as_raw_nonzero().get() as u32)) else {
+        return Err(Error::Machine("only `selvedge agent run` can start a standby".to_owned()));
+    };
+    let is_wanted = || stored.pid() == Some(agent.as_raw_nonzero().get() as u32);
+    let (alive, signs) = mpsc::sync_channel(1);
+    std::thread::spawn(move || while io::stdin().read_exact(&mut [0]).is_ok() && alive.send(()).is_ok() {});
+    // Counted rather than timed: if the whole host was frozen, the agent has missed only one.
+    let mut silence_s = 0;
+    loop {
+        match signs.recv_timeout(TICK) {
+            Ok(()) => silence_s = 0,
+            Err(RecvTimeoutError::Timeout) => silence_s += 1,
+            Err(RecvTimeoutError::Disconnected) => break,
+        }
+        if silence_s == SILENCE_S_MAX && getppid() == Some(agent) {
+            warn!("the agent hangs; killing it");
+            kill_process(agent, Signal::KILL).map_err(io::Error::from)?;
+        }
+    }
+    let rules = stored.rules().unwrap_or_default();
+    if config.on_failure == OnFailure::Pass || Judge::new(rules.clone()).enforced(now_ms()).is_empty() {
+        warn!("the agent has died; all connections pass until it starts again");
+        return Ok(());
+    }
+    if !is_wanted() {
+        return Ok(());
+    }
+    let mut filter = Filter::start(config, rules)?;
+    warn!("the agent has died; enforcing its last rules until it starts again");
+    let mut maintained = Instant::now();
+    while is_wanted() {
+        std::thread::sleep(POLL);
+        if maintained.elapsed() >= TICK {
+            maintained = Instant::now();
+            retrying(filter.maintain());
+        }
+    }
+    info!("giving way");
+    Ok(stored.save_unsent(&filter.guard.flows.lock().take(now_ms(), true))?)
+}

@@ -1,0 +1,33 @@
+//! Which program on a host may talk to which: identities, the rules of agents, what they saw, and policies made from that.
+//!
+//! **Invariant:** an address means something only within one site.
+//!
+//! This module does not know how programs are identified or packets are held.
+
+mod flow;
+mod judge;
+mod map;
+mod naming;
+mod program;
+mod rules;
+mod suggest;
+#[cfg(test)]
+mod tests;
+
+pub use flow::{Alert, AlertKind, Flow, Party, Protocol, Report, Side, Verdict};
+pub use judge::{Decision, End, Judge};
+pub use map::{Edge, Node, NodeKind, map};
+pub use program::{Identities, PUBLIC, Program};
+pub use rules::{Peer, PeerListener, Rules, SiteRules};
+pub use suggest::{Proposal, suggest};
+
+/// Largest encoded inventory of a host.
+pub const INVENTORY_BYTES_MAX: usize = 192 * 1024;
+/// Largest encoded rules of an agent: a control message has at most 4 MiB.
+pub const RULES_BYTES_MAX: usize = 4_000_000;
+/// Most flows and alerts that one agent has recorded in a minute.
+pub const RECORDS_PER_MINUTE_MAX: usize = 4_000;
+/// How long a new enforcement lasts without a confirmation, by default.
+pub const TRIAL_MS: u64 = 300_000;
+/// The same at most.
+pub const TRIAL_MS_MAX: u64 = 24 * 3_600_000;

@@ -1,0 +1,168 @@
+use std::sync::Arc;
+
+use super::*;
+use crate::command::{ApplyPut, Body, RejectedCode};
+use crate::decide::tests::{World, apply};
+use crate::id::Id;
+use crate::policy::{PolicyIndex, compile, expand};
+use crate::rows::{Enforcement, Mode, Site, Transport};
+use crate::spec::Object;
+
+const FILES: &str = "
+{kind: Site, name: dc}
+{kind: Software, name: billing, packages: [billing], hosts: ['app-*']}
+{kind: Software, name: db, paths: [/usr/bin/db]}
+{kind: Software, name: internet, addresses: [public]}
+{kind: Policy, name: billing-db, allow: {software: [billing], to: [db], tcp: [5432, 6000-6009]}}
+{kind: Policy, name: billing-out, allow: {software: [billing], to: [internet], tcp: [443]}}
+{kind: Policy, name: everybody, cedar: 'permit(principal, action, resource) when { context.observed.port > 0 };'}";
+const APP: Id = Id::new(9, 1);
+const DB: Id = Id::new(9, 2);
+
+fn objects(lines: &str) -> Result<Body, String> {
+    let parsed = crate::document::parse("f", &lines.trim().replace('\n', "\n---\n"), &|_, _| Err(String::new()));
+    let put = |(_, mut object): (_, Object)| {
+        let Object::Policy(policy) = &mut object else { return Ok(ApplyPut::new(object, None)) };
+        let compiled = expand(policy).and_then(|()| compile(policy)).map_err(|error| error.to_string())?;
+        Ok(ApplyPut::new(object, Some(compiled)))
+    };
+    Ok(apply(parsed.map_err(|wrong| wrong.1)?.into_iter().map(put).collect::<Result<_, String>>()?))
+}
+
+fn world(more: &str) -> World {
+    let mut world = World::new();
+    world.done(world.owner(), objects(&format!("{FILES}\n{more}")).unwrap());
+    world
+}
+
+fn program(name: &str) -> Program {
+    Program {
+        path: format!("/usr/bin/{name}"),
+        package: name.to_owned(),
+        user: "root".to_owned(),
+        ..Program::default()
+    }
+}
+
+/// The rules of `app-1` at 10.0.0.1 and `db-1` at 10.0.0.2, of which these enforce.
+fn rules(world: &World, enforcing: &[Id]) -> SiteRules {
+    let mut site = SiteRules::compile(&world.state, world.state.rows::<Site>().next().unwrap().id(), |_| true);
+    let peer = |id, name: &str, address: &str| Peer {
+        id,
+        name: name.into(),
+        up: true,
+        addresses: vec![address.into()],
+        ..Peer::default()
+    };
+    site.programs = vec![program("db"), program("billing")];
+    let listeners = [5_432, 6_005, 7_000].map(|port| PeerListener { port, ..PeerListener::default() }).into();
+    site.peers = vec![peer(APP, "app-1", "10.0.0.1"), Peer { listeners, ..peer(DB, "db-1", "10.0.0.2") }];
+    site.modes = enforcing
+        .iter()
+        .map(|id| Enforcement { id: Some(*id), mode: Mode::Enforce as i32, ..Default::default() })
+        .collect();
+    site
+}
+
+fn verdict(site: &SiteRules, agent: Id, from: End, to: End, port: u16) -> Verdict {
+    Judge::new(Rules { agent, site: site.clone(), ..Rules::default() })
+        .decide(&from, &to, Transport::Tcp, port, 5)
+        .verdict
+}
+
+fn local(program: Program) -> End {
+    End::Local(Some(Arc::new(program)))
+}
+
+fn remote(address: &str) -> End {
+    End::Remote(address.parse().unwrap())
+}
+
+#[test]
+fn a_client_is_judged_by_its_program_and_the_listener_of_the_other_host() {
+    let site = rules(&world(""), &[APP]);
+    let billing = || program("billing");
+    for (from, to, port, expected) in [
+        (billing(), "10.0.0.2", 5_432, Verdict::Allowed),
+        (billing(), "10.0.0.2", 6_005, Verdict::Allowed),
+        (billing(), "10.0.0.2", 6_006, Verdict::Denied),
+        (billing(), "10.0.0.2", 7_000, Verdict::Denied),
+        (billing(), "192.0.2.1", 443, Verdict::Allowed),
+        (billing(), "10.0.0.3", 443, Verdict::Denied),
+        (program("curl"), "10.0.0.2", 5_432, Verdict::Denied),
+        (Program { modified: true, ..billing() }, "10.0.0.2", 5_432, Verdict::Denied),
+        (Program { container: "a".into(), ..billing() }, "10.0.0.2", 5_432, Verdict::Denied),
+    ] {
+        assert_eq!(verdict(&site, APP, local(from.clone()), remote(to), port), expected, "{from:?} {to}:{port}");
+    }
+}
+
+#[test]
+fn a_server_admits_a_host_that_enforces_or_whose_permitted_program_has_been_seen() {
+    let world = world("");
+    let at_db = |site: &SiteRules| verdict(site, DB, remote("10.0.0.1"), local(program("db")), 5_432);
+    let (mut alone, mut both) = (rules(&world, &[DB]), rules(&world, &[DB, APP]));
+    assert_eq!((at_db(&alone), at_db(&both)), (Verdict::Denied, Verdict::Allowed));
+    (alone.peers[0].clients, both.peers[0].up) = (vec![1], false);
+    assert_eq!((at_db(&alone), at_db(&both)), (Verdict::Allowed, Verdict::Denied));
+    // Whatever its agent claims, `billing` exists only on some hosts.
+    (both.peers[0].up, both.peers[0].clients, both.peers[0].name) = (true, vec![1], "other".into());
+    assert_eq!(at_db(&both), Verdict::Denied);
+}
+
+#[test]
+fn an_address_that_two_hosts_claim_must_be_permitted_for_both() {
+    let mut site = rules(&world(""), &[APP]);
+    site.peers.push(Peer { id: Id::new(9, 3), name: "other".into(), listeners: Vec::new(), ..site.peers[1].clone() });
+    let to_db = |site: &SiteRules| verdict(site, APP, local(program("billing")), remote("10.0.0.2"), 5_432);
+    assert_eq!(to_db(&site), Verdict::Denied);
+    site.peers[2].up = false;
+    assert_eq!(to_db(&site), Verdict::Allowed);
+}
+
+#[test]
+fn policies_for_sessions_and_for_agents_do_not_apply_to_each_other() {
+    let mut world = world("{kind: Policy, name: nobody, deny: {when: {country: [KP]}}}");
+    assert_eq!((PolicyIndex::build(&world.state).len(), rules(&world, &[]).policies.len()), (2, 2));
+    for (policy, why) in [
+        ("allow: {software: [billing], segments: [crm]}", "has only `software`, `to`"),
+        ("allow: {to: [db]}", "`allow` needs `software`"),
+        ("allow: {software: [db], tcp: [0]}", "not a valid port"),
+        ("allow: {groups: [a], tcp: [80]}", "go with `software`"),
+        ("cedar: 'forbid(principal in Software::\"db\", action, resource);'", "must say `action == "),
+    ] {
+        let error = objects(&format!("{{kind: Policy, name: p, {policy}}}")).unwrap_err();
+        assert!(error.contains(why), "{error}");
+    }
+    let deletes = vec![crate::spec::Key { kind: crate::spec::Kind::Software, name: "db".into() }.into()];
+    let delete = Body::Apply(crate::command::Apply { deletes, ..Default::default() });
+    assert_eq!(world.refused(world.owner(), delete), RejectedCode::InUse);
+}
+
+#[test]
+fn only_what_is_new_is_suggested_and_what_is_rare_or_modified_permits_nothing() {
+    let world = world("");
+    let flow = |program, count| Flow {
+        site: "dc".into(),
+        side: Side::Client,
+        from: Party { host: "app-1".into(), program: Some(program), ..Party::default() },
+        to: Party { host: "db-1".into(), program: Some(self::program("db")), ..Party::default() },
+        port: 5_432,
+        transport: Protocol::Tcp,
+        verdict: Verdict::Observed,
+        simulated: None,
+        policies: Vec::new(),
+        established: false,
+        count,
+        since_ms: 0,
+    };
+    let modified = Program { modified: true, ..program("billing") };
+    let flows = [flow(program("billing"), 9), flow(program("reports"), 9), flow(program("psql"), 1), flow(modified, 9)];
+    let Proposal { software, policies, left_out } = suggest(&world.state, &flows);
+    assert_eq!(software.iter().map(|it| &it.name).collect::<Vec<_>>(), ["psql", "reports"]);
+    let policies: Vec<_> = policies.iter().map(|it| (it.name.as_str(), it.simulate)).collect();
+    assert_eq!(policies, [("reports-to-db", false), ("rare-psql-to-db", true)]);
+    assert_eq!(left_out, ["`/usr/bin/billing` differs from what its package installed"]);
+    let permitted: Vec<_> = map(&world.state, &flows).into_iter().filter(|edge| edge.permitted).collect();
+    assert_eq!((permitted.len(), &*permitted[0].from.name), (1, "billing"));
+}
