@@ -166,7 +166,8 @@ fn programs_are_observed_simulated_and_then_allowed_or_denied_by_what_they_are()
     assert!(
         sh(&format!("sha256sum {CLIENT}")).starts_with(flow["from"]["program"]["sha256"].as_str().expect("a hash"))
     );
-    assert!(site.world.apply(&suggested).status.success(), "{suggested}");
+    let applied = site.world.apply(&suggested);
+    assert!(applied.status.success() && !said(&applied).contains("warning"), "{suggested}{}", said(&applied));
     assert!(site.passes("old", "curl -sS 10.0.1.20"));
     site.record("flow.passed", &[("/from/address", "10.0.1.99"), ("/to/program/unit", "nginx.service")]);
     assert!(site.world.ok(&["flows", "--unpermitted"]).contains("10.0.1.99 (unmanaged)"));
@@ -365,8 +366,14 @@ fn containers_and_datagrams_are_separated_too() {
     wait("the published port", || site.passes("web", &format!("{CLIENT} 10.0.1.10 8080")));
     assert!(!site.passes("old", &format!("{CLIENT} 10.0.1.10 8080")));
 
-    // Each of these is a container that has just started.
-    let boxed = |script: String| site.hosts.command("box3", &client).args(["sh", "-c", &script]).output().expect("sh");
+    // Each of these is a container that has just started, with a user namespace.
+    let boxed = |script: String| {
+        site.hosts
+            .command("box3", &client)
+            .args(["unshare", "--map-root-user", "sh", "-c", &script])
+            .output()
+            .expect("sh")
+    };
     for to in ["172.17.0.2 80", "10.0.1.20 80"] {
         wait("the container", || boxed(format!("timeout 2 {CLIENT} {to}")).status.success());
         assert!(said(&boxed(format!("timeout 5 /mnt/copy {to}"))).contains("connection abort"), "{to}");

@@ -6,6 +6,7 @@ use std::io;
 use std::os::fd::{AsRawFd as _, OwnedFd};
 use std::os::unix::fs::{FileExt as _, MetadataExt as _};
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 
 use aws_lc_rs::digest;
 use md5::Digest as _;
@@ -60,23 +61,24 @@ pub(super) struct Hashes {
     pub(super) md5: String,
 }
 
+/// Hashes each file once, however many threads ask for it.
 #[derive(Default)]
-pub(super) struct Hasher(Mutex<HashMap<Stamp, Hashes>>);
+pub(super) struct Hasher(Mutex<HashMap<Stamp, Arc<Mutex<Option<Hashes>>>>>);
 
 impl Hasher {
     pub(super) fn of(&self, file: &File) -> Option<Hashes> {
-        let before = stamp(file)?;
-        if let Some(known) = self.0.lock().get(&before) {
-            return Some(known.clone());
-        }
         let size = file.metadata().ok().map(|it| it.size()).filter(|size| *size <= HASHED_BYTES_MAX)?;
-        let hashes = hashes(file, size).ok()?;
-        let mut known = self.0.lock();
+        let (stamp, mut known) = (stamp(file)?, self.0.lock());
         if known.len() > KNOWN_MAX {
             known.clear();
         }
-        known.insert(before, hashes.clone());
-        Some(hashes)
+        let slot = known.entry(stamp).or_default().clone();
+        drop(known);
+        let mut slot = slot.lock();
+        if slot.is_none() {
+            *slot = hashes(file, size).ok();
+        }
+        slot.clone()
     }
 }
 

@@ -1,6 +1,7 @@
 //! Keeps the host filtered: the queue is served, and the firewall rules and open connections match the agent's rules.
 
 use std::io;
+use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -14,11 +15,13 @@ use super::sweep::{Record, sweep};
 use super::{Config, Error, firewall, now_ms};
 
 /// Threads that decide. Most wait: they are there so that hashing a large program delays no other.
-const THREADS: usize = 8;
+pub(super) const THREADS: usize = 8;
 /// How long to wait for the standby of an earlier run to give up the queue.
 const QUEUE_TIMEOUT: Duration = Duration::from_secs(5);
 /// How often to look for new addresses and containers, and for firewall rules that were removed.
 const CHECK_INTERVAL: Duration = Duration::from_secs(10);
+/// Stored rules may be out of date, so open connections wait this long for those of a broker.
+const FIRST_SWEEP: Duration = Duration::from_secs(10);
 /// How often open connections are recorded.
 const SWEEP_INTERVAL: Duration = Duration::from_secs(3_600);
 
@@ -28,7 +31,10 @@ pub(super) struct Filter {
     /// Whether the firewall rules have `bypass`, and how they are listed.
     installed: Option<(bool, Vec<String>)>,
     checked: Instant,
-    swept: Option<Instant>,
+    /// When all open connections are next decided and recorded.
+    sweep_at: Instant,
+    /// False until that has happened once.
+    has_swept: bool,
     /// Connections that were decided just before a change may have been half open during its sweep.
     sweeps_again: bool,
 }
@@ -46,14 +52,22 @@ impl Filter {
         for _ in 0..THREADS {
             let (guard, queue) = (guard.clone(), queue.clone());
             std::thread::Builder::new().name("decide".to_owned()).spawn(move || {
-                let error = queue.serve(|packet| guard.passes(packet));
-                error!(%error, "cannot read the queue of packets");
+                if let Ok(error) = catch_unwind(AssertUnwindSafe(|| queue.serve(|packet| guard.passes(packet)))) {
+                    error!(%error, "cannot read the queue of packets");
+                }
                 // The standby takes over.
                 std::process::exit(1);
             })?;
         }
-        let mut filter =
-            Self { guard, queue, installed: None, checked: Instant::now(), swept: None, sweeps_again: false };
+        let mut filter = Self {
+            guard,
+            queue,
+            installed: None,
+            checked: Instant::now(),
+            sweep_at: Instant::now() + FIRST_SWEEP,
+            has_swept: false,
+            sweeps_again: false,
+        };
         let needs = "this needs `iptables`, and a kernel with NFQUEUE";
         filter
             .follow()
@@ -71,7 +85,10 @@ impl Filter {
         }
         self.sweeps_again |= is_new_policy;
         self.follow()?;
-        if is_new_policy && self.swept.is_some() { sweep(&self.guard, Record::Unwanted) } else { Ok(()) }
+        if !self.has_swept {
+            self.sweep_at = Instant::now();
+        }
+        if is_new_policy && self.has_swept { sweep(&self.guard, Record::Unwanted) } else { Ok(()) }
     }
 
     /// Does what is due. To be called every second.
@@ -88,8 +105,8 @@ impl Filter {
         }
         self.follow()?;
         // Without rules, it does not know which hosts have an agent.
-        if self.guard.current.load().judge.has_rules() && self.swept.is_none_or(|at| at.elapsed() >= SWEEP_INTERVAL) {
-            self.swept = Some(Instant::now());
+        if self.guard.current.load().judge.has_rules() && self.sweep_at <= Instant::now() {
+            (self.sweep_at, self.has_swept) = (Instant::now() + SWEEP_INTERVAL, true);
             sweep(&self.guard, Record::All)?;
         } else if self.sweeps_again {
             sweep(&self.guard, Record::Closed)?;

@@ -4,7 +4,7 @@ use std::collections::{HashMap, HashSet};
 use std::io;
 use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 use std::time::{Duration, Instant};
 
 use arc_swap::ArcSwap;
@@ -45,6 +45,8 @@ pub(super) struct Guard {
     pub(super) sightings: Mutex<Sightings>,
     /// Number of decisions, and the nanoseconds that they took.
     pub(super) decided: [AtomicU64; 2],
+    /// Threads that are deciding now.
+    pub(super) busy: AtomicUsize,
     /// Addresses that a search has found not to be a container's, and when the next search may begin.
     searched: Mutex<(HashSet<IpAddr>, Instant)>,
 }
@@ -75,6 +77,7 @@ impl Guard {
             flows: Mutex::default(),
             sightings: Mutex::default(),
             decided: Default::default(),
+            busy: AtomicUsize::new(0),
             searched: Mutex::new((HashSet::new(), Instant::now())),
             config,
         })
@@ -84,15 +87,19 @@ impl Guard {
     pub(super) fn passes(&self, packet: Option<Packet>) -> bool {
         let Some(packet) = packet else { return self.current.load().judge.enforced(now_ms()).is_empty() };
         let begun = Instant::now();
+        self.busy.fetch_add(1, Ordering::Relaxed);
         let passes = self.examine(packet);
+        self.busy.fetch_sub(1, Ordering::Relaxed);
         self.decided[0].fetch_add(1, Ordering::Relaxed);
         self.decided[1].fetch_add(begun.elapsed().as_nanos() as u64, Ordering::Relaxed);
         passes
     }
 
     fn examine(&self, Packet { way, transport, from, to, uid }: Packet) -> bool {
-        let sender =
-            self.find(from.ip(), matches!(way, Way::Out | Way::Within), |it| it.sockets.sender(transport, from, to));
+        // The sender may have closed its socket, and left another one to be found.
+        let socket =
+            |it: &Network| it.sockets.sender(transport, from, to).filter(|it| uid.is_none_or(|uid| uid == it.uid));
+        let sender = self.find(from.ip(), matches!(way, Way::Out | Way::Within), socket);
         let source = match &sender {
             Some((_, socket)) => {
                 let owner = socket.as_ref().and_then(|socket| self.owners.of(socket));

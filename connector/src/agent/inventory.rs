@@ -10,7 +10,7 @@ use std::time::{Duration, Instant};
 
 use prost::Message as _;
 use selvedge_domain::agent::{INVENTORY_BYTES_MAX, Judge, Program};
-use selvedge_domain::rows::{Inventory, Listener, Overhead, Transport};
+use selvedge_domain::rows::{Inventory, Listener, Overhead, PortRange, Transport};
 
 use super::guard::Guard;
 use super::process::{self, TICK_NS};
@@ -25,6 +25,8 @@ const MODIFIED_MAX: usize = 16;
 const SIGHTED_MAX: usize = 1_024;
 /// How long a port counts as a program's after it has stopped listening, so that a restart needs no new rules.
 const LISTENER_MEMORY: Duration = Duration::from_secs(3_600);
+/// The same for ports in the range that the kernel hands out, which are mostly used once.
+const EPHEMERAL_MEMORY: Duration = Duration::from_secs(60);
 /// How long a program counts as a client, and as modified, after it was last seen.
 const CLIENT_MEMORY: Duration = Duration::from_secs(35 * 86_400);
 const MODIFIED_MEMORY: Duration = Duration::from_secs(86_400);
@@ -107,7 +109,13 @@ impl Stock {
         let addresses =
             guard.networks.load().host.addresses.iter().take(ADDRESSES_MAX).map(IpAddr::to_string).collect();
         let (listeners, clients) = (listeners.collect(), self.clients.0.clone());
-        let mut inventory = Inventory { id: None, addresses, listeners, clients, modified, overhead: None };
+        let range = |&(transport, port): &(Transport, u16)| PortRange {
+            transport: transport as i32,
+            first: port.into(),
+            last: port.into(),
+        };
+        let essentials = guard.config.essentials.iter().map(range).collect();
+        let mut inventory = Inventory { id: None, addresses, listeners, clients, modified, overhead: None, essentials };
         // With room for the ID and the overhead.
         while inventory.encoded_len() + 128 > INVENTORY_BYTES_MAX {
             let _ = inventory.listeners.pop().map(drop).or_else(|| inventory.clients.pop().map(drop));
@@ -136,7 +144,7 @@ impl Stock {
                 .range((*port, *transport, None)..)
                 .next()
                 .is_some_and(|(it, _)| (it.0, it.1) == (*port, *transport));
-            !is_taken && !ephemeral.contains(port) && seen.elapsed() < LISTENER_MEMORY
+            !is_taken && seen.elapsed() < if ephemeral.contains(port) { EPHEMERAL_MEMORY } else { LISTENER_MEMORY }
         });
         // Ports that are gone must not crowd out those in use.
         while self.listeners.len() + found.len() > LISTENERS_MAX {

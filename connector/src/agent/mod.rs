@@ -32,6 +32,7 @@ mod uplink;
 
 use std::io;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::{Duration, SystemTime};
 
 use prost::Message as _;
@@ -135,8 +136,12 @@ pub async fn run(config: Config, signals: Signals) -> Result<(), Error> {
         }
     };
     let reassuring = async {
+        let mut decided = 0;
         loop {
-            if let Err(error) = standby.reassure(&config) {
+            // Every thread may be waiting for a file system that does not answer.
+            let before = std::mem::replace(&mut decided, guard.decided[0].load(Ordering::Relaxed));
+            let is_stuck = before == decided && guard.busy.load(Ordering::Relaxed) == filter::THREADS;
+            if !is_stuck && let Err(error) = standby.reassure(&config) {
                 warn!(%error, "cannot reach the standby");
             }
             sleep(TICK).await;

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fs::File;
 use std::io;
 use std::net::{IpAddr, SocketAddr};
-use std::os::fd::AsFd as _;
+use std::os::fd::{AsFd as _, AsRawFd as _};
 use std::path::Path;
 use std::sync::Arc;
 
@@ -32,13 +32,13 @@ pub(super) struct Networks {
 impl Networks {
     /// Finds the namespaces of all processes, or of those in a cgroup.
     pub(super) fn find(cgroup: Option<&Path>) -> io::Result<Self> {
-        let [own, users] = ["net", "user"].map(|kind| file_id(format!("/proc/self/ns/{kind}")));
+        let own = file_id("/proc/self/ns/net");
         let mut others = BTreeMap::new();
         for pid in process::all(cgroup) {
             let path = format!("/proc/{pid}/ns/net");
             let Some(id) = file_id(&path).filter(|id| Some(*id) != own && !others.contains_key(id)) else { continue };
-            // In a user namespace, anybody can make up a network with any address.
-            if file_id(format!("/proc/{pid}/ns/user")) == users {
+            // In a user namespace of their own, anybody can make up a network with any address.
+            if is_started_by_root(pid) {
                 others.extend(File::open(path).ok().map(|file| (id, file)));
             }
         }
@@ -86,4 +86,14 @@ impl Network {
         };
         Ok(Self { sockets: Sockets::open()?, addresses: nix::ifaddrs::getifaddrs()?.filter_map(address).collect() })
     }
+}
+
+/// Returns true if root has created the user namespace of a process.
+#[allow(unsafe_code)]
+fn is_started_by_root(pid: u32) -> bool {
+    const NS_GET_OWNER_UID: libc::Ioctl = 0xb704;
+    let Ok(users) = File::open(format!("/proc/{pid}/ns/user")) else { return false };
+    let mut owner = libc::uid_t::MAX;
+    // SAFETY: on a namespace, this request writes one user ID.
+    unsafe { libc::ioctl(users.as_raw_fd(), NS_GET_OWNER_UID, &raw mut owner) == 0 && owner == 0 }
 }

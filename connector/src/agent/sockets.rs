@@ -9,7 +9,7 @@ use parking_lot::Mutex;
 use rustix::net::netlink::SOCK_DIAG;
 use selvedge_domain::rows::Transport;
 
-use super::netlink::{ACK, DUMP, Netlink, bytes};
+use super::netlink::{ACK, DUMP, Netlink, bytes, find};
 
 const BY_FAMILY: u16 = 20;
 const DESTROY: u16 = 21;
@@ -33,6 +33,7 @@ pub(super) struct Socket {
     pub(super) inode: u32,
     /// Unique until the host restarts.
     pub(super) cookie: u64,
+    is_ipv6_only: bool,
     state: u8,
     family: u8,
     id: [u8; 48],
@@ -111,7 +112,7 @@ impl Socket {
     /// Returns true if it is bound to this port, and to this address or all.
     pub(super) fn is_at(&self, address: SocketAddr) -> bool {
         let own = self.local.ip();
-        let has_all = own.is_unspecified() && (own.is_ipv6() || address.is_ipv4());
+        let has_all = own.is_unspecified() && if address.is_ipv4() { !self.is_ipv6_only } else { own.is_ipv6() };
         self.local.port() == address.port() && (has_all || own == address.ip())
     }
 }
@@ -145,5 +146,6 @@ fn socket(transport: Transport, body: &[u8]) -> Option<Socket> {
     let number = |at| bytes(body, at).map(u32::from_ne_bytes);
     let cookie = u64::from(number(44)?) | u64::from(number(48)?) << 32;
     let (local, remote, uid, inode) = (end(4, 8)?, end(6, 24)?, number(64)?, number(68)?);
-    Some(Socket { transport, local, remote, uid, inode, cookie, state, family, id: bytes(body, 4)? })
+    let is_ipv6_only = find(body.get(72..)?, 11) == Some(&[1]);
+    Some(Socket { transport, local, remote, uid, inode, cookie, is_ipv6_only, state, family, id: bytes(body, 4)? })
 }

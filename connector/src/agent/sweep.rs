@@ -34,19 +34,16 @@ pub(super) fn sweep(guard: &Guard, record: Record) -> io::Result<()> {
     let networks = guard.networks.load_full();
     let sweep = Sweep { guard, networks: &networks, record };
     let (udp, tcp): (Vec<_>, Vec<_>) = conntrack::all()?.into_iter().partition(|it| it.transport == Transport::Udp);
-    let translated = tcp.iter().filter(|it| it.dialled != it.to).map(|it| ((it.from, it.dialled), it.to)).collect();
+    // By the local and the remote address of a socket at either end.
+    let tracked = tcp.iter().flat_map(|it| [((it.from, it.dialled), it), ((it.to, it.from), it)]).collect();
     for network in std::iter::once(&networks.host).chain(&networks.containers) {
-        sweep.connections(network, &translated)?;
+        sweep.connections(network, &tracked)?;
     }
     udp.iter().try_for_each(|flow| sweep.datagrams(flow))
 }
 
 impl Sweep<'_> {
-    fn connections(
-        &self,
-        network: &Network,
-        translated: &BTreeMap<(SocketAddr, SocketAddr), SocketAddr>,
-    ) -> io::Result<()> {
+    fn connections(&self, network: &Network, tracked: &BTreeMap<(SocketAddr, SocketAddr), &Tracked>) -> io::Result<()> {
         let Self { guard, networks, .. } = self;
         let is_container = !std::ptr::eq(network, &*networks.host);
         let listeners = network.sockets.listeners(Transport::Tcp)?;
@@ -55,16 +52,19 @@ impl Sweep<'_> {
             all.min_by_key(|listener| listener.local.ip().is_unspecified())
         };
         let mut open = network.sockets.connections()?;
-        // What stays within a container never reaches the firewall rules.
-        open.retain(|it| {
-            !is_container || !(it.remote.ip().is_loopback() || network.addresses.contains(&it.remote.ip()))
-        });
+        // Of a container, only what passes through the host has needed a verdict.
+        open.retain(|it| !is_container || tracked.contains_key(&(it.local, it.remote)));
         guard.owners.prepare(open.iter().filter(|it| listener(it).is_none() && guard.owners.caller(it).is_none()));
         let ephemeral = ephemeral_ports();
         for socket in &open {
             let Socket { local, remote, .. } = *socket;
-            // A server that has stopped listening still serves the connections that it has.
-            let is_former = !ephemeral.contains(&local.port()) && ephemeral.contains(&remote.port());
+            let tracked = tracked.get(&(local, remote));
+            // A server that has stopped listening still serves the connections that it has. Connection tracking has the
+            // direction wrong for some that are older than the firewall rules, so the ports count first.
+            let is_former = match [local, remote].map(|end| ephemeral.contains(&end.port())) {
+                [here, there] if here != there => there,
+                _ => tracked.is_some_and(|it| it.from == remote),
+            };
             let is_former = is_former && socket.inode != 0 && guard.owners.caller(socket).is_none();
             let (from, to, address) = match listener(socket).or(is_former.then_some(socket)) {
                 // The client's socket stands for both.
@@ -72,7 +72,7 @@ impl Sweep<'_> {
                 Some(listener) => (End::Remote(remote.ip()), End::Local(Some(guard.listener(listener))), local),
                 None => {
                     let Some(from) = self.source(socket) else { continue };
-                    let address = translated.get(&(local, remote)).copied().unwrap_or(remote);
+                    let address = tracked.filter(|it| it.from == local).map_or(remote, |it| it.to);
                     (from, self.destination(Transport::Tcp, local, address), address)
                 }
             };
@@ -119,6 +119,11 @@ impl Sweep<'_> {
         }
         let connection = self.guard.connection(from, to, transport, address);
         let decision = self.guard.decide(&connection);
+        // The other host's program may have stopped listening, and its own agent knows which one it is.
+        let is_unknown = decision.to.is_managed() && decision.to.address.is_some() && decision.to.program.is_none();
+        if is_unknown && decision.policies.is_empty() {
+            return false;
+        }
         let is_recorded = match decision.verdict {
             Verdict::Denied => true,
             Verdict::WouldDeny => self.record != Record::Closed && transport == Transport::Tcp,

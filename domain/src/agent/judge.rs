@@ -116,7 +116,14 @@ impl Judge {
                 let ask = |source: &[Id]| self.policies.decide(source, &destination, transport, port);
                 let mut talk = ask(&source);
                 if let Some(peer) = peer {
-                    talk = self.best_of(peer, talk, ask, now_ms);
+                    // A simulation shows what would happen if both hosts enforced.
+                    let is_checked = !self.enforces(self.rules.agent, &talk, now_ms)
+                        || self.is_checked_by(peer, &destination, (transport, port), &talk, now_ms);
+                    let candidates = self.candidates(peer, is_checked).into_iter().map(|software| ask(&software));
+                    // The most favourable verdict, and the first of those.
+                    let rank =
+                        |talk: &Talk| (!talk.allowed, !talk.allowed && self.enforces(self.rules.agent, talk, now_ms));
+                    talk = std::iter::once(talk).chain(candidates).min_by_key(rank).expect("there is a first");
                 }
                 let verdict = match (self.enforces(self.rules.agent, &talk, now_ms), talk.allowed) {
                     (false, _) if self.mode(now_ms) == Mode::Observe => Verdict::Observed,
@@ -133,21 +140,36 @@ impl Judge {
         all.into_iter().max_by_key(|decision| decision.verdict).expect("each end stands for at least one party")
     }
 
-    /// The most favourable verdict for any program that a connection from another host may come from.
-    fn best_of(&self, peer: &Peer, unknown: Talk, ask: impl Fn(&[Id]) -> Talk, now_ms: u64) -> Talk {
+    /// Returns true if another host's agent checks the programs that connect to a port of this one.
+    fn is_checked_by(
+        &self,
+        peer: &Peer,
+        software: &[Id],
+        (transport, port): (Transport, u16),
+        talk: &Talk,
+        now_ms: u64,
+    ) -> bool {
+        let (site, port) = (&self.rules.site, u32::from(port));
+        let is_essential =
+            peer.essentials.iter().any(|it| it.transport() == transport && (it.first..=it.last).contains(&port));
+        // An enforced policy protects some software, so the other agent must know that it listens here.
+        let own = site.peers.iter().filter(|it| it.id == self.rules.agent).flat_map(|own| &own.listeners);
+        let mut announced = own.filter(|it| (it.transport(), it.port) == (transport, port));
+        let is_it = |place: u32| site.programs.get(place as usize).is_some_and(|it| self.software_of(it) == software);
+        let enforces = self.mode_of(peer.id, now_ms) == Mode::Enforce
+            || (self.enforces(peer.id, talk, now_ms) && announced.any(|it| is_it(it.program)));
+        peer.up && !is_essential && enforces
+    }
+
+    /// The software that a connection from another host may come from: what has been seen there, or anything that can run there.
+    fn candidates(&self, peer: &Peer, has_anything: bool) -> Vec<Vec<Id>> {
         let site = &self.rules.site;
+        let of = |program| self.identities.of_program(&site.name, &peer.name, program);
+        let (unknown, possible) = (Program::default(), self.identities.possible_on(&site.name, &peer.name));
+        let everything_there = of(&unknown);
+        let with = |id| everything_there.iter().copied().chain([id]).collect();
         let seen = peer.clients.iter().filter_map(|place| site.programs.get(*place as usize));
-        let mut candidates: Vec<_> = seen.map(|one| self.identities.of_program(&site.name, &peer.name, one)).collect();
-        // A simulation shows what would happen if both hosts enforced.
-        let is_checked_there =
-            (peer.up && self.enforces(peer.id, &unknown, now_ms)) || !self.enforces(self.rules.agent, &unknown, now_ms);
-        if is_checked_there {
-            let everything_there = self.identities.of_program(&site.name, &peer.name, &Program::default());
-            let with = |id| everything_there.iter().copied().chain([id]).collect();
-            candidates.extend(self.identities.possible_on(&site.name, &peer.name).into_iter().map(with));
-        }
-        let best = candidates.iter().map(|software| ask(software)).find(|talk| talk.allowed);
-        best.filter(|_| !unknown.allowed).unwrap_or(unknown)
+        seen.map(of).chain(possible.into_iter().filter(|_| has_anything).map(with)).collect()
     }
 
     fn enforces(&self, agent: Id, talk: &Talk, now_ms: u64) -> bool {

@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use super::Program;
 use crate::id::Id;
 use crate::policy::is_about_talk;
-use crate::rows::{self, Agent, Enforcement, Inventory, Mode, Site, Software, Transport};
+use crate::rows::{self, Agent, Enforcement, Inventory, Mode, PortRange, Site, Software, Transport};
 use crate::state::{Shared, State};
 
 /// The rules of one agent.
@@ -75,6 +75,9 @@ pub struct Peer {
     /// Programs that have opened connections.
     #[prost(uint32, repeated, tag = "6")]
     pub clients: Vec<u32>,
+    /// Ports to which its agent lets every connection pass.
+    #[prost(message, repeated, tag = "7")]
+    pub essentials: Vec<PortRange>,
 }
 
 /// A port of a host.
@@ -116,7 +119,8 @@ impl SiteRules {
                 program: place(program),
             };
             let listeners = known.listeners.into_iter().map(listener).collect();
-            peers.push(Peer { id, name: agent.name, up: is_up(id), addresses: known.addresses, listeners, clients });
+            let (name, addresses, essentials) = (agent.name, known.addresses, known.essentials);
+            peers.push(Peer { id, name, up: is_up(id), addresses, listeners, clients, essentials });
         }
         let bare = |row| rows::Policy { source: String::new(), allow: None, deny: None, tests: Vec::new(), ..row };
         let policies: Vec<rows::Policy> = state.rows().filter(is_about_talk).map(bare).collect();

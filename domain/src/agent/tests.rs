@@ -1,12 +1,13 @@
 use std::sync::Arc;
 
 use super::*;
-use crate::command::{ApplyPut, Body, RejectedCode};
+use crate::command::{Apply, ApplyPut, Body, RejectedCode, SetMode};
 use crate::decide::tests::{World, apply};
 use crate::id::Id;
 use crate::policy::{PolicyIndex, compile, expand};
-use crate::rows::{Enforcement, Mode, Site, Transport};
-use crate::spec::Object;
+use crate::rows::{Enforcement, Mode, Policy, PortRange, Site, Transport};
+use crate::spec::{Key, Kind, Object};
+use crate::state::IndexKey;
 
 const FILES: &str = "
 {kind: Site, name: dc}
@@ -33,6 +34,14 @@ fn world(more: &str) -> World {
     let mut world = World::new();
     world.done(world.owner(), objects(&format!("{FILES}\n{more}")).unwrap());
     world
+}
+
+fn policy(world: &World, name: &str) -> Id {
+    world.state.find::<Policy>(IndexKey::name(name)).unwrap().id()
+}
+
+fn delete(kind: Kind, name: &str) -> Body {
+    Body::Apply(Apply { deletes: vec![Key { kind, name: name.to_owned() }.into()], ..Apply::default() })
 }
 
 fn program(name: &str) -> Program {
@@ -111,6 +120,30 @@ fn a_server_admits_a_host_that_enforces_or_whose_permitted_program_has_been_seen
 }
 
 #[test]
+fn a_server_does_not_rely_on_a_client_that_lets_the_port_pass() {
+    let world = world("");
+    let at_db = |site: &SiteRules, port| verdict(site, DB, remote("10.0.0.1"), local(program("db")), port);
+    let mut site = rules(&world, &[DB, APP]);
+    site.peers[0].essentials = vec![PortRange { transport: 0, first: 5_432, last: 5_432 }];
+    assert_eq!((at_db(&site, 5_432), at_db(&site, 6_005)), (Verdict::Denied, Verdict::Allowed));
+    // The other host observes, and does not know yet that the protected software has port 6006.
+    let site = rules(&world, &[policy(&world, "billing-db")]);
+    assert_eq!((at_db(&site, 6_006), at_db(&site, 6_005)), (Verdict::Denied, Verdict::Allowed));
+}
+
+#[test]
+fn an_enforced_forbid_spares_its_exception_and_cannot_be_deleted() {
+    let cedar = r#"forbid(principal, action == Action::"talk", resource in Software::"db") unless { principal in Software::"billing" };"#;
+    let mut world = world(&format!("{{kind: Policy, name: only, cedar: '{cedar}'}}"));
+    let target = policy(&world, "only");
+    let at_db = |from| verdict(&rules(&world, &[target]), DB, remote(from), local(program("db")), 7_000);
+    assert_eq!((at_db("10.0.0.1"), at_db("10.0.0.9")), (Verdict::Observed, Verdict::Denied));
+
+    world.done(world.owner(), Body::SetMode(SetMode { target, mode: Mode::Enforce as i32, trial_ms: TRIAL_MS }));
+    assert_eq!(world.refused(world.owner(), delete(Kind::Policy, "only")), RejectedCode::InUse);
+}
+
+#[test]
 fn an_address_that_two_hosts_claim_must_be_permitted_for_both() {
     let mut site = rules(&world(""), &[APP]);
     site.peers.push(Peer { id: Id::new(9, 3), name: "other".into(), listeners: Vec::new(), ..site.peers[1].clone() });
@@ -134,9 +167,7 @@ fn policies_for_sessions_and_for_agents_do_not_apply_to_each_other() {
         let error = objects(&format!("{{kind: Policy, name: p, {policy}}}")).unwrap_err();
         assert!(error.contains(why), "{error}");
     }
-    let deletes = vec![crate::spec::Key { kind: crate::spec::Kind::Software, name: "db".into() }.into()];
-    let delete = Body::Apply(crate::command::Apply { deletes, ..Default::default() });
-    assert_eq!(world.refused(world.owner(), delete), RejectedCode::InUse);
+    assert_eq!(world.refused(world.owner(), delete(Kind::Software, "db")), RejectedCode::InUse);
 }
 
 #[test]

@@ -5,12 +5,13 @@ use prost::Message as _;
 use crate::agent::{INVENTORY_BYTES_MAX, PUBLIC, TRIAL_MS_MAX};
 use crate::command::{ConfirmMode, Rejected, RejectedCode, SetMode};
 use crate::event::Event;
+use crate::id::Id;
 use crate::limits::Limit;
 use crate::permission::Permission;
 use crate::policy::is_about_talk;
 use crate::rows::{Agent, Enforcement, Inventory, Mode, Policy, Site, Software};
 use crate::spec;
-use crate::state::IndexKey;
+use crate::state::{IndexKey, Table};
 
 use super::apply::put_row;
 use super::{Draft, invalid, not_found, site};
@@ -128,6 +129,19 @@ pub(super) fn confirm_mode(draft: &mut Draft, confirm: &ConfirmMode) -> Result<(
         Some(row) if row.mode() == Mode::Enforce => Ok(()),
         _ => conflict("no enforcement is waiting for a confirmation"),
     }
+}
+
+/// Deletes the mode of an object that is being deleted. Rejects that for an enforced policy: if it came back, it would
+/// protect nothing.
+pub(super) fn delete_mode(draft: &mut Draft, id: Id, key: &spec::Key) -> Result<(), Rejected> {
+    let Some(row) = draft.state.by_id::<Enforcement>(id) else { return Ok(()) };
+    if key.kind == spec::Kind::Policy && row.at(draft.now_ms()) == Mode::Enforce {
+        let name = &key.name;
+        let message = format!("policy `{name}` is enforced: run `selvedge agent mode inherit --policy {name}` first");
+        return Err(Rejected::new(RejectedCode::InUse, message));
+    }
+    draft.delete_quiet(Table::Enforcement, id.key().to_vec());
+    Ok(())
 }
 
 #[cfg(test)]

@@ -128,9 +128,7 @@ fn delete(draft: &mut Draft, key: &spec::Key) -> Result<(), Rejected> {
     if key.kind == Kind::Site {
         site::check_has_no_end(draft.state, id, &key.name)?;
     }
-    if draft.state.by_id::<rows::Enforcement>(id).is_some() {
-        draft.delete_quiet(Table::Enforcement, id.key().to_vec());
-    }
+    agent::delete_mode(draft, id, key)?;
     draft.emit(Event::Deleted(Deleted { table: table_of(key.kind) as u32, id: Some(id), name: key.name.clone() }));
     Ok(())
 }

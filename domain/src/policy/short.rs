@@ -13,7 +13,7 @@ use crate::spec::{Action, Conditions, Hours, Rule};
 ///
 /// **Errors** say what is wrong, for the author of the policy.
 pub(super) fn cedar(rule: &Rule, allows: bool) -> Result<String, String> {
-    if rule.action() == Action::Talk || !rule.software.is_empty() || !rule.to.is_empty() {
+    if rule.is_about_talk() {
         return talk(rule, allows);
     }
     if !rule.tcp.is_empty() || !rule.udp.is_empty() {

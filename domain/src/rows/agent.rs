@@ -6,7 +6,7 @@ use utoipa::ToSchema;
 use super::{Row, by_id};
 use crate::agent::Program;
 use crate::id::Id;
-use crate::rows::Transport;
+use crate::rows::{PortRange, Transport};
 use crate::spec;
 use crate::state::{IndexKey, Shared, Table};
 
@@ -73,6 +73,9 @@ pub struct Inventory {
     /// What the agent costs its host.
     #[prost(message, optional, tag = "6")]
     pub overhead: Option<Overhead>,
+    /// Ports to which it lets every connection pass.
+    #[prost(message, repeated, tag = "7")]
+    pub essentials: Vec<PortRange>,
 }
 by_id!(Inventory, Table::Inventory, |_r| Vec::new());
 

@@ -65,6 +65,13 @@ pub struct Rule {
     pub udp: Vec<String>,
 }
 
+impl Rule {
+    /// Returns true if it is for agents.
+    pub fn is_about_talk(&self) -> bool {
+        self.action() == Action::Talk || !self.software.is_empty() || !self.to.is_empty()
+    }
+}
+
 /// What a rule is about.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, ToSchema, prost::Enumeration)]
 #[serde(rename_all = "snake_case")]

@@ -317,7 +317,7 @@ impl Centre {
                 up: true,
                 addresses: vec![address.to_string()],
                 listeners: [(self.services[*service].port, *service), (EXPORTER_PORT, SERVICES)].map(listener).into(),
-                clients: Vec::new(),
+                ..Peer::default()
             });
         }
         site.peers

@@ -72,7 +72,7 @@ pub(super) struct AgentList {
 }
 
 /// Lists agents, and the modes of hosts, sites and policies.
-#[utoipa::path(get, path = "/api/v1/agents", tag = "identity", responses((status = 200, body = AgentList)))]
+#[utoipa::path(get, operation_id = "list_agents", path = "/api/v1/agents", tag = "identity", responses((status = 200, body = AgentList)))]
 pub(super) async fn list(State(context): State<Arc<Context>>, Seen(state): Seen) -> Json<AgentList> {
     Json(listed(&context, &state))
 }
@@ -140,7 +140,7 @@ pub(super) struct Confirmation {
 }
 
 /// Confirms a new enforcement, so that it does not roll back.
-#[utoipa::path(post, path = "/api/v1/agents/confirm", tag = "policy", request_body = Confirmation,
+#[utoipa::path(post, operation_id = "confirm_mode", path = "/api/v1/agents/confirm", tag = "policy", request_body = Confirmation,
     responses((status = 200, body = ChangedInfo), (status = 404, body = Problem), (status = 409, body = Problem)))]
 pub(super) async fn confirm(
     State(context): State<Arc<Context>>,

@@ -20,7 +20,7 @@ use crate::web::input::Input;
 use crate::web::{Context, Problem};
 
 /// Returns the flows that agents have reported to the answering broker.
-#[utoipa::path(post, path = "/api/v1/flows/recorded", tag = "policy", request_body = Since,
+#[utoipa::path(post, operation_id = "recorded_flows", path = "/api/v1/flows/recorded", tag = "policy", request_body = Since,
     responses((status = 200, body = RecordedFlows)))]
 pub(super) async fn recorded(
     State(context): State<Arc<Context>>,
@@ -42,7 +42,7 @@ pub(in crate::web) struct FlowMap {
 }
 
 /// Lists which programs have connected to which, on all hosts with an agent.
-#[utoipa::path(post, path = "/api/v1/flows", tag = "policy", request_body = Since,
+#[utoipa::path(post, operation_id = "list_flows", path = "/api/v1/flows", tag = "policy", request_body = Since,
     responses((status = 200, body = FlowMap)))]
 pub(super) async fn list(
     State(context): State<Arc<Context>>,

@@ -135,6 +135,13 @@ fn ownerless(state: &State, segment: &Segment) -> Option<String> {
 fn unlimited(object: &Object) -> Option<String> {
     let Object::Policy(policy) = object else { return None };
     let rule = policy.allow.as_ref()?;
+    if rule.is_about_talk() {
+        let name = &policy.name;
+        return rule
+            .to
+            .is_empty()
+            .then(|| format!("policy `{name}` has no `to`, so it permits every program and host"));
+    }
     let what = if rule.action() == Action::Egress { "segment on the internet" } else { "application" };
     (rule.segments.is_empty() && rule.segment_groups.is_empty())
         .then(|| format!("policy `{}` permits every {what}, including future ones", policy.name))

@@ -78,6 +78,8 @@ impl Row {
 
 fn in_words(policy: &Policy) -> String {
     match (&policy.allow, &policy.deny) {
+        (Some(rule), _) if rule.is_about_talk() => talk_in_words(rule, "may"),
+        (_, Some(rule)) if rule.is_about_talk() => talk_in_words(rule, "may not"),
         (Some(rule), _) => rule_in_words(rule, "may use"),
         (_, Some(rule)) => rule_in_words(rule, "may not use"),
         _ => policy.cedar.split_whitespace().collect::<Vec<_>>().join(" "),
@@ -97,6 +99,14 @@ fn rule_in_words(rule: &Rule, may: &str) -> String {
     format!("{who} {may} {what}{conditions}")
 }
 
+fn talk_in_words(rule: &Rule, may: &str) -> String {
+    let or = |names: &[String], all: &str| if names.is_empty() { all.to_owned() } else { words::some_of(names) };
+    let ports: Vec<String> =
+        rule.tcp.iter().cloned().chain(rule.udp.iter().map(|port| format!("{port}/udp"))).collect();
+    let ports = if ports.is_empty() { String::new() } else { format!(" on port {}", words::some_of(&ports)) };
+    format!("{} {may} talk to {}{ports}", or(&rule.software, "Programs"), or(&rule.to, "anything"))
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -107,5 +117,7 @@ mod tests {
             Rule { groups: vec!["sales".into()], segments: vec!["crm".into(), "chat".into()], ..Rule::default() };
         assert_eq!(rule_in_words(&rule, "may use"), "sales may use crm, chat");
         assert_eq!(rule_in_words(&Rule::default(), "may not use"), "Everybody may not use every application");
+        let rule = Rule { software: vec!["billing".into()], udp: vec!["53".into()], ..Rule::default() };
+        assert_eq!(talk_in_words(&rule, "may"), "billing may talk to anything on port 53/udp");
     }
 }
