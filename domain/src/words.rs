@@ -141,6 +141,13 @@ fn change(record: &Value) -> String {
     let text = |name: &str| record[name].as_str().unwrap_or_default();
     let actor = if text("actor_name").is_empty() { text("actor") } else { text("actor_name") };
     let outcome = if text("outcome") == "done" { String::new() } else { format!(": {}", text("outcome")) };
+    let subject = text("target").replacen('/', " ", 1);
+    match (text("action"), record["changes"][0]["new"]["mode"].as_str()) {
+        ("mode.put", Some(mode)) => return format!("{actor} set {subject} to {mode}"),
+        ("mode.put", None) => return format!("{actor} set the mode of {subject}{outcome}"),
+        ("mode.confirm", _) => return format!("{actor} confirmed the enforcement for {subject}{outcome}"),
+        _ => {}
+    }
     let one = |change: &Value| {
         let of = |name: &str| cell(change.get(name));
         let fields: Vec<String> =

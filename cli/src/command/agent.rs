@@ -34,7 +34,7 @@ pub enum Command {
     /// Started by `run`: enforces the last rules if the agent dies
     #[command(hide = true)]
     Standby(File),
-    /// List agents with their modes and overhead
+    /// List agents with their modes, and their overhead as measured within the last ten minutes
     List {
         /// Print JSON
         #[arg(long)]
@@ -81,7 +81,7 @@ pub enum Mode {
     Simulate,
     /// Refuse those
     Enforce,
-    /// No mode of its own: a host follows its site, and a policy each host
+    /// No mode of its own: a host follows its site, a policy each host, and a site observes
     Inherit,
 }
 
@@ -94,7 +94,8 @@ pub struct Subject {
     /// All hosts of a site that have no mode of their own
     #[arg(long)]
     site: Option<String>,
-    /// On all hosts: what a `deny` forbids, or every connection to the software that an `allow` names in `to`
+    /// On all hosts: what a `deny` forbids, or every connection to the software that an `allow` names in `to`. Its mode is
+    /// `enforce` or `inherit`
     #[arg(long)]
     policy: Option<String>,
 }
@@ -130,15 +131,20 @@ pub async fn other(command: Command, global: &Global) -> anyhow::Result<ExitCode
         Command::Standby(file) => agent::standby(Config::load(&file.config)?)?,
         Command::List { json } => list(&super::client(global)?.read("/api/v1/agents", &[]).await?, json)?,
         Command::Mode { mode, subject, confirm_within, json } => {
+            let is_one_end = matches!(mode, Mode::Enforce) && subject.host.is_some();
             let (client, within_ms) = (super::client(global)?, confirm_within.as_millis() as u64);
             let body = json!({ "subject": subject.text(), "mode": mode, "confirm_within_ms": within_ms });
             let answer = client.change(Method::POST, "/api/v1/agents/mode", &body, Wait::Committed).await?;
             let code = super::changed(&answer, "mode set", json)?;
             if !json {
                 let all: Value = client.read("/api/v1/agents", &[]).await?;
-                modes(&all)
-                    .filter(|mode| !mode["until_ms"].is_null())
-                    .try_for_each(|mode| output::line(in_words(mode)))?;
+                let is_shown = |mode: &&Value| mode["subject"] == body["subject"] || !mode["until_ms"].is_null();
+                modes(&all).filter(is_shown).try_for_each(|mode| output::line(in_words(mode)))?;
+                if is_one_end {
+                    super::warn(
+                        "a server cannot tell programs apart on hosts that do not enforce: enforce on its clients too",
+                    );
+                }
             }
             return Ok(code);
         }

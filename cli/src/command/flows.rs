@@ -46,7 +46,7 @@ pub async fn run(args: Flows, global: &Global) -> anyhow::Result<ExitCode> {
     super::suggest::warn_if_incomplete(&answer, args.since);
     let flows = answer["flows"].as_array().cloned().unwrap_or_default();
     if flows.is_empty() {
-        super::warn("no flows; `selvedge agent list` shows which hosts report any");
+        super::warn("no flows match; `selvedge agent list` shows the hosts that report any");
         return Ok(ExitCode::SUCCESS);
     }
     let headers = ["from", "on", "to", "on", "port", "connections", "permitted", "denied", "would deny"];

@@ -172,6 +172,19 @@ fn programs_are_observed_simulated_and_then_allowed_or_denied_by_what_they_are()
     site.record("flow.passed", &[("/from/address", "10.0.1.99"), ("/to/program/unit", "nginx.service")]);
     assert!(site.world.ok(&["flows", "--unpermitted"]).contains("10.0.1.99 (unmanaged)"));
 
+    // The name depends on how PostgreSQL was installed.
+    let rest = suggested.lines().find_map(|line| line.strip_prefix("name: billing-to-postgres")).expect("a policy");
+    for (object, warning) in [
+        (&*format!("kind: Software, name: postgres{rest}, users: [x]"), "no longer matches"),
+        ("kind: Software, name: x, addresses: [10.0.1.10]", "write `hosts: [app]`"),
+        ("kind: Software, name: x, hosts: [ap]", "no agent has that name"),
+        ("kind: Policy, name: x, deny: {software: [billing], tcp: [20-25]}", "no effect on 22/tcp"),
+    ] {
+        std::fs::write("/mnt/draft.yaml", format!("{{{object}}}")).expect("a file");
+        let output = said(&site.world.run(&["apply", "--dry-run", "-f", "/mnt/draft.yaml"]));
+        assert!(output.contains(warning), "{output}");
+    }
+
     // Simulate: everything still passes.
     site.mode("mode simulate --site dc");
     wait("a simulated denial", || {
@@ -182,6 +195,7 @@ fn programs_are_observed_simulated_and_then_allowed_or_denied_by_what_they_are()
 
     site.mode("mode enforce --site dc");
     site.mode("confirm --site dc");
+    assert!(site.world.ok(&["audit", "query", "--kind", "admin.change"]).contains("set site dc to enforce"));
     wait("the client's host to enforce", || site.is_refused("app", "/mnt/copy 10.0.1.20 80"));
     wait("the servers to enforce", || !site.passes("old", &to_web) && !site.passes("old", &to_db));
     site.record("flow.denied", &[("/from/address", "10.0.1.99"), ("/side", "server"), ("/port", "5432")]);

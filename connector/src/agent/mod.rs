@@ -61,9 +61,9 @@ use uplink::Uplink;
 
 /// How often to look for new listeners and to report.
 const TICK: Duration = Duration::from_secs(1);
-/// How often the overhead is measured, and when for the first time. Each measurement is a write to the cluster's log.
-const METER_INTERVAL: Duration = Duration::from_secs(600);
-const METER_FIRST: Duration = Duration::from_secs(5);
+/// When the overhead is measured: soon after the start, which it then includes, and from then on at the last interval. Each
+/// measurement is a write to the cluster's log.
+const METER_INTERVALS_S: [u64; 3] = [5, 30, 600];
 /// How long a stopping agent tries to send its last flows.
 const FLUSH_TIMEOUT: Duration = Duration::from_secs(2);
 
@@ -94,7 +94,9 @@ struct Agent {
     /// The last rules as they were sent, without the hosts.
     rules: Rules,
     stock: Stock,
-    meter: (Meter, Option<Overhead>),
+    meter: Meter,
+    overhead: Option<Overhead>,
+    measurements: usize,
     inventory: watch::Sender<Inventory>,
 }
 
@@ -126,8 +128,9 @@ pub async fn run(config: Config, signals: Signals) -> Result<(), Error> {
     let (inventory, taken) = watch::channel(Inventory::default());
     let mut uplink =
         Uplink { links, guard: guard.clone(), inventory: taken, unsent: stored.take_unsent(), failures: 0 };
-    let (meter, stock) = ((Meter::read(&guard), None), Stock::default());
-    let agent = Agent { filter, stored: stored.clone(), rules, stock, meter, inventory };
+    let (meter, stock) = (Meter::read(&guard), Stock::default());
+    let agent =
+        Agent { filter, stored: stored.clone(), rules, stock, meter, overhead: None, measurements: 0, inventory };
     let agent = tokio::spawn(agent.serve(inbox, signals.drain.clone()));
     let reporting = async {
         loop {
@@ -222,13 +225,11 @@ impl Agent {
     }
 
     fn take_stock(&mut self) -> io::Result<()> {
-        let (earlier, overhead) = &self.meter;
-        if earlier.at.elapsed() >= if overhead.is_some() { METER_INTERVAL } else { METER_FIRST } {
-            let now = Meter::read(&self.filter.guard);
-            let overhead = now.since(earlier);
-            self.meter = (now, Some(overhead));
+        if self.meter.at.elapsed().as_secs() >= METER_INTERVALS_S[self.measurements.min(2)] {
+            let earlier = std::mem::replace(&mut self.meter, Meter::read(&self.filter.guard));
+            (self.overhead, self.measurements) = (Some(self.meter.since(&earlier)), self.measurements + 1);
         }
-        let inventory = Inventory { overhead: self.meter.1, ..self.stock.take(&self.filter.guard)? };
+        let inventory = Inventory { overhead: self.overhead, ..self.stock.take(&self.filter.guard)? };
         if *self.inventory.borrow() != inventory {
             self.inventory.send_replace(inventory);
         }

@@ -204,11 +204,7 @@ impl Judge {
             End::Remote(address) => *address,
         };
         let destination = |peer: &Peer| {
-            let on_port =
-                || peer.listeners.iter().filter(|one| (one.transport(), one.port) == (transport, port.into()));
-            let exact = on_port().find(|one| one.address.parse() == Ok(address));
-            let listener = exact.or_else(|| on_port().find(|one| one.address.is_empty()));
-            let program = listener.and_then(|one| self.rules.site.programs.get(one.program as usize));
+            let program = peer.listener(address, transport, port).and_then(|place| self.rules.site.programs.get(place));
             self.managed(&peer.name, Some(address), program)
         };
         self.peers(address).map(destination).collect()

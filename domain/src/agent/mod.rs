@@ -5,6 +5,7 @@
 //! This module does not know how programs are identified or packets are held.
 
 mod flow;
+mod hindsight;
 mod judge;
 mod map;
 mod naming;
@@ -15,6 +16,7 @@ mod suggest;
 mod tests;
 
 pub use flow::{Alert, AlertKind, Flow, Party, Protocol, Report, Side, Verdict};
+pub use hindsight::complete;
 pub use judge::{Decision, End, Judge};
 pub use map::{Edge, Node, NodeKind, map};
 pub use program::{Identities, PUBLIC, Program};

@@ -1,6 +1,7 @@
 //! What a broker compiles for an agent: all that it needs to decide by itself.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::net::IpAddr;
 
 use super::Program;
 use crate::id::Id;
@@ -135,6 +136,15 @@ impl SiteRules {
             peers,
             programs,
         }
+    }
+}
+
+impl Peer {
+    /// The place in `programs` of what listens on a port.
+    pub(super) fn listener(&self, address: IpAddr, transport: Transport, port: u16) -> Option<usize> {
+        let on_port = || self.listeners.iter().filter(|one| (one.transport(), one.port) == (transport, port.into()));
+        let exact = on_port().find(|one| one.address.parse() == Ok(address));
+        exact.or_else(|| on_port().find(|one| one.address.is_empty())).map(|one| one.program as usize)
     }
 }
 

@@ -79,6 +79,23 @@ fn verdict(site: &SiteRules, agent: Id, from: End, to: End, port: u16) -> Verdic
         .verdict
 }
 
+fn flow(program: Program, count: u64) -> Flow {
+    Flow {
+        site: "dc".into(),
+        side: Side::Client,
+        from: Party { host: "app-1".into(), program: Some(program), ..Party::default() },
+        to: Party { host: "db-1".into(), program: Some(self::program("db")), ..Party::default() },
+        port: 5_432,
+        transport: Protocol::Tcp,
+        verdict: Verdict::Observed,
+        simulated: None,
+        policies: Vec::new(),
+        established: false,
+        count,
+        since_ms: 0,
+    }
+}
+
 fn local(program: Program) -> End {
     End::Local(Some(Arc::new(program)))
 }
@@ -173,20 +190,6 @@ fn policies_for_sessions_and_for_agents_do_not_apply_to_each_other() {
 #[test]
 fn only_what_is_new_is_suggested_and_what_is_rare_or_modified_permits_nothing() {
     let world = world("");
-    let flow = |program, count| Flow {
-        site: "dc".into(),
-        side: Side::Client,
-        from: Party { host: "app-1".into(), program: Some(program), ..Party::default() },
-        to: Party { host: "db-1".into(), program: Some(self::program("db")), ..Party::default() },
-        port: 5_432,
-        transport: Protocol::Tcp,
-        verdict: Verdict::Observed,
-        simulated: None,
-        policies: Vec::new(),
-        established: false,
-        count,
-        since_ms: 0,
-    };
     let modified = Program { modified: true, ..program("billing") };
     let flows = [flow(program("billing"), 9), flow(program("reports"), 9), flow(program("psql"), 1), flow(modified, 9)];
     let Proposal { software, policies, left_out } = suggest(&world.state, &flows);
@@ -196,4 +199,20 @@ fn only_what_is_new_is_suggested_and_what_is_rare_or_modified_permits_nothing() 
     assert_eq!(left_out, ["`/usr/bin/billing` differs from what its package installed"]);
     let permitted: Vec<_> = map(&world.state, &flows).into_iter().filter(|edge| edge.permitted).collect();
     assert_eq!((permitted.len(), &*permitted[0].from.name), (1, "billing"));
+}
+
+#[test]
+fn a_host_that_has_got_an_agent_since_is_not_suggested_by_its_address() {
+    let world = world("");
+    let unmanaged = |address: &str| Party { address: address.parse().ok(), ..Party::default() };
+    let mut flows = [
+        Flow { to: unmanaged("10.0.0.2"), ..flow(program("reports"), 9) },
+        Flow { side: Side::Server, from: unmanaged("10.0.0.1"), ..flow(Program::default(), 9) },
+        Flow { side: Side::Server, from: unmanaged("10.0.0.9"), ..flow(Program::default(), 9) },
+    ];
+    let sources =
+        |flows: &[Flow]| suggest(&world.state, flows).software.into_iter().map(|it| it.name).collect::<Vec<_>>();
+    assert_eq!(sources(&flows), ["10.0.0.1", "10.0.0.2", "10.0.0.9", "reports"]);
+    hindsight::complete_at(&rules(&world, &[]), &mut flows);
+    assert_eq!(sources(&flows), ["10.0.0.9", "reports"]);
 }

@@ -9,7 +9,7 @@ use crate::id::Id;
 use crate::limits::Limit;
 use crate::permission::Permission;
 use crate::policy::is_about_talk;
-use crate::rows::{Agent, Enforcement, Inventory, Mode, Policy, Site, Software};
+use crate::rows::{Agent, Enforcement, Inventory, Mode, Policy, PolicyMode, Site, Software};
 use crate::spec;
 use crate::state::{IndexKey, Table};
 
@@ -93,6 +93,9 @@ pub(super) fn set_mode(draft: &mut Draft, set: &SetMode) -> Result<(), Rejected>
         }
         Some(_) if matches!(mode, Mode::Observe | Mode::Simulate) => {
             return Err(invalid("the mode of a policy is `enforce`, or `inherit` to follow each host"));
+        }
+        Some(policy) if mode == Mode::Enforce && policy.mode() == PolicyMode::Simulate => {
+            return Err(invalid(format!("policy `{}` has `simulate: true`: remove that first", policy.name)));
         }
         None if agent.is_none() && state.by_id::<Site>(id).is_none() => {
             return Err(not_found("agent, site or policy", id));

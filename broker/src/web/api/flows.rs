@@ -6,7 +6,7 @@ use axum::extract::State;
 use axum::http::StatusCode;
 use axum::{Extension, Json};
 use selvedge_domain::State as Applied;
-use selvedge_domain::agent::{Edge, Flow, map};
+use selvedge_domain::agent::{Edge, Flow, complete, map};
 use selvedge_domain::state::Table;
 use serde::Serialize;
 use serde_json::json;
@@ -82,6 +82,7 @@ pub(super) async fn examined<T: Default + Send + 'static>(
                 Err(_) => missing.push(broker),
             }
         }
+        complete(&state, &mut flows);
         (examine(&state, &flows), since_ms, missing)
     });
     task.await.map_err(|error| Refused { status: StatusCode::INTERNAL_SERVER_ERROR, why: error.to_string() })

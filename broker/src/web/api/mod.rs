@@ -28,6 +28,7 @@ mod sealing;
 mod secret_keys;
 mod sessions;
 mod simulate;
+mod software;
 mod surprises;
 mod unresolved;
 pub(super) mod usage;

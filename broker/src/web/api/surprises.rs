@@ -36,6 +36,7 @@ pub(super) fn surprises(before: &State, after: &State, applied: &[&Object], has_
     let unlimited = applied.iter().filter_map(|object| unlimited(object));
     let futile = applied.iter().filter_map(|object| wrong_action(after, object));
     taken
+        .chain(super::software::surprises(before, after, applied))
         .chain(futile)
         .chain(stranded)
         .chain(ownerless)
