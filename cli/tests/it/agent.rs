@@ -303,7 +303,21 @@ fn an_enforcement_rolls_back_without_a_broker_and_outlives_its_agent_once_confir
         let restore = site.world.command(&["agent", "restore", "--config", text(&site.world.path("web.toml"))]);
         let restored = site.hosts.command("web", "web").arg(restore.get_program()).args(restore.get_args()).output();
         assert!(restored.expect("it runs").status.success() && site.passes("old", &to_web));
+        // Stored rules need no broker.
+        sh("ip link set web-1 down");
         site.hosts.start_agent(&mut site.world, "web");
+        assert!(site.passes("app", &to_web) && !site.passes("old", &to_web));
+
+        // Without the standby too, only essential ports are open.
+        let pids = std::fs::read_to_string(site.hosts.cgroup("web").join("cgroup.procs")).expect("the test's cgroup");
+        sh(&format!("kill -KILL {} || true", pids.replace('\n', " ")));
+        site.world.kill("web");
+        assert!(!site.passes("app", &to_web) && site.passes("old", "curl -sS 10.0.1.20:22"));
+        site.hosts.start_agent(&mut site.world, "web");
+
+        site.hosts.start_agent_under(&mut site.world, "app", &["setpriv", "--bounding-set=-bpf,-sys_admin"]);
+        assert!(std::fs::read_to_string(site.world.path("app.log")).expect("a log").contains("cannot use eBPF"));
+        assert!(site.passes("app", &to_web) && site.is_refused("app", copy));
     }
     site.world.stop("web");
     assert!(

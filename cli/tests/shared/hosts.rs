@@ -54,9 +54,14 @@ impl Hosts {
 
     /// Starts a host's agent.
     pub fn start_agent(&self, world: &mut World, name: &str) {
+        self.start_agent_under(world, name, &[]);
+    }
+
+    /// The same, through another command.
+    pub fn start_agent_under(&self, world: &mut World, name: &str, words: &[&str]) {
         let agent = world.command(&["agent", "run", "--config", text(&world.path(&format!("{name}.toml")))]);
         let mut command = self.command(name, name);
-        command.arg(agent.get_program()).args(agent.get_args());
+        command.args(words).arg(agent.get_program()).args(agent.get_args());
         world.keep(name, command);
         let log = world.path(&format!("{name}.log"));
         wait("the agent to start", || std::fs::read_to_string(&log).is_ok_and(|log| log.contains("agent started")));
