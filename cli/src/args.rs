@@ -8,7 +8,7 @@ use selvedge_proto::identity::Pin;
 use crate::api::Read;
 use crate::command::{
     agent, apply, audit, client, cluster, connector, context, discover, events, explain, flows, gateway, health,
-    identity, import, keys, login, policy, receiver, request, revision, revoke, session, suggest,
+    identity, import, keys, login, policy, portal, receiver, request, revision, revoke, session, suggest,
 };
 #[cfg(feature = "broker")]
 use crate::command::{broker, config};
@@ -105,6 +105,9 @@ pub enum Command {
     /// Enrol and run an agent, which separates the programs of a host; list agents and set their modes
     #[command(subcommand)]
     Agent(agent::Command),
+    /// Enrol and run a portal, which presents web applications to browsers; list portals
+    #[command(subcommand)]
+    Portal(portal::Command),
     /// Enrol this machine as a client and connect to applications
     #[command(subcommand)]
     Client(client::Command),
@@ -159,7 +162,7 @@ pub enum Command {
     /// Create or list directories, which push users and groups over SCIM
     #[command(subcommand)]
     Directory(keys::Directory),
-    /// Create, list or revoke enrolment secrets for connectors, gateways, agents, workloads, devices and brokers
+    /// Create, list or revoke enrolment secrets for connectors, gateways, agents, portals, workloads, devices and brokers
     #[command(subcommand)]
     Key(keys::Key),
     /// Create one-time codes that let users enrol a device
@@ -180,7 +183,7 @@ pub enum Command {
     /// List or close live sessions
     #[command(subcommand)]
     Session(session::Command),
-    /// Revoke a device, workload, connector, gateway, agent or broker: void its certificates and cut its sessions
+    /// Revoke a device, workload, connector, gateway, agent, portal or broker: void its certificates and cut its sessions
     Revoke(revoke::Args),
     /// Print a shell completion script
     Completions {

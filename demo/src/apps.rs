@@ -7,6 +7,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use aws_lc_rs::digest::{Context, SHA256};
+use base64::Engine as _;
+use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use parking_lot::Mutex;
 use tokio::io::{AsyncBufReadExt as _, AsyncReadExt as _, AsyncWriteExt as _, BufReader};
 use tokio::net::{TcpListener, TcpStream};
@@ -150,7 +152,10 @@ async fn crm_request(mut socket: TcpStream) -> io::Result<()> {
     let (read, mut write) = socket.split();
     let mut lines = BufReader::new(read.take(LINE_BYTES_MAX)).lines();
     let request = lines.next_line().await?.unwrap_or_default();
-    while lines.next_line().await?.is_some_and(|line| !line.is_empty()) {}
+    let mut greeting = String::new();
+    while let Some(line) = lines.next_line().await?.filter(|line| !line.is_empty()) {
+        greeting.extend(user_in(&line).map(|user| format!("The portal says that you are {user}.\n")));
+    }
     let path = request.strip_prefix("GET ").and_then(|rest| rest.split(' ').next()).unwrap_or_default();
     let wanted = path.strip_prefix("/blob?bytes=").map(str::parse::<u64>);
     match wanted {
@@ -165,7 +170,8 @@ async fn crm_request(mut socket: TcpStream) -> io::Result<()> {
             }
         }
         None if path == "/" => {
-            let body = "This is crm.internal. No inbound port is open here: a connector dialled out.\n";
+            let body =
+                format!("This is crm.internal. No inbound port is open here: a connector dialled out.\n{greeting}");
             let head = format!(
                 "HTTP/1.1 200 OK\r\nconnection: close\r\ncontent-type: text/plain\r\ncontent-length: {}\r\n\r\n{body}",
                 body.len()
@@ -175,6 +181,14 @@ async fn crm_request(mut socket: TcpStream) -> io::Result<()> {
         _ => write.write_all(b"HTTP/1.1 404 Not Found\r\nconnection: close\r\ncontent-length: 0\r\n\r\n").await?,
     }
     write.shutdown().await
+}
+
+/// The user in a portal's identity header. It is only shown; an application that acts on it must check the signature.
+fn user_in(header: &str) -> Option<String> {
+    let (_, token) = header.split_once(':').filter(|(name, _)| name.eq_ignore_ascii_case("x-selvedge-identity"))?;
+    let claims: serde_json::Value =
+        serde_json::from_slice(&URL_SAFE_NO_PAD.decode(token.split('.').nth(1)?).ok()?).ok()?;
+    claims["preferred_username"].as_str().map(str::to_owned)
 }
 
 /// Echoes each line in capitals. `frames WORD` starts a stream of numbered frames that lasts until the connection ends.

@@ -9,10 +9,10 @@ use bytes::Bytes;
 use http::Uri;
 use http_body_util::{BodyExt as _, Empty};
 use hyper::body::Incoming;
-use hyper::header::{COOKIE, HOST, LOCATION, SET_COOKIE};
+use hyper::header::{ACCEPT, COOKIE, HOST, LOCATION, SET_COOKIE};
 use hyper::{Request, Response};
 use hyper_util::rt::TokioIo;
-use rustls::pki_types::ServerName;
+use rustls::pki_types::{CertificateDer, ServerName};
 use selvedge_proto::identity::Pin;
 use selvedge_proto::tls;
 use tokio::io::{AsyncRead, AsyncWrite};
@@ -24,6 +24,8 @@ const ANSWER_LIMIT: Duration = Duration::from_secs(30);
 /// A browser that trusts one cluster.
 pub struct Browser {
     tls: Arc<rustls::ClientConfig>,
+    /// For names below `localhost`.
+    portal_tls: Option<Arc<rustls::ClientConfig>>,
     /// By host and port.
     cookies: BTreeMap<(String, String), String>,
     shown: String,
@@ -33,9 +35,19 @@ impl Browser {
     pub fn new(pin: Pin) -> anyhow::Result<Self> {
         Ok(Self {
             tls: Arc::new(tls::pinned_web_client(pin, &tls::system_time())?),
+            portal_tls: None,
             cookies: BTreeMap::new(),
             shown: String::new(),
         })
+    }
+
+    /// Also trusts a portal's own certificate.
+    pub fn trusting(self, certificate: &CertificateDer<'static>) -> anyhow::Result<Self> {
+        let mut roots = rustls::RootCertStore::empty();
+        roots.add(certificate.clone())?;
+        let builder = rustls::ClientConfig::builder_with_provider(tls::provider().clone());
+        let config = builder.with_safe_default_protocol_versions()?.with_root_certificates(roots).with_no_client_auth();
+        Ok(Self { portal_tls: Some(Arc::new(config)), ..self })
     }
 
     /// The last page.
@@ -78,14 +90,19 @@ impl Browser {
         let cookies: Vec<String> = cookies.map(|((_, name), value)| format!("{name}={value}")).collect();
         let request = Request::get(uri.path_and_query().map_or("/", |path| path.as_str()))
             .header(HOST, &site)
+            .header(ACCEPT, "text/html")
             .header(COOKIE, cookies.join("; "))
             .body(Empty::new())?;
-        let socket = TcpStream::connect(&site).await?;
+        let (address, tls) = match (site.rsplit_once(".localhost:"), &self.portal_tls) {
+            (Some((_, port)), Some(tls)) => (format!("127.0.0.1:{port}"), tls),
+            _ => (site, &self.tls),
+        };
+        let socket = TcpStream::connect(address).await?;
         if uri.scheme_str() != Some("https") {
             return send(socket, request).await;
         }
         let name = ServerName::try_from(uri.host().context("no host")?.to_owned())?;
-        send(tokio_rustls::TlsConnector::from(self.tls.clone()).connect(name, socket).await?, request).await
+        send(tokio_rustls::TlsConnector::from(tls.clone()).connect(name, socket).await?, request).await
     }
 }
 

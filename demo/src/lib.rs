@@ -15,6 +15,7 @@ mod laptop;
 mod life;
 mod link;
 mod namespace;
+mod portal;
 mod ports;
 mod process;
 mod provision;
@@ -41,6 +42,7 @@ use geography::Region;
 use home::Home;
 use hosts::{Hosts, SHOP, STOCK};
 use laptop::{LAPTOP, Laptop};
+use portal::Portal;
 use site::{REPORTS, Site};
 use world::World;
 
@@ -196,6 +198,7 @@ async fn demonstrate(keep: bool) -> anyhow::Result<ExitCode> {
     let laptop = Laptop::start(&world).await;
     let site = Site::start(&mut world).await;
     let hosts = Hosts::start(&mut world).await;
+    let mut portal = Portal::start(&mut world).await?;
     let machines = [
         (LAPTOP, laptop.as_ref().map(|laptop| &laptop.namespace)),
         (REPORTS, site.as_ref().map(|site| &site.workload)),
@@ -204,7 +207,7 @@ async fn demonstrate(keep: bool) -> anyhow::Result<ExitCode> {
     ];
     let status = world.cli.json(&["cluster", "status", "--json"]).await?;
     let leader = status["leader_name"].as_str().unwrap_or(Region::ALL[0].name());
-    say(&show::banner(&world, &listeners, &machines, leader, keep));
+    say(&show::banner(&world, &listeners, &machines, &portal, leader, keep));
     loop {
         tokio::select! {
             () = ended.wait() => break,
@@ -219,6 +222,7 @@ async fn demonstrate(keep: bool) -> anyhow::Result<ExitCode> {
         }
     }
     drop(life);
+    portal.process.kill().await?;
     if let Ok(hosts) = hosts {
         hosts.end().await;
     }

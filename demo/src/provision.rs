@@ -278,13 +278,14 @@ fn policy_files(receiver: SocketAddr, agent: &Path) -> Vec<(&'static str, String
     ]
 }
 
-/// What the demo requires of a device: a file that stands for a security agent.
+/// What the demo requires of a device: a file that stands for a security agent. Browsers at the portal have no device.
 fn posture_file(agent: &Path) -> String {
     let agent = agent.display();
     format!(
         "kind: Posture\nname: protected\nfiles: [{{path: {agent:?}}}]\nhelp: 'bring the security agent back (touch {agent})'\n---\n\
          kind: Policy\nname: people-need-protection\ncedar: |\n  forbid(principal is User, action == Action::\"connect\", resource)\n  \
-         unless {{ context.posture.contains(\"protected\") }};\n"
+         unless {{ context.posture.contains(\"protected\") ||\n    \
+         (context.observed has client_type && context.observed.client_type == \"browser\") }};\n"
     )
 }
 

@@ -7,6 +7,7 @@ use std::path::Path;
 use super::geography::Region;
 use super::hosts::{SHOP, STOCK, STOCK_API};
 use super::laptop::LAPTOP;
+use super::portal::Portal;
 use super::process::Process;
 use super::site::REPORTS;
 use super::world::World;
@@ -37,10 +38,17 @@ pub async fn listeners(world: &mut World) -> anyhow::Result<Vec<Listener>> {
 }
 
 /// Returns the complete banner.
-pub fn banner(world: &World, listeners: &[Listener], machines: &Machines, leader: &str, keep: bool) -> String {
+pub fn banner(
+    world: &World,
+    listeners: &[Listener],
+    machines: &Machines,
+    portal: &Portal,
+    leader: &str,
+    keep: bool,
+) -> String {
     let mut text = String::new();
     // Writing to a string cannot fail.
-    let _ = write(&mut text, world, listeners, machines, leader, keep);
+    let _ = write(&mut text, world, listeners, machines, portal, leader, keep);
     text
 }
 
@@ -49,6 +57,7 @@ fn write(
     world: &World,
     listeners: &[Listener],
     machines: &Machines,
+    portal: &Portal,
     leader: &str,
     keep: bool,
 ) -> std::fmt::Result {
@@ -75,6 +84,7 @@ fn write(
             broker.web
         )?;
     }
+    writeln!(text, "  portal     {}   the crm with only a browser, as `allowed`", portal.url(Portal::START))?;
     writeln!(
         text,
         "  identity   demo         {} signs in all accounts with a click on their name\n  receiver   siem         {} writes to {}",

@@ -296,7 +296,7 @@ impl World {
 }
 
 /// Returns true if `GET /readyz` answers 200.
-async fn ready(ops: SocketAddr) -> bool {
+pub async fn ready(ops: SocketAddr) -> bool {
     use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
     let work = async {
         let mut socket = tokio::net::TcpStream::connect(ops).await?;

@@ -27,7 +27,7 @@ pub struct Envelope {
     /// What happened.
     #[prost(
         oneof = "Event",
-        tags = "16, 17, 18, 19, 20, 21, 22, 23, 24, 25, 26, 27, 28, 29, 30, 31, 32, 33, 34, 35, 36, 37, 38, 39, 40, 41, 42, 43, 44, 45, 46, 47, 48, 49, 50, 51, 52, 53, 54, 55"
+        tags = "16, 17, 18, 19, 20, 21, 22, 23, 24, 25, 26, 27, 28, 29, 30, 31, 32, 33, 34, 35, 36, 37, 38, 39, 40, 41, 42, 43, 44, 45, 46, 47, 48, 49, 50, 51, 52, 53, 54, 55, 56, 57, 58"
     )]
     pub event: Option<Event>,
 }
@@ -162,6 +162,15 @@ pub enum Event {
     /// The mode of a host, a site or a policy.
     #[prost(message, tag = "55")]
     EnforcementPut(rows::Enforcement),
+    /// A portal group.
+    #[prost(message, tag = "56")]
+    PortalGroupPut(rows::PortalGroup),
+    /// A web application.
+    #[prost(message, tag = "57")]
+    WebApplicationPut(rows::WebApplication),
+    /// A portal.
+    #[prost(message, tag = "58")]
+    PortalPut(rows::Portal),
 }
 
 /// An object was deleted.
@@ -277,6 +286,9 @@ impl Event {
             Self::SoftwarePut(_) => "software.put",
             Self::AgentPut(_) => "agent.put",
             Self::EnforcementPut(_) => "enforcement.put",
+            Self::PortalGroupPut(_) => "portal_group.put",
+            Self::WebApplicationPut(_) => "web_application.put",
+            Self::PortalPut(_) => "portal.put",
         }
     }
 }

@@ -96,6 +96,16 @@ pub const ADDRESSES_MAX: usize = 50_000;
 pub const ADDRESSES_PER_PRINCIPAL_MAX: usize = 1_000;
 /// How long a name keeps its address without being asked for, in milliseconds.
 pub const ADDRESS_MS: u64 = 30 * 24 * 3_600_000;
+/// Logins of one user at portals; another one ends the oldest.
+pub const BROWSER_LOGINS_MAX: usize = 32;
+/// Web applications of one portal group.
+pub const WEB_APPLICATIONS_MAX: usize = 1_000;
+/// Characters in the title of a web application.
+pub const TITLE_CHARS_MAX: usize = 64;
+/// Characters in the description of a web application.
+pub const DESCRIPTION_CHARS_MAX: usize = 200;
+/// Other origins that one web application trusts.
+pub const TRUSTED_ORIGINS_MAX: usize = 8;
 /// Requests of one user that can wait for an answer.
 pub const REQUESTS_PER_USER_MAX: usize = 20;
 /// How long a request for access waits for an answer, and an answer is kept after it has ended, in milliseconds.

@@ -4,6 +4,7 @@
 //! unchanged, so field numbers are permanent.
 
 mod directory;
+mod portal;
 mod posture;
 mod receiver;
 mod rule;
@@ -18,6 +19,7 @@ use utoipa::ToSchema;
 use crate::name::Pattern;
 
 pub use directory::{Directory, Enrolling, LOGIN_LIFE_S_DEFAULT, UserAttribute};
+pub use portal::{PortalGroup, WebApplication};
 pub use posture::{Accepted, CLIENT, Posture, RequiredCertificate, RequiredFile};
 pub use receiver::{Filter, Format, Framing, Hec, HecKind, Lss, Protocol, Receiver, Sasl, SecretText};
 pub use rule::{Action, Conditions, Expected, Hours, Rule};
@@ -66,6 +68,12 @@ pub enum Object {
     /// A software identity.
     #[prost(message, boxed, tag = "13")]
     Software(Box<Software>),
+    /// A portal group.
+    #[prost(message, tag = "14")]
+    PortalGroup(PortalGroup),
+    /// A web application.
+    #[prost(message, boxed, tag = "15")]
+    WebApplication(Box<WebApplication>),
 }
 
 impl Object {
@@ -96,6 +104,8 @@ impl Object {
             Self::Site(o) => (Kind::Site, &o.name),
             Self::Workload(o) => (Kind::Workload, &o.name),
             Self::Software(o) => (Kind::Software, &o.name),
+            Self::PortalGroup(o) => (Kind::PortalGroup, &o.name),
+            Self::WebApplication(o) => (Kind::WebApplication, &o.name),
         };
         Key { kind, name: name.clone() }
     }
@@ -111,6 +121,10 @@ impl Object {
             Self::Zone(zone) => fold(&mut zone.name),
             Self::Segment(segment) => segment.hosts.iter_mut().for_each(fold),
             Self::Directory(directory) => directory.domains.iter_mut().for_each(fold),
+            Self::PortalGroup(group) => fold(&mut group.hostname),
+            Self::WebApplication(application) => {
+                [&mut application.hostname, &mut application.host].into_iter().for_each(fold)
+            }
             _ => {}
         }
     }
@@ -148,6 +162,10 @@ pub enum Kind {
     Workload = 12,
     /// A software identity.
     Software = 13,
+    /// A portal group.
+    PortalGroup = 14,
+    /// A web application.
+    WebApplication = 15,
 }
 
 /// Identifies an object.

@@ -102,7 +102,7 @@ pub enum Kind {
     Gateway,
     /// Acts for the processes on a host.
     Agent,
-    /// The browser access of a broker, which acts for users.
+    /// A portal, which acts for users who have only a browser.
     Web,
 }
 

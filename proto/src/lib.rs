@@ -4,6 +4,7 @@
 #![warn(missing_docs)]
 
 pub mod broker_list;
+pub mod browser_grant;
 pub mod codec;
 pub mod frame;
 pub mod grant;
@@ -11,6 +12,7 @@ pub mod hello;
 pub mod http2;
 pub mod https;
 pub mod identity;
+pub mod jwks;
 pub mod places;
 pub mod posture;
 pub mod private_file;
@@ -21,6 +23,9 @@ pub mod tls;
 pub use generated::selvedge::control::v1 as control;
 pub use generated::selvedge::peer::v1 as peer;
 pub use generated::selvedge::relay::v1 as relay;
+
+/// Style sheet of the pages that users see at brokers and portals.
+pub const PAGE_STYLE: &str = include_str!("page.css");
 
 /// Generated from `proto/*.proto`: `control` (streams of clients and connectors), `relay` (calls between the edges of
 /// brokers) and `peer` (Raft and related calls between brokers, and the formats that the cluster stores).

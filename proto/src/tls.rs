@@ -37,7 +37,8 @@ pub const CONTROL_ALPN: &[u8] = b"selvedge-control/1";
 pub const HOP_ALPN: &[u8] = b"selvedge-hop/1";
 
 /// Kinds that may open a control stream on an edge listener.
-pub const EDGE_CALLERS: &[Kind] = &[Kind::Connector, Kind::Client, Kind::Workload, Kind::Gateway, Kind::Agent];
+pub const EDGE_CALLERS: &[Kind] =
+    &[Kind::Connector, Kind::Client, Kind::Workload, Kind::Gateway, Kind::Agent, Kind::Web];
 /// Kinds that may open an end-to-end session.
 pub const HOP_CALLERS: &[Kind] = &[Kind::Client, Kind::Workload, Kind::Gateway, Kind::Web, Kind::Agent];
 /// Kinds that may accept an end-to-end session.

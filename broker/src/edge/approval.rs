@@ -32,19 +32,22 @@ impl Edge {
 }
 
 /// What a user is told about access that needs an approval.
-pub(super) fn remedy(state: &State, principal: Principal, segment: Id) -> String {
-    let Principal::User(user) = principal else { return "only users can request an approval".to_owned() };
+pub(super) fn remedy(state: &State, caller: &Caller, segment: Id) -> String {
+    let Principal::User(user) = caller.principal else { return "only users can request an approval".to_owned() };
     let mut own: Vec<AccessRequest> = state.sharing(&Shared::Owner(user));
     own.retain(|row| row.segment == Some(segment));
-    match own.last() {
-        Some(row) if row.answer() == Answer::Open => "your request is waiting for an answer".to_owned(),
+    let answer = match own.last() {
+        Some(row) if row.answer() == Answer::Open => return "your request is waiting for an answer".to_owned(),
         Some(row) if matches!(row.answer(), Answer::Refused | Answer::Ended) => {
             let comment = if row.comment.is_empty() { String::new() } else { format!(" ({})", row.comment) };
             let what = if row.answer() == Answer::Ended { "ended your access" } else { "refused your request" };
-            format!("{} {what}{comment}; {HOW}", row.answered_by)
+            Some(format!("{} {what}{comment}", row.answered_by))
         }
-        _ => HOW.to_owned(),
-    }
+        _ => None,
+    };
+    // A portal shows a form instead.
+    let how = caller.visiting.is_none().then(|| HOW.to_owned());
+    answer.into_iter().chain(how).collect::<Vec<_>>().join("; ")
 }
 
 const HOW: &str = "request it with `selvedge client why HOST:PORT --request REASON`, or in a browser";

@@ -21,7 +21,7 @@ use super::ends::{CONTROL_QUEUE_MAX, End, GATEWAY_QUEUE_MAX, Refused};
 use super::limits::HELLO_TIMEOUT;
 use super::standing::{Caller, Login};
 use super::stream::Attached;
-use super::{Edge, agents, dial, egress, metrics, opens, posture, push, query, resolve, told};
+use super::{Edge, agents, dial, egress, metrics, opens, portals, posture, push, query, resolve, told};
 use crate::audit::clipped;
 
 /// Supported versions of the control protocol.
@@ -50,8 +50,8 @@ impl control_server::Control for ControlService {
         let attached = attached.ok_or_else(|| Status::unauthenticated("not an edge connection"))?;
         let subject = attached.subject.map_err(|unfit| Status::permission_denied(unfit.as_str()))?;
         attached.asked.cancel();
-        let is_gateway = attached.peer.id.kind() == Kind::Gateway;
-        let (out, sent) = mpsc::channel(if is_gateway { GATEWAY_QUEUE_MAX } else { CONTROL_QUEUE_MAX });
+        let speaks_for_many = matches!(attached.peer.id.kind(), Kind::Gateway | Kind::Web);
+        let (out, sent) = mpsc::channel(if speaks_for_many { GATEWAY_QUEUE_MAX } else { CONTROL_QUEUE_MAX });
         tokio::spawn(serve(self.0.clone(), attached, subject, request.into_inner(), out));
         Ok(Response::new(ReceiverStream::new(sent)))
     }
@@ -213,47 +213,48 @@ async fn run(edge: &Arc<Edge>, end: &Arc<End>, link: &Link, incoming: &mut Strea
     let mut heard = Instant::now();
     loop {
         tokio::select! {
-            () = end.closed.cancelled() => return,
-            message = incoming.message() => match message {
-                Ok(Some(FromEnd { message: Some(message) })) => {
-                    if let In::Pong(pong) = &message
-                        && let Some(rtt) = link.pong(pong.nonce)
-                    {
-                        heard = Instant::now();
-                        match end.kind() {
-                            Kind::Connector => edge.routing.connector_answered(end.subject, rtt),
-                            _ => edge.routing.end_answered(&end.peer.id.to_string(), rtt),
+                    () = end.closed.cancelled() => return,
+                    message = incoming.message() => match message {
+                        Ok(Some(FromEnd { message: Some(message) })) => {
+                            if let In::Pong(pong) = &message
+                                && let Some(rtt) = link.pong(pong.nonce)
+                            {
+                                heard = Instant::now();
+                                match end.kind() {
+                                    Kind::Connector => edge.routing.connector_answered(end.subject, rtt),
+                                    _ => edge.routing.end_answered(&end.peer.id.to_string(), rtt),
+                                }
+                            }
+                            take(edge, end, message);
                         }
+                        // Messages of a later protocol version are ignored.
+                        Ok(Some(FromEnd { message: None })) => {}
+                        Ok(None) => return end.close("gone"),
+                        Err(status) => {
+                            tracing::debug!(end = %end.peer.id, %status, "control stream failed");
+                            return end.close("failed");
+                        }
+                    },
+                    _ = pings.tick() => {
+                        if heard.elapsed() > PONG_TIMEOUT {
+                            return end.close("silent");
+                        }
+                        end.send(Out::Ping(link.ping()));
+                        told.refresh_keys(edge, end);
+                        told.refresh_names(edge, end);
+                        told.refresh_login(edge, end);
+                        told.refresh_posture(edge, end);
+                        told.refresh_rules(edge, end);
+        told.refresh_settings(edge, end);
                     }
-                    take(edge, end, message);
+                    changed = lists.changed() => if changed.is_ok() {
+                        let list = lists.borrow_and_update().clone();
+                        if let Some(list) = list {
+                            end.send(Out::Brokers(list));
+                        }
+                    },
+                    () = end.stale.notified() => told.refresh(edge, end, &edge.ground.state()),
                 }
-                // Messages of a later protocol version are ignored.
-                Ok(Some(FromEnd { message: None })) => {}
-                Ok(None) => return end.close("gone"),
-                Err(status) => {
-                    tracing::debug!(end = %end.peer.id, %status, "control stream failed");
-                    return end.close("failed");
-                }
-            },
-            _ = pings.tick() => {
-                if heard.elapsed() > PONG_TIMEOUT {
-                    return end.close("silent");
-                }
-                end.send(Out::Ping(link.ping()));
-                told.refresh_keys(edge, end);
-                told.refresh_names(edge, end);
-                told.refresh_login(edge, end);
-                told.refresh_posture(edge, end);
-                told.refresh_rules(edge, end);
-            }
-            changed = lists.changed() => if changed.is_ok() {
-                let list = lists.borrow_and_update().clone();
-                if let Some(list) = list {
-                    end.send(Out::Brokers(list));
-                }
-            },
-            () = end.stale.notified() => told.refresh(edge, end, &edge.ground.state()),
-        }
     }
 }
 
@@ -261,6 +262,7 @@ async fn run(edge: &Arc<Edge>, end: &Arc<End>, link: &Link, incoming: &mut Strea
 fn take(edge: &Arc<Edge>, end: &Arc<End>, message: In) {
     let (is_connector, is_gateway) = (end.kind() == Kind::Connector, end.kind() == Kind::Gateway);
     let is_caller = matches!(end.kind(), Kind::Client | Kind::Workload | Kind::Gateway);
+    let is_portal = end.kind() == Kind::Web;
     match message {
         In::Hello(_) => end.close("second_hello"),
         In::Ping(Ping { nonce }) => {
@@ -276,7 +278,7 @@ fn take(edge: &Arc<Edge>, end: &Arc<End>, message: In) {
         In::DialAnswer(answer) if is_connector => edge.dials.answered(end.subject, &answer),
         In::CutDone(done) if is_connector || is_gateway => edge.dials.cut_done(end.subject, &done.session),
         In::TicketsWanted(_) if is_connector => end.send_tickets(edge.tickets.mint_parking(end.key)),
-        In::TicketsWanted(_) if is_caller => end.send_tickets(edge.tickets.mint(end.key)),
+        In::TicketsWanted(_) if is_caller || is_portal => end.send_tickets(edge.tickets.mint(end.key)),
         In::Resolve(ask) if is_caller => {
             tokio::spawn(resolve::resolve(edge.clone(), end.clone(), ask));
         }
@@ -284,7 +286,7 @@ fn take(edge: &Arc<Edge>, end: &Arc<End>, message: In) {
             tokio::spawn(query::answer(edge.clone(), end.clone(), ask));
         }
         In::QueryAnswer(answer) if is_connector => edge.queries.answered(end.subject, answer),
-        In::Open(open) if is_caller => opens::open(edge, end, open),
+        In::Open(open) if is_caller || is_portal => opens::open(edge, end, open),
         In::Egress(ask) if is_gateway => egress::ask(edge, end, ask),
         In::Why(ask) if is_caller => {
             tokio::spawn(resolve::explain(edge.clone(), end.clone(), ask));
@@ -292,6 +294,12 @@ fn take(edge: &Arc<Edge>, end: &Arc<End>, message: In) {
         In::Posture(signed) if end.kind() == Kind::Client => posture::take(edge, end, signed),
         In::HostReport(report) if end.kind() == Kind::Agent => {
             tokio::spawn(agents::take(edge.clone(), end.clone(), report));
+        }
+        In::Visit(visit) if is_portal => {
+            tokio::spawn(portals::answer(edge.clone(), end.clone(), visit));
+        }
+        In::SigningKey(signing) if is_portal => {
+            tokio::spawn(portals::publish(edge.clone(), end.subject, signing.key));
         }
         In::HopFailed(failed) => hop_failed(edge, end, &failed),
         In::SessionEnded(ended) => {
@@ -323,6 +331,8 @@ fn take(edge: &Arc<Edge>, end: &Arc<End>, message: In) {
         | In::Why(_)
         | In::TicketsWanted(_)
         | In::HostReport(_)
+        | In::Visit(_)
+        | In::SigningKey(_)
         | In::Posture(_) => {
             end.close("wrong_role");
         }
@@ -382,6 +392,7 @@ async fn renew(edge: &Edge, end: &End, csr: &[u8]) -> Result<(Vec<Vec<u8>>, Vec<
         Kind::Connector => Subject::Connector(end.subject),
         Kind::Gateway => Subject::Gateway(end.subject),
         Kind::Agent => Subject::Agent(end.subject),
+        Kind::Web => Subject::Portal(end.subject),
         other => return Err(format!("a {other} cannot renew its certificate here")),
     };
     edge.ground.propose(issued.command(of)).await?;

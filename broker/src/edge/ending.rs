@@ -40,9 +40,10 @@ impl Ending {
 
     /// Tells the client that opened the session, on its current control stream.
     pub(super) fn tell(&self, edge: &Edge, end: &End, session: &Session) {
-        // A gateway has nobody to show the words to.
+        // Gateways and portals have nobody to show the words to.
         if !self.reason.is_empty()
             && session.caller.behind.is_none()
+            && session.caller.visiting.is_none()
             && let Some(end) = edge.ends.current(end)
         {
             let session = session.id.to_be_bytes().to_vec();

@@ -25,7 +25,7 @@ use super::{metrics, opens};
 
 /// Maximum number of queued messages per control stream; when the queue is full, the stream is closed.
 pub const CONTROL_QUEUE_MAX: usize = 256;
-/// The same for gateways, one of which may be told to cut all its sessions at once.
+/// The same for gateways, one of which may be told to cut all its sessions at once, and for portals.
 pub(super) const GATEWAY_QUEUE_MAX: usize = 65_536;
 /// Maximum number of undecided `Open`s per control stream; further ones are `busy`.
 pub const OPENS_IN_FLIGHT_MAX: usize = 256;

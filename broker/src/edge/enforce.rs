@@ -211,6 +211,8 @@ impl<'a> Found<'a> {
             | Event::PosturePut(_)
             | Event::SitePut(_)
             | Event::PlacementPut(_)
+            | Event::PortalGroupPut(_)
+            | Event::WebApplicationPut(_)
             | Event::ClusterPut(_) => self.touched.all = true,
             Event::UserPut(user) => self.user(user.id()),
             Event::MembersChanged(changed) => {
@@ -227,6 +229,7 @@ impl<'a> Found<'a> {
                 self.presenter(Kind::Workload, workload.id());
             }
             Event::GatewayPut(gateway) => self.presenter(Kind::Gateway, gateway.id()),
+            Event::PortalPut(portal) => self.presenter(Kind::Web, portal.id()),
             Event::AgentPut(agent) => self.presenter(Kind::Agent, agent.id()),
             Event::ConnectorPut(connector) => {
                 self.ends = true;
@@ -273,7 +276,10 @@ impl<'a> Found<'a> {
         let id = deleted.id.unwrap_or_default();
         match table {
             Some(Table::User) => self.user(id),
-            Some(Table::Login) => self.on_device(deleted.name.parse().ok()),
+            Some(Table::Login) => match deleted.name.parse() {
+                Ok(Principal::User(user)) => self.user(user),
+                _ => self.on_device(deleted.name.parse().ok()),
+            },
             Some(Table::Device) => self.presenter(Kind::Client, id),
             Some(Table::Workload) => {
                 self.touched.principals.insert(Principal::Workload(id));

@@ -27,6 +27,8 @@ pub(super) enum Refusal {
     Unapproved(Box<Unapproved>),
     /// Policy would allow it if the caller's device satisfied other posture profiles.
     Posture(Box<Lacking>),
+    /// The portal does not present this endpoint at the host name in the grant.
+    NotPresented,
     /// This broker was removed, so it may have no sessions.
     Removed,
 }
@@ -40,6 +42,9 @@ impl Edge {
         session.caller.check(state, self.ground.now_ms()).map_err(Refusal::Caller)?;
         if !session.caller.is_in_place(&self.decider.indexes(state)) {
             return Err(Refusal::Caller(SessionCode::PolicyChanged));
+        }
+        if !session.caller.is_presented(state, &session.endpoint) {
+            return Err(Refusal::NotPresented);
         }
         let verdict = self.decide(state, &session.caller, &session.endpoint, session.program.clone())?;
         if let Some(forbidden) = self.forbids_dialled(session, state) {
@@ -115,7 +120,7 @@ impl Edge {
             Err(_) if because_of_time => SessionCode::Expired,
             Err(Refusal::Caller(SessionCode::Reauthenticate) | Refusal::OldLogin(_)) => SessionCode::Expired,
             Err(Refusal::Caller(code)) => code,
-            Err(Refusal::Unapproved(_)) => SessionCode::PolicyChanged,
+            Err(Refusal::Unapproved(_) | Refusal::NotPresented) => SessionCode::PolicyChanged,
             Err(Refusal::Policy(verdict)) => match verdict.reason {
                 Reason::PrincipalUnknown
                 | Reason::PrincipalInactive
@@ -148,7 +153,8 @@ impl Edge {
         let ends = |session: &Session| {
             let context = session.caller.context(after, now_ms, &self.region, session.program.clone());
             let verdict = decider.decide(after, session.caller.principal, &session.endpoint, &context);
-            let is_in_place = session.caller.is_in_place(&decider.indexes(after));
+            let is_in_place = session.caller.is_in_place(&decider.indexes(after))
+                && session.caller.is_presented(after, &session.endpoint);
             !verdict.allowed || !is_in_place || carrier(session, &verdict, after).is_err()
         };
         self.sessions.all().iter().filter(|session| ends(session)).count()

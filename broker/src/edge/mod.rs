@@ -34,6 +34,7 @@ mod metrics;
 mod opens;
 mod owed;
 mod pace;
+mod portals;
 mod posture;
 pub mod push;
 mod query;

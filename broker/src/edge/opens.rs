@@ -15,6 +15,7 @@ use selvedge_domain::{Id, State};
 use selvedge_proto::control::Open;
 use selvedge_proto::frame::SessionCode;
 use selvedge_proto::hello::Ticket;
+use selvedge_proto::identity::Kind;
 use tokio::sync::OwnedSemaphorePermit;
 use tracing::Instrument as _;
 
@@ -38,12 +39,17 @@ const CANDIDATES_RECORDED_MAX: usize = 32;
 const PROGRAM_CHARS_MAX: usize = 128;
 /// The recorded reason when no connector is available.
 const REASON_UNAVAILABLE: &str = "unavailable";
+/// The recorded reason when a portal asks for something other than the application that the grant names.
+const REASON_NOT_PRESENTED: &str = "not_presented";
 
 /// Decides an `Open` in a task of its own.
 pub(super) fn open(edge: &Arc<Edge>, end: &Arc<End>, open: Open) {
     let begun = Instant::now();
-    let caller = edge.caller(end, &open.source);
-    let permit = match within_limits(edge, end, caller.as_ref(), begun) {
+    let caller = match end.kind() {
+        Kind::Web => edge.visitor(end, &open.source, &open.grant),
+        _ => edge.caller(end, &open.source).ok_or(SessionCode::Reauthenticate),
+    };
+    let permit = match within_limits(edge, end, caller.as_ref().ok(), begun) {
         Ok(permit) => permit,
         Err(refused) => return busy(edge, end, &open, refused),
     };
@@ -115,7 +121,7 @@ impl Refused {
 async fn admit(
     edge: &Arc<Edge>,
     end: &Arc<End>,
-    caller: Option<Caller>,
+    caller: Result<Caller, SessionCode>,
     open: &Open,
     traceparent: String,
     begun: Instant,
@@ -124,7 +130,7 @@ async fn admit(
     let hop = ticket.and_then(|ticket| edge.tickets.expect(end.key, &ticket));
     let hop = hop.ok_or_else(|| Refused::caller(SessionCode::ProtocolError))?;
     takes_sessions(edge)?;
-    let caller = caller.ok_or_else(|| Refused::caller(SessionCode::Reauthenticate))?;
+    let caller = caller.map_err(Refused::caller)?;
     let denial = Denial::new(edge, &caller, open, &traceparent, begun)?;
     let Judged { entered, state, verdict, segment } = judge(&denial, traceparent).await?;
     let session = entered.session.clone();
@@ -166,7 +172,7 @@ pub(super) struct Judged {
 pub(super) async fn judge(denial: &Denial<'_>, traceparent: String) -> Result<Judged, Refused> {
     let Denial { edge, caller, open, .. } = *denial;
     let Some(endpoint) = endpoint_of(open) else {
-        return Err(denial.no_such_name().await);
+        return Err(denial.no_such_name(Reason::NoSegment.code()).await);
     };
     let id = random_u128().ok_or_else(Refused::busy)?;
     let session = Session::new(id, caller.clone(), endpoint, program_of(open), edge.ground.now_ms(), traceparent);
@@ -185,6 +191,7 @@ pub(super) async fn judge(denial: &Denial<'_>, traceparent: String) -> Result<Ju
         Err(Refusal::Unapproved(unapproved)) => return Err(denial.by_approval(&state, *unapproved).await),
         Err(Refusal::Posture(lacking)) => return Err(denial.by_posture(&state, *lacking).await),
         Err(Refusal::Policy(verdict)) => return Err(denial.by_policy(&state, &verdict).await),
+        Err(Refusal::NotPresented) => return Err(denial.no_such_name(REASON_NOT_PRESENTED).await),
         Err(Refusal::Removed) => return Err(Refused::caller(SessionCode::BrokerDraining)),
     };
     let segment = verdict.segment.and_then(|id| state.by_id::<Segment>(id));
@@ -268,9 +275,9 @@ impl<'a> Denial<'a> {
         self.answer(record, SessionCode::Refused).await
     }
 
-    async fn no_such_name(&self) -> Refused {
+    async fn no_such_name(&self, reason: &str) -> Refused {
         let state = self.edge.ground.state();
-        let record = self.record(&state, Reason::NoSegment.code(), None);
+        let record = self.record(&state, reason, None);
         self.answer(record, SessionCode::Refused).await
     }
 
@@ -298,7 +305,7 @@ impl<'a> Denial<'a> {
 
     async fn by_approval(&self, state: &State, unapproved: Unapproved) -> Refused {
         let record = self.record(state, SessionCode::Approval.as_str(), Some(&unapproved.verdict));
-        let remedy = approval::remedy(state, self.caller.principal, unapproved.segment);
+        let remedy = approval::remedy(state, self.caller, unapproved.segment);
         match self.answer(Denied { policies: Vec::new(), ..record }, SessionCode::Approval).await {
             refused if refused.code == SessionCode::Approval => Refused { remedy, ..refused },
             refused => refused,

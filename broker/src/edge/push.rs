@@ -19,7 +19,7 @@ use selvedge_proto::identity::Kind;
 use tokio_util::sync::CancellationToken;
 
 use super::ends::End;
-use super::{Edge, agents, knock, posture, resolve, told};
+use super::{Edge, agents, knock, portals, posture, resolve, told};
 
 /// Maximum number of names outside the zones that one end is sent.
 pub const NAMES_TOLD_MAX: usize = 1_000;
@@ -116,6 +116,7 @@ pub(super) struct Told {
     /// Policy revision, and number and time of the device's last report.
     posture: Option<(u64, u64, u64)>,
     rules: Option<Arc<SiteRules>>,
+    settings: Option<portals::Sent>,
 }
 
 /// Exact names that an end may use, outside the zones or in those that are set to `pass`.
@@ -186,6 +187,13 @@ impl Told {
         }
     }
 
+    /// Sends a portal its settings, if they have changed.
+    pub(super) fn refresh_settings(&mut self, edge: &Edge, end: &End) {
+        if end.kind() == Kind::Web {
+            portals::tell(edge, end, &mut self.settings);
+        }
+    }
+
     fn send_zones(&self, end: &End, state: &State) {
         let zones = state.rows::<Zone>().map(|zone| zone.name).collect();
         let pass = state.rows::<Zone>().filter(|zone| zone.pass).map(|zone| zone.name).collect();
@@ -198,6 +206,7 @@ impl Told {
         self.refresh_login(edge, end);
         self.refresh_posture(edge, end);
         self.refresh_rules(edge, end);
+        self.refresh_settings(edge, end);
         let revision = (policy::revision(state), own_row(state, end), own_posture(state, end, edge.ground.now_ms()));
         if self.revision.as_ref() == Some(&revision) {
             return;
@@ -205,7 +214,7 @@ impl Told {
         self.revision = Some(revision);
         if end.kind() == Kind::Connector {
             end.send(Out::Targets(targets(state, end.subject)));
-        } else if end.kind() != Kind::Agent {
+        } else if !matches!(end.kind(), Kind::Agent | Kind::Web) {
             self.names = names(edge, end, state);
             self.send_zones(end, state);
         }

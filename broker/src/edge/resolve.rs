@@ -187,12 +187,12 @@ pub(super) fn reach(edge: &Edge, state: &State, caller: &Caller, host: &Host) ->
             }
             Err(Refusal::Unapproved(unapproved)) => {
                 let segment = unapproved.verdict.segment.and_then(|id| state.by_id::<Segment>(id));
-                let remedy = approval::remedy(state, caller.principal, unapproved.segment);
+                let remedy = approval::remedy(state, caller, unapproved.segment);
                 reach.unapproved.extend(segment.map(|segment| (range, segment, remedy)));
                 continue;
             }
             Err(Refusal::Policy(verdict)) => *verdict,
-            Err(Refusal::Caller(_) | Refusal::Removed) => continue,
+            Err(Refusal::Caller(_) | Refusal::NotPresented | Refusal::Removed) => continue,
         };
         reach.good_until_ms = reach.good_until_ms.min(verdict.good_until_ms);
         let segment = verdict.segment.filter(|_| verdict.allowed).and_then(|id| state.by_id::<Segment>(id));
@@ -258,7 +258,7 @@ fn why(edge: &Edge, end: &End, ask: &Why) -> String {
             return format!("you may use it after you change something on this device: {}", lacking.remedy);
         }
         Err(Refusal::Unapproved(unapproved)) => {
-            let remedy = approval::remedy(&state, caller.principal, unapproved.segment);
+            let remedy = approval::remedy(&state, caller, unapproved.segment);
             return format!("an owner of the application has to approve it first: {remedy}");
         }
         verdict => verdict.ok(),

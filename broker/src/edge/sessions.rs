@@ -367,6 +367,7 @@ pub(super) mod tests {
         let device = Id::new(1, device);
         let caller = Caller {
             behind: None,
+            visiting: None,
             peer: Peer {
                 id: SpiffeId::new("demo.test", Kind::Client, &device.to_string()).unwrap(),
                 serial: "01".into(),

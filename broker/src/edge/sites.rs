@@ -1,7 +1,7 @@
 //! On whose behalf a gateway asks.
 //!
 //! **Invariant:** a gateway speaks only for workloads of the site that it was enrolled for, and has no permissions of its
-//! own. No other kind of end speaks for anybody but itself.
+//! own. No other kind of end can name a workload.
 
 use std::net::IpAddr;
 
@@ -57,9 +57,11 @@ impl Edge {
         callers.find(|caller| resolve::reach(self, state, caller, host).segments().next().is_some())
     }
 
-    /// Whom a request is counted against: a workload, a site's resolvers together, or the end itself.
+    /// Whom a request is counted against: a workload, a portal's user, a site's resolvers together, or the end itself.
     pub(super) fn account(&self, caller: Option<&Caller>) -> Id {
-        let Some(caller) = caller.filter(|caller| caller.behind.is_some()) else { return Id::default() };
+        let Some(caller) = caller.filter(|caller| caller.behind.is_some() || caller.visiting.is_some()) else {
+            return Id::default();
+        };
         caller.resolver_of(&self.decider.indexes(&self.ground.state())).unwrap_or(caller.principal.id())
     }
 }

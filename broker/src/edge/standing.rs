@@ -6,13 +6,14 @@
 use std::net::IpAddr;
 
 use selvedge_domain::policy::{Claimed, Context, Principal};
-use selvedge_domain::rows::{self, Agent, Certificate, Connector, Device, Gateway, Site, User, Workload};
+use selvedge_domain::rows::{self, Agent, Certificate, Connector, Device, Gateway, Portal, Site, User, Workload};
 use selvedge_domain::{Id, State};
 use selvedge_proto::control::{LoginGrant, LoginStatus};
 use selvedge_proto::frame::SessionCode;
 use selvedge_proto::grant;
 use selvedge_proto::identity::{Anchors, Kind, Peer, Role};
 
+use super::portals::Visiting;
 use crate::audit::{Initiator, Party};
 
 /// Why an end is refused. A closed set, for metrics.
@@ -63,6 +64,7 @@ pub(crate) fn check(state: &State, peer: &Peer, now_ms: u64) -> Result<Id, Unfit
         Kind::Connector => state.by_id::<Connector>(id).map(|row| (row.revoked, row.generation, row.vouched_epoch)),
         Kind::Gateway => state.by_id::<Gateway>(id).map(|row| (row.revoked, row.generation, row.vouched_epoch)),
         Kind::Agent => state.by_id::<Agent>(id).map(|row| (row.revoked, row.generation, row.vouched_epoch)),
+        Kind::Web => state.by_id::<Portal>(id).map(|row| (row.revoked, row.generation, row.vouched_epoch)),
         _ => return Err(Unfit::WrongKind),
     };
     if peer.id.kind() == Kind::Client && state.by_id::<Device>(id).is_some_and(|row| row.disabled && !row.revoked) {
@@ -102,7 +104,7 @@ pub(crate) fn check_certificate(
     Ok(())
 }
 
-/// A verified login grant of the device that presents it.
+/// A verified login grant of the device that presents it, or the login of a browser.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Login {
     pub(super) user: Id,
@@ -132,6 +134,18 @@ impl Login {
             };
             ours.then_some((login, grant))
         })
+    }
+
+    /// A login that was found in the state.
+    pub(super) fn in_state(row: &rows::Login) -> Self {
+        Self {
+            user: row.user.unwrap_or_default(),
+            generation: row.user_generation,
+            epoch: row.id().epoch,
+            login_ms: row.login_ms,
+            expires_ms: row.expires_ms,
+            id: row.id,
+        }
     }
 
     /// Checks that the login is still valid.
@@ -183,6 +197,8 @@ pub(super) struct Caller {
     pub(super) platform: Option<String>,
     /// Set if the presenter is a gateway.
     pub(super) behind: Option<Behind>,
+    /// Set if the presenter is a portal.
+    pub(super) visiting: Option<Visiting>,
 }
 
 /// Where a workload behind a gateway is.
@@ -216,6 +232,7 @@ impl Caller {
             country: None,
             platform: None,
             behind,
+            visiting: None,
         })
     }
 
@@ -268,7 +285,12 @@ impl Caller {
             claims,
             omitted,
             approvals,
-            client_type: if self.device.is_some() { "client" } else { "workload" }.to_owned(),
+            client_type: match (self.device, &self.visiting) {
+                (Some(_), _) => "client",
+                (None, Some(_)) => "browser",
+                (None, None) => "workload",
+            }
+            .to_owned(),
             claimed: Some(Claimed { program, platform: self.platform.clone() })
                 .filter(|claimed| *claimed != Claimed::default()),
         }
@@ -281,6 +303,7 @@ impl Caller {
             Principal::Workload(id) => (Initiator::Workload, state.by_id::<Workload>(id).map(|row| row.name)),
             Principal::Device(id) => (Initiator::Device, state.by_id::<Device>(id).map(|row| row.name)),
         };
+        let initiator = if self.visiting.is_some() { Initiator::Web } else { initiator };
         let site = self.behind.and_then(|behind| state.by_id::<Site>(behind.site)).map(|site| site.name);
         let address = self.behind.and_then(|behind| behind.address).map(|address| address.to_string());
         let name = name.or_else(|| Some(format!("unknown ({} at {})", address.as_ref()?, site.as_ref()?)));
@@ -304,6 +327,7 @@ impl Caller {
             Kind::Client => state.by_id::<Device>(id).map(|row| row.name),
             Kind::Workload => state.by_id::<Workload>(id).map(|row| row.name),
             Kind::Gateway => state.by_id::<Gateway>(id).map(|row| row.name),
+            Kind::Web => state.by_id::<Portal>(id).map(|row| row.name),
             _ => None,
         });
         name.unwrap_or_default()

@@ -282,7 +282,7 @@ impl Routing {
                 .iter()
                 .filter_map(|(node, heard)| Some(NodeRtt { node: *node, rtt_us: micros(heard.rtt?) }))
                 .collect(),
-            // Gateways and agents first: administrators see from this whether they are up.
+            // Gateways, agents and portals first: administrators see from this whether they are up.
             ends: (soft.ends.iter().filter(|(end, _)| is_watched(end)))
                 .chain(soft.ends.iter().filter(|(end, _)| !is_watched(end)))
                 .take(ENDS_TOLD_MAX)
@@ -478,7 +478,7 @@ fn smoothed(before: Option<Duration>, sample: Duration) -> Duration {
 }
 
 fn is_watched(end: &str) -> bool {
-    end.contains("/gateway/") || end.contains("/agent/")
+    ["/gateway/", "/agent/", "/web/"].iter().any(|kind| end.contains(kind))
 }
 
 fn micros(rtt: Duration) -> u64 {

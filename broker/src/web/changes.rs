@@ -4,7 +4,8 @@ use selvedge_domain::State;
 use selvedge_domain::event::{Envelope, Event};
 use selvedge_domain::rows::{
     Agent, Broker, Connector, ConnectorGroup, Device, Directory, Enforcement, EnrolKey, Gateway, Group, Placement,
-    Policy, Receiver, Region, Segment, SegmentGroup, Site, Software, Token, User, Workload, Zone,
+    Policy, Portal, PortalGroup, Receiver, Region, Segment, SegmentGroup, Site, Software, Token, User, WebApplication,
+    Workload, Zone,
 };
 use selvedge_domain::state::Table;
 use serde_json::{Map, Value};
@@ -68,7 +69,8 @@ fn earlier(before: &State, event: &Event) -> Option<(&'static str, Option<Map<St
         Workload WorkloadPut "workload", Connector ConnectorPut "connector", Token TokenPut "token",
         Directory DirectoryPut "directory", EnrolKey EnrolKeyPut "key", Site SitePut "Site",
         Placement PlacementPut "Workload", Gateway GatewayPut "gateway", Software SoftwarePut "Software",
-        Agent AgentPut "agent", Enforcement EnforcementPut "mode",
+        Agent AgentPut "agent", Enforcement EnforcementPut "mode", Portal PortalPut "portal",
+        PortalGroup PortalGroupPut "PortalGroup", WebApplication WebApplicationPut "WebApplication",
     );
     Some((kind, old.as_ref().map(fields)))
 }

@@ -182,6 +182,7 @@ enum Made {
     Connector(Id),
     Gateway(Id),
     Agent(Id),
+    Portal(Id),
     Workload(Id),
     Device(Id),
     Broker(u64),
@@ -193,6 +194,7 @@ impl Made {
             (EnrolKind::Connector, Some(id)) => Ok(Self::Connector(id)),
             (EnrolKind::Gateway, Some(id)) => Ok(Self::Gateway(id)),
             (EnrolKind::Agent, Some(id)) => Ok(Self::Agent(id)),
+            (EnrolKind::Portal, Some(id)) => Ok(Self::Portal(id)),
             (EnrolKind::Workload, Some(id)) => Ok(Self::Workload(id)),
             (EnrolKind::Device, Some(id)) => Ok(Self::Device(id)),
             (EnrolKind::Broker, _) => Ok(Self::Broker(node)),
@@ -205,6 +207,7 @@ impl Made {
             Self::Connector(_) => Kind::Connector,
             Self::Gateway(_) => Kind::Gateway,
             Self::Agent(_) => Kind::Agent,
+            Self::Portal(_) => Kind::Web,
             Self::Workload(_) => Kind::Workload,
             Self::Device(_) => Kind::Client,
             Self::Broker(_) => Kind::Broker,
@@ -213,9 +216,12 @@ impl Made {
 
     fn id(self) -> String {
         match self {
-            Self::Connector(id) | Self::Gateway(id) | Self::Agent(id) | Self::Workload(id) | Self::Device(id) => {
-                id.to_string()
-            }
+            Self::Connector(id)
+            | Self::Gateway(id)
+            | Self::Agent(id)
+            | Self::Portal(id)
+            | Self::Workload(id)
+            | Self::Device(id) => id.to_string(),
             Self::Broker(node) => node.to_string(),
         }
     }
@@ -225,6 +231,7 @@ impl Made {
             Self::Connector(id) => Subject::Connector(id),
             Self::Gateway(id) => Subject::Gateway(id),
             Self::Agent(id) => Subject::Agent(id),
+            Self::Portal(id) => Subject::Portal(id),
             Self::Workload(id) => Subject::Workload(id),
             Self::Device(id) => Subject::Device(id),
             Self::Broker(node) => Subject::Broker(node),

@@ -83,7 +83,8 @@ async fn whole(context: &Context, renewal: &Renewal, source: SocketAddr) -> Resu
     | Subject::Workload(id)
     | Subject::Connector(id)
     | Subject::Gateway(id)
-    | Subject::Agent(id) = of
+    | Subject::Agent(id)
+    | Subject::Portal(id) = of
     {
         take(context, Who::Renewals(id))?;
     }
@@ -167,6 +168,7 @@ fn subject(state: &Applied, peer: &Peer, now_ms: u64) -> Result<Subject, Unfit> 
         Kind::Connector => Ok(Subject::Connector(id)),
         Kind::Gateway => Ok(Subject::Gateway(id)),
         Kind::Agent => Ok(Subject::Agent(id)),
+        Kind::Web => Ok(Subject::Portal(id)),
         _ => Err(Unfit::WrongKind),
     }
 }

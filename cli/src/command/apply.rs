@@ -353,6 +353,8 @@ fn summary(object: &Object) -> String {
                 .collect::<Vec<_>>()
                 .join("; ")
         }
+        Object::PortalGroup(group) => group.origin(&group.hostname),
+        Object::WebApplication(web) => format!("{} to {}, at {}", web.hostname, web.segment, web.portal_group),
         Object::Group(group) => output::some_of(&group.users),
         Object::Posture(posture) => {
             let facts = posture.facts.iter().map(|(name, accepted)| format!("{name} {accepted}"));

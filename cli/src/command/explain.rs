@@ -23,6 +23,9 @@ struct Asked {
     /// ID of the user's device; by default, one on which the user is logged in, if possible one that is allowed
     #[arg(long, conflicts_with = "workload")]
     device: Option<String>,
+    /// The user comes through a portal, with only a browser
+    #[arg(long, conflicts_with_all = ["workload", "device"])]
+    browser: bool,
     /// Host name or address of the application
     #[arg(long, requires = "port")]
     host: Option<String>,
@@ -40,6 +43,7 @@ impl Asked {
         query.extend(self.user.clone().map(|user| ("user", user)));
         query.extend(self.workload.clone().map(|workload| ("workload", workload)));
         query.extend(self.device.clone().map(|device| ("device", device)));
+        query.extend(self.browser.then(|| ("browser", "true".to_owned())));
         query.extend(self.host.clone().map(|host| ("host", host)));
         query.extend(self.port.map(|port| ("port", port.to_string())));
         query

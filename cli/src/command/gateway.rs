@@ -2,9 +2,7 @@
 
 use std::path::PathBuf;
 use std::process::ExitCode;
-use std::sync::OnceLock;
 
-use metrics_exporter_prometheus::{PrometheusBuilder, PrometheusHandle};
 use selvedge_connector::enrol::EnrolKind;
 use selvedge_connector::gateway::{self, Config};
 use serde_json::Value;
@@ -13,8 +11,6 @@ use tracing::level_filters::LevelFilter;
 use super::connector::{self, Enrol};
 use crate::args::Global;
 use crate::output;
-
-static METRICS: OnceLock<PrometheusHandle> = OnceLock::new();
 
 #[derive(Debug, clap::Subcommand)]
 pub enum Command {
@@ -43,9 +39,7 @@ pub struct File {
 
 pub async fn run(file: File, global: &Global) -> anyhow::Result<ExitCode> {
     let telemetry = super::logs(global, LevelFilter::INFO, "selvedge-gateway")?;
-    let _ = METRICS.set(PrometheusBuilder::new().install_recorder()?);
-    let metrics = || METRICS.get().map(PrometheusHandle::render).unwrap_or_default();
-    let result = gateway::run(Config::load(&file.config)?, connector::signals()?, metrics).await;
+    let result = gateway::run(Config::load(&file.config)?, connector::signals()?, super::record_metrics()?).await;
     telemetry.stop().await;
     result?;
     Ok(ExitCode::SUCCESS)

@@ -206,6 +206,8 @@ pub enum Kind {
     Gateway,
     /// An agent of a site
     Agent,
+    /// A portal of a portal group
+    Portal,
 }
 
 impl Kind {
@@ -217,6 +219,7 @@ impl Kind {
             Self::Broker => "broker",
             Self::Gateway => "gateway",
             Self::Agent => "agent",
+            Self::Portal => "portal",
         }
     }
 }
@@ -231,10 +234,10 @@ pub enum Key {
     /// Create an enrolment secret; shown only once
     #[command(after_help = KEY_EXAMPLES)]
     Create {
-        /// What the secret enrols: `connector`, `gateway`, `agent`, `workload`, `device` or `broker`
+        /// What the secret enrols: `connector`, `gateway`, `agent`, `portal`, `workload`, `device` or `broker`
         #[arg(long, value_enum, hide_possible_values = true)]
         kind: Kind,
-        /// Connector group, site, workload, user (`userName` or `directory/userName`) or roles of a broker (default: all)
+        /// Connector group, portal group, site, workload, user (`userName` or `directory/userName`) or roles of a broker (default: all)
         #[arg(long, default_value = "", hide_default_value = true)]
         target: String,
         /// Label for the secret (default: the target)

@@ -28,6 +28,7 @@ pub mod login;
 #[cfg(feature = "broker")]
 pub mod member;
 pub mod policy;
+pub mod portal;
 mod query;
 pub mod receiver;
 pub mod release;
@@ -44,8 +45,10 @@ pub mod suggest;
 pub mod verify;
 
 use std::process::ExitCode;
+use std::sync::OnceLock;
 
 use clap::CommandFactory as _;
+use metrics_exporter_prometheus::{PrometheusBuilder, PrometheusHandle};
 use serde_json::Value;
 use tracing::level_filters::LevelFilter;
 
@@ -64,6 +67,7 @@ pub async fn run(args: Args) -> anyhow::Result<ExitCode> {
         Command::Connector(connector::Command::Run(args)) => return connector::run(args, &global).await,
         Command::Gateway(gateway::Command::Run(file)) => return gateway::run(file, &global).await,
         Command::Agent(agent::Command::Run(file)) => return agent::run(file, &global).await,
+        Command::Portal(portal::Command::Run(file)) => return portal::run(file, &global).await,
         Command::Client(command) => return client::run(command, &global).await,
         #[cfg(feature = "broker")]
         Command::Demo(args) => return selvedge_demo::run(args).await,
@@ -85,6 +89,7 @@ pub async fn run(args: Args) -> anyhow::Result<ExitCode> {
         Command::Connector(command) => connector::other(command, &global).await,
         Command::Gateway(command) => gateway::other(command, &global).await,
         Command::Agent(command) => agent::other(command, &global).await,
+        Command::Portal(command) => portal::other(command, &global).await,
         Command::Workload(command) => identity::workload(command, &global).await,
         Command::Context(command) => context::run(command),
         Command::Login(args) => login::login(args, &global).await,
@@ -197,4 +202,11 @@ fn segment(text: &str) -> anyhow::Result<&str> {
         anyhow::bail!("`{}` is not a valid ID", output::clean(text));
     }
     Ok(text)
+}
+
+/// Starts to record this process's metrics, and returns the function that renders them for Prometheus.
+fn record_metrics() -> anyhow::Result<fn() -> String> {
+    static METRICS: OnceLock<PrometheusHandle> = OnceLock::new();
+    let _ = METRICS.set(PrometheusBuilder::new().install_recorder()?);
+    Ok(|| METRICS.get().map(PrometheusHandle::render).unwrap_or_default())
 }

@@ -10,7 +10,7 @@ use crate::api::Wait;
 use crate::args::Global;
 
 #[derive(Debug, clap::Args)]
-#[command(group(clap::ArgGroup::new("what").required(true).args(["device", "workload", "connector", "gateway", "agent", "everything"])))]
+#[command(group(clap::ArgGroup::new("what").required(true).args(["device", "workload", "connector", "gateway", "agent", "portal", "everything"])))]
 pub struct Release {
     /// Release a device, by ID or by a unique name
     #[arg(long, value_name = "DEVICE")]
@@ -27,6 +27,9 @@ pub struct Release {
     /// Release an agent, by ID or by a unique name
     #[arg(long, value_name = "AGENT")]
     agent: Option<String>,
+    /// Release a portal, by ID or by a unique name
+    #[arg(long, value_name = "PORTAL")]
+    portal: Option<String>,
     /// Release everything, including users, in the cluster with this ID; readmits anything revoked after the backup
     /// unless that revocation is known
     #[arg(long, value_name = "CLUSTER_ID")]
@@ -46,9 +49,15 @@ pub struct SetTime {
 }
 
 pub async fn release(args: Release, global: &Global) -> anyhow::Result<ExitCode> {
-    let Release { device, workload, connector, gateway, agent, everything, json } = args;
-    let named =
-        [("device", device), ("workload", workload), ("connector", connector), ("gateway", gateway), ("agent", agent)];
+    let Release { device, workload, connector, gateway, agent, portal, everything, json } = args;
+    let named = [
+        ("device", device),
+        ("workload", workload),
+        ("connector", connector),
+        ("gateway", gateway),
+        ("agent", agent),
+        ("portal", portal),
+    ];
     let subject = named.into_iter().find_map(|(kind, which)| Some(format!("{kind}/{}", which?)));
     let body = match subject {
         Some(subject) => json!({ "subject": subject }),

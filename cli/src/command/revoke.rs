@@ -15,6 +15,7 @@ enum Kind {
     Connector,
     Gateway,
     Agent,
+    Portal,
     Broker,
 }
 
@@ -42,6 +43,7 @@ pub async fn run(args: Args, global: &Global) -> anyhow::Result<ExitCode> {
         Kind::Connector => "connector",
         Kind::Gateway => "gateway",
         Kind::Agent => "agent",
+        Kind::Portal => "portal",
         Kind::Broker => "broker",
     };
     let body = json!({ "subject": format!("{kind}/{}", args.id) });

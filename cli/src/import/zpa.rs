@@ -362,6 +362,7 @@ impl Import<'_> {
                 | "zpn_client_type_zappl"
                 | "zpn_client_type_vdi"
                 | "zpn_client_type_zapp_partner" => Fact::ClientType("client".to_owned()),
+                "zpn_client_type_exporter" => Fact::ClientType("browser".to_owned()),
                 "zpn_client_type_edge_connector" | "zpn_client_type_branch_connector" => {
                     Fact::ClientType("workload".to_owned())
                 }

@@ -11,11 +11,8 @@ use crate::shop::{Shop, is_cut, session};
 use crate::tools::{skip, tool};
 use crate::world::{free_ports, http_get, text, wait};
 
-/// An identity provider and a browser.
+/// A browser, and the address of the identity provider.
 struct Identity {
-    provider: Child,
-    /// Kept open: the provider ends if it cannot write.
-    _said: BufReader<ChildStdout>,
     address: SocketAddr,
     browser: Child,
     asked: ChildStdin,
@@ -29,30 +26,14 @@ struct Identity {
 }
 
 impl Identity {
-    /// `None` if this machine cannot run them.
-    fn start(test: &str, redirect_uris: &[String]) -> Option<Self> {
-        let [Some(provider), Some(playwright), Some(chromium)] =
-            ["oidc-provider", "playwright-core", "chromium"].map(tool)
-        else {
-            skip(test, "oidc-provider, playwright-core and chromium");
+    /// `None` if this machine cannot run the browser.
+    fn start(test: &str, address: SocketAddr) -> Option<Self> {
+        let [Some(playwright), Some(chromium)] = ["playwright-core", "chromium"].map(tool) else {
+            skip(test, "playwright-core and chromium");
             return None;
         };
-        let script = |name: &str| Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/login").join(name);
-        let [address] = free_ports();
-        let mut provider = Command::new(provider)
-            .arg(script("provider.js"))
-            .arg(address.port().to_string())
-            .args(redirect_uris)
-            .stdout(Stdio::piped())
-            .stderr(Stdio::null())
-            .spawn()
-            .expect("an identity provider");
-        let mut ready = String::new();
-        let mut said = BufReader::new(provider.stdout.take().expect("piped"));
-        said.read_line(&mut ready).expect("the provider's output");
-        assert_eq!(ready, "ready\n");
         let mut browser = Command::new(playwright)
-            .arg(script("browser.js"))
+            .arg(concat!(env!("CARGO_MANIFEST_DIR"), "/tests/login/browser.js"))
             .arg(chromium)
             .stdin(Stdio::piped())
             .stdout(Stdio::piped())
@@ -60,17 +41,7 @@ impl Identity {
             .expect("a browser");
         let asked = browser.stdin.take().expect("piped");
         let answers = BufReader::new(browser.stdout.take().expect("piped"));
-        Some(Self {
-            provider,
-            _said: said,
-            address,
-            browser,
-            asked,
-            answers,
-            detour: None,
-            visited: Vec::new(),
-            replayed: String::new(),
-        })
+        Some(Self { address, browser, asked, answers, detour: None, visited: Vec::new(), replayed: String::new() })
     }
 
     /// Signs a user in, starting at a URL. Returns the text of the last page.
@@ -98,39 +69,16 @@ impl Identity {
 
 impl Drop for Identity {
     fn drop(&mut self) {
-        for child in [&mut self.provider, &mut self.browser] {
-            let _ = child.kill();
-            let _ = child.wait();
-        }
+        let _ = self.browser.kill();
+        let _ = self.browser.wait();
     }
 }
 
 /// A shop whose users can sign in, the identity provider, and the cluster's pin.
 fn open(test: &str, brokers: usize, more: &str) -> Option<(Shop, Identity, String)> {
-    let mut shop = Shop::prepare_with(
-        brokers,
-        [("SELVEDGE_BROKER_LOGIN_PRIVATE_PROVIDERS", "true"), ("OIDC_SECRET", "a secret")]
-            .map(|(name, value)| (name.to_owned(), value.to_owned()))
-            .to_vec(),
-    );
+    let (mut shop, provider) = crate::provider::shop(test, brokers, more)?;
     shop.world.connector("connector", &["shop.internal"]);
-    let callbacks: Vec<_> =
-        shop.world.brokers.iter().map(|one| format!("https://{}/login/callback", one.web)).collect();
-    let identity = Identity::start(test, &callbacks)?;
-    for user in shop.world.json(&["user", "list", "--json"])["users"].as_array().expect("users") {
-        let name = user["user_name"].as_str().and_then(|name| name.split('@').next()).expect("a name");
-        let change = json!({
-            "schemas": ["urn:ietf:params:scim:api:messages:2.0:PatchOp"],
-            "Operations": [{ "op": "replace", "path": "externalId", "value": format!("id-{name}") }],
-        });
-        let path = format!("/scim/v2/Users/{}", user["id"].as_str().expect("an ID"));
-        assert_eq!(shop.world.http(0, "PATCH", &path, &shop.token, Some(change)).0, 200);
-    }
-    let settings = format!(
-        "kind: Directory\nname: people\nissuer: http://{}\nclient_id: selvedge\nclient_secret: {{env: OIDC_SECRET}}\n{more}",
-        identity.address
-    );
-    wait("the cluster's first key", || shop.world.apply(&settings).status.success());
+    let identity = Identity::start(test, provider)?;
     let contexts = shop.world.json(&["context", "list", "--json"]);
     let pin = contexts["contexts"][0]["pin"].as_str().expect("a pin").to_owned();
     Some((shop, identity, pin))

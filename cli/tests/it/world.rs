@@ -399,7 +399,11 @@ pub fn request(
     let url = format!("https://{web}{path}");
     let request = async {
         let _ = rustls::crypto::aws_lc_rs::default_provider().install_default();
-        let client = reqwest::Client::builder().tls_danger_accept_invalid_certs(true).timeout(DEADLINE).build()?;
+        let client = reqwest::Client::builder()
+            .tls_danger_accept_invalid_certs(true)
+            .user_agent("test")
+            .timeout(DEADLINE)
+            .build()?;
         let mut request = client.request(method.parse().expect("a method"), url).bearer_auth(token);
         if let Some(body) = body {
             request = request.header("content-type", "application/scim+json").body(body.to_string());

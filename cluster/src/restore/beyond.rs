@@ -5,7 +5,7 @@ use std::path::Path;
 
 use selvedge_domain::command::{Disabled, Subject};
 use selvedge_domain::decide::Beyond;
-use selvedge_domain::rows::{Agent, Certificate, Connector, Device, Gateway, Group, User, Workload};
+use selvedge_domain::rows::{Agent, Certificate, Connector, Device, Gateway, Group, Portal, User, Workload};
 use selvedge_domain::{Id, State};
 use selvedge_storage::inspect;
 
@@ -60,6 +60,11 @@ fn between(earlier: &State, later: &State) -> Beyond {
     for old in earlier.rows::<Agent>().filter(|row| !row.revoked) {
         if later.by_id::<Agent>(old.id()).is_none_or(|new| new.revoked) {
             beyond.revoked.push(Subject::Agent(old.id()));
+        }
+    }
+    for old in earlier.rows::<Portal>().filter(|row| !row.revoked) {
+        if later.by_id::<Portal>(old.id()).is_none_or(|new| new.revoked) {
+            beyond.revoked.push(Subject::Portal(old.id()));
         }
     }
     let mut left = BTreeMap::<Id, Vec<Id>>::new();

@@ -52,7 +52,8 @@ pub(super) async fn open(
     if port == 0 {
         return Err(no_such_name());
     }
-    let outcome = retried(client, |avoid| once(client, &name, port, transport, program, avoid)).await;
+    let lane = if client.2.is_empty() { client.lane() } else { Some(format!("{name}:{port}")) };
+    let outcome = retried(client, lane, |avoid| once(client, &name, port, transport, program, avoid)).await;
     let code = match &outcome {
         Ok(_) => "opened",
         Err(Error::NoSuchName { .. }) => "no_such_name",
@@ -68,6 +69,7 @@ pub(super) async fn open(
 /// Repeats a request while brokers are busy, and at another broker if one fails. `once` gets the broker to avoid.
 pub(super) async fn retried<T, F: Future<Output = Result<T, Failure>>>(
     client: &Client,
+    lane: Option<String>,
     once: impl Fn(Option<u64>) -> F,
 ) -> Result<T, Error> {
     let (mut avoid, mut left) = (None, ATTEMPTS_MAX);
@@ -75,7 +77,7 @@ pub(super) async fn retried<T, F: Future<Output = Result<T, Failure>>>(
     loop {
         left -= 1;
         let reports = client.first_report();
-        let turn = client.0.turns.take(client.1).await;
+        let turn = client.0.turns.take(lane.clone()).await;
         let outcome = once(avoid).await;
         drop(turn);
         match outcome {
@@ -130,6 +132,7 @@ async fn once(
         initiator: initiator.to_owned(),
         program: program.map(str::to_owned),
         source: client.source_text(),
+        grant: client.2.to_vec(),
     };
     attempt(client, &wish, transport, avoid).instrument(span).await
 }

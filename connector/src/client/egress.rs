@@ -56,7 +56,7 @@ impl Client {
         };
         let host = if name.is_empty() { &ask.address } else { name };
         let (own, ask) = (&own, &ask);
-        attempt::retried(self, move |avoid| async move {
+        attempt::retried(self, self.lane(), move |avoid| async move {
             let link = own.link(host, to.port(), avoid).await.map_err(Failure::Final)?;
             let node = link.broker.node;
             let question = |request| from_end::Message::Egress(Egress { request, ..ask.clone() });

@@ -78,9 +78,9 @@ pub enum Error {
     /// The state directory belongs to something other than a client or workload.
     #[error("`{0}` is not a client's or workload's state directory")]
     NotAClient(String),
-    /// The state directory belongs to something other than a gateway.
-    #[error("`{0}` is not a gateway's state directory")]
-    NotAGateway(String),
+    /// The state directory belongs to something other than the gateway or portal that is starting.
+    #[error("`{0}` is not a {1}'s state directory")]
+    OtherKind(String, crate::enrol::EnrolKind),
     /// TLS setup failed.
     #[error(transparent)]
     Tls(#[from] selvedge_proto::tls::Error),

@@ -269,7 +269,7 @@ fn rewritten<B>(mut request: Request<B>) -> Option<((String, u16), Request<B>)> 
 }
 
 /// Removes the headers about one connection. The length of a body in chunks is not trusted: hyper sets it again.
-fn strip(headers: &mut HeaderMap) {
+pub(crate) fn strip(headers: &mut HeaderMap) {
     let named: Vec<HeaderName> = headers
         .get_all(header::CONNECTION)
         .iter()

@@ -251,7 +251,16 @@ async fn answer(own: &Arc<Own>, places: &Semaphore, stream: UnixStream) -> io::R
             }
         }
         Question::Open { host, port, transport, traceparent, initiator, avoid, program } => {
-            let wish = Wish { host, port, transport, traceparent, initiator, program, source: String::new() };
+            let wish = Wish {
+                host,
+                port,
+                transport,
+                traceparent,
+                initiator,
+                program,
+                source: String::new(),
+                grant: Vec::new(),
+            };
             match own.begin(&wish, avoid).await {
                 Ok(Begun { broker, ticket, mut answer }) => {
                     let Broker { node, name, host, edge, .. } = broker;

@@ -7,7 +7,7 @@ mod attempt;
 pub(crate) mod egress;
 mod endings;
 mod error;
-mod forward;
+pub(crate) mod forward;
 mod front;
 pub(crate) mod local;
 mod login;
@@ -17,9 +17,10 @@ mod posture;
 mod proxy;
 mod sign_in;
 mod source;
-mod tunnel;
+pub(crate) mod tunnel;
 mod turns;
 pub(crate) mod udp;
+mod visit;
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -28,6 +29,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
+use bytes::Bytes;
 use parking_lot::Mutex;
 use selvedge_domain::name::{Host, is_in_zone};
 use selvedge_proto::control::{BrokerList, QueryAnswer, RecordType, Zones};
@@ -50,6 +52,7 @@ pub use sign_in::{LoggedIn, Options as SignInOptions, login, logout};
 pub use tunnel::Tunnel;
 pub use udp::connect_udp;
 
+use crate::enrol::EnrolKind;
 use crate::link::clock::{self, SignedClock};
 use crate::link::dial::Via;
 use crate::link::end::{End, stored_brokers};
@@ -82,8 +85,10 @@ pub struct Options {
 #[derive(Clone)]
 pub struct Client(
     Arc<Inner>,
-    /// Address of the workload that a gateway speaks for.
+    /// Address of the workload that a gateway speaks for, or of the browser that a portal speaks for.
     Option<IpAddr>,
+    /// That browser's grant.
+    Bytes,
 );
 
 struct Inner {
@@ -95,6 +100,8 @@ struct Inner {
     finding: tokio::sync::Mutex<()>,
     programs: os::Programs,
     turns: Turns,
+    /// For a portal's questions about grants, which anybody can cause.
+    visits: Turns,
     shutdown: CancellationToken,
 }
 
@@ -209,11 +216,11 @@ impl Client {
         Self::new(options, state, source, shutdown)
     }
 
-    /// The same for a gateway, which has its state directory to itself.
-    pub(crate) async fn start_gateway(options: Options) -> Result<Self, Error> {
+    /// The same for a gateway or portal, which has its state directory to itself.
+    pub(crate) async fn start_as(kind: EnrolKind, options: Options) -> Result<Self, Error> {
         let state = State::load(&options.state_dir)?;
-        if state.spiffe.kind() != Kind::Gateway {
-            return Err(Error::NotAGateway(options.state_dir.display().to_string()));
+        if state.spiffe.kind() != kind.identity() {
+            return Err(Error::OtherKind(options.state_dir.display().to_string(), kind));
         }
         let shutdown = CancellationToken::new();
         let own = Own::start(End::open(&options.state_dir, options.via.clone())?, &shutdown);
@@ -225,12 +232,27 @@ impl Client {
         let hop = HopTls::load(&options.state_dir, &anchors, &source)?;
         let (source, hop) = (Mutex::new(source), Mutex::new(hop));
         let (spiffe, finding, programs) = (state.spiffe, tokio::sync::Mutex::default(), os::Programs::default());
-        Ok(Self(Arc::new(Inner { options, spiffe, anchors, source, hop, finding, programs, turns, shutdown }), None))
+        Ok(Self(
+            Arc::new(Inner {
+                options,
+                spiffe,
+                anchors,
+                source,
+                hop,
+                finding,
+                programs,
+                turns,
+                visits: Turns::default(),
+                shutdown,
+            }),
+            None,
+            Bytes::new(),
+        ))
     }
 
     /// A gateway's client that speaks for the workload with this address.
     pub(crate) fn speaking_for(&self, workload: IpAddr) -> Self {
-        Self(self.0.clone(), Some(workload))
+        Self(self.0.clone(), Some(workload), Bytes::new())
     }
 
     /// Address of the workload that it speaks for.
@@ -251,11 +273,16 @@ impl Client {
 
     /// The name whose IPv4 address has this number, if it exists for the caller.
     pub(crate) async fn numbered(&self, number: u32) -> Result<Option<String>, Error> {
-        let _turn = self.0.turns.take(self.1).await;
+        let _turn = self.0.turns.take(self.lane()).await;
         match self.source().await? {
             Source::Own(own) => own.numbered(number, self.source_text()).await,
             Source::Guest => Ok(None),
         }
+    }
+
+    /// With whom it takes turns, if it speaks for somebody else.
+    fn lane(&self) -> Option<String> {
+        self.1.map(|address| address.to_string())
     }
 
     fn source_text(&self) -> String {

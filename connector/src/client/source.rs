@@ -51,8 +51,10 @@ pub(super) struct Wish {
     pub(super) initiator: String,
     /// The program that connects, for policies that ask about it.
     pub(super) program: Option<String>,
-    /// Address of the workload that a gateway speaks for; else empty.
+    /// Address of the workload that a gateway speaks for, or of the browser that a portal speaks for; else empty.
     pub(super) source: String,
+    /// That browser's grant.
+    pub(super) grant: Vec<u8>,
 }
 
 /// A requested session: where to open its hop, and the pending answer.
@@ -135,7 +137,9 @@ impl Own {
             tasks: Mutex::new(vec![supervisor]),
         });
         let is_gateway = own.end.spiffe.kind() == Kind::Gateway;
-        if !is_gateway && let Some(socket) = Socket::bind(own.end.dir()) {
+        if matches!(own.end.spiffe.kind(), Kind::Client | Kind::Workload)
+            && let Some(socket) = Socket::bind(own.end.dir())
+        {
             own.tasks.lock().push(tokio::spawn(local::serve(own.clone(), socket, own.running.clone())));
         }
         if own.end.spiffe.kind() == Kind::Client {
@@ -203,6 +207,7 @@ impl Own {
                     traceparent: wish.traceparent.clone(),
                     initiator: wish.initiator.clone(),
                     source: wish.source.clone(),
+                    grant: wish.grant.clone(),
                 })
             })
             .map_err(|error| Error::Detached(error.to_string()))?;

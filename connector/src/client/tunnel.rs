@@ -44,7 +44,7 @@ impl Tunnel {
     }
 
     /// Ends the session in order: closes this side, then waits a moment for the application to close the other.
-    pub(super) async fn close(mut self) {
+    pub(crate) async fn close(mut self) {
         let closing = async {
             self.shutdown().await?;
             let mut rest = [0; 4 * 1024];
@@ -136,7 +136,7 @@ impl Broken {
 }
 
 /// Returns true if an error comes from a [`Tunnel`].
-pub(super) fn is_broken(error: &io::Error) -> bool {
+pub(crate) fn is_broken(error: &io::Error) -> bool {
     error.get_ref().is_some_and(|inner| inner.is::<Broken>())
 }
 

@@ -1,45 +1,44 @@
-//! A gateway's requests wait for their turn, so that a burst does not run out of tickets.
+//! The requests of a gateway or portal wait for their turn, so that a burst does not run out of tickets.
 
 use std::collections::HashMap;
-use std::net::IpAddr;
 use std::sync::{Arc, Weak};
 
 use parking_lot::Mutex;
-use tokio::sync::{OwnedSemaphorePermit, Semaphore, SemaphorePermit};
+use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
-/// Requests that a gateway makes at a time.
+/// Requests that are made at a time.
 const ALL_MAX: usize = 128;
-/// The same for one source address, whose application may be slow to answer.
+/// The same for one lane: a source address at a gateway, or an application at a portal. Applications may be slow to answer.
 const EACH_MAX: usize = 32;
-/// Beyond this many addresses, those without a request are forgotten.
+/// Beyond this many lanes, those without a request are forgotten.
 const KEPT_MAX: usize = 1_024;
 
 pub(super) struct Turns {
-    all: Semaphore,
-    each: Mutex<HashMap<IpAddr, Weak<Semaphore>>>,
+    all: Arc<Semaphore>,
+    each: Mutex<HashMap<String, Weak<Semaphore>>>,
 }
 
 impl Default for Turns {
     fn default() -> Self {
-        Self { all: Semaphore::new(ALL_MAX), each: Mutex::default() }
+        Self { all: Arc::new(Semaphore::new(ALL_MAX)), each: Mutex::default() }
     }
 }
 
 impl Turns {
-    /// Waits for a workload's turn, which lasts until the result is dropped. A client without a workload never waits.
-    pub(super) async fn take(&self, workload: Option<IpAddr>) -> Option<(OwnedSemaphorePermit, SemaphorePermit<'_>)> {
-        let own = self.of(workload?).acquire_owned().await.ok()?;
-        Some((own, self.all.acquire().await.ok()?))
+    /// Waits for a turn in a lane, which lasts until the result is dropped. Without a lane, nothing waits.
+    pub(super) async fn take(&self, lane: Option<String>) -> Option<[OwnedSemaphorePermit; 2]> {
+        let own = self.of(lane?).acquire_owned().await.ok()?;
+        Some([own, self.all.clone().acquire_owned().await.ok()?])
     }
 
-    fn of(&self, workload: IpAddr) -> Arc<Semaphore> {
+    fn of(&self, lane: String) -> Arc<Semaphore> {
         let mut each = self.each.lock();
-        each.get(&workload).and_then(Weak::upgrade).unwrap_or_else(|| {
+        each.get(&lane).and_then(Weak::upgrade).unwrap_or_else(|| {
             if each.len() >= KEPT_MAX {
                 each.retain(|_, own| own.strong_count() > 0);
             }
             let own = Arc::new(Semaphore::new(EACH_MAX));
-            each.insert(workload, Arc::downgrade(&own));
+            each.insert(lane, Arc::downgrade(&own));
             own
         })
     }
@@ -53,8 +52,8 @@ mod tests {
 
     #[test]
     fn one_workload_cannot_hold_every_turn() {
-        let (turns, [one, other]) = (Turns::default(), [1, 2].map(|last| Some(IpAddr::from([10, 0, 0, last]))));
-        let held: Vec<_> = (0..ALL_MAX).filter_map(|_| turns.take(one).now_or_never()).collect();
+        let (turns, [one, other]) = (Turns::default(), ["10.0.0.1", "10.0.0.2"].map(|lane| Some(lane.to_owned())));
+        let held: Vec<_> = (0..ALL_MAX).filter_map(|_| turns.take(one.clone()).now_or_never()).collect();
         assert_eq!(held.len(), EACH_MAX);
         assert!(turns.take(other).now_or_never().is_some());
     }

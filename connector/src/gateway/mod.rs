@@ -8,10 +8,8 @@
 
 mod carry;
 mod config;
-mod health;
 mod name_server;
 mod pair;
-mod places;
 mod rules;
 mod server_name;
 mod sockets;
@@ -36,8 +34,11 @@ pub use rules::restore;
 use crate::client::{self, Client};
 use crate::connector::Signals;
 use crate::dns::Names;
+use crate::enrol::EnrolKind;
+use crate::health;
+use crate::link::metrics::GATEWAY_LIMITS;
+use crate::places::Places;
 use name_server::Seen;
-use places::Places;
 use rules::Rules;
 use sockets::Capture;
 
@@ -86,7 +87,7 @@ pub async fn run(config: Config, signals: Signals, metrics: fn() -> String) -> R
     let (connections, questions) = (Capture::open()?, Capture::open()?);
     let (ports, to_install) = ([&connections, &questions].map(Capture::ports), config.clone());
     let options = client::Options { state_dir: config.state.clone(), via: config.via.clone() };
-    let client = Client::start_gateway(options).await?;
+    let client = Client::start_as(EnrolKind::Gateway, options).await?;
     let health = TcpListener::bind(config.health).await;
     let health = health.map_err(|error| Error::Machine(format!("cannot listen on `{}`: {error}", config.health)))?;
     let rules = spawn_blocking(move || Rules::install(&to_install, ports)).await.map_err(io::Error::other)??;
@@ -94,8 +95,18 @@ pub async fn run(config: Config, signals: Signals, metrics: fn() -> String) -> R
     let gateway = Arc::new(Gateway {
         names: Names::new(config.pool),
         seen: Seen::default(),
-        connections: Places::new("connections", config.connections_max, config.connections_per_address_max),
-        questions: Places::new("questions", name_server::QUESTIONS_MAX, name_server::QUESTIONS_PER_ADDRESS_MAX),
+        connections: Places::new(
+            GATEWAY_LIMITS,
+            "connections",
+            config.connections_max,
+            config.connections_per_address_max,
+        ),
+        questions: Places::new(
+            GATEWAY_LIMITS,
+            "questions",
+            name_server::QUESTIONS_MAX,
+            name_server::QUESTIONS_PER_ADDRESS_MAX,
+        ),
         has_rules: AtomicBool::new(true),
         drain: signals.drain.clone(),
         client,
@@ -107,7 +118,8 @@ pub async fn run(config: Config, signals: Signals, metrics: fn() -> String) -> R
     tasks.spawn(udp::serve(gateway.clone(), connections.udp));
     tasks.spawn(name_server::serve_streams(gateway.clone(), questions.tcp));
     tasks.spawn(name_server::serve_datagrams(gateway.clone(), questions.udp));
-    tasks.spawn(health::serve(gateway.clone(), health, metrics));
+    let watched = gateway.clone();
+    tasks.spawn(health::serve(health, move || watched.trouble(), GATEWAY_LIMITS, metrics));
     tasks.spawn(pair::watch(gateway.clone()));
     tokio::select! {
         () = gateway.keep(&rules) => {}

@@ -12,7 +12,9 @@ use base64::engine::general_purpose::STANDARD;
 use parking_lot::Mutex;
 use rustls_pki_types::ServerName;
 use selvedge_proto::broker_list::{self, order};
-use selvedge_proto::control::{Broker, BrokerList, Brokers, Hello, KnockKeys, LoginStatus, Position, Posture, Zones};
+use selvedge_proto::control::{
+    Broker, BrokerList, Brokers, Hello, KnockKeys, LoginStatus, PortalSettings, Position, Posture, Zones,
+};
 use selvedge_proto::hello::KnockKey;
 use selvedge_proto::identity::{Anchors, Kind, SpiffeId};
 use selvedge_proto::tls::{self, Identity};
@@ -61,6 +63,8 @@ pub(crate) struct End {
     pub(crate) spiffe: SpiffeId,
     pub(crate) via: Via,
     pub(crate) zones: watch::Sender<Option<Zones>>,
+    /// What a portal presents; `None` until a broker has said so.
+    pub(crate) portal_settings: watch::Sender<Option<PortalSettings>>,
     /// Who is logged in, as brokers see it; `None` until one has said so.
     pub(crate) login: watch::Sender<Option<LoginStatus>>,
     /// What the cluster knows about this device; `None` until a broker has said so.
@@ -102,6 +106,7 @@ impl End {
             spiffe: state.spiffe,
             via,
             zones: watch::Sender::new(None),
+            portal_settings: watch::Sender::new(None),
             login: watch::Sender::new(None),
             posture: watch::Sender::new(None),
             reported: watch::Sender::new(false),
@@ -212,6 +217,18 @@ impl End {
             signer: STANDARD.encode(&message.signer),
         };
         self.save(|state| state.brokers = signed);
+    }
+
+    /// Takes over a portal's settings, unless another broker has sent newer ones.
+    pub(crate) fn take_portal_settings(&self, settings: PortalSettings) {
+        let age = |settings: &PortalSettings| settings.position.map(|position| (position.epoch, position.seq));
+        self.portal_settings.send_if_modified(|known| {
+            let is_newer = known.as_ref().is_none_or(|known| age(known) <= age(&settings));
+            if is_newer {
+                *known = Some(settings);
+            }
+            is_newer
+        });
     }
 
     /// Takes over the knock keys that a broker has sent.

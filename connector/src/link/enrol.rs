@@ -113,6 +113,8 @@ pub enum EnrolKind {
     Gateway,
     /// An agent.
     Agent,
+    /// A portal.
+    Portal,
 }
 
 impl EnrolKind {
@@ -124,6 +126,7 @@ impl EnrolKind {
             Self::Device => "device",
             Self::Gateway => "gateway",
             Self::Agent => "agent",
+            Self::Portal => "portal",
         }
     }
 
@@ -135,6 +138,7 @@ impl EnrolKind {
             Self::Device => Kind::Client,
             Self::Gateway => Kind::Gateway,
             Self::Agent => Kind::Agent,
+            Self::Portal => Kind::Web,
         }
     }
 }
@@ -149,10 +153,10 @@ impl FromStr for EnrolKind {
     type Err = String;
 
     fn from_str(text: &str) -> Result<Self, String> {
-        [Self::Connector, Self::Workload, Self::Device, Self::Gateway, Self::Agent]
+        [Self::Connector, Self::Workload, Self::Device, Self::Gateway, Self::Agent, Self::Portal]
             .into_iter()
             .find(|kind| kind.as_str() == text)
-            .ok_or_else(|| format!("`{text}` is not `connector`, `workload`, `device`, `gateway` or `agent`"))
+            .ok_or_else(|| format!("`{text}` is not `connector`, `workload`, `device`, `gateway`, `agent` or `portal`"))
     }
 }
 

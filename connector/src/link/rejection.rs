@@ -35,6 +35,7 @@ impl Rejection {
 
     /// Tells the user of an end of this kind what to do.
     pub(crate) fn explain(self, kind: Kind) -> String {
+        let kind = if kind == Kind::Web { "portal" } else { kind.as_str() };
         match self {
             Self::Copied => "another machine uses the same identity: enrol each machine on its own".to_owned(),
             Self::Revoked => format!("this {kind} was revoked: enrol it again"),

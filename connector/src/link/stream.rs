@@ -19,7 +19,7 @@ use selvedge_proto::control::control_client::ControlClient;
 use selvedge_proto::control::egress_answer::Way;
 use selvedge_proto::control::{
     Broker, Cut, Dial, FromBroker, FromEnd, LeaseAsk, OpenRefused, Opened, Ping, Pong, Position, Query, QueryAnswer,
-    Renew, Renewed, SessionEnded, Targets, TicketsWanted, from_broker, from_end,
+    Renew, Renewed, SessionEnded, Targets, TicketsWanted, VisitAnswer, from_broker, from_end,
 };
 use selvedge_proto::frame::SessionCode;
 use selvedge_proto::hello::Ticket;
@@ -157,6 +157,7 @@ pub(crate) enum Answer {
     Egress(Way),
     /// Whether an agent's report was stored.
     Stored(bool),
+    Visit(Box<VisitAnswer>),
 }
 
 /// What stands for a private name.
@@ -360,6 +361,8 @@ impl Link {
             Message::Targets(targets) => self.tell(events, Event::Targets(targets)).await,
             Message::HostRules(rules) => self.tell(events, Event::Rules(rules.rules)).await,
             Message::HostReportAnswer(answer) => self.answer(answer.request, Answer::Stored(answer.stored)),
+            Message::VisitAnswer(answer) => self.answer(answer.request, Answer::Visit(Box::new(answer))),
+            Message::PortalSettings(settings) => end.take_portal_settings(settings),
             Message::Tickets(tickets) => {
                 self.keep(&tickets.tickets);
                 self.tell(events, Event::Tickets).await;

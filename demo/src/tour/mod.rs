@@ -12,6 +12,7 @@ mod gateway;
 mod login;
 mod narrowing;
 mod operator;
+mod portal;
 mod posture;
 mod reach;
 mod rehearsal;
@@ -54,7 +55,7 @@ const TALK_LINES: usize = 64;
 const TALK_LINE_BYTES: usize = 4_000;
 
 /// The steps, in order.
-const STEPS: [&str; 24] = [
+const STEPS: [&str; 25] = [
     "transfer 64 MiB without a changed byte",
     "a denied application looks like one that does not exist",
     "a workload reaches its application in another region, and nothing else",
@@ -79,6 +80,7 @@ const STEPS: [&str; 24] = [
     "private names work in every program",
     "a workload without our software reaches its application through a gateway",
     "agents let one program through, and refuse its copy on the same host",
+    "a user with only a browser opens an application through the portal",
 ];
 
 /// The measurements of the tour.
@@ -185,6 +187,7 @@ impl Tour {
             22 => self.everywhere().await,
             23 => self.behind_gateway().await,
             24 => self.between_programs().await,
+            25 => self.through_portal().await,
             other => bail!("step {other} does not exist"),
         }
     }

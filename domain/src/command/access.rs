@@ -107,7 +107,7 @@ pub struct CertificateIssued {
     #[prost(uint64, tag = "4")]
     pub not_after_ms: u64,
     /// Whom it was issued to.
-    #[prost(oneof = "Subject", tags = "5, 6, 7, 8, 9, 10")]
+    #[prost(oneof = "Subject", tags = "5, 6, 7, 8, 9, 10, 11")]
     pub of: Option<Subject>,
 }
 
@@ -115,7 +115,7 @@ pub struct CertificateIssued {
 #[derive(Clone, PartialEq, prost::Message)]
 pub struct Revoke {
     /// What to revoke.
-    #[prost(oneof = "Subject", tags = "5, 6, 7, 8, 9, 10")]
+    #[prost(oneof = "Subject", tags = "5, 6, 7, 8, 9, 10, 11")]
     pub subject: Option<Subject>,
 }
 
@@ -142,7 +142,7 @@ pub struct DeleteConnector {
 #[derive(Clone, PartialEq, prost::Message)]
 pub struct Release {
     /// A device, workload or connector.
-    #[prost(oneof = "Subject", tags = "5, 6, 7, 8, 9, 10")]
+    #[prost(oneof = "Subject", tags = "5, 6, 7, 8, 9, 10, 11")]
     pub subject: Option<Subject>,
     /// Cluster ID.
     #[prost(bytes = "vec", tag = "2")]
@@ -182,6 +182,9 @@ pub enum Subject {
     /// An agent.
     #[prost(message, tag = "10")]
     Agent(Id),
+    /// A portal.
+    #[prost(message, tag = "11")]
+    Portal(Id),
 }
 
 /// See `Body::RenameToken`.

@@ -165,6 +165,12 @@ pub enum Body {
     /// Confirms such a change.
     #[prost(message, tag = "66")]
     ConfirmMode(ConfirmMode),
+    /// Publishes the key with which a portal signs identity headers, in place of its last one.
+    #[prost(message, tag = "67")]
+    PublishSigningKey(PublishSigningKey),
+    /// Ends a login at a portal, and the others of its user in the same browser.
+    #[prost(message, tag = "68")]
+    LogOutBrowser(LogOut),
     /// Renames an administrator token.
     #[cfg(feature = "next")]
     #[prost(message, tag = "1000")]
@@ -185,7 +191,11 @@ impl Body {
             #[cfg(feature = "next")]
             Self::RenameToken(_) => 3,
             Self::InitCluster(init) => init.version.max(1),
-            Self::CreateEnrolKey(create) if matches!(create.kind(), EnrolKind::Gateway | EnrolKind::Agent) => 2,
+            Self::CreateEnrolKey(create)
+                if matches!(create.kind(), EnrolKind::Gateway | EnrolKind::Agent | EnrolKind::Portal) =>
+            {
+                2
+            }
             body if version_1::knows(body) => 1,
             _ => 2,
         }
@@ -195,7 +205,7 @@ impl Body {
     pub fn proposer_role(&self) -> Option<BrokerRole> {
         match self {
             Self::Enrol(_) | Self::CertificateIssued(_) => Some(BrokerRole::Issuer),
-            Self::Availability(_) | Self::ReportInventory(_) => Some(BrokerRole::Edge),
+            Self::Availability(_) | Self::ReportInventory(_) | Self::PublishSigningKey(_) | Self::LogOutBrowser(_) => Some(BrokerRole::Edge),
             // Proposed by the leader.
             Self::CompactJournal(_) => Some(BrokerRole::Voter),
             // Proposed by brokers on their own behalf.

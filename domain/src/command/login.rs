@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use super::people::UserFields;
 use crate::id::Id;
-use crate::rows::{AdminRole, ClaimValues, Sealed};
+use crate::rows::{AdminRole, Browser, ClaimValues, Sealed};
 
 /// A user whose identity a broker has verified.
 #[derive(Clone, PartialEq, prost::Message)]
@@ -31,7 +31,7 @@ pub struct LogIn {
     #[prost(message, optional, tag = "7")]
     pub refresh_token: Option<Sealed>,
     /// Where the user logs in.
-    #[prost(oneof = "LogInOn", tags = "8, 9, 10, 13")]
+    #[prost(oneof = "LogInOn", tags = "8, 9, 10, 13, 14")]
     pub on: Option<LogInOn>,
     /// What the provider says about the user, by the names that policies use.
     #[prost(btree_map = "string, message", tag = "11")]
@@ -56,6 +56,9 @@ pub enum LogInOn {
     /// The user's own pages in a browser, for which no role is needed. SHA-256 of the secret that the user will present.
     #[prost(bytes, tag = "13")]
     Own(Vec<u8>),
+    /// A browser at a portal.
+    #[prost(message, tag = "14")]
+    Portal(Browser),
 }
 
 /// A device that is enrolled by a login.

@@ -4,7 +4,9 @@ use crate::command::{CreateToken, MoveConnector, PutDirectory, Rejected, Rejecte
 use crate::event::{Deleted, Event};
 use crate::id::Id;
 use crate::permission::Permission;
-use crate::rows::{AdminRole, Agent, Broker, Connector, ConnectorGroup, Device, Directory, Gateway, Token, Workload};
+use crate::rows::{
+    AdminRole, Agent, Broker, Connector, ConnectorGroup, Device, Directory, Gateway, Portal, Token, Workload,
+};
 use crate::state::{IndexKey, Table};
 
 use super::{Draft, check_name, check_secret, invalid, not_found, secret};
@@ -147,6 +149,10 @@ pub(super) fn void(draft: &mut Draft, subject: Subject) -> Result<(), Rejected> 
         Subject::Gateway(id) => {
             let gateway = draft.state.by_id::<Gateway>(id).ok_or_else(|| not_found("gateway", id))?;
             draft.emit(Event::GatewayPut(Gateway { revoked: true, generation: gateway.generation + 1, ..gateway }));
+        }
+        Subject::Portal(id) => {
+            let portal = draft.state.by_id::<Portal>(id).ok_or_else(|| not_found("portal", id))?;
+            draft.emit(Event::PortalPut(Portal { revoked: true, generation: portal.generation + 1, ..portal }));
         }
         Subject::Agent(id) => {
             let agent = draft.state.by_id::<Agent>(id).ok_or_else(|| not_found("agent", id))?;

@@ -13,7 +13,8 @@ use crate::spec::{self, HealthChecks, Key, Kind, Object};
 use crate::state::{IndexKey, State, Table};
 
 use super::{
-    Draft, agent, check_name, directory, invalid, not_found, posture, reference, revision, secret, site, user_list,
+    Draft, agent, check_name, directory, invalid, not_found, portal, posture, reference, revision, secret, site,
+    user_list,
 };
 
 pub(super) fn apply(draft: &mut Draft, change: &Apply) -> Result<(), Rejected> {
@@ -67,6 +68,7 @@ pub(super) fn apply(draft: &mut Draft, change: &Apply) -> Result<(), Rejected> {
     }
     check_references(draft)?;
     site::check_placements(draft.state)?;
+    portal::check_applications(draft.state)?;
     posture::check_unused(draft, deletes.iter().filter(|key| key.kind == Kind::Posture))?;
     if draft.state.position() != before {
         revision::next(draft, &change.reason);
@@ -77,11 +79,11 @@ pub(super) fn apply(draft: &mut Draft, change: &Apply) -> Result<(), Rejected> {
 fn rank(kind: Kind) -> u8 {
     match kind {
         Kind::Region => 0,
-        Kind::Zone | Kind::Receiver | Kind::Directory | Kind::Posture | Kind::Site => 1,
+        Kind::Zone | Kind::Receiver | Kind::Directory | Kind::Posture | Kind::Site | Kind::PortalGroup => 1,
         Kind::ConnectorGroup | Kind::Workload | Kind::Software => 2,
         Kind::SegmentGroup | Kind::Group => 3,
         Kind::Segment => 4,
-        Kind::Policy => 5,
+        Kind::Policy | Kind::WebApplication => 5,
     }
 }
 
@@ -100,6 +102,8 @@ fn table_of(kind: Kind) -> Table {
         Kind::Site => Table::Site,
         Kind::Workload => Table::Placement,
         Kind::Software => Table::Software,
+        Kind::PortalGroup => Table::PortalGroup,
+        Kind::WebApplication => Table::WebApplication,
     }
 }
 
@@ -118,6 +122,8 @@ fn delete(draft: &mut Draft, key: &spec::Key) -> Result<(), Rejected> {
         Kind::Site => state.find::<rows::Site>(name).map(|row| row.id()),
         Kind::Workload => state.find::<rows::Placement>(name).map(|row| row.id()),
         Kind::Software => state.find::<rows::Software>(name).map(|row| row.id()),
+        Kind::PortalGroup => state.find::<rows::PortalGroup>(name).map(|row| row.id()),
+        Kind::WebApplication => state.find::<rows::WebApplication>(name).map(|row| row.id()),
         Kind::Directory => return directory::delete(draft, &key.name),
         Kind::Group => return user_list::delete(draft, &key.name),
     };
@@ -127,6 +133,9 @@ fn delete(draft: &mut Draft, key: &spec::Key) -> Result<(), Rejected> {
     }
     if key.kind == Kind::Site {
         site::check_has_no_end(draft.state, id, &key.name)?;
+    }
+    if key.kind == Kind::PortalGroup {
+        portal::check_has_no_portal(draft.state, id, &key.name)?;
     }
     agent::delete_mode(draft, id, key)?;
     draft.emit(Event::Deleted(Deleted { table: table_of(key.kind) as u32, id: Some(id), name: key.name.clone() }));
@@ -228,6 +237,8 @@ fn put(draft: &mut Draft, object: &Object, compiled: Option<&CompiledPolicy>) ->
         Object::Site(site) => site::put_site(draft, site)?,
         Object::Workload(workload) => site::put_workload(draft, workload)?,
         Object::Software(software) => agent::put_software(draft, software)?,
+        Object::PortalGroup(group) => portal::put_group(draft, group)?,
+        Object::WebApplication(application) => portal::put_application(draft, application)?,
     }
     Ok(())
 }

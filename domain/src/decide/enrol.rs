@@ -7,7 +7,7 @@ use crate::limits::Limit;
 use crate::permission::Permission;
 use crate::rows::{
     Agent, Broker, BrokerRole, Certificate, Connector, ConnectorGroup, Device, EnrolKey, EnrolKind, Enrolment, Gateway,
-    Site, User, Workload,
+    Portal, PortalGroup, Site, User, Workload,
 };
 use crate::state::IndexKey;
 
@@ -43,6 +43,10 @@ pub(super) fn create_key(draft: &mut Draft, create: &CreateEnrolKey) -> Result<(
         EnrolKind::Gateway | EnrolKind::Agent => {
             let site = draft.state.find::<Site>(IndexKey::name(&create.target));
             Some(site.ok_or_else(|| not_found("site", &create.target))?.id())
+        }
+        EnrolKind::Portal => {
+            let group = draft.state.find::<PortalGroup>(IndexKey::name(&create.target));
+            Some(group.ok_or_else(|| not_found("portal group", &create.target))?.id())
         }
         EnrolKind::Device => Some(find_user(draft, &create.target)?.id()),
         EnrolKind::Workload => {
@@ -147,9 +151,12 @@ fn generation_of(draft: &Draft, kind: EnrolKind, target: Option<Id>) -> u64 {
     let generation = match kind {
         EnrolKind::Device => draft.state.by_id::<User>(target).map(|user| user.generation),
         EnrolKind::Workload => draft.state.by_id::<Workload>(target).map(|workload| workload.generation),
-        EnrolKind::Connector | EnrolKind::Gateway | EnrolKind::Agent | EnrolKind::Broker | EnrolKind::Unspecified => {
-            None
-        }
+        EnrolKind::Connector
+        | EnrolKind::Gateway
+        | EnrolKind::Agent
+        | EnrolKind::Portal
+        | EnrolKind::Broker
+        | EnrolKind::Unspecified => None,
     };
     generation.unwrap_or_default()
 }
@@ -196,6 +203,19 @@ fn make(draft: &mut Draft, key: &EnrolKey, name: &str, enrol: &Enrol) -> Result<
                 generation: 1,
                 enrolled_ms,
                 ..Agent::default()
+            }));
+            Ok(Some(id))
+        }
+        EnrolKind::Portal => {
+            draft.state.by_id::<PortalGroup>(target).ok_or_else(|| not_found("portal group", target))?;
+            draft.emit(Event::PortalPut(Portal {
+                id: Some(id),
+                name: name.to_owned(),
+                group: target,
+                key_sha256: enrol.key_sha256.clone(),
+                generation: 1,
+                enrolled_ms,
+                ..Portal::default()
             }));
             Ok(Some(id))
         }
@@ -270,6 +290,10 @@ pub(super) fn certificate_issued(draft: &mut Draft, issued: &CertificateIssued) 
         Subject::Gateway(id) => {
             let gateway = draft.state.by_id::<Gateway>(id).filter(|gateway| !gateway.revoked);
             gateway.map(|gateway| (gateway.generation, gateway.vouched_epoch, id))
+        }
+        Subject::Portal(id) => {
+            let portal = draft.state.by_id::<Portal>(id).filter(|portal| !portal.revoked);
+            portal.map(|portal| (portal.generation, portal.vouched_epoch, id))
         }
         Subject::Agent(id) => {
             let agent = draft.state.by_id::<Agent>(id).filter(|agent| !agent.revoked);

@@ -9,7 +9,7 @@ use crate::id::Id;
 use crate::permission::Permission;
 use crate::rows::{
     AdminRole, Agent, Availability, Broker, Certificate, Client, Connector, Device, Directory, EnrolKey, Gateway,
-    Group, Idempotency, Row as _, Token, User, Workload,
+    Group, Idempotency, Portal, Row as _, Token, User, Workload,
 };
 use crate::state::{IndexKey, Table};
 
@@ -184,6 +184,7 @@ fn stands(draft: &Draft, subject: Subject) -> bool {
         Subject::Connector(id) => draft.state.by_id::<Connector>(id).is_some_and(|row| !row.revoked),
         Subject::Gateway(id) => draft.state.by_id::<Gateway>(id).is_some_and(|row| !row.revoked),
         Subject::Agent(id) => draft.state.by_id::<Agent>(id).is_some_and(|row| !row.revoked),
+        Subject::Portal(id) => draft.state.by_id::<Portal>(id).is_some_and(|row| !row.revoked),
         // All earlier brokers are removed anyway.
         Subject::Broker(_) => false,
     }
@@ -239,6 +240,13 @@ pub(super) fn release(draft: &mut Draft, release: &Release) -> Result<(), Reject
             let agent = agent.ok_or_else(|| not_found("agent", id))?;
             if draft.state.is_held(id, agent.vouched_epoch) {
                 draft.emit(Event::AgentPut(Agent { vouched_epoch: epoch, ..agent }));
+            }
+        }
+        Subject::Portal(id) => {
+            let portal = draft.state.by_id::<Portal>(id).filter(|row| !row.revoked);
+            let portal = portal.ok_or_else(|| not_found("portal", id))?;
+            if draft.state.is_held(id, portal.vouched_epoch) {
+                draft.emit(Event::PortalPut(Portal { vouched_epoch: epoch, ..portal }));
             }
         }
         Subject::Broker(_) => return Err(invalid("brokers of an earlier epoch are removed, not held")),

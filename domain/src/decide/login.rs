@@ -10,9 +10,12 @@ use crate::command::{
 };
 use crate::event::{Deleted, Event};
 use crate::id::Id;
-use crate::limits::{ADMIN_LOGIN_MS_MAX, CLAIMS_BYTES_MAX, CODE_LOGIN_MS, LOGIN_CODE_MS, LOGIN_CODES_MAX};
+use crate::limits::{
+    ADMIN_LOGIN_MS_MAX, BROWSER_LOGINS_MAX, CLAIMS_BYTES_MAX, CODE_LOGIN_MS, LOGIN_CODE_MS, LOGIN_CODES_MAX,
+};
 use crate::permission::Permission;
-use crate::rows::{AdminRole, Device, Directory, Group, Login, LoginCode, Row as _, Secret, User};
+use crate::policy::Principal;
+use crate::rows::{AdminRole, Device, Directory, Group, Login, LoginCode, PortalGroup, Row as _, Secret, User};
 use crate::spec::{self, Enrolling, UserAttribute};
 use crate::state::{IndexKey, Shared, State, Table};
 
@@ -47,6 +50,7 @@ pub(super) fn log_in(draft: &mut Draft, login: &LogIn) -> Result<(), Rejected> {
         name: login.name.clone(),
         claims: login.claims.clone(),
         omitted: login.omitted.clone(),
+        browser: None,
     };
     check_claims(login)?;
     let mut life_ms = settings.login_life_ms();
@@ -69,6 +73,15 @@ pub(super) fn log_in(draft: &mut Draft, login: &LogIn) -> Result<(), Rejected> {
             check_secret(draft.state, secret_sha256, None)?;
             row.secret_sha256 = secret_sha256.clone();
             life_ms = life_ms.min(ADMIN_LOGIN_MS_MAX);
+        }
+        LogInOn::Portal(browser) => {
+            let group = draft.state.by_id::<PortalGroup>(browser.group);
+            let group = group.ok_or_else(|| not_found("portal group", browser.group))?;
+            check_sha256(&browser.code_sha256)?;
+            row.browser = Some(browser.clone());
+            let others = draft.state.logins_of(user.id()).into_iter().filter(|other| other.browser.is_some());
+            others.rev().skip(BROWSER_LOGINS_MAX - 1).for_each(|oldest| end(draft, &oldest));
+            life_ms = life_ms.min(group.spec.login_life_ms());
         }
     }
     row.expires_ms = row.login_ms + life_ms;
@@ -109,6 +122,7 @@ pub(super) fn by_code(draft: &mut Draft, device: Id, user: &User) -> Result<(), 
         name: format!("code-{device}"),
         claims: BTreeMap::new(),
         omitted: Vec::new(),
+        browser: None,
     };
     put(draft, row, false).map(drop)
 }
@@ -134,9 +148,12 @@ fn put(draft: &mut Draft, mut row: Login, has_refresh_token: bool) -> Result<Id,
     Ok(id)
 }
 
-/// Deletes a login. The event has the device as its name: that is whose sessions end.
+/// Deletes a login. The event's name says whose sessions end: it is the device, or for a browser the user as a principal.
 pub(super) fn end(draft: &mut Draft, login: &Login) {
-    let name = login.device.map(|device| device.to_string()).unwrap_or_default();
+    let name = match (&login.browser, login.user) {
+        (Some(_), Some(user)) => Principal::User(user).to_string(),
+        _ => login.device.map(|device| device.to_string()).unwrap_or_default(),
+    };
     draft.emit(Event::Deleted(Deleted { table: Table::Login as u32, id: login.id, name }));
 }
 
@@ -199,6 +216,18 @@ pub(super) fn log_out(draft: &mut Draft, id: Id) -> Result<(), Rejected> {
     draft.need_broker()?;
     let login = draft.state.by_id::<Login>(id).ok_or_else(|| not_found("login", id))?;
     end(draft, &login);
+    Ok(())
+}
+
+pub(super) fn log_out_browser(draft: &mut Draft, id: Id) -> Result<(), Rejected> {
+    draft.need_broker()?;
+    let login = draft.state.by_id::<Login>(id).ok_or_else(|| not_found("login", id))?;
+    let key = login.browser.ok_or_else(|| invalid("not a login at a portal"))?.key;
+    for login in draft.state.logins_of(login.user.unwrap_or_default()) {
+        if login.browser.as_ref().is_some_and(|browser| browser.key == key) {
+            end(draft, &login);
+        }
+    }
     Ok(())
 }
 

@@ -21,6 +21,7 @@ mod group;
 mod login;
 #[cfg(test)]
 mod login_tests;
+mod portal;
 mod posture;
 #[cfg(test)]
 mod posture_tests;
@@ -277,6 +278,9 @@ impl<'a> Draft<'a> {
             Event::SoftwarePut(row) => self.put(row),
             Event::AgentPut(row) => self.put(row),
             Event::EnforcementPut(row) => self.put(row),
+            Event::PortalGroupPut(row) => self.put(row),
+            Event::WebApplicationPut(row) => self.put(row),
+            Event::PortalPut(row) => self.put(row),
             Event::JournalCompacted(_) | Event::EpochBegan(_) | Event::TimeSet(_) => {}
             Event::Deleted(gone) => self.evolve_deleted(gone),
         }
@@ -514,6 +518,8 @@ pub(crate) fn decide(draft: &mut Draft, command: &Command) -> Result<(), Rejecte
         Body::ReportInventory(inventory) => agent::report(draft, inventory),
         Body::SetMode(set) => agent::set_mode(draft, set),
         Body::ConfirmMode(confirm) => agent::confirm_mode(draft, confirm),
+        Body::PublishSigningKey(publish) => portal::publish_key(draft, publish),
+        Body::LogOutBrowser(out) => login::log_out_browser(draft, out.login),
         #[cfg(feature = "next")]
         Body::RenameToken(rename) => access::rename_token(draft, rename.id, &rename.name),
     }

@@ -56,9 +56,9 @@ fn replaced(draft: &mut Draft) -> Vec<Replaced> {
 /// ID and name of a configuration object; none for all other rows.
 fn named(table: Table, row: &[u8]) -> Option<(Id, String)> {
     macro_rules! named {
-        ($row:ty, $name:ident) => {{
+        ($row:ty, $($field:ident).+) => {{
             let row = decoded::<$row>(row);
-            Some((row.id(), row.$name))
+            Some((row.id(), row.$($field).+))
         }};
     }
     match table {
@@ -72,14 +72,10 @@ fn named(table: Table, row: &[u8]) -> Option<(Id, String)> {
         Table::Directory => named!(rows::Directory, name),
         Table::Site => named!(rows::Site, name),
         Table::Placement => named!(rows::Placement, name),
-        Table::Software => {
-            let row = decoded::<rows::Software>(row);
-            Some((row.id(), row.spec.name))
-        }
-        Table::Posture => {
-            let row = decoded::<rows::Posture>(row);
-            Some((row.id(), row.profile.name))
-        }
+        Table::Software => named!(rows::Software, spec.name),
+        Table::Posture => named!(rows::Posture, profile.name),
+        Table::PortalGroup => named!(rows::PortalGroup, spec.name),
+        Table::WebApplication => named!(rows::WebApplication, spec.name),
         Table::Group => {
             let row = decoded::<rows::Group>(row);
             row.directory.is_none().then(|| (row.id(), row.display_name))

@@ -16,7 +16,7 @@ use serde_yaml_ng::{Mapping, Value};
 use crate::spec::{Kind, Object};
 
 /// Every kind that `kind:` accepts.
-pub const KINDS: [Kind; 13] = [
+pub const KINDS: [Kind; 15] = [
     Kind::Region,
     Kind::Zone,
     Kind::ConnectorGroup,
@@ -30,10 +30,12 @@ pub const KINDS: [Kind; 13] = [
     Kind::Site,
     Kind::Workload,
     Kind::Software,
+    Kind::PortalGroup,
+    Kind::WebApplication,
 ];
 
 /// What has its own `list` command, and is sometimes mistaken for a kind.
-const LISTED: [&str; 7] = ["user", "device", "workload", "connector", "session", "token", "key"];
+const LISTED: [&str; 8] = ["user", "device", "workload", "connector", "portal", "session", "token", "key"];
 
 /// Returns the text to which `{env: NAME}` or `{file: PATH}` refers, given `env` or `file` and what follows it, or why
 /// there is none.
@@ -140,6 +142,8 @@ impl Document<'_> {
             Kind::Site => Object::Site(self.fields(kind, kind_line, fields)?),
             Kind::Workload => Object::Workload(self.fields(kind, kind_line, fields)?),
             Kind::Software => Object::Software(Box::new(self.fields(kind, kind_line, fields)?)),
+            Kind::PortalGroup => Object::PortalGroup(self.fields(kind, kind_line, fields)?),
+            Kind::WebApplication => Object::WebApplication(Box::new(self.fields(kind, kind_line, fields)?)),
         };
         Ok(Some((self.place(line), object)))
     }
@@ -221,7 +225,8 @@ fn as_meant(mut fields: Mapping) -> Mapping {
             }
         }
     }
-    for number in ["latitude", "longitude", "idle_timeout_s", "absolute_timeout_s", "login_life_s", "max_age_s"] {
+    for number in ["latitude", "longitude", "idle_timeout_s", "absolute_timeout_s", "login_life_s", "max_age_s", "port"]
+    {
         let Some(value) = fields.get_mut(number) else { continue };
         if let Some(Value::Number(number)) = value.as_str().and_then(|text| serde_yaml_ng::from_str(text.trim()).ok()) {
             *value = Value::Number(number);
@@ -248,6 +253,8 @@ pub fn yaml(object: &Object) -> Result<String, serde_yaml_ng::Error> {
         Object::Site(object) => serde_yaml_ng::to_value(object),
         Object::Workload(object) => serde_yaml_ng::to_value(object),
         Object::Software(object) => serde_yaml_ng::to_value(object),
+        Object::PortalGroup(object) => serde_yaml_ng::to_value(object),
+        Object::WebApplication(object) => serde_yaml_ng::to_value(object),
     }?;
     let mut document = Mapping::new();
     document.insert("kind".into(), format!("{:?}", object.key().kind).into());

@@ -81,8 +81,8 @@ pub struct Claimed {
     pub platform: Option<String>,
 }
 
-/// How principals can connect: with the client on a device, or as a workload.
-pub const CLIENT_TYPES: [&str; 2] = ["client", "workload"];
+/// How principals can connect: with the client on a device, through a portal, or as a workload.
+pub const CLIENT_TYPES: [&str; 3] = ["client", "browser", "workload"];
 /// Operating systems that clients report.
 pub const PLATFORMS: [&str; 7] = ["linux", "macos", "windows", "ios", "android", "freebsd", "openbsd"];
 /// The country of callers in questions about access, such as `who-can`: none that a policy names.

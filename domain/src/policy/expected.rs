@@ -93,8 +93,14 @@ fn verdict(
     };
     let platform = Some(expected.platform.to_lowercase()).filter(|platform| !platform.is_empty());
     let claimed = platform.map(|platform| Claimed { platform: Some(platform), program: None });
-    let posture = profiles.into_iter().filter(|name| !expected.lacks.contains(name)).collect();
-    let client_type = if expected.workload.is_empty() { "client" } else { "workload" }.to_owned();
+    let posture = profiles.into_iter().filter(|name| !expected.browser && !expected.lacks.contains(name)).collect();
+    let client_type = match (expected.workload.is_empty(), expected.browser) {
+        (true, false) => "client",
+        (true, true) => "browser",
+        (false, false) => "workload",
+        (false, true) => return Err(wrong("`browser` is for users, not for workloads")),
+    }
+    .to_owned();
     let country = if expected.country.is_empty() { ELSEWHERE.to_owned() } else { expected.country.to_uppercase() };
     let (auth_time_ms, country) = (Some(now_ms), Some(country));
     let mut context =

@@ -109,6 +109,8 @@ pub enum EnrolKind {
     Gateway = 5,
     /// An agent, for a site.
     Agent = 6,
+    /// A portal, into a portal group.
+    Portal = 7,
 }
 
 /// An enrolment secret: provisioning key, one-time code or join token.
@@ -123,7 +125,7 @@ pub struct EnrolKey {
     /// SHA-256 of the secret.
     #[prost(bytes = "vec", tag = "3")]
     pub secret_sha256: Vec<u8>,
-    /// The connector group, site, workload or user that it is for.
+    /// The connector group, portal group, site, workload or user that it is for.
     #[prost(message, optional, tag = "4")]
     pub target: Option<Id>,
     /// Maximum number of uses.

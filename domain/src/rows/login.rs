@@ -6,7 +6,7 @@ use super::{Row, by_id};
 use crate::id::Id;
 use crate::state::{IndexKey, Shared, Table};
 
-/// A user who is logged in, on a device or as an administrator.
+/// A user who is logged in, on a device, at a portal or as an administrator.
 #[derive(Clone, PartialEq, prost::Message)]
 pub struct Login {
     /// ID.
@@ -18,7 +18,7 @@ pub struct Login {
     /// The user's generation at the time.
     #[prost(uint64, tag = "3")]
     pub user_generation: u64,
-    /// The device; none for administrators.
+    /// The device; none for administrators and at portals.
     #[prost(message, optional, tag = "4")]
     pub device: Option<Id>,
     /// For administrators: SHA-256 of the secret that they present.
@@ -45,6 +45,23 @@ pub struct Login {
     /// Claims that the provider left out because they have too many values.
     #[prost(string, repeated, tag = "12")]
     pub omitted: Vec<String>,
+    /// Set for a login at a portal.
+    #[prost(message, optional, tag = "13")]
+    pub browser: Option<Browser>,
+}
+
+/// The browser in which a user is logged in at a portal. It proves that with both its key and the code.
+#[derive(Clone, PartialEq, Eq, prost::Message)]
+pub struct Browser {
+    /// The portal group.
+    #[prost(message, required, tag = "1")]
+    pub group: Id,
+    /// Ed25519 public key; the private one is in a cookie.
+    #[prost(bytes = "vec", tag = "2")]
+    pub key: Vec<u8>,
+    /// SHA-256 of the code that the browser got when its user signed in.
+    #[prost(bytes = "vec", tag = "3")]
+    pub code_sha256: Vec<u8>,
 }
 
 /// The values of a claim.

@@ -12,6 +12,7 @@ mod end;
 mod login;
 mod person;
 mod policy;
+mod portal;
 mod posture;
 mod revision;
 mod secret;
@@ -27,10 +28,11 @@ pub use cluster::{
     Broker, BrokerRole, BrokerStanding, Client, ClientOutcomes, Cluster, Idempotency, KeptOutcome, Region,
 };
 pub use end::{Availability, Certificate, Connector, Device, EnrolKey, EnrolKind, Enrolment, Workload};
-pub use login::{ClaimValues, Login, LoginCode};
+pub use login::{Browser, ClaimValues, Login, LoginCode};
 pub(crate) use person::DirectoryStanding;
 pub use person::{Directory, Group, Members, User};
 pub use policy::{Policy, PolicyMode, Reference};
+pub use portal::{Portal, PortalGroup, WebApplication};
 pub use posture::{DeviceFacts, Posture};
 pub use revision::{Replaced, Revision};
 pub use secret::{KeyShare, Sealed, Secret, SecretKey, SecretScope};

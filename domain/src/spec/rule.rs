@@ -125,7 +125,7 @@ pub struct Conditions {
     #[serde(default, deserialize_with = "some", skip_serializing_if = "is_default")]
     #[prost(string, repeated, tag = "8")]
     pub platform: Vec<String>,
-    /// How the caller connects: `client` or `workload`.
+    /// How the caller connects: `client`, `browser` or `workload`.
     #[serde(default, deserialize_with = "some", skip_serializing_if = "is_default")]
     #[prost(string, repeated, tag = "9")]
     pub client_type: Vec<String>,
@@ -200,6 +200,10 @@ pub struct Expected {
     #[serde(default, skip_serializing_if = "is_default")]
     #[prost(bool, tag = "11")]
     pub approved: bool,
+    /// The user has only a browser, and so no device.
+    #[serde(default, skip_serializing_if = "is_default")]
+    #[prost(bool, tag = "12")]
+    pub browser: bool,
 }
 
 /// Refuses an empty list: without its restriction, a rule would concern everybody or everything.

@@ -132,6 +132,12 @@ tables! {
     Inventory = 39: rows::Inventory,
     /// Modes of hosts, sites and policies.
     Enforcement = 40: rows::Enforcement,
+    /// Portal groups.
+    PortalGroup = 41: rows::PortalGroup,
+    /// Web applications.
+    WebApplication = 42: rows::WebApplication,
+    /// Portals.
+    Portal = 43: rows::Portal,
 }
 
 /// A secondary index key of a row.

@@ -110,6 +110,11 @@ impl Identity {
         &self.chain
     }
 
+    /// The chain and key as a TLS server presents them.
+    pub fn certified_key(&self) -> Arc<CertifiedKey> {
+        self.certified.clone()
+    }
+
     /// The peer that this identity represents, read from its leaf.
     ///
     /// **Errors**: if the leaf has no SPIFFE ID, like that of the web listener.

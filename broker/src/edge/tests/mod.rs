@@ -7,6 +7,7 @@ mod drain;
 mod lease;
 mod lists;
 mod opens;
+mod portals;
 mod posture;
 mod simulation;
 mod strangers;

@@ -197,6 +197,7 @@ pub(super) fn enrol_until(
     let (kind, of) = match kind {
         EnrolKind::Device => (Kind::Client, Subject::Device(id)),
         EnrolKind::Workload => (Kind::Workload, Subject::Workload(id)),
+        EnrolKind::Portal => (Kind::Web, Subject::Portal(id)),
         _ => (Kind::Connector, Subject::Connector(id)),
     };
     let issued = issuer.issue(kind, &id.to_string(), &csr, ground.now_ms()).unwrap();

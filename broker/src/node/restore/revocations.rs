@@ -8,7 +8,7 @@ use std::path::Path;
 use selvedge_cluster::restore::in_directory;
 use selvedge_domain::command::{Disabled, Subject};
 use selvedge_domain::decide::Beyond;
-use selvedge_domain::rows::{Agent, Connector, Device, Gateway, Group, User, Workload};
+use selvedge_domain::rows::{Agent, Connector, Device, Gateway, Group, Portal, User, Workload};
 use selvedge_domain::state::IndexKey;
 use selvedge_domain::{Id, State};
 use serde_json::Value;
@@ -87,6 +87,7 @@ fn take_event(line: &Value, state: &State, beyond: &mut Beyond) -> bool {
         }
         "gateway.put" if revoked => beyond.revoked.push(Subject::Gateway(of)),
         "agent.put" if revoked => beyond.revoked.push(Subject::Agent(of)),
+        "portal.put" if revoked => beyond.revoked.push(Subject::Portal(of)),
         "user.put"
             if row["active"] == false || state.by_id::<User>(of).is_some_and(|old| generation > old.generation) =>
         {
@@ -145,6 +146,11 @@ fn revoke(kind: &str, which: &str, state: &State, beyond: &mut Beyond) {
         ("gateway", None) => {
             let named = state.rows::<Gateway>().filter(|row| row.name == which);
             beyond.revoked.extend(named.map(|row| Subject::Gateway(row.id())));
+        }
+        ("portal", Some(id)) => beyond.revoked.push(Subject::Portal(id)),
+        ("portal", None) => {
+            let named = state.rows::<Portal>().filter(|row| row.name == which);
+            beyond.revoked.extend(named.map(|row| Subject::Portal(row.id())));
         }
         ("agent", Some(id)) => beyond.revoked.push(Subject::Agent(id)),
         ("agent", None) => {

@@ -8,7 +8,7 @@ use axum::http::StatusCode;
 use axum::response::Response;
 use selvedge_domain::command::{self, Body, DeleteConnector, MoveConnector, Release, Subject};
 use selvedge_domain::rows::{
-    Agent, Availability, Broker, Connector, ConnectorGroup, Device, Gateway, Placement, Segment, User, Workload,
+    Agent, Availability, Broker, Connector, ConnectorGroup, Device, Gateway, Placement, Portal, Segment, User, Workload,
 };
 use selvedge_domain::state::IndexKey;
 use selvedge_domain::{Id, State as Applied};
@@ -391,7 +391,8 @@ pub(super) async fn release(
 pub(super) fn subject(state: &Applied, text: &str) -> Result<Subject, Problem> {
     let wrong = || {
         Problem::invalid(
-            "specify `device/ID`, `workload/NAME`, `connector/NAME`, `gateway/NAME`, `agent/NAME` or `broker/NAME`",
+            "specify `device/ID`, `workload/NAME`, `connector/NAME`, `gateway/NAME`, `agent/NAME`, `portal/NAME` or \
+             `broker/NAME`",
         )
     };
     let (kind, which) = text.split_once('/').ok_or_else(wrong)?;
@@ -413,6 +414,10 @@ pub(super) fn subject(state: &Applied, text: &str) -> Result<Subject, Problem> {
         "gateway" => {
             let named = state.rows::<Gateway>().filter(|row| !row.revoked && row.name == which).map(|row| row.id());
             Ok(Subject::Gateway(id.map_or_else(|| only(&text, named), Ok)?))
+        }
+        "portal" => {
+            let named = state.rows::<Portal>().filter(|row| !row.revoked && row.name == which).map(|row| row.id());
+            Ok(Subject::Portal(id.map_or_else(|| only(&text, named), Ok)?))
         }
         "agent" => {
             let named = state.rows::<Agent>().filter(|row| !row.revoked && row.name == which).map(|row| row.id());

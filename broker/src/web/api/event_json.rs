@@ -159,11 +159,14 @@ pub(in crate::web) fn row(event: &Event) -> Value {
             "generation": r.generation, "revoked": r.revoked, "enrolled_ms": r.enrolled_ms,
             "vouched_epoch": r.vouched_epoch,
         }),
-        Event::SoftwarePut(r) => {
-            let mut fields = json!(r.spec);
-            fields["id"] = json!(id(r.id));
-            fields
-        }
+        Event::SoftwarePut(r) => with_id(json!(r.spec), id(r.id)),
+        Event::PortalGroupPut(r) => with_id(json!(r.spec), id(r.id)),
+        Event::WebApplicationPut(r) => with_id(json!(r.spec), id(r.id)),
+        Event::PortalPut(r) => json!({
+            "id": id(r.id), "name": r.name, "group": r.group.to_string(), "key_sha256": hex::encode(&r.key_sha256),
+            "generation": r.generation, "revoked": r.revoked, "enrolled_ms": r.enrolled_ms,
+            "vouched_epoch": r.vouched_epoch, "signing_key": hex::encode(&r.signing_key),
+        }),
         Event::EnforcementPut(r) => {
             json!({ "id": id(r.id), "mode": r.mode(), "until_ms": r.until_ms, "before": r.before() })
         }
@@ -182,6 +185,7 @@ pub(in crate::web) fn row(event: &Event) -> Value {
         Event::LoginPut(r) => json!({
             "id": id(r.id), "user": id(r.user), "device": id(r.device), "login_ms": r.login_ms,
             "expires_ms": r.expires_ms, "method": r.method, "omitted": r.omitted,
+            "portal_group": id(r.browser.as_ref().map(|browser| browser.group)),
             "claims": r.claims.iter().map(|(name, claim)| (name, &claim.values)).collect::<BTreeMap<_, _>>(),
         }),
     }
@@ -192,6 +196,11 @@ fn availability(r: &rows::Availability) -> Value {
         "connector": id(r.connector), "broker": r.broker.to_string(), "stream": r.stream, "up": r.up, "down": r.down,
         "since_ms": r.since_ms,
     })
+}
+
+fn with_id(mut fields: Value, id: impl Into<Value>) -> Value {
+    fields["id"] = id.into();
+    fields
 }
 
 fn table(number: u32) -> &'static str {
@@ -210,6 +219,8 @@ fn table(number: u32) -> &'static str {
         Some(Table::Site) => "site",
         Some(Table::Placement) => "placement",
         Some(Table::Software) => "software",
+        Some(Table::PortalGroup) => "portal_group",
+        Some(Table::WebApplication) => "web_application",
         Some(Table::Posture) => "posture",
         _ => "other",
     }

@@ -17,7 +17,7 @@ use serde::{Deserialize, Serialize};
 use serde_json::Value;
 use utoipa::{IntoParams, ToSchema};
 
-use super::reach::on_each_device;
+use super::reach::{on_each_device, published};
 use super::{audit, id_of, revisions};
 use crate::audit::{Decision, inputs_of};
 use crate::web::input::Params;
@@ -39,6 +39,9 @@ pub(super) struct Asked {
     pub workload: Option<String>,
     /// ID of the user's device; if omitted, one on which the user is logged in, if possible one that is allowed.
     pub device: Option<String>,
+    /// The user comes through a portal, with only a browser. Assumed for users who are logged in only there.
+    #[serde(default)]
+    pub browser: bool,
     /// ID that a denied caller was given, or ID of a session. Everything else is then taken from its audit record.
     pub denial: Option<String>,
     /// With `denial`: repeat the decision with the policies and circumstances of that time, instead of today's.
@@ -91,7 +94,7 @@ pub(super) async fn explain(
         }
     };
     let (principal, endpoint) = (principal(&state, &asked)?, endpoint(&asked)?);
-    let mut circumstances = at_best(&context, &state, principal, &endpoint, asked.device.as_deref())?;
+    let mut circumstances = at_best(&context, &state, principal, &endpoint, &asked)?;
     if let Some(then) = then {
         let Circumstances { source, country, claimed, .. } = then;
         circumstances = Circumstances { source, country, claimed, ..circumstances };
@@ -197,7 +200,7 @@ pub(super) async fn path(
         .as_ref()
         .ok_or_else(|| Problem::unavailable("no_edge", "this broker has no edge; ask another broker"))?;
     let (principal, endpoint) = (principal(&state, &asked)?, endpoint(&asked)?);
-    let circumstances = at_best(&context, &state, principal, &endpoint, asked.device.as_deref())?;
+    let circumstances = at_best(&context, &state, principal, &endpoint, &asked)?;
     let verdict = context.decider.decide(&state, principal, &endpoint, &circumstances);
     // Show paths for a denied request too, using the segment that matches the host, if any.
     let segment = verdict.segment.or_else(|| verdict.matched.first().map(|matched| matched.segment));
@@ -231,16 +234,23 @@ pub(super) async fn path(
     }))
 }
 
-/// The circumstances on this device, or else on one of the user's, if possible one that is allowed.
+/// The circumstances on the device or in the browser that is asked about, or else on one of the user's devices, if possible
+/// one that is allowed.
 fn at_best(
     context: &Context,
     state: &Applied,
     principal: Principal,
     endpoint: &Endpoint,
-    device: Option<&str>,
+    asked: &Asked,
 ) -> Result<Circumstances, Problem> {
-    if device.is_some() {
-        return circumstances(context, state, principal, device);
+    if asked.device.is_some() {
+        return circumstances(context, state, principal, asked.device.as_deref());
+    }
+    let logins = state.logins_of(principal.id());
+    let is_only_there =
+        logins.iter().any(|login| login.browser.is_some()) && logins.iter().all(|login| login.device.is_none());
+    if asked.browser || (is_only_there && published(state).contains(endpoint)) {
+        return in_browser(context, state, principal).ok_or_else(|| Problem::invalid("only users have a browser"));
     }
     let mut each = on_each_device(context, state, principal)?;
     let is_allowed = |one: &Circumstances| context.decider.decide(state, principal, endpoint, one).allowed;
@@ -284,6 +294,7 @@ fn asked_in(line: &Value) -> Result<Asked, Problem> {
         user,
         workload,
         device: text(&record["party"]["presenter"]).and_then(|id| Some(id.split_once("/client/")?.1.to_owned())),
+        browser: record["party"]["initiator"] == "web",
         host: text(&record["host"]),
         port: record["port"].as_u64().and_then(|port| u16::try_from(port).ok()),
         transport: text(&record["transport"]),
@@ -401,6 +412,27 @@ pub(super) fn circumstances(
         client_type: if matches!(principal, Principal::Workload(_)) { "workload" } else { "client" }.to_owned(),
         attested: posture.as_ref().and_then(|posture| posture.attested.clone()),
         posture: posture.map(|posture| posture.profiles).unwrap_or_default(),
+    })
+}
+
+/// The circumstances of a user at a portal, with the claims of their last login there; `None` for other principals.
+pub(super) fn in_browser(context: &Context, state: &Applied, principal: Principal) -> Option<Circumstances> {
+    let Principal::User(user) = principal else { return None };
+    let login = state.logins_of(user).into_iter().rfind(|login| login.browser.is_some());
+    let (claims, omitted) = login.map(|login| login.for_policies()).unwrap_or_default();
+    let Circumstances { now_ms, approvals, broker_region, auth_time_ms, .. } =
+        circumstances(context, state, principal, None).ok()?;
+    let (country, client_type) = (Some(policy::ELSEWHERE.to_owned()), "browser".to_owned());
+    Some(Circumstances {
+        now_ms,
+        approvals,
+        broker_region,
+        auth_time_ms,
+        claims,
+        omitted,
+        country,
+        client_type,
+        ..Circumstances::default()
     })
 }
 

@@ -11,7 +11,7 @@ use axum::extract::State;
 use selvedge_cluster::Status;
 use selvedge_domain::name::Host;
 use selvedge_domain::rows::{
-    Availability, Broker, Certificate, Connector, ConnectorGroup, Gateway, Receiver, Segment, Transport,
+    Availability, Broker, Certificate, Connector, ConnectorGroup, Gateway, Portal, Receiver, Segment, Transport,
 };
 use selvedge_domain::segment::{Endpoint, Matched, SegmentIndex};
 use selvedge_domain::spec::Kind;
@@ -21,7 +21,7 @@ use utoipa::ToSchema;
 
 use super::ends::reports;
 use super::unresolved::unresolved;
-use super::{agents, gateways, some_of};
+use super::{agents, gateways, portals, some_of};
 use crate::audit::Exporter;
 use crate::issuer::{BROKER_LIFETIME_MS, DEVICE_LIFETIME_MS};
 use crate::routing::Routing;
@@ -101,6 +101,7 @@ fn examine(context: &Context) -> Health {
     findings.extend(fleet.applications(&context.decider.indexes(&state).segments));
     findings.extend(gateways(context, &state));
     findings.extend(agents(context, &state));
+    findings.extend(portals(context, &state));
     findings.extend(certificates(&state, &fleet, context.anchors.trust_domain(), status.now_ms));
     let web_end_ms = context.certificates.get().map(|certificates| certificates.end_ms());
     if let Some(end_ms) = web_end_ms.filter(|end_ms| *end_ms < status.now_ms + WEB_LEFT_MS_MIN) {
@@ -140,6 +141,15 @@ fn gateways(context: &Context, state: &Applied) -> Vec<Finding> {
     // Only brokers with an edge hear which gateways are attached.
     let is_offline = |row: &Gateway| context.routing.is_some() && !row.revoked && !gateways::is_up(context, row);
     state.rows::<Gateway>().filter(is_offline).map(finding).collect()
+}
+
+fn portals(context: &Context, state: &Applied) -> Vec<Finding> {
+    let finding = |Portal { name, .. }| {
+        let next = "start it and check its log; if it is gone for good, run `selvedge revoke portal`";
+        Finding::new("portal_offline", &name, format!("portal `{name}` is offline"), next)
+    };
+    let is_offline = |row: &Portal| context.routing.is_some() && !row.revoked && !portals::is_up(context, row);
+    state.rows::<Portal>().filter(is_offline).map(finding).collect()
 }
 
 fn agents(context: &Context, state: &Applied) -> Vec<Finding> {

@@ -9,7 +9,7 @@ use axum::response::Response;
 use selvedge_domain::command::{Body, CreateEnrolKey, RevokeEnrolKey};
 use selvedge_domain::limits::NAME_CHARS_MAX;
 use selvedge_domain::name::check_object;
-use selvedge_domain::rows::{BrokerRole, ConnectorGroup, EnrolKey, EnrolKind, Site, User, Workload};
+use selvedge_domain::rows::{BrokerRole, ConnectorGroup, EnrolKey, EnrolKind, PortalGroup, Site, User, Workload};
 use selvedge_domain::{Id, State as Applied};
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
@@ -39,6 +39,8 @@ pub(in crate::web) enum Kind {
     Gateway,
     /// An agent, for a site.
     Agent,
+    /// A portal, into a portal group.
+    Portal,
 }
 
 impl From<Kind> for EnrolKind {
@@ -50,6 +52,7 @@ impl From<Kind> for EnrolKind {
             Kind::Broker => Self::Broker,
             Kind::Gateway => Self::Gateway,
             Kind::Agent => Self::Agent,
+            Kind::Portal => Self::Portal,
         }
     }
 }
@@ -64,6 +67,7 @@ pub(in crate::web) fn kind_name(kind: EnrolKind) -> &'static str {
         EnrolKind::Broker => "broker",
         EnrolKind::Gateway => "gateway",
         EnrolKind::Agent => "agent",
+        EnrolKind::Portal => "portal",
     }
 }
 
@@ -159,6 +163,7 @@ fn target_name(state: &Applied, kind: EnrolKind, target: Id) -> String {
     let name = match kind {
         EnrolKind::Connector => state.by_id::<ConnectorGroup>(target).map(|row| row.name),
         EnrolKind::Gateway | EnrolKind::Agent => state.by_id::<Site>(target).map(|row| row.name),
+        EnrolKind::Portal => state.by_id::<PortalGroup>(target).map(|row| row.spec.name),
         EnrolKind::Workload => state.by_id::<Workload>(target).map(|row| row.name),
         EnrolKind::Device => state.by_id::<User>(target).map(|row| row.user_name),
         EnrolKind::Broker | EnrolKind::Unspecified => None,

@@ -18,6 +18,7 @@ pub(super) mod keys;
 mod names;
 mod objects;
 mod people;
+mod portals;
 mod posture;
 mod preview;
 mod reach;
@@ -97,6 +98,7 @@ pub(super) fn routes() -> Vec<Described> {
         entry(Read, routes!(ends::workloads)),
         entry(Read, routes!(ends::connectors)),
         entry(Read, routes!(gateways::list)),
+        entry(Read, routes!(portals::list)),
         entry(Read, routes!(agents::list)),
         entry(Manage, routes!(agents::set_mode)),
         entry(Manage, routes!(agents::confirm)),

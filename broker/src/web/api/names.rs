@@ -1,8 +1,8 @@
 //! Names of what IDs refer to, so that people can read events, audit records and sessions.
 
 use selvedge_domain::rows::{
-    Agent, Connector, ConnectorGroup, Device, Directory, EnrolKey, Gateway, Group, Policy, Receiver, Segment,
-    SegmentGroup, Site, Token, User, Workload,
+    Agent, Connector, ConnectorGroup, Device, Directory, EnrolKey, Gateway, Group, Policy, Portal, PortalGroup,
+    Receiver, Segment, SegmentGroup, Site, Token, User, Workload,
 };
 use selvedge_domain::{Id, State};
 use serde_json::{Map, Value};
@@ -20,6 +20,8 @@ pub(super) fn name_of(state: &State, id: Id) -> Option<String> {
         .or_else(|| state.by_id::<Connector>(id).map(|row| row.name))
         .or_else(|| state.by_id::<Gateway>(id).map(|row| row.name))
         .or_else(|| state.by_id::<Agent>(id).map(|row| row.name))
+        .or_else(|| state.by_id::<Portal>(id).map(|row| row.name))
+        .or_else(|| state.by_id::<PortalGroup>(id).map(|row| row.spec.name))
         .or_else(|| state.by_id::<Site>(id).map(|row| row.name))
         .or_else(|| state.by_id::<ConnectorGroup>(id).map(|row| row.name))
         .or_else(|| state.by_id::<Segment>(id).map(|row| row.name))

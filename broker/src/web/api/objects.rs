@@ -39,6 +39,8 @@ pub(super) fn changed_by(events: Vec<Envelope>) -> Vec<ObjectChange> {
             Event::SitePut(row) => (Kind::Site, row.name, row.id),
             Event::PlacementPut(row) => (Kind::Workload, row.name, row.id),
             Event::SoftwarePut(row) => (Kind::Software, row.spec.name, row.id),
+            Event::PortalGroupPut(row) => (Kind::PortalGroup, row.spec.name, row.id),
+            Event::WebApplicationPut(row) => (Kind::WebApplication, row.spec.name, row.id),
             Event::PosturePut(row) => (Kind::Posture, row.profile.name, row.id),
             Event::GroupPut(row) if row.directory.is_none() => (Kind::Group, row.display_name, row.id),
             Event::Deleted(gone) => {
@@ -66,6 +68,8 @@ pub(super) fn kind_of_table(number: u32) -> Option<Kind> {
         Table::Site => Some(Kind::Site),
         Table::Placement => Some(Kind::Workload),
         Table::Software => Some(Kind::Software),
+        Table::PortalGroup => Some(Kind::PortalGroup),
+        Table::WebApplication => Some(Kind::WebApplication),
         Table::Posture => Some(Kind::Posture),
         Table::Group => Some(Kind::Group),
         _ => None,
@@ -122,6 +126,8 @@ pub(super) fn of_kind(state: &State, kind: Option<Kind>) -> Vec<Object> {
     objects.extend(state.rows::<rows::Site>().map(site));
     objects.extend(state.rows::<rows::Placement>().map(|row| Object::Workload(row.spec(state))));
     objects.extend(state.rows::<rows::Software>().map(|row| Object::Software(row.spec.into())));
+    objects.extend(state.rows::<rows::PortalGroup>().map(|row| Object::PortalGroup(row.spec)));
+    objects.extend(state.rows::<rows::WebApplication>().map(|row| Object::WebApplication(row.spec.into())));
     objects.retain(|object| kind.is_none_or(|kind| kind == object.key().kind));
     objects.sort_by_cached_key(Object::key);
     objects

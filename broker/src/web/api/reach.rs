@@ -8,13 +8,13 @@ use axum::extract::State;
 use selvedge_domain::State as Applied;
 use selvedge_domain::name::{Host, Pattern};
 use selvedge_domain::policy::{self, Context as Circumstances, Principal};
-use selvedge_domain::rows::{Directory, PortRange, Posture, Segment, Transport, User, Workload};
+use selvedge_domain::rows::{Directory, PortRange, Posture, Segment, Transport, User, WebApplication, Workload};
 use selvedge_domain::segment::{Endpoint, parse_network, transport_name};
 use serde::{Deserialize, Serialize};
 use utoipa::{IntoParams, ToSchema};
 
 use super::ROWS_MAX;
-use super::explain::{Asked, circumstances, endpoint, principal};
+use super::explain::{Asked, circumstances, endpoint, in_browser, principal};
 use crate::web::input::Params;
 use crate::web::read::Seen;
 use crate::web::{Context, Problem};
@@ -68,10 +68,12 @@ pub(super) async fn who_can(
         if indexes.segments.matched(&endpoint).is_empty() {
             return Err(Problem::not_found("no segment has this host and port"));
         }
+        let is_published = published(&state).contains(&endpoint);
         let mut answer = WhoCan { count: 0, principals: Vec::new() };
         for principal in policy::might_reach(&state, &indexes.segments, &indexes.policies, &endpoint) {
             let reaches = |circumstances| context.decider.decide(&state, principal, &endpoint, &circumstances).allowed;
-            if on_each_device(&context, &state, principal)?.into_iter().any(reaches) {
+            let browser = is_published.then(|| in_browser(&context, &state, principal)).flatten();
+            if on_each_device(&context, &state, principal)?.into_iter().chain(browser).any(reaches) {
                 answer.count += 1;
                 if answer.principals.len() < ROWS_MAX {
                     answer.principals.push(view(&state, principal));
@@ -98,6 +100,11 @@ pub(super) fn on_each_device(
         return Ok(vec![Circumstances { posture, ..circumstances(context, state, principal, None)? }]);
     }
     devices.iter().map(|device| circumstances(context, state, principal, Some(device))).collect()
+}
+
+/// What browsers can reach through portals.
+pub(super) fn published(state: &Applied) -> BTreeSet<Endpoint> {
+    state.rows::<WebApplication>().filter_map(|application| application.endpoint(state).ok()).collect()
 }
 
 fn view(state: &Applied, principal: Principal) -> PrincipalView {
@@ -155,17 +162,20 @@ pub(super) async fn what_can(
 ) -> Result<Json<WhatCan>, Problem> {
     let Whose { user, workload, device } = whose;
     let principal = principal(&state, &Asked { user, workload, ..Asked::default() })?;
+    let browser = in_browser(&context, &state, principal).filter(|_| device.is_none());
     let each = match device {
         Some(device) => vec![circumstances(&context, &state, principal, Some(&device))?],
         None => on_each_device(&context, &state, principal)?,
     };
     let task = tokio::task::spawn_blocking(move || {
+        let published = published(&state);
         let reaches = |host: &Host, range: &PortRange| {
             let (Ok(transport), Ok(port)) = (Transport::try_from(range.transport), u16::try_from(range.first)) else {
                 return false;
             };
             let endpoint = Endpoint { host: host.clone(), port, transport };
-            each.iter().any(|circumstances| context.decider.decide(&state, principal, &endpoint, circumstances).allowed)
+            let mut each = each.iter().chain(browser.iter().filter(|_| published.contains(&endpoint)));
+            each.any(|circumstances| context.decider.decide(&state, principal, &endpoint, circumstances).allowed)
         };
         let mut applications = Vec::new();
         for segment in state.rows::<Segment>() {

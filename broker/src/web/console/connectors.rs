@@ -22,7 +22,8 @@ const PATH: &str = "/console/connectors";
 struct Page {
     frame: Frame,
     rows: Vec<Row>,
-    gateways: Vec<GatewayRow>,
+    /// Gateways and portals, each with the headings of their first two columns.
+    others: [(&'static str, &'static str, Vec<EndRow>); 2],
     groups: Vec<String>,
     may_enrol: bool,
 }
@@ -40,9 +41,11 @@ struct Row {
     acts: Vec<Act>,
 }
 
-struct GatewayRow {
+/// A gateway or portal.
+struct EndRow {
     name: String,
-    site: String,
+    /// Its site or portal group.
+    place: String,
     state: &'static str,
     is_down: bool,
     sessions: usize,
@@ -55,17 +58,18 @@ pub(super) async fn page(State(context): State<Arc<Context>>, visitor: Visitor) 
         ask.all("/api/v1/connectors"),
         ask.all("/api/v1/sessions"),
         ask.own("/api/v1/objects?kind=ConnectorGroup"),
-        ask.own("/api/v1/gateways")
+        ask.own("/api/v1/gateways"),
+        ask.own("/api/v1/portals")
     );
-    let (connectors, sessions, groups, gateways) = match answers {
+    let (connectors, sessions, groups, gateways, portals) = match answers {
         Ok(answers) => answers,
         Err(refused) => return refused.page(),
     };
     let mut load = BTreeMap::<&str, usize>::new();
     for (_, session) in sessions.rows("sessions") {
         *load.entry(session["connector"].as_str().unwrap_or_default()).or_default() += 1;
-        let gateway = session["presenter"].as_str().and_then(|presenter| presenter.split_once("/gateway/"));
-        if let Some((_, id)) = gateway.filter(|(_, id)| session["connector"] != *id) {
+        let presenter = session["presenter"].as_str().and_then(|presenter| presenter.rsplit_once('/'));
+        if let Some((_, id)) = presenter.filter(|(_, id)| session["connector"] != *id) {
             *load.entry(id).or_default() += 1;
         }
     }
@@ -105,19 +109,21 @@ pub(super) async fn page(State(context): State<Arc<Context>>, visitor: Visitor) 
     let frame = Frame::new(&visitor, PATH, title, "selvedge connector list");
     let frame = frame.without([connectors.missing.clone(), sessions.missing.clone()].concat()).live();
     let groups = list(&groups, "objects").map(|object| text(&object["ConnectorGroup"], "name")).collect();
-    let gateway = |gateway: &Value| {
-        let (state, is_down) = match ["revoked", "held", "up"].map(|name| flag(gateway, name)) {
+    let end = |kind: &str, place: &str, end: &Value| {
+        let (state, is_down) = match ["revoked", "held", "up"].map(|name| flag(end, name)) {
             [true, ..] => ("is revoked", false),
             [_, true, _] => ("is held since a restore", true),
             [.., true] => ("is online", false),
             _ => ("is offline", true),
         };
-        let acts = if may_manage && !flag(gateway, "revoked") { acts("gateway", gateway, PATH) } else { Vec::new() };
-        let sessions = load.get(text(gateway, "id").as_str()).copied().unwrap_or_default();
-        GatewayRow { name: text(gateway, "name"), site: text(gateway, "site"), state, is_down, sessions, acts }
+        let acts = if may_manage && !flag(end, "revoked") { acts(kind, end, PATH) } else { Vec::new() };
+        let sessions = load.get(text(end, "id").as_str()).copied().unwrap_or_default();
+        EndRow { name: text(end, "name"), place: text(end, place), state, is_down, sessions, acts }
     };
-    let gateways = list(&gateways, "gateways").map(gateway).collect();
-    show(StatusCode::OK, &Page { frame, rows, gateways, groups, may_enrol: visitor.may(Permission::Enrol) })
+    let gateways = list(&gateways, "gateways").map(|gateway| end("gateway", "site", gateway)).collect();
+    let portals = list(&portals, "portals").map(|portal| end("portal", "group", portal)).collect();
+    let others = [("Gateway", "Site", gateways), ("Portal", "Group", portals)];
+    show(StatusCode::OK, &Page { frame, rows, others, groups, may_enrol: visitor.may(Permission::Enrol) })
 }
 
 /// Certificates are renewed long before they have so little time left.
@@ -157,7 +163,7 @@ fn state_of(connector: &Value, now_ms: u64) -> (String, bool) {
     }
 }
 
-/// What can be done with a connector, gateway or agent, on the page `back`.
+/// What can be done with a connector, gateway, agent or portal, on the page `back`.
 pub(super) fn acts(kind: &str, connector: &Value, back: &str) -> Vec<Act> {
     let back = back.to_owned();
     let id = text(connector, "id");

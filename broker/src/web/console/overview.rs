@@ -156,7 +156,7 @@ fn findings(health: &Answers) -> Vec<Need> {
 /// The page that shows more about a kind of finding.
 fn place_of(kind: &str) -> String {
     let page = match kind.split('_').next().unwrap_or_default() {
-        "connector" | "gateway" | "certificate" => "connectors",
+        "connector" | "gateway" | "portal" | "certificate" => "connectors",
         "agent" => "flows",
         "application" => "applications",
         "policy" => "policies",

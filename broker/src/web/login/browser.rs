@@ -13,14 +13,16 @@ use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use selvedge_domain::command::AnswerLoginCode;
 use selvedge_domain::limits::ADMIN_LOGIN_MS_MAX;
 use selvedge_domain::name::Host;
-use selvedge_domain::rows::{Directory, LoginCode};
+use selvedge_domain::rows::{Directory, LoginCode, PortalGroup};
 use selvedge_domain::{Asker, Body, Id, spec};
 use serde::Deserialize;
 
-use super::page::{self, escaped, page, problem};
+use super::page::{escaped, page, problem};
 use super::sealed::{from_text, open, seal, to_text};
 use super::terminal::console;
-use super::{Confirmation, Failed, ForPolicies, LOGIN_MS, Purpose, Request, Verified, Visit, client_secret, saml};
+use super::{
+    Confirmation, Failed, ForPolicies, LOGIN_MS, Purpose, Request, Verified, Visit, client_secret, portal, saml,
+};
 use crate::oidc::{self, Claims, Start};
 use crate::web::auth::Need;
 use crate::web::enrol::take;
@@ -37,7 +39,7 @@ const COOKIE: &str = "__Host-selvedge-login";
 const ADDRESS_CHARS_MAX: usize = 320;
 
 /// A query that may be malformed: people edit addresses, and links get cut off.
-type Asked<T> = Result<Query<T>, QueryRejection>;
+pub(super) type Asked<T> = Result<Query<T>, QueryRejection>;
 
 pub(super) fn routes() -> Vec<Route> {
     let route = |path: &str, handlers| Route { path: path.to_owned(), need: Need::Nothing, read: None, handlers };
@@ -46,6 +48,8 @@ pub(super) fn routes() -> Vec<Route> {
         route("/login/callback", get(callback)),
         route("/login/saml", post(saml::respond)),
         route("/login/saml/metadata", get(saml::metadata)),
+        route("/login/portal", get(portal::begin)),
+        route("/login/portal/jwks.json", get(portal::keys)),
         route("/login/code", get(enter_code)),
         route("/login/confirm", post(confirm)),
         route("/login/done", get(done)),
@@ -54,7 +58,7 @@ pub(super) fn routes() -> Vec<Route> {
 }
 
 async fn style() -> Response {
-    ([(header::CONTENT_TYPE, "text/css; charset=utf-8")], page::STYLE).into_response()
+    ([(header::CONTENT_TYPE, "text/css; charset=utf-8")], selvedge_proto::PAGE_STYLE).into_response()
 }
 
 async fn done() -> Response {
@@ -158,7 +162,11 @@ fn return_to(port: u16, result: &str) -> Response {
 }
 
 pub(super) fn outdated() -> Response {
-    problem(StatusCode::GONE, "This link has expired", "Run the command in your terminal again.")
+    problem(
+        StatusCode::GONE,
+        "This link has expired",
+        "Open the application again, or run the command in your terminal again.",
+    )
 }
 
 /// Asks for an e-mail address; `unknown` is one that belongs to no directory.
@@ -210,11 +218,20 @@ async fn leave(context: &Context, request: Request, directory: &Directory, addre
         }
     };
     // SAML providers send the browser back with a form, for which browsers keep other cookies to themselves.
-    let set = if settings.is_saml() { with_cookie_from_anywhere } else { with_cookie };
+    let (name, same_site) = match (settings.is_saml(), &visit.request.portal) {
+        (true, _) => (COOKIE.to_owned(), "None"),
+        (false, Some(_)) => (tab_cookie(&visit.state), "Lax"),
+        (false, None) => (COOKIE.to_owned(), "Lax"),
+    };
     match url.and_then(|url| Ok((url, to_text(context, &visit)?))) {
-        Ok((url, text)) => set(Redirect::to(&url).into_response(), &text, LOGIN_MS / 1_000),
+        Ok((url, text)) => set_cookie(Redirect::to(&url).into_response(), &name, &text, LOGIN_MS / 1_000, same_site),
         Err(stop) => stopped(context, &visit.request, stop),
     }
+}
+
+/// One of 16 cookies for logins at portals, where several tabs can begin one at the same time.
+fn tab_cookie(state: &str) -> String {
+    format!("{COOKIE}-{:x}", sha256(state)[0] % 16)
 }
 
 fn start(visit: &Visit) -> Start<'_> {
@@ -242,24 +259,39 @@ struct Callback {
 /// The identity provider has sent the browser back.
 async fn callback(State(context): State<Arc<Context>>, headers: HeaderMap, back: Asked<Callback>) -> Response {
     let Ok(Query(back)) = back else { return outdated() };
-    let visit = visit(&context, &headers).filter(|visit| visit.state == back.state);
+    let found = [tab_cookie(&back.state), COOKIE.to_owned()]
+        .into_iter()
+        .find_map(|name| Some((visit_in(&context, &headers, &name).filter(|visit| visit.state == back.state)?, name)));
     // Someone else's login, one that has ended already, or a link from elsewhere.
-    let Some(visit) = visit else { return outdated() };
-    ended(match returned(&context, &visit, back).await {
+    let Some((visit, name)) = found else { return outdated() };
+    let response = match returned(&context, &visit, back).await {
         Ok(response) => response,
         Err(stop) => stopped(&context, &visit.request, stop),
-    })
+    };
+    ended_in(response, &name)
 }
 
 /// The visit that began in this browser.
 pub(super) fn visit(context: &Context, headers: &HeaderMap) -> Option<Visit> {
-    let visit = cookie(headers, COOKIE).and_then(|text| from_text::<Visit>(context, text));
+    visit_in(context, headers, COOKIE)
+}
+
+fn visit_in(context: &Context, headers: &HeaderMap, name: &str) -> Option<Visit> {
+    let visit = cookie(headers, name).and_then(|text| from_text::<Visit>(context, text));
     visit.filter(|visit| context.cluster.now_ms() < visit.at_ms + LOGIN_MS)
 }
 
 /// Deletes the visit from the browser, unless the response replaces it.
 pub(super) fn ended(response: Response) -> Response {
-    if response.headers().contains_key(header::SET_COOKIE) { response } else { with_cookie(response, "", 0) }
+    ended_in(response, COOKIE)
+}
+
+fn ended_in(response: Response, name: &str) -> Response {
+    if response.headers().contains_key(header::SET_COOKIE) {
+        response
+    } else {
+        set_cookie(response, name, "", 0, "Lax")
+    }
 }
 
 async fn returned(context: &Context, visit: &Visit, back: Callback) -> Result<Response, Stop> {
@@ -296,7 +328,7 @@ pub(super) async fn proceed(context: &Context, directory: &Directory, verified: 
     let now_ms = context.cluster.now_ms();
     let settings = directory.login.as_deref().cloned().unwrap_or_default();
     // Providers remember users for longer than a login may last here.
-    if !verified.request.anew && now_ms >= verified.login_ms + life_ms(verified.request.purpose, &settings) {
+    if !verified.request.anew && now_ms >= verified.login_ms + life_ms(context, &verified.request, &settings) {
         let request = Request { anew: true, ..verified.request };
         return Ok(leave(context, request, directory, None).await);
     }
@@ -311,6 +343,9 @@ pub(super) async fn proceed(context: &Context, directory: &Directory, verified: 
         return Err(Stop::new(StatusCode::FORBIDDEN, "This machine needs a code first", why));
     }
     let name = user.map(|user| user.user_name).or_else(|| verified.address.clone()).unwrap_or_default();
+    if let Some(asked) = verified.request.portal.clone() {
+        return portal::finish(context, verified, asked).await;
+    }
     if verified.request.console {
         let credential = console(context, verified).await?;
         let response = Redirect::to(&format!("{}/console", context.login.public_url)).into_response();
@@ -337,11 +372,13 @@ pub(super) async fn proceed(context: &Context, directory: &Directory, verified: 
 }
 
 /// How long a login may last after the user proved who they are.
-fn life_ms(purpose: Purpose, settings: &spec::Directory) -> u64 {
-    match purpose {
-        Purpose::Client => settings.login_life_ms(),
-        Purpose::Admin => settings.login_life_ms().min(ADMIN_LOGIN_MS_MAX),
-    }
+fn life_ms(context: &Context, request: &Request, settings: &spec::Directory) -> u64 {
+    let group = request.portal.as_ref().and_then(|portal| context.cluster.state().by_id::<PortalGroup>(portal.group));
+    let life_ms_max = match request.purpose {
+        Purpose::Client => group.map_or(u64::MAX, |group| group.spec.login_life_ms()),
+        Purpose::Admin => ADMIN_LOGIN_MS_MAX,
+    };
+    settings.login_life_ms().min(life_ms_max)
 }
 
 /// An address that the provider has verified, in a domain of the directory.
@@ -463,16 +500,11 @@ pub(in crate::web) fn cookie<'a>(headers: &'a HeaderMap, wanted: &str) -> Option
 
 /// Sets the cookie, or deletes it if it is empty.
 fn with_cookie(response: Response, value: &str, life_s: u64) -> Response {
-    set_cookie(response, value, life_s, "Lax")
+    set_cookie(response, COOKIE, value, life_s, "Lax")
 }
 
-/// The same, for a cookie that the browser also sends with forms of other sites.
-fn with_cookie_from_anywhere(response: Response, value: &str, life_s: u64) -> Response {
-    set_cookie(response, value, life_s, "None")
-}
-
-fn set_cookie(mut response: Response, value: &str, life_s: u64, same_site: &str) -> Response {
-    let text = format!("{COOKIE}={value}; Path=/; Max-Age={life_s}; Secure; HttpOnly; SameSite={same_site}");
+fn set_cookie(mut response: Response, name: &str, value: &str, life_s: u64, same_site: &str) -> Response {
+    let text = format!("{name}={value}; Path=/; Max-Age={life_s}; Secure; HttpOnly; SameSite={same_site}");
     if let Ok(value) = HeaderValue::from_str(&text) {
         response.headers_mut().insert(header::SET_COOKIE, value);
     }
@@ -498,6 +530,7 @@ pub(in crate::web) fn for_console(context: &Context, source: IpAddr) -> Result<S
         anew: false,
         is_new: false,
         console: true,
+        portal: None,
         at_ms: context.cluster.now_ms(),
     };
     Ok(format!("{}/login?request={}", context.login.public_url, to_text(context, &request)?))

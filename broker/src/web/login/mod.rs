@@ -11,6 +11,7 @@
 mod browser;
 mod claims;
 mod page;
+mod portal;
 mod recheck;
 mod saml;
 mod sealed;
@@ -81,7 +82,7 @@ pub(super) fn routes() -> Vec<Route> {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 enum Purpose {
-    /// The client on a device.
+    /// Applications, with the client on a device or through a portal.
     Client,
     /// The administrators' API.
     Admin,
@@ -108,6 +109,9 @@ struct Request {
     /// It is for the console in the browser itself, not for a terminal.
     #[serde(default)]
     console: bool,
+    /// Set if it is for a portal.
+    #[serde(default)]
+    portal: Option<portal::ForPortal>,
     at_ms: u64,
 }
 

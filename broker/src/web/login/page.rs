@@ -6,8 +6,6 @@ use axum::response::{Html, IntoResponse as _, Response};
 /// Nothing from elsewhere, and no frames around the pages.
 const POLICY: &str = "default-src 'none'; style-src 'self'; base-uri 'none'; frame-ancestors 'none'";
 
-pub(super) const STYLE: &str = include_str!("style.css");
-
 /// A page with a heading and content, which must be escaped.
 pub(super) fn page(status: StatusCode, heading: &str, content: &str) -> Response {
     let heading = escaped(heading);

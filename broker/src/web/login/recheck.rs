@@ -141,7 +141,7 @@ async fn end(context: &Context, state: &State, login: &Login, user: &User, why: 
     ::metrics::counter!(LOGINS_TOTAL, "outcome" => "ended").increment(1);
     tracing::info!(user = user.user_name, why, "the identity provider no longer confirms a login; ending it");
     let result = context.propose_checked(Asker::BROKER, Body::LogOut(LogOut { login: login.id() }), None).await;
-    let target = login.device.map_or_else(|| "api".to_owned(), |device| format!("device/{device}"));
+    let target = super::terminal::target_of(login);
     let actor = format!("user/{}", user.id());
     context
         .record(By { actor: &actor, name: &user.user_name, source: "" }, "logout.refused", &target, state, &result)

@@ -101,6 +101,7 @@ async fn begin(State(context): State<Arc<Context>>, request: axum::extract::Requ
         anew: begin.anew,
         is_new: begin.is_new,
         console: false,
+        portal: None,
         at_ms: context.cluster.now_ms(),
     };
     let (public_url, expires_in_s) = (&context.login.public_url, LOGIN_MS / 1_000);
@@ -340,7 +341,7 @@ impl Who {
 }
 
 /// Commits and records a login.
-async fn log_in(context: &Context, verified: Verified, on: LogInOn) -> Result<Login, Problem> {
+pub(super) async fn log_in(context: &Context, verified: Verified, on: LogInOn) -> Result<Login, Problem> {
     let state = context.cluster.state();
     let name = new_secret("").ok_or_else(no_randomness)?;
     let refresh_token = match &verified.refresh_token {
@@ -361,6 +362,7 @@ async fn log_in(context: &Context, verified: Verified, on: LogInOn) -> Result<Lo
         LogInOn::Device(device) => format!("device/{device}"),
         LogInOn::NewDevice(new) => format!("device:{}", new.name),
         LogInOn::Api(_) | LogInOn::Own(_) => "api".to_owned(),
+        LogInOn::Portal(_) => "portal".to_owned(),
     };
     let row = state.by_id::<Directory>(verified.directory).and_then(|directory| directory.login);
     let method = if row.is_some_and(|settings| settings.is_saml()) { "saml" } else { "oidc" };
@@ -436,14 +438,23 @@ async fn end_login(context: &Context, state: &Applied, login: &Login, source: Op
     let user = login.user.unwrap_or_default();
     let name = state.by_id::<User>(user).unwrap_or_default().user_name;
     let source = source.map(|Source(source)| source.to_string()).unwrap_or_default();
-    let target = login.device.map_or_else(|| "api".to_owned(), |device| format!("device/{device}"));
+    let target = target_of(login);
     let by = By { actor: &format!("user/{user}"), name: &name, source: &source };
     context.record(by, "logout", &target, state, &result).await;
     result?;
     Ok(())
 }
 
-fn no_randomness() -> Problem {
+/// Where a login is, for audit records.
+pub(super) fn target_of(login: &Login) -> String {
+    match (login.device, &login.browser) {
+        (Some(device), _) => format!("device/{device}"),
+        (None, Some(_)) => "portal".to_owned(),
+        (None, None) => "api".to_owned(),
+    }
+}
+
+pub(super) fn no_randomness() -> Problem {
     Problem::unavailable("no_randomness", "the system random number generator failed")
 }
 

@@ -1,7 +1,6 @@
-//! The health port: `/readyz` for load balancers and the other gateway, and `/metrics` for this machine only.
+//! The health port: `/readyz` for load balancers and the other gateway of a pair, and `/metrics` for this machine only.
 
 use std::convert::Infallible;
-use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -13,27 +12,33 @@ use hyper_util::rt::TokioIo;
 use tokio::net::TcpListener;
 use tokio::time::{sleep, timeout};
 
-use super::Gateway;
-use super::places::Places;
+use crate::link::metrics::Limits;
+use crate::places::Places;
 
 /// Connections at a time, in all and from one address.
 const CONNECTIONS_MAX: (usize, usize) = (256, 8);
 /// Time limit for a request and its response.
 const TIMEOUT: Duration = Duration::from_secs(2);
 
-pub(super) async fn serve(gateway: Arc<Gateway>, listener: TcpListener, metrics: fn() -> String) {
-    let places = Places::new("health", CONNECTIONS_MAX.0, CONNECTIONS_MAX.1);
+/// `trouble` says why the process is not ready, if it is not.
+pub(crate) async fn serve(
+    listener: TcpListener,
+    trouble: impl Fn() -> Option<String> + Clone + Send + 'static,
+    limits: Limits,
+    metrics: fn() -> String,
+) {
+    let places = Places::new(limits, "health", CONNECTIONS_MAX.0, CONNECTIONS_MAX.1);
     loop {
         let Ok((stream, from)) = listener.accept().await else {
             sleep(Duration::from_millis(50)).await;
             continue;
         };
         let Some(place) = places.take(from.ip()) else { continue };
-        let (gateway, is_local) = (gateway.clone(), from.ip().to_canonical().is_loopback());
+        let (trouble, is_local) = (trouble.clone(), from.ip().to_canonical().is_loopback());
         let respond = service_fn(move |request: hyper::Request<_>| {
-            let (status, text) = match (request.uri().path(), gateway.trouble()) {
+            let (status, text) = match (request.uri().path(), trouble()) {
                 ("/readyz", None) => (StatusCode::OK, "ready\n".to_owned()),
-                // Workloads can reach this port, and the reason may name brokers.
+                // Other machines can reach this port, and the reason may name brokers.
                 ("/readyz", Some(why)) => (
                     StatusCode::SERVICE_UNAVAILABLE,
                     if is_local { format!("not ready: {why}\n") } else { "not ready\n".into() },

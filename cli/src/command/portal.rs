@@ -1,0 +1,69 @@
+//! `selvedge portal`
+
+use std::path::PathBuf;
+use std::process::ExitCode;
+
+use selvedge_connector::enrol::EnrolKind;
+use selvedge_connector::portal::{self, Config};
+use serde_json::Value;
+use tracing::level_filters::LevelFilter;
+
+use super::connector::{self, Enrol};
+use crate::args::Global;
+use crate::output;
+
+#[derive(Debug, clap::Subcommand)]
+pub enum Command {
+    /// Enrol this machine as a portal of a portal group, with a provisioning key
+    Enrol(Enrol),
+    /// Run a portal, which presents its group's web applications to browsers
+    Run(File),
+    /// Check a portal's configuration file and the certificates that it names
+    Check(File),
+    /// List portals
+    List {
+        /// Print JSON
+        #[arg(long)]
+        json: bool,
+    },
+}
+
+#[derive(Debug, clap::Args)]
+pub struct File {
+    /// Configuration file of the portal (TOML)
+    #[arg(long, env = "SELVEDGE_PORTAL_CONFIG", value_name = "FILE")]
+    config: PathBuf,
+}
+
+pub async fn run(file: File, global: &Global) -> anyhow::Result<ExitCode> {
+    let telemetry = super::logs(global, LevelFilter::INFO, "selvedge-portal")?;
+    let result = portal::run(Config::load(&file.config)?, connector::signals()?, super::record_metrics()?).await;
+    telemetry.stop().await;
+    result?;
+    Ok(ExitCode::SUCCESS)
+}
+
+pub async fn other(command: Command, global: &Global) -> anyhow::Result<ExitCode> {
+    match command {
+        Command::Run(file) => return run(file, global).await,
+        Command::Enrol(args) => return connector::enrol(args, EnrolKind::Portal).await,
+        Command::Check(file) => {
+            portal::check(&Config::load(&file.config)?)?;
+            output::line("the configuration is valid")?;
+        }
+        Command::List { json } => {
+            let answer: Value = super::client(global)?.read("/api/v1/portals", &[]).await?;
+            let columns = [
+                ("id", "/id"),
+                ("name", "/name"),
+                ("group", "/group"),
+                ("start page", "/url"),
+                ("up", "/up"),
+                ("revoked", "/revoked"),
+                ("held", "/held"),
+            ];
+            output::list(&answer, "portals", &columns, json)?;
+        }
+    }
+    Ok(ExitCode::SUCCESS)
+}

@@ -1,0 +1,175 @@
+//! As much of a browser as signing in needs, and raw connections with its cookies.
+
+use std::collections::BTreeMap;
+use std::io::{Read as _, Write as _};
+use std::net::{SocketAddr, TcpStream};
+use std::path::Path;
+use std::sync::Arc;
+
+use base64::Engine as _;
+use base64::engine::general_purpose::URL_SAFE_NO_PAD;
+use reqwest::header::HeaderMap;
+use reqwest::{Method, RequestBuilder, Url};
+use rustls::pki_types::CertificateDer;
+use rustls::pki_types::pem::PemObject as _;
+use rustls::{ClientConfig, ClientConnection, RootCertStore, StreamOwned};
+use selvedge_proto::browser_grant::{Key, Unverified};
+use selvedge_proto::control::BrowserGrant;
+use tokio::runtime::Runtime;
+
+use super::{APP, Front, START};
+use crate::world::DEADLINE;
+
+/// A user with an HTTP/2 client.
+pub struct Visitor {
+    user: &'static str,
+    pub runtime: Runtime,
+    client: reqwest::Client,
+    /// By host and name.
+    pub cookies: BTreeMap<(String, String), String>,
+    /// Every URL that was opened.
+    pub visited: Vec<String>,
+    /// Keeps the identity provider from asking for the password again, but not from saying when it last did.
+    pub ignores_prompt: bool,
+}
+
+/// A response.
+#[derive(Debug)]
+pub struct Page {
+    pub url: String,
+    pub status: u16,
+    pub headers: HeaderMap,
+    pub text: String,
+}
+
+impl Visitor {
+    pub fn new(user: &'static str) -> Self {
+        let _ = rustls::crypto::aws_lc_rs::default_provider().install_default();
+        let mut client = reqwest::Client::builder().tls_danger_accept_invalid_certs(true).no_proxy();
+        for name in [START, APP, "nothing.portal.test"] {
+            client = client.resolve(name, ([127, 0, 0, 1], 0).into());
+        }
+        let client = client.redirect(reqwest::redirect::Policy::none()).read_timeout(10 * DEADLINE).build();
+        let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(1).enable_all().build();
+        let (cookies, visited, ignores_prompt) = Default::default();
+        Self {
+            user,
+            runtime: runtime.expect("a runtime"),
+            client: client.expect("a client"),
+            cookies,
+            visited,
+            ignores_prompt,
+        }
+    }
+
+    /// Opens a page: follows redirects, and fills in the identity provider's forms.
+    pub fn open(&mut self, url: &str) -> Page {
+        let mut page = self.fetch(self.request(Method::GET, url).header("accept", "text/html"));
+        for _ in 0..20 {
+            let next = match page.headers.get("location") {
+                Some(location) => {
+                    let next = Url::parse(&page.url).and_then(|url| url.join(location.to_str().expect("text")));
+                    let prompt = if self.ignores_prompt { "max_age=3600" } else { "prompt=login" };
+                    self.request(Method::GET, &next.expect("a URL").as_str().replace("prompt=login", prompt))
+                }
+                None if page.url.contains("/interaction/") => {
+                    let prompt = if page.text.contains(r#"value="consent""#) { "consent" } else { "login" };
+                    let form = format!("prompt={prompt}&login=id-{}&password=secret", self.user);
+                    self.request(Method::POST, &page.url)
+                        .header("content-type", "application/x-www-form-urlencoded")
+                        .body(form)
+                }
+                None => return page,
+            };
+            page = self.fetch(next.header("accept", "text/html"));
+        }
+        panic!("too many redirects: {:#?}", self.visited);
+    }
+
+    /// A request with this visitor's cookies.
+    pub fn request(&self, method: Method, url: &str) -> RequestBuilder {
+        let url = Url::parse(url).expect("a URL");
+        let cookies = self.cookies_for(url.host_str().expect("a host"));
+        self.client.request(method, url).header("cookie", cookies)
+    }
+
+    pub fn get(&mut self, url: &str) -> Page {
+        self.fetch(self.request(Method::GET, url))
+    }
+
+    /// Sends one request, and keeps the cookies of its response.
+    pub fn fetch(&mut self, request: RequestBuilder) -> Page {
+        let response = self.runtime.block_on(async { request.send().await }).expect("a response");
+        let (url, status, headers) = (response.url().clone(), response.status().as_u16(), response.headers().clone());
+        for cookie in headers.get_all("set-cookie").iter().filter_map(|cookie| cookie.to_str().ok()?.split(';').next())
+        {
+            let (name, value) = cookie.split_once('=').expect("a name and a value");
+            self.cookies.insert((url.host_str().expect("a host").to_owned(), name.to_owned()), value.to_owned());
+        }
+        self.visited.push(url.to_string());
+        Page { url: url.to_string(), status, headers, text: self.runtime.block_on(response.text()).expect("a body") }
+    }
+
+    /// Makes the cookies for a host name from those for the start page, as any user could.
+    pub fn sign_own_grant(&mut self, hostname: &str) {
+        let name = |host: &str, which: &str| (host.to_owned(), format!("__Host-selvedge-{which}"));
+        let [secret, grant] = ["secret", "grant"]
+            .map(|which| URL_SAFE_NO_PAD.decode(&self.cookies[&name(START, which)]).expect("base64"));
+        let grant =
+            BrowserGrant { hostname: hostname.to_owned(), ..Unverified::decode(&grant).expect("a grant").grant };
+        let grant = Key::of(secret.first_chunk().expect("a key")).sign(&grant);
+        self.cookies.extend(
+            [("secret", secret), ("grant", grant)]
+                .map(|(which, bytes)| (name(hostname, which), URL_SAFE_NO_PAD.encode(bytes))),
+        );
+    }
+
+    pub fn cookies_for(&self, hostname: &str) -> String {
+        let own = self.cookies.iter().filter(|((host, _), _)| host == hostname);
+        own.map(|((_, name), value)| format!("{name}={value}")).collect::<Vec<_>>().join("; ")
+    }
+
+    /// Sends bytes to the application's host name, with `COOKIE` replaced by a header with this visitor's cookies and `HOST`
+    /// by a `Host` header.
+    pub fn raw(&self, front: &Front, request: &str) -> Tls {
+        let mut stream = connect(front.listen, APP, &front.shop.world.path("public.crt")).expect("a connection");
+        let request = request.replace("HOST", &format!("Host: {APP}"));
+        stream
+            .write_all(request.replace("COOKIE", &format!("Cookie: {}", self.cookies_for(APP))).as_bytes())
+            .expect("it is sent");
+        stream
+    }
+}
+
+pub type Tls = StreamOwned<ClientConnection, TcpStream>;
+
+/// Connects to a server whose certificate is from the authority in a file.
+pub fn connect(address: SocketAddr, name: &'static str, authority: &Path) -> std::io::Result<Tls> {
+    let _ = rustls::crypto::aws_lc_rs::default_provider().install_default();
+    let mut roots = RootCertStore::empty();
+    roots.add(CertificateDer::from_pem_file(authority).expect("a certificate")).expect("an authority");
+    let config = Arc::new(ClientConfig::builder().with_root_certificates(roots).with_no_client_auth());
+    let mut connection = ClientConnection::new(config, name.try_into().expect("a name")).expect("TLS");
+    let mut socket = TcpStream::connect(address)?;
+    socket.set_read_timeout(Some(DEADLINE))?;
+    connection.complete_io(&mut socket)?;
+    Ok(StreamOwned::new(connection, socket))
+}
+
+/// Reads until some text has arrived.
+pub fn read_until(stream: &mut Tls, end: &str) -> String {
+    let (mut read, mut byte) = (Vec::new(), [0]);
+    while !read.ends_with(end.as_bytes()) {
+        stream.read_exact(&mut byte).unwrap_or_else(|error| panic!("{error} after {}", String::from_utf8_lossy(&read)));
+        read.extend(byte);
+    }
+    String::from_utf8_lossy(&read).into_owned()
+}
+
+/// Reads until the portal has closed the connection.
+pub fn rest(mut stream: Tls) -> String {
+    let mut read = Vec::new();
+    let error = stream.read_to_end(&mut read).err();
+    assert!(error.is_none_or(|error| error.kind() != std::io::ErrorKind::WouldBlock), "the connection stays open");
+    String::from_utf8_lossy(&read).into_owned()
+}

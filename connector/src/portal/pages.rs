@@ -1,0 +1,285 @@
+//! The portal's own pages. They say what the user can do, and nothing about what is behind the portal.
+
+use std::time::Duration;
+
+use askama::Template;
+use bytes::Bytes;
+use http_body_util::{BodyExt as _, Either, Full, Limited};
+use hyper::StatusCode;
+use hyper::body::Incoming;
+use hyper::header::{self, HeaderValue};
+use selvedge_proto::control::VisitPurpose;
+use tokio::time::timeout;
+
+use super::Response;
+use super::route::{Asked, Outcome, field};
+use super::sign_in::visit;
+
+/// Nothing from elsewhere, and no frames of other sites around the pages.
+const POLICY: &str = "default-src 'none'; style-src 'self'; script-src 'self'; connect-src 'self'; base-uri 'none'; frame-ancestors 'self'";
+/// Size of a form of our own, and the time limit for sending it.
+const FORM_BYTES_MAX: usize = 8 * 1024;
+const FORM_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// Why a request gets no answer from an application.
+pub(super) enum Problem {
+    /// No valid login, or not one that is recent enough.
+    SignIn,
+    /// Denied or unknown.
+    NotAvailable {
+        denial: String,
+    },
+    /// An owner has to approve access. `note` says what became of an earlier request.
+    Unapproved {
+        note: String,
+    },
+    /// A step of signing in does not belong to this browser.
+    Outdated,
+    /// The identity provider has not signed the user in anew.
+    StillOld,
+    /// The request could be read in more than one way.
+    Rejected(&'static str),
+    RawPath,
+    TooManyCookies,
+    OtherOrigin,
+    NotFound,
+    NoResponse,
+    /// This portal or its brokers cannot serve requests now.
+    Busy,
+}
+
+#[derive(Template, Default)]
+#[template(path = "portal/notice.html")]
+struct Notice<'a> {
+    heading: &'a str,
+    text: &'a str,
+    denial: &'a str,
+    /// Label and URL.
+    link: Option<(&'a str, String)>,
+}
+
+#[derive(Template)]
+#[template(path = "portal/approval.html")]
+struct Approval<'a> {
+    heading: &'a str,
+    note: String,
+    start: String,
+}
+
+impl Problem {
+    pub(super) fn outcome(&self) -> Outcome {
+        match self {
+            Self::SignIn | Self::Outdated | Self::StillOld => Outcome::SignIn,
+            Self::NotAvailable { .. } | Self::Unapproved { .. } => Outcome::Denied,
+            Self::Rejected(_) | Self::RawPath | Self::TooManyCookies | Self::OtherOrigin => Outcome::Rejected,
+            Self::NotFound => Outcome::Page,
+            Self::NoResponse | Self::Busy => Outcome::Failed,
+        }
+    }
+
+    pub(super) fn page(&self, asked: Option<&Asked<'_>>) -> Response {
+        let start = asked.map(|asked| asked.site.start());
+        let mut notice = Notice { link: start.clone().map(|url| ("Your applications", url)), ..Notice::default() };
+        let rejected;
+        let status;
+        (status, notice.heading, notice.text) = match self {
+            Self::SignIn => return unauthorized(),
+            Self::Unapproved { note } => {
+                let (heading, note, start) = ("You need an approval", sentence(note), start.unwrap_or_default());
+                return html(StatusCode::FORBIDDEN, &Approval { heading, note, start });
+            }
+            Self::NotAvailable { denial } => {
+                notice.denial = denial;
+                let text = "It does not exist, or you do not have access. If you should, ask your administrator.";
+                (StatusCode::NOT_FOUND, "This application is not available", text)
+            }
+            Self::Outdated => {
+                notice.link = Some(("Sign in again", "/".to_owned()));
+                let text = "The link has expired or belongs to another browser. Your browser must accept cookies.";
+                (StatusCode::BAD_REQUEST, "Signing in did not work", text)
+            }
+            Self::StillOld => {
+                let text = "This application requires a recent login, but your organisation did not ask who you are. Sign out \
+                    there and try again, or tell your administrator.";
+                (StatusCode::FORBIDDEN, "Your login is too old", text)
+            }
+            Self::Rejected(why) => {
+                rejected = sentence(why);
+                (StatusCode::BAD_REQUEST, "This request is not valid", &*rejected)
+            }
+            Self::RawPath => {
+                let text = "Its path has two slashes in a row, a semicolon or an encoded slash. If the application needs \
+                    that, ask your administrator to set raw_paths for it.";
+                (StatusCode::BAD_REQUEST, "This address is not accepted", text)
+            }
+            Self::TooManyCookies => {
+                let text = "Delete the cookies for this site in your browser's settings, then try again.";
+                (StatusCode::REQUEST_HEADER_FIELDS_TOO_LARGE, "Your browser sent too many cookies", text)
+            }
+            Self::OtherOrigin => {
+                let text = "Open the application itself and try again there. If the other site is meant to do this, ask \
+                    your administrator to add it to trusted_origins.";
+                (StatusCode::FORBIDDEN, "Another site sent this request", text)
+            }
+            Self::NotFound => (StatusCode::NOT_FOUND, "Page not found", "Check the address."),
+            Self::NoResponse => {
+                let text = "Reload this page in a minute. If it keeps happening, tell your administrator.";
+                (StatusCode::BAD_GATEWAY, "The application is not responding", text)
+            }
+            Self::Busy => {
+                let text = "Reload this page in a few seconds. If it keeps happening, tell your administrator.";
+                (StatusCode::SERVICE_UNAVAILABLE, "The portal is not available right now", text)
+            }
+        };
+        html(status, &notice)
+    }
+}
+
+/// A message with a full stop, and a capital unless it begins with a name.
+fn sentence(text: &str) -> String {
+    let begins_with_name =
+        text.split(' ').next().is_some_and(|word| !word.chars().all(|c| c.is_alphabetic() || c == ':'));
+    match text.split_at_checked(1) {
+        Some((first, rest)) if !begins_with_name => format!("{}{rest}.", first.to_uppercase()),
+        _ if text.is_empty() => String::new(),
+        _ => format!("{text}."),
+    }
+}
+
+#[derive(Template)]
+#[template(path = "portal/start.html")]
+struct Start<'a> {
+    heading: &'a str,
+    user: String,
+    tiles: Vec<Tile<'a>>,
+}
+
+struct Tile<'a> {
+    url: String,
+    initial: String,
+    title: &'a str,
+    description: &'a str,
+    is_unapproved: bool,
+}
+
+/// The applications that the user can open.
+pub(super) async fn start(asked: &Asked<'_>) -> Result<Response, Problem> {
+    let (_, answer) = visit(asked, VisitPurpose::List, "").await?;
+    let listed = answer
+        .allowed
+        .iter()
+        .chain(&answer.too_old)
+        .map(|name| (name, false))
+        .chain(answer.unapproved.iter().map(|name| (name, true)));
+    let tile = |(hostname, is_unapproved): (&String, bool)| {
+        let own = asked.site.application(hostname)?;
+        let initial = own.title.chars().take(1).flat_map(char::to_uppercase).collect();
+        let description = if own.description.is_empty() { &own.hostname } else { &own.description };
+        Some(Tile { url: asked.site.origin(hostname), initial, title: &own.title, description, is_unapproved })
+    };
+    let mut tiles: Vec<Tile<'_>> = listed.filter_map(tile).collect();
+    tiles.sort_by_cached_key(|tile| (tile.is_unapproved, tile.title.to_lowercase()));
+    let user = answer.visitor.unwrap_or_default().user_name;
+    Ok(html(StatusCode::OK, &Start { heading: "Your applications", user, tiles }))
+}
+
+/// Requests the approval that access lacks.
+pub(super) async fn request(asked: &Asked<'_>, body: &mut Option<Incoming>) -> Result<Response, Problem> {
+    let unreadable = || Problem::Rejected("the form is too large or incomplete");
+    let form = timeout(FORM_TIMEOUT, Limited::new(body.take().ok_or_else(unreadable)?, FORM_BYTES_MAX).collect()).await;
+    let form = form.ok().and_then(Result::ok).ok_or_else(unreadable)?.to_bytes();
+    let (_, answer) = visit(asked, VisitPurpose::Request, field(&form, "reason").trim()).await?;
+    if answer.outcome.is_empty() {
+        return Ok(redirect("/"));
+    }
+    let (text, link) = (sentence(&answer.outcome.replace('`', "")), Some(("Open the application", "/".to_owned())));
+    Ok(html(StatusCode::OK, &Notice { heading: "Your request", text: &text, link, ..Notice::default() }))
+}
+
+#[derive(Template)]
+#[template(path = "portal/resend.html")]
+struct Resend<'a> {
+    heading: &'a str,
+    old: &'a str,
+}
+
+/// The response to a form whose login has ended. The browser keeps the form with this page, and reloading sends it again.
+pub(super) fn resend(old: &str) -> Response {
+    html(StatusCode::UNAUTHORIZED, &Resend { heading: "Sign in again to send your form", old })
+}
+
+#[derive(Template)]
+#[template(path = "portal/leave.html")]
+struct Leave<'a> {
+    heading: &'a str,
+    url: &'a str,
+    room: usize,
+}
+
+/// Like a redirect, but appends the page's fragment to the URL if it has no more than `room` bytes.
+pub(super) fn leave(url: &str, room: usize) -> Response {
+    html(StatusCode::UNAUTHORIZED, &Leave { heading: "Signing in", url, room })
+}
+
+pub(super) fn done() -> Response {
+    let text = "Close this tab and go back to your form.";
+    html(StatusCode::OK, &Notice { heading: "You are signed in", text, ..Notice::default() })
+}
+
+#[derive(Template)]
+#[template(path = "portal/sign_out.html")]
+struct SignOut<'a> {
+    heading: &'a str,
+}
+
+pub(super) fn sign_out() -> Response {
+    html(StatusCode::OK, &SignOut { heading: "Sign out of all applications?" })
+}
+
+pub(super) fn signed_out() -> Response {
+    let text =
+        "On a computer that others use, also close the browser: you may still be signed in to your organisation.";
+    let link = Some(("Sign in again", "/".to_owned()));
+    html(StatusCode::OK, &Notice { heading: "You are signed out", text, link, ..Notice::default() })
+}
+
+/// For scripts and programs, which cannot follow a login.
+pub(super) fn unauthorized() -> Response {
+    own(StatusCode::UNAUTHORIZED, "text/plain; charset=utf-8", "open this application in a browser tab and sign in\n")
+}
+
+pub(super) fn redirect(url: &str) -> Response {
+    let mut response = empty(StatusCode::SEE_OTHER);
+    response.headers_mut().extend(HeaderValue::try_from(url).map(|url| (header::LOCATION, url)));
+    response
+}
+
+pub(super) fn empty(status: StatusCode) -> Response {
+    own(status, "text/plain", "")
+}
+
+/// Something that is the same for everyone.
+pub(super) fn file(kind: &'static str, content: impl Into<Bytes>) -> Response {
+    let mut response = own(StatusCode::OK, kind, content);
+    response.headers_mut().insert(header::CACHE_CONTROL, HeaderValue::from_static("max-age=60"));
+    response
+}
+
+fn html(status: StatusCode, page: &impl Template) -> Response {
+    own(status, "text/html; charset=utf-8", page.render().unwrap_or_default())
+}
+
+fn own(status: StatusCode, kind: &'static str, content: impl Into<Bytes>) -> Response {
+    let mut response = Response::new(Either::Left(Full::new(content.into())));
+    *response.status_mut() = status;
+    let headers = [
+        (header::CONTENT_TYPE, kind),
+        (header::CACHE_CONTROL, "no-store"),
+        (header::CONTENT_SECURITY_POLICY, POLICY),
+        // With `no-referrer`, browsers would also send our forms without their origin.
+        (header::REFERRER_POLICY, "same-origin"),
+        (header::X_CONTENT_TYPE_OPTIONS, "nosniff"),
+    ];
+    response.headers_mut().extend(headers.map(|(name, value)| (name, HeaderValue::from_static(value))));
+    response
+}

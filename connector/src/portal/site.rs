@@ -1,0 +1,64 @@
+//! What a portal presents, as brokers have sent it.
+
+use std::collections::BTreeMap;
+
+use selvedge_proto::control::{PortalSettings, WebApplication};
+
+/// The start page and the applications of a portal group.
+pub(super) struct Site {
+    settings: PortalSettings,
+    by_hostname: BTreeMap<String, WebApplication>,
+}
+
+impl From<PortalSettings> for Site {
+    fn from(mut settings: PortalSettings) -> Self {
+        let applications = std::mem::take(&mut settings.applications).into_iter();
+        Self { by_hostname: applications.map(|one| (one.hostname.clone(), one)).collect(), settings }
+    }
+}
+
+impl Site {
+    /// Host name of the start page.
+    pub(super) fn hostname(&self) -> &str {
+        &self.settings.hostname
+    }
+
+    /// Origin of the start page.
+    pub(super) fn start(&self) -> String {
+        self.origin(self.hostname())
+    }
+
+    pub(super) fn origin(&self, hostname: &str) -> String {
+        format!("https://{}", self.authority(hostname))
+    }
+
+    /// A host name with the public port, unless that is the default one.
+    pub(super) fn authority(&self, hostname: &str) -> String {
+        match self.settings.port {
+            0 | 443 => hostname.to_owned(),
+            port => format!("{hostname}:{port}"),
+        }
+    }
+
+    /// Where browsers sign in. It already has a query.
+    pub(super) fn login_url(&self) -> &str {
+        &self.settings.login_url
+    }
+
+    pub(super) fn application(&self, hostname: &str) -> Option<&WebApplication> {
+        self.by_hostname.get(hostname)
+    }
+
+    pub(super) fn applications(&self) -> impl Iterator<Item = &WebApplication> {
+        self.by_hostname.values()
+    }
+
+    /// Every host name, that of the start page first.
+    pub(super) fn hostnames(&self) -> impl Iterator<Item = &str> {
+        std::iter::once(self.hostname()).chain(self.by_hostname.keys().map(String::as_str))
+    }
+
+    pub(super) fn signing_keys(&self) -> impl Iterator<Item = &[u8]> {
+        self.settings.signing_keys.iter().map(Vec::as_slice)
+    }
+}

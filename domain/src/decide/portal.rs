@@ -1,0 +1,219 @@
+//! Portal groups, web applications, and the keys of portals.
+
+use std::collections::BTreeMap;
+
+use crate::command::{PublishSigningKey, Rejected, RejectedCode};
+use crate::event::Event;
+use crate::id::Id;
+use crate::limits::{DESCRIPTION_CHARS_MAX, TITLE_CHARS_MAX, TRUSTED_ORIGINS_MAX, WEB_APPLICATIONS_MAX};
+use crate::name::Host;
+use crate::rows::{Portal, PortalGroup, Segment, WebApplication};
+use crate::spec;
+use crate::state::{IndexKey, State};
+
+use super::apply::put_row;
+use super::{Draft, invalid, not_found};
+
+/// Bytes of an uncompressed P-256 point.
+const POINT_BYTES: usize = 65;
+
+pub(super) fn put_group(draft: &mut Draft, written: &spec::PortalGroup) -> Result<(), Rejected> {
+    let wrong = |why: String| invalid(format!("portal group `{}`: {why}", written.name));
+    if u16::try_from(written.port).is_err() {
+        return Err(wrong(format!("`port` is {}, must be between 1 and 65535", written.port)));
+    }
+    let spec = spec::PortalGroup { hostname: hostname(&written.hostname).map_err(wrong)?, ..written.clone() };
+    put_row(draft, &written.name, |id| PortalGroup { id: Some(id), spec }, Event::PortalGroupPut, PortalGroup::id);
+    Ok(())
+}
+
+pub(super) fn put_application(draft: &mut Draft, written: &spec::WebApplication) -> Result<(), Rejected> {
+    let spec = canonical(written).map_err(|why| invalid(format!("web application `{}`: {why}", written.name)))?;
+    let group = draft.state.find::<PortalGroup>(IndexKey::name(&spec.portal_group));
+    let group = group.ok_or_else(|| not_found("portal group", &spec.portal_group))?.id();
+    let segment = draft.state.find::<Segment>(IndexKey::name(&spec.segment));
+    let segment = segment.ok_or_else(|| not_found("segment", &spec.segment))?.id();
+    let row = |id| WebApplication { id: Some(id), spec, group, segment };
+    put_row(draft, &written.name, row, Event::WebApplicationPut, WebApplication::id);
+    Ok(())
+}
+
+fn canonical(written: &spec::WebApplication) -> Result<spec::WebApplication, String> {
+    let texts =
+        [("title", &written.title, TITLE_CHARS_MAX), ("description", &written.description, DESCRIPTION_CHARS_MAX)];
+    if let Some((field, _, max)) = texts.iter().find(|(_, text, max)| text.chars().count() > *max) {
+        return Err(format!("`{field}` can have at most {max} characters"));
+    }
+    if written.trusted_origins.len() > TRUSTED_ORIGINS_MAX {
+        return Err(format!("`trusted_origins` can have at most {TRUSTED_ORIGINS_MAX} entries"));
+    }
+    let host = match written.host.as_str() {
+        "" => String::new(),
+        host => Host::parse(host).map_err(|error| format!("`host`: {error}"))?.to_string(),
+    };
+    let trusted_origins = written.trusted_origins.iter().map(|text| origin(text)).collect::<Result<_, _>>()?;
+    Ok(spec::WebApplication { hostname: hostname(&written.hostname)?, host, trusted_origins, ..written.clone() })
+}
+
+fn hostname(text: &str) -> Result<String, String> {
+    match Host::parse(text) {
+        Ok(Host::Name(name)) if name.contains('.') && !name.contains('_') => Ok(name),
+        _ => {
+            let text: String = text.chars().take(64).collect();
+            Err(format!("`{text}` is not a public host name such as `wiki.example.com`, without scheme, port or path"))
+        }
+    }
+}
+
+/// An origin as browsers send it.
+fn origin(text: &str) -> Result<String, String> {
+    let parse = || {
+        let lower = text.to_ascii_lowercase();
+        let authority = lower.strip_prefix("https://")?.trim_end_matches('/');
+        let (host, port) = authority.split_once(':').unwrap_or((authority, "443"));
+        match (Host::parse(host).ok()?, port.parse::<u16>().ok()?) {
+            (host, 443) => Some(format!("https://{host}")),
+            (host, port) => Some(format!("https://{host}:{port}")),
+        }
+    };
+    let shown: String = text.chars().take(64).collect();
+    parse().ok_or_else(|| format!("`{shown}` is not an origin such as `https://login.example.com`"))
+}
+
+/// Rejects deleting a group that has portals: they would not join a new group of the same name.
+pub(super) fn check_has_no_portal(state: &State, group: Id, name: &str) -> Result<(), Rejected> {
+    let Some(portal) = state.portals_of(group).pop() else { return Ok(()) };
+    let message = format!("portal group `{name}` still has the portal `{}`: revoke it first", portal.name);
+    Err(Rejected::new(RejectedCode::InUse, message))
+}
+
+/// After all changes: every application has its group and a place in its segment, and no host name is used twice.
+pub(super) fn check_applications(state: &State) -> Result<(), Rejected> {
+    let mut taken = BTreeMap::new();
+    let mut take = |hostname: String, by: String| match taken.insert(hostname.clone(), by.clone()) {
+        Some(other) => Err(Rejected::new(RejectedCode::Conflict, format!("{other} and {by} both have `{hostname}`"))),
+        None => Ok(()),
+    };
+    let mut counts = BTreeMap::new();
+    for group in state.rows::<PortalGroup>() {
+        counts.insert(group.id(), 0);
+        take(group.spec.hostname, format!("portal group `{}`", group.spec.name))?;
+    }
+    for application in state.rows::<WebApplication>() {
+        let what = format!("web application `{}`", application.spec.name);
+        let in_use = |kind| Rejected::new(RejectedCode::InUse, format!("{what} uses a {kind} that is being deleted"));
+        let count = counts.get_mut(&application.group).ok_or_else(|| in_use("portal group"))?;
+        *count += 1;
+        if *count > WEB_APPLICATIONS_MAX {
+            let message = format!("a portal group can have at most {WEB_APPLICATIONS_MAX} web applications");
+            return Err(Rejected::new(RejectedCode::Limit, message));
+        }
+        state.by_id::<Segment>(application.segment).ok_or_else(|| in_use("segment"))?;
+        application.endpoint(state).map_err(|why| invalid(format!("{what}: {why}")))?;
+        take(application.spec.hostname, what)?;
+    }
+    Ok(())
+}
+
+pub(super) fn publish_key(draft: &mut Draft, publish: &PublishSigningKey) -> Result<(), Rejected> {
+    draft.need_broker()?;
+    if publish.key.len() != POINT_BYTES || publish.key[0] != 4 {
+        return Err(invalid("the signing key is not an uncompressed P-256 point"));
+    }
+    let portal = draft.state.by_id::<Portal>(publish.portal).filter(|portal| !portal.revoked);
+    let portal = portal.ok_or_else(|| not_found("portal", publish.portal))?;
+    if portal.signing_key != publish.key {
+        draft.emit(Event::PortalPut(Portal { signing_key: publish.key.clone(), ..portal }));
+    }
+    Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::command::{Actor, Apply, ApplyPut, Body, LogIn, LogInOn, LogOut, UserFields};
+    use crate::decide::tests::{World, apply};
+    use crate::limits::BROWSER_LOGINS_MAX;
+    use crate::rows::{Browser, Directory, Login};
+    use crate::spec::{Key, Kind};
+
+    const BASE: &str = "kind: Region\nname: eu\nlatitude: 1\nlongitude: 1\n---\nkind: ConnectorGroup\nname: eu\nregion: eu\n---\n\
+        kind: PortalGroup\nname: partners\nhostname: apps.example.com\n---\n\
+        kind: Segment\nname: wiki\nhosts: [wiki.internal]\ntcp: [80]\nconnector_groups: [eu]\n---\n\
+        kind: Segment\nname: lab\nhosts: ['*.lab.internal']\ntcp: [8000-8099]\nconnector_groups: [eu]\n";
+
+    fn file(text: &str) -> Body {
+        let objects = crate::document::parse("f", text, &|_, _| Err(String::new())).unwrap();
+        apply(objects.into_iter().map(|(_, object)| ApplyPut::new(object, None)).collect())
+    }
+
+    fn application(fields: &str) -> Body {
+        file(&format!("{{kind: WebApplication, name: a, portal_group: partners, {fields}}}"))
+    }
+
+    #[test]
+    fn a_user_keeps_the_newest_logins_and_signs_out_of_one_browser_at_a_time() {
+        let mut world = World::new();
+        let directory = "{kind: Directory, name: d, issuer: 'https://id.example', client_id: x, domains: [a.test], create_users: true}";
+        world.done(world.owner(), file(&format!("{BASE}---\n{directory}")));
+        let directory = world.state.find::<Directory>(IndexKey::name("d")).unwrap().id();
+        let group = world.state.find::<PortalGroup>(IndexKey::name("partners")).unwrap().id();
+        for number in 0..BROWSER_LOGINS_MAX + 2 {
+            let login = LogIn {
+                directory,
+                subject: "ann".to_owned(),
+                fields: Some(UserFields {
+                    user_name: "ann@a.test".into(),
+                    attributes: "{}".into(),
+                    ..UserFields::default()
+                }),
+                login_ms: world.state.time_ms(),
+                name: number.to_string(),
+                on: Some(LogInOn::Portal(Browser { group, key: vec![number as u8 % 2; 32], code_sha256: vec![1; 32] })),
+                ..LogIn::default()
+            };
+            world.done(Actor::BROKER, Body::LogIn(login));
+        }
+        let numbers =
+            |world: &World| world.state.rows::<Login>().map(|row| row.name.parse().unwrap()).collect::<Vec<usize>>();
+        assert_eq!(numbers(&world), Vec::from_iter(2..BROWSER_LOGINS_MAX + 2));
+        let login = world.state.find::<Login>(IndexKey::name("2")).unwrap().id();
+        world.done(Actor::BROKER, Body::LogOutBrowser(LogOut { login }));
+        assert_eq!(numbers(&world), Vec::from_iter((3..BROWSER_LOGINS_MAX + 2).step_by(2)));
+    }
+
+    #[test]
+    fn an_application_leads_only_to_a_host_and_port_of_its_segment() {
+        let mut world = World::new();
+        let owner = world.owner();
+        world.done(owner.clone(), file(BASE));
+        let group = world.state.find::<PortalGroup>(IndexKey::name("partners")).unwrap().id();
+        for (fields, endpoint) in [
+            ("segment: lab, host: X.lab.internal, port: 8001", "tcp/x.lab.internal:8001"),
+            ("segment: wiki", "tcp/wiki.internal:80"),
+        ] {
+            world.done(owner.clone(), application(&format!("hostname: A.example.com, {fields}")));
+            let found = world.state.web_application_at(group, "a.example.com").unwrap();
+            assert_eq!(found.endpoint(&world.state).unwrap().to_string(), endpoint);
+        }
+        for fields in [
+            "hostname: a.example.com, segment: wiki, host: hr.internal",
+            "hostname: a.example.com, segment: wiki, port: 22",
+            "hostname: a.example.com, segment: lab, port: 8001",
+            "hostname: a.example.com, segment: lab, host: x.lab.internal",
+            "hostname: 'https://a.example.com', segment: wiki",
+            "hostname: a.example.com, segment: wiki, trusted_origins: ['*']",
+        ] {
+            assert_eq!(world.refused(owner.clone(), application(fields)), RejectedCode::Invalid, "{fields}");
+        }
+        let taken = application("hostname: apps.example.com, segment: wiki");
+        assert_eq!(world.refused(owner.clone(), taken), RejectedCode::Conflict);
+        for (kind, name) in [(Kind::Segment, "wiki"), (Kind::PortalGroup, "partners")] {
+            let deletes = vec![Key { kind, name: name.to_owned() }.into()];
+            assert_eq!(
+                world.refused(owner.clone(), Body::Apply(Apply { deletes, ..Apply::default() })),
+                RejectedCode::InUse
+            );
+        }
+    }
+}
