@@ -1,6 +1,8 @@
 //! Requests that last, and what ends them.
 
-use std::io::{Read as _, Write as _};
+use std::io::{BufRead as _, BufReader, Read as _, Write as _};
+use std::net::TcpListener;
+use std::sync::Arc;
 
 use reqwest::{Method, Version};
 use serde_json::json;
@@ -52,6 +54,40 @@ fn large_bodies_pass_in_both_directions_without_being_kept_in_memory() {
 
     let grown = peak(portal) - before;
     assert!(grown < 48 << 20, "the portal has grown by {} MiB", grown >> 20);
+}
+
+#[test]
+fn an_application_with_tls_must_be_trusted_and_may_end_a_response_by_closing() {
+    let Some(mut front) = Front::prepare("an_application_with_tls_must_be_trusted_and_may_end_a_response_by_closing")
+    else {
+        return;
+    };
+    let [certificate, key] = front.certificate("app", "app.internal");
+    let identity = selvedge_proto::tls::Identity::load_files(&certificate, &key).expect("a certificate");
+    let resolver = Arc::new(rustls::sign::SingleCertAndKey::from(identity.certified_key()));
+    let config = Arc::new(rustls::ServerConfig::builder().with_no_client_auth().with_cert_resolver(resolver));
+    let listener = TcpListener::bind("127.0.0.1:0").expect("a free port");
+    front.present("app", listener.local_addr().expect("bound").port(), "tls: true\n");
+    std::thread::spawn(move || {
+        for socket in listener.incoming().flatten() {
+            let connection = rustls::ServerConnection::new(config.clone()).expect("TLS");
+            let mut stream = BufReader::new(rustls::StreamOwned::new(connection, socket));
+            if (&mut stream).lines().map_while(Result::ok).any(|line| line.is_empty()) {
+                let _ = stream.get_mut().write_all(b"HTTP/1.0 200 OK\r\n\r\nall of it");
+            }
+        }
+    });
+    let (mut ann, app, files) = (Visitor::new("ann"), front.url(APP, "/"), front.in_files());
+    front.start("portal", &files);
+    wait("the portal to say why", || {
+        assert_eq!(ann.open(&app).status, 502);
+        std::fs::read_to_string(front.shop.world.path("portal.log"))
+            .is_ok_and(|log| log.contains("invalid peer certificate"))
+    });
+    front.shop.world.kill("portal");
+    front.start("portal", &format!("application_ca = {certificate:?}\n{files}"));
+    let whole = rest(ann.raw(&front, "GET / HTTP/1.1\r\nHOST\r\nCOOKIE\r\n\r\n"));
+    assert!(whole.ends_with("all of it\r\n0\r\n\r\n"), "{whole}");
 }
 
 /// The ID on a page that says that an application is not available.
