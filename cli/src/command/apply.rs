@@ -64,7 +64,7 @@ enum Form {
 /// Show configuration objects.
 #[derive(Debug, clap::Args)]
 pub struct Get {
-    /// Region, Zone, ConnectorGroup, SegmentGroup, Segment, Policy, Receiver, Directory, Posture, Group, Site, Workload or Software (default: all)
+    /// Region, Zone, ConnectorGroup, SegmentGroup, Segment, Policy, Receiver, Directory, Posture, Group, Site, Workload, Software, PortalGroup or WebApplication (default: all)
     #[arg(value_parser = objects::kind)]
     kind: Option<Kind>,
     /// Name of one object of that kind
@@ -94,7 +94,7 @@ pub struct Diff {
 /// Delete a configuration object.
 #[derive(Debug, clap::Args)]
 pub struct Delete {
-    /// Region, Zone, ConnectorGroup, SegmentGroup, Segment, Policy, Receiver, Directory, Posture, Group, Site, Workload or Software
+    /// Region, Zone, ConnectorGroup, SegmentGroup, Segment, Policy, Receiver, Directory, Posture, Group, Site, Workload, Software, PortalGroup or WebApplication
     #[arg(value_parser = objects::kind)]
     kind: Kind,
     /// Name of the object

@@ -272,6 +272,7 @@ pub enum Key {
 pub async fn key(command: Key, global: &Global) -> anyhow::Result<ExitCode> {
     match command {
         Key::Create { kind, target, name, uses, life, json } => {
+            anyhow::ensure!(!target.is_empty() || matches!(kind, Kind::Broker), "`--target` is required for this kind");
             create(kind, target, name, uses, life, json, global).await
         }
         Key::List { json } => {

@@ -10,7 +10,7 @@ use parking_lot::RwLock;
 use rustls::server::{ClientHello, ResolvesServerCert};
 use rustls::sign::CertifiedKey;
 use rustls_pki_types::ServerName;
-use selvedge_proto::tls::Identity;
+use selvedge_proto::tls::{self, Identity};
 use tokio::task::spawn_blocking;
 use tokio::time::sleep;
 use tracing::{info, warn};
@@ -49,6 +49,11 @@ impl Certificates {
         self.files.load().iter().find(covers).cloned()
     }
 
+    /// Returns true if a host name has a certificate that has not expired.
+    pub(super) fn covers(&self, hostname: &str) -> bool {
+        self.of(hostname).is_some_and(|identity| is_valid(&identity))
+    }
+
     fn of(&self, hostname: &str) -> Option<Identity> {
         self.in_files(hostname).or_else(|| self.issued.read().get(hostname).cloned())
     }
@@ -70,14 +75,27 @@ impl fmt::Debug for Certificates {
     }
 }
 
+/// Reads the files. An expired certificate is an error, so that it never replaces a valid one.
 fn read(all: &[CertificateFiles]) -> Result<Vec<Identity>, String> {
     let one = |CertificateFiles { certificate, key }: &CertificateFiles| {
-        Identity::load_files(certificate, key).map_err(|error| {
-            let cause = std::error::Error::source(&error).map(|cause| format!(": {cause}")).unwrap_or_default();
-            format!("`{}` with the key `{}`: {error}{cause}", certificate.display(), key.display())
-        })
+        let why = match Identity::load_files(certificate, key) {
+            Ok(identity) if is_valid(&identity) => return Ok(identity),
+            Ok(_) => "the certificate has expired".to_owned(),
+            Err(tls::Error::Tls(rustls::Error::InconsistentKeys(_))) => {
+                "the key is not that of the first certificate; a chain begins with the server's own".to_owned()
+            }
+            Err(error) => {
+                let cause = std::error::Error::source(&error).map(|cause| format!(": {cause}"));
+                format!("{error}{}", cause.unwrap_or_default())
+            }
+        };
+        Err(format!("`{}` with the key `{}`: {why}", certificate.display(), key.display()))
     };
     all.iter().map(one).collect()
+}
+
+fn is_valid(identity: &Identity) -> bool {
+    identity.validity_ms().is_ok_and(|(_, end_ms)| unix_ms() < end_ms)
 }
 
 /// Takes over files that have changed, and reports host names without a valid certificate.

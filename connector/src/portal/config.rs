@@ -102,9 +102,14 @@ impl Config {
             _ => Err(format!("`{name}` is {value}, must be between 1 and {CONNECTIONS_MAX}")),
         };
         let per_address = file.connections_per_address_max.unwrap_or(512);
+        let listen = file.listen.unwrap_or(([0; 4], 443).into());
+        let health = file.health.unwrap_or(([127, 0, 0, 1], 8_092).into());
+        if listen == health {
+            return Err(format!("`listen` and `health` are both `{listen}`"));
+        }
         Ok(Self {
-            listen: file.listen.unwrap_or(([0; 4], 443).into()),
-            health: file.health.unwrap_or(([127, 0, 0, 1], 8_092).into()),
+            listen,
+            health,
             connections_max: limit("connections_max", file.connections_max.unwrap_or(10_000))?,
             connections_per_address_max: limit("connections_per_address_max", per_address)?,
             drain: Duration::from_millis(file.drain_ms.unwrap_or(20_000)),
@@ -130,6 +135,7 @@ mod tests {
             ("[acme]", "agree_to_terms"),
             ("[acme]\nagree_to_terms = true\ndirectory = 'http://x'", "`acme.directory`"),
             ("connections_max = 0\n[acme]\nagree_to_terms = true", "connections_max"),
+            ("listen = '127.0.0.1:8092'\n[acme]\nagree_to_terms = true", "both"),
             ("[[certificates]]\ncertificate = 'a'", "key"),
         ] {
             let error = with(more).unwrap_err();

@@ -159,14 +159,13 @@ impl Portal {
         loop {
             if timeout(PUBLISH_INTERVAL, settings.changed()).await.is_ok() {
                 let site = settings.borrow_and_update().clone().map(Site::from);
-                site.iter().for_each(|site| {
-                    info!(
-                        start_page = site.start(),
-                        applications = site.applications().count(),
-                        "received the settings"
-                    );
-                });
-                self.site.store(site.map(Arc::new));
+                let (now, before) = (site.map(Arc::new), self.site.load_full());
+                if let Some(now) = &now
+                    && before.is_none_or(|before| !before.hostnames().eq(now.hostnames()))
+                {
+                    info!(start_page = now.start(), applications = now.applications().count(), "presenting");
+                }
+                self.site.store(now);
             }
             if self.site.load().is_some()
                 && self.ready_site().is_none()
@@ -187,7 +186,12 @@ impl Portal {
         if self.drain.is_cancelled() {
             return Some("draining".to_owned());
         }
-        let waiting = || self.ready_site().is_none().then(|| "waiting for the settings".to_owned());
+        let waiting = || match self.ready_site() {
+            None => Some("waiting for the settings".to_owned()),
+            // An ACME authority must be able to get here first.
+            Some(site) if self.config.acme.is_some() || self.certificates.covers(site.hostname()) => None,
+            Some(_) => Some("the start page has no valid certificate".to_owned()),
+        };
         self.client.has_stream().err().map(|error| error.to_string()).or_else(waiting)
     }
 

@@ -18,7 +18,7 @@ use selvedge_proto::control::WebApplication;
 use selvedge_proto::frame::Transport;
 use tokio::io::{AsyncWriteExt as _, copy_bidirectional};
 use tokio::sync::oneshot;
-use tracing::debug;
+use tracing::{debug, info};
 
 use super::headers::Passage;
 use super::pages::Problem;
@@ -148,7 +148,7 @@ fn set_upgrade(headers: &mut HeaderMap) {
 }
 
 fn failed(application: &WebApplication, error: &dyn std::fmt::Display) -> Problem {
-    debug!(hostname = application.hostname, %error, "no valid response from an application");
+    info!(hostname = application.hostname, %error, tls = application.tls, "no valid response from an application");
     Problem::NoResponse
 }
 

@@ -78,7 +78,7 @@ impl Way<'_> {
             let name = ServerName::try_from(host.clone()).map_err(io::Error::other)?;
             let secured = timeout(TLS_TIMEOUT, self.tls.connect(name, tunnel)).await.map_err(io::Error::from).flatten();
             Stream::Secured(
-                secured.inspect_err(|error| warn!(hostname, %error, "TLS to an application failed"))?.into(),
+                secured.inspect_err(|error| warn!(hostname, %error, "TLS to an application failed; check `tls` and `application_ca`"))?.into(),
             )
         } else {
             Stream::Plain(tunnel.into())

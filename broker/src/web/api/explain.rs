@@ -8,7 +8,7 @@ use axum::http::StatusCode;
 use selvedge_domain::name::Host;
 use selvedge_domain::path::{BetterBroker, Candidate, Cost, Pair};
 use selvedge_domain::policy::{self, Context as Circumstances, Explanation, Inputs, PolicyIndex, Principal};
-use selvedge_domain::rows::{Connector, Device, Transport, User, Workload};
+use selvedge_domain::rows::{Connector, Device, Transport, User, WebApplication, Workload};
 use selvedge_domain::segment::{Endpoint, SegmentIndex};
 use selvedge_domain::state::{IndexKey, Unnamed};
 use selvedge_domain::{Id, State as Applied};
@@ -93,7 +93,12 @@ pub(super) async fn explain(
             (asked_in(&line)?, Some(line), inputs)
         }
     };
+    let asked = behind_portal(&state, asked);
     let (principal, endpoint) = (principal(&state, &asked)?, endpoint(&asked)?);
+    let is_unpublished = asked.browser && !published(&state).contains(&endpoint);
+    if is_unpublished && recorded.is_none() {
+        return Err(Problem::not_found("no web application leads to this host and port, so browsers cannot reach it"));
+    }
     let mut circumstances = at_best(&context, &state, principal, &endpoint, &asked)?;
     if let Some(then) = then {
         let Circumstances { source, country, claimed, .. } = then;
@@ -116,7 +121,26 @@ pub(super) async fn explain(
     if let (policy::Reason::PrincipalInactive, Some(name)) = (&explanation.reason, disabled) {
         explanation.change = Some(format!("enable `{name}`, whom an administrator has disabled"));
     }
+    if is_unpublished {
+        explanation.change =
+            Some(format!("if the name is right, add a `WebApplication` for `{}`", asked.host.unwrap_or_default()));
+    }
     Ok(Json(Explained { explanation, recorded, connected, logged_in }))
+}
+
+/// A question about an application's public host name is about a browser at its private one.
+fn behind_portal(state: &Applied, asked: Asked) -> Asked {
+    let is_it =
+        |row: &WebApplication| asked.host.as_ref().is_some_and(|host| host.eq_ignore_ascii_case(&row.spec.hostname));
+    let found = state.rows::<WebApplication>().find(is_it).and_then(|application| application.endpoint(state).ok());
+    // A segment may have the same name, for clients.
+    let is_segment = || endpoint(&asked).is_ok_and(|own| !SegmentIndex::build(state).matched(&own).is_empty());
+    match found.filter(|_| asked.user.is_some() && asked.device.is_none() && !is_segment()) {
+        Some(Endpoint { host, port, .. }) => {
+            Asked { host: Some(host.to_string()), port: Some(port), browser: true, ..asked }
+        }
+        None => asked,
+    }
 }
 
 /// Paths that a session could take, and how each was rated.

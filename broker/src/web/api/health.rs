@@ -11,7 +11,8 @@ use axum::extract::State;
 use selvedge_cluster::Status;
 use selvedge_domain::name::Host;
 use selvedge_domain::rows::{
-    Availability, Broker, Certificate, Connector, ConnectorGroup, Gateway, Portal, Receiver, Segment, Transport,
+    Availability, Broker, Certificate, Connector, ConnectorGroup, Gateway, Portal, PortalGroup, Receiver, Segment,
+    Transport,
 };
 use selvedge_domain::segment::{Endpoint, Matched, SegmentIndex};
 use selvedge_domain::spec::Kind;
@@ -144,12 +145,25 @@ fn gateways(context: &Context, state: &Applied) -> Vec<Finding> {
 }
 
 fn portals(context: &Context, state: &Applied) -> Vec<Finding> {
-    let finding = |Portal { name, .. }| {
-        let next = "start it and check its log; if it is gone for good, run `selvedge revoke portal`";
-        Finding::new("portal_offline", &name, format!("portal `{name}` is offline"), next)
-    };
-    let is_offline = |row: &Portal| context.routing.is_some() && !row.revoked && !portals::is_up(context, row);
-    state.rows::<Portal>().filter(is_offline).map(finding).collect()
+    let mut findings = Vec::new();
+    for group in state.rows::<PortalGroup>() {
+        let (own, group_name) = (state.portals_of(group.id()), &group.spec.name);
+        if own.is_empty() && !state.web_applications_of(group.id()).is_empty() {
+            let message = format!("portal group `{group_name}` has web applications, but no portal");
+            let next = "create a key with `selvedge key create --kind portal`, then run `selvedge portal enrol`";
+            findings.push(Finding::new("portal_group_empty", group_name, message, next));
+        }
+        for Portal { name, .. } in own.iter().filter(|row| context.routing.is_some() && !portals::is_up(context, row)) {
+            let next = "start it and check its log; if it is gone for good, run `selvedge revoke portal`";
+            findings.push(Finding::new(
+                "portal_offline",
+                name,
+                format!("portal `{name}` of `{group_name}` is offline"),
+                next,
+            ));
+        }
+    }
+    findings
 }
 
 fn agents(context: &Context, state: &Applied) -> Vec<Finding> {

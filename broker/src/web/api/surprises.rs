@@ -2,7 +2,10 @@
 
 use std::collections::BTreeSet;
 
-use selvedge_domain::rows::{ConnectorGroup, Directory, Group, PortRange, Segment, SegmentGroup, Transport, User};
+use selvedge_domain::name::is_in_zone;
+use selvedge_domain::rows::{
+    ConnectorGroup, Directory, Group, PortRange, Segment, SegmentGroup, Transport, User, Zone,
+};
 use selvedge_domain::segment::{Endpoint, Fate, SegmentIndex, transport_name};
 use selvedge_domain::spec::{Action, Conditions, Kind, Object};
 use selvedge_domain::state::IndexKey;
@@ -37,6 +40,7 @@ pub(super) fn surprises(before: &State, after: &State, applied: &[&Object], has_
     let futile = applied.iter().filter_map(|object| wrong_action(after, object));
     taken
         .chain(super::software::surprises(before, after, applied))
+        .chain(hidden(after, applied))
         .chain(futile)
         .chain(stranded)
         .chain(ownerless)
@@ -50,6 +54,23 @@ pub(super) fn surprises(before: &State, after: &State, applied: &[&Object], has_
 
 fn of(applied: &[&Object], kind: Kind) -> impl Iterator<Item = String> {
     applied.iter().map(|object| object.key()).filter(move |key| key.kind == kind).map(|key| key.name)
+}
+
+/// Public host names inside a private zone.
+fn hidden(state: &State, applied: &[&Object]) -> Vec<String> {
+    let zones: Vec<Zone> = state.rows::<Zone>().filter(|zone| !zone.pass).collect();
+    let hostnames = applied.iter().filter_map(|object| match object {
+        Object::PortalGroup(group) => Some(&group.hostname),
+        Object::WebApplication(application) => Some(&application.hostname),
+        _ => None,
+    });
+    let warning = |hostname: &String| {
+        let zone = &zones.iter().find(|zone| is_in_zone(hostname, &zone.name))?.name;
+        Some(format!(
+            "`{hostname}` is in the private zone `{zone}`, so machines with a client will not find the portal there"
+        ))
+    };
+    hostnames.filter_map(warning).collect()
 }
 
 /// A segment that takes a host from a broader one.

@@ -7,6 +7,7 @@ use askama::Template;
 use axum::extract::{Query, State};
 use axum::http::StatusCode;
 use axum::response::Response;
+use selvedge_domain::rows::{PortalGroup, WebApplication};
 use selvedge_domain::segment::SegmentIndex;
 use selvedge_domain::spec::{Object, Segment};
 use selvedge_domain::{Permission, words};
@@ -194,6 +195,8 @@ struct Application {
     frame: Frame,
     segment: Segment,
     edit: String,
+    /// Where browsers reach it through portals.
+    urls: Vec<String>,
     connectors: Vec<Reaches>,
     /// Who uses it now, and who did in the last seven days.
     now: Vec<String>,
@@ -243,8 +246,12 @@ async fn one(
         (true, people) => format!("{} use {} right now", count(people, "person"), segment.name),
     };
     let command = format!("selvedge policy who-can {}", quoted(&format!("{host}:{port}")));
+    let state = context.cluster.state();
+    let published = state.rows::<WebApplication>().filter(|row| row.spec.segment.eq_ignore_ascii_case(&segment.name));
+    let url = |row: WebApplication| Some(state.by_id::<PortalGroup>(row.group)?.spec.origin(&row.spec.hostname));
     let page = Application {
         frame: Frame::new(visitor, "/console/applications", title, command).without(opened.missing),
+        urls: published.filter_map(url).collect(),
         edit: link("/console/policies/edit", &[("kind", "Segment"), ("name", &segment.name)]),
         who: link("/console/applications", &[("name", &segment.name), ("who", "yes")]),
         audit: link("/console/audit", &[("application", &segment.name), ("period", "week")]),

@@ -4,6 +4,7 @@ use std::io::{Read as _, Write as _};
 use std::net::{Ipv4Addr, SocketAddr, TcpListener};
 use std::path::Path;
 use std::process::Command;
+use std::time::{Duration, SystemTime};
 
 use hickory_proto::op::Message;
 use hickory_proto::rr::{RData, Record, RecordType};
@@ -37,6 +38,16 @@ fn name_server() -> SocketAddr {
 /// The certificate that the portal shows for a name, if it is from this authority.
 fn shown(front: &Front, name: &'static str, authority: &Path) -> Option<Vec<u8>> {
     Some(connect(front.listen, name, authority).ok()?.conn.peer_certificates()?.first()?.to_vec())
+}
+
+const DAY: Duration = Duration::from_hours(24);
+
+/// A certificate for ninety days, and its key.
+fn ending(name: &str, end: SystemTime) -> String {
+    let (key, mut params) =
+        (rcgen::KeyPair::generate().expect("a key"), rcgen::CertificateParams::new([name.into()]).expect("a name"));
+    (params.not_before, params.not_after) = ((end - 90 * DAY).into(), end.into());
+    params.self_signed(&key).expect("a certificate").pem() + &key.serialize_pem()
 }
 
 #[test]
@@ -74,6 +85,13 @@ fn certificates_are_ordered_kept_and_renewed_and_files_come_first() {
     assert!(shown(&front, "chat.portal.test", &own).is_some());
     front.certificate("own", "chat.portal.test");
     wait("the changed files", || shown(&front, "chat.portal.test", &own).is_some());
+    let (valid, expired) = (front.shop.world.path("valid.crt"), ending("chat.portal.test", SystemTime::now() - DAY));
+    std::fs::copy(&own, &valid).expect("a copy");
+    [&own, &own_key].into_iter().for_each(|path| std::fs::write(path, &expired).expect("a file"));
+    let log = front.shop.world.path("portal.log");
+    wait("a warning", || std::fs::read_to_string(&log).is_ok_and(|log| log.contains("the certificate has expired")));
+    assert!(shown(&front, "chat.portal.test", &valid).is_some());
+    front.certificate("own", "chat.portal.test");
 
     // One of the stored certificates has a day left of its ninety.
     let kept = shown(&front, START, &root);
@@ -81,11 +99,7 @@ fn certificates_are_ordered_kept_and_renewed_and_files_come_first() {
     let dirs = std::fs::read_dir(front.shop.world.path("portal")).expect("the state").flatten();
     let stored =
         dirs.map(|entry| entry.path().join(format!("{APP}.pem"))).find(|path| path.exists()).expect("it is stored");
-    let (key, mut old) =
-        (rcgen::KeyPair::generate().expect("a key"), rcgen::CertificateParams::new([APP.into()]).expect("a name"));
-    old.not_after = (std::time::SystemTime::now() + std::time::Duration::from_hours(24)).into();
-    old.not_before = old.not_after - std::time::Duration::from_hours(90 * 24);
-    std::fs::write(stored, old.self_signed(&key).expect("a certificate").pem() + &key.serialize_pem()).expect("a file");
+    std::fs::write(stored, ending(APP, SystemTime::now() + DAY)).expect("a file");
     front.start("portal", &more);
     wait("the renewal", || shown(&front, APP, &root).is_some());
     assert_eq!(shown(&front, START, &root), kept);

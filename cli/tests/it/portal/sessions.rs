@@ -157,6 +157,7 @@ fn whatever_ends_access_closes_requests_and_sockets_that_are_under_way() {
     front.shop.world.ok(&["revoke", "portal", "portal"]);
     in_flight.assert_cut(&ann);
     front.shop.world.kill("portal");
+    assert!(String::from_utf8_lossy(&front.shop.world.run(&["health"]).stdout).contains("but no portal"));
 
     // Another portal goes on with the same cookies, and the key of the revoked one is gone.
     front.start("second", &front.in_files());
@@ -196,6 +197,9 @@ fn a_denied_application_looks_like_one_that_does_not_exist_and_policies_apply_as
     assert!(!bob.open(&front.url(START, "/")).text.contains(APP));
     let explained = String::from_utf8(front.shop.world.run(&["explain", "--id", &denied.1]).stdout).expect("text");
     assert!(explained.contains("bob@test.example") && explained.contains("app.internal"), "{explained}");
+    front.shop.world.ok(&["explain", "--user", "ann@test.example", "--host", APP, "--port", "443"]);
+    let explained = String::from_utf8(front.shop.world.run(&["explain", "--id", &unknown.1]).stdout).expect("text");
+    assert!(explained.contains("add a `WebApplication` for `nothing.portal.test`"), "{explained}");
     wait("the record of ann's session", || {
         let records = front.shop.world.ok(&["audit", "query", "--user", "ann@test.example", "--json"]).replace(' ', "");
         records.contains(r#""initiator":"web""#) && records.contains(r#""presenter_name":"portal""#)
