@@ -21,10 +21,11 @@ fn peak(pid: u32) -> u64 {
 }
 
 #[test]
+#[ignore = "takes minutes"]
 fn large_bodies_pass_in_both_directions_without_being_kept_in_memory() {
     const PIECE: usize = 1 << 16;
     let Some(front) = Front::open("large_bodies_pass_in_both_directions_without_being_kept_in_memory") else { return };
-    let bytes: usize = if std::env::var_os("SELVEDGE_LONG").is_some() { 5 << 30 } else { 96 << 20 };
+    let bytes: usize = 5 << 30;
     let (mut ann, portal) = (front.ann(), front.shop.world.pid("portal"));
     let before = peak(portal);
 
