@@ -112,7 +112,11 @@ async function walk(page) {
 
 /** The login ends while a file is chosen. After signing in again, the very same form arrives. */
 async function resend(page, sent) {
-  while (await page.evaluate(async () => (await fetch('/.selvedge/status')).status) !== 401) await page.waitForTimeout(500);
+  const deadline = Date.now() + 2000 * SHORT_LOGIN_S;
+  while (await page.evaluate(async () => (await fetch('/.selvedge/status')).status) !== 401) {
+    assert.ok(Date.now() < deadline, 'the login does not end');
+    await page.waitForTimeout(500);
+  }
   await page.locator('input[type="submit"]').click();
   await check(page, 'resend', 'Sign in again');
   await page.context().clearCookies({ domain: '127.0.0.1' });

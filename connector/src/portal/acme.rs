@@ -23,11 +23,14 @@ use tracing::{info, warn};
 use super::Portal;
 use super::certificates::Certificates;
 use super::config::Acme;
+use super::site::Site;
 use crate::link::clock::unix_ms;
 use crate::link::metrics::PORTAL_ORDERS;
 
-/// How often to look for host names that need a certificate.
+/// How often to look for new settings.
 const LOOK_INTERVAL: Duration = Duration::from_millis(500);
+/// How often to parse every certificate while the settings stay the same.
+const CHECK_INTERVAL: Duration = Duration::from_secs(30);
 /// Time limit for an order.
 const ORDER_TIMEOUT: Duration = Duration::from_secs(90);
 /// The wait after a failed order doubles from the first to the second: authorities allow few failures an hour.
@@ -42,9 +45,14 @@ pub(super) async fn keep(portal: Arc<Portal>) {
     let dir = portal.config.state.join(format!("acme-{}", hex::encode(&sha256(acme.directory.as_bytes())[..4])));
     let certificates = &portal.certificates;
     let mut failed = BTreeMap::<String, (Instant, Duration)>::new();
+    let mut checked: Option<(Arc<Site>, Instant)> = None;
     loop {
         sleep(LOOK_INTERVAL).await;
         let Some(site) = portal.site.load_full() else { continue };
+        if checked.as_ref().is_some_and(|(same, at)| Arc::ptr_eq(same, &site) && at.elapsed() < CHECK_INTERVAL) {
+            continue;
+        }
+        checked = Some((site.clone(), Instant::now()));
         certificates.issued.write().retain(|name, _| name == site.hostname() || site.application(name).is_some());
         let hostnames: Vec<&str> = site.hostnames().filter(|name| certificates.in_files(name).is_none()).collect();
         let unseen = |name: &&&str| !certificates.issued.read().contains_key(**name) && !failed.contains_key(**name);

@@ -34,8 +34,9 @@ pub(super) struct Certificates {
 }
 
 impl Certificates {
+    /// Accepts certificates that have expired: one of them must not keep the other applications from being served.
     pub(super) fn load(config: &Config) -> Result<Self, String> {
-        let files = ArcSwap::from_pointee(read(&config.certificates)?);
+        let files = ArcSwap::from_pointee(config.certificates.iter().map(read).collect::<Result<Vec<_>, _>>()?);
         Ok(Self { files, issued: RwLock::default(), challenge: RwLock::default() })
     }
 
@@ -75,23 +76,25 @@ impl fmt::Debug for Certificates {
     }
 }
 
-/// Reads the files. An expired certificate is an error, so that it never replaces a valid one.
-fn read(all: &[CertificateFiles]) -> Result<Vec<Identity>, String> {
-    let one = |CertificateFiles { certificate, key }: &CertificateFiles| {
-        let why = match Identity::load_files(certificate, key) {
-            Ok(identity) if is_valid(&identity) => return Ok(identity),
-            Ok(_) => "the certificate has expired".to_owned(),
-            Err(tls::Error::Tls(rustls::Error::InconsistentKeys(_))) => {
+fn read(files: &CertificateFiles) -> Result<Identity, String> {
+    Identity::load_files(&files.certificate, &files.key).map_err(|error| {
+        let why = match &error {
+            tls::Error::Tls(rustls::Error::InconsistentKeys(_)) => {
                 "the key is not that of the first certificate; a chain begins with the server's own".to_owned()
             }
-            Err(error) => {
-                let cause = std::error::Error::source(&error).map(|cause| format!(": {cause}"));
-                format!("{error}{}", cause.unwrap_or_default())
+            _ => {
+                std::error::Error::source(&error).map_or_else(|| error.to_string(), |cause| format!("{error}: {cause}"))
             }
         };
-        Err(format!("`{}` with the key `{}`: {why}", certificate.display(), key.display()))
-    };
-    all.iter().map(one).collect()
+        format!("`{}` with the key `{}`: {why}", files.certificate.display(), files.key.display())
+    })
+}
+
+/// Reads a certificate that has not expired.
+pub(super) fn read_valid(files: &CertificateFiles) -> Result<Identity, String> {
+    Some(read(files)?)
+        .filter(is_valid)
+        .ok_or_else(|| format!("`{}`: the certificate has expired", files.certificate.display()))
 }
 
 fn is_valid(identity: &Identity) -> bool {
@@ -100,25 +103,27 @@ fn is_valid(identity: &Identity) -> bool {
 
 /// Takes over files that have changed, and reports host names without a valid certificate.
 pub(super) async fn keep(portal: Arc<Portal>) {
-    let (mut last_error, mut last_lacking) = (None, Vec::new());
+    let (mut last_errors, mut last_lacking) = (Vec::new(), Vec::new());
     loop {
         sleep(CHECK_INTERVAL).await;
         let files = portal.config.certificates.clone();
-        let error = match spawn_blocking(move || read(&files)).await.unwrap_or_else(|error| Err(error.to_string())) {
-            Ok(now) => {
-                let now = Arc::new(now);
-                let before = portal.certificates.files.swap(now.clone());
-                if !before.iter().map(Identity::chain).eq(now.iter().map(Identity::chain)) {
-                    info!("loaded changed certificates");
+        let read = spawn_blocking(move || files.iter().map(read_valid).collect::<Vec<_>>()).await.unwrap_or_default();
+        let (mut now, mut errors) = (Vec::clone(&portal.certificates.files.load()), Vec::new());
+        for (current, read) in now.iter_mut().zip(read) {
+            match read {
+                Ok(new) if new.chain() == current.chain() => {}
+                Ok(new) => {
+                    *current = new;
+                    info!("loaded a changed certificate");
                 }
-                None
+                Err(error) => errors.push(error),
             }
-            Err(error) => Some(error),
-        };
-        if error.is_some() && error != last_error {
-            warn!(error, "cannot load the certificates again; keeping the current ones");
         }
-        last_error = error;
+        portal.certificates.files.store(Arc::new(now));
+        for error in errors.iter().filter(|error| !last_errors.contains(*error)) {
+            warn!(error, "cannot load a certificate again; keeping the current one");
+        }
+        last_errors = errors;
         let lacking = lacking(&portal);
         if !lacking.is_empty() && lacking != last_lacking {
             warn!(hostnames = lacking.join(" "), "no valid certificate: browsers cannot connect to these names");

@@ -100,7 +100,8 @@ struct Portal {
 ///
 /// **Errors**: [`Error::Config`].
 pub fn check(config: &Config) -> Result<(), Error> {
-    Certificates::load(config).and(upstream::tls(config)).map(drop).map_err(Error::Config)
+    let files = config.certificates.iter().try_for_each(|files| certificates::read_valid(files).map(drop));
+    files.and(upstream::tls(config)).map(drop).map_err(Error::Config)
 }
 
 /// Runs a portal until `signals` end it. `metrics` renders them for Prometheus.

@@ -48,7 +48,7 @@ pub(super) async fn forward(asked: &mut Asked<'_>, body: &mut Option<Incoming>) 
         known.pool.clone().keep(known.pool.any(&way).await?.0);
         return Err(Problem::RawPath);
     }
-    let passage = Passage { site: &asked.site, application, source: asked.source };
+    let passage = Passage { site: &asked.site, application, source: asked.connection.source };
     let mut request = Request::new(());
     *request.method_mut() = asked.head.method.clone();
     *request.uri_mut() = asked.head.uri.path_and_query().cloned().map(Uri::from).unwrap_or_default();

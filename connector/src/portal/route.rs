@@ -30,7 +30,6 @@ pub(super) struct Asked<'a> {
     pub(super) portal: &'a Portal,
     pub(super) site: Arc<Site>,
     pub(super) connection: &'a Connection,
-    pub(super) source: IpAddr,
     pub(super) head: Parts,
     /// In canonical form. It may be one that this portal does not present.
     pub(super) hostname: String,
@@ -123,12 +122,12 @@ impl<'a> Asked<'a> {
         let hostname = target::check(&head).map_err(Problem::Rejected)?;
         let cookies = Cookies::read(&head.headers, &hostname).ok_or(Problem::TooManyCookies)?;
         let site = portal.ready_site().ok_or(Problem::Busy)?;
-        Ok(Self { portal, site, connection, source: connection.source, head, hostname, cookies })
+        Ok(Self { portal, site, connection, head, hostname, cookies })
     }
 
     /// The client that speaks for this browser with a grant.
     pub(super) fn client(&self, grant: Bytes) -> Client {
-        self.portal.client.for_browser(self.source, grant)
+        self.portal.client.for_browser(self.connection.source, grant)
     }
 
     /// A parameter of the query; empty if there is none.

@@ -43,7 +43,7 @@ impl Visitors {
     ///
     /// **Errors**: [`Error::Reauthenticate`] if the grant is not valid.
     pub(super) async fn find(&self, asked: &Asked<'_>, grant: &Grant) -> Result<Known, Error> {
-        let key = (grant.signed.clone(), asked.source);
+        let key = (grant.signed.clone(), asked.connection.source);
         if let Some(known) = self.0.lock().get(&key).filter(|known| known.signed.elapsed() < IDENTITY_AGE_MAX) {
             return Ok(known.clone());
         }

@@ -71,8 +71,10 @@ fn certificates_are_ordered_kept_and_renewed_and_files_come_first() {
     std::fs::write(&root, request(management, "GET", "/roots/0", "", None).1.as_str().expect("PEM")).expect("a file");
 
     let [own, own_key] = front.certificate("own", "chat.portal.test");
+    let [other, other_key] = front.certificate("other", "code.portal.test");
     let more = format!(
         "[[certificates]]\ncertificate = {own:?}\nkey = {own_key:?}\n\
+         [[certificates]]\ncertificate = {other:?}\nkey = {other_key:?}\n\
          [acme]\ndirectory = \"https://{directory}/dir\"\nca = {certificate:?}\ncontact = \"ops@test.example\"\nagree_to_terms = true\n"
     );
     front.start("portal", &more);
@@ -83,15 +85,19 @@ fn certificates_are_ordered_kept_and_renewed_and_files_come_first() {
     front.present("files", 2, "");
     wait("the certificate of a new application", || shown(&front, "files.portal.test", &root).is_some());
     assert!(shown(&front, "chat.portal.test", &own).is_some());
-    front.certificate("own", "chat.portal.test");
-    wait("the changed files", || shown(&front, "chat.portal.test", &own).is_some());
+
+    // An expired file replaces no valid certificate, and holds up neither the other files nor the next start.
     let (valid, expired) = (front.shop.world.path("valid.crt"), ending("chat.portal.test", SystemTime::now() - DAY));
     std::fs::copy(&own, &valid).expect("a copy");
     [&own, &own_key].into_iter().for_each(|path| std::fs::write(path, &expired).expect("a file"));
     let log = front.shop.world.path("portal.log");
     wait("a warning", || std::fs::read_to_string(&log).is_ok_and(|log| log.contains("the certificate has expired")));
+    front.certificate("other", "code.portal.test");
+    wait("the changed files", || shown(&front, "code.portal.test", &other).is_some());
     assert!(shown(&front, "chat.portal.test", &valid).is_some());
-    front.certificate("own", "chat.portal.test");
+    assert!(
+        !front.shop.world.run(&["portal", "check", "--config", text(&log.with_extension("toml"))]).status.success()
+    );
 
     // One of the stored certificates has a day left of its ninety.
     let kept = shown(&front, START, &root);
