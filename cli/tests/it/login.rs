@@ -63,7 +63,8 @@ impl Identity {
     }
 
     fn control(&self, action: &str) {
-        http_get(self.address, &format!("/control/{action}")).expect("the provider answers");
+        // On a busy machine, generating a key can take longer than one request waits.
+        wait("the provider", || http_get(self.address, &format!("/control/{action}")).is_some());
     }
 }
 
