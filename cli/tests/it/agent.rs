@@ -102,16 +102,21 @@ impl Site {
         child
     }
 
+    /// The same as [`Self::record`], without waiting.
+    fn recorded(&self, kind: &str, fields: &[(&str, &str)]) -> Option<Value> {
+        let lines = self.world.ok(&["audit", "show", "--json"]);
+        let mut all = lines.lines().map(|line| serde_json::from_str::<Value>(line).expect("JSON")["record"].take());
+        let has = |record: &Value, (path, value): &(&str, &str)| {
+            record.pointer(path).is_some_and(|it| it.to_string().trim_matches('"') == *value)
+        };
+        all.find(|record| record["kind"] == kind && fields.iter().all(|field| has(record, field)))
+    }
+
     /// The first record of a kind in which all of these fields have these values, once there is one.
     fn record(&self, kind: &str, fields: &[(&str, &str)]) -> Value {
         let mut found = None;
         wait(&format!("a record {kind} with {fields:?}"), || {
-            let lines = self.world.ok(&["audit", "show", "--json"]);
-            let mut all = lines.lines().map(|line| serde_json::from_str::<Value>(line).expect("JSON")["record"].take());
-            let has = |record: &Value, (path, value): &(&str, &str)| {
-                record.pointer(path).is_some_and(|it| it.to_string().trim_matches('"') == *value)
-            };
-            found = all.find(|record| record["kind"] == kind && fields.iter().all(|field| has(record, field)));
+            found = self.recorded(kind, fields);
             found.is_some()
         });
         found.expect("found while waiting")
@@ -160,6 +165,8 @@ fn programs_are_observed_simulated_and_then_allowed_or_denied_by_what_they_are()
         works && suggested.contains("name: billing-to-nginx") && suggested.contains("name: billing-to-postgres")
     });
     let ends = [("/from/program/package", "billing"), ("/to/program/unit", "postgresql.service")];
+    // The client's agent names the server only for connections made after it has learnt of the listener.
+    wait("a record with both programs", || site.passes("app", &to_db) && site.recorded("flow.passed", &ends).is_some());
     let flow = site.record("flow.passed", &ends);
     let facts = ["/from/program/path", "/from/program/version", "/from/program/parent", "/to/program/user", "/to/host"];
     assert_eq!(facts.map(|path| flow.pointer(path).expect(path)), [CLIENT, "1.0", "/usr/bin/timeout", "nobody", "db"]);
