@@ -9,11 +9,13 @@ use anyhow::Context as _;
 pub struct Moment(Duration);
 
 impl Moment {
+    /// Reads the clock.
     pub fn now() -> Self {
         let time = rustix::time::clock_gettime(rustix::time::ClockId::Boottime);
         Self(Duration::new(time.tv_sec.unsigned_abs(), u32::try_from(time.tv_nsec).unwrap_or_default()))
     }
 
+    /// Returns the time since this moment.
     pub fn elapsed(self) -> Duration {
         Self::now().since(self)
     }

@@ -6,10 +6,12 @@ use std::time::Duration;
 
 /// Sends the number of bytes that the first eight bytes request.
 pub struct Source {
+    /// Where it listens.
     pub address: SocketAddr,
 }
 
 impl Source {
+    /// Listens on a free port of loopback.
     pub fn start() -> std::io::Result<Self> {
         Ok(Self { address: serve(send)? })
     }
@@ -30,10 +32,12 @@ pub fn fetch(mut stream: TcpStream, bytes: u64) -> anyhow::Result<()> {
 
 /// Sends back what it receives.
 pub struct Echo {
+    /// Where it listens.
     pub address: SocketAddr,
 }
 
 impl Echo {
+    /// Listens on a free port of loopback.
     pub fn start() -> std::io::Result<Self> {
         Ok(Self { address: serve(echo)? })
     }

@@ -1,6 +1,6 @@
 """Checks the templates and units in deploy/, and their how-to pages, against each other and against the binary.
 
-Run it with `$(scripts/tool deploy-checks) cli/tests/deploy.py PATH_TO_SELVEDGE`. Prints what is wrong, and exits with 1
+Run it with `$(scripts/tool deploy-checks) e2e/tests/deploy.py PATH_TO_SELVEDGE`. Prints what is wrong, and exits with 1
 if anything is. It needs no network, and it parses the templates' scripts but never runs them.
 """
 

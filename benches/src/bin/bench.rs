@@ -4,25 +4,17 @@
 //! Both carry the same bytes from the same source to the same sink on this machine, in turn, five times each. HAProxy
 //! runs in `mode tcp` without splice, as its packages configure it, with one thread per core.
 
-#[path = "../machine.rs"]
-#[allow(dead_code, reason = "the other benchmark uses the rest")]
-mod machine;
-#[path = "../source.rs"]
-mod source;
-#[path = "../../../cli/tests/it/world.rs"]
-#[allow(dead_code, reason = "the tests use the rest")]
-mod world;
-
 use std::io::{Read as _, Write as _};
 use std::net::{SocketAddr, TcpStream};
-use std::path::{Path, PathBuf};
-use std::process::{Child, Command, Stdio};
+use std::path::Path;
+use std::process::Command;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, ensure};
-use machine::{cpu_seconds, median};
-use source::{Echo, Source};
-use world::{World, free_ports, text, wait};
+use selvedge_benches::machine::{cpu_seconds, median};
+use selvedge_benches::source::{Echo, Source};
+use selvedge_benches::{machine, source};
+use selvedge_e2e::{Deployment, Process, free_ports, text, tool, wait};
 
 /// Payload of one flow.
 const FLOW_BYTES: u64 = 8 << 30;
@@ -34,30 +26,29 @@ const FIRST_BYTES: usize = 200;
 const WARM_UP: usize = 20;
 
 fn main() -> anyhow::Result<()> {
-    let bin = std::env::current_exe()?.with_file_name("selvedge");
-    ensure!(bin.exists(), "`{}` does not exist: run `make bench`", bin.display());
+    let bin = selvedge_benches::binary()?;
     let source = Source::start()?;
     let echo = Echo::start()?;
-    let mut world = World::start(&bin, 1);
-    let token = world.directory("bench");
-    world.user(&token, "bench@test.example");
-    world.apply_segments(&[
+    let mut deployment = Deployment::start(&bin, 1);
+    let token = deployment.directory("bench");
+    deployment.user(&token, "bench@test.example");
+    deployment.apply_segments(&[
         ("bulk", "bulk.internal", source.address.port()),
         ("echo", "echo.internal", echo.address.port()),
     ]);
     let policy =
         "kind: Policy\nname: everybody\ncedar: |\n  permit(principal, action == Action::\"connect\", resource);\n";
-    ensure!(world.apply(policy).status.success(), "the policy was refused");
-    world.connector("connector", &["bulk.internal", "echo.internal"]);
-    let state = world.client("client", "bench@test.example");
+    ensure!(deployment.apply(policy).status.success(), "the policy was refused");
+    deployment.connector("connector", &["bulk.internal", "echo.internal"]);
+    let state = deployment.client("client", "bench@test.example");
     let [bulk, first] = free_ports();
-    listen(&mut world, "bulk", &state, &format!("bulk.internal:{}", source.address.port()), bulk);
-    listen(&mut world, "echo", &state, &format!("echo.internal:{}", echo.address.port()), first);
+    listen(&mut deployment, "bulk", &state, &format!("bulk.internal:{}", source.address.port()), bulk);
+    listen(&mut deployment, "echo", &state, &format!("echo.internal:{}", echo.address.port()), first);
     let rival = Haproxy::start(source.address)?;
     wait("a first flow", || flow(bulk, 1 << 20).is_ok() && flow(rival.address, 1 << 20).is_ok());
 
     print_machine(&rival.version);
-    let broker = world.broker_pid(0);
+    let broker = deployment.broker_pid(0);
     let (mut ours, mut theirs) = (Vec::new(), Vec::new());
     for pair in 1..=PAIRS {
         let (own, own_s) = measured(broker, bulk)?;
@@ -88,8 +79,8 @@ fn main() -> anyhow::Result<()> {
     Ok(())
 }
 
-fn listen(world: &mut World, name: &str, state: &Path, target: &str, address: SocketAddr) {
-    world.spawn(
+fn listen(deployment: &mut Deployment, name: &str, state: &Path, target: &str, address: SocketAddr) {
+    deployment.spawn(
         &format!("{name}-listener"),
         &["client", "connect", target, "--listen", &address.to_string(), "--state", text(state)],
     );
@@ -125,7 +116,7 @@ fn print_machine(haproxy: &str) {
 
 /// HAProxy in `mode tcp`, unpacked and running on a free port.
 struct Haproxy {
-    process: Child,
+    process: Process,
     address: SocketAddr,
     version: String,
     _dir: tempfile::TempDir,
@@ -133,10 +124,7 @@ struct Haproxy {
 
 impl Haproxy {
     fn start(to: SocketAddr) -> anyhow::Result<Self> {
-        let tool =
-            Command::new(Path::new(env!("CARGO_MANIFEST_DIR")).join("../scripts/tool")).arg("haproxy").output()?;
-        ensure!(tool.status.success(), "cannot get haproxy: {}", String::from_utf8_lossy(&tool.stderr));
-        let bin = PathBuf::from(String::from_utf8(tool.stdout)?.trim().lines().last().context("no path")?);
+        let bin = tool("haproxy").context("this benchmark needs HAProxy")?;
         let version = Command::new(&bin).arg("-v").output()?.stdout;
         let version = String::from_utf8_lossy(&version).lines().next().unwrap_or_default().to_owned();
         let [address] = free_ports();
@@ -150,15 +138,7 @@ impl Haproxy {
                  frontend in\n  bind {address}\n  default_backend out\nbackend out\n  server s {to}\n"
             ),
         )?;
-        let process =
-            Command::new(&bin).args(["-db", "-f"]).arg(&config).stdout(Stdio::null()).stderr(Stdio::null()).spawn()?;
+        let process = Process::spawn_quiet(Command::new(&bin).args(["-db", "-f"]).arg(&config));
         Ok(Self { process, address, version, _dir: dir })
-    }
-}
-
-impl Drop for Haproxy {
-    fn drop(&mut self) {
-        let _ = self.process.kill();
-        let _ = self.process.wait();
     }
 }

@@ -4,26 +4,14 @@
 //!
 //! Everything happens in a network of its own.
 
-#[path = "../machine.rs"]
-#[allow(dead_code, reason = "the other benchmarks use the rest")]
-mod machine;
-#[path = "../../../cli/tests/shared/network.rs"]
-#[allow(dead_code, reason = "the tests use the rest")]
-mod network;
-#[path = "../source.rs"]
-#[allow(dead_code, reason = "the other benchmarks use the rest")]
-mod source;
-#[path = "../../../cli/tests/it/world.rs"]
-#[allow(dead_code, reason = "the tests use the rest")]
-mod world;
-
 use std::net::{IpAddr, SocketAddr, TcpStream, UdpSocket};
 use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, ensure};
-use machine::median;
-use source::Source;
-use world::{World, text, wait};
+use selvedge_benches::machine::median;
+use selvedge_benches::source::Source;
+use selvedge_benches::{machine, source};
+use selvedge_e2e::{Deployment, network, text, wait};
 
 /// Payload of one flow.
 const FLOW_BYTES: u64 = 2 << 30;
@@ -43,21 +31,20 @@ fn main() -> anyhow::Result<()> {
         return Ok(());
     }
     network::internet();
-    let bin = std::env::current_exe()?.with_file_name("selvedge");
-    ensure!(bin.exists(), "`{}` does not exist: run `make bench-client`", bin.display());
+    let bin = selvedge_benches::binary()?;
     let source = Source::start()?;
-    let mut world = World::start(&bin, 1);
-    let token = world.directory("bench");
-    world.user(&token, "bench@test.example");
-    world.apply_segments(&[("bulk", "bulk.internal", source.address.port())]);
+    let mut deployment = Deployment::start(&bin, 1);
+    let token = deployment.directory("bench");
+    deployment.user(&token, "bench@test.example");
+    deployment.apply_segments(&[("bulk", "bulk.internal", source.address.port())]);
     let policy = "kind: Policy\nname: everybody\ncedar: permit(principal, action, resource);\n";
-    ensure!(world.apply(policy).status.success(), "the policy was refused");
-    world.connector("connector", &["bulk.internal"]);
-    let state = world.client("client", "bench@test.example");
+    ensure!(deployment.apply(policy).status.success(), "the policy was refused");
+    deployment.connector("connector", &["bulk.internal"]);
+    let state = deployment.client("client", "bench@test.example");
     println!("machine: {}; selvedge {}", machine::description(), env!("CARGO_PKG_VERSION"));
 
-    let failures = network::kill_repeatedly(&mut world, &state, "bulk.internal", KILLS).len();
-    world.spawn("up", &["client", "up", "--state", text(&state)]);
+    let failures = network::kill_repeatedly(&mut deployment, &state, "bulk.internal", KILLS).len();
+    deployment.spawn("up", &["client", "up", "--state", text(&state)]);
     let found = || network::addresses("bulk.internal").into_iter().find(IpAddr::is_ipv6);
     wait("the name", || found().is_some());
     let named = SocketAddr::from((found().context("no address")?, source.address.port()));

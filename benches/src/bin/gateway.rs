@@ -3,36 +3,19 @@
 //!
 //! Everything happens in networks of its own.
 
-#[path = "../machine.rs"]
-#[allow(dead_code, reason = "the other benchmarks use the rest")]
-mod machine;
-#[path = "../../../cli/tests/shared/network.rs"]
-#[allow(dead_code, reason = "the tests use the rest")]
-mod network;
-#[path = "../../../cli/tests/shared/sites.rs"]
-mod sites;
-#[path = "../source.rs"]
-#[allow(dead_code, reason = "the other benchmarks use the rest")]
-mod source;
-#[path = "../../../cli/tests/shared/tools.rs"]
-#[allow(dead_code, reason = "the tests use the rest")]
-mod tools;
-#[path = "../../../cli/tests/it/world.rs"]
-#[allow(dead_code, reason = "the tests use the rest")]
-mod world;
-
 use std::io::{Read as _, Write as _};
 use std::net::{SocketAddr, TcpStream};
 use std::process::Command;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, ensure};
-use machine::{cpu_seconds, median, rss_bytes};
-use network::sh;
 use rustix::process::{Resource, Rlimit, Signal, getrlimit, setrlimit};
-use sites::{PUBLIC, on, within};
-use source::{Echo, Source};
-use world::{World, text, wait};
+use selvedge_benches::machine::{cpu_seconds, median, rss_bytes};
+use selvedge_benches::source::{Echo, Source};
+use selvedge_benches::{machine, source};
+use selvedge_e2e::network::sh;
+use selvedge_e2e::sites::{PUBLIC, on, within};
+use selvedge_e2e::{Deployment, network, sites, text, tool, wait};
 
 /// Payload of one flow.
 const FLOW_BYTES: u64 = 4 << 30;
@@ -47,7 +30,7 @@ const HELD: u64 = 10_000;
 const FAILURES: usize = 3;
 
 fn main() -> anyhow::Result<()> {
-    let [nft, haproxy] = ["nft", "haproxy"].map(|name| tools::tool(name).with_context(|| format!("cannot get {name}")));
+    let [nft, haproxy] = ["nft", "haproxy"].map(|name| tool(name).with_context(|| format!("cannot get {name}")));
     let (nft, haproxy) = (nft?, haproxy?);
     if !network::enter() {
         ensure!(network::is_permitted(), "this benchmark needs root");
@@ -58,7 +41,7 @@ fn main() -> anyhow::Result<()> {
     setrlimit(Resource::Nofile, Rlimit { current: files, maximum: files })?;
     network::provide("nft", text(&nft));
     let (source, echo) = (Source::start()?, Echo::start()?);
-    let mut world = set_up(source.address.port(), echo.address.port())?;
+    let mut deployment = set_up(source.address.port(), echo.address.port())?;
     let found = |name: &str, port: u16| {
         format!("{}:{port}", on("host", &format!("getent ahostsv4 {name}")).1.split(' ').next().unwrap_or_default())
             .parse::<SocketAddr>()
@@ -66,7 +49,7 @@ fn main() -> anyhow::Result<()> {
     wait("the names", || found("bulk.internal", 1).is_ok());
     let (bulk, echo) = (found("bulk.internal", source.address.port())?, found("echo.internal", echo.address.port())?);
     let outside: SocketAddr = format!("{PUBLIC}:{}", source.address.port()).parse()?;
-    let rival = start_haproxy(&mut world, text(&haproxy), source.address.port())?;
+    let rival = start_haproxy(&mut deployment, text(&haproxy), source.address.port())?;
     let version = sh(&format!("{} -v | head -1", text(&haproxy)));
     println!("machine: {}; selvedge {}; {}", machine::description(), env!("CARGO_PKG_VERSION"), version.trim());
     for to in [bulk, outside, rival] {
@@ -76,9 +59,9 @@ fn main() -> anyhow::Result<()> {
     let mut costs = [const { Vec::new() }; 3];
     for pair in 1..=PAIRS {
         for (costs, (process, to)) in costs.iter_mut().zip([("g1", bulk), ("g1", outside), ("haproxy", rival)]) {
-            let before = cpu_seconds(world.pid(process))?;
+            let before = cpu_seconds(deployment.pid(process))?;
             within("host", || flow(to, FLOW_BYTES))?;
-            costs.push((cpu_seconds(world.pid(process))? - before) / (FLOW_BYTES >> 30) as f64);
+            costs.push((cpu_seconds(deployment.pid(process))? - before) / (FLOW_BYTES >> 30) as f64);
         }
         let [session, direct, theirs] = costs.each_ref().map(|costs| costs[pair - 1]);
         println!("pair {pair}: CPU s/GiB in a session {session:.3}, to the internet {direct:.3}, haproxy {theirs:.3}");
@@ -89,18 +72,18 @@ fn main() -> anyhow::Result<()> {
     let connects = within("host", || connects_per_s(echo))?;
     // The gateway needs two files for each.
     let wanted = HELD.min(files.map_or(HELD, |files| files.saturating_sub(200) / 2));
-    let (before, mut held) = (rss_bytes(world.pid("g1"))?, Vec::new());
+    let (before, mut held) = (rss_bytes(deployment.pid("g1"))?, Vec::new());
     let opened = within("host", || (0..wanted).try_for_each(|_| exchange(echo, None).map(|stream| held.push(stream))));
     // A panic prints the logs.
     assert!(opened.is_ok(), "after {} connections: {opened:?}", held.len());
     held.iter_mut().try_for_each(echoes).context("a connection that was held open")?;
-    let each_kib = rss_bytes(world.pid("g1"))?.saturating_sub(before) / wanted / 1_024;
+    let each_kib = rss_bytes(deployment.pid("g1"))?.saturating_sub(before) / wanted / 1_024;
     println!("{wanted} connections at once (limit on open files: {files:?}), {each_kib} KiB each");
     drop(held);
 
-    sites::start_gateway(&mut world, "g2");
+    sites::start_gateway(&mut deployment, "g2");
     for (signal, what) in [(Signal::KILL, "killed"), (Signal::STOP, "frozen")] {
-        let longest = (0..FAILURES).map(|_| failover(&mut world, signal, echo)).max().unwrap_or_default();
+        let longest = (0..FAILURES).map(|_| failover(&mut deployment, signal, echo)).max().unwrap_or_default();
         println!("gateway {what}: new connections work after at most {} ms ({FAILURES} samples)", longest.as_millis());
     }
     println!("RESULT gateway cpu_ratio_haproxy={:.3} connects_per_s={connects:.0}", session / theirs);
@@ -108,22 +91,21 @@ fn main() -> anyhow::Result<()> {
 }
 
 /// One site with a workload and a pair of gateways, of which the first runs.
-fn set_up(bulk: u16, echo: u16) -> anyhow::Result<World> {
-    let bin = std::env::current_exe()?.with_file_name("selvedge");
-    ensure!(bin.exists(), "`{}` does not exist: run `make bench-gateway`", bin.display());
+fn set_up(bulk: u16, echo: u16) -> anyhow::Result<Deployment> {
+    let bin = selvedge_benches::binary()?;
     // One workload stands for many.
     let limits = ["OPENS_PER_SECOND", "SESSIONS_PER_PRINCIPAL"];
     let limits = limits.map(|name| (format!("SELVEDGE_BROKER_LIMITS_{name}"), "50000".to_owned()));
-    let mut world = World::start_with(&bin, 1, limits.into());
-    world.apply_segments(&[("bulk", "bulk.internal", bulk), ("echo", "echo.internal", echo)]);
+    let mut deployment = Deployment::start_with(&bin, 1, limits.into());
+    deployment.apply_segments(&[("bulk", "bulk.internal", bulk), ("echo", "echo.internal", echo)]);
     let files = format!(
         "{{kind: Site, name: site}}\n---\n{{kind: Workload, name: load, site: site, addresses: [10.0.1.10]}}\n---\n\
          {{kind: Segment, name: outside, internet: true, networks: [{PUBLIC}], tcp: ['{bulk}']}}\n---\n\
          {{kind: Policy, name: inside, allow: {{workloads: [load]}}}}\n---\n\
          {{kind: Policy, name: outside, allow: {{action: egress, workloads: [load]}}}}\n"
     );
-    ensure!(world.apply(&files).status.success(), "the configuration was refused");
-    sites::internet(&world);
+    ensure!(deployment.apply(&files).status.success(), "the configuration was refused");
+    sites::internet(&deployment);
     sh(&format!("nft add rule ip brokers edge iifname wan tcp dport {bulk} dnat to 127.0.0.1"));
     sites::host("host", "site", &["10.0.1.10"]);
     for (name, own, other) in [("g1", 2, 3), ("g2", 3, 2)] {
@@ -131,22 +113,22 @@ fn set_up(bulk: u16, echo: u16) -> anyhow::Result<World> {
             "connections_per_address_max = 20000\n[pair]\npeer = '10.0.1.{other}:8091'\n\
              take_over = ['ip', '-n', 'host', 'route', 'replace', 'default', 'via', '10.0.1.{own}']"
         );
-        sites::gateway(&world, name, "site", (&format!("10.0.1.{own}"), &format!("203.0.113.1{own}")), &more);
+        sites::gateway(&deployment, name, "site", (&format!("10.0.1.{own}"), &format!("203.0.113.1{own}")), &more);
     }
     sites::machine("proxy", "203.0.113.1", &[("site", "10.0.1.4"), ("wan", "203.0.113.14")], "203.0.113.1");
     let connector = "sessions_max = 20000\nallow = ['127.0.0.1']\n[hosts]\n'bulk.internal' = '127.0.0.1'\n'echo.internal' = '127.0.0.1'";
-    sites::enrol(&world, "connector", "connector", "here", connector);
+    sites::enrol(&deployment, "connector", "connector", "here", connector);
     // It runs next to the broker, and needs no `via`.
-    let config = world.path("connector.toml");
-    std::fs::write(&config, format!("state = {:?}\n{connector}", world.path("connector")))?;
-    world.spawn("connector", &["connector", "run", "--config", text(&config)]);
-    sites::start_gateway(&mut world, "g1");
-    Ok(world)
+    let config = deployment.path("connector.toml");
+    std::fs::write(&config, format!("state = {:?}\n{connector}", deployment.path("connector")))?;
+    deployment.spawn("connector", &["connector", "run", "--config", text(&config)]);
+    sites::start_gateway(&mut deployment, "g1");
+    Ok(deployment)
 }
 
 /// Starts HAProxy with TPROXY and the workload's own address as source. Returns the address that leads through it.
-fn start_haproxy(world: &mut World, program: &str, port: u16) -> anyhow::Result<SocketAddr> {
-    let config = world.path("haproxy.cfg");
+fn start_haproxy(deployment: &mut Deployment, program: &str, port: u16) -> anyhow::Result<SocketAddr> {
+    let config = deployment.path("haproxy.cfg");
     let threads = std::thread::available_parallelism()?;
     let lines = format!(
         "global\n  nbthread {threads}\n  maxconn 1000\ndefaults\n  mode tcp\n  timeout connect 5s\n  timeout client 60s\n  timeout server 60s\n\
@@ -161,7 +143,7 @@ fn start_haproxy(world: &mut World, program: &str, port: u16) -> anyhow::Result<
             iifname eth0 meta l4proto tcp tproxy to 127.0.0.1:1080 meta mark set 1; }; }'");
     let mut command = Command::new("ip");
     command.args(["netns", "exec", "proxy", program, "-db", "-f"]).arg(config);
-    world.keep("haproxy", command);
+    deployment.keep("haproxy", command);
     Ok(([198, 51, 100, 20], port).into())
 }
 
@@ -200,17 +182,17 @@ fn connects_per_s(address: SocketAddr) -> anyhow::Result<f64> {
 }
 
 /// The time from a signal to the first gateway until a connection works through the second.
-fn failover(world: &mut World, signal: Signal, echo: SocketAddr) -> Duration {
+fn failover(deployment: &mut Deployment, signal: Signal, echo: SocketAddr) -> Duration {
     let works = || within("host", || exchange(echo, Some(Duration::from_millis(100)))).is_ok();
     // The second gateway has to see that the first is back.
     std::thread::sleep(Duration::from_secs(1));
     sh("ip -n host route replace default via 10.0.1.2");
     wait("the first gateway", works);
     let begun = Instant::now();
-    world.signal("g1", signal);
+    deployment.signal("g1", signal);
     wait("the second gateway", || sh("ip -n host route show default").contains("10.0.1.3") && works());
     let took = begun.elapsed();
-    world.kill("g1");
-    sites::start_gateway(world, "g1");
+    deployment.kill("g1");
+    sites::start_gateway(deployment, "g1");
     took
 }

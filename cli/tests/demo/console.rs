@@ -3,8 +3,9 @@
 use std::path::Path;
 use std::process::Command;
 
+use selvedge_e2e::{binary, skip, tool};
+
 use crate::terminal::Terminal;
-use crate::tools::{skip, tool};
 use crate::{BANNER_END, Place, after, text};
 
 /// Where the screenshots go.
@@ -19,7 +20,7 @@ fn every_page_of_the_console_works_in_a_browser() {
     let mut terminal = Terminal::open(&place.command(&["demo"]));
     let banner = terminal.read_until(BANNER_END).to_owned();
     let home = after(&banner, "SELVEDGE_HOME=");
-    let program = env!("CARGO_BIN_EXE_selvedge");
+    let program = binary().display();
     let token = place.paste(&format!("SELVEDGE_HOME={home} {program} token create shown --role auditor --json"));
     let token: serde_json::Value = serde_json::from_str(&text(&token)).expect("a token");
     // A second device, of which nothing is known yet.

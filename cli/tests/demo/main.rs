@@ -3,8 +3,6 @@
 
 mod console;
 mod terminal;
-#[path = "../shared/tools.rs"]
-mod tools;
 
 use std::io::{Read as _, Write as _};
 use std::net::{SocketAddr, TcpListener, TcpStream};
@@ -12,6 +10,8 @@ use std::os::unix::fs::PermissionsExt as _;
 use std::process::{Command, Output, Stdio};
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
+
+use selvedge_e2e::{binary, skip, tool, wait};
 
 use terminal::Terminal;
 
@@ -51,11 +51,11 @@ impl Place {
 
     /// Prepares a command of the binary. Its environment refers to another cluster, which must not have any effect.
     fn command(&self, args: &[&str]) -> Command {
-        let mut command = Command::new(env!("CARGO_BIN_EXE_selvedge"));
+        let mut command = Command::new(binary());
         command.args(args).env("TMPDIR", self.dir.path()).stdin(Stdio::null());
         command.env("SELVEDGE_CONTEXT", "another").env("SELVEDGE_ENDPOINT", "https://192.0.2.1:1");
         command.env("SELVEDGE_TOKEN", "svt_of_another").env("SELVEDGE_STATE", "/nowhere");
-        let tools = ["nft", "iptables"].into_iter().filter_map(|name| Some(tools::tool(name)?.parent()?.to_owned()));
+        let tools = ["nft", "iptables"].into_iter().filter_map(|name| Some(tool(name)?.parent()?.to_owned()));
         let path = std::env::var_os("PATH").unwrap_or_default();
         command.env("PATH", std::env::join_paths(std::env::split_paths(&path).chain(tools)).expect("directories"));
         command
@@ -202,7 +202,7 @@ fn first_steps(place: &Place, banner: &str) {
         } else if let Some(rest) = line.strip_prefix("selvedge ") {
             taken += 1;
             let rest = rest.replace("NUMBER", &format!("{}", revision - 1));
-            let (program, at) = (env!("CARGO_BIN_EXE_selvedge"), click.path().display());
+            let (program, at) = (binary().display(), click.path().display());
             let done = place.paste(&format!("cd {at}; export {home} {browser}; {program} {rest}"));
             if rest.starts_with("apply ") {
                 revision = after(&text(&done), "revision ").parse().expect("the new revision");
@@ -221,11 +221,7 @@ fn first_steps(place: &Place, banner: &str) {
 fn reaches_crm(banner: &str) {
     let address = after(banner, "curl http://").trim_end_matches('/');
     let address: SocketAddr = address.parse().expect("an address");
-    let begun = Instant::now();
-    while !get(address).is_some_and(|answer| answer.contains("This is crm.internal.")) {
-        assert!(begun.elapsed() < Duration::from_secs(60), "no session through {address}");
-        std::thread::sleep(Duration::from_millis(100));
-    }
+    wait("a session", || get(address).is_some_and(|answer| answer.contains("This is crm.internal.")));
 }
 
 #[test]
@@ -262,7 +258,7 @@ fn every_step_of_the_tour_succeeds() {
         assert!(pairs.contains(&(key, wanted)), "{result}");
     }
     if said.contains("skipped, because") {
-        tools::skip("every_step_of_the_tour_succeeds", "root and network namespaces");
+        skip("every_step_of_the_tour_succeeds", "root and network namespaces");
     }
     place.is_clean();
 }

@@ -1,18 +1,13 @@
 //! Agents on hosts in namespaces and cgroups of the test's own, with real programs and packages.
 
 use std::io::{BufRead as _, BufReader, Write as _};
-use std::path::Path;
 use std::process::{Child, Command, Stdio};
 
 use rustix::process::Signal;
+use selvedge_e2e::hosts::{self, Hosts};
+use selvedge_e2e::network::{is_inside, provide, sh};
+use selvedge_e2e::{Deployment, binary, is_long, said, skip, text, tool, wait, wait_for};
 use serde_json::Value;
-
-use crate::hosts::{self, Hosts};
-use crate::network::{provide, sh};
-use crate::programs::said;
-use crate::tools::{skip, tool};
-use crate::up::is_inside;
-use crate::world::{World, text, wait};
 
 const CLIENT: &str = "/mnt/billing/client";
 /// Asks nginx for a page, or logs in to PostgreSQL. With `hold`, it waits for the connection to end instead.
@@ -26,7 +21,7 @@ const NOBODY: &str = "setpriv --reuid 65534 --regid 65534 --clear-groups";
 
 /// `app` (.10) has the package `billing`, and `web` (.20) runs nginx. `old` (.99) has no agent.
 struct Site {
-    world: World,
+    deployment: Deployment,
     hosts: Hosts,
 }
 
@@ -38,9 +33,9 @@ impl Site {
         let missing = ["dpkg-deb", "curl", "postgres", "perl"].into_iter().find(|program| !has(program));
         let (tools, nginx) = missing.map_or(needed, Err).inspect_err(|what| skip(test, what)).ok()?;
         is_inside(test).then_some(())?;
-        let mut world = World::start(Path::new(env!("CARGO_BIN_EXE_selvedge")), 1);
-        let hosts = Hosts::new(&world, &tools);
-        assert!(world.apply("kind: Site\nname: dc").status.success());
+        let mut deployment = Deployment::start(binary(), 1);
+        let hosts = Hosts::new(&deployment, &tools);
+        assert!(deployment.apply("kind: Site\nname: dc").status.success());
         // Packages are installed in a copy of the database, which goes with the namespace.
         sh("mkdir /mnt/upper /mnt/work
             mount -t overlay none -o lowerdir=/var/lib/dpkg,upperdir=/mnt/upper,workdir=/mnt/work /var/lib/dpkg");
@@ -57,10 +52,10 @@ impl Site {
         for (name, number) in [("app", 10), ("web", 20), ("old", 99)] {
             hosts.add(name, number);
         }
-        hosts.enrol(&world, "app", app);
-        hosts.enrol(&world, "web", "");
-        ["app", "web"].into_iter().for_each(|name| hosts.start_agent(&mut world, name));
-        let mut site = Self { world, hosts };
+        hosts.enrol(&deployment, "app", app);
+        hosts.enrol(&deployment, "web", "");
+        ["app", "web"].into_iter().for_each(|name| hosts.start_agent(&mut deployment, name));
+        let mut site = Self { deployment, hosts };
         site.serve("web", "web/nginx.service", "nginx -e stderr -c /mnt/nginx.conf");
         Some(site)
     }
@@ -68,17 +63,17 @@ impl Site {
     fn serve(&mut self, network: &str, cgroup: &str, script: &str) {
         let mut command = self.hosts.command(network, cgroup);
         command.args(["sh", "-ec", script]);
-        self.world.keep(&cgroup.replace('/', "-"), command);
+        self.deployment.keep(&cgroup.replace('/', "-"), command);
     }
 
     /// Applies objects, one in each line.
     fn apply(&self, lines: &str) {
-        let applied = self.world.apply(&lines.trim().replace('\n', "\n---\n"));
+        let applied = self.deployment.apply(&lines.trim().replace('\n', "\n---\n"));
         assert!(applied.status.success(), "{}", said(&applied));
     }
 
     fn mode(&self, words: &str) -> String {
-        self.world.ok(&[vec!["agent"], words.split(' ').collect()].concat())
+        self.deployment.ok(&[vec!["agent"], words.split(' ').collect()].concat())
     }
 
     fn passes(&self, host: &str, script: &str) -> bool {
@@ -104,7 +99,7 @@ impl Site {
 
     /// The same as [`Self::record`], without waiting.
     fn recorded(&self, kind: &str, fields: &[(&str, &str)]) -> Option<Value> {
-        let lines = self.world.ok(&["audit", "show", "--json"]);
+        let lines = self.deployment.ok(&["audit", "show", "--json"]);
         let mut all = lines.lines().map(|line| serde_json::from_str::<Value>(line).expect("JSON")["record"].take());
         let has = |record: &Value, (path, value): &(&str, &str)| {
             record.pointer(path).is_some_and(|it| it.to_string().trim_matches('"') == *value)
@@ -114,16 +109,11 @@ impl Site {
 
     /// The first record of a kind in which all of these fields have these values, once there is one.
     fn record(&self, kind: &str, fields: &[(&str, &str)]) -> Value {
-        let mut found = None;
-        wait(&format!("a record {kind} with {fields:?}"), || {
-            found = self.recorded(kind, fields);
-            found.is_some()
-        });
-        found.expect("found while waiting")
+        wait_for(&format!("a record {kind} with {fields:?}"), || self.recorded(kind, fields))
     }
 
     fn wait_for_finding(&self, kind: &str) {
-        wait(kind, || said(&self.world.run(&["health", "--json"])).contains(kind));
+        wait(kind, || said(&self.deployment.run(&["health", "--json"])).contains(kind));
     }
 }
 
@@ -148,8 +138,8 @@ fn programs_are_observed_simulated_and_then_allowed_or_denied_by_what_they_are()
     let test = "agent::programs_are_observed_simulated_and_then_allowed_or_denied_by_what_they_are";
     let Some(mut site) = Site::start(test, "") else { return };
     site.hosts.add("db", 30);
-    site.hosts.enrol(&site.world, "db", "");
-    site.hosts.start_agent(&mut site.world, "db");
+    site.hosts.enrol(&site.deployment, "db", "");
+    site.hosts.start_agent(&mut site.deployment, "db");
     sh(&format!(
         "install -d -o 65534 /mnt/pg; cd /; {NOBODY} initdb --no-sync --auth=trust --username=ann --locale=C /mnt/pg
          echo 'host all all all trust' >>/mnt/pg/pg_hba.conf; cp {CLIENT} /mnt/copy"
@@ -161,7 +151,7 @@ fn programs_are_observed_simulated_and_then_allowed_or_denied_by_what_they_are()
     let mut suggested = String::new();
     wait("policies for both servers", || {
         let works = site.passes("app", &to_web) && site.passes("app", &to_db);
-        suggested = site.world.ok(&["suggest", "--only", "software"]);
+        suggested = site.deployment.ok(&["suggest", "--only", "software"]);
         works && suggested.contains("name: billing-to-nginx") && suggested.contains("name: billing-to-postgres")
     });
     let ends = [("/from/program/package", "billing"), ("/to/program/unit", "postgresql.service")];
@@ -173,11 +163,11 @@ fn programs_are_observed_simulated_and_then_allowed_or_denied_by_what_they_are()
     assert!(
         sh(&format!("sha256sum {CLIENT}")).starts_with(flow["from"]["program"]["sha256"].as_str().expect("a hash"))
     );
-    let applied = site.world.apply(&suggested);
+    let applied = site.deployment.apply(&suggested);
     assert!(applied.status.success() && !said(&applied).contains("warning"), "{suggested}{}", said(&applied));
     assert!(site.passes("old", "curl -sS 10.0.1.20"));
     site.record("flow.passed", &[("/from/address", "10.0.1.99"), ("/to/program/unit", "nginx.service")]);
-    assert!(site.world.ok(&["flows", "--unpermitted"]).contains("10.0.1.99 (unmanaged)"));
+    assert!(site.deployment.ok(&["flows", "--unpermitted"]).contains("10.0.1.99 (unmanaged)"));
 
     // The name depends on how PostgreSQL was installed.
     let rest = suggested.lines().find_map(|line| line.strip_prefix("name: billing-to-postgres")).expect("a policy");
@@ -188,7 +178,7 @@ fn programs_are_observed_simulated_and_then_allowed_or_denied_by_what_they_are()
         ("kind: Policy, name: x, deny: {software: [billing], tcp: [20-25]}", "no effect on 22/tcp"),
     ] {
         std::fs::write("/mnt/draft.yaml", format!("{{{object}}}")).expect("a file");
-        let output = said(&site.world.run(&["apply", "--dry-run", "-f", "/mnt/draft.yaml"]));
+        let output = said(&site.deployment.run(&["apply", "--dry-run", "-f", "/mnt/draft.yaml"]));
         assert!(output.contains(warning), "{output}");
     }
 
@@ -196,13 +186,13 @@ fn programs_are_observed_simulated_and_then_allowed_or_denied_by_what_they_are()
     site.mode("mode simulate --site dc");
     wait("a simulated denial", || {
         assert!(site.passes("app", "curl -sS 10.0.1.20"));
-        let flows = site.world.json(&["flows", "--program", "curl", "--json"]);
+        let flows = site.deployment.json(&["flows", "--program", "curl", "--json"]);
         flows["flows"][0]["would_deny"].as_u64() > Some(0)
     });
 
     site.mode("mode enforce --site dc");
     site.mode("confirm --site dc");
-    assert!(site.world.ok(&["audit", "query", "--kind", "admin.change"]).contains("set site dc to enforce"));
+    assert!(site.deployment.ok(&["audit", "query", "--kind", "admin.change"]).contains("set site dc to enforce"));
     wait("the client's host to enforce", || site.is_refused("app", "/mnt/copy 10.0.1.20 80"));
     wait("the servers to enforce", || !site.passes("old", &to_web) && !site.passes("old", &to_db));
     site.record("flow.denied", &[("/from/address", "10.0.1.99"), ("/side", "server"), ("/port", "5432")]);
@@ -244,7 +234,7 @@ fn programs_are_observed_simulated_and_then_allowed_or_denied_by_what_they_are()
     let [mut unmanaged, mut denied, mut kept] =
         [("old", "10.0.1.20 80"), ("app", "10.0.1.30 5432"), ("app", "10.0.1.20 80")]
             .map(|(host, to)| site.hold(host, to));
-    site.world.ok(&["delete", "policy", "old"]);
+    site.deployment.ok(&["delete", "policy", "old"]);
     site.apply("{kind: Policy, name: no-db, deny: {software: [billing], tcp: [5432]}}");
     wait("the connections to end", || {
         [&mut unmanaged, &mut denied].iter_mut().all(|it| it.try_wait().expect("a status").is_some())
@@ -258,7 +248,7 @@ fn programs_are_observed_simulated_and_then_allowed_or_denied_by_what_they_are()
     assert!(site.is_refused("app", &to_web));
     site.record("agent.alert", &[("/alert", "modified_program"), ("/program/path", CLIENT), ("/agent_name", "app")]);
     site.wait_for_finding("agent_modified_program");
-    assert_eq!(site.world.ok(&["agent", "list"]).matches("% CPU").count(), 3);
+    assert_eq!(site.deployment.ok(&["agent", "list"]).matches("% CPU").count(), 3);
 }
 
 #[test]
@@ -288,14 +278,14 @@ fn an_enforcement_rolls_back_without_a_broker_and_outlives_its_agent_once_confir
 
     // `web` keeps its last rules, and `app` passes everything.
     site.record("flow.passed", &[("/from/software/0", "billing"), ("/verdict", "allowed")]);
-    site.world.kill("web");
+    site.deployment.kill("web");
     wait("the standby", || site.passes("app", &to_web));
     assert!(!site.passes("old", "curl -sS 10.0.1.20") && !site.passes("old", &format!("{CLIENT} fd00::20 80")));
-    site.world.kill("app");
+    site.deployment.kill("app");
     wait("everything to pass", || site.passes("app", copy));
     site.record("agent.alert", &[("/alert", "offline"), ("/agent_name", "app")]);
     site.wait_for_finding("agent_offline");
-    site.hosts.start_agent(&mut site.world, "web");
+    site.hosts.start_agent(&mut site.deployment, "web");
     site.record("agent.alert", &[("/alert", "died"), ("/agent_name", "web")]);
     site.record("flow.denied", &[("/from/address", "fd00::99")]);
 
@@ -303,30 +293,31 @@ fn an_enforcement_rolls_back_without_a_broker_and_outlives_its_agent_once_confir
     assert!(site.hosts.run("web", "nft flush ruleset").0);
     site.record("agent.alert", &[("/alert", "rules_removed")]);
     assert!(!site.passes("old", &to_web));
-    if std::env::var_os("SELVEDGE_LONG").is_some() {
-        site.world.signal("web", Signal::STOP);
+    if is_long() {
+        site.deployment.signal("web", Signal::STOP);
         wait("the standby to replace a frozen agent", || site.passes("app", &to_web));
-        site.world.kill("web");
-        let restore = site.world.command(&["agent", "restore", "--config", text(&site.world.path("web.toml"))]);
+        site.deployment.kill("web");
+        let restore =
+            site.deployment.command(&["agent", "restore", "--config", text(&site.deployment.path("web.toml"))]);
         let restored = site.hosts.command("web", "web").arg(restore.get_program()).args(restore.get_args()).output();
         assert!(restored.expect("it runs").status.success() && site.passes("old", &to_web));
         // Stored rules need no broker.
         sh("ip link set web-1 down");
-        site.hosts.start_agent(&mut site.world, "web");
+        site.hosts.start_agent(&mut site.deployment, "web");
         assert!(site.passes("app", &to_web) && !site.passes("old", &to_web));
 
         // Without the standby too, only essential ports are open.
         let pids = std::fs::read_to_string(site.hosts.cgroup("web").join("cgroup.procs")).expect("the test's cgroup");
         sh(&format!("kill -KILL {} || true", pids.replace('\n', " ")));
-        site.world.kill("web");
+        site.deployment.kill("web");
         assert!(!site.passes("app", &to_web) && site.passes("old", "curl -sS 10.0.1.20:22"));
-        site.hosts.start_agent(&mut site.world, "web");
+        site.hosts.start_agent(&mut site.deployment, "web");
 
-        site.hosts.start_agent_under(&mut site.world, "app", &["setpriv", "--bounding-set=-bpf,-sys_admin"]);
-        assert!(std::fs::read_to_string(site.world.path("app.log")).expect("a log").contains("cannot use eBPF"));
+        site.hosts.start_agent_under(&mut site.deployment, "app", &["setpriv", "--bounding-set=-bpf,-sys_admin"]);
+        assert!(std::fs::read_to_string(site.deployment.path("app.log")).expect("a log").contains("cannot use eBPF"));
         assert!(site.passes("app", &to_web) && site.is_refused("app", copy));
     }
-    site.world.stop("web");
+    site.deployment.stop("web");
     assert!(
         site.passes("old", &to_web)
             && !site.hosts.run("web", "iptables -t security -S; ip6tables -t security -S").1.contains("SELVEDGE")
@@ -439,7 +430,7 @@ fn containers_and_datagrams_are_separated_too() {
     );
     let mut stream = stream.args(["/mnt/billing/worker", "-c", &script]).stdout(Stdio::piped()).spawn().expect("bash");
     assert!(BufReader::new(stream.stdout.take().expect("piped")).lines().next().is_some());
-    site.world.ok(&["delete", "policy", "echo"]);
+    site.deployment.ok(&["delete", "policy", "echo"]);
     wait("the datagrams to stop", || stream.try_wait().expect("a status").is_some());
     site.record("flow.denied", &[("/established", "true"), ("/transport", "udp")]);
 }

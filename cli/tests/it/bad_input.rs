@@ -2,21 +2,19 @@
 
 use std::io::{Read as _, Write as _};
 use std::net::{SocketAddr, TcpStream};
-use std::path::Path;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use selvedge_e2e::{Deployment, binary, text};
 use serde_json::json;
-
-use crate::world::{World, text};
 
 /// The edge closes connections without a knock or ticket after 3 s; the rest is slack for a busy machine.
 const SILENCE_MAX: Duration = Duration::from_secs(20);
 
 #[test]
 fn the_edge_does_not_answer_strangers_and_keeps_running() {
-    let world = World::start(Path::new(env!("CARGO_BIN_EXE_selvedge")), 1);
-    let edge = world.brokers[0].edge;
+    let deployment = Deployment::start(binary(), 1);
+    let edge = deployment.brokers[0].edge;
     let hello = |alpn: &[&[u8]]| client_hello(alpn);
     let ticket = [b"t/".as_slice(), &[7; 32]].concat();
     let knock = [b"k/".as_slice(), &[7; 48]].concat();
@@ -40,16 +38,16 @@ fn the_edge_does_not_answer_strangers_and_keeps_running() {
         stream.set_nodelay(true)?;
         plain.iter().try_for_each(|byte| stream.write_all(&[*byte]))
     });
-    assert!(world.run(&["cluster", "status"]).status.success());
+    assert!(deployment.run(&["cluster", "status"]).status.success());
 }
 
 #[test]
 fn the_peer_port_rejects_strangers() {
-    let world = World::start(Path::new(env!("CARGO_BIN_EXE_selvedge")), 1);
-    let other = World::start(Path::new(env!("CARGO_BIN_EXE_selvedge")), 1);
+    let deployment = Deployment::start(binary(), 1);
+    let other = Deployment::start(binary(), 1);
     let config = std::fs::read_to_string(other.path("b1.toml")).expect("the other cluster's configuration");
     assert!(!config.is_empty());
-    let peer = world.brokers[0].peer;
+    let peer = deployment.brokers[0].peer;
     for bytes in [&b"GET / HTTP/1.1\r\n\r\n"[..], &client_hello(&[b"h2"])[..]] {
         let mut stream = TcpStream::connect(peer).expect("the peer port");
         stream.set_read_timeout(Some(SILENCE_MAX)).expect("the timeout is set");
@@ -62,15 +60,15 @@ fn the_peer_port_rejects_strangers() {
             "the peer port must not answer strangers over HTTP"
         );
     }
-    assert!(world.run(&["cluster", "status"]).status.success());
+    assert!(deployment.run(&["cluster", "status"]).status.success());
 }
 
 #[test]
 fn the_web_listener_refuses_wrong_tokens_and_oversized_or_malformed_bodies() {
-    let world = World::start(Path::new(env!("CARGO_BIN_EXE_selvedge")), 1);
-    let token = world.directory("people");
-    let other = world.directory("others");
-    let status = |method: &str, path: &str, token: &str, body| world.http(0, method, path, token, body).0;
+    let deployment = Deployment::start(binary(), 1);
+    let token = deployment.directory("people");
+    let other = deployment.directory("others");
+    let status = |method: &str, path: &str, token: &str, body| deployment.http(0, method, path, token, body).0;
     assert_eq!(status("GET", "/scim/v2/Users", "svd_wrong", None), 401);
     assert_eq!(status("GET", "/api/v1/cluster", "svt_wrong", None), 401);
     assert_eq!(status("GET", "/api/v1/cluster", &token, None), 403, "a directory has no administrator role");
@@ -84,7 +82,8 @@ fn the_web_listener_refuses_wrong_tokens_and_oversized_or_malformed_bodies() {
     assert_eq!(status("POST", "/scim/v2/Users", &token, Some(json!({}))), 400);
     assert_eq!(status("POST", "/scim/v2/Users", &token, Some(user(json!({"id": "1-1"})))), 201);
     assert_eq!(status("POST", "/scim/v2/Users", &token, Some(user(json!({})))), 409);
-    let (_, list) = world.http(0, "GET", "/scim/v2/Users?filter=userName%20eq%20%22A@test.example%22", &token, None);
+    let (_, list) =
+        deployment.http(0, "GET", "/scim/v2/Users?filter=userName%20eq%20%22A@test.example%22", &token, None);
     assert_eq!(list["totalResults"], 1, "{list}");
     let id = list["Resources"][0]["id"].as_str().expect("an id").to_owned();
     assert_ne!(id, "1-1");
@@ -96,9 +95,9 @@ fn the_web_listener_refuses_wrong_tokens_and_oversized_or_malformed_bodies() {
 
 #[test]
 fn apply_reports_the_mistake_and_changes_nothing() {
-    let world = World::start(Path::new(env!("CARGO_BIN_EXE_selvedge")), 1);
-    world.apply_segments(&[("shop", "shop.internal", 80)]);
-    let before = world.ok(&["get", "-o", "json"]);
+    let deployment = Deployment::start(binary(), 1);
+    deployment.apply_segments(&[("shop", "shop.internal", 80)]);
+    let before = deployment.ok(&["get", "-o", "json"]);
     for (yaml, said) in [
         ("kind: Segment\nname: x\nhost: [a]\n", "host"),
         ("kind: Nonsense\nname: x\n", "Nonsense"),
@@ -108,23 +107,23 @@ fn apply_reports_the_mistake_and_changes_nothing() {
         ("kind: Policy\nname: x\ncedar: permit(principal, action, resource in Segment::\"nothing\");\n", "nothing"),
         ("kind: Zone\nname: [\n", ""),
     ] {
-        let output = world.apply(yaml);
+        let output = deployment.apply(yaml);
         let error = String::from_utf8_lossy(&output.stderr).into_owned();
         assert!(!output.status.success() && error.contains(said), "{yaml}: {error}");
     }
-    assert_eq!(world.ok(&["get", "-o", "json"]), before);
+    assert_eq!(deployment.ok(&["get", "-o", "json"]), before);
 }
 
 #[test]
 fn a_data_directory_is_initialised_once_and_used_by_one_process() {
-    let world = World::start(Path::new(env!("CARGO_BIN_EXE_selvedge")), 1);
-    let config = world.path("b1.toml");
-    let again = world.run(&["cluster", "init", "--config", text(&config), "--trust-domain", "test.example"]);
+    let deployment = Deployment::start(binary(), 1);
+    let config = deployment.path("b1.toml");
+    let again = deployment.run(&["cluster", "init", "--config", text(&config), "--trust-domain", "test.example"]);
     assert!(!again.status.success() && String::from_utf8_lossy(&again.stderr).contains("SE0117"), "{again:?}");
-    let second = world.run(&["broker", "--config", text(&config)]);
+    let second = deployment.run(&["broker", "--config", text(&config)]);
     assert!(!second.status.success());
     assert!(String::from_utf8_lossy(&second.stderr).contains("another process"));
-    assert!(world.run(&["cluster", "status"]).status.success());
+    assert!(deployment.run(&["cluster", "status"]).status.success());
 }
 
 fn assert_silent(edge: SocketAddr, what: &str, send: impl FnOnce(&mut TcpStream) -> std::io::Result<()>) {

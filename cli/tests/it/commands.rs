@@ -6,6 +6,8 @@ use std::os::unix::fs::PermissionsExt as _;
 use std::path::Path;
 use std::process::{Command, Output, Stdio};
 
+use selvedge_e2e::binary;
+
 const PIN: &str = "00112233445566778899aabbccddeeff00112233445566778899aabbccddeeff";
 
 /// A settings directory, and the binary that uses it.
@@ -17,7 +19,7 @@ impl Home {
     }
 
     fn command(&self, args: &[&str]) -> Command {
-        let mut command = Command::new(env!("CARGO_BIN_EXE_selvedge"));
+        let mut command = Command::new(binary());
         for name in ["CONTEXT", "ENDPOINT", "TOKEN", "PIN", "STATE", "LOG", "LOG_FORMAT", "OTLP_ENDPOINT"] {
             command.env_remove(format!("SELVEDGE_{name}"));
         }

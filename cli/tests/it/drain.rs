@@ -9,9 +9,10 @@ use std::sync::{Arc, Mutex};
 use std::thread;
 use std::time::Duration;
 
+use selvedge_e2e::{request, text, wait};
+
 use crate::regions::{attachments, only, records, sessions, stitched_by};
 use crate::shop::{Shop, Stop, exchange, is_cut, session};
-use crate::world::{request, text, wait};
 
 /// Number of sessions kept open during an upgrade.
 const LOAD: usize = 4;
@@ -22,27 +23,29 @@ const PAUSE: Duration = Duration::from_millis(100);
 #[test]
 fn a_rolling_restart_cuts_no_session_that_ends_in_time_and_refuses_no_write() {
     let mut shop = Shop::open(3);
-    let ann = shop.world.client("ann", "ann@test.example");
+    let ann = shop.deployment.client("ann", "ann@test.example");
     let address = shop.listener(&ann);
     let load = Load::begin(address);
     let pushes = Pushes::begin(&shop);
     for number in 0..3 {
-        wait("client and connector at two brokers", || usable(&shop, &ann) >= 2 && attachments(&shop.world).len() >= 2);
+        wait("client and connector at two brokers", || {
+            usable(&shop, &ann) >= 2 && attachments(&shop.deployment).len() >= 2
+        });
         let before = load.done.load(Ordering::SeqCst);
         wait("sessions during the upgrade", || load.done.load(Ordering::SeqCst) > before + LOAD);
         pushes.through.store((number + 1) % 3, Ordering::SeqCst);
-        shop.world.ask_broker_to_stop(number);
-        shop.world.wait_stopped(number);
-        let log = shop.world.log_of(number);
+        shop.deployment.ask_broker_to_stop(number);
+        shop.deployment.wait_stopped(number);
+        let log = shop.deployment.log_of(number);
         assert!(log.contains("sessions_cut=0"), "{log}");
-        shop.world.start_broker(number);
+        shop.deployment.start_broker(number);
     }
     let (pushed, refused) = pushes.end();
     assert!(refused.is_empty() && pushed > 10, "{refused:?} of {pushed}");
     let (done, cut) = load.end();
     assert_eq!(cut, [] as [String; 0], "of {done}");
     for number in 0..3 {
-        let cut = records(&shop.world, number).into_iter().find(|record| record["why"] == "drained");
+        let cut = records(&shop.deployment, number).into_iter().find(|record| record["why"] == "drained");
         assert_eq!(cut, None);
     }
 }
@@ -50,51 +53,55 @@ fn a_rolling_restart_cuts_no_session_that_ends_in_time_and_refuses_no_write() {
 #[test]
 fn a_drain_waits_until_its_deadline_and_survives_a_restart() {
     let mut shop = Shop::open(3);
-    let ann = shop.world.client("ann", "ann@test.example");
+    let ann = shop.deployment.client("ann", "ann@test.example");
     let address = shop.listener(&ann);
     let mut live = session(address);
-    let name = stitched_by(&shop.world, &sessions(&shop.world)[0]);
-    let number = shop.world.brokers.iter().position(|broker| broker.name == name).expect("a broker of this world");
+    let name = stitched_by(&shop.deployment, &sessions(&shop.deployment)[0]);
+    let number =
+        shop.deployment.brokers.iter().position(|broker| broker.name == name).expect("a broker of this deployment");
 
-    let said = shop.world.ok(&["cluster", "drain", &name, "--deadline", "3s"]);
+    let said = shop.deployment.ok(&["cluster", "drain", &name, "--deadline", "3s"]);
     assert!(said.contains("drained sessions_cut=1"), "{said}");
     assert!(is_cut(&mut live));
-    let closed = records(&shop.world, number).into_iter().find(|record| record["why"] == "drained");
+    let closed = records(&shop.deployment, number).into_iter().find(|record| record["why"] == "drained");
     assert!(closed.is_some_and(|record| record["kind"] == "session.close"));
     let mut next = None;
     wait("a session that goes through another broker", || {
         next = exchange(address).ok();
-        next.is_some() && sessions(&shop.world).iter().all(|session| stitched_by(&shop.world, session) != name)
+        next.is_some()
+            && sessions(&shop.deployment).iter().all(|session| stitched_by(&shop.deployment, session) != name)
     });
-    wait("another leader", || shop.world.leader() != number);
+    wait("another leader", || shop.deployment.leader() != number);
 
-    shop.world.ask_broker_to_stop(number);
-    shop.world.wait_stopped(number);
-    shop.world.start_broker(number);
-    let bob = shop.world.client("ann-again", "ann@test.example");
+    shop.deployment.ask_broker_to_stop(number);
+    shop.deployment.wait_stopped(number);
+    shop.deployment.start_broker(number);
+    let bob = shop.deployment.client("ann-again", "ann@test.example");
     let (out, said, code) = nc_via(&shop, &bob, &name);
     assert_eq!((out.as_str(), code), ("", Some(2)), "the broker is still draining: {said}");
-    let said = shop.world.ok(&["cluster", "drain", &name]);
+    let said = shop.deployment.ok(&["cluster", "drain", &name]);
     assert!(said.contains("drained sessions_cut=0"), "{said}");
-    shop.world.ok(&["cluster", "drain", &name, "--undo"]);
+    shop.deployment.ok(&["cluster", "drain", &name, "--undo"]);
     wait("sessions through the broker again", || nc_via(&shop, &bob, &name).0 == "HELLO\n");
 }
 
 #[test]
 fn no_new_session_is_refused_while_brokers_drain_in_turn() {
     let mut shop = Shop::open(3);
-    let ann = shop.world.client("ann", "ann@test.example");
+    let ann = shop.deployment.client("ann", "ann@test.example");
     let address = shop.listener(&ann);
     drop(session(address));
     let load = Load::begin(address);
     for number in 0..3 {
-        wait("client and connector at two brokers", || usable(&shop, &ann) >= 2 && attachments(&shop.world).len() >= 2);
-        let name = shop.world.brokers[number].name.clone();
-        let said = shop.world.ok(&["cluster", "drain", &name, "--deadline", "30s"]);
+        wait("client and connector at two brokers", || {
+            usable(&shop, &ann) >= 2 && attachments(&shop.deployment).len() >= 2
+        });
+        let name = shop.deployment.brokers[number].name.clone();
+        let said = shop.deployment.ok(&["cluster", "drain", &name, "--deadline", "30s"]);
         assert!(said.contains("drained sessions_cut=0"), "{said}");
         let before = load.done.load(Ordering::SeqCst);
         wait("sessions elsewhere", || load.done.load(Ordering::SeqCst) > before + LOAD);
-        shop.world.ok(&["cluster", "drain", &name, "--undo"]);
+        shop.deployment.ok(&["cluster", "drain", &name, "--undo"]);
     }
     let refused = load.refused.clone();
     let (done, cut) = load.end();
@@ -104,22 +111,22 @@ fn no_new_session_is_refused_while_brokers_drain_in_turn() {
 #[test]
 fn a_second_signal_cuts_the_sessions_of_a_stopping_broker() {
     let mut shop = Shop::open(1);
-    let ann = shop.world.client("ann", "ann@test.example");
+    let ann = shop.deployment.client("ann", "ann@test.example");
     let address = shop.listener(&ann);
     let mut live = session(address);
-    shop.world.ask_broker_to_stop(0);
-    wait("the broker to start draining", || shop.world.log_of(0).contains("draining"));
+    shop.deployment.ask_broker_to_stop(0);
+    wait("the broker to start draining", || shop.deployment.log_of(0).contains("draining"));
     live.write_all(b"still\n").expect("the write succeeds");
     let mut answer = [0; 6];
     live.read_exact(&mut answer).expect("the session continues");
     assert_eq!(&answer, b"STILL\n");
-    shop.world.ask_broker_to_stop(0);
+    shop.deployment.ask_broker_to_stop(0);
     assert!(is_cut(&mut live));
-    shop.world.wait_stopped(0);
-    let log = shop.world.log_of(0);
+    shop.deployment.wait_stopped(0);
+    let log = shop.deployment.log_of(0);
     assert!(log.contains("sessions_cut=1"), "{log}");
-    shop.world.start_broker(0);
-    let records = records(&shop.world, 0);
+    shop.deployment.start_broker(0);
+    let records = records(&shop.deployment, 0);
     let lost = records.iter().find(|record| record["kind"] == "session.lost");
     assert_eq!(lost, None, "the session's end was recorded before the broker ended");
 }
@@ -135,8 +142,8 @@ struct Pushes {
 impl Pushes {
     fn begin(shop: &Shop) -> Self {
         let (stop, through) = <(Arc<AtomicBool>, Arc<AtomicUsize>)>::default();
-        let webs: Vec<SocketAddr> = shop.world.brokers.iter().map(|broker| broker.web).collect();
-        let (token, stopped, at) = (shop.world.directory("hr"), stop.clone(), through.clone());
+        let webs: Vec<SocketAddr> = shop.deployment.brokers.iter().map(|broker| broker.web).collect();
+        let (token, stopped, at) = (shop.deployment.directory("hr"), stop.clone(), through.clone());
         let thread = thread::spawn(move || {
             let (mut pushed, mut refused) = (0, Vec::new());
             while !stopped.load(Ordering::SeqCst) {
@@ -222,7 +229,7 @@ fn to_its_end(mut stream: TcpStream) -> std::io::Result<()> {
 
 /// Returns the number of brokers that a client can currently use.
 fn usable(shop: &Shop, state: &Path) -> usize {
-    let status = shop.world.json(&["client", "status", "--state", text(state), "--json"]);
+    let status = shop.deployment.json(&["client", "status", "--state", text(state), "--json"]);
     status["brokers"].as_array().into_iter().flatten().filter(|broker| broker["usable"] == true).count()
 }
 
@@ -232,7 +239,7 @@ fn nc_via(shop: &Shop, state: &Path, broker: &str) -> (String, String, Option<i3
     let port = shop.app.port().to_string();
     let mut args = vec!["client", "nc", "shop.internal", &port, "--state", text(state)];
     via.iter().for_each(|via| args.extend(["--via", via]));
-    let mut command: Command = shop.world.command(&args);
+    let mut command: Command = shop.deployment.command(&args);
     let mut child =
         command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().expect("a client");
     let _ = child.stdin.take().expect("piped").write_all(b"hello\n");

@@ -1,29 +1,28 @@
 //! No acknowledged write is lost.
 
-use std::path::Path;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::Instant;
 
+use selvedge_e2e::{Deployment, Signal, binary, http_get, wait};
 use serde_json::json;
 
 use crate::shop::Stop;
-use crate::world::{World, http_get, wait};
 
 /// Number of acknowledged writes before all brokers are killed.
 const LOAD: usize = 200;
 
 #[test]
 fn brokers_killed_under_load_restart_with_every_acknowledged_write() {
-    let mut world = World::start(Path::new(env!("CARGO_BIN_EXE_selvedge")), 3);
-    let token = world.directory("people");
-    let auditor = world.json(&["token", "create", "auditor", "--role", "auditor", "--json"]);
+    let mut deployment = Deployment::start(binary(), 3);
+    let token = deployment.directory("people");
+    let auditor = deployment.json(&["token", "create", "auditor", "--role", "auditor", "--json"]);
     let auditor = auditor["token"].as_str().expect("a token");
     let stop = Arc::new(AtomicBool::new(false));
     let acknowledged = Arc::new(Mutex::new(Vec::new()));
     std::thread::scope(|scope| {
         for writer in 0..6 {
-            let (world, token, stop, acknowledged) = (&world, &token, stop.clone(), acknowledged.clone());
+            let (deployment, token, stop, acknowledged) = (&deployment, &token, stop.clone(), acknowledged.clone());
             scope.spawn(move || {
                 for number in 0.. {
                     if stop.load(Ordering::Relaxed) {
@@ -31,7 +30,7 @@ fn brokers_killed_under_load_restart_with_every_acknowledged_write() {
                     }
                     let name = format!("w{writer}-{number}@test.example");
                     let body = json!({"schemas": ["urn:ietf:params:scim:schemas:core:2.0:User"], "userName": name});
-                    let (status, user) = world.http(writer % 3, "POST", "/scim/v2/Users", token, Some(body));
+                    let (status, user) = deployment.http(writer % 3, "POST", "/scim/v2/Users", token, Some(body));
                     if status == 201 {
                         let id = user["id"].as_str().expect("an id").to_owned();
                         acknowledged.lock().expect("not poisoned").push((name, id));
@@ -42,54 +41,49 @@ fn brokers_killed_under_load_restart_with_every_acknowledged_write() {
         let _stop = Stop(stop.clone());
         wait("acknowledged writes", || acknowledged.lock().expect("not poisoned").len() >= LOAD);
         for number in 0..3 {
-            // By process ID, because the writers are still using the world.
-            kill(world.broker_pid(number));
+            // Only the signal, because the writers are still using the deployment.
+            deployment.signal_broker(number, Signal::KILL);
         }
     });
     for number in 0..3 {
-        world.kill_broker(number);
+        deployment.kill_broker(number);
     }
-    world.spawn_broker(2);
-    let ops = world.brokers[2].ops;
+    deployment.spawn_broker(2);
+    let ops = deployment.brokers[2].ops;
     wait("the broker to be live", || http_get(ops, "/livez").is_some_and(|answer| answer.starts_with("HTTP/1.1 200")));
     // A single broker cannot know whether its state is up to date.
     for path in ["/api/v1/cluster", "/api/v1/tokens"] {
-        assert_eq!(world.http(2, "GET", path, auditor, None).0, 503, "{path}");
+        assert_eq!(deployment.http(2, "GET", path, auditor, None).0, 503, "{path}");
     }
-    world.spawn_broker(0);
-    world.spawn_broker(1);
+    deployment.spawn_broker(0);
+    deployment.spawn_broker(1);
     for number in 0..3 {
-        world.wait_ready(number);
+        deployment.wait_ready(number);
     }
     let acknowledged = acknowledged.lock().expect("not poisoned");
     for (at, (name, id)) in acknowledged.iter().enumerate() {
-        let (status, user) = world.http(at % 3, "GET", &format!("/scim/v2/Users/{id}"), &token, None);
+        let (status, user) = deployment.http(at % 3, "GET", &format!("/scim/v2/Users/{id}"), &token, None);
         assert_eq!((status, user["userName"].as_str()), (200, Some(name.as_str())));
     }
 }
 
 #[test]
 fn writes_through_any_broker_succeed_after_the_leader_is_killed() {
-    let mut world = World::start(Path::new(env!("CARGO_BIN_EXE_selvedge")), 3);
-    let token = world.directory("people");
-    let leader = world.leader();
-    world.kill_broker(leader);
+    let mut deployment = Deployment::start(binary(), 3);
+    let token = deployment.directory("people");
+    let leader = deployment.leader();
+    deployment.kill_broker(leader);
     let begun = Instant::now();
     for number in (0..3).filter(|number| *number != leader) {
         let name = format!("through-{number}@test.example");
         wait("a write without the old leader", || {
             let body = json!({"schemas": ["urn:ietf:params:scim:schemas:core:2.0:User"], "userName": name});
-            let (status, _) = world.http(number, "POST", "/scim/v2/Users", &token, Some(body));
+            let (status, _) = deployment.http(number, "POST", "/scim/v2/Users", &token, Some(body));
             status == 201 || status == 409
         });
     }
-    assert!(begun.elapsed() < crate::world::DEADLINE);
-    world.start_broker(leader);
-    let (status, list) = world.http(leader, "GET", "/scim/v2/Users", &token, None);
+    assert!(begun.elapsed() < selvedge_e2e::DEADLINE);
+    deployment.start_broker(leader);
+    let (status, list) = deployment.http(leader, "GET", "/scim/v2/Users", &token, None);
     assert_eq!((status, list["totalResults"].as_u64()), (200, Some(2)));
-}
-
-fn kill(pid: u32) {
-    let pid = rustix::process::Pid::from_raw(i32::try_from(pid).expect("a process id")).expect("not 0");
-    rustix::process::kill_process(pid, rustix::process::Signal::KILL).expect("the broker runs");
 }

@@ -3,19 +3,20 @@
 use std::io::{Read as _, Write as _};
 use std::net::{Ipv4Addr, SocketAddr, TcpStream, UdpSocket};
 use std::path::Path;
-use std::process::{Child, Stdio};
+use std::process::Stdio;
 use std::time::Duration;
 
 use rustix::process::Signal;
+use selvedge_e2e::{Process, free_ports, text, wait};
 
 use crate::shop::{Shop, exchange, is_cut, session, upper_case_server};
-use crate::world::{free_ports, text, wait};
 
 #[test]
 fn a_proxy_reaches_allowed_applications_and_answers_denied_and_unknown_names_alike() {
     let mut shop = Shop::open(1);
     let port = shop.app.port();
-    let (ann, bob) = (shop.world.client("ann", "ann@test.example"), shop.world.client("bob", "bob@test.example"));
+    let (ann, bob) =
+        (shop.deployment.client("ann", "ann@test.example"), shop.deployment.client("bob", "bob@test.example"));
     let (of_ann, of_bob) = (proxy(&mut shop, "proxy-ann", &ann), proxy(&mut shop, "proxy-bob", &bob));
     wait("a session", || socks(of_ann, "shop.internal", port).1 == [5, 0, 0, 1, 0, 0, 0, 0, 0, 0]);
 
@@ -42,17 +43,17 @@ fn a_proxy_reaches_allowed_applications_and_answers_denied_and_unknown_names_ali
     for command in ["proxy", "connect"] {
         let mut args = vec!["client", command, "--listen", "0.0.0.0:0", "--state", text(&ann)];
         args.extend((command == "connect").then_some("shop.internal:1"));
-        let output = shop.world.run(&args);
+        let output = shop.deployment.run(&args);
         assert_eq!(output.status.code(), Some(2));
         assert!(String::from_utf8_lossy(&output.stderr).contains("`0.0.0.0:0` is not a loopback address"));
     }
 
-    let status = shop.world.json(&["client", "status", "--state", text(&ann), "--json"]);
+    let status = shop.deployment.json(&["client", "status", "--state", text(&ann), "--json"]);
     assert!(status["id"].as_str().is_some_and(|id| id.starts_with("spiffe://test.example/client/")), "{status}");
     assert_eq!((&status["zones"][0], &status["brokers"][0]["name"]), (&"internal".into(), &"b1".into()), "{status}");
-    let said = shop.world.ok(&["client", "status", "--state", text(&ann)]);
+    let said = shop.deployment.ok(&["client", "status", "--state", text(&ann)]);
     assert!(said.contains("attached") && said.contains("internal"), "{said}");
-    let why = |state: &Path, target: &str| shop.world.ok(&["client", "why", target, "--state", text(state)]);
+    let why = |state: &Path, target: &str| shop.deployment.ok(&["client", "why", target, "--state", text(state)]);
     let target = shop.target();
     assert!(why(&ann, &target).starts_with("you may use it, and a connector is available"));
     assert_eq!(why(&bob, &target), why(&bob, "none.internal:1"));
@@ -70,13 +71,13 @@ fn a_workload_reaches_only_what_policy_allows_and_a_denial_is_explained_by_its_i
         "kind: Segment\nname: ledger\nhosts: [ledger.internal]\ntcp: [\"{ledger}\"]\nconnector_groups: [here]\n---\n\
          kind: Policy\nname: billing-ledger\ncedar: |\n  permit(principal == Workload::\"billing\", action == Action::\"connect\", resource in Segment::\"ledger\");\n"
     );
-    let secret = shop.world.secret("workload", "billing");
-    let output = shop.world.apply(&yaml);
+    let secret = shop.deployment.secret("workload", "billing");
+    let output = shop.deployment.apply(&yaml);
     assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
-    shop.world.connector("connector", &["shop.internal", "ledger.internal"]);
-    let state = shop.world.path("billing");
-    let web = shop.world.brokers[0].web.to_string();
-    let enrolled = shop.world.json(&[
+    shop.deployment.connector("connector", &["shop.internal", "ledger.internal"]);
+    let state = shop.deployment.path("billing");
+    let web = shop.deployment.brokers[0].web.to_string();
+    let enrolled = shop.deployment.json(&[
         "workload",
         "enrol",
         "--web",
@@ -93,26 +94,26 @@ fn a_workload_reaches_only_what_policy_allows_and_a_denial_is_explained_by_its_i
         enrolled["spiffe"].as_str().is_some_and(|id| id.starts_with("spiffe://test.example/workload/")),
         "{enrolled}"
     );
-    let ann = shop.world.client("ann", "ann@test.example");
+    let ann = shop.deployment.client("ann", "ann@test.example");
 
     wait("the connector", || shop.nc(&state, "ledger.internal", ledger).0 == "HELLO\n");
     let (out, said, code) = shop.nc(&state, "shop.internal", port);
     assert_eq!((out.as_str(), code), ("", Some(1)), "{said}");
     let (_, denial) = said.split_once("denial ID ").expect("the ID under which the denial was recorded");
-    let explained = shop.world.run(&["explain", "--id", &denial[..32]]);
+    let explained = shop.deployment.run(&["explain", "--id", &denial[..32]]);
     assert!(String::from_utf8_lossy(&explained.stdout).contains("no_permit"));
     assert_eq!(shop.nc(&ann, "ledger.internal", ledger).2, Some(1));
     assert_eq!(shop.nc(&ann, "shop.internal", port).0, "HELLO\n");
 
     let explain = |host: &str, port: u16| {
         let port = port.to_string();
-        shop.world.run(&["explain", "--workload", "billing", "--host", host, "--port", &port])
+        shop.deployment.run(&["explain", "--workload", "billing", "--host", host, "--port", &port])
     };
     let (yes, no) = (explain("ledger.internal", ledger), explain("shop.internal", port));
     assert_eq!((yes.status.code(), no.status.code()), (Some(0), Some(1)));
     assert!(String::from_utf8_lossy(&yes.stdout).contains("billing-ledger"));
 
-    let journal = shop.world.ok(&["audit", "show", "--json"]);
+    let journal = shop.deployment.ok(&["audit", "show", "--json"]);
     let records: Vec<serde_json::Value> =
         journal.lines().map(|line| serde_json::from_str(line).expect("JSON")).collect();
     let denied = |kind: &str| {
@@ -132,24 +133,24 @@ fn a_workload_reaches_only_what_policy_allows_and_a_denial_is_explained_by_its_i
         (Some("ann@test.example"), Some("ledger"))
     );
     for (denial, who) in [(of_billing, "billing"), (of_ann, "ann@test.example")] {
-        let explained = shop.world.run(&["explain", "--id", denial["denial"].as_str().expect("an id")]);
+        let explained = shop.deployment.run(&["explain", "--id", denial["denial"].as_str().expect("an id")]);
         assert_eq!(explained.status.code(), Some(1), "{}", String::from_utf8_lossy(&explained.stderr));
         let said = String::from_utf8_lossy(&explained.stdout);
         assert!(said.contains(who) && said.contains("no_permit"), "{said}");
     }
-    assert_eq!(shop.world.run(&["explain", "--id", &"0".repeat(32)]).status.code(), Some(2));
+    assert_eq!(shop.deployment.run(&["explain", "--id", &"0".repeat(32)]).status.code(), Some(2));
 }
 
 #[test]
 fn a_revoked_device_workload_or_connector_is_cut_and_gets_no_new_sessions() {
     let mut shop = Shop::open(1);
     let port = shop.app.port();
-    let secret = shop.world.secret("workload", "billing");
+    let secret = shop.deployment.secret("workload", "billing");
     let policy = "kind: Policy\nname: billing-shop\ncedar: |\n  permit(principal == Workload::\"billing\", action == Action::\"connect\", resource in Segment::\"shop\");\n";
-    assert!(shop.world.apply(policy).status.success());
-    let state = shop.world.path("billing");
-    let web = shop.world.brokers[0].web.to_string();
-    shop.world.ok(&[
+    assert!(shop.deployment.apply(policy).status.success());
+    let state = shop.deployment.path("billing");
+    let web = shop.deployment.brokers[0].web.to_string();
+    shop.deployment.ok(&[
         "client",
         "enrol",
         "--kind",
@@ -164,12 +165,12 @@ fn a_revoked_device_workload_or_connector_is_cut_and_gets_no_new_sessions() {
         text(&state),
     ]);
     let (first, second) =
-        (shop.world.client("first", "ann@test.example"), shop.world.client("second", "ann@test.example"));
+        (shop.deployment.client("first", "ann@test.example"), shop.deployment.client("second", "ann@test.example"));
     let of_first = shop.listener_via("listener-first", &first, &[]);
     let of_second = shop.listener_via("listener-second", &second, &[]);
     let of_billing = shop.listener_via("listener-billing", &state, &[]);
     let revoke = |kind: &str, name: &str| {
-        let answer = shop.world.json(&["revoke", kind, name, "--wait", "enforced", "--json"]);
+        let answer = shop.deployment.json(&["revoke", kind, name, "--wait", "enforced", "--json"]);
         assert_eq!(answer["enforced"]["complete"], true, "{answer}");
         assert_eq!(answer["enforced"]["receipts"][0]["name"], "b1", "{answer}");
     };
@@ -189,21 +190,21 @@ fn a_revoked_device_workload_or_connector_is_cut_and_gets_no_new_sessions() {
     revoke("connector", "connector");
     assert!(is_cut(&mut live[1]));
     says(&shop, "listener-second", "` ended: access ended");
-    shop.world.kill("listener-second");
+    shop.deployment.kill("listener-second");
     let (out, said, code) = shop.nc(&second, "shop.internal", port);
     assert_eq!((out.as_str(), code), ("", Some(2)), "{said}");
     assert!(said.contains("`shop.internal` is unavailable"), "{said}");
     // Another connector replaces it.
-    shop.world.connector("other", &["shop.internal"]);
+    shop.deployment.connector("other", &["shop.internal"]);
     wait("the other connector", || shop.nc(&second, "shop.internal", port).0 == "HELLO\n");
 
     let of_third = shop.listener_via("listener-third", &second, &[]);
     let mut live = session(of_third);
-    shop.world.kill("other");
+    shop.deployment.kill("other");
     assert!(is_cut(&mut live));
     says(&shop, "listener-third", "` ended: the connector next to the application is gone");
     wait("the record", || {
-        let journal = shop.world.ok(&["audit", "show", "--json"]);
+        let journal = shop.deployment.ok(&["audit", "show", "--json"]);
         journal.contains(r#""why":"connector_failed""#) && !journal.contains(r#""why":"client_failed""#)
     });
 }
@@ -211,15 +212,15 @@ fn a_revoked_device_workload_or_connector_is_cut_and_gets_no_new_sessions() {
 #[test]
 fn connections_opened_all_at_once_wait_for_a_busy_broker() {
     let mut shop = Shop::open(1);
-    let ann = shop.world.client("ann", "ann@test.example");
+    let ann = shop.deployment.client("ann", "ann@test.example");
     let limit = ("SELVEDGE_BROKER_LIMITS_OPENS_PER_SECOND".to_owned(), "10".to_owned());
-    shop.world.env.push(limit);
-    shop.world.kill_broker(0);
-    shop.world.start_broker(0);
+    shop.deployment.env.push(limit);
+    shop.deployment.kill_broker(0);
+    shop.deployment.start_broker(0);
     let address = shop.listener(&ann);
     let opened: Vec<_> = (0..30).map(|_| std::thread::spawn(move || exchange(address).map(drop))).collect();
     let lost = opened.into_iter().filter_map(|thread| thread.join().expect("no thread panicked").err()).count();
-    let log = std::fs::read_to_string(shop.world.path("listener.log")).expect("a log");
+    let log = std::fs::read_to_string(shop.deployment.path("listener.log")).expect("a log");
     assert_eq!(lost, 0, "{log}");
 }
 
@@ -239,29 +240,31 @@ fn udp_packets_reach_an_application_and_each_sender_gets_its_own_answers() {
         "kind: Segment\nname: clock\nhosts: [clock.internal]\nudp: [\"{port}\"]\nconnector_groups: [here]\n---\n\
          kind: Policy\nname: sales-clock\ncedar: |\n  permit(principal in Group::\"sales\", action == Action::\"connect\", resource in Segment::\"clock\");\n"
     );
-    let output = shop.world.apply(&yaml);
+    let output = shop.deployment.apply(&yaml);
     assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
-    shop.world.connector("connector", &["shop.internal", "clock.internal"]);
-    let (ann, bob) = (shop.world.client("ann", "ann@test.example"), shop.world.client("bob", "bob@test.example"));
+    shop.deployment.connector("connector", &["shop.internal", "clock.internal"]);
+    let (ann, bob) =
+        (shop.deployment.client("ann", "ann@test.example"), shop.deployment.client("bob", "bob@test.example"));
     let target = format!("clock.internal:{port}");
     let [of_ann, of_bob] = free_ports();
     for (name, listen, state) in [("udp-ann", of_ann, &ann), ("udp-bob", of_bob, &bob)] {
         let listen = listen.to_string();
-        shop.world.spawn(name, &["client", "connect", &target, "--udp", "--listen", &listen, "--state", text(state)]);
+        shop.deployment
+            .spawn(name, &["client", "connect", &target, "--udp", "--listen", &listen, "--state", text(state)]);
     }
     let [one, other] = [(); 2].map(|()| UdpSocket::bind((Ipv4Addr::LOCALHOST, 0)).expect("a free port"));
     wait("a packet to be answered", || is_answered(&one, of_ann, b"first"));
     assert!(is_answered(&other, of_ann, b"second"));
     assert!(is_answered(&one, of_ann, b"third"));
     assert!(is_answered(&one, of_ann, &[b'a'; 60_000]));
-    let sessions = shop.world.json(&["session", "list", "--json"]);
+    let sessions = shop.deployment.json(&["session", "list", "--json"]);
     let sessions = sessions["sessions"].as_array().expect("a list");
     assert_eq!(sessions.len(), 1, "all senders share one session: {sessions:?}");
     assert_eq!(sessions[0]["transport"], "udp");
 
     assert!(!is_answered(&one, of_bob, b"denied"));
     wait("the denial to be reported", || {
-        let said = std::fs::read_to_string(shop.world.path("udp-bob.log")).expect("the log file");
+        let said = std::fs::read_to_string(shop.deployment.path("udp-bob.log")).expect("the log file");
         said.contains("no such name `clock.internal`")
     });
 }
@@ -269,8 +272,9 @@ fn udp_packets_reach_an_application_and_each_sender_gets_its_own_answers() {
 #[test]
 fn only_private_names_that_a_user_may_reach_resolve_to_an_address() {
     let shop = Shop::open(1);
-    let (ann, bob) = (shop.world.client("ann", "ann@test.example"), shop.world.client("bob", "bob@test.example"));
-    let resolve = |state: &Path, host: &str| shop.world.run(&["client", "resolve", host, "--state", text(state)]);
+    let (ann, bob) =
+        (shop.deployment.client("ann", "ann@test.example"), shop.deployment.client("bob", "bob@test.example"));
+    let resolve = |state: &Path, host: &str| shop.deployment.run(&["client", "resolve", host, "--state", text(state)]);
     let out = |state: &Path, host: &str| String::from_utf8(resolve(state, host).stdout).expect("valid UTF-8");
     wait("the connector", || out(&ann, "shop.internal").trim().parse::<std::net::Ipv6Addr>().is_ok());
     assert_eq!(out(&ann, "shop.internal"), out(&ann, "Shop.Internal."), "the same name");
@@ -285,8 +289,8 @@ fn only_private_names_that_a_user_may_reach_resolve_to_an_address() {
     // A suspended client holds up no other, and continues afterwards.
     let port = shop.app.port();
     let mut suspended =
-        shop.world.command(&["client", "nc", "shop.internal", &port.to_string(), "--state", text(&ann)]);
-    let mut suspended = suspended.stdin(Stdio::piped()).stdout(Stdio::piped()).spawn().expect("a client");
+        shop.deployment.command(&["client", "nc", "shop.internal", &port.to_string(), "--state", text(&ann)]);
+    let mut suspended = Process::spawn(suspended.stdin(Stdio::piped()).stdout(Stdio::piped()));
     let (mut input, mut output) = (suspended.stdin.take().expect("piped"), suspended.stdout.take().expect("piped"));
     let mut goes_on = || {
         let mut answer = [0; 6];
@@ -294,9 +298,9 @@ fn only_private_names_that_a_user_may_reach_resolve_to_an_address() {
         assert_eq!(&answer, b"HELLO\n");
     };
     goes_on();
-    send(&suspended, Signal::STOP);
+    suspended.signal(Signal::STOP);
     assert_eq!(shop.nc(&ann, "shop.internal", port).0, "HELLO\n");
-    send(&suspended, Signal::CONT);
+    suspended.signal(Signal::CONT);
     goes_on();
     drop(input);
     assert!(suspended.wait().expect("the client ends").success());
@@ -305,24 +309,20 @@ fn only_private_names_that_a_user_may_reach_resolve_to_an_address() {
     let [address] = free_ports();
     let listen = address.port().to_string();
     let args = ["client", "connect", &shop.target(), "--listen", &listen, "--state", text(&ann)];
-    let mut client = shop.world.command(&args).stderr(Stdio::null()).spawn().expect("a client");
+    let mut client = Process::spawn(shop.deployment.command(&args).stderr(Stdio::null()));
     let mut live = session(address);
-    send(&client, Signal::HUP);
+    client.signal(Signal::HUP);
     drop(session(address));
-    send(&client, Signal::TERM);
+    client.signal(Signal::TERM);
     wait("the port to close", || TcpStream::connect(address).is_err());
     assert_eq!(line(&mut live), "HELLO\n");
     drop(live);
     assert!(client.wait().expect("the client ends").success());
 }
 
-fn send(child: &Child, signal: Signal) {
-    rustix::process::kill_process(rustix::process::Pid::from_child(child), signal).expect("the process is running");
-}
-
 /// Waits until a child has printed this.
 fn says(shop: &Shop, child: &str, wanted: &str) {
-    let log = shop.world.path(&format!("{child}.log"));
+    let log = shop.deployment.path(&format!("{child}.log"));
     wait(wanted, || std::fs::read_to_string(&log).expect("the log file").contains(wanted));
 }
 
@@ -361,7 +361,7 @@ fn line(stream: &mut TcpStream) -> String {
 /// Starts a proxy and waits until it listens.
 fn proxy(shop: &mut Shop, name: &str, state: &Path) -> SocketAddr {
     let [address] = free_ports();
-    shop.world.spawn(name, &["client", "proxy", "--listen", &address.to_string(), "--state", text(state)]);
+    shop.deployment.spawn(name, &["client", "proxy", "--listen", &address.to_string(), "--state", text(state)]);
     wait("the proxy", || TcpStream::connect(address).is_ok());
     address
 }

@@ -2,20 +2,17 @@
 
 use std::io::{BufRead as _, BufReader, Read, Write};
 use std::net::{TcpListener, TcpStream, UdpSocket};
-use std::path::Path;
 use std::process::Command;
 use std::sync::Arc;
 
 use rustix::process::Signal;
+use selvedge_e2e::network::{is_inside, provide, sh};
+use selvedge_e2e::sites::{self, PUBLIC, on, start_gateway, within};
+use selvedge_e2e::{DEADLINE, Deployment, binary, said, skip, text, tool, wait, wait_for};
 use serde_json::Value;
 
-use crate::network::{provide, sh};
-use crate::programs::{Database, said};
+use crate::programs::Database;
 use crate::shop::is_cut;
-use crate::sites::{self, PUBLIC, on, start_gateway, within};
-use crate::tools::{skip, tool};
-use crate::up::is_inside;
-use crate::world::{DEADLINE, World, text, wait};
 
 const FILES: &str = r#"
 {kind: Region, name: here, latitude: 50.1, longitude: 8.7}
@@ -40,7 +37,7 @@ const FILES: &str = r#"
 
 /// The sites with their servers. Nothing of ours runs on `a` and `b`, the machines of the workloads.
 struct Sites {
-    world: World,
+    deployment: Deployment,
 }
 
 impl Sites {
@@ -53,9 +50,9 @@ impl Sites {
         is_inside(test).then_some(())?;
         provide("nft", text(&nft));
         provide("dig", text(&dig));
-        let mut world = World::start(Path::new(env!("CARGO_BIN_EXE_selvedge")), 1);
-        apply(&world, FILES);
-        sites::internet(&world);
+        let mut deployment = Deployment::start(binary(), 1);
+        apply(&deployment, FILES);
+        sites::internet(&deployment);
         sites::host("a", "vpc-a", &["10.0.1.10", "10.0.1.11", "10.0.1.53", "10.0.1.99"]);
         sites::host("b", "vpc-b", &["10.0.1.10"]);
         for (name, own, other) in [("a1", 2, 3), ("a2", 3, 2)] {
@@ -64,42 +61,39 @@ impl Sites {
             let pair = format!(
                 "drain_ms = 500\n[pair]\npeer = '10.0.1.{other}:8091'\ntake_over = ['sh', '-c', '{take_over}']"
             );
-            sites::gateway(&world, name, "vpc-a", (&format!("10.0.1.{own}"), &format!("203.0.113.1{own}")), &pair);
+            sites::gateway(&deployment, name, "vpc-a", (&format!("10.0.1.{own}"), &format!("203.0.113.1{own}")), &pair);
         }
-        sites::gateway(&world, "gb", "vpc-b", ("10.0.1.2", "203.0.113.22"), "other_names = 'refuse'");
+        sites::gateway(&deployment, "gb", "vpc-b", ("10.0.1.2", "203.0.113.22"), "other_names = 'refuse'");
         sites::machine("dc", "203.0.113.1", &[("wan", "203.0.113.30")], "203.0.113.1");
         let dc = format!(
             "allow = ['127.0.0.1', '{PUBLIC}']\n[hosts]\n'crm.example' = '127.0.0.1'\n'crm.internal' = '127.0.0.1'\n'db.internal' = '127.0.0.1'"
         );
         let vpc = "allow = ['10.0.1.10']\n[hosts]\n'jobs.internal' = '10.0.1.10'";
         for (name, group, machine, config) in [("dc-1", "dc", "dc", dc.as_str()), ("vpc-b-1", "vpc-b", "gb", vpc)] {
-            sites::enrol(&world, "connector", name, group, config);
-            world.keep(name, sites::command(&world, "connector", name, machine));
+            sites::enrol(&deployment, "connector", name, group, config);
+            deployment.keep(name, sites::command(&deployment, "connector", name, machine));
         }
         within("dc", || (web_server("127.0.0.1:8080", "crm"), udp_echo("127.0.0.1:7")));
         within("b", || web_server("10.0.1.10:8080", "jobs"));
         sh("ip address add 198.51.100.20 dev lo");
         web_server("0.0.0.0:80", "internet");
-        Some(Self { world })
+        Some(Self { deployment })
     }
 
     /// Records of this kind, once there is one that matches.
     fn record(&self, kind: &str, is_it: impl Fn(&Value) -> bool) -> Value {
-        let mut found = None;
-        wait(&format!("a record of kind {kind}"), || {
-            let lines = self.world.ok(&["audit", "show", "--json"]);
+        wait_for(&format!("a record of kind {kind}"), || {
+            let lines = self.deployment.ok(&["audit", "show", "--json"]);
             let mut records =
                 lines.lines().map(|line| serde_json::from_str::<Value>(line).expect("JSON")["record"].take());
-            found = records.find(|record| record["kind"] == kind && is_it(record));
-            found.is_some()
-        });
-        found.expect("found while waiting")
+            records.find(|record| record["kind"] == kind && is_it(record))
+        })
     }
 }
 
 /// Applies objects, one in each line.
-fn apply(world: &World, lines: &str) {
-    let applied = world.apply(&lines.trim().replace('\n', "\n---\n"));
+fn apply(deployment: &Deployment, lines: &str) {
+    let applied = deployment.apply(&lines.trim().replace('\n', "\n---\n"));
     assert!(applied.status.success(), "{}", said(&applied));
 }
 
@@ -195,7 +189,7 @@ fn workloads_reach_what_policy_permits_and_nothing_else() {
         database
     });
     let before = configuration("a1");
-    ["a1", "gb", "a2"].into_iter().for_each(|name| start_gateway(&mut sites.world, name));
+    ["a1", "gb", "a2"].into_iter().for_each(|name| start_gateway(&mut sites.deployment, name));
     wait("the connectors", || {
         on("a", "curl -sS crm.internal:8080 jobs.internal:8080").1.matches(" sees ").count() == 2
     });
@@ -227,9 +221,11 @@ fn workloads_reach_what_policy_permits_and_nothing_else() {
         is_refused("a", &format!("--interface {source} {crm}:8080"));
     }
     // Neither other ports, nor real addresses, nor the gateway's own ports lead anywhere.
-    for target in
-        [&format!("{crm}:8081"), "203.0.113.30:8080", &format!("203.0.113.1:{}", sites.world.brokers[0].edge.port())]
-    {
+    for target in [
+        &format!("{crm}:8081"),
+        "203.0.113.30:8080",
+        &format!("203.0.113.1:{}", sites.deployment.brokers[0].edge.port()),
+    ] {
         is_refused("a", target);
     }
     for port in on("a1", "ss -Hltn | awk '{ sub(/.*:/, \"\", $4); print $4 }'").1.lines() {
@@ -248,37 +244,40 @@ fn workloads_reach_what_policy_permits_and_nothing_else() {
     assert_eq!(party, ["gateway", "batch", "gb", "vpc-b", "10.0.1.10"]);
     sites.record("session.denied", |record| record["party"]["name"] == "unknown (10.0.1.99 at vpc-a)");
     let denied = sites.record("session.denied", |record| record["party"]["name"] == "printers");
-    let explained = said(&sites.world.run(&["explain", "--id", denied["denial"].as_str().expect("an ID")]));
+    let explained = said(&sites.deployment.run(&["explain", "--id", denied["denial"].as_str().expect("an ID")]));
     assert!(explained.contains("printers") && explained.contains("denied"), "{explained}");
     assert!(
-        sites.world.ok(&["path", "--workload", "web", "--host", "crm.internal", "--port", "8080"]).contains("dc-1")
+        sites
+            .deployment
+            .ok(&["path", "--workload", "web", "--host", "crm.internal", "--port", "8080"])
+            .contains("dc-1")
     );
-    wait("the list", || sites.world.ok(&["gateway", "list", "--json"]).matches("\"up\": true").count() == 3);
+    wait("the list", || sites.deployment.ok(&["gateway", "list", "--json"]).matches("\"up\": true").count() == 3);
 
     // An address that becomes another workload's loses its connections.
     let mut open = connection(&format!("{crm}:8080"), "crm.internal");
-    assert!(sites.world.ok(&["session", "list"]).contains("web"));
-    apply(&sites.world, "{kind: Workload, name: web, site: vpc-a, addresses: [10.0.1.20]}");
+    assert!(sites.deployment.ok(&["session", "list"]).contains("web"));
+    apply(&sites.deployment, "{kind: Workload, name: web, site: vpc-a, addresses: [10.0.1.20]}");
     assert!(is_cut(&mut open));
-    apply(&sites.world, FILES);
+    apply(&sites.deployment, FILES);
 
     // The other gateway takes over, and knows addresses that it has never given out.
     sh("ip -n a route replace default via 10.0.1.2");
     works("a", "curl -sS jobs.internal:8080", "jobs sees");
     let jobs = on("a", "dig +short jobs.internal").1;
-    sites.world.stop("a2");
-    start_gateway(&mut sites.world, "a2");
-    sites.world.kill("a1");
+    sites.deployment.stop("a2");
+    start_gateway(&mut sites.deployment, "a2");
+    sites.deployment.kill("a1");
     wait("the other gateway", || on("a", &format!("curl -sS -m 1 {}:8080", jobs.trim())).0);
     wait("the machine to be as before", || configuration("a1") == before);
-    wait("the finding", || said(&sites.world.run(&["health"])).contains("gateway `a1` is offline"));
-    start_gateway(&mut sites.world, "a1");
-    sites.world.signal("a2", Signal::STOP);
+    wait("the finding", || said(&sites.deployment.run(&["health"])).contains("gateway `a1` is offline"));
+    start_gateway(&mut sites.deployment, "a1");
+    sites.deployment.signal("a2", Signal::STOP);
     wait("the first one again", || on("a", "curl -sS -m 1 crm.internal:8080").0);
-    sites.world.signal("a2", Signal::CONT);
+    sites.deployment.signal("a2", Signal::CONT);
 
     // A revoked gateway speaks for nobody.
-    sites.world.ok(&["revoke", "gateway", "gb", "--wait", "enforced"]);
+    sites.deployment.ok(&["revoke", "gateway", "gb", "--wait", "enforced"]);
     assert!(!on("b", &format!("psql -h {db} -U ann -c 'select 1' postgres")).0);
     works("b", "curl -sS 10.0.1.2:8091/readyz", "not ready");
 }
@@ -291,11 +290,11 @@ fn the_internet_is_closed_unless_a_policy_with_the_action_egress_names_it() {
     udp_echo("198.51.100.20:7");
     serve("198.51.100.20:25", |mut stream, _| stream.write_all(b"220 ready\n"));
     on("a1", "sysctl -qw net.ipv4.conf.all.forwarding=1");
-    let refused = sites::command(&sites.world, "gateway", "a1", "a1").output().expect("it runs");
+    let refused = sites::command(&sites.deployment, "gateway", "a1", "a1").output().expect("it runs");
     assert!(said(&refused).contains("forwards packets"), "{}", said(&refused));
     on("a1", "sysctl -qw net.ipv4.conf.all.forwarding=0");
     let before = configuration("a1");
-    ["a1", "gb"].into_iter().for_each(|name| start_gateway(&mut sites.world, name));
+    ["a1", "gb"].into_iter().for_each(|name| start_gateway(&mut sites.deployment, name));
 
     works("a", "curl -sS eu.api.example", "internet sees 203.0.113.12");
     works("a", "curl -sSk https://eu.api.example", "tls sees 203.0.113.12");
@@ -318,12 +317,12 @@ fn the_internet_is_closed_unless_a_policy_with_the_action_egress_names_it() {
     // A permit for any action does not open the internet.
     is_refused("b", &format!("--resolve eu.api.example:80:{PUBLIC} eu.api.example"));
     let explain = ["explain", "--workload", "batch", "--host", "eu.api.example", "--port", "80"];
-    assert!(said(&sites.world.run(&explain)).contains("Action::\"egress\""));
+    assert!(said(&sites.deployment.run(&explain)).contains("Action::\"egress\""));
     sites.record("session.denied", |record| record["host"] == "www.example" && record["reason"] == "no_segment");
     sites.record("session.denied", |record| record["host"] == "eu.api.example" && record["reason"] == "name_mismatch");
     let closed = sites.record("session.close", |record| record["host"] == "us.api.example");
     assert!(closed["connector_name"] == "a1" && closed["up_bytes"].as_u64() > Some(0), "{closed}");
-    let path = sites.world.ok(&["path", "--workload", "web", "--host", "eu.api.example", "--port", "80"]);
+    let path = sites.deployment.ok(&["path", "--workload", "web", "--host", "eu.api.example", "--port", "80"]);
     assert!(path.contains("leaves from the workload's gateway"), "{path}");
 
     assert_eq!(closed["destination"], PUBLIC);
@@ -333,47 +332,48 @@ fn the_internet_is_closed_unless_a_policy_with_the_action_egress_names_it() {
     let wide = "{kind: Segment, name: all, internet: true, networks: [0.0.0.0/0], tcp: ['80']}
         {kind: Segment, name: inside, internet: true, hosts: [crm.example], tcp: ['8080'], connector_groups: [dc]}
         {kind: Policy, name: all, allow: {action: egress, workloads: [printers], segments: [all, api, inside]}}";
-    apply(&sites.world, wide);
+    apply(&sites.deployment, wide);
     let printer = |target: &str| format!("--interface 10.0.1.11 {target}");
     works("a", &format!("curl -sS {}", printer("198.51.100.20 eu.api.example")), "internet sees");
     is_refused("a", &printer("172.16.0.1"));
     is_refused("a", &printer("crm.example:8080"));
     let no = format!("{{kind: Segment, name: bad, internet: true, networks: [{PUBLIC}], tcp: ['80']}}");
     apply(
-        &sites.world,
+        &sites.deployment,
         &format!("{no}\n{{kind: Policy, name: bad, deny: {{workloads: [printers], segments: [bad]}}}}"),
     );
     is_refused("a", &printer("eu.api.example"));
-    let private = sites.world.apply("{kind: Segment, name: x, internet: true, networks: [10.0.0.0/8], tcp: ['80']}");
+    let private =
+        sites.deployment.apply("{kind: Segment, name: x, internet: true, networks: [10.0.0.0/8], tcp: ['80']}");
     assert!(said(&private).contains("is private"), "{}", said(&private));
     for (kind, name) in [("Policy", "bad"), ("Segment", "bad"), ("Policy", "all"), ("Segment", "all")] {
-        sites.world.ok(&["delete", kind, name]);
+        sites.deployment.ok(&["delete", kind, name]);
     }
 
     // A suggestion for the wildcard keeps what is used, and closes the rest.
-    assert!(sites.world.ok(&["discover"]).contains("eu.api.example"));
+    assert!(sites.deployment.ok(&["discover"]).contains("eu.api.example"));
     let mut open = connection(&format!("{PUBLIC}:80"), "eu.api.example");
-    let suggested = sites.world.apply(&sites.world.ok(&["suggest"]));
+    let suggested = sites.deployment.apply(&sites.deployment.ok(&["suggest"]));
     assert!(suggested.status.success(), "{}", said(&suggested));
     works("a", "curl -sSk https://eu.api.example", "tls sees");
     is_refused("a", "asia.api.example");
 
     // What leaves from the gateway is cut like any session, by a change of policy or by the loss of its broker.
-    assert!(sites.world.ok(&["session", "list"]).contains("eu.api.example"));
-    apply(&sites.world, "{kind: Policy, name: stop, deny: {workloads: [web]}}");
+    assert!(sites.deployment.ok(&["session", "list"]).contains("eu.api.example"));
+    apply(&sites.deployment, "{kind: Policy, name: stop, deny: {workloads: [web]}}");
     assert!(is_cut(&mut open));
     let cut = sites.record("session.close", |record| record["why"] == "policy_changed");
     assert!(cut["down_bytes"].as_u64() > Some(0), "{cut}");
-    sites.world.ok(&["delete", "Policy", "stop", "--wait", "enforced"]);
+    sites.deployment.ok(&["delete", "Policy", "stop", "--wait", "enforced"]);
     let mut open = connection(&format!("{PUBLIC}:80"), "eu.api.example");
-    sites.world.kill_broker(0);
+    sites.deployment.kill_broker(0);
     assert!(is_cut(&mut open));
-    sites.world.start_broker(0);
+    sites.deployment.start_broker(0);
 
     // Rules that a firewall has flushed come back, and none stays after the end.
     on("a1", "nft flush ruleset");
     wait("the rules", || on("a", "curl -sS -m 1 eu.api.example").0);
-    sites.world.stop("a1");
+    sites.deployment.stop("a1");
     assert_eq!(configuration("a1"), before);
 }
 
@@ -383,6 +383,6 @@ fn the_deployment_templates_agree_with_the_binary() {
         return skip("gateway::the_deployment_templates_agree_with_the_binary", "cfn-lint");
     };
     let script = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/deploy.py");
-    let checked = Command::new(python).args([script, env!("CARGO_BIN_EXE_selvedge")]).output().expect("Python");
+    let checked = Command::new(python).args([script, text(binary())]).output().expect("Python");
     assert!(checked.status.success(), "{}", said(&checked));
 }

@@ -3,13 +3,12 @@
 use std::collections::BTreeMap;
 use std::io::{BufRead as _, BufReader, Read as _, Write as _};
 use std::net::{Ipv4Addr, SocketAddr, TcpListener};
-use std::path::Path;
-use std::process::{Child, Stdio};
+use std::process::Stdio;
 
-use crate::machines::{Inside, Machine, bridge, inside};
+use selvedge_e2e::machines::{Inside, Machine, bridge, inside};
+use selvedge_e2e::{DEADLINE, Process, binary, print_log_tail, scim_group, scim_user, skip, wait};
+
 use crate::page::{Step, steps};
-use crate::tools::skip;
-use crate::world::{DEADLINE, scim_group, scim_user, wait};
 
 const NAME: &str = "installation::the_how_to_page_sets_up_a_cluster_on_six_machines";
 const PAGE: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../docs/how-to/run-a-cluster.md");
@@ -49,7 +48,7 @@ fn walk() {
     application(Ipv4Addr::new(10, 30, 0, 10), "the wiki");
     let mut site = Site { machines: BTreeMap::new(), running: Vec::new(), pin: String::new(), secret: String::new() };
     for (name, cards) in MACHINES {
-        let mut machine = Machine::new(name, dir.path(), Path::new(env!("CARGO_BIN_EXE_selvedge")));
+        let mut machine = Machine::new(name, dir.path(), binary());
         cards.iter().for_each(|(bridge, address)| machine.plug(bridge, address));
         site.machines.insert(name.to_owned(), machine);
     }
@@ -90,7 +89,7 @@ fn walk() {
 /// The machines, their running programs, and the printed values that later steps need.
 struct Site {
     machines: BTreeMap<String, Machine>,
-    running: Vec<(String, String, Child)>,
+    running: Vec<(String, String, Process)>,
     pin: String,
     secret: String,
 }
@@ -158,7 +157,7 @@ impl Site {
         let log = self.machine(machine).log("program.log");
         let file = std::fs::File::create(&log).expect("a log file");
         let mut command = self.machine(machine).shell(line);
-        let mut child = command.stdout(Stdio::piped()).stderr(file).spawn().expect("the program runs");
+        let mut child = Process::spawn(command.stdout(Stdio::piped()).stderr(file));
         let stdout = child.stdout.take().expect("piped");
         self.running.push((machine.to_owned(), line.to_owned(), child));
         let said = || std::fs::read_to_string(&log).unwrap_or_default();
@@ -187,22 +186,16 @@ impl Site {
     /// Sends SIGKILL to a program.
     fn lose(&mut self, machine: &str, program: &str) {
         let at = self.running.iter().position(|(on, line, _)| on == machine && line.starts_with(program));
-        let (_, _, mut child) = self.running.remove(at.expect("the process is running"));
-        child.kill().expect("the process is running");
-        child.wait().expect("a killed child ends");
+        self.running.remove(at.expect("the process is running"));
     }
 }
 
 impl Drop for Site {
     fn drop(&mut self) {
-        for (machine, line, mut child) in self.running.drain(..) {
-            let _ = child.kill();
-            let _ = child.wait();
+        for (machine, line, process) in self.running.drain(..) {
+            drop(process);
             if std::thread::panicking() {
-                let log = std::fs::read_to_string(self.machines[&machine].log("program.log")).unwrap_or_default();
-                let tail: Vec<&str> = log.lines().rev().take(15).collect();
-                eprintln!("--- {machine}: {line}");
-                tail.into_iter().rev().for_each(|line| eprintln!("{line}"));
+                print_log_tail(&format!("{machine}: {line}"), &self.machines[&machine].log("program.log"));
             }
         }
     }

@@ -6,10 +6,8 @@ use std::process::{Child, Command, Stdio};
 use std::time::{Duration, Instant};
 
 use rustix::process::{Pid, Signal, kill_process_group};
+use selvedge_e2e::{free_ports, http_get, tool};
 use serde_json::{Value, json};
-
-use crate::tools::tool;
-use crate::world::{free_ports, http_get};
 
 /// How long Keycloak may take to start, even while something else uses every core.
 const DEADLINE: Duration = Duration::from_secs(180);

@@ -5,16 +5,15 @@ use std::net::SocketAddr;
 use std::path::Path;
 use std::process::{Child, ChildStderr, ChildStdin, ChildStdout, Command, Output, Stdio};
 
+use selvedge_e2e::{Process, free_ports, http_get, skip, text, tool, wait};
 use serde_json::{Value, json};
 
 use crate::shop::{Shop, is_cut, session};
-use crate::tools::{skip, tool};
-use crate::world::{free_ports, http_get, text, wait};
 
 /// A browser, and the address of the identity provider.
 struct Identity {
     address: SocketAddr,
-    browser: Child,
+    _browser: Process,
     asked: ChildStdin,
     answers: BufReader<ChildStdout>,
     /// Sends the browser to the second address whenever a command names the first.
@@ -32,16 +31,24 @@ impl Identity {
             skip(test, "playwright-core and chromium");
             return None;
         };
-        let mut browser = Command::new(playwright)
-            .arg(concat!(env!("CARGO_MANIFEST_DIR"), "/tests/login/browser.js"))
-            .arg(chromium)
-            .stdin(Stdio::piped())
-            .stdout(Stdio::piped())
-            .spawn()
-            .expect("a browser");
+        let mut browser = Process::spawn(
+            Command::new(playwright)
+                .arg(concat!(env!("CARGO_MANIFEST_DIR"), "/tests/login/browser.js"))
+                .arg(chromium)
+                .stdin(Stdio::piped())
+                .stdout(Stdio::piped()),
+        );
         let asked = browser.stdin.take().expect("piped");
         let answers = BufReader::new(browser.stdout.take().expect("piped"));
-        Some(Self { address, browser, asked, answers, detour: None, visited: Vec::new(), replayed: String::new() })
+        Some(Self {
+            address,
+            _browser: browser,
+            asked,
+            answers,
+            detour: None,
+            visited: Vec::new(),
+            replayed: String::new(),
+        })
     }
 
     /// Signs a user in, starting at a URL. Returns the text of the last page.
@@ -68,19 +75,12 @@ impl Identity {
     }
 }
 
-impl Drop for Identity {
-    fn drop(&mut self) {
-        let _ = self.browser.kill();
-        let _ = self.browser.wait();
-    }
-}
-
 /// A shop whose users can sign in, the identity provider, and the cluster's pin.
 fn open(test: &str, brokers: usize, more: &str) -> Option<(Shop, Identity, String)> {
     let (mut shop, provider) = crate::provider::shop(test, brokers, more)?;
-    shop.world.connector("connector", &["shop.internal"]);
+    shop.deployment.connector("connector", &["shop.internal"]);
     let identity = Identity::start(test, provider)?;
-    let contexts = shop.world.json(&["context", "list", "--json"]);
+    let contexts = shop.deployment.json(&["context", "list", "--json"]);
     let pin = contexts["contexts"][0]["pin"].as_str().expect("a pin").to_owned();
     Some((shop, identity, pin))
 }
@@ -132,14 +132,14 @@ fn users_sign_in_take_turns_on_a_device_and_lose_access_when_they_log_out_or_are
     let test = "users_sign_in_take_turns_on_a_device_and_lose_access_when_they_log_out_or_are_disabled";
     // With three brokers, a client may come back to others than before.
     let Some((mut shop, mut identity, pin)) = open(test, 3, "") else { return };
-    let (state, url) = (shop.world.path("laptop"), format!("https://{}", shop.world.brokers[0].web));
+    let (state, url) = (shop.deployment.path("laptop"), format!("https://{}", shop.deployment.brokers[0].web));
     let state_text = text(&state).to_owned();
     let port = shop.app.port();
     let first = ["client", "login", &url, "--pin", &pin, "--browser", "--state", &state_text, "--name", "laptop"];
-    let said = succeeded(&identity.log_in("ann", shop.world.command(&first)));
+    let said = succeeded(&identity.log_in("ann", shop.deployment.command(&first)));
     assert!(said.starts_with("logged in as ann@test.example until ") && said.contains("now enrolled"), "{said}");
     wait("the connector", || shop.nc(&state, "shop.internal", port).0 == "HELLO\n");
-    let status = shop.world.json(&["client", "status", "--state", &state_text, "--json"]);
+    let status = shop.deployment.json(&["client", "status", "--state", &state_text, "--json"]);
     assert_eq!(
         (&status["login"]["user"], &status["login"]["directory"]),
         (&json!("ann@test.example"), &json!("people"))
@@ -150,43 +150,43 @@ fn users_sign_in_take_turns_on_a_device_and_lose_access_when_they_log_out_or_are
     let mut live = session(address);
     let next = ["client", "login", "--browser", "--state", &state_text];
     // Any broker can continue what another one began.
-    identity.detour = Some([0, 1].map(|broker: usize| shop.world.brokers[broker].web.to_string()));
-    succeeded(&identity.log_in("bob", shop.world.command(&next)));
-    let second = shop.world.brokers[1].web.to_string();
+    identity.detour = Some([0, 1].map(|broker: usize| shop.deployment.brokers[broker].web.to_string()));
+    succeeded(&identity.log_in("bob", shop.deployment.command(&next)));
+    let second = shop.deployment.brokers[1].web.to_string();
     assert!(identity.visited.iter().any(|url| url.contains(&second) && url.contains("/login/callback?")));
     identity.detour = None;
     assert!(is_cut(&mut live), "ann's session ends when bob logs in");
     assert!(shop.nc(&state, "shop.internal", port).1.contains("no such name"), "bob may not use it");
-    let devices = shop.world.json(&["device", "list", "--json"]);
+    let devices = shop.deployment.json(&["device", "list", "--json"]);
     assert_eq!(devices["devices"].as_array().map(Vec::len), Some(1), "{devices}");
 
-    shop.world.ok(&["client", "logout", "--state", &state_text]);
+    shop.deployment.ok(&["client", "logout", "--state", &state_text]);
     assert!(shop.nc(&state, "shop.internal", port).1.contains("log in again"));
-    let said = shop.world.ok(&["client", "status", "--state", &state_text]);
+    let said = shop.deployment.ok(&["client", "status", "--state", &state_text]);
     assert!(said.contains("nobody is logged in: run `selvedge client login"), "{said}");
 
-    succeeded(&identity.log_in("ann", shop.world.command(&next)));
+    succeeded(&identity.log_in("ann", shop.deployment.command(&next)));
     let mut live = session(address);
-    shop.world.ok(&["user", "disable", "ann@test.example", "--wait", "enforced"]);
+    shop.deployment.ok(&["user", "disable", "ann@test.example", "--wait", "enforced"]);
     assert!(is_cut(&mut live));
-    let (output, page) = identity.log_in("ann", shop.world.command(&next));
+    let (output, page) = identity.log_in("ann", shop.deployment.command(&next));
     assert_eq!(output.status.code(), Some(2));
     assert!(page.contains("the user `ann@test.example` is disabled"), "{page}");
-    shop.world.ok(&["user", "enable", "ann@test.example"]);
+    shop.deployment.ok(&["user", "enable", "ann@test.example"]);
 
     let device = devices["devices"][0]["id"].as_str().expect("an ID").to_owned();
-    shop.world.ok(&["device", "disable", &device]);
-    let refused = shop.world.run(&next);
+    shop.deployment.ok(&["device", "disable", &device]);
+    let refused = shop.deployment.run(&next);
     assert!(String::from_utf8_lossy(&refused.stderr).contains("this device is disabled"), "{refused:?}");
-    shop.world.ok(&["device", "enable", &device]);
+    shop.deployment.ok(&["device", "enable", &device]);
 
     // The provider disables her; the broker asks it regularly.
     identity.control("keys");
-    succeeded(&identity.log_in("ann", shop.world.command(&next)));
+    succeeded(&identity.log_in("ann", shop.deployment.command(&next)));
     let mut live = session(address);
     identity.control("disable/id-ann");
     assert!(is_cut(&mut live));
-    let audit = shop.world.ok(&["audit", "show"]);
+    let audit = shop.deployment.ok(&["audit", "show"]);
     assert!(audit.contains("logout.refused"), "{audit}");
 }
 
@@ -195,30 +195,30 @@ fn a_login_that_is_too_old_for_a_policy_is_renewed_by_signing_in_again_even_with
     let test = "a_login_that_is_too_old_for_a_policy_is_renewed_by_signing_in_again_even_without_a_browser";
     let Some((shop, mut identity, pin)) = open(test, 1, "") else { return };
     let policy = "kind: Policy\nname: sales-shop\ncedar: |\n  permit(principal in Group::\"sales\", action, resource in Segment::\"shop\")\n  when { context has auth_age && context.auth_age < 8 };\n";
-    assert!(shop.world.apply(policy).status.success());
-    let (state, url) = (shop.world.path("server"), format!("https://{}", shop.world.brokers[0].web));
+    assert!(shop.deployment.apply(policy).status.success());
+    let (state, url) = (shop.deployment.path("server"), format!("https://{}", shop.deployment.brokers[0].web));
     let (state_text, port) = (text(&state).to_owned(), shop.app.port());
     let by_code = ["client", "login", &url, "--pin", &pin, "--code", "--state", &state_text, "--name", "server"];
     // Whoever sends somebody a code could otherwise enrol a device of their own.
-    let (mut waiting, page, _) = identity.begin("ann", &mut shop.world.command(&by_code));
+    let (mut waiting, page, _) = identity.begin("ann", &mut shop.deployment.command(&by_code));
     waiting.kill().expect("it still waits");
     waiting.wait().expect("a killed child ends");
     assert!(page.contains("This machine needs a code first"), "{page}");
-    shop.world.client("server", "ann@test.example");
+    shop.deployment.client("server", "ann@test.example");
 
     wait("the connector", || shop.nc(&state, "shop.internal", port).0 == "HELLO\n");
     wait("the login to be too old", || shop.nc(&state, "shop.internal", port).0.is_empty());
     let (_, error, code) = shop.nc(&state, "shop.internal", port);
     assert!(error.contains("log in again") && !error.contains("no such name"), "{error}");
     assert_eq!(code, Some(2));
-    let why = shop.world.ok(&["client", "why", &shop.target(), "--state", &state_text]);
+    let why = shop.deployment.ok(&["client", "why", &shop.target(), "--state", &state_text]);
     assert!(why.contains("after you log in again"), "{why}");
-    let again = shop.world.command(&["client", "login", "--code", "--state", &state_text]);
+    let again = shop.deployment.command(&["client", "login", "--code", "--state", &state_text]);
     let (output, page) = identity.log_in("ann", again);
     assert!(output.status.success() && page.contains("You are signed in"), "{page}");
     assert_eq!(shop.nc(&state, "shop.internal", port).0, "HELLO\n");
     // Bob is told nothing, because a new login would not help him.
-    let bob = shop.world.client("bob", "bob@test.example");
+    let bob = shop.deployment.client("bob", "bob@test.example");
     assert!(shop.nc(&bob, "shop.internal", port).1.contains("no such name"));
 }
 
@@ -227,30 +227,30 @@ fn administrators_sign_in_with_the_role_of_their_group() {
     let Some((shop, mut identity, pin)) = open("administrators_sign_in_with_the_role_of_their_group", 1, "") else {
         return;
     };
-    let url = format!("https://{}", shop.world.brokers[0].web);
-    let tested = shop.world.ok(&["directory", "test", "people"]);
+    let url = format!("https://{}", shop.deployment.brokers[0].web);
+    let tested = shop.deployment.ok(&["directory", "test", "people"]);
     assert!(tested.contains(&format!("{url}/login/callback")), "{tested}");
     let wrong = format!(
         "kind: Directory\nname: wrong\nissuer: http://{}\nclient_id: selvedge\nclient_secret: {{env: SELVEDGE_HOME}}\n",
         identity.address
     );
-    assert!(shop.world.apply(&wrong).status.success());
-    let tested = shop.world.run(&["directory", "test", "wrong"]);
+    assert!(shop.deployment.apply(&wrong).status.success());
+    let tested = shop.deployment.run(&["directory", "test", "wrong"]);
     assert_eq!(tested.status.code(), Some(1));
     assert!(text_of(&tested).contains("rejects `client_id` or `client_secret`"), "{tested:?}");
-    shop.world.ok(&["delete", "directory", "wrong"]);
-    let home = shop.world.path("ann-home");
+    shop.deployment.ok(&["delete", "directory", "wrong"]);
+    let home = shop.deployment.path("ann-home");
     let command = |args: &[&str]| {
-        let mut command = shop.world.command(args);
+        let mut command = shop.deployment.command(args);
         command.env("SELVEDGE_HOME", &home);
         command
     };
     let login = ["login", &url, "--pin", &pin];
     let (output, page) = identity.log_in("ann", command(&login));
     assert!(!output.status.success() && page.contains("no administrator's role"), "{page}");
-    let by_name = shop.world.run(&["group", "role", "sales", "helpdesk"]);
+    let by_name = shop.deployment.run(&["group", "role", "sales", "helpdesk"]);
     assert!(!by_name.status.success(), "a name could be reused");
-    shop.world.ok(&["group", "role", &shop.group, "helpdesk"]);
+    shop.deployment.ok(&["group", "role", &shop.group, "helpdesk"]);
     let said = succeeded(&identity.log_in("ann", command(&login)));
     assert!(
         said.starts_with("logged in as ann@test.example (helpdesk) until ") && said.contains("context  test.example")
@@ -277,10 +277,10 @@ fn administrators_sign_in_with_the_role_of_their_group() {
     assert!(run(&["user", "disable", "bob@test.example"]).status.success());
     let refused = run(&["delete", "policy", "sales-shop"]);
     assert!(String::from_utf8_lossy(&refused.stderr).contains("requires one of the roles admin, owner"));
-    let audit = shop.world.ok(&["audit", "show"]);
+    let audit = shop.deployment.ok(&["audit", "show"]);
     let change = audit.lines().find(|line| line.contains("user.disable")).expect("a record");
     assert!(change.contains("ann@test.example"), "{change}");
-    shop.world.ok(&["group", "role", &shop.group, "none"]);
+    shop.deployment.ok(&["group", "role", &shop.group, "none"]);
     assert!(!run(&["user", "list"]).status.success(), "the role is gone at once");
     assert!(run(&["logout"]).status.success());
     assert!(!run(&["user", "list"]).status.success());
@@ -291,10 +291,10 @@ fn users_sign_in_with_saml_and_a_response_counts_once() {
     let test = "users_sign_in_with_saml_and_a_response_counts_once";
     let Some((shop, mut identity, pin)) = open(test, 1, "") else { return };
     let Some(samlp) = tool("samlp") else { return skip(test, "samlp") };
-    let web = shop.world.brokers[0].web;
+    let web = shop.deployment.brokers[0].web;
     let key = rcgen::KeyPair::generate_for(&rcgen::PKCS_RSA_SHA256).expect("a key");
     let certificate = rcgen::CertificateParams::new(vec!["idp.test".to_owned()]).and_then(|own| own.self_signed(&key));
-    let (key_file, certificate_file) = (shop.world.path("idp.key"), shop.world.path("idp.pem"));
+    let (key_file, certificate_file) = (shop.deployment.path("idp.key"), shop.deployment.path("idp.pem"));
     std::fs::write(&key_file, key.serialize_pem()).expect("a file");
     std::fs::write(&certificate_file, certificate.expect("a certificate").pem()).expect("a file");
     let [address] = free_ports();
@@ -302,52 +302,42 @@ fn users_sign_in_with_saml_and_a_response_counts_once() {
     let mut provider = Command::new(samlp);
     provider.arg(script).arg(address.port().to_string()).arg(format!("https://{web}/login/saml"));
     provider.args([&key_file, &certificate_file]).stdout(Stdio::piped());
-    let mut provider = Ended(provider.spawn().expect("an identity provider"));
+    let mut provider = Process::spawn(&mut provider);
     let mut ready = String::new();
-    let mut said = BufReader::new(provider.0.stdout.take().expect("piped"));
+    let mut said = BufReader::new(provider.stdout.take().expect("piped"));
     said.read_line(&mut ready).expect("the provider's output");
 
-    shop.world.ok(&["delete", "directory", "people"]);
+    shop.deployment.ok(&["delete", "directory", "people"]);
     let issuer = format!("http://{address}/metadata");
     let settings = format!(
         "kind: Directory\nname: people\nissuer: {issuer}\nclient_id: selvedge\nsaml_metadata: {issuer}\nclaims: {{department: 'http://schemas.passportjs.com/department'}}\n"
     );
-    let applied = shop.world.apply(&settings);
+    let applied = shop.deployment.apply(&settings);
     assert!(applied.status.success(), "{}", String::from_utf8_lossy(&applied.stderr));
-    let tested = shop.world.ok(&["directory", "test", "people"]);
+    let tested = shop.deployment.ok(&["directory", "test", "people"]);
     assert!(tested.contains(&format!("https://{web}/login/saml")), "{tested}");
 
-    let (state, url) = (shop.world.path("laptop"), format!("https://{web}"));
+    let (state, url) = (shop.deployment.path("laptop"), format!("https://{web}"));
     let login = ["client", "login", &url, "--pin", &pin, "--browser", "--state", text(&state)];
-    succeeded(&identity.log_in("ann", shop.world.command(&login)));
+    succeeded(&identity.log_in("ann", shop.deployment.command(&login)));
     wait("the connector", || shop.nc(&state, "shop.internal", shop.app.port()).0 == "HELLO\n");
-    let (status, metadata) = shop.world.http(0, "GET", "/login/saml/metadata", "", None);
+    let (status, metadata) = shop.deployment.http(0, "GET", "/login/saml/metadata", "", None);
     assert_eq!(status, 200, "{metadata}");
     let department = |name: &str| {
         let policy = format!(
             "kind: Policy\nname: sales-shop\ncedar: |\n  permit(principal is User, action, resource in Segment::\"shop\")\n  when {{ principal.hasTag(\"department\") && principal.getTag(\"department\").contains(\"{name}\") }};\n"
         );
-        assert!(shop.world.apply(&policy).status.success());
+        assert!(shop.deployment.apply(&policy).status.success());
         shop.nc(&state, "shop.internal", shop.app.port()).0
     };
     assert_eq!((&*department("Finance"), &*department("Sales")), ("", "HELLO\n"));
     let by_code = ["client", "login", "--code", "--state", text(&state)];
-    succeeded(&identity.log_in("ann", shop.world.command(&by_code)));
+    succeeded(&identity.log_in("ann", shop.deployment.command(&by_code)));
     assert!(identity.replayed.contains("this login was already used"), "{}", identity.replayed);
-    let stranger = shop.world.path("stranger");
+    let stranger = shop.deployment.path("stranger");
     let login = ["client", "login", &url, "--pin", &pin, "--browser", "--state", text(&stranger)];
-    let (output, page) = identity.log_in("mallory", shop.world.command(&login));
+    let (output, page) = identity.log_in("mallory", shop.deployment.command(&login));
     assert!(!output.status.success() && page.contains("no user whose `externalId` is `id-mallory`"), "{page}");
-}
-
-/// A process that ends with its owner.
-struct Ended(Child);
-
-impl Drop for Ended {
-    fn drop(&mut self) {
-        let _ = self.0.kill();
-        let _ = self.0.wait();
-    }
 }
 
 #[test]
@@ -357,19 +347,19 @@ fn users_sign_in_with_keycloak_as_its_how_to_page_describes() {
 
     let test = "users_sign_in_with_keycloak_as_its_how_to_page_describes";
     let Some((mut shop, mut identity, pin)) = open(test, 1, "") else { return };
-    let web = shop.world.brokers[0].web;
+    let web = shop.deployment.brokers[0].web;
     let keycloak = Keycloak::start("keycloak secret", &[&format!("https://{web}/login/callback")]);
     let page = include_str!("../../../docs/how-to/sign-in-with-keycloak.md");
     let settings = page.split("```yaml\n").nth(1).and_then(|rest| rest.split("```").next()).expect("the page's file");
     let settings = settings.replace("https://keycloak.example.com/realms/corp", &keycloak.issuer());
-    shop.world.env.push(("KEYCLOAK_SECRET".to_owned(), "keycloak secret".to_owned()));
-    shop.world.ok(&["delete", "directory", "people"]);
+    shop.deployment.env.push(("KEYCLOAK_SECRET".to_owned(), "keycloak secret".to_owned()));
+    shop.deployment.ok(&["delete", "directory", "people"]);
     let policy = "---\nkind: Policy\nname: all\ncedar: |\n  permit(principal is User, action, resource in Segment::\"shop\")\n  when { principal.name like \"*@example.com\" };\n";
-    let output = shop.world.apply(&format!("{settings}{policy}"));
+    let output = shop.deployment.apply(&format!("{settings}{policy}"));
     assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
-    let (state, url) = (shop.world.path("laptop"), format!("https://{web}"));
+    let (state, url) = (shop.deployment.path("laptop"), format!("https://{web}"));
     let login = ["client", "login", &url, "--pin", &pin, "--browser", "--state", text(&state)];
-    succeeded(&identity.log_in("ann", shop.world.command(&login)));
+    succeeded(&identity.log_in("ann", shop.deployment.command(&login)));
     wait("the connector", || shop.nc(&state, "shop.internal", shop.app.port()).0 == "HELLO\n");
     let address = shop.listener(&state);
     let mut live = session(address);

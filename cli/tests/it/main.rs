@@ -10,16 +10,11 @@ mod drain;
 mod durability;
 mod front_ends;
 mod gateway;
-#[path = "../shared/hosts.rs"]
-mod hosts;
 mod installation;
 mod kafka;
 mod keycloak;
 mod login;
-mod machines;
 mod membership;
-#[path = "../shared/network.rs"]
-mod network;
 mod openapi;
 mod operators;
 mod page;
@@ -37,12 +32,7 @@ mod requests;
 mod restore;
 mod scim;
 mod shop;
-#[path = "../shared/sites.rs"]
-mod sites;
 mod syslog;
 mod telemetry;
-#[path = "../shared/tools.rs"]
-mod tools;
 mod up;
 mod web_server;
-mod world;

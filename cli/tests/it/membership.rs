@@ -3,39 +3,36 @@
 use std::fs::File;
 use std::io::{Read as _, Write as _};
 use std::net::{Ipv4Addr, Shutdown, SocketAddr, TcpListener, TcpStream};
-use std::path::Path;
 use std::process::Stdio;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
+use selvedge_e2e::{Deployment, Process, binary, http_get, text, wait};
 use serde_json::Value;
 
-use crate::world::{World, http_get, text, wait};
-
-fn world(brokers: usize) -> World {
-    World::start(Path::new(env!("CARGO_BIN_EXE_selvedge")), brokers)
+fn deployment(brokers: usize) -> Deployment {
+    Deployment::start(binary(), brokers)
 }
 
 #[test]
 fn an_interrupted_first_start_resumes_and_keeps_the_owner_token_until_it_is_shown() {
-    let (mut world, pin) = World::init(Path::new(env!("CARGO_BIN_EXE_selvedge")), 1, "test", Vec::new());
-    let (config, note) = (world.path("b1.toml"), world.path("b1").join("node/cluster.json"));
+    let (mut deployment, pin) = Deployment::init(binary(), 1, "test", Vec::new());
+    let (config, note) = (deployment.path("b1.toml"), deployment.path("b1").join("node/cluster.json"));
     let noted = || std::fs::read_to_string(&note).is_ok_and(|note| note.contains("svt_"));
     for further_ms in [0, 100, 200, 400, 800, 3_000] {
         // If the broker gets as far as printing the token, printing fails.
         let full = File::options().write(true).open("/dev/full").expect("`/dev/full` exists");
-        let broker = world.command(&["broker", "--config", text(&config)]).stdout(full).stderr(Stdio::null()).spawn();
-        let mut broker = broker.expect("a broker");
+        let mut command = deployment.command(&["broker", "--config", text(&config)]);
+        let broker = Process::spawn(command.stdout(full).stderr(Stdio::null()));
         wait("the token to be stored", noted);
         std::thread::sleep(Duration::from_millis(further_ms));
-        broker.kill().expect("the child can be killed");
-        broker.wait().expect("a killed child ends");
+        drop(broker);
     }
     assert!(noted());
-    let token = world.start_first();
-    world.go_on(&pin, &token);
-    assert_eq!(world.json(&["cluster", "status", "--json"])["leader_name"], "b1");
+    let token = deployment.start_first();
+    deployment.go_on(&pin, &token);
+    assert_eq!(deployment.json(&["cluster", "status", "--json"])["leader_name"], "b1");
     wait("the stored token to be deleted", || !noted());
 }
 
@@ -95,112 +92,114 @@ fn loses_the_answer(server: SocketAddr) -> SocketAddr {
 
 #[test]
 fn one_command_replaces_a_dead_broker_and_can_be_repeated_after_an_interruption() {
-    let mut world = world(3);
-    let dead = world.leader();
-    let name = world.brokers[dead].name.clone();
-    world.kill_broker(dead);
-    world.add_broker(4);
-    let config = world.path("b4.toml");
+    let mut deployment = deployment(3);
+    let dead = deployment.leader();
+    let name = deployment.brokers[dead].name.clone();
+    deployment.kill_broker(dead);
+    deployment.add_broker(4);
+    let config = deployment.path("b4.toml");
     let others: Vec<_> = (0..3).filter(|number| *number != dead).collect();
-    let via = world.brokers[others[0]].web.to_string();
+    let via = deployment.brokers[others[0]].web.to_string();
     wait("another leader", || {
-        let status = world.run(&["cluster", "status", "--json"]);
+        let status = deployment.run(&["cluster", "status", "--json"]);
         serde_json::from_slice::<Value>(&status.stdout)
             .is_ok_and(|status| status["leader_name"].as_str().is_some_and(|leader| leader != name))
     });
     // The new broker is enrolled, but the response is lost.
-    let lossy = loses_the_answer(world.brokers[others[0]].web).to_string();
-    let lost = world.run(&["cluster", "replace", &name, "--config", text(&config), "--via", &lossy]);
+    let lossy = loses_the_answer(deployment.brokers[others[0]].web).to_string();
+    let lost = deployment.run(&["cluster", "replace", &name, "--config", text(&config), "--via", &lossy]);
     let said = String::from_utf8_lossy(&lost.stderr).into_owned();
     assert!(!lost.status.success() && said.contains("it is safe to retry"), "{said}");
-    assert_eq!(raft_of(&world.json(&["cluster", "status", "--json"]), "b4"), ["none"]);
+    assert_eq!(raft_of(&deployment.json(&["cluster", "status", "--json"]), "b4"), ["none"]);
     let replace = ["cluster", "replace", &name, "--config", text(&config), "--via", &via, "--wait"];
     // The new broker is not started in time: the command ends, but its completed steps remain.
-    let cut_short = world.run(&[&replace[..], &["0s"]].concat());
+    let cut_short = deployment.run(&[&replace[..], &["0s"]].concat());
     assert!(!cut_short.status.success());
     let said = String::from_utf8_lossy(&cut_short.stderr).into_owned();
     assert!(said.contains("run the command again"), "{said}");
-    world.start_broker(3);
+    deployment.start_broker(3);
     for _ in 0..2 {
         // The second run has nothing left to do.
-        world.ok(&[&replace[..], &["60s"]].concat());
-        let status = world.json(&["cluster", "status", "--json"]);
+        deployment.ok(&[&replace[..], &["60s"]].concat());
+        let status = deployment.json(&["cluster", "status", "--json"]);
         assert_eq!(raft_of(&status, &name), ["none removed"]);
         assert_eq!(raft_of(&status, "b4"), ["voter"]);
     }
     // Two of the three remaining brokers form a majority, so the new one must count.
-    world.kill_broker(others[1]);
+    deployment.kill_broker(others[1]);
     wait("a majority that includes the new broker", || {
-        world.run(&["token", "create", "after", "--role", "auditor", "--json"]).status.success()
+        deployment.run(&["token", "create", "after", "--role", "auditor", "--json"]).status.success()
     });
 }
 
 #[test]
 fn the_leader_can_be_removed_and_a_learner_promoted() {
-    let mut world = world(3);
-    let token = world.json(&["cluster", "add-learner", "--name", "far", "--json"]);
-    world.add_broker(4);
-    let (config, via) = (world.path("b4.toml"), world.brokers[0].web.to_string());
+    let mut deployment = deployment(3);
+    let token = deployment.json(&["cluster", "add-learner", "--name", "far", "--json"]);
+    deployment.add_broker(4);
+    let (config, via) = (deployment.path("b4.toml"), deployment.brokers[0].web.to_string());
     let secret = token["secret"].as_str().expect("a join token");
-    world.ok(&["cluster", "join", "--config", text(&config), "--token", secret, "--via", &via]);
-    world.start_broker(3);
-    let status = world.json(&["cluster", "status", "--json"]);
+    deployment.ok(&["cluster", "join", "--config", text(&config), "--token", secret, "--via", &via]);
+    deployment.start_broker(3);
+    let status = deployment.json(&["cluster", "status", "--json"]);
     assert_eq!(raft_of(&status, "b4"), ["learner"]);
-    world.ok(&["cluster", "promote", "b4"]);
-    assert_eq!(raft_of(&world.json(&["cluster", "status", "--json"]), "b4"), ["voter"]);
+    deployment.ok(&["cluster", "promote", "b4"]);
+    assert_eq!(raft_of(&deployment.json(&["cluster", "status", "--json"]), "b4"), ["voter"]);
 
-    let next = world.brokers[(world.leader() + 1) % 3].name.clone();
-    world.ok(&["cluster", "transfer", "--to", &next]);
+    let next = deployment.brokers[(deployment.leader() + 1) % 3].name.clone();
+    deployment.ok(&["cluster", "transfer", "--to", &next]);
     wait("the new leader", || {
-        let status = world.run(&["cluster", "status", "--json"]);
+        let status = deployment.run(&["cluster", "status", "--json"]);
         serde_json::from_slice::<Value>(&status.stdout).is_ok_and(|status| status["leader_name"] == *next)
     });
-    assert!(world.ok(&["cluster", "raise-version"]).contains("no broker supports a newer one"));
-    world.ok(&["cluster", "raise-version", "2"]);
-    world.ok(&["cluster", "limit", "key_uses", "7"]);
-    assert_eq!(world.json(&["cluster", "limit", "--json"])["key_uses"], 7);
-    let refused = world.run(&["cluster", "raise-version", "99"]);
+    assert!(deployment.ok(&["cluster", "raise-version"]).contains("no broker supports a newer one"));
+    deployment.ok(&["cluster", "raise-version", "2"]);
+    deployment.ok(&["cluster", "limit", "key_uses", "7"]);
+    assert_eq!(deployment.json(&["cluster", "limit", "--json"])["key_uses"], 7);
+    let refused = deployment.run(&["cluster", "raise-version", "99"]);
     assert!(!refused.status.success() && String::from_utf8_lossy(&refused.stderr).contains("version"), "{refused:?}");
 
-    let leader = world.leader();
-    let name = world.brokers[leader].name.clone();
-    world.ok(&["cluster", "remove", &name]);
+    let leader = deployment.leader();
+    let name = deployment.brokers[leader].name.clone();
+    deployment.ok(&["cluster", "remove", &name]);
     wait("the others to continue without it", || {
-        let status = world.run(&["cluster", "status", "--json"]);
+        let status = deployment.run(&["cluster", "status", "--json"]);
         serde_json::from_slice::<Value>(&status.stdout)
             .is_ok_and(|status| raft_of(&status, &name) == ["none removed"] && status["leader_name"] != *name)
     });
-    world.kill_broker(leader);
-    world.ok(&["token", "create", "after", "--role", "auditor", "--json"]);
-    let refused = world.run(&["cluster", "token", "--roles", "voter,king"]);
+    deployment.kill_broker(leader);
+    deployment.ok(&["token", "create", "after", "--role", "auditor", "--json"]);
+    let refused = deployment.run(&["cluster", "token", "--roles", "voter,king"]);
     assert!(!refused.status.success());
     assert!(String::from_utf8_lossy(&refused.stderr).contains("broker roles must be"));
 }
 
 #[test]
 fn a_broker_that_cannot_reach_its_cluster_responds_on_every_port_but_admits_nobody() {
-    let mut world = world(1);
-    world.add_broker(2);
-    let token = world.json(&["cluster", "token", "--json"]);
-    let (config, via) = (world.path("b2.toml"), world.brokers[0].web.to_string());
+    let mut deployment = deployment(1);
+    deployment.add_broker(2);
+    let token = deployment.json(&["cluster", "token", "--json"]);
+    let (config, via) = (deployment.path("b2.toml"), deployment.brokers[0].web.to_string());
     let secret = token["secret"].as_str().expect("a join token");
-    world.ok(&["cluster", "join", "--config", text(&config), "--token", secret, "--via", &via]);
-    world.kill_broker(0);
-    world.spawn_broker(1);
-    let ops = world.brokers[1].ops;
+    deployment.ok(&["cluster", "join", "--config", text(&config), "--token", secret, "--via", &via]);
+    deployment.kill_broker(0);
+    deployment.spawn_broker(1);
+    let ops = deployment.brokers[1].ops;
     let answers = |path, status: &str| http_get(ops, path).is_some_and(|answer| answer.starts_with(status));
     wait("the broker to be live", || answers("/livez", "HTTP/1.1 200"));
     assert!(answers("/readyz", "HTTP/1.1 503"));
     for path in ["/api/v1/cluster", "/scim/v2/Users", "/enrol/v1", "/enrol/v1/renew", "/nothing"] {
         for method in ["GET", "POST"] {
-            let (status, body) = world.http(1, method, path, "svt_anything", None);
+            let (status, body) = deployment.http(1, method, path, "svt_anything", None);
             assert_eq!(status, 503, "{method} {path}: {body}");
         }
     }
-    for address in [world.brokers[1].edge, world.brokers[1].peer] {
+    for address in [deployment.brokers[1].edge, deployment.brokers[1].peer] {
         crate::bad_input::assert_closed(address);
     }
-    world.start_broker(0);
-    world.wait_ready(1);
-    wait("the broker to become a voter", || raft_of(&world.json(&["cluster", "status", "--json"]), "b2") == ["voter"]);
+    deployment.start_broker(0);
+    deployment.wait_ready(1);
+    wait("the broker to become a voter", || {
+        raft_of(&deployment.json(&["cluster", "status", "--json"]), "b2") == ["voter"]
+    });
 }

@@ -1,10 +1,8 @@
 //! A client generated from the OpenAPI document works.
 
-use std::path::Path;
 use std::process::Command;
 
-use crate::tools::{skip, tool};
-use crate::world::{World, text};
+use selvedge_e2e::{Deployment, binary, skip, text, tool};
 
 /// Reads, changes something, and gets an error with its explanation.
 const SCRIPT: &str = r#"
@@ -27,15 +25,15 @@ assert isinstance(problem, Problem) and problem.code == "version_mismatch", prob
 #[test]
 fn a_generated_client_reads_changes_and_understands_errors() {
     let Some(python) = tool("openapi-client") else { return skip("a_generated_client_works", "openapi-python-client") };
-    let world = World::start(Path::new(env!("CARGO_BIN_EXE_selvedge")), 1);
-    let token = world.json(&["token", "create", "generated", "--role", "admin", "--json"]);
+    let deployment = Deployment::start(binary(), 1);
+    let token = deployment.json(&["token", "create", "generated", "--role", "admin", "--json"]);
     let token = token["token"].as_str().expect("a token");
-    let (status, document) = world.http(0, "GET", "/api/v1/openapi.json", token, None);
+    let (status, document) = deployment.http(0, "GET", "/api/v1/openapi.json", token, None);
     assert_eq!(status, 200);
-    let (file, client) = (world.path("openapi.json"), world.path("client"));
+    let (file, client) = (deployment.path("openapi.json"), deployment.path("client"));
     std::fs::write(&file, document.to_string()).expect("the file is written");
     let run = |args: &[&str]| {
-        let output = Command::new(&python).args(args).current_dir(world.path("")).output().expect("Python runs");
+        let output = Command::new(&python).args(args).current_dir(deployment.path("")).output().expect("Python runs");
         let said = [output.stdout, output.stderr].map(|bytes| String::from_utf8_lossy(&bytes).into_owned()).concat();
         assert!(output.status.success(), "{said}");
         said
@@ -49,5 +47,5 @@ fn a_generated_client_reads_changes_and_understands_errors() {
     assert_eq!(said.matches("WARNING").count(), lines, "{said}");
     let script = client.join("script.py");
     std::fs::write(&script, SCRIPT).expect("the file is written");
-    run(&[text(&script), &format!("https://{}", world.brokers[0].web), token]);
+    run(&[text(&script), &format!("https://{}", deployment.brokers[0].web), token]);
 }

@@ -6,11 +6,11 @@ use std::os::unix::fs::{FileExt as _, PermissionsExt};
 use std::path::{Path, PathBuf};
 use std::process::{Command, Output};
 
+use selvedge_e2e::{Deployment, Signal, binary, http_get, text, wait, without_settings};
 use serde_json::Value;
 
 use crate::reference::metrics_of_alerts;
 use crate::shop::Shop;
-use crate::world::{World, http_get, text, wait};
 
 /// Findings that depend on the machine that runs the tests.
 const OF_THE_MACHINE: [&str; 4] = ["SE0403", "SE0404", "SE0405", "SE0406"];
@@ -64,14 +64,14 @@ fn a_valid_configuration_is_shown_with_the_origin_of_each_value() {
 
 #[test]
 fn the_doctor_diagnoses_running_stopped_and_isolated_brokers() {
-    let mut world = World::start(Path::new(env!("CARGO_BIN_EXE_selvedge")), 3);
+    let mut deployment = Deployment::start(binary(), 3);
     let region = "kind: Region\nname: here\nlatitude: 50.1\nlongitude: 8.7\n";
-    assert!(world.apply(region).status.success());
-    let position = world.json(&["cluster", "status", "--json"])["position"].clone();
+    assert!(deployment.apply(region).status.success());
+    let position = deployment.json(&["cluster", "status", "--json"])["position"].clone();
 
     let mut found = Vec::new();
     wait("the region at b1", || {
-        found = doctor(&world, "b1").1;
+        found = doctor(&deployment, "b1").1;
         found.iter().any(|finding| finding.check == "regions" && finding.level == "fine")
     });
     let unexpected = |found: &[Finding], levels: &[&str]| {
@@ -89,17 +89,17 @@ fn the_doctor_diagnoses_running_stopped_and_isolated_brokers() {
     assert_eq!(fine("other brokers"), 2, "{found:#?}");
     let roles = found.iter().find(|finding| finding.check == "roles").expect("roles");
     assert!(roles.level == "note" && roles.message.contains("every role"), "{roles:?}");
-    assert_eq!(report(&world, "b1")["running"], world.broker_pid(0));
-    let joined = doctor(&world, "b2").1;
+    assert_eq!(report(&deployment, "b1")["running"], deployment.broker_pid(0));
+    let joined = doctor(&deployment, "b2").1;
     let certificate = joined.iter().find(|finding| finding.check == "certificate").expect("a certificate");
     assert_eq!(certificate.level, "fine", "{certificate:?}");
     // The doctor did not disturb the running broker.
-    world.ok(&["cluster", "settings", "--lease", "12s", "--hold", "30s"]);
-    assert_ne!(world.json(&["cluster", "status", "--json"])["position"], position);
+    deployment.ok(&["cluster", "settings", "--lease", "12s", "--hold", "30s"]);
+    assert_ne!(deployment.json(&["cluster", "status", "--json"])["position"], position);
 
-    world.kill_broker(0);
-    found = doctor(&world, "b1").1;
-    assert!(report(&world, "b1")["running"].is_null());
+    deployment.kill_broker(0);
+    found = doctor(&deployment, "b1").1;
+    assert!(report(&deployment, "b1")["running"].is_null());
     assert_eq!(unexpected(&found, &["error"]), [""; 0]);
     for check in ["edge listener", "web listener", "peer listener", "ops listener"] {
         let listener = found.iter().find(|finding| finding.check == check).expect("a listener");
@@ -109,32 +109,32 @@ fn the_doctor_diagnoses_running_stopped_and_isolated_brokers() {
     assert!(state.level == "fine" && state.message.contains("applied entry"), "{state:?}");
     assert_eq!(found.iter().filter(|finding| finding.code == "SE0408" && finding.level == "fine").count(), 2);
 
-    world.kill_broker(1);
-    world.kill_broker(2);
-    let (code, found) = doctor(&world, "b1");
+    deployment.kill_broker(1);
+    deployment.kill_broker(2);
+    let (code, found) = doctor(&deployment, "b1");
     assert_eq!(code, Some(2), "{found:#?}");
     assert_eq!(found.iter().filter(|finding| finding.code == "SE0408" && finding.level == "warning").count(), 2);
     assert!(found.iter().any(|finding| finding.check == "majority" && finding.level == "error"), "{found:#?}");
 
     // The doctor changed nothing: all three brokers restart with their state.
-    (0..3).for_each(|number| world.spawn_broker(number));
-    (0..3).for_each(|number| world.wait_ready(number));
-    assert_eq!(world.json(&["cluster", "status", "--json"])["lease_ms"], 12_000);
+    (0..3).for_each(|number| deployment.spawn_broker(number));
+    (0..3).for_each(|number| deployment.wait_ready(number));
+    assert_eq!(deployment.json(&["cluster", "status", "--json"])["lease_ms"], 12_000);
 }
 
 #[test]
 fn the_doctor_reports_deliberate_damage() {
-    let mut world = World::start(Path::new(env!("CARGO_BIN_EXE_selvedge")), 1);
-    world.directory("people");
-    world.ok(&["cluster", "settings", "--lease", "5s", "--hold", "30s"]);
+    let mut deployment = Deployment::start(binary(), 1);
+    deployment.directory("people");
+    deployment.ok(&["cluster", "settings", "--lease", "5s", "--hold", "30s"]);
     // The doctor waits until a running broker has written its state.
-    let (code, found) = doctor(&world, "b1");
+    let (code, found) = doctor(&deployment, "b1");
     assert_eq!(code, Some(1), "one broker is one issuer: {found:#?}");
     assert!(found.iter().any(|finding| finding.code == "SE0409" && finding.level == "warning"), "{found:#?}");
-    world.kill_broker(0);
-    let data = world.path("b1");
-    let errors = |world: &World| -> BTreeSet<String> {
-        let (code, found) = doctor(world, "b1");
+    deployment.kill_broker(0);
+    let data = deployment.path("b1");
+    let errors = |deployment: &Deployment| -> BTreeSet<String> {
+        let (code, found) = doctor(deployment, "b1");
         let errors: BTreeSet<String> =
             found.iter().filter(|finding| finding.level == "error").map(|finding| finding.code.clone()).collect();
         assert_eq!(code == Some(2), !errors.is_empty(), "{found:#?}");
@@ -143,38 +143,39 @@ fn the_doctor_reports_deliberate_damage() {
         }
         errors.into_iter().filter(|code| !OF_THE_MACHINE.contains(&code.as_str())).collect()
     };
-    assert_eq!(errors(&world), BTreeSet::new(), "the broker is down, but nothing is damaged");
+    assert_eq!(errors(&deployment), BTreeSet::new(), "the broker is down, but nothing is damaged");
     let only = |code: &str| BTreeSet::from([code.to_owned()]);
 
-    let taken = TcpListener::bind(world.brokers[0].web).expect("its port is free");
-    assert_eq!(errors(&world), only("SE0407"));
+    let taken = TcpListener::bind(deployment.brokers[0].web).expect("its port is free");
+    assert_eq!(errors(&deployment), only("SE0407"));
     drop(taken);
 
     let identity = data.join("node/identity.pem");
-    with_mode(&identity, 0o644, || assert_eq!(errors(&world), only("SE0401")));
+    with_mode(&identity, 0o644, || assert_eq!(errors(&deployment), only("SE0401")));
     let segment = file_under(&data.join("audit"), "seg");
-    flipped(&segment, 40, || assert_eq!(errors(&world), only("SE0202")));
-    flipped(&data.join("node.id"), 30, || assert_eq!(errors(&world), only("SE0114")));
+    flipped(&segment, 40, || assert_eq!(errors(&deployment), only("SE0202")));
+    flipped(&data.join("node.id"), 30, || assert_eq!(errors(&deployment), only("SE0114")));
     let first = file_under(&data.join("log"), "seg");
-    flipped(&first, 20, || assert!(!errors(&world).is_empty(), "a damaged log must be reported"));
+    flipped(&first, 20, || assert!(!errors(&deployment).is_empty(), "a damaged log must be reported"));
     let seal = data.join("node/seal.key");
     let sealed = BTreeSet::from(["SE0409".to_owned(), "SE0422".to_owned()]);
-    flipped(&seal, 3, || assert_eq!(errors(&world), sealed, "the sealed keys of the issuer and of the broker"));
+    flipped(&seal, 3, || assert_eq!(errors(&deployment), sealed, "the sealed keys of the issuer and of the broker"));
 
-    let config = world.path("b1.toml");
+    let config = deployment.path("b1.toml");
     let right = std::fs::read_to_string(&config).expect("the configuration");
-    let bind = format!("web = {{ bind = \"{}\"", world.brokers[0].web);
-    let files = format!("{bind}, certificate = {:?}, key = {:?}", world.path("web.pem"), world.path("web.key"));
+    let bind = format!("web = {{ bind = \"{}\"", deployment.brokers[0].web);
+    let files =
+        format!("{bind}, certificate = {:?}, key = {:?}", deployment.path("web.pem"), deployment.path("web.key"));
     std::fs::write(&config, right.replace(&bind, &files)).expect("the file is written");
-    assert_eq!(errors(&world), only("SE0402"), "the files do not exist");
+    assert_eq!(errors(&deployment), only("SE0402"), "the files do not exist");
     let one = rcgen::generate_simple_self_signed(vec!["web.test".to_owned()]).expect("a certificate");
     let other = rcgen::generate_simple_self_signed(vec!["web.test".to_owned()]).expect("a certificate");
-    std::fs::write(world.path("web.pem"), one.cert.pem()).expect("the file is written");
-    std::fs::write(world.path("web.key"), other.signing_key.serialize_pem()).expect("the file is written");
-    assert_eq!(errors(&world), only("SE0402"), "the key belongs to another certificate");
-    std::fs::write(world.path("web.key"), one.signing_key.serialize_pem()).expect("the file is written");
-    assert_eq!(errors(&world), BTreeSet::new());
-    let (_, found) = doctor(&world, "b1");
+    std::fs::write(deployment.path("web.pem"), one.cert.pem()).expect("the file is written");
+    std::fs::write(deployment.path("web.key"), other.signing_key.serialize_pem()).expect("the file is written");
+    assert_eq!(errors(&deployment), only("SE0402"), "the key belongs to another certificate");
+    std::fs::write(deployment.path("web.key"), one.signing_key.serialize_pem()).expect("the file is written");
+    assert_eq!(errors(&deployment), BTreeSet::new());
+    let (_, found) = doctor(&deployment, "b1");
     let web = found.iter().find(|finding| finding.code == "SE0402").expect("the web certificate");
     assert!(
         web.level == "warning" && web.message.contains("web.test"),
@@ -182,34 +183,34 @@ fn the_doctor_reports_deliberate_damage() {
     );
 
     let is_short = |finding: &Finding| finding.check == "length of the lease" && finding.message.starts_with("5000 ms");
-    assert!(!doctor(&world, "b1").1.iter().any(is_short));
+    assert!(!doctor(&deployment, "b1").1.iter().any(is_short));
     std::fs::write(&config, right.replace("\"test\"", "\"wan\"")).expect("the file is written");
-    assert!(doctor(&world, "b1").1.iter().any(is_short), "elections take longer over long distances");
+    assert!(doctor(&deployment, "b1").1.iter().any(is_short), "elections take longer over long distances");
 
     std::fs::write(&config, right.replace("data_dir", "data_dri")).expect("the file is written");
-    assert_eq!(errors(&world), only("SE0301"));
+    assert_eq!(errors(&deployment), only("SE0301"));
     std::fs::write(&config, right.replace("/b1\"", "/nowhere\"")).expect("the file is written");
-    assert_eq!(errors(&world), only("SE0302"));
+    assert_eq!(errors(&deployment), only("SE0302"));
     std::fs::write(&config, &right).expect("the file is written");
 
-    let human = world.run(&["cluster", "doctor", "--config", text(&config), "--quiet"]);
+    let human = deployment.run(&["cluster", "doctor", "--config", text(&config), "--quiet"]);
     let said = String::from_utf8(human.stdout).expect("valid UTF-8");
     assert!(said.contains("warning  issuers") && said.contains("SE0409: join a second issuer"), "{said}");
     assert!(!said.contains("fine "), "{said}");
-    world.start_broker(0);
+    deployment.start_broker(0);
 }
 
 #[test]
 fn a_reload_applies_log_level_limits_and_certificate_and_an_invalid_file_changes_nothing() {
     let mut shop = Shop::open(1);
-    let ann = shop.world.client("ann", "ann@test.example");
+    let ann = shop.deployment.client("ann", "ann@test.example");
     let port = shop.app.port();
     wait("a session", || shop.nc(&ann, "shop.internal", port).0 == "HELLO\n");
-    let config = shop.world.path("b1.toml");
+    let config = shop.deployment.path("b1.toml");
     let right = std::fs::read_to_string(&config).expect("the configuration");
-    let log = shop.world.path("b1.log");
+    let log = shop.deployment.path("b1.log");
     let lines = |what: &str| std::fs::read_to_string(&log).expect("the log").matches(what).count();
-    let reload = |shop: &Shop| shop.world.run(&["config", "reload", text(&config), "--json"]);
+    let reload = |shop: &Shop| shop.deployment.run(&["config", "reload", text(&config), "--json"]);
     let reloaded = |shop: &Shop| -> Value {
         let output = reload(shop);
         assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
@@ -241,7 +242,7 @@ fn a_reload_applies_log_level_limits_and_certificate_and_an_invalid_file_changes
     assert_eq!(refused.status.code(), Some(2));
     let before = lines("cannot reload the configuration; nothing has changed");
     // `config reload` rejects the file before contacting the broker, so send SIGHUP to test the broker's own check.
-    hang_up(&shop.world);
+    shop.deployment.signal_broker(0, Signal::HUP);
     wait("the broker to reject the file", || lines("cannot reload the configuration; nothing has changed") > before);
     let log_text = std::fs::read_to_string(&log).expect("the log");
     assert!(
@@ -252,7 +253,7 @@ fn a_reload_applies_log_level_limits_and_certificate_and_an_invalid_file_changes
 
     std::fs::write(&config, &right).expect("the file is written");
     let before = lines("configuration reloaded");
-    hang_up(&shop.world);
+    shop.deployment.signal_broker(0, Signal::HUP);
     wait("the reload after the signal", || lines("configuration reloaded") > before);
     wait("a session", || shop.nc(&ann, "shop.internal", port).0 == "HELLO\n");
 
@@ -267,17 +268,20 @@ fn certificates(
     reload: &dyn Fn(&Shop) -> Output,
     reloaded: &dyn Fn(&Shop) -> Value,
 ) {
-    let web = shop.world.brokers[0].web;
+    let web = shop.deployment.brokers[0].web;
     let make = || rcgen::generate_simple_self_signed(vec!["web.test".to_owned()]).expect("a certificate");
     let (one, two) = (make(), make());
     let put = |certificate: &str, key: &str| {
-        std::fs::write(shop.world.path("web.pem"), certificate).expect("the file is written");
-        std::fs::write(shop.world.path("web.key"), key).expect("the file is written");
+        std::fs::write(shop.deployment.path("web.pem"), certificate).expect("the file is written");
+        std::fs::write(shop.deployment.path("web.key"), key).expect("the file is written");
     };
     put(&one.cert.pem(), &one.signing_key.serialize_pem());
     let bind = format!("web = {{ bind = \"{web}\"");
-    let files =
-        format!("{bind}, certificate = {:?}, key = {:?}", shop.world.path("web.pem"), shop.world.path("web.key"));
+    let files = format!(
+        "{bind}, certificate = {:?}, key = {:?}",
+        shop.deployment.path("web.pem"),
+        shop.deployment.path("web.key")
+    );
     std::fs::write(config, right.replace(&bind, &files)).expect("the file is written");
     assert!(!trusts(web, &one.cert.pem()));
     let answer = reloaded(shop);
@@ -299,12 +303,12 @@ fn certificates(
 
 #[test]
 fn a_running_broker_exports_every_metric_used_by_an_alert() {
-    let world = World::start(Path::new(env!("CARGO_BIN_EXE_selvedge")), 2);
+    let deployment = Deployment::start(binary(), 2);
     let wanted = metrics_of_alerts();
     assert!(wanted.len() > 15, "{wanted:?}");
     let mut missing = BTreeSet::new();
     wait("every metric", || {
-        let answer = http_get(world.brokers[0].ops, "/metrics").expect("the ops listener answers");
+        let answer = http_get(deployment.brokers[0].ops, "/metrics").expect("the ops listener answers");
         let exported: BTreeSet<&str> =
             answer.lines().filter_map(|line| line.strip_prefix("# TYPE ")?.split(' ').next()).collect();
         missing = wanted.iter().filter(|name| !exported.contains(name.as_str())).cloned().collect();
@@ -322,16 +326,16 @@ struct Finding {
     next: Option<String>,
 }
 
-fn report(world: &World, name: &str) -> Value {
-    let config = world.path(&format!("{name}.toml"));
-    let output = world.run(&["cluster", "doctor", "--config", text(&config), "--json"]);
+fn report(deployment: &Deployment, name: &str) -> Value {
+    let config = deployment.path(&format!("{name}.toml"));
+    let output = deployment.run(&["cluster", "doctor", "--config", text(&config), "--json"]);
     serde_json::from_slice(&output.stdout).unwrap_or_else(|error| panic!("{error}: {output:?}"))
 }
 
 /// Runs the doctor, and returns its exit code and findings.
-fn doctor(world: &World, name: &str) -> (Option<i32>, Vec<Finding>) {
-    let config = world.path(&format!("{name}.toml"));
-    let output = world.run(&["cluster", "doctor", "--config", text(&config), "--json"]);
+fn doctor(deployment: &Deployment, name: &str) -> (Option<i32>, Vec<Finding>) {
+    let config = deployment.path(&format!("{name}.toml"));
+    let output = deployment.run(&["cluster", "doctor", "--config", text(&config), "--json"]);
     let report: Value = serde_json::from_slice(&output.stdout).unwrap_or_else(|error| panic!("{error}: {output:?}"));
     let of = |finding: &Value, name: &str| finding[name].as_str().unwrap_or_default().to_owned();
     let findings = report["findings"].as_array().expect("findings").iter().map(|finding| Finding {
@@ -363,11 +367,8 @@ impl Files {
     }
 
     fn run(&self, args: &[&str], variables: &[(&str, &str)]) -> Output {
-        let mut command = Command::new(env!("CARGO_BIN_EXE_selvedge"));
-        let ours = std::env::vars_os().map(|(name, _)| name);
-        for name in ours.filter(|name| name.to_string_lossy().starts_with("SELVEDGE_")) {
-            command.env_remove(name);
-        }
+        let mut command = Command::new(binary());
+        without_settings(&mut command);
         command.args(args).envs(variables.iter().copied()).output().expect("the binary runs")
     }
 
@@ -382,11 +383,6 @@ impl Files {
         let golden = std::fs::read_to_string(&path).unwrap_or_else(|error| panic!("{}: {error}", path.display()));
         assert_eq!(printed, golden, "{} (to update it, set SELVEDGE_BLESS=1)", path.display());
     }
-}
-
-fn hang_up(world: &World) {
-    let pid = rustix::process::Pid::from_raw(i32::try_from(world.broker_pid(0)).expect("a pid")).expect("a pid");
-    rustix::process::kill_process(pid, rustix::process::Signal::HUP).expect("the process is running");
 }
 
 /// Returns true if the web listener's certificate is issued by this authority.

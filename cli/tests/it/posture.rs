@@ -8,11 +8,10 @@ use std::path::Path;
 use std::process::Command;
 use std::time::{Duration, Instant};
 
+use selvedge_e2e::{skip, text, wait};
 use serde_json::json;
 
 use crate::shop::{Shop, exchange, is_cut, session};
-use crate::tools::skip;
-use crate::world::{text, wait};
 
 const POLICY: &str = r#"
 kind: Posture
@@ -55,21 +54,21 @@ fn on_machine(dir: &Path, command: &Command) -> Command {
 fn a_device_whose_disk_is_no_longer_encrypted_loses_its_session() {
     const NAME: &str = "a_device_whose_disk_is_no_longer_encrypted_loses_its_session";
     let mut shop = Shop::open(1);
-    let machine = shop.world.path("machine");
+    let machine = shop.deployment.path("machine");
     encrypted_machine(&machine);
     if !on_machine(&machine, &Command::new("true")).status().is_ok_and(|status| status.success()) {
         return skip(NAME, "root, or unprivileged user namespaces");
     }
-    let ann = shop.world.client("ann", "ann@test.example");
-    let output = shop.world.apply(POLICY);
+    let ann = shop.deployment.client("ann", "ann@test.example");
+    let output = shop.deployment.apply(POLICY);
     assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
 
-    let [address] = crate::world::free_ports();
+    let [address] = selvedge_e2e::free_ports();
     let (target, listen) = (shop.target(), address.to_string());
-    let client = shop.world.command(&["client", "connect", &target, "--listen", &listen, "--state", text(&ann)]);
-    shop.world.keep("listener", on_machine(&machine, &client));
+    let client = shop.deployment.command(&["client", "connect", &target, "--listen", &listen, "--state", text(&ann)]);
+    shop.deployment.keep("listener", on_machine(&machine, &client));
     let mut live = session(address);
-    let known = shop.world.ok(&["device", "posture", "ann"]);
+    let known = shop.deployment.ok(&["device", "posture", "ann"]);
     assert!(known.contains("satisfied   encrypted") && known.contains("kernel: 6.1.0-18-amd64"), "{known}");
 
     let begun = Instant::now();
@@ -77,38 +76,38 @@ fn a_device_whose_disk_is_no_longer_encrypted_loses_its_session() {
     live.set_read_timeout(Some(Duration::from_secs(30))).expect("a socket");
     assert!(is_cut(&mut live), "not cut within 30 seconds");
     println!("the session ended after {:?}", begun.elapsed());
-    let log = || fs::read_to_string(shop.world.path("listener.log")).expect("the client's log");
+    let log = || fs::read_to_string(shop.deployment.path("listener.log")).expect("the client's log");
     wait("the user to be told", || log().contains("Ask the help desk to encrypt your disk"));
     assert!(exchange(address).is_err(), "the next attempt is refused");
 
     let lacks = "posture `encrypted`: `disk_encrypted` is `false`, but must be `true`";
-    let audit = shop.world.ok(&["audit", "show"]);
+    let audit = shop.deployment.ok(&["audit", "show"]);
     for what in ["left", "was denied"] {
         assert!(audit.lines().any(|line| line.contains(what) && line.contains(lacks)), "{what}: {audit}");
     }
     let port = shop.app.port().to_string();
     let explain = ["explain", "--user", "ann@test.example", "--host", "shop.internal", "--port", &port];
-    let explained = String::from_utf8(shop.world.run(&explain).stdout).expect("valid UTF-8");
+    let explained = String::from_utf8(shop.deployment.run(&explain).stdout).expect("valid UTF-8");
     assert!(explained.contains("encrypted is not satisfied: `disk_encrypted` is `false`"), "{explained}");
-    let why = shop.world.ok(&["client", "why", &target, "--state", text(&ann)]);
+    let why = shop.deployment.ok(&["client", "why", &target, "--state", text(&ann)]);
     assert!(why.contains("after you change something on this device: Ask the help desk"), "{why}");
 }
 
 #[test]
 fn a_device_management_system_vouches_for_a_device() {
     let shop = Shop::open(1);
-    let ann = shop.world.client("ann", "ann@test.example");
+    let ann = shop.deployment.client("ann", "ann@test.example");
     let policy = POLICY.replace("help:", "source: intune\nhelp:");
-    assert!(shop.world.apply(&policy).status.success());
+    assert!(shop.deployment.apply(&policy).status.success());
     let port = shop.app.port();
     wait("the connector", || shop.nc(&ann, "shop.internal", port).1.contains("Ask the help desk"));
 
-    let token = shop.world.json(&["token", "create", "intune", "--role", "reporter", "--json"]);
+    let token = shop.deployment.json(&["token", "create", "intune", "--role", "reporter", "--json"]);
     let token = token["token"].as_str().expect("a token").to_owned();
-    let devices = shop.world.json(&["device", "list", "--json"]);
+    let devices = shop.deployment.json(&["device", "list", "--json"]);
     let id = devices["devices"][0]["id"].as_str().expect("a device").to_owned();
     let path = format!("/api/v1/devices/{id}/posture");
-    let exports = shop.world.path("exports");
+    let exports = shop.deployment.path("exports");
     fs::create_dir(&exports).expect("a directory");
     let script = include_str!("../../../docs/how-to/check-devices.md").split("```sh\n").nth(1);
     let script = script.and_then(|rest| rest.split("```").next()).expect("the page's script");
@@ -117,8 +116,8 @@ fn a_device_management_system_vouches_for_a_device() {
         let export = format!("id,at,disk_encrypted,os_version\r\n{line}\r\n");
         fs::write(exports.join("intune.csv"), export).expect("the file is written");
         let mut shell = Command::new("sh");
-        shell.args(["-c", &script]).env("SELVEDGE", shop.world.command(&[]).get_program());
-        shell.env("SELVEDGE_HOME", shop.world.path("home")).env("SELVEDGE_TOKEN", &token);
+        shell.args(["-c", &script]).env("SELVEDGE", shop.deployment.command(&[]).get_program());
+        shell.env("SELVEDGE_HOME", shop.deployment.path("home")).env("SELVEDGE_TOKEN", &token);
         shell.output().expect("the script runs")
     };
     let reported = run(&format!("{id},,TRUE,10.0.22631"));
@@ -128,7 +127,7 @@ fn a_device_management_system_vouches_for_a_device() {
     let said = String::from_utf8_lossy(&unknown.stderr);
     assert!(!unknown.status.success() && said.contains("intune.csv:2: device `1-99999`: "), "{said}");
 
-    let report = |body| shop.world.http(0, "POST", &path, &token, Some(body));
+    let report = |body| shop.deployment.http(0, "POST", &path, &token, Some(body));
     let facts = json!({ "disk_encrypted": false, "compliant": null });
     let (status, answer) = report(json!({ "source": "Intune", "facts": facts }));
     assert_eq!(status, 200, "{answer}");
@@ -143,11 +142,11 @@ fn a_device_management_system_vouches_for_a_device() {
         let (status, answer) = report(body);
         assert!(status == expected && answer.to_string().contains(why), "{status} {answer}");
     }
-    let deleted = shop.world.run(&["delete", "posture", "encrypted"]);
+    let deleted = shop.deployment.run(&["delete", "posture", "encrypted"]);
     assert!(String::from_utf8_lossy(&deleted.stderr).contains("policy `sales-shop` asks for posture `encrypted`"));
-    let misspelt = shop.world.apply(&policy.replace("contains(\"encrypted\")", "contains(\"encryptd\")"));
+    let misspelt = shop.deployment.apply(&policy.replace("contains(\"encrypted\")", "contains(\"encryptd\")"));
     let said = String::from_utf8_lossy(&misspelt.stderr);
     assert!(said.contains("asks for posture profile `encryptd`, which does not exist"), "{said}");
-    let (status, _) = shop.world.http(0, "GET", "/api/v1/devices", &token, None);
+    let (status, _) = shop.deployment.http(0, "GET", "/api/v1/devices", &token, None);
     assert_eq!(status, 403, "the token can do nothing else");
 }

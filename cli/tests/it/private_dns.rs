@@ -7,13 +7,10 @@ use std::process::Command;
 use hickory_proto::op::{Message, ResponseCode};
 use hickory_proto::rr::rdata::{PTR, SRV, TXT};
 use hickory_proto::rr::{Name, RData, Record};
+use selvedge_e2e::network::{addresses, internet, is_carried, is_inside, provide, sh};
+use selvedge_e2e::{binary, said, skip, text, tool, wait};
 
-use crate::network::{addresses, internet, is_carried, provide, sh};
-use crate::programs::said;
 use crate::shop::Shop;
-use crate::tools::{skip, tool};
-use crate::up::is_inside;
-use crate::world::{text, wait};
 
 /// What the name server of the private network answers.
 fn directory_answer(question: &[u8], port: u16) -> Message {
@@ -79,17 +76,17 @@ fn records_come_from_a_connector_and_reveal_no_name_that_is_denied() {
         .to_owned()
         + &segment("ad", "hosts: [\"*.ad.internal\", moved.corp.test]\nnetworks: [10.1.0.0/16]")
         + &segment("secret", "hosts: [secret.internal, denied.corp.test]");
-    let applied = shop.world.apply(&files);
+    let applied = shop.deployment.apply(&files);
     assert!(applied.status.success(), "{}", said(&applied));
     // Client and connector are at different brokers, so queries are relayed.
     let nowhere = "127.0.0.1:1".parse().expect("an address");
-    shop.world.connector_via("connector", &[], &[("b1", nowhere)]);
-    shop.world.kill("connector");
-    let config = shop.world.path("connector.toml");
+    shop.deployment.connector_via("connector", &[], &[("b1", nowhere)]);
+    shop.deployment.kill("connector");
+    let config = shop.deployment.path("connector.toml");
     sh(&format!("sed -i '1i name_servers = [\"127.0.0.5:5353\"]' {}", text(&config)));
-    shop.world.spawn("connector", &["connector", "run", "--config", text(&config)]);
-    let client = shop.world.client("ann", "ann@test.example");
-    shop.world.spawn("up", &["client", "up", "--state", text(&client), "--via", "b2=127.0.0.1:1"]);
+    shop.deployment.spawn("connector", &["connector", "run", "--config", text(&config)]);
+    let client = shop.deployment.client("ann", "ann@test.example");
+    shop.deployment.spawn("up", &["client", "up", "--state", text(&client), "--via", "b2=127.0.0.1:1"]);
     wait("the name", || is_carried("dc1.ad.internal"));
 
     let own = sh("dig +short dc1.ad.internal");
@@ -105,7 +102,7 @@ fn records_come_from_a_connector_and_reveal_no_name_that_is_denied() {
         assert_eq!(sh(&format!("dig +short {question}")), answer, "{question}");
     }
     assert!(is_carried("moved.corp.test"));
-    let told = |arguments: &[&str]| said(&shop.world.run(&[&["client"], arguments].concat()));
+    let told = |arguments: &[&str]| said(&shop.deployment.run(&[&["client"], arguments].concat()));
     assert!(told(&["status"]).contains("pass         corp.test"));
     assert!(["why", "ping"].iter().all(|command| told(&[command, "old.corp.test"]).contains("set to `pass`")));
     assert!(!told(&["why", "moved.corp.test"]).contains("set to `pass`"));
@@ -117,7 +114,7 @@ fn records_come_from_a_connector_and_reveal_no_name_that_is_denied() {
     assert!(sh("dig TXT dc1.ad.internal").contains("status: NOERROR"));
 
     // Without a broker, a zone that is set to `pass` still works, and no other private name is passed on.
-    shop.world.kill_broker(0);
+    shop.deployment.kill_broker(0);
     wait("the previous name server", || sh("dig +short moved.corp.test") == "127.0.0.9\n");
     assert!(sh("dig dc1.ad.internal").contains("status: SERVFAIL"));
 }
@@ -131,9 +128,9 @@ fn every_user_can_ask_the_client_but_gets_no_secret() {
     }
     internet();
     let mut shop = Shop::open(1);
-    let (client, port) = (shop.world.client("ann", "ann@test.example"), shop.app.port());
+    let (client, port) = (shop.deployment.client("ann", "ann@test.example"), shop.app.port());
     wait("a session", || shop.nc(&client, "shop.internal", port).0 == "HELLO\n");
-    shop.world.spawn("up", &["client", "up", "--state", text(&client)]);
+    shop.deployment.spawn("up", &["client", "up", "--state", text(&client)]);
     wait("the name", || is_carried("shop.internal"));
     for address in addresses("shop.internal") {
         sh(&format!("{} -c 1 -W 10 {address}", text(&ping)));
@@ -143,7 +140,7 @@ fn every_user_can_ask_the_client_but_gets_no_secret() {
         let mut command = Command::new("setpriv");
         // The directories of the build may be closed to other users.
         command.args(["--inh-caps=+dac_read_search", "--ambient-caps=+dac_read_search"]);
-        command.args(["--reuid=65534", "--regid=65534", "--clear-groups", env!("CARGO_BIN_EXE_selvedge"), "client"]);
+        command.args(["--reuid=65534", "--regid=65534", "--clear-groups", text(binary()), "client"]);
         let output = command.args(arguments.split(' ')).env("SELVEDGE_HOME", "/mnt/none").output().expect("setpriv");
         (output.status.code(), said(&output))
     };
@@ -163,7 +160,7 @@ fn every_user_can_ask_the_client_but_gets_no_secret() {
     sh("echo 127.0.0.7 shop.internal >>/etc/hosts");
     assert!(as_nobody("ping shop.internal").1.contains("FAIL  resolver  programs get 127.0.0.7"));
 
-    shop.world.ok(&["client", "diag", "shop.internal", "--state", text(&client), "--output", "/mnt/diag.tar.gz"]);
+    shop.deployment.ok(&["client", "diag", "shop.internal", "--state", text(&client), "--output", "/mnt/diag.tar.gz"]);
     let archive = sh("tar -xzOf /mnt/diag.tar.gz");
     for expected in ["ann@test.example", "100.127.0.0/16 dev selvedge0", "ok    session"] {
         assert!(archive.contains(expected), "{expected}: {archive}");

@@ -4,12 +4,12 @@ use std::net::{SocketAddr, TcpStream};
 use std::os::unix::fs::PermissionsExt;
 use std::os::unix::process::CommandExt as _;
 use std::path::{Path, PathBuf};
-use std::process::{Child, Command, Output, Stdio};
+use std::process::{Command, Stdio};
+
+use selvedge_e2e::{Process, binary, free_ports, said, skip, text, tool, wait};
 
 use crate::page::{Step, steps};
 use crate::shop::Shop;
-use crate::tools::{skip, tool};
-use crate::world::{free_ports, text, wait};
 
 const NAME: &str = "every_command_on_the_page_about_programs_works";
 const PAGE: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../docs/how-to/connect-programs.md");
@@ -50,11 +50,11 @@ fn every_command_on_the_page_about_programs_works() {
     }
     let mut shop = Shop::prepare(1);
     let [ssh, web, db, proxy, forwarded] = free_ports();
-    let files = shop.world.path("files");
+    let files = shop.deployment.path("files");
     site(&files);
     let _servers = [
-        server(Command::new(python).args(["-c", SSH_SERVER, &ssh.port().to_string(), text(&files)])),
-        server(
+        Process::spawn_quiet(Command::new(python).args(["-c", SSH_SERVER, &ssh.port().to_string(), text(&files)])),
+        Process::spawn_quiet(
             Command::new("python3")
                 .args(["-m", "http.server", "--bind", "127.0.0.1", "--directory", text(&files)])
                 .arg(web.port().to_string()),
@@ -89,15 +89,15 @@ fn every_command_on_the_page_about_programs_works() {
          kind: Policy\nname: brief\ncedar: permit(principal, action, resource in Segment::\"brief\");\n",
         shop.app.port()
     );
-    let output = shop.world.apply(&yaml);
+    let output = shop.deployment.apply(&yaml);
     assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
-    shop.world
+    shop.deployment
         .connector("connector", &["build.internal", "crm.internal", "db.internal", "brief.internal", "shop.internal"]);
 
     let laptop = Laptop::new(&shop, ssh);
-    let code = shop.world.secret("device", "ann@test.example");
+    let code = shop.deployment.secret("device", "ann@test.example");
     let values = [
-        ("broker.example.com:8443", shop.world.brokers[0].web.to_string()),
+        ("broker.example.com:8443", shop.deployment.brokers[0].web.to_string()),
         ("sv1.…", code),
         ("127.0.0.1:1080", proxy.to_string()),
         ("selvedge client proxy", format!("selvedge client proxy --listen {proxy}")),
@@ -118,7 +118,7 @@ fn every_command_on_the_page_about_programs_works() {
         commands += 1;
         if line.starts_with("selvedge client proxy") || line.starts_with("selvedge client connect") {
             let listens = if line.contains(" proxy") { proxy } else { forwarded };
-            running.push(Server(laptop.shell(&format!("exec {line}")).stderr(Stdio::null()).spawn().expect("a shell")));
+            running.push(Process::spawn(laptop.shell(&format!("exec {line}")).stderr(Stdio::null())));
             wait(&line, || TcpStream::connect(listens).is_ok());
             continue;
         }
@@ -163,7 +163,7 @@ fn every_command_on_the_page_about_programs_works() {
         laptop.shell(&format!("curl --proxy http://{proxy} http://none.internal/")).output().expect("a shell");
     assert!(said(&refused).contains("no such name `none.internal` (denial ID "), "{}", said(&refused));
 
-    let mut idle = shop.world.command(&[
+    let mut idle = shop.deployment.command(&[
         "client",
         "nc",
         "brief.internal",
@@ -181,7 +181,7 @@ fn every_command_on_the_page_about_programs_works() {
     // Sessions that ssh, git, curl and psql have finished are recorded as such.
     let mut ends = Vec::new();
     wait("the end of each session", || {
-        let journal = shop.world.ok(&["audit", "show", "--json"]);
+        let journal = shop.deployment.ok(&["audit", "show", "--json"]);
         let records = journal.lines().map(|line| serde_json::from_str::<serde_json::Value>(line).expect("JSON"));
         let records: Vec<_> = records.map(|mut record| record["record"].take()).collect();
         ends =
@@ -202,11 +202,11 @@ struct Laptop {
 
 impl Laptop {
     fn new(shop: &Shop, ssh: SocketAddr) -> Self {
-        let home = shop.world.path("laptop");
+        let home = shop.deployment.path("laptop");
         let bin = home.join("bin");
         std::fs::create_dir_all(home.join(".ssh")).expect("a directory");
         std::fs::create_dir_all(&bin).expect("a directory");
-        std::os::unix::fs::symlink(env!("CARGO_BIN_EXE_selvedge"), bin.join("selvedge")).expect("a link");
+        std::os::unix::fs::symlink(binary(), bin.join("selvedge")).expect("a link");
         let paths = std::env::var("PATH").expect("the search path");
         // ssh ignores $HOME.
         let real = std::env::split_paths(&paths).map(|dir| dir.join("ssh")).find(|ssh| ssh.exists()).expect("ssh");
@@ -241,20 +241,6 @@ impl Laptop {
     }
 }
 
-/// Ends when dropped.
-pub struct Server(Child);
-
-impl Drop for Server {
-    fn drop(&mut self) {
-        let _ = self.0.kill();
-        let _ = self.0.wait();
-    }
-}
-
-pub fn server(command: &mut Command) -> Server {
-    Server(command.stdin(Stdio::null()).stdout(Stdio::null()).stderr(Stdio::null()).spawn().expect("a server"))
-}
-
 /// Creates a page and two repositories.
 pub fn site(dir: &Path) {
     std::fs::create_dir_all(dir).expect("a directory");
@@ -270,7 +256,7 @@ pub fn site(dir: &Path) {
 pub struct Database {
     address: SocketAddr,
     _dir: tempfile::TempDir,
-    _server: Server,
+    _server: Process,
 }
 
 impl Database {
@@ -295,7 +281,7 @@ impl Database {
         let mut postgres = Command::new("postgres");
         postgres.args(["-F", "-h", "127.0.0.1", "-k", "", "-p", &address.port().to_string(), "-D", text(&data)]);
         as_user(&mut postgres);
-        let server = server(&mut postgres);
+        let server = Process::spawn_quiet(&mut postgres);
         Self { address, _dir: dir, _server: server }
     }
 
@@ -307,8 +293,4 @@ impl Database {
             psql.is_ok_and(|output| output.status.success())
         });
     }
-}
-
-pub fn said(output: &Output) -> String {
-    String::from_utf8_lossy(&[&*output.stdout, &*output.stderr].concat()).into_owned()
 }

@@ -6,13 +6,12 @@ use std::path::Path;
 use std::process::{Command, Stdio};
 use std::sync::{Arc, Mutex};
 
+use selvedge_e2e::{Deployment, binary, skip, text, tool, wait};
 use serde_json::{Value, json};
 
 use crate::shop::Shop;
 use crate::syslog::ids;
-use crate::tools::{skip, tool};
 use crate::web_server::{Request, WebServer};
-use crate::world::{World, text, wait};
 
 /// Splunk's HTTP Event Collector, as its documentation describes it.
 #[derive(Default)]
@@ -50,15 +49,15 @@ impl Splunk {
 
 #[test]
 fn splunk_gets_every_record_with_and_without_acknowledgements() {
-    let world = World::start(Path::new(env!("CARGO_BIN_EXE_selvedge")), 1);
+    let deployment = Deployment::start(binary(), 1);
     let servers = [(); 2].map(|()| {
         let splunk = Arc::<Mutex<Splunk>>::default();
         let answering = splunk.clone();
         (WebServer::start(move |request| answering.lock().expect("not poisoned").answer(request)), splunk)
     });
-    std::fs::write(world.path("token"), "5f0c\n").expect("a file");
+    std::fs::write(deployment.path("token"), "5f0c\n").expect("a file");
     let apply = |name: &str, address, acknowledge: bool, token: &str| {
-        world.apply(&format!(
+        deployment.apply(&format!(
             "kind: Receiver\nname: {name}\naddress: {address}\nprotocol: hec\nformat: json\n{token}hec:\n  \
              acknowledge: {acknowledge}\n  index: main\n  kinds: [{{kind: admin.*, index: admins}}]\n"
         ))
@@ -72,18 +71,18 @@ fn splunk_gets_every_record_with_and_without_acknowledgements() {
     let moved = apply("cloud", servers[1].0.address, false, "");
     let said = String::from_utf8_lossy(&moved.stderr).into_owned();
     assert!(said.contains("apply.yaml:1: receiver `cloud`: enter `token` again"), "{said}");
-    let shown = world.ok(&["get", "receiver", "cloud", "-o", "yaml"]);
+    let shown = deployment.ok(&["get", "receiver", "cloud", "-o", "yaml"]);
     assert!(shown.contains("token:\n  sealed: true") && !shown.contains("5f0c"), "{shown}");
 
-    let token = world.directory("people");
-    let users = |name: &str| (0..20).for_each(|n| drop(world.user(&token, &format!("{name}{n}@test.example"))));
+    let token = deployment.directory("people");
+    let users = |name: &str| (0..20).for_each(|n| drop(deployment.user(&token, &format!("{name}{n}@test.example"))));
     users("before");
     servers.iter().for_each(|(server, _)| server.stop());
     users("away");
-    wait("the errors", || world.ok(&["receiver", "list"]).matches("refused").count() == 2);
+    wait("the errors", || deployment.ok(&["receiver", "list"]).matches("refused").count() == 2);
     servers.iter().for_each(|(server, _)| server.resume());
     users("after");
-    let journal = ids(&world.ok(&["audit", "show", "--json"]));
+    let journal = ids(&deployment.ok(&["audit", "show", "--json"]));
     assert!(journal.len() > 60, "{}", journal.len());
     for (_, splunk) in &servers {
         let received = || -> BTreeSet<String> {
@@ -95,23 +94,23 @@ fn splunk_gets_every_record_with_and_without_acknowledgements() {
         let change = splunk.events.iter().find(|event| event["event"]["record"]["kind"] == "admin.change");
         assert_eq!(change.map(|event| &event["index"]), Some(&"admins".into()));
     }
-    tampering_is_found(&world, &servers[0].1);
+    tampering_is_found(&deployment, &servers[0].1);
     wait("both to be up to date", || {
-        let list = world.json(&["receiver", "list", "--json"]);
+        let list = deployment.json(&["receiver", "list", "--json"]);
         let rows = list["receivers"].as_array().expect("a list").clone();
         rows.iter().all(|row| row["waiting"] == 0 && row["error"].is_null())
     });
 }
 
 /// The records that Splunk stored verify with nothing but the pin, unless someone changed them.
-fn tampering_is_found(world: &World, splunk: &Mutex<Splunk>) {
+fn tampering_is_found(deployment: &Deployment, splunk: &Mutex<Splunk>) {
     let lines = || -> Vec<String> {
         let splunk = splunk.lock().expect("not poisoned");
         splunk.events.iter().map(|event| json!({ "_raw": event["event"].to_string() }).to_string()).collect()
     };
     let verify = |lines: &[String]| {
-        std::fs::write(world.path("export.json"), lines.join("\n")).expect("a file");
-        let output = world.run(&["audit", "verify", "--lines", text(&world.path("export.json")), "--json"]);
+        std::fs::write(deployment.path("export.json"), lines.join("\n")).expect("a file");
+        let output = deployment.run(&["audit", "verify", "--lines", text(&deployment.path("export.json")), "--json"]);
         let report: Value = serde_json::from_slice(&output.stdout).expect("JSON");
         (output.status.code(), report)
     };
@@ -139,7 +138,8 @@ fn tampering_is_found(world: &World, splunk: &Mutex<Splunk>) {
     assert_eq!(change(&|lines| drop(lines.remove(at))), (Some(1), "missing".to_owned(), None));
     assert_eq!(change(&|lines| lines.swap(at, at + 1)).1, "reordered");
     let other = "0".repeat(64);
-    let output = world.run(&["audit", "verify", "--lines", text(&world.path("export.json")), "--pin", &other]);
+    let output =
+        deployment.run(&["audit", "verify", "--lines", text(&deployment.path("export.json")), "--pin", &other]);
     let said = String::from_utf8_lossy(&output.stdout).into_owned();
     assert!(output.status.code() == Some(1) && said.contains("signed by another cluster"), "{said}");
     // An export of some hours starts anywhere.
@@ -159,23 +159,24 @@ fn records_in_ocsf_are_valid_and_rejected_ones_are_set_aside() {
         (204, String::new())
     });
     let shop = Shop::open(1);
-    let (ann, bob) = (shop.world.client("ann", "ann@test.example"), shop.world.client("bob", "bob@test.example"));
+    let (ann, bob) =
+        (shop.deployment.client("ann", "ann@test.example"), shop.deployment.client("bob", "bob@test.example"));
     let port = shop.app.port();
     wait("a session", || shop.nc(&ann, "shop.internal", port).0 == "HELLO\n");
     shop.nc(&bob, "shop.internal", port);
-    shop.world.user(&shop.token, "poison@test.example");
+    shop.deployment.user(&shop.token, "poison@test.example");
     let yaml = format!(
         "kind: Receiver\nname: lake\naddress: {}\nprotocol: https\npath: /in?x=1\nformat: ocsf\ndrop: [party.source]\n",
         server.address
     );
-    let output = shop.world.apply(&yaml);
+    let output = shop.deployment.apply(&yaml);
     assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
-    let tested = shop.world.ok(&["receivers", "test", "lake"]);
+    let tested = shop.deployment.ok(&["receivers", "test", "lake"]);
     assert!(tested.starts_with("b1: accepted session.open, session.traffic, "), "{tested}");
 
-    let file = shop.world.path("b1").join("audit-rejected/lake.jsonl");
+    let file = shop.deployment.path("b1").join("audit-rejected/lake.jsonl");
     wait("the rejected record", || std::fs::read_to_string(&file).is_ok_and(|kept| kept.contains("poison@")));
-    let health = shop.world.run(&["health"]);
+    let health = shop.deployment.run(&["health"]);
     let health = String::from_utf8_lossy(&health.stdout).into_owned();
     assert!(health.contains("log receiver `lake` rejected 1 records of broker `b1`"), "{health}");
 
@@ -193,7 +194,7 @@ fn records_in_ocsf_are_valid_and_rejected_ones_are_set_aside() {
     assert!(close["src_endpoint"]["ip"].is_null(), "{close}");
     assert!(events.iter().any(|event| of("session.denied")(&event)));
 
-    let query = |arguments: &[&str]| shop.world.ok(&[&["audit", "query"], arguments].concat());
+    let query = |arguments: &[&str]| shop.deployment.ok(&[&["audit", "query"], arguments].concat());
     let denied = query(&["--user", "bob@test.example", "--verdict", "denied"]);
     assert!(denied.contains("bob@test.example (bob) was denied shop.internal:"), "{denied}");
     assert_eq!(query(&["--user", "bob@test.example", "--verdict", "allowed"]), "no records found\n");

@@ -4,18 +4,19 @@ use std::io::Read as _;
 use std::net::{Ipv4Addr, SocketAddr, TcpListener};
 use std::sync::{Arc, Mutex};
 
+use selvedge_e2e::{wait, wait_for};
 use serde_json::Value;
 
 use crate::shop::Shop;
-use crate::world::wait;
 
 #[test]
 fn the_start_and_end_of_a_session_and_a_denial_are_recorded_and_delivered() {
     let siem = Siem::start();
     let shop = Shop::open(1);
     let receiver = format!("kind: Receiver\nname: siem\naddress: {}\n", siem.address);
-    assert!(shop.world.apply(&receiver).status.success());
-    let (ann, bob) = (shop.world.client("ann", "ann@test.example"), shop.world.client("bob", "bob@test.example"));
+    assert!(shop.deployment.apply(&receiver).status.success());
+    let (ann, bob) =
+        (shop.deployment.client("ann", "ann@test.example"), shop.deployment.client("bob", "bob@test.example"));
     let port = shop.app.port();
 
     wait("a session", || shop.nc(&ann, "shop.internal", port).0 == "HELLO\n");
@@ -66,12 +67,7 @@ impl Siem {
 
     /// Waits for a matching record of a kind, and returns it.
     fn first(&self, kind: &str, is: impl Fn(&Value) -> bool) -> Value {
-        let mut found = None;
-        wait(kind, || {
-            found = self.all(kind).into_iter().find(&is);
-            found.is_some()
-        });
-        found.expect("found while waiting")
+        wait_for(kind, || self.all(kind).into_iter().find(&is))
     }
 }
 

@@ -4,9 +4,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
+use selvedge_e2e::{binary, skip, tool, without_settings};
 use serde_yaml_ng::Value;
-
-use crate::tools::{skip, tool};
 
 /// Crates whose metrics a broker exports. Connectors and clients have no listener to export any.
 const EXPORTING: [&str; 3] = ["storage", "cluster", "broker"];
@@ -203,11 +202,8 @@ fn the_configuration_reference_has_every_field_with_its_variable_and_default() {
         .map(|line| line.split('|').map(str::trim).skip(1).collect())
         .collect();
     let file = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/golden/config-right.toml");
-    let mut command = Command::new(env!("CARGO_BIN_EXE_selvedge"));
-    let ours = std::env::vars_os().map(|(name, _)| name);
-    for name in ours.filter(|name| name.to_string_lossy().starts_with("SELVEDGE_")) {
-        command.env_remove(name);
-    }
+    let mut command = Command::new(binary());
+    without_settings(&mut command);
     let shown = command.args(["config", "show", "--json"]).arg(file).output().expect("the binary runs");
     let shown: serde_json::Value = serde_json::from_slice(&shown.stdout).expect("JSON");
     for value in shown["values"].as_array().expect("values") {

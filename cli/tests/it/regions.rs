@@ -3,15 +3,14 @@
 use std::collections::BTreeSet;
 use std::io::{BufRead as _, BufReader, ErrorKind, Read as _, Write as _};
 use std::net::{Ipv4Addr, Shutdown, SocketAddr, TcpListener, TcpStream};
-use std::path::Path;
 use std::process::Stdio;
 use std::sync::mpsc;
 use std::time::Duration;
 
+use selvedge_e2e::{DEADLINE, Deployment, Process, binary, text, wait};
 use serde_json::{Value, json};
 
 use crate::shop::{Shop, exchange, is_cut, session};
-use crate::world::{DEADLINE, World, text, wait};
 
 /// One-way delay of a link that is slow enough to be avoided.
 pub const FAR: Duration = Duration::from_millis(30);
@@ -21,22 +20,22 @@ const FOLLOWED_MAX: usize = 1_024;
 #[test]
 fn sessions_work_through_a_broker_without_connectors_and_avoid_a_dead_connector() {
     let mut shop = Shop::prepare(3);
-    let far = link(shop.world.brokers[0].edge, FAR);
+    let far = link(shop.deployment.brokers[0].edge, FAR);
     for name in ["one", "two"] {
-        shop.world.connector_via(name, &["shop.internal"], &[("b1", far)]);
+        shop.deployment.connector_via(name, &["shop.internal"], &[("b1", far)]);
     }
     let elsewhere = |name: &str| [(name.to_owned(), "b2".to_owned()), (name.to_owned(), "b3".to_owned())];
     let expected: BTreeSet<_> = elsewhere("one").into_iter().chain(elsewhere("two")).collect();
-    wait("both connectors to use only the near brokers", || attachments(&shop.world) == expected);
-    let ann = shop.world.client("ann", "ann@test.example");
+    wait("both connectors to use only the near brokers", || attachments(&shop.deployment) == expected);
+    let ann = shop.deployment.client("ann", "ann@test.example");
     // The client can reach only the broker without connectors, which has to forward the first dial.
     let address = shop.listener_via("listener", &ann, &only("b1"));
 
     let mut live = session(address);
-    let listed = sessions(&shop.world).into_iter().next().expect("the session is listed");
-    assert_eq!(stitched_by(&shop.world, &listed), "b1");
-    let name = connector_name(&shop.world, &listed);
-    let opened = records(&shop.world, 0)
+    let listed = sessions(&shop.deployment).into_iter().next().expect("the session is listed");
+    assert_eq!(stitched_by(&shop.deployment, &listed), "b1");
+    let name = connector_name(&shop.deployment, &listed);
+    let opened = records(&shop.deployment, 0)
         .into_iter()
         .find(|record| record["kind"] == "session.open" && record["session"] == listed["session"]);
     assert!(
@@ -44,38 +43,38 @@ fn sessions_work_through_a_broker_without_connectors_and_avoid_a_dead_connector(
         "the broker that carries the session has the record"
     );
 
-    shop.world.kill(&name);
+    shop.deployment.kill(&name);
     assert!(is_cut(&mut live), "the connector was killed");
     let _live = session(address);
     // The oldest comes first, and the one that broke off may still be listed.
-    let listed = sessions(&shop.world).into_iter().next_back().expect("the session is listed");
-    assert_ne!(connector_name(&shop.world, &listed), name, "the next session takes the other connector");
+    let listed = sessions(&shop.deployment).into_iter().next_back().expect("the session is listed");
+    assert_ne!(connector_name(&shop.deployment, &listed), name, "the next session takes the other connector");
 }
 
 #[test]
 fn access_removed_through_one_broker_is_enforced_by_all() {
     let mut shop = Shop::open(3);
-    let followers: Vec<usize> = (0..3).filter(|number| *number != shop.world.leader()).collect();
+    let followers: Vec<usize> = (0..3).filter(|number| *number != shop.deployment.leader()).collect();
     let mut addresses = Vec::new();
     for name in ["b1", "b2", "b3"] {
-        let state = shop.world.client(&format!("ann-{name}"), "ann@test.example");
+        let state = shop.deployment.client(&format!("ann-{name}"), "ann@test.example");
         addresses.push(shop.listener_via(&format!("listener-{name}"), &state, &only(name)));
     }
     let open = |shop: &Shop| {
         let live: Vec<TcpStream> = addresses.iter().map(|address| session(*address)).collect();
         let by: BTreeSet<String> =
-            sessions(&shop.world).iter().map(|session| stitched_by(&shop.world, session)).collect();
+            sessions(&shop.deployment).iter().map(|session| stitched_by(&shop.deployment, session)).collect();
         assert_eq!(by.len(), 3, "each broker carries one session: {by:?}");
         live
     };
 
     let live = open(&shop);
-    let path = shop.world.path("closed.yaml");
+    let path = shop.deployment.path("closed.yaml");
     let policy = "kind: Policy\nname: closed\ncedar: |\n  forbid(principal, action == Action::\"connect\", resource in Segment::\"shop\");\n";
     std::fs::write(&path, policy).expect("the file is written");
-    let endpoint = format!("https://{}", shop.world.brokers[followers[0]].web);
+    let endpoint = format!("https://{}", shop.deployment.brokers[followers[0]].web);
     let mut apply =
-        shop.world.command(&["apply", "-f", path.to_str().expect("valid UTF-8"), "--wait", "enforced", "--json"]);
+        shop.deployment.command(&["apply", "-f", path.to_str().expect("valid UTF-8"), "--wait", "enforced", "--json"]);
     let output = apply.env("SELVEDGE_ENDPOINT", endpoint).output().expect("the binary runs");
     assert_eq!(output.status.code(), Some(0), "{}", String::from_utf8_lossy(&output.stderr));
     let answer: Value = serde_json::from_slice(&output.stdout).expect("JSON");
@@ -89,13 +88,13 @@ fn access_removed_through_one_broker_is_enforced_by_all() {
     for mut stream in live {
         assert!(is_cut(&mut stream), "forbidden");
     }
-    assert!(sessions(&shop.world).is_empty(), "no sessions remain once the change is enforced");
+    assert!(sessions(&shop.deployment).is_empty(), "no sessions remain once the change is enforced");
     for address in &addresses {
         assert!(exchange(*address).is_err(), "forbidden");
     }
 
     std::fs::write(&path, policy.replace("forbid", "permit")).expect("the file is written");
-    shop.world.ok(&["apply", "-f", path.to_str().expect("valid UTF-8"), "--wait", "enforced"]);
+    shop.deployment.ok(&["apply", "-f", path.to_str().expect("valid UTF-8"), "--wait", "enforced"]);
     let live = open(&shop);
     shop.patch(
         followers[1],
@@ -109,14 +108,14 @@ fn access_removed_through_one_broker_is_enforced_by_all() {
 
 #[test]
 fn changes_made_through_one_broker_are_visible_through_every_other() {
-    let world = World::start(Path::new(env!("CARGO_BIN_EXE_selvedge")), 3);
+    let deployment = Deployment::start(binary(), 3);
     let at = |number: usize, args: &[&str]| {
-        let endpoint = format!("https://{}", world.brokers[number % 3].web);
-        let output = world.command(args).env("SELVEDGE_ENDPOINT", endpoint).output().expect("the binary runs");
+        let endpoint = format!("https://{}", deployment.brokers[number % 3].web);
+        let output = deployment.command(args).env("SELVEDGE_ENDPOINT", endpoint).output().expect("the binary runs");
         assert!(output.status.success(), "{args:?}: {}", String::from_utf8_lossy(&output.stderr));
         String::from_utf8(output.stdout).expect("valid UTF-8")
     };
-    let file = world.path("zone.yaml");
+    let file = deployment.path("zone.yaml");
     for round in 0..6 {
         let zone = format!("round{round}.internal");
         std::fs::write(&file, format!("kind: Zone\nname: {zone}\n")).expect("the file is written");
@@ -132,38 +131,46 @@ fn changes_made_through_one_broker_are_visible_through_every_other() {
 #[test]
 fn a_client_and_an_event_follower_continue_when_the_leader_is_killed() {
     let mut shop = Shop::open(3);
-    let leader = shop.world.leader();
-    let names: Vec<String> = shop.world.brokers.iter().map(|broker| broker.name.clone()).collect();
+    let leader = shop.deployment.leader();
+    let names: Vec<String> = shop.deployment.brokers.iter().map(|broker| broker.name.clone()).collect();
     let others: Vec<usize> = (0..3).filter(|number| *number != leader).collect();
-    let via: Vec<(&str, SocketAddr)> =
-        others.iter().map(|number| (names[*number].as_str(), link(shop.world.brokers[*number].edge, FAR))).collect();
-    let ann = shop.world.client("ann", "ann@test.example");
+    let via: Vec<(&str, SocketAddr)> = others
+        .iter()
+        .map(|number| (names[*number].as_str(), link(shop.deployment.brokers[*number].edge, FAR)))
+        .collect();
+    let ann = shop.deployment.client("ann", "ann@test.example");
     let address = shop.listener_via("listener", &ann, &via);
     // Keep this session: later ones may prefer another broker.
     let mut live = None;
     wait("a session at the nearest broker", || {
         live = exchange(address).ok();
-        live.is_some() && sessions(&shop.world).iter().any(|session| stitched_by(&shop.world, session) == names[leader])
+        live.is_some()
+            && sessions(&shop.deployment).iter().any(|session| stitched_by(&shop.deployment, session) == names[leader])
     });
     let mut live = live.expect("found while waiting");
 
-    let endpoints: Vec<String> =
-        [leader].iter().chain(&others).map(|number| format!("https://{}", shop.world.brokers[*number].web)).collect();
-    let mut follow = shop.world.command(&["events", "--follow", "--json"]);
-    let mut follow =
-        Ended(follow.env("SELVEDGE_ENDPOINT", endpoints.join(",")).stdout(Stdio::piped()).spawn().expect("a follower"));
+    let endpoints: Vec<String> = [leader]
+        .iter()
+        .chain(&others)
+        .map(|number| format!("https://{}", shop.deployment.brokers[*number].web))
+        .collect();
+    let mut follow = shop.deployment.command(&["events", "--follow", "--json"]);
+    let mut follow = Process::spawn(follow.env("SELVEDGE_ENDPOINT", endpoints.join(",")).stdout(Stdio::piped()));
     let followed = lines(&mut follow);
     let mut seen = Vec::new();
     let user = |shop: &Shop, number: usize, name: &str| {
         let body = json!({"schemas": ["urn:ietf:params:scim:schemas:core:2.0:User"], "userName": name});
         wait("a write", || {
-            matches!(shop.world.http(number, "POST", "/scim/v2/Users", &shop.token, Some(body.clone())).0, 201 | 409)
+            matches!(
+                shop.deployment.http(number, "POST", "/scim/v2/Users", &shop.token, Some(body.clone())).0,
+                201 | 409
+            )
         });
     };
     user(&shop, leader, "before@test.example");
     until_user(&followed, &mut seen, "before@test.example");
 
-    shop.world.kill_broker(leader);
+    shop.deployment.kill_broker(leader);
     for number in &others {
         user(&shop, *number, &format!("after-{number}@test.example"));
     }
@@ -173,7 +180,7 @@ fn a_client_and_an_event_follower_continue_when_the_leader_is_killed() {
     until_user(&followed, &mut seen, "last@test.example");
 
     let whole: Vec<String> = shop
-        .world
+        .deployment
         .command(&["events", "--json", "--read", "linearizable"])
         .env("SELVEDGE_ENDPOINT", &endpoints[2])
         .output()
@@ -188,19 +195,9 @@ fn a_client_and_an_event_follower_continue_when_the_leader_is_killed() {
     assert!(sequence.windows(2).all(|pair| pair[1] == pair[0] + 1), "{sequence:?}");
 }
 
-/// A child process that is killed when the test ends.
-struct Ended(std::process::Child);
-
-impl Drop for Ended {
-    fn drop(&mut self) {
-        let _ = self.0.kill();
-        let _ = self.0.wait();
-    }
-}
-
-fn lines(child: &mut Ended) -> mpsc::Receiver<String> {
+fn lines(child: &mut Process) -> mpsc::Receiver<String> {
     let (sender, receiver) = mpsc::sync_channel(FOLLOWED_MAX);
-    let stdout = child.0.stdout.take().expect("piped");
+    let stdout = child.stdout.take().expect("piped");
     std::thread::spawn(move || {
         BufReader::new(stdout).lines().map_while(Result::ok).try_for_each(|line| sender.send(line))
     });
@@ -230,20 +227,20 @@ pub fn only(name: &str) -> Vec<(&str, SocketAddr)> {
     ["b1", "b2", "b3"].into_iter().filter(|other| *other != name).map(|other| (other, nowhere)).collect()
 }
 
-pub fn sessions(world: &World) -> Vec<Value> {
-    world.json(&["session", "list", "--json"])["sessions"].as_array().cloned().unwrap_or_default()
+pub fn sessions(deployment: &Deployment) -> Vec<Value> {
+    deployment.json(&["session", "list", "--json"])["sessions"].as_array().cloned().unwrap_or_default()
 }
 
 /// Returns the name of the broker that carries a session.
-pub fn stitched_by(world: &World, session: &Value) -> String {
+pub fn stitched_by(deployment: &Deployment, session: &Value) -> String {
     let at = session["endpoint"].as_str().expect("an endpoint");
-    let broker = world.brokers.iter().find(|broker| at.ends_with(&broker.web.to_string()));
+    let broker = deployment.brokers.iter().find(|broker| at.ends_with(&broker.web.to_string()));
     broker.expect("the endpoint is a broker's").name.clone()
 }
 
 /// Returns each pair of a connector and a broker that it is connected to.
-pub fn attachments(world: &World) -> BTreeSet<(String, String)> {
-    let connectors = connectors(world);
+pub fn attachments(deployment: &Deployment) -> BTreeSet<(String, String)> {
+    let connectors = connectors(deployment);
     let pairs = connectors.iter().flat_map(|connector| {
         let seen = connector["seen"].as_array().into_iter().flatten().filter(|seen| seen["up"] == true);
         seen.map(|seen| (name(&connector["name"]), name(&seen["broker_name"])))
@@ -251,12 +248,12 @@ pub fn attachments(world: &World) -> BTreeSet<(String, String)> {
     pairs.collect()
 }
 
-fn connectors(world: &World) -> Vec<Value> {
-    world.json(&["connector", "list", "--json"])["connectors"].as_array().cloned().unwrap_or_default()
+fn connectors(deployment: &Deployment) -> Vec<Value> {
+    deployment.json(&["connector", "list", "--json"])["connectors"].as_array().cloned().unwrap_or_default()
 }
 
-fn connector_name(world: &World, session: &Value) -> String {
-    let connectors = connectors(world);
+fn connector_name(deployment: &Deployment, session: &Value) -> String {
+    let connectors = connectors(deployment);
     let connector = connectors
         .iter()
         .find(|connector| connector["id"] == session["connector"] || connector["name"] == session["connector"]);
@@ -268,10 +265,10 @@ fn name(value: &Value) -> String {
 }
 
 /// Returns the audit records of one broker since it started.
-pub fn records(world: &World, number: usize) -> Vec<Value> {
-    let token = world.json(&["token", "create", &format!("reader-{number}"), "--role", "auditor", "--json"]);
+pub fn records(deployment: &Deployment, number: usize) -> Vec<Value> {
+    let token = deployment.json(&["token", "create", &format!("reader-{number}"), "--role", "auditor", "--json"]);
     let token = token["token"].as_str().expect("a token").to_owned();
-    let (status, text) = world.http(number, "GET", "/api/v1/audit?from=1", &token, None);
+    let (status, text) = deployment.http(number, "GET", "/api/v1/audit?from=1", &token, None);
     assert_eq!(status, 200, "{text}");
     let lines = text.as_str().map(str::to_owned).unwrap_or_else(|| text.to_string());
     lines.lines().filter_map(|line| Some(serde_json::from_str::<Value>(line).ok()?["record"].clone())).collect()

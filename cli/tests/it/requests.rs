@@ -2,11 +2,11 @@
 
 use std::sync::{Arc, Mutex};
 
+use selvedge_e2e::{text, wait};
 use serde_json::Value;
 
 use crate::shop::Shop;
 use crate::web_server::WebServer;
-use crate::world::{text, wait};
 
 #[test]
 fn a_request_for_access_reaches_its_owners_and_is_answered_for_a_while() {
@@ -25,8 +25,8 @@ fn a_request_for_access_reaches_its_owners_and_is_answered_for_a_while() {
         kept.lock().expect("not poisoned").push((request.path.clone(), credentials, body));
         (200, "ok".to_owned())
     });
-    std::fs::write(shop.world.path("secret"), "T0/B0/x7\n").expect("a file");
-    let output = shop.world.apply(&format!(
+    std::fs::write(shop.deployment.path("secret"), "T0/B0/x7\n").expect("a file");
+    let output = shop.deployment.apply(&format!(
         "kind: Policy\nname: sales-shop\nallow:\n  groups: [sales]\n  users: [bob@test.example]\n  segments: [shop]\n  when: {{approved_within: 8h}}\n---\n\
          kind: Receiver\nname: channel\naddress: {0}\nprotocol: https\nformat: slack\npath: /services/{{token}}\ntoken: {{file: secret}}\n---\n\
          kind: Receiver\nname: tickets\naddress: {0}\nprotocol: https\nformat: servicenow\npath: /api/now/table/incident\n\
@@ -35,14 +35,14 @@ fn a_request_for_access_reaches_its_owners_and_is_answered_for_a_while() {
     ));
     assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
 
-    let client = shop.world.client("ann", "ann@test.example");
+    let client = shop.deployment.client("ann", "ann@test.example");
     let mut said = String::new();
     wait("the refusal to say what to do", || {
         said = shop.nc(&client, "shop.internal", port).1;
         said.contains("--request")
     });
     let ask = ["client", "why", &target, "--state", text(&client), "--request", "stock-taking", "--for", "2h"];
-    let told = shop.world.ok(&ask);
+    let told = shop.deployment.ok(&ask);
     assert!(told.contains("as soon as an owner of `shop` has approved it"), "{told}");
     let find = |path: &str| {
         let heard = heard.lock().expect("not poisoned");
@@ -58,27 +58,27 @@ fn a_request_for_access_reaches_its_owners_and_is_answered_for_a_while() {
     assert_eq!((&record["short_description"], credentials.is_some()), (&title.into(), true));
     assert_eq!(heard.lock().expect("not poisoned").len(), 2, "nothing else is a message for people");
 
-    let open = shop.world.json(&["request", "list", "--open", "--json"]);
+    let open = shop.deployment.json(&["request", "list", "--open", "--json"]);
     let id = open["requests"][0]["id"].as_str().expect("a request").to_owned();
-    shop.world.ok(&["request", "approve", &id, "--wait", "enforced"]);
+    shop.deployment.ok(&["request", "approve", &id, "--wait", "enforced"]);
     let listener = shop.listener(&client);
     let mut session = crate::shop::session(listener);
-    shop.world.ok(&["request", "refuse", &id, "--comment", "closed", "--wait", "enforced"]);
+    shop.deployment.ok(&["request", "refuse", &id, "--comment", "closed", "--wait", "enforced"]);
     assert!(crate::shop::is_cut(&mut session), "the session goes on");
     let refused = shop.nc(&client, "shop.internal", port).1;
     assert!(refused.contains("ended your access (closed)"), "{refused}");
-    let found = shop.world.ok(&["audit", "query", "--user", "ann@test.example"]);
+    let found = shop.deployment.ok(&["audit", "query", "--user", "ann@test.example"]);
     assert!(found.contains("stock-taking"), "{found}");
 
     // Both wait for the channel, which then rejects one of them.
     server.stop();
-    let other = shop.world.client("bob", "bob@test.example");
+    let other = shop.deployment.client("bob", "bob@test.example");
     for (state, reason) in [(&client, "once more"), (&other, "poison")] {
         let ask = ["client", "why", &target, "--state", text(state), "--request", reason];
-        wait("the request", || shop.world.ok(&ask).starts_with("requested"));
+        wait("the request", || shop.deployment.ok(&ask).starts_with("requested"));
     }
     server.resume();
-    let rejected = shop.world.path("b1").join("audit-rejected/channel.jsonl");
+    let rejected = shop.deployment.path("b1").join("audit-rejected/channel.jsonl");
     wait("the rejected message", || std::fs::read_to_string(&rejected).is_ok_and(|kept| kept.contains("poison")));
     let heard = heard.lock().expect("not poisoned");
     let again =

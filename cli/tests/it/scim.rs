@@ -1,16 +1,13 @@
 //! SCIM conformance, tested with a third-party client.
 
-use std::path::Path;
-
-use crate::tools::{skip, tool};
-use crate::world::World;
+use selvedge_e2e::{Deployment, binary, skip, tool};
 
 #[test]
 fn scim2_tester_finds_nothing_wrong() {
     let Some(scim2) = tool("scim2-cli") else { return skip("scim2_tester_finds_nothing_wrong", "scim2-cli") };
-    let world = World::start(Path::new(env!("CARGO_BIN_EXE_selvedge")), 1);
-    let token = world.directory("people");
-    let url = format!("https://{}/scim/v2", world.brokers[0].web);
+    let deployment = Deployment::start(binary(), 1);
+    let token = deployment.directory("people");
+    let url = format!("https://{}/scim/v2", deployment.brokers[0].web);
     let mut command = std::process::Command::new(scim2);
     let output = command
         .args(["--url", &url, "--no-verify", "test", "--verbose"])

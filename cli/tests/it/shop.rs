@@ -1,4 +1,4 @@
-//! A world with one application that responds in upper case, and users with and without access to it.
+//! A deployment with one application that responds in upper case, and users with and without access to it.
 
 use std::io::{BufRead as _, BufReader, Read as _, Write as _};
 use std::net::{Ipv4Addr, SocketAddr, TcpListener, TcpStream};
@@ -8,13 +8,12 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
+use selvedge_e2e::{Deployment, binary, free_ports, text, wait_for};
 use serde_json::json;
 
-use crate::world::{World, free_ports, text, wait};
-
-/// A world with one application that the group `sales` may use, and the directory's token.
+/// A deployment with one application that the group `sales` may use, and the directory's token.
 pub struct Shop {
-    pub world: World,
+    pub deployment: Deployment,
     pub token: String,
     pub app: SocketAddr,
     pub ann: String,
@@ -25,7 +24,7 @@ impl Shop {
     /// Starts a shop with one connector.
     pub fn open(brokers: usize) -> Self {
         let mut shop = Self::prepare(brokers);
-        shop.world.connector("connector", &["shop.internal"]);
+        shop.deployment.connector("connector", &["shop.internal"]);
         shop
     }
 
@@ -37,16 +36,16 @@ impl Shop {
     /// The same, with additional environment variables for every command.
     pub fn prepare_with(brokers: usize, env: Vec<(String, String)>) -> Self {
         let app = upper_case_server();
-        let world = World::start_with(Path::new(env!("CARGO_BIN_EXE_selvedge")), brokers, env);
-        let token = world.directory("people");
-        let ann = world.user(&token, "ann@test.example");
-        world.user(&token, "bob@test.example");
-        let group = world.group(&token, "sales", &[&ann]);
-        world.apply_segments(&[("shop", "shop.internal", app.port())]);
+        let deployment = Deployment::start_with(binary(), brokers, env);
+        let token = deployment.directory("people");
+        let ann = deployment.user(&token, "ann@test.example");
+        deployment.user(&token, "bob@test.example");
+        let group = deployment.group(&token, "sales", &[&ann]);
+        deployment.apply_segments(&[("shop", "shop.internal", app.port())]);
         let policy = "kind: Policy\nname: sales-shop\ncedar: |\n  permit(principal in Group::\"sales\", action == Action::\"connect\", resource in Segment::\"shop\");\n";
-        let output = world.apply(policy);
+        let output = deployment.apply(policy);
         assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
-        Self { world, token, app, ann, group }
+        Self { deployment, token, app, ann, group }
     }
 
     pub fn target(&self) -> String {
@@ -56,7 +55,7 @@ impl Shop {
     /// Sends one line with `client nc`, and returns its output, its errors and its exit code.
     pub fn nc(&self, state: &Path, host: &str, port: u16) -> (String, String, Option<i32>) {
         let mut child = self
-            .world
+            .deployment
             .command(&["client", "nc", host, &port.to_string(), "--state", text(state)])
             .stdin(Stdio::piped())
             .stdout(Stdio::piped())
@@ -81,7 +80,7 @@ impl Shop {
         let via: Vec<String> = via.iter().map(|(broker, address)| format!("{broker}={address}")).collect();
         let mut args = vec!["client", "connect", &target, "--listen", &listen, "--state", text(state)];
         via.iter().for_each(|via| args.extend(["--via", via]));
-        self.world.spawn(name, &args);
+        self.deployment.spawn(name, &args);
         drop(session(address));
         address
     }
@@ -89,7 +88,7 @@ impl Shop {
     /// Changes a SCIM resource through broker `number`.
     pub fn patch(&self, number: usize, path: &str, operations: serde_json::Value) {
         let body = json!({"schemas": ["urn:ietf:params:scim:api:messages:2.0:PatchOp"], "Operations": operations});
-        let (status, answer) = self.world.http(number, "PATCH", path, &self.token, Some(body));
+        let (status, answer) = self.deployment.http(number, "PATCH", path, &self.token, Some(body));
         assert!(status == 200 || status == 204, "{status} {answer}");
     }
 }
@@ -107,12 +106,7 @@ pub fn exchange(address: SocketAddr) -> std::io::Result<TcpStream> {
 
 /// The same, with retries as users would do.
 pub fn session(address: SocketAddr) -> TcpStream {
-    let mut opened = None;
-    wait("a session", || {
-        opened = exchange(address).ok();
-        opened.is_some()
-    });
-    opened.expect("found while waiting")
+    wait_for("a session", || exchange(address).ok())
 }
 
 /// Returns true if the stream ends or is reset without another byte.

@@ -4,12 +4,11 @@ use std::collections::BTreeSet;
 use std::io::Read as _;
 use std::net::{Ipv4Addr, SocketAddr, TcpListener};
 use std::path::Path;
-use std::process::{Child, Command, Stdio};
+use std::process::Command;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex};
 
-use crate::tools::{skip, tool};
-use crate::world::{World, free_ports, text, wait};
+use selvedge_e2e::{Deployment, Process, binary, free_ports, skip, text, tool, wait};
 
 #[test]
 fn rsyslog_with_default_settings_gets_every_record_intact() {
@@ -52,35 +51,31 @@ fn gets_every_record<const N: usize>(
     config: impl Fn(&str, u16, &str) -> String,
     arguments: impl Fn(&str) -> [String; N],
 ) {
-    let world = World::start(Path::new(env!("CARGO_BIN_EXE_selvedge")), 1);
-    let ([address], dir, file) = (free_ports(), world.path("syslog"), world.path("received.log"));
+    let deployment = Deployment::start(binary(), 1);
+    let ([address], dir, file) = (free_ports(), deployment.path("syslog"), deployment.path("received.log"));
     std::fs::create_dir(&dir).expect("a directory");
     std::fs::write(dir.join("conf"), config(text(&dir), address.port(), text(&file))).expect("a configuration");
-    let start = || {
-        let mut command = Command::new(program);
-        command.args(arguments(text(&dir))).stdout(Stdio::null()).stderr(Stdio::null());
-        Receiver(command.spawn().expect("the server"))
-    };
-    let mut receiver = start();
-    let output = world.apply(&format!("kind: Receiver\nname: siem\naddress: {address}\nformat: json\n"));
+    let start = || Process::spawn_quiet(Command::new(program).args(arguments(text(&dir))));
+    let receiver = start();
+    let output = deployment.apply(&format!("kind: Receiver\nname: siem\naddress: {address}\nformat: json\n"));
     assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
-    let token = world.directory("people");
-    world.user(&token, "before@test.example");
+    let token = deployment.directory("people");
+    deployment.user(&token, "before@test.example");
     wait("the first records", || received(&file).len() >= 3);
-    receiver.stop();
+    drop(receiver);
     for number in 0..20 {
-        world.user(&token, &format!("away{number}@test.example"));
+        deployment.user(&token, &format!("away{number}@test.example"));
     }
     let _receiver = start();
-    world.user(&token, "after@test.example");
-    let journal = ids(&world.ok(&["audit", "show", "--json"]));
+    deployment.user(&token, "after@test.example");
+    let journal = ids(&deployment.ok(&["audit", "show", "--json"]));
     assert!(journal.len() >= 24, "{}", journal.len());
     wait("all records", || journal.is_subset(&received(&file)));
-    let verified = world.run(&["audit", "verify", text(&world.path("b1").join("audit"))]);
+    let verified = deployment.run(&["audit", "verify", text(&deployment.path("b1").join("audit"))]);
     assert!(verified.status.success(), "{}", String::from_utf8_lossy(&verified.stderr));
     let mut said = String::new();
     wait("the seals", || {
-        let verified = world.run(&["audit", "verify", "--lines", text(&file)]);
+        let verified = deployment.run(&["audit", "verify", "--lines", text(&file)]);
         said = String::from_utf8_lossy(&verified.stdout).into_owned();
         let sealed = said.split(' ').next().and_then(|count| count.parse::<usize>().ok());
         verified.status.success() && sealed.is_some_and(|sealed| sealed >= journal.len())
@@ -93,16 +88,16 @@ fn a_tls_receiver_gets_records_only_if_both_sides_prove_who_they_are() {
     let (server, client) = (certify("siem.test"), certify("broker.test"));
     let [siem, misnamed, strict] =
         [Some(&client), None, Some(&client)].map(|wanted| TlsReceiver::start(&server, wanted));
-    let world = World::start(Path::new(env!("CARGO_BIN_EXE_selvedge")), 1);
+    let deployment = Deployment::start(binary(), 1);
     let block = |pem: &str| pem.lines().map(|line| format!("  {line}\n")).collect::<String>();
     let ca = block(&server.cert.pem());
     let receiver = |name: &str, address, tls_name: &str, more: &str| {
         let yaml =
             format!("kind: Receiver\nname: {name}\naddress: {address}\ntls_name: {tls_name}\ntls_ca: |\n{ca}{more}");
-        let output = world.apply(&yaml);
+        let output = deployment.apply(&yaml);
         assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
     };
-    std::fs::write(world.path("key.pem"), client.signing_key.serialize_pem()).expect("a file");
+    std::fs::write(deployment.path("key.pem"), client.signing_key.serialize_pem()).expect("a file");
     let certificate = block(&client.cert.pem());
     receiver("misnamed", misnamed.address, "other.test", "");
     receiver("strict", strict.address, "siem.test", "");
@@ -112,8 +107,8 @@ fn a_tls_receiver_gets_records_only_if_both_sides_prove_who_they_are() {
         "siem.test",
         &format!("tls_certificate: |\n{certificate}tls_key: {{file: key.pem}}\n"),
     );
-    world.directory("people");
-    let journal = ids(&world.ok(&["audit", "show", "--json"]));
+    deployment.directory("people");
+    let journal = ids(&deployment.ok(&["audit", "show", "--json"]));
     assert!(journal.len() >= 3, "{}", journal.len());
     wait("all records", || journal.is_subset(&siem.ids()));
     for (other, why) in [(misnamed, "its certificate has another name"), (strict, "it wants a client certificate")] {
@@ -169,21 +164,6 @@ impl TlsReceiver {
 
     fn ids(&self) -> BTreeSet<String> {
         ids(&String::from_utf8_lossy(&self.received.lock().expect("not poisoned")))
-    }
-}
-
-struct Receiver(Child);
-
-impl Receiver {
-    fn stop(&mut self) {
-        let _ = self.0.kill();
-        let _ = self.0.wait();
-    }
-}
-
-impl Drop for Receiver {
-    fn drop(&mut self) {
-        self.stop();
     }
 }
 

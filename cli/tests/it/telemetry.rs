@@ -3,16 +3,15 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::io::{Read as _, Write as _};
 use std::net::{Ipv4Addr, SocketAddr, TcpListener};
-use std::path::Path;
 use std::process::Stdio;
 use std::sync::{Arc, Mutex};
 
 use opentelemetry_proto::tonic::collector::trace::v1::trace_service_server::{TraceService, TraceServiceServer};
 use opentelemetry_proto::tonic::collector::trace::v1::{ExportTraceServiceRequest, ExportTraceServiceResponse};
 use opentelemetry_proto::tonic::common::v1::any_value::Value;
+use selvedge_e2e::{Deployment, binary, free_ports, http_get, text, wait, wait_for};
 
 use crate::regions::{FAR, attachments, link};
-use crate::world::{World, free_ports, http_get, text, wait};
 
 const METRICS_PAGE: &str = include_str!("../../../docs/reference/metrics.md");
 /// Metrics that a scrape after one session must include.
@@ -115,7 +114,7 @@ fn a_dial_forwarded_by_another_broker_is_a_span_of_the_same_trace() {
 fn a_broker_with_an_otlp_endpoint_traces_clients_that_have_none() {
     let collector = Collector::start();
     let mut shop = Shop::open(vec![("SELVEDGE_OTLP_ENDPOINT".into(), collector.endpoint.clone())]);
-    shop.world.env.clear();
+    shop.deployment.env.clear();
     shop.visit("ann");
     let trace = shop.record("session.open")["trace"].as_str().expect("a trace id").to_owned();
     wait("spans of broker and connector", || {
@@ -130,7 +129,7 @@ fn exported_metrics_and_labels_match_the_reference() {
     shop.visit("ann");
     assert_eq!(shop.nc("bob", "hello\n").0, "");
     shop.record("session.close");
-    let answer = http_get(shop.world.brokers[0].ops, "/metrics").expect("the ops listener answers");
+    let answer = http_get(shop.deployment.brokers[0].ops, "/metrics").expect("the ops listener answers");
     let (head, body) = answer.split_once("\r\n\r\n").expect("a head and a body");
     assert!(head.to_lowercase().contains("content-type: text/plain; version=0.0.4"), "{head}");
     let scrape = Scrape::parse(body);
@@ -169,8 +168,8 @@ fn json_logs_are_sparse_and_name_neither_users_nor_destinations() {
         shop.visit("ann");
     }
     assert_eq!(shop.nc("bob", "hello\n").0, "");
-    let logs =
-        ["b1.log", "connector.log"].map(|log| std::fs::read_to_string(shop.world.path(log)).expect("the log file"));
+    let logs = ["b1.log", "connector.log"]
+        .map(|log| std::fs::read_to_string(shop.deployment.path(log)).expect("the log file"));
     let before: usize = logs.iter().map(|log| log.lines().count()).sum();
     for line in logs.iter().flat_map(|log| log.lines()) {
         let line: serde_json::Value = serde_json::from_str(line).unwrap_or_else(|error| panic!("{error}: {line}"));
@@ -185,15 +184,15 @@ fn json_logs_are_sparse_and_name_neither_users_nor_destinations() {
     for _ in 0..5 {
         shop.visit("ann");
     }
-    let logs =
-        ["b1.log", "connector.log"].map(|log| std::fs::read_to_string(shop.world.path(log)).expect("the log file"));
+    let logs = ["b1.log", "connector.log"]
+        .map(|log| std::fs::read_to_string(shop.deployment.path(log)).expect("the log file"));
     let after: usize = logs.iter().map(|log| log.lines().count()).sum();
     assert!(after - before <= 2, "successful sessions must not be logged at INFO: {}", logs.concat());
 }
 
 /// One or three brokers, a connector and an application that `ann` may use and `bob` may not.
 struct Shop {
-    world: World,
+    deployment: Deployment,
     port: u16,
     code: String,
     /// `--via` arguments that make distant brokers unreachable for clients.
@@ -208,26 +207,26 @@ impl Shop {
     /// With three brokers, clients connect only to the first one and the connector to the others.
     fn open_at(brokers: usize, env: Vec<(String, String)>) -> Self {
         let port = echo_server().port();
-        let mut world = World::start_with(Path::new(env!("CARGO_BIN_EXE_selvedge")), brokers, env);
+        let mut deployment = Deployment::start_with(binary(), brokers, env);
         let apart = brokers > 1;
-        let near: Vec<_> = apart.then(|| ("b1", link(world.brokers[0].edge, FAR))).into_iter().collect();
+        let near: Vec<_> = apart.then(|| ("b1", link(deployment.brokers[0].edge, FAR))).into_iter().collect();
         let far = if apart { vec!["b2=127.0.0.1:1", "b3=127.0.0.1:1"] } else { vec![] };
-        let token = world.directory("people");
-        let ann = world.user(&token, "ann@test.example");
-        world.user(&token, "bob@test.example");
-        world.group(&token, "sales", &[&ann]);
-        world.apply_segments(&[("shop", "shop.internal", port)]);
+        let token = deployment.directory("people");
+        let ann = deployment.user(&token, "ann@test.example");
+        deployment.user(&token, "bob@test.example");
+        deployment.group(&token, "sales", &[&ann]);
+        deployment.apply_segments(&[("shop", "shop.internal", port)]);
         let policy = "kind: Policy\nname: sales-shop\ncedar: |\n  permit(principal in Group::\"sales\", action == Action::\"connect\", resource in Segment::\"shop\");\n";
-        assert!(world.apply(policy).status.success());
-        world.connector_via("connector", &["shop.internal"], &near);
+        assert!(deployment.apply(policy).status.success());
+        deployment.connector_via("connector", &["shop.internal"], &near);
         if apart {
-            wait("the connector to use the other brokers", || attachments(&world).len() == 2);
+            wait("the connector to use the other brokers", || attachments(&deployment).len() == 2);
         }
         for name in ["ann", "bob"] {
-            world.client(name, &format!("{name}@test.example"));
+            deployment.client(name, &format!("{name}@test.example"));
         }
-        let code = world.secret("device", "ann@test.example");
-        let shop = Self { world, port, code, far };
+        let code = deployment.secret("device", "ann@test.example");
+        let shop = Self { deployment, port, code, far };
         wait("the connector", || shop.nc("ann", "hello\n").0 == "hello\n");
         shop
     }
@@ -239,9 +238,9 @@ impl Shop {
     }
 
     fn nc(&self, who: &str, line: &str) -> (String, String) {
-        let (port, state) = (self.port.to_string(), self.world.path(who));
+        let (port, state) = (self.port.to_string(), self.deployment.path(who));
         let mut child = self
-            .world
+            .deployment
             .command(&["client", "nc", "shop.internal", &port, "--state", text(&state)])
             .args(self.far.iter().flat_map(|far| ["--via", far]))
             .stdin(Stdio::piped())
@@ -258,15 +257,12 @@ impl Shop {
 
     /// Waits for a record of a kind, and returns the latest one.
     fn record(&self, kind: &str) -> serde_json::Value {
-        let mut found = None;
-        wait(kind, || {
-            let lines = self.world.ok(&["audit", "show", "--json"]);
+        let found = wait_for(kind, || {
+            let lines = self.deployment.ok(&["audit", "show", "--json"]);
             let mut records =
                 lines.lines().rev().map(|line| serde_json::from_str::<serde_json::Value>(line).expect("JSON"));
-            found = records.find(|record| kind_of(record) == kind);
-            found.is_some()
+            records.find(|record| kind_of(record) == kind)
         });
-        let found = found.expect("found while waiting");
         if found["record"].is_object() { found["record"].clone() } else { found }
     }
 }

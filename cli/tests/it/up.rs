@@ -4,29 +4,15 @@ use std::io::{Read as _, Write as _};
 use std::net::{IpAddr, TcpStream, UdpSocket};
 use std::process::{Command, Stdio};
 
-use crate::network::{self, RESOLV_CONF, addresses, internet, kill_repeatedly, resolv_conf};
-use crate::programs::{Database, SSH_SERVER, said, server, site};
-use crate::shop::Shop;
-use crate::tools::{skip, tool};
-use crate::world::{free_ports, text, wait};
+use selvedge_e2e::network::{RESOLV_CONF, addresses, internet, is_inside, kill_repeatedly, resolv_conf};
+use selvedge_e2e::{Process, free_ports, is_long, said, skip, text, tool, wait};
 
-/// Runs a test again in a new network, with a copy of `/etc`. Returns true in there.
-pub fn is_inside(test: &str) -> bool {
-    if network::enter() {
-        return true;
-    }
-    if !network::is_permitted() {
-        skip(test, "root and /dev/net/tun");
-        return false;
-    }
-    let ran = network::again(&["--exact", test, "--nocapture"]).output().expect("unshare");
-    assert!(ran.status.success() && said(&ran).contains("1 passed"), "{}", said(&ran));
-    false
-}
+use crate::programs::{Database, SSH_SERVER, site};
+use crate::shop::Shop;
 
 /// How often a test kills the client.
 pub fn kills() -> usize {
-    if std::env::var_os("SELVEDGE_LONG").is_some() { 100 } else { 8 }
+    if is_long() { 100 } else { 8 }
 }
 
 #[test]
@@ -36,11 +22,11 @@ fn programs_reach_private_names_and_everything_else_stays_as_it_was() {
     }
     internet();
     let mut shop = Shop::open(1);
-    let (client, port) = (shop.world.client("ann", "ann@test.example"), shop.app.port());
+    let (client, port) = (shop.deployment.client("ann", "ann@test.example"), shop.app.port());
     wait("a session", || shop.nc(&client, "shop.internal", port).0 == "HELLO\n");
     let up = ["client", "up", "--state", text(&client)];
     for round in 0..3 {
-        shop.world.spawn("up", &up);
+        shop.deployment.spawn("up", &up);
         wait("the name", || addresses("shop.internal").iter().any(IpAddr::is_ipv6));
         let found = addresses("shop.internal");
         assert!(found.iter().any(IpAddr::is_ipv4), "{found:?}");
@@ -64,13 +50,13 @@ fn programs_reach_private_names_and_everything_else_stays_as_it_was() {
         assert_eq!(addresses("hr.internal."), [] as [IpAddr; 0]);
         assert_eq!(addresses("www.example"), [IpAddr::from([127, 0, 0, 9])]);
         assert_ne!(resolv_conf(), RESOLV_CONF);
-        let second = shop.world.run(&up);
+        let second = shop.deployment.run(&up);
         assert!(second.status.code() == Some(2) && said(&second).contains("already runs"), "{}", said(&second));
         if round < 2 {
-            shop.world.kill("up");
+            shop.deployment.kill("up");
         }
     }
-    shop.world.stop("up");
+    shop.deployment.stop("up");
     assert_eq!(resolv_conf(), RESOLV_CONF);
     assert_eq!(addresses("shop.internal"), [IpAddr::from([127, 0, 0, 9])]);
 }
@@ -102,12 +88,12 @@ fn every_kind_of_program_works_without_configuration() {
     internet();
     let mut shop = Shop::prepare(1);
     let [ssh, web, db, time] = free_ports();
-    let files = shop.world.path("files");
+    let files = shop.deployment.path("files");
     site(&files);
     let web_server = ["-m", "http.server", "--bind", "127.0.0.1", "--directory", text(&files), &web.port().to_string()];
     let _servers = [
-        server(Command::new(asyncssh).args(["-c", SSH_SERVER, &ssh.port().to_string(), text(&files)])),
-        server(Command::new("python3").args(web_server)),
+        Process::spawn_quiet(Command::new(asyncssh).args(["-c", SSH_SERVER, &ssh.port().to_string(), text(&files)])),
+        Process::spawn_quiet(Command::new("python3").args(web_server)),
     ];
     let database = Database::start(db);
     let clock = UdpSocket::bind(time).expect("a free port");
@@ -129,25 +115,25 @@ fn every_kind_of_program_works_without_configuration() {
         ("time", "udp", time.port()),
     ];
     let policy = "kind: Policy\nname: all\nallow: {groups: [sales], segments: [build, crm, db, time]}\n";
-    let output = shop.world.apply(&(segments.map(segment).concat() + policy));
+    let output = shop.deployment.apply(&(segments.map(segment).concat() + policy));
     assert!(output.status.success(), "{}", said(&output));
-    shop.world.connector("connector", &["build.internal", "crm.internal", "db.internal", "time.internal"]);
-    let client = shop.world.client("ann", "ann@test.example");
+    shop.deployment.connector("connector", &["build.internal", "crm.internal", "db.internal", "time.internal"]);
+    let client = shop.deployment.client("ann", "ann@test.example");
     // With no more rights than the service has.
     let rights = UNIT.lines().find_map(|line| line.strip_prefix("CapabilityBoundingSet=")).expect("a unit");
     let rights = rights.to_lowercase().replace("cap_", "+").replace(' ', ",");
-    let mut up = shop.world.command(&["client", "up", "--state", text(&client)]);
+    let mut up = shop.deployment.command(&["client", "up", "--state", text(&client)]);
     let (program, arguments) =
         (up.get_program().to_owned(), up.get_args().map(Into::into).collect::<Vec<std::ffi::OsString>>());
-    let home = shop.world.path("home");
+    let home = shop.deployment.path("home");
     up = Command::new("setpriv");
     up.args(["--bounding-set", &format!("-all,{rights}"), "--no-new-privs"]).arg(program).args(arguments);
     up.env("SELVEDGE_HOME", home);
-    shop.world.keep("up", up);
+    shop.deployment.keep("up", up);
     wait("the name", || addresses("crm.internal").iter().any(IpAddr::is_ipv6));
     database.wait();
 
-    std::fs::write(shop.world.path("get.go"), GO_PROGRAM).expect("a file");
+    std::fs::write(shop.deployment.path("get.go"), GO_PROGRAM).expect("a file");
     let url = format!("http://crm.internal:{}/", web.port());
     let udp = format!(
         "import socket; s = socket.socket(socket.AF_INET6, socket.SOCK_DGRAM); s.settimeout(10); \
@@ -159,7 +145,7 @@ fn every_kind_of_program_works_without_configuration() {
         (format!("curl -sS -4 {url}"), "the crm"),
         (format!("python3 -c \"import urllib.request; print(urllib.request.urlopen('{url}').read())\""), "the crm"),
         (format!("python3 -c \"{udp}\""), "8000"),
-        (format!("cd {} && CGO_ENABLED=0 go run get.go {url}", text(&shop.world.path(""))), "the crm"),
+        (format!("cd {} && CGO_ENABLED=0 go run get.go {url}", text(&shop.deployment.path(""))), "the crm"),
         (format!("{} --headless --no-sandbox --disable-gpu --dump-dom {url}", text(&chromium)), "the crm"),
         (format!("psql -h db.internal -p {} -U ann -c 'select 1' postgres", db.port()), "(1 row)"),
         (
@@ -186,6 +172,6 @@ fn a_killed_client_leaves_nothing_behind_after_the_next_start() {
     }
     internet();
     let mut shop = Shop::open(1);
-    let client = shop.world.client("ann", "ann@test.example");
-    assert_eq!(kill_repeatedly(&mut shop.world, &client, "shop.internal", kills()), [] as [String; 0]);
+    let client = shop.deployment.client("ann", "ann@test.example");
+    assert_eq!(kill_repeatedly(&mut shop.deployment, &client, "shop.internal", kills()), [] as [String; 0]);
 }

@@ -4,7 +4,7 @@ use std::io::{BufRead as _, BufReader, Read as _, Write as _};
 use std::net::{SocketAddr, TcpListener, TcpStream};
 use std::sync::{Arc, Mutex};
 
-use crate::world::free_ports;
+use selvedge_e2e::free_ports;
 
 /// A request: path, headers in lower case, and body.
 pub struct Request {
@@ -53,7 +53,7 @@ impl WebServer {
 
     /// Listens again.
     pub fn resume(&self) {
-        crate::world::wait("the server's port", || {
+        selvedge_e2e::wait("the server's port", || {
             let Ok(listener) = TcpListener::bind(self.address) else { return false };
             *self.running.lock().expect("not poisoned") = Some(Vec::new());
             let (running, handler) = (self.running.clone(), self.handler.clone());

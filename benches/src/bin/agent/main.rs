@@ -1,32 +1,14 @@
 //! Measures agents: how well suggested policies fit a synthetic data centre, and what enforcing them costs a connection and a
 //! host. Everything happens in networks and cgroups of its own.
 
-mod datacentre;
-#[path = "../../../../cli/tests/shared/hosts.rs"]
-mod hosts;
-#[path = "../../machine.rs"]
-#[allow(dead_code, reason = "the other benchmarks use the rest")]
-mod machine;
-#[path = "../../../../cli/tests/shared/network.rs"]
-#[allow(dead_code, reason = "the tests use the rest")]
-mod network;
-#[path = "../../../../cli/tests/shared/sites.rs"]
-#[allow(dead_code, reason = "the tests use the rest")]
-mod sites;
-#[path = "../../../../cli/tests/shared/tools.rs"]
-#[allow(dead_code, reason = "the tests use the rest")]
-mod tools;
-#[path = "../../../../cli/tests/it/world.rs"]
-#[allow(dead_code, reason = "the tests use the rest")]
-mod world;
-
 use std::net::{TcpListener, TcpStream};
 use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, anyhow, ensure};
-use hosts::Hosts;
-use machine::{cpu_seconds, median, rss_bytes};
-use world::{World, text, wait};
+use selvedge_benches::machine::{cpu_seconds, median, rss_bytes};
+use selvedge_benches::{datacentre, machine};
+use selvedge_e2e::hosts::Hosts;
+use selvedge_e2e::{Deployment, hosts, network, text, wait};
 
 const SEEDS: u64 = 10;
 /// Connections a second, and for how long in each run.
@@ -80,22 +62,22 @@ fn main() -> anyhow::Result<()> {
 /// What two enforcing agents add to a connection between their hosts, and the CPU of the busier one.
 fn overhead(tools: &[std::path::PathBuf; 2]) -> anyhow::Result<(f64, f64)> {
     let own = std::env::current_exe()?;
-    let mut world = World::start(&own.with_file_name("selvedge"), 1);
-    let hosts = Hosts::new(&world, tools);
+    let mut deployment = Deployment::start(&selvedge_benches::binary()?, 1);
+    let hosts = Hosts::new(&deployment, tools);
     let files = format!(
         "{{kind: Site, name: dc}}\n---\n{{kind: Software, name: bench, paths: [{own:?}]}}\n---\n\
          {{kind: Policy, name: bench, allow: {{software: [bench], to: [bench]}}}}"
     );
-    ensure!(world.apply(&files).status.success(), "cannot apply the policy");
+    ensure!(deployment.apply(&files).status.success(), "cannot apply the policy");
     for (name, number) in HOSTS.into_iter().zip([10, 20]) {
         hosts.add(name, number);
-        hosts.enrol(&world, name, "");
+        hosts.enrol(&deployment, name, "");
     }
-    world.ok(&["agent", "mode", "enforce", "--site", "dc"]);
-    world.ok(&["agent", "confirm", "--site", "dc"]);
+    deployment.ok(&["agent", "mode", "enforce", "--site", "dc"]);
+    deployment.ok(&["agent", "confirm", "--site", "dc"]);
     let mut server = hosts.command("web", "web");
     server.arg(&own).arg("serve");
-    world.keep("server", server);
+    deployment.keep("server", server);
     let probe = format!("exec 3<>/dev/tcp/{}", SERVER.replace(':', "/"));
     let median_us = || {
         let (works, output) = hosts.run("app", &format!("{} connect", text(&own)));
@@ -105,23 +87,23 @@ fn overhead(tools: &[std::path::PathBuf; 2]) -> anyhow::Result<(f64, f64)> {
     for pair in 1..=PAIRS {
         wait("the server", || hosts.run("app", &probe).0);
         let without = median_us()?;
-        HOSTS.into_iter().for_each(|name| hosts.start_agent(&mut world, name));
+        HOSTS.into_iter().for_each(|name| hosts.start_agent(&mut deployment, name));
         wait("the enforcement", || HOSTS.iter().all(|host| hosts.run(host, &probe).1.contains("connection abort")));
         // Until each agent has heard of the other.
         std::thread::sleep(Duration::from_secs(6));
-        let cpu = |world: &World| {
-            HOSTS.into_iter().map(|name| cpu_seconds(world.pid(name))).collect::<anyhow::Result<Vec<_>>>()
+        let cpu = |deployment: &Deployment| {
+            HOSTS.into_iter().map(|name| cpu_seconds(deployment.pid(name))).collect::<anyhow::Result<Vec<_>>>()
         };
-        let (before, with, after) = (cpu(&world)?, median_us()?, cpu(&world)?);
+        let (before, with, after) = (cpu(&deployment)?, median_us()?, cpu(&deployment)?);
         let [client, server] = [0, 1].map(|at| 100.0 * (after[at] - before[at]) / f64::from(SECONDS));
         println!(
             "pair {pair}: connect {without:.0} us without agents, {with:.0} us with both; CPU {client:.2} % at the client, \
              {server:.2} % at the server; {} MiB",
-            rss_bytes(world.pid("app"))? >> 20
+            rss_bytes(deployment.pid("app"))? >> 20
         );
         added.push(with - without);
         costs.push(client.max(server));
-        HOSTS.into_iter().for_each(|name| world.stop(name));
+        HOSTS.into_iter().for_each(|name| deployment.stop(name));
     }
     Ok((median(&added), median(&costs)))
 }

@@ -6,9 +6,8 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
 use anyhow::ensure;
+use selvedge_e2e::Deployment;
 use serde_json::json;
-
-use crate::world::World;
 
 /// Each directory may send 200 requests per second.
 const DIRECTORIES: usize = 32;
@@ -24,15 +23,15 @@ pub struct Load {
 }
 
 impl Load {
-    pub fn new(world: &World) -> anyhow::Result<Self> {
+    pub fn new(deployment: &Deployment) -> anyhow::Result<Self> {
         let directory = |number: usize| {
-            let token = world.directory(&format!("bench{number}"));
-            let users = (0..USERS).map(|user| world.user(&token, &format!("bench{user}@test.example"))).collect();
+            let token = deployment.directory(&format!("bench{number}"));
+            let users = (0..USERS).map(|user| deployment.user(&token, &format!("bench{user}@test.example"))).collect();
             (token, users)
         };
         Ok(Self {
             runtime: tokio::runtime::Builder::new_multi_thread().worker_threads(1).enable_all().build()?,
-            web: world.brokers[0].web,
+            web: deployment.brokers[0].web,
             directories: (0..DIRECTORIES).map(directory).collect(),
             changes: Arc::default(),
         })

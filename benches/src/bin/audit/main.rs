@@ -1,13 +1,6 @@
 //! Compares the delivery of audit records with rsyslog. Both drain a backlog from disk to the same receiver over TCP; the
 //! lines are the same.
 
-#[path = "../../machine.rs"]
-#[allow(dead_code, reason = "the other benchmarks use the rest")]
-mod machine;
-#[path = "../../../../cli/tests/it/world.rs"]
-#[allow(dead_code, reason = "the tests use the rest")]
-mod world;
-
 mod load;
 mod rsyslog;
 mod sink;
@@ -16,11 +9,13 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use anyhow::ensure;
+use selvedge_benches::machine;
+use selvedge_benches::machine::median;
+use selvedge_e2e::{Deployment, free_ports, wait};
+
 use load::Load;
-use machine::median;
 use rsyslog::Rsyslog;
 use sink::Sink;
-use world::{World, free_ports, wait};
 
 /// Number of paired runs; medians are compared.
 const PAIRS: usize = 5;
@@ -28,16 +23,15 @@ const PAIRS: usize = 5;
 const AWAY: Duration = Duration::from_secs(15);
 
 fn main() -> anyhow::Result<()> {
-    let bin = std::env::current_exe()?.with_file_name("selvedge");
-    ensure!(bin.exists(), "`{}` does not exist: run `make bench-audit`", bin.display());
+    let bin = selvedge_benches::binary()?;
     let rsyslogd = rsyslog::program()?;
     println!("machine: {}; selvedge {}; {}", machine::description(), env!("CARGO_PKG_VERSION"), rsyslogd.version);
-    let world = World::start(&bin, 1);
-    let broker = world.broker_pid(0);
+    let deployment = Deployment::start(&bin, 1);
+    let broker = deployment.broker_pid(0);
     let [address] = free_ports();
-    let applied = world.apply(&format!("kind: Receiver\nname: siem\naddress: {address}\nformat: json\n"));
+    let applied = deployment.apply(&format!("kind: Receiver\nname: siem\naddress: {address}\nformat: json\n"));
     ensure!(applied.status.success(), "the receiver was refused: {}", String::from_utf8_lossy(&applied.stderr));
-    let load = Load::new(&world)?;
+    let load = Load::new(&deployment)?;
     let mut received = Vec::new();
     let (mut ours, mut theirs) = (Vec::new(), Vec::new());
     for pair in 1..=PAIRS {
@@ -70,7 +64,7 @@ fn main() -> anyhow::Result<()> {
     }
     let sink = Sink::open(address)?;
     let journal: Vec<Kept> =
-        world.ok(&["audit", "show", "--json"]).lines().map(serde_json::from_str).collect::<Result<_, _>>()?;
+        deployment.ok(&["audit", "show", "--json"]).lines().map(serde_json::from_str).collect::<Result<_, _>>()?;
     wait("the last records", || sink.is_quiet());
     received.extend(sink.close());
     let received = ids(received.iter().map(String::as_str));

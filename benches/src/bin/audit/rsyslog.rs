@@ -3,14 +3,14 @@
 use std::io::{BufWriter, Write as _};
 use std::net::{SocketAddr, TcpStream};
 use std::path::{Path, PathBuf};
-use std::process::{Child, Command, Stdio};
+use std::process::Command;
 use std::time::Duration;
 
 use anyhow::{Context as _, ensure};
+use selvedge_benches::machine::{Moment, cpu_seconds};
+use selvedge_e2e::{Process, free_ports, tool, wait};
 
-use crate::machine::{Moment, cpu_seconds};
 use crate::sink::{Drained, Sink};
-use crate::world::{free_ports, wait};
 
 /// Time limit for storing the lines.
 const STORE: Duration = Duration::from_secs(300);
@@ -22,9 +22,7 @@ pub struct Program {
 
 /// Installs rsyslog under `target/tools`.
 pub fn program() -> anyhow::Result<Program> {
-    let tool = Command::new(Path::new(env!("CARGO_MANIFEST_DIR")).join("../scripts/tool")).arg("rsyslogd").output()?;
-    ensure!(tool.status.success(), "cannot get rsyslog: {}", String::from_utf8_lossy(&tool.stderr));
-    let path = PathBuf::from(String::from_utf8(tool.stdout)?.trim().lines().last().context("no path")?);
+    let path = tool("rsyslogd").context("this benchmark needs rsyslog")?;
     let version = Command::new(&path).arg("-v").output()?.stdout;
     let version = String::from_utf8_lossy(&version).split(" (").next().unwrap_or_default().replace("  ", " ");
     Ok(Program { path, version })
@@ -32,7 +30,7 @@ pub fn program() -> anyhow::Result<Program> {
 
 /// A running server.
 pub struct Rsyslog {
-    process: Child,
+    process: Process,
     input: SocketAddr,
     output: SocketAddr,
     dir: tempfile::TempDir,
@@ -58,7 +56,7 @@ impl Rsyslog {
         )?;
         let mut command = Command::new(&program.path);
         command.arg("-n").arg("-f").arg(&config).arg("-i").arg(dir.path().join("pid"));
-        let process = command.stdout(Stdio::null()).stderr(Stdio::null()).spawn()?;
+        let process = Process::spawn_quiet(&mut command);
         wait("rsyslog", || TcpStream::connect(input).is_ok());
         Ok(Self { process, input, output, dir })
     }
@@ -86,13 +84,6 @@ impl Rsyslog {
             ensure!(begun.elapsed() < STORE, "rsyslog did not store the lines within {} s", STORE.as_secs());
             before = now;
         }
-    }
-}
-
-impl Drop for Rsyslog {
-    fn drop(&mut self) {
-        let _ = self.process.kill();
-        let _ = self.process.wait();
     }
 }
 

@@ -8,8 +8,7 @@ use std::thread::JoinHandle;
 use std::time::Duration;
 
 use anyhow::ensure;
-
-use crate::machine::{Moment, cpu_seconds};
+use selvedge_benches::machine::{Moment, cpu_seconds};
 
 /// Without a message for this long, the sender has sent everything.
 const QUIET: Duration = Duration::from_secs(5);

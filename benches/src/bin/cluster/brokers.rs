@@ -18,6 +18,7 @@ use selvedge_domain::limits::DEDUPE_WINDOW;
 use selvedge_domain::rows::User;
 use selvedge_domain::state::Table;
 use selvedge_domain::{Actor, Body, Command, Id};
+use selvedge_e2e::Deployment;
 use selvedge_proto::identity::Anchors;
 use selvedge_proto::peer as wire;
 use selvedge_proto::peer::peer_client::PeerClient;
@@ -28,7 +29,6 @@ use tonic::Request;
 
 use crate::dial;
 use crate::grpc::{Busy, Endpoint};
-use crate::world::{World, free_ports, text};
 
 pub const BROKERS: usize = 3;
 /// The directory on whose behalf everything is proposed.
@@ -40,7 +40,7 @@ pub const OUTSTANDING_MAX: usize = 480;
 
 /// The brokers' processes, and the load generator's identity among them.
 pub struct Brokers {
-    pub world: World,
+    pub deployment: Deployment,
     identity: Identity,
     anchors: Arc<Anchors>,
     node: u64,
@@ -52,15 +52,15 @@ pub struct Brokers {
 impl Brokers {
     /// Starts three brokers with a preset and enrols the load generator.
     pub fn start(bin: &Path, preset: &str) -> anyhow::Result<Self> {
-        let world = World::start_preset(bin, BROKERS, preset, Vec::new());
-        let (node, identity, anchors) = enrol(&world)?;
-        let made = world.json(&["directory", "create", DIRECTORY, "--json"]);
-        let status = world.json(&["cluster", "status", "--json"]);
+        let mut deployment = Deployment::start_preset(bin, BROKERS, preset, Vec::new());
+        let (node, identity, anchors) = enrol(&mut deployment)?;
+        let made = deployment.json(&["directory", "create", DIRECTORY, "--json"]);
+        let status = deployment.json(&["cluster", "status", "--json"]);
         let node_of = |name: &str| {
             let rows = status["brokers"].as_array()?;
             rows.iter().find(|row| row["name"] == name)?["node"].as_str()?.parse().ok()
         };
-        let nodes = world.brokers.iter().map(|broker| node_of(&broker.name).context("no node ID for a broker"));
+        let nodes = deployment.brokers.iter().map(|broker| node_of(&broker.name).context("no node ID for a broker"));
         Ok(Self {
             nodes: nodes.collect::<anyhow::Result<_>>()?,
             directory: made["id"].as_str().context("no directory ID")?.parse()?,
@@ -68,12 +68,12 @@ impl Brokers {
             identity,
             anchors: Arc::new(anchors),
             node,
-            world,
+            deployment,
         })
     }
 
     pub fn pids(&self) -> Vec<u32> {
-        (0..BROKERS).map(|broker| self.world.broker_pid(broker)).collect()
+        (0..BROKERS).map(|broker| self.deployment.broker_pid(broker)).collect()
     }
 
     /// Connects, and registers with the log. Must be called within a runtime.
@@ -86,7 +86,7 @@ impl Brokers {
             ("selvedge-epoch", "1".to_owned()),
             ("selvedge-node", self.node.to_string()),
         ];
-        let peers: Vec<SocketAddr> = self.world.brokers.iter().map(|broker| broker.peer).collect();
+        let peers: Vec<SocketAddr> = self.deployment.brokers.iter().map(|broker| broker.peer).collect();
         let endpoints = peers.iter().map(|peer| Endpoint::new(*peer, &tls, &claim));
         let mut client = Client {
             endpoints: endpoints.collect::<anyhow::Result<_>>()?,
@@ -113,21 +113,11 @@ impl Brokers {
 }
 
 /// Joins like a broker, by the documented command, but never runs.
-fn enrol(world: &World) -> anyhow::Result<(u64, Identity, Anchors)> {
-    let [edge, web, peer, ops] = free_ports();
-    let (config, data) = (world.path("load.toml"), world.path("load"));
-    std::fs::write(
-        &config,
-        format!(
-            "data_dir = {data:?}\nname = \"load\"\nregion = \"here\"\nhost = \"load.brokers.test\"\n\
-             edge = {{ bind = \"{edge}\" }}\nweb = {{ bind = \"{web}\" }}\npeer = {{ bind = \"{peer}\" }}\nops = {{ bind = \"{ops}\" }}\n"
-        ),
-    )?;
-    let key = world.json(&["key", "create", "--kind", "broker", "--name", "load", "--uses", "1", "--json"]);
-    let secret = key["secret"].as_str().context("no join token")?;
-    let via = world.brokers[0].web.to_string();
-    let joined =
-        world.json(&["cluster", "join", "--config", text(&config), "--token", secret, "--via", &via, "--json"]);
+fn enrol(deployment: &mut Deployment) -> anyhow::Result<(u64, Identity, Anchors)> {
+    deployment.add_broker(BROKERS + 1);
+    let joined = deployment.join_broker(BROKERS);
+    let load = deployment.brokers.remove(BROKERS);
+    let data = deployment.path(&load.name);
     let node = joined["node"].as_str().context("no node ID")?.parse()?;
     let identity = Identity::load(&data.join("node/identity.pem"))?;
     let home: serde_json::Value = serde_json::from_slice(&std::fs::read(data.join("node/cluster.json"))?)?;

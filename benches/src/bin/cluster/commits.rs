@@ -7,13 +7,13 @@ use std::time::Duration;
 
 use anyhow::ensure;
 use rustix::process::{Pid, Signal, kill_process};
+use selvedge_benches::machine::{cpu_seconds, median};
 use tokio::runtime::Runtime;
 
 use crate::Findings;
 use crate::brokers::{self, BROKERS, Brokers, Client, Users};
 use crate::etcd::{self, Etcd};
 use crate::load::{Load, Sample, answered, closed_loop, spread};
-use crate::machine::{cpu_seconds, median};
 
 /// Number of keys in etcd, and of users in the brokers.
 const KEYS: usize = 10_000;

@@ -6,21 +6,21 @@ mod wire {
 }
 
 use std::net::SocketAddr;
-use std::path::{Path, PathBuf};
-use std::process::{Child, Command, Stdio};
+use std::path::Path;
+use std::process::{Command, Stdio};
 use std::sync::Arc;
 use std::time::Duration;
 
-use anyhow::{Context as _, ensure};
+use anyhow::Context as _;
 use rcgen::{
     BasicConstraints, CertificateParams, CertifiedIssuer, DnType, ExtendedKeyUsagePurpose, IsCa, KeyPair,
     KeyUsagePurpose,
 };
 use rustls::{ClientConfig, RootCertStore};
 use rustls_pki_types::PrivateKeyDer;
+use selvedge_e2e::{Process, free_ports, text, tool};
 
 use crate::grpc::Endpoint;
-use crate::world::{free_ports, text};
 
 const NODES: usize = 3;
 /// Without compaction, the history of a whole run is kept, which may exceed the default quota.
@@ -28,7 +28,7 @@ const QUOTA_BYTES: u64 = 8 << 30;
 
 /// The servers, on ports of this machine; they are killed when the value is dropped.
 pub struct Etcd {
-    processes: Vec<Child>,
+    processes: Vec<Process>,
     clients: Vec<SocketAddr>,
     tls: Arc<ClientConfig>,
     pub version: String,
@@ -37,7 +37,7 @@ pub struct Etcd {
 
 impl Etcd {
     pub fn start() -> anyhow::Result<Self> {
-        let bin = unpacked()?;
+        let bin = tool("etcd").context("this benchmark needs etcd")?;
         let version = Command::new(&bin).arg("--version").output()?.stdout;
         let version = String::from_utf8_lossy(&version).lines().take(3).collect::<Vec<_>>().join(", ");
         let dir = tempfile::tempdir()?;
@@ -64,29 +64,20 @@ impl Etcd {
                 .args(["--peer-client-cert-auth", "--peer-trusted-ca-file", text(&ca)])
                 .args(["--peer-cert-file", text(&certificate), "--peer-key-file", text(&key)])
                 .args(["--quota-backend-bytes", &QUOTA_BYTES.to_string(), "--logger", "zap", "--log-level", "warn"]);
-            let process = command.stdin(Stdio::null()).stdout(Stdio::null()).stderr(log).spawn()?;
+            let process = Process::spawn(command.stdin(Stdio::null()).stdout(Stdio::null()).stderr(log));
             etcd.processes.push(process);
         }
         Ok(etcd)
     }
 
     pub fn pids(&self) -> Vec<u32> {
-        self.processes.iter().map(Child::id).collect()
+        self.processes.iter().map(|process| process.id()).collect()
     }
 
     /// A client with one connection to each server.
     pub fn client(&self) -> anyhow::Result<Client> {
         let endpoints = self.clients.iter().map(|address| Endpoint::new(*address, &self.tls, &[]));
         Ok(Client { endpoints: endpoints.collect::<anyhow::Result<_>>()? })
-    }
-}
-
-impl Drop for Etcd {
-    fn drop(&mut self) {
-        for process in &mut self.processes {
-            let _ = process.kill();
-            let _ = process.wait();
-        }
     }
 }
 
@@ -135,12 +126,6 @@ impl Client {
     fn at(&self, endpoint: usize) -> &Endpoint {
         &self.endpoints[endpoint % self.endpoints.len()]
     }
-}
-
-fn unpacked() -> anyhow::Result<PathBuf> {
-    let tool = Command::new(Path::new(env!("CARGO_MANIFEST_DIR")).join("../scripts/tool")).arg("etcd").output()?;
-    ensure!(tool.status.success(), "cannot get etcd: {}", String::from_utf8_lossy(&tool.stderr));
-    Ok(PathBuf::from(String::from_utf8(tool.stdout)?.trim().lines().last().context("no path")?))
 }
 
 /// Creates an authority, and one certificate for all servers and the client; returns the client's configuration.

@@ -5,13 +5,13 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::{Context as _, bail, ensure};
+use selvedge_benches::machine::{Moment, median};
+use selvedge_e2e::wait;
 use tokio::runtime::Runtime;
 use tokio::task::JoinSet;
 
 use crate::Findings;
 use crate::brokers::{Attempt, BROKERS, Brokers, Client, Users};
-use crate::machine::{Moment, median};
-use crate::world::wait;
 
 /// How often the write is retried, at the running brokers in turn.
 const RETRY_EVERY: Duration = Duration::from_millis(20);
@@ -38,10 +38,10 @@ pub fn run(
         let leader = settled(&ours)?;
         std::thread::sleep(PAUSE);
         let killed = Moment::now();
-        ours.world.kill_broker(leader);
+        ours.deployment.kill_broker(leader);
         let answered = runtime.block_on(first_write(&client, &users, kill, leader))?;
         samples.push(answered.since(killed).as_secs_f64() * 1_000.0);
-        ours.world.start_broker(leader);
+        ours.deployment.start_broker(leader);
     }
     settled(&ours)?;
     runtime.block_on(async {
@@ -68,13 +68,13 @@ pub fn run(
 fn settled(ours: &Brokers) -> anyhow::Result<usize> {
     let mut leader = None;
     wait("all brokers catching up", || {
-        let output = ours.world.run(&["cluster", "status", "--json"]);
+        let output = ours.deployment.run(&["cluster", "status", "--json"]);
         let Ok(status) = serde_json::from_slice::<serde_json::Value>(&output.stdout) else { return false };
         let rows = status["brokers"].as_array().map_or(&[][..], Vec::as_slice);
         let voters = rows.iter().filter(|row| row["raft"] == "voter");
         let caught_up = voters.filter(|row| row["leader"] == true || row["lag_entries"] == 0).count();
         let name = status["leader_name"].as_str().unwrap_or_default();
-        leader = ours.world.brokers.iter().position(|broker| broker.name == name);
+        leader = ours.deployment.brokers.iter().position(|broker| broker.name == name);
         caught_up == BROKERS && leader.is_some()
     });
     leader.context("there is no leader")

@@ -6,9 +6,8 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use anyhow::{Context as _, ensure};
+use selvedge_benches::machine::{Moment, cpu_seconds};
 use tokio::task::JoinSet;
-
-use crate::machine::{Moment, cpu_seconds};
 
 /// The number of clients, and the duration.
 #[derive(Clone, Copy, Debug)]

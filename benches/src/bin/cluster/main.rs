@@ -5,12 +5,6 @@
 //! has synced it. A command replaces one user's attributes (256 bytes) and is decided and applied by every broker; a put
 //! writes 256 bytes under one key. There are as many keys as users, chosen in the same way.
 
-#[path = "../../machine.rs"]
-mod machine;
-#[path = "../../../../cli/tests/it/world.rs"]
-#[allow(dead_code, reason = "the tests use the rest")]
-mod world;
-
 mod brokers;
 mod commits;
 mod dial;
@@ -23,12 +17,11 @@ mod scim;
 mod supervise;
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
-use std::path::PathBuf;
 use std::process::ExitCode;
 use std::time::Duration;
 
-use anyhow::ensure;
 use clap::{Parser, ValueEnum};
+use selvedge_benches::machine;
 
 // The load generator takes CPU time from both sides, so it should need little.
 #[global_allocator]
@@ -115,8 +108,7 @@ fn main() -> ExitCode {
 }
 
 fn measure(args: &Args) -> anyhow::Result<ExitCode> {
-    let bin: PathBuf = std::env::current_exe()?.with_file_name("selvedge");
-    ensure!(bin.exists(), "`{}` does not exist: run `make bench-cluster`", bin.display());
+    let bin = selvedge_benches::binary()?;
     // One thread is enough for the load: all clients send their requests before the connections write them as a batch.
     let runtime =
         tokio::runtime::Builder::new_multi_thread().worker_threads(1).disable_lifo_slot().enable_all().build()?;

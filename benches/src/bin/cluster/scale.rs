@@ -5,18 +5,18 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::{Context as _, ensure};
+use selvedge_benches::machine::{Moment, cpu_seconds, rss_bytes};
 use selvedge_domain::command::{ChangeGroup, Enrol, GroupFields};
 use selvedge_domain::rows::EnrolKind;
 use selvedge_domain::{Actor, Body, Id};
+use selvedge_e2e::text;
 use tokio::runtime::Runtime;
 use tokio::sync::Semaphore;
 use tokio::task::JoinSet;
 
 use crate::Findings;
 use crate::brokers::{Asker, BROKERS, Brokers, Client, OUTSTANDING_MAX};
-use crate::machine::{Moment, cpu_seconds, rss_bytes};
 use crate::scim::{self, Groups};
-use crate::world::{http_get, text};
 
 /// Number of groups, segments and connectors for a million users.
 const GROUPS: usize = 100_000;
@@ -61,7 +61,7 @@ pub fn run(bin: &Path, runtime: &Runtime, users: usize, seed: u64, findings: &mu
 
     let snapshot = save_snapshot(&ours);
     let loaded = settled_memory(&ours)?;
-    let follower = (ours.world.leader() + 1) % BROKERS;
+    let follower = (ours.deployment.leader() + 1) % BROKERS;
     for broker in 0..BROKERS {
         println!(
             "  memory of b{}: {} MiB empty, {} MiB loaded{}",
@@ -74,15 +74,14 @@ pub fn run(bin: &Path, runtime: &Runtime, users: usize, seed: u64, findings: &mu
     let bytes_per_user = loaded[follower].saturating_sub(empty[follower]) as f64 / users as f64;
 
     let killed = Moment::now();
-    ours.world.kill_broker(follower);
-    ours.world.spawn_broker(follower);
-    let ops = ours.world.brokers[follower].ops;
-    while !http_get(ops, "/readyz").is_some_and(|answer| answer.starts_with("HTTP/1.1 200")) {
+    ours.deployment.kill_broker(follower);
+    ours.deployment.spawn_broker(follower);
+    while !ours.deployment.brokers[follower].is_ready() {
         ensure!(killed.elapsed() < RESTART_LIMIT, "the broker was not ready within {RESTART_LIMIT:?}");
         std::thread::sleep(Duration::from_millis(20));
     }
     let restart = killed.elapsed().as_secs_f64();
-    let again = rss_bytes(ours.world.broker_pid(follower))?;
+    let again = rss_bytes(ours.deployment.broker_pid(follower))?;
     println!("  SIGKILL to readyz {restart:.2} s; {} MiB afterwards", again >> 20);
     runtime.block_on(compare(&client, &ids, seed))?;
 
@@ -182,7 +181,7 @@ fn apply_segments(ours: &Brokers, segments: usize) -> anyhow::Result<()> {
             .map(|n| (format!("app-{n:05}"), format!("app-{n:05}.internal"), 1_024 + (*n % 60_000) as u16))
             .collect();
         let names: Vec<_> = names.iter().map(|(name, host, port)| (name.as_str(), host.as_str(), *port)).collect();
-        ours.world.apply_segments(&names);
+        ours.deployment.apply_segments(&names);
         progress.add(part.len());
     }
     progress.end();
@@ -191,7 +190,7 @@ fn apply_segments(ours: &Brokers, segments: usize) -> anyhow::Result<()> {
 
 /// Proposes the same commands as an enrolment, without certificates, which are not part of a connector's state.
 fn enrol_connectors(ours: &Brokers, runtime: &Runtime, client: &Arc<Client>, connectors: usize) -> anyhow::Result<()> {
-    let key = ours.world.json(&[
+    let key = ours.deployment.json(&[
         "key",
         "create",
         "--kind",
@@ -243,10 +242,10 @@ fn enrol_connectors(ours: &Brokers, runtime: &Runtime, client: &Arc<Client>, con
 
 /// Saves the state with the operator's command; returns how long it took.
 fn save_snapshot(ours: &Brokers) -> anyhow::Result<f64> {
-    let path = ours.world.path("saved.snapshot");
+    let path = ours.deployment.path("saved.snapshot");
     let begun = Moment::now();
-    let config = ours.world.path("b1.toml");
-    let saved = ours.world.run(&["cluster", "snapshot", "save", text(&path), "--config", text(&config)]);
+    let config = ours.deployment.path("b1.toml");
+    let saved = ours.deployment.run(&["cluster", "snapshot", "save", text(&path), "--config", text(&config)]);
     let took = begun.elapsed().as_secs_f64();
     ensure!(saved.status.success(), "cannot save the snapshot: {}", String::from_utf8_lossy(&saved.stderr));
     println!("  snapshot of {} MiB saved in {took:.2} s", std::fs::metadata(&path)?.len() >> 20);

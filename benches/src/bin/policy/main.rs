@@ -1,9 +1,6 @@
 //! Measures decisions in an organisation with a million users, and compares them with plain Cedar over the whole policy
 //! set. Both must reach the same verdicts.
 
-#[path = "../../machine.rs"]
-#[allow(dead_code, reason = "the other benchmarks use the rest")]
-mod machine;
 mod roles;
 mod simulate;
 
@@ -14,15 +11,16 @@ use std::time::Instant;
 
 use anyhow::{Context as _, ensure};
 use cedar_policy::{Authorizer, Decision, Entities, Entity, EntityUid, PolicySet};
-use machine::median;
+use selvedge_benches::machine;
+use selvedge_benches::machine::median;
 use selvedge_broker::decision::Decider;
-use selvedge_domain::Id;
 use selvedge_domain::name::Host;
 use selvedge_domain::policy::{self, Context, Principal, Request};
 use selvedge_domain::rows::{self, Row, Transport};
 use selvedge_domain::segment::Endpoint;
-use selvedge_domain::spec;
 use selvedge_domain::state::{Meta, RowChange, State};
+use selvedge_domain::{Id, spec};
+
 use simulate::SESSIONS;
 
 const USERS: u64 = 1_000_000;

@@ -8,12 +8,11 @@ use std::time::{Duration, SystemTime};
 
 use hickory_proto::op::Message;
 use hickory_proto::rr::{RData, Record, RecordType};
+use selvedge_e2e::{free_ports, request, skip, text, tool, wait};
 use serde_json::json;
 
 use super::visitor::connect;
 use super::{APP, Front, START};
-use crate::tools::{skip, tool};
-use crate::world::{free_ports, request, text, wait};
 
 /// Starts a name server, over TCP, at which every name is this machine.
 fn name_server() -> SocketAddr {
@@ -61,12 +60,12 @@ fn certificates_are_ordered_kept_and_renewed_and_files_come_first() {
         "tlsPort": front.listen.port(), "httpPort": 1, "retryAfter": { "authz": 1, "order": 1 },
         "profiles": { "default": { "validityPeriod": 3_600 } },
     }});
-    let (config, root) = (front.shop.world.path("pebble.json"), front.shop.world.path("root.pem"));
+    let (config, root) = (front.shop.deployment.path("pebble.json"), front.shop.deployment.path("root.pem"));
     std::fs::write(&config, settings.to_string()).expect("a file");
     let mut command = Command::new(pebble);
     command.args(["-config", text(&config), "-dnsserver", &name_server().to_string()]);
     command.env("PEBBLE_VA_NOSLEEP", "1").env("PEBBLE_WFE_NONCEREJECT", "0").env("PEBBLE_AUTHZREUSE", "0");
-    front.shop.world.keep("pebble", command);
+    front.shop.deployment.keep("pebble", command);
     wait("the authority", || request(directory, "GET", "/dir", "", None).0 == 200);
     std::fs::write(&root, request(management, "GET", "/roots/0", "", None).1.as_str().expect("PEM")).expect("a file");
 
@@ -87,22 +86,28 @@ fn certificates_are_ordered_kept_and_renewed_and_files_come_first() {
     assert!(shown(&front, "chat.portal.test", &own).is_some());
 
     // An expired file replaces no valid certificate, and holds up neither the other files nor the next start.
-    let (valid, expired) = (front.shop.world.path("valid.crt"), ending("chat.portal.test", SystemTime::now() - DAY));
+    let (valid, expired) =
+        (front.shop.deployment.path("valid.crt"), ending("chat.portal.test", SystemTime::now() - DAY));
     std::fs::copy(&own, &valid).expect("a copy");
     [&own, &own_key].into_iter().for_each(|path| std::fs::write(path, &expired).expect("a file"));
-    let log = front.shop.world.path("portal.log");
+    let log = front.shop.deployment.path("portal.log");
     wait("a warning", || std::fs::read_to_string(&log).is_ok_and(|log| log.contains("the certificate has expired")));
     front.certificate("other", "code.portal.test");
     wait("the changed files", || shown(&front, "code.portal.test", &other).is_some());
     assert!(shown(&front, "chat.portal.test", &valid).is_some());
     assert!(
-        !front.shop.world.run(&["portal", "check", "--config", text(&log.with_extension("toml"))]).status.success()
+        !front
+            .shop
+            .deployment
+            .run(&["portal", "check", "--config", text(&log.with_extension("toml"))])
+            .status
+            .success()
     );
 
     // One of the stored certificates has a day left of its ninety.
     let kept = shown(&front, START, &root);
-    front.shop.world.stop("portal");
-    let dirs = std::fs::read_dir(front.shop.world.path("portal")).expect("the state").flatten();
+    front.shop.deployment.stop("portal");
+    let dirs = std::fs::read_dir(front.shop.deployment.path("portal")).expect("the state").flatten();
     let stored =
         dirs.map(|entry| entry.path().join(format!("{APP}.pem"))).find(|path| path.exists()).expect("it is stored");
     std::fs::write(stored, ending(APP, SystemTime::now() + DAY)).expect("a file");

@@ -5,11 +5,11 @@ use std::io::Write as _;
 use jsonwebtoken::jwk::JwkSet;
 use jsonwebtoken::{Algorithm, DecodingKey, Validation};
 use reqwest::Method;
+use selvedge_e2e::wait;
 use serde_json::{Value, json};
 
 use super::visitor::{Visitor, read_until, rest};
 use super::{APP, Front, START};
-use crate::world::wait;
 
 /// Asserts that the requests get a status, and that no byte of them reaches the application.
 fn assert_rejected(front: &Front, ann: &Visitor, status: u16, requests: &[String]) {
@@ -149,7 +149,7 @@ pub(super) fn identity(front: &Front, echoed: &str) -> Value {
     let tokens: Vec<_> = echoed.lines().filter_map(|line| line.strip_prefix("X-Selvedge-Identity: ")).collect();
     let [token] = tokens[..] else { panic!("not one identity: {echoed}") };
     let keys = Visitor::new("nobody").get(&front.url(START, "/.selvedge/jwks.json")).text;
-    let at_broker = front.shop.world.http(0, "GET", "/login/portal/jwks.json?group=partners", "", None).1;
+    let at_broker = front.shop.deployment.http(0, "GET", "/login/portal/jwks.json?group=partners", "", None).1;
     assert_eq!(serde_json::from_str::<Value>(&keys).expect("JSON"), at_broker);
     let keys: JwkSet = serde_json::from_str(&keys).expect("a key set");
     let key =

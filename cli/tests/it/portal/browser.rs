@@ -3,9 +3,9 @@
 use std::net::TcpStream;
 use std::process::Command;
 
+use selvedge_e2e::{binary, free_ports, skip, text, tool, wait};
+
 use super::Front;
-use crate::tools::{skip, tool};
-use crate::world::{free_ports, text, wait};
 
 /// Where the screenshots go.
 const SHOTS: &str = concat!(env!("CARGO_TARGET_TMPDIR"), "/portal");
@@ -28,22 +28,24 @@ fn real_applications_work_in_a_browser_on_a_desktop_and_a_phone() {
     };
     let Some(mut front) = Front::prepare(test) else { return };
     let ([chat, files, code], [certificate, key]) = (free_ports(), front.certificate("chat", "chat.internal"));
-    let world = &mut front.shop.world;
-    let (uploads, repository) = (world.path("uploads"), world.path("project.fossil"));
+    let deployment = &mut front.shop.deployment;
+    let (uploads, repository) = (deployment.path("uploads"), deployment.path("project.fossil"));
     std::fs::create_dir(&uploads).expect("a directory");
 
     let mut command = Command::new(websocketd);
     command.args(["--address=127.0.0.1", "--port", &chat.port().to_string(), "--devconsole", "--sameorigin", "--ssl"]);
     command.args(["--sslcert", text(&certificate), "--sslkey", text(&key), "sed", "-u", "s/^/echo /"]);
-    world.keep("websocketd", command);
+    deployment.keep("websocketd", command);
     let mut command = Command::new("python3");
-    command.args(["-c", ON_LOOPBACK, text(&droopy.with_file_name("root/usr/bin/droopy"))]).env("HOME", world.path(""));
+    command
+        .args(["-c", ON_LOOPBACK, text(&droopy.with_file_name("root/usr/bin/droopy"))])
+        .env("HOME", deployment.path(""));
     command.args(["--directory", text(&uploads), "--publish-files", &files.port().to_string()]);
-    world.keep("droopy", command);
+    deployment.keep("droopy", command);
     let mut command = Command::new(fossil);
     command.args(["server", "--localhost", "--https", "--nojail", "--create", "--port", &code.port().to_string()]);
-    command.arg(repository).env("HOME", world.path("")).env("USER", "owner");
-    world.keep("fossil", command);
+    command.arg(repository).env("HOME", deployment.path("")).env("USER", "owner");
+    deployment.keep("fossil", command);
     wait("the applications", || [chat, files, code].iter().all(|address| TcpStream::connect(address).is_ok()));
 
     front.present("chat", chat.port(), "tls: true\ntitle: Chat\ndescription: Talk to the warehouse\n");
@@ -58,18 +60,12 @@ fn real_applications_work_in_a_browser_on_a_desktop_and_a_phone() {
          kind: WebApplication\nname: app\nhostname: app.portal.test\nportal_group: partners\nsegment: app\ntitle: Payroll\n",
     );
     front.start("portal", &format!("application_ca = {certificate:?}\n{}", front.in_files()));
-    let world = &front.shop.world;
-    wait("the connector", || world.json(&["connector", "list", "--json"])["connectors"][0]["up"] == true);
+    let deployment = &front.shop.deployment;
+    wait("the connector", || deployment.json(&["connector", "list", "--json"])["connectors"][0]["up"] == true);
     let walked = Command::new(playwright)
         .arg(concat!(env!("CARGO_MANIFEST_DIR"), "/tests/portal/walk.js"))
-        .args([
-            text(&chromium),
-            &front.listen.port().to_string(),
-            env!("CARGO_BIN_EXE_selvedge"),
-            text(&uploads),
-            SHOTS,
-        ])
-        .env("SELVEDGE_HOME", world.path("home"))
+        .args([text(&chromium), &front.listen.port().to_string(), text(binary()), text(&uploads), SHOTS])
+        .env("SELVEDGE_HOME", deployment.path("home"))
         .env_remove("SELVEDGE_CONTEXT")
         .output()
         .expect("Node.js");

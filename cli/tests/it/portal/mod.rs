@@ -10,8 +10,9 @@ mod visitor;
 use std::net::SocketAddr;
 use std::path::PathBuf;
 
+use selvedge_e2e::{free_ports, http_get, text, wait};
+
 use crate::shop::Shop;
-use crate::world::{free_ports, http_get, text, wait};
 use application::Application;
 use visitor::Visitor;
 
@@ -38,7 +39,7 @@ impl Front {
     /// Everything but the portal.
     fn prepare(test: &str) -> Option<Self> {
         let (mut shop, _) = crate::provider::shop(test, 1, "")?;
-        shop.world.connector("connector", &["app.internal", "chat.internal", "files.internal", "code.internal"]);
+        shop.deployment.connector("connector", &["app.internal", "chat.internal", "files.internal", "code.internal"]);
         let [listen, health] = free_ports();
         let front = Self { shop, application: Application::start(), listen, health };
         front.group("");
@@ -47,7 +48,7 @@ impl Front {
     }
 
     fn apply(&self, yaml: &str) {
-        let output = self.shop.world.apply(yaml);
+        let output = self.shop.deployment.apply(yaml);
         assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
     }
 
@@ -71,7 +72,7 @@ impl Front {
     fn certificate(&self, file: &str, name: &str) -> [PathBuf; 2] {
         let own = rcgen::generate_simple_self_signed([name.to_owned()]).expect("a certificate");
         [("crt", own.cert.pem()), ("key", own.signing_key.serialize_pem())].map(|(extension, pem)| {
-            let path = self.shop.world.path(&format!("{file}.{extension}"));
+            let path = self.shop.deployment.path(&format!("{file}.{extension}"));
             std::fs::write(&path, pem).expect("a file");
             path
         })
@@ -84,16 +85,27 @@ impl Front {
 
     /// Enrols a portal unless it has run before, and starts it with more settings.
     fn start(&mut self, name: &str, more: &str) {
-        let (world, listen, health) = (&mut self.shop.world, self.listen, self.health);
+        let (deployment, listen, health) = (&mut self.shop.deployment, self.listen, self.health);
         let (state, config, web) =
-            (world.path(name), world.path(&format!("{name}.toml")), world.brokers[0].web.to_string());
+            (deployment.path(name), deployment.path(&format!("{name}.toml")), deployment.brokers[0].web.to_string());
         if !state.exists() {
-            let secret = world.secret("portal", "partners");
-            world.ok(&["portal", "enrol", "--web", &web, "--secret", &secret, "--name", name, "--state", text(&state)]);
+            let secret = deployment.secret("portal", "partners");
+            deployment.ok(&[
+                "portal",
+                "enrol",
+                "--web",
+                &web,
+                "--secret",
+                &secret,
+                "--name",
+                name,
+                "--state",
+                text(&state),
+            ]);
         }
         let settings = format!("state = {state:?}\nlisten = \"{listen}\"\nhealth = \"{health}\"\n{more}");
         std::fs::write(&config, settings).expect("a file");
-        world.spawn(name, &["portal", "run", "--config", text(&config)]);
+        deployment.spawn(name, &["portal", "run", "--config", text(&config)]);
         wait("the portal", || http_get(health, "/readyz").is_some_and(|answer| answer.starts_with("HTTP/1.1 200")));
     }
 

@@ -5,12 +5,12 @@ use std::net::TcpListener;
 use std::sync::Arc;
 
 use reqwest::{Method, Version};
+use selvedge_e2e::wait;
 use serde_json::json;
 
 use super::bad_input::identity;
 use super::visitor::{Tls, Visitor, read_until, rest};
 use super::{APP, Front, START};
-use crate::world::wait;
 
 /// The most memory that a process has used, in bytes.
 fn peak(pid: u32) -> u64 {
@@ -26,7 +26,7 @@ fn large_bodies_pass_in_both_directions_without_being_kept_in_memory() {
     const PIECE: usize = 1 << 16;
     let Some(front) = Front::open("large_bodies_pass_in_both_directions_without_being_kept_in_memory") else { return };
     let bytes: usize = 5 << 30;
-    let (mut ann, portal) = (front.ann(), front.shop.world.pid("portal"));
+    let (mut ann, portal) = (front.ann(), front.shop.deployment.pid("portal"));
     let before = peak(portal);
 
     let pieces = std::iter::repeat_n(&[0; PIECE][..], bytes / PIECE).map(Ok::<_, std::io::Error>);
@@ -82,10 +82,10 @@ fn an_application_with_tls_must_be_trusted_and_may_end_a_response_by_closing() {
     front.start("portal", &files);
     wait("the portal to say why", || {
         assert_eq!(ann.open(&app).status, 502);
-        std::fs::read_to_string(front.shop.world.path("portal.log"))
+        std::fs::read_to_string(front.shop.deployment.path("portal.log"))
             .is_ok_and(|log| log.contains("invalid peer certificate"))
     });
-    front.shop.world.kill("portal");
+    front.shop.deployment.kill("portal");
     front.start("portal", &format!("application_ca = {certificate:?}\n{files}"));
     let whole = rest(ann.raw(&front, "GET / HTTP/1.1\r\nHOST\r\nCOOKIE\r\n\r\n"));
     assert!(whole.ends_with("all of it\r\n0\r\n\r\n"), "{whole}");
@@ -120,7 +120,7 @@ impl InFlight {
 
     fn assert_cut(self, ann: &Visitor) {
         let Self(mut events, mut socket, upload) = self;
-        let next = ann.runtime.block_on(async { tokio::time::timeout(crate::world::DEADLINE, events.chunk()).await });
+        let next = ann.runtime.block_on(async { tokio::time::timeout(selvedge_e2e::DEADLINE, events.chunk()).await });
         assert!(matches!(next, Ok(Err(_))), "the event stream does not break off: {next:?}");
         let read = socket.read(&mut [0]).map_err(|error| error.kind());
         assert!(!matches!(read, Ok(1) | Err(std::io::ErrorKind::WouldBlock)), "the WebSocket goes on");
@@ -142,8 +142,8 @@ fn whatever_ends_access_closes_requests_and_sockets_that_are_under_way() {
     in_flight.assert_cut(&ann);
     let denied = ann.get(&app);
     assert_eq!(denied.status, 404);
-    assert_eq!(front.shop.world.run(&["explain", "--id", denial(&denied.text)]).status.code(), Some(1));
-    front.shop.world.ok(&["delete", "policy", "no-browsers"]);
+    assert_eq!(front.shop.deployment.run(&["explain", "--id", denial(&denied.text)]).status.code(), Some(1));
+    front.shop.deployment.ok(&["delete", "policy", "no-browsers"]);
 
     let (in_flight, copy) = (InFlight::begin(&front, &ann), ann.cookies.clone());
     assert_eq!(ann.fetch(ann.request(Method::POST, &front.url(START, "/.selvedge/sign-out"))).status, 200);
@@ -155,10 +155,10 @@ fn whatever_ends_access_closes_requests_and_sockets_that_are_under_way() {
     assert!(ann.visited.iter().any(|url| url.contains("prompt=login")), "the next user would be signed in as ann");
 
     let in_flight = InFlight::begin(&front, &ann);
-    front.shop.world.ok(&["revoke", "portal", "portal"]);
+    front.shop.deployment.ok(&["revoke", "portal", "portal"]);
     in_flight.assert_cut(&ann);
-    front.shop.world.kill("portal");
-    assert!(String::from_utf8_lossy(&front.shop.world.run(&["health"]).stdout).contains("but no portal"));
+    front.shop.deployment.kill("portal");
+    assert!(String::from_utf8_lossy(&front.shop.deployment.run(&["health"]).stdout).contains("but no portal"));
 
     // Another portal goes on with the same cookies, and the key of the revoked one is gone.
     front.start("second", &front.in_files());
@@ -196,13 +196,15 @@ fn a_denied_application_looks_like_one_that_does_not_exist_and_policies_apply_as
         }
     }
     assert!(!bob.open(&front.url(START, "/")).text.contains(APP));
-    let explained = String::from_utf8(front.shop.world.run(&["explain", "--id", &denied.1]).stdout).expect("text");
+    let explained = String::from_utf8(front.shop.deployment.run(&["explain", "--id", &denied.1]).stdout).expect("text");
     assert!(explained.contains("bob@test.example") && explained.contains("app.internal"), "{explained}");
-    front.shop.world.ok(&["explain", "--user", "ann@test.example", "--host", APP, "--port", "443"]);
-    let explained = String::from_utf8(front.shop.world.run(&["explain", "--id", &unknown.1]).stdout).expect("text");
+    front.shop.deployment.ok(&["explain", "--user", "ann@test.example", "--host", APP, "--port", "443"]);
+    let explained =
+        String::from_utf8(front.shop.deployment.run(&["explain", "--id", &unknown.1]).stdout).expect("text");
     assert!(explained.contains("add a `WebApplication` for `nothing.portal.test`"), "{explained}");
     wait("the record of ann's session", || {
-        let records = front.shop.world.ok(&["audit", "query", "--user", "ann@test.example", "--json"]).replace(' ', "");
+        let records =
+            front.shop.deployment.ok(&["audit", "query", "--user", "ann@test.example", "--json"]).replace(' ', "");
         records.contains(r#""initiator":"web""#) && records.contains(r#""presenter_name":"portal""#)
     });
 
@@ -211,15 +213,15 @@ fn a_denied_application_looks_like_one_that_does_not_exist_and_policies_apply_as
         "kind: Policy\nname: app\nallow: {{groups: [sales], segments: [app], when: {{client_type: [browser]}}}}\n\
          tests: [{{groups: [sales], to: '{target}', browser: true, allowed: true}}, {{groups: [sales], to: '{target}', allowed: false}}]\n"
     ));
-    assert!(front.shop.world.ok(&["policy", "who-can", &target]).contains("ann@test.example"));
+    assert!(front.shop.deployment.ok(&["policy", "who-can", &target]).contains("ann@test.example"));
 
     front.apply("kind: Policy\nname: app\nallow: {groups: [sales], segments: [app], when: {approved_within: 8h}}\n");
     wait("the policy", || ann.get(&app).text.contains("You need an approval"));
     let asked = ann.fetch(ann.request(Method::POST, &front.url(APP, "/.selvedge/request")).body("reason=month+end"));
     assert!(asked.text.contains("as soon as an owner"), "{asked:?}");
-    let requests = front.shop.world.json(&["request", "list", "--json"]);
+    let requests = front.shop.deployment.json(&["request", "list", "--json"]);
     assert_eq!(requests["requests"][0]["reason"], "month end", "{requests}");
-    front.shop.world.ok(&["request", "approve", requests["requests"][0]["id"].as_str().expect("an ID")]);
+    front.shop.deployment.ok(&["request", "approve", requests["requests"][0]["id"].as_str().expect("an ID")]);
     assert_eq!(ann.get(&app).status, 200);
 
     front.apply("kind: Policy\nname: app\nallow: {groups: [sales], segments: [app], when: {login_within: 8s}}\n");

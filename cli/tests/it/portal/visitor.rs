@@ -13,12 +13,12 @@ use reqwest::{Method, RequestBuilder, Url};
 use rustls::pki_types::CertificateDer;
 use rustls::pki_types::pem::PemObject as _;
 use rustls::{ClientConfig, ClientConnection, RootCertStore, StreamOwned};
+use selvedge_e2e::DEADLINE;
 use selvedge_proto::browser_grant::{Key, Unverified};
 use selvedge_proto::control::BrowserGrant;
 use tokio::runtime::Runtime;
 
 use super::{APP, Front, START};
-use crate::world::DEADLINE;
 
 /// A user with an HTTP/2 client.
 pub struct Visitor {
@@ -132,7 +132,7 @@ impl Visitor {
     /// Sends bytes to the application's host name, with `COOKIE` replaced by a header with this visitor's cookies and `HOST`
     /// by a `Host` header.
     pub fn raw(&self, front: &Front, request: &str) -> Tls {
-        let mut stream = connect(front.listen, APP, &front.shop.world.path("public.crt")).expect("a connection");
+        let mut stream = connect(front.listen, APP, &front.shop.deployment.path("public.crt")).expect("a connection");
         let request = request.replace("HOST", &format!("Host: {APP}"));
         stream
             .write_all(request.replace("COOKIE", &format!("Cookie: {}", self.cookies_for(APP))).as_bytes())

@@ -6,7 +6,9 @@
 
 use std::io::{BufRead as _, BufReader};
 use std::path::{Path, PathBuf};
-use std::process::{Child, Command, Output, Stdio};
+use std::process::{Command, Output, Stdio};
+
+use crate::{Process, binary, without_settings};
 
 /// Set in the environment of the inner run.
 const MARK: &str = "SELVEDGE_TEST_INSIDE";
@@ -48,7 +50,12 @@ pub fn inside(name: &str) -> Inside {
         return Inside::No("root, or unprivileged user namespaces");
     }
     let this = std::env::current_exe().expect("the path of this test binary");
-    let output = unshare().arg(this).args(["--exact", name, "--nocapture"]).env(MARK, "1").output();
+    let output = unshare()
+        .arg(this)
+        .args(["--exact", name, "--nocapture"])
+        .env(MARK, "1")
+        .env(binary::VARIABLE, binary())
+        .output();
     Inside::Ran(output.expect("`unshare` worked before"))
 }
 
@@ -56,7 +63,7 @@ pub fn inside(name: &str) -> Inside {
 fn ip() -> Option<PathBuf> {
     let usual = ["/usr/sbin/ip", "/sbin/ip", "/usr/bin/ip", "/bin/ip"];
     let there = usual.map(PathBuf::from).into_iter().find(|path| path.exists());
-    there.or_else(|| crate::tools::tool("ip"))
+    there.or_else(|| crate::tool("ip"))
 }
 
 /// Runs `ip`, which must succeed.
@@ -76,7 +83,7 @@ pub fn bridge(name: &str, address: &str) {
 pub struct Machine {
     name: String,
     dir: PathBuf,
-    holder: Child,
+    holder: Process,
     cards: usize,
 }
 
@@ -94,13 +101,13 @@ impl Machine {
         std::fs::write(dir.join("etc/hosts"), format!("127.0.0.1 localhost {name}\n")).expect("the file is written");
         std::os::unix::fs::symlink(bin, dir.join("bin/selvedge")).expect("a link");
         let script = "hostname \"$1\" && mount --bind \"$2/etc\" /etc && mount --bind \"$2/var-lib\" /var/lib && echo made && exec cat";
-        let mut holder = Command::new("unshare")
-            .args(["--net", "--mount", "--uts", "sh", "-c", script, "sh", name])
-            .arg(&dir)
-            .stdin(Stdio::piped())
-            .stdout(Stdio::piped())
-            .spawn()
-            .expect("a machine");
+        let mut holder = Process::spawn(
+            Command::new("unshare")
+                .args(["--net", "--mount", "--uts", "sh", "-c", script, "sh", name])
+                .arg(&dir)
+                .stdin(Stdio::piped())
+                .stdout(Stdio::piped()),
+        );
         let mut line = String::new();
         BufReader::new(holder.stdout.take().expect("piped")).read_line(&mut line).expect("the script prints a line");
         assert_eq!(line, "made\n", "cannot create the machine `{name}`");
@@ -163,19 +170,10 @@ impl Machine {
         let mut command = Command::new("nsenter");
         command.arg(format!("--target={}", self.holder.id())).args(["--net", "--mount", "--uts"]);
         command.arg(format!("--wd={}", home.display())).arg(program);
-        for (name, _) in std::env::vars_os().filter(|(name, _)| name.to_string_lossy().starts_with("SELVEDGE_")) {
-            command.env_remove(name);
-        }
+        without_settings(&mut command);
         let path =
             format!("{}:/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin", self.dir.join("bin").display());
         command.env("HOME", &home).env("PATH", path).env_remove("XDG_CONFIG_HOME").stdin(Stdio::null());
         command
-    }
-}
-
-impl Drop for Machine {
-    fn drop(&mut self) {
-        let _ = self.holder.kill();
-        let _ = self.holder.wait();
     }
 }

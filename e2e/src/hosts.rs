@@ -5,8 +5,7 @@ use std::process::{Child, Command, Stdio};
 
 use crate::network::{provide, sh};
 use crate::sites;
-use crate::tools::tool;
-use crate::world::{World, text, wait};
+use crate::{Deployment, said, text, tool, wait};
 
 /// Makes `nft` and `iptables` available; returns what is missing for agents otherwise.
 pub fn tools() -> Result<[PathBuf; 2], &'static str> {
@@ -25,12 +24,13 @@ pub struct Hosts {
 }
 
 impl Hosts {
-    pub fn new(world: &World, [nft, iptables]: &[PathBuf; 2]) -> Self {
+    /// Provides the programs from [`tools`], connects the first broker to the hosts' network, and creates the cgroup.
+    pub fn new(deployment: &Deployment, [nft, iptables]: &[PathBuf; 2]) -> Self {
         provide("nft", text(nft));
         for name in ["iptables", "ip6tables", "iptables-restore", "ip6tables-restore"] {
             provide(name, text(&iptables.with_file_name(name)));
         }
-        sites::internet(world);
+        sites::internet(deployment);
         let cgroup = root().expect("checked").join(format!("selvedge-test-{}", std::process::id()));
         std::fs::create_dir(&cgroup).expect("a cgroup");
         let script = "read -r _; echo 1 >$0/cgroup.kill
@@ -48,22 +48,22 @@ impl Hosts {
     }
 
     /// Enrols a host's agent. `more` is added to its configuration.
-    pub fn enrol(&self, world: &World, name: &str, more: &str) {
-        sites::enrol(world, "agent", name, "dc", &format!("cgroup = {:?}\n{more}", self.cgroup(name)));
+    pub fn enrol(&self, deployment: &Deployment, name: &str, more: &str) {
+        sites::enrol(deployment, "agent", name, "dc", &format!("cgroup = {:?}\n{more}", self.cgroup(name)));
     }
 
     /// Starts a host's agent.
-    pub fn start_agent(&self, world: &mut World, name: &str) {
-        self.start_agent_under(world, name, &[]);
+    pub fn start_agent(&self, deployment: &mut Deployment, name: &str) {
+        self.start_agent_under(deployment, name, &[]);
     }
 
     /// The same, through another command.
-    pub fn start_agent_under(&self, world: &mut World, name: &str, words: &[&str]) {
-        let agent = world.command(&["agent", "run", "--config", text(&world.path(&format!("{name}.toml")))]);
+    pub fn start_agent_under(&self, deployment: &mut Deployment, name: &str, words: &[&str]) {
+        let agent = deployment.command(&["agent", "run", "--config", text(&deployment.path(&format!("{name}.toml")))]);
         let mut command = self.command(name, name);
         command.args(words).arg(agent.get_program()).args(agent.get_args());
-        world.keep(name, command);
-        let log = world.path(&format!("{name}.log"));
+        deployment.keep(name, command);
+        let log = deployment.path(&format!("{name}.log"));
         wait("the agent to start", || std::fs::read_to_string(&log).is_ok_and(|log| log.contains("agent started")));
     }
 
@@ -86,7 +86,7 @@ impl Hosts {
     pub fn run(&self, host: &str, script: &str) -> (bool, String) {
         let output =
             self.command(host, host).args(["bash", "-ec", script]).stdin(Stdio::null()).output().expect("a shell");
-        (output.status.success(), String::from_utf8_lossy(&[output.stdout, output.stderr].concat()).into_owned())
+        (output.status.success(), said(&output))
     }
 }
 

@@ -32,17 +32,21 @@ const PORTS: [u16; 8] = [443, 3_306, 5_432, 6_379, 8_080, 8_443, 9_092, 9_200];
 /// How the suggestion did.
 #[derive(Debug)]
 pub struct Outcome {
+    /// Suggested software identities.
     pub software: usize,
+    /// Suggested policies.
     pub policies: usize,
     /// Pairs of software and software's port that the policies permit.
     pub pairs: usize,
     /// Distinct source address, destination address and port among the first day's legitimate flows.
     pub address_rules: usize,
-    /// The same on the later day, and how many of them were refused.
+    /// The same on the later day.
     pub flows: usize,
+    /// How many of `flows` were refused.
     pub missed: usize,
-    /// Attempts of scans on the later day, and how many of them passed.
+    /// Attempts of scans on the later day.
     pub probes: usize,
+    /// How many of `probes` passed.
     pub probes_passed: usize,
 }
 
@@ -81,6 +85,7 @@ struct Centre {
     hosts: Vec<(usize, IpAddr)>,
 }
 
+/// Generates a data centre from a seed, suggests policies for it, and judges them.
 pub fn run(seed: u64) -> anyhow::Result<Outcome> {
     let mut centre = Centre::new(seed);
     let mut state = State::default();
@@ -130,10 +135,12 @@ pub fn run(seed: u64) -> anyhow::Result<Outcome> {
 }
 
 impl Outcome {
+    /// Returns how many fewer policies there are than rules by address, in percent.
     pub fn rule_reduction_pct(&self) -> f64 {
         100.0 - 100.0 * self.policies as f64 / self.address_rules as f64
     }
 
+    /// Returns the share of the later day's flows that were refused, in percent.
     pub fn missed_pct(&self) -> f64 {
         100.0 * self.missed as f64 / self.flows as f64
     }

@@ -5,13 +5,28 @@ use std::path::Path;
 use std::process::{Command, Stdio};
 use std::time::{Duration, Instant};
 
-use crate::world::{World, text, wait};
+use crate::{Deployment, binary, said, skip, text, wait};
 
 /// Set inside the namespaces: a copy of `/etc`.
 const INSIDE: &str = "SELVEDGE_TEST_INSIDE";
 /// Programs here are found first.
 pub const BIN: &str = "/mnt/bin";
+/// The contents of `/etc/resolv.conf` when the network has been set up.
 pub const RESOLV_CONF: &str = "# from the network\nsearch office.test\nnameserver 127.0.0.1\noptions timeout:2\n";
+
+/// Runs a test again in a new network, with a copy of `/etc`. Returns true in there.
+pub fn is_inside(test: &str) -> bool {
+    if enter() {
+        return true;
+    }
+    if !is_permitted() {
+        skip(test, "root and /dev/net/tun");
+        return false;
+    }
+    let ran = again(&["--exact", test, "--nocapture"]).env(binary::VARIABLE, binary()).output().expect("unshare");
+    assert!(ran.status.success() && said(&ran).contains("1 passed"), "{}", said(&ran));
+    false
+}
 
 /// Returns true if this process may create devices and namespaces.
 pub fn is_permitted() -> bool {
@@ -47,7 +62,7 @@ pub fn enter() -> bool {
 /// Runs a script that must succeed, and returns its output.
 pub fn sh(script: &str) -> String {
     let output = Command::new("sh").args(["-ec", script]).stdin(Stdio::null()).output().expect("a shell");
-    let said = String::from_utf8_lossy(&[output.stdout, output.stderr].concat()).into_owned();
+    let said = said(&output);
     assert!(output.status.success(), "{script}: {said}");
     said
 }
@@ -83,6 +98,7 @@ pub fn name_server(at: impl ToSocketAddrs, address: [u8; 4]) {
     });
 }
 
+/// Resolves a name as programs do; returns no address if that fails.
 pub fn addresses(name: &str) -> Vec<IpAddr> {
     (name, 80).to_socket_addrs().map(|all| all.map(|one: SocketAddr| one.ip()).collect()).unwrap_or_default()
 }
@@ -92,6 +108,7 @@ pub fn is_carried(name: &str) -> bool {
     addresses(name).iter().any(|address| matches!(address, IpAddr::V4(v4) if v4.octets()[..2] == [100, 127]))
 }
 
+/// Returns the contents of `/etc/resolv.conf`.
 pub fn resolv_conf() -> String {
     std::fs::read_to_string("/etc/resolv.conf").expect("a file")
 }
@@ -105,24 +122,24 @@ pub fn machine() -> String {
 
 /// Kills `client up` at random moments: while it starts, runs and stops. After each kill, starts and stops it again.
 /// Returns how the machine looked whenever it then differed from before. `name` is a private name.
-pub fn kill_repeatedly(world: &mut World, state: &Path, name: &str, kills: usize) -> Vec<String> {
+pub fn kill_repeatedly(deployment: &mut Deployment, state: &Path, name: &str, kills: usize) -> Vec<String> {
     let (before, up) = (machine(), ["client", "up", "--state", text(state)]);
     let mut starting = Duration::from_millis(200);
     let mut round = || {
-        world.spawn("up", &up);
+        deployment.spawn("up", &up);
         if rand::random_ratio(1, 4) {
             wait("the name", || is_carried(name));
-            world.signal("up", rustix::process::Signal::TERM);
+            deployment.signal("up", rustix::process::Signal::TERM);
             std::thread::sleep(Duration::from_micros(rand::random_range(0..5_000)));
         } else {
             std::thread::sleep(starting.mul_f64(rand::random_range(0.0..1.5)));
         }
-        world.kill("up");
+        deployment.kill("up");
         let begun = Instant::now();
-        world.spawn("up", &up);
+        deployment.spawn("up", &up);
         wait("the name", || is_carried(name));
         starting = begun.elapsed().min(Duration::from_millis(500));
-        world.stop("up");
+        deployment.stop("up");
         // systemd-resolved notices a moment later that a device is gone.
         let deadline = Instant::now() + Duration::from_secs(5);
         std::iter::repeat_with(machine)

@@ -7,20 +7,20 @@ use std::os::fd::AsFd as _;
 use std::process::Command;
 
 use crate::network::{name_server, sh};
-use crate::world::{World, text, wait};
+use crate::{Deployment, said, text, wait};
 
 /// The address that every public name has.
 pub const PUBLIC: &str = "198.51.100.10";
 
 /// Makes the first broker and a name server reachable from the sites.
-pub fn internet(world: &World) {
+pub fn internet(deployment: &Deployment) {
     sh(&format!(
         "sysctl -qw net.ipv4.conf.all.forwarding=0 net.ipv4.conf.all.route_localnet=1
          ip link add wan type bridge; ip address add 203.0.113.1/24 dev wan; ip link set wan up
          ip address add {PUBLIC} dev lo
          nft 'table ip brokers {{ chain edge {{ type nat hook prerouting priority dstnat
             iifname wan ip daddr 203.0.113.1 tcp dport {} dnat to 127.0.0.1; }}; }}'",
-        world.brokers[0].edge.port()
+        deployment.brokers[0].edge.port()
     ));
     name_server("203.0.113.1:53", [198, 51, 100, 10]);
 }
@@ -48,31 +48,32 @@ pub fn host(name: &str, site: &str, addresses: &[&str]) {
 }
 
 /// Adds a gateway's machine, and enrols it. `more` is added to its configuration.
-pub fn gateway(world: &World, name: &str, site: &str, (inside, outside): (&str, &str), more: &str) {
+pub fn gateway(deployment: &Deployment, name: &str, site: &str, (inside, outside): (&str, &str), more: &str) {
     machine(name, "203.0.113.1", &[(site, inside), ("wan", outside)], "203.0.113.1");
-    enrol(world, "gateway", name, site, &format!("interfaces = [\"eth0\"]\n{more}"));
+    enrol(deployment, "gateway", name, site, &format!("interfaces = [\"eth0\"]\n{more}"));
 }
 
 /// Enrols a gateway, connector or agent, and writes its configuration.
-pub fn enrol(world: &World, kind: &str, name: &str, target: &str, more: &str) {
-    let (secret, state, web) = (world.secret(kind, target), world.path(name), world.brokers[0].web.to_string());
-    world.ok(&[kind, "enrol", "--web", &web, "--secret", &secret, "--name", name, "--state", text(&state)]);
+pub fn enrol(deployment: &Deployment, kind: &str, name: &str, target: &str, more: &str) {
+    let (secret, state, web) =
+        (deployment.secret(kind, target), deployment.path(name), deployment.brokers[0].web.to_string());
+    deployment.ok(&[kind, "enrol", "--web", &web, "--secret", &secret, "--name", name, "--state", text(&state)]);
     let config =
-        format!("state = {state:?}\nvia = {{ b1 = \"203.0.113.1:{}\" }}\n{more}", world.brokers[0].edge.port());
-    std::fs::write(world.path(&format!("{name}.toml")), config).expect("a file");
+        format!("state = {state:?}\nvia = {{ b1 = \"203.0.113.1:{}\" }}\n{more}", deployment.brokers[0].edge.port());
+    std::fs::write(deployment.path(&format!("{name}.toml")), config).expect("a file");
 }
 
 /// Prepares the command that runs an enrolled gateway or connector on a machine.
-pub fn command(world: &World, kind: &str, name: &str, machine: &str) -> Command {
-    let own = world.command(&[kind, "run", "--config", text(&world.path(&format!("{name}.toml")))]);
+pub fn command(deployment: &Deployment, kind: &str, name: &str, machine: &str) -> Command {
+    let own = deployment.command(&[kind, "run", "--config", text(&deployment.path(&format!("{name}.toml")))]);
     let mut command = Command::new("ip");
     command.args(["netns", "exec", machine]).arg(own.get_program()).args(own.get_args());
     command
 }
 
 /// Starts a gateway, and waits until it is ready.
-pub fn start_gateway(world: &mut World, name: &str) {
-    world.keep(name, command(world, "gateway", name, name));
+pub fn start_gateway(deployment: &mut Deployment, name: &str) {
+    deployment.keep(name, command(deployment, "gateway", name, name));
     wait("the gateway", || on(name, "curl -sS 127.0.0.1:8091/readyz").1 == "ready\n");
 }
 
@@ -81,7 +82,7 @@ pub fn on(machine: &str, script: &str) -> (bool, String) {
     let mut command = Command::new("ip");
     command.args(["netns", "exec", machine, "bash", "-ec", script]).env("no_proxy", "*");
     let output = command.output().expect("ip");
-    (output.status.success(), String::from_utf8_lossy(&[output.stdout, output.stderr].concat()).into_owned())
+    (output.status.success(), said(&output))
 }
 
 /// Calls a function in a machine's network. Its sockets and threads stay there, and so do programs that it starts.

@@ -3,12 +3,15 @@
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-/// Returns the path of a program that `scripts/tool` installs.
+/// Returns the path of a program that `scripts/tool` installs, or prints why there is none.
 pub fn tool(name: &str) -> Option<PathBuf> {
     let script = Path::new(env!("CARGO_MANIFEST_DIR")).join("../scripts/tool");
     let output = Command::new(script).arg(name).output().ok()?;
-    let path = String::from_utf8(output.stdout).ok()?;
-    output.status.success().then(|| PathBuf::from(path.trim().lines().last().unwrap_or_default()))
+    if !output.status.success() {
+        eprintln!("cannot get `{name}`: {}", String::from_utf8_lossy(&output.stderr));
+        return None;
+    }
+    String::from_utf8(output.stdout).ok()?.trim().lines().last().map(PathBuf::from)
 }
 
 /// Reports a skipped test.
@@ -19,4 +22,9 @@ pub fn skip(test: &str, needs: &str) {
         let file = std::fs::File::options().append(true).create(true).open(file);
         writeln!(file.expect("the list of skips"), "SKIP {test}: needs {needs}").expect("the list of skips is written");
     }
+}
+
+/// Returns true if tests should run more seeds and rounds (`make test-long`).
+pub fn is_long() -> bool {
+    std::env::var_os("SELVEDGE_LONG").is_some()
 }

@@ -1,0 +1,29 @@
+//! The harness for tests and benchmarks that run real processes.
+//!
+//! A [`Deployment`] is brokers, connectors and clients on loopback. [`network`] runs a test again in a network of its
+//! own, where [`sites`] and [`hosts`] add gateways and agents; [`machines`] simulates separate machines. Everything
+//! panics if it fails, and ends its processes when it is dropped.
+//!
+//! The harness uses the product only as users do. It depends on none of its crates, so a change in them does not
+//! recompile it.
+
+mod binary;
+mod deployment;
+pub mod hosts;
+mod http;
+pub mod machines;
+pub mod network;
+mod ports;
+mod process;
+pub mod sites;
+mod tools;
+mod wait;
+
+pub use binary::{binary, without_settings};
+pub use deployment::{Broker, Deployment};
+pub use http::{http_get, request, scim_group, scim_user};
+pub use ports::free_ports;
+pub use process::{Process, print_log_tail, said, text};
+pub use rustix::process::Signal;
+pub use tools::{is_long, skip, tool};
+pub use wait::{DEADLINE, wait, wait_for};
