@@ -15,10 +15,10 @@ use rand::{Rng as _, SeedableRng as _};
 use selvedge_domain::agent::{
     End, Flow, Judge, Party, Peer, PeerListener, Program, Protocol, Rules, Side, SiteRules, Verdict, suggest,
 };
-use selvedge_domain::command::{Apply, ApplyPut, InitCluster, PutBroker};
+use selvedge_domain::command::{Apply, ApplyPut};
 use selvedge_domain::rows::{Enforcement, Mode, Site, Token, Transport};
 use selvedge_domain::spec::{self, Object};
-use selvedge_domain::{Actor, Body, Changes, Command, Id, State, policy};
+use selvedge_domain::{Actor, Body, Changes, Command, Id, State, policy, testing};
 
 const HOSTS: usize = 200;
 const SERVICES: usize = 40;
@@ -89,21 +89,8 @@ struct Centre {
 pub fn run(seed: u64) -> anyhow::Result<Outcome> {
     let mut centre = Centre::new(seed);
     let mut state = State::default();
-    let init = InitCluster {
-        cluster_id: vec![1; 16],
-        trust_domain: "bench.test".into(),
-        anchors: vec![1],
-        owner_sha256: vec![9; 32],
-        knock_secret: vec![8; 32],
-        lease_ms: selvedge_domain::limits::LEASE_MS_DEFAULT,
-        hold_ms: 30_000,
-        version: selvedge_domain::decide::VERSION,
-    };
-    propose(&mut state, Actor::BOOTSTRAP, Body::InitCluster(init))?;
-    let (name, region, host) = ("b1".to_owned(), "here".to_owned(), "b1.test".to_owned());
-    let [edge, web, peer] = [1, 2, 3].map(|port| format!("127.0.0.1:{port}"));
-    let broker = PutBroker { node: 1, name, region, host, edge, web, peer, roles: vec![1, 2, 3, 4] };
-    propose(&mut state, Actor::BOOTSTRAP, Body::PutBroker(broker))?;
+    propose(&mut state, Actor::BOOTSTRAP, Body::InitCluster(testing::init()))?;
+    propose(&mut state, Actor::BOOTSTRAP, testing::broker(1))?;
     apply(&mut state, vec![Object::Site(spec::Site { name: "dc".into(), resolvers: Vec::new() })])?;
 
     let first = centre.day();

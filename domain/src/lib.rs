@@ -26,6 +26,8 @@ mod sha256;
 pub mod site;
 pub mod spec;
 pub mod state;
+#[doc(hidden)]
+pub mod testing;
 pub mod usage;
 pub mod words;
 

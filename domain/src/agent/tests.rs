@@ -2,12 +2,12 @@ use std::sync::Arc;
 
 use super::*;
 use crate::command::{Apply, ApplyPut, Body, RejectedCode, SetMode};
-use crate::decide::tests::{World, apply};
 use crate::id::Id;
 use crate::policy::{PolicyIndex, compile, expand};
 use crate::rows::{Enforcement, Mode, Policy, PortRange, Site, Transport};
 use crate::spec::{Key, Kind, Object};
 use crate::state::IndexKey;
+use crate::testing::{Replica, apply};
 
 const FILES: &str = "
 {kind: Site, name: dc}
@@ -30,14 +30,14 @@ fn objects(lines: &str) -> Result<Body, String> {
     Ok(apply(parsed.map_err(|wrong| wrong.1)?.into_iter().map(put).collect::<Result<_, String>>()?))
 }
 
-fn world(more: &str) -> World {
-    let mut world = World::new();
-    world.done(world.owner(), objects(&format!("{FILES}\n{more}")).unwrap());
-    world
+fn replica(more: &str) -> Replica {
+    let mut replica = Replica::new();
+    replica.done(replica.owner(), objects(&format!("{FILES}\n{more}")).unwrap());
+    replica
 }
 
-fn policy(world: &World, name: &str) -> Id {
-    world.state.find::<Policy>(IndexKey::name(name)).unwrap().id()
+fn policy(replica: &Replica, name: &str) -> Id {
+    replica.state.find::<Policy>(IndexKey::name(name)).unwrap().id()
 }
 
 fn delete(kind: Kind, name: &str) -> Body {
@@ -54,8 +54,8 @@ fn program(name: &str) -> Program {
 }
 
 /// The rules of `app-1` at 10.0.0.1 and `db-1` at 10.0.0.2, of which these enforce.
-fn rules(world: &World, enforcing: &[Id]) -> SiteRules {
-    let mut site = SiteRules::compile(&world.state, world.state.rows::<Site>().next().unwrap().id(), |_| true);
+fn rules(replica: &Replica, enforcing: &[Id]) -> SiteRules {
+    let mut site = SiteRules::compile(&replica.state, replica.state.rows::<Site>().next().unwrap().id(), |_| true);
     let peer = |id, name: &str, address: &str| Peer {
         id,
         name: name.into(),
@@ -106,7 +106,7 @@ fn remote(address: &str) -> End {
 
 #[test]
 fn a_client_is_judged_by_its_program_and_the_listener_of_the_other_host() {
-    let site = rules(&world(""), &[APP]);
+    let site = rules(&replica(""), &[APP]);
     let billing = || program("billing");
     for (from, to, port, expected) in [
         (billing(), "10.0.0.2", 5_432, Verdict::Allowed),
@@ -125,9 +125,9 @@ fn a_client_is_judged_by_its_program_and_the_listener_of_the_other_host() {
 
 #[test]
 fn a_server_admits_a_host_that_enforces_or_whose_permitted_program_has_been_seen() {
-    let world = world("");
+    let replica = replica("");
     let at_db = |site: &SiteRules| verdict(site, DB, remote("10.0.0.1"), local(program("db")), 5_432);
-    let (mut alone, mut both) = (rules(&world, &[DB]), rules(&world, &[DB, APP]));
+    let (mut alone, mut both) = (rules(&replica, &[DB]), rules(&replica, &[DB, APP]));
     assert_eq!((at_db(&alone), at_db(&both)), (Verdict::Denied, Verdict::Allowed));
     (alone.peers[0].clients, both.peers[0].up) = (vec![1], false);
     assert_eq!((at_db(&alone), at_db(&both)), (Verdict::Allowed, Verdict::Denied));
@@ -138,31 +138,31 @@ fn a_server_admits_a_host_that_enforces_or_whose_permitted_program_has_been_seen
 
 #[test]
 fn a_server_does_not_rely_on_a_client_that_lets_the_port_pass() {
-    let world = world("");
+    let replica = replica("");
     let at_db = |site: &SiteRules, port| verdict(site, DB, remote("10.0.0.1"), local(program("db")), port);
-    let mut site = rules(&world, &[DB, APP]);
+    let mut site = rules(&replica, &[DB, APP]);
     site.peers[0].essentials = vec![PortRange { transport: 0, first: 5_432, last: 5_432 }];
     assert_eq!((at_db(&site, 5_432), at_db(&site, 6_005)), (Verdict::Denied, Verdict::Allowed));
     // The other host observes, and does not know yet that the protected software has port 6006.
-    let site = rules(&world, &[policy(&world, "billing-db")]);
+    let site = rules(&replica, &[policy(&replica, "billing-db")]);
     assert_eq!((at_db(&site, 6_006), at_db(&site, 6_005)), (Verdict::Denied, Verdict::Allowed));
 }
 
 #[test]
 fn an_enforced_forbid_spares_its_exception_and_cannot_be_deleted() {
     let cedar = r#"forbid(principal, action == Action::"talk", resource in Software::"db") unless { principal in Software::"billing" };"#;
-    let mut world = world(&format!("{{kind: Policy, name: only, cedar: '{cedar}'}}"));
-    let target = policy(&world, "only");
-    let at_db = |from| verdict(&rules(&world, &[target]), DB, remote(from), local(program("db")), 7_000);
+    let mut replica = replica(&format!("{{kind: Policy, name: only, cedar: '{cedar}'}}"));
+    let target = policy(&replica, "only");
+    let at_db = |from| verdict(&rules(&replica, &[target]), DB, remote(from), local(program("db")), 7_000);
     assert_eq!((at_db("10.0.0.1"), at_db("10.0.0.9")), (Verdict::Observed, Verdict::Denied));
 
-    world.done(world.owner(), Body::SetMode(SetMode { target, mode: Mode::Enforce as i32, trial_ms: TRIAL_MS }));
-    assert_eq!(world.refused(world.owner(), delete(Kind::Policy, "only")), RejectedCode::InUse);
+    replica.done(replica.owner(), Body::SetMode(SetMode { target, mode: Mode::Enforce as i32, trial_ms: TRIAL_MS }));
+    assert_eq!(replica.refused(replica.owner(), delete(Kind::Policy, "only")), RejectedCode::InUse);
 }
 
 #[test]
 fn an_address_that_two_hosts_claim_must_be_permitted_for_both() {
-    let mut site = rules(&world(""), &[APP]);
+    let mut site = rules(&replica(""), &[APP]);
     site.peers.push(Peer { id: Id::new(9, 3), name: "other".into(), listeners: Vec::new(), ..site.peers[1].clone() });
     let to_db = |site: &SiteRules| verdict(site, APP, local(program("billing")), remote("10.0.0.2"), 5_432);
     assert_eq!(to_db(&site), Verdict::Denied);
@@ -172,8 +172,8 @@ fn an_address_that_two_hosts_claim_must_be_permitted_for_both() {
 
 #[test]
 fn policies_for_sessions_and_for_agents_do_not_apply_to_each_other() {
-    let mut world = world("{kind: Policy, name: nobody, deny: {when: {country: [KP]}}}");
-    assert_eq!((PolicyIndex::build(&world.state).len(), rules(&world, &[]).policies.len()), (2, 2));
+    let mut replica = replica("{kind: Policy, name: nobody, deny: {when: {country: [KP]}}}");
+    assert_eq!((PolicyIndex::build(&replica.state).len(), rules(&replica, &[]).policies.len()), (2, 2));
     for (policy, why) in [
         ("allow: {software: [billing], segments: [crm]}", "has only `software`, `to`"),
         ("allow: {to: [db]}", "`allow` needs `software`"),
@@ -184,26 +184,26 @@ fn policies_for_sessions_and_for_agents_do_not_apply_to_each_other() {
         let error = objects(&format!("{{kind: Policy, name: p, {policy}}}")).unwrap_err();
         assert!(error.contains(why), "{error}");
     }
-    assert_eq!(world.refused(world.owner(), delete(Kind::Software, "db")), RejectedCode::InUse);
+    assert_eq!(replica.refused(replica.owner(), delete(Kind::Software, "db")), RejectedCode::InUse);
 }
 
 #[test]
 fn only_what_is_new_is_suggested_and_what_is_rare_or_modified_permits_nothing() {
-    let world = world("");
+    let replica = replica("");
     let modified = Program { modified: true, ..program("billing") };
     let flows = [flow(program("billing"), 9), flow(program("reports"), 9), flow(program("psql"), 1), flow(modified, 9)];
-    let Proposal { software, policies, left_out } = suggest(&world.state, &flows);
+    let Proposal { software, policies, left_out } = suggest(&replica.state, &flows);
     assert_eq!(software.iter().map(|it| &it.name).collect::<Vec<_>>(), ["psql", "reports"]);
     let policies: Vec<_> = policies.iter().map(|it| (it.name.as_str(), it.simulate)).collect();
     assert_eq!(policies, [("reports-to-db", false), ("rare-psql-to-db", true)]);
     assert_eq!(left_out, ["`/usr/bin/billing` differs from what its package installed"]);
-    let permitted: Vec<_> = map(&world.state, &flows).into_iter().filter(|edge| edge.permitted).collect();
+    let permitted: Vec<_> = map(&replica.state, &flows).into_iter().filter(|edge| edge.permitted).collect();
     assert_eq!((permitted.len(), &*permitted[0].from.name), (1, "billing"));
 }
 
 #[test]
 fn a_host_that_has_got_an_agent_since_is_not_suggested_by_its_address() {
-    let world = world("");
+    let replica = replica("");
     let unmanaged = |address: &str| Party { address: address.parse().ok(), ..Party::default() };
     let mut flows = [
         Flow { to: unmanaged("10.0.0.2"), ..flow(program("reports"), 9) },
@@ -211,8 +211,8 @@ fn a_host_that_has_got_an_agent_since_is_not_suggested_by_its_address() {
         Flow { side: Side::Server, from: unmanaged("10.0.0.9"), ..flow(Program::default(), 9) },
     ];
     let sources =
-        |flows: &[Flow]| suggest(&world.state, flows).software.into_iter().map(|it| it.name).collect::<Vec<_>>();
+        |flows: &[Flow]| suggest(&replica.state, flows).software.into_iter().map(|it| it.name).collect::<Vec<_>>();
     assert_eq!(sources(&flows), ["10.0.0.1", "10.0.0.2", "10.0.0.9", "reports"]);
-    hindsight::complete_at(&rules(&world, &[]), &mut flows);
+    hindsight::complete_at(&rules(&replica, &[]), &mut flows);
     assert_eq!(sources(&flows), ["10.0.0.9", "reports"]);
 }

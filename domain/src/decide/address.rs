@@ -46,42 +46,43 @@ pub(super) fn assign(draft: &mut Draft, ask: &AssignAddress) -> Result<(), Rejec
 mod tests {
     use super::*;
     use crate::command::{Actor, Body};
-    use crate::decide::tests::{NODE, World};
+    use crate::testing::{NODE, Replica};
 
     const MONTH_MS: u64 = 31 * DAY_MS;
 
     #[test]
     fn a_name_has_one_address_until_nobody_has_asked_for_it_for_a_month() {
-        let mut world = World::new();
-        world.directory();
-        let principal = world.user("ann");
+        let mut replica = Replica::new();
+        replica.directory();
+        let principal = replica.user("ann");
         let assign = |name: &str| Body::AssignAddress(AssignAddress { name: name.to_owned(), principal });
-        let number =
-            |world: &World, name: &str| world.state.find::<Address>(IndexKey::name(name)).map(|address| address.number);
-        world.done(Actor::BROKER, assign("crm.internal"));
-        let crm = number(&world, "crm.internal").expect("an address");
-        world.done(Actor::BROKER, assign("wiki.internal"));
-        assert_ne!(number(&world, "wiki.internal"), Some(crm));
-        world.now_ms += MONTH_MS - DAY_MS;
-        world.done(Actor::BROKER, assign("crm.internal"));
-        world.now_ms += DAY_MS;
-        let over = world.state.over(world.now_ms);
-        world.done(Actor::BROKER, Body::Forget(crate::command::Forget { rows: over }));
-        assert_eq!((number(&world, "crm.internal"), number(&world, "wiki.internal")), (Some(crm), None));
-        assert_eq!(world.refused(Actor::BROKER, assign("Not Canonical")), RejectedCode::Invalid);
+        let number = |replica: &Replica, name: &str| {
+            replica.state.find::<Address>(IndexKey::name(name)).map(|address| address.number)
+        };
+        replica.done(Actor::BROKER, assign("crm.internal"));
+        let crm = number(&replica, "crm.internal").expect("an address");
+        replica.done(Actor::BROKER, assign("wiki.internal"));
+        assert_ne!(number(&replica, "wiki.internal"), Some(crm));
+        replica.now_ms += MONTH_MS - DAY_MS;
+        replica.done(Actor::BROKER, assign("crm.internal"));
+        replica.now_ms += DAY_MS;
+        let over = replica.state.over(replica.now_ms);
+        replica.done(Actor::BROKER, Body::Forget(crate::command::Forget { rows: over }));
+        assert_eq!((number(&replica, "crm.internal"), number(&replica, "wiki.internal")), (Some(crm), None));
+        assert_eq!(replica.refused(Actor::BROKER, assign("Not Canonical")), RejectedCode::Invalid);
     }
 
     #[test]
     fn nobody_can_use_up_all_addresses() {
-        let mut world = World::new();
-        world.directory();
-        let principal = world.user("ann");
+        let mut replica = Replica::new();
+        replica.directory();
+        let principal = replica.user("ann");
         let assign =
             |number: usize| Body::AssignAddress(AssignAddress { name: format!("n{number}.internal"), principal });
         for number in 0..ADDRESSES_PER_PRINCIPAL_MAX {
             let command = crate::command::Command::new(Actor::BROKER, NODE, None, assign(number));
-            world.state.apply(world.now_ms, &command, &mut world.changes);
+            replica.state.apply(replica.now_ms, &command, &mut replica.changes);
         }
-        assert_eq!(world.refused(Actor::BROKER, assign(ADDRESSES_PER_PRINCIPAL_MAX)), RejectedCode::Limit);
+        assert_eq!(replica.refused(Actor::BROKER, assign(ADDRESSES_PER_PRINCIPAL_MAX)), RejectedCode::Limit);
     }
 }

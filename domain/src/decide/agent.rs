@@ -151,38 +151,38 @@ pub(super) fn delete_mode(draft: &mut Draft, id: Id, key: &spec::Key) -> Result<
 mod tests {
     use super::*;
     use crate::command::{ApplyPut, Body};
-    use crate::decide::tests::{World, apply};
     use crate::spec::Object;
+    use crate::testing::{Replica, apply};
 
     #[test]
     fn a_new_enforcement_rolls_back_unless_it_is_confirmed_in_time() {
-        let mut world = World::new();
-        let owner = world.owner();
+        let mut replica = Replica::new();
+        let owner = replica.owner();
         let site = Object::Site(spec::Site { name: "dc".to_owned(), resolvers: Vec::new() });
-        world.done(owner.clone(), apply(vec![ApplyPut::new(site, None)]));
-        let target = world.state.find::<Site>(IndexKey::name("dc")).unwrap().id();
+        replica.done(owner.clone(), apply(vec![ApplyPut::new(site, None)]));
+        let target = replica.state.find::<Site>(IndexKey::name("dc")).unwrap().id();
         let set = |mode: Mode| Body::SetMode(SetMode { target, mode: mode as i32, trial_ms: 300_000 });
         let confirm = || Body::ConfirmMode(ConfirmMode { target });
-        let after = |world: &World, ms| world.state.by_id::<Enforcement>(target).unwrap().at(world.now_ms + ms);
+        let after = |replica: &Replica, ms| replica.state.by_id::<Enforcement>(target).unwrap().at(replica.now_ms + ms);
 
-        world.done(owner.clone(), set(Mode::Simulate));
+        replica.done(owner.clone(), set(Mode::Simulate));
         // Setting it twice confirms nothing.
-        world.done(owner.clone(), set(Mode::Enforce));
-        world.done(owner.clone(), set(Mode::Enforce));
-        assert_eq!((after(&world, 290_000), after(&world, 310_000)), (Mode::Enforce, Mode::Simulate));
-        world.now_ms += 310_000;
-        assert_eq!(world.refused(owner.clone(), confirm()), RejectedCode::Conflict);
+        replica.done(owner.clone(), set(Mode::Enforce));
+        replica.done(owner.clone(), set(Mode::Enforce));
+        assert_eq!((after(&replica, 290_000), after(&replica, 310_000)), (Mode::Enforce, Mode::Simulate));
+        replica.now_ms += 310_000;
+        assert_eq!(replica.refused(owner.clone(), confirm()), RejectedCode::Conflict);
 
-        world.done(owner.clone(), set(Mode::Enforce));
-        world.done(owner.clone(), confirm());
-        world.done(owner, set(Mode::Enforce));
-        assert_eq!(after(&world, 310_000), Mode::Enforce);
+        replica.done(owner.clone(), set(Mode::Enforce));
+        replica.done(owner.clone(), confirm());
+        replica.done(owner, set(Mode::Enforce));
+        assert_eq!(after(&replica, 310_000), Mode::Enforce);
     }
 
     #[test]
     fn software_that_would_match_everything_or_nothing_is_rejected() {
-        let mut world = World::new();
-        let owner = world.owner();
+        let mut replica = Replica::new();
+        let owner = replica.owner();
         for fields in [
             "",
             r#", "paths": ["bin/x"]"#,
@@ -192,7 +192,7 @@ mod tests {
         ] {
             let software = serde_json::from_str(&format!(r#"{{"name": "x"{fields}}}"#)).unwrap();
             let body = apply(vec![ApplyPut::new(Object::Software(Box::new(software)), None)]);
-            assert_eq!(world.refused(owner.clone(), body), RejectedCode::Invalid, "{fields}");
+            assert_eq!(replica.refused(owner.clone(), body), RejectedCode::Invalid, "{fields}");
         }
     }
 }

@@ -132,59 +132,59 @@ impl State {
 mod tests {
     use super::*;
     use crate::command::{Actor, Body, ChangeGroup, GroupFields, LogIn, LogInOn};
-    use crate::decide::tests::{World, apply, group_objects, segment};
     use crate::spec;
+    use crate::testing::{Replica, apply, group_objects, segment};
 
     const HOUR_MS: u64 = 3_600_000;
 
     /// `ann` wants to use the segment `crm`, which the members of `owners` own: `bob`.
-    struct House {
-        world: World,
+    struct OwnedSegment {
+        replica: Replica,
         ann: Id,
         bob: Id,
         crm: Id,
     }
 
-    impl House {
+    impl OwnedSegment {
         fn new() -> Self {
-            let mut world = World::new();
-            let (owner, directory) = (world.owner(), world.directory());
-            let (ann, bob) = (world.user("ann"), world.user("bob"));
-            world.done(owner.clone(), apply(group_objects()));
+            let mut replica = Replica::new();
+            let (owner, directory) = (replica.owner(), replica.directory());
+            let (ann, bob) = (replica.user("ann"), replica.user("bob"));
+            replica.done(owner.clone(), apply(group_objects()));
             let spec::Object::Segment(crm) = segment("crm", "crm.internal", "443").object.expect("an object") else {
                 unreachable!()
             };
             let crm = spec::Segment { owners: vec!["owners".to_owned()], ..crm };
             let put = crate::command::ApplyPut::new(spec::Object::Segment(crm), None);
-            let crm = world.done(owner, apply(vec![put]))[0];
+            let crm = replica.done(owner, apply(vec![put]))[0];
             let fields = GroupFields { display_name: "owners".to_owned(), ..GroupFields::default() };
-            let id = world.done(directory.clone(), Body::CreateGroup(fields))[0];
+            let id = replica.done(directory.clone(), Body::CreateGroup(fields))[0];
             let change = ChangeGroup { id, add: vec![bob], ..ChangeGroup::default() };
-            world.done(directory, Body::ChangeGroup(change));
-            Self { world, ann, bob, crm }
+            replica.done(directory, Body::ChangeGroup(change));
+            Self { replica, ann, bob, crm }
         }
 
         fn ask(&mut self) -> Id {
             let ask = RequestAccess { user: self.ann, segment: self.crm, ..RequestAccess::default() };
-            self.world.done(Actor::BROKER, Body::RequestAccess(ask))[0]
+            self.replica.done(Actor::BROKER, Body::RequestAccess(ask))[0]
         }
 
         /// Somebody who has signed in without an administrator's role.
         fn signed_in(&mut self, user: Id) -> Actor {
-            let row = self.world.state.by_id::<User>(user).expect("a user");
+            let row = self.replica.state.by_id::<User>(user).expect("a user");
             let login = LogIn {
                 directory: row.directory.unwrap_or_default(),
                 subject: row.user_name.clone(),
                 name: format!("login of {}", row.user_name),
-                login_ms: self.world.now_ms,
+                login_ms: self.replica.now_ms,
                 on: Some(LogInOn::Own(vec![100 + u8::try_from(user.seq).expect("a small number"); 32])),
                 ..LogIn::default()
             };
-            Actor::login(self.world.done(Actor::BROKER, Body::LogIn(login))[0])
+            Actor::login(self.replica.done(Actor::BROKER, Body::LogIn(login))[0])
         }
 
         fn approvals(&self) -> Vec<Approval> {
-            self.world.state.approvals_of(self.ann, self.world.now_ms)
+            self.replica.state.approvals_of(self.ann, self.replica.now_ms)
         }
     }
 
@@ -194,24 +194,24 @@ mod tests {
 
     #[test]
     fn an_approval_ends_on_its_own_or_when_it_is_withdrawn() {
-        let mut house = House::new();
-        let request = house.ask();
-        assert!(house.approvals().is_empty());
-        house.world.done(house.world.owner(), answer(request, true));
-        assert_eq!(house.approvals().iter().map(|one| one.segment).collect::<Vec<_>>(), [house.crm]);
-        house.world.now_ms += HOUR_MS;
-        assert!(house.approvals().is_empty(), "it has expired");
+        let mut owned = OwnedSegment::new();
+        let request = owned.ask();
+        assert!(owned.approvals().is_empty());
+        owned.replica.done(owned.replica.owner(), answer(request, true));
+        assert_eq!(owned.approvals().iter().map(|one| one.segment).collect::<Vec<_>>(), [owned.crm]);
+        owned.replica.now_ms += HOUR_MS;
+        assert!(owned.approvals().is_empty(), "it has expired");
 
-        let again = house.ask();
+        let again = owned.ask();
         assert_ne!(request, again);
-        house.world.done(house.world.owner(), answer(again, true));
-        house.world.done(house.world.owner(), answer(again, false));
-        assert!(house.approvals().is_empty(), "it was withdrawn");
+        owned.replica.done(owned.replica.owner(), answer(again, true));
+        owned.replica.done(owned.replica.owner(), answer(again, false));
+        assert!(owned.approvals().is_empty(), "it was withdrawn");
     }
 
     #[test]
     fn only_owners_and_administrators_answer_and_nobody_approves_their_own_request() {
-        let mut house = House::new();
+        let mut owned = OwnedSegment::new();
         let settings = spec::Directory {
             name: "demo".to_owned(),
             issuer: "https://idp.demo.test".to_owned(),
@@ -220,30 +220,30 @@ mod tests {
             ..spec::Directory::default()
         };
         let put = crate::command::ApplyPut::new(spec::Object::Directory(Box::new(settings)), None);
-        house.world.done(house.world.owner(), apply(vec![put]));
-        let request = house.ask();
-        let (ann, bob) = (house.signed_in(house.ann), house.signed_in(house.bob));
-        assert_eq!(house.world.refused(ann, answer(request, true)), RejectedCode::Forbidden);
-        house.world.done(bob.clone(), answer(request, true));
-        assert_eq!(house.approvals().len(), 1);
+        owned.replica.done(owned.replica.owner(), apply(vec![put]));
+        let request = owned.ask();
+        let (ann, bob) = (owned.signed_in(owned.ann), owned.signed_in(owned.bob));
+        assert_eq!(owned.replica.refused(ann, answer(request, true)), RejectedCode::Forbidden);
+        owned.replica.done(bob.clone(), answer(request, true));
+        assert_eq!(owned.approvals().len(), 1);
 
-        let ask = RequestAccess { user: house.bob, segment: house.crm, ..RequestAccess::default() };
-        let own = house.world.done(Actor::BROKER, Body::RequestAccess(ask))[0];
-        assert_eq!(house.world.refused(bob, answer(own, true)), RejectedCode::Forbidden);
+        let ask = RequestAccess { user: owned.bob, segment: owned.crm, ..RequestAccess::default() };
+        let own = owned.replica.done(Actor::BROKER, Body::RequestAccess(ask))[0];
+        assert_eq!(owned.replica.refused(bob, answer(own, true)), RejectedCode::Forbidden);
     }
 
     #[test]
     fn a_repeated_request_is_the_same_and_there_is_a_limit() {
-        let mut house = House::new();
-        assert_eq!(house.ask(), house.ask());
+        let mut owned = OwnedSegment::new();
+        assert_eq!(owned.ask(), owned.ask());
         for number in 0..REQUESTS_PER_USER_MAX {
             let put = segment(&format!("s{number}"), &format!("s{number}.internal"), "443");
-            let segment = house.world.done(house.world.owner(), apply(vec![put]))[0];
-            let ask = Body::RequestAccess(RequestAccess { user: house.ann, segment, ..RequestAccess::default() });
+            let segment = owned.replica.done(owned.replica.owner(), apply(vec![put]))[0];
+            let ask = Body::RequestAccess(RequestAccess { user: owned.ann, segment, ..RequestAccess::default() });
             if number + 1 < REQUESTS_PER_USER_MAX {
-                house.world.done(Actor::BROKER, ask);
+                owned.replica.done(Actor::BROKER, ask);
             } else {
-                assert_eq!(house.world.refused(Actor::BROKER, ask), RejectedCode::Limit);
+                assert_eq!(owned.replica.refused(Actor::BROKER, ask), RejectedCode::Limit);
             }
         }
     }

@@ -132,10 +132,10 @@ pub(super) fn publish_key(draft: &mut Draft, publish: &PublishSigningKey) -> Res
 mod tests {
     use super::*;
     use crate::command::{Actor, Apply, ApplyPut, Body, LogIn, LogInOn, LogOut, UserFields};
-    use crate::decide::tests::{World, apply};
     use crate::limits::BROWSER_LOGINS_MAX;
     use crate::rows::{Browser, Directory, Login};
     use crate::spec::{Key, Kind};
+    use crate::testing::{Replica, apply};
 
     const BASE: &str = "kind: Region\nname: eu\nlatitude: 1\nlongitude: 1\n---\nkind: ConnectorGroup\nname: eu\nregion: eu\n---\n\
         kind: PortalGroup\nname: partners\nhostname: apps.example.com\n---\n\
@@ -153,11 +153,11 @@ mod tests {
 
     #[test]
     fn a_user_keeps_the_newest_logins_and_signs_out_of_one_browser_at_a_time() {
-        let mut world = World::new();
+        let mut replica = Replica::new();
         let directory = "{kind: Directory, name: d, issuer: 'https://id.example', client_id: x, domains: [a.test], create_users: true}";
-        world.done(world.owner(), file(&format!("{BASE}---\n{directory}")));
-        let directory = world.state.find::<Directory>(IndexKey::name("d")).unwrap().id();
-        let group = world.state.find::<PortalGroup>(IndexKey::name("partners")).unwrap().id();
+        replica.done(replica.owner(), file(&format!("{BASE}---\n{directory}")));
+        let directory = replica.state.find::<Directory>(IndexKey::name("d")).unwrap().id();
+        let group = replica.state.find::<PortalGroup>(IndexKey::name("partners")).unwrap().id();
         for number in 0..BROWSER_LOGINS_MAX + 2 {
             let login = LogIn {
                 directory,
@@ -167,34 +167,35 @@ mod tests {
                     attributes: "{}".into(),
                     ..UserFields::default()
                 }),
-                login_ms: world.state.time_ms(),
+                login_ms: replica.state.time_ms(),
                 name: number.to_string(),
                 on: Some(LogInOn::Portal(Browser { group, key: vec![number as u8 % 2; 32], code_sha256: vec![1; 32] })),
                 ..LogIn::default()
             };
-            world.done(Actor::BROKER, Body::LogIn(login));
+            replica.done(Actor::BROKER, Body::LogIn(login));
         }
-        let numbers =
-            |world: &World| world.state.rows::<Login>().map(|row| row.name.parse().unwrap()).collect::<Vec<usize>>();
-        assert_eq!(numbers(&world), Vec::from_iter(2..BROWSER_LOGINS_MAX + 2));
-        let login = world.state.find::<Login>(IndexKey::name("2")).unwrap().id();
-        world.done(Actor::BROKER, Body::LogOutBrowser(LogOut { login }));
-        assert_eq!(numbers(&world), Vec::from_iter((3..BROWSER_LOGINS_MAX + 2).step_by(2)));
+        let numbers = |replica: &Replica| {
+            replica.state.rows::<Login>().map(|row| row.name.parse().unwrap()).collect::<Vec<usize>>()
+        };
+        assert_eq!(numbers(&replica), Vec::from_iter(2..BROWSER_LOGINS_MAX + 2));
+        let login = replica.state.find::<Login>(IndexKey::name("2")).unwrap().id();
+        replica.done(Actor::BROKER, Body::LogOutBrowser(LogOut { login }));
+        assert_eq!(numbers(&replica), Vec::from_iter((3..BROWSER_LOGINS_MAX + 2).step_by(2)));
     }
 
     #[test]
     fn an_application_leads_only_to_a_host_and_port_of_its_segment() {
-        let mut world = World::new();
-        let owner = world.owner();
-        world.done(owner.clone(), file(BASE));
-        let group = world.state.find::<PortalGroup>(IndexKey::name("partners")).unwrap().id();
+        let mut replica = Replica::new();
+        let owner = replica.owner();
+        replica.done(owner.clone(), file(BASE));
+        let group = replica.state.find::<PortalGroup>(IndexKey::name("partners")).unwrap().id();
         for (fields, endpoint) in [
             ("segment: lab, host: X.lab.internal, port: 8001", "tcp/x.lab.internal:8001"),
             ("segment: wiki", "tcp/wiki.internal:80"),
         ] {
-            world.done(owner.clone(), application(&format!("hostname: A.example.com, {fields}")));
-            let found = world.state.web_application_at(group, "a.example.com").unwrap();
-            assert_eq!(found.endpoint(&world.state).unwrap().to_string(), endpoint);
+            replica.done(owner.clone(), application(&format!("hostname: A.example.com, {fields}")));
+            let found = replica.state.web_application_at(group, "a.example.com").unwrap();
+            assert_eq!(found.endpoint(&replica.state).unwrap().to_string(), endpoint);
         }
         for fields in [
             "hostname: a.example.com, segment: wiki, host: hr.internal",
@@ -204,14 +205,14 @@ mod tests {
             "hostname: 'https://a.example.com', segment: wiki",
             "hostname: a.example.com, segment: wiki, trusted_origins: ['*']",
         ] {
-            assert_eq!(world.refused(owner.clone(), application(fields)), RejectedCode::Invalid, "{fields}");
+            assert_eq!(replica.refused(owner.clone(), application(fields)), RejectedCode::Invalid, "{fields}");
         }
         let taken = application("hostname: apps.example.com, segment: wiki");
-        assert_eq!(world.refused(owner.clone(), taken), RejectedCode::Conflict);
+        assert_eq!(replica.refused(owner.clone(), taken), RejectedCode::Conflict);
         for (kind, name) in [(Kind::Segment, "wiki"), (Kind::PortalGroup, "partners")] {
             let deletes = vec![Key { kind, name: name.to_owned() }.into()];
             assert_eq!(
-                world.refused(owner.clone(), Body::Apply(Apply { deletes, ..Apply::default() })),
+                replica.refused(owner.clone(), Body::Apply(Apply { deletes, ..Apply::default() })),
                 RejectedCode::InUse
             );
         }

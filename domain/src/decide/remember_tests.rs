@@ -1,106 +1,108 @@
 //! What is kept for retries, and what is deleted.
 
-use super::tests::{NODE, World, apply, enrol, group_objects, key, user};
 use crate::command::*;
 use crate::command::{Forget, RegisterClient};
 use crate::id::Id;
 use crate::limits::{CLIENT_IDLE_MS_MAX, CLIENTS_PER_BROKER_MAX};
 use crate::rows::{self, EnrolKind};
 use crate::state::{Changes, Table, last_changes};
+use crate::testing::{NODE, Replica, apply, enrol, group_objects, key, user};
 
 const DAY_MS: u64 = 24 * 3_600_000;
 
 #[test]
 fn a_client_that_was_idle_for_a_day_is_forgotten_with_its_outcomes() {
-    let mut world = World::new();
-    let client = world.done(Actor::BROKER, Body::RegisterClient(RegisterClient { boot: 1 }))[0];
-    let directory = world.directory();
+    let mut replica = Replica::new();
+    let client = replica.done(Actor::BROKER, Body::RegisterClient(RegisterClient { boot: 1 }))[0];
+    let directory = replica.directory();
     for seq in 1..=40 {
         let dedupe = Some(Dedupe { client, seq, acked_below: seq, idempotency: None });
-        world.propose_with(directory.clone(), Body::CreateUser(user(&format!("u{seq}"))), dedupe);
+        replica.propose_with(directory.clone(), Body::CreateUser(user(&format!("u{seq}"))), dedupe);
     }
-    let kept = |world: &World| world.state.rows::<rows::ClientOutcomes>().map(|row| row.outcomes.len()).sum::<usize>();
-    assert!(kept(&world) <= 16, "acknowledged outcomes are soon deleted");
+    let kept =
+        |replica: &Replica| replica.state.rows::<rows::ClientOutcomes>().map(|row| row.outcomes.len()).sum::<usize>();
+    assert!(kept(&replica) <= 16, "acknowledged outcomes are soon deleted");
     let late = Some(Dedupe { client, seq: 39, acked_below: 1, idempotency: None });
-    let late = world.propose_with(directory, Body::CreateUser(user("late")), late);
+    let late = replica.propose_with(directory, Body::CreateUser(user("late")), late);
     assert!(matches!(late, Outcome::Refused(r) if r.code == RejectedCode::DedupeWindow));
-    world.now_ms += CLIENT_IDLE_MS_MAX + 1;
-    world.done(Actor::BROKER, Body::RegisterClient(RegisterClient { boot: 2 }));
-    assert_eq!((kept(&world), world.state.rows::<rows::Client>().count()), (0, 1));
+    replica.now_ms += CLIENT_IDLE_MS_MAX + 1;
+    replica.done(Actor::BROKER, Body::RegisterClient(RegisterClient { boot: 2 }));
+    assert_eq!((kept(&replica), replica.state.rows::<rows::Client>().count()), (0, 1));
 }
 
 #[test]
 fn a_broker_that_keeps_restarting_has_a_limited_number_of_clients_and_displaces_no_others() {
-    let mut world = World::new();
+    let mut replica = Replica::new();
     let mut register = |node, boot| {
-        world.now_ms += 1;
+        replica.now_ms += 1;
         let command = Command::new(Actor::BROKER, node, None, Body::RegisterClient(RegisterClient { boot }));
-        let outcome = world.state.apply(world.now_ms, &command, &mut world.changes);
+        let outcome = replica.state.apply(replica.now_ms, &command, &mut replica.changes);
         assert!(matches!(outcome, Outcome::Done { .. }), "{outcome:?}");
     };
     let boots = 0..=CLIENTS_PER_BROKER_MAX as u64;
     boots.clone().for_each(|boot| register(NODE, boot));
     register(NODE + 1, 0);
-    let mut of_node: Vec<_> = world.state.rows::<rows::Client>().filter(|client| client.node == NODE).collect();
+    let mut of_node: Vec<_> = replica.state.rows::<rows::Client>().filter(|client| client.node == NODE).collect();
     of_node.sort_by_key(|client| client.boot);
     assert!(of_node.iter().map(|client| client.boot).eq(boots.skip(1)), "the one idle for longest is forgotten");
 }
 
 #[test]
 fn a_retry_is_not_applied_again_and_gets_the_same_answer() {
-    let mut world = World::new();
-    let client = world.done(Actor::BROKER, Body::RegisterClient(RegisterClient { boot: 1 }))[0];
-    assert_eq!(world.done(Actor::BROKER, Body::RegisterClient(RegisterClient { boot: 1 })), [client]);
+    let mut replica = Replica::new();
+    let client = replica.done(Actor::BROKER, Body::RegisterClient(RegisterClient { boot: 1 }))[0];
+    assert_eq!(replica.done(Actor::BROKER, Body::RegisterClient(RegisterClient { boot: 1 })), [client]);
     let dedupe = |seq, idempotency| Some(Dedupe { client, seq, acked_below: 1, idempotency });
-    let directory = world.directory();
-    let first = world.propose_with(directory.clone(), Body::CreateUser(user("ann")), dedupe(1, Some([3; 32].to_vec())));
-    let position = world.state.position();
-    assert_eq!(world.propose_with(directory.clone(), Body::CreateUser(user("ann")), dedupe(1, None)), first);
+    let directory = replica.directory();
+    let first =
+        replica.propose_with(directory.clone(), Body::CreateUser(user("ann")), dedupe(1, Some([3; 32].to_vec())));
+    let position = replica.state.position();
+    assert_eq!(replica.propose_with(directory.clone(), Body::CreateUser(user("ann")), dedupe(1, None)), first);
     assert_eq!(
-        world.propose_with(directory.clone(), Body::CreateUser(user("ann")), dedupe(2, Some([3; 32].to_vec()))),
+        replica.propose_with(directory.clone(), Body::CreateUser(user("ann")), dedupe(2, Some([3; 32].to_vec()))),
         first
     );
-    assert_eq!(world.state.position(), position);
-    let far = world.propose_with(directory.clone(), Body::CreateUser(user("bob")), dedupe(5_000, None));
+    assert_eq!(replica.state.position(), position);
+    let far = replica.propose_with(directory.clone(), Body::CreateUser(user("bob")), dedupe(5_000, None));
     assert!(matches!(far, Outcome::Done { .. }));
-    let late = world.propose_with(directory.clone(), Body::CreateUser(user("cid")), dedupe(2, None));
+    let late = replica.propose_with(directory.clone(), Body::CreateUser(user("cid")), dedupe(2, None));
     assert!(matches!(late, Outcome::Refused(r) if r.code == RejectedCode::DedupeWindow));
     let unknown = Some(Dedupe { client: Id::new(9, 9), seq: 1, acked_below: 1, idempotency: None });
-    let unknown = world.propose_with(directory, Body::CreateUser(user("dan")), unknown);
+    let unknown = replica.propose_with(directory, Body::CreateUser(user("dan")), unknown);
     assert!(matches!(unknown, Outcome::Refused(r) if r.code == RejectedCode::DedupeUnknown));
     // Another broker cannot store outcomes under this one's sequence numbers, where they would answer its requests.
     let foreign = Command::new(Actor::BROKER, 8, dedupe(5_001, None), Body::Tick(()));
-    let foreign = world.state.apply(world.now_ms, &foreign, &mut Changes::default());
+    let foreign = replica.state.apply(replica.now_ms, &foreign, &mut Changes::default());
     assert!(matches!(foreign, Outcome::Refused(r) if r.code == RejectedCode::DedupeUnknown));
 }
 
 #[test]
 fn only_rows_that_are_no_longer_needed_are_deleted() {
-    let mut world = World::new();
-    let owner = world.owner();
-    let client = world.done(Actor::BROKER, Body::RegisterClient(RegisterClient { boot: 1 }))[0];
+    let mut replica = Replica::new();
+    let owner = replica.owner();
+    let client = replica.done(Actor::BROKER, Body::RegisterClient(RegisterClient { boot: 1 }))[0];
     let dedupe = Some(Dedupe { client, seq: 1, acked_below: 1, idempotency: Some([3; 32].to_vec()) });
-    world.propose_with(owner.clone(), apply(group_objects()), dedupe);
-    world.done(owner, key(EnrolKind::Connector, "g", 1));
-    let connector = world.done(world.enrolment(), enrol(EnrolKind::Connector, 1))[0];
-    world.done(
+    replica.propose_with(owner.clone(), apply(group_objects()), dedupe);
+    replica.done(owner, key(EnrolKind::Connector, "g", 1));
+    let connector = replica.done(replica.enrolment(), enrol(EnrolKind::Connector, 1))[0];
+    replica.done(
         Actor::BROKER,
         Body::CertificateIssued(CertificateIssued {
             serial: "aa".into(),
             subject: "s".into(),
             key_sha256: vec![1; 32],
-            not_after_ms: world.now_ms + 7 * DAY_MS,
+            not_after_ms: replica.now_ms + 7 * DAY_MS,
             of: Some(Subject::Connector(connector)),
         }),
     );
     let tables = [Table::Idempotency, Table::Certificate, Table::EnrolKey, Table::Enrolment, Table::Connector];
-    let keys: Vec<_> = world.state.all_rows().map(|row| RowKey { table: row.table.into(), key: row.key }).collect();
+    let keys: Vec<_> = replica.state.all_rows().map(|row| RowKey { table: row.table.into(), key: row.key }).collect();
     let mut left_after = |days| {
-        world.now_ms += days * DAY_MS;
+        replica.now_ms += days * DAY_MS;
         // All rows are named, but only those that are no longer needed are deleted.
-        world.done(Actor::BROKER, Body::Forget(Forget { rows: keys.clone() }));
-        assert!(world.state.over(world.now_ms).iter().all(|row| row.table == Table::Enrolment as u32));
-        tables.map(|table| world.state.count(table))
+        replica.done(Actor::BROKER, Body::Forget(Forget { rows: keys.clone() }));
+        assert!(replica.state.over(replica.now_ms).iter().all(|row| row.table == Table::Enrolment as u32));
+        tables.map(|table| replica.state.count(table))
     };
     assert_eq!(left_after(0), [1, 1, 1, 1, 1]);
     assert_eq!(left_after(1), [0, 1, 1, 1, 1], "an outcome is kept for a day");
@@ -108,14 +110,14 @@ fn only_rows_that_are_no_longer_needed_are_deleted() {
     assert_eq!(left_after(1), [0, 1, 0, 0, 1], "the secret expired a month ago");
     assert_eq!(left_after(6), [0, 0, 0, 0, 1]);
     let stranger = Command::new(Actor::BROKER, 9, None, Body::Forget(Forget { rows: Vec::new() }));
-    assert!(matches!(world.state.apply(1, &stranger, &mut Changes::default()), Outcome::Refused(_)));
+    assert!(matches!(replica.state.apply(1, &stranger, &mut Changes::default()), Outcome::Refused(_)));
 }
 
 #[test]
 fn applying_an_entry_is_the_same_as_applying_its_commands_one_by_one() {
-    let mut world = World::new();
-    let client = world.done(Actor::BROKER, Body::RegisterClient(RegisterClient { boot: 1 }))[0];
-    let directory = world.directory();
+    let mut replica = Replica::new();
+    let client = replica.done(Actor::BROKER, Body::RegisterClient(RegisterClient { boot: 1 }))[0];
+    let directory = replica.directory();
     let create = |seq, acked_below, name: &str| {
         let dedupe = Some(Dedupe { client, seq, acked_below, idempotency: None });
         Command::new(directory.clone(), NODE, dedupe, Body::CreateUser(user(name)))
@@ -126,8 +128,8 @@ fn applying_an_entry_is_the_same_as_applying_its_commands_one_by_one() {
     let register = Command::new(Actor::BROKER, NODE, None, Body::RegisterClient(RegisterClient { boot: 2 }));
     commands.extend([register, create(62, 62, "user-62")]);
 
-    let now_ms = world.now_ms + CLIENT_IDLE_MS_MAX;
-    let (mut one, mut each) = (world.state.clone(), world.state);
+    let now_ms = replica.now_ms + CLIENT_IDLE_MS_MAX;
+    let (mut one, mut each) = (replica.state.clone(), replica.state);
     let (mut changes, mut changes_each) = (Changes::default(), Changes::default());
     let outcomes = one.apply_all(now_ms, &commands, &mut changes);
     let alone = commands.iter().map(|command| each.apply(now_ms, command, &mut changes_each));

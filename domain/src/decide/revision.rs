@@ -109,8 +109,8 @@ impl State {
 mod tests {
     use super::*;
     use crate::command::{Apply, Body, Command};
-    use crate::decide::tests::{World, apply, group_objects, segment};
     use crate::state::Changes;
+    use crate::testing::{Replica, apply, group_objects, segment};
 
     fn ports(state: &State) -> Vec<u32> {
         state.rows::<rows::Segment>().flat_map(|row| row.ports).map(|range| range.first).collect()
@@ -118,31 +118,31 @@ mod tests {
 
     #[test]
     fn the_configuration_of_an_earlier_revision_can_be_read_until_it_is_forgotten() {
-        let mut world = World::new();
-        let owner = world.owner();
-        world.done(owner.clone(), apply(group_objects()));
-        let first = world.state.cluster().unwrap().policy_revision;
+        let mut replica = Replica::new();
+        let owner = replica.owner();
+        replica.done(owner.clone(), apply(group_objects()));
+        let first = replica.state.cluster().unwrap().policy_revision;
         for port in ["80", "81"] {
-            world.done(owner.clone(), apply(vec![segment("crm", "crm.internal", port)]));
+            replica.done(owner.clone(), apply(vec![segment("crm", "crm.internal", port)]));
         }
         let delete = crate::spec::Key { kind: crate::spec::Kind::Segment, name: "crm".into() };
         let reason = "not used any more".to_owned();
         let delete = Apply { deletes: vec![delete.into()], reason: reason.clone(), ..Apply::default() };
-        world.done(owner.clone(), Body::Apply(delete));
-        let at = |number| world.state.at_revision(number).map(|state| ports(&state));
+        replica.done(owner.clone(), Body::Apply(delete));
+        let at = |number| replica.state.at_revision(number).map(|state| ports(&state));
         assert_eq!(
             [at(first), at(first + 1), at(first + 2), at(first + 3)],
             [&[][..], &[80], &[81], &[]].map(|ports| Some(ports.to_vec()))
         );
         assert_eq!((at(first + 4), at(0)), (None, None));
-        let last = world.state.rows::<Revision>().last().unwrap();
+        let last = replica.state.rows::<Revision>().last().unwrap();
         assert_eq!((last.reason, last.actor.as_str(), last.actor_id), (reason, "token", owner.id));
         assert!(last.replaced.len() == 1 && last.replaced[0].deleted && last.replaced[0].name == "crm");
 
-        let mut state = world.state;
+        let mut state = replica.state;
         for number in 0..REVISIONS_MAX {
             let body = apply(vec![segment("crm", "crm.internal", &(number + 1).to_string())]);
-            state.apply(world.now_ms, &Command::new(owner.clone(), 7, None, body), &mut Changes::default());
+            state.apply(replica.now_ms, &Command::new(owner.clone(), 7, None, body), &mut Changes::default());
         }
         assert_eq!(state.count(Table::Revision), REVISIONS_MAX);
         assert_eq!(state.at_revision(first + 3).map(|state| ports(&state)), Some(Vec::new()));

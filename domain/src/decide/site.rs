@@ -118,9 +118,9 @@ pub(super) fn network(text: &str) -> Result<IpNet, String> {
 mod tests {
     use super::*;
     use crate::command::{Apply, ApplyPut, Body};
-    use crate::decide::tests::{World, apply};
     use crate::site::SiteIndex;
     use crate::spec::{Key, Kind, Object};
+    use crate::testing::{Replica, apply};
 
     fn site(name: &str) -> ApplyPut {
         ApplyPut::new(Object::Site(spec::Site { name: name.to_owned(), resolvers: Vec::new() }), None)
@@ -135,43 +135,43 @@ mod tests {
         Body::Apply(Apply { deletes: vec![Key { kind, name: name.to_owned() }.into()], ..Apply::default() })
     }
 
-    fn at(world: &World, site: &str, address: &str) -> Option<String> {
-        let site = world.state.find::<Site>(IndexKey::name(site)).unwrap().id();
-        let found = SiteIndex::build(&world.state).workload(site, address.parse().unwrap());
-        found.map(|id| world.state.by_id::<Workload>(id).unwrap().name)
+    fn at(replica: &Replica, site: &str, address: &str) -> Option<String> {
+        let site = replica.state.find::<Site>(IndexKey::name(site)).unwrap().id();
+        let found = SiteIndex::build(&replica.state).workload(site, address.parse().unwrap());
+        found.map(|id| replica.state.by_id::<Workload>(id).unwrap().name)
     }
 
     #[test]
     fn an_address_stands_for_the_workload_with_the_smallest_network_at_its_own_site() {
-        let mut world = World::new();
-        let owner = world.owner();
+        let mut replica = Replica::new();
+        let owner = replica.owner();
         let workloads =
             [workload("web", "a", "10.0.0.0/24"), workload("db", "a", "10.0.0.5"), workload("other", "b", "10.0.0.5")];
-        world.done(owner.clone(), apply([site("a"), site("b")].into_iter().chain(workloads).collect()));
+        replica.done(owner.clone(), apply([site("a"), site("b")].into_iter().chain(workloads).collect()));
         let found = [("a", "10.0.0.5"), ("a", "10.0.0.6"), ("b", "10.0.0.5"), ("b", "10.0.0.6")];
         assert_eq!(
-            found.map(|(site, address)| at(&world, site, address).unwrap_or_default()),
+            found.map(|(site, address)| at(&replica, site, address).unwrap_or_default()),
             ["db", "web", "other", ""]
         );
 
         let twin = apply(vec![workload("twin", "a", "10.0.0.5/32")]);
-        assert_eq!(world.refused(owner.clone(), twin), RejectedCode::Conflict);
+        assert_eq!(replica.refused(owner.clone(), twin), RejectedCode::Conflict);
         for wrong in ["web", "10.0.7.5/16", "fd00::1"] {
-            assert_eq!(world.refused(owner.clone(), apply(vec![workload("x", "a", wrong)])), RejectedCode::Invalid);
+            assert_eq!(replica.refused(owner.clone(), apply(vec![workload("x", "a", wrong)])), RejectedCode::Invalid);
         }
-        assert_eq!(world.refused(owner.clone(), delete(Kind::Site, "b")), RejectedCode::InUse);
+        assert_eq!(replica.refused(owner.clone(), delete(Kind::Site, "b")), RejectedCode::InUse);
     }
 
     #[test]
     fn a_workload_that_is_deleted_and_applied_again_is_the_same_principal() {
-        let mut world = World::new();
-        let owner = world.owner();
-        let identity = |world: &World| world.state.find::<Workload>(IndexKey::name("db")).unwrap().id();
-        world.done(owner.clone(), apply(vec![site("a"), workload("db", "a", "10.0.0.5")]));
-        let before = identity(&world);
-        world.done(owner.clone(), delete(Kind::Workload, "db"));
-        assert_eq!(at(&world, "a", "10.0.0.5"), None);
-        world.done(owner, apply(vec![workload("db", "a", "10.0.0.6")]));
-        assert_eq!((identity(&world), at(&world, "a", "10.0.0.6")), (before, Some("db".to_owned())));
+        let mut replica = Replica::new();
+        let owner = replica.owner();
+        let identity = |replica: &Replica| replica.state.find::<Workload>(IndexKey::name("db")).unwrap().id();
+        replica.done(owner.clone(), apply(vec![site("a"), workload("db", "a", "10.0.0.5")]));
+        let before = identity(&replica);
+        replica.done(owner.clone(), delete(Kind::Workload, "db"));
+        assert_eq!(at(&replica, "a", "10.0.0.5"), None);
+        replica.done(owner, apply(vec![workload("db", "a", "10.0.0.6")]));
+        assert_eq!((identity(&replica), at(&replica, "a", "10.0.0.6")), (before, Some("db".to_owned())));
     }
 }

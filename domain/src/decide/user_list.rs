@@ -127,8 +127,8 @@ pub(super) fn appeared(draft: &mut Draft, names: &[String]) {
 mod tests {
     use super::*;
     use crate::command::{Apply, Body, DeleteUser, GroupFields, ReplaceUser, SetGroupRole};
-    use crate::decide::tests::{World, apply, user};
     use crate::rows::{AdminRole, Policy};
+    use crate::testing::{Replica, apply, user};
 
     fn group(name: &str, users: &[&str]) -> Body {
         let users = users.iter().map(|&user| user.to_owned()).collect();
@@ -136,59 +136,59 @@ mod tests {
         apply(vec![crate::command::ApplyPut::new(group, None)])
     }
 
-    fn members(world: &World, name: &str) -> Vec<Id> {
-        let group = world.state.group_named(name).expect("the group exists");
-        world.state.rows::<User>().filter(|user| user.groups.contains(&group.number)).map(|user| user.id()).collect()
+    fn members(replica: &Replica, name: &str) -> Vec<Id> {
+        let group = replica.state.group_named(name).expect("the group exists");
+        replica.state.rows::<User>().filter(|user| user.groups.contains(&group.number)).map(|user| user.id()).collect()
     }
 
     #[test]
     fn a_list_admits_who_has_a_name_or_gets_it_first_and_never_a_successor() {
-        let mut world = World::new();
-        let (owner, directory) = (world.owner(), world.directory());
-        let ann = world.user("ann");
-        world.done(owner.clone(), group("oncall", &["ann", "demo/bob", "Ann"]));
-        assert_eq!(members(&world, "oncall"), [ann]);
-        let bob = world.user("bob");
-        assert_eq!(members(&world, "oncall"), [ann, bob]);
+        let mut replica = Replica::new();
+        let (owner, directory) = (replica.owner(), replica.directory());
+        let ann = replica.user("ann");
+        replica.done(owner.clone(), group("oncall", &["ann", "demo/bob", "Ann"]));
+        assert_eq!(members(&replica, "oncall"), [ann]);
+        let bob = replica.user("bob");
+        assert_eq!(members(&replica, "oncall"), [ann, bob]);
 
         let renamed = ReplaceUser { id: ann, version: None, fields: user("anna") };
-        world.done(directory.clone(), Body::ReplaceUser(renamed));
-        world.done(owner.clone(), group("oncall", &["anna", "demo/bob"]));
-        assert_eq!(members(&world, "oncall"), [ann, bob]);
-        world.done(directory.clone(), Body::DeleteUser(DeleteUser { id: ann, version: None }));
-        let other = world.user("anna");
-        world.done(owner.clone(), group("oncall", &["anna", "demo/bob"]));
-        assert_eq!(members(&world, "oncall"), [bob], "a namesake is somebody else");
-        world.done(owner.clone(), group("oncall", &["demo/anna"]));
-        assert_eq!(members(&world, "oncall"), [other]);
+        replica.done(directory.clone(), Body::ReplaceUser(renamed));
+        replica.done(owner.clone(), group("oncall", &["anna", "demo/bob"]));
+        assert_eq!(members(&replica, "oncall"), [ann, bob]);
+        replica.done(directory.clone(), Body::DeleteUser(DeleteUser { id: ann, version: None }));
+        let other = replica.user("anna");
+        replica.done(owner.clone(), group("oncall", &["anna", "demo/bob"]));
+        assert_eq!(members(&replica, "oncall"), [bob], "a namesake is somebody else");
+        replica.done(owner.clone(), group("oncall", &["demo/anna"]));
+        assert_eq!(members(&replica, "oncall"), [other]);
     }
 
     #[test]
     fn policies_follow_a_group_that_is_deleted_and_made_again() {
-        let mut world = World::new();
-        let (owner, directory) = (world.owner(), world.directory());
+        let mut replica = Replica::new();
+        let (owner, directory) = (replica.owner(), replica.directory());
         let cedar = "permit(principal in Group::\"oncall\", action, resource);".to_owned();
         let policy = spec::Policy { name: "p".to_owned(), cedar, ..spec::Policy::default() };
         let compiled = crate::policy::compile(&policy).ok();
         let policy = crate::command::ApplyPut::new(spec::Object::Policy(policy), compiled);
-        world.done(owner.clone(), apply(vec![policy]));
-        let bound = |world: &World| world.state.rows::<Policy>().next().expect("applied").references[0].id;
-        let revision = |world: &World| crate::policy::revision(&world.state);
-        let before = revision(&world);
-        let id = world.done(owner.clone(), group("oncall", &[]))[0];
-        assert_eq!((bound(&world), revision(&world)), (Some(id), before + 1));
+        replica.done(owner.clone(), apply(vec![policy]));
+        let bound = |replica: &Replica| replica.state.rows::<Policy>().next().expect("applied").references[0].id;
+        let revision = |replica: &Replica| crate::policy::revision(&replica.state);
+        let before = revision(&replica);
+        let id = replica.done(owner.clone(), group("oncall", &[]))[0];
+        assert_eq!((bound(&replica), revision(&replica)), (Some(id), before + 1));
         let delete = spec::Key { kind: spec::Kind::Group, name: "OnCall".to_owned() };
-        world.done(owner.clone(), Body::Apply(Apply { deletes: vec![delete.into()], ..Apply::default() }));
-        assert_eq!((bound(&world), revision(&world)), (None, before + 2));
-        let id = world.done(owner.clone(), group("oncall", &["ann"]))[0];
-        assert_eq!(bound(&world), Some(id));
+        replica.done(owner.clone(), Body::Apply(Apply { deletes: vec![delete.into()], ..Apply::default() }));
+        assert_eq!((bound(&replica), revision(&replica)), (None, before + 2));
+        let id = replica.done(owner.clone(), group("oncall", &["ann"]))[0];
+        assert_eq!(bound(&replica), Some(id));
 
         let role = SetGroupRole { group: id, role: AdminRole::Admin as i32 };
-        assert_eq!(world.refused(owner.clone(), Body::SetGroupRole(role)), RejectedCode::Invalid);
+        assert_eq!(replica.refused(owner.clone(), Body::SetGroupRole(role)), RejectedCode::Invalid);
         let fields = |name: &str| GroupFields { display_name: name.to_owned(), ..GroupFields::default() };
-        world.done(directory.clone(), Body::CreateGroup(fields("sales")));
-        assert_eq!(world.refused(owner, group("Sales", &[])), RejectedCode::Conflict);
-        world.done(directory, Body::CreateGroup(fields("oncall")));
-        assert_eq!(world.state.group_named("oncall").map(|group| group.id()), Ok(id), "it cannot be taken over");
+        replica.done(directory.clone(), Body::CreateGroup(fields("sales")));
+        assert_eq!(replica.refused(owner, group("Sales", &[])), RejectedCode::Conflict);
+        replica.done(directory, Body::CreateGroup(fields("oncall")));
+        assert_eq!(replica.state.group_named("oncall").map(|group| group.id()), Ok(id), "it cannot be taken over");
     }
 }

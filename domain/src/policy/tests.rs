@@ -25,17 +25,17 @@ const OFFICE: Id = Id::new(1, 7);
 const LAPTOP: Id = Id::new(1, 8);
 
 /// A small company: `alice` is in `sales`, `bob` is not, `billing` is a workload.
-struct World {
+struct Company {
     state: State,
     next: u64,
 }
 
-impl World {
+impl Company {
     fn new() -> Self {
-        let mut world = Self { state: State::default(), next: 100 };
-        world.put(&rows::Cluster { policy_revision: 7, ..Default::default() });
-        world.put(&rows::Group { id: Some(SALES), number: 3, display_name: "sales".into(), ..Default::default() });
-        world.put(&rows::Members { group: 3, from: 0, users: vec![1] });
+        let mut company = Self { state: State::default(), next: 100 };
+        company.put(&rows::Cluster { policy_revision: 7, ..Default::default() });
+        company.put(&rows::Group { id: Some(SALES), number: 3, display_name: "sales".into(), ..Default::default() });
+        company.put(&rows::Members { group: 3, from: 0, users: vec![1] });
         let user = |id, number, name: &str, groups: Vec<u32>| rows::User {
             id: Some(id),
             number,
@@ -44,15 +44,15 @@ impl World {
             groups,
             ..Default::default()
         };
-        world.put(&user(ALICE, 1, "alice", vec![3]));
-        world.put(&user(BOB, 2, "bob", vec![]));
-        world.put(&rows::Workload { id: Some(BILLING), name: "billing".into(), ..Default::default() });
-        world.put(&rows::Device { id: Some(LAPTOP), user: Some(ALICE), name: "laptop".into(), ..Default::default() });
-        world.put(&rows::SegmentGroup { id: Some(OFFICE), name: "office".into() });
-        world.put(&rows::Zone { id: Some(id(9)), name: "internal".into(), pass: false });
-        world.put(&segment(CRM, "crm", "crm.internal", true, vec![OFFICE]));
-        world.put(&segment(WILD, "wild", "*.internal", true, vec![]));
-        world
+        company.put(&user(ALICE, 1, "alice", vec![3]));
+        company.put(&user(BOB, 2, "bob", vec![]));
+        company.put(&rows::Workload { id: Some(BILLING), name: "billing".into(), ..Default::default() });
+        company.put(&rows::Device { id: Some(LAPTOP), user: Some(ALICE), name: "laptop".into(), ..Default::default() });
+        company.put(&rows::SegmentGroup { id: Some(OFFICE), name: "office".into() });
+        company.put(&rows::Zone { id: Some(id(9)), name: "internal".into(), pass: false });
+        company.put(&segment(CRM, "crm", "crm.internal", true, vec![OFFICE]));
+        company.put(&segment(WILD, "wild", "*.internal", true, vec![]));
+        company
     }
 
     fn put<R: rows::Row>(&mut self, row: &R) {
@@ -232,7 +232,7 @@ fn an_optional_attribute_without_has_is_rejected() {
 
 #[test]
 fn the_default_is_deny() {
-    let verdict = World::new().decide(&alice());
+    let verdict = Company::new().decide(&alice());
     assert!(!verdict.allowed);
     assert_eq!(verdict.reason, Reason::NoPermit);
     assert_eq!((verdict.revision, verdict.good_until_ms, verdict.simulated_differs), (7, u64::MAX, None));
@@ -240,100 +240,103 @@ fn the_default_is_deny() {
 
 #[test]
 fn a_member_of_the_group_is_allowed_and_another_is_not() {
-    let world = World::new().policy(SALES_MAY);
-    let verdict = world.decide(&alice());
+    let company = Company::new().policy(SALES_MAY);
+    let verdict = company.decide(&alice());
     assert!(verdict.allowed, "{verdict:?}");
     assert_eq!(verdict.segment, Some(CRM));
     assert_eq!(verdict.deciding[0].name, "p101");
-    assert_eq!(world.decide(&bob()).reason, Reason::NoPermit);
+    assert_eq!(company.decide(&bob()).reason, Reason::NoPermit);
 }
 
 #[test]
 fn a_workload_reaches_what_it_may_and_nothing_else() {
-    let world =
-        World::new().policy(r#"permit(principal == Workload::"billing", action, resource in Segment::"wild");"#);
-    assert!(world.decide(&ask(Principal::Workload(BILLING), "ledger.internal", 8080)).allowed);
-    assert!(!world.decide(&ask(Principal::Workload(id(50)), "ledger.internal", 8080)).allowed);
-    assert!(!world.decide(&ask(Principal::User(ALICE), "ledger.internal", 8080)).allowed);
+    let company =
+        Company::new().policy(r#"permit(principal == Workload::"billing", action, resource in Segment::"wild");"#);
+    assert!(company.decide(&ask(Principal::Workload(BILLING), "ledger.internal", 8080)).allowed);
+    assert!(!company.decide(&ask(Principal::Workload(id(50)), "ledger.internal", 8080)).allowed);
+    assert!(!company.decide(&ask(Principal::User(ALICE), "ledger.internal", 8080)).allowed);
 }
 
 #[test]
 fn segment_groups_are_ancestors_of_the_endpoint() {
-    let world = World::new().policy(r#"permit(principal, action, resource in SegmentGroup::"office");"#);
-    assert!(world.decide(&bob()).allowed);
-    assert!(!world.decide(&ask(Principal::User(BOB), "other.internal", 8080)).allowed);
+    let company = Company::new().policy(r#"permit(principal, action, resource in SegmentGroup::"office");"#);
+    assert!(company.decide(&bob()).allowed);
+    assert!(!company.decide(&ask(Principal::User(BOB), "other.internal", 8080)).allowed);
 }
 
 #[test]
 fn a_forbid_beats_every_permit() {
-    let world = World::new().policy(SALES_MAY).policy(r#"forbid(principal == User::"alice", action, resource);"#);
-    let verdict = world.decide(&alice());
+    let company = Company::new().policy(SALES_MAY).policy(r#"forbid(principal == User::"alice", action, resource);"#);
+    let verdict = company.decide(&alice());
     assert_eq!(verdict.reason.code(), "forbidden");
     assert_eq!(verdict.deciding[0].name, "p102");
 }
 
 #[test]
 fn the_segment_is_the_most_specific_one_that_a_deciding_permit_reaches() {
-    let world = World::new().policy(r#"permit(principal, action, resource in Segment::"wild");"#);
-    let verdict = world.decide(&alice());
+    let company = Company::new().policy(r#"permit(principal, action, resource in Segment::"wild");"#);
+    let verdict = company.decide(&alice());
     assert_eq!(verdict.matched.iter().map(|m| m.segment).collect::<Vec<_>>(), [CRM, WILD]);
     assert_eq!(verdict.segment, Some(WILD));
-    assert_eq!(world.policy(SALES_MAY).decide(&alice()).segment, Some(CRM));
+    assert_eq!(company.policy(SALES_MAY).decide(&alice()).segment, Some(CRM));
 }
 
 #[test]
 fn unknown_hosts_and_ports_are_denied_before_any_policy() {
-    let world = World::new().policy("permit(principal, action, resource);");
-    assert_eq!(world.decide(&ask(Principal::User(ALICE), "crm.elsewhere", 8080)).reason, Reason::NoSegment);
-    assert_eq!(world.decide(&ask(Principal::User(ALICE), "crm.internal", 22)).reason, Reason::WrongPort);
+    let company = Company::new().policy("permit(principal, action, resource);");
+    assert_eq!(company.decide(&ask(Principal::User(ALICE), "crm.elsewhere", 8080)).reason, Reason::NoSegment);
+    assert_eq!(company.decide(&ask(Principal::User(ALICE), "crm.internal", 22)).reason, Reason::WrongPort);
 }
 
 #[test]
 fn inactive_deleted_and_revoked_principals_are_denied_before_any_policy() {
-    let mut world = World::new().policy("permit(principal, action, resource);");
+    let mut company = Company::new().policy("permit(principal, action, resource);");
     let mut with_laptop = alice();
     with_laptop.context.device = Some(LAPTOP);
-    assert!(world.decide(&with_laptop).allowed);
-    assert!(world.decide(&ask(Principal::Device(LAPTOP), "crm.internal", 8080)).allowed);
+    assert!(company.decide(&with_laptop).allowed);
+    assert!(company.decide(&ask(Principal::Device(LAPTOP), "crm.internal", 8080)).allowed);
 
-    assert_eq!(world.decide(&ask(Principal::User(id(50)), "crm.internal", 8080)).reason, Reason::PrincipalUnknown);
-    let user: rows::User = world.state.by_id(ALICE).unwrap();
-    world.put(&rows::User { active: false, ..user });
-    assert_eq!(world.decide(&alice()).reason, Reason::PrincipalInactive);
-    let workload: rows::Workload = world.state.by_id(BILLING).unwrap();
-    world.put(&rows::Workload { revoked: true, ..workload });
-    assert_eq!(world.decide(&ask(Principal::Workload(BILLING), "crm.internal", 8080)).reason, Reason::PrincipalRevoked);
-    let device: rows::Device = world.state.by_id(LAPTOP).unwrap();
-    world.put(&rows::Device { revoked: true, ..device });
+    assert_eq!(company.decide(&ask(Principal::User(id(50)), "crm.internal", 8080)).reason, Reason::PrincipalUnknown);
+    let user: rows::User = company.state.by_id(ALICE).unwrap();
+    company.put(&rows::User { active: false, ..user });
+    assert_eq!(company.decide(&alice()).reason, Reason::PrincipalInactive);
+    let workload: rows::Workload = company.state.by_id(BILLING).unwrap();
+    company.put(&rows::Workload { revoked: true, ..workload });
+    assert_eq!(
+        company.decide(&ask(Principal::Workload(BILLING), "crm.internal", 8080)).reason,
+        Reason::PrincipalRevoked
+    );
+    let device: rows::Device = company.state.by_id(LAPTOP).unwrap();
+    company.put(&rows::Device { revoked: true, ..device });
     let mut with_laptop = bob();
     with_laptop.context.device = Some(LAPTOP);
-    assert_eq!(world.decide(&with_laptop).reason, Reason::DeviceRevoked);
+    assert_eq!(company.decide(&with_laptop).reason, Reason::DeviceRevoked);
 }
 
 #[test]
 fn a_deleted_group_that_a_policy_names_matches_nobody() {
-    let world = World::new().policy(r#"permit(principal in Group::"gone", action, resource);"#);
-    assert_eq!(world.decide(&alice()).reason, Reason::NoPermit);
+    let company = Company::new().policy(r#"permit(principal in Group::"gone", action, resource);"#);
+    assert_eq!(company.decide(&alice()).reason, Reason::NoPermit);
 
-    let mut world = World::new().policy(SALES_MAY);
-    world.state.delete(crate::state::Table::Group, SALES.key().to_vec());
-    assert_eq!(world.decide(&alice()).reason, Reason::NoPermit, "the number of a deleted group is ignored");
+    let mut company = Company::new().policy(SALES_MAY);
+    company.state.delete(crate::state::Table::Group, SALES.key().to_vec());
+    assert_eq!(company.decide(&alice()).reason, Reason::NoPermit, "the number of a deleted group is ignored");
 }
 
 #[test]
 fn a_policy_that_fails_denies_and_is_named() {
     let overflow = r#"permit(principal, action, resource in Segment::"crm") when { 9223372036854775807 + context.observed.port > 0 };"#;
-    let world = World::new().policy(SALES_MAY).policy(overflow);
-    let verdict = world.decide(&alice());
+    let company = Company::new().policy(SALES_MAY).policy(overflow);
+    let verdict = company.decide(&alice());
     assert!(matches!(&verdict.reason, Reason::PolicyError { policy, .. } if policy.name == "p102"), "{verdict:?}");
     assert!(!verdict.allowed);
 
     let elsewhere = overflow.replace("crm", "wild");
-    let world = World::new().policy(SALES_MAY).policy(&elsewhere);
-    assert!(!world.decide(&alice()).allowed, "both segments were matched");
-    let world =
-        World::new().policy(SALES_MAY).policy(&overflow.replace(r#"(principal,"#, r#"(principal == User::"bob","#));
-    assert!(world.decide(&alice()).allowed, "a policy that cannot apply to the request is not evaluated");
+    let company = Company::new().policy(SALES_MAY).policy(&elsewhere);
+    assert!(!company.decide(&alice()).allowed, "both segments were matched");
+    let company =
+        Company::new().policy(SALES_MAY).policy(&overflow.replace(r#"(principal,"#, r#"(principal == User::"bob","#));
+    assert!(company.decide(&alice()).allowed, "a policy that cannot apply to the request is not evaluated");
 }
 
 #[test]
@@ -342,45 +345,46 @@ fn a_policy_that_cannot_be_loaded_denies_everything_it_could_match() {
         rows::Policy { template: "{".into(), ..Default::default() },
         rows::Policy { template: compiled(SALES_MAY).unwrap().template, ..Default::default() },
     ] {
-        let mut world = World::new().policy(SALES_MAY);
-        world.put(&rows::Policy { id: Some(id(500)), name: "broken".into(), ..broken });
-        let verdict = world.decide(&alice());
+        let mut company = Company::new().policy(SALES_MAY);
+        company.put(&rows::Policy { id: Some(id(500)), name: "broken".into(), ..broken });
+        let verdict = company.decide(&alice());
         assert!(matches!(&verdict.reason, Reason::PolicyError { policy, .. } if policy.id == id(500)), "{verdict:?}");
-        assert_eq!(PolicyIndex::build(&world.state).broken().count(), 1);
-        assert_eq!(world.explain(&alice()).change.unwrap(), "correct policy `broken`");
+        assert_eq!(PolicyIndex::build(&company.state).broken().count(), 1);
+        assert_eq!(company.explain(&alice()).change.unwrap(), "correct policy `broken`");
     }
 }
 
 #[test]
 fn simulated_policies_are_recorded_but_not_enforced() {
-    let world = World::new().simulated(SALES_MAY);
-    let verdict = world.decide(&alice());
+    let company = Company::new().simulated(SALES_MAY);
+    let verdict = company.decide(&alice());
     assert!(!verdict.allowed);
     assert_eq!(verdict.simulated_differs, Some(true));
-    assert_eq!(world.explain(&alice()).change.unwrap(), "enforce policy `p101`, which is simulated");
+    assert_eq!(company.explain(&alice()).change.unwrap(), "enforce policy `p101`, which is simulated");
 
-    let world = World::new()
+    let company = Company::new()
         .policy(SALES_MAY)
         .simulated(r#"forbid(principal, action, resource) when { context.observed.port == 1 };"#);
-    let verdict = world.decide(&alice());
+    let verdict = company.decide(&alice());
     assert!(verdict.allowed);
     assert_eq!(verdict.simulated_differs, Some(false));
 }
 
 #[test]
 fn indexes_of_another_revision_deny() {
-    let mut world = World::new().policy(SALES_MAY);
-    let (segments, policies) = (SegmentIndex::build(&world.state), PolicyIndex::build(&world.state));
-    world.put(&rows::Cluster { policy_revision: 8, ..Default::default() });
-    assert_eq!(decide(&world.state, &segments, &policies, &alice()).reason, Reason::Stale);
-    let policies = policies.rebuild(&world.state);
-    assert!(decide(&world.state, &SegmentIndex::build(&world.state), &policies, &alice()).allowed);
+    let mut company = Company::new().policy(SALES_MAY);
+    let (segments, policies) = (SegmentIndex::build(&company.state), PolicyIndex::build(&company.state));
+    company.put(&rows::Cluster { policy_revision: 8, ..Default::default() });
+    assert_eq!(decide(&company.state, &segments, &policies, &alice()).reason, Reason::Stale);
+    let policies = policies.rebuild(&company.state);
+    assert!(decide(&company.state, &SegmentIndex::build(&company.state), &policies, &alice()).allowed);
 }
 
 #[test]
 fn a_verdict_that_depends_on_time_is_valid_until_it_could_change() {
-    let may_when =
-        |condition: &str| World::new().policy(&format!("permit(principal, action, resource) when {{ {condition} }};"));
+    let may_when = |condition: &str| {
+        Company::new().policy(&format!("permit(principal, action, resource) when {{ {condition} }};"))
+    };
     let mut request = alice();
     let now_ms = request.context.now_ms;
     request.context.auth_time_ms = Some(now_ms - 3_590_000);
@@ -401,14 +405,14 @@ fn a_verdict_that_depends_on_time_is_valid_until_it_could_change() {
 
 #[test]
 fn hours_follow_the_time_zone_with_its_daylight_saving() {
-    let world = World::new().policy(
+    let company = Company::new().policy(
         r#"permit(principal, action, resource) when {
             context.clock.local.hasTag("Europe/Berlin") && context.clock.local.getTag("Europe/Berlin").time >= 800 };"#,
     );
     let allowed_at = |at: &str| {
         let mut request = alice();
         request.context.now_ms = at.parse::<jiff::Timestamp>().unwrap().as_millisecond().cast_unsigned();
-        world.decide(&request).allowed
+        company.decide(&request).allowed
     };
     // 8:00 in Berlin is 7:00 UTC in winter and 6:00 UTC in summer.
     assert!(!allowed_at("2026-01-15T06:59:59Z") && allowed_at("2026-01-15T07:00:00Z"));
@@ -417,32 +421,32 @@ fn hours_follow_the_time_zone_with_its_daylight_saving() {
 
 #[test]
 fn policies_read_attributes_that_directories_push() {
-    let mut world = World::new().policy(
+    let mut company = Company::new().policy(
         r#"permit(principal, action, resource) when {
             principal.hasTag("title") && principal.getTag("title").contains("Buyer") };"#,
     );
-    assert!(!world.decide(&alice()).allowed);
-    let user: rows::User = world.state.by_id(ALICE).unwrap();
-    world.put(&rows::User { attributes: r#"{"title": "Buyer"}"#.into(), ..user });
-    assert!(world.decide(&alice()).allowed && !world.decide(&bob()).allowed);
+    assert!(!company.decide(&alice()).allowed);
+    let user: rows::User = company.state.by_id(ALICE).unwrap();
+    company.put(&rows::User { attributes: r#"{"title": "Buyer"}"#.into(), ..user });
+    assert!(company.decide(&alice()).allowed && !company.decide(&bob()).allowed);
 }
 
 #[test]
 fn policies_about_several_groups_are_found_by_each_of_them() {
-    let mut world = World::new().policy(
+    let mut company = Company::new().policy(
         r#"permit(principal, action, resource) when { principal in [Group::"sales"] || principal in [User::"bob"] };"#,
     );
     for _ in 0..20 {
-        world = world.policy(r#"permit(principal, action, resource) when { principal in [Workload::"billing"] };"#);
+        company = company.policy(r#"permit(principal, action, resource) when { principal in [Workload::"billing"] };"#);
     }
-    let index = PolicyIndex::build(&world.state);
+    let index = PolicyIndex::build(&company.state);
     let candidates = |who: Id| {
-        let subject = evaluate::Subject::find(&world.state, Principal::User(who)).unwrap().0;
-        let matched = SegmentIndex::build(&world.state).matched(&alice().endpoint);
+        let subject = evaluate::Subject::find(&company.state, Principal::User(who)).unwrap().0;
+        let matched = SegmentIndex::build(&company.state).matched(&alice().endpoint);
         index.candidates(&subject.scopes(), &evaluate::resource_scopes(&matched)).len()
     };
     assert_eq!((candidates(ALICE), candidates(BOB)), (1, 1));
-    assert!(world.decide(&alice()).allowed && world.decide(&bob()).allowed);
+    assert!(company.decide(&alice()).allowed && company.decide(&bob()).allowed);
 }
 
 #[test]
@@ -458,11 +462,11 @@ fn whoever_is_allowed_is_among_those_who_might_be() {
         "permit(principal, action, resource) unless { principal in [User::\"bob\"] };",
         "permit(principal, action, resource) when { principal.name == \"alice\" };",
     ] {
-        let world = World::new().policy(cedar);
-        let (segments, policies) = (SegmentIndex::build(&world.state), PolicyIndex::build(&world.state));
-        let might = might_reach(&world.state, &segments, &policies, &alice().endpoint);
+        let company = Company::new().policy(cedar);
+        let (segments, policies) = (SegmentIndex::build(&company.state), PolicyIndex::build(&company.state));
+        let might = might_reach(&company.state, &segments, &policies, &alice().endpoint);
         let all = [Principal::User(ALICE), Principal::User(BOB), Principal::Workload(BILLING)];
-        let allowed = all.map(|one| world.decide(&ask(one, "crm.internal", 8080)).allowed);
+        let allowed = all.map(|one| company.decide(&ask(one, "crm.internal", 8080)).allowed);
         assert!(allowed.contains(&true), "{cedar}");
         for (principal, allowed) in all.into_iter().zip(allowed) {
             assert!(!allowed || might.contains(&principal), "{principal:?}: {cedar}");
@@ -473,14 +477,14 @@ fn whoever_is_allowed_is_among_those_who_might_be() {
 #[test]
 fn expected_verdicts_are_checked_for_users_groups_and_workloads() {
     let expected = |json: &str| serde_json::from_str::<spec::Expected>(json).unwrap();
-    let mut world = World::new().policy(SALES_MAY);
-    // The users of this world have no directory, and so belong to the one with the default ID.
-    world.put(&rows::Directory { id: Some(Id::default()), name: "demo".into(), ..Default::default() });
+    let mut company = Company::new().policy(SALES_MAY);
+    // The users of this company have no directory, and so belong to the one with the default ID.
+    company.put(&rows::Directory { id: Some(Id::default()), name: "demo".into(), ..Default::default() });
     let profile = spec::Posture { name: "encrypted".into(), ..Default::default() };
-    world.put(&rows::Posture { id: Some(id(90)), profile });
-    world = world
+    company.put(&rows::Posture { id: Some(id(90)), profile });
+    company = company
         .policy(r#"forbid(principal is User, action, resource) unless { context.posture.contains("encrypted") };"#);
-    let mut row: rows::Policy = world.state.rows().next().unwrap();
+    let mut row: rows::Policy = company.state.rows().next().unwrap();
     row.tests = [
         r#"{"user": "alice", "to": "crm.internal:8080", "allowed": true}"#,
         r#"{"user": "alice", "to": "crm.internal:8080", "lacks": ["encrypted"], "allowed": false}"#,
@@ -493,8 +497,8 @@ fn expected_verdicts_are_checked_for_users_groups_and_workloads() {
     ]
     .map(expected)
     .to_vec();
-    world.put(&row);
-    let checked = check_expected(&world.state, 1);
+    company.put(&row);
+    let checked = check_expected(&company.state, 1);
     assert_eq!((checked.met, checked.skipped.len()), (4, 1), "{checked:?}");
     for (unmet, why) in checked.unmet.iter().zip([
         "test `bob to crm.internal:8080` expects access, but it is denied: no policy permits it",
@@ -508,21 +512,21 @@ fn expected_verdicts_are_checked_for_users_groups_and_workloads() {
 
 #[test]
 fn missing_posture_is_an_unmet_condition_and_not_a_failure() {
-    let world = World::new().policy(
+    let company = Company::new().policy(
         "permit(principal, action, resource) when { context has attested.disk_encrypted && context.attested.disk_encrypted };",
     );
-    assert_eq!(world.decide(&alice()).reason, Reason::NoPermit);
+    assert_eq!(company.decide(&alice()).reason, Reason::NoPermit);
     let mut request = alice();
     request.context.attested = Some(Attested::default());
-    assert_eq!(world.decide(&request).reason, Reason::NoPermit);
+    assert_eq!(company.decide(&request).reason, Reason::NoPermit);
     request.context.attested = Some(Attested { disk_encrypted: Some(true), ..Default::default() });
-    assert!(world.decide(&request).allowed);
+    assert!(company.decide(&request).allowed);
 }
 
 #[test]
 fn an_explanation_names_the_first_unmet_condition_and_the_smallest_change() {
-    let world = World::new().policy(SALES_MAY);
-    let denied = world.explain(&bob());
+    let company = Company::new().policy(SALES_MAY);
+    let denied = company.explain(&bob());
     assert!(!denied.allowed);
     assert_eq!(denied.zone.as_deref(), Some("internal"));
     assert_eq!(denied.segments[0].name, "crm");
@@ -535,7 +539,7 @@ fn an_explanation_names_the_first_unmet_condition_and_the_smallest_change() {
         "{printed}"
     );
 
-    let allowed = world.explain(&alice());
+    let allowed = company.explain(&alice());
     assert!(allowed.allowed && allowed.policies[0].deciding && allowed.change.is_none());
     assert_eq!(allowed.segment.as_deref(), Some("crm"));
     assert_eq!(allowed.groups, ["sales"]);
@@ -544,11 +548,11 @@ fn an_explanation_names_the_first_unmet_condition_and_the_smallest_change() {
 #[test]
 fn an_explanation_splits_conditions() {
     let first_unmet = |conditions: &str| {
-        let world =
-            World::new().policy(&format!(r#"permit(principal, action, resource in Segment::"crm") {conditions};"#));
+        let company =
+            Company::new().policy(&format!(r#"permit(principal, action, resource in Segment::"crm") {conditions};"#));
         let mut request = bob();
         request.context.broker_region = "eu".into();
-        let explanation = world.explain(&request);
+        let explanation = company.explain(&request);
         let unmet = explanation.policies[0].unmet.clone().unwrap();
         (unmet.part, unmet.text, explanation.change.unwrap())
     };
@@ -578,51 +582,51 @@ fn an_explanation_names_the_missing_fact_for_permits_and_forbids() {
     let accepted = spec::Accepted { any: vec!["true".into()] };
     let required: BTreeMap<_, _> = [("disk_encrypted".to_owned(), accepted)].into();
     for policies in [&[&*permit][..], &[SALES_MAY, &*forbid]] {
-        let mut world = policies.iter().fold(World::new(), |world, policy| world.policy(policy));
+        let mut company = policies.iter().fold(Company::new(), |company, policy| company.policy(policy));
         let profile = spec::Posture { name: "encrypted".into(), facts: required.clone(), ..Default::default() };
-        world.put(&rows::Posture { id: Some(id(90)), profile });
-        world.put(&rows::Device { id: Some(id(91)), ..Default::default() });
+        company.put(&rows::Posture { id: Some(id(90)), profile });
+        company.put(&rows::Device { id: Some(id(91)), ..Default::default() });
         let facts = [("disk_encrypted".to_owned(), "false".to_owned())].into();
-        world.put(&rows::DeviceFacts { device: id(91), source: "client".into(), facts, ..Default::default() });
+        company.put(&rows::DeviceFacts { device: id(91), source: "client".into(), facts, ..Default::default() });
         let mut request = alice();
         request.context.device = Some(id(91));
         request.context.now_ms = 1;
-        let explained = world.explain(&request);
+        let explained = company.explain(&request);
         let lacks = "`disk_encrypted` is `false`, but must be `true`";
         assert_eq!(explained.posture, [ProfileTrace { name: "encrypted".into(), lacks: vec![lacks.into()] }]);
         assert_eq!(explained.change.unwrap(), format!("make the device satisfy posture `encrypted`: {lacks}"));
         request.context.posture = vec!["encrypted".into()];
-        let explained = world.explain(&request);
+        let explained = company.explain(&request);
         assert!(explained.allowed && explained.posture.is_empty());
     }
 }
 
 #[test]
 fn an_explanation_covers_what_is_denied_before_any_policy() {
-    let mut world = World::new().policy("permit(principal, action, resource);");
-    let explained = |world: &World, host, port| world.explain(&ask(Principal::User(ALICE), host, port));
-    assert_eq!(explained(&world, "a.elsewhere", 1).change.unwrap(), "add `a.elsewhere` to a segment");
-    assert_eq!(explained(&world, "crm.internal", 22).change.unwrap(), "add tcp port 22 to segment `crm`");
-    assert_eq!(explained(&world, "a.elsewhere", 1).zone, None);
-    let user: rows::User = world.state.by_id(ALICE).unwrap();
-    world.put(&rows::User { active: false, ..user });
-    let inactive = world.explain(&alice());
+    let mut company = Company::new().policy("permit(principal, action, resource);");
+    let explained = |company: &Company, host, port| company.explain(&ask(Principal::User(ALICE), host, port));
+    assert_eq!(explained(&company, "a.elsewhere", 1).change.unwrap(), "add `a.elsewhere` to a segment");
+    assert_eq!(explained(&company, "crm.internal", 22).change.unwrap(), "add tcp port 22 to segment `crm`");
+    assert_eq!(explained(&company, "a.elsewhere", 1).zone, None);
+    let user: rows::User = company.state.by_id(ALICE).unwrap();
+    company.put(&rows::User { active: false, ..user });
+    let inactive = company.explain(&alice());
     assert_eq!(inactive.change.unwrap(), "activate `alice` in its directory");
     assert_eq!(inactive.policies.len(), 1, "the results of policies are still shown");
-    let unknown = world.explain(&ask(Principal::User(id(77)), "crm.internal", 8080));
+    let unknown = company.explain(&ask(Principal::User(id(77)), "crm.internal", 8080));
     assert_eq!((unknown.reason.code(), unknown.principal.as_str()), ("principal_unknown", "User 1-77"));
 }
 
 #[test]
 fn only_policies_whose_scope_can_match_are_evaluated() {
-    let mut world = World::new();
+    let mut company = Company::new();
     for _ in 0..50 {
-        world = world.policy(r#"permit(principal == User::"bob", action, resource in Segment::"wild");"#);
+        company = company.policy(r#"permit(principal == User::"bob", action, resource in Segment::"wild");"#);
     }
-    world = world.policy(SALES_MAY);
-    let index = PolicyIndex::build(&world.state);
-    let subject = evaluate::Subject::find(&world.state, Principal::User(ALICE)).unwrap().0;
-    let matched = SegmentIndex::build(&world.state).matched(&alice().endpoint);
+    company = company.policy(SALES_MAY);
+    let index = PolicyIndex::build(&company.state);
+    let subject = evaluate::Subject::find(&company.state, Principal::User(ALICE)).unwrap().0;
+    let matched = SegmentIndex::build(&company.state).matched(&alice().endpoint);
     let candidates = index.candidates(&subject.scopes(), &evaluate::resource_scopes(&matched));
     assert_eq!(candidates.len(), 1);
     assert!(candidates[0].body().is_ok());

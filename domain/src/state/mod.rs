@@ -405,7 +405,6 @@ impl State {
     }
 
     /// Returns true if both have the same rows and indexes.
-    #[cfg(test)]
     pub(crate) fn is_same(&self, other: &Self) -> bool {
         self.tables == other.tables && self.index == other.index && self.lists == other.lists
     }

@@ -11,15 +11,15 @@ use super::*;
 use crate::command::{
     Actor, Apply, ApplyPut, AvailabilityChange, AvailabilityChanges, Body, CertificateIssued, ChangeGroup,
     CompactJournal, CreateEnrolKey, CreateToken, CursorMove, Dedupe, DeleteConnector, DeleteGroup, DeleteUser, Disable,
-    Disabled, DrainBroker, Enrol, Forget, GroupFields, GroupMembers, InitCluster, KeepJournal, LogIn, LogInOn, LogOut,
+    Disabled, DrainBroker, Enrol, Forget, GroupFields, GroupMembers, KeepJournal, LogIn, LogInOn, LogOut,
     MoveConnector, MoveCursors, NewDevice, PutBroker, PutDirectory, PutSettings, RaiseMinVersion, RegisterClient,
     RemoveBroker, ReplaceUser, Revoke, RevokeEnrolKey, RevokeToken, SetGroupRole, SetLimit, Subject, UserFields,
 };
 use crate::decide::VERSION;
 use crate::limits::{LEASE_MS_DEFAULT, Limit};
 use crate::spec;
+use crate::testing::{self, NODE};
 
-const NODE: u64 = 7;
 const DAY_MS: u64 = 24 * 3_600_000;
 
 /// Parameters of a random command, which is made from a few names and a few of the IDs created so far.
@@ -34,7 +34,7 @@ fn steps() -> impl Strategy<Value = Vec<Vec<Step>>> {
 }
 
 /// A replica and the rows that it has written.
-struct World {
+struct StoredReplica {
     state: State,
     written: BTreeMap<(u8, Vec<u8>), Arc<[u8]>>,
     ids: Vec<Id>,
@@ -51,10 +51,10 @@ fn configuration(state: &State) -> Vec<RowChange> {
     state.all_rows().filter(|row| TABLES.iter().any(|table| *table as u8 == row.table)).collect()
 }
 
-impl World {
+impl StoredReplica {
     fn new() -> Self {
         let written = BTreeMap::new();
-        let mut world = Self {
+        let mut replica = Self {
             state: State::default(),
             written,
             ids: Vec::new(),
@@ -62,21 +62,11 @@ impl World {
             done: BTreeSet::new(),
             revisions: BTreeMap::new(),
         };
-        let init = InitCluster {
-            cluster_id: vec![1; 16],
-            trust_domain: "demo.test".into(),
-            anchors: vec![1],
-            owner_sha256: vec![9; 32],
-            knock_secret: vec![8; 32],
-            lease_ms: LEASE_MS_DEFAULT,
-            hold_ms: 30_000,
-            version: crate::decide::VERSION,
-        };
-        world.batch(vec![
-            Command::new(Actor::BOOTSTRAP, NODE, None, Body::InitCluster(init)),
+        replica.batch(vec![
+            Command::new(Actor::BOOTSTRAP, NODE, None, Body::InitCluster(testing::init())),
             Command::new(Actor::BOOTSTRAP, NODE, None, broker(NODE, 0)),
         ]);
-        world
+        replica
     }
 
     /// Applies commands to the state, and to one that is loaded from the rows written before.
@@ -166,7 +156,7 @@ impl World {
     fn body(&mut self, kind: u8, [a, b, c, d]: [usize; 4], flag: bool) -> (Actor, Body) {
         let text = NAMES[a].to_owned();
         let owner = self.owner();
-        let users = |world: &Self| vec![world.user(c), world.user(d)];
+        let users = |replica: &Self| vec![replica.user(c), replica.user(d)];
         match kind {
             0 => {
                 // Sometimes long enough for clients and keys to expire.
@@ -369,16 +359,7 @@ fn name(body: &Body) -> String {
 }
 
 fn broker(node: u64, name: usize) -> Body {
-    Body::PutBroker(PutBroker {
-        node,
-        name: format!("{}-{node}", NAMES[name]),
-        region: "eu".into(),
-        host: "b.test".into(),
-        edge: "127.0.0.1:1".into(),
-        web: "127.0.0.1:2".into(),
-        peer: "127.0.0.1:3".into(),
-        roles: vec![1, 2, 3, 4],
-    })
+    Body::PutBroker(PutBroker { name: format!("{}-{node}", NAMES[name]), ..testing::broker_fields(node) })
 }
 
 fn user(name: usize, more: usize, active: bool) -> UserFields {
@@ -453,16 +434,16 @@ fn a_state_loaded_from_the_written_rows_equals_the_original_and_makes_the_same_d
     let config = Config { failure_persistence: None, ..Config::with_cases(96) };
     let mut runner = TestRunner::new_with_rng(config, TestRng::deterministic_rng(RngAlgorithm::ChaCha));
     let result = runner.run(&steps(), |batches| {
-        let mut world = World::new();
+        let mut replica = StoredReplica::new();
         for batch in batches {
-            let commands = batch.into_iter().map(|step| world.command(step)).collect();
-            world.batch(commands);
+            let commands = batch.into_iter().map(|step| replica.command(step)).collect();
+            replica.batch(commands);
         }
-        for (number, configuration_then) in &world.revisions {
-            let then = world.state.at_revision(*number).expect("few enough are kept");
+        for (number, configuration_then) in &replica.revisions {
+            let then = replica.state.at_revision(*number).expect("few enough are kept");
             assert_eq!(configuration(&then), *configuration_then, "revision {number}");
         }
-        done.borrow_mut().append(&mut world.done);
+        done.borrow_mut().append(&mut replica.done);
         Ok(())
     });
     if let Err(error) = result {

@@ -52,16 +52,17 @@ fn control() -> Vec<Vec<u8>> {
     vec![CONTROL_ALPN.to_vec()]
 }
 
-struct House {
+/// Handshakes between the members of one cluster.
+struct Handshakes {
     cluster: Cluster,
     anchors: Arc<Anchors>,
 }
 
-impl House {
+impl Handshakes {
     fn new() -> Self {
         let cluster = Cluster::new();
         let anchors = Arc::new(cluster.anchors.clone());
-        House { cluster, anchors }
+        Handshakes { cluster, anchors }
     }
 
     fn member(&self, kind: Kind) -> Identity {
@@ -111,62 +112,62 @@ fn assert_strong(ends: &Ends) {
 
 #[test]
 fn every_listener_accepts_only_its_own_kinds() {
-    let house = House::new();
-    let broker = house.member(Kind::Broker);
-    let connector = house.member(Kind::Connector);
+    let handshakes = Handshakes::new();
+    let broker = handshakes.member(Kind::Broker);
+    let connector = handshakes.member(Kind::Connector);
     for kind in Kind::ALL {
-        let caller = house.member(kind);
+        let caller = handshakes.member(kind);
         let results = [
-            (EDGE_CALLERS, house.edge(&caller, &broker)),
-            (HOP_CALLERS, house.hop(&caller, &connector)),
-            (BROKERS, house.peers(&caller, &broker, &NotBefore::judged())),
+            (EDGE_CALLERS, handshakes.edge(&caller, &broker)),
+            (HOP_CALLERS, handshakes.hop(&caller, &connector)),
+            (BROKERS, handshakes.peers(&caller, &broker, &NotBefore::judged())),
         ];
         for (served, result) in results {
             assert_eq!(result.is_ok(), served.contains(&kind), "{kind} {result:?}");
             if let Ok(ends) = result {
                 assert_strong(&ends);
-                assert_eq!(peer_of(&ends.1).unwrap().id, house.id(kind));
+                assert_eq!(peer_of(&ends.1).unwrap().id, handshakes.id(kind));
             }
         }
         let answerer = &caller;
-        let client = house.member(Kind::Client);
-        let edge = house.edge(&client, answerer);
+        let client = handshakes.member(Kind::Client);
+        let edge = handshakes.edge(&client, answerer);
         assert_eq!(edge.is_ok(), kind == Kind::Broker, "edge answered by {kind}");
-        let hop = house.hop(&client, answerer);
+        let hop = handshakes.hop(&client, answerer);
         assert_eq!(hop.is_ok(), kind == Kind::Connector, "hop answered by {kind}");
-        let peers = house.peers(&broker, answerer, &NotBefore::judged());
+        let peers = handshakes.peers(&broker, answerer, &NotBefore::judged());
         assert_eq!(peers.is_ok(), kind == Kind::Broker, "peer answered by {kind}");
     }
 }
 
 #[test]
 fn the_protocol_is_negotiated_and_not_the_ticket_next_to_it() {
-    let house = House::new();
-    let ends = house.hop(&house.member(Kind::Client), &house.member(Kind::Connector)).unwrap();
+    let handshakes = Handshakes::new();
+    let ends = handshakes.hop(&handshakes.member(Kind::Client), &handshakes.member(Kind::Connector)).unwrap();
     assert_eq!(ends.0.alpn_protocol(), Some(HOP_ALPN));
-    assert_eq!(peer_of(&ends.0).unwrap().id, house.id(Kind::Connector));
+    assert_eq!(peer_of(&ends.0).unwrap().id, handshakes.id(Kind::Connector));
 }
 
 #[test]
 fn members_of_another_cluster_are_refused_by_both_sides() {
-    let (house, foreign) = (House::new(), House::new());
-    let broker = house.member(Kind::Broker);
+    let (handshakes, foreign) = (Handshakes::new(), Handshakes::new());
+    let broker = handshakes.member(Kind::Broker);
     let stranger = foreign.member(Kind::Client);
-    assert!(house.edge(&stranger, &broker).is_err());
-    assert!(house.edge(&house.member(Kind::Client), &foreign.member(Kind::Broker)).is_err());
-    assert!(house.hop(&stranger, &house.member(Kind::Connector)).is_err());
+    assert!(handshakes.edge(&stranger, &broker).is_err());
+    assert!(handshakes.edge(&handshakes.member(Kind::Client), &foreign.member(Kind::Broker)).is_err());
+    assert!(handshakes.hop(&stranger, &handshakes.member(Kind::Connector)).is_err());
 }
 
 #[test]
 fn an_expected_id_must_match_exactly() {
-    let house = House::new();
-    let client = house.member(Kind::Client);
+    let handshakes = Handshakes::new();
+    let client = handshakes.member(Kind::Client);
     for (id, accepted) in [("m1", true), ("m2", false)] {
         let expected = SpiffeId::new(TRUST_DOMAIN, Kind::Connector, id).unwrap();
         let alpn = vec![HOP_ALPN.to_vec()];
         let result = handshake(
-            hop_client(&client, &house.anchors, alpn, Some(expected), &now()).unwrap(),
-            hop_server(&house.member(Kind::Connector), &house.anchors, &now()).unwrap(),
+            hop_client(&client, &handshakes.anchors, alpn, Some(expected), &now()).unwrap(),
+            hop_server(&handshakes.member(Kind::Connector), &handshakes.anchors, &now()).unwrap(),
         );
         assert_eq!(result.is_ok(), accepted, "{id}");
     }
@@ -174,64 +175,64 @@ fn an_expected_id_must_match_exactly() {
 
 #[test]
 fn a_client_only_certificate_cannot_be_used_by_a_server() {
-    let house = House::new();
+    let handshakes = Handshakes::new();
     let mut leaf = Leaf::of(Kind::Connector, "m1");
     leaf.purposes = vec![ExtendedKeyUsagePurpose::ClientAuth];
-    let connector = house.cluster.sign(&leaf);
-    assert!(house.hop(&house.member(Kind::Client), &connector).is_err());
-    assert!(house.edge(&connector, &house.member(Kind::Broker)).is_ok());
+    let connector = handshakes.cluster.sign(&leaf);
+    assert!(handshakes.hop(&handshakes.member(Kind::Client), &connector).is_err());
+    assert!(handshakes.edge(&connector, &handshakes.member(Kind::Broker)).is_ok());
 }
 
 #[test]
 fn a_victims_certificate_appended_to_the_leaf_is_ignored() {
-    let house = House::new();
-    let victim = house.cluster.member(Kind::Client, "victim").chain()[0].clone();
+    let handshakes = Handshakes::new();
+    let victim = handshakes.cluster.member(Kind::Client, "victim").chain()[0].clone();
     let append = |of: &Cluster| followed_by(&of.member(Kind::Client, "attacker"), &victim);
-    let broker = house.member(Kind::Broker);
-    let ends = house.edge(&append(&house.cluster), &broker).unwrap();
+    let broker = handshakes.member(Kind::Broker);
+    let ends = handshakes.edge(&append(&handshakes.cluster), &broker).unwrap();
     assert_eq!(peer_of(&ends.1).unwrap().id.id(), "attacker");
-    assert!(house.edge(&append(&Cluster::new()), &broker).is_err());
+    assert!(handshakes.edge(&append(&Cluster::new()), &broker).is_err());
 }
 
 #[test]
 fn checking_the_start_of_a_peers_certificate_can_be_deferred_but_not_its_expiry() {
-    let house = House::new();
+    let handshakes = Handshakes::new();
     let not_before = NotBefore::deferred();
-    let broker = house.member(Kind::Broker);
+    let broker = handshakes.member(Kind::Broker);
     let mut early = Leaf::of(Kind::Broker, "early");
     early.begin_ms = NOW_MS + DAY_MS / 2;
-    let early = house.cluster.sign(&early);
+    let early = handshakes.cluster.sign(&early);
     let mut ended = Leaf::of(Kind::Broker, "ended");
     (ended.begin_ms, ended.end_ms) = (NOW_MS - 2 * DAY_MS, NOW_MS - DAY_MS);
-    let ended = house.cluster.sign(&ended);
+    let ended = handshakes.cluster.sign(&ended);
 
-    assert!(house.peers(&early, &broker, &not_before).is_ok());
-    assert!(house.peers(&ended, &broker, &not_before).is_err());
+    assert!(handshakes.peers(&early, &broker, &not_before).is_ok());
+    assert!(handshakes.peers(&ended, &broker, &not_before).is_err());
     not_before.judge();
-    assert!(house.peers(&early, &broker, &not_before).is_err());
-    assert!(house.peers(&broker, &broker, &not_before).is_ok());
+    assert!(handshakes.peers(&early, &broker, &not_before).is_err());
+    assert!(handshakes.peers(&broker, &broker, &not_before).is_ok());
 }
 
 #[test]
 fn a_pinned_web_listener_is_identified_by_its_issuers_key() {
-    let house = House::new();
-    let anchor = house.anchors.certificate(Role::Brokers).clone();
+    let handshakes = Handshakes::new();
+    let anchor = handshakes.anchors.certificate(Role::Brokers).clone();
     let mut leaf = Leaf::of(Kind::Broker, "web");
     leaf.uris.clear();
-    let signed = house.cluster.sign(&leaf);
+    let signed = handshakes.cluster.sign(&leaf);
     let web = followed_by(&signed, &anchor);
     let dial = |pin, web: &Identity, time| {
         let client = pinned_web_client(pin, &time).unwrap();
         handshake(client, web_server(web, web, true).unwrap())
     };
-    let pin = house.anchors.pin();
+    let pin = handshakes.anchors.pin();
     let ends = dial(pin, &web, now()).unwrap();
     assert!(matches!(peer_of(&ends.1), Err(identity::Error::NoCertificate)));
     assert!(peer_of(&ends.0).is_err());
 
     assert!(dial(Pin::of(&signed.chain()[0]).unwrap(), &signed, now()).is_ok());
     assert!(dial(pin, &web, at(NOW_MS + 3 * DAY_MS)).is_err());
-    assert!(dial(House::new().anchors.pin(), &web, now()).is_err());
+    assert!(dial(Handshakes::new().anchors.pin(), &web, now()).is_err());
     assert!(dial(pin, &signed, now()).is_err(), "the chain lacks the pinned key");
 
     // The pinned CA certificate is appended to a leaf that it did not sign.
@@ -241,21 +242,21 @@ fn a_pinned_web_listener_is_identified_by_its_issuers_key() {
 
 #[test]
 fn a_web_certificate_is_refused_by_the_other_listeners() {
-    let house = House::new();
+    let handshakes = Handshakes::new();
     let mut leaf = Leaf::of(Kind::Broker, "web");
     leaf.uris.clear();
-    let web = house.cluster.sign(&leaf);
-    let broker = house.member(Kind::Broker);
-    assert!(house.peers(&web, &broker, &NotBefore::judged()).is_err());
-    assert!(house.edge(&house.member(Kind::Client), &web).is_err());
+    let web = handshakes.cluster.sign(&leaf);
+    let broker = handshakes.member(Kind::Broker);
+    assert!(handshakes.peers(&web, &broker, &NotBefore::judged()).is_err());
+    assert!(handshakes.edge(&handshakes.member(Kind::Client), &web).is_err());
 }
 
 #[test]
 fn an_identity_file_is_readable_only_by_its_owner() {
-    let house = House::new();
+    let handshakes = Handshakes::new();
     let dir = tempfile::tempdir().unwrap();
     let path = dir.path().join("identity.pem");
-    let identity = house.member(Kind::Client);
+    let identity = handshakes.member(Kind::Client);
     identity.save(&path).unwrap();
     identity.save(&path).unwrap();
     let mode = fs::metadata(&path).unwrap().permissions().mode();
@@ -263,7 +264,7 @@ fn an_identity_file_is_readable_only_by_its_owner() {
     let read = Identity::load(&path).unwrap();
     assert_eq!(read.chain(), identity.chain());
     assert_eq!(read.to_pem(), identity.to_pem());
-    assert_eq!(read.peer().unwrap().id, house.id(Kind::Client));
+    assert_eq!(read.peer().unwrap().id, handshakes.id(Kind::Client));
     assert!(!format!("{read:?}").contains("PRIVATE"));
 
     fs::set_permissions(&path, fs::Permissions::from_mode(0o640)).unwrap();
@@ -273,9 +274,9 @@ fn an_identity_file_is_readable_only_by_its_owner() {
 
 #[test]
 fn a_key_that_does_not_match_the_leaf_is_refused() {
-    let house = House::new();
-    let mine = house.member(Kind::Client).to_pem();
-    let other = house.member(Kind::Client);
+    let handshakes = Handshakes::new();
+    let mine = handshakes.member(Kind::Client).to_pem();
+    let other = handshakes.member(Kind::Client);
     let (_, key) = mine.split_once("-----BEGIN PRIVATE KEY").unwrap();
     let mixed = format!("{}-----BEGIN PRIVATE KEY{key}", crate::identity::chain_pem(other.chain()));
     assert!(matches!(Identity::from_pem(&mixed), Err(Error::Tls(_))));
@@ -292,16 +293,16 @@ fn a_retried_request_has_the_same_key() {
 
 #[test]
 fn a_web_listener_never_resumes_a_session() {
-    let house = House::new();
-    let identity = house.member(Kind::Broker);
+    let handshakes = Handshakes::new();
+    let identity = handshakes.member(Kind::Broker);
     // A client that stores session tickets, as browsers do.
-    let mut client = pinned_web_client(house.anchors.pin(), &now()).unwrap();
+    let mut client = pinned_web_client(handshakes.anchors.pin(), &now()).unwrap();
     client.resumption = Resumption::in_memory_sessions(8);
     let second = |server: &ServerConfig| {
         handshake(client.clone(), server.clone()).unwrap();
         handshake(client.clone(), server.clone()).unwrap().1.handshake_kind()
     };
-    let shown = followed_by(&identity, house.anchors.certificate(Role::Brokers));
+    let shown = followed_by(&identity, handshakes.anchors.certificate(Role::Brokers));
     let ours = web_server(&shown, &shown, true).unwrap();
     assert_eq!(second(&ours), Some(HandshakeKind::Full));
     // The same client resumes a session if the server allows it.
@@ -313,14 +314,14 @@ fn a_web_listener_never_resumes_a_session() {
 
 #[test]
 fn a_web_listener_accepts_tls_1_2_only_if_configured() {
-    let house = House::new();
-    let identity = house.member(Kind::Broker);
-    let shown = followed_by(&identity, house.anchors.certificate(Role::Brokers));
+    let handshakes = Handshakes::new();
+    let identity = handshakes.member(Kind::Broker);
+    let shown = followed_by(&identity, handshakes.anchors.certificate(Role::Brokers));
     let mut old = ClientConfig::builder_with_details(provider().clone(), clock(&now()))
         .with_protocol_versions(&[&rustls::version::TLS12])
         .unwrap()
         .dangerous()
-        .with_custom_certificate_verifier(Arc::new(PinVerifier::new(house.anchors.pin())))
+        .with_custom_certificate_verifier(Arc::new(PinVerifier::new(handshakes.anchors.pin())))
         .with_no_client_auth();
     old.alpn_protocols = vec![b"h2".to_vec(), PINNED_ALPN.to_vec()];
     let version = |tls12| {
