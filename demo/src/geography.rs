@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use selvedge_domain::path::Place;
+use selvedge_types::Place;
 
 /// Signal delay in real cables: 200 km per millisecond, over a route 1.4 times as long as the great circle.
 const MS_PER_KM: f64 = 1.4 / 200.0;

@@ -1,6 +1,8 @@
 //! Limits that `decide` enforces. Those on how much an installation may hold are in the state, where an owner can
 //! change them. The others are part of the rules: a change to any of them requires `RaiseMinVersion`.
 
+pub use selvedge_types::limits::{ADDRESSES, LEASE_MS_MAX, NAME_CHARS_MAX};
+
 use serde::{Deserialize, Serialize};
 
 /// A limit stored in the state.
@@ -62,8 +64,6 @@ impl Limit {
     }
 }
 
-/// Characters in an object's name.
-pub const NAME_CHARS_MAX: usize = 128;
 /// Bytes of one Cedar policy.
 pub const POLICY_BYTES_MAX: usize = 32 * 1024;
 /// Expected verdicts in one policy.
@@ -88,8 +88,6 @@ pub const MEMBERS_ROW_MAX: usize = 1_024;
 pub const APPROVAL_MS_DEFAULT: u64 = 8 * 3_600_000;
 /// Longest approval, in milliseconds: 30 days.
 pub const APPROVAL_MS_MAX: u64 = 30 * 24 * 3_600_000;
-/// IPv4 addresses that can stand for private names.
-pub const ADDRESSES: u32 = 65_000;
 /// Names that can have one at a time. Some are left free, so that one is found quickly.
 pub const ADDRESSES_MAX: usize = 50_000;
 /// Names that have one because the same user or workload asked for them first.
@@ -140,8 +138,6 @@ pub const CURSORS_MAX: usize = 256;
 /// Shortest freshness lease that can be set, in milliseconds: `4 x election_timeout_max + 1.5 s` of the `lan` preset.
 /// The leader rejects a lease that is too short for its own preset.
 pub const LEASE_MS_MIN: u64 = 2_700;
-/// Longest freshness lease, in milliseconds.
-pub const LEASE_MS_MAX: u64 = 120_000;
 /// The freshness lease of a new cluster, in milliseconds.
 pub const LEASE_MS_DEFAULT: u64 = 10_000;
 /// How long flows are held after the lease expires, in milliseconds.

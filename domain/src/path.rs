@@ -14,6 +14,8 @@ use utoipa::ToSchema;
 
 use crate::id::Id;
 
+pub use selvedge_types::Place;
+
 /// A connector that no broker has heard from for this long is not a candidate, in milliseconds.
 pub const HEARD_AGE_MS_MAX: u64 = 60_000;
 /// Upper limit for the application RTT that a connector reports, in milliseconds.
@@ -40,30 +42,6 @@ pub const NEAR_TIE_SHARE: f64 = 0.05;
 pub const BETTER_BY_MS_MIN: f64 = 10.0;
 /// Another broker is better only if it saves at least this share.
 pub const BETTER_BY_SHARE_MIN: f64 = 0.2;
-
-const EARTH_RADIUS_KM: f64 = 6_371.0;
-
-/// A place on Earth.
-///
-/// **Units** degrees north and east.
-#[derive(Clone, Copy, Debug, PartialEq)]
-pub struct Place {
-    /// Degrees north.
-    pub latitude: f64,
-    /// Degrees east.
-    pub longitude: f64,
-}
-
-impl Place {
-    /// Great-circle distance in kilometres (haversine).
-    pub fn distance_km(self, other: Self) -> f64 {
-        let (from, to) = (self.latitude.to_radians(), other.latitude.to_radians());
-        let half_lat = (to - from) / 2.0;
-        let half_lon = (other.longitude - self.longitude).to_radians() / 2.0;
-        let h = half_lat.sin().powi(2) + from.cos() * to.cos() * half_lon.sin().powi(2);
-        2.0 * EARTH_RADIUS_KM * h.clamp(0.0, 1.0).sqrt().asin()
-    }
-}
 
 /// Estimates the RTT between two places, in milliseconds.
 pub fn estimated_rtt_ms(from: Option<Place>, to: Option<Place>) -> f64 {

@@ -4,11 +4,11 @@
 use std::io;
 use std::time::Duration;
 
-use selvedge_domain::name::Host;
 use selvedge_proto::control::{OpenRefused, Opened};
 use selvedge_proto::frame::{FRAME_VERSION, Frame, SessionCode, Start, Transport, write_frame};
 use selvedge_proto::identity::Kind;
 use selvedge_proto::tls;
+use selvedge_types::name::Host;
 use tokio::net::TcpStream;
 use tokio::time::{Instant, sleep, timeout};
 use tokio_rustls::client::TlsStream;

@@ -31,11 +31,11 @@ use std::time::{Duration, SystemTime};
 
 use bytes::Bytes;
 use parking_lot::Mutex;
-use selvedge_domain::name::{Host, is_in_zone};
 use selvedge_proto::control::{BrokerList, QueryAnswer, RecordType, Zones};
 use selvedge_proto::frame::Transport;
 use selvedge_proto::identity::{Anchors, Kind, SpiffeId};
 use selvedge_proto::tls::{self, Identity};
+use selvedge_types::name::{Host, is_in_zone};
 use serde::{Deserialize, Serialize};
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep, timeout};

@@ -3,7 +3,7 @@ use std::net::{IpAddr, SocketAddr};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use selvedge_domain::name::Host;
+use selvedge_types::name::Host;
 use serde::Deserialize;
 
 use super::Error;

@@ -8,9 +8,9 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
-use selvedge_domain::name::Host;
 use selvedge_proto::control::{self, Target, TargetRtt, from_end};
 use selvedge_proto::frame::SessionCode;
+use selvedge_types::name::Host;
 use tokio::sync::{Notify, Semaphore};
 use tokio::task::{AbortHandle, JoinSet};
 use tokio::time::sleep;

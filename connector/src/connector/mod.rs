@@ -22,11 +22,11 @@ use std::time::Duration;
 
 use arc_swap::ArcSwap;
 use parking_lot::Mutex;
-use selvedge_domain::name::Host;
 use selvedge_proto::control::{CutDone, DialAnswer, from_end};
 use selvedge_proto::frame::SessionCode;
 use selvedge_proto::identity::Kind;
 use selvedge_proto::tls::{self, Identity};
+use selvedge_types::name::Host;
 use tokio::net::lookup_host;
 use tokio::sync::{Notify, mpsc};
 use tokio::task::JoinSet;

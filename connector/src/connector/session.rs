@@ -6,12 +6,12 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
-use selvedge_domain::name::Host;
 use selvedge_proto::control::{Dial, DialAnswer, HopFailed, SessionEnded, from_end};
 use selvedge_proto::frame::{FRAME_VERSION, Frame, SessionCode, Start, Started, Transport, read_frame, write_frame};
 use selvedge_proto::hello::Ticket;
 use selvedge_proto::identity::SpiffeId;
 use selvedge_proto::tls;
+use selvedge_types::name::Host;
 use tokio::net::TcpStream;
 use tokio::time::timeout;
 use tokio_rustls::server::TlsStream;
@@ -216,7 +216,7 @@ async fn join(role: &Role, link: &Link, request: &Request, entry: &Entry, fence:
 async fn open(role: &Role, request: &Request) -> Result<(App, TcpStream, u64), SessionCode> {
     let mut addresses = role.permitted(&request.host, request.port).await?;
     // Whoever owns a public name decides which addresses it has.
-    addresses.retain(|address| !(request.is_on_internet && selvedge_domain::name::is_private(address.ip())));
+    addresses.retain(|address| !(request.is_on_internet && selvedge_types::name::is_private(address.ip())));
     if addresses.is_empty() {
         return Err(SessionCode::NotAllowed);
     }

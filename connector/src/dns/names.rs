@@ -115,7 +115,7 @@ mod tests {
     #[test]
     fn a_pool_has_room_for_every_name() {
         let smallest = Names::new(parse_pool("10.1.2.3/16").unwrap());
-        assert!(smallest.numbered(selvedge_domain::limits::ADDRESSES - 1).is_some());
+        assert!(smallest.numbered(selvedge_types::limits::ADDRESSES - 1).is_some());
         assert!(["10.1.0.0/17", "0.0.0.0/0", "fd00::/16"].iter().all(|text| parse_pool(text).is_err()));
     }
 }

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use rustls::server::Acceptor;
-use selvedge_domain::name::Host;
+use selvedge_types::name::Host;
 use tokio::io::AsyncReadExt as _;
 use tokio::net::TcpStream;
 use tokio::time::timeout;

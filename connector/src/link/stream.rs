@@ -14,7 +14,6 @@ use hyper_util::rt::TokioIo;
 use parking_lot::Mutex;
 use rustls_pki_types::pem::PemObject as _;
 use rustls_pki_types::{CertificateDer, PrivateKeyDer};
-use selvedge_domain::limits::LEASE_MS_MAX;
 use selvedge_proto::control::control_client::ControlClient;
 use selvedge_proto::control::egress_answer::Way;
 use selvedge_proto::control::{
@@ -25,6 +24,7 @@ use selvedge_proto::frame::SessionCode;
 use selvedge_proto::hello::Ticket;
 use selvedge_proto::identity::Kind;
 use selvedge_proto::{identity, tls};
+use selvedge_types::limits::LEASE_MS_MAX;
 use serde::{Deserialize, Serialize};
 use tokio::net::TcpStream;
 use tokio::sync::{Notify, mpsc, oneshot};

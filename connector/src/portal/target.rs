@@ -6,7 +6,7 @@ use hyper::http::request::Parts;
 use hyper::http::uri::{Authority, Scheme};
 use hyper::{Method, Version};
 use percent_encoding::percent_decode_str;
-use selvedge_domain::name::Host;
+use selvedge_types::name::Host;
 
 /// Paths of the portal itself, on every host name.
 pub(super) const OWN: &str = "/.selvedge/";

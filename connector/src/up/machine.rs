@@ -4,7 +4,7 @@ use std::io;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 
 use ipnet::Ipv4Net;
-use selvedge_domain::name::is_in_zone;
+use selvedge_types::name::is_in_zone;
 
 /// A machine's configuration. All functions block.
 ///

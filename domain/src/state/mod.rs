@@ -26,26 +26,7 @@ use crate::event::Envelope;
 use crate::id::Id;
 use crate::rows::{self, Row};
 use key::{Block, Key, Place};
-
-/// A changed row, which a replica writes to disk.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct RowChange {
-    /// Number of the table.
-    pub table: u8,
-    /// Key.
-    pub key: Vec<u8>,
-    /// New value; none if the row was deleted.
-    pub value: Option<Arc<[u8]>>,
-}
-
-/// One row of the journal: an encoded envelope.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct JournalRow {
-    /// Sequence number of the event.
-    pub seq: u64,
-    /// Encoded [`Envelope`].
-    pub bytes: Vec<u8>,
-}
+pub use selvedge_types::{JournalRow, RowChange};
 
 /// What applying commands changed, to be written in one batch.
 #[derive(Clone, Debug, Default, PartialEq)]

@@ -6,7 +6,7 @@ use std::{
     path::{Path, PathBuf},
 };
 
-use selvedge_domain::sha256;
+use selvedge_types::sha256;
 
 use super::{Reader, Record, StreamId, segment::segments};
 use crate::{Error, dir::make_private};

@@ -5,7 +5,7 @@
 
 use std::{fmt, str::FromStr};
 
-use selvedge_domain::sha256;
+use selvedge_types::sha256;
 
 use super::BODY_BYTES_MAX;
 

@@ -30,7 +30,7 @@ use indexmap::IndexMap;
 use parking_lot::{Mutex, MutexGuard};
 use rustc_hash::FxBuildHasher;
 
-pub use selvedge_domain::{JournalRow, RowChange};
+pub use selvedge_types::{JournalRow, RowChange};
 pub(crate) use snapshot::export;
 pub use snapshot::{Head, Snapshot, verify};
 
