@@ -72,7 +72,7 @@ fn report(error: &anyhow::Error) -> ExitCode {
     }
     // Ignored: the terminal may be closed.
     let _ = writeln!(std::io::stderr(), "error: {}", output::chain(error));
-    match error.downcast_ref::<selvedge_connector::client::Error>() {
+    match error.downcast_ref::<selvedge_client::Error>() {
         Some(refused) => ExitCode::from(refused.exit_code()),
         None => ExitCode::from(FAILED),
     }

@@ -1,64 +1,300 @@
-//! The health port: `/readyz` for load balancers and the other gateway of a pair, and `/metrics` for this machine only.
+//! Checks that the applications of this connector's segments respond, and reports the results to the brokers.
+//!
+//! Each target is checked by a task of its own. Those that were slow share a limit that the others do not need, so they
+//! delay nobody but each other.
 
-use std::convert::Infallible;
-use std::time::Duration;
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::time::{Duration, Instant};
 
-use bytes::Bytes;
-use http_body_util::Full;
-use hyper::server::conn::http1;
-use hyper::service::service_fn;
-use hyper::{Response, StatusCode};
-use hyper_util::rt::TokioIo;
-use tokio::net::TcpListener;
-use tokio::time::{sleep, timeout};
+use parking_lot::Mutex;
+use selvedge_link::dial;
+use selvedge_link::stream::Link;
+use selvedge_proto::control::{self, Target, TargetRtt, from_end};
+use selvedge_proto::frame::SessionCode;
+use selvedge_types::name::Host;
+use tokio::sync::{Notify, Semaphore};
+use tokio::task::{AbortHandle, JoinSet};
+use tokio::time::sleep;
+use tokio_util::sync::CancellationToken;
+use tracing::{debug, info};
 
-use crate::link::metrics::Limits;
-use crate::places::Places;
+use super::{Role, parked};
 
-/// Connections at a time, in all and from one address.
-const CONNECTIONS_MAX: (usize, usize) = (256, 8);
-/// Time limit for a request and its response.
-const TIMEOUT: Duration = Duration::from_secs(2);
+/// Time limit of one check.
+const CHECK_TIMEOUT: Duration = Duration::from_secs(2);
+/// A target whose last check took longer than this is slow.
+const SLOW: Duration = Duration::from_millis(500);
+/// Maximum number of concurrent checks of slow targets, and of the others.
+const CHECKS_MAX: usize = 64;
+/// Targets checked for one broker; those beyond the limit count as up.
+const TARGETS_MAX: usize = 10_000;
+/// Targets that are checked on access are checked for this long after each session.
+const ACCESSED_FOR: Duration = Duration::from_secs(30 * 60);
+/// Longest time between two reports.
+const REPORT_INTERVAL: Duration = Duration::from_secs(10);
+/// Shortest time between two reports: changes in quick succession are reported together.
+const REPORT_GAP: Duration = Duration::from_millis(100);
 
-/// `trouble` says why the process is not ready, if it is not.
-pub(crate) async fn serve(
-    listener: TcpListener,
-    trouble: impl Fn() -> Option<String> + Clone + Send + 'static,
-    limits: Limits,
-    metrics: fn() -> String,
-) {
-    let places = Places::new(limits, "health", CONNECTIONS_MAX.0, CONNECTIONS_MAX.1);
-    loop {
-        let Ok((stream, from)) = listener.accept().await else {
-            sleep(Duration::from_millis(50)).await;
-            continue;
-        };
-        let Some(place) = places.take(from.ip()) else { continue };
-        let (trouble, is_local) = (trouble.clone(), from.ip().to_canonical().is_loopback());
-        let respond = service_fn(move |request: hyper::Request<_>| {
-            let (status, text) = match (request.uri().path(), trouble()) {
-                ("/readyz", None) => (StatusCode::OK, "ready\n".to_owned()),
-                // Other machines can reach this port, and the reason may name brokers.
-                ("/readyz", Some(why)) => (
-                    StatusCode::SERVICE_UNAVAILABLE,
-                    if is_local { format!("not ready: {why}\n") } else { "not ready\n".into() },
-                ),
-                ("/metrics", _) if is_local => (StatusCode::OK, metrics()),
-                _ => (StatusCode::NOT_FOUND, "not found\n".to_owned()),
-            };
-            let mut response = Response::new(Full::new(Bytes::from(text)));
-            *response.status_mut() = status;
-            response.headers_mut().insert("content-type", hyper::header::HeaderValue::from_static("text/plain"));
-            async { Ok::<_, Infallible>(response) }
-        });
-        tokio::spawn(async move {
-            // A caller that misbehaves misses only its own response.
-            let _ = timeout(
-                TIMEOUT,
-                http1::Builder::new().keep_alive(false).serve_connection(TokioIo::new(stream), respond),
-            )
-            .await;
-            drop(place);
-        });
+/// Host and port.
+type Key = (String, u16);
+
+/// The result of a check.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Found {
+    /// It responds, after this many microseconds.
+    Up(u64),
+    Down,
+    /// This connector's allow list does not contain it.
+    NotAllowed,
+}
+
+/// The targets that one broker has asked to have checked.
+#[derive(Default)]
+struct Wanted {
+    always: BTreeSet<Key>,
+    on_access: BTreeSet<Key>,
+}
+
+/// Targets to check, and the latest results.
+pub(super) struct Health {
+    wanted: Mutex<BTreeMap<u64, Wanted>>,
+    accessed: Mutex<BTreeMap<Key, Instant>>,
+    found: Mutex<BTreeMap<Key, Found>>,
+    /// Notified to check all targets again.
+    again: Notify,
+    changed: Notify,
+    slow: Semaphore,
+    prompt: Semaphore,
+}
+
+impl Default for Health {
+    fn default() -> Self {
+        Self {
+            wanted: Mutex::default(),
+            accessed: Mutex::default(),
+            found: Mutex::default(),
+            again: Notify::new(),
+            changed: Notify::new(),
+            slow: Semaphore::new(CHECKS_MAX),
+            prompt: Semaphore::new(CHECKS_MAX),
+        }
     }
+}
+
+impl Health {
+    /// Stores the targets that a broker has asked to have checked.
+    pub(super) fn take(&self, link: &Link, targets: control::Targets) {
+        let keys = |targets: Vec<Target>| targets.into_iter().take(TARGETS_MAX).filter_map(key).collect();
+        let wanted = Wanted { always: keys(targets.targets), on_access: keys(targets.on_access) };
+        self.wanted.lock().insert(link.broker.node, wanted);
+        self.changed();
+    }
+
+    /// Drops the targets of one broker.
+    pub(super) fn forget(&self, node: u64) {
+        self.wanted.lock().remove(&node);
+    }
+
+    /// Records that a session uses a target.
+    pub(super) fn accessed(&self, host: &Host, port: u16) {
+        let key = (host.to_string(), port);
+        if self.wanted.lock().values().any(|wanted| wanted.on_access.contains(&key)) {
+            self.accessed.lock().insert(key, Instant::now());
+            self.changed();
+        }
+    }
+
+    /// Checks all targets again, because the configuration has changed.
+    pub(super) fn again(&self) {
+        self.again.notify_waiters();
+    }
+
+    /// Wakes the task that reports.
+    pub(super) fn changed(&self) {
+        self.changed.notify_one();
+    }
+
+    /// The targets to check now.
+    pub(super) fn due(&self) -> BTreeSet<Key> {
+        let (wanted, mut accessed) = (self.wanted.lock(), self.accessed.lock());
+        accessed.retain(|_, at| at.elapsed() < ACCESSED_FOR);
+        let on_access = wanted.values().flat_map(|wanted| &wanted.on_access).filter(|key| accessed.contains_key(*key));
+        wanted.values().flat_map(|wanted| &wanted.always).chain(on_access).cloned().collect()
+    }
+
+    fn record(&self, key: &Key, found: Found) {
+        let before = self.found.lock().insert(key.clone(), found);
+        let is_up = |found| matches!(found, Found::Up(_));
+        if before.is_none_or(|before| before != found && !(is_up(before) && is_up(found))) {
+            debug!(host = key.0, port = key.1, ?found, "target whose health changed");
+            self.changed();
+        }
+    }
+
+    fn report(&self, node: u64) -> control::Health {
+        let (wanted, found) = (self.wanted.lock(), self.found.lock());
+        let mut report = control::Health::default();
+        let targets = wanted.get(&node).into_iter().flat_map(|wanted| wanted.always.union(&wanted.on_access));
+        for key in targets {
+            match found.get(key) {
+                Some(Found::Up(rtt_us)) => {
+                    report.rtts.push(TargetRtt { host: key.0.clone(), port: u32::from(key.1), rtt_us: *rtt_us });
+                }
+                Some(down) => {
+                    if *down == Found::NotAllowed {
+                        report.not_allowed.extend(u32::try_from(report.down.len()));
+                    }
+                    report.down.push(format!("{}:{}", key.0, key.1));
+                }
+                // Not checked: neither up nor down.
+                None => {}
+            }
+        }
+        report
+    }
+}
+
+#[cfg(test)]
+impl Health {
+    pub(super) fn want<'a>(&self, node: u64, targets: impl Iterator<Item = (&'a str, u16)>) {
+        let always = targets.map(|(host, port)| (host.to_owned(), port)).collect();
+        self.wanted.lock().insert(node, Wanted { always, ..Wanted::default() });
+    }
+
+    pub(super) fn want_on_access(&self, node: u64, host: &str, port: u16) {
+        let on_access = BTreeSet::from([(host.to_owned(), port)]);
+        self.wanted.lock().insert(node, Wanted { on_access, ..Wanted::default() });
+    }
+
+    /// `None` if the target has not been checked.
+    pub(super) fn is_up(&self, host: &str, port: u16) -> Option<bool> {
+        self.found.lock().get(&(host.to_owned(), port)).map(|found| matches!(found, Found::Up(_)))
+    }
+}
+
+/// Checks and reports until `shutdown`.
+pub(super) async fn run(role: Arc<Role>, shutdown: CancellationToken) {
+    let working = async { tokio::join!(report_changes(&role), tend(&role)) };
+    tokio::select! {
+        () = shutdown.cancelled() => {}
+        _ = working => {}
+    }
+}
+
+/// Resolves the brokers' addresses again and replaces parked hops, at the interval of the checks.
+async fn tend(role: &Arc<Role>) {
+    loop {
+        sleep(pause(role)).await;
+        role.find_brokers().await;
+        for link in role.links.all() {
+            if role.parked.sweep(link.broker.node) {
+                link.ask_for_tickets();
+            }
+            // Uses tickets that arrived while no hop was missing.
+            tokio::spawn(parked::fill(role.clone(), link));
+        }
+    }
+}
+
+async fn report_changes(role: &Arc<Role>) {
+    let mut tasks = JoinSet::new();
+    let mut checks: BTreeMap<Key, AbortHandle> = BTreeMap::new();
+    let mut reported = BTreeMap::new();
+    let mut counted = (0, 0);
+    loop {
+        let due = role.health.due();
+        checks.retain(|key, check| {
+            let is_due = due.contains(key);
+            if !is_due {
+                check.abort();
+            }
+            is_due
+        });
+        role.health.found.lock().retain(|key, _| due.contains(key));
+        for key in due {
+            checks.entry(key).or_insert_with_key(|key| tasks.spawn(watch(role.clone(), key.clone())));
+        }
+        while tasks.try_join_next().is_some() {}
+        report(role, &mut reported);
+        let count = |is: fn(&Found) -> bool| role.health.found.lock().values().filter(|found| is(found)).count();
+        let now = (count(|found| *found == Found::Down), count(|found| *found == Found::NotAllowed));
+        if std::mem::replace(&mut counted, now) != now {
+            info!(unreachable = now.0, not_allowed = now.1, "application health changed");
+        }
+        sleep(REPORT_GAP).await;
+        tokio::select! {
+            () = role.health.changed.notified() => {}
+            () = sleep(REPORT_INTERVAL) => {}
+        }
+    }
+}
+
+/// Checks one target again and again.
+async fn watch(role: Arc<Role>, key: Key) {
+    let mut is_slow = true;
+    loop {
+        let again = role.health.again.notified();
+        {
+            let limit = if is_slow { &role.health.slow } else { &role.health.prompt };
+            // Never closed.
+            let _permit = limit.acquire().await;
+            let began = Instant::now();
+            let found = check(&role, &key).await;
+            is_slow = began.elapsed() > SLOW;
+            role.health.record(&key, found);
+        }
+        tokio::select! {
+            () = again => {}
+            () = sleep(pause(&role)) => {}
+        }
+    }
+}
+
+/// The time between two checks, with jitter.
+fn pause(role: &Role) -> Duration {
+    role.config.load().check.mul_f64(0.8 + 0.4 * rand::random::<f64>())
+}
+
+async fn check(role: &Role, (host, port): &Key) -> Found {
+    let Ok(host) = Host::parse(host) else { return Found::Down };
+    let addresses = match role.permitted(&host, *port).await {
+        Ok(addresses) => addresses,
+        Err(SessionCode::NotAllowed) => return Found::NotAllowed,
+        Err(_) => return Found::Down,
+    };
+    let began = Instant::now();
+    match dial::application(&addresses, CHECK_TIMEOUT).await {
+        Ok(_) => Found::Up(u64::try_from(began.elapsed().as_micros()).unwrap_or(u64::MAX).max(1)),
+        Err(_) => Found::Down,
+    }
+}
+
+fn report(role: &Role, reported: &mut BTreeMap<u64, (control::Health, Instant)>) {
+    let links = role.links.all();
+    reported.retain(|node, _| links.iter().any(|link| link.broker.node == *node));
+    for link in links {
+        let node = link.broker.node;
+        let report = control::Health {
+            load_permille: role.load_permille(),
+            parked: role.parked.tickets(node),
+            draining: role.drain.is_cancelled(),
+            ..role.health.report(node)
+        };
+        let is_due = reported.get(&node).is_none_or(|(last, at)| {
+            at.elapsed() >= REPORT_INTERVAL
+                || last.down != report.down
+                || last.not_allowed != report.not_allowed
+                || last.draining != report.draining
+                || last.parked != report.parked
+                || last.rtts.len() != report.rtts.len()
+        });
+        if is_due && link.try_send(from_end::Message::Health(report.clone())).is_ok() {
+            reported.insert(node, (report, Instant::now()));
+        }
+    }
+}
+
+fn key(target: Target) -> Option<Key> {
+    Some((target.host, u16::try_from(target.port).ok().filter(|port| *port > 0)?))
 }

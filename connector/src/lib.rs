@@ -1,28 +1,344 @@
-//! Everything that dials out: enrolment, control streams to the best brokers, the app connector, the client, the gateway,
-//! the agent and the portal.
+//! The app connector: dials out to its brokers, and connects their sessions to the applications next to it.
 //!
-//! Invariants: apart from gateways and portals, everything listens only on loopback and on sockets that check their callers;
-//! private keys are generated here and never leave this machine; application bytes reach a broker only inside the end-to-end
-//! TLS session.
-//!
-//! Brokers decide about sessions; by itself an end refuses only what its own configuration does not allow. An agent decides
-//! about its host's connections, with rules from a broker.
-#![warn(missing_docs)]
+//! Invariants: it never listens; it connects only where its own allow list permits, judged by the address that it
+//! connects to; no application byte passes while the lease of the broker that splices the session is expired.
 
-#[cfg(target_os = "linux")]
-pub mod agent;
-pub mod client;
-pub mod connector;
-mod dns;
-#[cfg(target_os = "linux")]
-pub mod gateway;
+mod config;
 mod health;
-mod link;
-mod os;
-mod places;
-pub mod portal;
-pub mod up;
+mod parked;
+mod query;
+mod reload;
+mod session;
+#[cfg(test)]
+mod tests;
 
-pub use link::dial::Via;
-pub use link::streams::{Error as LinkError, LinkStatus};
-pub use link::{enrol, login, state};
+use std::collections::{BTreeMap, BTreeSet, HashMap};
+use std::net::{IpAddr, SocketAddr};
+use std::path::Path;
+use std::sync::{Arc, OnceLock};
+use std::time::Duration;
+
+use arc_swap::ArcSwap;
+use parking_lot::Mutex;
+use selvedge_link::end::End;
+use selvedge_link::service::Signals;
+use selvedge_link::stream::{Event, Link};
+use selvedge_link::streams::Links;
+use selvedge_link::{dial, metrics, state};
+use selvedge_proto::control::{CutDone, DialAnswer, from_end};
+use selvedge_proto::frame::SessionCode;
+use selvedge_proto::identity::Kind;
+use selvedge_proto::tls::{self, Identity};
+use selvedge_types::name::Host;
+use tokio::net::lookup_host;
+use tokio::sync::mpsc;
+use tokio::task::JoinSet;
+use tokio::time::timeout;
+use tokio_rustls::TlsAcceptor;
+use tokio_util::sync::CancellationToken;
+use tracing::{debug, info, warn};
+
+pub use config::{Config, PARKED_HOPS_MAX, SESSIONS_MAX, Valid};
+
+use health::Health;
+use parked::Parked;
+
+/// Capacity of the event queue shared by all control streams; when it is full, the streams wait.
+const EVENTS: usize = 1_024;
+/// Time limit for resolving an application's name.
+const RESOLVE_TIMEOUT: Duration = Duration::from_secs(2);
+/// How long a cut waits for the sockets of its sessions to close.
+const CUT_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// Why a connector cannot run.
+#[derive(Debug, thiserror::Error)]
+pub enum Error {
+    /// The configuration is invalid.
+    #[error("configuration: {0}")]
+    Config(String),
+    /// The state directory cannot be used.
+    #[error(transparent)]
+    State(#[from] state::Error),
+    /// The state directory belongs to something other than a connector.
+    #[error("`{0}` is not a connector's state directory")]
+    NotAConnector(String),
+    /// TLS setup failed.
+    #[error(transparent)]
+    Tls(#[from] tls::Error),
+}
+
+/// Runs a connector with this configuration file until `signals` end it.
+///
+/// **Errors**: only for problems found before it starts; after that it retries indefinitely.
+pub async fn run(file: &Path, signals: Signals) -> Result<(), Error> {
+    let config = Config::load(file)?.validate()?;
+    let end = End::open(&config.state, config.via.clone())?;
+    if end.spiffe.kind() != Kind::Connector {
+        return Err(Error::NotAConnector(config.state.display().to_string()));
+    }
+    let (events, inbox) = mpsc::channel(EVENTS);
+    // The control streams outlive the sessions, which depend on them.
+    let over = CancellationToken::new();
+    let (links, supervisor) = Links::start(end.clone(), config.parked_hops, Some(events), over.clone());
+    let role = Arc::new(Role::new(config, end, links, signals.drain.clone())?);
+    info!(name = role.name(), id = %role.end.spiffe, "connector started");
+    role.find_brokers().await;
+    let checks = tokio::spawn(health::run(role.clone(), over.clone()));
+    tokio::select! {
+        () = role.serve(inbox) => {}
+        () = reload::run(&role, file, &signals.reload) => {}
+        () = role.finish(&signals) => {}
+    }
+    over.cancel();
+    // Both tasks end on `over`.
+    let _ = tokio::join!(checks, supervisor);
+    info!("connector stopped");
+    Ok(())
+}
+
+/// Lets `Cut` end a session and wait until it is closed.
+#[derive(Clone, Default)]
+struct Entry {
+    cut: CancellationToken,
+    done: CancellationToken,
+    /// The application's address, once it is connected.
+    address: Arc<OnceLock<SocketAddr>>,
+}
+
+/// State shared by all sessions of a connector.
+struct Role {
+    config: ArcSwap<Valid>,
+    end: Arc<End>,
+    links: Arc<Links>,
+    parked: Parked,
+    health: Health,
+    /// Cancelled once no new sessions are accepted.
+    drain: CancellationToken,
+    /// The brokers' IP addresses, by advertised address.
+    brokers: ArcSwap<BTreeMap<String, Vec<IpAddr>>>,
+    sessions: Mutex<HashMap<u128, Entry>>,
+    acceptor: Mutex<(Arc<Identity>, TlsAcceptor)>,
+}
+
+impl Role {
+    fn new(config: Valid, end: Arc<End>, links: Arc<Links>, drain: CancellationToken) -> Result<Self, tls::Error> {
+        let identity = end.identity.load_full();
+        let acceptor = acceptor(&identity, &end)?;
+        Ok(Self {
+            acceptor: Mutex::new((identity, acceptor)),
+            brokers: ArcSwap::from_pointee(BTreeMap::new()),
+            sessions: Mutex::new(HashMap::new()),
+            parked: Parked::new(config.parked_hops),
+            health: Health::default(),
+            config: ArcSwap::from_pointee(config),
+            end,
+            links,
+            drain,
+        })
+    }
+
+    async fn serve(self: &Arc<Self>, mut inbox: mpsc::Receiver<(Arc<Link>, Event)>) {
+        let mut tasks = JoinSet::new();
+        loop {
+            let (link, event) = tokio::select! {
+                Some(_) = tasks.join_next() => continue,
+                event = inbox.recv() => match event {
+                    Some(event) => event,
+                    None => return,
+                },
+            };
+            match event {
+                Event::Dial(dial) => {
+                    let is_full = self.sessions.lock().len() >= self.config.load().sessions_max;
+                    if is_full {
+                        warn!("session refused: `sessions_max` reached");
+                    } else if !self.drain.is_cancelled() {
+                        tasks.spawn(session::run(self.clone(), link, *dial));
+                        continue;
+                    }
+                    let code = if is_full { SessionCode::Busy } else { SessionCode::ConnectorDraining };
+                    let refusal = DialAnswer { session: dial.session, code: code as u32, app_rtt_us: 0 };
+                    // If the outbox is full or the stream has ended, the broker's deadline has the same effect.
+                    let _ = link.try_send(from_end::Message::DialAnswer(refusal));
+                }
+                Event::Cut(cut) => {
+                    let entry = session_id(&cut.session).and_then(|id| self.sessions.lock().get(&id).cloned());
+                    let code = SessionCode::from_wire(i32::try_from(cut.code).unwrap_or(0));
+                    debug!(%code, found = entry.is_some(), "received `Cut`");
+                    let done = from_end::Message::CutDone(CutDone { session: cut.session });
+                    tasks.spawn(async move {
+                        if let Some(entry) = entry {
+                            entry.cut.cancel();
+                            if timeout(CUT_TIMEOUT, entry.done.cancelled()).await.is_err() {
+                                return warn!("timed out waiting for a cut session to close");
+                            }
+                        }
+                        // If the stream has ended, the broker waits for the lease to expire instead.
+                        let _ = link.send(done).await;
+                    });
+                }
+                Event::Query(query) => {
+                    tasks.spawn(query::answer(self.clone(), link, query));
+                }
+                Event::Targets(targets) => self.health.take(&link, targets),
+                Event::Rules(_) => {}
+                Event::Attached => {
+                    self.parked.forget(link.broker.node);
+                    self.health.changed();
+                }
+                Event::Tickets => {
+                    tasks.spawn(parked::fill(self.clone(), link));
+                }
+                Event::Detached => {
+                    self.parked.forget(link.broker.node);
+                    self.health.forget(link.broker.node);
+                }
+            }
+        }
+    }
+
+    /// Resolves `host`; the configuration's `hosts` take precedence.
+    async fn resolve(&self, host: &Host, port: u16) -> Result<Vec<SocketAddr>, SessionCode> {
+        if let Some(address) = self.config.load().hosts.get(host) {
+            return Ok(vec![SocketAddr::new(*address, port)]);
+        }
+        match host {
+            Host::Address(address) => Ok(vec![SocketAddr::new(*address, port)]),
+            Host::Name(name) => match timeout(RESOLVE_TIMEOUT, lookup_host((name.as_str(), port))).await {
+                Ok(Ok(addresses)) => Ok(addresses.collect()),
+                Ok(Err(_)) => Err(SessionCode::AppUnreachable),
+                Err(_) => Err(SessionCode::AppTimeout),
+            },
+        }
+    }
+
+    /// Resolves a target and returns the addresses that this connector may reach, at least one.
+    async fn permitted(&self, host: &Host, port: u16) -> Result<Vec<SocketAddr>, SessionCode> {
+        let found = self.resolve(host, port).await?;
+        let code = if found.is_empty() { SessionCode::AppUnreachable } else { SessionCode::NotAllowed };
+        let allowed: Vec<_> =
+            found.into_iter().filter(|address| self.is_allowed(*address)).take(dial::ADDRESSES_MAX).collect();
+        if allowed.is_empty() { Err(code) } else { Ok(allowed) }
+    }
+
+    fn is_allowed(&self, address: SocketAddr) -> bool {
+        let brokers: BTreeSet<IpAddr> = self.brokers.load().values().flatten().copied().collect();
+        let checked = self.config.load().allow.check(address, &brokers);
+        checked.inspect_err(|refusal| debug!(%address, %refusal, "refused by the allow list")).is_ok()
+    }
+
+    /// Resolves the brokers' addresses, so that the allow list can protect them.
+    async fn find_brokers(&self) {
+        let (list, before) = (self.end.brokers(), self.brokers.load_full());
+        let mut found = BTreeMap::new();
+        for address in list.brokers.iter().flat_map(|broker| [&broker.edge, &broker.web]) {
+            let addresses = match timeout(RESOLVE_TIMEOUT, lookup_host(address.as_str())).await {
+                Ok(Ok(addresses)) => addresses.map(|address| address.ip().to_canonical()).collect(),
+                // Not resolved: keep the previous addresses.
+                _ => before.get(address).cloned().unwrap_or_default(),
+            };
+            found.insert(address.clone(), addresses);
+        }
+        self.brokers.store(Arc::new(found));
+    }
+
+    /// Accepts end-to-end handshakes with the current certificate.
+    fn acceptor(&self) -> Result<TlsAcceptor, tls::Error> {
+        let identity = self.end.identity.load_full();
+        let mut cached = self.acceptor.lock();
+        if !Arc::ptr_eq(&cached.0, &identity) {
+            let acceptor = acceptor(&identity, &self.end)?;
+            *cached = (identity, acceptor);
+        }
+        Ok(cached.1.clone())
+    }
+
+    fn enter(&self, session: u128) -> Option<Entry> {
+        let mut sessions = self.sessions.lock();
+        if sessions.contains_key(&session) {
+            return None;
+        }
+        let entry = Entry::default();
+        sessions.insert(session, entry.clone());
+        ::metrics::gauge!(metrics::SESSIONS).set(sessions.len() as f64);
+        Some(entry)
+    }
+
+    fn leave(&self, session: u128, entry: &Entry) {
+        let mut sessions = self.sessions.lock();
+        sessions.remove(&session);
+        ::metrics::gauge!(metrics::SESSIONS).set(sessions.len() as f64);
+        entry.done.cancel();
+    }
+
+    /// Returns when the connector should end: all sessions have ended or were cut.
+    async fn finish(&self, signals: &Signals) {
+        tokio::select! {
+            () = signals.stop.cancelled() => {}
+            () = self.drained() => {}
+        }
+        for entry in self.entries() {
+            entry.cut.cancel();
+        }
+        // Sessions that are still open end with the process.
+        let _ = timeout(CUT_TIMEOUT, self.emptied()).await;
+    }
+
+    /// Waits for the drain, then until all sessions have ended or their time is over.
+    async fn drained(&self) {
+        self.drain.cancelled().await;
+        // Tells the brokers.
+        self.health.changed();
+        let (sessions, within) = (self.sessions.lock().len(), self.config.load().drain);
+        info!(sessions, ?within, "stopping: accepting no new sessions, waiting for the others to end");
+        if timeout(within, self.emptied()).await.is_err() {
+            info!(sessions = self.sessions.lock().len(), "`drain_ms` is over: cutting the remaining sessions");
+        }
+    }
+
+    async fn emptied(&self) {
+        loop {
+            let entries = self.entries();
+            if entries.is_empty() {
+                return;
+            }
+            for entry in entries {
+                entry.done.cancelled().await;
+            }
+        }
+    }
+
+    /// Cuts the sessions that the allow list no longer permits, and returns how many there were.
+    fn cut_disallowed(&self) -> usize {
+        let is_disallowed = |entry: &Entry| entry.address.get().is_some_and(|address| !self.is_allowed(*address));
+        self.entries().iter().filter(|entry| is_disallowed(entry)).map(|entry| entry.cut.cancel()).count()
+    }
+
+    fn entries(&self) -> Vec<Entry> {
+        self.sessions.lock().values().cloned().collect()
+    }
+
+    /// The name to show in logs.
+    fn name(&self) -> String {
+        let config = self.config.load();
+        if config.name.is_empty() { self.end.name() } else { config.name.clone() }
+    }
+
+    /// How long to hold a session after its broker's lease has expired.
+    fn hold(&self) -> Duration {
+        self.config.load().hold.unwrap_or(Duration::from_millis(self.end.hold_ms()))
+    }
+
+    fn load_permille(&self) -> u32 {
+        let load = self.sessions.lock().len() * 1_000 / self.config.load().sessions_max;
+        u32::try_from(load).unwrap_or(1_000).min(1_000)
+    }
+}
+
+fn acceptor(identity: &Identity, end: &End) -> Result<TlsAcceptor, tls::Error> {
+    Ok(TlsAcceptor::from(Arc::new(tls::hop_server(identity, &end.anchors, &end.clock.source())?)))
+}
+
+fn session_id(bytes: &[u8]) -> Option<u128> {
+    Some(u128::from_be_bytes(bytes.try_into().ok()?))
+}

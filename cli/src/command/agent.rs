@@ -5,8 +5,8 @@ use std::process::ExitCode;
 use std::time::Duration;
 
 use reqwest::Method;
-use selvedge_connector::agent::{self, Config};
-use selvedge_connector::enrol::EnrolKind;
+use selvedge_agent::{self as agent, Config};
+use selvedge_link::enrol::EnrolKind;
 use serde_json::{Value, json};
 use tracing::level_filters::LevelFilter;
 

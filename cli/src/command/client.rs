@@ -10,12 +10,12 @@ use std::process::ExitCode;
 use std::time::Duration;
 
 use anyhow::Context as _;
-use selvedge_connector::client::{self, Client, Options, Report};
-use selvedge_connector::enrol::{self, EnrolKind};
-use selvedge_connector::login::{Server, Way};
-use selvedge_connector::state::State;
-use selvedge_connector::up;
+use selvedge_client::up;
+use selvedge_client::{self as client, Client, Options, Report};
 use selvedge_domain::name::Host;
+use selvedge_link::enrol::{self, EnrolKind};
+use selvedge_link::login::{Server, Way};
+use selvedge_link::state::State;
 use selvedge_proto::identity::Pin;
 use serde_json::json;
 use tracing::level_filters::LevelFilter;

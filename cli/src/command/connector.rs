@@ -5,8 +5,9 @@ use std::path::PathBuf;
 use std::process::ExitCode;
 
 use reqwest::Method;
-use selvedge_connector::connector::{self, Signals};
-use selvedge_connector::enrol::{self, EnrolKind, Options};
+use selvedge_connector as connector;
+use selvedge_link::enrol::{self, EnrolKind, Options};
+use selvedge_link::service::Signals;
 use serde_json::{Value, json};
 use tokio::signal::unix::{SignalKind, signal};
 use tracing::level_filters::LevelFilter;

@@ -3,8 +3,8 @@
 use std::path::PathBuf;
 use std::process::ExitCode;
 
-use selvedge_connector::enrol::EnrolKind;
-use selvedge_connector::gateway::{self, Config};
+use selvedge_gateway::{self as gateway, Config};
+use selvedge_link::enrol::EnrolKind;
 use serde_json::Value;
 use tracing::level_filters::LevelFilter;
 

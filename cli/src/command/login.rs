@@ -3,7 +3,7 @@
 use std::process::ExitCode;
 
 use anyhow::{Context as _, bail};
-use selvedge_connector::login::{self, Options, Prompt, Purpose, Server, Way};
+use selvedge_link::login::{self, Options, Prompt, Purpose, Server, Way};
 use selvedge_proto::identity::Pin;
 use serde_json::json;
 

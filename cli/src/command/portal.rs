@@ -3,8 +3,8 @@
 use std::path::PathBuf;
 use std::process::ExitCode;
 
-use selvedge_connector::enrol::EnrolKind;
-use selvedge_connector::portal::{self, Config};
+use selvedge_link::enrol::EnrolKind;
+use selvedge_portal::{self as portal, Config};
 use serde_json::Value;
 use tracing::level_filters::LevelFilter;
 

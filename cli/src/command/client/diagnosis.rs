@@ -9,9 +9,9 @@ use std::time::SystemTime;
 use anyhow::Context as _;
 use flate2::Compression;
 use flate2::write::GzEncoder;
-use selvedge_connector::client::{Client, Error, Plea, Status, Step};
-use selvedge_connector::state::{self, State};
-use selvedge_connector::up::{self, Running};
+use selvedge_client::up::{self, Running};
+use selvedge_client::{Client, Error, Plea, Status, Step};
+use selvedge_link::state::{self, State};
 
 use super::{READY_WITHIN, Seat, host_and_port, start, state_dir};
 use crate::output;

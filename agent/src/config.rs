@@ -1,0 +1,105 @@
+//! The configuration file of an agent.
+
+use std::collections::BTreeSet;
+use std::path::{Path, PathBuf};
+
+use selvedge_domain::rows::Transport;
+use selvedge_link::dial::Via;
+use serde::Deserialize;
+
+use super::Error;
+
+/// ssh, DNS, DHCP and time.
+const ESSENTIALS: [&str; 8] = ["22/tcp", "53/tcp", "53/udp", "67/udp", "68/udp", "123/udp", "546/udp", "547/udp"];
+const ESSENTIALS_MAX: usize = 64;
+
+/// Destination ports that always pass, in both directions.
+pub(super) type Essentials = BTreeSet<(Transport, u16)>;
+
+/// The file, in TOML.
+#[derive(Debug, Deserialize)]
+#[serde(deny_unknown_fields)]
+struct File {
+    state: PathBuf,
+    #[serde(default)]
+    on_failure: OnFailure,
+    essentials: Option<Vec<String>>,
+    cgroup: Option<PathBuf>,
+    #[serde(default)]
+    via: Via,
+}
+
+/// What the host does while its agent is dead.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Deserialize)]
+#[serde(rename_all = "lowercase")]
+pub(super) enum OnFailure {
+    /// Go on with the last rules.
+    #[default]
+    Keep,
+    /// Pass everything.
+    Pass,
+}
+
+/// A validated configuration.
+#[derive(Clone, Debug)]
+pub struct Config {
+    pub(super) file: PathBuf,
+    pub(super) state: PathBuf,
+    pub(super) on_failure: OnFailure,
+    pub(super) essentials: Essentials,
+    /// The processes that count as this host's; all if `None`.
+    pub(super) cgroup: Option<PathBuf>,
+    pub(super) via: Via,
+}
+
+impl Config {
+    /// Reads and validates a file.
+    ///
+    /// **Errors**: [`Error::Config`].
+    pub fn load(path: &Path) -> Result<Self, Error> {
+        let text = std::fs::read_to_string(path).map_err(|error| error.to_string());
+        let config = text.and_then(|text| Self::parse(path, &text));
+        config.map_err(|reason| Error::Config(format!("file `{}`: {reason}", path.display())))
+    }
+
+    fn parse(path: &Path, text: &str) -> Result<Self, String> {
+        let File { state, on_failure, essentials, cgroup, via } =
+            toml::from_str(text).map_err(|error| error.to_string())?;
+        let essentials = essentials.unwrap_or_else(|| ESSENTIALS.map(str::to_owned).into());
+        if essentials.len() > ESSENTIALS_MAX {
+            return Err(format!("`essentials` can have at most {ESSENTIALS_MAX} ports"));
+        }
+        if let Some(cgroup) = cgroup.as_ref().filter(|path| !path.join("cgroup.controllers").exists()) {
+            return Err(format!("`cgroup`: `{}` is not a directory of a cgroup2 file system", cgroup.display()));
+        }
+        let essentials = essentials.iter().map(|text| port(text)).collect::<Result<_, _>>()?;
+        Ok(Self { file: path.to_owned(), state, on_failure, essentials, cgroup, via })
+    }
+}
+
+fn port(text: &str) -> Result<(Transport, u16), String> {
+    let lower = text.trim().to_lowercase();
+    match lower.split_once('/').map(|(port, transport)| (port.parse(), transport)) {
+        Some((Ok(port @ 1..), "tcp")) => Ok((Transport::Tcp, port)),
+        Some((Ok(port @ 1..), "udp")) => Ok((Transport::Udp, port)),
+        _ => Err(format!("`essentials`: `{text}` is not a port such as `22/tcp` or `53/udp`")),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn errors_name_the_invalid_setting() {
+        let with = |more: &str| Config::parse("f".as_ref(), &format!("\u{feff}state = '/x'\r\n{more}"));
+        assert!(with("").unwrap().essentials.contains(&(Transport::Tcp, 22)));
+        assert_eq!(with("essentials = ['2222/TCP']\r\n").unwrap().essentials, [(Transport::Tcp, 2_222)].into());
+        for (more, needle) in
+            [("essentials = ['22']", "`22/tcp`"), ("on_failure = 'open'", "keep"), ("cgroup = '/etc'", "cgroup2")]
+        {
+            let error = with(more).unwrap_err();
+            assert!(error.contains(needle), "{error}");
+        }
+    }
+}

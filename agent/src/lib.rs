@@ -1,0 +1,248 @@
+//! The agent: identifies the programs at the ends of a host's connections, reports them, and enforces which may talk.
+//!
+//! Firewall rules make the first packet of each connection wait in a queue. The agent finds its socket, the socket's process
+//! and the process's program, and decides with the rules that a broker has sent. Later packets never leave the kernel.
+//!
+//! **Invariant:** except on essential ports, no first packet passes an enforcing host before its program was looked up.
+//! **Invariant:** no connection waits for a broker.
+//! **Invariant:** an enforcement that is not confirmed ends by this host's clock, with or without a broker.
+
+mod bpf;
+mod config;
+mod conntrack;
+mod files;
+mod filter;
+mod firewall;
+mod flows;
+mod guard;
+mod inventory;
+mod netlink;
+mod networks;
+mod owners;
+mod packages;
+mod process;
+mod programs;
+mod queue;
+mod script;
+mod sockets;
+mod standby;
+mod stored;
+mod sweep;
+mod uplink;
+
+use std::io;
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::time::{Duration, SystemTime};
+
+use prost::Message as _;
+use selvedge_domain::agent::{AlertKind, Rules, SiteRules};
+use selvedge_domain::rows::{Inventory, Overhead};
+use selvedge_link::end::End;
+use selvedge_link::service::Signals;
+use selvedge_link::state;
+use selvedge_link::stream::{Event, Link};
+use selvedge_link::streams::Links;
+use selvedge_proto::identity::Kind;
+use tokio::sync::{mpsc, watch};
+use tokio::task::block_in_place;
+use tokio::time::{MissedTickBehavior, interval, sleep, timeout};
+use tokio_util::sync::CancellationToken;
+use tracing::{info, warn};
+
+pub use config::Config;
+pub use standby::standby;
+
+use filter::{Filter, retrying};
+use inventory::{Meter, Stock};
+use standby::Standby;
+use stored::Stored;
+use uplink::Uplink;
+
+/// How often to look for new listeners and to report.
+const TICK: Duration = Duration::from_secs(1);
+/// When the overhead is measured: soon after the start, which it then includes, and from then on at the last interval. Each
+/// measurement is a write to the cluster's log.
+const METER_INTERVALS_S: [u64; 3] = [5, 30, 600];
+/// How long a stopping agent tries to send its last flows.
+const FLUSH_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// Why an agent cannot run.
+#[derive(Debug, thiserror::Error)]
+pub enum Error {
+    /// The configuration is invalid.
+    #[error("configuration: {0}")]
+    Config(String),
+    /// The state directory cannot be used.
+    #[error(transparent)]
+    State(#[from] state::Error),
+    /// The host cannot be set up.
+    #[error("{0}")]
+    Machine(String),
+}
+
+impl From<io::Error> for Error {
+    fn from(error: io::Error) -> Self {
+        Self::Machine(error.to_string())
+    }
+}
+
+/// A running agent.
+struct Agent {
+    filter: Filter,
+    stored: Stored,
+    /// The last rules as they were sent, without the hosts.
+    rules: Rules,
+    stock: Stock,
+    meter: Meter,
+    overhead: Option<Overhead>,
+    measurements: usize,
+    inventory: watch::Sender<Inventory>,
+}
+
+/// Runs an agent until `signals` end it, and then lets all connections pass. Needs a runtime with several threads.
+///
+/// **Errors**: only for problems found before it starts; after that it retries indefinitely.
+pub async fn run(config: Config, signals: Signals) -> Result<(), Error> {
+    need_root()?;
+    let end = End::open(&config.state, config.via.clone())?;
+    if end.spiffe.kind() != Kind::Agent {
+        return Err(Error::Config(format!("`{}` is not an agent's state directory", config.state.display())));
+    }
+    let stored = Stored::new(&config.state);
+    let rules = stored.rules().filter(|rules| rules.agent.to_string() == end.spiffe.id()).unwrap_or_default();
+    stored.save_rules(&rules)?;
+    let has_died = stored.pid().is_some();
+    stored.save_pid()?;
+    let started = block_in_place(|| Filter::start(config.clone(), rules.clone()));
+    let filter = started.inspect_err(|_| drop((!has_died).then(|| stored.remove_pid())))?;
+    let (guard, mut standby) = (filter.guard.clone(), Standby::start(&config)?);
+    if has_died {
+        guard.alert(AlertKind::Died, "the agent's previous run ended without being stopped");
+    }
+    let (events, inbox) = mpsc::channel(64);
+    let over = CancellationToken::new();
+    let (links, supervisor) = Links::start(end.clone(), 0, Some(events), over.clone());
+    info!(name = end.name(), mode = ?guard.current.load().judge.mode(now_ms()), "agent started");
+
+    let (inventory, taken) = watch::channel(Inventory::default());
+    let mut uplink =
+        Uplink { links, guard: guard.clone(), inventory: taken, unsent: stored.take_unsent(), failures: 0 };
+    let (meter, stock) = (Meter::read(&guard), Stock::default());
+    let agent =
+        Agent { filter, stored: stored.clone(), rules, stock, meter, overhead: None, measurements: 0, inventory };
+    let agent = tokio::spawn(agent.serve(inbox, signals.drain.clone()));
+    let reporting = async {
+        loop {
+            uplink.send_due().await;
+            sleep(TICK).await;
+        }
+    };
+    let reassuring = async {
+        let mut decided = 0;
+        loop {
+            // Every thread may be waiting for a file system that does not answer.
+            let before = std::mem::replace(&mut decided, guard.decided[0].load(Ordering::Relaxed));
+            let is_stuck = before == decided && guard.busy.load(Ordering::Relaxed) == filter::THREADS;
+            if !is_stuck && let Err(error) = standby.reassure(&config) {
+                warn!(%error, "cannot reach the standby");
+            }
+            sleep(TICK).await;
+        }
+    };
+    tokio::select! {
+        () = reporting => {}
+        () = reassuring => {}
+        // After a panic the standby takes over.
+        ended = agent => ended.map_err(io::Error::other)?,
+    }
+    standby.dismiss()?;
+    block_in_place(firewall::remove)?;
+    stored.remove_pid()?;
+    let last = guard.flows.lock().take(now_ms(), true);
+    uplink.unsent.flows.extend(last.flows);
+    uplink.unsent.alerts.extend(last.alerts);
+    let _ = timeout(FLUSH_TIMEOUT, uplink.flush()).await;
+    stored.save_unsent(&uplink.unsent)?;
+    over.cancel();
+    let _ = supervisor.await;
+    info!("agent stopped");
+    Ok(())
+}
+
+/// Lets all connections pass on a host whose agent has died: removes the firewall rules and ends the standby.
+///
+/// **Errors** if the agent is running, or the host does not permit it.
+pub fn restore(config: &Config) -> Result<(), Error> {
+    need_root()?;
+    let stored = Stored::new(&config.state);
+    let is_agent = |pid| {
+        std::fs::read(format!("/proc/{pid}/cmdline"))
+            .is_ok_and(|line| memchr::memmem::find(&line, b"agent\0run\0").is_some())
+    };
+    if stored.pid().is_some_and(is_agent) {
+        return Err(Error::Machine("the agent is running; stopping it removes its firewall rules".to_owned()));
+    }
+    stored.remove_pid()?;
+    // The standby would put the rules back.
+    filter::bind()?;
+    firewall::remove().map_err(|error| Error::Machine(format!("cannot remove the firewall rules: {error}")))
+}
+
+impl Agent {
+    async fn serve(mut self, mut inbox: mpsc::Receiver<(Arc<Link>, Event)>, stop: CancellationToken) {
+        let mut ticks = interval(TICK);
+        ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
+        loop {
+            tokio::select! {
+                () = stop.cancelled() => return,
+                _ = ticks.tick() => block_in_place(|| {
+                    retrying(self.filter.maintain());
+                    retrying(self.take_stock());
+                }),
+                Some((_, event)) = inbox.recv() => if let Event::Rules(bytes) = event {
+                    retrying(block_in_place(|| self.take_rules(&bytes)));
+                },
+            }
+        }
+    }
+
+    fn take_rules(&mut self, bytes: &[u8]) -> io::Result<()> {
+        let mut rules = Rules::decode(bytes)?;
+        // Two brokers send them, and one may be behind.
+        if (rules.position, rules.state_ms) < (self.rules.position, self.rules.state_ms) {
+            return Ok(());
+        }
+        let site = SiteRules { peers: Vec::new(), programs: Vec::new(), ..rules.site.clone() };
+        let is_new_policy = site != self.rules.site;
+        self.rules = Rules { site, ..rules };
+        let (sent_ms, now_ms) = (rules.sent_ms, now_ms());
+        for mode in rules.site.modes.iter_mut().filter(|mode| mode.until_ms != 0) {
+            mode.until_ms = if mode.until_ms <= sent_ms { 1 } else { now_ms + (mode.until_ms - sent_ms) };
+        }
+        let saved = self.stored.save_rules(&rules);
+        self.filter.set_rules(rules, is_new_policy).and(saved)
+    }
+
+    fn take_stock(&mut self) -> io::Result<()> {
+        if self.meter.at.elapsed().as_secs() >= METER_INTERVALS_S[self.measurements.min(2)] {
+            let earlier = std::mem::replace(&mut self.meter, Meter::read(&self.filter.guard));
+            (self.overhead, self.measurements) = (Some(self.meter.since(&earlier)), self.measurements + 1);
+        }
+        let inventory = Inventory { overhead: self.overhead, ..self.stock.take(&self.filter.guard)? };
+        if *self.inventory.borrow() != inventory {
+            self.inventory.send_replace(inventory);
+        }
+        Ok(())
+    }
+}
+
+fn need_root() -> Result<(), Error> {
+    let is_root = rustix::process::geteuid().is_root();
+    if is_root { Ok(()) } else { Err(Error::Machine("an agent must run as root".to_owned())) }
+}
+
+/// This host's time, in milliseconds since the Unix epoch.
+fn now_ms() -> u64 {
+    SystemTime::UNIX_EPOCH.elapsed().map_or(0, |time| time.as_millis() as u64)
+}

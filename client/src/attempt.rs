@@ -1,0 +1,280 @@
+//! One attempt to open a session: sends `Open` on a control stream and the hop's ClientHello at the same time, then
+//! completes the end-to-end handshake with the connector that the broker names.
+
+use std::io;
+use std::time::Duration;
+
+use selvedge_link::{dial, end, metrics, trace};
+use selvedge_proto::control::{OpenRefused, Opened};
+use selvedge_proto::frame::{FRAME_VERSION, Frame, SessionCode, Start, Transport, write_frame};
+use selvedge_proto::identity::Kind;
+use selvedge_proto::tls;
+use selvedge_types::name::Host;
+use tokio::net::TcpStream;
+use tokio::time::{Instant, sleep, timeout};
+use tokio_rustls::client::TlsStream;
+use tracing::{Instrument as _, debug, debug_span, info_span};
+
+use super::source::{Begun, Verdict, Wish};
+use super::{Client, Error, Source, Tunnel};
+
+/// Time limit for one broker, which tries two connectors for 2 s each.
+const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(6);
+/// Maximum number of brokers tried for one session.
+const ATTEMPTS_MAX: usize = 3;
+/// How long to keep trying while the broker is busy: programs open many connections at once.
+const BUSY_TIMEOUT: Duration = Duration::from_secs(5);
+/// Shortest wait before asking a busy broker again.
+const BUSY_WAIT: Duration = Duration::from_millis(50);
+/// How long to wait for this device's first report about itself, on which the answer may depend.
+const REPORT_TIMEOUT: Duration = Duration::from_secs(3);
+/// Time left for the broker's answer once the hop is open or has failed.
+const ANSWER_GRACE: Duration = Duration::from_secs(1);
+
+/// How an attempt failed.
+pub(super) enum Failure {
+    /// Retrying is pointless.
+    Final(Error),
+    /// Another broker may succeed.
+    Retry(u64, Error),
+}
+
+/// Opens a session. If an attempt fails before any byte was sent, tries again through other brokers.
+pub(super) async fn open(
+    client: &Client,
+    host: &str,
+    port: u16,
+    transport: Transport,
+    program: Option<&str>,
+) -> Result<Tunnel, Error> {
+    let no_such_name = || Error::no_such_name(host);
+    let name = Host::parse(host).map_err(|_| no_such_name())?.to_string();
+    if port == 0 {
+        return Err(no_such_name());
+    }
+    let lane = if client.2.is_empty() { client.lane() } else { Some(format!("{name}:{port}")) };
+    let outcome = retried(client, lane, |avoid| once(client, &name, port, transport, program, avoid)).await;
+    let code = match &outcome {
+        Ok(_) => "opened",
+        Err(Error::NoSuchName { .. }) => "no_such_name",
+        Err(Error::Session { code, .. }) => code.as_str(),
+        Err(_) => "failed",
+    };
+    if outcome.is_err() {
+        ::metrics::counter!(metrics::SESSIONS_ENDED, "code" => code).increment(1);
+    }
+    outcome
+}
+
+/// Repeats a request while brokers are busy, and at another broker if one fails. `once` gets the broker to avoid.
+pub(super) async fn retried<T, F: Future<Output = Result<T, Failure>>>(
+    client: &Client,
+    lane: Option<String>,
+    once: impl Fn(Option<u64>) -> F,
+) -> Result<T, Error> {
+    let (mut avoid, mut left) = (None, ATTEMPTS_MAX);
+    let began = Instant::now();
+    loop {
+        left -= 1;
+        let reports = client.first_report();
+        let turn = client.0.turns.take(lane.clone()).await;
+        let outcome = once(avoid).await;
+        drop(turn);
+        match outcome {
+            Err(Failure::Final(Error::Busy { retry_after_ms })) if began.elapsed() < BUSY_TIMEOUT => {
+                // Spread, because a program that opens hundreds of connections at once is told the same for each.
+                let wait = Duration::from_millis(retry_after_ms).max(BUSY_WAIT);
+                sleep(wait.mul_f64(rand::random_range(1.0..2.0))).await;
+                left += 1;
+            }
+            Err(Failure::Final(error @ Error::Posture { .. })) => {
+                let Some(mut reported) = reports else { break Err(error) };
+                if timeout(REPORT_TIMEOUT, reported.wait_for(|is| *is)).await.is_err() {
+                    break Err(error);
+                }
+                left += 1;
+            }
+            Err(Failure::Retry(node, error)) if left > 0 => {
+                debug!(node, %error, "trying another broker");
+                avoid = Some(node);
+            }
+            Err(Failure::Final(error) | Failure::Retry(_, error)) => break Err(error),
+            Ok(done) => break Ok(done),
+        }
+    }
+}
+
+/// The number of a transport on control streams.
+pub(super) fn on_wire(transport: Transport) -> u32 {
+    match transport {
+        Transport::Tcp => 0,
+        Transport::Udp => 1,
+    }
+}
+
+async fn once(
+    client: &Client,
+    host: &str,
+    port: u16,
+    transport: Transport,
+    program: Option<&str>,
+    avoid: Option<u64>,
+) -> Result<Tunnel, Failure> {
+    let span = info_span!("session.attempt", traceparent = tracing::field::Empty, session = tracing::field::Empty);
+    let traceparent = trace::traceparent(&span);
+    span.record("traceparent", &traceparent);
+    let initiator = if client.0.spiffe.kind() == Kind::Client { "person" } else { client.0.spiffe.kind().as_str() };
+    let wish = Wish {
+        host: host.to_owned(),
+        port,
+        transport: on_wire(transport),
+        traceparent,
+        initiator: initiator.to_owned(),
+        program: program.map(str::to_owned),
+        source: client.source_text(),
+        grant: client.2.to_vec(),
+    };
+    attempt(client, &wish, transport, avoid).instrument(span).await
+}
+
+async fn attempt(client: &Client, wish: &Wish, transport: Transport, avoid: Option<u64>) -> Result<Tunnel, Failure> {
+    let begun = match client.source().await.map_err(Failure::Final)? {
+        Source::Own(own) => own.begin(wish, avoid).await,
+        Source::Guest => client.guest().await.map_err(Failure::Final)?.begin(wish, avoid).await,
+    };
+    let begun = begun.map_err(Failure::Final)?;
+    let node = begun.broker.node;
+    match timeout(ATTEMPT_TIMEOUT, join(client, wish, transport, begun)).await {
+        Ok(outcome) => outcome,
+        Err(_) => Err(Failure::Retry(node, Error::TimedOut(wish.host.clone()))),
+    }
+}
+
+/// The combined outcome of `Open` and the hop.
+enum Met {
+    Opened(Opened, io::Result<Box<TlsStream<TcpStream>>>),
+    Not(Verdict),
+}
+
+async fn join(client: &Client, wish: &Wish, transport: Transport, begun: Begun) -> Result<Tunnel, Failure> {
+    let Begun { broker, ticket, mut answer } = begun;
+    let node = broker.node;
+    let session_error = |code| Error::Session { host: wish.host.clone(), code };
+    let connector = client.hop_connector().map_err(Failure::Final)?;
+    let server = end::server_name(&broker).map_err(|error| Failure::Final(Error::Detached(error.to_string())))?;
+    let hop = async {
+        let dial = dial::broker(&client.0.options.via, &broker);
+        let stream = dial.instrument(debug_span!("session.dial", broker = node)).await?;
+        let alpn = vec![tls::HOP_ALPN.to_vec(), ticket.alpn()];
+        let handshake = connector.with_alpn(alpn).connect(server, stream);
+        handshake.instrument(debug_span!("session.handshake")).await.map(Box::new)
+    };
+    let met = {
+        let verdict = answer.verdict();
+        tokio::pin!(hop, verdict);
+        tokio::select! {
+            verdict = &mut verdict => match verdict {
+                Verdict::Opened(opened) => Met::Opened(opened, hop.await),
+                other => Met::Not(other),
+            },
+            outcome = &mut hop => match timeout(ANSWER_GRACE, verdict).await {
+                Ok(Verdict::Opened(opened)) => Met::Opened(opened, outcome),
+                Ok(other) => Met::Not(other),
+                Err(_) => Met::Not(Verdict::Lost),
+            },
+        }
+    };
+    let (opened, hop) = match met {
+        Met::Opened(opened, Ok(hop)) => (opened, hop),
+        Met::Opened(opened, Err(error)) => {
+            debug!(%error, "end-to-end handshake failed");
+            answer.report(opened.session, SessionCode::HandshakeFailed);
+            return Err(Failure::Retry(node, session_error(SessionCode::HandshakeFailed)));
+        }
+        Met::Not(Verdict::Refused(refused)) => return Err(refusal(&wish.host, node, &refused)),
+        Met::Not(_) => {
+            let reason = "the control stream or the hop was lost".to_owned();
+            return Err(Failure::Retry(node, Error::Detached(reason)));
+        }
+    };
+    finish(wish, transport, opened, *hop).await.map_err(|(session, code)| {
+        answer.report(session, code);
+        Failure::Final(session_error(code))
+    })
+}
+
+/// Checks that the expected connector answered, and sends `Start`.
+async fn finish(
+    wish: &Wish,
+    transport: Transport,
+    opened: Opened,
+    mut hop: TlsStream<TcpStream>,
+) -> Result<Tunnel, (Vec<u8>, SessionCode)> {
+    let Ok(session) = <[u8; 16]>::try_from(opened.session.as_slice()).map(u128::from_be_bytes) else {
+        return Err((opened.session, SessionCode::ProtocolError));
+    };
+    tracing::Span::current().record("session", tracing::field::display(format_args!("{session:032x}")));
+    let is_expected = tls::peer_of(hop.get_ref().1).is_ok_and(|peer| peer.id.to_string() == opened.connector);
+    if !is_expected {
+        return Err((opened.session, SessionCode::WrongPeer));
+    }
+    let start =
+        Start { version: FRAME_VERSION, session, transport, host: wish.host.clone(), port: wish.port, features: 0 };
+    match write_frame(&mut hop, &Frame::Start(start)).await {
+        Ok(()) => Ok(Tunnel::new(hop, session)),
+        Err(error) => {
+            debug!(%error, "cannot send `Start`");
+            Err((opened.session, SessionCode::PeerGone))
+        }
+    }
+}
+
+pub(super) fn refusal(host: &str, node: u64, refused: &OpenRefused) -> Failure {
+    let code = SessionCode::from_wire(i32::try_from(refused.code).unwrap_or(0));
+    debug!(%code, denial = refused.denial, "refused");
+    let host = host.to_owned();
+    match code {
+        SessionCode::Refused | SessionCode::NoSuchName => {
+            Failure::Final(Error::NoSuchName { host, denial: refused.denial.clone() })
+        }
+        SessionCode::Unavailable => Failure::Final(Error::Unavailable(host)),
+        SessionCode::Reauthenticate => Failure::Final(Error::Reauthenticate),
+        SessionCode::Posture => Failure::Final(Error::Posture { host, remedy: refused.remedy.clone() }),
+        SessionCode::Approval => Failure::Final(Error::Approval { host, remedy: refused.remedy.clone() }),
+        SessionCode::Upgrade => Failure::Final(Error::Upgrade),
+        SessionCode::Busy => Failure::Final(Error::Busy { retry_after_ms: refused.retry_after_ms }),
+        SessionCode::Stale
+        | SessionCode::BrokerDraining
+        | SessionCode::HopTimeout
+        | SessionCode::DialTimeout
+        | SessionCode::HandshakeFailed => Failure::Retry(node, Error::Session { host, code }),
+        code => Failure::Final(Error::Session { host, code }),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn refused(code: SessionCode) -> Failure {
+        refusal("crm.internal", 7, &OpenRefused { code: code as u32, denial: "5f".into(), ..OpenRefused::default() })
+    }
+
+    #[test]
+    fn denied_and_unknown_hosts_get_the_same_error() {
+        for code in [SessionCode::Refused, SessionCode::NoSuchName] {
+            let Failure::Final(error) = refused(code) else { panic!("retried") };
+            let said = "no such name `crm.internal` (denial ID 5f: an administrator can look it up)";
+            assert_eq!(error.to_string(), said);
+            assert_eq!(error.exit_code(), 1);
+        }
+    }
+
+    #[test]
+    fn another_broker_is_tried_only_if_it_may_succeed() {
+        for code in [SessionCode::Stale, SessionCode::BrokerDraining, SessionCode::HopTimeout] {
+            assert!(matches!(refused(code), Failure::Retry(7, _)));
+        }
+        assert!(matches!(refused(SessionCode::Unavailable), Failure::Final(Error::Unavailable(_))));
+    }
+}

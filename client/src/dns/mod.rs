@@ -1,0 +1,171 @@
+//! DNS for programs: answers about private names, and the means to pass other questions on.
+//!
+//! **Invariant:** a question about a private name is passed on only if its zone is set to `pass`.
+
+mod names;
+
+use std::net::{IpAddr, Ipv6Addr};
+use std::time::Duration;
+
+use hickory_proto::op::{Edns, Message, OpCode, ResponseCode};
+use hickory_proto::rr::rdata::{A, AAAA, PTR};
+use hickory_proto::rr::{Name, RData, Record, RecordType};
+use selvedge_link::dns::{IDLE, read, records, upstream};
+use selvedge_proto::control::QueryOutcome;
+use selvedge_types::name::reversed;
+use tokio::io::AsyncRead;
+use tokio::time::timeout;
+use tracing::debug;
+
+use crate::{Client, Error, Scope};
+pub use names::Names;
+pub use names::parse_pool;
+
+/// How long programs may keep an answer, in seconds. Access can end at any time.
+const TTL_S: u32 = 5;
+/// How long a question waits for a broker to be attached. Short, because programs try search domains one after the other.
+const ATTACH_TIMEOUT: Duration = Duration::from_secs(1);
+/// Largest answer over UDP. **Source** DNS Flag Day 2020.
+const DATAGRAM_BYTES_MAX: u16 = 1_232;
+
+/// A program's question.
+pub struct Question<'a> {
+    bytes: &'a [u8],
+    message: Message,
+    /// In lower case, without the final dot.
+    pub name: String,
+    kind: RecordType,
+    is_stream: bool,
+}
+
+/// What is known about a name; `None` if it does not exist.
+type Found = Option<Vec<RData>>;
+
+impl<'a> Question<'a> {
+    /// Parses a message; none unless it has exactly one question.
+    pub fn parse(bytes: &'a [u8], is_stream: bool) -> Option<Self> {
+        let message = Message::from_vec(bytes).ok()?;
+        let is_question = message.metadata.message_type == hickory_proto::op::MessageType::Query;
+        let ([query], true) = (&message.queries[..], is_question) else { return None };
+        let (name, kind) = (query.name().to_ascii().trim_end_matches('.').to_lowercase(), query.query_type());
+        Some(Self { bytes, message, name, kind, is_stream })
+    }
+
+    /// Answers for a private name; none if the question is for other name servers. `leads_here` says whether programs can
+    /// use an IPv6 address.
+    pub async fn answer(
+        &self,
+        client: &Client,
+        names: &Names,
+        leads_here: impl Fn(Ipv6Addr) -> bool,
+    ) -> Option<Vec<u8>> {
+        let own = reversed(&self.name).filter(|address| names.is_in_pool(*address) || names.name(*address).is_some());
+        let scope = if own.is_some() { Scope::Private } else { client.scope(&self.name).await };
+        let is_query = self.is_query();
+        match scope {
+            Scope::Public => return None,
+            Scope::Pass if !is_query => return None,
+            Scope::Private if !is_query => return Some(self.refusal(ResponseCode::Refused)),
+            _ => {}
+        }
+        let found = async {
+            client.ready(ATTACH_TIMEOUT).await?;
+            match own {
+                Some(address) => self.pointer(client, names, address).await,
+                None => self.find(client, names, leads_here).await,
+            }
+        };
+        let found = match found.await {
+            Err(Error::NoSuchName { .. } | Error::NotPrivate(_)) => Ok(None),
+            found => found.inspect_err(|error| debug!(%error, name = self.name, "cannot resolve")),
+        };
+        match found {
+            Ok(Some(records)) => Some(self.response(ResponseCode::NoError, records)),
+            _ if scope == Scope::Pass => None,
+            Ok(None) => Some(self.refusal(ResponseCode::NXDomain)),
+            Err(_) => Some(self.refusal(ResponseCode::ServFail)),
+        }
+    }
+
+    /// Asks other name servers, one after the other.
+    pub async fn forward(&self, servers: &[std::net::SocketAddr]) -> Vec<u8> {
+        let answer = upstream::ask(servers, self.bytes, self.is_stream).await;
+        answer.unwrap_or_else(|| self.refusal(ResponseCode::ServFail))
+    }
+
+    /// Returns false for updates and other operations.
+    pub fn is_query(&self) -> bool {
+        self.message.metadata.op_code == OpCode::Query
+    }
+
+    /// Returns true if it asks for IPv4 addresses.
+    pub fn is_for_address(&self) -> bool {
+        self.kind == RecordType::A
+    }
+
+    /// An answer without records.
+    pub fn refusal(&self, code: ResponseCode) -> Vec<u8> {
+        self.response(code, Vec::new())
+    }
+
+    async fn find(
+        &self,
+        client: &Client,
+        names: &Names,
+        leads_here: impl Fn(Ipv6Addr) -> bool,
+    ) -> Result<Found, Error> {
+        if let Some(kind) = records::kind(self.kind) {
+            let answer = client.query(&self.name, kind).await?;
+            return match answer.outcome() {
+                QueryOutcome::Found => Ok(Some(answer.records.iter().filter_map(|r| records::data(kind, r)).collect())),
+                QueryOutcome::NoSuchName => Ok(None),
+                QueryOutcome::Failed => Err(Error::Unavailable(self.name.clone())),
+            };
+        }
+        let found = names.look_up(client, &self.name, self.kind == RecordType::A).await?;
+        let address = match (self.kind, found.address) {
+            (RecordType::A, _) => found.number.and_then(|number| names.numbered(number)).map(IpAddr::V4),
+            (RecordType::AAAA, IpAddr::V6(address)) if leads_here(address) => Some(found.address),
+            _ => None,
+        };
+        let data = |address: IpAddr| {
+            names.note(address, &self.name);
+            match address {
+                IpAddr::V4(address) => RData::A(A(address)),
+                IpAddr::V6(address) => RData::AAAA(AAAA(address)),
+            }
+        };
+        Ok(Some(address.map(data).into_iter().collect()))
+    }
+
+    /// The name that one of our addresses stands for. Kerberos derives the names of services from it.
+    async fn pointer(&self, client: &Client, names: &Names, address: IpAddr) -> Result<Found, Error> {
+        let Some(name) = names.find(client, address).await? else { return Ok(None) };
+        names.look_up(client, &name, false).await?;
+        let target = Name::from_ascii(format!("{name}.")).ok().filter(|_| self.kind == RecordType::PTR);
+        Ok(Some(target.map(|target| RData::PTR(PTR(target))).into_iter().collect()))
+    }
+
+    fn response(&self, code: ResponseCode, records: Vec<RData>) -> Vec<u8> {
+        let asked = &self.message;
+        let mut message = Message::response(asked.metadata.id, asked.metadata.op_code);
+        message.metadata.response_code = code;
+        message.metadata.recursion_desired = asked.metadata.recursion_desired;
+        message.metadata.recursion_available = true;
+        message.queries.clone_from(&asked.queries);
+        let record = |data| Record::from_rdata(asked.queries[0].name().clone(), TTL_S, data);
+        message.answers.extend(records.into_iter().map(record));
+        if asked.edns.is_some() {
+            message.edns.insert(Edns::new()).set_max_payload(DATAGRAM_BYTES_MAX);
+        }
+        let room = if self.is_stream { u16::MAX } else { asked.max_payload().min(DATAGRAM_BYTES_MAX) };
+        let whole = message.to_vec().ok().filter(|bytes| bytes.len() <= usize::from(room));
+        // Without records, it has only what was parsed from the question.
+        whole.unwrap_or_else(|| message.truncate().to_vec().unwrap_or_default())
+    }
+}
+
+/// Reads the next question from a stream; none if it ends, or stays silent.
+pub async fn next_question(stream: &mut (impl AsyncRead + Unpin)) -> Option<Vec<u8>> {
+    timeout(IDLE, read(stream)).await.ok()?.ok()
+}

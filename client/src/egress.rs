@@ -1,0 +1,154 @@
+//! A gateway asks whether a workload may connect to a real address, and how.
+
+use std::collections::HashMap;
+use std::net::SocketAddr;
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+
+use parking_lot::Mutex;
+use selvedge_link::clock;
+use selvedge_link::copy::{Counts, Limits};
+use selvedge_link::end::Fenced;
+use selvedge_link::stream::{Answer, Link};
+use selvedge_proto::control::{CutDone, Direct, Egress, NameCheck, SessionEnded, egress_answer, from_end};
+use selvedge_proto::frame::{SessionCode, Transport};
+use tokio::time::{sleep, timeout};
+use tokio_util::sync::CancellationToken;
+
+use super::attempt::{self, Failure};
+use super::source::{self, Own};
+use super::{Client, Error};
+
+/// How long a cut waits for the sockets of its session to close.
+const CUT_TIMEOUT: Duration = Duration::from_secs(2);
+/// How long a cut is remembered, in case it has overtaken the answer that began its session.
+const CUT_KEPT: Duration = Duration::from_secs(10);
+
+/// How a permitted connection goes on.
+pub enum Way {
+    /// Find out whether the address belongs to the server name, and ask again.
+    CheckName,
+    /// As a session with this host.
+    Session(String),
+    /// From this machine.
+    Direct(Box<Permit>),
+}
+
+impl Client {
+    /// Asks about a connection of the workload that this client speaks for.
+    pub async fn egress(
+        &self,
+        to: SocketAddr,
+        transport: Transport,
+        name: &str,
+        check: NameCheck,
+    ) -> Result<Way, Error> {
+        let own = self.own()?;
+        let ask = Egress {
+            request: 0,
+            source: self.source_text(),
+            address: to.ip().to_string(),
+            port: to.port().into(),
+            transport: attempt::on_wire(transport),
+            name: name.to_owned(),
+            check: check.into(),
+        };
+        let host = if name.is_empty() { &ask.address } else { name };
+        let (own, ask) = (&own, &ask);
+        attempt::retried(self, self.lane(), move |avoid| async move {
+            let link = own.link(host, to.port(), avoid).await.map_err(Failure::Final)?;
+            let node = link.broker.node;
+            let question = |request| from_end::Message::Egress(Egress { request, ..ask.clone() });
+            match source::ask(&link, question).await.map_err(|error| Failure::Retry(node, error))? {
+                Answer::Egress(egress_answer::Way::CheckName(_)) => Ok(Way::CheckName),
+                Answer::Egress(egress_answer::Way::Session(host)) => Ok(Way::Session(host)),
+                Answer::Egress(egress_answer::Way::Direct(direct)) => {
+                    Ok(Way::Direct(Permit::new(own, link, direct).into()))
+                }
+                Answer::Refused(refused) => Err(attempt::refusal(host, node, &refused)),
+                _ => Err(Failure::Retry(node, source::another_answer())),
+            }
+        })
+        .await
+    }
+}
+
+/// The right to carry one connection directly. Dropping it tells the broker that the session has ended.
+pub struct Permit {
+    own: Arc<Own>,
+    link: Arc<Link>,
+    session: Vec<u8>,
+    entry: Entry,
+    fence: Fenced,
+    idle: Option<Duration>,
+    /// `back` counts bytes from the workload.
+    pub counts: Counts,
+    /// How the session ended.
+    pub code: SessionCode,
+}
+
+impl Permit {
+    fn new(own: &Arc<Own>, link: Arc<Link>, Direct { session, lease_left_ms, idle_ms }: Direct) -> Self {
+        // Without its control stream, nobody could cut the session.
+        let fresh = || Entry { cut: link.closing(), done: CancellationToken::new() };
+        let entry = own.cuts.0.lock().entry(session.clone()).or_insert_with(fresh).clone();
+        link.fence.open_by_dial(clock::boot_ms(), lease_left_ms);
+        let (fence, idle) = (link.fence.enter(), (idle_ms > 0).then(|| Duration::from_millis(idle_ms)));
+        let (counts, code) = (Counts::default(), SessionCode::Unspecified);
+        Self { own: own.clone(), link, session, entry, fence, idle, counts, code }
+    }
+
+    /// What ends or pauses the session.
+    pub fn limits(&self) -> Limits<'_> {
+        let hold = Duration::from_millis(self.own.end.hold_ms());
+        Limits { cut: Some(&self.entry.cut), fence: Some((&self.fence, hold)), idle: self.idle }
+    }
+}
+
+impl Drop for Permit {
+    fn drop(&mut self) {
+        self.own.cuts.0.lock().remove(&self.session);
+        self.entry.done.cancel();
+        let ended = SessionEnded {
+            session: std::mem::take(&mut self.session),
+            code: self.code as u32,
+            up_bytes: self.counts.back.load(Ordering::Relaxed),
+            down_bytes: self.counts.forth.load(Ordering::Relaxed),
+        };
+        let link = self.link.clone();
+        // Fails only if the stream has ended, and the session with it.
+        tokio::spawn(async move { link.send(from_end::Message::SessionEnded(ended)).await });
+    }
+}
+
+#[derive(Clone, Default)]
+struct Entry {
+    cut: CancellationToken,
+    done: CancellationToken,
+}
+
+/// The sessions that leave from this gateway.
+#[derive(Default)]
+pub(super) struct Cuts(Mutex<HashMap<Vec<u8>, Entry>>);
+
+impl Cuts {
+    /// Cuts a session, and confirms once nothing more is forwarded.
+    pub(super) async fn cut(&self, link: &Link, session: Vec<u8>) {
+        let over = || Entry { cut: CancellationToken::new(), done: cancelled() };
+        let entry = self.0.lock().entry(session.clone()).or_insert_with(over).clone();
+        entry.cut.cancel();
+        if timeout(CUT_TIMEOUT, entry.done.cancelled()).await.is_ok() {
+            // If the stream has ended, the broker waits for the lease to expire instead.
+            let _ = link.send(from_end::Message::CutDone(CutDone { session: session.clone() })).await;
+        }
+        sleep(CUT_KEPT).await;
+        self.0.lock().remove(&session);
+    }
+}
+
+fn cancelled() -> CancellationToken {
+    let token = CancellationToken::new();
+    token.cancel();
+    token
+}

@@ -1,0 +1,151 @@
+use std::io;
+use std::net::SocketAddr;
+
+use selvedge_link::state;
+use selvedge_proto::frame::SessionCode;
+
+/// Why a client operation failed. Users see these messages.
+#[derive(Debug, thiserror::Error)]
+pub enum Error {
+    /// Denied, unknown or not a valid name: one answer for all of them.
+    #[error("no such name `{host}`{}", denial_text(.denial))]
+    NoSuchName {
+        /// The requested host.
+        host: String,
+        /// The ID under which the refusal is recorded; empty if no broker was asked.
+        denial: String,
+    },
+    /// Outside the private zones, so brokers are not asked about it.
+    #[error("`{0}` is not in any private zone: connect to it directly")]
+    NotPrivate(String),
+    /// Allowed, but currently unreachable.
+    #[error("`{0}` is unavailable")]
+    Unavailable(String),
+    /// The login has expired or was revoked.
+    #[error("the login is no longer valid: log in again")]
+    Reauthenticate,
+    /// A policy requires something of the device that it does not have.
+    #[error("`{host}` is available after you change something on this device: {remedy}")]
+    Posture {
+        /// The requested host.
+        host: String,
+        /// What to change.
+        remedy: String,
+    },
+    /// An owner of the application has to approve access first.
+    #[error("an owner of `{host}` has to approve access first: {remedy}")]
+    Approval {
+        /// The requested host.
+        host: String,
+        /// What to do about it.
+        remedy: String,
+    },
+    /// The cluster no longer supports this version.
+    #[error("this version is no longer supported: upgrade")]
+    Upgrade,
+    /// A session limit was reached.
+    #[error("too many sessions; try again in {retry_after_ms} ms")]
+    Busy {
+        /// When to try again.
+        retry_after_ms: u64,
+    },
+    /// No control stream is connected.
+    #[error("cannot reach a broker: {0}")]
+    Detached(String),
+    /// Timed out waiting for an answer.
+    #[error("timed out waiting for `{0}`")]
+    TimedOut(String),
+    /// The session failed while it was being opened.
+    #[error("the session with `{host}` failed: {}", cause(*.code))]
+    Session {
+        /// The target host.
+        host: String,
+        /// The reason.
+        code: SessionCode,
+    },
+    /// The session broke off.
+    #[error("session with `{host}` ended: {reason}")]
+    Ended {
+        /// The target host.
+        host: String,
+        /// The reason, as far as it is known and policy discloses it.
+        reason: String,
+    },
+    /// The state directory cannot be used.
+    #[error(transparent)]
+    State(#[from] state::Error),
+    /// The state directory belongs to something other than a client or workload.
+    #[error("`{0}` is not a client's or workload's state directory")]
+    NotAClient(String),
+    /// The state directory belongs to something other than the gateway or portal that is starting.
+    #[error("`{0}` is not a {1}'s state directory")]
+    OtherKind(String, selvedge_link::enrol::EnrolKind),
+    /// TLS setup failed.
+    #[error(transparent)]
+    Tls(#[from] selvedge_proto::tls::Error),
+    /// The client that already runs on this state directory did not answer properly.
+    #[error("the client running on this state directory: {0}")]
+    Local(String),
+    /// The machine cannot be set up as wanted.
+    #[error("{0}")]
+    Machine(String),
+    /// Not a loopback address: other machines could use the port.
+    #[error("`{0}` is not a loopback address")]
+    NotLoopback(SocketAddr),
+    /// Cannot listen on the address.
+    #[error("cannot listen on `{address}`: {source}")]
+    Listen {
+        /// The address.
+        address: SocketAddr,
+        /// The operating system's error.
+        #[source]
+        source: io::Error,
+    },
+    /// Reading or writing failed.
+    #[error("{0}")]
+    Io(#[from] io::Error),
+}
+
+impl Error {
+    /// The name is not valid, or a resolver found nothing: no denial is recorded.
+    pub(super) fn no_such_name(host: &str) -> Self {
+        Self::NoSuchName { host: host.to_owned(), denial: String::new() }
+    }
+
+    /// The message for logs, which must not have the names of applications.
+    pub fn without_names(&self) -> String {
+        match self {
+            Self::Session { code, .. } => code.as_str().to_owned(),
+            Self::Unavailable(_) => "no connector is available".to_owned(),
+            Self::TimedOut(_) => "timed out".to_owned(),
+            other => other.to_string(),
+        }
+    }
+
+    /// Returns 1 if access is denied or the name does not exist, 2 for everything else.
+    pub fn exit_code(&self) -> u8 {
+        match self {
+            Self::NoSuchName { .. } | Self::Posture { .. } | Self::Approval { .. } => 1,
+            _ => 2,
+        }
+    }
+}
+
+/// Why a session could not be opened, for users. Codes that only developers understand stay codes.
+fn cause(code: SessionCode) -> &'static str {
+    match code {
+        SessionCode::AppRefused => "the application refuses connections",
+        SessionCode::AppTimeout => "the application does not answer",
+        SessionCode::AppUnreachable => "the connector cannot reach the application",
+        SessionCode::NotAllowed => "the connector's configuration does not allow this application",
+        SessionCode::DialTimeout => "the connector does not answer",
+        SessionCode::HopTimeout => "the connection to the broker took too long",
+        SessionCode::BrokerDraining | SessionCode::Stale => "the broker accepts no sessions now",
+        SessionCode::ConnectorDraining => "the connector is shutting down",
+        code => code.as_str(),
+    }
+}
+
+fn denial_text(denial: &str) -> String {
+    if denial.is_empty() { String::new() } else { format!(" (denial ID {denial}: an administrator can look it up)") }
+}

@@ -1,0 +1,212 @@
+//! The simple front ends: a local port for one application, and stdin and stdout.
+
+use std::io;
+use std::net::SocketAddr;
+use std::sync::Arc;
+use std::time::Duration;
+
+use selvedge_link::copy::{self, BUFFER_BYTES, Counts, Ended, Limits};
+use selvedge_link::{dial, metrics};
+use tokio::io::AsyncWriteExt as _;
+use tokio::net::{TcpListener, TcpStream};
+use tokio::sync::{OwnedSemaphorePermit, Semaphore};
+use tokio::time::sleep;
+use tokio_util::sync::CancellationToken;
+use tracing::debug;
+
+use super::{Client, Error, Tunnel, tunnel};
+use crate::os;
+
+/// Concurrent connections per front end; further ones are reset.
+pub const CONNECTIONS_MAX: usize = 4_096;
+
+const ACCEPT_PAUSE: Duration = Duration::from_millis(50);
+
+/// What a front end reports to its caller.
+#[derive(Debug)]
+pub enum Report {
+    /// Listening on this address.
+    Listening(SocketAddr),
+    /// Private names work in every program.
+    Up,
+    /// The machine is on a trusted network, so private names are left to that network's name servers.
+    Direct,
+    /// No broker has answered yet, for this reason.
+    Waiting(String),
+    /// Programs may not find private names, for this reason.
+    Trouble(String),
+    /// Browsers can load their proxy settings from this URL.
+    ProxySettings(String),
+    /// No new connections are accepted; this many are still open.
+    Closing(usize),
+    /// A session broke off.
+    Ended {
+        /// The requested `host:port`.
+        target: String,
+        /// Why, as far as it is known and policy discloses it.
+        reason: String,
+    },
+    /// A connection could not be served.
+    Failed {
+        /// The requested `host:port`.
+        target: String,
+        /// The reason.
+        error: Error,
+    },
+}
+
+/// Listens on a loopback address and opens a session with `host:port` for each connection. After `shutdown`, accepts no
+/// more of them, and returns when the open ones have ended.
+pub async fn connect(
+    client: &Client,
+    host: &str,
+    port: u16,
+    listen: SocketAddr,
+    shutdown: CancellationToken,
+    report: impl Fn(Report) + Send + Sync + 'static,
+) -> Result<(), Error> {
+    let listener = bind(listen).await?;
+    report(Report::Listening(listener.local_addr()?));
+    let shared = Arc::new((client.clone(), host.to_owned(), report));
+    accept(listener, &shutdown, &shared.2, |stream, place| {
+        let shared = shared.clone();
+        tokio::spawn(async move {
+            let (client, host, report) = &*shared;
+            let program = program_of(client, &stream).await;
+            match client.open_for(program.as_deref(), host, port).await {
+                Ok(tunnel) => carry(client, stream, tunnel, format!("{host}:{port}"), report).await,
+                Err(error) => {
+                    dial::reset_on_close(&stream);
+                    report(Report::Failed { target: format!("{host}:{port}"), error });
+                }
+            }
+            drop(place);
+        });
+    })
+    .await;
+    Ok(())
+}
+
+/// Connects stdin and stdout to one session, until the application has closed its side or `hangup` is cancelled: ssh
+/// hangs up on its ProxyCommand when it has finished.
+///
+/// Reading stdin cannot be interrupted: exit the process afterwards, shutting down the runtime is not enough.
+pub async fn nc(client: &Client, host: &str, port: u16, hangup: CancellationToken) -> Result<(), Error> {
+    let program = os::parent_program();
+    let tunnel = tokio::select! {
+        opened = client.open_for(program.as_deref(), host, port) => opened?,
+        () = hangup.cancelled() => return Ok(()),
+    };
+    let session = tunnel.session();
+    let (mut reader, mut writer) = tokio::io::split(tunnel);
+    let outcome = {
+        let sending = async {
+            let mut input = tokio::io::BufReader::with_capacity(BUFFER_BYTES, tokio::io::stdin());
+            tokio::io::copy_buf(&mut input, &mut writer).await?;
+            writer.shutdown().await
+        };
+        let receiving = async {
+            let mut output = tokio::io::stdout();
+            tokio::io::copy(&mut reader, &mut output).await?;
+            output.flush().await
+        };
+        tokio::pin!(receiving);
+        tokio::select! {
+            received = &mut receiving => received,
+            sent = sending => match sent {
+                Ok(()) => tokio::select! {
+                    received = receiving => received,
+                    () = hangup.cancelled() => Ok(()),
+                },
+                Err(error) => Err(error),
+            },
+            () = hangup.cancelled() => Ok(()),
+        }
+    };
+    reader.unsplit(writer).close().await;
+    match outcome {
+        Err(error) if tunnel::is_broken(&error) => {
+            debug!(%error, "session aborted");
+            Err(Error::Ended { host: host.to_owned(), reason: client.ending(session).await })
+        }
+        // Whoever read the output has finished.
+        Err(error) if error.kind() == io::ErrorKind::BrokenPipe => Ok(()),
+        outcome => Ok(outcome?),
+    }
+}
+
+/// Name of the program that opened a local connection.
+pub(super) async fn program_of(client: &Client, stream: &TcpStream) -> Option<String> {
+    client.program_at(stream.peer_addr().ok()?, stream.local_addr().ok()?).await
+}
+
+/// Listens on a loopback address, which only processes on this machine can reach.
+pub(super) async fn bind(listen: SocketAddr) -> Result<TcpListener, Error> {
+    if !listen.ip().is_loopback() {
+        return Err(Error::NotLoopback(listen));
+    }
+    TcpListener::bind(listen).await.map_err(|source| Error::Listen { address: listen, source })
+}
+
+/// Passes each connection to `serve`, with a permit that counts it, until `shutdown`; then waits until all permits are
+/// back.
+pub(super) async fn accept(
+    listener: TcpListener,
+    shutdown: &CancellationToken,
+    report: &impl Fn(Report),
+    mut serve: impl FnMut(TcpStream, OwnedSemaphorePermit),
+) {
+    let places = Arc::new(Semaphore::new(CONNECTIONS_MAX));
+    loop {
+        let stream = tokio::select! {
+            () = shutdown.cancelled() => break,
+            accepted = listener.accept() => match accepted {
+                Ok((stream, _)) => stream,
+                Err(error) => {
+                    // Most likely out of file descriptors; open connections will free some.
+                    debug!(%error, "cannot accept a connection");
+                    sleep(ACCEPT_PAUSE).await;
+                    continue;
+                }
+            },
+        };
+        let Ok(place) = places.clone().try_acquire_owned() else {
+            ::metrics::counter!(metrics::FRONT_REFUSED, "reason" => "full").increment(1);
+            dial::reset_on_close(&stream);
+            continue;
+        };
+        // Fails only if the connection is gone, which its first read reports.
+        let _ = dial::prepare(&stream);
+        serve(stream, place);
+    }
+    drop(listener);
+    let open = CONNECTIONS_MAX - places.available_permits();
+    if open > 0 {
+        report(Report::Closing(open));
+        // Fails only if the semaphore is closed, which nobody does.
+        let _ = places.acquire_many(CONNECTIONS_MAX as u32).await;
+    }
+}
+
+/// Moves bytes between a local connection and a session with `target`. If one side fails, the other is reset.
+pub(super) async fn carry(
+    client: &Client,
+    mut stream: TcpStream,
+    mut tunnel: Tunnel,
+    target: String,
+    report: &(impl Fn(Report) + Sync),
+) {
+    let counts = Counts::default();
+    let ended = copy::pump(&mut stream, &mut tunnel, &counts, Limits::default()).await;
+    if matches!(ended, Ended::Clean) {
+        return;
+    }
+    debug!(%ended, "session aborted");
+    dial::reset_on_close(&stream);
+    drop(stream);
+    if matches!(ended, Ended::Second(_)) {
+        let session = tunnel.session();
+        drop(tunnel);
+        report(Report::Ended { target, reason: client.ending(session).await });
+    }
+}

@@ -1,0 +1,596 @@
+//! The client: what a person or a workload runs to reach applications.
+//!
+//! Invariants: application bytes leave only inside a TLS session whose other end is the connector named by the broker;
+//! a denied target looks the same as one that does not exist.
+
+mod attempt;
+pub mod dns;
+pub mod egress;
+mod endings;
+mod error;
+pub mod forward;
+mod front;
+pub mod local;
+mod login;
+mod os;
+mod pac;
+mod ping;
+mod posture;
+mod proxy;
+mod sign_in;
+mod source;
+pub mod tunnel;
+mod turns;
+pub mod udp;
+pub mod up;
+mod visit;
+
+use std::collections::BTreeMap;
+use std::fmt;
+use std::net::{IpAddr, SocketAddr};
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::time::{Duration, SystemTime};
+
+use bytes::Bytes;
+use parking_lot::Mutex;
+use selvedge_link::clock::{self, SignedClock};
+use selvedge_link::dial::Via;
+use selvedge_link::end::{End, stored_brokers};
+use selvedge_link::enrol::EnrolKind;
+use selvedge_link::state::{self, State, identity_path};
+use selvedge_link::streams::LinkStatus;
+use selvedge_proto::control::{BrokerList, QueryAnswer, RecordType, Zones};
+use selvedge_proto::frame::Transport;
+use selvedge_proto::identity::{Anchors, Kind, SpiffeId};
+use selvedge_proto::tls::{self, Identity};
+use selvedge_types::name::{Host, is_in_zone};
+use serde::{Deserialize, Serialize};
+use tokio::sync::watch;
+use tokio::time::{Instant, sleep, timeout};
+use tokio_rustls::TlsConnector;
+use tokio_util::sync::CancellationToken;
+use tracing::debug;
+
+pub use error::Error;
+pub use front::{Report, connect, nc};
+pub use login::Login;
+pub use ping::Step;
+pub use proxy::proxy;
+pub use sign_in::{LoggedIn, Options as SignInOptions, login, logout};
+pub use tunnel::Tunnel;
+pub use udp::connect_udp;
+
+use local::{Guest, Running};
+pub use selvedge_link::stream::Resolved;
+use source::Own;
+use turns::Turns;
+
+/// How long to wait for another client that is starting or stopping on the same state directory.
+const GUEST_TIMEOUT: Duration = Duration::from_secs(5);
+/// How long to wait for a broker to say why a session ended; it may first ask the connector.
+const ENDING_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// How to start a client.
+#[derive(Clone, Debug)]
+pub struct Options {
+    /// The state directory that `enrol` created.
+    pub state_dir: PathBuf,
+    /// Where to dial instead of a broker's advertised edge address.
+    pub via: Via,
+}
+
+/// A client. Cheap to clone.
+///
+/// Of several clients on one state directory, the first holds the control streams and the others request sessions
+/// through it; when it ends, one of them takes over.
+#[derive(Clone)]
+pub struct Client(
+    Arc<Inner>,
+    /// Address of the workload that a gateway speaks for, or of the browser that a portal speaks for.
+    Option<IpAddr>,
+    /// That browser's grant.
+    Bytes,
+);
+
+struct Inner {
+    options: Options,
+    spiffe: SpiffeId,
+    anchors: Arc<Anchors>,
+    source: Mutex<Source>,
+    hop: Mutex<HopTls>,
+    finding: tokio::sync::Mutex<()>,
+    programs: os::Programs,
+    turns: Turns,
+    /// For a portal's questions about grants, which anybody can cause.
+    visits: Turns,
+    shutdown: CancellationToken,
+}
+
+#[derive(Clone)]
+enum Source {
+    Own(Arc<Own>),
+    Guest,
+}
+
+impl Source {
+    /// Opens the state directory, or finds the client that already runs on it.
+    async fn find(options: &Options, shutdown: &CancellationToken) -> Result<Self, Error> {
+        let deadline = Instant::now() + GUEST_TIMEOUT;
+        loop {
+            let in_use = match End::open(&options.state_dir, options.via.clone()) {
+                Ok(end) => return Ok(Self::Own(Own::start(end, shutdown))),
+                Err(error @ state::Error::InUse(_)) => error,
+                Err(error) => return Err(error.into()),
+            };
+            match local::find(&options.state_dir).await {
+                Running::Serving => return Ok(Self::Guest),
+                Running::Suspended { lock } => {
+                    debug!("the running client is suspended; taking over");
+                    local::unseat(&options.state_dir, lock)?;
+                }
+                Running::No if Instant::now() < deadline => sleep(Duration::from_millis(50)).await,
+                Running::No => return Err(in_use.into()),
+            }
+        }
+    }
+}
+
+/// TLS for opening end-to-end handshakes, built from the identity file as of `modified`.
+struct HopTls {
+    modified: Option<SystemTime>,
+    checked: Instant,
+    connector: TlsConnector,
+}
+
+/// Why a user needs access that somebody has to approve.
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+pub struct Plea {
+    /// In the user's words.
+    pub reason: String,
+    /// For how long, in milliseconds; 0 for the cluster's default.
+    pub life_ms: u64,
+}
+
+/// Who answers for a name.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Scope {
+    /// The machine's other name servers.
+    Public,
+    /// Brokers.
+    Private,
+    /// Brokers if the user can reach it through them, else the machine's other name servers.
+    Pass,
+}
+
+impl Scope {
+    /// `is_shared` says that the names are those of a whole site, so the one who asks may be unable to reach them.
+    fn of(name: &str, known: &Zones, is_shared: bool) -> Self {
+        let zone = known.zones.iter().filter(|zone| is_in_zone(name, zone)).max_by_key(|zone| zone.len());
+        match zone {
+            Some(zone) if known.pass.contains(zone) => Self::Pass,
+            Some(_) => Self::Private,
+            None if !known.names.iter().any(|own| own == name) => Self::Public,
+            None if is_shared => Self::Pass,
+            None => Self::Private,
+        }
+    }
+}
+
+/// A client's state, as shown to its user.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub struct Status {
+    /// The SPIFFE ID in its certificate.
+    pub id: String,
+    /// The brokers it is attached to.
+    pub brokers: Vec<LinkStatus>,
+    /// The private zones; `None` until a broker has sent them.
+    pub zones: Option<Vec<String>>,
+    /// Those of the zones that are set to `pass`.
+    #[serde(default)]
+    pub pass: Vec<String>,
+    /// Names that the user may currently reach, outside the zones or in those that are set to `pass`.
+    pub names: Vec<String>,
+    /// When the certificate expires, in milliseconds of Unix time.
+    pub certificate_expires_ms: u64,
+    /// The user's login; `None` for workloads.
+    #[serde(default)]
+    pub login: Option<Login>,
+    /// What this device has reported about itself; `None` until a broker has confirmed it.
+    #[serde(default)]
+    pub facts: Option<BTreeMap<String, String>>,
+    /// Why the last attempt to attach failed.
+    pub last_error: Option<String>,
+    /// What `client up` has set up; `None` unless it runs with this identity.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub machine: Option<crate::up::Setup>,
+}
+
+impl Client {
+    /// Reads the state and attaches in the background, or finds the client that already runs on this state directory.
+    pub async fn start(options: Options) -> Result<Self, Error> {
+        let state = State::load(&options.state_dir)?;
+        if !matches!(state.spiffe.kind(), Kind::Client | Kind::Workload) {
+            return Err(Error::NotAClient(options.state_dir.display().to_string()));
+        }
+        let shutdown = CancellationToken::new();
+        let source = Source::find(&options, &shutdown).await?;
+        Self::new(options, state, source, shutdown)
+    }
+
+    /// The same for a gateway or portal, which has its state directory to itself.
+    pub async fn start_as(kind: EnrolKind, options: Options) -> Result<Self, Error> {
+        let state = State::load(&options.state_dir)?;
+        if state.spiffe.kind() != kind.identity() {
+            return Err(Error::OtherKind(options.state_dir.display().to_string(), kind));
+        }
+        let shutdown = CancellationToken::new();
+        let own = Own::start(End::open(&options.state_dir, options.via.clone())?, &shutdown);
+        Self::new(options, state, Source::Own(own), shutdown)
+    }
+
+    fn new(options: Options, state: State, source: Source, shutdown: CancellationToken) -> Result<Self, Error> {
+        let (anchors, turns) = (Arc::new(state.anchors), Turns::default());
+        let hop = HopTls::load(&options.state_dir, &anchors, &source)?;
+        let (source, hop) = (Mutex::new(source), Mutex::new(hop));
+        let (spiffe, finding, programs) = (state.spiffe, tokio::sync::Mutex::default(), os::Programs::default());
+        Ok(Self(
+            Arc::new(Inner {
+                options,
+                spiffe,
+                anchors,
+                source,
+                hop,
+                finding,
+                programs,
+                turns,
+                visits: Turns::default(),
+                shutdown,
+            }),
+            None,
+            Bytes::new(),
+        ))
+    }
+
+    /// A gateway's client that speaks for the workload with this address.
+    pub fn speaking_for(&self, workload: IpAddr) -> Self {
+        Self(self.0.clone(), Some(workload), Bytes::new())
+    }
+
+    /// Address of the workload that it speaks for.
+    pub(crate) fn workload(&self) -> Option<IpAddr> {
+        self.1
+    }
+
+    /// Returns true if a broker has sent this process the private zones.
+    pub fn knows_zones(&self) -> bool {
+        self.own().is_ok_and(|own| own.end.zones.borrow().is_some())
+    }
+
+    /// Checks that this process has a usable control stream, and the zones.
+    pub fn is_attached(&self) -> Result<(), Error> {
+        let own = self.own()?;
+        if self.knows_zones() && !own.links.usable().is_empty() { Ok(()) } else { Err(own.detached()) }
+    }
+
+    /// The name whose IPv4 address has this number, if it exists for the caller.
+    pub(crate) async fn numbered(&self, number: u32) -> Result<Option<String>, Error> {
+        let _turn = self.0.turns.take(self.lane()).await;
+        match self.source().await? {
+            Source::Own(own) => own.numbered(number, self.source_text()).await,
+            Source::Guest => Ok(None),
+        }
+    }
+
+    /// With whom it takes turns, if it speaks for somebody else.
+    fn lane(&self) -> Option<String> {
+        self.1.map(|address| address.to_string())
+    }
+
+    fn source_text(&self) -> String {
+        self.1.map(|address| address.to_string()).unwrap_or_default()
+    }
+
+    fn own(&self) -> Result<Arc<Own>, Error> {
+        match &*self.0.source.lock() {
+            Source::Own(own) => Ok(own.clone()),
+            Source::Guest => Err(Error::Local("it has the control streams".to_owned())),
+        }
+    }
+
+    /// Waits until at least one control stream is usable.
+    pub async fn ready(&self, within: Duration) -> Result<(), Error> {
+        let deadline = Instant::now() + within;
+        loop {
+            match self.source().await? {
+                Source::Own(own) => return own.ready(deadline.saturating_duration_since(Instant::now())).await,
+                Source::Guest => {
+                    let status = self.guest().await?.status().await?;
+                    if status.brokers.iter().any(|broker| broker.usable) {
+                        return Ok(());
+                    }
+                    if Instant::now() >= deadline {
+                        let reason = status.last_error.unwrap_or_else(|| "timed out".to_owned());
+                        return Err(Error::Detached(reason));
+                    }
+                    sleep(Duration::from_millis(100)).await;
+                }
+            }
+        }
+    }
+
+    /// Opens one session. A UDP session carries `selvedge_proto::frame::Datagram`s.
+    ///
+    /// If a broker fails before any byte was sent, others are tried.
+    pub async fn open(&self, host: &str, port: u16, transport: Transport) -> Result<Tunnel, Error> {
+        attempt::open(self, host, port, transport, None).await
+    }
+
+    /// Opens one TCP session for a program, whose name policies may ask for.
+    pub(crate) async fn open_for(&self, program: Option<&str>, host: &str, port: u16) -> Result<Tunnel, Error> {
+        attempt::open(self, host, port, Transport::Tcp, program).await
+    }
+
+    /// Name of the program that has a local connection open, from its end to ours.
+    pub(crate) async fn program_at(&self, from: SocketAddr, to: SocketAddr) -> Option<String> {
+        let client = self.clone();
+        let find = move || client.0.programs.holding(os::socket_of(from, to).ok()??);
+        tokio::task::spawn_blocking(find).await.ok()?
+    }
+
+    /// Finds out why a session broke off, in words for the user.
+    pub(crate) async fn ending(&self, session: u128) -> String {
+        let told = async {
+            match self.source().await.ok()? {
+                Source::Own(own) => Some(own.endings.of(session).await),
+                Source::Guest => self.guest().await.ok()?.ending(session).await.ok(),
+            }
+        };
+        let reason = timeout(ENDING_TIMEOUT, told).await.ok().flatten();
+        reason.unwrap_or_else(|| "the connection to the broker was lost".to_owned())
+    }
+
+    /// Resolves a host. A name in a zone gets an address made up by the brokers, if the name exists for this user; an
+    /// address resolves to itself.
+    ///
+    /// **Errors**: [`Error::NoSuchName`] for names that are denied, unknown or currently unreachable, which look the
+    /// same; [`Error::NotPrivate`] for names left to the machine's own resolver.
+    pub async fn resolve(&self, host: &str) -> Result<IpAddr, Error> {
+        self.lookup(host, false).await.map(|resolved| resolved.address)
+    }
+
+    /// The same, with the number of the IPv4 address if that is wanted.
+    pub(crate) async fn lookup(&self, host: &str, wants_number: bool) -> Result<Resolved, Error> {
+        let no_such_name = || Error::no_such_name(host);
+        let parsed = Host::parse(host).map_err(|_| no_such_name())?;
+        let name = match &parsed {
+            Host::Address(address) => return Ok(Resolved::at(*address)),
+            Host::Name(name) => name,
+        };
+        if !self.is_private(&parsed).await? {
+            return Err(Error::NotPrivate(host.to_owned()));
+        }
+        let address = match self.source().await? {
+            Source::Own(own) => own.resolve(name, wants_number, self.source_text()).await?,
+            Source::Guest => self.guest().await?.resolve(name, wants_number).await?,
+        };
+        address.ok_or_else(no_such_name)
+    }
+
+    /// Looks up DNS records of a private name through a connector.
+    pub async fn query(&self, name: &str, kind: RecordType) -> Result<QueryAnswer, Error> {
+        match self.source().await? {
+            Source::Own(own) => own.query(name, kind, self.source_text()).await,
+            Source::Guest => self.guest().await?.query(name, kind).await,
+        }
+    }
+
+    /// Explains the decision about a target, as far as policy discloses it. Without a port, about every port that the
+    /// user may use at this host. With a `plea`, also requests the approval that access lacks.
+    pub async fn why(&self, host: &str, port: Option<u16>, plea: Option<Plea>) -> Result<String, Error> {
+        let text = self.explanation(host, port, plea).await?;
+        let passed = self.passed_on(host).await;
+        let is_passed = !passed.is_empty() && self.lookup(host, false).await.is_err();
+        Ok(if is_passed { text + passed } else { text })
+    }
+
+    /// What to add to the news that a name does not resolve.
+    async fn passed_on(&self, host: &str) -> &'static str {
+        match Host::parse(host) {
+            Ok(Host::Name(name)) if self.scope(&name).await == Scope::Pass => {
+                "\nits zone is set to `pass`, so programs get its address from the machine's other name servers"
+            }
+            _ => "",
+        }
+    }
+
+    async fn explanation(&self, host: &str, port: Option<u16>, plea: Option<Plea>) -> Result<String, Error> {
+        if let Ok(name) = Host::parse(host)
+            && !self.is_private(&name).await?
+        {
+            return Err(Error::NotPrivate(host.to_owned()));
+        }
+        match self.source().await? {
+            Source::Own(own) => own.why(host, port, plea).await,
+            Source::Guest => self.guest().await?.why(host, port, plea).await,
+        }
+    }
+
+    /// Returns the client's current state.
+    pub async fn status(&self) -> Result<Status, Error> {
+        match self.source().await? {
+            Source::Own(own) => {
+                if !own.links.usable().is_empty() {
+                    own.told().await;
+                }
+                Ok(own.status())
+            }
+            Source::Guest => self.guest().await?.status().await,
+        }
+    }
+
+    /// Returns true if brokers are asked about `host`: an address, a name in a zone, or one that this user may reach.
+    pub async fn is_private(&self, host: &Host) -> Result<bool, Error> {
+        let Host::Name(name) = host else { return Ok(true) };
+        // The status needs the state file, which is too slow for every DNS question.
+        if let Some(scope) =
+            self.own().ok().and_then(|own| Some(Scope::of(name, own.end.zones.borrow().as_ref()?, false)))
+        {
+            return Ok(scope != Scope::Public);
+        }
+        let status = self.zones().await?;
+        // Without zones, brokers are asked about every name.
+        let Some(zones) = status.zones else { return Ok(true) };
+        Ok(zones.iter().any(|zone| is_in_zone(name, zone)) || status.names.contains(name))
+    }
+
+    /// Who answers programs that ask about a name. Never brokers for their own names, which this client needs to find
+    /// them.
+    pub(crate) async fn scope(&self, name: &str) -> Scope {
+        let scope = match self.source().await {
+            Ok(Source::Own(own)) => {
+                own.end.zones.borrow().as_ref().map(|known| Scope::of(name, known, self.1.is_some()))
+            }
+            Ok(Source::Guest) => self.status().await.ok().map(|Status { zones, names, pass, .. }| {
+                Scope::of(name, &Zones { zones: zones.unwrap_or_default(), names, pass }, false)
+            }),
+            Err(_) => None,
+        };
+        scope.filter(|scope| *scope != Scope::Public && !self.is_broker(name)).unwrap_or(Scope::Public)
+    }
+
+    fn is_broker(&self, name: &str) -> bool {
+        let is_at = |address: &str| address.rsplit_once(':').is_some_and(|(host, _)| host.eq_ignore_ascii_case(name));
+        let has = |list: &BrokerList| list.brokers.iter().any(|broker| is_at(&broker.edge) || is_at(&broker.web));
+        let source = self.0.source.lock().clone();
+        match source {
+            Source::Own(own) => has(&own.end.brokers()),
+            Source::Guest => State::load(&self.0.options.state_dir)
+                .is_ok_and(|state| stored_brokers(&state).is_ok_and(|list| has(&list))),
+        }
+    }
+
+    /// Returns the current state, with the private zones if they arrive in time.
+    async fn zones(&self) -> Result<Status, Error> {
+        if let Source::Own(own) = self.source().await? {
+            own.told().await;
+        }
+        self.status().await
+    }
+
+    /// Ends the control streams if they belong to this client. Open sessions continue.
+    pub async fn stop(&self) {
+        self.0.shutdown.cancel();
+        let source = self.0.source.lock().clone();
+        if let Source::Own(own) = source {
+            own.stopped().await;
+        }
+    }
+
+    /// Where to request sessions. If the running client has ended or is suspended, this one takes over.
+    async fn source(&self) -> Result<Source, Error> {
+        let own = || match &*self.0.source.lock() {
+            Source::Own(own) if own.is_running() || self.0.shutdown.is_cancelled() => Some(Source::Own(own.clone())),
+            _ => None,
+        };
+        if let Some(own) = own() {
+            return Ok(own);
+        }
+        // One task at a time: the others then use what it has started.
+        let _one = self.0.finding.lock().await;
+        if let Some(own) = own() {
+            return Ok(own);
+        }
+        let found = Source::find(&self.0.options, &self.0.shutdown).await?;
+        *self.0.source.lock() = found.clone();
+        Ok(found)
+    }
+
+    /// Becomes true with the device's first report about itself; `None` if the cluster has it already.
+    fn first_report(&self) -> Option<watch::Receiver<bool>> {
+        match &*self.0.source.lock() {
+            Source::Own(own) if !*own.end.reported.borrow() => Some(own.end.reported.subscribe()),
+            _ => None,
+        }
+    }
+
+    async fn guest(&self) -> Result<Guest, Error> {
+        let deadline = Instant::now() + GUEST_TIMEOUT;
+        loop {
+            match Guest::connect(&self.0.options.state_dir).await {
+                Ok(guest) => return Ok(guest),
+                Err(_) if Instant::now() < deadline => sleep(Duration::from_millis(50)).await,
+                Err(error) => return Err(Error::Local(error.to_string())),
+            }
+        }
+    }
+
+    /// TLS for opening end-to-end handshakes; reloaded after the certificate was renewed.
+    fn hop_connector(&self) -> Result<TlsConnector, Error> {
+        let mut hop = self.0.hop.lock();
+        if hop.checked.elapsed() > Duration::from_secs(1) {
+            hop.checked = Instant::now();
+            if modified(&self.0.options.state_dir) != hop.modified {
+                let source = self.0.source.lock().clone();
+                *hop = HopTls::load(&self.0.options.state_dir, &self.0.anchors, &source)?;
+            }
+        }
+        Ok(hop.connector.clone())
+    }
+}
+
+impl HopTls {
+    fn load(dir: &Path, anchors: &Arc<Anchors>, source: &Source) -> Result<Self, Error> {
+        let modified = modified(dir);
+        let identity = Identity::load(&identity_path(dir))?;
+        let clock = match source {
+            Source::Own(own) => own.end.clock.clone(),
+            Source::Guest => {
+                let clock = SignedClock::default();
+                clock.hear(stored_brokers(&State::load(dir)?).map_or(0, |brokers| brokers.time_ms));
+                clock
+            }
+        };
+        let config = tls::hop_client(&identity, anchors, Vec::new(), None, &clock.source())?;
+        Ok(Self { modified, checked: Instant::now(), connector: TlsConnector::from(Arc::new(config)) })
+    }
+}
+
+fn modified(dir: &Path) -> Option<SystemTime> {
+    std::fs::metadata(identity_path(dir)).and_then(|metadata| metadata.modified()).ok()
+}
+
+impl fmt::Display for Status {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        writeln!(f, "id           {}", self.id)?;
+        let left_ms = self.certificate_expires_ms.saturating_sub(clock::unix_ms());
+        writeln!(f, "certificate  expires in {} h", left_ms / 3_600_000)?;
+        if let Some(login) = &self.login {
+            writeln!(f, "login        {login}")?;
+        }
+        if let Some(facts) = self.facts.as_ref().filter(|facts| !facts.is_empty()) {
+            let facts: Vec<_> = facts.iter().map(|(name, value)| format!("{name}: {value}")).collect();
+            writeln!(f, "device       {}", facts.join(", "))?;
+        }
+        match &self.zones {
+            Some(zones) => writeln!(f, "zones        {}", zones.join(" "))?,
+            None => writeln!(f, "zones        not received yet")?,
+        }
+        if !self.pass.is_empty() {
+            writeln!(f, "pass         {} (other name servers get what you cannot reach here)", self.pass.join(" "))?;
+        }
+        if !self.names.is_empty() {
+            writeln!(f, "names        {}", self.names.join(" "))?;
+        }
+        for broker in &self.brokers {
+            let rtt_ms = broker.rtt_us as f64 / 1_000.0;
+            let state = if broker.usable { "attached" } else { "draining" };
+            writeln!(f, "broker       {} ({}) {} {state}, {rtt_ms:.1} ms", broker.name, broker.region, broker.edge)?;
+        }
+        if self.brokers.is_empty() {
+            let reason = self.last_error.as_deref().unwrap_or("not attached yet");
+            writeln!(f, "broker       none: {reason}")?;
+        }
+        self.machine.iter().try_for_each(|setup| setup.fmt(f))
+    }
+}

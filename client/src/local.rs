@@ -1,0 +1,446 @@
+//! The socket on which the running client takes session requests from other processes of the same user.
+//!
+//! The running client lends out its control stream: it sends `Open` and passes the answer on. The requesting process
+//! opens the hop itself with the ticket it is given, so no application byte passes through the running client.
+//!
+//! **Shape**: one JSON object per line. Only the socket's owner is served; the directory is private to that user.
+//!
+//! A running client that was suspended (Ctrl-Z, `~^Z` in ssh) answers nobody. The next process takes its place: it
+//! replaces the lock and the socket. Once resumed, the old client finds another socket there and steps down.
+
+use std::fs::{self, File};
+use std::io;
+use std::net::IpAddr;
+use std::os::unix::fs::{MetadataExt as _, PermissionsExt as _};
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::time::Duration;
+
+use prost::Message as _;
+use rustix::fs::{FlockOperation, flock};
+use selvedge_link::state::lock_path;
+use selvedge_proto::control::{Broker, OpenRefused, Opened, QueryAnswer, RecordType};
+use selvedge_proto::hello::Ticket;
+use serde::{Deserialize, Serialize};
+use tokio::io::{AsyncBufReadExt as _, AsyncReadExt as _, AsyncWriteExt as _, BufReader};
+use tokio::net::{UnixListener, UnixStream};
+use tokio::sync::Semaphore;
+use tokio::task::JoinSet;
+use tokio::time::{MissedTickBehavior, interval, sleep, timeout};
+use tokio_util::sync::CancellationToken;
+use tracing::{debug, warn};
+
+use super::source::{Begun, Own, Verdict, Waiting, Wish};
+use super::{Error, Plea, Resolved, Status};
+
+/// Longest line accepted.
+const LINE_BYTES_MAX: u64 = 256 * 1024;
+/// Requests handled at once; others wait.
+const GUESTS_MAX: usize = 256;
+/// Processes connected at once; others are turned away.
+const CONNECTED_MAX: usize = 4_096;
+/// A running client that does not react to a connection within this time is suspended.
+const REACTION_TIMEOUT: Duration = Duration::from_secs(2);
+/// How often a client checks whether another one has taken over.
+const CHECK_INTERVAL: Duration = Duration::from_secs(1);
+/// Time limit for receiving a question.
+const ASK_TIMEOUT: Duration = Duration::from_secs(5);
+/// Time limit for receiving an answer.
+const ANSWER_TIMEOUT: Duration = Duration::from_secs(15);
+
+/// Path of the socket.
+pub(super) fn path(dir: &Path) -> PathBuf {
+    dir.join("client.sock")
+}
+
+#[derive(Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+enum Question {
+    Open {
+        host: String,
+        port: u16,
+        transport: u32,
+        traceparent: String,
+        initiator: String,
+        avoid: Option<u64>,
+        #[serde(default)]
+        program: Option<String>,
+    },
+    Why {
+        host: String,
+        port: u16,
+        /// Earlier clients ask, and answer, for `port` only.
+        #[serde(default)]
+        any_port: bool,
+        /// Earlier clients only explain.
+        #[serde(default)]
+        plea: Option<Plea>,
+    },
+    Resolve {
+        name: String,
+    },
+    /// The same, with the number of the IPv4 address.
+    ResolveNumbered {
+        name: String,
+    },
+    /// Which DNS records of this type does the name have?
+    Query {
+        name: String,
+        kind: i32,
+    },
+    Status,
+    /// Use this login grant (base64) from now on; none logs out.
+    Adopt {
+        grant: Option<String>,
+    },
+    /// Why did this session end? Answered once a broker has said so.
+    Ending {
+        session: String,
+    },
+}
+
+#[derive(Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+enum Reply {
+    /// Where to open the hop, and the ticket for it.
+    Lane {
+        node: u64,
+        name: String,
+        host: String,
+        edge: String,
+        ticket: String,
+    },
+    Opened {
+        session: String,
+        connector: String,
+    },
+    Refused {
+        code: u32,
+        denial: String,
+        retry_after_ms: u64,
+        #[serde(default)]
+        remedy: String,
+    },
+    Lost,
+    Why(String),
+    Resolved(Option<IpAddr>),
+    ResolvedNumbered(Option<Resolved>),
+    /// An encoded `QueryAnswer`.
+    Records(Vec<u8>),
+    Status(Box<Status>),
+    Ending(String),
+    Adopted,
+    Failed(String),
+}
+
+/// The socket of the running client.
+pub(super) struct Socket {
+    path: PathBuf,
+    listener: UnixListener,
+    inode: u64,
+}
+
+impl Socket {
+    /// Replaces the socket of an earlier client. Failures are logged: other processes then cannot use this client.
+    pub(super) fn bind(dir: &Path) -> Option<Self> {
+        let path = path(dir);
+        let bound = listen(&path).and_then(|listener| Ok((listener, fs::metadata(&path)?.ino())));
+        match bound {
+            Ok((listener, inode)) => Some(Self { path, listener, inode }),
+            Err(error) => {
+                warn!(path = %path.display(), %error, "cannot listen for other processes of this user");
+                None
+            }
+        }
+    }
+
+    fn is_current(&self) -> bool {
+        fs::metadata(&self.path).is_ok_and(|metadata| metadata.ino() == self.inode)
+    }
+}
+
+/// Serves until `shutdown`, or until another process has taken over.
+pub(super) async fn serve(own: Arc<Own>, socket: Socket, shutdown: CancellationToken) {
+    let mut checks = interval(CHECK_INTERVAL);
+    checks.set_missed_tick_behavior(MissedTickBehavior::Delay);
+    let places = Arc::new(Semaphore::new(GUESTS_MAX));
+    let mut guests = JoinSet::new();
+    loop {
+        let stream = tokio::select! {
+            biased;
+            () = shutdown.cancelled() => break,
+            _ = checks.tick() => {
+                if !socket.is_current() {
+                    debug!("another process has taken over");
+                    return own.step_down();
+                }
+                continue;
+            }
+            Some(_) = guests.join_next() => continue,
+            accepted = socket.listener.accept() => match accepted {
+                Ok((stream, _)) => stream,
+                Err(error) => {
+                    debug!(%error, "cannot accept a connection");
+                    sleep(Duration::from_millis(100)).await;
+                    continue;
+                }
+            },
+        };
+        let same_user = stream.peer_cred().is_ok_and(|peer| peer.uid() == rustix::process::geteuid().as_raw());
+        if !same_user || guests.len() >= CONNECTED_MAX {
+            continue;
+        }
+        let (own, places) = (own.clone(), places.clone());
+        guests.spawn(async move {
+            if let Err(error) = answer(&own, &places, stream).await {
+                debug!(%error, "request from another process failed");
+            }
+        });
+    }
+    // If this fails, the next client replaces the file.
+    if socket.is_current() {
+        let _ = fs::remove_file(&socket.path);
+    }
+}
+
+fn listen(path: &Path) -> io::Result<UnixListener> {
+    match fs::remove_file(path) {
+        Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),
+        _ => {}
+    }
+    let listener = UnixListener::bind(path)?;
+    fs::set_permissions(path, fs::Permissions::from_mode(0o600))?;
+    Ok(listener)
+}
+
+async fn answer(own: &Arc<Own>, places: &Semaphore, stream: UnixStream) -> io::Result<()> {
+    let mut stream = BufReader::new(stream);
+    let question = timeout(ASK_TIMEOUT, read(&mut stream)).await.map_err(|_| io::ErrorKind::TimedOut)??;
+    if let Question::Ending { session } = &question {
+        let session = u128::from_str_radix(session, 16).map_err(|_| io::ErrorKind::InvalidData)?;
+        // The guest closes the connection when it stops waiting.
+        return tokio::select! {
+            reason = own.endings.of(session) => write(&mut stream, &Reply::Ending(reason)).await,
+            _ = stream.read_u8() => Ok(()),
+        };
+    }
+    let Ok(_place) = places.acquire().await else { return Ok(()) };
+    let reply = match question {
+        Question::Ending { .. } => return Ok(()),
+        Question::Status => Reply::Status(Box::new(own.status())),
+        Question::Adopt { grant } => {
+            own.adopt(grant).await;
+            Reply::Adopted
+        }
+        Question::Why { host, port, any_port, plea } => match own.why(&host, (!any_port).then_some(port), plea).await {
+            Ok(text) => Reply::Why(text),
+            Err(error) => Reply::Failed(error.to_string()),
+        },
+        Question::Resolve { name } => match own.resolve(&name, false, String::new()).await {
+            Ok(resolved) => Reply::Resolved(resolved.map(|resolved| resolved.address)),
+            Err(error) => Reply::Failed(error.to_string()),
+        },
+        Question::ResolveNumbered { name } => match own.resolve(&name, true, String::new()).await {
+            Ok(resolved) => Reply::ResolvedNumbered(resolved),
+            Err(error) => Reply::Failed(error.to_string()),
+        },
+        Question::Query { name, kind } => {
+            match own.query(&name, kind.try_into().unwrap_or_default(), String::new()).await {
+                Ok(answer) => Reply::Records(answer.encode_to_vec()),
+                Err(error) => Reply::Failed(error.to_string()),
+            }
+        }
+        Question::Open { host, port, transport, traceparent, initiator, avoid, program } => {
+            let wish = Wish {
+                host,
+                port,
+                transport,
+                traceparent,
+                initiator,
+                program,
+                source: String::new(),
+                grant: Vec::new(),
+            };
+            match own.begin(&wish, avoid).await {
+                Ok(Begun { broker, ticket, mut answer }) => {
+                    let Broker { node, name, host, edge, .. } = broker;
+                    let lane = Reply::Lane { node, name, host, edge, ticket: hex::encode(ticket.as_bytes()) };
+                    write(&mut stream, &lane).await?;
+                    match answer.verdict().await {
+                        Verdict::Opened(opened) => {
+                            Reply::Opened { session: hex::encode(opened.session), connector: opened.connector }
+                        }
+                        Verdict::Refused(OpenRefused { code, denial, retry_after_ms, remedy, .. }) => {
+                            Reply::Refused { code, denial, retry_after_ms, remedy }
+                        }
+                        Verdict::Lost => Reply::Lost,
+                    }
+                }
+                Err(error) => Reply::Failed(error.to_string()),
+            }
+        }
+    };
+    write(&mut stream, &reply).await
+}
+
+/// Whether another client runs on a state directory.
+pub(super) enum Running {
+    /// It serves other processes.
+    Serving,
+    /// It is suspended. `lock` is the inode of its lock file.
+    Suspended { lock: u64 },
+    /// Nothing listens: it is starting or stopping.
+    No,
+}
+
+/// Looks for the client that runs on a state directory.
+pub(super) async fn find(dir: &Path) -> Running {
+    let lock = fs::metadata(lock_path(dir)).map_or(0, |metadata| metadata.ino());
+    let Ok(mut stream) = UnixStream::connect(path(dir)).await else { return Running::No };
+    // A client that is awake closes a connection that asks nothing.
+    let reaction = async {
+        stream.shutdown().await?;
+        stream.read_u8().await
+    };
+    match timeout(REACTION_TIMEOUT, reaction).await {
+        Ok(_) => Running::Serving,
+        Err(_) => Running::Suspended { lock },
+    }
+}
+
+/// Takes the lock away from a suspended client, unless another process has just done so.
+pub(super) fn unseat(dir: &Path, lock: u64) -> Result<(), Error> {
+    let (path, failed) = (lock_path(dir), |error: io::Error| Error::Local(format!("it is suspended, and {error}")));
+    // Only one process at a time compares and removes.
+    let one = File::open(dir).map_err(failed)?;
+    flock(&one, FlockOperation::LockExclusive).map_err(|errno| failed(errno.into()))?;
+    if fs::metadata(&path).is_ok_and(|metadata| metadata.ino() == lock) {
+        fs::remove_file(&path).map_err(failed)?;
+    }
+    Ok(())
+}
+
+/// Makes the running client use another login grant, or none.
+pub(super) async fn adopt(dir: &Path, grant: Option<String>) -> Result<(), Error> {
+    let mut guest = Guest::connect(dir).await?;
+    match guest.ask(&Question::Adopt { grant }).await? {
+        Reply::Adopted => Ok(()),
+        _ => Err(odd()),
+    }
+}
+
+/// One question to the running client, and its answers.
+pub(super) struct Guest {
+    stream: BufReader<UnixStream>,
+}
+
+impl Guest {
+    /// Connects to the running client.
+    pub(super) async fn connect(dir: &Path) -> io::Result<Self> {
+        Ok(Self { stream: BufReader::new(UnixStream::connect(path(dir)).await?) })
+    }
+
+    pub(super) async fn begin(mut self, wish: &Wish, avoid: Option<u64>) -> Result<Begun, Error> {
+        let Wish { host, port, transport, traceparent, initiator, program, .. } = wish.clone();
+        let question = Question::Open { host, port, transport, traceparent, initiator, avoid, program };
+        match self.ask(&question).await? {
+            Reply::Lane { node, name, host, edge, ticket } => {
+                let ticket = hex::decode(ticket).ok().and_then(|bytes| Ticket::from_bytes(&bytes)).ok_or_else(odd)?;
+                let broker = Broker { node, name, host, edge, ..Broker::default() };
+                Ok(Begun { broker, ticket, answer: Waiting::Guest(self) })
+            }
+            Reply::Failed(reason) => Err(Error::Local(reason)),
+            _ => Err(odd()),
+        }
+    }
+
+    pub(super) async fn why(mut self, host: &str, port: Option<u16>, plea: Option<Plea>) -> Result<String, Error> {
+        let (host, any_port) = (host.to_owned(), port.is_none());
+        match self.ask(&Question::Why { host, port: port.unwrap_or(443), any_port, plea }).await? {
+            Reply::Why(text) => Ok(text),
+            Reply::Failed(reason) => Err(Error::Local(reason)),
+            _ => Err(odd()),
+        }
+    }
+
+    pub(super) async fn resolve(mut self, name: &str, wants_number: bool) -> Result<Option<Resolved>, Error> {
+        let name = name.to_owned();
+        let question = if wants_number { Question::ResolveNumbered { name } } else { Question::Resolve { name } };
+        match self.ask(&question).await? {
+            Reply::Resolved(address) => Ok(address.map(Resolved::at)),
+            Reply::ResolvedNumbered(resolved) => Ok(resolved),
+            Reply::Failed(reason) => Err(Error::Local(reason)),
+            _ => Err(odd()),
+        }
+    }
+
+    pub(super) async fn query(mut self, name: &str, kind: RecordType) -> Result<QueryAnswer, Error> {
+        match self.ask(&Question::Query { name: name.to_owned(), kind: kind.into() }).await? {
+            Reply::Records(bytes) => QueryAnswer::decode(&*bytes).map_err(|_| odd()),
+            Reply::Failed(reason) => Err(Error::Local(reason)),
+            _ => Err(odd()),
+        }
+    }
+
+    pub(super) async fn status(mut self) -> Result<Status, Error> {
+        match self.ask(&Question::Status).await? {
+            Reply::Status(status) => Ok(*status),
+            Reply::Failed(reason) => Err(Error::Local(reason)),
+            _ => Err(odd()),
+        }
+    }
+
+    /// Waits until the running client knows why a session ended; it may never know.
+    pub(super) async fn ending(mut self, session: u128) -> Result<String, Error> {
+        match self.ask(&Question::Ending { session: format!("{session:032x}") }).await? {
+            Reply::Ending(reason) => Ok(reason),
+            _ => Err(odd()),
+        }
+    }
+
+    pub(super) async fn verdict(&mut self) -> Verdict {
+        match read(&mut self.stream).await {
+            Ok(Reply::Opened { session, connector }) => {
+                let session = hex::decode(session).unwrap_or_default();
+                Verdict::Opened(Opened { session, connector, ..Opened::default() })
+            }
+            Ok(Reply::Refused { code, denial, retry_after_ms, remedy }) => {
+                Verdict::Refused(OpenRefused { code, denial, retry_after_ms, remedy, ..OpenRefused::default() })
+            }
+            _ => Verdict::Lost,
+        }
+    }
+
+    async fn ask(&mut self, question: &Question) -> Result<Reply, Error> {
+        let exchange = async {
+            write(&mut self.stream, question).await?;
+            read(&mut self.stream).await
+        };
+        match timeout(ANSWER_TIMEOUT, exchange).await {
+            Ok(reply) => reply.map_err(|error| Error::Local(error.to_string())),
+            Err(_) => Err(Error::Local("timed out waiting for an answer".to_owned())),
+        }
+    }
+}
+
+fn odd() -> Error {
+    Error::Local("unexpected answer".to_owned())
+}
+
+/// Reads one line of JSON.
+pub(crate) async fn read<T: for<'de> Deserialize<'de>>(stream: &mut BufReader<UnixStream>) -> io::Result<T> {
+    let mut line = Vec::new();
+    stream.take(LINE_BYTES_MAX).read_until(b'\n', &mut line).await?;
+    if line.last() != Some(&b'\n') {
+        return Err(io::ErrorKind::UnexpectedEof.into());
+    }
+    Ok(serde_json::from_slice(&line)?)
+}
+
+/// Writes one line of JSON.
+pub(crate) async fn write<T: Serialize>(stream: &mut BufReader<UnixStream>, value: &T) -> io::Result<()> {
+    let mut line = serde_json::to_vec(value)?;
+    line.push(b'\n');
+    stream.write_all(&line).await?;
+    stream.flush().await
+}

@@ -1,0 +1,164 @@
+//! Linux for `client up`: systemd-resolved where it runs, and `/etc/resolv.conf` unless that only leads to it.
+
+use std::io;
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
+use std::path::Path;
+use std::process::{Command, Stdio};
+use std::time::{Duration, Instant};
+
+use ipnet::Ipv4Net;
+use selvedge_link::os::resolv_conf::{self, PATH};
+
+use super::resolved::{self, Links, STUB};
+use crate::up::machine::{Machine, Network, Upstream};
+
+/// How often systemd-resolved is asked about its settings while nothing else changes.
+const RESOLVED_INTERVAL: Duration = Duration::from_secs(10);
+/// Changes with the name servers of systemd-resolved.
+const RESOLVED_SERVERS: &str = "/run/systemd/resolve/resolv.conf";
+/// Commands whose output helps to find out why a name does not work.
+const DESCRIPTIONS: [(&str, &[&str]); 9] = [
+    ("system.txt", &["uname", "-a"]),
+    ("resolv.conf.txt", &["cat", PATH]),
+    ("nsswitch.conf.txt", &["cat", "/etc/nsswitch.conf"]),
+    ("addresses.txt", &["ip", "address"]),
+    ("routes-ipv4.txt", &["ip", "-4", "route", "show", "table", "all"]),
+    ("routes-ipv6.txt", &["ip", "-6", "route", "show", "table", "all"]),
+    ("rules.txt", &["ip", "rule"]),
+    ("resolved.txt", &["resolvectl", "status", "--no-pager"]),
+    ("log.txt", &["journalctl", "--unit", "selvedge-client", "--lines", "1000", "--no-pager"]),
+];
+
+/// This machine.
+#[derive(Default)]
+pub(crate) struct Linux {
+    /// `resolv.conf` at the last look.
+    file: Vec<u8>,
+    /// It differed from the look before, so other software may still be writing it.
+    is_changing: bool,
+    /// `None` if systemd-resolved does not run.
+    resolved: Option<Seen>,
+}
+
+/// The settings of systemd-resolved.
+struct Seen {
+    links: io::Result<Links>,
+    at: Instant,
+    /// What else changes when they do.
+    signs: [Vec<u8>; 2],
+}
+
+impl Linux {
+    /// Returns true if programs that read `resolv.conf` ask systemd-resolved first.
+    fn uses_stub(&self) -> bool {
+        self.resolved.is_some() && resolv_conf::servers(&self.file).first() == Some(&STUB)
+    }
+}
+
+impl Machine for Linux {
+    const DEVICE: &str = "selvedge0";
+    // An abstract name leaves no file behind, and belongs to the network namespace as the device does.
+    const SOCKET: &str = "\0selvedge-client-up";
+
+    fn has_device() -> bool {
+        text("/proc/net/dev").lines().any(|line| line.trim_start().split(':').next() == Some(Self::DEVICE))
+    }
+
+    fn overlap(pool: Ipv4Net) -> Option<String> {
+        let found = routes().into_iter().find(|route| route.device != Self::DEVICE && pool.contains(&route.to))?;
+        Some(format!("{} on `{}`", found.to, found.device))
+    }
+
+    fn describe() -> Vec<(&'static str, String)> {
+        let output = |words: &[&str]| match Command::new(words[0]).args(&words[1..]).stdin(Stdio::null()).output() {
+            Ok(output) => String::from_utf8_lossy(&[output.stdout, output.stderr].concat()).into_owned(),
+            Err(error) => format!("cannot run `{}`: {error}\n", words[0]),
+        };
+        DESCRIPTIONS.iter().map(|(name, words)| (*name, output(words))).collect()
+    }
+
+    fn network(&mut self, own: Ipv4Addr) -> Network {
+        let file = resolv_conf::read(Path::new(PATH));
+        self.is_changing = file != self.file;
+        self.file = file;
+        self.resolved = resolved::is_running().then(|| {
+            let signs = [RESOLVED_SERVERS, "/proc/net/route"].map(|path| resolv_conf::read(Path::new(path)));
+            let is_current = |seen: &Seen| seen.signs == signs && seen.at.elapsed() < RESOLVED_INTERVAL;
+            let known = self.resolved.take().filter(is_current);
+            known.unwrap_or_else(|| Seen { links: resolved::links(Self::DEVICE), at: Instant::now(), signs })
+        });
+        let mut upstreams = match &self.resolved {
+            Some(seen) if self.uses_stub() => seen.links.as_ref().map(|links| links.others.clone()).unwrap_or_default(),
+            _ => vec![Upstream { servers: resolv_conf::servers(&self.file), domains: Vec::new(), is_default: true }],
+        };
+        // These would pass questions back to us.
+        let is_loop = |server: &SocketAddr| server.ip() == own || (self.resolved.is_some() && *server == STUB);
+        upstreams.iter_mut().for_each(|upstream| upstream.servers.retain(|server| !is_loop(server)));
+        Network { upstreams, gateways: gateways() }
+    }
+
+    fn redirect(&mut self, own: Ipv4Addr, domains: &[String]) -> io::Result<&'static str> {
+        let uses_stub = self.uses_stub();
+        if let Some(seen) = &mut self.resolved {
+            let links = seen.links.as_mut().map_err(|error| io::Error::other(error.to_string()))?;
+            let wanted = resolved::fitting(domains);
+            links.own.domains.sort();
+            if links.own.domains != wanted || links.own.servers.is_empty() {
+                resolved::redirect(Self::DEVICE, own, &wanted)?;
+                links.own = Upstream { servers: vec![(own, STUB.port()).into()], domains: wanted, is_default: false };
+            }
+        }
+        if uses_stub {
+            return resolv_conf::restore(Path::new(PATH)).map(|()| "systemd-resolved");
+        }
+        if !self.is_changing && !resolv_conf::is_redirected(&self.file, own) {
+            resolv_conf::redirect(Path::new(PATH), own)?;
+        }
+        Ok(if self.resolved.is_some() { "systemd-resolved and /etc/resolv.conf" } else { PATH })
+    }
+
+    fn restore(&mut self) -> io::Result<()> {
+        resolv_conf::restore(Path::new(PATH))?;
+        self.file = resolv_conf::read(Path::new(PATH));
+        if let Some(Seen { links: Ok(links), .. }) = &mut self.resolved
+            && !links.own.servers.is_empty()
+        {
+            resolved::revert(Self::DEVICE)?;
+            links.own = Upstream::default();
+        }
+        Ok(())
+    }
+}
+
+/// An IPv4 route in the main table.
+struct Route {
+    device: String,
+    to: Ipv4Net,
+    gateway: Ipv4Addr,
+}
+
+/// **Source** proc_pid_net(5).
+fn routes() -> Vec<Route> {
+    let route = |line: &str| {
+        let columns: Vec<&str> = line.split_ascii_whitespace().collect();
+        let address = |at: usize| Some(Ipv4Addr::from(u32::from_str_radix(columns.get(at)?, 16).ok()?.to_ne_bytes()));
+        let to = Ipv4Net::with_netmask(address(1)?, address(7)?).ok()?;
+        Some(Route { device: columns[0].to_owned(), to, gateway: address(2)? })
+    };
+    text("/proc/net/route").lines().filter_map(route).collect()
+}
+
+fn gateways() -> Vec<IpAddr> {
+    let v4 = routes().into_iter().filter(|route| route.to.prefix_len() == 0).map(|route| IpAddr::V4(route.gateway));
+    let table = text("/proc/net/ipv6_route");
+    let v6 = table.lines().filter_map(|line| {
+        let columns: Vec<&str> = line.split_ascii_whitespace().collect();
+        let gateway = u128::from_str_radix(columns.get(4).filter(|_| columns[1] == "00")?, 16).ok()?;
+        Some(IpAddr::V6(Ipv6Addr::from_bits(gateway)))
+    });
+    v4.chain(v6).filter(|gateway| !gateway.is_unspecified()).collect()
+}
+
+fn text(path: &str) -> String {
+    std::fs::read_to_string(path).unwrap_or_default()
+}

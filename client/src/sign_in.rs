@@ -1,0 +1,164 @@
+//! Logging in and out on this device.
+
+use std::path::PathBuf;
+use std::time::Duration;
+
+use base64::Engine as _;
+use base64::engine::general_purpose::STANDARD;
+use selvedge_link::end::stored_brokers;
+use selvedge_link::enrol::{self, EnrolKind, Error, Settled};
+use selvedge_link::login::{Finished, Options as SignIn, Prompt, Purpose, Server, Way, sign_in};
+use selvedge_link::state::{self, Lock, State, identity_path, prepare_dir};
+use selvedge_proto::renewal::Renewal;
+use selvedge_proto::tls::{self, Identity};
+use serde_json::{Value, json};
+use tokio::time::{Instant, sleep};
+
+use super::local::{self, Running};
+use super::login::Login;
+
+/// How long to wait for a client that is starting or stopping on the same state directory.
+const RUNNING_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// How to log in.
+#[derive(Clone, Debug)]
+pub struct Options {
+    /// State directory of the client; created if this device is new.
+    pub state_dir: PathBuf,
+    /// The cluster; needed only if this device is new.
+    pub server: Option<Server>,
+    /// Name of this device, if it is new.
+    pub name: String,
+    /// Where the user signs in.
+    pub way: Way,
+}
+
+/// A login on this device.
+#[derive(Debug)]
+pub struct LoggedIn {
+    /// Who is logged in.
+    pub login: Finished,
+    /// True if the login has enrolled this device.
+    pub is_new_device: bool,
+}
+
+/// Logs a user in on this device, and enrols it if it is new. A user who was logged in before is logged out.
+///
+/// **Durability**: as [`enrol::enrol`].
+pub async fn login(options: Options, prompt: impl Fn(Prompt<'_>)) -> Result<LoggedIn, Error> {
+    let Options { state_dir, mut server, name, way } = options;
+    let known = match State::load(&state_dir) {
+        Ok(state) if state.kind == EnrolKind::Device.as_str() => {
+            let is_valid = enrol::is_valid(&state, &state_dir).await?;
+            if !is_valid {
+                server = server.or_else(|| servers(&state).into_iter().next());
+            }
+            is_valid.then_some(state)
+        }
+        Ok(state) => {
+            let dir = state_dir.display().to_string();
+            return Err(Error::AlreadyEnrolled { dir, kind: state.kind, name: state.name });
+        }
+        Err(state::Error::NotEnrolled(_)) => None,
+        Err(error) => return Err(error.into()),
+    };
+    let Some(state) = known else {
+        let server = server.ok_or(Error::NoCluster)?;
+        prepare_dir(&state_dir)?;
+        let _lock = Lock::take(&state_dir)?;
+        let key_pem = enrol::pending_key(&state_dir)?;
+        let csr = STANDARD.encode(tls::csr(&key_pem)?);
+        let web = server.web().to_owned();
+        let pin = server.pin();
+        let wanted = SignIn { server, purpose: Purpose::Client, way, machine: name.clone(), anew: false, is_new: true };
+        let mut login = sign_in(wanted, prompt).await?.finish(json!({ "csr": csr })).await?;
+        let answer = login.enrolled.take().ok_or_else(|| Error::Answer("it has no identity".to_owned()))?;
+        let pin = pin.unwrap_or_else(|| answer.anchors.pin());
+        let settled = Settled { web, pin, kind: EnrolKind::Device, name, secret_sha256: String::new() };
+        enrol::settle(answer, &key_pem, settled, &state_dir)?;
+        return Ok(LoggedIn { login, is_new_device: true });
+    };
+    let is_logged_in = Login::of(&state_dir).is_some_and(|login| login.is_valid());
+    let machine = state.name.clone();
+    let server = match server {
+        Some(server) => server,
+        None => reachable(&state).await?,
+    };
+    let wanted = SignIn { server, purpose: Purpose::Client, way, machine, anew: is_logged_in, is_new: false };
+    let proof = json!({ "device": proof(&state_dir)? });
+    let login = sign_in(wanted, prompt).await?.finish(proof).await?;
+    let grant = login.grant.clone().ok_or_else(|| Error::Answer("it has no grant".to_owned()))?;
+    adopt(&state_dir, Some(grant)).await?;
+    Ok(LoggedIn { login, is_new_device: false })
+}
+
+/// Logs out whoever is logged in on this device. The device stays enrolled.
+///
+/// **Errors**: the running client or the cluster could not be told. The other one was.
+pub async fn logout(state_dir: &std::path::Path) -> Result<(), Error> {
+    let state = State::load(state_dir)?;
+    let proof = json!({ "device": proof(state_dir)? });
+    let adopted = adopt(state_dir, None).await;
+    let mut outcome = Ok(());
+    for server in servers(&state) {
+        outcome = server.ask::<Value>("/login/v1/logout", &proof).await.map(drop);
+        if matches!(outcome, Ok(()) | Err(Error::Refused { status: 400..=499, .. })) {
+            break;
+        }
+    }
+    adopted?;
+    outcome.map_err(|error| Error::NotTold(Box::new(error)))
+}
+
+/// Proves that this is the enrolled device.
+fn proof(dir: &std::path::Path) -> Result<Renewal, Error> {
+    Ok(Renewal::new(&Identity::load(&identity_path(dir))?, Vec::new())?)
+}
+
+/// The web listeners that this device knows.
+fn servers(state: &State) -> Vec<Server> {
+    let brokers = stored_brokers(state).map(|list| list.brokers).unwrap_or_default();
+    let others = brokers.into_iter().map(|broker| broker.web).filter(|web| !web.is_empty() && *web != state.web);
+    let pin = state.anchors.pin();
+    std::iter::once(state.web.clone()).chain(others).map(|web| Server::pinned(web, pin)).collect()
+}
+
+/// The first web listener that can be reached.
+async fn reachable(state: &State) -> Result<Server, Error> {
+    let mut last = Error::NoCluster;
+    for server in servers(state) {
+        match server.ask::<Value>("/login/v1/begin", &json!({})).await {
+            Err(error @ Error::Web(_)) => last = error,
+            _ => return Ok(server),
+        }
+    }
+    Err(last)
+}
+
+/// Stores a grant, or deletes the stored one. A client that is running on this device uses it from now on.
+async fn adopt(dir: &std::path::Path, grant: Option<String>) -> Result<(), Error> {
+    let deadline = Instant::now() + RUNNING_TIMEOUT;
+    loop {
+        let in_use = match Lock::take(dir) {
+            Ok(_lock) => {
+                let mut state = State::load(dir)?;
+                state.grants = grant.into_iter().collect();
+                return Ok(state.save(dir)?);
+            }
+            Err(error @ state::Error::InUse(_)) => error,
+            Err(error) => return Err(error.into()),
+        };
+        match local::find(dir).await {
+            Running::Serving => match local::adopt(dir, grant.clone()).await {
+                Ok(()) => return Ok(()),
+                Err(_) if Instant::now() < deadline => sleep(Duration::from_millis(50)).await,
+                Err(error) => return Err(Error::Running(error.to_string())),
+            },
+            Running::Suspended { lock } => {
+                local::unseat(dir, lock).map_err(|error| Error::Running(error.to_string()))?
+            }
+            Running::No if Instant::now() < deadline => sleep(Duration::from_millis(50)).await,
+            Running::No => return Err(in_use.into()),
+        }
+    }
+}

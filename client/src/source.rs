@@ -1,0 +1,347 @@
+//! Where sessions are requested: on this process's own control streams, or on those of the client already running.
+
+use std::collections::{BTreeMap, HashMap};
+use std::sync::Arc;
+use std::time::Duration;
+
+use parking_lot::Mutex;
+use selvedge_link::end::End;
+use selvedge_link::stream::{Answer, Event, Link};
+use selvedge_link::streams::Links;
+use selvedge_proto::control::{
+    Broker, Cut, HopFailed, Open, OpenRefused, Opened, Query, QueryAnswer, RecordType, Resolve, Why, from_end,
+};
+use selvedge_proto::frame::SessionCode;
+use selvedge_proto::hello::Ticket;
+use selvedge_proto::identity::Kind;
+use tokio::sync::{mpsc, oneshot};
+use tokio::task::JoinHandle;
+use tokio::time::timeout;
+use tokio_util::sync::CancellationToken;
+use tracing::debug;
+
+use super::egress::Cuts;
+use super::endings::Endings;
+use super::local::{self, Guest, Socket};
+use super::login::Login;
+use super::{Error, Plea, Resolved, Status, posture};
+
+/// How long an attempt waits for a control stream.
+const ATTACH_TIMEOUT: Duration = Duration::from_secs(5);
+/// How long an attempt waits for a ticket.
+const TICKET_TIMEOUT: Duration = Duration::from_secs(2);
+/// How long to wait for the private zones.
+const ZONES_TIMEOUT: Duration = Duration::from_secs(3);
+/// How long a question about a name waits for its answer.
+const ASK_TIMEOUT: Duration = Duration::from_secs(5);
+/// Unused tickets to keep for each stream.
+const TICKETS: usize = 16;
+/// Capacity of the queue of control stream events.
+const EVENTS_QUEUED: usize = 64;
+/// Number of applications whose better broker is remembered.
+const REMEMBERED_MAX: usize = 1_024;
+
+/// The parameters of a session request.
+#[derive(Clone, Debug)]
+pub(super) struct Wish {
+    pub(super) host: String,
+    pub(super) port: u16,
+    pub(super) transport: u32,
+    pub(super) traceparent: String,
+    pub(super) initiator: String,
+    /// The program that connects, for policies that ask about it.
+    pub(super) program: Option<String>,
+    /// Address of the workload that a gateway speaks for, or of the browser that a portal speaks for; else empty.
+    pub(super) source: String,
+    /// That browser's grant.
+    pub(super) grant: Vec<u8>,
+}
+
+/// A requested session: where to open its hop, and the pending answer.
+pub(super) struct Begun {
+    pub(super) broker: Broker,
+    pub(super) ticket: Ticket,
+    pub(super) answer: Waiting,
+}
+
+/// The pending answer to a session request.
+pub(super) enum Waiting {
+    Own { own: Arc<Own>, link: Arc<Link>, answer: oneshot::Receiver<Answer>, target: (String, u16) },
+    Guest(Guest),
+}
+
+/// The answer to a session request.
+pub(super) enum Verdict {
+    Opened(Opened),
+    Refused(OpenRefused),
+    /// The control stream was lost.
+    Lost,
+}
+
+impl Waiting {
+    pub(super) async fn verdict(&mut self) -> Verdict {
+        match self {
+            Self::Own { own, link, answer, target } => match answer.await {
+                Ok(Answer::Opened(opened)) => {
+                    if let Some(better) = &opened.better {
+                        own.remember(target.clone(), better.node);
+                    }
+                    Verdict::Opened(*opened)
+                }
+                Ok(Answer::Refused(refused)) => {
+                    if refused.code == SessionCode::BrokerDraining as u32 {
+                        // A draining broker tells every end, but this answer may arrive first.
+                        link.leave();
+                    }
+                    Verdict::Refused(refused)
+                }
+                Ok(_) | Err(_) => Verdict::Lost,
+            },
+            Self::Guest(guest) => guest.verdict().await,
+        }
+    }
+
+    /// Tells the broker that client and connector failed to connect to each other.
+    pub(super) fn report(&self, session: Vec<u8>, code: SessionCode) {
+        if let Self::Own { link, .. } = self {
+            // Best effort: the stream may have ended.
+            let _ = link.try_send(from_end::Message::HopFailed(HopFailed { session, code: code as u32 }));
+        }
+    }
+}
+
+/// This process's own control streams.
+pub(super) struct Own {
+    pub(super) end: Arc<End>,
+    pub(super) links: Arc<Links>,
+    pub(super) endings: Endings,
+    pub(super) cuts: Cuts,
+    running: CancellationToken,
+    better: Mutex<BTreeMap<(String, u16), u64>>,
+    tasks: Mutex<Vec<JoinHandle<()>>>,
+}
+
+impl Own {
+    /// Attaches in the background and serves other processes that use this state directory.
+    pub(super) fn start(end: Arc<End>, shutdown: &CancellationToken) -> Arc<Self> {
+        let running = shutdown.child_token();
+        let (events, mut happened) = mpsc::channel(EVENTS_QUEUED);
+        let (links, supervisor) = Links::start(end.clone(), TICKETS, Some(events), running.clone());
+        let own = Arc::new(Self {
+            end,
+            links,
+            endings: Endings::default(),
+            cuts: Cuts::default(),
+            running,
+            better: Mutex::new(BTreeMap::new()),
+            tasks: Mutex::new(vec![supervisor]),
+        });
+        let is_gateway = own.end.spiffe.kind() == Kind::Gateway;
+        if matches!(own.end.spiffe.kind(), Kind::Client | Kind::Workload)
+            && let Some(socket) = Socket::bind(own.end.dir())
+        {
+            own.tasks.lock().push(tokio::spawn(local::serve(own.clone(), socket, own.running.clone())));
+        }
+        if own.end.spiffe.kind() == Kind::Client {
+            tokio::spawn(posture::report(Arc::downgrade(&own), own.running.clone()));
+        }
+        let hearing = Arc::downgrade(&own);
+        tokio::spawn(async move {
+            while let Some((link, event)) = happened.recv().await {
+                let (Event::Cut(Cut { session, reason, .. }), Some(own)) = (event, hearing.upgrade()) else { continue };
+                if is_gateway {
+                    tokio::spawn(async move { own.cuts.cut(&link, session).await });
+                } else if let Ok(session) = session.try_into() {
+                    own.endings.put(u128::from_be_bytes(session), reason);
+                }
+            }
+        });
+        own
+    }
+
+    /// Gives up the control streams: another process has taken over while this one was suspended.
+    pub(super) fn step_down(&self) {
+        self.running.cancel();
+    }
+
+    pub(super) fn is_running(&self) -> bool {
+        !self.running.is_cancelled()
+    }
+
+    /// Waits for the background tasks to end after a shutdown.
+    pub(super) async fn stopped(&self) {
+        let tasks = std::mem::take(&mut *self.tasks.lock());
+        for task in tasks {
+            // A task that panicked has ended too.
+            let _ = task.await;
+        }
+    }
+
+    /// Requests a session on the best stream, or on another one if that stream fails before the request is sent.
+    pub(super) async fn begin(self: &Arc<Self>, wish: &Wish, avoid: Option<u64>) -> Result<Begun, Error> {
+        let link = self.link(&wish.host, wish.port, avoid).await?;
+        match self.begin_on(&link, wish).await {
+            Err(error) if avoid.is_none() => {
+                debug!(broker = link.broker.name, %error, "cannot request the session here; trying another broker");
+                let other = self.link(&wish.host, wish.port, Some(link.broker.node)).await?;
+                self.begin_on(&other, wish).await
+            }
+            outcome => outcome,
+        }
+    }
+
+    async fn begin_on(self: &Arc<Self>, link: &Arc<Link>, wish: &Wish) -> Result<Begun, Error> {
+        let ticket = timeout(TICKET_TIMEOUT, link.ticket())
+            .await
+            .map_err(|_| Error::Detached("timed out waiting for a ticket".to_owned()))?
+            .map_err(|error| Error::Detached(error.to_string()))?;
+        let answer = link
+            .ask(|request| {
+                from_end::Message::Open(Open {
+                    request,
+                    ticket: ticket.as_bytes().to_vec(),
+                    host: wish.host.clone(),
+                    port: u32::from(wish.port),
+                    transport: wish.transport,
+                    claimed: claims(wish),
+                    traceparent: wish.traceparent.clone(),
+                    initiator: wish.initiator.clone(),
+                    source: wish.source.clone(),
+                    grant: wish.grant.clone(),
+                })
+            })
+            .map_err(|error| Error::Detached(error.to_string()))?;
+        let target = (wish.host.clone(), wish.port);
+        let answer = Waiting::Own { own: self.clone(), link: link.clone(), answer, target };
+        Ok(Begun { broker: link.broker.clone(), ticket, answer })
+    }
+
+    /// Without a port, asks about every port that the user may use. `plea` requests the approval that access lacks.
+    pub(super) async fn why(&self, host: &str, port: Option<u16>, plea: Option<Plea>) -> Result<String, Error> {
+        let link = self.link(host, port.unwrap_or(0), None).await?;
+        let (host, any_port) = (host.to_owned(), port.is_none());
+        // Brokers that cannot answer for every port answer for this one.
+        let port = u32::from(port.unwrap_or(443));
+        let request_approval = plea.is_some();
+        let Plea { reason, life_ms } = plea.unwrap_or_default();
+        let question =
+            |request| from_end::Message::Why(Why { request, host, port, any_port, request_approval, reason, life_ms });
+        match ask(&link, question).await? {
+            Answer::Why(text) => Ok(text),
+            _ => Err(another_answer()),
+        }
+    }
+
+    /// The address of a name, if it exists for this user, and the number of its IPv4 address, if that is wanted.
+    pub(super) async fn resolve(
+        &self,
+        name: &str,
+        wants_number: bool,
+        source: String,
+    ) -> Result<Option<Resolved>, Error> {
+        let link = self.link(name, 0, None).await?;
+        let question = |request| {
+            from_end::Message::Resolve(Resolve { request, host: name.to_owned(), wants_number, source, number: 0 })
+        };
+        match ask(&link, question).await? {
+            Answer::Resolved(found) => Ok(found),
+            _ => Err(another_answer()),
+        }
+    }
+
+    /// The name whose IPv4 address has this number, if it exists for this user.
+    pub(super) async fn numbered(&self, number: u32, source: String) -> Result<Option<String>, Error> {
+        let link = self.link("", 0, None).await?;
+        let question =
+            |request| from_end::Message::Resolve(Resolve { request, source, number: number + 1, ..Resolve::default() });
+        Ok(if let Answer::Named(name) = ask(&link, question).await? { Some(name) } else { None })
+    }
+
+    /// DNS records of a name, as far as this user may see them.
+    pub(super) async fn query(&self, name: &str, kind: RecordType, source: String) -> Result<QueryAnswer, Error> {
+        let link = self.link(name, 0, None).await?;
+        let question =
+            |request| from_end::Message::Query(Query { request, name: name.to_owned(), r#type: kind.into(), source });
+        match ask(&link, question).await? {
+            Answer::Records(answer) => Ok(answer),
+            _ => Err(another_answer()),
+        }
+    }
+
+    /// Waits for the zones and the login, which brokers send right after attaching.
+    pub(super) async fn told(&self) {
+        let mut zones = self.end.zones.subscribe();
+        let _ = timeout(ZONES_TIMEOUT, zones.wait_for(Option::is_some)).await;
+    }
+
+    /// Uses another login from now on, or none.
+    pub(super) async fn adopt(&self, grant: Option<String>) {
+        self.end.take_grants(grant.into_iter().collect());
+        self.links.restart().await;
+    }
+
+    pub(super) fn status(&self) -> Status {
+        let zones = self.end.zones.borrow().clone();
+        let expires_ms = self.end.identity.load().validity_ms().map_or(0, |(_, end_ms)| end_ms);
+        Status {
+            id: self.end.spiffe.to_string(),
+            brokers: self.links.status(),
+            zones: zones.as_ref().map(|zones| zones.zones.clone()),
+            pass: zones.as_ref().map(|zones| zones.pass.clone()).unwrap_or_default(),
+            names: zones.map(|zones| zones.names).unwrap_or_default(),
+            certificate_expires_ms: expires_ms,
+            login: Login::of(self.end.dir()).map(|login| login.updated(self.end.login.borrow().as_ref())),
+            facts: self.end.posture.borrow().as_ref().map(|told| told.posture.facts.clone().into_iter().collect()),
+            last_error: self.links.last_error(),
+            machine: None,
+        }
+    }
+
+    pub(super) async fn ready(&self, within: Duration) -> Result<(), Error> {
+        timeout(within, self.links.any(None)).await.map(drop).map_err(|_| self.detached())
+    }
+
+    pub(super) async fn link(&self, host: &str, port: u16, avoid: Option<u64>) -> Result<Arc<Link>, Error> {
+        let remembered = self.better.lock().get(&(host.to_owned(), port)).copied();
+        if let Some(link) = remembered.filter(|node| Some(*node) != avoid).and_then(|node| self.links.to(node))
+            && link.is_usable()
+        {
+            self.links.demand(link.broker.node);
+            return Ok(link);
+        }
+        timeout(ATTACH_TIMEOUT, self.links.any(avoid)).await.map_err(|_| self.detached())
+    }
+
+    fn remember(&self, target: (String, u16), better: u64) {
+        self.links.demand(better);
+        let mut remembered = self.better.lock();
+        if remembered.len() >= REMEMBERED_MAX && !remembered.contains_key(&target) {
+            remembered.pop_first();
+        }
+        remembered.insert(target, better);
+    }
+
+    pub(super) fn detached(&self) -> Error {
+        Error::Detached(self.links.last_error().unwrap_or_else(|| "timed out".to_owned()))
+    }
+}
+
+fn claims(wish: &Wish) -> HashMap<String, String> {
+    let os = ("os".to_owned(), std::env::consts::OS.to_owned());
+    let program = wish.program.clone().map(|program| ("program".to_owned(), program));
+    std::iter::once(os).chain(program).collect()
+}
+
+pub(super) async fn ask(link: &Link, question: impl FnOnce(u64) -> from_end::Message) -> Result<Answer, Error> {
+    let answer = link.ask(question).map_err(|error| Error::Detached(error.to_string()))?;
+    match timeout(ASK_TIMEOUT, answer).await {
+        Ok(Ok(Answer::Busy)) => Err(Error::Detached("too many questions about names".to_owned())),
+        Ok(Ok(answer)) => Ok(answer),
+        Ok(Err(_)) => Err(Error::Detached("the control stream was lost".to_owned())),
+        Err(_) => Err(Error::TimedOut(link.broker.name.clone())),
+    }
+}
+
+pub(super) fn another_answer() -> Error {
+    Error::Detached("unexpected answer from the broker".to_owned())
+}

@@ -1,0 +1,89 @@
+//! What a portal asks of brokers, besides sessions.
+
+use std::net::IpAddr;
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use selvedge_link::places::subscriber;
+use selvedge_link::stream::{Answer, Link};
+use selvedge_proto::control::{PortalSettings, SigningKey, Visit, VisitAnswer, VisitPurpose, from_end};
+use tokio::sync::watch;
+use tokio::time::{sleep, timeout};
+
+use super::source::{another_answer, ask};
+use super::{Client, Error};
+
+/// The pauses before asking again: a login that is only a moment old may not have reached every broker.
+const PAUSES_MS: [u64; 4] = [50, 150, 400, 1_000];
+/// How long a question waits for its turn.
+const TURN_TIMEOUT: Duration = Duration::from_secs(5);
+
+impl Client {
+    /// A portal's client that speaks for the browser with this address and grant.
+    pub fn for_browser(&self, address: IpAddr, grant: Bytes) -> Self {
+        Self(self.0.clone(), Some(address), grant)
+    }
+
+    /// Asks about the browser's grant. `reason` is for a request for approval.
+    pub async fn visit(&self, purpose: VisitPurpose, reason: &str) -> Result<VisitAnswer, Error> {
+        let visit = Visit {
+            request: 0,
+            source: self.source_text(),
+            grant: self.2.to_vec(),
+            purpose: purpose.into(),
+            reason: reason.to_owned(),
+        };
+        let (own, mut avoid, mut pauses_ms) = (self.own()?, None, PAUSES_MS.into_iter());
+        loop {
+            let link = own.link("", 0, avoid).await?;
+            avoid = Some(link.broker.node).filter(|_| own.links.usable().len() > 1);
+            let outcome = match self.ask_in_turn(link, visit.clone()).await? {
+                Ok(Answer::Visit(answer)) if answer.unsure => {
+                    Err(Error::Detached("the broker is busy or cut off".to_owned()))
+                }
+                Ok(Answer::Visit(answer)) if answer.behind => Ok(*answer),
+                Ok(Answer::Visit(answer)) => return Ok(*answer),
+                Ok(_) => Err(another_answer()),
+                Err(error) => Err(error),
+            };
+            let Some(pause_ms) = pauses_ms.next() else { return outcome };
+            sleep(Duration::from_millis(pause_ms)).await;
+        }
+    }
+
+    /// The turn lasts until the answer even if the browser has gone, so that cancelled requests cannot fill the stream.
+    async fn ask_in_turn(&self, link: Arc<Link>, visit: Visit) -> Result<Result<Answer, Error>, Error> {
+        let busy = || Error::Busy { retry_after_ms: 1_000 };
+        let turn = self.0.visits.take(self.1.map(|address| subscriber(address).to_string()));
+        let turn = timeout(TURN_TIMEOUT, turn).await.map_err(|_| busy())?;
+        let asking = tokio::spawn(async move {
+            let _turn = turn;
+            ask(&link, |request| from_end::Message::Visit(Visit { request, ..visit })).await
+        });
+        asking.await.map_err(|_| busy())
+    }
+
+    /// The portal's settings, as they change.
+    pub fn portal_settings(&self) -> Result<watch::Receiver<Option<PortalSettings>>, Error> {
+        Ok(self.own()?.end.portal_settings.subscribe())
+    }
+
+    /// Sends a broker the portal's signing key. The settings show whether it has arrived.
+    pub async fn publish(&self, key: &[u8]) -> Result<(), Error> {
+        let link = self.own()?.link("", 0, None).await?;
+        let sent = link.send(from_end::Message::SigningKey(SigningKey { key: key.to_vec() })).await;
+        sent.map_err(|error| Error::Detached(error.to_string()))
+    }
+
+    /// Checks that this process has a usable control stream.
+    pub fn has_stream(&self) -> Result<(), Error> {
+        let own = self.own()?;
+        if own.links.usable().is_empty() { Err(own.detached()) } else { Ok(()) }
+    }
+
+    /// The ID in the end's certificate.
+    pub fn id(&self) -> &str {
+        self.0.spiffe.id()
+    }
+}

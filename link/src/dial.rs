@@ -1,0 +1,139 @@
+//! Opens TCP connections, with the keepalives that every leg uses.
+
+use std::collections::BTreeMap;
+use std::io;
+use std::net::SocketAddr;
+use std::time::Duration;
+
+use futures::StreamExt as _;
+use futures::stream::FuturesUnordered;
+use selvedge_proto::control::Broker;
+use selvedge_proto::frame::SessionCode;
+use socket2::{SockRef, TcpKeepalive};
+use tokio::net::TcpStream;
+use tokio::time::timeout;
+
+/// Time limit for a TCP connection to a broker.
+pub const CONNECT_TIMEOUT: Duration = Duration::from_secs(3);
+
+/// Maximum number of addresses to try for one application.
+pub const ADDRESSES_MAX: usize = 8;
+/// How long to wait for one address before the next one is tried as well.
+const ATTEMPT_DELAY: Duration = Duration::from_millis(250);
+
+const KEEPALIVE_IDLE: Duration = Duration::from_secs(30);
+const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(10);
+const KEEPALIVE_PROBES: u32 = 3;
+
+/// Where to dial instead of a broker's advertised edge address.
+///
+/// **Shape**: keys are the edge's `host:port`, a node ID, or a broker's name; values are `host:port`.
+pub type Via = BTreeMap<String, String>;
+
+/// Opens a TCP connection to a broker's edge.
+pub async fn broker(via: &Via, broker: &Broker) -> io::Result<TcpStream> {
+    let address = edge_address(via, broker);
+    let stream = timeout(CONNECT_TIMEOUT, TcpStream::connect(address))
+        .await
+        .map_err(|_| io::Error::new(io::ErrorKind::TimedOut, "connection to the broker timed out"))??;
+    prepare(&stream)?;
+    Ok(stream)
+}
+
+/// Opens a TCP connection to an application, at the first of its addresses that accepts.
+///
+/// **Source** RFC 8305, section 5.
+pub async fn application(addresses: &[SocketAddr], within: Duration) -> io::Result<TcpStream> {
+    let stream = timeout(within, first(addresses, ATTEMPT_DELAY))
+        .await
+        .map_err(|_| io::Error::new(io::ErrorKind::TimedOut, "connection to the application timed out"))??;
+    prepare(&stream)?;
+    Ok(stream)
+}
+
+/// What to report if [`application`] has failed.
+pub fn application_code(error: &io::Error) -> SessionCode {
+    match error.kind() {
+        io::ErrorKind::ConnectionRefused | io::ErrorKind::ConnectionReset => SessionCode::AppRefused,
+        io::ErrorKind::TimedOut => SessionCode::AppTimeout,
+        _ => SessionCode::AppUnreachable,
+    }
+}
+
+/// Tries the next address when an attempt has failed, or after `delay`; earlier attempts continue meanwhile.
+async fn first(addresses: &[SocketAddr], delay: Duration) -> io::Result<TcpStream> {
+    let mut attempts = FuturesUnordered::new();
+    let mut error = io::Error::from(io::ErrorKind::AddrNotAvailable);
+    for address in addresses {
+        attempts.push(TcpStream::connect(*address));
+        match timeout(delay, attempts.next()).await {
+            Ok(Some(Ok(stream))) => return Ok(stream),
+            Ok(Some(Err(failed))) => error = failed,
+            Ok(None) | Err(_) => {}
+        }
+    }
+    while let Some(attempt) = attempts.next().await {
+        match attempt {
+            Ok(stream) => return Ok(stream),
+            Err(failed) => error = failed,
+        }
+    }
+    Err(error)
+}
+
+/// Sets no-delay and keepalives (after 30 s, every 10 s, 3 probes). There is no limit on unacknowledged data: it would
+/// mistake a paused program, or a broker that holds a session, for a dead one.
+pub fn prepare(stream: &TcpStream) -> io::Result<()> {
+    stream.set_nodelay(true)?;
+    let socket = SockRef::from(stream);
+    let keepalive =
+        TcpKeepalive::new().with_time(KEEPALIVE_IDLE).with_interval(KEEPALIVE_INTERVAL).with_retries(KEEPALIVE_PROBES);
+    socket.set_tcp_keepalive(&keepalive)
+}
+
+/// Makes closing the socket reset the connection.
+pub fn reset_on_close(stream: &TcpStream) {
+    // Fails only if the socket is already gone.
+    let _ = stream.set_zero_linger();
+}
+
+/// Undoes [`reset_on_close`].
+pub fn close_in_order(stream: &TcpStream) {
+    // Fails only if the socket is already gone.
+    let _ = SockRef::from(stream).set_linger(None);
+}
+
+fn edge_address<'a>(via: &'a Via, broker: &'a Broker) -> &'a str {
+    via.get(&broker.edge)
+        .or_else(|| via.get(&broker.node.to_string()))
+        .or_else(|| via.get(&broker.name))
+        .unwrap_or(&broker.edge)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::testing::silent;
+
+    #[tokio::test]
+    async fn an_application_is_reached_at_its_next_address_if_the_first_is_dead() {
+        let app = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
+        let closed = std::net::TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap();
+        let (_silent, silent) = silent();
+        let addresses = [silent, closed, app.local_addr().unwrap()];
+        let stream = application(&addresses, Duration::from_secs(10)).await.unwrap();
+        assert_eq!(stream.peer_addr().unwrap(), addresses[2]);
+        let refused = application(&[closed], Duration::from_secs(10)).await.unwrap_err();
+        assert_eq!(refused.kind(), io::ErrorKind::ConnectionRefused);
+    }
+
+    #[test]
+    fn a_broker_is_dialled_at_its_override() {
+        let broker = Broker { node: 7, name: "oslo".into(), edge: "h:1".into(), ..Broker::default() };
+        let via = |key: &str| Via::from([(key.to_owned(), "p:9".to_owned())]);
+        for key in ["h:1", "7", "oslo"] {
+            assert_eq!(edge_address(&via(key), &broker), "p:9", "{key}");
+        }
+        assert_eq!(edge_address(&via("h:2"), &broker), "h:1");
+    }
+}

@@ -1,0 +1,563 @@
+//! What all control streams of one process share: its identity, its trust anchors and the list of brokers.
+
+use std::collections::BTreeMap;
+use std::path::Path;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
+use std::time::{Duration, Instant};
+
+use arc_swap::ArcSwap;
+use base64::Engine as _;
+use base64::engine::general_purpose::STANDARD;
+use parking_lot::Mutex;
+use rustls_pki_types::ServerName;
+use selvedge_proto::broker_list::{self, order};
+use selvedge_proto::control::{
+    Broker, BrokerList, Brokers, Hello, KnockKeys, LoginStatus, PortalSettings, Position, Posture, Zones,
+};
+use selvedge_proto::hello::KnockKey;
+use selvedge_proto::identity::{Anchors, Kind, SpiffeId};
+use selvedge_proto::tls::{self, Identity};
+use tokio::net::TcpStream;
+use tokio::sync::{Notify, watch};
+use tokio::time::timeout;
+use tokio_rustls::TlsConnector;
+use tokio_rustls::client::TlsStream;
+use tracing::{info, warn};
+
+use crate::clock::SignedClock;
+use crate::dial::{self, Via};
+use crate::state::{Lock, SignedBrokers, Store};
+use crate::stream::Error;
+use crate::{clock, enrol, state, trust};
+
+/// Lowest and highest version of the control protocol that this build supports.
+pub(crate) const PROTOCOL: (u32, u32) = (1, 1);
+
+const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(3);
+
+/// What a broker has said about this device's posture.
+#[derive(Clone)]
+pub struct Told {
+    /// The broker's node ID.
+    pub node: u64,
+    pub posture: Posture,
+    at: Instant,
+}
+
+impl Told {
+    pub(crate) fn new(node: u64, posture: Posture) -> Self {
+        Self { node, posture, at: Instant::now() }
+    }
+
+    /// Returns true if the device must confirm what is known, even if nothing has changed.
+    pub fn is_due(&self) -> bool {
+        self.at.elapsed() >= Duration::from_millis(self.posture.confirm_in_ms)
+    }
+}
+
+/// A running end.
+pub struct End {
+    pub anchors: Arc<Anchors>,
+    pub identity: ArcSwap<Identity>,
+    pub spiffe: SpiffeId,
+    pub via: Via,
+    pub zones: watch::Sender<Option<Zones>>,
+    /// What a portal presents; `None` until a broker has said so.
+    pub portal_settings: watch::Sender<Option<PortalSettings>>,
+    /// Who is logged in, as brokers see it; `None` until one has said so.
+    pub login: watch::Sender<Option<LoginStatus>>,
+    /// What the cluster knows about this device; `None` until a broker has said so.
+    pub posture: watch::Sender<Option<Told>>,
+    /// True once the cluster knows what this device has to report.
+    pub reported: watch::Sender<bool>,
+    pub clock: SignedClock,
+    store: Store,
+    instance: [u8; 16],
+    grants: ArcSwap<Vec<Vec<u8>>>,
+    knock: ArcSwap<KnockKey>,
+    brokers: ArcSwap<BrokerList>,
+    brokers_changed: Notify,
+    stream: AtomicU64,
+    fences: Mutex<BTreeMap<u64, Arc<Fence>>>,
+    _lock: Lock,
+}
+
+impl End {
+    /// Opens the state in `dir` for exclusive use by this process.
+    pub fn open(dir: &Path, via: Via) -> Result<Arc<Self>, state::Error> {
+        state::prepare_dir(dir)?;
+        let lock = Lock::take(dir)?;
+        let (store, identity) = Store::open(dir)?;
+        let malformed = |reason: &str| state::Error::Malformed {
+            path: dir.join("state.json").display().to_string(),
+            reason: reason.to_owned(),
+        };
+        let state = store.with(Clone::clone);
+        let knock =
+            state.knock_keys.first().and_then(|key| decode_knock(key)).ok_or_else(|| malformed("no knock key"))?;
+        let brokers = stored_brokers(&state).map_err(|error| malformed(&error.to_string()))?;
+        let clock = SignedClock::default();
+        clock.hear(brokers.time_ms);
+        let grants: Vec<_> = state.grants.iter().filter_map(|grant| STANDARD.decode(grant).ok()).collect();
+        Ok(Arc::new(Self {
+            anchors: Arc::new(state.anchors),
+            identity: ArcSwap::from_pointee(identity),
+            spiffe: state.spiffe,
+            via,
+            zones: watch::Sender::new(None),
+            portal_settings: watch::Sender::new(None),
+            login: watch::Sender::new(None),
+            posture: watch::Sender::new(None),
+            reported: watch::Sender::new(false),
+            clock,
+            instance: rand::random(),
+            grants: ArcSwap::from_pointee(grants),
+            knock: ArcSwap::from_pointee(knock),
+            brokers: ArcSwap::from_pointee(brokers),
+            brokers_changed: Notify::new(),
+            stream: AtomicU64::new(state.stream),
+            fences: Mutex::new(BTreeMap::new()),
+            store,
+            _lock: lock,
+        }))
+    }
+
+    /// The newest list of brokers.
+    pub fn brokers(&self) -> Arc<BrokerList> {
+        self.brokers.load_full()
+    }
+
+    /// Returns a broker as listed by an issuer, the only trusted source of its address. Waits until it is listed.
+    pub async fn listed(&self, node: u64) -> Broker {
+        loop {
+            // Registers before reading the list, so that no change is missed.
+            let changed = self.brokers_changed.notified();
+            if let Some(broker) = self.brokers().brokers.iter().find(|broker| broker.node == node) {
+                return broker.clone();
+            }
+            changed.await;
+        }
+    }
+
+    /// Waits until the list changes.
+    pub(crate) async fn brokers_changed(&self) {
+        self.brokers_changed.notified().await;
+    }
+
+    /// The fence that limits how long this end may read what a broker forwards.
+    pub fn fence(&self, node: u64) -> Arc<Fence> {
+        self.fences.lock().entry(node).or_default().clone()
+    }
+
+    /// Closes the fence of a broker that was removed: nothing more is read from it.
+    pub(crate) fn end_fence(&self, node: u64) {
+        if let Some(fence) = self.fences.lock().remove(&node) {
+            fence.end();
+        }
+    }
+
+    /// The first message of a control stream.
+    pub(crate) fn hello(&self) -> Hello {
+        let newest = self.stream.load(Ordering::Acquire).max(clock::unix_ms()) + 1;
+        let stream = self.stream.fetch_max(newest, Ordering::AcqRel).max(newest);
+        let position = self.brokers.load().position;
+        Hello {
+            protocol_min: PROTOCOL.0,
+            protocol_max: PROTOCOL.1,
+            build: env!("CARGO_PKG_VERSION").to_owned(),
+            features: vec!["hop-raw".to_owned()],
+            instance: self.instance.to_vec(),
+            role: self.spiffe.kind().to_string(),
+            position,
+            stream,
+            grants: self.grants.load().to_vec(),
+            node: 0,
+            name: self.name(),
+            platform: std::env::consts::OS.to_owned(),
+        }
+    }
+
+    /// Opens a TLS connection for a control stream; also returns the round-trip time of the handshake.
+    pub async fn connect(&self, broker: &Broker) -> Result<(TlsStream<TcpStream>, Duration), Error> {
+        let expected = SpiffeId::new(self.anchors.trust_domain(), Kind::Broker, &broker.node.to_string())?;
+        let alpn = vec![tls::CONTROL_ALPN.to_vec(), self.knock.load().knock()];
+        let identity = self.identity.load();
+        let config = tls::edge_client(&**identity, &self.anchors, alpn, Some(expected), &self.clock.source())?;
+        let server = server_name(broker)?;
+        let stream = dial::broker(&self.via, broker).await.map_err(Error::Connect)?;
+        let began = Instant::now();
+        let stream = timeout(HANDSHAKE_TIMEOUT, TlsConnector::from(Arc::new(config)).connect(server, stream))
+            .await
+            .map_err(|_| Error::Silent)?
+            .map_err(Error::Handshake)?;
+        Ok((stream, began.elapsed()))
+    }
+
+    /// Takes over a signed list that a broker has sent, if it is newer.
+    pub(crate) fn take_brokers(self: &Arc<Self>, message: &Brokers) {
+        let list = match broker_list::verify(&self.anchors, message, self.clock.now_ms()) {
+            Ok(list) => list,
+            Err(error) => return warn!(%error, "rejected broker list"),
+        };
+        let known = self.brokers.load();
+        if order(list.position.as_ref(), list.time_ms) <= order(known.position.as_ref(), known.time_ms) {
+            return;
+        }
+        let changed = known.brokers != list.brokers;
+        self.clock.hear(list.time_ms);
+        self.brokers.store(Arc::new(list));
+        if changed {
+            self.brokers_changed.notify_waiters();
+        }
+        // Saved even if the brokers are the same: the next start needs the position and the time.
+        let signed = SignedBrokers {
+            list: STANDARD.encode(&message.list),
+            signature: STANDARD.encode(&message.signature),
+            signer: STANDARD.encode(&message.signer),
+        };
+        self.save(|state| state.brokers = signed);
+    }
+
+    /// Takes over a portal's settings, unless another broker has sent newer ones.
+    pub(crate) fn take_portal_settings(&self, settings: PortalSettings) {
+        let age = |settings: &PortalSettings| settings.position.map(|position| (position.epoch, position.seq));
+        self.portal_settings.send_if_modified(|known| {
+            let is_newer = known.as_ref().is_none_or(|known| age(known) <= age(&settings));
+            if is_newer {
+                *known = Some(settings);
+            }
+            is_newer
+        });
+    }
+
+    /// Takes over the knock keys that a broker has sent.
+    pub(crate) fn take_knock_keys(self: &Arc<Self>, message: &KnockKeys) {
+        let Some(first) = message.keys.first().and_then(|key| KnockKey::from_bytes(key)) else {
+            return warn!("rejected malformed knock keys");
+        };
+        let keys: Vec<_> = message.keys.iter().take(8).map(|key| STANDARD.encode(key)).collect();
+        self.knock.store(Arc::new(first));
+        if self.store.with(|state| state.knock_keys != keys) {
+            self.save(|state| state.knock_keys = keys);
+        }
+    }
+
+    /// Presents other login grants (base64) from now on.
+    pub fn take_grants(self: &Arc<Self>, grants: Vec<String>) {
+        self.grants.store(Arc::new(grants.iter().filter_map(|grant| STANDARD.decode(grant).ok()).collect()));
+        self.login.send_replace(None);
+        self.save(|state| state.grants = grants);
+    }
+
+    /// Stores a renewed identity and starts using it, along with the login grant bound to its key, if any.
+    pub(crate) fn take_identity(self: &Arc<Self>, identity: Identity, grant: Vec<u8>) -> Result<(), tls::Error> {
+        if !grant.is_empty() {
+            // Presents both grants: whichever key survives a crash has its grant.
+            let grants: Vec<_> = std::iter::once(grant).chain(self.grants.load().first().cloned()).collect();
+            let texts = grants.iter().map(|grant| STANDARD.encode(grant)).collect();
+            self.grants.store(Arc::new(grants));
+            self.save(|state| state.grants = texts);
+        }
+        identity.save(&state::identity_path(self.store.dir()))?;
+        self.identity.store(Arc::new(identity));
+        info!("certificate renewed");
+        Ok(())
+    }
+
+    /// Returns true if the certificate has expired, so that no edge accepts it.
+    pub(crate) fn has_expired(&self) -> bool {
+        self.identity.load().validity_ms().is_ok_and(|(_, end_ms)| end_ms <= self.clock.now_ms())
+    }
+
+    /// The web listeners: the one used for enrolment, then those of all known brokers.
+    fn webs(&self) -> Vec<String> {
+        let first = self.store.with(|state| state.web.clone());
+        let brokers = self.brokers.load();
+        let others = brokers.brokers.iter().map(|broker| &broker.web).filter(|web| !web.is_empty() && **web != first);
+        std::iter::once(&first).chain(others).cloned().collect()
+    }
+
+    /// Asks the web listeners for the current list of brokers.
+    pub(crate) async fn ask_for_brokers(self: &Arc<Self>) -> Result<(), String> {
+        let mut why = String::new();
+        for web in self.webs() {
+            match enrol::brokers(&web, &self.anchors, &self.identity.load(), &self.clock).await {
+                Ok((brokers, keys)) => {
+                    self.take_brokers(&brokers);
+                    self.take_knock_keys(&keys);
+                    return Ok(());
+                }
+                Err(error) => why = error.to_string(),
+            }
+        }
+        Err(why)
+    }
+
+    /// Returns true if a broker's log is behind the position that an issuer has signed: it may lack revocations.
+    pub(crate) fn is_ahead_of(&self, position: Option<&Position>) -> bool {
+        order(position, 0) < order(self.brokers.load().position.as_ref(), 0)
+    }
+
+    /// Gets a certificate for a new key from a web listener.
+    pub(crate) async fn renew_expired(self: &Arc<Self>) -> Result<(), String> {
+        let mut why = String::new();
+        for web in self.webs() {
+            match enrol::renew(&web, &self.anchors, &self.identity.load(), &self.clock).await {
+                Ok(identity) => return self.take_identity(identity, Vec::new()).map_err(|error| error.to_string()),
+                Err(error) => why = error.to_string(),
+            }
+        }
+        Err(why)
+    }
+
+    /// This end's state directory.
+    pub fn dir(&self) -> &Path {
+        self.store.dir()
+    }
+
+    /// The name given at enrolment.
+    pub fn name(&self) -> String {
+        self.store.with(|state| state.name.clone())
+    }
+
+    /// How long to hold a session after its broker's lease has expired.
+    pub fn hold_ms(&self) -> u64 {
+        self.store.with(|state| state.hold_ms)
+    }
+
+    fn save(self: &Arc<Self>, change: impl FnOnce(&mut state::State) + Send + 'static) {
+        let end = self.clone();
+        tokio::task::spawn_blocking(move || {
+            let stream = end.stream.load(Ordering::Acquire);
+            let saved = end.store.update(|state| {
+                change(state);
+                state.stream = state.stream.max(stream);
+            });
+            if let Err(error) = saved {
+                warn!(%error, "cannot save the state");
+            }
+        });
+    }
+}
+
+/// Decodes and verifies the stored list of brokers.
+pub fn stored_brokers(state: &state::State) -> Result<BrokerList, enrol::Error> {
+    let brokers = enrol::decode_brokers(&state.brokers)?;
+    Ok(broker_list::verify(&state.anchors, &brokers, clock::unix_ms()).map_err(trust::Error::from)?)
+}
+
+/// The server name for TLS connections to a broker.
+pub fn server_name(broker: &Broker) -> Result<ServerName<'static>, Error> {
+    ServerName::try_from(broker.host.clone()).map_err(|_| Error::Host(broker.host.clone()))
+}
+
+/// Upper limit for the remaining lease that a `Dial` reports; links ask for the lease every second.
+const DIAL_LEASE_MS_MAX: u64 = 3_000;
+
+/// Boot-clock deadline for reading what a broker forwards, and the number of sessions that depend on it.
+#[derive(Default)]
+pub struct Fence {
+    until_ms: AtomicU64,
+    /// Its broker was removed.
+    ended: AtomicBool,
+    sessions: AtomicUsize,
+    extended: Notify,
+}
+
+impl Fence {
+    /// Extends the deadline; never shortens it.
+    pub(crate) fn extend(&self, until_ms: u64) {
+        self.until_ms.fetch_max(until_ms, Ordering::AcqRel);
+        if self.ended.load(Ordering::Acquire) {
+            self.until_ms.store(0, Ordering::Release);
+        }
+        self.extended.notify_waiters();
+    }
+
+    /// Closes the fence for good, whatever the broker reports.
+    fn end(&self) {
+        self.ended.store(true, Ordering::Release);
+        self.until_ms.store(0, Ordering::Release);
+    }
+
+    /// Opens the fence by the remaining lease that a `Dial` reports, to cover the time until this end has asked for
+    /// itself. The age of a `Dial` is unknown, so it is ignored while there are sessions: with them, this end asks.
+    pub fn open_by_dial(&self, now_ms: u64, left_ms: u64) {
+        if self.sessions() == 0 {
+            self.extend(now_ms.saturating_add(left_ms.min(DIAL_LEASE_MS_MAX)));
+        }
+    }
+
+    /// Returns true if `now_ms` is before the deadline.
+    pub(crate) fn is_open(&self, now_ms: u64) -> bool {
+        now_ms < self.until_ms.load(Ordering::Acquire)
+    }
+
+    /// The deadline.
+    pub(crate) fn until_ms(&self) -> u64 {
+        self.until_ms.load(Ordering::Acquire)
+    }
+
+    /// Waits for the next extension.
+    pub(crate) async fn extended(&self) {
+        self.extended.notified().await;
+    }
+
+    /// Number of sessions through this broker.
+    pub(crate) fn sessions(&self) -> usize {
+        self.sessions.load(Ordering::Acquire)
+    }
+
+    /// Counts a session until the returned guard is dropped.
+    pub fn enter(self: &Arc<Self>) -> Fenced {
+        self.sessions.fetch_add(1, Ordering::AcqRel);
+        Fenced(self.clone())
+    }
+}
+
+/// Guard for one session counted by a [`Fence`].
+pub struct Fenced(Arc<Fence>);
+
+impl std::ops::Deref for Fenced {
+    type Target = Fence;
+
+    fn deref(&self) -> &Fence {
+        &self.0
+    }
+}
+
+impl Drop for Fenced {
+    fn drop(&mut self) {
+        self.0.sessions.fetch_sub(1, Ordering::AcqRel);
+    }
+}
+
+fn decode_knock(text: &str) -> Option<KnockKey> {
+    KnockKey::from_bytes(&STANDARD.decode(text).ok()?)
+}
+
+#[cfg(test)]
+mod tests {
+    use prost::Message as _;
+    use tokio::net::TcpListener;
+    use tokio_rustls::TlsAcceptor;
+
+    use super::*;
+    use crate::testing::Cluster;
+
+    const DAY_MS: u64 = 24 * 60 * 60 * 1000;
+
+    fn list(epoch: u32, seq: u64) -> BrokerList {
+        let broker = Broker { node: 1, host: "localhost".to_owned(), ..Broker::default() };
+        BrokerList { position: Some(Position { epoch, seq }), time_ms: clock::unix_ms(), brokers: vec![broker] }
+    }
+
+    #[tokio::test]
+    async fn a_broker_cannot_lock_an_end_out_with_an_epoch_that_no_issuer_has_signed() {
+        let (cluster, stranger) = (Cluster::new(), Cluster::new());
+        let dir = tempfile::tempdir().unwrap();
+        let end = cluster.connector(dir.path(), &list(1, 5), clock::unix_ms() + DAY_MS);
+        let honest = Position { epoch: 1, seq: 6 };
+
+        let last = list(u32::MAX, u64::MAX);
+        let unsigned = Brokers { list: last.encode_to_vec(), ..Brokers::default() };
+        let mut changed = cluster.signed(&list(2, 7));
+        changed.list = last.encode_to_vec();
+        for brokers in [unsigned, changed, stranger.signed(&last)] {
+            end.take_brokers(&brokers);
+            assert!(!end.is_ahead_of(Some(&honest)));
+        }
+
+        end.take_brokers(&cluster.signed(&list(2, 7)));
+        assert!(end.is_ahead_of(Some(&honest)), "an issuer has signed this list");
+    }
+
+    #[tokio::test]
+    async fn a_broker_is_refused_until_it_has_caught_up_with_the_signed_list() {
+        let cluster = Cluster::new();
+        let dir = tempfile::tempdir().unwrap();
+        let end = cluster.connector(dir.path(), &list(2, 50), clock::unix_ms() + DAY_MS);
+        let behind = |epoch, seq| end.is_ahead_of(Some(&Position { epoch, seq }));
+        assert!(behind(1, 900) && behind(2, 49) && end.is_ahead_of(None));
+        assert!(!behind(2, 50) && !behind(3, 1));
+    }
+
+    #[tokio::test]
+    async fn a_certificate_that_has_expired_by_the_signed_time_is_refused_whatever_the_wall_clock_says() {
+        tls::install_provider();
+        let (cluster, now_ms) = (Cluster::new(), clock::unix_ms());
+        let anchors = Arc::new(cluster.anchors.clone());
+        let broker = cluster.identity(Kind::Broker, "1", now_ms + DAY_MS);
+        let alpn = vec![tls::CONTROL_ALPN.to_vec()];
+        let config = tls::edge_server(&broker, &anchors, alpn, &tls::system_time()).unwrap();
+        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let mut known = list(1, 5);
+        known.brokers[0].edge = listener.local_addr().unwrap().to_string();
+        tokio::spawn(async move {
+            let acceptor = TlsAcceptor::from(Arc::new(config));
+            while let Ok((stream, _)) = listener.accept().await {
+                // The client may reject the certificate; both sides then drop the connection.
+                let _ = acceptor.accept(stream).await;
+            }
+        });
+
+        let dir = tempfile::tempdir().unwrap();
+        let end = cluster.connector(dir.path(), &known, now_ms + 2 * DAY_MS);
+        end.connect(&known.brokers[0]).await.expect("the certificate is valid by either clock");
+        known.time_ms = now_ms + 3 * DAY_MS;
+        end.take_brokers(&cluster.signed(&known));
+        assert!(end.has_expired(), "the end's own certificate has expired, too");
+        let refused = end.connect(&known.brokers[0]).await.map(drop);
+        assert!(matches!(refused, Err(Error::Handshake(_))), "{refused:?}");
+    }
+
+    #[tokio::test]
+    async fn a_brokers_address_comes_only_from_a_signed_list_which_is_awaited_for_a_new_broker() {
+        let cluster = Cluster::new();
+        let dir = tempfile::tempdir().unwrap();
+        let end = cluster.connector(dir.path(), &list(1, 5), clock::unix_ms() + DAY_MS);
+        assert_eq!(end.listed(1).await.host, "localhost");
+        let waiting = tokio::spawn({
+            let end = end.clone();
+            async move { end.listed(2).await }
+        });
+        tokio::task::yield_now().await;
+        assert!(!waiting.is_finished());
+        let mut next = list(1, 6);
+        next.brokers.push(Broker { node: 2, host: "new".to_owned(), ..Broker::default() });
+        end.take_brokers(&cluster.signed(&next));
+        assert_eq!(waiting.await.unwrap().host, "new");
+    }
+
+    #[test]
+    fn a_fence_is_only_ever_extended_and_counts_its_sessions() {
+        let fence = Arc::new(Fence::default());
+        assert!(!fence.is_open(0));
+        fence.extend(100);
+        fence.extend(50);
+        assert!(fence.is_open(99));
+        assert!(!fence.is_open(100));
+        let one = fence.enter();
+        let two = fence.enter();
+        assert_eq!(fence.sessions(), 2);
+        drop((one, two));
+        assert_eq!(fence.sessions(), 0);
+        fence.end();
+        fence.extend(200);
+        assert!(!fence.is_open(99), "its broker was removed");
+    }
+
+    #[test]
+    fn a_dial_opens_a_fence_only_until_this_end_asks_for_the_lease() {
+        let fence = Arc::new(Fence::default());
+        fence.open_by_dial(1_000, 60_000);
+        assert!(fence.is_open(1_000) && !fence.is_open(1_000 + DIAL_LEASE_MS_MAX), "whatever the dial reports");
+        fence.open_by_dial(1_000 + DIAL_LEASE_MS_MAX, 500);
+        assert!(!fence.is_open(1_500 + DIAL_LEASE_MS_MAX));
+        let one = fence.enter();
+        fence.open_by_dial(10_000, 60_000);
+        assert!(!fence.is_open(10_000), "with a session open, this end asks");
+        drop(one);
+    }
+}

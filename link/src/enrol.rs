@@ -1,0 +1,550 @@
+//! Enrolment: an end generates a key, presents a secret to the web listener, and receives a certificate.
+//!
+//! Invariants: the secret is sent only to a listener whose key matches the pin in the secret; the key is on disk before
+//! the request is sent, so that a repeated enrolment uses the same key and gets the same answer.
+
+use std::fmt;
+use std::fs;
+use std::io;
+use std::path::{Path, PathBuf};
+use std::str::FromStr;
+
+use base64::Engine as _;
+use base64::engine::general_purpose::{STANDARD, URL_SAFE_NO_PAD};
+use prost::Message as _;
+use rustls_pki_types::pem::PemObject as _;
+use rustls_pki_types::{CertificateDer, PrivateKeyDer};
+use selvedge_proto::control::{Brokers, KnockKeys, SignedGrant};
+use selvedge_proto::identity::{self, Anchors, Kind, Pin, SpiffeId};
+use selvedge_proto::renewal::{self, KnownBrokers, Renewal, Renewed};
+use selvedge_proto::tls::{self, Identity, TimeSource};
+use selvedge_proto::{broker_list, https};
+use serde::de::DeserializeOwned;
+use serde::{Deserialize, Serialize};
+use zeroize::Zeroizing;
+
+use crate::clock::SignedClock;
+use crate::state::{self, Lock, STATE_VERSION, SignedBrokers, State, identity_path, prepare_dir, write_private};
+use crate::{clock, trust};
+
+/// Longest secret accepted.
+pub const SECRET_CHARS_MAX: usize = 256;
+
+const HOLD_MS_DEFAULT: u64 = 30_000;
+const PENDING_FILE: &str = "pending.pem";
+
+/// Why an enrolment failed.
+#[derive(Debug, thiserror::Error)]
+pub enum Error {
+    /// The text is not an enrolment secret.
+    #[error("not an enrolment secret: {0}")]
+    Secret(&'static str),
+    /// The directory holds another enrolment.
+    #[error("`{dir}` holds the {kind} `{name}`, which is still valid: choose another `--state`, or revoke it first")]
+    AlreadyEnrolled {
+        /// The state directory.
+        dir: String,
+        /// Kind of the existing enrolment.
+        kind: String,
+        /// Name of the existing enrolment.
+        name: String,
+    },
+    /// The request to the web listener failed.
+    #[error(transparent)]
+    Web(#[from] https::Error),
+    /// The cluster refused the enrolment.
+    #[error("the cluster refused ({status}): {detail}")]
+    Refused {
+        /// HTTP status.
+        status: u16,
+        /// Error code of the refusal, if any.
+        code: String,
+        /// The cluster's reason.
+        detail: String,
+    },
+    /// The answer is malformed.
+    #[error("malformed enrolment answer: {0}")]
+    Answer(String),
+    /// The answer does not verify.
+    #[error("enrolment answer does not verify: {0}")]
+    Untrusted(#[from] trust::Error),
+    /// The received anchors do not match the pin in the secret.
+    #[error("the received trust anchors do not match the enrolment secret")]
+    WrongAnchors,
+    /// No cluster is known yet.
+    #[error(
+        "this device is not enrolled yet: give the address of your organisation's cluster, such as `https://login.example.com`"
+    )]
+    NoCluster,
+    /// An administrator has disabled this device.
+    #[error("this device is disabled: an administrator can enable it again")]
+    Disabled,
+    /// The user did not sign in in time.
+    #[error("timed out waiting for you to sign in; run the command again")]
+    TooSlow,
+    /// No port is free for the browser to come back to.
+    #[error("cannot listen on this machine: {0}")]
+    Listen(#[source] io::Error),
+    /// The client that runs on this state directory did not take over the login.
+    #[error("the client running on this state directory: {0}; stop it and try again")]
+    Running(String),
+    /// The login ended only on this device.
+    #[error("logged out here, but the cluster could not be told: {0}")]
+    NotTold(#[source] Box<Self>),
+    /// A certificate or key cannot be used.
+    #[error("identity: {0}")]
+    Identity(#[from] tls::Error),
+    /// The state directory cannot be used.
+    #[error(transparent)]
+    State(#[from] state::Error),
+}
+
+/// What to enrol.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "lowercase")]
+pub enum EnrolKind {
+    /// An app connector.
+    Connector,
+    /// A workload.
+    Workload,
+    /// A person's device.
+    Device,
+    /// A gateway.
+    Gateway,
+    /// An agent.
+    Agent,
+    /// A portal.
+    Portal,
+}
+
+impl EnrolKind {
+    /// The kind's name in requests and files.
+    pub const fn as_str(self) -> &'static str {
+        match self {
+            Self::Connector => "connector",
+            Self::Workload => "workload",
+            Self::Device => "device",
+            Self::Gateway => "gateway",
+            Self::Agent => "agent",
+            Self::Portal => "portal",
+        }
+    }
+
+    /// The kind of identity that it receives.
+    pub const fn identity(self) -> Kind {
+        match self {
+            Self::Connector => Kind::Connector,
+            Self::Workload => Kind::Workload,
+            Self::Device => Kind::Client,
+            Self::Gateway => Kind::Gateway,
+            Self::Agent => Kind::Agent,
+            Self::Portal => Kind::Web,
+        }
+    }
+}
+
+impl fmt::Display for EnrolKind {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(self.as_str())
+    }
+}
+
+impl FromStr for EnrolKind {
+    type Err = String;
+
+    fn from_str(text: &str) -> Result<Self, String> {
+        [Self::Connector, Self::Workload, Self::Device, Self::Gateway, Self::Agent, Self::Portal]
+            .into_iter()
+            .find(|kind| kind.as_str() == text)
+            .ok_or_else(|| format!("`{text}` is not `connector`, `workload`, `device`, `gateway`, `agent` or `portal`"))
+    }
+}
+
+/// An enrolment secret: `sv1.<pin>.<random>`, both base64url. Prints as `***`.
+#[derive(Clone)]
+pub struct Secret {
+    text: Zeroizing<String>,
+    pin: Pin,
+}
+
+impl Secret {
+    /// Parses a secret; surrounding white space is ignored.
+    ///
+    /// **Errors**: [`Error::Secret`].
+    pub fn parse(text: &str) -> Result<Self, Error> {
+        let text = text.trim();
+        if text.len() > SECRET_CHARS_MAX {
+            return Err(Error::Secret("too long"));
+        }
+        let rest = text.strip_prefix("sv1.").ok_or(Error::Secret("does not start with `sv1.`"))?;
+        let (pin, random) = rest.split_once('.').ok_or(Error::Secret("needs two parts after `sv1.`"))?;
+        let part = |text: &str| URL_SAFE_NO_PAD.decode(text).ok().and_then(|bytes| <[u8; 32]>::try_from(bytes).ok());
+        let pin = part(pin).ok_or(Error::Secret("the pin is not 32 bytes of base64url"))?;
+        part(random).ok_or(Error::Secret("the last part is not 32 bytes of base64url"))?;
+        Ok(Self { text: Zeroizing::new(text.to_owned()), pin: Pin::from(pin) })
+    }
+
+    /// The pin that the web listener's key must match.
+    pub fn pin(&self) -> Pin {
+        self.pin
+    }
+
+    /// The secret as text.
+    pub fn text(&self) -> &str {
+        &self.text
+    }
+}
+
+impl fmt::Debug for Secret {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("***")
+    }
+}
+
+/// What to enrol, and where.
+#[derive(Clone)]
+pub struct Options {
+    /// `host:port` of a broker's web listener.
+    pub web: String,
+    /// The enrolment secret.
+    pub secret: String,
+    /// What to enrol.
+    pub kind: EnrolKind,
+    /// Its name.
+    pub name: String,
+    /// The state directory to create.
+    pub state_dir: PathBuf,
+}
+
+/// Enrols an end and stores the result. Repeated with the same secret, it returns what is already stored. With a new
+/// secret, a person logs in again and replaces whoever was logged in there; any other enrolment replaces only one that is
+/// no longer valid.
+///
+/// **Durability**: identity and state are synced before it returns.
+pub async fn enrol(options: Options) -> Result<State, Error> {
+    let Options { web, secret, kind, name, state_dir } = options;
+    let secret = Secret::parse(&secret)?;
+    let secret_sha256 = hex::encode(identity::sha256(secret.text().as_bytes()));
+    prepare_dir(&state_dir)?;
+    let _lock = match State::load(&state_dir) {
+        Ok(state) if state.secret_sha256 == secret_sha256 && state.kind == kind.as_str() => return Ok(state),
+        Ok(state) => {
+            // A process still running with the old identity would overwrite the new one.
+            let lock = Lock::take(&state_dir)?;
+            let is_next_login = kind == EnrolKind::Device && state.kind == kind.as_str();
+            if !is_next_login && is_valid(&state, &state_dir).await? {
+                let dir = state_dir.display().to_string();
+                return Err(Error::AlreadyEnrolled { dir, kind: state.kind, name: state.name });
+            }
+            Some(lock)
+        }
+        Err(state::Error::NotEnrolled(_)) => None,
+        Err(error) => return Err(error.into()),
+    };
+
+    let key_pem = pending_key(&state_dir)?;
+    let answer = exchange(&web, &secret, kind.as_str(), &name, &tls::csr(&key_pem)?, None).await?;
+    let settled = Settled { web, pin: secret.pin(), kind, name, secret_sha256 };
+    settle(answer, &key_pem, settled, &state_dir)
+}
+
+/// What an enrolment was for.
+pub struct Settled {
+    pub web: String,
+    pub pin: Pin,
+    pub kind: EnrolKind,
+    pub name: String,
+    /// SHA-256 of the enrolment secret; empty after a login.
+    pub secret_sha256: String,
+}
+
+/// Verifies and stores the answer to an enrolment.
+pub fn settle(answer: Answer, key_pem: &str, settled: Settled, state_dir: &Path) -> Result<State, Error> {
+    let Settled { web, pin, kind, name, secret_sha256 } = settled;
+    let chain = verify(&answer, pin, kind.identity())?;
+    let key = PrivateKeyDer::from_pem_slice(key_pem.as_bytes()).map_err(|_| tls::Error::Pem("no private key"))?;
+    let identity = Identity::new(chain, key)?;
+    // If interrupted between the two files, the enrolment starts over instead of mixing old and new.
+    State::forget(state_dir)?;
+    identity.save(&identity_path(state_dir))?;
+    let state = State {
+        version: STATE_VERSION,
+        kind: kind.as_str().to_owned(),
+        name,
+        id: answer.id,
+        spiffe: answer.spiffe,
+        web,
+        anchors: answer.anchors,
+        knock_keys: answer.knock_keys,
+        brokers: answer.brokers.unwrap_or_default(),
+        grants: answer.grant.into_iter().collect(),
+        hold_ms: answer.hold_ms.unwrap_or(HOLD_MS_DEFAULT),
+        secret_sha256,
+        stream: 0,
+    };
+    state.save(state_dir)?;
+    // If this fails, all that remains is a second copy of the stored key.
+    let _ = fs::remove_file(state_dir.join(PENDING_FILE));
+    Ok(state)
+}
+
+/// Returns false if the identity enrolled in a directory is known to be expired, revoked or unreadable.
+///
+/// **Errors** if an administrator has disabled the device: enrolling it again would undo that.
+pub async fn is_valid(state: &State, dir: &Path) -> Result<bool, Error> {
+    let Ok(identity) = Identity::load(&identity_path(dir)) else { return Ok(false) };
+    if identity.validity_ms().is_ok_and(|(_, end_ms)| end_ms <= clock::unix_ms()) {
+        return Ok(false);
+    }
+    match brokers(&state.web, &state.anchors, &identity, &SignedClock::default()).await {
+        Err(Error::Refused { code, .. }) if code == "disabled" => Err(Error::Disabled),
+        Err(Error::Refused { status: 401 | 403, .. }) => Ok(false),
+        _ => Ok(true),
+    }
+}
+
+/// A web listener's answer to an enrolment.
+#[derive(Clone, Debug, Deserialize)]
+pub struct Answer {
+    /// The cluster's ID for the enrolled end.
+    pub id: String,
+    /// Its SPIFFE ID.
+    pub spiffe: SpiffeId,
+    /// Certificates in PEM, leaf first.
+    pub chain: Vec<String>,
+    /// The trust anchors.
+    #[serde(deserialize_with = "anchors")]
+    pub anchors: Anchors,
+    /// The trust domain.
+    pub trust_domain: String,
+    /// The cluster's ID, hex.
+    pub cluster_id: String,
+    /// A login grant, base64.
+    #[serde(default)]
+    pub grant: Option<String>,
+    /// Knock keys, base64.
+    #[serde(default)]
+    pub knock_keys: Vec<String>,
+    /// The signed list of brokers.
+    #[serde(default)]
+    pub brokers: Option<SignedBrokers>,
+    /// How long to hold a session after its broker's lease has expired.
+    #[serde(default)]
+    pub hold_ms: Option<u64>,
+    /// The issuer's bundle, sealed; for brokers.
+    #[serde(default)]
+    pub issuer_sealed: Option<String>,
+    /// The cluster's members; for brokers.
+    #[serde(default)]
+    pub peers: Vec<serde_json::Value>,
+    /// The broker's roles; for brokers.
+    #[serde(default)]
+    pub roles: Vec<String>,
+}
+
+/// Sends one enrolment request and returns the answer. Verifies the listener, not the answer. Brokers pass their node
+/// ID and host name.
+pub async fn exchange(
+    web: &str,
+    secret: &Secret,
+    kind: &str,
+    name: &str,
+    csr_der: &[u8],
+    broker: Option<(u64, &str)>,
+) -> Result<Answer, Error> {
+    let body = Zeroizing::new(
+        serde_json::json!({
+            "secret": secret.text(),
+            "kind": kind,
+            "name": name,
+            "csr": STANDARD.encode(csr_der),
+            "node": broker.map(|(node, _)| node.to_string()),
+            "hosts": broker.iter().map(|(_, host)| *host).collect::<Vec<_>>(),
+        })
+        .to_string(),
+    );
+    ask(web, secret.pin(), &tls::system_time(), "/enrol/v1", &body).await
+}
+
+async fn ask<A: DeserializeOwned>(web: &str, pin: Pin, time: &TimeSource, path: &str, body: &str) -> Result<A, Error> {
+    let (status, bytes) = https::post(web, pin, time, path, body).await?;
+    if status != 200 && status != 201 {
+        return Err(refusal(status, &bytes));
+    }
+    serde_json::from_slice(&bytes).map_err(|error| Error::Answer(error.to_string()))
+}
+
+/// Gets a certificate for a new key from the web listener at `web`, using the certificate of `old`, even if it has
+/// recently expired.
+///
+/// **Errors**: if no listener of this cluster can be reached, it refuses, or its answer does not verify.
+pub(crate) async fn renew(
+    web: &str,
+    anchors: &Anchors,
+    old: &Identity,
+    clock: &SignedClock,
+) -> Result<Identity, Error> {
+    let (key, csr) = tls::new_key_and_csr()?;
+    let body = serde_json::to_string(&Renewal::new(old, csr)?).map_err(|error| Error::Answer(error.to_string()))?;
+    let renewed: Renewed = ask(web, anchors.pin(), &clock.source(), renewal::PATH, &body).await?;
+    let new = Identity::from_pem(&format!("{}{}", renewed.chain_pem, *key))?;
+    let id = old.peer().map_err(trust::Error::from)?.id;
+    trust::verify_own(anchors, new.chain(), &id, clock.now_ms())?;
+    Ok(new)
+}
+
+/// Asks a web listener for the list of brokers, authenticated by the certificate's key.
+///
+/// **Errors**: as [`enrol`].
+pub async fn brokers(
+    web: &str,
+    anchors: &Anchors,
+    own: &Identity,
+    clock: &SignedClock,
+) -> Result<(Brokers, KnockKeys), Error> {
+    let malformed = |error: &dyn std::fmt::Display| Error::Answer(error.to_string());
+    let body = serde_json::to_string(&Renewal::new(own, Vec::new())?).map_err(|error| malformed(&error))?;
+    let known: KnownBrokers = ask(web, anchors.pin(), &clock.source(), renewal::BROKERS_PATH, &body).await?;
+    let keys = known.knock_keys.iter().map(hex::decode).collect::<Result<_, _>>().map_err(|error| malformed(&error))?;
+    let KnownBrokers { list, signature, signer, .. } = known;
+    Ok((Brokers { list, signature, signer }, KnockKeys { keys }))
+}
+
+pub fn refusal(status: u16, bytes: &[u8]) -> Error {
+    #[derive(Default, Deserialize)]
+    #[serde(default)]
+    struct Problem {
+        code: String,
+        title: String,
+        detail: String,
+    }
+    let problem: Problem = serde_json::from_slice(bytes).unwrap_or_default();
+    let detail = [problem.detail, problem.title].into_iter().find(|text| !text.is_empty());
+    Error::Refused { status, code: problem.code, detail: detail.unwrap_or_else(|| "no reason given".to_owned()) }
+}
+
+/// Checks that the anchors match the pin, that the chain ends at them, and that the ID is of the requested kind.
+fn verify(answer: &Answer, pin: Pin, kind: Kind) -> Result<Vec<CertificateDer<'static>>, Error> {
+    if answer.anchors.pin() != pin {
+        return Err(Error::WrongAnchors);
+    }
+    if answer.spiffe.kind() != kind || answer.spiffe.trust_domain() != answer.anchors.trust_domain() {
+        return Err(Error::Answer(format!("`{}` is not a {kind} of this cluster", answer.spiffe)));
+    }
+    let mut chain = Vec::new();
+    for pem in &answer.chain {
+        for certificate in CertificateDer::pem_slice_iter(pem.as_bytes()) {
+            chain.push(certificate.map_err(|_| Error::Answer("a certificate is not valid PEM".to_owned()))?);
+        }
+    }
+    let now_ms = clock::unix_ms();
+    trust::verify_own(&answer.anchors, &chain, &answer.spiffe, now_ms)?;
+    let brokers = answer.brokers.as_ref().ok_or_else(|| Error::Answer("it has no broker list".to_owned()))?;
+    broker_list::verify(&answer.anchors, &decode_brokers(brokers)?, now_ms).map_err(trust::Error::from)?;
+    if answer.knock_keys.is_empty() {
+        return Err(Error::Answer("it has no knock keys".to_owned()));
+    }
+    if let Some(grant) = &answer.grant {
+        let bytes = STANDARD.decode(grant).map_err(|_| Error::Answer("the grant is not valid base64".to_owned()))?;
+        SignedGrant::decode(&bytes[..]).map_err(|_| Error::Answer("the grant cannot be decoded".to_owned()))?;
+    }
+    Ok(chain)
+}
+
+/// Decodes a stored broker list into the message that carries it.
+pub(crate) fn decode_brokers(signed: &SignedBrokers) -> Result<Brokers, Error> {
+    let decode =
+        |text: &str| STANDARD.decode(text).map_err(|_| Error::Answer("the broker list is not valid base64".to_owned()));
+    Ok(Brokers { list: decode(&signed.list)?, signature: decode(&signed.signature)?, signer: decode(&signed.signer)? })
+}
+
+/// Returns the key of an unfinished enrolment, or a new one that is stored before it is used.
+pub fn pending_key(dir: &Path) -> Result<Zeroizing<String>, Error> {
+    let path = dir.join(PENDING_FILE);
+    match fs::read_to_string(&path) {
+        Ok(key) => Ok(Zeroizing::new(key)),
+        Err(error) if error.kind() == io::ErrorKind::NotFound => {
+            let (key, _) = tls::new_key_and_csr()?;
+            write_private(&path, key.as_bytes())?;
+            Ok(key)
+        }
+        Err(source) => Err(state::Error::File { path: path.display().to_string(), source }.into()),
+    }
+}
+
+/// Accepts the anchors as a JSON object, or as a string that contains one.
+pub fn anchors<'de, D: serde::Deserializer<'de>>(deserializer: D) -> Result<Anchors, D::Error> {
+    use serde::de::Error as _;
+    match serde_json::Value::deserialize(deserializer)? {
+        serde_json::Value::String(text) => Anchors::from_json(&text).map_err(D::Error::custom),
+        value => serde_json::from_value(value).map_err(D::Error::custom),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::testing::{Cluster, absent_broker};
+
+    fn secret(pin: &[u8], random: &[u8]) -> String {
+        format!("sv1.{}.{}", URL_SAFE_NO_PAD.encode(pin), URL_SAFE_NO_PAD.encode(random))
+    }
+
+    #[test]
+    fn a_secret_contains_the_listeners_pin_and_is_never_printed() {
+        let text = secret(&[7; 32], &[9; 32]);
+        let parsed = Secret::parse(&format!(" {text}\n")).unwrap();
+        assert_eq!(parsed.pin().as_bytes(), &[7; 32]);
+        assert_eq!(parsed.text(), text);
+        assert_eq!(format!("{parsed:?}"), "***");
+    }
+
+    #[test]
+    fn malformed_secrets_are_rejected() {
+        let long = format!("sv1.{}", "A".repeat(10_000));
+        for text in [
+            "",
+            "sv1",
+            "sv1.",
+            "sv1..",
+            "sv2.AAAA.AAAA",
+            &secret(&[7; 31], &[9; 32]),
+            &secret(&[7; 32], &[9; 33]),
+            &format!("{}.x", secret(&[7; 32], &[9; 32])),
+            &format!("{}=", secret(&[7; 32], &[9; 32])),
+            "sv1.ü.ü",
+            &long,
+        ] {
+            assert!(matches!(Secret::parse(text), Err(Error::Secret(_))), "{text}");
+        }
+    }
+
+    #[test]
+    fn a_repeated_enrolment_uses_the_same_key() {
+        let temp = tempfile::tempdir().unwrap();
+        let first = pending_key(temp.path()).unwrap();
+        assert_eq!(*first, *pending_key(temp.path()).unwrap());
+    }
+
+    #[tokio::test]
+    async fn an_expired_enrolment_of_another_kind_is_replaced() {
+        let (cluster, temp) = (Cluster::new(), tempfile::tempdir().unwrap());
+        drop(cluster.connector(temp.path(), &absent_broker(), clock::unix_ms() - 1_000));
+        let options = Options {
+            web: "127.0.0.1:1".to_owned(),
+            secret: secret(&[7; 32], &[9; 32]),
+            kind: EnrolKind::Workload,
+            name: "billing".to_owned(),
+            state_dir: temp.path().join("state"),
+        };
+        let error = enrol(options).await.unwrap_err();
+        assert!(matches!(error, Error::Web(_)), "it goes on to enrol: {error}");
+    }
+
+    #[test]
+    fn a_refusal_includes_the_clusters_reason() {
+        let error = refusal(403, br#"{"code":"SE0042","title":"t","detail":"the key is used up"}"#);
+        assert_eq!(error.to_string(), "the cluster refused (403): the key is used up");
+        assert_eq!(refusal(500, b"\xff").to_string(), "the cluster refused (500): no reason given");
+    }
+}

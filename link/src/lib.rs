@@ -1,0 +1,29 @@
+//! What everything that dials out shares: enrolment, the identity on disk, control streams to the best brokers, and hops.
+//!
+//! **Invariant:** private keys are generated here and never leave this machine.
+//!
+//! This crate does not know what the streams are used for: that is up to connector, client and agent.
+
+pub mod allow;
+mod backoff;
+pub mod clock;
+pub mod copy;
+pub mod dial;
+pub mod dns;
+pub mod end;
+pub mod enrol;
+pub mod health;
+pub mod login;
+pub mod metrics;
+pub mod os;
+pub mod places;
+mod rejection;
+pub mod service;
+pub mod state;
+pub mod stream;
+pub mod streams;
+#[doc(hidden)]
+pub mod testing;
+pub mod trace;
+mod trust;
+pub mod udp;

@@ -1,0 +1,23 @@
+//! Names of the metrics that ends share.
+
+/// Gauge: attached control streams.
+pub(crate) const CONTROL_STREAMS: &str = "selvedge_end_control_streams";
+/// Gauge: open sessions at this end.
+pub const SESSIONS: &str = "selvedge_end_sessions";
+/// Counter: sessions that ended or could not be opened, by `code`.
+pub const SESSIONS_ENDED: &str = "selvedge_end_sessions_ended_total";
+/// Counter: application bytes, by `direction` (`up` is towards the application).
+pub const BYTES: &str = "selvedge_end_bytes_total";
+/// Gauge: hops parked at brokers.
+pub const PARKED_HOPS: &str = "selvedge_connector_parked_hops";
+/// Counter: local connections refused by a front end, by `reason`.
+pub const FRONT_REFUSED: &str = "selvedge_client_front_refused_total";
+
+/// The metrics of a role's limits, both by `what`.
+#[derive(Clone, Copy)]
+pub struct Limits {
+    /// Gauge: places that are taken.
+    pub open: &'static str,
+    /// Counter: refusals because of a limit.
+    pub limited: &'static str,
+}

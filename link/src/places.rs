@@ -1,0 +1,90 @@
+//! Limits on what callers may have at a time, so that one cannot crowd out the others.
+
+use std::collections::HashMap;
+use std::net::{IpAddr, Ipv6Addr};
+use std::sync::Arc;
+
+use parking_lot::Mutex;
+
+use crate::metrics::Limits;
+
+/// A number of places, in all and for each source address.
+#[derive(Clone)]
+pub struct Places {
+    metrics: Limits,
+    what: &'static str,
+    all_max: usize,
+    each_max: usize,
+    taken: Arc<Mutex<Taken>>,
+}
+
+#[derive(Default)]
+struct Taken {
+    all: usize,
+    by_address: HashMap<IpAddr, usize>,
+}
+
+/// One place, until it is dropped.
+pub struct Place(Places, IpAddr);
+
+impl Places {
+    pub fn new(metrics: Limits, what: &'static str, all_max: usize, each_max: usize) -> Self {
+        Self { metrics, what, all_max, each_max, taken: Arc::default() }
+    }
+
+    /// Takes a place; none if a limit is reached.
+    pub fn take(&self, address: IpAddr) -> Option<Place> {
+        let mut taken = self.taken.lock();
+        if taken.all >= self.all_max || taken.by_address.get(&address).is_some_and(|own| *own >= self.each_max) {
+            metrics::counter!(self.metrics.limited, "what" => self.what).increment(1);
+            return None;
+        }
+        taken.all += 1;
+        *taken.by_address.entry(address).or_default() += 1;
+        metrics::gauge!(self.metrics.open, "what" => self.what).set(taken.all as f64);
+        Some(Place(self.clone(), address))
+    }
+
+    pub fn taken(&self) -> usize {
+        self.taken.lock().all
+    }
+}
+
+impl Drop for Place {
+    fn drop(&mut self) {
+        let Self(places, address) = self;
+        let mut taken = places.taken.lock();
+        taken.all -= 1;
+        if let Some(own) = taken.by_address.remove(address).filter(|own| *own > 1) {
+            taken.by_address.insert(*address, own - 1);
+        }
+        metrics::gauge!(places.metrics.open, "what" => places.what).set(taken.all as f64);
+    }
+}
+
+/// Whom an address on the internet counts against: with IPv6, one subscriber has a whole /64.
+pub fn subscriber(source: IpAddr) -> IpAddr {
+    match source {
+        IpAddr::V4(_) => source,
+        IpAddr::V6(v6) => Ipv6Addr::from_bits(v6.to_bits() & (u128::MAX << 64)).into(),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn one_address_cannot_take_every_place() {
+        let (places, [one, other]) = (
+            Places::new(Limits { open: "open", limited: "limited" }, "test", 3, 2),
+            [1, 2].map(|last| IpAddr::from([10, 0, 0, last])),
+        );
+        let mut taken: Vec<_> = [one, one, one, other, other].map(|address| places.take(address)).into();
+        assert!(taken.iter().map(Option::is_some).eq([true, true, false, true, false]));
+        taken.remove(0);
+        assert!(places.take(one).is_some());
+        drop(taken);
+        assert!(places.taken() == 0 && places.taken.lock().by_address.is_empty());
+    }
+}

@@ -1,0 +1,697 @@
+//! One control stream to one broker.
+//!
+//! Invariants: nothing else is sent before both sides have sent `Hello`; a stream that has been silent for
+//! [`SILENCE_MAX`] is dropped; requests that are pending when a stream ends are cancelled.
+
+use std::collections::{BTreeMap, VecDeque};
+use std::io;
+use std::net::IpAddr;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64, Ordering};
+use std::time::{Duration, Instant};
+
+use hyper_util::rt::TokioIo;
+use parking_lot::Mutex;
+use rustls_pki_types::pem::PemObject as _;
+use rustls_pki_types::{CertificateDer, PrivateKeyDer};
+use selvedge_proto::control::control_client::ControlClient;
+use selvedge_proto::control::egress_answer::Way;
+use selvedge_proto::control::{
+    Broker, Cut, Dial, FromBroker, FromEnd, LeaseAsk, OpenRefused, Opened, Ping, Pong, Position, Query, QueryAnswer,
+    Renew, Renewed, SessionEnded, Targets, TicketsWanted, VisitAnswer, from_broker, from_end,
+};
+use selvedge_proto::frame::SessionCode;
+use selvedge_proto::hello::Ticket;
+use selvedge_proto::identity::Kind;
+use selvedge_proto::{identity, tls};
+use selvedge_types::limits::LEASE_MS_MAX;
+use serde::{Deserialize, Serialize};
+use tokio::net::TcpStream;
+use tokio::sync::{Notify, mpsc, oneshot};
+use tokio::time::{MissedTickBehavior, interval, timeout};
+use tokio_rustls::client::TlsStream;
+use tokio_stream::wrappers::ReceiverStream;
+use tokio_util::sync::CancellationToken;
+use tonic::Streaming;
+use tonic::transport::{Channel, Endpoint};
+use tracing::{info, warn};
+
+use crate::end::{End, Fence, PROTOCOL, Told};
+use crate::rejection::Rejection;
+use crate::{clock, trust};
+
+/// Capacity of a stream's send queue; when it is full, senders wait or get [`Error::Busy`].
+const OUTBOX: usize = 512;
+/// A stream that receives nothing for this long is dropped.
+const SILENCE_MAX: Duration = Duration::from_secs(3);
+/// Maximum number of pending requests per stream.
+const PENDING_MAX: usize = 1024;
+/// Maximum number of tickets to keep, however many a broker sends.
+const TICKETS_KEPT_MAX: usize = 32;
+const HELLO_TIMEOUT: Duration = Duration::from_secs(5);
+const TICK: Duration = Duration::from_secs(1);
+const LEASE_ASKS_MAX: usize = 8;
+
+/// Why a control stream could not be opened, or ended.
+#[derive(Debug, thiserror::Error)]
+pub enum Error {
+    /// The TCP connection failed.
+    #[error("cannot connect: {0}")]
+    Connect(#[source] io::Error),
+    /// The TLS handshake failed. The edge closes connections that it does not recognise without an answer.
+    #[error("TLS handshake failed: {0}")]
+    Handshake(#[source] io::Error),
+    /// Timed out waiting for the broker.
+    #[error("timed out waiting for the broker")]
+    Silent,
+    /// The broker list has an invalid host name.
+    #[error("`{0}` is not a valid server name")]
+    Host(String),
+    /// An identity is invalid.
+    #[error(transparent)]
+    Identity(#[from] identity::Error),
+    /// TLS setup failed.
+    #[error(transparent)]
+    Tls(#[from] tls::Error),
+    /// The HTTP/2 connection failed.
+    #[error("HTTP/2 connection failed: {0}")]
+    Transport(#[from] tonic::transport::Error),
+    /// The broker ended the call with a status.
+    #[error("the broker returned `{code:?}`: {message}", code = .0.code(), message = .0.message())]
+    Status(#[source] Box<tonic::Status>),
+    /// The broker violated the protocol.
+    #[error("the broker violated the protocol: {0}")]
+    Protocol(&'static str),
+    /// The broker does not support this build's protocol version.
+    #[error("the broker supports protocol versions {min} to {max}, this build supports {}: upgrade", PROTOCOL.1)]
+    Upgrade {
+        /// Lowest version supported.
+        min: u32,
+        /// Highest version supported.
+        max: u32,
+    },
+    /// The broker's log is behind the position that an issuer has signed, or of an earlier epoch.
+    #[error("the broker is behind the cluster, or from an earlier epoch")]
+    Behind,
+    /// Brokers turn this end's identity away.
+    #[error("{}", why.explain(*kind))]
+    Rejected {
+        /// Kind of this end.
+        kind: Kind,
+        /// The reason.
+        why: Rejection,
+    },
+    /// The stream has ended.
+    #[error("the control stream has ended")]
+    Closed,
+    /// Too many requests are pending, or the send queue is full.
+    #[error("too many pending requests on the control stream")]
+    Busy,
+    /// A renewed certificate was refused, or does not verify.
+    #[error("renewal failed: {0}")]
+    Renewal(String),
+}
+
+impl From<tonic::Status> for Error {
+    fn from(status: tonic::Status) -> Self {
+        Self::Status(Box::new(status))
+    }
+}
+
+/// Events that a role has to handle.
+pub enum Event {
+    /// The stream is connected.
+    Attached,
+    /// Request to open a session at this connector.
+    Dial(Box<Dial>),
+    /// Request to cut a session.
+    Cut(Cut),
+    /// Request to look up DNS records at this connector.
+    Query(Query),
+    /// The targets that this connector should check.
+    Targets(Targets),
+    /// The encoded rules of an agent.
+    Rules(Vec<u8>),
+    /// Tickets have arrived.
+    Tickets,
+    /// The stream has ended.
+    Detached,
+}
+
+/// Receives the events of all links.
+pub(crate) type Events = mpsc::Sender<(Arc<Link>, Event)>;
+
+/// A broker's answer to one request.
+#[derive(Debug)]
+pub enum Answer {
+    Opened(Box<Opened>),
+    Refused(OpenRefused),
+    Why(String),
+    /// `None` if the name does not exist.
+    Resolved(Option<Resolved>),
+    /// The name that was asked for by its number.
+    Named(String),
+    /// Too many questions about names.
+    Busy,
+    Records(QueryAnswer),
+    Egress(Way),
+    /// Whether an agent's report was stored.
+    Stored(bool),
+    Visit(Box<VisitAnswer>),
+}
+
+/// What stands for a private name.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Resolved {
+    /// Address, made up by the brokers.
+    pub address: IpAddr,
+    /// Place of its IPv4 address in the pool; `None` if it has none.
+    pub number: Option<u32>,
+    /// The first TCP port that the caller may use.
+    pub port: Option<u16>,
+}
+
+impl Resolved {
+    /// An address about which nothing else is known.
+    pub fn at(address: IpAddr) -> Self {
+        Self { address, number: None, port: None }
+    }
+}
+
+/// One attached control stream.
+pub struct Link {
+    pub broker: Broker,
+    pub fence: Arc<Fence>,
+    outbox: mpsc::Sender<FromEnd>,
+    closed: CancellationToken,
+    draining: AtomicBool,
+    rtt_us: AtomicU64,
+    tickets: Mutex<VecDeque<Ticket>>,
+    tickets_came: Notify,
+    tickets_wanted: usize,
+    tickets_asked: AtomicU32,
+    next_request: AtomicU64,
+    /// `None` once the stream has ended.
+    pending: Mutex<Option<BTreeMap<u64, oneshot::Sender<Answer>>>>,
+    renewal: Mutex<Option<oneshot::Sender<Renewed>>>,
+}
+
+/// The receiving half of an attached stream.
+pub struct Inbound {
+    messages: Streaming<FromBroker>,
+    /// Keeps the connection open.
+    _client: ControlClient<Channel>,
+}
+
+impl Link {
+    /// Connects, attaches and exchanges `Hello`.
+    pub(crate) async fn attach(
+        end: &Arc<End>,
+        broker: Broker,
+        tickets_wanted: usize,
+    ) -> Result<(Arc<Self>, Inbound), Error> {
+        let (stream, rtt) = end.connect(&broker).await?;
+        let (outbox, messages) = mpsc::channel(OUTBOX);
+        let hello = FromEnd { message: Some(from_end::Message::Hello(end.hello())) };
+        outbox.try_send(hello).map_err(|_| Error::Closed)?;
+        let attach = async {
+            let mut client = open_http2(stream).await?;
+            let attached = client.attach(ReceiverStream::new(messages)).await;
+            let mut inbound =
+                attached.map_err(|status| rejected(end, status.message()).unwrap_or(status.into()))?.into_inner();
+            let first = inbound.message().await?.ok_or(Error::Closed)?;
+            let position = check_hello(first, &broker)?;
+            if end.is_ahead_of(position.as_ref()) {
+                return Err(Error::Behind);
+            }
+            Ok::<_, Error>(Inbound { messages: inbound, _client: client })
+        };
+        let inbound = timeout(HELLO_TIMEOUT, attach).await.map_err(|_| Error::Silent)??;
+        let link = Self {
+            fence: end.fence(broker.node),
+            broker,
+            outbox,
+            closed: CancellationToken::new(),
+            draining: AtomicBool::new(false),
+            rtt_us: AtomicU64::new(micros(rtt)),
+            tickets: Mutex::new(VecDeque::new()),
+            tickets_came: Notify::new(),
+            tickets_wanted,
+            tickets_asked: AtomicU32::new(0),
+            next_request: AtomicU64::new(1),
+            pending: Mutex::new(Some(BTreeMap::new())),
+            renewal: Mutex::new(None),
+        };
+        Ok((Arc::new(link), inbound))
+    }
+
+    /// Serves the stream until it ends, and returns the reason.
+    pub async fn serve(self: &Arc<Self>, end: &Arc<End>, mut inbound: Inbound, events: Option<&Events>) -> Error {
+        self.tell(events, Event::Attached).await;
+        self.ask_for_tickets();
+        let error = match self.run(end, &mut inbound, events).await {
+            Ok(()) => Error::Closed,
+            Err(error) => error,
+        };
+        self.close();
+        // Dropping the senders cancels every pending request.
+        self.pending.lock().take();
+        self.renewal.lock().take();
+        self.tell(events, Event::Detached).await;
+        error
+    }
+
+    async fn run(
+        self: &Arc<Self>,
+        end: &Arc<End>,
+        inbound: &mut Inbound,
+        events: Option<&Events>,
+    ) -> Result<(), Error> {
+        let mut tick = interval(TICK);
+        tick.set_missed_tick_behavior(MissedTickBehavior::Delay);
+        let mut heard = Instant::now();
+        let mut pings: VecDeque<(u64, Instant)> = VecDeque::new();
+        let mut lease_asks: VecDeque<(u64, u64)> = VecDeque::new();
+        let mut nonce = 0;
+        loop {
+            let message = tokio::select! {
+                () = self.closed.cancelled() => return Ok(()),
+                _ = tick.tick() => {
+                    if heard.elapsed() > SILENCE_MAX {
+                        return Err(Error::Silent);
+                    }
+                    nonce += 1;
+                    if pings.len() < 8 {
+                        pings.push_back((nonce, Instant::now()));
+                    }
+                    self.send_if_room(from_end::Message::Ping(Ping { nonce }))?;
+                    // A broker without tickets to give does not answer: ask again.
+                    self.tickets_asked.store(0, Ordering::Release);
+                    self.ask_for_tickets();
+                    if self.fence.sessions() > 0 {
+                        lease_asks.truncate(LEASE_ASKS_MAX);
+                        lease_asks.push_front((nonce, clock::boot_ms()));
+                        self.send_if_room(from_end::Message::LeaseAsk(LeaseAsk { nonce }))?;
+                    }
+                    continue;
+                }
+                message = inbound.messages.message() => message?.ok_or(Error::Closed)?,
+            };
+            heard = Instant::now();
+            let Some(message) = message.message else { continue };
+            match message {
+                from_broker::Message::Ping(Ping { nonce }) => self.try_send(from_end::Message::Pong(Pong { nonce }))?,
+                from_broker::Message::Pong(Pong { nonce }) => {
+                    if let Some(at) = pings.iter().position(|(sent, _)| *sent == nonce) {
+                        self.measured(pings[at].1.elapsed());
+                        pings.drain(..=at);
+                    }
+                }
+                from_broker::Message::LeaseLeft(left) => {
+                    // Counted from the moment of asking, so the deadline is never later than the broker's own.
+                    if let Some((_, asked_ms)) = lease_asks.iter().find(|(nonce, _)| *nonce == left.nonce) {
+                        self.fence.extend(asked_ms.saturating_add(left.left_ms.min(LEASE_MS_MAX)));
+                    }
+                }
+                other => self.take(end, other, events).await?,
+            }
+        }
+    }
+
+    async fn take(
+        self: &Arc<Self>,
+        end: &Arc<End>,
+        message: from_broker::Message,
+        events: Option<&Events>,
+    ) -> Result<(), Error> {
+        use from_broker::Message;
+        match message {
+            Message::Opened(opened) => self.answer(opened.request, Answer::Opened(Box::new(opened))),
+            Message::OpenRefused(refused) => self.answer(refused.request, Answer::Refused(refused)),
+            Message::WhyAnswer(why) => self.answer(why.request, Answer::Why(why.text)),
+            Message::ResolveAnswer(resolved) if resolved.busy => self.answer(resolved.request, Answer::Busy),
+            Message::ResolveAnswer(resolved) if !resolved.host.is_empty() => {
+                self.answer(resolved.request, Answer::Named(resolved.host));
+            }
+            Message::EgressAnswer(answer) => {
+                let way = answer.way.ok_or(Error::Protocol("an `EgressAnswer` without a way"))?;
+                if let Some(Answer::Egress(Way::Direct(direct))) = self.try_answer(answer.request, Answer::Egress(way))
+                {
+                    // Nobody waits for it any more, and the broker has no deadline for it.
+                    let (session, code) = (direct.session, SessionCode::PeerGone as u32);
+                    self.send(from_end::Message::SessionEnded(SessionEnded { session, code, ..Default::default() }))
+                        .await?;
+                }
+            }
+            Message::ResolveAnswer(resolved) => {
+                let number = resolved.number.checked_sub(1);
+                let port = u16::try_from(resolved.port).ok().filter(|port| *port != 0);
+                let found = address(&resolved.address).map(|address| Resolved { address, number, port });
+                self.answer(resolved.request, Answer::Resolved(found));
+            }
+            Message::Query(query) => self.tell(events, Event::Query(query)).await,
+            Message::QueryAnswer(answer) => self.answer(answer.request, Answer::Records(answer)),
+            Message::Dial(dial) => self.tell(events, Event::Dial(Box::new(dial))).await,
+            Message::Cut(cut) => self.tell(events, Event::Cut(cut)).await,
+            Message::Targets(targets) => self.tell(events, Event::Targets(targets)).await,
+            Message::HostRules(rules) => self.tell(events, Event::Rules(rules.rules)).await,
+            Message::HostReportAnswer(answer) => self.answer(answer.request, Answer::Stored(answer.stored)),
+            Message::VisitAnswer(answer) => self.answer(answer.request, Answer::Visit(Box::new(answer))),
+            Message::PortalSettings(settings) => end.take_portal_settings(settings),
+            Message::Tickets(tickets) => {
+                self.keep(&tickets.tickets);
+                self.tell(events, Event::Tickets).await;
+            }
+            Message::Brokers(brokers) => end.take_brokers(&brokers),
+            Message::KnockKeys(keys) => end.take_knock_keys(&keys),
+            Message::LoginStatus(status) => drop(end.login.send_replace(Some(status))),
+            Message::Posture(posture) => drop(end.posture.send_replace(Some(Told::new(self.broker.node, posture)))),
+            Message::Zones(zones) => drop(end.zones.send_replace(Some(zones))),
+            Message::Renewed(renewed) => {
+                if let Some(waiting) = self.renewal.lock().take() {
+                    // The requester may have stopped waiting.
+                    let _ = waiting.send(renewed);
+                }
+            }
+            Message::GoAway(away) => {
+                if let Some(rejected) = rejected(end, &away.reason) {
+                    return Err(rejected);
+                }
+                info!(broker = self.broker.name, reason = away.reason, "the broker asks this end to use another one");
+                self.leave();
+            }
+            Message::Upgrade(upgrade) => {
+                return Err(Error::Upgrade { min: upgrade.protocol_min, max: upgrade.protocol_max });
+            }
+            Message::Hello(_) => return Err(Error::Protocol("a second `Hello`")),
+            Message::Ping(_) | Message::Pong(_) | Message::LeaseLeft(_) => {}
+        }
+        Ok(())
+    }
+
+    fn keep(&self, tickets: &[Vec<u8>]) {
+        let mut kept = self.tickets.lock();
+        kept.extend(tickets.iter().filter_map(|ticket| Ticket::from_bytes(ticket)));
+        let excess = kept.len().saturating_sub(TICKETS_KEPT_MAX);
+        kept.drain(..excess);
+        self.tickets_asked.store(0, Ordering::Release);
+        self.tickets_came.notify_waiters();
+    }
+
+    /// Sends a message, waiting for room in the queue.
+    pub async fn send(&self, message: from_end::Message) -> Result<(), Error> {
+        tokio::select! {
+            () = self.closed.cancelled() => Err(Error::Closed),
+            sent = self.outbox.send(FromEnd { message: Some(message) }) => sent.map_err(|_| Error::Closed),
+        }
+    }
+
+    /// Sends a message if there is room in the queue.
+    pub fn try_send(&self, message: from_end::Message) -> Result<(), Error> {
+        if self.closed.is_cancelled() {
+            return Err(Error::Closed);
+        }
+        self.outbox.try_send(FromEnd { message: Some(message) }).map_err(|error| match error {
+            mpsc::error::TrySendError::Full(_) => Error::Busy,
+            mpsc::error::TrySendError::Closed(_) => Error::Closed,
+        })
+    }
+
+    /// Sends a message that the next tick repeats. A burst may fill the queue; a broker that is gone falls silent.
+    fn send_if_room(&self, message: from_end::Message) -> Result<(), Error> {
+        self.try_send(message).or_else(|error| if matches!(error, Error::Busy) { Ok(()) } else { Err(error) })
+    }
+
+    /// Sends a request. `question` builds it from the number under which it will be answered.
+    pub fn ask(&self, question: impl FnOnce(u64) -> from_end::Message) -> Result<oneshot::Receiver<Answer>, Error> {
+        let request = self.next_request.fetch_add(1, Ordering::Relaxed);
+        let (sender, receiver) = oneshot::channel();
+        {
+            let mut pending = self.pending.lock();
+            let pending = pending.as_mut().ok_or(Error::Closed)?;
+            if pending.len() >= PENDING_MAX {
+                pending.retain(|_, waiting| !waiting.is_closed());
+            }
+            if pending.len() >= PENDING_MAX {
+                return Err(Error::Busy);
+            }
+            pending.insert(request, sender);
+        }
+        self.try_send(question(request)).inspect_err(|_| {
+            if let Some(pending) = self.pending.lock().as_mut() {
+                pending.remove(&request);
+            }
+        })?;
+        Ok(receiver)
+    }
+
+    /// Takes the oldest unused ticket, waiting for one if necessary.
+    pub async fn ticket(&self) -> Result<Ticket, Error> {
+        loop {
+            let came = self.tickets_came.notified();
+            if let Some(ticket) = self.take_ticket() {
+                return Ok(ticket);
+            }
+            tokio::select! {
+                () = self.closed.cancelled() => return Err(Error::Closed),
+                () = came => {}
+            }
+        }
+    }
+
+    /// Takes the oldest unused ticket, if any.
+    pub fn take_ticket(&self) -> Option<Ticket> {
+        let ticket = self.tickets.lock().pop_front();
+        self.ask_for_tickets();
+        ticket
+    }
+
+    /// Asks for more tickets when no more than half of those wanted are left.
+    pub fn ask_for_tickets(&self) {
+        let have = self.tickets.lock().len();
+        if self.tickets_wanted == 0 || have * 2 > self.tickets_wanted {
+            return;
+        }
+        let count = u32::try_from(self.tickets_wanted - have).unwrap_or(1);
+        if self.tickets_asked.compare_exchange(0, count, Ordering::AcqRel, Ordering::Acquire).is_ok()
+            && self.try_send(from_end::Message::TicketsWanted(TicketsWanted { count })).is_err()
+        {
+            self.tickets_asked.store(0, Ordering::Release);
+        }
+    }
+
+    /// Requests a certificate for a new key and starts using it.
+    pub(crate) async fn renew(&self, end: &Arc<End>, within: Duration) -> Result<(), Error> {
+        let (key_pem, csr) = tls::new_key_and_csr()?;
+        let (sender, receiver) = oneshot::channel();
+        *self.renewal.lock() = Some(sender);
+        self.send(from_end::Message::Renew(Renew { csr })).await?;
+        let renewed = timeout(within, receiver).await.map_err(|_| Error::Silent)?.map_err(|_| Error::Closed)?;
+        if renewed.chain.is_empty() {
+            return Err(Error::Renewal(renewed.error));
+        }
+        let chain: Vec<_> = renewed.chain.into_iter().map(CertificateDer::from).collect();
+        trust::verify_own(&end.anchors, &chain, &end.spiffe, end.clock.now_ms())
+            .map_err(|error| Error::Renewal(error.to_string()))?;
+        let key = PrivateKeyDer::from_pem_slice(key_pem.as_bytes()).map_err(|_| tls::Error::Pem("no private key"))?;
+        end.take_identity(tls::Identity::new(chain, key)?, renewed.grant)?;
+        Ok(())
+    }
+
+    /// Ends the stream.
+    pub fn close(&self) {
+        self.closed.cancel();
+    }
+
+    /// A token that is cancelled when the stream ends.
+    pub fn closing(&self) -> CancellationToken {
+        self.closed.child_token()
+    }
+
+    /// Opens no new sessions here: the broker is draining.
+    pub fn leave(&self) {
+        self.draining.store(true, Ordering::Release);
+    }
+
+    /// Returns true if new sessions may use this stream.
+    pub fn is_usable(&self) -> bool {
+        !self.closed.is_cancelled() && !self.draining.load(Ordering::Acquire)
+    }
+
+    /// The smoothed round-trip time.
+    pub fn rtt_us(&self) -> u64 {
+        self.rtt_us.load(Ordering::Relaxed)
+    }
+
+    fn measured(&self, sample: Duration) {
+        let old = self.rtt_us();
+        self.rtt_us.store((old * 7 + micros(sample)) / 8, Ordering::Relaxed);
+    }
+
+    fn answer(&self, request: u64, answer: Answer) {
+        // The requester may have stopped waiting; the broker cleans up after its own deadlines.
+        self.try_answer(request, answer);
+    }
+
+    /// Returns the answer if nobody waits for it.
+    fn try_answer(&self, request: u64, answer: Answer) -> Option<Answer> {
+        match self.pending.lock().as_mut().and_then(|pending| pending.remove(&request)) {
+            Some(waiting) => waiting.send(answer).err(),
+            None => Some(answer),
+        }
+    }
+
+    async fn tell(self: &Arc<Self>, events: Option<&Events>, event: Event) {
+        if let Some(events) = events {
+            // Fails only while the role is being stopped.
+            let _ = events.send((self.clone(), event)).await;
+        }
+    }
+}
+
+async fn open_http2(stream: TlsStream<TcpStream>) -> Result<ControlClient<Channel>, Error> {
+    let stream = Mutex::new(Some(TokioIo::new(stream)));
+    let once = tower::service_fn(move |_| {
+        let stream = stream.lock().take().ok_or_else(|| io::Error::from(io::ErrorKind::NotConnected));
+        async move { stream }
+    });
+    // The host name is not used: the TLS layer below has already verified the broker.
+    let channel = Endpoint::from_static("http://broker").tcp_nodelay(true).connect_with_connector(once).await?;
+    Ok(ControlClient::new(channel))
+}
+
+/// The error for a reason that a broker gives, if retrying does not remove it.
+fn rejected(end: &End, reason: &str) -> Option<Error> {
+    Rejection::parse(reason).map(|why| Error::Rejected { kind: end.spiffe.kind(), why })
+}
+
+/// Checks the broker's first message and returns its log position.
+fn check_hello(first: FromBroker, broker: &Broker) -> Result<Option<Position>, Error> {
+    match first.message {
+        Some(from_broker::Message::Hello(hello)) => {
+            if hello.protocol_max < PROTOCOL.0 || hello.protocol_min > PROTOCOL.1 {
+                return Err(Error::Upgrade { min: hello.protocol_min, max: hello.protocol_max });
+            }
+            if hello.node != broker.node {
+                warn!(expected = broker.node, found = hello.node, "rejected broker: unexpected node ID");
+                return Err(Error::Protocol("`Hello` from another node"));
+            }
+            Ok(hello.position)
+        }
+        Some(from_broker::Message::Upgrade(upgrade)) => {
+            Err(Error::Upgrade { min: upgrade.protocol_min, max: upgrade.protocol_max })
+        }
+        _ => Err(Error::Protocol("the first message is not `Hello`")),
+    }
+}
+
+/// Parses an address of 4 or 16 bytes.
+fn address(bytes: &[u8]) -> Option<IpAddr> {
+    let four = || <[u8; 4]>::try_from(bytes).map(IpAddr::from);
+    <[u8; 16]>::try_from(bytes).map(IpAddr::from).or_else(|_| four()).ok()
+}
+
+fn micros(duration: Duration) -> u64 {
+    u64::try_from(duration.as_micros()).unwrap_or(u64::MAX).max(1)
+}
+
+#[cfg(test)]
+mod tests {
+    use std::net::SocketAddr;
+
+    use selvedge_proto::control::control_server::{Control, ControlServer};
+    use selvedge_proto::control::{BrokerList, Hello, LeaseLeft};
+    use tokio::net::TcpListener;
+    use tokio_rustls::TlsAcceptor;
+    use tonic::{Request, Response, Status};
+
+    use super::*;
+    use crate::testing::Cluster;
+
+    const DAY_MS: u64 = 24 * 60 * 60 * 1000;
+    /// The remaining lease that the broker reports, and how long it takes to answer.
+    const LEFT_MS: u64 = 2_000;
+    const SLOW: Duration = Duration::from_millis(700);
+
+    /// A broker that answers slowly how much of its lease is left, and reports when it was asked.
+    struct SlowBroker {
+        position: Position,
+        asked: mpsc::Sender<u64>,
+    }
+
+    impl SlowBroker {
+        async fn serve(self, cluster: &Cluster) -> SocketAddr {
+            tls::install_provider();
+            let identity = cluster.identity(Kind::Broker, "1", clock::unix_ms() + DAY_MS);
+            let anchors = Arc::new(cluster.anchors.clone());
+            let alpn = vec![tls::CONTROL_ALPN.to_vec()];
+            let config = tls::edge_server(&identity, &anchors, alpn, &tls::system_time()).unwrap();
+            let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+            let address = listener.local_addr().unwrap();
+            let (accepted, connections) = mpsc::channel(1);
+            tokio::spawn(async move {
+                let acceptor = TlsAcceptor::from(Arc::new(config));
+                while let Ok((stream, _)) = listener.accept().await {
+                    let _ = accepted.send(acceptor.accept(stream).await).await;
+                }
+            });
+            let server = tonic::transport::Server::builder().add_service(ControlServer::new(self));
+            tokio::spawn(server.serve_with_incoming(ReceiverStream::new(connections)));
+            address
+        }
+    }
+
+    #[tonic::async_trait]
+    impl Control for SlowBroker {
+        type AttachStream = ReceiverStream<Result<FromBroker, Status>>;
+
+        async fn attach(&self, request: Request<Streaming<FromEnd>>) -> Result<Response<Self::AttachStream>, Status> {
+            let (say, said) = mpsc::channel(OUTBOX);
+            let (mut heard, asked, position) = (request.into_inner(), self.asked.clone(), Some(self.position));
+            let (protocol_min, protocol_max) = PROTOCOL;
+            let hello = Hello { protocol_min, protocol_max, node: 1, position, ..Hello::default() };
+            tokio::spawn(async move {
+                let message = |message| Ok(FromBroker { message: Some(message) });
+                let _ = say.send(message(from_broker::Message::Hello(hello))).await;
+                while let Ok(Some(FromEnd { message: Some(question) })) = heard.message().await {
+                    if let from_end::Message::LeaseAsk(LeaseAsk { nonce }) = question {
+                        let _ = asked.try_send(clock::boot_ms());
+                        tokio::time::sleep(SLOW).await;
+                        let left = LeaseLeft { nonce, left_ms: LEFT_MS };
+                        let _ = say.send(message(from_broker::Message::LeaseLeft(left))).await;
+                    }
+                }
+            });
+            Ok(Response::new(ReceiverStream::new(said)))
+        }
+    }
+
+    #[tokio::test]
+    async fn a_lease_counts_from_the_moment_of_asking_and_a_broker_that_is_behind_is_refused() {
+        let (cluster, dir) = (Cluster::new(), tempfile::tempdir().unwrap());
+        let (asked, mut was_asked) = mpsc::channel(LEASE_ASKS_MAX);
+        let at = |seq| Position { epoch: 1, seq };
+        let edge = SlowBroker { position: at(5), asked }.serve(&cluster).await.to_string();
+        let broker = Broker { node: 1, host: "localhost".to_owned(), edge, ..Broker::default() };
+        let list = |seq| {
+            let time_ms = clock::unix_ms();
+            BrokerList { position: Some(at(seq)), time_ms, brokers: vec![broker.clone()] }
+        };
+        let end = cluster.connector(dir.path(), &list(5), clock::unix_ms() + DAY_MS);
+        let (link, inbound) = Link::attach(&end, broker.clone(), 0).await.unwrap();
+        let _session = link.fence.enter();
+        let serving = tokio::spawn({
+            let (link, end) = (link.clone(), end.clone());
+            async move { link.serve(&end, inbound, None).await }
+        });
+        let asked_ms = was_asked.recv().await.expect("a link with a session asks for the lease");
+        timeout(10 * SLOW, link.fence.extended()).await.expect("the broker answers");
+        assert!(link.fence.until_ms() <= asked_ms + LEFT_MS, "the lease includes the time that the answer took");
+        link.close();
+        assert!(matches!(serving.await, Ok(Error::Closed)));
+
+        // An issuer has signed a position that this broker has not reached.
+        end.take_brokers(&cluster.signed(&list(6)));
+        assert!(matches!(Link::attach(&end, broker.clone(), 0).await, Err(Error::Behind)));
+    }
+}

@@ -1,0 +1,145 @@
+//! The configuration file of a portal.
+
+use std::net::SocketAddr;
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use selvedge_link::dial::Via;
+use serde::Deserialize;
+
+use super::Error;
+
+/// Highest `connections_max` that can be configured.
+const CONNECTIONS_MAX: usize = 100_000;
+
+/// The file, in TOML.
+#[derive(Debug, Deserialize)]
+#[serde(deny_unknown_fields)]
+struct File {
+    state: PathBuf,
+    listen: Option<SocketAddr>,
+    health: Option<SocketAddr>,
+    #[serde(default)]
+    certificates: Vec<CertificateFiles>,
+    acme: Option<Acme>,
+    application_ca: Option<PathBuf>,
+    connections_max: Option<usize>,
+    connections_per_address_max: Option<usize>,
+    drain_ms: Option<u64>,
+    #[serde(default)]
+    via: Via,
+}
+
+/// A chain, leaf first, and its key, as PEM.
+#[derive(Clone, Debug, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub(super) struct CertificateFiles {
+    pub(super) certificate: PathBuf,
+    pub(super) key: PathBuf,
+}
+
+/// The authority for host names that no file covers.
+#[derive(Clone, Debug, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub(super) struct Acme {
+    #[serde(default = "lets_encrypt")]
+    pub(super) directory: String,
+    #[serde(default)]
+    agree_to_terms: bool,
+    /// An e-mail address.
+    pub(super) contact: Option<String>,
+    /// Verifies the directory's own certificate, in place of the machine's authorities.
+    pub(super) ca: Option<PathBuf>,
+}
+
+fn lets_encrypt() -> String {
+    instant_acme::LetsEncrypt::Production.url().to_owned()
+}
+
+/// A validated configuration.
+#[derive(Clone, Debug)]
+pub struct Config {
+    pub(super) state: PathBuf,
+    pub(super) listen: SocketAddr,
+    pub(super) health: SocketAddr,
+    pub(super) certificates: Vec<CertificateFiles>,
+    pub(super) acme: Option<Acme>,
+    pub(super) application_ca: Option<PathBuf>,
+    pub(super) connections_max: usize,
+    pub(super) connections_per_address_max: usize,
+    pub(super) drain: Duration,
+    pub(super) via: Via,
+}
+
+impl Config {
+    /// Reads and validates a file.
+    ///
+    /// **Errors**: [`Error::Config`].
+    pub fn load(path: &Path) -> Result<Self, Error> {
+        let text = std::fs::read_to_string(path).map_err(|error| error.to_string());
+        let config = text.and_then(|text| Self::parse(&text));
+        config.map_err(|reason| Error::Config(format!("file `{}`: {reason}", path.display())))
+    }
+
+    fn parse(text: &str) -> Result<Self, String> {
+        let file: File = toml::from_str(text).map_err(|error| error.to_string())?;
+        match &file.acme {
+            None if file.certificates.is_empty() => {
+                return Err("no certificates: add `[[certificates]]` or `[acme]`".to_owned());
+            }
+            Some(acme) if !acme.agree_to_terms => {
+                return Err(
+                    "`acme`: read the authority's terms of service, then set `agree_to_terms = true`".to_owned()
+                );
+            }
+            Some(acme) if !acme.directory.starts_with("https://") => {
+                return Err(format!("`acme.directory`: `{}` is not an `https` URL", acme.directory));
+            }
+            _ => {}
+        }
+        let limit = |name: &str, value: usize| match value {
+            1..=CONNECTIONS_MAX => Ok(value),
+            _ => Err(format!("`{name}` is {value}, must be between 1 and {CONNECTIONS_MAX}")),
+        };
+        let per_address = file.connections_per_address_max.unwrap_or(512);
+        let listen = file.listen.unwrap_or(([0; 4], 443).into());
+        let health = file.health.unwrap_or(([127, 0, 0, 1], 8_092).into());
+        if listen == health {
+            return Err(format!("`listen` and `health` are both `{listen}`"));
+        }
+        Ok(Self {
+            listen,
+            health,
+            connections_max: limit("connections_max", file.connections_max.unwrap_or(10_000))?,
+            connections_per_address_max: limit("connections_per_address_max", per_address)?,
+            drain: Duration::from_millis(file.drain_ms.unwrap_or(20_000)),
+            state: file.state,
+            certificates: file.certificates,
+            acme: file.acme,
+            application_ca: file.application_ca,
+            via: file.via,
+        })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn errors_name_the_invalid_setting() {
+        let with = |more: &str| Config::parse(&format!("\u{feff}state = '/x'\r\n{more}"));
+        assert_eq!(with("[acme]\r\nagree_to_terms = true\r\n").unwrap().listen.port(), 443);
+        for (more, needle) in [
+            ("", "no certificates"),
+            ("[acme]", "agree_to_terms"),
+            ("[acme]\nagree_to_terms = true\ndirectory = 'http://x'", "`acme.directory`"),
+            ("connections_max = 0\n[acme]\nagree_to_terms = true", "connections_max"),
+            ("listen = '127.0.0.1:8092'\n[acme]\nagree_to_terms = true", "both"),
+            ("[[certificates]]\ncertificate = 'a'", "key"),
+        ] {
+            let error = with(more).unwrap_err();
+            assert!(error.contains(needle), "{error}");
+        }
+    }
+}

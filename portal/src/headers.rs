@@ -1,0 +1,176 @@
+//! The headers that are passed on, in both directions.
+
+use std::net::IpAddr;
+
+use hyper::Uri;
+use hyper::header::{self, HeaderMap, HeaderName, HeaderValue};
+use selvedge_client::forward::strip;
+use selvedge_proto::control::WebApplication;
+
+use super::cookies;
+use super::site::Site;
+
+/// Has the user's identity, as a JWT.
+const IDENTITY: HeaderName = HeaderName::from_static("x-selvedge-identity");
+
+/// Beginnings of the names that applications believe only because a proxy has set them.
+const TRUSTED: [&str; 25] = [
+    "x-selvedge-",
+    "forwarded",
+    "x-forwarded",
+    "x-original-",
+    "x-rewrite-url",
+    "x-real-ip",
+    "x-client-ip",
+    "client-ip",
+    "true-client-ip",
+    "x-cluster-client-ip",
+    "remote-",
+    "x-remote-",
+    "x-auth-request-",
+    "x-auth-user",
+    "x-authenticated-",
+    "x-webauth-",
+    "x-ssl-client-",
+    "ssl-client-",
+    "cf-access-",
+    "cf-connecting-ip",
+    "x-amzn-oidc-",
+    "x-goog-authenticated-",
+    "x-goog-iap-",
+    "x-ms-client-principal",
+    "x-pomerium-",
+];
+
+/// Names that are ours to set, or that mean something else to an application: CGI turns `Proxy` into `HTTP_PROXY`.
+const WITHHELD: [&str; 7] =
+    ["host", "content-length", "transfer-encoding", "expect", "trailer", "http2-settings", "proxy"];
+
+/// Who a request is from, and where it goes.
+pub(super) struct Passage<'a> {
+    pub(super) site: &'a Site,
+    pub(super) application: &'a WebApplication,
+    pub(super) source: IpAddr,
+}
+
+impl Passage<'_> {
+    /// Turns a browser's headers into those for the application. The length of the body is set when it is sent.
+    pub(super) fn for_application(&self, headers: &mut HeaderMap, identity: HeaderValue) {
+        strip(headers);
+        remove(headers, |name| WITHHELD.contains(&name) || TRUSTED.iter().any(|start| name.starts_with(start)));
+        cookies::for_application(headers);
+        let public = self.site.authority(&self.application.hostname);
+        if self.application.private_host_header {
+            self.make_private(headers);
+        }
+        let own = [
+            ("host", if self.application.private_host_header { self.private_authority() } else { public.clone() }),
+            ("x-forwarded-host", public),
+            ("x-forwarded-proto", "https".to_owned()),
+            ("x-forwarded-for", self.source.to_string()),
+        ];
+        headers.extend(
+            own.into_iter().filter_map(|(name, text)| Some((HeaderName::from_static(name), text.try_into().ok()?))),
+        );
+        headers.insert(IDENTITY, identity);
+    }
+
+    /// Turns an application's headers into those for the browser.
+    pub(super) fn for_browser(&self, headers: &mut HeaderMap) {
+        strip(headers);
+        remove(headers, |name| name.starts_with("x-selvedge-") || ["alt-svc", "trailer"].contains(&name));
+        cookies::for_browser(headers);
+        if let Some(public) = headers.get(header::LOCATION).and_then(|location| self.public_location(location)) {
+            headers.insert(header::LOCATION, public);
+        }
+    }
+
+    /// Applications compare these headers with `Host`.
+    fn make_private(&self, headers: &mut HeaderMap) {
+        let public = self.site.origin(&self.application.hostname);
+        let scheme = if self.application.tls { "https" } else { "http" };
+        for name in [header::ORIGIN, header::REFERER] {
+            let path = headers.get(&name).and_then(|url| url.to_str().ok()?.strip_prefix(&public));
+            let path = path.filter(|path| path.is_empty() || path.starts_with('/'));
+            if let Some(Ok(private)) =
+                path.map(|path| format!("{scheme}://{}{path}", self.private_authority()).try_into())
+            {
+                headers.insert(name, private);
+            }
+        }
+    }
+
+    fn private_host(&self) -> String {
+        let host = &self.application.host;
+        if host.contains(':') { format!("[{host}]") } else { host.clone() }
+    }
+
+    fn private_authority(&self) -> String {
+        match (self.application.tls, self.application.port) {
+            (false, 80) | (true, 443) => self.private_host(),
+            (_, port) => format!("{}:{port}", self.private_host()),
+        }
+    }
+
+    /// Where a redirect to the application itself leads for a browser. Applications get the scheme and the port wrong, or
+    /// use their private name.
+    fn public_location(&self, location: &HeaderValue) -> Option<HeaderValue> {
+        let (scheme, rest) = location.to_str().ok()?.split_once("://")?;
+        let (authority, path) = rest.split_at(rest.find(['/', '?', '#']).unwrap_or(rest.len()));
+        let uri: Uri = format!("{scheme}://{authority}").parse().ok()?;
+        let (host, port) = (uri.host()?.to_ascii_lowercase(), uri.port_u16().map(u32::from));
+        let is_own = ["http", "https"].contains(&uri.scheme_str()?)
+            && (host == self.application.hostname
+                || (host == self.private_host() && port.is_none_or(|port| port == self.application.port)));
+        is_own.then(|| format!("{}{path}", self.site.origin(&self.application.hostname)))?.try_into().ok()
+    }
+}
+
+/// Removes headers by their name as CGI sees it, where `_` and `.` are the same as `-`.
+fn remove(headers: &mut HeaderMap, is_unwanted: impl Fn(&str) -> bool) {
+    let plain = |name: &HeaderName| name.as_str().replace(|c: char| !c.is_ascii_alphanumeric(), "-");
+    let unwanted: Vec<HeaderName> = headers.keys().filter(|name| is_unwanted(&plain(name))).cloned().collect();
+    for name in unwanted {
+        headers.remove(name);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use selvedge_proto::control::PortalSettings;
+
+    use super::*;
+
+    #[test]
+    fn an_application_that_knows_only_its_private_name_finds_that_in_its_own_origin_too() {
+        let site = Site::from(PortalSettings::default());
+        let (hostname, host) = ("wiki.example.com".to_owned(), "wiki.internal".to_owned());
+        let application =
+            WebApplication { hostname, host, port: 81, private_host_header: true, ..WebApplication::default() };
+        let sent =
+            [(header::ORIGIN, "https://wiki.example.com"), (header::REFERER, "https://wiki.example.com.evil.test/")];
+        let mut headers = HeaderMap::from_iter(sent.map(|(name, value)| (name, HeaderValue::from_static(value))));
+        let passage = Passage { site: &site, application: &application, source: [127, 0, 0, 1].into() };
+        passage.for_application(&mut headers, HeaderValue::from_static("token"));
+        let expected = ["wiki.internal:81", "http://wiki.internal:81", "https://wiki.example.com.evil.test/"];
+        assert_eq!(["host", "origin", "referer"].map(|name| &headers[name]), expected);
+    }
+
+    #[test]
+    fn only_redirects_to_the_application_itself_are_rewritten() {
+        let site = Site::from(PortalSettings { port: 8_443, ..PortalSettings::default() });
+        let (hostname, host) = ("wiki.example.com".to_owned(), "wiki.internal".to_owned());
+        let application = WebApplication { hostname, host, port: 8_080, ..WebApplication::default() };
+        let passage = Passage { site: &site, application: &application, source: [127, 0, 0, 1].into() };
+        let public = |location| passage.public_location(&HeaderValue::from_static(location));
+        for own in
+            ["http://wiki.internal:8080/a?b#c", "http://WIKI.example.com/a?b#c", "http://wiki.example.com:8080/a?b#c"]
+        {
+            assert_eq!(public(own).unwrap(), "https://wiki.example.com:8443/a?b#c");
+        }
+        for other in ["/a?to=http://wiki.internal/", "http://wiki.internal:9090/", "https://wiki.internal.example.org/"]
+        {
+            assert_eq!(public(other), None, "{other}");
+        }
+    }
+}

@@ -1,0 +1,264 @@
+//! Rejects HTTP/1.1 whose framing two parsers could read differently, before our own parser sees it: that one forgives
+//! bare line feeds, chunk extensions and a length next to chunks.
+//!
+//! **Source** RFC 9112, sections 2.2, 6 and 7.1.
+
+use std::io;
+use std::pin::Pin;
+use std::task::{Context, Poll, ready};
+use std::time::Duration;
+
+use bytes::{Buf as _, Bytes};
+use hyper::StatusCode;
+use selvedge_link::places::Place;
+use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _, ReadBuf};
+use tokio::time::{Sleep, sleep, timeout};
+
+use super::listener::HEAD_BYTES_MAX;
+use super::route::Outcome;
+
+/// Time limit for the headers of a request.
+const HEAD_TIMEOUT: Duration = Duration::from_secs(10);
+/// How long the rest of a request is read after an early response: closing at once would reset the connection, and the
+/// browser would lose the response.
+const LINGER: Duration = Duration::from_secs(20);
+/// Headers of a request.
+const HEADERS_MAX: usize = 100;
+/// Hexadecimal digits in the size of a chunk.
+const SIZE_DIGITS_MAX: u8 = 15;
+
+/// Why a request is rejected.
+type Why = &'static str;
+const TOO_LARGE: Why = "the headers are too large";
+
+/// A connection whose request has a valid head. Reading fails as soon as the body's framing is invalid.
+pub(super) struct Checked<S> {
+    stream: S,
+    /// What has been read and checked, but not passed on.
+    begun: Bytes,
+    expected: Expected,
+    linger: Option<Pin<Box<Sleep>>>,
+    /// Held here because a WebSocket outlives the task that accepted it.
+    _place: Place,
+}
+
+/// Reads the beginning of a request. `None` if it was rejected or did not arrive.
+pub(super) async fn accept<S: AsyncRead + AsyncWrite + Unpin>(mut stream: S, place: Place) -> Option<Checked<S>> {
+    let begun = timeout(HEAD_TIMEOUT, begin(&mut stream)).await.ok()?.transpose()?;
+    let (begun, expected, why) = match begun {
+        Ok((begun, expected)) => (begun, expected, None),
+        Err(why) => (Bytes::new(), Expected::Invalid, Some(why)),
+    };
+    let mut checked = Checked { stream, begun, expected, linger: None, _place: place };
+    let Some(why) = why else { return Some(checked) };
+    Outcome::Rejected.count();
+    let status = if why == TOO_LARGE { StatusCode::REQUEST_HEADER_FIELDS_TOO_LARGE } else { StatusCode::BAD_REQUEST };
+    let length = why.len() + 1;
+    let response = format!(
+        "HTTP/1.1 {status}\r\ncontent-type: text/plain\r\ncontent-length: {length}\r\nconnection: close\r\n\r\n{why}\n"
+    );
+    checked.write_all(response.as_bytes()).await.ok()?;
+    checked.shutdown().await.ok().and(None)
+}
+
+/// Reads the head, and the size of the first chunk unless the client waits for permission to send it. `None` if the
+/// connection ends before that.
+async fn begin(stream: &mut (impl AsyncRead + Unpin)) -> Result<Option<(Bytes, Expected)>, Why> {
+    let (mut read, mut seen) = (Vec::with_capacity(2_048), 0);
+    let length = loop {
+        if !matches!(stream.read_buf(&mut read).await, Ok(1..)) {
+            return Ok(None);
+        }
+        if let Some(length) = head_length(&read, seen)? {
+            break length;
+        }
+        seen = read.len();
+    };
+    let (mut expected, waits) = framing(&read[..length])?;
+    seen = length;
+    loop {
+        if !expected.take(&read[seen..])?.is_empty() {
+            return Err("more data follows the request");
+        }
+        seen = read.len();
+        let is_before_data = matches!(expected, Expected::Size { .. } | Expected::SizeEnd(_) | Expected::Last(_));
+        if waits || !is_before_data || seen - length > usize::from(SIZE_DIGITS_MAX) + 4 {
+            return Ok(Some((read.into(), expected)));
+        }
+        if !matches!(stream.read_buf(&mut read).await, Ok(1..)) {
+            return Ok(None);
+        }
+    }
+}
+
+/// The length of the head, once it is complete. The first `seen` bytes have been checked.
+fn head_length(read: &[u8], seen: usize) -> Result<Option<usize>, Why> {
+    for at in seen..read.len() {
+        if at >= HEAD_BYTES_MAX {
+            return Err(TOO_LARGE);
+        }
+        if (read[at] == b'\n') != read[..at].ends_with(b"\r") {
+            return Err("lines must end with CR LF");
+        }
+        if read[..=at].ends_with(b"\r\n\r\n") {
+            return Ok(Some(at + 1));
+        }
+    }
+    Ok(None)
+}
+
+/// How the body of a request is framed, and whether the client waits before it sends it.
+fn framing(head: &[u8]) -> Result<(Expected, bool), Why> {
+    let mut headers = [httparse::EMPTY_HEADER; HEADERS_MAX];
+    let mut request = httparse::Request::new(&mut headers);
+    match request.parse(head) {
+        Ok(httparse::Status::Complete(_)) if request.path.is_some_and(|path| !path.contains('#')) => {}
+        Err(httparse::Error::TooManyHeaders) => return Err(TOO_LARGE),
+        _ => return Err("the request line or a header is malformed"),
+    }
+    let all = |name: &str| -> Vec<&[u8]> {
+        request
+            .headers
+            .iter()
+            .filter(|header| header.name.eq_ignore_ascii_case(name))
+            .map(|header| header.value)
+            .collect()
+    };
+    let expected = match (&all("content-length")[..], &all("transfer-encoding")[..]) {
+        ([], []) | ([b"0"], []) => Expected::Nothing,
+        ([length @ [b'1'..=b'9', ..]], []) => {
+            let length = str::from_utf8(length).ok().and_then(|length| length.parse().ok());
+            Expected::Bytes(length.ok_or("`Content-Length` is not a number")?)
+        }
+        ([], [coding]) if coding.eq_ignore_ascii_case(b"chunked") && request.version == Some(1) => Expected::CHUNK,
+        _ => return Err("a body needs either one plain `Content-Length` or one `Transfer-Encoding: chunked`"),
+    };
+    Ok((expected, !all("expect").is_empty()))
+}
+
+/// What must come next in a body.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Expected {
+    /// The rest of a body with a length.
+    Bytes(u64),
+    /// More of a chunk's size, or CR.
+    Size { size: u64, digits: u8 },
+    /// LF after a size.
+    SizeEnd(u64),
+    /// The rest of a chunk.
+    Data(u64),
+    /// The rest of the CR LF after a chunk.
+    DataEnd(&'static [u8]),
+    /// The rest of the CR LF after the last chunk. Trailers are not accepted.
+    Last(&'static [u8]),
+    /// The request is complete.
+    Nothing,
+    /// The request was rejected.
+    Invalid,
+}
+
+impl Expected {
+    const CHUNK: Self = Self::Size { size: 0, digits: 0 };
+
+    /// Checks more bytes, and returns those after the end of the request.
+    fn take<'a>(&mut self, mut bytes: &'a [u8]) -> Result<&'a [u8], Why> {
+        while let (Some(&byte), false) = (bytes.first(), *self == Self::Nothing) {
+            let here = bytes.len() as u64;
+            let (next, used) = match (*self, char::from(byte).to_digit(16)) {
+                (Self::Bytes(left), _) if left > here => (Self::Bytes(left - here), here),
+                (Self::Bytes(left), _) => (Self::Nothing, left),
+                (Self::Data(left), _) if left > here => (Self::Data(left - here), here),
+                (Self::Data(left), _) => (Self::DataEnd(b"\r\n"), left),
+                (Self::Size { size, digits }, Some(digit)) if digits < SIZE_DIGITS_MAX => {
+                    (Self::Size { size: size * 16 + u64::from(digit), digits: digits + 1 }, 1)
+                }
+                (Self::Size { size, digits: 1.. }, _) if byte == b'\r' => (Self::SizeEnd(size), 1),
+                (Self::SizeEnd(0), _) if byte == b'\n' => (Self::Last(b"\r\n"), 1),
+                (Self::SizeEnd(size), _) if byte == b'\n' => (Self::Data(size), 1),
+                (Self::DataEnd([next, rest @ ..]), _) if *next == byte => {
+                    (if rest.is_empty() { Self::CHUNK } else { Self::DataEnd(rest) }, 1)
+                }
+                (Self::Last([next, rest @ ..]), _) if *next == byte => {
+                    (if rest.is_empty() { Self::Nothing } else { Self::Last(rest) }, 1)
+                }
+                _ => {
+                    *self = Self::Invalid;
+                    return Err("a chunk is malformed, or has an extension or a trailer");
+                }
+            };
+            (*self, bytes) = (next, &bytes[used as usize..]);
+        }
+        Ok(bytes)
+    }
+}
+
+impl<S: AsyncRead + Unpin> AsyncRead for Checked<S> {
+    fn poll_read(mut self: Pin<&mut Self>, cx: &mut Context<'_>, buffer: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
+        if !self.begun.is_empty() {
+            let count = self.begun.len().min(buffer.remaining());
+            self.begun.copy_to_slice(buffer.initialize_unfilled_to(count));
+            buffer.advance(count);
+            return Poll::Ready(Ok(()));
+        }
+        let before = buffer.filled().len();
+        ready!(Pin::new(&mut self.stream).poll_read(cx, buffer))?;
+        let checked = self.expected.take(&buffer.filled()[before..]).map(drop);
+        Poll::Ready(checked.map_err(|why| {
+            buffer.set_filled(before);
+            io::Error::new(io::ErrorKind::InvalidData, why)
+        }))
+    }
+}
+
+impl<S: AsyncRead + AsyncWrite + Unpin> AsyncWrite for Checked<S> {
+    fn poll_write(mut self: Pin<&mut Self>, cx: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
+        Pin::new(&mut self.stream).poll_write(cx, bytes)
+    }
+
+    fn poll_flush(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+        Pin::new(&mut self.stream).poll_flush(cx)
+    }
+
+    fn poll_shutdown(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+        let Self { stream, expected, linger, .. } = self.get_mut();
+        if linger.is_none() {
+            ready!(Pin::new(&mut *stream).poll_shutdown(cx))?;
+        }
+        if *expected == Expected::Nothing {
+            return Poll::Ready(Ok(()));
+        }
+        let (over, mut discarded) = (linger.get_or_insert_with(|| Box::pin(sleep(LINGER))), [0; 16 * 1024]);
+        while over.as_mut().poll(cx).is_pending() {
+            let mut buffer = ReadBuf::new(&mut discarded);
+            if ready!(Pin::new(&mut *stream).poll_read(cx, &mut buffer)).is_err() || buffer.filled().is_empty() {
+                break;
+            }
+        }
+        Poll::Ready(Ok(()))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn chunks_are_judged_alike_however_they_arrive() {
+        let bodies = [
+            ("3\r\nabc\r\nA\r\n0\r\n\r\n01234\r\n0\r\n\r\n", true),
+            ("3\r\nabc\r\n3;x\r\nabc\r\n0\r\n\r\n", false),
+            ("3\r\nabc\n0\r\n\r\n", false),
+            ("3\r\nabcd\r\n0\r\n\r\n", false),
+            ("3\r\nabc\r\n0\r\nTrailer: x\r\n\r\n", false),
+            ("10000000000000003\r\nabc\r\n0\r\n\r\n", false),
+        ];
+        for (body, is_valid) in bodies {
+            for size in 1..=body.len() {
+                let mut expected = Expected::CHUNK;
+                let taken = body.as_bytes().chunks(size).all(|piece| expected.take(piece) == Ok(&[]));
+                let end = if is_valid { Expected::Nothing } else { Expected::Invalid };
+                assert_eq!((taken, expected), (is_valid, end), "{body:?} in pieces of {size}");
+            }
+        }
+    }
+}

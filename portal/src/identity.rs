@@ -1,0 +1,75 @@
+//! The signed header that tells an application who its user is.
+//!
+//! **Source** RFC 7519; RFC 7518, section 3.4.
+
+use std::io;
+use std::path::Path;
+use std::time::Duration;
+
+use aws_lc_rs::rand::SystemRandom;
+use aws_lc_rs::signature::{ECDSA_P256_SHA256_FIXED_SIGNING as ES256, EcdsaKeyPair, KeyPair as _};
+use base64::Engine as _;
+use base64::engine::general_purpose::URL_SAFE_NO_PAD;
+use hyper::header::HeaderValue;
+use selvedge_link::clock::unix_ms;
+use selvedge_proto::control::{BrowserGrant, Visitor};
+use selvedge_proto::{jwks, private_file};
+use serde_json::json;
+
+use super::Error;
+use super::site::Site;
+
+/// How long a token is valid.
+const LIFE: Duration = Duration::from_secs(300);
+
+/// This portal's key.
+pub(super) struct Signer(EcdsaKeyPair);
+
+impl Signer {
+    /// Reads the key from the state directory, or creates it. Its file is named after the portal, so that one that is
+    /// enrolled again after a revocation gets another key.
+    pub(super) fn open(state: &Path, portal: &str) -> Result<Self, Error> {
+        let path = state.join(format!("signing-{portal}.key"));
+        let read = || {
+            if !path.try_exists()? {
+                let new = EcdsaKeyPair::generate_pkcs8(&ES256, &SystemRandom::new()).map_err(io::Error::other)?;
+                private_file::replace(&path, new.as_ref())?;
+            }
+            EcdsaKeyPair::from_pkcs8(&ES256, &std::fs::read(&path)?).map_err(io::Error::other)
+        };
+        read().map(Self).map_err(|source| Error::SigningKey { path: path.display().to_string(), source })
+    }
+
+    pub(super) fn public_key(&self) -> &[u8] {
+        self.0.public_key().as_ref()
+    }
+
+    /// The token for the application that a grant names; `None` if signing fails.
+    pub(super) fn token(&self, site: &Site, grant: &BrowserGrant, visitor: &Visitor) -> Option<HeaderValue> {
+        let now_s = unix_ms() / 1_000;
+        let mut claims = json!({
+            "iss": site.start(),
+            "aud": site.origin(&grant.hostname),
+            "sub": visitor.user,
+            "preferred_username": visitor.user_name,
+            "directory": visitor.directory,
+            "sid": grant.login,
+            "auth_time": visitor.login_ms / 1_000,
+            "iat": now_s,
+            "exp": now_s + LIFE.as_secs(),
+        });
+        for (claim, text) in [("name", &visitor.display_name), ("email", &visitor.email)] {
+            if !text.is_empty() {
+                claims[claim] = json!(text);
+            }
+        }
+        match visitor.groups_omitted {
+            true => claims["groups_omitted"] = json!(true),
+            false => claims["groups"] = json!(visitor.groups),
+        }
+        let header = json!({ "alg": "ES256", "typ": "JWT", "kid": jwks::key_id(self.public_key()) });
+        let signed = [header, claims].map(|part| URL_SAFE_NO_PAD.encode(part.to_string())).join(".");
+        let signature = self.0.sign(&SystemRandom::new(), signed.as_bytes()).ok()?;
+        HeaderValue::try_from(format!("{signed}.{}", URL_SAFE_NO_PAD.encode(signature))).ok()
+    }
+}

@@ -1,0 +1,213 @@
+//! The portal: presents web applications to browsers, for users who have no client.
+//!
+//! It ends the browser's TLS, finds the user's grant in a cookie, and sends each request on through a session that has the
+//! user as its principal.
+//!
+//! **Invariant:** a request reaches an application only in a session of its own login, which a broker can cut at any time.
+//! **Invariant:** what an application receives was written by us, from a request that can be read in only one way.
+//! **Invariant:** nothing about a login is stored here, so any portal of a group can serve any request.
+
+mod acme;
+mod certificates;
+mod config;
+mod cookies;
+mod headers;
+mod http1;
+mod identity;
+mod listener;
+mod metric_names;
+mod pages;
+mod proxy;
+mod route;
+mod sign_in;
+mod site;
+mod stream;
+mod target;
+mod upstream;
+mod visitors;
+
+use std::io;
+use std::net::SocketAddr;
+use std::sync::Arc;
+use std::time::Duration;
+
+use arc_swap::ArcSwapOption;
+use bytes::Bytes;
+use http_body_util::{Either, Full};
+use hyper::body::Incoming;
+use selvedge_client::{self as client, Client};
+use selvedge_link::enrol::EnrolKind;
+use selvedge_link::health;
+use selvedge_link::places::Places;
+use selvedge_link::service::Signals;
+use tokio::net::TcpListener;
+use tokio::task::JoinSet;
+use tokio::time::{sleep, timeout};
+use tokio_rustls::TlsConnector;
+use tokio_util::sync::CancellationToken;
+use tracing::{debug, info};
+
+pub use config::Config;
+
+use crate::metric_names::PORTAL_LIMITS;
+use certificates::Certificates;
+use identity::Signer;
+use site::Site;
+use visitors::Visitors;
+
+/// How often the signing key is sent until brokers have published it.
+const PUBLISH_INTERVAL: Duration = Duration::from_secs(3);
+
+/// A body of our own, or one that is passed on as it arrives.
+type Body = Either<Full<Bytes>, Incoming>;
+type Response = hyper::Response<Body>;
+
+/// Why a portal cannot run.
+#[derive(Debug, thiserror::Error)]
+pub enum Error {
+    /// The configuration is invalid.
+    #[error("configuration: {0}")]
+    Config(String),
+    /// The identity cannot be used.
+    #[error(transparent)]
+    Client(#[from] client::Error),
+    /// The key for identity headers cannot be read or stored.
+    #[error("cannot use the signing key `{path}`: {source}")]
+    SigningKey {
+        /// Its file.
+        path: String,
+        /// The cause.
+        #[source]
+        source: io::Error,
+    },
+}
+
+/// What all connections share.
+struct Portal {
+    config: Config,
+    client: Client,
+    /// Empty until a broker has sent the settings.
+    site: ArcSwapOption<Site>,
+    signer: Signer,
+    certificates: Arc<Certificates>,
+    /// For applications that expect HTTPS.
+    application_tls: TlsConnector,
+    visitors: Visitors,
+    connections: Places,
+    drain: CancellationToken,
+}
+
+/// Checks the files that a configuration names.
+///
+/// **Errors**: [`Error::Config`].
+pub fn check(config: &Config) -> Result<(), Error> {
+    let files = config.certificates.iter().try_for_each(|files| certificates::read_valid(files).map(drop));
+    files.and(upstream::tls(config)).map(drop).map_err(Error::Config)
+}
+
+/// Runs a portal until `signals` end it. `metrics` renders them for Prometheus.
+///
+/// **Errors**: only for problems found before it starts; after that it retries indefinitely.
+pub async fn run(config: Config, signals: Signals, metrics: fn() -> String) -> Result<(), Error> {
+    let certificates = Arc::new(Certificates::load(&config).map_err(Error::Config)?);
+    let application_tls = upstream::tls(&config).map_err(Error::Config)?;
+    let (public, health) = (bind(config.listen).await?, bind(config.health).await?);
+    let options = client::Options { state_dir: config.state.clone(), via: config.via.clone() };
+    let client = Client::start_as(EnrolKind::Portal, options).await?;
+    let portal = Arc::new(Portal {
+        site: ArcSwapOption::empty(),
+        signer: Signer::open(&config.state, client.id())?,
+        visitors: Visitors::default(),
+        connections: Places::new(
+            PORTAL_LIMITS,
+            "connections",
+            config.connections_max,
+            config.connections_per_address_max,
+        ),
+        drain: signals.drain.clone(),
+        certificates,
+        application_tls,
+        client,
+        config,
+    });
+    info!(listen = %portal.config.listen, "portal started");
+    let (mut tasks, watched) = (JoinSet::new(), portal.clone());
+    tasks.spawn(listener::serve(portal.clone(), public));
+    tasks.spawn(health::serve(health, move || watched.trouble(), PORTAL_LIMITS, metrics));
+    tasks.spawn(certificates::keep(portal.clone()));
+    tasks.spawn(acme::keep(portal.clone()));
+    let outcome = tokio::select! {
+        outcome = portal.follow() => outcome,
+        () = portal.visitors.tidy() => Ok(()),
+        () = portal.drained() => Ok(()),
+        () = signals.stop.cancelled() => Ok(()),
+    };
+    tasks.shutdown().await;
+    portal.client.stop().await;
+    info!("portal stopped");
+    outcome
+}
+
+async fn bind(address: SocketAddr) -> Result<TcpListener, client::Error> {
+    TcpListener::bind(address).await.map_err(|source| client::Error::Listen { address, source })
+}
+
+impl Portal {
+    /// Follows the settings that brokers send, and has the signing key published.
+    async fn follow(&self) -> Result<(), Error> {
+        let mut settings = self.client.portal_settings()?;
+        // They may have arrived already.
+        settings.mark_changed();
+        loop {
+            if timeout(PUBLISH_INTERVAL, settings.changed()).await.is_ok() {
+                let site = settings.borrow_and_update().clone().map(Site::from);
+                let (now, before) = (site.map(Arc::new), self.site.load_full());
+                if let Some(now) = &now
+                    && before.is_none_or(|before| !before.hostnames().eq(now.hostnames()))
+                {
+                    info!(start_page = now.start(), applications = now.applications().count(), "presenting");
+                }
+                self.site.store(now);
+            }
+            if self.site.load().is_some()
+                && self.ready_site().is_none()
+                && let Err(error) = self.client.publish(self.signer.public_key()).await
+            {
+                debug!(%error, "cannot publish the signing key");
+            }
+        }
+    }
+
+    /// The settings, once applications can verify what this portal signs.
+    fn ready_site(&self) -> Option<Arc<Site>> {
+        self.site.load_full().filter(|site| site.signing_keys().any(|key| key == self.signer.public_key()))
+    }
+
+    /// Why browsers should not be sent here; none if they can.
+    fn trouble(&self) -> Option<String> {
+        if self.drain.is_cancelled() {
+            return Some("draining".to_owned());
+        }
+        let waiting = || match self.ready_site() {
+            None => Some("waiting for the settings".to_owned()),
+            // An ACME authority must be able to get here first.
+            Some(site) if self.config.acme.is_some() || self.certificates.covers(site.hostname()) => None,
+            Some(_) => Some("the start page has no valid certificate".to_owned()),
+        };
+        self.client.has_stream().err().map(|error| error.to_string()).or_else(waiting)
+    }
+
+    /// Waits for the drain, then until all connections have ended or their time is over.
+    async fn drained(&self) {
+        self.drain.cancelled().await;
+        info!(connections = self.connections.taken(), within = ?self.config.drain, "draining");
+        let emptied = async {
+            while self.connections.taken() > 0 {
+                sleep(Duration::from_millis(100)).await;
+            }
+        };
+        if timeout(self.config.drain, emptied).await.is_err() {
+            info!(connections = self.connections.taken(), "`drain_ms` is over: cutting the remaining connections");
+        }
+    }
+}

@@ -1,0 +1,152 @@
+//! The public listener: connections, TLS, HTTP/1.1 and HTTP/2.
+
+use std::convert::Infallible;
+use std::net::IpAddr;
+use std::pin::pin;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
+
+use http_body_util::BodyExt as _;
+use hyper::body::{Body as _, Incoming};
+use hyper::header::{self, HeaderValue};
+use hyper::server::conn::{http1 as server1, http2 as server2};
+use hyper::service::service_fn;
+use hyper::{Request, StatusCode};
+use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
+use rustls::ServerConfig;
+use selvedge_link::places::{Place, subscriber};
+use selvedge_proto::tls;
+use socket2::{SockRef, TcpKeepalive};
+use tokio::net::{TcpListener, TcpStream};
+use tokio::sync::watch;
+use tokio::time::{sleep, timeout};
+use tokio_rustls::TlsAcceptor;
+use tokio_rustls::server::TlsStream;
+use tracing::debug;
+
+use super::certificates::CHALLENGE_ALPN;
+use super::route::{self, Connection};
+use super::{Portal, http1};
+
+/// Bytes of a request's headers.
+pub(super) const HEAD_BYTES_MAX: usize = 64 * 1024;
+/// Time limit for a TLS handshake.
+const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
+/// After this long without a new request of a user who is signed in, an HTTP/2 connection accepts no more, and closes once the others have finished.
+const IDLE_TIMEOUT: Duration = Duration::from_secs(60);
+/// How long it may take for that if none of its requests had a valid login.
+const CLOSE_TIMEOUT: Duration = Duration::from_secs(10);
+/// A browser that accepts no data for this long is gone.
+const STALL_TIMEOUT: Duration = Duration::from_secs(120);
+/// How long the rest of an HTTP/2 request is read after an early response, which some clients would otherwise lose.
+const DISCARD_TIMEOUT: Duration = Duration::from_secs(5);
+/// Concurrent requests on an HTTP/2 connection.
+const STREAMS_MAX: u32 = 128;
+/// Bytes of uploads that can wait in memory, for one request and for one connection.
+const WINDOW_BYTES: (u32, u32) = (1 << 20, 3 << 20);
+
+pub(super) async fn serve(portal: Arc<Portal>, listener: TcpListener) {
+    let builder = ServerConfig::builder_with_provider(tls::provider().clone()).with_safe_default_protocol_versions();
+    let builder = builder.expect("the provider has cipher suites for the default versions");
+    let mut config = builder.with_no_client_auth().with_cert_resolver(portal.certificates.clone());
+    config.alpn_protocols = vec![b"h2".to_vec(), b"http/1.1".to_vec(), CHALLENGE_ALPN.to_vec()];
+    let acceptor = TlsAcceptor::from(Arc::new(config));
+    loop {
+        let accepted = tokio::select! {
+            accepted = listener.accept() => accepted,
+            () = portal.drain.cancelled() => return,
+        };
+        let Ok((stream, from)) = accepted else {
+            sleep(Duration::from_millis(50)).await;
+            continue;
+        };
+        let source = from.ip().to_canonical();
+        if let Some(place) = portal.connections.take(subscriber(source)) {
+            tokio::spawn(connection(portal.clone(), acceptor.clone(), stream, source, place));
+        }
+    }
+}
+
+async fn connection(portal: Arc<Portal>, acceptor: TlsAcceptor, stream: TcpStream, source: IpAddr, place: Place) {
+    let socket = SockRef::from(&stream);
+    let tuned = stream
+        .set_nodelay(true)
+        .and_then(|()| socket.set_tcp_keepalive(&TcpKeepalive::new().with_time(IDLE_TIMEOUT)))
+        .and_then(|()| socket.set_tcp_user_timeout(Some(STALL_TIMEOUT)));
+    let (Ok(()), Ok(Ok(stream))) = (tuned, timeout(HANDSHAKE_TIMEOUT, acceptor.accept(stream)).await) else { return };
+    let connection = Arc::new(Connection { source, has_login: AtomicBool::new(false) });
+    let served = match stream.get_ref().1.alpn_protocol() {
+        Some(CHALLENGE_ALPN) => Ok(()),
+        Some(b"h2") => http2(portal, stream, connection).await,
+        _ => one_request(portal, stream, connection, place).await,
+    };
+    if let Err(error) = served {
+        debug!(%error, "connection of a browser failed");
+    }
+}
+
+/// Serves HTTP/1.1. Whatever follows the first request is never taken for another one.
+async fn one_request(
+    portal: Arc<Portal>,
+    stream: TlsStream<TcpStream>,
+    connection: Arc<Connection>,
+    place: Place,
+) -> hyper::Result<()> {
+    let Some(stream) = http1::accept(stream, place).await else { return Ok(()) };
+    let service = service_fn(move |request: Request<Incoming>| {
+        let (portal, connection) = (portal.clone(), connection.clone());
+        async move {
+            let (head, body) = request.into_parts();
+            let mut response = route::respond(&portal, &connection, head, &mut Some(body)).await;
+            if response.status() != StatusCode::SWITCHING_PROTOCOLS {
+                response.headers_mut().insert(header::CONNECTION, HeaderValue::from_static("close"));
+            }
+            Ok::<_, Infallible>(response)
+        }
+    });
+    server1::Builder::new().serve_connection(TokioIo::new(stream), service).with_upgrades().await
+}
+
+async fn http2(portal: Arc<Portal>, stream: TlsStream<TcpStream>, connection: Arc<Connection>) -> hyper::Result<()> {
+    let ((asked, mut last), drain) = (watch::channel(()), portal.drain.clone());
+    let own = connection.clone();
+    let service = service_fn(move |request: Request<Incoming>| {
+        if own.has_login.load(Ordering::Relaxed) {
+            asked.send_replace(());
+        }
+        let (portal, connection) = (portal.clone(), own.clone());
+        async move {
+            let (head, body) = request.into_parts();
+            let mut body = Some(body);
+            let response = route::respond(&portal, &connection, head, &mut body).await;
+            if let Some(mut rest) = body.filter(|rest| !rest.is_end_stream()) {
+                tokio::spawn(timeout(DISCARD_TIMEOUT, async move { while let Some(Ok(_)) = rest.frame().await {} }));
+            }
+            Ok::<_, Infallible>(response)
+        }
+    });
+    let mut serving = pin!(
+        server2::Builder::new(TokioExecutor::new())
+            .timer(TokioTimer::new())
+            .max_concurrent_streams(STREAMS_MAX)
+            .max_header_list_size(HEAD_BYTES_MAX as u32)
+            .initial_stream_window_size(WINDOW_BYTES.0)
+            .initial_connection_window_size(WINDOW_BYTES.1)
+            .serve_connection(TokioIo::new(stream), service)
+    );
+    let idle = async { while let Ok(Ok(())) = timeout(IDLE_TIMEOUT, last.changed()).await {} };
+    tokio::select! {
+        served = serving.as_mut() => return served,
+        () = idle => {}
+        () = drain.cancelled() => {}
+    }
+    serving.as_mut().graceful_shutdown();
+    loop {
+        match timeout(CLOSE_TIMEOUT, serving.as_mut()).await {
+            Ok(served) => return served,
+            Err(_) if connection.has_login.load(Ordering::Relaxed) => {}
+            Err(_) => return Ok(()),
+        }
+    }
+}

@@ -1,0 +1,171 @@
+//! Passes a request on to its application, and the response back, both as they arrive.
+//!
+//! **Invariant:** a connection that has carried a body is not used again, so a body that an application leaves unread is
+//! never taken for a request.
+//! **Invariant:** only GET, HEAD and OPTIONS are ever sent twice.
+
+use std::io;
+use std::sync::atomic::Ordering;
+
+use bytes::Bytes;
+use http_body_util::{Either, Full};
+use hyper::body::{Body as _, Incoming};
+use hyper::header::{self, HeaderMap, HeaderValue};
+use hyper::upgrade::OnUpgrade;
+use hyper::{Method, Request, StatusCode, Uri, Version};
+use hyper_util::rt::TokioIo;
+use selvedge_client::Error;
+use selvedge_proto::control::WebApplication;
+use selvedge_proto::frame::Transport;
+use tokio::io::{AsyncWriteExt as _, copy_bidirectional};
+use tokio::sync::oneshot;
+use tracing::{debug, info};
+
+use super::headers::Passage;
+use super::pages::Problem;
+use super::route::Asked;
+use super::stream::Stream;
+use super::upstream::Way;
+use super::visitors::Known;
+use super::{Body, Response, target};
+
+/// Forwards a request for an application. The body is taken only when it is sent.
+pub(super) async fn forward(asked: &mut Asked<'_>, body: &mut Option<Incoming>) -> Result<Response, Problem> {
+    let upgrade = asked.head.extensions.remove::<OnUpgrade>().filter(|_| asked.wants_websocket());
+    let grant = asked.cookies.grant.as_ref().ok_or(Problem::SignIn)?;
+    let known = asked.portal.visitors.find(asked, grant).await?;
+    asked.connection.has_login.store(true, Ordering::Relaxed);
+    let client = asked.client(grant.signed.clone());
+    // A user can sign a grant for any name, so nothing about an application shows before a broker has admitted them.
+    let Some(application) = asked.site.application(&asked.hostname) else {
+        return Err(client
+            .open(&asked.hostname, 443, Transport::Tcp)
+            .await
+            .map_or_else(Problem::from, |_| Problem::Busy));
+    };
+    let way = Way { client, application, tls: &asked.portal.application_tls };
+    if !application.raw_paths && target::is_raw(asked.head.uri.path()) {
+        known.pool.clone().keep(known.pool.any(&way).await?.0);
+        return Err(Problem::RawPath);
+    }
+    let passage = Passage { site: &asked.site, application, source: asked.connection.source };
+    let mut request = Request::new(());
+    *request.method_mut() = asked.head.method.clone();
+    *request.uri_mut() = asked.head.uri.path_and_query().cloned().map(Uri::from).unwrap_or_default();
+    request.headers_mut().clone_from(&asked.head.headers);
+    passage.for_application(request.headers_mut(), known.identity.clone());
+    let (mut response, joined) = match upgrade {
+        Some(upgrade) => websocket(&way, &known, request, upgrade).await?,
+        None if target::takes_no_body(request.method()) => (repeatable(&way, &known, &request).await?, false),
+        None => (once(&way, &known, request, body).await?, false),
+    };
+    if response.status() == StatusCode::SWITCHING_PROTOCOLS && !joined {
+        return Err(failed(application, &"it switched to a protocol that was not asked for"));
+    }
+    passage.for_browser(response.headers_mut());
+    if joined {
+        set_upgrade(response.headers_mut());
+    }
+    *response.version_mut() = Version::HTTP_11;
+    Ok(response.map(Either::Right))
+}
+
+type Answer = hyper::Response<Incoming>;
+
+fn empty<T>(request: Request<T>) -> Request<Body> {
+    request.map(|_| Either::Left(Full::default()))
+}
+
+/// Sends a request without a body on an idle connection, and again on a new one if that has been closed meanwhile.
+async fn repeatable(way: &Way<'_>, known: &Known, request: &Request<()>) -> Result<Answer, Problem> {
+    let (mut sender, is_used) = known.pool.any(way).await?;
+    let mut answer = sender.send_request(empty(request.clone())).await;
+    if is_used && answer.is_err() {
+        sender = known.pool.open(way).await?.sender;
+        answer = sender.send_request(empty(request.clone())).await;
+    }
+    let answer = answer.map_err(|error| failed(way.application, &error))?;
+    known.pool.clone().keep(sender);
+    Ok(answer)
+}
+
+/// Sends a request on a connection of its own.
+async fn once(
+    way: &Way<'_>,
+    known: &Known,
+    mut request: Request<()>,
+    body: &mut Option<Incoming>,
+) -> Result<Answer, Problem> {
+    let mut sender = known.pool.open(way).await?.sender;
+    request.headers_mut().insert(header::CONNECTION, HeaderValue::from_static("close"));
+    let body = body.take().filter(|body| !body.is_end_stream()).map_or(Either::Left(Full::default()), Either::Right);
+    if let Some(length) = body.size_hint().exact().filter(|length| *length > 0 || request.method() != Method::DELETE) {
+        request.headers_mut().insert(header::CONTENT_LENGTH, length.into());
+    }
+    sender.send_request(request.map(|()| body)).await.map_err(|error| match error.is_user() {
+        true => Problem::Rejected("the body is malformed or incomplete"),
+        false => failed(way.application, &error),
+    })
+}
+
+/// Asks for a WebSocket. Returns true with the response if the application has agreed.
+async fn websocket(
+    way: &Way<'_>,
+    known: &Known,
+    mut request: Request<()>,
+    browser: OnUpgrade,
+) -> Result<(Answer, bool), Problem> {
+    let mut opened = known.pool.open(way).await?;
+    set_upgrade(request.headers_mut());
+    let answer = opened.sender.send_request(empty(request)).await.map_err(|error| failed(way.application, &error))?;
+    let has_agreed = answer.status() == StatusCode::SWITCHING_PROTOCOLS && is_websocket(answer.headers());
+    if has_agreed {
+        tokio::spawn(async move {
+            if let Err(error) = join(browser, opened.rest).await {
+                debug!(%error, "a WebSocket broke off");
+            }
+        });
+    }
+    Ok((answer, has_agreed))
+}
+
+async fn join(browser: OnUpgrade, application: oneshot::Receiver<(Stream, Bytes)>) -> io::Result<()> {
+    let mut browser = TokioIo::new(browser.await.map_err(io::Error::other)?);
+    let (mut application, read) = application.await.map_err(io::Error::other)?;
+    browser.write_all(&read).await?;
+    browser.flush().await?;
+    copy_bidirectional(&mut browser, &mut application).await.map(drop)
+}
+
+/// Returns true if these headers name WebSocket as the next protocol. No other upgrade is passed on.
+pub(super) fn is_websocket(headers: &HeaderMap) -> bool {
+    headers.get(header::UPGRADE).is_some_and(|protocol| protocol.as_bytes().eq_ignore_ascii_case(b"websocket"))
+}
+
+fn set_upgrade(headers: &mut HeaderMap) {
+    headers.insert(header::CONNECTION, HeaderValue::from_static("Upgrade"));
+    headers.insert(header::UPGRADE, HeaderValue::from_static("websocket"));
+}
+
+fn failed(application: &WebApplication, error: &dyn std::fmt::Display) -> Problem {
+    info!(hostname = application.hostname, %error, tls = application.tls, "no valid response from an application");
+    Problem::NoResponse
+}
+
+impl From<Error> for Problem {
+    fn from(error: Error) -> Self {
+        match error {
+            Error::Reauthenticate => Self::SignIn,
+            Error::NoSuchName { denial, .. } => Self::NotAvailable { denial },
+            Error::Approval { remedy, .. } => Self::Unapproved { note: remedy },
+            Error::Busy { .. } | Error::Detached(_) | Error::Upgrade | Error::Machine(_) => {
+                debug!(%error, "cannot serve a request");
+                Self::Busy
+            }
+            error => {
+                debug!(%error, "cannot reach an application");
+                Self::NoResponse
+            }
+        }
+    }
+}

@@ -1,0 +1,193 @@
+//! From a request to whoever answers it: an application, or a page of our own.
+
+use std::net::IpAddr;
+use std::sync::Arc;
+use std::sync::atomic::AtomicBool;
+
+use bytes::Bytes;
+use hyper::body::Incoming;
+use hyper::header::{self, HeaderValue};
+use hyper::http::request::Parts;
+use hyper::{Method, StatusCode, Version};
+use selvedge_client::Client;
+use selvedge_proto::{PAGE_STYLE, jwks};
+
+use super::cookies::Cookies;
+use super::pages::{self, Problem};
+use super::site::Site;
+use super::{Portal, Response, proxy, sign_in, target};
+use crate::metric_names::PORTAL_REQUESTS;
+
+/// A browser's connection.
+pub(super) struct Connection {
+    pub(super) source: IpAddr,
+    /// True once one of its requests had a valid login.
+    pub(super) has_login: AtomicBool,
+}
+
+/// A request that can be read in only one way.
+pub(super) struct Asked<'a> {
+    pub(super) portal: &'a Portal,
+    pub(super) site: Arc<Site>,
+    pub(super) connection: &'a Connection,
+    pub(super) head: Parts,
+    /// In canonical form. It may be one that this portal does not present.
+    pub(super) hostname: String,
+    pub(super) cookies: Cookies,
+}
+
+/// What became of a request.
+#[derive(Clone, Copy)]
+pub(super) enum Outcome {
+    Forwarded,
+    Page,
+    SignIn,
+    Denied,
+    Rejected,
+    Failed,
+}
+
+impl Outcome {
+    pub(super) fn count(self) {
+        let outcome = match self {
+            Self::Forwarded => "forwarded",
+            Self::Page => "page",
+            Self::SignIn => "sign_in",
+            Self::Denied => "denied",
+            Self::Rejected => "rejected",
+            Self::Failed => "failed",
+        };
+        metrics::counter!(PORTAL_REQUESTS, "outcome" => outcome).increment(1);
+    }
+}
+
+/// Answers a request. Its body is left alone unless it is needed.
+pub(super) async fn respond(
+    portal: &Portal,
+    connection: &Connection,
+    head: Parts,
+    body: &mut Option<Incoming>,
+) -> Response {
+    let (outcome, mut response) = match Asked::new(portal, connection, head) {
+        Err(problem) => (problem.outcome(), problem.page(None)),
+        Ok(mut asked) => match answer(&mut asked, body).await {
+            Ok(answered) => answered,
+            Err(Problem::SignIn) => (Outcome::SignIn, sign_in::required(&asked)),
+            Err(problem) => (problem.outcome(), problem.page(Some(&asked))),
+        },
+    };
+    outcome.count();
+    let strict = response.headers_mut().entry(header::STRICT_TRANSPORT_SECURITY);
+    strict.or_insert(HeaderValue::from_static("max-age=31536000"));
+    response
+}
+
+async fn answer(asked: &mut Asked<'_>, body: &mut Option<Incoming>) -> Result<(Outcome, Response), Problem> {
+    if !asked.is_from_trusted_page() {
+        return Err(Problem::OtherOrigin);
+    }
+    if let Some(allowed) = asked.preflight() {
+        return Ok((Outcome::Page, allowed));
+    }
+    let (path, is_start) = (asked.head.uri.path(), asked.hostname == asked.site.hostname());
+    let own = match path.strip_prefix(target::OWN) {
+        Some(own) => own,
+        None if is_start => path,
+        None => return Ok((Outcome::Forwarded, proxy::forward(asked, body).await?)),
+    };
+    let method = if asked.head.method == Method::HEAD { "GET" } else { asked.head.method.as_str() };
+    let response = match (method, own, is_start) {
+        ("GET", "style.css", _) => pages::file("text/css; charset=utf-8", PAGE_STYLE),
+        ("GET", "resend.js", _) => pages::file("text/javascript; charset=utf-8", include_str!("resend.js")),
+        ("GET", "leave.js", _) => pages::file("text/javascript; charset=utf-8", include_str!("leave.js")),
+        ("GET", "jwks.json", _) => pages::file("application/json", jwks::set(asked.site.signing_keys()).to_string()),
+        ("GET", "/", true) if path == "/" => pages::start(asked).await?,
+        ("GET", "authorize", true) => sign_in::authorize(asked).await?,
+        ("GET", "signed-in", true) => sign_in::signed_in(asked).await?,
+        ("GET", "sign-out", true) => pages::sign_out(),
+        ("POST", "sign-out", true) => sign_in::sign_out(asked).await?,
+        ("GET", "sign-out", false) => pages::redirect(&format!("{}{}sign-out", asked.site.start(), target::OWN)),
+        ("GET", "sign-in", false) => sign_in::begin(asked, &format!("{}done", target::OWN))?,
+        ("GET", "granted", false) => sign_in::granted(asked)?,
+        ("GET", "done", false) => pages::done(),
+        ("GET", "status", false) => sign_in::status(asked).await?,
+        ("POST", "request", false) => pages::request(asked, body).await?,
+        _ => return Err(Problem::NotFound),
+    };
+    Ok((Outcome::Page, response))
+}
+
+impl<'a> Asked<'a> {
+    fn new(portal: &'a Portal, connection: &'a Connection, head: Parts) -> Result<Self, Problem> {
+        let hostname = target::check(&head).map_err(Problem::Rejected)?;
+        let cookies = Cookies::read(&head.headers, &hostname).ok_or(Problem::TooManyCookies)?;
+        let site = portal.ready_site().ok_or(Problem::Busy)?;
+        Ok(Self { portal, site, connection, head, hostname, cookies })
+    }
+
+    /// The client that speaks for this browser with a grant.
+    pub(super) fn client(&self, grant: Bytes) -> Client {
+        self.portal.client.for_browser(self.connection.source, grant)
+    }
+
+    /// A parameter of the query; empty if there is none.
+    pub(super) fn parameter(&self, name: &str) -> String {
+        field(self.head.uri.query().unwrap_or_default().as_bytes(), name)
+    }
+
+    pub(super) fn header(&self, name: &str) -> Option<&[u8]> {
+        self.head.headers.get(name).map(HeaderValue::as_bytes)
+    }
+
+    pub(super) fn wants_websocket(&self) -> bool {
+        self.head.method == Method::GET
+            && self.head.version == Version::HTTP_11
+            && proxy::is_websocket(&self.head.headers)
+    }
+
+    /// Returns true if the response will be shown as a page.
+    pub(super) fn is_navigation(&self) -> bool {
+        let accepts_pages = || self.header("accept").is_some_and(|accept| accept.starts_with(b"text/html"));
+        self.header("sec-fetch-mode").map_or_else(accepts_pages, |mode| mode == b"navigate")
+    }
+
+    /// Lets a script of a trusted origin make its request. Browsers ask for that without cookies.
+    fn preflight(&self) -> Option<Response> {
+        let asked = |name| self.head.headers.get(name).cloned();
+        let method = asked(header::ACCESS_CONTROL_REQUEST_METHOD).filter(|_| self.head.method == Method::OPTIONS)?;
+        let trusted = &self.site.application(&self.hostname)?.trusted_origins;
+        let origin = asked(header::ORIGIN).filter(|origin| trusted.iter().any(|own| origin == own))?;
+        let mut response = pages::empty(StatusCode::NO_CONTENT);
+        let headers = response.headers_mut();
+        headers.insert(header::ACCESS_CONTROL_ALLOW_ORIGIN, origin);
+        headers.insert(header::ACCESS_CONTROL_ALLOW_METHODS, method);
+        headers.insert(header::ACCESS_CONTROL_ALLOW_CREDENTIALS, HeaderValue::from_static("true"));
+        headers.extend(
+            asked(header::ACCESS_CONTROL_REQUEST_HEADERS).map(|names| (header::ACCESS_CONTROL_ALLOW_HEADERS, names)),
+        );
+        Some(response)
+    }
+
+    /// Returns false if a page of another origin makes the browser change something. An application that relies on the
+    /// identity header has no cookie of its own with which to notice that.
+    fn is_from_trusted_page(&self) -> bool {
+        if target::takes_no_body(&self.head.method) && !self.wants_websocket() {
+            return true;
+        }
+        let trusted = self.site.application(&self.hostname).into_iter().flat_map(|own| own.trusted_origins.clone());
+        let mut trusted = trusted.chain([self.site.origin(&self.hostname)]);
+        match (self.header("sec-fetch-site"), self.header("origin")) {
+            // Without either header, it is not from a browser.
+            (Some(b"same-origin" | b"none"), _) | (None, None) => true,
+            (_, origin) => trusted.any(|own| origin == Some(own.as_bytes())),
+        }
+    }
+}
+
+/// A field of a query or form; empty if there is none.
+pub(super) fn field(encoded: &[u8], name: &str) -> String {
+    form_urlencoded::parse(encoded)
+        .find(|(own, _)| own == name)
+        .map(|(_, value)| value.into_owned())
+        .unwrap_or_default()
+}

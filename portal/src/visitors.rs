@@ -1,0 +1,77 @@
+//! What is remembered for a short time about each browser at each application: its identity header, and its idle
+//! connections. Access does not depend on it: that takes a session, and brokers cut those.
+
+use std::collections::HashMap;
+use std::net::IpAddr;
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use hyper::header::HeaderValue;
+use parking_lot::Mutex;
+use selvedge_client::Error;
+use selvedge_proto::control::VisitPurpose;
+use tokio::time::{Instant, sleep};
+
+use super::cookies::Grant;
+use super::route::Asked;
+use super::upstream::Pool;
+use crate::metric_names::PORTAL_LIMITS;
+
+/// How long an identity header is used, and so how soon an application learns of changed groups.
+const IDENTITY_AGE_MAX: Duration = Duration::from_secs(30);
+/// How long a browser is remembered after its identity header was signed.
+const REMEMBERED: Duration = Duration::from_secs(60);
+/// Browsers remembered. Others are served too, but each of their requests opens a session.
+const COUNT_MAX: usize = 100_000;
+const TIDY_INTERVAL: Duration = Duration::from_secs(5);
+
+/// By grant and address: policies can depend on both.
+#[derive(Default)]
+pub(super) struct Visitors(Mutex<HashMap<(Bytes, IpAddr), Known>>);
+
+/// A browser with a valid grant.
+#[derive(Clone)]
+pub(super) struct Known {
+    pub(super) identity: HeaderValue,
+    pub(super) pool: Arc<Pool>,
+    signed: Instant,
+}
+
+impl Visitors {
+    /// Finds the browser of a request, or asks a broker about it.
+    ///
+    /// **Errors**: [`Error::Reauthenticate`] if the grant is not valid.
+    pub(super) async fn find(&self, asked: &Asked<'_>, grant: &Grant) -> Result<Known, Error> {
+        let key = (grant.signed.clone(), asked.connection.source);
+        if let Some(known) = self.0.lock().get(&key).filter(|known| known.signed.elapsed() < IDENTITY_AGE_MAX) {
+            return Ok(known.clone());
+        }
+        let visitor = asked.client(grant.signed.clone()).visit(VisitPurpose::Identify, "").await?.visitor;
+        let identity = asked.portal.signer.token(&asked.site, &grant.says, &visitor.ok_or(Error::Reauthenticate)?);
+        let identity = identity.ok_or_else(|| Error::Machine("cannot sign an identity header".to_owned()))?;
+        let mut all = self.0.lock();
+        let pool = all.get(&key).map(|before| before.pool.clone());
+        let is_new = pool.is_none();
+        let known = Known { identity, pool: pool.unwrap_or_default(), signed: Instant::now() };
+        if is_new && all.len() >= COUNT_MAX {
+            metrics::counter!(PORTAL_LIMITS.limited, "what" => "visitors").increment(1);
+        } else {
+            all.insert(key, known.clone());
+        }
+        Ok(known)
+    }
+
+    /// Closes idle connections and forgets browsers, for as long as it runs.
+    pub(super) async fn tidy(&self) {
+        loop {
+            sleep(TIDY_INTERVAL).await;
+            let mut all = self.0.lock();
+            all.retain(|_, known| {
+                known.pool.tidy();
+                known.signed.elapsed() < REMEMBERED
+            });
+            metrics::gauge!(PORTAL_LIMITS.open, "what" => "visitors").set(all.len() as f64);
+        }
+    }
+}
