@@ -206,11 +206,6 @@ pub struct JoinReply {
     pub roles: Vec<BrokerRole>,
 }
 
-/// The key that seals the issuer on its way to a broker that joins with this token.
-pub fn join_seal_key(token: &str) -> [u8; 32] {
-    selvedge_proto::identity::sha256(&[b"selvedge issuer seal".as_slice(), token.as_bytes()].concat())
-}
-
 /// Begins joining: creates the data directory and a key. A second attempt sends the same key.
 pub fn join_request(config: &Valid) -> Result<JoinRequest, Error> {
     if path(config).exists() {
@@ -241,7 +236,7 @@ pub fn join_complete(config: &Valid, request: &JoinRequest, reply: &JoinReply, t
     let dir = DataDir::open(&config.data_dir)?;
     dir.join_cluster(u128::from_be_bytes(reply.anchors.cluster_id()))?;
     if let Some(sealed) = &reply.issuer_sealed {
-        match Issuer::from_sealed(sealed, &join_seal_key(token), &config.issuer_dir(), &config.issuer_seal()) {
+        match Issuer::from_sealed(sealed, &issuer::join_seal_key(token), &config.issuer_dir(), &config.issuer_seal()) {
             Ok(_) | Err(crate::issuer::Error::Exists(_)) => {}
             Err(error) => return Err(error.into()),
         }

@@ -40,9 +40,7 @@ use crate::splice::{RELAY_PIPES_MAX, Relay};
 use crate::web::{self, login};
 use home::new_owner_token;
 pub(crate) use home::{Home, identity_path};
-pub use home::{
-    InitOptions, Initialised, JoinReply, JoinRequest, Seed, init, join_complete, join_request, join_seal_key, member,
-};
+pub use home::{InitOptions, Initialised, JoinReply, JoinRequest, Seed, init, join_complete, join_request, member};
 use renewal::Renewal;
 pub use renewal::{CERTIFICATE_LEFT_SECONDS, CERTIFICATE_RENEWALS_TOTAL};
 pub use restore::{From as RestoreFrom, Options as RestoreOptions, Restored, restore};
@@ -347,7 +345,8 @@ impl Broker {
             tasks.spawn(login::recheck(context.clone(), interval, stop.clone()));
         }
         let reload = Arc::new(Reload::new(sources, set_log, loaded.shown, edge.clone(), certificates.clone()));
-        let serve = |certificates| web::Web::serve(context, listeners.web, certificates);
+        let serve =
+            |certificates| web::Web::serve(context, selvedge_broker_console::console(), listeners.web, certificates);
         let web = certificates.map(serve).transpose().map_err(|source| Error::Listen {
             listener: "web",
             address: config.web.bind.to_string(),

@@ -1,6 +1,6 @@
 //! Delivery to a real Apache Kafka, which is killed in mid-stream.
 
-#[path = "../../../broker/src/audit/export/kafka/server.rs"]
+#[path = "../../../broker/audit/src/export/kafka/server.rs"]
 mod server;
 
 use std::collections::BTreeSet;

@@ -1,0 +1,141 @@
+//! Fields that a receiver must not get, or only as a pseudonym.
+
+use aws_lc_rs::hmac;
+use selvedge_domain::spec::Receiver;
+use serde_json::Value;
+
+use super::Error;
+use crate::journal::samples;
+
+/// Fields without which a record says nothing.
+const NEEDED: [&str; 1] = ["kind"];
+/// Fields whose content depends on the record.
+const OPEN: [&str; 4] = ["old", "new", "inputs", "candidates"];
+/// Bytes of a hash that are kept.
+const HASH_BYTES: usize = 16;
+
+/// The fields to leave out and those to replace by a hash, as paths.
+pub(super) struct Redaction {
+    drop: Vec<Vec<String>>,
+    hash: Vec<Vec<String>>,
+    key: hmac::Key,
+}
+
+impl Redaction {
+    pub(super) fn new(receiver: &Receiver, key: &[u8]) -> Result<Self, Error> {
+        let samples: Vec<Value> = if receiver.drop.is_empty() && receiver.hash.is_empty() {
+            Vec::new()
+        } else {
+            samples(0).iter().map(|sample| serde_json::json!(sample)).collect()
+        };
+        let paths = |name: &str, fields: &[String]| {
+            let path = |field: &String| {
+                let field = field.strip_prefix("record.").unwrap_or(field);
+                let parts: Vec<String> = field.split('.').map(str::to_owned).collect();
+                if NEEDED.contains(&field) {
+                    return Err(Error(format!("`{name}`: `{field}` is needed")));
+                }
+                match samples.iter().any(|sample| exists(sample, &parts)) {
+                    true => Ok(parts),
+                    false => Err(Error(format!("`{name}`: no record has a field `{field}`"))),
+                }
+            };
+            fields.iter().map(path).collect::<Result<Vec<_>, _>>()
+        };
+        let key = hmac::Key::new(hmac::HMAC_SHA256, key);
+        Ok(Self { drop: paths("drop", &receiver.drop)?, hash: paths("hash", &receiver.hash)?, key })
+    }
+
+    pub(super) fn is_empty(&self) -> bool {
+        self.drop.is_empty() && self.hash.is_empty()
+    }
+
+    pub(super) fn apply(&self, record: &mut Value) {
+        for path in &self.drop {
+            at(record, path, &mut |parent, name| drop(parent.remove(name)));
+        }
+        for path in &self.hash {
+            at(record, path, &mut |parent, name| {
+                if let Some(value) = parent.get_mut(name) {
+                    self.replace(value);
+                }
+            });
+        }
+    }
+
+    /// Replaces each text and number by its hash; nothing else has anything to hide.
+    fn replace(&self, value: &mut Value) {
+        let text = match value {
+            Value::Array(items) => return items.iter_mut().for_each(|item| self.replace(item)),
+            Value::Object(fields) => return fields.values_mut().for_each(|field| self.replace(field)),
+            Value::Null | Value::Bool(_) => return,
+            Value::String(text) => text.clone(),
+            Value::Number(number) => number.to_string(),
+        };
+        let tag = hmac::sign(&self.key, text.as_bytes());
+        *value = format!("hash:{}", hex::encode(&tag.as_ref()[..HASH_BYTES])).into();
+    }
+}
+
+/// Returns true if a path leads to a field of a record.
+fn exists(value: &Value, path: &[String]) -> bool {
+    match (value, path) {
+        (_, []) => true,
+        (Value::Array(items), _) => items.iter().any(|item| exists(item, path)),
+        (Value::Object(fields), [name, rest @ ..]) => {
+            fields.get(name).is_some_and(|value| OPEN.contains(&name.as_str()) || exists(value, rest))
+        }
+        _ => false,
+    }
+}
+
+/// Calls `change` with the parent of each field that a path leads to.
+fn at(value: &mut Value, path: &[String], change: &mut impl FnMut(&mut serde_json::Map<String, Value>, &str)) {
+    match (value, path) {
+        (Value::Array(items), _) => items.iter_mut().for_each(|item| at(item, path, change)),
+        (Value::Object(fields), [name]) => change(fields, name),
+        (Value::Object(fields), [name, rest @ ..]) => {
+            if let Some(value) = fields.get_mut(name) {
+                at(value, rest, change);
+            }
+        }
+        _ => {}
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    #[test]
+    fn fields_are_left_out_or_replaced_by_a_hash_that_depends_on_the_key() {
+        let receiver = Receiver {
+            drop: vec!["party.source".to_owned(), "candidates.broker".to_owned(), "changes.old.hosts".to_owned()],
+            hash: vec!["record.party.name".to_owned(), "policies".to_owned()],
+            ..Receiver::default()
+        };
+        let record = json!({
+            "kind": "session.open", "party": { "name": "ann", "source": "203.0.113.7:1" },
+            "candidates": [{ "broker": 1, "cost_ms": 2 }], "policies": ["sales"],
+        });
+        let with = |key: &[u8]| {
+            let mut record = record.clone();
+            Redaction::new(&receiver, key).unwrap().apply(&mut record);
+            record
+        };
+        let redacted = with(b"key");
+        assert_eq!(redacted["party"].as_object().unwrap().len(), 1);
+        assert_eq!(redacted["candidates"], json!([{ "cost_ms": 2 }]));
+        let name = redacted["party"]["name"].as_str().unwrap();
+        assert!(name.starts_with("hash:") && name.len() == 5 + 2 * HASH_BYTES, "{name}");
+        assert!(redacted["policies"][0].as_str().unwrap().starts_with("hash:"));
+        assert_eq!(redacted, with(b"key"));
+        assert_ne!(redacted, with(b"another"));
+        for wrong in ["kind", "party.sorce", "prty", "party.name.first", ""] {
+            let receiver = Receiver { drop: vec![wrong.to_owned()], ..Receiver::default() };
+            assert!(Redaction::new(&receiver, b"").is_err(), "{wrong}");
+        }
+    }
+}

@@ -1,0 +1,178 @@
+//! Splunk's HTTP Event Collector, with and without indexer acknowledgements.
+
+use std::collections::VecDeque;
+use std::time::{Duration, Instant};
+
+use hyper::StatusCode;
+use hyper::header::{HeaderName, HeaderValue};
+use selvedge_domain::spec::{Hec as Settings, HecKind, Protocol, Receiver};
+use serde::Deserialize;
+use serde_json::{Value, json};
+
+use super::dial::Dialer;
+use super::http::{Answer, Http};
+use super::{Error, Transport};
+use crate::encode::{Message, check_kind, matches};
+
+const EVENTS: &str = "/services/collector/event";
+const ACKS: &str = "/services/collector/ack";
+const JSON: &str = "application/json";
+/// After this long without an acknowledgement, events are sent again.
+const ACK_TIMEOUT: Duration = Duration::from_secs(120);
+/// Most batches in one question about acknowledgements.
+const ACKS_MAX: usize = 1_000;
+/// Splunk's codes for events that it will never accept: their data, not the request, is wrong.
+const WRONG_EVENT: [u32; 4] = [6, 12, 13, 15];
+
+/// A channel to Splunk.
+pub(super) struct Hec {
+    http: Http,
+    host: String,
+    settings: Settings,
+    /// Batches that the delivery does not know to be acknowledged, oldest first.
+    waiting: VecDeque<Batch>,
+}
+
+struct Batch {
+    /// Splunk's number for it, or none once it is acknowledged.
+    number: Option<u64>,
+    sent: Instant,
+}
+
+#[derive(Default, Deserialize)]
+#[serde(default, rename_all = "camelCase")]
+struct Reply {
+    text: String,
+    code: u32,
+    ack_id: Option<u64>,
+    acks: serde_json::Map<String, Value>,
+}
+
+impl Reply {
+    fn of(answer: &Answer) -> Self {
+        serde_json::from_slice(&answer.body).unwrap_or_default()
+    }
+}
+
+impl Hec {
+    pub(super) async fn connect(
+        receiver: &Receiver,
+        dialer: &Dialer,
+        token: Option<&str>,
+        host: &str,
+    ) -> Result<Self, Error> {
+        let token = token.ok_or_else(|| Error::settings("`token` is required for `protocol: hec`"))?;
+        let settings = receiver.hec.clone().unwrap_or_default();
+        let mut headers = Vec::new();
+        if settings.acknowledge {
+            let channel = HeaderValue::try_from(channel_id()?).map_err(|_| Error::settings("invalid channel"))?;
+            headers.push((HeaderName::from_static("x-splunk-request-channel"), channel));
+        }
+        Ok(Self {
+            http: Http::connect(dialer, &receiver.address, Some(format!("Splunk {token}")), headers).await?,
+            host: host.to_owned(),
+            settings,
+            waiting: VecDeque::new(),
+        })
+    }
+
+    /// Formats a message with its metadata.
+    fn event(&self, message: &Message) -> String {
+        let Settings { index, source, sourcetype, kinds, .. } = &self.settings;
+        let special = kinds.iter().find(|special| matches(&special.kind, &message.kind)).cloned();
+        let HecKind { index: i, source: s, sourcetype: t, .. } = special.unwrap_or_default();
+        let first = |texts: [&str; 3]| texts.into_iter().find(|text| !text.is_empty()).map(str::to_owned);
+        let mut event = json!({
+            "time": message.time_ms as f64 / 1_000.0,
+            "host": self.host,
+            "source": first([&s, source, "selvedge"]),
+            "sourcetype": first([&t, sourcetype, "_json"]),
+        });
+        if let Some(index) = first([&i, index, ""]) {
+            event["index"] = index.into();
+        }
+        let mut text = event.to_string();
+        text.pop();
+        // The record is text that must stay as it is; in the format `lss` it may not be JSON.
+        let is_json = message.text.starts_with('{');
+        let record = if is_json { message.text.clone() } else { Value::from(message.text.as_str()).to_string() };
+        format!("{text},\"event\":{record}}}")
+    }
+
+    /// Asks which batches have been indexed. Splunk says so only once.
+    async fn ask(&mut self) -> Result<(), Error> {
+        let numbers: Vec<u64> = self.waiting.iter().filter_map(|batch| batch.number).take(ACKS_MAX).collect();
+        if numbers.is_empty() {
+            return Ok(());
+        }
+        let answer = self.http.post(ACKS, JSON, json!({ "acks": numbers }).to_string().into()).await?;
+        let reply = Reply::of(&answer);
+        if !answer.status.is_success() {
+            return Err(Error::Status(answer.status, reply.text));
+        }
+        for batch in &mut self.waiting {
+            batch.number = batch.number.filter(|number| reply.acks.get(&number.to_string()) != Some(&true.into()));
+        }
+        Ok(())
+    }
+}
+
+impl Transport for Hec {
+    async fn send(&mut self, batch: &[Message]) -> Result<(), Error> {
+        let body: String = batch.iter().map(|message| self.event(message)).collect();
+        let answer = self.http.post(EVENTS, JSON, body.into()).await?;
+        let reply = Reply::of(&answer);
+        let number = match answer.status {
+            status if status.is_success() && self.settings.acknowledge => Some(reply.ack_id.ok_or_else(|| {
+                Error::settings("Splunk sends no acknowledgements: enable them for the token, or omit `acknowledge`")
+            })?),
+            status if status.is_success() => None,
+            StatusCode::BAD_REQUEST if WRONG_EVENT.contains(&reply.code) => return Err(Error::Rejected(reply.text)),
+            StatusCode::PAYLOAD_TOO_LARGE => return Err(Error::Rejected("larger than Splunk accepts".to_owned())),
+            status => return Err(Error::Status(status, reply.text)),
+        };
+        self.waiting.push_back(Batch { number, sent: Instant::now() });
+        Ok(())
+    }
+
+    async fn acknowledged(&mut self) -> Result<usize, Error> {
+        self.ask().await?;
+        let done = self.waiting.iter().take_while(|batch| batch.number.is_none()).count();
+        self.waiting.drain(..done);
+        match self.waiting.front() {
+            Some(oldest) if oldest.sent.elapsed() > ACK_TIMEOUT => Err(Error::Unacknowledged(ACK_TIMEOUT)),
+            _ => Ok(done),
+        }
+    }
+}
+
+/// Checks settings that only this protocol has.
+pub(super) fn check(receiver: &Receiver) -> Result<(), String> {
+    let Some(settings) = &receiver.hec else { return Ok(()) };
+    if receiver.protocol() != Protocol::Hec {
+        return Err("`hec` is only for `protocol: hec`".to_owned());
+    }
+    for special in &settings.kinds {
+        check_kind("hec.kinds", &special.kind).map_err(|error| error.to_string())?;
+    }
+    Ok(())
+}
+
+/// A random ID for the channel, in the form that Splunk requires.
+fn channel_id() -> Result<String, Error> {
+    let mut bytes = [0; 16];
+    aws_lc_rs::rand::fill(&mut bytes).map_err(|_| Error::settings("system random number generator failed"))?;
+    let hex = hex::encode(bytes);
+    Ok([&hex[..8], &hex[8..12], &hex[12..16], &hex[16..20], &hex[20..]].join("-"))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_channel_id_has_the_form_of_a_guid() {
+        let id = channel_id().unwrap();
+        assert_eq!(id.split('-').map(str::len).collect::<Vec<_>>(), [8, 4, 4, 4, 12]);
+    }
+}

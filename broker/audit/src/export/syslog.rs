@@ -1,0 +1,96 @@
+//! Syslog over TCP and TLS (RFC 5424, RFC 6587).
+//!
+//! Syslog has no acknowledgements: a record counts as delivered if the connection is still open [`SETTLE`] after the
+//! receiver's kernel accepted it.
+
+use std::collections::VecDeque;
+use std::time::{Duration, Instant};
+
+use selvedge_broker_core::os::unsent_bytes;
+use selvedge_domain::spec::{Format, Framing, Receiver};
+use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
+use tokio::time::timeout;
+
+use super::dial::{Dialer, IO_TIMEOUT, Stream};
+use super::{Error, Transport};
+use crate::encode::Message;
+
+/// How long a connection must stay open after the receiver's kernel accepted a record.
+const SETTLE: Duration = Duration::from_secs(3);
+/// Private enterprise number in structured data (RFC 5612: for documentation).
+const ENTERPRISE: u32 = 32_473;
+/// Facility `log audit` (13), severity `informational` (6).
+const PRIORITY: u32 = 13 * 8 + 6;
+
+/// A connection to a syslog receiver.
+pub(super) struct Syslog {
+    stream: Stream,
+    framing: Framing,
+    /// None for formats that are sent as bare lines.
+    host: Option<String>,
+    /// When each unacknowledged batch was written.
+    sent: VecDeque<Instant>,
+}
+
+impl Syslog {
+    /// Connects; `host` is the hostname in the messages.
+    pub(super) async fn connect(receiver: &Receiver, dialer: &Dialer, host: &str) -> Result<Self, Error> {
+        let is_bare = receiver.format() == Format::Lss;
+        Ok(Self {
+            stream: dialer.dial(&receiver.address).await?,
+            framing: if is_bare { Framing::Newline } else { receiver.framing() },
+            host: (!is_bare).then(|| host.to_owned()),
+            sent: VecDeque::new(),
+        })
+    }
+}
+
+impl Transport for Syslog {
+    async fn send(&mut self, batch: &[Message]) -> Result<(), Error> {
+        let mut bytes = Vec::new();
+        for message in batch {
+            let line = self.host.as_ref().map_or_else(|| message.text.clone(), |host| line(message, host));
+            match self.framing {
+                Framing::OctetCounting => bytes.extend_from_slice(format!("{} {line}", line.len()).as_bytes()),
+                Framing::Newline => bytes.extend_from_slice(format!("{line}\n").as_bytes()),
+            }
+        }
+        let write = async {
+            self.stream.write_all(&bytes).await?;
+            self.stream.flush().await
+        };
+        timeout(IO_TIMEOUT, write).await.map_err(|_| Error::Timeout)??;
+        self.sent.push_back(Instant::now());
+        Ok(())
+    }
+
+    async fn acknowledged(&mut self) -> Result<usize, Error> {
+        let settled = self.sent.iter().take_while(|sent| sent.elapsed() >= SETTLE).count();
+        if settled == 0 || unsent_bytes(self.stream.fd())? > 0 {
+            return Ok(0);
+        }
+        self.sent.drain(..settled);
+        Ok(settled)
+    }
+
+    async fn closed(&mut self) -> Error {
+        let mut sink = [0; 512];
+        loop {
+            match self.stream.read(&mut sink).await {
+                Ok(0) => return Error::Closed,
+                Ok(_) => {}
+                Err(error) => return error.into(),
+            }
+        }
+    }
+}
+
+/// Formats a message as RFC 5424 requires.
+fn line(message: &Message, host: &str) -> String {
+    let Message { id, kind, time_ms, text } = message;
+    let time = i64::try_from(*time_ms).ok().and_then(|ms| jiff::Timestamp::from_millisecond(ms).ok());
+    let time = time.map_or_else(|| "-".to_owned(), |time| format!("{time:.3}"));
+    let host: String = host.chars().filter(char::is_ascii_graphic).take(255).collect();
+    let host = if host.is_empty() { "-" } else { &host };
+    format!("<{PRIORITY}>1 {time} {host} selvedge - {kind} [selvedge@{ENTERPRISE} id=\"{id}\"] {text}")
+}

@@ -1,0 +1,27 @@
+//! The audit stream: one record for each decision, chained in a journal, delivered to log receivers.
+//!
+//! **Invariant:** a session's open record is durable before its first byte is forwarded, and a refusal's record before
+//! the refusal is sent. If the journal cannot take the record, the session is not admitted.
+
+pub mod copies;
+mod decisions;
+mod encode;
+mod export;
+mod flows;
+mod journal;
+mod metrics;
+mod query;
+pub mod simulation;
+#[cfg(test)]
+mod tests;
+pub mod usage;
+
+pub use decisions::{Decision, each_decision, inputs_in, inputs_of};
+pub use export::{Delivered, Exporter, LOST_AFTER, Orphans, Sealer, check};
+pub use flows::RecordedFlows;
+pub use journal::{
+    About, AccessRequested, AdminChange, AgentAlert, AgentFlow, Appended, Candidate, Change, DecisionInputs, Denials,
+    Denied, EnforceReceipt, Error, ExportGap, Initiator, Left, Log, NameUnknown, Party, Record, SessionClose,
+    SessionLost, SessionOpen, SessionTraffic, Setup, Strangers, clipped, retention,
+};
+pub use query::{FAILED, Found, Query, each_block, index_all};

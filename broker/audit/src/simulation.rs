@@ -1,0 +1,210 @@
+//! What would have happened to recorded sessions and denials with another configuration.
+
+use std::cmp::Reverse;
+use std::collections::{BTreeMap, BTreeSet, HashMap};
+use std::panic::resume_unwind;
+use std::sync::Arc;
+use std::time::Duration;
+
+use selvedge_domain::State;
+use selvedge_domain::policy::{Inputs, PolicyIndex, Verdict, changed_profiles};
+use selvedge_domain::segment::{Endpoint, SegmentIndex};
+use selvedge_storage::audit::Journal;
+use serde::Serialize;
+use utoipa::ToSchema;
+
+use crate::{Decision, each_decision};
+
+/// Longest time to read records.
+const TIME_MAX: Duration = Duration::from_secs(60);
+
+/// When each application was requested, by the inputs of the decision.
+type Asked = HashMap<String, BTreeMap<Endpoint, Vec<u64>>>;
+
+/// Two configurations to compare.
+pub struct Simulation {
+    before: Side,
+    after: Side,
+    /// Posture profiles that differ.
+    profiles: BTreeSet<String>,
+    now_ms: u64,
+}
+
+struct Side {
+    state: Arc<State>,
+    segments: SegmentIndex,
+    policies: PolicyIndex,
+}
+
+/// The difference that another configuration would have made.
+#[derive(Debug, Default, PartialEq, Eq, Serialize, ToSchema)]
+pub struct Simulated {
+    /// Sessions and denials with the same verdict.
+    pub unchanged: u64,
+    /// Those that would be allowed, and are denied under the current policies.
+    pub newly_allowed: u64,
+    /// Those that would be denied, and are allowed under the current policies.
+    pub newly_denied: u64,
+    /// Those that cannot be evaluated, because what they were based on is not recorded any more.
+    pub unknown: u64,
+    /// The changed verdicts by user and application, most frequent first.
+    pub changes: Vec<VerdictChange>,
+    /// True if there are older records that were not read in time.
+    pub more: bool,
+}
+
+/// Changed verdicts of one user about one application.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, ToSchema)]
+pub struct VerdictChange {
+    /// Name of the user or workload.
+    pub user: String,
+    /// The application: `crm.internal:443` or `dns.internal:53/udp`.
+    pub application: String,
+    /// True if access would be allowed.
+    pub allowed: bool,
+    /// Why, with the new policies.
+    pub why: String,
+    /// Number of sessions and denials.
+    pub count: u64,
+    /// The last of them: cluster time in milliseconds.
+    pub last_ms: u64,
+}
+
+impl Side {
+    fn of(state: Arc<State>, like: Option<&Self>) -> Self {
+        let policies = like.map_or_else(|| PolicyIndex::build(&state), |like| like.policies.rebuild(&state));
+        Self { segments: SegmentIndex::build(&state), policies, state }
+    }
+
+    fn indexes(&self) -> (&SegmentIndex, &PolicyIndex) {
+        (&self.segments, &self.policies)
+    }
+}
+
+impl Simulation {
+    /// Prepares to compare the current state with another one.
+    pub fn new(before: Arc<State>, after: Arc<State>, now_ms: u64) -> Self {
+        let profiles = changed_profiles(&before, &after);
+        let before = Side::of(before, None);
+        Self { after: Side::of(after, Some(&before)), before, profiles, now_ms }
+    }
+
+    /// Evaluates everything that this broker has recorded since a time, and the sessions that are `live` now. Blocks.
+    ///
+    /// **Errors:** if the journal cannot be read.
+    pub fn run(
+        &self,
+        journal: &Journal,
+        live: BTreeSet<String>,
+        since_ms: u64,
+    ) -> Result<Simulated, selvedge_storage::Error> {
+        let mut asked = Asked::new();
+        let read = each_decision(journal, since_ms, TIME_MAX, live, |Decision { inputs, endpoint, at_ms, .. }| {
+            asked.entry(inputs).or_default().entry(endpoint).or_default().push(at_ms);
+        })?;
+        let mut simulated = Simulated { more: read.more, ..Simulated::default() };
+        self.judge_all(asked, &read.inputs, &mut simulated);
+        Ok(simulated)
+    }
+
+    fn judge_all(&self, asked: Asked, inputs: &HashMap<String, Inputs>, simulated: &mut Simulated) {
+        let (known, unknown): (Vec<_>, Vec<_>) = asked.into_iter().partition(|(hash, _)| inputs.contains_key(hash));
+        simulated.unknown = unknown.iter().flat_map(|(_, asked)| asked.values()).map(|times| times.len() as u64).sum();
+        let threads = std::thread::available_parallelism().map_or(1, usize::from);
+        let judge = |part: &[(String, BTreeMap<Endpoint, Vec<u64>>)]| {
+            let mut tally = Tally::default();
+            part.iter().for_each(|(hash, asked)| self.judge(&inputs[hash], asked, &mut tally));
+            tally
+        };
+        let parts: Vec<Tally> = std::thread::scope(|scope| {
+            let parts = known.chunks(known.len().div_ceil(threads).max(1));
+            let running: Vec<_> = parts.map(|part| scope.spawn(|| judge(part))).collect();
+            running.into_iter().map(|part| part.join().unwrap_or_else(|panic| resume_unwind(panic))).collect()
+        });
+        let mut changes: BTreeMap<(String, String, bool), VerdictChange> = BTreeMap::new();
+        for Tally { unchanged, changes: some } in parts {
+            simulated.unchanged += unchanged;
+            for change in some {
+                let count = if change.allowed { &mut simulated.newly_allowed } else { &mut simulated.newly_denied };
+                *count += change.count;
+                let key = (change.user.clone(), change.application.clone(), change.allowed);
+                match changes.get_mut(&key) {
+                    Some(known) => {
+                        known.count += change.count;
+                        known.last_ms = known.last_ms.max(change.last_ms);
+                    }
+                    None => drop(changes.insert(key, change)),
+                }
+            }
+        }
+        simulated.changes = changes.into_values().collect();
+        simulated.changes.sort_by_key(|change| Reverse(change.count));
+    }
+
+    /// Compares the verdicts for what one caller has asked for under the same circumstances.
+    fn judge(&self, inputs: &Inputs, asked: &BTreeMap<Endpoint, Vec<u64>>, tally: &mut Tally) {
+        let before = inputs.within(&self.before.state, &BTreeSet::new(), self.now_ms);
+        let after = inputs.within(&self.after.state, &self.profiles, self.now_ms);
+        let (same, sides) = (before == after, [&self.before, &self.after].map(Side::indexes));
+        for (endpoint, times) in asked {
+            if same && before.is_same(endpoint, sides) {
+                tally.unchanged += times.len() as u64;
+                continue;
+            }
+            let mut times = times.clone();
+            times.sort_unstable();
+            let mut verdicts: Option<[Verdict; 2]> = None;
+            for at_ms in times {
+                let is_good = |verdicts: &[Verdict; 2]| verdicts.iter().all(|one| at_ms < one.good_until_ms);
+                let [old, new] = verdicts.take().filter(is_good).unwrap_or_else(|| match same {
+                    true => before.decide_twice(sides, endpoint, at_ms),
+                    false => [
+                        before.decide(sides[0].0, sides[0].1, endpoint, at_ms),
+                        after.decide(sides[1].0, sides[1].1, endpoint, at_ms),
+                    ],
+                });
+                tally.add(&after, endpoint, at_ms, &old, &new);
+                verdicts = Some([old, new]);
+            }
+        }
+    }
+}
+
+#[derive(Default)]
+struct Tally {
+    unchanged: u64,
+    changes: Vec<VerdictChange>,
+}
+
+impl Tally {
+    fn add(&mut self, inputs: &Inputs, endpoint: &Endpoint, at_ms: u64, old: &Verdict, new: &Verdict) {
+        if old.allowed == new.allowed {
+            self.unchanged += 1;
+            return;
+        }
+        let application = name_of(endpoint);
+        let is_same = |last: &&mut VerdictChange| {
+            last.application == application && last.allowed == new.allowed && last.user == inputs.name()
+        };
+        if let Some(last) = self.changes.last_mut().filter(is_same) {
+            last.count += 1;
+            last.last_ms = at_ms;
+            return;
+        }
+        let why = match new.deciding.first() {
+            Some(policy) if new.allowed => format!("policy `{}` permits it", policy.name),
+            _ => new.reason.to_string(),
+        };
+        let (user, allowed) = (inputs.name().to_owned(), new.allowed);
+        self.changes.push(VerdictChange { user, application, allowed, why, count: 1, last_ms: at_ms });
+    }
+}
+
+fn name_of(endpoint: &Endpoint) -> String {
+    let text = endpoint.to_string();
+    match text.split_once('/') {
+        Some(("udp", address)) => format!("{address}/udp"),
+        Some((_, address)) => address.to_owned(),
+        None => text,
+    }
+}

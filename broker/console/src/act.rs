@@ -1,0 +1,89 @@
+//! Buttons that change something, and what they do.
+
+use askama::Template;
+use askama::filters::HtmlSafe;
+use axum::extract::Form;
+use axum::http::StatusCode;
+use axum::response::{IntoResponse as _, Redirect, Response};
+use selvedge_broker_web::ask::{ANSWER_TIMEOUT, Refused};
+use serde::Deserialize;
+use serde_json::{Value, json};
+
+use super::frame::stopped;
+use super::visitor::{RefusalPage as _, Visitor};
+
+/// A button.
+#[derive(Template)]
+#[template(path = "console/act.html")]
+pub(super) struct Act {
+    /// What it does: see [`act`].
+    pub action: &'static str,
+    /// Whom or what it concerns.
+    pub subject: String,
+    pub label: &'static str,
+    /// What the visitor should know before; empty if it can easily be undone.
+    pub warning: &'static str,
+    /// The page to return to.
+    pub back: String,
+}
+
+impl HtmlSafe for Act {}
+
+#[derive(Deserialize)]
+pub(super) struct Sent {
+    action: String,
+    subject: String,
+    back: String,
+}
+
+/// Does what a button says, and returns to its page.
+pub(super) async fn act(visitor: Visitor, Form(sent): Form<Sent>) -> Response {
+    let Sent { action, subject, back } = sent;
+    // Nobody can be led to another site.
+    let is_page = back == "/console" || back.starts_with("/console/") || back.starts_with("/console?");
+    if !is_page || !subject.chars().all(|c| !c.is_control()) {
+        return stopped(StatusCode::BAD_REQUEST, "This request is not valid", "Go back and try again.");
+    }
+    let done = match action.as_str() {
+        "disable" | "enable" | "revoke" | "release" => {
+            change(&visitor, "POST", &format!("/api/v1/{action}"), &json!({ "subject": subject })).await
+        }
+        "confirm-mode" => change(&visitor, "POST", "/api/v1/agents/confirm", &json!({ "subject": subject })).await,
+        "delete-connector" => {
+            change(&visitor, "POST", "/api/v1/connectors/delete", &json!({ "connector": subject })).await
+        }
+        "drain" | "serve" if is_id(&subject) => {
+            let path = format!("/api/v1/cluster/brokers/{subject}/drain");
+            change(&visitor, "POST", &path, &json!({ "draining": action == "drain" })).await
+        }
+        "revoke-key" if is_id(&subject) => {
+            change(&visitor, "DELETE", &format!("/api/v1/keys/{subject}"), &Value::Null).await
+        }
+        // Only the broker that carries a session can end it.
+        "end-session" => cut(&visitor, &json!({ "session": subject })).await,
+        "end-sessions" => cut(&visitor, &json!({ "user": subject })).await,
+        _ => return stopped(StatusCode::BAD_REQUEST, "This request is not valid", "Go back and try again."),
+    };
+    match done {
+        Ok(()) => Redirect::to(&back).into_response(),
+        Err(refused) => refused.page(),
+    }
+}
+
+/// Returns true if this can be a part of a path.
+pub(super) fn is_id(text: &str) -> bool {
+    !text.is_empty() && text.chars().all(|c| c.is_ascii_alphanumeric() || c == '-')
+}
+
+async fn change(visitor: &Visitor, method: &str, path: &str, body: &Value) -> Result<(), Refused> {
+    visitor.ask.change(method, path, Some(body)).await.map(drop)
+}
+
+async fn cut(visitor: &Visitor, body: &Value) -> Result<(), Refused> {
+    let answers = visitor.ask.send("POST", "/api/v1/sessions/cut", Some(body), ANSWER_TIMEOUT).await?;
+    if answers.missing.is_empty() {
+        return Ok(());
+    }
+    let why = format!("no answer from {}, where sessions may continue", answers.missing.join(", "));
+    Err(Refused { status: StatusCode::BAD_GATEWAY, why })
+}

@@ -1,0 +1,265 @@
+//! Applications: who may use them, who does, and whether connectors can reach them.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+use askama::Template;
+use axum::extract::{Query, State};
+use axum::http::StatusCode;
+use axum::response::Response;
+use selvedge_broker_web::Context;
+use selvedge_broker_web::api::health::segment_of;
+use selvedge_domain::rows::{PortalGroup, WebApplication};
+use selvedge_domain::segment::SegmentIndex;
+use selvedge_domain::spec::{Object, Segment};
+use selvedge_domain::{Permission, words};
+use serde::Deserialize;
+use serde_json::Value;
+
+use super::attention::DAY_MS;
+use super::frame::{Frame, count, flag, link, list, number, quoted, show, stopped, text, texts};
+use super::visitor::{RefusalPage as _, Visitor};
+
+/// Applications in the table; the search finds the others.
+const SHOWN_MAX: usize = 500;
+const PEOPLE_SHOWN: usize = 100;
+
+#[derive(Deserialize)]
+pub(super) struct Asked {
+    /// Part of a name or host.
+    #[serde(default)]
+    find: String,
+    /// Name of a segment to show in detail.
+    #[serde(default)]
+    name: String,
+    /// `yes` to list everybody who may use it, which takes a while in large organisations.
+    #[serde(default)]
+    who: String,
+}
+
+#[derive(Template)]
+#[template(path = "console/applications.html")]
+struct Page {
+    frame: Frame,
+    find: String,
+    rows: Vec<Row>,
+    more: usize,
+    may_change: bool,
+}
+
+struct Row {
+    link: String,
+    name: String,
+    hosts: String,
+    sessions: usize,
+    state: String,
+    is_down: bool,
+}
+
+/// A connector of the groups that reach an application.
+struct Reaches {
+    name: String,
+    group: String,
+    state: String,
+    is_down: bool,
+}
+
+pub(super) async fn page(
+    State(context): State<Arc<Context>>,
+    visitor: Visitor,
+    Query(asked): Query<Asked>,
+) -> Response {
+    let ask = &visitor.ask;
+    let answers = tokio::try_join!(
+        ask.own("/api/v1/objects?kind=Segment"),
+        ask.own("/api/v1/connectors"),
+        ask.all("/api/v1/sessions")
+    );
+    let (segments, connectors, sessions) = match answers {
+        Ok(answers) => answers,
+        Err(refused) => return refused.page(),
+    };
+    let segments = segments_in(&segments);
+    let indexes = context.decider.indexes(&context.cluster.state());
+    let index = &indexes.segments;
+    let mut users = BTreeMap::<&str, BTreeSet<&str>>::new();
+    let mut open = BTreeMap::<&str, usize>::new();
+    for (_, session) in sessions.rows("sessions") {
+        let segment = session["segment_name"].as_str().unwrap_or_default();
+        *open.entry(segment).or_default() += 1;
+        users.entry(segment).or_default().extend(session["principal_name"].as_str());
+    }
+    if !asked.name.is_empty() {
+        let Some(segment) = segments.into_iter().find(|segment| segment.name.eq_ignore_ascii_case(&asked.name)) else {
+            return stopped(
+                StatusCode::NOT_FOUND,
+                "This application does not exist",
+                "It may have been renamed or deleted.",
+            );
+        };
+        let now = users.remove(segment.name.as_str()).unwrap_or_default().into_iter().map(str::to_owned).collect();
+        return one(&context, index, &visitor, segment, &connectors, now, asked.who == "yes").await;
+    }
+    let wanted = asked.find.trim().to_lowercase();
+    let row = |segment: &Segment| {
+        let (state, is_down) = summary(segment, &reaching(index, segment, &connectors));
+        Row {
+            link: link("/console/applications", &[("name", &segment.name)]),
+            name: segment.name.clone(),
+            hosts: words::some_of(&[&segment.hosts[..], &segment.networks].concat()),
+            sessions: open.get(segment.name.as_str()).copied().unwrap_or_default(),
+            state,
+            is_down,
+        }
+    };
+    let has_it = |segment: &&Segment| {
+        let texts = std::iter::once(&segment.name).chain(&segment.hosts).chain(&segment.groups);
+        texts.into_iter().any(|text| text.to_lowercase().contains(&wanted))
+    };
+    let mut rows: Vec<Row> = segments.iter().filter(has_it).map(row).collect();
+    let down = rows.iter().filter(|row| row.is_down).count();
+    let title = match (rows.len(), down) {
+        (0, _) => "No applications".to_owned(),
+        (all, 0) => format!("{}, all within reach", count(all, "application")),
+        (_, down) => format!("{} cannot be reached completely", count(down, "application")),
+    };
+    let more = rows.len().saturating_sub(SHOWN_MAX);
+    rows.truncate(SHOWN_MAX);
+    let frame =
+        Frame::new(&visitor, "/console/applications", title, "selvedge get segments").without(sessions.missing).live();
+    show(StatusCode::OK, &Page { frame, find: asked.find, rows, more, may_change: visitor.may(Permission::Manage) })
+}
+
+pub(super) fn segments_in(answer: &Value) -> Vec<Segment> {
+    let objects: Vec<Object> = serde_json::from_value(answer["objects"].clone()).unwrap_or_default();
+    let segment = |object| if let Object::Segment(segment) = object { Some(segment) } else { None };
+    objects.into_iter().filter_map(segment).collect()
+}
+
+/// The connectors that serve a segment, and what they report about it.
+fn reaching(index: &SegmentIndex, segment: &Segment, connectors: &Value) -> Vec<Reaches> {
+    let serves = |connector: &&Value| {
+        let group = text(connector, "group");
+        !flag(connector, "revoked") && segment.connector_groups.iter().any(|own| own.eq_ignore_ascii_case(&group))
+    };
+    let view = |connector: &Value| {
+        let seen = list(connector, "seen").filter(|seen| flag(seen, "up"));
+        let down: BTreeSet<String> =
+            seen.flat_map(|seen| texts(seen, "down")).filter(|target| concerns(index, segment, target)).collect();
+        let is_up = flag(connector, "up");
+        let state = match (is_up, down.is_empty()) {
+            (false, _) => "offline".to_owned(),
+            (true, true) => "online".to_owned(),
+            _ => format!("does not reach {}", words::some_of(&down.iter().cloned().collect::<Vec<_>>())),
+        };
+        Reaches {
+            name: text(connector, "name"),
+            group: text(connector, "group"),
+            state,
+            is_down: !is_up || !down.is_empty(),
+        }
+    };
+    list(connectors, "connectors").filter(serves).map(view).collect()
+}
+
+/// Returns true if a target (`host:port`) belongs to a segment.
+fn concerns(index: &SegmentIndex, segment: &Segment, target: &str) -> bool {
+    segment_of(index, target).is_some_and(|matched| matched.name == segment.name)
+}
+
+fn summary(segment: &Segment, connectors: &[Reaches]) -> (String, bool) {
+    let down = connectors.iter().filter(|one| one.is_down).count();
+    match (connectors.len(), down) {
+        (0, _) if segment.connector_groups.is_empty() => ("leaves from the gateway".to_owned(), false),
+        (0, _) => ("no connector".to_owned(), true),
+        (all, 0) => (count(all, "connector"), false),
+        (all, down) => (format!("{} of {} reach it", all - down, count(all, "connector")), true),
+    }
+}
+
+/// A host, port and transport that stand for a whole segment: policies see applications, not hosts.
+pub(super) fn sample(segment: &Segment) -> (String, String, &'static str) {
+    let host = segment.hosts.first().map(|host| host.replacen('*', "any", 1));
+    let network = || segment.networks.first().and_then(|network| Some(network.split_once('/')?.0.to_owned()));
+    let first = |ports: &[String]| ports.first().map(|ports| ports.split('-').next().unwrap_or_default().to_owned());
+    let (port, transport) = match first(&segment.tcp) {
+        Some(port) => (port, "tcp"),
+        None => (first(&segment.udp).unwrap_or_default(), "udp"),
+    };
+    (host.or_else(network).unwrap_or_default(), port, transport)
+}
+
+#[derive(Template)]
+#[template(path = "console/application.html")]
+struct Application {
+    frame: Frame,
+    segment: Segment,
+    edit: String,
+    /// Where browsers reach it through portals.
+    urls: Vec<String>,
+    connectors: Vec<Reaches>,
+    /// Who uses it now, and who did in the last seven days.
+    now: Vec<String>,
+    lately: Vec<String>,
+    /// Those who may use it, if asked for.
+    may: Option<String>,
+    who: String,
+    audit: String,
+}
+
+async fn one(
+    context: &Context,
+    index: &SegmentIndex,
+    visitor: &Visitor,
+    segment: Segment,
+    connectors: &Value,
+    now: Vec<String>,
+    lists_all: bool,
+) -> Response {
+    let since = context.cluster.now_ms().saturating_sub(7 * DAY_MS).to_string();
+    let query =
+        [("application", segment.name.as_str()), ("kind", "session.open"), ("since_ms", &since), ("limit", "1000")];
+    let opened = visitor.ask.all(&link("/api/v1/audit/search", &query)).await.unwrap_or_default();
+    let lately = opened.rows("records").filter_map(|(_, line)| line["record"]["party"]["name"].as_str());
+    let lately: BTreeSet<String> =
+        lately.filter(|name| !now.iter().any(|one| one == name)).map(str::to_owned).collect();
+    let (host, port, transport) = sample(&segment);
+    let may = if lists_all {
+        let query = [("host", host.as_str()), ("port", &port), ("transport", transport)];
+        match visitor.ask.own(&link("/api/v1/reach/who", &query)).await {
+            Ok(answer) => {
+                let names: Vec<String> =
+                    list(&answer, "principals").take(PEOPLE_SHOWN).map(|one| text(one, "name")).collect();
+                let all = number(&answer, "count") as usize;
+                let more = if all > names.len() { ", and others" } else { "" };
+                Some(format!("{} and workloads: {}{more}", count(all, "person"), names.join(", ")))
+            }
+            Err(refused) => return refused.page(),
+        }
+    } else {
+        None
+    };
+    let connectors = reaching(index, &segment, connectors);
+    let title = match (connectors.iter().any(|one| !one.is_down), now.len()) {
+        (false, _) => format!("No connector reaches {}", segment.name),
+        (true, 0) => format!("Nobody uses {} right now", segment.name),
+        (true, people) => format!("{} use {} right now", count(people, "person"), segment.name),
+    };
+    let command = format!("selvedge policy who-can {}", quoted(&format!("{host}:{port}")));
+    let state = context.cluster.state();
+    let published = state.rows::<WebApplication>().filter(|row| row.spec.segment.eq_ignore_ascii_case(&segment.name));
+    let url = |row: WebApplication| Some(state.by_id::<PortalGroup>(row.group)?.spec.origin(&row.spec.hostname));
+    let page = Application {
+        frame: Frame::new(visitor, "/console/applications", title, command).without(opened.missing),
+        urls: published.filter_map(url).collect(),
+        edit: link("/console/policies/edit", &[("kind", "Segment"), ("name", &segment.name)]),
+        who: link("/console/applications", &[("name", &segment.name), ("who", "yes")]),
+        audit: link("/console/audit", &[("application", &segment.name), ("period", "week")]),
+        lately: lately.into_iter().take(PEOPLE_SHOWN).collect(),
+        connectors,
+        now,
+        may,
+        segment,
+    };
+    show(StatusCode::OK, &page)
+}

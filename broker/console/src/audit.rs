@@ -1,0 +1,250 @@
+//! Audit records of all brokers: searched, followed, and opened.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use askama::Template;
+use axum::extract::{Query, State};
+use axum::http::StatusCode;
+use axum::response::Response;
+use selvedge_broker_web::Context;
+use selvedge_broker_web::ask::Refused;
+use selvedge_domain::words;
+use serde::Deserialize;
+use serde_json::Value;
+
+use super::act::is_id;
+use super::attention::HOUR_MS;
+use super::frame::{Frame, When, count, link, moment, number, quoted, sentence, show, stopped, text};
+use super::visitor::{RefusalPage as _, Visitor};
+
+const SHOWN_MAX: usize = 200;
+/// Records that each broker looks up. Repeated refusals are shown as one.
+const READ_MAX: &str = "1000";
+
+/// Periods that can be searched: how the console and the command line call them, and their length.
+const PERIODS: [(&str, &str, u64); 4] = [
+    ("hour", "1h", HOUR_MS),
+    ("day", "1d", 24 * HOUR_MS),
+    ("week", "7d", 168 * HOUR_MS),
+    ("month", "30d", 720 * HOUR_MS),
+];
+/// Kinds of records to choose from: parameters of the search, and what they are called.
+const KINDS: [(&str, &str); 6] = [
+    ("", "Everything"),
+    ("verdict=denied", "Refusals"),
+    ("verdict=failed", "Applications that did not answer"),
+    ("kind=session.open", "Sessions opened"),
+    ("kind=session.close", "Sessions ended"),
+    ("kind=admin.change", "Changes"),
+];
+
+#[derive(Deserialize)]
+pub(super) struct Asked {
+    /// Name of a user, workload or token.
+    #[serde(default)]
+    user: String,
+    /// Name of a segment, or a host.
+    #[serde(default)]
+    application: String,
+    /// One of [`KINDS`].
+    #[serde(default)]
+    kind: String,
+    /// One of [`PERIODS`].
+    #[serde(default)]
+    period: String,
+}
+
+#[derive(Template)]
+#[template(path = "console/audit.html")]
+struct Page {
+    frame: Frame,
+    asked: Asked,
+    records: Vec<Line>,
+    more: bool,
+}
+
+/// A record in one line.
+pub(super) struct Line {
+    pub sentence: String,
+    pub when: When,
+    pub link: String,
+    /// Explains its decision, if it is about one.
+    pub why: Option<String>,
+    is_refusal: bool,
+    /// What refusals have in common that are shown as one.
+    gist: Option<String>,
+    /// How often the same happened before, as far as it was looked up.
+    pub earlier: usize,
+    at_ms: u64,
+}
+
+/// Records that match a search, newest first.
+#[derive(Default)]
+pub(super) struct Lines {
+    pub lines: Vec<Line>,
+    pub more: bool,
+    /// Brokers that did not answer.
+    pub missing: Vec<String>,
+}
+
+/// Searches the records of all brokers.
+pub(super) async fn lines(
+    visitor: &Visitor,
+    query: &[(&str, &str)],
+    now_ms: u64,
+    shown_max: usize,
+) -> Result<Lines, Refused> {
+    let query = [query, &[("limit", READ_MAX)]].concat();
+    let found = visitor.ask.all(&link("/api/v1/audit/search", &query)).await?;
+    let mut all: Vec<Line> = found.rows("records").map(|(_, line)| Line::new(line, now_ms)).collect();
+    all.sort_by_key(|line| std::cmp::Reverse(line.at_ms));
+    let mut lines: Vec<Line> = Vec::new();
+    let mut places = BTreeMap::<String, usize>::new();
+    for line in all {
+        match line.gist.as_ref().and_then(|gist| places.get(gist)) {
+            Some(place) => lines[*place].earlier += 1,
+            None => {
+                places.extend(line.gist.clone().map(|gist| (gist, lines.len())));
+                lines.push(line);
+            }
+        }
+    }
+    let more = lines.len() > shown_max || found.given.iter().any(|(_, answer)| answer["more"] == true);
+    lines.truncate(shown_max);
+    Ok(Lines { lines, more, missing: found.missing })
+}
+
+impl Line {
+    fn new(line: &Value, now_ms: u64) -> Self {
+        let mut record = line["record"].clone();
+        for field in ["reason", "why"] {
+            if let Some(code) = record[field].as_str() {
+                record[field] = code.replace('_', " ").into();
+            }
+        }
+        let is_refusal = record["kind"] == "session.denied";
+        let gist =
+            || format!("{} {}:{} {}", record["party"]["presenter"], record["host"], record["port"], record["reason"]);
+        let (stream, seq) = (text(line, "stream"), number(line, "seq").to_string());
+        Self {
+            gist: is_refusal.then(gist),
+            sentence: words::sentence(&record, &line["names"]),
+            when: When::new(number(line, "time_ms"), now_ms),
+            link: link("/console/audit/record", &[("stream", &stream), ("seq", &seq)]),
+            why: why(&line["record"]),
+            is_refusal,
+            earlier: 0,
+            at_ms: number(line, "time_ms"),
+        }
+    }
+}
+
+/// The page that explains the decision of a record.
+fn why(record: &Value) -> Option<String> {
+    let id = ["denial", "session"].into_iter().find_map(|name| record[name].as_str())?;
+    Some(link("/console/why", &[("id", id)]))
+}
+
+pub(super) async fn page(
+    State(context): State<Arc<Context>>,
+    visitor: Visitor,
+    Query(mut asked): Query<Asked>,
+) -> Response {
+    let (period, since, span_ms) = PERIODS.into_iter().find(|(name, ..)| *name == asked.period).unwrap_or(PERIODS[1]);
+    period.clone_into(&mut asked.period);
+    let now_ms = context.cluster.now_ms();
+    let since_ms = now_ms.saturating_sub(span_ms).to_string();
+    let mut query = vec![("since_ms", since_ms.as_str())];
+    let mut command = format!("selvedge audit query --since {since}");
+    let kind = KINDS.into_iter().find(|(parameters, _)| *parameters == asked.kind);
+    let kind = kind.and_then(|(parameters, _)| parameters.split_once('='));
+    // Records have the port in a field of its own.
+    let application = asked.application.trim();
+    let application = application.rsplit_once(':').map_or(application, |(host, _)| host);
+    let given = [("user", asked.user.trim()), ("application", application)];
+    for (name, value) in given.into_iter().chain(kind).filter(|(_, value)| !value.is_empty()) {
+        query.push((name, value));
+        let option = if name == "application" { "app" } else { name };
+        command.push_str(&format!(" --{option} {}", quoted(value)));
+    }
+    let found = match lines(&visitor, &query, now_ms, SHOWN_MAX).await {
+        Ok(found) => found,
+        Err(refused) => return refused.page(),
+    };
+    let refusals: usize = found.lines.iter().filter(|line| line.is_refusal).map(|line| 1 + line.earlier).sum();
+    let records: usize = found.lines.iter().map(|line| 1 + line.earlier).sum();
+    let more = if found.more { "More than " } else { "" };
+    let title = match (records, refusals) {
+        (0, _) => "No records found".to_owned(),
+        (records, refusals) if records == refusals => {
+            format!("{more}{} in the last {period}", count(refusals, "refusal"))
+        }
+        (_, 0) => format!("{more}{} in the last {period}", count(records, "record")),
+        _ => format!("{more}{} in the last {period}, with {}", count(records, "record"), count(refusals, "refusal")),
+    };
+    let frame = Frame::new(&visitor, "/console/audit", title, command).without(found.missing).live();
+    show(StatusCode::OK, &Page { frame, asked, records: found.lines, more: found.more })
+}
+
+#[derive(Deserialize)]
+pub(super) struct Which {
+    stream: String,
+    seq: u64,
+}
+
+#[derive(Template)]
+#[template(path = "console/record.html")]
+struct RecordPage {
+    frame: Frame,
+    at: String,
+    /// Names and values.
+    fields: Vec<(String, String)>,
+    json: String,
+    /// Explains the decision, if the record is about one.
+    why: Option<String>,
+}
+
+/// One record with all its fields.
+pub(super) async fn record(visitor: Visitor, Query(Which { stream, seq }): Query<Which>) -> Response {
+    if !is_id(&stream) {
+        return stopped(StatusCode::BAD_REQUEST, "This address is not valid", "Search for the record instead.");
+    }
+    let path = format!("/api/v1/audit?stream={stream}&from={seq}&limit=1");
+    let found = match visitor.ask.own(&path).await {
+        Ok(line) if number(&line, "seq") == seq => Some(line),
+        Err(refused) if refused.status != StatusCode::NOT_FOUND => return refused.page(),
+        _ => visitor.ask.others(&path).await.into_iter().find(|line| number(line, "seq") == seq),
+    };
+    let Some(line) = found else {
+        return stopped(
+            StatusCode::NOT_FOUND,
+            "This record was not found",
+            "It may have been deleted, or its broker does not answer.",
+        );
+    };
+    let record = &line["record"];
+    let fields = record.as_object().into_iter().flatten().filter(|(name, _)| *name != "schema_version");
+    let fields = fields.map(|(name, value)| {
+        let value = words::with_names(value, &line["names"]);
+        let parts = value
+            .as_object()
+            .map(|parts| parts.iter().map(|(name, part)| format!("{name} {}", words::cell(Some(part)))));
+        let value = parts.map_or_else(|| words::cell(Some(&value)), |parts| parts.collect::<Vec<_>>().join(", "));
+        (sentence(&name.replace('_', " ")), value)
+    });
+    let frame = Frame::new(
+        &visitor,
+        "/console/audit",
+        words::sentence(record, &line["names"]),
+        format!("selvedge audit show --stream {stream} --from {seq} | head -n 1"),
+    );
+    let page = RecordPage {
+        at: moment(number(&line, "time_ms")),
+        fields: fields.collect(),
+        why: why(record),
+        json: serde_json::to_string_pretty(&line).unwrap_or_default(),
+        frame,
+    };
+    show(StatusCode::OK, &page)
+}

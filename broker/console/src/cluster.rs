@@ -1,0 +1,132 @@
+//! Brokers: who leads, who lags, what they run, and how to drain one.
+
+use std::sync::Arc;
+
+use askama::Template;
+use axum::extract::State;
+use axum::http::StatusCode;
+use axum::response::Response;
+use selvedge_broker_web::Context;
+use selvedge_domain::Permission;
+use serde_json::Value;
+
+use super::act::Act;
+use super::frame::{Frame, count, flag, list, number, show, span, text, texts};
+use super::visitor::{RefusalPage as _, Visitor};
+
+/// Log entries that a broker may lack without being late.
+const LAG_MAX: u64 = 1_000;
+/// Roles that a broker can have.
+const ROLES: usize = 4;
+
+#[derive(Template)]
+#[template(path = "console/cluster.html")]
+struct Page {
+    frame: Frame,
+    rows: Vec<Row>,
+    /// Version of the rules, and one that could be put into force.
+    version: String,
+    revision: u64,
+}
+
+struct Row {
+    node: String,
+    name: String,
+    region: String,
+    roles: String,
+    /// What it does in the cluster.
+    part: &'static str,
+    state: String,
+    is_down: bool,
+    sessions: String,
+    build: String,
+    acts: Vec<Act>,
+}
+
+pub(super) async fn page(State(_): State<Arc<Context>>, visitor: Visitor) -> Response {
+    let answers = match visitor.ask.all("/api/v1/cluster").await {
+        Ok(answers) => answers,
+        Err(refused) => return refused.page(),
+    };
+    // Only the leader knows how far the others are behind.
+    let is_leader = |answer: &&Value| answer["leader"] == answer["this"];
+    let told =
+        answers.given.iter().map(|(_, answer)| answer).find(is_leader).or(answers.own()).cloned().unwrap_or_default();
+    let may_manage = visitor.may(Permission::Manage);
+    let brokers = list(&told, "brokers").filter(|broker| !flag(broker, "removed"));
+    let rows: Vec<Row> = brokers.map(|broker| Row::new(broker, may_manage)).collect();
+    let leader = list(&told, "brokers").find(|broker| flag(broker, "leader")).map(|broker| text(broker, "name"));
+    let down = rows.iter().filter(|row| row.is_down).count();
+    let title = match (leader, down) {
+        (None, _) => "There is no leader, so nothing can be changed".to_owned(),
+        (Some(leader), 0) => format!("{}, led by {leader}", count(rows.len(), "broker")),
+        (Some(_), down) => format!("{} of {} need attention", down, count(rows.len(), "broker")),
+    };
+    let version = match told["version_next"].as_u64() {
+        Some(next) => {
+            format!("{}; {next} can be put into force with: selvedge cluster raise-version", number(&told, "version"))
+        }
+        None => number(&told, "version").to_string(),
+    };
+    let page = Page {
+        frame: Frame::new(&visitor, "/console/cluster", title, "selvedge cluster status")
+            .without(answers.missing)
+            .live(),
+        revision: number(&told, "revision"),
+        version,
+        rows,
+    };
+    show(StatusCode::OK, &page)
+}
+
+impl Row {
+    fn new(broker: &Value, may_manage: bool) -> Self {
+        let (lag, contact) = (number(broker, "lag_entries"), number(broker, "last_contact_ms"));
+        let is_silent = broker["sessions"].is_null();
+        let (state, is_down) = if is_silent {
+            ("does not answer".to_owned(), true)
+        } else if flag(broker, "draining") {
+            ("accepts no new sessions".to_owned(), false)
+        } else if lag > LAG_MAX {
+            (format!("{lag} entries behind, heard {} ago", span(contact)), true)
+        } else {
+            ("up to date".to_owned(), false)
+        };
+        let node = text(broker, "node");
+        let act = |action, label, warning| Act {
+            action,
+            subject: node.clone(),
+            label,
+            warning,
+            back: "/console/cluster".to_owned(),
+        };
+        let acts = match (may_manage, flag(broker, "draining")) {
+            (false, _) => Vec::new(),
+            (_, true) => vec![act("serve", "Accept sessions", "")],
+            _ => vec![act(
+                "drain",
+                "Drain",
+                "New sessions use other brokers. Those that are still open after 8 hours are closed.",
+            )],
+        };
+        Self {
+            name: text(broker, "name"),
+            region: text(broker, "region"),
+            roles: match texts(broker, "roles") {
+                roles if roles.len() == ROLES => "all".to_owned(),
+                roles => roles.join(", "),
+            },
+            part: match (flag(broker, "leader"), broker["raft"].as_str()) {
+                (true, _) => "leads",
+                (_, Some("voter")) => "votes",
+                _ => "follows",
+            },
+            sessions: broker["sessions"].as_u64().map(|sessions| sessions.to_string()).unwrap_or_default(),
+            build: text(broker, "build"),
+            state,
+            is_down,
+            acts,
+            node,
+        }
+    }
+}

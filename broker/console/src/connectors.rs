@@ -1,0 +1,182 @@
+//! Connectors: health, build, load, certificates, and how to add one.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use askama::Template;
+use axum::extract::State;
+use axum::http::StatusCode;
+use axum::response::Response;
+use selvedge_broker_web::Context;
+use selvedge_domain::{Permission, words};
+use serde_json::Value;
+
+use super::act::Act;
+use super::frame::{Frame, When, count, flag, list, number, show, span, text, texts};
+use super::visitor::{RefusalPage as _, Visitor};
+
+const PATH: &str = "/console/connectors";
+
+#[derive(Template)]
+#[template(path = "console/connectors.html")]
+struct Page {
+    frame: Frame,
+    rows: Vec<Row>,
+    /// Gateways and portals, each with the headings of their first two columns.
+    others: [(&'static str, &'static str, Vec<EndRow>); 2],
+    groups: Vec<String>,
+    may_enrol: bool,
+}
+
+struct Row {
+    id: String,
+    name: String,
+    group: String,
+    state: String,
+    is_down: bool,
+    build: String,
+    sessions: usize,
+    /// Whether its certificate is renewed in time.
+    certificate: String,
+    acts: Vec<Act>,
+}
+
+/// A gateway or portal.
+struct EndRow {
+    name: String,
+    /// Its site or portal group.
+    place: String,
+    state: &'static str,
+    is_down: bool,
+    sessions: usize,
+    acts: Vec<Act>,
+}
+
+pub(super) async fn page(State(context): State<Arc<Context>>, visitor: Visitor) -> Response {
+    let ask = &visitor.ask;
+    let answers = tokio::try_join!(
+        ask.all("/api/v1/connectors"),
+        ask.all("/api/v1/sessions"),
+        ask.own("/api/v1/objects?kind=ConnectorGroup"),
+        ask.own("/api/v1/gateways"),
+        ask.own("/api/v1/portals")
+    );
+    let (connectors, sessions, groups, gateways, portals) = match answers {
+        Ok(answers) => answers,
+        Err(refused) => return refused.page(),
+    };
+    let mut load = BTreeMap::<&str, usize>::new();
+    for (_, session) in sessions.rows("sessions") {
+        *load.entry(session["connector"].as_str().unwrap_or_default()).or_default() += 1;
+        let presenter = session["presenter"].as_str().and_then(|presenter| presenter.rsplit_once('/'));
+        if let Some((_, id)) = presenter.filter(|(_, id)| session["connector"] != *id) {
+            *load.entry(id).or_default() += 1;
+        }
+    }
+    // Only the brokers to which a connector is attached know its build and certificate.
+    let mut attached = BTreeMap::<String, (String, u64)>::new();
+    for (_, connector) in connectors.rows("connectors") {
+        if let Some(build) = connector["build"].as_str() {
+            attached.insert(text(connector, "id"), (build.to_owned(), number(connector, "certificate_ends_ms")));
+        }
+    }
+    let (may_manage, now_ms) = (visitor.may(Permission::Manage), context.cluster.now_ms());
+    let rows = list(connectors.own().unwrap_or(&Value::Null), "connectors").map(|connector| {
+        let id = text(connector, "id");
+        let (build, ends_ms) = attached.get(&id).cloned().unwrap_or_default();
+        let (state, is_down) = state_of(connector, now_ms);
+        Row {
+            sessions: load.get(id.as_str()).copied().unwrap_or_default(),
+            certificate: certificate(ends_ms, now_ms),
+            acts: if may_manage { acts("connector", connector, PATH) } else { Vec::new() },
+            name: text(connector, "name"),
+            group: text(connector, "group"),
+            build,
+            state,
+            is_down,
+            id,
+        }
+    });
+    let mut rows: Vec<Row> = rows.collect();
+    rows.sort_by(|a, b| (&a.group, &a.name).cmp(&(&b.group, &b.name)));
+    let down: Vec<&Row> = rows.iter().filter(|row| row.is_down).collect();
+    let title = match (rows.len(), &down[..]) {
+        (0, _) => "No connectors yet".to_owned(),
+        (all, []) => format!("{}, all healthy", count(all, "connector")),
+        (_, [one]) => format!("{} {}", one.name, one.state),
+        (all, down) => format!("{} of {} need attention", down.len(), count(all, "connector")),
+    };
+    let frame = Frame::new(&visitor, PATH, title, "selvedge connector list");
+    let frame = frame.without([connectors.missing.clone(), sessions.missing.clone()].concat()).live();
+    let groups = list(&groups, "objects").map(|object| text(&object["ConnectorGroup"], "name")).collect();
+    let end = |kind: &str, place: &str, end: &Value| {
+        let (state, is_down) = match ["revoked", "held", "up"].map(|name| flag(end, name)) {
+            [true, ..] => ("is revoked", false),
+            [_, true, _] => ("is held since a restore", true),
+            [.., true] => ("is online", false),
+            _ => ("is offline", true),
+        };
+        let acts = if may_manage && !flag(end, "revoked") { acts(kind, end, PATH) } else { Vec::new() };
+        let sessions = load.get(text(end, "id").as_str()).copied().unwrap_or_default();
+        EndRow { name: text(end, "name"), place: text(end, place), state, is_down, sessions, acts }
+    };
+    let gateways = list(&gateways, "gateways").map(|gateway| end("gateway", "site", gateway)).collect();
+    let portals = list(&portals, "portals").map(|portal| end("portal", "group", portal)).collect();
+    let others = [("Gateway", "Site", gateways), ("Portal", "Group", portals)];
+    show(StatusCode::OK, &Page { frame, rows, others, groups, may_enrol: visitor.may(Permission::Enrol) })
+}
+
+/// Certificates are renewed long before they have so little time left.
+const LATE_MS: u64 = 48 * 3_600_000;
+
+fn certificate(ends_ms: u64, now_ms: u64) -> String {
+    match ends_ms.saturating_sub(now_ms) {
+        _ if ends_ms == 0 => String::new(),
+        left_ms if left_ms < LATE_MS => format!("not renewed, {} left", span(left_ms)),
+        _ => "renews itself".to_owned(),
+    }
+}
+
+/// The state of a connector in words, and whether somebody should look at it.
+fn state_of(connector: &Value, now_ms: u64) -> (String, bool) {
+    let seen = || list(connector, "seen");
+    if flag(connector, "revoked") {
+        return ("is revoked".to_owned(), false);
+    }
+    if flag(connector, "held") {
+        return ("is held since a restore".to_owned(), true);
+    }
+    if flag(connector, "copied") {
+        return ("runs on several machines at once".to_owned(), true);
+    }
+    if !flag(connector, "up") {
+        let since = seen().map(|seen| number(seen, "since_ms")).max();
+        let since = since.map(|since_ms| format!(" for {}", When::new(since_ms, now_ms).ago)).unwrap_or_default();
+        return (format!("is offline{since}"), true);
+    }
+    let mut down: Vec<String> = seen().filter(|seen| flag(seen, "up")).flat_map(|seen| texts(seen, "down")).collect();
+    down.sort_unstable();
+    down.dedup();
+    match down.is_empty() {
+        true => ("is online".to_owned(), false),
+        false => (format!("does not reach {}", words::some_of(&down)), true),
+    }
+}
+
+/// What can be done with a connector, gateway, agent or portal, on the page `back`.
+pub(super) fn acts(kind: &str, connector: &Value, back: &str) -> Vec<Act> {
+    let back = back.to_owned();
+    let id = text(connector, "id");
+    let act = match (flag(connector, "revoked"), flag(connector, "held")) {
+        (true, _) => Act { action: "delete-connector", subject: id, label: "Delete", warning: "", back },
+        (_, true) => Act { action: "release", subject: format!("{kind}/{id}"), label: "Release", warning: "", back },
+        _ => {
+            let warning = match kind {
+                "agent" => "For good: its host counts as unmanaged, and it must be enrolled again.",
+                _ => "For good: its sessions end, and it must be enrolled again.",
+            };
+            Act { action: "revoke", subject: format!("{kind}/{id}"), label: "Revoke", warning, back }
+        }
+    };
+    vec![act]
+}

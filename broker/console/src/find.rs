@@ -1,0 +1,76 @@
+//! The search field: leads to what somebody typed.
+
+use axum::extract::Query;
+use axum::http::StatusCode;
+use axum::response::{IntoResponse as _, Redirect, Response};
+use serde::Deserialize;
+
+use super::frame::{link, list, text, texts};
+use super::visitor::{RefusalPage as _, Visitor};
+
+/// The shortest part of an ID that is not taken for a name.
+const ID_CHARS_MIN: usize = 8;
+
+#[derive(Deserialize)]
+pub(super) struct Typed {
+    #[serde(default)]
+    q: String,
+}
+
+pub(super) async fn page(visitor: Visitor, Query(Typed { q }): Query<Typed>) -> Response {
+    let typed = q.trim();
+    let to = |path: &str, name: &str, value: &str| Redirect::to(&link(path, &[(name, value)])).into_response();
+    if typed.is_empty() {
+        return Redirect::to("/console").into_response();
+    }
+    let ask = &visitor.ask;
+    match ask.own(&link("/api/v1/users", &[("id", typed)])).await {
+        Ok(users) => {
+            if let Some(user) = list(&users, "users").next() {
+                return to("/console/people/user", "id", &text(user, "id"));
+            }
+        }
+        // Not found, or in several directories.
+        Err(refused)
+            if refused.status == StatusCode::NOT_FOUND || refused.status == StatusCode::UNPROCESSABLE_ENTITY => {}
+        Err(refused) => return refused.page(),
+    }
+    let is_hex =
+        typed.chars().all(|c| c.is_ascii_hexdigit() || c == '-') && typed.contains(|c: char| c.is_ascii_digit());
+    if is_hex && typed.len() >= ID_CHARS_MIN {
+        return to("/console/why", "id", typed);
+    }
+    let segments = match ask.own("/api/v1/objects?kind=Segment").await {
+        Ok(segments) => segments,
+        Err(refused) => return refused.page(),
+    };
+    let host = typed.rsplit_once(':').map_or(typed, |(host, _)| host).to_lowercase();
+    let is_it = |segment: &&serde_json::Value| {
+        let segment = &segment["Segment"];
+        text(segment, "name").eq_ignore_ascii_case(typed) || texts(segment, "hosts").contains(&host)
+    };
+    if let Some(segment) = list(&segments, "objects").find(is_it) {
+        return to("/console/applications", "name", &text(&segment["Segment"], "name"));
+    }
+    let (groups, policies) =
+        (link("/api/v1/groups", &[("name", typed)]), link("/api/v1/objects", &[("kind", "Policy"), ("name", typed)]));
+    let asked =
+        tokio::join!(ask.own(&groups), ask.own(&policies), ask.own("/api/v1/connectors"), ask.own("/api/v1/workloads"));
+    if let (Ok(groups), Ok(policies), Ok(connectors), Ok(workloads)) = asked {
+        let is_named = |row: &&serde_json::Value, field: &str| text(row, field).eq_ignore_ascii_case(typed);
+        if let Some(group) = list(&groups, "groups").find(|group| is_named(group, "display_name")) {
+            return to("/console/people", "group", &text(group, "id"));
+        }
+        if list(&policies, "objects").next().is_some() {
+            return Redirect::to(&link("/console/policies/edit", &[("kind", "Policy"), ("name", typed)]))
+                .into_response();
+        }
+        if let Some(workload) = list(&workloads, "workloads").find(|workload| is_named(workload, "name")) {
+            return to("/console/people/workload", "id", &text(workload, "id"));
+        }
+        if list(&connectors, "connectors").any(|connector| is_named(&connector, "name")) {
+            return Redirect::to("/console/connectors").into_response();
+        }
+    }
+    to("/console/people", "find", typed)
+}

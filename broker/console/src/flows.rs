@@ -1,0 +1,169 @@
+//! Which programs talk to which, and the agents that see it.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use askama::Template;
+use axum::extract::{Query, State};
+use axum::http::StatusCode;
+use axum::response::Response;
+use selvedge_broker_web::Context;
+use selvedge_broker_web::api::flows::mapped;
+use selvedge_domain::agent::{Edge, Node, NodeKind, Protocol};
+use selvedge_domain::{Permission, words};
+use serde::Deserialize;
+use serde_json::Value;
+
+use super::act::Act;
+use super::attention::DAY_MS;
+use super::flow_map::FlowMap;
+use super::frame::{Frame, When, count, flag, list, moment, show, text};
+use super::visitor::{RefusalPage as _, Visitor};
+
+const PATH: &str = "/console/flows";
+/// Rows in the table; the command line shows them all.
+const SHOWN_MAX: usize = 200;
+/// Periods to choose from, in days.
+const PERIODS: [u64; 3] = [1, 7, 30];
+
+#[derive(Deserialize)]
+pub(super) struct Asked {
+    days: Option<u64>,
+    /// Only the flows of this program.
+    #[serde(default)]
+    program: String,
+}
+
+#[derive(Template)]
+#[template(path = "console/flows.html")]
+struct Page {
+    frame: Frame,
+    days: u64,
+    program: String,
+    map: FlowMap,
+    rows: Vec<Row>,
+    more: usize,
+    agents: Vec<AgentRow>,
+    /// Enforcements that wait for a confirmation.
+    trials: Vec<(String, Option<Act>)>,
+    may_change: bool,
+}
+
+struct Row {
+    /// Name, and what is to be said about it.
+    ends: [(String, String); 2],
+    port: String,
+    connections: u64,
+    last: When,
+    policy: String,
+    is_alarm: bool,
+}
+
+struct AgentRow {
+    name: String,
+    site: String,
+    state: &'static str,
+    mode: String,
+    overhead: String,
+    modified: String,
+    acts: Vec<Act>,
+}
+
+pub(super) async fn page(
+    State(context): State<Arc<Context>>,
+    visitor: Visitor,
+    Query(asked): Query<Asked>,
+) -> Response {
+    let (now_ms, days, program) = (context.cluster.now_ms(), asked.days.unwrap_or(1), asked.program);
+    let since_ms = now_ms.saturating_sub(days.saturating_mul(DAY_MS));
+    let (mut found, agents) = match tokio::try_join!(mapped(&visitor.ask, since_ms), visitor.ask.own("/api/v1/agents"))
+    {
+        Ok(answers) => answers,
+        Err(refused) => return refused.page(),
+    };
+    found.flows.retain(|edge| program.is_empty() || edge.from.name == program || edge.to.name == program);
+    // What needs a decision comes first.
+    found.flows.sort_by_key(|edge| (edge.to.kind == NodeKind::Closed, edge.permitted));
+    let title = match (found.flows.len(), found.flows.iter().filter(|edge| !edge.permitted).count()) {
+        (0, _) => "No flows between programs".to_owned(),
+        (all, 0) => format!("{} between programs, all permitted", count(all, "flow")),
+        (all, open) => format!("{} between programs, {open} not permitted", count(all, "flow")),
+    };
+    let only =
+        if program.is_empty() { String::new() } else { format!(" --program '{}'", program.replace('\'', "'\\''")) };
+    let may_change = visitor.may(Permission::Manage);
+    let trial = |mode: &Value| {
+        let (subject, until_ms) = (text(mode, "subject"), mode["until_ms"].as_u64().filter(|ms| *ms > now_ms)?);
+        let what = format!("The enforcement for {} rolls back on {}.", subject.replacen('/', " ", 1), moment(until_ms));
+        let act = Act { action: "confirm-mode", subject, label: "Confirm", warning: "", back: PATH.to_owned() };
+        Some((what, may_change.then_some(act)))
+    };
+    let page = Page {
+        frame: Frame::new(&visitor, PATH, title, format!("selvedge flows --since {days}d{only}"))
+            .without(found.missing),
+        map: FlowMap::new(&found.flows, days),
+        rows: found.flows.iter().take(SHOWN_MAX).map(|edge| Row::new(edge, now_ms)).collect(),
+        more: found.flows.len().saturating_sub(SHOWN_MAX),
+        trials: list(&agents, "modes").filter_map(trial).collect(),
+        agents: list(&agents, "agents")
+            .filter(|it| !flag(it, "revoked"))
+            .map(|it| AgentRow::new(it, may_change))
+            .collect(),
+        days,
+        program,
+        may_change,
+    };
+    show(StatusCode::OK, &page)
+}
+
+impl Row {
+    fn new(edge: &Edge, now_ms: u64) -> Self {
+        let end = |node: &Node, hosts: &std::collections::BTreeSet<String>| {
+            let hosts = words::some_of(&Vec::from_iter(hosts.iter().cloned()));
+            let said = match node.kind {
+                NodeKind::Software => format!("on {hosts}"),
+                NodeKind::Program => format!("new, on {hosts}"),
+                NodeKind::Unmanaged if hosts == node.name => "unmanaged".to_owned(),
+                NodeKind::Unmanaged => format!("unmanaged, at {hosts}"),
+                NodeKind::Modified => format!("modified, on {hosts}"),
+                NodeKind::Unidentified => "unknown program".to_owned(),
+                NodeKind::Closed => "nothing listens".to_owned(),
+            };
+            (node.name.clone(), said)
+        };
+        let denials = BTreeMap::from([("denied", edge.denied), ("would be denied", edge.would_deny)]);
+        let denials =
+            denials.iter().filter(|(_, number)| **number > 0).map(|(what, number)| format!("{number} {what}"));
+        Self {
+            ends: [end(&edge.from, &edge.from_hosts), end(&edge.to, &edge.to_hosts)],
+            port: match (edge.port, edge.transport) {
+                (0, _) => "closed".to_owned(),
+                (port, Protocol::Tcp) => port.to_string(),
+                (port, Protocol::Udp) => format!("{port}/udp"),
+            },
+            connections: edge.connections,
+            last: When::new(edge.last_ms, now_ms),
+            policy: denials.collect::<Vec<_>>().join(", "),
+            is_alarm: !edge.permitted,
+        }
+    }
+}
+
+impl AgentRow {
+    fn new(agent: &Value, may_change: bool) -> Self {
+        let overhead = &agent["overhead"];
+        let cost = overhead["cpu_pct"].as_f64().zip(overhead["memory_bytes"].as_u64());
+        Self {
+            name: text(agent, "name"),
+            site: text(agent, "site"),
+            state: [("held", "held"), ("up", "online")]
+                .into_iter()
+                .find(|(it, _)| flag(agent, it))
+                .map_or("offline", |it| it.1),
+            mode: text(agent, "mode"),
+            overhead: cost.map(|(cpu, bytes)| format!("{cpu:.1} % CPU, {} MiB", bytes >> 20)).unwrap_or_default(),
+            modified: words::cell(agent.get("modified")),
+            acts: if may_change { super::connectors::acts("agent", agent, PATH) } else { Vec::new() },
+        }
+    }
+}

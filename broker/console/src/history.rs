@@ -1,0 +1,179 @@
+//! Changes of the configuration: who made them, why, and how to undo one.
+
+use std::sync::Arc;
+
+use askama::Template;
+use axum::extract::{Form, Query, State};
+use axum::http::StatusCode;
+use axum::response::Response;
+use selvedge_broker_web::Context;
+use selvedge_broker_web::ask::{Ask, Refused};
+use selvedge_domain::Permission;
+use selvedge_domain::spec::{Key, Object};
+use serde::Deserialize;
+use serde_json::Value;
+
+use super::frame::{Frame, When, count, link, list, number, show, stopped, text};
+use super::review::{Difference, Draft, keys_in, objects_at, reviewed, with_key};
+use super::visitor::{RefusalPage as _, Visitor};
+
+const SHOWN_MAX: usize = 100;
+/// Objects of one change that are compared.
+const COMPARED_MAX: usize = 50;
+
+/// A change of the configuration.
+pub(super) struct Change {
+    pub what: String,
+    pub who: String,
+    pub reason: String,
+    pub when: When,
+    /// Empty if there is no page about it.
+    pub link: String,
+    pub at_ms: u64,
+}
+
+/// The changes that `/api/v1/revisions` returned.
+pub(super) fn changes(revisions: &Value, now_ms: u64) -> Vec<Change> {
+    list(revisions, "revisions").map(|row| change(row, now_ms)).collect()
+}
+
+fn change(row: &Value, now_ms: u64) -> Change {
+    let one = |object: &Value| format!("{} {} {}", text(object, "kind"), text(object, "name"), text(object, "change"));
+    let objects: Vec<String> = list(row, "changed").map(one).collect();
+    let what = match &objects[..] {
+        [] => "Names that policies refer to".to_owned(),
+        [one] => one.clone(),
+        [one, others @ ..] => format!("{one}, and {} more", others.len()),
+    };
+    Change {
+        what,
+        who: text(row, "actor_name"),
+        reason: text(row, "reason"),
+        when: When::new(number(row, "time_ms"), now_ms),
+        at_ms: number(row, "time_ms"),
+        link: link("/console/policies/change", &[("revision", &number(row, "revision").to_string())]),
+    }
+}
+
+#[derive(Deserialize)]
+pub(super) struct Asked {
+    /// Only older changes than this revision.
+    before: Option<u64>,
+}
+
+#[derive(Template)]
+#[template(path = "console/history.html")]
+struct Page {
+    frame: Frame,
+    changes: Vec<Change>,
+    older: Option<String>,
+}
+
+pub(super) async fn page(
+    State(context): State<Arc<Context>>,
+    visitor: Visitor,
+    Query(asked): Query<Asked>,
+) -> Response {
+    let limit = SHOWN_MAX.to_string();
+    let before = asked.before.map(|before| before.to_string());
+    let mut parameters = vec![("limit", limit.as_str())];
+    parameters.extend(before.as_ref().map(|before| ("before", before.as_str())));
+    let answer = match visitor.ask.own(&link("/api/v1/revisions", &parameters)).await {
+        Ok(answer) => answer,
+        Err(refused) => return refused.page(),
+    };
+    let last = list(&answer, "revisions").last().map(|row| number(row, "revision").to_string());
+    let older =
+        last.filter(|_| answer["more"] == true).map(|last| link("/console/policies/history", &[("before", &last)]));
+    let frame = Frame::new(&visitor, "/console/policies", "What was changed, and by whom", "selvedge revision list");
+    let changes = changes(&answer, context.cluster.now_ms());
+    show(StatusCode::OK, &Page { frame, changes, older })
+}
+
+#[derive(Deserialize)]
+pub(super) struct Which {
+    revision: u64,
+}
+
+#[derive(Template)]
+#[template(path = "console/change.html")]
+struct ChangePage {
+    frame: Frame,
+    change: Change,
+    revision: u64,
+    differences: Vec<Difference>,
+    left_out: usize,
+    may_undo: bool,
+}
+
+/// One change, with everything that it changed.
+pub(super) async fn one(State(context): State<Arc<Context>>, visitor: Visitor, Query(which): Query<Which>) -> Response {
+    let (row, changed) = match found(&visitor.ask, which.revision).await {
+        Ok(found) => found,
+        Err(refused) => return refused.page(),
+    };
+    let change = change(&row, context.cluster.now_ms());
+    let left_out = changed.len().saturating_sub(COMPARED_MAX);
+    let differences = changed.into_iter().take(COMPARED_MAX);
+    let differences = differences.map(|one| Difference::new(&one.key, &one.change, one.before, one.after)).collect();
+    let (from, to) = (which.revision.saturating_sub(1), which.revision);
+    let title = format!("{} changed {}", change.who, count(list(&row, "changed").count(), "object"));
+    let frame = Frame::new(&visitor, "/console/policies", title, format!("selvedge revision diff {from} {to}"));
+    let may_undo = visitor.may(Permission::Manage) && left_out == 0;
+    let page = ChangePage { frame, change, revision: which.revision, differences, left_out, may_undo };
+    show(StatusCode::OK, &page)
+}
+
+/// Shows what it would do to undo a change: its objects become what they were before.
+pub(super) async fn undo(visitor: Visitor, Form(which): Form<Which>) -> Response {
+    let (row, changed) = match found(&visitor.ask, which.revision).await {
+        Ok(found) => found,
+        Err(refused) => return refused.page(),
+    };
+    if changed.len() > COMPARED_MAX {
+        let how = format!("Run: selvedge revision rollback {}", which.revision.saturating_sub(1));
+        return stopped(StatusCode::UNPROCESSABLE_ENTITY, "This change is too large to be undone here", &how);
+    }
+    let keys: Vec<Key> = changed.iter().map(|one| one.key.clone()).collect();
+    let now = match objects_at(&visitor.ask, &keys, None).await {
+        Ok(now) => now,
+        Err(refused) => return refused.page(),
+    };
+    let later = changed
+        .iter()
+        .filter(|one| with_key(&now, &one.key) != one.after)
+        .map(|one| format!("{:?} {} was changed again since. That is undone, too.", one.key.kind, one.key.name));
+    let later: Vec<String> = later.collect();
+    let created: Vec<Key> = changed.iter().filter(|one| one.before.is_none()).map(|one| one.key.clone()).collect();
+    let objects: Vec<Object> = changed.into_iter().filter_map(|one| one.before).collect();
+    let reason = format!("Undo revision {}", number(&row, "revision"));
+    reviewed(visitor, Draft::of(objects, &created, reason), later).await
+}
+
+/// An object that a revision changed.
+struct Changed {
+    key: Key,
+    change: String,
+    before: Option<Object>,
+    after: Option<Object>,
+}
+
+async fn found(ask: &Ask, revision: u64) -> Result<(Value, Vec<Changed>), Refused> {
+    let before = revision.saturating_add(1).to_string();
+    let answer = ask.own(&link("/api/v1/revisions", &[("before", &before), ("limit", "1")])).await?;
+    let row = list(&answer, "revisions").next().filter(|row| number(row, "revision") == revision).cloned();
+    let missing = || Refused { status: StatusCode::NOT_FOUND, why: "this revision is not kept any more".to_owned() };
+    let row = row.ok_or_else(missing)?;
+    let changed = keys_in(&row);
+    let keys: Vec<Key> = changed.iter().map(|(key, _)| key.clone()).collect();
+    let before = objects_at(ask, &keys, Some(revision.saturating_sub(1))).await?;
+    let after = objects_at(ask, &keys, Some(revision)).await?;
+    let object = |(key, change): (Key, String)| Changed {
+        before: with_key(&before, &key),
+        after: with_key(&after, &key),
+        change,
+        key,
+    };
+    let objects = changed.into_iter().map(object).collect();
+    Ok((row, objects))
+}

@@ -1,0 +1,99 @@
+//! The console: pages for administrators, and one for every user, rendered from what every broker's admin API answers.
+//!
+//! **Invariant:** the console has no permissions of its own. It passes on the visitor's credential, and each broker checks
+//! that.
+//! **Invariant:** text from elsewhere is always rendered as text: the templates escape it.
+
+mod act;
+mod applications;
+mod assets;
+mod attention;
+mod audit;
+mod cluster;
+mod connectors;
+mod directories;
+mod discover;
+mod find;
+mod flow_map;
+mod flows;
+mod frame;
+mod history;
+mod keys;
+mod live;
+mod map;
+mod overview;
+mod people;
+mod policies;
+mod requests;
+mod review;
+mod sessions;
+mod start;
+#[cfg(test)]
+mod tests;
+mod visitor;
+mod why;
+
+use std::sync::Arc;
+
+use axum::routing::{MethodRouter, get, post};
+use selvedge_broker_web::{Console, Context, Need, Route};
+
+/// The console's routes, for the web listener.
+pub fn console() -> Console {
+    Console { routes: routes(), live: live_pages() }
+}
+
+/// All pages. Each checks the visitor's credential by asking the admin API.
+fn routes() -> Vec<Route> {
+    let mut routes = live_pages();
+    routes.extend([
+        route("/console/act", post(act::act)),
+        route("/console/audit/record", get(audit::record)),
+        route("/console/console.js", get(assets::script)),
+        route("/console/discover/suggest", post(discover::suggest)),
+        route("/console/find", get(find::page)),
+        route("/console/flows", get(flows::page)),
+        route("/console/icon.svg", get(assets::icon)),
+        route("/console/keys", post(keys::create)),
+        route("/console/land.svg", get(assets::land)),
+        route("/console/live", get(live::follow)),
+        route("/console/people", get(people::page)),
+        route("/console/people/user", get(people::user)),
+        route("/console/people/workload", get(people::workload)),
+        route("/console/policies", get(policies::page)),
+        route("/console/policies/apply", post(review::apply)),
+        route("/console/policies/change", get(history::one)),
+        route("/console/policies/edit", get(review::edit)),
+        route("/console/policies/history", get(history::page)),
+        route("/console/policies/review", post(review::review)),
+        route("/console/policies/undo", post(history::undo)),
+        route("/console/requests/answer", post(requests::answer)),
+        route("/console/requests/new", post(requests::request)),
+        route("/console/sign-in", get(visitor::form).post(visitor::sign_in)),
+        route("/console/sign-in/organisation", get(visitor::through_provider)),
+        route("/console/sign-out", post(visitor::sign_out)),
+        route("/console/start", get(start::page)),
+        route("/console/style.css", get(assets::style)),
+        route("/console/why", get(why::page)),
+    ]);
+    routes
+}
+
+/// The pages that are kept up to date while they are open.
+fn live_pages() -> Vec<Route> {
+    vec![
+        route("/console", get(overview::page)),
+        route("/console/applications", get(applications::page)),
+        route("/console/audit", get(audit::page)),
+        route("/console/cluster", get(cluster::page)),
+        route("/console/connectors", get(connectors::page)),
+        route("/console/directories", get(directories::page)),
+        route("/console/discover", get(discover::page)),
+        route("/console/requests", get(requests::page)),
+        route("/console/sessions", get(sessions::page)),
+    ]
+}
+
+fn route(path: &str, handlers: MethodRouter<Arc<Context>>) -> Route {
+    Route { path: path.to_owned(), need: Need::Nothing, read: None, handlers }
+}

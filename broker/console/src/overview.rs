@@ -1,0 +1,221 @@
+//! What needs attention this morning.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use askama::Template;
+use axum::extract::State;
+use axum::http::StatusCode;
+use axum::response::{IntoResponse as _, Redirect, Response};
+use futures::future::join_all;
+use selvedge_broker_web::Context;
+use selvedge_broker_web::ask::Answers;
+use selvedge_domain::Permission;
+use serde_json::Value;
+
+use super::attention::{self, DAY_MS, Need};
+use super::frame::{Frame, When, count, link, list, number, sentence, show, text};
+use super::history::{Change, changes};
+use super::map::Map;
+use super::visitor::{RefusalPage as _, Visitor};
+
+/// Secrets and tokens that expire earlier than this are shown.
+const EXPIRES_MS: u64 = 30 * DAY_MS;
+/// Changes of the configuration that are shown.
+const CHANGES_SHOWN: usize = 5;
+
+#[derive(Template)]
+#[template(path = "console/overview.html")]
+struct Page {
+    frame: Frame,
+    needs: Vec<Need>,
+    /// Changes of the configuration, and what directories and administrators did besides.
+    changes: Vec<Change>,
+    expiring: Vec<Expiring>,
+    sessions: String,
+    people: String,
+    directories: Vec<Pushing>,
+    receivers: String,
+    map: Map,
+}
+
+/// A secret that expires soon.
+struct Expiring {
+    what: String,
+    left: String,
+}
+
+/// A directory and when it last pushed something.
+struct Pushing {
+    name: String,
+    last: Option<When>,
+}
+
+pub(super) async fn page(State(context): State<Arc<Context>>, visitor: Visitor) -> Response {
+    let now_ms = context.cluster.now_ms();
+    let ask = &visitor.ask;
+    let since = |span_ms: u64| now_ms.saturating_sub(span_ms).to_string();
+    let search =
+        |parameters: &[(&str, &str)]| link("/api/v1/audit/search", &[parameters, &[("limit", "1000")]].concat());
+    let denied = search(&[("kind", "session.denied"), ("since_ms", &since(DAY_MS))]);
+    let failed = search(&[("verdict", "failed"), ("since_ms", &since(attention::HOUR_MS))]);
+    let done = search(&[("kind", "admin.change"), ("since_ms", &since(DAY_MS))]);
+    let revisions = format!("/api/v1/revisions?limit={CHANGES_SHOWN}");
+    let asked = tokio::try_join!(
+        ask.all("/api/v1/health"),
+        ask.all("/api/v1/sessions"),
+        ask.all(&denied),
+        ask.all(&failed),
+        ask.all(&done),
+        ask.all("/api/v1/receivers"),
+        ask.own(&revisions),
+        ask.own("/api/v1/directories"),
+        ask.own("/api/v1/objects?kind=Segment"),
+        ask.own("/api/v1/requests"),
+    );
+    let (health, sessions, denied, failed, done, receivers, revisions, directories, segments, requests) = match asked {
+        Ok(answers) => answers,
+        Err(refused) => return refused.page(),
+    };
+    if list(&segments, "objects").next().is_none() {
+        return Redirect::to("/console/start").into_response();
+    }
+    let mut needs = attention::unreachable(&visitor, &failed, now_ms).await;
+    needs.extend(findings(&health));
+    needs.extend(waiting(&requests));
+    needs.extend(attention::mistakes(&visitor, &denied, now_ms).await);
+    let open = sessions.rows("sessions").count();
+    let people: std::collections::BTreeSet<_> =
+        sessions.rows("sessions").filter_map(|(_, session)| session["principal"].as_str()).collect();
+    let title = match &needs[..] {
+        [] => "Everything works".to_owned(),
+        [one] => one.title.clone(),
+        several => format!("{} need attention", count(several.len(), "thing")),
+    };
+    let missing = [&health, &sessions, &denied, &failed, &done, &receivers].map(|answers| answers.missing.clone());
+    let frame =
+        Frame::new(&visitor, "/console", title, "selvedge health; selvedge audit query --verdict denied --since 1d")
+            .without(missing.concat())
+            .live();
+    let map = Map::new(&visitor, &sessions).await;
+    let page = Page {
+        needs,
+        changes: lately(changes(&revisions, now_ms), attention::done(&done), now_ms),
+        expiring: expiring(&visitor, now_ms).await,
+        sessions: count(open, "session"),
+        people: count(people.len(), "user"),
+        directories: pushing(&visitor, &directories, now_ms).await,
+        receivers: delivery(&receivers),
+        map,
+        frame,
+    };
+    show(StatusCode::OK, &page)
+}
+
+/// Everything that was done, latest first.
+fn lately(mut changes: Vec<Change>, done: Vec<attention::Done>, now_ms: u64) -> Vec<Change> {
+    changes.extend(done.into_iter().map(|attention::Done { what, who, at_ms }| Change {
+        when: When::new(at_ms, now_ms),
+        reason: String::new(),
+        link: String::new(),
+        what,
+        who,
+        at_ms,
+    }));
+    changes.sort_by_key(|change| std::cmp::Reverse(change.at_ms));
+    changes
+}
+
+/// Requests for access that the visitor can answer.
+fn waiting(requests: &Value) -> Option<Need> {
+    let is_waiting = |one: &&Value| one["answer"] == "open" && one["can_answer"] == true && one["own"] == false;
+    let waiting: Vec<&Value> = list(requests, "requests").filter(is_waiting).collect();
+    let first = waiting.first()?;
+    let title = match waiting.len() {
+        1 => format!("{} asks for access to {}", text(first, "user"), text(first, "target")),
+        more => format!("{} for access wait for an answer", count(more, "request")),
+    };
+    Some(Need { title, detail: text(first, "reason"), link: "/console/requests".to_owned(), action: "Answer" })
+}
+
+/// What brokers found wrong, each thing once.
+fn findings(health: &Answers) -> Vec<Need> {
+    let mut findings = BTreeMap::new();
+    for (_, finding) in health.rows("findings") {
+        let need = Need {
+            title: sentence(&text(finding, "message")),
+            detail: sentence(&text(finding, "next")),
+            link: place_of(&text(finding, "kind")),
+            action: "View",
+        };
+        findings.entry((text(finding, "kind"), text(finding, "subject"))).or_insert(need);
+    }
+    findings.into_values().collect()
+}
+
+/// The page that shows more about a kind of finding.
+fn place_of(kind: &str) -> String {
+    let page = match kind.split('_').next().unwrap_or_default() {
+        "connector" | "gateway" | "portal" | "certificate" => "connectors",
+        "agent" => "flows",
+        "application" => "applications",
+        "policy" => "policies",
+        _ => "cluster",
+    };
+    format!("/console/{page}")
+}
+
+/// Enrolment secrets and tokens that expire soon and can still be used. Tokens are listed only for owners.
+async fn expiring(visitor: &Visitor, now_ms: u64) -> Vec<Expiring> {
+    let mut found = Vec::new();
+    if visitor.may(Permission::Own)
+        && let Ok(tokens) = visitor.ask.own("/api/v1/tokens").await
+    {
+        let valid = list(&tokens, "tokens").filter(|token| token["valid"] == true);
+        found.extend(valid.map(|token| (number(token, "expires_ms"), format!("Token {}", text(token, "name")))));
+    }
+    if visitor.may(Permission::ListKeys)
+        && let Ok(keys) = visitor.ask.own("/api/v1/keys").await
+    {
+        // A code for one device is meant to expire.
+        let usable = list(&keys, "keys").filter(|key| {
+            key["revoked"] == false && number(key, "uses_max") > 1 && number(key, "uses") < number(key, "uses_max")
+        });
+        found.extend(usable.map(|key| (number(key, "expires_ms"), format!("Key {}", text(key, "name")))));
+    }
+    found.retain(|(expires_ms, _)| (now_ms..now_ms + EXPIRES_MS).contains(expires_ms));
+    found.sort_unstable();
+    let view = |(expires_ms, what): (u64, String)| Expiring { what, left: super::frame::span(expires_ms - now_ms) };
+    found.into_iter().map(view).collect()
+}
+
+async fn pushing(visitor: &Visitor, directories: &Value, now_ms: u64) -> Vec<Pushing> {
+    let since = now_ms.saturating_sub(DAY_MS).to_string();
+    let views = list(directories, "directories").map(|directory| {
+        let actor = format!("directory/{}", text(directory, "id"));
+        let query = [("user", actor.as_str()), ("kind", "admin.change"), ("since_ms", &since), ("limit", "1")];
+        let path = link("/api/v1/audit/search", &query);
+        async move {
+            let found = visitor.ask.all(&path).await.unwrap_or_default();
+            let last = found.rows("records").map(|(_, line)| number(line, "time_ms")).max();
+            Pushing { name: text(directory, "name"), last: last.map(|at_ms| When::new(at_ms, now_ms)) }
+        }
+    });
+    join_all(views).await
+}
+
+/// Records that a receiver may lack without being late.
+const WAITING_MAX: u64 = 1_000;
+
+/// Whether log receivers keep up, in one line.
+fn delivery(receivers: &Answers) -> String {
+    let mut waiting = BTreeMap::<String, u64>::new();
+    for (_, receiver) in receivers.rows("receivers") {
+        *waiting.entry(text(receiver, "name")).or_default() += number(receiver, "waiting");
+    }
+    let one = |(name, waiting): (&String, &u64)| match waiting {
+        0..WAITING_MAX => format!("{name} is up to date"),
+        waiting => format!("{name} lacks {}", count(*waiting as usize, "record")),
+    };
+    waiting.iter().map(one).collect::<Vec<_>>().join(", ")
+}

@@ -1,0 +1,369 @@
+//! Users, groups and workloads: search, and what can be done about each.
+
+use std::sync::Arc;
+
+use askama::Template;
+use axum::extract::{Query, State};
+use axum::http::StatusCode;
+use axum::response::Response;
+use selvedge_broker_web::Context;
+use selvedge_domain::{Permission, words};
+use serde::Deserialize;
+use serde_json::Value;
+
+use super::act::Act;
+use super::audit::{Line, lines};
+use super::frame::{Frame, When, count, flag, link, list, number, quoted, show, stopped, text, texts};
+use super::visitor::{RefusalPage as _, Visitor};
+
+/// Rows of each kind; the search finds the others.
+const SHOWN_MAX: usize = 50;
+const RECORDS_SHOWN: usize = 10;
+
+#[derive(Deserialize)]
+pub(super) struct Asked {
+    /// Part of a name.
+    #[serde(default)]
+    find: String,
+    /// ID of a group whose members to show.
+    #[serde(default)]
+    group: String,
+}
+
+#[derive(Template)]
+#[template(path = "console/people.html")]
+struct Page {
+    frame: Frame,
+    find: String,
+    group: String,
+    users: Vec<UserRow>,
+    more_users: bool,
+    groups: Vec<GroupRow>,
+    workloads: Vec<WorkloadRow>,
+    /// Devices with a name like this, and whose they are.
+    devices: Vec<(String, String, String)>,
+}
+
+struct UserRow {
+    link: String,
+    name: String,
+    display_name: String,
+    groups: String,
+    state: &'static str,
+}
+
+struct GroupRow {
+    link: String,
+    name: String,
+    directory: String,
+    members: String,
+    role: String,
+}
+
+struct WorkloadRow {
+    link: String,
+    name: String,
+    state: &'static str,
+    instances: String,
+}
+
+pub(super) async fn page(visitor: Visitor, Query(asked): Query<Asked>) -> Response {
+    let (find, limit) = (asked.find.trim(), SHOWN_MAX.to_string());
+    let mut which = vec![("find", find), ("limit", &limit)];
+    which.extend((!asked.group.is_empty()).then_some(("group", asked.group.as_str())));
+    let users = link("/api/v1/users", &which);
+    let groups = link("/api/v1/groups", &[("name", find), ("limit", &limit)]);
+    let ask = &visitor.ask;
+    let devices = link("/api/v1/devices", &[("name", find), ("limit", if find.is_empty() { "0" } else { &limit })]);
+    let answers = tokio::try_join!(ask.own(&users), ask.own(&groups), ask.own("/api/v1/workloads"), ask.own(&devices));
+    let (users, groups, workloads, devices) = match answers {
+        Ok(answers) => answers,
+        Err(refused) => return refused.page(),
+    };
+    let group =
+        list(&groups, "groups").find(|group| text(group, "id") == asked.group).map(|group| text(group, "display_name"));
+    let is_found = |workload: &&Value| text(workload, "name").to_lowercase().contains(&find.to_lowercase());
+    let mut page = Page {
+        frame: Frame::new(&visitor, "/console/people", "", command(find, &asked.group)),
+        users: list(&users, "users").map(UserRow::new).collect(),
+        more_users: users["more"] == true,
+        groups: list(&groups, "groups").map(GroupRow::new).collect(),
+        workloads: list(&workloads, "workloads").filter(is_found).take(SHOWN_MAX).map(WorkloadRow::new).collect(),
+        devices: list(&devices, "devices").map(device_row).collect(),
+        group: asked.group.clone(),
+        find: asked.find,
+    };
+    let found = count(page.users.len(), "person");
+    let found = if page.more_users { format!("More than {found}") } else { found };
+    page.frame.title = if !asked.group.is_empty() {
+        format!("{found} in {}", group.unwrap_or_else(|| "this group".to_owned()))
+    } else if page.find.is_empty() {
+        "People, groups and workloads".to_owned()
+    } else if page.users.is_empty()
+        && (!page.groups.is_empty() || !page.workloads.is_empty() || !page.devices.is_empty())
+    {
+        format!("Nobody is called {}, but something is", page.find.trim())
+    } else if page.users.is_empty() {
+        format!("Nothing is called {}", page.find.trim())
+    } else {
+        format!("{found} called {}", page.find.trim())
+    };
+    show(StatusCode::OK, &page)
+}
+
+fn command(find: &str, group: &str) -> String {
+    let option =
+        |name: &str, value: &str| if value.is_empty() { String::new() } else { format!(" --{name} {}", quoted(value)) };
+    format!("selvedge user list{}{}", option("name", find), option("group", group))
+}
+
+fn device_row(device: &Value) -> (String, String, String) {
+    let user = text(device, "user");
+    (text(device, "name"), link("/console/people", &[("find", &user)]), user)
+}
+
+/// Why a user cannot work; empty if they can.
+fn state_of(user: &Value) -> &'static str {
+    if flag(user, "disabled") {
+        "disabled here"
+    } else if user["active"] == false {
+        "disabled by the directory"
+    } else if flag(user, "held") {
+        "held since a restore"
+    } else {
+        ""
+    }
+}
+
+impl UserRow {
+    fn new(user: &Value) -> Self {
+        Self {
+            link: link("/console/people/user", &[("id", &text(user, "id"))]),
+            name: text(user, "user_name"),
+            display_name: text(user, "display_name"),
+            groups: words::some_of(&texts(user, "groups")),
+            state: state_of(user),
+        }
+    }
+}
+
+impl GroupRow {
+    fn new(group: &Value) -> Self {
+        Self {
+            link: link("/console/people", &[("group", &text(group, "id"))]),
+            name: text(group, "display_name"),
+            directory: text(group, "directory"),
+            members: count(number(group, "members") as usize, "member"),
+            role: Some(text(group, "role")).filter(|role| role != "none").unwrap_or_default(),
+        }
+    }
+}
+
+impl WorkloadRow {
+    fn new(workload: &Value) -> Self {
+        Self {
+            link: link("/console/people/workload", &[("id", &text(workload, "id"))]),
+            name: text(workload, "name"),
+            state: if flag(workload, "revoked") { "revoked" } else { "" },
+            instances: count(number(workload, "instances") as usize, "instance"),
+        }
+    }
+}
+
+#[derive(Deserialize)]
+pub(super) struct Which {
+    id: String,
+}
+
+#[derive(Template)]
+#[template(path = "console/person.html")]
+struct Person {
+    frame: Frame,
+    /// Name, directory and groups.
+    about: Vec<String>,
+    /// Name of the user or workload.
+    name: String,
+    acts: Vec<Act>,
+    /// Whom a one-time code would be for.
+    enrols: Option<Enrols>,
+    devices: Vec<Device>,
+    applications: Vec<Reachable>,
+    records: Vec<Line>,
+}
+
+struct Enrols {
+    kind: &'static str,
+    target: String,
+    label: &'static str,
+}
+
+struct Device {
+    name: String,
+    about: String,
+    acts: Vec<Act>,
+}
+
+struct Reachable {
+    segment: String,
+    link: String,
+    ports: String,
+}
+
+/// A user: devices, applications, and what happened lately.
+pub(super) async fn user(
+    State(context): State<Arc<Context>>,
+    visitor: Visitor,
+    Query(Which { id }): Query<Which>,
+) -> Response {
+    let ask = &visitor.ask;
+    let (user, devices) = (link("/api/v1/users", &[("id", &id)]), link("/api/v1/devices", &[("user", &id)]));
+    let reach = link("/api/v1/reach/what", &[("user", &id)]);
+    let (users, devices) = match tokio::try_join!(ask.own(&user), ask.own(&devices)) {
+        Ok(answers) => answers,
+        Err(refused) => return refused.page(),
+    };
+    let Some(user) = list(&users, "users").next() else {
+        return stopped(StatusCode::NOT_FOUND, "This user does not exist", "Their directory may have deleted them.");
+    };
+    let (name, state, now_ms) = (text(user, "user_name"), state_of(user), context.cluster.now_ms());
+    let back = link("/console/people/user", &[("id", &id)]);
+    let act = |action, subject: String, label, warning| Act { action, subject, label, warning, back: back.clone() };
+    let mut acts = Vec::new();
+    if visitor.may(Permission::Disable) {
+        acts.push(match flag(user, "disabled") {
+            true => act("enable", format!("user/{id}"), "Enable", ""),
+            false => act(
+                "disable",
+                format!("user/{id}"),
+                "Disable",
+                "Ends all sessions until you enable the user again. Then they have to log in.",
+            ),
+        });
+    }
+    if visitor.may(Permission::Manage) {
+        acts.push(act("end-sessions", id.clone(), "End sessions", "The user can open new ones at once."));
+    }
+    let device = |device: &Value| {
+        let subject = format!("device/{}", text(device, "id"));
+        let mut acts = Vec::new();
+        if visitor.may(Permission::Disable) {
+            acts.push(match flag(device, "disabled") {
+                true => act("enable", subject.clone(), "Enable", ""),
+                false => act("disable", subject.clone(), "Disable", "Ends its sessions until you enable it again."),
+            });
+        }
+        if visitor.may(Permission::Manage) {
+            acts.push(act(
+                "revoke",
+                subject,
+                "Revoke",
+                "For good: to be used again, the device must be enrolled again.",
+            ));
+        }
+        let login =
+            device["login"].as_str().map_or("nobody is logged in".to_owned(), |who| format!("{who} is logged in"));
+        let enrolled = When::new(number(device, "enrolled_ms"), now_ms);
+        let state = if flag(device, "disabled") { "disabled, " } else { "" };
+        Device { name: text(device, "name"), about: format!("{state}enrolled {} ago, {login}", enrolled.ago), acts }
+    };
+    let devices: Vec<Device> =
+        list(&devices, "devices").filter(|device| !flag(device, "revoked")).map(device).collect();
+    let query = [("user", format!("user/{id}"))];
+    let query = query.each_ref().map(|(name, value)| (*name, value.as_str()));
+    let (applications, records) =
+        match tokio::try_join!(ask.own(&reach), lines(&visitor, &query, now_ms, RECORDS_SHOWN)) {
+            Ok((applications, records)) => (reachable(&applications), records),
+            Err(refused) => return refused.page(),
+        };
+    let title = match state {
+        "" if number(user, "logins") == 0 => {
+            format!("{name} is logged in nowhere, and could use {}", count(applications.len(), "application"))
+        }
+        "" => format!("{name} can use {}", count(applications.len(), "application")),
+        state => format!("{name} is {state}"),
+    };
+    let groups = texts(user, "groups");
+    let groups = if groups.is_empty() { "in no group".to_owned() } else { format!("in {}", groups.join(", ")) };
+    let about = [text(user, "display_name"), format!("from {}", text(user, "directory")), groups];
+    let command = format!("selvedge policy what-can {}", quoted(&name));
+    let page = Person {
+        frame: Frame::new(&visitor, "/console/people", title, command).without(records.missing),
+        about: about.into_iter().filter(|part| !part.is_empty()).collect(),
+        acts,
+        enrols: visitor.may(Permission::Enrol).then(|| Enrols {
+            kind: "device",
+            target: format!("{}/{name}", text(user, "directory")),
+            label: "Create a code for a new device",
+        }),
+        devices,
+        applications,
+        name,
+        records: records.lines,
+    };
+    show(StatusCode::OK, &page)
+}
+
+/// A workload: applications, and what happened lately.
+pub(super) async fn workload(
+    State(context): State<Arc<Context>>,
+    visitor: Visitor,
+    Query(Which { id }): Query<Which>,
+) -> Response {
+    let answer = match visitor.ask.own("/api/v1/workloads").await {
+        Ok(answer) => answer,
+        Err(refused) => return refused.page(),
+    };
+    let Some(workload) = list(&answer, "workloads").find(|workload| text(workload, "id") == id) else {
+        return stopped(StatusCode::NOT_FOUND, "This workload does not exist", "Search for its name.");
+    };
+    let name = text(workload, "name");
+    let reach = link("/api/v1/reach/what", &[("workload", &name)]);
+    let ask = &visitor.ask;
+    let now_ms = context.cluster.now_ms();
+    let query = [("user", format!("workload/{id}"))];
+    let query = query.each_ref().map(|(name, value)| (*name, value.as_str()));
+    let (applications, records) =
+        match tokio::try_join!(ask.own(&reach), lines(&visitor, &query, now_ms, RECORDS_SHOWN)) {
+            Ok((applications, records)) => (reachable(&applications), records),
+            Err(refused) => return refused.page(),
+        };
+    let (revoked, back) = (flag(workload, "revoked"), link("/console/people/workload", &[("id", &id)]));
+    let warning = "For good: its name cannot be used again.";
+    let act = Act { action: "revoke", subject: format!("workload/{id}"), label: "Revoke", warning, back };
+    let can_enrol = visitor.may(Permission::Enrol) && !revoked;
+    let title = match revoked {
+        true => format!("{name} is revoked"),
+        false => format!("{name} can use {}", count(applications.len(), "application")),
+    };
+    let page = Person {
+        frame: Frame::new(&visitor, "/console/people", title, "selvedge workload list").without(records.missing),
+        name: name.clone(),
+        about: match workload["site"].as_str() {
+            Some(site) => vec![format!("Workload at {site}"), words::some_of(&texts(workload, "addresses"))],
+            None => vec!["Workload".to_owned(), count(number(workload, "instances") as usize, "instance")],
+        },
+        acts: if visitor.may(Permission::Manage) && !revoked { vec![act] } else { Vec::new() },
+        enrols: can_enrol.then_some(Enrols {
+            kind: "workload",
+            target: name,
+            label: "Create a key for a new instance",
+        }),
+        devices: Vec::new(),
+        applications,
+        records: records.lines,
+    };
+    show(StatusCode::OK, &page)
+}
+
+fn reachable(answer: &Value) -> Vec<Reachable> {
+    let view = |application: &Value| Reachable {
+        link: link("/console/applications", &[("name", &text(application, "segment"))]),
+        segment: text(application, "segment"),
+        ports: format!(
+            "{}, port {}",
+            words::some_of(&texts(application, "hosts")),
+            texts(application, "ports").join(", ")
+        ),
+    };
+    list(answer, "applications").map(view).collect()
+}

@@ -1,0 +1,144 @@
+//! Requests for access: what a visitor may answer, and the visitor's own.
+
+use askama::Template;
+use axum::extract::{Form, State};
+use axum::http::StatusCode;
+use axum::response::{IntoResponse as _, Redirect, Response};
+use serde::Deserialize;
+use serde_json::{Value, json};
+use std::sync::Arc;
+
+use selvedge_broker_web::Context;
+
+use super::frame::{Frame, When, count, flag, list, number, show, span, text};
+use super::visitor::{RefusalPage as _, Visitor};
+
+const PATH: &str = "/console/requests";
+const HOUR_MS: u64 = 3_600_000;
+const MINUTE_MS: u64 = 60_000;
+
+#[derive(Template)]
+#[template(path = "console/requests.html")]
+struct Page {
+    frame: Frame,
+    /// Waiting for an answer of the visitor.
+    waiting: Vec<Row>,
+    /// The visitor's own.
+    own: Vec<Row>,
+    /// All others.
+    answered: Vec<Row>,
+    is_person: bool,
+}
+
+struct Row {
+    id: String,
+    user: String,
+    target: String,
+    segment: String,
+    reason: String,
+    asked: When,
+    hours: u64,
+    /// What became of it.
+    answer: String,
+    can_end: bool,
+}
+
+pub(super) async fn page(State(context): State<Arc<Context>>, visitor: Visitor) -> Response {
+    let answer = match visitor.ask.own("/api/v1/requests").await {
+        Ok(answer) => answer,
+        Err(refused) => return refused.page(),
+    };
+    let now_ms = context.cluster.now_ms();
+    let (mut waiting, mut own, mut answered) = (Vec::new(), Vec::new(), Vec::new());
+    for request in list(&answer, "requests") {
+        let row = row(request, now_ms);
+        match (flag(request, "own"), text(request, "answer") == "open" && flag(request, "can_answer")) {
+            (true, _) => own.push(row),
+            (_, true) => waiting.push(row),
+            _ => answered.push(row),
+        }
+    }
+    let title = match waiting.len() {
+        0 if !visitor.has_role => own.first().map_or("Ask for access to an application".to_owned(), Row::state),
+        0 => "No request waits for your answer".to_owned(),
+        1 => "1 request waits for your answer".to_owned(),
+        more => format!("{} wait for your answer", count(more, "request")),
+    };
+    let mut frame = Frame::new(&visitor, PATH, title, "selvedge request list");
+    // Only administrators may follow pages.
+    frame.is_live = visitor.has_role;
+    show(StatusCode::OK, &Page { frame, waiting, own, answered, is_person: visitor.is_person })
+}
+
+impl Row {
+    fn state(&self) -> String {
+        format!("Your request for {} is {}", self.target, self.answer)
+    }
+}
+
+fn row(request: &Value, now_ms: u64) -> Row {
+    let (by, comment) = (text(request, "answered_by"), text(request, "comment"));
+    let comment = if comment.is_empty() { comment } else { format!(": {comment}") };
+    let until_ms = number(request, "until_ms");
+    let answer = match text(request, "answer").as_str() {
+        "approved" if flag(request, "in_force") => {
+            format!("approved by {by} for another {}{comment}", span((until_ms + MINUTE_MS).saturating_sub(now_ms)))
+        }
+        "approved" => {
+            format!("approved by {by}, and over since {} ago{comment}", span(now_ms.saturating_sub(until_ms)))
+        }
+        answer @ ("refused" | "ended") => format!("{answer} by {by}{comment}"),
+        _ => "waiting for an answer".to_owned(),
+    };
+    Row {
+        id: text(request, "id"),
+        user: text(request, "user"),
+        target: text(request, "target"),
+        segment: text(request, "segment"),
+        reason: text(request, "reason"),
+        asked: When::new(number(request, "asked_ms"), now_ms),
+        hours: (number(request, "life_ms") / HOUR_MS).max(1),
+        answer,
+        can_end: flag(request, "in_force") && flag(request, "can_answer"),
+    }
+}
+
+#[derive(Deserialize)]
+pub(super) struct Answered {
+    request: String,
+    /// `approve` or `refuse`.
+    answer: String,
+    #[serde(default)]
+    hours: u64,
+    #[serde(default)]
+    comment: String,
+}
+
+/// Sends the visitor's answer.
+pub(super) async fn answer(visitor: Visitor, Form(sent): Form<Answered>) -> Response {
+    let body = json!({
+        "request": sent.request, "approved": sent.answer == "approve", "comment": sent.comment,
+        "life_ms": sent.hours.saturating_mul(HOUR_MS),
+    });
+    send(&visitor, "/api/v1/requests/answer", &body).await
+}
+
+#[derive(Deserialize)]
+pub(super) struct Wanted {
+    target: String,
+    reason: String,
+    hours: u64,
+}
+
+/// Requests access for the visitor.
+pub(super) async fn request(visitor: Visitor, Form(Wanted { target, reason, hours }): Form<Wanted>) -> Response {
+    let body = json!({ "target": target, "reason": reason, "life_ms": hours.saturating_mul(HOUR_MS) });
+    send(&visitor, "/api/v1/requests", &body).await
+}
+
+async fn send(visitor: &Visitor, path: &str, body: &Value) -> Response {
+    match visitor.ask.change("POST", path, Some(body)).await {
+        Ok(_) => Redirect::to(PATH).into_response(),
+        Err(refused) => refused.page(),
+    }
+}

@@ -1,0 +1,459 @@
+//! Changes of the configuration: written, reviewed with everything they would do, and applied.
+//!
+//! **Invariant:** what is applied is what was reviewed: the same text, on top of the same revision.
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use askama::Template;
+use axum::extract::{Form, Query};
+use axum::http::StatusCode;
+use axum::response::{IntoResponse as _, Redirect, Response};
+use selvedge_broker_web::ask::{Ask, Refused};
+use selvedge_domain::Permission;
+use selvedge_domain::document::{self, Wrong, diff};
+use selvedge_domain::spec::{Key, Object};
+use serde::Deserialize;
+use serde_json::{Value, json};
+
+use super::frame::{Frame, count, link, list, number, plain, quoted, sentence, show, text, texts};
+use super::visitor::{RefusalPage as _, Visitor};
+
+/// How long brokers may take to try a change on their records.
+const TRIAL_TIMEOUT: Duration = Duration::from_secs(90);
+/// How far back a change is tried.
+const TRIED_DAYS: u64 = 7;
+const TRIED_MS: u64 = TRIED_DAYS * 24 * 3_600_000;
+/// Verdicts that are listed; the others are counted.
+const VERDICTS_SHOWN: usize = 50;
+/// Changed objects whose differences are shown.
+const COMPARED_MAX: usize = 50;
+
+/// What the editor starts with for a new application.
+const NEW_SEGMENT: &str = "kind: Segment\nname: wiki\nhosts: [wiki.internal]\ntcp: [443]\nconnector_groups: [GROUP]\n";
+/// Names that the editor offers.
+const NAMES_SHOWN: &str = "100";
+
+/// The object to edit; a new policy if there is none.
+#[derive(Deserialize)]
+pub(super) struct Which {
+    #[serde(default)]
+    kind: String,
+    #[serde(default)]
+    name: String,
+    /// `Segment` for a new application instead of a new policy.
+    #[serde(default)]
+    new: String,
+    /// Whom and what a new policy is about.
+    group: Option<String>,
+    user: Option<String>,
+    workload: Option<String>,
+    segment: Option<String>,
+}
+
+impl Which {
+    fn template(&self) -> String {
+        if self.new == "Segment" {
+            return NEW_SEGMENT.to_owned();
+        }
+        let whom = [("workloads", &self.workload), ("users", &self.user), ("groups", &self.group)];
+        let whom = whom.into_iter().find_map(|(field, name)| Some((field, name.as_deref()?)));
+        let (field, whom) = whom.unwrap_or(("groups", "GROUP"));
+        let segment = self.segment.as_deref().unwrap_or("APPLICATION");
+        let text = |text: &str| Value::from(text).to_string();
+        format!(
+            "kind: Policy\nname: {}\nallow:\n  {field}: [{}]\n  segments: [{}]\n",
+            text(&format!("{} may use {segment}", whom.split('@').next().unwrap_or_default())),
+            text(whom),
+            text(segment)
+        )
+    }
+}
+
+/// A change as its author sent it.
+#[derive(Default, Deserialize)]
+pub(super) struct Draft {
+    /// Objects in YAML, as in files.
+    #[serde(default)]
+    pub text: String,
+    /// JSON: the objects to delete.
+    #[serde(default)]
+    pub deletes: String,
+    /// Why.
+    #[serde(default)]
+    pub reason: String,
+    /// The revision on which the review was based.
+    #[serde(default)]
+    pub revision: String,
+}
+
+#[derive(Template)]
+#[template(path = "console/review.html")]
+struct Page {
+    frame: Frame,
+    draft: Draft,
+    may_change: bool,
+    /// Kind and name of an object that can be deleted here.
+    existing: Option<Key>,
+    problem: String,
+    review: Option<Review>,
+    names: Vec<(&'static str, String)>,
+}
+
+/// What a change would do.
+#[derive(Default)]
+struct Review {
+    differences: Vec<Difference>,
+    /// What its author may not expect.
+    warnings: Vec<String>,
+    tests: String,
+    /// It refers to something that does not exist.
+    misses_names: bool,
+    /// Live sessions that it would end.
+    ends: usize,
+    /// Recorded sessions and refusals that it would not have changed.
+    unchanged: u64,
+    verdicts: Vec<VerdictChange>,
+    verdicts_left_out: usize,
+    /// Why it could not be tried on recorded sessions.
+    untried: String,
+    /// Recorded sessions about which too little is known.
+    unknown: u64,
+    /// Older sessions were not tried, because that would have taken too long.
+    is_partial: bool,
+    /// Brokers that did not say what it would do.
+    missing: Vec<String>,
+    /// Changed objects that are not shown.
+    left_out: usize,
+}
+
+/// How an object changes.
+pub(super) struct Difference {
+    pub name: String,
+    pub change: String,
+    /// Each line, with its class.
+    pub lines: Vec<(&'static str, String)>,
+}
+
+struct VerdictChange {
+    user: String,
+    application: String,
+    allowed: bool,
+    times: String,
+}
+
+/// The editor.
+pub(super) async fn edit(visitor: Visitor, Query(which): Query<Which>) -> Response {
+    let path = link("/api/v1/objects", &[("kind", &which.kind), ("name", &which.name)]);
+    let title = if which.new == "Segment" { "New application" } else { "New policy" };
+    let (mut draft, mut existing, mut title) = (Draft::default(), None, title.to_owned());
+    draft.text = which.template();
+    let mut command = "selvedge apply -f FILE".to_owned();
+    if !which.name.is_empty() {
+        let found = match visitor.ask.own(&path).await {
+            Ok(answer) => objects_in(&answer),
+            Err(refused) => return refused.page(),
+        };
+        let Some(object) = found.into_iter().next() else {
+            return super::frame::stopped(StatusCode::NOT_FOUND, "Not found", "It may have been deleted or renamed.");
+        };
+        title = format!("{} {}", which.kind, which.name);
+        command = format!("selvedge get {} {}", which.kind.to_lowercase(), quoted(&which.name));
+        existing = Some(object.key());
+        draft.text = written(object);
+    }
+    let frame = Frame::new(&visitor, "/console/policies", title, command);
+    let may_change = visitor.may(Permission::Manage);
+    if let Err(refused) = visitor.ask.own("/api/v1/objects?kind=Zone").await {
+        return refused.page();
+    }
+    let names = names(&visitor.ask).await;
+    let page = Page { frame, draft, may_change, existing, problem: String::new(), review: None, names };
+    show(StatusCode::OK, &page)
+}
+
+/// What can be named in the editor, by field.
+async fn names(ask: &Ask) -> Vec<(&'static str, String)> {
+    let groups = link("/api/v1/groups", &[("limit", NAMES_SHOWN)]);
+    let asked = tokio::join!(
+        ask.own(&groups),
+        ask.own("/api/v1/objects?kind=Segment"),
+        ask.own("/api/v1/objects?kind=ConnectorGroup"),
+        ask.own("/api/v1/objects?kind=Posture")
+    );
+    let (Ok(groups), Ok(segments), Ok(connector_groups), Ok(posture)) = asked else { return Vec::new() };
+    let objects = |answer: &Value| objects_in(answer).iter().map(|object| object.key().name).collect::<Vec<_>>();
+    let names = [
+        ("groups", list(&groups, "groups").map(|group| text(group, "display_name")).collect()),
+        ("segments (applications)", objects(&segments)),
+        ("connector_groups", objects(&connector_groups)),
+        ("posture", objects(&posture)),
+    ];
+    names.into_iter().filter(|(_, names)| !names.is_empty()).map(|(field, names)| (field, names.join(", "))).collect()
+}
+
+/// Shows what a change would do.
+pub(super) async fn review(visitor: Visitor, Form(draft): Form<Draft>) -> Response {
+    reviewed(visitor, draft, Vec::new()).await
+}
+
+/// The same for a change that was not written here, with warnings about it.
+pub(super) async fn reviewed(visitor: Visitor, mut draft: Draft, warnings: Vec<String>) -> Response {
+    let (problem, review) = match examined(&visitor.ask, &draft).await {
+        Ok((revision, mut review)) => {
+            review.warnings.splice(0..0, warnings);
+            draft.revision = revision.to_string();
+            (String::new(), Some(review))
+        }
+        Err(refused) if refused.status == StatusCode::UNAUTHORIZED || refused.status == StatusCode::FORBIDDEN => {
+            return refused.page();
+        }
+        Err(refused) => (refused.why, None),
+    };
+    let title = match &review {
+        None => "This cannot be applied".to_owned(),
+        Some(review) if review.differences.is_empty() => "Nothing would change".to_owned(),
+        Some(review) => review.finding(),
+    };
+    let frame = Frame::new(&visitor, "/console/policies", title, "selvedge policy simulate -f FILE --since 7d");
+    let frame = frame.without(review.as_ref().map(|review| review.missing.clone()).unwrap_or_default());
+    let names = names(&visitor.ask).await;
+    let page = Page { frame, draft, may_change: true, existing: None, problem, review, names };
+    show(StatusCode::OK, &page)
+}
+
+/// Makes a reviewed change.
+pub(super) async fn apply(visitor: Visitor, Form(draft): Form<Draft>) -> Response {
+    if let Err(refused) = visitor.ask.own("/api/v1/objects?kind=Zone").await {
+        return refused.page();
+    }
+    let body = match draft.request(false) {
+        Ok(body) => body,
+        // Not reviewed, or not valid.
+        Err(_) => return reviewed(visitor, draft, Vec::new()).await,
+    };
+    match visitor.ask.change("POST", "/api/v1/apply", Some(&body)).await {
+        Ok(_) => Redirect::to("/console/policies/history").into_response(),
+        Err(refused) if refused.status == StatusCode::PRECONDITION_FAILED => super::frame::stopped(
+            refused.status,
+            "Somebody else changed the configuration in the meantime",
+            "Go back, and review your change again.",
+        ),
+        Err(refused) => refused.page(),
+    }
+}
+
+impl Draft {
+    /// A change that restores or deletes objects.
+    pub fn of(objects: Vec<Object>, deletes: &[Key], reason: String) -> Self {
+        let text = objects.into_iter().map(written).collect::<Vec<_>>().join("---\n");
+        Self { text, deletes: json!(deletes).to_string(), reason, revision: String::new() }
+    }
+
+    fn objects(&self) -> Result<Vec<Object>, String> {
+        // References lead to files and variables of this broker's machine.
+        let elsewhere = |how: &str, _: &str| Err(format!("`{how}` works only in files that `selvedge apply` reads"));
+        let text = self.text.replace('\u{feff}', "");
+        let parsed = document::parse("", &text, &elsewhere);
+        let objects = parsed.map_err(|Wrong(place, why)| format!("Line {}: {why}", place.line))?;
+        Ok(objects.into_iter().map(|(_, object)| object).collect())
+    }
+
+    fn deletes(&self) -> Vec<Key> {
+        serde_json::from_str(&self.deletes).unwrap_or_default()
+    }
+
+    fn request(&self, dry_run: bool) -> Result<Value, String> {
+        let (objects, deletes) = (self.objects()?, self.deletes());
+        let mut body =
+            json!({ "objects": objects, "deletes": deletes, "dry_run": dry_run, "reason": self.reason.trim() });
+        if !dry_run {
+            let revision: u64 = self.revision.parse().map_err(|_| "this change has not been reviewed".to_owned())?;
+            body["expect_revision"] = revision.into();
+        }
+        Ok(body)
+    }
+}
+
+/// The revision on which a change was tried, and what it would do.
+async fn examined(ask: &Ask, draft: &Draft) -> Result<(u64, Review), Refused> {
+    // Checks the credential, before any work is done for the visitor.
+    let now = ask.own("/api/v1/objects?kind=Zone").await?;
+    let invalid = |why| Refused { status: StatusCode::UNPROCESSABLE_ENTITY, why };
+    let objects = draft.objects().map_err(invalid)?;
+    let change = draft.request(true).map_err(invalid)?;
+    let rehearsed = ask.send("POST", "/api/v1/apply", Some(&change), TRIAL_TIMEOUT).await?;
+    let own = rehearsed.own().cloned().unwrap_or_default();
+    let mut review = Review::default();
+    if list(&own, "changed").next().is_none() {
+        return Ok((number(&now, "revision"), review));
+    }
+    let changed = keys_in(&own);
+    let keys: Vec<Key> = changed.iter().map(|(key, _)| key.clone()).collect();
+    let before = objects_at(ask, &keys, None).await?;
+    let compared = changed.iter().take(COMPARED_MAX);
+    review.differences = compared
+        .map(|(key, change)| Difference::new(key, change, with_key(&before, key), with_key(&objects, key)))
+        .collect();
+    review.left_out = changed.len().saturating_sub(COMPARED_MAX);
+    review.warnings = texts(&own, "warnings").iter().map(|warning| sentence(warning)).collect();
+    review.warnings.extend(list(&own, "unresolved").map(|one| {
+        let similar = one["similar"].as_str().map(|name| format!(" Did you mean {name}?")).unwrap_or_default();
+        format!("{} {} was not found.{similar}", text(one, "kind"), text(one, "name"))
+    }));
+    review.misses_names = list(&own, "unresolved").next().is_some();
+    review.tests = match (number(&own["tests"], "passed"), texts(&own["tests"], "failed")) {
+        (0, failed) if failed.is_empty() => String::new(),
+        (passed, failed) if failed.is_empty() => format!("{} passed.", count(passed as usize, "test")),
+        (passed, failed) => format!("{passed} passed; fails also without this change: {}", plain(&failed.join("; "))),
+    };
+    review.missing = rehearsed.missing.clone();
+    review.ends = rehearsed.given.iter().map(|(_, answer)| number(answer, "ends_sessions") as usize).sum();
+    let since_ms = ask.context.cluster.now_ms().saturating_sub(TRIED_MS);
+    let trial = json!({ "change": change, "since_ms": since_ms });
+    match ask.send("POST", "/api/v1/simulate", Some(&trial), TRIAL_TIMEOUT).await {
+        Ok(tried) => {
+            review.add_verdicts(tried.given.iter().map(|(_, answer)| answer));
+            review.missing.extend(tried.missing);
+        }
+        Err(refused) => review.untried = refused.why,
+    }
+    Ok((number(&now, "revision"), review))
+}
+
+impl Review {
+    fn add_verdicts<'a>(&mut self, tried: impl Iterator<Item = &'a Value>) {
+        let mut changes = std::collections::BTreeMap::<(bool, String, String), u64>::new();
+        for answer in tried {
+            self.unchanged += number(answer, "unchanged");
+            self.unknown += number(answer, "unknown");
+            self.is_partial |= answer["more"] == true;
+            for change in list(answer, "changes") {
+                let key = (change["allowed"] == true, text(change, "user"), text(change, "application"));
+                *changes.entry(key).or_default() += number(change, "count");
+            }
+        }
+        self.verdicts_left_out = changes.len().saturating_sub(VERDICTS_SHOWN);
+        let view = |((allowed, user, application), times): ((bool, String, String), u64)| VerdictChange {
+            user,
+            application,
+            allowed,
+            times: count(times as usize, "time"),
+        };
+        self.verdicts = changes.into_iter().map(view).take(VERDICTS_SHOWN).collect();
+    }
+
+    fn ends_in_words(&self) -> String {
+        if self.ends == 0 {
+            "No live session ends".to_owned()
+        } else {
+            format!("Ends {}", count(self.ends, "live session"))
+        }
+    }
+
+    /// How complete the trial on recorded sessions was.
+    fn tried_in_words(&self) -> String {
+        if !self.untried.is_empty() {
+            return format!("Not tried on recorded sessions: {}", self.untried);
+        }
+        let unknown = if self.unknown > 0 { format!("; {} cannot be judged", self.unknown) } else { String::new() };
+        let partial = if self.is_partial { "; the oldest ones were not tried" } else { "" };
+        format!(
+            "{} recorded sessions and refusals of the last {TRIED_DAYS} days stay the same{unknown}{partial}",
+            self.unchanged
+        )
+    }
+
+    /// What matters most.
+    fn finding(&self) -> String {
+        let people = |allowed: bool| {
+            let users = self.verdicts.iter().filter(|verdict| verdict.allowed == allowed).map(|verdict| &verdict.user);
+            users.collect::<BTreeSet<_>>().len()
+        };
+        if self.misses_names {
+            return "This change names somebody or something that does not exist".to_owned();
+        }
+        match (people(false), people(true)) {
+            (0, 0) if self.untried.is_empty() && self.missing.is_empty() && !self.is_partial => {
+                format!("Nobody who was active in the last {TRIED_DAYS} days would notice")
+            }
+            (0, 0) => "Review this change".to_owned(),
+            (0, gain) => format!("{} would get access to what they were denied", count(gain, "person")),
+            (lose, _) => format!("{} would lose access to what they use", count(lose, "person")),
+        }
+    }
+}
+
+impl Difference {
+    pub fn new(key: &Key, change: &str, before: Option<Object>, after: Option<Object>) -> Self {
+        let text = |object: Option<Object>| object.map(written).unwrap_or_default();
+        let marked = |line: &str| match line.chars().next() {
+            Some('+') => ("new", line.to_owned()),
+            Some('-') => ("gone", line.to_owned()),
+            _ => ("", line.to_owned()),
+        };
+        let lines = diff::lines(&text(before), &text(after)).lines().map(marked).collect();
+        Self { name: format!("{:?} {}", key.kind, key.name), change: change.to_owned(), lines }
+    }
+}
+
+fn same(one: &Key, other: &Key) -> bool {
+    one.kind == other.kind && one.name.eq_ignore_ascii_case(&other.name)
+}
+
+/// Objects as they are, or were at a revision. Those that did not exist are missing.
+pub(super) async fn objects_at(ask: &Ask, keys: &[Key], revision: Option<u64>) -> Result<Vec<Object>, Refused> {
+    let (mut objects, revision) = (Vec::new(), revision.map(|number| number.to_string()));
+    for kind in keys.iter().map(|key| key.kind).collect::<BTreeSet<_>>() {
+        let kind = format!("{kind:?}");
+        let mut parameters = vec![("kind", kind.as_str())];
+        parameters.extend(revision.as_ref().map(|number| ("revision", number.as_str())));
+        objects.extend(objects_in(&ask.own(&link("/api/v1/objects", &parameters)).await?));
+    }
+    objects.retain(|object| keys.iter().any(|key| same(key, &object.key())));
+    Ok(objects)
+}
+
+/// Finds an object by its key.
+pub(super) fn with_key(objects: &[Object], key: &Key) -> Option<Object> {
+    objects.iter().find(|object| same(&object.key(), key)).cloned()
+}
+
+/// The keys of changed objects.
+pub(super) fn keys_in(answer: &Value) -> Vec<(Key, String)> {
+    let key = |changed: &Value| {
+        let key = json!({ "kind": changed["kind"], "name": changed["name"] });
+        Some((serde_json::from_value(key).ok()?, text(changed, "change")))
+    };
+    list(answer, "changed").filter_map(key).collect()
+}
+
+fn objects_in(answer: &Value) -> Vec<Object> {
+    serde_json::from_value(answer["objects"].clone()).unwrap_or_default()
+}
+
+/// An object as its author would write it: without what is generated.
+fn written(object: Object) -> String {
+    document::yaml(&object.as_written()).unwrap_or_default()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn drafts_are_read_as_browsers_send_them() {
+        let text = "\u{feff}\r\nkind: Zone\r\nname: internal\r\n\r\n---\r\nkind: zone\r\nname: corp\r\n".to_owned();
+        let objects = Draft { text, ..Draft::default() }.objects().unwrap();
+        assert_eq!(objects.iter().map(|object| object.key().name).collect::<Vec<_>>(), ["internal", "corp"]);
+    }
+
+    #[test]
+    fn drafts_cannot_read_files_or_variables_of_the_broker() {
+        for source in ["{file: /etc/passwd}", "{env: PATH}"] {
+            let text = format!("kind: Receiver\nname: a\naddress: a.test:1\nprotocol: hec\ntoken: {source}\n");
+            let why = Draft { text, ..Draft::default() }.objects().unwrap_err();
+            assert!(why.starts_with("Line 5: `token`: ") && why.contains("works only in files"), "{why}");
+        }
+    }
+}

@@ -1,0 +1,195 @@
+//! Live sessions of all brokers, and the details of one.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use askama::Template;
+use axum::extract::{Query, State};
+use axum::http::StatusCode;
+use axum::response::Response;
+use selvedge_broker_web::Context;
+use selvedge_domain::Permission;
+use serde::Deserialize;
+use serde_json::Value;
+
+use super::act::Act;
+use super::frame::{Frame, When, count, link, show, size};
+use super::visitor::{RefusalPage as _, Visitor};
+
+/// Sessions in the table; the search finds the others.
+const SHOWN_MAX: usize = 500;
+
+#[derive(Deserialize)]
+pub(super) struct Asked {
+    /// Part of a user's name, a host or a device.
+    #[serde(default)]
+    find: String,
+    /// A session to show in detail.
+    #[serde(default)]
+    id: String,
+}
+
+#[derive(Template)]
+#[template(path = "console/sessions.html")]
+struct Page {
+    frame: Frame,
+    find: String,
+    /// How many sessions each broker carries.
+    places: String,
+    /// ID of the session whose details are shown.
+    chosen: String,
+    rows: Vec<Row>,
+    /// Sessions that are not in the table.
+    more: usize,
+    detail: Option<Detail>,
+}
+
+struct Row {
+    id: String,
+    link: String,
+    who: String,
+    device: String,
+    application: String,
+    broker: String,
+    since: When,
+    size: String,
+    started_ms: u64,
+    phases: String,
+}
+
+/// A session with how it was decided.
+struct Detail {
+    who: String,
+    device: String,
+    application: String,
+    since: When,
+    policies: String,
+    paths: Vec<Path>,
+    /// How long each phase took until data could flow.
+    phases: String,
+    /// Ends it.
+    act: Option<Act>,
+    why: String,
+}
+
+struct Path {
+    name: String,
+    cost: String,
+    /// Empty for the chosen one.
+    lost: String,
+}
+
+pub(super) async fn page(
+    State(context): State<Arc<Context>>,
+    visitor: Visitor,
+    Query(asked): Query<Asked>,
+) -> Response {
+    let answers = match visitor.ask.all("/api/v1/sessions").await {
+        Ok(answers) => answers,
+        Err(refused) => return refused.page(),
+    };
+    let now_ms = context.cluster.now_ms();
+    let mut by_broker = BTreeMap::<&str, usize>::new();
+    answers.rows("sessions").for_each(|(broker, _)| *by_broker.entry(broker).or_default() += 1);
+    let all: usize = by_broker.values().sum();
+    let places: Vec<String> = by_broker.iter().map(|(broker, count)| format!("{count} through {broker}")).collect();
+    let mut rows: Vec<Row> =
+        answers.rows("sessions").map(|(broker, row)| Row::new(broker, row, now_ms, &asked.find)).collect();
+    let wanted = asked.find.trim().to_lowercase();
+    let has_it = |row: &Row| {
+        [&row.who, &row.device, &row.application, &row.id].iter().any(|text| text.to_lowercase().contains(&wanted))
+    };
+    rows.retain(has_it);
+    rows.sort_by_key(|row| std::cmp::Reverse(row.started_ms));
+    let more = rows.len().saturating_sub(SHOWN_MAX);
+    rows.truncate(SHOWN_MAX);
+    let detail = match rows.iter().find(|row| row.id == asked.id) {
+        Some(row) => detail(&visitor, row, now_ms, &asked.find).await,
+        None => None,
+    };
+    let title = match (all, more + rows.len()) {
+        (0, _) => "No sessions".to_owned(),
+        (_, found) if !wanted.is_empty() => format!("{found} of {}", count(all, "session")),
+        _ => count(all, "session"),
+    };
+    let frame =
+        Frame::new(&visitor, "/console/sessions", title, "selvedge session list").without(answers.missing).live();
+    show(
+        StatusCode::OK,
+        &Page { frame, find: asked.find, places: places.join(", "), chosen: asked.id, rows, more, detail },
+    )
+}
+
+impl Row {
+    fn new(broker: &str, row: &Value, now_ms: u64, find: &str) -> Self {
+        let text = |field: &str| row[field].as_str().unwrap_or_default().to_owned();
+        let number = |field: &str| row[field].as_u64().unwrap_or_default();
+        let (id, transport) = (text("session"), text("transport"));
+        let udp = if transport == "udp" { "/udp" } else { "" };
+        Self {
+            link: link("/console/sessions", &[("find", find), ("id", &id)]),
+            who: text("principal_name"),
+            device: text("presenter_name"),
+            application: format!("{}:{}{udp}", text("host"), number("port")),
+            broker: broker.to_owned(),
+            since: When::new(number("started_ms"), now_ms),
+            size: size(number("up_bytes") + number("down_bytes")),
+            started_ms: number("started_ms"),
+            phases: phases(&row["setup"]),
+            id,
+        }
+    }
+}
+
+/// Finds the record of a session's decision; its broker has it.
+async fn detail(visitor: &Visitor, row: &Row, now_ms: u64, find: &str) -> Option<Detail> {
+    let path = link("/api/v1/audit/search", &[("id", &row.id), ("kind", "session.open"), ("limit", "1")]);
+    let answers = visitor.ask.all(&path).await.ok()?;
+    let (_, found) = answers.rows("records").next()?;
+    let (record, names) = (&found["record"], &found["names"]);
+    let name = |value: &Value| {
+        let id = value.as_u64().map_or_else(|| value.as_str().unwrap_or_default().to_owned(), |id| id.to_string());
+        names[&id].as_str().unwrap_or(&id).to_owned()
+    };
+    let path = |candidate: &Value| Path {
+        name: format!("{}, connector {}", name(&candidate["broker"]), name(&candidate["connector"])),
+        cost: format!("{:.0} ms", candidate["cost_ms"].as_f64().unwrap_or_default()),
+        lost: candidate["lost"].as_str().unwrap_or_default().to_owned(),
+    };
+    let policies = record["policies"].as_array().into_iter().flatten().filter_map(Value::as_str);
+    let may_end = visitor.may(Permission::Manage);
+    let back = link("/console/sessions", &[("find", find)]);
+    let mut paths: Vec<Path> = record["candidates"].as_array().into_iter().flatten().map(path).collect();
+    // The chosen one first, then by cost.
+    paths.sort_by_key(|path| !path.lost.is_empty());
+    let act = Act {
+        action: "end-session",
+        subject: row.id.clone(),
+        label: "End session",
+        warning: "The user can open a new one at once.",
+        back,
+    };
+    Some(Detail {
+        act: may_end.then_some(act),
+        why: link("/console/why", &[("id", &row.id)]),
+        phases: row.phases.clone(),
+        who: row.who.clone(),
+        device: row.device.clone(),
+        application: row.application.clone(),
+        since: When::new(row.started_ms, now_ms),
+        policies: policies.collect::<Vec<_>>().join(", "),
+        paths,
+    })
+}
+
+/// The phases of opening a session, in words.
+fn phases(setup: &Value) -> String {
+    let names = [
+        ("decide_us", "decision"),
+        ("connector_us", "connector"),
+        ("client_us", "client"),
+        ("answer_us", "first answer"),
+    ];
+    let phase = |(field, name): (&str, &str)| Some(format!("{name} {:.1} ms", setup[field].as_f64()? / 1_000.0));
+    names.into_iter().filter_map(phase).collect::<Vec<_>>().join(", ")
+}

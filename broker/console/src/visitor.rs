@@ -1,0 +1,173 @@
+//! Who looks at the console, and how they sign in.
+//!
+//! **Invariant:** a page of another site cannot act for the visitor: browsers do not send the cookie with its forms, and
+//! every form is checked for where it comes from.
+
+use std::sync::Arc;
+
+use askama::Template;
+use axum::extract::{Form, FromRequestParts, State};
+use axum::http::request::Parts;
+use axum::http::{HeaderMap, Method, StatusCode};
+use axum::response::{IntoResponse as _, Redirect, Response};
+use axum::{Extension, RequestPartsExt as _};
+use selvedge_broker_web::Context;
+use selvedge_broker_web::Source;
+use selvedge_broker_web::ask::{Api, Ask, Refused};
+use selvedge_broker_web::login::console_cookie::{COOKIE, with_cookie};
+use selvedge_broker_web::login::{cookie, end_login_with, for_console};
+use selvedge_domain::rows::{AdminRole, Login, Token};
+use selvedge_domain::{Actor, ActorKind, Credential, Permission, State as Applied};
+use serde::Deserialize;
+
+use super::frame::{show, stopped};
+
+/// An administrator with a credential, which the admin API has yet to check.
+pub(super) struct Visitor {
+    pub ask: Ask,
+    /// Name of the user or token.
+    pub name: String,
+    /// A user, and not a token.
+    pub is_person: bool,
+    /// Users without a role have one page: their requests for access.
+    pub has_role: bool,
+    actor: Option<Actor>,
+}
+
+impl Visitor {
+    /// Returns true if the visitor's role has a permission. Decides only what is offered; the admin API decides what is
+    /// done.
+    pub fn may(&self, permission: Permission) -> bool {
+        let state = self.ask.context.cluster.state();
+        self.actor.as_ref().is_some_and(|actor| state.need(actor, permission).is_ok())
+    }
+}
+
+impl FromRequestParts<Arc<Context>> for Visitor {
+    type Rejection = Response;
+
+    async fn from_request_parts(parts: &mut Parts, context: &Arc<Context>) -> Result<Self, Response> {
+        if parts.method != Method::GET && !is_own(&parts.headers) {
+            return Err(foreign());
+        }
+        let Some(credential) = cookie(&parts.headers, COOKIE).filter(|text| !text.is_empty()).map(str::to_owned) else {
+            return Err(Redirect::to("/console/sign-in").into_response());
+        };
+        let state = context.cluster.state();
+        let actor = Credential::new(&credential).actor(&state);
+        let name = actor.as_ref().and_then(|actor| name_of(&state, actor)).unwrap_or_default();
+        let is_person = actor.as_ref().is_some_and(|actor| actor.kind == ActorKind::Login);
+        let has_role = actor.as_ref().is_none_or(|actor| has_role(&state, actor));
+        if !has_role && parts.method == Method::GET && parts.uri.path() != "/console/requests" {
+            return Err(Redirect::to("/console/requests").into_response());
+        }
+        let ask = asker(parts, context, credential).await?;
+        Ok(Self { ask, name, is_person, has_role, actor })
+    }
+}
+
+async fn asker(parts: &mut Parts, context: &Arc<Context>, credential: String) -> Result<Ask, Response> {
+    let missing =
+        |_| stopped(StatusCode::INTERNAL_SERVER_ERROR, "This page is not available", "the route is incomplete");
+    let Extension(Api(api)) = parts.extract().await.map_err(missing)?;
+    let Extension(Source(source)) = parts.extract().await.map_err(missing)?;
+    Ok(Ask { context: context.clone(), api, credential, source })
+}
+
+fn name_of(state: &Applied, actor: &Actor) -> Option<String> {
+    match actor.kind {
+        ActorKind::Login => Some(state.user_in(&state.by_id::<Login>(actor.id?)?)?.user_name),
+        _ => Some(state.by_id::<Token>(actor.id?)?.name),
+    }
+}
+
+fn has_role(state: &Applied, actor: &Actor) -> bool {
+    let login = actor.id.filter(|_| actor.kind == ActorKind::Login).and_then(|id| state.by_id::<Login>(id));
+    let user = login.and_then(|login| state.user_in(&login));
+    user.is_none_or(|user| state.roles_of(&user).any(|role| role != AdminRole::Unspecified))
+}
+
+/// Returns true if a form was sent from one of these pages.
+fn is_own(headers: &HeaderMap) -> bool {
+    let text = |name: &str| headers.get(name).and_then(|value| value.to_str().ok());
+    match text("sec-fetch-site") {
+        Some(site) => site == "same-origin",
+        // Older browsers.
+        None => text("origin")
+            .and_then(|origin| origin.strip_prefix("https://"))
+            .is_some_and(|own| text("host") == Some(own)),
+    }
+}
+
+fn foreign() -> Response {
+    stopped(StatusCode::FORBIDDEN, "This request came from another site", "Open the console itself and try again.")
+}
+
+pub(super) trait RefusalPage {
+    /// What the visitor sees instead of the page.
+    fn page(self) -> Response;
+}
+
+impl RefusalPage for Refused {
+    fn page(self) -> Response {
+        match self.status {
+            StatusCode::UNAUTHORIZED => with_cookie(Redirect::to("/console/sign-in").into_response(), ""),
+            StatusCode::FORBIDDEN => stopped(self.status, "Your role does not permit this", &self.why),
+            status => stopped(status, "This did not work", &self.why),
+        }
+    }
+}
+
+#[derive(Template)]
+#[template(path = "console/sign_in.html")]
+struct SignIn<'a> {
+    problem: &'a str,
+}
+
+pub(super) async fn form() -> Response {
+    show(StatusCode::OK, &SignIn { problem: "" })
+}
+
+#[derive(Deserialize)]
+pub(super) struct Entered {
+    token: String,
+}
+
+/// Signs in with a token.
+pub(super) async fn sign_in(
+    State(context): State<Arc<Context>>,
+    Extension(Api(api)): Extension<Api>,
+    Extension(Source(source)): Extension<Source>,
+    headers: HeaderMap,
+    Form(entered): Form<Entered>,
+) -> Response {
+    if !is_own(&headers) {
+        return foreign();
+    }
+    let credential = entered.token.trim().to_owned();
+    let ask = Ask { context, api, credential: credential.clone(), source };
+    match ask.own("/api/v1/cluster").await {
+        Ok(_) => with_cookie(Redirect::to("/console").into_response(), &credential),
+        Err(refused) => show(refused.status, &SignIn { problem: &refused.why }),
+    }
+}
+
+/// Signs in at the visitor's identity provider.
+pub(super) async fn through_provider(
+    State(context): State<Arc<Context>>,
+    Extension(Source(source)): Extension<Source>,
+) -> Response {
+    match for_console(&context, source.ip()) {
+        Ok(url) => Redirect::to(&url).into_response(),
+        Err(problem) => stopped(StatusCode::SERVICE_UNAVAILABLE, "Try again in a few seconds", &problem.detail),
+    }
+}
+
+/// Ends the visitor's login. A token stays valid.
+pub(super) async fn sign_out(Visitor { ask, .. }: Visitor) -> Response {
+    let response = match end_login_with(&ask.context, &ask.credential, Source(ask.source)).await {
+        Ok(()) => Redirect::to("/console/sign-in").into_response(),
+        Err(problem) => stopped(StatusCode::SERVICE_UNAVAILABLE, "Signed out only in this browser", &problem.detail),
+    };
+    with_cookie(response, "")
+}

@@ -1,0 +1,11 @@
+//! What all parts of a broker build on: certificates, secrets, policy decisions and paths.
+
+pub mod authorities;
+pub mod decision;
+pub mod issuer;
+pub mod os;
+pub mod routing;
+pub mod secrets;
+#[doc(hidden)]
+pub mod testing;
+mod verdicts;

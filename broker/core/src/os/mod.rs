@@ -1,0 +1,7 @@
+//! Operating system interfaces, one file for each system.
+
+#[cfg(target_os = "linux")]
+mod linux;
+
+#[cfg(target_os = "linux")]
+pub use linux::{boottime_ms, clock_is_synchronised, since_last_ack, unsent_bytes};

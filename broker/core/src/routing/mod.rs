@@ -1,0 +1,566 @@
+//! What this broker currently knows about connectors, clients and other brokers, and the paths chosen from it.
+//!
+//! Soft state: measured here or reported by the other brokers every second, never in the log. Only changes of
+//! availability are proposed ([`availability`]).
+//!
+//! **Invariant:** a broker that has not been heard from for [`BROKER_HEARD_MAX`] counts for nothing, and neither do the
+//! connectors that only it has.
+
+pub mod availability;
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::{Duration, Instant};
+
+use parking_lot::Mutex;
+use selvedge_domain::limits::DOWN_TARGETS_MAX;
+use selvedge_domain::path::{self, Choice, Place};
+use selvedge_domain::rows::{self, Availability, Transport};
+use selvedge_domain::segment::Endpoint;
+use selvedge_domain::{Id, State};
+use selvedge_proto::control::{Health, TargetRtt};
+use selvedge_proto::relay::{Attached, EndRtt, NodeRtt, SoftState};
+use tokio::sync::Notify;
+
+/// A broker that has not been heard from for this long is considered dead.
+pub const BROKER_HEARD_MAX: Duration = Duration::from_secs(4);
+/// Maximum number of ends whose RTT is reported to the other brokers.
+pub const ENDS_TOLD_MAX: usize = 10_000;
+/// Maximum number of targets that one connector may report.
+pub const TARGETS_REPORTED_MAX: usize = DOWN_TARGETS_MAX;
+/// How long a connector counts as copied after two machines took turns; ends come back within a minute.
+const COPIED_FOR: Duration = Duration::from_secs(180);
+/// Maximum size of a target in bytes: a DNS name and a port.
+const TARGET_BYTES_MAX: usize = 260;
+/// The weight of a new sample in a smoothed RTT: 1 / 2^3.
+const RTT_SMOOTHING: u32 = 3;
+
+/// Soft state of one broker. Shared.
+pub struct Routing {
+    node: u64,
+    fresh: AtomicBool,
+    load: Mutex<Load>,
+    soft: Mutex<Soft>,
+    /// Notified when availability may have changed.
+    changed: Notify,
+}
+
+#[derive(Default)]
+struct Soft {
+    connectors: BTreeMap<Id, Here>,
+    brokers: BTreeMap<u64, Heard>,
+    ends: BTreeMap<String, Duration>,
+}
+
+/// A connector that is attached to this broker.
+struct Here {
+    stream: u64,
+    since: Instant,
+    /// When a target last stopped or started answering.
+    health_since: Instant,
+    /// When a target that stopped answering was last proposed at once, before it had stayed down.
+    hurried: Option<Instant>,
+    heard: Instant,
+    rtt: Option<Duration>,
+    load_permille: u32,
+    /// TCP targets that do not respond.
+    down: BTreeSet<String>,
+    /// Those of them that the connector's own configuration does not allow.
+    not_allowed: BTreeSet<String>,
+    /// It is stopping, and accepts no new sessions.
+    draining: bool,
+    /// When another machine with the same identity was last found to be running.
+    copied: Option<Instant>,
+    app_rtts: Vec<TargetRtt>,
+}
+
+impl Here {
+    fn is_copied(&self) -> bool {
+        self.copied.is_some_and(|at| at.elapsed() < COPIED_FOR)
+    }
+}
+
+/// What a broker reports about its sessions.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Load {
+    /// True if it accepts no new ones.
+    pub draining: bool,
+    /// Number of current sessions.
+    pub sessions: u64,
+    /// Number of sessions cut since it began to drain.
+    pub sessions_cut: u64,
+}
+
+/// Another broker.
+struct Heard {
+    at: Instant,
+    rtt: Option<Duration>,
+    state: SoftState,
+}
+
+impl Heard {
+    fn alive(&self) -> bool {
+        self.at.elapsed() <= BROKER_HEARD_MAX
+    }
+}
+
+/// How a connector can be reached.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Via {
+    /// It is attached to this broker.
+    Here,
+    /// It is attached to another broker, which relays.
+    Broker(u64),
+}
+
+impl Routing {
+    /// Creates the soft state of the broker `node`, which has heard from nobody yet.
+    pub fn new(node: u64) -> std::sync::Arc<Self> {
+        std::sync::Arc::new(Self {
+            node,
+            fresh: AtomicBool::new(false),
+            load: Mutex::default(),
+            soft: Mutex::default(),
+            changed: Notify::new(),
+        })
+    }
+
+    /// Returns when availability may have changed since the last call.
+    pub async fn changed(&self) {
+        self.changed.notified().await;
+    }
+
+    /// Sets what this broker reports about itself.
+    pub fn set_own(&self, fresh: bool, load: Load) {
+        self.fresh.store(fresh, Ordering::Relaxed);
+        *self.load.lock() = load;
+    }
+
+    /// What a broker reports about its sessions; `None` if it has not been heard from lately.
+    pub fn load(&self, node: u64) -> Option<Load> {
+        if node == self.node {
+            return Some(*self.load.lock());
+        }
+        let soft = self.soft.lock();
+        let told = &soft.brokers.get(&node).filter(|heard| heard.alive())?.state;
+        Some(Load { draining: told.draining, sessions: told.sessions, sessions_cut: told.sessions_cut })
+    }
+
+    pub fn attach(&self, connector: Id, stream: u64) {
+        let now = Instant::now();
+        let here = Here {
+            stream,
+            since: now,
+            health_since: now,
+            hurried: None,
+            heard: now,
+            rtt: None,
+            load_permille: 0,
+            down: BTreeSet::new(),
+            not_allowed: BTreeSet::new(),
+            draining: false,
+            copied: None,
+            app_rtts: Vec::new(),
+        };
+        self.soft.lock().connectors.insert(connector, here);
+        self.changed.notify_one();
+    }
+
+    /// Removes a connector whose stream has ended, unless a later stream has replaced it.
+    pub fn detach(&self, connector: Id, stream: u64) {
+        let mut soft = self.soft.lock();
+        if soft.connectors.get(&connector).is_some_and(|here| here.stream == stream) {
+            soft.connectors.remove(&connector);
+            self.changed.notify_one();
+        }
+    }
+
+    /// Records that several machines use this connector's identity.
+    pub fn copied(&self, connector: Id) {
+        if let Some(here) = self.soft.lock().connectors.get_mut(&connector) {
+            here.copied = Some(Instant::now());
+        }
+    }
+
+    /// Returns true if several machines were found to use this connector's identity lately.
+    pub fn is_copied(&self, connector: Id) -> bool {
+        let (soft, id) = (self.soft.lock(), connector.to_string());
+        let told = |heard: &Heard| heard.state.connectors.iter().any(|there| there.copied && there.connector == id);
+        soft.connectors.get(&connector).is_some_and(Here::is_copied)
+            || soft.brokers.values().any(|heard| heard.alive() && told(heard))
+    }
+
+    /// The targets that a connector's own configuration does not allow, as it told this broker.
+    pub fn not_allowed(&self, connector: Id, broker: u64) -> Vec<String> {
+        let soft = self.soft.lock();
+        if broker == self.node {
+            return soft.connectors.get(&connector).into_iter().flat_map(|here| &here.not_allowed).cloned().collect();
+        }
+        let (id, heard) = (connector.to_string(), soft.brokers.get(&broker).filter(|heard| heard.alive()));
+        let there = heard.and_then(|heard| heard.state.connectors.iter().find(|there| there.connector == id));
+        there.into_iter().flat_map(|there| chosen(&there.down, &there.not_allowed)).cloned().collect()
+    }
+
+    pub fn connector_answered(&self, connector: Id, rtt: Duration) {
+        if let Some(here) = self.soft.lock().connectors.get_mut(&connector) {
+            here.heard = Instant::now();
+            here.rtt = Some(smoothed(here.rtt, rtt));
+        }
+    }
+
+    /// Takes what a connector reports about itself. **Shape**: cut to [`TARGETS_REPORTED_MAX`].
+    pub fn health(&self, connector: Id, health: &Health) {
+        let mut soft = self.soft.lock();
+        let Some(here) = soft.connectors.get_mut(&connector) else { return };
+        here.load_permille = health.load_permille.min(1_000);
+        here.app_rtts = health.rtts.iter().take(TARGETS_REPORTED_MAX).cloned().collect();
+        let fits = |target: &&String| target.len() <= TARGET_BYTES_MAX;
+        let down: BTreeSet<String> = health.down.iter().filter(fits).take(TARGETS_REPORTED_MAX).cloned().collect();
+        here.not_allowed =
+            chosen(&health.down, &health.not_allowed).filter(|target| down.contains(*target)).cloned().collect();
+        here.draining = health.draining;
+        if here.down != down {
+            here.down = down;
+            here.health_since = Instant::now();
+            self.changed.notify_one();
+        }
+    }
+
+    pub fn end_answered(&self, end: &str, rtt: Duration) {
+        let mut soft = self.soft.lock();
+        let before = soft.ends.get(end).copied();
+        soft.ends.insert(end.to_owned(), smoothed(before, rtt));
+    }
+
+    pub fn end_gone(&self, end: &str) {
+        self.soft.lock().ends.remove(end);
+    }
+
+    /// Takes another broker's report; `rtt` is the round-trip time of the call that brought it.
+    pub fn hear(&self, state: SoftState, rtt: Option<Duration>) {
+        let mut soft = self.soft.lock();
+        let before = soft.brokers.get(&state.node).and_then(|heard| heard.rtt);
+        let rtt = match (before, rtt) {
+            (before, Some(rtt)) => Some(smoothed(before, rtt)),
+            (before, None) => before,
+        };
+        soft.brokers.insert(state.node, Heard { at: Instant::now(), rtt, state });
+    }
+
+    /// What this broker reports to the others.
+    pub fn tell(&self) -> SoftState {
+        let Load { draining, sessions, sessions_cut } = *self.load.lock();
+        let soft = self.soft.lock();
+        SoftState {
+            node: self.node,
+            draining,
+            sessions,
+            sessions_cut,
+            fresh: self.fresh.load(Ordering::Relaxed),
+            brokers: None,
+            connectors: soft
+                .connectors
+                .iter()
+                .map(|(id, here)| Attached {
+                    connector: id.to_string(),
+                    stream: here.stream,
+                    rtt_us: here.rtt.map_or(0, micros),
+                    load_permille: here.load_permille,
+                    down: here.down.iter().cloned().collect(),
+                    rtts: here.app_rtts.clone(),
+                    not_allowed: (0..)
+                        .zip(&here.down)
+                        .filter(|(_, t)| here.not_allowed.contains(*t))
+                        .map(|(at, _)| at)
+                        .collect(),
+                    draining: here.draining,
+                    copied: here.is_copied(),
+                })
+                .collect(),
+            nodes: soft
+                .brokers
+                .iter()
+                .filter_map(|(node, heard)| Some(NodeRtt { node: *node, rtt_us: micros(heard.rtt?) }))
+                .collect(),
+            // Gateways, agents and portals first: administrators see from this whether they are up.
+            ends: (soft.ends.iter().filter(|(end, _)| is_watched(end)))
+                .chain(soft.ends.iter().filter(|(end, _)| !is_watched(end)))
+                .take(ENDS_TOLD_MAX)
+                .map(|(end, rtt)| EndRtt { end: end.clone(), rtt_us: micros(*rtt) })
+                .collect(),
+        }
+    }
+
+    /// Returns true if an end other than a connector is attached to a broker that has been heard from lately.
+    pub fn is_attached(&self, end: &str) -> bool {
+        let soft = self.soft.lock();
+        let told = |heard: &Heard| heard.alive() && heard.state.ends.iter().any(|there| there.end == end);
+        soft.ends.contains_key(end) || soft.brokers.values().any(told)
+    }
+
+    /// The agents that are attached to a broker that has been heard from lately.
+    pub fn attached_agents(&self) -> BTreeSet<Id> {
+        let soft = self.soft.lock();
+        let there = soft.brokers.values().filter(|heard| heard.alive()).flat_map(|heard| &heard.state.ends);
+        let all = soft.ends.keys().chain(there.map(|there| &there.end));
+        all.filter_map(|end| end.split_once("/agent/")?.1.parse().ok()).collect()
+    }
+
+    /// Returns true if a broker has been heard from lately.
+    pub fn alive(&self, node: u64) -> bool {
+        node == self.node || self.soft.lock().brokers.get(&node).is_some_and(Heard::alive)
+    }
+
+    /// How to reach a connector: through this broker, or else through the nearest live one, preferably one that is not
+    /// draining.
+    pub fn via(&self, connector: Id) -> Option<Via> {
+        let soft = self.soft.lock();
+        if soft.connectors.contains_key(&connector) {
+            return Some(Via::Here);
+        }
+        let id = connector.to_string();
+        soft.brokers
+            .iter()
+            .filter(|(_, heard)| heard.alive() && heard.state.connectors.iter().any(|there| there.connector == id))
+            .min_by_key(|(_, heard)| (heard.state.draining, heard.rtt.unwrap_or(Duration::MAX)))
+            .map(|(node, _)| Via::Broker(*node))
+    }
+
+    /// Returns true if a connector of these groups could take a session now.
+    pub fn any_healthy(&self, state: &State, groups: &[Id]) -> bool {
+        !self.healthy(state, groups, 1).is_empty()
+    }
+
+    /// Up to `count` connectors of these groups that could take a session now; those attached to this broker come first.
+    pub fn healthy(&self, state: &State, groups: &[Id], count: usize) -> Vec<Id> {
+        let soft = self.soft.lock();
+        let reaches = |id: &Id| {
+            let connector = state.by_id::<rows::Connector>(*id);
+            connector.is_some_and(|c| !c.revoked && c.group.is_some_and(|group| groups.contains(&group)))
+        };
+        let here = soft.connectors.iter().filter(|(_, here)| !here.draining).map(|(id, _)| *id);
+        let there = soft.brokers.values().filter(|heard| heard.alive()).flat_map(|heard| &heard.state.connectors);
+        let there = there.filter(|there| !there.draining).filter_map(|there| there.connector.parse().ok());
+        let mut seen = BTreeSet::new();
+        here.chain(there).filter(reaches).filter(|id| seen.insert(*id)).take(count).collect()
+    }
+
+    /// Weighs every path of a session to `endpoint` in `segment`.
+    ///
+    /// `end` is the SPIFFE ID of the client or workload, if its RTT may have been measured. `seed` decides between
+    /// equal paths.
+    pub fn candidates(&self, state: &State, segment: Id, endpoint: &Endpoint, end: Option<&str>, seed: u64) -> Choice {
+        let groups = state.by_id::<rows::Segment>(segment).map(|s| s.connector_groups).unwrap_or_default();
+        let soft = self.soft.lock();
+        let brokers: Vec<path::Broker> = state
+            .rows::<rows::Broker>()
+            .filter(|broker| !broker.removed && (broker.node == self.node || !broker.edge.is_empty()))
+            .filter_map(|broker| self.broker(&soft, state, broker, end))
+            .collect();
+        let target = match endpoint.transport {
+            Transport::Tcp => format!("{}:{}", endpoint.host, endpoint.port),
+            // Connectors check only TCP: no result applies.
+            Transport::Udp => String::new(),
+        };
+        let connectors = BTreeSet::from_iter(groups)
+            .into_iter()
+            .flat_map(|group| state.connectors_of(group))
+            .filter(|connector| !connector.revoked)
+            .map(|connector| self.connector(&soft, state, connector, &target))
+            .collect();
+        drop(soft);
+        path::choose(&path::Question { at: self.node, client: None, brokers, connectors, seed })
+    }
+
+    fn broker(&self, soft: &Soft, state: &State, broker: rows::Broker, end: Option<&str>) -> Option<path::Broker> {
+        let own = broker.node == self.node;
+        let heard = soft.brokers.get(&broker.node).filter(|heard| heard.alive());
+        let (fresh, draining) = match heard {
+            _ if own => (self.fresh.load(Ordering::Relaxed), self.load.lock().draining),
+            Some(heard) => (heard.state.fresh, heard.state.draining),
+            None => (false, false),
+        };
+        let client_rtt_ms = end.and_then(|end| {
+            if own {
+                return soft.ends.get(end).map(|rtt| millis(*rtt));
+            }
+            let there = heard?.state.ends.iter().find(|there| there.end == end)?;
+            Some(there.rtt_us as f64 / 1_000.0)
+        });
+        Some(path::Broker {
+            node: broker.node,
+            name: broker.name,
+            place: place_of(state, &broker.region),
+            draining: draining || broker.draining,
+            fresh,
+            client_rtt_ms,
+        })
+    }
+
+    fn connector(&self, soft: &Soft, state: &State, connector: rows::Connector, target: &str) -> path::Connector {
+        let (id, group) = (connector.id(), connector.group.unwrap_or_default());
+        let region = state.by_id::<rows::ConnectorGroup>(group).map(|group| group.region).unwrap_or_default();
+        let mut found = path::Connector {
+            id,
+            name: connector.name,
+            group,
+            place: place_of(state, &region),
+            unhealthy: None,
+            links: Vec::new(),
+            app_rtt_ms: None,
+            load: 0.0,
+        };
+        let mut problems = Vec::new();
+        let mut take = |link: path::Link, load: u32, problem: Option<&'static str>, rtt: Option<&TargetRtt>| {
+            found.links.push(link);
+            found.load = found.load.max(f64::from(load) / 1_000.0);
+            found.app_rtt_ms = found.app_rtt_ms.or(rtt.map(|rtt| rtt.rtt_us as f64 / 1_000.0));
+            problems.push(problem);
+        };
+        let of_target = |rtts: &'_ [TargetRtt]| {
+            rtts.iter().position(|rtt| {
+                target.rsplit_once(':').is_some_and(|(host, port)| host == rtt.host && port == rtt.port.to_string())
+            })
+        };
+        if let Some(here) = soft.connectors.get(&id) {
+            let heard_age_ms = here.heard.elapsed().as_millis() as u64;
+            let link = path::Link { broker: self.node, heard_age_ms, rtt_ms: here.rtt.map(millis) };
+            let rtt = of_target(&here.app_rtts).map(|at| &here.app_rtts[at]);
+            let problem = problem(here.draining, here.down.contains(target), here.not_allowed.contains(target));
+            take(link, here.load_permille, problem, rtt);
+        }
+        let text = id.to_string();
+        for (node, heard) in soft.brokers.iter().filter(|(_, heard)| heard.alive()) {
+            let Some(there) = heard.state.connectors.iter().find(|there| there.connector == text) else { continue };
+            let heard_age_ms = heard.at.elapsed().as_millis() as u64;
+            let rtt_ms = (there.rtt_us > 0).then_some(there.rtt_us as f64 / 1_000.0);
+            let rtt = of_target(&there.rtts).map(|at| &there.rtts[at]);
+            let is_refused = chosen(&there.down, &there.not_allowed).any(|down| down == target);
+            let problem = problem(there.draining, there.down.iter().any(|down| down == target), is_refused);
+            take(path::Link { broker: *node, heard_age_ms, rtt_ms }, there.load_permille, problem, rtt);
+        }
+        found.unhealthy = if found.links.is_empty() {
+            let was = state.rows_under::<Availability>(&id.key()).any(|row| row.up);
+            Some(if was { "its broker does not answer" } else { "not connected" }.into())
+        } else {
+            // One broker that knows of no problem is enough: the others have not heard yet.
+            problems.into_iter().collect::<Option<Vec<_>>>().and_then(|all| all.first().map(|&problem| problem.into()))
+        };
+        found
+    }
+}
+
+/// Why a connector cannot take a session for a target, as far as its own reports say.
+fn problem(draining: bool, is_down: bool, is_refused: bool) -> Option<&'static str> {
+    match (draining, is_down) {
+        (true, _) => Some("stopping"),
+        (false, true) if is_refused => Some("target not allowed by the connector's `allow` list"),
+        (false, true) => Some("target does not answer"),
+        (false, false) => None,
+    }
+}
+
+/// The targets at these indices; invalid ones are skipped.
+fn chosen<'a>(targets: &'a [String], indices: &'a [u32]) -> impl Iterator<Item = &'a String> {
+    indices.iter().filter_map(|at| targets.get(usize::try_from(*at).ok()?))
+}
+
+fn place_of(state: &State, region: &str) -> Option<Place> {
+    let region = state.find::<rows::Region>(selvedge_domain::state::IndexKey::name(region))?;
+    Some(Place { latitude: region.latitude, longitude: region.longitude })
+}
+
+fn smoothed(before: Option<Duration>, sample: Duration) -> Duration {
+    match before {
+        Some(before) => before - before / (1 << RTT_SMOOTHING) + sample / (1 << RTT_SMOOTHING),
+        None => sample,
+    }
+}
+
+fn is_watched(end: &str) -> bool {
+    ["/gateway/", "/agent/", "/web/"].iter().any(|kind| end.contains(kind))
+}
+
+fn micros(rtt: Duration) -> u64 {
+    u64::try_from(rtt.as_micros()).unwrap_or(u64::MAX).max(1)
+}
+
+fn millis(rtt: Duration) -> f64 {
+    rtt.as_secs_f64() * 1_000.0
+}
+
+#[cfg(test)]
+mod tests {
+    use selvedge_domain::RowChange;
+    use selvedge_domain::name::Host;
+    use selvedge_domain::path::Fate;
+    use selvedge_domain::rows::Row;
+    use selvedge_domain::state::Meta;
+
+    use super::*;
+
+    fn told(node: u64, connector: Id) -> SoftState {
+        let connectors =
+            vec![Attached { connector: connector.to_string(), stream: 1, rtt_us: 900, ..Default::default() }];
+        SoftState { node, fresh: true, connectors, ..Default::default() }
+    }
+
+    #[test]
+    fn an_attached_connector_is_dialed_directly_and_any_other_through_its_broker() {
+        let routing = Routing::new(1);
+        let (near, far) = (Id::new(1, 5), Id::new(1, 6));
+        routing.attach(near, 10);
+        routing.hear(told(2, near), None);
+        routing.hear(told(3, far), None);
+        assert_eq!(routing.via(near), Some(Via::Here));
+        assert_eq!(routing.via(far), Some(Via::Broker(3)));
+        assert_eq!(routing.via(Id::new(1, 7)), None);
+        routing.detach(near, 9);
+        assert_eq!(routing.via(near), Some(Via::Here), "an older stream's end changes nothing");
+        routing.detach(near, 10);
+        assert_eq!(routing.via(near), Some(Via::Broker(2)));
+        routing.hear(SoftState { draining: true, ..told(2, near) }, None);
+        routing.hear(told(3, near), None);
+        assert_eq!(routing.via(near), Some(Via::Broker(3)), "the other broker is draining");
+    }
+
+    #[test]
+    fn a_target_that_is_down_concerns_only_tcp_and_says_if_the_connector_does_not_allow_it() {
+        let (group, connector) = (Id::new(1, 3), Id::new(1, 4));
+        let segment = rows::Segment { id: Some(Id::new(1, 2)), connector_groups: vec![group], ..Default::default() };
+        let row = rows::Connector { id: Some(connector), group: Some(group), ..Default::default() };
+        let own = rows::Broker { node: 1, ..Default::default() };
+        let state = State::load(Meta::default(), [stored(&segment), stored(&row), stored(&own)]).unwrap();
+        let routing = Routing::new(1);
+        routing.set_own(true, Load::default());
+        routing.attach(connector, 1);
+        let fate = |transport, port| {
+            let endpoint = Endpoint { host: Host::parse("dns.internal").unwrap(), port, transport };
+            let choice = routing.candidates(&state, segment.id(), &endpoint, None, 0);
+            choice.candidates[0].fate.to_string()
+        };
+        let down = ["dns.internal:53", "dns.internal:54"].map(str::to_owned).to_vec();
+        routing.health(connector, &Health { down, not_allowed: vec![1], ..Health::default() });
+        let [silent, refused] = [53, 54].map(|port| fate(Transport::Tcp, port));
+        assert!(silent.contains("does not answer"), "{silent}");
+        assert!(refused.contains("not allowed by the connector's `allow` list"), "{refused}");
+        assert_eq!(fate(Transport::Udp, 53), Fate::Chosen.to_string());
+        assert_eq!(routing.not_allowed(connector, 1), ["dns.internal:54"]);
+        assert_eq!(routing.tell().connectors[0].not_allowed, [1]);
+
+        routing.health(connector, &Health { draining: true, ..Health::default() });
+        assert!(fate(Transport::Udp, 53).contains("stopping"));
+        assert!(!routing.any_healthy(&state, &[group]));
+    }
+
+    fn stored<R: Row>(row: &R) -> RowChange {
+        RowChange { table: R::TABLE as u8, key: row.key(), value: Some(row.encode_to_vec().into()) }
+    }
+
+    #[test]
+    fn a_smoothed_rtt_follows_slowly() {
+        let ms = Duration::from_millis;
+        assert_eq!(smoothed(None, ms(80)), ms(80));
+        assert_eq!(smoothed(Some(ms(80)), ms(160)), ms(90));
+    }
+}

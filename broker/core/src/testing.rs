@@ -1,0 +1,125 @@
+//! For tests: a real cluster of one broker in a temporary directory, with its issuer and its audit journal.
+
+use std::collections::BTreeMap;
+use std::net::TcpListener;
+use std::path::Path;
+use std::sync::Arc;
+
+use selvedge_cluster::{Blocking, Cluster, LogLimits, NothingToEnforce, Options, Preset, ShiftedClock, Tls};
+use selvedge_domain::command::{CertificateIssued, InitCluster, PutBroker, Subject};
+use selvedge_domain::rows::BrokerRole;
+use selvedge_domain::{Asker, Body, sha256};
+use selvedge_proto::identity::{Anchors, Kind};
+use selvedge_proto::tls::{self, Identity, NotBefore};
+use selvedge_storage::DataDir;
+use selvedge_storage::audit::{Journal, StreamId};
+use tempfile::TempDir;
+
+use crate::issuer::{Issued, Issuer, Seal};
+use crate::secrets::Secrets;
+
+pub const DOMAIN: &str = "demo.test";
+const CLUSTER_ID: [u8; 16] = [5; 16];
+/// The token of the cluster's first owner.
+pub const OWNER: &str = "svt_the-first-owner-of-this-house";
+
+pub struct SingleBroker {
+    pub cluster: Cluster,
+    pub clock: Arc<ShiftedClock>,
+    pub issuer: Arc<Issuer>,
+    pub anchors: Arc<Anchors>,
+    pub secrets: Arc<Secrets>,
+    pub journal: Arc<Journal>,
+    /// The broker's own certificate and key.
+    pub identity: Identity,
+    issued: Issued,
+    _dir: TempDir,
+}
+
+impl SingleBroker {
+    /// A broker that forms a cluster of its own.
+    pub async fn new() -> Self {
+        let broker = Self::without_cluster().await;
+        broker.initialize().await;
+        broker
+    }
+
+    pub async fn without_cluster() -> Self {
+        tls::install_provider();
+        let dir = TempDir::new().unwrap();
+        let data = Arc::new(DataDir::open(&dir.path().join("data")).unwrap());
+        let now_ms = (tls::system_time())();
+        let seal = Seal::File(dir.path().join("seal.key"));
+        let (issuer, _) = Issuer::create(&dir.path().join("issuer"), &seal, DOMAIN, CLUSTER_ID, now_ms).unwrap();
+        let anchors = Arc::new(issuer.anchors().clone());
+        let (key, csr) = tls::new_key_and_csr().unwrap();
+        let issued = issuer.issue(Kind::Broker, &data.node_id().to_string(), &csr, now_ms).unwrap();
+        let identity = Identity::from_pem(&format!("{}{}", issued.chain_pem, *key)).unwrap();
+        let journal = journal(dir.path(), &data);
+        let time = tls::system_time();
+        let clock = Arc::new(ShiftedClock::default());
+        let cluster = Cluster::start(Options {
+            dir: data,
+            cluster_id: CLUSTER_ID,
+            preset: Preset::Test,
+            transport: Tls::shared(
+                TcpListener::bind("127.0.0.1:0").unwrap(),
+                Arc::new(tls::peer_server(&identity, &anchors, NotBefore::judged(), &time).unwrap()),
+                Arc::new(tls::peer_client(&identity, &anchors, None, NotBefore::judged(), &time).unwrap()),
+            ),
+            clock: clock.clone(),
+            seed: None,
+            blocking: Blocking::Threads,
+            enforcer: Arc::new(NothingToEnforce),
+            seeds: BTreeMap::new(),
+            look_at: Vec::new(),
+            dial: None,
+            services: None,
+            log_limits: LogLimits::default(),
+            runtime: None,
+        })
+        .await
+        .unwrap();
+        let secrets = Arc::new(Secrets::new(cluster.node(), None));
+        Self { cluster, clock, issuer: Arc::new(issuer), anchors, secrets, journal, identity, issued, _dir: dir }
+    }
+
+    async fn initialize(&self) {
+        let Self { cluster, issued, .. } = self;
+        let init = InitCluster {
+            cluster_id: CLUSTER_ID.to_vec(),
+            trust_domain: DOMAIN.to_owned(),
+            anchors: self.anchors.to_json().into_bytes(),
+            owner_sha256: sha256(&[OWNER.as_bytes()]).to_vec(),
+            knock_secret: vec![3; 32],
+            lease_ms: 10_000,
+            hold_ms: 30_000,
+            version: selvedge_domain::decide::VERSION,
+        };
+        cluster.initialize(init).await.unwrap();
+        let broker = PutBroker {
+            node: cluster.node(),
+            name: "b1".to_owned(),
+            region: "eu".to_owned(),
+            host: "b1.demo.test".to_owned(),
+            edge: "127.0.0.1:1".to_owned(),
+            web: "127.0.0.1:2".to_owned(),
+            peer: "127.0.0.1:3".to_owned(),
+            roles: [BrokerRole::Voter, BrokerRole::Issuer, BrokerRole::Web].map(|role| role as i32).into(),
+        };
+        cluster.propose(Asker::BOOTSTRAP, Body::PutBroker(broker), None).await.unwrap();
+        let certificate = CertificateIssued {
+            serial: issued.serial.clone(),
+            subject: issued.id.to_string(),
+            key_sha256: issued.spki_sha256.to_vec(),
+            not_after_ms: issued.not_after_ms,
+            of: Some(Subject::Broker(cluster.node())),
+        };
+        cluster.propose(Asker::BOOTSTRAP, Body::CertificateIssued(certificate), None).await.unwrap();
+    }
+}
+
+fn journal(dir: &Path, data: &DataDir) -> Arc<Journal> {
+    let stream = StreamId { broker: data.node_id(), boot: data.boot() };
+    Arc::new(Journal::open(&dir.join("audit"), stream, selvedge_storage::audit::Options::default()).unwrap())
+}

@@ -1,0 +1,323 @@
+//! The edge: accepts connections of clients, workloads and connectors, decides sessions, and splices them.
+//!
+//! **Invariants**:
+//! - a connection that presents neither a current knock nor a live ticket is closed without a byte and without
+//!   cryptography;
+//! - nothing is admitted or forwarded without the freshness lease;
+//! - a session enters its indexes before the state that it is decided on is read;
+//! - its open record is durable before its first byte is forwarded, and a refusal's record before the refusal is sent.
+//!
+//! This module cannot read the data of a session.
+
+mod agents;
+mod approval;
+mod availability;
+mod carry;
+mod control;
+mod countries;
+mod denials;
+mod dial;
+mod drain;
+mod egress;
+mod ending;
+mod ends;
+mod enforce;
+mod exchange;
+mod ground;
+mod inputs;
+mod judge;
+pub mod knock;
+mod lease;
+mod limits;
+mod listener;
+mod metrics;
+mod opens;
+mod owed;
+mod pace;
+mod portals;
+mod posture;
+pub mod push;
+mod query;
+mod relay_service;
+mod resolve;
+mod sessions;
+mod sites;
+pub mod splice;
+pub(crate) mod standing;
+mod strangers;
+mod stream;
+#[cfg(test)]
+mod tests;
+mod tickets;
+mod told;
+mod trace;
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::time::{Duration, Instant};
+
+use arc_swap::ArcSwap;
+use selvedge_broker_audit::Log;
+use selvedge_broker_core::decision::Decider;
+use selvedge_broker_core::issuer::Issuer;
+use selvedge_broker_core::os::boottime_ms;
+use selvedge_broker_core::routing::{Load, Routing};
+use selvedge_domain::rows::Broker;
+use selvedge_domain::{Id, State};
+use selvedge_proto::frame::SessionCode;
+use selvedge_proto::identity::Anchors;
+use tokio::net::TcpListener;
+use tokio::sync::watch;
+use tokio_util::sync::CancellationToken;
+
+use crate::splice::Relay;
+
+pub use countries::Countries;
+pub use dial::{CONFIRM_TIMEOUT, READY_TIMEOUT};
+pub use ends::{CONTROL_QUEUE_MAX, OPENS_IN_FLIGHT_MAX};
+pub use enforce::Hook;
+pub use ground::Ground;
+pub use limits::{Limits, REFUSAL_FLOOR};
+pub use listener::{HANDSHAKES_MAX, PENDING_MAX, PENDING_PER_PREFIX_MAX, SHOW_TIMEOUT};
+pub use relay_service::RelayService;
+pub use sessions::SessionInfo;
+pub use tickets::{PARKED_HOPS_MAX, TICKETS_PER_STREAM_MAX};
+
+/// How long after the start it takes to learn what the other brokers know.
+const WARMING: Duration = Duration::from_secs(3);
+
+/// A connector that is attached to this broker.
+pub struct AttachedConnector {
+    /// What it says about its build.
+    pub build: String,
+    /// When its certificate expires: cluster time in milliseconds.
+    pub certificate_ends_ms: u64,
+}
+
+/// The components of an edge.
+pub struct Parts {
+    /// This broker's name.
+    pub name: String,
+    /// Name of its region.
+    pub region: String,
+    /// The state, the lease, and access to the other brokers.
+    pub ground: Arc<dyn Ground>,
+    /// The cluster's trust anchors.
+    pub anchors: Arc<Anchors>,
+    /// `selvedge_proto::tls::edge_server` with [`selvedge_proto::tls::CONTROL_ALPN`]; replaced when this broker's
+    /// certificate is.
+    pub tls: watch::Receiver<Arc<rustls::ServerConfig>>,
+    /// Records decisions.
+    pub audit: Log,
+    /// Signs broker lists and certificate renewals; brokers without an issuer leave both to others.
+    pub issuer: Option<Arc<Issuer>>,
+    /// Evaluates policy.
+    pub decider: Arc<Decider>,
+    /// Measures and chooses paths.
+    pub routing: Arc<Routing>,
+    /// Forwards bytes.
+    pub relay: Relay,
+    /// Initial limits.
+    pub limits: Limits,
+    /// Countries of addresses.
+    pub countries: Countries,
+    /// Where users and administrators find the `web` listener.
+    pub public_url: String,
+}
+
+/// The edge of this broker.
+pub struct Edge {
+    name: String,
+    region: String,
+    ground: Arc<dyn Ground>,
+    anchors: Arc<Anchors>,
+    tls: watch::Receiver<Arc<rustls::ServerConfig>>,
+    audit: Log,
+    issuer: Option<Arc<Issuer>>,
+    decider: Arc<Decider>,
+    routing: Arc<Routing>,
+    relay: Relay,
+    gate: Arc<ground::LeaseGate>,
+    runtime: tokio::runtime::Handle,
+    ends: ends::Ends,
+    agents: agents::Agents,
+    tickets: Arc<tickets::Tickets>,
+    sessions: Arc<sessions::Sessions>,
+    dials: dial::Dials,
+    queries: query::Queries,
+    owed: Arc<owed::Owed>,
+    knocks: knock::Knocks,
+    renewals: pace::Pace,
+    reports: pace::Pace,
+    strangers: strangers::Counted,
+    denials: denials::Recent,
+    recorded: inputs::Recorded,
+    brokers: watch::Sender<Option<selvedge_proto::control::Brokers>>,
+    draining: AtomicBool,
+    cut_by_drain: AtomicU64,
+    started: Instant,
+    limits: ArcSwap<Limits>,
+    countries: ArcSwap<Countries>,
+    public_url: String,
+}
+
+impl Edge {
+    /// Creates an edge that does not serve yet. Must be called on the runtime that the edge will use.
+    pub fn new(parts: Parts) -> Arc<Self> {
+        metrics::describe();
+        let Parts {
+            name,
+            region,
+            ground,
+            anchors,
+            tls,
+            audit,
+            issuer,
+            decider,
+            routing,
+            relay,
+            limits,
+            countries,
+            public_url,
+        } = parts;
+        Arc::new(Self {
+            name,
+            region,
+            gate: Arc::new(ground::LeaseGate::new(ground.clone())),
+            ground,
+            anchors,
+            tls,
+            audit,
+            issuer,
+            decider,
+            routing,
+            relay,
+            runtime: tokio::runtime::Handle::current(),
+            ends: ends::Ends::default(),
+            agents: agents::Agents::default(),
+            tickets: Arc::default(),
+            sessions: Arc::default(),
+            dials: dial::Dials::default(),
+            queries: query::Queries::default(),
+            owed: Arc::default(),
+            knocks: knock::Knocks::default(),
+            renewals: pace::Pace::new(control::RENEWAL_INTERVAL_MIN),
+            reports: pace::Pace::new(posture::REPORT_INTERVAL_MIN),
+            strangers: strangers::Counted::default(),
+            denials: denials::Recent::default(),
+            recorded: inputs::Recorded::default(),
+            brokers: watch::Sender::new(None),
+            draining: AtomicBool::new(false),
+            cut_by_drain: AtomicU64::new(0),
+            started: Instant::now(),
+            limits: ArcSwap::from_pointee(limits),
+            countries: ArcSwap::from_pointee(countries),
+            public_url,
+        })
+    }
+
+    /// Serves the edge listener and the background tasks until `stop`.
+    ///
+    /// **Errors**: if the listener fails permanently.
+    pub async fn serve(self: &Arc<Self>, listener: TcpListener, stop: CancellationToken) -> std::io::Result<()> {
+        self.background(&stop);
+        listener::serve(self.clone(), listener, stop).await
+    }
+
+    /// Starts what also runs on a broker whose edge listener is off: exchange with the other brokers, availability, the
+    /// lease.
+    pub fn background(self: &Arc<Self>, stop: &CancellationToken) {
+        tokio::spawn(exchange::run(self.clone(), stop.clone()));
+        tokio::spawn(availability::run(self.routing.clone(), self.ground.clone(), stop.clone()));
+        tokio::spawn(push::keep_list(self.clone(), stop.clone()));
+        tokio::spawn(lease::watch(self.clone(), stop.clone()));
+        tokio::spawn(drain::follow(self.clone(), stop.clone()));
+        tokio::spawn(strangers::report(self.clone(), stop.clone()));
+        tokio::spawn(denials::report(self.clone(), stop.clone()));
+    }
+
+    /// Updates what this broker reports about itself, which path selection uses.
+    fn say_own(&self) {
+        let load = Load {
+            draining: self.is_draining(),
+            sessions: self.session_count() as u64,
+            sessions_cut: self.cut_by_drain.load(Ordering::Relaxed),
+        };
+        self.routing.set_own(self.ground.lease_open(), load);
+    }
+
+    /// What a connector said about itself; `None` unless it is attached to this broker.
+    pub fn attached_connector(&self, id: Id) -> Option<AttachedConnector> {
+        let end = self.ends.connector(id)?;
+        let build = end.build.get().cloned().unwrap_or_default();
+        Some(AttachedConnector { build, certificate_ends_ms: end.peer.not_after_ms })
+    }
+
+    /// The current sessions, oldest first.
+    pub fn sessions(&self) -> Vec<SessionInfo> {
+        let mut sessions: Vec<SessionInfo> = self.sessions.all().iter().map(|s| SessionInfo::from(&**s)).collect();
+        sessions.sort_by_key(|session| session.started_ms);
+        sessions
+    }
+
+    /// Closes the sessions that an administrator means, and returns them.
+    pub fn cut(&self, is_meant: impl Fn(&SessionInfo) -> bool) -> Vec<SessionInfo> {
+        let mut cut = Vec::new();
+        for session in self.sessions.all() {
+            let info = SessionInfo::from(&*session);
+            if is_meant(&info) {
+                session.cut_for(SessionCode::ClosedByAdmin);
+                cut.push(info);
+            }
+        }
+        cut
+    }
+
+    /// Number of current sessions.
+    pub fn session_count(&self) -> usize {
+        self.sessions.len()
+    }
+
+    /// The current limits.
+    pub fn limits(&self) -> Limits {
+        **self.limits.load()
+    }
+
+    /// Changes the limits. Existing sessions and streams are not affected.
+    pub fn set_limits(&self, limits: Limits) {
+        self.limits.store(Arc::new(limits));
+    }
+
+    /// Replaces the countries of addresses, for callers that attach from now on.
+    pub fn set_countries(&self, countries: Countries) {
+        self.countries.store(Arc::new(countries));
+    }
+
+    /// Returns true if this broker can tell the countries of addresses.
+    pub fn has_countries(&self) -> bool {
+        self.countries.load().are_known()
+    }
+
+    /// The signed list of brokers for ends; `None` until an issuer has signed one and it has reached this broker.
+    pub fn broker_list(&self) -> Option<selvedge_proto::control::Brokers> {
+        self.brokers.borrow().clone()
+    }
+
+    /// Returns true shortly after the start, when this broker may not know yet who reaches what, but others may.
+    fn is_warming(&self, state: &State) -> bool {
+        let unheard = |broker: &Broker| !broker.removed && !self.routing.alive(broker.node);
+        self.started.elapsed() < WARMING && state.rows::<Broker>().any(|broker| unheard(&broker))
+    }
+
+    /// How much of the lease to report to a connector.
+    fn lease_left_for(&self, connector: Id) -> u64 {
+        self.owed.left_ms(connector, boottime_ms(), self.ground.lease_left_ms())
+    }
+}
+
+/// A random 128-bit number.
+fn random_u128() -> Option<u128> {
+    let mut bytes = [0; 16];
+    aws_lc_rs::rand::fill(&mut bytes).ok()?;
+    Some(u128::from_be_bytes(bytes))
+}

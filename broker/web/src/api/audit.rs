@@ -1,0 +1,268 @@
+//! The audit journals on this broker's disk, as newline-delimited JSON.
+
+use std::sync::Arc;
+
+use axum::Json;
+use axum::extract::State;
+use axum::http::StatusCode;
+use axum::response::Response;
+use selvedge_broker_audit::{Decision, FAILED};
+use selvedge_storage::audit::{Record, StreamId};
+use serde::{Deserialize, Serialize};
+use serde_json::{Value, json};
+use utoipa::{IntoParams, ToSchema};
+
+use super::events::lines;
+use super::names;
+use crate::auth::Caller;
+use crate::input::Params;
+use crate::{Context, Problem};
+
+/// Most records read at once.
+const BATCH_RECORDS_MAX: usize = 256;
+const BATCH_BYTES_MAX: usize = 1 << 20;
+
+/// Which records to return.
+#[derive(Deserialize, IntoParams)]
+#[into_params(parameter_in = Query)]
+#[serde(deny_unknown_fields)]
+pub(super) struct Tail {
+    /// Stream to read; by default the one that this broker is writing.
+    stream: Option<String>,
+    /// First sequence number to return, or the oldest one kept if that was deleted. By default, the last `limit`
+    /// records of the current stream, or the first of any other.
+    from: Option<u64>,
+    /// Maximum number of records. By default 100, or unlimited with `from` or `follow`.
+    limit: Option<u64>,
+    /// Keep the response open and send new records as they become durable.
+    #[serde(default)]
+    follow: bool,
+    /// Include the canonical bytes of each record in base64, so that its hash can be verified.
+    #[serde(default)]
+    raw: bool,
+}
+
+/// Returns audit records from this broker's disk, one JSON object per line.
+#[utoipa::path(get, path = "/api/v1/audit", tag = "audit", params(Tail),
+    responses((status = 200, description = "newline-delimited JSON", content_type = "application/x-ndjson"),
+        (status = 404, body = Problem)))]
+pub(super) async fn tail(
+    State(context): State<Arc<Context>>,
+    caller: Caller,
+    Params(tail): Params<Tail>,
+) -> Result<Response, Problem> {
+    const LAST: u64 = 100;
+    let journal = context.audit.journal().clone();
+    let own = journal.stream();
+    let stream: StreamId = match &tail.stream {
+        None => own,
+        Some(text) => {
+            text.parse().map_err(|_| Problem::invalid("`stream` must be two hexadecimal numbers joined by a dash"))?
+        }
+    };
+    let last = journal.durable_seq();
+    let limit = tail.limit.or(tail.from.is_none().then_some(LAST));
+    let from = match tail.from {
+        Some(from) => from.max(1),
+        // Another stream must be read to find its end, so start at its beginning.
+        None if stream == own => (last + 1).saturating_sub(limit.unwrap_or(LAST)).max(1),
+        None => 1,
+    };
+    let opened = blocking(move || journal.reader_of_kept(stream, from)).await?;
+    let mut reader = opened.map_err(|error| Problem::not_found(error.to_string()))?;
+    let mut left = if tail.follow && tail.limit.is_none() { u64::MAX } else { limit.unwrap_or(u64::MAX) };
+    let cluster = context.cluster.clone();
+    lines(&context, &caller, move |sender| async move {
+        while left > 0 {
+            let count = usize::try_from(left).unwrap_or(usize::MAX).min(BATCH_RECORDS_MAX);
+            let read = blocking(move || {
+                let records = reader.next_batch(count, BATCH_BYTES_MAX);
+                (reader, records)
+            });
+            let (back, records) = read.await.ok()?;
+            reader = back;
+            let records = match records {
+                Ok(records) => records,
+                Err(error) => return Some(json!({ "error": error.to_string(), "code": "journal" })),
+            };
+            left -= records.len() as u64;
+            let (end, state) = (records.is_empty(), cluster.state());
+            for record in records {
+                if !sender.send(names::add(&state, line(&record, tail.raw))).await {
+                    let resume = record.seq;
+                    return Some(json!({ "error": "the client read too slowly", "code": "slow", "resume": resume }));
+                }
+            }
+            if end && (!tail.follow || !reader.wait().await) {
+                break;
+            }
+        }
+        None
+    })
+}
+
+pub(super) fn line(record: &Record, raw: bool) -> Value {
+    use base64::Engine as _;
+    let mut line = json!({
+        "stream": record.stream.to_string(),
+        "seq": record.seq,
+        "time_ms": record.time_ms,
+        "prev_hash": hex::encode(record.prev_hash),
+        "hash": hex::encode(record.hash),
+        "record": body(record),
+    });
+    if raw {
+        line["raw"] = base64::engine::general_purpose::STANDARD.encode(record.bytes()).into();
+    }
+    line
+}
+
+fn body(record: &Record) -> Value {
+    serde_json::from_slice(record.body()).unwrap_or(Value::Null)
+}
+
+/// What to search for. Everything given must match.
+#[derive(Deserialize, IntoParams)]
+#[into_params(parameter_in = Query)]
+#[serde(deny_unknown_fields)]
+pub(super) struct SearchParams {
+    /// Name of a user, workload, device or token, or an ID such as `user/1-42`.
+    user: Option<String>,
+    /// Name of a segment, or a host.
+    application: Option<String>,
+    /// Session, denial or trace ID.
+    id: Option<String>,
+    /// Kind of record such as `session.denied`, or several: `session.*`.
+    kind: Option<String>,
+    /// `allowed`, `denied`, or `failed`: allowed, but the application could not be reached.
+    #[param(inline)]
+    verdict: Option<Outcome>,
+    /// Earliest time: cluster time in milliseconds.
+    since_ms: Option<u64>,
+    /// Latest time: cluster time in milliseconds.
+    until_ms: Option<u64>,
+    /// Maximum number of records; 100 by default, at most 1,000.
+    limit: Option<usize>,
+}
+
+/// Whether access was allowed.
+#[derive(Clone, Copy, Deserialize, ToSchema)]
+#[serde(rename_all = "snake_case")]
+pub(super) enum Outcome {
+    /// It was.
+    Allowed,
+    /// It was not.
+    Denied,
+    /// It was, but the application could not be reached.
+    Failed,
+}
+
+/// Records that match a search.
+#[derive(Serialize, ToSchema)]
+pub(super) struct FoundList {
+    /// Newest first, in the format of `GET /audit`.
+    #[schema(value_type = Vec<Object>)]
+    records: Vec<Value>,
+    /// True if older records may match, too.
+    more: bool,
+}
+
+/// Searches the audit records on this broker's disk, newest first.
+#[utoipa::path(get, operation_id = "search_audit", path = "/api/v1/audit/search", tag = "audit", params(SearchParams),
+    responses((status = 200, body = FoundList)))]
+pub(super) async fn search(
+    State(context): State<Arc<Context>>,
+    Params(search): Params<SearchParams>,
+) -> Result<Json<FoundList>, Problem> {
+    let verdict = search.verdict.map(|verdict| match verdict {
+        Outcome::Allowed => "allowed".to_owned(),
+        Outcome::Denied => "denied".to_owned(),
+        Outcome::Failed => FAILED.to_owned(),
+    });
+    let query = selvedge_broker_audit::Query {
+        user: search.user,
+        application: search.application,
+        id: search.id,
+        kind: search.kind,
+        verdict,
+        since_ms: search.since_ms.unwrap_or_default(),
+        until_ms: search.until_ms.unwrap_or(u64::MAX),
+        limit: search.limit.unwrap_or(100).min(super::ROWS_MAX),
+    };
+    let journal = context.audit.journal().clone();
+    let found = blocking(move || query.run(&journal)).await?.map_err(|error| Problem::internal(&error))?;
+    let state = context.cluster.state();
+    let records = found.records.iter().map(|record| names::add(&state, line(record, false))).collect();
+    Ok(Json(FoundList { records, more: found.more }))
+}
+
+/// A stream of audit records.
+#[derive(Serialize, ToSchema)]
+pub(super) struct StreamView {
+    /// ID of the stream.
+    stream: String,
+    /// Node ID of the broker that wrote it.
+    broker: String,
+    /// True if it is being written now.
+    current: bool,
+    /// Sequence number of the last durable record; only for the current stream.
+    durable_seq: Option<u64>,
+    /// Where this broker found the stream broken, if it did.
+    broken: Option<String>,
+}
+
+/// Audit streams.
+#[derive(Serialize, ToSchema)]
+pub(super) struct StreamList {
+    /// Streams on this broker's disk.
+    streams: Vec<StreamView>,
+}
+
+/// Lists the audit streams on this broker's disk.
+#[utoipa::path(get, path = "/api/v1/audit/streams", tag = "audit", responses((status = 200, body = StreamList)))]
+pub(super) async fn streams(State(context): State<Arc<Context>>) -> Result<Json<StreamList>, Problem> {
+    let journal = context.audit.journal().clone();
+    let own = journal.stream();
+    let durable_seq = journal.durable_seq();
+    let broken = journal.broken_streams();
+    let all = blocking(move || selvedge_storage::audit::streams(journal.root())).await?;
+    let all = all.map_err(|error| Problem::internal(&error))?;
+    let view = |stream: StreamId| StreamView {
+        stream: stream.to_string(),
+        broker: stream.broker.to_string(),
+        current: stream == own,
+        durable_seq: (stream == own).then_some(durable_seq),
+        broken: broken.iter().find(|place| place.stream == stream.to_string()).map(ToString::to_string),
+    };
+    Ok(Json(StreamList { streams: all.into_iter().map(view).collect() }))
+}
+
+/// Finds the audit record of a decision by the ID of its session or denial.
+pub(super) async fn decision(context: &Context, id: String) -> Result<Option<Record>, Problem> {
+    const RECORDS_MAX: usize = 100;
+    let kind = Some("session.*".to_owned());
+    let query = selvedge_broker_audit::Query {
+        id: Some(id),
+        kind,
+        until_ms: u64::MAX,
+        limit: RECORDS_MAX,
+        ..Default::default()
+    };
+    let journal = context.audit.journal().clone();
+    let found = blocking(move || query.run(&journal)).await?.map_err(|error| Problem::internal(&error))?;
+    let more = found.more;
+    match found.records.into_iter().find(|record| Decision::of(record).is_some()) {
+        None if more => Err(Problem::new(
+            StatusCode::GATEWAY_TIMEOUT,
+            "search_timeout",
+            "search not finished",
+            "the search gave up: this ID is not among this broker's latest records; to search the older ones, run \
+             `selvedge audit show --json` and filter its output by the ID",
+        )),
+        found => Ok(found),
+    }
+}
+
+async fn blocking<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -> Result<T, Problem> {
+    tokio::task::spawn_blocking(work).await.map_err(|error| Problem::internal(&error))
+}

@@ -1,0 +1,475 @@
+//! Configuration objects: zones, segments, groups, policies, receivers.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+use axum::Json;
+use axum::extract::State;
+use axum::http::StatusCode;
+use axum::response::{IntoResponse as _, Response};
+use selvedge_domain::command::{Apply, ApplyDelete, ApplyPut, Body, CompiledPolicy};
+// `utoipa` takes any type called `Object` for an arbitrary JSON object, so schemas need another name.
+use selvedge_domain::spec::Object as ConfigObject;
+use selvedge_domain::spec::{self, Key, Kind, Object};
+use selvedge_domain::{State as Applied, policy, prune};
+use serde::{Deserialize, Serialize};
+use utoipa::{IntoParams, ToSchema};
+
+use selvedge_broker_core::secrets::Secrets;
+
+use super::objects::{ObjectChange, all, changed_by, of_kind};
+use super::preview::{self, Preview};
+use super::surprises::surprises;
+use super::unresolved::{Unresolved, misspelt, unresolved, with_similar};
+use super::{directories, receivers, revisions, sealing};
+use crate::auth::Caller;
+use crate::change::{ChangedInfo, Wanted};
+use crate::input::{Input, Params};
+use crate::read::Seen;
+use crate::{Context, Problem, spelling};
+
+/// Filter for objects.
+#[derive(Deserialize, IntoParams)]
+#[into_params(parameter_in = Query)]
+#[serde(deny_unknown_fields)]
+pub(super) struct Which {
+    /// Only objects of this kind, as in `kind: Segment`.
+    kind: Option<Kind>,
+    /// Only objects with exactly this name, ignoring case.
+    name: Option<String>,
+    /// As they were at this policy revision.
+    revision: Option<u64>,
+}
+
+/// Configuration objects, in the format that `apply` accepts.
+#[derive(Serialize, ToSchema)]
+pub(super) struct ObjectList {
+    /// Policy revision. Pass it to `apply` as `expect_revision` to make sure that nobody has changed the configuration
+    /// in the meantime.
+    revision: u64,
+    /// Log position of this state.
+    position: String,
+    /// Objects, sorted by kind and name.
+    objects: Vec<ConfigObject>,
+    /// Names in these policies that match nobody, or now belong to someone other than the policy means.
+    unresolved: Vec<Unresolved>,
+}
+
+/// Lists configuration objects, in the format that `apply` accepts.
+#[utoipa::path(get, operation_id = "list_objects", path = "/api/v1/objects", tag = "configuration", params(Which),
+    responses((status = 200, body = ObjectList), (status = 404, body = Problem)))]
+pub(super) async fn list(Seen(state): Seen, Params(which): Params<Which>) -> Result<Json<ObjectList>, Problem> {
+    // Reads whole tables, and earlier revisions one by one.
+    let listed = tokio::task::spawn_blocking(move || matching(state, which)).await;
+    listed.map_err(|error| Problem::internal(&error))?.map(Json)
+}
+
+fn matching(state: Arc<Applied>, which: Which) -> Result<ObjectList, Problem> {
+    let state = match which.revision {
+        Some(number) => Arc::new(revisions::at(&state, number)?),
+        None => state,
+    };
+    let mut objects = of_kind(&state, which.kind);
+    let name = which.name.map(|name| name.to_lowercase());
+    objects.retain(|object| name.as_ref().is_none_or(|name| *name == object.key().name.to_lowercase()));
+    let names: BTreeSet<_> = objects.iter().map(|object| folded(object.key())).collect();
+    Ok(ObjectList {
+        revision: policy::revision(&state),
+        position: state.position().to_string(),
+        unresolved: unresolved(&state, |kind, name| names.contains(&(kind, name.to_lowercase()))),
+        objects,
+    })
+}
+
+fn folded(key: Key) -> (Kind, String) {
+    (key.kind, key.name.to_lowercase())
+}
+
+/// Changes to the configuration, made in one transaction: all or none.
+#[derive(Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+pub(super) struct ApplyRequest {
+    /// Objects to create or replace.
+    #[serde(default)]
+    objects: Vec<ConfigObject>,
+    /// Objects to delete.
+    #[serde(default)]
+    deletes: Vec<Key>,
+    /// Reject the request (412) unless this is still the current policy revision.
+    #[serde(default)]
+    expect_revision: Option<u64>,
+    /// Report what would change, without changing anything.
+    #[serde(default)]
+    dry_run: bool,
+    /// Delete every object that is not listed in `objects`.
+    #[serde(default)]
+    prune: bool,
+    /// Allow `prune` to delete most objects of a kind; without this, such a request is rejected (409 `unconfirmed`).
+    #[serde(default)]
+    confirm_deletes: bool,
+    /// Why, for the history of the configuration: at most 500 characters.
+    #[serde(default)]
+    reason: String,
+}
+
+impl ApplyRequest {
+    /// The same request as a dry run.
+    pub(super) fn rehearsal(self) -> Self {
+        Self { dry_run: true, ..self }
+    }
+}
+
+/// Result of an `apply`.
+#[derive(Serialize, ToSchema)]
+pub(super) struct ApplyAnswer {
+    /// Policy revision after the change.
+    revision: u64,
+    /// True if this was a dry run, which changes nothing.
+    dry_run: bool,
+    /// Objects that changed or, in a dry run, would change. Unchanged objects are omitted.
+    changed: Vec<ObjectChange>,
+    /// Names in the submitted policies that match nobody, or now belong to someone other than the policy means.
+    unresolved: Vec<Unresolved>,
+    /// Effects of the submitted objects that their author may not expect.
+    warnings: Vec<String>,
+    /// Results of the tests in policies.
+    tests: Tests,
+    /// In a dry run: number of open sessions on the answering broker that the change would end.
+    ends_sessions: usize,
+    #[serde(flatten)]
+    info: Option<ChangedInfo>,
+}
+
+/// Results of the tests in policies.
+#[derive(Serialize, ToSchema)]
+pub(super) struct Tests {
+    /// Number of tests that passed.
+    passed: usize,
+    /// Tests that fail, also without this change.
+    failed: Vec<String>,
+    /// Tests about somebody who does not exist or is disabled.
+    skipped: Vec<String>,
+}
+
+impl From<policy::Checked> for Tests {
+    fn from(checked: policy::Checked) -> Self {
+        let failed = checked.unmet.iter().map(ToString::to_string).collect();
+        Self { passed: checked.met, failed, skipped: checked.skipped }
+    }
+}
+
+/// How often a change is tested again because something else was changed in the meantime.
+const ATTEMPTS_MAX: usize = 5;
+
+/// Creates, replaces and deletes configuration objects in one transaction.
+#[utoipa::path(post, path = "/api/v1/apply", tag = "configuration", request_body = ApplyRequest,
+    responses((status = 200, body = ApplyAnswer), (status = 409, body = Problem), (status = 412, body = Problem),
+        (status = 422, body = Problem)))]
+pub(super) async fn apply(
+    State(context): State<Arc<Context>>,
+    caller: Caller,
+    wanted: Wanted,
+    Input(request): Input<ApplyRequest>,
+) -> Result<Response, Problem> {
+    let dry_run = request.dry_run;
+    let applied = Arc::new(prepare(&context, request).await?);
+    let mut attempt = 0;
+    let (before, checked, done) = loop {
+        let mut before = context.cluster.state();
+        let (mut command, mut checked) = (Apply::clone(&applied), policy::Checked::default());
+        let is_tested = preview::is_tested(&before, &applied);
+        if is_tested {
+            // What is tested must be what is changed.
+            before = context.newest().await?;
+            command.expect_revision.get_or_insert(policy::revision(&before));
+        }
+        if dry_run || is_tested {
+            match Preview::of(&context, &caller, before.clone(), command.clone(), dry_run).await {
+                Ok(preview) if dry_run => {
+                    return Ok(Json(rehearsed(&context, before, preview, applied).await?).into_response());
+                }
+                Ok(preview) => checked = preview.checked,
+                // A retry of a change that was made: the log knows its outcome.
+                Err(problem) if !dry_run && problem.code != preview::BROKEN => {}
+                Err(problem) => return Err(problem),
+            }
+        }
+        let (wanted, target) = (wanted.of_attempt("apply", attempt), target(&applied));
+        attempt += 1;
+        match context.change(&caller, &wanted, "apply", &target, Body::Apply(command)).await {
+            Err(problem) if problem.status == 412 && applied.expect_revision.is_none() && attempt < ATTEMPTS_MAX => {}
+            done => break (before, checked, done?),
+        }
+    };
+    let changed = if done.done.unchanged {
+        Vec::new()
+    } else {
+        let position = done.done.position;
+        let mut events = context.cluster.events_of(position).await.unwrap_or_else(|error| {
+            // The change is committed all the same.
+            tracing::warn!(%position, %error, "cannot list the changes of a committed apply");
+            Vec::new()
+        });
+        // Under rules version 1, a retry does not say that the first attempt changed nothing.
+        events.retain(|event| event.actor_id == Some(caller.id));
+        changed_by(events)
+    };
+    let state = context.cluster.state();
+    let revision = policy::revision(&state);
+    let Remarks { unresolved, warnings } = remarks(&context, before, state, applied).await?;
+    let (tests, info) = (Tests::from(checked), Some(done.info(&context)));
+    let answer = ApplyAnswer { revision, dry_run, changed, unresolved, warnings, tests, ends_sessions: 0, info };
+    Ok(done.answer(StatusCode::OK, answer))
+}
+
+/// The answer to a dry run.
+async fn rehearsed(
+    context: &Arc<Context>,
+    before: Arc<Applied>,
+    preview: Preview,
+    applied: Arc<Apply>,
+) -> Result<ApplyAnswer, Problem> {
+    let Preview { after, changed, checked, ends_sessions } = preview;
+    let Remarks { unresolved, warnings } = remarks(context, before, after.clone(), applied).await?;
+    Ok(ApplyAnswer {
+        revision: policy::revision(&after),
+        dry_run: true,
+        changed,
+        unresolved,
+        warnings,
+        tests: Tests::from(checked),
+        ends_sessions,
+        info: None,
+    })
+}
+
+/// What the author of a change should know about it.
+struct Remarks {
+    unresolved: Vec<Unresolved>,
+    warnings: Vec<String>,
+}
+
+async fn remarks(
+    context: &Arc<Context>,
+    before: Arc<Applied>,
+    after: Arc<Applied>,
+    applied: Arc<Apply>,
+) -> Result<Remarks, Problem> {
+    let has_countries = context.edge.as_ref().is_none_or(|edge| edge.has_countries());
+    let task = tokio::task::spawn_blocking(move || {
+        let objects: Vec<&Object> = applied.puts.iter().filter_map(|put| put.object.as_ref()).collect();
+        let names: BTreeSet<_> = objects.iter().map(|object| folded(object.key())).collect();
+        let is_asked = |kind, name: &str| names.contains(&(kind, name.to_lowercase()));
+        let mut found = unresolved(&after, is_asked);
+        if !applied.deletes.is_empty() {
+            // Policies may refer to what was deleted.
+            let known = unresolved(&before, |_, _| true);
+            found.extend(unresolved(&after, |_, _| true).into_iter().filter(|one| !known.contains(one)));
+            found.sort();
+            found.dedup();
+        }
+        Remarks {
+            unresolved: with_similar(&after, found),
+            warnings: surprises(&before, &after, &objects, has_countries),
+        }
+    });
+    task.await.map_err(|error| Problem::internal(&error))
+}
+
+/// Turns a request into a command. Policies are compiled here, by this broker's engine; the log carries the result.
+pub(super) async fn prepare(context: &Context, request: ApplyRequest) -> Result<Apply, Problem> {
+    // That takes a while.
+    let (state, sealer) = (context.cluster.state(), context.secrets.clone());
+    let built = tokio::task::spawn_blocking(move || build(&state, &sealer, request)).await;
+    built.map_err(|error| Problem::internal(&error))?
+}
+
+fn build(state: &Applied, sealer: &Secrets, mut request: ApplyRequest) -> Result<Apply, Problem> {
+    // Host names are folded here and never in the log: other builds may have different Unicode tables.
+    request.objects.iter_mut().for_each(Object::fold_hosts);
+    sealing::check_keys(state, &mut request.objects)?;
+    let mut deletes = request.deletes;
+    let (expect_revision, reason) = (request.expect_revision, request.reason);
+    let mut apply = Apply { expect_revision, reason, ..Apply::default() };
+    if request.prune {
+        let there: Vec<Key> = all(state).iter().map(Object::key).collect();
+        let given: Vec<Key> = request.objects.iter().map(Object::key).collect();
+        let missing = prune::missing(&there, &given);
+        if let Some(doubt) = prune::doubt(&there, &missing).filter(|_| !request.dry_run && !request.confirm_deletes) {
+            let (code, title) = ("unconfirmed", "the deletion must be confirmed with `confirm_deletes`");
+            return Err(Problem::new(StatusCode::CONFLICT, code, title, doubt));
+        }
+        deletes.extend(missing.into_iter().filter(|key| !deletes.contains(key)).collect::<Vec<_>>());
+        // Fail, rather than keep an object that was created in the meantime.
+        apply.expect_revision = apply.expect_revision.or(Some(policy::revision(state)));
+    }
+    apply.deletes = deletes.into_iter().map(ApplyDelete::from).collect();
+    let mut wrong = Vec::new();
+    for object in request.objects {
+        let mut put = ApplyPut::new(object, None);
+        let prepared = match put.object.as_mut() {
+            Some(Object::Policy(written)) => policy::expand(written)
+                .and_then(|()| compile(state, written))
+                .map(|compiled| put.compiled = Some(compiled))
+                .map_err(|error| error.to_string()),
+            Some(Object::Receiver(receiver)) => {
+                receivers::prepare(state, sealer, receiver).map(|sealed| put.secrets = sealed)
+            }
+            Some(Object::Directory(directory)) => {
+                directories::prepare(state, sealer, directory).map(|sealed| put.secrets = sealed)
+            }
+            Some(Object::Group(group)) => {
+                let known = |name: &String| spelling::known(name, |form| state.user_named(form).is_ok());
+                group.users = group.users.iter().map(known).collect();
+                Ok(())
+            }
+            _ => Ok(()),
+        };
+        wrong.extend(prepared.err());
+        apply.puts.push(put);
+    }
+    wrong.extend(misspelt(state, &apply.puts));
+    if wrong.is_empty() { Ok(apply) } else { Err(Problem::invalid(wrong.join("\n"))) }
+}
+
+/// Compiles a policy, spelling the names of users and groups as they are stored.
+fn compile(state: &Applied, written: &spec::Policy) -> Result<CompiledPolicy, policy::Error> {
+    let mut compiled = policy::compile(written)?;
+    for reference in compiled.references.iter_mut().filter(|reference| !reference.name.is_ascii()) {
+        let is_known = |name: &str| match reference.kind.as_str() {
+            "User" => state.user_named(name).is_ok(),
+            "Group" => state.group_named(name).is_ok(),
+            _ => false,
+        };
+        reference.name = spelling::known(&reference.name, is_known);
+    }
+    Ok(compiled)
+}
+
+fn target(apply: &Apply) -> String {
+    let puts = apply.puts.iter().filter_map(|put| put.object.as_ref()).map(|object| object.key());
+    let puts = puts.map(|key| (key.kind, key.name));
+    let deletes = apply.deletes.iter().map(|delete| (delete.kind(), delete.name.clone()));
+    let names = puts.chain(deletes).map(|(kind, name)| format!("{kind:?}/{name}"));
+    names.collect::<Vec<_>>().join(" ")
+}
+
+#[cfg(test)]
+mod tests {
+    use selvedge_domain::command::{InitCluster, PutBroker};
+    use selvedge_domain::rows::{BrokerRole, Token};
+    use selvedge_domain::{Actor, Changes, Command, Outcome};
+
+    use super::*;
+
+    fn house() -> (Applied, Actor) {
+        let mut state = Applied::default();
+        let init = InitCluster {
+            cluster_id: vec![1; 16],
+            trust_domain: "demo.test".to_owned(),
+            anchors: Vec::new(),
+            owner_sha256: vec![2; 32],
+            knock_secret: vec![3; 32],
+            lease_ms: 10_000,
+            hold_ms: 30_000,
+            version: selvedge_domain::decide::VERSION,
+        };
+        let init = Command::new(Actor::BOOTSTRAP, 1, None, Body::InitCluster(init));
+        state.apply(1, &init, &mut Changes::default());
+        let broker = PutBroker {
+            node: 1,
+            name: "b1".to_owned(),
+            region: "here".to_owned(),
+            host: "b1.demo.test".to_owned(),
+            edge: String::new(),
+            web: String::new(),
+            peer: String::new(),
+            roles: vec![BrokerRole::Web as i32],
+        };
+        let broker = Command::new(Actor::BOOTSTRAP, 1, None, Body::PutBroker(broker));
+        state.apply(1, &broker, &mut Changes::default());
+        let token = state.rows::<Token>().next().unwrap();
+        (state, Actor::token(token.id(), token.generation))
+    }
+
+    fn objects() -> Vec<Object> {
+        serde_json::from_value(serde_json::json!([
+            { "Region": { "name": "eu", "latitude": 50.0, "longitude": 8.0 } },
+            { "Zone": { "name": "internal" } },
+            { "ConnectorGroup": { "name": "dc", "region": "eu" } },
+            { "Segment": { "name": "crm", "hosts": ["crm.internal"], "tcp": ["8080", "9000-9010"],
+                "connector_groups": ["dc"] } },
+            { "Policy": { "name": "crm", "cedar": "permit(principal, action, resource in Segment::\"crm\");" } },
+        ]))
+        .unwrap()
+    }
+
+    fn request(objects: Vec<Object>, prune: bool) -> ApplyRequest {
+        ApplyRequest {
+            objects,
+            deletes: Vec::new(),
+            expect_revision: None,
+            dry_run: false,
+            prune,
+            confirm_deletes: true,
+            reason: String::new(),
+        }
+    }
+
+    #[test]
+    fn applied_objects_read_back_and_applying_them_again_changes_nothing() {
+        let (mut state, actor) = house();
+        let command = |state: &Applied, request| {
+            let body = Body::Apply(build(state, &Secrets::new(1, None), request).unwrap());
+            Command::new(actor.clone(), 1, None, body)
+        };
+        let first = command(&state, request(objects(), false));
+        let (_, changed) = preview::after(&state, 2, &first).unwrap();
+        assert_eq!(changed.len(), 5);
+        assert!(changed.iter().all(|change| change.change == "created"));
+        let outcome = state.apply(2, &first, &mut Changes::default());
+        assert!(matches!(outcome, Outcome::Done { .. }), "{outcome:?}");
+
+        let read = all(&state);
+        let again = command(&state, request(read.clone(), true));
+        assert_eq!(preview::after(&state, 3, &again).unwrap().1, []);
+        assert!(read.contains(&objects()[3]), "{read:?}");
+
+        let pruned = command(&state, request(objects()[..3].to_vec(), true));
+        let (_, changed) = preview::after(&state, 3, &pruned).unwrap();
+        let gone: Vec<_> = changed.iter().map(|change| (change.kind, change.change)).collect();
+        assert_eq!(gone, [(Kind::Policy, "deleted"), (Kind::Segment, "deleted")]);
+    }
+
+    #[test]
+    fn every_policy_that_does_not_compile_is_named() {
+        let (state, _) = house();
+        let policy = |name: &str| {
+            Object::Policy(spec::Policy {
+                name: name.to_owned(),
+                cedar: "permit(".to_owned(),
+                simulate: false,
+                ..Default::default()
+            })
+        };
+        let problem =
+            build(&state, &Secrets::new(1, None), request(vec![policy("one"), policy("two")], false)).unwrap_err();
+        assert_eq!(problem.status, 422);
+        assert!(problem.detail.contains("`one`") && problem.detail.contains("`two`"), "{}", problem.detail);
+    }
+
+    #[test]
+    fn unknown_fields_and_invalid_numbers_are_refused() {
+        for body in [
+            r#"{"objects": [{"Zone": {"name": "x", "is_admin": true}}]}"#,
+            r#"{"objects": [], "tenant_id": 4}"#,
+            r#"{"expect_revision": -1}"#,
+            r#"{"expect_revision": 99999999999999999999999}"#,
+            r#"{"objects": {"Zone": 1}}"#,
+        ] {
+            let refused = crate::input::json::<ApplyRequest>(body.as_bytes()).map(|_| ()).unwrap_err();
+            assert_eq!(refused.status, 422, "{body}");
+        }
+        assert_eq!(crate::input::json::<ApplyRequest>(b"{").map(|_| ()).unwrap_err().status, 400);
+    }
+}

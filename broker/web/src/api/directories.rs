@@ -1,0 +1,101 @@
+//! Sign-in settings of directories.
+
+use std::sync::Arc;
+
+use axum::Json;
+use axum::extract::State as Extracted;
+use selvedge_domain::State;
+use selvedge_domain::command::SealedField;
+use selvedge_domain::rows::{Directory, SecretScope};
+use selvedge_domain::spec::{self, SecretText};
+use selvedge_domain::state::{IndexKey, Table};
+
+use selvedge_broker_audit::clipped;
+use selvedge_broker_core::secrets::Secrets;
+use serde::{Deserialize, Serialize};
+use utoipa::ToSchema;
+
+use super::sealing::Owner;
+use crate::auth::Caller;
+use crate::input::Input;
+use crate::login::client_secret;
+use crate::{Context, Problem};
+
+/// Which directory to test.
+#[derive(Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+pub(super) struct TestDirectory {
+    /// Its name.
+    name: String,
+}
+
+/// Whether users can sign in through a directory's identity provider.
+#[derive(Serialize, ToSchema)]
+pub(super) struct TestedDirectory {
+    /// True if the provider can be reached and accepts the client ID and secret.
+    ok: bool,
+    /// Name of the broker that asked it.
+    broker: String,
+    /// The redirect URI, or the URL for SAML responses, that the provider must know.
+    redirect_uri: String,
+    /// What is wrong.
+    error: Option<String>,
+}
+
+/// Asks the identity provider of a directory whether the settings are right.
+#[utoipa::path(post, operation_id = "test_directory", path = "/api/v1/directories/test", tag = "access",
+    request_body = TestDirectory, responses((status = 200, body = TestedDirectory), (status = 404, body = Problem)))]
+pub(super) async fn test(
+    Extracted(context): Extracted<Arc<Context>>,
+    caller: Caller,
+    Input(TestDirectory { name }): Input<TestDirectory>,
+) -> Result<Json<TestedDirectory>, Problem> {
+    let state = context.newest().await?;
+    let row = state.find::<Directory>(IndexKey::name(&name));
+    let row = row.ok_or_else(|| Problem::not_found(format!("directory `{}` not found", clipped(&name))))?;
+    let settings = row.login.as_deref().ok_or_else(|| {
+        Problem::conflict(format!("directory `{}` has no identity provider: apply a `Directory` object", row.name))
+    })?;
+    let redirect_uri = context.login.redirect_uri(settings);
+    let secret = client_secret(&context, &row)?;
+    let tested = match settings.is_saml() {
+        true => context.login.saml.test(settings).await,
+        false => context.login.providers.test(settings, secret.as_deref(), &redirect_uri).await,
+    };
+    let outcome = if tested.is_ok() { "done" } else { "failed" };
+    context.record_direct(&caller, "directory.test", &format!("Directory/{}", row.name), outcome).await;
+    let broker = state.broker(context.cluster.node()).map(|broker| broker.name).unwrap_or_default();
+    let error = tested.err().map(|error| error.to_string());
+    Ok(Json(TestedDirectory { ok: error.is_none(), broker, redirect_uri, error }))
+}
+
+/// The settings as administrators see them, with the secrets sealed; `None` if the directory has none.
+pub(super) fn shown(state: &State, row: &Directory) -> Option<Box<spec::Directory>> {
+    let mut settings = row.login.clone()?;
+    for (field, value) in settings.secrets() {
+        *value = state.secret(Table::Directory, row.id(), field).map(|_| SecretText::SEALED);
+    }
+    Some(settings)
+}
+
+/// Checks the settings, and seals the secrets that were entered.
+pub(super) fn prepare(
+    state: &State,
+    secrets: &Secrets,
+    settings: &mut spec::Directory,
+) -> Result<Vec<SealedField>, String> {
+    let name = settings.name.clone();
+    let wrong = |message: String| format!("directory `{name}`: {message}");
+    let checked = if settings.is_saml() { crate::saml::check(settings) } else { crate::oidc::check(settings) };
+    checked.map_err(|error| wrong(error.to_string()))?;
+    let stored = state.find::<Directory>(IndexKey::name(&name));
+    let before = stored.as_ref().and_then(|stored| stored.login.as_deref());
+    let owner = Owner {
+        table: Table::Directory,
+        name: &name,
+        id: stored.as_ref().map(Directory::id),
+        is_moved: before.is_none_or(|before| settings.leads_elsewhere(before)),
+        scope: SecretScope::Web,
+    };
+    owner.seal(state, secrets, settings.secrets()).map_err(wrong)
+}

@@ -1,0 +1,92 @@
+//! Disabling users and devices, and enabling them again.
+
+use std::sync::Arc;
+
+use axum::extract::State;
+use axum::http::StatusCode;
+use axum::response::Response;
+use selvedge_domain::State as Applied;
+use selvedge_domain::command::{Body, Disable, Disabled, Subject};
+use selvedge_domain::state::Unnamed;
+use serde::Deserialize;
+use utoipa::ToSchema;
+
+use super::ends;
+use crate::auth::Caller;
+use crate::change::{ChangedInfo, Wanted};
+use crate::input::Input;
+use crate::{Context, Problem, spelling};
+
+/// What to disable or enable.
+#[derive(Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+pub(super) struct Which {
+    /// `user/ann@corp.example`, `user/1-42`, `device/laptop` or `device/1-43`: a unique name, or an ID.
+    subject: String,
+}
+
+/// Disables a user or a device: sessions are closed, and logins of a user end. Lasts until it is enabled again, whatever
+/// the directory says.
+#[utoipa::path(post, path = "/api/v1/disable", tag = "identity", request_body = Which,
+    responses((status = 200, body = ChangedInfo), (status = 404, body = Problem)))]
+pub(super) async fn disable(
+    State(context): State<Arc<Context>>,
+    caller: Caller,
+    wanted: Wanted,
+    Input(which): Input<Which>,
+) -> Result<Response, Problem> {
+    set(&context, &caller, &wanted, &which.subject, true).await
+}
+
+/// Enables a user or a device that an administrator has disabled.
+#[utoipa::path(post, path = "/api/v1/enable", tag = "identity", request_body = Which,
+    responses((status = 200, body = ChangedInfo), (status = 404, body = Problem)))]
+pub(super) async fn enable(
+    State(context): State<Arc<Context>>,
+    caller: Caller,
+    wanted: Wanted,
+    Input(which): Input<Which>,
+) -> Result<Response, Problem> {
+    set(&context, &caller, &wanted, &which.subject, false).await
+}
+
+async fn set(
+    context: &Arc<Context>,
+    caller: &Caller,
+    wanted: &Wanted,
+    subject: &str,
+    disabled: bool,
+) -> Result<Response, Problem> {
+    let state = context.newest().await?;
+    let (kind, found) = find(&state, subject)?;
+    let action = format!("{kind}.{}", if disabled { "disable" } else { "enable" });
+    let target = match found {
+        Disabled::User(id) | Disabled::Device(id) => format!("{kind}/{id}"),
+    };
+    let body = Body::Disable(Disable { subject: Some(found), disabled });
+    let changed = context.change(caller, wanted, &action, &target, body).await?;
+    Ok(changed.answer(StatusCode::OK, changed.info(context)))
+}
+
+fn find(state: &Applied, subject: &str) -> Result<(&'static str, Disabled), Problem> {
+    let Some(name) = subject.strip_prefix("user/") else {
+        return match ends::subject(state, subject) {
+            Ok(Subject::Device(id)) => Ok(("device", Disabled::Device(id))),
+            Err(problem) if subject.starts_with("device/") => Err(problem),
+            _ => Err(Problem::invalid("specify `user/NAME` or `device/NAME`")),
+        };
+    };
+    if let Ok(id) = name.parse() {
+        return Ok(("user", Disabled::User(id)));
+    }
+    let name = spelling::known(name, |name| state.user_named(name).is_ok());
+    match state.user_named(&name) {
+        Ok(user) => Ok(("user", Disabled::User(user.id()))),
+        Err(Unnamed::Unknown) => {
+            Err(Problem::not_found(format!("`{}` not found", selvedge_broker_audit::clipped(subject))))
+        }
+        Err(Unnamed::Ambiguous) => {
+            Err(Problem::invalid("several directories have this user: write `user/DIRECTORY/NAME`"))
+        }
+    }
+}

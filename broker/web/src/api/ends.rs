@@ -1,0 +1,472 @@
+//! Devices, workloads and connectors, and how they are revoked.
+
+use std::sync::Arc;
+
+use axum::Json;
+use axum::extract::State;
+use axum::http::StatusCode;
+use axum::response::Response;
+use selvedge_broker_core::routing::Routing;
+use selvedge_domain::command::{self, Body, DeleteConnector, MoveConnector, Release, Subject};
+use selvedge_domain::rows::{
+    Agent, Availability, Broker, Connector, ConnectorGroup, Device, Gateway, Placement, Portal, Segment, User, Workload,
+};
+use selvedge_domain::state::IndexKey;
+use selvedge_domain::{Id, State as Applied};
+use serde::{Deserialize, Serialize};
+use utoipa::{IntoParams, ToSchema};
+
+use super::explain::user_id;
+use crate::auth::Caller;
+use crate::change::{ChangedInfo, Wanted};
+use crate::input::{Input, Params};
+use crate::read::Seen;
+use crate::{Context, Problem};
+
+/// A device.
+#[derive(Serialize, ToSchema)]
+pub(super) struct DeviceView {
+    /// ID of the device.
+    id: String,
+    /// Name given by its owner.
+    name: String,
+    /// `userName` of its owner.
+    user: String,
+    /// Time of enrolment: cluster time in milliseconds.
+    enrolled_ms: u64,
+    /// True if it was revoked.
+    revoked: bool,
+    /// True if an administrator has disabled it.
+    disabled: bool,
+    /// True if held since the cluster was restored and not yet released.
+    held: bool,
+    /// `userName` of whoever is logged in on it; null if nobody is.
+    login: Option<String>,
+    /// When the login ends: cluster time in milliseconds.
+    login_expires_ms: Option<u64>,
+}
+
+/// Devices.
+#[derive(Serialize, ToSchema)]
+pub(super) struct DeviceList {
+    /// Devices.
+    devices: Vec<DeviceView>,
+}
+
+/// Whose devices to return.
+#[derive(Deserialize, IntoParams)]
+#[into_params(parameter_in = Query)]
+#[serde(deny_unknown_fields)]
+pub(super) struct WhoseDevices {
+    /// Only those of this user: `userName`, `directory/userName` or ID.
+    user: Option<String>,
+    /// Only names that contain this text, ignoring case.
+    #[serde(default)]
+    name: String,
+    /// Maximum number of devices; all if omitted.
+    limit: Option<usize>,
+}
+
+/// Lists devices.
+#[utoipa::path(get, path = "/api/v1/devices", tag = "identity", params(WhoseDevices),
+    responses((status = 200, body = DeviceList), (status = 404, body = Problem)))]
+pub(super) async fn devices(
+    Seen(state): Seen,
+    Params(WhoseDevices { user, name, limit }): Params<WhoseDevices>,
+) -> Result<Json<DeviceList>, Problem> {
+    let view = |device: Device| {
+        let login = state.login_on(device.id());
+        let user = login.as_ref().and_then(|login| state.user_in(login));
+        DeviceView {
+            login_expires_ms: login.filter(|_| user.is_some()).map(|login| login.expires_ms),
+            login: user.map(|user| user.user_name),
+            id: device.id().to_string(),
+            held: !device.revoked && state.is_held(device.id(), device.vouched_epoch),
+            user: device.user.and_then(|id| state.by_id::<User>(id)).map(|user| user.user_name).unwrap_or_default(),
+            name: device.name,
+            enrolled_ms: device.enrolled_ms,
+            revoked: device.revoked,
+            disabled: device.disabled,
+        }
+    };
+    let wanted = name.to_lowercase();
+    let is_wanted = |device: &Device| wanted.is_empty() || device.name.to_lowercase().contains(&wanted);
+    let limit = limit.unwrap_or(usize::MAX);
+    let devices = match user {
+        None => state.rows::<Device>().filter(is_wanted).take(limit).map(view).collect(),
+        Some(name) => state.devices_of(user_id(&state, &name)?).filter(is_wanted).take(limit).map(view).collect(),
+    };
+    Ok(Json(DeviceList { devices }))
+}
+
+/// A workload.
+#[derive(Serialize, ToSchema)]
+pub(super) struct WorkloadView {
+    /// ID of the workload.
+    id: String,
+    /// Name of the workload.
+    name: String,
+    /// Its site, if it is behind a gateway.
+    site: Option<String>,
+    /// Its addresses there.
+    addresses: Vec<String>,
+    /// Number of instances enrolled.
+    instances: u64,
+    /// True if it was revoked.
+    revoked: bool,
+    /// True if held since the cluster was restored and not yet released.
+    held: bool,
+}
+
+/// Workloads.
+#[derive(Serialize, ToSchema)]
+pub(super) struct WorkloadList {
+    /// Workloads.
+    workloads: Vec<WorkloadView>,
+}
+
+/// Lists workloads.
+#[utoipa::path(get, path = "/api/v1/workloads", tag = "identity", responses((status = 200, body = WorkloadList)))]
+pub(super) async fn workloads(Seen(state): Seen) -> Json<WorkloadList> {
+    let view = |row: Workload| {
+        let placed = state.find::<Placement>(IndexKey::name(&row.name)).map(|placement| placement.spec(&state));
+        let (site, addresses) = placed.map(|placed| (placed.site, placed.addresses)).unzip();
+        WorkloadView {
+            id: row.id().to_string(),
+            site,
+            addresses: addresses.unwrap_or_default(),
+            held: !row.revoked && state.is_held(row.id(), row.vouched_epoch),
+            instances: row.instances,
+            revoked: row.revoked,
+            name: row.name,
+        }
+    };
+    Json(WorkloadList { workloads: state.rows::<Workload>().map(view).collect() })
+}
+
+/// A connector.
+#[derive(Serialize, ToSchema)]
+pub(super) struct ConnectorView {
+    /// ID of the connector.
+    id: String,
+    /// Name given by its operator.
+    name: String,
+    /// Name of its connector group.
+    group: String,
+    /// True if it is connected to a broker that the answering broker hears from.
+    up: bool,
+    /// Time of enrolment: cluster time in milliseconds.
+    enrolled_ms: u64,
+    /// True if it was revoked.
+    revoked: bool,
+    /// True if held since the cluster was restored and not yet released.
+    held: bool,
+    /// True if several machines use its identity and keep replacing each other: enrol each machine on its own.
+    copied: bool,
+    /// Its build; null unless it is connected to the answering broker.
+    build: Option<String>,
+    /// When the certificate expires that it presented to the answering broker, which it renews long before: cluster time
+    /// in milliseconds.
+    certificate_ends_ms: Option<u64>,
+    /// Its state as each broker sees it.
+    seen: Vec<SeenView>,
+}
+
+/// State of a connector as one broker sees it.
+#[derive(Serialize, ToSchema)]
+pub(super) struct SeenView {
+    /// Node ID of the broker.
+    broker: String,
+    /// Name of the broker.
+    broker_name: String,
+    /// True if it is connected.
+    pub up: bool,
+    /// Targets that do not respond.
+    pub down: Vec<String>,
+    /// Targets in `down` that the connector's own `allow` list does not contain.
+    not_allowed: Vec<String>,
+    /// Start of this state: cluster time in milliseconds.
+    pub since_ms: u64,
+}
+
+/// Connectors.
+#[derive(Serialize, ToSchema)]
+pub(super) struct ConnectorList {
+    /// Connectors.
+    connectors: Vec<ConnectorView>,
+}
+
+/// Lists connectors with their availability.
+#[utoipa::path(get, path = "/api/v1/connectors", tag = "identity", responses((status = 200, body = ConnectorList)))]
+pub(super) async fn connectors(State(context): State<Arc<Context>>, Seen(state): Seen) -> Json<ConnectorList> {
+    let routing = context.routing.as_deref();
+    let view = |row: Connector| {
+        let seen = reports(&state, routing, row.id());
+        let attached = context.edge.as_ref().and_then(|edge| edge.attached_connector(row.id()));
+        ConnectorView {
+            certificate_ends_ms: attached.as_ref().map(|attached| attached.certificate_ends_ms),
+            build: attached.map(|attached| attached.build),
+            id: row.id().to_string(),
+            held: !row.revoked && state.is_held(row.id(), row.vouched_epoch),
+            group: row.group.and_then(|id| state.by_id::<ConnectorGroup>(id)).map(|row| row.name).unwrap_or_default(),
+            up: !row.revoked && seen.iter().any(|seen| seen.up),
+            copied: routing.is_some_and(|routing| routing.is_copied(row.id())),
+            name: row.name,
+            enrolled_ms: row.enrolled_ms,
+            revoked: row.revoked,
+            seen,
+        }
+    };
+    Json(ConnectorList { connectors: state.rows::<Connector>().map(view).collect() })
+}
+
+/// State of a connector as each broker sees it.
+pub(super) fn reports(state: &Applied, routing: Option<&Routing>, connector: Id) -> Vec<SeenView> {
+    state.rows_under::<Availability>(&connector.key()).map(|row| seen(state, routing, row)).collect()
+}
+
+fn seen(state: &Applied, routing: Option<&Routing>, row: Availability) -> SeenView {
+    let broker = state.broker(row.broker);
+    let is_live = broker.is_some() && routing.is_none_or(|routing| routing.alive(row.broker));
+    SeenView {
+        broker: row.broker.to_string(),
+        // The last report of a broker no longer counts once the broker is removed or unreachable.
+        up: row.up && is_live,
+        broker_name: broker.map(|broker| broker.name).unwrap_or_default(),
+        not_allowed: row
+            .connector
+            .zip(routing)
+            .map(|(connector, routing)| routing.not_allowed(connector, row.broker))
+            .unwrap_or_default(),
+        down: row.down,
+        since_ms: row.since_ms,
+    }
+}
+
+/// What to revoke.
+#[derive(Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+pub(super) struct Revoke {
+    /// `device/1-42`, `workload/billing`, `connector/1-43`, `broker/123`: an ID, or a unique name.
+    subject: String,
+}
+
+/// Revokes a device, workload, connector or broker: its certificates become void and its sessions are closed.
+#[utoipa::path(post, path = "/api/v1/revoke", tag = "identity", request_body = Revoke,
+    responses((status = 200, body = ChangedInfo), (status = 404, body = Problem)))]
+pub(super) async fn revoke(
+    State(context): State<Arc<Context>>,
+    caller: Caller,
+    wanted: Wanted,
+    Input(revoke): Input<Revoke>,
+) -> Result<Response, Problem> {
+    let subject = subject(&context.cluster.state(), &revoke.subject)?;
+    let changed = context
+        .change(&caller, &wanted, "revoke", &revoke.subject, Body::Revoke(command::Revoke { subject: Some(subject) }))
+        .await?;
+    Ok(changed.answer(StatusCode::OK, changed.info(&context)))
+}
+
+/// A connector and its new connector group.
+#[derive(Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+pub(super) struct Move {
+    /// ID of the connector, or its name if that is unique.
+    connector: String,
+    /// Name of the new connector group.
+    group: String,
+}
+
+/// A moved connector.
+#[derive(Serialize, ToSchema)]
+pub(super) struct Moved {
+    /// What else the move caused: the old group may have no connectors left for its segments.
+    warning: Option<String>,
+    #[serde(flatten)]
+    changed: ChangedInfo,
+}
+
+/// Moves a connector to another connector group. Sessions to applications that only the old group reaches are closed.
+#[utoipa::path(post, path = "/api/v1/connectors/move", tag = "identity", request_body = Move,
+    responses((status = 200, body = Moved), (status = 404, body = Problem)))]
+pub(super) async fn move_connector(
+    State(context): State<Arc<Context>>,
+    caller: Caller,
+    wanted: Wanted,
+    Input(Move { connector, group }): Input<Move>,
+) -> Result<Response, Problem> {
+    let target = format!("connector/{connector}");
+    let before = context.cluster.state();
+    let Subject::Connector(id) = subject(&before, &target)? else {
+        return Err(Problem::not_found("connector not found"));
+    };
+    let body = Body::MoveConnector(MoveConnector { connector: id, group });
+    let changed = context.change(&caller, &wanted, "connector.move", &target, body).await?;
+    let old = before.by_id::<Connector>(id).and_then(|row| row.group);
+    let warning = old.and_then(|old| deserted(&context.cluster.state(), old));
+    Ok(changed.answer(StatusCode::OK, Moved { warning, changed: changed.info(&context) }))
+}
+
+/// A warning if a group serves segments but has no connectors.
+fn deserted(state: &Applied, group: Id) -> Option<String> {
+    if state.rows::<Connector>().any(|row| !row.revoked && row.group == Some(group)) {
+        return None;
+    }
+    let served = state.rows::<Segment>().filter(|segment| segment.connector_groups.contains(&group));
+    let served: Vec<String> = served.map(|segment| segment.name).collect();
+    let name = state.by_id::<ConnectorGroup>(group)?.name;
+    (!served.is_empty()).then(|| {
+        format!("connector group `{name}` has no connectors left, but serves {}", super::some_of(&served, "segments"))
+    })
+}
+
+/// The connector to delete.
+#[derive(Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+pub(super) struct Delete {
+    /// ID of a revoked connector, or its name if that is unique among revoked connectors.
+    connector: String,
+}
+
+/// Deletes a revoked connector. Its certificates stay void.
+#[utoipa::path(post, path = "/api/v1/connectors/delete", tag = "identity", request_body = Delete,
+    responses((status = 200, body = ChangedInfo), (status = 404, body = Problem), (status = 409, body = Problem)))]
+pub(super) async fn delete_connector(
+    State(context): State<Arc<Context>>,
+    caller: Caller,
+    wanted: Wanted,
+    Input(Delete { connector }): Input<Delete>,
+) -> Result<Response, Problem> {
+    let state = context.cluster.state();
+    let revoked = state.rows::<Connector>().filter(|row| row.revoked && row.name == connector).map(|row| row.id());
+    let target = format!("connector/{connector}");
+    let id = match connector.parse().or_else(|_| only(&selvedge_broker_audit::clipped(&connector), revoked)) {
+        Ok(id) => id,
+        Err(problem) if problem.status != 404 => return Err(problem),
+        // A connector that is not revoked gets the log's explanation.
+        Err(_) => match subject(&state, &target)? {
+            Subject::Connector(id) => id,
+            _ => return Err(Problem::not_found("connector not found")),
+        },
+    };
+    let body = Body::DeleteConnector(DeleteConnector { connector: id });
+    let changed = context.change(&caller, &wanted, "connector.delete", &target, body).await?;
+    Ok(changed.answer(StatusCode::OK, changed.info(&context)))
+}
+
+/// What to release.
+#[derive(Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+pub(super) struct ReleaseAsked {
+    /// `device/1-42`, `workload/billing` or `connector/1-43`: an ID, or a unique name.
+    subject: Option<String>,
+    /// Instead of `subject`: release everything, including users, in the cluster with this ID (hex). Requires an owner.
+    cluster_id: Option<String>,
+}
+
+/// Releases what has been held since the cluster was restored: one device, workload or connector, or everything.
+#[utoipa::path(post, path = "/api/v1/release", tag = "identity", request_body = ReleaseAsked,
+    responses((status = 200, body = ChangedInfo), (status = 404, body = Problem), (status = 422, body = Problem)))]
+pub(super) async fn release(
+    State(context): State<Arc<Context>>,
+    caller: Caller,
+    wanted: Wanted,
+    Input(asked): Input<ReleaseAsked>,
+) -> Result<Response, Problem> {
+    let (release, target) = match asked {
+        ReleaseAsked { subject: Some(text), cluster_id: None } => {
+            (Release::of(subject(&context.cluster.state(), &text)?), text)
+        }
+        ReleaseAsked { subject: None, cluster_id: Some(id) } => {
+            let bytes = hex::decode(&id).ok().and_then(|bytes| <[u8; 16]>::try_from(bytes).ok());
+            let cluster_id = bytes.ok_or_else(|| Problem::invalid("`cluster_id` must be 32 hexadecimal digits"))?;
+            (Release::everything(cluster_id), format!("cluster/{id}"))
+        }
+        _ => return Err(Problem::invalid("specify either `subject` or `cluster_id`")),
+    };
+    let changed = context.change(&caller, &wanted, "release", &target, Body::Release(release)).await?;
+    Ok(changed.answer(StatusCode::OK, changed.info(&context)))
+}
+
+pub(super) fn subject(state: &Applied, text: &str) -> Result<Subject, Problem> {
+    let wrong = || {
+        Problem::invalid(
+            "specify `device/ID`, `workload/NAME`, `connector/NAME`, `gateway/NAME`, `agent/NAME`, `portal/NAME` or \
+             `broker/NAME`",
+        )
+    };
+    let (kind, which) = text.split_once('/').ok_or_else(wrong)?;
+    let id = which.parse::<Id>().ok();
+    let text = selvedge_broker_audit::clipped(text);
+    match kind {
+        "device" => {
+            let named = state.rows::<Device>().filter(|row| !row.revoked && row.name == which).map(|row| row.id());
+            Ok(Subject::Device(id.map_or_else(|| only(&text, named), Ok)?))
+        }
+        "workload" => {
+            let named = state.find::<Workload>(IndexKey::name(which)).into_iter().map(|row| row.id());
+            Ok(Subject::Workload(id.map_or_else(|| only(&text, named), Ok)?))
+        }
+        "connector" => {
+            let named = state.rows::<Connector>().filter(|row| !row.revoked && row.name == which).map(|row| row.id());
+            Ok(Subject::Connector(id.map_or_else(|| only(&text, named), Ok)?))
+        }
+        "gateway" => {
+            let named = state.rows::<Gateway>().filter(|row| !row.revoked && row.name == which).map(|row| row.id());
+            Ok(Subject::Gateway(id.map_or_else(|| only(&text, named), Ok)?))
+        }
+        "portal" => {
+            let named = state.rows::<Portal>().filter(|row| !row.revoked && row.name == which).map(|row| row.id());
+            Ok(Subject::Portal(id.map_or_else(|| only(&text, named), Ok)?))
+        }
+        "agent" => {
+            let named = state.rows::<Agent>().filter(|row| !row.revoked && row.name == which).map(|row| row.id());
+            Ok(Subject::Agent(id.map_or_else(|| only(&text, named), Ok)?))
+        }
+        "broker" => {
+            let named = state.rows::<Broker>().filter(|row| !row.removed && row.name == which).map(|row| row.node);
+            Ok(Subject::Broker(which.parse().or_else(|_| only(&text, named))?))
+        }
+        _ => Err(wrong()),
+    }
+}
+
+/// The only thing with a name.
+fn only<T: ToString>(name: &str, found: impl Iterator<Item = T>) -> Result<T, Problem> {
+    let mut found: Vec<T> = found.collect();
+    match (found.pop(), found.is_empty()) {
+        (Some(one), true) => Ok(one),
+        (None, _) => Err(Problem::not_found(format!("`{name}` not found"))),
+        (Some(last), false) => {
+            let ids: Vec<String> = found.iter().chain([&last]).map(ToString::to_string).collect();
+            Err(Problem::invalid(format!("several have the name `{name}`: use one of the IDs {}", ids.join(", "))))
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use selvedge_domain::RowChange;
+    use selvedge_domain::rows::Row;
+    use selvedge_domain::state::Meta;
+    use selvedge_proto::relay::SoftState;
+
+    use super::*;
+
+    fn stored<R: Row>(row: &R) -> RowChange {
+        RowChange { table: R::TABLE as u8, key: row.key(), value: Some(row.encode_to_vec().into()) }
+    }
+
+    #[test]
+    fn the_last_report_of_a_broker_that_is_gone_does_not_make_a_connector_up() {
+        let broker = |node, removed| Broker { node, name: format!("b{node}"), removed, ..Broker::default() };
+        let rows = [broker(1, false), broker(2, false), broker(3, false), broker(4, true)].map(|row| stored(&row));
+        let state = Applied::load(Meta::default(), rows).unwrap();
+        let routing = Routing::new(1);
+        for node in [2, 4] {
+            routing.hear(SoftState { node, ..SoftState::default() }, None);
+        }
+        let up = |broker| seen(&state, Some(&routing), Availability { broker, up: true, ..Availability::default() }).up;
+        assert_eq!([1, 2, 3, 4].map(up), [true, true, false, false]);
+    }
+}

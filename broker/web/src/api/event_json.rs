@@ -1,0 +1,247 @@
+//! Events as JSON, for people and scripts. Hashes of secrets appear as `***`.
+
+use std::collections::BTreeMap;
+
+use selvedge_domain::Id;
+use selvedge_domain::event::{Envelope, Event};
+use selvedge_domain::limits::Limit;
+use selvedge_domain::rows::{self, BrokerRole, EnrolKind, PolicyMode, Transport};
+use selvedge_domain::state::Table;
+use serde_json::{Value, json};
+
+use super::keys::kind_name;
+
+const HIDDEN: &str = "***";
+
+/// An event with its ID, time, proposer and actor.
+pub(super) fn envelope(envelope: &Envelope) -> Value {
+    let event = envelope.event.as_ref();
+    json!({
+        "id": id(envelope.id),
+        "time_ms": envelope.time_ms,
+        "proposer": envelope.proposer.to_string(),
+        "actor": match envelope.actor_id {
+            Some(actor) => format!("{}/{actor}", envelope.actor),
+            None => envelope.actor.clone(),
+        },
+        "last": envelope.last,
+        "event": event.map_or("unknown", Event::name),
+        "row": event.map_or(Value::Null, row),
+    })
+}
+
+fn id(id: Option<Id>) -> Value {
+    id.map_or(Value::Null, |id| Value::String(id.to_string()))
+}
+
+fn ids(ids: &[Id]) -> Vec<String> {
+    ids.iter().map(Id::to_string).collect()
+}
+
+/// Current value of each limit of the installation.
+pub(super) fn limits(cluster: &rows::Cluster) -> BTreeMap<&'static str, u64> {
+    Limit::ALL.into_iter().map(|limit| (limit.name(), cluster.limit(limit))).collect()
+}
+
+pub(crate) fn row(event: &Event) -> Value {
+    match event {
+        Event::ClusterPut(r) => json!({
+            "cluster_id": hex::encode(&r.cluster_id), "trust_domain": r.trust_domain, "version": r.version,
+            "lease_ms": r.lease_ms, "hold_ms": r.hold_ms, "policy_revision": r.policy_revision, "knock_secret": HIDDEN,
+            "held_before_epoch": r.held_before_epoch, "journal_keep_ms": r.journal_keep_ms(), "limits": limits(r),
+        }),
+        Event::BrokerPut(r) => json!({
+            "node": r.node.to_string(), "name": r.name, "region": r.region, "host": r.host, "edge": r.edge,
+            "web": r.web, "peer": r.peer, "roles": r.roles().map(BrokerRole::name).collect::<Vec<_>>(),
+            "generation": r.generation, "removed": r.removed, "draining": r.draining, "drain_until_ms": r.drain_until_ms, "joined_ms": r.joined_ms,
+        }),
+        Event::RegionPut(r) => json!({
+            "id": id(r.id), "name": r.name, "latitude": r.latitude, "longitude": r.longitude,
+        }),
+        Event::ZonePut(r) => json!({ "id": id(r.id), "name": r.name, "pass": r.pass }),
+        Event::ConnectorGroupPut(r) => json!({ "id": id(r.id), "name": r.name, "region": r.region }),
+        Event::SegmentGroupPut(r) => json!({ "id": id(r.id), "name": r.name }),
+        Event::SegmentPut(r) => json!({
+            "id": id(r.id), "name": r.name, "hosts": r.hosts, "networks": r.networks, "internet": r.internet,
+            "ports": r.ports.iter().map(|range| json!({
+                "transport": if range.transport() == Transport::Udp { "udp" } else { "tcp" },
+                "first": range.first, "last": range.last,
+            })).collect::<Vec<_>>(),
+            "inclusive": r.inclusive, "connector_groups": ids(&r.connector_groups), "groups": ids(&r.groups),
+            "idle_ms": r.idle_ms, "absolute_ms": r.absolute_ms, "health_checks": r.health_checks(),
+        }),
+        Event::PolicyPut(r) => json!({
+            "id": id(r.id), "name": r.name, "cedar": r.source,
+            "references": r.references.iter().map(|reference| json!({
+                "kind": reference.kind, "id": id(reference.id), "name": reference.name,
+            })).collect::<Vec<_>>(),
+            "mode": if r.mode() == PolicyMode::Simulate { "simulate" } else { "enforce" },
+        }),
+        Event::ReceiverPut(r) => {
+            let mut fields = serde_json::to_value(r.spec()).unwrap_or_default();
+            fields["id"] = id(r.id);
+            fields
+        }
+        Event::Deleted(r) => json!({ "table": table(r.table), "id": id(r.id), "name": r.name }),
+        Event::TokenPut(r) => json!({
+            "id": id(r.id), "name": r.name, "role": r.role().name(),
+            "generation": r.generation, "revoked": r.revoked, "expires_ms": r.expires_ms, "secret_sha256": HIDDEN,
+        }),
+        Event::DirectoryPut(r) => json!({
+            "id": id(r.id), "name": r.name, "generation": r.generation, "token_sha256": HIDDEN, "login": r.login,
+        }),
+        Event::UserPut(r) => json!({
+            "id": id(r.id), "number": r.number, "directory": id(r.directory), "user_name": r.user_name,
+            "external_id": r.external_id, "display_name": r.display_name, "active": r.active, "groups": r.groups,
+            "generation": r.generation, "version": r.version, "created_ms": r.created_ms, "modified_ms": r.modified_ms,
+            "vouched_epoch": r.vouched_epoch, "disabled": r.disabled,
+        }),
+        Event::GroupPut(r) => json!({
+            "id": id(r.id), "number": r.number, "directory": id(r.directory), "display_name": r.display_name,
+            "external_id": r.external_id, "version": r.version, "created_ms": r.created_ms, "modified_ms": r.modified_ms,
+            "role": r.role().name(), "users": r.users.iter().map(|user| &user.name).collect::<Vec<_>>(),
+        }),
+        Event::MembersChanged(r) => json!({ "group": id(r.group), "added": r.added, "removed": r.removed }),
+        Event::EnrolKeyPut(r) => json!({
+            "id": id(r.id), "kind": kind_name(EnrolKind::try_from(r.kind).unwrap_or(EnrolKind::Unspecified)),
+            "name": r.name, "target": id(r.target), "uses": r.uses, "uses_max": r.uses_max,
+            "expires_ms": r.expires_ms, "revoked": r.revoked, "secret_sha256": HIDDEN,
+        }),
+        Event::Enrolled(r) => json!({
+            "key": id(r.key), "key_sha256": hex::encode(&r.key_sha256), "made": id(r.made),
+            "node": r.node.to_string(), "at_ms": r.at_ms,
+        }),
+        Event::DevicePut(r) => json!({
+            "id": id(r.id), "user": id(r.user), "name": r.name, "key_sha256": hex::encode(&r.key_sha256),
+            "generation": r.generation, "revoked": r.revoked, "enrolled_ms": r.enrolled_ms,
+            "vouched_epoch": r.vouched_epoch, "disabled": r.disabled,
+        }),
+        Event::WorkloadPut(r) => json!({
+            "id": id(r.id), "name": r.name, "instances": r.instances, "generation": r.generation,
+            "revoked": r.revoked, "vouched_epoch": r.vouched_epoch,
+        }),
+        Event::ConnectorPut(r) => json!({
+            "id": id(r.id), "name": r.name, "group": id(r.group), "key_sha256": hex::encode(&r.key_sha256),
+            "generation": r.generation, "revoked": r.revoked, "enrolled_ms": r.enrolled_ms,
+            "vouched_epoch": r.vouched_epoch,
+        }),
+        Event::CertificatePut(r) => json!({
+            "serial": r.serial, "subject": r.subject, "key_sha256": hex::encode(&r.key_sha256),
+            "not_after_ms": r.not_after_ms, "revoked": r.revoked, "generation": r.generation,
+        }),
+        Event::AvailabilityPut(r) => availability(r),
+        Event::ClientPut(r) => {
+            json!({ "id": id(r.id), "node": r.node.to_string(), "boot": format!("{:016x}", r.boot) })
+        }
+        Event::JournalCompacted(r) => json!({ "upto_seq": r.upto_seq }),
+        Event::EpochBegan(r) => json!({ "after": id(r.after), "holds": r.holds }),
+        Event::TimeSet(r) => json!({ "from_ms": r.from_ms, "to_ms": r.to_ms }),
+        Event::SecretKeyPut(r) => json!({
+            "scope": r.scope().name(), "number": r.number, "made_ms": r.made_ms,
+            "brokers": r.shares.iter().map(|share| share.node.to_string()).collect::<Vec<_>>(),
+        }),
+        Event::SecretKeyGone(r) => json!({ "scope": r.scope().name(), "number": r.number }),
+        Event::SecretPut(r) => json!({
+            "table": table(r.table), "object": id(Some(r.object)), "field": r.field, "value": { "sealed": true },
+        }),
+        Event::SitePut(r) => json!({ "id": id(r.id), "name": r.name, "resolvers": r.resolvers }),
+        Event::PlacementPut(r) => json!({
+            "id": id(r.id), "name": r.name, "workload": r.workload.to_string(), "site": r.site.to_string(),
+            "addresses": r.addresses,
+        }),
+        Event::GatewayPut(r) => json!({
+            "id": id(r.id), "name": r.name, "site": r.site.to_string(), "key_sha256": hex::encode(&r.key_sha256),
+            "generation": r.generation, "revoked": r.revoked, "enrolled_ms": r.enrolled_ms,
+            "vouched_epoch": r.vouched_epoch,
+        }),
+        Event::AgentPut(r) => json!({
+            "id": id(r.id), "name": r.name, "site": r.site.to_string(), "key_sha256": hex::encode(&r.key_sha256),
+            "generation": r.generation, "revoked": r.revoked, "enrolled_ms": r.enrolled_ms,
+            "vouched_epoch": r.vouched_epoch,
+        }),
+        Event::SoftwarePut(r) => with_id(json!(r.spec), id(r.id)),
+        Event::PortalGroupPut(r) => with_id(json!(r.spec), id(r.id)),
+        Event::WebApplicationPut(r) => with_id(json!(r.spec), id(r.id)),
+        Event::PortalPut(r) => json!({
+            "id": id(r.id), "name": r.name, "group": r.group.to_string(), "key_sha256": hex::encode(&r.key_sha256),
+            "generation": r.generation, "revoked": r.revoked, "enrolled_ms": r.enrolled_ms,
+            "vouched_epoch": r.vouched_epoch, "signing_key": hex::encode(&r.signing_key),
+        }),
+        Event::EnforcementPut(r) => {
+            json!({ "id": id(r.id), "mode": r.mode(), "until_ms": r.until_ms, "before": r.before() })
+        }
+        Event::PosturePut(r) => json!({ "id": id(r.id), "profile": r.profile }),
+        Event::DeviceFactsPut(r) => json!({
+            "device": id(Some(r.device)), "source": r.source, "at_ms": r.at_ms, "facts": r.facts,
+        }),
+        Event::AddressPut(r) => json!({
+            "id": id(r.id), "name": r.name, "number": r.number, "principal": id(r.principal), "used_ms": r.used_ms,
+        }),
+        Event::AccessRequestPut(r) => json!({
+            "id": id(r.id), "user": id(r.user), "segment": id(r.segment), "target": r.target, "reason": r.reason,
+            "asked_ms": r.asked_ms, "life_ms": r.life_ms, "answer": r.answer().name(), "answered_ms": r.answered_ms,
+            "until_ms": r.until_ms, "answered_by": r.answered_by, "comment": r.comment,
+        }),
+        Event::LoginPut(r) => json!({
+            "id": id(r.id), "user": id(r.user), "device": id(r.device), "login_ms": r.login_ms,
+            "expires_ms": r.expires_ms, "method": r.method, "omitted": r.omitted,
+            "portal_group": id(r.browser.as_ref().map(|browser| browser.group)),
+            "claims": r.claims.iter().map(|(name, claim)| (name, &claim.values)).collect::<BTreeMap<_, _>>(),
+        }),
+    }
+}
+
+fn availability(r: &rows::Availability) -> Value {
+    json!({
+        "connector": id(r.connector), "broker": r.broker.to_string(), "stream": r.stream, "up": r.up, "down": r.down,
+        "since_ms": r.since_ms,
+    })
+}
+
+fn with_id(mut fields: Value, id: impl Into<Value>) -> Value {
+    fields["id"] = id.into();
+    fields
+}
+
+fn table(number: u32) -> &'static str {
+    match u8::try_from(number).ok().and_then(Table::from_number) {
+        Some(Table::Region) => "region",
+        Some(Table::Zone) => "zone",
+        Some(Table::ConnectorGroup) => "connector_group",
+        Some(Table::SegmentGroup) => "segment_group",
+        Some(Table::Segment) => "segment",
+        Some(Table::Policy) => "policy",
+        Some(Table::Receiver) => "receiver",
+        Some(Table::User) => "user",
+        Some(Table::Group) => "group",
+        Some(Table::Directory) => "directory",
+        Some(Table::Login) => "login",
+        Some(Table::Site) => "site",
+        Some(Table::Placement) => "placement",
+        Some(Table::Software) => "software",
+        Some(Table::PortalGroup) => "portal_group",
+        Some(Table::WebApplication) => "web_application",
+        Some(Table::Posture) => "posture",
+        _ => "other",
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn hashes_of_secrets_are_not_shown() {
+        let secret = vec![0xab; 32];
+        let events = [
+            Event::TokenPut(rows::Token { secret_sha256: secret.clone(), ..Default::default() }),
+            Event::DirectoryPut(rows::Directory { token_sha256: secret.clone(), ..Default::default() }),
+            Event::EnrolKeyPut(rows::EnrolKey { secret_sha256: secret.clone(), ..Default::default() }),
+            Event::ClusterPut(rows::Cluster { knock_secret: secret, ..Default::default() }),
+        ];
+        for event in events {
+            let text = envelope(&Envelope { event: Some(event), ..Default::default() }).to_string();
+            assert!(text.contains(HIDDEN) && !text.contains("abab") && !text.contains("171"), "{text}");
+        }
+    }
+}

@@ -1,0 +1,222 @@
+//! The event log as newline-delimited JSON.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use axum::body::Body;
+use axum::extract::State;
+use axum::http::header;
+use axum::response::{IntoResponse as _, Response};
+use bytes::Bytes;
+use futures::StreamExt as _;
+use selvedge_cluster::{Error, Frame};
+use selvedge_domain::event::Event;
+use selvedge_domain::{Envelope, Id};
+use serde::Deserialize;
+use serde_json::{Value, json};
+use tokio::sync::{mpsc, oneshot};
+use tokio_stream::wrappers::ReceiverStream;
+use utoipa::IntoParams;
+
+use super::{event_json, names};
+use crate::auth::Caller;
+use crate::input::Params;
+use crate::read::Seen;
+use crate::{Context, Problem};
+
+/// Lines queued for a slow client.
+const LINES_QUEUED_MAX: usize = 64;
+/// A client that reads nothing for this long is disconnected; the last line says where to resume.
+const READER_TIMEOUT: Duration = Duration::from_secs(30);
+/// How often to check that the client may still read.
+const CALLER_CHECK_INTERVAL: Duration = Duration::from_secs(2);
+
+/// Where to start, and whether to continue.
+#[derive(Deserialize, IntoParams)]
+#[into_params(parameter_in = Query)]
+#[serde(deny_unknown_fields)]
+pub(super) struct Watch {
+    /// First event: a sequence number, or `epoch-seq`; by default the oldest event that is kept.
+    from: Option<String>,
+    /// Keep the response open and send new events as they happen.
+    #[serde(default)]
+    follow: bool,
+}
+
+/// Returns events, one JSON object per line, with bookmarks between commands.
+///
+/// A stream that cannot continue ends with a line that has `error` and `code`, and `resume` if it can be resumed from
+/// there.
+#[utoipa::path(get, path = "/api/v1/events", tag = "log", params(Watch),
+    responses((status = 200, description = "newline-delimited JSON", content_type = "application/x-ndjson"),
+        (status = 410, body = Problem), (status = 503, body = Problem)))]
+pub(super) async fn watch(
+    State(context): State<Arc<Context>>,
+    Seen(state): Seen,
+    caller: Caller,
+    Params(watch): Params<Watch>,
+) -> Result<Response, Problem> {
+    let position = state.position();
+    let from = match watch.from.as_deref() {
+        None => Id::new(position.epoch, state.meta().journal_compacted + 1),
+        Some(text) => match (text.parse::<Id>(), text.parse::<u64>()) {
+            (Ok(id), _) => id,
+            (_, Ok(seq)) => Id::new(position.epoch, seq),
+            _ => return Err(Problem::invalid("`from` must be a sequence number or `epoch-seq`")),
+        },
+    };
+    if from.epoch != position.epoch {
+        return Err(Error::Reset { position }.into());
+    }
+    let upto = (!watch.follow).then_some(position);
+    let mut frames = Box::pin(context.cluster.events(from));
+    // Reading the first frame now lets a failure set the response status.
+    let first = if from.seq <= position.seq { frames.next().await.transpose()? } else { None };
+    let reader = (context.clone(), caller.clone());
+    lines(&context, &caller, move |sender| async move {
+        let (context, caller) = reader;
+        if upto.is_some_and(|upto| from.seq > upto.seq) {
+            return None;
+        }
+        let mut resume = from;
+        let mut frames = futures::stream::iter(first.map(Ok)).chain(frames);
+        while let Some(frame) = frames.next().await {
+            match frame {
+                Ok(Frame::Events { events, position, last }) => {
+                    if events.iter().any(of_credentials)
+                        && let Some(end) = ended(&context, &caller)
+                    {
+                        return Some(end);
+                    }
+                    let state = context.cluster.state();
+                    for event in &events {
+                        if !sender.send(names::add(&state, event_json::envelope(event))).await {
+                            return Some(end(&Error::Slow { resume }.into(), Some(resume)));
+                        }
+                    }
+                    if last {
+                        resume = Id::new(position.epoch, position.seq + 1);
+                    }
+                    if last && upto.is_some_and(|upto| position >= upto) {
+                        return None;
+                    }
+                }
+                Ok(Frame::Bookmark { position, state_hash, journal_hash }) => {
+                    let line = json!({
+                        "bookmark": position.to_string(), "state_hash": hex::encode(state_hash),
+                        "journal_hash": hex::encode(journal_hash),
+                    });
+                    if !sender.send(line).await {
+                        return Some(end(&Error::Slow { resume }.into(), Some(resume)));
+                    }
+                    if upto.is_some_and(|upto| position >= upto) {
+                        return None;
+                    }
+                }
+                Err(error) => {
+                    let resume = match &error {
+                        Error::Slow { resume } => Some(*resume),
+                        Error::Elsewhere { .. } => Some(resume),
+                        _ => None,
+                    };
+                    return Some(end(&error.into(), resume));
+                }
+            }
+        }
+        None
+    })
+}
+
+/// Returns true for events that may revoke the client's credential.
+fn of_credentials(event: &Envelope) -> bool {
+    matches!(event.event, Some(Event::TokenPut(_) | Event::DirectoryPut(_)))
+}
+
+/// The last line of a stream that cannot continue.
+fn end(problem: &Problem, resume: Option<Id>) -> Value {
+    let mut line = json!({ "error": problem.detail, "code": problem.code });
+    if let Some(resume) = resume {
+        line["resume"] = resume.to_string().into();
+    }
+    line
+}
+
+/// The last line for a client whose credential is no longer valid; none while it is.
+fn ended(context: &Context, caller: &Caller) -> Option<Value> {
+    let known = caller.credential.actor(&context.cluster.state());
+    let void = known.as_ref() != Some(&caller.actor);
+    void.then(|| end(&Problem::unauthenticated("the token was revoked"), None))
+}
+
+/// Waits until the client may no longer read, and returns the last line to send.
+async fn until_ended(context: Arc<Context>, caller: Caller) -> Value {
+    let (mut states, mut look) = (context.cluster.subscribe(), tokio::time::interval(CALLER_CHECK_INTERVAL));
+    let mut stale = false;
+    loop {
+        tokio::select! {
+            _ = look.tick() => {
+                // A broker without contact to the cluster does not learn of revocations. A short lapse is tolerated.
+                let open = context.cluster.lease().open();
+                if !open && std::mem::replace(&mut stale, !open) {
+                    let detail = "this broker has lost contact with the cluster; ask another broker";
+                    return end(&Problem::unavailable("stale", detail), None);
+                }
+                stale = !open;
+            }
+            changed = states.changed() => if changed.is_err() {
+                return end(&Problem::unavailable("stopping", "this broker is shutting down"), None);
+            },
+        }
+        if let Some(end) = ended(&context, &caller) {
+            return end;
+        }
+    }
+}
+
+/// Sends the lines of a response.
+pub(super) struct Lines(mpsc::Sender<Bytes>);
+
+impl Lines {
+    /// Sends one line. Returns false if the client has disconnected or is too slow.
+    pub async fn send(&self, object: Value) -> bool {
+        self.0.send_timeout(line(&object), READER_TIMEOUT).await.is_ok()
+    }
+}
+
+fn line(object: &Value) -> Bytes {
+    let mut line = object.to_string();
+    line.push('\n');
+    line.into()
+}
+
+/// A response of lines that `produce` sends, for as long as the caller may read them. The value that `produce` returns
+/// is the last line. At most `FOLLOWERS_MAX` such responses run at once.
+pub(super) fn lines<P, F>(context: &Arc<Context>, caller: &Caller, produce: P) -> Result<Response, Problem>
+where
+    P: FnOnce(Lines) -> F,
+    F: Future<Output = Option<Value>> + Send + 'static,
+{
+    let place = context.followers.clone().try_acquire_owned().map_err(|_| Problem::too_many(5))?;
+    let (sender, receiver) = mpsc::channel(LINES_QUEUED_MAX);
+    // Separate from the queue, which is full if the client is too slow.
+    let (last, was_last) = oneshot::channel();
+    let gone = sender.clone();
+    let produced = produce(Lines(sender));
+    let ended = until_ended(context.clone(), caller.clone());
+    tokio::spawn(async move {
+        let _place = place;
+        let end = tokio::select! {
+            biased;
+            () = gone.closed() => None,
+            end = ended => Some(end),
+            end = produced => end,
+        };
+        if let Some(end) = end {
+            // The client may already have disconnected.
+            let _ = last.send(line(&end));
+        }
+    });
+    let last = futures::stream::once(was_last).filter_map(|line| std::future::ready(line.ok()));
+    let body = Body::from_stream(ReceiverStream::new(receiver).chain(last).map(Ok::<_, std::convert::Infallible>));
+    Ok(([(header::CONTENT_TYPE, "application/x-ndjson")], body).into_response())
+}

@@ -1,0 +1,479 @@
+//! Explains why a user or workload may or may not reach an application, and over which path.
+
+use std::sync::Arc;
+
+use axum::Json;
+use axum::extract::State;
+use axum::http::StatusCode;
+use selvedge_broker_audit::{Decision, inputs_of};
+use selvedge_domain::name::Host;
+use selvedge_domain::path::{BetterBroker, Candidate, Cost, Pair};
+use selvedge_domain::policy::{self, Context as Circumstances, Explanation, Inputs, PolicyIndex, Principal};
+use selvedge_domain::rows::{Connector, Device, Transport, User, WebApplication, Workload};
+use selvedge_domain::segment::{Endpoint, SegmentIndex};
+use selvedge_domain::state::{IndexKey, Unnamed};
+use selvedge_domain::{Id, State as Applied};
+use selvedge_storage::audit::Record;
+use serde::{Deserialize, Serialize};
+use serde_json::Value;
+use utoipa::{IntoParams, ToSchema};
+
+use super::reach::{on_each_device, published};
+use super::{audit, id_of, revisions};
+use crate::input::Params;
+use crate::read::Seen;
+use crate::spelling::known;
+use crate::{Context, Problem};
+
+/// Length of the ID of a denial or session, in characters.
+const ID_CHARS: std::ops::RangeInclusive<usize> = 8..=64;
+
+/// The principal and the endpoint it wants to reach.
+#[derive(Default, Deserialize, IntoParams)]
+#[into_params(parameter_in = Query)]
+#[serde(deny_unknown_fields)]
+pub(super) struct Asked {
+    /// User, as `userName` or `directory/userName`.
+    pub user: Option<String>,
+    /// Name of a workload.
+    pub workload: Option<String>,
+    /// ID of the user's device; if omitted, one on which the user is logged in, if possible one that is allowed.
+    pub device: Option<String>,
+    /// The user comes through a portal, with only a browser. Assumed for users who are logged in only there.
+    #[serde(default)]
+    pub browser: bool,
+    /// ID that a denied caller was given, or ID of a session. Everything else is then taken from its audit record.
+    pub denial: Option<String>,
+    /// With `denial`: repeat the decision with the policies and circumstances of that time, instead of today's.
+    #[serde(default)]
+    pub then: bool,
+    /// Host to reach.
+    pub host: Option<String>,
+    /// Port to reach.
+    pub port: Option<u16>,
+    /// `tcp` (default) or `udp`.
+    pub transport: Option<String>,
+}
+
+/// An explained verdict.
+#[derive(Serialize, ToSchema)]
+pub(super) struct Explained {
+    /// Verdict of the current policy, or of that time.
+    explanation: Explanation,
+    /// For a denial or session: its audit record, with the log position and policy revision that it was based on.
+    recorded: Option<Value>,
+    /// False if the caller's address, country and platform are unknown, because their client is not connected to this
+    /// broker. Policies that ask for those may decide otherwise.
+    connected: bool,
+    /// False for a user who is logged in nowhere, and has to log in first.
+    logged_in: bool,
+}
+
+/// Explains a verdict: the segment, each policy with its first unmet condition, and the deciding policy.
+#[utoipa::path(get, path = "/api/v1/explain", tag = "policy", params(Asked),
+    responses((status = 200, body = Explained), (status = 404, body = Problem), (status = 410, body = Problem),
+        (status = 422, body = Problem)))]
+pub(super) async fn explain(
+    State(context): State<Arc<Context>>,
+    Seen(state): Seen,
+    Params(asked): Params<Asked>,
+) -> Result<Json<Explained>, Problem> {
+    let (asked, recorded, then) = match asked.denial {
+        None if asked.then => return Err(Problem::invalid("`then` requires `denial`")),
+        None => (asked, None, None),
+        Some(id) => {
+            let record = recorded(&context, id).await?;
+            let line = audit::line(&record, false);
+            if asked.then {
+                let explanation = repeated(&context, state, &record).await?;
+                return Ok(Json(Explained { explanation, recorded: Some(line), connected: true, logged_in: true }));
+            }
+            // Where the caller came from, and with what, is the same as then.
+            let inputs = inputs_in(&context, &record).await.ok().map(|(_, inputs)| inputs.context().clone());
+            (asked_in(&line)?, Some(line), inputs)
+        }
+    };
+    let asked = behind_portal(&state, asked);
+    let (principal, endpoint) = (principal(&state, &asked)?, endpoint(&asked)?);
+    let is_unpublished = asked.browser && !published(&state).contains(&endpoint);
+    if is_unpublished && recorded.is_none() {
+        return Err(Problem::not_found("no web application leads to this host and port, so browsers cannot reach it"));
+    }
+    let mut circumstances = at_best(&context, &state, principal, &endpoint, &asked)?;
+    if let Some(then) = then {
+        let Circumstances { source, country, claimed, .. } = then;
+        circumstances = Circumstances { source, country, claimed, ..circumstances };
+    }
+    let connected = circumstances.source.is_some();
+    let logged_in = match principal {
+        Principal::User(id) => state.logins_of(id).iter().any(|login| state.user_in(login).is_some()),
+        _ => true,
+    };
+    // Not by the directory, which the explanation assumes.
+    let disabled = match principal {
+        Principal::User(id) => state.by_id::<User>(id).filter(|user| user.disabled).map(|user| user.user_name),
+        _ => None,
+    };
+    let decider = context.decider.clone();
+    let explained =
+        tokio::task::spawn_blocking(move || decider.explain(&state, principal, &endpoint, &circumstances)).await;
+    let mut explanation = explained.map_err(|error| Problem::internal(&error))?;
+    if let (policy::Reason::PrincipalInactive, Some(name)) = (&explanation.reason, disabled) {
+        explanation.change = Some(format!("enable `{name}`, whom an administrator has disabled"));
+    }
+    if is_unpublished {
+        explanation.change =
+            Some(format!("if the name is right, add a `WebApplication` for `{}`", asked.host.unwrap_or_default()));
+    }
+    Ok(Json(Explained { explanation, recorded, connected, logged_in }))
+}
+
+/// A question about an application's public host name is about a browser at its private one.
+fn behind_portal(state: &Applied, asked: Asked) -> Asked {
+    let is_it =
+        |row: &WebApplication| asked.host.as_ref().is_some_and(|host| host.eq_ignore_ascii_case(&row.spec.hostname));
+    let found = state.rows::<WebApplication>().find(is_it).and_then(|application| application.endpoint(state).ok());
+    // A segment may have the same name, for clients.
+    let is_segment = || endpoint(&asked).is_ok_and(|own| !SegmentIndex::build(state).matched(&own).is_empty());
+    match found.filter(|_| asked.user.is_some() && asked.device.is_none() && !is_segment()) {
+        Some(Endpoint { host, port, .. }) => {
+            Asked { host: Some(host.to_string()), port: Some(port), browser: true, ..asked }
+        }
+        None => asked,
+    }
+}
+
+/// Paths that a session could take, and how each was rated.
+#[derive(Serialize, ToSchema)]
+pub(super) struct PathView {
+    /// True if policy allows the session.
+    allowed: bool,
+    /// Reason for the verdict.
+    reason: String,
+    /// Segment whose connectors are considered.
+    segment: Option<String>,
+    /// True if the traffic leaves from the workload's gateway, and takes no path through a broker.
+    direct: bool,
+    /// Node ID of the answering broker. Paths are rated as for a client connected to it.
+    broker: String,
+    /// Name of the answering broker.
+    broker_name: String,
+    /// Path that the session would take.
+    chosen: Option<PairView>,
+    /// Path that would be tried next.
+    second: Option<PairView>,
+    /// Broker that the client would be better off using.
+    better_broker: Option<BetterView>,
+    /// All paths, best first.
+    candidates: Vec<CandidateView>,
+}
+
+/// A path through a broker and a connector.
+#[derive(Serialize, ToSchema)]
+pub(super) struct PairView {
+    /// Node ID of the broker.
+    broker: String,
+    /// Name of the broker.
+    broker_name: String,
+    /// ID of the connector.
+    connector: String,
+    /// Name of the connector.
+    connector_name: String,
+}
+
+/// A broker that the client would be better off using.
+#[derive(Serialize, ToSchema)]
+pub(super) struct BetterView {
+    /// Node ID of the broker.
+    broker: String,
+    /// Name of the broker.
+    broker_name: String,
+    /// Time saved per round trip, milliseconds.
+    saves_ms: f64,
+}
+
+/// A path that was considered.
+#[derive(Serialize, ToSchema)]
+pub(super) struct CandidateView {
+    /// Node ID of the broker.
+    broker: String,
+    /// Name of the broker.
+    broker_name: String,
+    /// ID of the connector.
+    connector: String,
+    /// Name of the connector.
+    connector_name: String,
+    /// Cost of the path.
+    cost: Cost,
+    /// `chosen`, `second`, or why it was not chosen.
+    fate: String,
+    /// The same, in words.
+    why: String,
+}
+
+/// Shows the paths that a session could take, their costs, and why the others were not chosen.
+#[utoipa::path(get, path = "/api/v1/path", tag = "policy", params(Asked),
+    responses((status = 200, body = PathView), (status = 404, body = Problem), (status = 503, body = Problem)))]
+pub(super) async fn path(
+    State(context): State<Arc<Context>>,
+    Seen(state): Seen,
+    Params(asked): Params<Asked>,
+) -> Result<Json<PathView>, Problem> {
+    let routing = context
+        .routing
+        .as_ref()
+        .ok_or_else(|| Problem::unavailable("no_edge", "this broker has no edge; ask another broker"))?;
+    let (principal, endpoint) = (principal(&state, &asked)?, endpoint(&asked)?);
+    let circumstances = at_best(&context, &state, principal, &endpoint, &asked)?;
+    let verdict = context.decider.decide(&state, principal, &endpoint, &circumstances);
+    // Show paths for a denied request too, using the segment that matches the host, if any.
+    let segment = verdict.segment.or_else(|| verdict.matched.first().map(|matched| matched.segment));
+    let ends = ends(&context, &state, principal);
+    let choice =
+        segment.map(|segment| routing.candidates(&state, segment, &endpoint, ends.first().map(String::as_str), 0));
+    let broker_name = |node| state.broker(node).map(|broker| broker.name).unwrap_or_default();
+    let pair = |pair: Pair| PairView {
+        broker: pair.broker.to_string(),
+        broker_name: broker_name(pair.broker),
+        connector: pair.connector.to_string(),
+        connector_name: state.by_id::<Connector>(pair.connector).map(|row| row.name).unwrap_or_default(),
+    };
+    let better = |better: BetterBroker| BetterView {
+        broker: better.node.to_string(),
+        broker_name: broker_name(better.node),
+        saves_ms: better.saves_ms,
+    };
+    let row = segment.and_then(|id| state.by_id::<selvedge_domain::rows::Segment>(id));
+    Ok(Json(PathView {
+        direct: row.as_ref().is_some_and(|row| row.connector_groups.is_empty()),
+        allowed: verdict.allowed,
+        reason: verdict.reason.to_string(),
+        segment: row.map(|row| row.name),
+        broker: context.cluster.node().to_string(),
+        broker_name: broker_name(context.cluster.node()),
+        chosen: choice.as_ref().and_then(|choice| choice.chosen).map(pair),
+        second: choice.as_ref().and_then(|choice| choice.second).map(pair),
+        better_broker: choice.as_ref().and_then(|choice| choice.better_broker).map(better),
+        candidates: choice.into_iter().flat_map(|choice| choice.candidates).map(candidate).collect(),
+    }))
+}
+
+/// The circumstances on the device or in the browser that is asked about, or else on one of the user's devices, if possible
+/// one that is allowed.
+fn at_best(
+    context: &Context,
+    state: &Applied,
+    principal: Principal,
+    endpoint: &Endpoint,
+    asked: &Asked,
+) -> Result<Circumstances, Problem> {
+    if asked.device.is_some() {
+        return circumstances(context, state, principal, asked.device.as_deref());
+    }
+    let logins = state.logins_of(principal.id());
+    let is_only_there =
+        logins.iter().any(|login| login.browser.is_some()) && logins.iter().all(|login| login.device.is_none());
+    if asked.browser || (is_only_there && published(state).contains(endpoint)) {
+        return in_browser(context, state, principal).ok_or_else(|| Problem::invalid("only users have a browser"));
+    }
+    let mut each = on_each_device(context, state, principal)?;
+    let is_allowed = |one: &Circumstances| context.decider.decide(state, principal, endpoint, one).allowed;
+    let place = each.iter().position(is_allowed).unwrap_or_default();
+    Ok(each.swap_remove(place))
+}
+
+fn candidate(candidate: Candidate) -> CandidateView {
+    let tagged = serde_json::to_value(&candidate.fate).unwrap_or_default();
+    CandidateView {
+        broker: candidate.pair.broker.to_string(),
+        broker_name: candidate.broker_name,
+        connector: candidate.pair.connector.to_string(),
+        connector_name: candidate.connector_name,
+        cost: candidate.cost,
+        fate: tagged["fate"].as_str().unwrap_or_default().to_owned(),
+        why: candidate.fate.to_string(),
+    }
+}
+
+/// Finds a recorded decision by the ID of its session or denial.
+async fn recorded(context: &Context, id: String) -> Result<Record, Problem> {
+    if !ID_CHARS.contains(&id.len()) || !id.bytes().all(|b| b.is_ascii_alphanumeric() || b == b'-') {
+        return Err(Problem::invalid("`denial` must be the ID that the denied caller was given, or that of a session"));
+    }
+    let record = audit::decision(context, id).await?;
+    record.ok_or_else(|| Problem::not_found("not found in this broker's journals; ask another broker"))
+}
+
+/// The principal and endpoint of a recorded decision.
+fn asked_in(line: &Value) -> Result<Asked, Problem> {
+    let record = &line["record"];
+    let text = |value: &Value| value.as_str().map(str::to_owned);
+    let (mut user, mut workload) = (None, None);
+    match record["party"]["principal"].as_str().and_then(|principal| principal.split_once('/')) {
+        Some(("user", id)) => user = Some(id.to_owned()),
+        Some(("workload", id)) => workload = Some(id.to_owned()),
+        _ => return Err(Problem::invalid("the denied principal is neither a user nor a workload")),
+    }
+    Ok(Asked {
+        user,
+        workload,
+        device: text(&record["party"]["presenter"]).and_then(|id| Some(id.split_once("/client/")?.1.to_owned())),
+        browser: record["party"]["initiator"] == "web",
+        host: text(&record["host"]),
+        port: record["port"].as_u64().and_then(|port| u16::try_from(port).ok()),
+        transport: text(&record["transport"]),
+        ..Asked::default()
+    })
+}
+
+/// What a recorded decision was about, and based on.
+async fn inputs_in(context: &Arc<Context>, record: &Record) -> Result<(Decision, Inputs), Problem> {
+    let gone = |what: &str| Problem::new(StatusCode::GONE, "gone", "no longer known", what);
+    let decision =
+        Decision::of(record).ok_or_else(|| gone("an earlier version did not record what it was based on"))?;
+    let (journal, hash) = (context.audit.journal().clone(), decision.inputs.clone());
+    let found = tokio::task::spawn_blocking(move || inputs_of(&journal, [hash].into())).await;
+    let found = found.map_err(|error| Problem::internal(&error))?.map_err(|error| Problem::internal(&error))?;
+    let inputs = found.into_values().next().ok_or_else(|| gone("what it was based on is no longer recorded"))?;
+    Ok((decision, inputs))
+}
+
+/// Repeats a recorded decision with the policies and circumstances of that time.
+async fn repeated(context: &Arc<Context>, state: Arc<Applied>, record: &Record) -> Result<Explanation, Problem> {
+    let revision = audit::line(record, false)["record"]["revision"].as_u64().unwrap_or_default();
+    let (decision, inputs) = inputs_in(context, record).await?;
+    let task = tokio::task::spawn_blocking(move || {
+        let then = revisions::at(&state, revision)?;
+        let (segments, policies) = (SegmentIndex::build(&then), PolicyIndex::build(&then));
+        Ok(inputs.explain(&then, &segments, &policies, &decision.endpoint, decision.at_ms))
+    });
+    task.await.map_err(|error| Problem::internal(&error))?
+}
+
+/// Finds a principal by name, or by ID as in audit records.
+pub(super) fn principal(state: &Applied, asked: &Asked) -> Result<Principal, Problem> {
+    match (&asked.user, &asked.workload) {
+        (Some(name), None) => user_id(state, name).map(Principal::User),
+        (None, Some(name)) => {
+            let found = state.find::<Workload>(IndexKey::name(name)).map(|workload| workload.id());
+            let found = found.or_else(|| name.parse().ok());
+            let missing =
+                || Problem::not_found(format!("workload `{}` not found", selvedge_broker_audit::clipped(name)));
+            found.map(Principal::Workload).ok_or_else(missing)
+        }
+        _ => Err(Problem::invalid("specify either `user` or `workload`, or `denial` alone")),
+    }
+}
+
+/// Finds a user by `userName`, `directory/userName` or ID.
+pub(super) fn user_id(state: &Applied, name: &str) -> Result<Id, Problem> {
+    match (state.user_named(&known(name, |form| state.user_named(form).is_ok())), name.parse()) {
+        (Ok(user), _) => Ok(user.id()),
+        (Err(_), Ok(id)) => Ok(id),
+        (Err(Unnamed::Unknown), _) => {
+            Err(Problem::not_found(format!("user `{}` not found", selvedge_broker_audit::clipped(name))))
+        }
+        (Err(Unnamed::Ambiguous), _) => {
+            Err(Problem::invalid("several directories have this user; specify it as `directory/userName`"))
+        }
+    }
+}
+
+pub(super) fn endpoint(asked: &Asked) -> Result<Endpoint, Problem> {
+    let host = asked.host.as_deref().ok_or_else(|| Problem::invalid("`host` is required"))?;
+    let host = Host::parse(host).map_err(|error| Problem::invalid(error.to_string()))?;
+    let port = asked.port.filter(|port| *port != 0).ok_or_else(|| Problem::invalid("`port` must be 1 to 65535"))?;
+    let transport = match asked.transport.as_deref() {
+        None | Some("tcp") => Transport::Tcp,
+        Some("udp") => Transport::Udp,
+        Some(_) => return Err(Problem::invalid("`transport` must be `tcp` or `udp`")),
+    };
+    Ok(Endpoint { host, port, transport })
+}
+
+/// Assumes that the principal has just logged in.
+pub(super) fn circumstances(
+    context: &Context,
+    state: &Applied,
+    principal: Principal,
+    device: Option<&str>,
+) -> Result<Circumstances, Problem> {
+    let now_ms = context.cluster.now_ms();
+    let device = match (principal, device) {
+        (Principal::User(_), Some(id)) => {
+            let device = state.by_id::<Device>(id_of(id)?).map(|device| device.id());
+            Some(device.ok_or_else(|| Problem::not_found(format!("device `{id}` not found")))?)
+        }
+        (Principal::User(user), None) => {
+            let logins: Vec<_> = state.logins_of(user).into_iter().filter_map(|login| login.device).collect();
+            <[Id; 1]>::try_from(logins).ok().map(|[device]| device)
+        }
+        _ => None,
+    };
+    let end = device.or(match principal {
+        Principal::Workload(id) => Some(id),
+        _ => None,
+    });
+    let seen = end.zip(context.edge.as_ref()).and_then(|(end, edge)| edge.circumstances(state, end));
+    let posture = device.map(|device| state.posture_of(device, now_ms));
+    let login = device.and_then(|device| state.login_on(device));
+    let login = login.filter(|login| login.user.map(Principal::User) == Some(principal));
+    let (claims, omitted) = login.map(|login| login.for_policies()).unwrap_or_default();
+    let approvals = match principal {
+        Principal::User(id) => state.approvals_of(id, now_ms),
+        _ => Vec::new(),
+    };
+    Ok(Circumstances {
+        now_ms,
+        approvals,
+        broker_region: state.broker(context.cluster.node()).map(|broker| broker.region).unwrap_or_default(),
+        auth_time_ms: Some(now_ms),
+        claims,
+        omitted,
+        device,
+        source: seen.as_ref().and_then(|seen| seen.source),
+        country: seen.as_ref().map_or(Some(policy::ELSEWHERE.to_owned()), |seen| seen.country.clone()),
+        claimed: seen.and_then(|seen| seen.claimed),
+        client_type: if matches!(principal, Principal::Workload(_)) { "workload" } else { "client" }.to_owned(),
+        attested: posture.as_ref().and_then(|posture| posture.attested.clone()),
+        posture: posture.map(|posture| posture.profiles).unwrap_or_default(),
+    })
+}
+
+/// The circumstances of a user at a portal, with the claims of their last login there; `None` for other principals.
+pub(super) fn in_browser(context: &Context, state: &Applied, principal: Principal) -> Option<Circumstances> {
+    let Principal::User(user) = principal else { return None };
+    let login = state.logins_of(user).into_iter().rfind(|login| login.browser.is_some());
+    let (claims, omitted) = login.map(|login| login.for_policies()).unwrap_or_default();
+    let Circumstances { now_ms, approvals, broker_region, auth_time_ms, .. } =
+        circumstances(context, state, principal, None).ok()?;
+    let (country, client_type) = (Some(policy::ELSEWHERE.to_owned()), "browser".to_owned());
+    Some(Circumstances {
+        now_ms,
+        approvals,
+        broker_region,
+        auth_time_ms,
+        claims,
+        omitted,
+        country,
+        client_type,
+        ..Circumstances::default()
+    })
+}
+
+/// SPIFFE IDs of the ends that this principal may use, under which round-trip times may have been measured.
+fn ends(context: &Context, state: &Applied, principal: Principal) -> Vec<String> {
+    let domain = context.anchors.trust_domain();
+    match principal {
+        Principal::User(id) => {
+            let devices = state.devices_of(id).filter(|device| !device.revoked);
+            devices.map(|device| format!("spiffe://{domain}/client/{}", device.id())).collect()
+        }
+        Principal::Workload(id) => {
+            let gateways =
+                state.gateways_of(id).into_iter().map(|row| format!("spiffe://{domain}/gateway/{}", row.id()));
+            gateways.chain([format!("spiffe://{domain}/workload/{id}")]).collect()
+        }
+        Principal::Device(id) => vec![format!("spiffe://{domain}/client/{id}")],
+    }
+}

@@ -1,0 +1,406 @@
+//! What is wrong, since when, and what to do about it, as far as the answering broker knows.
+//!
+//! Some of it only one broker knows: the leader how far members lag, each broker whether log receivers accept its own
+//! records. For the whole picture, ask every broker, and drop findings that have the same `kind` and `subject`.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+use axum::Json;
+use axum::extract::State;
+use selvedge_broker_audit::Exporter;
+use selvedge_broker_core::issuer::{BROKER_LIFETIME_MS, DEVICE_LIFETIME_MS};
+use selvedge_broker_core::routing::Routing;
+use selvedge_cluster::Status;
+use selvedge_domain::name::Host;
+use selvedge_domain::rows::{
+    Availability, Broker, Certificate, Connector, ConnectorGroup, Gateway, Portal, PortalGroup, Receiver, Segment,
+    Transport,
+};
+use selvedge_domain::segment::{Endpoint, Matched, SegmentIndex};
+use selvedge_domain::spec::Kind;
+use selvedge_domain::{Id, State as Applied};
+use serde::Serialize;
+use utoipa::ToSchema;
+
+use super::ends::reports;
+use super::unresolved::unresolved;
+use super::{agents, gateways, portals, some_of};
+use crate::{Context, Problem};
+
+/// A member that lags by more entries than this needs attention.
+const LAG_ENTRIES_MAX: u64 = 10_000;
+/// How long a log receiver may take to accept a record.
+const RECEIVER_DELAY_MS_MAX: u64 = 60_000;
+/// Time left on the web listener's certificate that needs attention.
+const WEB_LEFT_MS_MIN: u64 = 7 * 24 * 3_600_000;
+/// Certificates are renewed long before only this share of their lifetime is left.
+const LEFT_SHARE_MIN: u64 = 6;
+
+/// Something that is wrong.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, ToSchema)]
+pub(super) struct Finding {
+    /// Machine-readable kind, such as `connector_offline`.
+    kind: &'static str,
+    /// What it is about; unique within its kind.
+    subject: String,
+    /// What is wrong.
+    message: String,
+    /// Since when: cluster time in milliseconds; null if unknown.
+    since_ms: Option<u64>,
+    /// What to do about it.
+    next: String,
+}
+
+impl Finding {
+    fn new(
+        kind: &'static str,
+        subject: impl Into<String>,
+        message: impl Into<String>,
+        next: impl Into<String>,
+    ) -> Self {
+        Self { kind, subject: subject.into(), message: message.into(), since_ms: None, next: next.into() }
+    }
+
+    fn since(self, since_ms: Option<u64>) -> Self {
+        Self { since_ms, ..self }
+    }
+}
+
+/// The health of the cluster, as far as the answering broker knows.
+#[derive(Serialize, ToSchema)]
+pub(super) struct Health {
+    /// True if there are no findings.
+    healthy: bool,
+    /// Name of the answering broker.
+    broker: String,
+    /// What is wrong.
+    findings: Vec<Finding>,
+}
+
+/// Reports what is wrong in the cluster, as far as the answering broker knows.
+#[utoipa::path(get, path = "/api/v1/health", tag = "cluster", responses((status = 200, body = Health)))]
+pub(super) async fn health(State(context): State<Arc<Context>>) -> Result<Json<Health>, Problem> {
+    // Scans whole tables and reads the audit journal.
+    let examined = tokio::task::spawn_blocking(move || examine(&context)).await;
+    Ok(Json(examined.map_err(|error| Problem::internal(&error))?))
+}
+
+fn examine(context: &Context) -> Health {
+    let (state, status) = (context.cluster.state(), context.cluster.status());
+    let broker = state.broker(status.node).map(|broker| broker.name).unwrap_or_default();
+    let fleet = Fleet::new(&state, context.routing.as_deref());
+    if !context.cluster.lease().open() {
+        // What it knows about the others is out of date.
+        let message = format!("broker `{broker}` has lost contact with the cluster and admits no sessions");
+        let finding = Finding::new("broker_cut_off", &broker, message, "check its network and the other brokers");
+        return Health { healthy: false, broker, findings: vec![finding] };
+    }
+    let mut findings = members(&state, &status, context.routing.as_deref());
+    findings.extend(versions(&state, &status));
+    findings.extend(fleet.groups());
+    findings.extend(fleet.applications(&context.decider.indexes(&state).segments));
+    findings.extend(gateways(context, &state));
+    findings.extend(agents(context, &state));
+    findings.extend(portals(context, &state));
+    findings.extend(certificates(&state, &fleet, context.anchors.trust_domain(), status.now_ms));
+    let web_end_ms = context.certificates.get().map(|certificates| certificates.end_ms());
+    if let Some(end_ms) = web_end_ms.filter(|end_ms| *end_ms < status.now_ms + WEB_LEFT_MS_MIN) {
+        let next = "replace the files `web.certificate` and `web.key`; the broker loads them within seconds";
+        findings.push(certificate_ends(&format!("web listener of broker `{broker}`"), end_ms, status.now_ms, next));
+    }
+    findings.extend(policies(&state));
+    findings.extend(receivers(&state, &context.exporter, &broker, status.now_ms));
+    Health { healthy: findings.is_empty(), broker, findings }
+}
+
+fn members(state: &Applied, status: &Status, routing: Option<&Routing>) -> Vec<Finding> {
+    let mut findings = Vec::new();
+    if status.leader.is_none() {
+        let next = "make sure that a majority of the voters runs and that they reach each other";
+        findings.push(Finding::new("no_leader", "cluster", "there is no leader, so nothing can be changed", next));
+    }
+    for broker in state.rows::<Broker>().filter(|broker| !broker.removed) {
+        let name = &broker.name;
+        let lag = status.members.iter().find(|member| member.node == broker.node).and_then(|member| member.lag_entries);
+        if routing.is_some_and(|routing| !routing.alive(broker.node)) {
+            let next = format!("start it, or replace it with `selvedge cluster replace {name}`");
+            findings.push(Finding::new("broker_silent", name, format!("broker `{name}` does not answer"), next));
+        } else if let Some(lag) = lag.filter(|lag| *lag > LAG_ENTRIES_MAX) {
+            let message = format!("broker `{name}` is {lag} log entries behind");
+            findings.push(Finding::new("broker_lags", name, message, "check its disk and its network"));
+        }
+    }
+    findings
+}
+
+fn gateways(context: &Context, state: &Applied) -> Vec<Finding> {
+    let finding = |Gateway { name, .. }| {
+        let next = "start it and check its log; if it is gone for good, run `selvedge revoke gateway`";
+        Finding::new("gateway_offline", &name, format!("gateway `{name}` is offline"), next)
+    };
+    // Only brokers with an edge hear which gateways are attached.
+    let is_offline = |row: &Gateway| context.routing.is_some() && !row.revoked && !gateways::is_up(context, row);
+    state.rows::<Gateway>().filter(is_offline).map(finding).collect()
+}
+
+fn portals(context: &Context, state: &Applied) -> Vec<Finding> {
+    let mut findings = Vec::new();
+    for group in state.rows::<PortalGroup>() {
+        let (own, group_name) = (state.portals_of(group.id()), &group.spec.name);
+        if own.is_empty() && !state.web_applications_of(group.id()).is_empty() {
+            let message = format!("portal group `{group_name}` has web applications, but no portal");
+            let next = "create a key with `selvedge key create --kind portal`, then run `selvedge portal enrol`";
+            findings.push(Finding::new("portal_group_empty", group_name, message, next));
+        }
+        for Portal { name, .. } in own.iter().filter(|row| context.routing.is_some() && !portals::is_up(context, row)) {
+            let next = "start it and check its log; if it is gone for good, run `selvedge revoke portal`";
+            findings.push(Finding::new(
+                "portal_offline",
+                name,
+                format!("portal `{name}` of `{group_name}` is offline"),
+                next,
+            ));
+        }
+    }
+    findings
+}
+
+fn agents(context: &Context, state: &Applied) -> Vec<Finding> {
+    let (agents::AgentList { agents, modes }, mut findings) = (agents::listed(context, state), Vec::new());
+    for agents::AgentView { name, up, modified, .. } in agents.into_iter().filter(|agent| !agent.revoked) {
+        if !up && context.routing.is_some() {
+            let next = "start it and check its log; if the host is gone for good, run `selvedge revoke agent`";
+            findings.push(Finding::new("agent_offline", &name, format!("agent `{name}` is offline"), next));
+        }
+        if !modified.is_empty() {
+            let message =
+                format!("programs on `{name}` differ from their packages: {}", some_of(&modified, "programs"));
+            let next = "find out who changed them, then install the packages again";
+            findings.push(Finding::new("agent_modified_program", &name, message, next));
+        }
+    }
+    for mode in modes.into_iter().filter(|mode| mode.rolled_back) {
+        let subject = mode.subject.replacen('/', " ", 1);
+        let message = format!("the enforcement for {subject} was not confirmed, and has rolled back");
+        let next = format!("set the mode again with `selvedge agent mode MODE --{subject}`");
+        findings.push(Finding::new("agent_rolled_back", mode.subject, message, next).since(mode.until_ms));
+    }
+    findings
+}
+
+fn versions(state: &Applied, status: &Status) -> Vec<Finding> {
+    let mut builds: BTreeMap<&str, Vec<String>> = BTreeMap::new();
+    for member in &status.members {
+        if let (Some(build), Some(broker)) = (&member.build, state.broker(member.node)) {
+            builds.entry(build).or_default().push(broker.name);
+        }
+    }
+    if builds.len() > 1 {
+        let each = builds.iter().map(|(build, brokers)| format!("{build} ({})", some_of(brokers, "brokers")));
+        let message = format!("brokers run different builds: {}", each.collect::<Vec<_>>().join(", "));
+        return vec![Finding::new("builds_differ", "cluster", message, "install the same build on every broker")];
+    }
+    // Unknown for members that have not reported recently.
+    let supported = status.members.iter().map(|member| member.version).min().flatten();
+    let next = supported.filter(|supported| *supported > state.version());
+    let finding = |next| {
+        let message = format!("every broker supports version {next} of the rules, but {} is in force", state.version());
+        let advice = "run `selvedge cluster raise-version`, unless you may return to the previous build";
+        Finding::new("rules_version", "cluster", message, advice)
+    };
+    next.map(finding).into_iter().collect()
+}
+
+/// Connectors that are not revoked, with what brokers report about them.
+struct Fleet<'a> {
+    state: &'a Applied,
+    connectors: Vec<Member>,
+    segments: Vec<Segment>,
+}
+
+struct Member {
+    row: Connector,
+    is_online: bool,
+    down: BTreeSet<String>,
+    /// When its last report changed.
+    since_ms: Option<u64>,
+}
+
+impl<'a> Fleet<'a> {
+    fn new(state: &'a Applied, routing: Option<&Routing>) -> Self {
+        let member = |row: Connector| {
+            let live: Vec<_> = reports(state, routing, row.id()).into_iter().filter(|report| report.up).collect();
+            let left_ms = || {
+                let left = |report: Availability| (!report.up).then_some(report.since_ms);
+                // Unknown if its broker has died since.
+                state.rows_under(&row.id().key()).map(left).collect::<Option<Vec<_>>>()?.into_iter().max()
+            };
+            Member {
+                is_online: !live.is_empty(),
+                since_ms: live.iter().map(|report| report.since_ms).max().or_else(left_ms),
+                down: live.into_iter().flat_map(|report| report.down).collect(),
+                row,
+            }
+        };
+        let connectors = state.rows::<Connector>().filter(|row| !row.revoked).map(member).collect();
+        Self { state, connectors, segments: state.rows().collect() }
+    }
+
+    /// Groups without a connector online or without a segment, and single connectors that are offline.
+    fn groups(&self) -> Vec<Finding> {
+        let mut members: BTreeMap<Option<Id>, Vec<&Member>> = BTreeMap::new();
+        self.connectors.iter().for_each(|one| members.entry(one.row.group).or_default().push(one));
+        let mut serves: BTreeMap<Id, Vec<String>> = BTreeMap::new();
+        for segment in &self.segments {
+            for group in &segment.connector_groups {
+                serves.entry(*group).or_default().push(segment.name.clone());
+            }
+        }
+        let mut findings = Vec::new();
+        for group in self.state.rows::<ConnectorGroup>() {
+            let (name, members) = (&group.name, members.remove(&group.id).unwrap_or_default());
+            let names: Vec<String> = members.iter().map(|one| one.row.name.clone()).collect();
+            let Some(served) = serves.get(&group.id()) else {
+                if !members.is_empty() {
+                    let connectors = some_of(&names, "connectors");
+                    let message = format!("connector group `{name}` ({connectors}) serves no segment");
+                    let next = "add it to the `connector_groups` of a segment, or move its connectors with \
+                                `selvedge connector move`";
+                    findings.push(Finding::new("connector_group_unused", name, message, next));
+                }
+                continue;
+            };
+            let served = some_of(served, "segments");
+            if members.is_empty() {
+                let message = format!("connector group `{name}` has no connectors, but serves {served}");
+                let next = format!("enrol one with a key from `selvedge key create --kind connector --target {name}`");
+                findings.push(Finding::new("connector_group_down", name, message, next));
+            } else if members.iter().all(|one| !one.is_online) {
+                let connectors = some_of(&names, "connectors");
+                let message = format!("no connector of group `{name}` is online ({connectors}); it serves {served}");
+                let since_ms = members.iter().map(|one| one.since_ms).collect::<Option<Vec<_>>>();
+                let finding = Finding::new("connector_group_down", name, message, START_CONNECTOR);
+                findings.push(finding.since(since_ms.and_then(|since_ms| since_ms.into_iter().max())));
+            } else {
+                findings.extend(members.iter().filter(|one| !one.is_online).map(|one| one.offline()));
+            }
+        }
+        for one in members.into_values().flatten() {
+            let name = &one.row.name;
+            let message = format!("connector `{name}` is in no connector group, so it serves no segment");
+            let next = format!("move it to one with `selvedge connector move {name} --group GROUP`");
+            findings.push(Finding::new("connector_without_group", name, message, next));
+        }
+        findings
+    }
+
+    /// Segments with targets that no connector online reaches.
+    fn applications(&self, index: &SegmentIndex) -> Vec<Finding> {
+        let online = || self.connectors.iter().filter(|one| one.is_online);
+        let mut unreached: BTreeMap<String, (Vec<String>, Option<u64>)> = BTreeMap::new();
+        let targets: BTreeSet<&String> = online().flat_map(|one| &one.down).collect();
+        for target in targets {
+            let Some(Matched { name, connector_groups, .. }) = segment_of(index, target) else { continue };
+            let able = || online().filter(|one| one.row.group.is_some_and(|group| connector_groups.contains(&group)));
+            if able().next().is_some() && able().all(|one| one.down.contains(target)) {
+                let (targets, since_ms) = unreached.entry(name).or_default();
+                targets.push(target.clone());
+                *since_ms = able().map(|one| one.since_ms).max().flatten().max(*since_ms);
+            }
+        }
+        let finding = |(name, (targets, since_ms)): (String, (Vec<String>, Option<u64>))| {
+            let message = format!("no connector reaches {} of segment `{name}`", some_of(&targets, "targets"));
+            let next = "make sure that the application runs, and that a connector's `allow` includes its address";
+            Finding::new("application_unreachable", name, message, next).since(since_ms)
+        };
+        unreached.into_iter().map(finding).collect()
+    }
+}
+
+const START_CONNECTOR: &str = "start it and check its log; if it is gone for good, run `selvedge revoke connector`";
+
+impl Member {
+    fn offline(&self) -> Finding {
+        let name = &self.row.name;
+        let message = format!("connector `{name}` is offline");
+        // Names need not be unique.
+        let subject = format!("{name} ({})", self.row.id());
+        Finding::new("connector_offline", subject, message, START_CONNECTOR).since(self.since_ms)
+    }
+}
+
+/// The segment of a target (`host:port`) that a connector reported. It does not report the transport.
+pub fn segment_of(index: &SegmentIndex, target: &str) -> Option<Matched> {
+    let (host, port) = target.rsplit_once(':')?;
+    let (host, port) = (Host::parse(host).ok()?, port.parse().ok()?);
+    let matched = |transport| index.matched(&Endpoint { host: host.clone(), port, transport }).into_iter().next();
+    matched(Transport::Tcp).or_else(|| matched(Transport::Udp))
+}
+
+/// Certificates of brokers and online connectors that should have been renewed by now.
+fn certificates(state: &Applied, fleet: &Fleet, trust_domain: &str, now_ms: u64) -> Vec<Finding> {
+    let brokers = state.rows::<Broker>().filter(|broker| !broker.removed).map(|broker| {
+        let subject = format!("spiffe://{trust_domain}/broker/{}", broker.node);
+        (subject, (format!("broker `{}`", broker.name), BROKER_LIFETIME_MS, 0))
+    });
+    let connectors = fleet.connectors.iter().filter(|one| one.is_online).map(|one| {
+        let subject = format!("spiffe://{trust_domain}/connector/{}", one.row.id());
+        (subject, (format!("connector `{}`", one.row.name), DEVICE_LIFETIME_MS, 0))
+    });
+    let mut holders: BTreeMap<String, (String, u64, u64)> = brokers.chain(connectors).collect();
+    for certificate in state.rows::<Certificate>().filter(|certificate| !certificate.revoked) {
+        if let Some((.., end_ms)) = holders.get_mut(&certificate.subject) {
+            *end_ms = certificate.not_after_ms.max(*end_ms);
+        }
+    }
+    let ends = |(holder, lifetime_ms, end_ms): (String, u64, u64)| {
+        let is_late = end_ms > 0 && end_ms < now_ms + lifetime_ms / LEFT_SHARE_MIN;
+        is_late.then(|| certificate_ends(&holder, end_ms, now_ms, "its log says why it was not renewed"))
+    };
+    holders.into_values().filter_map(ends).collect()
+}
+
+fn certificate_ends(holder: &str, end_ms: u64, now_ms: u64, next: &str) -> Finding {
+    let message = match end_ms.checked_sub(now_ms) {
+        Some(left_ms) => format!("the certificate of {holder} expires in {} h", left_ms / 3_600_000),
+        None => format!("the certificate of {holder} has expired"),
+    };
+    Finding::new("certificate_ends", holder, message, next).since((end_ms <= now_ms).then_some(end_ms))
+}
+
+fn policies(state: &Applied) -> Vec<Finding> {
+    let mut names: BTreeMap<String, Vec<String>> = BTreeMap::new();
+    for one in unresolved(state, |kind, _| kind == Kind::Policy) {
+        names.entry(one.policy).or_default().push(format!("{} {}", one.kind, one.name));
+    }
+    let finding = |(policy, names): (String, Vec<String>)| {
+        let message = format!("policy `{policy}` refers to {}, which it does not find", some_of(&names, "names"));
+        let next = format!("`selvedge get policy \"{policy}\"` explains each name");
+        Finding::new("policy_unresolved", policy, message, next)
+    };
+    names.into_iter().map(finding).collect()
+}
+
+/// Log receivers that have not accepted this broker's records for a while, or that rejected some.
+fn receivers(state: &Applied, exporter: &Exporter, broker: &str, now_ms: u64) -> Vec<Finding> {
+    let mut findings = Vec::new();
+    for receiver in state.rows::<Receiver>() {
+        let (name, delivered) = (&receiver.name, exporter.delivered(receiver.id()));
+        let since_ms = exporter.waiting_since_ms(state, receiver.id());
+        if let Some(since_ms) = since_ms.filter(|since_ms| since_ms + RECEIVER_DELAY_MS_MAX < now_ms) {
+            let count = exporter.waiting(state, receiver.id());
+            let why = delivered.error.map(|(error, _)| format!(" ({error})")).unwrap_or_default();
+            let message = format!("log receiver `{name}` has not accepted {count} records of broker `{broker}`{why}");
+            let next = format!("make sure that it accepts connections at {}", receiver.address);
+            let finding = Finding::new("receiver_behind", format!("{name} from {broker}"), message, next);
+            findings.push(finding.since(Some(since_ms)));
+        }
+        if delivered.rejected > 0 {
+            let message = format!("log receiver `{name}` rejected {} records of broker `{broker}`", delivered.rejected);
+            let next = "see the runbook SE0203: the records are in a file on that broker";
+            findings.push(Finding::new("receiver_rejects", format!("{name} from {broker}"), message, next));
+        }
+    }
+    findings
+}

@@ -1,0 +1,194 @@
+//! The administrators' API: one file per resource, one table of routes.
+
+mod access;
+mod agents;
+mod audit;
+mod brokers;
+mod config;
+mod directories;
+mod disabling;
+mod ends;
+pub(super) mod event_json;
+mod events;
+mod explain;
+pub mod flows;
+mod gateways;
+pub mod health;
+pub(super) mod keys;
+mod names;
+mod objects;
+mod people;
+mod portals;
+mod posture;
+mod preview;
+mod reach;
+mod receivers;
+mod requests;
+mod revisions;
+mod sealing;
+mod secret_keys;
+mod sessions;
+mod simulate;
+mod software;
+mod surprises;
+mod unresolved;
+pub mod usage;
+
+use std::sync::Arc;
+
+use selvedge_cluster::Mode;
+use selvedge_domain::{Id, Permission};
+use utoipa::openapi::RefOr;
+use utoipa::openapi::path::Paths;
+use utoipa::openapi::schema::Schema;
+use utoipa_axum::router::UtoipaMethodRouter;
+use utoipa_axum::routes;
+
+use super::auth::Need;
+use super::router::Route;
+use super::{Context, Problem};
+
+/// An API route with its OpenAPI description.
+pub(super) struct Described {
+    /// The route.
+    pub route: Route,
+    /// Its schemas.
+    pub schemas: Vec<(String, RefOr<Schema>)>,
+    /// Its paths.
+    pub paths: Paths,
+}
+
+/// All routes of the API with the permission that each requires. A handler missing from this list is not served.
+pub(super) fn routes() -> Vec<Described> {
+    use Permission::{Disable, Enrol, ListKeys, Manage, Own, Read, Report};
+    vec![
+        local(entry(Read, routes!(openapi))),
+        cut_off(local(entry(Read, routes!(brokers::show)))),
+        cut_off(local(entry(Read, routes!(health::health)))),
+        entry(Own, routes!(brokers::settings)),
+        entry(Own, routes!(brokers::set_limit)),
+        entry(Own, routes!(brokers::raise_version)),
+        entry(Manage, routes!(brokers::drain)),
+        entry(Own, routes!(brokers::promote)),
+        entry(Own, routes!(brokers::remove)),
+        entry(Own, routes!(brokers::transfer)),
+        entry(Own, routes!(brokers::set_time)),
+        entry(Read, routes!(secret_keys::list)),
+        entry(Own, routes!(secret_keys::rotate)),
+        entry(Read, routes!(config::list)),
+        entry(Manage, routes!(config::apply)),
+        entry(Read, routes!(revisions::list)),
+        entry(Own, routes!(access::list_tokens)),
+        entry(Own, routes!(access::create_token)),
+        entry(Own, routes!(access::revoke_token)),
+        entry(Read, routes!(access::list_directories)),
+        entry(Manage, routes!(access::put_directory)),
+        entry(Manage, routes!(directories::test)),
+        entry(ListKeys, routes!(keys::list)),
+        entry(Enrol, routes!(keys::create)),
+        entry(Enrol, routes!(keys::revoke)),
+        entry(Read, routes!(people::users)),
+        entry(Read, routes!(people::groups)),
+        entry(Own, routes!(people::set_role)),
+        entry(Disable, routes!(disabling::disable)),
+        entry(Disable, routes!(disabling::enable)),
+        entry(Read, routes!(ends::devices)),
+        entry(Read, routes!(posture::device_posture)),
+        entry(Report, routes!(posture::report_posture)),
+        entry(Read, routes!(ends::workloads)),
+        entry(Read, routes!(ends::connectors)),
+        entry(Read, routes!(gateways::list)),
+        entry(Read, routes!(portals::list)),
+        entry(Read, routes!(agents::list)),
+        entry(Manage, routes!(agents::set_mode)),
+        entry(Manage, routes!(agents::confirm)),
+        entry(Manage, routes!(ends::revoke)),
+        entry(Manage, routes!(ends::move_connector)),
+        entry(Manage, routes!(ends::delete_connector)),
+        entry(Manage, routes!(ends::release)),
+        entry(Read, routes!(explain::explain)),
+        for_anybody(entry(Read, routes!(requests::list, requests::create))),
+        for_anybody(entry(Read, routes!(requests::answer))),
+        local(entry(Manage, routes!(simulate::simulate))),
+        local(entry(Read, routes!(usage::usage))),
+        local(entry(Read, routes!(usage::discover))),
+        local(entry(Read, routes!(usage::suggest))),
+        local(entry(Read, routes!(usage::of_policies))),
+        local(entry(Read, routes!(flows::recorded))),
+        local(entry(Read, routes!(flows::list))),
+        entry(Read, routes!(reach::who_can)),
+        entry(Read, routes!(reach::what_can)),
+        local(entry(Read, routes!(explain::path))),
+        local(entry(Read, routes!(sessions::sessions))),
+        entry(Manage, routes!(sessions::cut_sessions)),
+        local(entry(Read, routes!(audit::tail))),
+        local(entry(Read, routes!(audit::streams))),
+        local(entry(Read, routes!(audit::search))),
+        local(entry(Read, routes!(receivers::list))),
+        entry(Manage, routes!(receivers::test)),
+        local(entry(Read, routes!(events::watch))),
+    ]
+}
+
+/// A route that requires a permission. Reads are linearizable by default.
+fn entry(permission: Permission, (schemas, paths, handlers): UtoipaMethodRouter<Arc<Context>>) -> Described {
+    let path = paths.paths.keys().next().cloned().unwrap_or_default();
+    Described {
+        route: Route { path, need: Need::Permission(permission), read: Some(Mode::Linearizable), handlers },
+        schemas,
+        paths,
+    }
+}
+
+/// Makes reads local by default, for routes about the answering broker itself.
+fn local(mut described: Described) -> Described {
+    described.route.read = Some(Mode::Local);
+    described
+}
+
+/// Also serves users who have no role.
+fn for_anybody(mut described: Described) -> Described {
+    described.route.need = Need::Anybody;
+    described
+}
+
+/// Also serves the route on a broker that has lost contact with the cluster.
+fn cut_off(mut described: Described) -> Described {
+    if let Need::Permission(permission) = described.route.need {
+        described.route.need = Need::PermissionWhenCutOff(permission);
+    }
+    described
+}
+
+/// Returns this OpenAPI document.
+#[utoipa::path(get, path = "/api/v1/openapi.json", tag = "api", responses((status = 200, description = "OpenAPI 3.1")))]
+async fn openapi() -> axum::Json<utoipa::openapi::OpenApi> {
+    axum::Json(super::openapi::document())
+}
+
+/// Most rows in one response.
+const ROWS_MAX: usize = 1_000;
+
+/// Parses an ID from a path or query.
+fn id_of(text: &str) -> Result<Id, Problem> {
+    text.parse().map_err(|error: selvedge_domain::id::ParseError| Problem::invalid(error.to_string()))
+}
+
+/// Parses a node ID from a path.
+fn node_of(text: &str) -> Result<u64, Problem> {
+    text.parse().map_err(|_| Problem::invalid("the node ID must be a decimal number"))
+}
+
+/// The first few of a list, for a message: "`a`, `b`, `c` and 4 more segments".
+fn some_of(names: &[String], what: &str) -> String {
+    const SHOWN: usize = 3;
+    let shown: Vec<String> = names.iter().take(SHOWN).map(|name| format!("`{name}`")).collect();
+    match names.len().saturating_sub(SHOWN) {
+        0 => shown.join(", "),
+        more => format!("{} and {more} more {what}", shown.join(", ")),
+    }
+}
+
+fn no_randomness() -> Problem {
+    Problem::unavailable("no_randomness", "the system random number generator failed")
+}

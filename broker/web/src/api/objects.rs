@@ -1,0 +1,134 @@
+//! Configuration objects as users write them.
+
+use selvedge_domain::rows::{self, PolicyMode};
+use selvedge_domain::spec::{self, Kind, Object};
+use selvedge_domain::state::Table;
+use selvedge_domain::{Envelope, Event, Id, State, policy};
+use serde::Serialize;
+use utoipa::ToSchema;
+
+use super::{directories, receivers};
+use crate::spelling;
+
+/// A configuration object that changed.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, ToSchema)]
+pub(super) struct ObjectChange {
+    /// Kind of the object.
+    pub kind: Kind,
+    /// Name of the object.
+    pub name: String,
+    /// `created`, `changed` or `deleted`.
+    pub change: &'static str,
+}
+
+/// The objects changed by the events of one command.
+pub(super) fn changed_by(events: Vec<Envelope>) -> Vec<ObjectChange> {
+    let changed = events.into_iter().filter_map(|envelope| {
+        let (kind, name, id) = match envelope.event? {
+            Event::RegionPut(row) => (Kind::Region, row.name, row.id),
+            Event::ZonePut(row) => (Kind::Zone, row.name, row.id),
+            Event::ConnectorGroupPut(row) => (Kind::ConnectorGroup, row.name, row.id),
+            Event::SegmentGroupPut(row) => (Kind::SegmentGroup, row.name, row.id),
+            Event::SegmentPut(row) => (Kind::Segment, row.name, row.id),
+            Event::PolicyPut(row) => (Kind::Policy, row.name, row.id),
+            Event::ReceiverPut(row) => (Kind::Receiver, row.name, row.id),
+            Event::DirectoryPut(row) if row.login.is_none() => {
+                return Some(ObjectChange { kind: Kind::Directory, name: row.name, change: "deleted" });
+            }
+            Event::DirectoryPut(row) => (Kind::Directory, row.name, row.id),
+            Event::SitePut(row) => (Kind::Site, row.name, row.id),
+            Event::PlacementPut(row) => (Kind::Workload, row.name, row.id),
+            Event::SoftwarePut(row) => (Kind::Software, row.spec.name, row.id),
+            Event::PortalGroupPut(row) => (Kind::PortalGroup, row.spec.name, row.id),
+            Event::WebApplicationPut(row) => (Kind::WebApplication, row.spec.name, row.id),
+            Event::PosturePut(row) => (Kind::Posture, row.profile.name, row.id),
+            Event::GroupPut(row) if row.directory.is_none() => (Kind::Group, row.display_name, row.id),
+            Event::Deleted(gone) => {
+                return Some(ObjectChange { kind: kind_of_table(gone.table)?, name: gone.name, change: "deleted" });
+            }
+            _ => return None,
+        };
+        // An object's ID is the ID of the event that created it.
+        let change = if id == envelope.id { "created" } else { "changed" };
+        Some(ObjectChange { kind, name, change })
+    });
+    changed.collect()
+}
+
+pub(super) fn kind_of_table(number: u32) -> Option<Kind> {
+    match Table::from_number(u8::try_from(number).ok()?)? {
+        Table::Region => Some(Kind::Region),
+        Table::Zone => Some(Kind::Zone),
+        Table::ConnectorGroup => Some(Kind::ConnectorGroup),
+        Table::SegmentGroup => Some(Kind::SegmentGroup),
+        Table::Segment => Some(Kind::Segment),
+        Table::Policy => Some(Kind::Policy),
+        Table::Receiver => Some(Kind::Receiver),
+        Table::Directory => Some(Kind::Directory),
+        Table::Site => Some(Kind::Site),
+        Table::Placement => Some(Kind::Workload),
+        Table::Software => Some(Kind::Software),
+        Table::PortalGroup => Some(Kind::PortalGroup),
+        Table::WebApplication => Some(Kind::WebApplication),
+        Table::Posture => Some(Kind::Posture),
+        Table::Group => Some(Kind::Group),
+        _ => None,
+    }
+}
+
+/// All configuration objects of a state as users write them, sorted by kind and name.
+pub(super) fn all(state: &State) -> Vec<Object> {
+    of_kind(state, None)
+}
+
+/// The same for one kind.
+pub(super) fn of_kind(state: &State, kind: Option<Kind>) -> Vec<Object> {
+    let mut objects: Vec<Object> = Vec::new();
+    objects.extend(
+        state.rows::<rows::Region>().map(|row| {
+            Object::Region(spec::Region { name: row.name, latitude: row.latitude, longitude: row.longitude })
+        }),
+    );
+    objects.extend(state.rows::<rows::Zone>().map(|row| Object::Zone(spec::Zone { name: row.name, pass: row.pass })));
+    objects.extend(
+        state
+            .rows::<rows::ConnectorGroup>()
+            .map(|row| Object::ConnectorGroup(spec::ConnectorGroup { name: row.name, region: row.region })),
+    );
+    let group = |row: rows::SegmentGroup| Object::SegmentGroup(spec::SegmentGroup { name: row.name });
+    objects.extend(state.rows::<rows::SegmentGroup>().map(group));
+    objects.extend(state.rows::<rows::Segment>().map(|row| Object::Segment(row.spec(state))));
+    let is_same = |one: &str, other: &str| spelling::composed(one) == spelling::composed(other);
+    // Finding the names in policies takes a while.
+    let policies = state.rows::<rows::Policy>().take_while(|_| kind.is_none_or(|kind| kind == Kind::Policy));
+    objects.extend(policies.map(|row| {
+        let simulate = row.mode() == PolicyMode::Simulate;
+        let now = |rule: &spec::Rule| Box::new(policy::rule_now(state, &row, rule, is_same));
+        Object::Policy(spec::Policy {
+            cedar: policy::text_now(state, &row, is_same),
+            allow: row.allow.as_deref().map(now),
+            deny: row.deny.as_deref().map(now),
+            tests: row.tests.clone(),
+            name: row.name,
+            simulate,
+        })
+    }));
+    objects.extend(state.rows::<rows::Receiver>().map(|row| Object::Receiver(receivers::shown(state, &row).into())));
+    objects.extend(
+        state.rows::<rows::Directory>().filter_map(|row| directories::shown(state, &row)).map(Object::Directory),
+    );
+    objects.extend(state.rows::<rows::Posture>().map(|row| Object::Posture(row.profile.into())));
+    objects.extend(state.rows_of::<rows::Group>(Id::default(), 0).map(|row| {
+        let users = row.users.iter().map(|user| policy::name_now(state, user)).collect();
+        Object::Group(spec::Group { name: row.display_name, users })
+    }));
+    let site = |row: rows::Site| Object::Site(spec::Site { name: row.name, resolvers: row.resolvers });
+    objects.extend(state.rows::<rows::Site>().map(site));
+    objects.extend(state.rows::<rows::Placement>().map(|row| Object::Workload(row.spec(state))));
+    objects.extend(state.rows::<rows::Software>().map(|row| Object::Software(row.spec.into())));
+    objects.extend(state.rows::<rows::PortalGroup>().map(|row| Object::PortalGroup(row.spec)));
+    objects.extend(state.rows::<rows::WebApplication>().map(|row| Object::WebApplication(row.spec.into())));
+    objects.retain(|object| kind.is_none_or(|kind| kind == object.key().kind));
+    objects.sort_by_cached_key(Object::key);
+    objects
+}

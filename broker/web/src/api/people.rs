@@ -1,0 +1,242 @@
+//! Users and groups, as pushed by their directories, and the roles that groups have.
+
+use std::sync::Arc;
+
+use axum::Json;
+use axum::extract::State;
+use axum::http::StatusCode;
+use axum::response::Response;
+use selvedge_domain::Id;
+use selvedge_domain::command::{Body, SetGroupRole};
+use selvedge_domain::rows::{AdminRole, Directory, Group, Members, User};
+use selvedge_domain::state::IndexKey;
+use serde::{Deserialize, Serialize};
+use utoipa::{IntoParams, ToSchema};
+
+use super::access::Role;
+use super::explain::user_id;
+use super::{ROWS_MAX, id_of};
+use crate::auth::Caller;
+use crate::change::{ChangedInfo, Wanted};
+use crate::input::{Input, Params};
+use crate::read::Seen;
+use crate::{Context, Problem};
+
+/// Which users to return.
+#[derive(Deserialize, IntoParams)]
+#[into_params(parameter_in = Query)]
+#[serde(deny_unknown_fields)]
+pub(super) struct WhichUsers {
+    /// Only names that contain this text, ignoring case.
+    #[serde(default)]
+    name: String,
+    /// Only users whose `userName` or `displayName` contains this text, ignoring case.
+    #[serde(default)]
+    find: String,
+    /// Only members of the group with this ID.
+    group: Option<String>,
+    /// Only this user: ID, `userName` or `directory/userName`.
+    id: Option<String>,
+    /// Maximum number of rows; 1,000 by default and at most.
+    limit: Option<usize>,
+    /// Only rows after this ID: `next` from the previous page.
+    after: Option<String>,
+}
+
+/// Which rows to return.
+#[derive(Deserialize, IntoParams)]
+#[into_params(parameter_in = Query)]
+#[serde(deny_unknown_fields)]
+pub(super) struct Which {
+    /// Only names that contain this text, ignoring case.
+    #[serde(default)]
+    name: String,
+    /// Maximum number of rows; 1,000 by default and at most.
+    limit: Option<usize>,
+    /// Only rows after this ID: `next` from the previous page.
+    after: Option<String>,
+}
+
+impl Which {
+    fn takes(&self, name: &str) -> bool {
+        contains(name, &self.name)
+    }
+
+    fn limit(&self) -> usize {
+        self.limit.unwrap_or(ROWS_MAX).clamp(1, ROWS_MAX)
+    }
+
+    fn after(&self) -> Result<Option<Id>, Problem> {
+        self.after.as_deref().map(id_of).transpose()
+    }
+}
+
+fn contains(name: &str, text: &str) -> bool {
+    text.is_empty() || name.to_lowercase().contains(&text.to_lowercase())
+}
+
+/// Where the next page starts; none on the last page.
+fn next(is_more: bool, last: Option<&String>) -> Option<String> {
+    last.filter(|_| is_more).cloned()
+}
+
+/// A user.
+#[derive(Serialize, ToSchema)]
+pub(super) struct UserView {
+    /// ID of the user.
+    id: String,
+    /// Name of the directory.
+    directory: String,
+    /// `userName` in the directory.
+    user_name: String,
+    /// `displayName` in the directory.
+    display_name: String,
+    /// `active` in the directory.
+    active: bool,
+    /// True if an administrator has disabled the user.
+    disabled: bool,
+    /// True if held since the cluster was restored. Ends when the directory pushes the user again.
+    held: bool,
+    /// Names of the user's groups.
+    groups: Vec<String>,
+    /// Number of devices that are not revoked.
+    devices: usize,
+    /// Number of devices on which the user is logged in.
+    logins: usize,
+    /// Increases when the user is disabled, deleted or revoked.
+    generation: u64,
+}
+
+/// A page of users.
+#[derive(Serialize, ToSchema)]
+pub(super) struct UserList {
+    /// Users, ordered by ID.
+    users: Vec<UserView>,
+    /// True if there are more.
+    more: bool,
+    /// Pass it as `after` to get the next page; null on the last page.
+    next: Option<String>,
+}
+
+/// Lists users with their groups.
+#[utoipa::path(get, path = "/api/v1/users", tag = "identity", params(WhichUsers),
+    responses((status = 200, body = UserList), (status = 404, body = Problem)))]
+pub(super) async fn users(Seen(state): Seen, Params(which): Params<WhichUsers>) -> Result<Json<UserList>, Problem> {
+    // May search all users.
+    let listed = tokio::task::spawn_blocking(move || matching(&state, which)).await;
+    listed.map_err(|error| Problem::internal(&error))?.map(Json)
+}
+
+fn matching(state: &selvedge_domain::State, which: WhichUsers) -> Result<UserList, Problem> {
+    let WhichUsers { name, find, group, id, limit, after } = which;
+    let which = Which { name, limit, after };
+    let view = |user: User| UserView {
+        id: user.id().to_string(),
+        directory: directory_name(state, user.directory),
+        groups: state.groups_of(&user).map(|group| group.display_name).collect(),
+        logins: state.logins_of(user.id()).iter().filter(|login| state.user_in(login).is_some()).count(),
+        devices: state.devices_of(user.id()).filter(|device| !device.revoked).count(),
+        active: user.active,
+        disabled: user.disabled,
+        held: state.is_held(user.id(), user.vouched_epoch),
+        generation: user.generation,
+        user_name: user.user_name,
+        display_name: user.display_name,
+    };
+    let after = which.after()?;
+    let rows: Box<dyn Iterator<Item = User>> = match (group, id) {
+        (None, None) => Box::new(state.rows_after::<User>(after)),
+        (None, Some(id)) => Box::new(state.by_id::<User>(user_id(state, &id)?).into_iter()),
+        (Some(_), Some(_)) => return Err(Problem::invalid("specify either `group` or `id`")),
+        (Some(id), None) => {
+            let group = state.by_id::<Group>(id_of(&id)?).ok_or_else(|| Problem::not_found("group not found"))?;
+            Box::new(members(state, &group).into_iter().filter(move |user| Some(user.id()) > after))
+        }
+    };
+    let mut rows = rows.filter(|user| {
+        which.takes(&user.user_name) && [&user.user_name, &user.display_name].iter().any(|name| contains(name, &find))
+    });
+    let users: Vec<_> = rows.by_ref().take(which.limit()).map(view).collect();
+    let more = rows.next().is_some();
+    Ok(UserList { more, next: next(more, users.last().map(|user| &user.id)), users })
+}
+
+/// The members of a group, ordered by ID.
+fn members(state: &selvedge_domain::State, group: &Group) -> Vec<User> {
+    let key = group.number.to_be_bytes();
+    let numbers = state.rows_under::<Members>(&key).flat_map(|chunk| chunk.users);
+    let mut users: Vec<User> = numbers.filter_map(|number| state.find(IndexKey::Number(number))).collect();
+    users.sort_unstable_by_key(User::id);
+    users
+}
+
+/// A group.
+#[derive(Serialize, ToSchema)]
+pub(super) struct GroupView {
+    /// ID of the group.
+    id: String,
+    /// Name of the directory.
+    directory: String,
+    /// `displayName` in the directory.
+    display_name: String,
+    /// Number of members.
+    members: usize,
+    /// The administrator's role of its members, or `none`.
+    role: &'static str,
+}
+
+/// A page of groups.
+#[derive(Serialize, ToSchema)]
+pub(super) struct GroupList {
+    /// Groups, ordered by ID.
+    groups: Vec<GroupView>,
+    /// True if there are more.
+    more: bool,
+    /// Pass it as `after` to get the next page; null on the last page.
+    next: Option<String>,
+}
+
+/// Lists groups of users.
+#[utoipa::path(get, path = "/api/v1/groups", tag = "identity", params(Which), responses((status = 200, body = GroupList)))]
+pub(super) async fn groups(Seen(state): Seen, Params(which): Params<Which>) -> Result<Json<GroupList>, Problem> {
+    let view = |group: Group| GroupView {
+        id: group.id().to_string(),
+        directory: directory_name(&state, group.directory),
+        members: state.rows_under::<Members>(&group.number.to_be_bytes()).map(|chunk| chunk.users.len()).sum(),
+        role: group.role().name(),
+        display_name: group.display_name,
+    };
+    let mut rows = state.rows_after::<Group>(which.after()?).filter(|group| which.takes(&group.display_name));
+    let groups: Vec<_> = rows.by_ref().take(which.limit()).map(view).collect();
+    let more = rows.next().is_some();
+    Ok(Json(GroupList { more, next: next(more, groups.last().map(|group| &group.id)), groups }))
+}
+
+/// A group and the administrator's role of its members.
+#[derive(Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+pub(super) struct GroupRole {
+    /// ID of the group. A name is not accepted: whoever controls a directory can reuse one.
+    group: String,
+    /// `auditor`, `helpdesk`, `enroller`, `admin`, or null for none.
+    role: Option<Role>,
+}
+
+/// Gives the members of a group an administrator's role, or takes it away.
+#[utoipa::path(post, path = "/api/v1/groups/role", tag = "access", request_body = GroupRole,
+    responses((status = 200, body = ChangedInfo), (status = 404, body = Problem), (status = 422, body = Problem)))]
+pub(super) async fn set_role(
+    State(context): State<Arc<Context>>,
+    caller: Caller,
+    wanted: Wanted,
+    Input(GroupRole { group, role }): Input<GroupRole>,
+) -> Result<Response, Problem> {
+    let role = role.map_or(AdminRole::Unspecified, AdminRole::from);
+    let body = Body::SetGroupRole(SetGroupRole { group: id_of(&group)?, role: role as i32 });
+    let changed = context.change(&caller, &wanted, "group.role", &format!("group/{group}"), body).await?;
+    Ok(changed.answer(StatusCode::OK, changed.info(&context)))
+}
+
+fn directory_name(state: &selvedge_domain::State, id: Option<selvedge_domain::Id>) -> String {
+    id.and_then(|id| state.by_id::<Directory>(id)).map(|row| row.name).unwrap_or_default()
+}

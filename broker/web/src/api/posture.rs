@@ -1,0 +1,139 @@
+//! What is known about devices: reports of device management systems, and which posture profiles a device satisfies.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use axum::Json;
+use axum::extract::{Path, State};
+use axum::http::StatusCode;
+use axum::response::Response;
+use selvedge_domain::command::Body;
+use selvedge_domain::rows::{self, Device, DeviceFacts};
+use serde::{Deserialize, Serialize};
+use serde_json::Value;
+use utoipa::ToSchema;
+
+use super::id_of;
+use crate::auth::Caller;
+use crate::change::{ChangedInfo, Wanted};
+use crate::input::Input;
+use crate::read::Seen;
+use crate::{Context, Problem};
+
+/// What a device management system knows about a device. Replaces what the same source has reported before.
+#[derive(Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+pub(super) struct Report {
+    /// Name of the device management system, as posture profiles have it in `source`.
+    source: String,
+    /// When the facts were true, such as `2026-05-31T08:00:00Z`; now if omitted.
+    #[serde(default)]
+    at: Option<String>,
+    /// Values by name: text, whole numbers, `true` or `false`. Null means unknown.
+    #[schema(value_type = BTreeMap<String, Value>)]
+    facts: BTreeMap<String, Value>,
+}
+
+/// Reports facts about a device.
+#[utoipa::path(post, path = "/api/v1/devices/{id}/posture", tag = "identity", request_body = Report,
+    params(("id" = String, Path, description = "ID of the device, as `selvedge client status` shows it")),
+    responses((status = 200, body = ChangedInfo), (status = 404, body = Problem), (status = 409, body = Problem),
+        (status = 422, body = Problem)))]
+pub(super) async fn report_posture(
+    State(context): State<Arc<Context>>,
+    Path(id): Path<String>,
+    caller: Caller,
+    wanted: Wanted,
+    Input(report): Input<Report>,
+) -> Result<Response, Problem> {
+    let at_ms = report.at.as_deref().map(time_ms).transpose()?.unwrap_or_default();
+    let fact = |(name, value): (String, Value)| Ok::<_, Problem>(text(&name, value)?.map(|value| (name, value)));
+    let facts = report.facts.into_iter().filter_map(|one| fact(one).transpose());
+    let body = Body::ReportFacts(DeviceFacts {
+        device: id_of(&id)?,
+        source: report.source,
+        number: 0,
+        at_ms,
+        facts: facts.collect::<Result<_, Problem>>()?,
+    });
+    let changed = context.change(&caller, &wanted, "device.posture", &format!("device/{id}"), body).await?;
+    Ok(changed.answer(StatusCode::OK, changed.info(&context)))
+}
+
+fn time_ms(text: &str) -> Result<u64, Problem> {
+    let time = text.parse::<jiff::Timestamp>().ok().and_then(|time| u64::try_from(time.as_millisecond()).ok());
+    time.ok_or_else(|| Problem::invalid("`at` must be a time such as `2026-05-31T08:00:00Z`"))
+}
+
+/// A fact's value as text; none if it is unknown.
+fn text(name: &str, value: Value) -> Result<Option<String>, Problem> {
+    match value {
+        Value::Null => Ok(None),
+        Value::Bool(value) => Ok(Some(value.to_string())),
+        Value::Number(value) => Ok(Some(value.to_string())),
+        Value::String(value) => Ok(Some(value.trim().to_owned())),
+        _ => Err(Problem::invalid(format!(
+            "fact `{}` must be text, a number, `true` or `false`",
+            selvedge_broker_audit::clipped(name)
+        ))),
+    }
+}
+
+/// What is known about a device.
+#[derive(Serialize, ToSchema)]
+pub(super) struct PostureView {
+    /// ID of the device.
+    device: String,
+    /// Name given by its owner.
+    name: String,
+    /// Posture profiles that it satisfies.
+    satisfied: Vec<String>,
+    /// The other profiles.
+    unsatisfied: Vec<UnsatisfiedView>,
+    /// Reports, one for each source.
+    reports: Vec<ReportView>,
+}
+
+/// A profile that a device does not satisfy.
+#[derive(Serialize, ToSchema)]
+pub(super) struct UnsatisfiedView {
+    /// Name of the profile.
+    profile: String,
+    /// What is missing.
+    lacks: Vec<String>,
+}
+
+/// What one source has reported.
+#[derive(Serialize, ToSchema)]
+pub(super) struct ReportView {
+    /// `client` for the device itself, or the name of a device management system.
+    source: String,
+    /// When the facts were true: cluster time in milliseconds.
+    at_ms: u64,
+    /// Values by name.
+    facts: BTreeMap<String, String>,
+}
+
+/// Shows what is known about a device, and which posture profiles it satisfies.
+#[utoipa::path(get, path = "/api/v1/devices/{id}/posture", tag = "identity",
+    params(("id" = String, Path, description = "ID of the device")),
+    responses((status = 200, body = PostureView), (status = 404, body = Problem)))]
+pub(super) async fn device_posture(
+    State(context): State<Arc<Context>>,
+    Path(id): Path<String>,
+    Seen(state): Seen,
+) -> Result<Json<PostureView>, Problem> {
+    let device = state.by_id::<Device>(id_of(&id)?);
+    let device = device.ok_or_else(|| Problem::not_found(format!("device `{id}` not found")))?;
+    let (id, now_ms) = (device.id(), context.cluster.now_ms());
+    let profiles = state.rows::<rows::Posture>().map(|row| (state.lacks(id, &row.profile, now_ms), row.profile.name));
+    let (satisfied, unsatisfied): (Vec<_>, Vec<_>) = profiles.partition(|(lacks, _)| lacks.is_empty());
+    let report = |report: DeviceFacts| ReportView { source: report.source, at_ms: report.at_ms, facts: report.facts };
+    Ok(Json(PostureView {
+        device: id.to_string(),
+        name: device.name,
+        satisfied: satisfied.into_iter().map(|(_, profile)| profile).collect(),
+        unsatisfied: unsatisfied.into_iter().map(|(lacks, profile)| UnsatisfiedView { profile, lacks }).collect(),
+        reports: state.facts_about(id).into_iter().map(report).collect(),
+    }))
+}

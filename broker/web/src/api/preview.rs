@@ -1,0 +1,82 @@
+//! What a change of the configuration would do, before it is made.
+
+use std::sync::Arc;
+
+use axum::http::StatusCode;
+use selvedge_domain::command::{Apply, Body};
+use selvedge_domain::policy::{Checked, TestFailure};
+use selvedge_domain::rows::Policy;
+use selvedge_domain::spec::Object;
+use selvedge_domain::{Changes, Command, Outcome, State, policy};
+
+use super::objects::{ObjectChange, changed_by};
+use crate::auth::Caller;
+use crate::{Context, Problem};
+
+/// Code of the problem that a change would break tests.
+pub(super) const BROKEN: &str = "tests_failed";
+
+/// The effects of a change.
+pub(super) struct Preview {
+    /// The state after it.
+    pub after: Arc<State>,
+    /// The objects that it changes.
+    pub changed: Vec<ObjectChange>,
+    /// Results of the tests in policies.
+    pub checked: Checked,
+    /// Number of sessions of this broker that it ends; 0 unless asked for.
+    pub ends_sessions: usize,
+}
+
+impl Preview {
+    /// Applies a change to a copy of the state. Counts the sessions that it ends only if `counts_sessions`.
+    ///
+    /// **Errors** if the log would refuse the change, or if it would break a test.
+    pub async fn of(
+        context: &Context,
+        caller: &Caller,
+        before: Arc<State>,
+        change: Apply,
+        counts_sessions: bool,
+    ) -> Result<Self, Problem> {
+        let command = Command::new(caller.actor.clone(), context.cluster.node(), None, Body::Apply(change));
+        let (now_ms, edge) = (context.cluster.now_ms(), context.edge.clone().filter(|_| counts_sessions));
+        let previewed = tokio::task::spawn_blocking(move || {
+            let (after, changed) = after(&before, now_ms, &command)?;
+            let checked = policy::check_expected(&after, now_ms);
+            check_tests(&before, now_ms, &checked)?;
+            let ends_sessions = edge.map_or(0, |edge| edge.would_end(&after));
+            Ok(Self { after: Arc::new(after), changed, checked, ends_sessions })
+        });
+        previewed.await.map_err(|error| Problem::internal(&error))?
+    }
+}
+
+/// Returns true if a policy of the state or the change has tests.
+pub(super) fn is_tested(state: &State, change: &Apply) -> bool {
+    let mut objects = change.puts.iter().filter_map(|put| put.object.as_ref());
+    objects.any(|object| matches!(object, Object::Policy(policy) if !policy.tests.is_empty()))
+        || state.rows::<Policy>().any(|policy| !policy.tests.is_empty())
+}
+
+/// Refuses a change that breaks tests. One that fails anyway, because a user has changed groups or it is evening, must
+/// not prevent changes.
+fn check_tests(before: &State, now_ms: u64, after: &Checked) -> Result<(), Problem> {
+    let before = if after.unmet.is_empty() { Vec::new() } else { policy::check_expected(before, now_ms).unmet };
+    let is_new = |failure: &&TestFailure| before.iter().all(|before| before.test != failure.test);
+    let broken: Vec<String> = after.unmet.iter().filter(is_new).map(ToString::to_string).collect();
+    if broken.is_empty() {
+        return Ok(());
+    }
+    let title = "the change would break tests of policies";
+    Err(Problem::new(StatusCode::CONFLICT, BROKEN, title, broken.join("\n")))
+}
+
+/// Applies a command to a copy of the state. Returns the copy and the objects that changed.
+pub(super) fn after(state: &State, now_ms: u64, command: &Command) -> Result<(State, Vec<ObjectChange>), Problem> {
+    let (mut after, mut changes) = (state.clone(), Changes::default());
+    if let Outcome::Refused(rejected) = after.apply(now_ms, command, &mut changes) {
+        return Err(rejected.into());
+    }
+    Ok((after, changed_by(changes.events)))
+}

@@ -1,0 +1,216 @@
+//! Who can reach an application, and what a user or workload can reach.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+use axum::Json;
+use axum::extract::State;
+use selvedge_domain::State as Applied;
+use selvedge_domain::name::{Host, Pattern};
+use selvedge_domain::policy::{self, Context as Circumstances, Principal};
+use selvedge_domain::rows::{Directory, PortRange, Posture, Segment, Transport, User, WebApplication, Workload};
+use selvedge_domain::segment::{Endpoint, parse_network, transport_name};
+use serde::{Deserialize, Serialize};
+use utoipa::{IntoParams, ToSchema};
+
+use super::ROWS_MAX;
+use super::explain::{Asked, circumstances, endpoint, in_browser, principal};
+use crate::input::Params;
+use crate::read::Seen;
+use crate::{Context, Problem};
+
+/// The application in question.
+#[derive(Deserialize, IntoParams)]
+#[into_params(parameter_in = Query)]
+#[serde(deny_unknown_fields)]
+pub(super) struct Application {
+    /// Host name or address.
+    host: String,
+    /// Port.
+    port: u16,
+    /// `tcp` (default) or `udp`.
+    transport: Option<String>,
+}
+
+/// Everybody who can reach an application.
+#[derive(Serialize, ToSchema)]
+pub(super) struct WhoCan {
+    /// Number of users and workloads that can reach it.
+    count: usize,
+    /// The first 1,000 of them.
+    principals: Vec<PrincipalView>,
+}
+
+/// A user or workload.
+#[derive(Serialize, ToSchema)]
+pub(super) struct PrincipalView {
+    /// `user/1-42` or `workload/1-43`.
+    id: String,
+    /// `userName` of the user, or name of the workload.
+    name: String,
+    /// Name of the user's directory.
+    directory: Option<String>,
+}
+
+/// Lists who can reach an application. Assumes that everybody has just logged in. Nothing is known about addresses and
+/// programs, so permits that ask for those do not count.
+#[utoipa::path(get, path = "/api/v1/reach/who", tag = "policy", params(Application),
+    responses((status = 200, body = WhoCan), (status = 404, body = Problem), (status = 422, body = Problem)))]
+pub(super) async fn who_can(
+    State(context): State<Arc<Context>>,
+    Seen(state): Seen,
+    Params(application): Params<Application>,
+) -> Result<Json<WhoCan>, Problem> {
+    let Application { host, port, transport } = application;
+    let endpoint = endpoint(&Asked { host: Some(host), port: Some(port), transport, ..Asked::default() })?;
+    let task = tokio::task::spawn_blocking(move || {
+        let indexes = context.decider.indexes(&state);
+        if indexes.segments.matched(&endpoint).is_empty() {
+            return Err(Problem::not_found("no segment has this host and port"));
+        }
+        let is_published = published(&state).contains(&endpoint);
+        let mut answer = WhoCan { count: 0, principals: Vec::new() };
+        for principal in policy::might_reach(&state, &indexes.segments, &indexes.policies, &endpoint) {
+            let reaches = |circumstances| context.decider.decide(&state, principal, &endpoint, &circumstances).allowed;
+            let browser = is_published.then(|| in_browser(&context, &state, principal)).flatten();
+            if on_each_device(&context, &state, principal)?.into_iter().chain(browser).any(reaches) {
+                answer.count += 1;
+                if answer.principals.len() < ROWS_MAX {
+                    answer.principals.push(view(&state, principal));
+                }
+            }
+        }
+        Ok(Json(answer))
+    });
+    task.await.map_err(|error| Problem::internal(&error))?
+}
+
+/// The circumstances of a principal on each device on which they are logged in; without one, on a device that satisfies
+/// every posture profile.
+pub(super) fn on_each_device(
+    context: &Context,
+    state: &Applied,
+    principal: Principal,
+) -> Result<Vec<Circumstances>, Problem> {
+    let Principal::User(user) = principal else { return Ok(vec![circumstances(context, state, principal, None)?]) };
+    let logins = state.logins_of(user).into_iter().filter(|login| state.user_in(login).is_some());
+    let devices: Vec<String> = logins.filter_map(|login| Some(login.device?.to_string())).collect();
+    if devices.is_empty() {
+        let posture = state.rows::<Posture>().map(|row| row.profile.name).collect();
+        return Ok(vec![Circumstances { posture, ..circumstances(context, state, principal, None)? }]);
+    }
+    devices.iter().map(|device| circumstances(context, state, principal, Some(device))).collect()
+}
+
+/// What browsers can reach through portals.
+pub(super) fn published(state: &Applied) -> BTreeSet<Endpoint> {
+    state.rows::<WebApplication>().filter_map(|application| application.endpoint(state).ok()).collect()
+}
+
+fn view(state: &Applied, principal: Principal) -> PrincipalView {
+    match principal {
+        Principal::User(id) => {
+            let user = state.by_id::<User>(id).unwrap_or_default();
+            let directory = user.directory.and_then(|id| state.by_id::<Directory>(id)).map(|row| row.name);
+            PrincipalView { id: format!("user/{id}"), name: user.user_name, directory }
+        }
+        Principal::Workload(id) | Principal::Device(id) => {
+            let name = state.by_id::<Workload>(id).map(|row| row.name).unwrap_or_default();
+            PrincipalView { id: format!("workload/{id}"), name, directory: None }
+        }
+    }
+}
+
+/// Whose access is in question.
+#[derive(Deserialize, IntoParams)]
+#[into_params(parameter_in = Query)]
+#[serde(deny_unknown_fields)]
+pub(super) struct Whose {
+    /// User, as `userName` or `directory/userName`.
+    user: Option<String>,
+    /// Name of a workload.
+    workload: Option<String>,
+    /// ID of the user's device; if omitted, any on which the user is logged in.
+    device: Option<String>,
+}
+
+/// What a user or workload can reach.
+#[derive(Serialize, ToSchema)]
+pub(super) struct WhatCan {
+    /// Applications, by segment.
+    applications: Vec<ReachableView>,
+}
+
+/// The part of a segment that a user or workload can reach.
+#[derive(Serialize, ToSchema)]
+pub(super) struct ReachableView {
+    /// Name of the segment.
+    segment: String,
+    /// Hosts and networks.
+    hosts: Vec<String>,
+    /// Ports, such as `443`, `8000-8099` or `53/udp`.
+    ports: Vec<String>,
+}
+
+/// Lists what a user or workload can reach. Assumes that they have just logged in.
+#[utoipa::path(get, path = "/api/v1/reach/what", tag = "policy", params(Whose),
+    responses((status = 200, body = WhatCan), (status = 404, body = Problem)))]
+pub(super) async fn what_can(
+    State(context): State<Arc<Context>>,
+    Seen(state): Seen,
+    Params(whose): Params<Whose>,
+) -> Result<Json<WhatCan>, Problem> {
+    let Whose { user, workload, device } = whose;
+    let principal = principal(&state, &Asked { user, workload, ..Asked::default() })?;
+    let browser = in_browser(&context, &state, principal).filter(|_| device.is_none());
+    let each = match device {
+        Some(device) => vec![circumstances(&context, &state, principal, Some(&device))?],
+        None => on_each_device(&context, &state, principal)?,
+    };
+    let task = tokio::task::spawn_blocking(move || {
+        let published = published(&state);
+        let reaches = |host: &Host, range: &PortRange| {
+            let (Ok(transport), Ok(port)) = (Transport::try_from(range.transport), u16::try_from(range.first)) else {
+                return false;
+            };
+            let endpoint = Endpoint { host: host.clone(), port, transport };
+            let mut each = each.iter().chain(browser.iter().filter(|_| published.contains(&endpoint)));
+            each.any(|circumstances| context.decider.decide(&state, principal, &endpoint, circumstances).allowed)
+        };
+        let mut applications = Vec::new();
+        for segment in state.rows::<Segment>() {
+            let (mut hosts, mut ports) = (BTreeSet::new(), BTreeSet::new());
+            for (written, host) in samples(&segment) {
+                for range in segment.ports.iter().filter(|range| reaches(&host, range)) {
+                    hosts.insert(written.clone());
+                    ports.insert((range.first, range.last, range.transport));
+                }
+            }
+            if !hosts.is_empty() {
+                let (hosts, ports) = (hosts.into_iter().collect(), ports.into_iter().map(port_text).collect());
+                applications.push(ReachableView { segment: segment.name, hosts, ports });
+            }
+        }
+        applications.sort_by(|a, b| a.segment.cmp(&b.segment));
+        Json(WhatCan { applications })
+    });
+    task.await.map_err(|error| Problem::internal(&error))
+}
+
+/// A host for each pattern and network of a segment.
+pub(super) fn samples(segment: &Segment) -> Vec<(String, Host)> {
+    let host = |written: &String| match Pattern::parse(written).ok()? {
+        Pattern::Exact(name) => Some((written.clone(), Host::Name(name))),
+        _ => Some((written.clone(), Host::parse(&written.replacen('*', "any", 1)).ok()?)),
+    };
+    let network = |written: &String| Some((written.clone(), Host::Address(parse_network(written)?.addr())));
+    segment.hosts.iter().filter_map(host).chain(segment.networks.iter().filter_map(network)).collect()
+}
+
+fn port_text((first, last, transport): (u32, u32, i32)) -> String {
+    let ports = if first == last { first.to_string() } else { format!("{first}-{last}") };
+    match Transport::try_from(transport) {
+        Ok(Transport::Udp) => format!("{ports}/{}", transport_name(Transport::Udp)),
+        _ => ports,
+    }
+}

@@ -1,0 +1,202 @@
+//! Requests for access that somebody has to approve.
+//!
+//! Any user may make them, see their own, and answer those for applications that they own.
+
+use std::sync::Arc;
+
+use axum::Json;
+use axum::extract::State;
+use axum::http::StatusCode;
+use axum::response::Response;
+use selvedge_broker_audit::{AccessRequested, Record};
+use selvedge_domain::command::{AnswerAccess, RequestAccess};
+use selvedge_domain::name::Host;
+use selvedge_domain::policy::{Context as Circumstances, Principal};
+use selvedge_domain::rows::{AccessRequest, Segment, Transport, User};
+use selvedge_domain::segment::Endpoint;
+use selvedge_domain::{ActorKind, Asker, Body, Id, Permission, State as Applied};
+use serde::{Deserialize, Serialize};
+use utoipa::ToSchema;
+
+use super::reach::on_each_device;
+use super::{ROWS_MAX, id_of};
+use crate::auth::Caller;
+use crate::change::{ChangedInfo, Wanted};
+use crate::input::Input;
+use crate::read::Seen;
+use crate::{Context, Problem};
+
+/// A request for access, and the answer.
+#[derive(Serialize, ToSchema)]
+pub(super) struct RequestView {
+    /// ID.
+    id: String,
+    /// Name of the user.
+    user: String,
+    /// The requested application, as `host:port`.
+    target: String,
+    /// Name of its segment.
+    segment: String,
+    /// Why, in the user's words.
+    reason: String,
+    /// When it was requested: cluster time in milliseconds.
+    asked_ms: u64,
+    /// For how long, in milliseconds.
+    life_ms: u64,
+    /// `open`, `approved`, `refused`, or `ended` if somebody ended an approval early.
+    answer: &'static str,
+    /// Who answered.
+    answered_by: String,
+    /// Why, in their words.
+    comment: String,
+    /// When it was answered.
+    answered_ms: u64,
+    /// When the approval ends, or ended.
+    until_ms: u64,
+    /// True if access is approved now.
+    in_force: bool,
+    /// True if it is the caller's own request.
+    own: bool,
+    /// True if the caller may answer it.
+    can_answer: bool,
+}
+
+/// Requests for access.
+#[derive(Serialize, ToSchema)]
+pub(super) struct RequestList {
+    /// Newest first, at most 1,000.
+    requests: Vec<RequestView>,
+}
+
+/// Lists the caller's own requests for access and those that the caller may answer; administrators see all.
+#[utoipa::path(get, operation_id = "list_requests", path = "/api/v1/requests", tag = "policy",
+    responses((status = 200, body = RequestList)))]
+pub(super) async fn list(State(context): State<Arc<Context>>, Seen(state): Seen, caller: Caller) -> Json<RequestList> {
+    let now_ms = context.cluster.now_ms();
+    let sees_all = state.need(&caller.actor, Permission::Read).is_ok();
+    let manages = state.need(&caller.actor, Permission::Manage).is_ok();
+    let reader = user_of(&caller).and_then(|id| state.by_id::<User>(id));
+    let view = |row: AccessRequest| {
+        let segment = state.by_id::<Segment>(row.segment?)?;
+        let own = reader.as_ref().is_some_and(|reader| row.user == Some(reader.id()));
+        let owns = reader.as_ref().is_some_and(|reader| state.owns(reader, &segment));
+        (sees_all || own || owns).then(|| RequestView {
+            id: row.id().to_string(),
+            user: row.user.and_then(|id| state.by_id::<User>(id)).map(|user| user.user_name).unwrap_or_default(),
+            segment: segment.name,
+            asked_ms: row.asked_ms,
+            life_ms: row.life_ms,
+            answer: row.answer().name(),
+            answered_ms: row.answered_ms,
+            until_ms: row.until_ms,
+            in_force: row.is_in_force(now_ms),
+            own,
+            can_answer: (manages || owns) && !own,
+            target: row.target,
+            reason: row.reason,
+            answered_by: row.answered_by,
+            comment: row.comment,
+        })
+    };
+    let mut requests: Vec<RequestView> = state.rows::<AccessRequest>().filter_map(view).collect();
+    requests.sort_by_key(|request| std::cmp::Reverse(request.asked_ms));
+    requests.truncate(ROWS_MAX);
+    Json(RequestList { requests })
+}
+
+/// The user behind a login.
+fn user_of(caller: &Caller) -> Option<Id> {
+    (caller.actor.kind == ActorKind::Login).then_some(caller.id)
+}
+
+/// What somebody wants to use, and why.
+#[derive(Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+pub(super) struct NewRequest {
+    /// The application, as `host:port`.
+    target: String,
+    /// Why, for whoever answers.
+    reason: String,
+    /// For how long, in milliseconds: 8 hours if omitted, at most 30 days.
+    #[serde(default)]
+    life_ms: u64,
+}
+
+/// The request that was made.
+#[derive(Serialize, ToSchema)]
+pub(super) struct Requested {
+    /// Its ID.
+    request: String,
+}
+
+/// Requests the approval that the caller's access to an application lacks.
+#[utoipa::path(post, operation_id = "request_access", path = "/api/v1/requests", tag = "policy",
+    request_body = NewRequest, responses((status = 200, body = Requested), (status = 404, body = Problem)))]
+pub(super) async fn create(
+    State(context): State<Arc<Context>>,
+    caller: Caller,
+    Input(NewRequest { target, reason, life_ms }): Input<NewRequest>,
+) -> Result<Json<Requested>, Problem> {
+    let user = user_of(&caller).ok_or_else(|| Problem::invalid("only users can request access, not tokens"))?;
+    let endpoint = target.trim().rsplit_once(':').and_then(|(host, port)| {
+        let (host, port) = (Host::parse(host).ok()?, port.parse().ok()?);
+        Some(Endpoint { host, port, transport: Transport::Tcp })
+    });
+    let endpoint = endpoint.ok_or_else(|| Problem::invalid("`target` must be `HOST:PORT`"))?;
+    let state = context.newest().await?;
+    let segment = lacks_approval(&context, &state, user, &endpoint)?;
+    // The same for denied and unknown applications.
+    let segment = segment.ok_or_else(|| Problem::not_found("no such application is available to you on request"))?;
+    let target = format!("{}:{}", endpoint.host, endpoint.port);
+    let body = Body::RequestAccess(RequestAccess { user, segment, target, reason, life_ms });
+    context.propose_checked(Asker::BROKER, body, None).await?;
+    let state = context.newest().await?;
+    let record = AccessRequested::latest(&state, user, segment, &context.login.public_url);
+    let record = record.ok_or_else(|| Problem::conflict("the application was removed in the meantime"))?;
+    let request = record.request.clone();
+    context.audit.append(&Record::AccessRequested(Box::new(record))).map_err(|error| Problem::internal(&error))?;
+    Ok(Json(Requested { request }))
+}
+
+/// The segment whose owners have to approve a user's access; none if access lacks something else, or nothing.
+fn lacks_approval(context: &Context, state: &Applied, user: Id, endpoint: &Endpoint) -> Result<Option<Id>, Problem> {
+    let (principal, indexes) = (Principal::User(user), context.decider.indexes(state));
+    let Some(matched) = indexes.segments.matched(endpoint).into_iter().next() else { return Ok(None) };
+    let each = on_each_device(context, state, principal)?;
+    let allows = |one: &Circumstances| context.decider.decide(state, principal, endpoint, one).allowed;
+    let lacks = each.iter().any(|one| !allows(one) && allows(&one.with_approval(matched.segment)));
+    Ok(lacks.then_some(matched.segment))
+}
+
+/// The answer to a request for access.
+#[derive(Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+pub(super) struct AnswerRequest {
+    /// ID of the request.
+    request: String,
+    /// True to approve it, false to refuse it or to end an approval.
+    approved: bool,
+    /// For how long, in milliseconds: as long as requested if omitted, at most 30 days.
+    #[serde(default)]
+    life_ms: u64,
+    /// Why.
+    #[serde(default)]
+    comment: String,
+}
+
+/// Approves or refuses a request for access, or ends an approval.
+#[utoipa::path(post, operation_id = "answer_request", path = "/api/v1/requests/answer", tag = "policy",
+    request_body = AnswerRequest, responses((status = 200, body = ChangedInfo), (status = 403, body = Problem),
+        (status = 404, body = Problem)))]
+pub(super) async fn answer(
+    State(context): State<Arc<Context>>,
+    caller: Caller,
+    wanted: Wanted,
+    Input(AnswerRequest { request, approved, life_ms, comment }): Input<AnswerRequest>,
+) -> Result<Response, Problem> {
+    let id = id_of(&request)?;
+    let action = if approved { "access.approve" } else { "access.refuse" };
+    let body = Body::AnswerAccess(AnswerAccess { request: id, approved, life_ms, comment });
+    let changed = context.change(&caller, &wanted, action, &format!("request/{id}"), body).await?;
+    Ok(changed.answer(StatusCode::OK, changed.info(&context)))
+}

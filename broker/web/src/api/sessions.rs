@@ -1,0 +1,97 @@
+//! Live sessions on the answering broker, and how an administrator closes them.
+
+use std::sync::Arc;
+
+use axum::Json;
+use axum::extract::State;
+use selvedge_broker_edge::SessionInfo;
+use selvedge_domain::State as Applied;
+use serde::{Deserialize, Serialize};
+use utoipa::ToSchema;
+
+use super::explain::user_id;
+use super::names::{id_in, name_of};
+use crate::auth::Caller;
+use crate::input::Input;
+use crate::{Context, Problem};
+
+/// A session, with the names of what it involves.
+#[derive(Serialize, ToSchema)]
+pub(super) struct SessionView {
+    #[serde(flatten)]
+    session: SessionInfo,
+    /// `userName` of the user, or name of the workload.
+    principal_name: Option<String>,
+    /// Name of the device, or of the workload if it has no device.
+    presenter_name: Option<String>,
+    /// Name of the segment.
+    segment_name: Option<String>,
+    /// Name of the connector.
+    connector_name: Option<String>,
+}
+
+impl SessionView {
+    fn new(state: &Applied, session: SessionInfo) -> Self {
+        let name = |text: &str| name_of(state, id_in(text)?);
+        Self {
+            principal_name: name(&session.principal),
+            presenter_name: name(&session.presenter),
+            segment_name: session.segment.as_deref().and_then(name),
+            connector_name: session.connector.as_deref().and_then(name),
+            session,
+        }
+    }
+}
+
+/// Sessions on a broker.
+#[derive(Serialize, ToSchema)]
+pub(super) struct SessionList {
+    /// Sessions on the answering broker, oldest first.
+    sessions: Vec<SessionView>,
+}
+
+/// Lists the sessions that this broker is splicing.
+#[utoipa::path(get, path = "/api/v1/sessions", tag = "sessions", responses((status = 200, body = SessionList)))]
+pub(super) async fn sessions(State(context): State<Arc<Context>>) -> Json<SessionList> {
+    let sessions = context.edge.as_ref().map(|edge| edge.sessions()).unwrap_or_default();
+    Json(list(&context, sessions))
+}
+
+fn list(context: &Context, sessions: Vec<SessionInfo>) -> SessionList {
+    let state = context.cluster.state();
+    SessionList { sessions: sessions.into_iter().map(|session| SessionView::new(&state, session)).collect() }
+}
+
+/// Which sessions to close.
+#[derive(Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+pub(super) struct Cut {
+    /// ID of a session.
+    session: Option<String>,
+    /// Instead of `session`: all sessions of this user, as `userName` or `directory/userName`.
+    user: Option<String>,
+}
+
+/// Closes sessions on the answering broker, and returns them; the list is empty if there are none.
+///
+/// This does not prevent new sessions: for that, revoke the device, disable the user or change the policies.
+#[utoipa::path(post, path = "/api/v1/sessions/cut", tag = "sessions", request_body = Cut,
+    responses((status = 200, body = SessionList), (status = 404, body = Problem), (status = 422, body = Problem)))]
+pub(super) async fn cut_sessions(
+    State(context): State<Arc<Context>>,
+    caller: Caller,
+    Input(cut): Input<Cut>,
+) -> Result<Json<SessionList>, Problem> {
+    let target = match cut {
+        Cut { session: Some(session), user: None } => format!("session/{session}"),
+        Cut { session: None, user: Some(user) } => format!("user/{}", user_id(&context.cluster.state(), &user)?),
+        _ => return Err(Problem::invalid("specify either `session` or `user`")),
+    };
+    let is_meant =
+        |session: &SessionInfo| session.principal == target || format!("session/{}", session.session) == target;
+    let sessions = context.edge.as_ref().map(|edge| edge.cut(is_meant)).unwrap_or_default();
+    if !sessions.is_empty() {
+        context.record_direct(&caller, "session.cut", &target, "done").await;
+    }
+    Ok(Json(list(&context, sessions)))
+}

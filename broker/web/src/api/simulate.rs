@@ -1,0 +1,51 @@
+//! The effect of a change on recorded sessions and denials.
+
+use std::sync::Arc;
+
+use axum::Json;
+use axum::extract::State;
+use selvedge_broker_audit::simulation::{Simulated, Simulation};
+use selvedge_domain::Command;
+use selvedge_domain::command::Body;
+use serde::Deserialize;
+use utoipa::ToSchema;
+
+use super::config::{ApplyRequest, prepare};
+use super::{ROWS_MAX, preview};
+use crate::auth::Caller;
+use crate::input::Input;
+use crate::{Context, Problem};
+
+/// A change, and what to try it on.
+#[derive(Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+pub(super) struct SimulateRequest {
+    /// The change; nothing is applied.
+    change: ApplyRequest,
+    /// Time of the earliest sessions and denials: cluster time in milliseconds.
+    since_ms: u64,
+}
+
+/// Evaluates the sessions and denials that the answering broker has recorded under a changed configuration, and
+/// compares the verdicts with those of the current one. Lists at most 1,000 changed combinations of user and
+/// application.
+#[utoipa::path(post, path = "/api/v1/simulate", tag = "policy", request_body = SimulateRequest,
+    responses((status = 200, body = Simulated), (status = 409, body = Problem), (status = 422, body = Problem)))]
+pub(super) async fn simulate(
+    State(context): State<Arc<Context>>,
+    caller: Caller,
+    Input(request): Input<SimulateRequest>,
+) -> Result<Json<Simulated>, Problem> {
+    let before = context.newest().await?;
+    let change = prepare(&context, request.change.rehearsal()).await?;
+    let command = Command::new(caller.actor.clone(), context.cluster.node(), None, Body::Apply(change));
+    let (now_ms, journal, live) = (context.cluster.now_ms(), context.audit.journal().clone(), context.live_sessions());
+    let task = tokio::task::spawn_blocking(move || {
+        let (after, _) = preview::after(&before, now_ms, &command)?;
+        let simulated = Simulation::new(before, Arc::new(after), now_ms).run(&journal, live, request.since_ms);
+        let mut simulated = simulated.map_err(|error| Problem::internal(&error))?;
+        simulated.changes.truncate(ROWS_MAX);
+        Ok(Json(simulated))
+    });
+    task.await.map_err(|error| Problem::internal(&error))?
+}

@@ -1,0 +1,203 @@
+//! Questions to the admin API of every broker: of this one directly, of the others through the peer listener.
+//!
+//! **Invariant:** an administrator's credential is sent only to brokers with the role `web`.
+
+use std::net::SocketAddr;
+use std::sync::{Arc, OnceLock};
+use std::time::Duration;
+
+use axum::Router;
+use axum::body::{Body, to_bytes};
+use axum::http::{Request, StatusCode, header};
+use futures::future::join_all;
+use selvedge_cluster::Caller;
+use selvedge_domain::rows::{Broker, BrokerRole};
+use selvedge_proto::relay::admin_client::AdminClient;
+use selvedge_proto::relay::admin_server::{self, AdminServer};
+use selvedge_proto::relay::{AskReply, AskRequest};
+use serde_json::Value;
+use tonic::Status;
+use tower::ServiceExt as _;
+
+use crate::Context;
+use crate::listener::Source;
+
+/// How long another broker may take: a page is shown without those that take longer.
+pub const ANSWER_TIMEOUT: Duration = Duration::from_secs(5);
+/// Largest answer.
+const ANSWER_BYTES_MAX: usize = 16 << 20;
+
+/// The router of this broker's admin API, once it exists.
+pub type Hook = Arc<OnceLock<Router>>;
+
+/// This broker's admin API, for questions about the whole cluster.
+#[derive(Clone)]
+pub struct Api(pub Router);
+
+/// Answers other brokers.
+pub struct AdminService(Hook);
+
+impl AdminService {
+    /// Creates the service over a router that is set later.
+    pub fn new(hook: Hook) -> AdminServer<Self> {
+        AdminServer::new(Self(hook)).max_encoding_message_size(ANSWER_BYTES_MAX)
+    }
+}
+
+#[tonic::async_trait]
+impl admin_server::Admin for AdminService {
+    async fn ask(&self, request: tonic::Request<AskRequest>) -> Result<tonic::Response<AskReply>, Status> {
+        Caller::of(&request)?;
+        let router = self.0.get().cloned().ok_or_else(|| Status::unavailable("this broker is starting"))?;
+        answer(router, request.into_inner()).await.map(tonic::Response::new).map_err(Status::invalid_argument)
+    }
+}
+
+/// Sends a request through the router, which checks the credential as if the administrator had called this broker.
+async fn answer(router: Router, ask: AskRequest) -> Result<AskReply, String> {
+    let source: SocketAddr = ask.source.parse().map_err(|_| "`source` is not an address".to_owned())?;
+    let request = Request::builder()
+        .method(ask.method.as_str())
+        .uri(ask.path)
+        .header(header::AUTHORIZATION, format!("Bearer {}", ask.credential))
+        .body(Body::from(ask.body));
+    let mut request = request.map_err(|error| error.to_string())?;
+    request.extensions_mut().insert(Source(source));
+    let Ok(response) = router.oneshot(request).await;
+    let status = response.status().as_u16().into();
+    let body = to_bytes(response.into_body(), ANSWER_BYTES_MAX).await.map_err(|error| error.to_string())?;
+    Ok(AskReply { status, body: body.to_vec() })
+}
+
+/// Asks on behalf of one administrator.
+pub struct Ask {
+    pub context: Arc<Context>,
+    pub api: Router,
+    pub credential: String,
+    pub source: SocketAddr,
+}
+
+/// A broker refused a request.
+#[derive(Debug, PartialEq, Eq)]
+pub struct Refused {
+    pub status: StatusCode,
+    pub why: String,
+}
+
+/// What the brokers answered.
+#[derive(Debug, Default)]
+pub struct Answers {
+    /// Name of each broker that answered, and what; this one first.
+    pub given: Vec<(String, Value)>,
+    /// Names of those that did not.
+    pub missing: Vec<String>,
+}
+
+impl Answers {
+    /// The answer of this broker.
+    pub fn own(&self) -> Option<&Value> {
+        self.given.first().map(|(_, answer)| answer)
+    }
+
+    /// The rows in a list of every answer, with the names of the brokers.
+    pub fn rows<'a>(&'a self, list: &'a str) -> impl Iterator<Item = (&'a str, &'a Value)> {
+        self.given.iter().flat_map(move |(broker, answer)| {
+            answer[list].as_array().into_iter().flatten().map(move |row| (broker.as_str(), row))
+        })
+    }
+}
+
+impl Ask {
+    /// Asks this broker.
+    pub async fn own(&self, path: &str) -> Result<Value, Refused> {
+        read(answer(self.api.clone(), self.question("GET", path, None)).await)
+    }
+
+    /// Has this broker change something.
+    pub async fn change(&self, method: &str, path: &str, body: Option<&Value>) -> Result<Value, Refused> {
+        read(answer(self.api.clone(), self.question(method, path, body)).await)
+    }
+
+    /// Asks every broker at once.
+    ///
+    /// **Errors** if this one refuses.
+    pub async fn all(&self, path: &str) -> Result<Answers, Refused> {
+        self.send("GET", path, None, ANSWER_TIMEOUT).await
+    }
+
+    /// Sends a request to every broker at once.
+    ///
+    /// **Errors** if this one refuses.
+    pub async fn send(
+        &self,
+        method: &str,
+        path: &str,
+        body: Option<&Value>,
+        timeout: Duration,
+    ) -> Result<Answers, Refused> {
+        let (state, own) = (self.context.cluster.state(), self.context.cluster.node());
+        let brokers = state.rows::<Broker>().filter(|broker| !broker.removed);
+        let answers = join_all(brokers.map(|broker| async move {
+            let question = self.question(method, path, body);
+            let answer = match broker.node == own {
+                true => read(answer(self.api.clone(), question).await),
+                false => self.other(&broker, question, timeout).await,
+            };
+            (broker, answer)
+        }));
+        let mut answers_by_name = Answers::default();
+        for (broker, answer) in answers.await {
+            match answer {
+                Ok(answer) if broker.node == own => answers_by_name.given.insert(0, (broker.name, answer)),
+                Ok(answer) => answers_by_name.given.push((broker.name, answer)),
+                Err(refused) if broker.node == own => return Err(refused),
+                Err(Refused { status: StatusCode::NOT_FOUND, .. }) => {}
+                Err(_) => answers_by_name.missing.push(broker.name),
+            }
+        }
+        Ok(answers_by_name)
+    }
+
+    /// Asks every other broker at once, and returns the answers of those that have one.
+    pub async fn others(&self, path: &str) -> Vec<Value> {
+        let (state, own) = (self.context.cluster.state(), self.context.cluster.node());
+        let others = state.rows::<Broker>().filter(|broker| !broker.removed && broker.node != own);
+        let question = || self.question("GET", path, None);
+        let answers = others.map(|broker| async move { self.other(&broker, question(), ANSWER_TIMEOUT).await });
+        join_all(answers).await.into_iter().flatten().collect()
+    }
+
+    async fn other(&self, broker: &Broker, question: AskRequest, timeout: Duration) -> Result<Value, Refused> {
+        if !broker.has(BrokerRole::Web) {
+            return read(Err("this broker does not have the role `web`".to_owned()));
+        }
+        let client = AdminClient::new(self.context.cluster.channel(broker.node));
+        let mut client = client.max_decoding_message_size(ANSWER_BYTES_MAX);
+        let answer = match tokio::time::timeout(timeout, client.ask(question)).await {
+            Ok(answer) => answer.map(tonic::Response::into_inner).map_err(|status| status.message().to_owned()),
+            Err(_) => Err("no answer".to_owned()),
+        };
+        read(answer)
+    }
+
+    fn question(&self, method: &str, path: &str, body: Option<&Value>) -> AskRequest {
+        AskRequest {
+            method: method.to_owned(),
+            path: path.to_owned(),
+            credential: self.credential.clone(),
+            source: self.source.to_string(),
+            body: body.map(|body| body.to_string().into_bytes()).unwrap_or_default(),
+        }
+    }
+}
+
+fn read(answer: Result<AskReply, String>) -> Result<Value, Refused> {
+    let AskReply { status, body } = answer.map_err(|why| Refused { status: StatusCode::BAD_GATEWAY, why })?;
+    let status = u16::try_from(status).ok().and_then(|status| StatusCode::from_u16(status).ok());
+    let status = status.unwrap_or(StatusCode::BAD_GATEWAY);
+    let value: Value = serde_json::from_slice(&body).unwrap_or_default();
+    if status.is_success() {
+        return Ok(value);
+    }
+    Err(Refused { status, why: value["detail"].as_str().unwrap_or("no reason given").to_owned() })
+}

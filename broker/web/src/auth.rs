@@ -1,0 +1,260 @@
+//! Authenticates callers: looks up bearer tokens by hash in the state. Permissions are checked again with each change.
+
+use std::net::SocketAddr;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use axum::extract::FromRequestParts;
+use axum::http::request::Parts;
+use axum::http::{HeaderMap, Method, header};
+use selvedge_broker_audit::{AdminChange, Record, clipped};
+use selvedge_domain::rows::{AdminRole, Directory, Login, Token, User};
+use selvedge_domain::{Actor, ActorKind, Asker, Credential, Id, Permission, State};
+use selvedge_proto::places::{Place, prefix};
+
+use super::bearer::{BEARER_CHARS_MAX, DIRECTORY_PREFIX, LOGIN_PREFIX, TOKEN_PREFIX};
+use super::limit::{REQUESTS_PER_CALLER_MAX, Who};
+use super::metrics::REQUESTS_REFUSED_TOTAL;
+use super::{Context, Problem};
+
+/// How long to wait for a token that another broker has just created.
+const LOOKUP_WAIT: Duration = Duration::from_secs(2);
+
+/// `Retry-After` for a caller with too many open requests.
+const BUSY_RETRY_AFTER_S: u64 = 1;
+
+/// How long a broker without a freshness lease waits for one before it reports that it is stale.
+const FRESH_WAIT: Duration = Duration::from_secs(2);
+
+/// Credential that a route requires.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Need {
+    /// None; the handler checks a secret in the request body.
+    Nothing,
+    /// An administrator's token or login with this permission.
+    Permission(Permission),
+    /// Like [`Need::Permission`], but also served by a broker that has lost contact with the cluster, to help diagnose
+    /// it.
+    PermissionWhenCutOff(Permission),
+    /// A directory's token.
+    Directory,
+    /// An administrator's token, or the login of any user: the handler decides what the caller may see and do.
+    Anybody,
+}
+
+/// An authenticated caller.
+#[derive(Clone, Debug)]
+pub(crate) struct Caller {
+    /// Identity in the log.
+    pub actor: Actor,
+    /// The credential presented; the leader checks it again.
+    pub credential: Credential,
+    /// Name of the token, user or directory.
+    pub name: String,
+    /// The token, user or directory, as events name it.
+    pub id: Id,
+    /// The directory, if the caller is one.
+    pub directory: Option<Id>,
+    /// Source address.
+    pub source: SocketAddr,
+    /// The caller's slot for an open request. Held until all work on the request has ended, even if the caller
+    /// disconnects.
+    pub _place: Arc<Place<Who>>,
+}
+
+impl Caller {
+    /// Identity and credential for proposing a change.
+    pub fn asker(&self) -> Asker {
+        Asker::holder(self.actor.clone(), self.credential.clone())
+    }
+
+    /// `token/1-2`, `user/1-42`, `directory/1-7`.
+    pub fn label(&self) -> String {
+        let kind = match self.actor.kind {
+            ActorKind::Directory => "directory",
+            ActorKind::Login => "user",
+            _ => "token",
+        };
+        format!("{kind}/{}", self.id)
+    }
+}
+
+impl FromRequestParts<Arc<Context>> for Caller {
+    type Rejection = Problem;
+
+    async fn from_request_parts(parts: &mut Parts, _: &Arc<Context>) -> Result<Self, Problem> {
+        parts.extensions.get::<Self>().cloned().ok_or_else(|| Problem::unauthenticated("a bearer token is required"))
+    }
+}
+
+/// Admits a request to a route, or returns the reason for refusing it.
+pub(crate) async fn admit(
+    context: &Context,
+    need: Need,
+    headers: &HeaderMap,
+    source: SocketAddr,
+    method: &Method,
+    path: &str,
+) -> Result<Option<Caller>, Problem> {
+    if need == Need::Nothing {
+        return Ok(None);
+    }
+    let is_for_administrators = !matches!(need, Need::Directory | Need::Anybody);
+    if is_for_administrators && !context.admits_administrators_from(source.ip()) {
+        let detail = "administrators are not served at your address: `web.admin_from` does not include it";
+        return Err(refused("address", Problem::forbidden(detail)));
+    }
+    let secret =
+        bearer(headers).ok_or_else(|| refused("credential", Problem::unauthenticated("a bearer token is required")))?;
+    let credential = Credential::new(secret);
+    let strangers = Who::Failures(prefix(source.ip()));
+    // Only guessing is slowed down, not valid callers from the same address prefix.
+    if credential.actor(&context.cluster.state()).is_none() {
+        context.limiter.peek(strangers, Instant::now()).map_err(rate)?;
+    }
+    // Until its first lease after a start, this broker's state may be older than what it served before.
+    let may_be_old = matches!(need, Need::PermissionWhenCutOff(_)) && context.cluster.lease().end_ms() > 0;
+    if !may_be_old && !fresh(context).await {
+        let detail = "this broker has lost contact with the cluster and may miss revocations; ask another broker";
+        return Err(refused("stale", Problem::unavailable("stale", detail)));
+    }
+    let Some(known) = look_up(context, &credential).await else {
+        // Only wrong tokens count as failures; a missing token does not.
+        let _ = context.limiter.take(strangers, Instant::now());
+        return Err(refused(
+            "credential",
+            Problem::unauthenticated("the token is unknown, has expired or was revoked"),
+        ));
+    };
+    let who = match &known {
+        Known::Token(token) => Who::Token(token.id()),
+        Known::Login(login) => Who::Token(login.0.id()),
+        Known::Directory(directory) => Who::Directory(directory.id()),
+    };
+    context.limiter.take(who, Instant::now()).map_err(rate)?;
+    let place = context.callers.take(who, REQUESTS_PER_CALLER_MAX);
+    let place = place.ok_or_else(|| refused("own_requests", Problem::too_many(BUSY_RETRY_AFTER_S)))?;
+    let caller = known.caller(credential, source, Arc::new(place));
+    let fits = match need {
+        Need::Nothing => true,
+        Need::Permission(needed) | Need::PermissionWhenCutOff(needed) => {
+            context.cluster.state().need(&caller.actor, needed).is_ok()
+        }
+        Need::Directory => caller.directory.is_some(),
+        Need::Anybody => caller.directory.is_none(),
+    };
+    if fits {
+        return Ok(Some(caller));
+    }
+    let record = AdminChange {
+        actor: caller.label(),
+        actor_name: caller.name.clone(),
+        action: format!("{method} {}", clipped(path)),
+        target: String::new(),
+        outcome: "forbidden".to_owned(),
+        position: None,
+        source: source.to_string(),
+        changes: Vec::new(),
+    };
+    // The attempt is refused even if the journal rejects the record; the log says why.
+    let _ = context.audit.append_durable(&Record::AdminChange(record)).await;
+    let needed = match need {
+        Need::Permission(needed) | Need::PermissionWhenCutOff(needed) => {
+            let roles = AdminRole::ALL.into_iter().filter(|role| role.permits(needed)).map(AdminRole::name);
+            format!("this requires one of the roles {}", roles.collect::<Vec<_>>().join(", "))
+        }
+        Need::Anybody => "a directory's token cannot be used here".to_owned(),
+        _ => "a directory's token is required".to_owned(),
+    };
+    Err(refused("role", Problem::forbidden(needed)))
+}
+
+enum Known {
+    Token(Token),
+    Login(Box<(Login, User)>),
+    Directory(Directory),
+}
+
+impl Known {
+    fn caller(self, credential: Credential, source: SocketAddr, place: Arc<Place<Who>>) -> Caller {
+        let (actor, id, name, directory) = match self {
+            Self::Token(token) => (Actor::token(token.id(), token.generation), token.id(), token.name, None),
+            Self::Login(known) => {
+                let (login, user) = *known;
+                (Actor::login(login.id()), user.id(), user.user_name, None)
+            }
+            Self::Directory(directory) => {
+                let id = directory.id();
+                (Actor::directory(id, directory.generation), id, directory.name, Some(id))
+            }
+        };
+        Caller { actor, credential, name, id, directory, source, _place: place }
+    }
+}
+
+/// Returns true if this broker's state is current: it holds a freshness lease, or gets one within [`FRESH_WAIT`].
+async fn fresh(context: &Context) -> bool {
+    let lease = context.cluster.lease();
+    let mut renewed = lease.changed();
+    let deadline = tokio::time::Instant::now() + FRESH_WAIT;
+    while !lease.open() {
+        if !matches!(tokio::time::timeout_at(deadline, renewed.changed()).await, Ok(Ok(()))) {
+            return lease.open();
+        }
+    }
+    true
+}
+
+/// Finds the owner of a credential in this broker's state or, failing that, in a state that includes everything
+/// committed before. Also returns that state.
+///
+/// **Errors**: no leader with a quorum.
+pub(super) async fn whose(
+    context: &Context,
+    credential: &Credential,
+) -> Result<(Arc<State>, Option<Actor>), selvedge_cluster::Error> {
+    let state = context.cluster.state();
+    if let Some(actor) = credential.actor(&state) {
+        return Ok((state, Some(actor)));
+    }
+    let state = context.cluster.linearizable(LOOKUP_WAIT).await?;
+    let actor = credential.actor(&state);
+    Ok((state, actor))
+}
+
+async fn look_up(context: &Context, credential: &Credential) -> Option<Known> {
+    let secret = credential.reveal();
+    if ![TOKEN_PREFIX, DIRECTORY_PREFIX, LOGIN_PREFIX].iter().any(|prefix| secret.starts_with(prefix)) {
+        return None;
+    }
+    // The broker that created the token may be ahead of this one.
+    let (state, actor) = whose(context, credential).await.ok()?;
+    let actor = actor?;
+    let id = actor.id?;
+    match actor.kind {
+        ActorKind::Token => state.by_id(id).map(Known::Token),
+        ActorKind::Login => {
+            let login = state.by_id::<Login>(id)?;
+            let user = state.user_in(&login)?;
+            Some(Known::Login(Box::new((login, user))))
+        }
+        ActorKind::Directory => state.by_id(id).map(Known::Directory),
+        _ => None,
+    }
+}
+
+fn bearer(headers: &HeaderMap) -> Option<&str> {
+    let value = headers.get(header::AUTHORIZATION)?.to_str().ok()?;
+    let (scheme, secret) = value.split_once(' ')?;
+    let secret = secret.trim();
+    (scheme.eq_ignore_ascii_case("bearer") && !secret.is_empty() && secret.len() <= BEARER_CHARS_MAX).then_some(secret)
+}
+
+fn rate(retry_after_s: u64) -> Problem {
+    refused("rate", Problem::too_many(retry_after_s))
+}
+
+fn refused(reason: &'static str, problem: Problem) -> Problem {
+    ::metrics::counter!(REQUESTS_REFUSED_TOTAL, "reason" => reason).increment(1);
+    problem
+}

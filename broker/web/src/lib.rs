@@ -1,0 +1,157 @@
+//! The `web` listener: the administrators' API, SCIM, enrolment and logins over HTTPS.
+//!
+//! **Invariant:** one table lists every route with the credential it requires; a route missing from it is not served.
+//! **Invariant:** authorisation happens where a change is applied: handlers pass on the caller's identity, `decide`
+//! accepts or rejects the change.
+//! **Invariant:** a body's size is limited before it is buffered, a caller's rate before it is served.
+//!
+//! Sessions and paths belong to the edge; the meaning of commands belongs to `selvedge_domain`.
+
+pub mod api;
+pub mod ask;
+mod auth;
+mod bearer;
+mod change;
+mod changes;
+pub mod enrol;
+pub mod login;
+pub mod oidc;
+pub mod openapi;
+mod read;
+mod renew;
+pub mod saml;
+mod scim;
+mod server;
+mod spelling;
+#[doc(hidden)]
+pub mod testing;
+#[cfg(test)]
+mod tests;
+
+use std::sync::{Arc, OnceLock};
+
+use selvedge_broker_audit as audit;
+use selvedge_broker_core::decision::Decider;
+use selvedge_broker_core::issuer::Issuer;
+use selvedge_broker_core::routing::Routing;
+use selvedge_broker_core::secrets::Secrets;
+use selvedge_broker_edge::Edge;
+use selvedge_cluster::Cluster;
+use selvedge_proto::identity::Anchors;
+use selvedge_proto::places::Places;
+use tokio::sync::Semaphore;
+
+use server::{input, limit, listener, metrics, problem, router};
+
+pub use ask::{AdminService, Hook};
+pub use auth::Need;
+pub use bearer::{DIRECTORY_PREFIX, EnrolSecret, TOKEN_PREFIX, new_secret, sha256};
+pub use limit::{CALLERS_MAX, REQUESTS_PER_CALLER_MAX};
+pub use listener::{
+    CONNECTIONS_MAX, CONNECTIONS_PER_PREFIX_MAX, HANDSHAKE_TIMEOUT, HEADER_TIMEOUT, STREAMS_PER_CONNECTION_MAX, Source,
+    Web,
+};
+pub use problem::Problem;
+pub use read::READ_WAIT;
+pub use router::{
+    ADMIN_BODY_BYTES_MAX, BODY_TIMEOUT, Console, ENROL_BODY_BYTES_MAX, LivePages, REQUEST_TIMEOUT, REQUESTS_MAX, Route,
+    SCIM_BODY_BYTES_MAX, admin_api,
+};
+pub use server::certificate::{Certificates, Error as CertificateError, Files};
+
+/// Concurrent `follow` streams.
+pub const FOLLOWERS_MAX: usize = 64;
+
+/// Pages of the console that are kept up to date at a time.
+const VIEWERS_MAX: usize = 256;
+
+/// Everything the web listener needs to serve requests.
+pub struct Context {
+    /// This broker's part of the cluster.
+    pub cluster: Cluster,
+    /// Evaluates policy.
+    pub decider: Arc<Decider>,
+    /// Sessions on this broker; none if it has no edge.
+    pub edge: Option<Arc<Edge>>,
+    /// Paths as this broker sees them; none if it has no edge.
+    pub routing: Option<Arc<Routing>>,
+    /// Where changes are recorded.
+    pub audit: audit::Log,
+    /// Signs certificates; none if this broker is not an issuer.
+    pub issuer: Option<Arc<Issuer>>,
+    /// Certificate authorities that this cluster trusts.
+    pub anchors: Arc<Anchors>,
+    /// Seals and opens secrets.
+    pub secrets: Arc<Secrets>,
+    /// Delivers the audit records.
+    pub exporter: Arc<audit::Exporter>,
+    /// Settings for logins.
+    pub login: login::Settings,
+    limiter: limit::Limiter,
+    /// In-flight requests per credential.
+    callers: Places<limit::Who>,
+    followers: Arc<Semaphore>,
+    /// Pages of the console that are kept up to date.
+    pub viewers: Arc<Semaphore>,
+    requests: Arc<Semaphore>,
+    ignored: scim::Ignored,
+    /// The listener's certificate, once it serves.
+    certificates: OnceLock<Arc<Certificates>>,
+}
+
+/// Handles for building a [`Context`].
+pub struct Parts {
+    /// This broker's part of the cluster.
+    pub cluster: Cluster,
+    /// Evaluates policy.
+    pub decider: Arc<Decider>,
+    /// Sessions on this broker; none if it has no edge.
+    pub edge: Option<Arc<Edge>>,
+    /// Paths as this broker sees them; none if it has no edge.
+    pub routing: Option<Arc<Routing>>,
+    /// Where changes are recorded.
+    pub audit: audit::Log,
+    /// Signs certificates; none if this broker is not an issuer.
+    pub issuer: Option<Arc<Issuer>>,
+    /// Certificate authorities that this cluster trusts.
+    pub anchors: Arc<Anchors>,
+    /// Seals and opens secrets.
+    pub secrets: Arc<Secrets>,
+    /// Delivers the audit records.
+    pub exporter: Arc<audit::Exporter>,
+    /// Settings for logins.
+    pub login: login::Settings,
+}
+
+impl Context {
+    /// IDs of the sessions that this broker carries now.
+    fn live_sessions(&self) -> std::collections::BTreeSet<String> {
+        let sessions = self.edge.iter().flat_map(|edge| edge.sessions());
+        sessions.map(|session| session.session).collect()
+    }
+
+    /// Creates a context from these handles.
+    pub fn new(parts: Parts) -> Arc<Self> {
+        metrics::describe();
+        let Parts { cluster, decider, edge, routing, audit, issuer, anchors, secrets, exporter, login } = parts;
+        Arc::new(Self {
+            cluster,
+            decider,
+            edge,
+            routing,
+            audit,
+            issuer,
+            anchors,
+            secrets,
+            exporter,
+            login,
+            limiter: limit::Limiter::default(),
+            callers: Places::default(),
+            followers: Arc::new(Semaphore::new(FOLLOWERS_MAX)),
+            viewers: Arc::new(Semaphore::new(VIEWERS_MAX)),
+            requests: Arc::new(Semaphore::new(REQUESTS_MAX)),
+            ignored: scim::Ignored::default(),
+            certificates: OnceLock::new(),
+        })
+    }
+}

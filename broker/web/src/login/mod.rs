@@ -1,0 +1,181 @@
+//! Logins through identity providers.
+//!
+//! A terminal asks for a login and gets a URL. In the browser, the user signs in at the identity provider, which sends
+//! the browser back here. The terminal then gets the result: through its own loopback port, or by asking for the code
+//! that the user confirmed.
+//!
+//! **Invariant:** brokers keep nothing between these steps: what they need is sealed and passed along by the browser and
+//! the terminal, so any broker can continue what another began.
+//! **Invariant:** a result is useless without the verifier, which only the terminal that began has.
+
+mod browser;
+mod claims;
+pub mod console_cookie;
+mod page;
+mod portal;
+mod recheck;
+mod saml;
+mod sealed;
+mod terminal;
+
+use std::net::IpAddr;
+use std::sync::Arc;
+
+use ipnet::IpNet;
+use selvedge_domain::rows::Directory;
+use selvedge_domain::{Id, spec};
+use serde::{Deserialize, Serialize};
+
+use super::router::Route;
+use super::{Context, Problem};
+use crate::oidc::Providers;
+
+pub use browser::{cookie, for_console};
+use claims::ForPolicies;
+pub use recheck::{CHECK_INTERVAL, keep as recheck};
+pub use terminal::end_login_with;
+
+/// How long a user has to finish a login, in milliseconds.
+const LOGIN_MS: u64 = 600_000;
+/// How long a terminal has to use the result, in milliseconds.
+const RESULT_MS: u64 = 300_000;
+
+/// A broker's settings for logins.
+pub struct Settings {
+    /// The cluster's URL for logins, without a slash at the end.
+    pub public_url: String,
+    /// Identity providers with OpenID Connect.
+    pub providers: Arc<Providers>,
+    /// Identity providers with SAML.
+    pub saml: Arc<crate::saml::Providers>,
+    /// Networks from which administrators are served; all if empty.
+    pub admin_from: Vec<IpNet>,
+}
+
+impl Settings {
+    /// The address to which identity providers send the browser back.
+    pub(super) fn redirect_uri(&self, settings: &spec::Directory) -> String {
+        let path = if settings.is_saml() { "saml" } else { "callback" };
+        format!("{}/login/{path}", self.public_url)
+    }
+}
+
+impl Context {
+    /// Returns true if administrators are served at this address.
+    pub fn admits_administrators_from(&self, address: IpAddr) -> bool {
+        let networks = &self.login.admin_from;
+        let address = address.to_canonical();
+        networks.is_empty() || networks.iter().any(|network| network.contains(&address))
+    }
+}
+
+/// Pages for browsers.
+pub(super) fn pages() -> Vec<Route> {
+    browser::routes()
+}
+
+/// Requests of terminals.
+pub(super) fn routes() -> Vec<Route> {
+    terminal::routes()
+}
+
+/// What a user logs in to.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "lowercase")]
+enum Purpose {
+    /// Applications, with the client on a device or through a portal.
+    Client,
+    /// The administrators' API.
+    Admin,
+}
+
+/// What a terminal asked for.
+#[derive(Clone, Serialize, Deserialize)]
+struct Request {
+    purpose: Purpose,
+    /// SHA-256 of the verifier, in hexadecimal digits.
+    challenge: String,
+    /// Loopback port on which the terminal waits; none if it waits for a code.
+    port: Option<u16>,
+    /// SHA-256 of the code, in hexadecimal digits.
+    code_sha256: Option<String>,
+    /// Name of the machine.
+    machine: String,
+    /// Address of the terminal.
+    source: IpAddr,
+    /// Ask for the password even if the provider remembers the user.
+    anew: bool,
+    /// The machine says that it has to be enrolled.
+    is_new: bool,
+    /// It is for the console in the browser itself, not for a terminal.
+    #[serde(default)]
+    console: bool,
+    /// Set if it is for a portal.
+    #[serde(default)]
+    portal: Option<portal::ForPortal>,
+    at_ms: u64,
+}
+
+/// What a browser carries while its user is at the identity provider.
+#[derive(Serialize, Deserialize)]
+struct Visit {
+    request: Request,
+    directory: Id,
+    state: String,
+    nonce: String,
+    verifier: String,
+    redirect_uri: String,
+    hint: Option<String>,
+    at_ms: u64,
+}
+
+/// A user whose identity was verified for a request.
+#[derive(Clone, Serialize, Deserialize)]
+struct Verified {
+    request: Request,
+    directory: Id,
+    subject: String,
+    /// The address that the provider has verified, if it has one.
+    address: Option<String>,
+    name: Option<String>,
+    refresh_token: Option<String>,
+    #[serde(default)]
+    claims: ForPolicies,
+    login_ms: u64,
+    at_ms: u64,
+}
+
+/// A login that cannot go on, for the terminal to show.
+#[derive(Serialize, Deserialize)]
+struct Failed {
+    request: Request,
+    why: String,
+    at_ms: u64,
+}
+
+/// A verified user who has yet to confirm the device.
+#[derive(Serialize, Deserialize)]
+struct Confirmation {
+    verified: Verified,
+    /// Must match the browser's cookie.
+    nonce: String,
+}
+
+/// A directory with sign-in settings.
+fn directory(context: &Context, id: Id) -> Result<Directory, Problem> {
+    let row = context.cluster.state().by_id::<Directory>(id).filter(|row| row.login.is_some());
+    row.ok_or_else(|| Problem::not_found("this directory has no identity provider any more"))
+}
+
+/// The client secret of a directory.
+pub(super) fn client_secret(context: &Context, directory: &Directory) -> Result<Option<String>, Problem> {
+    use selvedge_domain::state::Table;
+
+    use selvedge_broker_core::secrets::Field;
+    let state = context.cluster.state();
+    let field = "client_secret";
+    let Some(secret) = state.secret(Table::Directory, directory.id(), field) else { return Ok(None) };
+    let of = Field { kind: &Table::Directory.name(), name: &directory.name, field };
+    let opened = context.secrets.open(&state, of, &secret.value).map_err(|error| Problem::internal(&error))?;
+    Ok(String::from_utf8(opened.to_vec()).ok())
+}

@@ -1,0 +1,112 @@
+//! Logins at portals: the browser comes from a start page with its public key, and goes back there with a code.
+//!
+//! **Invariant:** the login is useless without both. Whoever sends somebody a link with a key of their own never sees the
+//! code, and whoever finds the code in a browser's history does not have the key.
+
+use std::sync::Arc;
+
+use axum::extract::{Query, State};
+use axum::http::{StatusCode, header};
+use axum::response::{IntoResponse as _, Redirect, Response};
+use axum::{Extension, Json};
+use base64::Engine as _;
+use base64::engine::general_purpose::URL_SAFE_NO_PAD;
+use selvedge_domain::Id;
+use selvedge_domain::command::LogInOn;
+use selvedge_domain::rows::{Browser, PortalGroup};
+use selvedge_domain::state::IndexKey;
+use serde::{Deserialize, Serialize};
+
+use super::browser::{Asked, Stop, outdated};
+use super::sealed::to_text;
+use super::terminal::{log_in, no_randomness};
+use super::{Purpose, Request, Verified};
+use crate::listener::Source;
+use crate::{Context, Problem, new_secret, sha256};
+
+/// Most bytes that are handed back: they have to fit in a cookie with the rest of the visit.
+const NEXT_BYTES_MAX: usize = 1_900;
+
+/// What a portal asked for.
+#[derive(Clone, Serialize, Deserialize)]
+pub(super) struct ForPortal {
+    pub(super) group: Id,
+    /// The browser's public key, in base64.
+    key: String,
+    /// This and the next are handed back to the portal.
+    next: String,
+    attempt: String,
+}
+
+#[derive(Deserialize)]
+pub(super) struct Begin {
+    group: String,
+    key: String,
+    #[serde(default)]
+    next: String,
+    #[serde(default)]
+    attempt: String,
+    #[serde(default)]
+    anew: bool,
+}
+
+/// A portal has sent a browser here to sign in.
+pub(super) async fn begin(
+    State(context): State<Arc<Context>>,
+    Extension(Source(source)): Extension<Source>,
+    asked: Asked<Begin>,
+) -> Response {
+    let Ok(Query(Begin { group, key, next, attempt, anew })) = asked else { return outdated() };
+    let is_valid =
+        next.len() + attempt.len() <= NEXT_BYTES_MAX && URL_SAFE_NO_PAD.decode(&key).is_ok_and(|key| key.len() == 32);
+    let group = group.parse().ok().and_then(|id| context.cluster.state().by_id::<PortalGroup>(id));
+    let Some(group) = group.filter(|_| is_valid) else { return outdated() };
+    let request = Request {
+        purpose: Purpose::Client,
+        challenge: String::new(),
+        port: None,
+        code_sha256: None,
+        machine: String::new(),
+        source: source.ip().to_canonical(),
+        anew,
+        is_new: false,
+        console: false,
+        portal: Some(ForPortal { group: group.id(), key, next, attempt }),
+        at_ms: context.cluster.now_ms(),
+    };
+    match to_text(&context, &request) {
+        Ok(text) => Redirect::to(&format!("/login?request={text}")).into_response(),
+        Err(problem) => Stop::from(problem).into_response(),
+    }
+}
+
+/// Logs the user in, and sends the browser back to the start page of the group.
+pub(super) async fn finish(context: &Context, verified: Verified, asked: ForPortal) -> Result<Response, Stop> {
+    let Some(PortalGroup { spec, .. }) = context.cluster.state().by_id(asked.group) else { return Ok(outdated()) };
+    let code = new_secret("").ok_or_else(no_randomness)?;
+    let key = URL_SAFE_NO_PAD.decode(&asked.key).unwrap_or_default();
+    let browser = Browser { group: asked.group, key, code_sha256: sha256(&code).to_vec() };
+    let login = log_in(context, verified, LogInOn::Portal(browser)).await.map_err(|problem| match problem.status {
+        403 => Stop::new(StatusCode::FORBIDDEN, "You cannot sign in here", problem.detail),
+        _ => problem.into(),
+    })?;
+    let fields =
+        [("login", &login.id().to_string()), ("code", &code), ("attempt", &asked.attempt), ("next", &asked.next)];
+    let query = form_urlencoded::Serializer::new(String::new()).extend_pairs(fields).finish();
+    Ok(Redirect::to(&format!("{}/.selvedge/signed-in?{query}", spec.origin(&spec.hostname))).into_response())
+}
+
+#[derive(Deserialize)]
+pub(super) struct Group {
+    group: String,
+}
+
+/// The keys with which the portals of a group sign identity headers.
+pub(super) async fn keys(State(context): State<Arc<Context>>, asked: Asked<Group>) -> Result<Response, Problem> {
+    let Query(asked) = asked.map_err(|_| Problem::invalid("`group` must be the name of a portal group"))?;
+    let state = context.cluster.state();
+    let group = state.find::<PortalGroup>(IndexKey::name(&asked.group));
+    let portals = state.portals_of(group.ok_or_else(|| Problem::not_found("portal group not found"))?.id());
+    let keys = portals.iter().map(|portal| &portal.signing_key[..]).filter(|key| !key.is_empty());
+    Ok(([(header::CACHE_CONTROL, "max-age=60")], Json(selvedge_proto::jwks::set(keys))).into_response())
+}

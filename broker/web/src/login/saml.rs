@@ -1,0 +1,160 @@
+//! The browser's way to a SAML identity provider and back.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use axum::extract::rejection::FormRejection;
+use axum::extract::{Form, Query, State};
+use axum::http::{HeaderMap, StatusCode, header};
+use axum::response::{IntoResponse as _, Redirect, Response};
+use selvedge_domain::command::AskLoginCode;
+use selvedge_domain::rows::Directory;
+use selvedge_domain::{Asker, Body, spec};
+use serde::Deserialize;
+
+use super::browser::{Stop, domain_of, ended, outdated, proceed, stopped, visit};
+use super::sealed::seal;
+use super::{ForPolicies, Verified, Visit, client_secret};
+use crate::oidc::Said;
+use crate::saml::{Expected, Start, own_metadata};
+use crate::{Context, Problem, sha256};
+
+/// Attributes in which providers send an e-mail address.
+const ADDRESSES: [&str; 5] = [
+    "email",
+    "mail",
+    "emailAddress",
+    "urn:oid:0.9.2342.19200300.100.1.3",
+    "http://schemas.xmlsoap.org/ws/2005/05/identity/claims/emailaddress",
+];
+/// Attributes in which providers send a name for people.
+const NAMES: [&str; 4] = [
+    "displayName",
+    "urn:oid:2.16.840.1.113730.3.1.241",
+    "http://schemas.microsoft.com/identity/claims/displayname",
+    "http://schemas.xmlsoap.org/ws/2005/05/identity/claims/name",
+];
+
+/// The attribute that Microsoft sends instead of a user's groups if there are too many.
+const GROUPS_LINK: &str = "http://schemas.microsoft.com/claims/groups.link";
+
+/// The URL to which the browser is sent.
+pub(super) async fn start(
+    context: &Context,
+    directory: &Directory,
+    settings: &spec::Directory,
+    visit: &Visit,
+) -> Result<String, Stop> {
+    let key = client_secret(context, directory)?;
+    let id = request_id(visit);
+    let start = Start { id: &id, recipient: &visit.redirect_uri, anew: visit.request.anew, key: key.as_deref() };
+    let url = context.login.saml.start(settings, &start).await;
+    url.map_err(|error| Stop::at_provider(&directory.name, &error))
+}
+
+/// ID of the request that the browser carries, which the response must name.
+fn request_id(visit: &Visit) -> String {
+    format!("_{}", visit.state)
+}
+
+#[derive(Deserialize)]
+pub(super) struct Which {
+    directory: Option<String>,
+}
+
+/// This cluster's metadata, for identity providers that import it.
+pub(super) async fn metadata(
+    State(context): State<Arc<Context>>,
+    Query(Which { directory }): Query<Which>,
+) -> Result<Response, Problem> {
+    let is_it = |row: &Directory| {
+        let is_saml = row.login.as_deref().is_some_and(spec::Directory::is_saml);
+        is_saml && directory.as_ref().is_none_or(|name| name.eq_ignore_ascii_case(&row.name))
+    };
+    let rows: Vec<Directory> = context.cluster.state().rows::<Directory>().filter(is_it).collect();
+    let [row] = &rows[..] else {
+        return Err(Problem::not_found("name a directory that uses SAML: `/login/saml/metadata?directory=NAME`"));
+    };
+    let settings = row.login.as_deref().cloned().unwrap_or_default();
+    let (key, recipient) = (client_secret(&context, row)?, context.login.redirect_uri(&settings));
+    let text = own_metadata(&settings.client_id, &recipient, key.as_deref());
+    let text = text.map_err(|error| Problem::invalid(error.to_string()))?;
+    Ok(([(header::CONTENT_TYPE, "application/samlmetadata+xml")], text).into_response())
+}
+
+#[derive(Deserialize)]
+pub(super) struct Posted {
+    #[serde(rename = "SAMLResponse", default)]
+    response: String,
+}
+
+/// The identity provider has sent the browser back.
+pub(super) async fn respond(
+    State(context): State<Arc<Context>>,
+    headers: HeaderMap,
+    posted: Result<Form<Posted>, FormRejection>,
+) -> Response {
+    let Ok(Form(posted)) = posted else { return outdated() };
+    // A login that begins at the provider belongs to no terminal: the user continues with one that does.
+    let Some(visit) = visit(&context, &headers) else { return Redirect::to("/login/code").into_response() };
+    ended(match accept(&context, &visit, &posted.response).await {
+        Ok(response) => response,
+        Err(stop) => stopped(&context, &visit.request, stop),
+    })
+}
+
+async fn accept(context: &Context, visit: &Visit, response: &str) -> Result<Response, Stop> {
+    let directory = super::directory(context, visit.directory)?;
+    let settings = directory.login.as_deref().cloned().unwrap_or_default();
+    let (request, now_ms) = (request_id(visit), context.cluster.now_ms());
+    let expected = Expected {
+        issuer: &settings.issuer,
+        audience: &settings.client_id,
+        recipient: &visit.redirect_uri,
+        request: &request,
+        now_ms,
+    };
+    let asserted = context.login.saml.read(&settings, response, &expected).await;
+    let asserted = asserted.map_err(|error| Stop::at_provider(&directory.name, &error))?;
+    use_once(context, visit, &asserted.id).await?;
+    let first = |name: &str| asserted.attributes.get(name).and_then(|values| values.first()).cloned();
+    let subject = if settings.claim.is_empty() { asserted.name_id.clone() } else { first(&settings.claim) };
+    let address = ADDRESSES.into_iter().find_map(first);
+    let verified = Verified {
+        subject: subject.unwrap_or_default(),
+        address: address.filter(|address| settings.domains.contains(&domain_of(address))),
+        name: NAMES.into_iter().find_map(first),
+        refresh_token: None,
+        claims: ForPolicies::pick(&settings, |name| said(&asserted.attributes, name)),
+        login_ms: asserted.login_ms.min(now_ms),
+        at_ms: now_ms,
+        directory: visit.directory,
+        request: visit.request.clone(),
+    };
+    proceed(context, &directory, verified).await
+}
+
+/// What a provider says about an attribute. Microsoft sends a link instead of more than 150 groups.
+fn said(attributes: &BTreeMap<String, Vec<String>>, name: &str) -> Said {
+    match attributes.get(name) {
+        Some(values) => Said::Values(values.clone()),
+        None if name.ends_with("groups") && attributes.contains_key(GROUPS_LINK) => Said::TooMany,
+        None => Said::Nothing,
+    }
+}
+
+/// Makes sure that an assertion counts once in the whole cluster. It is remembered like the code of a login, for as long as
+/// the browser's visit can last.
+async fn use_once(context: &Context, visit: &Visit, id: &str) -> Result<(), Stop> {
+    let code_sha256 = sha256(&format!("saml {} {id}", visit.directory)).to_vec();
+    let ask = AskLoginCode { code_sha256, request: seal(context, &visit.request)? };
+    match context.cluster.propose(Asker::BROKER, Body::AskLoginCode(ask), None).await.map_err(Problem::from) {
+        Ok(_) => Ok(()),
+        Err(problem) if problem.status == StatusCode::CONFLICT.as_u16() => Err(Stop::new(
+            StatusCode::GONE,
+            "This link has expired",
+            "this login was already used: run the command again",
+        )),
+        Err(problem) => Err(problem.into()),
+    }
+}

@@ -1,0 +1,66 @@
+//! Data that browsers and terminals carry from one step of a login to the next.
+
+use base64::Engine as _;
+use base64::engine::general_purpose::URL_SAFE_NO_PAD;
+use prost::Message as _;
+use selvedge_broker_core::secrets::Field;
+use selvedge_domain::rows::{Sealed, SecretScope};
+use serde::Serialize;
+use serde::de::DeserializeOwned;
+
+use super::{Confirmation, Failed, Request, Verified, Visit};
+use crate::{Context, Problem};
+
+/// A step of a login. Data of one step cannot be passed off as that of another.
+pub(super) trait Step: Serialize + DeserializeOwned {
+    const NAME: &'static str;
+}
+
+impl Step for Request {
+    const NAME: &'static str = "request";
+}
+
+impl Step for Visit {
+    const NAME: &'static str = "visit";
+}
+
+impl Step for Verified {
+    const NAME: &'static str = "verified";
+}
+
+impl Step for Failed {
+    const NAME: &'static str = "failed";
+}
+
+impl Step for Confirmation {
+    const NAME: &'static str = "confirmation";
+}
+
+fn field<S: Step>() -> Field<'static> {
+    Field { kind: "login", name: S::NAME, field: "" }
+}
+
+/// Seals data under the key that only brokers with the role `web` have.
+pub(super) fn seal<S: Step>(context: &Context, data: &S) -> Result<Sealed, Problem> {
+    let clear = serde_json::to_vec(data).map_err(|error| Problem::internal(&error))?;
+    context.secrets.seal(&context.cluster.state(), SecretScope::Web, field::<S>(), &clear).map_err(|error| {
+        tracing::warn!(%error, "cannot seal the data of a login");
+        Problem::unavailable("no_key", "this broker has no key for logins yet: try again in a few seconds")
+    })
+}
+
+/// Opens sealed data; `None` if it is not authentic.
+pub(super) fn open<S: Step>(context: &Context, sealed: &Sealed) -> Option<S> {
+    let clear = context.secrets.open(&context.cluster.state(), field::<S>(), sealed).ok()?;
+    serde_json::from_slice(&clear).ok()
+}
+
+/// Seals data as text for a URL, a form or a cookie.
+pub(super) fn to_text<S: Step>(context: &Context, data: &S) -> Result<String, Problem> {
+    Ok(URL_SAFE_NO_PAD.encode(seal(context, data)?.encode_to_vec()))
+}
+
+/// Opens what [`to_text`] has sealed; `None` if it is not authentic.
+pub(super) fn from_text<S: Step>(context: &Context, text: &str) -> Option<S> {
+    open(context, &Sealed::decode(&URL_SAFE_NO_PAD.decode(text).ok()?[..]).ok()?)
+}

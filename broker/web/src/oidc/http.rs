@@ -1,0 +1,188 @@
+//! Requests to identity providers: short, small, without redirects, and only to addresses that brokers may connect to.
+
+use std::net::{IpAddr, SocketAddr};
+use std::time::Duration;
+
+use reqwest::dns::{Addrs, Name, Resolve, Resolving};
+use reqwest::{Client, RequestBuilder, StatusCode, Url, redirect};
+use rustls::ClientConfig;
+use selvedge_broker_core::authorities;
+use serde::de::DeserializeOwned;
+
+use super::Error;
+use super::address::may_connect;
+
+/// Time limit for a whole request.
+const TIMEOUT: Duration = Duration::from_secs(5);
+/// Largest answer accepted, in bytes.
+const ANSWER_BYTES_MAX: usize = 1 << 20;
+
+/// An HTTP client for one identity provider.
+pub(crate) struct Http {
+    client: Client,
+    allow_private: bool,
+}
+
+impl Http {
+    /// `ca` is the PEM certificate of the provider's certification authority; empty for those of this machine.
+    pub(crate) fn new(ca: &str, allow_private: bool) -> Result<Self, Error> {
+        let roots = authorities::roots(ca).map_err(|why| Error::Settings(format!("`ca` {why}")))?;
+        let tls = ClientConfig::builder().with_root_certificates(roots).with_no_client_auth();
+        let client = Client::builder()
+            .tls_backend_preconfigured(tls)
+            .redirect(redirect::Policy::none())
+            // A proxy would connect to any address.
+            .no_proxy()
+            .dns_resolver(Guarded { allow_private })
+            .timeout(TIMEOUT)
+            .user_agent(concat!("selvedge/", env!("CARGO_PKG_VERSION")));
+        let client = client.build().map_err(|error| Error::Settings(error.to_string()))?;
+        Ok(Self { client, allow_private })
+    }
+
+    /// Fetches a JSON document.
+    pub(super) async fn get<T: DeserializeOwned>(&self, url: &str) -> Result<T, Error> {
+        serde_json::from_slice(&self.bytes(url).await?).map_err(|error| Error::Unreachable(format!("{url}: {error}")))
+    }
+
+    /// Fetches a text.
+    pub(crate) async fn text(&self, url: &str) -> Result<String, Error> {
+        let text = String::from_utf8(self.bytes(url).await?);
+        text.map_err(|_| Error::Unreachable(format!("{url} is not UTF-8")))
+    }
+
+    async fn bytes(&self, url: &str) -> Result<Vec<u8>, Error> {
+        let url = self.checked(url)?;
+        let (status, bytes) = send(self.client.get(url.clone())).await?;
+        match status {
+            StatusCode::OK => Ok(bytes),
+            _ => Err(Error::Unreachable(format!("{url} answered {status}"))),
+        }
+    }
+
+    /// Posts a form; any status is a success. `login` is a user name and password.
+    pub(super) async fn post(
+        &self,
+        url: &str,
+        form: &[(&str, &str)],
+        login: Option<(String, String)>,
+    ) -> Result<(StatusCode, Vec<u8>), Error> {
+        let body = form_urlencoded(form);
+        let request = self.client.post(self.checked(url)?).body(body);
+        let request = request.header("content-type", "application/x-www-form-urlencoded");
+        send(match login {
+            Some((user, password)) => request.basic_auth(user, Some(password)),
+            None => request,
+        })
+        .await
+    }
+
+    fn checked(&self, url: &str) -> Result<Url, Error> {
+        check_url(url, self.allow_private)
+    }
+}
+
+/// Checks the URL of an identity provider. An address in place of a name is not resolved, so it is checked here.
+pub(crate) fn check_url(text: &str, allow_private: bool) -> Result<Url, Error> {
+    let wrong = |why: &str| Err(Error::Settings(format!("`{text}` {why}")));
+    let Ok(url) = Url::parse(text) else { return wrong("is not a valid URL") };
+    let Some(host) = url.host_str() else { return wrong("has no host") };
+    if !url.username().is_empty() || url.password().is_some() {
+        return wrong("must not contain a user name");
+    }
+    let address: Option<IpAddr> = host.trim_matches(['[', ']']).parse().ok();
+    if address.is_some_and(|address| !may_connect(address, allow_private)) {
+        return wrong("has an address that brokers may not connect to; see `login.private_providers`");
+    }
+    let is_local = address.is_some_and(|address| address.is_loopback());
+    match url.scheme() {
+        "https" => Ok(url),
+        "http" if is_local => Ok(url),
+        _ => wrong("must begin with `https://`"),
+    }
+}
+
+/// Encodes form fields.
+fn form_urlencoded(fields: &[(&str, &str)]) -> String {
+    let mut url = Url::parse("https://form.invalid/").expect("a valid URL");
+    url.query_pairs_mut().extend_pairs(fields);
+    url.query().unwrap_or_default().to_owned()
+}
+
+async fn send(request: RequestBuilder) -> Result<(StatusCode, Vec<u8>), Error> {
+    let unreachable = |error: reqwest::Error| Error::Unreachable(cause(&error));
+    let mut response = request.send().await.map_err(unreachable)?;
+    let mut bytes = Vec::new();
+    while let Some(chunk) = response.chunk().await.map_err(unreachable)? {
+        if bytes.len() + chunk.len() > ANSWER_BYTES_MAX {
+            return Err(Error::Unreachable(format!("the answer is longer than {ANSWER_BYTES_MAX} bytes")));
+        }
+        bytes.extend_from_slice(&chunk);
+    }
+    Ok((response.status(), bytes))
+}
+
+/// The URL and the root cause.
+fn cause(error: &reqwest::Error) -> String {
+    let mut bottom: &dyn std::error::Error = error;
+    while let Some(source) = bottom.source() {
+        bottom = source;
+    }
+    let url = error.url().map(|url| format!("{}: ", url.origin().ascii_serialization())).unwrap_or_default();
+    if error.is_timeout() { format!("{url}timed out") } else { format!("{url}{bottom}") }
+}
+
+/// Resolves names to addresses that brokers may connect to. The connection is made to exactly these.
+struct Guarded {
+    allow_private: bool,
+}
+
+impl Resolve for Guarded {
+    fn resolve(&self, name: Name) -> Resolving {
+        let allow_private = self.allow_private;
+        Box::pin(async move {
+            let found = tokio::net::lookup_host((name.as_str(), 0)).await?;
+            let found: Vec<SocketAddr> = found.filter(|found| may_connect(found.ip(), allow_private)).collect();
+            if found.is_empty() {
+                let why = "resolves only to addresses that brokers may not connect to; see `login.private_providers`";
+                return Err(format!("`{}` {why}", name.as_str()).into());
+            }
+            Ok(Box::new(found.into_iter()) as Addrs)
+        })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn urls_of_private_addresses_are_refused_however_they_are_written() {
+        for url in [
+            "http://169.254.169.254/latest/meta-data",
+            "https://169.254.169.254/",
+            "https://[fe80::1]/",
+            "https://2852039166/",
+            "https://0xa9fea9fe/",
+            "file:///etc/passwd",
+            "http://idp.example.com",
+            "https://user@idp.example.com",
+            "gopher://127.0.0.1/",
+            "https://",
+        ] {
+            assert!(check_url(url, true).is_err(), "{url}");
+        }
+        for url in ["https://127.0.0.1/", "http://127.0.0.1:8080/realms/corp", "https://0x7f000001/", "https://[::1]/"]
+        {
+            assert!(check_url(url, false).is_err() && check_url(url, true).is_ok(), "{url}");
+        }
+        assert!(check_url("https://login.example.com/v2.0", false).is_ok());
+    }
+
+    #[tokio::test]
+    async fn a_name_that_resolves_to_this_machine_is_refused_unless_private_providers_are_allowed() {
+        let resolve = |allow_private| Guarded { allow_private }.resolve("localhost".parse().unwrap());
+        assert!(resolve(false).await.err().unwrap().to_string().contains("login.private_providers"));
+        assert!(resolve(true).await.unwrap().all(|address| address.ip().is_loopback()));
+    }
+}

@@ -1,0 +1,174 @@
+//! Renewal for brokers and ends whose certificate has expired, so that other listeners reject it, and for brokers that
+//! are not issuers.
+//!
+//! **Invariant:** only the holder of the old key gets an answer, for at most 30 days after expiry, and only while the
+//! state shows neither the old certificate nor its subject as revoked. `decide` checks the subject again.
+//!
+//! That state includes everything committed before, except when a voter with an expired certificate asks: the quorum
+//! needed for such a state may depend on that voter. If the voter has since been removed, the others know and reject it
+//! regardless of its certificate.
+
+use std::net::SocketAddr;
+use std::sync::Arc;
+use std::time::Duration;
+
+use axum::Json;
+use axum::extract::{Request, State};
+use axum::http::StatusCode;
+use axum::response::{IntoResponse as _, Response};
+use axum::routing::post;
+use selvedge_broker_audit::{AdminChange, Record};
+use selvedge_broker_edge::knock;
+use selvedge_broker_edge::standing::{self, Unfit};
+use selvedge_domain::command::Subject;
+use selvedge_domain::rows::{Broker, BrokerRole, Certificate};
+use selvedge_domain::{Asker, State as Applied};
+use selvedge_proto::control::Brokers;
+use selvedge_proto::identity::{Kind, Peer};
+use selvedge_proto::renewal::{BROKERS_PATH, Error, KnownBrokers, PATH, Renewal, Renewed};
+
+use super::auth::Need;
+use super::change::By;
+use super::enrol::{brokers, elsewhere, limit, refused_request, take};
+use super::input::Input;
+use super::limit::Who;
+use super::metrics::REQUESTS_REFUSED_TOTAL;
+use super::router::Route;
+use super::{Context, Problem};
+
+/// How long to wait for a state that includes everything committed before the request.
+const FRESH_WAIT: Duration = Duration::from_secs(5);
+
+pub(super) fn routes() -> Vec<Route> {
+    vec![
+        Route { path: PATH.to_owned(), need: Need::Nothing, read: None, handlers: post(renew) },
+        Route { path: BROKERS_PATH.to_owned(), need: Need::Nothing, read: None, handlers: post(known_brokers) },
+    ]
+}
+
+/// Returns the current brokers to an end that cannot reach any broker it knows, if the end is still valid.
+async fn known_brokers(State(context): State<Arc<Context>>, request: Request) -> Result<Json<KnownBrokers>, Problem> {
+    limit(&context, &request)?;
+    let Input(asked) = <Input<Renewal> as axum::extract::FromRequest<_>>::from_request(request, &context).await?;
+    let issuer = context.issuer.clone().ok_or_else(|| elsewhere(&context.cluster.state()))?;
+    let peer = proven(&context, &asked)?;
+    let state = context.cluster.linearizable(FRESH_WAIT).await?;
+    stands(&context, &state, &peer)?;
+    let now_ms = context.cluster.now_ms();
+    let Brokers { list, signature, signer } = brokers(&context, &issuer, &state, now_ms)?;
+    let secret = state.cluster().unwrap_or_default().knock_secret;
+    let knock_keys = knock::keys_at(&secret, now_ms).iter().map(hex::encode).collect();
+    Ok(Json(KnownBrokers { list, signature, signer, knock_keys }))
+}
+
+async fn renew(State(context): State<Arc<Context>>, request: Request) -> Result<Response, Problem> {
+    let source = limit(&context, &request)?;
+    let Input(renewal) = <Input<Renewal> as axum::extract::FromRequest<_>>::from_request(request, &context).await?;
+    // Runs to completion even if the caller disconnects.
+    let task = tokio::spawn(async move { whole(&context, &renewal, source).await });
+    let renewed = task.await.map_err(|error| Problem::internal(&error))??;
+    Ok((StatusCode::CREATED, Json(renewed)).into_response())
+}
+
+async fn whole(context: &Context, renewal: &Renewal, source: SocketAddr) -> Result<Renewed, Problem> {
+    let issuer = context.issuer.clone().ok_or_else(|| elsewhere(&context.cluster.state()))?;
+    let peer = proven(context, renewal)?;
+    let (state, is_fresh) = match context.cluster.linearizable(FRESH_WAIT).await {
+        Ok(state) => (state, true),
+        Err(_) if is_shut_out(context, &peer) => (context.cluster.state(), false),
+        Err(error) => return Err(error.into()),
+    };
+    let of = stands(context, &state, &peer)?;
+    if let Subject::Device(id)
+    | Subject::Workload(id)
+    | Subject::Connector(id)
+    | Subject::Gateway(id)
+    | Subject::Agent(id)
+    | Subject::Portal(id) = of
+    {
+        take(context, Who::Renewals(id))?;
+    }
+    let now_ms = context.cluster.now_ms();
+    let (kind, id) = (peer.id.kind(), peer.id.id());
+    let host = match of {
+        Subject::Broker(node) => state.broker(node).map(|broker| broker.host).filter(|host| !host.is_empty()),
+        _ => None,
+    };
+    let issued = match host {
+        Some(host) => issuer.issue_broker(id, &[host], &renewal.csr, now_ms),
+        None => issuer.issue(kind, id, &renewal.csr, now_ms),
+    };
+    let issued = issued.map_err(refused_request)?;
+    let (actor, source, target) = (peer.id.to_string(), source.to_string(), format!("{kind}/{id}"));
+    if is_fresh {
+        let result = context.cluster.propose(Asker::BROKER, issued.command(of), None).await;
+        let by = By { actor: &actor, name: "", source: &source };
+        context.record(by, "renew", &target, &state, &result).await;
+        result?;
+    } else {
+        tracing::warn!(
+            broker = id,
+            "renewed a voter's certificate without a quorum; its next renewal will be committed"
+        );
+        let (actor_name, action, outcome) = (String::new(), "renew".to_owned(), "done".to_owned());
+        let (position, changes) = (None, Vec::new());
+        let change = AdminChange { actor, actor_name, action, target, outcome, position, source, changes };
+        // Failing to write the record is no reason to keep the voter out.
+        let _ = context.audit.append_durable(&Record::AdminChange(change)).await;
+    }
+    Ok(Renewed { chain_pem: issued.chain_pem })
+}
+
+/// Returns true if the caller is a voter whose certificate has expired.
+fn is_shut_out(context: &Context, peer: &Peer) -> bool {
+    let broker = selvedge_cluster::node_of(peer).and_then(|node| context.cluster.state().broker(node));
+    broker.is_some_and(|broker| broker.has(BrokerRole::Voter)) && peer.not_after_ms <= context.cluster.now_ms()
+}
+
+/// Verifies that the caller holds a certified key, and returns its identity.
+pub(super) fn proven(context: &Context, renewal: &Renewal) -> Result<Peer, Problem> {
+    renewal.verify(&context.anchors, context.cluster.now_ms()).map_err(|error| {
+        // Unknown caller: counted, but not recorded in the journal.
+        ::metrics::counter!(REQUESTS_REFUSED_TOTAL, "reason" => "credential").increment(1);
+        match error {
+            Error::TooLate => Problem::forbidden(error.to_string()),
+            Error::Identity(_) | Error::Signature => Problem::unauthenticated(error.to_string()),
+        }
+    })
+}
+
+/// Returns the certificate's subject if it may get a new certificate, however long ago the old one expired.
+pub(super) fn stands(context: &Context, state: &Applied, peer: &Peer) -> Result<Subject, Problem> {
+    subject(state, peer, context.cluster.now_ms()).map_err(|unfit| match unfit {
+        Unfit::Disabled => Problem {
+            code: "disabled",
+            ..Problem::forbidden("this device is disabled; an administrator can enable it again")
+        },
+        unfit => Problem::forbidden(format!("`{}` cannot renew its certificate: {}", peer.id, unfit.as_str())),
+    })
+}
+
+fn subject(state: &Applied, peer: &Peer, now_ms: u64) -> Result<Subject, Unfit> {
+    let before_its_end_ms = now_ms.min(peer.not_after_ms.saturating_sub(1));
+    if peer.id.kind() == Kind::Broker {
+        let node = selvedge_cluster::node_of(peer).ok_or(Unfit::Unknown)?;
+        let row = state.row::<Broker>(&node.to_be_bytes()).map(|row| (row.removed, row.generation));
+        let is_logged = state.row::<Certificate>(peer.serial.as_bytes()).is_some();
+        match standing::check_certificate(state, peer, row, before_its_end_ms) {
+            // Signed without a quorum, and therefore never committed.
+            Err(Unfit::CertificateUnknown) if !is_logged => {}
+            judged => judged?,
+        }
+        return Ok(Subject::Broker(node));
+    }
+    let id = standing::check(state, peer, before_its_end_ms)?;
+    match peer.id.kind() {
+        Kind::Client => Ok(Subject::Device(id)),
+        Kind::Workload => Ok(Subject::Workload(id)),
+        Kind::Connector => Ok(Subject::Connector(id)),
+        Kind::Gateway => Ok(Subject::Gateway(id)),
+        Kind::Agent => Ok(Subject::Agent(id)),
+        Kind::Web => Ok(Subject::Portal(id)),
+        _ => Err(Unfit::WrongKind),
+    }
+}

@@ -1,0 +1,197 @@
+//! The web listener's certificate: loaded from the operator's files, or signed by the issuer if there are none.
+//!
+//! Clients that identify the listener by the issuer's pin (enrolment, late renewal, the command line) get this broker's
+//! own certificate when files are configured, because the issuer did not sign the operator's.
+
+use std::path::PathBuf;
+use std::sync::Arc;
+use std::time::Duration;
+
+use arc_swap::ArcSwap;
+use aws_lc_rs::digest::{Digest, SHA256, digest};
+use parking_lot::Mutex;
+use rustls::ServerConfig;
+use rustls_pki_types::CertificateDer;
+use selvedge_broker_core::issuer::{self, Issuer};
+use selvedge_proto::tls::{self, Identity, Renewable, TimeSource};
+
+use super::metrics::{CERTIFICATE_LEFT_SECONDS, CERTIFICATE_LOADS_TOTAL};
+
+/// How often the files are checked for changes.
+pub(crate) const CHECK_INTERVAL: Duration = Duration::from_secs(10);
+
+/// The operator's certificate chain and key.
+#[derive(Clone, Debug)]
+pub struct Files {
+    /// PEM of the chain, leaf first.
+    pub certificate: PathBuf,
+    /// PEM of the key.
+    pub key: PathBuf,
+}
+
+/// The web listener has no usable certificate.
+#[derive(Debug, thiserror::Error)]
+pub enum Error {
+    /// The certificate files cannot be used.
+    #[error("cannot load the web certificate")]
+    Files(#[from] tls::Error),
+    /// The issuer cannot sign a certificate.
+    #[error("the issuer cannot sign a web certificate")]
+    Issuer(#[from] issuer::Error),
+    /// No files are configured and this broker is not an issuer.
+    #[error("the web listener needs `certificate` and `key`: this broker is not an issuer")]
+    None,
+}
+
+/// Where certificates come from.
+enum Source {
+    Files { files: Files, seen: Option<Digest> },
+    Issuer { renew_at_ms: u64 },
+}
+
+/// Signs certificates if no files are configured.
+struct Signer {
+    issuer: Arc<Issuer>,
+    hosts: Vec<String>,
+    time: TimeSource,
+}
+
+/// The current TLS configuration, renewed when the files change or the issuer's certificate is due for renewal.
+pub struct Certificates {
+    current: ArcSwap<ServerConfig>,
+    source: Mutex<Source>,
+    signer: Option<Signer>,
+    own: Renewable,
+    /// Also accept TLS 1.2.
+    tls12: bool,
+    /// The certificate in use.
+    shown: Mutex<Shown>,
+}
+
+/// A certificate chain.
+#[derive(Clone, PartialEq, Eq)]
+struct Shown {
+    chain: Vec<CertificateDer<'static>>,
+    /// Expiry time; 0 if it cannot be read.
+    end_ms: u64,
+}
+
+/// A certificate that is loaded but not yet in use.
+pub struct Prepared {
+    source: Source,
+    config: ServerConfig,
+    shown: Shown,
+}
+
+impl Certificates {
+    /// Loads the operator's files or, without files, has the issuer sign a certificate for `hosts`.
+    ///
+    /// **Errors**: see [`Error`].
+    pub fn new(
+        files: Option<Files>,
+        issuer: Option<Arc<Issuer>>,
+        hosts: Vec<String>,
+        own: Renewable,
+        time: TimeSource,
+        tls12: bool,
+    ) -> Result<Self, Error> {
+        let signer = issuer.map(|issuer| Signer { issuer, hosts, time });
+        let Prepared { source, config, shown } = load(files, signer.as_ref(), &own, tls12)?;
+        let current = ArcSwap::from_pointee(config);
+        Ok(Self { current, source: Mutex::new(source), signer, own, tls12, shown: Mutex::new(shown) })
+    }
+
+    /// Loads the operator's files or, without files, has the issuer sign a certificate. Does not put it into use.
+    ///
+    /// **Errors**: see [`Error`].
+    pub fn prepare(&self, files: Option<Files>) -> Result<Option<Prepared>, Error> {
+        // A certificate from the issuer stays in use until it is due for renewal.
+        let stays = files.is_none() && matches!(*self.source.lock(), Source::Issuer { .. });
+        if stays { Ok(None) } else { load(files, self.signer.as_ref(), &self.own, self.tls12).map(Some) }
+    }
+
+    /// Puts a prepared certificate into use. Returns true if it differs from the previous one.
+    pub fn take(&self, prepared: Option<Prepared>) -> bool {
+        let Some(Prepared { source, config, shown }) = prepared else { return false };
+        *self.source.lock() = source;
+        let is_new = std::mem::replace(&mut *self.shown.lock(), shown.clone()) != shown;
+        if is_new {
+            self.current.store(Arc::new(config));
+        }
+        is_new
+    }
+
+    /// Expiry of the certificate in use; 0 if it cannot be read.
+    pub(crate) fn end_ms(&self) -> u64 {
+        self.shown.lock().end_ms
+    }
+
+    /// TLS configuration for the next connection.
+    pub(crate) fn current(&self) -> Arc<ServerConfig> {
+        self.current.load_full()
+    }
+
+    /// Switches to a newer certificate if there is one. If it cannot be used, the current one stays.
+    pub(crate) fn refresh(&self) {
+        let end_ms = self.end_ms();
+        ::metrics::gauge!(CERTIFICATE_LEFT_SECONDS).set((end_ms as f64 - (tls::system_time())() as f64) / 1_000.0);
+        let Some(files) = self.due() else { return };
+        let source = if files.is_some() { "files" } else { "issuer" };
+        let outcome = match load(files, self.signer.as_ref(), &self.own, self.tls12) {
+            Ok(prepared) => {
+                self.take(Some(prepared));
+                tracing::info!("renewed the web certificate");
+                "loaded"
+            }
+            Err(error) => {
+                tracing::warn!(
+                    error = &error as &dyn std::error::Error,
+                    "cannot renew the web certificate; keeping the current one"
+                );
+                "failed"
+            }
+        };
+        ::metrics::counter!(CERTIFICATE_LOADS_TOTAL, "source" => source, "outcome" => outcome).increment(1);
+    }
+
+    /// The files to load, if any, when a reload is due.
+    fn due(&self) -> Option<Option<Files>> {
+        match &mut *self.source.lock() {
+            Source::Files { files, seen } => {
+                let now = digest_of(files).filter(|now| seen.as_ref().map(Digest::as_ref) != Some(now.as_ref()))?;
+                *seen = Some(now);
+                Some(Some(files.clone()))
+            }
+            Source::Issuer { renew_at_ms } => {
+                let signer = self.signer.as_ref()?;
+                ((signer.time)() >= *renew_at_ms).then_some(None)
+            }
+        }
+    }
+}
+
+fn load(files: Option<Files>, signer: Option<&Signer>, own: &Renewable, tls12: bool) -> Result<Prepared, Error> {
+    let (source, identity, pinned) = match (files, signer) {
+        (Some(files), _) => {
+            let seen = digest_of(&files);
+            let identity = Identity::load_files(&files.certificate, &files.key)?;
+            (Source::Files { files, seen }, identity, own.clone())
+        }
+        (None, Some(Signer { issuer, hosts, time })) => {
+            let now_ms = time();
+            let identity = issuer.issue_web(hosts, now_ms)?;
+            let pinned = Renewable::new(identity.clone());
+            (Source::Issuer { renew_at_ms: now_ms + issuer::BROKER_LIFETIME_MS / 3 }, identity, pinned)
+        }
+        (None, None) => return Err(Error::None),
+    };
+    let end_ms = identity.validity_ms().map_or(0, |(_, end_ms)| end_ms);
+    let shown = Shown { chain: identity.chain().to_vec(), end_ms };
+    Ok(Prepared { source, config: tls::web_server(&identity, &pinned, tls12)?, shown })
+}
+
+/// Identifies the contents of the files: copies and archives keep the time of the old ones.
+fn digest_of(files: &Files) -> Option<Digest> {
+    let contents = [std::fs::read(&files.certificate).ok()?, std::fs::read(&files.key).ok()?].concat();
+    Some(digest(&SHA256, &contents))
+}

@@ -1,0 +1,224 @@
+//! The listener: connections, TLS, HTTP/1.1 and HTTP/2.
+
+use std::io;
+use std::net::{IpAddr, SocketAddr};
+use std::sync::Arc;
+use std::time::Duration;
+
+use axum::Router;
+use axum::http::{HeaderValue, header};
+use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
+use hyper_util::server::conn::auto;
+use selvedge_proto::places::{Places, prefix};
+use tokio::net::{TcpListener, TcpStream};
+use tokio::sync::{Semaphore, watch};
+use tokio_rustls::TlsAcceptor;
+use tokio_util::sync::CancellationToken;
+use tokio_util::task::TaskTracker;
+use tower::ServiceExt as _;
+
+use super::certificate::{CHECK_INTERVAL, Certificates};
+use super::drain::Lent;
+use super::metrics::{CONNECTIONS, CONNECTIONS_REFUSED_TOTAL};
+use crate::{Context, router};
+
+/// Concurrent connections.
+pub const CONNECTIONS_MAX: usize = 2_048;
+/// Concurrent connections per address prefix (/24, /48).
+pub const CONNECTIONS_PER_PREFIX_MAX: usize = 512;
+/// Time limit for a TLS handshake.
+pub const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
+/// Time limit for receiving a request's headers.
+pub const HEADER_TIMEOUT: Duration = Duration::from_secs(10);
+/// After this long without a new request, a connection accepts no more and closes once running requests finish.
+pub const IDLE_TIMEOUT: Duration = Duration::from_secs(60);
+/// Concurrent requests per HTTP/2 connection.
+pub const STREAMS_PER_CONNECTION_MAX: u32 = 64;
+const HEADER_BYTES_MAX: usize = 32 * 1024;
+const KEEP_ALIVE_INTERVAL: Duration = Duration::from_secs(30);
+const STOP_TIMEOUT: Duration = Duration::from_secs(5);
+const ACCEPT_PAUSE: Duration = Duration::from_millis(50);
+
+/// Address that a request came from.
+#[derive(Clone, Copy, Debug)]
+pub struct Source(pub SocketAddr);
+
+/// A running web listener.
+pub struct Web {
+    address: SocketAddr,
+    stop: CancellationToken,
+    tasks: TaskTracker,
+}
+
+impl Web {
+    /// Serves on a bound socket until [`Web::stop`].
+    ///
+    /// **Errors**: the socket cannot be used.
+    pub fn serve(
+        context: Arc<Context>,
+        console: router::Console,
+        listener: std::net::TcpListener,
+        certificates: Arc<Certificates>,
+    ) -> io::Result<Self> {
+        listener.set_nonblocking(true)?;
+        let listener = TcpListener::from_std(listener)?;
+        let address = listener.local_addr()?;
+        let (stop, tasks) = (CancellationToken::new(), TaskTracker::new());
+        let _ = context.certificates.set(certificates.clone());
+        let server = Server {
+            router: router::router(context, console),
+            certificates,
+            connections: Arc::new(Semaphore::new(CONNECTIONS_MAX)),
+            prefixes: Places::default(),
+            stop: stop.clone(),
+            tasks: tasks.clone(),
+        };
+        tasks.spawn(server.run(listener));
+        Ok(Self { address, stop, tasks })
+    }
+
+    /// Address that the listener is bound to.
+    pub fn address(&self) -> SocketAddr {
+        self.address
+    }
+
+    /// Stops accepting connections and gives running requests a few seconds to finish.
+    pub async fn stop(&self) {
+        self.stop.cancel();
+        self.tasks.close();
+        if tokio::time::timeout(STOP_TIMEOUT, self.tasks.wait()).await.is_err() {
+            tracing::debug!("closed web connections before their requests finished");
+        }
+    }
+}
+
+struct Server {
+    router: Router,
+    certificates: Arc<Certificates>,
+    connections: Arc<Semaphore>,
+    prefixes: Places<IpAddr>,
+    stop: CancellationToken,
+    tasks: TaskTracker,
+}
+
+impl Server {
+    async fn run(self, listener: TcpListener) {
+        let mut check = tokio::time::interval(CHECK_INTERVAL);
+        check.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
+        loop {
+            tokio::select! {
+                () = self.stop.cancelled() => return,
+                _ = check.tick() => {
+                    let certificates = self.certificates.clone();
+                    self.tasks.spawn_blocking(move || certificates.refresh());
+                }
+                accepted = listener.accept() => match accepted {
+                    Ok((stream, source)) => self.accept(stream, source),
+                    Err(error) => {
+                        // Out of file descriptors, or the connection closed while queued: neither stops the listener.
+                        tracing::debug!(%error, "cannot accept a web connection");
+                        tokio::time::sleep(ACCEPT_PAUSE).await;
+                    }
+                },
+            }
+        }
+    }
+
+    fn accept(&self, stream: TcpStream, source: SocketAddr) {
+        let Ok(permit) = self.connections.clone().try_acquire_owned() else {
+            return refused("cap");
+        };
+        let Some(place) = self.prefixes.take(prefix(source.ip()), CONNECTIONS_PER_PREFIX_MAX) else {
+            return refused("prefix_cap");
+        };
+        let acceptor = TlsAcceptor::from(self.certificates.current());
+        let (router, stop) = (self.router.clone(), self.stop.clone());
+        self.tasks.spawn(async move {
+            let _held = (permit, place, Open::new());
+            tokio::select! {
+                () = connection(stream, source, acceptor, router, &stop) => {}
+                // Endless streams (`follow`) would otherwise keep the connection open.
+                () = async { stop.cancelled().await; tokio::time::sleep(STOP_TIMEOUT).await } => {}
+            }
+        });
+    }
+}
+
+async fn connection(
+    stream: TcpStream,
+    source: SocketAddr,
+    acceptor: TlsAcceptor,
+    router: Router,
+    stop: &CancellationToken,
+) {
+    let _ = stream.set_nodelay(true);
+    let stream = match tokio::time::timeout(HANDSHAKE_TIMEOUT, acceptor.accept(stream)).await {
+        Ok(Ok(stream)) => stream,
+        Ok(Err(_)) => return refused("handshake"),
+        Err(_) => return refused("timeout"),
+    };
+    let (asked, mut last) = watch::channel(());
+    let is_http2 = stream.get_ref().1.alpn_protocol() == Some(b"h2");
+    let service = hyper::service::service_fn(move |mut request: hyper::Request<hyper::body::Incoming>| {
+        asked.send_replace(());
+        request.extensions_mut().insert(Source(source));
+        let (parts, body) = request.into_parts();
+        let (body, rest) = Lent::new(body);
+        let answer = router.clone().oneshot(axum::extract::Request::from_parts(parts, axum::body::Body::new(body)));
+        async move {
+            let mut answer = answer.await;
+            if is_http2 {
+                rest.drain().await;
+            } else if rest.is_left()
+                && let Ok(answer) = &mut answer
+            {
+                // The client may wait for permission to send the rest, or send it and take it for the next request.
+                answer.headers_mut().insert(header::CONNECTION, HeaderValue::from_static("close"));
+            }
+            answer
+        }
+    });
+    let builder = auto::Builder::new(TokioExecutor::new());
+    // ALPN has already settled the protocol; detecting it would wait indefinitely for the first bytes.
+    let mut builder = if is_http2 { builder.http2_only() } else { builder.http1_only() };
+    builder.http1().timer(TokioTimer::new()).header_read_timeout(HEADER_TIMEOUT).max_buf_size(HEADER_BYTES_MAX);
+    builder
+        .http2()
+        .timer(TokioTimer::new())
+        .max_concurrent_streams(STREAMS_PER_CONNECTION_MAX)
+        .max_header_list_size(HEADER_BYTES_MAX as u32)
+        .keep_alive_interval(KEEP_ALIVE_INTERVAL);
+    let serving = builder.serve_connection(TokioIo::new(stream), service);
+    tokio::pin!(serving);
+    let idle = async { while let Ok(Ok(())) = tokio::time::timeout(IDLE_TIMEOUT, last.changed()).await {} };
+    let ended = tokio::select! {
+        ended = serving.as_mut() => ended,
+        () = async { tokio::select! { () = stop.cancelled() => {}, () = idle => {} } } => {
+            serving.as_mut().graceful_shutdown();
+            serving.await
+        }
+    };
+    if let Err(error) = ended {
+        tracing::debug!(%error, "web connection failed");
+    }
+}
+
+fn refused(reason: &'static str) {
+    ::metrics::counter!(CONNECTIONS_REFUSED_TOTAL, "reason" => reason).increment(1);
+}
+
+/// Counts an open connection in the gauge.
+struct Open;
+
+impl Open {
+    fn new() -> Self {
+        ::metrics::gauge!(CONNECTIONS).increment(1);
+        Self
+    }
+}
+
+impl Drop for Open {
+    fn drop(&mut self) {
+        ::metrics::gauge!(CONNECTIONS).decrement(1);
+    }
+}
