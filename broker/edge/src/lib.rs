@@ -7,50 +7,26 @@
 //! - a session enters its indexes before the state that it is decided on is read;
 //! - its open record is durable before its first byte is forwarded, and a refusal's record before the refusal is sent.
 //!
-//! This module cannot read the data of a session.
+//! This crate cannot read the data of a session. Each folder uses only those before it in this list: `caller`, `registry`,
+//! `verdict`, `session`, `names`, `roles`, `server`, `peers`. All of them share the state in [`Edge`].
 
-mod agents;
-mod approval;
-mod availability;
-mod carry;
-mod control;
-mod countries;
-mod denials;
-mod dial;
-mod drain;
-mod egress;
-mod ending;
-mod ends;
-mod enforce;
-mod exchange;
+mod caller;
 mod ground;
-mod inputs;
-mod judge;
-pub mod knock;
-mod lease;
 mod limits;
-mod listener;
 mod metrics;
-mod opens;
-mod owed;
+mod names;
 mod pace;
-mod portals;
-mod posture;
-pub mod push;
-mod query;
-mod relay_service;
-mod resolve;
-mod sessions;
-mod sites;
+mod peers;
+mod registry;
+mod roles;
+mod server;
+mod session;
 pub mod splice;
-pub(crate) mod standing;
-mod strangers;
-mod stream;
 #[cfg(test)]
 mod tests;
-mod tickets;
 mod told;
 mod trace;
+mod verdict;
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -71,17 +47,26 @@ use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 
 use crate::splice::Relay;
+use names::query;
+use peers::{availability, exchange};
+use registry::{ends, owed, sessions, tickets};
+use roles::{agents, posture};
+use server::{control, listener, strangers};
+use session::{dial, drain, lease};
+use verdict::{denials, inputs};
 
-pub use countries::Countries;
-pub use dial::{CONFIRM_TIMEOUT, READY_TIMEOUT};
-pub use ends::{CONTROL_QUEUE_MAX, OPENS_IN_FLIGHT_MAX};
-pub use enforce::Hook;
+pub use caller::countries::Countries;
+pub use caller::standing;
 pub use ground::Ground;
 pub use limits::{Limits, REFUSAL_FLOOR};
-pub use listener::{HANDSHAKES_MAX, PENDING_MAX, PENDING_PER_PREFIX_MAX, SHOW_TIMEOUT};
-pub use relay_service::RelayService;
-pub use sessions::SessionInfo;
-pub use tickets::{PARKED_HOPS_MAX, TICKETS_PER_STREAM_MAX};
+pub use peers::relay_service::RelayService;
+pub use registry::ends::{CONTROL_QUEUE_MAX, OPENS_IN_FLIGHT_MAX};
+pub use registry::sessions::SessionInfo;
+pub use registry::tickets::{PARKED_HOPS_MAX, TICKETS_PER_STREAM_MAX};
+pub use server::listener::{HANDSHAKES_MAX, PENDING_MAX, PENDING_PER_PREFIX_MAX, SHOW_TIMEOUT};
+pub use server::{knock, push};
+pub use session::dial::{CONFIRM_TIMEOUT, READY_TIMEOUT};
+pub use session::enforce::Hook;
 
 /// How long after the start it takes to learn what the other brokers know.
 const WARMING: Duration = Duration::from_secs(3);

@@ -3,6 +3,29 @@
 use selvedge_domain::state::IndexKey;
 use selvedge_domain::{Id, State, rows};
 use selvedge_proto::control::{Broker, Position};
+use selvedge_proto::frame::SessionCode;
+
+/// Minimum retry delay for a caller that is told `busy`.
+const BUSY_RETRY_MS: u64 = 1_000;
+
+/// The refusal that the caller is sent.
+pub(super) struct Refused {
+    pub(super) code: SessionCode,
+    pub(super) denial: String,
+    pub(super) retry_after_ms: u64,
+    /// What the user can do about it, if policy discloses that.
+    pub(super) remedy: String,
+}
+
+impl Refused {
+    pub(super) fn caller(code: SessionCode) -> Self {
+        Self { code, denial: String::new(), retry_after_ms: 0, remedy: String::new() }
+    }
+
+    pub(super) fn busy() -> Self {
+        Self { retry_after_ms: BUSY_RETRY_MS, ..Self::caller(SessionCode::Busy) }
+    }
+}
 
 /// A position, as sent to ends.
 pub(super) fn position(id: Id) -> Position {

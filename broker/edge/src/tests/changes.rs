@@ -15,7 +15,7 @@ use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use super::world::*;
 use crate::Ground as _;
 use crate::limits::Limits;
-use crate::sessions::tests::session_of;
+use crate::registry::sessions::tests::session_of;
 
 const ONLY_HR: &str = r#"permit(principal, action, resource in Segment::"hr");"#;
 

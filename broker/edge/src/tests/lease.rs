@@ -9,9 +9,9 @@ use tokio::time::Instant;
 
 use super::world::*;
 use crate::ground::Ground as _;
-use crate::lease::CUT_SPREAD;
 use crate::limits::Limits;
-use crate::sessions::tests::session_of;
+use crate::registry::sessions::tests::session_of;
+use crate::session::lease::CUT_SPREAD;
 
 #[tokio::test(flavor = "multi_thread")]
 async fn flows_are_held_while_the_lease_is_expired_and_resume_when_it_returns() {

@@ -13,7 +13,7 @@ use selvedge_proto::posture;
 
 use super::world::*;
 use crate::Ground as _;
-use crate::countries::tests::loopback_in_germany;
+use crate::caller::countries::tests::loopback_in_germany;
 
 const NEEDS_ENCRYPTION: &str =
     r#"permit(principal, action, resource in Segment::"crm") when { context.posture.contains("encrypted") };"#;

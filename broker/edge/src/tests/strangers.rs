@@ -12,7 +12,8 @@ use selvedge_proto::tls;
 use tokio::net::TcpStream;
 
 use super::world::*;
-use crate::{Ground as _, knock};
+use crate::Ground as _;
+use crate::server::knock;
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_stranger_gets_silence() {

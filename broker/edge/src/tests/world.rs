@@ -35,7 +35,8 @@ use tokio::sync::{mpsc, watch};
 use tokio_stream::wrappers::ReceiverStream;
 use tokio_util::sync::CancellationToken;
 
-use super::super::{Edge, Ground, Limits, Parts, knock};
+use super::super::{Edge, Ground, Limits, Parts};
+use crate::server::knock;
 use crate::splice::Relay;
 
 pub(super) const NODE: u64 = 7;

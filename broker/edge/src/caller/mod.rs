@@ -1,0 +1,4 @@
+//! Who is calling, and whether they are still valid.
+
+pub(crate) mod countries;
+pub mod standing;

@@ -1,0 +1,337 @@
+//! Whether an end with a proven certificate is still valid, and whose permissions apply.
+//!
+//! Looked up in the state by ID and serial number: after each handshake, at each `Open`, and when a change affects a
+//! session.
+
+use std::net::IpAddr;
+
+use selvedge_broker_audit::{Initiator, Party};
+use selvedge_domain::policy::{Claimed, Context, Principal};
+use selvedge_domain::rows::{self, Agent, Certificate, Connector, Device, Gateway, Portal, Site, User, Workload};
+use selvedge_domain::{Id, State};
+use selvedge_proto::control::{LoginGrant, LoginStatus};
+use selvedge_proto::frame::SessionCode;
+use selvedge_proto::grant;
+use selvedge_proto::identity::{Anchors, Kind, Peer, Role};
+
+/// Why an end is refused. A closed set, for metrics.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Unfit {
+    /// The ID does not exist, or has not reached this broker yet.
+    Unknown,
+    /// The certificate's serial number is not in the log, or has not reached this broker yet.
+    CertificateUnknown,
+    Revoked,
+    /// Disabled by an administrator, who can enable it again.
+    Disabled,
+    /// Held since the cluster was restored: nobody has vouched for it.
+    Restored,
+    /// The certificate has an older generation than its subject.
+    Superseded,
+    Expired,
+    /// This kind of end is not served here.
+    WrongKind,
+}
+
+impl Unfit {
+    pub fn as_str(self) -> &'static str {
+        match self {
+            Self::Unknown => "unknown_id",
+            Self::CertificateUnknown => "unknown_certificate",
+            Self::Revoked => "revoked",
+            Self::Disabled => "disabled",
+            Self::Restored => "restored",
+            Self::Superseded => "superseded",
+            Self::Expired => "expired",
+            Self::WrongKind => "wrong_kind",
+        }
+    }
+
+    /// Returns true if a later state may allow the end: its enrolment may not have reached this broker yet.
+    pub(crate) fn may_pass(self) -> bool {
+        matches!(self, Self::Unknown | Self::CertificateUnknown)
+    }
+}
+
+/// Checks an end's ID, generation and certificate.
+pub fn check(state: &State, peer: &Peer, now_ms: u64) -> Result<Id, Unfit> {
+    let id: Id = peer.id.id().parse().map_err(|_| Unfit::Unknown)?;
+    let found = match peer.id.kind() {
+        Kind::Client => state.by_id::<Device>(id).map(|row| (row.revoked, row.generation, row.vouched_epoch)),
+        Kind::Workload => state.by_id::<Workload>(id).map(|row| (row.revoked, row.generation, row.vouched_epoch)),
+        Kind::Connector => state.by_id::<Connector>(id).map(|row| (row.revoked, row.generation, row.vouched_epoch)),
+        Kind::Gateway => state.by_id::<Gateway>(id).map(|row| (row.revoked, row.generation, row.vouched_epoch)),
+        Kind::Agent => state.by_id::<Agent>(id).map(|row| (row.revoked, row.generation, row.vouched_epoch)),
+        Kind::Web => state.by_id::<Portal>(id).map(|row| (row.revoked, row.generation, row.vouched_epoch)),
+        _ => return Err(Unfit::WrongKind),
+    };
+    if peer.id.kind() == Kind::Client && state.by_id::<Device>(id).is_some_and(|row| row.disabled && !row.revoked) {
+        return Err(Unfit::Disabled);
+    }
+    if found.is_some_and(|(revoked, _, vouched_epoch)| !revoked && state.is_held(id, vouched_epoch)) {
+        return Err(Unfit::Restored);
+    }
+    let found = found.map(|(revoked, generation, _)| (revoked, generation));
+    check_certificate(state, peer, found, now_ms).map(|()| id)
+}
+
+/// Checks a certificate, given whether the state has its subject as revoked, and the subject's generation.
+pub fn check_certificate(state: &State, peer: &Peer, found: Option<(bool, u64)>, now_ms: u64) -> Result<(), Unfit> {
+    let (revoked, generation) = found.ok_or(Unfit::Unknown)?;
+    if revoked {
+        return Err(Unfit::Revoked);
+    }
+    let row: Certificate = state.row(peer.serial.as_bytes()).ok_or(Unfit::CertificateUnknown)?;
+    if row.revoked {
+        return Err(Unfit::Revoked);
+    }
+    if row.subject != peer.id.to_string() || row.key_sha256 != peer.spki_sha256 {
+        return Err(Unfit::CertificateUnknown);
+    }
+    if row.generation != generation {
+        return Err(Unfit::Superseded);
+    }
+    if row.not_after_ms.min(peer.not_after_ms) <= now_ms {
+        return Err(Unfit::Expired);
+    }
+    Ok(())
+}
+
+/// Where a browser is.
+#[derive(Clone, Debug)]
+pub(crate) struct Visiting {
+    pub(crate) group: Id,
+    /// The public host name that its grant is for.
+    pub(crate) hostname: String,
+    pub(crate) login: Id,
+}
+
+/// A verified login grant of the device that presents it, or the login of a browser.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct Login {
+    pub(crate) user: Id,
+    generation: u64,
+    epoch: u32,
+    login_ms: u64,
+    expires_ms: u64,
+    /// The login in the state; none in grants from before it had them.
+    id: Option<Id>,
+}
+
+impl Login {
+    /// The first grant that belongs to this cluster, this device and this key.
+    pub(crate) fn of(grants: &[Vec<u8>], peer: &Peer, anchors: &Anchors, now_ms: u64) -> Option<(Self, LoginGrant)> {
+        grants.iter().take(GRANTS_MAX).find_map(|bytes| {
+            let grant = grant::verify(bytes, anchors.certificate(Role::Clients), now_ms)
+                .inspect_err(|error| tracing::debug!(%error, "rejected a login grant"))
+                .ok()?;
+            let ours = grant.device == peer.id.id() && grant.device_key_sha256 == peer.spki_sha256;
+            let login = Self {
+                user: grant.user.parse().ok()?,
+                generation: grant.user_generation,
+                epoch: grant.epoch,
+                login_ms: grant.login_ms,
+                expires_ms: grant.expires_ms,
+                id: if grant.login.is_empty() { None } else { Some(grant.login.parse().ok()?) },
+            };
+            ours.then_some((login, grant))
+        })
+    }
+
+    /// A login that was found in the state.
+    pub(crate) fn in_state(row: &rows::Login) -> Self {
+        Self {
+            user: row.user.unwrap_or_default(),
+            generation: row.user_generation,
+            epoch: row.id().epoch,
+            login_ms: row.login_ms,
+            expires_ms: row.expires_ms,
+            id: row.id,
+        }
+    }
+
+    /// Checks that the login is still valid.
+    fn check(&self, state: &State, now_ms: u64) -> Result<(), SessionCode> {
+        let user: User = state.by_id(self.user).ok_or(SessionCode::Revoked)?;
+        if !user.is_enabled() || user.generation != self.generation {
+            return Err(SessionCode::Revoked);
+        }
+        let is_valid = self.times(state).is_some_and(|times| times.expires_ms > now_ms);
+        // A login from an earlier epoch is void; logging in again is all it takes.
+        if is_valid && self.epoch == state.position().epoch { Ok(()) } else { Err(SessionCode::Reauthenticate) }
+    }
+
+    /// When the user logged in, and when that ends; `None` if the login has ended. The state is right: since the grant
+    /// was signed, the user may have logged in again or logged out.
+    fn times(&self, state: &State) -> Option<Times> {
+        let signed = Times { login_ms: self.login_ms, expires_ms: self.expires_ms };
+        let Some(id) = self.id else { return Some(signed) };
+        match state.by_id::<rows::Login>(id) {
+            Some(row) => {
+                (row.user == Some(self.user)).then_some(Times { login_ms: row.login_ms, expires_ms: row.expires_ms })
+            }
+            // This broker has not applied the login yet.
+            None => (state.position() < id).then_some(signed),
+        }
+    }
+}
+
+#[derive(Clone, Copy)]
+struct Times {
+    login_ms: u64,
+    expires_ms: u64,
+}
+
+/// Maximum number of grants read from one hello.
+pub(crate) const GRANTS_MAX: usize = 4;
+
+/// Whose permissions apply, and what they are judged by: everything about the caller that a session keeps.
+#[derive(Clone, Debug)]
+pub(crate) struct Caller {
+    pub(crate) peer: Peer,
+    pub(crate) principal: Principal,
+    pub(crate) device: Option<Id>,
+    pub(crate) login: Option<Login>,
+    pub(crate) source: IpAddr,
+    /// Country of the source address, if it is known.
+    pub(crate) country: Option<String>,
+    /// Operating system that the client reports.
+    pub(crate) platform: Option<String>,
+    /// Set if the presenter is a gateway.
+    pub(crate) behind: Option<Behind>,
+    /// Set if the presenter is a portal.
+    pub(crate) visiting: Option<Visiting>,
+}
+
+/// Where a workload behind a gateway is.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Behind {
+    pub(crate) site: Id,
+    /// Its address there; `None` for the gateway itself.
+    pub(crate) address: Option<IpAddr>,
+}
+
+impl Caller {
+    /// The caller on a client's or workload's control stream. A client without a login has no permissions of its own,
+    /// and a gateway has those of a workload that does not exist.
+    pub(crate) fn new(state: &State, peer: &Peer, subject: Id, login: Option<Login>, source: IpAddr) -> Option<Self> {
+        let mut behind = None;
+        let (principal, device) = match peer.id.kind() {
+            Kind::Client => (Principal::User(login.as_ref()?.user), Some(subject)),
+            Kind::Workload => (Principal::Workload(subject), None),
+            Kind::Gateway => {
+                behind = Some(Behind { site: state.by_id::<Gateway>(subject)?.site, address: None });
+                (Principal::Workload(Id::default()), None)
+            }
+            _ => return None,
+        };
+        Some(Self {
+            peer: peer.clone(),
+            principal,
+            device,
+            login,
+            source: source.to_canonical(),
+            country: None,
+            platform: None,
+            behind,
+            visiting: None,
+        })
+    }
+
+    /// Checks that certificate and login are still valid in this state.
+    pub(crate) fn check(&self, state: &State, now_ms: u64) -> Result<(), SessionCode> {
+        match check(state, &self.peer, now_ms) {
+            Ok(_) => {}
+            Err(Unfit::Expired) => return Err(SessionCode::Reauthenticate),
+            Err(_) => return Err(SessionCode::Revoked),
+        }
+        self.login.as_ref().map_or(Ok(()), |login| login.check(state, now_ms))
+    }
+
+    /// No verdict about this caller is valid for longer.
+    pub(crate) fn good_until_ms(&self, state: &State) -> u64 {
+        let login_ms = |login: &Login| login.times(state).map_or(0, |times| times.expires_ms);
+        self.login.as_ref().map_or(u64::MAX, login_ms).min(self.peer.not_after_ms)
+    }
+
+    /// What the user of a client may be told about the login; `None` if it is not valid.
+    pub(crate) fn login_status(&self, state: &State, now_ms: u64) -> Option<LoginStatus> {
+        let login = self.login.as_ref()?;
+        login.check(state, now_ms).ok()?;
+        let user: User = state.by_id(login.user)?;
+        let directory = user.directory.and_then(|id| state.by_id::<rows::Directory>(id));
+        Some(LoginStatus {
+            user_name: user.user_name,
+            directory: directory.map(|directory| directory.name).unwrap_or_default(),
+            expires_ms: login.times(state)?.expires_ms,
+        })
+    }
+
+    pub(crate) fn context(&self, state: &State, now_ms: u64, broker_region: &str, program: Option<String>) -> Context {
+        let posture = self.device.map(|device| state.posture_of(device, now_ms));
+        let login = self.login.as_ref().and_then(|login| state.by_id::<rows::Login>(login.id?));
+        let (claims, omitted) = login.map(|login| login.for_policies()).unwrap_or_default();
+        let approvals = match self.principal {
+            Principal::User(id) => state.approvals_of(id, now_ms),
+            _ => Vec::new(),
+        };
+        Context {
+            now_ms,
+            broker_region: broker_region.to_owned(),
+            auth_time_ms: self.login.as_ref().and_then(|login| login.times(state)).map(|times| times.login_ms),
+            device: self.device,
+            source: Some(self.source),
+            country: self.country.clone(),
+            attested: posture.as_ref().and_then(|posture| posture.attested.clone()),
+            posture: posture.map(|posture| posture.profiles).unwrap_or_default(),
+            claims,
+            omitted,
+            approvals,
+            client_type: match (self.device, &self.visiting) {
+                (Some(_), _) => "client",
+                (None, Some(_)) => "browser",
+                (None, None) => "workload",
+            }
+            .to_owned(),
+            claimed: Some(Claimed { program, platform: self.platform.clone() })
+                .filter(|claimed| *claimed != Claimed::default()),
+        }
+    }
+
+    /// Describes the caller for audit records.
+    pub(crate) fn party(&self, state: &State) -> Party {
+        let (initiator, name) = match self.principal {
+            Principal::User(id) => (Initiator::Person, state.by_id::<User>(id).map(|user| user.user_name)),
+            Principal::Workload(id) => (Initiator::Workload, state.by_id::<Workload>(id).map(|row| row.name)),
+            Principal::Device(id) => (Initiator::Device, state.by_id::<Device>(id).map(|row| row.name)),
+        };
+        let initiator = if self.visiting.is_some() { Initiator::Web } else { initiator };
+        let site = self.behind.and_then(|behind| state.by_id::<Site>(behind.site)).map(|site| site.name);
+        let address = self.behind.and_then(|behind| behind.address).map(|address| address.to_string());
+        let name = name.or_else(|| Some(format!("unknown ({} at {})", address.as_ref()?, site.as_ref()?)));
+        Party {
+            initiator: if self.behind.is_some() { Initiator::Gateway } else { initiator },
+            site: site.unwrap_or_default(),
+            address: address.unwrap_or_default(),
+            principal: self.principal.to_string(),
+            name: name.unwrap_or_default(),
+            presenter: self.peer.id.to_string(),
+            presenter_name: self.presenter_name(state),
+            source: self.source.to_string(),
+        }
+    }
+}
+
+impl Caller {
+    fn presenter_name(&self, state: &State) -> String {
+        let id: Option<Id> = self.peer.id.id().parse().ok();
+        let name = id.and_then(|id| match self.peer.id.kind() {
+            Kind::Client => state.by_id::<Device>(id).map(|row| row.name),
+            Kind::Workload => state.by_id::<Workload>(id).map(|row| row.name),
+            Kind::Gateway => state.by_id::<Gateway>(id).map(|row| row.name),
+            Kind::Web => state.by_id::<Portal>(id).map(|row| row.name),
+            _ => None,
+        });
+        name.unwrap_or_default()
+    }
+}

@@ -1,0 +1,347 @@
+//! Name resolution: which names exist for which caller.
+//!
+//! **Invariant:** a denied name, a name without a segment and a name without a connector get the same bytes at the same
+//! time.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::Ipv6Addr;
+use std::sync::Arc;
+use std::time::Instant;
+
+use aws_lc_rs::digest;
+use selvedge_domain::command::AssignAddress;
+use selvedge_domain::name::Host;
+use selvedge_domain::rows::{Address, PortRange, Segment, Transport};
+use selvedge_domain::segment::Endpoint;
+use selvedge_domain::state::IndexKey;
+use selvedge_domain::{Body, Id, State};
+use selvedge_proto::control::from_broker::Message as Out;
+use selvedge_proto::control::{Open, Resolve, ResolveAnswer, Why, WhyAnswer};
+
+use crate::caller::standing::Caller;
+use crate::limits::REFUSAL_FLOOR;
+use crate::registry::ends::End;
+use crate::session::opens::{self, Denial};
+use crate::verdict::approval;
+use crate::verdict::judge::Refusal;
+use crate::{Edge, metrics, trace};
+
+/// How often a name's use is noted.
+const DAY_MS: u64 = 24 * 3_600_000;
+/// A site's resolvers may ask as often as this many workloads.
+const RESOLVER_SHARES: u32 = 10;
+/// Maximum number of a host's port ranges that are evaluated when a name is resolved.
+pub const PORTS_ASKED_MAX: usize = 64;
+
+/// Answers a `Resolve`.
+pub(crate) async fn resolve(edge: Arc<Edge>, end: Arc<End>, ask: Resolve) {
+    let begun = Instant::now();
+    let caller = edge.caller(&end, &ask.source);
+    let numbered = |number| edge.ground.state().find::<Address>(IndexKey::Number(number)).map(|row| row.name);
+    let host = ask.number.checked_sub(1).map_or(Some(ask.host), numbered).unwrap_or_default();
+    let is_within = is_within_limit(&edge, &end, caller.as_ref(), begun);
+    let caller = caller.filter(|_| is_within).map(|caller| edge.asker(caller, Host::parse(&host)));
+    let mut answer = ResolveAnswer { request: ask.request, busy: !is_within, ..ResolveAnswer::default() };
+    if let Some(caller) = caller
+        && let Some((address, port)) = address(&edge, &caller, &host, ask.wants_number)
+    {
+        let number = if ask.wants_number { number(&edge, &caller, &host).await } else { None };
+        let host = if ask.number == 0 { String::new() } else { host };
+        answer = ResolveAnswer { address, number: number.map_or(0, |number| number + 1), port, host, ..answer };
+    } else {
+        tokio::time::sleep_until((begun + REFUSAL_FLOOR).into()).await;
+    }
+    metrics::resolve(if answer.address.is_empty() { "no_such_name" } else { "found" });
+    end.send(Out::ResolveAnswer(answer));
+}
+
+/// Counts a question about a name against the caller's limit.
+pub(crate) fn is_within_limit(edge: &Edge, end: &End, caller: Option<&Caller>, now: Instant) -> bool {
+    let is_resolver = caller
+        .filter(|caller| caller.behind.is_some())
+        .is_some_and(|caller| caller.resolver_of(&edge.decider.indexes(&edge.ground.state())).is_some());
+    let per_second = edge.limits().resolves_per_second.saturating_mul(if is_resolver { RESOLVER_SHARES } else { 1 });
+    let taken = end.resolves.take(edge.account(caller), now, per_second);
+    taken.inspect_err(|_| metrics::limited("resolves")).is_ok()
+}
+
+/// The number of a name's IPv4 address, which it gets if it has none. Keeps it for as long as somebody asks for it.
+async fn number(edge: &Edge, caller: &Caller, host: &str) -> Option<u32> {
+    let name = Host::parse(host).ok()?.to_string();
+    let find = || edge.ground.state().find::<Address>(IndexKey::name(&name));
+    let is_fresh = |row: &Address| edge.ground.now_ms() < row.used_ms + DAY_MS;
+    if let Some(row) = find().filter(is_fresh) {
+        return Some(row.number);
+    }
+    let principal = caller.principal.id();
+    if let Err(error) = edge.ground.propose(Body::AssignAddress(AssignAddress { name: name.clone(), principal })).await
+    {
+        tracing::debug!(%error, name, "no IPv4 address");
+    }
+    find().map(|row| row.number)
+}
+
+/// The address of a name, and the first TCP port that the caller may use there.
+fn address(edge: &Arc<Edge>, caller: &Caller, host: &str, wants_number: bool) -> Option<(Vec<u8>, u32)> {
+    let state = edge.ground.state();
+    let host = Host::parse(host).ok()?;
+    let Host::Name(name) = &host else { return None };
+    if !edge.ground.lease_open() || caller.check(&state, edge.ground.now_ms()).is_err() {
+        return None;
+    }
+    let reach = reach(edge, &state, caller, &host);
+    let groups: Vec<Id> = reach.segments().flat_map(|segment| segment.connector_groups.clone()).collect();
+    let healthy = edge.routing.any_healthy(&state, &groups);
+    let indexes = edge.decider.indexes(&state);
+    let endpoint = Endpoint { host: host.clone(), port: 443, transport: Transport::Tcp };
+    let is_private = indexes.segments.in_zone(&host) && !indexes.segments.passes(&host);
+    let nearest = indexes.segments.considered(&endpoint).first().and_then(|one| state.by_id::<Segment>(one.segment));
+    match nearest.filter(|_| is_private) {
+        None if is_private => edge.record_unknown(&state, caller, name),
+        Some(segment) if caller.behind.is_some() && wants_number && reach.segments().next().is_none() => {
+            tokio::spawn(record_denied(edge.clone(), caller.clone(), name.clone(), segment));
+        }
+        _ => {}
+    }
+    if !healthy {
+        return None;
+    }
+    let cluster = state.cluster().map(|row| row.cluster_id).unwrap_or_default();
+    let tcp = reach.allowed.iter().find(|(range, _)| range.transport() == Transport::Tcp);
+    Some((synthetic(&cluster, name).octets().to_vec(), tcp.map_or(0, |(range, _)| range.first)))
+}
+
+/// Records a lookup like a connection to the segment's first port: a workload behind a gateway gets no further than this.
+async fn record_denied(edge: Arc<Edge>, caller: Caller, host: String, segment: Segment) -> Option<()> {
+    let range = segment.ports.first()?;
+    let open = Open { host, port: range.first, transport: range.transport() as u32, ..Open::default() };
+    let state = edge.ground.state();
+    if let Err(Refusal::Policy(verdict)) = edge.decide(&state, &caller, &opens::endpoint_of(&open)?, None) {
+        Denial::new(&edge, &caller, &open, &trace::accept(""), Instant::now()).ok()?.by_policy(&state, &verdict).await;
+    }
+    Some(())
+}
+
+/// What a caller may reach at a host.
+pub(crate) struct Reach {
+    /// Port ranges, and the segment that each belongs to. Includes those for which the user must log in again first.
+    pub(crate) allowed: Vec<(PortRange, Segment)>,
+    /// True if the user must log in again for one of them.
+    pub(crate) needs_login: bool,
+    /// The same for ranges that the user may reach after changing something on the device, and what.
+    pub(crate) blocked: Vec<(PortRange, Segment, String)>,
+    /// The same for ranges that somebody has to approve, and what the user is told about that.
+    pub(crate) unapproved: Vec<(PortRange, Segment, String)>,
+    /// When to evaluate again, in milliseconds of cluster time.
+    pub(crate) good_until_ms: u64,
+}
+
+impl Reach {
+    /// Segments that the user may reach, now or after changing something.
+    pub(crate) fn segments(&self) -> impl Iterator<Item = &Segment> {
+        let blocked = self.blocked.iter().chain(&self.unapproved).map(|(_, segment, _)| segment);
+        self.allowed.iter().map(|(_, segment)| segment).chain(blocked)
+    }
+}
+
+/// Evaluates every port that a private segment lists for a host.
+pub(crate) fn reach(edge: &Edge, state: &State, caller: &Caller, host: &Host) -> Reach {
+    let indexes = edge.decider.indexes(state);
+    let asked = Endpoint { host: host.clone(), port: 443, transport: Transport::Tcp };
+    let mut ranges: Vec<PortRange> = indexes
+        .segments
+        .considered(&asked)
+        .iter()
+        .filter_map(|considered| state.by_id::<Segment>(considered.segment))
+        .filter(|segment| !segment.internet)
+        .flat_map(|segment| segment.ports)
+        .take(PORTS_ASKED_MAX)
+        .collect();
+    // An unknown name must cost a verdict too.
+    if ranges.is_empty() {
+        ranges.push(PortRange { transport: Transport::Tcp as i32, first: 443, last: 443 });
+    }
+    let mut reach = Reach {
+        allowed: Vec::new(),
+        needs_login: false,
+        blocked: Vec::new(),
+        unapproved: Vec::new(),
+        good_until_ms: u64::MAX,
+    };
+    for range in ranges {
+        let (Ok(transport), Ok(port)) = (Transport::try_from(range.transport), u16::try_from(range.first)) else {
+            continue;
+        };
+        let endpoint = Endpoint { host: host.clone(), port, transport };
+        let verdict = match edge.decide(state, caller, &endpoint, None) {
+            Ok(verdict) => verdict,
+            Err(Refusal::OldLogin(verdict)) => {
+                reach.needs_login = true;
+                *verdict
+            }
+            Err(Refusal::Posture(lacking)) => {
+                reach.good_until_ms = reach.good_until_ms.min(lacking.verdict.good_until_ms);
+                let segment = lacking.verdict.segment.and_then(|id| state.by_id::<Segment>(id));
+                reach.blocked.extend(segment.map(|segment| (range, segment, lacking.remedy)));
+                continue;
+            }
+            Err(Refusal::Unapproved(unapproved)) => {
+                let segment = unapproved.verdict.segment.and_then(|id| state.by_id::<Segment>(id));
+                let remedy = approval::remedy(state, caller, unapproved.segment);
+                reach.unapproved.extend(segment.map(|segment| (range, segment, remedy)));
+                continue;
+            }
+            Err(Refusal::Policy(verdict)) => *verdict,
+            Err(Refusal::Caller(_) | Refusal::NotPresented | Refusal::Removed) => continue,
+        };
+        reach.good_until_ms = reach.good_until_ms.min(verdict.good_until_ms);
+        let segment = verdict.segment.filter(|_| verdict.allowed).and_then(|id| state.by_id::<Segment>(id));
+        reach.allowed.extend(segment.filter(|segment| !segment.internet).map(|segment| (range, segment)));
+    }
+    reach
+}
+
+/// The synthetic address of a name: the same at every broker, different for each name, and in one `/48` for the cluster,
+/// so that machines can route it.
+fn synthetic(cluster: &[u8], name: &str) -> Ipv6Addr {
+    let hash = |text: &[u8]| digest::digest(&digest::SHA256, text);
+    let (network, host) = (hash(cluster), hash(&[cluster, name.as_bytes()].concat()));
+    let mut octets = [0xfd; 16];
+    octets[1..6].copy_from_slice(&network.as_ref()[..5]);
+    octets[6..].copy_from_slice(&host.as_ref()[..10]);
+    octets.into()
+}
+
+/// Answers a `Why`, with the same rate limit and delay as a `Resolve` that finds nothing.
+pub(crate) async fn explain(edge: Arc<Edge>, end: Arc<End>, ask: Why) {
+    let begun = Instant::now();
+    let text = if is_within_limit(&edge, &end, None, begun) {
+        match requested(&edge, &end, &ask).await {
+            Some(answer) => answer,
+            None => why(&edge, &end, &ask),
+        }
+    } else {
+        "too many requests: try again in a moment".into()
+    };
+    tokio::time::sleep_until((begun + REFUSAL_FLOOR).into()).await;
+    end.send(Out::WhyAnswer(WhyAnswer { request: ask.request, text }));
+}
+
+/// Requests the approval that access lacks, if the user wants that. `None` if it lacks something else.
+async fn requested(edge: &Edge, end: &End, ask: &Why) -> Option<String> {
+    let caller = end.caller.as_ref().filter(|_| ask.request_approval && edge.ground.lease_open())?;
+    caller.check(&edge.ground.state(), edge.ground.now_ms()).ok()?;
+    let (host, port) = (Host::parse(&ask.host).ok()?, u16::try_from(ask.port).ok()?);
+    approval::request(edge, caller, &Endpoint { host, port, transport: Transport::Tcp }, ask).await
+}
+
+/// What a person may be told about a name: no more than trying it would reveal.
+fn why(edge: &Edge, end: &End, ask: &Why) -> String {
+    let Some(caller) = &end.caller else { return "log in: this device has no valid login".into() };
+    let state = edge.ground.state();
+    if caller.check(&state, edge.ground.now_ms()).is_err() {
+        return "log in again (`selvedge client login`): the login or the device is no longer valid".into();
+    }
+    if !edge.ground.lease_open() {
+        return "this broker is cut off from the cluster; try another one".into();
+    }
+    let (Ok(host), Ok(port)) = (Host::parse(&ask.host), u16::try_from(ask.port)) else {
+        return "not a valid host and port".into();
+    };
+    if ask.any_port {
+        return why_any_port(edge, &state, caller, &host);
+    }
+    let endpoint = Endpoint { host, port, transport: Transport::Tcp };
+    let verdict = match edge.decide(&state, caller, &endpoint, None) {
+        Err(Refusal::OldLogin(_)) => return NEEDS_LOGIN.into(),
+        Err(Refusal::Posture(lacking)) => {
+            return format!("you may use it after you change something on this device: {}", lacking.remedy);
+        }
+        Err(Refusal::Unapproved(unapproved)) => {
+            let remedy = approval::remedy(&state, caller, unapproved.segment);
+            return format!("an owner of the application has to approve it first: {remedy}");
+        }
+        verdict => verdict.ok(),
+    };
+    let Some(segment) = verdict.and_then(|verdict| state.by_id::<Segment>(verdict.segment?)) else {
+        return NOT_AVAILABLE.into();
+    };
+    let choice = edge.routing.candidates(&state, segment.id(), &endpoint, None, 0);
+    if choice.chosen.is_some() {
+        "you may use it, and a connector is available".into()
+    } else {
+        "you may use it, but no connector can reach it now".into()
+    }
+}
+
+/// The answer for denied and unknown targets.
+const NOT_AVAILABLE: &str = "no such application is available to you; if it should be, run \
+    `selvedge client ping HOST:PORT` and give an administrator the denial ID that it prints";
+
+/// The answer if a policy requires a more recent login.
+const NEEDS_LOGIN: &str = "you may use it after you log in again (`selvedge client login`)";
+
+fn why_any_port(edge: &Edge, state: &State, caller: &Caller, host: &Host) -> String {
+    let (mut served, mut unserved) = (BTreeSet::new(), BTreeSet::new());
+    let reach = reach(edge, state, caller, host);
+    let mut blocked = BTreeMap::<String, BTreeSet<_>>::new();
+    for (range, _, remedy) in reach.blocked {
+        blocked.entry(remedy).or_default().insert((range.transport, range.first, range.last));
+    }
+    for (range, segment) in reach.allowed {
+        let is_served = edge.routing.any_healthy(state, &segment.connector_groups);
+        let ports = if is_served { &mut served } else { &mut unserved };
+        ports.insert((range.transport, range.first, range.last));
+    }
+    let mut lines = Vec::new();
+    if !served.is_empty() {
+        lines.push(format!("you may use {}, and a connector is available", ports_text(&served)));
+    }
+    if !unserved.is_empty() {
+        lines.push(format!("you may use {}, but no connector can reach it now", ports_text(&unserved)));
+    }
+    if reach.needs_login {
+        lines.push("for some of it, you must log in again first (`selvedge client login`)".to_owned());
+    }
+    for (remedy, ranges) in blocked {
+        lines.push(format!("you may use {} after you change something on this device: {remedy}", ports_text(&ranges)));
+    }
+    let mut unapproved = BTreeMap::<String, BTreeSet<_>>::new();
+    for (range, _, remedy) in reach.unapproved {
+        unapproved.entry(remedy).or_default().insert((range.transport, range.first, range.last));
+    }
+    for (remedy, ranges) in unapproved {
+        lines.push(format!("an owner of the application has to approve {} first: {remedy}", ports_text(&ranges)));
+    }
+    if lines.is_empty() { NOT_AVAILABLE.into() } else { lines.join("\n") }
+}
+
+/// Formats port ranges, such as `port 22, 8000-8010, 53 (udp)`.
+fn ports_text(ranges: &BTreeSet<(i32, u32, u32)>) -> String {
+    let range = |&(transport, first, last): &(i32, u32, u32)| {
+        let ports = if first == last { first.to_string() } else { format!("{first}-{last}") };
+        if transport == Transport::Udp as i32 { format!("{ports} (udp)") } else { ports }
+    };
+    format!("port {}", ranges.iter().map(range).collect::<Vec<_>>().join(", "))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn ports_are_listed_once_and_udp_is_marked() {
+        let (tcp, udp) = (Transport::Tcp as i32, Transport::Udp as i32);
+        let ranges = [(udp, 53, 53), (tcp, 8_000, 8_010), (tcp, 22, 22), (tcp, 22, 22)].into();
+        assert_eq!(ports_text(&ranges), "port 22, 8000-8010, 53 (udp)");
+    }
+
+    #[test]
+    fn each_name_has_one_address_of_its_own() {
+        let address = synthetic(&[1; 16], "crm.internal");
+        assert_eq!(address, synthetic(&[1; 16], "crm.internal"));
+        assert_ne!(address, synthetic(&[1; 16], "hr.internal"));
+        assert_ne!(address, synthetic(&[2; 16], "crm.internal"));
+        assert_eq!(address.octets()[0], 0xfd);
+    }
+}

@@ -1,0 +1,64 @@
+//! Exchanges measurements with the other brokers every second, and measures the round trip to them.
+
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use selvedge_domain::rows::Broker;
+use selvedge_proto::relay::SoftState;
+use tokio::task::JoinSet;
+use tokio_util::sync::CancellationToken;
+
+use crate::Edge;
+
+/// Interval between exchanges with the same broker.
+pub const EXCHANGE_INTERVAL: Duration = Duration::from_secs(1);
+/// Timeout of an exchange.
+pub const EXCHANGE_TIMEOUT: Duration = Duration::from_secs(2);
+
+impl Edge {
+    /// What this broker reports to the others.
+    pub(crate) fn soft_state(&self) -> SoftState {
+        SoftState { brokers: self.broker_list(), ..self.routing.tell() }
+    }
+
+    /// Takes another broker's report; `rtt` is the round-trip time of the call that brought it.
+    pub(crate) fn hear(&self, mut told: SoftState, rtt: Option<Duration>) {
+        if let Some(list) = told.brokers.take() {
+            self.take_list(list);
+        }
+        self.routing.hear(told, rtt);
+    }
+}
+
+/// Exchanges with all other brokers until `stop`.
+pub(crate) async fn run(edge: Arc<Edge>, stop: CancellationToken) {
+    let mut ticks = tokio::time::interval(EXCHANGE_INTERVAL);
+    ticks.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
+    let mut calls = JoinSet::new();
+    loop {
+        tokio::select! {
+            () = stop.cancelled() => return,
+            _ = ticks.tick() => {}
+        }
+        edge.say_own();
+        // Calls may overlap: otherwise the slowest broker would delay all others. Late calls time out.
+        while calls.try_join_next().is_some() {}
+        let state = edge.ground.state();
+        let others = state.rows::<Broker>().filter(|broker| !broker.removed && broker.node != edge.ground.node());
+        for broker in others {
+            let Some(mut relay) = edge.ground.relay(broker.node) else { continue };
+            let (edge, told, node) = (edge.clone(), edge.soft_state(), broker.node);
+            calls.spawn(async move {
+                let asked = Instant::now();
+                match tokio::time::timeout(EXCHANGE_TIMEOUT, relay.exchange(told)).await {
+                    Ok(Ok(answer)) if answer.get_ref().node == node => {
+                        edge.hear(answer.into_inner(), Some(asked.elapsed()));
+                    }
+                    Ok(Ok(_)) => tracing::warn!(node, "a different node answered a call to this broker"),
+                    Ok(Err(status)) => tracing::debug!(node, %status, "cannot exchange state with a broker"),
+                    Err(_) => tracing::debug!(node, "timed out exchanging state with a broker"),
+                }
+            });
+        }
+    }
+}

@@ -1,0 +1,5 @@
+//! Work with the other brokers.
+
+pub(crate) mod availability;
+pub(crate) mod exchange;
+pub(crate) mod relay_service;

@@ -1,0 +1,394 @@
+//! The ends whose control streams are attached to this broker.
+//!
+//! **Invariant:** one stream per end (per key, for the instances of a workload): a later stream replaces an earlier
+//! one, and an older one is refused.
+
+use std::collections::BTreeMap;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, OnceLock};
+use std::time::{Duration, Instant};
+
+use parking_lot::{Mutex, RwLock};
+use selvedge_domain::Id;
+use selvedge_proto::control::{FromBroker, GoAway, LoginGrant, Open, OpenRefused, from_broker::Message};
+use selvedge_proto::hello::Ticket;
+use selvedge_proto::identity::{Kind, Peer, SpiffeId};
+use tokio::sync::{Notify, Semaphore, mpsc};
+use tokio_util::sync::CancellationToken;
+use tonic::Status;
+
+use super::sessions::Session;
+use super::tickets::StreamKey;
+use crate::caller::standing::Caller;
+use crate::limits::Limits;
+use crate::{metrics, told};
+
+/// Maximum number of queued messages per control stream; when the queue is full, the stream is closed.
+pub const CONTROL_QUEUE_MAX: usize = 256;
+/// The same for gateways, one of which may be told to cut all its sessions at once, and for portals.
+pub(crate) const GATEWAY_QUEUE_MAX: usize = 65_536;
+/// Maximum number of undecided `Open`s per control stream; further ones are `busy`.
+pub const OPENS_IN_FLIGHT_MAX: usize = 256;
+
+/// Maximum number of earlier processes to remember per end.
+const EARLIER_MAX: usize = 8;
+
+/// An attached end.
+pub(crate) struct End {
+    pub(crate) key: StreamKey,
+    pub(crate) peer: Peer,
+    pub(crate) subject: Id,
+    /// The end's own number for this stream.
+    pub(crate) number: u64,
+    /// Random ID of the end's process.
+    instance: Vec<u8>,
+    /// The processes whose streams this one and its predecessors replaced.
+    earlier: OnceLock<Vec<Vec<u8>>>,
+    /// Whose permissions apply; `None` for connectors and for clients without a login.
+    pub(crate) caller: Option<Caller>,
+    grant: Option<LoginGrant>,
+    pub(crate) closed: CancellationToken,
+    /// Notified when what the end was told may be out of date.
+    pub(crate) stale: Notify,
+    /// What it says about its build.
+    pub(crate) build: OnceLock<String>,
+    pub(crate) in_flight: Arc<Semaphore>,
+    pub(crate) opens: Buckets,
+    pub(crate) resolves: Buckets,
+    /// A gateway's sessions that are over, but whose byte counts it has not reported yet.
+    pub(crate) totals_due: Mutex<BTreeMap<u128, Arc<Session>>>,
+    why: OnceLock<&'static str>,
+    out: mpsc::Sender<Result<FromBroker, Status>>,
+}
+
+impl End {
+    #[allow(clippy::too_many_arguments)] // each used once, in the only place that creates ends
+    pub(crate) fn new(
+        key: StreamKey,
+        peer: Peer,
+        subject: Id,
+        number: u64,
+        instance: Vec<u8>,
+        caller: Option<Caller>,
+        grant: Option<LoginGrant>,
+        closed: CancellationToken,
+        out: mpsc::Sender<Result<FromBroker, Status>>,
+    ) -> Arc<Self> {
+        Arc::new(Self {
+            key,
+            peer,
+            subject,
+            number,
+            instance,
+            earlier: OnceLock::new(),
+            caller,
+            grant,
+            closed,
+            stale: Notify::new(),
+            build: OnceLock::new(),
+            in_flight: Arc::new(Semaphore::new(OPENS_IN_FLIGHT_MAX)),
+            opens: Buckets::default(),
+            resolves: Buckets::default(),
+            totals_due: Mutex::default(),
+            why: OnceLock::new(),
+            out,
+        })
+    }
+
+    /// The accepted login grant, as it was signed.
+    pub(crate) fn login_grant(&self) -> Option<LoginGrant> {
+        self.grant.clone()
+    }
+
+    pub(crate) fn kind(&self) -> Kind {
+        self.peer.id.kind()
+    }
+
+    /// Sends a message, or closes the stream if its queue is full. Returns false if the stream is closed.
+    pub(crate) fn send(&self, message: Message) -> bool {
+        if self.closed.is_cancelled() {
+            return false;
+        }
+        match self.out.try_send(Ok(FromBroker { message: Some(message) })) {
+            Ok(()) => true,
+            Err(mpsc::error::TrySendError::Closed(_)) => {
+                self.close("gone");
+                false
+            }
+            Err(mpsc::error::TrySendError::Full(_)) => {
+                metrics::control_queue_full();
+                self.close("queue_full");
+                false
+            }
+        }
+    }
+
+    pub(crate) fn send_tickets(&self, tickets: Vec<Ticket>) {
+        if !tickets.is_empty() {
+            let tickets = tickets.iter().map(|ticket| ticket.as_bytes().to_vec()).collect();
+            self.send(Message::Tickets(selvedge_proto::control::Tickets { tickets }));
+        }
+    }
+
+    /// Refuses an `Open` of this end.
+    pub(crate) fn refuse(&self, open: &Open, refused: told::Refused) {
+        let told::Refused { code, denial, retry_after_ms, remedy } = refused;
+        metrics::open(code.as_str());
+        let refused = OpenRefused { request: open.request, code: code as u32, denial, retry_after_ms, remedy };
+        self.send(Message::OpenRefused(refused));
+    }
+
+    /// Closes the stream. Its sessions continue unless they are cut.
+    pub(crate) fn close(&self, why: &'static str) {
+        if self.why.set(why).is_ok() {
+            let goodbye = Message::GoAway(GoAway { reason: why.into() });
+            // If the queue is full, the peer still sees the end of the stream.
+            let _ = self.out.try_send(Ok(FromBroker { message: Some(goodbye) }));
+        }
+        self.closed.cancel();
+    }
+
+    /// Returns true if several machines use this end's identity: its process was replaced by another one, but is still
+    /// running.
+    pub(crate) fn is_copied(&self) -> bool {
+        self.earlier.get().is_some_and(|earlier| earlier.contains(&self.instance))
+    }
+
+    /// Remembers the process of the stream that this one replaces.
+    fn replaces(&self, before: &Self) {
+        if before.instance == self.instance {
+            return;
+        }
+        let older = before.earlier.get().into_iter().flatten();
+        let earlier = std::iter::once(&before.instance).chain(older).take(EARLIER_MAX).cloned().collect();
+        // Set only here, once.
+        let _ = self.earlier.set(earlier);
+        if self.is_copied() && !before.is_copied() {
+            tracing::warn!(
+                end = %self.peer.id,
+                "several machines use the same identity and keep replacing each other: enrol each machine on its own"
+            );
+        }
+    }
+
+    pub(crate) fn why_closed(&self) -> &'static str {
+        self.why.get().copied().unwrap_or("gone")
+    }
+
+    /// Identifies a stream: a workload has many instances, each with its own key.
+    fn slot(&self) -> Slot {
+        let instance = (self.kind() == Kind::Workload).then_some(self.peer.spki_sha256);
+        (self.peer.id.to_string(), instance)
+    }
+}
+
+/// SPIFFE ID and, for workloads, the instance's key.
+type Slot = (String, Option<[u8; 32]>);
+
+#[derive(Default)]
+pub(crate) struct Ends {
+    next_key: AtomicU64,
+    attached: RwLock<BTreeMap<Slot, Arc<End>>>,
+    /// Ends that reach applications: connectors, and gateways for the internet.
+    connectors: RwLock<BTreeMap<Id, Arc<End>>>,
+}
+
+/// Why an end could not attach.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Refused {
+    /// A later stream of the same end is attached.
+    Older,
+    /// There are too many control streams.
+    Full,
+}
+
+impl Ends {
+    pub(crate) fn next_key(&self) -> StreamKey {
+        self.next_key.fetch_add(1, Ordering::Relaxed) + 1
+    }
+
+    pub(crate) fn attach(&self, end: &Arc<End>, limits: Limits) -> Result<(), Refused> {
+        let mut attached = self.attached.write();
+        if attached.len() >= limits.control_streams as usize {
+            return Err(Refused::Full);
+        }
+        if attached.get(&end.slot()).is_some_and(|before| before.number >= end.number && !before.closed.is_cancelled())
+        {
+            return Err(Refused::Older);
+        }
+        let replaced = attached.insert(end.slot(), end.clone());
+        if matches!(end.kind(), Kind::Connector | Kind::Gateway) {
+            self.connectors.write().insert(end.subject, end.clone());
+        }
+        drop(attached);
+        if let Some(before) = replaced {
+            end.replaces(&before);
+            before.close("replaced");
+        }
+        metrics::control_streams(end.kind().as_str(), 1.0);
+        Ok(())
+    }
+
+    pub(crate) fn detach(&self, end: &Arc<End>) {
+        let mut attached = self.attached.write();
+        if attached.get(&end.slot()).is_some_and(|now| now.key == end.key) {
+            attached.remove(&end.slot());
+        }
+        let mut connectors = self.connectors.write();
+        if connectors.get(&end.subject).is_some_and(|now| now.key == end.key) {
+            connectors.remove(&end.subject);
+        }
+        metrics::control_streams(end.kind().as_str(), -1.0);
+    }
+
+    pub(crate) fn connector(&self, id: Id) -> Option<Arc<End>> {
+        self.connectors.read().get(&id).cloned()
+    }
+
+    /// The streams of one identity: a workload can have several.
+    pub(crate) fn of(&self, id: &SpiffeId) -> Vec<Arc<End>> {
+        let id = id.to_string();
+        let slots = (id.clone(), None)..=(id, Some([u8::MAX; 32]));
+        self.attached.read().range(slots).map(|(_, end)| end.clone()).collect()
+    }
+
+    /// The current control stream of an end, which may have replaced this one.
+    pub(crate) fn current(&self, end: &End) -> Option<Arc<End>> {
+        self.attached.read().get(&end.slot()).cloned()
+    }
+
+    pub(crate) fn is_empty(&self) -> bool {
+        self.attached.read().is_empty()
+    }
+
+    pub(crate) fn all(&self) -> Vec<Arc<End>> {
+        self.attached.read().values().cloned().collect()
+    }
+}
+
+/// A rate limit for each of those whom an end speaks for.
+#[derive(Default)]
+pub(crate) struct Buckets(Mutex<BTreeMap<Id, Bucket>>);
+
+impl Buckets {
+    /// Takes a token, or says how long to wait for one.
+    pub(crate) fn take(&self, account: Id, now: Instant, per_second: u32) -> Result<(), Duration> {
+        let mut buckets = self.0.lock();
+        let bucket = buckets.entry(account).or_insert_with(Bucket::full);
+        if bucket.take(now, per_second) { Ok(()) } else { Err(bucket.wait(per_second)) }
+    }
+}
+
+/// A token bucket whose refill rate may change.
+pub(crate) struct Bucket {
+    left: f64,
+    at: Instant,
+}
+
+impl Bucket {
+    fn full() -> Self {
+        Self { left: f64::INFINITY, at: Instant::now() }
+    }
+
+    /// Takes a token; false if none is left.
+    pub(crate) fn take(&mut self, now: Instant, per_second: u32) -> bool {
+        let (passed, per_second) = (now.saturating_duration_since(self.at), f64::from(per_second));
+        self.at = now;
+        self.left = (self.left + passed.as_secs_f64() * per_second).min(per_second);
+        let enough = self.left >= 1.0;
+        if enough {
+            self.left -= 1.0;
+        }
+        enough
+    }
+
+    /// Time until the next token.
+    pub(crate) fn wait(&self, per_second: u32) -> Duration {
+        Duration::from_secs_f64(((1.0 - self.left) / f64::from(per_second)).max(0.001))
+    }
+}
+
+#[cfg(test)]
+pub(crate) mod tests {
+    use super::*;
+
+    pub(crate) fn end_of(
+        kind: Kind,
+        seq: u64,
+        number: u64,
+        key: StreamKey,
+    ) -> (Arc<End>, mpsc::Receiver<Result<FromBroker, Status>>) {
+        let subject = Id::new(1, seq);
+        let peer = Peer {
+            id: selvedge_proto::identity::SpiffeId::new("demo.test", kind, &subject.to_string()).unwrap(),
+            serial: "01".into(),
+            spki_sha256: [key as u8; 32],
+            issued_ms: 0,
+            not_after_ms: u64::MAX,
+        };
+        let (out, sent) = mpsc::channel(CONTROL_QUEUE_MAX);
+        (End::new(key, peer, subject, number, vec![key as u8], None, None, CancellationToken::new(), out), sent)
+    }
+
+    #[test]
+    fn an_identity_counts_as_copied_once_a_replaced_process_comes_back() {
+        let ends = Ends::default();
+        let attach = |number, process| {
+            let (end, _sent) = end_of(Kind::Connector, 5, number, process);
+            assert_eq!(ends.attach(&end, Limits::default()), Ok(()));
+            end.is_copied()
+        };
+        assert!(!attach(1, 1) && !attach(2, 1), "a process reconnects");
+        assert!(!attach(3, 2), "it was restarted");
+        assert!(attach(4, 1), "it is still running");
+        assert!(attach(5, 2));
+        assert!(!attach(6, 2), "only one is left");
+    }
+
+    #[test]
+    fn a_later_stream_replaces_an_earlier_one_and_an_older_one_is_refused() {
+        let ends = Ends::default();
+        let (first, _a) = end_of(Kind::Connector, 5, 10, 1);
+        let (older, _b) = end_of(Kind::Connector, 5, 9, 2);
+        let (later, _c) = end_of(Kind::Connector, 5, 11, 3);
+        let limits = Limits { control_streams: 1, ..Limits::default() };
+        assert_eq!(ends.attach(&first, Limits::default()), Ok(()));
+        assert_eq!(ends.attach(&older, Limits::default()), Err(Refused::Older));
+        assert_eq!(ends.attach(&later, limits), Err(Refused::Full), "the limit is reached");
+        assert_eq!(ends.attach(&later, Limits::default()), Ok(()));
+        assert!(first.closed.is_cancelled() && !later.closed.is_cancelled());
+        ends.detach(&first);
+        assert_eq!(ends.connector(Id::new(1, 5)).map(|end| end.key), Some(3), "the later stream stays");
+    }
+
+    #[test]
+    fn instances_of_a_workload_attach_side_by_side() {
+        let ends = Ends::default();
+        let (one, _a) = end_of(Kind::Workload, 5, 10, 1);
+        let (other, _b) = end_of(Kind::Workload, 5, 3, 2);
+        let attach = |end| ends.attach(end, Limits::default());
+        assert_eq!((attach(&one), attach(&other)), (Ok(()), Ok(())));
+        assert_eq!(ends.all().len(), 2);
+    }
+
+    #[test]
+    fn a_full_queue_closes_the_stream() {
+        let (end, _kept) = end_of(Kind::Client, 5, 1, 1);
+        for nonce in 0..CONTROL_QUEUE_MAX as u64 {
+            assert!(end.send(Message::Ping(selvedge_proto::control::Ping { nonce })));
+        }
+        assert!(!end.send(Message::Ping(selvedge_proto::control::Ping { nonce: 0 })));
+        assert!(end.closed.is_cancelled());
+        assert_eq!(end.why_closed(), "queue_full");
+    }
+
+    #[test]
+    fn a_bucket_refills_with_time() {
+        let mut bucket = Bucket::full();
+        let now = Instant::now();
+        assert!(bucket.take(now, 2) && bucket.take(now, 2) && !bucket.take(now, 2));
+        let later = now + Duration::from_millis(600);
+        assert!(bucket.take(later, 2) && !bucket.take(later, 2));
+        assert!(bucket.take(later + Duration::from_millis(100), 100), "a new rate applies from the next token on");
+    }
+}

@@ -1,0 +1,418 @@
+//! This broker's sessions, and their indexes.
+//!
+//! **Invariant:** a session enters its indexes before the state that it is decided on is read, so a change is either in
+//! that state or finds the session.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::{Arc, OnceLock};
+use std::time::{Duration, Instant};
+
+use parking_lot::Mutex;
+use selvedge_broker_audit::Setup;
+use selvedge_domain::Id;
+use selvedge_domain::policy::Principal;
+use selvedge_domain::segment::{Endpoint, transport_name};
+use selvedge_proto::frame::SessionCode;
+use serde::Serialize;
+use tokio::sync::{Notify, SetOnce};
+use tokio_util::sync::CancellationToken;
+
+use crate::caller::standing::Caller;
+use crate::limits::Limits;
+use crate::metrics;
+use crate::splice::Counters;
+
+/// A session, from its `Open` on.
+pub(crate) struct Session {
+    pub(crate) id: u128,
+    pub(crate) caller: Caller,
+    pub(crate) endpoint: Endpoint,
+    /// The real address that a workload has dialled at its gateway.
+    pub(crate) dialled: OnceLock<Endpoint>,
+    pub(crate) program: Option<String>,
+    pub(crate) started: Instant,
+    pub(crate) started_ms: u64,
+    pub(crate) traceparent: String,
+    pub(crate) counters: Arc<Counters>,
+    /// Once cancelled, nothing more is forwarded.
+    pub(crate) cut: CancellationToken,
+    /// Cancelled when the last byte was forwarded and the session has left the indexes.
+    pub(crate) over: CancellationToken,
+    /// When the verdict expires, in milliseconds of cluster time.
+    pub(crate) good_until_ms: AtomicU64,
+    /// Position of the newest state that the session was evaluated against.
+    judged_at: Mutex<Id>,
+    /// Notified when `good_until_ms` may have changed.
+    pub(crate) good_until_moved: Notify,
+    /// True if the first byte may have been forwarded.
+    pub(crate) carried: AtomicBool,
+    route: Mutex<Route>,
+    code: OnceLock<SessionCode>,
+    lacking: OnceLock<(String, String)>,
+    reported: OnceLock<SessionCode>,
+    /// How long each phase took, once data can flow.
+    pub(crate) setup: OnceLock<Setup>,
+    /// How the session ended at its connector; [`SessionCode::Unspecified`] if cleanly.
+    pub(crate) ended: SetOnce<SessionCode>,
+}
+
+#[derive(Clone, Default)]
+struct Route {
+    segment: Option<Id>,
+    connector: Option<Id>,
+}
+
+impl Session {
+    pub(crate) fn new(
+        id: u128,
+        caller: Caller,
+        endpoint: Endpoint,
+        program: Option<String>,
+        started_ms: u64,
+        traceparent: String,
+    ) -> Arc<Self> {
+        Arc::new(Self {
+            id,
+            caller,
+            endpoint,
+            program,
+            started: Instant::now(),
+            started_ms,
+            traceparent,
+            counters: Arc::new(Counters::new()),
+            cut: CancellationToken::new(),
+            over: CancellationToken::new(),
+            good_until_ms: AtomicU64::new(u64::MAX),
+            judged_at: Mutex::default(),
+            good_until_moved: Notify::new(),
+            carried: AtomicBool::new(false),
+            route: Mutex::default(),
+            code: OnceLock::new(),
+            dialled: OnceLock::new(),
+            lacking: OnceLock::new(),
+            reported: OnceLock::new(),
+            setup: OnceLock::new(),
+            ended: SetOnce::new(),
+        })
+    }
+
+    /// Sets how long a verdict is valid, unless the session has been evaluated against a newer state than the
+    /// verdict's.
+    pub(crate) fn is_good(&self, until_ms: u64, position: Id) {
+        let mut judged_at = self.judged_at.lock();
+        if position >= *judged_at {
+            *judged_at = position;
+            self.good_until_ms.store(until_ms, Ordering::Relaxed);
+        }
+        drop(judged_at);
+        // Notified even if the value is unchanged: cluster time may have moved closer to it.
+        self.good_until_moved.notify_one();
+    }
+
+    /// 32 hexadecimal digits.
+    pub(crate) fn name(&self) -> String {
+        format!("{:032x}", self.id)
+    }
+
+    /// The trace ID of the attempt.
+    pub(crate) fn trace(&self) -> String {
+        crate::trace::trace_id(&self.traceparent)
+    }
+
+    /// Cuts the session; the first reason counts.
+    pub(crate) fn cut_for(&self, code: SessionCode) {
+        if self.code.set(code).is_ok() {
+            metrics::cut(code.as_str());
+        }
+        self.cut.cancel();
+    }
+
+    /// Notes which facts about the device are missing, and what its user can do, before the session is cut for that.
+    pub(crate) fn lacks(&self, detail: String, remedy: String) {
+        let _ = self.lacking.set((detail, remedy));
+    }
+
+    /// The missing facts, for records, and what the user can do, if the session was cut for that.
+    pub(crate) fn lacking(&self) -> Option<&(String, String)> {
+        self.lacking.get().filter(|_| self.cut_code() == Some(SessionCode::Posture))
+    }
+
+    /// Why the session was cut.
+    pub(crate) fn cut_code(&self) -> Option<SessionCode> {
+        self.code.get().copied()
+    }
+
+    /// Records why a hop failed, as reported by an end; the first report counts.
+    pub(crate) fn report(&self, code: SessionCode) {
+        let _ = self.reported.set(code);
+    }
+
+    pub(crate) fn reported(&self) -> Option<SessionCode> {
+        self.reported.get().copied()
+    }
+
+    /// Records the segment that it belongs to.
+    pub(crate) fn set_segment(&self, segment: Id) {
+        self.route.lock().segment = Some(segment);
+    }
+
+    pub(crate) fn segment(&self) -> Option<Id> {
+        self.route.lock().segment
+    }
+
+    pub(crate) fn connector(&self) -> Option<Id> {
+        self.route.lock().connector
+    }
+}
+
+/// A session, as shown to administrators.
+#[derive(Clone, Debug, Serialize, utoipa::ToSchema)]
+pub struct SessionInfo {
+    /// 32 hexadecimal digits.
+    pub session: String,
+    /// `user/1-42`, `workload/1-43`.
+    pub principal: String,
+    /// SPIFFE ID of the presented certificate.
+    pub presenter: String,
+    /// Canonical host.
+    pub host: String,
+    /// Port.
+    pub port: u16,
+    /// `tcp` or `udp`.
+    pub transport: String,
+    /// Segment's ID, once it is decided.
+    pub segment: Option<String>,
+    /// Connector's ID, once it is chosen.
+    pub connector: Option<String>,
+    /// When it was requested, in milliseconds since the Unix epoch.
+    pub started_ms: u64,
+    /// Bytes from the client.
+    pub up_bytes: u64,
+    /// Bytes from the application.
+    pub down_bytes: u64,
+    /// True once bytes are carried; before that, the session is being decided and dialled.
+    pub carried: bool,
+    /// How long each phase took until data could flow, once it can.
+    pub setup: Option<Setup>,
+}
+
+impl From<&Session> for SessionInfo {
+    fn from(session: &Session) -> Self {
+        let route = session.route.lock().clone();
+        Self {
+            session: session.name(),
+            principal: session.caller.principal.to_string(),
+            presenter: session.caller.peer.id.to_string(),
+            host: session.endpoint.host.to_string(),
+            port: session.endpoint.port,
+            transport: transport_name(session.endpoint.transport).to_owned(),
+            segment: route.segment.map(|id| id.to_string()),
+            connector: route.connector.map(|id| id.to_string()),
+            started_ms: session.started_ms,
+            up_bytes: session.counters.up_bytes(),
+            down_bytes: session.counters.down_bytes(),
+            carried: session.carried.load(Ordering::Relaxed),
+            setup: session.setup.get().copied(),
+        }
+    }
+}
+
+#[derive(Default)]
+struct Inner {
+    by_id: BTreeMap<u128, Arc<Session>>,
+    by_principal: BTreeMap<Principal, BTreeSet<u128>>,
+    by_presenter: BTreeMap<String, BTreeSet<u128>>,
+    by_connector: BTreeMap<Id, BTreeSet<u128>>,
+}
+
+/// What a change affects.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(crate) struct Touched {
+    /// Every session, because the policy set changed.
+    pub(crate) all: bool,
+    pub(crate) principals: BTreeSet<Principal>,
+    /// SPIFFE IDs of devices and workloads.
+    pub(crate) presenters: BTreeSet<String>,
+    pub(crate) connectors: BTreeSet<Id>,
+}
+
+impl Touched {
+    pub(crate) fn is_nothing(&self) -> bool {
+        *self == Self::default()
+    }
+}
+
+/// The sessions of this broker.
+#[derive(Default)]
+pub(crate) struct Sessions {
+    inner: Mutex<Inner>,
+}
+
+/// A session in the indexes; dropping this removes it from them and marks it as over.
+pub(crate) struct Entered {
+    sessions: Arc<Sessions>,
+    pub(crate) session: Arc<Session>,
+}
+
+impl Drop for Entered {
+    fn drop(&mut self) {
+        self.sessions.leave(&self.session);
+        self.session.over.cancel();
+    }
+}
+
+impl Sessions {
+    /// Adds a session to the indexes; `None` if a limit is reached.
+    pub(crate) fn enter(self: &Arc<Self>, session: &Arc<Session>, limits: Limits) -> Option<Entered> {
+        let mut inner = self.inner.lock();
+        let of_principal = inner.by_principal.get(&session.caller.principal).map_or(0, BTreeSet::len);
+        if inner.by_id.len() >= limits.sessions as usize || of_principal >= limits.sessions_per_principal as usize {
+            return None;
+        }
+        inner.by_id.insert(session.id, session.clone());
+        inner.by_principal.entry(session.caller.principal).or_default().insert(session.id);
+        inner.by_presenter.entry(session.caller.peer.id.to_string()).or_default().insert(session.id);
+        metrics::sessions(inner.by_id.len());
+        Some(Entered { sessions: self.clone(), session: session.clone() })
+    }
+
+    /// Indexes a session by the connector chosen for it.
+    pub(crate) fn set_connector(&self, session: &Session, connector: Id) {
+        let mut inner = self.inner.lock();
+        if let Some(before) = session.route.lock().connector.replace(connector) {
+            forget(&mut inner.by_connector, &before, session.id);
+        }
+        inner.by_connector.entry(connector).or_default().insert(session.id);
+    }
+
+    pub(crate) fn find(&self, id: u128) -> Option<Arc<Session>> {
+        self.inner.lock().by_id.get(&id).cloned()
+    }
+
+    pub(crate) fn all(&self) -> Vec<Arc<Session>> {
+        self.inner.lock().by_id.values().cloned().collect()
+    }
+
+    pub(crate) fn len(&self) -> usize {
+        self.inner.lock().by_id.len()
+    }
+
+    /// The sessions that a change affects, each once.
+    pub(crate) fn touched(&self, by: &Touched) -> Vec<Arc<Session>> {
+        let inner = self.inner.lock();
+        if by.all {
+            return inner.by_id.values().cloned().collect();
+        }
+        let mut ids = BTreeSet::new();
+        ids.extend(by.principals.iter().filter_map(|key| inner.by_principal.get(key)).flatten());
+        ids.extend(by.presenters.iter().filter_map(|key| inner.by_presenter.get(key)).flatten());
+        ids.extend(by.connectors.iter().filter_map(|key| inner.by_connector.get(key)).flatten());
+        ids.iter().filter_map(|id| inner.by_id.get(id)).cloned().collect()
+    }
+
+    fn leave(&self, session: &Session) {
+        let mut inner = self.inner.lock();
+        inner.by_id.remove(&session.id);
+        forget(&mut inner.by_principal, &session.caller.principal, session.id);
+        forget(&mut inner.by_presenter, &session.caller.peer.id.to_string(), session.id);
+        let route = session.route.lock().clone();
+        if let Some(connector) = route.connector {
+            forget(&mut inner.by_connector, &connector, session.id);
+        }
+        metrics::sessions(inner.by_id.len());
+    }
+}
+
+fn forget<K: Ord>(index: &mut BTreeMap<K, BTreeSet<u128>>, key: &K, id: u128) {
+    if let Some(ids) = index.get_mut(key) {
+        ids.remove(&id);
+        if ids.is_empty() {
+            index.remove(key);
+        }
+    }
+}
+
+/// Time until a session must be checked again: its earliest deadline.
+///
+/// **Units**: milliseconds; `idle_ms` and `absolute_ms` are 0 for no timeout.
+pub(crate) fn next_look(
+    age: Duration,
+    quiet: Duration,
+    idle_ms: u64,
+    absolute_ms: u64,
+    verdict_left_ms: u64,
+) -> Duration {
+    let left = |limit_ms: u64, passed: Duration| match limit_ms {
+        0 => Duration::MAX,
+        limit_ms => Duration::from_millis(limit_ms).saturating_sub(passed),
+    };
+    let verdict = Duration::from_millis(verdict_left_ms);
+    left(idle_ms, quiet).min(left(absolute_ms, age)).min(verdict).clamp(LOOK_MIN, LOOK_MAX)
+}
+
+const LOOK_MIN: Duration = Duration::from_millis(10);
+/// Bounded because cluster time may step, which brings the end of a verdict closer.
+const LOOK_MAX: Duration = Duration::from_secs(60);
+
+#[cfg(test)]
+pub(crate) mod tests {
+    use selvedge_domain::name::Host;
+    use selvedge_domain::rows::Transport;
+    use selvedge_proto::identity::{Kind, Peer, SpiffeId};
+
+    use super::*;
+
+    pub(crate) fn session_of(id: u128, user: u64, device: u64) -> Arc<Session> {
+        let device = Id::new(1, device);
+        let caller = Caller {
+            behind: None,
+            visiting: None,
+            peer: Peer {
+                id: SpiffeId::new("demo.test", Kind::Client, &device.to_string()).unwrap(),
+                serial: "01".into(),
+                spki_sha256: [0; 32],
+                issued_ms: 0,
+                not_after_ms: u64::MAX,
+            },
+            principal: Principal::User(Id::new(1, user)),
+            device: Some(device),
+            login: None,
+            source: "127.0.0.1".parse().unwrap(),
+            country: None,
+            platform: None,
+        };
+        let endpoint = Endpoint { host: Host::parse("crm.internal").unwrap(), port: 80, transport: Transport::Tcp };
+        Session::new(id, caller, endpoint, None, 0, String::new())
+    }
+
+    #[test]
+    fn a_change_affects_only_the_sessions_of_what_it_names() {
+        let sessions = Arc::new(Sessions::default());
+        let (a, b, c) = (session_of(1, 10, 20), session_of(2, 10, 21), session_of(3, 11, 22));
+        let entered: Vec<Entered> = [&a, &b, &c].map(|s| sessions.enter(s, Limits::default()).unwrap()).into();
+        sessions.set_connector(&a, Id::new(1, 40));
+        sessions.set_connector(&c, Id::new(1, 41));
+        let ids = |touched: Touched| sessions.touched(&touched).iter().map(|s| s.id).collect::<Vec<_>>();
+        assert_eq!(ids(Touched::default()), [] as [u128; 0]);
+        assert_eq!(ids(Touched { principals: [Principal::User(Id::new(1, 10))].into(), ..Default::default() }), [1, 2]);
+        assert_eq!(ids(Touched { presenters: [b.caller.peer.id.to_string()].into(), ..Default::default() }), [2]);
+        assert_eq!(ids(Touched { connectors: [Id::new(1, 41)].into(), ..Default::default() }), [3]);
+        assert_eq!(ids(Touched { all: true, ..Default::default() }), [1, 2, 3]);
+        sessions.set_connector(&a, Id::new(1, 41));
+        assert_eq!(ids(Touched { connectors: [Id::new(1, 40)].into(), ..Default::default() }), [] as [u128; 0]);
+        drop(entered);
+        assert!(a.over.is_cancelled());
+        assert_eq!(ids(Touched { all: true, ..Default::default() }), [] as [u128; 0]);
+        assert!(sessions.inner.lock().by_principal.is_empty() && sessions.inner.lock().by_connector.is_empty());
+    }
+
+    #[test]
+    fn the_next_check_is_at_the_earliest_deadline() {
+        let ms = Duration::from_millis;
+        assert_eq!(next_look(ms(0), ms(0), 0, 0, u64::MAX), LOOK_MAX);
+        assert_eq!(next_look(ms(900), ms(100), 500, 5_000, u64::MAX), ms(400));
+        assert_eq!(next_look(ms(4_800), ms(0), 500, 5_000, u64::MAX), ms(200));
+        assert_eq!(next_look(ms(0), ms(0), 500, 0, 50), ms(50));
+    }
+}

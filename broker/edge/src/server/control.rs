@@ -1,0 +1,414 @@
+//! `Control.Attach`: one stream for as long as an end is attached.
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::{Duration, Instant};
+
+use parking_lot::Mutex;
+use selvedge_broker_audit::clipped;
+use selvedge_domain::{Id, State};
+use selvedge_proto::control::from_broker::Message as Out;
+use selvedge_proto::control::from_end::Message as In;
+use selvedge_proto::control::{
+    self as wire, FromBroker, FromEnd, Hello, LeaseLeft, Ping, Pong, Renewed, Upgrade, control_server,
+};
+use selvedge_proto::frame::SessionCode;
+use selvedge_proto::identity::Kind;
+use tokio::sync::mpsc;
+use tokio_stream::wrappers::ReceiverStream;
+use tonic::{Request, Response, Status, Streaming};
+
+use super::push;
+use super::stream::Attached;
+use crate::caller::standing::{Caller, Login};
+use crate::limits::HELLO_TIMEOUT;
+use crate::names::{query, resolve};
+use crate::registry::ends::{CONTROL_QUEUE_MAX, End, GATEWAY_QUEUE_MAX, Refused};
+use crate::roles::{agents, portals, posture};
+use crate::session::{dial, egress, opens};
+use crate::{Edge, metrics, told};
+
+/// Supported versions of the control protocol.
+pub const PROTOCOL: std::ops::RangeInclusive<u32> = 1..=1;
+/// Interval between pings.
+pub const PING_INTERVAL: Duration = Duration::from_secs(2);
+/// A stream without a pong for this long is closed.
+pub const PONG_TIMEOUT: Duration = Duration::from_secs(9);
+/// How long a connection may outlive its stream, to deliver what is still queued.
+const LINGER: Duration = Duration::from_millis(500);
+/// Minimum interval between two certificates of one end. Each is a row in the log's state for weeks, and the old one stays
+/// valid: an end that renewed all the time would fill every broker's memory.
+pub(crate) const RENEWAL_INTERVAL_MIN: Duration = Duration::from_secs(600);
+/// Maximum size of a certificate request in bytes.
+const CSR_BYTES_MAX: usize = 8 * 1024;
+
+/// The service on control connections.
+pub(crate) struct ControlService(pub(crate) Arc<Edge>);
+
+#[tonic::async_trait]
+impl control_server::Control for ControlService {
+    type AttachStream = ReceiverStream<Result<FromBroker, Status>>;
+
+    async fn attach(&self, request: Request<Streaming<FromEnd>>) -> Result<Response<Self::AttachStream>, Status> {
+        let attached = request.extensions().get::<Attached>().cloned();
+        let attached = attached.ok_or_else(|| Status::unauthenticated("not an edge connection"))?;
+        let subject = attached.subject.map_err(|unfit| Status::permission_denied(unfit.as_str()))?;
+        attached.asked.cancel();
+        let speaks_for_many = matches!(attached.peer.id.kind(), Kind::Gateway | Kind::Web);
+        let (out, sent) = mpsc::channel(if speaks_for_many { GATEWAY_QUEUE_MAX } else { CONTROL_QUEUE_MAX });
+        tokio::spawn(serve(self.0.clone(), attached, subject, request.into_inner(), out));
+        Ok(Response::new(ReceiverStream::new(sent)))
+    }
+}
+
+async fn serve(
+    edge: Arc<Edge>,
+    attached: Attached,
+    subject: Id,
+    mut incoming: Streaming<FromEnd>,
+    out: mpsc::Sender<Result<FromBroker, Status>>,
+) {
+    let (connection, source) = (attached.connection.clone(), attached.source);
+    match greet(&edge, attached, subject, &mut incoming, out).await {
+        Ok(end) => {
+            tracing::debug!(end = %end.peer.id, %source, stream = end.number, "control stream attached");
+            let link = Link::default();
+            run(&edge, &end, &link, &mut incoming).await;
+            detach(&edge, &end);
+        }
+        Err(why) => metrics::control_closed(why),
+    }
+    tokio::time::sleep(LINGER).await;
+    connection.cancel();
+}
+
+/// Exchanges hellos, attaches the end, and tells it what it needs.
+async fn greet(
+    edge: &Arc<Edge>,
+    attached: Attached,
+    subject: Id,
+    incoming: &mut Streaming<FromEnd>,
+    out: mpsc::Sender<Result<FromBroker, Status>>,
+) -> Result<Arc<End>, &'static str> {
+    let first = tokio::time::timeout(HELLO_TIMEOUT, incoming.message()).await.map_err(|_| "no_hello")?;
+    let Ok(Some(FromEnd { message: Some(In::Hello(hello)) })) = first else { return Err("no_hello") };
+    let answer = |message| {
+        // If the queue has no reader, the stream has ended.
+        let _ = out.try_send(Ok(FromBroker { message: Some(message) }));
+    };
+    if hello.protocol_min > *PROTOCOL.end() || hello.protocol_max < *PROTOCOL.start() {
+        answer(Out::Upgrade(Upgrade { protocol_min: *PROTOCOL.start(), protocol_max: *PROTOCOL.end() }));
+        return Err("upgrade");
+    }
+    let kind = attached.peer.id.kind();
+    if hello.role != kind.as_str() {
+        return Err("wrong_role");
+    }
+    let state = edge.ground.state();
+    let now_ms = edge.ground.now_ms();
+    let login = match kind {
+        Kind::Client => Login::of(&hello.grants, &attached.peer, &edge.anchors, now_ms),
+        _ => None,
+    };
+    let (login, grant) = login.unzip();
+    let country = edge.countries.load().of(attached.source.ip());
+    let caller = Caller::new(&state, &attached.peer, subject, login, attached.source.ip());
+    // Earlier clients do not report it.
+    let platform = Some(clipped(&hello.platform)).filter(|platform| !platform.is_empty());
+    let caller = caller.map(|caller| Caller { country, platform, ..caller });
+    let end = End::new(
+        edge.ends.next_key(),
+        attached.peer,
+        subject,
+        hello.stream,
+        hello.instance,
+        caller,
+        grant,
+        attached.connection.child_token(),
+        out.clone(),
+    );
+    let _ = end.build.set(clipped(&hello.build));
+    answer(Out::Hello(own_hello(edge, &state, hello.stream)));
+    edge.tickets.open_stream(end.key);
+    if let Err(refused) = edge.ends.attach(&end, edge.limits()) {
+        edge.tickets.close_stream(end.key);
+        let why = match refused {
+            Refused::Older => "older",
+            Refused::Full => "full",
+        };
+        end.close(why);
+        return Err(why);
+    }
+    // Checked again after attaching: a revocation is either in this state or finds the attached end.
+    if let Err(unfit) = crate::caller::standing::check(&edge.ground.state(), &end.peer, now_ms) {
+        end.close(unfit.as_str());
+    }
+    edge.tell_of_drain(&end);
+    if kind == Kind::Connector {
+        edge.routing.attach(end.subject, end.number);
+        if end.is_copied() {
+            edge.routing.copied(end.subject);
+        }
+        end.send_tickets(edge.tickets.mint_parking(end.key));
+    } else if kind != Kind::Agent {
+        end.send_tickets(edge.tickets.mint(end.key));
+    }
+    Ok(end)
+}
+
+fn own_hello(edge: &Edge, state: &State, stream: u64) -> Hello {
+    Hello {
+        protocol_min: *PROTOCOL.start(),
+        protocol_max: *PROTOCOL.end(),
+        build: env!("CARGO_PKG_VERSION").into(),
+        role: Kind::Broker.as_str().into(),
+        position: Some(told::position(state.position())),
+        stream,
+        node: edge.ground.node(),
+        name: edge.name.clone(),
+        ..Hello::default()
+    }
+}
+
+fn detach(edge: &Arc<Edge>, end: &Arc<End>) {
+    end.closed.cancel();
+    edge.ends.detach(end);
+    edge.tickets.close_stream(end.key);
+    match end.kind() {
+        Kind::Connector => edge.routing.detach(end.subject, end.number),
+        _ => edge.routing.end_gone(&end.peer.id.to_string()),
+    }
+    if end.kind() == Kind::Agent {
+        tokio::spawn(agents::watch_for_return(edge.clone(), end.subject));
+    }
+    metrics::control_closed(end.why_closed());
+    tracing::debug!(end = %end.peer.id, stream = end.number, why = end.why_closed(), "control stream ended");
+}
+
+/// Outstanding pings of one stream.
+#[derive(Default)]
+struct Link {
+    nonce: AtomicU64,
+    asked: Mutex<Option<Instant>>,
+}
+
+impl Link {
+    fn ping(&self) -> Ping {
+        *self.asked.lock() = Some(Instant::now());
+        Ping { nonce: self.nonce.fetch_add(1, Ordering::Relaxed) + 1 }
+    }
+
+    /// The round-trip time, if the pong answers the last ping.
+    fn pong(&self, nonce: u64) -> Option<Duration> {
+        if nonce != self.nonce.load(Ordering::Relaxed) {
+            return None;
+        }
+        self.asked.lock().take().map(|at| at.elapsed())
+    }
+}
+
+async fn run(edge: &Arc<Edge>, end: &Arc<End>, link: &Link, incoming: &mut Streaming<FromEnd>) {
+    let mut lists = edge.brokers.subscribe();
+    lists.mark_changed();
+    end.stale.notify_one();
+    let mut told = push::Told::default();
+    let mut pings = tokio::time::interval(PING_INTERVAL);
+    pings.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
+    let mut heard = Instant::now();
+    loop {
+        tokio::select! {
+                    () = end.closed.cancelled() => return,
+                    message = incoming.message() => match message {
+                        Ok(Some(FromEnd { message: Some(message) })) => {
+                            if let In::Pong(pong) = &message
+                                && let Some(rtt) = link.pong(pong.nonce)
+                            {
+                                heard = Instant::now();
+                                match end.kind() {
+                                    Kind::Connector => edge.routing.connector_answered(end.subject, rtt),
+                                    _ => edge.routing.end_answered(&end.peer.id.to_string(), rtt),
+                                }
+                            }
+                            take(edge, end, message);
+                        }
+                        // Messages of a later protocol version are ignored.
+                        Ok(Some(FromEnd { message: None })) => {}
+                        Ok(None) => return end.close("gone"),
+                        Err(status) => {
+                            tracing::debug!(end = %end.peer.id, %status, "control stream failed");
+                            return end.close("failed");
+                        }
+                    },
+                    _ = pings.tick() => {
+                        if heard.elapsed() > PONG_TIMEOUT {
+                            return end.close("silent");
+                        }
+                        end.send(Out::Ping(link.ping()));
+                        told.refresh_keys(edge, end);
+                        told.refresh_names(edge, end);
+                        told.refresh_login(edge, end);
+                        told.refresh_posture(edge, end);
+                        told.refresh_rules(edge, end);
+        told.refresh_settings(edge, end);
+                    }
+                    changed = lists.changed() => if changed.is_ok() {
+                        let list = lists.borrow_and_update().clone();
+                        if let Some(list) = list {
+                            end.send(Out::Brokers(list));
+                        }
+                    },
+                    () = end.stale.notified() => told.refresh(edge, end, &edge.ground.state()),
+                }
+    }
+}
+
+/// Handles a message from an end. Nothing here waits: slow work runs in a task of its own.
+fn take(edge: &Arc<Edge>, end: &Arc<End>, message: In) {
+    let (is_connector, is_gateway) = (end.kind() == Kind::Connector, end.kind() == Kind::Gateway);
+    let is_caller = matches!(end.kind(), Kind::Client | Kind::Workload | Kind::Gateway);
+    let is_portal = end.kind() == Kind::Web;
+    match message {
+        In::Hello(_) => end.close("second_hello"),
+        In::Ping(Ping { nonce }) => {
+            end.send(Out::Pong(Pong { nonce }));
+        }
+        In::Pong(_) => {}
+        In::LeaseAsk(ask) => {
+            // Only connectors owe confirmations; any other end is told the whole lease.
+            let left_ms = edge.lease_left_for(end.subject);
+            end.send(Out::LeaseLeft(LeaseLeft { nonce: ask.nonce, left_ms }));
+        }
+        In::Health(health) if is_connector => edge.routing.health(end.subject, &health),
+        In::DialAnswer(answer) if is_connector => edge.dials.answered(end.subject, &answer),
+        In::CutDone(done) if is_connector || is_gateway => edge.dials.cut_done(end.subject, &done.session),
+        In::TicketsWanted(_) if is_connector => end.send_tickets(edge.tickets.mint_parking(end.key)),
+        In::TicketsWanted(_) if is_caller || is_portal => end.send_tickets(edge.tickets.mint(end.key)),
+        In::Resolve(ask) if is_caller => {
+            tokio::spawn(resolve::resolve(edge.clone(), end.clone(), ask));
+        }
+        In::Query(ask) if is_caller => {
+            tokio::spawn(query::answer(edge.clone(), end.clone(), ask));
+        }
+        In::QueryAnswer(answer) if is_connector => edge.queries.answered(end.subject, answer),
+        In::Open(open) if is_caller || is_portal => opens::open(edge, end, open),
+        In::Egress(ask) if is_gateway => egress::ask(edge, end, ask),
+        In::Why(ask) if is_caller => {
+            tokio::spawn(resolve::explain(edge.clone(), end.clone(), ask));
+        }
+        In::Posture(signed) if end.kind() == Kind::Client => posture::take(edge, end, signed),
+        In::HostReport(report) if end.kind() == Kind::Agent => {
+            tokio::spawn(agents::take(edge.clone(), end.clone(), report));
+        }
+        In::Visit(visit) if is_portal => {
+            tokio::spawn(portals::answer(edge.clone(), end.clone(), visit));
+        }
+        In::SigningKey(signing) if is_portal => {
+            tokio::spawn(portals::publish(edge.clone(), end.subject, signing.key));
+        }
+        In::HopFailed(failed) => hop_failed(edge, end, &failed),
+        In::SessionEnded(ended) => {
+            tracing::trace!(
+                end = %end.peer.id, up = ended.up_bytes, down = ended.down_bytes,
+                "an end reported the end of a session"
+            );
+            let find = |id| edge.sessions.find(id).or_else(|| end.totals_due.lock().get(&id).cloned());
+            let session = dial::session_id(&ended.session).and_then(find);
+            if let Some(session) = session.filter(|session| session.connector() == Some(end.subject)) {
+                if is_gateway {
+                    session.counters.report(ended.up_bytes, ended.down_bytes);
+                }
+                // Only the first report counts.
+                let _ = session.ended.set(SessionCode::from_wire(ended.code as i32));
+            }
+        }
+        In::Renew(renew) => {
+            tokio::spawn(renewal(edge.clone(), end.clone(), renew.csr));
+        }
+        In::Health(_)
+        | In::DialAnswer(_)
+        | In::CutDone(_)
+        | In::Resolve(_)
+        | In::Query(_)
+        | In::QueryAnswer(_)
+        | In::Open(_)
+        | In::Egress(_)
+        | In::Why(_)
+        | In::TicketsWanted(_)
+        | In::HostReport(_)
+        | In::Visit(_)
+        | In::SigningKey(_)
+        | In::Posture(_) => {
+            end.close("wrong_role");
+        }
+    }
+}
+
+/// Records why a hop failed. Only a party to the session may report that.
+fn hop_failed(edge: &Edge, end: &End, failed: &wire::HopFailed) {
+    let code = SessionCode::from_wire(failed.code as i32);
+    let Some(session) = dial::session_id(&failed.session).and_then(|id| edge.sessions.find(id)) else { return };
+    let party = match end.kind() {
+        Kind::Connector => session.connector() == Some(end.subject),
+        _ => session.caller.peer.id == end.peer.id,
+    };
+    if party {
+        tracing::info!(session = session.name(), by = %end.peer.id, %code, "hop failed");
+        session.report(code);
+    }
+}
+
+/// Certifies a new key of an attached end, and binds a person's login to that key.
+async fn renewal(edge: Arc<Edge>, end: Arc<End>, csr: Vec<u8>) {
+    let renewed = if edge.renewals.begin(end.subject, Instant::now()) {
+        let renewed = renew(&edge, &end, &csr).await;
+        if renewed.is_err() {
+            edge.renewals.failed(end.subject);
+        }
+        renewed
+    } else {
+        metrics::limited("renewals");
+        Err("rate limited: the last renewal was less than 10 minutes ago".into())
+    };
+    let renewed = match renewed {
+        Ok((chain, grant)) => Renewed { chain, error: String::new(), grant },
+        Err(error) => {
+            tracing::info!(end = %end.peer.id, error, "cannot renew an end's certificate");
+            Renewed { error, ..Renewed::default() }
+        }
+    };
+    end.send(Out::Renewed(renewed));
+}
+
+async fn renew(edge: &Edge, end: &End, csr: &[u8]) -> Result<(Vec<Vec<u8>>, Vec<u8>), String> {
+    use selvedge_domain::command::Subject;
+    let Some(issuer) = &edge.issuer else { return Err("this broker is not an issuer".into()) };
+    if csr.len() > CSR_BYTES_MAX {
+        return Err("the certificate request is too large".into());
+    }
+    let now_ms = edge.ground.now_ms();
+    crate::caller::standing::check(&edge.ground.state(), &end.peer, now_ms)
+        .map_err(|unfit| unfit.as_str().to_owned())?;
+    let issued = issuer
+        .issue(end.kind(), &end.subject.to_string(), csr, now_ms)
+        .map_err(|_| "the certificate request was refused".to_owned())?;
+    let of = match end.kind() {
+        Kind::Client => Subject::Device(end.subject),
+        Kind::Workload => Subject::Workload(end.subject),
+        Kind::Connector => Subject::Connector(end.subject),
+        Kind::Gateway => Subject::Gateway(end.subject),
+        Kind::Agent => Subject::Agent(end.subject),
+        Kind::Web => Subject::Portal(end.subject),
+        other => return Err(format!("a {other} cannot renew its certificate here")),
+    };
+    edge.ground.propose(issued.command(of)).await?;
+    let grant = match end.login_grant() {
+        // The same login, bound to the new key; nothing else changes.
+        Some(grant) => {
+            let bound = wire::LoginGrant { device_key_sha256: issued.spki_sha256.to_vec(), ..grant };
+            selvedge_proto::grant::sign(&bound, |bytes| issuer.sign_grant(bytes))
+                .map_err(|_| "cannot sign the login grant")?
+        }
+        None => Vec::new(),
+    };
+    Ok((issued.chain.iter().map(|certificate| certificate.to_vec()).collect(), grant))
+}

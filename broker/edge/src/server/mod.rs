@@ -1,0 +1,8 @@
+//! The edge listener and the control streams on it.
+
+pub(crate) mod control;
+pub mod knock;
+pub(crate) mod listener;
+pub mod push;
+pub(crate) mod strangers;
+pub(crate) mod stream;

@@ -1,0 +1,141 @@
+//! Draining: no new sessions, all ends are sent to other brokers, and the sessions left at the deadline are cut.
+//!
+//! A drain begins in the log (`cluster drain`), where its deadline survives a restart, or when this process is told to
+//! stop.
+
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+
+use selvedge_domain::State;
+use selvedge_domain::rows::Broker;
+use selvedge_proto::control::GoAway;
+use selvedge_proto::control::from_broker::Message as Out;
+use selvedge_proto::frame::SessionCode;
+use tokio_util::sync::CancellationToken;
+
+use crate::Edge;
+use crate::registry::ends::End;
+
+/// How long sessions that are cut at the end of a drain have to record their end.
+const CUT_TIMEOUT: Duration = Duration::from_secs(2);
+/// Time for the others to notice: they hear from this broker every second, and forward no dials through one that
+/// drains.
+const NOTICE: Duration = Duration::from_millis(1_500);
+const LOOK_INTERVAL: Duration = Duration::from_millis(200);
+/// The reason sent to ends.
+const DRAINING: &str = "draining";
+/// Sent after a drain: ends that were told to leave come back on a new control stream.
+const DRAIN_OVER: &str = "drain_over";
+const STOPPING: &str = "stopping";
+
+impl Edge {
+    /// Accepts no new sessions, and sends all ends to other brokers: those attached now, and those that attach later.
+    pub fn begin_drain(&self) {
+        if self.draining.swap(true, Ordering::AcqRel) {
+            return;
+        }
+        self.cut_by_drain.store(0, Ordering::Relaxed);
+        let ends = self.ends.all();
+        tracing::info!(
+            sessions = self.sessions.len(),
+            ends = ends.len(),
+            "draining: new sessions are sent to other brokers"
+        );
+        ends.iter().for_each(|end| tell(end));
+    }
+
+    /// Waits until every session has ended and the other brokers know that this one is leaving.
+    pub async fn is_left(&self) {
+        tokio::join!(self.emptied(), tokio::time::sleep(NOTICE));
+    }
+
+    /// Waits until every session has ended.
+    pub async fn emptied(&self) {
+        // A session that was still being decided may have been added meanwhile.
+        while let Some(session) = self.sessions.all().first() {
+            session.over.cancelled().await;
+        }
+    }
+
+    /// Cuts the remaining sessions, and waits until the end of each is recorded. Returns how many were cut.
+    pub async fn cut_rest(&self) -> usize {
+        let left = self.sessions.all();
+        // Counted before they end: whoever sees that none are left asks how many were cut.
+        self.cut_by_drain.fetch_add(left.len() as u64, Ordering::Relaxed);
+        left.iter().for_each(|session| session.cut_for(SessionCode::Drained));
+        if tokio::time::timeout(CUT_TIMEOUT, self.emptied()).await.is_err() {
+            tracing::warn!(sessions = self.sessions.len(), "some sessions did not end after they were cut");
+        }
+        left.len()
+    }
+
+    /// Closes every control stream, because this broker is stopping.
+    pub fn dismiss(&self) {
+        self.ends.all().iter().for_each(|end| end.close(STOPPING));
+    }
+
+    /// Time left until the drain deadline in the log; `None` if the log has no drain for this broker. A removed broker
+    /// has no time left.
+    pub fn drain_left(&self) -> Option<Duration> {
+        let state = self.ground.state();
+        if self.is_removed(&state) {
+            return Some(Duration::ZERO);
+        }
+        let own = state.broker(self.ground.node()).filter(|broker| broker.draining)?;
+        Some(Duration::from_millis(own.drain_until_ms.saturating_sub(self.ground.now_ms())))
+    }
+
+    /// Tells an end that has just attached, if this broker is draining.
+    pub(crate) fn tell_of_drain(&self, end: &End) {
+        if self.is_draining() {
+            tell(end);
+        }
+    }
+
+    pub(crate) fn is_draining(&self) -> bool {
+        self.draining.load(Ordering::Acquire) || self.drain_left().is_some()
+    }
+
+    /// Returns true if this broker has been removed from the cluster.
+    pub(crate) fn is_removed(&self, state: &State) -> bool {
+        state.row::<Broker>(&self.ground.node().to_be_bytes()).is_some_and(|own| own.removed)
+    }
+
+    fn end_drain(&self) {
+        tracing::info!("drain ended: accepting new sessions again");
+        self.draining.store(false, Ordering::Release);
+        self.ends.all().iter().for_each(|end| end.close(DRAIN_OVER));
+    }
+}
+
+fn tell(end: &End) {
+    end.send(Out::GoAway(GoAway { reason: DRAINING.into() }));
+}
+
+/// Follows this broker's drain in the log, until `stop`.
+pub(crate) async fn follow(edge: Arc<Edge>, stop: CancellationToken) {
+    let mut drains = false;
+    loop {
+        match edge.drain_left() {
+            Some(left) => {
+                drains = true;
+                edge.begin_drain();
+                edge.ground.hand_over().await;
+                if left.is_zero() && edge.session_count() > 0 {
+                    let cut = edge.cut_rest().await;
+                    tracing::info!(sessions_cut = cut, "drain deadline reached");
+                }
+            }
+            None if drains => {
+                drains = false;
+                edge.end_drain();
+            }
+            None => {}
+        }
+        tokio::select! {
+            () = stop.cancelled() => return,
+            () = tokio::time::sleep(LOOK_INTERVAL) => {}
+        }
+    }
+}

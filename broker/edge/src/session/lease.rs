@@ -1,0 +1,86 @@
+//! What happens to live sessions when this broker's lease expires: the relay holds them at once, and they are cut after
+//! the hold time.
+
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+
+use selvedge_domain::limits::HOLD_MS_DEFAULT;
+use selvedge_proto::frame::SessionCode;
+use tokio::time::Instant;
+use tokio_util::sync::CancellationToken;
+
+use crate::Edge;
+use crate::registry::sessions::Session;
+
+/// Sessions whose hold time is over are cut over this period, so that their clients do not all come back at once.
+pub const CUT_SPREAD: Duration = Duration::from_secs(5);
+const LOOK_INTERVAL: Duration = Duration::from_millis(200);
+
+/// Watches the lease until `stop`.
+pub(crate) async fn watch(edge: Arc<Edge>, stop: CancellationToken) {
+    let mut renewed = edge.ground.lease_renewed();
+    let mut closed_since: Option<Instant> = None;
+    loop {
+        tokio::select! {
+            () = stop.cancelled() => return,
+            () = tokio::time::sleep(LOOK_INTERVAL) => {}
+            Ok(()) = renewed.changed() => {}
+        }
+        let hold_ms = edge.ground.state().cluster().map_or(HOLD_MS_DEFAULT, |cluster| cluster.hold_ms);
+        let hold = Duration::from_millis(hold_ms);
+        if edge.ground.lease_open() {
+            // The lease may have expired unnoticed, for a moment or for as long as this machine slept.
+            let beginning = edge.ground.lease_beginnings();
+            let is_new = beginning != edge.gate.judged();
+            let unseen = Duration::from_millis(if is_new { edge.ground.lease_over_ms() } else { 0 });
+            let held = closed_since.take().map(|since| since.elapsed().max(unseen)).or(is_new.then_some(unseen));
+            if let Some(held) = held {
+                cut_late(&edge, held.saturating_sub(hold));
+                let (held_ms, sessions) = (held.as_millis() as u64, edge.sessions.len());
+                tracing::info!(held_ms, sessions, "freshness lease regained; re-evaluating and resuming sessions");
+                judge_all(&edge).await;
+                edge.gate.set_judged(beginning);
+            }
+            continue;
+        }
+        let since = *closed_since.get_or_insert_with(|| {
+            tracing::warn!(sessions = edge.sessions.len(), "freshness lease expired; holding sessions");
+            Instant::now()
+        });
+        let closed = since.elapsed().max(Duration::from_millis(edge.ground.lease_over_ms()));
+        cut_late(&edge, closed.saturating_sub(hold));
+    }
+}
+
+/// Cuts held sessions; `over` is the time since their hold time ended.
+fn cut_late(edge: &Edge, over: Duration) {
+    if over.is_zero() {
+        return;
+    }
+    for session in edge.sessions.all() {
+        // Each session is cut at its own moment within the spread, derived from its random ID.
+        let part = (session.id as u64) as f64 / u64::MAX as f64;
+        if over >= CUT_SPREAD.mul_f64(part) {
+            session.cut_for(SessionCode::LeaseOver);
+        }
+    }
+}
+
+/// Re-evaluates all sessions. Changes were enforced before the lease returned; this finds what has expired meanwhile.
+async fn judge_all(edge: &Arc<Edge>) {
+    let judging = edge.clone();
+    let judged = tokio::task::spawn_blocking(move || {
+        let state = judging.ground.state();
+        judging.sessions.all().into_iter().filter(|session| judging.judge_again(session, &state, true)).collect()
+    });
+    let cut: Vec<Arc<Session>> = judged.await.unwrap_or_else(|_| {
+        tracing::error!("re-evaluating the held sessions panicked; cutting them");
+        let all = edge.sessions.all();
+        all.iter().for_each(|session| session.cut_for(SessionCode::Internal));
+        all
+    });
+    // A session that passed the gate before it was cut could forward once more when the others resume.
+    let carried = cut.iter().filter(|session| session.carried.load(Ordering::Acquire));
+    futures::future::join_all(carried.map(|session| session.over.cancelled())).await;
+}

@@ -1,0 +1,414 @@
+//! `Open`: from a ticket and a name to a session, or to a refusal that reveals nothing.
+//!
+//! **Invariant:** refusals that concern the target are one answer for denied, unknown and wrong port, of one size, not
+//! before [`REFUSAL_FLOOR`].
+
+use std::sync::Arc;
+use std::time::Instant;
+
+use selvedge_broker_audit::{
+    self as audit, About, Appended, Denials, Denied, NameUnknown, Record, SessionOpen, clipped,
+};
+use selvedge_domain::State;
+use selvedge_domain::name::Host;
+use selvedge_domain::path::{Choice, Fate};
+use selvedge_domain::policy::{Reason, Verdict};
+use selvedge_domain::rows::{Segment, Transport};
+use selvedge_domain::segment::{Endpoint, transport_name};
+use selvedge_proto::control::Open;
+use selvedge_proto::frame::SessionCode;
+use selvedge_proto::hello::Ticket;
+use selvedge_proto::identity::Kind;
+use tokio::sync::OwnedSemaphorePermit;
+use tracing::Instrument as _;
+
+use super::carry::{self, Admitted, set_connector};
+use crate::caller::standing::Caller;
+use crate::limits::REFUSAL_FLOOR;
+use crate::registry::ends::End;
+use crate::registry::sessions::{Entered, Session};
+use crate::told::Refused;
+use crate::verdict::approval;
+use crate::verdict::denials::Turn;
+use crate::verdict::judge::{Refusal, Unapproved};
+use crate::verdict::lacking::Lacking;
+use crate::{Edge, metrics, random_u128, trace};
+
+/// Maximum number of path candidates in one record.
+const CANDIDATES_RECORDED_MAX: usize = 32;
+/// Maximum characters of the program name that a caller claims.
+const PROGRAM_CHARS_MAX: usize = 128;
+/// The recorded reason when no connector is available.
+const REASON_UNAVAILABLE: &str = "unavailable";
+/// The recorded reason when a portal asks for something other than the application that the grant names.
+const REASON_NOT_PRESENTED: &str = "not_presented";
+
+/// Decides an `Open` in a task of its own.
+pub(crate) fn open(edge: &Arc<Edge>, end: &Arc<End>, open: Open) {
+    let begun = Instant::now();
+    let caller = match end.kind() {
+        Kind::Web => edge.visitor(end, &open.source, &open.grant),
+        _ => edge.caller(end, &open.source).ok_or(SessionCode::Reauthenticate),
+    };
+    let permit = match within_limits(edge, end, caller.as_ref().ok(), begun) {
+        Ok(permit) => permit,
+        Err(refused) => return busy(edge, end, &open, refused),
+    };
+    let (edge, end) = (edge.clone(), end.clone());
+    let span = tracing::info_span!("session", session = tracing::field::Empty, code = tracing::field::Empty);
+    let traceparent = trace::accept(&open.traceparent);
+    trace::follow(&span, &traceparent);
+    let attempt = async move {
+        let admitted = admit(&edge, &end, caller, &open, traceparent, begun).await;
+        // The `Open` is decided; its session no longer counts as in flight.
+        drop(permit);
+        // A ticket was used: mint a replacement, so that the client keeps its number of unused ones.
+        end.send_tickets(edge.tickets.mint(end.key));
+        match admitted {
+            Ok(admitted) => carry::carry(&edge, &end, &open, admitted).await,
+            Err(refused) => {
+                tracing::Span::current().record("code", refused.code.as_str());
+                end.refuse(&open, refused);
+            }
+        }
+    };
+    tokio::spawn(attempt.instrument(span));
+}
+
+/// Counts a request against the limits of its end and its caller, until the permit is dropped.
+pub(crate) fn within_limits(
+    edge: &Edge,
+    end: &End,
+    caller: Option<&Caller>,
+    now: Instant,
+) -> Result<OwnedSemaphorePermit, Refused> {
+    let permit = end.in_flight.clone().try_acquire_owned().map_err(|_| {
+        metrics::limited("opens_in_flight");
+        Refused::busy()
+    })?;
+    end.opens.take(edge.account(caller), now, edge.limits().opens_per_second).map_err(|wait| {
+        metrics::limited("opens");
+        Refused { retry_after_ms: (wait.as_millis() as u64).max(1), ..Refused::busy() }
+    })?;
+    Ok(permit)
+}
+
+/// Refuses an `Open` that may be repeated later. Replaces its ticket, because the hop that carries it may be on its way.
+fn busy(edge: &Arc<Edge>, end: &Arc<End>, open: &Open, refused: Refused) {
+    drop(Ticket::from_bytes(&open.ticket).and_then(|ticket| edge.tickets.expect(end.key, &ticket)));
+    end.send_tickets(edge.tickets.mint(end.key));
+    end.refuse(open, refused);
+}
+
+async fn admit(
+    edge: &Arc<Edge>,
+    end: &Arc<End>,
+    caller: Result<Caller, SessionCode>,
+    open: &Open,
+    traceparent: String,
+    begun: Instant,
+) -> Result<Admitted, Refused> {
+    let ticket = Ticket::from_bytes(&open.ticket);
+    let hop = ticket.and_then(|ticket| edge.tickets.expect(end.key, &ticket));
+    let hop = hop.ok_or_else(|| Refused::caller(SessionCode::ProtocolError))?;
+    takes_sessions(edge)?;
+    let caller = caller.map_err(Refused::caller)?;
+    let denial = Denial::new(edge, &caller, open, &traceparent, begun)?;
+    let Judged { entered, state, verdict, segment } = judge(&denial, traceparent).await?;
+    let session = entered.session.clone();
+    let presenter = caller.peer.id.to_string();
+    edge.say_own();
+    let choice = tracing::debug_span!("path").in_scope(|| {
+        edge.routing.candidates(&state, segment.id(), &session.endpoint, Some(&presenter), session.id as u64)
+    });
+    let Some(chosen) = choice.chosen else {
+        // The broker may have begun to drain, or lost its lease, since the first check.
+        takes_sessions(edge)?;
+        if edge.is_warming(&state) {
+            return Err(Refused::caller(SessionCode::Stale));
+        }
+        return Err(denial.unavailable(&state, &verdict).await);
+    };
+    edge.sessions.set_connector(&session, chosen.connector);
+    tracing::debug!(
+        host = %session.endpoint.host,
+        port = session.endpoint.port,
+        connector = %chosen.connector,
+        segment = segment.name,
+        "session admitted"
+    );
+    let about = about(&session, &state, &verdict, &segment);
+    let record = record_open(edge, &session, &state, &verdict, &about, &choice)?;
+    Ok(Admitted { entered, hop, choice, segment, about, record, begun })
+}
+
+/// A session that policy allows.
+pub(crate) struct Judged {
+    pub(crate) entered: Entered,
+    pub(crate) state: Arc<State>,
+    pub(crate) verdict: Verdict,
+    pub(crate) segment: Segment,
+}
+
+/// Enters a session for a request and evaluates it. A refusal is recorded.
+pub(crate) async fn judge(denial: &Denial<'_>, traceparent: String) -> Result<Judged, Refused> {
+    let Denial { edge, caller, open, .. } = *denial;
+    let Some(endpoint) = endpoint_of(open) else {
+        return Err(denial.no_such_name(Reason::NoSegment.code()).await);
+    };
+    let id = random_u128().ok_or_else(Refused::busy)?;
+    let session = Session::new(id, caller.clone(), endpoint, program_of(open), edge.ground.now_ms(), traceparent);
+    tracing::Span::current().record("session", session.name());
+    let Some(entered) = edge.sessions.enter(&session, edge.limits()) else {
+        metrics::limited("sessions");
+        return Err(Refused::busy());
+    };
+
+    // The session was entered first, so a change that is not in this state finds it.
+    let state = edge.ground.state();
+    let verdict = match tracing::debug_span!("policy").in_scope(|| edge.judge(&session, &state)) {
+        Ok(verdict) => verdict,
+        Err(Refusal::Caller(code)) => return Err(denial.by_caller(&state, code).await),
+        Err(Refusal::OldLogin(_)) => return Err(denial.by_caller(&state, SessionCode::Reauthenticate).await),
+        Err(Refusal::Unapproved(unapproved)) => return Err(denial.by_approval(&state, *unapproved).await),
+        Err(Refusal::Posture(lacking)) => return Err(denial.by_posture(&state, *lacking).await),
+        Err(Refusal::Policy(verdict)) => return Err(denial.by_policy(&state, &verdict).await),
+        Err(Refusal::NotPresented) => return Err(denial.no_such_name(REASON_NOT_PRESENTED).await),
+        Err(Refusal::Removed) => return Err(Refused::caller(SessionCode::BrokerDraining)),
+    };
+    let segment = verdict.segment.and_then(|id| state.by_id::<Segment>(id));
+    let Some(segment) = segment else { return Err(denial.by_policy(&state, &verdict).await) };
+    session.set_segment(segment.id());
+    Ok(Judged { entered, state, verdict, segment })
+}
+
+/// Records that a session was admitted.
+pub(crate) fn record_open(
+    edge: &Edge,
+    session: &Session,
+    state: &State,
+    verdict: &Verdict,
+    about: &About,
+    choice: &Choice,
+) -> Result<Appended, Refused> {
+    let record = SessionOpen {
+        session: session.name(),
+        about: about.clone(),
+        position: state.position(),
+        revision: verdict.revision,
+        simulated: simulated(verdict),
+        candidates: candidates(choice),
+        decided_ms: verdict.at_ms,
+        inputs: edge.inputs(state, &session.caller, session.program.clone(), verdict.at_ms),
+    };
+    edge.audit.append(&Record::SessionOpen(Box::new(record))).map_err(|_| Refused::busy())
+}
+
+/// Refuses if this broker accepts no new sessions now; another one may.
+pub(crate) fn takes_sessions(edge: &Edge) -> Result<(), Refused> {
+    if edge.is_draining() {
+        return Err(Refused::caller(SessionCode::BrokerDraining));
+    }
+    if !edge.ground.lease_open() {
+        return Err(Refused::caller(SessionCode::Stale));
+    }
+    Ok(())
+}
+
+fn program_of(open: &Open) -> Option<String> {
+    open.claimed.get("program").map(|program| program.chars().take(PROGRAM_CHARS_MAX).collect())
+}
+
+pub(crate) fn endpoint_of(open: &Open) -> Option<Endpoint> {
+    let transport = match open.transport {
+        0 => Transport::Tcp,
+        1 => Transport::Udp,
+        _ => return None,
+    };
+    let port = u16::try_from(open.port).ok().filter(|port| *port != 0)?;
+    Some(Endpoint { host: Host::parse(&open.host).ok()?, port, transport })
+}
+
+/// Records a refusal and waits for the minimum time before it is answered.
+pub(crate) struct Denial<'a> {
+    edge: &'a Edge,
+    caller: &'a Caller,
+    open: &'a Open,
+    trace: String,
+    id: u128,
+    begun: Instant,
+}
+
+impl<'a> Denial<'a> {
+    pub(crate) fn new(
+        edge: &'a Edge,
+        caller: &'a Caller,
+        open: &'a Open,
+        traceparent: &str,
+        begun: Instant,
+    ) -> Result<Self, Refused> {
+        let id = random_u128().ok_or_else(Refused::busy)?;
+        Ok(Self { edge, caller, open, trace: trace::trace_id(traceparent), id, begun })
+    }
+
+    /// Refuses what policy allows.
+    pub(crate) async fn for_reason(&self, state: &State, reason: &str, detail: String, verdict: &Verdict) -> Refused {
+        let record = Denied { detail, policies: Vec::new(), ..self.record(state, reason, Some(verdict)) };
+        self.answer(record, SessionCode::Refused).await
+    }
+
+    async fn no_such_name(&self, reason: &str) -> Refused {
+        let state = self.edge.ground.state();
+        let record = self.record(&state, reason, None);
+        self.answer(record, SessionCode::Refused).await
+    }
+
+    pub(crate) async fn by_policy(&self, state: &State, verdict: &Verdict) -> Refused {
+        let record = self.record(state, verdict.reason.code(), Some(verdict));
+        self.answer(record, SessionCode::Refused).await
+    }
+
+    async fn by_caller(&self, state: &State, code: SessionCode) -> Refused {
+        let record = self.record(state, code.as_str(), None);
+        // Whatever is wrong with the caller, the remedy is to log in again.
+        self.answer(record, SessionCode::Reauthenticate).await
+    }
+
+    async fn by_posture(&self, state: &State, lacking: Lacking) -> Refused {
+        let record = self.record(state, SessionCode::Posture.as_str(), Some(&lacking.verdict));
+        let refused = self
+            .answer(Denied { detail: lacking.detail, policies: lacking.denied_by, ..record }, SessionCode::Posture)
+            .await;
+        match refused.code {
+            SessionCode::Posture => Refused { remedy: lacking.remedy, ..refused },
+            _ => refused,
+        }
+    }
+
+    async fn by_approval(&self, state: &State, unapproved: Unapproved) -> Refused {
+        let record = self.record(state, SessionCode::Approval.as_str(), Some(&unapproved.verdict));
+        let remedy = approval::remedy(state, self.caller, unapproved.segment);
+        match self.answer(Denied { policies: Vec::new(), ..record }, SessionCode::Approval).await {
+            refused if refused.code == SessionCode::Approval => Refused { remedy, ..refused },
+            refused => refused,
+        }
+    }
+
+    async fn unavailable(&self, state: &State, verdict: &Verdict) -> Refused {
+        let record = self.record(state, REASON_UNAVAILABLE, Some(verdict));
+        self.answer(record, SessionCode::Unavailable).await
+    }
+
+    fn record(&self, state: &State, reason: &str, verdict: Option<&Verdict>) -> Denied {
+        let decided_ms = verdict.map_or_else(|| self.edge.ground.now_ms(), |verdict| verdict.at_ms);
+        let transport = Transport::try_from(self.open.transport as i32).map_or("unknown", transport_name);
+        Denied {
+            denial: self.name(),
+            party: self.caller.party(state),
+            host: Host::parse(&self.open.host).map_or_else(|_| clipped(&self.open.host), |host| host.to_string()),
+            port: u16::try_from(self.open.port).unwrap_or(0),
+            transport: transport.to_owned(),
+            reason: reason.to_owned(),
+            detail: String::new(),
+            segment_name: verdict.and_then(|v| v.matched.first()).map(|m| m.name.clone()).unwrap_or_default(),
+            policies: verdict.map(policies_of).unwrap_or_default(),
+            position: state.position(),
+            revision: verdict.map_or_else(|| selvedge_domain::policy::revision(state), |v| v.revision),
+            simulated: verdict.and_then(simulated),
+            trace: self.trace.clone(),
+            decided_ms,
+            inputs: self.edge.inputs(state, self.caller, program_of(self.open), decided_ms),
+        }
+    }
+
+    fn name(&self) -> String {
+        format!("{:032x}", self.id)
+    }
+
+    async fn answer(&self, record: Denied, code: SessionCode) -> Refused {
+        tracing::debug!(host = record.host, port = record.port, reason = record.reason, "session refused");
+        let mut denial = self.name();
+        let begin = || Denials {
+            denial: denial.clone(),
+            party: record.party.clone(),
+            count: 0,
+            since_ms: self.edge.ground.now_ms(),
+            targets: Vec::new(),
+        };
+        let target = format!("{}:{}", record.host, record.port);
+        let turn = self.edge.denials.take(self.caller.counted_as(), &target, self.begun, begin);
+        let recorded = match turn {
+            Turn::Own => self.edge.audit.append_durable(&Record::SessionDenied(Box::new(record))).await,
+            Turn::First(more) => self.edge.audit.append_durable(&Record::SessionDenials(more)).await,
+            Turn::Counted(shared) => {
+                denial = shared;
+                Ok(())
+            }
+        };
+        tokio::time::sleep_until((self.begun + REFUSAL_FLOOR).into()).await;
+        match recorded {
+            Ok(()) => Refused { denial, ..Refused::caller(code) },
+            // A refusal that cannot be recorded is not explained either.
+            Err(_) => Refused::busy(),
+        }
+    }
+}
+
+fn policies_of(verdict: &Verdict) -> Vec<String> {
+    verdict.deciding.iter().map(|policy| policy.name.clone()).collect()
+}
+
+/// The verdict including simulated policies, if it differs.
+fn simulated(verdict: &Verdict) -> Option<bool> {
+    verdict.simulated_differs.filter(|differs| *differs).map(|_| !verdict.allowed)
+}
+
+fn candidates(choice: &Choice) -> Vec<audit::Candidate> {
+    let one = |candidate: &selvedge_domain::path::Candidate| audit::Candidate {
+        broker: candidate.pair.broker,
+        connector: candidate.pair.connector.to_string(),
+        cost_ms: candidate.cost.total_ms,
+        lost: if candidate.fate == Fate::Chosen { String::new() } else { candidate.fate.to_string() },
+    };
+    choice.candidates.iter().take(CANDIDATES_RECORDED_MAX).map(one).collect()
+}
+
+pub(crate) fn about(session: &Session, state: &State, verdict: &Verdict, segment: &Segment) -> About {
+    let mut about = About {
+        party: session.caller.party(state),
+        host: session.endpoint.host.to_string(),
+        port: session.endpoint.port,
+        transport: transport_name(session.endpoint.transport).to_owned(),
+        segment: segment.id().to_string(),
+        segment_name: segment.name.clone(),
+        policies: policies_of(verdict),
+        connector: String::new(),
+        connector_name: String::new(),
+        started_ms: session.started_ms,
+        trace: session.trace(),
+        destination: session.dialled.get().map(|dialled| dialled.host.to_string()).unwrap_or_default(),
+    };
+    if let Some(connector) = session.connector() {
+        set_connector(&mut about, state, connector);
+    }
+    about
+}
+
+impl Edge {
+    /// Records that a caller asked for a name that no segment has, unless that happens all the time.
+    pub(crate) fn record_unknown(&self, state: &State, caller: &Caller, name: &str) {
+        let party = caller.party(state);
+        let begin = || {
+            let denial = random_u128().map(|id| format!("{id:032x}")).unwrap_or_default();
+            let since_ms = self.ground.now_ms();
+            Denials { denial, party: party.clone(), count: 0, since_ms, targets: Vec::new() }
+        };
+        let record = match self.denials.take(caller.counted_as(), name, Instant::now(), begin) {
+            Turn::Own => Record::NameUnknown(NameUnknown { party, host: clipped(name) }),
+            Turn::First(more) => Record::SessionDenials(more),
+            Turn::Counted(_) => return,
+        };
+        // `append` logs its own failures; the answer is the same.
+        let _ = self.audit.append(&record);
+    }
+}

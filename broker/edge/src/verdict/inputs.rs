@@ -1,0 +1,56 @@
+//! Records what decisions are based on, once for each combination, so that they can be repeated later: exactly, or with
+//! other policies.
+
+use std::collections::BTreeSet;
+
+use parking_lot::Mutex;
+use selvedge_broker_audit::{DecisionInputs, Record};
+use selvedge_domain::policy::Inputs;
+use selvedge_domain::{State, sha256};
+
+use crate::Edge;
+use crate::caller::standing::Caller;
+
+/// Combinations remembered; when there are more, all are forgotten and recorded again.
+const REMEMBERED_MAX: usize = 1 << 16;
+
+/// Hashes of the inputs that this boot's journal has.
+#[derive(Default)]
+pub(crate) struct Recorded(Mutex<BTreeSet<[u8; 32]>>);
+
+impl Edge {
+    /// Returns the hash of the inputs of a decision at `at_ms`. They are in the journal before any record that refers to
+    /// them.
+    pub(crate) fn inputs(&self, state: &State, caller: &Caller, program: Option<String>, at_ms: u64) -> String {
+        let context = caller.context(state, at_ms, &self.region, program);
+        let inputs = serde_json::to_value(Inputs::of(state, caller.principal, &context)).unwrap_or_default();
+        let hash = sha256(&[inputs.to_string().as_bytes()]);
+        let text = hex::encode(hash);
+        if self.recorded.is_known(&hash) {
+            return text;
+        }
+        let record = DecisionInputs { hash: text.clone(), inputs };
+        match self.audit.append(&Record::DecisionInputs(Box::new(record))) {
+            Ok(_) => {
+                self.recorded.add(hash);
+                text
+            }
+            // The journal is full, so the decision itself will not be recorded either.
+            Err(_) => String::new(),
+        }
+    }
+}
+
+impl Recorded {
+    fn is_known(&self, hash: &[u8; 32]) -> bool {
+        self.0.lock().contains(hash)
+    }
+
+    fn add(&self, hash: [u8; 32]) {
+        let mut known = self.0.lock();
+        if known.len() >= REMEMBERED_MAX {
+            known.clear();
+        }
+        known.insert(hash);
+    }
+}

@@ -1,0 +1,198 @@
+//! Evaluates a session against a state: the same checks at its `Open`, after a change, and when its verdict expires.
+
+use selvedge_broker_core::decision::Decider;
+use selvedge_domain::policy::{Context, Reason, Verdict};
+use selvedge_domain::rows::{Connector, Gateway, Segment};
+use selvedge_domain::segment::Endpoint;
+use selvedge_domain::{Id, State};
+use selvedge_proto::frame::SessionCode;
+use selvedge_proto::identity::{Kind, SpiffeId};
+
+use super::lacking::{Lacking, lacking};
+use crate::Edge;
+use crate::caller::standing::Caller;
+use crate::registry::sessions::Session;
+
+/// Why a session may not begin or continue.
+#[derive(Debug)]
+pub(crate) enum Refusal {
+    /// A problem with the caller itself, which the caller may be told.
+    Caller(SessionCode),
+    /// Denied by policy; the reason is only in the audit record.
+    Policy(Box<Verdict>),
+    /// Policy would allow it if the user had just logged in; this is the verdict in that case.
+    OldLogin(Box<Verdict>),
+    /// Policy would allow it if an owner of the application approved it.
+    Unapproved(Box<Unapproved>),
+    /// Policy would allow it if the caller's device satisfied other posture profiles.
+    Posture(Box<Lacking>),
+    /// The portal does not present this endpoint at the host name in the grant.
+    NotPresented,
+    /// This broker was removed, so it may have no sessions.
+    Removed,
+}
+
+/// A request that only lacks an approval.
+#[derive(Debug)]
+pub(crate) struct Unapproved {
+    /// The verdict with an approval.
+    pub(crate) verdict: Verdict,
+    /// The segment whose owners have to approve it.
+    pub(crate) segment: Id,
+}
+
+impl Edge {
+    /// Evaluates whether a session is allowed in this state. If it is, sets how long that verdict is valid.
+    pub(crate) fn judge(&self, session: &Session, state: &State) -> Result<Verdict, Refusal> {
+        if self.is_removed(state) {
+            return Err(Refusal::Removed);
+        }
+        session.caller.check(state, self.ground.now_ms()).map_err(Refusal::Caller)?;
+        if !session.caller.is_in_place(&self.decider.indexes(state)) {
+            return Err(Refusal::Caller(SessionCode::PolicyChanged));
+        }
+        if !session.caller.is_presented(state, &session.endpoint) {
+            return Err(Refusal::NotPresented);
+        }
+        let verdict = self.decide(state, &session.caller, &session.endpoint, session.program.clone())?;
+        if let Some(forbidden) = self.forbids_dialled(session, state) {
+            return Err(Refusal::Policy(forbidden));
+        }
+        session.is_good(verdict.good_until_ms.min(session.caller.good_until_ms(state)), state.position());
+        Ok(verdict)
+    }
+
+    /// The verdict if a policy forbids the address behind a session's server name.
+    pub(crate) fn forbids_dialled(&self, session: &Session, state: &State) -> Option<Box<Verdict>> {
+        let dialled = session.dialled.get().filter(|dialled| dialled.host != session.endpoint.host)?;
+        match self.decide(state, &session.caller, dialled, None) {
+            Err(Refusal::Policy(verdict)) if matches!(verdict.reason, Reason::Forbidden { .. }) => Some(verdict),
+            _ => None,
+        }
+    }
+
+    /// Evaluates policy for a caller who is valid.
+    pub(crate) fn decide(
+        &self,
+        state: &State,
+        caller: &Caller,
+        endpoint: &Endpoint,
+        program: Option<String>,
+    ) -> Result<Verdict, Refusal> {
+        let context = caller.context(state, self.ground.now_ms(), &self.region, program);
+        let decide = |context: &Context| self.decider.decide(state, caller.principal, endpoint, context);
+        let mut verdict = decide(&context);
+        if let Some(device) = caller.device {
+            let posture = state.posture_of(device, context.now_ms);
+            verdict.good_until_ms = verdict.good_until_ms.min(posture.good_until_ms);
+        }
+        if verdict.allowed {
+            return Ok(verdict);
+        }
+        if context.auth_time_ms.is_some() {
+            let fresh = decide(&Context { auth_time_ms: Some(context.now_ms), ..context.clone() });
+            if fresh.allowed {
+                return Err(Refusal::OldLogin(Box::new(fresh)));
+            }
+        }
+        let approved = self.approved(state, &context, &verdict);
+        if let Some((approved, segment)) = &approved {
+            let verdict = decide(approved);
+            if verdict.allowed {
+                return Err(Refusal::Unapproved(Box::new(Unapproved { verdict, segment: *segment })));
+            }
+        }
+        // What the device lacks comes before the approval.
+        let context = approved.map_or(context.clone(), |(approved, _)| approved);
+        if let Some(lacking) = lacking(state, &context, &verdict, decide) {
+            return Err(Refusal::Posture(Box::new(lacking)));
+        }
+        Err(Refusal::Policy(Box::new(verdict)))
+    }
+
+    /// The circumstances if access had just been approved; none if no policy asks for approvals.
+    fn approved(&self, state: &State, context: &Context, denied: &Verdict) -> Option<(Context, Id)> {
+        let segment = denied.matched.first()?.segment;
+        let asks = self.decider.indexes(state).policies.asks_for_approvals();
+        asks.then(|| (context.with_approval(segment), segment))
+    }
+
+    /// Re-evaluates a session, and cuts it if it is refused. Returns true if it was cut.
+    pub(crate) fn judge_again(&self, session: &Session, state: &State, because_of_time: bool) -> bool {
+        let code = match self.judge(session, state) {
+            Ok(verdict) => match carrier(session, &verdict, state) {
+                Ok(()) => {
+                    verdict.segment.into_iter().for_each(|segment| session.set_segment(segment));
+                    return false;
+                }
+                Err(code) => code,
+            },
+            Err(Refusal::Removed) => SessionCode::Drained,
+            Err(Refusal::Posture(lacking)) => {
+                session.lacks(lacking.detail, lacking.remedy);
+                SessionCode::Posture
+            }
+            Err(_) if because_of_time => SessionCode::Expired,
+            Err(Refusal::Caller(SessionCode::Reauthenticate) | Refusal::OldLogin(_)) => SessionCode::Expired,
+            Err(Refusal::Caller(code)) => code,
+            Err(Refusal::Unapproved(_) | Refusal::NotPresented) => SessionCode::PolicyChanged,
+            Err(Refusal::Policy(verdict)) => match verdict.reason {
+                Reason::PrincipalUnknown
+                | Reason::PrincipalInactive
+                | Reason::PrincipalRevoked
+                | Reason::DeviceRevoked
+                | Reason::Restored => SessionCode::Revoked,
+                _ => SessionCode::PolicyChanged,
+            },
+        };
+        session.cut_for(code);
+        true
+    }
+}
+
+impl Edge {
+    /// The circumstances of a device's user or of a workload who is connected to this broker.
+    pub fn circumstances(&self, state: &State, end: Id) -> Option<Context> {
+        let id = |(kind, id): (Kind, Id)| SpiffeId::new(self.anchors.trust_domain(), kind, &id.to_string()).ok();
+        let gateways = state.gateways_of(end).into_iter().map(|gateway| (Kind::Gateway, gateway.id()));
+        let ids = [(Kind::Client, end), (Kind::Workload, end)].into_iter().chain(gateways).filter_map(id);
+        let mut attached = ids.flat_map(|id| self.ends.of(&id));
+        let caller = attached.find_map(|attached| attached.caller.clone())?;
+        Some(caller.context(state, self.ground.now_ms(), &self.region, None))
+    }
+
+    /// Number of open sessions that another state would end.
+    pub fn would_end(&self, after: &State) -> usize {
+        // With indexes of its own: that state's policy revision may later belong to other policies.
+        let (decider, now_ms) = (Decider::new(), self.ground.now_ms());
+        let ends = |session: &Session| {
+            let context = session.caller.context(after, now_ms, &self.region, session.program.clone());
+            let verdict = decider.decide(after, session.caller.principal, &session.endpoint, &context);
+            let is_in_place = session.caller.is_in_place(&decider.indexes(after))
+                && session.caller.is_presented(after, &session.endpoint);
+            !verdict.allowed || !is_in_place || carrier(session, &verdict, after).is_err()
+        };
+        self.sessions.all().iter().filter(|session| ends(session)).count()
+    }
+}
+
+/// Checks that a session's connector serves the segment of its verdict, which may be a narrower one than before.
+fn carrier(session: &Session, verdict: &Verdict, state: &State) -> Result<(), SessionCode> {
+    let Some(connector) = session.connector() else {
+        // One is being chosen for the segment from before.
+        let is_same = session.segment().is_none_or(|before| verdict.segment == Some(before));
+        return if is_same { Ok(()) } else { Err(SessionCode::PolicyChanged) };
+    };
+    let groups = verdict.segment.and_then(|id| state.by_id::<Segment>(id)).map(|row| row.connector_groups);
+    let is_served = if state.by_id::<Gateway>(connector).is_some() {
+        groups.is_some_and(|groups| groups.is_empty())
+    } else {
+        let connector = state.by_id::<Connector>(connector).filter(|row| !row.revoked).ok_or(SessionCode::Revoked)?;
+        serves(connector.group, groups.as_deref().unwrap_or_default())
+    };
+    if is_served { Ok(()) } else { Err(SessionCode::PolicyChanged) }
+}
+
+fn serves(group: Option<Id>, groups: &[Id]) -> bool {
+    group.is_some_and(|group| groups.contains(&group))
+}

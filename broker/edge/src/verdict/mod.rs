@@ -1,0 +1,7 @@
+//! Whether a caller may have a session, what they lack if not, and what is recorded about that.
+
+pub(crate) mod approval;
+pub(crate) mod denials;
+pub(crate) mod inputs;
+pub(crate) mod judge;
+pub(crate) mod lacking;
