@@ -2,17 +2,19 @@
 
 use std::path::PathBuf;
 
+use anyhow::{Context as _, bail};
 use clap::{Parser, Subcommand};
 use selvedge_proto::identity::Pin;
 
 use crate::api::Read;
 use crate::command::{
-    agent, apply, audit, client, cluster, connector, context, discover, events, explain, flows, gateway, health,
-    identity, import, keys, login, policy, portal, receiver, request, revision, revoke, session, suggest,
+    agent, apply, audit, cluster, connector, context, discover, events, explain, flows, gateway, health, identity,
+    import, keys, login, policy, portal, receiver, request, revision, revoke, session, suggest,
 };
 #[cfg(feature = "broker")]
 use crate::command::{broker, config};
-use crate::telemetry::Format;
+use crate::context::{Context, Contexts, Token};
+use crate::telemetry;
 
 const EXIT_CODES: &str = "\
 Exit codes:
@@ -48,23 +50,8 @@ pub struct Global {
     /// depends on the command, see docs/reference/api.md
     #[arg(long, global = true, env = "SELVEDGE_READ", value_enum, value_name = "MODE", hide_possible_values = true)]
     pub read: Option<Read>,
-    /// Format of log lines on standard error: `text` or `json`
-    #[arg(
-        long,
-        global = true,
-        env = "SELVEDGE_LOG_FORMAT",
-        value_enum,
-        value_name = "FORMAT",
-        default_value_t,
-        hide_possible_values = true
-    )]
-    pub log_format: Format,
-    /// Log level or filter, e.g. `info` or `selvedge_broker=debug`
-    #[arg(long, global = true, env = "SELVEDGE_LOG", value_name = "FILTER")]
-    pub log: Option<String>,
-    /// Send traces to this OpenTelemetry collector: OTLP over gRPC at http://HOST:PORT
-    #[arg(long, global = true, env = "SELVEDGE_OTLP_ENDPOINT", value_name = "URL")]
-    pub otlp_endpoint: Option<String>,
+    #[command(flatten)]
+    pub logs: telemetry::Flags,
 }
 
 impl Global {
@@ -78,6 +65,29 @@ impl Global {
         self.token = variable("SELVEDGE_TOKEN");
         self.pin = variable("SELVEDGE_PIN").map(|text| text.parse()).transpose()?;
         Ok(self)
+    }
+
+    /// Returns the context to use. Flags and environment override the stored values.
+    pub fn context(&self) -> anyhow::Result<Context> {
+        let stored = Contexts::load()?;
+        let name = self.context.as_ref().or(stored.current.as_ref());
+        let base = match name {
+            Some(name) => Some(stored.contexts.get(name).with_context(|| format!("context `{name}` not found"))?),
+            None => None,
+        };
+        let endpoints = match (&self.endpoint[..], base) {
+            ([], Some(base)) => base.endpoints.clone(),
+            (given, _) => given.to_vec(),
+        };
+        let token = self.token.as_deref().map(Token::new).or_else(|| base.map(|base| base.token.clone()));
+        let pin = self.pin.or_else(|| base.map(|base| base.pin));
+        match (endpoints.is_empty(), pin, token) {
+            (false, Some(pin), Some(token)) => Ok(Context { endpoints, pin, token }),
+            _ => bail!(
+                "no cluster selected: run `selvedge login https://HOST` or `selvedge context add NAME --endpoint https://HOST:PORT --pin PIN --token \
+                 TOKEN`, or set SELVEDGE_ENDPOINT, SELVEDGE_PIN and SELVEDGE_TOKEN"
+            ),
+        }
     }
 }
 
@@ -110,7 +120,7 @@ pub enum Command {
     Portal(portal::Command),
     /// Enrol this machine as a client and connect to applications
     #[command(subcommand)]
-    Client(client::Command),
+    Client(selvedge_client::command::Command),
     /// Enrol this machine as a workload; list workloads
     #[command(subcommand)]
     Workload(identity::Workload),

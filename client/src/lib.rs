@@ -4,6 +4,7 @@
 //! a denied target looks the same as one that does not exist.
 
 mod attempt;
+pub mod command;
 pub mod dns;
 pub mod egress;
 mod endings;
@@ -19,6 +20,7 @@ mod posture;
 mod proxy;
 mod sign_in;
 mod source;
+pub mod terminal;
 pub mod tunnel;
 mod turns;
 pub mod udp;

@@ -8,7 +8,6 @@ use reqwest::Method;
 use selvedge_agent::{self as agent, Config};
 use selvedge_link::enrol::EnrolKind;
 use serde_json::{Value, json};
-use tracing::level_filters::LevelFilter;
 
 use super::connector::{self, Enrol};
 use crate::api::Wait;
@@ -69,7 +68,7 @@ pub enum Command {
 pub struct File {
     /// Configuration file of the agent (TOML)
     #[arg(long, env = "SELVEDGE_AGENT_CONFIG", value_name = "FILE")]
-    config: PathBuf,
+    pub config: PathBuf,
 }
 
 #[derive(Clone, Copy, Debug, clap::ValueEnum, serde::Serialize)]
@@ -108,17 +107,9 @@ impl Subject {
     }
 }
 
-pub async fn run(file: File, global: &Global) -> anyhow::Result<ExitCode> {
-    let telemetry = super::logs(global, LevelFilter::INFO, "selvedge-agent")?;
-    let result = agent::run(Config::load(&file.config)?, connector::signals()?).await;
-    telemetry.stop().await;
-    result?;
-    Ok(ExitCode::SUCCESS)
-}
-
 pub async fn other(command: Command, global: &Global) -> anyhow::Result<ExitCode> {
     match command {
-        Command::Run(file) => return run(file, global).await,
+        Command::Run(file) => return super::service::agent(&file.config, global).await,
         Command::Enrol(args) => return connector::enrol(args, EnrolKind::Agent).await,
         Command::Check(file) => {
             Config::load(&file.config)?;

@@ -11,7 +11,6 @@ use tokio::sync::mpsc;
 
 use crate::api::{Client, Error, Lines};
 use crate::args::Global;
-use crate::context::Contexts;
 use crate::{output, shutdown};
 
 /// Records queued for printing.
@@ -59,7 +58,7 @@ pub async fn run(command: Command, global: &Global) -> anyhow::Result<ExitCode> 
         Command::Show { stream, from, json, .. } => show(&super::client(global)?, stream, from, json).await,
         Command::Query(query) => super::query::run(&super::client(global)?, query).await,
         Command::Verify(Verify { lines: Some(file), pin, json, .. }) => {
-            let pin = pin.map_or_else(|| Contexts::resolve(global).map(|context| context.pin), Ok)?;
+            let pin = pin.map_or_else(|| global.context().map(|context| context.pin), Ok)?;
             super::lines::run(&file, pin, json)
         }
         #[cfg(feature = "broker")]

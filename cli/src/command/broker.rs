@@ -23,7 +23,7 @@ pub async fn run(args: Args, global: &Global) -> anyhow::Result<ExitCode> {
     let loaded = Config::read(&sources)?;
     let config = &loaded.config;
     let telemetry = telemetry::start(&telemetry::Options {
-        format: global.log_format,
+        format: global.logs.log_format,
         filter: config.log.clone(),
         otlp: config.otlp_endpoint.clone(),
         service: "selvedge-broker",

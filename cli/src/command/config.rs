@@ -93,7 +93,7 @@ impl Flags {
         // These global flags are configuration values too. clap also fills them from the environment, which is a source
         // of its own.
         for (flag, field, value) in
-            [("--log", "log", &global.log), ("--otlp-endpoint", "otlp_endpoint", &global.otlp_endpoint)]
+            [("--log", "log", &global.logs.log), ("--otlp-endpoint", "otlp_endpoint", &global.logs.otlp_endpoint)]
         {
             let variable = format!("SELVEDGE_{}", field.to_uppercase());
             let by_variable = |value: &String| std::env::var(&variable).is_ok_and(|set| set == *value);

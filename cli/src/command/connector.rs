@@ -7,14 +7,11 @@ use std::process::ExitCode;
 use reqwest::Method;
 use selvedge_connector as connector;
 use selvedge_link::enrol::{self, EnrolKind, Options};
-use selvedge_link::service::Signals;
 use serde_json::{Value, json};
-use tokio::signal::unix::{SignalKind, signal};
-use tracing::level_filters::LevelFilter;
 
 use crate::api::Wait;
 use crate::args::Global;
-use crate::{output, shutdown};
+use crate::output;
 
 #[derive(Debug, clap::Subcommand)]
 pub enum Command {
@@ -74,57 +71,20 @@ pub struct Enrol {
 pub struct Run {
     /// Configuration file of the connector (TOML)
     #[arg(long, env = "SELVEDGE_CONNECTOR_CONFIG", value_name = "FILE")]
-    config: PathBuf,
-}
-
-pub async fn run(args: Run, global: &Global) -> anyhow::Result<ExitCode> {
-    let telemetry = super::logs(global, LevelFilter::INFO, "selvedge-connector")?;
-    let result = connector::run(&args.config, signals()?).await;
-    telemetry.stop().await;
-    result?;
-    Ok(ExitCode::SUCCESS)
-}
-
-/// SIGHUP reloads the configuration, SIGTERM lets sessions finish, and SIGINT or a second SIGTERM ends them.
-pub fn signals() -> anyhow::Result<Signals> {
-    let mut hangup = signal(SignalKind::hangup())?;
-    let mut interrupt = signal(SignalKind::interrupt())?;
-    let mut terminate = signal(SignalKind::terminate())?;
-    let signals = Signals::default();
-    let told = signals.clone();
-    tokio::spawn(async move {
-        loop {
-            let ends = tokio::select! {
-                _ = hangup.recv() => {
-                    told.reload.notify_one();
-                    continue;
-                }
-                _ = interrupt.recv() => true,
-                _ = terminate.recv() => told.drain.is_cancelled(),
-            };
-            if told.stop.is_cancelled() {
-                std::process::exit(shutdown::EXIT_CODE);
-            }
-            told.drain.cancel();
-            if ends {
-                told.stop.cancel();
-            }
-        }
-    });
-    Ok(signals)
+    pub config: PathBuf,
 }
 
 pub async fn enrol(args: Enrol, kind: EnrolKind) -> anyhow::Result<ExitCode> {
-    let secret = super::context::secret(&args.secret)?.to_string();
+    let secret = selvedge_client::terminal::prompt::secret(&args.secret)?.to_string();
     let state =
         enrol::enrol(Options { web: args.web, secret, kind, name: args.name, state_dir: args.state.clone() }).await?;
-    super::client::say_enrolled(&state, &args.state, args.json)?;
+    selvedge_client::command::say_enrolled(&state, &args.state, args.json)?;
     Ok(ExitCode::SUCCESS)
 }
 
 pub async fn other(command: Command, global: &Global) -> anyhow::Result<ExitCode> {
     match command {
-        Command::Run(args) => run(args, global).await,
+        Command::Run(args) => super::service::connector(&args.config, global).await,
         Command::Enrol(args) => enrol(args, EnrolKind::Connector).await,
         Command::Check(args) => {
             connector::Config::load(&args.config)?.validate()?;

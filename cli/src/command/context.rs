@@ -1,18 +1,13 @@
 //! `selvedge context`
 
-use std::io::BufRead as _;
 use std::process::ExitCode;
 
 use anyhow::Context as _;
 use selvedge_proto::identity::Pin;
 use serde_json::json;
-use zeroize::Zeroizing;
 
 use crate::context::{Context, Contexts, Token};
 use crate::{api, output};
-
-/// Limit on the length of a secret read from standard input.
-const SECRET_BYTES_MAX: u64 = 4_096;
 
 const ADD_EXAMPLE: &str = "\
 Example:
@@ -57,7 +52,7 @@ pub fn run(command: Command) -> anyhow::Result<ExitCode> {
     let mut stored = Contexts::load()?;
     match command {
         Command::Add { name, endpoint, pin, token } => {
-            let token = Token::new(secret(&token)?.as_str());
+            let token = Token::new(selvedge_client::terminal::prompt::secret(&token)?.as_str());
             stored.contexts.insert(name.clone(), Context { endpoints: endpoint, pin, token });
             stored.current.get_or_insert(name);
             stored.store()?;
@@ -88,17 +83,4 @@ pub fn run(command: Command) -> anyhow::Result<ExitCode> {
         }
     }
     Ok(ExitCode::SUCCESS)
-}
-
-/// Returns a secret argument; `-` reads the first line of standard input.
-pub fn secret(argument: &str) -> anyhow::Result<Zeroizing<String>> {
-    let mut text = Zeroizing::new(argument.to_owned());
-    if argument == "-" {
-        text.clear();
-        let stdin = std::io::Read::take(std::io::stdin().lock(), SECRET_BYTES_MAX);
-        std::io::BufReader::new(stdin).read_line(&mut text).context("cannot read the secret from standard input")?;
-    }
-    let text = Zeroizing::new(text.trim().to_owned());
-    anyhow::ensure!(!text.is_empty(), "the secret is empty");
-    Ok(text)
 }

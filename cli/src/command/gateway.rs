@@ -6,7 +6,6 @@ use std::process::ExitCode;
 use selvedge_gateway::{self as gateway, Config};
 use selvedge_link::enrol::EnrolKind;
 use serde_json::Value;
-use tracing::level_filters::LevelFilter;
 
 use super::connector::{self, Enrol};
 use crate::args::Global;
@@ -34,20 +33,12 @@ pub enum Command {
 pub struct File {
     /// Configuration file of the gateway (TOML)
     #[arg(long, env = "SELVEDGE_GATEWAY_CONFIG", value_name = "FILE")]
-    config: PathBuf,
-}
-
-pub async fn run(file: File, global: &Global) -> anyhow::Result<ExitCode> {
-    let telemetry = super::logs(global, LevelFilter::INFO, "selvedge-gateway")?;
-    let result = gateway::run(Config::load(&file.config)?, connector::signals()?, super::record_metrics()?).await;
-    telemetry.stop().await;
-    result?;
-    Ok(ExitCode::SUCCESS)
+    pub config: PathBuf,
 }
 
 pub async fn other(command: Command, global: &Global) -> anyhow::Result<ExitCode> {
     match command {
-        Command::Run(file) => return run(file, global).await,
+        Command::Run(file) => return super::service::gateway(&file.config, global).await,
         Command::Enrol(args) => return connector::enrol(args, EnrolKind::Gateway).await,
         Command::Check(file) => {
             Config::load(&file.config)?;

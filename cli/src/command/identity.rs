@@ -6,10 +6,10 @@ use clap::ValueEnum as _;
 use reqwest::Method;
 use serde_json::{Value, json};
 
-use super::client::Enrol;
 use crate::api::Wait;
 use crate::args::Global;
 use crate::output;
+use selvedge_client::command::Enrol;
 
 #[derive(Debug, clap::Subcommand)]
 pub enum Device {
@@ -249,7 +249,7 @@ async fn posture(name: &str, as_json: bool, global: &Global) -> anyhow::Result<E
 
 pub async fn workload(command: Workload, global: &Global) -> anyhow::Result<ExitCode> {
     match command {
-        Workload::Enrol(args) => super::client::enrol(args, true).await,
+        Workload::Enrol(args) => selvedge_client::command::enrol(args, true).await,
         Workload::List { json } => {
             let answer: Value = super::client(global)?.read("/api/v1/workloads", &[]).await?;
             let columns = [

@@ -3,7 +3,8 @@
 use std::process::ExitCode;
 
 use anyhow::{Context as _, bail};
-use selvedge_link::login::{self, Options, Prompt, Purpose, Server, Way};
+use selvedge_client::terminal::prompt;
+use selvedge_link::login::{self, Options, Purpose, Server, Way};
 use selvedge_proto::identity::Pin;
 use serde_json::json;
 
@@ -34,11 +35,13 @@ pub async fn login(args: Login, global: &Global) -> anyhow::Result<ExitCode> {
     let mut stored = Contexts::load()?;
     let server = match args.server {
         Some(text) => Server::parse(&text, args.pin)?,
-        None => known(&stored, global)?.context("no cluster selected: run `selvedge login https://HOST`")?,
+        None => stored
+            .server(global.context.as_deref())?
+            .context("no cluster selected: run `selvedge login https://HOST`")?,
     };
-    let machine = super::client::host_name()?;
+    let machine = selvedge_client::command::host_name()?;
     let options = Options { server, purpose: Purpose::Admin, way: Way::Browser, machine, anew: false, is_new: false };
-    let finished = login::sign_in(options, prompt).await?.finish(json!({})).await?;
+    let finished = login::sign_in(options, prompt::sign_in).await?.finish(json!({})).await?;
     let admin = finished.admin.context("the cluster sent no credential")?;
     let endpoints = admin.webs.iter().map(|web| format!("https://{web}")).collect();
     let context = Context { endpoints, pin: admin.anchors.pin(), token: Token::new(admin.token) };
@@ -60,14 +63,6 @@ pub async fn login(args: Login, global: &Global) -> anyhow::Result<ExitCode> {
         )))?;
     }
     Ok(ExitCode::SUCCESS)
-}
-
-/// The cluster of the current context.
-pub fn known(stored: &Contexts, global: &Global) -> anyhow::Result<Option<Server>> {
-    let name = global.context.as_ref().or(stored.current.as_ref());
-    let context = name.and_then(|name| stored.contexts.get(name));
-    let endpoint = context.and_then(|context| Some((context.endpoints.first()?, context.pin)));
-    Ok(endpoint.map(|(endpoint, pin)| Server::parse(endpoint, Some(pin))).transpose()?)
 }
 
 /// The context to store a login in. One with a token is never replaced: the token could be the last owner's.
@@ -105,44 +100,4 @@ pub async fn logout(_: Logout, global: &Global) -> anyhow::Result<ExitCode> {
     stored.store()?;
     output::line(format_args!("logged out; removed context {name}"))?;
     Ok(ExitCode::SUCCESS)
-}
-
-/// Tells the user where to sign in, on standard error, and opens the browser if there is one.
-pub fn prompt(prompt: Prompt<'_>) {
-    use std::io::Write as _;
-    let text = match prompt {
-        Prompt::Open { url, port } => {
-            open(url);
-            let elsewhere = match has_browser() {
-                true => String::new(),
-                false => format!(
-                    "\nFor a browser on another machine, first run this there: ssh -L {port}:127.0.0.1:{port} THIS_MACHINE\n"
-                ),
-            };
-            format!("Sign in with a browser on this machine:\n\n  {url}\n{elsewhere}")
-        }
-        Prompt::Enter { url, code } => {
-            format!("Open this page in any browser, and enter the code:\n\n  {url}\n  {code}\n")
-        }
-    };
-    // If standard error is closed, the browser may still open.
-    let _ = writeln!(std::io::stderr(), "{}", output::clean(&text));
-}
-
-/// Returns true if this session can show a browser.
-pub fn has_browser() -> bool {
-    let is_set = |name: &str| std::env::var_os(name).is_some_and(|value| !value.is_empty());
-    is_set("BROWSER") || (!is_set("SSH_CONNECTION") && (is_set("DISPLAY") || is_set("WAYLAND_DISPLAY")))
-}
-
-fn open(url: &str) {
-    use std::process::{Command, Stdio};
-    if !has_browser() {
-        return;
-    }
-    let browser = std::env::var("BROWSER").ok().filter(|browser| !browser.is_empty());
-    let program = browser.unwrap_or_else(|| "xdg-open".to_owned());
-    let quiet = || Stdio::null();
-    // The URL is printed in any case.
-    let _ = Command::new(program).arg(url).stdin(quiet()).stdout(quiet()).stderr(quiet()).spawn();
 }

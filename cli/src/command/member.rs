@@ -19,7 +19,6 @@ use super::cluster::{brokers, ms, node_of};
 use super::config::OfBroker;
 use crate::api::{Client, Wait};
 use crate::args::Global;
-use crate::context::Contexts;
 use crate::{duration, output};
 
 const POLL: Duration = Duration::from_millis(500);
@@ -123,7 +122,7 @@ pub fn init(init: Init, global: &Global) -> anyhow::Result<ExitCode> {
 
 pub async fn join(args: Join, global: &Global) -> anyhow::Result<ExitCode> {
     let config = args.of.load(global)?.config;
-    let token = super::context::secret(&args.token)?;
+    let token = selvedge_client::terminal::prompt::secret(&args.token)?;
     let (node, anchors) = join_with(&config, &token, &args.via).await?;
     if args.json {
         output::json(&json!({ "node": node.to_string(), "cluster_id": hex::encode(anchors.cluster_id()) }))?;
@@ -207,7 +206,7 @@ async fn join_in_place(
     global: &Global,
 ) -> anyhow::Result<String> {
     let config = Config::load(path)?;
-    let endpoint = Contexts::resolve(global)?.endpoints.into_iter().next();
+    let endpoint = global.context()?.endpoints.into_iter().next();
     let endpoint = endpoint.map(|url| url.trim_start_matches("https://").trim_end_matches('/').to_owned());
     let via = via.map(str::to_owned).or(endpoint).context("no endpoint known; specify `--via`")?;
     // Also creates the directory.

@@ -6,7 +6,6 @@ pub mod audit;
 #[cfg(feature = "broker")]
 pub mod broker;
 pub mod bulk;
-pub mod client;
 pub mod cluster;
 #[cfg(feature = "broker")]
 pub mod config;
@@ -38,6 +37,7 @@ pub mod request;
 pub mod restore;
 pub mod revision;
 pub mod revoke;
+mod service;
 pub mod session;
 mod simulate;
 pub mod suggest;
@@ -45,18 +45,14 @@ pub mod suggest;
 pub mod verify;
 
 use std::process::ExitCode;
-use std::sync::OnceLock;
 
 use clap::CommandFactory as _;
-use metrics_exporter_prometheus::{PrometheusBuilder, PrometheusHandle};
 use serde_json::Value;
 use tracing::level_filters::LevelFilter;
 
 use crate::api::Client;
 use crate::args::{Args, Command, Global};
-use crate::context::Contexts;
 use crate::output;
-use crate::telemetry::{self, Telemetry};
 
 /// Runs the command from the command line.
 pub async fn run(args: Args) -> anyhow::Result<ExitCode> {
@@ -64,11 +60,13 @@ pub async fn run(args: Args) -> anyhow::Result<ExitCode> {
     match args.command {
         #[cfg(feature = "broker")]
         Command::Broker(args) => return broker::run(args, &global).await,
-        Command::Connector(connector::Command::Run(args)) => return connector::run(args, &global).await,
-        Command::Gateway(gateway::Command::Run(file)) => return gateway::run(file, &global).await,
-        Command::Agent(agent::Command::Run(file)) => return agent::run(file, &global).await,
-        Command::Portal(portal::Command::Run(file)) => return portal::run(file, &global).await,
-        Command::Client(command) => return client::run(command, &global).await,
+        Command::Connector(connector::Command::Run(args)) => return service::connector(&args.config, &global).await,
+        Command::Gateway(gateway::Command::Run(file)) => return service::gateway(&file.config, &global).await,
+        Command::Agent(agent::Command::Run(file)) => return service::agent(&file.config, &global).await,
+        Command::Portal(portal::Command::Run(file)) => return service::portal(&file.config, &global).await,
+        Command::Client(command) => {
+            return selvedge_client::command::run(command, global.context.as_deref(), &global.logs).await;
+        }
         #[cfg(feature = "broker")]
         Command::Demo(args) => return selvedge_demo::run(args).await,
         #[cfg(feature = "broker")]
@@ -81,7 +79,7 @@ pub async fn run(args: Args) -> anyhow::Result<ExitCode> {
         }
         _ => {}
     }
-    let telemetry = logs(&global, LevelFilter::WARN, "selvedge")?;
+    let telemetry = global.logs.start(LevelFilter::WARN, "selvedge")?;
     let code = match args.command {
         Command::Cluster(command) => cluster::run(command, &global).await,
         #[cfg(feature = "broker")]
@@ -128,19 +126,9 @@ pub async fn run(args: Args) -> anyhow::Result<ExitCode> {
     code
 }
 
-/// Sets up logs and traces for a process that has no configuration file for them.
-fn logs(global: &Global, level: LevelFilter, service: &'static str) -> anyhow::Result<Telemetry> {
-    telemetry::start(&telemetry::Options {
-        format: global.log_format,
-        filter: global.log.clone().unwrap_or_else(|| level.to_string()),
-        otlp: global.otlp_endpoint.clone(),
-        service,
-    })
-}
-
 /// Creates an API client for the selected cluster.
 fn client(global: &Global) -> anyhow::Result<Client> {
-    Ok(Client::new(&Contexts::resolve(global)?, global.read)?)
+    Ok(Client::new(&global.context()?, global.read)?)
 }
 
 /// Prints the result of a change: the whole response as JSON, or its log position and which brokers enforce it.
@@ -202,11 +190,4 @@ fn segment(text: &str) -> anyhow::Result<&str> {
         anyhow::bail!("`{}` is not a valid ID", output::clean(text));
     }
     Ok(text)
-}
-
-/// Starts to record this process's metrics, and returns the function that renders them for Prometheus.
-fn record_metrics() -> anyhow::Result<fn() -> String> {
-    static METRICS: OnceLock<PrometheusHandle> = OnceLock::new();
-    let _ = METRICS.set(PrometheusBuilder::new().install_recorder()?);
-    Ok(|| METRICS.get().map(PrometheusHandle::render).unwrap_or_default())
 }

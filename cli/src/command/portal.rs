@@ -6,7 +6,6 @@ use std::process::ExitCode;
 use selvedge_link::enrol::EnrolKind;
 use selvedge_portal::{self as portal, Config};
 use serde_json::Value;
-use tracing::level_filters::LevelFilter;
 
 use super::connector::{self, Enrol};
 use crate::args::Global;
@@ -32,20 +31,12 @@ pub enum Command {
 pub struct File {
     /// Configuration file of the portal (TOML)
     #[arg(long, env = "SELVEDGE_PORTAL_CONFIG", value_name = "FILE")]
-    config: PathBuf,
-}
-
-pub async fn run(file: File, global: &Global) -> anyhow::Result<ExitCode> {
-    let telemetry = super::logs(global, LevelFilter::INFO, "selvedge-portal")?;
-    let result = portal::run(Config::load(&file.config)?, connector::signals()?, super::record_metrics()?).await;
-    telemetry.stop().await;
-    result?;
-    Ok(ExitCode::SUCCESS)
+    pub config: PathBuf,
 }
 
 pub async fn other(command: Command, global: &Global) -> anyhow::Result<ExitCode> {
     match command {
-        Command::Run(file) => return run(file, global).await,
+        Command::Run(file) => return super::service::portal(&file.config, global).await,
         Command::Enrol(args) => return connector::enrol(args, EnrolKind::Portal).await,
         Command::Check(file) => {
             portal::check(&Config::load(&file.config)?)?;

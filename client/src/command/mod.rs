@@ -1,4 +1,5 @@
 //! `selvedge client`: the commands for users and workloads.
+#![allow(missing_docs, reason = "doc comments here are the text of `--help`")]
 
 mod diagnosis;
 mod signals;
@@ -10,18 +11,17 @@ use std::process::ExitCode;
 use std::time::Duration;
 
 use anyhow::Context as _;
-use selvedge_client::up;
-use selvedge_client::{self as client, Client, Options, Report};
-use selvedge_domain::name::Host;
 use selvedge_link::enrol::{self, EnrolKind};
 use selvedge_link::login::{Server, Way};
 use selvedge_link::state::State;
 use selvedge_proto::identity::Pin;
+use selvedge_types::name::Host;
 use serde_json::json;
 use tracing::level_filters::LevelFilter;
 
-use crate::args::Global;
-use crate::{context, duration, output};
+use crate::terminal::context::{self, Contexts};
+use crate::terminal::{duration, output, prompt, telemetry};
+use crate::{self as client, Client, Options, Report, up};
 
 /// Longest wait for the first control stream.
 const READY_WITHIN: Duration = Duration::from_secs(10);
@@ -231,18 +231,19 @@ enum Kind {
     Workload,
 }
 
-pub async fn run(command: Command, global: &Global) -> anyhow::Result<ExitCode> {
+/// Runs a command. `context` names the cluster for a first login without a URL.
+pub async fn run(command: Command, context: Option<&str>, logs: &telemetry::Flags) -> anyhow::Result<ExitCode> {
     // Failures are reported once, by the command itself.
-    let telemetry = super::logs(global, LevelFilter::ERROR, "selvedge-client")?;
-    let result = act(command, global).await;
+    let telemetry = logs.start(LevelFilter::ERROR, "selvedge-client")?;
+    let result = act(command, context).await;
     telemetry.stop().await;
     result
 }
 
-async fn act(command: Command, global: &Global) -> anyhow::Result<ExitCode> {
+async fn act(command: Command, context: Option<&str>) -> anyhow::Result<ExitCode> {
     match command {
         Command::Enrol(args) => enrol(args, false).await,
-        Command::Login(args) => login(args, global).await,
+        Command::Login(args) => login(args, context).await,
         Command::Logout { seat } => {
             let dir = state_dir(seat.state)?;
             client::logout(&dir).await?;
@@ -365,17 +366,17 @@ fn report(report: Report) {
     let _ = writeln!(std::io::stderr(), "{text}");
 }
 
-async fn login(args: Login, global: &Global) -> anyhow::Result<ExitCode> {
+async fn login(args: Login, context: Option<&str>) -> anyhow::Result<ExitCode> {
     let state_dir = state_dir(args.seat.state)?;
     let server = args.server.map(|text| Server::parse(&text, args.pin)).transpose()?;
     let name = args.name.map_or_else(host_name, Ok)?;
-    let by_code = args.code || !(args.browser || super::login::has_browser());
+    let by_code = args.code || !(args.browser || prompt::has_browser());
     let way = if by_code { Way::Code } else { Way::Browser };
     let mut options = client::SignInOptions { state_dir: state_dir.clone(), server, name, way };
-    let mut result = client::login(options.clone(), super::login::prompt).await;
+    let mut result = client::login(options.clone(), prompt::sign_in).await;
     if matches!(result, Err(enrol::Error::NoCluster)) {
-        options.server = super::login::known(&crate::context::Contexts::load()?, global)?;
-        result = client::login(options, super::login::prompt).await;
+        options.server = Contexts::load()?.server(context)?;
+        result = client::login(options, prompt::sign_in).await;
     }
     let client::LoggedIn { login, is_new_device } = result?;
     if args.json {
@@ -405,7 +406,7 @@ pub async fn enrol(args: Enrol, workload: bool) -> anyhow::Result<ExitCode> {
         (Some(Kind::Device), _) | (None, false) => EnrolKind::Device,
     };
     let secret = args.code.or(args.secret).context("`--code` or `--secret` is required")?;
-    let secret = super::context::secret(&secret)?.to_string();
+    let secret = prompt::secret(&secret)?.to_string();
     let name = args.name.map_or_else(host_name, Ok)?;
     let dir = state_dir(args.state)?;
     let options = enrol::Options { web: args.web, secret, kind, name, state_dir: dir.clone() };

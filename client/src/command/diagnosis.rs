@@ -9,12 +9,12 @@ use std::time::SystemTime;
 use anyhow::Context as _;
 use flate2::Compression;
 use flate2::write::GzEncoder;
-use selvedge_client::up::{self, Running};
-use selvedge_client::{Client, Error, Plea, Status, Step};
 use selvedge_link::state::{self, State};
 
 use super::{READY_WITHIN, Seat, host_and_port, start, state_dir};
-use crate::output;
+use crate::terminal::{NO, output};
+use crate::up::{self, Running};
+use crate::{Client, Error, Plea, Status, Step};
 
 /// The client that a question is about.
 pub enum Subject {
@@ -89,7 +89,7 @@ pub async fn ping(target: &str, seat: Seat, json: bool) -> anyhow::Result<ExitCo
     } else {
         output::print(&lines(&steps))?;
     }
-    Ok(if steps.iter().all(|step| step.ok) { ExitCode::SUCCESS } else { ExitCode::from(crate::NO) })
+    Ok(if steps.iter().all(|step| step.ok) { ExitCode::SUCCESS } else { ExitCode::from(NO) })
 }
 
 /// Writes the archive. It is made of what commands print; no file of the state directory is copied.

@@ -7,12 +7,11 @@ use std::os::unix::fs::{DirBuilderExt as _, PermissionsExt as _};
 use std::path::PathBuf;
 
 use anyhow::{Context as _, bail};
+use selvedge_link::login::Server;
 use selvedge_proto::identity::Pin;
 use selvedge_proto::private_file;
 use serde::{Deserialize, Serialize};
 use zeroize::Zeroizing;
-
-use crate::args::Global;
 
 const FILE: &str = "contexts.json";
 const VERSION: u32 = 1;
@@ -128,26 +127,10 @@ impl Contexts {
         private_file::replace(&path, text.as_bytes()).with_context(|| format!("cannot write `{}`", path.display()))
     }
 
-    /// Returns the context to use. Flags and environment override the stored values.
-    pub fn resolve(global: &Global) -> anyhow::Result<Context> {
-        let stored = Self::load()?;
-        let name = global.context.as_ref().or(stored.current.as_ref());
-        let base = match name {
-            Some(name) => Some(stored.contexts.get(name).with_context(|| format!("context `{name}` not found"))?),
-            None => None,
-        };
-        let endpoints = match (&global.endpoint[..], base) {
-            ([], Some(base)) => base.endpoints.clone(),
-            (given, _) => given.to_vec(),
-        };
-        let token = global.token.as_deref().map(Token::new).or_else(|| base.map(|base| base.token.clone()));
-        let pin = global.pin.or_else(|| base.map(|base| base.pin));
-        match (endpoints.is_empty(), pin, token) {
-            (false, Some(pin), Some(token)) => Ok(Context { endpoints, pin, token }),
-            _ => bail!(
-                "no cluster selected: run `selvedge login https://HOST` or `selvedge context add NAME --endpoint https://HOST:PORT --pin PIN --token \
-                 TOKEN`, or set SELVEDGE_ENDPOINT, SELVEDGE_PIN and SELVEDGE_TOKEN"
-            ),
-        }
+    /// Returns the cluster of the named context, or else of the current one.
+    pub fn server(&self, name: Option<&str>) -> anyhow::Result<Option<Server>> {
+        let context = name.or(self.current.as_deref()).and_then(|name| self.contexts.get(name));
+        let endpoint = context.and_then(|context| Some((context.endpoints.first()?, context.pin)));
+        Ok(endpoint.map(|(endpoint, pin)| Server::parse(endpoint, Some(pin))).transpose()?)
     }
 }

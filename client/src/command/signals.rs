@@ -7,7 +7,7 @@ use tokio::signal::unix::{Signal, SignalKind, signal};
 use tokio::time::{Instant, sleep_until};
 use tokio_util::sync::CancellationToken;
 
-use crate::shutdown::EXIT_CODE;
+use crate::terminal::shutdown::EXIT_CODE;
 
 /// What signals have asked for.
 pub struct Stop {

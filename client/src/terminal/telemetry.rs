@@ -16,6 +16,8 @@ use tracing_subscriber::layer::SubscriberExt as _;
 use tracing_subscriber::util::SubscriberInitExt as _;
 use tracing_subscriber::{EnvFilter, Layer as _, Registry, reload};
 
+use super::log_targets;
+
 /// Format of log lines.
 #[derive(Clone, Copy, Debug, Default, ValueEnum)]
 pub enum Format {
@@ -24,6 +26,36 @@ pub enum Format {
     Text,
     /// One JSON object per line.
     Json,
+}
+
+/// The options for logs and traces that every command has.
+#[derive(Debug, clap::Args)]
+pub struct Flags {
+    /// Format of log lines on standard error: `text` or `json`
+    #[arg(
+        long,
+        global = true,
+        env = "SELVEDGE_LOG_FORMAT",
+        value_enum,
+        value_name = "FORMAT",
+        default_value_t,
+        hide_possible_values = true
+    )]
+    pub log_format: Format,
+    /// Log level or filter, e.g. `info` or `selvedge_broker=debug`
+    #[arg(long, global = true, env = "SELVEDGE_LOG", value_name = "FILTER")]
+    pub log: Option<String>,
+    /// Send traces to this OpenTelemetry collector: OTLP over gRPC at http://HOST:PORT
+    #[arg(long, global = true, env = "SELVEDGE_OTLP_ENDPOINT", value_name = "URL")]
+    pub otlp_endpoint: Option<String>,
+}
+
+impl Flags {
+    /// Sets up logs and traces for a process that has no configuration file for them; `level` applies without `--log`.
+    pub fn start(&self, level: LevelFilter, service: &'static str) -> anyhow::Result<Telemetry> {
+        let filter = self.log.clone().unwrap_or_else(|| level.to_string());
+        start(&Options { format: self.log_format, filter, otlp: self.otlp_endpoint.clone(), service })
+    }
 }
 
 /// Telemetry settings of a process.
@@ -41,7 +73,6 @@ pub struct Options {
 /// The telemetry of a running process. Call [`Telemetry::stop`] at the end to send traces that are still queued.
 pub struct Telemetry {
     provider: Option<SdkTracerProvider>,
-    #[cfg_attr(not(feature = "broker"), expect(dead_code, reason = "only brokers change the filter while running"))]
     filter: reload::Handle<EnvFilter, Registry>,
 }
 
@@ -59,7 +90,7 @@ pub fn start(options: &Options) -> anyhow::Result<Telemetry> {
         // Only Selvedge's own spans, because those of libraries would outnumber them.
         let own = Targets::new()
             .with_target("selvedge_broker", LevelFilter::DEBUG)
-            .with_target("selvedge_connector", LevelFilter::DEBUG)
+            .with_targets(log_targets::ENDS.map(|target| (target, LevelFilter::DEBUG)))
             .with_target("selvedge_cluster", LevelFilter::INFO)
             // Names and destinations are logged only below INFO, and must stay on this machine.
             .and(filter_fn(|metadata| metadata.is_span() || *metadata.level() <= Level::INFO));
@@ -74,7 +105,7 @@ pub fn start(options: &Options) -> anyhow::Result<Telemetry> {
 fn filter(text: &str) -> anyhow::Result<EnvFilter> {
     let text = match text.parse::<LevelFilter>() {
         Ok(level) => format!("{level},openraft={}", level.min(LevelFilter::WARN)),
-        Err(_) => text.to_owned(),
+        Err(_) => log_targets::translate(text),
     };
     EnvFilter::try_new(&text).with_context(|| format!("`{text}` is not a valid log filter"))
 }
@@ -94,7 +125,6 @@ fn provider(endpoint: &str, service: &'static str) -> anyhow::Result<SdkTracerPr
 
 impl Telemetry {
     /// Returns a function that changes the log filter while the process runs.
-    #[cfg(feature = "broker")]
     pub fn set_log(&self) -> impl Fn(&str) -> Result<(), String> + Send + Sync + use<> {
         let handle = self.filter.clone();
         move |text| {

@@ -1,0 +1,81 @@
+//! `selvedge connector|gateway|agent|portal run`
+
+use std::path::Path;
+use std::process::ExitCode;
+use std::sync::OnceLock;
+
+use metrics_exporter_prometheus::{PrometheusBuilder, PrometheusHandle};
+use selvedge_link::service::Signals;
+use tokio::signal::unix::{SignalKind, signal};
+use tracing::level_filters::LevelFilter;
+
+use crate::args::Global;
+use crate::shutdown;
+
+pub async fn connector(config: &Path, global: &Global) -> anyhow::Result<ExitCode> {
+    let telemetry = global.logs.start(LevelFilter::INFO, "selvedge-connector")?;
+    let result = selvedge_connector::run(config, signals()?).await;
+    telemetry.stop().await;
+    result?;
+    Ok(ExitCode::SUCCESS)
+}
+
+pub async fn gateway(config: &Path, global: &Global) -> anyhow::Result<ExitCode> {
+    let telemetry = global.logs.start(LevelFilter::INFO, "selvedge-gateway")?;
+    let result = selvedge_gateway::run(selvedge_gateway::Config::load(config)?, signals()?, record_metrics()?).await;
+    telemetry.stop().await;
+    result?;
+    Ok(ExitCode::SUCCESS)
+}
+
+pub async fn agent(config: &Path, global: &Global) -> anyhow::Result<ExitCode> {
+    let telemetry = global.logs.start(LevelFilter::INFO, "selvedge-agent")?;
+    let result = selvedge_agent::run(selvedge_agent::Config::load(config)?, signals()?).await;
+    telemetry.stop().await;
+    result?;
+    Ok(ExitCode::SUCCESS)
+}
+
+pub async fn portal(config: &Path, global: &Global) -> anyhow::Result<ExitCode> {
+    let telemetry = global.logs.start(LevelFilter::INFO, "selvedge-portal")?;
+    let result = selvedge_portal::run(selvedge_portal::Config::load(config)?, signals()?, record_metrics()?).await;
+    telemetry.stop().await;
+    result?;
+    Ok(ExitCode::SUCCESS)
+}
+
+/// SIGHUP reloads the configuration, SIGTERM lets sessions finish, and SIGINT or a second SIGTERM ends them.
+fn signals() -> anyhow::Result<Signals> {
+    let mut hangup = signal(SignalKind::hangup())?;
+    let mut interrupt = signal(SignalKind::interrupt())?;
+    let mut terminate = signal(SignalKind::terminate())?;
+    let signals = Signals::default();
+    let told = signals.clone();
+    tokio::spawn(async move {
+        loop {
+            let ends = tokio::select! {
+                _ = hangup.recv() => {
+                    told.reload.notify_one();
+                    continue;
+                }
+                _ = interrupt.recv() => true,
+                _ = terminate.recv() => told.drain.is_cancelled(),
+            };
+            if told.stop.is_cancelled() {
+                std::process::exit(shutdown::EXIT_CODE);
+            }
+            told.drain.cancel();
+            if ends {
+                told.stop.cancel();
+            }
+        }
+    });
+    Ok(signals)
+}
+
+/// Starts to record this process's metrics, and returns the function that renders them for Prometheus.
+fn record_metrics() -> anyhow::Result<fn() -> String> {
+    static METRICS: OnceLock<PrometheusHandle> = OnceLock::new();
+    let _ = METRICS.set(PrometheusBuilder::new().install_recorder()?);
+    Ok(|| METRICS.get().map(PrometheusHandle::render).unwrap_or_default())
+}

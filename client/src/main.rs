@@ -1,0 +1,23 @@
+//! `selvedge-client`: the commands of `selvedge client` as a small program of their own.
+
+use std::process::ExitCode;
+
+use selvedge_client::command::{self, Command};
+use selvedge_client::terminal::{self, telemetry};
+
+/// Connect this machine to private applications.
+#[derive(Debug, clap::Parser)]
+#[command(name = "selvedge-client", version, propagate_version = true, max_term_width = 110)]
+struct Args {
+    /// Cluster to log in to, as named by `selvedge context add`, instead of the current one
+    #[arg(long, global = true, env = "SELVEDGE_CONTEXT", value_name = "NAME", help_heading = "Global options")]
+    context: Option<String>,
+    #[command(flatten, next_help_heading = "Global options")]
+    logs: telemetry::Flags,
+    #[command(subcommand)]
+    command: Command,
+}
+
+fn main() -> ExitCode {
+    terminal::main(async |args: Args| command::run(args.command, args.context.as_deref(), &args.logs).await)
+}

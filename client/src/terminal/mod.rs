@@ -1,0 +1,57 @@
+//! What the two programs, `selvedge` and `selvedge-client`, share: start and exit codes, output, logs, contexts, signals.
+
+pub mod context;
+pub mod duration;
+mod log_targets;
+pub mod output;
+pub mod prompt;
+pub mod shutdown;
+pub mod telemetry;
+
+use std::process::ExitCode;
+
+use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
+
+/// Exit code if the answer is no.
+pub const NO: u8 = 1;
+/// Exit code if the command failed.
+pub const FAILED: u8 = 2;
+
+/// Parses the command line, runs the command, and reports its error.
+pub fn main<A: clap::Parser>(run: impl AsyncFnOnce(A) -> anyhow::Result<ExitCode>) -> ExitCode {
+    raise_open_files();
+    selvedge_proto::tls::install_provider();
+    let args = A::parse();
+    let runtime = match tokio::runtime::Builder::new_multi_thread().enable_all().build() {
+        Ok(runtime) => runtime,
+        Err(error) => return report(&error.into()),
+    };
+    let code = runtime.block_on(async { run(args).await.unwrap_or_else(|error| report(&error)) });
+    // Do not wait for a thread that is still blocked reading standard input.
+    runtime.shutdown_background();
+    code
+}
+
+/// Raises the limit on open files to the maximum that the system allows: the default of about 1,000 is enough for only 500
+/// sessions at a client, connector or broker.
+fn raise_open_files() {
+    let limit = getrlimit(Resource::Nofile);
+    // Ignored: logs are not set up yet, and `cluster doctor` and the metrics show the limit.
+    let _ = setrlimit(Resource::Nofile, Rlimit { current: limit.maximum, maximum: limit.maximum });
+}
+
+fn report(error: &anyhow::Error) -> ExitCode {
+    use std::io::Write as _;
+    let broken_pipe = |cause: &(dyn std::error::Error + 'static)| {
+        cause.downcast_ref::<std::io::Error>().is_some_and(|error| error.kind() == std::io::ErrorKind::BrokenPipe)
+    };
+    if error.downcast_ref::<output::Unwritable>().is_some() && error.chain().any(broken_pipe) {
+        return ExitCode::SUCCESS;
+    }
+    // Ignored: the terminal may be closed.
+    let _ = writeln!(std::io::stderr(), "error: {}", output::chain(error));
+    match error.downcast_ref::<crate::Error>() {
+        Some(refused) => ExitCode::from(refused.exit_code()),
+        None => ExitCode::from(FAILED),
+    }
+}
