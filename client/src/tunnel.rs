@@ -1,3 +1,5 @@
+//! An open session, as a stream of bytes.
+
 use std::io;
 use std::pin::Pin;
 use std::task::{Context, Poll, ready};

@@ -94,6 +94,7 @@ pub struct Inbox(tokio::sync::Mutex<mpsc::Receiver<(SocketAddr, Vec<u8>)>>);
 /// Fills an [`Inbox`].
 pub struct Post(mpsc::Sender<(SocketAddr, Vec<u8>)>);
 
+/// Creates a bounded queue for the packets of one session.
 pub fn inbox() -> (Post, Inbox) {
     let (sender, receiver) = mpsc::channel(QUEUED_MAX);
     (Post(sender), Inbox(receiver.into()))

@@ -41,6 +41,7 @@ const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(3);
 pub struct Told {
     /// The broker's node ID.
     pub node: u64,
+    /// The facts that the broker wants to hear about this device.
     pub posture: Posture,
     at: Instant,
 }
@@ -58,10 +59,15 @@ impl Told {
 
 /// A running end.
 pub struct End {
+    /// The cluster's certificate authorities.
     pub anchors: Arc<Anchors>,
+    /// The current certificate and its key; a renewal replaces them.
     pub identity: ArcSwap<Identity>,
+    /// The ID in the certificate.
     pub spiffe: SpiffeId,
+    /// Addresses to dial instead of those that brokers advertise.
     pub via: Via,
+    /// The private zones; none until a broker has sent them.
     pub zones: watch::Sender<Option<Zones>>,
     /// What a portal presents; `None` until a broker has said so.
     pub portal_settings: watch::Sender<Option<PortalSettings>>,
@@ -71,6 +77,7 @@ pub struct End {
     pub posture: watch::Sender<Option<Told>>,
     /// True once the cluster knows what this device has to report.
     pub reported: watch::Sender<bool>,
+    /// The time by which certificates are judged.
     pub clock: SignedClock,
     store: Store,
     instance: [u8; 16],

@@ -250,9 +250,13 @@ pub async fn enrol(options: Options) -> Result<State, Error> {
 
 /// What an enrolment was for.
 pub struct Settled {
+    /// The web listener that answered.
     pub web: String,
+    /// Pin of the cluster's issuer.
     pub pin: Pin,
+    /// What was enrolled.
     pub kind: EnrolKind,
+    /// Its name.
     pub name: String,
     /// SHA-256 of the enrolment secret; empty after a login.
     pub secret_sha256: String,
@@ -410,6 +414,7 @@ pub async fn brokers(
     Ok((Brokers { list, signature, signer }, KnockKeys { keys }))
 }
 
+/// Converts a broker's error response to an error.
 pub fn refusal(status: u16, bytes: &[u8]) -> Error {
     #[derive(Default, Deserialize)]
     #[serde(default)]

@@ -74,6 +74,7 @@ impl Server {
         self.pin
     }
 
+    /// Posts JSON to a path and parses the answer.
     pub async fn ask<A: DeserializeOwned>(&self, path: &str, body: &Value) -> Result<A, Error> {
         let body = body.to_string();
         let (status, bytes) = match self.pin {

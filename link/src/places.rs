@@ -28,6 +28,7 @@ struct Taken {
 pub struct Place(Places, IpAddr);
 
 impl Places {
+    /// `what` is the label in `metrics`.
     pub fn new(metrics: Limits, what: &'static str, all_max: usize, each_max: usize) -> Self {
         Self { metrics, what, all_max, each_max, taken: Arc::default() }
     }
@@ -45,6 +46,7 @@ impl Places {
         Some(Place(self.clone(), address))
     }
 
+    /// Number of places in use.
     pub fn taken(&self) -> usize {
         self.taken.lock().all
     }

@@ -144,8 +144,11 @@ pub(crate) type Events = mpsc::Sender<(Arc<Link>, Event)>;
 /// A broker's answer to one request.
 #[derive(Debug)]
 pub enum Answer {
+    /// The session was admitted.
     Opened(Box<Opened>),
+    /// The session was refused.
     Refused(OpenRefused),
+    /// The explanation that `client why` prints.
     Why(String),
     /// `None` if the name does not exist.
     Resolved(Option<Resolved>),
@@ -153,10 +156,13 @@ pub enum Answer {
     Named(String),
     /// Too many questions about names.
     Busy,
+    /// DNS records of a private name.
     Records(QueryAnswer),
+    /// How a workload may reach the internet.
     Egress(Way),
     /// Whether an agent's report was stored.
     Stored(bool),
+    /// Who is visiting a portal, and what they may see.
     Visit(Box<VisitAnswer>),
 }
 
@@ -180,7 +186,9 @@ impl Resolved {
 
 /// One attached control stream.
 pub struct Link {
+    /// The broker at the other end.
     pub broker: Broker,
+    /// Until when that broker's lease is known to last.
     pub fence: Arc<Fence>,
     outbox: mpsc::Sender<FromEnd>,
     closed: CancellationToken,

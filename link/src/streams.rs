@@ -71,6 +71,7 @@ pub struct LinkStatus {
 
 /// The control streams of one end.
 pub struct Links {
+    /// The end that these streams belong to.
     pub end: Arc<End>,
     attached: Mutex<Vec<Arc<Link>>>,
     changed: watch::Sender<u64>,

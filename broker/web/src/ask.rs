@@ -71,16 +71,22 @@ async fn answer(router: Router, ask: AskRequest) -> Result<AskReply, String> {
 
 /// Asks on behalf of one administrator.
 pub struct Ask {
+    /// This broker.
     pub context: Arc<Context>,
+    /// This broker's admin API.
     pub api: Router,
+    /// The visitor's credential, which every request carries.
     pub credential: String,
+    /// The visitor's address.
     pub source: SocketAddr,
 }
 
 /// A broker refused a request.
 #[derive(Debug, PartialEq, Eq)]
 pub struct Refused {
+    /// HTTP status of the answer.
     pub status: StatusCode,
+    /// The reason, for the visitor.
     pub why: String,
 }
 

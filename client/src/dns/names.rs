@@ -29,6 +29,7 @@ pub struct Names {
 }
 
 impl Names {
+    /// Starts without names; their addresses come from `pool`.
     pub fn new(pool: Ipv4Net) -> Self {
         Self { pool, by_address: RwLock::default(), recent: Mutex::default() }
     }

@@ -14,6 +14,7 @@ use std::path::Path;
 
 use crate::dns::{PORT, upstream};
 
+/// Location of the file.
 pub const PATH: &str = "/etc/resolv.conf";
 
 const KEYWORD: &[u8; 10] = b"nameserver";

@@ -1,3 +1,5 @@
+//! Encrypts keys at rest and on their way to a joining broker.
+
 use std::env;
 use std::fs::{DirBuilder, File};
 use std::io::{self, Read};
@@ -97,6 +99,7 @@ pub fn seal(key: &[u8; KEY_BYTES], purpose: &[u8], clear: &[u8]) -> Result<Vec<u
     Ok([&header[..], &nonce, &body].concat())
 }
 
+/// Decrypts what was sealed with this key for this purpose.
 pub fn open(key: &[u8; KEY_BYTES], purpose: &[u8], sealed: &[u8]) -> Result<Zeroizing<Vec<u8>>, Error> {
     let (header, rest) = sealed.split_at_checked(HEADER_BYTES).ok_or(Error::Unseal("too short"))?;
     if !header.starts_with(MAGIC) {

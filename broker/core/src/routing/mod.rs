@@ -146,6 +146,7 @@ impl Routing {
         Some(Load { draining: told.draining, sessions: told.sessions, sessions_cut: told.sessions_cut })
     }
 
+    /// Notes that a connector has attached to this broker with this stream number.
     pub fn attach(&self, connector: Id, stream: u64) {
         let now = Instant::now();
         let here = Here {
@@ -201,6 +202,7 @@ impl Routing {
         there.into_iter().flat_map(|there| chosen(&there.down, &there.not_allowed)).cloned().collect()
     }
 
+    /// Notes a connector's answer to a ping.
     pub fn connector_answered(&self, connector: Id, rtt: Duration) {
         if let Some(here) = self.soft.lock().connectors.get_mut(&connector) {
             here.heard = Instant::now();
@@ -226,12 +228,14 @@ impl Routing {
         }
     }
 
+    /// Notes the round-trip time to an end that is not a connector.
     pub fn end_answered(&self, end: &str, rtt: Duration) {
         let mut soft = self.soft.lock();
         let before = soft.ends.get(end).copied();
         soft.ends.insert(end.to_owned(), smoothed(before, rtt));
     }
 
+    /// Forgets the round-trip time to an end that has detached.
     pub fn end_gone(&self, end: &str) {
         self.soft.lock().ends.remove(end);
     }

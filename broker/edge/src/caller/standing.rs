@@ -21,6 +21,7 @@ pub enum Unfit {
     Unknown,
     /// The certificate's serial number is not in the log, or has not reached this broker yet.
     CertificateUnknown,
+    /// The end or its certificate was revoked.
     Revoked,
     /// Disabled by an administrator, who can enable it again.
     Disabled,
@@ -28,12 +29,14 @@ pub enum Unfit {
     Restored,
     /// The certificate has an older generation than its subject.
     Superseded,
+    /// The certificate has expired.
     Expired,
     /// This kind of end is not served here.
     WrongKind,
 }
 
 impl Unfit {
+    /// The label in metrics and audit records.
     pub fn as_str(self) -> &'static str {
         match self {
             Self::Unknown => "unknown_id",
