@@ -6,9 +6,10 @@ use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
 use selvedge_broker_core::testing::{OWNER, SingleBroker};
-use selvedge_domain::command::{Apply, ApplyPut, Command, CursorMove, InitCluster, MoveCursors, Outcome, PutBroker};
-use selvedge_domain::rows::{BrokerRole, Cursor, Receiver, Token};
-use selvedge_domain::{Actor, Asker, Body, Changes, Credential, Id, State, spec};
+use selvedge_domain::command::{Apply, ApplyPut, CursorMove, MoveCursors};
+use selvedge_domain::rows::{Cursor, Receiver, Token};
+use selvedge_domain::testing::{NODE, Replica};
+use selvedge_domain::{Actor, Asker, Body, Credential, Id, State, spec};
 use selvedge_storage::audit::{self as stored, Journal, Options, StreamId, verify_stream};
 use tempfile::TempDir;
 use tokio::io::AsyncReadExt as _;
@@ -18,7 +19,6 @@ use tokio_util::sync::CancellationToken;
 use super::retention::{RETENTION, gone, sweep};
 use super::{ExportGap, Exporter, Log, Record};
 
-const NODE: u64 = 7;
 const EARLIER: StreamId = StreamId { broker: NODE, boot: 1 };
 const OWN: StreamId = StreamId { broker: NODE, boot: 2 };
 /// When these tests' records were made.
@@ -55,54 +55,18 @@ fn left(journal: &Journal, stream: StreamId) -> Option<(u64, u64)> {
 }
 
 /// A state with log receivers.
-struct Ground {
-    state: State,
-    owner: Actor,
+fn with_receivers(names: &[&str]) -> Replica {
+    let mut replica = Replica { now_ms: MADE_MS, ..Replica::new() };
+    for name in names {
+        replica.done(replica.owner(), receiver(name, "127.0.0.1:514"));
+    }
+    replica
 }
 
-impl Ground {
-    fn new(receivers: &[&str]) -> Self {
-        let mut ground = Self { state: State::default(), owner: Actor::BOOTSTRAP };
-        let init = InitCluster {
-            cluster_id: vec![1; 16],
-            trust_domain: "demo.test".to_owned(),
-            anchors: Vec::new(),
-            owner_sha256: vec![2; 32],
-            knock_secret: vec![3; 32],
-            lease_ms: 10_000,
-            hold_ms: 30_000,
-            version: selvedge_domain::decide::VERSION,
-        };
-        ground.apply(Actor::BOOTSTRAP, Body::InitCluster(init));
-        ground.owner = owner(&ground.state);
-        let broker = PutBroker {
-            node: NODE,
-            name: "b1".to_owned(),
-            region: "here".to_owned(),
-            host: "b1.demo.test".to_owned(),
-            edge: "127.0.0.1:1".to_owned(),
-            web: "127.0.0.1:2".to_owned(),
-            peer: "127.0.0.1:3".to_owned(),
-            roles: vec![BrokerRole::Web as i32],
-        };
-        ground.apply(Actor::BOOTSTRAP, Body::PutBroker(broker));
-        for name in receivers {
-            ground.apply(ground.owner.clone(), receiver(name, "127.0.0.1:514"));
-        }
-        ground
-    }
-
-    fn apply(&mut self, actor: Actor, body: Body) {
-        let command = Command::new(actor, NODE, None, body);
-        let outcome = self.state.apply(MADE_MS, &command, &mut Changes::default());
-        assert!(matches!(outcome, Outcome::Done { .. }), "{outcome:?}");
-    }
-
-    fn acknowledge(&mut self, receiver: &str, stream: StreamId, upto: u64) {
-        let receiver = id_of(&self.state, receiver);
-        let to = CursorMove { receiver, broker: stream.broker, boot: stream.boot, next_seq: upto + 1 };
-        self.apply(Actor::BROKER, Body::MoveCursors(MoveCursors { moves: vec![to] }));
-    }
+fn acknowledge(replica: &mut Replica, receiver: &str, stream: StreamId, upto: u64) {
+    let receiver = id_of(&replica.state, receiver);
+    let to = CursorMove { receiver, broker: stream.broker, boot: stream.boot, next_seq: upto + 1 };
+    replica.done(Actor::BROKER, Body::MoveCursors(MoveCursors { moves: vec![to] }));
 }
 
 fn owner(state: &State) -> Actor {
@@ -132,14 +96,14 @@ fn old_ms() -> u64 {
 fn delivered_records_are_deleted_once_old_in_whole_segments() {
     let dir = TempDir::new().unwrap();
     let journal = two_boots(dir.path(), small());
-    let mut ground = Ground::new(&["one", "two"]);
+    let mut replica = with_receivers(&["one", "two"]);
     for (receiver, earlier, own) in [("one", 12, 7), ("two", 6, 12)] {
-        ground.acknowledge(receiver, EARLIER, earlier);
-        ground.acknowledge(receiver, OWN, own);
+        acknowledge(&mut replica, receiver, EARLIER, earlier);
+        acknowledge(&mut replica, receiver, OWN, own);
     }
-    assert_eq!(sweep(&ground.state, old_ms() - 1, &journal).unwrap(), 0, "not old enough yet");
+    assert_eq!(sweep(&replica.state, old_ms() - 1, &journal).unwrap(), 0, "not old enough yet");
     let before = journal.disk_bytes();
-    let freed = sweep(&ground.state, old_ms(), &journal).unwrap();
+    let freed = sweep(&replica.state, old_ms(), &journal).unwrap();
     assert!(freed > 0);
     assert_eq!(journal.disk_bytes(), before - freed);
     for (stream, acknowledged) in [(EARLIER, 6), (OWN, 7)] {
@@ -148,12 +112,12 @@ fn delivered_records_are_deleted_once_old_in_whole_segments() {
         assert_eq!(first + records - 1, 12, "only the oldest records were deleted");
         assert!(acknowledged + 1 - first < 2, "every whole segment that no receiver needs was deleted: {first}");
     }
-    ground.acknowledge("two", EARLIER, 12);
-    assert_eq!(gone(&ground.state, &journal).unwrap(), []);
-    sweep(&ground.state, old_ms(), &journal).unwrap();
+    acknowledge(&mut replica, "two", EARLIER, 12);
+    assert_eq!(gone(&replica.state, &journal).unwrap(), []);
+    sweep(&replica.state, old_ms(), &journal).unwrap();
     assert_eq!(left(&journal, EARLIER), None, "a fully delivered stream is deleted");
-    ground.apply(Actor::BROKER, Body::MoveCursors(MoveCursors { moves: gone(&ground.state, &journal).unwrap() }));
-    let boots: Vec<_> = ground.state.rows::<Cursor>().map(|cursor| cursor.boot).collect();
+    replica.done(Actor::BROKER, Body::MoveCursors(MoveCursors { moves: gone(&replica.state, &journal).unwrap() }));
+    let boots: Vec<_> = replica.state.rows::<Cursor>().map(|cursor| cursor.boot).collect();
     assert_eq!(boots, [OWN.boot; 2], "its cursors are deleted too");
 }
 
@@ -161,8 +125,8 @@ fn delivered_records_are_deleted_once_old_in_whole_segments() {
 fn the_segment_being_written_is_never_deleted() {
     let dir = TempDir::new().unwrap();
     let journal = two_boots(dir.path(), small());
-    let ground = Ground::new(&[]);
-    sweep(&ground.state, u64::MAX, &journal).unwrap();
+    let replica = with_receivers(&[]);
+    sweep(&replica.state, u64::MAX, &journal).unwrap();
     assert_eq!(left(&journal, EARLIER), None, "without receivers, only age matters");
     let (first, records) = left(&journal, OWN).unwrap();
     assert!(records >= 1 && first + records - 1 == 12);
@@ -175,14 +139,14 @@ fn the_segment_being_written_is_never_deleted() {
 fn a_new_receiver_prevents_deletion_and_a_removed_one_does_not() {
     let dir = TempDir::new().unwrap();
     let journal = two_boots(dir.path(), small());
-    let mut ground = Ground::new(&["one", "new"]);
-    ground.acknowledge("one", EARLIER, 12);
-    ground.acknowledge("one", OWN, 12);
-    assert_eq!(sweep(&ground.state, old_ms(), &journal).unwrap(), 0, "the new receiver has no records yet");
+    let mut replica = with_receivers(&["one", "new"]);
+    acknowledge(&mut replica, "one", EARLIER, 12);
+    acknowledge(&mut replica, "one", OWN, 12);
+    assert_eq!(sweep(&replica.state, old_ms(), &journal).unwrap(), 0, "the new receiver has no records yet");
     let deletes = vec![spec::Key { kind: spec::Kind::Receiver, name: "new".to_owned() }.into()];
     let remove = Body::Apply(Apply { puts: Vec::new(), deletes, ..Apply::default() });
-    ground.apply(ground.owner.clone(), remove);
-    assert!(sweep(&ground.state, old_ms(), &journal).unwrap() > 0, "a removed receiver needs no records");
+    replica.done(replica.owner(), remove);
+    assert!(sweep(&replica.state, old_ms(), &journal).unwrap() > 0, "a removed receiver needs no records");
     assert_eq!(left(&journal, EARLIER), None);
 }
 
@@ -191,19 +155,19 @@ fn undelivered_records_are_kept_even_when_the_quota_is_used_up() {
     let dir = TempDir::new().unwrap();
     let options = Options { quota_bytes: 4_000, ..small() };
     let journal = two_boots(dir.path(), options);
-    let mut ground = Ground::new(&["one"]);
+    let mut replica = with_receivers(&["one"]);
     while let Ok(ticket) = journal.append(MADE_MS, b"{\"kind\":\"test\"}") {
         ticket.wait().unwrap();
     }
     let end = journal.head().0;
-    assert_eq!(sweep(&ground.state, old_ms(), &journal).unwrap(), 0);
+    assert_eq!(sweep(&replica.state, old_ms(), &journal).unwrap(), 0);
     assert!(journal.append(MADE_MS, b"{\"kind\":\"test\"}").is_err(), "no space was freed");
     assert_eq!(left(&journal, EARLIER), Some((1, 12)));
     assert_eq!(left(&journal, OWN), Some((1, end)));
 
     // The receiver has caught up on the earlier stream, and all records are young.
-    ground.acknowledge("one", EARLIER, 12);
-    assert!(sweep(&ground.state, MADE_MS, &journal).unwrap() > 0);
+    acknowledge(&mut replica, "one", EARLIER, 12);
+    assert!(sweep(&replica.state, MADE_MS, &journal).unwrap() > 0);
     assert_eq!(left(&journal, EARLIER), None);
     assert_eq!(left(&journal, OWN), Some((1, end)), "the receiver still needs this stream");
     fill(&journal, 1);
@@ -215,11 +179,11 @@ fn young_delivered_records_are_deleted_only_when_the_quota_runs_low() {
     let journal = two_boots(dir.path(), small());
     let used = journal.disk_bytes();
     drop(journal);
-    let mut ground = Ground::new(&["one"]);
-    ground.acknowledge("one", EARLIER, 12);
+    let mut replica = with_receivers(&["one"]);
+    acknowledge(&mut replica, "one", EARLIER, 12);
     for (quota_bytes, goes) in [(used * 2, false), (used * 5 / 4, true)] {
         let journal = Journal::open(dir.path(), OWN, Options { quota_bytes, ..small() }).unwrap();
-        assert_eq!(sweep(&ground.state, MADE_MS, &journal).unwrap() > 0, goes, "{quota_bytes}");
+        assert_eq!(sweep(&replica.state, MADE_MS, &journal).unwrap() > 0, goes, "{quota_bytes}");
         assert_eq!(left(&journal, EARLIER).is_none(), goes);
         assert_eq!(left(&journal, OWN), Some((1, 12)));
     }
@@ -231,8 +195,8 @@ fn a_broken_segment_is_kept_and_reported_and_other_streams_are_still_deleted() {
     let journal = two_boots(dir.path(), small());
     let flipped = damage(dir.path(), EARLIER, 5);
     assert!(journal.broken_streams().is_empty());
-    let ground = Ground::new(&[]);
-    sweep(&ground.state, u64::MAX, &journal).unwrap();
+    let replica = with_receivers(&[]);
+    sweep(&replica.state, u64::MAX, &journal).unwrap();
     assert!(flipped.exists(), "evidence is not deleted");
     assert!(left(&journal, OWN).unwrap().0 > 1, "the other stream was trimmed");
     let broken = journal.broken_streams();

@@ -1,4 +1,5 @@
-//! For tests: a real cluster of one broker in a temporary directory, with its issuer and its audit journal.
+//! For tests: a real cluster of one broker in a temporary directory, with its issuer and its audit journal,
+//! and the parts of it that tests without a cluster need.
 
 use std::collections::BTreeMap;
 use std::net::TcpListener;
@@ -8,6 +9,7 @@ use std::sync::Arc;
 use selvedge_cluster::{Blocking, Cluster, LogLimits, NothingToEnforce, Options, Preset, ShiftedClock, Tls};
 use selvedge_domain::command::{CertificateIssued, InitCluster, PutBroker, Subject};
 use selvedge_domain::rows::BrokerRole;
+use selvedge_domain::testing::{self, CLUSTER_ID};
 use selvedge_domain::{Asker, Body, sha256};
 use selvedge_proto::identity::{Anchors, Kind};
 use selvedge_proto::tls::{self, Identity, NotBefore};
@@ -18,8 +20,8 @@ use tempfile::TempDir;
 use crate::issuer::{Issued, Issuer, Seal};
 use crate::secrets::Secrets;
 
-pub const DOMAIN: &str = "demo.test";
-const CLUSTER_ID: [u8; 16] = [5; 16];
+pub use selvedge_domain::testing::TRUST_DOMAIN as DOMAIN;
+
 /// The token of the cluster's first owner.
 pub const OWNER: &str = "svt_the-first-owner-of-this-house";
 
@@ -49,12 +51,9 @@ impl SingleBroker {
         let dir = TempDir::new().unwrap();
         let data = Arc::new(DataDir::open(&dir.path().join("data")).unwrap());
         let now_ms = (tls::system_time())();
-        let seal = Seal::File(dir.path().join("seal.key"));
-        let (issuer, _) = Issuer::create(&dir.path().join("issuer"), &seal, DOMAIN, CLUSTER_ID, now_ms).unwrap();
+        let issuer = issuer_in(dir.path(), now_ms);
         let anchors = Arc::new(issuer.anchors().clone());
-        let (key, csr) = tls::new_key_and_csr().unwrap();
-        let issued = issuer.issue(Kind::Broker, &data.node_id().to_string(), &csr, now_ms).unwrap();
-        let identity = Identity::from_pem(&format!("{}{}", issued.chain_pem, *key)).unwrap();
+        let (identity, issued) = member(&issuer, Kind::Broker, &data.node_id().to_string(), now_ms);
         let journal = journal(dir.path(), &data);
         let time = tls::system_time();
         let clock = Arc::new(ShiftedClock::default());
@@ -86,36 +85,50 @@ impl SingleBroker {
 
     async fn initialize(&self) {
         let Self { cluster, issued, .. } = self;
-        let init = InitCluster {
-            cluster_id: CLUSTER_ID.to_vec(),
-            trust_domain: DOMAIN.to_owned(),
-            anchors: self.anchors.to_json().into_bytes(),
-            owner_sha256: sha256(&[OWNER.as_bytes()]).to_vec(),
-            knock_secret: vec![3; 32],
-            lease_ms: 10_000,
-            hold_ms: 30_000,
-            version: selvedge_domain::decide::VERSION,
-        };
-        cluster.initialize(init).await.unwrap();
-        let broker = PutBroker {
-            node: cluster.node(),
-            name: "b1".to_owned(),
-            region: "eu".to_owned(),
-            host: "b1.demo.test".to_owned(),
-            edge: "127.0.0.1:1".to_owned(),
-            web: "127.0.0.1:2".to_owned(),
-            peer: "127.0.0.1:3".to_owned(),
-            roles: [BrokerRole::Voter, BrokerRole::Issuer, BrokerRole::Web].map(|role| role as i32).into(),
-        };
+        cluster.initialize(init(&self.anchors)).await.unwrap();
+        let roles = [BrokerRole::Voter, BrokerRole::Issuer, BrokerRole::Web].map(|role| role as i32).into();
+        let broker = PutBroker { roles, ..broker_fields(cluster.node()) };
         cluster.propose(Asker::BOOTSTRAP, Body::PutBroker(broker), None).await.unwrap();
-        let certificate = CertificateIssued {
-            serial: issued.serial.clone(),
-            subject: issued.id.to_string(),
-            key_sha256: issued.spki_sha256.to_vec(),
-            not_after_ms: issued.not_after_ms,
-            of: Some(Subject::Broker(cluster.node())),
-        };
+        let certificate = certificate(issued, Subject::Broker(cluster.node()));
         cluster.propose(Asker::BOOTSTRAP, Body::CertificateIssued(certificate), None).await.unwrap();
+    }
+}
+
+/// Creates the issuer of a new cluster.
+pub fn issuer_in(dir: &Path, now_ms: u64) -> Issuer {
+    let seal = Seal::File(dir.join("seal.key"));
+    Issuer::create(&dir.join("issuer"), &seal, DOMAIN, CLUSTER_ID, now_ms).unwrap().0
+}
+
+/// Issues a certificate for a new key.
+pub fn member(issuer: &Issuer, kind: Kind, id: &str, now_ms: u64) -> (Identity, Issued) {
+    let (key, csr) = tls::new_key_and_csr().unwrap();
+    let issued = issuer.issue(kind, id, &csr, now_ms).unwrap();
+    (Identity::from_pem(&format!("{}{}", issued.chain_pem, *key)).unwrap(), issued)
+}
+
+/// The first command of a cluster with these anchors, whose owner has the token [`OWNER`].
+pub fn init(anchors: &Anchors) -> InitCluster {
+    InitCluster {
+        anchors: anchors.to_json().into_bytes(),
+        owner_sha256: sha256(&[OWNER.as_bytes()]).to_vec(),
+        ..testing::init()
+    }
+}
+
+/// The broker `b1`, with every role.
+pub fn broker_fields(node: u64) -> PutBroker {
+    PutBroker { name: "b1".to_owned(), host: "b1.demo.test".to_owned(), ..testing::broker_fields(node) }
+}
+
+/// The command that records an issued certificate.
+pub fn certificate(issued: &Issued, of: Subject) -> CertificateIssued {
+    CertificateIssued {
+        serial: issued.serial.clone(),
+        subject: issued.id.to_string(),
+        key_sha256: issued.spki_sha256.to_vec(),
+        not_after_ms: issued.not_after_ms,
+        of: Some(of),
     }
 }
 

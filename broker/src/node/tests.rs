@@ -175,14 +175,14 @@ fn copy(from: &Path, to: &Path) {
 }
 
 /// A cluster of brokers that share a clock.
-struct House {
+struct Brokers {
     clock: Arc<ShiftedClock>,
     owner: String,
     pin: selvedge_proto::identity::Pin,
     machines: Vec<Machine>,
 }
 
-impl House {
+impl Brokers {
     async fn new() -> Self {
         let clock = Arc::new(ShiftedClock::default());
         let mut first = Machine::new("b1", &clock);
@@ -193,11 +193,11 @@ impl House {
     }
 
     async fn of(count: usize) -> Self {
-        let mut house = Self::new().await;
-        while house.machines.len() < count {
-            house.join("").await;
+        let mut brokers = Self::new().await;
+        while brokers.machines.len() < count {
+            brokers.join("").await;
         }
-        house
+        brokers
     }
 
     /// Adds a broker, with the roles that its join token grants.
@@ -333,17 +333,17 @@ fn creating_a_cluster_can_be_retried_after_an_interruption() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_broker_renews_its_certificate_and_presents_the_new_one_without_a_restart() {
-    let mut house = House::new().await;
-    let first = house.machines[0].identity();
+    let mut brokers = Brokers::new().await;
+    let first = brokers.machines[0].identity();
     until("the log has the certificate that was issued before the cluster existed", || {
-        knows(&house.machines[0], &first)
+        knows(&brokers.machines[0], &first)
     })
     .await;
-    house.clock.advance(BROKER_LIFETIME_MS / 3 - DAY_MS);
-    let next = house.join("").await;
-    let broker = &house.machines[0];
+    brokers.clock.advance(BROKER_LIFETIME_MS / 3 - DAY_MS);
+    let next = brokers.join("").await;
+    let broker = &brokers.machines[0];
     assert_eq!(broker.identity().peer().unwrap(), first.peer().unwrap(), "not renewed before a third of its lifetime");
-    house.clock.advance(DAY_MS);
+    brokers.clock.advance(DAY_MS);
     until("it has a new certificate", || broker.identity().peer().unwrap() != first.peer().unwrap()).await;
     let (new, before) = (broker.identity(), first.peer().unwrap());
     let now = new.peer().unwrap();
@@ -351,20 +351,20 @@ async fn a_broker_renews_its_certificate_and_presents_the_new_one_without_a_rest
     assert_ne!(now.spki_sha256, before.spki_sha256, "with a new key");
     assert!(now.not_after_ms > before.not_after_ms);
     assert!(knows(broker, &new), "recorded in the log first");
-    let other = house.machines[next].identity();
+    let other = brokers.machines[next].identity();
     // The certificate is on disk a moment before it is presented.
     let begun = Instant::now();
     while broker.shown(&other).await != now {
         assert!(begun.elapsed() < PATIENCE, "the listener does not present the new certificate");
     }
     // Its calls use the new certificate too: the other broker accepts nothing else once the old one has expired.
-    house.pass(25).await;
-    house.machines[next].cluster().linearizable(PATIENCE).await.unwrap();
+    brokers.pass(25).await;
+    brokers.machines[next].cluster().linearizable(PATIENCE).await.unwrap();
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_change_that_a_killed_broker_did_not_record_is_recorded_exactly_once_after_the_next_start() {
-    let mut house = House::new().await;
+    let mut brokers = Brokers::new().await;
     let zone = |name: &str| {
         let object = spec::Object::Zone(spec::Zone { name: name.to_owned(), pass: false });
         let puts = vec![ApplyPut::new(object, None)];
@@ -373,17 +373,17 @@ async fn a_change_that_a_killed_broker_did_not_record_is_recorded_exactly_once_a
     let mut made = Vec::new();
     for name in ["one", "two"] {
         // As the API does, except for the record that it writes next.
-        let done = house.machines[0].cluster().propose(house.as_owner(), zone(name), None).await.unwrap();
+        let done = brokers.machines[0].cluster().propose(brokers.as_owner(), zone(name), None).await.unwrap();
         made.push(done.position);
-        house.machines[0].stop().await;
-        house.machines[0].start().await;
-        let recorded = || house.machines[0].changes().iter().any(|change| change.position == Some(done.position));
+        brokers.machines[0].stop().await;
+        brokers.machines[0].start().await;
+        let recorded = || brokers.machines[0].changes().iter().any(|change| change.position == Some(done.position));
         until("the change is recorded", recorded).await;
     }
-    let changes = house.machines[0].changes();
+    let changes = brokers.machines[0].changes();
     let positions: Vec<_> = changes.iter().filter_map(|change| change.position).collect();
     assert_eq!(positions, made);
-    let owner = house.machines[0].cluster().state().find::<Token>(IndexKey::name("owner")).unwrap().id();
+    let owner = brokers.machines[0].cluster().state().find::<Token>(IndexKey::name("owner")).unwrap().id();
     let told = |change: &AdminChange| (change.actor.clone(), change.actor_name.clone(), change.action.clone());
     let expected = (format!("token/{owner}"), "owner".to_owned(), "cluster.put zone.put".to_owned());
     assert!(changes.iter().all(|change| told(change) == expected), "{changes:?}");
@@ -391,38 +391,38 @@ async fn a_change_that_a_killed_broker_did_not_record_is_recorded_exactly_once_a
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_broker_that_was_down_for_longer_than_its_certificate_lasts_rejoins_by_itself() {
-    let mut house = House::of(3).await;
-    let sleeper = house.machines[2].identity();
-    house.machines[2].stop().await;
-    house.pass(BROKER_LIFETIME_MS / DAY_MS + 5).await;
-    assert!(sleeper.validity_ms().unwrap().1 < house.clock.wall_ms(), "its certificate has expired");
-    house.machines[2].start().await;
-    let back = &house.machines[2];
+    let mut brokers = Brokers::of(3).await;
+    let sleeper = brokers.machines[2].identity();
+    brokers.machines[2].stop().await;
+    brokers.pass(BROKER_LIFETIME_MS / DAY_MS + 5).await;
+    assert!(sleeper.validity_ms().unwrap().1 < brokers.clock.wall_ms(), "its certificate has expired");
+    brokers.machines[2].start().await;
+    let back = &brokers.machines[2];
     back.cluster().linearizable(PATIENCE).await.unwrap();
     let new = back.identity();
     assert_ne!(new.peer().unwrap().serial, sleeper.peer().unwrap().serial);
-    until("the log has the certificate", || knows(&house.machines[0], &new)).await;
+    until("the log has the certificate", || knows(&brokers.machines[0], &new)).await;
     let id: SpiffeId = new.peer().unwrap().id;
     assert_eq!(id, sleeper.peer().unwrap().id);
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn voters_whose_certificates_have_all_expired_form_a_cluster_again() {
-    let mut house = House::new().await;
+    let mut brokers = Brokers::new().await;
     // The only issuer is not a majority, and the others get certificates only from it.
     for _ in 0..2 {
-        house.join("voter").await;
+        brokers.join("voter").await;
     }
-    let voters = || house.machines[0].status().members.iter().filter(|member| member.voter).count();
+    let voters = || brokers.machines[0].status().members.iter().filter(|member| member.voter).count();
     until("all brokers vote", || voters() == 3).await;
-    for machine in &mut house.machines {
+    for machine in &mut brokers.machines {
         machine.stop().await;
     }
-    house.clock.advance(BROKER_LIFETIME_MS + 5 * DAY_MS);
-    join_all(house.machines.iter_mut().map(Machine::start)).await;
-    let first = &house.machines[0];
+    brokers.clock.advance(BROKER_LIFETIME_MS + 5 * DAY_MS);
+    join_all(brokers.machines.iter_mut().map(Machine::start)).await;
+    let first = &brokers.machines[0];
     first.cluster().linearizable(PATIENCE).await.unwrap();
-    let all_known = || house.machines.iter().all(|machine| knows(first, &machine.identity()));
+    let all_known = || brokers.machines.iter().all(|machine| knows(first, &machine.identity()));
     until("the log has every certificate", all_known).await;
     let renewals = first.changes().into_iter().filter(|change| change.action == "renew");
     let unlogged = renewals.filter(|change| change.outcome == "done" && change.position.is_none()).count();
@@ -431,48 +431,48 @@ async fn voters_whose_certificates_have_all_expired_form_a_cluster_again() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_broker_that_missed_a_replacement_and_a_week_of_renewals_rejoins_by_itself() {
-    let mut house = House::of(3).await;
-    let node = |house: &House, at: usize| house.machines[at].cluster().node();
-    let removed = node(&house, 1);
-    house.machines[2].stop().await;
+    let mut brokers = Brokers::of(3).await;
+    let node = |brokers: &Brokers, at: usize| brokers.machines[at].cluster().node();
+    let removed = node(&brokers, 1);
+    brokers.machines[2].stop().await;
     // A fourth broker replaces the second, which stops when it learns of its removal.
-    let next = house.join("").await;
-    house.remove(0, removed).await;
-    let gone = house.machines[1].running.take().expect("the broker is running");
+    let next = brokers.join("").await;
+    brokers.remove(0, removed).await;
+    let gone = brokers.machines[1].running.take().expect("the broker is running");
     let ended = tokio::time::timeout(PATIENCE, gone.ended).await.expect("the removed broker stops by itself").unwrap();
     assert!(matches!(ended, Err(Error::Fatal(selvedge_cluster::Fatal::Removed))), "{ended:?}");
-    let moved = house.machines[0].cluster().transfer_leader(&house.as_owner(), Some(node(&house, next))).await;
+    let moved = brokers.machines[0].cluster().transfer_leader(&brokers.as_owner(), Some(node(&brokers, next))).await;
     moved.unwrap();
-    house.pass(11).await;
-    house.machines[2].start().await;
-    let back = &house.machines[2];
+    brokers.pass(11).await;
+    brokers.machines[2].start().await;
+    let back = &brokers.machines[2];
     back.cluster().linearizable(PATIENCE).await.unwrap();
     let members: Vec<u64> = back.status().members.iter().map(|member| member.node).collect();
     assert_eq!(members.len(), 3);
     assert!(!members.contains(&removed));
     assert!(back.status().members.iter().all(|member| member.voter));
     // Its vote counts: without the newest broker, the two old ones are the majority.
-    house.machines[next].stop().await;
-    house.machines[2].cluster().linearizable(PATIENCE).await.unwrap();
+    brokers.machines[next].stop().await;
+    brokers.machines[2].cluster().linearizable(PATIENCE).await.unwrap();
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_broker_without_the_issuer_role_has_no_issuer_keys_and_is_certified_by_an_issuer() {
-    let mut house = House::new().await;
+    let mut brokers = Brokers::new().await;
     // Without a vote, so that the other broker can continue alone while this one is down.
-    let at = house.join("edge").await;
-    let other = &house.machines[at];
+    let at = brokers.join("edge").await;
+    let other = &brokers.machines[at];
     assert!(!other.configured().loaded.config.issuer_dir().exists(), "it was given no keys");
     assert!(TcpListener::bind(other.web).is_ok(), "it has no web listener");
     let first = other.identity();
-    house.pass(BROKER_LIFETIME_MS / DAY_MS / 3 + 1).await;
-    let other = &house.machines[at];
+    brokers.pass(BROKER_LIFETIME_MS / DAY_MS / 3 + 1).await;
+    let other = &brokers.machines[at];
     let new = other.identity();
     assert_ne!(new.peer().unwrap().spki_sha256, first.peer().unwrap().spki_sha256);
-    assert!(knows(&house.machines[0], &new));
+    assert!(knows(&brokers.machines[0], &new));
     // Also after it was down for longer than its certificate lasts.
-    house.machines[at].stop().await;
-    house.pass(BROKER_LIFETIME_MS / DAY_MS + 5).await;
-    house.machines[at].start().await;
-    house.machines[at].cluster().linearizable(PATIENCE).await.unwrap();
+    brokers.machines[at].stop().await;
+    brokers.pass(BROKER_LIFETIME_MS / DAY_MS + 5).await;
+    brokers.machines[at].start().await;
+    brokers.machines[at].cluster().linearizable(PATIENCE).await.unwrap();
 }

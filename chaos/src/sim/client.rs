@@ -12,7 +12,7 @@ use selvedge_domain::{Asker, Body, Id, State};
 
 use super::machine::{KEYS, description, directory, owner, user};
 use super::network::{digest, host};
-use super::world::World;
+use super::testbed::Testbed;
 use super::{Bug, Change, Order};
 use crate::check::{Attempt, Seen};
 
@@ -23,19 +23,19 @@ const RETRY: Duration = Duration::from_millis(30);
 /// How often a client sends one write to its broker.
 const ATTEMPTS_MAX: usize = 3;
 
-pub(super) fn spawn(world: &World, node: u64, boot: u64, cluster: &Cluster) {
+pub(super) fn spawn(testbed: &Testbed, node: u64, boot: u64, cluster: &Cluster) {
     for writer in 0..WRITERS {
-        let rng = super::rng(world.seed(), (node << 32) | (boot << 8) | (writer + 1));
-        tokio::spawn(Client { world: world.clone(), node, cluster: cluster.clone(), rng }.work());
+        let rng = super::rng(testbed.seed(), (node << 32) | (boot << 8) | (writer + 1));
+        tokio::spawn(Client { testbed: testbed.clone(), node, cluster: cluster.clone(), rng }.work());
     }
-    let rng = super::rng(world.seed(), (node << 32) | (boot << 8) | 0xff);
-    tokio::spawn(Client { world: world.clone(), node, cluster: cluster.clone(), rng }.probe());
-    tokio::spawn(follow(world.clone(), node, cluster.clone()));
-    tokio::spawn(operate(world.clone(), node, cluster.clone()));
+    let rng = super::rng(testbed.seed(), (node << 32) | (boot << 8) | 0xff);
+    tokio::spawn(Client { testbed: testbed.clone(), node, cluster: cluster.clone(), rng }.probe());
+    tokio::spawn(follow(testbed.clone(), node, cluster.clone()));
+    tokio::spawn(operate(testbed.clone(), node, cluster.clone()));
 }
 
 struct Client {
-    world: World,
+    testbed: Testbed,
     node: u64,
     cluster: Cluster,
     rng: StdRng,
@@ -43,7 +43,7 @@ struct Client {
 
 impl Client {
     async fn work(mut self) {
-        while !self.world.history(|history| history.quiet) {
+        while !self.testbed.history(|history| history.quiet) {
             tokio::time::sleep(Duration::from_millis(self.rng.random_range(10..120))).await;
             match self.rng.random_range(0..100) {
                 0..8 => {
@@ -61,44 +61,44 @@ impl Client {
 
     /// After healing, makes one write and one read through this broker.
     async fn probe(mut self) {
-        while !self.world.history(|history| history.healed) {
+        while !self.testbed.history(|history| history.healed) {
             tokio::time::sleep(RETRY).await;
         }
         while self.new_write().await.is_none() || !self.read().await {
-            if self.world.is_removed(self.node) {
+            if self.testbed.is_removed(self.node) {
                 return;
             }
             tokio::time::sleep(RETRY).await;
         }
-        self.world.trace(format_args!("{} serves again", host(self.node)));
-        self.world.history(|history| history.served_again.insert(self.node));
+        self.testbed.trace(format_args!("{} serves again", host(self.node)));
+        self.testbed.history(|history| history.served_again.insert(self.node));
     }
 
     async fn new_write(&mut self) -> Option<Id> {
         let key = self.rng.random_range(0..KEYS);
-        let op = self.world.history(|history| history.new_write(key));
+        let op = self.testbed.history(|history| history.new_write(key));
         self.write(op).await
     }
 
     /// Retries, through this broker, a write whose client has died.
     async fn orphan(&mut self) {
-        if let Some(op) = self.world.history(|history| history.adopt()) {
+        if let Some(op) = self.testbed.history(|history| history.adopt()) {
             self.write(op).await;
         }
     }
 
     async fn write(&mut self, op: usize) -> Option<Id> {
         for _ in 0..ATTEMPTS_MAX {
-            let (key, value) = self.world.history(|history| history.invoke(op, self.node));
+            let (key, value) = self.testbed.history(|history| history.invoke(op, self.node));
             let Some(asker) = directory(&self.cluster.state()) else {
-                self.world.history(|history| history.answer(op, Attempt::Never));
+                self.testbed.history(|history| history.answer(op, Attempt::Never));
                 return None;
             };
-            let id = self.world.ready(|ready| ready.keys.get(key).copied())?;
+            let id = self.testbed.ready(|ready| ready.keys.get(key).copied())?;
             let body = Body::ReplaceUser(ReplaceUser { id, version: None, fields: user(key, &value) });
-            let idempotency = (self.world.bug() != Bug::RetriesAreNew).then(|| key_of(&value));
+            let idempotency = (self.testbed.bug() != Bug::RetriesAreNew).then(|| key_of(&value));
             let answer = self.propose(&value, asker, body, idempotency).await;
-            self.world.history(|history| history.answer(op, answer));
+            self.testbed.history(|history| history.answer(op, answer));
             if let Attempt::Done(position) = answer {
                 return Some(position);
             }
@@ -109,18 +109,18 @@ impl Client {
 
     async fn propose(&self, what: &str, asker: Asker, body: Body, idempotency: Option<[u8; 32]>) -> Attempt {
         let name = host(self.node);
-        self.world.trace(format_args!("{name} asks {what}"));
+        self.testbed.trace(format_args!("{name} asks {what}"));
         let result = self.cluster.propose(asker, body, idempotency).await;
-        self.world.trace(format_args!("{name} answers {what}: {result:?}"));
+        self.testbed.trace(format_args!("{name} answers {what}: {result:?}"));
         match result {
             Ok(done) => Attempt::Done(done.position),
             Err(ProposeError::Unknown) => Attempt::Maybe,
             Err(ProposeError::Busy { .. } | ProposeError::NoRoom | ProposeError::Unavailable) => Attempt::Never,
             // A removed broker may no longer make proposals.
-            Err(ProposeError::Refused(_)) if self.world.is_removed(self.node) => Attempt::Never,
+            Err(ProposeError::Refused(_)) if self.testbed.is_removed(self.node) => Attempt::Never,
             Err(ProposeError::Refused(refused)) => {
                 // Each write has a unique value and is permitted, so it must not be refused.
-                self.world.violated(format!("I2: `{what}` was refused: {refused}"));
+                self.testbed.violated(format!("I2: `{what}` was refused: {refused}"));
                 Attempt::Never
             }
         }
@@ -128,7 +128,7 @@ impl Client {
 
     /// Creates a token. Applying the command twice is refused, which a client would notice.
     async fn token(&mut self) {
-        let name = self.world.history(|history| history.new_token());
+        let name = self.testbed.history(|history| history.new_token());
         let Some(owner) = owner(&self.cluster.state()) else { return };
         let body = Body::CreateToken(CreateToken {
             name: name.clone(),
@@ -139,7 +139,7 @@ impl Client {
         for _ in 0..ATTEMPTS_MAX {
             match self.propose(&name, owner.clone(), body.clone(), Some(key_of(&name))).await {
                 Attempt::Done(position) => {
-                    self.world.history(|history| history.token_made(name, position));
+                    self.testbed.history(|history| history.token_made(name, position));
                     return;
                 }
                 Attempt::Maybe | Attempt::Never => tokio::time::sleep(RETRY).await,
@@ -149,17 +149,17 @@ impl Client {
 
     async fn enforce(&self, position: Id) {
         let enforced = self.cluster.enforced(position, ENFORCED_WAIT).await;
-        self.world.trace(format_args!("{} enforced {position}: {enforced:?}", host(self.node)));
+        self.testbed.trace(format_args!("{} enforced {position}: {enforced:?}", host(self.node)));
         if enforced.complete {
-            self.world.history(|history| history.enforced_everywhere(position));
+            self.testbed.history(|history| history.enforced_everywhere(position));
         }
     }
 
     async fn read(&mut self) -> bool {
         let key = self.rng.random_range(0..KEYS);
-        let Some(id) = self.world.ready(|ready| ready.keys.get(key).copied()) else { return false };
-        let invoked = self.world.history(|history| history.tick());
-        let state = if self.world.bug() == Bug::ReadsAskNobody {
+        let Some(id) = self.testbed.ready(|ready| ready.keys.get(key).copied()) else { return false };
+        let invoked = self.testbed.history(|history| history.tick());
+        let state = if self.testbed.bug() == Bug::ReadsAskNobody {
             Ok(self.cluster.state())
         } else {
             self.cluster.linearizable(READ_WAIT).await
@@ -168,12 +168,12 @@ impl Client {
             Ok(state) => {
                 let value = value_of(&state, id);
                 let position = state.position();
-                self.world.trace(format_args!("{} reads {key} at {position}: {value}", host(self.node)));
-                self.world.history(|history| history.read(key, value, position, invoked));
+                self.testbed.trace(format_args!("{} reads {key} at {position}: {value}", host(self.node)));
+                self.testbed.history(|history| history.read(key, value, position, invoked));
                 true
             }
             Err(error) => {
-                self.world.trace(format_args!("{} cannot read {key}: {error}", host(self.node)));
+                self.testbed.trace(format_args!("{} cannot read {key}: {error}", host(self.node)));
                 false
             }
         }
@@ -189,8 +189,8 @@ fn key_of(text: &str) -> [u8; 32] {
 }
 
 /// Follows the journal, starting where this broker's follower stopped before a crash.
-async fn follow(world: World, node: u64, cluster: Cluster) {
-    let mut next = world.history(|history| history.follower_at(node));
+async fn follow(testbed: Testbed, node: u64, cluster: Cluster) {
+    let mut next = testbed.history(|history| history.follower_at(node));
     loop {
         let mut frames = Box::pin(cluster.events(Id::new(0, next)));
         let mut within = false;
@@ -200,34 +200,35 @@ async fn follow(world: World, node: u64, cluster: Cluster) {
                     for event in &events {
                         let id = event.id.unwrap_or_default();
                         if id.seq != next {
-                            world.violated(format!("I4: {} was sent {id}, expected {next}", host(node)));
+                            testbed.violated(format!("I4: {} was sent {id}, expected {next}", host(node)));
                         }
                         next = id.seq + 1;
                         let content = digest(&prost::Message::encode_to_vec(event));
                         let seen = Seen::of(event, content);
-                        world.history(|history| history.saw(node, id, seen));
+                        testbed.history(|history| history.saw(node, id, seen));
                     }
                     if events.last().and_then(|event| event.id) != Some(position) {
-                        world.violated(format!("I4: {} was sent a frame that does not end at {position}", host(node)));
+                        testbed
+                            .violated(format!("I4: {} was sent a frame that does not end at {position}", host(node)));
                     }
                     within = !last;
                     if last {
-                        world.history(|history| history.followed(node, next));
+                        testbed.history(|history| history.followed(node, next));
                     }
                 }
                 Ok(Frame::Bookmark { position, .. }) => {
                     if within || position.seq + 1 != next {
-                        world.violated(format!("I4: {} was sent a bookmark {position} at {next}", host(node)));
+                        testbed.violated(format!("I4: {} was sent a bookmark {position} at {next}", host(node)));
                     }
                 }
                 Err(Error::Compacted { upto } | Error::Elsewhere { upto, .. }) if upto >= next => {
                     // A snapshot has no journal; other brokers' followers have seen the missing events.
-                    world.trace(format_args!("{} has no journal up to {upto}", host(node)));
+                    testbed.trace(format_args!("{} has no journal up to {upto}", host(node)));
                     next = upto + 1;
                     break;
                 }
                 Err(error) => {
-                    world.violated(format!("I4: {} ended its stream at {next}: {error}", host(node)));
+                    testbed.violated(format!("I4: {} ended its stream at {next}: {error}", host(node)));
                     return;
                 }
             }
@@ -237,27 +238,27 @@ async fn follow(world: World, node: u64, cluster: Cluster) {
 }
 
 /// Carries out the schedule's orders to this broker.
-async fn operate(world: World, node: u64, cluster: Cluster) {
+async fn operate(testbed: Testbed, node: u64, cluster: Cluster) {
     loop {
         tokio::time::sleep(RETRY).await;
-        match world.next_order(node) {
+        match testbed.next_order(node) {
             Some(Order::Transfer) => {
                 let Some(owner) = owner(&cluster.state()) else { continue };
                 let result = cluster.transfer_leader(&owner, None).await;
                 if result.is_ok() {
-                    world.happened("leadership handed over");
+                    testbed.happened("leadership handed over");
                 }
-                world.trace(format_args!("{} hands over: {:?}", host(node), result.err().map(|e| e.to_string())));
+                testbed.trace(format_args!("{} hands over: {:?}", host(node), result.err().map(|e| e.to_string())));
             }
             None => {}
         }
-        if let Some(change) = world.next_change(node) {
+        if let Some(change) = testbed.next_change(node) {
             let result = administer(&cluster, change).await;
-            world.trace(format_args!("{} is asked to {change:?}: {result:?}", host(node)));
+            testbed.trace(format_args!("{} is asked to {change:?}: {result:?}", host(node)));
             if result.is_ok() && matches!(change, Change::Remove { .. }) {
-                world.happened("voter removed");
+                testbed.happened("voter removed");
             }
-            world.changed(result.is_ok().then_some(change));
+            testbed.changed(result.is_ok().then_some(change));
         }
     }
 }

@@ -18,7 +18,7 @@ use selvedge_storage::log::Driver;
 
 use super::engine::Forgetful;
 use super::network::{SimNetwork, TRUST_DOMAIN, address, host};
-use super::world::{Noting, Running, World};
+use super::testbed::{Noting, Running, Testbed};
 use super::{Bug, client};
 
 const CLUSTER_ID: [u8; 16] = [7; 16];
@@ -33,20 +33,20 @@ pub(super) const KEYS: usize = 4;
 const RETRY: Duration = Duration::from_millis(50);
 
 /// Runs until the machine crashes.
-pub(super) async fn run(world: World, node: u64) -> turmoil::Result {
-    while !world.is_used(node) {
+pub(super) async fn run(testbed: Testbed, node: u64) -> turmoil::Result {
+    while !testbed.is_used(node) {
         tokio::time::sleep(RETRY).await;
     }
-    let boot = world.next_boot(node);
-    world.trace(format_args!("{} starts, boot {boot}", host(node)));
-    let cluster = match start(&world, node, boot).await {
+    let boot = testbed.next_boot(node);
+    testbed.trace(format_args!("{} starts, boot {boot}", host(node)));
+    let cluster = match start(&testbed, node, boot).await {
         Ok(cluster) => cluster,
         Err(error) => {
-            world.violated(format!("{} cannot start: {error}", host(node)));
+            testbed.violated(format!("{} cannot start: {error}", host(node)));
             return std::future::pending().await;
         }
     };
-    let join = join(&world, node, &cluster);
+    let join = join(&testbed, node, &cluster);
     let fatal = cluster.fatal();
     tokio::pin!(join, fatal);
     let stopped = tokio::select! {
@@ -56,32 +56,32 @@ pub(super) async fn run(world: World, node: u64) -> turmoil::Result {
     let stopped = match stopped {
         Some(stopped) => stopped,
         None => {
-            client::spawn(&world, node, boot, &cluster);
+            client::spawn(&testbed, node, boot, &cluster);
             fatal.await
         }
     };
-    world.trace(format_args!("{} must stop: {stopped}", host(node)));
+    testbed.trace(format_args!("{} must stop: {stopped}", host(node)));
     let wrong = match stopped {
         Fatal::StateDiffers { .. } | Fatal::Enforcing { .. } => true,
-        Fatal::Removed => !world.is_removed(node),
+        Fatal::Removed => !testbed.is_removed(node),
         _ => false,
     };
     if wrong {
-        world.violated(format!("{} must stop: {stopped}", host(node)));
+        testbed.violated(format!("{} must stop: {stopped}", host(node)));
     }
-    world.must_stop(node, stopped.to_string());
+    testbed.must_stop(node, stopped.to_string());
     // The harness ends the process.
     std::future::pending().await
 }
 
-async fn start(world: &World, node: u64, boot: u64) -> Result<Cluster, Box<dyn std::error::Error>> {
-    let machine = world.machine(node);
+async fn start(testbed: &Testbed, node: u64, boot: u64) -> Result<Cluster, Box<dyn std::error::Error>> {
+    let machine = testbed.machine(node);
     let (mut log, state): (Arc<dyn Engine>, Arc<dyn Engine>) =
         (Arc::new(machine.log.open()?), Arc::new(machine.state.open()?));
-    if world.bug() == Bug::LogIsNotSynced {
+    if testbed.bug() == Bug::LogIsNotSynced {
         log = Arc::new(Forgetful(log));
     }
-    let mut rng = super::rng(world.seed(), (node << 32) | boot);
+    let mut rng = super::rng(testbed.seed(), (node << 32) | boot);
     let limits = LogLimits {
         snapshot_bytes: rng.random_range(4 << 10..32 << 10),
         keep_entries: rng.random_range(5..60),
@@ -93,15 +93,15 @@ async fn start(world: &World, node: u64, boot: u64) -> Result<Cluster, Box<dyn s
     let sync = Arc::new(sync);
     let enforced = Arc::new(Mutex::new(Id::default()));
     let options = Options {
-        dir: Arc::new(DataDir::open_as(&world.dir(node), || node)?),
+        dir: Arc::new(DataDir::open_as(&testbed.dir(node), || node)?),
         cluster_id: CLUSTER_ID,
         preset: Preset::Lan,
-        transport: Arc::new(SimNetwork { world: world.clone(), node }),
+        transport: Arc::new(SimNetwork { testbed: testbed.clone(), node }),
         clock: Arc::new(machine.clock.clone()),
         seed: Some(seed),
         blocking: Blocking::Inline(Arc::new(move |driver| drop(tokio::spawn(drive(driver, sync.clone()))))),
         enforcer: Arc::new(Noting {
-            world: world.clone(),
+            testbed: testbed.clone(),
             node,
             enforced: enforced.clone(),
             started: AtomicBool::new(false),
@@ -114,7 +114,7 @@ async fn start(world: &World, node: u64, boot: u64) -> Result<Cluster, Box<dyn s
         runtime: None,
     };
     let cluster = Cluster::start_on(options, log, state).await?;
-    world.started(
+    testbed.started(
         node,
         Running {
             boot,
@@ -126,7 +126,7 @@ async fn start(world: &World, node: u64, boot: u64) -> Result<Cluster, Box<dyn s
             kill: Arc::default(),
         },
     );
-    let dying = world.clone();
+    let dying = testbed.clone();
     tokio::spawn(async move { dying.die(node).await });
     Ok(cluster)
 }
@@ -142,8 +142,8 @@ async fn drive(driver: Driver, sync: Arc<dyn Fn() -> Duration + Send + Sync>) {
 
 /// Makes this broker a member if it is not one yet. The first broker initialises the cluster and its objects, the other
 /// initial ones join one after the other, and later ones join when they are added.
-async fn join(world: &World, node: u64, cluster: &Cluster) {
-    if node == 1 && !world.ready(|ready| ready.initialised) {
+async fn join(testbed: &Testbed, node: u64, cluster: &Cluster) {
+    if node == 1 && !testbed.ready(|ready| ready.initialised) {
         let init = InitCluster {
             cluster_id: CLUSTER_ID.to_vec(),
             trust_domain: TRUST_DOMAIN.to_owned(),
@@ -155,10 +155,10 @@ async fn join(world: &World, node: u64, cluster: &Cluster) {
             version: selvedge_domain::decide::VERSION,
         };
         if let Err(error) = cluster.initialize(init).await {
-            return world.violated(format!("cannot initialise the cluster: {error}"));
+            return testbed.violated(format!("cannot initialise the cluster: {error}"));
         }
         // Only enrolled brokers may join.
-        for other in 1..=world.first() {
+        for other in 1..=testbed.first() {
             register(cluster, other, true).await;
         }
         let put = Body::PutDirectory(PutDirectory {
@@ -168,30 +168,30 @@ async fn join(world: &World, node: u64, cluster: &Cluster) {
         until_done(cluster, || owner(&cluster.state()), put).await;
         for key in 0..KEYS {
             let made = until_done(cluster, || directory(&cluster.state()), Body::CreateUser(user(key, ""))).await;
-            world.ready(|ready| ready.keys.extend(made));
+            testbed.ready(|ready| ready.keys.extend(made));
         }
-        world.ready(|ready| {
+        testbed.ready(|ready| {
             ready.initialised = true;
             ready.voters = 1;
         });
     }
-    if node > world.first() {
-        if !world.has_joined(node) {
-            let members = world.members();
+    if node > testbed.first() {
+        if !testbed.has_joined(node) {
+            let members = testbed.members();
             let others: Vec<_> = members.keys().filter(|other| **other != node).map(|other| address(*other)).collect();
             let voter = members[&node];
             enter(cluster, node, &others, voter).await;
-            world.joined(node);
-            world.happened(if voter { "voter joined" } else { "learner joined" });
+            testbed.joined(node);
+            testbed.happened(if voter { "voter joined" } else { "learner joined" });
         }
         return;
     }
-    while world.ready(|ready| ready.voters) + 1 < node as usize {
+    while testbed.ready(|ready| ready.voters) + 1 < node as usize {
         tokio::time::sleep(RETRY).await;
     }
-    if world.ready(|ready| ready.voters) + 1 == node as usize {
+    if testbed.ready(|ready| ready.voters) + 1 == node as usize {
         enter(cluster, node, &[address(1)], true).await;
-        world.ready(|ready| ready.voters = node as usize);
+        testbed.ready(|ready| ready.voters = node as usize);
     }
 }
 

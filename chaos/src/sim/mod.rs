@@ -13,7 +13,7 @@ mod engine;
 mod machine;
 mod network;
 mod schedule;
-mod world;
+mod testbed;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -28,7 +28,7 @@ use turmoil::Sim;
 use crate::check::{self, Hashes};
 use network::{digest, host};
 use schedule::{Loss, Planned, Target, Trouble};
-use world::World;
+use testbed::Testbed;
 
 /// Step of virtual time, and the shortest latency of a message.
 const TICK_US: u64 = 1_000;
@@ -141,7 +141,7 @@ pub fn run(seed: u64, bug: Bug) -> Outcome {
     let mut plan = schedule::plan(&mut draws, brokers, bug);
     plan.reverse();
     let added = plan.iter().filter(|(_, trouble)| matches!(trouble, Trouble::Add { .. })).count();
-    let world = World::new(seed, brokers, added as u64, bug);
+    let testbed = Testbed::new(seed, brokers, added as u64, bug);
     let mut sim = turmoil::Builder::new()
         .rng_seed(draws.random())
         .epoch(UNIX_EPOCH)
@@ -152,13 +152,13 @@ pub fn run(seed: u64, bug: Bug) -> Outcome {
         .tcp_capacity(1 << 16)
         .enable_random_order()
         .build();
-    for node in world.machines() {
-        let world = world.clone();
-        sim.host(host(node), move || machine::run(world.clone(), node));
+    for node in testbed.machines() {
+        let testbed = testbed.clone();
+        sim.host(host(node), move || machine::run(testbed.clone(), node));
     }
     let mut run = Run {
         sim,
-        world,
+        testbed,
         plan,
         draws,
         restarts: BTreeMap::new(),
@@ -175,7 +175,7 @@ pub fn run(seed: u64, bug: Bug) -> Outcome {
 
 struct Run<'a> {
     sim: Sim<'a>,
-    world: World,
+    testbed: Testbed,
     /// Sorted by time, the next one last.
     plan: Vec<Planned>,
     draws: StdRng,
@@ -194,31 +194,31 @@ struct Run<'a> {
 
 impl Run<'_> {
     fn now_ms(&self) -> u64 {
-        self.world.now_ms()
+        self.testbed.now_ms()
     }
 
     fn go(&mut self) {
-        let first = self.world.first() as usize;
-        if !self.until("all brokers vote", BEGIN_MS_MAX, |run| run.world.ready(|ready| ready.voters) == first) {
+        let first = self.testbed.first() as usize;
+        if !self.until("all brokers vote", BEGIN_MS_MAX, |run| run.testbed.ready(|ready| ready.voters) == first) {
             return;
         }
-        self.world.trace(format_args!("faults start: {:?}", self.plan));
+        self.testbed.trace(format_args!("faults start: {:?}", self.plan));
         let begin_ms = self.now_ms();
         while self.now_ms() < begin_ms + SAFETY_MS && self.step() {
             self.trouble(begin_ms);
         }
         self.heal();
-        if !self.until("I10: the membership changes are complete", CHANGES_MS, |run| run.world.is_settled()) {
+        if !self.until("I10: the membership changes are complete", CHANGES_MS, |run| run.testbed.is_settled()) {
             return;
         }
         let served = |run: &Self| {
-            let members = run.world.members();
-            run.world.history(|history| members.keys().all(|node| history.served_again.contains(node)))
+            let members = run.testbed.members();
+            run.testbed.history(|history| members.keys().all(|node| history.served_again.contains(node)))
         };
         if !self.until("I10: every broker serves again", LIVENESS_MS, served) {
             return;
         }
-        self.world.history(|history| history.quiet = true);
+        self.testbed.history(|history| history.quiet = true);
         self.until("I10: every broker has the same state and holds its lease", LIVENESS_MS, Self::converged);
     }
 
@@ -227,8 +227,8 @@ impl Run<'_> {
         let deadline_ms = self.now_ms() + within_ms;
         while !holds(self) {
             if self.now_ms() >= deadline_ms {
-                let statuses: Vec<_> = self.world.running().into_iter().map(|(_, it)| it.cluster.status()).collect();
-                self.world.violated(format!("not within {within_ms} ms: {what}; {statuses:?}"));
+                let statuses: Vec<_> = self.testbed.running().into_iter().map(|(_, it)| it.cluster.status()).collect();
+                self.testbed.violated(format!("not within {within_ms} ms: {what}; {statuses:?}"));
                 return false;
             }
             if !self.step() {
@@ -241,11 +241,11 @@ impl Run<'_> {
     /// Advances everything by one tick; returns false if the run cannot continue.
     fn step(&mut self) -> bool {
         if let Err(error) = self.sim.step() {
-            self.world.violated(format!("I13: a task panicked: {error}"));
+            self.testbed.violated(format!("I13: a task panicked: {error}"));
             return false;
         }
         let us = u64::try_from(self.sim.elapsed().as_micros()).expect("a run is short");
-        self.world.now().set_us(us);
+        self.testbed.now().set_us(us);
         let now_ms = self.now_ms();
         for (node, down_ms) in std::mem::take(&mut self.dying) {
             self.down(node, Loss::Process, down_ms);
@@ -253,22 +253,22 @@ impl Run<'_> {
         if now_ms.is_multiple_of(LOOK_MS) {
             self.look();
         }
-        for node in self.world.machines() {
+        for node in self.testbed.machines() {
             if self.restarts.get(&node).is_some_and(|at_ms| *at_ms <= now_ms) {
                 self.restarts.remove(&node);
                 self.sim.bounce(host(node));
             }
         }
         self.lift(now_ms);
-        self.world.history(|history| history.violations.is_empty())
+        self.testbed.history(|history| history.violations.is_empty())
     }
 
     /// Records what can be observed of the brokers from outside.
     fn look(&mut self) {
-        for (node, running) in self.world.running() {
+        for (node, running) in self.testbed.running() {
             if running.fatal.is_some() {
                 // A broker that was removed does not restart.
-                self.crash(node, Loss::Process, if self.world.is_removed(node) { RUN_MS_MAX } else { 200 });
+                self.crash(node, Loss::Process, if self.testbed.is_removed(node) { RUN_MS_MAX } else { 200 });
                 continue;
             }
             let cluster = &running.cluster;
@@ -277,22 +277,22 @@ impl Run<'_> {
                 upto = at.index + 1;
                 let hashes: Hashes = (at.state, at.journal);
                 let (state, journal) = (digest(&hashes.0), digest(&hashes.1));
-                self.world.trace(format_args!(
+                self.testbed.trace(format_args!(
                     "{} applied {} state {state:016x} journal {journal:016x}",
                     host(node),
                     at.index
                 ));
-                self.world.history(|history| history.applied(node, at.index, hashes));
+                self.testbed.history(|history| history.applied(node, at.index, hashes));
             }
             let status = cluster.status();
             if running.purged.is_some() && status.purged > running.purged {
-                self.world.happened("log cut");
+                self.testbed.happened("log cut");
             }
-            self.world.compared(node, upto, status.purged);
+            self.testbed.compared(node, upto, status.purged);
             self.counts.term = self.counts.term.max(status.term);
             let enforces = *running.enforced.lock();
             let open = cluster.lease().open();
-            self.world.history(|history| {
+            self.testbed.history(|history| {
                 history.in_term(node, running.boot, status.term);
                 if open {
                     history.serves(node, status.position);
@@ -303,8 +303,8 @@ impl Run<'_> {
     }
 
     fn converged(&self) -> bool {
-        let members = self.world.members();
-        let mut running = self.world.running();
+        let members = self.testbed.members();
+        let mut running = self.testbed.running();
         running.retain(|(node, _)| members.contains_key(node));
         let statuses: Vec<_> = running.iter().map(|(_, it)| it.cluster.status()).collect();
         let states: BTreeSet<_> = statuses.iter().map(|status| &status.state_hash).collect();
@@ -313,7 +313,7 @@ impl Run<'_> {
             !status.joint && status.members.iter().map(|member| (member.node, member.voter)).eq(members.clone())
         });
         let followed = running.iter().all(|(node, it)| {
-            self.world.history(|history| history.follower_at(*node)) == it.cluster.state().position().seq + 1
+            self.testbed.history(|history| history.follower_at(*node)) == it.cluster.state().position().seq + 1
         });
         running.len() == members.len()
             && agreed
@@ -326,7 +326,9 @@ impl Run<'_> {
     fn target(&mut self, target: Target) -> Option<u64> {
         match target {
             Target::Node(node) => Some(node),
-            Target::Leader => self.world.running().into_iter().find(|(_, it)| it.cluster.leads()).map(|(node, _)| node),
+            Target::Leader => {
+                self.testbed.running().into_iter().find(|(_, it)| it.cluster.leads()).map(|(node, _)| node)
+            }
         }
     }
 
@@ -334,14 +336,14 @@ impl Run<'_> {
     fn trouble(&mut self, begin_ms: u64) {
         let now_ms = self.now_ms();
         while let Some((_, trouble)) = self.plan.pop_if(|(at_ms, _)| begin_ms + *at_ms <= now_ms) {
-            self.world.trace(format_args!("trouble: {trouble:?}"));
+            self.testbed.trace(format_args!("trouble: {trouble:?}"));
             self.begin(trouble);
         }
     }
 
     fn begin(&mut self, trouble: Trouble) {
         let now_ms = self.now_ms();
-        self.world.happened(trouble.kind());
+        self.testbed.happened(trouble.kind());
         match trouble {
             Trouble::Crash { whom, loss, down_ms } => {
                 if let Some(node) = self.target(whom) {
@@ -349,14 +351,14 @@ impl Run<'_> {
                 }
             }
             Trouble::CrashAll { loss, down_ms } => {
-                for node in self.world.machines() {
+                for node in self.testbed.machines() {
                     let down_ms = down_ms + self.draws.random_range(0..500);
                     self.crash(node, loss, down_ms);
                 }
             }
             Trouble::Disk { whom, log, nth, fault } => {
                 if let Some(node) = self.target(whom) {
-                    let machine = self.world.machine(node);
+                    let machine = self.testbed.machine(node);
                     let disk = if log { &machine.log } else { &machine.state };
                     disk.fail_write(nth, fault);
                 }
@@ -378,43 +380,43 @@ impl Run<'_> {
                 self.slow.push((now_ms + for_ms, a, b));
             }
             Trouble::Slow { .. } => {}
-            Trouble::WallClock { whom, by_ms } => self.world.step_clock(whom, by_ms),
+            Trouble::WallClock { whom, by_ms } => self.testbed.step_clock(whom, by_ms),
             Trouble::Transfer => {
                 if let Some(node) = self.target(Target::Leader) {
-                    self.world.give_order(node, Order::Transfer);
+                    self.testbed.give_order(node, Order::Transfer);
                 }
             }
             Trouble::Add { voter } => {
                 self.added += 1;
-                self.world.ask(Change::Add { node: self.world.first() + self.added, voter });
+                self.testbed.ask(Change::Add { node: self.testbed.first() + self.added, voter });
             }
             Trouble::Remove { whom } => {
                 if let Some(node) = self.target(whom) {
-                    if self.world.running().iter().any(|(it, running)| *it == node && running.cluster.leads()) {
-                        self.world.happened("leader removed");
+                    if self.testbed.running().iter().any(|(it, running)| *it == node && running.cluster.leads()) {
+                        self.testbed.happened("leader removed");
                     }
-                    self.world.ask(Change::Remove { node });
+                    self.testbed.ask(Change::Remove { node });
                 }
             }
         }
     }
 
     fn crash(&mut self, node: u64, loss: Loss, down_ms: u64) {
-        if !self.world.is_used(node) || self.restarts.contains_key(&node) || self.dying.contains_key(&node) {
+        if !self.testbed.is_used(node) || self.restarts.contains_key(&node) || self.dying.contains_key(&node) {
             return;
         }
         self.counts.crashes += 1;
-        self.world.trace(format_args!("{} crashes: {loss:?}", host(node)));
+        self.testbed.trace(format_args!("{} crashes: {loss:?}", host(node)));
         match loss {
             // The operating system closes the process's connections, which takes one step on that machine.
-            Loss::Process if self.world.kill(node) => drop(self.dying.insert(node, down_ms)),
+            Loss::Process if self.testbed.kill(node) => drop(self.dying.insert(node, down_ms)),
             Loss::Process | Loss::Power(_) => self.down(node, loss, down_ms),
         }
     }
 
     fn down(&mut self, node: u64, loss: Loss, down_ms: u64) {
         // A machine that is down sends nothing more.
-        let others = self.world.machines().into_iter().filter(|other| *other != node);
+        let others = self.testbed.machines().into_iter().filter(|other| *other != node);
         let open: Vec<u64> = others.filter(|other| !self.blocked.contains(&(node, *other))).collect();
         for other in &open {
             self.sim.partition_oneway(host(node), host(*other));
@@ -423,9 +425,9 @@ impl Run<'_> {
         for other in &open {
             self.sim.repair_oneway(host(node), host(*other));
         }
-        self.world.stopped(node);
-        self.world.history(|history| history.died(node));
-        let machine = self.world.machine(node);
+        self.testbed.stopped(node);
+        self.testbed.history(|history| history.died(node));
+        let machine = self.testbed.machine(node);
         for disk in [&machine.log, &machine.state] {
             let unsynced = disk.unsynced_batches();
             disk.cut_power(match loss {
@@ -438,7 +440,7 @@ impl Run<'_> {
 
     fn cut(&mut self, until_ms: u64, cut: impl Fn(u64, u64) -> bool) {
         self.counts.cuts += 1;
-        let nodes = self.world.machines();
+        let nodes = self.testbed.machines();
         let ways = nodes.iter().flat_map(|a| nodes.iter().map(|b| (*a, *b)));
         self.cuts.push((until_ms, ways.filter(|(a, b)| a != b && cut(*a, *b)).collect()));
         self.block();
@@ -478,57 +480,57 @@ impl Run<'_> {
 
     /// Ends all faults.
     fn heal(&mut self) {
-        self.world.trace(format_args!("all faults have ended"));
+        self.testbed.trace(format_args!("all faults have ended"));
         self.lift(u64::MAX);
         for (node, down_ms) in std::mem::take(&mut self.dying) {
             self.down(node, Loss::Process, down_ms);
         }
-        for node in self.world.machines() {
-            self.world.set_clock_offset(node, 0);
-            if self.restarts.remove(&node).is_some() && !self.world.is_removed(node) {
+        for node in self.testbed.machines() {
+            self.testbed.set_clock_offset(node, 0);
+            if self.restarts.remove(&node).is_some() && !self.testbed.is_removed(node) {
                 self.sim.bounce(host(node));
             }
         }
-        self.world.history(|history| history.healed = true);
+        self.testbed.history(|history| history.healed = true);
     }
 
     fn end(mut self) -> Outcome {
         self.look();
-        let running = self.world.running();
-        for node in self.world.machines() {
+        let running = self.testbed.running();
+        for node in self.testbed.machines() {
             if running.iter().any(|(it, _)| *it == node) {
                 self.sim.crash(host(node));
-                self.world.stopped(node);
+                self.testbed.stopped(node);
             }
         }
         drop(running);
-        let world = self.world;
-        if world.has_replaced() {
-            world.happened("voter replaced");
+        let testbed = self.testbed;
+        if testbed.has_replaced() {
+            testbed.happened("voter replaced");
         }
-        let happened = world.take_happened();
-        let differing = logs_agree(&world);
-        let mut violations = world.history(|history| check::all(history));
+        let happened = testbed.take_happened();
+        let differing = logs_agree(&testbed);
+        let mut violations = testbed.history(|history| check::all(history));
         violations.extend(differing);
-        let counts = world.history(|history| Counts {
+        let counts = testbed.history(|history| Counts {
             writes: history.writes.iter().filter(|write| write.acknowledged.is_some()).count(),
             reads: history.reads.len(),
             unknown: history.writes.iter().filter(|write| write.acknowledged.is_none() && write.unknown).count(),
-            virtual_ms: world.now_ms(),
+            virtual_ms: testbed.now_ms(),
             happened,
             ..self.counts
         });
         drop(self.sim);
-        Outcome { trace: world.take_trace(), violations, counts }
+        Outcome { trace: testbed.take_trace(), violations, counts }
     }
 }
 
 /// I7: entries of one leader at one index are the same on every disk.
-fn logs_agree(world: &World) -> Vec<String> {
+fn logs_agree(testbed: &Testbed) -> Vec<String> {
     let mut first = BTreeMap::new();
     let mut violations = Vec::new();
-    for node in world.machines() {
-        let disk = &world.machine(node).log;
+    for node in testbed.machines() {
+        let disk = &testbed.machine(node).log;
         disk.cut_power(usize::MAX);
         match entries(disk) {
             Ok(entries) => {

@@ -15,7 +15,7 @@ use selvedge_proto::identity::Peer;
 use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _, ReadBuf};
 use turmoil::net::{TcpListener, TcpStream};
 
-use super::world::World;
+use super::testbed::Testbed;
 
 pub(super) const PORT: u16 = 7000;
 pub(super) const TRUST_DOMAIN: &str = "corp.example";
@@ -30,12 +30,12 @@ pub(super) fn address(node: u64) -> String {
 
 /// One machine's network.
 pub(super) struct SimNetwork {
-    pub(super) world: World,
+    pub(super) testbed: Testbed,
     pub(super) node: u64,
 }
 
 impl SimNetwork {
-    fn link(world: &World, node: u64, other: u64, socket: Socket, dialled: bool) -> io::Result<Link> {
+    fn link(testbed: &Testbed, node: u64, other: u64, socket: Socket, dialled: bool) -> io::Result<Link> {
         let id = broker_id(TRUST_DOMAIN, other).map_err(io::Error::other)?;
         let peer =
             Peer { id, serial: other.to_string(), spki_sha256: [0; 32], issued_ms: u64::MAX, not_after_ms: u64::MAX };
@@ -47,7 +47,7 @@ impl SimNetwork {
             sent: Frames::new(format!("{name} sent"), if dialled { PREFACE_BYTES } else { 0 }, !dialled),
             received: Frames::new(format!("{name} received"), if dialled { 0 } else { PREFACE_BYTES }, dialled),
             to_read: Vec::new(),
-            world: world.clone(),
+            testbed: testbed.clone(),
         };
         Ok(Link { stream: Box::new(stream), peer })
     }
@@ -62,19 +62,19 @@ async fn say_and_hear(tcp: &mut Socket, node: u64) -> io::Result<u64> {
 impl Transport for SimNetwork {
     async fn listen(&self) -> io::Result<Box<dyn Listener>> {
         let tcp = TcpListener::bind(("0.0.0.0", PORT)).await?;
-        Ok(Box::new(SimListener { tcp, world: self.world.clone(), node: self.node }))
+        Ok(Box::new(SimListener { tcp, testbed: self.testbed.clone(), node: self.node }))
     }
 
     async fn connect(&self, address: &str) -> io::Result<Link> {
-        let mut socket = Socket::new(&self.world, self.node, TcpStream::connect(address).await?);
+        let mut socket = Socket::new(&self.testbed, self.node, TcpStream::connect(address).await?);
         let other = say_and_hear(&mut socket, self.node).await?;
-        Self::link(&self.world, self.node, other, socket, true)
+        Self::link(&self.testbed, self.node, other, socket, true)
     }
 }
 
 struct SimListener {
     tcp: TcpListener,
-    world: World,
+    testbed: Testbed,
     node: u64,
 }
 
@@ -82,11 +82,11 @@ struct SimListener {
 impl Listener for SimListener {
     async fn accept(&mut self) -> io::Result<Handshake> {
         let (tcp, _) = self.tcp.accept().await?;
-        let (world, node) = (self.world.clone(), self.node);
-        let mut socket = Socket::new(&world, node, tcp);
+        let (testbed, node) = (self.testbed.clone(), self.node);
+        let mut socket = Socket::new(&testbed, node, tcp);
         Ok(Box::pin(async move {
             let other = say_and_hear(&mut socket, node).await?;
-            SimNetwork::link(&world, node, other, socket, false)
+            SimNetwork::link(&testbed, node, other, socket, false)
         }))
     }
 }
@@ -102,9 +102,9 @@ struct Socket {
 }
 
 impl Socket {
-    fn new(world: &World, node: u64, tcp: TcpStream) -> Self {
+    fn new(testbed: &Testbed, node: u64, tcp: TcpStream) -> Self {
         let tcp = Arc::new(Mutex::new(Some(tcp)));
-        Self { number: world.opened(node, &tcp), tcp }
+        Self { number: testbed.opened(node, &tcp), tcp }
     }
 
     fn poll<T>(&self, poll: impl FnOnce(Pin<&mut TcpStream>) -> Poll<io::Result<T>>) -> Poll<io::Result<T>> {
@@ -142,7 +142,7 @@ struct Recorded {
     received: Frames,
     /// Received bytes that have not been read yet.
     to_read: Vec<u8>,
-    world: World,
+    testbed: Testbed,
 }
 
 impl AsyncRead for Recorded {
@@ -157,7 +157,7 @@ impl AsyncRead for Recorded {
             }
             // One second of real time after resetting a stream, h2 forgets it and then answers frames that still arrive
             // on it. No seed controls that, so such frames are dropped.
-            this.to_read = this.received.take(read.filled(), &this.sent.resets, &this.world);
+            this.to_read = this.received.take(read.filled(), &this.sent.resets, &this.testbed);
         }
         let read = this.to_read.len().min(buf.remaining());
         buf.put_slice(&this.to_read[..read]);
@@ -172,7 +172,7 @@ impl AsyncWrite for Recorded {
         let says = this.sent.with_plain_headers(buf);
         let written = ready!(Pin::new(&mut this.socket).poll_write(cx, &says))?;
         assert_eq!(written, says.len(), "turmoil accepts every write completely");
-        this.sent.take(&says, &BTreeSet::new(), &this.world);
+        this.sent.take(&says, &BTreeSet::new(), &this.testbed);
         Poll::Ready(Ok(buf.len()))
     }
 
@@ -233,7 +233,7 @@ impl Frames {
     }
 
     /// Records frames and returns all bytes except the data and headers of `closed` streams.
-    fn take(&mut self, mut bytes: &[u8], closed: &BTreeSet<u32>, world: &World) -> Vec<u8> {
+    fn take(&mut self, mut bytes: &[u8], closed: &BTreeSet<u32>, testbed: &Testbed) -> Vec<u8> {
         let skipped = self.skip.min(bytes.len());
         self.skip -= skipped;
         let mut kept = bytes[..skipped].to_vec();
@@ -262,7 +262,7 @@ impl Frames {
                 bytes = &bytes[taken..];
             }
             if self.left == 0 {
-                self.record(world);
+                self.record(testbed);
                 if self.head[3] == RST_STREAM {
                     self.resets.insert(self.stream());
                 }
@@ -276,14 +276,14 @@ impl Frames {
         u32::from_be_bytes([self.head[5], self.head[6], self.head[7], self.head[8]])
     }
 
-    fn record(&self, world: &World) {
+    fn record(&self, testbed: &Testbed) {
         let (kind, flags) = (self.head[3], self.head[4]);
         let (name, stream) = (&self.name, self.stream());
         if self.dated && matches!(kind, HEADERS | CONTINUATION) {
-            world.trace(format_args!("{name} frame {kind} flags {flags} stream {stream}"));
+            testbed.trace(format_args!("{name} frame {kind} flags {flags} stream {stream}"));
         } else {
             let (length, digest) = (self.digest.length, self.digest.value);
-            world.trace(format_args!(
+            testbed.trace(format_args!(
                 "{name} frame {kind} flags {flags} stream {stream} length {length} content {digest:016x}"
             ));
         }
@@ -327,14 +327,14 @@ mod tests {
 
     #[test]
     fn frames_on_a_reset_stream_are_dropped_however_the_bytes_are_split() {
-        let world = World::new(1, 3, 0, super::super::Bug::None);
+        let testbed = Testbed::new(1, 3, 0, super::super::Bug::None);
         let mut sent = Frames::new("x".to_owned(), 0, false);
-        sent.take(&frame(RST_STREAM, &[0, 0, 0, 8]), &BTreeSet::new(), &world);
+        sent.take(&frame(RST_STREAM, &[0, 0, 0, 8]), &BTreeSet::new(), &testbed);
         let (ping, data) = (frame(6, b"ping"), frame(DATA, b"hello"));
         let all = [&data[..], &frame(HEADERS, b"head"), &ping, &data].concat();
         for cut in [1, 10, all.len()] {
             let mut received = Frames::new("x".to_owned(), 0, false);
-            let kept = all.chunks(cut).flat_map(|chunk| received.take(chunk, &sent.resets, &world));
+            let kept = all.chunks(cut).flat_map(|chunk| received.take(chunk, &sent.resets, &testbed));
             assert_eq!(kept.collect::<Vec<_>>(), ping);
         }
     }
@@ -343,12 +343,12 @@ mod tests {
     fn frames_are_recorded_whole_however_the_bytes_are_split() {
         let all = [vec![b'P'; PREFACE_BYTES], frame(0, b"hello"), frame(HEADERS, b"date"), frame(6, b"")].concat();
         let traces = [1, 2, 10, all.len()].map(|cut| {
-            let world = World::new(1, 3, 0, super::super::Bug::None);
+            let testbed = Testbed::new(1, 3, 0, super::super::Bug::None);
             let mut frames = Frames::new("x".to_owned(), PREFACE_BYTES, true);
             let kept: Vec<u8> =
-                all.chunks(cut).flat_map(|chunk| frames.take(chunk, &BTreeSet::new(), &world)).collect();
+                all.chunks(cut).flat_map(|chunk| frames.take(chunk, &BTreeSet::new(), &testbed)).collect();
             assert_eq!(kept, all);
-            world.take_trace()
+            testbed.take_trace()
         });
         assert_eq!(traces[0].lines().count(), 3, "{}", traces[0]);
         assert!(traces[0].contains("stream 7 length 5"), "{}", traces[0]);

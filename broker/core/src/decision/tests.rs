@@ -4,18 +4,16 @@ use std::collections::{BTreeSet, HashSet};
 
 use cedar_policy::{Authorizer, Decision, Entities, Entity, EntityUid, PolicySet};
 use proptest::test_runner::{Config, RngAlgorithm, TestRng, TestRunner};
-use selvedge_domain::command::{
-    Apply, ApplyPut, Body, ChangeGroup, GroupFields, InitCluster, PutBroker, PutDirectory, ReplaceUser, UserFields,
-};
+use selvedge_domain::command::{ApplyPut, Body, ChangeGroup, GroupFields, ReplaceUser, UserFields};
 use selvedge_domain::name::Host;
 use selvedge_domain::policy::{Context, Principal};
-use selvedge_domain::rows::{BrokerRole, Directory, Policy, Segment, SegmentGroup, Token, Transport, User};
+use selvedge_domain::rows::{Policy, Segment, SegmentGroup, Transport, User};
 use selvedge_domain::segment::{Endpoint, SegmentIndex};
-use selvedge_domain::{Actor, Changes, Command, Id, Outcome, State, policy, spec};
+use selvedge_domain::testing::{Replica, apply};
+use selvedge_domain::{Id, policy, spec};
 
 use super::Decider;
 
-const NODE: u64 = 1;
 const USERS: usize = 4;
 const GROUPS: usize = 3;
 const APPLICATIONS: usize = 3;
@@ -24,44 +22,21 @@ const NOW_MS: u64 = 1_800_000_000_000;
 /// What happens next: kind, and three numbers.
 type Step = (u8, usize, usize, usize);
 
-struct World {
-    state: State,
+/// Users, groups and applications that change at random, and the decider under test.
+struct Organisation {
+    replica: Replica,
     decider: std::sync::Arc<Decider>,
     users: Vec<Id>,
     groups: Vec<Id>,
     allowed: usize,
 }
 
-impl World {
+impl Organisation {
     fn new() -> Self {
-        let (users, groups) = (Vec::new(), Vec::new());
-        let mut world = Self { state: State::default(), decider: Decider::new(), users, groups, allowed: 0 };
-        let init = InitCluster {
-            cluster_id: vec![1; 16],
-            trust_domain: "demo.test".into(),
-            anchors: vec![1],
-            owner_sha256: vec![2; 32],
-            knock_secret: vec![3; 32],
-            lease_ms: 10_000,
-            hold_ms: 30_000,
-            version: selvedge_domain::decide::VERSION,
-        };
-        world.make(Actor::BOOTSTRAP, Body::InitCluster(init));
-        let broker = PutBroker {
-            node: NODE,
-            name: "b1".into(),
-            region: "here".into(),
-            host: "b1.demo.test".into(),
-            edge: String::new(),
-            web: String::new(),
-            peer: String::new(),
-            roles: vec![BrokerRole::Web as i32],
-        };
-        world.make(Actor::BOOTSTRAP, Body::PutBroker(broker));
-        world.make(world.owner(), Body::PutDirectory(PutDirectory { name: "d".into(), token_sha256: vec![5; 32] }));
-        world.users = (0..USERS).map(|n| world.make(world.directory(), Body::CreateUser(user(n, true)))[0]).collect();
+        let mut replica = Replica { now_ms: NOW_MS, ..Replica::new() };
+        let users = (0..USERS).map(|n| replica.done(replica.directory(), Body::CreateUser(user(n, true)))[0]).collect();
         let group = |n| GroupFields { display_name: format!("g{n}"), ..GroupFields::default() };
-        world.groups = (0..GROUPS).map(|n| world.make(world.directory(), Body::CreateGroup(group(n)))[0]).collect();
+        let groups = (0..GROUPS).map(|n| replica.done(replica.directory(), Body::CreateGroup(group(n)))[0]).collect();
         let application = |n: usize| {
             spec::Object::Segment(spec::Segment {
                 name: format!("s{n}"),
@@ -80,24 +55,8 @@ impl World {
         ];
         objects.extend((0..APPLICATIONS).map(application));
         let puts = objects.into_iter().map(|object| ApplyPut::new(object, None)).collect();
-        world.make(world.owner(), Body::Apply(Apply { puts, ..Apply::default() }));
-        world
-    }
-
-    fn make(&mut self, actor: Actor, body: Body) -> Vec<Id> {
-        let outcome = self.state.apply(NOW_MS, &Command::new(actor, NODE, None, body), &mut Changes::default());
-        let Outcome::Done { ids, .. } = outcome else { panic!("{outcome:?}") };
-        ids
-    }
-
-    fn owner(&self) -> Actor {
-        let token = self.state.rows::<Token>().next().unwrap();
-        Actor::token(token.id(), token.generation)
-    }
-
-    fn directory(&self) -> Actor {
-        let directory = self.state.rows::<Directory>().next().unwrap();
-        Actor::directory(directory.id(), directory.generation)
+        replica.done(replica.owner(), apply(puts));
+        Self { replica, decider: Decider::new(), users, groups, allowed: 0 }
     }
 
     fn step(&mut self, (kind, a, b, c): Step) {
@@ -108,18 +67,18 @@ impl World {
                 let written = spec::Policy { name: format!("p{}", (a + b) % 4), cedar, ..spec::Policy::default() };
                 let compiled = policy::compile(&written).unwrap();
                 let puts = vec![ApplyPut::new(spec::Object::Policy(written), Some(compiled))];
-                self.make(self.owner(), Body::Apply(Apply { puts, ..Apply::default() }));
+                self.replica.done(self.replica.owner(), apply(puts));
             }
             1 => {
                 let (add, remove) = if c % 2 == 0 { (vec![who], vec![]) } else { (vec![], vec![who]) };
-                self.make(
-                    self.directory(),
+                self.replica.done(
+                    self.replica.directory(),
                     Body::ChangeGroup(ChangeGroup { id: group, add, remove, ..ChangeGroup::default() }),
                 );
             }
             2 => {
                 let replace = ReplaceUser { id: who, version: None, fields: user(a % USERS, c % 4 != 0) };
-                self.make(self.directory(), Body::ReplaceUser(replace));
+                self.replica.done(self.replica.directory(), Body::ReplaceUser(replace));
             }
             _ => self.ask(who, b % (APPLICATIONS + 1), c),
         }
@@ -135,12 +94,13 @@ impl World {
             posture: if circumstances.is_multiple_of(3) { vec!["managed".into()] } else { Vec::new() },
             ..Context::default()
         };
-        let reaches = |user| self.decider.decide(&self.state, Principal::User(user), &endpoint, &context).allowed;
+        let reaches =
+            |user| self.decider.decide(&self.replica.state, Principal::User(user), &endpoint, &context).allowed;
         let allowed = reaches(who);
         assert_eq!(allowed, self.plain_cedar(who, &endpoint, &context), "{who} {endpoint} {context:?}");
         let everybody: BTreeSet<_> = self.users.iter().copied().filter(|user| reaches(*user)).collect();
-        let indexes = self.decider.indexes(&self.state);
-        let found = policy::might_reach(&self.state, &indexes.segments, &indexes.policies, &endpoint);
+        let indexes = self.decider.indexes(&self.replica.state);
+        let found = policy::might_reach(&self.replica.state, &indexes.segments, &indexes.policies, &endpoint);
         let found = found.into_iter().filter_map(|principal| match principal {
             Principal::User(id) => reaches(id).then_some(id),
             _ => None,
@@ -150,13 +110,14 @@ impl World {
     }
 
     fn plain_cedar(&self, who: Id, endpoint: &Endpoint, context: &Context) -> bool {
-        let user: User = self.state.by_id(who).unwrap();
-        let matched = SegmentIndex::build(&self.state).matched(endpoint);
+        let user: User = self.replica.state.by_id(who).unwrap();
+        let matched = SegmentIndex::build(&self.replica.state).matched(endpoint);
         if !user.is_enabled() || matched.is_empty() {
             return false;
         }
         let (caller, target) = (uid("User", &user.user_name), uid("Endpoint", "target"));
-        let groups: HashSet<_> = self.state.groups_of(&user).map(|group| uid("Group", &group.display_name)).collect();
+        let groups: HashSet<_> =
+            self.replica.state.groups_of(&user).map(|group| uid("Group", &group.display_name)).collect();
         let segments = matched.iter().map(|segment| uid("Segment", &segment.name)).collect();
         let title = cedar_policy::RestrictedExpression::new_set([cedar_policy::RestrictedExpression::new_string(
             "chief".into(),
@@ -166,16 +127,18 @@ impl World {
             Entity::new_with_tags(caller.clone(), [], groups, tags).unwrap(),
             Entity::new_no_attrs(target.clone(), segments),
         ];
-        for row in self.state.rows::<Segment>() {
-            let groups =
-                row.groups.iter().map(|id| uid("SegmentGroup", &self.state.by_id::<SegmentGroup>(*id).unwrap().name));
+        for row in self.replica.state.rows::<Segment>() {
+            let groups = row
+                .groups
+                .iter()
+                .map(|id| uid("SegmentGroup", &self.replica.state.by_id::<SegmentGroup>(*id).unwrap().name));
             entities.push(Entity::new_no_attrs(uid("Segment", &row.name), groups.collect()));
         }
         let entities = Entities::from_entities(entities, None).unwrap();
         let json = serde_json::json!({ "posture": context.posture, "auth_age": context.auth_age_s() });
         let context = cedar_policy::Context::from_json_value(json, None).unwrap();
         let request = cedar_policy::Request::new(caller, uid("Action", "connect"), target, context, None).unwrap();
-        let texts: Vec<String> = self.state.rows::<Policy>().map(|row| row.source).collect();
+        let texts: Vec<String> = self.replica.state.rows::<Policy>().map(|row| row.source).collect();
         let set: PolicySet = texts.concat().parse().unwrap();
         let response = Authorizer::new().is_authorized(&request, &set, &entities);
         assert_eq!(response.diagnostics().errors().count(), 0);
@@ -246,10 +209,10 @@ fn verdicts_agree_with_plain_cedar_and_who_can_with_asking_for_each_user() {
     let mut runner = TestRunner::new_with_rng(config, TestRng::deterministic_rng(RngAlgorithm::ChaCha));
     let step = (0..9_u8, 0..12_usize, 0..12_usize, 0..8_usize);
     let result = runner.run(&proptest::collection::vec(step, 20..60), |steps| {
-        let mut world = World::new();
+        let mut organisation = Organisation::new();
         asked.set(asked.get() + steps.iter().filter(|(kind, ..)| *kind > 2).count());
-        steps.into_iter().for_each(|step| world.step(step));
-        allowed.set(allowed.get() + world.allowed);
+        steps.into_iter().for_each(|step| organisation.step(step));
+        allowed.set(allowed.get() + organisation.allowed);
         Ok(())
     });
     if let Err(error) = result {

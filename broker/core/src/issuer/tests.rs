@@ -15,26 +15,25 @@ use super::*;
 const NOW_MS: u64 = 1_800_000_000_000;
 const TRUST_DOMAIN: &str = "corp.example";
 
-struct House {
+/// A new issuer, with its files.
+struct Created {
     dir: TempDir,
     seal: Seal,
     issuer: Issuer,
 }
 
-fn house() -> House {
+fn create() -> Created {
     let dir = tempfile::tempdir().unwrap();
     let seal = Seal::File(dir.path().join("keys/seal.key"));
     let at = dir.path().join("issuer");
     let (issuer, root_key) = Issuer::create(&at, &seal, TRUST_DOMAIN, [9; 16], NOW_MS).unwrap();
     assert!(root_key.reveal().contains("PRIVATE KEY"));
     assert_eq!(format!("{root_key:?}"), "RootKeyPem(***)");
-    House { dir, seal, issuer }
+    Created { dir, seal, issuer }
 }
 
 fn member(issuer: &Issuer, kind: Kind) -> tls::Identity {
-    let (key, csr) = tls::new_key_and_csr().unwrap();
-    let issued = issuer.issue(kind, "m1", &csr, NOW_MS).unwrap();
-    tls::Identity::from_pem(&format!("{}{}", issued.chain_pem, *key)).unwrap()
+    crate::testing::member(issuer, kind, "m1", NOW_MS).0
 }
 
 fn csr_of(algorithm: &'static SignatureAlgorithm) -> Vec<u8> {
@@ -45,8 +44,8 @@ fn csr_of(algorithm: &'static SignatureAlgorithm) -> Vec<u8> {
 
 #[test]
 fn each_kind_is_issued_under_its_role_with_its_lifetime() {
-    let house = house();
-    let issuer = &house.issuer;
+    let created = create();
+    let issuer = &created.issuer;
     for kind in Kind::ALL {
         let (_, csr) = tls::new_key_and_csr().unwrap();
         let result = issuer.issue(kind, "m1", &csr, NOW_MS);
@@ -72,28 +71,28 @@ fn each_kind_is_issued_under_its_role_with_its_lifetime() {
 
 #[test]
 fn serials_do_not_repeat() {
-    let house = house();
+    let created = create();
     let (_, csr) = tls::new_key_and_csr().unwrap();
-    let one = house.issuer.issue(Kind::Client, "c", &csr, NOW_MS).unwrap();
-    let two = house.issuer.issue(Kind::Client, "c", &csr, NOW_MS).unwrap();
+    let one = created.issuer.issue(Kind::Client, "c", &csr, NOW_MS).unwrap();
+    let two = created.issuer.issue(Kind::Client, "c", &csr, NOW_MS).unwrap();
     assert_ne!(one.serial, two.serial);
     assert_eq!(one.spki_sha256, two.spki_sha256);
 }
 
 #[test]
 fn the_allowed_keys_are_p256_p384_and_ed25519() {
-    let house = house();
+    let created = create();
     for algorithm in [&PKCS_ECDSA_P384_SHA384, &PKCS_ED25519] {
-        let issued = house.issuer.issue(Kind::Client, "c", &csr_of(algorithm), NOW_MS);
+        let issued = created.issuer.issue(Kind::Client, "c", &csr_of(algorithm), NOW_MS);
         assert!(issued.is_ok(), "{issued:?}");
     }
-    let refused = house.issuer.issue(Kind::Client, "c", &csr_of(&PKCS_RSA_SHA256), NOW_MS);
+    let refused = created.issuer.issue(Kind::Client, "c", &csr_of(&PKCS_RSA_SHA256), NOW_MS);
     assert!(matches!(refused, Err(Error::Request(_))), "{refused:?}");
 }
 
 #[test]
 fn malformed_requests_and_those_that_ask_for_more_are_refused() {
-    let house = house();
+    let created = create();
     let (key_pem, good) = tls::new_key_and_csr().unwrap();
     let key = KeyPair::from_pem(&key_pem).unwrap();
     let request = |change: &dyn Fn(&mut CertificateParams)| {
@@ -130,7 +129,7 @@ fn malformed_requests_and_those_that_ask_for_more_are_refused() {
         ),
     ];
     for (what, csr) in table {
-        let result = house.issuer.issue(Kind::Client, "c1", &csr, NOW_MS);
+        let result = created.issuer.issue(Kind::Client, "c1", &csr, NOW_MS);
         assert!(matches!(result, Err(Error::Request(_))), "{what}: {result:?}");
     }
 
@@ -140,7 +139,7 @@ fn malformed_requests_and_those_that_ask_for_more_are_refused() {
             vec![uri("spiffe://corp.example/client/c1"), SanType::DnsName("broker.example".try_into().unwrap())];
         params.extended_key_usages = vec![ExtendedKeyUsagePurpose::ServerAuth];
     });
-    let issued = house.issuer.issue(Kind::Client, "c1", &csr, NOW_MS).unwrap();
+    let issued = created.issuer.issue(Kind::Client, "c1", &csr, NOW_MS).unwrap();
     let (_, leaf) = x509_parser::parse_x509_certificate(&issued.chain[0]).unwrap();
     let names = leaf.subject_alternative_name().unwrap().unwrap();
     assert_eq!(names.value.general_names.len(), 1);
@@ -151,43 +150,43 @@ fn malformed_requests_and_those_that_ask_for_more_are_refused() {
 
 #[test]
 fn ids_and_hosts_that_are_not_valid_in_a_certificate_are_refused() {
-    let house = house();
+    let created = create();
     let (_, csr) = tls::new_key_and_csr().unwrap();
     for id in ["", "A", "a/b", "a,b", ".."] {
-        let result = house.issuer.issue(Kind::Client, id, &csr, NOW_MS);
+        let result = created.issuer.issue(Kind::Client, id, &csr, NOW_MS);
         assert!(matches!(result, Err(Error::Identity(_))), "{id}");
     }
     for host in ["", "*.example", "a..b", "a b", "b\u{fc}ro.example", "x\0y"] {
-        let result = house.issuer.issue_broker("b", &[host.to_owned()], &csr, NOW_MS);
+        let result = created.issuer.issue_broker("b", &[host.to_owned()], &csr, NOW_MS);
         assert!(matches!(result, Err(Error::Host(_))), "{host}");
     }
-    assert!(matches!(house.issuer.issue_web(&[], NOW_MS), Err(Error::Hosts(0))));
-    assert!(matches!(house.issuer.issue(Kind::Client, "c", &csr, u64::MAX), Err(Error::Time(_))));
+    assert!(matches!(created.issuer.issue_web(&[], NOW_MS), Err(Error::Hosts(0))));
+    assert!(matches!(created.issuer.issue(Kind::Client, "c", &csr, u64::MAX), Err(Error::Time(_))));
 }
 
 #[test]
 fn a_sealed_issuer_opens_with_its_key_and_no_key_is_stored_in_plain_text() {
-    let house = house();
-    let at = house.dir.path().join("issuer");
-    let opened = Issuer::open(&at, &house.seal).unwrap();
-    assert_eq!(opened.anchors(), house.issuer.anchors());
+    let created = create();
+    let at = created.dir.path().join("issuer");
+    let opened = Issuer::open(&at, &created.seal).unwrap();
+    assert_eq!(opened.anchors(), created.issuer.anchors());
     let client = member(&opened, Kind::Client);
-    assert!(identity::peer(client.chain(), house.issuer.anchors(), &[Kind::Client], NOW_MS).is_ok());
+    assert!(identity::peer(client.chain(), created.issuer.anchors(), &[Kind::Client], NOW_MS).is_ok());
 
     let path = at.join(FILE_NAME);
     let bytes = fs::read(&path).unwrap();
     assert!(!String::from_utf8_lossy(&bytes).contains("PRIVATE"));
-    for (path, mode) in [(&path, 0o600), (&at, 0o700), (&house.dir.path().join("keys/seal.key"), 0o600)] {
+    for (path, mode) in [(&path, 0o600), (&at, 0o700), (&created.dir.path().join("keys/seal.key"), 0o600)] {
         assert_eq!(fs::metadata(path).unwrap().permissions().mode() & 0o777, mode);
     }
     assert_eq!(fs::read_dir(&at).unwrap().count(), 1);
 
-    let again = Issuer::create(&at, &house.seal, TRUST_DOMAIN, [9; 16], NOW_MS);
+    let again = Issuer::create(&at, &created.seal, TRUST_DOMAIN, [9; 16], NOW_MS);
     assert!(matches!(again, Err(Error::Exists(_))));
-    let missing = Issuer::open(&house.dir.path().join("none"), &house.seal);
+    let missing = Issuer::open(&created.dir.path().join("none"), &created.seal);
     assert!(matches!(missing, Err(Error::Missing(_))));
 
-    let wrong = house.dir.path().join("wrong.key");
+    let wrong = created.dir.path().join("wrong.key");
     fs::write(&wrong, [1; 32]).unwrap();
     fs::set_permissions(&wrong, fs::Permissions::from_mode(0o600)).unwrap();
     let wrong_seal = Seal::File(wrong.clone());
@@ -196,33 +195,33 @@ fn a_sealed_issuer_opens_with_its_key_and_no_key_is_stored_in_plain_text() {
     assert!(matches!(Issuer::open(&at, &wrong_seal), Err(Error::SealKey { .. })));
 
     fs::write(&path, &bytes[..bytes.len() - 1]).unwrap();
-    assert!(matches!(Issuer::open(&at, &house.seal), Err(Error::Unseal(_))));
+    assert!(matches!(Issuer::open(&at, &created.seal), Err(Error::Unseal(_))));
 }
 
 #[test]
 fn a_second_issuer_signs_for_the_same_cluster() {
-    let house = house();
-    let sealed = house.issuer.seal_for(&[3; 32]).unwrap();
-    let dir = house.dir.path().join("second");
-    let seal = Seal::File(house.dir.path().join("second.key"));
+    let created = create();
+    let sealed = created.issuer.seal_for(&[3; 32]).unwrap();
+    let dir = created.dir.path().join("second");
+    let seal = Seal::File(created.dir.path().join("second.key"));
     let refused = Issuer::from_sealed(&sealed, &[4; 32], &dir, &seal);
     assert!(matches!(refused, Err(Error::Unseal(_))));
     Issuer::from_sealed(&sealed, &[3; 32], &dir, &seal).unwrap();
     let second = Issuer::open(&dir, &seal).unwrap();
     let broker = member(&second, Kind::Broker);
-    assert!(identity::peer(broker.chain(), house.issuer.anchors(), &[Kind::Broker], NOW_MS).is_ok());
+    assert!(identity::peer(broker.chain(), created.issuer.anchors(), &[Kind::Broker], NOW_MS).is_ok());
     assert!(matches!(Issuer::from_sealed(&sealed, &[3; 32], &dir, &seal), Err(Error::Exists(_))));
 }
 
 #[test]
 fn issued_certificates_complete_handshakes() {
-    let house = house();
-    let anchors = Arc::new(house.issuer.anchors().clone());
+    let created = create();
+    let anchors = Arc::new(created.issuer.anchors().clone());
     let time: tls::TimeSource = Arc::new(|| NOW_MS);
     let (broker, connector, client) = (
-        member(&house.issuer, Kind::Broker),
-        member(&house.issuer, Kind::Connector),
-        member(&house.issuer, Kind::Client),
+        member(&created.issuer, Kind::Broker),
+        member(&created.issuer, Kind::Connector),
+        member(&created.issuer, Kind::Client),
     );
     let control = vec![tls::CONTROL_ALPN.to_vec()];
     let edge = || tls::edge_server(&broker, &anchors, control.clone(), &time).unwrap();
@@ -243,8 +242,8 @@ fn issued_certificates_complete_handshakes() {
     assert!(handshake(dial.unwrap(), answer.unwrap()).is_some());
 
     let hosts = ["broker.example".to_owned(), "127.0.0.1".to_owned()];
-    let web = house.issuer.issue_web(&hosts, NOW_MS).unwrap();
-    for (pin, accepted) in [(anchors.pin(), true), (Pin::of(house.issuer.root()).unwrap(), false)] {
+    let web = created.issuer.issue_web(&hosts, NOW_MS).unwrap();
+    for (pin, accepted) in [(anchors.pin(), true), (Pin::of(created.issuer.root()).unwrap(), false)] {
         let dial = tls::pinned_web_client(pin, &time).unwrap();
         let (client, _) = exchange(dial, tls::web_server(&web, &web, true).unwrap());
         assert_eq!(client.is_ok(), accepted);
@@ -294,21 +293,21 @@ fn exchange(
 
 #[test]
 fn grants_are_signed_by_the_clients_intermediate_and_certificates_cannot_pass_as_grants() {
-    let house = house();
+    let created = create();
     let grant = selvedge_proto::control::LoginGrant {
         version: selvedge_proto::grant::GRANT_VERSION,
         user: "1-7".to_owned(),
         expires_ms: NOW_MS + 1,
         ..Default::default()
     };
-    let signed = selvedge_proto::grant::sign(&grant, |bytes| house.issuer.sign_grant(bytes)).unwrap();
-    let anchor = |role| house.issuer.anchors().certificate(role);
+    let signed = selvedge_proto::grant::sign(&grant, |bytes| created.issuer.sign_grant(bytes)).unwrap();
+    let anchor = |role| created.issuer.anchors().certificate(role);
     assert_eq!(selvedge_proto::grant::verify(&signed, anchor(Role::Clients), NOW_MS), Ok(grant));
     assert_eq!(
         selvedge_proto::grant::verify(&signed, anchor(Role::Brokers), NOW_MS),
         Err(selvedge_proto::grant::Error::Signature)
     );
-    assert!(house.issuer.sign_grant(&[0x30, 0x82, 0, 0]).is_err());
-    let (_, signer) = house.issuer.sign_list(&[10, 0]).unwrap();
+    assert!(created.issuer.sign_grant(&[0x30, 0x82, 0, 0]).is_err());
+    let (_, signer) = created.issuer.sign_list(&[10, 0]).unwrap();
     assert_eq!(signer, anchor(Role::Brokers).to_vec());
 }

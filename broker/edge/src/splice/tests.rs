@@ -42,7 +42,7 @@ impl Gate for TestGate {
 }
 
 /// A running flow, seen from both its ends.
-struct World {
+struct RunningFlow {
     relay: Relay,
     client: TcpStream,
     connector: TcpStream,
@@ -52,7 +52,7 @@ struct World {
     closed: JoinHandle<Closed>,
 }
 
-impl World {
+impl RunningFlow {
     async fn new() -> Self {
         Self::with(Relay::new(RELAY_PIPES_MAX), None).await
     }
@@ -134,8 +134,8 @@ fn noise(seed: u64, len: usize) -> Vec<u8> {
 }
 
 async fn both_ways(relay: Relay) -> Pipes {
-    let world = World::with(relay, None).await;
-    let World { client, mut connector, relay, counters, closed, .. } = world;
+    let running = RunningFlow::with(relay, None).await;
+    let RunningFlow { client, mut connector, relay, counters, closed, .. } = running;
     expect(&mut connector, PREFACE).await;
     let exchange = |mut stream: TcpStream, seed: u64| {
         tokio::spawn(async move {
@@ -182,79 +182,79 @@ async fn bulk_data_arrives_intact_in_both_directions_without_enough_pipes() {
 
 #[tokio::test]
 async fn half_close_passes_through() {
-    let mut world = World::new().await;
-    world.client.write_all(b" and more").await.unwrap();
-    world.client.shutdown().await.unwrap();
+    let mut running = RunningFlow::new().await;
+    running.client.write_all(b" and more").await.unwrap();
+    running.client.shutdown().await.unwrap();
     let mut all = Vec::new();
-    world.connector.read_to_end(&mut all).await.unwrap();
+    running.connector.read_to_end(&mut all).await.unwrap();
     assert_eq!(all, [PREFACE, b" and more"].concat());
-    world.connector.write_all(b"answer").await.unwrap();
-    expect(&mut world.client, b"answer").await;
-    assert!(!world.closed.is_finished());
-    world.connector.write_all(b" to the end").await.unwrap();
-    world.connector.shutdown().await.unwrap();
+    running.connector.write_all(b"answer").await.unwrap();
+    expect(&mut running.client, b"answer").await;
+    assert!(!running.closed.is_finished());
+    running.connector.write_all(b" to the end").await.unwrap();
+    running.connector.shutdown().await.unwrap();
     let mut all = Vec::new();
-    world.client.read_to_end(&mut all).await.unwrap();
+    running.client.read_to_end(&mut all).await.unwrap();
     assert_eq!(all, b" to the end");
-    assert_eq!(world.closed().await.why, Why::Ended);
+    assert_eq!(running.closed().await.why, Why::Ended);
 }
 
 #[tokio::test]
 async fn a_reset_of_one_side_resets_the_other() {
-    let mut world = World::new().await;
-    world.greet().await;
-    reset(&world.client);
-    drop(std::mem::replace(&mut world.client, pair().await.0));
-    expect_reset(&mut world.connector).await;
-    let closed = world.closed().await;
+    let mut running = RunningFlow::new().await;
+    running.greet().await;
+    reset(&running.client);
+    drop(std::mem::replace(&mut running.client, pair().await.0));
+    expect_reset(&mut running.connector).await;
+    let closed = running.closed().await;
     assert_eq!(closed.why, Why::ClientFailed);
     assert!(closed.client.is_none());
 
-    let mut world = World::new().await;
-    world.greet().await;
-    reset(&world.connector);
-    drop(std::mem::replace(&mut world.connector, pair().await.0));
-    expect_reset(&mut world.client).await;
-    let closed = world.closed().await;
+    let mut running = RunningFlow::new().await;
+    running.greet().await;
+    reset(&running.connector);
+    drop(std::mem::replace(&mut running.connector, pair().await.0));
+    expect_reset(&mut running.client).await;
+    let closed = running.closed().await;
     assert_eq!(closed.why, Why::ConnectorFailed);
     assert!(closed.client.is_none(), "after an answer there is no second choice");
 }
 
 #[tokio::test]
 async fn a_reset_after_half_close_is_noticed_while_nothing_moves() {
-    let mut world = World::new().await;
-    world.greet().await;
-    world.client.shutdown().await.unwrap();
+    let mut running = RunningFlow::new().await;
+    running.greet().await;
+    running.client.shutdown().await.unwrap();
     let mut end = [0; 1];
-    assert_eq!(world.connector.read(&mut end).await.unwrap(), 0);
-    reset(&world.client);
-    drop(std::mem::replace(&mut world.client, pair().await.0));
-    assert_eq!(world.closed().await.why, Why::ClientFailed);
+    assert_eq!(running.connector.read(&mut end).await.unwrap(), 0);
+    reset(&running.client);
+    drop(std::mem::replace(&mut running.client, pair().await.0));
+    assert_eq!(running.closed().await.why, Why::ClientFailed);
 }
 
 #[tokio::test]
 async fn a_closed_gate_holds_data_and_an_open_one_lets_it_pass() {
     let (client, near) = pair().await;
     let kept = SockRef::from(&near).try_clone().unwrap();
-    let mut world = World::over((client, near), Relay::new(1), None).await;
-    world.greet().await;
-    world.gate.set(false);
-    let forwarded = world.counters.up_bytes();
-    world.client.write_all(b"held").await.unwrap();
-    until("the flow waits at the gate", || world.gate.waits() > 0).await;
-    assert_eq!(world.counters.up_bytes(), forwarded);
+    let mut running = RunningFlow::over((client, near), Relay::new(1), None).await;
+    running.greet().await;
+    running.gate.set(false);
+    let forwarded = running.counters.up_bytes();
+    running.client.write_all(b"held").await.unwrap();
+    until("the flow waits at the gate", || running.gate.waits() > 0).await;
+    assert_eq!(running.counters.up_bytes(), forwarded);
     assert_eq!(rustix::io::ioctl_fionread(&kept).unwrap(), 4, "nothing is read");
-    let nothing = world.connector.try_read(&mut [0; 1]).unwrap_err();
+    let nothing = running.connector.try_read(&mut [0; 1]).unwrap_err();
     assert_eq!(nothing.kind(), io::ErrorKind::WouldBlock);
-    world.gate.set(true);
-    expect(&mut world.connector, b"held").await;
-    world.connector.write_all(b"and back").await.unwrap();
-    expect(&mut world.client, b"and back").await;
+    running.gate.set(true);
+    expect(&mut running.connector, b"held").await;
+    running.connector.write_all(b"and back").await.unwrap();
+    expect(&mut running.client, b"and back").await;
 }
 
 #[tokio::test]
 async fn data_in_a_pipe_is_not_forwarded_after_the_gate_has_closed() {
-    let World { relay, client, mut connector, gate, counters, cut, closed } = World::new().await;
+    let RunningFlow { relay, client, mut connector, gate, counters, cut, closed } = RunningFlow::new().await;
     expect(&mut connector, PREFACE).await;
     let (client_read, mut client) = client.into_split();
     let writer = tokio::spawn(async move { client.write_all(&noise(3, BULK_BYTES)).await.map(|()| client) });
@@ -285,7 +285,7 @@ async fn data_in_a_pipe_is_not_forwarded_after_the_gate_has_closed() {
 
 #[tokio::test]
 async fn a_cut_resets_both_sides_and_closes_a_pipe_that_holds_data() {
-    let World { relay, client, mut connector, counters, cut, closed, .. } = World::new().await;
+    let RunningFlow { relay, client, mut connector, counters, cut, closed, .. } = RunningFlow::new().await;
     expect(&mut connector, PREFACE).await;
     let (mut client_read, mut client) = client.into_split();
     let writer = tokio::spawn(async move { client.write_all(&noise(5, BULK_BYTES)).await });
@@ -303,19 +303,19 @@ async fn a_cut_resets_both_sides_and_closes_a_pipe_that_holds_data() {
 
 #[tokio::test]
 async fn a_held_flow_can_be_cut() {
-    let mut world = World::new().await;
-    world.greet().await;
-    world.gate.set(false);
-    world.client.write_all(b"held").await.unwrap();
-    until("the flow waits at the gate", || world.gate.waits() > 0).await;
-    world.cut.cancel();
-    expect_reset(&mut world.connector).await;
-    assert_eq!(world.closed().await.why, Why::Cut);
+    let mut running = RunningFlow::new().await;
+    running.greet().await;
+    running.gate.set(false);
+    running.client.write_all(b"held").await.unwrap();
+    until("the flow waits at the gate", || running.gate.waits() > 0).await;
+    running.cut.cancel();
+    expect_reset(&mut running.connector).await;
+    assert_eq!(running.closed().await.why, Why::Cut);
 }
 
 #[tokio::test]
 async fn a_side_that_does_not_read_does_not_hold_up_the_other_direction() {
-    let World { client, mut connector, counters, cut, closed, .. } = World::new().await;
+    let RunningFlow { client, mut connector, counters, cut, closed, .. } = RunningFlow::new().await;
     expect(&mut connector, PREFACE).await;
     let (_client_read, mut client) = client.into_split();
     let (mut from_client, mut connector) = connector.into_split();
@@ -334,7 +334,7 @@ async fn a_side_that_does_not_read_does_not_hold_up_the_other_direction() {
 
 #[tokio::test]
 async fn a_paused_reader_has_no_time_limit_and_answers_probes() {
-    let World { client, connector, counters, cut, closed, .. } = World::new().await;
+    let RunningFlow { client, connector, counters, cut, closed, .. } = RunningFlow::new().await;
     for stream in [&client, &connector] {
         assert_eq!(SockRef::from(stream).tcp_user_timeout().unwrap(), None);
     }
@@ -350,30 +350,30 @@ async fn a_paused_reader_has_no_time_limit_and_answers_probes() {
 
 #[tokio::test]
 async fn an_idle_flow_holds_no_pipe() {
-    let mut world = World::new().await;
-    world.greet().await;
+    let mut running = RunningFlow::new().await;
+    running.greet().await;
     for _ in 0..10 {
-        world.client.write_all(b"keystroke").await.unwrap();
-        expect(&mut world.connector, b"keystroke").await;
+        running.client.write_all(b"keystroke").await.unwrap();
+        expect(&mut running.connector, b"keystroke").await;
     }
-    assert_eq!(world.relay.pipes(), Pipes { open: 0, idle: 0 }, "small messages borrow no pipe");
+    assert_eq!(running.relay.pipes(), Pipes { open: 0, idle: 0 }, "small messages borrow no pipe");
     let bulk = noise(1, 8 << 20);
-    let (wrote, ()) = tokio::join!(world.client.write_all(&bulk), expect(&mut world.connector, &bulk));
+    let (wrote, ()) = tokio::join!(running.client.write_all(&bulk), expect(&mut running.connector, &bulk));
     wrote.unwrap();
-    until("the pipe is returned", || world.relay.pipes() == Pipes { open: 1, idle: 1 }).await;
-    assert!(!world.closed.is_finished());
+    until("the pipe is returned", || running.relay.pipes() == Pipes { open: 1, idle: 1 }).await;
+    assert!(!running.closed.is_finished());
 }
 
 #[tokio::test]
 async fn a_client_is_given_back_if_its_connector_fails_before_it_answers() {
     for with_reset in [true, false] {
-        let mut world = World::new().await;
-        expect(&mut world.connector, PREFACE).await;
+        let mut running = RunningFlow::new().await;
+        expect(&mut running.connector, PREFACE).await;
         if with_reset {
-            reset(&world.connector);
+            reset(&running.connector);
         }
-        drop(std::mem::replace(&mut world.connector, pair().await.0));
-        let closed = (&mut world.closed).await.unwrap();
+        drop(std::mem::replace(&mut running.connector, pair().await.0));
+        let closed = (&mut running.closed).await.unwrap();
         assert_eq!(closed.why, Why::ConnectorFailed);
 
         let (mut second, far) = pair().await;
@@ -381,17 +381,17 @@ async fn a_client_is_given_back_if_its_connector_fails_before_it_answers() {
             client: closed.client.expect("the client is given back"),
             connector: far,
             preface: Bytes::from_static(PREFACE),
-            gate: world.gate.clone(),
-            counters: world.counters.clone(),
-            cut: world.cut.clone(),
+            gate: running.gate.clone(),
+            counters: running.counters.clone(),
+            cut: running.cut.clone(),
             answer_within: Some(DEADLINE),
         };
-        let relay = world.relay.clone();
+        let relay = running.relay.clone();
         let runs = tokio::spawn(async move { relay.run(flow).await });
         expect(&mut second, PREFACE).await;
         second.write_all(b"second").await.unwrap();
-        expect(&mut world.client, b"second").await;
-        world.client.shutdown().await.unwrap();
+        expect(&mut running.client, b"second").await;
+        running.client.shutdown().await.unwrap();
         second.shutdown().await.unwrap();
         assert_eq!(runs.await.unwrap().why, Why::Ended);
     }
@@ -399,24 +399,24 @@ async fn a_client_is_given_back_if_its_connector_fails_before_it_answers() {
 
 #[tokio::test]
 async fn a_client_that_sent_more_than_the_preface_is_not_given_to_a_second_connector() {
-    let mut world = World::new().await;
-    expect(&mut world.connector, PREFACE).await;
-    world.client.write_all(b"more").await.unwrap();
-    expect(&mut world.connector, b"more").await;
-    reset(&world.connector);
-    drop(std::mem::replace(&mut world.connector, pair().await.0));
-    expect_reset(&mut world.client).await;
-    let closed = world.closed().await;
+    let mut running = RunningFlow::new().await;
+    expect(&mut running.connector, PREFACE).await;
+    running.client.write_all(b"more").await.unwrap();
+    expect(&mut running.connector, b"more").await;
+    reset(&running.connector);
+    drop(std::mem::replace(&mut running.connector, pair().await.0));
+    expect_reset(&mut running.client).await;
+    let closed = running.closed().await;
     assert_eq!(closed.why, Why::ConnectorFailed);
     assert!(closed.client.is_none());
 }
 
 #[tokio::test]
 async fn a_connector_that_never_answers_is_given_up_and_reset() {
-    let mut world = World::with(Relay::new(1), Some(Duration::from_millis(50))).await;
-    expect(&mut world.connector, PREFACE).await;
-    expect_reset(&mut world.connector).await;
-    let closed = world.closed().await;
+    let mut running = RunningFlow::with(Relay::new(1), Some(Duration::from_millis(50))).await;
+    expect(&mut running.connector, PREFACE).await;
+    expect_reset(&mut running.connector).await;
+    let closed = running.closed().await;
     assert_eq!(closed.why, Why::NoAnswer);
     assert!(closed.client.is_some());
 }

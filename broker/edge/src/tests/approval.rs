@@ -12,7 +12,7 @@ use selvedge_proto::control::from_end::Message as FromE;
 use selvedge_proto::frame::SessionCode;
 
 use super::changes::set_time;
-use super::world::*;
+use super::fixture::*;
 use crate::Ground as _;
 
 /// Shorter than a login.
@@ -46,7 +46,7 @@ impl Attached {
     }
 }
 
-impl World {
+impl TestBroker {
     fn answer(&self, approved: bool) -> selvedge_domain::Changes {
         let request = self.ground.state().rows::<AccessRequest>().last().expect("a request").id();
         let answer = AnswerAccess { request, approved, life_ms: SHIFT.as_millis() as u64, comment: "not today".into() };
@@ -56,10 +56,10 @@ impl World {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn approved_access_ends_when_the_approval_expires_or_is_withdrawn() {
-    let world = world().await;
-    apply(&world.ground, &world.owner, AFTER_APPROVAL);
-    let _dialed = with_connector(&world, Manner::echoes()).await;
-    let mut client = world.attach(&world.client, 1).await;
+    let broker = start_broker().await;
+    apply(&broker.ground, &broker.owner, AFTER_APPROVAL);
+    let _dialed = with_connector(&broker, Manner::echoes()).await;
+    let mut client = broker.attach(&broker.client, 1).await;
     let (code, remedy) = client.refused("crm.internal").await;
     assert_eq!(code, SessionCode::Approval as u32);
     assert!(remedy.contains("--request"), "{remedy}");
@@ -68,32 +68,32 @@ async fn approved_access_ends_when_the_approval_expires_or_is_withdrawn() {
     let told = client.why(Some("a customer has called")).await;
     assert!(told.contains("as soon as an owner"), "{told}");
     assert!(client.refused("crm.internal").await.1.contains("waiting for an answer"));
-    let asked = world.records().into_iter().find_map(|record| match record {
+    let asked = broker.records().into_iter().find_map(|record| match record {
         Record::AccessRequested(asked) => Some((asked.target, asked.segment_name, asked.reason)),
         _ => None,
     });
     assert_eq!(asked, Some(("crm.internal:80".into(), "crm".into(), "a customer has called".into())));
 
-    world.enforce(world.answer(true)).await;
-    let mut hop = open_echo(&world, &mut client).await;
-    set_time(&world, SHIFT - Duration::from_millis(200)).await;
-    assert_eq!(world.edge.session_count(), 1, "the approval has not expired yet");
-    world.ground.pass(Duration::from_millis(200));
+    broker.enforce(broker.answer(true)).await;
+    let mut hop = open_echo(&broker, &mut client).await;
+    set_time(&broker, SHIFT - Duration::from_millis(200)).await;
+    assert_eq!(broker.edge.session_count(), 1, "the approval has not expired yet");
+    broker.ground.pass(Duration::from_millis(200));
     assert!(drain(&mut hop).await.is_empty());
 
     client.why(Some("again")).await;
-    world.enforce(world.answer(true)).await;
-    let mut hop = open_echo(&world, &mut client).await;
-    world.enforce(world.answer(false)).await;
+    broker.enforce(broker.answer(true)).await;
+    let mut hop = open_echo(&broker, &mut client).await;
+    broker.enforce(broker.answer(false)).await;
     assert!(drain(&mut hop).await.is_empty());
     assert!(client.refused("crm.internal").await.1.contains("ended your access (not today)"));
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn nothing_is_requested_that_an_approval_cannot_open() {
-    let world = world().await;
-    apply(&world.ground, &world.owner, r#"forbid(principal, action, resource in Segment::"crm");"#);
-    let mut client = world.attach(&world.client, 1).await;
+    let broker = start_broker().await;
+    apply(&broker.ground, &broker.owner, r#"forbid(principal, action, resource in Segment::"crm");"#);
+    let mut client = broker.attach(&broker.client, 1).await;
     client.why(Some("please")).await;
-    assert_eq!(world.ground.state().rows::<AccessRequest>().count(), 0);
+    assert_eq!(broker.ground.state().rows::<AccessRequest>().count(), 0);
 }

@@ -10,7 +10,7 @@ use selvedge_proto::control::{BrowserGrant, Open};
 use selvedge_proto::frame::SessionCode;
 
 use super::super::Ground as _;
-use super::world::{Attached, apply, enrol, user_fields, world};
+use super::fixture::{Attached, apply, enrol, start_broker, user_fields};
 
 const OBJECTS: &str = "
 {kind: Directory, name: corp, issuer: 'https://id.example', client_id: x, domains: [demo.test], create_users: true}
@@ -33,8 +33,8 @@ async fn refusal(portal: &mut Attached, host: &str, grant: Vec<u8>) -> SessionCo
 
 #[tokio::test]
 async fn a_portal_acts_only_with_a_grant_from_the_browser_and_only_at_the_application_that_it_names() {
-    let world = world().await;
-    let (ground, owner) = (&world.ground, &world.owner);
+    let broker = start_broker().await;
+    let (ground, owner) = (&broker.ground, &broker.owner);
     apply(ground, owner, "permit(principal, action, resource);");
     let objects = document::parse("-", OBJECTS, &|_, _| Err(String::new())).unwrap();
     let puts = objects.into_iter().map(|(_, object)| ApplyPut::new(object, None)).collect();
@@ -60,8 +60,8 @@ async fn a_portal_acts_only_with_a_grant_from_the_browser_and_only_at_the_applic
             ..Default::default()
         })
     };
-    let mut own = world.attach(&enrol(ground, &world.issuer, owner, EnrolKind::Portal, "own"), 1).await;
-    let mut other = world.attach(&enrol(ground, &world.issuer, owner, EnrolKind::Portal, "other"), 1).await;
+    let mut own = broker.attach(&enrol(ground, &broker.issuer, owner, EnrolKind::Portal, "own"), 1).await;
+    let mut other = broker.attach(&enrol(ground, &broker.issuer, owner, EnrolKind::Portal, "other"), 1).await;
 
     // All that this one lacks is a connector.
     let permitted = refusal(&mut own, "crm.internal", grant(&key, "code", "crm.example")).await;

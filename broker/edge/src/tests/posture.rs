@@ -11,7 +11,7 @@ use selvedge_proto::control::{Posture, PostureReport};
 use selvedge_proto::frame::SessionCode;
 use selvedge_proto::posture;
 
-use super::world::*;
+use super::fixture::*;
 use crate::Ground as _;
 use crate::caller::countries::tests::loopback_in_germany;
 
@@ -19,8 +19,8 @@ const NEEDS_ENCRYPTION: &str =
     r#"permit(principal, action, resource in Segment::"crm") when { context.posture.contains("encrypted") };"#;
 
 /// Requires an encrypted disk for the application, on a device that has not reported anything.
-async fn world_that_needs_encryption() -> World {
-    let world = world().await;
+async fn world_that_needs_encryption() -> TestBroker {
+    let broker = start_broker().await;
     let accepted = Accepted { any: vec!["true".into()] };
     let profile = spec::Posture {
         name: "encrypted".into(),
@@ -29,9 +29,9 @@ async fn world_that_needs_encryption() -> World {
         ..Default::default()
     };
     let puts = vec![ApplyPut::new(spec::Object::Posture(Box::new(profile)), None)];
-    world.ground.apply(world.owner.clone(), Body::Apply(Apply { puts, ..Apply::default() }));
-    apply(&world.ground, &world.owner, NEEDS_ENCRYPTION);
-    world
+    broker.ground.apply(broker.owner.clone(), Body::Apply(Apply { puts, ..Apply::default() }));
+    apply(&broker.ground, &broker.owner, NEEDS_ENCRYPTION);
+    broker
 }
 
 impl Attached {
@@ -46,32 +46,32 @@ impl Attached {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_device_that_is_no_longer_encrypted_loses_its_session_and_both_sides_learn_why() {
-    let world = world_that_needs_encryption().await;
-    let _dialed = with_connector(&world, Manner::echoes()).await;
-    let mut client = world.attach(&world.client, 1).await;
+    let broker = world_that_needs_encryption().await;
+    let _dialed = with_connector(&broker, Manner::echoes()).await;
+    let mut client = broker.attach(&broker.client, 1).await;
     let ticket = client.ticket().await;
     client.open("crm.internal", 80, &ticket).await;
     let refused = client.refusal().await;
     assert_eq!((refused.code, &*refused.remedy), (SessionCode::Posture as u32, "turn on disk encryption"));
 
-    let device = world.client.id.to_string();
+    let device = broker.client.id.to_string();
     let facts: posture::Facts = [("disk_encrypted".to_owned(), "true".to_owned())].into();
     let report = PostureReport { number: 1, device, facts: facts.clone(), certificates: Vec::new() };
-    client.send(FromE::Posture(posture::sign(&world.client.identity, &report).unwrap())).await;
+    client.send(FromE::Posture(posture::sign(&broker.client.identity, &report).unwrap())).await;
     let told = client.told(|told| told.number == 1).await;
     assert_eq!(told.facts, facts);
     assert!((1..=12 * 3_600_000).contains(&told.confirm_in_ms), "{}", told.confirm_in_ms);
 
-    let mut hop = open_echo(&world, &mut client).await;
+    let mut hop = open_echo(&broker, &mut client).await;
     let facts = [("disk_encrypted".to_owned(), "false".to_owned())].into();
-    let report = DeviceFacts { device: world.client.id, source: CLIENT.into(), number: 2, at_ms: 0, facts };
-    let changes = world.ground.apply(Actor::BROKER, Body::ReportFacts(report)).1;
-    let confirmed = world.enforce(changes).await.expect("the session was cut");
+    let report = DeviceFacts { device: broker.client.id, source: CLIENT.into(), number: 2, at_ms: 0, facts };
+    let changes = broker.ground.apply(Actor::BROKER, Body::ReportFacts(report)).1;
+    let confirmed = broker.enforce(changes).await.expect("the session was cut");
     tokio::time::timeout(DEADLINE, confirmed).await.expect("the connector confirms");
     assert!(drain(&mut hop).await.is_empty());
     assert!(client.ending().await.contains("turn on disk encryption"));
-    assert_eq!(world.why_ended().await, "posture");
-    let details = world.records().into_iter().filter_map(|record| match record {
+    assert_eq!(broker.why_ended().await, "posture");
+    let details = broker.records().into_iter().filter_map(|record| match record {
         Record::SessionDenied(denied) => Some((denied.reason, denied.detail)),
         Record::SessionClose(close) => Some((close.why, close.detail)),
         _ => None,
@@ -85,36 +85,36 @@ async fn a_device_that_is_no_longer_encrypted_loses_its_session_and_both_sides_l
 
 #[tokio::test(flavor = "multi_thread")]
 async fn no_other_device_can_report() {
-    let world = world_that_needs_encryption().await;
-    let mut client = world.attach(&world.client, 1).await;
+    let broker = world_that_needs_encryption().await;
+    let mut client = broker.attach(&broker.client, 1).await;
     let report = |device: String| PostureReport { number: 1, device, ..PostureReport::default() };
-    let another = posture::sign(&world.client.identity, &report("1-99".into())).unwrap();
+    let another = posture::sign(&broker.client.identity, &report("1-99".into())).unwrap();
     client.send(FromE::Posture(another)).await;
-    let stolen = posture::sign(&world.connector.identity, &report(world.client.id.to_string())).unwrap();
+    let stolen = posture::sign(&broker.connector.identity, &report(broker.client.id.to_string())).unwrap();
     client.send(FromE::Posture(stolen)).await;
     // Messages are handled in order.
     let ticket = client.ticket().await;
     client.open("hr.internal", 80, &ticket).await;
     assert_eq!(client.refusal().await.code, SessionCode::Refused as u32);
-    assert!(world.ground.state().facts_about(world.client.id).is_empty());
+    assert!(broker.ground.state().facts_about(broker.client.id).is_empty());
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn policies_can_ask_for_the_country_of_the_caller() {
-    let world = world().await;
-    let _dialed = with_connector(&world, Manner::echoes()).await;
+    let broker = start_broker().await;
+    let _dialed = with_connector(&broker, Manner::echoes()).await;
     let from = |country: &str| {
         let condition = format!("context.observed has country && context.observed.country == \"{country}\"");
-        apply(&world.ground, &world.owner, &format!("permit(principal, action, resource) when {{ {condition} }};"));
+        apply(&broker.ground, &broker.owner, &format!("permit(principal, action, resource) when {{ {condition} }};"));
     };
     from("DE");
-    let mut client = world.attach(&world.client, 1).await;
+    let mut client = broker.attach(&broker.client, 1).await;
     let ticket = client.ticket().await;
     client.open("crm.internal", 80, &ticket).await;
     assert_eq!(client.refusal().await.code, SessionCode::Refused as u32, "no country is known");
-    world.edge.set_countries(loopback_in_germany());
-    let mut client = world.attach(&world.client, 2).await;
-    let _hop = open_echo(&world, &mut client).await;
+    broker.edge.set_countries(loopback_in_germany());
+    let mut client = broker.attach(&broker.client, 2).await;
+    let _hop = open_echo(&broker, &mut client).await;
     from("FR");
     let ticket = client.ticket().await;
     client.open("crm.internal", 80, &ticket).await;

@@ -8,10 +8,10 @@ use selvedge_domain::segment::SegmentIndex;
 use selvedge_domain::{Changes, Command, State, spec};
 use selvedge_proto::frame::SessionCode;
 
-use super::world::*;
+use super::fixture::*;
 use crate::Ground as _;
 
-impl World {
+impl TestBroker {
     /// The state after these objects are applied, which does not affect the edge.
     fn draft(&self, objects: Vec<spec::Object>) -> State {
         let put = |object| {
@@ -43,41 +43,41 @@ fn policy(name: &str, cedar: &str) -> spec::Object {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn recorded_sessions_and_denials_are_judged_by_a_draft() {
-    let world = world().await;
-    let _dialed = with_connector(&world, Manner::echoes()).await;
-    apply(&world.ground, &world.owner, "permit(principal, action, resource in Segment::\"crm\");");
-    let first = revision(&world.ground.state());
-    let mut client = world.attach(&world.client, 1).await;
-    let _hop = open_echo(&world, &mut client).await;
+    let broker = start_broker().await;
+    let _dialed = with_connector(&broker, Manner::echoes()).await;
+    apply(&broker.ground, &broker.owner, "permit(principal, action, resource in Segment::\"crm\");");
+    let first = revision(&broker.ground.state());
+    let mut client = broker.attach(&broker.client, 1).await;
+    let _hop = open_echo(&broker, &mut client).await;
     for _ in 0..2 {
         let ticket = client.ticket().await;
         client.open("hr.internal", 80, &ticket).await;
         assert_eq!(client.refusal().await.code, SessionCode::Refused as u32);
     }
 
-    let same = world.simulate(vec![policy("other", "permit(principal, action, resource in Segment::\"crm\");")]);
+    let same = broker.simulate(vec![policy("other", "permit(principal, action, resource in Segment::\"crm\");")]);
     assert_eq!(same, Simulated { unchanged: 3, ..Simulated::default() });
-    let (now, later) = (world.ground.state(), world.ground.now_ms() + 60_000);
-    let live = world.edge.sessions().into_iter().map(|session| session.session);
+    let (now, later) = (broker.ground.state(), broker.ground.now_ms() + 60_000);
+    let live = broker.edge.sessions().into_iter().map(|session| session.session);
     let simulation = Simulation::new(now.clone(), now, later);
     let [none, open] = [Default::default(), live.collect()]
-        .map(|live| simulation.run(world.edge.audit.journal(), live, later).unwrap().unchanged);
+        .map(|live| simulation.run(broker.edge.audit.journal(), live, later).unwrap().unchanged);
     assert_eq!((none, open), (0, 1), "a session that began earlier is still used");
-    let name = world.ground.state().rows::<selvedge_domain::rows::User>().next().unwrap().user_name;
+    let name = broker.ground.state().rows::<selvedge_domain::rows::User>().next().unwrap().user_name;
     let group = spec::Object::Group(spec::Group { name: "new".into(), users: vec![name.clone()] });
     let forbid = policy("crm", "forbid(principal, action, resource in Segment::\"crm\");");
     let permit = policy("hr", "permit(principal in Group::\"new\", action, resource in Segment::\"hr\");");
-    let other = world.simulate(vec![forbid, permit, group]);
+    let other = broker.simulate(vec![forbid, permit, group]);
     assert_eq!((other.newly_allowed, other.newly_denied, other.unchanged, other.unknown), (2, 1, 0, 0));
     let change =
         |change: &VerdictChange| (change.user.clone(), change.application.clone(), change.allowed, change.count);
     let changes: Vec<_> = other.changes.iter().map(change).collect();
     assert_eq!(changes, [(name.clone(), "hr.internal:80".into(), true, 2), (name, "crm.internal:80".into(), false, 1)]);
 
-    apply(&world.ground, &world.owner, "forbid(principal, action, resource);");
+    apply(&broker.ground, &broker.owner, "forbid(principal, action, resource);");
     let mut decisions = Vec::new();
     each_block(
-        world.edge.audit.journal(),
+        broker.edge.audit.journal(),
         |_| true,
         |records| {
             decisions.extend(records.iter().filter_map(Decision::of));
@@ -85,9 +85,9 @@ async fn recorded_sessions_and_denials_are_judged_by_a_draft() {
         },
     )
     .unwrap();
-    let then = world.ground.state().at_revision(first).unwrap();
+    let then = broker.ground.state().at_revision(first).unwrap();
     let (segments, policies) = (SegmentIndex::build(&then), PolicyIndex::build(&then));
-    let inputs = inputs_of(world.edge.audit.journal(), [decisions[0].inputs.clone()].into()).unwrap();
+    let inputs = inputs_of(broker.edge.audit.journal(), [decisions[0].inputs.clone()].into()).unwrap();
     let replayed =
         decisions.iter().map(|one| inputs[&one.inputs].explain(&then, &segments, &policies, &one.endpoint, one.at_ms));
     let replayed: Vec<_> = replayed.map(|why| (why.host, why.allowed, why.revision)).collect();

@@ -356,40 +356,15 @@ fn target(apply: &Apply) -> String {
 
 #[cfg(test)]
 mod tests {
-    use selvedge_domain::command::{InitCluster, PutBroker};
-    use selvedge_domain::rows::{BrokerRole, Token};
+    use selvedge_domain::testing::{NODE, Replica};
     use selvedge_domain::{Actor, Changes, Command, Outcome};
 
     use super::*;
 
-    fn house() -> (Applied, Actor) {
-        let mut state = Applied::default();
-        let init = InitCluster {
-            cluster_id: vec![1; 16],
-            trust_domain: "demo.test".to_owned(),
-            anchors: Vec::new(),
-            owner_sha256: vec![2; 32],
-            knock_secret: vec![3; 32],
-            lease_ms: 10_000,
-            hold_ms: 30_000,
-            version: selvedge_domain::decide::VERSION,
-        };
-        let init = Command::new(Actor::BOOTSTRAP, 1, None, Body::InitCluster(init));
-        state.apply(1, &init, &mut Changes::default());
-        let broker = PutBroker {
-            node: 1,
-            name: "b1".to_owned(),
-            region: "here".to_owned(),
-            host: "b1.demo.test".to_owned(),
-            edge: String::new(),
-            web: String::new(),
-            peer: String::new(),
-            roles: vec![BrokerRole::Web as i32],
-        };
-        let broker = Command::new(Actor::BOOTSTRAP, 1, None, Body::PutBroker(broker));
-        state.apply(1, &broker, &mut Changes::default());
-        let token = state.rows::<Token>().next().unwrap();
-        (state, Actor::token(token.id(), token.generation))
+    fn new_cluster() -> (Applied, Actor) {
+        let replica = Replica::new();
+        let owner = replica.owner();
+        (replica.state, owner)
     }
 
     fn objects() -> Vec<Object> {
@@ -418,10 +393,10 @@ mod tests {
 
     #[test]
     fn applied_objects_read_back_and_applying_them_again_changes_nothing() {
-        let (mut state, actor) = house();
+        let (mut state, actor) = new_cluster();
         let command = |state: &Applied, request| {
             let body = Body::Apply(build(state, &Secrets::new(1, None), request).unwrap());
-            Command::new(actor.clone(), 1, None, body)
+            Command::new(actor.clone(), NODE, None, body)
         };
         let first = command(&state, request(objects(), false));
         let (_, changed) = preview::after(&state, 2, &first).unwrap();
@@ -443,7 +418,7 @@ mod tests {
 
     #[test]
     fn every_policy_that_does_not_compile_is_named() {
-        let (state, _) = house();
+        let (state, _) = new_cluster();
         let policy = |name: &str| {
             Object::Policy(spec::Policy {
                 name: name.to_owned(),

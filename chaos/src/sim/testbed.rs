@@ -19,7 +19,7 @@ use crate::check::History;
 
 /// State shared by the harness and all simulated machines. Clones refer to the same state.
 #[derive(Clone)]
-pub(super) struct World(Arc<Shared>);
+pub(super) struct Testbed(Arc<Shared>);
 
 struct Shared {
     seed: u64,
@@ -91,8 +91,8 @@ pub(super) struct Running {
     pub(super) kill: Arc<Notify>,
 }
 
-impl World {
-    /// Creates a world in which `brokers` machines form the cluster and `waiting` others can be added.
+impl Testbed {
+    /// Creates a testbed in which `brokers` machines form the cluster and `waiting` others can be added.
     pub(super) fn new(seed: u64, brokers: u64, waiting: u64, bug: Bug) -> Self {
         let now = Now::default();
         let mut rng = super::rng(seed, 0xc10c);
@@ -345,7 +345,7 @@ impl World {
 
 /// Records what a broker enforces.
 pub(super) struct Noting {
-    pub(super) world: World,
+    pub(super) testbed: Testbed,
     pub(super) node: u64,
     pub(super) enforced: Arc<Mutex<Id>>,
     /// Whether the state that the broker started with has been shown.
@@ -355,7 +355,7 @@ pub(super) struct Noting {
 impl Noting {
     fn note(&self, state: &State) {
         *self.enforced.lock() = state.position();
-        self.world.trace(format_args!("{} enforces {}", host(self.node), state.position()));
+        self.testbed.trace(format_args!("{} enforces {}", host(self.node), state.position()));
     }
 }
 
@@ -367,7 +367,7 @@ impl Enforcer for Noting {
 
     fn replaced(&self, state: &Arc<State>) -> Confirmation {
         if self.started.swap(true, Ordering::Relaxed) {
-            self.world.happened("snapshot installed");
+            self.testbed.happened("snapshot installed");
         }
         self.note(state);
         None

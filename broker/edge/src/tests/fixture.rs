@@ -9,15 +9,16 @@ use async_trait::async_trait;
 use hyper_util::rt::TokioIo;
 use selvedge_broker_audit::{Log, Record};
 use selvedge_broker_core::decision::Decider;
-use selvedge_broker_core::issuer::{Issuer, Seal};
+use selvedge_broker_core::issuer::Issuer;
 use selvedge_broker_core::routing::{Load, Routing};
+use selvedge_broker_core::testing;
 use selvedge_cluster::{Confirmation, PeerChannel};
 use selvedge_domain::command::{
-    Apply, ApplyPut, CertificateIssued, CreateEnrolKey, Enrol, InitCluster, PutBroker, PutDirectory, Subject,
-    UserFields,
+    Apply, ApplyPut, CertificateIssued, CreateEnrolKey, Enrol, PutBroker, PutDirectory, Subject, UserFields,
 };
-use selvedge_domain::rows::{BrokerRole, EnrolKind};
-use selvedge_domain::{Actor, Body, Changes, Command, Id, Outcome, State, policy, spec};
+use selvedge_domain::rows::EnrolKind;
+use selvedge_domain::testing::{KNOCK_SECRET, Replica};
+use selvedge_domain::{Actor, Body, Changes, Id, Outcome, State, policy, spec};
 use selvedge_proto::control::control_client::ControlClient;
 use selvedge_proto::control::from_broker::Message as FromB;
 use selvedge_proto::control::from_end::Message as FromE;
@@ -39,7 +40,8 @@ use super::super::{Edge, Ground, Limits, Parts};
 use crate::server::knock;
 use crate::splice::Relay;
 
-pub(super) const NODE: u64 = 7;
+pub(super) use selvedge_domain::testing::NODE;
+
 pub(super) const DEADLINE: Duration = Duration::from_secs(10);
 /// How long the client's login lasts.
 pub(super) const LOGIN_LIFE: Duration = Duration::from_secs(3_600);
@@ -64,13 +66,12 @@ impl TestGround {
     /// Applies a command, and returns its result.
     pub(super) fn apply(&self, actor: Actor, body: Body) -> (Vec<Id>, Changes) {
         let _one = self.changes.lock();
-        let mut state = State::clone(&self.states.borrow());
-        let mut changes = Changes::default();
-        let command = Command::new(actor, NODE, None, body);
-        let outcome = state.apply(self.now_ms(), &command, &mut changes);
-        self.states.send_replace(Arc::new(state));
+        let state = State::clone(&self.states.borrow());
+        let mut replica = Replica { state, changes: Changes::default(), now_ms: self.now_ms() };
+        let outcome = replica.apply(NODE, actor, body);
+        self.states.send_replace(Arc::new(replica.state));
         match outcome {
-            Outcome::Done { ids, .. } => (ids, changes),
+            Outcome::Done { ids, .. } => (ids, replica.changes),
             Outcome::Refused(rejected) => panic!("{rejected}"),
         }
     }
@@ -135,7 +136,8 @@ impl Ground for TestGround {
     }
 }
 
-pub(super) struct World {
+/// A serving edge, with a user, her client and a connector enrolled.
+pub(super) struct TestBroker {
     pub(super) ground: Arc<TestGround>,
     pub(super) issuer: Arc<Issuer>,
     pub(super) edge: Arc<Edge>,
@@ -149,7 +151,7 @@ pub(super) struct World {
     pub(super) dir: tempfile::TempDir,
 }
 
-impl Drop for World {
+impl Drop for TestBroker {
     fn drop(&mut self) {
         self.stop.cancel();
     }
@@ -186,7 +188,6 @@ pub(super) fn enrol_until(
         life_ms: 60_000,
     };
     let enrolment = Actor::enrolment(ground.apply(owner.clone(), Body::CreateEnrolKey(key)).0[0]);
-    let (key_pem, csr) = tls::new_key_and_csr().unwrap();
     let asked = Enrol {
         secret_sha256: secret.to_vec(),
         kind: kind as i32,
@@ -201,29 +202,21 @@ pub(super) fn enrol_until(
         EnrolKind::Portal => (Kind::Web, Subject::Portal(id)),
         _ => (Kind::Connector, Subject::Connector(id)),
     };
-    let issued = issuer.issue(kind, &id.to_string(), &csr, ground.now_ms()).unwrap();
-    ground.apply(
-        Actor::BROKER,
-        Body::CertificateIssued(CertificateIssued {
-            serial: issued.serial.clone(),
-            subject: issued.id.to_string(),
-            key_sha256: issued.spki_sha256.to_vec(),
-            not_after_ms: issued.not_after_ms.min(until_ms),
-            of: Some(of),
-        }),
-    );
-    let identity = tls::Identity::from_pem(&format!("{}{}", issued.chain_pem, *key_pem)).unwrap();
+    let (identity, issued) = testing::member(issuer, kind, &id.to_string(), ground.now_ms());
+    let not_after_ms = issued.not_after_ms.min(until_ms);
+    let certificate = CertificateIssued { not_after_ms, ..testing::certificate(&issued, of) };
+    ground.apply(Actor::BROKER, Body::CertificateIssued(certificate));
     Member { id, kind, identity, grants: Vec::new() }
 }
 
-pub(super) async fn world() -> World {
+pub(super) async fn start_broker() -> TestBroker {
     let dir = tempfile::tempdir().unwrap();
     let now_ms = (tls::system_time())();
-    let seal = Seal::File(dir.path().join("seal"));
-    let (issuer, _root) = Issuer::create(&dir.path().join("issuer"), &seal, "demo.test", [1; 16], now_ms).unwrap();
-    let issuer = Arc::new(issuer);
+    let issuer = Arc::new(testing::issuer_in(dir.path(), now_ms));
+    let replica = Replica::initialised(testing::init(issuer.anchors()), now_ms);
+    let owner = replica.owner();
     let ground = Arc::new(TestGround {
-        states: watch::Sender::new(Arc::new(State::default())),
+        states: watch::Sender::new(Arc::new(replica.state)),
         changes: parking_lot::Mutex::new(()),
         after_state: parking_lot::Mutex::new(None),
         lease: AtomicBool::new(true),
@@ -233,28 +226,7 @@ pub(super) async fn world() -> World {
         now_ms: AtomicU64::new(now_ms),
         handed_over: AtomicU64::new(0),
     });
-    let init = InitCluster {
-        cluster_id: vec![1; 16],
-        trust_domain: "demo.test".into(),
-        anchors: issuer.anchors().to_json().into_bytes(),
-        owner_sha256: vec![2; 32],
-        knock_secret: vec![3; 32],
-        lease_ms: 10_000,
-        hold_ms: 30_000,
-        version: selvedge_domain::decide::VERSION,
-    };
-    let owner_id = ground.apply(Actor::BOOTSTRAP, Body::InitCluster(init)).0[0];
-    let owner = Actor::token(owner_id, 1);
-    let put = PutBroker {
-        node: NODE,
-        name: "b1".into(),
-        region: "here".into(),
-        host: "b1.demo.test".into(),
-        edge: "127.0.0.1:1".into(),
-        web: "127.0.0.1:2".into(),
-        peer: "127.0.0.1:3".into(),
-        roles: [BrokerRole::Voter, BrokerRole::Issuer, BrokerRole::Web, BrokerRole::Edge].map(|r| r as i32).into(),
-    };
+    let put = PutBroker { region: "here".into(), ..testing::broker_fields(NODE) };
     ground.apply(Actor::BOOTSTRAP, Body::PutBroker(put));
     let directory = Body::PutDirectory(PutDirectory { name: "corp".into(), token_sha256: vec![4; 32] });
     let directory = Actor::directory(ground.apply(owner.clone(), directory).0[0], 1);
@@ -308,7 +280,7 @@ pub(super) async fn world() -> World {
     let stop = CancellationToken::new();
     let (serving, stopped) = (edge.clone(), stop.clone());
     tokio::spawn(async move { serving.serve(listener, stopped).await });
-    World { ground, issuer, edge, at, owner, directory, user, client, connector, stop, dir }
+    TestBroker { ground, issuer, edge, at, owner, directory, user, client, connector, stop, dir }
 }
 
 pub(super) fn user_fields(active: bool) -> UserFields {
@@ -438,9 +410,9 @@ impl Attached {
     }
 }
 
-impl World {
+impl TestBroker {
     pub(super) fn knock(&self) -> Vec<u8> {
-        knock::key_of(&[3; 32], self.ground.now_ms() / knock::DAY_MS).knock()
+        knock::key_of(&KNOCK_SECRET, self.ground.now_ms() / knock::DAY_MS).knock()
     }
 
     pub(super) async fn channel(&self, member: &Member) -> std::io::Result<tonic::transport::Channel> {
@@ -628,15 +600,15 @@ async fn play_hop(at: SocketAddr, ticket: Ticket, manner: Hop) {
     };
 }
 
-/// Attaches the world's connector, and waits until it can be dialled.
-pub(super) async fn with_connector(world: &World, manner: Manner) -> watch::Receiver<usize> {
-    attach_connector(world, &world.connector, manner).await
+/// Attaches the enrolled connector, and waits until it can be dialled.
+pub(super) async fn with_connector(broker: &TestBroker, manner: Manner) -> watch::Receiver<usize> {
+    attach_connector(broker, &broker.connector, manner).await
 }
 
-pub(super) async fn attach_connector(world: &World, member: &Member, manner: Manner) -> watch::Receiver<usize> {
-    let end = world.attach(member, 1).await;
-    let dialed = play_connector(world.at, end, manner);
-    wait_for(|| world.edge.routing.via(member.id).is_some()).await;
+pub(super) async fn attach_connector(broker: &TestBroker, member: &Member, manner: Manner) -> watch::Receiver<usize> {
+    let end = broker.attach(member, 1).await;
+    let dialed = play_connector(broker.at, end, manner);
+    wait_for(|| broker.edge.routing.via(member.id).is_some()).await;
     dialed
 }
 
@@ -649,16 +621,16 @@ pub(super) async fn wait_for(mut condition: impl FnMut() -> bool) {
 }
 
 /// Opens a session to `crm.internal`, and has its hello echoed.
-pub(super) async fn open_echo(world: &World, client: &mut Attached) -> TcpStream {
+pub(super) async fn open_echo(broker: &TestBroker, client: &mut Attached) -> TcpStream {
     let ticket = client.ticket().await;
     client.open("crm.internal", 80, &ticket).await;
     let hello = ticket_hello("b1.demo.test", &ticket);
-    let mut hop = TcpStream::connect(world.at).await.unwrap();
+    let mut hop = TcpStream::connect(broker.at).await.unwrap();
     hop.write_all(&hello).await.unwrap();
     client
         .until(|message| match message {
             FromB::Opened(opened) => {
-                assert_eq!(opened.connector, format!("spiffe://demo.test/connector/{}", world.connector.id));
+                assert_eq!(opened.connector, format!("spiffe://demo.test/connector/{}", broker.connector.id));
                 Some(())
             }
             FromB::OpenRefused(refused) => panic!("{refused:?}"),
