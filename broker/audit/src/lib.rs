@@ -17,6 +17,7 @@ mod tests;
 pub mod usage;
 
 pub use decisions::{Decision, each_decision, inputs_in, inputs_of};
+pub use export::kafka::producer as kafka;
 pub use export::{Delivered, Exporter, LOST_AFTER, Orphans, Sealer, check};
 pub use flows::RecordedFlows;
 pub use journal::{

@@ -1,19 +1,15 @@
 //! Delivery to a real Apache Kafka, which is killed in mid-stream.
 
-#[path = "../../../broker/audit/src/export/kafka/server.rs"]
-mod server;
-
 use std::collections::BTreeSet;
 
-use selvedge_e2e::{Deployment, binary, wait};
+use selvedge_e2e::{Deployment, Kafka, binary, wait};
 
 use crate::syslog::ids;
-use server::{Kafka, java};
 
 #[test]
 #[ignore = "takes half a minute"]
 fn kafka_gets_every_record_although_it_is_killed() {
-    let mut kafka = Kafka::start(&java());
+    let mut kafka = Kafka::start();
     let deployment = Deployment::start(binary(), 1);
     std::fs::write(deployment.path("password"), "secret").expect("a file");
     let output = deployment.apply(&format!(

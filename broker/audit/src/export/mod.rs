@@ -9,7 +9,7 @@ mod dial;
 mod hec;
 mod http;
 mod https;
-mod kafka;
+pub(crate) mod kafka;
 mod orphans;
 mod rejected;
 mod seals;

@@ -1,12 +1,8 @@
 //! Kafka: one topic, with all records of a stream in one partition, in order.
 
 mod connection;
-mod producer;
+pub mod producer;
 mod scram;
-#[cfg(test)]
-mod server;
-#[cfg(test)]
-mod tests;
 
 use std::io;
 

@@ -1,38 +1,29 @@
-//! A real Apache Kafka, for tests.
+//! A real Apache Kafka.
 
 use std::io::{BufRead as _, BufReader};
-use std::net::{Ipv4Addr, TcpListener, TcpStream};
-use std::path::{Path, PathBuf};
-use std::process::{Child, Command, Stdio};
-use std::time::{Duration, Instant};
+use std::net::TcpStream;
+use std::path::PathBuf;
+use std::process::{Command, Stdio};
 
-/// How long Kafka may take to start, or a consumer to find the next message.
-pub const DEADLINE: Duration = Duration::from_secs(60);
-
-/// Returns the program that runs Kafka's classes.
-pub fn java() -> PathBuf {
-    let script = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../scripts/tool");
-    let output = Command::new(script).arg("kafka").output().unwrap();
-    assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
-    String::from_utf8(output.stdout).unwrap().trim().into()
-}
+use crate::{DEADLINE, Process, free_ports, tool, wait};
 
 /// An Apache Kafka with one server. Topics are created on first use, with three partitions and messages of at most
 /// 100 kB. User `ann` may do anything, user `bob` nothing; the password of both is `secret`.
 pub struct Kafka {
+    /// Before `dir`, so that it ends before its data is deleted.
+    server: Option<Process>,
+    /// The program that runs Kafka's classes.
     java: PathBuf,
     dir: tempfile::TempDir,
     /// Without login, with login, and for Kafka itself.
     ports: [u16; 3],
-    server: Option<Child>,
 }
 
 impl Kafka {
     /// Starts Kafka in a new directory.
-    pub fn start(java: &Path) -> Self {
-        let sockets = [(); 3].map(|()| TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).unwrap());
-        let ports = sockets.map(|socket| socket.local_addr().unwrap().port());
-        let mut kafka = Self { java: java.to_owned(), dir: tempfile::tempdir().unwrap(), ports, server: None };
+    pub fn start() -> Self {
+        let (java, ports) = (tool("kafka").expect("Kafka"), free_ports().map(|address| address.port()));
+        let mut kafka = Self { java, dir: tempfile::tempdir().unwrap(), ports, server: None };
         kafka.format();
         kafka.restart();
         kafka
@@ -76,20 +67,13 @@ impl Kafka {
     /// Kills the server if it runs, and starts it again with the same data.
     pub fn restart(&mut self) {
         self.stop();
-        self.server = Some(self.run("kafka.Kafka").arg(self.config()).spawn().unwrap());
-        let begun = Instant::now();
-        while TcpStream::connect(self.open()).is_err() {
-            assert!(begun.elapsed() < DEADLINE, "Kafka did not start within {DEADLINE:?}");
-            std::thread::sleep(Duration::from_millis(20));
-        }
+        self.server = Some(Process::spawn(self.run("kafka.Kafka").arg(self.config())));
+        wait("Kafka to start", || TcpStream::connect(self.open()).is_ok());
     }
 
     /// Sends SIGKILL to the server.
     pub fn stop(&mut self) {
-        if let Some(mut server) = self.server.take() {
-            server.kill().unwrap();
-            server.wait().unwrap();
-        }
+        self.server = None;
     }
 
     /// Address of the listener that accepts anybody.
@@ -107,7 +91,7 @@ impl Kafka {
         let mut consumer = self.run("org.apache.kafka.tools.consumer.ConsoleConsumer");
         consumer.args(["--bootstrap-server", &self.open(), "--topic", topic, "--from-beginning"]);
         consumer.args(["--formatter-property", "print.key=true", "--timeout-ms", &DEADLINE.as_millis().to_string()]);
-        let mut consumer = consumer.stdout(Stdio::piped()).spawn().unwrap();
+        let mut consumer = Process::spawn(consumer.stdout(Stdio::piped()));
         for line in BufReader::new(consumer.stdout.take().unwrap()).lines() {
             let line = line.unwrap();
             let (key, value) = line.split_once('\t').unwrap();
@@ -115,8 +99,6 @@ impl Kafka {
                 break;
             }
         }
-        consumer.kill().unwrap();
-        consumer.wait().unwrap();
     }
 
     fn config(&self) -> PathBuf {
@@ -129,11 +111,5 @@ impl Kafka {
         command.args(["-XX:TieredStopAtLevel=1", "-XX:+UseSerialGC", "-Dorg.slf4j.simpleLogger.defaultLogLevel=error"]);
         command.args(["-Xmx400m", class]).stderr(Stdio::null());
         command
-    }
-}
-
-impl Drop for Kafka {
-    fn drop(&mut self) {
-        self.stop();
     }
 }

@@ -1,12 +1,12 @@
-//! The producer against a real Apache Kafka.
+//! The producer of audit records against a real Apache Kafka, which is killed in mid-stream.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::{Duration, Instant};
 
-use super::producer::{Dial, Error, Login, Mechanism, Message, Options, Producer};
-use super::server::{DEADLINE, Kafka, java};
+use selvedge_broker_audit::kafka::{Dial, Error, Login, Mechanism, Message, Options, Producer};
+use selvedge_e2e::{DEADLINE, Kafka};
 
 const BATCHES: usize = 40;
 const BATCH_MESSAGES: usize = 50;
@@ -14,7 +14,7 @@ const BATCH_MESSAGES: usize = 50;
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "takes half a minute"]
 async fn every_message_is_stored_in_order_although_kafka_is_killed() {
-    let mut kafka = Kafka::start(&java());
+    let mut kafka = Kafka::start();
     errors_say_what_is_wrong(&kafka).await;
 
     let stored = Arc::new(AtomicUsize::new(0));
