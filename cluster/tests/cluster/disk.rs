@@ -62,7 +62,7 @@ async fn a_broker_whose_disk_was_wiped_or_restored_from_an_old_copy_is_told_by_t
     go_on(&brokers, "and more").await;
     until("it has that too", || victim.has_token("and more")).await;
 
-    // F25: its directory is restored from an old copy.
+    // Its directory is restored from an old copy.
     let victim = Down::new(victim).await;
     let newest = TempDir::new().unwrap();
     copy(victim.dir.path(), newest.path());
@@ -72,7 +72,7 @@ async fn a_broker_whose_disk_was_wiped_or_restored_from_an_old_copy_is_told_by_t
     assert_eq!(why.code(), "SE0113", "{why}");
     go_on(&brokers, "without it").await;
 
-    // F18: its databases are gone, its identity is not.
+    // Its databases are gone, its identity is not.
     let victim = Down::new(victim).await;
     copy(empty.path(), victim.dir.path());
     let victim = victim.start(&setup).await;
@@ -125,7 +125,7 @@ async fn brokers_that_are_all_restored_from_old_copies_stop_and_bring_nothing_ba
     let down = stop_all(brokers).await;
     let newest = copies(&down);
 
-    // F25 on all brokers: none of them remembers that anything is missing.
+    // All brokers are restored from old copies: none of them remembers that anything is missing.
     old.iter().zip(&down).for_each(|(old, broker)| copy(old.path(), broker.dir.path()));
     let brokers = start_all(down, &setup).await;
     for broker in &brokers {

@@ -26,7 +26,7 @@ fn below(round: u64, end: u64) -> u64 {
     ((seed ^ (seed >> 29)).wrapping_mul(0xbf58_476d_1ce4_e5b9) >> 33) % end.max(1)
 }
 
-// F01: SIGKILL of the leader's process, which restarts a while later.
+// SIGKILL of the leader's process, which restarts a while later.
 #[test]
 fn a_killed_leader_is_replaced_and_nothing_acknowledged_is_lost() {
     let mut cluster = Processes::new();
@@ -47,7 +47,7 @@ fn a_killed_leader_is_replaced_and_nothing_acknowledged_is_lost() {
     cluster.check(brokers);
 }
 
-// F02: SIGKILL of all processes at once, which restart in a different order each time.
+// SIGKILL of all processes at once, which restart in a different order each time.
 #[test]
 fn brokers_that_are_all_killed_at_once_restart_in_any_order_with_everything_acknowledged() {
     let mut cluster = Processes::new();
@@ -84,7 +84,7 @@ async fn part_leader(setup: &Setup, links: &Links, hosts: &[Host], count: usize)
     }
 }
 
-// F09: the leader is on the smaller side, with three voters and with five.
+// The leader is on the smaller side, with three voters and with five.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_leader_on_the_smaller_side_of_a_partition_answers_nothing_and_forwards_nothing_beyond_its_lease() {
     for count in [3, 5] {
@@ -142,8 +142,8 @@ async fn all_know(hosts: &[Host], count: usize) {
     until("all know the voters", || hosts.iter().all(|host| voters(host) == count)).await;
 }
 
-// F19: add, promote and remove brokers, remove the leader and replace a dead broker, while leaders lose power halfway
-// (F01) and are cut off (F09).
+// Add, promote and remove brokers, remove the leader and replace a dead broker, while leaders lose power halfway
+// and are cut off.
 #[tokio::test(flavor = "multi_thread")]
 async fn the_membership_changes_while_leaders_die_and_are_cut_off_and_nothing_acknowledged_is_lost() {
     let mut setup = Setup::new();

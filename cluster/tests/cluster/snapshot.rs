@@ -145,7 +145,6 @@ async fn received(broker: &Broker, links: &Links, percent: usize) {
 /// Where the transfer of a snapshot is interrupted, percent.
 const PARTS: [usize; 3] = [10, 50, 99];
 
-// F16
 #[tokio::test(flavor = "multi_thread")]
 async fn a_snapshot_is_sent_again_if_either_end_dies_and_so_is_the_next_one() {
     let (mut setup, links) = (Setup::new(), Links::default());
@@ -202,7 +201,6 @@ async fn a_snapshot_is_sent_again_if_either_end_dies_and_so_is_the_next_one() {
     }
 }
 
-// F15
 #[tokio::test(flavor = "multi_thread")]
 async fn a_snapshot_gets_through_a_link_of_256_kilobits_per_second() {
     let mut setup = Setup::new();

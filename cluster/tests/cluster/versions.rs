@@ -62,7 +62,7 @@ fn versions(broker: &mut Process, expected: &str) {
     }
 }
 
-// F28: every broker writes and reads continuously; no write is refused, each exists exactly once, and after each entry
+// Every broker writes and reads continuously; no write is refused, each exists exactly once, and after each entry
 // all hold the same state and journal.
 #[test]
 fn a_cluster_of_two_builds_accepts_every_write_through_upgrade_downgrade_and_raise() {

@@ -256,7 +256,7 @@ fn administrators_sign_in_with_the_role_of_their_group() {
         said.starts_with("logged in as ann@test.example (helpdesk) until ") && said.contains("context  test.example")
     );
 
-    // BAD-INPUT B13: the address to which the provider sends the browser counts once, and only in this browser.
+    // The address to which the provider sends the browser counts once, and only in this browser.
     let callback = identity.visited.iter().find(|url| url.contains("/login/callback?")).expect("a visit").clone();
     let (_, code) = callback.split_once("?code=").expect("a code");
     let begin = |identity: &mut Identity, user: &str| drop(identity.begin(user, &mut command(&login)).0.kill());

@@ -99,7 +99,6 @@ async fn refusals_about_the_caller_are_sent_at_once() {
     assert_eq!(client.refusal().await.code, SessionCode::Stale as u32);
 }
 
-/// BAD-INPUT B31.
 #[tokio::test(flavor = "multi_thread")]
 async fn nobody_speaks_for_a_user_who_has_not_logged_in_there() {
     let broker = start_broker().await;

@@ -63,7 +63,6 @@ fn check(token: &str, keys: &JwkSet) -> Result<Claims, Invalid> {
 
 const HEADER: &str = r#"{"alg":"ES256","kid":"k1"}"#;
 
-/// BAD-INPUT B11.
 #[test]
 fn a_token_counts_only_with_a_signature_by_the_providers_own_key() {
     let (own, other) = (Signer::new("k1"), Signer::new("k1"));
@@ -97,7 +96,6 @@ fn a_token_counts_only_with_a_signature_by_the_providers_own_key() {
     }
 }
 
-/// BAD-INPUT B12.
 #[test]
 fn a_token_for_another_login_client_or_provider_is_refused() {
     let (one, two) = (Signer::new("k1"), Signer::new("k2"));

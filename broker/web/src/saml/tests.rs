@@ -138,7 +138,7 @@ fn a_signed_response_or_assertion_is_read() {
     }
 }
 
-/// BAD-INPUT B15: the signed content is still there, but something else is where it is read.
+/// The signed content is still there, but something else is where it is read.
 #[test]
 fn signatures_cannot_be_wrapped() {
     let evil = |text: &str| text.replace("ann-1", "eve-1").replace("\"a1\"", "\"a2\"").replace("\"r1\"", "\"r2\"");
@@ -172,7 +172,6 @@ fn signatures_cannot_be_wrapped() {
     }
 }
 
-/// BAD-INPUT B16.
 #[test]
 fn only_the_configured_keys_count_and_only_for_what_they_sign() {
     refused("no signature", &response(&assertion("ann-1")), "it is not signed");
@@ -194,7 +193,6 @@ fn only_the_configured_keys_count_and_only_for_what_they_sign() {
     refused("two signatures", &response(&two), "too many signatures");
 }
 
-/// BAD-INPUT B17.
 #[test]
 fn text_is_read_as_a_whole_or_not_at_all() {
     for subject in ["ann<!-- -->-1", "<![CDATA[ann]]>-1"] {
@@ -207,7 +205,6 @@ fn text_is_read_as_a_whole_or_not_at_all() {
     assert_eq!(read.name_id.as_deref(), Some("a&b"));
 }
 
-/// BAD-INPUT B18.
 #[test]
 fn document_types_and_unusual_transforms_are_refused() {
     let valid = response(&signed_assertion());
@@ -226,7 +223,6 @@ fn document_types_and_unusual_transforms_are_refused() {
     }
 }
 
-/// BAD-INPUT B19.
 #[test]
 fn oversized_responses_are_refused_before_they_are_parsed() {
     let long = response(&assertion(&"a".repeat(10 << 20)));
@@ -237,7 +233,7 @@ fn oversized_responses_are_refused_before_they_are_parsed() {
     refused("deep nesting", &response(&deep), "nesting");
 }
 
-/// BAD-INPUT B20; that an assertion counts once is up to the cluster.
+/// That an assertion counts once is up to the cluster.
 #[test]
 fn a_response_counts_only_for_its_own_login() {
     let text = response(&signed_assertion());
