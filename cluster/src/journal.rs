@@ -16,6 +16,7 @@ use selvedge_domain::limits::JOURNAL_MARK_EVERY;
 use selvedge_domain::{Asker, Body, Envelope};
 use selvedge_proto::peer as wire;
 use selvedge_storage::state::{JournalRow, StateStore};
+use selvedge_types::Backoff;
 use tokio::time::Instant;
 use tonic::{Request, Status};
 
@@ -255,8 +256,8 @@ async fn missing(core: &Arc<Core>) -> Result<Option<(u64, u64)>, Error> {
     Ok((begin > floor).then_some((begin, floor)))
 }
 
-/// Brokers whose events did not match this cluster's: until when each is left alone, and how long that pause is.
-type Differing = BTreeMap<u64, (Instant, Duration)>;
+/// Brokers whose events did not match this cluster's: until when each is left alone, and the pauses that follow.
+type Differing = BTreeMap<u64, (Instant, Backoff)>;
 
 async fn fetch_from_any(core: &Arc<Core>, begin: u64, differing: &mut Differing) -> bool {
     let now = Instant::now();
@@ -272,9 +273,9 @@ async fn fetch_from_any(core: &Arc<Core>, begin: u64, differing: &mut Differing)
                 return true;
             }
             Err(Error::Journal { seq }) => {
-                let longer = |(_, pause): &(Instant, Duration)| (*pause * 2).min(DIFFERS_PAUSE_MAX);
-                let pause = differing.get(&node).map_or(DIFFERS_PAUSE_MIN, longer);
-                differing.insert(node, (now + pause, pause));
+                let first = (now, Backoff::new(DIFFERS_PAUSE_MIN, DIFFERS_PAUSE_MAX));
+                let (until, backoff) = differing.entry(node).or_insert(first);
+                *until = now + backoff.fail();
                 ::metrics::counter!(JOURNAL_DIFFERS_TOTAL).increment(1);
                 tracing::error!(
                     node,

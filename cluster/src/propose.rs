@@ -10,6 +10,7 @@ use parking_lot::Mutex;
 use selvedge_domain::command::{COMMAND_BYTES_MAX, Dedupe, NotInForce, RegisterClient};
 use selvedge_domain::{Actor, Asker, Body, Command, Credential, Id, Outcome, Rejected, RejectedCode, limits};
 use selvedge_proto::peer as wire;
+use selvedge_types::Backoff;
 use tokio::time::Instant;
 
 use crate::core::Core;
@@ -221,7 +222,7 @@ impl Core {
         let begun = Instant::now();
         let mut maybe_applied = false;
         let (mut busy, mut no_room) = (false, false);
-        let mut retry = RETRY_MIN;
+        let mut backoff = Backoff::new(RETRY_MIN, RETRY_MAX);
         let mut hint = None;
         loop {
             if no_room {
@@ -259,12 +260,12 @@ impl Core {
                 Answer::Unknown => maybe_applied = true,
             }
             // A leader named in the first answer is tried at once, later ones after a pause.
+            let retry = backoff.fail();
             let pause = if hint.is_some() && retry == RETRY_MIN { Duration::ZERO } else { retry };
             let left = deadline.saturating_duration_since(Instant::now());
             if self.pause(pause.min(left)).await.is_err() {
                 break;
             }
-            retry = (retry * 2).min(RETRY_MAX);
         }
         Err(match (maybe_applied, no_room, busy) {
             (true, _, _) => ProposeError::Unknown,

@@ -5,7 +5,6 @@
 //! This crate does not know what the streams are used for: that is up to connector, client and agent.
 
 pub mod allow;
-mod backoff;
 pub mod clock;
 pub mod copy;
 pub mod dial;

@@ -12,6 +12,7 @@ use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
 use selvedge_proto::control::Broker;
+use selvedge_types::Backoff;
 use serde::{Deserialize, Serialize};
 use tokio::sync::{Notify, watch};
 use tokio::task::JoinSet;
@@ -19,7 +20,6 @@ use tokio::time::{sleep_until, timeout};
 use tokio_util::sync::CancellationToken;
 use tracing::{debug, info, warn};
 
-use crate::backoff::Backoff;
 use crate::end::End;
 use crate::metrics;
 pub use crate::stream::Error;
@@ -46,7 +46,11 @@ const RENEW_RETRY: Duration = Duration::from_secs(60);
 /// may all be gone for good.
 const LOST_AFTER: Duration = Duration::from_secs(10);
 /// Longest wait before asking the web listeners again.
-const LOST_RETRY_MAX: Duration = Duration::from_secs(15 * 60);
+const LOST_RETRY: Backoff = Backoff::new(LOST_AFTER.saturating_mul(2), Duration::from_secs(15 * 60));
+/// For failures that soon pass, such as a broker that restarts.
+const BRIEF: Backoff = Backoff::new(Duration::from_millis(100), Duration::from_secs(2));
+/// For failures that last until somebody acts.
+const PATIENT: Backoff = Backoff::new(Duration::from_secs(1), Duration::from_secs(60));
 /// A stream that lasts this long shows that an earlier rejection was resolved. Longer than the longest wait, after which
 /// another machine with the same identity comes back.
 const STEADY: Duration = Duration::from_secs(300);
@@ -234,8 +238,8 @@ struct Known {
 impl Default for Known {
     fn default() -> Self {
         Self {
-            failures: Backoff::brief(),
-            rejections: Backoff::patient(),
+            failures: BRIEF,
+            rejections: PATIENT,
             retry_at: None,
             rtt: None,
             measured_at: None,
@@ -266,7 +270,7 @@ impl Known {
             Error::Rejected { .. } => &mut self.rejections,
             _ => &mut self.failures,
         };
-        self.retry_at = Some(now + backoff.fail(rand::random()));
+        self.retry_at = Some(now + backoff.fail_with_jitter(rand::random()));
     }
 }
 
@@ -283,7 +287,7 @@ struct Supervisor {
     began: Instant,
     renew_at: Instant,
     /// When to ask the web listeners for the list of brokers, and the wait after that; `None` while a stream is usable.
-    lost: Option<(Instant, Duration)>,
+    lost: Option<(Instant, Backoff)>,
 }
 
 impl Supervisor {
@@ -334,13 +338,11 @@ impl Supervisor {
             return false;
         }
         let now = Instant::now();
-        let (at, wait) = *self.lost.get_or_insert((now + LOST_AFTER, LOST_AFTER));
-        if now < at {
+        let (at, backoff) = self.lost.get_or_insert((now + LOST_AFTER, LOST_RETRY));
+        if now < *at {
             return false;
         }
-        let wait = (wait * 2).min(LOST_RETRY_MAX);
-        // Jitter, so that ends do not all ask at the same moment.
-        self.lost = Some((now + wait.mul_f64(rand::random_range(0.5..1.0)), wait));
+        *at = now + backoff.fail_with_jitter(rand::random());
         true
     }
 

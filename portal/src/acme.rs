@@ -17,6 +17,7 @@ use selvedge_link::clock::unix_ms;
 use selvedge_proto::identity::sha256;
 use selvedge_proto::private_file;
 use selvedge_proto::tls::{self, Identity};
+use selvedge_types::Backoff;
 use tokio::task::spawn_blocking;
 use tokio::time::{Instant, sleep, timeout};
 use tracing::{info, warn};
@@ -33,8 +34,8 @@ const LOOK_INTERVAL: Duration = Duration::from_millis(500);
 const CHECK_INTERVAL: Duration = Duration::from_secs(30);
 /// Time limit for an order.
 const ORDER_TIMEOUT: Duration = Duration::from_secs(90);
-/// The wait after a failed order doubles from the first to the second: authorities allow few failures an hour.
-const RETRY: (Duration, Duration) = (Duration::from_secs(120), Duration::from_secs(2 * 3_600));
+/// The waits after failed orders: authorities allow few failures an hour.
+const RETRY: Backoff = Backoff::new(Duration::from_secs(120), Duration::from_secs(2 * 3_600));
 
 type Failure = Box<dyn std::error::Error + Send + Sync>;
 
@@ -44,7 +45,7 @@ pub(super) async fn keep(portal: Arc<Portal>) {
     // What a staging authority has issued must not stay in use after a switch to the real one.
     let dir = portal.config.state.join(format!("acme-{}", hex::encode(&sha256(acme.directory.as_bytes())[..4])));
     let certificates = &portal.certificates;
-    let mut failed = BTreeMap::<String, (Instant, Duration)>::new();
+    let mut failed = BTreeMap::<String, (Instant, Backoff)>::new();
     let mut checked: Option<(Arc<Site>, Instant)> = None;
     loop {
         sleep(LOOK_INTERVAL).await;
@@ -65,7 +66,7 @@ pub(super) async fn keep(portal: Arc<Portal>) {
         for hostname in hostnames {
             let last = failed.get(hostname).copied();
             let is_good = certificates.issued.read().get(hostname).is_some_and(|own| !is_due(own));
-            if is_good || last.is_some_and(|(at, wait)| at.elapsed() < wait) {
+            if is_good || last.is_some_and(|(until, _)| Instant::now() < until) {
                 continue;
             }
             let ordered = timeout(ORDER_TIMEOUT, obtain(acme, &dir, hostname, certificates)).await;
@@ -79,10 +80,11 @@ pub(super) async fn keep(portal: Arc<Portal>) {
                     failed.remove(hostname);
                 }
                 Err(error) => {
-                    let wait = last.map_or(RETRY.0, |(_, wait)| (wait * 2).min(RETRY.1));
+                    let mut backoff = last.map_or(RETRY, |(_, backoff)| backoff);
+                    let wait = backoff.fail();
                     let error = &*error as &dyn std::error::Error;
                     warn!(hostname, error, retry_in = ?wait, "cannot obtain a certificate");
-                    failed.insert(hostname.to_owned(), (Instant::now(), wait));
+                    failed.insert(hostname.to_owned(), (Instant::now() + wait, backoff));
                 }
             }
         }

@@ -1,12 +1,14 @@
-//! The few things that every layer needs: host names, hashes, places and row changes. No I/O.
+//! The few things that every layer needs: host names, hashes, places, row changes and a backoff. No I/O.
 #![warn(missing_docs)]
 
+mod backoff;
 pub mod limits;
 pub mod name;
 mod place;
 mod row;
 mod sha256;
 
+pub use backoff::Backoff;
 pub use place::Place;
 pub use row::{JournalRow, RowChange};
 pub use sha256::sha256;

@@ -32,6 +32,7 @@ use selvedge_domain::spec::{self, Protocol};
 use selvedge_domain::state::Table;
 use selvedge_domain::{Id, State};
 use selvedge_storage::audit::StreamId;
+use selvedge_types::Backoff;
 use tokio_util::sync::CancellationToken;
 use zeroize::Zeroizing;
 
@@ -207,7 +208,7 @@ impl Exporter {
 
     async fn deliver(self: Arc<Self>, receiver: Receiver, stop: CancellationToken) {
         let work = async {
-            let mut wait = RETRY_MIN;
+            let mut backoff = Backoff::new(RETRY_MIN, RETRY_MAX);
             loop {
                 if !self.cluster.lease().open() {
                     tokio::time::sleep(RETRY_MIN).await;
@@ -224,13 +225,12 @@ impl Exporter {
                 self.deliveries.update(receiver.id(), |delivered| {
                     // It worked until now.
                     if delivered.error.is_none() {
-                        wait = RETRY_MIN;
+                        backoff.reset();
                     }
                     delivered.connected_ms = None;
                     delivered.error = Some((error.text(), now_ms));
                 });
-                tokio::time::sleep(wait.mul_f64(rand::random_range(0.5..1.0))).await;
-                wait = (wait * 2).min(RETRY_MAX);
+                tokio::time::sleep(backoff.fail_with_jitter(rand::random())).await;
             }
         };
         tokio::select! {

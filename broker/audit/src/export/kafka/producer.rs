@@ -14,6 +14,7 @@ use kafka_protocol::records::{
     RecordEncodeOptions, TimestampType,
 };
 use rand::seq::SliceRandom as _;
+use selvedge_types::Backoff;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::time::{Instant, sleep, timeout};
 use zeroize::Zeroizing;
@@ -285,7 +286,8 @@ impl<D: Dial> Producer<D> {
 struct Retry {
     /// Set at the first failure.
     deadline: Option<Instant>,
-    pause: Duration,
+    /// None before the first failure.
+    backoff: Option<Backoff>,
 }
 
 impl Retry {
@@ -297,8 +299,10 @@ impl Retry {
         }
         tracing::debug!(%error, "retrying");
         // The first pause is zero: brokers close idle connections, and that is no reason to wait.
-        sleep(self.pause).await;
-        self.pause = (self.pause * 2).clamp(PAUSE_MIN, PAUSE_MAX);
+        match &mut self.backoff {
+            None => self.backoff = Some(Backoff::new(PAUSE_MIN, PAUSE_MAX)),
+            Some(backoff) => sleep(backoff.fail()).await,
+        }
         Ok(())
     }
 }
