@@ -11,8 +11,7 @@ pub struct Moment(Duration);
 impl Moment {
     /// Reads the clock.
     pub fn now() -> Self {
-        let time = rustix::time::clock_gettime(rustix::time::ClockId::Boottime);
-        Self(Duration::new(time.tv_sec.unsigned_abs(), u32::try_from(time.tv_nsec).unwrap_or_default()))
+        Self(selvedge_proto::clock::since_boot())
     }
 
     /// Returns the time since this moment.

@@ -25,11 +25,11 @@ impl SystemClock {
 
 impl Clock for SystemClock {
     fn wall_ms(&self) -> u64 {
-        read_ms(libc::CLOCK_REALTIME)
+        std::time::SystemTime::UNIX_EPOCH.elapsed().map_or(0, |time| time.as_millis() as u64)
     }
 
     fn boottime_ms(&self) -> u64 {
-        read_ms(libc::CLOCK_BOOTTIME)
+        selvedge_proto::clock::boot_ms()
     }
 }
 
@@ -54,16 +54,6 @@ impl Clock for ShiftedClock {
     fn boottime_ms(&self) -> u64 {
         SystemClock.boottime_ms() + self.by_ms.load(Ordering::SeqCst)
     }
-}
-
-#[expect(unsafe_code, reason = "the standard library exposes neither clock directly")]
-fn read_ms(clock: libc::clockid_t) -> u64 {
-    let mut time = libc::timespec { tv_sec: 0, tv_nsec: 0 };
-    // SAFETY: `time` is a valid timespec that outlives the call.
-    let failed = unsafe { libc::clock_gettime(clock, &raw mut time) } != 0;
-    assert!(!failed, "both clocks exist on every supported Linux");
-    let seconds = u64::try_from(time.tv_sec).unwrap_or(0);
-    seconds * 1_000 + u64::try_from(time.tv_nsec).unwrap_or(0) / 1_000_000
 }
 
 /// Cluster time is left alone while it is at most this far ahead of a new entry.

@@ -9,8 +9,7 @@ pub struct Moment(Duration);
 impl Moment {
     /// Returns the current time.
     pub fn now() -> Self {
-        let time = rustix::time::clock_gettime(rustix::time::ClockId::Boottime);
-        Self(Duration::new(time.tv_sec.unsigned_abs(), time.tv_nsec.unsigned_abs() as u32))
+        Self(selvedge_proto::clock::since_boot())
     }
 
     /// Returns the milliseconds since an earlier moment; negative if that moment is later.

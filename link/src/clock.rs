@@ -5,7 +5,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 use selvedge_proto::tls::{self, TimeSource};
 
-pub use crate::os::boot_ms;
+pub use selvedge_proto::clock::boot_ms;
 
 /// Milliseconds of Unix time.
 pub fn unix_ms() -> u64 {

@@ -36,10 +36,10 @@ use arc_swap::ArcSwap;
 use selvedge_broker_audit::Log;
 use selvedge_broker_core::decision::Decider;
 use selvedge_broker_core::issuer::Issuer;
-use selvedge_broker_core::os::boottime_ms;
 use selvedge_broker_core::routing::{Load, Routing};
 use selvedge_domain::rows::Broker;
 use selvedge_domain::{Id, State};
+use selvedge_proto::clock::boot_ms;
 use selvedge_proto::frame::SessionCode;
 use selvedge_proto::identity::Anchors;
 use tokio::net::TcpListener;
@@ -296,7 +296,7 @@ impl Edge {
 
     /// How much of the lease to report to a connector.
     fn lease_left_for(&self, connector: Id) -> u64 {
-        self.owed.left_ms(connector, boottime_ms(), self.ground.lease_left_ms())
+        self.owed.left_ms(connector, boot_ms(), self.ground.lease_left_ms())
     }
 }
 

@@ -6,4 +6,4 @@ mod linux;
 pub mod resolv_conf;
 
 #[cfg(target_os = "linux")]
-pub use linux::{boot_ms, name_servers};
+pub use linux::name_servers;

@@ -1,15 +1,7 @@
-//! Linux: clocks, and what sockets know about their peers.
+//! Linux: whether the clock is synchronised, and what sockets know about their peers.
 
 use std::io;
 use std::time::Duration;
-
-use rustix::time::{ClockId, clock_gettime};
-
-/// Milliseconds on the boot clock, which keeps running while the machine is suspended.
-pub fn boottime_ms() -> u64 {
-    let now = clock_gettime(ClockId::Boottime);
-    now.tv_sec as u64 * 1_000 + now.tv_nsec as u64 / 1_000_000
-}
 
 /// Whether the kernel reports that its clock is synchronised; `None` if it cannot be asked.
 ///

@@ -11,6 +11,7 @@ use selvedge_broker_audit::{About, Appended, Record, SessionClose, SessionTraffi
 use selvedge_domain::path::{BetterBroker, Choice, Pair};
 use selvedge_domain::rows::{Connector, Gateway, Segment};
 use selvedge_domain::{Id, State};
+use selvedge_proto::clock::boot_ms;
 use selvedge_proto::control::from_broker::Message as Out;
 use selvedge_proto::control::{Open, Opened};
 use selvedge_proto::frame::SessionCode;
@@ -26,7 +27,7 @@ use crate::registry::sessions::{Entered, Session, next_look};
 use crate::registry::tickets::{Awaited, Hop};
 use crate::splice::{Closed, Flow, Why};
 use crate::told::Refused;
-use crate::{Edge, boottime_ms, metrics, told};
+use crate::{Edge, metrics, told};
 
 /// How often to record what a long session has transferred.
 const TRAFFIC_INTERVAL: Duration = Duration::from_secs(15 * 60);
@@ -252,14 +253,14 @@ impl Opening<'_> {
             cut: session.cut.clone(),
             answer_within: Some(dial::READY_TIMEOUT),
         };
-        let carried_ms = boottime_ms();
+        let carried_ms = boot_ms();
         let run = edge.relay.run(flow);
         tokio::pin!(run);
         let mut traffic = tokio::time::interval_at(tokio::time::Instant::now() + TRAFFIC_INTERVAL, TRAFFIC_INTERVAL);
         let mut recorded = (0, 0);
         loop {
             let quiet =
-                Duration::from_millis(boottime_ms().saturating_sub(session.counters.active_at_ms().max(carried_ms)));
+                Duration::from_millis(boot_ms().saturating_sub(session.counters.active_at_ms().max(carried_ms)));
             let verdict_left_ms = session.good_until_ms.load(Ordering::Relaxed).saturating_sub(edge.ground.now_ms());
             let age = session.started.elapsed();
             let (idle_ms, absolute_ms) = self.timeouts_ms();
@@ -315,7 +316,7 @@ impl Opening<'_> {
 
     fn look(&self, carried_ms: u64) {
         let (edge, session, (idle_ms, absolute_ms)) = (self.edge, self.session, self.timeouts_ms());
-        let quiet_ms = boottime_ms().saturating_sub(session.counters.active_at_ms().max(carried_ms));
+        let quiet_ms = boot_ms().saturating_sub(session.counters.active_at_ms().max(carried_ms));
         let age_ms = session.started.elapsed().as_millis() as u64;
         let over = |limit_ms: u64, passed_ms: u64| limit_ms > 0 && passed_ms >= limit_ms;
         if over(absolute_ms, age_ms) || over(idle_ms, quiet_ms) {

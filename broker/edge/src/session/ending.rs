@@ -8,14 +8,15 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use selvedge_proto::clock::boot_ms;
 use selvedge_proto::control::Cut;
 use selvedge_proto::control::from_broker::Message as Out;
 use selvedge_proto::frame::SessionCode;
 
+use crate::Edge;
 use crate::registry::ends::End;
 use crate::registry::sessions::Session;
 use crate::splice::{Closed, Why};
-use crate::{Edge, boottime_ms};
 
 /// How long a broken session waits for its connector to report the cause.
 const REPORT_TIMEOUT: Duration = Duration::from_secs(1);
@@ -119,7 +120,7 @@ fn cut_reason(edge: &Edge, session: &Session, code: SessionCode, (idle_ms, absol
         return code_reason(code).to_owned();
     }
     let age_ms = session.started.elapsed().as_millis() as u64;
-    let quiet_ms = boottime_ms().saturating_sub(session.counters.active_at_ms());
+    let quiet_ms = boot_ms().saturating_sub(session.counters.active_at_ms());
     if absolute_ms > 0 && age_ms >= absolute_ms {
         format!("open for {} (limit of the segment)", in_words(absolute_ms))
     } else if idle_ms > 0 && quiet_ms >= idle_ms {

@@ -11,6 +11,7 @@ use selvedge_domain::policy::Principal;
 use selvedge_domain::rows::{Connector, Gateway, User};
 use selvedge_domain::state::{IndexKey, Table};
 use selvedge_domain::{Id, State};
+use selvedge_proto::clock::boot_ms;
 use selvedge_proto::frame::SessionCode;
 use selvedge_proto::identity::{Kind, SpiffeId};
 use tokio::task::JoinHandle;
@@ -20,7 +21,7 @@ use crate::caller::standing;
 use crate::caller::standing::Unfit;
 use crate::registry::ends::End;
 use crate::registry::sessions::{Session, Touched};
-use crate::{Edge, boottime_ms, metrics};
+use crate::{Edge, metrics};
 
 /// Stands in for the edge, which the cluster has to be given before it exists. Until [`Hook::set`] there is nothing to
 /// enforce and nothing to relay.
@@ -160,7 +161,7 @@ impl Edge {
         let connector = session.connector()?;
         let revoked = state.by_id::<Connector>(connector).map(|row| row.revoked);
         revoked.or_else(|| state.by_id::<Gateway>(connector).map(|row| row.revoked)).filter(|revoked| !revoked)?;
-        let owing = self.owed.enter(connector, boottime_ms() + self.ground.lease_left_ms());
+        let owing = self.owed.enter(connector, boot_ms() + self.ground.lease_left_ms());
         let fence = Duration::from_millis(self.ground.lease_told_over_ms());
         let (edge, session) = (self.clone(), session.clone());
         Some(self.runtime.spawn(async move {

@@ -20,7 +20,8 @@ use std::time::Duration;
 
 use async_trait::async_trait;
 use bytes::Bytes;
-use selvedge_broker_core::os::{boottime_ms, since_last_ack, unsent_bytes};
+use selvedge_broker_core::os::{since_last_ack, unsent_bytes};
+use selvedge_proto::clock::boot_ms;
 use socket2::{SockRef, TcpKeepalive};
 use tokio::net::TcpStream;
 use tokio_util::sync::CancellationToken;
@@ -108,7 +109,7 @@ impl Counters {
     }
 
     fn touch(&self) {
-        self.active_at_ms.store(boottime_ms(), Ordering::Relaxed);
+        self.active_at_ms.store(boot_ms(), Ordering::Relaxed);
     }
 }
 
