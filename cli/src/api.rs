@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use futures::StreamExt as _;
 use reqwest::{Method, Response, StatusCode, Url};
+use selvedge_proto::http_client::{self, cause};
 use selvedge_proto::identity::Pin;
 use selvedge_proto::tls;
 use serde::de::DeserializeOwned;
@@ -346,29 +347,11 @@ enum Attempt {
 
 fn http(pin: Pin) -> Result<reqwest::ClientBuilder, Error> {
     let tls = tls::pinned_web_client(pin, &tls::system_time())?;
-    Ok(reqwest::Client::builder()
-        .tls_backend_preconfigured(tls)
-        .https_only(true)
-        .redirect(reqwest::redirect::Policy::none())
-        .connect_timeout(CONNECT_TIMEOUT)
-        .tcp_keepalive(KEEPALIVE)
-        .user_agent(concat!("selvedge/", env!("CARGO_PKG_VERSION"))))
+    Ok(http_client::through_proxies(tls).https_only(true).connect_timeout(CONNECT_TIMEOUT).tcp_keepalive(KEEPALIVE))
 }
 
 fn shown(endpoint: &Url) -> String {
     endpoint.as_str().trim_end_matches('/').to_owned()
-}
-
-/// The root cause of an error, which is what a user can act on.
-fn cause(error: &reqwest::Error) -> String {
-    if error.is_timeout() {
-        return "timed out".to_owned();
-    }
-    let mut bottom: &dyn std::error::Error = error;
-    while let Some(source) = bottom.source() {
-        bottom = source;
-    }
-    bottom.to_string()
 }
 
 async fn refusal(response: Response) -> Error {

@@ -1,31 +1,25 @@
 //! As much of a browser as a login needs: it follows redirects and returns cookies.
 
 use std::collections::BTreeMap;
-use std::sync::Arc;
+use std::net::Ipv4Addr;
 use std::time::Duration;
 
 use anyhow::{Context as _, bail};
-use bytes::Bytes;
 use http::Uri;
-use http_body_util::{BodyExt as _, Empty};
-use hyper::body::Incoming;
-use hyper::header::{ACCEPT, COOKIE, HOST, LOCATION, SET_COOKIE};
-use hyper::{Request, Response};
-use hyper_util::rt::TokioIo;
-use rustls::pki_types::{CertificateDer, ServerName};
+use reqwest::Response;
+use reqwest::header::{ACCEPT, COOKIE, LOCATION, SET_COOKIE};
+use rustls::pki_types::CertificateDer;
 use selvedge_proto::identity::Pin;
-use selvedge_proto::tls;
-use tokio::io::{AsyncRead, AsyncWrite};
-use tokio::net::TcpStream;
+use selvedge_proto::{http_client, tls};
 
 const REDIRECTS_MAX: usize = 10;
 const ANSWER_LIMIT: Duration = Duration::from_secs(30);
 
 /// A browser that trusts one cluster.
 pub struct Browser {
-    tls: Arc<rustls::ClientConfig>,
+    tls: rustls::ClientConfig,
     /// For names below `localhost`.
-    portal_tls: Option<Arc<rustls::ClientConfig>>,
+    portal_tls: Option<rustls::ClientConfig>,
     /// By host and port.
     cookies: BTreeMap<(String, String), String>,
     shown: String,
@@ -34,7 +28,7 @@ pub struct Browser {
 impl Browser {
     pub fn new(pin: Pin) -> anyhow::Result<Self> {
         Ok(Self {
-            tls: Arc::new(tls::pinned_web_client(pin, &tls::system_time())?),
+            tls: tls::pinned_web_client(pin, &tls::system_time())?,
             portal_tls: None,
             cookies: BTreeMap::new(),
             shown: String::new(),
@@ -47,7 +41,7 @@ impl Browser {
         roots.add(certificate.clone())?;
         let builder = rustls::ClientConfig::builder_with_provider(tls::provider().clone());
         let config = builder.with_safe_default_protocol_versions()?.with_root_certificates(roots).with_no_client_auth();
-        Ok(Self { portal_tls: Some(Arc::new(config)), ..self })
+        Ok(Self { portal_tls: Some(config), ..self })
     }
 
     /// The last page.
@@ -69,7 +63,7 @@ impl Browser {
             }
             let Some(location) = response.headers().get(LOCATION) else {
                 let status = response.status();
-                let body = response.into_body().collect().await?.to_bytes();
+                let body = response.bytes().await?;
                 self.shown = String::from_utf8_lossy(&body).into_owned();
                 if !status.is_success() {
                     bail!("{url}: {status}: {}", self.shown);
@@ -83,34 +77,15 @@ impl Browser {
         bail!("too many redirects");
     }
 
-    async fn fetch(&self, url: &str) -> anyhow::Result<Response<Incoming>> {
+    async fn fetch(&self, url: &str) -> anyhow::Result<Response> {
         let uri: Uri = url.parse()?;
         let site = uri.authority().context("no host")?.to_string();
         let cookies = self.cookies.iter().filter(|((of, _), _)| *of == site);
         let cookies: Vec<String> = cookies.map(|((_, name), value)| format!("{name}={value}")).collect();
-        let request = Request::get(uri.path_and_query().map_or("/", |path| path.as_str()))
-            .header(HOST, &site)
-            .header(ACCEPT, "text/html")
-            .header(COOKIE, cookies.join("; "))
-            .body(Empty::new())?;
-        let (address, tls) = match (site.rsplit_once(".localhost:"), &self.portal_tls) {
-            (Some((_, port)), Some(tls)) => (format!("127.0.0.1:{port}"), tls),
-            _ => (site, &self.tls),
+        let client = match (uri.host().filter(|host| host.ends_with(".localhost")), &self.portal_tls) {
+            (Some(host), Some(tls)) => http_client::direct(tls.clone()).resolve(host, (Ipv4Addr::LOCALHOST, 0).into()),
+            _ => http_client::direct(self.tls.clone()),
         };
-        let socket = TcpStream::connect(address).await?;
-        if uri.scheme_str() != Some("https") {
-            return send(socket, request).await;
-        }
-        let name = ServerName::try_from(uri.host().context("no host")?.to_owned())?;
-        send(tokio_rustls::TlsConnector::from(tls.clone()).connect(name, socket).await?, request).await
+        Ok(client.build()?.get(url).header(ACCEPT, "text/html").header(COOKIE, cookies.join("; ")).send().await?)
     }
-}
-
-async fn send(
-    stream: impl AsyncRead + AsyncWrite + Unpin + Send + 'static,
-    request: Request<Empty<Bytes>>,
-) -> anyhow::Result<Response<Incoming>> {
-    let (mut sender, connection) = hyper::client::conn::http1::handshake(TokioIo::new(stream)).await?;
-    tokio::spawn(connection);
-    Ok(sender.send_request(request).await?)
 }

@@ -2,18 +2,12 @@
 //! requests whose duration is measured.
 
 use std::net::SocketAddr;
-use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::{Context as _, bail};
-use bytes::Bytes;
-use http_body_util::{BodyExt as _, Full};
-use hyper_util::rt::TokioIo;
-use rustls::pki_types::ServerName;
 use selvedge_proto::identity::Pin;
-use selvedge_proto::tls;
+use selvedge_proto::{http_client, tls};
 use serde_json::Value;
-use tokio::net::TcpStream;
 
 use super::clock::Moment;
 
@@ -23,7 +17,7 @@ const ANSWER_LIMIT: Duration = Duration::from_secs(15);
 /// An API client with the token of a directory, which pushes users and groups, or of an administrator.
 #[derive(Clone)]
 pub struct Caller {
-    tls: Arc<rustls::ClientConfig>,
+    client: reqwest::Client,
     token: String,
 }
 
@@ -31,7 +25,8 @@ impl Caller {
     /// Creates a client with a bearer token.
     pub fn new(pin: Pin, token: String) -> anyhow::Result<Self> {
         let tls = tls::pinned_web_client(pin, &tls::system_time())?;
-        Ok(Self { tls: Arc::new(tls), token })
+        // Brokers are killed between requests, so none uses an earlier connection.
+        Ok(Self { client: http_client::direct(tls).pool_max_idle_per_host(0).build()?, token })
     }
 
     /// Sends `POST /scim/v2/{kind}` and returns the ID of the new object.
@@ -66,27 +61,12 @@ impl Caller {
     }
 
     async fn exchange(&self, web: SocketAddr, method: &str, path: &str, body: &Value) -> anyhow::Result<Answer> {
-        let socket = TcpStream::connect(web).await?;
-        socket.set_nodelay(true)?;
-        let name = ServerName::from(web.ip());
-        let stream = tokio_rustls::TlsConnector::from(self.tls.clone()).connect(name, socket).await?;
-        let (mut sender, connection) = hyper::client::conn::http1::handshake(TokioIo::new(stream)).await?;
-        let driver = tokio::spawn(connection);
-        let request = http::Request::builder()
-            .method(method)
-            .uri(path)
-            .header("host", web.to_string())
-            .header("authorization", format!("Bearer {}", self.token))
-            .header(
-                "content-type",
-                if path.starts_with("/scim/") { "application/scim+json" } else { "application/json" },
-            )
-            .body(Full::new(Bytes::from(serde_json::to_vec(body)?)))?;
-        let response = sender.send_request(request).await?;
+        let request = self.client.request(method.parse()?, format!("https://{web}{path}")).bearer_auth(&self.token);
+        let content_type = if path.starts_with("/scim/") { "application/scim+json" } else { "application/json" };
+        let response = request.header("content-type", content_type).body(serde_json::to_vec(body)?).send().await?;
         let status = response.status();
-        let bytes = response.into_body().collect().await?.to_bytes();
+        let bytes = response.bytes().await?;
         let at = Moment::now();
-        driver.abort();
         if !status.is_success() {
             bail!(
                 "{method} {path}: {status}: {}",

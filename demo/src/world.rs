@@ -297,17 +297,7 @@ impl World {
 
 /// Returns true if `GET /readyz` answers 200.
 pub async fn ready(ops: SocketAddr) -> bool {
-    use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
-    let work = async {
-        let mut socket = tokio::net::TcpStream::connect(ops).await?;
-        socket
-            .write_all(format!("GET /readyz HTTP/1.1\r\nhost: {ops}\r\nconnection: close\r\n\r\n").as_bytes())
-            .await?;
-        let mut answer = String::new();
-        socket.read_to_string(&mut answer).await?;
-        std::io::Result::Ok(answer.starts_with("HTTP/1.1 200"))
-    };
-    matches!(tokio::time::timeout(Duration::from_secs(2), work).await, Ok(Ok(true)))
+    selvedge_proto::http_client::is_ready(ops, Duration::from_secs(2)).await
 }
 
 fn broker(

@@ -2,13 +2,11 @@
 //!
 //! Gateways share no state and either can carry any connection, so it does no harm if both take over.
 
-use std::net::SocketAddr;
 use std::process::Stdio;
 use std::sync::Arc;
 use std::time::Duration;
 
-use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
-use tokio::net::TcpStream;
+use selvedge_proto::http_client::is_ready;
 use tokio::process::Command;
 use tokio::time::{Instant, sleep, timeout};
 use tracing::{info, warn};
@@ -32,7 +30,7 @@ pub(super) async fn watch(gateway: Arc<Gateway>) {
     let (mut failures, mut due, mut has_taken_over) = (0, Instant::now(), false);
     loop {
         sleep(INTERVAL).await;
-        if timeout(ANSWER_TIMEOUT, is_ready(pair.peer)).await == Ok(true) {
+        if is_ready(pair.peer, ANSWER_TIMEOUT).await {
             if has_taken_over {
                 info!(peer = %pair.peer, "the other gateway is ready again");
             }
@@ -55,15 +53,6 @@ pub(super) async fn watch(gateway: Arc<Gateway>) {
             Err(error) => warn!(error, "`take_over` failed; retrying"),
         }
     }
-}
-
-async fn is_ready(peer: SocketAddr) -> bool {
-    let ask = async {
-        let (mut stream, mut status) = (TcpStream::connect(peer).await?, [0; 12]);
-        stream.write_all(format!("GET /readyz HTTP/1.1\r\nhost: {peer}\r\n\r\n").as_bytes()).await?;
-        stream.read_exact(&mut status).await.map(|_| status)
-    };
-    ask.await.is_ok_and(|status| status.ends_with(b" 200"))
 }
 
 async fn take_over(words: &[String]) -> Result<(), String> {

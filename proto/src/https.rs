@@ -2,16 +2,13 @@
 //! valid identity yet or any longer.
 
 use std::io;
-use std::sync::Arc;
 use std::time::Duration;
 
-use http_body_util::{BodyExt as _, Full, Limited};
-use hyper_util::rt::TokioIo;
+use reqwest::Url;
+use reqwest::header::CONTENT_TYPE;
 use rustls::ClientConfig;
-use rustls_pki_types::ServerName;
-use tokio::net::TcpStream;
-use tokio_rustls::TlsConnector;
 
+use crate::http_client;
 use crate::identity::Pin;
 use crate::tls::{self, TimeSource};
 
@@ -96,32 +93,25 @@ async fn exchange(
     path: &str,
     json: &str,
 ) -> Result<(u16, Vec<u8>), Error> {
-    let host = web.rsplit_once(':').map(|(host, _)| host).filter(|host| !host.is_empty());
-    let host = host.ok_or_else(|| Error::Address(web.to_owned()))?.trim_matches(['[', ']']);
-    let server = ServerName::try_from(host.to_owned()).map_err(|_| Error::Address(web.to_owned()))?;
-    let stream =
-        TcpStream::connect(web).await.map_err(|source| Error::Unreachable { address: web.to_owned(), source })?;
-    let stream = TlsConnector::from(Arc::new(config))
-        .connect(server, stream)
-        .await
-        .map_err(|source| untrusted(web.to_owned(), source))?;
-
-    let failed = |reason: String| Error::Exchange { address: web.to_owned(), reason };
-    let (mut sender, connection) =
-        hyper::client::conn::http1::handshake(TokioIo::new(stream)).await.map_err(|error| failed(error.to_string()))?;
-    let connection = tokio::spawn(connection);
-    let request = http::Request::post(path)
-        .header(http::header::HOST, web)
-        .header(http::header::CONTENT_TYPE, "application/json")
-        .body(Full::new(bytes::Bytes::copy_from_slice(json.as_bytes())))
-        .map_err(|error| failed(error.to_string()))?;
-    let response = sender.send_request(request).await.map_err(|error| failed(error.to_string()))?;
+    let has_port = web.rsplit_once(':').is_some_and(|(_, port)| port.parse::<u16>().is_ok());
+    let url =
+        Url::parse(&format!("https://{web}{path}")).ok().filter(|_| has_port && !web.contains(['/', '@', '?', '#']));
+    let url = url.ok_or_else(|| Error::Address(web.to_owned()))?;
+    let request = async {
+        let client = http_client::direct(config).http1_only().build()?;
+        client.post(url).header(CONTENT_TYPE, "application/json").body(json.to_owned()).send().await
+    };
+    let response = request.await.map_err(|error| {
+        let (address, reason) = (web.to_owned(), http_client::cause(&error));
+        if http_client::is_tls_failure(&error) {
+            untrusted(address, io::Error::other(reason))
+        } else if error.is_connect() {
+            Error::Unreachable { address, source: io::Error::other(reason) }
+        } else {
+            Error::Exchange { address, reason }
+        }
+    })?;
     let status = response.status().as_u16();
-    let bytes = Limited::new(response.into_body(), ANSWER_BYTES_MAX)
-        .collect()
-        .await
-        .map_err(|error| failed(error.to_string()))?
-        .to_bytes();
-    connection.abort();
-    Ok((status, bytes.to_vec()))
+    let body = http_client::body(response, ANSWER_BYTES_MAX).await;
+    Ok((status, body.map_err(|error| Error::Exchange { address: web.to_owned(), reason: error.to_string() })?))
 }

@@ -11,6 +11,7 @@ pub mod frame;
 pub mod grant;
 pub mod hello;
 pub mod http2;
+pub mod http_client;
 pub mod https;
 pub mod identity;
 pub mod jwks;

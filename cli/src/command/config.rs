@@ -167,7 +167,7 @@ fn show(of: &File, global: &Global, origin: bool, as_json: bool) -> anyhow::Resu
 
 async fn reload(of: &File, global: &Global, as_json: bool) -> anyhow::Result<ExitCode> {
     let ops = Config::read(&of.flags.sources(&of.file, global))?.config.ops.bind;
-    let client = reqwest::Client::builder().timeout(RELOAD_TIMEOUT).no_proxy().build()?;
+    let client = selvedge_proto::http_client::plain().timeout(RELOAD_TIMEOUT).build()?;
     let answer = client.post(format!("http://{ops}/reload")).send().await;
     let answer =
         answer.with_context(|| format!("cannot reach the broker at `{ops}`, the `ops` listener in this file"))?;

@@ -12,6 +12,7 @@ use rustls::pki_types::pem::PemObject as _;
 use rustls::pki_types::{PrivateKeyDer, ServerName};
 use selvedge_broker_core::authorities;
 use selvedge_domain::spec::Receiver;
+use selvedge_proto::http_client;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::net::TcpStream;
 use tokio::time::timeout;
@@ -19,6 +20,7 @@ use tokio_rustls::TlsConnector;
 use tokio_rustls::client::TlsStream;
 
 use super::Error;
+use super::tls_name::{AtHost, VerifiedAs};
 
 /// Time limit for connecting, for the TLS handshake, and for each write.
 pub(super) const IO_TIMEOUT: Duration = Duration::from_secs(10);
@@ -48,7 +50,12 @@ impl Dialer {
         }
         let wrong = |field: &str, why: String| Error::Settings(format!("`{field}` {why}"));
         let roots = authorities::roots(&receiver.tls_ca).map_err(|why| wrong("tls_ca", why))?;
-        let config = ClientConfig::builder().with_root_certificates(roots);
+        let config = match &name {
+            Some(name) => {
+                ClientConfig::builder().dangerous().with_custom_certificate_verifier(VerifiedAs::new(name, roots)?)
+            }
+            None => ClientConfig::builder().with_root_certificates(roots),
+        };
         let config = match (receiver.tls_certificate.as_str(), key) {
             ("", None) => config.with_no_client_auth(),
             ("", _) => return Err(Error::settings("`tls_key` is set without `tls_certificate`")),
@@ -63,6 +70,19 @@ impl Dialer {
             }
         };
         Ok(Self { tls: Some(TlsConnector::from(Arc::new(config))), name })
+    }
+
+    /// Prepares an HTTP client that connects to `host:port` as [`Dialer::dial`] does; and the origin to use in its URLs.
+    pub(super) fn http_client(&self, address: &str) -> (reqwest::ClientBuilder, String) {
+        let Some(tls) = &self.tls else { return (http_client::plain(), format!("http://{address}")) };
+        let client = http_client::direct(ClientConfig::clone(tls.config()));
+        match (&self.name, address.rsplit_once(':')) {
+            // The handshake announces the name in the URL.
+            (Some(ServerName::DnsName(name)), Some((_, port))) => {
+                (client.dns_resolver(AtHost(address.to_owned())), format!("https://{}:{port}", name.as_ref()))
+            }
+            _ => (client, format!("https://{address}")),
+        }
     }
 
     /// Connects to `host:port`.

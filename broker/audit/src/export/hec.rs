@@ -3,8 +3,8 @@
 use std::collections::VecDeque;
 use std::time::{Duration, Instant};
 
-use hyper::StatusCode;
-use hyper::header::{HeaderName, HeaderValue};
+use reqwest::StatusCode;
+use reqwest::header::{HeaderName, HeaderValue};
 use selvedge_domain::spec::{Hec as Settings, HecKind, Protocol, Receiver};
 use serde::Deserialize;
 use serde_json::{Value, json};

@@ -3,12 +3,9 @@
 use std::time::Duration;
 
 use bytes::Bytes;
-use http_body_util::{BodyExt as _, Full, Limited};
-use hyper::client::conn::http1::{SendRequest, handshake};
-use hyper::header::{CONTENT_TYPE, HOST, HeaderName, HeaderValue, USER_AGENT};
-use hyper::{Request, StatusCode};
-use hyper_util::rt::TokioIo;
-use tokio::time::timeout;
+use reqwest::header::{AUTHORIZATION, CONTENT_TYPE, HOST, HeaderMap, HeaderName, HeaderValue};
+use reqwest::{Client, StatusCode, Url};
+use selvedge_proto::http_client;
 
 use super::Error;
 use super::dial::{Dialer, IO_TIMEOUT};
@@ -20,11 +17,9 @@ const ANSWER_BYTES_MAX: usize = 64 << 10;
 
 /// An HTTP client for one server.
 pub(super) struct Http {
-    dialer: Dialer,
-    address: String,
-    /// Sent with every request.
-    headers: Vec<(HeaderName, HeaderValue)>,
-    connection: Option<SendRequest<Full<Bytes>>>,
+    client: Client,
+    /// Scheme, host and port.
+    origin: String,
 }
 
 /// A complete answer.
@@ -41,60 +36,103 @@ impl Http {
         authorization: Option<String>,
         headers: Vec<(HeaderName, HeaderValue)>,
     ) -> Result<Self, Error> {
-        let mut all = vec![
-            (HOST, HeaderValue::from_str(address).map_err(|_| Error::settings("`address` is not valid"))?),
-            (USER_AGENT, HeaderValue::from_static(concat!("selvedge/", env!("CARGO_PKG_VERSION")))),
-        ];
+        let mut all = HeaderMap::from_iter(headers);
+        all.insert(HOST, HeaderValue::from_str(address).map_err(|_| Error::settings("`address` is not valid"))?);
         if let Some(authorization) = authorization {
             let mut value = HeaderValue::from_str(&authorization)
                 .map_err(|_| Error::settings("`token` contains characters that no HTTP header can have"))?;
             value.set_sensitive(true);
-            all.push((hyper::header::AUTHORIZATION, value));
+            all.insert(AUTHORIZATION, value);
         }
-        all.extend(headers);
-        let mut http = Self { dialer: dialer.clone(), address: address.to_owned(), headers: all, connection: None };
-        http.open().await?;
-        Ok(http)
-    }
-
-    async fn open(&mut self) -> Result<&mut SendRequest<Full<Bytes>>, Error> {
-        let stream = self.dialer.dial(&self.address).await?;
-        let (sender, connection) =
-            timeout(IO_TIMEOUT, handshake(TokioIo::new(stream))).await.map_err(|_| Error::Timeout)??;
-        // Errors appear in the requests.
-        tokio::spawn(async move { drop(connection.await) });
-        Ok(self.connection.insert(sender))
+        // A receiver counts as connected only if it can be reached, even while there is nothing to send.
+        drop(dialer.dial(address).await?);
+        let (client, origin) = dialer.http_client(address);
+        let client = client.http1_only().default_headers(all).connect_timeout(IO_TIMEOUT).timeout(REQUEST_TIMEOUT);
+        Ok(Self { client: client.build().map_err(failure)?, origin })
     }
 
     /// Sends a POST request and reads the answer. Opens a new connection if the server has closed the last one, as
     /// servers do after a while without requests.
     pub(super) async fn post(&mut self, path: &str, content_type: &'static str, body: Bytes) -> Result<Answer, Error> {
-        let request = || {
-            let mut request = Request::post(path).header(CONTENT_TYPE, content_type);
-            for (name, value) in &self.headers {
-                request = request.header(name, value);
-            }
-            request.body(Full::new(body.clone())).map_err(|_| Error::settings("`path` is not a valid URL path"))
+        let url = Url::parse(&format!("{}{path}", self.origin)).ok().filter(|_| path.starts_with('/'));
+        let url = url.ok_or_else(|| Error::settings("`path` is not a valid URL path"))?;
+        let send = || self.client.post(url.clone()).header(CONTENT_TYPE, content_type).body(body.clone()).send();
+        let response = match send().await {
+            Err(error) if http_client::is_closed(&error) => send().await,
+            sent => sent,
         };
-        let (first, again) = (request()?, request()?);
-        if let Some(connection) = self.connection.as_mut().filter(|connection| !connection.is_closed()) {
-            match answer(connection, first).await {
-                Err(Error::Http(error)) if error.is_canceled() || error.is_incomplete_message() => {}
-                answer => return answer,
-            }
-        }
-        answer(self.open().await?, again).await
+        let response = response.map_err(failure)?;
+        let status = response.status();
+        // Longer answers are error pages, and only their status matters.
+        let body = http_client::body(response, ANSWER_BYTES_MAX).await;
+        Ok(Answer { status, body: body.unwrap_or_default().into() })
     }
 }
 
-async fn answer(connection: &mut SendRequest<Full<Bytes>>, request: Request<Full<Bytes>>) -> Result<Answer, Error> {
-    let exchange = async {
-        connection.ready().await?;
-        let response = connection.send_request(request).await?;
-        let status = response.status();
-        // Longer answers are error pages, and only their status matters.
-        let body = Limited::new(response.into_body(), ANSWER_BYTES_MAX).collect().await;
-        Ok(Answer { status, body: body.map(|body| body.to_bytes()).unwrap_or_default() })
-    };
-    timeout(REQUEST_TIMEOUT, exchange).await.map_err(|_| Error::Timeout)?
+fn failure(error: reqwest::Error) -> Error {
+    if error.is_timeout() { Error::Timeout } else { Error::Http(http_client::cause(&error)) }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::Arc;
+
+    use rustls::pki_types::PrivateKeyDer;
+    use selvedge_domain::spec::Receiver;
+    use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
+    use tokio::net::TcpListener;
+    use tokio_rustls::TlsAcceptor;
+
+    use super::*;
+
+    /// A receiver whose certificate is for `name`. It answers with the name that the handshake announced, and the request.
+    async fn receiver(name: &str) -> Receiver {
+        let own = rcgen::generate_simple_self_signed(vec![name.to_owned()]).unwrap();
+        let key = PrivateKeyDer::try_from(own.signing_key.serialize_der()).unwrap();
+        let tls = rustls::ServerConfig::builder().with_no_client_auth();
+        let tls = TlsAcceptor::from(Arc::new(tls.with_single_cert(vec![own.cert.der().clone()], key).unwrap()));
+        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let address = listener.local_addr().unwrap().to_string();
+        tokio::spawn(async move {
+            loop {
+                let Ok(mut stream) = tls.accept(listener.accept().await.unwrap().0).await else { continue };
+                let mut request = Vec::with_capacity(4_096);
+                let Ok(1..) = stream.read_buf(&mut request).await else { continue };
+                let seen = format!("{:?} {}", stream.get_ref().1.server_name(), String::from_utf8_lossy(&request));
+                let answer = format!("HTTP/1.1 200 OK\r\ncontent-length: {}\r\n\r\n{seen}", seen.len());
+                stream.write_all(answer.as_bytes()).await.unwrap();
+                stream.shutdown().await.unwrap();
+            }
+        });
+        Receiver { address, tls_ca: own.cert.pem(), tls_name: name.to_owned(), ..Receiver::default() }
+    }
+
+    async fn post(receiver: &Receiver) -> Result<String, Error> {
+        let mut http = Http::connect(&Dialer::new(receiver, None)?, &receiver.address, None, Vec::new()).await?;
+        Ok(String::from_utf8_lossy(&http.post("/in", "text/plain", Bytes::new()).await?.body).into_owned())
+    }
+
+    #[tokio::test]
+    async fn a_receiver_is_reached_at_its_address_and_verified_by_its_tls_name() {
+        selvedge_proto::tls::install_provider();
+        for (name, announced) in [("siem.test", "Some(\"siem.test\")"), ("127.0.0.9", "None")] {
+            let receiver = receiver(name).await;
+            let seen = post(&receiver).await.unwrap();
+            assert!(seen.starts_with(&format!("{announced} POST /in ")), "{seen}");
+            assert!(seen.contains(&format!("host: {}\r\n", receiver.address)), "{seen}");
+            let misnamed = Receiver { tls_name: "other.test".to_owned(), ..receiver };
+            assert!(matches!(post(&misnamed).await, Err(Error::Tls(_))));
+        }
+    }
+
+    #[tokio::test]
+    async fn an_error_does_not_show_the_path_which_may_contain_a_token() {
+        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let address = listener.local_addr().unwrap().to_string();
+        let dialer = Dialer::new(&Receiver::default(), None).unwrap();
+        let mut http = Http::connect(&dialer, &address, None, Vec::new()).await.unwrap();
+        drop(listener);
+        let error = http.post("/hooks/secret", "text/plain", Bytes::new()).await.err().unwrap();
+        assert!(error.text().contains("refused") && !format!("{error:?}").contains("secret"), "{error:?}");
+    }
 }

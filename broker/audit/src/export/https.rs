@@ -2,7 +2,7 @@
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
-use hyper::StatusCode;
+use reqwest::StatusCode;
 use selvedge_domain::spec::{Protocol, Receiver};
 use zeroize::Zeroizing;
 

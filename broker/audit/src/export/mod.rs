@@ -16,6 +16,7 @@ mod seals;
 mod status;
 mod stream;
 mod syslog;
+mod tls_name;
 mod trial;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -23,8 +24,8 @@ use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
-use hyper::StatusCode;
 use parking_lot::Mutex;
+use reqwest::StatusCode;
 use selvedge_broker_core::secrets::{Field, Secrets};
 use selvedge_cluster::Cluster;
 use selvedge_domain::rows::{Cluster as ClusterRow, Receiver};
@@ -355,7 +356,7 @@ pub(super) enum Error {
     #[error("the receiver closed the connection")]
     Closed,
     #[error("request failed: {0}")]
-    Http(#[from] hyper::Error),
+    Http(String),
     /// With the receiver's explanation, if its protocol has one.
     #[error("HTTP status {0}{sep}{1}", sep = if .1.is_empty() { "" } else { ": " })]
     Status(StatusCode, String),

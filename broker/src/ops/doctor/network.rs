@@ -1,13 +1,15 @@
 //! Checks this broker's listeners, and whether the other brokers can be reached from here.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::io::{ErrorKind, Read as _, Write as _};
+
+use std::io::ErrorKind;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, TcpListener, TcpStream};
 use std::sync::Arc;
 use std::time::Duration;
 
 use selvedge_cluster::at_rest::{AtRest, Peers};
 use selvedge_domain::rows::{self, BrokerRole};
+use selvedge_proto::http_client;
 use selvedge_proto::tls::{self, NotBefore};
 
 use super::Report;
@@ -25,7 +27,7 @@ const LEADER: &str = "SE0414";
 /// Timeout for an answer from this machine.
 const LOCAL_TIMEOUT: Duration = Duration::from_secs(5);
 /// Maximum size of an answer in bytes.
-const ANSWER_BYTES_MAX: u64 = 1 << 20;
+const ANSWER_BYTES_MAX: usize = 1 << 20;
 
 /// Each listener's port must belong to this broker while it runs, and be free otherwise.
 pub(super) async fn listeners(config: &Valid<Config>, node: &Node, report: &mut Report) {
@@ -125,14 +127,14 @@ fn is_of(port: u16, pid: u32) -> Option<bool> {
 
 /// The status that the running broker reports.
 fn status(ops: SocketAddr) -> Option<serde_json::Value> {
-    let mut stream =
-        TcpStream::connect_timeout(&SocketAddr::new(reachable(ops.ip()), ops.port()), LOCAL_TIMEOUT).ok()?;
-    stream.set_read_timeout(Some(LOCAL_TIMEOUT)).ok()?;
-    write!(stream, "GET /status HTTP/1.1\r\nHost: localhost\r\nConnection: close\r\n\r\n").ok()?;
-    let mut answer = String::new();
-    stream.take(ANSWER_BYTES_MAX).read_to_string(&mut answer).ok()?;
-    let (_, body) = answer.split_once("\r\n\r\n")?;
-    serde_json::from_str(body).ok()
+    let url = format!("http://{}/status", SocketAddr::new(reachable(ops.ip()), ops.port()));
+    let ask = async {
+        let response = http_client::plain().timeout(LOCAL_TIMEOUT).build().ok()?.get(url).send().await.ok()?;
+        serde_json::from_slice(&http_client::body(response, ANSWER_BYTES_MAX).await.ok()?).ok()
+    };
+    // The doctor blocks, and may or may not be called on a thread of a runtime.
+    let run = || tokio::runtime::Builder::new_current_thread().enable_all().build().ok()?.block_on(ask);
+    std::thread::scope(|scope| scope.spawn(run).join().ok()?)
 }
 
 fn live(status: Option<&serde_json::Value>, node: &Node, report: &mut Report) {

@@ -4,9 +4,10 @@ use std::net::{IpAddr, SocketAddr};
 use std::time::Duration;
 
 use reqwest::dns::{Addrs, Name, Resolve, Resolving};
-use reqwest::{Client, RequestBuilder, StatusCode, Url, redirect};
+use reqwest::{Client, RequestBuilder, StatusCode, Url};
 use rustls::ClientConfig;
 use selvedge_broker_core::authorities;
+use selvedge_proto::http_client;
 use serde::de::DeserializeOwned;
 
 use super::Error;
@@ -28,14 +29,8 @@ impl Http {
     pub(crate) fn new(ca: &str, allow_private: bool) -> Result<Self, Error> {
         let roots = authorities::roots(ca).map_err(|why| Error::Settings(format!("`ca` {why}")))?;
         let tls = ClientConfig::builder().with_root_certificates(roots).with_no_client_auth();
-        let client = Client::builder()
-            .tls_backend_preconfigured(tls)
-            .redirect(redirect::Policy::none())
-            // A proxy would connect to any address.
-            .no_proxy()
-            .dns_resolver(Guarded { allow_private })
-            .timeout(TIMEOUT)
-            .user_agent(concat!("selvedge/", env!("CARGO_PKG_VERSION")));
+        // A proxy would connect to any address.
+        let client = http_client::direct(tls).dns_resolver(Guarded { allow_private }).timeout(TIMEOUT);
         let client = client.build().map_err(|error| Error::Settings(error.to_string()))?;
         Ok(Self { client, allow_private })
     }
@@ -110,26 +105,13 @@ fn form_urlencoded(fields: &[(&str, &str)]) -> String {
 }
 
 async fn send(request: RequestBuilder) -> Result<(StatusCode, Vec<u8>), Error> {
-    let unreachable = |error: reqwest::Error| Error::Unreachable(cause(&error));
-    let mut response = request.send().await.map_err(unreachable)?;
-    let mut bytes = Vec::new();
-    while let Some(chunk) = response.chunk().await.map_err(unreachable)? {
-        if bytes.len() + chunk.len() > ANSWER_BYTES_MAX {
-            return Err(Error::Unreachable(format!("the answer is longer than {ANSWER_BYTES_MAX} bytes")));
-        }
-        bytes.extend_from_slice(&chunk);
-    }
-    Ok((response.status(), bytes))
-}
-
-/// The URL and the root cause.
-fn cause(error: &reqwest::Error) -> String {
-    let mut bottom: &dyn std::error::Error = error;
-    while let Some(source) = bottom.source() {
-        bottom = source;
-    }
-    let url = error.url().map(|url| format!("{}: ", url.origin().ascii_serialization())).unwrap_or_default();
-    if error.is_timeout() { format!("{url}timed out") } else { format!("{url}{bottom}") }
+    let response = request.send().await.map_err(|error| {
+        let origin = error.url().map(|url| format!("{}: ", url.origin().ascii_serialization())).unwrap_or_default();
+        Error::Unreachable(format!("{origin}{}", http_client::cause(&error)))
+    })?;
+    let (status, origin) = (response.status(), response.url().origin().ascii_serialization());
+    let body = http_client::body(response, ANSWER_BYTES_MAX).await;
+    Ok((status, body.map_err(|error| Error::Unreachable(format!("{origin}: {error}")))?))
 }
 
 /// Resolves names to addresses that brokers may connect to. The connection is made to exactly these.
