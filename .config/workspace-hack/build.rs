@@ -1,0 +1,2 @@
+// Without a build script, cargo would ignore the build dependencies.
+fn main() {}
