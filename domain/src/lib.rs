@@ -11,6 +11,7 @@ pub mod command;
 pub mod credential;
 pub mod decide;
 pub mod document;
+pub mod enrolled;
 pub mod event;
 pub mod id;
 pub mod limits;

@@ -3,9 +3,9 @@
 use std::collections::BTreeMap;
 use std::path::Path;
 
-use selvedge_domain::command::{Disabled, Subject};
+use selvedge_domain::command::Disabled;
 use selvedge_domain::decide::Beyond;
-use selvedge_domain::rows::{Agent, Certificate, Connector, Device, Gateway, Group, Portal, User, Workload};
+use selvedge_domain::rows::{Certificate, Device, EnrolKind, Group, User};
 use selvedge_domain::{Id, State};
 use selvedge_storage::inspect;
 
@@ -32,39 +32,13 @@ fn between(earlier: &State, later: &State) -> Beyond {
     if later.position() <= earlier.position() {
         return beyond;
     }
-    for old in earlier.rows::<Device>().filter(|row| !row.revoked) {
-        let new = later.by_id::<Device>(old.id());
-        if new.as_ref().is_none_or(|new| new.revoked || new.generation > old.generation) {
-            beyond.revoked.push(Subject::Device(old.id()));
-        } else if new.is_some_and(|new| new.disabled && !old.disabled) {
-            beyond.barred.push(Disabled::Device(old.id()));
-        }
-    }
-    for old in earlier.rows::<Workload>().filter(|row| !row.revoked) {
-        let new = later.by_id::<Workload>(old.id());
-        if new.is_none_or(|new| new.revoked || new.generation > old.generation) {
-            beyond.revoked.push(Subject::Workload(old.id()));
-        }
-    }
-    for old in earlier.rows::<Connector>().filter(|row| !row.revoked) {
-        let new = later.by_id::<Connector>(old.id());
-        if new.is_none_or(|new| new.revoked || new.generation > old.generation) {
-            beyond.revoked.push(Subject::Connector(old.id()));
-        }
-    }
-    for old in earlier.rows::<Gateway>().filter(|row| !row.revoked) {
-        if later.by_id::<Gateway>(old.id()).is_none_or(|new| new.revoked) {
-            beyond.revoked.push(Subject::Gateway(old.id()));
-        }
-    }
-    for old in earlier.rows::<Agent>().filter(|row| !row.revoked) {
-        if later.by_id::<Agent>(old.id()).is_none_or(|new| new.revoked) {
-            beyond.revoked.push(Subject::Agent(old.id()));
-        }
-    }
-    for old in earlier.rows::<Portal>().filter(|row| !row.revoked) {
-        if later.by_id::<Portal>(old.id()).is_none_or(|new| new.revoked) {
-            beyond.revoked.push(Subject::Portal(old.id()));
+    for old in EnrolKind::WITH_ID.into_iter().flat_map(|kind| earlier.all_enrolled(kind)).filter(|old| !old.revoked) {
+        let is_disabled = |state: &State| state.by_id::<Device>(old.id).is_some_and(|device| device.disabled);
+        // Only what was revoked can be deleted.
+        if later.enrolled(old.subject).is_none_or(|new| new.revoked || new.generation > old.generation) {
+            beyond.revoked.push(old.subject);
+        } else if is_disabled(later) && !is_disabled(earlier) {
+            beyond.barred.push(Disabled::Device(old.id));
         }
     }
     let mut left = BTreeMap::<Id, Vec<Id>>::new();

@@ -1,12 +1,11 @@
 //! Tokens, directories and revocation.
 
 use crate::command::{CreateToken, MoveConnector, PutDirectory, Rejected, RejectedCode, Revoke, Subject};
+use crate::enrolled::Enrolled;
 use crate::event::{Deleted, Event};
 use crate::id::Id;
 use crate::permission::Permission;
-use crate::rows::{
-    AdminRole, Agent, Broker, Connector, ConnectorGroup, Device, Directory, Gateway, Portal, Token, Workload,
-};
+use crate::rows::{AdminRole, Broker, Connector, ConnectorGroup, Directory, Token};
 use crate::state::{IndexKey, Table};
 
 use super::{Draft, check_name, check_secret, invalid, not_found, secret};
@@ -113,64 +112,49 @@ pub(super) fn move_connector(draft: &mut Draft, change: &MoveConnector) -> Resul
     Ok(())
 }
 
-/// Deletes a revoked connector. Its certificates stay void: they name an ID that is never used again.
-pub(super) fn delete_connector(draft: &mut Draft, id: Id) -> Result<(), Rejected> {
+/// Deletes a revoked machine. Its certificates stay void: they name an ID that is never used again.
+pub(super) fn delete(draft: &mut Draft, subject: Subject) -> Result<(), Rejected> {
     draft.need(Permission::Manage)?;
-    let connector = draft.state.by_id::<Connector>(id).ok_or_else(|| not_found("connector", id))?;
-    if !connector.revoked {
-        let message = format!("connector `{}` is not revoked: revoke it first", connector.name);
+    let Enrolled { id, name, revoked, .. } = draft.state.enrolled(subject).ok_or_else(|| unknown(subject))?;
+    if !revoked {
+        let message = format!("{} `{name}` is not revoked: revoke it first", subject.kind().as_str());
         return Err(Rejected::new(RejectedCode::InUse, message));
     }
-    draft.emit(Event::Deleted(Deleted { table: Table::Connector as u32, id: Some(id), name: connector.name }));
+    draft.emit(Event::Deleted(Deleted { table: subject.table() as u32, id: Some(id), name }));
     Ok(())
 }
 
 /// Revokes a subject, which voids everything issued to it.
 pub(super) fn void(draft: &mut Draft, subject: Subject) -> Result<(), Rejected> {
-    match subject {
-        Subject::Device(id) => {
-            let mut device = draft.state.by_id::<Device>(id).ok_or_else(|| not_found("device", id))?;
-            device.revoked = true;
-            device.generation += 1;
-            draft.emit(Event::DevicePut(device));
-        }
-        Subject::Workload(id) => {
-            let mut workload = draft.state.by_id::<Workload>(id).ok_or_else(|| not_found("workload", id))?;
-            workload.revoked = true;
-            workload.generation += 1;
-            draft.emit(Event::WorkloadPut(workload));
-        }
-        Subject::Connector(id) => {
-            let mut connector = draft.state.by_id::<Connector>(id).ok_or_else(|| not_found("connector", id))?;
-            connector.revoked = true;
-            connector.generation += 1;
-            draft.emit(Event::ConnectorPut(connector));
-        }
-        Subject::Gateway(id) => {
-            let gateway = draft.state.by_id::<Gateway>(id).ok_or_else(|| not_found("gateway", id))?;
-            draft.emit(Event::GatewayPut(Gateway { revoked: true, generation: gateway.generation + 1, ..gateway }));
-        }
-        Subject::Portal(id) => {
-            let portal = draft.state.by_id::<Portal>(id).ok_or_else(|| not_found("portal", id))?;
-            draft.emit(Event::PortalPut(Portal { revoked: true, generation: portal.generation + 1, ..portal }));
-        }
-        Subject::Agent(id) => {
-            let agent = draft.state.by_id::<Agent>(id).ok_or_else(|| not_found("agent", id))?;
-            draft.emit(Event::AgentPut(Agent { revoked: true, generation: agent.generation + 1, ..agent }));
-            for table in [Table::Inventory, Table::Enforcement] {
-                if draft.state.stored(table, &id.key()).is_some() {
-                    draft.delete_quiet(table, id.key().to_vec());
-                }
+    if let Subject::Broker(node) = subject {
+        let mut broker = draft.state.row::<Broker>(&node.to_be_bytes()).ok_or_else(|| unknown(subject))?;
+        broker.removed = true;
+        broker.generation += 1;
+        broker.sealing_key.clear();
+        draft.emit(Event::BrokerPut(broker));
+        secret::withdraw(draft, node);
+        return Ok(());
+    }
+    let old = draft.state.enrolled(subject).ok_or_else(|| unknown(subject))?;
+    update(draft, Enrolled { revoked: true, generation: old.generation + 1, ..old })?;
+    if let Subject::Agent(id) = subject {
+        for table in [Table::Inventory, Table::Enforcement] {
+            if draft.state.stored(table, &id.key()).is_some() {
+                draft.delete_quiet(table, id.key().to_vec());
             }
-        }
-        Subject::Broker(node) => {
-            let mut broker = draft.state.row::<Broker>(&node.to_be_bytes()).ok_or_else(|| not_found("broker", node))?;
-            broker.removed = true;
-            broker.generation += 1;
-            broker.sealing_key.clear();
-            draft.emit(Event::BrokerPut(broker));
-            secret::withdraw(draft, node);
         }
     }
     Ok(())
+}
+
+/// Writes the shared fields of a device, workload or machine.
+pub(super) fn update(draft: &mut Draft, enrolled: Enrolled) -> Result<(), Rejected> {
+    let subject = enrolled.subject;
+    let event = enrolled.into_event(draft.state).ok_or_else(|| unknown(subject))?;
+    draft.emit(event);
+    Ok(())
+}
+
+pub(super) fn unknown(subject: Subject) -> Rejected {
+    not_found(subject.kind().as_str(), subject.id_text())
 }

@@ -1,13 +1,14 @@
 //! Enrolment: secrets with a limited number of uses, the identities they enrol, and their certificates.
 
 use crate::command::{ActorKind, CertificateIssued, CreateEnrolKey, Enrol, Rejected, RejectedCode, Subject};
+use crate::enrolled::Home;
 use crate::event::Event;
 use crate::id::Id;
 use crate::limits::Limit;
 use crate::permission::Permission;
 use crate::rows::{
-    Agent, Broker, BrokerRole, Certificate, Connector, ConnectorGroup, Device, EnrolKey, EnrolKind, Enrolment, Gateway,
-    Portal, PortalGroup, Site, User, Workload,
+    Agent, Broker, BrokerRole, Certificate, Connector, Device, EnrolKey, EnrolKind, Enrolment, Gateway, Portal, User,
+    Workload,
 };
 use crate::state::IndexKey;
 
@@ -36,17 +37,11 @@ pub(super) fn create_key(draft: &mut Draft, create: &CreateEnrolKey) -> Result<(
             roles = named.into_iter().map(|role| role as i32).collect();
             None
         }
-        EnrolKind::Connector => {
-            let group = draft.state.find::<ConnectorGroup>(IndexKey::name(&create.target));
-            Some(group.ok_or_else(|| not_found("connector group", &create.target))?.id())
-        }
-        EnrolKind::Gateway | EnrolKind::Agent => {
-            let site = draft.state.find::<Site>(IndexKey::name(&create.target));
-            Some(site.ok_or_else(|| not_found("site", &create.target))?.id())
-        }
-        EnrolKind::Portal => {
-            let group = draft.state.find::<PortalGroup>(IndexKey::name(&create.target));
-            Some(group.ok_or_else(|| not_found("portal group", &create.target))?.id())
+        EnrolKind::Connector | EnrolKind::Gateway | EnrolKind::Agent | EnrolKind::Portal => {
+            let find = |home: Home| {
+                home.find(draft.state, &create.target).ok_or_else(|| not_found(home.as_str(), &create.target))
+            };
+            kind.home().map(find).transpose()?
         }
         EnrolKind::Device => Some(find_user(draft, &create.target)?.id()),
         EnrolKind::Workload => {
@@ -165,60 +160,23 @@ fn make(draft: &mut Draft, key: &EnrolKey, name: &str, enrol: &Enrol) -> Result<
     let id = draft.next_id();
     let target = key.target.unwrap_or_default();
     let enrolled_ms = draft.now_ms();
+    if let Some(home) = key.kind().home() {
+        home.name(draft.state, target).ok_or_else(|| not_found(home.as_str(), target))?;
+    }
+    macro_rules! machine {
+        ($put:ident($row:ident { $home:ident: $value:expr })) => {{
+            let (name, key_sha256) = (name.to_owned(), enrol.key_sha256.clone());
+            let row =
+                $row { id: Some(id), name, $home: $value, key_sha256, generation: 1, enrolled_ms, ..$row::default() };
+            draft.emit(Event::$put(row));
+            Ok(Some(id))
+        }};
+    }
     match key.kind() {
-        EnrolKind::Connector => {
-            draft.state.by_id::<ConnectorGroup>(target).ok_or_else(|| not_found("connector group", target))?;
-            draft.emit(Event::ConnectorPut(Connector {
-                id: Some(id),
-                name: name.to_owned(),
-                group: Some(target),
-                key_sha256: enrol.key_sha256.clone(),
-                generation: 1,
-                revoked: false,
-                enrolled_ms,
-                vouched_epoch: 0,
-            }));
-            Ok(Some(id))
-        }
-        EnrolKind::Gateway => {
-            draft.state.by_id::<Site>(target).ok_or_else(|| not_found("site", target))?;
-            draft.emit(Event::GatewayPut(Gateway {
-                id: Some(id),
-                name: name.to_owned(),
-                site: target,
-                key_sha256: enrol.key_sha256.clone(),
-                generation: 1,
-                enrolled_ms,
-                ..Gateway::default()
-            }));
-            Ok(Some(id))
-        }
-        EnrolKind::Agent => {
-            draft.state.by_id::<Site>(target).ok_or_else(|| not_found("site", target))?;
-            draft.emit(Event::AgentPut(Agent {
-                id: Some(id),
-                name: name.to_owned(),
-                site: target,
-                key_sha256: enrol.key_sha256.clone(),
-                generation: 1,
-                enrolled_ms,
-                ..Agent::default()
-            }));
-            Ok(Some(id))
-        }
-        EnrolKind::Portal => {
-            draft.state.by_id::<PortalGroup>(target).ok_or_else(|| not_found("portal group", target))?;
-            draft.emit(Event::PortalPut(Portal {
-                id: Some(id),
-                name: name.to_owned(),
-                group: target,
-                key_sha256: enrol.key_sha256.clone(),
-                generation: 1,
-                enrolled_ms,
-                ..Portal::default()
-            }));
-            Ok(Some(id))
-        }
+        EnrolKind::Connector => machine!(ConnectorPut(Connector { group: Some(target) })),
+        EnrolKind::Gateway => machine!(GatewayPut(Gateway { site: target })),
+        EnrolKind::Agent => machine!(AgentPut(Agent { site: target })),
+        EnrolKind::Portal => machine!(PortalPut(Portal { group: target })),
         EnrolKind::Device => {
             let user = draft.state.by_id::<User>(target).filter(User::is_enabled);
             let user = user.ok_or_else(|| Rejected::new(RejectedCode::KeyVoid, "the user is not active"))?;
@@ -275,35 +233,16 @@ pub(super) fn certificate_issued(draft: &mut Draft, issued: &CertificateIssued) 
     }
     check_sha256(&issued.key_sha256)?;
     let found = match issued.of.ok_or_else(|| invalid("the subject is missing"))? {
-        Subject::Device(id) => {
-            let device = draft.state.by_id::<Device>(id).filter(|device| !device.revoked && !device.disabled);
-            device.map(|device| (device.generation, device.vouched_epoch, id))
-        }
-        Subject::Workload(id) => {
-            let workload = draft.state.by_id::<Workload>(id).filter(|workload| !workload.revoked);
-            workload.map(|workload| (workload.generation, workload.vouched_epoch, id))
-        }
-        Subject::Connector(id) => {
-            let connector = draft.state.by_id::<Connector>(id).filter(|connector| !connector.revoked);
-            connector.map(|connector| (connector.generation, connector.vouched_epoch, id))
-        }
-        Subject::Gateway(id) => {
-            let gateway = draft.state.by_id::<Gateway>(id).filter(|gateway| !gateway.revoked);
-            gateway.map(|gateway| (gateway.generation, gateway.vouched_epoch, id))
-        }
-        Subject::Portal(id) => {
-            let portal = draft.state.by_id::<Portal>(id).filter(|portal| !portal.revoked);
-            portal.map(|portal| (portal.generation, portal.vouched_epoch, id))
-        }
-        Subject::Agent(id) => {
-            let agent = draft.state.by_id::<Agent>(id).filter(|agent| !agent.revoked);
-            agent.map(|agent| (agent.generation, agent.vouched_epoch, id))
-        }
+        Subject::Device(id) if draft.state.by_id::<Device>(id).is_some_and(|device| device.disabled) => None,
         Subject::Broker(node) => {
             let broker = draft.state.row::<Broker>(&node.to_be_bytes());
             let generation = broker.filter(|broker| !broker.removed).map(|broker| broker.generation);
             // Brokers are never held.
             generation.or(first.then_some(1)).map(|generation| (generation, u32::MAX, Id::default()))
+        }
+        subject => {
+            let enrolled = draft.state.enrolled(subject).filter(|enrolled| !enrolled.revoked);
+            enrolled.map(|enrolled| (enrolled.generation, enrolled.vouched_epoch, enrolled.id))
         }
     };
     let (generation, vouched_epoch, id) =

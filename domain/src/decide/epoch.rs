@@ -4,16 +4,17 @@
 //! held.
 
 use crate::command::{Disabled, PutBroker, Rejected, RejectedCode, Release, Subject};
+use crate::enrolled::Enrolled;
 use crate::event::{EpochBegan, Event, MembersChanged};
 use crate::id::Id;
 use crate::permission::Permission;
 use crate::rows::{
-    AdminRole, Agent, Availability, Broker, Certificate, Client, Connector, Device, Directory, EnrolKey, Gateway,
-    Group, Idempotency, Portal, Row as _, Token, User, Workload,
+    AdminRole, Availability, Broker, Certificate, Client, Directory, EnrolKey, Group, Idempotency, Row as _, Token,
+    User,
 };
 use crate::state::{IndexKey, Table};
 
-use super::{Draft, access, check_secret, cluster, forget_all, invalid, login, not_found, secret};
+use super::{Draft, access, check_secret, cluster, forget_all, invalid, login, secret};
 
 /// How a new epoch starts.
 #[derive(Clone, Debug, PartialEq)]
@@ -37,7 +38,7 @@ pub struct BeginEpoch {
 /// Changes that removed access after a state was saved. Objects that the state does not contain are ignored.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct Beyond {
-    /// Revoked devices, workloads and connectors.
+    /// Revoked devices, workloads and machines.
     pub revoked: Vec<Subject>,
     /// Users that their directory disabled or deleted.
     pub disabled: Vec<Id>,
@@ -142,7 +143,8 @@ fn forget_brokers(draft: &mut Draft) {
 
 fn apply_beyond(draft: &mut Draft, beyond: &Beyond) {
     for subject in &beyond.revoked {
-        if stands(draft, *subject) {
+        // This skips brokers, which are all removed anyway.
+        if draft.state.enrolled(*subject).is_some_and(|enrolled| !enrolled.revoked) {
             // Cannot fail: the subject exists.
             let _ = access::void(draft, *subject);
         }
@@ -176,20 +178,6 @@ fn apply_beyond(draft: &mut Draft, beyond: &Beyond) {
     }
 }
 
-/// Returns true if a subject exists and is not revoked.
-fn stands(draft: &Draft, subject: Subject) -> bool {
-    match subject {
-        Subject::Device(id) => draft.state.by_id::<Device>(id).is_some_and(|row| !row.revoked),
-        Subject::Workload(id) => draft.state.by_id::<Workload>(id).is_some_and(|row| !row.revoked),
-        Subject::Connector(id) => draft.state.by_id::<Connector>(id).is_some_and(|row| !row.revoked),
-        Subject::Gateway(id) => draft.state.by_id::<Gateway>(id).is_some_and(|row| !row.revoked),
-        Subject::Agent(id) => draft.state.by_id::<Agent>(id).is_some_and(|row| !row.revoked),
-        Subject::Portal(id) => draft.state.by_id::<Portal>(id).is_some_and(|row| !row.revoked),
-        // All earlier brokers are removed anyway.
-        Subject::Broker(_) => false,
-    }
-}
-
 /// Releases what is held.
 pub(super) fn release(draft: &mut Draft, release: &Release) -> Result<(), Rejected> {
     let epoch = draft.state.position().epoch;
@@ -206,50 +194,13 @@ pub(super) fn release(draft: &mut Draft, release: &Release) -> Result<(), Reject
         return Ok(());
     };
     draft.need(Permission::Manage)?;
-    match subject {
-        Subject::Device(id) => {
-            let device = draft.state.by_id::<Device>(id).filter(|row| !row.revoked);
-            let device = device.ok_or_else(|| not_found("device", id))?;
-            if draft.state.is_held(id, device.vouched_epoch) {
-                draft.emit(Event::DevicePut(Device { vouched_epoch: epoch, ..device }));
-            }
-        }
-        Subject::Workload(id) => {
-            let workload = draft.state.by_id::<Workload>(id).filter(|row| !row.revoked);
-            let workload = workload.ok_or_else(|| not_found("workload", id))?;
-            if draft.state.is_held(id, workload.vouched_epoch) {
-                draft.emit(Event::WorkloadPut(Workload { vouched_epoch: epoch, ..workload }));
-            }
-        }
-        Subject::Connector(id) => {
-            let connector = draft.state.by_id::<Connector>(id).filter(|row| !row.revoked);
-            let connector = connector.ok_or_else(|| not_found("connector", id))?;
-            if draft.state.is_held(id, connector.vouched_epoch) {
-                draft.emit(Event::ConnectorPut(Connector { vouched_epoch: epoch, ..connector }));
-            }
-        }
-        Subject::Gateway(id) => {
-            let gateway = draft.state.by_id::<Gateway>(id).filter(|row| !row.revoked);
-            let gateway = gateway.ok_or_else(|| not_found("gateway", id))?;
-            if draft.state.is_held(id, gateway.vouched_epoch) {
-                draft.emit(Event::GatewayPut(Gateway { vouched_epoch: epoch, ..gateway }));
-            }
-        }
-        Subject::Agent(id) => {
-            let agent = draft.state.by_id::<Agent>(id).filter(|row| !row.revoked);
-            let agent = agent.ok_or_else(|| not_found("agent", id))?;
-            if draft.state.is_held(id, agent.vouched_epoch) {
-                draft.emit(Event::AgentPut(Agent { vouched_epoch: epoch, ..agent }));
-            }
-        }
-        Subject::Portal(id) => {
-            let portal = draft.state.by_id::<Portal>(id).filter(|row| !row.revoked);
-            let portal = portal.ok_or_else(|| not_found("portal", id))?;
-            if draft.state.is_held(id, portal.vouched_epoch) {
-                draft.emit(Event::PortalPut(Portal { vouched_epoch: epoch, ..portal }));
-            }
-        }
-        Subject::Broker(_) => return Err(invalid("brokers of an earlier epoch are removed, not held")),
+    if let Subject::Broker(_) = subject {
+        return Err(invalid("brokers of an earlier epoch are removed, not held"));
+    }
+    let enrolled = draft.state.enrolled(subject).filter(|enrolled| !enrolled.revoked);
+    let enrolled = enrolled.ok_or_else(|| access::unknown(subject))?;
+    if draft.state.is_held(enrolled.id, enrolled.vouched_epoch) {
+        access::update(draft, Enrolled { vouched_epoch: epoch, ..enrolled })?;
     }
     Ok(())
 }

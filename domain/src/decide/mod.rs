@@ -45,7 +45,7 @@ use std::sync::Arc;
 
 use prost::Message as _;
 
-use crate::command::{Actor, ActorKind, Body, Command, NotInForce, Rejected, RejectedCode};
+use crate::command::{Actor, ActorKind, Body, Command, NotInForce, Rejected, RejectedCode, Subject};
 use crate::event::{Envelope, Event};
 use crate::id::Id;
 use crate::limits::{JOURNAL_MARK_EVERY, Limit, MEMBERS_ROW_MAX};
@@ -486,7 +486,7 @@ pub(crate) fn decide(draft: &mut Draft, command: &Command) -> Result<(), Rejecte
         Body::PutDirectory(put) => access::put_directory(draft, put),
         Body::Revoke(revoke) => access::revoke(draft, revoke),
         Body::MoveConnector(change) => access::move_connector(draft, change),
-        Body::DeleteConnector(delete) => access::delete_connector(draft, delete.connector),
+        Body::DeleteConnector(delete) => access::delete(draft, Subject::Connector(delete.connector)),
         Body::Release(release) => epoch::release(draft, release),
         Body::CreateUser(fields) => user::create(draft, fields),
         Body::ReplaceUser(replace) => user::replace(draft, replace),
