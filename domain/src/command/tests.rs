@@ -1,6 +1,6 @@
 use super::*;
 use crate::limits::Limit;
-use crate::rows::{Sealed, SecretScope};
+use crate::rows::{Browser, ClaimValues, DeviceFacts, Inventory, KeyShare, Sealed, Secret, SecretScope};
 use crate::spec::{self, Kind, Object};
 
 /// One command of each kind that version 1 has, with every field set.
@@ -151,6 +151,86 @@ fn samples() -> Vec<Body> {
     ]
 }
 
+/// The samples of version 1, then one command of each kind that version 2 added.
+fn samples_of_version_2() -> Vec<Body> {
+    let id = |seq| Id::new(1, seq);
+    let text = str::to_owned;
+    let sealed = |key| Sealed { scope: SecretScope::Brokers as i32, key, bytes: vec![1, 2] };
+    let shares = || vec![KeyShare { node: 300, sealed: vec![3], sealing_key: vec![4] }];
+    let secret = Secret { table: 8, object: id(14), field: text("token"), value: sealed(2) };
+    let log_in = |on| {
+        Body::LogIn(LogIn {
+            directory: id(3),
+            subject: text("00u1"),
+            fields: None,
+            login_ms: 1_800_000_000_000,
+            method: text("oidc"),
+            name: text("sid"),
+            refresh_token: Some(sealed(1)),
+            on: Some(on),
+            claims: [(text("acr"), ClaimValues { values: vec![text("mfa")] })].into(),
+            omitted: vec![text("groups")],
+        })
+    };
+    let mut samples = samples();
+    samples.extend([
+        Body::Revoke(Revoke { subject: Some(Subject::Gateway(id(20))) }),
+        Body::Revoke(Revoke { subject: Some(Subject::Agent(id(21))) }),
+        Body::Release(Release::of(Subject::Portal(id(22)))),
+        Body::PutSealingKey(PutSealingKey { public_key: vec![1; 32] }),
+        Body::AddSecretKey(AddSecretKey { scope: 1, number: 2, shares: shares() }),
+        Body::ShareSecretKey(ShareSecretKey { scope: 1, number: 2, shares: shares() }),
+        Body::ResealSecrets(ResealSecrets { secrets: vec![Reseal { secret, was: sealed(1) }] }),
+        Body::MoveConnector(MoveConnector { connector: id(13), group: text("us") }),
+        Body::DeleteConnector(DeleteConnector { connector: id(13) }),
+        log_in(LogInOn::Device(id(12))),
+        log_in(LogInOn::NewDevice(NewDevice { name: text("laptop"), key_sha256: vec![6; 32], by_code: true })),
+        log_in(LogInOn::Api(vec![1; 32])),
+        log_in(LogInOn::Own(vec![2; 32])),
+        log_in(LogInOn::Portal(Browser { group: id(23), key: vec![3; 32], code_sha256: vec![4; 32] })),
+        Body::LogOut(LogOut { login: id(24) }),
+        Body::ConfirmLogins(ConfirmLogins {
+            logins: vec![ConfirmedLogin { login: id(24), refresh_token: Some(sealed(1)), name: text("sid") }],
+        }),
+        Body::AskLoginCode(AskLoginCode { code_sha256: vec![5; 32], request: sealed(1) }),
+        Body::AnswerLoginCode(AnswerLoginCode { code_sha256: vec![5; 32], answer: sealed(1) }),
+        Body::SetGroupRole(SetGroupRole { group: id(7), role: 2 }),
+        Body::Disable(Disable { subject: Some(Disabled::User(id(6))), disabled: true }),
+        Body::Disable(Disable { subject: Some(Disabled::Device(id(12))), disabled: true }),
+        Body::ReportFacts(DeviceFacts {
+            device: id(12),
+            source: text("mdm"),
+            number: 4,
+            at_ms: 5,
+            facts: [(text("os"), text("debian"))].into(),
+        }),
+        Body::RequestAccess(RequestAccess {
+            user: id(6),
+            segment: id(25),
+            target: text("crm:443"),
+            reason: text("on call"),
+            life_ms: 3_600_000,
+        }),
+        Body::AnswerAccess(AnswerAccess { request: id(26), approved: true, life_ms: 60_000, comment: text("yes") }),
+        Body::AssignAddress(AssignAddress { name: text("crm.corp.test"), principal: id(6) }),
+        Body::ReportInventory(Inventory {
+            id: Some(id(21)),
+            addresses: vec![text("10.0.0.5")],
+            modified: vec![text("/usr/bin/psql")],
+            ..Inventory::default()
+        }),
+        Body::SetMode(SetMode { target: id(21), mode: 3, trial_ms: 300_000 }),
+        Body::ConfirmMode(ConfirmMode { target: id(21) }),
+        Body::PublishSigningKey(PublishSigningKey { portal: id(22), key: vec![4; 65] }),
+        Body::LogOutBrowser(LogOut { login: id(24) }),
+    ]);
+    // The first command is always stored in the layout of the version that it names.
+    if let Body::InitCluster(init) = &mut samples[0] {
+        init.version = 2;
+    }
+    samples
+}
+
 fn command(body: Body) -> Command {
     let dedupe = Dedupe { client: Id::new(1, 4), seq: 300, acked_below: 299, idempotency: Some(vec![7; 32]) };
     Command::new(Actor::directory(Id::new(1, 3), 2), 300, Some(dedupe), body)
@@ -158,13 +238,20 @@ fn command(body: Body) -> Command {
 
 #[test]
 fn version_1_commands_match_the_bytes_that_released_brokers_write_and_read() {
-    let golden = include_str!("../../tests/golden/commands-version-1.txt");
-    let samples = samples();
+    check_golden(1, samples(), include_str!("../../tests/golden/commands-version-1.txt"));
+}
+
+#[test]
+fn version_2_commands_match_the_bytes_that_released_brokers_write_and_read() {
+    check_golden(2, samples_of_version_2(), include_str!("../../tests/golden/commands-version-2.txt"));
+}
+
+fn check_golden(version: u32, samples: Vec<Body>, golden: &str) {
     assert_eq!(golden.lines().count(), samples.len());
     for (line, body) in golden.lines().zip(samples) {
         let (bytes, command) = (hex(line), command(body));
         assert_eq!(Command::decode(&bytes), Ok(command.clone()));
-        assert_eq!(command.encode(1), Ok(bytes), "{command:?}");
+        assert_eq!(command.encode(version), Ok(bytes), "{command:?}");
     }
 }
 
