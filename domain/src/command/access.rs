@@ -138,6 +138,14 @@ pub struct DeleteConnector {
     pub connector: Id,
 }
 
+/// See [`Body::DeleteRevoked`].
+#[derive(Clone, PartialEq, prost::Message)]
+pub struct DeleteRevoked {
+    /// A connector, gateway, agent, portal or workload.
+    #[prost(oneof = "Subject", tags = "5, 6, 7, 8, 9, 10, 11")]
+    pub subject: Option<Subject>,
+}
+
 /// What to release: a subject, or without one everything in the named cluster, including users.
 #[derive(Clone, PartialEq, prost::Message)]
 pub struct Release {

@@ -171,6 +171,9 @@ pub enum Body {
     /// Ends a login at a portal, and the others of its user in the same browser.
     #[prost(message, tag = "68")]
     LogOutBrowser(LogOut),
+    /// Deletes a revoked machine or workload.
+    #[prost(message, tag = "69")]
+    DeleteRevoked(DeleteRevoked),
     /// Renames an administrator token.
     #[cfg(feature = "next")]
     #[prost(message, tag = "1000")]
@@ -178,6 +181,14 @@ pub enum Body {
 }
 
 impl Body {
+    /// The command that deletes a revoked machine or workload, in the earliest version that has one.
+    pub fn delete(subject: Subject) -> Self {
+        match subject {
+            Subject::Connector(connector) => Self::DeleteConnector(DeleteConnector { connector }),
+            subject => Self::DeleteRevoked(DeleteRevoked { subject: Some(subject) }),
+        }
+    }
+
     /// **Errors** if the kind or one of its fields requires a later rules version than `version`.
     pub fn needs_at_most(&self, version: u32) -> Result<(), NotInForce> {
         let needed = self.since_version();
@@ -189,7 +200,8 @@ impl Body {
     pub fn since_version(&self) -> u32 {
         match self {
             #[cfg(feature = "next")]
-            Self::RenameToken(_) => 3,
+            Self::RenameToken(_) => 4,
+            Self::DeleteRevoked(_) => 3,
             Self::InitCluster(init) => init.version.max(1),
             Self::CreateEnrolKey(create)
                 if matches!(create.kind(), EnrolKind::Gateway | EnrolKind::Agent | EnrolKind::Portal) =>
@@ -197,6 +209,7 @@ impl Body {
                 2
             }
             body if version_1::knows(body) => 1,
+            // Version 2 is released: every later kind or field needs an arm above.
             _ => 2,
         }
     }

@@ -2,7 +2,7 @@
 
 use crate::command::{CreateToken, MoveConnector, PutDirectory, Rejected, RejectedCode, Revoke, Subject};
 use crate::enrolled::Enrolled;
-use crate::event::{Deleted, Event};
+use crate::event::Event;
 use crate::id::Id;
 use crate::permission::Permission;
 use crate::rows::{AdminRole, Broker, Connector, ConnectorGroup, Directory, Token};
@@ -15,7 +15,7 @@ pub(super) fn create_token(draft: &mut Draft, create: &CreateToken) -> Result<()
     draft.need(Permission::Own)?;
     check_name(name)?;
     #[cfg(feature = "next")]
-    let name = &if draft.state.version() >= 3 { name.to_ascii_lowercase() } else { name.to_owned() };
+    let name = &if draft.state.version() >= 4 { name.to_ascii_lowercase() } else { name.to_owned() };
     let role = AdminRole::try_from(*role).ok().filter(|role| *role != AdminRole::Unspecified);
     // Brokers of version 1 do not know the later ones.
     let role = role.filter(|role| draft.state.version() >= 2 || (*role as i32) <= AdminRole::Owner as i32);
@@ -109,18 +109,6 @@ pub(super) fn move_connector(draft: &mut Draft, change: &MoveConnector) -> Resul
         draft.emit(Event::ConnectorPut(Connector { group: group.id, ..connector }));
     }
     draft.ids.push(*id);
-    Ok(())
-}
-
-/// Deletes a revoked machine. Its certificates stay void: they name an ID that is never used again.
-pub(super) fn delete(draft: &mut Draft, subject: Subject) -> Result<(), Rejected> {
-    draft.need(Permission::Manage)?;
-    let Enrolled { id, name, revoked, .. } = draft.state.enrolled(subject).ok_or_else(|| unknown(subject))?;
-    if !revoked {
-        let message = format!("{} `{name}` is not revoked: revoke it first", subject.kind().as_str());
-        return Err(Rejected::new(RejectedCode::InUse, message));
-    }
-    draft.emit(Event::Deleted(Deleted { table: subject.table() as u32, id: Some(id), name }));
     Ok(())
 }
 

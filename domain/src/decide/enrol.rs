@@ -49,7 +49,13 @@ pub(super) fn create_key(draft: &mut Draft, create: &CreateEnrolKey) -> Result<(
             match draft.state.find::<Workload>(IndexKey::name(&create.target)) {
                 // Policies refer to the revoked workload: a `forbid` for this name would not apply to a new one.
                 Some(workload) if workload.revoked => {
-                    let message = format!("the workload `{}` was permanently revoked: use another name", workload.name);
+                    let name = workload.name;
+                    let message = match draft.state.version() {
+                        ..=2 => format!("the workload `{name}` was permanently revoked: use another name"),
+                        _ => format!(
+                            "the workload `{name}` was revoked: use another name, or run `selvedge workload delete {name}` first"
+                        ),
+                    };
                     return Err(Rejected::new(RejectedCode::Conflict, message));
                 }
                 Some(workload) => Some(workload.id()),

@@ -104,7 +104,7 @@ pub(super) fn delete(draft: &mut Draft, id: Id, version: Option<u64>) -> Result<
     check_version(version, group.version)?;
     let name = group.display_name;
     draft.emit(Event::Deleted(Deleted { table: Table::Group as u32, id: Some(id), name: name.clone() }));
-    reference::deleted(draft, "Group", id, directory, &name);
+    reference::deleted(draft, "Group", id, Some(directory), &name);
     Ok(())
 }
 

@@ -11,6 +11,9 @@ mod apply;
 mod approval;
 mod availability;
 mod cluster;
+mod delete;
+#[cfg(test)]
+mod delete_tests;
 mod directory;
 mod enrol;
 #[cfg(test)]
@@ -60,7 +63,7 @@ pub(crate) use remember::Memory;
 use remember::forget_all;
 
 /// The newest rules version that this build supports.
-pub const VERSION: u32 = if cfg!(feature = "next") { 3 } else { 2 };
+pub const VERSION: u32 = if cfg!(feature = "next") { 4 } else { 3 };
 /// The rules version of clusters whose first command does not specify one.
 const VERSION_FIRST: u32 = 1;
 
@@ -486,7 +489,8 @@ pub(crate) fn decide(draft: &mut Draft, command: &Command) -> Result<(), Rejecte
         Body::PutDirectory(put) => access::put_directory(draft, put),
         Body::Revoke(revoke) => access::revoke(draft, revoke),
         Body::MoveConnector(change) => access::move_connector(draft, change),
-        Body::DeleteConnector(delete) => access::delete(draft, Subject::Connector(delete.connector)),
+        Body::DeleteConnector(delete) => delete::delete(draft, Some(Subject::Connector(delete.connector))),
+        Body::DeleteRevoked(delete) => delete::delete(draft, delete.subject),
         Body::Release(release) => epoch::release(draft, release),
         Body::CreateUser(fields) => user::create(draft, fields),
         Body::ReplaceUser(replace) => user::replace(draft, replace),

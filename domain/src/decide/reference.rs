@@ -1,7 +1,7 @@
 //! References of policies to other objects, while directories rename, delete and push them again.
 //!
-//! **Invariant:** a policy that permits a person never permits a later person of the same name; one that forbids
-//! them also forbids the later one.
+//! **Invariant:** a policy that permits a person or workload never permits a later one of the same name; one that
+//! forbids them also forbids the later one.
 //! **Invariant:** a reference to an object that a directory deleted waits for a new one in that directory only.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -124,12 +124,12 @@ pub(super) fn refer(
         Reference { name: written.to_owned(), last_name, ..before.clone() }
     };
     let there = before.filter(|before| is_there(state, before));
-    if kind == "User" {
-        // Stays bound to the same person, whatever their name. If they were deleted, it moves on to a namesake only
+    if kind == "User" || (kind == "Workload" && there.is_none()) {
+        // Stays bound to the same principal, whatever its name. If that was deleted, it moves on to a namesake only
         // where that cannot grant access.
-        let person = there.or_else(|| before.filter(|before| before.id.is_some() && !excludes()));
-        if let Some(person) = person {
-            return Ok(kept(person));
+        let principal = there.or_else(|| before.filter(|before| before.id.is_some() && !excludes()));
+        if let Some(principal) = principal {
+            return Ok(kept(principal));
         }
     }
     let waits = before.filter(|before| before.id.is_none());
@@ -164,15 +164,15 @@ fn is_same(state: &State, old: &Policy, new: &Policy) -> bool {
         && (old.source == new.source || without_names(&old.source) == without_names(&new.source))
 }
 
-/// After a user or group was deleted: policies that refer to it wait for a new one of the same name, unless that could
+/// After a user, group or workload was deleted: policies that refer to it wait for a new one of the same name, unless that could
 /// grant unintended access.
-pub(super) fn deleted(draft: &mut Draft, kind: &str, id: Id, directory: Id, name: &str) {
+pub(super) fn deleted(draft: &mut Draft, kind: &str, id: Id, directory: Option<Id>, name: &str) {
     let policies = bereft(draft, kind, id, directory, name);
     put_all(draft, policies);
 }
 
-/// Policies that refer to a deleted user or group, as they have to be from now on.
-pub(super) fn bereft(draft: &Draft, kind: &str, id: Id, directory: Id, name: &str) -> Vec<Policy> {
+/// Policies that refer to a deleted user, group or workload, as they have to be from now on.
+pub(super) fn bereft(draft: &Draft, kind: &str, id: Id, directory: Option<Id>, name: &str) -> Vec<Policy> {
     if draft.state.version() < WAITING_SINCE {
         return Vec::new();
     }
@@ -184,7 +184,7 @@ pub(super) fn bereft(draft: &Draft, kind: &str, id: Id, directory: Id, name: &st
             }
             let waits = kind == "Group" || excludes(&policy.template, at);
             let reference = &mut policy.references[at];
-            reference.directory = Some(directory);
+            reference.directory = directory;
             reference.last_name = if reference.name == name { String::new() } else { name.to_owned() };
             if waits {
                 reference.id = None;

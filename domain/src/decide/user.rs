@@ -90,7 +90,7 @@ pub(super) fn delete(draft: &mut Draft, id: Id, version: Option<u64>) -> Result<
     check_version(version, user.version)?;
     let name = user.user_name;
     draft.emit(Event::Deleted(Deleted { table: Table::User as u32, id: Some(id), name: name.clone() }));
-    reference::deleted(draft, "User", id, directory, &name);
+    reference::deleted(draft, "User", id, Some(directory), &name);
     Ok(())
 }
 

@@ -62,7 +62,7 @@ pub(super) fn delete(draft: &mut Draft, name: &str) -> Result<(), Rejected> {
     let group = draft.state.find::<Group>(IndexKey::name(name)).ok_or_else(|| not_found("Group", name))?;
     let (id, name) = (group.id(), group.display_name);
     draft.emit(Event::Deleted(Deleted { table: Table::Group as u32, id: Some(id), name: name.clone() }));
-    let bereft = reference::bereft(draft, "Group", id, Id::default(), &name);
+    let bereft = reference::bereft(draft, "Group", id, Some(Id::default()), &name);
     bereft.into_iter().for_each(|policy| draft.emit(Event::PolicyPut(policy)));
     Ok(())
 }

@@ -47,7 +47,7 @@ pub use explain::{
     EXPLAINED_POLICIES_MAX, Explanation, PolicyOutcome, PolicyTrace, ProfileTrace, SegmentTrace, Unmet, explain,
 };
 pub use index::{Broken, PolicyIndex};
-pub(crate) use names::{directory_of, excludes, resolve, without_names};
+pub(crate) use names::{admits, directory_of, excludes, resolve, without_names};
 pub use names::{is_there, mistaken, name_now, profiles, rule_now, text_now, unresolved};
 pub use reach::{might_reach, workloads_that_might_reach};
 pub use repeat::{Inputs, changed_profiles};

@@ -192,8 +192,18 @@ fn literals(text: &str) -> Vec<(&str, Range<usize>)> {
 
 /// Returns true if reference `$number` of a stored policy can only take access away from what it names, never grant it.
 pub(crate) fn excludes(template: &str, number: usize) -> bool {
+    excludes_if(template, number, "forbid")
+}
+
+/// Returns true if reference `$number` of a stored policy can only grant access to what it names, never take it away.
+pub(crate) fn admits(template: &str, number: usize) -> bool {
+    excludes_if(template, number, "permit")
+}
+
+/// Like [`excludes`], supposing that `effect` is the effect that takes access away.
+fn excludes_if(template: &str, number: usize, effect: &str) -> bool {
     let Ok(policy) = serde_json::from_str::<Value>(template) else { return false };
-    let is_forbid = policy["effect"] == "forbid";
+    let is_forbid = policy["effect"] == effect;
     let id = format!("${number}");
     let mut admits = false;
     for part in ["principal", "resource"] {
