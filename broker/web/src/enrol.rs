@@ -27,11 +27,11 @@ use selvedge_domain::state::IndexKey;
 use selvedge_domain::{ActorKind, Asker, Body, Credential, Id, Rejected, RejectedCode, State as Applied};
 use selvedge_proto::control::{Brokers, LoginGrant};
 use selvedge_proto::grant::{self, GRANT_VERSION};
-use selvedge_proto::identity::{Anchors, Kind, chain_pem};
+use selvedge_proto::identity::{Anchors, chain_pem};
 use selvedge_proto::places::prefix;
 use serde::{Deserialize, Serialize};
 
-use super::api::keys::{Kind as Asked, kind_name};
+use super::api::keys::Kind as Asked;
 use super::auth::{self, Need};
 use super::change::By;
 use super::input::Input;
@@ -40,6 +40,7 @@ use super::listener::Source;
 use super::metrics::REQUESTS_REFUSED_TOTAL;
 use super::router::Route;
 use super::{Context, EnrolSecret, Problem, sha256};
+use selvedge_broker_edge::standing;
 
 /// Under rules version 1, how long a repeated device enrolment still returns its login; after that a new code is needed.
 pub const GRANT_REPEAT_MS: u64 = 600_000;
@@ -164,96 +165,38 @@ async fn whole(context: &Context, request: EnrolRequest, source: SocketAddr) -> 
     });
     let result = context.propose_checked(Asker::holder(actor, credential), body, None).await;
     let target = match &result {
-        Ok(done) => done.ids.last().map_or_else(|| format!("broker/{node}"), |id| format!("{}/{id}", kind_name(kind))),
-        Err(_) => format!("{}:{name}", kind_name(kind)),
+        Ok(done) => done.ids.last().map_or_else(|| format!("broker/{node}"), |id| format!("{}/{id}", kind.as_str())),
+        Err(_) => format!("{}:{name}", kind.as_str()),
     };
     let actor = format!("enrolment/{}", key.id());
     let by = By { actor: &actor, name: &key.name, source: &source.to_string() };
     context.record(by, "enrol", &target, &state, &result).await;
     let done = result?;
-    let made = Made::of(kind, done.ids.last().copied(), node)?;
+    let made = match kind {
+        EnrolKind::Broker => Some(Subject::Broker(node)),
+        kind => done.ids.last().and_then(|id| kind.subject(*id)),
+    };
+    let made = made.ok_or_else(|| Problem::conflict("the enrolment created nothing"))?;
     let issued = certify(context, &issuer, &made, &request.hosts, &csr).await?;
     answer(context, &issuer, &made, &issued, &request.secret).await
-}
-
-/// What an enrolment created.
-#[derive(Clone, Copy)]
-enum Made {
-    Connector(Id),
-    Gateway(Id),
-    Agent(Id),
-    Portal(Id),
-    Workload(Id),
-    Device(Id),
-    Broker(u64),
-}
-
-impl Made {
-    fn of(kind: EnrolKind, id: Option<Id>, node: u64) -> Result<Self, Problem> {
-        match (kind, id) {
-            (EnrolKind::Connector, Some(id)) => Ok(Self::Connector(id)),
-            (EnrolKind::Gateway, Some(id)) => Ok(Self::Gateway(id)),
-            (EnrolKind::Agent, Some(id)) => Ok(Self::Agent(id)),
-            (EnrolKind::Portal, Some(id)) => Ok(Self::Portal(id)),
-            (EnrolKind::Workload, Some(id)) => Ok(Self::Workload(id)),
-            (EnrolKind::Device, Some(id)) => Ok(Self::Device(id)),
-            (EnrolKind::Broker, _) => Ok(Self::Broker(node)),
-            _ => Err(Problem::conflict("the enrolment created nothing")),
-        }
-    }
-
-    fn kind(self) -> Kind {
-        match self {
-            Self::Connector(_) => Kind::Connector,
-            Self::Gateway(_) => Kind::Gateway,
-            Self::Agent(_) => Kind::Agent,
-            Self::Portal(_) => Kind::Web,
-            Self::Workload(_) => Kind::Workload,
-            Self::Device(_) => Kind::Client,
-            Self::Broker(_) => Kind::Broker,
-        }
-    }
-
-    fn id(self) -> String {
-        match self {
-            Self::Connector(id)
-            | Self::Gateway(id)
-            | Self::Agent(id)
-            | Self::Portal(id)
-            | Self::Workload(id)
-            | Self::Device(id) => id.to_string(),
-            Self::Broker(node) => node.to_string(),
-        }
-    }
-
-    fn subject(self) -> Subject {
-        match self {
-            Self::Connector(id) => Subject::Connector(id),
-            Self::Gateway(id) => Subject::Gateway(id),
-            Self::Agent(id) => Subject::Agent(id),
-            Self::Portal(id) => Subject::Portal(id),
-            Self::Workload(id) => Subject::Workload(id),
-            Self::Device(id) => Subject::Device(id),
-            Self::Broker(node) => Subject::Broker(node),
-        }
-    }
 }
 
 /// Signs a certificate and commits it to the log before anyone receives it.
 async fn certify(
     context: &Context,
     issuer: &Issuer,
-    made: &Made,
+    made: &Subject,
     hosts: &[String],
     csr: &[u8],
 ) -> Result<Issued, Problem> {
     let now_ms = context.cluster.now_ms();
+    let kind = standing::certificate_kind(made.kind()).expect("every subject has a kind");
     let issued = match made {
-        Made::Broker(_) if !hosts.is_empty() => issuer.issue_broker(&made.id(), hosts, csr, now_ms),
-        _ => issuer.issue(made.kind(), &made.id(), csr, now_ms),
+        Subject::Broker(_) if !hosts.is_empty() => issuer.issue_broker(&made.id_text(), hosts, csr, now_ms),
+        _ => issuer.issue(kind, &made.id_text(), csr, now_ms),
     };
     let issued = issued.map_err(refused_request)?;
-    context.cluster.propose(Asker::BROKER, issued.command(made.subject()), None).await?;
+    context.cluster.propose(Asker::BROKER, issued.command(*made), None).await?;
     Ok(issued)
 }
 
@@ -269,7 +212,7 @@ pub(super) fn refused_request(error: selvedge_broker_core::issuer::Error) -> Pro
 async fn answer(
     context: &Context,
     issuer: &Issuer,
-    made: &Made,
+    made: &Subject,
     issued: &Issued,
     secret: &str,
 ) -> Result<Enrolled, Problem> {
@@ -277,11 +220,11 @@ async fn answer(
     let cluster = state.cluster().unwrap_or_default();
     let encoded = |bytes: &[u8]| STANDARD.encode(bytes);
     let grant = match made {
-        Made::Device(id) => Some(grant_of(&state, issuer, *id, &issued.spki_sha256, now_ms)?),
+        Subject::Device(id) => Some(grant_of(&state, issuer, *id, &issued.spki_sha256, now_ms)?),
         _ => None,
     };
     let (row, peers) = match made {
-        Made::Broker(node) => (state.broker(*node), peers(&state, made)),
+        Subject::Broker(node) => (state.broker(*node), peers(&state, made)),
         _ => (None, Vec::new()),
     };
     let issuer_sealed = match row.as_ref().is_some_and(|row| row.has(BrokerRole::Issuer)) {
@@ -293,7 +236,7 @@ async fn answer(
     };
     let brokers = brokers(context, issuer, &state, now_ms)?;
     Ok(Enrolled {
-        id: made.id(),
+        id: made.id_text(),
         spiffe: issued.id.to_string(),
         chain: issued.chain.iter().map(|certificate| chain_pem(std::slice::from_ref(certificate))).collect(),
         anchors: (*context.anchors).clone(),
@@ -360,7 +303,7 @@ pub(super) fn grant_of(
 
 /// Certifies a device that a login has enrolled, and returns everything it needs.
 pub(super) async fn certified(context: &Context, issuer: &Issuer, device: Id, csr: &[u8]) -> Result<Enrolled, Problem> {
-    let made = Made::Device(device);
+    let made = Subject::Device(device);
     let issued = certify(context, issuer, &made, &[], csr).await?;
     answer(context, issuer, &made, &issued, "").await
 }
@@ -374,9 +317,9 @@ pub(super) fn brokers(context: &Context, issuer: &Issuer, state: &Applied, now_m
     Ok(Brokers { list, signature, signer })
 }
 
-fn peers(state: &Applied, made: &Made) -> Vec<PeerView> {
+fn peers(state: &Applied, made: &Subject) -> Vec<PeerView> {
     let others = state.rows::<Broker>().filter(|broker| !broker.removed && !broker.peer.is_empty());
-    let others = others.filter(|broker| !matches!(made, Made::Broker(node) if *node == broker.node));
+    let others = others.filter(|broker| !matches!(made, Subject::Broker(node) if *node == broker.node));
     others.map(|broker| PeerView { node: broker.node.to_string(), peer: broker.peer, host: broker.host }).collect()
 }
 

@@ -79,13 +79,7 @@ async fn whole(context: &Context, renewal: &Renewal, source: SocketAddr) -> Resu
         Err(error) => return Err(error.into()),
     };
     let of = stands(context, &state, &peer)?;
-    if let Subject::Device(id)
-    | Subject::Workload(id)
-    | Subject::Connector(id)
-    | Subject::Gateway(id)
-    | Subject::Agent(id)
-    | Subject::Portal(id) = of
-    {
+    if let Some(id) = of.id() {
         take(context, Who::Renewals(id))?;
     }
     let now_ms = context.cluster.now_ms();
@@ -162,13 +156,5 @@ fn subject(state: &Applied, peer: &Peer, now_ms: u64) -> Result<Subject, Unfit> 
         return Ok(Subject::Broker(node));
     }
     let id = standing::check(state, peer, before_its_end_ms)?;
-    match peer.id.kind() {
-        Kind::Client => Ok(Subject::Device(id)),
-        Kind::Workload => Ok(Subject::Workload(id)),
-        Kind::Connector => Ok(Subject::Connector(id)),
-        Kind::Gateway => Ok(Subject::Gateway(id)),
-        Kind::Agent => Ok(Subject::Agent(id)),
-        Kind::Web => Ok(Subject::Portal(id)),
-        _ => Err(Unfit::WrongKind),
-    }
+    standing::subject_of(peer.id.kind(), id).ok_or(Unfit::WrongKind)
 }

@@ -211,7 +211,7 @@ pub enum Kind {
 }
 
 impl Kind {
-    fn name(self) -> &'static str {
+    pub fn name(self) -> &'static str {
         match self {
             Self::Connector => "connector",
             Self::Workload => "workload",

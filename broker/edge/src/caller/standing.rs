@@ -6,8 +6,9 @@
 use std::net::IpAddr;
 
 use selvedge_broker_audit::{Initiator, Party};
+use selvedge_domain::command::Subject;
 use selvedge_domain::policy::{Claimed, Context, Principal};
-use selvedge_domain::rows::{self, Agent, Certificate, Connector, Device, Gateway, Portal, Site, User, Workload};
+use selvedge_domain::rows::{self, Certificate, Device, EnrolKind, Gateway, Site, User, Workload};
 use selvedge_domain::{Id, State};
 use selvedge_proto::control::{LoginGrant, LoginStatus};
 use selvedge_proto::frame::SessionCode;
@@ -56,25 +57,36 @@ impl Unfit {
     }
 }
 
+/// The kind that the certificates of what was enrolled name.
+pub fn certificate_kind(kind: EnrolKind) -> Option<Kind> {
+    match kind {
+        EnrolKind::Device => Some(Kind::Client),
+        EnrolKind::Workload => Some(Kind::Workload),
+        EnrolKind::Connector => Some(Kind::Connector),
+        EnrolKind::Gateway => Some(Kind::Gateway),
+        EnrolKind::Agent => Some(Kind::Agent),
+        EnrolKind::Portal => Some(Kind::Web),
+        EnrolKind::Broker => Some(Kind::Broker),
+        EnrolKind::Unspecified => None,
+    }
+}
+
+/// The device, workload or machine that a certificate's kind and ID stand for.
+pub fn subject_of(kind: Kind, id: Id) -> Option<Subject> {
+    EnrolKind::WITH_ID.into_iter().find(|enrolled| certificate_kind(*enrolled) == Some(kind))?.subject(id)
+}
+
 /// Checks an end's ID, generation and certificate.
 pub fn check(state: &State, peer: &Peer, now_ms: u64) -> Result<Id, Unfit> {
     let id: Id = peer.id.id().parse().map_err(|_| Unfit::Unknown)?;
-    let found = match peer.id.kind() {
-        Kind::Client => state.by_id::<Device>(id).map(|row| (row.revoked, row.generation, row.vouched_epoch)),
-        Kind::Workload => state.by_id::<Workload>(id).map(|row| (row.revoked, row.generation, row.vouched_epoch)),
-        Kind::Connector => state.by_id::<Connector>(id).map(|row| (row.revoked, row.generation, row.vouched_epoch)),
-        Kind::Gateway => state.by_id::<Gateway>(id).map(|row| (row.revoked, row.generation, row.vouched_epoch)),
-        Kind::Agent => state.by_id::<Agent>(id).map(|row| (row.revoked, row.generation, row.vouched_epoch)),
-        Kind::Web => state.by_id::<Portal>(id).map(|row| (row.revoked, row.generation, row.vouched_epoch)),
-        _ => return Err(Unfit::WrongKind),
-    };
+    let found = state.enrolled(subject_of(peer.id.kind(), id).ok_or(Unfit::WrongKind)?);
     if peer.id.kind() == Kind::Client && state.by_id::<Device>(id).is_some_and(|row| row.disabled && !row.revoked) {
         return Err(Unfit::Disabled);
     }
-    if found.is_some_and(|(revoked, _, vouched_epoch)| !revoked && state.is_held(id, vouched_epoch)) {
+    if found.as_ref().is_some_and(|found| !found.revoked && state.is_held(id, found.vouched_epoch)) {
         return Err(Unfit::Restored);
     }
-    let found = found.map(|(revoked, generation, _)| (revoked, generation));
+    let found = found.map(|found| (found.revoked, found.generation));
     check_certificate(state, peer, found, now_ms).map(|()| id)
 }
 
@@ -328,13 +340,7 @@ impl Caller {
 impl Caller {
     fn presenter_name(&self, state: &State) -> String {
         let id: Option<Id> = self.peer.id.id().parse().ok();
-        let name = id.and_then(|id| match self.peer.id.kind() {
-            Kind::Client => state.by_id::<Device>(id).map(|row| row.name),
-            Kind::Workload => state.by_id::<Workload>(id).map(|row| row.name),
-            Kind::Gateway => state.by_id::<Gateway>(id).map(|row| row.name),
-            Kind::Web => state.by_id::<Portal>(id).map(|row| row.name),
-            _ => None,
-        });
-        name.unwrap_or_default()
+        let presenter = id.and_then(|id| state.enrolled(subject_of(self.peer.id.kind(), id)?));
+        presenter.map(|presenter| presenter.name).unwrap_or_default()
     }
 }

@@ -380,7 +380,6 @@ async fn renewal(edge: Arc<Edge>, end: Arc<End>, csr: Vec<u8>) {
 }
 
 async fn renew(edge: &Edge, end: &End, csr: &[u8]) -> Result<(Vec<Vec<u8>>, Vec<u8>), String> {
-    use selvedge_domain::command::Subject;
     let Some(issuer) = &edge.issuer else { return Err("this broker is not an issuer".into()) };
     if csr.len() > CSR_BYTES_MAX {
         return Err("the certificate request is too large".into());
@@ -391,15 +390,8 @@ async fn renew(edge: &Edge, end: &End, csr: &[u8]) -> Result<(Vec<Vec<u8>>, Vec<
     let issued = issuer
         .issue(end.kind(), &end.subject.to_string(), csr, now_ms)
         .map_err(|_| "the certificate request was refused".to_owned())?;
-    let of = match end.kind() {
-        Kind::Client => Subject::Device(end.subject),
-        Kind::Workload => Subject::Workload(end.subject),
-        Kind::Connector => Subject::Connector(end.subject),
-        Kind::Gateway => Subject::Gateway(end.subject),
-        Kind::Agent => Subject::Agent(end.subject),
-        Kind::Web => Subject::Portal(end.subject),
-        other => return Err(format!("a {other} cannot renew its certificate here")),
-    };
+    let of = crate::caller::standing::subject_of(end.kind(), end.subject);
+    let of = of.ok_or_else(|| format!("a {} cannot renew its certificate here", end.kind()))?;
     edge.ground.propose(issued.command(of)).await?;
     let grant = match end.login_grant() {
         // The same login, bound to the new key; nothing else changes.

@@ -8,7 +8,7 @@ use std::path::Path;
 use selvedge_cluster::restore::in_directory;
 use selvedge_domain::command::{Disabled, Subject};
 use selvedge_domain::decide::Beyond;
-use selvedge_domain::rows::{Agent, Connector, Device, Gateway, Group, Portal, User, Workload};
+use selvedge_domain::rows::{EnrolKind, Group, User};
 use selvedge_domain::state::IndexKey;
 use selvedge_domain::{Id, State};
 use serde_json::Value;
@@ -73,21 +73,16 @@ fn take_event(line: &Value, state: &State, beyond: &mut Beyond) -> bool {
     let Some(of) = id(&row["id"]).or_else(|| id(&row["group"])) else { return true };
     let generation = row["generation"].as_u64().unwrap_or(0);
     let revoked = row["revoked"] == true;
+    let subject = event.strip_suffix(".put").and_then(EnrolKind::named).and_then(|kind| kind.subject(of));
+    let is_void =
+        |subject: &Subject| revoked || state.enrolled(*subject).is_some_and(|old| generation > old.generation);
+    if let Some(subject) = subject.filter(is_void) {
+        beyond.revoked.push(subject);
+        return true;
+    }
     match event {
-        "device.put" if revoked || state.by_id::<Device>(of).is_some_and(|old| generation > old.generation) => {
-            beyond.revoked.push(Subject::Device(of));
-        }
         "device.put" if row["disabled"] == true => beyond.barred.push(Disabled::Device(of)),
         "user.put" if row["disabled"] == true && row["active"] != false => beyond.barred.push(Disabled::User(of)),
-        "workload.put" if revoked || state.by_id::<Workload>(of).is_some_and(|old| generation > old.generation) => {
-            beyond.revoked.push(Subject::Workload(of));
-        }
-        "connector.put" if revoked || state.by_id::<Connector>(of).is_some_and(|old| generation > old.generation) => {
-            beyond.revoked.push(Subject::Connector(of));
-        }
-        "gateway.put" if revoked => beyond.revoked.push(Subject::Gateway(of)),
-        "agent.put" if revoked => beyond.revoked.push(Subject::Agent(of)),
-        "portal.put" if revoked => beyond.revoked.push(Subject::Portal(of)),
         "user.put"
             if row["active"] == false || state.by_id::<User>(of).is_some_and(|old| generation > old.generation) =>
         {
@@ -137,46 +132,17 @@ fn take_record(line: &Value, state: &State, beyond: &mut Beyond) -> bool {
 
 /// Revokes by ID, or by the name that an administrator entered: then everything with that name.
 fn revoke(kind: &str, which: &str, state: &State, beyond: &mut Beyond) {
-    let id = which.parse::<Id>().ok();
-    match (kind, id) {
-        ("device", Some(id)) => beyond.revoked.push(Subject::Device(id)),
-        ("workload", Some(id)) => beyond.revoked.push(Subject::Workload(id)),
-        ("connector", Some(id)) => beyond.revoked.push(Subject::Connector(id)),
-        ("gateway", Some(id)) => beyond.revoked.push(Subject::Gateway(id)),
-        ("gateway", None) => {
-            let named = state.rows::<Gateway>().filter(|row| row.name == which);
-            beyond.revoked.extend(named.map(|row| Subject::Gateway(row.id())));
-        }
-        ("portal", Some(id)) => beyond.revoked.push(Subject::Portal(id)),
-        ("portal", None) => {
-            let named = state.rows::<Portal>().filter(|row| row.name == which);
-            beyond.revoked.extend(named.map(|row| Subject::Portal(row.id())));
-        }
-        ("agent", Some(id)) => beyond.revoked.push(Subject::Agent(id)),
-        ("agent", None) => {
-            let named = state.rows::<Agent>().filter(|row| row.name == which);
-            beyond.revoked.extend(named.map(|row| Subject::Agent(row.id())));
-        }
-        ("device", None) => {
-            let named = state.rows::<Device>().filter(|row| row.name == which);
-            beyond.revoked.extend(named.map(|row| Subject::Device(row.id())));
-        }
-        ("workload", None) => {
-            let named = state.find::<Workload>(IndexKey::name(which));
-            beyond.revoked.extend(named.map(|row| Subject::Workload(row.id())));
-        }
-        ("connector", None) => {
-            let named = state.rows::<Connector>().filter(|row| row.name == which);
-            beyond.revoked.extend(named.map(|row| Subject::Connector(row.id())));
-        }
-        _ => {}
+    let Some(kind) = EnrolKind::named(kind) else { return };
+    match which.parse() {
+        Ok(id) => beyond.revoked.extend(kind.subject(id)),
+        Err(_) => beyond.revoked.extend(state.enrolled_named(kind, which).into_iter().map(|row| row.subject)),
     }
 }
 
 #[cfg(test)]
 mod tests {
     use selvedge_domain::RowChange;
-    use selvedge_domain::rows::Row;
+    use selvedge_domain::rows::{Connector, Device, Row};
     use selvedge_domain::state::Meta;
 
     use super::*;

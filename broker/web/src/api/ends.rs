@@ -6,10 +6,11 @@ use axum::Json;
 use axum::extract::State;
 use axum::http::StatusCode;
 use axum::response::Response;
+use selvedge_broker_audit::clipped;
 use selvedge_broker_core::routing::Routing;
 use selvedge_domain::command::{self, Body, DeleteConnector, MoveConnector, Release, Subject};
 use selvedge_domain::rows::{
-    Agent, Availability, Broker, Connector, ConnectorGroup, Device, Gateway, Placement, Portal, Segment, User, Workload,
+    Availability, Broker, Connector, ConnectorGroup, Device, EnrolKind, Placement, Segment, User, Workload,
 };
 use selvedge_domain::state::IndexKey;
 use selvedge_domain::{Id, State as Applied};
@@ -340,7 +341,7 @@ pub(super) async fn delete_connector(
     let state = context.cluster.state();
     let revoked = state.rows::<Connector>().filter(|row| row.revoked && row.name == connector).map(|row| row.id());
     let target = format!("connector/{connector}");
-    let id = match connector.parse().or_else(|_| only(&selvedge_broker_audit::clipped(&connector), revoked)) {
+    let id = match connector.parse().or_else(|_| only(&clipped(&connector), revoked)) {
         Ok(id) => id,
         Err(problem) if problem.status != 404 => return Err(problem),
         // A connector that is not revoked gets the log's explanation.
@@ -396,39 +397,18 @@ pub(super) fn subject(state: &Applied, text: &str) -> Result<Subject, Problem> {
         )
     };
     let (kind, which) = text.split_once('/').ok_or_else(wrong)?;
-    let id = which.parse::<Id>().ok();
-    let text = selvedge_broker_audit::clipped(text);
-    match kind {
-        "device" => {
-            let named = state.rows::<Device>().filter(|row| !row.revoked && row.name == which).map(|row| row.id());
-            Ok(Subject::Device(id.map_or_else(|| only(&text, named), Ok)?))
-        }
-        "workload" => {
-            let named = state.find::<Workload>(IndexKey::name(which)).into_iter().map(|row| row.id());
-            Ok(Subject::Workload(id.map_or_else(|| only(&text, named), Ok)?))
-        }
-        "connector" => {
-            let named = state.rows::<Connector>().filter(|row| !row.revoked && row.name == which).map(|row| row.id());
-            Ok(Subject::Connector(id.map_or_else(|| only(&text, named), Ok)?))
-        }
-        "gateway" => {
-            let named = state.rows::<Gateway>().filter(|row| !row.revoked && row.name == which).map(|row| row.id());
-            Ok(Subject::Gateway(id.map_or_else(|| only(&text, named), Ok)?))
-        }
-        "portal" => {
-            let named = state.rows::<Portal>().filter(|row| !row.revoked && row.name == which).map(|row| row.id());
-            Ok(Subject::Portal(id.map_or_else(|| only(&text, named), Ok)?))
-        }
-        "agent" => {
-            let named = state.rows::<Agent>().filter(|row| !row.revoked && row.name == which).map(|row| row.id());
-            Ok(Subject::Agent(id.map_or_else(|| only(&text, named), Ok)?))
-        }
-        "broker" => {
-            let named = state.rows::<Broker>().filter(|row| !row.removed && row.name == which).map(|row| row.node);
-            Ok(Subject::Broker(which.parse().or_else(|_| only(&text, named))?))
-        }
-        _ => Err(wrong()),
+    let kind = EnrolKind::named(kind).ok_or_else(wrong)?;
+    let text = clipped(text);
+    if kind == EnrolKind::Broker {
+        let named = state.rows::<Broker>().filter(|row| !row.removed && row.name == which).map(|row| row.node);
+        return Ok(Subject::Broker(which.parse().or_else(|_| only(&text, named))?));
     }
+    let id = which.parse().or_else(|_| {
+        // A revoked workload keeps its name to itself; the names of others are free again.
+        let named = state.enrolled_named(kind, which).into_iter();
+        only(&text, named.filter(|row| !row.revoked || kind == EnrolKind::Workload).map(|row| row.id))
+    })?;
+    kind.subject(id).ok_or_else(wrong)
 }
 
 /// The only thing with a name.

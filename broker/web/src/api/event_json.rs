@@ -5,11 +5,9 @@ use std::collections::BTreeMap;
 use selvedge_domain::Id;
 use selvedge_domain::event::{Envelope, Event};
 use selvedge_domain::limits::Limit;
-use selvedge_domain::rows::{self, BrokerRole, EnrolKind, PolicyMode, Transport};
+use selvedge_domain::rows::{self, BrokerRole, PolicyMode, Transport};
 use selvedge_domain::state::Table;
 use serde_json::{Value, json};
-
-use super::keys::kind_name;
 
 const HIDDEN: &str = "***";
 
@@ -103,7 +101,7 @@ pub(crate) fn row(event: &Event) -> Value {
         }),
         Event::MembersChanged(r) => json!({ "group": id(r.group), "added": r.added, "removed": r.removed }),
         Event::EnrolKeyPut(r) => json!({
-            "id": id(r.id), "kind": kind_name(EnrolKind::try_from(r.kind).unwrap_or(EnrolKind::Unspecified)),
+            "id": id(r.id), "kind": r.kind().as_str(),
             "name": r.name, "target": id(r.target), "uses": r.uses, "uses_max": r.uses_max,
             "expires_ms": r.expires_ms, "revoked": r.revoked, "secret_sha256": HIDDEN,
         }),

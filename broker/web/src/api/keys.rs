@@ -9,7 +9,7 @@ use axum::response::Response;
 use selvedge_domain::command::{Body, CreateEnrolKey, RevokeEnrolKey};
 use selvedge_domain::limits::NAME_CHARS_MAX;
 use selvedge_domain::name::check_object;
-use selvedge_domain::rows::{BrokerRole, ConnectorGroup, EnrolKey, EnrolKind, PortalGroup, Site, User, Workload};
+use selvedge_domain::rows::{BrokerRole, EnrolKey, EnrolKind, User, Workload};
 use selvedge_domain::{Id, State as Applied};
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
@@ -54,20 +54,6 @@ impl From<Kind> for EnrolKind {
             Kind::Agent => Self::Agent,
             Kind::Portal => Self::Portal,
         }
-    }
-}
-
-/// API name of the kind.
-pub(crate) fn kind_name(kind: EnrolKind) -> &'static str {
-    match kind {
-        EnrolKind::Unspecified => "none",
-        EnrolKind::Connector => "connector",
-        EnrolKind::Workload => "workload",
-        EnrolKind::Device => "device",
-        EnrolKind::Broker => "broker",
-        EnrolKind::Gateway => "gateway",
-        EnrolKind::Agent => "agent",
-        EnrolKind::Portal => "portal",
     }
 }
 
@@ -145,7 +131,7 @@ pub(super) struct KeyList {
 pub(super) async fn list(Seen(state): Seen) -> Json<KeyList> {
     let view = |key: EnrolKey| KeyView {
         id: key.id().to_string(),
-        kind: kind_name(key.kind()),
+        kind: key.kind().as_str(),
         target: match key.kind() {
             EnrolKind::Broker => key.roles().map(BrokerRole::name).collect::<Vec<_>>().join(","),
             kind => target_name(&state, kind, key.target.unwrap_or_default()),
@@ -161,12 +147,9 @@ pub(super) async fn list(Seen(state): Seen) -> Json<KeyList> {
 
 fn target_name(state: &Applied, kind: EnrolKind, target: Id) -> String {
     let name = match kind {
-        EnrolKind::Connector => state.by_id::<ConnectorGroup>(target).map(|row| row.name),
-        EnrolKind::Gateway | EnrolKind::Agent => state.by_id::<Site>(target).map(|row| row.name),
-        EnrolKind::Portal => state.by_id::<PortalGroup>(target).map(|row| row.spec.name),
         EnrolKind::Workload => state.by_id::<Workload>(target).map(|row| row.name),
         EnrolKind::Device => state.by_id::<User>(target).map(|row| row.user_name),
-        EnrolKind::Broker | EnrolKind::Unspecified => None,
+        kind => kind.home().and_then(|home| home.name(state, target)),
     };
     name.unwrap_or_default()
 }
@@ -184,7 +167,7 @@ pub(super) async fn create(
     let secret_sha256 = sha256(secret.reveal());
     let kind = EnrolKind::from(new.kind);
     let life_ms = new.life_s.checked_mul(1_000).ok_or_else(|| Problem::invalid("`life_s` is too large"))?;
-    let target = format!("{}:{}", kind_name(kind), new.name);
+    let target = format!("{}:{}", kind.as_str(), new.name);
     let (name, uses_max) = (key_name(kind, new.name), new.uses);
     let key = CreateEnrolKey {
         kind: kind as i32,

@@ -1,8 +1,8 @@
 //! Names of what IDs refer to, so that people can read events, audit records and sessions.
 
 use selvedge_domain::rows::{
-    Agent, Connector, ConnectorGroup, Device, Directory, EnrolKey, Gateway, Group, Policy, Portal, PortalGroup,
-    Receiver, Segment, SegmentGroup, Site, Token, User, Workload,
+    ConnectorGroup, Directory, EnrolKey, EnrolKind, Group, Policy, PortalGroup, Receiver, Segment, SegmentGroup, Site,
+    Token, User,
 };
 use selvedge_domain::{Id, State};
 use serde_json::{Map, Value};
@@ -15,12 +15,9 @@ const NO_REFERENCES: [&str; 3] = ["id", "position", "stream"];
 /// The current name of the object with this ID.
 pub(super) fn name_of(state: &State, id: Id) -> Option<String> {
     None.or_else(|| state.by_id::<User>(id).map(|row| row.user_name))
-        .or_else(|| state.by_id::<Device>(id).map(|row| row.name))
-        .or_else(|| state.by_id::<Workload>(id).map(|row| row.name))
-        .or_else(|| state.by_id::<Connector>(id).map(|row| row.name))
-        .or_else(|| state.by_id::<Gateway>(id).map(|row| row.name))
-        .or_else(|| state.by_id::<Agent>(id).map(|row| row.name))
-        .or_else(|| state.by_id::<Portal>(id).map(|row| row.name))
+        .or_else(|| {
+            EnrolKind::WITH_ID.into_iter().find_map(|kind| state.enrolled(kind.subject(id)?)).map(|row| row.name)
+        })
         .or_else(|| state.by_id::<PortalGroup>(id).map(|row| row.spec.name))
         .or_else(|| state.by_id::<Site>(id).map(|row| row.name))
         .or_else(|| state.by_id::<ConnectorGroup>(id).map(|row| row.name))
