@@ -171,18 +171,35 @@ fn change(command: &[Envelope], position: Id, node: u64, state: &State) -> Optio
 fn deed(command: &[Envelope]) -> (String, String) {
     let events = || command.iter().filter_map(|envelope| envelope.event.as_ref());
     let revoked = events().find_map(|event| match event {
-        Event::DevicePut(row) if row.revoked => Some(("revoke", format!("device/{}", row.id()))),
-        Event::WorkloadPut(row) if row.revoked => Some(("revoke", format!("workload/{}", row.id()))),
-        Event::ConnectorPut(row) if row.revoked => Some(("revoke", format!("connector/{}", row.id()))),
         Event::UserPut(row) if !row.active => Some(("user.disable", format!("user/{}", row.id()))),
         Event::Deleted(row) if row.table == Table::User as u32 => {
             Some(("user.delete", format!("user/{}", row.id.unwrap_or_default())))
         }
-        _ => None,
+        event => event.enrolled().filter(|row| row.revoked).map(|row| ("revoke", row.subject.to_string())),
     });
     if let Some((action, target)) = revoked {
         return (action.to_owned(), target);
     }
     let names: BTreeSet<&str> = events().map(Event::name).collect();
     (names.into_iter().collect::<Vec<_>>().join(" "), String::new())
+}
+
+#[cfg(test)]
+mod tests {
+    use selvedge_domain::rows::{Agent, Gateway, Portal};
+
+    use super::*;
+
+    #[test]
+    fn the_revocation_of_any_machine_is_named_so_that_a_restore_finds_it() {
+        let id = Some(Id::new(1, 5));
+        for (event, target) in [
+            (Event::GatewayPut(Gateway { id, revoked: true, ..Gateway::default() }), "gateway/1-5"),
+            (Event::AgentPut(Agent { id, revoked: true, ..Agent::default() }), "agent/1-5"),
+            (Event::PortalPut(Portal { id, revoked: true, ..Portal::default() }), "portal/1-5"),
+        ] {
+            let command = [Envelope { event: Some(event), ..Envelope::default() }];
+            assert_eq!(deed(&command), ("revoke".to_owned(), target.to_owned()));
+        }
+    }
 }
