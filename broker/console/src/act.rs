@@ -49,9 +49,12 @@ pub(super) async fn act(visitor: Visitor, Form(sent): Form<Sent>) -> Response {
             change(&visitor, "POST", &format!("/api/v1/{action}"), &json!({ "subject": subject })).await
         }
         "confirm-mode" => change(&visitor, "POST", "/api/v1/agents/confirm", &json!({ "subject": subject })).await,
-        "delete-connector" => {
-            change(&visitor, "POST", "/api/v1/connectors/delete", &json!({ "connector": subject })).await
-        }
+        "delete" => match subject.split_once('/') {
+            Some((kind @ ("connector" | "gateway" | "agent" | "portal"), id)) => {
+                change(&visitor, "POST", &format!("/api/v1/{kind}s/delete"), &json!({ kind: id })).await
+            }
+            _ => return stopped(StatusCode::BAD_REQUEST, "This request is not valid", "Go back and try again."),
+        },
         "drain" | "serve" if is_id(&subject) => {
             let path = format!("/api/v1/cluster/brokers/{subject}/drain");
             change(&visitor, "POST", &path, &json!({ "draining": action == "drain" })).await

@@ -255,7 +255,7 @@ fn deed(record: &Value) -> Option<&'static str> {
         "broker.promote" => "got a vote",
         "cluster.raise_version" => "upgraded to the next version of the rules",
         "enrol" if creates("broker") => "joined",
-        "connector.delete" => "deleted",
+        "connector.delete" | "gateway.delete" | "agent.delete" | "portal.delete" => "deleted",
         "connector.move" => "moved",
         _ => return None,
     })

@@ -116,7 +116,7 @@ pub(super) async fn page(State(context): State<Arc<Context>>, visitor: Visitor) 
             [.., true] => ("is online", false),
             _ => ("is offline", true),
         };
-        let acts = if may_manage && !flag(end, "revoked") { acts(kind, end, PATH) } else { Vec::new() };
+        let acts = if may_manage { acts(kind, end, PATH) } else { Vec::new() };
         let sessions = load.get(text(end, "id").as_str()).copied().unwrap_or_default();
         EndRow { name: text(end, "name"), place: text(end, place), state, is_down, sessions, acts }
     };
@@ -168,7 +168,7 @@ pub(super) fn acts(kind: &str, connector: &Value, back: &str) -> Vec<Act> {
     let back = back.to_owned();
     let id = text(connector, "id");
     let act = match (flag(connector, "revoked"), flag(connector, "held")) {
-        (true, _) => Act { action: "delete-connector", subject: id, label: "Delete", warning: "", back },
+        (true, _) => Act { action: "delete", subject: format!("{kind}/{id}"), label: "Delete", warning: "", back },
         (_, true) => Act { action: "release", subject: format!("{kind}/{id}"), label: "Release", warning: "", back },
         _ => {
             let warning = match kind {

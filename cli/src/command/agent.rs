@@ -10,6 +10,8 @@ use selvedge_link::enrol::EnrolKind;
 use serde_json::{Value, json};
 
 use super::connector::{self, Enrol};
+use super::keys::Kind;
+use super::machine;
 use crate::api::Wait;
 use crate::args::Global;
 use crate::{duration, output};
@@ -33,6 +35,8 @@ pub enum Command {
     /// Started by `run`: enforces the last rules if the agent dies
     #[command(hide = true)]
     Standby(File),
+    /// Delete a revoked agent from the list
+    Delete(machine::Delete),
     /// List agents with their modes, and their overhead as measured within the last ten minutes
     List {
         /// Print JSON
@@ -120,6 +124,7 @@ pub async fn other(command: Command, global: &Global) -> anyhow::Result<ExitCode
             output::line("all connections pass until the agent starts again")?;
         }
         Command::Standby(file) => agent::standby(Config::load(&file.config)?)?,
+        Command::Delete(args) => return machine::delete(Kind::Agent, args, global).await,
         Command::List { json } => list(&super::client(global)?.read("/api/v1/agents", &[]).await?, json)?,
         Command::Mode { mode, subject, confirm_within, json } => {
             let is_one_end = matches!(mode, Mode::Enforce) && subject.host.is_some();

@@ -9,6 +9,8 @@ use selvedge_connector as connector;
 use selvedge_link::enrol::{self, EnrolKind, Options};
 use serde_json::{Value, json};
 
+use super::keys::Kind;
+use super::machine;
 use crate::api::Wait;
 use crate::args::Global;
 use crate::output;
@@ -101,10 +103,7 @@ pub async fn other(command: Command, global: &Global) -> anyhow::Result<ExitCode
             super::changed(&answer, "moved", json)
         }
         Command::Delete { connector, json } => {
-            let client = super::client(global)?;
-            let body = json!({ "connector": connector });
-            let answer = client.change(Method::POST, "/api/v1/connectors/delete", &body, Wait::Committed).await?;
-            super::changed(&answer, "deleted", json)
+            machine::delete(Kind::Connector, machine::Delete { name: connector, json }, global).await
         }
         Command::List { json } => {
             let answer: Value = super::client(global)?.read("/api/v1/connectors", &[]).await?;

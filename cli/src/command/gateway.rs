@@ -8,6 +8,8 @@ use selvedge_link::enrol::EnrolKind;
 use serde_json::Value;
 
 use super::connector::{self, Enrol};
+use super::keys::Kind;
+use super::machine;
 use crate::args::Global;
 use crate::output;
 
@@ -21,6 +23,8 @@ pub enum Command {
     Check(File),
     /// Remove the firewall rules of a gateway that was killed together with all its processes (as root)
     Restore,
+    /// Delete a revoked gateway from the list
+    Delete(machine::Delete),
     /// List gateways
     List {
         /// Print JSON
@@ -48,6 +52,7 @@ pub async fn other(command: Command, global: &Global) -> anyhow::Result<ExitCode
             gateway::restore()?;
             output::line("nothing of a gateway is left on this machine")?;
         }
+        Command::Delete(args) => return machine::delete(Kind::Gateway, args, global).await,
         Command::List { json } => {
             let answer: Value = super::client(global)?.read("/api/v1/gateways", &[]).await?;
             let columns = [

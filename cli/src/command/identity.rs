@@ -6,6 +6,8 @@ use clap::ValueEnum as _;
 use reqwest::Method;
 use serde_json::{Value, json};
 
+use super::keys::Kind;
+use super::machine;
 use crate::api::Wait;
 use crate::args::Global;
 use crate::output;
@@ -111,6 +113,11 @@ pub struct Which {
 pub enum Workload {
     /// Enrol this machine as an instance of a workload; then connect with `selvedge client`
     Enrol(Enrol),
+    /// Delete a revoked workload, so that its name can be used again
+    ///
+    /// Policies that deny the workload also deny the next one of that name. Policies that allow it do not allow the
+    /// next one until they are deleted and applied again.
+    Delete(machine::Delete),
     /// List workloads
     List {
         /// Print JSON
@@ -250,6 +257,7 @@ async fn posture(name: &str, as_json: bool, global: &Global) -> anyhow::Result<E
 pub async fn workload(command: Workload, global: &Global) -> anyhow::Result<ExitCode> {
     match command {
         Workload::Enrol(args) => selvedge_client::command::enrol(args, true).await,
+        Workload::Delete(args) => machine::delete(Kind::Workload, args, global).await,
         Workload::List { json } => {
             let answer: Value = super::client(global)?.read("/api/v1/workloads", &[]).await?;
             let columns = [

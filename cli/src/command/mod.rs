@@ -24,6 +24,7 @@ pub mod import;
 pub mod keys;
 pub mod lines;
 pub mod login;
+mod machine;
 #[cfg(feature = "broker")]
 pub mod member;
 pub mod policy;

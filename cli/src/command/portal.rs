@@ -8,6 +8,8 @@ use selvedge_portal::{self as portal, Config};
 use serde_json::Value;
 
 use super::connector::{self, Enrol};
+use super::keys::Kind;
+use super::machine;
 use crate::args::Global;
 use crate::output;
 
@@ -19,6 +21,8 @@ pub enum Command {
     Run(File),
     /// Check a portal's configuration file and the certificates that it names
     Check(File),
+    /// Delete a revoked portal from the list
+    Delete(machine::Delete),
     /// List portals
     List {
         /// Print JSON
@@ -42,6 +46,7 @@ pub async fn other(command: Command, global: &Global) -> anyhow::Result<ExitCode
             portal::check(&Config::load(&file.config)?)?;
             output::line("the configuration is valid")?;
         }
+        Command::Delete(args) => return machine::delete(Kind::Portal, args, global).await,
         Command::List { json } => {
             let answer: Value = super::client(global)?.read("/api/v1/portals", &[]).await?;
             let columns = [

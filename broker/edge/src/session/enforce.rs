@@ -284,6 +284,9 @@ impl<'a> Found<'a> {
                 _ => self.on_device(deleted.name.parse().ok()),
             },
             Some(Table::Device) => self.presenter(Kind::Client, id),
+            Some(Table::Gateway) => self.presenter(Kind::Gateway, id),
+            Some(Table::Agent) => self.presenter(Kind::Agent, id),
+            Some(Table::Portal) => self.presenter(Kind::Web, id),
             Some(Table::Workload) => {
                 self.touched.principals.insert(Principal::Workload(id));
                 self.presenter(Kind::Workload, id);

@@ -94,6 +94,10 @@ fn take_event(line: &Value, state: &State, beyond: &mut Beyond) -> bool {
             let members = state.rows::<User>().filter(|user| user.groups.contains(&group.number));
             beyond.left.push((of, members.map(|user| user.id()).collect()));
         }
+        // Only what was revoked can be deleted.
+        "deleted" => {
+            beyond.revoked.extend(row["table"].as_str().and_then(EnrolKind::named).and_then(|kind| kind.subject(of)))
+        }
         "members.changed" => {
             let removed = row["removed"].as_array().into_iter().flatten().filter_map(Value::as_u64);
             let users = removed.filter_map(|number| state.find::<User>(IndexKey::Number(u32::try_from(number).ok()?)));
@@ -124,6 +128,11 @@ fn take_record(line: &Value, state: &State, beyond: &mut Beyond) -> bool {
         }
         (Some("user.delete" | "user.disable"), Some(("user", which))) => {
             beyond.disabled.extend(which.parse::<Id>().ok())
+        }
+        // Not by name: its successor often has the same one.
+        (Some(action), Some((kind, _))) if action.strip_suffix(".delete") == Some(kind) => {
+            let deleted = id(&record["changes"][0]["old"]["id"]);
+            beyond.revoked.extend(EnrolKind::named(kind).zip(deleted).and_then(|(kind, id)| kind.subject(id)));
         }
         _ => {}
     }
@@ -234,6 +243,18 @@ mod tests {
         assert_eq!(beyond.revoked, subjects, "everything with the same name is revoked");
         assert_eq!(beyond.disabled, [Id::new(1, 14), Id::new(1, 15)]);
         assert_eq!(beyond.barred, [Disabled::Device(Id::new(1, 10)), Disabled::User(Id::new(1, 15))]);
+    }
+
+    #[test]
+    fn a_deletion_counts_as_a_revocation_of_that_machine_alone() {
+        let beyond = merged(
+            r#"{"id":"1-101","event":"deleted","row":{"table":"gateway","id":"1-20","name":"fra"}}
+{"id":"1-102","event":"deleted","row":{"table":"segment","id":"1-21","name":"fra"}}
+{"kind":"admin.change","action":"connector.delete","target":"connector/fra","outcome":"done","position":"1-103","changes":[{"old":{"id":"1-22"}}]}
+"#,
+        )
+        .expect("events and records");
+        assert_eq!(beyond.revoked, [Subject::Gateway(Id::new(1, 20)), Subject::Connector(Id::new(1, 22))]);
     }
 
     #[test]

@@ -8,7 +8,7 @@ use axum::http::StatusCode;
 use axum::response::Response;
 use selvedge_broker_audit::clipped;
 use selvedge_broker_core::routing::Routing;
-use selvedge_domain::command::{self, Body, DeleteConnector, MoveConnector, Release, Subject};
+use selvedge_domain::command::{self, Body, MoveConnector, Release, Subject};
 use selvedge_domain::rows::{
     Availability, Broker, Connector, ConnectorGroup, Device, EnrolKind, Placement, Segment, User, Workload,
 };
@@ -321,40 +321,6 @@ fn deserted(state: &Applied, group: Id) -> Option<String> {
     })
 }
 
-/// The connector to delete.
-#[derive(Deserialize, ToSchema)]
-#[serde(deny_unknown_fields)]
-pub(super) struct Delete {
-    /// ID of a revoked connector, or its name if that is unique among revoked connectors.
-    connector: String,
-}
-
-/// Deletes a revoked connector. Its certificates stay void.
-#[utoipa::path(post, path = "/api/v1/connectors/delete", tag = "identity", request_body = Delete,
-    responses((status = 200, body = ChangedInfo), (status = 404, body = Problem), (status = 409, body = Problem)))]
-pub(super) async fn delete_connector(
-    State(context): State<Arc<Context>>,
-    caller: Caller,
-    wanted: Wanted,
-    Input(Delete { connector }): Input<Delete>,
-) -> Result<Response, Problem> {
-    let state = context.cluster.state();
-    let revoked = state.rows::<Connector>().filter(|row| row.revoked && row.name == connector).map(|row| row.id());
-    let target = format!("connector/{connector}");
-    let id = match connector.parse().or_else(|_| only(&clipped(&connector), revoked)) {
-        Ok(id) => id,
-        Err(problem) if problem.status != 404 => return Err(problem),
-        // A connector that is not revoked gets the log's explanation.
-        Err(_) => match subject(&state, &target)? {
-            Subject::Connector(id) => id,
-            _ => return Err(Problem::not_found("connector not found")),
-        },
-    };
-    let body = Body::DeleteConnector(DeleteConnector { connector: id });
-    let changed = context.change(&caller, &wanted, "connector.delete", &target, body).await?;
-    Ok(changed.answer(StatusCode::OK, changed.info(&context)))
-}
-
 /// What to release.
 #[derive(Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
@@ -412,7 +378,7 @@ pub(super) fn subject(state: &Applied, text: &str) -> Result<Subject, Problem> {
 }
 
 /// The only thing with a name.
-fn only<T: ToString>(name: &str, found: impl Iterator<Item = T>) -> Result<T, Problem> {
+pub(super) fn only<T: ToString>(name: &str, found: impl Iterator<Item = T>) -> Result<T, Problem> {
     let mut found: Vec<T> = found.collect();
     match (found.pop(), found.is_empty()) {
         (Some(one), true) => Ok(one),

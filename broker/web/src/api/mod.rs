@@ -5,6 +5,7 @@ mod agents;
 mod audit;
 mod brokers;
 mod config;
+mod deleting;
 mod directories;
 mod disabling;
 mod ends;
@@ -104,7 +105,11 @@ pub(super) fn routes() -> Vec<Described> {
         entry(Manage, routes!(agents::confirm)),
         entry(Manage, routes!(ends::revoke)),
         entry(Manage, routes!(ends::move_connector)),
-        entry(Manage, routes!(ends::delete_connector)),
+        entry(Manage, routes!(deleting::delete_connector)),
+        entry(Manage, routes!(deleting::delete_gateway)),
+        entry(Manage, routes!(deleting::delete_agent)),
+        entry(Manage, routes!(deleting::delete_portal)),
+        entry(Manage, routes!(deleting::delete_workload)),
         entry(Manage, routes!(ends::release)),
         entry(Read, routes!(explain::explain)),
         for_anybody(entry(Read, routes!(requests::list, requests::create))),
