@@ -73,7 +73,7 @@ pub(super) async fn page(State(context): State<Arc<Context>>, visitor: Visitor) 
             *load.entry(id).or_default() += 1;
         }
     }
-    // Only the brokers to which a connector is attached know its build and certificate.
+    // Brokers before version 3 do not pass on the build and certificate of their connectors.
     let mut attached = BTreeMap::<String, (String, u64)>::new();
     for (_, connector) in connectors.rows("connectors") {
         if let Some(build) = connector["build"].as_str() {

@@ -28,6 +28,7 @@ mod told;
 mod trace;
 mod verdict;
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::{Duration, Instant};
@@ -42,6 +43,7 @@ use selvedge_domain::{Id, State};
 use selvedge_proto::clock::boot_ms;
 use selvedge_proto::frame::SessionCode;
 use selvedge_proto::identity::Anchors;
+use selvedge_proto::relay::Machine;
 use tokio::net::TcpListener;
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
@@ -70,14 +72,6 @@ pub use session::enforce::Hook;
 
 /// How long after the start it takes to learn what the other brokers know.
 const WARMING: Duration = Duration::from_secs(3);
-
-/// A connector that is attached to this broker.
-pub struct AttachedConnector {
-    /// What it says about its build.
-    pub build: String,
-    /// When its certificate expires: cluster time in milliseconds.
-    pub certificate_ends_ms: u64,
-}
 
 /// The components of an edge.
 pub struct Parts {
@@ -231,11 +225,11 @@ impl Edge {
         self.routing.set_own(self.ground.lease_open(), load);
     }
 
-    /// What a connector said about itself; `None` unless it is attached to this broker.
-    pub fn attached_connector(&self, id: Id) -> Option<AttachedConnector> {
-        let end = self.ends.connector(id)?;
-        let build = end.build.get().cloned().unwrap_or_default();
-        Some(AttachedConnector { build, certificate_ends_ms: end.peer.not_after_ms })
+    /// The connectors, gateways, agents and portals that are attached to this broker or to one that it hears from, by
+    /// ID. For those attached to several, this broker's own view wins.
+    pub fn machines(&self) -> BTreeMap<Id, Machine> {
+        let all = self.routing.machines_elsewhere().into_iter().chain(self.ends.machines());
+        all.filter_map(|machine| Some((machine.id.parse().ok()?, machine))).collect()
     }
 
     /// The current sessions, oldest first.

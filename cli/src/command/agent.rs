@@ -125,7 +125,7 @@ pub async fn other(command: Command, global: &Global) -> anyhow::Result<ExitCode
         }
         Command::Standby(file) => agent::standby(Config::load(&file.config)?)?,
         Command::Delete(args) => return machine::delete(Kind::Agent, args, global).await,
-        Command::List { json } => list(&super::client(global)?.read("/api/v1/agents", &[]).await?, json)?,
+        Command::List { json } => list(&machine::list(Kind::Agent, json, global).await?, json)?,
         Command::Mode { mode, subject, confirm_within, json } => {
             let is_one_end = matches!(mode, Mode::Enforce) && subject.host.is_some();
             let (client, within_ms) = (super::client(global)?, confirm_within.as_millis() as u64);
@@ -172,9 +172,11 @@ fn list(answer: &Value, json: bool) -> anyhow::Result<()> {
             text("mode"),
             cost.unwrap_or_default(),
             text("modified"),
+            text("build"),
+            text("address"),
         ]
     };
-    let headers = ["id", "name", "site", "state", "mode", "overhead", "modified programs"];
+    let headers = ["id", "name", "site", "state", "mode", "overhead", "modified programs", "build", "address"];
     output::table(&headers, answer["agents"].as_array().into_iter().flatten().map(row))?;
     modes(answer).try_for_each(|mode| output::line(in_words(mode)))
 }

@@ -106,7 +106,7 @@ pub async fn other(command: Command, global: &Global) -> anyhow::Result<ExitCode
             machine::delete(Kind::Connector, machine::Delete { name: connector, json }, global).await
         }
         Command::List { json } => {
-            let answer: Value = super::client(global)?.read("/api/v1/connectors", &[]).await?;
+            let answer = machine::list(Kind::Connector, json, global).await?;
             if json {
                 output::json(&answer)?;
                 return Ok(ExitCode::SUCCESS);
@@ -131,9 +131,21 @@ pub async fn other(command: Command, global: &Global) -> anyhow::Result<ExitCode
                 }
                 let (id, name, group) = (text("id"), text("name"), text("group"));
                 let down = output::some_of(&down.collect::<Vec<_>>());
-                vec![id, name, group, text("up"), connected, down, text("revoked"), text("held")]
+                vec![
+                    id,
+                    name,
+                    group,
+                    text("up"),
+                    connected,
+                    down,
+                    text("revoked"),
+                    text("held"),
+                    text("build"),
+                    text("address"),
+                ]
             };
-            let headers = ["id", "name", "group", "up", "connected to", "unreachable", "revoked", "held"];
+            let headers =
+                ["id", "name", "group", "up", "connected to", "unreachable", "revoked", "held", "build", "address"];
             output::table(&headers, answer["connectors"].as_array().into_iter().flatten().map(row))?;
             Ok(ExitCode::SUCCESS)
         }

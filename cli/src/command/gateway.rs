@@ -5,7 +5,6 @@ use std::process::ExitCode;
 
 use selvedge_gateway::{self as gateway, Config};
 use selvedge_link::enrol::EnrolKind;
-use serde_json::Value;
 
 use super::connector::{self, Enrol};
 use super::keys::Kind;
@@ -54,7 +53,7 @@ pub async fn other(command: Command, global: &Global) -> anyhow::Result<ExitCode
         }
         Command::Delete(args) => return machine::delete(Kind::Gateway, args, global).await,
         Command::List { json } => {
-            let answer: Value = super::client(global)?.read("/api/v1/gateways", &[]).await?;
+            let answer = machine::list(Kind::Gateway, json, global).await?;
             let columns = [
                 ("id", "/id"),
                 ("name", "/name"),
@@ -62,6 +61,8 @@ pub async fn other(command: Command, global: &Global) -> anyhow::Result<ExitCode
                 ("up", "/up"),
                 ("revoked", "/revoked"),
                 ("held", "/held"),
+                ("build", "/build"),
+                ("address", "/address"),
             ];
             output::list(&answer, "gateways", &columns, json)?;
         }

@@ -5,7 +5,6 @@ use std::process::ExitCode;
 
 use selvedge_link::enrol::EnrolKind;
 use selvedge_portal::{self as portal, Config};
-use serde_json::Value;
 
 use super::connector::{self, Enrol};
 use super::keys::Kind;
@@ -48,7 +47,7 @@ pub async fn other(command: Command, global: &Global) -> anyhow::Result<ExitCode
         }
         Command::Delete(args) => return machine::delete(Kind::Portal, args, global).await,
         Command::List { json } => {
-            let answer: Value = super::client(global)?.read("/api/v1/portals", &[]).await?;
+            let answer = machine::list(Kind::Portal, json, global).await?;
             let columns = [
                 ("id", "/id"),
                 ("name", "/name"),
@@ -57,6 +56,8 @@ pub async fn other(command: Command, global: &Global) -> anyhow::Result<ExitCode
                 ("up", "/up"),
                 ("revoked", "/revoked"),
                 ("held", "/held"),
+                ("build", "/build"),
+                ("address", "/address"),
             ];
             output::list(&answer, "portals", &columns, json)?;
         }

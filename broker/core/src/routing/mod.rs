@@ -19,7 +19,7 @@ use selvedge_domain::rows::{self, Availability, Transport};
 use selvedge_domain::segment::Endpoint;
 use selvedge_domain::{Id, State};
 use selvedge_proto::control::{Health, TargetRtt};
-use selvedge_proto::relay::{Attached, EndRtt, NodeRtt, SoftState};
+use selvedge_proto::relay::{Attached, EndRtt, Machine, NodeRtt, SoftState};
 use tokio::sync::Notify;
 
 /// A broker that has not been heard from for this long is considered dead.
@@ -262,6 +262,7 @@ impl Routing {
             sessions_cut,
             fresh: self.fresh.load(Ordering::Relaxed),
             brokers: None,
+            machines: Vec::new(),
             connectors: soft
                 .connectors
                 .iter()
@@ -308,6 +309,12 @@ impl Routing {
         let there = soft.brokers.values().filter(|heard| heard.alive()).flat_map(|heard| &heard.state.ends);
         let all = soft.ends.keys().chain(there.map(|there| &there.end));
         all.filter_map(|end| end.split_once("/agent/")?.1.parse().ok()).collect()
+    }
+
+    /// The machines that are attached to other brokers that have been heard from lately.
+    pub fn machines_elsewhere(&self) -> Vec<Machine> {
+        let soft = self.soft.lock();
+        soft.brokers.values().filter(|heard| heard.alive()).flat_map(|heard| heard.state.machines.clone()).collect()
     }
 
     /// Returns true if a broker has been heard from lately.

@@ -9,6 +9,7 @@ use tokio::task::JoinSet;
 use tokio_util::sync::CancellationToken;
 
 use crate::Edge;
+use selvedge_broker_core::routing::ENDS_TOLD_MAX;
 
 /// Interval between exchanges with the same broker.
 pub const EXCHANGE_INTERVAL: Duration = Duration::from_secs(1);
@@ -18,7 +19,9 @@ pub const EXCHANGE_TIMEOUT: Duration = Duration::from_secs(2);
 impl Edge {
     /// What this broker reports to the others.
     pub(crate) fn soft_state(&self) -> SoftState {
-        SoftState { brokers: self.broker_list(), ..self.routing.tell() }
+        let mut machines = self.ends.machines();
+        machines.truncate(ENDS_TOLD_MAX);
+        SoftState { brokers: self.broker_list(), machines, ..self.routing.tell() }
     }
 
     /// Takes another broker's report; `rtt` is the round-trip time of the call that brought it.

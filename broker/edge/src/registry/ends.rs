@@ -13,6 +13,7 @@ use selvedge_domain::Id;
 use selvedge_proto::control::{FromBroker, GoAway, LoginGrant, Open, OpenRefused, from_broker::Message};
 use selvedge_proto::hello::Ticket;
 use selvedge_proto::identity::{Kind, Peer, SpiffeId};
+use selvedge_proto::relay::Machine;
 use tokio::sync::{Notify, Semaphore, mpsc};
 use tokio_util::sync::CancellationToken;
 use tonic::Status;
@@ -50,8 +51,8 @@ pub(crate) struct End {
     pub(crate) closed: CancellationToken,
     /// Notified when what the end was told may be out of date.
     pub(crate) stale: Notify,
-    /// What it says about its build.
-    pub(crate) build: OnceLock<String>,
+    /// What administrators are shown about it; never set for clients and workloads.
+    pub(crate) machine: OnceLock<Machine>,
     pub(crate) in_flight: Arc<Semaphore>,
     pub(crate) opens: Buckets,
     pub(crate) resolves: Buckets,
@@ -85,7 +86,7 @@ impl End {
             grant,
             closed,
             stale: Notify::new(),
-            build: OnceLock::new(),
+            machine: OnceLock::new(),
             in_flight: Arc::new(Semaphore::new(OPENS_IN_FLIGHT_MAX)),
             opens: Buckets::default(),
             resolves: Buckets::default(),
@@ -255,6 +256,11 @@ impl Ends {
     /// The current control stream of an end, which may have replaced this one.
     pub(crate) fn current(&self, end: &End) -> Option<Arc<End>> {
         self.attached.read().get(&end.slot()).cloned()
+    }
+
+    /// The attached connectors, gateways, agents and portals.
+    pub(crate) fn machines(&self) -> Vec<Machine> {
+        self.attached.read().values().filter_map(|end| end.machine.get().cloned()).collect()
     }
 
     pub(crate) fn is_empty(&self) -> bool {

@@ -14,6 +14,7 @@ use selvedge_proto::control::{
 };
 use selvedge_proto::frame::SessionCode;
 use selvedge_proto::identity::Kind;
+use selvedge_proto::relay::Machine;
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Request, Response, Status, Streaming};
@@ -39,6 +40,8 @@ const LINGER: Duration = Duration::from_millis(500);
 /// Minimum interval between two certificates of one end. Each is a row in the log's state for weeks, and the old one stays
 /// valid: an end that renewed all the time would fill every broker's memory.
 pub(crate) const RENEWAL_INTERVAL_MIN: Duration = Duration::from_secs(600);
+/// Maximum length of the build that a machine reports; the rest is dropped.
+const BUILD_CHARS_MAX: usize = 64;
 /// Maximum size of a certificate request in bytes.
 const CSR_BYTES_MAX: usize = 8 * 1024;
 
@@ -127,7 +130,15 @@ async fn greet(
         attached.connection.child_token(),
         out.clone(),
     );
-    let _ = end.build.set(clipped(&hello.build));
+    if !matches!(kind, Kind::Client | Kind::Workload) {
+        // Set only here, once.
+        let _ = end.machine.set(Machine {
+            id: subject.to_string(),
+            build: printable_build(&hello.build),
+            address: attached.source.ip().to_canonical().to_string(),
+            certificate_ends_ms: end.peer.not_after_ms,
+        });
+    }
     answer(Out::Hello(own_hello(edge, &state, hello.stream)));
     edge.tickets.open_stream(end.key);
     if let Err(refused) = edge.ends.attach(&end, edge.limits()) {
@@ -154,6 +165,11 @@ async fn greet(
         end.send_tickets(edge.tickets.mint(end.key));
     }
     Ok(end)
+}
+
+/// Makes a reported build safe to show in a terminal, and small enough to send to every broker each second.
+fn printable_build(reported: &str) -> String {
+    reported.chars().take(BUILD_CHARS_MAX).map(|c| if c == ' ' || c.is_ascii_graphic() { c } else { '?' }).collect()
 }
 
 fn own_hello(edge: &Edge, state: &State, stream: u64) -> Hello {
@@ -403,4 +419,16 @@ async fn renew(edge: &Edge, end: &End, csr: &[u8]) -> Result<(Vec<Vec<u8>>, Vec<
         None => Vec::new(),
     };
     Ok((issued.chain.iter().map(|certificate| certificate.to_vec()).collect(), grant))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_reported_build_is_short_and_cannot_control_a_terminal() {
+        assert_eq!(printable_build("0.1.0 (linux)"), "0.1.0 (linux)");
+        assert_eq!(printable_build("1\n\u{1b}[2J\u{9b}\u{202e}"), "1??[2J??");
+        assert_eq!(printable_build(&"é".repeat(10_000)).len(), BUILD_CHARS_MAX);
+    }
 }

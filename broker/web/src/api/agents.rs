@@ -16,6 +16,7 @@ use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
 use super::ends;
+use super::machines::{Attached, MachineView};
 use crate::auth::Caller;
 use crate::change::{ChangedInfo, Wanted};
 use crate::input::Input;
@@ -25,14 +26,10 @@ use crate::{Context, Problem};
 /// An agent.
 #[derive(Serialize, ToSchema)]
 pub(super) struct AgentView {
-    /// ID of the agent.
-    id: String,
-    /// Name of its host.
-    pub name: String,
+    #[serde(flatten)]
+    pub machine: MachineView,
     /// Name of its site.
     site: String,
-    /// True if it is connected to a broker that the answering broker hears from.
-    pub up: bool,
     /// Its own mode, or else that of its site.
     mode: Mode,
     /// Addresses of its host.
@@ -41,12 +38,6 @@ pub(super) struct AgentView {
     pub modified: Vec<String>,
     /// What it costs its host; null until it has reported that.
     overhead: Option<Overhead>,
-    /// Time of enrolment: cluster time in milliseconds.
-    enrolled_ms: u64,
-    /// True if it was revoked.
-    pub revoked: bool,
-    /// True if held since the cluster was restored and not yet released.
-    held: bool,
 }
 
 /// A mode that was set.
@@ -79,21 +70,17 @@ pub(super) async fn list(State(context): State<Arc<Context>>, Seen(state): Seen)
 
 pub(super) fn listed(context: &Context, state: &Applied) -> AgentList {
     let now_ms = context.cluster.now_ms();
-    let attached = context.routing.as_ref().map(|routing| routing.attached_agents()).unwrap_or_default();
+    let attached = Attached::now(context);
+    let up = context.routing.as_ref().map(|routing| routing.attached_agents()).unwrap_or_default();
     let agent = |row: Agent| {
         let Inventory { addresses, modified, overhead, .. } = state.by_id(row.id()).unwrap_or_default();
         AgentView {
-            id: row.id().to_string(),
             site: state.by_id::<Site>(row.site).map(|site| site.name).unwrap_or_default(),
-            up: attached.contains(&row.id()),
             mode: state.mode_of(&row, now_ms),
             addresses,
             modified,
             overhead,
-            enrolled_ms: row.enrolled_ms,
-            revoked: row.revoked,
-            held: !row.revoked && state.is_held(row.id(), row.vouched_epoch),
-            name: row.name,
+            machine: attached.view(state, up.contains(&row.id()), row.enrolled_ms, row.into()),
         }
     };
     let mode = |row: Enforcement| {

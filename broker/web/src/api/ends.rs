@@ -18,6 +18,7 @@ use serde::{Deserialize, Serialize};
 use utoipa::{IntoParams, ToSchema};
 
 use super::explain::user_id;
+use super::machines::{Attached, MachineView};
 use crate::auth::Caller;
 use crate::change::{ChangedInfo, Wanted};
 use crate::input::{Input, Params};
@@ -148,27 +149,12 @@ pub(super) async fn workloads(Seen(state): Seen) -> Json<WorkloadList> {
 /// A connector.
 #[derive(Serialize, ToSchema)]
 pub(super) struct ConnectorView {
-    /// ID of the connector.
-    id: String,
-    /// Name given by its operator.
-    name: String,
+    #[serde(flatten)]
+    machine: MachineView,
     /// Name of its connector group.
     group: String,
-    /// True if it is connected to a broker that the answering broker hears from.
-    up: bool,
-    /// Time of enrolment: cluster time in milliseconds.
-    enrolled_ms: u64,
-    /// True if it was revoked.
-    revoked: bool,
-    /// True if held since the cluster was restored and not yet released.
-    held: bool,
     /// True if several machines use its identity and keep replacing each other: enrol each machine on its own.
     copied: bool,
-    /// Its build; null unless it is connected to the answering broker.
-    build: Option<String>,
-    /// When the certificate expires that it presented to the answering broker, which it renews long before: cluster time
-    /// in milliseconds.
-    certificate_ends_ms: Option<u64>,
     /// Its state as each broker sees it.
     seen: Vec<SeenView>,
 }
@@ -201,20 +187,14 @@ pub(super) struct ConnectorList {
 #[utoipa::path(get, path = "/api/v1/connectors", tag = "identity", responses((status = 200, body = ConnectorList)))]
 pub(super) async fn connectors(State(context): State<Arc<Context>>, Seen(state): Seen) -> Json<ConnectorList> {
     let routing = context.routing.as_deref();
+    let attached = Attached::now(&context);
     let view = |row: Connector| {
         let seen = reports(&state, routing, row.id());
-        let attached = context.edge.as_ref().and_then(|edge| edge.attached_connector(row.id()));
+        let up = !row.revoked && seen.iter().any(|seen| seen.up);
         ConnectorView {
-            certificate_ends_ms: attached.as_ref().map(|attached| attached.certificate_ends_ms),
-            build: attached.map(|attached| attached.build),
-            id: row.id().to_string(),
-            held: !row.revoked && state.is_held(row.id(), row.vouched_epoch),
             group: row.group.and_then(|id| state.by_id::<ConnectorGroup>(id)).map(|row| row.name).unwrap_or_default(),
-            up: !row.revoked && seen.iter().any(|seen| seen.up),
             copied: routing.is_some_and(|routing| routing.is_copied(row.id())),
-            name: row.name,
-            enrolled_ms: row.enrolled_ms,
-            revoked: row.revoked,
+            machine: attached.view(&state, up, row.enrolled_ms, row.into()),
             seen,
         }
     };

@@ -168,7 +168,8 @@ fn portals(context: &Context, state: &Applied) -> Vec<Finding> {
 
 fn agents(context: &Context, state: &Applied) -> Vec<Finding> {
     let (agents::AgentList { agents, modes }, mut findings) = (agents::listed(context, state), Vec::new());
-    for agents::AgentView { name, up, modified, .. } in agents.into_iter().filter(|agent| !agent.revoked) {
+    for agents::AgentView { machine, modified, .. } in agents.into_iter().filter(|agent| !agent.machine.revoked) {
+        let (name, up) = (machine.name, machine.up);
         if !up && context.routing.is_some() {
             let next = "start it and check its log; if the host is gone for good, run `selvedge revoke agent`";
             findings.push(Finding::new("agent_offline", &name, format!("agent `{name}` is offline"), next));

@@ -16,6 +16,7 @@ pub mod flows;
 mod gateways;
 pub mod health;
 pub(super) mod keys;
+mod machines;
 mod names;
 mod objects;
 mod people;

@@ -8,28 +8,19 @@ use selvedge_domain::rows::{Portal, PortalGroup};
 use serde::Serialize;
 use utoipa::ToSchema;
 
+use super::machines::{Attached, MachineView};
 use crate::Context;
 use crate::read::Seen;
 
 /// A portal.
 #[derive(Serialize, ToSchema)]
 pub(super) struct PortalView {
-    /// ID of the portal.
-    id: String,
-    /// Name given by its operator.
-    name: String,
+    #[serde(flatten)]
+    machine: MachineView,
     /// Name of its portal group.
     group: String,
     /// URL of the group's start page.
     url: String,
-    /// True if it is connected to a broker that the answering broker hears from.
-    up: bool,
-    /// Time of enrolment: cluster time in milliseconds.
-    enrolled_ms: u64,
-    /// True if it was revoked.
-    revoked: bool,
-    /// True if held since the cluster was restored and not yet released.
-    held: bool,
 }
 
 /// Portals.
@@ -42,17 +33,13 @@ pub(super) struct PortalList {
 /// Lists portals.
 #[utoipa::path(get, path = "/api/v1/portals", operation_id = "list_portals", tag = "identity", responses((status = 200, body = PortalList)))]
 pub(super) async fn list(State(context): State<Arc<Context>>, Seen(state): Seen) -> Json<PortalList> {
+    let attached = Attached::now(&context);
     let view = |row: Portal| {
         let group = state.by_id::<PortalGroup>(row.group).map(|group| group.spec);
         PortalView {
-            id: row.id().to_string(),
             url: group.as_ref().map(|group| group.origin(&group.hostname)).unwrap_or_default(),
             group: group.map(|group| group.name).unwrap_or_default(),
-            up: is_up(&context, &row),
-            enrolled_ms: row.enrolled_ms,
-            revoked: row.revoked,
-            held: !row.revoked && state.is_held(row.id(), row.vouched_epoch),
-            name: row.name,
+            machine: attached.view(&state, is_up(&context, &row), row.enrolled_ms, row.into()),
         }
     };
     Json(PortalList { portals: state.rows::<Portal>().map(view).collect() })
