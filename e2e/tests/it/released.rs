@@ -1,41 +1,72 @@
-//! Compatibility with a released build: this build opens its data directories, and its clients can still connect.
+//! Compatibility with released builds: this build opens their data directories, and their clients can still connect.
 //!
-//! `tests/released` contains a small cluster as commit a2e68fc left it: three brokers, a connector, clients, an
-//! administrator's context, and the applied files. Client certificates are valid for a week, so all programs run with
-//! the clock set to that day.
+//! `tests/released` contains a small cluster as each release left it: three brokers (without their ballast files), a
+//! connector, clients, an administrator's context, and the applied files. Client certificates are valid for a week, so
+//! all programs run with the clock set to that day.
+//!
+//! `SELVEDGE_RELEASED_BUILD` can list binaries of those releases, separated by `:`, each with its commit in its path. The
+//! tests then also run both builds as one cluster.
 
 use std::io::{Read as _, Write as _};
 use std::net::TcpListener;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
+use std::sync::{Mutex, MutexGuard, Once, PoisonError};
 use std::time::{SystemTime, UNIX_EPOCH};
 
 use selvedge_e2e::{Deployment, binary, said, skip, text, tool, wait};
 use serde_json::{Value, json};
 
-/// An hour after the last write, in seconds of Unix time: 2026-12-23 20:55.
-const THEN_S: i64 = 1_798_059_300;
+/// A released build.
+struct Release {
+    commit: &'static str,
+    /// An hour after the last write to its cluster, in seconds of Unix time.
+    then_s: i64,
+}
+
+/// 2026-12-23 20:55.
+const VERSION_1: Release = Release { commit: "a2e68fc", then_s: 1_798_059_300 };
+/// 2026-12-26 06:35.
+const VERSION_2: Release = Release { commit: "3fe4da7", then_s: 1_798_266_900 };
+/// The newest version of the rules that this build supports.
+const NEWEST: u64 = 3;
+/// The sealed secrets of version 2's cluster, by the variables from which its files read them.
+const SECRETS: [(&str, &str); 2] =
+    [("RECEIVER_TOKEN", "receiver-token-of-the-fixture"), ("OIDC_SECRET", "oidc-secret-of-the-fixture")];
 const BROKERS: [&str; 3] = ["b1", "b2", "b3"];
 /// Policies for a group and a user that are created and deleted.
 const TEAM: &str = "kind: Policy\nname: team\ncedar: permit(principal in Group::\"team\", action, resource);\n---\n\
     kind: Policy\nname: not-bea\ncedar: forbid(principal == User::\"bea\", action, resource);\n";
 
 /// Unpacks the cluster; returns `None` if the clock cannot be faked.
-fn unpack() -> Option<Deployment> {
+fn unpack(release: &Release) -> Option<Deployment> {
     let clock = tool("faketime")?.with_file_name("root/usr/lib/x86_64-linux-gnu/faketime/libfaketimeMT.so.1");
     let dir = tempfile::tempdir().expect("a directory");
-    let archive = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/released/cluster-a2e68fc.tar.gz");
+    let archive =
+        Path::new(env!("CARGO_MANIFEST_DIR")).join(format!("tests/released/cluster-{}.tar.gz", release.commit));
     let unpacked = Command::new("tar").arg("-xzf").arg(archive).current_dir(dir.path()).status();
     assert!(unpacked.expect("tar runs").success());
     let bin = binary();
     let now_s = SystemTime::now().duration_since(UNIX_EPOCH).expect("after 1970").as_secs().cast_signed();
     let env = [
         ("LD_PRELOAD", text(&clock)),
-        ("FAKETIME", &format!("{:+}", THEN_S - now_s)),
+        ("FAKETIME", &format!("{:+}", release.then_s - now_s)),
         ("FAKETIME_DONT_FAKE_MONOTONIC", "1"),
         ("DONT_FAKE_MONOTONIC", "1"),
+        SECRETS[0],
+        SECRETS[1],
     ];
     Some(Deployment::open(bin, dir, &BROKERS, env.map(|(name, value)| (name.to_owned(), value.to_owned())).to_vec()))
+}
+
+/// The binary of a release, if `SELVEDGE_RELEASED_BUILD` lists it.
+fn build_of(release: &Release) -> Option<PathBuf> {
+    let builds: Vec<PathBuf> = std::env::split_paths(&std::env::var_os("SELVEDGE_RELEASED_BUILD")?).collect();
+    let is_of = |build: &Path, release: &Release| text(build).contains(release.commit);
+    for build in &builds {
+        assert!(is_of(build, &VERSION_1) || is_of(build, &VERSION_2), "{build:?} does not name a released commit");
+    }
+    builds.into_iter().find(|build| is_of(build, release))
 }
 
 /// Stops a broker with SIGTERM, as an operator would, and starts `build` in its place.
@@ -75,6 +106,14 @@ fn visits(released: &Deployment, who: &str) -> String {
     said(&nc.wait_with_output().expect("the process ends"))
 }
 
+/// Waits until no other test uses the fixed addresses that all these clusters have.
+fn take_addresses() -> MutexGuard<'static, ()> {
+    static ADDRESSES: Mutex<()> = Mutex::new(());
+    static APPLICATION: Once = Once::new();
+    APPLICATION.call_once(serve_application);
+    ADDRESSES.lock().unwrap_or_else(PoisonError::into_inner)
+}
+
 /// Starts the application behind the connector, which echoes what it receives.
 fn serve_application() {
     let listener = TcpListener::bind("127.0.0.1:9100").expect("the application's port is free");
@@ -89,24 +128,24 @@ fn serve_application() {
 }
 
 #[test]
-fn a_cluster_of_a_released_build_opens_completely_and_its_clients_still_connect() {
-    let Some(mut released) = unpack() else {
-        return skip("a_cluster_of_a_released_build_opens", "the `faketime` package");
+fn a_cluster_of_version_1_opens_completely_and_its_clients_still_connect() {
+    let _addresses = take_addresses();
+    let Some(mut released) = unpack(&VERSION_1) else {
+        return skip("a_cluster_of_version_1_opens", "the `faketime` package");
     };
-    serve_application();
     for number in 0..BROKERS.len() {
         released.spawn_broker(number);
     }
-    serves(&released, [2, 2, 2]);
+    serves(&released, [NEWEST; 3]);
     check(&released);
     released.spawn("c1", &["connector", "run", "--config", "c1.toml"]);
     wait("the connector", || visits(&released, "ann") == "hello\n");
     assert!(visits(&released, "leo").contains("no such name"));
 
     // The released build can also continue with data written by this one, until the version is raised.
-    if let Some(older) = std::env::var_os("SELVEDGE_RELEASED_BUILD").map(PathBuf::from) {
+    if let Some(older) = build_of(&VERSION_1) {
         replace_broker(&mut released, 2, &older);
-        serves(&released, [1, 2, 2]);
+        serves(&released, [1, NEWEST, NEWEST]);
         released.ok(&["token", "create", "both", "--role", "auditor"]);
         // Both builds must make the same decisions: a broker whose state diverges stops.
         let bea = scim(&released, "POST", "Users", json!({ "userName": "bea", "externalId": "x1" }), 201);
@@ -117,7 +156,7 @@ fn a_cluster_of_a_released_build_opens_completely_and_its_clients_still_connect(
         released.ok(&["apply", "-f", "team.yaml"]);
         scim(&released, "DELETE", &format!("Groups/{team}"), Value::Null, 204);
         scim(&released, "DELETE", &format!("Users/{bea}"), Value::Null, 204);
-        serves(&released, [1, 2, 2]);
+        serves(&released, [1, NEWEST, NEWEST]);
         let refused = released.run(&["cluster", "raise-version"]);
         assert!(String::from_utf8_lossy(&refused.stderr).contains(" version 1"), "{refused:?}");
         for number in [0, 1] {
@@ -129,7 +168,7 @@ fn a_cluster_of_a_released_build_opens_completely_and_its_clients_still_connect(
         for number in 0..BROKERS.len() {
             replace_broker(&mut released, number, binary());
         }
-        serves(&released, [2, 2, 2]);
+        serves(&released, [NEWEST; 3]);
     }
 
     let named = |kind: &str, name: &str| {
@@ -160,12 +199,120 @@ fn a_cluster_of_a_released_build_opens_completely_and_its_clients_still_connect(
     wait("the client to connect again", || visits(&released, "ann") == "hello\n");
 }
 
+#[test]
+fn a_cluster_of_version_2_opens_completely_and_deletes_machines_once_its_version_is_raised() {
+    let _addresses = take_addresses();
+    let Some(mut released) = unpack(&VERSION_2) else {
+        return skip("a_cluster_of_version_2_opens", "the `faketime` package");
+    };
+    for number in 0..BROKERS.len() {
+        released.spawn_broker(number);
+    }
+    serves(&released, [NEWEST; 3]);
+    check_version_2(&released);
+    let older = build_of(&VERSION_2);
+    let run = ["connector", "run", "--config", "c1.toml"];
+    released.keep("c1", released.command_of(older.as_deref().unwrap_or(binary()), &run));
+    wait("the connector", || visits(&released, "ann") == "hello\n");
+    assert!(visits(&released, "leo").contains("no such name"));
+    assert!(said(&released.run(&["client", "why", "--state", "ann", "ledger.compat.internal"])).contains("9100"));
+
+    if let Some(older) = &older {
+        replace_broker(&mut released, 2, older);
+        serves(&released, [2, NEWEST, NEWEST]);
+        assert!(said(&released.run(&["cluster", "raise-version"])).contains("which supports version 2"));
+    }
+    use_version_2(&released);
+    released.ok(&["revoke", "gateway", "g1", "--wait", "enforced"]);
+    let early = said(&released.run(&["gateway", "delete", "g1"]));
+    assert!(early.contains("version 3") && early.contains("`selvedge cluster raise-version`"), "{early}");
+
+    // The released build can continue with everything that this one has written so far.
+    if let Some(older) = &older {
+        for number in [0, 1] {
+            replace_broker(&mut released, number, older);
+        }
+        serves(&released, [2; 3]);
+        released.ok(&["token", "create", "back", "--role", "auditor"]);
+        wait("the client to be back", || visits(&released, "ann") == "hello\n");
+        for number in 0..BROKERS.len() {
+            replace_broker(&mut released, number, binary());
+        }
+        serves(&released, [NEWEST; 3]);
+    }
+
+    released.ok(&["cluster", "raise-version"]);
+    assert_eq!(released.json(&["cluster", "status", "--json"])["version"], NEWEST);
+    released.ok(&["gateway", "delete", "g1"]);
+    assert!(!released.ok(&["gateway", "list"]).contains("g1"));
+    check(&released);
+    wait("the client to connect again", || visits(&released, "ann") == "hello\n");
+    wait("the connector's address", || released.ok(&["connector", "list"]).contains(" 127.0."));
+}
+
+/// Checks every kind of object and row that version 2 stores.
+fn check_version_2(released: &Deployment) {
+    assert_eq!(released.json(&["cluster", "status", "--json"])["version"], 2);
+    assert_eq!(
+        released.ok(&["get", "-o", "yaml"]),
+        std::fs::read_to_string(released.path("all.yaml")).expect("a file")
+    );
+    // The files would make no new revision only if the broker can open the stored secrets, and finds the same text.
+    let diff = ["diff", "-f", "policy", "--json"];
+    assert_eq!(released.json(&diff)["revision"], 2);
+    for (variable, _) in SECRETS {
+        let other = released.command(&diff).env(variable, "other").output().expect("the binary runs");
+        assert_eq!(serde_json::from_slice::<Value>(&other.stdout).expect("JSON")["revision"], 3, "{variable}");
+    }
+    for (kind, expected) in [
+        ("connector", json!({ "id": "1-108", "name": "c1", "group": "near", "revoked": false })),
+        ("gateway", json!({ "id": "1-113", "name": "g1", "site": "dc", "revoked": false })),
+        ("agent", json!({ "id": "1-118", "name": "a1", "site": "dc", "mode": "observe" })),
+        ("portal", json!({ "id": "1-123", "name": "w1", "url": "https://apps.example.com" })),
+        ("workload", json!({ "id": "1-88", "name": "checkout", "addresses": ["10.0.1.10/32", "10.0.2.0/24"] })),
+        ("device", json!({ "name": "ann-laptop", "login": "ann@compat.test" })),
+        ("request", json!({ "segment": "ledger", "answer": "approved", "in_force": true })),
+        ("revision", json!({ "reason": "first version" })),
+    ] {
+        let list = released.json(&[kind, "list", "--json"]);
+        for (field, value) in expected.as_object().expect("an object") {
+            assert_eq!(&list[format!("{kind}s")][0][field], value, "{list}");
+        }
+    }
+    assert!(released.ok(&["group", "list"]).contains("helpdesk"));
+    assert!(released.ok(&["device", "posture", "ann-laptop"]).contains("os: debian"));
+    released.ok(&["policy", "test"]);
+    released.ok(&["cluster", "snapshot", "inspect", "snapshot.selvedge"]);
+}
+
+/// Makes changes that need version 2. A broker that decides one of them differently stops.
+fn use_version_2(released: &Deployment) {
+    let web = released.brokers[0].web.to_string();
+    for (kind, target) in [("connector", "near"), ("gateway", "dc"), ("agent", "dc"), ("portal", "partners")] {
+        let secret = released.secret(kind, target);
+        released.ok(&[kind, "enrol", "--web", &web, "--secret", &secret, "--name", "new", "--state", kind]);
+        released.ok(&["revoke", kind, "new", "--wait", "enforced"]);
+    }
+    released.ok(&["connector", "delete", "new"]);
+    released.ok(&["agent", "mode", "simulate", "--host", "a1"]);
+    released.ok(&["device", "disable", "leo-laptop"]);
+    released.ok(&["token", "create", "both", "--role", "helpdesk"]);
+    released.ok(&["cluster", "secret-keys", "--rotate"]);
+    let policy = "{kind: Policy, name: later, allow: {workloads: [later, checkout], segments: [web]}}";
+    assert!(released.apply(policy).status.success());
+    released.secret("workload", "later");
+    released.ok(&["revoke", "workload", "later", "--wait", "enforced"]);
+    assert!(released.apply(policy).status.success());
+    released.ok(&["delete", "policy", "later"]);
+    released.ok(&["revoke", "agent", "a1", "--wait", "enforced"]);
+}
+
 /// Checks that no stored data is missing.
 fn check(released: &Deployment) {
     let users = released.json(&["user", "list", "--json"]);
     let users = users["users"].as_array().expect("a list");
     assert_eq!(users.len(), 42);
-    assert_eq!(users.iter().filter(|user| user["active"] == false).count(), 1);
+    assert_eq!(users.iter().filter(|user| user["active"] == false || user["disabled"] == true).count(), 1);
     released.ok(&["diff", "-f", "policy"]);
     assert!(released.json(&["token", "list", "--json"])["tokens"].as_array().is_some_and(|tokens| tokens.len() >= 2));
     for name in BROKERS {
