@@ -8,6 +8,7 @@ mod commands;
 mod copies;
 mod drain;
 mod durability;
+mod enrolled;
 mod front_ends;
 mod gateway;
 mod installation;
