@@ -26,8 +26,9 @@ struct KeyHolders {
 impl KeyHolders {
     /// The first two brokers serve `web`, the third does not.
     fn new(version: u32) -> Self {
-        let replica = Replica::initialised(InitCluster { version, ..testing::init() }, 1);
+        let replica = Replica { state: State::default(), changes: Changes::default(), now_ms: 1 };
         let mut holders = Self { replica, brokers: Vec::new(), dir: tempfile::tempdir().unwrap() };
+        holders.done(1, Actor::BOOTSTRAP, Body::InitCluster(InitCluster { version, ..testing::init() }));
         for (node, web) in [(1, true), (2, true), (3, false)] {
             holders.add(node, web);
         }
