@@ -1,10 +1,12 @@
 //! The configuration file of an agent.
 
 use std::collections::BTreeSet;
+use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 
 use selvedge_domain::rows::Transport;
 use selvedge_link::dial::Via;
+use selvedge_link::service::config;
 use serde::Deserialize;
 
 use super::Error;
@@ -25,6 +27,7 @@ struct File {
     on_failure: OnFailure,
     essentials: Option<Vec<String>>,
     cgroup: Option<PathBuf>,
+    health: Option<SocketAddr>,
     #[serde(default)]
     via: Via,
 }
@@ -49,6 +52,7 @@ pub struct Config {
     pub(super) essentials: Essentials,
     /// The processes that count as this host's; all if `None`.
     pub(super) cgroup: Option<PathBuf>,
+    pub(super) health: Option<SocketAddr>,
     pub(super) via: Via,
 }
 
@@ -57,14 +61,11 @@ impl Config {
     ///
     /// **Errors**: [`Error::Config`].
     pub fn load(path: &Path) -> Result<Self, Error> {
-        let text = std::fs::read_to_string(path).map_err(|error| error.to_string());
-        let config = text.and_then(|text| Self::parse(path, &text));
-        config.map_err(|reason| Error::Config(format!("file `{}`: {reason}", path.display())))
+        config::load(path, |text| Self::parse(path, text)).map_err(Error::Config)
     }
 
     fn parse(path: &Path, text: &str) -> Result<Self, String> {
-        let File { state, on_failure, essentials, cgroup, via } =
-            toml::from_str(text).map_err(|error| error.to_string())?;
+        let File { state, on_failure, essentials, cgroup, health, via } = config::from_toml(text)?;
         let essentials = essentials.unwrap_or_else(|| ESSENTIALS.map(str::to_owned).into());
         if essentials.len() > ESSENTIALS_MAX {
             return Err(format!("`essentials` can have at most {ESSENTIALS_MAX} ports"));
@@ -73,7 +74,7 @@ impl Config {
             return Err(format!("`cgroup`: `{}` is not a directory of a cgroup2 file system", cgroup.display()));
         }
         let essentials = essentials.iter().map(|text| port(text)).collect::<Result<_, _>>()?;
-        Ok(Self { file: path.to_owned(), state, on_failure, essentials, cgroup, via })
+        Ok(Self { file: path.to_owned(), state, on_failure, essentials, cgroup, health, via })
     }
 }
 

@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 use selvedge_domain::agent::{AlertKind, Judge, Rules};
 use tracing::{error, info, warn};
 
-use super::config::OnFailure;
+use super::config::{Essentials, OnFailure};
 use super::guard::{Current, Guard};
 use super::queue::Queue;
 use super::sweep::{Record, sweep};
@@ -28,8 +28,7 @@ const SWEEP_INTERVAL: Duration = Duration::from_secs(3_600);
 pub(super) struct Filter {
     pub(super) guard: Arc<Guard>,
     queue: Arc<Queue>,
-    /// Whether the firewall rules have `bypass`, and how they are listed.
-    installed: Option<(bool, Vec<String>)>,
+    installed: Option<Installed>,
     checked: Instant,
     /// When all open connections are next decided and recorded.
     sweep_at: Instant,
@@ -37,6 +36,13 @@ pub(super) struct Filter {
     has_swept: bool,
     /// Connections that were decided just before a change may have been half open during its sweep.
     sweeps_again: bool,
+}
+
+/// The firewall rules that were installed last.
+struct Installed {
+    essentials: Essentials,
+    bypass: bool,
+    listing: Vec<String>,
 }
 
 impl Filter {
@@ -97,7 +103,7 @@ impl Filter {
         if self.checked.elapsed() >= CHECK_INTERVAL {
             self.checked = Instant::now();
             self.guard.refresh_networks();
-            if self.installed.as_ref().is_some_and(|(_, listing)| firewall::listing().ok().as_ref() != Some(listing)) {
+            if self.installed.as_ref().is_some_and(|own| firewall::listing().ok().as_ref() != Some(&own.listing)) {
                 self.guard
                     .alert(AlertKind::RulesRemoved, "somebody has changed the firewall rules; installing them again");
                 (self.installed, self.sweeps_again) = (None, true);
@@ -127,13 +133,16 @@ impl Filter {
 
     /// Makes the kernel fail open or closed, as the rules require.
     fn follow(&mut self) -> io::Result<()> {
-        let (Guard { config, .. }, judge) = (&*self.guard, self.guard.current.load().judge.clone());
+        let (config, judge) = (self.guard.config.load_full(), self.guard.current.load().judge.clone());
         self.queue.set_fail_open(judge.enforced(now_ms()).is_empty())?;
         // Only a process can roll back, so the kernel must not hold on to what is not confirmed.
         let bypass = config.on_failure == OnFailure::Pass || judge.enforced(u64::MAX).is_empty();
-        if self.installed.as_ref().is_none_or(|(installed, _)| *installed != bypass) {
+        let has_other_essentials = self.installed.as_ref().is_some_and(|own| own.essentials != config.essentials);
+        if has_other_essentials || self.installed.as_ref().is_none_or(|own| own.bypass != bypass) {
             firewall::install(&config.essentials, bypass)?;
-            self.installed = Some((bypass, firewall::listing()?));
+            self.sweeps_again |= has_other_essentials;
+            let listing = firewall::listing()?;
+            self.installed = Some(Installed { essentials: config.essentials.clone(), bypass, listing });
         }
         Ok(())
     }

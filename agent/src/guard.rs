@@ -21,6 +21,8 @@ use super::queue::{Packet, Way};
 use super::sockets::Socket;
 use super::{Config, now_ms};
 
+/// Counter: first packets that the agent has decided about, by `outcome`.
+const CONNECTIONS: &str = "selvedge_agent_connections_total";
 /// Decisions that are remembered; with more, all are forgotten.
 const DECISIONS_MAX: usize = 16_384;
 /// A search for new containers is followed by a pause this many times as long.
@@ -36,7 +38,7 @@ pub(super) struct Current {
 
 /// Everything that is needed to decide about connections. Shared by all threads.
 pub(super) struct Guard {
-    pub(super) config: Config,
+    pub(super) config: ArcSwap<Config>,
     pub(super) current: ArcSwap<Current>,
     pub(super) networks: ArcSwap<Networks>,
     pub(super) owners: Owners,
@@ -79,7 +81,7 @@ impl Guard {
             decided: Default::default(),
             busy: AtomicUsize::new(0),
             searched: Mutex::new((HashSet::new(), Instant::now())),
-            config,
+            config: ArcSwap::from_pointee(config),
         })
     }
 
@@ -90,6 +92,7 @@ impl Guard {
         self.busy.fetch_add(1, Ordering::Relaxed);
         let passes = self.examine(packet);
         self.busy.fetch_sub(1, Ordering::Relaxed);
+        metrics::counter!(CONNECTIONS, "outcome" => if passes { "passed" } else { "refused" }).increment(1);
         self.decided[0].fetch_add(1, Ordering::Relaxed);
         self.decided[1].fetch_add(begun.elapsed().as_nanos() as u64, Ordering::Relaxed);
         passes
@@ -119,7 +122,15 @@ impl Guard {
             Way::Through => false,
         } || networks.host.addresses.contains(&to.ip());
         let destination = match self.find(to.ip(), is_hosts, |it| it.sockets.receiver(transport, from, to)) {
-            Some((_, socket)) => End::Local(socket.map(|socket| self.listener(&socket))),
+            Some((_, Some(socket))) => {
+                let holder = self.owners.holder(&socket);
+                // The health port.
+                if holder.is_some_and(|holder| holder.pid == std::process::id()) {
+                    return true;
+                }
+                End::Local(Some(self.programs.of(holder, Some(socket.uid))))
+            }
+            Some((_, None)) => End::Local(None),
             None => End::Remote(to.ip()),
         };
         let connection = self.connection(source, destination, transport, to);
@@ -175,7 +186,7 @@ impl Guard {
 
     fn search(&self) -> Duration {
         let begun = Instant::now();
-        match Networks::find(self.config.cgroup.as_deref()) {
+        match Networks::find(self.config.load().cgroup.as_deref()) {
             Ok(networks) => self.networks.store(Arc::new(networks)),
             Err(error) => tracing::warn!(%error, "cannot list the network namespaces"),
         }

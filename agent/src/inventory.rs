@@ -114,7 +114,7 @@ impl Stock {
             first: port.into(),
             last: port.into(),
         };
-        let essentials = guard.config.essentials.iter().map(range).collect();
+        let essentials = guard.config.load().essentials.iter().map(range).collect();
         let mut inventory = Inventory { id: None, addresses, listeners, clients, modified, overhead: None, essentials };
         // With room for the ID and the overhead.
         while inventory.encoded_len() + 128 > INVENTORY_BYTES_MAX {

@@ -23,6 +23,7 @@ mod packages;
 mod process;
 mod programs;
 mod queue;
+mod role;
 mod script;
 mod sockets;
 mod standby;
@@ -39,7 +40,7 @@ use prost::Message as _;
 use selvedge_domain::agent::{AlertKind, Rules, SiteRules};
 use selvedge_domain::rows::{Inventory, Overhead};
 use selvedge_link::end::End;
-use selvedge_link::service::Signals;
+use selvedge_link::service::{self, Service};
 use selvedge_link::state;
 use selvedge_link::stream::{Event, Link};
 use selvedge_link::streams::Links;
@@ -55,6 +56,7 @@ pub use standby::standby;
 
 use filter::{Filter, retrying};
 use inventory::{Meter, Stock};
+use role::AgentRole;
 use standby::Standby;
 use stored::Stored;
 use uplink::Uplink;
@@ -73,6 +75,9 @@ pub enum Error {
     /// The configuration is invalid.
     #[error("configuration: {0}")]
     Config(String),
+    /// The health port cannot be opened.
+    #[error(transparent)]
+    Health(#[from] service::ListenError),
     /// The state directory cannot be used.
     #[error(transparent)]
     State(#[from] state::Error),
@@ -100,15 +105,17 @@ struct Agent {
     inventory: watch::Sender<Inventory>,
 }
 
-/// Runs an agent until `signals` end it, and then lets all connections pass. Needs a runtime with several threads.
+/// Runs an agent until its signals end it, and then lets all connections pass. Needs a runtime with several threads.
 ///
 /// **Errors**: only for problems found before it starts; after that it retries indefinitely.
-pub async fn run(config: Config, signals: Signals) -> Result<(), Error> {
+pub async fn run(service: Service) -> Result<(), Error> {
+    let config = Config::load(&service.file)?;
     need_root()?;
     let end = End::open(&config.state, config.via.clone())?;
     if end.spiffe.kind() != Kind::Agent {
         return Err(Error::Config(format!("`{}` is not an agent's state directory", config.state.display())));
     }
+    let health = service::listen(config.health).await?;
     let stored = Stored::new(&config.state);
     let rules = stored.rules().filter(|rules| rules.agent.to_string() == end.spiffe.id()).unwrap_or_default();
     stored.save_rules(&rules)?;
@@ -116,7 +123,7 @@ pub async fn run(config: Config, signals: Signals) -> Result<(), Error> {
     stored.save_pid()?;
     let started = block_in_place(|| Filter::start(config.clone(), rules.clone()));
     let filter = started.inspect_err(|_| drop((!has_died).then(|| stored.remove_pid())))?;
-    let (guard, mut standby) = (filter.guard.clone(), Standby::start(&config)?);
+    let (guard, mut standby) = (filter.guard.clone(), Standby::start(&filter.guard.config.load())?);
     if has_died {
         guard.alert(AlertKind::Died, "the agent's previous run ended without being stopped");
     }
@@ -125,13 +132,14 @@ pub async fn run(config: Config, signals: Signals) -> Result<(), Error> {
     let (links, supervisor) = Links::start(end.clone(), 0, Some(events), over.clone());
     info!(name = end.name(), mode = ?guard.current.load().judge.mode(now_ms()), "agent started");
 
+    let role = Arc::new(AgentRole { guard: guard.clone(), links: links.clone() });
     let (inventory, taken) = watch::channel(Inventory::default());
     let mut uplink =
         Uplink { links, guard: guard.clone(), inventory: taken, unsent: stored.take_unsent(), failures: 0 };
     let (meter, stock) = (Meter::read(&guard), Stock::default());
     let agent =
         Agent { filter, stored: stored.clone(), rules, stock, meter, overhead: None, measurements: 0, inventory };
-    let agent = tokio::spawn(agent.serve(inbox, signals.drain.clone()));
+    let agent = tokio::spawn(agent.serve(inbox, service.signals.drain.clone()));
     let reporting = async {
         loop {
             uplink.send_due().await;
@@ -144,13 +152,19 @@ pub async fn run(config: Config, signals: Signals) -> Result<(), Error> {
             // Every thread may be waiting for a file system that does not answer.
             let before = std::mem::replace(&mut decided, guard.decided[0].load(Ordering::Relaxed));
             let is_stuck = before == decided && guard.busy.load(Ordering::Relaxed) == filter::THREADS;
-            if !is_stuck && let Err(error) = standby.reassure(&config) {
+            if !is_stuck && let Err(error) = standby.reassure(&guard.config.load()) {
                 warn!(%error, "cannot reach the standby");
             }
             sleep(TICK).await;
         }
     };
+    let serving = async {
+        service.run(&role, health).await;
+        // The firewall rules can be removed only after the agent's task, which would put them back, has ended.
+        std::future::pending().await
+    };
     tokio::select! {
+        () = serving => {}
         () = reporting => {}
         () = reassuring => {}
         // After a panic the standby takes over.

@@ -3,6 +3,7 @@
 use std::io::{self, Read as _, Write as _};
 use std::os::unix::process::CommandExt as _;
 use std::process::{Child, Command, Stdio};
+use std::sync::Arc;
 use std::sync::mpsc::{self, RecvTimeoutError};
 use std::time::{Duration, Instant};
 
@@ -21,10 +22,10 @@ const SILENCE_S_MAX: u32 = 10;
 const POLL: Duration = Duration::from_millis(50);
 
 /// The agent's end of its standby.
-pub(super) struct Standby(Child);
+pub(super) struct Standby(Child, Arc<Config>);
 
 impl Standby {
-    pub(super) fn start(config: &Config) -> io::Result<Self> {
+    pub(super) fn start(config: &Arc<Config>) -> io::Result<Self> {
         // This still works after an upgrade has replaced the file.
         let mut command = Command::new("/proc/self/exe");
         command.arg0("selvedge").args(["agent", "standby", "--config"]).arg(&config.file);
@@ -32,13 +33,13 @@ impl Standby {
         if let Some(pipe) = &child.stdin {
             rustix::io::ioctl_fionbio(pipe, true)?;
         }
-        Ok(Self(child))
+        Ok(Self(child, config.clone()))
     }
 
-    /// Shows a sign of life, and starts another standby if this one has ended.
-    pub(super) fn reassure(&mut self, config: &Config) -> io::Result<()> {
-        if self.0.try_wait()?.is_some() {
-            *self = Self::start(config)?;
+    /// Shows a sign of life, and starts another standby if this one has ended or has read an older configuration.
+    pub(super) fn reassure(&mut self, config: &Arc<Config>) -> io::Result<()> {
+        if self.0.try_wait()?.is_some() || !Arc::ptr_eq(&self.1, config) {
+            std::mem::replace(self, Self::start(config)?).dismiss()?;
         }
         self.0.stdin.as_mut().map_or(Ok(()), |pipe| pipe.write_all(b"."))
     }

@@ -6,6 +6,7 @@ use std::time::Duration;
 use selvedge_link::allow::Allow;
 use selvedge_link::dial::Via;
 use selvedge_link::dns::upstream;
+use selvedge_link::service::config;
 use selvedge_types::name::Host;
 use serde::Deserialize;
 
@@ -34,6 +35,9 @@ pub struct Config {
     /// Name servers to ask for SRV, TXT and PTR records, as `ADDRESS` or `ADDRESS:PORT`; defaults to this machine's.
     #[serde(default)]
     pub name_servers: Vec<String>,
+    /// Serves `/livez`, `/readyz` and `/metrics`; without it, the connector listens on no port.
+    #[serde(default)]
+    pub health: Option<SocketAddr>,
     /// Where to dial instead of a broker's advertised edge address.
     #[serde(default)]
     pub via: Via,
@@ -78,6 +82,7 @@ pub struct Valid {
     pub(super) allow: Allow,
     pub(super) hosts: BTreeMap<Host, IpAddr>,
     pub(super) name_servers: Vec<SocketAddr>,
+    pub(super) health: Option<SocketAddr>,
     pub(super) via: Via,
     pub(super) parked_hops: usize,
     pub(super) sessions_max: usize,
@@ -91,21 +96,14 @@ impl Config {
     ///
     /// **Errors**: [`Error::Config`].
     pub fn load(path: &Path) -> Result<Self, Error> {
-        let wrong = |reason: String| Error::Config(format!("file `{}`: {reason}", path.display()));
-        let text = std::fs::read_to_string(path).map_err(|error| wrong(error.to_string()))?;
-        toml::from_str(&text).map_err(|error| wrong(error.to_string()))
+        config::load(path, config::from_toml).map_err(Error::Config)
     }
 
     /// Parses and validates the settings.
     ///
     /// **Errors**: [`Error::Config`] with the reason.
     pub fn validate(self) -> Result<Valid, Error> {
-        let within = |name: &str, value: usize, min: usize, max: usize| {
-            if (min..=max).contains(&value) {
-                return Ok(value);
-            }
-            Err(Error::Config(format!("`{name}` is {value}, must be between {min} and {max}")))
-        };
+        let within = |name, value, min, max| config::within(name, value, min..=max).map_err(Error::Config);
         let parse_host = |(name, address): (String, IpAddr)| {
             Ok((Host::parse(&name).map_err(|error| Error::Config(format!("`hosts`: {error}")))?, address))
         };
@@ -121,6 +119,7 @@ impl Config {
             drain: Duration::from_millis(self.drain_ms),
             state: self.state,
             name: self.name,
+            health: self.health,
             via: self.via,
         })
     }
@@ -131,7 +130,7 @@ mod tests {
     use super::*;
 
     fn valid(text: &str) -> Result<Valid, String> {
-        let config: Config = toml::from_str(text).map_err(|error| error.to_string())?;
+        let config: Config = config::from_toml(text)?;
         config.validate().map_err(|error| error.to_string())
     }
 

@@ -1,27 +1,26 @@
 //! The app connector: dials out to its brokers, and connects their sessions to the applications next to it.
 //!
-//! Invariants: it never listens; it connects only where its own allow list permits, judged by the address that it
+//! Invariants: it listens only on a health port, if it is given one; it connects only where its own allow list permits, judged by the address that it
 //! connects to; no application byte passes while the lease of the broker that splices the session is expired.
 
 mod config;
 mod health;
 mod parked;
 mod query;
-mod reload;
+mod role;
 mod session;
 #[cfg(test)]
 mod tests;
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::net::{IpAddr, SocketAddr};
-use std::path::Path;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use arc_swap::ArcSwap;
 use parking_lot::Mutex;
 use selvedge_link::end::End;
-use selvedge_link::service::Signals;
+use selvedge_link::service::{self, Service};
 use selvedge_link::stream::{Event, Link};
 use selvedge_link::streams::Links;
 use selvedge_link::{dial, metrics, state};
@@ -56,6 +55,9 @@ pub enum Error {
     /// The configuration is invalid.
     #[error("configuration: {0}")]
     Config(String),
+    /// The health port cannot be opened.
+    #[error(transparent)]
+    Health(#[from] service::ListenError),
     /// The state directory cannot be used.
     #[error(transparent)]
     State(#[from] state::Error),
@@ -67,27 +69,30 @@ pub enum Error {
     Tls(#[from] tls::Error),
 }
 
-/// Runs a connector with this configuration file until `signals` end it.
+/// Runs a connector until its signals end it.
 ///
 /// **Errors**: only for problems found before it starts; after that it retries indefinitely.
-pub async fn run(file: &Path, signals: Signals) -> Result<(), Error> {
-    let config = Config::load(file)?.validate()?;
+pub async fn run(service: Service) -> Result<(), Error> {
+    let config = Config::load(&service.file)?.validate()?;
     let end = End::open(&config.state, config.via.clone())?;
     if end.spiffe.kind() != Kind::Connector {
         return Err(Error::NotAConnector(config.state.display().to_string()));
     }
+    let health = service::listen(config.health).await?;
     let (events, inbox) = mpsc::channel(EVENTS);
     // The control streams outlive the sessions, which depend on them.
     let over = CancellationToken::new();
     let (links, supervisor) = Links::start(end.clone(), config.parked_hops, Some(events), over.clone());
-    let role = Arc::new(Role::new(config, end, links, signals.drain.clone())?);
+    let role = Arc::new(Role::new(config, end, links, service.signals.drain.clone())?);
     info!(name = role.name(), id = %role.end.spiffe, "connector started");
     role.find_brokers().await;
     let checks = tokio::spawn(health::run(role.clone(), over.clone()));
     tokio::select! {
         () = role.serve(inbox) => {}
-        () = reload::run(&role, file, &signals.reload) => {}
-        () = role.finish(&signals) => {}
+        () = async {
+            service.run(&role, health).await;
+            role.cut_all().await;
+        } => {}
     }
     over.cancel();
     // Both tasks end on `over`.
@@ -271,29 +276,12 @@ impl Role {
         entry.done.cancel();
     }
 
-    /// Returns when the connector should end: all sessions have ended or were cut.
-    async fn finish(&self, signals: &Signals) {
-        tokio::select! {
-            () = signals.stop.cancelled() => {}
-            () = self.drained() => {}
-        }
+    async fn cut_all(&self) {
         for entry in self.entries() {
             entry.cut.cancel();
         }
         // Sessions that are still open end with the process.
         let _ = timeout(CUT_TIMEOUT, self.emptied()).await;
-    }
-
-    /// Waits for the drain, then until all sessions have ended or their time is over.
-    async fn drained(&self) {
-        self.drain.cancelled().await;
-        // Tells the brokers.
-        self.health.changed();
-        let (sessions, within) = (self.sessions.lock().len(), self.config.load().drain);
-        info!(sessions, ?within, "stopping: accepting no new sessions, waiting for the others to end");
-        if timeout(within, self.emptied()).await.is_err() {
-            info!(sessions = self.sessions.lock().len(), "`drain_ms` is over: cutting the remaining sessions");
-        }
     }
 
     async fn emptied(&self) {

@@ -1,12 +1,13 @@
 //! A connector without brokers: health checks, reloads and its end.
 
 use std::future::Future as _;
+use std::path::Path;
 use std::task::{Context, Waker};
 
 use selvedge_link::clock;
+use selvedge_link::service::Role as _;
 use selvedge_link::testing::{Cluster, absent_broker, silent};
 use tokio::net::TcpListener;
-use tokio::sync::Notify;
 
 use super::*;
 
@@ -15,7 +16,7 @@ const DEADLINE: Duration = Duration::from_secs(30);
 fn connector(dir: &Path, config: &str) -> Arc<Role> {
     tls::install_provider();
     let end = Cluster::new().connector(dir, &absent_broker(), clock::unix_ms() + 86_400_000);
-    let config: Config = toml::from_str(&format!("state = '/x'\n{config}")).unwrap();
+    let config: Config = service::config::from_toml(&format!("state = '/x'\n{config}")).unwrap();
     let (links, _) = Links::start(end.clone(), 0, None, CancellationToken::new());
     Arc::new(Role::new(config.validate().unwrap(), end, links, CancellationToken::new()).unwrap())
 }
@@ -59,44 +60,32 @@ async fn a_reload_cuts_what_is_no_longer_allowed_and_a_wrong_file_changes_nothin
         entry.address.set(address.parse().unwrap()).unwrap();
         entry
     });
-    let (file, reload) = (dir.path().join("connector.toml"), Arc::new(Notify::new()));
-    let reloading = tokio::spawn({
-        let (role, file, reload) = (role.clone(), file.clone(), reload.clone());
-        async move { reload::run(&role, &file, &reload).await }
-    });
+    let file = dir.path().join("connector.toml");
     let load = |text: &str| {
         std::fs::write(&file, text).unwrap();
-        reload.notify_one();
+        role.reload(&file)
     };
     assert_eq!(role.name(), "shop-1", "the name given at enrolment");
-    load("state = '/x'\nname = 'new'\nallow = ['10.1.0.0/16']");
-    wait("the configuration is reloaded", || role.name() == "new").await;
+    let needs_restart = load("state = '/elsewhere'\nname = 'new'\nallow = ['10.1.0.0/16']").unwrap();
+    assert_eq!((role.name().as_str(), needs_restart), ("new", vec!["state"]));
+    assert_ne!(role.config.load().state.to_str(), Some("/elsewhere"));
     assert_eq!(sessions.each_ref().map(|entry| entry.cut.is_cancelled()), [true, false]);
 
-    load("state = '/x'\nname = 'wrong'\nallow = ['nonsense']");
-    // The task that reloads runs now.
-    tokio::task::yield_now().await;
+    assert!(load("state = '/x'\nname = 'wrong'\nallow = ['nonsense']").unwrap_err().contains("nonsense"));
     assert_eq!(role.name(), "new");
     assert!(!sessions[1].cut.is_cancelled());
-    reloading.abort();
 }
 
 #[tokio::test]
-async fn a_connector_that_stops_waits_for_its_sessions_unless_it_is_told_to_hurry() {
+async fn a_connector_that_stops_waits_until_its_cut_sessions_have_closed() {
     let dir = tempfile::tempdir().unwrap();
-    let role = connector(dir.path(), "drain_ms = 60000");
-    let signals = Signals { drain: role.drain.clone(), ..Signals::default() };
-    let (first, second) = (role.enter(1).unwrap(), role.enter(2).unwrap());
-    let mut finish = std::pin::pin!(role.finish(&signals));
-    let mut is_over = || finish.as_mut().poll(&mut Context::from_waker(Waker::noop())).is_ready();
-    assert!(!is_over());
-    signals.drain.cancel();
-    assert!(!is_over() && !first.cut.is_cancelled());
-    role.leave(1, &first);
-    assert!(!is_over());
-    signals.stop.cancel();
-    assert!(!is_over() && second.cut.is_cancelled(), "a cut session has to close");
-    role.leave(2, &second);
+    let role = connector(dir.path(), "");
+    let session = role.enter(1).unwrap();
+    assert_eq!(role.open(), 1);
+    let mut cutting = std::pin::pin!(role.cut_all());
+    let mut is_over = || cutting.as_mut().poll(&mut Context::from_waker(Waker::noop())).is_ready();
+    assert!(!is_over() && session.cut.is_cancelled());
+    role.leave(1, &session);
     assert!(is_over());
 }
 

@@ -1,6 +1,6 @@
 //! Where a captured connection goes, for TCP and UDP alike.
 
-use std::collections::BTreeSet;
+use std::net::SocketAddr;
 
 use selvedge_client::egress::{Permit, Way};
 use selvedge_client::{Error, Tunnel};
@@ -40,6 +40,12 @@ impl Gateway {
         far.ok()
     }
 
+    /// Returns once `allow` no longer permits an address, which a reload can bring about.
+    pub(super) async fn disallowed(&self, to: SocketAddr) {
+        // The sender is `self`, so it outlives the wait.
+        let _ = self.config.subscribe().wait_for(|config| !config.allows(to)).await;
+    }
+
     async fn ask(&self, Flow { from, to }: Flow, transport: Transport, name: &str) -> Result<Far, Error> {
         let client = self.client.speaking_for(from.ip());
         let open = async |host: &str| Ok(Far::Session(client.open(host, to.port(), transport).await?.into()));
@@ -59,7 +65,7 @@ impl Gateway {
         let failed = |code| Error::Session { host: to.ip().to_string(), code };
         match way {
             Way::Session(host) => open(&host).await,
-            Way::Direct(permit) if self.config.allow.check(to, &BTreeSet::new()).is_ok() => Ok(Far::Direct(permit)),
+            Way::Direct(permit) if self.config().allows(to) => Ok(Far::Direct(permit)),
             Way::Direct(mut permit) => {
                 permit.code = SessionCode::NotAllowed;
                 Err(failed(permit.code))

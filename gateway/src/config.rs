@@ -1,5 +1,6 @@
 //! The configuration file of a gateway.
 
+use std::collections::BTreeSet;
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -9,6 +10,7 @@ use selvedge_client::dns::parse_pool;
 use selvedge_link::allow::Allow;
 use selvedge_link::dial::Via;
 use selvedge_link::dns::upstream;
+use selvedge_link::service::config;
 use serde::Deserialize;
 
 use super::Error;
@@ -67,7 +69,7 @@ pub struct Config {
     /// Empty for those of the machine.
     pub(super) name_servers: Vec<SocketAddr>,
     pub(super) other_names: OtherNames,
-    pub(super) allow: Allow,
+    allow: Allow,
     pub(super) health: SocketAddr,
     pub(super) connections_max: usize,
     pub(super) connections_per_address_max: usize,
@@ -81,13 +83,15 @@ impl Config {
     ///
     /// **Errors**: [`Error::Config`].
     pub fn load(path: &Path) -> Result<Self, Error> {
-        let text = std::fs::read_to_string(path).map_err(|error| error.to_string());
-        let config = text.and_then(|text| Self::parse(&text));
-        config.map_err(|reason| Error::Config(format!("file `{}`: {reason}", path.display())))
+        config::load(path, Self::parse).map_err(Error::Config)
+    }
+
+    pub(super) fn allows(&self, to: SocketAddr) -> bool {
+        self.allow.check(to, &BTreeSet::new()).is_ok()
     }
 
     fn parse(text: &str) -> Result<Self, String> {
-        let file: File = toml::from_str(text).map_err(|error| error.to_string())?;
+        let file: File = config::from_toml(text)?;
         if file.interfaces.is_empty() {
             return Err("`interfaces` is empty: name those at which the packets of workloads arrive".to_owned());
         }
@@ -101,10 +105,7 @@ impl Config {
         if file.pair.as_ref().is_some_and(|pair| pair.take_over.is_empty()) {
             return Err("`pair.take_over` is empty: name a program that routes the site's traffic here".to_owned());
         }
-        let limit = |name: &str, value: usize| match value {
-            1..=CONNECTIONS_MAX => Ok(value),
-            _ => Err(format!("`{name}` is {value}, must be between 1 and {CONNECTIONS_MAX}")),
-        };
+        let limit = |name: &str, value: usize| config::within(name, value, 1..=CONNECTIONS_MAX);
         let per_address = file.connections_per_address_max.unwrap_or(4_096);
         let allow = file.allow.unwrap_or_else(|| vec!["0.0.0.0/0".to_owned()]);
         Ok(Self {

@@ -82,7 +82,7 @@ impl Gateway {
         if let Some(answer) = question.answer(&self.client.speaking_for(from), &self.names, |_| false).await {
             return Some(answer);
         }
-        if self.config.other_names == OtherNames::Refuse || !question.is_query() {
+        if self.config().other_names == OtherNames::Refuse || !question.is_query() {
             return Some(question.refusal(ResponseCode::Refused));
         }
         let answer = question.forward(&self.name_servers()).await;

@@ -6,6 +6,7 @@ use std::process::Stdio;
 use std::sync::Arc;
 use std::time::Duration;
 
+use selvedge_link::service::Role as _;
 use selvedge_proto::http_client::is_ready;
 use tokio::process::Command;
 use tokio::time::{Instant, sleep, timeout};
@@ -26,10 +27,14 @@ const COMMAND_INTERVAL: Duration = Duration::from_secs(10);
 const RETRY_PAUSE: Duration = Duration::from_secs(1);
 
 pub(super) async fn watch(gateway: Arc<Gateway>) {
-    let Some(pair) = &gateway.config.pair else { return };
     let (mut failures, mut due, mut has_taken_over) = (0, Instant::now(), false);
     loop {
         sleep(INTERVAL).await;
+        let config = gateway.config();
+        let Some(pair) = &config.pair else {
+            failures = 0;
+            continue;
+        };
         if is_ready(pair.peer, ANSWER_TIMEOUT).await {
             if has_taken_over {
                 info!(peer = %pair.peer, "the other gateway is ready again");
@@ -38,7 +43,7 @@ pub(super) async fn watch(gateway: Arc<Gateway>) {
             continue;
         }
         failures = FAILURES.min(failures + 1);
-        if failures < FAILURES || Instant::now() < due || gateway.trouble().is_some() {
+        if failures < FAILURES || Instant::now() < due || gateway.drain.is_cancelled() || gateway.trouble().is_some() {
             continue;
         }
         let ran = take_over(&pair.take_over).await;

@@ -57,7 +57,10 @@ async fn carry(gateway: &Gateway, mut stream: TcpStream, flow: Flow) -> Option<(
                 }
             };
             dial::reset_on_close(&server);
-            let ended = copy::pump(&mut server, &mut workload, &permit.counts, limits).await;
+            let ended = tokio::select! {
+                ended = copy::pump(&mut server, &mut workload, &permit.counts, limits) => ended,
+                () = gateway.disallowed(flow.to) => Ended::Cut,
+            };
             if matches!(ended, Ended::Clean) {
                 dial::close_in_order(&server);
             }

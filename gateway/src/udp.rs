@@ -8,6 +8,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use selvedge_client::udp::{self, Datagrams, Inbox, Post};
+use selvedge_link::copy::Ended;
 use selvedge_link::udp::pump;
 use selvedge_proto::frame::{DATAGRAM_BYTES_MAX, Transport};
 use tokio::net::UdpSocket;
@@ -64,6 +65,7 @@ async fn carry(gateway: &Gateway, flow: Flow, inbox: Inbox) -> io::Result<()> {
             permit.code = tokio::select! {
                 carried = udp::carry(&port, near) => return carried,
                 ended = pump(flow.to, &mut far, &permit.counts, permit.limits()) => ended.code(),
+                () = gateway.disallowed(flow.to) => Ended::Cut.code(),
             };
             Ok(())
         }

@@ -11,7 +11,6 @@ pub mod dial;
 pub mod dns;
 pub mod end;
 pub mod enrol;
-pub mod health;
 pub mod login;
 pub mod metrics;
 pub mod os;

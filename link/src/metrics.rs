@@ -13,6 +13,11 @@ pub const PARKED_HOPS: &str = "selvedge_connector_parked_hops";
 /// Counter: local connections refused by a front end, by `reason`.
 pub const FRONT_REFUSED: &str = "selvedge_client_front_refused_total";
 
+/// Counter: reloads of the configuration file, by `outcome`.
+pub(crate) const RELOADS: &str = "selvedge_end_reloads_total";
+/// What is open at the health port of a connector or agent, and what it has refused.
+pub(crate) const LIMITS: Limits = Limits { open: "selvedge_end_open", limited: "selvedge_end_limited_total" };
+
 /// The metrics of a role's limits, both by `what`.
 #[derive(Clone, Copy)]
 pub struct Limits {

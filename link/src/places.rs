@@ -13,13 +13,13 @@ use crate::metrics::Limits;
 pub struct Places {
     metrics: Limits,
     what: &'static str,
-    all_max: usize,
-    each_max: usize,
     taken: Arc<Mutex<Taken>>,
 }
 
 #[derive(Default)]
 struct Taken {
+    all_max: usize,
+    each_max: usize,
     all: usize,
     by_address: HashMap<IpAddr, usize>,
 }
@@ -30,13 +30,19 @@ pub struct Place(Places, IpAddr);
 impl Places {
     /// `what` is the label in `metrics`.
     pub fn new(metrics: Limits, what: &'static str, all_max: usize, each_max: usize) -> Self {
-        Self { metrics, what, all_max, each_max, taken: Arc::default() }
+        Self { metrics, what, taken: Arc::new(Mutex::new(Taken { all_max, each_max, ..Taken::default() })) }
+    }
+
+    /// Changes the limits. Places that are taken stay taken.
+    pub fn set_limits(&self, all_max: usize, each_max: usize) {
+        let mut taken = self.taken.lock();
+        (taken.all_max, taken.each_max) = (all_max, each_max);
     }
 
     /// Takes a place; none if a limit is reached.
     pub fn take(&self, address: IpAddr) -> Option<Place> {
         let mut taken = self.taken.lock();
-        if taken.all >= self.all_max || taken.by_address.get(&address).is_some_and(|own| *own >= self.each_max) {
+        if taken.all >= taken.all_max || taken.by_address.get(&address).is_some_and(|own| *own >= taken.each_max) {
             metrics::counter!(self.metrics.limited, "what" => self.what).increment(1);
             return None;
         }

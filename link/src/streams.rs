@@ -185,6 +185,12 @@ impl Links {
         all.iter().map(status).collect()
     }
 
+    /// Why no broker can be used; `None` if one can.
+    pub fn trouble(&self) -> Option<String> {
+        let why = || self.last_error().map_or_else(String::new, |error| format!(": {error}"));
+        self.usable().is_empty().then(|| format!("not connected to a broker{}", why()))
+    }
+
     /// Why the last attempt to attach failed.
     pub fn last_error(&self) -> Option<String> {
         self.last_error.lock().as_ref().map(Error::to_string)

@@ -41,9 +41,10 @@ type Failure = Box<dyn std::error::Error + Send + Sync>;
 
 /// Orders and renews the certificates that no file covers.
 pub(super) async fn keep(portal: Arc<Portal>) {
-    let Some(acme) = &portal.config.acme else { return };
+    let config = portal.config.load_full();
+    let Some(acme) = &config.acme else { return };
     // What a staging authority has issued must not stay in use after a switch to the real one.
-    let dir = portal.config.state.join(format!("acme-{}", hex::encode(&sha256(acme.directory.as_bytes())[..4])));
+    let dir = config.state.join(format!("acme-{}", hex::encode(&sha256(acme.directory.as_bytes())[..4])));
     let certificates = &portal.certificates;
     let mut failed = BTreeMap::<String, (Instant, Backoff)>::new();
     let mut checked: Option<(Arc<Site>, Instant)> = None;

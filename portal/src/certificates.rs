@@ -26,7 +26,8 @@ pub(super) const CHALLENGE_ALPN: &[u8] = b"acme-tls/1";
 const CHECK_INTERVAL: Duration = Duration::from_secs(5);
 
 pub(super) struct Certificates {
-    files: ArcSwap<Vec<Identity>>,
+    /// With where each was read from.
+    files: ArcSwap<Vec<(CertificateFiles, Identity)>>,
     /// From ACME, by host name.
     pub(super) issued: RwLock<BTreeMap<String, Identity>>,
     /// The answer to the challenge that is under way, and its host name.
@@ -36,8 +37,15 @@ pub(super) struct Certificates {
 impl Certificates {
     /// Accepts certificates that have expired: one of them must not keep the other applications from being served.
     pub(super) fn load(config: &Config) -> Result<Self, String> {
-        let files = ArcSwap::from_pointee(config.certificates.iter().map(read).collect::<Result<Vec<_>, _>>()?);
-        Ok(Self { files, issued: RwLock::default(), challenge: RwLock::default() })
+        let certificates = Self { files: ArcSwap::default(), issued: RwLock::default(), challenge: RwLock::default() };
+        certificates.replace_files(config).map(|()| certificates)
+    }
+
+    /// Uses the files that a configuration names, or changes nothing if one of them cannot be read.
+    pub(super) fn replace_files(&self, config: &Config) -> Result<(), String> {
+        let files = config.certificates.iter().map(|files| Ok((files.clone(), read(files)?)));
+        self.files.store(Arc::new(files.collect::<Result<_, String>>()?));
+        Ok(())
     }
 
     /// The first of the files that covers a host name.
@@ -47,7 +55,7 @@ impl Certificates {
             let leaf = identity.chain().first().and_then(|leaf| webpki::EndEntityCert::try_from(leaf).ok());
             leaf.is_some_and(|leaf| leaf.verify_is_valid_for_subject_name(&name).is_ok())
         };
-        self.files.load().iter().find(covers).cloned()
+        self.files.load().iter().map(|(_, identity)| identity).find(covers).cloned()
     }
 
     /// Returns true if a host name has a certificate that has not expired.
@@ -106,10 +114,12 @@ pub(super) async fn keep(portal: Arc<Portal>) {
     let (mut last_errors, mut last_lacking) = (Vec::new(), Vec::new());
     loop {
         sleep(CHECK_INTERVAL).await;
-        let files = portal.config.certificates.clone();
-        let read = spawn_blocking(move || files.iter().map(read_valid).collect::<Vec<_>>()).await.unwrap_or_default();
-        let (mut now, mut errors) = (Vec::clone(&portal.certificates.files.load()), Vec::new());
-        for (current, read) in now.iter_mut().zip(read) {
+        let before = portal.certificates.files.load_full();
+        let files = before.clone();
+        let read = spawn_blocking(move || files.iter().map(|(files, _)| read_valid(files)).collect::<Vec<_>>());
+        let read = read.await.unwrap_or_default();
+        let (mut now, mut errors) = (Vec::clone(&before), Vec::new());
+        for ((_, current), read) in now.iter_mut().zip(read) {
             match read {
                 Ok(new) if new.chain() == current.chain() => {}
                 Ok(new) => {
@@ -119,7 +129,8 @@ pub(super) async fn keep(portal: Arc<Portal>) {
                 Err(error) => errors.push(error),
             }
         }
-        portal.certificates.files.store(Arc::new(now));
+        // Unless a reload has replaced the list meanwhile.
+        portal.certificates.files.compare_and_swap(&before, Arc::new(now));
         for error in errors.iter().filter(|error| !last_errors.contains(*error)) {
             warn!(error, "cannot load a certificate again; keeping the current one");
         }

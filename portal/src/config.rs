@@ -5,6 +5,7 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use selvedge_link::dial::Via;
+use selvedge_link::service::config;
 use serde::Deserialize;
 
 use super::Error;
@@ -39,7 +40,7 @@ pub(super) struct CertificateFiles {
 }
 
 /// The authority for host names that no file covers.
-#[derive(Clone, Debug, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub(super) struct Acme {
     #[serde(default = "lets_encrypt")]
@@ -76,13 +77,11 @@ impl Config {
     ///
     /// **Errors**: [`Error::Config`].
     pub fn load(path: &Path) -> Result<Self, Error> {
-        let text = std::fs::read_to_string(path).map_err(|error| error.to_string());
-        let config = text.and_then(|text| Self::parse(&text));
-        config.map_err(|reason| Error::Config(format!("file `{}`: {reason}", path.display())))
+        config::load(path, Self::parse).map_err(Error::Config)
     }
 
     fn parse(text: &str) -> Result<Self, String> {
-        let file: File = toml::from_str(text).map_err(|error| error.to_string())?;
+        let file: File = config::from_toml(text)?;
         match &file.acme {
             None if file.certificates.is_empty() => {
                 return Err("no certificates: add `[[certificates]]` or `[acme]`".to_owned());
@@ -97,10 +96,7 @@ impl Config {
             }
             _ => {}
         }
-        let limit = |name: &str, value: usize| match value {
-            1..=CONNECTIONS_MAX => Ok(value),
-            _ => Err(format!("`{name}` is {value}, must be between 1 and {CONNECTIONS_MAX}")),
-        };
+        let limit = |name: &str, value: usize| config::within(name, value, 1..=CONNECTIONS_MAX);
         let per_address = file.connections_per_address_max.unwrap_or(512);
         let listen = file.listen.unwrap_or(([0; 4], 443).into());
         let health = file.health.unwrap_or(([127, 0, 0, 1], 8_092).into());

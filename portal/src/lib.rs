@@ -18,6 +18,7 @@ mod listener;
 mod metric_names;
 mod pages;
 mod proxy;
+mod role;
 mod route;
 mod sign_in;
 mod site;
@@ -27,22 +28,20 @@ mod upstream;
 mod visitors;
 
 use std::io;
-use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
-use arc_swap::ArcSwapOption;
+use arc_swap::{ArcSwap, ArcSwapOption};
 use bytes::Bytes;
 use http_body_util::{Either, Full};
 use hyper::body::Incoming;
 use selvedge_client::{self as client, Client};
 use selvedge_link::enrol::EnrolKind;
-use selvedge_link::health;
 use selvedge_link::places::Places;
-use selvedge_link::service::Signals;
+use selvedge_link::service::{self, Service};
 use tokio::net::TcpListener;
 use tokio::task::JoinSet;
-use tokio::time::{sleep, timeout};
+use tokio::time::timeout;
 use tokio_rustls::TlsConnector;
 use tokio_util::sync::CancellationToken;
 use tracing::{debug, info};
@@ -68,6 +67,9 @@ pub enum Error {
     /// The configuration is invalid.
     #[error("configuration: {0}")]
     Config(String),
+    /// The health port cannot be opened.
+    #[error(transparent)]
+    Health(#[from] service::ListenError),
     /// The identity cannot be used.
     #[error(transparent)]
     Client(#[from] client::Error),
@@ -84,14 +86,14 @@ pub enum Error {
 
 /// What all connections share.
 struct Portal {
-    config: Config,
+    config: ArcSwap<Config>,
     client: Client,
     /// Empty until a broker has sent the settings.
     site: ArcSwapOption<Site>,
     signer: Signer,
     certificates: Arc<Certificates>,
     /// For applications that expect HTTPS.
-    application_tls: TlsConnector,
+    application_tls: ArcSwap<TlsConnector>,
     visitors: Visitors,
     connections: Places,
     drain: CancellationToken,
@@ -105,13 +107,16 @@ pub fn check(config: &Config) -> Result<(), Error> {
     files.and(upstream::tls(config)).map(drop).map_err(Error::Config)
 }
 
-/// Runs a portal until `signals` end it. `metrics` renders them for Prometheus.
+/// Runs a portal until its signals end it.
 ///
 /// **Errors**: only for problems found before it starts; after that it retries indefinitely.
-pub async fn run(config: Config, signals: Signals, metrics: fn() -> String) -> Result<(), Error> {
+pub async fn run(service: Service) -> Result<(), Error> {
+    let config = Config::load(&service.file)?;
     let certificates = Arc::new(Certificates::load(&config).map_err(Error::Config)?);
     let application_tls = upstream::tls(&config).map_err(Error::Config)?;
-    let (public, health) = (bind(config.listen).await?, bind(config.health).await?);
+    let address = config.listen;
+    let public = TcpListener::bind(address).await.map_err(|source| client::Error::Listen { address, source })?;
+    let health = service::listen(Some(config.health)).await?;
     let options = client::Options { state_dir: config.state.clone(), via: config.via.clone() };
     let client = Client::start_as(EnrolKind::Portal, options).await?;
     let portal = Arc::new(Portal {
@@ -124,32 +129,26 @@ pub async fn run(config: Config, signals: Signals, metrics: fn() -> String) -> R
             config.connections_max,
             config.connections_per_address_max,
         ),
-        drain: signals.drain.clone(),
+        drain: service.signals.drain.clone(),
         certificates,
-        application_tls,
+        application_tls: ArcSwap::from_pointee(application_tls),
         client,
-        config,
+        config: ArcSwap::from_pointee(config),
     });
-    info!(listen = %portal.config.listen, "portal started");
-    let (mut tasks, watched) = (JoinSet::new(), portal.clone());
+    info!(listen = %address, "portal started");
+    let mut tasks = JoinSet::new();
     tasks.spawn(listener::serve(portal.clone(), public));
-    tasks.spawn(health::serve(health, move || watched.trouble(), PORTAL_LIMITS, metrics));
     tasks.spawn(certificates::keep(portal.clone()));
     tasks.spawn(acme::keep(portal.clone()));
     let outcome = tokio::select! {
         outcome = portal.follow() => outcome,
         () = portal.visitors.tidy() => Ok(()),
-        () = portal.drained() => Ok(()),
-        () = signals.stop.cancelled() => Ok(()),
+        () = service.run(&portal, health) => Ok(()),
     };
     tasks.shutdown().await;
     portal.client.stop().await;
     info!("portal stopped");
     outcome
-}
-
-async fn bind(address: SocketAddr) -> Result<TcpListener, client::Error> {
-    TcpListener::bind(address).await.map_err(|source| client::Error::Listen { address, source })
 }
 
 impl Portal {
@@ -181,33 +180,5 @@ impl Portal {
     /// The settings, once applications can verify what this portal signs.
     fn ready_site(&self) -> Option<Arc<Site>> {
         self.site.load_full().filter(|site| site.signing_keys().any(|key| key == self.signer.public_key()))
-    }
-
-    /// Why browsers should not be sent here; none if they can.
-    fn trouble(&self) -> Option<String> {
-        if self.drain.is_cancelled() {
-            return Some("draining".to_owned());
-        }
-        let waiting = || match self.ready_site() {
-            None => Some("waiting for the settings".to_owned()),
-            // An ACME authority must be able to get here first.
-            Some(site) if self.config.acme.is_some() || self.certificates.covers(site.hostname()) => None,
-            Some(_) => Some("the start page has no valid certificate".to_owned()),
-        };
-        self.client.has_stream().err().map(|error| error.to_string()).or_else(waiting)
-    }
-
-    /// Waits for the drain, then until all connections have ended or their time is over.
-    async fn drained(&self) {
-        self.drain.cancelled().await;
-        info!(connections = self.connections.taken(), within = ?self.config.drain, "draining");
-        let emptied = async {
-            while self.connections.taken() > 0 {
-                sleep(Duration::from_millis(100)).await;
-            }
-        };
-        if timeout(self.config.drain, emptied).await.is_err() {
-            info!(connections = self.connections.taken(), "`drain_ms` is over: cutting the remaining connections");
-        }
     }
 }

@@ -43,7 +43,8 @@ pub(super) async fn forward(asked: &mut Asked<'_>, body: &mut Option<Incoming>) 
             .await
             .map_or_else(Problem::from, |_| Problem::Busy));
     };
-    let way = Way { client, application, tls: &asked.portal.application_tls };
+    let tls = asked.portal.application_tls.load_full();
+    let way = Way { client, application, tls: &tls };
     if !application.raw_paths && target::is_raw(asked.head.uri.path()) {
         known.pool.clone().keep(known.pool.any(&way).await?.0);
         return Err(Problem::RawPath);

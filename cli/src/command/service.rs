@@ -5,7 +5,7 @@ use std::process::ExitCode;
 use std::sync::OnceLock;
 
 use metrics_exporter_prometheus::{PrometheusBuilder, PrometheusHandle};
-use selvedge_link::service::Signals;
+use selvedge_link::service::{Service, Signals};
 use tokio::signal::unix::{SignalKind, signal};
 use tracing::level_filters::LevelFilter;
 
@@ -13,32 +13,29 @@ use crate::args::Global;
 use crate::shutdown;
 
 pub async fn connector(config: &Path, global: &Global) -> anyhow::Result<ExitCode> {
-    let telemetry = global.logs.start(LevelFilter::INFO, "selvedge-connector")?;
-    let result = selvedge_connector::run(config, signals()?).await;
-    telemetry.stop().await;
-    result?;
-    Ok(ExitCode::SUCCESS)
+    run("selvedge-connector", selvedge_connector::run, config, global).await
 }
 
 pub async fn gateway(config: &Path, global: &Global) -> anyhow::Result<ExitCode> {
-    let telemetry = global.logs.start(LevelFilter::INFO, "selvedge-gateway")?;
-    let result = selvedge_gateway::run(selvedge_gateway::Config::load(config)?, signals()?, record_metrics()?).await;
-    telemetry.stop().await;
-    result?;
-    Ok(ExitCode::SUCCESS)
+    run("selvedge-gateway", selvedge_gateway::run, config, global).await
 }
 
 pub async fn agent(config: &Path, global: &Global) -> anyhow::Result<ExitCode> {
-    let telemetry = global.logs.start(LevelFilter::INFO, "selvedge-agent")?;
-    let result = selvedge_agent::run(selvedge_agent::Config::load(config)?, signals()?).await;
-    telemetry.stop().await;
-    result?;
-    Ok(ExitCode::SUCCESS)
+    run("selvedge-agent", selvedge_agent::run, config, global).await
 }
 
 pub async fn portal(config: &Path, global: &Global) -> anyhow::Result<ExitCode> {
-    let telemetry = global.logs.start(LevelFilter::INFO, "selvedge-portal")?;
-    let result = selvedge_portal::run(selvedge_portal::Config::load(config)?, signals()?, record_metrics()?).await;
+    run("selvedge-portal", selvedge_portal::run, config, global).await
+}
+
+async fn run<E: std::error::Error + Send + Sync + 'static>(
+    name: &'static str,
+    role: impl AsyncFnOnce(Service) -> Result<(), E>,
+    config: &Path,
+    global: &Global,
+) -> anyhow::Result<ExitCode> {
+    let telemetry = global.logs.start(LevelFilter::INFO, name)?;
+    let result = role(Service { file: config.to_owned(), signals: signals()?, metrics: record_metrics()? }).await;
     telemetry.stop().await;
     result?;
     Ok(ExitCode::SUCCESS)

@@ -181,6 +181,7 @@ Resources:
                 After=network-online.target
 
                 [Service]
+                Type=notify
                 ExecStart=/usr/local/bin/selvedge connector run --config /etc/selvedge/connector.toml
                 ExecReload=/bin/kill -HUP $MAINPID
                 # Keep this above drain_ms.

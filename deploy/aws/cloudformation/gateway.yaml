@@ -337,7 +337,9 @@ Resources:
                     After=network-online.target nftables.service
 
                     [Service]
+                    Type=notify
                     ExecStart=/usr/local/bin/selvedge gateway run --config /etc/selvedge/gateway.toml
+                    ExecReload=/bin/kill -HUP $MAINPID
                     # After a crash, the capture rules would send packets to a listener that is gone.
                     ExecStopPost=/usr/local/bin/selvedge gateway restore
                     # SIGTERM goes to the gateway only, so that a running nft, ip or take_over command can finish.

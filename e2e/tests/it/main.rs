@@ -32,6 +32,7 @@ mod released;
 mod requests;
 mod restore;
 mod scim;
+mod services;
 mod shop;
 mod syslog;
 mod telemetry;

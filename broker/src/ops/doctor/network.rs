@@ -1,7 +1,6 @@
 //! Checks this broker's listeners, and whether the other brokers can be reached from here.
 
 use std::collections::{BTreeMap, BTreeSet};
-
 use std::io::ErrorKind;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, TcpListener, TcpStream};
 use std::sync::Arc;

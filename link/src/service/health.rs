@@ -1,4 +1,4 @@
-//! The health port: `/readyz` for load balancers and the other gateway of a pair, and `/metrics` for this machine only.
+//! The health port: `/livez`, `/readyz` for load balancers and the other gateway of a pair, and `/metrics` for this machine only.
 
 use std::convert::Infallible;
 use std::time::Duration;
@@ -21,7 +21,7 @@ const CONNECTIONS_MAX: (usize, usize) = (256, 8);
 const TIMEOUT: Duration = Duration::from_secs(2);
 
 /// `trouble` says why the process is not ready, if it is not.
-pub async fn serve(
+pub(super) async fn serve(
     listener: TcpListener,
     trouble: impl Fn() -> Option<String> + Clone + Send + 'static,
     limits: Limits,
@@ -37,6 +37,7 @@ pub async fn serve(
         let (trouble, is_local) = (trouble.clone(), from.ip().to_canonical().is_loopback());
         let respond = service_fn(move |request: hyper::Request<_>| {
             let (status, text) = match (request.uri().path(), trouble()) {
+                ("/livez", _) => (StatusCode::OK, "ok\n".to_owned()),
                 ("/readyz", None) => (StatusCode::OK, "ready\n".to_owned()),
                 // Other machines can reach this port, and the reason may name brokers.
                 ("/readyz", Some(why)) => (

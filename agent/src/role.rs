@@ -1,0 +1,52 @@
+//! The agent as a service: when it is ready, and what a reload changes.
+
+use std::path::Path;
+use std::sync::Arc;
+use std::time::Duration;
+
+use selvedge_link::service::Role;
+use selvedge_link::service::config::NeedsRestart;
+use selvedge_link::streams::Links;
+
+use super::Config;
+use super::guard::Guard;
+
+pub(super) struct AgentRole {
+    pub(super) guard: Arc<Guard>,
+    pub(super) links: Arc<Links>,
+}
+
+impl Role for AgentRole {
+    const NAME: &str = "agent";
+    /// The stored rules are in force by now. The network waits for this service, so it cannot wait for a broker.
+    const START_WAIT: Duration = Duration::ZERO;
+
+    fn trouble(&self) -> Option<String> {
+        let has_rules = self.guard.current.load().judge.has_rules();
+        self.links.trouble().or_else(|| (!has_rules).then(|| "waiting for its rules".to_owned()))
+    }
+
+    /// The firewall rules and the standby follow within a second.
+    fn reload(&self, file: &Path) -> Result<Vec<&'static str>, String> {
+        let mut new = Config::load(file).map_err(|error| error.to_string())?;
+        let old = self.guard.config.load_full();
+        if (&new.state, &new.cgroup) != (&old.state, &old.cgroup) {
+            // A new standby reads the file too, and must look at the same host.
+            return Err("`state` and `cgroup` change only when the agent is restarted".to_owned());
+        }
+        let mut fixed = NeedsRestart::default();
+        fixed.keep("health", &mut new.health, &old.health);
+        fixed.keep("via", &mut new.via, &old.via);
+        self.guard.config.store(Arc::new(new));
+        Ok(fixed.0)
+    }
+
+    /// Connections do not pass through the agent, so they outlast it.
+    fn begin_drain(&self) -> Duration {
+        Duration::ZERO
+    }
+
+    fn open(&self) -> usize {
+        0
+    }
+}

@@ -1,0 +1,47 @@
+//! The connector as a service: when it is ready, what a reload changes, and how it drains.
+
+use std::path::Path;
+use std::sync::Arc;
+use std::time::Duration;
+
+use selvedge_link::service;
+use selvedge_link::service::config::NeedsRestart;
+use tracing::info;
+
+use super::{Config, Role};
+
+impl service::Role for Role {
+    const NAME: &str = "connector";
+
+    fn trouble(&self) -> Option<String> {
+        self.links.trouble()
+    }
+
+    fn reload(&self, file: &Path) -> Result<Vec<&'static str>, String> {
+        let mut new = Config::load(file).and_then(Config::validate).map_err(|error| error.to_string())?;
+        let old = self.config.load_full();
+        let mut fixed = NeedsRestart::default();
+        fixed.keep("state", &mut new.state, &old.state);
+        fixed.keep("health", &mut new.health, &old.health);
+        fixed.keep("via", &mut new.via, &old.via);
+        fixed.keep("parked_hops", &mut new.parked_hops, &old.parked_hops);
+        self.config.store(Arc::new(new));
+        let sessions = self.cut_disallowed();
+        if sessions > 0 {
+            info!(sessions, "cut the sessions that `allow` no longer permits");
+        }
+        self.health.again();
+        Ok(fixed.0)
+    }
+
+    fn begin_drain(&self) -> Duration {
+        // Tells the brokers.
+        self.health.changed();
+        info!("accepting no new sessions");
+        self.config.load().drain
+    }
+
+    fn open(&self) -> usize {
+        self.sessions.lock().len()
+    }
+}

@@ -1,0 +1,147 @@
+//! The life of a connector, gateway, agent or portal as a system service: health port, reload, drain and readiness.
+
+pub mod config;
+mod health;
+mod systemd;
+#[cfg(test)]
+mod tests;
+
+use std::io;
+use std::net::SocketAddr;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::time::Duration;
+
+use tokio::net::TcpListener;
+use tokio::sync::Notify;
+use tokio::task::spawn_blocking;
+use tokio::time::{sleep, timeout};
+use tokio_util::sync::CancellationToken;
+use tracing::{info, warn};
+
+use crate::metrics::{self, Limits};
+
+/// How often a draining service counts what is still open.
+const DRAIN_POLL: Duration = Duration::from_millis(100);
+
+/// What differs between the kinds of service.
+pub trait Role: Send + Sync + 'static {
+    /// For messages: `connector`.
+    const NAME: &str;
+    /// The metrics for the limits of the health port.
+    const LIMITS: Limits = metrics::LIMITS;
+    /// Shortest drain, even if nothing is open.
+    const DRAIN_MIN: Duration = Duration::ZERO;
+    /// How long systemd is kept waiting for the service to be ready. It would kill one that takes more than 90 s, although
+    /// a restart does not bring back a broker, and interrupts what does work.
+    const START_WAIT: Duration = Duration::from_secs(60);
+
+    /// Why the service is not ready; `None` if it is.
+    fn trouble(&self) -> Option<String>;
+
+    /// Reads the configuration file again, and returns the changed settings that need a restart. May block.
+    ///
+    /// **Errors**: why the file cannot be used; nothing has changed then.
+    fn reload(&self, file: &Path) -> Result<Vec<&'static str>, String>;
+
+    /// Called when the drain begins; returns how long it may take.
+    fn begin_drain(&self) -> Duration;
+
+    /// Number of sessions or connections that a drain waits for.
+    fn open(&self) -> usize;
+}
+
+/// Tells a running service to reload its configuration or to end.
+#[derive(Clone, Debug, Default)]
+pub struct Signals {
+    /// Notify this to read the configuration file again.
+    pub reload: Arc<Notify>,
+    /// Cancel this to end once nothing is open, or `drain_ms` is over.
+    pub drain: CancellationToken,
+    /// Cancel this to end at once.
+    pub stop: CancellationToken,
+}
+
+/// What a service gets from its process.
+pub struct Service {
+    /// The configuration file.
+    pub file: PathBuf,
+    /// What the process is told from outside.
+    pub signals: Signals,
+    /// Renders the process's metrics for Prometheus.
+    pub metrics: fn() -> String,
+}
+
+/// The health port cannot be opened.
+#[derive(Debug, thiserror::Error)]
+#[error("`health`: cannot listen on `{address}`: {source}")]
+pub struct ListenError {
+    address: SocketAddr,
+    source: io::Error,
+}
+
+/// Opens the health port, if the configuration has one. To be done before the machine is changed, because it can fail.
+pub async fn listen(address: Option<SocketAddr>) -> Result<Option<TcpListener>, ListenError> {
+    let Some(address) = address else { return Ok(None) };
+    TcpListener::bind(address).await.map(Some).map_err(|source| ListenError { address, source })
+}
+
+impl Service {
+    /// Serves the health port and follows the signals, until the role should end. What is still open then is the caller's to
+    /// cut.
+    pub async fn run<R: Role>(&self, role: &Arc<R>, health: Option<TcpListener>) {
+        let (watched, drain) = (role.clone(), self.signals.drain.clone());
+        let trouble = move || if drain.is_cancelled() { Some("draining".to_owned()) } else { watched.trouble() };
+        let serve_health = async {
+            match health {
+                Some(listener) => health::serve(listener, trouble.clone(), R::LIMITS, self.metrics).await,
+                None => std::future::pending().await,
+            }
+        };
+        tokio::select! {
+            () = serve_health => {}
+            () = systemd::report(&trouble, R::START_WAIT) => {}
+            () = self.follow_reloads(role) => {}
+            () = self.drained(&**role) => {}
+            () = self.signals.stop.cancelled() => {}
+        }
+    }
+
+    async fn follow_reloads<R: Role>(&self, role: &Arc<R>) {
+        loop {
+            self.signals.reload.notified().await;
+            let (role, file) = (role.clone(), self.file.clone());
+            let reloaded = spawn_blocking(move || role.reload(&file)).await;
+            let reloaded = reloaded.unwrap_or_else(|error| Err(error.to_string()));
+            let outcome = if reloaded.is_ok() { "done" } else { "failed" };
+            ::metrics::counter!(metrics::RELOADS, "outcome" => outcome).increment(1);
+            match reloaded {
+                Ok(fixed) => {
+                    if !fixed.is_empty() {
+                        let settings = fixed.join(", ");
+                        warn!(settings, "these settings change only when the {} is restarted", R::NAME);
+                    }
+                    info!("configuration reloaded");
+                }
+                Err(error) => warn!(%error, "configuration not reloaded: nothing has changed"),
+            }
+        }
+    }
+
+    /// Waits for the drain, then until nothing is open or the time is over.
+    async fn drained<R: Role>(&self, role: &R) {
+        self.signals.drain.cancelled().await;
+        systemd::stopping();
+        let within = role.begin_drain();
+        info!(open = role.open(), ?within, "draining");
+        let emptied = async {
+            sleep(R::DRAIN_MIN).await;
+            while role.open() > 0 {
+                sleep(DRAIN_POLL).await;
+            }
+        };
+        if timeout(within, emptied).await.is_err() && role.open() > 0 {
+            info!(open = role.open(), "`drain_ms` is over: cutting what is still open");
+        }
+    }
+}

@@ -1,0 +1,55 @@
+//! The portal as a service: when it is ready, what a reload changes, and how it drains.
+
+use std::path::Path;
+use std::sync::Arc;
+use std::time::Duration;
+
+use selvedge_link::metrics::Limits;
+use selvedge_link::service::Role;
+use selvedge_link::service::config::NeedsRestart;
+
+use super::{Config, Portal, upstream};
+use crate::metric_names::PORTAL_LIMITS;
+
+impl Role for Portal {
+    const NAME: &str = "portal";
+    const LIMITS: Limits = PORTAL_LIMITS;
+
+    fn trouble(&self) -> Option<String> {
+        let waiting = || match self.ready_site() {
+            None => Some("waiting for the settings".to_owned()),
+            // An ACME authority must be able to get here first.
+            Some(site) if self.config.load().acme.is_some() || self.certificates.covers(site.hostname()) => None,
+            Some(_) => Some("the start page has no valid certificate".to_owned()),
+        };
+        self.client.has_stream().err().map(|error| error.to_string()).or_else(waiting)
+    }
+
+    fn reload(&self, file: &Path) -> Result<Vec<&'static str>, String> {
+        let mut new = Config::load(file).map_err(|error| error.to_string())?;
+        let old = self.config.load_full();
+        if new.acme != old.acme {
+            // The new certificate files may rely on it.
+            return Err("`acme` changes only when the portal is restarted".to_owned());
+        }
+        let mut fixed = NeedsRestart::default();
+        fixed.keep("state", &mut new.state, &old.state);
+        fixed.keep("listen", &mut new.listen, &old.listen);
+        fixed.keep("health", &mut new.health, &old.health);
+        fixed.keep("via", &mut new.via, &old.via);
+        let application_tls = upstream::tls(&new)?;
+        self.certificates.replace_files(&new)?;
+        self.application_tls.store(Arc::new(application_tls));
+        self.connections.set_limits(new.connections_max, new.connections_per_address_max);
+        self.config.store(Arc::new(new));
+        Ok(fixed.0)
+    }
+
+    fn begin_drain(&self) -> Duration {
+        self.config.load().drain
+    }
+
+    fn open(&self) -> usize {
+        self.connections.taken()
+    }
+}
