@@ -112,7 +112,8 @@ impl Process {
         }
     }
 
-    fn signal(&mut self, signal: Signal) -> anyhow::Result<()> {
+    /// Sends a signal.
+    pub fn signal(&mut self, signal: Signal) -> anyhow::Result<()> {
         let pid = self.child.as_ref().and_then(Child::id).and_then(|pid| Pid::from_raw(pid.cast_signed()));
         let Some(pid) = pid.filter(|_| self.is_running()) else { bail!("`{}` is not running", self.name) };
         rustix::process::kill_process(pid, signal).with_context(|| format!("cannot signal `{}`", self.name))

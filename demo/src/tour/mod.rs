@@ -17,6 +17,7 @@ mod posture;
 mod reach;
 mod rehearsal;
 mod revoke;
+mod service;
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -55,7 +56,7 @@ const TALK_LINES: usize = 64;
 const TALK_LINE_BYTES: usize = 4_000;
 
 /// The steps, in order.
-const STEPS: [&str; 25] = [
+const STEPS: [&str; 26] = [
     "transfer 64 MiB without a changed byte",
     "a denied application looks like one that does not exist",
     "a workload reaches its application in another region, and nothing else",
@@ -81,6 +82,7 @@ const STEPS: [&str; 25] = [
     "a workload without our software reaches its application through a gateway",
     "agents let one program through, and refuse its copy on the same host",
     "a user with only a browser opens an application through the portal",
+    "a connector reports that it is ready, reloads, drains, and is deleted",
 ];
 
 /// The measurements of the tour.
@@ -188,6 +190,7 @@ impl Tour {
             23 => self.behind_gateway().await,
             24 => self.between_programs().await,
             25 => self.through_portal().await,
+            26 => self.retired().await,
             other => bail!("step {other} does not exist"),
         }
     }
