@@ -27,7 +27,9 @@ verify: ## Check formatting, lints, docs, licences and unused dependencies, and 
 	@scripts/bootstrap --verify
 	@scripts/verify
 
-fix: ## Apply the formatter and automatic lint fixes
+fix: ## Apply the formatter and automatic lint fixes, and update the features that all tests share
+	@scripts/bootstrap --verify
+	@. scripts/env.sh && PATH="$$tools/bin:$$PATH" cargo hakari generate
 	@scripts/cargo fmt --all
 	@scripts/cargo clippy --workspace --all-targets --fix --allow-dirty --allow-staged
 

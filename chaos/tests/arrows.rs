@@ -6,19 +6,39 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-/// Allowed dependencies. Any other is forbidden, for tests and build scripts too.
-const ARROWS: [(&str, &[&str]); 10] = [
-    ("domain", &[]),
-    ("proto", &["domain"]),
-    ("storage", &["domain", "proto"]),
-    ("cluster", &["domain", "proto", "storage"]),
-    ("broker", &["domain", "proto", "storage", "cluster"]),
-    ("connector", &["domain", "proto"]),
-    ("demo", &["domain", "proto", "storage"]),
-    ("cli", &["domain", "proto", "storage", "cluster", "broker", "connector", "demo"]),
-    ("chaos", &["domain", "proto", "storage", "cluster", "broker", "connector", "cli"]),
-    ("benches", &["domain", "proto", "storage", "cluster", "broker", "connector", "cli", "chaos"]),
+/// Each crate by its folder, and the crates directly below it. It may use those and all that they may use, and no other, in
+/// tests and build scripts too.
+const ARROWS: [(&str, &[&str]); 23] = [
+    ("types", &[]),
+    ("proto", &[]),
+    ("domain", &["types"]),
+    ("storage", &["types"]),
+    ("cluster", &["domain", "storage", "proto"]),
+    ("broker/core", &["cluster"]),
+    ("broker/audit", &["broker/core"]),
+    ("broker/edge", &["broker/audit"]),
+    ("broker/web", &["broker/edge"]),
+    ("broker/console", &["broker/web"]),
+    ("broker", &["broker/console"]),
+    ("link", &["proto", "types"]),
+    ("connector", &["link"]),
+    ("client", &["link"]),
+    ("gateway", &["client"]),
+    ("portal", &["client"]),
+    ("agent", &["link", "domain"]),
+    ("demo", &["storage", "proto"]),
+    ("cli", &["broker", "connector", "gateway", "portal", "agent", "demo"]),
+    ("e2e", &["proto"]),
+    ("chaos", &["broker"]),
+    ("benches", &["broker", "chaos", "e2e"]),
+    (".config/workspace-hack", &[]),
 ];
+
+/// Crates that the tests of every crate may use.
+const FOR_TESTS: [&str; 2] = ["e2e", ".config/workspace-hack"];
+
+/// The folders of the edge. Each may import only from those before it.
+const EDGE_FOLDERS: [&str; 8] = ["caller", "registry", "verdict", "session", "names", "roles", "server", "peers"];
 
 /// Libraries that only one crate may name.
 const FENCES: [(&str, &str); 2] = [("openraft", "cluster"), ("rocksdb", "storage")];
@@ -51,14 +71,46 @@ fn no_dependency_arrow_runs_backwards() {
     assert_eq!(listed, found, "`ARROWS` does not match the members of the workspace");
 
     let mut wrong = Vec::new();
-    for (member, allowed) in ARROWS {
-        for dependency in members[member].dependencies.iter().filter(|d| members.contains_key(*d)) {
-            if dependency != member && !allowed.contains(&dependency.as_str()) {
-                wrong.push(format!("`{member}` uses `{dependency}`"));
+    for (name, member) in &members {
+        let allowed = below(name);
+        for dependency in member.dependencies.iter().filter(|d| members.contains_key(*d) && *d != name) {
+            let is_for_tests = FOR_TESTS.contains(&dependency.as_str()) && !member.linked.contains(dependency);
+            if !allowed.contains(dependency.as_str()) && !is_for_tests {
+                wrong.push(format!("`{name}` uses `{dependency}`"));
             }
         }
     }
     assert!(wrong.is_empty(), "{}", wrong.join("\n"));
+}
+
+#[test]
+fn the_clients_program_links_nothing_of_a_broker() {
+    let tree = tree(&["--package", "selvedge-client"]);
+    assert!(tree.contains("rustls"), "{tree:?}");
+    let is_heavy = |name: &&String| ["cedar", "rocksdb", "openraft"].iter().any(|part| name.contains(part));
+    let heavy: Vec<_> = tree.iter().filter(is_heavy).collect();
+    assert!(heavy.is_empty(), "`selvedge-client` links {heavy:?}");
+}
+
+#[test]
+fn the_folders_of_the_edge_import_in_one_direction() {
+    let sources = members()["broker/edge"].folder.join("src");
+    let mut wrong = Vec::new();
+    for (at, folder) in EDGE_FOLDERS.iter().enumerate() {
+        for later in &EDGE_FOLDERS[at + 1..] {
+            wrong.extend(lines_naming(&sources.join(folder), &format!("crate::{later}::")));
+        }
+    }
+    assert!(wrong.is_empty(), "{}", wrong.join("\n"));
+}
+
+#[test]
+fn the_tests_of_every_crate_share_their_compiled_dependencies() {
+    let hack = ".config/workspace-hack";
+    let members = members();
+    let lacking = members.iter().filter(|(name, member)| *name != hack && !member.dependencies.contains(hack));
+    let lacking: Vec<_> = lacking.map(|(name, _)| name).collect();
+    assert!(lacking.is_empty(), "add `selvedge-workspace-hack` to the `[dev-dependencies]` of {lacking:?}");
 }
 
 #[test]
@@ -94,30 +146,39 @@ fn one_cryptography_library_is_compiled() {
     assert!(banned.is_empty(), "the build contains {banned:?}: see deny.toml for why it must not");
 }
 
-struct Member {
-    folder: PathBuf,
-    /// Of every kind; workspace members by the name of their folder, others by the name of their package.
-    dependencies: BTreeSet<String>,
+/// The crates that a crate may use.
+fn below(name: &str) -> BTreeSet<&'static str> {
+    let direct = ARROWS.iter().filter(|(own, _)| *own == name).flat_map(|(_, direct)| *direct);
+    direct.flat_map(|direct| below(direct).into_iter().chain([*direct])).collect()
 }
 
-/// The workspace's members, by the name of their folder.
+struct Member {
+    folder: PathBuf,
+    /// Of every kind; workspace members by their folder, others by the name of their package.
+    dependencies: BTreeSet<String>,
+    /// Those that are not only for tests.
+    linked: BTreeSet<String>,
+}
+
+/// The workspace's members, by their folder.
 fn members() -> BTreeMap<String, Member> {
     let metadata: serde_json::Value =
         serde_json::from_str(&cargo(&["metadata", "--format-version", "1", "--no-deps"])).expect("cargo prints JSON");
+    let root = Path::new(text(&metadata["workspace_root"]));
+    let relative = |path: &Path| path.strip_prefix(root).expect("members are in the workspace").display().to_string();
+    let name = |dependency: &serde_json::Value| match dependency["path"].as_str() {
+        Some(path) => relative(Path::new(path)),
+        None => text(&dependency["name"]).to_owned(),
+    };
     let packages = metadata["packages"].as_array().expect("`packages` is a list");
     packages
         .iter()
         .map(|package| {
             let folder = parent(Path::new(text(&package["manifest_path"])));
-            let dependencies = package["dependencies"].as_array().expect("`dependencies` is a list");
-            let dependencies = dependencies
-                .iter()
-                .map(|d| match d["path"].as_str() {
-                    Some(path) => file_name(Path::new(path)),
-                    None => text(&d["name"]).to_owned(),
-                })
-                .collect();
-            (file_name(&folder), Member { folder, dependencies })
+            let all = package["dependencies"].as_array().expect("`dependencies` is a list");
+            let dependencies = all.iter().map(name).collect();
+            let linked = all.iter().filter(|dependency| dependency["kind"] != "dev").map(name).collect();
+            (relative(&folder), Member { folder, dependencies, linked })
         })
         .collect()
 }
@@ -177,10 +238,6 @@ fn rust_files(folder: &Path) -> Vec<PathBuf> {
 
 fn parent(path: &Path) -> PathBuf {
     path.parent().expect("a manifest is in a folder").to_owned()
-}
-
-fn file_name(path: &Path) -> String {
-    path.file_name().expect("a folder has a name").to_string_lossy().into_owned()
 }
 
 fn text(value: &serde_json::Value) -> &str {

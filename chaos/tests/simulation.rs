@@ -38,7 +38,7 @@ fn each<R: Send>(seeds: &[u64], run: impl Fn(u64) -> R + Sync) -> Vec<R> {
 }
 
 fn replay(seed: u64) -> String {
-    format!("SELVEDGE_SEED={seed} scripts/cargo test --workspace --test simulation every_seed -- --nocapture")
+    format!("SELVEDGE_SEED={seed} scripts/cargo test -p selvedge-chaos --test simulation every_seed -- --nocapture")
 }
 
 /// Shows where two traces diverge.

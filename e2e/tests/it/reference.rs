@@ -7,7 +7,7 @@ use std::process::Command;
 use selvedge_e2e::{binary, skip, tool, without_settings};
 use serde_yaml_ng::Value;
 
-/// Crates whose metrics a broker exports. Connectors and clients have no listener to export any.
+/// Crates whose metrics a broker exports. Those of the other roles are documented with their configuration.
 const EXPORTING: [&str; 3] = ["storage", "cluster", "broker"];
 /// Valid endings of metric names.
 const SUFFIXES: [&str; 24] = [
@@ -42,7 +42,19 @@ const BARE: [&str; 3] = ["selvedge_cluster_term", "selvedge_edge_tickets", "selv
 #[test]
 fn every_error_code_has_a_runbook_and_every_runbook_is_referenced() {
     let mut used: BTreeMap<String, PathBuf> = BTreeMap::new();
-    for file in sources(&["proto", "storage", "cluster", "broker", "connector", "cli"]) {
+    for file in sources(&[
+        "proto",
+        "storage",
+        "cluster",
+        "broker",
+        "link",
+        "connector",
+        "client",
+        "gateway",
+        "portal",
+        "agent",
+        "cli",
+    ]) {
         let text = without_tests(&read(&file));
         used.extend(codes(&text).into_iter().map(|code| (code, file.clone())));
     }
@@ -265,7 +277,9 @@ fn read(path: &Path) -> String {
 
 /// Returns the Rust source files of these crates, without tests.
 fn sources(crates: &[&str]) -> Vec<PathBuf> {
-    let mut found = files(crates.iter().map(|name| root().join(name).join("src")).collect(), ".rs");
+    let mut found = files(crates.iter().map(|name| root().join(name)).collect(), ".rs");
+    // A folder can hold several crates.
+    found.retain(|file| file.strip_prefix(root()).is_ok_and(|file| file.iter().any(|part| part == "src")));
     found.retain(|file| {
         let mut parts = file.strip_prefix(root()).expect("the file is in the repository").iter();
         !parts.any(|part| part == "tests" || part == "tests.rs")
