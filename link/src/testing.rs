@@ -56,6 +56,7 @@ pub struct Cluster {
 }
 
 impl Cluster {
+    #[expect(clippy::new_without_default, reason = "each has new keys")]
     pub fn new() -> Self {
         let mut authorities = Vec::new();
         let certificates = Role::ALL.map(|_| {
