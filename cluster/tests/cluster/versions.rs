@@ -11,12 +11,10 @@ use crate::process::{Process, Processes};
 /// Writes through each broker between two steps.
 const WRITES: usize = 5;
 
-/// Builds this test binary as the next version; quick if that was done before, as `scripts/test` does. Builds the whole
-/// workspace, so that dependencies keep the features with which they are already compiled.
+/// Builds this test binary as the next version; quick if that was done before, as `scripts/test --long` does.
 fn next_build() -> PathBuf {
     let cargo = std::env::var_os("CARGO").expect("cargo runs the tests");
-    let args =
-        ["test", "--locked", "--workspace", "--features", "selvedge-cluster/next", "--test", "cluster", "--no-run"];
+    let args = ["test", "--locked", "-p", "selvedge-cluster", "--features", "next", "--test", "cluster", "--no-run"];
     let built = Command::new(cargo)
         .args(args)
         .args(["--quiet", "--message-format=json"])
@@ -65,6 +63,7 @@ fn versions(broker: &mut Process, expected: &str) {
 // Every broker writes and reads continuously; no write is refused, each exists exactly once, and after each entry
 // all hold the same state and journal.
 #[test]
+#[ignore = "needs a second build: CI and `make test-long` run it"]
 fn a_cluster_of_two_builds_accepts_every_write_through_upgrade_downgrade_and_raise() {
     let (this, next) = (Processes::this_build(), next_build());
     assert_ne!(this, next);
@@ -149,6 +148,7 @@ fn a_cluster_of_two_builds_accepts_every_write_through_upgrade_downgrade_and_rai
 // A broker that was away during the raise meets it in the log, or in a snapshot: it stops there, before it decides
 // anything by rules that it does not know.
 #[test]
+#[ignore = "needs a second build: CI and `make test-long` run it"]
 fn an_older_build_that_missed_the_raise_stops_when_it_gets_there() {
     let (this, next) = (Processes::this_build(), next_build());
     let mut cluster = Processes::new();
