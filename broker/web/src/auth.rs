@@ -9,7 +9,7 @@ use axum::http::request::Parts;
 use axum::http::{HeaderMap, Method, header};
 use selvedge_broker_audit::{AdminChange, Record, clipped};
 use selvedge_domain::rows::{AdminRole, Directory, Login, Token, User};
-use selvedge_domain::{Actor, ActorKind, Asker, Credential, Id, Permission, State};
+use selvedge_domain::{Actor, ActorKind, Asker, Credential, Id, Permission, RejectedCode, State};
 use selvedge_proto::places::{Place, prefix};
 
 use super::bearer::{BEARER_CHARS_MAX, DIRECTORY_PREFIX, LOGIN_PREFIX, TOKEN_PREFIX};
@@ -138,7 +138,16 @@ pub(crate) async fn admit(
     let fits = match need {
         Need::Nothing => true,
         Need::Permission(needed) | Need::PermissionWhenCutOff(needed) => {
-            context.cluster.state().need(&caller.actor, needed).is_ok()
+            match context.cluster.state().need(&caller.actor, needed) {
+                // It was revoked since it was looked up.
+                Err(gone) if gone.code == RejectedCode::Unauthenticated => {
+                    return Err(refused(
+                        "credential",
+                        Problem::unauthenticated("the token is unknown, has expired or was revoked"),
+                    ));
+                }
+                permitted => permitted.is_ok(),
+            }
         }
         Need::Directory => caller.directory.is_some(),
         Need::Anybody => caller.directory.is_none(),

@@ -31,7 +31,8 @@ impl Http {
         let tls = ClientConfig::builder().with_root_certificates(roots).with_no_client_auth();
         // A proxy would connect to any address.
         let client = http_client::direct(tls).dns_resolver(Guarded { allow_private }).timeout(TIMEOUT);
-        let client = client.build().map_err(|error| Error::Settings(error.to_string()))?;
+        // A provider may close an idle connection just as it is used again, and a code can be redeemed only once.
+        let client = client.pool_max_idle_per_host(0).build().map_err(|error| Error::Settings(error.to_string()))?;
         Ok(Self { client, allow_private })
     }
 
