@@ -150,7 +150,10 @@ fn every_broker_lists_the_build_and_address_of_machines_until_they_are_deleted()
         wait("the other broker to forget it", || listed(&deployment, 1) == [Value::Null, Value::Null]);
         deployment.ok(&[kind, "delete", kind]);
     }
+    // A restore finds deletions by these names.
+    let events = deployment.ok(&["events", "--json"]);
     for kind in MACHINES {
+        assert!(events.contains(&format!(r#""table":"{kind}""#)), "{kind}: {events}");
         let log = deployment.path(&format!("{kind}.log"));
         wait(&format!("the {kind} to be refused"), || {
             std::fs::read_to_string(&log).is_ok_and(|log| log.contains("the cluster does not know"))

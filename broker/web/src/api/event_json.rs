@@ -220,6 +220,11 @@ fn table(number: u32) -> &'static str {
         Some(Table::PortalGroup) => "portal_group",
         Some(Table::WebApplication) => "web_application",
         Some(Table::Posture) => "posture",
+        Some(Table::Connector) => "connector",
+        Some(Table::Gateway) => "gateway",
+        Some(Table::Agent) => "agent",
+        Some(Table::Portal) => "portal",
+        Some(Table::Workload) => "workload",
         _ => "other",
     }
 }
