@@ -5,7 +5,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use reqwest::header::{AUTHORIZATION, CONTENT_TYPE, HOST, HeaderMap, HeaderName, HeaderValue};
 use reqwest::{Client, StatusCode, Url};
-use selvedge_proto::http_client;
+use selvedge_proto::http_client::{self, BodyError};
 
 use super::Error;
 use super::dial::{Dialer, IO_TIMEOUT};
@@ -48,13 +48,19 @@ impl Http {
         drop(dialer.dial(address).await?);
         let (client, origin) = dialer.http_client(address);
         let client = client.http1_only().default_headers(all).connect_timeout(IO_TIMEOUT).timeout(REQUEST_TIMEOUT);
+        let client = client.tcp_user_timeout(REQUEST_TIMEOUT);
         Ok(Self { client: client.build().map_err(failure)?, origin })
     }
 
     /// Sends a POST request and reads the answer. Opens a new connection if the server has closed the last one, as
     /// servers do after a while without requests.
     pub(super) async fn post(&mut self, path: &str, content_type: &'static str, body: Bytes) -> Result<Answer, Error> {
-        let url = Url::parse(&format!("{}{path}", self.origin)).ok().filter(|_| path.starts_with('/'));
+        // A webhook is often given as its whole URL; `address` still says where requests go.
+        let uri = path.parse::<http::Uri>().ok();
+        let path = uri.as_ref().and_then(http::Uri::path_and_query);
+        let url = path
+            .filter(|path| path.path().starts_with('/'))
+            .and_then(|path| Url::parse(&format!("{}{path}", self.origin)).ok());
         let url = url.ok_or_else(|| Error::settings("`path` is not a valid URL path"))?;
         let send = || self.client.post(url.clone()).header(CONTENT_TYPE, content_type).body(body.clone()).send();
         let response = match send().await {
@@ -64,8 +70,10 @@ impl Http {
         let response = response.map_err(failure)?;
         let status = response.status();
         // Longer answers are error pages, and only their status matters.
-        let body = http_client::body(response, ANSWER_BYTES_MAX).await;
-        Ok(Answer { status, body: body.unwrap_or_default().into() })
+        match http_client::body(response, ANSWER_BYTES_MAX).await {
+            Err(BodyError::Broken(error)) if error.is_timeout() => Err(Error::Timeout),
+            body => Ok(Answer { status, body: body.unwrap_or_default().into() }),
+        }
     }
 }
 
@@ -107,9 +115,9 @@ mod tests {
         Receiver { address, tls_ca: own.cert.pem(), tls_name: name.to_owned(), ..Receiver::default() }
     }
 
-    async fn post(receiver: &Receiver) -> Result<String, Error> {
+    async fn post(receiver: &Receiver, path: &str) -> Result<String, Error> {
         let mut http = Http::connect(&Dialer::new(receiver, None)?, &receiver.address, None, Vec::new()).await?;
-        Ok(String::from_utf8_lossy(&http.post("/in", "text/plain", Bytes::new()).await?.body).into_owned())
+        Ok(String::from_utf8_lossy(&http.post(path, "text/plain", Bytes::new()).await?.body).into_owned())
     }
 
     #[tokio::test]
@@ -117,12 +125,19 @@ mod tests {
         selvedge_proto::tls::install_provider();
         for (name, announced) in [("siem.test", "Some(\"siem.test\")"), ("127.0.0.9", "None")] {
             let receiver = receiver(name).await;
-            let seen = post(&receiver).await.unwrap();
+            let seen = post(&receiver, "/in").await.unwrap();
             assert!(seen.starts_with(&format!("{announced} POST /in ")), "{seen}");
             assert!(seen.contains(&format!("host: {}\r\n", receiver.address)), "{seen}");
             let misnamed = Receiver { tls_name: "other.test".to_owned(), ..receiver };
-            assert!(matches!(post(&misnamed).await, Err(Error::Tls(_))));
+            assert!(matches!(post(&misnamed, "/in").await, Err(Error::Tls(_))));
         }
+    }
+
+    #[tokio::test]
+    async fn of_a_whole_url_only_the_path_and_query_count() {
+        selvedge_proto::tls::install_provider();
+        let seen = post(&receiver("siem.test").await, "https://hooks.test/in?sig=a%2Fb").await.unwrap();
+        assert!(seen.contains(" POST /in?sig=a%2Fb "), "{seen}");
     }
 
     #[tokio::test]
