@@ -49,7 +49,8 @@ fn successors(target: &str) -> Vec<String> {
         return ENDS.map(str::to_owned).into();
     }
     if let Some(module) = target.strip_prefix("selvedge_broker::edge::") {
-        return EDGE_FOLDERS.map(|folder| format!("selvedge_broker_edge::{folder}::{module}")).into();
+        let grouped = EDGE_FOLDERS.map(|folder| format!("selvedge_broker_edge::{folder}::{module}"));
+        return grouped.into_iter().chain([format!("selvedge_broker_edge::{module}")]).collect();
     }
     MOVED.iter().filter_map(|(old, new)| Some(format!("{new}{}", target.strip_prefix(old)?))).collect()
 }
@@ -71,6 +72,7 @@ mod tests {
             ("selvedge_broker=debug", "selvedge_broker_edge::session::opens"),
             ("info,selvedge_broker::edge=debug", "selvedge_broker_edge::session::opens"),
             ("selvedge_broker::edge::opens=debug", "selvedge_broker_edge::session::opens"),
+            ("selvedge_broker::edge::ground=debug", "selvedge_broker_edge::ground"),
             ("selvedge_broker::web::scim=debug", "selvedge_broker_web::scim::user"),
             ("selvedge_broker::web=debug", "selvedge_broker_console::live"),
             ("selvedge_connector=debug", "selvedge_gateway::tcp"),
