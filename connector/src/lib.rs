@@ -235,15 +235,20 @@ impl Role {
     /// Resolves the brokers' addresses, so that the allow list can protect them.
     async fn find_brokers(&self) {
         let (list, before) = (self.end.brokers(), self.brokers.load_full());
-        let mut found = BTreeMap::new();
-        for address in list.brokers.iter().flat_map(|broker| [&broker.edge, &broker.web]) {
+        let resolve = async |address: &String| {
             let addresses = match timeout(RESOLVE_TIMEOUT, lookup_host(address.as_str())).await {
                 Ok(Ok(addresses)) => addresses.map(|address| address.ip().to_canonical()).collect(),
                 // Not resolved: keep the previous addresses.
                 _ => before.get(address).cloned().unwrap_or_default(),
             };
-            found.insert(address.clone(), addresses);
+            (address.clone(), addresses)
+        };
+        // All at once, so that a name server that does not answer delays the start only once.
+        let mut lookups = Vec::new();
+        for broker in &list.brokers {
+            lookups.extend([resolve(&broker.edge), resolve(&broker.web)]);
         }
+        let found = futures::future::join_all(lookups).await.into_iter().collect();
         self.brokers.store(Arc::new(found));
     }
 
