@@ -5,9 +5,10 @@ use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 
 use selvedge_domain::rows::Transport;
+use selvedge_domain::segment::transport_name;
 use selvedge_link::dial::Via;
 use selvedge_link::service::config;
-use serde::Deserialize;
+use serde::{Deserialize, Serialize};
 
 use super::Error;
 
@@ -33,7 +34,7 @@ struct File {
 }
 
 /// What the host does while its agent is dead.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Deserialize)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Deserialize, Serialize)]
 #[serde(rename_all = "lowercase")]
 pub(super) enum OnFailure {
     /// Go on with the last rules.
@@ -64,8 +65,27 @@ impl Config {
         config::load(path, |text| Self::parse(path, text)).map_err(Error::Config)
     }
 
+    /// The settings that a standby needs, as JSON. The file may have changed since the agent accepted it.
+    pub(super) fn for_standby(&self) -> String {
+        let Self { state, on_failure, cgroup, .. } = self;
+        let essentials =
+            self.essentials.iter().map(|(transport, port)| format!("{port}/{}", transport_name(*transport)));
+        let essentials: Vec<String> = essentials.collect();
+        serde_json::json!({ "state": state, "on_failure": on_failure, "essentials": essentials, "cgroup": cgroup, "health": self.health })
+            .to_string()
+    }
+
+    /// Reads what [`Config::for_standby`] has written.
+    pub(super) fn of_standby(path: &Path, json: &str) -> Result<Self, String> {
+        Self::validate(path, serde_json::from_str(json).map_err(|error| error.to_string())?)
+    }
+
     fn parse(path: &Path, text: &str) -> Result<Self, String> {
-        let File { state, on_failure, essentials, cgroup, health, via } = config::from_toml(text)?;
+        Self::validate(path, config::from_toml(text)?)
+    }
+
+    fn validate(path: &Path, file: File) -> Result<Self, String> {
+        let File { state, on_failure, essentials, cgroup, health, via } = file;
         let essentials = essentials.unwrap_or_else(|| ESSENTIALS.map(str::to_owned).into());
         if essentials.len() > ESSENTIALS_MAX {
             return Err(format!("`essentials` can have at most {ESSENTIALS_MAX} ports"));
@@ -90,6 +110,13 @@ fn port(text: &str) -> Result<(Transport, u16), String> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_standby_gets_the_settings_of_its_agent() {
+        let text = "state = '/x'\non_failure = 'pass'\nessentials = ['2222/tcp', '53/udp']";
+        let own = Config::parse("f".as_ref(), text).unwrap();
+        assert_eq!(format!("{:?}", Config::of_standby("f".as_ref(), &own.for_standby()).unwrap()), format!("{own:?}"));
+    }
 
     #[test]
     fn errors_name_the_invalid_setting() {

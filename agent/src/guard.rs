@@ -113,6 +113,9 @@ impl Guard {
             }
             None => End::Remote(from.ip()),
         };
+        if self.is_health_port(transport, from, to) {
+            return true;
+        }
         let networks = self.networks.load();
         // The destination may have been translated since the packet was routed.
         let is_hosts = match way {
@@ -122,15 +125,7 @@ impl Guard {
             Way::Through => false,
         } || networks.host.addresses.contains(&to.ip());
         let destination = match self.find(to.ip(), is_hosts, |it| it.sockets.receiver(transport, from, to)) {
-            Some((_, Some(socket))) => {
-                let holder = self.owners.holder(&socket);
-                // The health port.
-                if holder.is_some_and(|holder| holder.pid == std::process::id()) {
-                    return true;
-                }
-                End::Local(Some(self.programs.of(holder, Some(socket.uid))))
-            }
-            Some((_, None)) => End::Local(None),
+            Some((_, socket)) => End::Local(socket.map(|socket| self.listener(&socket))),
             None => End::Remote(to.ip()),
         };
         let connection = self.connection(source, destination, transport, to);
@@ -144,6 +139,17 @@ impl Guard {
             self.abort(&network, &socket);
         }
         false
+    }
+
+    /// Returns true if a connection leads to the health port of this very process.
+    pub(super) fn is_health_port(&self, transport: Transport, from: SocketAddr, to: SocketAddr) -> bool {
+        if transport != Transport::Tcp || self.config.load().health.is_none_or(|health| health.port() != to.port()) {
+            return false;
+        }
+        let host = &self.networks.load().host;
+        let is_hosts = to.ip().is_loopback() || host.addresses.contains(&to.ip());
+        let holder = host.sockets.receiver(transport, from, to).and_then(|socket| self.owners.holder(&socket));
+        is_hosts && holder.is_some_and(|holder| holder.pid == std::process::id())
     }
 
     /// The namespace with an address, and a socket in it; `None` if the address is another host's.

@@ -40,7 +40,7 @@ use prost::Message as _;
 use selvedge_domain::agent::{AlertKind, Rules, SiteRules};
 use selvedge_domain::rows::{Inventory, Overhead};
 use selvedge_link::end::End;
-use selvedge_link::service::{self, Service};
+use selvedge_link::service::{HealthPort, Service};
 use selvedge_link::state;
 use selvedge_link::stream::{Event, Link};
 use selvedge_link::streams::Links;
@@ -75,9 +75,6 @@ pub enum Error {
     /// The configuration is invalid.
     #[error("configuration: {0}")]
     Config(String),
-    /// The health port cannot be opened.
-    #[error(transparent)]
-    Health(#[from] service::ListenError),
     /// The state directory cannot be used.
     #[error(transparent)]
     State(#[from] state::Error),
@@ -115,7 +112,8 @@ pub async fn run(service: Service) -> Result<(), Error> {
     if end.spiffe.kind() != Kind::Agent {
         return Err(Error::Config(format!("`{}` is not an agent's state directory", config.state.display())));
     }
-    let health = service::listen(config.health).await?;
+    // The host must be filtered even before it has this address, and whoever has taken the port.
+    let health = config.health.map_or(HealthPort::None, HealthPort::WhenPossible);
     let stored = Stored::new(&config.state);
     let rules = stored.rules().filter(|rules| rules.agent.to_string() == end.spiffe.id()).unwrap_or_default();
     stored.save_rules(&rules)?;

@@ -30,11 +30,9 @@ impl Role for AgentRole {
     fn reload(&self, file: &Path) -> Result<Vec<&'static str>, String> {
         let mut new = Config::load(file).map_err(|error| error.to_string())?;
         let old = self.guard.config.load_full();
-        if (&new.state, &new.cgroup) != (&old.state, &old.cgroup) {
-            // A new standby reads the file too, and must look at the same host.
-            return Err("`state` and `cgroup` change only when the agent is restarted".to_owned());
-        }
         let mut fixed = NeedsRestart::default();
+        fixed.keep("state", &mut new.state, &old.state);
+        fixed.keep("cgroup", &mut new.cgroup, &old.cgroup);
         fixed.keep("health", &mut new.health, &old.health);
         fixed.keep("via", &mut new.via, &old.via);
         self.guard.config.store(Arc::new(new));

@@ -2,6 +2,7 @@
 
 use std::io::{self, Read as _, Write as _};
 use std::os::unix::process::CommandExt as _;
+use std::path::Path;
 use std::process::{Child, Command, Stdio};
 use std::sync::Arc;
 use std::sync::mpsc::{self, RecvTimeoutError};
@@ -18,6 +19,8 @@ use super::{Config, Error, TICK, now_ms};
 
 /// An agent that shows no sign of life for this many seconds is killed, because connections are waiting for it.
 const SILENCE_S_MAX: u32 = 10;
+/// The variable in which the agent hands over its settings.
+const SETTINGS: &str = "SELVEDGE_STANDBY_SETTINGS";
 /// How quickly it gives way to a new agent.
 const POLL: Duration = Duration::from_millis(50);
 
@@ -29,6 +32,7 @@ impl Standby {
         // This still works after an upgrade has replaced the file.
         let mut command = Command::new("/proc/self/exe");
         command.arg0("selvedge").args(["agent", "standby", "--config"]).arg(&config.file);
+        command.env(SETTINGS, config.for_standby());
         let child = command.process_group(0).stdin(Stdio::piped()).stdout(Stdio::null()).spawn()?;
         if let Some(pipe) = &child.stdin {
             rustix::io::ioctl_fionbio(pipe, true)?;
@@ -36,7 +40,7 @@ impl Standby {
         Ok(Self(child, config.clone()))
     }
 
-    /// Shows a sign of life, and starts another standby if this one has ended or has read an older configuration.
+    /// Shows a sign of life, and starts another standby if this one has ended or has an older configuration.
     pub(super) fn reassure(&mut self, config: &Arc<Config>) -> io::Result<()> {
         if self.0.try_wait()?.is_some() || !Arc::ptr_eq(&self.1, config) {
             std::mem::replace(self, Self::start(config)?).dismiss()?;
@@ -53,10 +57,13 @@ impl Standby {
 /// Runs the standby of the agent that started this process. Blocks.
 ///
 /// **Errors** if it cannot take over.
-pub fn standby(config: Config) -> Result<(), Error> {
+pub fn standby(file: &Path) -> Result<(), Error> {
+    let not_started = || Error::Machine("only `selvedge agent run` can start a standby".to_owned());
+    let config =
+        Config::of_standby(file, &std::env::var(SETTINGS).map_err(|_| not_started())?).map_err(Error::Config)?;
     let (stored, agent) = (Stored::new(&config.state), getppid());
     let Some(agent) = agent.filter(|pid| stored.pid() == Some(pid.as_raw_nonzero().get() as u32)) else {
-        return Err(Error::Machine("only `selvedge agent run` can start a standby".to_owned()));
+        return Err(not_started());
     };
     let is_wanted = || stored.pid() == Some(agent.as_raw_nonzero().get() as u32);
     let (alive, signs) = mpsc::sync_channel(1);

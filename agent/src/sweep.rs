@@ -76,7 +76,10 @@ impl Sweep<'_> {
                     (from, self.destination(Transport::Tcp, local, address), address)
                 }
             };
-            if self.is_denied(from, to, Transport::Tcp, address) {
+            let client = if address == local { remote } else { local };
+            if !guard.is_health_port(Transport::Tcp, client, address)
+                && self.is_denied(from, to, Transport::Tcp, address)
+            {
                 guard.abort(network, socket);
             }
         }

@@ -123,7 +123,7 @@ pub async fn other(command: Command, global: &Global) -> anyhow::Result<ExitCode
             agent::restore(&Config::load(&file.config)?)?;
             output::line("all connections pass until the agent starts again")?;
         }
-        Command::Standby(file) => agent::standby(Config::load(&file.config)?)?,
+        Command::Standby(file) => agent::standby(&file.config)?,
         Command::Delete(args) => return machine::delete(Kind::Agent, args, global).await,
         Command::List { json } => list(&machine::list(Kind::Agent, json, global).await?, json)?,
         Command::Mode { mode, subject, confirm_within, json } => {

@@ -91,7 +91,12 @@ fn every_kind_reports_its_health_tells_systemd_reloads_and_drains() {
     // Without a broker, all are alive and none is ready. Only the agent's start is over: the network waits for it.
     deployment.kill_broker(0);
     let kinds = ["connector", "gateway", "agent", "portal"];
+    let squatter = within("agent", || TcpListener::bind("0.0.0.0:9900")).expect("a port");
     let mut services = kinds.map(|kind| Service::start(&mut deployment, &hosts, kind));
+    // A host is filtered even if its agent cannot open the health port.
+    services[2].wait_notified("READY=1");
+    drop(squatter);
+    wait("the agent's health port", || services[2].get("/livez") == "ok\n200");
     for service in &mut services {
         service.wait_notified("STATUS=not ready");
         assert_eq!(service.get("/livez"), "ok\n200", "{}", service.kind);
@@ -155,7 +160,7 @@ fn an_enforcing_agent_answers_and_follows_its_essentials(deployment: &Deployment
     agent.reload(deployment, |file| file.replace("8080/tcp", "22/tcp"));
     wait("the port to be refused again", || !connects());
     let logged = agent.reload(deployment, |file| file.replace("state = \"", "state = \"/elsewhere"));
-    assert!(logged.contains("not reloaded") && logged.contains("`state`"), "{logged}");
+    assert!(logged.contains("restarted") && logged.contains("state"), "{logged}");
 }
 
 fn a_portal_changes_its_certificate(deployment: &Deployment, portal: &Service) {

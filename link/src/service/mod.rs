@@ -23,6 +23,8 @@ use crate::metrics::{self, Limits};
 
 /// How often a draining service counts what is still open.
 const DRAIN_POLL: Duration = Duration::from_millis(100);
+/// Pause between attempts to open a health port that is not available yet.
+const LISTEN_RETRY: Duration = Duration::from_secs(1);
 
 /// What differs between the kinds of service.
 pub trait Role: Send + Sync + 'static {
@@ -80,23 +82,48 @@ pub struct ListenError {
     source: io::Error,
 }
 
+/// The health port of a service.
+pub enum HealthPort {
+    /// The configuration has none.
+    None,
+    /// From [`listen`].
+    Open(TcpListener),
+    /// Opened as soon as that is possible, for a service that must run even if its address is taken or does not exist yet.
+    WhenPossible(SocketAddr),
+}
+
 /// Opens the health port, if the configuration has one. To be done before the machine is changed, because it can fail.
-pub async fn listen(address: Option<SocketAddr>) -> Result<Option<TcpListener>, ListenError> {
-    let Some(address) = address else { return Ok(None) };
-    TcpListener::bind(address).await.map(Some).map_err(|source| ListenError { address, source })
+pub async fn listen(address: Option<SocketAddr>) -> Result<HealthPort, ListenError> {
+    let Some(address) = address else { return Ok(HealthPort::None) };
+    TcpListener::bind(address).await.map(HealthPort::Open).map_err(|source| ListenError { address, source })
+}
+
+async fn listen_when_possible(address: SocketAddr) -> TcpListener {
+    let mut has_warned = false;
+    loop {
+        match TcpListener::bind(address).await {
+            Ok(listener) => return listener,
+            Err(source) if !has_warned => warn!("{}; retrying", ListenError { address, source }),
+            Err(_) => {}
+        }
+        has_warned = true;
+        sleep(LISTEN_RETRY).await;
+    }
 }
 
 impl Service {
     /// Serves the health port and follows the signals, until the role should end. What is still open then is the caller's to
     /// cut.
-    pub async fn run<R: Role>(&self, role: &Arc<R>, health: Option<TcpListener>) {
+    pub async fn run<R: Role>(&self, role: &Arc<R>, health: HealthPort) {
         let (watched, drain) = (role.clone(), self.signals.drain.clone());
         let trouble = move || if drain.is_cancelled() { Some("draining".to_owned()) } else { watched.trouble() };
         let serve_health = async {
-            match health {
-                Some(listener) => health::serve(listener, trouble.clone(), R::LIMITS, self.metrics).await,
-                None => std::future::pending().await,
-            }
+            let listener = match health {
+                HealthPort::None => std::future::pending().await,
+                HealthPort::Open(listener) => listener,
+                HealthPort::WhenPossible(address) => listen_when_possible(address).await,
+            };
+            health::serve(listener, trouble.clone(), R::LIMITS, self.metrics).await;
         };
         tokio::select! {
             () = serve_health => {}

@@ -39,7 +39,7 @@ async fn drain(then: impl FnOnce(&Busy, &Signals)) -> u64 {
         then(&role, &service.signals);
     };
     let running = async {
-        service.run(&role, None).await;
+        service.run(&role, HealthPort::None).await;
         begun.elapsed().as_secs()
     };
     tokio::join!(running, later).0
