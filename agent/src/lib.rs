@@ -137,7 +137,8 @@ pub async fn run(service: Service) -> Result<(), Error> {
     let (meter, stock) = (Meter::read(&guard), Stock::default());
     let agent =
         Agent { filter, stored: stored.clone(), rules, stock, meter, overhead: None, measurements: 0, inventory };
-    let agent = tokio::spawn(agent.serve(inbox, service.signals.drain.clone()));
+    let stop = CancellationToken::new();
+    let agent = tokio::spawn(agent.serve(inbox, stop.clone()));
     let reporting = async {
         loop {
             uplink.send_due().await;
@@ -158,6 +159,7 @@ pub async fn run(service: Service) -> Result<(), Error> {
     };
     let serving = async {
         service.run(&role, health).await;
+        stop.cancel();
         // The firewall rules can be removed only after the agent's task, which would put them back, has ended.
         std::future::pending().await
     };
