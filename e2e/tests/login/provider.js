@@ -2,7 +2,7 @@
 // Usage: provider.js PORT REDIRECT_URI...
 // GET /control/disable/ID disables a user; GET /control/keys replaces the signing keys.
 const http = require('node:http');
-const { generateKeyPairSync } = require('node:crypto');
+const { createPrivateKey, generateKeyPairSync } = require('node:crypto');
 const { Provider } = require('oidc-provider');
 
 const [port, ...redirectUris] = process.argv.slice(2);
@@ -18,7 +18,9 @@ const claims = (id) => {
 let generation = 0;
 function start() {
   generation += 1;
-  const key = generateKeyPairSync('rsa', { modulusLength: 2048 }).privateKey.export({ format: 'jwk' });
+  // By way of PEM: Node.js 20 can deadlock if it collects garbage while it exports a key that it has just generated.
+  const { privateKey } = generateKeyPairSync('rsa', { modulusLength: 2048, privateKeyEncoding: { type: 'pkcs8', format: 'pem' } });
+  const key = createPrivateKey(privateKey).export({ format: 'jwk' });
   return new Provider(issuer, {
     clients: [{
       client_id: 'selvedge', client_secret: 'a secret', redirect_uris: redirectUris,
