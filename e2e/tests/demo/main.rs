@@ -1,5 +1,5 @@
 //! `selvedge demo` and `selvedge tour` as a user runs them. This is a separate test binary that runs one test at a
-//! time, because each test keeps the machine busy and the tour takes measurements.
+//! time, because they share the demo's ports and the tour takes measurements.
 
 mod console;
 mod terminal;
