@@ -25,6 +25,7 @@ pub fn roots(ca: &str) -> Result<RootCertStore, String> {
 
 /// Reads PEM certificates.
 pub fn certificates(pem: &str) -> Result<Vec<CertificateDer<'static>>, String> {
-    let parsed: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(pem.as_bytes()).collect();
+    let parsed: Result<Vec<_>, _> =
+        CertificateDer::pem_slice_iter(pem.trim_start_matches('\u{feff}').as_bytes()).collect();
     parsed.ok().filter(|parsed| !parsed.is_empty()).ok_or_else(|| "is not a certificate in PEM format".to_owned())
 }

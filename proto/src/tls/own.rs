@@ -266,6 +266,10 @@ fn read_bounded(file: File, path: &Path) -> Result<Zeroizing<String>, Error> {
     if read as u64 > IDENTITY_FILE_BYTES_MAX {
         return Err(Error::Pem("file exceeds 256 KiB"));
     }
+    // Editors on Windows add a byte order mark, which would hide the first section.
+    if text.starts_with('\u{feff}') {
+        text.remove(0);
+    }
     Ok(text)
 }
 

@@ -252,6 +252,17 @@ fn a_web_certificate_is_refused_by_the_other_listeners() {
 }
 
 #[test]
+fn a_certificate_and_key_that_were_saved_on_windows_are_read() {
+    let own = rcgen::generate_simple_self_signed(["web.test".to_owned()]).unwrap();
+    let dir = tempfile::tempdir().unwrap();
+    let [chain, key] = [("chain", own.cert.pem()), ("key", own.signing_key.serialize_pem())].map(|(name, pem)| {
+        fs::write(dir.path().join(name), format!("\u{feff}{}", pem.replace('\n', "\r\n"))).unwrap();
+        dir.path().join(name)
+    });
+    assert_eq!(Identity::load_files(&chain, &key).unwrap().chain(), [own.cert.der().clone()]);
+}
+
+#[test]
 fn an_identity_file_is_readable_only_by_its_owner() {
     let handshakes = Handshakes::new();
     let dir = tempfile::tempdir().unwrap();

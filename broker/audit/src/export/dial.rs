@@ -61,7 +61,7 @@ impl Dialer {
             ("", _) => return Err(Error::settings("`tls_key` is set without `tls_certificate`")),
             (_, None) => return Err(Error::settings("`tls_certificate` is set without `tls_key`")),
             (chain, Some(key)) => {
-                let key = PrivateKeyDer::from_pem_slice(key.as_bytes())
+                let key = PrivateKeyDer::from_pem_slice(key.trim_start_matches('\u{feff}').as_bytes())
                     .map_err(|_| Error::settings("`tls_key` is not a private key in PEM format"))?;
                 let chain = authorities::certificates(chain).map_err(|why| wrong("tls_certificate", why))?;
                 config

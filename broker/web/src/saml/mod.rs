@@ -179,7 +179,8 @@ enum SigningKey {
 
 impl SigningKey {
     fn parse(pem: &str) -> Result<Self, Error> {
-        let key = PrivateKeyDer::from_pem_slice(pem.as_bytes()).map_err(|_| Self::wrong())?;
+        let key =
+            PrivateKeyDer::from_pem_slice(pem.trim_start_matches('\u{feff}').as_bytes()).map_err(|_| Self::wrong())?;
         let rsa = match &key {
             PrivateKeyDer::Pkcs1(key) => RsaKeyPair::from_der(key.secret_pkcs1_der()),
             key => RsaKeyPair::from_pkcs8(key.secret_der()),
