@@ -109,19 +109,19 @@ pub enum Command {
     /// Enrol and run an app connector; list, move and delete connectors
     #[command(subcommand)]
     Connector(connector::Command),
-    /// Enrol and run a gateway for a site's workloads; list gateways
+    /// Enrol and run a gateway for a site's workloads; list and delete gateways
     #[command(subcommand)]
     Gateway(gateway::Command),
-    /// Enrol and run an agent, which separates the programs of a host; list agents and set their modes
+    /// Enrol and run an agent, which separates the programs of a host; list and delete agents, and set their modes
     #[command(subcommand)]
     Agent(agent::Command),
-    /// Enrol and run a portal, which presents web applications to browsers; list portals
+    /// Enrol and run a portal, which presents web applications to browsers; list and delete portals
     #[command(subcommand)]
     Portal(portal::Command),
     /// Enrol this machine as a client and connect to applications
     #[command(subcommand)]
     Client(selvedge_client::command::Command),
-    /// Enrol this machine as a workload; list workloads
+    /// Enrol this machine as a workload; list and delete workloads
     #[command(subcommand)]
     Workload(identity::Workload),
     /// Log in as an administrator with your organisation's account

@@ -142,6 +142,10 @@ fn warn_unresolved(unresolved: &[Value]) {
             _ if policy.is_empty() => {
                 warn(format_args!("group `{}` lists User `{name}`, who does not exist yet{similar}", text("group")))
             }
+            Some("deleted") if kind == "Workload" => warn(format_args!(
+                "policy `{policy}` refers to Workload `{name}`, which was deleted; it will not apply to a new Workload of \
+                 that name (for the new one, run `selvedge delete policy \"{policy}\"` and apply the policy again)"
+            )),
             Some("deleted") => warn(format_args!(
                 "policy `{policy}` refers to {kind} `{name}`, which was deleted; it will not apply to a new {kind} of \
                  that name (for the new one, write `directory/{name}`)"

@@ -35,7 +35,8 @@ pub const KINDS: [Kind; 15] = [
 ];
 
 /// What has its own `list` command, and is sometimes mistaken for a kind.
-const LISTED: [&str; 8] = ["user", "device", "workload", "connector", "portal", "session", "token", "key"];
+const LISTED: [&str; 10] =
+    ["user", "device", "workload", "connector", "gateway", "agent", "portal", "session", "token", "key"];
 
 /// Returns the text to which `{env: NAME}` or `{file: PATH}` refers, given `env` or `file` and what follows it, or why
 /// there is none.

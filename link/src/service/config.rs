@@ -1,5 +1,6 @@
 //! What the configuration files of all services have in common.
 
+use std::io::ErrorKind;
 use std::ops::RangeInclusive;
 use std::path::Path;
 
@@ -9,7 +10,10 @@ use serde::de::DeserializeOwned;
 ///
 /// **Errors**: the reason, with the file's name.
 pub fn load<C>(path: &Path, parse: impl FnOnce(&str) -> Result<C, String>) -> Result<C, String> {
-    let text = std::fs::read_to_string(path).map_err(|error| error.to_string());
+    let text = std::fs::read_to_string(path).map_err(|error| match error.kind() {
+        ErrorKind::InvalidData => "it is not UTF-8 text; save it as UTF-8".to_owned(),
+        _ => error.to_string(),
+    });
     text.and_then(|text| parse(&text)).map_err(|reason| format!("file `{}`: {reason}", path.display()))
 }
 

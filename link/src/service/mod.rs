@@ -130,7 +130,7 @@ impl Service {
             () = systemd::report(&trouble, R::START_WAIT) => {}
             () = self.follow_reloads(role) => {}
             () = self.drained(&**role) => {}
-            () = self.signals.stop.cancelled() => {}
+            () = self.signals.stop.cancelled() => info!(open = role.open(), "stopping at once: cutting what is still open"),
         }
     }
 
