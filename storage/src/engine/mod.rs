@@ -5,6 +5,8 @@
 
 mod batch;
 #[cfg(feature = "rocksdb")]
+mod closing;
+#[cfg(feature = "rocksdb")]
 mod events;
 pub mod mem;
 #[cfg(feature = "rocksdb")]

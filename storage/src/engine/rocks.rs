@@ -12,6 +12,7 @@ use rocksdb::{
     MemtableFactory, Options, ReadOptions, Snapshot, WriteOptions, checkpoint::Checkpoint,
 };
 
+use super::closing::Database;
 use super::{Engine, Op, Pair, Space, View, Visit, WriteBatch, events::Events};
 use crate::Error;
 
@@ -35,7 +36,7 @@ const OPEN_FILES_MAX: i32 = 512;
 
 /// A RocksDB database.
 pub struct Rocks {
-    db: DB,
+    db: Database,
     /// `None` if opened read-only.
     events: Option<Events>,
     path: PathBuf,
@@ -57,6 +58,7 @@ impl Rocks {
         });
         let db = DB::open_cf_with_opts(&options, path, families)
             .map_err(|error| failed("open the database", path, error))?;
+        let db = Database::new(db);
         let events = Events::open(&path.join(Space::Journal.name()))?;
         Ok(Rocks { db, events: Some(events), path: path.to_owned() })
     }
@@ -70,7 +72,7 @@ impl Rocks {
         let opened = DB::list_cf(&options, path)
             .and_then(|names| DB::open_cf_for_read_only(&options, path, names, false))
             .map_err(|error| failed("read the database", path, error))?;
-        Ok(Rocks { db: opened, events: None, path: path.to_owned() })
+        Ok(Rocks { db: Database::new(opened), events: None, path: path.to_owned() })
     }
 
     fn family(&self, space: Space) -> Result<&ColumnFamily, Error> {
