@@ -15,7 +15,9 @@ mod seen;
 
 use std::process::ExitCode;
 
-use selvedge_client::terminal::{FAILED, NO, context, duration, shutdown, telemetry};
+#[cfg(feature = "broker")]
+use selvedge_client::terminal::FAILED;
+use selvedge_client::terminal::{NO, context, duration, shutdown, telemetry};
 
 /// Chosen for brokers, which keep millions of small rows that are allocated on one thread and freed on another.
 #[global_allocator]
