@@ -20,6 +20,7 @@ mod netlink;
 mod networks;
 mod owners;
 mod packages;
+mod parts;
 mod process;
 mod programs;
 mod queue;
@@ -44,6 +45,7 @@ use selvedge_link::service::{HealthPort, Service};
 use selvedge_link::state;
 use selvedge_link::stream::{Event, Link};
 use selvedge_link::streams::Links;
+use selvedge_proto::control::{RulesTaken, from_end};
 use selvedge_proto::identity::Kind;
 use tokio::sync::{mpsc, watch};
 use tokio::task::block_in_place;
@@ -205,6 +207,7 @@ pub fn restore(config: &Config) -> Result<(), Error> {
 
 impl Agent {
     async fn serve(mut self, mut inbox: mpsc::Receiver<(Arc<Link>, Event)>, stop: CancellationToken) {
+        let mut parts = parts::Parts::default();
         let mut ticks = interval(TICK);
         ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
         loop {
@@ -214,8 +217,15 @@ impl Agent {
                     retrying(self.filter.maintain());
                     retrying(self.take_stock());
                 }),
-                Some((_, event)) = inbox.recv() => if let Event::Rules(bytes) = event {
-                    retrying(block_in_place(|| self.take_rules(&bytes)));
+                Some((link, event)) = inbox.recv() => if let Event::Rules(part) = event {
+                    let number = part.number;
+                    let Some(bytes) = parts.add(&link, part) else { continue };
+                    let taken = block_in_place(|| self.take_rules(&bytes));
+                    if taken.is_ok() && number != 0 {
+                        // If this is lost, the broker sends the rules again.
+                        let _ = link.try_send(from_end::Message::RulesTaken(RulesTaken { number }));
+                    }
+                    retrying(taken);
                 },
             }
         }

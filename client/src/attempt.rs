@@ -238,6 +238,9 @@ pub(super) fn refusal(host: &str, node: u64, refused: &OpenRefused) -> Failure {
             Failure::Final(Error::NoSuchName { host, denial: refused.denial.clone() })
         }
         SessionCode::Unavailable => Failure::Final(Error::Unavailable(host)),
+        SessionCode::Reauthenticate if !refused.remedy.is_empty() => {
+            Failure::Final(Error::StepUp { host, command: refused.remedy.clone() })
+        }
         SessionCode::Reauthenticate => Failure::Final(Error::Reauthenticate),
         SessionCode::Posture => Failure::Final(Error::Posture { host, remedy: refused.remedy.clone() }),
         SessionCode::Approval => Failure::Final(Error::Approval { host, remedy: refused.remedy.clone() }),

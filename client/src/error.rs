@@ -24,6 +24,14 @@ pub enum Error {
     /// The login has expired or was revoked.
     #[error("the login is no longer valid: log in again")]
     Reauthenticate,
+    /// A policy requires a stronger login.
+    #[error("`{host}` needs a stronger login: run `{command}`")]
+    StepUp {
+        /// The requested host.
+        host: String,
+        /// The command that asks the identity provider for it.
+        command: String,
+    },
     /// A policy requires something of the device that it does not have.
     #[error("`{host}` is available after you change something on this device: {remedy}")]
     Posture {
@@ -125,7 +133,7 @@ impl Error {
     /// Returns 1 if access is denied or the name does not exist, 2 for everything else.
     pub fn exit_code(&self) -> u8 {
         match self {
-            Self::NoSuchName { .. } | Self::Posture { .. } | Self::Approval { .. } => 1,
+            Self::NoSuchName { .. } | Self::Posture { .. } | Self::Approval { .. } | Self::StepUp { .. } => 1,
             _ => 2,
         }
     }

@@ -228,6 +228,7 @@ impl<R: Fn(Report) + Sync> Served<'_, R> {
             Error::NoSuchName { .. } | Error::Ended { .. } => StatusCode::BAD_GATEWAY,
             Error::NotPrivate(_)
             | Error::Reauthenticate
+            | Error::StepUp { .. }
             | Error::Posture { .. }
             | Error::Approval { .. }
             | Error::Upgrade => StatusCode::FORBIDDEN,

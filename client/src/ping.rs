@@ -96,9 +96,9 @@ impl Client {
                 "policy",
                 Err(format!("port {port} is not available to you; an administrator can look up denial ID {denial}")),
             ),
-            Err(error @ (Error::Posture { .. } | Error::Approval { .. } | Error::Reauthenticate)) => {
-                note("policy", Err(error.to_string()))
-            }
+            Err(
+                error @ (Error::Posture { .. } | Error::Approval { .. } | Error::Reauthenticate | Error::StepUp { .. }),
+            ) => note("policy", Err(error.to_string())),
             Err(error) => {
                 note("policy", Ok(why))?;
                 note("session", Err(format!("port {port}: {error}{advice}")))

@@ -123,6 +123,7 @@ fn code_of(error: &Error) -> u8 {
         Error::Unavailable(_) | Error::TimedOut(_) => 5,
         Error::NotPrivate(_)
         | Error::Reauthenticate
+        | Error::StepUp { .. }
         | Error::Posture { .. }
         | Error::Approval { .. }
         | Error::Upgrade => 2,

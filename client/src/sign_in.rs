@@ -7,6 +7,7 @@ use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use selvedge_link::end::stored_brokers;
 use selvedge_link::enrol::{self, EnrolKind, Error, Settled};
+use selvedge_link::login::StepUp;
 use selvedge_link::login::{Finished, Options as SignIn, Prompt, Purpose, Server, Way, sign_in};
 use selvedge_link::state::{self, Lock, State, identity_path, prepare_dir};
 use selvedge_proto::renewal::Renewal;
@@ -31,6 +32,8 @@ pub struct Options {
     pub name: String,
     /// Where the user signs in.
     pub way: Way,
+    /// What the login must have.
+    pub step_up: StepUp,
 }
 
 /// A login on this device.
@@ -46,7 +49,7 @@ pub struct LoggedIn {
 ///
 /// **Durability**: as [`enrol::enrol`].
 pub async fn login(options: Options, prompt: impl Fn(Prompt<'_>)) -> Result<LoggedIn, Error> {
-    let Options { state_dir, mut server, name, way } = options;
+    let Options { state_dir, mut server, name, way, step_up } = options;
     let known = match State::load(&state_dir) {
         Ok(state) if state.kind == EnrolKind::Device.as_str() => {
             let is_valid = enrol::is_valid(&state, &state_dir).await?;
@@ -70,7 +73,8 @@ pub async fn login(options: Options, prompt: impl Fn(Prompt<'_>)) -> Result<Logg
         let csr = STANDARD.encode(tls::csr(&key_pem)?);
         let web = server.web().to_owned();
         let pin = server.pin();
-        let wanted = SignIn { server, purpose: Purpose::Client, way, machine: name.clone(), anew: false, is_new: true };
+        let wanted =
+            SignIn { server, purpose: Purpose::Client, way, machine: name.clone(), anew: false, is_new: true, step_up };
         let mut login = sign_in(wanted, prompt).await?.finish(json!({ "csr": csr })).await?;
         let answer = login.enrolled.take().ok_or_else(|| Error::Answer("it has no identity".to_owned()))?;
         let pin = pin.unwrap_or_else(|| answer.anchors.pin());
@@ -84,7 +88,7 @@ pub async fn login(options: Options, prompt: impl Fn(Prompt<'_>)) -> Result<Logg
         Some(server) => server,
         None => reachable(&state).await?,
     };
-    let wanted = SignIn { server, purpose: Purpose::Client, way, machine, anew: is_logged_in, is_new: false };
+    let wanted = SignIn { server, purpose: Purpose::Client, way, machine, anew: is_logged_in, is_new: false, step_up };
     let proof = json!({ "device": proof(&state_dir)? });
     let login = sign_in(wanted, prompt).await?.finish(proof).await?;
     let grant = login.grant.clone().ok_or_else(|| Error::Answer("it has no grant".to_owned()))?;

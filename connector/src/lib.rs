@@ -162,7 +162,7 @@ impl Role {
                         continue;
                     }
                     let code = if is_full { SessionCode::Busy } else { SessionCode::ConnectorDraining };
-                    let refusal = DialAnswer { session: dial.session, code: code as u32, app_rtt_us: 0 };
+                    let refusal = DialAnswer { session: dial.session, code: code as u32, ..DialAnswer::default() };
                     // If the outbox is full or the stream has ended, the broker's deadline has the same effect.
                     let _ = link.try_send(from_end::Message::DialAnswer(refusal));
                 }

@@ -45,11 +45,11 @@ async fn serve(role: Arc<Role>, link: Arc<Link>, dial: Dial) {
         Ok(request) => request,
         Err(what) => {
             debug!(what, "malformed `Dial`");
-            return answer(&link, session, SessionCode::ProtocolError, 0).await;
+            return refuse(&link, session, SessionCode::ProtocolError).await;
         }
     };
     let Some(entry) = role.enter(request.session) else {
-        return answer(&link, session, SessionCode::ProtocolError, 0).await;
+        return refuse(&link, session, SessionCode::ProtocolError).await;
     };
     let fence = role.end.fence(request.broker);
     fence.open_by_dial(clock::boot_ms(), request.lease_left_ms);
@@ -180,7 +180,7 @@ async fn join(role: &Role, link: &Link, request: &Request, entry: &Entry, fence:
     let (mut app, hop, app_rtt_us) = match ready {
         Ok(ready) => ready,
         Err(code) => {
-            answer(link, session, code, 0).await;
+            refuse(link, session, code).await;
             return Outcome::NotReady(code);
         }
     };
@@ -188,7 +188,9 @@ async fn join(role: &Role, link: &Link, request: &Request, entry: &Entry, fence:
         // Until the session has ended cleanly, closing the socket resets it.
         dial::reset_on_close(app);
     }
-    answer(link, session, SessionCode::Unspecified, app_rtt_us).await;
+    let address = entry.address.get().map(|address| address.ip().to_string()).unwrap_or_default();
+    // Fails only if the stream has ended.
+    let _ = link.send(from_end::Message::DialAnswer(DialAnswer { session, code: 0, app_rtt_us, address })).await;
     let accepted = tokio::select! {
         () = entry.cut.cancelled() => return Outcome::Cut,
         accepted = accept(role, request, hop).instrument(debug_span!("connector.handshake")) => accepted,
@@ -304,8 +306,8 @@ async fn fail<T>(mut hop: TlsStream<TcpStream>, code: SessionCode) -> Result<T, 
     Err(code)
 }
 
-async fn answer(link: &Link, session: Vec<u8>, code: SessionCode, app_rtt_us: u64) {
-    let answer = DialAnswer { session, code: code as u32, app_rtt_us };
+async fn refuse(link: &Link, session: Vec<u8>, code: SessionCode) {
+    let answer = DialAnswer { session, code: code as u32, ..DialAnswer::default() };
     // Fails only if the stream has ended.
     let _ = link.send(from_end::Message::DialAnswer(answer)).await;
 }

@@ -195,6 +195,7 @@ async fn demonstrate(keep: bool) -> anyhow::Result<ExitCode> {
     let mut requests = control::listen(&home.control())?;
     let mut listeners = show::listeners(&mut world).await?;
     let life = life::start(&mut world).await?;
+    say("  starting a laptop, a gateway, agents and a portal");
     let laptop = Laptop::start(&world).await;
     let site = Site::start(&mut world).await;
     let hosts = Hosts::start(&mut world).await;

@@ -110,6 +110,12 @@ pub const REQUESTS_PER_USER_MAX: usize = 20;
 pub const REQUEST_MS: u64 = 30 * 24 * 3_600_000;
 /// Lifetime of a login by one-time code, in milliseconds.
 pub const CODE_LOGIN_MS: u64 = 7 * 24 * 3_600_000;
+/// Uses of a one-time code that an `enroller` makes.
+pub const CODE_USES_MAX: u32 = 10;
+/// Lifetime of a one-time code that an `enroller` makes, in days.
+pub const CODE_DAYS_MAX: u64 = 30;
+/// Sources that one `reporter` token can report for.
+pub const REPORTER_SOURCES_MAX: usize = 32;
 /// Longest lifetime of an administrator's login, in milliseconds.
 pub const ADMIN_LOGIN_MS_MAX: u64 = 12 * 3_600_000;
 /// How long a user has to enter the code of a login, in milliseconds.

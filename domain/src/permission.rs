@@ -41,7 +41,7 @@ impl AdminRole {
         }
     }
 
-    fn permissions(self) -> &'static [Permission] {
+    pub(crate) fn permissions(self) -> &'static [Permission] {
         use Permission::{Disable, Enrol, ListKeys, Manage, Own, Read, Report};
         match self {
             Self::Unspecified => &[],

@@ -1,6 +1,6 @@
 //! Posture: which profiles a device satisfies, and what it lacks for the others.
 //!
-//! **Invariant:** a fact that is unknown, too old or from another source does not hold.
+//! **Invariant:** a fact that is unknown, too old or from another source neither satisfies a profile nor rules it out.
 
 use crate::id::Id;
 use crate::policy::Attested;
@@ -20,6 +20,8 @@ pub const CLIENT_FLAGS: [&str; 3] = ["disk_encrypted", "firewall", "screen_lock"
 pub struct Standing {
     /// Names of the profiles that it satisfies, sorted.
     pub profiles: Vec<String>,
+    /// Names of the profiles that it may or may not satisfy, because facts are missing or too old.
+    pub unknown: Vec<String>,
     /// What it has signed about itself.
     pub attested: Option<Attested>,
     /// When the facts will be too old for one of them, in milliseconds of cluster time.
@@ -34,11 +36,18 @@ impl State {
 
     /// What the reports about a device amount to at `now_ms`.
     pub(crate) fn posture_by(&self, reports: &[DeviceFacts], now_ms: u64) -> Standing {
-        let mut standing = Standing { profiles: Vec::new(), attested: None, good_until_ms: u64::MAX };
+        let mut standing =
+            Standing { profiles: Vec::new(), unknown: Vec::new(), attested: None, good_until_ms: u64::MAX };
         for rows::Posture { profile, .. } in self.rows::<rows::Posture>() {
-            if let Ok(until_ms) = check(&profile, reports, now_ms) {
-                standing.good_until_ms = standing.good_until_ms.min(until_ms);
-                standing.profiles.push(profile.name);
+            match check(&profile, reports, now_ms) {
+                Ok(until_ms) => {
+                    standing.good_until_ms = standing.good_until_ms.min(until_ms);
+                    standing.profiles.push(profile.name);
+                }
+                Err(_) => match ruled_out_until(&profile, reports).filter(|until_ms| *until_ms > now_ms) {
+                    Some(until_ms) => standing.good_until_ms = standing.good_until_ms.min(until_ms),
+                    None => standing.unknown.push(profile.name),
+                },
             }
         }
         standing.profiles.sort();
@@ -95,6 +104,18 @@ fn check(profile: &spec::Posture, reports: &[DeviceFacts], now_ms: u64) -> Resul
         missing.push(format!("no valid certificate and key at `{}`", certificate.path));
     }
     if missing.is_empty() { Ok(until_ms) } else { Err(missing) }
+}
+
+/// Until when a reported fact shows that the profile is not satisfied; none if no fact does.
+fn ruled_out_until(profile: &spec::Posture, reports: &[DeviceFacts]) -> Option<u64> {
+    let report = reports.iter().find(|report| report.source.eq_ignore_ascii_case(profile.source()))?;
+    let is_other =
+        |(name, accepted): (&String, &Accepted)| report.facts.get(name).is_some_and(|value| !accepted.has(value));
+    let mut checks =
+        profile.files.iter().map(RequiredFile::fact).chain(profile.certificate.iter().map(RequiredCertificate::fact));
+    let is_ruled_out = profile.facts.iter().any(is_other)
+        || checks.any(|fact| report.facts.get(&fact).is_some_and(|value| value != "true"));
+    is_ruled_out.then(|| report.at_ms.saturating_add(profile.max_age_ms()))
 }
 
 fn attested(report: &DeviceFacts) -> Attested {

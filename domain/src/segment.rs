@@ -121,6 +121,17 @@ struct Entry {
 }
 
 impl Entry {
+    fn matched_by(&self, by: String) -> Matched {
+        Matched {
+            segment: self.id,
+            name: self.name.clone(),
+            by,
+            groups: self.groups.clone(),
+            connector_groups: self.connector_groups.clone(),
+            internet: self.internet,
+        }
+    }
+
     fn has_port(&self, transport: Transport, port: u16) -> bool {
         self.ports
             .iter()
@@ -193,17 +204,41 @@ impl SegmentIndex {
         self.walk(endpoint)
             .into_iter()
             .filter(|step| step.fate == Fate::Matched)
-            .map(|step| {
-                let entry = &self.segments[step.at];
-                Matched {
-                    segment: entry.id,
-                    name: entry.name.clone(),
-                    by: step.by,
-                    groups: entry.groups.clone(),
-                    connector_groups: entry.connector_groups.clone(),
-                    internet: entry.internet,
-                }
+            .map(|step| self.segments[step.at].matched_by(step.by))
+            .collect()
+    }
+
+    /// The segments besides those `matched` that have the endpoint's port and contain `host`: its own, or the address that
+    /// it resolves to.
+    pub fn covering(&self, endpoint: &Endpoint, host: &Host, matched: &[Matched]) -> Vec<Matched> {
+        let is_private = matches!(host, Host::Address(address) if crate::name::is_private(*address));
+        self.covering_in(self.levels(host), endpoint, matched, is_private)
+    }
+
+    /// Like [`Self::covering`], for a name that may resolve to any address.
+    pub fn covering_any_address(&self, endpoint: &Endpoint, matched: &[Matched]) -> Vec<Matched> {
+        let levels = self.networks.iter().map(|(network, level)| (network.to_string(), &level[..]));
+        self.covering_in(levels.collect(), endpoint, matched, false)
+    }
+
+    fn covering_in(
+        &self,
+        levels: Vec<(String, &[usize])>,
+        endpoint: &Endpoint,
+        matched: &[Matched],
+        is_private: bool,
+    ) -> Vec<Matched> {
+        // A private application is not on the internet, whatever its name or address.
+        let may_be_internet = !is_private && matched.first().is_some_and(|first| first.internet);
+        let mut seen: BTreeSet<Id> = matched.iter().map(|one| one.segment).collect();
+        let entries = levels.iter().flat_map(|(by, level)| level.iter().map(move |&at| (by, &self.segments[at])));
+        entries
+            .filter(|(_, entry)| {
+                (may_be_internet || !entry.internet)
+                    && entry.has_port(endpoint.transport, endpoint.port)
+                    && seen.insert(entry.id)
             })
+            .map(|(by, entry)| entry.matched_by(by.clone()))
             .collect()
     }
 

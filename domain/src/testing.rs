@@ -32,7 +32,12 @@ impl Replica {
     /// A cluster of one broker, with an owner's token and the directory `demo`.
     #[expect(clippy::new_without_default, reason = "a default would be expected to be empty")]
     pub fn new() -> Self {
-        let mut replica = Self::initialised(init(), 1_000_000);
+        Self::of_version(crate::decide::VERSION)
+    }
+
+    /// The same, with this version of the rules.
+    pub fn of_version(version: u32) -> Self {
+        let mut replica = Self::initialised(InitCluster { version, ..init() }, 1_000_000);
         replica.done(Actor::BOOTSTRAP, broker(NODE));
         replica
             .done(replica.owner(), Body::PutDirectory(PutDirectory { name: "demo".into(), token_sha256: vec![5; 32] }));
@@ -202,4 +207,18 @@ pub fn group_objects() -> Vec<ApplyPut> {
 
 pub fn apply(puts: Vec<ApplyPut>) -> Body {
     Body::Apply(Apply { puts, ..Apply::default() })
+}
+
+/// The objects of a configuration file, with their policies compiled.
+pub fn objects(text: &str) -> Vec<ApplyPut> {
+    let one = |document: &str| {
+        let mut fields: serde_json::Map<String, serde_json::Value> = serde_yaml_ng::from_str(document).expect("YAML");
+        let kind = fields.remove("kind").and_then(|kind| kind.as_str().map(str::to_owned)).expect("a kind");
+        let mut object = serde_json::from_value(serde_json::json!({ kind: fields })).expect("an object");
+        let spec::Object::Policy(policy) = &mut object else { return put(object) };
+        let compiled =
+            crate::policy::expand(policy).and_then(|()| crate::policy::compile(policy)).expect("a valid policy");
+        ApplyPut::new(object, Some(compiled))
+    };
+    text.split("\n---\n").map(one).collect()
 }

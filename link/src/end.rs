@@ -15,6 +15,7 @@ use selvedge_proto::broker_list::{self, order};
 use selvedge_proto::control::{
     Broker, BrokerList, Brokers, Hello, KnockKeys, LoginStatus, PortalSettings, Position, Posture, Zones,
 };
+use selvedge_proto::feature;
 use selvedge_proto::hello::KnockKey;
 use selvedge_proto::identity::{Anchors, Kind, SpiffeId};
 use selvedge_proto::tls::{self, Identity};
@@ -173,7 +174,7 @@ impl End {
             protocol_min: PROTOCOL.0,
             protocol_max: PROTOCOL.1,
             build: env!("CARGO_PKG_VERSION").to_owned(),
-            features: vec!["hop-raw".to_owned()],
+            features: ["hop-raw", feature::DIALLED_ADDRESS, feature::RULES_IN_PARTS].map(str::to_owned).into(),
             instance: self.instance.to_vec(),
             role: self.spiffe.kind().to_string(),
             position,

@@ -18,6 +18,7 @@ use hyper::service::service_fn;
 use hyper::{Request, Response, StatusCode};
 use hyper_util::rt::{TokioIo, TokioTimer};
 use rustls::{ClientConfig, RootCertStore};
+pub use selvedge_proto::control::StepUp;
 use selvedge_proto::https;
 use selvedge_proto::identity::{Anchors, Pin, sha256};
 use selvedge_proto::tls;
@@ -153,6 +154,8 @@ pub struct Options {
     pub anew: bool,
     /// The login is to enrol this device.
     pub is_new: bool,
+    /// What the login must have.
+    pub step_up: StepUp,
 }
 
 #[derive(Deserialize)]
@@ -227,7 +230,7 @@ impl std::fmt::Debug for Admin {
 ///
 /// **Errors**: the cluster refuses, cannot be reached, or the user takes too long.
 pub async fn sign_in(options: Options, prompt: impl Fn(Prompt<'_>)) -> Result<SignedIn, Error> {
-    let Options { server, purpose, way, machine, anew, is_new } = options;
+    let Options { server, purpose, way, machine, anew, is_new, step_up } = options;
     let mut random = [0; 32];
     rand::fill(&mut random).map_err(|_| Error::Answer("the system random number generator failed".to_owned()))?;
     let verifier = URL_SAFE_NO_PAD.encode(random);
@@ -240,7 +243,12 @@ pub async fn sign_in(options: Options, prompt: impl Fn(Prompt<'_>)) -> Result<Si
         None => None,
     };
     let challenge = hex::encode(sha256(verifier.as_bytes()));
-    let begin = json!({ "purpose": purpose, "challenge": challenge, "port": port, "machine": machine, "anew": anew, "is_new": is_new });
+    let mut begin = json!({ "purpose": purpose, "challenge": challenge, "port": port, "machine": machine, "anew": anew, "is_new": is_new });
+    // Released brokers do not know these fields.
+    if step_up != StepUp::default() {
+        begin["methods"] = step_up.methods.into();
+        begin["levels"] = step_up.levels.into();
+    }
     let begun: Begun = server.ask("/login/v1/begin", &begin).await?;
     let within = Duration::from_secs(begun.expires_in_s);
     if let Some(listener) = listener {

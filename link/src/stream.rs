@@ -14,6 +14,7 @@ use hyper_util::rt::TokioIo;
 use parking_lot::Mutex;
 use rustls_pki_types::pem::PemObject as _;
 use rustls_pki_types::{CertificateDer, PrivateKeyDer};
+use selvedge_proto::control::HostRules;
 use selvedge_proto::control::control_client::ControlClient;
 use selvedge_proto::control::egress_answer::Way;
 use selvedge_proto::control::{
@@ -130,8 +131,8 @@ pub enum Event {
     Query(Query),
     /// The targets that this connector should check.
     Targets(Targets),
-    /// The encoded rules of an agent.
-    Rules(Vec<u8>),
+    /// The rules of an agent, or a part of them.
+    Rules(HostRules),
     /// Tickets have arrived.
     Tickets,
     /// The stream has ended.
@@ -362,7 +363,7 @@ impl Link {
             Message::Dial(dial) => self.tell(events, Event::Dial(Box::new(dial))).await,
             Message::Cut(cut) => self.tell(events, Event::Cut(cut)).await,
             Message::Targets(targets) => self.tell(events, Event::Targets(targets)).await,
-            Message::HostRules(rules) => self.tell(events, Event::Rules(rules.rules)).await,
+            Message::HostRules(rules) => self.tell(events, Event::Rules(rules)).await,
             Message::HostReportAnswer(answer) => self.answer(answer.request, Answer::Stored(answer.stored)),
             Message::VisitAnswer(answer) => self.answer(answer.request, Answer::Visit(Box::new(answer))),
             Message::PortalSettings(settings) => end.take_portal_settings(settings),

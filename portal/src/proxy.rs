@@ -156,7 +156,7 @@ fn failed(application: &WebApplication, error: &dyn std::fmt::Display) -> Proble
 impl From<Error> for Problem {
     fn from(error: Error) -> Self {
         match error {
-            Error::Reauthenticate => Self::SignIn,
+            Error::Reauthenticate | Error::StepUp { .. } => Self::SignIn,
             Error::NoSuchName { denial, .. } => Self::NotAvailable { denial },
             Error::Approval { remedy, .. } => Self::Unapproved { note: remedy },
             Error::Busy { .. } | Error::Detached(_) | Error::Upgrade | Error::Machine(_) => {

@@ -13,6 +13,7 @@ use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use bytes::Bytes;
 use hyper::StatusCode;
 use selvedge_proto::browser_grant::Key;
+use selvedge_proto::control::StepUp;
 use selvedge_proto::control::{BrowserGrant, VisitAnswer, VisitPurpose};
 use selvedge_proto::frame::Transport;
 use selvedge_proto::identity::sha256;
@@ -37,7 +38,7 @@ pub(super) fn required(asked: &Asked<'_>) -> Response {
         return pages::resend(asked.cookies.grant.as_ref().map_or("", |grant| &grant.says.login));
     }
     let wanted = asked.head.uri.path_and_query().map_or("/", |path| path.as_str());
-    let sent = if asked.hostname == asked.site.hostname() { log_in(asked, "/", false) } else { begin(asked, wanted) };
+    let sent = if asked.hostname == asked.site.hostname() { log_in(asked, "/", None) } else { begin(asked, wanted) };
     sent.unwrap_or_else(|problem| problem.page(Some(asked)))
 }
 
@@ -78,14 +79,14 @@ pub(super) async fn authorize(asked: &Asked<'_>) -> Result<Response, Problem> {
         return Err(Problem::Outdated);
     };
     let (own, answer) = match visit(asked, VisitPurpose::List, "").await {
-        Err(Problem::SignIn) => return log_in(asked, here, false),
+        Err(Problem::SignIn) => return log_in(asked, here, None),
         visited => visited?,
     };
     if answer.too_old.contains(&hostname) {
         return if here.ends_with(ANEW) {
             Err(Problem::StillOld)
         } else {
-            log_in(asked, &format!("{here}{ANEW}"), true)
+            log_in(asked, &format!("{here}{ANEW}"), Some(answer.step_up.get(&hostname).cloned().unwrap_or_default()))
         };
     }
     let key = Key::of(&secret(asked)?);
@@ -107,12 +108,20 @@ pub(super) async fn authorize(asked: &Asked<'_>) -> Result<Response, Problem> {
 }
 
 /// Sends a browser from the start page to a broker, to come back to `next`. With `anew`, the user has to prove who they
-/// are even if the identity provider remembers them.
-fn log_in(asked: &Asked<'_>, next: &str, anew: bool) -> Result<Response, Problem> {
+/// are even if the identity provider remembers them, in a way that has these methods and levels.
+fn log_in(asked: &Asked<'_>, next: &str, anew: Option<StepUp>) -> Result<Response, Problem> {
     let (secret, attempt) = (secret(asked)?, attempt(asked)?);
     let key = URL_SAFE_NO_PAD.encode(Key::of(&secret).public());
-    let anew = (anew || asked.cookies.is_signed_out).to_string();
-    let query = query(&[("key", &key), ("anew", &anew), ("attempt", &attempt), ("next", next)]);
+    let (methods, levels) = anew.as_ref().map(|it| (it.methods.join(" "), it.levels.join(" "))).unwrap_or_default();
+    let anew = (anew.is_some() || asked.cookies.is_signed_out).to_string();
+    let query = query(&[
+        ("key", &key),
+        ("anew", &anew),
+        ("methods", &methods),
+        ("levels", &levels),
+        ("attempt", &attempt),
+        ("next", next),
+    ]);
     let mut response = pages::redirect(&format!("{}&{query}", asked.site.login_url()));
     cookies::set_attempt(response.headers_mut(), &attempt);
     cookies::set_secret(response.headers_mut(), &secret, Reach::SameSite);

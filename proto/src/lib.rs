@@ -7,6 +7,7 @@ pub mod broker_list;
 pub mod browser_grant;
 pub mod clock;
 pub mod codec;
+pub mod feature;
 pub mod frame;
 pub mod grant;
 pub mod hello;

@@ -48,6 +48,7 @@ pub(super) async fn act(visitor: Visitor, Form(sent): Form<Sent>) -> Response {
         "disable" | "enable" | "revoke" | "release" => {
             change(&visitor, "POST", &format!("/api/v1/{action}"), &json!({ "subject": subject })).await
         }
+        "revoke-made" => change(&visitor, "POST", "/api/v1/made/revoke", &json!({ "maker": subject })).await,
         "confirm-mode" => change(&visitor, "POST", "/api/v1/agents/confirm", &json!({ "subject": subject })).await,
         "delete" => match subject.split_once('/') {
             Some((kind @ ("connector" | "gateway" | "agent" | "portal"), id)) => {

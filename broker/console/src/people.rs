@@ -184,6 +184,8 @@ struct Person {
     /// Name of the user or workload.
     name: String,
     acts: Vec<Act>,
+    /// Credentials that the user made as an administrator.
+    made: Vec<String>,
     /// Whom a one-time code would be for.
     enrols: Option<Enrols>,
     devices: Vec<Device>,
@@ -240,6 +242,17 @@ pub(super) async fn user(
             ),
         });
     }
+    let made = ask.own(&link("/api/v1/made", &[("maker", &id)])).await.unwrap_or_default();
+    let made: Vec<String> =
+        list(&made, "credentials").map(|one| format!("{} ({})", text(one, "name"), text(one, "kind"))).collect();
+    if !made.is_empty() && visitor.may(Permission::Enrol) {
+        acts.push(act(
+            "revoke-made",
+            id.clone(),
+            "Revoke what they made",
+            "Machines that are enrolled stay enrolled. This cannot be undone.",
+        ));
+    }
     if visitor.may(Permission::Manage) {
         acts.push(act("end-sessions", id.clone(), "End sessions", "The user can open new ones at once."));
     }
@@ -289,6 +302,7 @@ pub(super) async fn user(
     let page = Person {
         frame: Frame::new(&visitor, "/console/people", title, command).without(records.missing),
         about: about.into_iter().filter(|part| !part.is_empty()).collect(),
+        made,
         acts,
         enrols: visitor.may(Permission::Enrol).then(|| Enrols {
             kind: "device",
@@ -338,6 +352,7 @@ pub(super) async fn workload(
     let page = Person {
         frame: Frame::new(&visitor, "/console/people", title, "selvedge workload list").without(records.missing),
         name: name.clone(),
+        made: Vec::new(),
         about: match workload["site"].as_str() {
             Some(site) => vec![format!("Workload at {site}"), words::some_of(&texts(workload, "addresses"))],
             None => vec!["Workload".to_owned(), count(number(workload, "instances") as usize, "instance")],

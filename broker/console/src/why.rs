@@ -239,7 +239,8 @@ fn steps(why: &Explanation) -> Vec<Step> {
     }
     let application = Step { name: "Application", class: "", text: matched.join(", "), details: Vec::new() };
     let class = if why.allowed { "" } else { "stop" };
-    let details = why.policies.iter().map(in_words).collect();
+    let unknown = why.unknown.iter().map(|fact| format!("Unknown, which counts against the caller: {fact}"));
+    let details = why.policies.iter().map(in_words).chain(unknown).collect();
     vec![who, application, Step { name: "Policies", class, text: sentence(&why.message), details }]
 }
 

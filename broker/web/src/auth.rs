@@ -99,7 +99,12 @@ pub(crate) async fn admit(
     if need == Need::Nothing {
         return Ok(None);
     }
-    let is_for_administrators = !matches!(need, Need::Directory | Need::Anybody);
+    let is_for_administrators = match need {
+        Need::Directory => false,
+        // Only administrators have tokens.
+        Need::Anybody => bearer(headers).is_some_and(|secret| secret.starts_with(TOKEN_PREFIX)),
+        _ => true,
+    };
     if is_for_administrators && !context.admits_administrators_from(source.ip()) {
         let detail = "administrators are not served at your address: `web.admin_from` does not include it";
         return Err(refused("address", Problem::forbidden(detail)));

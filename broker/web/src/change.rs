@@ -19,7 +19,7 @@ use super::auth::Caller;
 use super::input::BodyDigest;
 use super::problem::rejected_code;
 use super::read::POSITION_HEADER;
-use super::{Context, Problem, changes};
+use super::{Context, Problem, agent_receipts, changes};
 
 /// Longest `Idempotency-Key`, in characters.
 pub(crate) const IDEMPOTENCY_KEY_CHARS_MAX: usize = 255;
@@ -101,6 +101,8 @@ pub(crate) struct Changed {
     /// The log's reply.
     pub done: Done,
     enforced: Option<Enforced>,
+    /// Names of the agents that do not enforce it yet.
+    open_agents: Vec<String>,
 }
 
 /// Included in every response to a change.
@@ -117,12 +119,14 @@ pub(crate) struct ChangedInfo {
 /// Which brokers enforce a change.
 #[derive(Clone, Debug, Serialize, ToSchema)]
 pub(crate) struct EnforcedInfo {
-    /// True if every broker enforces the change: from now on, no data that it forbids gets through.
+    /// True if every broker and agent enforces the change: from now on, no data that it forbids gets through.
     pub complete: bool,
     /// Brokers that enforce the change.
     pub receipts: Vec<ReceiptInfo>,
     /// Brokers that may not enforce it yet.
     pub open: Vec<OpenInfo>,
+    /// If the change concerns agents: those that do not enforce it yet, such as because they are offline.
+    pub open_agents: Vec<String>,
 }
 
 /// A broker that enforces a change.
@@ -156,7 +160,8 @@ impl Changed {
         let state = context.cluster.state();
         let name = |node| state.broker(node).map(|broker| broker.name).unwrap_or_default();
         let enforced = self.enforced.as_ref().map(|enforced| EnforcedInfo {
-            complete: enforced.complete,
+            complete: enforced.complete && self.open_agents.is_empty(),
+            open_agents: self.open_agents.clone(),
             receipts: enforced
                 .receipts
                 .iter()
@@ -183,7 +188,7 @@ impl Changed {
             headers.insert(POSITION_HEADER, position);
         }
         if let Some(enforced) = &self.enforced {
-            if enforced.complete {
+            if enforced.complete && self.open_agents.is_empty() {
                 headers.insert("preference-applied", HeaderValue::from_static("enforced"));
             }
             let open: Vec<_> =
@@ -259,10 +264,12 @@ impl Context {
         let by = By { actor: &actor, name: &caller.name, source: &source };
         self.record(by, action, target, &before, &result).await;
         let done = result?;
-        let enforced = match wanted.enforced {
-            None => None,
-            Some(wait) => Some(self.cluster.enforced(done.position, wait).await),
-        };
+        let (mut enforced, mut open_agents) = (None, Vec::new());
+        if let Some(wait) = wanted.enforced {
+            let deadline = tokio::time::Instant::now() + wait;
+            enforced = Some(self.cluster.enforced(done.position, wait).await);
+            open_agents = agent_receipts::open(self, &before, done.position, deadline).await;
+        }
         for receipt in enforced.iter().flat_map(|enforced| &enforced.receipts) {
             let record = EnforceReceipt {
                 position: done.position,
@@ -273,7 +280,7 @@ impl Context {
             // Not awaited: the receipt only confirms what is already in force.
             let _ = self.audit.append(&Record::EnforceReceipt(record));
         }
-        Ok(Changed { done, enforced })
+        Ok(Changed { done, enforced, open_agents })
     }
 
     /// Proposes a change, unless a state with everything committed so far would reject it: such changes must not fill

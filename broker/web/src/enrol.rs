@@ -220,6 +220,7 @@ async fn answer(
     let cluster = state.cluster().unwrap_or_default();
     let encoded = |bytes: &[u8]| STANDARD.encode(bytes);
     let grant = match made {
+        Subject::Device(id) if only_enrols(&state, *id) => None,
         Subject::Device(id) => Some(grant_of(&state, issuer, *id, &issued.spki_sha256, now_ms)?),
         _ => None,
     };
@@ -255,6 +256,12 @@ async fn answer(
         peers,
         roles: row.iter().flat_map(|row| row.roles().map(BrokerRole::name)).collect(),
     })
+}
+
+/// Returns true if a device was enrolled by a code that signs nobody in.
+fn only_enrols(state: &Applied, device: Id) -> bool {
+    let user = state.by_id::<Device>(device).and_then(|device| state.by_id::<User>(device.user?));
+    user.is_some_and(|user| !state.codes_sign_in(&user)) && state.login_on(device).is_none()
 }
 
 /// Signs the grant of whoever is logged in on a device, bound to the device's key.

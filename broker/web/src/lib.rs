@@ -7,6 +7,7 @@
 //!
 //! Sessions and paths belong to the edge; the meaning of commands belongs to `selvedge_domain`.
 
+mod agent_receipts;
 pub mod api;
 pub mod ask;
 mod auth;

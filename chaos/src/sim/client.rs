@@ -135,6 +135,7 @@ impl Client {
             role: 1,
             secret_sha256: key_of(&name).to_vec(),
             life_ms: 0,
+            ..Default::default()
         });
         for _ in 0..ATTEMPTS_MAX {
             match self.propose(&name, owner.clone(), body.clone(), Some(key_of(&name))).await {

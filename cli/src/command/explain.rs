@@ -192,6 +192,7 @@ fn say(why: &Explanation) -> anyhow::Result<()> {
         let fate = match segment.fate {
             Fate::Matched => "matched",
             Fate::LacksPort => "does not include this port",
+            Fate::Hidden if segment.covers => "overridden by a more specific segment, but its denies apply",
             Fate::Hidden => "overridden by a more specific segment",
         };
         put("", &format!("{} (`{}`): {fate}", segment.name, segment.by));
@@ -218,6 +219,12 @@ fn say(why: &Explanation) -> anyhow::Result<()> {
         };
         let simulated = if policy.simulated { ", simulated" } else { "" };
         put("", &format!("{} ({}{simulated}): {outcome}", policy.policy.name, policy.effect));
+    }
+    for fact in &why.unknown {
+        put("unknown", &format!("{fact}; that counts against the caller"));
+    }
+    for name in &why.absent {
+        put("absent", &format!("attribute `{name}`: the user does not have it"));
     }
     for claim in &why.omitted_claims {
         put(

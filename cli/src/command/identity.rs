@@ -131,7 +131,7 @@ async fn set(kind: &str, action: &str, which: Which, global: &Global) -> anyhow:
     let body = json!({ "subject": format!("{kind}/{}", which.name) });
     let path = format!("/api/v1/{action}");
     let answer = super::client(global)?.change(Method::POST, &path, &body, which.wait).await?;
-    super::changed(&answer, &format!("{action}d"), which.json)
+    super::made::changed(&answer, &format!("{action}d"), which.json)
 }
 
 pub async fn users(command: User, global: &Global) -> anyhow::Result<ExitCode> {

@@ -7,6 +7,7 @@ use std::time::Duration;
 use reqwest::Method;
 use serde_json::{Value, json};
 
+use super::made;
 use crate::api::{Client, Wait};
 use crate::args::Global;
 use crate::{NO, duration, output};
@@ -57,6 +58,9 @@ pub enum Token {
         /// How long the token is valid; the owner's token that expires last stays valid
         #[arg(long, value_parser = duration::parse, default_value = "365d")]
         life: Duration,
+        /// For a reporter: a source that it may report for; may be repeated (default: any that no other reporter has used)
+        #[arg(long, value_name = "NAME")]
+        source: Vec<String>,
         /// Print JSON
         #[arg(long)]
         json: bool,
@@ -80,11 +84,14 @@ pub enum Token {
 pub async fn token(command: Token, global: &Global) -> anyhow::Result<ExitCode> {
     let client = super::client(global)?;
     match command {
-        Token::Create { name, role, life, json } => {
+        Token::Create { name, role, life, source, json } => {
             let mut body = json!({ "name": name, "role": role.name() });
             // Earlier brokers do not know the field.
             if life != LIFE_DEFAULT {
                 body["life_s"] = life.as_secs().into();
+            }
+            if !source.is_empty() {
+                body["sources"] = source.into();
             }
             let answer = client.change(Method::POST, "/api/v1/tokens", &body, Wait::Committed).await?;
             secret(&answer, "token", json)
@@ -98,16 +105,16 @@ pub async fn token(command: Token, global: &Global) -> anyhow::Result<ExitCode> 
             let row = |token: &Value| {
                 let text = |name: &str| output::cell(token.get(name));
                 let until = token["expires_ms"].as_u64().map(output::moment).unwrap_or_default();
-                vec![text("id"), text("name"), text("role"), until, text("valid"), text("revoked")]
+                vec![text("id"), text("name"), text("role"), until, text("valid"), text("revoked"), text("made_by")]
             };
-            let headers = ["id", "name", "role", "valid until", "valid", "revoked"];
+            let headers = ["id", "name", "role", "valid until", "valid", "revoked", "made by"];
             output::table(&headers, answer["tokens"].as_array().into_iter().flatten().map(row))?;
             Ok(ExitCode::SUCCESS)
         }
         Token::Revoke { id, json } => {
             let path = format!("/api/v1/tokens/{}", super::segment(&id)?);
             let answer = client.change(Method::DELETE, &path, &Value::Null, Wait::Committed).await?;
-            super::changed(&answer, "revoked", json)
+            made::changed(&answer, "revoked", json)
         }
     }
 }
@@ -255,6 +262,9 @@ pub enum Key {
     },
     /// List enrolment secrets, without the secrets themselves
     List {
+        /// Only what `user/NAME` or `token/NAME` made and is still usable, with their tokens and SCIM tokens
+        #[arg(long, value_name = "WHO")]
+        made_by: Option<String>,
         /// Print JSON
         #[arg(long)]
         json: bool,
@@ -262,7 +272,11 @@ pub enum Key {
     /// Revoke an enrolment secret; anything already enrolled with it stays enrolled
     Revoke {
         /// ID of the enrolment secret
-        id: String,
+        #[arg(required_unless_present = "made_by")]
+        id: Option<String>,
+        /// Revoke everything that `user/NAME` or `token/NAME` made, including tokens and SCIM tokens
+        #[arg(long, value_name = "WHO", conflicts_with = "id")]
+        made_by: Option<String>,
         /// Print JSON
         #[arg(long)]
         json: bool,
@@ -275,24 +289,35 @@ pub async fn key(command: Key, global: &Global) -> anyhow::Result<ExitCode> {
             anyhow::ensure!(!target.is_empty() || matches!(kind, Kind::Broker), "`--target` is required for this kind");
             create(kind, target, name, uses, life, json, global).await
         }
-        Key::List { json } => {
+        Key::List { made_by: Some(maker), json } => made::list(&maker, json, global).await,
+        Key::Revoke { made_by: Some(maker), json, .. } => made::revoke(&maker, json, global).await,
+        Key::List { json, .. } => {
             let answer: Value = super::client(global)?.read("/api/v1/keys", &[]).await?;
             if json {
                 output::json(&answer)?;
                 return Ok(ExitCode::SUCCESS);
             }
-            let headers = ["id", "kind", "name", "target", "uses", "valid until", "revoked"];
+            let headers = ["id", "kind", "name", "target", "uses", "valid until", "revoked", "made by"];
             let row = |key: &Value| {
                 let text = |name: &str| output::cell(key.get(name));
                 let until = key["expires_ms"].as_u64().map(output::moment).unwrap_or_default();
                 let uses = format!("{} of {}", text("uses"), text("uses_max"));
-                vec![text("id"), text("kind"), text("name"), text("target"), uses, until, text("revoked")]
+                vec![
+                    text("id"),
+                    text("kind"),
+                    text("name"),
+                    text("target"),
+                    uses,
+                    until,
+                    text("revoked"),
+                    text("made_by"),
+                ]
             };
             output::table(&headers, answer["keys"].as_array().into_iter().flatten().map(row))?;
             Ok(ExitCode::SUCCESS)
         }
-        Key::Revoke { id, json } => {
-            let path = format!("/api/v1/keys/{}", super::segment(&id)?);
+        Key::Revoke { id, json, .. } => {
+            let path = format!("/api/v1/keys/{}", super::segment(&id.unwrap_or_default())?);
             let answer = super::client(global)?.change(Method::DELETE, &path, &Value::Null, Wait::Committed).await?;
             super::changed(&answer, "revoked", json)
         }

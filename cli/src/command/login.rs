@@ -40,7 +40,15 @@ pub async fn login(args: Login, global: &Global) -> anyhow::Result<ExitCode> {
             .context("no cluster selected: run `selvedge login https://HOST`")?,
     };
     let machine = selvedge_client::command::host_name()?;
-    let options = Options { server, purpose: Purpose::Admin, way: Way::Browser, machine, anew: false, is_new: false };
+    let options = Options {
+        server,
+        purpose: Purpose::Admin,
+        way: Way::Browser,
+        machine,
+        anew: false,
+        is_new: false,
+        step_up: Default::default(),
+    };
     let finished = login::sign_in(options, prompt::sign_in).await?.finish(json!({})).await?;
     let admin = finished.admin.context("the cluster sent no credential")?;
     let endpoints = admin.webs.iter().map(|web| format!("https://{web}")).collect();

@@ -26,7 +26,8 @@ pub mod lines;
 pub mod login;
 mod machine;
 #[cfg(feature = "broker")]
-pub mod member;
+pub mod made;
+mod member;
 pub mod policy;
 pub mod portal;
 mod query;
@@ -155,6 +156,9 @@ fn changed(answer: &Value, what: &str, as_json: bool) -> anyhow::Result<ExitCode
                 "  {}: not confirmed; enforced by {until} at the latest",
                 output::cell(broker.get("name"))
             ))?;
+        }
+        for agent in answer["enforced"]["open_agents"].as_array().into_iter().flatten() {
+            output::line(format_args!("  agent {}: not confirmed; see `selvedge health`", output::cell(Some(agent))))?;
         }
     }
     Ok(if complete { ExitCode::SUCCESS } else { ExitCode::from(crate::NO) })

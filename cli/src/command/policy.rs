@@ -23,9 +23,13 @@ pub enum Policy {
         recursive: bool,
     },
     /// Show what a change would have meant for recorded sessions and denials
+    #[command(mut_arg("files", |files| files.required(false).required_unless_present("raise_version")))]
     Simulate {
         #[command(flatten)]
         files: Files,
+        /// Show what `cluster raise-version` would have meant
+        #[arg(long, conflicts_with = "prune")]
+        raise_version: bool,
         /// Also delete every object that is missing from the files
         #[arg(long)]
         prune: bool,
@@ -82,8 +86,8 @@ pub enum Policy {
 pub async fn run(command: Policy, global: &Global) -> anyhow::Result<ExitCode> {
     match command {
         Policy::Test { files, recursive } => return apply::test(Files { files, recursive }, global).await,
-        Policy::Simulate { files, prune, since, json } => {
-            return simulate::run(&files, prune, since, json, global).await;
+        Policy::Simulate { files, raise_version, prune, since, json } => {
+            return simulate::run(&files, raise_version, prune, since, json, global).await;
         }
         Policy::Usage { since, json } => usage(since, json, global).await?,
         Policy::Schema { files: true } => output::json(&objects::json_schema())?,

@@ -43,6 +43,9 @@ pub enum Revision {
         /// Show what would change without changing it
         #[arg(long)]
         dry_run: bool,
+        /// Roll back even if that lets in somebody whom a test that it deletes expects to be denied
+        #[arg(long)]
+        drop_tests: bool,
         /// Wait until the change is `committed` by a majority or `enforced` by every broker (exits with 1 if that takes
         /// too long)
         #[arg(long, value_enum, default_value_t, hide_possible_values = true)]
@@ -80,7 +83,7 @@ pub async fn run(command: Revision, global: &Global) -> anyhow::Result<ExitCode>
             show(&from.objects, &to.objects, &changes)?;
             return Ok(if changes.is_empty() { ExitCode::SUCCESS } else { ExitCode::from(NO) });
         }
-        Revision::Rollback { to, reason, dry_run, wait, json } => {
+        Revision::Rollback { to, reason, dry_run, drop_tests, wait, json } => {
             let restored = |list: ObjectList| {
                 let is_restored = |object: &Object| !KEPT.contains(&object.key().kind);
                 (list.revision, list.objects.into_iter().filter(is_restored).collect::<Vec<_>>())
@@ -97,7 +100,8 @@ pub async fn run(command: Revision, global: &Global) -> anyhow::Result<ExitCode>
                 let mut body = part.request(dry_run);
                 body["expect_revision"] = revision.into();
                 body["reason"] = reason.clone().unwrap_or_else(|| format!("rollback to revision {to}")).into();
-                let answer = client.change(Method::POST, "/api/v1/apply", &body, wait).await?;
+                let path = format!("/api/v1/apply?restores={to}&drop_tests={drop_tests}");
+                let answer = client.change(Method::POST, &path, &body, wait).await?;
                 revision = answer["revision"].as_u64().unwrap_or(revision);
                 exit = tell(&answer, dry_run, json)?;
             }

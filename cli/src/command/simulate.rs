@@ -16,12 +16,13 @@ const SHOWN_MAX: usize = 50;
 
 pub async fn run(
     files: &Files,
+    raise_version: bool,
     prune: bool,
     since_ms: u64,
     as_json: bool,
     global: &Global,
 ) -> anyhow::Result<ExitCode> {
-    let contents = apply::read(files)?;
+    let contents = if files.files.is_empty() { Default::default() } else { apply::read(files)? };
     let client = super::client(global)?;
     let mut change = json!({ "objects": contents.objects, "prune": prune });
     if !bulk::fits(&contents.objects)? {
@@ -34,7 +35,11 @@ pub async fn run(
     if contents.objects.iter().any(is_for_agents) {
         warn("only sessions are simulated, not flows between programs; for those, see `selvedge agent mode --help`");
     }
-    let body = json!({ "change": change, "since_ms": since_ms });
+    let mut body = json!({ "change": change, "since_ms": since_ms });
+    // Earlier brokers do not know the field.
+    if raise_version {
+        body["raise_version"] = true.into();
+    }
     let mut total = Total::default();
     // Each broker has its own records.
     for broker in client.brokers().await? {

@@ -298,7 +298,7 @@ fn decide(state: &State, indexes: &(SegmentIndex, PolicyIndex), asked: &Asked) -
     let host = Host::parse(&format!("s{}.internal", asked.segment)).expect("a host");
     let endpoint = Endpoint { host, port: 443, transport: Transport::Tcp };
     let segment = indexes.0.matched(&endpoint)[0].segment;
-    let approval = Approval { segment, at_ms: NOW_MS, until_ms: NOW_MS + 1 };
+    let approval = Approval { segment, at_ms: NOW_MS, until_ms: NOW_MS + 1, host: String::new() };
     let set: u64 = asked.groups.iter().map(|group| 1 << group).sum();
     let context = Context {
         now_ms: NOW_MS,

@@ -12,6 +12,7 @@ use std::time::Duration;
 
 use anyhow::Context as _;
 use selvedge_link::enrol::{self, EnrolKind};
+use selvedge_link::login::StepUp;
 use selvedge_link::login::{Server, Way};
 use selvedge_link::state::State;
 use selvedge_proto::identity::Pin;
@@ -181,6 +182,12 @@ pub struct Login {
     /// Sign in with a browser on any machine, by entering a code there (default without a browser, such as over ssh)
     #[arg(long)]
     code: bool,
+    /// Sign in with this authentication method, such as `mfa`, because a policy requires it; may be repeated
+    #[arg(long, value_name = "AMR")]
+    method: Vec<String>,
+    /// Ask the identity provider for a login of this level, because a policy requires it; may be repeated
+    #[arg(long, value_name = "ACR")]
+    level: Vec<String>,
     /// Name of this device, if it is new (default: the host name)
     #[arg(long)]
     name: Option<String>,
@@ -372,7 +379,8 @@ async fn login(args: Login, context: Option<&str>) -> anyhow::Result<ExitCode> {
     let name = args.name.map_or_else(host_name, Ok)?;
     let by_code = args.code || !(args.browser || prompt::has_browser());
     let way = if by_code { Way::Code } else { Way::Browser };
-    let mut options = client::SignInOptions { state_dir: state_dir.clone(), server, name, way };
+    let step_up = StepUp { methods: args.method, levels: args.level };
+    let mut options = client::SignInOptions { state_dir: state_dir.clone(), server, name, way, step_up };
     let mut result = client::login(options.clone(), prompt::sign_in).await;
     if matches!(result, Err(enrol::Error::NoCluster)) {
         options.server = Contexts::load()?.server(context)?;

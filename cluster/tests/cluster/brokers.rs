@@ -347,7 +347,13 @@ pub async fn bind(address: &str) -> TcpListener {
 
 pub fn token(name: &str) -> Body {
     let secret_sha256 = Credential::new(name).sha256();
-    Body::CreateToken(CreateToken { name: name.to_owned(), role: 1, secret_sha256: secret_sha256.to_vec(), life_ms: 0 })
+    Body::CreateToken(CreateToken {
+        name: name.to_owned(),
+        role: 1,
+        secret_sha256: secret_sha256.to_vec(),
+        life_ms: 0,
+        ..Default::default()
+    })
 }
 
 /// The owner, if there is one yet.

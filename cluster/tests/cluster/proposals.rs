@@ -222,6 +222,7 @@ async fn no_secret_reaches_the_log() {
         role: 1,
         secret_sha256: Credential::new(secret).sha256().to_vec(),
         life_ms: 0,
+        ..Default::default()
     });
     broker.cluster.propose(broker.owner(), body, None).await.unwrap();
     let credential = Credential::new(secret);

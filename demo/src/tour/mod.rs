@@ -5,6 +5,7 @@ mod approval;
 mod audit;
 mod console;
 mod directory;
+mod doubt;
 mod everywhere;
 mod faults;
 mod framing;
@@ -56,7 +57,7 @@ const TALK_LINES: usize = 64;
 const TALK_LINE_BYTES: usize = 4_000;
 
 /// The steps, in order.
-const STEPS: [&str; 26] = [
+const STEPS: [&str; 27] = [
     "transfer 64 MiB without a changed byte",
     "a denied application looks like one that does not exist",
     "a workload reaches its application in another region, and nothing else",
@@ -83,6 +84,7 @@ const STEPS: [&str; 26] = [
     "agents let one program through, and refuse its copy on the same host",
     "a user with only a browser opens an application through the portal",
     "a connector reports that it is ready, reloads, drains, and is deleted",
+    "a deny holds while a fact is unknown, and a policy asks for a second factor",
 ];
 
 /// The measurements of the tour.
@@ -191,6 +193,7 @@ impl Tour {
             24 => self.between_programs().await,
             25 => self.through_portal().await,
             26 => self.retired().await,
+            27 => self.doubted().await,
             other => bail!("step {other} does not exist"),
         }
     }

@@ -3,6 +3,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 
+use prost::Message as _;
+
 use super::Program;
 use crate::id::Id;
 use crate::policy::is_about_talk;
@@ -136,6 +138,26 @@ impl SiteRules {
             peers,
             programs,
         }
+    }
+}
+
+impl SiteRules {
+    /// These rules in at most `bytes_max`, permitting nothing that they do not. The newest permits are left out first, and
+    /// after the last one, whatever identifies programs.
+    pub fn reduced_to(&self, bytes_max: usize) -> Self {
+        let mut rules = self.clone();
+        let mut excess = self.encoded_len().saturating_sub(bytes_max);
+        for at in (0..rules.policies.len()).rev() {
+            if excess > 0 && !rules.policies[at].template.contains("\"effect\":\"forbid\"") {
+                excess = excess.saturating_sub(rules.policies.remove(at).encoded_len());
+            }
+        }
+        if excess > 0 {
+            let bare = |peer| Peer { listeners: Vec::new(), clients: Vec::new(), ..peer };
+            let peers = rules.peers.into_iter().map(bare).collect();
+            rules = Self { peers, programs: Vec::new(), software: Vec::new(), policies: Vec::new(), ..rules };
+        }
+        rules
     }
 }
 

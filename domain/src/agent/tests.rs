@@ -216,3 +216,20 @@ fn a_host_that_has_got_an_agent_since_is_not_suggested_by_its_address() {
     hindsight::complete_at(&rules(&replica, &[]), &mut flows);
     assert_eq!(sources(&flows), ["10.0.0.9", "reports"]);
 }
+
+#[test]
+fn rules_that_are_too_large_lose_permits_and_keep_denies() {
+    use prost::Message as _;
+    let policy = |effect: &str| crate::rows::Policy {
+        name: effect.to_owned(),
+        template: serde_json::json!({ "effect": effect, "padding": "x".repeat(1_000) }).to_string(),
+        ..Default::default()
+    };
+    let rules = SiteRules { policies: ["permit", "forbid", "permit"].map(policy).into(), ..SiteRules::default() };
+    for (bytes_max, kept) in
+        [(4_000, &["permit", "forbid", "permit"][..]), (2_500, &["permit", "forbid"]), (1_500, &["forbid"]), (500, &[])]
+    {
+        let reduced = rules.reduced_to(bytes_max);
+        assert!(reduced.encoded_len() <= bytes_max && reduced.policies.iter().map(|policy| &policy.name).eq(kept));
+    }
+}

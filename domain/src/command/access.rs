@@ -18,6 +18,17 @@ pub struct CreateToken {
     /// Lifetime from now, in milliseconds; 0 if it does not expire.
     #[prost(uint64, tag = "4")]
     pub life_ms: u64,
+    /// For a reporter: the only sources that it may report for. Since version 3.
+    #[prost(string, repeated, tag = "5")]
+    pub sources: Vec<String>,
+}
+
+/// See [`Body::RevokeMade`].
+#[derive(Clone, PartialEq, prost::Message)]
+pub struct RevokeMade {
+    /// The token or user.
+    #[prost(message, required, tag = "1")]
+    pub maker: Id,
 }
 
 /// See [`Body::RevokeToken`].

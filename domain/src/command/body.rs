@@ -174,6 +174,9 @@ pub enum Body {
     /// Deletes a revoked machine or workload.
     #[prost(message, tag = "69")]
     DeleteRevoked(DeleteRevoked),
+    /// Revokes the tokens, SCIM tokens and enrolment secrets that an administrator made, and what those tokens made.
+    #[prost(message, tag = "70")]
+    RevokeMade(RevokeMade),
     /// Renames an administrator token.
     #[cfg(feature = "next")]
     #[prost(message, tag = "1000")]
@@ -201,7 +204,10 @@ impl Body {
         match self {
             #[cfg(feature = "next")]
             Self::RenameToken(_) => 4,
-            Self::DeleteRevoked(_) => 3,
+            Self::DeleteRevoked(_) | Self::RevokeMade(_) => 3,
+            Self::CreateToken(create) if !create.sources.is_empty() => 3,
+            Self::LogIn(login) if !login.methods.is_empty() || !login.levels.is_empty() => 3,
+            Self::Apply(apply) if apply.restores.is_some() || apply.puts.iter().any(ApplyPut::needs_version_3) => 3,
             Self::InitCluster(init) => init.version.max(1),
             Self::CreateEnrolKey(create)
                 if matches!(create.kind(), EnrolKind::Gateway | EnrolKind::Agent | EnrolKind::Portal) =>

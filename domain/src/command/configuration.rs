@@ -18,6 +18,9 @@ pub struct Apply {
     /// Why, in the author's words.
     #[prost(string, tag = "4")]
     pub reason: String,
+    /// The revision that this returns to: names mean whom they meant then. Since version 3.
+    #[prost(uint64, optional, tag = "5")]
+    pub restores: Option<u64>,
 }
 
 /// An object to create or replace, with what the proposer prepared for it.
@@ -38,6 +41,18 @@ impl ApplyPut {
     /// An object without secret values.
     pub fn new(object: spec::Object, compiled: Option<CompiledPolicy>) -> Self {
         Self { object: Some(object), compiled, secrets: Vec::new() }
+    }
+
+    /// Returns true if it has a field or condition that rules version 3 added.
+    pub(super) fn needs_version_3(&self) -> bool {
+        match &self.object {
+            Some(spec::Object::Policy(policy)) => {
+                self.compiled.as_ref().is_some_and(|compiled| crate::policy::reads_login_strength(&compiled.template))
+                    || policy.tests.iter().any(|test| !test.login_method.is_empty() || !test.login_level.is_empty())
+            }
+            Some(spec::Object::Directory(it)) => !it.scopes.is_empty() || it.codes != 0 || !it.step_up.is_empty(),
+            _ => false,
+        }
     }
 }
 

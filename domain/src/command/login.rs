@@ -36,9 +36,15 @@ pub struct LogIn {
     /// What the provider says about the user, by the names that policies use.
     #[prost(btree_map = "string, message", tag = "11")]
     pub claims: BTreeMap<String, ClaimValues>,
-    /// Claims that the provider left out because they have too many values.
+    /// Claims that the provider left out: those with too many values, and [`crate::rows::AUTH_TIME`].
     #[prost(string, repeated, tag = "12")]
     pub omitted: Vec<String>,
+    /// How the user proved who they are (`amr`). Since version 3.
+    #[prost(string, repeated, tag = "15")]
+    pub methods: Vec<String>,
+    /// Levels of the login (`acr`, or SAML's context class). Since version 3.
+    #[prost(string, repeated, tag = "16")]
+    pub levels: Vec<String>,
 }
 
 /// Where a user logs in.

@@ -87,9 +87,16 @@ fn samples() -> Vec<Body> {
             ],
             expect_revision: Some(7),
             reason: String::new(),
+            ..Default::default()
         }),
         Body::PutSettings(PutSettings { lease_ms: 9_000, hold_ms: 1 }),
-        Body::CreateToken(CreateToken { name: text("ci"), role: 2, secret_sha256: vec![3; 32], life_ms: 0 }),
+        Body::CreateToken(CreateToken {
+            name: text("ci"),
+            role: 2,
+            secret_sha256: vec![3; 32],
+            life_ms: 0,
+            ..Default::default()
+        }),
         Body::RevokeToken(RevokeToken { id: id(5) }),
         Body::PutDirectory(PutDirectory { name: text("corp"), token_sha256: vec![4; 32] }),
         Body::CreateUser(user.clone()),
@@ -170,6 +177,7 @@ fn samples_of_version_2() -> Vec<Body> {
             on: Some(on),
             claims: [(text("acr"), ClaimValues { values: vec![text("mfa")] })].into(),
             omitted: vec![text("groups")],
+            ..Default::default()
         })
     };
     let mut samples = samples();

@@ -450,13 +450,13 @@ structs! {
     }
     RemoveBroker { node: u64 }
     DrainBroker { node: u64, draining: bool, within_ms: u64 }
-    Apply { puts: Vec<ApplyPut>, deletes: Vec<ApplyDelete>, expect_revision: Option<u64> } + { reason }
+    Apply { puts: Vec<ApplyPut>, deletes: Vec<ApplyDelete>, expect_revision: Option<u64> } + { reason, restores }
     ApplyPut { object: Always<Object>, compiled: Option<CompiledPolicy> } + { secrets }
     ApplyDelete { kind: Place<7>, name: String }
     CompiledPolicy { template: String, references: Vec<PolicyReference> }
     PolicyReference { kind: String, name: String }
     PutSettings { lease_ms: u64, hold_ms: u64 }
-    CreateToken { name: String, role: i32, secret_sha256: [u8; 32] } + { life_ms }
+    CreateToken { name: String, role: i32, secret_sha256: [u8; 32] } + { life_ms, sources }
     RevokeToken { id: Id }
     PutDirectory { name: String, token_sha256: [u8; 32] }
     UserFields { user_name: String, external_id: String, display_name: String, active: bool, attributes: String }

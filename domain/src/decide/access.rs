@@ -8,10 +8,10 @@ use crate::permission::Permission;
 use crate::rows::{AdminRole, Broker, Connector, ConnectorGroup, Directory, Token};
 use crate::state::{IndexKey, Table};
 
-use super::{Draft, check_name, check_secret, invalid, not_found, secret};
+use super::{Draft, check_name, check_secret, directory, invalid, maker, not_found, posture, secret};
 
 pub(super) fn create_token(draft: &mut Draft, create: &CreateToken) -> Result<(), Rejected> {
-    let CreateToken { name, role, secret_sha256, life_ms } = create;
+    let CreateToken { name, role, secret_sha256, life_ms, sources } = create;
     draft.need(Permission::Own)?;
     check_name(name)?;
     #[cfg(feature = "next")]
@@ -24,6 +24,10 @@ pub(super) fn create_token(draft: &mut Draft, create: &CreateToken) -> Result<()
         return Err(Rejected::new(RejectedCode::Conflict, format!("token `{name}` already exists")));
     }
     check_secret(draft.state, secret_sha256, None)?;
+    if !sources.is_empty() && role != AdminRole::Reporter {
+        return Err(invalid("only a `reporter` has sources"));
+    }
+    posture::check_sources(sources)?;
     let id = draft.next_id();
     draft.emit(Event::TokenPut(Token {
         id: Some(id),
@@ -33,6 +37,9 @@ pub(super) fn create_token(draft: &mut Draft, create: &CreateToken) -> Result<()
         generation: 1,
         revoked: false,
         expires_ms: if *life_ms == 0 { 0 } else { draft.now_ms().saturating_add(*life_ms) },
+        maker: maker::actor(draft),
+        sources: sources.iter().map(|source| source.to_ascii_lowercase()).collect(),
+        used_sources: Vec::new(),
     }));
     draft.ids.push(id);
     Ok(())
@@ -77,6 +84,7 @@ pub(super) fn put_directory(draft: &mut Draft, put: &PutDirectory) -> Result<(),
     let old = draft.state.find::<Directory>(IndexKey::name(name));
     check_secret(draft.state, token_sha256, old.as_ref().map(Directory::id))?;
     let id = old.as_ref().map_or(draft.next_id(), Directory::id);
+    directory::need_owner_if_it_has_roles(draft, id, || format!("making a SCIM token for directory `{name}`"))?;
     let generation = old.as_ref().map_or(1, |directory| directory.generation + 1);
     draft.emit(Event::DirectoryPut(Directory {
         id: Some(id),
@@ -84,6 +92,7 @@ pub(super) fn put_directory(draft: &mut Draft, put: &PutDirectory) -> Result<(),
         token_sha256: token_sha256.clone(),
         generation,
         login: old.and_then(|directory| directory.login),
+        token_maker: maker::actor(draft),
     }));
     draft.ids.push(id);
     Ok(())

@@ -12,6 +12,7 @@ use crate::rows::{self, Reference, Row, Transport};
 use crate::spec::{self, HealthChecks, Key, Kind, Object};
 use crate::state::{IndexKey, State, Table};
 
+use super::rollback::Rollback;
 use super::{
     Draft, agent, check_name, directory, invalid, not_found, portal, posture, reference, revision, secret, site,
     user_list,
@@ -55,6 +56,7 @@ pub(super) fn apply(draft: &mut Draft, change: &Apply) -> Result<(), Rejected> {
         }
     }
     // Objects are created before those that refer to them, and deleted after them.
+    let rollback = change.restores.map(|number| Rollback::to(draft.state, number)).transpose()?;
     let before = draft.state.position();
     deletes.sort_by_key(|key| std::cmp::Reverse(rank(key.kind)));
     for key in &deletes {
@@ -63,7 +65,7 @@ pub(super) fn apply(draft: &mut Draft, change: &Apply) -> Result<(), Rejected> {
     puts.sort_by_key(|(object, _)| rank(object.key().kind));
     for (object, one) in puts {
         check_secrets_stay(draft, object, &one.secrets)?;
-        put(draft, object, one.compiled.as_ref())?;
+        put(draft, object, one.compiled.as_ref(), rollback.as_ref())?;
         secret::put_fields(draft, table_of(object.key().kind), &one.secrets)?;
     }
     check_references(draft)?;
@@ -174,7 +176,12 @@ pub(super) fn put_row<R: Row + PartialEq>(
     draft.ids.push(id);
 }
 
-fn put(draft: &mut Draft, object: &Object, compiled: Option<&CompiledPolicy>) -> Result<(), Rejected> {
+fn put(
+    draft: &mut Draft,
+    object: &Object,
+    compiled: Option<&CompiledPolicy>,
+    rollback: Option<&Rollback>,
+) -> Result<(), Rejected> {
     let name = object.key().name;
     check_name(&name)?;
     match object {
@@ -214,7 +221,10 @@ fn put(draft: &mut Draft, object: &Object, compiled: Option<&CompiledPolicy>) ->
             let row = |id| rows::Segment { id: Some(id), ..row };
             put_row(draft, &name, row, Event::SegmentPut, rows::Segment::id);
         }
-        Object::Policy(policy) => reference::put_policy(draft, policy, compiled)?,
+        Object::Policy(policy) => {
+            let restored = rollback.and_then(|rollback| rollback.policy(draft.state, &name));
+            reference::put_policy(draft, policy, compiled, restored)?;
+        }
         Object::Receiver(receiver) => {
             if receiver
                 .address
@@ -233,7 +243,10 @@ fn put(draft: &mut Draft, object: &Object, compiled: Option<&CompiledPolicy>) ->
         }
         Object::Directory(settings) => directory::put(draft, settings)?,
         Object::Posture(profile) => posture::put(draft, profile)?,
-        Object::Group(group) => user_list::put(draft, group)?,
+        Object::Group(group) => {
+            let restored = rollback.and_then(|rollback| rollback.list(draft.state, &name));
+            user_list::put(draft, group, restored)?;
+        }
         Object::Site(site) => site::put_site(draft, site)?,
         Object::Workload(workload) => site::put_workload(draft, workload)?,
         Object::Software(software) => agent::put_software(draft, software)?,

@@ -2,15 +2,16 @@
 //!
 //! **Invariant:** nobody approves their own request.
 //! **Invariant:** an approval ends at a time that is stored with it, and with the epoch in which it was requested.
+//! **Invariant:** an approval is for what its owner was shown, and a request is approved once.
 
 use crate::command::{AnswerAccess, Rejected, RejectedCode, RequestAccess};
-use crate::event::Event;
+use crate::event::{Deleted, Event};
 use crate::id::Id;
 use crate::limits::{APPROVAL_MS_DEFAULT, APPROVAL_MS_MAX, REASON_CHARS_MAX, REQUESTS_PER_USER_MAX};
 use crate::permission::Permission;
 use crate::policy::Approval;
 use crate::rows::{AccessRequest, Answer, Group, Reference, Segment, Token, User};
-use crate::state::{Shared, State};
+use crate::state::{Shared, State, Table};
 
 use super::{Draft, invalid, not_found, reference};
 
@@ -22,9 +23,22 @@ pub(super) fn request(draft: &mut Draft, ask: &RequestAccess) -> Result<(), Reje
     let user = user.ok_or_else(|| not_found("user", ask.user))?.id();
     let segment = draft.state.by_id::<Segment>(ask.segment).ok_or_else(|| not_found("segment", ask.segment))?.id();
     let own: Vec<AccessRequest> = draft.state.sharing(&Shared::Owner(user));
-    let same = own.iter().filter(|row| row.segment == Some(segment) && row.answer() == Answer::Open);
-    let id = same.map(AccessRequest::id).next_back();
-    if id.is_none() && own.iter().filter(|row| row.answer() == Answer::Open).count() >= REQUESTS_PER_USER_MAX {
+    let is_same = |row: &&AccessRequest| {
+        row.segment == Some(segment)
+            && row.answer() == Answer::Open
+            && (!draft.is_cautious() || row.host() == host_of(&ask.target))
+    };
+    let same = own.iter().rfind(is_same);
+    let mut id = same.map(AccessRequest::id);
+    // An owner may be looking at the old request, and must not approve more than that.
+    if let Some(old) = same.filter(|old| draft.is_cautious() && old.life_ms < life_ms) {
+        draft.emit(Event::Deleted(Deleted {
+            table: Table::AccessRequest as u32,
+            id: id.take(),
+            name: old.target.clone(),
+        }));
+    }
+    if same.is_none() && own.iter().filter(|row| row.answer() == Answer::Open).count() >= REQUESTS_PER_USER_MAX {
         let message = format!("{REQUESTS_PER_USER_MAX} requests of this user are waiting for an answer");
         return Err(Rejected::new(RejectedCode::Limit, message));
     }
@@ -64,9 +78,21 @@ pub(super) fn answer(draft: &mut Draft, given: &AnswerAccess) -> Result<(), Reje
         return Err(Rejected::new(RejectedCode::Forbidden, "nobody can approve their own request"));
     }
     let now_ms = draft.now_ms();
+    if draft.is_cautious() {
+        check_is_open(&row, given.approved, now_ms)?;
+    }
     let until_ms = if given.approved { now_ms + life_ms(given.life_ms, row.life_ms)? } else { now_ms };
     let token = || draft.state.by_id::<Token>(author).map(|token| token.name);
     let answered_by = user.as_ref().map(|user| user.user_name.clone()).or_else(token).unwrap_or_default();
+    if draft.is_cautious() && (given.approved || row.is_in_force(now_ms)) {
+        // An earlier approval would outlast the end of this one.
+        let is_earlier = |other: &AccessRequest| {
+            other.id != row.id
+                && (other.segment, other.host()) == (row.segment, row.host())
+                && other.is_in_force(now_ms)
+        };
+        end_where(draft, row.user.unwrap_or_default(), &answered_by, "replaced by a later answer", is_earlier);
+    }
     let answer = match given.approved {
         true => Answer::Approved,
         false if row.is_in_force(now_ms) => Answer::Ended,
@@ -81,6 +107,51 @@ pub(super) fn answer(draft: &mut Draft, given: &AnswerAccess) -> Result<(), Reje
         ..row
     }));
     Ok(())
+}
+
+fn check_is_open(row: &AccessRequest, approved: bool, now_ms: u64) -> Result<(), Rejected> {
+    if !approved || row.answer() == Answer::Open {
+        return Ok(());
+    }
+    let what = match row.answer() {
+        Answer::Approved if row.is_in_force(now_ms) => "is already approved",
+        Answer::Refused => "was refused",
+        _ => "has ended",
+    };
+    Err(Rejected::new(RejectedCode::Conflict, format!("the request {what}: the user can make a new one")))
+}
+
+/// Ends a user's approvals, and refuses their open requests.
+pub(super) fn end_all(draft: &mut Draft, user: Id, why: &str) {
+    let now_ms = draft.now_ms();
+    end_where(draft, user, "Selvedge", why, |row| row.is_in_force(now_ms) || row.answer() == Answer::Open);
+}
+
+fn end_where(draft: &mut Draft, user: Id, by: &str, why: &str, ends: impl Fn(&AccessRequest) -> bool) {
+    let now_ms = draft.now_ms();
+    for row in draft.state.sharing::<AccessRequest>(&Shared::Owner(user)).into_iter().filter(ends) {
+        let answer = if row.answer() == Answer::Open { Answer::Refused } else { Answer::Ended };
+        draft.emit(Event::AccessRequestPut(AccessRequest {
+            answer: answer as i32,
+            answered_ms: now_ms,
+            until_ms: now_ms,
+            answered_by: by.to_owned(),
+            comment: why.to_owned(),
+            ..row
+        }));
+    }
+}
+
+/// The host of a target, which is written as `host:port`.
+fn host_of(target: &str) -> &str {
+    target.rsplit_once(':').map_or(target, |(host, _)| host)
+}
+
+impl AccessRequest {
+    /// The requested host. An approval is for this host, on all ports of the segment.
+    pub fn host(&self) -> &str {
+        host_of(&self.target)
+    }
 }
 
 fn life_ms(wanted_ms: u64, default_ms: u64) -> Result<u64, Rejected> {
@@ -122,7 +193,12 @@ impl State {
             .into_iter()
             .filter(|row| row.user == Some(user) && row.is_in_force(now_ms) && row.id().epoch == self.position().epoch);
         let approval = |row: AccessRequest| {
-            Some(Approval { segment: row.segment?, at_ms: row.answered_ms, until_ms: row.until_ms })
+            Some(Approval {
+                segment: row.segment?,
+                at_ms: row.answered_ms,
+                until_ms: row.until_ms,
+                host: row.host().to_owned(),
+            })
         };
         in_force.filter_map(approval).collect()
     }

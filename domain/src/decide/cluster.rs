@@ -8,12 +8,13 @@ use crate::limits::{
     CLIENT_IDLE_MS_MAX, CLIENTS_PER_BROKER_MAX, DRAIN_MS_MAX, JOURNAL_KEEP_MS_MIN, LEASE_MS_MAX, LEASE_MS_MIN, Limit,
 };
 use crate::permission::Permission;
+use crate::policy::CAUTIOUS_SINCE;
 use crate::rows::{AdminRole, Broker, BrokerRole, Client, Cluster, Token};
 use crate::state::Table;
 
 use super::{
     Draft, VERSION, VERSION_FIRST, check_name, check_sha256, forbidden, forget_all, invalid, not_found, reference,
-    secret,
+    revision, secret,
 };
 
 pub(super) fn init(draft: &mut Draft, init: &InitCluster) -> Result<(), Rejected> {
@@ -48,6 +49,7 @@ pub(super) fn init(draft: &mut Draft, init: &InitCluster) -> Result<(), Rejected
         generation: 1,
         revoked: false,
         expires_ms: 0,
+        ..Default::default()
     }));
     draft.ids.push(id);
     Ok(())
@@ -65,6 +67,9 @@ pub(super) fn raise_min_version(draft: &mut Draft, version: u32) -> Result<(), R
         draft.emit(Event::ClusterPut(cluster));
         if before < 2 {
             reference::mend(draft);
+        }
+        if before < CAUTIOUS_SINCE && version >= CAUTIOUS_SINCE {
+            revision::raised(draft, before);
         }
     }
     Ok(())

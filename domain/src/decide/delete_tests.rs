@@ -75,8 +75,13 @@ fn deleting_needs_an_administrator_and_is_not_for_devices_or_brokers() {
     let mut replica = Replica::new();
     let (owner, subject) = (replica.owner(), enrolled(&mut replica, EnrolKind::Gateway));
     replica.done(owner.clone(), revoke(subject));
-    let token =
-        CreateToken { name: "t".into(), role: AdminRole::Auditor as i32, secret_sha256: vec![3; 32], life_ms: 0 };
+    let token = CreateToken {
+        name: "t".into(),
+        role: AdminRole::Auditor as i32,
+        secret_sha256: vec![3; 32],
+        life_ms: 0,
+        ..Default::default()
+    };
     let auditor = Actor::token(replica.done(owner.clone(), Body::CreateToken(token))[0], 1);
     for actor in [auditor, replica.directory(), Actor::BROKER] {
         assert_eq!(replica.refused(actor, Body::delete(subject)), RejectedCode::Forbidden);

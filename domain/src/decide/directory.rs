@@ -2,12 +2,13 @@
 
 use crate::command::{Rejected, RejectedCode};
 use crate::event::{Deleted, Event};
+use crate::id::Id;
 use crate::name::Host;
-use crate::rows::{Directory, Group, Login, User};
+use crate::rows::{AdminRole, Bar, Directory, Group, User};
 use crate::spec;
-use crate::state::{IndexKey, Table};
+use crate::state::{IndexKey, Shared, Table};
 
-use super::{Draft, invalid, login, not_found};
+use super::{Draft, claims, invalid, login, not_found};
 
 /// Longest lifetime of a login, in seconds: a quarter.
 const LOGIN_LIFE_S_MAX: u32 = 90 * 24 * 3_600;
@@ -17,6 +18,8 @@ const LOGIN_LIFE_S_MIN: u32 = 300;
 const SAML_METADATA_BYTES_MAX: usize = 256 << 10;
 /// Claims of one directory that policies can use.
 const CLAIMS_MAX: usize = 32;
+/// Longest scope or level.
+const WORD_BYTES_MAX: usize = 256;
 /// Domains of one directory.
 const DOMAINS_MAX: usize = 1_000;
 
@@ -27,6 +30,17 @@ pub(super) fn put(draft: &mut Draft, settings: &spec::Directory) -> Result<(), R
     let id = old.as_ref().map_or(draft.next_id(), Directory::id);
     let mut settings = settings.clone();
     settings.secrets().into_iter().for_each(|(_, secret)| *secret = None);
+    let before = old.as_ref().and_then(|old| old.login.clone());
+    if before.as_ref().is_none_or(|before| before.trusts_otherwise(&settings)) {
+        need_owner_if_it_has_roles(draft, id, || format!("changing the identity provider of directory `{name}`"))?;
+    }
+    let before = before.unwrap_or_default();
+    if draft.is_cautious() && before.claims != settings.claims {
+        claims::settings_changed(draft, id, &before.claims, &settings.claims);
+    }
+    if before.codes != settings.codes && settings.codes() == spec::Codes::Enrol {
+        claims::logins_in(draft, id).iter().filter(|row| row.is_by_code()).for_each(|row| login::end(draft, row));
+    }
     let row = match &old {
         Some(old) => Directory { login: Some(Box::new(settings)), ..old.clone() },
         None => Directory { id: Some(id), name: name.clone(), login: Some(Box::new(settings)), ..Directory::default() },
@@ -49,8 +63,10 @@ pub(super) fn delete(draft: &mut Draft, name: &str) -> Result<(), Rejected> {
     let row = row.ok_or_else(|| not_found("Directory", name))?;
     let id = row.id();
     end_logins(draft, &row);
-    let is_used =
-        !row.token_sha256.is_empty() || draft.state.count_of::<User>(id) > 0 || draft.state.count_of::<Group>(id) > 0;
+    let is_used = !row.token_sha256.is_empty()
+        || draft.state.count_of::<User>(id) > 0
+        || draft.state.count_of::<Group>(id) > 0
+        || !draft.state.sharing::<Bar>(&Shared::Owner(id)).is_empty();
     if is_used {
         draft.emit(Event::DirectoryPut(Directory { login: None, ..row }));
     } else {
@@ -59,13 +75,24 @@ pub(super) fn delete(draft: &mut Draft, name: &str) -> Result<(), Rejected> {
     Ok(())
 }
 
+/// Whoever controls the SCIM token or the identity provider of a directory decides who is in its groups.
+pub(super) fn need_owner_if_it_has_roles(
+    draft: &Draft,
+    directory: Id,
+    what: impl FnOnce() -> String,
+) -> Result<(), Rejected> {
+    let has_role = |group: Group| group.role() != AdminRole::Unspecified;
+    if draft.is_cautious() && draft.state.rows_of::<Group>(directory, 0).any(has_role) {
+        draft.need_role(AdminRole::Owner, || format!("{}, whose groups have roles,", what()))?;
+    }
+    Ok(())
+}
+
 fn end_logins(draft: &mut Draft, directory: &Directory) {
-    let is_here = |login: &Login| {
-        let user = draft.state.by_id::<User>(login.user.unwrap_or_default());
-        login.method != "code" && user.is_some_and(|user| user.directory == directory.id)
-    };
-    let logins: Vec<Login> = draft.state.rows::<Login>().filter(is_here).collect();
-    logins.iter().for_each(|row| login::end(draft, row));
+    claims::logins_in(draft, directory.id())
+        .iter()
+        .filter(|row| !row.is_by_code())
+        .for_each(|row| login::end(draft, row));
 }
 
 fn check(settings: &spec::Directory) -> Result<(), Rejected> {
@@ -108,6 +135,22 @@ fn check(settings: &spec::Directory) -> Result<(), Rejected> {
     }
     if spec::Enrolling::try_from(settings.enrol).is_err() {
         return wrong("`enrol` must be `browser`, `never` or `code`".to_owned());
+    }
+    if spec::Codes::try_from(settings.codes).is_err() {
+        return wrong("`codes` must be `sign_in` or `enrol`".to_owned());
+    }
+    if settings.is_saml() && !settings.scopes.is_empty() {
+        return wrong("`scopes` are for OpenID Connect, not for SAML".to_owned());
+    }
+    if settings.scopes.len() > CLAIMS_MAX || settings.step_up.len() > CLAIMS_MAX {
+        return wrong(format!("`scopes` and `step_up` can have at most {CLAIMS_MAX} entries each"));
+    }
+    let is_word = |text: &&String| {
+        (1..=WORD_BYTES_MAX).contains(&text.len()) && text.bytes().all(|byte| byte.is_ascii_graphic() && byte != b',')
+    };
+    if let Some(text) = settings.scopes.iter().chain(settings.step_up.values()).find(|text| !is_word(text)) {
+        let text: String = text.chars().take(40).collect();
+        return wrong(format!("`{text}` is not one scope or level: write each on its own, without spaces or commas"));
     }
     let life_s = settings.login_life_s;
     if life_s != 0 && !(LOGIN_LIFE_S_MIN..=LOGIN_LIFE_S_MAX).contains(&life_s) {

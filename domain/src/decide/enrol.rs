@@ -4,15 +4,17 @@ use crate::command::{ActorKind, CertificateIssued, CreateEnrolKey, Enrol, Reject
 use crate::enrolled::Home;
 use crate::event::Event;
 use crate::id::Id;
-use crate::limits::Limit;
+use crate::limits::{CODE_DAYS_MAX, CODE_USES_MAX, Limit};
 use crate::permission::Permission;
 use crate::rows::{
-    Agent, Broker, BrokerRole, Certificate, Connector, Device, EnrolKey, EnrolKind, Enrolment, Gateway, Portal, User,
-    Workload,
+    AdminRole, Agent, Broker, BrokerRole, Certificate, Connector, Device, EnrolKey, EnrolKind, Enrolment, Gateway,
+    Portal, User, Workload,
 };
 use crate::state::IndexKey;
 
-use super::{Draft, check_name, check_secret, check_sha256, forbidden, invalid, login, not_found, reference, site};
+use super::{
+    Draft, check_name, check_secret, check_sha256, forbidden, invalid, login, maker, not_found, reference, site,
+};
 
 pub(super) fn create_key(draft: &mut Draft, create: &CreateEnrolKey) -> Result<(), Rejected> {
     draft.need(Permission::Enrol)?;
@@ -43,7 +45,11 @@ pub(super) fn create_key(draft: &mut Draft, create: &CreateEnrolKey) -> Result<(
             };
             kind.home().map(find).transpose()?
         }
-        EnrolKind::Device => Some(find_user(draft, &create.target)?.id()),
+        EnrolKind::Device => {
+            let user = find_user(draft, &create.target)?;
+            check_code(draft, create, &user)?;
+            Some(user.id())
+        }
         EnrolKind::Workload => {
             check_name(&create.target)?;
             match draft.state.find::<Workload>(IndexKey::name(&create.target)) {
@@ -80,14 +86,34 @@ pub(super) fn create_key(draft: &mut Draft, create: &CreateEnrolKey) -> Result<(
         name: create.name.clone(),
         roles,
         target_generation: generation_of(draft, kind, target),
+        maker: maker::actor(draft),
     }));
     draft.ids.push(id);
+    Ok(())
+}
+
+/// A one-time code acts as its user: an enroller makes only small ones, and nobody one for a user who outranks them.
+fn check_code(draft: &Draft, create: &CreateEnrolKey, user: &User) -> Result<(), Rejected> {
+    if !draft.is_cautious() {
+        return Ok(());
+    }
+    for role in draft.state.roles_of(user) {
+        draft.need_role(role, || format!("a code for the administrator `{}`", user.user_name))?;
+    }
+    if create.uses_max > CODE_USES_MAX || create.life_ms > CODE_DAYS_MAX * 86_400_000 {
+        draft.need_role(AdminRole::Admin, || {
+            format!("a code for more than {CODE_USES_MAX} uses or {CODE_DAYS_MAX} days")
+        })?;
+    }
     Ok(())
 }
 
 pub(super) fn revoke_key(draft: &mut Draft, id: Id) -> Result<(), Rejected> {
     draft.need(Permission::Enrol)?;
     let mut key = draft.state.by_id::<EnrolKey>(id).ok_or_else(|| not_found("enrolment secret", id))?;
+    if draft.is_cautious() && key.kind() == EnrolKind::Broker {
+        draft.need_role(AdminRole::Owner, || "revoking a broker's join token".to_owned())?;
+    }
     key.revoked = true;
     draft.emit(Event::EnrolKeyPut(key));
     Ok(())
@@ -115,6 +141,7 @@ pub(super) fn enrol(draft: &mut Draft, enrol: &Enrol) -> Result<(), Rejected> {
         let message = "the enrolment secret is void: its user or workload has since been disabled or revoked";
         return Err(Rejected::new(RejectedCode::KeyVoid, message));
     }
+    maker::check_code(draft.state, &key)?;
     if let Some(before) = draft.state.row::<Enrolment>(&Enrolment::key_of(key.id(), &enrol.key_sha256)) {
         // A repeated request gets another certificate, but only for what was enrolled before.
         if before.node != enrol.node {

@@ -110,6 +110,7 @@ fn a_secret_has_only_one_holder_whatever_its_kind() {
             role: AdminRole::Admin as i32,
             secret_sha256: secret,
             life_ms: 0,
+            ..Default::default()
         })
     };
     let directory = |name: &str, secret| Body::PutDirectory(PutDirectory { name: name.into(), token_sha256: secret });

@@ -14,7 +14,7 @@ use crate::rows::{
 };
 use crate::state::{IndexKey, Table};
 
-use super::{Draft, access, check_secret, cluster, forget_all, invalid, login, secret};
+use super::{Draft, access, bar, check_secret, cluster, forget_all, invalid, secret};
 
 /// How a new epoch starts.
 #[derive(Clone, Debug, PartialEq)]
@@ -88,6 +88,7 @@ pub(crate) fn begin_epoch(draft: &mut Draft, begin: &BeginEpoch) -> Result<(), R
         generation: 1,
         revoked: false,
         expires_ms: 0,
+        ..Default::default()
     }));
     draft.ids.push(id);
     Ok(())
@@ -157,7 +158,7 @@ fn apply_beyond(draft: &mut Draft, beyond: &Beyond) {
         }
     }
     for subject in &beyond.barred {
-        login::bar(draft, *subject, true);
+        bar::set(draft, *subject, true);
     }
     for (group, users) in &beyond.left {
         if let Some(row) = draft.state.by_id::<Group>(*group) {

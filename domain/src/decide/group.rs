@@ -9,7 +9,7 @@ use crate::limits::{MEMBERS_CHANGE_MAX, NAME_CHARS_MAX, SCIM_BYTES_MAX};
 use crate::rows::{AdminRole, Group, Members, User};
 use crate::state::{IndexKey, Table};
 
-use super::{Draft, check_version, invalid, not_found, reference};
+use super::{Draft, check_version, claims, invalid, not_found, reference};
 
 pub(super) fn create(draft: &mut Draft, fields: &GroupFields) -> Result<(), Rejected> {
     let directory = draft.need_directory()?;
@@ -105,6 +105,9 @@ pub(super) fn delete(draft: &mut Draft, id: Id, version: Option<u64>) -> Result<
     let name = group.display_name;
     draft.emit(Event::Deleted(Deleted { table: Table::Group as u32, id: Some(id), name: name.clone() }));
     reference::deleted(draft, "Group", id, Some(directory), &name);
+    if draft.is_cautious() {
+        claims::group_deleted(draft, directory);
+    }
     Ok(())
 }
 

@@ -2,11 +2,9 @@
 //!
 //! Brokers that serve `web` have verified the user; here it is decided whether the user and the device may.
 
-use std::collections::BTreeMap;
-
 use crate::command::{
-    AnswerLoginCode, AskLoginCode, ConfirmLogins, Disable, Disabled, LogIn, LogInOn, NewDevice, Rejected, RejectedCode,
-    SealedField, SetGroupRole, UserFields,
+    AnswerLoginCode, AskLoginCode, ConfirmLogins, LogIn, LogInOn, NewDevice, Rejected, RejectedCode, SealedField,
+    SetGroupRole, UserFields,
 };
 use crate::event::{Deleted, Event};
 use crate::id::Id;
@@ -16,7 +14,7 @@ use crate::limits::{
 use crate::permission::Permission;
 use crate::policy::Principal;
 use crate::rows::{AdminRole, Device, Directory, Group, Login, LoginCode, PortalGroup, Row as _, Secret, User};
-use crate::spec::{self, Enrolling, UserAttribute};
+use crate::spec::{self, Codes, Enrolling, UserAttribute};
 use crate::state::{IndexKey, Shared, State, Table};
 
 use super::{Draft, check_name, check_secret, check_sha256, enrol, invalid, not_found, secret, user};
@@ -51,6 +49,9 @@ pub(super) fn log_in(draft: &mut Draft, login: &LogIn) -> Result<(), Rejected> {
         claims: login.claims.clone(),
         omitted: login.omitted.clone(),
         browser: None,
+        methods: login.methods.clone(),
+        levels: login.levels.clone(),
+        unasked: Vec::new(),
     };
     check_claims(login)?;
     let mut life_ms = settings.login_life_ms();
@@ -96,7 +97,7 @@ pub(super) fn log_in(draft: &mut Draft, login: &LogIn) -> Result<(), Rejected> {
 
 fn check_claims(login: &LogIn) -> Result<(), Rejected> {
     let values = login.claims.iter().flat_map(|(name, claim)| claim.values.iter().chain([name]));
-    if values.map(String::len).sum::<usize>() > CLAIMS_BYTES_MAX {
+    if values.chain(&login.methods).chain(&login.levels).map(String::len).sum::<usize>() > CLAIMS_BYTES_MAX {
         let message = format!("the claims of a login can have at most {CLAIMS_BYTES_MAX} bytes");
         return Err(Rejected::new(RejectedCode::Limit, message));
     }
@@ -105,7 +106,7 @@ fn check_claims(login: &LogIn) -> Result<(), Rejected> {
 
 /// Logs in the user of a device that was enrolled with a one-time code.
 pub(super) fn by_code(draft: &mut Draft, device: Id, user: &User) -> Result<(), Rejected> {
-    if draft.state.version() < 2 {
+    if draft.state.version() < 2 || !draft.state.codes_sign_in(user) {
         return Ok(());
     }
     let now_ms = draft.now_ms();
@@ -120,9 +121,7 @@ pub(super) fn by_code(draft: &mut Draft, device: Id, user: &User) -> Result<(), 
         method: "code".to_owned(),
         checked_ms: 0,
         name: format!("code-{device}"),
-        claims: BTreeMap::new(),
-        omitted: Vec::new(),
-        browser: None,
+        ..Login::default()
     };
     put(draft, row, false).map(drop)
 }
@@ -294,44 +293,18 @@ pub(super) fn set_group_role(draft: &mut Draft, set: &SetGroupRole) -> Result<()
     if group.directory.is_none() {
         return Err(invalid("only groups of a directory can have a role: whoever may edit this one could join it"));
     }
+    let directory = group.directory.and_then(|id| draft.state.by_id::<Directory>(id)).unwrap_or_default();
+    if let Some(maker) = directory.token_maker.filter(|maker| !maker.is_owner && role != AdminRole::Unspecified) {
+        let (name, maker) = (directory.name, maker.name);
+        let message = format!(
+            "the SCIM token of directory `{name}` was made by `{maker}`, who could then create administrators: replace it with `selvedge directory create {name}` first"
+        );
+        return Err(Rejected::new(RejectedCode::Conflict, message));
+    }
     if group.role() != role {
         draft.emit(Event::GroupPut(Group { role: role as i32, ..group }));
     }
     Ok(())
-}
-
-pub(super) fn disable(draft: &mut Draft, disable: &Disable) -> Result<(), Rejected> {
-    draft.need(Permission::Disable)?;
-    let subject = disable.subject.ok_or_else(|| invalid("the subject is missing"))?;
-    if bar(draft, subject, disable.disabled) {
-        return Ok(());
-    }
-    Err(match subject {
-        Disabled::User(id) => not_found("user", id),
-        Disabled::Device(id) => not_found("device", id),
-    })
-}
-
-/// Disables or enables a user or device. Returns false if it does not exist or is revoked.
-pub(super) fn bar(draft: &mut Draft, subject: Disabled, disabled: bool) -> bool {
-    match subject {
-        Disabled::User(id) => {
-            let Some(mut user) = draft.state.by_id::<User>(id) else { return false };
-            if user.disabled != disabled {
-                user.disabled = disabled;
-                user.generation += u64::from(disabled);
-                draft.emit(Event::UserPut(user));
-            }
-        }
-        Disabled::Device(id) => {
-            let device = draft.state.by_id::<Device>(id).filter(|device| !device.revoked);
-            let Some(device) = device else { return false };
-            if device.disabled != disabled {
-                draft.emit(Event::DevicePut(Device { disabled, ..device }));
-            }
-        }
-    }
-    true
 }
 
 fn denied(why: impl Into<String>) -> Rejected {
@@ -360,6 +333,12 @@ impl State {
                 Ok(users.pop())
             }
         }
+    }
+
+    /// Returns true unless the user's directory restricts one-time codes to enrolling the device.
+    pub fn codes_sign_in(&self, user: &User) -> bool {
+        let provider = user.directory.and_then(|id| self.by_id::<Directory>(id)?.login);
+        provider.is_none_or(|provider| provider.codes() == Codes::SignIn)
     }
 
     /// The login on a device.

@@ -48,6 +48,7 @@ fn log_in(replica: &Replica, subject: &str, on: LogInOn) -> LogIn {
         on: Some(on),
         claims: Default::default(),
         omitted: Vec::new(),
+        ..Default::default()
     }
 }
 
@@ -233,7 +234,7 @@ fn tokens_expire_except_the_last_owners() {
     let mut replica = Replica::new();
     let create = |name: &str, role: AdminRole, secret: u8| {
         let (name, secret_sha256) = (name.to_owned(), vec![secret; 32]);
-        Body::CreateToken(CreateToken { name, role: role as i32, secret_sha256, life_ms: 1_000 })
+        Body::CreateToken(CreateToken { name, role: role as i32, secret_sha256, life_ms: 1_000, ..Default::default() })
     };
     let first = replica.owner();
     let ids = [("ci", AdminRole::Admin, 1), ("second", AdminRole::Owner, 2), ("third", AdminRole::Owner, 3)]

@@ -10,6 +10,8 @@ mod agent;
 mod apply;
 mod approval;
 mod availability;
+mod bar;
+mod claims;
 mod cluster;
 mod delete;
 #[cfg(test)]
@@ -24,6 +26,7 @@ mod group;
 mod login;
 #[cfg(test)]
 mod login_tests;
+mod maker;
 mod portal;
 mod posture;
 #[cfg(test)]
@@ -34,7 +37,12 @@ mod remember;
 mod remember_tests;
 #[cfg(test)]
 mod restored_tests;
+#[cfg(test)]
+mod restriction_tests;
 mod revision;
+#[cfg(test)]
+mod role_tests;
+mod rollback;
 mod secret;
 mod site;
 #[cfg(test)]
@@ -59,6 +67,7 @@ use crate::state::{Changes, IndexKey, JournalRow, Meta, RowChange, State, Table}
 pub(crate) use epoch::begin_epoch;
 pub use epoch::{BeginEpoch, Beyond};
 pub use login::REFRESH_TOKEN;
+pub use maker::Made;
 pub(crate) use remember::Memory;
 use remember::forget_all;
 
@@ -423,6 +432,22 @@ impl<'a> Draft<'a> {
         self.state.need(&self.actor, permission)
     }
 
+    /// Checks that the actor has every permission of a role; `what` says what needs them.
+    fn need_role(&self, role: rows::AdminRole, what: impl FnOnce() -> String) -> Result<(), Rejected> {
+        if role.permissions().iter().all(|permission| self.need(*permission).is_ok()) {
+            return Ok(());
+        }
+        Err(Rejected::new(
+            RejectedCode::Forbidden,
+            format!("{} needs the permissions of the role `{}`", what(), role.name()),
+        ))
+    }
+
+    /// Returns true from rules version 3, in which restrictions outlive rows, and credentials name their makers.
+    fn is_cautious(&self) -> bool {
+        self.state.version() >= crate::policy::CAUTIOUS_SINCE
+    }
+
     /// Checks that the actor is a directory with a current token, and returns its ID.
     fn need_directory(&self) -> Result<Id, Rejected> {
         if self.actor.kind != ActorKind::Directory {
@@ -514,7 +539,8 @@ pub(crate) fn decide(draft: &mut Draft, command: &Command) -> Result<(), Rejecte
         Body::AskLoginCode(ask) => login::ask_code(draft, ask),
         Body::AnswerLoginCode(answer) => login::answer_code(draft, answer),
         Body::SetGroupRole(set) => login::set_group_role(draft, set),
-        Body::Disable(disable) => login::disable(draft, disable),
+        Body::Disable(disable) => bar::disable(draft, disable),
+        Body::RevokeMade(revoke) => maker::revoke_made(draft, revoke.maker),
         Body::ReportFacts(report) => posture::report(draft, report),
         Body::RequestAccess(ask) => approval::request(draft, ask),
         Body::AnswerAccess(given) => approval::answer(draft, given),

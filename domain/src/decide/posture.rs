@@ -4,11 +4,12 @@ use crate::command::{ActorKind, Rejected, RejectedCode};
 use crate::event::Event;
 use crate::limits::{
     DEVICE_SOURCES_MAX, FACT_CHARS_MAX, FACTS_MAX, POSTURE_AGE_S_MAX, POSTURE_AGE_S_MIN, POSTURES_MAX, REPORT_AHEAD_MS,
+    REPORTER_SOURCES_MAX,
 };
 use crate::permission::Permission;
 use crate::policy;
 use crate::posture::{CLIENT_FACTS, CLIENT_FLAGS};
-use crate::rows::{self, BrokerRole, Device, DeviceFacts};
+use crate::rows::{self, BrokerRole, Device, DeviceFacts, Token};
 use crate::spec::{self, CLIENT};
 use crate::state::Table;
 
@@ -24,6 +25,7 @@ pub(super) fn report(draft: &mut Draft, report: &DeviceFacts) -> Result<(), Reje
     } else {
         draft.need(Permission::Report)?;
         check_source(&report.source)?;
+        take_source(draft, &report.source.to_ascii_lowercase())?;
     }
     let device = draft.state.by_id::<Device>(report.device).filter(|device| !device.revoked);
     device.ok_or_else(|| not_found("device", report.device))?;
@@ -51,7 +53,7 @@ pub(super) fn report(draft: &mut Draft, report: &DeviceFacts) -> Result<(), Reje
     let after: Vec<_> = before.iter().filter(|old| old.source != row.source).chain([&row]).cloned().collect();
     let standing = |reports: &[DeviceFacts]| {
         let posture = draft.state.posture_by(reports, now_ms);
-        (posture.profiles, posture.attested)
+        (posture.profiles, posture.attested, draft.is_cautious().then_some(posture.unknown))
     };
     if is_same && standing(&before) == standing(&after) {
         // It only confirms what is known.
@@ -60,6 +62,52 @@ pub(super) fn report(draft: &mut Draft, report: &DeviceFacts) -> Result<(), Reje
         draft.emit(Event::DeviceFactsPut(row));
     }
     Ok(())
+}
+
+/// Checks that a reporter may speak for a source. A source belongs to the tokens that were made for it, or else to the
+/// first that uses it, for as long as they are valid.
+fn take_source(draft: &mut Draft, source: &String) -> Result<(), Rejected> {
+    if !draft.is_cautious() || draft.need(Permission::Manage).is_ok() {
+        return Ok(());
+    }
+    let refused = |message: String| Err(Rejected::new(RejectedCode::Forbidden, message));
+    let own = draft.author().1.and_then(|id| draft.state.by_id::<Token>(id));
+    match &own {
+        Some(own) if own.sources.contains(source) || own.used_sources.contains(source) => return Ok(()),
+        Some(own) if !own.sources.is_empty() => {
+            return refused(format!("this token reports only for `{}`", own.sources.join("`, `")));
+        }
+        _ => {}
+    }
+    // Tokens from before rules version 3 may have shared a source.
+    let is_old = |token: &Token| token.maker.is_none();
+    let has_it = |other: &Token| {
+        (other.sources.contains(source) || other.used_sources.contains(source))
+            && !(is_old(other) && own.as_ref().is_some_and(is_old))
+            && draft.state.is_valid(other)
+    };
+    if let Some(other) = draft.state.rows::<Token>().find(has_it) {
+        return refused(format!(
+            "source `{source}` belongs to token `{}`: use a token made with `--source {source}`",
+            other.name
+        ));
+    }
+    if let Some(mut own) = own {
+        own.used_sources.push(source.clone());
+        check_sources(&own.used_sources)?;
+        draft.emit(Event::TokenPut(own));
+    }
+    Ok(())
+}
+
+pub(super) fn check_sources(sources: &[String]) -> Result<(), Rejected> {
+    if sources.len() > REPORTER_SOURCES_MAX {
+        return Err(Rejected::new(
+            RejectedCode::Limit,
+            format!("a token can report for at most {REPORTER_SOURCES_MAX} sources"),
+        ));
+    }
+    sources.iter().try_for_each(|source| check_source(source))
 }
 
 fn check_source(source: &str) -> Result<(), Rejected> {

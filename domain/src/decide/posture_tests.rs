@@ -41,6 +41,7 @@ fn replica() -> (Replica, Id, Actor) {
         role: AdminRole::Reporter as i32,
         secret_sha256: vec![77; 32],
         life_ms: 100 * HOUR_MS,
+        ..Default::default()
     };
     let id = replica.done(replica.owner(), Body::CreateToken(token))[0];
     (replica, device, Actor::token(id, 1))

@@ -20,10 +20,12 @@ use super::{Draft, invalid, revision, user_list};
 /// First rules version in which policies may refer to objects that do not exist.
 const WAITING_SINCE: u32 = 2;
 
+/// Creates or replaces a policy. `restored` has its references in the revision that a rollback returns to.
 pub(super) fn put_policy(
     draft: &mut Draft,
     policy: &spec::Policy,
     compiled: Option<&CompiledPolicy>,
+    restored: Option<Vec<Reference>>,
 ) -> Result<(), Rejected> {
     let name = &policy.name;
     let compiled = compiled.ok_or_else(|| invalid(format!("policy `{name}` was not compiled")))?;
@@ -38,9 +40,10 @@ pub(super) fn put_policy(
         ));
     }
     let old = draft.state.find::<Policy>(IndexKey::name(name));
+    let known = restored.as_ref().or(old.as_ref().map(|old| &old.references)).map_or(&[][..], Vec::as_slice);
     let before = match draft.state.version() {
         ..WAITING_SINCE => vec![None; compiled.references.len()],
-        _ => matched(draft.state, old.as_ref().map_or(&[], |old| &old.references), &compiled.references),
+        _ => matched(draft.state, known, &compiled.references),
     };
     let mut references = Vec::new();
     for (at, (PolicyReference { kind, name: written }, before)) in compiled.references.iter().zip(before).enumerate() {
@@ -206,7 +209,7 @@ pub(super) fn appeared(draft: &mut Draft, kind: &str, directory: Option<Id>, nam
 }
 
 /// The names by which policies can refer to an object.
-fn names_of(state: &State, directory: Option<Id>, name: &str) -> Vec<String> {
+pub(super) fn names_of(state: &State, directory: Option<Id>, name: &str) -> Vec<String> {
     let within = directory.and_then(|id| state.by_id::<Directory>(id)).map(|row| format!("{}/{name}", row.name));
     [Some(name.to_owned()), within].into_iter().flatten().collect()
 }

@@ -15,6 +15,15 @@ const KEPT_SINCE: u32 = 2;
 
 /// Begins the next revision after the command has changed the configuration.
 pub(super) fn next(draft: &mut Draft, reason: &str) {
+    record(draft, reason, 0);
+}
+
+/// Begins the next revision after the rules have changed from an earlier version, and with them the verdicts.
+pub(super) fn raised(draft: &mut Draft, before: u32) {
+    record(draft, &format!("rules version {}", draft.state.version()), before);
+}
+
+fn record(draft: &mut Draft, reason: &str, version_before: u32) {
     let mut cluster = draft.state.cluster().unwrap_or_default();
     cluster.policy_revision += 1;
     let number = cluster.policy_revision;
@@ -24,7 +33,7 @@ pub(super) fn next(draft: &mut Draft, reason: &str) {
     }
     let (actor, actor_id) = draft.author();
     let (time_ms, reason, replaced) = (draft.now_ms(), reason.to_owned(), replaced(draft));
-    draft.put_quiet(&Revision { number, time_ms, actor: actor.to_owned(), actor_id, reason, replaced });
+    draft.put_quiet(&Revision { number, time_ms, actor: actor.to_owned(), actor_id, reason, replaced, version_before });
     let mut kept = draft.state.sizes(Table::Revision);
     let mut bytes: usize = kept.iter().map(|(_, bytes)| bytes).sum();
     while kept.len() > REVISIONS_MAX || (bytes > REVISIONS_BYTES_MAX && kept.len() > 1) {
@@ -85,6 +94,13 @@ fn named(table: Table, row: &[u8]) -> Option<(Id, String)> {
 }
 
 impl State {
+    /// This state as it would decide about access after its rules were raised to the newest version.
+    pub fn under_newest_rules(&self) -> Self {
+        let (mut state, cluster) = (self.clone(), self.cluster().unwrap_or_default());
+        state.put(&rows::Cluster { version: super::VERSION, policy_revision: cluster.policy_revision + 1, ..cluster });
+        state
+    }
+
     /// This state with the configuration of an earlier revision. Users, groups and devices remain as they are now. None
     /// if the revision is not kept.
     pub fn at_revision(&self, number: u64) -> Option<Self> {
@@ -100,6 +116,11 @@ impl State {
             state.put_stored(table, &id.key(), row);
         }
         cluster.policy_revision = number;
+        cluster.version = later
+            .iter()
+            .map(|revision| revision.version_before)
+            .find(|version| *version != 0)
+            .unwrap_or(cluster.version);
         state.put(&cluster);
         Some(state)
     }

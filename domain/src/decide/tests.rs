@@ -72,7 +72,13 @@ fn permissions_are_checked_in_the_state_that_is_decided_on() {
     let mut replica = Replica::new();
     let owner = replica.owner();
     let create = |name: &str, role: AdminRole, secret| {
-        Body::CreateToken(CreateToken { name: name.into(), role: role as i32, secret_sha256: secret, life_ms: 0 })
+        Body::CreateToken(CreateToken {
+            name: name.into(),
+            role: role as i32,
+            secret_sha256: secret,
+            life_ms: 0,
+            ..Default::default()
+        })
     };
     let admin = replica.done(owner.clone(), create("admin", AdminRole::Admin, [1; 32].to_vec()))[0];
     let admin = Actor::token(admin, 1);

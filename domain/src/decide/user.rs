@@ -7,7 +7,7 @@ use crate::limits::{NAME_CHARS_MAX, SCIM_BYTES_MAX};
 use crate::rows::User;
 use crate::state::{IndexKey, Shared, Table};
 
-use super::{Draft, check_version, invalid, not_found, reference};
+use super::{Draft, approval, bar, check_version, claims, invalid, not_found, reference, user_list};
 
 pub(super) fn create(draft: &mut Draft, fields: &UserFields) -> Result<(), Rejected> {
     let directory = draft.need_directory()?;
@@ -23,7 +23,7 @@ pub(super) fn insert(draft: &mut Draft, directory: Id, fields: &UserFields) -> R
     let number = draft.state.meta.user_number_next;
     draft.state.meta.user_number_next += 1;
     let now_ms = draft.now_ms();
-    let user = User {
+    let mut user = User {
         id: Some(id),
         number,
         directory: Some(directory),
@@ -39,7 +39,9 @@ pub(super) fn insert(draft: &mut Draft, directory: Id, fields: &UserFields) -> R
         version: 1,
         vouched_epoch: 0,
         disabled: false,
+        disabled_by: 0,
     };
+    bar::inherit(draft.state, &mut user);
     draft.emit(Event::UserPut(user.clone()));
     reference::appeared(draft, "User", Some(directory), &fields.user_name);
     Ok(user)
@@ -51,6 +53,7 @@ pub(super) fn replace(draft: &mut Draft, replace: &ReplaceUser) -> Result<(), Re
     let mut user = owned(draft, directory, *id)?;
     check_version(*version, user.version)?;
     check(draft, directory, fields, Some(&user))?;
+    let before = draft.is_cautious().then(|| user.clone());
     let held = draft.state.is_held(*id, user.vouched_epoch);
     if held {
         // A push from the directory vouches for the user, even if it changes nothing.
@@ -76,6 +79,15 @@ pub(super) fn replace(draft: &mut Draft, replace: &ReplaceUser) -> Result<(), Re
     if changed {
         user.version += 1;
         user.modified_ms = draft.now_ms();
+        if let Some(before) = before {
+            if (&before.user_name, &before.external_id) != (&user.user_name, &user.external_id) {
+                bar::inherit(draft.state, &mut user);
+            }
+            if before.is_enabled() != user.is_enabled() {
+                approval::end_all(draft, *id, "the user was disabled");
+            }
+            claims::user_changed(draft, &before, &user);
+        }
         draft.emit(Event::UserPut(user));
     }
     if is_renamed {
@@ -88,6 +100,8 @@ pub(super) fn delete(draft: &mut Draft, id: Id, version: Option<u64>) -> Result<
     let directory = draft.need_directory()?;
     let user = owned(draft, directory, id)?;
     check_version(version, user.version)?;
+    bar::keep(draft, &user);
+    user_list::deleted(draft, &user);
     let name = user.user_name;
     draft.emit(Event::Deleted(Deleted { table: Table::User as u32, id: Some(id), name: name.clone() }));
     reference::deleted(draft, "User", id, Some(directory), &name);

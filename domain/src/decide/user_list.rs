@@ -1,7 +1,7 @@
 //! Groups that administrators define as lists of users, for those that no directory has.
 //!
 //! **Invariant:** a list admits the person who had a name when it was written, or the first who gets it; never a later
-//! person of the same name.
+//! person of the same name. Where a policy takes access away from the list, it takes it from that later person too.
 
 use std::collections::BTreeSet;
 
@@ -9,14 +9,14 @@ use crate::command::{PolicyReference, Rejected, RejectedCode};
 use crate::event::{Deleted, Event, MembersChanged};
 use crate::id::Id;
 use crate::limits::LISTED_USERS_MAX;
-use crate::rows::{Directory, Group, Members, Reference, User};
+use crate::rows::{Directory, Group, LISTED, Members, Reference, User};
 use crate::spec;
-use crate::state::{IndexKey, Shared, Table, Unnamed};
+use crate::state::{IndexKey, Shared, State, Table, Unnamed};
 
 use super::{Draft, invalid, not_found, reference};
 
-/// Creates or replaces a group.
-pub(super) fn put(draft: &mut Draft, group: &spec::Group) -> Result<(), Rejected> {
+/// Creates or replaces a group. `restored` has its users in the revision that a rollback returns to.
+pub(super) fn put(draft: &mut Draft, group: &spec::Group, restored: Option<Vec<Reference>>) -> Result<(), Rejected> {
     let name = &group.name;
     if name.contains('/') {
         return Err(invalid(format!("group `{name}`: the name must not contain `/`")));
@@ -33,7 +33,8 @@ pub(super) fn put(draft: &mut Draft, group: &spec::Group) -> Result<(), Rejected
         let message = format!("group `{name}`: directory `{}` already has a group of this name", directory.name);
         return Err(Rejected::new(RejectedCode::Conflict, message));
     }
-    let users = listed(draft, group, old.as_ref().map_or(&[], |old| &old.users))?;
+    let users =
+        listed(draft, group, restored.as_ref().or(old.as_ref().map(|old| &old.users)).map_or(&[], Vec::as_slice))?;
     let now_ms = draft.now_ms();
     let row = match &old {
         Some(old) => Group { display_name: name.clone(), users, ..old.clone() },
@@ -100,6 +101,47 @@ fn update_members(draft: &mut Draft, group: &Group) {
         (will.difference(&is).copied().collect(), is.difference(&will).copied().collect());
     if !added.is_empty() || !removed.is_empty() {
         draft.emit(Event::MembersChanged(MembersChanged { group: group.id, added, removed }));
+    }
+}
+
+/// Before a user is deleted: the lists remember the directory and the last name, by which a namesake is recognised.
+pub(super) fn deleted(draft: &mut Draft, user: &User) {
+    if !draft.is_cautious() || draft.state.count_of::<Group>(Id::default()) == 0 {
+        return;
+    }
+    let lists: Vec<Group> = draft.state.groups_of(user).filter(|group| group.directory.is_none()).collect();
+    let names = reference::names_of(draft.state, user.directory, &user.user_name);
+    for mut list in lists {
+        for listed in list.users.iter_mut().filter(|listed| listed.id == user.id) {
+            listed.directory = user.directory;
+            if !names.iter().any(|name| IndexKey::name(name) == IndexKey::name(&listed.name)) {
+                listed.last_name.clone_from(&user.user_name);
+            }
+        }
+        draft.emit(Event::GroupPut(list));
+    }
+}
+
+impl State {
+    /// The lists that had a deleted user with this user's name. `own` are the groups that the user is in.
+    pub(crate) fn lists_of_namesakes(&self, user: &User, own: &[Id]) -> Vec<Id> {
+        if self.count_of::<Group>(Id::default()) == 0 {
+            return Vec::new();
+        }
+        let names = reference::names_of(self, user.directory, &user.user_name);
+        let is_namesake = |listed: &Reference| {
+            listed.directory.is_none_or(|directory| Some(directory) == user.directory)
+                && names.iter().any(|name| IndexKey::name(name) == IndexKey::name(listed.awaited()))
+                && listed.id.is_some_and(|id| self.stored(Table::User, &id.key()).is_none())
+        };
+        let lists = names
+            .iter()
+            .flat_map(|name| self.ids_sharing(Table::Group, &Shared::awaited(LISTED, name)).collect::<Vec<_>>());
+        lists
+            .filter(|id| {
+                !own.contains(id) && self.by_id::<Group>(*id).is_some_and(|list| list.users.iter().any(is_namesake))
+            })
+            .collect()
     }
 }
 

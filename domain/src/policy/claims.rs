@@ -10,7 +10,7 @@ use crate::rows::{Group, User};
 use crate::state::State;
 
 /// The claim that has names or IDs of groups.
-pub(super) const GROUPS: &str = "groups";
+pub(crate) const GROUPS: &str = "groups";
 const ENTERPRISE: &str = "urn:ietf:params:scim:schemas:extension:enterprise:2.0:User";
 
 /// A user's attributes, by name: what the directory has pushed, else what the provider said at the login. `wanted` has the
@@ -22,13 +22,11 @@ pub(super) fn of(
     wanted: Option<&BTreeSet<String>>,
 ) -> BTreeMap<String, Vec<String>> {
     let attributes: Value = serde_json::from_str(&user.attributes).unwrap_or_default();
-    let all = || {
-        let pushed = attributes.as_object().into_iter().chain(attributes[ENTERPRISE].as_object());
-        let pushed = pushed.flat_map(|fields| fields.keys()).filter(|name| !name.starts_with("urn:"));
-        let own = ["userName", "displayName", "externalId"].map(str::to_owned);
-        pushed.chain(claims.keys()).cloned().chain(own).collect()
-    };
-    let wanted = wanted.cloned().unwrap_or_else(all);
+    let own = ["userName", "displayName", "externalId", GROUPS].map(str::to_owned);
+    let all = pushed_names(&attributes).chain(claims.keys()).cloned().chain(own);
+    // SCIM's names ignore case.
+    let is_wanted = |name: &String| wanted.is_none_or(|wanted| wanted.iter().any(|one| one.eq_ignore_ascii_case(name)));
+    let names: BTreeSet<String> = all.filter(is_wanted).chain(wanted.into_iter().flatten().cloned()).collect();
     let value = |name: String| {
         let values = match (name.as_str(), claims.get(&name)) {
             (GROUPS, claim) => groups(state, user).or_else(|| claim.cloned())?,
@@ -36,7 +34,22 @@ pub(super) fn of(
         };
         Some((name, values))
     };
-    wanted.into_iter().filter_map(value).collect()
+    names.into_iter().filter_map(value).collect()
+}
+
+/// Names of the attributes that a directory has pushed for `before`, and no longer for `after`.
+pub(crate) fn withdrawn(before: &User, after: &User) -> Vec<String> {
+    if before.attributes == after.attributes {
+        return Vec::new();
+    }
+    let [old, new] = [before, after].map(|user| serde_json::from_str::<Value>(&user.attributes).unwrap_or_default());
+    let is_gone = |name: &&String| pushed(before, &old, name).is_some() && pushed(after, &new, name).is_none();
+    pushed_names(&old).filter(is_gone).cloned().collect()
+}
+
+fn pushed_names(attributes: &Value) -> impl Iterator<Item = &String> {
+    let fields = attributes.as_object().into_iter().chain(attributes[ENTERPRISE].as_object());
+    fields.flat_map(|fields| fields.keys()).filter(|name| !name.starts_with("urn:"))
 }
 
 /// Names and IDs of a user's groups, unless the directory pushes no groups at all.

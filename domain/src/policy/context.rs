@@ -1,10 +1,13 @@
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 
 use cedar_policy::{ExpressionConstructionError, RestrictedExpression};
 use serde::{Deserialize, Serialize};
 
+use super::Fact;
+use super::cautious::{POSSIBLE_POSTURE, UNKNOWN};
 use super::evaluate::clocks_uid;
+use super::template::Tags;
 use crate::id::Id;
 use crate::segment::{Endpoint, Matched, transport_name};
 
@@ -35,7 +38,7 @@ pub struct Context {
     /// What the identity provider said about the person at the login.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub claims: BTreeMap<String, Vec<String>>,
-    /// Claims that the provider left out because they have too many values.
+    /// Claims that the provider left out: those with too many values, and the time of the login.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub omitted: Vec<String>,
     /// What the client claims.
@@ -43,10 +46,22 @@ pub struct Context {
     /// Approvals of requests for access that are in force.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub approvals: Vec<Approval>,
+    /// How the user proved who they are (`amr`).
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub auth_methods: Vec<String>,
+    /// Levels of the login (`acr`, or SAML's context class).
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub auth_levels: Vec<String>,
+    /// The address that the requested name resolves to, once a connector has resolved it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub resolved: Option<IpAddr>,
+    /// Facts that are unknown, not absent.
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    pub unknown: BTreeSet<Fact>,
 }
 
 /// An approval of a user's request for access to a segment.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Approval {
     /// The segment.
     pub segment: Id,
@@ -54,6 +69,9 @@ pub struct Approval {
     pub at_ms: u64,
     /// When it ends.
     pub until_ms: u64,
+    /// The host that was requested; empty if the approval is for every host of the segment.
+    #[serde(default, skip_serializing_if = "String::is_empty")]
+    pub host: String,
 }
 
 /// What a device signed about itself.
@@ -98,16 +116,21 @@ impl Context {
     }
 
     /// The approval that counts for an endpoint: only that of the most specific segment, whose owners gave it.
-    pub(super) fn approval(&self, matched: &[Matched]) -> Option<&Approval> {
+    pub(super) fn approval(&self, endpoint: &Endpoint, matched: &[Matched], is_cautious: bool) -> Option<&Approval> {
         let segment = matched.first()?.segment;
-        self.approvals.iter().find(|approval| approval.segment == segment && approval.until_ms > self.now_ms)
+        let mut own =
+            self.approvals.iter().filter(|approval| approval.segment == segment && approval.until_ms > self.now_ms);
+        if !is_cautious {
+            return own.next();
+        }
+        own.filter(|approval| approval.host.is_empty() || approval.host == endpoint.host.to_string())
+            .max_by_key(|approval| approval.at_ms)
     }
 
     /// These circumstances if the user had just logged in, and an owner of this segment had just approved access.
     pub fn with_approval(&self, segment: Id) -> Self {
-        let approval = Approval { segment, at_ms: self.now_ms, until_ms: u64::MAX };
-        let auth_time_ms = self.auth_time_ms.map(|_| self.now_ms);
-        Self { approvals: vec![approval], auth_time_ms, ..self.clone() }
+        let approval = Approval { segment, at_ms: self.now_ms, until_ms: u64::MAX, host: String::new() };
+        Self { approvals: vec![approval], ..self.with_new_login() }
     }
 
     /// Returns true if only the time differs.
@@ -126,11 +149,17 @@ impl Context {
             omitted,
             claimed,
             approvals,
+            auth_methods,
+            auth_levels,
+            resolved,
+            unknown,
         } = self;
         (auth_time_ms, device, source) == (&later.auth_time_ms, &later.device, &later.source)
             && (broker_region, country, client_type) == (&later.broker_region, &later.country, &later.client_type)
             && (attested, posture, claimed) == (&later.attested, &later.posture, &later.claimed)
             && (claims, omitted, approvals) == (&later.claims, &later.omitted, &later.approvals)
+            && (auth_methods, auth_levels) == (&later.auth_methods, &later.auth_levels)
+            && (resolved, unknown) == (&later.resolved, &later.unknown)
     }
 
     /// End of the current hour, in milliseconds since the Unix epoch.
@@ -142,8 +171,9 @@ impl Context {
     pub(super) fn to_cedar(
         &self,
         endpoint: &Endpoint,
-        with_now: bool,
+        tags: &Tags,
         approval: Option<&Approval>,
+        unknown: &BTreeSet<String>,
     ) -> Result<cedar_policy::Context, Box<dyn std::error::Error>> {
         let mut observed = vec![
             ("transport", text(transport_name(endpoint.transport))),
@@ -160,14 +190,18 @@ impl Context {
             ("weekday", number(weekday(self.now_ms))),
             ("local", RestrictedExpression::new_entity_uid(clocks_uid())),
         ];
-        if with_now {
+        if tags.now {
             clock.push(("now", RestrictedExpression::new_datetime(datetime(self.now_ms))));
         }
-        let posture = RestrictedExpression::new_set(self.posture.iter().map(|name| text(name)));
+
         let mut context = vec![
             ("observed".to_owned(), record(observed)?),
             ("clock".to_owned(), record(clock)?),
-            ("posture".to_owned(), posture),
+            ("posture".to_owned(), texts(&self.posture)),
+            (POSSIBLE_POSTURE.to_owned(), texts(self.posture.iter().chain(self.unknown_profiles()))),
+            (UNKNOWN.to_owned(), texts(unknown)),
+            ("auth_methods".to_owned(), texts(&self.auth_methods)),
+            ("auth_levels".to_owned(), texts(&self.auth_levels)),
         ];
         context.extend(self.auth_age_s().map(|age_s| ("auth_age".to_owned(), number(age_s))));
         let approval_age_s = approval.map(|approval| self.now_ms.saturating_sub(approval.at_ms) / 1_000);
@@ -185,7 +219,7 @@ impl Context {
 }
 
 impl Attested {
-    fn attributes(&self) -> impl Iterator<Item = (&'static str, RestrictedExpression)> {
+    pub(super) fn attributes(&self) -> impl Iterator<Item = (&'static str, RestrictedExpression)> {
         let texts = [("os", &self.os), ("os_version", &self.os_version)];
         let flags =
             [("disk_encrypted", self.disk_encrypted), ("firewall", self.firewall), ("screen_lock", self.screen_lock)];
@@ -197,6 +231,10 @@ impl Attested {
 
 fn text(value: &str) -> RestrictedExpression {
     RestrictedExpression::new_string(value.to_owned())
+}
+
+pub(super) fn texts<T: AsRef<str>>(values: impl IntoIterator<Item = T>) -> RestrictedExpression {
+    RestrictedExpression::new_set(values.into_iter().map(|value| text(value.as_ref())))
 }
 
 fn number(value: u64) -> RestrictedExpression {

@@ -8,11 +8,14 @@ use serde::de::Error as _;
 use serde::{Deserialize, Deserializer, Serialize};
 use utoipa::ToSchema;
 
+use super::cautious::{WIDER, folded};
+use super::context::texts;
 use super::index::{Body, KINDS, Loaded, Scope};
 use super::template::Tags;
-use super::{Context, PolicyIndex, PolicyRef, Principal, Request};
+use super::{Context, Fact, PolicyIndex, PolicyRef, Principal, Request};
 use super::{claims, clock};
 use crate::id::Id;
+use crate::name::Host;
 use crate::rows;
 use crate::segment::{Endpoint, Matched, SegmentIndex};
 use crate::state::{IndexKey, State};
@@ -31,6 +34,8 @@ pub struct Verdict {
     pub segment: Option<Id>,
     /// Segments that the endpoint matched, most specific first.
     pub matched: Vec<Matched>,
+    /// Other segments that contain the endpoint or its address. They count where a policy takes access away.
+    pub covering: Vec<Matched>,
     /// The policies that determined the verdict.
     pub deciding: Vec<PolicyRef>,
     /// Why access is allowed or denied.
@@ -159,7 +164,7 @@ pub(super) fn judged(
     subject: Result<Subject, Reason>,
 ) -> Verdict {
     let mut verdict = Verdict::denial(segments, policies, request);
-    match subject.and_then(|subject| prepare(subject, segments, policies.tags(), request, &verdict.matched)) {
+    match subject.and_then(|subject| prepare(subject, segments, policies, policies.tags(), request, &verdict)) {
         Ok(asked) => drop(asked.judge(policies, &mut verdict, &[])),
         Err(reason) => verdict.reason = reason,
     }
@@ -174,7 +179,7 @@ pub(super) fn permitted(
     subject: Result<Subject, Reason>,
 ) -> (Verdict, Vec<Permit>) {
     let mut verdict = Verdict::denial(segments, policies, request);
-    let asked = subject.and_then(|subject| prepare(subject, segments, policies.tags(), request, &verdict.matched));
+    let asked = subject.and_then(|subject| prepare(subject, segments, policies, policies.tags(), request, &verdict));
     let outcomes = match asked {
         Ok(asked) => asked.judge(policies, &mut verdict, &[]),
         Err(reason) => {
@@ -196,12 +201,14 @@ pub(super) fn judged_twice(
     subject: Result<Subject, Reason>,
 ) -> [Verdict; 2] {
     let [mut one, mut other] = sides.map(|(segments, policies)| Verdict::denial(segments, policies, request));
-    if one.matched != other.matched {
+    if (&one.matched, &one.covering, sides[0].1.is_cautious())
+        != (&other.matched, &other.covering, sides[1].1.is_cautious())
+    {
         return sides.map(|(segments, policies)| judged(segments, policies, request, subject.clone()));
     }
     let mut tags = sides[0].1.tags().clone();
     tags.extend(sides[1].1.tags());
-    match subject.and_then(|subject| prepare(subject, sides[0].0, &tags, request, &one.matched)) {
+    match subject.and_then(|subject| prepare(subject, sides[0].0, sides[0].1, &tags, request, &one)) {
         Ok(asked) => {
             let known = asked.judge(sides[0].1, &mut one, &[]);
             asked.judge(sides[1].1, &mut other, &known);
@@ -213,7 +220,18 @@ pub(super) fn judged_twice(
 
 impl Verdict {
     /// A denial, before anything is evaluated.
-    fn denial(segments: &SegmentIndex, policies: &PolicyIndex, request: &Request) -> Self {
+    pub(super) fn denial(segments: &SegmentIndex, policies: &PolicyIndex, request: &Request) -> Self {
+        let Request { endpoint, context, .. } = request;
+        let matched = segments.matched(endpoint);
+        let mut covering = Vec::new();
+        if policies.is_cautious() {
+            covering = segments.covering(endpoint, &endpoint.host, &matched);
+            if let Some(address) = context.resolved {
+                covering.extend(segments.covering(endpoint, &Host::Address(address.to_canonical()), &matched));
+            } else if context.unknown.contains(&Fact::Address) {
+                covering.extend(segments.covering_any_address(endpoint, &matched));
+            }
+        }
         Self {
             allowed: false,
             simulated_differs: None,
@@ -223,7 +241,8 @@ impl Verdict {
             revision: policies.revision(),
             at_ms: request.context.now_ms,
             good_until_ms: u64::MAX,
-            matched: segments.matched(&request.endpoint),
+            matched,
+            covering,
         }
     }
 }
@@ -232,15 +251,16 @@ impl Verdict {
 fn prepare<'a>(
     subject: Subject,
     segments: &SegmentIndex,
+    policies: &PolicyIndex,
     tags: &Tags,
     request: &'a Request,
-    matched: &[Matched],
+    verdict: &Verdict,
 ) -> Result<Asked<'a>, Reason> {
-    if matched.is_empty() {
+    if verdict.matched.is_empty() {
         let host_known = !segments.considered(&request.endpoint).is_empty();
         return Err(if host_known { Reason::WrongPort } else { Reason::NoSegment });
     }
-    Asked::new(subject, request, tags, matched)
+    Asked::new(subject, request, tags, verdict, policies.is_cautious())
 }
 
 /// Name of an entity type. An alias, because `serde` would borrow a plain `&str` from its input.
@@ -254,6 +274,9 @@ pub(super) struct Subject {
     pub id: Id,
     pub name: String,
     pub groups: Vec<Id>,
+    /// Lists of users that had a deleted user of the same name. They count where a policy takes access away.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub former_groups: Vec<Id>,
     /// The claims of a person's login.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub tags: BTreeMap<String, Vec<String>>,
@@ -268,17 +291,19 @@ fn kind<'de, D: Deserializer<'de>>(deserializer: D) -> Result<&'static str, D::E
 impl Subject {
     /// Finds the principal, with the reason if it is barred from access.
     pub fn find(state: &State, principal: Principal) -> Option<(Self, Option<Reason>)> {
-        let subject = |kind, id, name, groups| Self { kind, id, name, groups, tags: BTreeMap::new() };
+        let subject =
+            |kind, id, name, groups| Self { kind, id, name, groups, former_groups: Vec::new(), tags: BTreeMap::new() };
         let held = |id, vouched_epoch| state.is_held(id, vouched_epoch).then_some(Reason::Restored);
         match principal {
             Principal::User(id) => {
                 let user: rows::User = state.by_id(id)?;
                 let group_of =
                     |number: &u32| state.find::<rows::Group>(IndexKey::Number(*number)).map(|group| group.id());
-                let groups = user.groups.iter().filter_map(group_of).collect();
+                let groups: Vec<Id> = user.groups.iter().filter_map(group_of).collect();
+                let former_groups = state.lists_of_namesakes(&user, &groups);
                 let barred =
                     (!user.is_enabled()).then_some(Reason::PrincipalInactive).or_else(|| held(id, user.vouched_epoch));
-                Some((subject("User", id, user.user_name, groups), barred))
+                Some((Self { former_groups, ..subject("User", id, user.user_name, groups) }, barred))
             }
             Principal::Workload(id) => {
                 let workload: rows::Workload = state.by_id(id)?;
@@ -322,6 +347,30 @@ impl Subject {
         let own = [Scope::Any, Scope::Kind(self.kind), Scope::Entity(self.id, self.kind)];
         own.into_iter().chain(self.groups.iter().map(|&group| Scope::Entity(group, "Group"))).collect()
     }
+
+    /// The policies that can apply to a request of this principal, ordered by ID.
+    pub fn candidates<'i>(&self, policies: &'i PolicyIndex, verdict: &Verdict) -> Vec<&'i Arc<Loaded>> {
+        let mut principals = self.scopes();
+        let mut found = policies.candidates(&principals, &resource_scopes(&verdict.matched));
+        if policies.is_cautious() && !(self.former_groups.is_empty() && verdict.covering.is_empty()) {
+            principals.extend(self.former_groups.iter().map(|&group| Scope::Entity(group, "Group")));
+            let resources = resource_scopes(&[&verdict.matched[..], &verdict.covering].concat());
+            found.extend(policies.candidates(&principals, &resources).into_iter().filter(|loaded| loaded.forbids()));
+            found.sort_by_key(|loaded| loaded.row.id());
+            found.dedup_by_key(|loaded| loaded.row.id());
+        }
+        found
+    }
+
+    /// Gives attributes the names by which policies ask for them, where these differ in case only.
+    fn spell_tags_as(&mut self, wanted: &BTreeSet<String>) {
+        for name in wanted {
+            let other = self.tags.iter().find(|(own, _)| own.eq_ignore_ascii_case(name));
+            if let Some(values) = other.filter(|_| !self.tags.contains_key(name)).map(|(_, values)| values.clone()) {
+                self.tags.insert(name.clone(), values);
+            }
+        }
+    }
 }
 
 pub(super) fn resource_scopes(matched: &[Matched]) -> Vec<Scope> {
@@ -350,14 +399,29 @@ pub(super) struct Asked<'a> {
     context: &'a Context,
     clocks: Entity,
     pub is_egress: bool,
+    pub is_cautious: bool,
+    /// Names of the facts that are unknown.
+    pub unknown: BTreeSet<String>,
+    covering: Vec<Matched>,
 }
 
 impl<'a> Asked<'a> {
-    pub fn new(subject: Subject, request: &'a Request, tags: &Tags, matched: &[Matched]) -> Result<Self, Reason> {
+    pub fn new(
+        mut subject: Subject,
+        request: &'a Request,
+        tags: &Tags,
+        verdict: &Verdict,
+        is_cautious: bool,
+    ) -> Result<Self, Reason> {
         let unanswerable = |message: String| Reason::Unanswerable { message };
-        let is_egress = matched.first().is_some_and(|segment| segment.internet);
-        let approval = request.context.approval(matched);
-        let context = request.context.to_cedar(&request.endpoint, tags.now, approval);
+        let is_egress = verdict.matched.first().is_some_and(|segment| segment.internet);
+        let approval = request.context.approval(&request.endpoint, &verdict.matched, is_cautious);
+        let mut unknown = BTreeSet::new();
+        if is_cautious {
+            subject.spell_tags_as(&tags.attributes);
+            unknown = request.context.unknown_paths(&subject.tags);
+        }
+        let context = request.context.to_cedar(&request.endpoint, tags, approval, &unknown);
         let context = context.map_err(|error| unanswerable(error.to_string()))?;
         let cedar = cedar_policy::Request::new(
             uid(subject.kind, subject.id),
@@ -370,7 +434,17 @@ impl<'a> Asked<'a> {
         let local = |zone: &String| Some((zone.clone(), clock::local(request.context.now_ms, zone)?));
         let clocks = tags.zones.iter().filter_map(local);
         let clocks = Entity::new_with_tags(clocks_uid(), [], [], clocks).map_err(|e| unanswerable(e.to_string()))?;
-        Ok(Self { subject, request: cedar, endpoint: &request.endpoint, context: &request.context, clocks, is_egress })
+        Ok(Self {
+            subject,
+            request: cedar,
+            endpoint: &request.endpoint,
+            context: &request.context,
+            clocks,
+            is_egress,
+            is_cautious,
+            unknown,
+            covering: verdict.covering.clone(),
+        })
     }
 
     /// Completes a verdict, and returns the results of the policies. `known` has those that were evaluated before.
@@ -381,7 +455,7 @@ impl<'a> Asked<'a> {
         known: &[(&Arc<Loaded>, Outcome)],
     ) -> Vec<(&'i Arc<Loaded>, Outcome)> {
         let mut entities = None;
-        let candidates = policies.candidates(&self.subject.scopes(), &resource_scopes(&verdict.matched));
+        let candidates = self.subject.candidates(policies, verdict);
         let mut outcomes: Vec<(&'i Arc<Loaded>, Outcome)> = Vec::with_capacity(candidates.len());
         for loaded in candidates {
             let before = known.iter().find(|(known, _)| Arc::ptr_eq(known, loaded)).map(|(_, outcome)| outcome.clone());
@@ -432,7 +506,9 @@ impl<'a> Asked<'a> {
     pub fn ask(&self, loaded: &Loaded, entities: &Entities) -> Outcome {
         match loaded.body() {
             Ok(body) if !self.counts(body) => Outcome::Unsatisfied,
-            Ok(body) => self.ask_alone(&body.alone, entities),
+            Ok(body) => {
+                self.ask_alone(body.cautious.as_ref().filter(|_| self.is_cautious).unwrap_or(&body.alone), entities)
+            }
             Err(broken) => Outcome::Failed(broken.to_string()),
         }
     }
@@ -454,10 +530,7 @@ impl<'a> Asked<'a> {
         let subject = &self.subject;
         let groups: HashSet<EntityUid> = subject.groups.iter().map(|&group| uid("Group", group)).collect();
         let name = ("name".to_owned(), RestrictedExpression::new_string(subject.name.clone()));
-        let tag = |(name, values): (&String, &Vec<String>)| {
-            (name.clone(), RestrictedExpression::new_set(values.iter().cloned().map(RestrictedExpression::new_string)))
-        };
-        let tags = subject.tags.iter().map(tag);
+        let tags = subject.tags.iter().map(|(name, values)| (name.clone(), texts(values)));
         let mut entities = vec![
             Entity::new_with_tags(uid(subject.kind, subject.id), [name], groups, tags)
                 .map_err(|error| failed(error.to_string()))?,
@@ -469,6 +542,23 @@ impl<'a> Asked<'a> {
             let groups = segment.groups.iter().map(|&group| uid("SegmentGroup", group)).collect();
             Entity::new_no_attrs(uid("Segment", segment.segment), groups)
         }));
+        if !subject.tags.is_empty() || !subject.former_groups.is_empty() {
+            let groups = subject.former_groups.iter().map(|&group| uid("Group", group));
+            let tags = subject
+                .tags
+                .iter()
+                .map(|(name, values)| (name.clone(), texts(values.iter().map(|value| folded(value)))));
+            entities.push(
+                Entity::new_with_tags(named("User", WIDER), [], groups, tags)
+                    .map_err(|error| failed(error.to_string()))?,
+            );
+        }
+        if !self.covering.is_empty() {
+            let segments = self.covering.iter().map(|segment| uid("Segment", segment.segment));
+            let groups =
+                self.covering.iter().flat_map(|segment| &segment.groups).map(|&group| uid("SegmentGroup", group));
+            entities.push(Entity::new_no_attrs(named("Endpoint", WIDER), segments.chain(groups).collect()));
+        }
         Entities::from_entities(entities, None).map_err(|error| failed(error.to_string()))
     }
 }

@@ -36,9 +36,22 @@ impl std::fmt::Display for TestFailure {
 
 /// Checks the expectations of every policy in a state.
 pub fn check_expected(state: &State, now_ms: u64) -> Checked {
+    check_tests_of(state, state.rows::<rows::Policy>(), now_ms)
+}
+
+/// Checks in `after` the denials that the policies of `before` expect.
+pub fn check_denials(before: &State, after: &State, now_ms: u64) -> Checked {
+    let denials = |mut policy: rows::Policy| {
+        policy.tests.retain(|expected| !expected.allowed);
+        policy
+    };
+    check_tests_of(after, before.rows::<rows::Policy>().map(denials), now_ms)
+}
+
+fn check_tests_of(state: &State, tested: impl Iterator<Item = rows::Policy>, now_ms: u64) -> Checked {
     let mut checked = Checked::default();
     let mut indexes = None;
-    for policy in state.rows::<rows::Policy>().filter(|policy| !policy.tests.is_empty()) {
+    for policy in tested.filter(|policy| !policy.tests.is_empty()) {
         let (segments, policies) =
             indexes.get_or_insert_with(|| (SegmentIndex::build(state), PolicyIndex::build(state)));
         for expected in &policy.tests {
@@ -105,6 +118,8 @@ fn verdict(
     let (auth_time_ms, country) = (Some(now_ms), Some(country));
     let mut context =
         Context { now_ms, auth_time_ms, source, country, client_type, posture, claimed, ..Context::default() };
+    context.auth_methods.clone_from(&expected.login_method);
+    context.auth_levels.clone_from(&expected.login_level);
     if let Some(segment) = segments.matched(&endpoint).first().filter(|_| expected.approved) {
         context = context.with_approval(segment.segment);
     }

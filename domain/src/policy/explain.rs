@@ -6,13 +6,15 @@ use serde::{Deserialize, Serialize};
 use serde_json::Value;
 use utoipa::ToSchema;
 
+use super::cautious::{facts_in, rewrite};
 use super::evaluate::{Asked, Outcome, Subject, resource_scopes};
+use super::fact::attribute_path;
 use super::index::{Loaded, bound, id_text};
 use super::names::name_now;
-use super::template::{Part, PartOf, parts, profiles_in};
+use super::template::{Part, PartOf, Tags, parts, profiles_in};
 use super::{PolicyIndex, PolicyRef, Principal, Reason, Request, Verdict, decide};
 use crate::id::Id;
-use crate::rows;
+use crate::rows::{self, AUTH_TIME};
 use crate::segment::{Fate, SegmentIndex, transport_name};
 use crate::state::{IndexKey, State};
 
@@ -52,6 +54,12 @@ pub struct Explanation {
     /// Claims of the login that the identity provider left out because they have too many values.
     #[serde(default)]
     pub omitted_claims: Vec<String>,
+    /// Facts that these policies read and that are unknown, each with the reason. They count against the caller.
+    #[serde(default)]
+    pub unknown: Vec<String>,
+    /// Attributes that these policies read, and that the user is known not to have.
+    #[serde(default)]
+    pub absent: Vec<String>,
     /// Number of policies on these segments that are left out of `policies`.
     pub policies_left_out: usize,
     /// The policies that determined the verdict.
@@ -81,6 +89,9 @@ pub struct SegmentTrace {
     pub inclusive: bool,
     /// Whether it matched, or why not.
     pub fate: Fate,
+    /// It did not match, but policies that take access away from it apply all the same.
+    #[serde(default)]
+    pub covers: bool,
 }
 
 /// A posture profile that the device does not satisfy.
@@ -158,11 +169,13 @@ pub(super) fn explained(
         port: request.endpoint.port,
         transport: transport_name(request.endpoint.transport).to_owned(),
         zone: segments.zone_of(&request.endpoint.host).map(str::to_owned),
-        segments: segment_traces(segments, request),
+        segments: segment_traces(segments, request, &verdict),
         segment: verdict.segment.and_then(|id| segments.name_of(id)).map(str::to_owned),
         policies: Vec::new(),
         posture: Vec::new(),
-        omitted_claims: request.context.omitted.clone(),
+        omitted_claims: request.context.omitted.iter().filter(|name| *name != AUTH_TIME).cloned().collect(),
+        unknown: Vec::new(),
+        absent: Vec::new(),
         policies_left_out: 0,
         deciding: verdict.deciding.clone(),
         simulated_differs: verdict.simulated_differs,
@@ -171,16 +184,22 @@ pub(super) fn explained(
         position: state.position(),
         reason: verdict.reason.clone(),
     };
-    let asked = found.clone().and_then(|subject| Asked::new(subject, request, policies.tags(), &verdict.matched).ok());
+    let asked = found
+        .clone()
+        .and_then(|subject| Asked::new(subject, request, policies.tags(), &verdict, policies.is_cautious()).ok());
     let mut traced = Vec::new();
     if let Some(asked) = asked.filter(|_| !verdict.matched.is_empty() && verdict.reason != Reason::Stale) {
-        let about = policies.about(&resource_scopes(&verdict.matched));
+        let mut about = policies.about(&resource_scopes(&verdict.matched));
+        about.extend(policies.about(&resource_scopes(&verdict.covering)).into_iter().filter(|loaded| loaded.forbids()));
+        about.sort_by_key(|loaded| loaded.row.id());
+        about.dedup_by_key(|loaded| loaded.row.id());
         explanation.policies_left_out = about.len().saturating_sub(EXPLAINED_POLICIES_MAX);
         if let Ok(entities) = asked.entities(&verdict.matched) {
             traced = chosen_for_display(about, &verdict)
                 .map(|loaded| trace(state, &asked, loaded, &entities, &verdict))
                 .collect();
         }
+        (explanation.unknown, explanation.absent) = missing_facts(&asked, request, &traced);
     }
     explanation.posture = profile_traces(state, request, &traced);
     explanation.change = change(&explanation, found.as_ref(), &traced);
@@ -216,11 +235,61 @@ fn group_name(state: &State, id: Id) -> Option<String> {
     state.by_id::<rows::Group>(id).map(|group| group.display_name)
 }
 
-fn segment_traces(segments: &SegmentIndex, request: &Request) -> Vec<SegmentTrace> {
+fn segment_traces(segments: &SegmentIndex, request: &Request, verdict: &Verdict) -> Vec<SegmentTrace> {
+    let covers = |id: Id| verdict.covering.iter().any(|one| one.segment == id);
     let considered = segments.considered(&request.endpoint).into_iter();
     considered
-        .map(|c| SegmentTrace { id: c.segment, name: c.name, by: c.by, inclusive: c.inclusive, fate: c.fate })
+        .map(|c| SegmentTrace {
+            id: c.segment,
+            name: c.name,
+            by: c.by,
+            inclusive: c.inclusive,
+            fate: c.fate,
+            covers: covers(c.segment),
+        })
         .collect()
+}
+
+/// The facts that the policies read and the request lacks: those that are unknown, and the attributes that are absent.
+fn missing_facts(asked: &Asked<'_>, request: &Request, traced: &[Traced]) -> (Vec<String>, Vec<String>) {
+    let context = &request.context;
+    let (mut read, mut tags, mut profiles) = (BTreeSet::new(), Tags::default(), BTreeSet::new());
+    for Traced { conditions, .. } in traced {
+        read.extend(facts_in(conditions));
+        tags.scan(conditions);
+        profiles_in(conditions, &mut profiles);
+    }
+    let why = |path: &String| {
+        let why = match path.as_str() {
+            "auth_age" => "the time of the login: it was by a one-time code, or the identity provider did not say",
+            "auth_methods" => {
+                "the method of the login: it was by a one-time code, or the identity provider did not say"
+            }
+            "auth_levels" => "the level of the login: it was by a one-time code, or the identity provider did not say",
+            "claimed.program" => "the program: the caller reported none",
+            "claimed.platform" => "the platform: the caller reported none",
+            "observed.country" => "the country: the broker knows none for the caller's address",
+            path => {
+                return Some(format!("`{}`: no device has reported it within a day", path.strip_prefix("attested.")?));
+            }
+        };
+        Some(why.to_owned())
+    };
+    let mut unknown: Vec<String> = read.intersection(&asked.unknown).filter_map(why).collect();
+    let doubtful = context.unknown_profiles().filter(|name| asked.is_cautious && profiles.contains(*name));
+    unknown.extend(doubtful.map(|name| format!("posture `{name}`: its facts are missing or too old")));
+    let mut absent = Vec::new();
+    for name in tags.attributes.into_iter().filter(|name| !asked.subject.tags.contains_key(name)) {
+        match (asked.unknown.contains(&attribute_path(&name)), context.omitted.contains(&name)) {
+            (true, true) => unknown.push(format!("attribute `{name}`: the identity provider left it out")),
+            (true, false) => {
+                unknown.push(format!("attribute `{name}`: the identity provider was not asked for it at this login"))
+            }
+            (false, true) => {}
+            (false, false) => absent.push(name),
+        }
+    }
+    (unknown, absent)
 }
 
 struct Traced {
@@ -229,6 +298,8 @@ struct Traced {
     unmet: Vec<(PartOf, Value, Unmet)>,
     /// Posture profiles that the policy asks for, if it stands in the way.
     profiles: BTreeSet<String>,
+    /// Its conditions, in Cedar's JSON form.
+    conditions: Value,
 }
 
 impl Traced {
@@ -273,12 +344,11 @@ fn trace(state: &State, asked: &Asked<'_>, loaded: &Loaded, entities: &Entities,
         deciding: verdict.deciding.iter().any(|policy| policy.id == loaded.row.id()),
     };
     let mut profiles = BTreeSet::new();
-    if (trace.effect == "forbid") == (outcome == Outcome::Satisfied)
-        && let Ok(policy) = bound(&loaded.row, id_text)
-    {
-        profiles_in(&policy["conditions"], &mut profiles);
+    let conditions = bound(&loaded.row, id_text).map(|mut policy| policy["conditions"].take()).unwrap_or_default();
+    if (trace.effect == "forbid") == (outcome == Outcome::Satisfied) {
+        profiles_in(&conditions, &mut profiles);
     }
-    Traced { trace, unmet, profiles }
+    Traced { trace, unmet, profiles, conditions }
 }
 
 /// What the device lacks for the profiles that policies ask for.
@@ -308,7 +378,8 @@ fn unmet_parts(
     let by_name = parts(&bound(&loaded.row, |reference| name_now(state, reference)).ok()?);
     let mut unmet = Vec::new();
     for (part, named) in by_id.into_iter().zip(by_name) {
-        let error = match asked.ask_alone(&alone(part.alone)?, entities) {
+        let part_alone = if asked.is_cautious { rewrite(&part.alone, loaded.forbids()) } else { part.alone };
+        let error = match asked.ask_alone(&alone(part_alone)?, entities) {
             Outcome::Satisfied => continue,
             Outcome::Unsatisfied => None,
             Outcome::Failed(message) => Some(message),
@@ -390,6 +461,9 @@ fn change(explanation: &Explanation, subject: Option<&Subject>, traced: &[Traced
             _ => format!("release `{}`", subject?.name),
         }),
         Reason::DeviceRevoked => Some("enrol the device again".into()),
+        Reason::Forbidden { policy } if !explanation.unknown.is_empty() && explanation.posture.is_empty() => {
+            Some(format!("supply what is unknown, or narrow policy `{}`", policy.name))
+        }
         Reason::Forbidden { .. } if !explanation.posture.is_empty() && !traced.iter().any(Traced::permits) => {
             permit_change(explanation, subject?, traced)
         }
@@ -492,6 +566,7 @@ impl fmt::Display for Explanation {
                 Fate::Matched if self.segment.as_ref() == Some(&segment.name) => "matched, provides the connectors",
                 Fate::Matched => "matched",
                 Fate::LacksPort => "does not have this port",
+                Fate::Hidden if segment.covers => "hidden by a more specific segment, but its denies apply",
                 Fate::Hidden => "not tried: hidden by a more specific segment",
             };
             writeln!(f, "  segment    {} (by {}): {fate}", segment.name, segment.by)?;
@@ -517,6 +592,12 @@ impl fmt::Display for Explanation {
         }
         for profile in &self.posture {
             writeln!(f, "  posture    {} is not satisfied: {}", profile.name, profile.lacks.join("; "))?;
+        }
+        for fact in &self.unknown {
+            writeln!(f, "  unknown    {fact}")?;
+        }
+        for name in &self.absent {
+            writeln!(f, "  absent     attribute `{name}`: the user does not have it")?;
         }
         if self.policies_left_out > 0 {
             writeln!(f, "  policy     and {} more", self.policies_left_out)?;

@@ -5,8 +5,8 @@ use cedar_policy::{ActionConstraint, Effect, Policy, PolicyId, PolicySet};
 use serde::Deserialize;
 use serde_json::Value;
 
-use super::PolicyRef;
-use super::template::{Tags, Times, conjuncts, each_entity};
+use super::template::{Tags, Times, asked_of, conjuncts, each_entity, reads_login_strength};
+use super::{CAUTIOUS_SINCE, PolicyRef, cautious};
 use crate::id::Id;
 use crate::rows::{self, PolicyMode};
 use crate::state::State;
@@ -26,6 +26,7 @@ pub enum Broken {
 #[derive(Clone, Debug, Default)]
 pub struct PolicyIndex {
     revision: u64,
+    is_cautious: bool,
     by_id: BTreeMap<Id, Arc<Loaded>>,
     by_scope: BTreeMap<Scope, BTreeMap<Scope, Vec<Arc<Loaded>>>>,
     tags: Tags,
@@ -112,6 +113,8 @@ pub(super) struct Body {
     /// A set of this policy only: evaluating policies one by one shows which of them failed, and needs no set per
     /// request.
     pub alone: PolicySet,
+    /// The same, rewritten so that doubts count against the caller; none if it has no doubtful condition.
+    pub cautious: Option<PolicySet>,
     pub effect: Effect,
     /// Its scope names one or more actions.
     pub names_action: bool,
@@ -126,7 +129,8 @@ impl PolicyIndex {
 
     /// Builds the index of another state; unchanged policies are not loaded again.
     pub fn rebuild(&self, state: &State) -> Self {
-        let mut index = Self { revision: super::revision(state), ..Self::default() };
+        let is_cautious = state.version() >= CAUTIOUS_SINCE;
+        let mut index = Self { revision: super::revision(state), is_cautious, ..Self::default() };
         for row in state.rows::<rows::Policy>().filter(|row| !super::is_about_talk(row)) {
             let loaded = match self.by_id.get(&row.id()) {
                 Some(loaded) if loaded.row == row => loaded.clone(),
@@ -159,6 +163,16 @@ impl PolicyIndex {
         }
     }
 
+    /// Returns true if doubts count against the caller under the rules that the index was built for.
+    pub fn is_cautious(&self) -> bool {
+        self.is_cautious
+    }
+
+    /// Every policy, ordered by ID.
+    pub(super) fn all(&self) -> impl Iterator<Item = &Arc<Loaded>> {
+        self.by_id.values()
+    }
+
     /// Tags that any of the policies reads.
     pub(super) fn tags(&self) -> &Tags {
         &self.tags
@@ -166,7 +180,7 @@ impl PolicyIndex {
 
     /// Returns true if a policy reads the names of the principal's groups as an attribute.
     pub fn reads_group_names(&self) -> bool {
-        self.tags.attributes.contains(super::claims::GROUPS)
+        self.tags.attributes.iter().any(|name| name.eq_ignore_ascii_case(super::claims::GROUPS))
     }
 
     /// Returns true if a policy may permit access that somebody has approved.
@@ -243,6 +257,11 @@ impl Loaded {
         if row.template.contains("Tag\"") {
             tags.scan(&serde_json::from_str(&row.template).unwrap_or_default());
         }
+        if reads_login_strength(&row.template) {
+            let template = serde_json::from_str(&row.template).unwrap_or_default();
+            asked_of("auth_methods", &template, &mut tags.methods);
+            asked_of("auth_levels", &template, &mut tags.levels);
+        }
         // A policy about many groups and many segments would have an entry for each pair.
         if scopes[0].len() * scopes[1].len() > ENTRIES_MAX && !super::is_about_talk(&row) {
             scopes[1] = vec![Scope::Any];
@@ -264,6 +283,12 @@ impl Loaded {
         &self.scopes[1]
     }
 
+    /// Returns true if it is a forbid.
+    pub fn forbids(&self) -> bool {
+        // Without loading it, where possible: most policies are permits.
+        self.row.template.contains("\"forbid\"") && self.body().is_ok_and(|body| body.effect == Effect::Forbid)
+    }
+
     pub fn policy_ref(&self) -> PolicyRef {
         PolicyRef { id: self.row.id(), name: self.row.name.clone() }
     }
@@ -278,11 +303,15 @@ impl Body {
         let form = |error: &dyn std::fmt::Display| Broken::Form(error.to_string());
         let json = bound(row, id_text)?;
         let times = Times::read_by(&json);
-        let policy = Policy::from_json(Some(PolicyId::new(row.id().to_string())), json).map_err(|e| form(&e))?;
+        let parse = |json| Policy::from_json(Some(PolicyId::new(row.id().to_string())), json).map_err(|e| form(&e));
+        let set = |policy| PolicySet::from_policies([policy]).map_err(|e| form(&e));
+        let rewritten =
+            Some(cautious::rewrite(&json, json["effect"] == "forbid")).filter(|rewritten| *rewritten != json);
+        let cautious = rewritten.map(|rewritten| set(parse(rewritten)?)).transpose()?;
+        let policy = parse(json)?;
         let effect = policy.effect();
         let names_action = policy.action_constraint() != ActionConstraint::Any;
-        let alone = PolicySet::from_policies([policy]).map_err(|e| form(&e))?;
-        Ok(Self { alone, effect, names_action, times })
+        Ok(Self { alone: set(policy)?, cautious, effect, names_action, times })
     }
 }
 

@@ -7,11 +7,15 @@
 //! **Invariants:**
 //! - anything that no permit allows is denied, and a forbid overrides every permit;
 //! - a relevant policy that cannot be evaluated denies the request, with that policy's ID: Cedar alone would skip it;
+//! - from rules version 3, an unknown fact counts against the caller (`cautious`);
 //! - references bind to IDs, which are never reused: a reference to a deleted object matches nothing;
 //! - indexes built from another policy revision than the state's deny.
 //!
 //! This module does not know where the state, the time or the facts of the context come from.
 
+mod cautious;
+#[cfg(test)]
+mod cautious_tests;
 mod claims;
 mod clock;
 mod compile;
@@ -19,6 +23,8 @@ mod context;
 mod evaluate;
 mod expected;
 mod explain;
+mod fact;
+mod gaps;
 mod index;
 mod names;
 mod nesting;
@@ -26,6 +32,7 @@ mod reach;
 mod repeat;
 mod schema;
 mod short;
+mod step_up;
 mod talk;
 mod template;
 
@@ -39,20 +46,28 @@ use crate::id::Id;
 use crate::segment::Endpoint;
 use crate::state::State;
 
+pub(crate) use claims::{GROUPS, withdrawn};
 pub use compile::{Error, compile, expand};
 pub use context::{Approval, Attested, Claimed, Context, ELSEWHERE};
 pub use evaluate::{Permit, Reason, TIMED_VERDICT_MS_MAX, Verdict, decide};
-pub use expected::{Checked, TestFailure, check_expected};
+pub use expected::{Checked, TestFailure, check_denials, check_expected};
 pub use explain::{
     EXPLAINED_POLICIES_MAX, Explanation, PolicyOutcome, PolicyTrace, ProfileTrace, SegmentTrace, Unmet, explain,
 };
+pub use fact::Fact;
+pub use gaps::{Gap, GapKind, denies_of_networks, gaps};
 pub use index::{Broken, PolicyIndex};
 pub(crate) use names::{admits, directory_of, excludes, resolve, without_names};
 pub use names::{is_there, mistaken, name_now, profiles, rule_now, text_now, unresolved};
 pub use reach::{might_reach, workloads_that_might_reach};
 pub use repeat::{Inputs, changed_profiles};
 pub use schema::{DEREFERENCES_MAX, SCHEMA};
+pub use step_up::{StepUp, step_up};
 pub use talk::{Talk, TalkPolicies, is_about_talk};
+pub(crate) use template::reads_login_strength;
+
+/// First rules version in which doubts count against the caller.
+pub const CAUTIOUS_SINCE: u32 = 3;
 
 /// The identity whose permissions apply.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]

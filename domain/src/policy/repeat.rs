@@ -4,9 +4,9 @@ use std::collections::BTreeSet;
 
 use serde::{Deserialize, Serialize};
 
-use super::evaluate::{Subject, judged, judged_twice, permitted, resource_scopes};
+use super::evaluate::{Subject, judged, judged_twice, permitted};
 use super::explain::explained;
-use super::{Context, Explanation, Permit, PolicyIndex, Principal, Reason, Request, Verdict};
+use super::{Context, Explanation, Fact, Permit, PolicyIndex, Principal, Reason, Request, Verdict};
 use crate::id::Id;
 use crate::rows::{self, Group, User};
 use crate::segment::{Endpoint, SegmentIndex};
@@ -105,29 +105,39 @@ impl Inputs {
         endpoint: &Endpoint,
         [(segments, policies), (other_segments, other_policies)]: [(&SegmentIndex, &PolicyIndex); 2],
     ) -> bool {
-        let (matched, other) = (segments.matched(endpoint), other_segments.matched(endpoint));
         let Some(subject) = &self.principal else { return true };
-        let (scopes, resources) = (subject.scopes(), resource_scopes(&matched));
-        let candidates = policies.candidates(&scopes, &resources);
-        let others = other_policies.candidates(&scopes, &resources);
-        matched == other && candidates.iter().map(|loaded| &loaded.row).eq(others.iter().map(|loaded| &loaded.row))
+        let request = self.request(endpoint, 0);
+        let (one, other) =
+            (Verdict::denial(segments, policies, &request), Verdict::denial(other_segments, other_policies, &request));
+        let (candidates, others) = (subject.candidates(policies, &one), subject.candidates(other_policies, &other));
+        (&one.matched, &one.covering, policies.is_cautious())
+            == (&other.matched, &other.covering, other_policies.is_cautious())
+            && candidates.iter().map(|loaded| &loaded.row).eq(others.iter().map(|loaded| &loaded.row))
     }
 
     /// These inputs with what administrators define themselves taken from another state: members of their own groups,
     /// and `profiles`, which are satisfied if the device satisfies them now.
     pub fn within(&self, state: &State, profiles: &BTreeSet<String>, now_ms: u64) -> Self {
-        let mut inputs = self.clone();
+        // Records from before rules version 3 do not list what was unknown.
+        let mut inputs = Self { context: self.context.clone().with_unreported(), ..self.clone() };
         if let Some(subject) = &mut inputs.principal {
             let is_pushed = |group: &Id| state.by_id::<Group>(*group).is_some_and(|group| group.directory.is_some());
             subject.groups.retain(is_pushed);
             let user = state.by_id::<User>(subject.id);
             let own = user.iter().flat_map(|user| state.groups_of(user)).filter(|group| group.directory.is_none());
             subject.groups.extend(own.map(|group| group.id()));
+            subject.former_groups =
+                user.map(|user| state.lists_of_namesakes(&user, &subject.groups)).unwrap_or_default();
         }
         if let Some(device) = inputs.context.device.filter(|_| !profiles.is_empty()) {
             inputs.context.posture.retain(|name| !profiles.contains(name));
-            let now = state.posture_of(device, now_ms).profiles;
-            inputs.context.posture.extend(now.into_iter().filter(|name| profiles.contains(name)));
+            inputs.context.unknown.retain(|fact| !matches!(fact, Fact::Posture(name) if profiles.contains(name)));
+            let now = state.posture_of(device, now_ms);
+            inputs.context.posture.extend(now.profiles.into_iter().filter(|name| profiles.contains(name)));
+            inputs
+                .context
+                .unknown
+                .extend(now.unknown.into_iter().filter(|name| profiles.contains(name)).map(Fact::Posture));
             inputs.context.posture.sort();
         }
         inputs
@@ -145,9 +155,8 @@ impl Inputs {
             (None, None) => Err(Reason::PrincipalUnknown),
             (None, Some(subject)) => {
                 let mut subject = subject.clone();
-                subject
-                    .tags
-                    .retain(|name, _| policies.iter().any(|policies| policies.tags().attributes.contains(name)));
+                let wanted = || policies.iter().flat_map(|policies| &policies.tags().attributes);
+                subject.tags.retain(|name, _| wanted().any(|wanted| wanted.eq_ignore_ascii_case(name)));
                 Ok(subject)
             }
         }

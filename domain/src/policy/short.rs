@@ -127,6 +127,12 @@ fn all_of(conditions: &Conditions, takes_away: bool) -> Result<Vec<String>, Stri
         let seconds = seconds("login_within", &conditions.login_within)?;
         all.push(format!("context has auth_age && context.auth_age < {seconds}"));
     }
+    if !conditions.login_method.is_empty() {
+        all.push(format!("context.auth_methods.containsAny({})", set(&conditions.login_method)));
+    }
+    if !conditions.login_level.is_empty() {
+        all.push(format!("context.auth_levels.containsAny({})", set(&conditions.login_level)));
+    }
     if !conditions.approved_within.is_empty() {
         let seconds = seconds("approved_within", &conditions.approved_within)?;
         all.push(format!("context has approval_age && context.approval_age < {seconds}"));

@@ -192,6 +192,10 @@ pub(super) struct Tags {
     pub now: bool,
     /// True if a policy may ask for an approval.
     pub approvals: bool,
+    /// Authentication methods that a policy names.
+    pub methods: BTreeSet<String>,
+    /// Levels of logins that a policy names.
+    pub levels: BTreeSet<String>,
 }
 
 impl Tags {
@@ -199,6 +203,8 @@ impl Tags {
     pub fn extend(&mut self, other: &Self) {
         self.zones.extend(other.zones.iter().cloned());
         self.attributes.extend(other.attributes.iter().cloned());
+        self.methods.extend(other.methods.iter().cloned());
+        self.levels.extend(other.levels.iter().cloned());
         self.now |= other.now;
         self.approvals |= other.approvals;
     }
@@ -246,17 +252,33 @@ pub(super) fn unknown_tag(expression: &Value) -> Option<String> {
 
 /// Names of the posture profiles that an expression asks for.
 pub(super) fn profiles_in(expression: &Value, names: &mut BTreeSet<String>) {
+    asked_of("posture", expression, names);
+}
+
+/// The texts that an expression looks for in a set of the context.
+pub(super) fn asked_of(set: &str, expression: &Value, names: &mut BTreeSet<String>) {
     match expression {
         Value::Object(fields) => {
             for (key, field) in fields {
-                let asks = matches!(key.as_str(), "contains" | "containsAll" | "containsAny")
-                    && context_path(&field["left"]).is_some_and(|path| path == ["posture"]);
-                if asks { texts_in(&field["right"], names) } else { profiles_in(field, names) }
+                let is_set = |side: &str| {
+                    matches!(key.as_str(), "contains" | "containsAll" | "containsAny")
+                        && context_path(&field[side]).is_some_and(|path| path == [set])
+                };
+                match (is_set("left"), is_set("right")) {
+                    (true, _) => texts_in(&field["right"], names),
+                    (_, true) if set != "posture" => texts_in(&field["left"], names),
+                    _ => asked_of(set, field, names),
+                }
             }
         }
-        Value::Array(items) => items.iter().for_each(|item| profiles_in(item, names)),
+        Value::Array(items) => items.iter().for_each(|item| asked_of(set, item, names)),
         _ => {}
     }
+}
+
+/// Returns true if a stored policy reads the methods or levels of a login, which rules version 3 added.
+pub(crate) fn reads_login_strength(template: &str) -> bool {
+    ["\"attr\":\"auth_methods\"", "\"attr\":\"auth_levels\""].iter().any(|attribute| template.contains(attribute))
 }
 
 fn texts_in(value: &Value, texts: &mut BTreeSet<String>) {
@@ -269,7 +291,7 @@ fn texts_in(value: &Value, texts: &mut BTreeSet<String>) {
 }
 
 /// `context.a.b` as `[a, b]`; none if the expression is something else.
-fn context_path(expression: &Value) -> Option<Vec<&str>> {
+pub(super) fn context_path(expression: &Value) -> Option<Vec<&str>> {
     if expression.get("Var").is_some_and(|var| var == "context") {
         return Some(Vec::new());
     }

@@ -25,6 +25,20 @@ pub enum AdminRole {
     Reporter = 6,
 }
 
+/// The administrator who made a token or an enrolment secret.
+#[derive(Clone, PartialEq, prost::Message)]
+pub struct Maker {
+    /// The token or user.
+    #[prost(message, required, tag = "1")]
+    pub id: Id,
+    /// `token/NAME` or `user/NAME`, as it was then.
+    #[prost(string, tag = "2")]
+    pub name: String,
+    /// True if it was an owner.
+    #[prost(bool, tag = "3")]
+    pub is_owner: bool,
+}
+
 /// An administrator token.
 #[derive(Clone, PartialEq, prost::Message)]
 pub struct Token {
@@ -49,6 +63,15 @@ pub struct Token {
     /// Expiry time; 0 for tokens that do not expire.
     #[prost(uint64, tag = "7")]
     pub expires_ms: u64,
+    /// Who made it; none for the first token, and for those from before rules version 3.
+    #[prost(message, optional, tag = "8")]
+    pub maker: Option<Maker>,
+    /// For a reporter: the only sources that it may report for; any that no other reporter has if empty.
+    #[prost(string, repeated, tag = "9")]
+    pub sources: Vec<String>,
+    /// For a reporter without `sources`: those that it has reported for.
+    #[prost(string, repeated, tag = "10")]
+    pub used_sources: Vec<String>,
 }
 by_id!(Token, Table::Token, |r| vec![IndexKey::Secret(r.secret_sha256.clone()), IndexKey::name(&r.name)]);
 

@@ -1,6 +1,6 @@
 //! Enrolled devices, workloads and connectors, with their enrolment secrets and certificates.
 
-use super::{BrokerRole, Row, by_id};
+use super::{BrokerRole, Maker, Row, by_id};
 use crate::id::Id;
 use crate::state::{IndexKey, Shared, Table};
 
@@ -149,6 +149,9 @@ pub struct EnrolKey {
     /// Generation of the workload or user when the secret was created; a later generation voids it. 0 for other kinds.
     #[prost(uint64, tag = "11")]
     pub target_generation: u64,
+    /// Who made it; none for those from before rules version 3.
+    #[prost(message, optional, tag = "12")]
+    pub maker: Option<Maker>,
 }
 by_id!(EnrolKey, Table::EnrolKey, |r| vec![IndexKey::Secret(r.secret_sha256.clone())]);
 

@@ -6,6 +6,9 @@ use super::{Row, by_id};
 use crate::id::Id;
 use crate::state::{IndexKey, Shared, Table};
 
+/// Among the omitted claims of a login: the identity provider did not say when the user proved who they are.
+pub const AUTH_TIME: &str = "auth_time";
+
 /// A user who is logged in, on a device, at a portal or as an administrator.
 #[derive(Clone, PartialEq, prost::Message)]
 pub struct Login {
@@ -42,12 +45,21 @@ pub struct Login {
     /// What the identity provider said about the user, by the names that policies use.
     #[prost(btree_map = "string, message", tag = "11")]
     pub claims: BTreeMap<String, ClaimValues>,
-    /// Claims that the provider left out because they have too many values.
+    /// Claims that the provider left out: those with too many values, and [`AUTH_TIME`].
     #[prost(string, repeated, tag = "12")]
     pub omitted: Vec<String>,
     /// Set for a login at a portal.
     #[prost(message, optional, tag = "13")]
     pub browser: Option<Browser>,
+    /// How the user proved who they are (`amr`).
+    #[prost(string, repeated, tag = "14")]
+    pub methods: Vec<String>,
+    /// Levels of the login (`acr`, or SAML's context class).
+    #[prost(string, repeated, tag = "15")]
+    pub levels: Vec<String>,
+    /// Claims that the directory began to use after this login.
+    #[prost(string, repeated, tag = "16")]
+    pub unasked: Vec<String>,
 }
 
 /// The browser in which a user is logged in at a portal. It proves that with both its key and the code.
@@ -73,9 +85,9 @@ pub struct ClaimValues {
 }
 
 impl Login {
-    /// The claims for policies, and the names of those that the provider left out.
-    pub fn for_policies(self) -> (BTreeMap<String, Vec<String>>, Vec<String>) {
-        (self.claims.into_iter().map(|(name, claim)| (name, claim.values)).collect(), self.omitted)
+    /// Returns true if it came from a one-time code, not from an identity provider.
+    pub fn is_by_code(&self) -> bool {
+        self.method == "code"
     }
 }
 

@@ -20,7 +20,7 @@ mod segment;
 mod site;
 
 pub use address::Address;
-pub use admin::{AdminRole, Cursor, Receiver, Token};
+pub use admin::{AdminRole, Cursor, Maker, Receiver, Token};
 pub use agent::{Agent, Enforcement, Inventory, Listener, Mode, Overhead, Software};
 pub use approval::{AccessRequest, Answer};
 pub(crate) use cluster::ClusterVersion;
@@ -28,9 +28,10 @@ pub use cluster::{
     Broker, BrokerRole, BrokerStanding, Client, ClientOutcomes, Cluster, Idempotency, KeptOutcome, Region,
 };
 pub use end::{Availability, Certificate, Connector, Device, EnrolKey, EnrolKind, Enrolment, Workload};
-pub use login::{Browser, ClaimValues, Login, LoginCode};
+pub use login::{AUTH_TIME, Browser, ClaimValues, Login, LoginCode};
 pub(crate) use person::DirectoryStanding;
-pub use person::{Directory, Group, Members, User};
+pub(crate) use person::LISTED;
+pub use person::{Bar, Directory, Group, Members, User};
 pub use policy::{Policy, PolicyMode, Reference};
 pub use portal::{Portal, PortalGroup, WebApplication};
 pub use posture::{DeviceFacts, Posture};

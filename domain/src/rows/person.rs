@@ -1,6 +1,6 @@
 //! Directories, and the users and groups that they push.
 
-use super::{AdminRole, Reference, Row, by_id};
+use super::{AdminRole, Maker, Reference, Row, by_id};
 use crate::id::Id;
 use crate::spec;
 use crate::state::{IndexKey, Shared, Table};
@@ -23,6 +23,9 @@ pub struct Directory {
     /// How its users sign in; none if they need one-time codes.
     #[prost(message, optional, boxed, tag = "5")]
     pub login: Option<Box<spec::Directory>>,
+    /// Who made its SCIM token; none for those from before rules version 3.
+    #[prost(message, optional, tag = "6")]
+    pub token_maker: Option<Maker>,
 }
 
 /// The part of a [`Directory`] that each of its commands needs, decoded without the rest.
@@ -90,6 +93,9 @@ pub struct User {
     /// Disabled by an administrator, whatever the directory says.
     #[prost(bool, tag = "15")]
     pub disabled: bool,
+    /// For a disabled administrator: the role of whoever disabled them. Enabling them needs its permissions.
+    #[prost(enumeration = "AdminRole", tag = "16")]
+    pub disabled_by: i32,
 }
 
 impl User {
@@ -122,6 +128,33 @@ impl Row for User {
         keys
     }
 }
+
+/// A user whom an administrator had disabled when the directory deleted them. Whoever comes with the same name or
+/// `externalId` is disabled too.
+#[derive(Clone, PartialEq, prost::Message)]
+pub struct Bar {
+    /// ID that the user had.
+    #[prost(message, optional, tag = "1")]
+    pub id: Option<Id>,
+    /// Directory.
+    #[prost(message, required, tag = "2")]
+    pub directory: Id,
+    /// SCIM `userName`.
+    #[prost(string, tag = "3")]
+    pub user_name: String,
+    /// SCIM `externalId`.
+    #[prost(string, tag = "4")]
+    pub external_id: String,
+    /// As in [`User`].
+    #[prost(enumeration = "AdminRole", tag = "5")]
+    pub disabled_by: i32,
+}
+
+by_id!(Bar, Table::Bar, |r| {
+    let external = (!r.external_id.is_empty()).then(|| Shared::External(r.directory, r.external_id.clone()));
+    let shared = [Shared::awaited("User", &r.user_name), Shared::Owner(r.directory)].into_iter().chain(external);
+    shared.map(|shared| IndexKey::Shared(shared, r.id())).collect()
+});
 
 /// A group of users.
 #[derive(Clone, PartialEq, prost::Message)]
@@ -157,12 +190,17 @@ pub struct Group {
     #[prost(message, repeated, tag = "10")]
     pub users: Vec<Reference>,
 }
+/// In the index, the kind of a name that a list has bound to a user.
+pub(crate) const LISTED: &str = "Listed";
+
 by_id!(Group, Table::Group, |r| {
     let directory = r.directory.unwrap_or_default();
     let mut keys =
         vec![IndexKey::scoped(directory, &r.display_name), IndexKey::Number(r.number), IndexKey::Listed(directory)];
     let awaited = r.users.iter().filter(|user| user.id.is_none());
     keys.extend(awaited.map(|user| IndexKey::Shared(Shared::awaited(&user.kind, user.awaited()), r.id())));
+    let bound = r.users.iter().filter(|user| user.id.is_some());
+    keys.extend(bound.map(|user| IndexKey::Shared(Shared::awaited(LISTED, user.awaited()), r.id())));
     keys
 });
 

@@ -25,6 +25,9 @@ pub struct Revision {
     /// What it replaced.
     #[prost(message, repeated, tag = "6")]
     pub replaced: Vec<Replaced>,
+    /// If it raised the rules version: the one before.
+    #[prost(uint32, tag = "7")]
+    pub version_before: u32,
 }
 
 /// A configuration object before a change.

@@ -68,6 +68,19 @@ pub struct Directory {
     #[serde(default, skip_serializing_if = "is_default")]
     #[prost(btree_map = "string, string", tag = "13")]
     pub claims: BTreeMap<String, String>,
+    /// Scopes to ask an OpenID provider for, besides `openid`; `email`, `profile` and `offline_access` if omitted.
+    #[serde(default, skip_serializing_if = "is_default")]
+    #[prost(string, repeated, tag = "14")]
+    pub scopes: Vec<String>,
+    /// What a one-time code does; `sign_in` if omitted.
+    #[serde(default, with = "Named::<Codes>", skip_serializing_if = "is_default")]
+    #[schema(value_type = Codes)]
+    #[prost(enumeration = "Codes", tag = "15")]
+    pub codes: i32,
+    /// For each authentication method that policies require, the level to ask the provider for so that it uses it.
+    #[serde(default, skip_serializing_if = "is_default")]
+    #[prost(btree_map = "string, string", tag = "16")]
+    pub step_up: BTreeMap<String, String>,
 }
 
 impl Directory {
@@ -79,6 +92,13 @@ impl Directory {
     /// Returns true if a secret entered for one of the two could end up elsewhere with the other.
     pub fn leads_elsewhere(&self, other: &Self) -> bool {
         (&self.issuer, &self.ca) != (&other.issuer, &other.ca)
+    }
+
+    /// Returns true if somebody else could sign in as a user with one of the two than with the other.
+    pub fn trusts_otherwise(&self, other: &Self) -> bool {
+        self.leads_elsewhere(other)
+            || (&self.client_id, &self.saml_metadata) != (&other.client_id, &other.saml_metadata)
+            || (self.claim(), self.attribute) != (other.claim(), other.attribute)
     }
 
     /// Returns true if users sign in with SAML.
@@ -134,4 +154,15 @@ pub enum Enrolling {
     Never = 1,
     /// Also logins with a code that is entered in a browser on another machine.
     Code = 2,
+}
+
+/// What a one-time code does for the users of a directory.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, ToSchema, prost::Enumeration)]
+#[serde(rename_all = "snake_case")]
+#[repr(i32)]
+pub enum Codes {
+    /// Enrols the device and signs its user in.
+    SignIn = 0,
+    /// Only enrols the device: the user signs in at the identity provider.
+    Enrol = 1,
 }

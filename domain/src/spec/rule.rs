@@ -133,6 +133,14 @@ pub struct Conditions {
     #[serde(default, skip_serializing_if = "is_default")]
     #[prost(string, tag = "10")]
     pub approved_within: String,
+    /// Authentication methods (`amr`), such as `mfa`, with one of which the user must have signed in.
+    #[serde(default, deserialize_with = "some", skip_serializing_if = "is_default")]
+    #[prost(string, repeated, tag = "11")]
+    pub login_method: Vec<String>,
+    /// Levels (`acr`, or SAML's context classes), of which the login must have one.
+    #[serde(default, deserialize_with = "some", skip_serializing_if = "is_default")]
+    #[prost(string, repeated, tag = "12")]
+    pub login_level: Vec<String>,
 }
 
 /// Hours of the day in a time zone.
@@ -184,7 +192,7 @@ pub struct Expected {
     /// The expected verdict.
     #[prost(bool, tag = "7")]
     pub allowed: bool,
-    /// Address that the caller connects from; unknown if omitted.
+    /// Address that the caller connects from; none if omitted.
     #[serde(default, skip_serializing_if = "is_default")]
     #[prost(string, tag = "8")]
     pub from: String,
@@ -192,7 +200,7 @@ pub struct Expected {
     #[serde(default, skip_serializing_if = "is_default")]
     #[prost(string, tag = "9")]
     pub country: String,
-    /// Operating system that the client reports; unknown if omitted.
+    /// Operating system that the client reports; none if omitted.
     #[serde(default, skip_serializing_if = "is_default")]
     #[prost(string, tag = "10")]
     pub platform: String,
@@ -204,6 +212,14 @@ pub struct Expected {
     #[serde(default, skip_serializing_if = "is_default")]
     #[prost(bool, tag = "12")]
     pub browser: bool,
+    /// Authentication methods of the login; none if omitted.
+    #[serde(default, deserialize_with = "some", skip_serializing_if = "is_default")]
+    #[prost(string, repeated, tag = "13")]
+    pub login_method: Vec<String>,
+    /// Levels of the login; none if omitted.
+    #[serde(default, deserialize_with = "some", skip_serializing_if = "is_default")]
+    #[prost(string, repeated, tag = "14")]
+    pub login_level: Vec<String>,
 }
 
 /// Refuses an empty list: without its restriction, a rule would concern everybody or everything.

@@ -349,6 +349,16 @@ impl State {
         found.filter(has_it).collect()
     }
 
+    /// IDs of the rows that probably share a key, without decoding them.
+    pub(crate) fn ids_sharing(&self, table: Table, shared: &Shared) -> impl Iterator<Item = Id> + '_ {
+        let (first, last) = Place::shared(table, shared);
+        let id = |key: &[u8]| {
+            let (epoch, seq) = key.split_first_chunk()?;
+            Some(Id::new(u32::from_be_bytes(*epoch), u64::from_be_bytes(seq.try_into().ok()?)))
+        };
+        self.index.range(first..=last).filter_map(move |(_, key)| id(key.as_bytes()))
+    }
+
     /// Number of rows that a directory has in a table.
     pub fn count_of<R: Row>(&self, directory: Id) -> usize {
         self.blocks_of::<R>(directory).map(|(_, count)| count).sum()

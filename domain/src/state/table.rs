@@ -138,6 +138,8 @@ tables! {
     WebApplication = 42: rows::WebApplication,
     /// Portals.
     Portal = 43: rows::Portal,
+    /// Disabled users whom their directories have deleted.
+    Bar = 44: rows::Bar,
 }
 
 /// A secondary index key of a row.

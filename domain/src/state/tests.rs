@@ -180,6 +180,7 @@ impl StoredReplica {
                     role: 1 + b as i32 % 3,
                     secret_sha256: [c as u8; 32].to_vec(),
                     life_ms: (b % 2 * c) as u64,
+                    ..Default::default()
                 }),
             ),
             9 => (owner, Body::RevokeToken(RevokeToken { id: self.some(c, rows::Token::id) })),
@@ -330,6 +331,7 @@ impl StoredReplica {
                     on: Some(if flag { device } else { LogInOn::NewDevice(new) }),
                     claims: Default::default(),
                     omitted: Vec::new(),
+                    ..Default::default()
                 };
                 (Actor::BROKER, Body::LogIn(log_in))
             }

@@ -434,3 +434,34 @@ fn containers_and_datagrams_are_separated_too() {
     wait("the datagrams to stop", || stream.try_wait().expect("a status").is_some());
     site.record("flow.denied", &[("/established", "true"), ("/transport", "udp")]);
 }
+
+#[test]
+fn large_rules_reach_agents_and_enforced_waits_for_them() {
+    let Some(mut site) = Site::start("agent::large_rules_reach_agents_and_enforced_waits_for_them", "") else { return };
+    let to_web = format!("{CLIENT} 10.0.1.20 80");
+    site.apply(IDENTITIES);
+    site.mode("mode enforce --site dc");
+    site.mode("confirm --site dc");
+    wait("the permit", || site.passes("app", &to_web));
+    // Together more than fits in one message.
+    let paths: Vec<String> = (0..50).map(|number| format!("/opt/{number}/{}", "x".repeat(200))).collect();
+    let software = (0..450).map(|number| format!("{{kind: Software, name: s{number}, paths: {paths:?}}}\n"));
+    site.apply(&software.collect::<String>());
+
+    let file = site.deployment.path("deny.yaml");
+    let apply = |site: &Site, policy: &str| {
+        std::fs::write(&file, policy).expect("a file");
+        site.deployment.run(&["apply", "-f", text(&file), "--wait", "enforced"])
+    };
+    let applied = apply(&site, "{kind: Policy, name: no, deny: {software: [billing]}}");
+    assert!(applied.status.success(), "{}", said(&applied));
+    assert!(!site.passes("app", &to_web));
+
+    site.deployment.stop("app");
+    let applied = apply(&site, "{kind: Policy, name: no, deny: {software: [nginx]}}");
+    assert!(
+        applied.status.code() == Some(1) && said(&applied).contains("agent app: not confirmed"),
+        "{}",
+        said(&applied)
+    );
+}

@@ -11,7 +11,7 @@ use serde_json::{Value, json};
 use crate::shop::{Shop, is_cut, session};
 
 /// A browser, and the address of the identity provider.
-struct Identity {
+pub struct Identity {
     address: SocketAddr,
     _browser: Process,
     asked: ChildStdin,
@@ -26,7 +26,7 @@ struct Identity {
 
 impl Identity {
     /// `None` if this machine cannot run the browser.
-    fn start(test: &str, address: SocketAddr) -> Option<Self> {
+    pub fn start(test: &str, address: SocketAddr) -> Option<Self> {
         let [Some(playwright), Some(chromium)] = ["playwright-core", "chromium"].map(tool) else {
             skip(test, "playwright-core and chromium");
             return None;
@@ -69,7 +69,7 @@ impl Identity {
         answer["text"].as_str().unwrap_or_default().to_owned()
     }
 
-    fn control(&self, action: &str) {
+    pub fn control(&self, action: &str) {
         // On a busy machine, generating a key can take longer than one request waits.
         wait("the provider", || http_get(self.address, &format!("/control/{action}")).is_some());
     }
@@ -87,7 +87,7 @@ fn open(test: &str, brokers: usize, more: &str) -> Option<(Shop, Identity, Strin
 
 impl Identity {
     /// Runs a command that waits for a login, and signs the user in. Returns the command's result and the last page.
-    fn log_in(&mut self, user: &str, mut command: Command) -> (Output, String) {
+    pub fn log_in(&mut self, user: &str, mut command: Command) -> (Output, String) {
         let (child, page, mut said) = self.begin(user, &mut command);
         let mut output = child.wait_with_output().expect("the command ends");
         said.read_to_end(&mut output.stderr).expect("the rest");
@@ -121,7 +121,7 @@ fn text_of(output: &Output) -> String {
     String::from_utf8_lossy(&output.stdout).into_owned()
 }
 
-fn succeeded((output, page): &(Output, String)) -> String {
+pub fn succeeded((output, page): &(Output, String)) -> String {
     let said = String::from_utf8_lossy(&output.stderr);
     assert!(output.status.success() && page.contains("You are signed in"), "{said}\n{page}");
     String::from_utf8_lossy(&output.stdout).into_owned()
@@ -334,6 +334,13 @@ fn users_sign_in_with_saml_and_a_response_counts_once() {
     let by_code = ["client", "login", "--code", "--state", text(&state)];
     succeeded(&identity.log_in("ann", shop.deployment.command(&by_code)));
     assert!(identity.replayed.contains("this login was already used"), "{}", identity.replayed);
+
+    // The same provider, if it takes requests only in forms.
+    let only_forms =
+        settings.replace(&format!("saml_metadata: {issuer}"), &format!("saml_metadata: http://{address}/only-forms"));
+    assert!(shop.deployment.apply(&only_forms).status.success());
+    succeeded(&identity.log_in("ann", shop.deployment.command(&login)));
+    assert!(identity.visited.contains(&format!("http://{address}/form")), "{:?}", identity.visited);
     let stranger = shop.deployment.path("stranger");
     let login = ["client", "login", &url, "--pin", &pin, "--browser", "--state", text(&stranger)];
     let (output, page) = identity.log_in("mallory", shop.deployment.command(&login));

@@ -241,8 +241,19 @@ fn a_cluster_of_version_2_opens_completely_and_deletes_machines_once_its_version
         serves(&released, [NEWEST; 3]);
     }
 
+    // A deny on a fact that nobody reports begins to apply with the new rules, and the operator can see that before.
+    let deny = "{kind: Policy, name: unknown, deny: {when: {posture: [infected]}}}";
+    let profile = "{kind: Posture, name: infected, source: edr, facts: {infected: true}}";
+    assert!(released.apply(&format!("{profile}\n---\n{deny}")).status.success());
+    wait("the client under the old rules", || visits(&released, "ann") == "hello\n");
+    let simulated = said(&released.run(&["policy", "simulate", "--raise-version"]));
+    assert!(simulated.contains("policy `unknown` forbids it"), "{simulated}");
+
     released.ok(&["cluster", "raise-version"]);
     assert_eq!(released.json(&["cluster", "status", "--json"])["version"], NEWEST);
+    wait("the deny", || visits(&released, "ann").contains("no such name"));
+    released.ok(&["delete", "policy", "unknown"]);
+    released.ok(&["delete", "posture", "infected"]);
     released.ok(&["gateway", "delete", "g1"]);
     assert!(!released.ok(&["gateway", "list"]).contains("g1"));
     check(&released);

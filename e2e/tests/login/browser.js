@@ -12,7 +12,7 @@ async function visit(context, { url, user, code, screenshot }) {
   await page.goto(url);
   let posted;
   for (let step = 0; step < 12; step += 1) {
-    const fields = { login: `id-${user}`, password: 'secret', username: user, address: `${user}@test.example`, code };
+    const fields = { login: `id-${user}`, password: 'secret', username: user, user_name: user, address: `${user}@test.example`, code };
     let filled = false;
     for (const [name, value] of Object.entries(fields)) {
       const field = page.locator(`input[name="${name}"]:visible`);

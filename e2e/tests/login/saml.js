@@ -11,6 +11,13 @@ const field = (name, value) => `<input type="hidden" name="${name}" value="${val
 
 const app = express();
 app.get('/metadata', samlp.metadata({ issuer, cert, redirectEndpointPath: '/sso', postEndpointPath: '/sso' }));
+app.get('/only-forms', async (_, response) => {
+  const all = await (await fetch(issuer)).text();
+  response.send(all.replace(/<SingleSignOnService[^>]*HTTP-Redirect[^>]*>/, '').replace('/sso', '/form'));
+});
+app.post('/form', express.urlencoded({ extended: false }), (request, response) => {
+  response.redirect(`/sso?${new URLSearchParams(request.body)}`);
+});
 app.get('/sso', (request, response, next) => {
   if (request.query.login) return next();
   const fields = Object.entries(request.query).map(([name, value]) => field(name, value)).join('');

@@ -283,25 +283,12 @@ impl Caller {
     }
 
     pub(crate) fn context(&self, state: &State, now_ms: u64, broker_region: &str, program: Option<String>) -> Context {
-        let posture = self.device.map(|device| state.posture_of(device, now_ms));
-        let login = self.login.as_ref().and_then(|login| state.by_id::<rows::Login>(login.id?));
-        let (claims, omitted) = login.map(|login| login.for_policies()).unwrap_or_default();
-        let approvals = match self.principal {
-            Principal::User(id) => state.approvals_of(id, now_ms),
-            _ => Vec::new(),
-        };
-        Context {
+        let mut context = Context {
             now_ms,
             broker_region: broker_region.to_owned(),
             auth_time_ms: self.login.as_ref().and_then(|login| login.times(state)).map(|times| times.login_ms),
-            device: self.device,
             source: Some(self.source),
             country: self.country.clone(),
-            attested: posture.as_ref().and_then(|posture| posture.attested.clone()),
-            posture: posture.map(|posture| posture.profiles).unwrap_or_default(),
-            claims,
-            omitted,
-            approvals,
             client_type: match (self.device, &self.visiting) {
                 (Some(_), _) => "client",
                 (None, Some(_)) => "browser",
@@ -310,7 +297,14 @@ impl Caller {
             .to_owned(),
             claimed: Some(Claimed { program, platform: self.platform.clone() })
                 .filter(|claimed| *claimed != Claimed::default()),
+            ..Context::default()
+        };
+        if let Principal::User(user) = self.principal {
+            let login = self.login.as_ref().and_then(|login| state.by_id::<rows::Login>(login.id?));
+            context.approvals = state.approvals_of(user, now_ms);
+            context = context.with_login(state, user, login).with_device(state, self.device);
         }
+        context.with_unreported()
     }
 
     /// Describes the caller for audit records.

@@ -145,7 +145,7 @@ fn is_visible(edge: &Edge, state: &State, caller: &Caller, ask: &Query, record: 
         (RecordType::Srv, Ok(host), Ok(port)) => {
             let is_udp = ask.name.split('.').nth(1).is_some_and(|label| label.eq_ignore_ascii_case("_udp"));
             let transport = if is_udp { Transport::Udp } else { Transport::Tcp };
-            let verdict = edge.decide(state, caller, &Endpoint { host, port, transport }, None);
+            let verdict = edge.decide(state, caller, &Endpoint { host, port, transport });
             !matches!(verdict, Err(Refusal::Policy(_) | Refusal::Caller(_) | Refusal::Removed))
         }
         _ => false,

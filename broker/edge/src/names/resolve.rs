@@ -24,6 +24,7 @@ use crate::registry::ends::End;
 use crate::session::opens::{self, Denial};
 use crate::verdict::approval;
 use crate::verdict::judge::Refusal;
+use crate::verdict::judge::how_to_log_in;
 use crate::{Edge, metrics, trace};
 
 /// How often a name's use is noted.
@@ -116,7 +117,7 @@ async fn record_denied(edge: Arc<Edge>, caller: Caller, host: String, segment: S
     let range = segment.ports.first()?;
     let open = Open { host, port: range.first, transport: range.transport() as u32, ..Open::default() };
     let state = edge.ground.state();
-    if let Err(Refusal::Policy(verdict)) = edge.decide(&state, &caller, &opens::endpoint_of(&open)?, None) {
+    if let Err(Refusal::Policy(verdict)) = edge.decide(&state, &caller, &opens::endpoint_of(&open)?) {
         Denial::new(&edge, &caller, &open, &trace::accept(""), Instant::now()).ok()?.by_policy(&state, &verdict).await;
     }
     Some(())
@@ -173,9 +174,9 @@ pub(crate) fn reach(edge: &Edge, state: &State, caller: &Caller, host: &Host) ->
             continue;
         };
         let endpoint = Endpoint { host: host.clone(), port, transport };
-        let verdict = match edge.decide(state, caller, &endpoint, None) {
+        let verdict = match edge.decide(state, caller, &endpoint) {
             Ok(verdict) => verdict,
-            Err(Refusal::OldLogin(verdict)) => {
+            Err(Refusal::OldLogin(verdict, _)) => {
                 reach.needs_login = true;
                 *verdict
             }
@@ -252,8 +253,10 @@ fn why(edge: &Edge, end: &End, ask: &Why) -> String {
         return why_any_port(edge, &state, caller, &host);
     }
     let endpoint = Endpoint { host, port, transport: Transport::Tcp };
-    let verdict = match edge.decide(&state, caller, &endpoint, None) {
-        Err(Refusal::OldLogin(_)) => return NEEDS_LOGIN.into(),
+    let verdict = match edge.decide(&state, caller, &endpoint) {
+        Err(Refusal::OldLogin(_, needed)) => {
+            return format!("you may use it after you log in again (`{}`)", how_to_log_in(&needed));
+        }
         Err(Refusal::Posture(lacking)) => {
             return format!("you may use it after you change something on this device: {}", lacking.remedy);
         }
@@ -277,9 +280,6 @@ fn why(edge: &Edge, end: &End, ask: &Why) -> String {
 /// The answer for denied and unknown targets.
 const NOT_AVAILABLE: &str = "no such application is available to you; if it should be, run \
     `selvedge client ping HOST:PORT` and give an administrator the denial ID that it prints";
-
-/// The answer if a policy requires a more recent login.
-const NEEDS_LOGIN: &str = "you may use it after you log in again (`selvedge client login`)";
 
 fn why_any_port(edge: &Edge, state: &State, caller: &Caller, host: &Host) -> String {
     let (mut served, mut unserved) = (BTreeSet::new(), BTreeSet::new());

@@ -61,7 +61,7 @@ impl relay_server::Relay for RelayService {
         let dialled = AbortOnDropHandle::new(runtime.spawn(dial.instrument(span))).await;
         let reply = match dialled.unwrap_or(Err(SessionCode::Unavailable)) {
             Ok(reply) => reply,
-            Err(code) => DialReply { code: code as u32, app_rtt_us: 0 },
+            Err(code) => DialReply { code: code as u32, app_rtt_us: 0, ..Default::default() },
         };
         Ok(Response::new(reply))
     }
@@ -100,7 +100,7 @@ async fn relayed(edge: &Edge, request: DialRequest) -> Result<DialReply, Session
     allowed(edge, connector, &request.principal, &request.context, &asked)?;
     let end = edge.ends.connector(connector).ok_or(SessionCode::Unavailable)?;
     let answer = dial::ask_here(edge, &end, asked).await?;
-    Ok(DialReply { code: answer.code, app_rtt_us: answer.app_rtt_us })
+    Ok(DialReply { code: answer.code, app_rtt_us: answer.app_rtt_us, address: answer.address })
 }
 
 /// Repeats the caller's evaluation, and checks that the connector serves the requested segment.

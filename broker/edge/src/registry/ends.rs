@@ -34,6 +34,21 @@ pub const OPENS_IN_FLIGHT_MAX: usize = 256;
 /// Maximum number of earlier processes to remember per end.
 const EARLIER_MAX: usize = 8;
 
+/// How far the rules of an agent have got.
+#[derive(Default)]
+pub(crate) struct Delivery {
+    /// Counts the rules that were sent.
+    pub(crate) number: u64,
+    /// The position of the last rules and when they were sent, until the agent confirms them.
+    pub(crate) unconfirmed: Option<(Id, Instant)>,
+    /// The agent enforces the rules of this position.
+    pub(crate) enforced: Option<Id>,
+    /// The rules of its site are too large for it.
+    pub(crate) is_too_large: bool,
+    /// It was sent as much of them as fits.
+    pub(crate) is_reduced: bool,
+}
+
 /// An attached end.
 pub(crate) struct End {
     pub(crate) key: StreamKey,
@@ -53,6 +68,10 @@ pub(crate) struct End {
     pub(crate) stale: Notify,
     /// What administrators are shown about it; never set for clients and workloads.
     pub(crate) machine: OnceLock<Machine>,
+    /// When it attached.
+    pub(crate) since: Instant,
+    /// For an agent: how far its rules have got.
+    pub(crate) rules: Mutex<Delivery>,
     pub(crate) in_flight: Arc<Semaphore>,
     pub(crate) opens: Buckets,
     pub(crate) resolves: Buckets,
@@ -87,6 +106,8 @@ impl End {
             closed,
             stale: Notify::new(),
             machine: OnceLock::new(),
+            since: Instant::now(),
+            rules: Mutex::default(),
             in_flight: Arc::new(Semaphore::new(OPENS_IN_FLIGHT_MAX)),
             opens: Buckets::default(),
             resolves: Buckets::default(),
@@ -260,7 +281,11 @@ impl Ends {
 
     /// The attached connectors, gateways, agents and portals.
     pub(crate) fn machines(&self) -> Vec<Machine> {
-        self.attached.read().values().filter_map(|end| end.machine.get().cloned()).collect()
+        let machine = |end: &Arc<End>| {
+            let (machine, rules) = (end.machine.get()?.clone(), end.rules.lock());
+            Some(Machine { rules: rules.enforced.map(told::position), rules_too_large: rules.is_too_large, ..machine })
+        };
+        self.all().iter().filter_map(machine).collect()
     }
 
     pub(crate) fn is_empty(&self) -> bool {

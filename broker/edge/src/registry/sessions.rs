@@ -30,6 +30,8 @@ pub(crate) struct Session {
     pub(crate) endpoint: Endpoint,
     /// The real address that a workload has dialled at its gateway.
     pub(crate) dialled: OnceLock<Endpoint>,
+    /// What its connector has resolved the name to.
+    pub(crate) resolved: Mutex<Option<Resolved>>,
     pub(crate) program: Option<String>,
     pub(crate) started: Instant,
     pub(crate) started_ms: u64,
@@ -63,6 +65,14 @@ struct Route {
     connector: Option<Id>,
 }
 
+/// The address that a connector has connected to.
+#[derive(Clone, Copy, Debug)]
+pub(crate) enum Resolved {
+    Address(std::net::IpAddr),
+    /// Released connectors do not say.
+    Unknown,
+}
+
 impl Session {
     pub(crate) fn new(
         id: u128,
@@ -90,6 +100,7 @@ impl Session {
             route: Mutex::default(),
             code: OnceLock::new(),
             dialled: OnceLock::new(),
+            resolved: Mutex::default(),
             lacking: OnceLock::new(),
             reported: OnceLock::new(),
             setup: OnceLock::new(),

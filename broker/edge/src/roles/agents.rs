@@ -8,13 +8,15 @@ use parking_lot::Mutex;
 use prost::Message as _;
 use selvedge_broker_audit::{AgentAlert, AgentFlow, Record};
 use selvedge_domain::agent::{
-    Alert, AlertKind, RECORDS_PER_MINUTE_MAX, RULES_BYTES_MAX, Report, Rules, Side, SiteRules, Verdict,
+    Alert, AlertKind, RECORDS_PER_MINUTE_MAX, RULES_BYTES_MAX, RULES_BYTES_MAX_IN_ONE, Report, Rules, Side, SiteRules,
+    Verdict,
 };
 use selvedge_domain::rows::{Agent, Inventory, Site};
 use selvedge_domain::{Body, Id, State, policy};
 use selvedge_proto::control::from_broker::Message as Out;
 use selvedge_proto::control::host_report::Content;
 use selvedge_proto::control::{HostReport, HostReportAnswer, HostRules};
+use selvedge_proto::feature::RULES_IN_PARTS;
 
 use crate::pace::Pace;
 use crate::registry::ends::End;
@@ -22,6 +24,12 @@ use crate::{Edge, metrics};
 
 /// How long the rules of a site are used for further agents, unless the policies change.
 const COMPILED_FOR: Duration = Duration::from_millis(500);
+/// Bytes of rules in one message, for agents that take several.
+const PART_BYTES: usize = 1 << 20;
+/// Room for what surrounds the rules of a site.
+const HEADER_BYTES: usize = 128;
+/// Rules that an agent has not confirmed for this long are sent again.
+const CONFIRM_WAIT: Duration = Duration::from_secs(30);
 /// Minimum interval between two inventories of one agent.
 const INVENTORY_INTERVAL_MIN: Duration = Duration::from_millis(900);
 /// Bytes that one agent can have recorded in a minute. A record counts as at least its share of this.
@@ -61,17 +69,75 @@ pub(crate) fn tell(edge: &Edge, end: &End, told: &mut Option<Arc<SiteRules>>) {
     let is_informed = edge.ground.lease_open() && !edge.is_warming(&state);
     let Some(agent) = state.by_id::<Agent>(end.subject).filter(|agent| is_informed && !agent.revoked) else { return };
     let Compiled { position, state_ms, rules: site, .. } = compiled(edge, &state, agent.site);
+    let is_cautious = state.version() >= policy::CAUTIOUS_SINCE;
     let is_in_them = site.peers.iter().any(|peer| peer.id == end.subject);
-    if !is_in_them || told.as_ref().is_some_and(|told| Arc::ptr_eq(told, &site)) {
+    let in_parts = end.machine.get().is_some_and(|machine| machine.features.iter().any(|it| it == RULES_IN_PARTS));
+    let mut delivery = end.rules.lock();
+    // One at a time, so that large rules do not pile up in the queue of a slow agent.
+    let is_on_its_way = delivery.unconfirmed.is_some_and(|(_, sent)| sent.elapsed() < CONFIRM_WAIT);
+    if !is_in_them || is_on_its_way {
         return;
     }
-    let rules = Rules { position, state_ms, sent_ms: edge.ground.now_ms(), agent: end.subject, site: (*site).clone() };
-    *told = Some(site);
-    if rules.encoded_len() > RULES_BYTES_MAX {
-        metrics::limited("agent_rules");
-        return tracing::error!(site = rules.site.name, "the rules of a site are too large for its agents: divide it");
+    if delivery.unconfirmed.is_none()
+        && told.as_ref().is_some_and(|told| Arc::ptr_eq(told, &site))
+        && delivery.is_reduced == (delivery.is_too_large && is_cautious)
+    {
+        if !delivery.is_too_large {
+            delivery.enforced = Some(position);
+        }
+        return;
     }
-    end.send(Out::HostRules(HostRules { rules: rules.encode_to_vec() }));
+    *told = Some(site.clone());
+    let bytes_max = if in_parts { RULES_BYTES_MAX } else { RULES_BYTES_MAX_IN_ONE } - HEADER_BYTES;
+    delivery.is_too_large = site.encoded_len() > bytes_max;
+    delivery.is_reduced = delivery.is_too_large && is_cautious;
+    if delivery.is_too_large {
+        metrics::limited("agent_rules");
+        tracing::error!(site = site.name, agent = agent.name, "the rules of a site are too large for an agent");
+        if !is_cautious {
+            delivery.unconfirmed = None;
+            return;
+        }
+    }
+    let rules = Rules {
+        position,
+        state_ms,
+        sent_ms: edge.ground.now_ms(),
+        agent: end.subject,
+        site: site.reduced_to(bytes_max),
+    };
+    let bytes = rules.encode_to_vec();
+    if !in_parts {
+        // It confirms nothing.
+        if end.send(Out::HostRules(HostRules { rules: bytes, ..HostRules::default() })) && !delivery.is_too_large {
+            delivery.enforced = Some(position);
+        }
+        return;
+    }
+    delivery.number += 1;
+    delivery.unconfirmed = Some((position, Instant::now()));
+    let mut parts = bytes.chunks(PART_BYTES).peekable();
+    while let Some(part) = parts.next() {
+        end.send(Out::HostRules(HostRules {
+            rules: part.to_vec(),
+            more: parts.peek().is_some(),
+            number: delivery.number,
+        }));
+    }
+}
+
+/// An agent enforces the rules of this number.
+pub(crate) fn confirmed(end: &End, number: u64) {
+    let mut delivery = end.rules.lock();
+    if delivery.number == number
+        && let Some((position, _)) = delivery.unconfirmed.take()
+    {
+        if !delivery.is_too_large {
+            delivery.enforced = Some(position);
+        }
+        // Newer rules may have waited for this.
+        end.stale.notify_one();
+    }
 }
 
 fn compiled(edge: &Edge, state: &State, site: Id) -> Compiled {

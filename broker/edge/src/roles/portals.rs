@@ -134,9 +134,13 @@ fn email(attributes: &str) -> Option<String> {
 fn list(edge: &Edge, state: &State, caller: &Caller, group: Id, answer: &mut VisitAnswer) {
     for application in state.web_applications_of(group) {
         let Ok(endpoint) = application.endpoint(state) else { continue };
-        match edge.decide(state, caller, &endpoint, None) {
+        match edge.decide(state, caller, &endpoint) {
             Ok(_) => answer.allowed.push(application.spec.hostname),
-            Err(Refusal::OldLogin(_)) => answer.too_old.push(application.spec.hostname),
+            Err(Refusal::OldLogin(_, needed)) => {
+                let step_up = selvedge_proto::control::StepUp { methods: needed.methods, levels: needed.levels };
+                answer.step_up.insert(application.spec.hostname.clone(), step_up);
+                answer.too_old.push(application.spec.hostname);
+            }
             Err(Refusal::Unapproved(_)) => answer.unapproved.push(application.spec.hostname),
             Err(_) => {}
         }

@@ -12,6 +12,7 @@ use selvedge_proto::control::from_end::Message as In;
 use selvedge_proto::control::{
     self as wire, FromBroker, FromEnd, Hello, LeaseLeft, Ping, Pong, Renewed, Upgrade, control_server,
 };
+use selvedge_proto::feature::{DIALLED_ADDRESS, RULES_IN_PARTS};
 use selvedge_proto::frame::SessionCode;
 use selvedge_proto::identity::Kind;
 use selvedge_proto::relay::Machine;
@@ -137,6 +138,12 @@ async fn greet(
             build: printable_build(&hello.build),
             address: attached.source.ip().to_canonical().to_string(),
             certificate_ends_ms: end.peer.not_after_ms,
+            features: [DIALLED_ADDRESS, RULES_IN_PARTS]
+                .map(str::to_owned)
+                .into_iter()
+                .filter(|known| hello.features.contains(known))
+                .collect(),
+            ..Machine::default()
         });
     }
     answer(Out::Hello(own_hello(edge, &state, hello.stream)));
@@ -315,6 +322,7 @@ fn take(edge: &Arc<Edge>, end: &Arc<End>, message: In) {
         In::HostReport(report) if end.kind() == Kind::Agent => {
             tokio::spawn(agents::take(edge.clone(), end.clone(), report));
         }
+        In::RulesTaken(taken) if end.kind() == Kind::Agent => agents::confirmed(end, taken.number),
         In::Visit(visit) if is_portal => {
             tokio::spawn(portals::answer(edge.clone(), end.clone(), visit));
         }
@@ -351,6 +359,7 @@ fn take(edge: &Arc<Edge>, end: &Arc<End>, message: In) {
         | In::Why(_)
         | In::TicketsWanted(_)
         | In::HostReport(_)
+        | In::RulesTaken(_)
         | In::Visit(_)
         | In::SigningKey(_)
         | In::Posture(_) => {

@@ -139,7 +139,10 @@ async fn try_dial(
             biased;
             () = session.cut.cancelled() => return Err(session.cut_code().unwrap_or(SessionCode::Revoked)),
             result = &mut answer, if !answered => match result {
-                Ok(answer) if answer.code == 0 => answered = true,
+                Ok(answer) if answer.code == 0 => {
+                    edge.judge_resolved(session, answer.address.parse().ok())?;
+                    answered = true;
+                }
                 Ok(answer) => return Err(failure(answer.code)),
                 Err(code) => return Err(code),
             },
@@ -235,7 +238,7 @@ async fn ask(
             })?;
             let reply = reply.into_inner();
             let session = session.id.to_be_bytes().to_vec();
-            Ok(DialAnswer { session, code: reply.code, app_rtt_us: reply.app_rtt_us })
+            Ok(DialAnswer { session, code: reply.code, app_rtt_us: reply.app_rtt_us, address: reply.address })
         }
     }
 }

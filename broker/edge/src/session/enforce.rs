@@ -245,6 +245,7 @@ impl<'a> Found<'a> {
                     self.touched.presenters.insert(certificate.subject.clone());
                 }
             }
+            Event::LoginPut(login) if login.browser.is_some() => self.user(login.user.unwrap_or_default()),
             Event::LoginPut(login) => self.on_device(login.device),
             Event::AccessRequestPut(request) => self.user(request.user.unwrap_or_default()),
             Event::DeviceFactsPut(facts) => self.on_device(Some(facts.device)),
@@ -307,6 +308,7 @@ impl<'a> Found<'a> {
                 | Table::Idempotency
                 | Table::Cursor
                 | Table::LoginCode
+                | Table::Bar
                 | Table::DeviceFacts
                 | Table::AccessRequest,
             ) => {}

@@ -12,6 +12,7 @@ use selvedge_broker_audit::{
 use selvedge_domain::State;
 use selvedge_domain::name::Host;
 use selvedge_domain::path::{Choice, Fate};
+use selvedge_domain::policy::StepUp;
 use selvedge_domain::policy::{Reason, Verdict};
 use selvedge_domain::rows::{Segment, Transport};
 use selvedge_domain::segment::{Endpoint, transport_name};
@@ -27,10 +28,11 @@ use crate::caller::standing::Caller;
 use crate::limits::REFUSAL_FLOOR;
 use crate::registry::ends::End;
 use crate::registry::sessions::{Entered, Session};
+use crate::roles::posture;
 use crate::told::Refused;
 use crate::verdict::approval;
 use crate::verdict::denials::Turn;
-use crate::verdict::judge::{Refusal, Unapproved};
+use crate::verdict::judge::{Refusal, Unapproved, how_to_log_in};
 use crate::verdict::lacking::Lacking;
 use crate::{Edge, metrics, random_u128, trace};
 
@@ -113,6 +115,7 @@ async fn admit(
     let hop = hop.ok_or_else(|| Refused::caller(SessionCode::ProtocolError))?;
     takes_sessions(edge)?;
     let caller = caller.map_err(Refused::caller)?;
+    posture::await_report(edge, end, &caller, endpoint_of(open)).await;
     let denial = Denial::new(edge, &caller, open, &traceparent, begun)?;
     let Judged { entered, state, verdict, segment } = judge(&denial, traceparent).await?;
     let session = entered.session.clone();
@@ -169,7 +172,7 @@ pub(crate) async fn judge(denial: &Denial<'_>, traceparent: String) -> Result<Ju
     let verdict = match tracing::debug_span!("policy").in_scope(|| edge.judge(&session, &state)) {
         Ok(verdict) => verdict,
         Err(Refusal::Caller(code)) => return Err(denial.by_caller(&state, code).await),
-        Err(Refusal::OldLogin(_)) => return Err(denial.by_caller(&state, SessionCode::Reauthenticate).await),
+        Err(Refusal::OldLogin(_, needed)) => return Err(denial.by_login(&state, &needed).await),
         Err(Refusal::Unapproved(unapproved)) => return Err(denial.by_approval(&state, *unapproved).await),
         Err(Refusal::Posture(lacking)) => return Err(denial.by_posture(&state, *lacking).await),
         Err(Refusal::Policy(verdict)) => return Err(denial.by_policy(&state, &verdict).await),
@@ -272,6 +275,16 @@ impl<'a> Denial<'a> {
         let record = self.record(state, code.as_str(), None);
         // Whatever is wrong with the caller, the remedy is to log in again.
         self.answer(record, SessionCode::Reauthenticate).await
+    }
+
+    async fn by_login(&self, state: &State, needed: &StepUp) -> Refused {
+        let (code, is_stronger) = (SessionCode::Reauthenticate, *needed != StepUp::default());
+        let remedy = if is_stronger { how_to_log_in(needed) } else { String::new() };
+        let detail = if is_stronger { format!("needs `{remedy}`") } else { String::new() };
+        match self.answer(Denied { detail, ..self.record(state, code.as_str(), None) }, code).await {
+            refused if refused.code == code => Refused { remedy, ..refused },
+            refused => refused,
+        }
     }
 
     async fn by_posture(&self, state: &State, lacking: Lacking) -> Refused {

@@ -573,7 +573,7 @@ pub(super) fn play_connector(at: SocketAddr, mut end: Attached, mut manner: Mann
                         let ticket = Ticket::from_bytes(&dial.ticket).unwrap();
                         tokio::spawn(play_hop(at, ticket, manner.hop));
                     }
-                    let answer = DialAnswer { session: dial.session, code, app_rtt_us: 10 };
+                    let answer = DialAnswer { session: dial.session, code, app_rtt_us: 10, ..Default::default() };
                     end.send(FromE::DialAnswer(answer)).await;
                 }
                 _ => {}

@@ -37,7 +37,7 @@ const HOW: &str = "request it with `selvedge client why HOST:PORT --request REAS
 /// Requests an approval, and tells the user what happened.
 pub(crate) async fn request(edge: &Edge, caller: &Caller, endpoint: &Endpoint, ask: &Why) -> Option<String> {
     let state = edge.ground.state();
-    let unapproved = match edge.decide(&state, caller, endpoint, None) {
+    let unapproved = match edge.decide(&state, caller, endpoint) {
         Err(Refusal::Unapproved(unapproved)) => unapproved,
         Ok(_) => return Some("you may use it already: nothing was requested".to_owned()),
         Err(_) => return None,

@@ -1,7 +1,7 @@
 //! Evaluates a session against a state: the same checks at its `Open`, after a change, and when its verdict expires.
 
 use selvedge_broker_core::decision::Decider;
-use selvedge_domain::policy::{Context, Reason, Verdict};
+use selvedge_domain::policy::{self, Context, Fact, Reason, StepUp, Verdict};
 use selvedge_domain::rows::{Connector, Gateway, Segment};
 use selvedge_domain::segment::Endpoint;
 use selvedge_domain::{Id, State};
@@ -9,9 +9,9 @@ use selvedge_proto::frame::SessionCode;
 use selvedge_proto::identity::{Kind, SpiffeId};
 
 use super::lacking::{Lacking, lacking};
-use crate::Edge;
 use crate::caller::standing::Caller;
 use crate::registry::sessions::Session;
+use crate::{Edge, SessionInfo};
 
 /// Why a session may not begin or continue.
 #[derive(Debug)]
@@ -20,8 +20,8 @@ pub(crate) enum Refusal {
     Caller(SessionCode),
     /// Denied by policy; the reason is only in the audit record.
     Policy(Box<Verdict>),
-    /// Policy would allow it if the user had just logged in; this is the verdict in that case.
-    OldLogin(Box<Verdict>),
+    /// Policy would allow it after a new login that has at least this; with the verdict in that case.
+    OldLogin(Box<Verdict>, StepUp),
     /// Policy would allow it if an owner of the application approved it.
     Unapproved(Box<Unapproved>),
     /// Policy would allow it if the caller's device satisfied other posture profiles.
@@ -54,7 +54,13 @@ impl Edge {
         if !session.caller.is_presented(state, &session.endpoint) {
             return Err(Refusal::NotPresented);
         }
-        let verdict = self.decide(state, &session.caller, &session.endpoint, session.program.clone())?;
+        let context = session.caller.context(state, self.ground.now_ms(), &self.region, session.program.clone());
+        let mut verdict = self.decide_in(state, &session.caller, &session.endpoint, context)?;
+        match self.decide_resolved(session, state, &self.decider.indexes(state)) {
+            Some(resolved) if !resolved.allowed => return Err(Refusal::Policy(Box::new(resolved))),
+            Some(resolved) => verdict.good_until_ms = verdict.good_until_ms.min(resolved.good_until_ms),
+            None => {}
+        }
         if let Some(forbidden) = self.forbids_dialled(session, state) {
             return Err(Refusal::Policy(forbidden));
         }
@@ -65,21 +71,38 @@ impl Edge {
     /// The verdict if a policy forbids the address behind a session's server name.
     pub(crate) fn forbids_dialled(&self, session: &Session, state: &State) -> Option<Box<Verdict>> {
         let dialled = session.dialled.get().filter(|dialled| dialled.host != session.endpoint.host)?;
-        match self.decide(state, &session.caller, dialled, None) {
+        if let Some(denied) =
+            self.decide_resolved(session, state, &self.decider.indexes(state)).filter(|it| !it.allowed)
+        {
+            return Some(Box::new(denied));
+        }
+        match self.decide(state, &session.caller, dialled) {
             Err(Refusal::Policy(verdict)) if matches!(verdict.reason, Reason::Forbidden { .. }) => Some(verdict),
             _ => None,
         }
     }
 
-    /// Evaluates policy for a caller who is valid.
-    pub(crate) fn decide(
+    /// Evaluates policy for a caller who is valid, and asks about an endpoint without connecting to it.
+    pub(crate) fn decide(&self, state: &State, caller: &Caller, endpoint: &Endpoint) -> Result<Verdict, Refusal> {
+        self.decide_in(state, caller, endpoint, self.question(state, caller))
+    }
+
+    /// The circumstances of a question. A client names the program only when it connects.
+    fn question(&self, state: &State, caller: &Caller) -> Context {
+        let mut context = caller.context(state, self.ground.now_ms(), &self.region, None);
+        if caller.behind.is_none() && caller.visiting.is_none() {
+            context.unknown.remove(&Fact::Program);
+        }
+        context
+    }
+
+    fn decide_in(
         &self,
         state: &State,
         caller: &Caller,
         endpoint: &Endpoint,
-        program: Option<String>,
+        context: Context,
     ) -> Result<Verdict, Refusal> {
-        let context = caller.context(state, self.ground.now_ms(), &self.region, program);
         let decide = |context: &Context| self.decider.decide(state, caller.principal, endpoint, context);
         let mut verdict = decide(&context);
         if let Some(device) = caller.device {
@@ -90,11 +113,16 @@ impl Edge {
             return Ok(verdict);
         }
         if context.auth_time_ms.is_some() {
-            let fresh = decide(&Context { auth_time_ms: Some(context.now_ms), ..context.clone() });
-            if fresh.allowed {
-                return Err(Refusal::OldLogin(Box::new(fresh)));
+            let fresh = context.with_new_login();
+            let stronger = policy::step_up(&self.decider.indexes(state).policies, &fresh, decide);
+            let found = stronger.or_else(|| Some((StepUp::default(), decide(&fresh))));
+            if let Some((needed, verdict)) = found.filter(|(_, verdict)| verdict.allowed) {
+                return Err(Refusal::OldLogin(Box::new(verdict), needed));
             }
         }
+        // A login is asked for last, because it gets old while the user waits for anything else.
+        let strongest = self.decider.indexes(state).policies.strongest_login();
+        let context = if context.auth_time_ms.is_some() { context.with_strength(strongest) } else { context };
         let approved = self.approved(state, &context, &verdict);
         if let Some((approved, segment)) = &approved {
             let verdict = decide(approved);
@@ -133,7 +161,7 @@ impl Edge {
                 SessionCode::Posture
             }
             Err(_) if because_of_time => SessionCode::Expired,
-            Err(Refusal::Caller(SessionCode::Reauthenticate) | Refusal::OldLogin(_)) => SessionCode::Expired,
+            Err(Refusal::Caller(SessionCode::Reauthenticate) | Refusal::OldLogin(..)) => SessionCode::Expired,
             Err(Refusal::Caller(code)) => code,
             Err(Refusal::Unapproved(_) | Refusal::NotPresented) => SessionCode::PolicyChanged,
             Err(Refusal::Policy(verdict)) => match verdict.reason {
@@ -158,11 +186,11 @@ impl Edge {
         let ids = [(Kind::Client, end), (Kind::Workload, end)].into_iter().chain(gateways).filter_map(id);
         let mut attached = ids.flat_map(|id| self.ends.of(&id));
         let caller = attached.find_map(|attached| attached.caller.clone())?;
-        Some(caller.context(state, self.ground.now_ms(), &self.region, None))
+        Some(self.question(state, &caller))
     }
 
-    /// Number of open sessions that another state would end.
-    pub fn would_end(&self, after: &State) -> usize {
+    /// The open sessions that another state would end.
+    pub fn would_end(&self, after: &State) -> Vec<SessionInfo> {
         // With indexes of its own: that state's policy revision may later belong to other policies.
         let (decider, now_ms) = (Decider::new(), self.ground.now_ms());
         let ends = |session: &Session| {
@@ -170,9 +198,15 @@ impl Edge {
             let verdict = decider.decide(after, session.caller.principal, &session.endpoint, &context);
             let is_in_place = session.caller.is_in_place(&decider.indexes(after))
                 && session.caller.is_presented(after, &session.endpoint);
-            !verdict.allowed || !is_in_place || carrier(session, &verdict, after).is_err()
+            let is_denied = self.decide_resolved(session, after, &decider.indexes(after)).is_some_and(|it| !it.allowed);
+            !verdict.allowed || is_denied || !is_in_place || carrier(session, &verdict, after).is_err()
         };
-        self.sessions.all().iter().filter(|session| ends(session)).count()
+        self.sessions
+            .all()
+            .iter()
+            .filter(|session| ends(session))
+            .map(|session| SessionInfo::from(&**session))
+            .collect()
     }
 }
 
@@ -195,4 +229,11 @@ fn carrier(session: &Session, verdict: &Verdict, state: &State) -> Result<(), Se
 
 fn serves(group: Option<Id>, groups: &[Id]) -> bool {
     group.is_some_and(|group| groups.contains(&group))
+}
+
+/// How a user gets the login that a policy asks for.
+pub(crate) fn how_to_log_in(needed: &StepUp) -> String {
+    let methods = needed.methods.iter().map(|method| format!(" --method {method}"));
+    let flags: String = methods.chain(needed.levels.iter().map(|level| format!(" --level {level}"))).collect();
+    format!("selvedge client login{flags}")
 }

@@ -30,7 +30,7 @@ pub(crate) fn lacking(
     if unmet.is_empty() {
         return None;
     }
-    let mut fit = Context { auth_time_ms: context.auth_time_ms.map(|_| context.now_ms), ..context.clone() };
+    let mut fit = context.with_new_login();
     fit.posture.extend(unmet.iter().map(|profile| profile.name.clone()));
     let mut verdict = Some(decide(&fit)).filter(|verdict| verdict.allowed)?;
     let mut needed = Vec::new();

@@ -5,3 +5,4 @@ pub(crate) mod denials;
 pub(crate) mod inputs;
 pub(crate) mod judge;
 pub(crate) mod lacking;
+mod resolved;

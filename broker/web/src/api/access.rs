@@ -11,6 +11,7 @@ use selvedge_domain::rows::{AdminRole, Directory, Group, Token, User};
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
+use super::made::ChangedMaker;
 use super::{id_of, no_randomness};
 use crate::auth::Caller;
 use crate::change::{ChangedInfo, Wanted};
@@ -60,6 +61,9 @@ pub(super) struct NewToken {
     /// How long the token is valid, in seconds; a year by default. The owner's token that expires last stays valid.
     #[serde(default = "year")]
     life_s: u64,
+    /// For a reporter: the only sources that it may report for. Without them, it gets each source that it is the first to use.
+    #[serde(default)]
+    sources: Vec<String>,
 }
 
 fn year() -> u64 {
@@ -101,6 +105,10 @@ pub(super) struct TokenView {
     expires_ms: Option<u64>,
     /// False if it was revoked or has expired. The owner's token that expires last stays valid.
     valid: bool,
+    /// Who made it, as `token/NAME`; null for the first token, and for those from before rules version 3.
+    made_by: Option<String>,
+    /// For a reporter: the sources that belong to it.
+    sources: Vec<String>,
 }
 
 /// Tokens.
@@ -119,6 +127,8 @@ pub(super) async fn list_tokens(Seen(state): Seen) -> Json<TokenList> {
         revoked: token.revoked,
         expires_ms: Some(token.expires_ms).filter(|end_ms| *end_ms != 0),
         valid: state.is_valid(&token),
+        made_by: token.maker.map(|maker| maker.name),
+        sources: [token.sources, token.used_sources].concat(),
         name: token.name,
     };
     Json(TokenList { tokens: state.rows::<Token>().map(view).collect() })
@@ -145,6 +155,7 @@ pub(super) async fn create_token(
         role: role as i32,
         secret_sha256: sha256(&token).to_vec(),
         life_ms: if expires { new.life_s * 1_000 } else { 0 },
+        sources: new.sources,
     });
     let changed = context.change(&caller, &wanted, "token.create", &new.name, body).await?;
     let id = changed.done.ids.last().copied().unwrap_or_default();
@@ -161,7 +172,7 @@ pub(super) async fn create_token(
 /// Revokes an administrator's token.
 #[utoipa::path(delete, path = "/api/v1/tokens/{id}", tag = "access",
     params(("id" = String, Path, description = "ID of the token")),
-    responses((status = 200, body = ChangedInfo), (status = 404, body = Problem)))]
+    responses((status = 200, body = ChangedMaker), (status = 404, body = Problem)))]
 pub(super) async fn revoke_token(
     State(context): State<Arc<Context>>,
     Path(id): Path<String>,
@@ -170,7 +181,7 @@ pub(super) async fn revoke_token(
 ) -> Result<Response, Problem> {
     let body = Body::RevokeToken(RevokeToken { id: id_of(&id)? });
     let changed = context.change(&caller, &wanted, "token.revoke", &format!("token/{id}"), body).await?;
-    Ok(changed.answer(StatusCode::OK, changed.info(&context)))
+    Ok(changed.answer(StatusCode::OK, ChangedMaker::new(&context, &caller, id_of(&id)?, changed.info(&context))))
 }
 
 /// A directory that provides users and groups.
@@ -188,6 +199,8 @@ pub(super) struct DirectoryView {
     groups: usize,
     /// Issuer URL of its identity provider; null if its users cannot sign in through one.
     issuer: Option<String>,
+    /// Who made its SCIM token; null if it has none, or one from before rules version 3.
+    token_made_by: Option<String>,
 }
 
 /// Directories.
@@ -206,6 +219,7 @@ pub(super) async fn list_directories(Seen(state): Seen) -> Json<DirectoryList> {
         users: state.count_of::<User>(directory.id()),
         groups: state.count_of::<Group>(directory.id()),
         issuer: directory.login.map(|login| login.issuer),
+        token_made_by: directory.token_maker.map(|maker| maker.name),
         name: directory.name,
     };
     Json(DirectoryList { directories: state.rows::<Directory>().map(view).collect() })

@@ -158,21 +158,35 @@ impl From<policy::Checked> for Tests {
     }
 }
 
+/// What makes a change a rollback.
+#[derive(Deserialize, IntoParams)]
+#[into_params(parameter_in = Query)]
+pub(super) struct Rollback {
+    /// The revision that the objects are from. Names mean whom they meant then, and tests that expect a denial must still
+    /// pass even if the change deletes them.
+    restores: Option<u64>,
+    /// Do not check the tests that the change deletes.
+    #[serde(default)]
+    drop_tests: bool,
+}
+
 /// How often a change is tested again because something else was changed in the meantime.
 const ATTEMPTS_MAX: usize = 5;
 
 /// Creates, replaces and deletes configuration objects in one transaction.
-#[utoipa::path(post, path = "/api/v1/apply", tag = "configuration", request_body = ApplyRequest,
+#[utoipa::path(post, path = "/api/v1/apply", tag = "configuration", params(Rollback), request_body = ApplyRequest,
     responses((status = 200, body = ApplyAnswer), (status = 409, body = Problem), (status = 412, body = Problem),
         (status = 422, body = Problem)))]
 pub(super) async fn apply(
     State(context): State<Arc<Context>>,
     caller: Caller,
     wanted: Wanted,
+    Params(rollback): Params<Rollback>,
     Input(request): Input<ApplyRequest>,
 ) -> Result<Response, Problem> {
     let dry_run = request.dry_run;
-    let applied = Arc::new(prepare(&context, request).await?);
+    let restores = rollback.restores.filter(|_| context.cluster.state().version() >= policy::CAUTIOUS_SINCE);
+    let applied = Arc::new(Apply { restores, ..prepare(&context, request).await? });
     let mut attempt = 0;
     let (before, checked, done) = loop {
         let mut before = context.cluster.state();
@@ -182,6 +196,9 @@ pub(super) async fn apply(
             // What is tested must be what is changed.
             before = context.newest().await?;
             command.expect_revision.get_or_insert(policy::revision(&before));
+        }
+        if is_tested && rollback.restores.is_some() && !rollback.drop_tests {
+            preview::check_rollback(&context, &caller, before.clone(), command.clone()).await?;
         }
         if dry_run || is_tested {
             match Preview::of(&context, &caller, before.clone(), command.clone(), dry_run).await {

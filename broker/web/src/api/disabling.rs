@@ -12,6 +12,7 @@ use serde::Deserialize;
 use utoipa::ToSchema;
 
 use super::ends;
+use super::made::ChangedMaker;
 use crate::auth::Caller;
 use crate::change::{ChangedInfo, Wanted};
 use crate::input::Input;
@@ -26,7 +27,7 @@ pub(super) struct Which {
 }
 
 /// Disables a user or a device: sessions are closed, and logins of a user end. Lasts until it is enabled again, whatever
-/// the directory says.
+/// the directory says. For a user, the response also has `made`, as from `GET /api/v1/made`.
 #[utoipa::path(post, path = "/api/v1/disable", tag = "identity", request_body = Which,
     responses((status = 200, body = ChangedInfo), (status = 404, body = Problem)))]
 pub(super) async fn disable(
@@ -58,14 +59,26 @@ async fn set(
     disabled: bool,
 ) -> Result<Response, Problem> {
     let state = context.newest().await?;
-    let (kind, found) = find(&state, subject)?;
+    // A user who was deleted while disabled can still be enabled, so that the next one of that name is.
+    let barred = || {
+        state
+            .bar_named(subject.strip_prefix("user/")?)
+            .filter(|_| !disabled)
+            .map(|bar| ("user", Disabled::User(bar.id())))
+    };
+    let (kind, found) = find(&state, subject).or_else(|problem| barred().ok_or(problem))?;
     let action = format!("{kind}.{}", if disabled { "disable" } else { "enable" });
     let target = match found {
         Disabled::User(id) | Disabled::Device(id) => format!("{kind}/{id}"),
     };
     let body = Body::Disable(Disable { subject: Some(found), disabled });
     let changed = context.change(caller, wanted, &action, &target, body).await?;
-    Ok(changed.answer(StatusCode::OK, changed.info(context)))
+    Ok(match found {
+        Disabled::User(id) if disabled => {
+            changed.answer(StatusCode::OK, ChangedMaker::new(context, caller, id, changed.info(context)))
+        }
+        _ => changed.answer(StatusCode::OK, changed.info(context)),
+    })
 }
 
 fn find(state: &Applied, subject: &str) -> Result<(&'static str, Disabled), Problem> {

@@ -84,6 +84,7 @@ pub(crate) fn row(event: &Event) -> Value {
         Event::TokenPut(r) => json!({
             "id": id(r.id), "name": r.name, "role": r.role().name(),
             "generation": r.generation, "revoked": r.revoked, "expires_ms": r.expires_ms, "secret_sha256": HIDDEN,
+            "sources": r.sources, "used_sources": r.used_sources,
         }),
         Event::DirectoryPut(r) => json!({
             "id": id(r.id), "name": r.name, "generation": r.generation, "token_sha256": HIDDEN, "login": r.login,
@@ -182,7 +183,7 @@ pub(crate) fn row(event: &Event) -> Value {
         }),
         Event::LoginPut(r) => json!({
             "id": id(r.id), "user": id(r.user), "device": id(r.device), "login_ms": r.login_ms,
-            "expires_ms": r.expires_ms, "method": r.method, "omitted": r.omitted,
+            "expires_ms": r.expires_ms, "method": r.method, "omitted": r.omitted, "methods": r.methods, "levels": r.levels,
             "portal_group": id(r.browser.as_ref().map(|browser| browser.group)),
             "claims": r.claims.iter().map(|(name, claim)| (name, &claim.values)).collect::<BTreeMap<_, _>>(),
         }),

@@ -10,8 +10,8 @@ use axum::response::{IntoResponse as _, Response};
 use bytes::Bytes;
 use futures::StreamExt as _;
 use selvedge_cluster::{Error, Frame};
-use selvedge_domain::event::Event;
-use selvedge_domain::{Envelope, Id};
+use selvedge_domain::Id;
+use selvedge_domain::Permission;
 use serde::Deserialize;
 use serde_json::{Value, json};
 use tokio::sync::{mpsc, oneshot};
@@ -83,9 +83,7 @@ pub(super) async fn watch(
         while let Some(frame) = frames.next().await {
             match frame {
                 Ok(Frame::Events { events, position, last }) => {
-                    if events.iter().any(of_credentials)
-                        && let Some(end) = ended(&context, &caller)
-                    {
+                    if let Some(end) = ended(&context, &caller) {
                         return Some(end);
                     }
                     let state = context.cluster.state();
@@ -127,11 +125,6 @@ pub(super) async fn watch(
     })
 }
 
-/// Returns true for events that may revoke the client's credential.
-fn of_credentials(event: &Envelope) -> bool {
-    matches!(event.event, Some(Event::TokenPut(_) | Event::DirectoryPut(_)))
-}
-
 /// The last line of a stream that cannot continue.
 fn end(problem: &Problem, resume: Option<Id>) -> Value {
     let mut line = json!({ "error": problem.detail, "code": problem.code });
@@ -143,8 +136,11 @@ fn end(problem: &Problem, resume: Option<Id>) -> Value {
 
 /// The last line for a client whose credential is no longer valid; none while it is.
 fn ended(context: &Context, caller: &Caller) -> Option<Value> {
-    let known = caller.credential.actor(&context.cluster.state());
-    let void = known.as_ref() != Some(&caller.actor);
+    let state = context.cluster.state();
+    let void = caller.credential.actor(&state).as_ref() != Some(&caller.actor);
+    if !void && state.need(&caller.actor, Permission::Read).is_err() {
+        return Some(end(&Problem::forbidden("the caller no longer has a role that may read this"), None));
+    }
     void.then(|| end(&Problem::unauthenticated("the token was revoked"), None))
 }
 

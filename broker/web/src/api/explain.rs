@@ -8,7 +8,8 @@ use axum::http::StatusCode;
 use selvedge_broker_audit::{Decision, inputs_of};
 use selvedge_domain::name::Host;
 use selvedge_domain::path::{BetterBroker, Candidate, Cost, Pair};
-use selvedge_domain::policy::{self, Context as Circumstances, Explanation, Inputs, PolicyIndex, Principal};
+use selvedge_domain::policy::{self, Context as Circumstances, Explanation, Fact, Inputs, PolicyIndex, Principal};
+use selvedge_domain::rows::Login;
 use selvedge_domain::rows::{Connector, Device, Transport, User, WebApplication, Workload};
 use selvedge_domain::segment::{Endpoint, SegmentIndex};
 use selvedge_domain::state::{IndexKey, Unnamed};
@@ -398,7 +399,6 @@ pub(super) fn circumstances(
     principal: Principal,
     device: Option<&str>,
 ) -> Result<Circumstances, Problem> {
-    let now_ms = context.cluster.now_ms();
     let device = match (principal, device) {
         (Principal::User(_), Some(id)) => {
             let device = state.by_id::<Device>(id_of(id)?).map(|device| device.id());
@@ -415,50 +415,40 @@ pub(super) fn circumstances(
         _ => None,
     });
     let seen = end.zip(context.edge.as_ref()).and_then(|(end, edge)| edge.circumstances(state, end));
-    let posture = device.map(|device| state.posture_of(device, now_ms));
     let login = device.and_then(|device| state.login_on(device));
     let login = login.filter(|login| login.user.map(Principal::User) == Some(principal));
-    let (claims, omitted) = login.map(|login| login.for_policies()).unwrap_or_default();
-    let approvals = match principal {
-        Principal::User(id) => state.approvals_of(id, now_ms),
-        _ => Vec::new(),
-    };
-    Ok(Circumstances {
-        now_ms,
-        approvals,
-        broker_region: state.broker(context.cluster.node()).map(|broker| broker.region).unwrap_or_default(),
-        auth_time_ms: Some(now_ms),
-        claims,
-        omitted,
-        device,
+    let is_unreported = |fact: &&Fact| matches!(fact, Fact::Program | Fact::Platform | Fact::Country);
+    let circumstances = Circumstances {
         source: seen.as_ref().and_then(|seen| seen.source),
         country: seen.as_ref().map_or(Some(policy::ELSEWHERE.to_owned()), |seen| seen.country.clone()),
+        unknown: seen.iter().flat_map(|seen| &seen.unknown).filter(is_unreported).cloned().collect(),
         claimed: seen.and_then(|seen| seen.claimed),
         client_type: if matches!(principal, Principal::Workload(_)) { "workload" } else { "client" }.to_owned(),
-        attested: posture.as_ref().and_then(|posture| posture.attested.clone()),
-        posture: posture.map(|posture| posture.profiles).unwrap_or_default(),
-    })
+        ..logged_in(context, state, principal, login)
+    };
+    Ok(if device.is_some() { circumstances.with_device(state, device) } else { circumstances })
 }
 
 /// The circumstances of a user at a portal, with the claims of their last login there; `None` for other principals.
 pub(super) fn in_browser(context: &Context, state: &Applied, principal: Principal) -> Option<Circumstances> {
     let Principal::User(user) = principal else { return None };
     let login = state.logins_of(user).into_iter().rfind(|login| login.browser.is_some());
-    let (claims, omitted) = login.map(|login| login.for_policies()).unwrap_or_default();
-    let Circumstances { now_ms, approvals, broker_region, auth_time_ms, .. } =
-        circumstances(context, state, principal, None).ok()?;
     let (country, client_type) = (Some(policy::ELSEWHERE.to_owned()), "browser".to_owned());
-    Some(Circumstances {
-        now_ms,
-        approvals,
-        broker_region,
-        auth_time_ms,
-        claims,
-        omitted,
-        country,
-        client_type,
-        ..Circumstances::default()
-    })
+    let circumstances = Circumstances { country, client_type, ..logged_in(context, state, principal, login) };
+    Some(circumstances.with_device(state, None).with_unreported())
+}
+
+/// The circumstances of a principal who has just logged in like `login` or, without one, in the strongest way.
+fn logged_in(context: &Context, state: &Applied, principal: Principal, login: Option<Login>) -> Circumstances {
+    let now_ms = context.cluster.now_ms();
+    let broker_region = state.broker(context.cluster.node()).map(|broker| broker.region).unwrap_or_default();
+    let circumstances = Circumstances { now_ms, broker_region, auth_time_ms: Some(now_ms), ..Circumstances::default() };
+    let Principal::User(user) = principal else { return circumstances };
+    let circumstances = Circumstances { approvals: state.approvals_of(user, now_ms), ..circumstances };
+    match login {
+        Some(_) => circumstances.with_login(state, user, login),
+        None => circumstances.with_strength(context.decider.indexes(state).policies.strongest_login()),
+    }
 }
 
 /// SPIFFE IDs of the ends that this principal may use, under which round-trip times may have been measured.

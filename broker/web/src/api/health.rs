@@ -25,7 +25,7 @@ use utoipa::ToSchema;
 
 use super::ends::reports;
 use super::unresolved::unresolved;
-use super::{agents, gateways, portals, some_of};
+use super::{access_health, agents, gateways, portals, some_of};
 use crate::{Context, Problem};
 
 /// A member that lags by more entries than this needs attention.
@@ -53,7 +53,7 @@ pub(super) struct Finding {
 }
 
 impl Finding {
-    fn new(
+    pub(super) fn new(
         kind: &'static str,
         subject: impl Into<String>,
         message: impl Into<String>,
@@ -62,7 +62,7 @@ impl Finding {
         Self { kind, subject: subject.into(), message: message.into(), since_ms: None, next: next.into() }
     }
 
-    fn since(self, since_ms: Option<u64>) -> Self {
+    pub(super) fn since(self, since_ms: Option<u64>) -> Self {
         Self { since_ms, ..self }
     }
 }
@@ -110,6 +110,7 @@ fn examine(context: &Context) -> Health {
         findings.push(certificate_ends(&format!("web listener of broker `{broker}`"), end_ms, status.now_ms, next));
     }
     findings.extend(policies(&state));
+    findings.extend(access_health::findings(context, &state, &status));
     findings.extend(receivers(&state, &context.exporter, &broker, status.now_ms));
     Health { healthy: findings.is_empty(), broker, findings }
 }
@@ -207,7 +208,7 @@ fn versions(state: &Applied, status: &Status) -> Vec<Finding> {
     let next = supported.filter(|supported| *supported > state.version());
     let finding = |next| {
         let message = format!("every broker supports version {next} of the rules, but {} is in force", state.version());
-        let advice = "run `selvedge cluster raise-version`, unless you may return to the previous build";
+        let advice = "see whom it would deny with `selvedge policy simulate --raise-version`; then run `selvedge cluster raise-version`, unless you may return to the previous build";
         Finding::new("rules_version", "cluster", message, advice)
     };
     next.map(finding).into_iter().collect()

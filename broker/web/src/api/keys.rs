@@ -117,6 +117,8 @@ pub(super) struct KeyView {
     expires_ms: u64,
     /// True if it was revoked.
     revoked: bool,
+    /// Who made it, as `token/NAME` or `user/NAME`; null for those from before rules version 3.
+    made_by: Option<String>,
 }
 
 /// Enrolment secrets.
@@ -140,6 +142,7 @@ pub(super) async fn list(Seen(state): Seen) -> Json<KeyList> {
         uses_max: key.uses_max,
         expires_ms: key.expires_ms,
         revoked: key.revoked,
+        made_by: key.maker.map(|maker| maker.name),
         name: key.name,
     };
     Json(KeyList { keys: state.rows::<EnrolKey>().map(view).collect() })

@@ -1,6 +1,7 @@
 //! The administrators' API: one file per resource, one table of routes.
 
 mod access;
+mod access_health;
 mod agents;
 mod audit;
 mod brokers;
@@ -17,6 +18,7 @@ mod gateways;
 pub mod health;
 pub(super) mod keys;
 mod machines;
+mod made;
 mod names;
 mod objects;
 mod people;
@@ -92,6 +94,8 @@ pub(super) fn routes() -> Vec<Described> {
         entry(Read, routes!(people::users)),
         entry(Read, routes!(people::groups)),
         entry(Own, routes!(people::set_role)),
+        entry(ListKeys, routes!(made::list)),
+        entry(Enrol, routes!(made::revoke)),
         entry(Disable, routes!(disabling::disable)),
         entry(Disable, routes!(disabling::enable)),
         entry(Read, routes!(ends::devices)),

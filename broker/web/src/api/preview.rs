@@ -45,7 +45,7 @@ impl Preview {
             let (after, changed) = after(&before, now_ms, &command)?;
             let checked = policy::check_expected(&after, now_ms);
             check_tests(&before, now_ms, &checked)?;
-            let ends_sessions = edge.map_or(0, |edge| edge.would_end(&after));
+            let ends_sessions = edge.map_or(0, |edge| edge.would_end(&after).len());
             Ok(Self { after: Arc::new(after), changed, checked, ends_sessions })
         });
         previewed.await.map_err(|error| Problem::internal(&error))?
@@ -70,6 +70,28 @@ fn check_tests(before: &State, now_ms: u64, after: &Checked) -> Result<(), Probl
     }
     let title = "the change would break tests of policies";
     Err(Problem::new(StatusCode::CONFLICT, BROKEN, title, broken.join("\n")))
+}
+
+/// Refuses a rollback that lets in somebody whom a test expects to be denied, although it deletes that test.
+pub(super) async fn check_rollback(
+    context: &Context,
+    caller: &Caller,
+    before: Arc<State>,
+    change: Apply,
+) -> Result<(), Problem> {
+    let (command, now_ms) = (
+        Command::new(caller.actor.clone(), context.cluster.node(), None, Body::Apply(change)),
+        context.cluster.now_ms(),
+    );
+    let checked = tokio::task::spawn_blocking(move || {
+        // If the change is refused, the log says why.
+        let Ok((after, _)) = after(&before, now_ms, &command) else { return Ok(()) };
+        check_tests(&before, now_ms, &policy::check_denials(&before, &after, now_ms)).map_err(|problem| Problem {
+            detail: format!("{}\nto roll back all the same, add `--drop-tests`", problem.detail),
+            ..problem
+        })
+    });
+    checked.await.map_err(|error| Problem::internal(&error))?
 }
 
 /// Applies a command to a copy of the state. Returns the copy and the objects that changed.

@@ -99,7 +99,12 @@ pub(super) fn on_each_device(
         let posture = state.rows::<Posture>().map(|row| row.profile.name).collect();
         return Ok(vec![Circumstances { posture, ..circumstances(context, state, principal, None)? }]);
     }
-    devices.iter().map(|device| circumstances(context, state, principal, Some(device))).collect()
+    // The user can sign in again at any time.
+    let strongest = context.decider.indexes(state).policies.strongest_login();
+    let on = |device: &String| {
+        Ok(circumstances(context, state, principal, Some(device))?.with_new_login().with_strength(strongest.clone()))
+    };
+    devices.iter().map(on).collect()
 }
 
 /// What browsers can reach through portals.

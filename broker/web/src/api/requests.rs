@@ -73,8 +73,10 @@ pub(super) struct RequestList {
     responses((status = 200, body = RequestList)))]
 pub(super) async fn list(State(context): State<Arc<Context>>, Seen(state): Seen, caller: Caller) -> Json<RequestList> {
     let now_ms = context.cluster.now_ms();
-    let sees_all = state.need(&caller.actor, Permission::Read).is_ok();
-    let manages = state.need(&caller.actor, Permission::Manage).is_ok();
+    let may = |permission| {
+        context.admits_administrators_from(caller.source.ip()) && state.need(&caller.actor, permission).is_ok()
+    };
+    let (sees_all, manages) = (may(Permission::Read), may(Permission::Manage));
     let reader = user_of(&caller).and_then(|id| state.by_id::<User>(id));
     let view = |row: AccessRequest| {
         let segment = state.by_id::<Segment>(row.segment?)?;
@@ -195,8 +197,21 @@ pub(super) async fn answer(
     Input(AnswerRequest { request, approved, life_ms, comment }): Input<AnswerRequest>,
 ) -> Result<Response, Problem> {
     let id = id_of(&request)?;
+    if !context.admits_administrators_from(caller.source.ip()) && !is_owner(&*context.newest().await?, &caller, id) {
+        context.record_direct(&caller, "access.answer", &format!("request/{id}"), "forbidden").await;
+        return Err(Problem::forbidden(
+            "only owners of the application answer from your address: `web.admin_from` does not include it",
+        ));
+    }
     let action = if approved { "access.approve" } else { "access.refuse" };
     let body = Body::AnswerAccess(AnswerAccess { request: id, approved, life_ms, comment });
     let changed = context.change(&caller, &wanted, action, &format!("request/{id}"), body).await?;
     Ok(changed.answer(StatusCode::OK, changed.info(&context)))
+}
+
+/// Returns true if the caller owns the application of a request.
+fn is_owner(state: &Applied, caller: &Caller, request: Id) -> bool {
+    let segment = state.by_id::<AccessRequest>(request).and_then(|row| state.by_id::<Segment>(row.segment?));
+    let user = user_of(caller).and_then(|id| state.by_id::<User>(id));
+    user.zip(segment).is_some_and(|(user, segment)| state.owns(&user, &segment))
 }

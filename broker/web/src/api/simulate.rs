@@ -24,6 +24,9 @@ pub(super) struct SimulateRequest {
     change: ApplyRequest,
     /// Time of the earliest sessions and denials: cluster time in milliseconds.
     since_ms: u64,
+    /// Also raise the rules to the newest version that this broker supports.
+    #[serde(default)]
+    raise_version: bool,
 }
 
 /// Evaluates the sessions and denials that the answering broker has recorded under a changed configuration, and
@@ -42,6 +45,7 @@ pub(super) async fn simulate(
     let (now_ms, journal, live) = (context.cluster.now_ms(), context.audit.journal().clone(), context.live_sessions());
     let task = tokio::task::spawn_blocking(move || {
         let (after, _) = preview::after(&before, now_ms, &command)?;
+        let after = if request.raise_version { after.under_newest_rules() } else { after };
         let simulated = Simulation::new(before, Arc::new(after), now_ms).run(&journal, live, request.since_ms);
         let mut simulated = simulated.map_err(|error| Problem::internal(&error))?;
         simulated.changes.truncate(ROWS_MAX);

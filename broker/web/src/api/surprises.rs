@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 
 use selvedge_domain::name::is_in_zone;
+use selvedge_domain::policy::{self, PolicyIndex};
 use selvedge_domain::rows::{
     ConnectorGroup, Directory, Group, PortRange, Segment, SegmentGroup, Transport, User, Zone,
 };
@@ -38,7 +39,9 @@ pub(super) fn surprises(before: &State, after: &State, applied: &[&Object], has_
     let unknown = applied.iter().filter_map(|object| unknown_attribute(after, object));
     let unlimited = applied.iter().filter_map(|object| unlimited(object));
     let futile = applied.iter().filter_map(|object| wrong_action(after, object));
-    taken
+    gaps(before, after, applied)
+        .into_iter()
+        .chain(taken)
         .chain(super::software::surprises(before, after, applied))
         .chain(hidden(after, applied))
         .chain(futile)
@@ -50,6 +53,17 @@ pub(super) fn surprises(before: &State, after: &State, applied: &[&Object], has_
         .chain(unknown)
         .take(SURPRISES_MAX)
         .collect()
+}
+
+/// Ways around denies that the change opens, and those around the policies that it names.
+fn gaps(before: &State, after: &State, applied: &[&Object]) -> Vec<String> {
+    let find = |state: &State| policy::gaps(state, &SegmentIndex::build(state), &PolicyIndex::build(state));
+    let mut gaps = find(after);
+    if !gaps.is_empty() {
+        let (known, named): (_, Vec<String>) = (find(before), of(applied, Kind::Policy).collect());
+        gaps.retain(|gap| !known.contains(gap) || named.contains(&gap.policy));
+    }
+    gaps.into_iter().map(|gap| format!("{}: {}", gap.message, gap.advice)).collect()
 }
 
 fn of(applied: &[&Object], kind: Kind) -> impl Iterator<Item = String> {
@@ -75,24 +89,24 @@ fn hidden(state: &State, applied: &[&Object]) -> Vec<String> {
 
 /// A segment that takes a host from a broader one.
 fn taken(state: &State, index: &SegmentIndex, segment: &Segment, is_applied: &dyn Fn(Id) -> bool) -> Option<String> {
-    if segment.inclusive {
-        return None;
-    }
     samples(segment).into_iter().find_map(|(written, host)| {
         let range = segment.ports.first()?;
         let port = u16::try_from(range.first).ok()?;
         let considered = index.considered(&Endpoint { host, port, transport: range.transport() });
         let own = considered.iter().position(|one| one.segment == segment.id())?;
-        let broader = considered[own + 1..].iter().find(|one| one.fate == Fate::Hidden)?;
+        let broader = considered[own + 1..]
+            .iter()
+            .find(|one| one.fate == Fate::Hidden && !(one.inclusive && segment.inclusive))?;
         if !is_applied(segment.id()) && !is_applied(broader.segment) {
             return None;
         }
         let closed = closed(segment, &state.by_id(broader.segment)?);
         let closed =
             closed.map(|port| format!(", and ports that only it has, such as {port}, are closed")).unwrap_or_default();
+        let which = if state.version() < policy::CAUTIOUS_SINCE { "policies about" } else { "permits for" };
         Some(format!(
-            "segment `{}` takes `{written}` from the broader segment `{}`: policies about that one no longer apply \
-             there{closed} (to keep them, set `inclusive: true`)",
+            "segment `{}` takes `{written}` from the broader segment `{}`: {which} that one no longer apply \
+             there{closed} (to keep them, set `inclusive: true` on both segments)",
             segment.name, broader.name
         ))
     })

@@ -13,22 +13,22 @@ use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use selvedge_domain::command::AnswerLoginCode;
 use selvedge_domain::limits::ADMIN_LOGIN_MS_MAX;
 use selvedge_domain::name::Host;
+use selvedge_domain::policy::CAUTIOUS_SINCE;
 use selvedge_domain::rows::{Directory, LoginCode, PortalGroup};
 use selvedge_domain::{Asker, Body, Id, spec};
 use serde::Deserialize;
 
-use super::page::{escaped, page, problem};
+use super::openid::Callback;
+use super::page::{SUBMIT_SCRIPT, escaped, page, problem};
 use super::sealed::{from_text, open, seal, to_text};
 use super::terminal::console;
-use super::{
-    Confirmation, Failed, ForPolicies, LOGIN_MS, Purpose, Request, Verified, Visit, client_secret, portal, saml,
-};
+use super::{Confirmation, Failed, LOGIN_MS, Purpose, Request, Strength, Verified, Visit, openid, portal, saml};
 use crate::auth::Need;
 use crate::enrol::take;
 use crate::limit::Who;
 use crate::listener::Source;
 use crate::metrics::LOGINS_TOTAL;
-use crate::oidc::{self, Claims, Start};
+use crate::oidc;
 use crate::router::Route;
 use crate::{Context, Problem, sha256};
 
@@ -54,6 +54,7 @@ pub(super) fn routes() -> Vec<Route> {
         route("/login/confirm", post(confirm)),
         route("/login/done", get(done)),
         route("/login/style.css", get(style)),
+        route("/login/submit.js", get(async || ([(header::CONTENT_TYPE, "text/javascript")], SUBMIT_SCRIPT))),
     ]
 }
 
@@ -195,7 +196,12 @@ fn choose_directory(request: &str, directories: &[Directory]) -> Response {
 }
 
 /// Sends the browser to the identity provider.
-async fn leave(context: &Context, request: Request, directory: &Directory, address: Option<&str>) -> Response {
+pub(super) async fn leave(
+    context: &Context,
+    request: Request,
+    directory: &Directory,
+    address: Option<&str>,
+) -> Response {
     let Some(settings) = &directory.login else { return outdated() };
     let (Some(state), Some(nonce), Some(verifier)) = (random(), random(), random()) else {
         return problem(StatusCode::SERVICE_UNAVAILABLE, "Try again", "The system's random number generator failed.");
@@ -210,11 +216,12 @@ async fn leave(context: &Context, request: Request, directory: &Directory, addre
         hint: address.map(str::to_owned),
         at_ms: context.cluster.now_ms(),
     };
-    let url = match settings.is_saml() {
+    let away = match settings.is_saml() {
         true => saml::start(context, directory, settings, &visit).await,
         false => {
-            let url = context.login.providers.start(settings, &start(&visit)).await;
-            url.map_err(|error| Stop::at_provider(&directory.name, &error))
+            let url = context.login.providers.start(settings, &openid::start(context, settings, &visit)).await;
+            url.map(|url| Redirect::to(&url).into_response())
+                .map_err(|error| Stop::at_provider(&directory.name, &error))
         }
     };
     // SAML providers send the browser back with a form, for which browsers keep other cookies to themselves.
@@ -223,8 +230,8 @@ async fn leave(context: &Context, request: Request, directory: &Directory, addre
         (false, Some(_)) => (tab_cookie(&visit.state), "Lax"),
         (false, None) => (COOKIE.to_owned(), "Lax"),
     };
-    match url.and_then(|url| Ok((url, to_text(context, &visit)?))) {
-        Ok((url, text)) => set_cookie(Redirect::to(&url).into_response(), &name, &text, LOGIN_MS / 1_000, same_site),
+    match away.and_then(|away| Ok((away, to_text(context, &visit)?))) {
+        Ok((away, text)) => set_cookie(away, &name, &text, LOGIN_MS / 1_000, same_site),
         Err(stop) => stopped(context, &visit.request, stop),
     }
 }
@@ -232,28 +239,6 @@ async fn leave(context: &Context, request: Request, directory: &Directory, addre
 /// One of 16 cookies for logins at portals, where several tabs can begin one at the same time.
 fn tab_cookie(state: &str) -> String {
     format!("{COOKIE}-{:x}", sha256(state)[0] % 16)
-}
-
-fn start(visit: &Visit) -> Start<'_> {
-    Start {
-        redirect_uri: &visit.redirect_uri,
-        state: &visit.state,
-        nonce: &visit.nonce,
-        verifier: &visit.verifier,
-        hint: visit.hint.as_deref(),
-        anew: visit.request.anew,
-    }
-}
-
-#[derive(Deserialize)]
-struct Callback {
-    #[serde(default)]
-    state: String,
-    #[serde(default)]
-    code: String,
-    iss: Option<String>,
-    error: Option<String>,
-    error_description: Option<String>,
 }
 
 /// The identity provider has sent the browser back.
@@ -264,7 +249,7 @@ async fn callback(State(context): State<Arc<Context>>, headers: HeaderMap, back:
         .find_map(|name| Some((visit_in(&context, &headers, &name).filter(|visit| visit.state == back.state)?, name)));
     // Someone else's login, one that has ended already, or a link from elsewhere.
     let Some((visit, name)) = found else { return outdated() };
-    let response = match returned(&context, &visit, back).await {
+    let response = match openid::returned(&context, &visit, back).await {
         Ok(response) => response,
         Err(stop) => stopped(&context, &visit.request, stop),
     };
@@ -294,43 +279,27 @@ fn ended_in(response: Response, name: &str) -> Response {
     }
 }
 
-async fn returned(context: &Context, visit: &Visit, back: Callback) -> Result<Response, Stop> {
-    let directory = super::directory(context, visit.directory)?;
-    let settings = directory.login.as_deref().cloned().unwrap_or_default();
-    let settings = &settings;
-    let wrong = |error: oidc::Error| Stop::at_provider(&directory.name, &error);
-    let providers = &context.login.providers;
-    providers.check_issuer(settings, back.iss.as_deref()).await.map_err(wrong)?;
-    if let Some(error) = back.error {
-        let why = format!("{error} {}", back.error_description.unwrap_or_default());
-        return Err(wrong(oidc::Error::Refused(why.trim().to_owned())));
-    }
-    let secret = client_secret(context, &directory)?;
-    let issued = providers.exchange(settings, secret.as_deref(), &back.code, &start(visit)).await.map_err(wrong)?;
-    let now_ms = context.cluster.now_ms();
-    let claims = issued.claims;
-    let verified = Verified {
-        subject: claims.text(settings.claim()).unwrap_or_default().to_owned(),
-        address: verified_address(&claims, &settings.domains),
-        name: claims.text("name").map(str::to_owned),
-        refresh_token: issued.refresh_token,
-        claims: ForPolicies::pick(settings, |name| claims.said(name)),
-        login_ms: claims.seconds("auth_time").map_or(now_ms, |at_s| (at_s * 1_000).min(now_ms)),
-        at_ms: now_ms,
-        directory: visit.directory,
-        request: visit.request.clone(),
-    };
-    proceed(context, &directory, verified).await
-}
-
 /// Continues with a user whom the provider has signed in: in the terminal, or by asking which machine it is for.
-pub(super) async fn proceed(context: &Context, directory: &Directory, verified: Verified) -> Result<Response, Stop> {
+pub(super) async fn proceed(
+    context: &Context,
+    directory: &Directory,
+    mut verified: Verified,
+) -> Result<Response, Stop> {
     let now_ms = context.cluster.now_ms();
     let settings = directory.login.as_deref().cloned().unwrap_or_default();
     // Providers remember users for longer than a login may last here.
-    if !verified.request.anew && now_ms >= verified.login_ms + life_ms(context, &verified.request, &settings) {
-        let request = Request { anew: true, ..verified.request };
-        return Ok(leave(context, request, directory, None).await);
+    if now_ms >= verified.login_ms + life_ms(context, &verified.request, &settings) {
+        if !verified.request.anew {
+            let request = Request { anew: true, ..verified.request };
+            return Ok(leave(context, request, directory, None).await);
+        }
+        // Google cannot be made to ask again. The login counts, but never as a recent one.
+        if context.cluster.state().version() >= CAUTIOUS_SINCE {
+            (verified.login_ms, verified.lacks_time) = (now_ms, true);
+        }
+    }
+    if let Some(why) = verified.request.step_up.missing_in(&verified.strength) {
+        return Err(Stop::new(StatusCode::FORBIDDEN, "This needs a stronger login", why));
     }
     let user = context.cluster.state().user_of(directory, &verified.subject);
     let user =
@@ -372,21 +341,13 @@ pub(super) async fn proceed(context: &Context, directory: &Directory, verified: 
 }
 
 /// How long a login may last after the user proved who they are.
-fn life_ms(context: &Context, request: &Request, settings: &spec::Directory) -> u64 {
+pub(super) fn life_ms(context: &Context, request: &Request, settings: &spec::Directory) -> u64 {
     let group = request.portal.as_ref().and_then(|portal| context.cluster.state().by_id::<PortalGroup>(portal.group));
     let life_ms_max = match request.purpose {
         Purpose::Client => group.map_or(u64::MAX, |group| group.spec.login_life_ms()),
         Purpose::Admin => ADMIN_LOGIN_MS_MAX,
     };
     settings.login_life_ms().min(life_ms_max)
-}
-
-/// An address that the provider has verified, in a domain of the directory.
-fn verified_address(claims: &Claims, domains: &[String]) -> Option<String> {
-    let address = claims.text("email")?;
-    // Microsoft says with `xms_edov` that the domain's owner has verified the address.
-    let is_verified = claims.is_true("email_verified") || claims.is_true("xms_edov");
-    (is_verified && domains.contains(&domain_of(address))).then(|| address.to_owned())
 }
 
 /// Shows which machine asks for the login, and where it is.
@@ -531,6 +492,8 @@ pub fn for_console(context: &Context, source: IpAddr) -> Result<String, Problem>
         is_new: false,
         console: true,
         portal: None,
+        step_up: Strength::default(),
+        refused_scopes: Vec::new(),
         at_ms: context.cluster.now_ms(),
     };
     Ok(format!("{}/login?request={}", context.login.public_url, to_text(context, &request)?))

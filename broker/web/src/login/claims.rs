@@ -24,7 +24,7 @@ impl ForPolicies {
         for (name, claim) in &settings.claims {
             let values = match said(claim) {
                 Said::Values(values) => values,
-                Said::TooMany => {
+                Said::Withheld => {
                     picked.omitted.push(name.clone());
                     continue;
                 }
@@ -41,7 +41,11 @@ impl ForPolicies {
         }
         if !picked.omitted.is_empty() {
             let omitted = picked.omitted.join(", ");
-            tracing::warn!(directory = settings.name, omitted, "a login lacks claims that have too many values");
+            tracing::warn!(
+                directory = settings.name,
+                omitted,
+                "a login lacks claims: they have too many values, or the provider could not be asked"
+            );
         }
         picked
     }
@@ -57,7 +61,7 @@ mod tests {
         let settings = spec::Directory { claims, ..spec::Directory::default() };
         let picked = ForPolicies::pick(&settings, |claim| match claim {
             "urn:a" => Said::Values(vec!["x".repeat(CLAIMS_BYTES_MAX)]),
-            "urn:b" => Said::TooMany,
+            "urn:b" => Said::Withheld,
             "urn:c" => Said::Values(vec!["y".to_owned()]),
             _ => Said::Nothing,
         });

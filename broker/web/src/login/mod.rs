@@ -11,11 +11,14 @@
 mod browser;
 mod claims;
 pub mod console_cookie;
+mod openid;
 mod page;
+mod pauses;
 mod portal;
 mod recheck;
 mod saml;
 mod sealed;
+mod strength;
 mod terminal;
 
 use std::net::IpAddr;
@@ -33,6 +36,7 @@ use crate::oidc::Providers;
 pub use browser::{cookie, for_console};
 use claims::ForPolicies;
 pub use recheck::{CHECK_INTERVAL, keep as recheck};
+use strength::Strength;
 pub use terminal::end_login_with;
 
 /// How long a user has to finish a login, in milliseconds.
@@ -113,6 +117,12 @@ struct Request {
     /// Set if it is for a portal.
     #[serde(default)]
     portal: Option<portal::ForPortal>,
+    /// What the login must have.
+    #[serde(default)]
+    step_up: Strength,
+    /// Optional scopes that the provider has refused.
+    #[serde(default)]
+    refused_scopes: Vec<String>,
     at_ms: u64,
 }
 
@@ -142,6 +152,11 @@ struct Verified {
     #[serde(default)]
     claims: ForPolicies,
     login_ms: u64,
+    /// The provider did not say when the user signed in; `login_ms` is when it sent the user back.
+    #[serde(default)]
+    lacks_time: bool,
+    #[serde(default)]
+    strength: Strength,
     at_ms: u64,
 }
 

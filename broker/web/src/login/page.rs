@@ -1,10 +1,10 @@
-//! The pages that users see while they log in. No scripts: they work in any browser.
+//! The pages that users see while they log in. They work without scripts.
 
 use axum::http::{HeaderValue, StatusCode, header};
 use axum::response::{Html, IntoResponse as _, Response};
 
 /// Nothing from elsewhere, and no frames around the pages.
-const POLICY: &str = "default-src 'none'; style-src 'self'; base-uri 'none'; frame-ancestors 'none'";
+const POLICY: &str = "default-src 'none'; style-src 'self'; script-src 'self'; base-uri 'none'; frame-ancestors 'none'";
 
 /// A page with a heading and content, which must be escaped.
 pub(super) fn page(status: StatusCode, heading: &str, content: &str) -> Response {
@@ -19,6 +19,20 @@ pub(super) fn page(status: StatusCode, heading: &str, content: &str) -> Response
     headers.insert(header::CONTENT_SECURITY_POLICY, HeaderValue::from_static(POLICY));
     headers.insert(header::REFERRER_POLICY, HeaderValue::from_static("no-referrer"));
     response
+}
+
+/// Saves the user the click on the page of [`posting`].
+pub(super) const SUBMIT_SCRIPT: &str = "document.forms[0].submit();\n";
+
+/// A page that posts a form with one field to an identity provider.
+pub(super) fn posting(url: &str, field: &str, value: &str) -> Response {
+    let content = format!(
+        "<form method=\"post\" action=\"{}\"><input type=\"hidden\" name=\"{field}\" value=\"{}\">\
+         <button>Continue</button></form><script src=\"/login/submit.js\"></script>",
+        escaped(url),
+        escaped(value)
+    );
+    page(StatusCode::OK, "Continue to your identity provider", &content)
 }
 
 /// A page that says why a login cannot go on.

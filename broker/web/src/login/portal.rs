@@ -20,7 +20,7 @@ use serde::{Deserialize, Serialize};
 use super::browser::{Asked, Stop, outdated};
 use super::sealed::to_text;
 use super::terminal::{log_in, no_randomness};
-use super::{Purpose, Request, Verified};
+use super::{Purpose, Request, Strength, Verified};
 use crate::listener::Source;
 use crate::{Context, Problem, new_secret, sha256};
 
@@ -48,6 +48,11 @@ pub(super) struct Begin {
     attempt: String,
     #[serde(default)]
     anew: bool,
+    /// What the login must have, separated by spaces.
+    #[serde(default)]
+    methods: String,
+    #[serde(default)]
+    levels: String,
 }
 
 /// A portal has sent a browser here to sign in.
@@ -56,7 +61,8 @@ pub(super) async fn begin(
     Extension(Source(source)): Extension<Source>,
     asked: Asked<Begin>,
 ) -> Response {
-    let Ok(Query(Begin { group, key, next, attempt, anew })) = asked else { return outdated() };
+    let Ok(Query(Begin { group, key, next, attempt, anew, methods, levels })) = asked else { return outdated() };
+    let [methods, levels] = [methods, levels].map(|all| all.split(' ').map(str::to_owned).collect());
     let is_valid =
         next.len() + attempt.len() <= NEXT_BYTES_MAX && URL_SAFE_NO_PAD.decode(&key).is_ok_and(|key| key.len() == 32);
     let group = group.parse().ok().and_then(|id| context.cluster.state().by_id::<PortalGroup>(id));
@@ -72,6 +78,8 @@ pub(super) async fn begin(
         is_new: false,
         console: false,
         portal: Some(ForPortal { group: group.id(), key, next, attempt }),
+        step_up: Strength::new(methods, levels),
+        refused_scopes: Vec::new(),
         at_ms: context.cluster.now_ms(),
     };
     match to_text(&context, &request) {

@@ -1,19 +1,21 @@
 //! Regularly asks identity providers whether logins still stand, with the refresh tokens that they issued.
 //!
 //! Every broker that serves `web` could ask about every login. They take turns: if the first one does not, the next one
-//! does a little later.
+//! does a little later. A provider that fails, or asks for a pause, is left alone for longer each time.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use selvedge_broker_core::secrets::Field;
 use selvedge_domain::command::{ConfirmLogins, ConfirmedLogin, LogOut};
 use selvedge_domain::rows::{Broker, Directory, Login, SecretScope, User};
 use selvedge_domain::state::Table;
-use selvedge_domain::{Asker, Body, State, sha256};
+use selvedge_domain::{Asker, Body, Id, State, sha256};
 use tokio_util::sync::CancellationToken;
 
 use super::client_secret;
+use super::pauses::Pauses;
 use crate::Context;
 use crate::change::By;
 use crate::metrics::LOGINS_TOTAL;
@@ -28,13 +30,12 @@ const LOOK_EVERY: Duration = Duration::from_secs(15);
 /// How often to try to record what providers answered, and the pause in between.
 const RECORD_ATTEMPTS: u32 = 10;
 const RECORD_AGAIN: Duration = Duration::from_secs(2);
-/// Logins confirmed at once.
-const AT_ONCE: usize = 16;
 const REFRESH_TOKEN: &str = selvedge_domain::decide::REFRESH_TOKEN;
 
 /// Confirms logins until `stop`.
 pub async fn keep(context: Arc<Context>, interval: Duration, stop: CancellationToken) {
     let every = LOOK_EVERY.min(interval / 4);
+    let mut pauses = Pauses::new(every * 2, interval);
     loop {
         tokio::select! {
             () = stop.cancelled() => return,
@@ -42,12 +43,12 @@ pub async fn keep(context: Arc<Context>, interval: Duration, stop: CancellationT
         }
         // Without a lease, this state may be older than what others have decided.
         if context.cluster.lease().open() {
-            round(&context, interval).await;
+            round(&context, interval, &mut pauses).await;
         }
     }
 }
 
-async fn round(context: &Context, interval: Duration) {
+async fn round(context: &Context, interval: Duration, pauses: &mut Pauses) {
     let (state, now_ms) = (context.cluster.state(), context.cluster.now_ms());
     let brokers: Vec<u64> =
         state.rows::<Broker>().filter(|broker| SecretScope::Web.admits(broker)).map(|broker| broker.node).collect();
@@ -57,27 +58,42 @@ async fn round(context: &Context, interval: Duration) {
         let wait_ms = || turn(&brokers, context.cluster.node(), login) * TURN_MS.min(interval_ms);
         login.checked_ms != 0 && due_ms <= now_ms && due_ms + wait_ms() <= now_ms && state.user_in(login).is_some()
     };
-    let due: Vec<Login> = state.rows::<Login>().filter(|login| is_due(&state, login)).collect();
-    for some in due.chunks(AT_ONCE) {
-        // Others may have used and replaced a refresh token since the round began.
-        let state = context.cluster.state();
-        let some = some.iter().filter_map(|login| state.by_id::<Login>(login.id()));
-        let some: Vec<Login> = some.filter(|login| is_due(&state, login)).collect();
-        let checked = futures::future::join_all(some.iter().map(|login| check(context, &state, login))).await;
-        let logins: Vec<ConfirmedLogin> = checked.into_iter().flatten().collect();
-        if logins.is_empty() {
-            continue;
+    let mut due: BTreeMap<Id, Vec<Id>> = BTreeMap::new();
+    for login in state.rows::<Login>().filter(|login| is_due(&state, login)) {
+        due.entry(state.user_in(&login).and_then(|user| user.directory).unwrap_or_default())
+            .or_default()
+            .push(login.id());
+    }
+    for (directory, logins) in due {
+        let mut logins = pauses.in_order(directory, logins).into_iter().peekable();
+        while logins.peek().is_some()
+            && let Some(count) = pauses.allowed(directory, Instant::now())
+        {
+            // Others may have used and replaced a refresh token since the round began.
+            let state = context.cluster.state();
+            let some = logins.by_ref().filter_map(|id| state.by_id::<Login>(id)).filter(|login| is_due(&state, login));
+            let some: Vec<Login> = some.take(count).collect();
+            let checked = futures::future::join_all(some.iter().map(|login| check(context, &state, login))).await;
+            let failures: Vec<&Error> = checked.iter().filter_map(|checked| checked.as_ref().err()).collect();
+            pauses.note(directory, some.len(), &failures, Instant::now());
+            record(context, checked.into_iter().filter_map(Result::ok).flatten().collect()).await;
         }
-        let body = Body::ConfirmLogins(ConfirmLogins { logins });
-        // Refresh tokens that were replaced cannot be used again, so an election must not lose the new ones.
-        for attempt in 1..=RECORD_ATTEMPTS {
-            match context.cluster.propose(Asker::BROKER, body.clone(), None).await {
-                Ok(_) => break,
-                Err(error) if attempt == RECORD_ATTEMPTS => {
-                    tracing::warn!(%error, "cannot record that logins were confirmed");
-                }
-                Err(_) => tokio::time::sleep(RECORD_AGAIN).await,
+    }
+}
+
+async fn record(context: &Context, logins: Vec<ConfirmedLogin>) {
+    if logins.is_empty() {
+        return;
+    }
+    let body = Body::ConfirmLogins(ConfirmLogins { logins });
+    // Refresh tokens that were replaced cannot be used again, so an election must not lose the new ones.
+    for attempt in 1..=RECORD_ATTEMPTS {
+        match context.cluster.propose(Asker::BROKER, body.clone(), None).await {
+            Ok(_) => break,
+            Err(error) if attempt == RECORD_ATTEMPTS => {
+                tracing::warn!(%error, "cannot record that logins were confirmed");
             }
+            Err(_) => tokio::time::sleep(RECORD_AGAIN).await,
         }
     }
 }
@@ -90,16 +106,20 @@ fn turn(brokers: &[u64], own: u64, login: &Login) -> u64 {
 }
 
 /// Asks about one login, and ends it if the provider refuses. `None` if there is nothing to record.
-async fn check(context: &Context, state: &State, login: &Login) -> Option<ConfirmedLogin> {
-    let user: User = state.by_id(login.user?)?;
-    let directory: Directory = state.by_id(user.directory?)?;
-    let settings = directory.login.as_deref()?;
+///
+/// **Errors** if the provider gave no answer about the login.
+async fn check(context: &Context, state: &State, login: &Login) -> Result<Option<ConfirmedLogin>, Error> {
     let field = Field { kind: &Table::Login.name(), name: &login.name, field: REFRESH_TOKEN };
-    let sealed = state.secret(Table::Login, login.id(), REFRESH_TOKEN)?;
-    let token = context.secrets.open(state, field, &sealed.value).ok()?;
-    let token = std::str::from_utf8(&token).ok()?;
-    let secret = client_secret(context, &directory).ok()?;
-    match context.login.providers.refresh(settings, secret.as_deref(), token).await {
+    let found = || {
+        let user: User = state.by_id(login.user?)?;
+        let directory: Directory = state.by_id(user.directory?)?;
+        let sealed = state.secret(Table::Login, login.id(), REFRESH_TOKEN)?;
+        let token = context.secrets.open(state, field, &sealed.value).ok()?;
+        let secret = client_secret(context, &directory).ok()?;
+        Some((user, directory.login.clone()?, directory, sealed, token, secret))
+    };
+    let Some((user, settings, directory, sealed, token, secret)) = found() else { return Ok(None) };
+    match context.login.providers.refresh(&settings, secret.as_deref(), &String::from_utf8_lossy(&token)).await {
         Ok(refreshed) => {
             let subject = refreshed.claims.as_ref().and_then(|claims| claims.text(settings.claim()));
             let is_other = subject.is_some_and(|subject| {
@@ -107,32 +127,34 @@ async fn check(context: &Context, state: &State, login: &Login) -> Option<Confir
             });
             if is_other {
                 end(context, state, login, &user, "the identity provider confirmed another user").await;
-                return None;
+                return Ok(None);
             }
             let next = refreshed
                 .refresh_token
                 .map(|next| context.secrets.seal(state, SecretScope::Web, field, next.as_bytes()));
-            Some(ConfirmedLogin {
+            Ok(Some(ConfirmedLogin {
                 login: login.id(),
                 refresh_token: next.and_then(Result::ok),
                 name: login.name.clone(),
-            })
+            }))
         }
         Err(Error::Refused(why)) => {
             // The token may have been replaced by another broker, or by the user, who signed in again.
-            let newest = context.newest().await.ok()?;
-            let is_same = newest.by_id::<Login>(login.id()).is_some_and(|now| now.name == login.name)
-                && newest.secret(Table::Login, login.id(), REFRESH_TOKEN).is_some_and(|now| now.value == sealed.value);
-            if !is_same {
-                return None;
+            let is_same = context.newest().await.is_ok_and(|newest| {
+                newest.by_id::<Login>(login.id()).is_some_and(|now| now.name == login.name)
+                    && newest
+                        .secret(Table::Login, login.id(), REFRESH_TOKEN)
+                        .is_some_and(|now| now.value == sealed.value)
+            });
+            if is_same {
+                end(context, state, login, &user, &why).await;
             }
-            end(context, state, login, &user, &why).await;
-            None
+            Ok(None)
         }
         // A provider that is down refuses nobody.
         Err(error) => {
             tracing::warn!(directory = directory.name, user = user.user_name, %error, "cannot confirm a login");
-            None
+            Err(error)
         }
     }
 }

@@ -13,10 +13,11 @@ use selvedge_domain::{Asker, Body, spec};
 use serde::Deserialize;
 
 use super::browser::{Stop, domain_of, ended, outdated, proceed, stopped, visit};
+use super::page::posting;
 use super::sealed::seal;
-use super::{ForPolicies, Verified, Visit, client_secret};
+use super::{ForPolicies, Strength, Verified, Visit, client_secret};
 use crate::oidc::Said;
-use crate::saml::{Expected, Start, own_metadata};
+use crate::saml::{Binding, Expected, Start, own_metadata};
 use crate::{Context, Problem, sha256};
 
 /// Attributes in which providers send an e-mail address.
@@ -35,21 +36,40 @@ const NAMES: [&str; 4] = [
     "http://schemas.xmlsoap.org/ws/2005/05/identity/claims/name",
 ];
 
+/// Attributes in which providers say how the user signed in.
+const METHODS: [&str; 2] = ["amr", "http://schemas.microsoft.com/claims/authnmethodsreferences"];
+/// Microsoft's name for what OpenID Connect calls `mfa`.
+const MICROSOFT_MFA: &str = "http://schemas.microsoft.com/claims/multipleauthn";
 /// The attribute that Microsoft sends instead of a user's groups if there are too many.
 const GROUPS_LINK: &str = "http://schemas.microsoft.com/claims/groups.link";
 
-/// The URL to which the browser is sent.
+/// Sends the browser to the provider.
 pub(super) async fn start(
     context: &Context,
     directory: &Directory,
     settings: &spec::Directory,
     visit: &Visit,
-) -> Result<String, Stop> {
+) -> Result<Response, Stop> {
     let key = client_secret(context, directory)?;
     let id = request_id(visit);
-    let start = Start { id: &id, recipient: &visit.redirect_uri, anew: visit.request.anew, key: key.as_deref() };
-    let url = context.login.saml.start(settings, &start).await;
-    url.map_err(|error| Stop::at_provider(&directory.name, &error))
+    let levels = visit.request.step_up.levels_to_ask(settings);
+    let start = Start {
+        id: &id,
+        recipient: &visit.redirect_uri,
+        anew: visit.request.anew,
+        levels: &levels,
+        key: key.as_deref(),
+    };
+    match context
+        .login
+        .saml
+        .start(settings, &start)
+        .await
+        .map_err(|error| Stop::at_provider(&directory.name, &error))?
+    {
+        Binding::Redirect(url) => Ok(Redirect::to(&url).into_response()),
+        Binding::Post { url, request } => Ok(posting(&url, "SAMLRequest", &request)),
+    }
 }
 
 /// ID of the request that the browser carries, which the response must name.
@@ -119,14 +139,25 @@ async fn accept(context: &Context, visit: &Visit, response: &str) -> Result<Resp
     use_once(context, visit, &asserted.id).await?;
     let first = |name: &str| asserted.attributes.get(name).and_then(|values| values.first()).cloned();
     let subject = if settings.claim.is_empty() { asserted.name_id.clone() } else { first(&settings.claim) };
-    let address = ADDRESSES.into_iter().find_map(first);
+    let address =
+        ADDRESSES.into_iter().find_map(first).filter(|address| settings.domains.contains(&domain_of(address)));
+    let is_new =
+        matches!(context.cluster.state().user_of(&directory, subject.as_deref().unwrap_or_default()), Ok(None));
+    if settings.create_users && is_new && address.is_none() {
+        let why = "a new user needs an e-mail address in `domains`, but the identity provider sent none in the attribute `email`";
+        return Err(Stop::new(StatusCode::FORBIDDEN, "You cannot sign in here", why));
+    }
+    let methods = METHODS.into_iter().filter_map(|name| asserted.attributes.get(name)).flatten();
+    let methods = methods.map(|method| if method == MICROSOFT_MFA { "mfa".to_owned() } else { method.clone() });
     let verified = Verified {
         subject: subject.unwrap_or_default(),
-        address: address.filter(|address| settings.domains.contains(&domain_of(address))),
+        address,
         name: NAMES.into_iter().find_map(first),
         refresh_token: None,
         claims: ForPolicies::pick(&settings, |name| said(&asserted.attributes, name)),
         login_ms: asserted.login_ms.min(now_ms),
+        lacks_time: false,
+        strength: Strength::new(methods.collect(), asserted.level.iter().cloned().collect()),
         at_ms: now_ms,
         directory: visit.directory,
         request: visit.request.clone(),
@@ -138,7 +169,7 @@ async fn accept(context: &Context, visit: &Visit, response: &str) -> Result<Resp
 fn said(attributes: &BTreeMap<String, Vec<String>>, name: &str) -> Said {
     match attributes.get(name) {
         Some(values) => Said::Values(values.clone()),
-        None if name.ends_with("groups") && attributes.contains_key(GROUPS_LINK) => Said::TooMany,
+        None if name.ends_with("groups") && attributes.contains_key(GROUPS_LINK) => Said::Withheld,
         None => Said::Nothing,
     }
 }

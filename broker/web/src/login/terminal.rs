@@ -14,7 +14,10 @@ use http::StatusCode;
 use selvedge_broker_core::issuer::Csr;
 use selvedge_broker_core::secrets::Field;
 use selvedge_domain::command::{AskLoginCode, LogIn, LogInOn, LogOut, NewDevice, Subject, UserFields};
-use selvedge_domain::rows::{Broker, BrokerRole, ClaimValues, Directory, Login, LoginCode, SecretScope, User};
+use selvedge_domain::policy::CAUTIOUS_SINCE;
+use selvedge_domain::rows::{
+    AUTH_TIME, Broker, BrokerRole, ClaimValues, Directory, Login, LoginCode, SecretScope, User,
+};
 use selvedge_domain::state::{IndexKey, Table};
 use selvedge_domain::{Asker, Body, Id, State as Applied};
 use selvedge_proto::identity::{Anchors, Peer};
@@ -24,7 +27,7 @@ use serde::{Deserialize, Serialize};
 
 use super::browser::code_sha256;
 use super::sealed::{from_text, open, seal, to_text};
-use super::{Failed, LOGIN_MS, Purpose, RESULT_MS, Request, Verified};
+use super::{Failed, LOGIN_MS, Purpose, RESULT_MS, Request, Strength, Verified};
 use crate::auth::Need;
 use crate::bearer::LOGIN_PREFIX;
 use crate::change::By;
@@ -70,6 +73,11 @@ struct Begin {
     anew: bool,
     #[serde(default)]
     is_new: bool,
+    /// What the login must have.
+    #[serde(default)]
+    methods: Vec<String>,
+    #[serde(default)]
+    levels: Vec<String>,
 }
 
 #[derive(Serialize)]
@@ -102,6 +110,8 @@ async fn begin(State(context): State<Arc<Context>>, request: axum::extract::Requ
         is_new: begin.is_new,
         console: false,
         portal: None,
+        step_up: Strength::new(begin.methods, begin.levels),
+        refused_scopes: Vec::new(),
         at_ms: context.cluster.now_ms(),
     };
     let (public_url, expires_in_s) = (&context.login.public_url, LOGIN_MS / 1_000);
@@ -366,6 +376,7 @@ pub(super) async fn log_in(context: &Context, verified: Verified, on: LogInOn) -
     };
     let row = state.by_id::<Directory>(verified.directory).and_then(|directory| directory.login);
     let method = if row.is_some_and(|settings| settings.is_saml()) { "saml" } else { "oidc" };
+    let strength = Some(verified.strength).filter(|_| state.version() >= CAUTIOUS_SINCE).unwrap_or_default();
     let body = Body::LogIn(LogIn {
         directory: verified.directory,
         subject: verified.subject.clone(),
@@ -376,7 +387,9 @@ pub(super) async fn log_in(context: &Context, verified: Verified, on: LogInOn) -
         refresh_token,
         on: Some(on),
         claims: verified.claims.values.into_iter().map(|(name, values)| (name, ClaimValues { values })).collect(),
-        omitted: verified.claims.omitted,
+        omitted: verified.claims.omitted.into_iter().chain(verified.lacks_time.then(|| AUTH_TIME.to_owned())).collect(),
+        methods: strength.methods,
+        levels: strength.levels,
     });
     let result = context.propose_checked(Asker::BROKER, body, None).await;
     let after = context.cluster.state();

@@ -3,7 +3,9 @@
 use std::net::{IpAddr, SocketAddr};
 use std::time::Duration;
 
+use jiff::Timestamp;
 use reqwest::dns::{Addrs, Name, Resolve, Resolving};
+use reqwest::header::HeaderMap;
 use reqwest::{Client, RequestBuilder, StatusCode, Url};
 use rustls::ClientConfig;
 use selvedge_broker_core::authorities;
@@ -15,6 +17,8 @@ use super::address::may_connect;
 
 /// Time limit for a whole request.
 const TIMEOUT: Duration = Duration::from_secs(5);
+/// Longest pause that a provider can ask for: its blocked users stay signed in meanwhile.
+const RETRY_AFTER_MAX: Duration = Duration::from_secs(3_600);
 /// Largest answer accepted, in bytes.
 const ANSWER_BYTES_MAX: usize = 1 << 20;
 
@@ -41,6 +45,16 @@ impl Http {
         serde_json::from_slice(&self.bytes(url).await?).map_err(|error| Error::Unreachable(format!("{url}: {error}")))
     }
 
+    /// Fetches a JSON document with an access token.
+    pub(super) async fn get_as<T: DeserializeOwned>(&self, url: &str, access_token: &str) -> Result<T, Error> {
+        match send(self.client.get(self.checked(url)?).bearer_auth(access_token)).await? {
+            (StatusCode::OK, bytes) => {
+                serde_json::from_slice(&bytes).map_err(|error| Error::Unreachable(format!("{url}: {error}")))
+            }
+            (status, _) => Err(Error::Unreachable(format!("{url} answered {status}"))),
+        }
+    }
+
     /// Fetches a text.
     pub(crate) async fn text(&self, url: &str) -> Result<String, Error> {
         let text = String::from_utf8(self.bytes(url).await?);
@@ -56,7 +70,7 @@ impl Http {
         }
     }
 
-    /// Posts a form; any status is a success. `login` is a user name and password.
+    /// Posts a form; any status but 429 and 503 is a success. `login` is a user name and password.
     pub(super) async fn post(
         &self,
         url: &str,
@@ -111,8 +125,25 @@ async fn send(request: RequestBuilder) -> Result<(StatusCode, Vec<u8>), Error> {
         Error::Unreachable(format!("{origin}{}", http_client::cause(&error)))
     })?;
     let (status, origin) = (response.status(), response.url().origin().ascii_serialization());
+    if matches!(status, StatusCode::TOO_MANY_REQUESTS | StatusCode::SERVICE_UNAVAILABLE) {
+        return Err(Error::Busy { status, wait: retry_after(response.headers(), Timestamp::now()) });
+    }
     let body = http_client::body(response, ANSWER_BYTES_MAX).await;
     Ok((status, body.map_err(|error| Error::Unreachable(format!("{origin}: {error}")))?))
+}
+
+/// How long a provider asks to be left alone; zero if it does not say.
+///
+/// **Source** RFC 9110, section 10.2.3. Okta names the second at which its limit is reset instead.
+pub(super) fn retry_after(headers: &HeaderMap, now: Timestamp) -> Duration {
+    let text = |name: &str| headers.get(name)?.to_str().ok().map(str::trim);
+    let until = |at: Timestamp| Duration::try_from(at.duration_since(now)).ok();
+    let standard = text("retry-after").and_then(|text| match text.parse() {
+        Ok(seconds) => Some(Duration::from_secs(seconds)),
+        Err(_) => until(jiff::fmt::rfc2822::DateTimeParser::new().parse_timestamp(text).ok()?),
+    });
+    let okta = || until(Timestamp::from_second(text("x-rate-limit-reset")?.parse().ok()?).ok()?);
+    standard.or_else(okta).unwrap_or_default().min(RETRY_AFTER_MAX)
 }
 
 /// Resolves names to addresses that brokers may connect to. The connection is made to exactly these.

@@ -3,34 +3,35 @@
 
 mod address;
 mod http;
+mod refusal;
+mod request;
 #[cfg(test)]
 mod tests;
 mod token;
+#[cfg(test)]
+mod vendor_tests;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
-use aws_lc_rs::digest::{SHA256, digest};
-use base64::Engine as _;
-use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use jsonwebtoken::jwk::JwkSet;
 use parking_lot::Mutex;
 use reqwest::{StatusCode, Url};
 use selvedge_domain::spec;
 use serde::Deserialize;
 
+use refusal::Refusal;
 use token::{Expected, Invalid};
 
 pub(crate) use http::{Http, check_url};
+pub(crate) use request::{GROUPS, Start};
 pub(crate) use token::{Claims, Said};
 
 /// How long a provider's description and keys are used.
 const KNOWN_FOR: Duration = Duration::from_secs(3_600);
 /// Path of a provider's description.
 const DISCOVERY: &str = "/.well-known/openid-configuration";
-/// Google issues refresh tokens only to those who ask in its own way.
-const GOOGLE: &str = "https://accounts.google.com";
 
 /// Why a login failed at the identity provider.
 #[derive(Debug, thiserror::Error)]
@@ -41,6 +42,16 @@ pub(crate) enum Error {
     /// The provider did not answer, or not properly. Trying again may help.
     #[error("cannot use the identity provider: {0}")]
     Unreachable(String),
+    /// The provider is overloaded, or limits requests.
+    #[error("cannot use the identity provider: it answered {status}")]
+    Busy {
+        status: StatusCode,
+        /// How long it asks to be left alone.
+        wait: Duration,
+    },
+    /// The provider does not grant a scope that was asked for.
+    #[error("the identity provider refuses a scope: {0}; set `scopes` to those that it allows")]
+    Scope(String),
     /// The provider refused.
     #[error("the identity provider refused: {0}")]
     Refused(String),
@@ -59,6 +70,11 @@ struct Description {
     authorization_endpoint: String,
     token_endpoint: String,
     jwks_uri: String,
+    #[serde(default)]
+    userinfo_endpoint: Option<String>,
+    /// Only Entra ID has this.
+    #[serde(default)]
+    cloud_instance_name: Option<String>,
     #[serde(default)]
     scopes_supported: Vec<String>,
     #[serde(default)]
@@ -88,24 +104,11 @@ pub(crate) fn check(settings: &spec::Directory) -> Result<(), Error> {
     Http::new(&settings.ca, true).map(drop)
 }
 
-/// A login that is about to begin.
-pub(crate) struct Start<'a> {
-    /// Where the provider sends the browser afterwards.
-    pub redirect_uri: &'a str,
-    pub state: &'a str,
-    pub nonce: &'a str,
-    /// Proves later that the code is used by whoever asked for it.
-    pub verifier: &'a str,
-    /// Address that the user entered.
-    pub hint: Option<&'a str>,
-    /// Ask for the password even if the provider remembers the user.
-    pub anew: bool,
-}
-
 /// What a provider issued for a code.
 pub(crate) struct Issued {
     pub claims: Claims,
     pub refresh_token: Option<String>,
+    access_token: Option<String>,
 }
 
 /// What a provider issued for a refresh token.
@@ -125,27 +128,6 @@ struct Tokens {
     refresh_token: Option<String>,
 }
 
-#[derive(Default, Deserialize)]
-#[serde(default)]
-struct Refusal {
-    error: String,
-    error_description: String,
-}
-
-impl Refusal {
-    fn text(&self) -> String {
-        format!("{} {}", self.error, self.error_description).trim().to_owned()
-    }
-
-    fn is_about_the_client(&self) -> bool {
-        matches!(self.error.as_str(), "invalid_client" | "unauthorized_client")
-    }
-
-    fn wrong_client(&self) -> Error {
-        Error::Settings(format!("the identity provider rejects `client_id` or `client_secret`: {}", self.text()))
-    }
-}
-
 impl Providers {
     /// `allow_private`: also connect to loopback and private addresses.
     pub fn new(allow_private: bool) -> Self {
@@ -156,30 +138,23 @@ impl Providers {
     pub(crate) async fn start(&self, settings: &spec::Directory, start: &Start<'_>) -> Result<String, Error> {
         let known = self.known(settings).await?;
         let mut url = check_url(&known.description.authorization_endpoint, self.allow_private)?;
-        let is_google = settings.issuer == GOOGLE;
-        let offline = known.description.scopes_supported.iter().any(|scope| scope == "offline_access");
-        let scope = if offline { "openid email profile offline_access" } else { "openid email profile" };
-        let challenge = URL_SAFE_NO_PAD.encode(digest(&SHA256, start.verifier.as_bytes()));
-        let mut query = url.query_pairs_mut();
-        query
-            .append_pair("response_type", "code")
-            .append_pair("client_id", &settings.client_id)
-            .append_pair("redirect_uri", start.redirect_uri)
-            .append_pair("scope", scope)
-            .append_pair("state", start.state)
-            .append_pair("nonce", start.nonce)
-            .append_pair("code_challenge", &challenge)
-            .append_pair("code_challenge_method", "S256");
-        if let Some(hint) = start.hint {
-            query.append_pair("login_hint", hint);
-        }
-        if is_google {
-            query.append_pair("access_type", "offline").append_pair("prompt", "consent");
-        } else if start.anew {
-            query.append_pair("prompt", "login");
-        }
-        drop(query);
+        url.query_pairs_mut().extend_pairs(start.parameters(settings, &known.description));
         Ok(url.into())
+    }
+
+    /// The scope to give up after the provider has refused one; none if every scope is needed.
+    pub(crate) async fn optional_scope(&self, settings: &spec::Directory, start: &Start<'_>) -> Option<&'static str> {
+        let known = self.known(settings).await.ok()?;
+        start.optional_scopes(settings, &known.description).first().copied()
+    }
+
+    /// Adds the claims that the provider has only at its UserInfo endpoint, if it has one.
+    pub(crate) async fn add_user_info(&self, settings: &spec::Directory, issued: &mut Issued) -> Result<(), Error> {
+        let known = self.known(settings).await?;
+        let (Some(url), Some(token)) = (&known.description.userinfo_endpoint, &issued.access_token) else {
+            return Ok(());
+        };
+        Ok(issued.claims.add(known.http.get_as(url, token).await?)?)
     }
 
     /// Checks the issuer that a provider names when it sends the browser back, so that the answer of one provider cannot
@@ -217,7 +192,7 @@ impl Providers {
             access_token: tokens.access_token.as_deref(),
         };
         let claims = known.verify(&id_token, &expected).await?;
-        Ok(Issued { claims, refresh_token: tokens.refresh_token })
+        Ok(Issued { claims, refresh_token: tokens.refresh_token, access_token: tokens.access_token })
     }
 
     /// Asks the provider whether a login still stands.
@@ -231,7 +206,11 @@ impl Providers {
     ) -> Result<Refreshed, Error> {
         let known = self.known(settings).await?;
         let form = [("grant_type", "refresh_token"), ("refresh_token", refresh_token)];
-        let tokens = known.tokens(settings, secret, &form).await?;
+        let tokens = known.tokens(settings, secret, &form).await.map_err(|error| match error {
+            // What was granted at the login is not any more.
+            Error::Scope(why) => Error::Refused(why),
+            error => error,
+        })?;
         let expected =
             Expected { issuer: &settings.issuer, client_id: &settings.client_id, nonce: None, access_token: None };
         let claims = match &tokens.id_token {
@@ -257,9 +236,9 @@ impl Providers {
             ("redirect_uri", redirect_uri),
             ("code_verifier", "this-is-only-a-test-of-the-client-id-and-secret"),
         ];
-        match known.ask_for_tokens(settings, secret, &form).await? {
-            Err((_, refusal)) if refusal.is_about_the_client() => Err(refusal.wrong_client()),
-            _ => Ok(()),
+        match known.tokens(settings, secret, &form).await {
+            Ok(_) | Err(Error::Refused(_)) => Ok(()),
+            Err(error) => Err(error),
         }
     }
 
@@ -301,26 +280,13 @@ impl Known {
         }
     }
 
+    /// Sends a request to the token endpoint.
     async fn tokens(
         &self,
         settings: &spec::Directory,
         secret: Option<&str>,
         form: &[(&str, &str)],
     ) -> Result<Tokens, Error> {
-        self.ask_for_tokens(settings, secret, form).await?.map_err(|(status, refusal)| match refusal.error.as_str() {
-            "invalid_grant" => Error::Refused(refusal.text()),
-            _ if refusal.is_about_the_client() => refusal.wrong_client(),
-            _ => Error::Unreachable(format!("its token endpoint answered {status} {}", refusal.text())),
-        })
-    }
-
-    /// Sends a request to the token endpoint.
-    async fn ask_for_tokens(
-        &self,
-        settings: &spec::Directory,
-        secret: Option<&str>,
-        form: &[(&str, &str)],
-    ) -> Result<Result<Tokens, (StatusCode, Refusal)>, Error> {
         let methods = &self.description.token_endpoint_auth_methods_supported;
         let has = |method: &str| methods.iter().any(|supported| supported == method);
         let in_body = has("client_secret_post") && !has("client_secret_basic");
@@ -335,9 +301,9 @@ impl Known {
         }
         let (status, body) = self.http.post(&self.description.token_endpoint, &form, login).await?;
         if status == StatusCode::OK {
-            return serde_json::from_slice(&body).map(Ok).map_err(|error| Error::Unreachable(error.to_string()));
+            return serde_json::from_slice(&body).map_err(|error| Error::Unreachable(error.to_string()));
         }
-        Ok(Err((status, serde_json::from_slice(&body).unwrap_or_default())))
+        Err(serde_json::from_slice::<Refusal>(&body).unwrap_or_default().into_error(status))
     }
 }
 

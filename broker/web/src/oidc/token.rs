@@ -59,8 +59,8 @@ pub(super) struct Expected<'a> {
 /// What a provider says about one claim.
 pub(crate) enum Said {
     Values(Vec<String>),
-    /// Nothing, because there are too many values.
-    TooMany,
+    /// Nothing, because there are too many values, or it could not be asked.
+    Withheld,
     Nothing,
 }
 
@@ -92,10 +92,36 @@ impl Claims {
         match self.0.get(name) {
             Some(Value::Array(values)) => Said::Values(values.iter().filter_map(text).collect()),
             Some(value) => text(value).map_or(Said::Nothing, |value| Said::Values(vec![value])),
-            None if self.0.get("_claim_names").is_some_and(|names| names.get(name).is_some()) => Said::TooMany,
-            None if name == "groups" && self.is_true("hasgroups") => Said::TooMany,
+            None if self.0.get("_claim_names").is_some_and(|names| names.get(name).is_some()) => Said::Withheld,
+            None if name == "groups" && self.is_true("hasgroups") => Said::Withheld,
             None => Said::Nothing,
         }
+    }
+
+    /// The values of a claim; none if it is missing.
+    pub(crate) fn values(&self, name: &str) -> Vec<String> {
+        match self.said(name) {
+            Said::Values(values) => values,
+            Said::Withheld | Said::Nothing => Vec::new(),
+        }
+    }
+
+    /// Adds what the UserInfo endpoint says and the token does not.
+    ///
+    /// **Source** OpenID Connect Core 1.0, section 5.3.2: it must be about the same user.
+    pub(super) fn add(&mut self, mut more: Self) -> Result<(), Invalid> {
+        if more.0.get("sub") != self.0.get("sub") {
+            return Err(invalid("its UserInfo endpoint describes another user"));
+        }
+        // It must not vouch for another address, and knows nothing about this login.
+        if self.text("email").is_some_and(|own| more.text("email") != Some(own)) {
+            more.0.remove("email_verified");
+        }
+        more.0.retain(|name, _| !["auth_time", "amr", "acr", "acrs"].contains(&name.as_str()));
+        for (name, value) in more.0 {
+            self.0.entry(name).or_insert(value);
+        }
+        Ok(())
     }
 
     /// A claim that is a time in seconds.

@@ -15,6 +15,8 @@ const REDIRECT: &str = "urn:oasis:names:tc:SAML:2.0:bindings:HTTP-Redirect";
 pub(super) struct Provider {
     /// Where browsers are sent to sign in.
     pub sign_in_url: String,
+    /// It takes requests only in forms, not in URLs.
+    pub is_by_post: bool,
     /// Keys that may sign its responses: several while it replaces one.
     pub keys: Vec<Key>,
 }
@@ -36,9 +38,14 @@ pub(super) fn parse(text: &str, issuer: &str) -> Result<Provider, Error> {
     let role = doc.first_child_element_by_name_ns(*entity, METADATA, "IDPSSODescriptor");
     let role = role.ok_or_else(|| wrong(format!("does not say how users of `{issuer}` sign in")))?;
     let services = doc.child_elements_by_name_ns(role, METADATA, "SingleSignOnService");
-    let service = services.into_iter().find(|id| doc.get_attribute(*id, "Binding") == Some(REDIRECT));
-    let url = service.and_then(|id| doc.get_attribute(id, "Location"));
-    let url = url.ok_or_else(|| wrong("has no `SingleSignOnService` with the binding HTTP-Redirect".to_owned()))?;
+    let location = |binding| {
+        let service = services.iter().find(|id| doc.get_attribute(**id, "Binding") == Some(binding));
+        service.and_then(|id| doc.get_attribute(*id, "Location"))
+    };
+    let is_by_post = location(REDIRECT).is_none();
+    let url = location(REDIRECT).or_else(|| location(super::POST));
+    let url = url
+        .ok_or_else(|| wrong("has no `SingleSignOnService` with the binding HTTP-Redirect or HTTP-POST".to_owned()))?;
     let mut keys = Vec::new();
     for descriptor in doc.child_elements_by_name_ns(role, METADATA, "KeyDescriptor") {
         if !matches!(doc.get_attribute(descriptor, "use"), None | Some("signing")) {
@@ -56,5 +63,5 @@ pub(super) fn parse(text: &str, issuer: &str) -> Result<Provider, Error> {
     if keys.is_empty() {
         return Err(wrong("has no certificate for signatures".to_owned()));
     }
-    Ok(Provider { sign_in_url: url.to_owned(), keys })
+    Ok(Provider { sign_in_url: url.to_owned(), is_by_post, keys })
 }

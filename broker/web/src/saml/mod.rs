@@ -5,23 +5,18 @@
 
 mod metadata;
 mod own;
+mod request;
 mod response;
 #[cfg(test)]
 mod tests;
 
 use std::collections::BTreeMap;
-use std::io::Write as _;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use aws_lc_rs::rand::SystemRandom;
 use aws_lc_rs::signature::{ECDSA_P256_SHA256_FIXED_SIGNING, EcdsaKeyPair, RSA_PKCS1_SHA256, RsaKeyPair};
-use base64::Engine as _;
-use base64::engine::general_purpose::STANDARD;
-use flate2::Compression;
-use flate2::write::DeflateEncoder;
 use parking_lot::Mutex;
-use reqwest::Url;
 use rustls::pki_types::PrivateKeyDer;
 use rustls::pki_types::pem::PemObject as _;
 use selvedge_domain::spec;
@@ -32,6 +27,7 @@ use crate::oidc::{Error, Http, check_url};
 use metadata::Provider;
 
 pub(crate) use own::own_metadata;
+pub(crate) use request::{Binding, Start};
 pub(crate) use response::{Asserted, Expected};
 
 /// Namespaces.
@@ -56,18 +52,6 @@ pub struct Providers {
     known: Mutex<BTreeMap<[String; 3], Arc<Known>>>,
 }
 
-/// A login that is about to begin.
-pub(crate) struct Start<'a> {
-    /// ID of the request.
-    pub id: &'a str,
-    /// Where the provider sends the browser afterwards.
-    pub recipient: &'a str,
-    /// Ask for the password even if the provider remembers the user.
-    pub anew: bool,
-    /// Private key (PEM) that signs the request.
-    pub key: Option<&'a str>,
-}
-
 /// Checks that a directory's settings can work, as far as that is possible without asking the provider.
 pub(crate) fn check(settings: &spec::Directory) -> Result<(), Error> {
     if let Some(key) = settings.client_secret.as_ref().and_then(spec::SecretText::text) {
@@ -90,24 +74,15 @@ impl Providers {
         Self { allow_private, known: Mutex::default() }
     }
 
-    /// The URL to which the browser is sent.
-    pub(crate) async fn start(&self, settings: &spec::Directory, start: &Start<'_>) -> Result<String, Error> {
+    /// How the browser takes a request to the provider.
+    pub(crate) async fn start(&self, settings: &spec::Directory, start: &Start<'_>) -> Result<Binding, Error> {
         let known = self.known(settings).await?;
         let url = check_url(&known.provider.sign_in_url, self.allow_private)?;
-        let request = request(&settings.client_id, url.as_str(), start);
-        let mut deflated = DeflateEncoder::new(Vec::new(), Compression::default());
-        let deflated = deflated.write_all(request.as_bytes()).and_then(|()| deflated.finish());
-        let deflated = deflated.map_err(|error| Error::Settings(error.to_string()))?;
-        // What is signed is the query exactly as it is sent.
-        let mut query = query(&[("SAMLRequest", &STANDARD.encode(deflated))]);
-        if let Some(key) = start.key {
-            let key = SigningKey::parse(key)?;
-            query = format!("{query}&{}", self::query(&[("SigAlg", key.algorithm())]));
-            let signature = STANDARD.encode(key.sign(query.as_bytes())?);
-            query = format!("{query}&{}", self::query(&[("Signature", &signature)]));
+        if known.provider.is_by_post {
+            start.in_form(&settings.client_id, &url)
+        } else {
+            start.in_url(&settings.client_id, &url)
         }
-        let separator = if url.query().is_some() { '&' } else { '?' };
-        Ok(format!("{url}{separator}{query}"))
     }
 
     /// Reads a response (base64) that a browser has brought back.
@@ -148,27 +123,8 @@ fn key_of(settings: &spec::Directory) -> [String; 3] {
     [&settings.issuer, &settings.saml_metadata, &settings.ca].map(Clone::clone)
 }
 
-fn request(audience: &str, destination: &str, start: &Start<'_>) -> String {
-    let now = jiff::Timestamp::now().strftime("%Y-%m-%dT%H:%M:%SZ");
-    let [audience, destination, recipient] = [audience, destination, start.recipient].map(escaped);
-    let anew = if start.anew { " ForceAuthn=\"true\"" } else { "" };
-    format!(
-        "<samlp:AuthnRequest xmlns:samlp=\"{PROTOCOL}\" xmlns:saml=\"{ASSERTION}\" ID=\"{}\" Version=\"2.0\" \
-         IssueInstant=\"{now}\" Destination=\"{destination}\" AssertionConsumerServiceURL=\"{recipient}\" \
-         ProtocolBinding=\"{POST}\"{anew}><saml:Issuer>{audience}</saml:Issuer>\
-         <samlp:NameIDPolicy AllowCreate=\"true\"/></samlp:AuthnRequest>",
-        start.id
-    )
-}
-
 fn escaped(text: &str) -> String {
     text.replace('&', "&amp;").replace('<', "&lt;").replace('"', "&quot;")
-}
-
-fn query(pairs: &[(&str, &str)]) -> String {
-    let mut url = Url::parse("https://form.invalid/").expect("a valid URL");
-    url.query_pairs_mut().extend_pairs(pairs);
-    url.query().unwrap_or_default().to_owned()
 }
 
 /// A private key that signs requests.

@@ -56,6 +56,8 @@ pub(crate) struct Asserted {
     pub attributes: BTreeMap<String, Vec<String>>,
     /// When the user proved who they are.
     pub login_ms: u64,
+    /// The class of the authentication context.
+    pub level: Option<String>,
 }
 
 fn invalid<T>(why: impl Into<String>) -> Result<T, Error> {
@@ -131,9 +133,12 @@ impl Reading<'_> {
         let Some(id) = doc.get_attribute(assertion, "ID").filter(|id| !id.is_empty()) else {
             return invalid("its assertion has no ID");
         };
-        let login_ms = self.time(self.one(assertion, "AuthnStatement")?, "AuthnInstant")?;
+        let statement = self.one(assertion, "AuthnStatement")?;
+        let class = self.one(statement, "AuthnContext").and_then(|context| self.one(context, "AuthnContextClassRef"));
+        let level = class.and_then(|class| self.text_of(class)).ok();
+        let login_ms = self.time(statement, "AuthnInstant")?;
         let Some(login_ms) = login_ms else { return invalid("it does not say when the user signed in") };
-        Ok(Asserted { id: id.to_owned(), name_id, attributes: self.attributes(assertion)?, login_ms })
+        Ok(Asserted { id: id.to_owned(), name_id, attributes: self.attributes(assertion)?, login_ms, level })
     }
 
     /// The provider's own reason, if it did not sign the user in. Such a response is often not signed.
@@ -238,7 +243,7 @@ impl Reading<'_> {
         for restriction in restrictions {
             let audiences = self.doc.child_elements_by_name_ns(restriction, ASSERTION, "Audience");
             let audiences: Vec<String> = audiences.into_iter().map(|id| self.text_of(id)).collect::<Result<_, _>>()?;
-            is_for_us &= audiences.iter().any(|audience| audience == expected.audience);
+            is_for_us &= audiences.iter().any(|audience| is_named(audience, expected.audience));
         }
         match is_for_us {
             true => Ok(()),
@@ -325,6 +330,11 @@ impl Reading<'_> {
     fn is(&self, id: NodeId, namespace: &str, name: &str) -> bool {
         self.doc.element(id).is_some_and(|element| element.matches_name_ns(namespace, name))
     }
+}
+
+/// Returns true if an audience is this entity ID. Entra ID puts `spn:` in front of one that is not a URI.
+fn is_named(audience: &str, entity: &str) -> bool {
+    audience == entity || (!entity.contains(':') && audience.strip_prefix("spn:") == Some(entity))
 }
 
 /// The more specific code within a status code.

@@ -2,10 +2,13 @@
 
 use std::sync::LazyLock;
 
+use base64::Engine as _;
+use base64::engine::general_purpose::STANDARD;
 use bergshamra_dsig::DsigContext;
 use bergshamra_dsig::sign::{EnvelopedSignatureOptions, sign_enveloped_document};
 use bergshamra_keys::{KeysManager, loader};
 use rcgen::{CertificateParams, KeyPair};
+use reqwest::Url;
 
 use super::*;
 
@@ -287,8 +290,8 @@ async fn requests_are_signed_with_the_key_of_the_directory() {
     ];
     for (key, name, algorithm) in keys {
         let pem = key.serialize_pem();
-        let start = Start { id: "_r1", recipient: RECIPIENT, anew: true, key: Some(&pem) };
-        let url = Providers::new(false).start(&settings, &start).await.unwrap();
+        let start = Start { id: "_r1", recipient: RECIPIENT, anew: true, key: Some(&pem), ..Default::default() };
+        let Ok(Binding::Redirect(url)) = Providers::new(false).start(&settings, &start).await else { panic!("no URL") };
         let (signed, _) = url.split_once("&Signature=").unwrap();
         let signed = signed.strip_prefix("https://idp.test/sso?a=1&").unwrap();
         let url = Url::parse(&url).unwrap();
@@ -325,4 +328,40 @@ fn metadata_that_cannot_work_is_refused_with_the_cause() {
     wrong("hello", ISSUER, "is not valid metadata");
     wrong(&IDP.metadata.replace("HTTP-Redirect", "SOAP"), ISSUER, "HTTP-Redirect");
     wrong(&IDP.metadata.replace("use=\"signing\"", "use=\"encryption\""), ISSUER, "no certificate");
+}
+
+/// **Source** Microsoft's "Single sign-on SAML protocol", on the element `Audience`; no response of Entra ID itself.
+#[test]
+fn the_audience_may_have_the_prefix_of_entra_id() {
+    let with = |audience: &str| {
+        response(&IDP.sign(&assertion("id-ann").replace(">selvedge<", &format!(">{audience}<")), "a1"))
+    };
+    read(&with("spn:selvedge")).unwrap();
+    refused("another application", &with("spn:other"), "is not for");
+}
+
+#[tokio::test]
+async fn a_provider_without_the_redirect_binding_gets_a_signed_form_with_the_levels() {
+    let saml_metadata = IDP.metadata.replace("HTTP-Redirect", "HTTP-POST");
+    let settings = spec::Directory {
+        issuer: ISSUER.to_owned(),
+        client_id: "a <b> & c".to_owned(),
+        saml_metadata,
+        ..Default::default()
+    };
+    let levels = ["urn:gold".to_owned()];
+    let start = Start { id: "_r1", recipient: RECIPIENT, anew: true, levels: &levels, key: Some(&IDP.key_pem) };
+    let Ok(Binding::Post { url, request }) = Providers::new(false).start(&settings, &start).await else {
+        panic!("no form")
+    };
+    let request = String::from_utf8(STANDARD.decode(request).unwrap()).unwrap();
+    assert!(
+        url == "https://idp.test/sso?a=1" && request.contains(">urn:gold</saml:AuthnContextClassRef>"),
+        "{request}"
+    );
+    let mut keys = KeysManager::new();
+    keys.add_keys(metadata::parse(&IDP.metadata, ISSUER).unwrap().keys);
+    let context = DsigContext::new(keys);
+    let is_valid = |text: &str| bergshamra_dsig::verify::verify(&context, text).unwrap().is_valid();
+    assert!(is_valid(&request) && !is_valid(&request.replace("urn:gold", "urn:lead")));
 }

@@ -16,13 +16,13 @@ fn lines(text: &str) -> Vec<Value> {
 }
 
 /// A response body that is read line by line.
-struct Follower {
+pub(super) struct Follower {
     body: Body,
     text: String,
 }
 
 impl Follower {
-    async fn open(server: &Server, path: &str, token: &str) -> Self {
+    pub(super) async fn open(server: &Server, path: &str, token: &str) -> Self {
         Self { body: server.open(path, token).await, text: String::new() }
     }
 
@@ -43,7 +43,7 @@ impl Follower {
     }
 
     /// Reads to the end.
-    async fn rest(&mut self) -> Vec<Value> {
+    pub(super) async fn rest(&mut self) -> Vec<Value> {
         while self.more().await {}
         lines(&self.text)
     }

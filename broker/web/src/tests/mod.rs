@@ -7,6 +7,7 @@ mod listener;
 mod names;
 mod read;
 mod renew;
+mod roles;
 
 use std::convert::Infallible;
 

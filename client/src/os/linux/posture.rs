@@ -10,10 +10,14 @@ use serde_json::Value;
 use tokio::process::Command;
 use tokio::time::timeout;
 
+use super::screen_lock::screen_lock;
+
 /// How long a program may take to answer.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(5);
 /// Where users mount other people's disks, and boot loaders, which cannot be encrypted.
 const IGNORED_MOUNTS: [&str; 7] = ["/boot", "/efi", "/media", "/mnt", "/run", "/snap", "/var/lib/snapd"];
+/// The types of cryptsetup's devices that encrypt. `VERITY` and `INTEGRITY` only detect changes.
+const ENCRYPTING: [&str; 7] = ["LUKS1", "LUKS2", "PLAIN", "LOOPAES", "TCRYPT", "BITLK", "FVAULT2"];
 /// Major device numbers of file systems without a disk of their own, and of loop devices, whose files are on other disks.
 const NO_DISK: &str = "0";
 const LOOP: &str = "7";
@@ -32,7 +36,7 @@ pub(crate) async fn facts(root: &Path) -> BTreeMap<String, String> {
     put("kernel", read(root, "proc/sys/kernel/osrelease").map(|text| text.trim().to_owned()));
     put("disk_encrypted", disk_encrypted(root).map(|is| is.to_string()));
     put("firewall", firewall(root).await.map(|is| is.to_string()));
-    put("screen_lock", screen_lock().await.map(|is| is.to_string()));
+    put("screen_lock", screen_lock(root).await.map(|is| is.to_string()));
     facts
 }
 
@@ -41,7 +45,7 @@ fn read(root: &Path, path: &str) -> Option<String> {
 }
 
 /// The value of a variable in the format of os-release(5).
-fn variable(text: &str, name: &str) -> Option<String> {
+pub(super) fn variable(text: &str, name: &str) -> Option<String> {
     let value = text.lines().find_map(|line| line.trim().strip_prefix(name)?.strip_prefix('='))?;
     Some(value.trim().trim_matches(['"', '\'']).to_owned())
 }
@@ -94,7 +98,12 @@ fn block_device(root: &Path, path: &str) -> Option<PathBuf> {
 /// Returns true if a device is encrypted by dm-crypt, or everything that it consists of is.
 fn is_encrypted(device: &Path, depth: usize) -> bool {
     const DEPTH_MAX: usize = 8;
-    if std::fs::read_to_string(device.join("dm/uuid")).is_ok_and(|uuid| uuid.starts_with("CRYPT-")) {
+    let uuid = std::fs::read_to_string(device.join("dm/uuid")).unwrap_or_default();
+    if uuid
+        .strip_prefix("CRYPT-")
+        .and_then(|rest| rest.split('-').next())
+        .is_some_and(|kind| ENCRYPTING.contains(&kind))
+    {
         return true;
     }
     let parts: Vec<_> = std::fs::read_dir(device.join("slaves")).into_iter().flatten().flatten().collect();
@@ -104,7 +113,7 @@ fn is_encrypted(device: &Path, depth: usize) -> bool {
 /// Returns true if incoming connections are filtered. Only root can read the kernel's rules; for others, the settings of
 /// common firewalls have to do.
 async fn firewall(root: &Path) -> Option<bool> {
-    if let Some(rules) = answer("/usr/sbin/nft", &["-j", "list", "ruleset"]).await {
+    if let Some(rules) = answer(Command::new("/usr/sbin/nft").args(["-j", "list", "ruleset"])).await {
         return filters_input(&serde_json::from_str(&rules).ok()?);
     }
     let ufw = read(root, "etc/ufw/ufw.conf").and_then(|text| variable(&text, "ENABLED"));
@@ -129,26 +138,9 @@ fn filters_input(rules: &Value) -> Option<bool> {
     Some(rules.any(|rule| refuses(rule) && chains.iter().any(|chain| table(chain) == table(rule))))
 }
 
-/// Returns true if the screen of this user's desktop locks itself.
-async fn screen_lock() -> Option<bool> {
-    let desktop = std::env::var("XDG_CURRENT_DESKTOP").ok()?;
-    let is = |name: &str| desktop.split(':').any(|part| part.eq_ignore_ascii_case(name));
-    if is("GNOME") || is("Unity") {
-        let locks = answer("gsettings", &["get", "org.gnome.desktop.screensaver", "lock-enabled"]).await?;
-        let delay = answer("gsettings", &["get", "org.gnome.desktop.session", "idle-delay"]).await?;
-        return Some(locks.trim() == "true" && delay.trim() != "uint32 0");
-    }
-    if is("KDE") {
-        let home = PathBuf::from(std::env::var_os("HOME")?);
-        let settings = std::fs::read_to_string(home.join(".config/kscreenlockerrc")).unwrap_or_default();
-        return Some(variable(&settings, "Autolock").is_none_or(|locks| locks != "false"));
-    }
-    None
-}
-
 /// What a program prints; `None` if it is missing, fails or does not answer in time.
-async fn answer(program: &str, arguments: &[&str]) -> Option<String> {
-    let output = Command::new(program).args(arguments).kill_on_drop(true).output();
+pub(super) async fn answer(command: &mut Command) -> Option<String> {
+    let output = command.kill_on_drop(true).output();
     let output = timeout(ANSWER_TIMEOUT, output).await.ok()?.ok()?;
     output.status.success().then(|| String::from_utf8_lossy(&output.stdout).into_owned())
 }
@@ -216,6 +208,15 @@ mod tests {
         let container = machine();
         fs::write(container.path().join("proc/self/mountinfo"), "1 0 0:50 / / rw - overlay overlay rw\n").unwrap();
         assert_eq!(disk_encrypted(container.path()), None, "the disk below an overlay is not known");
+    }
+
+    #[test]
+    fn a_disk_that_is_only_integrity_protected_is_not_encrypted() {
+        for uuid in ["CRYPT-INTEGRITY-home", "CRYPT-VERITY-5678-home", "CRYPT-SUBDEV-5678-home_dif"] {
+            let machine = machine();
+            fs::write(machine.path().join("sys/class/block/dm-2/dm/uuid"), uuid).unwrap();
+            assert_eq!(disk_encrypted(machine.path()), Some(false), "{uuid}");
+        }
     }
 
     #[test]

@@ -1,0 +1,59 @@
+//! Applies denied networks to the address that a session's name resolves to.
+
+use std::net::IpAddr;
+
+use selvedge_broker_core::decision::Indexes;
+use selvedge_domain::State;
+use selvedge_domain::name::Host;
+use selvedge_domain::policy::{self, Fact, Request, Verdict};
+use selvedge_proto::frame::SessionCode;
+
+use crate::Edge;
+use crate::registry::sessions::{Resolved, Session};
+
+impl Edge {
+    /// Takes the address that a connector has connected to, and cuts the session if a policy denies that.
+    pub(crate) fn judge_resolved(&self, session: &Session, address: Option<IpAddr>) -> Result<(), SessionCode> {
+        // Stored before the state is read, so that a change that is not in this state finds it.
+        *session.resolved.lock() = Some(address.map_or(Resolved::Unknown, Resolved::Address));
+        let state = self.ground.state();
+        let Some(verdict) = self.decide_resolved(session, &state, &self.decider.indexes(&state)) else { return Ok(()) };
+        if verdict.allowed {
+            // Also notes how long this verdict is valid.
+            return if self.judge_again(session, &state, false) { Err(SessionCode::Refused) } else { Ok(()) };
+        }
+        let address =
+            address.map_or("an address that its connector is too old to report".to_owned(), |it| it.to_string());
+        session.lacks(format!("the name resolves to {address}, and {}", verdict.reason), String::new());
+        session.cut_for(SessionCode::Refused);
+        Err(SessionCode::Refused)
+    }
+
+    /// The verdict with the session's address; none if it has none yet, or no segment contains it.
+    pub(crate) fn decide_resolved(&self, session: &Session, state: &State, indexes: &Indexes) -> Option<Verdict> {
+        let (endpoint, segments) = (&session.endpoint, &indexes.segments);
+        if !indexes.policies.is_cautious() || matches!(endpoint.host, Host::Address(_)) {
+            return None;
+        }
+        let at_gateway = session.dialled.get().and_then(|dialled| match dialled.host {
+            Host::Address(address) => Some(Resolved::Address(address)),
+            Host::Name(_) => None,
+        });
+        let resolved = session.resolved.lock().or(at_gateway)?;
+        let matched = segments.matched(endpoint);
+        let covering = match resolved {
+            Resolved::Address(address) => segments.covering(endpoint, &Host::Address(address.to_canonical()), &matched),
+            Resolved::Unknown => segments.covering_any_address(endpoint, &matched),
+        };
+        if covering.is_empty() {
+            return None;
+        }
+        let mut context = session.caller.context(state, self.ground.now_ms(), &self.region, session.program.clone());
+        match resolved {
+            Resolved::Address(address) => context.resolved = Some(address),
+            Resolved::Unknown => drop(context.unknown.insert(Fact::Address)),
+        }
+        let request = Request { principal: session.caller.principal, endpoint: endpoint.clone(), context };
+        Some(policy::decide(state, segments, &indexes.policies, &request))
+    }
+}

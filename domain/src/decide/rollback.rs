@@ -1,0 +1,56 @@
+//! Whom the names in an earlier revision meant.
+//!
+//! **Invariant:** a rollback never gives the place of a deleted user or workload to a namesake.
+
+use crate::command::{Rejected, RejectedCode};
+use crate::policy::is_there;
+use crate::rows::{Group, Policy, Reference, Revision, Row};
+use crate::state::{IndexKey, State, decoded};
+
+/// The revision that a transaction returns to.
+pub(super) struct Rollback {
+    then: State,
+    later: Vec<Revision>,
+}
+
+impl Rollback {
+    pub fn to(state: &State, number: u64) -> Result<Self, Rejected> {
+        let then = state.at_revision(number);
+        let then =
+            then.ok_or_else(|| Rejected::new(RejectedCode::NotFound, format!("revision {number} is not kept")))?;
+        Ok(Self { then, later: state.rows::<Revision>().filter(|revision| revision.number > number).collect() })
+    }
+
+    /// The references of a policy; none if it did not exist then.
+    pub fn policy(&self, now: &State, name: &str) -> Option<Vec<Reference>> {
+        self.references(now, name, |policy: Policy| policy.references)
+    }
+
+    /// The users of a list; none if it did not exist then.
+    pub fn list(&self, now: &State, name: &str) -> Option<Vec<Reference>> {
+        self.references(now, name, |group: Group| group.users)
+    }
+
+    /// The references of a row as they were, with what later revisions learnt about them: whom a name was bound to
+    /// after it had waited, and the directory and last name of what was deleted.
+    fn references<R: Row>(&self, now: &State, name: &str, of: impl Fn(R) -> Vec<Reference>) -> Option<Vec<Reference>> {
+        let mut references = of(self.then.find::<R>(IndexKey::name(name))?);
+        let replaced = self.later.iter().flat_map(|revision| &revision.replaced);
+        let versions = replaced.filter(|one| one.table == R::TABLE as u32 && one.name == name && !one.row.is_empty());
+        for version in versions.map(|one| decoded::<R>(&one.row)).chain(now.find::<R>(IndexKey::name(name))) {
+            let later = of(version);
+            for reference in references.iter_mut().filter(|reference| !is_there(now, reference)) {
+                let continues = |later: &&Reference| {
+                    let is_same = reference.id.is_none()
+                        || later.id == reference.id
+                        || (later.id.is_none() && later.kind == "Group");
+                    (&later.kind, &later.name) == (&reference.kind, &reference.name) && is_same
+                };
+                if let Some(later) = later.iter().find(continues) {
+                    reference.clone_from(later);
+                }
+            }
+        }
+        Some(references)
+    }
+}

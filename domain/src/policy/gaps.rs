@@ -1,0 +1,267 @@
+//! Finds denies that a caller can get around: through a narrower segment, by address, or by `egress`.
+
+use std::cell::RefCell;
+use std::collections::{BTreeMap, BTreeSet};
+use std::rc::Rc;
+
+use serde_json::Value;
+
+use super::PolicyIndex;
+use super::index::{Loaded, Scope};
+use crate::id::Id;
+use crate::name::{Host, Pattern};
+use crate::rows::{Group, Members, Segment, User};
+use crate::segment::{Endpoint, SegmentIndex, parse_network};
+use crate::state::State;
+
+/// A way around a deny.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Gap {
+    /// Which way.
+    pub kind: GapKind,
+    /// Name of the policy that denies.
+    pub policy: String,
+    /// What gets through.
+    pub message: String,
+    /// How to close it.
+    pub advice: String,
+}
+
+/// The ways around a deny.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum GapKind {
+    /// A narrower segment takes hosts from a denied one. Only before rules version 3.
+    Hidden,
+    /// The denied hosts can be reached by their addresses.
+    Address,
+    /// The deny is not about `egress`.
+    Egress,
+}
+
+/// Finds at most one gap of each kind for every enforced deny. A gap needs a permit for somebody whom the deny names.
+pub fn gaps(state: &State, index: &SegmentIndex, policies: &PolicyIndex) -> Vec<Gap> {
+    let (denies, permits): (Vec<&Loaded>, Vec<&Loaded>) =
+        policies.all().map(AsRef::as_ref).filter(|loaded| !loaded.is_simulated()).partition(|loaded| loaded.forbids());
+    if denies.is_empty() {
+        return Vec::new();
+    }
+    let segments: Vec<Segment> = state.rows().collect();
+    let permits = permits.into_iter().map(|permit| (permit, policies.limited_to(permit.row.id()))).collect();
+    let search = Search { state, segments: &segments, permits, members: RefCell::default() };
+    let overlaps = overlaps(index, &segments);
+    let mut gaps = Vec::new();
+    for deny in denies {
+        let limit = policies.limited_to(deny.row.id());
+        let denied = segments.iter().filter(|segment| is_within(segment, limit.as_deref()));
+        let denied: BTreeMap<Id, &Segment> = denied.map(|segment| (segment.id(), segment)).collect();
+        let is_connect_only = serde_json::from_str::<Value>(&deny.row.template).is_ok_and(|template| {
+            template["action"]["op"] != "All" && !template["action"].to_string().contains("egress")
+        });
+        if !policies.is_cautious() {
+            gaps.extend(search.hidden(deny, &denied, &overlaps));
+        }
+        gaps.extend(search.by_address(deny, &denied));
+        if is_connect_only {
+            gaps.extend(search.by_egress(deny, limit.is_some(), &denied, &overlaps));
+        }
+    }
+    gaps
+}
+
+/// Names of the enforced denies that are limited to segments of which one has networks.
+pub fn denies_of_networks(state: &State, policies: &PolicyIndex) -> Vec<String> {
+    let segments: Vec<Segment> = state.rows::<Segment>().filter(|segment| !segment.networks.is_empty()).collect();
+    let denies = policies.all().filter(|loaded| !loaded.is_simulated() && loaded.forbids());
+    let names_one = |id| {
+        policies.limited_to(id).is_some_and(|limit| segments.iter().any(|segment| is_within(segment, Some(&limit))))
+    };
+    denies.filter(|deny| names_one(deny.row.id())).map(|deny| deny.row.name.clone()).collect()
+}
+
+/// A host or network of a segment that a broader one also contains, with a common port.
+struct Overlap<'a> {
+    narrower: &'a Segment,
+    broader: &'a Segment,
+    target: &'a str,
+    /// The broader one does not match there.
+    is_hidden: bool,
+}
+
+struct Search<'a> {
+    state: &'a State,
+    segments: &'a [Segment],
+    /// With the segments and segment groups to which each is limited.
+    permits: Vec<(&'a Loaded, Option<Vec<Id>>)>,
+    /// Numbers of the users who are, or are in, an entity.
+    members: RefCell<BTreeMap<Id, Rc<BTreeSet<u32>>>>,
+}
+
+impl Search<'_> {
+    fn hidden(&self, deny: &Loaded, denied: &BTreeMap<Id, &Segment>, overlaps: &[Overlap<'_>]) -> Option<Gap> {
+        let is_gap = |overlap: &&Overlap<'_>| {
+            overlap.is_hidden
+                && denied.contains_key(&overlap.broader.id())
+                && !denied.contains_key(&overlap.narrower.id())
+                && (overlap.narrower.internet || !overlap.broader.internet)
+                && self.permit(deny, overlap.narrower).is_some()
+        };
+        let Overlap { narrower, broader, target, .. } = overlaps.iter().find(is_gap)?;
+        let (policy, narrower, broader) = (deny.row.name.clone(), &narrower.name, &broader.name);
+        Some(Gap {
+            kind: GapKind::Hidden,
+            message: format!(
+                "policy `{policy}` denies segment `{broader}`, but not `{target}`, which segment `{narrower}` takes from it"
+            ),
+            advice: format!("add segment `{narrower}` to the policy, or raise the rules to version 3"),
+            policy,
+        })
+    }
+
+    fn by_address(&self, deny: &Loaded, denied: &BTreeMap<Id, &Segment>) -> Option<Gap> {
+        let has_networks = |segment: &&Segment| !segment.networks.is_empty();
+        let open: Vec<&Segment> =
+            self.segments.iter().filter(has_networks).filter(|it| !denied.contains_key(&it.id())).collect();
+        let closed: Vec<&Segment> = denied.values().copied().filter(has_networks).collect();
+        let (named, other, permit) = denied.values().filter(|named| !named.hosts.is_empty()).find_map(|named| {
+            // Whoever also denies a network with these ports has thought of the addresses.
+            if closed.iter().any(|closed| common_port(named, closed).is_some()) {
+                return None;
+            }
+            let leads_there = |other: &&&Segment| {
+                let shares_connectors =
+                    other.connector_groups.iter().any(|group| named.connector_groups.contains(group));
+                named.internet == other.internet
+                    && (named.internet || shares_connectors)
+                    && common_port(named, other).is_some()
+            };
+            open.iter().filter(leads_there).find_map(|other| Some((named, other, self.permit(deny, other)?)))
+        })?;
+        let (policy, named, other) = (deny.row.name.clone(), &named.name, &other.name);
+        Some(Gap {
+            kind: GapKind::Address,
+            message: format!(
+                "policy `{policy}` denies the names of segment `{named}`, but policy `{permit}` may permit their addresses in segment `{other}`"
+            ),
+            advice: format!("add the addresses of these hosts to the `networks` of segment `{named}`"),
+            policy,
+        })
+    }
+
+    fn by_egress(
+        &self,
+        deny: &Loaded,
+        is_limited: bool,
+        denied: &BTreeMap<Id, &Segment>,
+        overlaps: &[Overlap<'_>],
+    ) -> Option<Gap> {
+        // In the short form, whoever writes `action: connect` for every application means it.
+        if !is_limited && deny.row.deny.is_some() {
+            return None;
+        }
+        let below = overlaps
+            .iter()
+            .filter(|overlap| denied.contains_key(&overlap.broader.id()))
+            .map(|overlap| overlap.narrower);
+        let mut outside = denied.values().copied().chain(below).filter(|segment| segment.internet);
+        let (segment, permit) = outside.find_map(|segment| Some((&segment.name, self.permit(deny, segment)?)))?;
+        let policy = deny.row.name.clone();
+        let advice = if deny.row.deny.is_some() {
+            "remove `action` from the policy"
+        } else {
+            "write `action` alone in the policy's scope"
+        };
+        Some(Gap {
+            kind: GapKind::Egress,
+            message: format!(
+                "policy `{policy}` denies only `connect`, but policy `{permit}` permits `egress` to segment `{segment}`"
+            ),
+            advice: advice.to_owned(),
+            policy,
+        })
+    }
+
+    /// The name of a permit that may open a segment to somebody whom a deny names.
+    fn permit(&self, deny: &Loaded, segment: &Segment) -> Option<&str> {
+        let opens = |(permit, limit): &&(&Loaded, Option<Vec<Id>>)| {
+            is_within(segment, limit.as_deref())
+                && permit.row.template.contains("\"egress\"") == segment.internet
+                && permit
+                    .principals()
+                    .iter()
+                    .any(|one| deny.principals().iter().any(|other| self.overlap(one, other, segment.internet)))
+        };
+        self.permits.iter().find(opens).map(|(permit, _)| permit.row.name.as_str())
+    }
+
+    /// Returns true if somebody is in both scopes.
+    fn overlap(&self, one: &Scope, other: &Scope, only_workloads: bool) -> bool {
+        let kind = |scope: &Scope| match scope {
+            Scope::Any => None,
+            Scope::Entity(_, "Group") => Some("User"),
+            Scope::Kind(kind) | Scope::Entity(_, kind) => Some(*kind),
+        };
+        let kinds: BTreeSet<&str> =
+            [kind(one), kind(other), only_workloads.then_some("Workload")].into_iter().flatten().collect();
+        match (one, other) {
+            _ if kinds.len() > 1 => false,
+            (Scope::Entity(one, _), Scope::Entity(other, _)) => {
+                one == other || !self.members(*one).is_disjoint(&self.members(*other))
+            }
+            _ => true,
+        }
+    }
+
+    fn members(&self, entity: Id) -> Rc<BTreeSet<u32>> {
+        let find = || match self.state.by_id::<Group>(entity) {
+            Some(group) => {
+                self.state.rows_under::<Members>(&group.number.to_be_bytes()).flat_map(|chunk| chunk.users).collect()
+            }
+            None => self.state.by_id::<User>(entity).map(|user| user.number).into_iter().collect(),
+        };
+        self.members.borrow_mut().entry(entity).or_insert_with(|| Rc::new(find())).clone()
+    }
+}
+
+fn is_within(segment: &Segment, limit: Option<&[Id]>) -> bool {
+    limit.is_none_or(|limit| limit.contains(&segment.id()) || segment.groups.iter().any(|group| limit.contains(group)))
+}
+
+fn overlaps<'a>(index: &SegmentIndex, segments: &'a [Segment]) -> Vec<Overlap<'a>> {
+    let by_id: BTreeMap<Id, &Segment> = segments.iter().map(|segment| (segment.id(), segment)).collect();
+    let mut overlaps = Vec::new();
+    for narrower in segments {
+        for (target, host) in
+            narrower.hosts.iter().chain(&narrower.networks).filter_map(|target| Some((target, sample(target)?)))
+        {
+            let any_port = Endpoint { host, port: 0, transport: crate::rows::Transport::Tcp };
+            let considered = index.considered(&any_port);
+            for broader in considered.iter().skip_while(|one| one.segment != narrower.id()).skip(1) {
+                let Some(broader) = by_id.get(&broader.segment) else { continue };
+                let Some((transport, port)) = common_port(narrower, broader) else { continue };
+                let matched = index.matched(&Endpoint { port, transport, ..any_port.clone() });
+                let is_hidden = matched.iter().all(|one| one.segment != broader.id());
+                overlaps.push(Overlap { narrower, broader, target, is_hidden });
+            }
+        }
+    }
+    overlaps
+}
+
+/// A host that a pattern or network contains.
+fn sample(target: &str) -> Option<Host> {
+    if let Some(network) = parse_network(target) {
+        return Some(Host::Address(network.network()));
+    }
+    Some(Host::Name(match Pattern::parse(target).ok()? {
+        Pattern::Exact(name) => name,
+        // No segment has a host of this name.
+        Pattern::Below(domain) => format!("*.{domain}"),
+    }))
+}
+
+fn common_port(one: &Segment, other: &Segment) -> Option<(crate::rows::Transport, u16)> {
+    let mut pairs = one.ports.iter().flat_map(|one| other.ports.iter().map(move |other| (one, other)));
+    let (one, other) = pairs
+        .find(|(one, other)| one.transport == other.transport && one.first <= other.last && other.first <= one.last)?;
+    Some((one.transport(), u16::try_from(one.first.max(other.first)).ok()?))
+}

@@ -1,0 +1,6 @@
+//! What an end can announce in its `Hello`. Brokers ignore names that they do not know.
+
+/// A connector says in `DialAnswer` which address it has connected to.
+pub const DIALLED_ADDRESS: &str = "dialled-address";
+/// An agent takes its rules in several messages, and confirms them.
+pub const RULES_IN_PARTS: &str = "rules-in-parts";
