@@ -244,8 +244,9 @@ impl Agent {
         for mode in rules.site.modes.iter_mut().filter(|mode| mode.until_ms != 0) {
             mode.until_ms = if mode.until_ms <= sent_ms { 1 } else { now_ms + (mode.until_ms - sent_ms) };
         }
-        let saved = self.stored.save_rules(&rules);
-        self.filter.set_rules(rules, is_new_policy).and(saved)
+        // They are enforced, and confirmed, even if the disk is full.
+        retrying(self.stored.save_rules(&rules));
+        self.filter.set_rules(rules, is_new_policy)
     }
 
     fn take_stock(&mut self) -> io::Result<()> {

@@ -232,13 +232,30 @@ impl Client {
     ///
     /// **Errors** [`Error::Unknown`] if an attempt may have been applied but no broker confirmed it.
     pub async fn change(&self, method: Method, path: &str, body: &Value, wait: Wait) -> Result<Value, Error> {
+        self.change_with(method, path, &[], body, wait).await
+    }
+
+    /// The same, with parameters.
+    pub async fn change_with(
+        &self,
+        method: Method,
+        path: &str,
+        query: &[(&str, String)],
+        body: &Value,
+        wait: Wait,
+    ) -> Result<Value, Error> {
         let key = uuid::Uuid::now_v7().to_string();
         let deadline = Instant::now() + CHANGE_DEADLINE;
         let mut unknown = false;
         loop {
             let (mut tried, mut reached) = (Vec::new(), false);
             for endpoint in &self.endpoints {
-                match self.change_at(endpoint, &method, path, body, wait, &key).await {
+                let mut url = endpoint.clone();
+                url.set_path(path);
+                if !query.is_empty() {
+                    url.query_pairs_mut().extend_pairs(query);
+                }
+                match self.change_at(endpoint, &method, url, body, wait, &key).await {
                     Attempt::Answered(answer) => return answer,
                     Attempt::NotDone(why) => {
                         reached = true;
@@ -282,13 +299,11 @@ impl Client {
         &self,
         endpoint: &Url,
         method: &Method,
-        path: &str,
+        url: Url,
         body: &Value,
         wait: Wait,
         key: &str,
     ) -> Attempt {
-        let mut url = endpoint.clone();
-        url.set_path(path);
         let mut request = self.request(method.clone(), url).header("idempotency-key", key).timeout(CHANGE_TIMEOUT);
         if !body.is_null() {
             request = request.json(body);

@@ -21,8 +21,8 @@ pub enum Error {
     /// Allowed, but currently unreachable.
     #[error("`{0}` is unavailable")]
     Unavailable(String),
-    /// The login has expired or was revoked.
-    #[error("the login is no longer valid: log in again")]
+    /// The login has expired, was revoked, or is too old for a policy.
+    #[error("the login is no longer valid, or not recent enough for this application: log in again")]
     Reauthenticate,
     /// A policy requires a stronger login.
     #[error("`{host}` needs a stronger login: run `{command}`")]

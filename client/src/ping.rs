@@ -3,10 +3,12 @@
 use std::fmt;
 use std::time::{Duration, Instant};
 
-use selvedge_proto::frame::Transport;
 use serde::{Deserialize, Serialize};
 
 use super::{Client, Error};
+
+/// The program that a ping reports: without one, every deny on a program would apply.
+const PROGRAM: &str = "selvedge";
 
 /// How long to wait for a broker.
 const ATTACH_TIMEOUT: Duration = Duration::from_secs(5);
@@ -72,7 +74,7 @@ impl Client {
             Ok(found) => found,
             Err(Error::NoSuchName { .. }) => {
                 // Only an attempt leaves a record that an administrator can look up.
-                let reason = match self.open(host, port.unwrap_or(443), Transport::Tcp).await {
+                let reason = match self.open_for(Some(PROGRAM), host, port.unwrap_or(443)).await {
                     Err(error) => error.to_string(),
                     Ok(_) => "it has just become available: try again".to_owned(),
                 };
@@ -85,7 +87,7 @@ impl Client {
         let advice = if port.is_none() { "; to try another port, write HOST:PORT" } else { "" };
         let Some(port) = port.or(found.port) else { return note("policy", Err(why)) };
         let begun = Instant::now();
-        match self.open(host, port, Transport::Tcp).await {
+        match self.open_for(Some(PROGRAM), host, port).await {
             Ok(tunnel) => {
                 let took_ms = begun.elapsed().as_secs_f64() * 1_000.0;
                 tunnel.close().await;

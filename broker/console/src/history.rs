@@ -147,7 +147,8 @@ pub(super) async fn undo(visitor: Visitor, Form(which): Form<Which>) -> Response
     let created: Vec<Key> = changed.iter().filter(|one| one.before.is_none()).map(|one| one.key.clone()).collect();
     let objects: Vec<Object> = changed.into_iter().filter_map(|one| one.before).collect();
     let reason = format!("Undo revision {}", number(&row, "revision"));
-    reviewed(visitor, Draft::of(objects, &created, reason), later).await
+    let restores = which.revision.saturating_sub(1).to_string();
+    reviewed(visitor, Draft { restores, ..Draft::of(objects, &created, reason) }, later).await
 }
 
 /// An object that a revision changed.

@@ -85,6 +85,9 @@ pub(super) struct Draft {
     /// The revision on which the review was based.
     #[serde(default)]
     pub revision: String,
+    /// The revision that the objects are from, if they are restored.
+    #[serde(default)]
+    pub restores: String,
 }
 
 #[derive(Template)]
@@ -232,7 +235,7 @@ pub(super) async fn apply(visitor: Visitor, Form(draft): Form<Draft>) -> Respons
         // Not reviewed, or not valid.
         Err(_) => return reviewed(visitor, draft, Vec::new()).await,
     };
-    match visitor.ask.change("POST", "/api/v1/apply", Some(&body)).await {
+    match visitor.ask.change("POST", &draft.path(), Some(&body)).await {
         Ok(_) => Redirect::to("/console/policies/history").into_response(),
         Err(refused) if refused.status == StatusCode::PRECONDITION_FAILED => super::frame::stopped(
             refused.status,
@@ -247,7 +250,13 @@ impl Draft {
     /// A change that restores or deletes objects.
     pub fn of(objects: Vec<Object>, deletes: &[Key], reason: String) -> Self {
         let text = objects.into_iter().map(written).collect::<Vec<_>>().join("---\n");
-        Self { text, deletes: json!(deletes).to_string(), reason, revision: String::new() }
+        Self { text, deletes: json!(deletes).to_string(), reason, ..Self::default() }
+    }
+
+    /// Where to send it. The review shows the tests that a change deletes.
+    fn path(&self) -> String {
+        let restores = [("restores", self.restores.as_str()), ("drop_tests", "true")];
+        if self.restores.is_empty() { "/api/v1/apply".to_owned() } else { link("/api/v1/apply", &restores) }
     }
 
     fn objects(&self) -> Result<Vec<Object>, String> {
@@ -282,7 +291,7 @@ async fn examined(ask: &Ask, draft: &Draft) -> Result<(u64, Review), Refused> {
     let invalid = |why| Refused { status: StatusCode::UNPROCESSABLE_ENTITY, why };
     let objects = draft.objects().map_err(invalid)?;
     let change = draft.request(true).map_err(invalid)?;
-    let rehearsed = ask.send("POST", "/api/v1/apply", Some(&change), TRIAL_TIMEOUT).await?;
+    let rehearsed = ask.send("POST", &draft.path(), Some(&change), TRIAL_TIMEOUT).await?;
     let own = rehearsed.own().cloned().unwrap_or_default();
     let mut review = Review::default();
     if list(&own, "changed").next().is_none() {

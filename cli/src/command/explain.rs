@@ -112,6 +112,9 @@ pub async fn explain(args: Explain, global: &Global) -> anyhow::Result<ExitCode>
             say_recorded(recorded, args.then)?;
         }
         say(&explained.explanation)?;
+        if explained.explanation.allowed && args.id.is_none() && answer["connected"] == false {
+            output::line("this assumes a new login; their address, country and platform were not checked")?;
+        }
         if explained.explanation.allowed && explained.logged_in == Some(false) {
             output::line("but they are logged in nowhere, and have to log in first")?;
         }

@@ -25,8 +25,8 @@ pub mod keys;
 pub mod lines;
 pub mod login;
 mod machine;
-#[cfg(feature = "broker")]
 pub mod made;
+#[cfg(feature = "broker")]
 mod member;
 pub mod policy;
 pub mod portal;

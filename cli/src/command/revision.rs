@@ -100,8 +100,8 @@ pub async fn run(command: Revision, global: &Global) -> anyhow::Result<ExitCode>
                 let mut body = part.request(dry_run);
                 body["expect_revision"] = revision.into();
                 body["reason"] = reason.clone().unwrap_or_else(|| format!("rollback to revision {to}")).into();
-                let path = format!("/api/v1/apply?restores={to}&drop_tests={drop_tests}");
-                let answer = client.change(Method::POST, &path, &body, wait).await?;
+                let query = [("restores", to.to_string()), ("drop_tests", drop_tests.to_string())];
+                let answer = client.change_with(Method::POST, "/api/v1/apply", &query, &body, wait).await?;
                 revision = answer["revision"].as_u64().unwrap_or(revision);
                 exit = tell(&answer, dry_run, json)?;
             }

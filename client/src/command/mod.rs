@@ -182,7 +182,7 @@ pub struct Login {
     /// Sign in with a browser on any machine, by entering a code there (default without a browser, such as over ssh)
     #[arg(long)]
     code: bool,
-    /// Sign in with this authentication method, such as `mfa`, because a policy requires it; may be repeated
+    /// Sign in with this authentication method, such as `mfa` or one of `hwk,swk`, because a policy requires it; may be repeated
     #[arg(long, value_name = "AMR")]
     method: Vec<String>,
     /// Ask the identity provider for a login of this level, because a policy requires it; may be repeated

@@ -152,6 +152,11 @@ impl AccessRequest {
     pub fn host(&self) -> &str {
         host_of(&self.target)
     }
+
+    /// Returns true if this is a request for a host of a segment. Before rules version 3, it is for all of them.
+    pub fn is_for(&self, state: &State, segment: Id, host: &str) -> bool {
+        self.segment == Some(segment) && (state.version() < crate::policy::CAUTIOUS_SINCE || self.host() == host)
+    }
 }
 
 fn life_ms(wanted_ms: u64, default_ms: u64) -> Result<u64, Rejected> {

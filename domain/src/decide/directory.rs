@@ -62,6 +62,7 @@ pub(super) fn delete(draft: &mut Draft, name: &str) -> Result<(), Rejected> {
     let row = draft.state.find::<Directory>(IndexKey::name(name)).filter(|row| row.login.is_some());
     let row = row.ok_or_else(|| not_found("Directory", name))?;
     let id = row.id();
+    need_owner_if_it_has_roles(draft, id, || format!("deleting the identity provider of directory `{name}`"))?;
     end_logins(draft, &row);
     let is_used = !row.token_sha256.is_empty()
         || draft.state.count_of::<User>(id) > 0

@@ -72,17 +72,22 @@ fn take_source(draft: &mut Draft, source: &String) -> Result<(), Rejected> {
     }
     let refused = |message: String| Err(Rejected::new(RejectedCode::Forbidden, message));
     let own = draft.author().1.and_then(|id| draft.state.by_id::<Token>(id));
+    // Tokens from before rules version 3 may have shared a source, and keep what they use.
+    let is_old = |token: &Token| token.maker.is_none();
+    let is_given =
+        || draft.state.rows::<Token>().any(|other| other.sources.contains(source) && draft.state.is_valid(&other));
     match &own {
-        Some(own) if own.sources.contains(source) || own.used_sources.contains(source) => return Ok(()),
+        Some(own) if own.sources.contains(source) => return Ok(()),
+        Some(own) if own.used_sources.contains(source) && (is_old(own) || !is_given()) => return Ok(()),
         Some(own) if !own.sources.is_empty() => {
             return refused(format!("this token reports only for `{}`", own.sources.join("`, `")));
         }
         _ => {}
     }
-    // Tokens from before rules version 3 may have shared a source.
-    let is_old = |token: &Token| token.maker.is_none();
+    let had_it = |other: &Token| other.sources.contains(source) || other.used_sources.contains(source);
     let has_it = |other: &Token| {
-        (other.sources.contains(source) || other.used_sources.contains(source))
+        had_it(other)
+            && Some(other) != own.as_ref()
             && !(is_old(other) && own.as_ref().is_some_and(is_old))
             && draft.state.is_valid(other)
     };
@@ -93,6 +98,12 @@ fn take_source(draft: &mut Draft, source: &String) -> Result<(), Rejected> {
         ));
     }
     if let Some(mut own) = own {
+        let is_inherited = || draft.state.rows::<Token>().any(|other| had_it(&other));
+        if !is_old(&own) && !is_inherited() && draft.state.rows::<DeviceFacts>().any(|row| row.source == *source) {
+            return refused(format!(
+                "somebody else reports for source `{source}`: use a token made with `--source {source}`"
+            ));
+        }
         own.used_sources.push(source.clone());
         check_sources(&own.used_sources)?;
         draft.emit(Event::TokenPut(own));

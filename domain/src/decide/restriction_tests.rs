@@ -301,3 +301,23 @@ fn approvals_and_requests_end_when_an_administrator_or_the_directory_disables_th
         assert_eq!(company.0.refused(company.0.owner(), answer(open, true)), RejectedCode::Conflict);
     }
 }
+
+#[test]
+fn a_rollback_does_not_give_a_groups_permit_to_another_directory() {
+    let (mut company, permit) = (Company::new(&[]), "{kind: Policy, name: p, allow: {groups: [sales]}}");
+    let group =
+        |members| Body::CreateGroup(GroupFields { display_name: "sales".into(), members, ..GroupFields::default() });
+    let id = company.0.done(company.0.directory(), group(Vec::new()))[0];
+    company.apply(permit);
+    let restores = Some(policy::revision(&company.0.state));
+    company.apply(&permit.replace("sales", "others"));
+    company.0.done(company.0.directory(), Body::DeleteGroup(DeleteGroup { id, version: None }));
+    let partner = Body::PutDirectory(PutDirectory { name: "partner".into(), token_sha256: vec![9; 32] });
+    let partner = Actor::directory(company.admin(partner)[0], 1);
+    let stranger = company.0.done(partner.clone(), Body::CreateUser(testing::user("eve")))[0];
+    company.0.done(partner, group(vec![stranger]));
+    company.admin(Body::Apply(Apply { puts: testing::objects(permit), restores, ..Apply::default() }));
+    assert!(!company.allows(stranger, "a.internal"));
+    company.apply(&permit.replace("sales", "partner/sales"));
+    assert!(company.allows(stranger, "a.internal"));
+}

@@ -182,7 +182,11 @@ fn a_reporter_cannot_overwrite_the_source_of_another() {
         company.forbids(reporter, report(source));
     }
     company.owner_does(revoke(&first));
-    company.replica.done(second, report("edr"));
+    company.replica.done(second.clone(), report("edr"));
+    company.owner_does(report("by-hand"));
+    company.forbids(&second, report("by-hand"));
+    company.token(AdminRole::Reporter, &["edr"]);
+    company.forbids(&second, report("edr"));
 }
 
 #[test]

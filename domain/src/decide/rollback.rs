@@ -1,11 +1,13 @@
 //! Whom the names in an earlier revision meant.
 //!
-//! **Invariant:** a rollback never gives the place of a deleted user or workload to a namesake.
+//! **Invariant:** a rollback never gives the place of a deleted user or workload to a namesake, nor that of a group to one
+//! of another directory.
 
 use crate::command::{Rejected, RejectedCode};
-use crate::policy::is_there;
+use crate::policy::{excludes, is_there};
 use crate::rows::{Group, Policy, Reference, Revision, Row};
-use crate::state::{IndexKey, State, decoded};
+
+use crate::state::{IndexKey, State, Table, decoded};
 
 /// The revision that a transaction returns to.
 pub(super) struct Rollback {
@@ -23,7 +25,18 @@ impl Rollback {
 
     /// The references of a policy; none if it did not exist then.
     pub fn policy(&self, now: &State, name: &str) -> Option<Vec<Reference>> {
-        self.references(now, name, |policy: Policy| policy.references)
+        let mut references = self.references(now, name, |policy: Policy| policy.references)?;
+        let template = self.then.find::<Policy>(IndexKey::name(name))?.template;
+        for (at, reference) in references.iter_mut().enumerate() {
+            // Of a group that was deleted while no policy named it, the directory is not known. If it could be another
+            // one than that of a namesake, the reference waits in a directory that does not exist.
+            let is_lost =
+                reference.kind == "Group" && reference.directory.is_none() && !is_there(&self.then, reference);
+            if is_lost && reference.id.is_some() && now.count(Table::Directory) > 1 && !excludes(&template, at) {
+                reference.directory = reference.id.take();
+            }
+        }
+        Some(references)
     }
 
     /// The users of a list; none if it did not exist then.

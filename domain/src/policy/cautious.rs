@@ -23,6 +23,8 @@ pub(super) const UNKNOWN: &str = "unknown";
 pub(super) const POSSIBLE_POSTURE: &str = "possible_posture";
 /// ID of the `User` and the `Endpoint` that stand for the principal and the resource where access is taken away.
 pub(super) const WIDER: &str = "wider";
+/// Each `if` within the condition of another doubles the size of the rewritten policy.
+const NESTED_MAX: usize = 6;
 
 /// Rewrites a policy in Cedar's JSON form. `forbids` is true if it takes access away where it applies.
 pub(super) fn rewrite(policy: &Value, forbids: bool) -> Value {
@@ -46,6 +48,22 @@ pub(super) fn facts_in(expression: &Value) -> BTreeSet<String> {
     let mut facts = BTreeSet::new();
     scan(expression, &mut facts);
     facts
+}
+
+/// The simple conditions of a policy that can grant access if they are met.
+pub(super) fn granting(clauses: &Value, forbids: bool) -> Vec<&Value> {
+    let clauses = clauses.as_array().into_iter().flatten();
+    let mut open: Vec<_> = clauses.map(|clause| (&clause["body"], forbids != (clause["kind"] == "unless"))).collect();
+    let mut found = Vec::new();
+    while let Some((expression, takes_away)) = open.pop() {
+        match expression.as_object().and_then(|fields| fields.iter().next()).map(|(name, it)| (name.as_str(), it)) {
+            Some(("&&" | "||", both)) => open.extend([(&both["left"], takes_away), (&both["right"], takes_away)]),
+            Some(("!", operand)) => open.push((&operand["arg"], !takes_away)),
+            Some(("==" | "!=" | "if-then-else", _)) => found.push(expression),
+            _ => found.extend((!takes_away).then_some(expression)),
+        }
+    }
+    found
 }
 
 /// The form in which values are compared where they take access away.
@@ -75,6 +93,14 @@ fn condition(expression: &Value, takes_away: bool) -> Value {
         "!=" => json!({ "!": { "arg": condition(&json!({ "==": operands }), !takes_away) } }),
         "==" if operands["right"]["Value"].is_boolean() => compared(&operands["left"], &operands["right"], takes_away),
         "==" if operands["left"]["Value"].is_boolean() => compared(&operands["right"], &operands["left"], takes_away),
+        "if-then-else" if operands["if"].to_string().matches("if-then-else").count() <= NESTED_MAX => {
+            let both = |left: &Value, right: &str| json!({ "&&": { "left": left, "right": operands[right] } });
+            let otherwise = json!({ "!": { "arg": operands["if"] } });
+            condition(
+                &json!({ "||": { "left": both(&operands["if"], "then"), "right": both(&otherwise, "else") } }),
+                takes_away,
+            )
+        }
         "if-then-else" => {
             let choice = json!({ operator: { "if": operands["if"], "then": inner("then"), "else": inner("else") } });
             guarded(&operands["if"], choice, takes_away)

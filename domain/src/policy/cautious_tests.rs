@@ -143,6 +143,7 @@ fn a_deny_covers_what_narrower_segments_take_from_it_on_its_own_ports() {
         "name: no, deny: {users: [ann], segments: [prod, crm]}",
         r#"name: no, cedar: 'forbid(principal, action, resource is Endpoint in Segment::"prod");'"#,
         r#"name: all, cedar: 'permit(principal, action, resource) unless { resource in Segment::"prod" };'"#,
+        r#"name: no, cedar: 'forbid(principal, action, resource) when { if resource in Segment::"prod" then true else false };'"#,
     ] {
         let mut cluster = Cluster::new(&[PROD]);
         cluster.apply(&format!("{{kind: Policy, {rule}}}"));
@@ -183,8 +184,9 @@ fn each_way_around_a_deny_is_found_until_its_advice_is_followed() {
     assert_eq!(cluster.gaps(), []);
 
     let mut cluster = cluster.raised();
-    cluster.apply("{kind: Policy, name: no, deny: {segments: [crm]}}");
-    assert_eq!(cluster.gaps(), [GapKind::Address]);
+    cluster.apply("{kind: Segment, name: vault, networks: [192.168.9.0/24], tcp: ['443'], connector_groups: [g]}");
+    cluster.apply("{kind: Policy, name: no, deny: {segments: [crm, vault]}}");
+    assert_eq!(cluster.gaps(), [GapKind::Address], "an unrelated network closes nothing");
     cluster.apply(&CRM.replace("tcp:", "networks: [10.1.9.9], tcp:"));
     assert_eq!(cluster.gaps(), []);
     assert!(!cluster.allows("10.1.9.9:443", &Context::default()));
@@ -207,7 +209,9 @@ fn a_step_up_asks_for_no_more_than_is_needed() {
     cluster.apply(
         "{kind: Policy, name: all, allow: {users: [ann], segments: [crm], when: {login_method: [mfa]}}}
 ---
-{kind: Policy, name: gold, allow: {users: [ann], segments: [prod], when: {login_level: [gold]}}}",
+{kind: Policy, name: gold, allow: {users: [ann], segments: [prod], when: {login_level: [gold, silver]}}}
+---
+{kind: Policy, name: weak, deny: {when: {login_method: [sms]}}}",
     );
     let state = &cluster.replica.state;
     let (segments, policies) = (SegmentIndex::build(state), PolicyIndex::build(state));
@@ -224,7 +228,7 @@ fn a_step_up_asks_for_no_more_than_is_needed() {
         found.map(|(needed, _)| (needed.methods.join(" "), needed.levels.join(" ")))
     };
     assert_eq!(needed("crm.internal"), Some(("mfa".into(), String::new())));
-    assert_eq!(needed("a.prod.internal"), Some((String::new(), "gold".into())));
+    assert_eq!(needed("a.prod.internal"), Some((String::new(), "silver,gold".into())));
     assert_eq!(needed("db.prod.internal"), None);
 }
 

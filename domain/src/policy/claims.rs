@@ -30,7 +30,13 @@ pub(super) fn of(
     let value = |name: String| {
         let values = match (name.as_str(), claims.get(&name)) {
             (GROUPS, claim) => groups(state, user).or_else(|| claim.cloned())?,
-            (name, claim) => pushed(user, &attributes, name).or_else(|| claim.cloned())?,
+            (name, None) => pushed(user, &attributes, name)?,
+            (name, Some(claim)) => {
+                let is_cautious = state.version() >= super::CAUTIOUS_SINCE;
+                let alike = pushed_names(&attributes).filter(|other| is_cautious && other.eq_ignore_ascii_case(name));
+                let mut names = [name].into_iter().chain(alike.map(String::as_str));
+                names.find_map(|name| pushed(user, &attributes, name)).unwrap_or_else(|| claim.clone())
+            }
         };
         Some((name, values))
     };

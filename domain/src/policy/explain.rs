@@ -6,6 +6,7 @@ use serde::{Deserialize, Serialize};
 use serde_json::Value;
 use utoipa::ToSchema;
 
+use super::cautious::granting;
 use super::cautious::{facts_in, rewrite};
 use super::evaluate::{Asked, Outcome, Subject, resource_scopes};
 use super::fact::attribute_path;
@@ -346,7 +347,7 @@ fn trace(state: &State, asked: &Asked<'_>, loaded: &Loaded, entities: &Entities,
     let mut profiles = BTreeSet::new();
     let conditions = bound(&loaded.row, id_text).map(|mut policy| policy["conditions"].take()).unwrap_or_default();
     if (trace.effect == "forbid") == (outcome == Outcome::Satisfied) {
-        profiles_in(&conditions, &mut profiles);
+        granting(&conditions, trace.effect == "forbid").into_iter().for_each(|asks| profiles_in(asks, &mut profiles));
     }
     Traced { trace, unmet, profiles, conditions }
 }

@@ -46,8 +46,14 @@ pub fn gaps(state: &State, index: &SegmentIndex, policies: &PolicyIndex) -> Vec<
         return Vec::new();
     }
     let segments: Vec<Segment> = state.rows().collect();
-    let permits = permits.into_iter().map(|permit| (permit, policies.limited_to(permit.row.id()))).collect();
-    let search = Search { state, segments: &segments, permits, members: RefCell::default() };
+    let mut search = Search { state, segments: &segments, permits: BTreeMap::new(), members: RefCell::default() };
+    for permit in permits {
+        let is_egress = permit.row.template.contains("\"egress\"");
+        let limit = policies.limited_to(permit.row.id());
+        for within in limit.map_or_else(|| vec![None], |ids| ids.into_iter().map(Some).collect()) {
+            search.permits.entry((within, is_egress)).or_default().push(permit);
+        }
+    }
     let overlaps = overlaps(index, &segments);
     let mut gaps = Vec::new();
     for deny in denies {
@@ -90,8 +96,8 @@ struct Overlap<'a> {
 struct Search<'a> {
     state: &'a State,
     segments: &'a [Segment],
-    /// With the segments and segment groups to which each is limited.
-    permits: Vec<(&'a Loaded, Option<Vec<Id>>)>,
+    /// By the segment or segment group to which they are limited, and whether they are about `egress`.
+    permits: BTreeMap<(Option<Id>, bool), Vec<&'a Loaded>>,
     /// Numbers of the users who are, or are in, an entity.
     members: RefCell<BTreeMap<Id, Rc<BTreeSet<u32>>>>,
 }
@@ -122,17 +128,17 @@ impl Search<'_> {
         let open: Vec<&Segment> =
             self.segments.iter().filter(has_networks).filter(|it| !denied.contains_key(&it.id())).collect();
         let closed: Vec<&Segment> = denied.values().copied().filter(has_networks).collect();
-        let (named, other, permit) = denied.values().filter(|named| !named.hosts.is_empty()).find_map(|named| {
-            // Whoever also denies a network with these ports has thought of the addresses.
-            if closed.iter().any(|closed| common_port(named, closed).is_some()) {
-                return None;
-            }
+        let mut only_named = denied.values().filter(|named| !named.hosts.is_empty() && named.networks.is_empty());
+        let (named, other, permit) = only_named.find_map(|named| {
+            // Whoever also denies a part of the network, with these ports, has thought of the addresses.
+            let closed: Vec<_> = closed.iter().filter(|closed| common_port(named, closed).is_some()).collect();
             let leads_there = |other: &&&Segment| {
                 let shares_connectors =
                     other.connector_groups.iter().any(|group| named.connector_groups.contains(group));
                 named.internet == other.internet
                     && (named.internet || shares_connectors)
                     && common_port(named, other).is_some()
+                    && !closed.iter().any(|closed| share_addresses(closed, other))
             };
             open.iter().filter(leads_there).find_map(|other| Some((named, other, self.permit(deny, other)?)))
         })?;
@@ -142,7 +148,9 @@ impl Search<'_> {
             message: format!(
                 "policy `{policy}` denies the names of segment `{named}`, but policy `{permit}` may permit their addresses in segment `{other}`"
             ),
-            advice: format!("add the addresses of these hosts to the `networks` of segment `{named}`"),
+            advice: format!(
+                "add the addresses of these hosts to the `networks` of segment `{named}`, and set `inclusive: true` on it and on `{other}`, so that others keep their access"
+            ),
             policy,
         })
     }
@@ -182,15 +190,10 @@ impl Search<'_> {
 
     /// The name of a permit that may open a segment to somebody whom a deny names.
     fn permit(&self, deny: &Loaded, segment: &Segment) -> Option<&str> {
-        let opens = |(permit, limit): &&(&Loaded, Option<Vec<Id>>)| {
-            is_within(segment, limit.as_deref())
-                && permit.row.template.contains("\"egress\"") == segment.internet
-                && permit
-                    .principals()
-                    .iter()
-                    .any(|one| deny.principals().iter().any(|other| self.overlap(one, other, segment.internet)))
-        };
-        self.permits.iter().find(opens).map(|(permit, _)| permit.row.name.as_str())
+        let within = segment.groups.iter().copied().chain([segment.id()]).map(Some).chain([None]);
+        let mut permits = within.filter_map(|within| self.permits.get(&(within, segment.internet))).flatten();
+        let is_denied = |one: &Scope| deny.principals().iter().any(|other| self.overlap(one, other, segment.internet));
+        permits.find(|permit| permit.principals().iter().any(is_denied)).map(|permit| permit.row.name.as_str())
     }
 
     /// Returns true if somebody is in both scopes.
@@ -257,6 +260,12 @@ fn sample(target: &str) -> Option<Host> {
         // No segment has a host of this name.
         Pattern::Below(domain) => format!("*.{domain}"),
     }))
+}
+
+fn share_addresses(one: &Segment, other: &Segment) -> bool {
+    let networks = |segment: &Segment| segment.networks.iter().filter_map(|it| parse_network(it)).collect::<Vec<_>>();
+    let others = networks(other);
+    networks(one).iter().any(|one| others.iter().any(|other| one.contains(other) || other.contains(one)))
 }
 
 fn common_port(one: &Segment, other: &Segment) -> Option<(crate::rows::Transport, u16)> {

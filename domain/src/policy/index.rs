@@ -258,9 +258,11 @@ impl Loaded {
             tags.scan(&serde_json::from_str(&row.template).unwrap_or_default());
         }
         if reads_login_strength(&row.template) {
-            let template = serde_json::from_str(&row.template).unwrap_or_default();
-            asked_of("auth_methods", &template, &mut tags.methods);
-            asked_of("auth_levels", &template, &mut tags.levels);
+            let template: serde_json::Value = serde_json::from_str(&row.template).unwrap_or_default();
+            for condition in super::cautious::granting(&template["conditions"], template["effect"] == "forbid") {
+                asked_of("auth_methods", condition, &mut tags.methods);
+                asked_of("auth_levels", condition, &mut tags.levels);
+            }
         }
         // A policy about many groups and many segments would have an entry for each pair.
         if scopes[0].len() * scopes[1].len() > ENTRIES_MAX && !super::is_about_talk(&row) {

@@ -2,7 +2,10 @@
 
 use super::{Context, Fact, PolicyIndex, Verdict};
 
-/// What a new login must have.
+/// Longest list of alternatives that a login can be asked for.
+const ALTERNATIVES_BYTES_MAX: usize = 128;
+
+/// What a new login must have. An entry may have alternatives, separated by commas.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct StepUp {
     /// Authentication methods (`amr`).
@@ -20,7 +23,7 @@ impl Context {
 }
 
 impl PolicyIndex {
-    /// Every method and level that a policy names.
+    /// Every method and level that can grant access.
     pub fn strongest_login(&self) -> StepUp {
         let tags = self.tags();
         StepUp { methods: tags.methods.iter().cloned().collect(), levels: tags.levels.iter().cloned().collect() }
@@ -51,5 +54,27 @@ pub fn step_up(
             (needed, verdict) = (fewer, still);
         }
     }
-    (needed != StepUp::default()).then_some((needed, verdict))
+    let methods = with_alternatives(&needed.methods, &strongest.methods, |methods| {
+        allowed(&StepUp { methods, ..needed.clone() }).is_some()
+    });
+    let levels = with_alternatives(&needed.levels, &strongest.levels, |levels| {
+        allowed(&StepUp { levels, ..needed.clone() }).is_some()
+    });
+    (needed != StepUp::default()).then_some((StepUp { methods, levels }, verdict))
+}
+
+/// Adds to each of `needed` the others that would do as well.
+fn with_alternatives(needed: &[String], all: &[String], would_do: impl Fn(Vec<String>) -> bool) -> Vec<String> {
+    let extended = |(at, one): (usize, &String)| {
+        let mut entry = one.clone();
+        for other in all.iter().filter(|other| !needed.contains(other)) {
+            let mut replaced = needed.to_vec();
+            replaced[at].clone_from(other);
+            if entry.len() + other.len() < ALTERNATIVES_BYTES_MAX && would_do(replaced) {
+                entry = format!("{entry},{other}");
+            }
+        }
+        entry
+    };
+    needed.iter().enumerate().map(extended).collect()
 }

@@ -192,9 +192,9 @@ pub(super) struct Tags {
     pub now: bool,
     /// True if a policy may ask for an approval.
     pub approvals: bool,
-    /// Authentication methods that a policy names.
+    /// Authentication methods that can grant access.
     pub methods: BTreeSet<String>,
-    /// Levels of logins that a policy names.
+    /// Levels of logins that can grant access.
     pub levels: BTreeSet<String>,
 }
 

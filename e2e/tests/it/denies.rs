@@ -32,8 +32,13 @@ fn a_denied_network_applies_to_what_the_connector_resolves() {
     assert!(is_cut(&mut live));
     let (answer, why, code) = shop.nc(&ann, "shop.internal", shop.app.port());
     assert_eq!((&*answer, code), ("", Some(1)), "{why}");
-    let reason = "the name resolves to 127.0.0.1, and policy `no` forbids it";
-    wait("the record", || shop.deployment.ok(&["audit", "show", "--json"]).contains(reason));
+    let denial = why.split(|c: char| !c.is_ascii_hexdigit()).find(|word| word.len() == 32).expect("a denial ID");
+    let record = shop.deployment.ok(&["audit", "query", "--verdict", "denied", "--json"]);
+    assert!(record.contains("the name resolves to 127.0.0.1"), "{record}");
+    for when in [&[][..], &["--then"]] {
+        let explained = said(&shop.deployment.run(&[&["explain", "--id", denial], when].concat()));
+        assert!(explained.contains("denied: policy `no` forbids it"), "{explained}");
+    }
 }
 
 #[test]
@@ -59,6 +64,7 @@ fn a_deny_on_a_program_does_not_hide_the_application_from_others() {
     wait("a connector", || {
         shop.deployment.ok(&["client", "why", &shop.target(), "--state", text(&ann)]).contains("you may use it")
     });
+    shop.deployment.ok(&["client", "ping", &shop.target(), "--state", text(&ann)]);
 }
 
 #[test]
@@ -72,6 +78,9 @@ fn the_first_connection_of_a_new_device_waits_for_its_posture() {
         apply(&shop, &[profile, infected, &format!("{{kind: Policy, name: no, deny: {{{policy}}}}}")]);
         for number in devices {
             let device = shop.deployment.client(&format!("device-{number}"), "ann@test.example");
+            if number % 2 == 0 {
+                shop.deployment.ok(&["client", "ping", &shop.target(), "--state", text(&device)]);
+            }
             let (answer, why, _) = shop.nc(&device, "shop.internal", shop.app.port());
             assert_eq!(answer, "HELLO\n", "device {number}: {why}");
         }

@@ -205,7 +205,11 @@ fn a_login_that_is_too_old_for_a_policy_is_renewed_by_signing_in_again_even_with
     waiting.wait().expect("a killed child ends");
     assert!(page.contains("This machine needs a code first"), "{page}");
     shop.deployment.client("server", "ann@test.example");
+    let sign_in = || shop.deployment.command(&["client", "login", "--code", "--state", &state_text]);
 
+    // The provider took no part in a login by one-time code, so that is never a recent one.
+    assert!(shop.nc(&state, "shop.internal", port).1.contains("log in again"));
+    succeeded(&identity.log_in("ann", sign_in()));
     wait("the connector", || shop.nc(&state, "shop.internal", port).0 == "HELLO\n");
     wait("the login to be too old", || shop.nc(&state, "shop.internal", port).0.is_empty());
     let (_, error, code) = shop.nc(&state, "shop.internal", port);
@@ -213,8 +217,7 @@ fn a_login_that_is_too_old_for_a_policy_is_renewed_by_signing_in_again_even_with
     assert_eq!(code, Some(2));
     let why = shop.deployment.ok(&["client", "why", &shop.target(), "--state", &state_text]);
     assert!(why.contains("after you log in again"), "{why}");
-    let again = shop.deployment.command(&["client", "login", "--code", "--state", &state_text]);
-    let (output, page) = identity.log_in("ann", again);
+    let (output, page) = identity.log_in("ann", sign_in());
     assert!(output.status.success() && page.contains("You are signed in"), "{page}");
     assert_eq!(shop.nc(&state, "shop.internal", port).0, "HELLO\n");
     // Bob is told nothing, because a new login would not help him.

@@ -244,7 +244,8 @@ fn a_cluster_of_version_2_opens_completely_and_deletes_machines_once_its_version
     // A deny on a fact that nobody reports begins to apply with the new rules, and the operator can see that before.
     let deny = "{kind: Policy, name: unknown, deny: {when: {posture: [infected]}}}";
     let profile = "{kind: Posture, name: infected, source: edr, facts: {infected: true}}";
-    assert!(released.apply(&format!("{profile}\n---\n{deny}")).status.success());
+    let applied = released.apply(&format!("{profile}\n---\n{deny}"));
+    assert!(applied.status.success(), "{}", said(&applied));
     wait("the client under the old rules", || visits(&released, "ann") == "hello\n");
     let simulated = said(&released.run(&["policy", "simulate", "--raise-version"]));
     assert!(simulated.contains("policy `unknown` forbids it"), "{simulated}");

@@ -149,6 +149,24 @@ fn groups_come_with_their_scope_and_a_refused_scope_is_given_up() {
     signing.identity.control("offline/refused");
     succeeded(&signing.log_in(&[]));
     signing.gets_in();
+
+    signing.permit("{platform: [linux]}");
+    assert!(
+        signing
+            .shop
+            .deployment
+            .apply("{kind: Policy, name: no, deny: {when: {attributes: {teams: [staff]}}}}")
+            .status
+            .success()
+    );
+    signing.identity.control("offline/allowed");
+    for groups in ["groups/dropped", "groups/refused"] {
+        signing.identity.control(groups);
+        succeeded(&signing.log_in(&[]));
+        assert!(signing.answer().contains("no such name"), "{groups}: {}", signing.answer());
+    }
+    let before = signing.refreshes();
+    wait("a check of the login, which has its refresh token", || signing.refreshes() > before);
 }
 
 #[test]

@@ -17,6 +17,8 @@ const settings = {
   tokens: 'issued',
   // `refused`: the client may not have `offline_access`.
   offline: 'allowed',
+  // `refused`: the same for `groups`. `dropped`: it is not granted, as if the user had removed it from the URL.
+  groups: 'allowed',
 };
 const grants = new Map();
 let refreshes = 0;
@@ -31,7 +33,8 @@ function idToken(claims) {
 
 /** @param {URLSearchParams} asked */
 function authorise(asked) {
-  const scopes = (asked.get('scope') ?? '').split(' ');
+  const scopes = (asked.get('scope') ?? '').split(' ').filter((scope) => scope !== 'groups' || settings.groups !== 'dropped');
+  if (settings.groups === 'refused' && scopes.includes('groups')) return 'error=invalid_scope';
   if (settings.offline === 'refused' && scopes.includes('offline_access')) return 'error=invalid_scope';
   const isTooOld = asked.has('max_age') && Number(settings.age) > Number(asked.get('max_age'));
   if (settings.session === 'asks' && (isTooOld || asked.get('prompt') === 'login')) settings.age = '0';
@@ -39,6 +42,7 @@ function authorise(asked) {
   const saysTime = asked.has('max_age') && settings.session !== 'silent';
   const code = `code-${grants.size}`;
   grants.set(code, {
+    scopes,
     // Okta has these only at its UserInfo endpoint, and groups only for their scope.
     info: { sub: 'id-ann', email: 'new@test.example', email_verified: true, groups: scopes.includes('groups') ? ['staff'] : undefined },
     claims: {
@@ -64,7 +68,9 @@ function tokens(form) {
   if (settings.tokens === 'blocked') return [400, { error: 'interaction_required', error_description: 'AADSTS53003' }];
   if (!code) return [200, { access_token: 'refreshed' }];
   if (!grants.has(code)) return [400, { error: 'invalid_grant' }];
-  return [200, { access_token: code, refresh_token: 'refresh', id_token: idToken(grants.get(code).claims) }];
+  const { scopes, claims } = grants.get(code);
+  const refresh = scopes.includes('offline_access') ? 'refresh' : undefined;
+  return [200, { access_token: code, refresh_token: refresh, scope: scopes.join(' '), id_token: idToken(claims) }];
 }
 
 http.createServer(async (request, response) => {

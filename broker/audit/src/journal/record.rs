@@ -478,10 +478,10 @@ pub struct AccessRequested {
 }
 
 impl AccessRequested {
-    /// Describes a user's latest request for access to a segment.
-    pub fn latest(state: &State, user: Id, segment: Id, public_url: &str) -> Option<Self> {
+    /// Describes a user's latest request for access to a host of a segment.
+    pub fn latest(state: &State, user: Id, segment: Id, host: &str, public_url: &str) -> Option<Self> {
         let rows: Vec<AccessRequest> = state.sharing(&Shared::Owner(user));
-        let row = rows.into_iter().rfind(|row| row.segment == Some(segment))?;
+        let row = rows.into_iter().rfind(|row| row.is_for(state, segment, host))?;
         Some(Self {
             actor: format!("user/{user}"),
             actor_name: state.by_id::<User>(user)?.user_name,

@@ -109,16 +109,25 @@ impl Organisation {
         self.allowed += usize::from(allowed);
     }
 
+    /// A permit applies to the segments that match. A forbid also applies to the wildcard that they hide.
     fn plain_cedar(&self, who: Id, endpoint: &Endpoint, context: &Context) -> bool {
-        let user: User = self.replica.state.by_id(who).unwrap();
         let matched = SegmentIndex::build(&self.replica.state).matched(endpoint);
-        if !user.is_enabled() || matched.is_empty() {
+        let mut segments: Vec<_> = matched.iter().map(|segment| segment.name.to_string()).collect();
+        if segments.is_empty() || self.authorize(who, &segments, context).decision() == Decision::Deny {
             return false;
         }
+        segments.push("s0".into());
+        self.replica.state.by_id::<User>(who).unwrap().is_enabled()
+            && self.authorize(who, &segments, context).decision() == Decision::Allow
+    }
+
+    fn authorize(&self, who: Id, segments: &[String], context: &Context) -> cedar_policy::Response {
+        let user: User = self.replica.state.by_id(who).unwrap();
+
         let (caller, target) = (uid("User", &user.user_name), uid("Endpoint", "target"));
         let groups: HashSet<_> =
             self.replica.state.groups_of(&user).map(|group| uid("Group", &group.display_name)).collect();
-        let segments = matched.iter().map(|segment| uid("Segment", &segment.name)).collect();
+        let segments = segments.iter().map(|name| uid("Segment", name)).collect();
         let title = cedar_policy::RestrictedExpression::new_set([cedar_policy::RestrictedExpression::new_string(
             "chief".into(),
         )]);
@@ -142,7 +151,7 @@ impl Organisation {
         let set: PolicySet = texts.concat().parse().unwrap();
         let response = Authorizer::new().is_authorized(&request, &set, &entities);
         assert_eq!(response.diagnostics().errors().count(), 0);
-        response.decision() == Decision::Allow
+        response
     }
 }
 

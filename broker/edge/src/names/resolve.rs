@@ -23,6 +23,7 @@ use crate::limits::REFUSAL_FLOOR;
 use crate::registry::ends::End;
 use crate::session::opens::{self, Denial};
 use crate::verdict::approval;
+use crate::verdict::first_report;
 use crate::verdict::judge::Refusal;
 use crate::verdict::judge::how_to_log_in;
 use crate::{Edge, metrics, trace};
@@ -42,6 +43,7 @@ pub(crate) async fn resolve(edge: Arc<Edge>, end: Arc<End>, ask: Resolve) {
     let host = ask.number.checked_sub(1).map_or(Some(ask.host), numbered).unwrap_or_default();
     let is_within = is_within_limit(&edge, &end, caller.as_ref(), begun);
     let caller = caller.filter(|_| is_within).map(|caller| edge.asker(caller, Host::parse(&host)));
+    await_report(&edge, &end, Host::parse(&host).ok().filter(|_| is_within)).await;
     let mut answer = ResolveAnswer { request: ask.request, busy: !is_within, ..ResolveAnswer::default() };
     if let Some(caller) = caller
         && let Some((address, port)) = address(&edge, &caller, &host, ask.wants_number)
@@ -54,6 +56,14 @@ pub(crate) async fn resolve(edge: Arc<Edge>, end: Arc<End>, ask: Resolve) {
     }
     metrics::resolve(if answer.address.is_empty() { "no_such_name" } else { "found" });
     end.send(Out::ResolveAnswer(answer));
+}
+
+/// Before a device that has just attached is told that it reaches none of these hosts, waits for its posture.
+pub(super) async fn await_report(edge: &Edge, end: &End, hosts: impl IntoIterator<Item = Host>) {
+    let is_refused = |caller: &Caller| {
+        hosts.into_iter().all(|host| reach(edge, &edge.ground.state(), caller, &host).allowed.is_empty())
+    };
+    first_report::await_report(edge, end, is_refused).await;
 }
 
 /// Counts a question about a name against the caller's limit.
@@ -188,7 +198,7 @@ pub(crate) fn reach(edge: &Edge, state: &State, caller: &Caller, host: &Host) ->
             }
             Err(Refusal::Unapproved(unapproved)) => {
                 let segment = unapproved.verdict.segment.and_then(|id| state.by_id::<Segment>(id));
-                let remedy = approval::remedy(state, caller, unapproved.segment);
+                let remedy = approval::remedy(state, caller, unapproved.segment, &host.to_string());
                 reach.unapproved.extend(segment.map(|segment| (range, segment, remedy)));
                 continue;
             }
@@ -217,6 +227,8 @@ fn synthetic(cluster: &[u8], name: &str) -> Ipv6Addr {
 pub(crate) async fn explain(edge: Arc<Edge>, end: Arc<End>, ask: Why) {
     let begun = Instant::now();
     let text = if is_within_limit(&edge, &end, None, begun) {
+        // Some of the host's ports may be open already.
+        first_report::await_report(&edge, &end, |_| true).await;
         match requested(&edge, &end, &ask).await {
             Some(answer) => answer,
             None => why(&edge, &end, &ask),
@@ -261,7 +273,7 @@ fn why(edge: &Edge, end: &End, ask: &Why) -> String {
             return format!("you may use it after you change something on this device: {}", lacking.remedy);
         }
         Err(Refusal::Unapproved(unapproved)) => {
-            let remedy = approval::remedy(&state, caller, unapproved.segment);
+            let remedy = approval::remedy(&state, caller, unapproved.segment, &endpoint.host.to_string());
             return format!("an owner of the application has to approve it first: {remedy}");
         }
         verdict => verdict.ok(),

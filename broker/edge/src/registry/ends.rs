@@ -145,6 +145,11 @@ impl End {
         }
     }
 
+    /// Returns true if messages still wait for the connection to take them.
+    pub(crate) fn has_queued(&self) -> bool {
+        self.out.capacity() < self.out.max_capacity()
+    }
+
     pub(crate) fn send_tickets(&self, tickets: Vec<Ticket>) {
         if !tickets.is_empty() {
             let tickets = tickets.iter().map(|ticket| ticket.as_bytes().to_vec()).collect();

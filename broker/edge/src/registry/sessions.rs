@@ -32,6 +32,8 @@ pub(crate) struct Session {
     pub(crate) dialled: OnceLock<Endpoint>,
     /// What its connector has resolved the name to.
     pub(crate) resolved: Mutex<Option<Resolved>>,
+    /// Set if a policy denies that address.
+    pub(crate) denied_address: OnceLock<DeniedAddress>,
     pub(crate) program: Option<String>,
     pub(crate) started: Instant,
     pub(crate) started_ms: u64,
@@ -73,6 +75,14 @@ pub(crate) enum Resolved {
     Unknown,
 }
 
+/// Why the address of a session's name is denied, for the record.
+pub(crate) struct DeniedAddress {
+    pub(crate) verdict: selvedge_domain::policy::Verdict,
+    pub(crate) detail: String,
+    /// Hash of what the verdict is based on.
+    pub(crate) inputs: String,
+}
+
 impl Session {
     pub(crate) fn new(
         id: u128,
@@ -102,6 +112,7 @@ impl Session {
             dialled: OnceLock::new(),
             resolved: Mutex::default(),
             lacking: OnceLock::new(),
+            denied_address: OnceLock::new(),
             reported: OnceLock::new(),
             setup: OnceLock::new(),
             ended: SetOnce::new(),

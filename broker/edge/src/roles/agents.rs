@@ -74,6 +74,9 @@ pub(crate) fn tell(edge: &Edge, end: &End, told: &mut Option<Arc<SiteRules>>) {
     let in_parts = end.machine.get().is_some_and(|machine| machine.features.iter().any(|it| it == RULES_IN_PARTS));
     let mut delivery = end.rules.lock();
     // One at a time, so that large rules do not pile up in the queue of a slow agent.
+    if let Some((_, sent)) = delivery.unconfirmed.as_mut().filter(|_| end.has_queued()) {
+        *sent = Instant::now();
+    }
     let is_on_its_way = delivery.unconfirmed.is_some_and(|(_, sent)| sent.elapsed() < CONFIRM_WAIT);
     if !is_in_them || is_on_its_way {
         return;

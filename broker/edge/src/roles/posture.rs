@@ -5,23 +5,19 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use selvedge_domain::posture::{ATTESTED_MS, CLIENT_FACTS};
-use selvedge_domain::rows::{self, DeviceFacts};
-use selvedge_domain::segment::Endpoint;
+use selvedge_domain::rows::DeviceFacts;
 use selvedge_domain::spec::{self, CLIENT};
 use selvedge_domain::{Body, Id, State};
 use selvedge_proto::control::{Posture, PostureReport, SignedPosture, WantedCertificate, WantedFile};
 use selvedge_proto::posture;
 
-use crate::caller::standing::Caller;
 use crate::registry::ends::End;
+use crate::verdict::first_report::own_profiles;
 use crate::{Edge, metrics};
 
 /// Minimum interval between two reports of one device.
 pub(crate) const REPORT_INTERVAL_MIN: Duration = Duration::from_secs(2);
 
-/// How long after attaching a device's first report is waited for, and how often it is looked for.
-const FIRST_REPORT_WAIT: Duration = Duration::from_secs(2);
-const LOOK_EVERY: Duration = Duration::from_millis(10);
 /// Longest value of a fact that devices report.
 const VALUE_BYTES_MAX: usize = 100;
 
@@ -45,31 +41,6 @@ pub(crate) fn take(edge: &Arc<Edge>, end: &Arc<End>, signed: SignedPosture) {
     });
 }
 
-/// Before a device that has just attached is refused, waits for the report that it is about to send. Every kind of refusal
-/// waits, so that the delay says nothing about the endpoint.
-pub(crate) async fn await_report(edge: &Edge, end: &End, caller: &Caller, endpoint: Option<Endpoint>) {
-    let (Some(device), Some(endpoint)) = (caller.device, endpoint) else { return };
-    let is_awaited =
-        || end.since.elapsed() < FIRST_REPORT_WAIT && is_report_due(&edge.ground.state(), device, edge.ground.now_ms());
-    if is_awaited() && edge.decide(&edge.ground.state(), caller, &endpoint).is_err() {
-        while is_awaited() {
-            tokio::time::sleep(LOOK_EVERY).await;
-        }
-    }
-}
-
-/// Returns true if a device has reported nothing, nothing lately, or not about every file that a profile names.
-fn is_report_due(state: &State, device: Id, now_ms: u64) -> bool {
-    let Some(last) = state.row::<DeviceFacts>(&DeviceFacts::key_of(device, CLIENT)) else {
-        return state.version() >= 2;
-    };
-    let age_ms = now_ms.saturating_sub(last.at_ms);
-    let lacks = |profile: spec::Posture| {
-        age_ms >= profile.max_age_ms() || profile.files.iter().any(|file| !last.facts.contains_key(&file.fact()))
-    };
-    age_ms >= ATTESTED_MS || own_profiles(state).any(lacks)
-}
-
 /// The facts of a report, with those that the broker checks itself.
 fn command(state: &State, device: Id, report: PostureReport, now_ms: u64) -> DeviceFacts {
     let profiles: Vec<_> = own_profiles(state).collect();
@@ -88,11 +59,6 @@ fn command(state: &State, device: Id, report: PostureReport, now_ms: u64) -> Dev
     let claimed = report.facts.iter().filter(|(name, value)| is_wanted(name, value));
     let facts = claimed.map(|(name, value)| (name.clone(), value.clone())).chain(certificates).collect();
     DeviceFacts { device, source: CLIENT.to_owned(), number: report.number, at_ms: 0, facts }
-}
-
-/// Profiles that need facts from the device itself.
-fn own_profiles(state: &State) -> impl Iterator<Item = spec::Posture> {
-    state.rows::<rows::Posture>().map(|row| row.profile).filter(|profile| profile.source() == CLIENT)
 }
 
 /// What a device is told about its last report and the next one.

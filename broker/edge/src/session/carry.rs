@@ -20,6 +20,7 @@ use socket2::SockRef;
 use tokio::net::TcpStream;
 use tracing::Instrument as _;
 
+use super::opens::Denial;
 use super::{dial, ending};
 use crate::limits::OPEN_TIMEOUT;
 use crate::registry::ends::End;
@@ -78,7 +79,12 @@ pub(crate) async fn carry(edge: &Arc<Edge>, end: &Arc<End>, open: &Open, admitte
     drop(entered);
     if let Ended::Failed(code) = ended {
         tracing::Span::current().record("code", code.as_str());
-        end.refuse(open, Refused::caller(code));
+        let denial = Denial::new(edge, &session.caller, open, &open.traceparent, begun).ok();
+        let refused = match denial.zip(session.denied_address.get()) {
+            Some((denial, denied)) => denial.by_address(&edge.ground.state(), denied).await,
+            None => Refused::caller(code),
+        };
+        end.refuse(open, refused);
     }
     let closed = SessionClose {
         session: session.name(),

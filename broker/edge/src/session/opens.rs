@@ -27,11 +27,11 @@ use super::carry::{self, Admitted, set_connector};
 use crate::caller::standing::Caller;
 use crate::limits::REFUSAL_FLOOR;
 use crate::registry::ends::End;
-use crate::registry::sessions::{Entered, Session};
-use crate::roles::posture;
+use crate::registry::sessions::{DeniedAddress, Entered, Session};
 use crate::told::Refused;
 use crate::verdict::approval;
 use crate::verdict::denials::Turn;
+use crate::verdict::first_report::await_report;
 use crate::verdict::judge::{Refusal, Unapproved, how_to_log_in};
 use crate::verdict::lacking::Lacking;
 use crate::{Edge, metrics, random_u128, trace};
@@ -115,7 +115,9 @@ async fn admit(
     let hop = hop.ok_or_else(|| Refused::caller(SessionCode::ProtocolError))?;
     takes_sessions(edge)?;
     let caller = caller.map_err(Refused::caller)?;
-    posture::await_report(edge, end, &caller, endpoint_of(open)).await;
+    let is_refused =
+        |caller: &Caller| endpoint_of(open).is_some_and(|it| edge.decide(&edge.ground.state(), caller, &it).is_err());
+    await_report(edge, end, is_refused).await;
     let denial = Denial::new(edge, &caller, open, &traceparent, begun)?;
     let Judged { entered, state, verdict, segment } = judge(&denial, traceparent).await?;
     let session = entered.session.clone();
@@ -271,6 +273,13 @@ impl<'a> Denial<'a> {
         self.answer(record, SessionCode::Refused).await
     }
 
+    /// Refuses an admitted session because of what its name resolves to.
+    pub(crate) async fn by_address(&self, state: &State, denied: &DeniedAddress) -> Refused {
+        let record = self.record(state, denied.verdict.reason.code(), Some(&denied.verdict));
+        let record = Denied { detail: denied.detail.clone(), inputs: denied.inputs.clone(), ..record };
+        self.answer(record, SessionCode::Refused).await
+    }
+
     async fn by_caller(&self, state: &State, code: SessionCode) -> Refused {
         let record = self.record(state, code.as_str(), None);
         // Whatever is wrong with the caller, the remedy is to log in again.
@@ -300,7 +309,7 @@ impl<'a> Denial<'a> {
 
     async fn by_approval(&self, state: &State, unapproved: Unapproved) -> Refused {
         let record = self.record(state, SessionCode::Approval.as_str(), Some(&unapproved.verdict));
-        let remedy = approval::remedy(state, self.caller, unapproved.segment);
+        let remedy = approval::remedy(state, self.caller, unapproved.segment, &record.host);
         match self.answer(Denied { policies: Vec::new(), ..record }, SessionCode::Approval).await {
             refused if refused.code == SessionCode::Approval => Refused { remedy, ..refused },
             refused => refused,

@@ -14,10 +14,10 @@ use crate::Edge;
 use crate::caller::standing::Caller;
 
 /// What a user is told about access that needs an approval.
-pub(crate) fn remedy(state: &State, caller: &Caller, segment: Id) -> String {
+pub(crate) fn remedy(state: &State, caller: &Caller, segment: Id, host: &str) -> String {
     let Principal::User(user) = caller.principal else { return "only users can request an approval".to_owned() };
     let mut own: Vec<AccessRequest> = state.sharing(&Shared::Owner(user));
-    own.retain(|row| row.segment == Some(segment));
+    own.retain(|row| row.is_for(state, segment, host));
     let answer = match own.last() {
         Some(row) if row.answer() == Answer::Open => return "your request is waiting for an answer".to_owned(),
         Some(row) if matches!(row.answer(), Answer::Refused | Answer::Ended) => {
@@ -49,7 +49,8 @@ pub(crate) async fn request(edge: &Edge, caller: &Caller, endpoint: &Endpoint, a
     if let Err(error) = edge.ground.propose(Body::RequestAccess(body)).await {
         return Some(format!("your request was not accepted: {error}"));
     }
-    let record = AccessRequested::latest(&edge.ground.state(), user, segment, &edge.public_url);
+    let record =
+        AccessRequested::latest(&edge.ground.state(), user, segment, &endpoint.host.to_string(), &edge.public_url);
     let recorded = record.map(|record| edge.audit.append(&Record::AccessRequested(Box::new(record))));
     if let Some(Err(_)) = recorded {
         return Some("requested, but nobody could be notified: tell the owner of the application".to_owned());

@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 
 use parking_lot::Mutex;
 use selvedge_broker_audit::{DecisionInputs, Record};
-use selvedge_domain::policy::Inputs;
+use selvedge_domain::policy::{Context, Inputs, Principal};
 use selvedge_domain::{State, sha256};
 
 use crate::Edge;
@@ -22,8 +22,12 @@ impl Edge {
     /// Returns the hash of the inputs of a decision at `at_ms`. They are in the journal before any record that refers to
     /// them.
     pub(crate) fn inputs(&self, state: &State, caller: &Caller, program: Option<String>, at_ms: u64) -> String {
-        let context = caller.context(state, at_ms, &self.region, program);
-        let inputs = serde_json::to_value(Inputs::of(state, caller.principal, &context)).unwrap_or_default();
+        self.inputs_of(state, caller.principal, &caller.context(state, at_ms, &self.region, program))
+    }
+
+    /// The same in these circumstances.
+    pub(crate) fn inputs_of(&self, state: &State, principal: Principal, context: &Context) -> String {
+        let inputs = serde_json::to_value(Inputs::of(state, principal, context)).unwrap_or_default();
         let hash = sha256(&[inputs.to_string().as_bytes()]);
         let text = hex::encode(hash);
         if self.recorded.is_known(&hash) {

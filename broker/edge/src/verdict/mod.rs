@@ -2,6 +2,7 @@
 
 pub(crate) mod approval;
 pub(crate) mod denials;
+pub(crate) mod first_report;
 pub(crate) mod inputs;
 pub(crate) mod judge;
 pub(crate) mod lacking;

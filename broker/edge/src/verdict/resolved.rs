@@ -9,7 +9,7 @@ use selvedge_domain::policy::{self, Fact, Request, Verdict};
 use selvedge_proto::frame::SessionCode;
 
 use crate::Edge;
-use crate::registry::sessions::{Resolved, Session};
+use crate::registry::sessions::{DeniedAddress, Resolved, Session};
 
 impl Edge {
     /// Takes the address that a connector has connected to, and cuts the session if a policy denies that.
@@ -17,20 +17,29 @@ impl Edge {
         // Stored before the state is read, so that a change that is not in this state finds it.
         *session.resolved.lock() = Some(address.map_or(Resolved::Unknown, Resolved::Address));
         let state = self.ground.state();
-        let Some(verdict) = self.decide_resolved(session, &state, &self.decider.indexes(&state)) else { return Ok(()) };
+        let indexes = self.decider.indexes(&state);
+        let Some(request) = self.resolved_request(session, &state, &indexes) else { return Ok(()) };
+        let verdict = policy::decide(&state, &indexes.segments, &indexes.policies, &request);
         if verdict.allowed {
             // Also notes how long this verdict is valid.
             return if self.judge_again(session, &state, false) { Err(SessionCode::Refused) } else { Ok(()) };
         }
         let address =
             address.map_or("an address that its connector is too old to report".to_owned(), |it| it.to_string());
-        session.lacks(format!("the name resolves to {address}, and {}", verdict.reason), String::new());
+        let detail = format!("the name resolves to {address}");
+        let inputs = self.inputs_of(&state, request.principal, &request.context);
+        let _ = session.denied_address.set(DeniedAddress { verdict, detail, inputs });
         session.cut_for(SessionCode::Refused);
         Err(SessionCode::Refused)
     }
 
     /// The verdict with the session's address; none if it has none yet, or no segment contains it.
     pub(crate) fn decide_resolved(&self, session: &Session, state: &State, indexes: &Indexes) -> Option<Verdict> {
+        let request = self.resolved_request(session, state, indexes)?;
+        Some(policy::decide(state, &indexes.segments, &indexes.policies, &request))
+    }
+
+    fn resolved_request(&self, session: &Session, state: &State, indexes: &Indexes) -> Option<Request> {
         let (endpoint, segments) = (&session.endpoint, &indexes.segments);
         if !indexes.policies.is_cautious() || matches!(endpoint.host, Host::Address(_)) {
             return None;
@@ -53,7 +62,6 @@ impl Edge {
             Resolved::Address(address) => context.resolved = Some(address),
             Resolved::Unknown => drop(context.unknown.insert(Fact::Address)),
         }
-        let request = Request { principal: session.caller.principal, endpoint: endpoint.clone(), context };
-        Some(policy::decide(state, segments, &indexes.policies, &request))
+        Some(Request { principal: session.caller.principal, endpoint: endpoint.clone(), context })
     }
 }

@@ -102,8 +102,7 @@ pub(super) async fn explain(
     }
     let mut circumstances = at_best(&context, &state, principal, &endpoint, &asked)?;
     if let Some(then) = then {
-        let Circumstances { source, country, claimed, .. } = then;
-        circumstances = Circumstances { source, country, claimed, ..circumstances };
+        circumstances = arriving_like(then, circumstances);
     }
     let connected = circumstances.source.is_some();
     let logged_in = match principal {
@@ -417,16 +416,23 @@ pub(super) fn circumstances(
     let seen = end.zip(context.edge.as_ref()).and_then(|(end, edge)| edge.circumstances(state, end));
     let login = device.and_then(|device| state.login_on(device));
     let login = login.filter(|login| login.user.map(Principal::User) == Some(principal));
-    let is_unreported = |fact: &&Fact| matches!(fact, Fact::Program | Fact::Platform | Fact::Country);
-    let circumstances = Circumstances {
-        source: seen.as_ref().and_then(|seen| seen.source),
-        country: seen.as_ref().map_or(Some(policy::ELSEWHERE.to_owned()), |seen| seen.country.clone()),
-        unknown: seen.iter().flat_map(|seen| &seen.unknown).filter(is_unreported).cloned().collect(),
-        claimed: seen.and_then(|seen| seen.claimed),
-        client_type: if matches!(principal, Principal::Workload(_)) { "workload" } else { "client" }.to_owned(),
-        ..logged_in(context, state, principal, login)
+    let client_type = if matches!(principal, Principal::Workload(_)) { "workload" } else { "client" }.to_owned();
+    let country = Some(policy::ELSEWHERE.to_owned());
+    let circumstances = Circumstances { country, client_type, ..logged_in(context, state, principal, login) };
+    let circumstances = match seen {
+        Some(seen) => arriving_like(seen, circumstances),
+        None => circumstances,
     };
     Ok(if device.is_some() { circumstances.with_device(state, device) } else { circumstances })
+}
+
+/// `circumstances` for a caller who comes from where `seen` came, with the same program, to the same address.
+fn arriving_like(seen: Circumstances, mut circumstances: Circumstances) -> Circumstances {
+    let Circumstances { source, country, claimed, resolved, unknown, .. } = seen;
+    let is_arrival = |fact: &Fact| matches!(fact, Fact::Program | Fact::Platform | Fact::Country | Fact::Address);
+    circumstances.unknown.retain(|fact| !is_arrival(fact));
+    circumstances.unknown.extend(unknown.into_iter().filter(is_arrival));
+    Circumstances { source, country, claimed, resolved, ..circumstances }
 }
 
 /// The circumstances of a user at a portal, with the claims of their last login there; `None` for other principals.

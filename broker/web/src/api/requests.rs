@@ -153,7 +153,7 @@ pub(super) async fn create(
     let body = Body::RequestAccess(RequestAccess { user, segment, target, reason, life_ms });
     context.propose_checked(Asker::BROKER, body, None).await?;
     let state = context.newest().await?;
-    let record = AccessRequested::latest(&state, user, segment, &context.login.public_url);
+    let record = AccessRequested::latest(&state, user, segment, &endpoint.host.to_string(), &context.login.public_url);
     let record = record.ok_or_else(|| Problem::conflict("the application was removed in the meantime"))?;
     let request = record.request.clone();
     context.audit.append(&Record::AccessRequested(Box::new(record))).map_err(|error| Problem::internal(&error))?;

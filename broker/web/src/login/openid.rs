@@ -54,11 +54,11 @@ pub(super) async fn returned(context: &Context, visit: &Visit, back: Callback) -
         None => providers.exchange(&settings, client_secret(context, &directory)?.as_deref(), &back.code, &start).await,
     };
     if let Err(error @ Error::Scope(_)) = &issued
-        && let Some(scope) = providers.optional_scope(&settings, &start).await
+        && let Some(without) = providers.next_without(&settings, &start).await
     {
-        tracing::warn!(directory = directory.name, scope, %error, "signing in again without a scope");
+        tracing::warn!(directory = directory.name, ?without, %error, "signing in again without a scope");
         let mut request = visit.request.clone();
-        request.refused_scopes.push(scope.to_owned());
+        request.refused_scopes = without;
         return Ok(leave(context, request, &directory, visit.hint.as_deref()).await);
     }
     let verified = verified(context, &directory, visit, issued.map_err(wrong)?).await.map_err(wrong)?;
@@ -93,8 +93,9 @@ async fn verified(
     if let Some(why) = address.as_ref().err().filter(|_| needs_address) {
         return Err(Error::Refused(format!("a new user needs a verified e-mail address in `domains`, but {why}")));
     }
-    let was_asked =
-        |name: &str| is_complete && !(name == GROUPS && visit.request.refused_scopes.iter().any(|it| it == GROUPS));
+    let may_hold = |scope: &str, name: &str| scope != GROUPS || name == GROUPS;
+    let lacks_scope = |name: &str| issued.lacking_scopes.iter().any(|scope| may_hold(scope, name));
+    let was_asked = |name: &str| is_complete && !(state.version() >= CAUTIOUS_SINCE && lacks_scope(name));
     let said = |name: &str| match claims.said(name) {
         Said::Nothing if !was_asked(name) => Said::Withheld,
         said => said,

@@ -108,6 +108,8 @@ pub(crate) fn check(settings: &spec::Directory) -> Result<(), Error> {
 pub(crate) struct Issued {
     pub claims: Claims,
     pub refresh_token: Option<String>,
+    /// Scopes for claims that were not granted.
+    pub lacking_scopes: Vec<String>,
     access_token: Option<String>,
 }
 
@@ -120,6 +122,8 @@ pub(crate) struct Refreshed {
 
 #[derive(Deserialize)]
 struct Tokens {
+    #[serde(default)]
+    scope: serde_json::Value,
     #[serde(default)]
     id_token: Option<String>,
     #[serde(default)]
@@ -142,10 +146,9 @@ impl Providers {
         Ok(url.into())
     }
 
-    /// The scope to give up after the provider has refused one; none if every scope is needed.
-    pub(crate) async fn optional_scope(&self, settings: &spec::Directory, start: &Start<'_>) -> Option<&'static str> {
-        let known = self.known(settings).await.ok()?;
-        start.optional_scopes(settings, &known.description).first().copied()
+    /// The scopes to give up after the provider has refused one; none if nothing is left to try.
+    pub(crate) async fn next_without(&self, settings: &spec::Directory, start: &Start<'_>) -> Option<Vec<String>> {
+        start.next_without(settings, &self.known(settings).await.ok()?.description)
     }
 
     /// Adds the claims that the provider has only at its UserInfo endpoint, if it has one.
@@ -192,7 +195,8 @@ impl Providers {
             access_token: tokens.access_token.as_deref(),
         };
         let claims = known.verify(&id_token, &expected).await?;
-        Ok(Issued { claims, refresh_token: tokens.refresh_token, access_token: tokens.access_token })
+        let lacking_scopes = start.lacking(settings, &known.description, tokens.scope.as_str());
+        Ok(Issued { claims, refresh_token: tokens.refresh_token, lacking_scopes, access_token: tokens.access_token })
     }
 
     /// Asks the provider whether a login still stands.

@@ -10,6 +10,8 @@ use super::Description;
 
 /// Google issues refresh tokens, and says when the user signed in, only to those who ask in its own way.
 const GOOGLE: &str = "https://accounts.google.com";
+/// What Google puts before `email` and `profile` when it grants them.
+const GOOGLE_SCOPES: &str = "https://www.googleapis.com/auth/userinfo.";
 /// The scope, and the claim, of a user's groups.
 pub(crate) const GROUPS: &str = "groups";
 
@@ -35,26 +37,51 @@ pub(crate) struct Start<'a> {
 }
 
 impl Start<'_> {
-    /// The scopes that are asked for because the provider lists them, in the order in which they are given up.
-    pub(super) fn optional_scopes(&self, settings: &spec::Directory, provider: &Description) -> Vec<&'static str> {
+    /// The scopes that are asked for because the provider lists them.
+    fn optional_scopes(&self, settings: &spec::Directory, provider: &Description) -> Vec<String> {
         let wants_groups = self.max_age_s.is_some() && settings.claims.values().any(|claim| claim == GROUPS);
-        let is_offered = |scope: &&str| {
-            let has = |list: &[String]| list.iter().any(|one| one == scope);
-            settings.scopes.is_empty() && has(&provider.scopes_supported) && !has(self.without)
-        };
-        ["offline_access"].into_iter().chain(wants_groups.then_some(GROUPS)).filter(is_offered).collect()
+        let wanted = ["offline_access"].into_iter().chain(wants_groups.then_some(GROUPS)).map(str::to_owned);
+        wanted.filter(|scope| settings.scopes.is_empty() && provider.scopes_supported.contains(scope)).collect()
+    }
+
+    /// What to do without after the provider has refused a scope: each optional one, then all of them. It does not say which.
+    pub(super) fn next_without(&self, settings: &spec::Directory, provider: &Description) -> Option<Vec<String>> {
+        let all = self.optional_scopes(settings, provider);
+        let mut attempts = vec![Vec::new()];
+        attempts.extend(all.iter().map(|scope| vec![scope.clone()]));
+        attempts.push(all);
+        attempts.dedup();
+        attempts.into_iter().skip_while(|without| without != self.without).nth(1)
+    }
+
+    fn scopes(&self, settings: &spec::Directory, provider: &Description) -> Vec<String> {
+        let usual = ["openid", "email", "profile"].into_iter().take(if settings.scopes.is_empty() { 3 } else { 1 });
+        let own = settings.scopes.iter().map(String::as_str).filter(|scope| *scope != "openid");
+        let optional = self.optional_scopes(settings, provider).into_iter().filter(|it| !self.without.contains(it));
+        usual.chain(own).map(str::to_owned).chain(optional).collect()
+    }
+
+    /// The scopes for claims that a login lacks. `granted` is what the provider says; the user can change what it is asked for.
+    pub(super) fn lacking(
+        &self,
+        settings: &spec::Directory,
+        provider: &Description,
+        granted: Option<&str>,
+    ) -> Vec<String> {
+        let mut scopes = self.scopes(settings, provider);
+        let granted = granted.map_or_else(|| scopes.join(" "), |granted| granted.replace(GOOGLE_SCOPES, ""));
+        scopes.extend(provider.scopes_supported.iter().filter(|scope| *scope == GROUPS).cloned());
+        let is_granted = |scope: &str| granted.split(' ').any(|one| one == scope);
+        scopes.retain(|scope| !["openid", "offline_access"].contains(&scope.as_str()) && !is_granted(scope));
+        scopes
     }
 
     pub(super) fn parameters(&self, settings: &spec::Directory, provider: &Description) -> Vec<(&'static str, String)> {
-        let usual = ["email", "profile"].into_iter().filter(|_| settings.scopes.is_empty());
-        let own = settings.scopes.iter().map(String::as_str).filter(|scope| *scope != "openid");
-        let scopes: Vec<&str> =
-            ["openid"].into_iter().chain(usual).chain(own).chain(self.optional_scopes(settings, provider)).collect();
         let mut parameters = vec![
             ("response_type", "code".to_owned()),
             ("client_id", settings.client_id.clone()),
             ("redirect_uri", self.redirect_uri.to_owned()),
-            ("scope", scopes.join(" ")),
+            ("scope", self.scopes(settings, provider).join(" ")),
             ("state", self.state.to_owned()),
             ("nonce", self.nonce.to_owned()),
             ("code_challenge", URL_SAFE_NO_PAD.encode(digest(&SHA256, self.verifier.as_bytes()))),

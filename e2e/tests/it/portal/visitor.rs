@@ -69,8 +69,8 @@ impl Visitor {
             let next = match page.headers.get("location") {
                 Some(location) => {
                     let next = Url::parse(&page.url).and_then(|url| url.join(location.to_str().expect("text")));
-                    let prompt = if self.ignores_prompt { "max_age=3600" } else { "prompt=login" };
-                    self.request(Method::GET, &next.expect("a URL").as_str().replace("prompt=login", prompt))
+                    let prompt = if self.ignores_prompt { "max_age=3600" } else { "max_age=0&prompt=login" };
+                    self.request(Method::GET, &next.expect("a URL").as_str().replace("max_age=0&prompt=login", prompt))
                 }
                 None if page.url.contains("/interaction/") => {
                     let prompt = if page.text.contains(r#"value="consent""#) { "consent" } else { "login" };
