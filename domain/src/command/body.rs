@@ -6,6 +6,7 @@ use super::*;
 
 /// The requested change.
 #[derive(Clone, PartialEq, prost::Oneof)]
+#[allow(clippy::large_enum_variant, reason = "few commands are in memory at a time")]
 pub enum Body {
     /// A version 1 command that was stored with the class of another kind. Always rejected.
     #[prost(message, tag = "15")]

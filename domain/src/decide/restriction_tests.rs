@@ -312,7 +312,7 @@ fn a_rollback_does_not_give_a_groups_permit_to_another_directory() {
     let restores = Some(policy::revision(&company.0.state));
     company.apply(&permit.replace("sales", "others"));
     company.0.done(company.0.directory(), Body::DeleteGroup(DeleteGroup { id, version: None }));
-    let partner = Body::PutDirectory(PutDirectory { name: "partner".into(), token_sha256: vec![9; 32] });
+    let partner = Body::PutDirectory(PutDirectory { name: "partner".into(), token_sha256: vec![77; 32] });
     let partner = Actor::directory(company.admin(partner)[0], 1);
     let stranger = company.0.done(partner.clone(), Body::CreateUser(testing::user("eve")))[0];
     company.0.done(partner, group(vec![stranger]));

@@ -209,6 +209,12 @@ fn a_login_that_is_too_old_for_a_policy_is_renewed_by_signing_in_again_even_with
 
     // The provider took no part in a login by one-time code, so that is never a recent one.
     assert!(shop.nc(&state, "shop.internal", port).1.contains("log in again"));
+    let device =
+        shop.deployment.json(&["device", "list", "--json"])["devices"][0]["id"].as_str().expect("an ID").to_owned();
+    let asked =
+        ["--user", "ann@test.example", "--device", &device, "--host", "shop.internal", "--port", &port.to_string()];
+    let explained = text_of(&shop.deployment.run(&[&["explain"][..], &asked].concat()));
+    assert!(explained.contains("denied: ") && explained.contains("by a one-time code"), "{explained}");
     succeeded(&identity.log_in("ann", sign_in()));
     wait("the connector", || shop.nc(&state, "shop.internal", port).0 == "HELLO\n");
     wait("the login to be too old", || shop.nc(&state, "shop.internal", port).0.is_empty());

@@ -242,9 +242,8 @@ fn a_cluster_of_version_2_opens_completely_and_deletes_machines_once_its_version
     }
 
     // A deny on a fact that nobody reports begins to apply with the new rules, and the operator can see that before.
-    let deny = "{kind: Policy, name: unknown, deny: {when: {posture: [infected]}}}";
-    let profile = "{kind: Posture, name: infected, source: edr, facts: {infected: true}}";
-    let applied = released.apply(&format!("{profile}\n---\n{deny}"));
+    let deny = r#"forbid(principal, action, resource) when { context.observed has country && context.observed.country == "KP" };"#;
+    let applied = released.apply(&format!("{{kind: Policy, name: unknown, cedar: '{deny}'}}"));
     assert!(applied.status.success(), "{}", said(&applied));
     wait("the client under the old rules", || visits(&released, "ann") == "hello\n");
     let simulated = said(&released.run(&["policy", "simulate", "--raise-version"]));
@@ -254,7 +253,7 @@ fn a_cluster_of_version_2_opens_completely_and_deletes_machines_once_its_version
     assert_eq!(released.json(&["cluster", "status", "--json"])["version"], NEWEST);
     wait("the deny", || visits(&released, "ann").contains("no such name"));
     released.ok(&["delete", "policy", "unknown"]);
-    released.ok(&["delete", "posture", "infected"]);
+
     released.ok(&["gateway", "delete", "g1"]);
     assert!(!released.ok(&["gateway", "list"]).contains("g1"));
     check(&released);

@@ -231,6 +231,13 @@ fn a_denied_application_looks_like_one_that_does_not_exist_and_policies_apply_as
     assert!(ann.open(&app).text.contains("Your login is too old"), "{:#?}", ann.visited);
     ann.ignores_prompt = false;
     let page = ann.open(&app);
-    assert_eq!((page.status, page.url), (200, app));
+    assert_eq!((page.status, &page.url), (200, &app));
     assert!(ann.visited.iter().any(|url| url.contains("prompt=login")), "{:#?}", ann.visited);
+
+    // This provider knows no levels, so the browser is sent there once and then told why that did not help.
+    front.apply("kind: Policy\nname: app\nallow: {groups: [sales], segments: [app], when: {login_level: [gold]}}\n");
+    wait("the policy", || ann.get(&app).status == 401);
+    let page = ann.open(&app);
+    assert!(page.text.contains("gold") && page.status != 200, "{page:?}");
+    assert!(ann.visited.iter().any(|url| url.contains("acr_values=gold")), "{:#?}", ann.visited);
 }
