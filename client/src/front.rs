@@ -1,13 +1,13 @@
 //! The simple front ends: a local port for one application, and stdin and stdout.
 
-use std::io;
+use std::io::{self, IsTerminal as _};
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
 use selvedge_link::copy::{self, BUFFER_BYTES, Counts, Ended, Limits};
 use selvedge_link::{dial, metrics};
-use tokio::io::AsyncWriteExt as _;
+use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::time::sleep;
@@ -19,6 +19,8 @@ use crate::os;
 
 /// Concurrent connections per front end; further ones are reset.
 pub const CONNECTIONS_MAX: usize = 4_096;
+/// How long `nc` waits for more input after the application has closed its side.
+pub const INPUT_WAIT: Duration = Duration::from_secs(2);
 
 const ACCEPT_PAUSE: Duration = Duration::from_millis(50);
 
@@ -87,8 +89,9 @@ pub async fn connect(
     Ok(())
 }
 
-/// Connects stdin and stdout to one session, until the application has closed its side or `hangup` is cancelled: ssh
-/// hangs up on its ProxyCommand when it has finished.
+/// Connects stdin and stdout to one session, until both have ended or `hangup` is cancelled: ssh hangs up on its
+/// ProxyCommand when it has finished. Once the application has closed its side, a terminal counts as ended, and other input
+/// that pauses for [`INPUT_WAIT`] resets the session.
 ///
 /// Reading stdin cannot be interrupted: exit the process afterwards, shutting down the runtime is not enough.
 pub async fn nc(client: &Client, host: &str, port: u16, hangup: CancellationToken) -> Result<(), Error> {
@@ -98,32 +101,38 @@ pub async fn nc(client: &Client, host: &str, port: u16, hangup: CancellationToke
         () = hangup.cancelled() => return Ok(()),
     };
     let session = tunnel.session();
-    let (mut reader, mut writer) = tokio::io::split(tunnel);
-    let outcome = {
-        let sending = async {
-            let mut input = tokio::io::BufReader::with_capacity(BUFFER_BYTES, tokio::io::stdin());
-            tokio::io::copy_buf(&mut input, &mut writer).await?;
-            writer.shutdown().await
-        };
-        let receiving = async {
-            let mut output = tokio::io::stdout();
-            tokio::io::copy(&mut reader, &mut output).await?;
-            output.flush().await
-        };
-        tokio::pin!(receiving);
-        tokio::select! {
-            received = &mut receiving => received,
-            sent = sending => match sent {
-                Ok(()) => tokio::select! {
-                    received = receiving => received,
-                    () = hangup.cancelled() => Ok(()),
-                },
-                Err(error) => Err(error),
-            },
-            () = hangup.cancelled() => Ok(()),
+    let ((mut reader, mut writer), mut is_sent) = (tokio::io::split(tunnel), false);
+    let (has_closed, is_typed) = (CancellationToken::new(), io::stdin().is_terminal());
+    let sending = async {
+        let (mut input, mut chunk) = (tokio::io::stdin(), vec![0; BUFFER_BYTES]);
+        loop {
+            let idle = async {
+                has_closed.cancelled().await;
+                sleep(if is_typed { Duration::ZERO } else { INPUT_WAIT }).await;
+            };
+            match tokio::select! { biased; read = input.read(&mut chunk) => read?, () = idle => return Ok(()) } {
+                0 => break,
+                count => writer.write_all(&chunk[..count]).await?,
+            }
+            writer.flush().await?;
         }
+        is_sent = true;
+        writer.shutdown().await
     };
-    reader.unsplit(writer).close().await;
+    let receiving = async {
+        let mut output = tokio::io::stdout();
+        tokio::io::copy(&mut reader, &mut output).await?;
+        has_closed.cancel();
+        output.flush().await
+    };
+    let both = async { tokio::try_join!(sending, receiving).map(drop) };
+    let outcome = hangup.run_until_cancelled(both).await.unwrap_or(Ok(()));
+    let tunnel = reader.unsplit(writer);
+    if is_sent || is_typed || hangup.is_cancelled() {
+        tunnel.close().await;
+    } else {
+        drop(tunnel);
+    }
     match outcome {
         Err(error) if tunnel::is_broken(&error) => {
             debug!(%error, "session aborted");

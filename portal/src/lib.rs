@@ -24,6 +24,7 @@ mod sign_in;
 mod site;
 mod stream;
 mod target;
+mod upload;
 mod upstream;
 mod visitors;
 

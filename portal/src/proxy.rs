@@ -25,9 +25,10 @@ use super::headers::Passage;
 use super::pages::Problem;
 use super::route::Asked;
 use super::stream::Stream;
+use super::upload::{Sent, Upload};
 use super::upstream::Way;
 use super::visitors::Known;
-use super::{Body, Response, target};
+use super::{Response, target};
 
 /// Forwards a request for an application. The body is taken only when it is sent.
 pub(super) async fn forward(asked: &mut Asked<'_>, body: &mut Option<Incoming>) -> Result<Response, Problem> {
@@ -58,7 +59,7 @@ pub(super) async fn forward(asked: &mut Asked<'_>, body: &mut Option<Incoming>) 
     let (mut response, joined) = match upgrade {
         Some(upgrade) => websocket(&way, &known, request, upgrade).await?,
         None if target::takes_no_body(request.method()) => (repeatable(&way, &known, &request).await?, false),
-        None => (once(&way, &known, request, body).await?, false),
+        None => (once(&way, &known, request, body, asked.head.version).await?, false),
     };
     if response.status() == StatusCode::SWITCHING_PROTOCOLS && !joined {
         return Err(failed(application, &"it switched to a protocol that was not asked for"));
@@ -73,7 +74,7 @@ pub(super) async fn forward(asked: &mut Asked<'_>, body: &mut Option<Incoming>) 
 
 type Answer = hyper::Response<Incoming>;
 
-fn empty<T>(request: Request<T>) -> Request<Body> {
+fn empty<T>(request: Request<T>) -> Request<Sent> {
     request.map(|_| Either::Left(Full::default()))
 }
 
@@ -96,10 +97,12 @@ async fn once(
     known: &Known,
     mut request: Request<()>,
     body: &mut Option<Incoming>,
+    version: Version,
 ) -> Result<Answer, Problem> {
     let mut sender = known.pool.open(way).await?.sender;
     request.headers_mut().insert(header::CONNECTION, HeaderValue::from_static("close"));
-    let body = body.take().filter(|body| !body.is_end_stream()).map_or(Either::Left(Full::default()), Either::Right);
+    let body = body.take().filter(|body| !body.is_end_stream()).map(|body| Upload { body, version });
+    let body = body.map_or(Either::Left(Full::default()), Either::Right);
     if let Some(length) = body.size_hint().exact().filter(|length| *length > 0 || request.method() != Method::DELETE) {
         request.headers_mut().insert(header::CONTENT_LENGTH, length.into());
     }

@@ -20,8 +20,9 @@ use tokio::time::{Instant, timeout};
 use tokio_rustls::TlsConnector;
 use tracing::{debug, warn};
 
+use super::Config;
 use super::stream::Stream;
-use super::{Body, Config};
+use super::upload::Sent;
 
 /// How long an idle connection is kept.
 const IDLE_MAX: Duration = Duration::from_secs(30);
@@ -63,7 +64,7 @@ pub(super) struct Way<'a> {
 
 /// A connection that has carried no request yet.
 pub(super) struct Opened {
-    pub(super) sender: SendRequest<Body>,
+    pub(super) sender: SendRequest<Sent>,
     /// Gets the stream, and what was read beyond the response, when HTTP has ended on it. If this is dropped, it is closed.
     pub(super) rest: oneshot::Receiver<(Stream, Bytes)>,
 }
@@ -102,7 +103,7 @@ impl Way<'_> {
 
 /// The idle connections of one browser to one application.
 pub(super) struct Pool {
-    idle: Mutex<Vec<(SendRequest<Body>, Instant)>>,
+    idle: Mutex<Vec<(SendRequest<Sent>, Instant)>>,
     returned: Notify,
     opening: Semaphore,
 }
@@ -121,7 +122,7 @@ impl Pool {
     }
 
     /// Any connection, and true if it has been used before.
-    pub(super) async fn any(&self, way: &Way<'_>) -> Result<(SendRequest<Body>, bool), Error> {
+    pub(super) async fn any(&self, way: &Way<'_>) -> Result<(SendRequest<Sent>, bool), Error> {
         let mut turn = std::pin::pin!(self.opening.acquire());
         loop {
             let returned = self.returned.notified();
@@ -138,7 +139,7 @@ impl Pool {
     }
 
     /// Takes a connection back once its response has been read to the end.
-    pub(super) fn keep(self: Arc<Self>, mut sender: SendRequest<Body>) {
+    pub(super) fn keep(self: Arc<Self>, mut sender: SendRequest<Sent>) {
         tokio::spawn(async move {
             if sender.ready().await.is_ok() {
                 let mut idle = self.idle.lock();

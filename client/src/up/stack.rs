@@ -2,7 +2,7 @@
 
 use std::collections::VecDeque;
 use std::net::SocketAddr;
-use std::sync::atomic::{AtomicBool, Ordering};
+
 use std::time::Duration;
 
 use smoltcp::iface::{Config, Interface, SocketHandle, SocketSet};
@@ -12,6 +12,7 @@ use smoltcp::time::Instant;
 use smoltcp::wire::{HardwareAddress, IpCidr};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _, DuplexStream, split};
 use tokio::sync::mpsc;
+use tokio_util::sync::{CancellationToken, DropGuardRef};
 use tun_rs::AsyncDevice;
 
 use super::MTU;
@@ -77,15 +78,16 @@ impl Connection {
         Ok(())
     }
 
-    /// Moves bytes between the program and a stream until both have finished. If the stream ends while `is_broken`, the
-    /// connection is reset.
+    /// Moves bytes between the program and a stream until both have finished. If the stream ends after `broken`, the
+    /// connection is reset. If the connection ends before the program has closed its side, this cancels `broken`.
     pub(super) async fn drive(
         mut self,
         device: &AsyncDevice,
         mut packets: mpsc::Receiver<Vec<u8>>,
         stream: DuplexStream,
-        is_broken: &AtomicBool,
+        broken: &CancellationToken,
     ) -> std::io::Result<()> {
+        let mut unfinished = Some(broken.drop_guard_ref());
         let (mut reader, mut writer) = split(stream);
         let (mut reads, mut writes) = (true, true);
         let mut chunk = vec![0; CHUNK_BYTES];
@@ -95,8 +97,20 @@ impl Connection {
             let delay = self.interface.poll_delay(Instant::now(), &self.sockets);
             let delay = delay.map_or(IDLE, |delay| Duration::from_micros(delay.total_micros()));
             let socket = self.socket();
+            if matches!(socket.state(), State::CloseWait | State::LastAck | State::Closing | State::TimeWait) {
+                unfinished.take().map(DropGuardRef::disarm);
+            }
             // It listens again if the program gave up during the handshake.
             if !socket.is_open() || socket.is_listening() {
+                if writes && unfinished.is_none() {
+                    // The program was told that all of this has arrived.
+                    let mut rest = vec![0; socket.recv_queue()];
+                    if rest.is_empty() || socket.recv_slice(&mut rest) == Ok(rest.len()) {
+                        writer.write_all(&rest).await?;
+                    } else {
+                        broken.cancel();
+                    }
+                }
                 return Ok(());
             }
             let has_begun = socket.state() != State::SynReceived;
@@ -124,7 +138,7 @@ impl Connection {
                 read = reader.read(&mut chunk[..room.min(CHUNK_BYTES)]), if room > 0 => match read {
                     Ok(0) | Err(_) => {
                         reads = false;
-                        if is_broken.load(Ordering::SeqCst) { self.socket().abort() } else { self.socket().close() }
+                        if broken.is_cancelled() { self.socket().abort() } else { self.socket().close() }
                     }
                     // There is room for all of it.
                     Ok(count) => drop(self.socket().send_slice(&chunk[..count])),

@@ -1,11 +1,11 @@
 //! TCP connections of programs: to our name server, or to an application.
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
 
 use selvedge_link::copy::{self, Counts, Ended, Limits};
 use tokio::io::{DuplexStream, duplex};
 use tokio::sync::mpsc;
+use tokio_util::sync::CancellationToken;
 use tracing::debug;
 
 use super::stack::{self, CHUNK_BYTES, Connection};
@@ -22,8 +22,8 @@ pub(super) async fn serve(
 ) -> std::io::Result<()> {
     let (_, to) = flow;
     if shared.is_name_server(to) {
-        let ((ours, theirs), is_broken) = (duplex(CHUNK_BYTES), AtomicBool::default());
-        let driven = Connection::new(to, first).drive(&shared.device, packets, ours, &is_broken);
+        let ((ours, theirs), broken) = (duplex(CHUNK_BYTES), CancellationToken::new());
+        let driven = Connection::new(to, first).drive(&shared.device, packets, ours, &broken);
         return tokio::join!(answer_questions(shared, theirs), driven).1;
     }
     let Ok(Some(host)) = shared.names.find(&shared.client, to.ip()).await else {
@@ -31,7 +31,7 @@ pub(super) async fn serve(
     };
     let target = format!("{host}:{}", to.port());
     let program = shared.client.program_at(flow.0, to).await;
-    let mut tunnel = match shared.client.open_for(program.as_deref(), &host, to.port()).await {
+    let tunnel = match shared.client.open_for(program.as_deref(), &host, to.port()).await {
         Ok(tunnel) => tunnel,
         Err(error) => {
             // A port that the user may not use looks closed.
@@ -42,12 +42,14 @@ pub(super) async fn serve(
         }
     };
     let (ours, mut theirs) = duplex(CHUNK_BYTES);
-    let is_broken = AtomicBool::default();
+    let broken = CancellationToken::new();
     let session = async {
-        let ended = copy::pump(&mut theirs, &mut tunnel, &Counts::default(), Limits::default()).await;
+        let mut tunnel = tunnel;
+        let limits = Limits { cut: Some(&broken), ..Limits::default() };
+        let ended = copy::pump(&mut theirs, &mut tunnel, &Counts::default(), limits).await;
         if !matches!(ended, Ended::Clean) {
             debug!(%ended, "session aborted");
-            is_broken.store(true, Ordering::SeqCst);
+            broken.cancel();
         }
         drop(theirs);
         if matches!(ended, Ended::Second(_)) {
@@ -57,7 +59,7 @@ pub(super) async fn serve(
             (shared.report)(Report::Ended { target, reason });
         }
     };
-    let driven = Connection::new(to, first).drive(&shared.device, packets, ours, &is_broken);
+    let driven = Connection::new(to, first).drive(&shared.device, packets, ours, &broken);
     tokio::join!(session, driven).1
 }
 

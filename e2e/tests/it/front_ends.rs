@@ -359,7 +359,7 @@ fn line(stream: &mut TcpStream) -> String {
 }
 
 /// Starts a proxy and waits until it listens.
-fn proxy(shop: &mut Shop, name: &str, state: &Path) -> SocketAddr {
+pub fn proxy(shop: &mut Shop, name: &str, state: &Path) -> SocketAddr {
     let [address] = free_ports();
     shop.deployment.spawn(name, &["client", "proxy", "--listen", &address.to_string(), "--state", text(state)]);
     wait("the proxy", || TcpStream::connect(address).is_ok());
@@ -373,7 +373,7 @@ fn dial(proxy: SocketAddr) -> TcpStream {
 }
 
 /// Requests a name from a SOCKS5 proxy, and returns the stream and the reply.
-fn socks(proxy: SocketAddr, host: &str, port: u16) -> (TcpStream, Vec<u8>) {
+pub fn socks(proxy: SocketAddr, host: &str, port: u16) -> (TcpStream, Vec<u8>) {
     let mut stream = dial(proxy);
     let len = u8::try_from(host.len()).expect("a short name");
     let request = [&[5, 1, 0, 5, 1, 0, 3, len], host.as_bytes(), &port.to_be_bytes()].concat();
@@ -385,7 +385,7 @@ fn socks(proxy: SocketAddr, host: &str, port: u16) -> (TcpStream, Vec<u8>) {
 }
 
 /// Requests `host:port` from an HTTP proxy, and returns the stream and the response.
-fn http(proxy: SocketAddr, target: &str) -> (TcpStream, String) {
+pub fn http(proxy: SocketAddr, target: &str) -> (TcpStream, String) {
     let mut stream = dial(proxy);
     write!(stream, "CONNECT {target} HTTP/1.1\r\nHost: {target}\r\n\r\n").expect("the write succeeds");
     let mut answer = Vec::new();

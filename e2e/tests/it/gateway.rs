@@ -386,3 +386,15 @@ fn the_deployment_templates_agree_with_the_binary() {
     let checked = Command::new(python).args([script, text(binary())]).output().expect("Python");
     assert!(checked.status.success(), "{}", said(&checked));
 }
+
+#[test]
+fn a_stream_is_delivered_whole_or_ends_in_a_reset() {
+    let Some(mut sites) = Sites::start("gateway::a_stream_is_delivered_whole_or_ends_in_a_reset") else { return };
+    let crm = "{kind: Segment, name: crm, hosts: [crm.internal], tcp: ['8080', '9000'], connector_groups: [dc], health_checks: never}";
+    apply(&sites.deployment, crm);
+    let server = within("dc", || TcpListener::bind("127.0.0.1:9000")).expect("a free port");
+    start_gateway(&mut sites.deployment, "a1");
+    wait("the connector", || on("a", "curl -sS crm.internal:8080").1.contains(" sees "));
+    let address = format!("{}:9000", on("a", "dig +short crm.internal").1.trim());
+    crate::streams::check("gateway", &server, || within("a", || TcpStream::connect(&address)).expect("a connection"));
+}

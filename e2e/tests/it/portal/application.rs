@@ -47,6 +47,10 @@ fn serve(mut stream: TcpStream, seen: &Mutex<Vec<String>>) -> io::Result<()> {
         let (mut more, mut text) = ("", head.clone());
         match path {
             "/upload" => text = body(&mut reader, header("Content-Length"))?.to_string(),
+            "/ending" => {
+                let ending = if body(&mut reader, None).is_ok() { "whole" } else { "broken" };
+                seen.lock().expect("not poisoned").push(format!("ending: {ending}"));
+            }
             "/download" => {
                 write!(stream, "HTTP/1.1 200 OK\r\ncontent-length: {query}\r\n\r\n")?;
                 let zeros = io::repeat(0).take(query.parse().unwrap_or(0));

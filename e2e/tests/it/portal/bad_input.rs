@@ -8,7 +8,7 @@ use reqwest::Method;
 use selvedge_e2e::wait;
 use serde_json::{Value, json};
 
-use super::visitor::{Visitor, read_until, rest};
+use super::visitor::{Visitor, connect_for, read_until, rest};
 use super::{APP, Front, START};
 
 /// Asserts that the requests get a status, and that no byte of them reaches the application.
@@ -239,4 +239,39 @@ fn credentials_never_pass_in_either_direction_and_cannot_be_planted_or_led_elsew
     };
     assert_rejected(&front, &ann, 204, &preflight("https://wiki.portal.test"));
     assert_rejected(&front, &ann, 401, &preflight("https://evil.example"));
+}
+
+#[test]
+fn an_upload_over_http2_that_is_cancelled_does_not_look_complete() {
+    let Some(front) = Front::open("an_upload_over_http2_that_is_cancelled_does_not_look_complete") else { return };
+    // RFC 9113, section 4.1; RFC 7541, sections 5.1 and 6.2.2.
+    let frame = |kind: u8, flags: u8, stream: u32, payload: &[u8]| {
+        let length = u32::try_from(payload.len()).expect("short").to_be_bytes();
+        [&length[1..], &[kind, flags], &stream.to_be_bytes(), payload].concat()
+    };
+    let literal = |text: &str| match u8::try_from(text.len()) {
+        Ok(length @ ..127) => [&[length], text.as_bytes()].concat(),
+        _ => [&[127, (text.len() - 127) as u8 | 128, ((text.len() - 127) >> 7) as u8], text.as_bytes()].concat(),
+    };
+    let cookies = front.ann().cookies_for(APP);
+    let headers =
+        [(":method", "POST"), (":scheme", "https"), (":authority", APP), (":path", "/ending"), ("cookie", &cookies)];
+    let headers = headers.map(|(name, value)| [vec![0], literal(name), literal(value)].concat()).concat();
+    let reset = |code: u32| frame(3, 0, 1, &code.to_be_bytes());
+    for (last, expected) in [(frame(0, 1, 1, b""), "whole"), (reset(8), "broken"), (reset(0), "broken")] {
+        let authority = front.shop.deployment.path("public.crt");
+        let mut stream = connect_for(front.listen, APP, &authority, vec![b"h2".to_vec()]).expect("a connection");
+        let preface = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n".to_vec();
+        stream
+            .write_all(&[preface, frame(4, 0, 0, b""), frame(1, 4, 1, &headers), frame(0, 0, 1, b"part")].concat())
+            .expect("it is sent");
+        wait("the request", || front.application.seen().iter().any(|line| line.starts_with("POST /ending")));
+        stream.write_all(&last).expect("it is sent");
+        let ending = |line: &String| Some(line.strip_prefix("ending: ")?.to_owned());
+        assert_eq!(
+            selvedge_e2e::wait_for("its end", || front.application.seen().iter().find_map(ending)),
+            expected,
+            "{last:?}"
+        );
+    }
 }

@@ -145,11 +145,22 @@ pub type Tls = StreamOwned<ClientConnection, TcpStream>;
 
 /// Connects to a server whose certificate is from the authority in a file.
 pub fn connect(address: SocketAddr, name: &'static str, authority: &Path) -> std::io::Result<Tls> {
+    connect_for(address, name, authority, Vec::new())
+}
+
+/// The same, offering these protocols.
+pub fn connect_for(
+    address: SocketAddr,
+    name: &'static str,
+    authority: &Path,
+    protocols: Vec<Vec<u8>>,
+) -> std::io::Result<Tls> {
     let _ = rustls::crypto::aws_lc_rs::default_provider().install_default();
     let mut roots = RootCertStore::empty();
     roots.add(CertificateDer::from_pem_file(authority).expect("a certificate")).expect("an authority");
-    let config = Arc::new(ClientConfig::builder().with_root_certificates(roots).with_no_client_auth());
-    let mut connection = ClientConnection::new(config, name.try_into().expect("a name")).expect("TLS");
+    let mut config = ClientConfig::builder().with_root_certificates(roots).with_no_client_auth();
+    config.alpn_protocols = protocols;
+    let mut connection = ClientConnection::new(Arc::new(config), name.try_into().expect("a name")).expect("TLS");
     let mut socket = TcpStream::connect(address)?;
     socket.set_read_timeout(Some(DEADLINE))?;
     connection.complete_io(&mut socket)?;
