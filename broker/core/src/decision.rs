@@ -2,6 +2,7 @@
 //!
 //! **Invariant:** a verdict uses indexes of exactly the revision of the state that it is requested for.
 
+use std::collections::VecDeque;
 use std::sync::Arc;
 
 use parking_lot::Mutex;
@@ -12,6 +13,9 @@ use selvedge_domain::site::SiteIndex;
 use selvedge_domain::state::Table;
 
 use crate::verdicts::Verdicts;
+
+/// Earlier revisions whose indexes are kept. A loop over sessions holds one state while newer ones arrive.
+const EARLIER_MAX: usize = 3;
 
 /// Lookup indexes over the segments and policies of one revision.
 #[derive(Debug, Default)]
@@ -43,6 +47,8 @@ impl Indexes {
 #[derive(Debug, Default)]
 pub struct Decider {
     newest: Mutex<Arc<Indexes>>,
+    /// The one that was used last comes first.
+    earlier: Mutex<VecDeque<Arc<Indexes>>>,
     verdicts: Verdicts,
 }
 
@@ -52,11 +58,16 @@ impl Decider {
         Arc::default()
     }
 
-    /// Returns the indexes of a state, rebuilt if the policy set has changed since the last call.
+    /// Returns the indexes of a state, which are built unless they were used lately.
     pub fn indexes(&self, state: &State) -> Arc<Indexes> {
         let before = self.newest.lock().clone();
         if before.are_of(state) {
             return before;
+        }
+        let found = self.earlier.lock().iter().find(|earlier| earlier.are_of(state)).cloned();
+        if let Some(found) = found {
+            self.keep(found.clone());
+            return found;
         }
         // Built outside the lock: two threads may do so at once, and both results are correct.
         let built = Arc::new(Indexes {
@@ -68,10 +79,24 @@ impl Decider {
         });
         let mut newest = self.newest.lock();
         let order = |indexes: &Indexes| (indexes.epoch, indexes.segments.revision());
-        if order(&newest) <= order(&built) {
-            *newest = built.clone();
-        }
+        let earlier = if order(&newest) <= order(&built) {
+            std::mem::replace(&mut *newest, built.clone())
+        } else {
+            built.clone()
+        };
+        drop(newest);
+        self.keep(earlier);
         built
+    }
+
+    fn keep(&self, used: Arc<Indexes>) {
+        let mut earlier = self.earlier.lock();
+        earlier.retain(|other| !Arc::ptr_eq(other, &used));
+        earlier.push_front(used);
+        let outdated = (earlier.len() > EARLIER_MAX).then(|| earlier.pop_back());
+        // Freeing them takes a while.
+        drop(earlier);
+        drop(outdated);
     }
 
     /// Decides a request against a state. The default is deny.

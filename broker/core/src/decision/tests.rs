@@ -229,3 +229,18 @@ fn verdicts_agree_with_plain_cedar_and_who_can_with_asking_for_each_user() {
     }
     assert!(allowed.get() * 10 > asked.get() && allowed.get() < asked.get(), "{} of {}", allowed.get(), asked.get());
 }
+
+#[test]
+fn a_loop_that_holds_a_state_keeps_its_indexes_while_policies_change() {
+    let mut organisation = Organisation::new();
+    let held = organisation.replica.state.clone();
+    let first = organisation.decider.indexes(&held);
+    for change in 0..8 {
+        organisation.step((0, 0, 0, change));
+        organisation.decider.indexes(&organisation.replica.state);
+        assert!(
+            std::sync::Arc::ptr_eq(&first, &organisation.decider.indexes(&held)),
+            "built again after change {change}"
+        );
+    }
+}

@@ -145,6 +145,11 @@ impl End {
         }
     }
 
+    /// Returns true if the queue can take a message of which there may be thousands at once.
+    pub(crate) fn has_room(&self) -> bool {
+        self.out.capacity() > self.out.max_capacity() / 2
+    }
+
     /// Returns true if messages still wait for the connection to take them.
     pub(crate) fn has_queued(&self) -> bool {
         self.out.capacity() < self.out.max_capacity()

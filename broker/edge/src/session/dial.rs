@@ -29,6 +29,8 @@ pub const CONFIRM_TIMEOUT: Duration = Duration::from_millis(500);
 pub const READY_TIMEOUT: Duration = Duration::from_secs(2);
 /// A connector that has not confirmed a cut within this time is told again, or left to the reset of its hop.
 pub const CUT_TIMEOUT: Duration = Duration::from_secs(2);
+/// How often a cut looks for room in a connector's queue.
+const ROOM_PAUSE: Duration = Duration::from_millis(20);
 
 /// Reads a session ID from 16 bytes.
 pub(crate) fn session_id(bytes: &[u8]) -> Option<u128> {
@@ -281,8 +283,14 @@ pub(crate) async fn cut_here(edge: &Edge, connector: Id, message: Cut) -> bool {
     };
     let (waiting, done) = oneshot::channel();
     edge.dials.cuts.lock().entry((session, connector)).or_default().push(waiting);
-    let sent = end.send(Out::Cut(message));
-    let confirmed = sent && matches!(timeout(CUT_TIMEOUT, done).await, Ok(Ok(())));
+    let confirmed = async {
+        // A full queue would close the stream, which other users' sessions need too.
+        while !end.has_room() && !end.closed.is_cancelled() {
+            tokio::time::sleep(ROOM_PAUSE).await;
+        }
+        end.send(Out::Cut(message)) && done.await.is_ok()
+    };
+    let confirmed = timeout(CUT_TIMEOUT, confirmed).await.unwrap_or(false);
     let mut cuts = edge.dials.cuts.lock();
     if let Some(waiting) = cuts.get_mut(&(session, connector)) {
         waiting.retain(|waiting| !waiting.is_closed());

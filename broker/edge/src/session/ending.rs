@@ -45,7 +45,7 @@ impl Ending {
         if !self.reason.is_empty()
             && session.caller.behind.is_none()
             && session.caller.visiting.is_none()
-            && let Some(end) = edge.ends.current(end)
+            && let Some(end) = edge.ends.current(end).filter(|end| end.has_room())
         {
             let session = session.id.to_be_bytes().to_vec();
             end.send(Out::Cut(Cut { session, code: self.code as u32, reason: self.reason.clone() }));

@@ -321,3 +321,13 @@ async fn a_connector_revoked_in_the_state_is_not_dialed_even_before_its_stream_i
     assert_eq!(client.refusal().await.code, SessionCode::Unavailable as u32);
     assert_eq!(*dialed.borrow(), 0);
 }
+
+#[tokio::test]
+async fn a_thousand_cuts_at_once_leave_the_connector_attached() {
+    let broker = start_broker().await;
+    let _dialed = with_connector(&broker, Manner::echoes()).await;
+    let end = broker.edge.ends.connector(broker.connector.id).expect("attached");
+    let cut = |session| crate::session::dial::cut(&broker.edge, broker.connector.id, session, SessionCode::Revoked);
+    let confirmed = futures::future::join_all((0..1_000).map(cut)).await;
+    assert!(!end.closed.is_cancelled() && confirmed[0], "{}", end.why_closed());
+}
