@@ -105,6 +105,17 @@ pub(crate) struct Changed {
     open_agents: Vec<String>,
 }
 
+impl Changed {
+    /// A state that includes the change.
+    ///
+    /// **Errors** 504 if this broker has not received the change from the leader.
+    pub(crate) fn state(&self, context: &Context) -> Result<Arc<State>, Problem> {
+        let state = Some(context.cluster.state()).filter(|state| state.position() >= self.done.position);
+        let detail = "this broker is not receiving the log: read the result at another one".to_owned();
+        state.ok_or_else(|| Problem { detail, ..ProposeError::Unknown.into() })
+    }
+}
+
 /// Included in every response to a change.
 #[derive(Clone, Debug, Serialize, ToSchema)]
 pub(crate) struct ChangedInfo {

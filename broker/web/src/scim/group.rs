@@ -34,7 +34,7 @@ pub(super) async fn create(State(context): State<Arc<Context>>, asked: Asked, wh
         context.change(&asked.caller, &asked.wanted, "group.create", &name, Body::CreateGroup(fields)).await?;
     let id = changed.done.ids.first().copied().unwrap_or_default();
     context.ignored.members(&asked.caller.name, id, unknown);
-    let state = context.cluster.state();
+    let state = changed.state(&context)?;
     let group = state.by_id::<Group>(id).ok_or_else(|| Error::not_found("group", &id.to_string()))?;
     Ok(marked(answer(&asked, state, StatusCode::CREATED, group).await?, &changed))
 }
@@ -120,7 +120,7 @@ async fn change(
         let wanted = asked.wanted.of_attempt(action, attempt);
         match context.change(&asked.caller, &wanted, action, &format!("group/{id}"), body).await {
             Ok(changed) => {
-                let state = context.cluster.state();
+                let state = changed.state(context)?;
                 let group = own(asked, &state, id)?;
                 context.ignored.members(&asked.caller.name, group.id(), unknown);
                 // A client that changes one member does not want to read all of them.

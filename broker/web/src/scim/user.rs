@@ -34,7 +34,7 @@ pub(super) async fn create(State(context): State<Arc<Context>>, asked: Asked, wh
     }
     let changed = context.change(&asked.caller, &asked.wanted, "user.create", &name, Body::CreateUser(fields)).await?;
     let id = changed.done.ids.first().copied().unwrap_or_default();
-    let state = context.cluster.state();
+    let state = changed.state(&context)?;
     let user = state.by_id::<User>(id).ok_or_else(|| Error::not_found("user", &id.to_string()))?;
     Ok(marked(answer(&asked, &state, StatusCode::CREATED, &user), &changed))
 }
@@ -120,7 +120,7 @@ async fn change(
         attempt += 1;
         match context.change(&asked.caller, &wanted, action, &format!("user/{id}"), body).await {
             Ok(changed) => {
-                let state = context.cluster.state();
+                let state = changed.state(context)?;
                 return Ok(marked(answer(asked, &state, StatusCode::OK, &own(asked, &state, id)?), &changed));
             }
             Err(problem)
