@@ -36,6 +36,8 @@ mod restore;
 mod scim;
 mod services;
 mod shop;
+mod splunk;
+mod streams;
 mod syslog;
 mod telemetry;
 mod up;

@@ -20,8 +20,8 @@ impl Request {
     }
 }
 
-/// Returns the status and the body of the answer to a request.
-type Handler = Arc<dyn Fn(&Request) -> (u16, String) + Send + Sync>;
+/// Returns the status, further header lines and the body of the answer to a request.
+type Handler = Arc<dyn Fn(&Request) -> (u16, String, String) + Send + Sync>;
 
 /// The server.
 pub struct WebServer {
@@ -34,6 +34,14 @@ pub struct WebServer {
 impl WebServer {
     /// Starts a server.
     pub fn start(handler: impl Fn(&Request) -> (u16, String) + Send + Sync + 'static) -> Self {
+        Self::with_headers(move |request| {
+            let (status, body) = handler(request);
+            (status, String::new(), body)
+        })
+    }
+
+    /// Starts a server whose answers have further header lines.
+    pub fn with_headers(handler: impl Fn(&Request) -> (u16, String, String) + Send + Sync + 'static) -> Self {
         let [address] = free_ports();
         let server = Self { address, handler: Arc::new(handler), running: Arc::default() };
         server.resume();
@@ -88,7 +96,7 @@ fn answer(stream: &TcpStream, handler: &Handler) -> Option<()> {
     let mut request = Request { path, headers, body: String::new() };
     let length = request.header("content-length").and_then(|length| length.parse().ok()).unwrap_or_default();
     reader.take(length).read_to_string(&mut request.body).ok()?;
-    let (status, body) = handler(&request);
+    let (status, headers, body) = handler(&request);
     let mut stream = stream;
-    write!(stream, "HTTP/1.1 {status} Status\r\ncontent-length: {}\r\n\r\n{body}", body.len()).ok()
+    write!(stream, "HTTP/1.1 {status} Status\r\n{headers}content-length: {}\r\n\r\n{body}", body.len()).ok()
 }

@@ -9,11 +9,12 @@ use selvedge_domain::limits::CURSORS_MAX;
 use selvedge_domain::rows::Receiver;
 use selvedge_domain::{Asker, Body};
 use selvedge_storage::audit::{Record as Stored, StreamId};
+use selvedge_types::Backoff;
 use tokio::time::Instant;
 
 use super::seals::Open;
 use super::stream::{Next, Source};
-use super::{Connected, Error, Exporter, Transport as _, rejected};
+use super::{Connected, Error, Exporter, RETRY_MAX, RETRY_MIN, Transport as _, rejected};
 use crate::copies::Copies;
 use crate::encode::{Encoder, Message, awaits_answer};
 use crate::metrics;
@@ -175,13 +176,21 @@ impl<'a> Delivery<'a> {
             if part.is_empty() {
                 continue;
             }
-            match self.transport.send(part).await {
+            match self.send_patiently(part).await {
                 Ok(()) => {
                     batches += 1;
                     self.rejected_in_a_row = 0;
                     ::metrics::counter!(metrics::SENT).increment(part.len() as u64);
                 }
-                Err(Error::Rejected(reason)) => {
+                Err(Error::RejectedAfter(kept, _)) if part.len() > 1 => {
+                    if kept > 0 {
+                        batches += 1;
+                        self.rejected_in_a_row = 0;
+                        ::metrics::counter!(metrics::SENT).increment(kept as u64);
+                    }
+                    parts.extend([&part[kept + 1..], &part[kept..=kept]]);
+                }
+                Err(Error::Rejected(reason) | Error::RejectedAfter(_, reason)) => {
                     if let [message] = part {
                         self.set_aside(message, reason)?;
                         rejected.insert(message.id.clone());
@@ -194,6 +203,26 @@ impl<'a> Delivery<'a> {
             }
         }
         Ok((batches, rejected))
+    }
+
+    /// Repeats a batch for as long as the receiver answers that it cannot take it now. A new connection would also repeat
+    /// those that it has taken.
+    async fn send_patiently(&mut self, batch: &[Message]) -> Result<(), Error> {
+        let (Exporter { cluster, deliveries, .. }, mut backoff) = (self.exporter, Backoff::new(RETRY_MIN, RETRY_MAX));
+        loop {
+            let error = match self.transport.send(batch).await {
+                Err(error @ Error::Status(..)) => error.text(),
+                result => return result,
+            };
+            ::metrics::counter!(metrics::CONNECTION_FAILURES).increment(1);
+            tracing::info!(receiver = self.receiver.name, error, "cannot deliver to the log receiver; retrying");
+            deliveries.update(self.receiver.id(), |delivered| delivered.error = Some((error, cluster.now_ms())));
+            self.commit().await;
+            tokio::time::sleep(backoff.fail_with_jitter(rand::random())).await;
+            if !cluster.lease().open() {
+                return Err(Error::LeaseOver);
+            }
+        }
     }
 
     fn set_aside(&mut self, message: &Message, reason: String) -> Result<(), Error> {

@@ -23,6 +23,8 @@ const ACK_TIMEOUT: Duration = Duration::from_secs(120);
 const ACKS_MAX: usize = 1_000;
 /// Splunk's codes for events that it will never accept: their data, not the request, is wrong.
 const WRONG_EVENT: [u32; 4] = [6, 12, 13, 15];
+/// Its code for an event whose index the token may not use.
+const WRONG_INDEX: u32 = 7;
 
 /// A channel to Splunk.
 pub(super) struct Hec {
@@ -45,6 +47,9 @@ struct Reply {
     text: String,
     code: u32,
     ack_id: Option<u64>,
+    /// Splunk has kept the events before this one.
+    #[serde(rename = "invalid-event-number")]
+    invalid: Option<usize>,
     acks: serde_json::Map<String, Value>,
 }
 
@@ -99,6 +104,34 @@ impl Hec {
         format!("{text},\"event\":{record}}}")
     }
 
+    /// Takes note of a batch that Splunk has taken.
+    fn sent(&mut self, number: Option<u64>) -> Result<(), Error> {
+        // Each indexer has its own numbers, so another one could confirm what it never got.
+        if number.is_some() && self.waiting.iter().any(|batch| batch.number >= number) {
+            return Err(Error::settings("another indexer has answered: the load balancer needs sticky sessions"));
+        }
+        self.waiting.push_back(Batch { number, sent: Instant::now() });
+        Ok(())
+    }
+
+    /// How many events of a rejected batch Splunk has certainly kept.
+    fn kept(&self, batch: &[Message], reply: &Reply) -> usize {
+        let is_confirmable = !self.settings.acknowledge || reply.ack_id.is_some();
+        let before = &batch[..reply.invalid.filter(|_| is_confirmable).unwrap_or_default().min(batch.len())];
+        let index =
+            |message: &Message| self.settings.kinds.iter().position(|special| matches(&special.kind, &message.kind));
+        let kept = match before.split_last() {
+            // For this error, the events may be counted from 1.
+            Some((last, earlier))
+                if reply.code == WRONG_INDEX && earlier.iter().all(|one| index(one) != index(last)) =>
+            {
+                earlier
+            }
+            _ => before,
+        };
+        kept.len().min(batch.len() - 1)
+    }
+
     /// Asks which batches have been indexed. Splunk says so only once.
     async fn ask(&mut self) -> Result<(), Error> {
         let numbers: Vec<u64> = self.waiting.iter().filter_map(|batch| batch.number).take(ACKS_MAX).collect();
@@ -107,6 +140,9 @@ impl Hec {
         }
         let answer = self.http.post(ACKS, JSON, json!({ "acks": numbers }).to_string().into()).await?;
         let reply = Reply::of(&answer);
+        if matches!(answer.status, StatusCode::TOO_MANY_REQUESTS | StatusCode::SERVICE_UNAVAILABLE) {
+            return Ok(());
+        }
         if !answer.status.is_success() {
             return Err(Error::Status(answer.status, reply.text));
         }
@@ -127,12 +163,20 @@ impl Transport for Hec {
                 Error::settings("Splunk sends no acknowledgements: enable them for the token, or omit `acknowledge`")
             })?),
             status if status.is_success() => None,
+            StatusCode::BAD_REQUEST
+                if reply.invalid.is_some() && (WRONG_EVENT.contains(&reply.code) || reply.code == WRONG_INDEX) =>
+            {
+                let kept = self.kept(batch, &reply);
+                if kept > 0 {
+                    self.sent(reply.ack_id.filter(|_| self.settings.acknowledge))?;
+                }
+                return Err(Error::RejectedAfter(kept, reply.text));
+            }
             StatusCode::BAD_REQUEST if WRONG_EVENT.contains(&reply.code) => return Err(Error::Rejected(reply.text)),
             StatusCode::PAYLOAD_TOO_LARGE => return Err(Error::Rejected("larger than Splunk accepts".to_owned())),
             status => return Err(Error::Status(status, reply.text)),
         };
-        self.waiting.push_back(Batch { number, sent: Instant::now() });
-        Ok(())
+        self.sent(number)
     }
 
     async fn acknowledged(&mut self) -> Result<usize, Error> {

@@ -1,11 +1,16 @@
 //! HTTP/1.1 requests to a receiver, one after the other over one connection.
 
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 use bytes::Bytes;
-use reqwest::header::{AUTHORIZATION, CONTENT_TYPE, HOST, HeaderMap, HeaderName, HeaderValue};
+use reqwest::header::{
+    AUTHORIZATION, CONTENT_TYPE, COOKIE, HOST, HeaderMap, HeaderName, HeaderValue, RETRY_AFTER, SET_COOKIE,
+};
 use reqwest::{Client, StatusCode, Url};
 use selvedge_proto::http_client::{self, BodyError};
+
+use tokio::time::{Instant, sleep_until};
 
 use super::Error;
 use super::dial::{Dialer, IO_TIMEOUT};
@@ -14,12 +19,20 @@ use super::dial::{Dialer, IO_TIMEOUT};
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(60);
 /// Most bytes of an answer that are read.
 const ANSWER_BYTES_MAX: usize = 64 << 10;
+/// Most cookies that are kept.
+const COOKIES_MAX: usize = 16;
+/// Longest pause that a receiver can ask for.
+const RETRY_AFTER_MAX: Duration = Duration::from_secs(300);
 
 /// An HTTP client for one server.
 pub(super) struct Http {
     client: Client,
     /// Scheme, host and port.
     origin: String,
+    /// Load balancers keep a client on one server with these.
+    cookies: BTreeMap<String, String>,
+    /// The server has asked for a pause until then.
+    not_before: Option<Instant>,
 }
 
 /// A complete answer.
@@ -49,7 +62,7 @@ impl Http {
         let (client, origin) = dialer.http_client(address);
         let client = client.http1_only().default_headers(all).connect_timeout(IO_TIMEOUT).timeout(REQUEST_TIMEOUT);
         let client = client.tcp_user_timeout(REQUEST_TIMEOUT);
-        Ok(Self { client: client.build().map_err(failure)?, origin })
+        Ok(Self { client: client.build().map_err(failure)?, origin, cookies: BTreeMap::new(), not_before: None })
     }
 
     /// Sends a POST request and reads the answer. Opens a new connection if the server has closed the last one, as
@@ -62,18 +75,38 @@ impl Http {
             .filter(|path| path.path().starts_with('/'))
             .and_then(|path| Url::parse(&format!("{}{path}", self.origin)).ok());
         let url = url.ok_or_else(|| Error::settings("`path` is not a valid URL path"))?;
-        let send = || self.client.post(url.clone()).header(CONTENT_TYPE, content_type).body(body.clone()).send();
+        if let Some(not_before) = self.not_before.take() {
+            sleep_until(not_before).await;
+        }
+        let mut headers = HeaderMap::from_iter([(CONTENT_TYPE, HeaderValue::from_static(content_type))]);
+        let cookies: Vec<String> = self.cookies.iter().map(|(name, value)| format!("{name}={value}")).collect();
+        let cookies = HeaderValue::try_from(cookies.join("; ")).ok().filter(|cookies| !cookies.is_empty());
+        headers.extend(cookies.map(|cookies| (COOKIE, cookies)));
+        let send = || self.client.post(url.clone()).headers(headers.clone()).body(body.clone()).send();
         let response = match send().await {
             Err(error) if http_client::is_closed(&error) => send().await,
             sent => sent,
         };
         let response = response.map_err(failure)?;
         let status = response.status();
+        self.remember(response.headers());
         // Longer answers are error pages, and only their status matters.
         match http_client::body(response, ANSWER_BYTES_MAX).await {
             Err(BodyError::Broken(error)) if error.is_timeout() => Err(Error::Timeout),
             body => Ok(Answer { status, body: body.unwrap_or_default().into() }),
         }
+    }
+
+    /// Notes what an answer asks of later requests.
+    fn remember(&mut self, headers: &HeaderMap) {
+        let cookies = headers.get_all(SET_COOKIE).iter();
+        for (name, value) in cookies.filter_map(|cookie| cookie.to_str().ok()?.split(';').next()?.split_once('=')) {
+            if self.cookies.len() < COOKIES_MAX || self.cookies.contains_key(name) {
+                self.cookies.insert(name.to_owned(), value.to_owned());
+            }
+        }
+        let pause_s = headers.get(RETRY_AFTER).and_then(|pause| pause.to_str().ok()?.trim().parse().ok());
+        self.not_before = pause_s.map(|pause_s| Instant::now() + Duration::from_secs(pause_s).min(RETRY_AFTER_MAX));
     }
 }
 

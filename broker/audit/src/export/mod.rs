@@ -61,7 +61,8 @@ const CHANGES_PAUSE: Duration = Duration::from_millis(100);
 trait Transport: Send {
     /// Sends messages, at least one, as a batch.
     ///
-    /// **Errors:** [`Error::Rejected`] if the receiver will never accept this batch. Any other error ends the connection.
+    /// **Errors:** [`Error::Rejected`] or [`Error::RejectedAfter`] if the receiver will never accept this batch;
+    /// [`Error::Status`] if it may later. Any other error ends the connection.
     fn send(&mut self, batch: &[Message]) -> impl Future<Output = Result<(), Error>> + Send;
 
     /// Returns how many more batches the receiver has acknowledged, in the order in which they were sent. Called once a
@@ -365,6 +366,9 @@ pub(super) enum Error {
     /// The receiver will never accept this batch.
     #[error("rejected: {0}")]
     Rejected(String),
+    /// The receiver has taken this many messages as a batch, and none of the rest; it suspects the next one.
+    #[error("rejected: {1}")]
+    RejectedAfter(usize, String),
     #[error("the receiver rejects every record: {0}")]
     RejectsAll(String),
     #[error("this broker's freshness lease has expired")]

@@ -28,8 +28,8 @@ pub(super) struct Syslog {
     framing: Framing,
     /// None for formats that are sent as bare lines.
     host: Option<String>,
-    /// When each unacknowledged batch was written.
-    sent: VecDeque<Instant>,
+    /// The size of each unacknowledged batch, and when it was last seen on its way.
+    sent: VecDeque<(usize, Instant)>,
 }
 
 impl Syslog {
@@ -60,15 +60,20 @@ impl Transport for Syslog {
             self.stream.flush().await
         };
         timeout(IO_TIMEOUT, write).await.map_err(|_| Error::Timeout)??;
-        self.sent.push_back(Instant::now());
+        self.sent.push_back((bytes.len(), Instant::now()));
         Ok(())
     }
 
     async fn acknowledged(&mut self) -> Result<usize, Error> {
-        let settled = self.sent.iter().take_while(|sent| sent.elapsed() >= SETTLE).count();
-        if settled == 0 || unsent_bytes(self.stream.fd())? > 0 {
-            return Ok(0);
+        // What the receiver's kernel lacks belongs to the latest batches. With TLS, it seems to be a little more than it is.
+        let mut unsent = usize::try_from(unsent_bytes(self.stream.fd())?).unwrap_or(usize::MAX);
+        for (size, on_its_way) in self.sent.iter_mut().rev() {
+            if unsent == 0 {
+                break;
+            }
+            (unsent, *on_its_way) = (unsent.saturating_sub(*size), Instant::now());
         }
+        let settled = self.sent.iter().take_while(|(_, on_its_way)| on_its_way.elapsed() >= SETTLE).count();
         self.sent.drain(..settled);
         Ok(settled)
     }
@@ -93,4 +98,32 @@ fn line(message: &Message, host: &str) -> String {
     let host: String = host.chars().filter(char::is_ascii_graphic).take(255).collect();
     let host = if host.is_empty() { "-" } else { &host };
     format!("<{PRIORITY}>1 {time} {host} selvedge - {kind} [selvedge@{ENTERPRISE} id=\"{id}\"] {text}")
+}
+
+#[cfg(test)]
+mod tests {
+    use tokio::net::TcpSocket;
+
+    use super::*;
+
+    #[tokio::test]
+    async fn a_batch_is_confirmed_while_later_ones_are_on_their_way_and_these_are_not() {
+        let (far, near) = (TcpSocket::new_v4().unwrap(), TcpSocket::new_v4().unwrap());
+        far.set_recv_buffer_size(4_096).unwrap();
+        near.set_send_buffer_size(200_000).unwrap();
+        far.bind(([127, 0, 0, 1], 0).into()).unwrap();
+        let listener = far.listen(1).unwrap();
+        let stream = Stream::Plain(near.connect(listener.local_addr().unwrap()).await.unwrap());
+        let mut syslog = Syslog { stream, framing: Framing::Newline, host: None, sent: VecDeque::new() };
+        for size in [10, 50_000] {
+            let message = Message { id: String::new(), kind: String::new(), time_ms: 0, text: "x".repeat(size) };
+            syslog.send(&[message]).await.unwrap();
+            while size == 10 && unsent_bytes(syslog.stream.fd()).unwrap() > 0 {
+                tokio::task::yield_now().await;
+            }
+        }
+        syslog.sent.iter_mut().for_each(|(_, sent)| *sent -= SETTLE);
+        assert_eq!(syslog.acknowledged().await.unwrap(), 1);
+        assert_eq!(syslog.acknowledged().await.unwrap(), 0);
+    }
 }
