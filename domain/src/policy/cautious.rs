@@ -23,7 +23,7 @@ pub(super) const UNKNOWN: &str = "unknown";
 pub(super) const POSSIBLE_POSTURE: &str = "possible_posture";
 /// ID of the `User` and the `Endpoint` that stand for the principal and the resource where access is taken away.
 pub(super) const WIDER: &str = "wider";
-/// Each `if` within the condition of another doubles the size of the rewritten policy.
+/// Each `if` or comparison of conditions within another doubles the size of the rewritten policy.
 const NESTED_MAX: usize = 6;
 
 /// Rewrites a policy in Cedar's JSON form. `forbids` is true if it takes access away where it applies.
@@ -93,7 +93,12 @@ fn condition(expression: &Value, takes_away: bool) -> Value {
         "!=" => json!({ "!": { "arg": condition(&json!({ "==": operands }), !takes_away) } }),
         "==" if operands["right"]["Value"].is_boolean() => compared(&operands["left"], &operands["right"], takes_away),
         "==" if operands["left"]["Value"].is_boolean() => compared(&operands["right"], &operands["left"], takes_away),
-        "if-then-else" if operands["if"].to_string().matches("if-then-else").count() <= NESTED_MAX => {
+        "==" if [&operands["left"], &operands["right"]].into_iter().any(is_condition) && is_shallow(operands) => {
+            let otherwise = json!({ "!": { "arg": operands["right"] } });
+            let choice = json!({ "if": operands["left"], "then": operands["right"], "else": otherwise });
+            condition(&json!({ "if-then-else": choice }), takes_away)
+        }
+        "if-then-else" if is_shallow(&operands["if"]) => {
             let both = |left: &Value, right: &str| json!({ "&&": { "left": left, "right": operands[right] } });
             let otherwise = json!({ "!": { "arg": operands["if"] } });
             condition(
@@ -115,6 +120,22 @@ fn condition(expression: &Value, takes_away: bool) -> Value {
             guarded(expression, widened.unwrap_or_else(|| expression.clone()), takes_away)
         }
     }
+}
+
+fn is_condition(expression: &Value) -> bool {
+    ["&&", "||", "!", "==", "!=", "in", "is", "contains", "containsAll", "containsAny"]
+        .iter()
+        .any(|operator| expression.get(operator).is_some())
+}
+
+/// Returns true if an expression can be written twice without making the policy too large.
+fn is_shallow(expression: &Value) -> bool {
+    fn depth(value: &Value) -> usize {
+        let Some(fields) = value.as_object() else { return 0 };
+        let doubles = |operator: &str| usize::from(["if-then-else", "==", "!="].contains(&operator));
+        fields.iter().map(|(operator, operands)| doubles(operator) + depth(operands)).max().unwrap_or(0)
+    }
+    depth(expression) <= NESTED_MAX
 }
 
 /// A condition that is compared with `true` or `false`.

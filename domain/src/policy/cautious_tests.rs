@@ -144,6 +144,7 @@ fn a_deny_covers_what_narrower_segments_take_from_it_on_its_own_ports() {
         r#"name: no, cedar: 'forbid(principal, action, resource is Endpoint in Segment::"prod");'"#,
         r#"name: all, cedar: 'permit(principal, action, resource) unless { resource in Segment::"prod" };'"#,
         r#"name: no, cedar: 'forbid(principal, action, resource) when { if resource in Segment::"prod" then true else false };'"#,
+        r#"name: no, cedar: 'forbid(principal, action, resource) when { (resource in Segment::"prod") == (context.observed.port > 0) };'"#,
     ] {
         let mut cluster = Cluster::new(&[PROD]);
         cluster.apply(&format!("{{kind: Policy, {rule}}}"));
