@@ -253,9 +253,9 @@ impl Draft {
         Self { text, deletes: json!(deletes).to_string(), reason, ..Self::default() }
     }
 
-    /// Where to send it. The review shows the tests that a change deletes.
+    /// Where to send it.
     fn path(&self) -> String {
-        let restores = [("restores", self.restores.as_str()), ("drop_tests", "true")];
+        let restores = [("restores", self.restores.as_str())];
         if self.restores.is_empty() { "/api/v1/apply".to_owned() } else { link("/api/v1/apply", &restores) }
     }
 

@@ -87,7 +87,10 @@ pub(super) async fn check_rollback(
         // If the change is refused, the log says why.
         let Ok((after, _)) = after(&before, now_ms, &command) else { return Ok(()) };
         check_tests(&before, now_ms, &policy::check_denials(&before, &after, now_ms)).map_err(|problem| Problem {
-            detail: format!("{}\nto roll back all the same, add `--drop-tests`", problem.detail),
+            detail: format!(
+                "{}\nto go back anyway, run `selvedge revision rollback` with `--drop-tests`",
+                problem.detail
+            ),
             ..problem
         })
     });
