@@ -160,7 +160,7 @@ fn groups_come_with_their_scope_and_a_refused_scope_is_given_up() {
             .success()
     );
     signing.identity.control("offline/allowed");
-    for groups in ["groups/dropped", "groups/refused"] {
+    for groups in ["groups/dropped", "scope/omitted", "groups/refused"] {
         signing.identity.control(groups);
         succeeded(&signing.log_in(&[]));
         assert!(signing.answer().contains("no such name"), "{groups}: {}", signing.answer());

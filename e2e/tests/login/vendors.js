@@ -19,6 +19,8 @@ const settings = {
   offline: 'allowed',
   // `refused`: the same for `groups`. `dropped`: it is not granted, as if the user had removed it from the URL.
   groups: 'allowed',
+  // `omitted`: the answer with the tokens does not say which scopes were granted.
+  scope: 'stated',
 };
 const grants = new Map();
 let refreshes = 0;
@@ -70,7 +72,8 @@ function tokens(form) {
   if (!grants.has(code)) return [400, { error: 'invalid_grant' }];
   const { scopes, claims } = grants.get(code);
   const refresh = scopes.includes('offline_access') ? 'refresh' : undefined;
-  return [200, { access_token: code, refresh_token: refresh, scope: scopes.join(' '), id_token: idToken(claims) }];
+  const scope = settings.scope === 'stated' ? scopes.join(' ') : undefined;
+  return [200, { access_token: code, refresh_token: refresh, scope, id_token: idToken(claims) }];
 }
 
 http.createServer(async (request, response) => {

@@ -97,7 +97,7 @@ async fn verified(
     let lacks_scope = |name: &str| issued.lacking_scopes.iter().any(|scope| may_hold(scope, name));
     let was_asked = |name: &str| is_complete && !(state.version() >= CAUTIOUS_SINCE && lacks_scope(name));
     let said = |name: &str| match claims.said(name) {
-        Said::Nothing if !was_asked(name) => Said::Withheld,
+        Said::Nothing if !was_asked(name) && !claims.has(name) => Said::Withheld,
         said => said,
     };
     let time_ms = claims.seconds("auth_time").map(|at_s| at_s.saturating_mul(1_000).min(now_ms));

@@ -69,7 +69,9 @@ impl Start<'_> {
         granted: Option<&str>,
     ) -> Vec<String> {
         let mut scopes = self.scopes(settings, provider);
-        let granted = granted.map_or_else(|| scopes.join(" "), |granted| granted.replace(GOOGLE_SCOPES, ""));
+        // A provider that does not say has granted what it was asked for, which may have been without the groups.
+        let assumed = || scopes.iter().filter(|scope| *scope != GROUPS).cloned().collect::<Vec<_>>().join(" ");
+        let granted = granted.map_or_else(assumed, |granted| granted.replace(GOOGLE_SCOPES, ""));
         scopes.extend(provider.scopes_supported.iter().filter(|scope| *scope == GROUPS).cloned());
         let is_granted = |scope: &str| granted.split(' ').any(|one| one == scope);
         scopes.retain(|scope| !["openid", "offline_access"].contains(&scope.as_str()) && !is_granted(scope));

@@ -98,6 +98,11 @@ impl Claims {
         }
     }
 
+    /// Returns true if the provider sent a claim, even as `null`.
+    pub(crate) fn has(&self, name: &str) -> bool {
+        self.0.contains_key(name)
+    }
+
     /// The values of a claim; none if it is missing.
     pub(crate) fn values(&self, name: &str) -> Vec<String> {
         match self.said(name) {
