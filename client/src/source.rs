@@ -218,15 +218,19 @@ impl Own {
 
     /// Without a port, asks about every port that the user may use. `plea` requests the approval that access lacks.
     pub(super) async fn why(&self, host: &str, port: Option<u16>, plea: Option<Plea>) -> Result<String, Error> {
-        let link = self.link(host, port.unwrap_or(0), None).await?;
-        let (host, any_port) = (host.to_owned(), port.is_none());
-        // Brokers that cannot answer for every port answer for this one.
-        let port = u32::from(port.unwrap_or(443));
-        let request_approval = plea.is_some();
-        let Plea { reason, life_ms } = plea.unwrap_or_default();
-        let question =
-            |request| from_end::Message::Why(Why { request, host, port, any_port, request_approval, reason, life_ms });
-        match ask(&link, question).await? {
+        let Plea { reason, life_ms } = plea.clone().unwrap_or_default();
+        let why = Why {
+            request: 0,
+            host: host.to_owned(),
+            // Brokers that cannot answer for every port answer for this one.
+            port: u32::from(port.unwrap_or(443)),
+            any_port: port.is_none(),
+            request_approval: plea.is_some(),
+            reason,
+            life_ms,
+        };
+        let question = |request| from_end::Message::Why(Why { request, ..why.clone() });
+        match self.ask_any(host, port.unwrap_or(0), question).await? {
             Answer::Why(text) => Ok(text),
             _ => Err(another_answer()),
         }
@@ -239,11 +243,9 @@ impl Own {
         wants_number: bool,
         source: String,
     ) -> Result<Option<Resolved>, Error> {
-        let link = self.link(name, 0, None).await?;
-        let question = |request| {
-            from_end::Message::Resolve(Resolve { request, host: name.to_owned(), wants_number, source, number: 0 })
-        };
-        match ask(&link, question).await? {
+        let resolve = Resolve { request: 0, host: name.to_owned(), wants_number, source, number: 0 };
+        let question = |request| from_end::Message::Resolve(Resolve { request, ..resolve.clone() });
+        match self.ask_any(name, 0, question).await? {
             Answer::Resolved(found) => Ok(found),
             _ => Err(another_answer()),
         }
@@ -251,20 +253,34 @@ impl Own {
 
     /// The name whose IPv4 address has this number, if it exists for this user.
     pub(super) async fn numbered(&self, number: u32, source: String) -> Result<Option<String>, Error> {
-        let link = self.link("", 0, None).await?;
-        let question =
-            |request| from_end::Message::Resolve(Resolve { request, source, number: number + 1, ..Resolve::default() });
-        Ok(if let Answer::Named(name) = ask(&link, question).await? { Some(name) } else { None })
+        let resolve = Resolve { source, number: number + 1, ..Resolve::default() };
+        let question = |request| from_end::Message::Resolve(Resolve { request, ..resolve.clone() });
+        Ok(if let Answer::Named(name) = self.ask_any("", 0, question).await? { Some(name) } else { None })
     }
 
     /// DNS records of a name, as far as this user may see them.
     pub(super) async fn query(&self, name: &str, kind: RecordType, source: String) -> Result<QueryAnswer, Error> {
-        let link = self.link(name, 0, None).await?;
-        let question =
-            |request| from_end::Message::Query(Query { request, name: name.to_owned(), r#type: kind.into(), source });
-        match ask(&link, question).await? {
+        let query = Query { request: 0, name: name.to_owned(), r#type: kind.into(), source };
+        let question = |request| from_end::Message::Query(Query { request, ..query.clone() });
+        match self.ask_any(name, 0, question).await? {
             Answer::Records(answer) => Ok(answer),
             _ => Err(another_answer()),
+        }
+    }
+
+    /// Asks on the best stream, and again on another if that one ends before the answer.
+    async fn ask_any(
+        &self,
+        host: &str,
+        port: u16,
+        question: impl Fn(u64) -> from_end::Message,
+    ) -> Result<Answer, Error> {
+        let link = self.link(host, port, None).await?;
+        match ask(&link, &question).await {
+            Err(_) if link.closing().is_cancelled() => {
+                ask(&*self.link(host, port, Some(link.broker.node)).await?, question).await
+            }
+            outcome => outcome,
         }
     }
 

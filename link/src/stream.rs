@@ -527,6 +527,11 @@ impl Link {
         !self.closed.is_cancelled() && !self.draining.load(Ordering::Acquire)
     }
 
+    /// Returns true if somebody waits for an answer on this stream.
+    pub(crate) fn has_pending(&self) -> bool {
+        self.pending.lock().iter().flat_map(BTreeMap::values).any(|waiting| !waiting.is_closed())
+    }
+
     /// The smoothed round-trip time.
     pub fn rtt_us(&self) -> u64 {
         self.rtt_us.load(Ordering::Relaxed)

@@ -413,6 +413,7 @@ impl Supervisor {
             if mine.len() > STREAMS
                 && let Some(worst) = mine.pop()
                 && worst.fence.sessions() == 0
+                && !worst.has_pending()
             {
                 debug!(broker = worst.broker.name, "replaced by a nearer broker");
                 worst.close();

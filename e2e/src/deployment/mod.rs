@@ -131,7 +131,7 @@ impl Deployment {
     /// Runs a command that must succeed, and returns its output.
     pub fn ok(&self, args: &[&str]) -> String {
         let output = self.run(args);
-        assert!(output.status.success(), "{args:?}: {}", String::from_utf8_lossy(&output.stderr));
+        assert!(output.status.success(), "{args:?}: {}", crate::said(&output));
         String::from_utf8(output.stdout).expect("valid UTF-8")
     }
 
