@@ -16,10 +16,12 @@ use tonic::transport::{Channel, Endpoint};
 use tonic::{Request, Status};
 use tower::service_fn;
 
+use crate::detour::{Detour, Detours};
 use crate::listen::Claim;
 use crate::network::SNAPSHOT_IDLE_TIMEOUT;
 use crate::published::Published;
-use crate::transport::{Stream, Transport};
+use crate::transport::{Link, Steps, Stream, Transport};
+use crate::tunnel;
 
 /// Connection timeout, handshake included.
 pub const CONNECT_TIMEOUT: Duration = Duration::from_secs(3);
@@ -68,6 +70,8 @@ pub(crate) enum Purpose {
     Control,
     Propose,
     Extra,
+    /// Carries connections to other brokers, and so never takes a detour itself.
+    Tunnel,
 }
 
 /// Returns the address to dial for a node instead of the given one, which it advertises or was learned from others.
@@ -88,6 +92,7 @@ struct Inner {
     /// Where nodes were found that no longer answer at their advertised addresses.
     found: RwLock<BTreeMap<u64, String>>,
     channels: Mutex<HashMap<(u64, Purpose), PeerChannel>>,
+    detours: Detours,
 }
 
 impl Dialer {
@@ -107,6 +112,7 @@ impl Dialer {
                 learned: RwLock::default(),
                 found: RwLock::default(),
                 channels: Mutex::default(),
+                detours: Detours::default(),
             }),
         }
     }
@@ -132,8 +138,48 @@ impl Dialer {
     /// The channel to a node.
     pub(crate) fn channel(&self, node: u64, purpose: Purpose) -> PeerChannel {
         let mut channels = self.inner.channels.lock();
-        let timeout = if purpose == Purpose::Snapshot { KEEPALIVE_TIMEOUT_SNAPSHOT } else { KEEPALIVE_TIMEOUT };
-        channels.entry((node, purpose)).or_insert_with(|| self.connect_lazy(Target::Node(node), timeout)).clone()
+        let is_bulky = matches!(purpose, Purpose::Snapshot | Purpose::Tunnel);
+        let timeout = if is_bulky { KEEPALIVE_TIMEOUT_SNAPSHOT } else { KEEPALIVE_TIMEOUT };
+        let target = if purpose == Purpose::Tunnel { Target::Directly(node) } else { Target::Node(node) };
+        channels.entry((node, purpose)).or_insert_with(|| self.connect_lazy(target, timeout)).clone()
+    }
+
+    /// The brokers that are reached through others.
+    pub(crate) fn detours(&self) -> &Detours {
+        &self.inner.detours
+    }
+
+    /// Returns true if connections can take detours.
+    pub(crate) fn has_tunnels(&self) -> bool {
+        self.inner.transport.steps().is_some()
+    }
+
+    /// Connects to a node, through another broker or directly.
+    pub(crate) async fn connect(&self, node: u64, detour: Option<Detour>) -> io::Result<Box<dyn Stream>> {
+        let address = self.inner.known_address(node)?;
+        let Some(detour) = detour else { return self.inner.connect_directly(node, &address).await };
+        let tunnel = tunnel::open(self.channel(detour.via, Purpose::Tunnel), node, detour.ended).await?;
+        stream_to(node, self.inner.steps()?.secure(tunnel, &address).await?, &address)
+    }
+
+    /// Opens a connection to a node for another broker.
+    pub(crate) async fn open(&self, node: u64) -> io::Result<Box<dyn Stream>> {
+        self.inner.steps()?.open(&self.inner.known_address(node)?).await
+    }
+
+    async fn reach(&self, target: &Target) -> io::Result<Box<dyn Stream>> {
+        match *target {
+            Target::Address(ref address) => Ok(self.inner.transport.connect(address).await?.stream),
+            Target::Directly(node) => self.connect(node, None).await,
+            Target::Node(node) => match self.inner.detours.to(node) {
+                None => tokio::select! {
+                    biased;
+                    stream = self.connect(node, None) => stream,
+                    detour = self.inner.detours.found(node) => self.connect(node, detour).await,
+                },
+                detour => self.connect(node, detour).await,
+            },
+        }
     }
 
     /// A channel to whichever broker of this cluster listens at an address.
@@ -142,10 +188,10 @@ impl Dialer {
     }
 
     fn connect_lazy(&self, target: Target, keepalive_timeout: Duration) -> PeerChannel {
-        let inner = self.inner.clone();
+        let dialer = self.clone();
         let connector = service_fn(move |_| {
-            let (inner, target) = (inner.clone(), target.clone());
-            async move { inner.connect(&target).await.map(TokioIo::new) }
+            let (dialer, target) = (dialer.clone(), target.clone());
+            async move { dialer.reach(&target).await.map(TokioIo::new) }
         });
         // `connect` does TLS itself and looks up the address for each connection.
         let channel = Endpoint::from_static("http://broker.selvedge")
@@ -164,6 +210,8 @@ impl Dialer {
 #[derive(Clone)]
 enum Target {
     Node(u64),
+    /// A node, without a detour.
+    Directly(u64),
     Address(String),
 }
 
@@ -180,29 +228,34 @@ impl Inner {
         (!broker.peer.is_empty()).then_some(broker.peer)
     }
 
-    async fn connect(&self, target: &Target) -> io::Result<Box<dyn Stream>> {
-        let address = match target {
-            Target::Node(node) => self
-                .address(*node)
-                .ok_or_else(|| io::Error::other(format!("the address of broker `{node}` is unknown")))?,
-            Target::Address(address) => address.clone(),
-        };
-        let link = self.transport.connect(&address).await.and_then(|link| match target {
-            Target::Node(node) if node_of(&link.peer) != Some(*node) => {
-                Err(io::Error::other(format!("`{address}` belongs to `{}`, not to broker `{node}`", link.peer.id)))
-            }
-            _ => Ok(link),
-        });
-        if let (Err(_), Target::Node(node)) = (&link, target) {
+    fn known_address(&self, node: u64) -> io::Result<String> {
+        self.address(node).ok_or_else(|| io::Error::other(format!("the address of broker `{node}` is unknown")))
+    }
+
+    fn steps(&self) -> io::Result<&dyn Steps> {
+        self.transport.steps().ok_or_else(|| io::ErrorKind::Unsupported.into())
+    }
+
+    async fn connect_directly(&self, node: u64, address: &str) -> io::Result<Box<dyn Stream>> {
+        let stream = self.transport.connect(address).await.and_then(|link| stream_to(node, link, address));
+        if stream.is_err() {
             // It has moved on: next time, the advertised address gets another chance. If this was an older address,
             // the broker may have been found elsewhere in the meantime.
             let mut found = self.found.write();
-            if found.get(node) == Some(&address) {
-                found.remove(node);
+            if found.get(&node).is_some_and(|found| found == address) {
+                found.remove(&node);
             }
         }
-        Ok(link?.stream)
+        stream
     }
+}
+
+/// Returns the stream of a link if it leads to the node.
+fn stream_to(node: u64, link: Link, address: &str) -> io::Result<Box<dyn Stream>> {
+    if node_of(&link.peer) != Some(node) {
+        return Err(io::Error::other(format!("`{address}` belongs to `{}`, not to broker `{node}`", link.peer.id)));
+    }
+    Ok(link.stream)
 }
 
 /// The SPIFFE ID of a broker: its node ID in decimal.

@@ -138,17 +138,20 @@ pub(crate) async fn forget(core: Arc<Core>) {
 }
 
 /// Keeps Raft's connections to the other voters open, also between two followers: after the leader dies, an election
-/// takes less time than connecting.
+/// takes less time than connecting. Looks for a detour to any that does not answer, and as leader to learners too.
 pub(crate) async fn keep_connected(core: Arc<Core>) {
     while core.pause(CONNECTED_INTERVAL).await.is_ok() {
-        for voter in core.voters().into_iter().filter(|voter| *voter != core.node) {
+        let (voters, leads) = (core.voters(), core.leads());
+        let is_needed = |peer: &u64| leads || voters.contains(peer) || core.dialer.detours().to(*peer).is_some();
+        for peer in core.members().into_iter().filter(|peer| *peer != core.node && is_needed(peer)) {
             let core = core.clone();
             core.clone().tasks.spawn(async move {
-                let mut client = core.peer_client(voter, Purpose::Raft);
+                let mut client = core.peer_client(peer, Purpose::Raft);
                 let mut request = tonic::Request::new(wire::ClockRequest {});
                 request.set_timeout(CONNECTED_INTERVAL);
-                // The answer does not matter, only that the connection is open.
-                let _ = tokio::time::timeout(CONNECTED_INTERVAL, client.clock(request)).await;
+                if !matches!(tokio::time::timeout(CONNECTED_INTERVAL, client.clock(request)).await, Ok(Ok(_))) {
+                    crate::detour::search(core, peer).await;
+                }
             });
         }
     }

@@ -16,6 +16,7 @@ mod cluster;
 mod config;
 mod convert;
 mod core;
+mod detour;
 mod dial;
 mod enforce;
 mod error;
@@ -41,6 +42,7 @@ mod service;
 mod snapshot;
 mod status;
 mod transport;
+mod tunnel;
 mod version;
 mod watchdog;
 
@@ -62,7 +64,7 @@ pub use published::HashesAt;
 pub use read::{Mode, Read};
 pub use snapshot::{SnapshotHead, save_at_rest};
 pub use status::{Member, Status};
-pub use transport::{Handshake, Link, Listener, Stream, Tls, Transport};
+pub use transport::{Handshake, Link, Listener, Steps, Stream, Tls, Transport};
 
 /// The stores behind the consensus library's traits, for that library's own test suite.
 #[doc(hidden)]

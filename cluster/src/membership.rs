@@ -2,13 +2,17 @@
 //!
 //! **Invariant:** a broker obtains for itself only what its entry in the registry gives it; anything else takes an
 //! owner, whose credential the leader has verified.
+//!
+//! **Invariant:** a leader changes the membership only after it has committed an entry of its own term. Otherwise two
+//! leaders could commit different memberships that follow the same one.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
 use openraft::errors::{ClientWriteError, ForwardToLeader, RaftError};
-use openraft::{ChangeMembers, EmptyNode};
+use openraft::raft::Precondition;
+use openraft::{ChangeMembers, EmptyNode, RaftMetrics};
 use selvedge_domain::rows::{Broker, BrokerRole};
 use selvedge_domain::{Asker, Credential, Permission, Rejected, RejectedCode, State};
 use selvedge_proto::peer as wire;
@@ -147,7 +151,7 @@ async fn attempt(core: &Arc<Core>, state: &State, change: &Change) -> Attempt {
     }
     let is_voter = |node: u64| membership.voter_ids().any(|voter| voter == node);
     let row = |node: u64| state.row::<Broker>(&node.to_be_bytes());
-    let result = match change {
+    match change {
         Change::AddLearner(add) => {
             core.dialer.learn(add.node, &add.address);
             if membership.get_node(&add.node).is_some() {
@@ -161,7 +165,7 @@ async fn attempt(core: &Arc<Core>, state: &State, change: &Change) -> Attempt {
             if membership.nodes().count() >= MEMBERS_MAX {
                 return Attempt::Failed(format!("a cluster has at most {MEMBERS_MAX} members"));
             }
-            core.raft.add_learner(add.node, EmptyNode::new(), false).await.map(drop)
+            commit(core, ChangeMembers::AddNodes(BTreeMap::from([(add.node, EmptyNode::new())])), true).await
         }
         Change::Promote(node) => {
             if is_voter(*node) {
@@ -185,7 +189,7 @@ async fn attempt(core: &Arc<Core>, state: &State, change: &Change) -> Attempt {
                 return Attempt::Later(format!("broker `{node}` has not caught up yet"));
             }
             let voters = ChangeMembers::AddVoterIds(BTreeSet::from([*node]));
-            core.raft.change_membership(voters, true).await.map(drop)
+            commit(core, voters, true).await
         }
         Change::Remove(node) => {
             if membership.get_node(node).is_none() {
@@ -203,18 +207,29 @@ async fn attempt(core: &Arc<Core>, state: &State, change: &Change) -> Attempt {
                     return Attempt::Failed("the last voter cannot be removed".to_owned());
                 }
                 let voters = ChangeMembers::RemoveVoters(BTreeSet::from([*node]));
-                core.raft.change_membership(voters, false).await.map(drop)
+                commit(core, voters, false).await
             } else {
                 let nodes = ChangeMembers::RemoveNodes(BTreeSet::from([*node]));
-                core.raft.change_membership(nodes, false).await.map(drop)
+                commit(core, nodes, false).await
             }
         }
-        Change::TransferLeader(_) => return Attempt::Failed("this is not a membership change".to_owned()),
-    };
-    match result {
-        Ok(()) => Attempt::Done,
-        Err(error) => judge(error),
+        Change::TransferLeader(_) => Attempt::Failed("this is not a membership change".to_owned()),
     }
+}
+
+/// Writes a change to the log. `retain` keeps former voters as learners.
+async fn commit(core: &Core, change: ChangeMembers<u64, EmptyNode>, retain: bool) -> Attempt {
+    let Some(still_leads) = established(&core.metrics()) else {
+        return Attempt::Later("the leader has committed nothing in its term yet".to_owned());
+    };
+    core.raft.change_membership_if(change, retain, [still_leads]).await.map_or_else(judge, |_| Attempt::Done)
+}
+
+/// If this broker has committed an entry in the current term: the condition that it still leads that term.
+fn established(metrics: &RaftMetrics<TypeConfig>) -> Option<Precondition<TypeConfig>> {
+    let committed_leader_id = metrics.local_committed?.leader_id;
+    let is_own = (committed_leader_id.term, committed_leader_id.node_id) == (metrics.current_term, metrics.id);
+    is_own.then_some(Precondition::CommittedLeaderId { committed_leader_id })
 }
 
 /// While this broker leads: finishes a change that an earlier leader began, and drops members that the registry lists
@@ -285,8 +300,8 @@ async fn finish(core: &Core) {
     tracing::info!("finishing a membership change that another leader began");
     // Adding no voter completes the pending change.
     let nobody = ChangeMembers::AddVoterIds(BTreeSet::new());
-    if let Err(error) = core.raft.change_membership(nobody, false).await {
-        tracing::debug!(%error, "the membership change is not finished yet");
+    if let Attempt::Later(why) = commit(core, nobody, false).await {
+        tracing::debug!(why, "the membership change is not finished yet");
     }
 }
 
@@ -334,4 +349,22 @@ pub(crate) async fn transfer(core: &Core, to: Option<u64>) -> Result<(), Error> 
     }
     tracing::info!(to, "transferring leadership");
     core.raft.trigger().transfer_leader(to).await.map_err(|error| Error::Raft(error.to_string()))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::raft_types::{LeaderId, LogId};
+
+    #[test]
+    fn a_leader_may_change_the_membership_only_after_a_commit_in_its_own_term() {
+        let may = |committed: Option<(u64, u64)>| {
+            let mut metrics = RaftMetrics::new_initial(1);
+            metrics.current_term = 7;
+            metrics.local_committed = committed.map(|(term, node_id)| LogId::new(LeaderId { term, node_id }, 40));
+            established(&metrics).is_some()
+        };
+        assert!(may(Some((7, 1))));
+        assert!(!may(None) && !may(Some((6, 1))) && !may(Some((7, 2))));
+    }
 }

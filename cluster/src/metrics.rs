@@ -39,6 +39,8 @@ pub const SNAPSHOTS_TOTAL: &str = "selvedge_cluster_snapshots_total";
 pub const PEER_LAG_ENTRIES: &str = "selvedge_cluster_peer_lag_entries";
 /// Time since another member last answered the leader, by `node`; 0 except on the leader.
 pub const PEER_SILENT_SECONDS: &str = "selvedge_cluster_peer_silent_seconds";
+/// Brokers that this one reaches only through another.
+pub const PEER_DETOURS: &str = "selvedge_cluster_peer_detours";
 /// Entries applied here but not yet enforced.
 pub const ENFORCED_LAG_ENTRIES: &str = "selvedge_cluster_enforced_lag_entries";
 /// Time since a snapshot was last built or installed here, or since the start if there was none.
@@ -109,6 +111,7 @@ pub fn describe() {
     describe_counter!(SNAPSHOTS_TOTAL, "snapshots, by kind");
     describe_gauge!(PEER_LAG_ENTRIES, Unit::Count, "entries by which another member lags, on the leader");
     describe_gauge!(PEER_SILENT_SECONDS, Unit::Seconds, "time since another member last answered, on the leader");
+    describe_gauge!(PEER_DETOURS, Unit::Count, "brokers that this one reaches only through another");
     describe_gauge!(ENFORCED_LAG_ENTRIES, Unit::Count, "entries applied here but not yet enforced");
     describe_gauge!(SNAPSHOT_AGE_SECONDS, Unit::Seconds, "time since the last snapshot here, or since the start");
     describe_gauge!(LOG_SINCE_SNAPSHOT_BYTES, Unit::Bytes, "growth of the log since the last snapshot");

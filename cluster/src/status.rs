@@ -47,6 +47,8 @@ pub struct Status {
     pub lease_left_ms: u64,
     /// Cluster time, milliseconds.
     pub now_ms: u64,
+    /// A disk of this broker is nearly full.
+    pub no_room: bool,
 }
 
 /// A voter or learner.
@@ -66,6 +68,9 @@ pub struct Member {
     pub version: Option<u32>,
     /// Its build.
     pub build: Option<String>,
+    /// The broker through which this one reaches it, while the direct way is broken.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub via: Option<u64>,
 }
 
 pub(crate) fn status(core: &Core) -> Status {
@@ -92,6 +97,7 @@ pub(crate) fn status(core: &Core) -> Status {
             last_contact_ms: if own { Some(0) } else { last_contact_ms },
             version: build.as_ref().map(|build| build.version),
             build: build.map(|build| build.name),
+            via: core.dialer.detours().to(node).map(|detour| detour.via),
         }
     };
     let state = core.published.state();
@@ -113,6 +119,7 @@ pub(crate) fn status(core: &Core) -> Status {
         members: membership.nodes().map(|(node, _)| member(*node)).collect(),
         lease_left_ms: core.lease.left_ms(),
         now_ms: core.published.now_ms(),
+        no_room: core.no_room.load(std::sync::atomic::Ordering::Relaxed),
     }
 }
 

@@ -60,6 +60,21 @@ pub trait Transport: Send + Sync + 'static {
 
     /// Dials an address; the link says which broker answered.
     async fn connect(&self, address: &str) -> io::Result<Link>;
+
+    /// The two steps of [`Transport::connect`], if different brokers can take them.
+    fn steps(&self) -> Option<&dyn Steps> {
+        None
+    }
+}
+
+/// Connecting in two steps, so that one broker can open a connection and another prove its identity over it.
+#[tonic::async_trait]
+pub trait Steps: Send + Sync {
+    /// Opens a connection on which nothing is proven yet.
+    async fn open(&self, address: &str) -> io::Result<Box<dyn Stream>>;
+
+    /// Authenticates both ends of a connection to an address.
+    async fn secure(&self, stream: Box<dyn Stream>, address: &str) -> io::Result<Link>;
 }
 
 /// Mutual TLS over TCP.
@@ -95,6 +110,21 @@ impl Transport for Tls {
     async fn connect(&self, address: &str) -> io::Result<Link> {
         connect(&self.client, address).await
     }
+
+    fn steps(&self) -> Option<&dyn Steps> {
+        Some(self)
+    }
+}
+
+#[tonic::async_trait]
+impl Steps for Tls {
+    async fn open(&self, address: &str) -> io::Result<Box<dyn Stream>> {
+        Ok(Box::new(open(address).await?))
+    }
+
+    async fn secure(&self, stream: Box<dyn Stream>, address: &str) -> io::Result<Link> {
+        secure(&self.client, stream, address).await
+    }
 }
 
 /// Dials, but does not listen.
@@ -112,8 +142,16 @@ impl Transport for DialOnly {
 }
 
 async fn connect(client: &Arc<rustls::ClientConfig>, address: &str) -> io::Result<Link> {
+    secure(client, open(address).await?, address).await
+}
+
+async fn open(address: &str) -> io::Result<TcpStream> {
     let tcp = TcpStream::connect(address).await?;
     tcp.set_nodelay(true)?;
+    Ok(tcp)
+}
+
+async fn secure(client: &Arc<rustls::ClientConfig>, tcp: impl Stream + 'static, address: &str) -> io::Result<Link> {
     let host = address.rsplit_once(':').map_or(address, |(host, _)| host).trim_matches(['[', ']']);
     let name =
         ServerName::try_from(host.to_owned()).map_err(|_| io::Error::other(format!("`{host}` is not a host name")))?;

@@ -162,6 +162,15 @@ impl peer_server::Peer for PeerService {
         Ok(Response::new(Box::pin(journal::serve(self.0.clone(), request.into_inner().upto_seq))))
     }
 
+    type TunnelStream = Pin<Box<dyn Stream<Item = Result<wire::TunnelData, Status>> + Send>>;
+
+    async fn tunnel(
+        &self,
+        request: Request<tonic::Streaming<wire::TunnelData>>,
+    ) -> Result<Response<Self::TunnelStream>, Status> {
+        Ok(Response::new(Box::pin(crate::tunnel::carry(&self.0, request.into_inner()).await?)))
+    }
+
     async fn clock(&self, _request: Request<wire::ClockRequest>) -> Result<Response<wire::ClockReply>, Status> {
         Ok(Response::new(wire::ClockReply { wall_ms: self.0.clock.wall_ms() }))
     }

@@ -232,6 +232,32 @@ async fn a_leader_whose_links_drop_everything_is_deposed_and_comes_back() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn a_follower_that_is_cut_off_only_from_the_leader_keeps_its_lease_and_can_write() {
+    let mut setup = Setup::new();
+    let links = Links::default();
+    setup.links = Some(links.clone());
+    let hosts = crash::three(&setup, &links).await;
+    long_leases(&hosts[0].broker).await;
+    let at = crash::leader_of(&hosts).await;
+    let [leader, follower, third] = [0, 1, 2].map(|next| &hosts[(at + next) % 3].broker);
+    let lease = follower.cluster.lease();
+    until("it has a long lease", || u128::from(lease.left_ms()) > LONG_LEASE.as_millis() * 3 / 4).await;
+    let ends = [leader, follower].map(|broker| (setup.place(broker.node), broker.node));
+    let (beginnings, end_ms) = (lease.beginnings(), lease.end_ms());
+    links.sever(ends[0], ends[1], true);
+    until("its lease is renewed", || u128::from(lease.end_ms() - end_ms) > LONG_LEASE.as_millis() / 3).await;
+    assert_eq!(lease.beginnings(), beginnings, "the lease expired in between");
+    follower.create_token("apart").await.unwrap();
+    assert!(follower.has_token("apart"));
+
+    let detours = || follower.cluster.status().members.iter().filter_map(|member| member.via).collect::<Vec<_>>();
+    until("the detour is shown", || detours() == [third.node]).await;
+    links.sever(ends[0], ends[1], false);
+    until("the direct way is used again", || detours().is_empty()).await;
+    follower.create_token("together").await.unwrap();
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn a_broker_that_is_cut_off_does_not_raise_its_term() {
     let mut setup = Setup::new();
     let links = Links::default();

@@ -59,6 +59,14 @@ impl Links {
         }
     }
 
+    /// Holds back everything between two brokers, given by place and node, or lets it through again.
+    pub fn sever(&self, one: (usize, u64), other: (usize, u64), cut: bool) {
+        let links = self.0.lock().unwrap();
+        for link in [(one.0, other.1), (other.0, one.1)] {
+            links[&link].cut.send_replace(cut);
+        }
+    }
+
     /// Separates some brokers, given by place and node, from all others, or reconnects them. Within each side, links
     /// still work.
     pub fn part(&self, side: &[(usize, u64)], parted: bool) {
