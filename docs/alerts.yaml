@@ -172,11 +172,11 @@ groups:
   - name: selvedge-audit
     rules:
       - alert: SelvedgeAuditJournalFills
-        expr: selvedge_audit_disk_bytes > 0.9 * 10 * 1024 ^ 3
+        expr: selvedge_audit_disk_bytes / selvedge_audit_quota_bytes > 0.92
         for: 5m
         labels: {severity: page}
         annotations:
-          summary: "the audit journal of {{ $labels.instance }} uses {{ $value | humanize1024 }}B of 10 GiB"
+          summary: "the audit journal of {{ $labels.instance }} is {{ $value | humanizePercentage }} full, and nothing in it may be deleted"
           runbook: runbooks/SE0201.md
       - alert: SelvedgeAuditRefused
         expr: increase(selvedge_audit_refused_total[5m]) > 0

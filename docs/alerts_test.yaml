@@ -340,6 +340,8 @@ tests:
     input_series:
       - series: 'selvedge_audit_disk_bytes{job="selvedge",instance="b1:9443"}'
         values: 1e9x4 10200547328x40
+      - series: 'selvedge_audit_quota_bytes{job="selvedge",instance="b1:9443"}'
+        values: 10737418240x45
     alert_rule_test:
       - {alertname: SelvedgeAuditJournalFills, eval_time: 1m, exp_alerts: []}
       - alertname: SelvedgeAuditJournalFills
@@ -347,7 +349,7 @@ tests:
         exp_alerts:
           - exp_labels: {job: "selvedge", instance: "b1:9443", severity: "page"}
             exp_annotations:
-              summary: "the audit journal of b1:9443 uses 9.5GiB of 10 GiB"
+              summary: "the audit journal of b1:9443 is 95% full, and nothing in it may be deleted"
               runbook: runbooks/SE0201.md
   - name: SelvedgeAuditRefused
     interval: 15s

@@ -74,6 +74,7 @@ pub(super) async fn retried<T, F: Future<Output = Result<T, Failure>>>(
 ) -> Result<T, Error> {
     let (mut avoid, mut left) = (None, ATTEMPTS_MAX);
     let began = Instant::now();
+    let mut refusal = None;
     loop {
         left -= 1;
         let reports = client.first_report();
@@ -97,7 +98,10 @@ pub(super) async fn retried<T, F: Future<Output = Result<T, Failure>>>(
             Err(Failure::Retry(node, error)) if left > 0 => {
                 debug!(node, %error, "trying another broker");
                 avoid = Some(node);
+                refusal = matches!(error, Error::Session { .. }).then_some(error);
             }
+            // There is no other broker, and the refusal says more than that.
+            Err(Failure::Final(error @ (Error::Detached(_) | Error::Local(_)))) => break Err(refusal.unwrap_or(error)),
             Err(Failure::Final(error) | Failure::Retry(_, error)) => break Err(error),
             Ok(done) => break Ok(done),
         }

@@ -219,6 +219,12 @@ impl World {
         }
     }
 
+    /// Cuts or restores the links between two brokers.
+    pub fn set_apart(&self, regions: [Region; 2], cut: bool) {
+        let between = self.peer_links.iter().filter(|(from, to, _)| regions.contains(from) && regions.contains(to));
+        between.for_each(|(_, _, link)| link.set_cut(cut));
+    }
+
     /// Returns the regions whose broker is cut off from the others.
     pub fn partitioned(&self) -> Vec<Region> {
         let alone = |region: &Region| {

@@ -104,6 +104,14 @@ pub fn sentence(record: &Value, names: &Value) -> String {
         "edge.strangers" => {
             format!("{} connections from {} were closed ({})", number("/count"), text("/prefix"), text("/reason"))
         }
+        "journal.gap" => {
+            let (lost, refused) = (number("/lost"), number("/refused"));
+            let lasted = duration(number("/until_ms").saturating_sub(number("/since_ms")));
+            format!(
+                "nothing could be recorded for {lasted}: {lost} records lost, {refused} requests turned away ({})",
+                text("/error")
+            )
+        }
         "export.gap" => {
             let upto = record["upto"].as_u64().map_or_else(|| "the end".to_owned(), |upto| upto.to_string());
             let (from, stream, name) = (number("/from"), text("/stream"), text("/receiver_name"));
@@ -164,7 +172,8 @@ fn change(record: &Value) -> String {
     format!("{actor} {} {what}{outcome}", text("action")).replace("  ", " ")
 }
 
-fn size(bytes: u64) -> String {
+/// Formats a number of bytes.
+pub fn size(bytes: u64) -> String {
     let units = ["B", "KB", "MB", "GB", "TB"];
     let (mut size, mut unit) = (bytes as f64, 0);
     while size >= 1_000.0 && unit + 1 < units.len() {
@@ -173,7 +182,8 @@ fn size(bytes: u64) -> String {
     if unit == 0 { format!("{bytes} B") } else { format!("{size:.1} {}", units[unit]) }
 }
 
-fn duration(ms: u64) -> String {
+/// Formats a span of time.
+pub fn duration(ms: u64) -> String {
     match ms / 1_000 {
         0 => format!("{ms} ms"),
         s @ 1..60 => format!("{s} s"),

@@ -27,6 +27,8 @@ pub const AUDIT_BATCH_RECORDS: &str = "selvedge_audit_batch_records";
 pub const AUDIT_QUEUE_BYTES: &str = "selvedge_audit_queue_bytes";
 /// Total size of the audit segments on this disk.
 pub const AUDIT_DISK_BYTES: &str = "selvedge_audit_disk_bytes";
+/// The most that they may take.
+pub const AUDIT_QUOTA_BYTES: &str = "selvedge_audit_quota_bytes";
 /// Records that the audit journal refused, or lost before they were durable; the caller got an error for each.
 pub const AUDIT_REFUSED_TOTAL: &str = "selvedge_audit_refused_total";
 
@@ -50,6 +52,7 @@ pub fn describe() {
     describe_histogram!(AUDIT_BATCH_RECORDS, "records per sync of the audit journal");
     describe_gauge!(AUDIT_QUEUE_BYTES, Unit::Bytes, "bytes queued for the audit journal thread");
     describe_gauge!(AUDIT_DISK_BYTES, Unit::Bytes, "total size of the audit segments on this disk");
+    describe_gauge!(AUDIT_QUOTA_BYTES, Unit::Bytes, "the most that the audit segments on this disk may take");
     describe_gauge!(AUDIT_BROKEN_STREAMS, Unit::Count, "broken audit streams found on this disk");
     describe_counter!(AUDIT_REFUSED_TOTAL, "audit records refused or lost before they were durable");
     // Exported as 0 from the start, so that the first occurrence shows as an increase.

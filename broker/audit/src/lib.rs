@@ -15,6 +15,7 @@ pub mod simulation;
 #[cfg(test)]
 mod tests;
 pub mod usage;
+pub mod witness;
 
 pub use decisions::{Decision, each_decision, inputs_in, inputs_of};
 pub use export::kafka::producer as kafka;
@@ -22,7 +23,7 @@ pub use export::{Delivered, Exporter, LOST_AFTER, Orphans, Sealer, check};
 pub use flows::RecordedFlows;
 pub use journal::{
     About, AccessRequested, AdminChange, AgentAlert, AgentFlow, Appended, Candidate, Change, DecisionInputs, Denials,
-    Denied, EnforceReceipt, Error, ExportGap, Initiator, Left, Log, NameUnknown, Party, Record, SessionClose,
-    SessionLost, SessionOpen, SessionTraffic, Setup, Strangers, clipped, retention,
+    Denied, EnforceReceipt, Error, ExportGap, Initiator, JournalGap, Log, NameUnknown, Party, Record, Recovered,
+    SessionClose, SessionLost, SessionOpen, SessionTraffic, Setup, Strangers, clipped, open_gap, retention,
 };
 pub use query::{FAILED, Found, Query, each_block, index_all};

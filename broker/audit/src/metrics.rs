@@ -17,6 +17,11 @@ pub const BACKLOG_RECORDS: &str = "selvedge_audit_backlog_records";
 /// Bytes of old segments that were deleted.
 pub const FREED_BYTES: &str = "selvedge_audit_freed_bytes_total";
 
+/// 1 while the journal cannot be written.
+pub const UNWRITABLE: &str = "selvedge_audit_unwritable";
+/// Changes that were recorded late.
+pub const RECOVERED: &str = "selvedge_audit_recovered_changes_total";
+
 /// Attempts to copy the journal to another broker that failed.
 pub const COPY_FAILURES: &str = "selvedge_audit_copy_failures_total";
 /// Records that no other broker has yet.
@@ -31,6 +36,8 @@ pub fn describe() {
     metrics::counter!(REJECTED).increment(0);
     describe_counter!(CONNECTION_FAILURES, Unit::Count, "connections to log receivers that failed or broke");
     describe_counter!(FREED_BYTES, Unit::Bytes, "bytes of old audit segments that were deleted");
+    describe_gauge!(UNWRITABLE, Unit::Count, "1 while audit records cannot be written");
+    describe_counter!(RECOVERED, Unit::Count, "changes that were recorded late, because their broker could not");
     describe_counter!(GAPS, Unit::Count, "gaps in delivery to log receivers, by cause");
     describe_counter!(COPY_FAILURES, Unit::Count, "attempts to copy audit records to another broker that failed");
     describe_gauge!(COPY_LAG, Unit::Count, "audit records that have not been copied to another broker yet");

@@ -16,7 +16,7 @@ use tokio::io::AsyncReadExt as _;
 use tokio::net::TcpListener;
 use tokio_util::sync::CancellationToken;
 
-use super::retention::{RETENTION, gone, sweep};
+use super::retention::{Settings, WhenFull, delete_old, gone, make_room};
 use super::{ExportGap, Exporter, Log, Record};
 
 const EARLIER: StreamId = StreamId { broker: NODE, boot: 1 };
@@ -39,11 +39,19 @@ fn fill(journal: &Journal, count: u64) {
 }
 
 /// An earlier boot with twelve records, and the open journal of the current boot with twelve more.
-fn two_boots(root: &Path, options: Options) -> Journal {
+fn two_boots(root: &Path, options: Options) -> Arc<Journal> {
     fill(&Journal::open(root, EARLIER, small()).unwrap(), 12);
     let journal = Journal::open(root, OWN, options).unwrap();
     fill(&journal, 12);
-    journal
+    Arc::new(journal)
+}
+
+fn log_of(journal: &Arc<Journal>) -> Log {
+    Log::new(journal.clone(), Arc::new(|| MADE_MS))
+}
+
+fn sweep(state: &State, now_ms: u64, journal: &Arc<Journal>) -> Result<u64, selvedge_storage::Error> {
+    delete_old(state, now_ms, &log_of(journal))
 }
 
 /// The first remaining record of a stream and the number of records; `None` if the stream was deleted.
@@ -89,7 +97,7 @@ fn receiver(name: &str, address: &str) -> Body {
 
 /// A time at which these tests' records are due for deletion.
 fn old_ms() -> u64 {
-    MADE_MS + u64::try_from(RETENTION.as_millis()).unwrap() + 1
+    MADE_MS + u64::try_from(Settings::default().max_age.as_millis()).unwrap() + 1
 }
 
 #[test]
@@ -150,43 +158,52 @@ fn a_new_receiver_prevents_deletion_and_a_removed_one_does_not() {
     assert_eq!(left(&journal, EARLIER), None);
 }
 
-#[test]
-fn undelivered_records_are_kept_even_when_the_quota_is_used_up() {
+/// Makes room in a journal that is just full. Returns the first record that is left of the earlier stream.
+fn when_full(when_full: WhenFull, receiver: Option<(&str, u64)>) -> u64 {
     let dir = TempDir::new().unwrap();
-    let options = Options { quota_bytes: 4_000, ..small() };
-    let journal = two_boots(dir.path(), options);
-    let mut replica = with_receivers(&["one"]);
-    while let Ok(ticket) = journal.append(MADE_MS, b"{\"kind\":\"test\"}") {
-        ticket.wait().unwrap();
+    let journal = two_boots(dir.path(), small());
+    let (log, mut replica) = (log_of(&journal), with_receivers(&[]));
+    if let Some((fields, acknowledged)) = receiver {
+        let receiver = serde_json::from_str(&format!(r#"{{"name": "one", "address": "127.0.0.1:514" {fields}}}"#));
+        let puts = vec![ApplyPut::new(spec::Object::Receiver(receiver.unwrap()), None)];
+        replica.done(replica.owner(), Body::Apply(Apply { puts, ..Apply::default() }));
+        acknowledge(&mut replica, "one", EARLIER, acknowledged);
     }
-    let end = journal.head().0;
-    assert_eq!(sweep(&replica.state, old_ms(), &journal).unwrap(), 0);
-    assert!(journal.append(MADE_MS, b"{\"kind\":\"test\"}").is_err(), "no space was freed");
-    assert_eq!(left(&journal, EARLIER), Some((1, 12)));
-    assert_eq!(left(&journal, OWN), Some((1, end)));
-
-    // The receiver has caught up on the earlier stream, and all records are young.
-    acknowledge(&mut replica, "one", EARLIER, 12);
-    assert!(sweep(&replica.state, MADE_MS, &journal).unwrap() > 0);
-    assert_eq!(left(&journal, EARLIER), None);
-    assert_eq!(left(&journal, OWN), Some((1, end)), "the receiver still needs this stream");
-    fill(&journal, 1);
+    log.set_retention(Settings { max_bytes: journal.disk_bytes(), when_full, ..Settings::default() });
+    make_room(&replica.state, &log).unwrap();
+    assert_eq!(left(&journal, OWN), Some((1, 12)), "newer records were deleted");
+    left(&journal, EARLIER).unwrap().0
 }
 
 #[test]
-fn young_delivered_records_are_deleted_only_when_the_quota_runs_low() {
+fn a_full_journal_loses_its_oldest_records_and_only_those_that_the_settings_allow() {
+    let deletes = |mode, receiver| {
+        let first = when_full(mode, receiver);
+        assert!(first < 8, "more than a tenth was deleted: {first}");
+        first > 1
+    };
+    let slack = r#", "protocol": "https", "format": "slack""#;
+    let partial = [slack, r#", "filter": {"verdicts": ["denied"]}"#, r#", "format": "lss""#, r#", "drop": ["host"]"#];
+    assert!(deletes(WhenFull::default(), None) && !deletes(WhenFull::Refuse, None));
+    assert!(deletes(WhenFull::default(), Some(("", 12))) && deletes(WhenFull::Refuse, Some(("", 12))));
+    assert!(!deletes(WhenFull::default(), Some(("", 1))) && deletes(WhenFull::DeleteOldest, Some(("", 1))));
+    assert!(deletes(WhenFull::default(), Some((slack, 1))), "a webhook that is down holds nothing");
+    assert!(partial.into_iter().all(|fields| !deletes(WhenFull::Refuse, Some((fields, 12)))));
+}
+
+#[test]
+fn a_whole_stream_that_is_deleted_before_its_delivery_is_reported() {
     let dir = TempDir::new().unwrap();
     let journal = two_boots(dir.path(), small());
-    let used = journal.disk_bytes();
-    drop(journal);
-    let mut replica = with_receivers(&["one"]);
-    acknowledge(&mut replica, "one", EARLIER, 12);
-    for (quota_bytes, goes) in [(used * 2, false), (used * 5 / 4, true)] {
-        let journal = Journal::open(dir.path(), OWN, Options { quota_bytes, ..small() }).unwrap();
-        assert_eq!(sweep(&replica.state, MADE_MS, &journal).unwrap() > 0, goes, "{quota_bytes}");
-        assert_eq!(left(&journal, EARLIER).is_none(), goes);
-        assert_eq!(left(&journal, OWN), Some((1, 12)));
-    }
+    let (log, mut replica) = (log_of(&journal), with_receivers(&["one"]));
+    acknowledge(&mut replica, "one", EARLIER, 3);
+    log.set_retention(Settings { max_bytes: 1_000, when_full: WhenFull::DeleteOldest, ..Settings::default() });
+    // Room for the report.
+    journal.set_quota_bytes(1 << 20);
+    make_room(&replica.state, &log).unwrap();
+    fill(&journal, 1);
+    let told: Vec<_> = gaps(&journal).into_iter().map(|gap| (gap.stream, gap.from, gap.upto)).collect();
+    assert_eq!(told, [(EARLIER.to_string(), 4, Some(12))]);
 }
 
 #[test]

@@ -9,3 +9,4 @@ pub mod secrets;
 #[doc(hidden)]
 pub mod testing;
 mod verdicts;
+pub mod workers;

@@ -133,6 +133,8 @@ pub struct Edge {
     recorded: inputs::Recorded,
     brokers: watch::Sender<Option<selvedge_proto::control::Brokers>>,
     draining: AtomicBool,
+    /// Ends are told to use other brokers, because this one cannot write audit records.
+    unrecorded: AtomicBool,
     cut_by_drain: AtomicU64,
     started: Instant,
     limits: ArcSwap<Limits>,
@@ -187,6 +189,7 @@ impl Edge {
             recorded: inputs::Recorded::default(),
             brokers: watch::Sender::new(None),
             draining: AtomicBool::new(false),
+            unrecorded: AtomicBool::new(false),
             cut_by_drain: AtomicU64::new(0),
             started: Instant::now(),
             limits: ArcSwap::from_pointee(limits),
@@ -218,7 +221,7 @@ impl Edge {
     /// Updates what this broker reports about itself, which path selection uses.
     fn say_own(&self) {
         let load = Load {
-            draining: self.is_draining(),
+            draining: self.sends_away(),
             sessions: self.session_count() as u64,
             sessions_cut: self.cut_by_drain.load(Ordering::Relaxed),
         };

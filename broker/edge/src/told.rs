@@ -22,6 +22,11 @@ impl Refused {
         Self { code, denial: String::new(), retry_after_ms: 0, remedy: String::new() }
     }
 
+    /// This broker cannot admit anyone now. Every build of the client then tries another one.
+    pub(super) fn elsewhere() -> Self {
+        Self::caller(SessionCode::Stale)
+    }
+
     pub(super) fn busy() -> Self {
         Self { retry_after_ms: BUSY_RETRY_MS, ..Self::caller(SessionCode::Busy) }
     }

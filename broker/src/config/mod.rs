@@ -1,5 +1,6 @@
 //! A broker's configuration: one TOML file, then `SELVEDGE_*`, then flags.
 
+mod audit;
 mod layers;
 #[cfg(test)]
 mod tests;
@@ -13,7 +14,7 @@ use ipnet::IpNet;
 use selvedge_cluster::Preset;
 use selvedge_domain::name;
 
-use crate::audit::LOST_AFTER;
+use crate::audit::{LOST_AFTER, retention};
 use crate::edge::{Countries, Limits};
 use crate::issuer::{self, Seal};
 use crate::web;
@@ -23,7 +24,7 @@ use layers::{Layers, Text, Value, quoted};
 /// Default log filter.
 pub const LOG_DEFAULT: &str = "info";
 /// Fields that a reload applies; all others need a restart.
-pub const RELOADED: [&str; 5] = ["log", "limits.", "web.certificate", "web.key", "country_db"];
+pub const RELOADED: [&str; 6] = ["log", "limits.", "audit.", "web.certificate", "web.key", "country_db"];
 
 /// A broker's configuration. Unknown fields are refused.
 #[derive(Clone, Debug)]
@@ -60,6 +61,8 @@ pub struct Config {
     pub peer_seeds: Vec<String>,
     /// Limits of the edge.
     pub limits: Limits,
+    /// How many audit records are kept.
+    pub audit: retention::Settings,
     /// Seconds that sessions have to end after a stop signal, unless the broker is draining with a deadline of its own.
     pub drain_on_stop_s: u32,
     /// Seconds of silence after which a broker counts as lost, and the holder of its copy delivers its audit records.
@@ -243,6 +246,7 @@ impl Config {
             opens_per_second: from.or("limits.opens_per_second", usual.opens_per_second),
             resolves_per_second: from.or("limits.resolves_per_second", usual.resolves_per_second),
         };
+        let audit = audit::read(from);
         let drain_on_stop_s = from.or("drain_on_stop_s", DRAIN_ON_STOP_S_DEFAULT);
         let lost_after_s = from.or("lost_after_s", LOST_AFTER.as_secs() as u32);
         let country_db = from.optional("country_db");
@@ -264,6 +268,7 @@ impl Config {
             peer_via,
             peer_seeds: seeds.filter(|seed| !seed.is_empty()).collect(),
             limits,
+            audit,
             drain_on_stop_s,
             lost_after_s,
             country_db,

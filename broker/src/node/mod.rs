@@ -27,7 +27,7 @@ use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
 use crate::audit::copies::{self, Copies, CopiesService};
-use crate::audit::{Exporter, Left, Log, Orphans, Sealer, retention};
+use crate::audit::{Exporter, Log, Orphans, Sealer, retention, witness};
 use crate::config::Valid;
 use crate::decision::Decider;
 use crate::edge::{self, Edge};
@@ -224,10 +224,13 @@ impl Broker {
             Arc::new(move || time.now_ms())
         });
 
+        log.set_retention(config.audit);
+        let copies = Copies::open(log.journal().root());
+
         let (raft, raft_end) = raft_runtime()?;
         let not_before = NotBefore::deferred();
         let hook = edge::Hook::new();
-        let copies_hook = Arc::<OnceLock<Arc<Copies>>>::default();
+
         let admin_hook = web::Hook::default();
         let cluster = Cluster::start(Options {
             cluster_id: anchors.cluster_id(),
@@ -246,7 +249,7 @@ impl Broker {
             dial: dial_override(&config),
             services: Some(
                 tonic::service::Routes::new(edge::RelayService::new(&hook))
-                    .add_service(CopiesService::new(copies_hook.clone()))
+                    .add_service(CopiesService::new(copies.clone(), log.clone()))
                     .add_service(web::AdminService::new(admin_hook.clone())),
             ),
             log_limits: LogLimits::default(),
@@ -309,7 +312,7 @@ impl Broker {
         };
         let secrets = Arc::new(Secrets::new(cluster.node(), sealing_key(&config)));
         tasks.spawn(secrets::keep(secrets.clone(), cluster.clone(), stop.clone()));
-        let copies = copies_hook.get_or_init(|| Copies::open(log.journal().root())).clone();
+
         let lost_after = Duration::from_secs(config.lost_after_s.into());
         let exporter = Exporter::new(
             cluster.clone(),
@@ -339,12 +342,14 @@ impl Broker {
                 admin_from: config.web.admin_from.clone(),
             },
         });
+        let admin_api = home.roles.contains(&BrokerRole::Web).then(|| web::admin_api(context.clone()));
+        let _ = admin_hook.set((context.clone(), admin_api));
         if home.roles.contains(&BrokerRole::Web) {
-            let _ = admin_hook.set(web::admin_api(context.clone()));
             let interval = if config.preset == Preset::Test { TEST_CHECK_INTERVAL } else { login::CHECK_INTERVAL };
             tasks.spawn(login::recheck(context.clone(), interval, stop.clone()));
         }
-        let reload = Arc::new(Reload::new(sources, set_log, loaded.shown, edge.clone(), certificates.clone()));
+        let reload =
+            Arc::new(Reload::new(sources, set_log, loaded.shown, edge.clone(), log.clone(), certificates.clone()));
         let serve =
             |certificates| web::Web::serve(context, selvedge_broker_console::console(), listeners.web, certificates);
         let web = certificates.map(serve).transpose().map_err(|source| Error::Listen {
@@ -352,6 +357,7 @@ impl Broker {
             address: config.web.bind.to_string(),
             source,
         })?;
+        tasks.spawn(log.clone().catch_up(stop.clone()));
         tasks.spawn(retention::run(cluster.clone(), log.clone(), stop.clone()));
         let (ops, ops_stop) = (Ops::new(cluster.clone(), metrics, reload.clone()), stop.clone());
         tasks.spawn(async move {
@@ -367,8 +373,11 @@ impl Broker {
             fatal = cluster.fatal() => return Err(fatal.into()),
         }
         not_before.judge();
-        let (making_up, stopped) = (cluster.clone(), stop.clone());
-        tasks.spawn(async move { stopped.run_until_cancelled(Left::make_up(&making_up, log)).await });
+        tasks.spawn(stop.clone().run_until_cancelled_owned(witness::run(
+            cluster.clone(),
+            log,
+            web::without_old_values,
+        )));
         let stop = end_with_this.disarm();
         let drain_on_stop = Duration::from_secs(config.drain_on_stop_s.into());
         let unseen = owner_token.map(|token| (token, home, config));

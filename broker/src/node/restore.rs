@@ -144,7 +144,7 @@ fn record(dir: &DataDir, options: &Options, begun: &Begun, now_ms: u64) -> Resul
         outcome: "done".to_owned(),
         position: Some(begun.position),
         source: clipped(&from),
-        changes: Vec::new(),
+        ..AdminChange::default()
     });
     let path = dir.audit_path();
     let body = record.to_json().map_err(|error| Error::Damaged(path.clone(), error.to_string()))?;

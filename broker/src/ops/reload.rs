@@ -7,6 +7,7 @@ use std::sync::Arc;
 use parking_lot::Mutex;
 use serde::Serialize;
 
+use crate::audit::Log;
 use crate::config::{Config, Error, Loaded, Problem, RELOADED, Shown, Sources};
 use crate::edge::{Countries, Edge};
 use crate::web;
@@ -29,6 +30,7 @@ pub struct Reload {
     sources: Sources,
     set_log: SetLog,
     edge: Arc<Edge>,
+    audit: Log,
     certificates: Option<Arc<web::Certificates>>,
     /// The values in force. Those that are not reloaded are as they were at the start.
     running: Mutex<Vec<Shown>>,
@@ -62,9 +64,10 @@ impl Reload {
         set_log: SetLog,
         running: Vec<Shown>,
         edge: Arc<Edge>,
+        audit: Log,
         certificates: Option<Arc<web::Certificates>>,
     ) -> Self {
-        Self { sources, set_log, edge, certificates, running: Mutex::new(running) }
+        Self { sources, set_log, edge, audit, certificates, running: Mutex::new(running) }
     }
 
     /// Reads the configuration again, together with the web listener's certificate files. Logs what it did.
@@ -108,6 +111,7 @@ impl Reload {
         })?;
         self.edge.set_limits(read.config.limits);
         self.edge.set_countries(countries);
+        self.audit.set_retention(read.config.audit);
         let certificate = self.certificates.as_ref().is_some_and(|certificates| certificates.take(certificate));
         *running = running
             .iter()

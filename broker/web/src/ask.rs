@@ -14,12 +14,13 @@ use selvedge_cluster::Caller;
 use selvedge_domain::rows::{Broker, BrokerRole};
 use selvedge_proto::relay::admin_client::AdminClient;
 use selvedge_proto::relay::admin_server::{self, AdminServer};
-use selvedge_proto::relay::{AskReply, AskRequest};
+use selvedge_proto::relay::{AskReply, AskRequest, FindingsRequest};
 use serde_json::Value;
 use tonic::Status;
 use tower::ServiceExt as _;
 
 use crate::Context;
+use crate::api::own_health;
 use crate::listener::Source;
 
 /// How long another broker may take: a page is shown without those that take longer.
@@ -27,8 +28,8 @@ pub const ANSWER_TIMEOUT: Duration = Duration::from_secs(5);
 /// Largest answer.
 const ANSWER_BYTES_MAX: usize = 16 << 20;
 
-/// The router of this broker's admin API, once it exists.
-pub type Hook = Arc<OnceLock<Router>>;
+/// This broker's context once it exists, with the router of its admin API if it has the role `web`.
+pub type Hook = Arc<OnceLock<(Arc<Context>, Option<Router>)>>;
 
 /// This broker's admin API, for questions about the whole cluster.
 #[derive(Clone)]
@@ -48,8 +49,20 @@ impl AdminService {
 impl admin_server::Admin for AdminService {
     async fn ask(&self, request: tonic::Request<AskRequest>) -> Result<tonic::Response<AskReply>, Status> {
         Caller::of(&request)?;
-        let router = self.0.get().cloned().ok_or_else(|| Status::unavailable("this broker is starting"))?;
+        let router = self
+            .0
+            .get()
+            .and_then(|(_, router)| router.clone())
+            .ok_or_else(|| Status::unavailable("this broker is starting"))?;
         answer(router, request.into_inner()).await.map(tonic::Response::new).map_err(Status::invalid_argument)
+    }
+
+    async fn findings(&self, request: tonic::Request<FindingsRequest>) -> Result<tonic::Response<AskReply>, Status> {
+        Caller::of(&request)?;
+        let (context, _) = self.0.get().cloned().ok_or_else(|| Status::unavailable("this broker is starting"))?;
+        let found = tokio::task::spawn_blocking(move || serde_json::json!(own_health::findings(&context))).await;
+        let body = found.map_err(|error| Status::internal(error.to_string()))?.to_string().into_bytes();
+        Ok(tonic::Response::new(AskReply { status: StatusCode::OK.as_u16().into(), body }))
     }
 }
 

@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 use axum::extract::FromRequestParts;
 use axum::http::request::Parts;
 use axum::http::{HeaderMap, Method, header};
-use selvedge_broker_audit::{AdminChange, Record, clipped};
+use selvedge_broker_audit::{AdminChange, clipped};
 use selvedge_domain::rows::{AdminRole, Directory, Login, Token, User};
 use selvedge_domain::{Actor, ActorKind, Asker, Credential, Id, Permission, RejectedCode, State};
 use selvedge_proto::places::{Place, prefix};
@@ -166,12 +166,10 @@ pub(crate) async fn admit(
         action: format!("{method} {}", clipped(path)),
         target: String::new(),
         outcome: "forbidden".to_owned(),
-        position: None,
         source: source.to_string(),
-        changes: Vec::new(),
+        ..AdminChange::default()
     };
-    // The attempt is refused even if the journal rejects the record; the log says why.
-    let _ = context.audit.append_durable(&Record::AdminChange(record)).await;
+    context.audit.note_change(record).await;
     let needed = match need {
         Need::Permission(needed) | Need::PermissionWhenCutOff(needed) => {
             let roles = AdminRole::ALL.into_iter().filter(|role| role.permits(needed)).map(AdminRole::name);

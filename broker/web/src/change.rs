@@ -289,7 +289,7 @@ impl Context {
                 at_ms: receipt.at_ms,
             };
             // Not awaited: the receipt only confirms what is already in force.
-            let _ = self.audit.append(&Record::EnforceReceipt(record));
+            self.audit.note(&Record::EnforceReceipt(record));
         }
         Ok(Changed { done, enforced, open_agents })
     }
@@ -323,7 +323,7 @@ impl Context {
         checked.unwrap_or(Ok(()))
     }
 
-    /// Writes the audit record of a change or an attempt. The record is durable before the caller gets a response.
+    /// Writes the audit record of a change or an attempt. The change stands even if the record has to be written later.
     /// `before` is the state that the change was made to.
     pub(crate) async fn record(
         &self,
@@ -353,9 +353,10 @@ impl Context {
                 Ok(done) if !done.unchanged => self.changes_of(before, done.position).await,
                 _ => Vec::new(),
             },
+            unchanged: result.as_ref().is_ok_and(|done| done.unchanged),
+            recovered: None,
         };
-        // The change stands even if its record cannot be written; the journal raises its own alarms.
-        let _ = self.audit.append_durable(&Record::AdminChange(record)).await;
+        self.audit.note_change(record).await;
     }
 
     async fn changes_of(&self, before: &State, position: Id) -> Vec<Change> {
@@ -376,11 +377,10 @@ impl Context {
             action: action.to_owned(),
             target: clipped(target),
             outcome: outcome.to_owned(),
-            position: None,
             source: caller.source.to_string(),
-            changes: Vec::new(),
+            ..AdminChange::default()
         };
-        let _ = self.audit.append_durable(&Record::AdminChange(record)).await;
+        self.audit.note_change(record).await;
     }
 }
 

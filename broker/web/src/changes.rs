@@ -45,6 +45,27 @@ pub(super) fn of(before: &State, events: &[Envelope]) -> Vec<Change> {
     changes
 }
 
+/// What a command wrote, for when the state before it is no longer known.
+pub fn without_old_values(events: &[Envelope]) -> Vec<Change> {
+    let mut changes = of(&State::default(), events);
+    let is_new = |change: &Change, envelope: &Envelope| {
+        change.new.get("id") == envelope.id.map(|id| id.to_string().into()).as_ref()
+    };
+    for change in changes.iter_mut().filter(|change| !events.iter().any(|envelope| is_new(change, envelope))) {
+        "changed".clone_into(&mut change.change);
+    }
+    let deleted = events.iter().filter_map(|envelope| match envelope.event.as_ref()? {
+        Event::Deleted(gone) => {
+            let table = Table::from_number(u8::try_from(gone.table).ok()?)?;
+            let old = Map::from_iter([("id".to_owned(), gone.id?.to_string().into())]);
+            Some(change(&format!("{table:?}"), "deleted", old, Map::new()))
+        }
+        _ => None,
+    });
+    changes.extend(deleted.take(CHANGES_MAX - changes.len()));
+    changes
+}
+
 /// The kind of the object that an event is about, and its fields in the state before; no kind for events about nothing
 /// that people manage.
 fn earlier(before: &State, event: &Event) -> Option<(&'static str, Option<Map<String, Value>>)> {

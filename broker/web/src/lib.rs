@@ -36,6 +36,7 @@ use selvedge_broker_core::decision::Decider;
 use selvedge_broker_core::issuer::Issuer;
 use selvedge_broker_core::routing::Routing;
 use selvedge_broker_core::secrets::Secrets;
+use selvedge_broker_core::workers::Workers;
 use selvedge_broker_edge::Edge;
 use selvedge_cluster::Cluster;
 use selvedge_proto::identity::Anchors;
@@ -47,6 +48,7 @@ use server::{input, limit, listener, metrics, problem, router};
 pub use ask::{AdminService, Hook};
 pub use auth::Need;
 pub use bearer::{DIRECTORY_PREFIX, EnrolSecret, TOKEN_PREFIX, new_secret, sha256};
+pub use changes::without_old_values;
 pub use limit::{CALLERS_MAX, REQUESTS_PER_CALLER_MAX};
 pub use listener::{
     CONNECTIONS_MAX, CONNECTIONS_PER_PREFIX_MAX, HANDSHAKE_TIMEOUT, HEADER_TIMEOUT, STREAMS_PER_CONNECTION_MAX, Source,
@@ -96,6 +98,7 @@ pub struct Context {
     pub viewers: Arc<Semaphore>,
     requests: Arc<Semaphore>,
     ignored: scim::Ignored,
+    workers: Arc<Workers>,
     /// The listener's certificate, once it serves.
     certificates: OnceLock<Arc<Certificates>>,
 }
@@ -147,6 +150,7 @@ impl Context {
             exporter,
             login,
             limiter: limit::Limiter::default(),
+            workers: Workers::watch(),
             callers: Places::default(),
             followers: Arc::new(Semaphore::new(FOLLOWERS_MAX)),
             viewers: Arc::new(Semaphore::new(VIEWERS_MAX)),

@@ -17,7 +17,7 @@ use axum::extract::{Request, State};
 use axum::http::StatusCode;
 use axum::response::{IntoResponse as _, Response};
 use axum::routing::post;
-use selvedge_broker_audit::{AdminChange, Record};
+use selvedge_broker_audit::AdminChange;
 use selvedge_broker_edge::knock;
 use selvedge_broker_edge::standing::{self, Unfit};
 use selvedge_domain::command::Subject;
@@ -105,10 +105,9 @@ async fn whole(context: &Context, renewal: &Renewal, source: SocketAddr) -> Resu
             "renewed a voter's certificate without a quorum; its next renewal will be committed"
         );
         let (actor_name, action, outcome) = (String::new(), "renew".to_owned(), "done".to_owned());
-        let (position, changes) = (None, Vec::new());
-        let change = AdminChange { actor, actor_name, action, target, outcome, position, source, changes };
-        // Failing to write the record is no reason to keep the voter out.
-        let _ = context.audit.append_durable(&Record::AdminChange(change)).await;
+
+        let change = AdminChange { actor, actor_name, action, target, outcome, source, ..AdminChange::default() };
+        context.audit.note_change(change).await;
     }
     Ok(Renewed { chain_pem: issued.chain_pem })
 }

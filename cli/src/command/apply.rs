@@ -342,6 +342,9 @@ fn summary(object: &Object) -> String {
                 Protocol::Hec => " (hec)",
                 Protocol::Https => " (https)",
                 Protocol::Kafka => " (kafka)",
+                Protocol::Datadog => " (datadog)",
+                Protocol::Elasticsearch => " (elasticsearch)",
+                Protocol::Otlp => " (otlp)",
             };
             format!("{}{protocol}{}", receiver.address, if receiver.uses_tls() { " over TLS" } else { "" })
         }

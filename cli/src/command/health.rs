@@ -19,7 +19,9 @@ pub struct Args {
 pub async fn run(args: Args, global: &Global) -> anyhow::Result<ExitCode> {
     let client = super::client(global)?;
     let view: Value = client.read("/api/v1/cluster", &[]).await?;
-    let brokers = super::cluster::brokers(&view).filter(|row| row["removed"] == false);
+    // Brokers with the role `web` report for those without.
+    let has_web = |row: &&Value| row["roles"].as_array().is_none_or(|roles| roles.contains(&"web".into()));
+    let brokers = super::cluster::brokers(&view).filter(|row| row["removed"] == false).filter(has_web);
     let brokers = brokers.filter_map(|row| Some((row["name"].as_str()?, client.at(row["web"].as_str()?)?)));
     let asked = brokers.map(|(name, one)| async move {
         let answer = one.read::<Value>("/api/v1/health", &[]).await;

@@ -114,7 +114,9 @@ fn verify(input: impl BufRead, pin: Pin) -> anyhow::Result<Report> {
 fn event_in(text: &str) -> Option<Value> {
     let (start, end) = (text.find('{')?, text.rfind('}')?);
     let value: Value = serde_json::from_str(text.get(start..=end)?).ok()?;
-    let raw = ["/_raw", "/result/_raw", "/message"].into_iter().find_map(|path| value.pointer(path)?.as_str());
+    let raw = ["/_raw", "/result/_raw", "/message", "/_source/message"]
+        .into_iter()
+        .find_map(|path| value.pointer(path)?.as_str());
     let inner = raw.and_then(|raw| serde_json::from_str(raw.get(raw.find('{')?..)?.trim_end()).ok());
     Some(inner.unwrap_or(value))
 }

@@ -1,7 +1,10 @@
 //! `selvedge audit verify`: checks every byte of the journals in a directory.
 
-use std::path::PathBuf;
+use std::collections::BTreeMap;
+use std::path::{Path, PathBuf};
 use std::process::ExitCode;
+
+use selvedge_broker::audit::{JournalGap, Record, open_gap};
 
 use selvedge_storage::audit;
 use serde_json::{Value, json};
@@ -14,7 +17,7 @@ pub async fn run(dir: PathBuf, as_json: bool) -> anyhow::Result<ExitCode> {
     if audit::streams(&dir)?.is_empty() && inside.is_dir() {
         anyhow::bail!("`{}` is a data directory: verify `{}`", dir.display(), inside.display());
     }
-    let report = tokio::task::spawn_blocking(move || audit::verify(&dir)).await??;
+    let (report, gaps) = tokio::task::spawn_blocking(move || verify(&dir)).await??;
     let whole = report.broken.is_empty();
     if as_json {
         let stream = |stream: &audit::StreamReport| {
@@ -31,7 +34,9 @@ pub async fn run(dir: PathBuf, as_json: bool) -> anyhow::Result<ExitCode> {
         };
         let streams: Vec<Value> = report.streams.iter().map(stream).collect();
         let broken: Vec<Value> = report.broken.iter().map(|place| broken(place)).collect();
-        output::json(&json!({ "ok": whole, "records": report.records(), "streams": streams, "broken": broken }))?;
+        output::json(&json!({
+        "ok": whole, "records": report.records(), "streams": streams, "broken": broken, "gaps": gaps,
+        }))?;
     } else {
         let row = |stream: &audit::StreamReport| {
             let (first, last) = (stream.first_seq, stream.first_seq + stream.records);
@@ -51,7 +56,28 @@ pub async fn run(dir: PathBuf, as_json: bool) -> anyhow::Result<ExitCode> {
             ))?;
         }
         let all = if whole { format!("all {}", report.records()) } else { format!("the other {}", report.records()) };
-        output::line(format_args!("\n{all} records are intact"))?;
+        let but = if gaps.is_empty() { "" } else { ", but the journal has gaps:" };
+        output::line(format_args!("\n{all} records are intact{but}"))?;
+        for JournalGap { since_ms, until_ms, lost, refused, error } in gaps {
+            let until = if until_ms == 0 { "now".to_owned() } else { output::moment(until_ms) };
+            output::line(output::clean(&format!(
+                "  {} to {until}: {lost} records lost, {refused} requests turned away ({error})",
+                output::moment(since_ms)
+            )))?;
+        }
     }
     Ok(if whole { ExitCode::SUCCESS } else { ExitCode::from(NO) })
+}
+
+/// Also returns the times in which the journal could not be written.
+fn verify(dir: &Path) -> anyhow::Result<(audit::Report, Vec<JournalGap>)> {
+    let mut gaps = BTreeMap::new();
+    let report = audit::verify_each(dir, &mut |record| {
+        if String::from_utf8_lossy(record.body()).contains(r#""kind":"journal.gap""#)
+            && let Ok(Record::JournalGap(gap)) = serde_json::from_slice(record.body())
+        {
+            gaps.insert((record.stream, record.seq), gap);
+        }
+    })?;
+    Ok((report, gaps.into_values().chain(open_gap(&dir.canonicalize()?)).collect()))
 }

@@ -106,7 +106,15 @@ impl Connection {
                     // The program was told that all of this has arrived.
                     let mut rest = vec![0; socket.recv_queue()];
                     if rest.is_empty() || socket.recv_slice(&mut rest) == Ok(rest.len()) {
-                        writer.write_all(&rest).await?;
+                        // The application may not read until its answers, which nobody wants any more, are taken.
+                        let discard = async {
+                            let _ = tokio::io::copy(&mut reader, &mut tokio::io::sink()).await;
+                            std::future::pending().await
+                        };
+                        tokio::select! {
+                            written = writer.write_all(&rest) => written?,
+                            () = discard => {}
+                        }
                     } else {
                         broken.cancel();
                     }

@@ -115,7 +115,7 @@ impl Tour {
     }
 
     /// Opens a watched session that is carried by the broker of a region.
-    async fn carried_by(&mut self, region: Region) -> anyhow::Result<Framing> {
+    pub(super) async fn carried_by(&mut self, region: Region) -> anyhow::Result<Framing> {
         let seat = format!("allowed-{}", region.name());
         // The first session of a client uses the nearest broker, which may recommend a better one for the next.
         self.fresh_listener(&seat, apps::CHAT).await?;

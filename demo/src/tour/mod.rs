@@ -19,6 +19,7 @@ mod reach;
 mod rehearsal;
 mod revoke;
 mod service;
+mod stress;
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -57,7 +58,7 @@ const TALK_LINES: usize = 64;
 const TALK_LINE_BYTES: usize = 4_000;
 
 /// The steps, in order.
-const STEPS: [&str; 27] = [
+const STEPS: [&str; 29] = [
     "transfer 64 MiB without a changed byte",
     "a denied application looks like one that does not exist",
     "a workload reaches its application in another region, and nothing else",
@@ -85,6 +86,8 @@ const STEPS: [&str; 27] = [
     "a user with only a browser opens an application through the portal",
     "a connector reports that it is ready, reloads, drains, and is deleted",
     "a deny holds while a fact is unknown, and a policy asks for a second factor",
+    "a follower that is cut off only from the leader keeps its sessions",
+    "a broker with a full journal sends its users elsewhere, and its changes are still recorded",
 ];
 
 /// The measurements of the tour.
@@ -194,6 +197,8 @@ impl Tour {
             25 => self.through_portal().await,
             26 => self.retired().await,
             27 => self.doubted().await,
+            28 => self.link_broken().await,
+            29 => self.journal_filled().await,
             other => bail!("step {other} does not exist"),
         }
     }

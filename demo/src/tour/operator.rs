@@ -27,7 +27,7 @@ impl Tour {
         Ok(format!("after {took_ms:.0} ms: `{message}`; healthy again once it is back"))
     }
 
-    async fn healthy(&self) -> anyhow::Result<()> {
+    pub(super) async fn healthy(&self) -> anyhow::Result<()> {
         until("a healthy cluster", RECOVERY_LIMIT, async || self.world.cli.ok(&["health"]).await.map(drop)).await
     }
 

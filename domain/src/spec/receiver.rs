@@ -54,12 +54,12 @@ pub struct Receiver {
     #[schema(value_type = Framing)]
     #[prost(enumeration = "Framing", tag = "10")]
     pub framing: i32,
-    /// For `hec` and `https`: the token that brokers present. For `https`, it takes the place of `{token}` in `path` instead,
+    /// For protocols over HTTP: the token or API key that brokers present. For `https`, it takes the place of `{token}` in `path` instead,
     /// if that has it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[prost(message, optional, tag = "11")]
     pub token: Option<SecretText>,
-    /// For `https`: path and query of the URL; `/` if omitted.
+    /// For `https`, `datadog`, `elasticsearch` and `otlp`: path and query of the URL; the usual one if omitted.
     #[serde(default, skip_serializing_if = "is_default")]
     #[prost(string, tag = "12")]
     pub path: String,
@@ -71,11 +71,11 @@ pub struct Receiver {
     #[serde(default, skip_serializing_if = "is_default")]
     #[prost(string, tag = "14")]
     pub topic: String,
-    /// For `kafka` and `https`: the user that brokers log in as.
+    /// For `kafka`, `https`, `elasticsearch` and `otlp`: the user that brokers log in as.
     #[serde(default, skip_serializing_if = "is_default")]
     #[prost(string, tag = "15")]
     pub user: String,
-    /// For `kafka` and `https`: the user's password.
+    /// For `kafka`, `https`, `elasticsearch` and `otlp`: the user's password.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[prost(message, optional, tag = "16")]
     pub password: Option<SecretText>,
@@ -133,6 +133,12 @@ pub enum Protocol {
     Https = 2,
     /// Apache Kafka.
     Kafka = 3,
+    /// Datadog's intake for logs.
+    Datadog = 4,
+    /// Elasticsearch's bulk API.
+    Elasticsearch = 5,
+    /// OpenTelemetry logs, as JSON over HTTP.
+    Otlp = 6,
 }
 
 /// What a record looks like to a receiver.

@@ -23,6 +23,8 @@ fn the_start_and_end_of_a_session_and_a_denial_are_recorded_and_delivered() {
     let open = siem.first("session.open", |record| record["party"]["name"] == "ann@test.example");
     assert_eq!((open["host"].as_str(), open["port"].as_u64()), (Some("shop.internal"), Some(port.into())));
     assert_eq!((&open["policies"][0], &open["segment_name"]), (&"sales-shop".into(), &"shop".into()));
+    let (party, address) = (&open["party"], &open["connector_address"]);
+    assert_eq!([&party["platform"], &party["directory"], address], [std::env::consts::OS, "people", "127.0.0.1"]);
     let close = siem.first("session.close", |record| record["session"] == open["session"]);
     assert_eq!((close["up_bytes"].as_u64() > Some(0), close["down_bytes"].as_u64() > Some(0)), (true, true));
 

@@ -35,6 +35,13 @@ impl Splunk {
             let acks: BTreeMap<_, _> = asked["acks"].iter().map(told).collect();
             return (200, cookie, json!({ "acks": acks }).to_string());
         }
+        if request.body.contains(r#""index":"typo""#) {
+            return (
+                400,
+                cookie,
+                json!({ "text": "Incorrect index", "code": 7, "invalid-event-number": 1 }).to_string(),
+            );
+        }
         let id = batches.len();
         batches.push(true);
         for (number, event) in serde_json::Deserializer::from_str(&request.body).into_iter::<Value>().enumerate() {
@@ -74,4 +81,31 @@ fn indexers_behind_a_balancer_get_each_record_once_despite_limits_and_a_bad_even
     wait("their confirmation", || deployment.json(&["receiver", "list", "--json"])["receivers"][0]["waiting"] == 0);
     assert_eq!(indexed().into_values().collect::<BTreeSet<_>>(), [1].into(), "{:?}", indexed());
     assert!(said(&deployment.run(&["health"])).contains("rejected 1 records"));
+}
+
+#[test]
+fn a_wrong_index_holds_records_back_after_a_few_and_they_arrive_once_it_is_corrected() {
+    let (deployment, splunk) = (Deployment::start(binary(), 1), Arc::<Mutex<Splunk>>::default());
+    let answering = splunk.clone();
+    let server = WebServer::with_headers(move |request| {
+        let mut splunk = answering.lock().expect("not poisoned");
+        splunk.requests = 0;
+        splunk.answer(request)
+    });
+    std::fs::write(deployment.path("token"), "5f0c\n").expect("a file");
+    let apply = |index: &str| {
+        let (address, hec) = (server.address, format!("{{acknowledge: true, index: {index}}}"));
+        let yaml = format!(
+            "{{kind: Receiver, name: siem, address: '{address}', protocol: hec, token: {{file: token}}, hec: {hec}}}"
+        );
+        assert!(deployment.apply(&yaml).status.success());
+    };
+    apply("typo");
+    let token = deployment.directory("people");
+    (0..60).for_each(|number| drop(deployment.user(&token, &format!("user{number}@test.example"))));
+    wait("the error", || deployment.ok(&["receiver", "list", "--json"]).contains("rejects every record"));
+    apply("main");
+    let journal = ids(&deployment.ok(&["audit", "show", "--json"]));
+    wait("the others", || splunk.lock().expect("not poisoned").indexed.len() >= journal.len() - 20);
+    assert!(said(&deployment.run(&["health"])).contains("rejected 20 records"));
 }

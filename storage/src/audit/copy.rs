@@ -72,7 +72,8 @@ impl Copy {
         if let Some((file, size)) = &mut self.open {
             let written = file.write_all(&bytes).and_then(|()| file.sync_data());
             if let Err(error) = written {
-                // What was written of it is removed when the copy is opened again.
+                // The next attempt may append to this file. If this fails too, opening the copy again repairs it.
+                let _ = file.set_len(*size);
                 self.open = None;
                 return Err(Error::io("write", &self.dir)(error));
             }

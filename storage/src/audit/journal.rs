@@ -18,7 +18,8 @@ use parking_lot::{Condvar, Mutex, MutexGuard};
 use tokio::sync::{oneshot, watch};
 
 use super::{
-    BODY_BYTES_MAX, Broken, PENDING_BYTES_MAX, QUOTA_BYTES, Reader, SEGMENT_AGE_MS, SEGMENT_BYTES, StreamId, record,
+    BODY_BYTES_MAX, Broken, PENDING_BYTES_MAX, QUOTA_BYTES, Reader, SEGMENT_AGE_MS, SEGMENT_BYTES, Stored, StreamId,
+    record,
     recover::{Head, recover},
     segment::{Segment, list_streams, segment_behind, segments},
 };
@@ -26,13 +27,16 @@ use crate::{
     Error,
     dir::{make_private, sync_dir},
     metrics::{
-        AUDIT_BATCH_RECORDS, AUDIT_BROKEN_STREAMS, AUDIT_DISK_BYTES, AUDIT_QUEUE_BYTES, AUDIT_REFUSED_TOTAL,
-        AUDIT_SYNC_SECONDS,
+        AUDIT_BATCH_RECORDS, AUDIT_BROKEN_STREAMS, AUDIT_DISK_BYTES, AUDIT_QUEUE_BYTES, AUDIT_QUOTA_BYTES,
+        AUDIT_REFUSED_TOTAL, AUDIT_SYNC_SECONDS,
     },
 };
 
 /// Delay before retrying to repair a segment after a failed write.
 const REPAIR_PAUSE: Duration = Duration::from_secs(1);
+
+/// A segment takes at most one part in this many of the quota, so that little is deleted at a time.
+const QUOTA_SEGMENTS: u64 = 32;
 
 /// Limits of a journal.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -94,6 +98,7 @@ struct Shared {
     work: Condvar,
     /// Total size of all streams on this disk.
     disk_bytes: AtomicU64,
+    quota_bytes: AtomicU64,
     durable: watch::Sender<u64>,
 }
 
@@ -150,9 +155,10 @@ impl Journal {
             inner: Mutex::new(inner),
             work: Condvar::new(),
             disk_bytes: AtomicU64::new(disk_bytes),
+            quota_bytes: AtomicU64::new(options.quota_bytes),
             durable: watch::Sender::new(head.seq),
         });
-        let mut writer = Writer { shared: shared.clone(), open: None, durable: head };
+        let mut writer = Writer { shared: shared.clone(), open: None, durable: head, is_failing: false };
         let thread = std::thread::Builder::new()
             .name("selvedge-audit".to_owned())
             .spawn(move || writer.run())
@@ -233,7 +239,13 @@ impl Journal {
 
     /// The limit for [`Journal::disk_bytes`].
     pub fn quota_bytes(&self) -> u64 {
-        self.shared.options.quota_bytes
+        self.shared.quota_bytes.load(Ordering::Relaxed)
+    }
+
+    /// Changes that limit.
+    pub fn set_quota_bytes(&self, bytes: u64) {
+        self.shared.quota_bytes.store(bytes, Ordering::Relaxed);
+        metrics::gauge!(AUDIT_QUOTA_BYTES).set(bytes as f64);
     }
 
     /// Opens a reader for a stream on this disk. The stream of this boot is followed as it grows, durable records only.
@@ -265,6 +277,20 @@ impl Journal {
         }
         metrics::gauge!(AUDIT_DISK_BYTES).set(self.disk_bytes() as f64);
         Ok(freed)
+    }
+
+    /// Deletes the first segment of a stream without reading it, and an earlier stream with its last segment.
+    pub fn delete(&self, oldest: &Stored) -> Result<(), Error> {
+        let dir = self.shared.root.join(oldest.stream.to_string());
+        let path = Segment::new(&dir, oldest.first_seq).path;
+        fs::remove_file(&path).map_err(Error::io("remove", &path))?;
+        self.shared.disk_bytes.fetch_sub(oldest.bytes, Ordering::Relaxed);
+        metrics::gauge!(AUDIT_DISK_BYTES).set(self.disk_bytes() as f64);
+        sync_dir(&dir)?;
+        if oldest.last_seq.is_none() && fs::remove_dir(&dir).is_ok() {
+            self.ends.lock().remove(&oldest.stream);
+        }
+        Ok(())
     }
 
     fn delete_sealed_of(&self, stream: StreamId, before_ms: u64, needed_from: u64) -> Result<u64, Error> {
@@ -332,7 +358,7 @@ impl Shared {
         if queued > PENDING_BYTES_MAX {
             return Err(Error::AuditFull { what: "its write queue is full" });
         }
-        if self.disk_bytes.load(Ordering::Relaxed) + queued as u64 > self.options.quota_bytes {
+        if self.disk_bytes.load(Ordering::Relaxed) + queued as u64 > self.quota_bytes.load(Ordering::Relaxed) {
             return Err(Error::AuditFull { what: "its disk quota is used up" });
         }
         let seq = inner.head.seq + 1;
@@ -356,6 +382,8 @@ struct Writer {
     shared: Arc<Shared>,
     open: Option<Open>,
     durable: Head,
+    /// The last write failed.
+    is_failing: bool,
 }
 
 struct Open {
@@ -382,6 +410,7 @@ impl Writer {
             match result {
                 Ok(()) => {
                     self.durable = batch.head;
+                    self.is_failing = false;
                     self.shared.durable.send_replace(batch.head.seq);
                     for waiting in batch.waiting {
                         // Ignore callers that have stopped waiting.
@@ -434,8 +463,9 @@ impl Writer {
     fn write(&mut self, batch: &Batch) -> Result<(), Error> {
         let options = self.shared.options;
         let added = batch.bytes.len() as u64;
+        let segment_bytes = options.segment_bytes.min(self.shared.quota_bytes.load(Ordering::Relaxed) / QUOTA_SEGMENTS);
         self.open.take_if(|open| {
-            open.durable_bytes + added > options.segment_bytes
+            open.durable_bytes + added > segment_bytes
                 || open.since.elapsed() >= Duration::from_millis(options.segment_age_ms)
         });
         if self.open.is_none() {
@@ -462,7 +492,9 @@ impl Writer {
 
     /// Discards all records that are not durable, and returns the error to their callers.
     fn fail(&mut self, error: Error, mut waiting: Vec<oneshot::Sender<Result<(), Error>>>) {
-        tracing::error!(%error, "cannot write the audit journal");
+        if !std::mem::replace(&mut self.is_failing, true) {
+            tracing::error!(%error, "cannot write the audit journal");
+        }
         {
             let mut inner = self.shared.inner.lock();
             inner.head = self.durable;

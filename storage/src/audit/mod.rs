@@ -16,6 +16,7 @@ mod reader;
 mod record;
 mod recover;
 mod segment;
+mod stored;
 #[cfg(test)]
 mod tests;
 mod verify;
@@ -26,7 +27,8 @@ pub use journal::{Journal, Options, Ticket};
 pub use reader::Reader;
 pub use record::{Record, StreamId};
 pub use segment::{segment_behind, streams};
-pub use verify::{Broken, Report, StreamReport, verify, verify_stream};
+pub use stored::Stored;
+pub use verify::{Broken, Report, StreamReport, verify, verify_each, verify_stream};
 
 /// Maximum size of a record's body.
 pub const BODY_BYTES_MAX: usize = 1 << 20;
@@ -36,5 +38,5 @@ pub const PENDING_BYTES_MAX: usize = 16 << 20;
 pub const SEGMENT_BYTES: u64 = 64 << 20;
 /// Age at which a segment is sealed.
 pub const SEGMENT_AGE_MS: u64 = 3_600_000;
-/// Maximum total size of all segments on this disk; beyond it the journal refuses records.
+/// Default of the maximum total size of all segments on this disk; beyond it the journal refuses records.
 pub const QUOTA_BYTES: u64 = 10 << 30;

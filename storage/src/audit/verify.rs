@@ -75,6 +75,11 @@ pub struct StreamReport {
 /// Records missing at the end of a stream can only be detected by comparing [`StreamReport::head`] with a copy stored
 /// elsewhere. **Errors:** only if the files cannot be read; broken records are in the report.
 pub fn verify(root: &Path) -> Result<Report, Error> {
+    verify_each(root, &mut |_| {})
+}
+
+/// [`verify`], which also shows `visit` each intact record, some of them more than once.
+pub fn verify_each(root: &Path, visit: &mut dyn FnMut(&Record)) -> Result<Report, Error> {
     let listing = list_streams(root)?;
     let mut report = Report::default();
     for name in listing.foreign {
@@ -82,7 +87,7 @@ pub fn verify(root: &Path) -> Result<Report, Error> {
         report.broken.push(Arc::new(Broken { stream: name, segment: String::new(), offset: 0, seq: 0, why }));
     }
     for stream in listing.known {
-        match verify_stream(root, stream) {
+        match walk_stream(root, stream, visit) {
             Ok(stream) => report.streams.push(stream),
             Err(Error::AuditBroken(place)) => report.broken.push(place),
             Err(error) => return Err(error),
@@ -93,13 +98,21 @@ pub fn verify(root: &Path) -> Result<Report, Error> {
 
 /// Checks every byte of one stream.
 pub fn verify_stream(root: &Path, stream: StreamId) -> Result<StreamReport, Error> {
+    walk_stream(root, stream, &mut |_| {})
+}
+
+fn walk_stream(root: &Path, stream: StreamId, visit: &mut dyn FnMut(&Record)) -> Result<StreamReport, Error> {
     let dir = root.join(stream.to_string());
     let mut attempts = 0;
     loop {
         let listing = segments(&dir)?;
         let sizes = || listing.known.iter().map(|segment| segment.path.metadata().map_or(0, |meta| meta.len()));
         let before: u64 = sizes().sum();
-        let result = Walk::new(stream).run(&listing.known, listing.foreign.first());
+        let result = Walk::new(stream, visit).run(&listing.known, listing.foreign.first());
+        // Retention may have deleted the oldest segments meanwhile.
+        if result.is_err() && listing.known.first().is_some_and(|oldest| !oldest.path.exists()) {
+            continue;
+        }
         let Err(Failed { error, at_end: true }) = result else { return result.map_err(|failed| failed.error) };
         // The writer may be in the middle of writing the last record.
         attempts += 1;
@@ -120,15 +133,16 @@ struct Failed {
     at_end: bool,
 }
 
-struct Walk {
+struct Walk<'a> {
+    visit: &'a mut dyn FnMut(&Record),
     report: StreamReport,
     next_seq: Option<u64>,
 }
 
-impl Walk {
-    fn new(stream: StreamId) -> Walk {
+impl<'a> Walk<'a> {
+    fn new(stream: StreamId, visit: &'a mut dyn FnMut(&Record)) -> Self {
         let report = StreamReport { stream, first_seq: 1, records: 0, segments: 0, head: [0; 32] };
-        Walk { report, next_seq: None }
+        Walk { visit, report, next_seq: None }
     }
 
     fn run(mut self, segments: &[Segment], foreign: Option<&String>) -> Result<StreamReport, Failed> {
@@ -171,6 +185,7 @@ impl Walk {
                 Failed { at_end, ..failed }
             })?;
             offset += record::FRAME_BYTES + record.bytes().len();
+            (self.visit)(&record);
             self.report.records += 1;
             self.report.head = record.hash;
             self.next_seq = Some(seq + 1);

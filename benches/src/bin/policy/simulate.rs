@@ -95,6 +95,9 @@ fn open(number: u64, about: u64, inputs: &str) -> anyhow::Result<SessionOpen> {
         presenter: format!("spiffe://example.com/client/5-{number}"),
         presenter_name: format!("laptop-{number}"),
         source: "192.0.2.7".to_owned(),
+        platform: "linux".to_owned(),
+        country: String::new(),
+        directory: "people".to_owned(),
     };
     Ok(SessionOpen {
         session: format!("{number:032x}"),
@@ -111,6 +114,8 @@ fn open(number: u64, about: u64, inputs: &str) -> anyhow::Result<SessionOpen> {
             started_ms: NOW_MS,
             trace: format!("{number:032x}"),
             destination: String::new(),
+            segment_group: String::new(),
+            connector_address: "192.0.2.8".to_owned(),
         },
         position: Id::new(1, 1),
         revision: 1,

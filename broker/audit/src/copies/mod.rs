@@ -7,17 +7,20 @@ mod send;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, OnceLock};
+use std::sync::Arc;
 
 use parking_lot::Mutex;
 use selvedge_cluster::Caller;
 use selvedge_domain::Id;
 use selvedge_proto::relay::copies_server::{self, CopiesServer};
-use selvedge_proto::relay::{HeldReply, HeldRequest, HeldStream, StoreReply, StoreRequest};
-use selvedge_storage::audit::{Copy, StreamId, delete_copied_before, streams};
+use selvedge_proto::relay::{
+    HeldReply, HeldRequest, HeldStream, RecordedReply, RecordedRequest, StoreReply, StoreRequest,
+};
+use selvedge_storage::audit::{Copy, Record as StoredRecord, Stored, StreamId, delete_copied_before, streams};
 use serde::{Deserialize, Serialize};
 use tonic::{Request, Response, Status};
 
+use crate::{Log, Record};
 pub(super) use send::held;
 pub use send::run;
 
@@ -25,6 +28,8 @@ pub use send::run;
 const DIR: &str = "audit-copies";
 /// What this broker remembers about them.
 const NOTES: &str = "notes.json";
+/// A record names its kind this near to its start.
+const KIND_WITHIN_BYTES: usize = 256;
 
 /// The copies that this broker holds.
 #[derive(Default)]
@@ -97,13 +102,27 @@ impl Copies {
         });
     }
 
-    /// Deletes what no receiver needs; `is_gone` says whether a broker will not write any more.
-    pub fn sweep(&self, receivers: &[Id], is_gone: impl Fn(u64) -> bool) {
-        for stream in streams(&self.root).unwrap_or_default() {
-            let needed = receivers.iter().map(|receiver| self.next(*receiver, stream)).min().unwrap_or(u64::MAX);
+    /// Deletes what no receiver needs, and the oldest records beyond each broker's share of `bytes_max`. `is_gone` says whether a
+    /// broker will not write any more.
+    pub fn sweep(&self, receivers: &[Id], bytes_max: u64, is_gone: impl Fn(u64) -> bool) {
+        let mut newest_first = streams(&self.root).unwrap_or_default();
+        newest_first.sort_by(|one, other| other.cmp(one));
+        let bytes_max = bytes_max / self.brokers().len().max(1) as u64;
+        let mut kept_bytes: BTreeMap<u64, u64> = BTreeMap::new();
+        for stream in newest_first {
+            let mut needed = receivers.iter().map(|receiver| self.next(*receiver, stream)).min().unwrap_or(u64::MAX);
+            // A broker copies its earlier boots before the current one.
+            let is_earlier = kept_bytes.contains_key(&stream.broker);
+            let bytes = kept_bytes.entry(stream.broker).or_default();
+            for segment in Stored::of(&self.root, stream).unwrap_or_default().iter().rev() {
+                *bytes += segment.bytes;
+                if *bytes > bytes_max {
+                    needed = needed.max(segment.last_seq.map_or(u64::MAX, |last_seq| last_seq + 1));
+                }
+            }
             let mut open = self.open.lock();
             let Ok(next_seq) = self.copy(&mut open, stream).map(|copy| copy.next_seq()) else { continue };
-            let is_over = self.is_complete(stream) && needed >= next_seq && is_gone(stream.broker);
+            let is_over = needed >= next_seq && (is_earlier || self.is_complete(stream) && is_gone(stream.broker));
             match delete_copied_before(&self.root, stream, needed, is_over) {
                 Ok(0) if is_over => {
                     open.remove(&stream);
@@ -163,27 +182,39 @@ impl Copies {
 }
 
 /// The copies' service on the peer listener.
-pub struct CopiesService(Arc<OnceLock<Arc<Copies>>>);
+pub struct CopiesService {
+    copies: Arc<Copies>,
+    log: Log,
+}
 
 impl CopiesService {
-    /// Creates the service over copies that are opened later.
-    pub fn new(copies: Arc<OnceLock<Arc<Copies>>>) -> CopiesServer<Self> {
-        CopiesServer::new(Self(copies)).max_decoding_message_size(2 * send::BATCH_BYTES)
+    /// Creates the service.
+    pub fn new(copies: Arc<Copies>, log: Log) -> CopiesServer<Self> {
+        CopiesServer::new(Self { copies, log }).max_decoding_message_size(2 * send::BATCH_BYTES)
     }
+}
 
-    fn copies(&self) -> Result<Arc<Copies>, Status> {
-        self.0.get().cloned().ok_or_else(|| Status::unavailable("this broker is starting"))
+/// The position of the change that a copied record is about.
+fn change_in(record: &[u8]) -> Option<Id> {
+    // Most records are about sessions, and need not be parsed.
+    const KIND: &[u8] = br#""kind":"admin.change""#;
+    record.windows(KIND.len()).take(KIND_WITHIN_BYTES).find(|window| *window == KIND)?;
+    match serde_json::from_slice(StoredRecord::parse(record.to_vec()).ok()?.body()).ok()? {
+        Record::AdminChange(change) if !change.unchanged => change.position,
+        _ => None,
     }
 }
 
 #[tonic::async_trait]
 impl copies_server::Copies for CopiesService {
     async fn store(&self, request: Request<StoreRequest>) -> Result<Response<StoreReply>, Status> {
-        let (copies, caller) = (self.copies()?, Caller::of(&request)?.node);
+        let (copies, log, caller) = (self.copies.clone(), self.log.clone(), Caller::of(&request)?.node);
         let StoreRequest { boot, records, complete } = request.into_inner();
         let stream = StreamId { broker: caller, boot };
         let store = move || {
+            let changes: Vec<Id> = records.iter().filter_map(|record| change_in(record)).collect();
             let next_seq = copies.store(stream, records)?;
+            log.shared.changes.lock().safe(changes);
             if complete {
                 copies.complete(stream);
             }
@@ -194,8 +225,14 @@ impl copies_server::Copies for CopiesService {
         Ok(Response::new(StoreReply { next_seq }))
     }
 
+    async fn recorded(&self, request: Request<RecordedRequest>) -> Result<Response<RecordedReply>, Status> {
+        Caller::of(&request)?;
+        let RecordedRequest { epoch, seqs } = request.into_inner();
+        Ok(Response::new(self.log.shared.changes.lock().reply(epoch, &seqs)))
+    }
+
     async fn held(&self, request: Request<HeldRequest>) -> Result<Response<HeldReply>, Status> {
-        let copies = self.copies()?;
+        let copies = self.copies.clone();
         Caller::of(&request)?;
         let broker = request.into_inner().broker;
         let held = tokio::task::spawn_blocking(move || copies.of(broker)).await;

@@ -1,20 +1,20 @@
 //! Sends this broker's journal to another broker as it grows.
 
 use std::collections::BTreeMap;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use selvedge_broker_core::routing::Routing;
 use selvedge_cluster::Cluster;
 use selvedge_domain::State;
-use selvedge_domain::rows::{Broker, Receiver};
+use selvedge_domain::rows::Broker;
 use selvedge_proto::relay::copies_client::CopiesClient;
 use selvedge_proto::relay::{HeldRequest, StoreRequest};
 use selvedge_storage::audit::StreamId;
 use tokio_util::sync::CancellationToken;
-use tonic::Status;
+use tonic::{Code, Status};
 
 use crate::export::cursor;
-use crate::{Log, metrics};
+use crate::{Log, metrics, retention};
 
 /// Most records and bytes in one request.
 const BATCH_RECORDS: usize = 4_096;
@@ -23,12 +23,14 @@ pub(super) const BATCH_BYTES: usize = 1 << 21;
 const GATHER: Duration = Duration::from_millis(200);
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
 const RETRY: Duration = Duration::from_secs(2);
+/// How long a broker that could not store a copy is the last choice.
+const FULL_PAUSE: Duration = Duration::from_secs(600);
 /// How long the last records may take to be copied when this broker stops.
 const LAST_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Copies the journal to another broker until `stop`, and then its end.
 pub async fn run(cluster: Cluster, log: Log, routing: std::sync::Arc<Routing>, stop: CancellationToken) {
-    let sender = Sender { cluster, log, routing };
+    let mut sender = Sender { cluster, log, routing, full: BTreeMap::new() };
     loop {
         if let Some(holder) = sender.holder() {
             tokio::select! {
@@ -36,6 +38,9 @@ pub async fn run(cluster: Cluster, log: Log, routing: std::sync::Arc<Routing>, s
                 // The holder may have stopped, or be overloaded: perhaps another one is better now.
                 Err(error) = sender.copy_to(holder) => {
                     ::metrics::counter!(metrics::COPY_FAILURES).increment(1);
+                    if matches!(error.code(), Code::FailedPrecondition | Code::Unimplemented) {
+                        sender.full.insert(holder, Instant::now() + FULL_PAUSE);
+                    }
                     tracing::debug!(holder, %error, "cannot copy the audit journal; retrying");
                 }
             }
@@ -55,6 +60,8 @@ struct Sender {
     cluster: Cluster,
     log: Log,
     routing: std::sync::Arc<Routing>,
+    /// Brokers that could not store a copy, and until when that counts.
+    full: BTreeMap<u64, Instant>,
 }
 
 impl Sender {
@@ -64,7 +71,9 @@ impl Sender {
         let region = state.broker(own).map(|broker| broker.region);
         let others = state.rows::<Broker>().filter(|broker| broker.node != own && !broker.removed);
         let live = others.filter(|broker| self.routing.alive(broker.node));
-        let order = |broker: &Broker| (Some(&broker.region) == region.as_ref(), broker.node.wrapping_sub(own));
+        let full = |broker: &Broker| self.full.get(&broker.node).filter(|until| Instant::now() < **until);
+        let order =
+            |broker: &Broker| (full(broker), Some(&broker.region) == region.as_ref(), broker.node.wrapping_sub(own));
         live.min_by_key(order).map(|broker| broker.node)
     }
 
@@ -79,11 +88,11 @@ impl Sender {
             }
         }
         let own = journal.stream();
-        let mut next = held.get(&own.boot).copied().unwrap_or(1);
+        let mut next = held.get(&own.boot).copied().unwrap_or(1).max(undelivered(&state, own, journal.durable_seq()));
         loop {
             next = self.copy_stream(holder, own, next).await?;
             ::metrics::gauge!(metrics::COPY_LAG).set((journal.durable_seq() + 1).saturating_sub(next) as f64);
-            let mut reader = journal.reader(own, next).map_err(failed)?;
+            let mut reader = journal.reader_of_kept(own, next).map_err(failed)?;
             if !reader.wait().await {
                 return Err(Status::cancelled("the journal is closed"));
             }
@@ -140,9 +149,9 @@ pub async fn held(cluster: &Cluster, holder: u64, of: u64) -> Result<BTreeMap<u6
     Ok(reply.streams.into_iter().map(|stream| (stream.boot, stream.next_seq)).collect())
 }
 
-/// The first record of an earlier stream that some receiver lacks; after its end if there is none.
+/// The first record of a stream that some receiver lacks; after its end if there is none.
 fn undelivered(state: &State, stream: StreamId, end: u64) -> u64 {
-    let next = state.rows::<Receiver>().map(|receiver| cursor(state, receiver.id(), stream)).min();
+    let next = retention::receivers(state).into_iter().map(|receiver| cursor(state, receiver.id(), stream)).min();
     next.unwrap_or(end + 1)
 }
 

@@ -129,7 +129,18 @@ fn user_activity(field: &str, time_ms: u64, broker: &str, record: &Value) -> Val
         "Policy" => record["policies"][0].clone(),
         "Connector" => record["connector_name"].clone(),
         "Host" => target.map_or_else(|| record["host"].clone(), |(host, _)| host.into()),
-        "Application" => record["segment_name"].clone(),
+        // Splunk Connect for Syslog recognises a line only if it has both.
+        "Application" => first_of(record, &["segment_name"]).into(),
+        "AppGroup" => first_of(record, &["segment_group", "segment_name"]).into(),
+        "Customer" => text(&party["presenter"]).strip_prefix("spiffe://").and_then(|id| id.split('/').next()).into(),
+        "Idp" => party["directory"].clone(),
+        "Platform" if party["platform"] == "macos" => "mac".into(),
+        "Platform" => party["platform"].clone(),
+        "ClientCountryCode" => party["country"].clone(),
+        "ClientPrivateIP" => party["address"].clone(),
+        "ConnectorIP" => record["connector_address"].clone(),
+        "ConnectorZEN" if has_session => broker.into(),
+        "ServerIP" if record["destination"].is_string() => record["destination"].clone(),
         // ZPA's values for servers that were not configured, and for sessions that do not end at another client.
         "Server" | "c2c" => "0".into(),
         "ServerIP" if text(&record["host"]).parse::<IpAddr>().is_ok() => record["host"].clone(),
@@ -154,6 +165,11 @@ fn user_activity(field: &str, time_ms: u64, broker: &str, record: &Value) -> Val
         "Hostname" | "hostname" => party["presenter_name"].clone(),
         _ => Value::Null,
     }
+}
+
+/// The first of these fields that is not empty.
+fn first_of<'a>(record: &'a Value, fields: &[&str]) -> &'a str {
+    fields.iter().map(|field| text(&record[field])).find(|text| !text.is_empty()).unwrap_or("Unknown")
 }
 
 /// Translates why a session ended or was refused into one of ZPA's session status codes.
@@ -191,13 +207,14 @@ fn audit(field: &str, time_ms: u64, record: &Value) -> Value {
     let (action, target) = (text(&record["action"]), text(&record["target"]));
     let changes = record["changes"].as_array().map(Vec::as_slice).unwrap_or_default();
     let is_refused = record["outcome"] == "forbidden";
+    let is_login = is_refused || matches!(action, "login" | "logout" | "logout.refused");
     match field {
-        "modifiedTime" | "creationTime" => micros(Some(time_ms)),
+        "modifiedTime" | "creationTime" => micros(record["recovered"]["made_ms"].as_u64().or(Some(time_ms))),
         "modifiedBy" => number(text(&record["actor"])).into(),
         "modifiedByUser" => record["actor_name"].clone(),
         "requestId" => record["position"].clone(),
-        "auditOldValue" => side(changes, "old"),
-        "auditNewValue" if is_refused => json!({ "remoteIP": ip(&record["source"]) }),
+        "auditOldValue" if !is_login => side(changes, "old"),
+        "auditNewValue" if is_login => json!({ "remoteIP": ip(&record["source"]) }),
         "auditNewValue" => side(changes, "new"),
         "auditOperationType" if is_refused => "Sign In Failure".into(),
         "auditOperationType" => {
@@ -205,12 +222,14 @@ fn audit(field: &str, time_ms: u64, record: &Value) -> Value {
             let is_done = record["outcome"].as_str().is_none_or(|outcome| outcome == "done");
             if is_done { operation.into() } else { format!("{operation} Failure").into() }
         }
-        "objectType" if is_refused => "Authentication".into(),
+        "objectType" if is_login => "Authentication".into(),
         "objectType" => {
             let of_target = target.split_once('/').or(action.split_once('.')).map_or(action, |(kind, _)| kind);
             object_type(changes.first().and_then(|change| change["kind"].as_str()).unwrap_or(of_target)).into()
         }
-        "objectName" if changes.is_empty() => target.split_once('/').map_or(target, |(_, name)| name).into(),
+        "objectName" if is_login || changes.is_empty() => {
+            target.split_once('/').map_or(target, |(_, name)| name).into()
+        }
         "objectName" => changes.iter().map(|change| text(&change["name"])).collect::<Vec<_>>().join(", ").into(),
         "objectId" => number(target).into(),
         _ => Value::Null,
@@ -220,6 +239,8 @@ fn audit(field: &str, time_ms: u64, record: &Value) -> Value {
 fn operation(action: &str, changes: &[Value]) -> &'static str {
     let all = |change: &str| !changes.is_empty() && changes.iter().all(|of| of["change"] == change);
     match action.rsplit('.').next() {
+        Some("login") => "Sign In",
+        _ if action.starts_with("logout") => "Sign Out",
         Some("cut") => "Client Session Revoked",
         Some("create" | "enrol") => "Create",
         Some("delete" | "revoke" | "remove") => "Delete",
@@ -334,6 +355,30 @@ mod tests {
         assert_eq!(of(4), ["close", "BRK_MT_SETUP_FAIL_NO_POLICY_FOUND"]);
         assert_eq!(lines[2]["TimestampConnectionStart"], "2025-12-24T05:00:00.100Z");
         assert_eq!(lines[2]["ConnectionSetupTime"], 22_450);
+    }
+
+    #[test]
+    fn every_session_line_has_what_splunk_connect_for_syslog_looks_for() {
+        for line in lines(|record| record["segment_name"] = "".into()).iter().chain(&lines(|_| {})) {
+            let has = |field| !text(&line[field]).is_empty();
+            assert!(
+                line["EventType"] != "user-activity" || ["ClientZEN", "AppGroup", "Application"].into_iter().all(has),
+                "{line}"
+            );
+        }
+    }
+
+    #[test]
+    fn logins_are_signing_in_and_out() {
+        for (action, outcome, operation) in [
+            ("login", "done", "Sign In"),
+            ("login", "invalid", "Sign In Failure"),
+            ("logout", "done", "Sign Out"),
+            ("logout.refused", "done", "Sign Out"),
+        ] {
+            let line = &lines(|record| (record["action"], record["outcome"]) = (action.into(), outcome.into()))[8];
+            assert_eq!([&line["AuditOperationType"], &line["ObjectType"]], [operation, "Authentication"]);
+        }
     }
 
     #[test]

@@ -140,6 +140,14 @@ impl Encoder {
     }
 }
 
+/// Returns true if a receiver gets every record in full, so that it can stand in for the journal.
+pub(crate) fn is_complete(receiver: &Receiver) -> bool {
+    matches!(receiver.format(), Format::Unspecified | Format::Json | Format::Ocsf)
+        && receiver.drop.is_empty()
+        && receiver.hash.is_empty()
+        && Selection::new(receiver).is_ok_and(|selection| selection.takes_all())
+}
+
 /// The record as it is stored, so that `hash` can be computed from it (see `storage::audit`).
 fn json(entry: &Entry<'_>, record: &str) -> String {
     let Entry { id, stream, seq, time_ms, prev, hash, .. } = entry;
@@ -149,7 +157,7 @@ fn json(entry: &Entry<'_>, record: &str) -> String {
     )
 }
 
-/// The receiver's templates, and the built-in ones for log types without one.
+/// The receiver's templates. A log type without one gets the built-in JSON template, unless the other is not JSON.
 fn templates(receiver: &Receiver) -> Result<Vec<Template>, Error> {
     if receiver.format() != Format::Lss {
         return match receiver.lss {
@@ -164,7 +172,8 @@ fn templates(receiver: &Receiver) -> Result<Vec<Template>, Error> {
     };
     let given =
         [("user_activity", LogType::UserActivity, written.user_activity), ("audit", LogType::Audit, written.audit)];
-    given.into_iter().map(template).collect()
+    let is_json = given.iter().all(|(.., text)| text.is_empty() || text.trim_start().starts_with('{'));
+    given.into_iter().filter(|(.., text)| is_json || !text.is_empty()).map(template).collect()
 }
 
 /// Reads the kind of a record without parsing the rest; `-` if there is none.
@@ -174,4 +183,23 @@ fn kind_of(body: &str) -> String {
         kind: String,
     }
     serde_json::from_str::<Kind>(body).map_or_else(|_| "-".to_owned(), |record| record.kind)
+}
+
+#[cfg(test)]
+mod tests {
+    use selvedge_domain::spec::Lss;
+
+    use super::*;
+
+    #[test]
+    fn a_receiver_with_only_a_csv_template_gets_no_json_lines() {
+        let log_types = |user_activity: &str| {
+            let lss = Some(Lss { user_activity: user_activity.to_owned(), audit: String::new() });
+            let receiver = Receiver { format: Format::Lss.into(), lss, ..Receiver::default() };
+            templates(&receiver).unwrap().iter().map(Template::log_type).collect::<Vec<_>>()
+        };
+        assert_eq!(log_types("%s{Username},%s{Host}\\n"), [LogType::UserActivity]);
+        assert_eq!(log_types(r#"{"Host": %j{Host}}"#), [LogType::UserActivity, LogType::Audit]);
+        assert_eq!(log_types(""), [LogType::UserActivity, LogType::Audit]);
+    }
 }

@@ -60,12 +60,16 @@ pub(super) fn event(of: &Entry<'_>, host: &str, record: &Value) -> Value {
         "admin.change" => admin(&mut fields),
         "enforce.receipt" => receipt(&mut fields),
         "export.gap" => gap(&mut fields),
+        "journal.gap" => {
+            let attributes = json!({ "log_name": of.stream, "log_provider": PRODUCT });
+            Meaning { status: FAILURE, ..logged(EVENT_LOG, (7, "Stop"), attributes) }
+        }
         "seal" => logged(EVENT_LOG, (99, "Seal"), json!({ "log_name": of.stream, "log_provider": PRODUCT })),
         "" => logged(BASE_EVENT, UNKNOWN, json!({})),
         _ => logged(BASE_EVENT, (99, kind), json!({})),
     };
     let severity = match kind {
-        "session.denials" | "export.gap" | "agent.alert" => (3, "Medium"),
+        "session.denials" | "export.gap" | "journal.gap" | "agent.alert" => (3, "Medium"),
         _ if control == ALLOWED || control == LOGGED => (1, "Informational"),
         _ => (2, "Low"),
     };

@@ -44,6 +44,12 @@ impl Selection {
         is_listed && (verdicts.is_empty() || verdicts.iter().any(|verdict| is_verdict(verdict, kind)))
     }
 
+    /// Returns true if every record is wanted that a receiver without a filter gets.
+    pub(super) fn takes_all(&self) -> bool {
+        let is_optional = |kind: &str| INTERNAL.contains(&kind) || kind == "seal";
+        !self.reads_fields() && KINDS.iter().all(|kind| is_optional(kind) || self.takes_kind(kind))
+    }
+
     /// Returns true if the choice depends on more than the kind.
     pub(super) fn reads_fields(&self) -> bool {
         !self.0.segments.is_empty()

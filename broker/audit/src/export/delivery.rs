@@ -190,15 +190,26 @@ impl<'a> Delivery<'a> {
                     }
                     parts.extend([&part[kept + 1..], &part[kept..=kept]]);
                 }
-                Err(Error::Rejected(reason) | Error::RejectedAfter(_, reason)) => {
-                    if let [message] = part {
-                        self.set_aside(message, reason)?;
+                Err(Error::RejectedSome(count, reason)) => {
+                    batches += 1;
+                    self.keep_rejected(part, count, &format!("{count} of {} records: {reason}", part.len()))?;
+                }
+                Err(Error::Rejected(reason) | Error::RejectedAfter(_, reason)) => match part {
+                    [message] if self.rejected_in_a_row < REJECTED_IN_A_ROW_MAX => {
+                        self.rejected_in_a_row += 1;
+                        self.keep_rejected(part, 1, &reason)?;
                         rejected.insert(message.id.clone());
-                    } else {
+                    }
+                    [_] => {
+                        self.pause(Error::RejectsAll(reason), RETRY_MAX).await?;
+                        parts.push(part);
+                    }
+                    _ => {
                         let (first, rest) = part.split_at(part.len() / 2);
                         parts.extend([rest, first]);
                     }
-                }
+                },
+                Err(Error::RejectedAt(bad, _)) => parts.extend([&part[bad + 1..], &part[bad..=bad], &part[..bad]]),
                 Err(error) => return Err(error),
             }
         }
@@ -208,34 +219,39 @@ impl<'a> Delivery<'a> {
     /// Repeats a batch for as long as the receiver answers that it cannot take it now. A new connection would also repeat
     /// those that it has taken.
     async fn send_patiently(&mut self, batch: &[Message]) -> Result<(), Error> {
-        let (Exporter { cluster, deliveries, .. }, mut backoff) = (self.exporter, Backoff::new(RETRY_MIN, RETRY_MAX));
+        let mut backoff = Backoff::new(RETRY_MIN, RETRY_MAX);
         loop {
-            let error = match self.transport.send(batch).await {
-                Err(error @ Error::Status(..)) => error.text(),
+            match self.transport.send(batch).await {
+                Err(error @ Error::Status(..)) => self.pause(error, backoff.fail_with_jitter(rand::random())).await?,
                 result => return result,
-            };
-            ::metrics::counter!(metrics::CONNECTION_FAILURES).increment(1);
-            tracing::info!(receiver = self.receiver.name, error, "cannot deliver to the log receiver; retrying");
-            deliveries.update(self.receiver.id(), |delivered| delivered.error = Some((error, cluster.now_ms())));
-            self.commit().await;
-            tokio::time::sleep(backoff.fail_with_jitter(rand::random())).await;
-            if !cluster.lease().open() {
-                return Err(Error::LeaseOver);
             }
         }
     }
 
-    fn set_aside(&mut self, message: &Message, reason: String) -> Result<(), Error> {
-        self.rejected_in_a_row += 1;
-        if self.rejected_in_a_row > REJECTED_IN_A_ROW_MAX {
-            return Err(Error::RejectsAll(reason));
+    /// Reports an error, and waits before the next attempt on this connection.
+    async fn pause(&mut self, error: Error, time: Duration) -> Result<(), Error> {
+        self.commit().await;
+        if self.has_copies {
+            // Nothing else would end this delivery when the receiver's settings change.
+            return Err(error);
         }
+        let (Exporter { cluster, deliveries, .. }, error) = (self.exporter, error.text());
+        ::metrics::counter!(metrics::CONNECTION_FAILURES).increment(1);
+        tracing::info!(receiver = self.receiver.name, error, "cannot deliver to the log receiver; retrying");
+        deliveries.update(self.receiver.id(), |delivered| delivered.error = Some((error, cluster.now_ms())));
+        tokio::time::sleep(time).await;
+        if cluster.lease().open() { Ok(()) } else { Err(Error::LeaseOver) }
+    }
+
+    /// Keeps messages of which the receiver has rejected `count`.
+    fn keep_rejected(&self, messages: &[Message], count: u64, reason: &str) -> Result<(), Error> {
         let file = rejected::file(self.exporter.log.journal().root(), &self.receiver.name);
-        rejected::keep(&file, message, &reason)?;
-        tracing::warn!(code = "SE0203", receiver = self.receiver.name, record = message.id, reason, file = %file.display(),
+        messages.iter().try_for_each(|message| rejected::keep(&file, message, reason))?;
+        let record = messages.first().map(|message| &message.id);
+        tracing::warn!(code = "SE0203", receiver = self.receiver.name, record, reason, file = %file.display(),
             "a log receiver rejected an audit record for good");
-        ::metrics::counter!(metrics::REJECTED).increment(1);
-        self.exporter.deliveries.update(self.receiver.id(), |delivered| delivered.rejected += 1);
+        ::metrics::counter!(metrics::REJECTED).increment(count);
+        self.exporter.deliveries.update(self.receiver.id(), |delivered| delivered.rejected += count);
         Ok(())
     }
 

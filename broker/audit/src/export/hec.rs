@@ -116,8 +116,7 @@ impl Hec {
 
     /// How many events of a rejected batch Splunk has certainly kept.
     fn kept(&self, batch: &[Message], reply: &Reply) -> usize {
-        let is_confirmable = !self.settings.acknowledge || reply.ack_id.is_some();
-        let before = &batch[..reply.invalid.filter(|_| is_confirmable).unwrap_or_default().min(batch.len())];
+        let before = &batch[..reply.invalid.unwrap_or_default().min(batch.len())];
         let index =
             |message: &Message| self.settings.kinds.iter().position(|special| matches(&special.kind, &message.kind));
         let kept = match before.split_last() {
@@ -167,6 +166,9 @@ impl Transport for Hec {
                 if reply.invalid.is_some() && (WRONG_EVENT.contains(&reply.code) || reply.code == WRONG_INDEX) =>
             {
                 let kept = self.kept(batch, &reply);
+                if kept > 0 && self.settings.acknowledge && reply.ack_id.is_none() {
+                    return Err(Error::RejectedAt(kept, reply.text));
+                }
                 if kept > 0 {
                     self.sent(reply.ack_id.filter(|_| self.settings.acknowledge))?;
                 }

@@ -250,6 +250,10 @@ impl Exporter {
         Delivery::new(self, receiver, &encoder, connected).run().await
     }
 
+    fn sender(&self) -> https::Sender {
+        https::Sender { host: self.host.clone(), log: self.log.clone() }
+    }
+
     fn encoder(&self, receiver: &spec::Receiver) -> Result<Encoder, Error> {
         Ok(Encoder::new(receiver, &self.host, &pseudonym_key(&self.cluster.state()))?)
     }
@@ -264,8 +268,9 @@ impl Exporter {
         Ok(match spec.protocol() {
             Protocol::Syslog => Connected::Syslog(syslog::Syslog::connect(&spec, &dialer, &self.host).await?),
             Protocol::Hec => Connected::Hec(hec::Hec::connect(&spec, &dialer, token, &self.host).await?),
-            Protocol::Https => {
-                Connected::Https(https::Https::connect(&spec, &dialer, token, secret("password")?).await?)
+            Protocol::Https | Protocol::Datadog | Protocol::Elasticsearch | Protocol::Otlp => {
+                let password = secret("password")?;
+                Connected::Https(https::Https::connect(&spec, &dialer, token, password, self.sender()).await?)
             }
             Protocol::Kafka => Connected::Kafka(kafka::Kafka::connect(&spec, &dialer, secret("password")?).await?),
         })
@@ -288,8 +293,7 @@ impl Exporter {
             upto: gap.upto,
             why: why.to_owned(),
         };
-        // `append` logs its own failures.
-        let _ = self.log.append(&Record::ExportGap(record));
+        self.log.note(&Record::ExportGap(record));
     }
 
     /// Opens a receiver's secret; none if it has none.
@@ -334,6 +338,9 @@ pub fn check(receiver: &spec::Receiver, tls_key: Option<&str>, has_token: bool) 
     if receiver.protocol() == Protocol::Hec && !has_token {
         return Err("`token` is required for `protocol: hec`".to_owned());
     }
+    if receiver.protocol() == Protocol::Datadog && !has_token {
+        return Err("`token`, the API key, is required for `protocol: datadog`".to_owned());
+    }
     if has_token && !receiver.uses_tls() && !is_loopback(&receiver.address) {
         return Err("`token` would be sent unencrypted: set `tls: true` or `tls_ca`".to_owned());
     }
@@ -369,6 +376,12 @@ pub(super) enum Error {
     /// The receiver has taken this many messages as a batch, and none of the rest; it suspects the next one.
     #[error("rejected: {1}")]
     RejectedAfter(usize, String),
+    /// The receiver rejects this message of several, and cannot confirm those before it.
+    #[error("rejected: {1}")]
+    RejectedAt(usize, String),
+    /// The receiver has taken the batch, except this many messages. It does not say which.
+    #[error("rejected {0} records: {1}")]
+    RejectedSome(u64, String),
     #[error("the receiver rejects every record: {0}")]
     RejectsAll(String),
     #[error("this broker's freshness lease has expired")]

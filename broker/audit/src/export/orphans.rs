@@ -14,6 +14,7 @@ use tokio_util::sync::CancellationToken;
 
 use super::{Delivery, Error, Exporter, Gap, cursor};
 use crate::copies::{Copies, held};
+use crate::retention;
 
 /// A broker that has been silent for this long may never come back.
 pub const LOST_AFTER: Duration = Duration::from_secs(600);
@@ -58,8 +59,8 @@ impl Exporter {
                     lost.insert(broker);
                 }
             }
-            let ids: Vec<_> = receivers.iter().map(Receiver::id).collect();
-            orphans.copies.sweep(&ids, |broker| lost.contains(&broker));
+            let ids: Vec<_> = retention::receivers(&state).iter().map(Receiver::id).collect();
+            orphans.copies.sweep(&ids, self.log.journal().quota_bytes(), |broker| lost.contains(&broker));
             if !self.cluster.lease().open() {
                 continue;
             }
@@ -103,20 +104,21 @@ impl Exporter {
             return;
         }
         tracing::warn!(broker, "delivering the audit records of a lost broker from a copy");
-        for receiver in &receivers {
-            while let Err(error) = self.deliver_copies(receiver, broker).await {
+        futures::future::join_all(receivers.iter().map(|receiver| async {
+            while let Some(receiver) = self.cluster.state().by_id::<Receiver>(receiver.id())
+                && let Err(error) = self.deliver_copies(&receiver, broker).await
+            {
+                let error = error.text();
                 tracing::info!(
                     receiver = receiver.name,
                     broker,
-                    error = error.text(),
+                    error,
                     "cannot deliver copied audit records; retrying"
                 );
                 tokio::time::sleep(RETRY).await;
-                if self.cluster.state().by_id::<Receiver>(receiver.id()).is_none() {
-                    break;
-                }
             }
-        }
+        }))
+        .await;
         for stream in open {
             let from = streams.get(&stream).copied().unwrap_or(1);
             for receiver in &receivers {

@@ -1,9 +1,12 @@
 use std::sync::Arc;
 
-use selvedge_storage::audit::{Journal, StreamId, Ticket};
+use parking_lot::Mutex;
+use selvedge_storage::audit::{BODY_BYTES_MAX, Journal, StreamId, Ticket};
 
-use super::metrics;
-use super::record::Record;
+use super::backlog::Backlog;
+use super::record::{AdminChange, JournalGap, Record};
+use super::{Notes, metrics, retention};
+use crate::witness::Changes;
 
 /// Returns cluster time in milliseconds.
 pub type TimeSource = Arc<dyn Fn() -> u64 + Send + Sync>;
@@ -11,7 +14,7 @@ pub type TimeSource = Arc<dyn Fn() -> u64 + Send + Sync>;
 /// An audit record could not be written.
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
-    /// The disk failed or the quota is used up; new sessions are denied until it recovers.
+    /// The disk failed or the quota is used up; new sessions are refused until it recovers.
     #[error("the audit journal does not accept records")]
     Journal(#[from] selvedge_storage::Error),
     /// The record cannot be encoded as JSON, which is a bug.
@@ -22,8 +25,15 @@ pub enum Error {
 /// Writes audit records of this broker's boot.
 #[derive(Clone)]
 pub struct Log {
+    pub(crate) shared: Arc<Shared>,
+}
+
+pub(crate) struct Shared {
     journal: Arc<Journal>,
     now_ms: TimeSource,
+    pub(super) backlog: Mutex<Backlog>,
+    pub(super) retention: Mutex<retention::Settings>,
+    pub(crate) changes: Mutex<Changes>,
 }
 
 /// A record in the journal, durable once [`Appended::durable`] returns.
@@ -31,51 +41,120 @@ pub struct Appended {
     /// The record's ID, including its stream.
     pub id: String,
     ticket: Ticket,
+    log: Log,
 }
 
 impl Appended {
     /// Waits until this record and all earlier ones are on disk.
     pub async fn durable(self) -> Result<(), Error> {
-        Ok(self.ticket.durable().await?)
+        self.ticket.durable().await.map_err(|error| self.log.refuse(error))
     }
 }
 
 impl Log {
-    /// Creates a log over this boot's journal; `now_ms` returns cluster time.
+    /// Creates a log over this boot's journal; `now_ms` returns cluster time. [`Log::catch_up`] must run too.
     pub fn new(journal: Arc<Journal>, now_ms: TimeSource) -> Self {
         metrics::describe();
-        Self { journal, now_ms }
+        let Notes { gap, checked } = Notes::read(journal.root());
+        let (backlog, changes) = (Mutex::new(Backlog::new(gap)), Mutex::new(Changes::new(checked)));
+        Self { shared: Arc::new(Shared { journal, now_ms, backlog, retention: Mutex::default(), changes }) }
     }
 
-    /// Appends a record to the chain. It is durable only once [`Appended::durable`] returns.
+    /// Appends the record of something that happens only once [`Appended::durable`] has returned.
     pub fn append(&self, record: &Record) -> Result<Appended, Error> {
-        let appended = self.try_append(record);
-        match &appended {
-            Ok(_) => ::metrics::counter!(metrics::RECORDS, "kind" => record.kind()).increment(1),
-            Err(error) => {
-                tracing::warn!(code = "SE0201", %error, kind = record.kind(), "cannot write an audit record");
-            }
-        }
-        appended
+        let ticket = self.try_append(record, &record.to_json()?).map_err(|error| self.refuse(error))?;
+        Ok(Appended { id: format!("{}/{}", self.stream(), ticket.seq), ticket, log: self.clone() })
     }
 
-    /// Appends a record to the chain and waits until it is durable.
+    /// Appends such a record and waits until it is durable.
     pub async fn append_durable(&self, record: &Record) -> Result<(), Error> {
         self.append(record)?.durable().await
     }
 
+    /// Records something that has happened: now, or once the journal can be written again.
+    pub fn note(&self, record: &Record) {
+        let Some(body) = body_of(record) else { return };
+        let ticket = self.try_append(record, &body);
+        let mut backlog = self.shared.backlog.lock();
+        let ticket = ticket.inspect_err(|error| _ = backlog.failed(error, self.now_ms())).ok();
+        backlog.push(body, ticket);
+    }
+
+    /// Records a change or an attempt, and waits until that is durable or has failed. In the second case, the record is
+    /// written later: by any broker if the change is in the cluster's log, otherwise by this one.
+    pub async fn note_change(&self, change: AdminChange) {
+        let position = change.position.filter(|_| !change.unchanged);
+        let record = Record::AdminChange(change);
+        let Some(body) = body_of(&record) else { return };
+        let written = match self.try_append(&record, &body) {
+            Ok(ticket) => ticket.durable().await,
+            Err(error) => Err(error),
+        };
+        if let Err(error) = &written {
+            self.shared.backlog.lock().failed(error, self.now_ms());
+        }
+        match (position, written) {
+            (Some(position), Ok(())) => self.shared.changes.lock().written(position),
+            (Some(position), Err(_)) => {
+                let left = self.shared.changes.lock().unwritten(position, body);
+                self.write_later(left);
+            }
+            (None, Ok(())) => {}
+            (None, Err(_)) => self.write_later([body]),
+        }
+    }
+
+    /// Keeps records that the journal has refused.
+    pub(crate) fn write_later(&self, bodies: impl IntoIterator<Item = Vec<u8>>) {
+        bodies.into_iter().for_each(|body| self.shared.backlog.lock().push(body, None));
+    }
+
+    /// Since when and why the journal cannot be written, while that lasts.
+    pub fn failure(&self) -> Option<JournalGap> {
+        self.shared.backlog.lock().gap.clone()
+    }
+
+    /// Returns true if a request must be turned away because it could not be recorded, and counts it.
+    pub fn turns_away(&self) -> bool {
+        self.shared.backlog.lock().gap.as_mut().map(|gap| gap.refused += 1).is_some()
+    }
+
     /// The journal itself, for readers.
     pub fn journal(&self) -> &Arc<Journal> {
-        &self.journal
+        &self.shared.journal
     }
 
     /// This boot's stream.
     pub fn stream(&self) -> StreamId {
-        self.journal.stream()
+        self.journal().stream()
     }
 
-    fn try_append(&self, record: &Record) -> Result<Appended, Error> {
-        let ticket = self.journal.append((self.now_ms)(), &record.to_json()?)?;
-        Ok(Appended { id: format!("{}/{}", self.journal.stream(), ticket.seq), ticket })
+    pub(crate) fn now_ms(&self) -> u64 {
+        (self.shared.now_ms)()
     }
+
+    fn try_append(&self, record: &Record, body: &[u8]) -> Result<Ticket, selvedge_storage::Error> {
+        let ticket = self.journal().append(self.now_ms(), body)?;
+        ::metrics::counter!(metrics::RECORDS, "kind" => record.kind()).increment(1);
+        Ok(ticket)
+    }
+
+    fn refuse(&self, error: selvedge_storage::Error) -> Error {
+        match error {
+            selvedge_storage::Error::AuditRecordTooLarge { .. } => {
+                tracing::warn!(%error, "cannot write an audit record")
+            }
+            _ => self.shared.backlog.lock().failed(&error, self.now_ms()).refused += 1,
+        }
+        error.into()
+    }
+}
+
+/// A record as it is stored; `None` if it never can be, which is a bug.
+fn body_of(record: &Record) -> Option<Vec<u8>> {
+    let body = record.to_json().ok().filter(|body| body.len() <= BODY_BYTES_MAX);
+    if body.is_none() {
+        tracing::error!(kind = record.kind(), "cannot encode an audit record");
+    }
+    body
 }

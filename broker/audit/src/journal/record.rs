@@ -68,10 +68,13 @@ pub enum Record {
     /// Records that a log receiver will never get.
     #[serde(rename = "export.gap")]
     ExportGap(ExportGap),
+    /// A time in which the journal could not be written.
+    #[serde(rename = "journal.gap")]
+    JournalGap(JournalGap),
 }
 
 /// All kinds of records, and `seal`, which only receivers get.
-pub const KINDS: [&str; 17] = [
+pub const KINDS: [&str; 18] = [
     "session.open",
     "session.traffic",
     "session.close",
@@ -88,6 +91,7 @@ pub const KINDS: [&str; 17] = [
     "access.requested",
     "edge.strangers",
     "export.gap",
+    "journal.gap",
     "seal",
 ];
 
@@ -111,6 +115,7 @@ impl Record {
             Self::AccessRequested(_) => "access.requested",
             Self::Strangers(_) => "edge.strangers",
             Self::ExportGap(_) => "export.gap",
+            Self::JournalGap(_) => "journal.gap",
         }
     }
 
@@ -162,6 +167,15 @@ pub struct Party {
     /// For workloads behind a gateway, their address at the site.
     #[serde(default, skip_serializing_if = "String::is_empty")]
     pub address: String,
+    /// Operating system that the client reports.
+    #[serde(default, skip_serializing_if = "String::is_empty")]
+    pub platform: String,
+    /// Country of the source address: two letters.
+    #[serde(default, skip_serializing_if = "String::is_empty")]
+    pub country: String,
+    /// Name of the user's directory.
+    #[serde(default, skip_serializing_if = "String::is_empty")]
+    pub directory: String,
 }
 
 /// A candidate path.
@@ -192,6 +206,9 @@ pub struct About {
     pub segment: String,
     /// Segment's name at the time.
     pub segment_name: String,
+    /// Name of the segment's first group.
+    #[serde(default, skip_serializing_if = "String::is_empty")]
+    pub segment_group: String,
     /// Names of the policies that decided.
     pub policies: Vec<String>,
     /// The chosen connector.
@@ -199,6 +216,9 @@ pub struct About {
     /// The connector's name at the time.
     #[serde(default)]
     pub connector_name: String,
+    /// The IP address that the connector connects to brokers from.
+    #[serde(default, skip_serializing_if = "String::is_empty")]
+    pub connector_address: String,
     /// When the session was requested: cluster time in milliseconds.
     #[serde(default)]
     pub started_ms: u64,
@@ -310,6 +330,9 @@ pub struct Denied {
     pub detail: String,
     /// Segment's name, if one matched.
     pub segment_name: String,
+    /// Name of the segment's first group.
+    #[serde(default, skip_serializing_if = "String::is_empty")]
+    pub segment_group: String,
     /// Names of the policies that decided or failed.
     pub policies: Vec<String>,
     /// Position of the state that the decision used.
@@ -402,10 +425,9 @@ pub struct AgentAlert {
 
 /// An administrator or a directory changed something, or tried to.
 ///
-/// If the broker was killed before recording a change, the record is written at a later start, without a source. Unless
-/// something was revoked, it then has the names of the change's events as its action and no target: `position` leads to
-/// the events.
-#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+/// If the broker that made a change did not record it, a later record is made from the log, without a source or old
+/// values. Unless something was revoked, it has the names of the change's events as its action and no target.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct AdminChange {
     /// `token/1-2`, `directory/1-7`, `enrolment`, `bootstrap`, `broker/123`.
     pub actor: String,
@@ -424,6 +446,21 @@ pub struct AdminChange {
     /// The objects that changed, with their old and new values.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub changes: Vec<Change>,
+    /// It changed nothing, so `position` is that of an earlier change.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub unchanged: bool,
+    /// Set if the record was written late, perhaps by another broker.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub recovered: Option<Recovered>,
+}
+
+/// Where and when a change was made whose record was written late.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub struct Recovered {
+    /// Name of the broker that it was made through.
+    pub broker_name: String,
+    /// When it was committed: cluster time in milliseconds.
+    pub made_ms: u64,
 }
 
 /// An object that changed. Only fields that differ are listed; secrets never are.
@@ -519,8 +556,23 @@ pub struct ExportGap {
     pub from: u64,
     /// Last missing record; `None` if the end of the stream cannot be read.
     pub upto: Option<u64>,
-    /// `deleted` by retention before the receiver was added, `broken` on disk, or `lost` with the broker that wrote them.
+    /// `deleted` by retention, `broken` on disk, or `lost` with the broker that wrote them.
     pub why: String,
+}
+
+/// A time in which the journal could not be written. Records that waited in memory follow it.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct JournalGap {
+    /// When it began: cluster time in milliseconds.
+    pub since_ms: u64,
+    /// When it ended; 0 while it lasts.
+    pub until_ms: u64,
+    /// Records that will never be written. Changes are not among them.
+    pub lost: u64,
+    /// Requests that were turned away without a record.
+    pub refused: u64,
+    /// Why the journal could not be written.
+    pub error: String,
 }
 
 /// Cuts external input to a bounded length and marks the cut.

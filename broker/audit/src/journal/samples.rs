@@ -6,8 +6,8 @@ use serde_json::json;
 
 use super::{
     About, AccessRequested, AdminChange, AgentAlert, AgentFlow, Candidate, Change, DecisionInputs, Denials, Denied,
-    EnforceReceipt, ExportGap, Initiator, NameUnknown, Party, Record, SessionClose, SessionLost, SessionOpen,
-    SessionTraffic, Setup, Strangers,
+    EnforceReceipt, ExportGap, Initiator, JournalGap, NameUnknown, Party, Record, SessionClose, SessionLost,
+    SessionOpen, SessionTraffic, Setup, Strangers,
 };
 
 /// A record of each kind, about people and applications that cannot exist.
@@ -22,6 +22,9 @@ pub fn samples(now_ms: u64) -> Vec<Record> {
         source: text("192.0.2.1"),
         site: text("test-site"),
         address: text("10.0.0.1"),
+        platform: text("linux"),
+        country: text("ZZ"),
+        directory: text("test"),
     };
     let about = About {
         party: party.clone(),
@@ -33,6 +36,8 @@ pub fn samples(now_ms: u64) -> Vec<Record> {
         policies: vec![text("test")],
         connector: text("0-4"),
         connector_name: text("test-connector"),
+        connector_address: text("192.0.2.2"),
+        segment_group: text("tests"),
         started_ms: now_ms,
         trace: "0".repeat(32),
         destination: String::new(),
@@ -121,6 +126,7 @@ pub fn samples(now_ms: u64) -> Vec<Record> {
             transport: text("tcp"),
             reason: text("no_permit"),
             detail: "posture `laptop`: the client has not reported anything yet".to_owned(),
+            segment_group: text("tests"),
             segment_name: text("test"),
             policies: Vec::new(),
             position,
@@ -157,6 +163,7 @@ pub fn samples(now_ms: u64) -> Vec<Record> {
             position: Some(position),
             source: text("192.0.2.1:50000"),
             changes: vec![change(json!({ "tcp": ["443"] }), json!({ "tcp": ["443", "8443"] }))],
+            ..Default::default()
         }),
         Record::EnforceReceipt(EnforceReceipt { position, broker: 1, how: text("reported"), at_ms: now_ms }),
         Record::AccessRequested(Box::new(AccessRequested {
@@ -177,6 +184,12 @@ pub fn samples(now_ms: u64) -> Vec<Record> {
             from: 1,
             upto: Some(1),
             why: text("deleted"),
+        }),
+        Record::JournalGap(JournalGap {
+            since_ms: now_ms,
+            until_ms: now_ms,
+            error: text("test"),
+            ..JournalGap::default()
         }),
     ]
 }

@@ -317,6 +317,13 @@ impl Routing {
         soft.brokers.values().filter(|heard| heard.alive()).flat_map(|heard| heard.state.machines.clone()).collect()
     }
 
+    /// The IP address from which a machine is attached to another broker.
+    pub fn address_elsewhere(&self, machine: Id) -> Option<String> {
+        let (soft, id) = (self.soft.lock(), machine.to_string());
+        let mut machines = soft.brokers.values().filter(|heard| heard.alive()).flat_map(|heard| &heard.state.machines);
+        machines.find(|machine| machine.id == id).map(|machine| machine.address.clone())
+    }
+
     /// Returns true if a broker has been heard from lately.
     pub fn alive(&self, node: u64) -> bool {
         node == self.node || self.soft.lock().brokers.get(&node).is_some_and(Heard::alive)

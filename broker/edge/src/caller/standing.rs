@@ -309,8 +309,13 @@ impl Caller {
 
     /// Describes the caller for audit records.
     pub(crate) fn party(&self, state: &State) -> Party {
+        let mut directory = None;
         let (initiator, name) = match self.principal {
-            Principal::User(id) => (Initiator::Person, state.by_id::<User>(id).map(|user| user.user_name)),
+            Principal::User(id) => {
+                let user = state.by_id::<User>(id);
+                directory = user.as_ref().and_then(|user| state.by_id::<rows::Directory>(user.directory?));
+                (Initiator::Person, user.map(|user| user.user_name))
+            }
             Principal::Workload(id) => (Initiator::Workload, state.by_id::<Workload>(id).map(|row| row.name)),
             Principal::Device(id) => (Initiator::Device, state.by_id::<Device>(id).map(|row| row.name)),
         };
@@ -327,6 +332,9 @@ impl Caller {
             presenter: self.peer.id.to_string(),
             presenter_name: self.presenter_name(state),
             source: self.source.to_string(),
+            platform: self.platform.clone().unwrap_or_default(),
+            country: self.country.clone().unwrap_or_default(),
+            directory: directory.map(|directory| directory.name).unwrap_or_default(),
         }
     }
 }

@@ -217,8 +217,7 @@ pub(crate) async fn watch_for_return(edge: Arc<Edge>, id: Id) {
     if let Some((agent, agent_name, site)) = names(&edge.ground.state(), id).filter(|_| is_offline) {
         let alert =
             Alert { alert: AlertKind::Offline, message: "it is attached to no broker".to_owned(), program: None };
-        // The journal logs its own failures.
-        let _ = edge.audit.append(&Record::AgentAlert(Box::new(AgentAlert { agent, agent_name, site, alert })));
+        edge.audit.note(&Record::AgentAlert(Box::new(AgentAlert { agent, agent_name, site, alert })));
     }
 }
 

@@ -164,12 +164,10 @@ async fn sign_out(edge: &Edge, caller: &Caller, user: &User, login: Id) -> Resul
         action: "logout".to_owned(),
         target: "portal".to_owned(),
         outcome: "done".to_owned(),
-        position: None,
         source: caller.source.to_string(),
-        changes: Vec::new(),
+        ..AdminChange::default()
     };
-    // `append` logs its own failures, and the login has ended in any case.
-    let _ = edge.audit.append(&Record::AdminChange(change));
+    edge.audit.note(&Record::AdminChange(change));
     Ok(())
 }
 

@@ -53,8 +53,7 @@ pub(crate) async fn report(edge: Arc<Edge>, stop: CancellationToken) {
         }
         for ((prefix, reason), count) in edge.strangers.take() {
             let record = Record::Strangers(Strangers { prefix, reason: reason.into(), count });
-            // A full journal has already been reported; these records deserve no more effort.
-            let _ = edge.audit.append(&record);
+            edge.audit.note(&record);
         }
     }
 }

@@ -97,8 +97,7 @@ pub(crate) async fn carry(edge: &Arc<Edge>, end: &Arc<End>, open: &Open, admitte
         setup,
     };
     tracing::debug!(why, up = closed.up_bytes, down = closed.down_bytes, "session ended");
-    // `append` logs its own failures; the next boot makes up for a missing record with `session.lost`.
-    let _ = edge.audit.append(&Record::SessionClose(Box::new(closed)));
+    edge.audit.note(&Record::SessionClose(Box::new(closed)));
 }
 
 /// Measures the phases of opening a session.
@@ -152,7 +151,7 @@ impl Opening<'_> {
             if nth > 0 {
                 metrics::second_choice();
                 edge.sessions.set_connector(session, pair.connector);
-                set_connector(&mut self.about.lock(), &edge.ground.state(), pair.connector);
+                set_connector(&mut self.about.lock(), edge, &edge.ground.state(), pair.connector);
             }
             let dialed = dial::dial(edge, session, self.segment, pair.connector)
                 .instrument(tracing::debug_span!("dial", connector = %pair.connector))
@@ -182,7 +181,7 @@ impl Opening<'_> {
             if let Some(durable) = durable.take()
                 && !matches!(durable.await, Ok(Ok(())))
             {
-                last = SessionCode::Busy;
+                last = SessionCode::Stale;
                 dial::abandon(edge, session, pair.connector, last);
                 break;
             }
@@ -309,8 +308,7 @@ impl Opening<'_> {
             down_bytes,
             duration_ms: session.started.elapsed().as_millis() as u64,
         };
-        // `append` logs its own failures; the session's end has the totals.
-        let _ = self.edge.audit.append(&Record::SessionTraffic(Box::new(traffic)));
+        self.edge.audit.note(&Record::SessionTraffic(Box::new(traffic)));
     }
 
     /// The idle and absolute timeouts, from the segment's current row.
@@ -352,7 +350,9 @@ fn first_answer(connector: &TcpStream) -> impl Future<Output = bool> + use<> {
 }
 
 /// Notes which connector a session uses, or which gateway it leaves from.
-pub(crate) fn set_connector(about: &mut About, state: &State, connector: Id) {
+pub(crate) fn set_connector(about: &mut About, edge: &Edge, state: &State, connector: Id) {
+    let here = edge.ends.connector(connector).and_then(|end| Some(end.machine.get()?.address.clone()));
+    about.connector_address = here.or_else(|| edge.routing.address_elsewhere(connector)).unwrap_or_default();
     about.connector = connector.to_string();
     let name = state.by_id::<Connector>(connector).map(|row| row.name);
     about.connector_name = name.or_else(|| state.by_id::<Gateway>(connector).map(|row| row.name)).unwrap_or_default();

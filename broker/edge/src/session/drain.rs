@@ -1,17 +1,18 @@
 //! Draining: no new sessions, all ends are sent to other brokers, and the sessions left at the deadline are cut.
 //!
 //! A drain begins in the log (`cluster drain`), where its deadline survives a restart, or when this process is told to
-//! stop.
+//! stop. A broker that cannot write audit records sends its ends away too, but cuts nothing.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use selvedge_domain::State;
-use selvedge_domain::rows::Broker;
+use selvedge_domain::rows::{Broker, BrokerRole};
 use selvedge_proto::control::GoAway;
 use selvedge_proto::control::from_broker::Message as Out;
 use selvedge_proto::frame::SessionCode;
+use selvedge_proto::identity::Kind;
 use tokio_util::sync::CancellationToken;
 
 use crate::Edge;
@@ -23,6 +24,8 @@ const CUT_TIMEOUT: Duration = Duration::from_secs(2);
 /// drains.
 const NOTICE: Duration = Duration::from_millis(1_500);
 const LOOK_INTERVAL: Duration = Duration::from_millis(200);
+/// For a shorter failure of the journal, only single sessions are sent elsewhere.
+const UNRECORDED_MS: u64 = 2_000;
 /// The reason sent to ends.
 const DRAINING: &str = "draining";
 /// Sent after a drain: ends that were told to leave come back on a new control stream.
@@ -88,8 +91,32 @@ impl Edge {
 
     /// Tells an end that has just attached, if this broker is draining.
     pub(crate) fn tell_of_drain(&self, end: &End) {
-        if self.is_draining() {
+        if self.is_draining() || self.sends_away() && can_leave(end) {
             tell(end);
+        }
+    }
+
+    /// Returns true if ends are to use other brokers.
+    pub(crate) fn sends_away(&self) -> bool {
+        self.is_draining() || self.unrecorded.load(Ordering::Acquire)
+    }
+
+    /// Sends ends away while the journal cannot be written and there is another broker, and lets them back afterwards.
+    fn follow_journal(&self) {
+        let is_lasting = self.audit.failure().is_some_and(|gap| gap.since_ms + UNRECORDED_MS < self.ground.now_ms());
+        let is_open = |broker: Broker| {
+            // If no broker can record, all but one send their ends away, and none goes back and forth.
+            let stays = self.unrecorded.load(Ordering::Acquire) && broker.node < self.ground.node();
+            let is_other = broker.node != self.ground.node() && !broker.removed && broker.has(BrokerRole::Edge);
+            is_other && self.routing.load(broker.node).is_some_and(|load| !load.draining || stays && !broker.draining)
+        };
+        let sends_away = is_lasting && self.ground.state().rows::<Broker>().any(is_open);
+        if self.unrecorded.swap(sends_away, Ordering::AcqRel) != sends_away && !self.is_draining() {
+            self.ends
+                .all()
+                .iter()
+                .filter(|end| can_leave(end))
+                .for_each(|end| if sends_away { tell(end) } else { end.close(DRAIN_OVER) });
         }
     }
 
@@ -109,6 +136,11 @@ impl Edge {
     }
 }
 
+/// A gateway's sessions with the internet would end with its control stream. It tries another broker for each session.
+fn can_leave(end: &End) -> bool {
+    end.kind() != Kind::Gateway
+}
+
 fn tell(end: &End) {
     end.send(Out::GoAway(GoAway { reason: DRAINING.into() }));
 }
@@ -117,6 +149,7 @@ fn tell(end: &End) {
 pub(crate) async fn follow(edge: Arc<Edge>, stop: CancellationToken) {
     let mut drains = false;
     loop {
+        edge.follow_journal();
         match edge.drain_left() {
             Some(left) => {
                 drains = true;

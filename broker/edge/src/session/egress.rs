@@ -114,14 +114,14 @@ async fn decide(edge: &Edge, end: &End, ask: &Egress, denial: Denial<'_>) -> Res
         return Ok((Way::Session(session.endpoint.host.to_string()), None));
     }
     edge.sessions.set_connector(&session, end.subject);
-    let about = opens::about(&session, &state, &verdict, &segment);
+    let about = opens::about(edge, &session, &state, &verdict, &segment);
     let record = opens::record_open(edge, &session, &state, &verdict, &about, &Choice::default())?;
     let leaving = Leaving { entered, about };
     let is_durable = record.durable().await.is_ok();
     // A change that cuts the session from here on waits for the gateway.
     session.carried.store(true, Ordering::SeqCst);
     let failure = match () {
-        () if !is_durable => SessionCode::Busy,
+        () if !is_durable => SessionCode::Stale,
         () if session.cut.is_cancelled() => SessionCode::Refused,
         () if !edge.ground.lease_open() => SessionCode::Stale,
         () => {
@@ -183,6 +183,5 @@ fn close(edge: &Edge, session: &Session, about: About, why: &str) {
         duration_ms: session.started.elapsed().as_millis() as u64,
         setup: Setup::default(),
     };
-    // `append` logs its own failures; the next boot makes up for a missing record with `session.lost`.
-    let _ = edge.audit.append(&Record::SessionClose(Box::new(closed)));
+    edge.audit.note(&Record::SessionClose(Box::new(closed)));
 }

@@ -14,7 +14,7 @@ use selvedge_domain::name::Host;
 use selvedge_domain::path::{Choice, Fate};
 use selvedge_domain::policy::StepUp;
 use selvedge_domain::policy::{Reason, Verdict};
-use selvedge_domain::rows::{Segment, Transport};
+use selvedge_domain::rows::{Segment, SegmentGroup, Transport};
 use selvedge_domain::segment::{Endpoint, transport_name};
 use selvedge_proto::control::Open;
 use selvedge_proto::frame::SessionCode;
@@ -142,7 +142,7 @@ async fn admit(
         segment = segment.name,
         "session admitted"
     );
-    let about = about(&session, &state, &verdict, &segment);
+    let about = about(edge, &session, &state, &verdict, &segment);
     let record = record_open(edge, &session, &state, &verdict, &about, &choice)?;
     Ok(Admitted { entered, hop, choice, segment, about, record, begun })
 }
@@ -206,7 +206,7 @@ pub(crate) fn record_open(
         decided_ms: verdict.at_ms,
         inputs: edge.inputs(state, &session.caller, session.program.clone(), verdict.at_ms),
     };
-    edge.audit.append(&Record::SessionOpen(Box::new(record))).map_err(|_| Refused::busy())
+    edge.audit.append(&Record::SessionOpen(Box::new(record))).map_err(|_| Refused::elsewhere())
 }
 
 /// Refuses if this broker accepts no new sessions now; another one may.
@@ -214,8 +214,8 @@ pub(crate) fn takes_sessions(edge: &Edge) -> Result<(), Refused> {
     if edge.is_draining() {
         return Err(Refused::caller(SessionCode::BrokerDraining));
     }
-    if !edge.ground.lease_open() {
-        return Err(Refused::caller(SessionCode::Stale));
+    if !edge.ground.lease_open() || edge.audit.turns_away() {
+        return Err(Refused::elsewhere());
     }
     Ok(())
 }
@@ -324,6 +324,7 @@ impl<'a> Denial<'a> {
     fn record(&self, state: &State, reason: &str, verdict: Option<&Verdict>) -> Denied {
         let decided_ms = verdict.map_or_else(|| self.edge.ground.now_ms(), |verdict| verdict.at_ms);
         let transport = Transport::try_from(self.open.transport as i32).map_or("unknown", transport_name);
+        let segment = verdict.and_then(|verdict| state.by_id::<Segment>(verdict.matched.first()?.segment));
         Denied {
             denial: self.name(),
             party: self.caller.party(state),
@@ -333,6 +334,7 @@ impl<'a> Denial<'a> {
             reason: reason.to_owned(),
             detail: String::new(),
             segment_name: verdict.and_then(|v| v.matched.first()).map(|m| m.name.clone()).unwrap_or_default(),
+            segment_group: segment.map(|segment| group_of(state, &segment)).unwrap_or_default(),
             policies: verdict.map(policies_of).unwrap_or_default(),
             position: state.position(),
             revision: verdict.map_or_else(|| selvedge_domain::policy::revision(state), |v| v.revision),
@@ -371,9 +373,13 @@ impl<'a> Denial<'a> {
         match recorded {
             Ok(()) => Refused { denial, ..Refused::caller(code) },
             // A refusal that cannot be recorded is not explained either.
-            Err(_) => Refused::busy(),
+            Err(_) => Refused::elsewhere(),
         }
     }
+}
+
+fn group_of(state: &State, segment: &Segment) -> String {
+    segment.groups.iter().find_map(|id| state.by_id::<SegmentGroup>(*id)).map(|group| group.name).unwrap_or_default()
 }
 
 fn policies_of(verdict: &Verdict) -> Vec<String> {
@@ -395,7 +401,7 @@ fn candidates(choice: &Choice) -> Vec<audit::Candidate> {
     choice.candidates.iter().take(CANDIDATES_RECORDED_MAX).map(one).collect()
 }
 
-pub(crate) fn about(session: &Session, state: &State, verdict: &Verdict, segment: &Segment) -> About {
+pub(crate) fn about(edge: &Edge, session: &Session, state: &State, verdict: &Verdict, segment: &Segment) -> About {
     let mut about = About {
         party: session.caller.party(state),
         host: session.endpoint.host.to_string(),
@@ -403,6 +409,8 @@ pub(crate) fn about(session: &Session, state: &State, verdict: &Verdict, segment
         transport: transport_name(session.endpoint.transport).to_owned(),
         segment: segment.id().to_string(),
         segment_name: segment.name.clone(),
+        segment_group: group_of(state, segment),
+        connector_address: String::new(),
         policies: policies_of(verdict),
         connector: String::new(),
         connector_name: String::new(),
@@ -411,7 +419,7 @@ pub(crate) fn about(session: &Session, state: &State, verdict: &Verdict, segment
         destination: session.dialled.get().map(|dialled| dialled.host.to_string()).unwrap_or_default(),
     };
     if let Some(connector) = session.connector() {
-        set_connector(&mut about, state, connector);
+        set_connector(&mut about, edge, state, connector);
     }
     about
 }
@@ -430,7 +438,6 @@ impl Edge {
             Turn::First(more) => Record::SessionDenials(more),
             Turn::Counted(_) => return,
         };
-        // `append` logs its own failures; the answer is the same.
-        let _ = self.audit.append(&record);
+        self.audit.note(&record);
     }
 }

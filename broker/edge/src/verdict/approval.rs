@@ -51,10 +51,10 @@ pub(crate) async fn request(edge: &Edge, caller: &Caller, endpoint: &Endpoint, a
     }
     let record =
         AccessRequested::latest(&edge.ground.state(), user, segment, &endpoint.host.to_string(), &edge.public_url);
-    let recorded = record.map(|record| edge.audit.append(&Record::AccessRequested(Box::new(record))));
-    if let Some(Err(_)) = recorded {
+    let Some(record) = record else {
         return Some("requested, but nobody could be notified: tell the owner of the application".to_owned());
-    }
+    };
+    edge.audit.note(&Record::AccessRequested(Box::new(record)));
     let name = state.by_id::<Segment>(segment).map(|segment| segment.name).unwrap_or_default();
     Some(format!("requested: you may use it as soon as an owner of `{name}` has approved it"))
 }

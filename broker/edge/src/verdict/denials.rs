@@ -83,8 +83,7 @@ pub(crate) async fn report(edge: Arc<Edge>, stop: CancellationToken) {
             _ = tick.tick() => {}
         }
         for more in edge.denials.over(Instant::now()) {
-            // A full journal has already been reported.
-            let _ = edge.audit.append(&Record::SessionDenials(Box::new(more)));
+            edge.audit.note(&Record::SessionDenials(Box::new(more)));
         }
     }
 }
@@ -106,6 +105,9 @@ mod tests {
             presenter: String::new(),
             presenter_name: String::new(),
             source: String::new(),
+            platform: String::new(),
+            country: String::new(),
+            directory: String::new(),
         };
         Denials { denial: "5f".to_owned(), party, count: 0, since_ms: 1, targets: Vec::new() }
     }

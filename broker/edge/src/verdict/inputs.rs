@@ -34,14 +34,9 @@ impl Edge {
             return text;
         }
         let record = DecisionInputs { hash: text.clone(), inputs };
-        match self.audit.append(&Record::DecisionInputs(Box::new(record))) {
-            Ok(_) => {
-                self.recorded.add(hash);
-                text
-            }
-            // The journal is full, so the decision itself will not be recorded either.
-            Err(_) => String::new(),
-        }
+        self.audit.note(&Record::DecisionInputs(Box::new(record)));
+        self.recorded.add(hash);
+        text
     }
 }
 

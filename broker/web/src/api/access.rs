@@ -159,7 +159,7 @@ pub(super) async fn create_token(
     });
     let changed = context.change(&caller, &wanted, "token.create", &new.name, body).await?;
     let id = changed.done.ids.last().copied().unwrap_or_default();
-    let row = context.cluster.state().by_id::<Token>(id);
+    let row = changed.state(&context)?.by_id::<Token>(id);
     if row.as_ref().is_some_and(|row| row.secret_sha256 != sha256(&token)) {
         return Err(shown_before());
     }
@@ -263,7 +263,7 @@ pub(super) async fn put_directory(
     let body = Body::PutDirectory(PutDirectory { name: new.name.clone(), token_sha256: sha256(&token).to_vec() });
     let changed = context.change(&caller, &wanted, "directory.put", &new.name, body).await?;
     let id = changed.done.ids.last().copied().unwrap_or_default();
-    let row = context.cluster.state().by_id::<Directory>(id).unwrap_or_default();
+    let row = changed.state(&context)?.by_id::<Directory>(id).unwrap_or_default();
     if row.token_sha256 != sha256(&token) {
         return Err(shown_before());
     }

@@ -20,12 +20,12 @@ use selvedge_domain::rows::{
 use selvedge_domain::segment::{Endpoint, Matched, SegmentIndex};
 use selvedge_domain::spec::Kind;
 use selvedge_domain::{Id, State as Applied};
-use serde::Serialize;
+use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
 use super::ends::reports;
 use super::unresolved::unresolved;
-use super::{access_health, agents, gateways, portals, some_of};
+use super::{access_health, agents, gateways, own_health, portals, some_of};
 use crate::{Context, Problem};
 
 /// A member that lags by more entries than this needs attention.
@@ -38,10 +38,10 @@ const WEB_LEFT_MS_MIN: u64 = 7 * 24 * 3_600_000;
 const LEFT_SHARE_MIN: u64 = 6;
 
 /// Something that is wrong.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, ToSchema)]
-pub(super) struct Finding {
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+pub(crate) struct Finding {
     /// Machine-readable kind, such as `connector_offline`.
-    kind: &'static str,
+    kind: String,
     /// What it is about; unique within its kind.
     subject: String,
     /// What is wrong.
@@ -59,7 +59,13 @@ impl Finding {
         message: impl Into<String>,
         next: impl Into<String>,
     ) -> Self {
-        Self { kind, subject: subject.into(), message: message.into(), since_ms: None, next: next.into() }
+        Self {
+            kind: kind.to_owned(),
+            subject: subject.into(),
+            message: message.into(),
+            since_ms: None,
+            next: next.into(),
+        }
     }
 
     pub(super) fn since(self, since_ms: Option<u64>) -> Self {
@@ -81,12 +87,13 @@ pub(super) struct Health {
 /// Reports what is wrong in the cluster, as far as the answering broker knows.
 #[utoipa::path(get, path = "/api/v1/health", tag = "cluster", responses((status = 200, body = Health)))]
 pub(super) async fn health(State(context): State<Arc<Context>>) -> Result<Json<Health>, Problem> {
+    let of_others = own_health::of_brokers_without_web(&context).await;
     // Scans whole tables and reads the audit journal.
-    let examined = tokio::task::spawn_blocking(move || examine(&context)).await;
+    let examined = tokio::task::spawn_blocking(move || examine(&context, of_others)).await;
     Ok(Json(examined.map_err(|error| Problem::internal(&error))?))
 }
 
-fn examine(context: &Context) -> Health {
+fn examine(context: &Context, of_others: Vec<Finding>) -> Health {
     let (state, status) = (context.cluster.state(), context.cluster.status());
     let broker = state.broker(status.node).map(|broker| broker.name).unwrap_or_default();
     let fleet = Fleet::new(&state, context.routing.as_deref());
@@ -109,9 +116,11 @@ fn examine(context: &Context) -> Health {
         let next = "replace the files `web.certificate` and `web.key`; the broker loads them within seconds";
         findings.push(certificate_ends(&format!("web listener of broker `{broker}`"), end_ms, status.now_ms, next));
     }
+
     findings.extend(policies(&state));
     findings.extend(access_health::findings(context, &state, &status));
-    findings.extend(receivers(&state, &context.exporter, &broker, status.now_ms));
+    findings.extend(own_health::findings(context));
+    findings.extend(of_others);
     Health { healthy: findings.is_empty(), broker, findings }
 }
 
@@ -385,7 +394,7 @@ fn policies(state: &Applied) -> Vec<Finding> {
 }
 
 /// Log receivers that have not accepted this broker's records for a while, or that rejected some.
-fn receivers(state: &Applied, exporter: &Exporter, broker: &str, now_ms: u64) -> Vec<Finding> {
+pub(super) fn receivers(state: &Applied, exporter: &Exporter, broker: &str, now_ms: u64) -> Vec<Finding> {
     let mut findings = Vec::new();
     for receiver in state.rows::<Receiver>() {
         let (name, delivered) = (&receiver.name, exporter.delivered(receiver.id()));

@@ -188,7 +188,7 @@ pub(super) async fn create(
     };
     let changed = context.change(&caller, &wanted, "key.create", &target, Body::CreateEnrolKey(key)).await?;
     let id = changed.done.ids.last().copied().unwrap_or_default();
-    let row = context.cluster.state().by_id::<EnrolKey>(id).unwrap_or_default();
+    let row = changed.state(&context)?.by_id::<EnrolKey>(id).unwrap_or_default();
     if row.secret_sha256 != secret_sha256 {
         return Err(shown_before());
     }

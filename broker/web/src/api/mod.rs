@@ -21,6 +21,7 @@ mod machines;
 mod made;
 mod names;
 mod objects;
+pub(crate) mod own_health;
 mod people;
 mod portals;
 mod posture;

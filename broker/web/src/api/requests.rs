@@ -156,7 +156,7 @@ pub(super) async fn create(
     let record = AccessRequested::latest(&state, user, segment, &endpoint.host.to_string(), &context.login.public_url);
     let record = record.ok_or_else(|| Problem::conflict("the application was removed in the meantime"))?;
     let request = record.request.clone();
-    context.audit.append(&Record::AccessRequested(Box::new(record))).map_err(|error| Problem::internal(&error))?;
+    context.audit.note(&Record::AccessRequested(Box::new(record)));
     Ok(Json(Requested { request }))
 }
 

@@ -1,0 +1,140 @@
+//! Receivers that take a batch in one POST request, and confirm it with their answer.
+
+mod datadog;
+mod elasticsearch;
+mod otlp;
+
+use base64::Engine as _;
+use base64::engine::general_purpose::STANDARD;
+use reqwest::StatusCode;
+use reqwest::header::{HeaderName, HeaderValue};
+use selvedge_domain::spec::{Format, Protocol, Receiver};
+use zeroize::Zeroizing;
+
+use super::dial::Dialer;
+use super::http::{Answer, Http};
+use super::{Error, Transport};
+use crate::Log;
+use crate::encode::Message;
+
+/// The part of a path that stands for the token. Addresses of webhooks contain their secret.
+const TOKEN: &str = "{token}";
+const JSON: &str = "application/json";
+const JSON_LINES: &str = "application/x-ndjson";
+
+/// The broker that sends.
+pub(super) struct Sender {
+    pub(super) host: String,
+    pub(super) log: Log,
+}
+
+/// A connection to a web server that stores records.
+pub(super) struct Https {
+    http: Http,
+    path: Zeroizing<String>,
+    protocol: Protocol,
+    format: Format,
+    sender: Sender,
+    acknowledged: usize,
+}
+
+impl Https {
+    pub(super) async fn connect(
+        receiver: &Receiver,
+        dialer: &Dialer,
+        token: Option<&str>,
+        password: Option<Zeroizing<String>>,
+        sender: Sender,
+    ) -> Result<Self, Error> {
+        let (protocol, format) = (receiver.protocol(), receiver.format());
+        let path = match protocol {
+            Protocol::Elasticsearch => elasticsearch::path(&receiver.path),
+            _ if !receiver.path.is_empty() => receiver.path.clone(),
+            Protocol::Datadog => datadog::PATH.to_owned(),
+            Protocol::Otlp => otlp::PATH.to_owned(),
+            _ => "/".to_owned(),
+        };
+        let mut headers = Vec::new();
+        let authorization = match (token.filter(|_| !path.contains(TOKEN)), protocol) {
+            (Some(token), Protocol::Datadog) => {
+                let mut key = HeaderValue::from_str(token)
+                    .map_err(|_| Error::settings("`token` contains characters that no HTTP header can have"))?;
+                key.set_sensitive(true);
+                headers.push((HeaderName::from_static(datadog::KEY_HEADER), key));
+                None
+            }
+            (Some(token), Protocol::Elasticsearch) => Some(format!("ApiKey {token}")),
+            (Some(token), _) => Some(format!("Bearer {token}")),
+            (None, _) if !receiver.user.is_empty() => {
+                let pair = Zeroizing::new(format!("{}:{}", receiver.user, password.as_deref().map_or("", |text| text)));
+                Some(format!("Basic {}", STANDARD.encode(pair.as_bytes())))
+            }
+            (None, _) => None,
+        };
+        let path = Zeroizing::new(path.replace(TOKEN, token.unwrap_or_default()));
+        let http = Http::connect(dialer, &receiver.address, authorization, headers).await?;
+        Ok(Self { http, path, protocol, format, sender, acknowledged: 0 })
+    }
+
+    /// Sends a request, and returns the answer if its status is `2xx`.
+    async fn post(&mut self, content_type: &'static str, body: String) -> Result<Answer, Error> {
+        let answer = self.http.post(&self.path, content_type, body.into()).await?;
+        let is_about_records = match answer.status {
+            status if status.is_success() => return Ok(answer),
+            StatusCode::PAYLOAD_TOO_LARGE => true,
+            // Elasticsearch answers for each record; this is about the settings.
+            StatusCode::BAD_REQUEST | StatusCode::UNPROCESSABLE_ENTITY => self.protocol != Protocol::Elasticsearch,
+            _ => false,
+        };
+        Err(match is_about_records {
+            true => Error::Rejected(format!("HTTP status {}", answer.status)),
+            false => Error::Status(answer.status, String::new()),
+        })
+    }
+}
+
+impl Transport for Https {
+    async fn send(&mut self, batch: &[Message]) -> Result<(), Error> {
+        match self.protocol {
+            Protocol::Elasticsearch => elasticsearch::send(self, batch).await?,
+            Protocol::Datadog => {
+                let body = datadog::body(batch, &self.sender.host, self.sender.log.now_ms());
+                self.post(JSON, body).await?;
+            }
+            Protocol::Otlp => {
+                let answer = self.post(JSON, otlp::body(batch, &self.sender.host)).await?;
+                let outcome = otlp::outcome(&answer, batch.len());
+                self.acknowledged += usize::from(matches!(outcome, Err(Error::RejectedSome(..))));
+                outcome?;
+            }
+            _ => {
+                let body = batch.iter().flat_map(|message| [message.text.as_str(), "\n"]).collect();
+                self.post(if self.format.is_for_people() { JSON } else { JSON_LINES }, body).await?;
+            }
+        }
+        self.acknowledged += 1;
+        Ok(())
+    }
+
+    async fn acknowledged(&mut self) -> Result<usize, Error> {
+        Ok(std::mem::take(&mut self.acknowledged))
+    }
+}
+
+/// Checks the settings of a receiver as far as they concern these protocols.
+pub(super) fn check(receiver: &Receiver) -> Result<(), String> {
+    let protocol = receiver.protocol();
+    if protocol != Protocol::Https && receiver.format().is_for_people() {
+        return Err("this `format` needs `protocol: https`".to_owned());
+    }
+    if matches!(protocol, Protocol::Syslog | Protocol::Hec | Protocol::Kafka) {
+        return Ok(());
+    }
+    if protocol == Protocol::Elasticsearch {
+        elasticsearch::check(&receiver.path)?;
+    }
+    if !receiver.user.is_empty() && !receiver.uses_tls() && !super::is_loopback(&receiver.address) {
+        return Err("`password` would be sent unencrypted: set `tls: true` or `tls_ca`".to_owned());
+    }
+    Ok(())
+}

@@ -1,0 +1,81 @@
+//! The record of a change, made from its events alone.
+
+use std::collections::BTreeSet;
+
+use selvedge_domain::State;
+use selvedge_domain::event::{Envelope, Event};
+use selvedge_domain::rows::{Directory, EnrolKey, Token, User};
+use selvedge_domain::state::Table;
+
+use super::Describe;
+use crate::AdminChange;
+
+/// Describes a command, unless it is a broker's own business.
+pub(super) fn of(command: &[Envelope], state: &State, describe: Describe) -> Option<AdminChange> {
+    let first = command.first()?;
+    let login = command.iter().find_map(|envelope| match &envelope.event {
+        Some(Event::LoginPut(login)) if login.id == envelope.id => login.user,
+        _ => None,
+    });
+    let (kind, id) = login.map_or((first.actor.as_str(), first.actor_id.unwrap_or_default()), |user| ("user", user));
+    let actor_name = match kind {
+        "token" => state.by_id::<Token>(id).map(|token| token.name),
+        "directory" => state.by_id::<Directory>(id).map(|directory| directory.name),
+        "enrolment" => state.by_id::<EnrolKey>(id).map(|key| key.name),
+        "user" => state.by_id::<User>(id).map(|user| user.user_name),
+        _ => return None,
+    };
+    let (action, target) = if login.is_some() { ("login".to_owned(), String::new()) } else { deed(command) };
+    Some(AdminChange {
+        actor: format!("{kind}/{id}"),
+        actor_name: actor_name.unwrap_or_default(),
+        action,
+        target,
+        outcome: "done".to_owned(),
+        position: command.last()?.id,
+        changes: describe(command),
+        ..AdminChange::default()
+    })
+}
+
+/// The action and its target. Revocations are named as in the API, because a restore reads these records; anything else
+/// is described by the names of its events.
+fn deed(command: &[Envelope]) -> (String, String) {
+    let events = || command.iter().filter_map(|envelope| envelope.event.as_ref());
+    let revoked = events().find_map(|event| match event {
+        Event::UserPut(row) if !row.is_enabled() => Some(("user.disable", format!("user/{}", row.id()))),
+        Event::DevicePut(row) if row.disabled && !row.revoked => {
+            Some(("device.disable", format!("device/{}", row.id())))
+        }
+        Event::Deleted(row) if row.table == Table::User as u32 => {
+            Some(("user.delete", format!("user/{}", row.id.unwrap_or_default())))
+        }
+        event => event.enrolled().filter(|row| row.revoked).map(|row| ("revoke", row.subject.to_string())),
+    });
+    if let Some((action, target)) = revoked {
+        return (action.to_owned(), target);
+    }
+    let names: BTreeSet<&str> = events().map(Event::name).collect();
+    (names.into_iter().collect::<Vec<_>>().join(" "), String::new())
+}
+
+#[cfg(test)]
+mod tests {
+    use selvedge_domain::Id;
+    use selvedge_domain::rows::{Agent, Gateway, Portal};
+
+    use super::*;
+
+    #[test]
+    fn the_revocation_of_any_machine_is_named_so_that_a_restore_finds_it() {
+        let id = Some(Id::new(1, 5));
+        for (event, target) in [
+            (Event::GatewayPut(Gateway { id, revoked: true, ..Gateway::default() }), "gateway/1-5"),
+            (Event::AgentPut(Agent { id, revoked: true, ..Agent::default() }), "agent/1-5"),
+            (Event::PortalPut(Portal { id, revoked: true, ..Portal::default() }), "portal/1-5"),
+        ] {
+            let command = [Envelope { event: Some(event), ..Envelope::default() }];
+            assert_eq!(deed(&command), ("revoke".to_owned(), target.to_owned()));
+        }
+    }
+}
