@@ -160,7 +160,9 @@ fn change(record: &Value) -> String {
         let of = |name: &str| cell(change.get(name));
         let fields: Vec<String> =
             change["new"].as_object().into_iter().flatten().map(|(name, _)| name.clone()).collect();
-        let fields = if of("change") == "changed" && !fields.is_empty() {
+        // A record that was made from the log has all fields, not those that changed.
+        let is_exact = record["recovered"].is_null() || !change["old"].is_null();
+        let fields = if of("change") == "changed" && is_exact && !fields.is_empty() {
             format!(" ({})", fields.join(", "))
         } else {
             String::new()

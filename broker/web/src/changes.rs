@@ -48,6 +48,10 @@ pub(super) fn of(before: &State, events: &[Envelope]) -> Vec<Change> {
 /// What a command wrote, for when the state before it is no longer known.
 pub fn without_old_values(events: &[Envelope]) -> Vec<Change> {
     let mut changes = of(&State::default(), events);
+    if changes.len() > 1 {
+        // Its revision rises with every change of the configuration.
+        changes.retain(|change| change.kind != "cluster");
+    }
     let is_new = |change: &Change, envelope: &Envelope| {
         change.new.get("id") == envelope.id.map(|id| id.to_string().into()).as_ref()
     };

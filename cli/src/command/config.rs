@@ -35,7 +35,7 @@ pub enum Command {
         #[arg(long)]
         json: bool,
     },
-    /// Reload the configuration of the broker on this machine, like SIGHUP: certificates, log level and limits
+    /// Reload the configuration of the broker on this machine, like SIGHUP: certificates, log level, limits and audit retention
     Reload {
         #[command(flatten)]
         of: File,

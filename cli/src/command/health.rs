@@ -8,6 +8,9 @@ use serde_json::{Value, json};
 use crate::args::Global;
 use crate::{NO, output};
 
+/// Findings of one kind that are printed, so that thousands do not hide the others.
+const PRINTED_MAX: usize = 20;
+
 /// Show what is wrong in the cluster.
 #[derive(Debug, clap::Args)]
 pub struct Args {
@@ -63,11 +66,16 @@ pub async fn run(args: Args, global: &Global) -> anyhow::Result<ExitCode> {
     } else if findings.is_empty() {
         output::line("healthy")?;
     } else {
-        for finding in &findings {
+        let kinds = findings.chunk_by(|one, next| one["kind"] == next["kind"]);
+        let hidden: usize = kinds.clone().map(|kind| kind.len().saturating_sub(PRINTED_MAX)).sum();
+        for finding in kinds.flat_map(|kind| kind.iter().take(PRINTED_MAX)) {
             let text = |name: &str| output::cell(finding.get(name)).replace('\n', " ");
             let since = finding["since_ms"].as_u64().map(|ms| format!(" (since {})", output::moment(ms)));
             let line = format!("{}{}: {}", text("message"), since.unwrap_or_default(), text("next"));
             output::line(output::clean(&line))?;
+        }
+        if hidden > 0 {
+            output::line(format_args!("and {hidden} more of these kinds; --json lists all"))?;
         }
     }
     Ok(if findings.is_empty() { ExitCode::SUCCESS } else { ExitCode::from(NO) })

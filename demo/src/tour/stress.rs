@@ -10,14 +10,14 @@ use super::super::apps;
 use super::super::geography::Region;
 use super::super::provision::until;
 use super::super::world::ALLOWED;
-use super::{RECOVERY_LIMIT, Tour};
+use super::{RECOVERY_LIMIT, RETRY_EVERY, Tour, fetch};
 
 /// Longer than the lease.
 const APART: Duration = Duration::from_secs(11);
 /// A longer pause means that the session was held.
 const PAUSE_MS_MAX: f64 = 1_500.0;
-/// Changes that are made at once to fill a journal.
-const WRITERS: usize = 12;
+/// Sessions that are opened at once to fill a journal.
+const USERS: usize = 8;
 
 impl Tour {
     pub(super) async fn link_broken(&mut self) -> anyhow::Result<String> {
@@ -65,18 +65,18 @@ impl Tour {
     async fn overflow(&mut self) -> anyhow::Result<(String, Region)> {
         const SEAT: &str = "allowed-frankfurt";
         let (web, user) = (self.world.broker(Region::Frankfurt).web, self.world.users[ALLOWED].clone());
-        let mut writers = JoinSet::new();
-        for writer in 0..WRITERS {
-            let (directory, user) = (self.world.directory.clone(), self.world.users[ALLOWED].clone());
-            writers.spawn(async move {
-                for number in 0_u64.. {
+        let (listener, mut users) = (self.fresh_listener(SEAT, apps::CRM).await?, JoinSet::new());
+        for _ in 0..USERS {
+            users.spawn(async move {
+                loop {
                     // A failure only makes it take longer.
-                    let _ = directory.patch(web, &user, "displayName", json!(format!("{writer} {number:0250}"))).await;
+                    let _ = fetch(listener, "/").await;
+                    tokio::time::sleep(RETRY_EVERY).await;
                 }
             });
         }
         let finding = self.finding("cannot write audit records").await?;
-        drop(writers);
+        drop::<JoinSet<()>>(users);
         self.world.directory.patch(web, &user, "displayName", json!("Alma Unrecorded")).await?;
         self.fresh_listener(SEAT, apps::CHAT).await?;
         let (carrier, _) = self.carriers(SEAT).await?;
@@ -89,7 +89,7 @@ impl Tour {
         until("a finding", RECOVERY_LIMIT, async || {
             let said = self.world.cli.run(["health"], b"").await?.text();
             let line = said.lines().find(|line| line.contains(words)).with_context(|| said.clone())?;
-            Ok(line.split(" (").next().unwrap_or(line).to_owned())
+            Ok(line.split([':', '(']).next().unwrap_or(line).trim_end().replace('`', ""))
         })
         .await
     }

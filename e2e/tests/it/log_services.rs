@@ -94,8 +94,10 @@ fn elasticsearch_gets_each_record_once_although_it_answers_200_for_those_that_it
 fn an_otlp_server_gets_no_record_again_after_a_partial_success() {
     gets_each_record_once("protocol: otlp", |request, number, stored| {
         assert_eq!((&*request.path, request.header("authorization")), ("/v1/logs", Some("Bearer 5f0c")));
-        if number == 1 {
-            return (503, String::new());
+        match number {
+            1 => return (503, String::new()),
+            2 => return (200, "<html>Please sign in</html>".to_owned()),
+            _ => {}
         }
         let (bad, good): (Vec<_>, Vec<_>) = bodies(&request.body).into_iter().partition(|line| line.contains("poison"));
         stored.extend(good);

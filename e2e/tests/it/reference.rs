@@ -37,7 +37,13 @@ const SUFFIXES: [&str; 24] = [
     "_watchers",
 ];
 /// Gauges without a unit.
-const BARE: [&str; 3] = ["selvedge_cluster_term", "selvedge_edge_tickets", "selvedge_secret_keys_missing"];
+const BARE: [&str; 5] = [
+    "selvedge_audit_unwritable",
+    "selvedge_cluster_peer_detours",
+    "selvedge_cluster_term",
+    "selvedge_edge_tickets",
+    "selvedge_secret_keys_missing",
+];
 
 #[test]
 fn every_error_code_has_a_runbook_and_every_runbook_is_referenced() {

@@ -359,7 +359,7 @@ impl Shared {
             return Err(Error::AuditFull { what: "its write queue is full" });
         }
         if self.disk_bytes.load(Ordering::Relaxed) + queued as u64 > self.quota_bytes.load(Ordering::Relaxed) {
-            return Err(Error::AuditFull { what: "its disk quota is used up" });
+            return Err(Error::AuditFull { what: "it has reached `audit.max_size`" });
         }
         let seq = inner.head.seq + 1;
         let prev_hash = inner.head.hash;

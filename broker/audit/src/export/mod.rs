@@ -331,6 +331,9 @@ fn pseudonym_key(state: &State) -> Vec<u8> {
 /// Checks the settings of a receiver as far as that is possible without connecting to it; `tls_key` is the key of its
 /// client certificate.
 pub fn check(receiver: &spec::Receiver, tls_key: Option<&str>, has_token: bool) -> Result<(), String> {
+    if receiver.address.contains('/') {
+        return Err("`address` must be `host:port`; the rest of a URL goes into `tls` and `path`".to_owned());
+    }
     Encoder::new(receiver, "-", &[]).map_err(|error| error.to_string())?;
     hec::check(receiver)?;
     https::check(receiver)?;

@@ -290,6 +290,9 @@ pub(super) async fn journal(config: &Valid<Config>, report: &mut Report) {
     if !root.exists() {
         return report.note(AUDIT, "audit journal", "none yet");
     }
+    if let Some(gap) = crate::audit::open_gap(&root) {
+        report.error("SE0201", "audit journal", format!("cannot be written: {}", gap.error), "see the runbook");
+    }
     let Ok(verified) = tokio::task::spawn_blocking(move || audit::verify(&root)).await else {
         return report.error(AUDIT, "audit journal", "reading it panicked", "keep the directory for a bug report");
     };

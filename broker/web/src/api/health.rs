@@ -403,7 +403,7 @@ pub(super) fn receivers(state: &Applied, exporter: &Exporter, broker: &str, now_
             let count = exporter.waiting(state, receiver.id());
             let why = delivered.error.map(|(error, _)| format!(" ({error})")).unwrap_or_default();
             let message = format!("log receiver `{name}` has not accepted {count} records of broker `{broker}`{why}");
-            let next = format!("make sure that it accepts connections at {}", receiver.address);
+            let next = format!("check its settings and {}, then run `selvedge receiver test {name}`", receiver.address);
             let finding = Finding::new("receiver_behind", format!("{name} from {broker}"), message, next);
             findings.push(finding.since(Some(since_ms)));
         }

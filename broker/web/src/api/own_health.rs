@@ -65,19 +65,19 @@ pub(crate) fn findings(context: &Context) -> Vec<Finding> {
 
 fn filling(Outlook { consequence, within, bytes_per_day }: Outlook, broker: &str) -> Finding {
     let when = match within.as_secs() / HOUR_S {
-        0 => "now or within the hour".to_owned(),
-        hours @ 1..48 => format!("in about {hours} h"),
-        hours => format!("in about {} days", hours / 24),
+        0 => "has begun, or is about, to".to_owned(),
+        hours @ 1..48 => format!("will in about {hours} h"),
+        hours => format!("will in about {} days", hours / 24),
     };
     let behind = "restore or delete the receiver that `selvedge receiver list` shows behind, or raise `audit.max_size`";
     let alone = "raise `audit.max_size`, lower `audit.max_age`, or add a log receiver that gets all records";
     let (what, next) = match consequence {
         Consequence::RefusesForReceiver => ("refuse sessions, because a log receiver is behind", behind),
         Consequence::DeletesUndelivered => ("delete audit records that a log receiver lacks", behind),
-        Consequence::RefusesForAge => ("refuse sessions, because its audit journal is full", alone),
+        Consequence::RefusesForAge => ("refuse sessions for lack of room in its audit journal", alone),
         Consequence::DeletesEarly => ("delete audit records before `audit.max_age` that are kept nowhere else", alone),
         Consequence::FillsDisk => ("fill its disk with audit records", "lower `audit.max_size`, or enlarge the disk"),
     };
-    let message = format!("{when}, broker `{broker}` will {what}; its journal grows by {} a day", size(bytes_per_day));
+    let message = format!("broker `{broker}` {when} {what}; its journal grows by {} a day", size(bytes_per_day));
     Finding::new("audit_filling", broker, message, next)
 }

@@ -80,6 +80,10 @@ impl Https {
     async fn post(&mut self, content_type: &'static str, body: String) -> Result<Answer, Error> {
         let answer = self.http.post(&self.path, content_type, body.into()).await?;
         let is_about_records = match answer.status {
+            // A sign-in page in front of the receiver says 200 to everything.
+            status if status.is_success() && self.protocol != Protocol::Https && !is_json_or_empty(&answer) => {
+                return Err(Error::Status(status, "the answer is not JSON: check `address` and `path`".to_owned()));
+            }
             status if status.is_success() => return Ok(answer),
             StatusCode::PAYLOAD_TOO_LARGE => true,
             // Elasticsearch answers for each record; this is about the settings.
@@ -88,7 +92,7 @@ impl Https {
         };
         Err(match is_about_records {
             true => Error::Rejected(format!("HTTP status {}", answer.status)),
-            false => Error::Status(answer.status, String::new()),
+            false => Error::Status(answer.status, hint(answer.status).to_owned()),
         })
     }
 }
@@ -121,6 +125,19 @@ impl Transport for Https {
     }
 }
 
+fn is_json_or_empty(answer: &Answer) -> bool {
+    answer.body.trim_ascii().is_empty() || serde_json::from_slice::<serde::de::IgnoredAny>(&answer.body).is_ok()
+}
+
+/// The answer's own text is not shown: it may come from any server that a broker can reach.
+fn hint(status: StatusCode) -> &'static str {
+    match status {
+        StatusCode::UNAUTHORIZED | StatusCode::FORBIDDEN => "check `token` or `password`",
+        StatusCode::NOT_FOUND | StatusCode::METHOD_NOT_ALLOWED => "check `path`",
+        _ => "",
+    }
+}
+
 /// Checks the settings of a receiver as far as they concern these protocols.
 pub(super) fn check(receiver: &Receiver) -> Result<(), String> {
     let protocol = receiver.protocol();
@@ -129,6 +146,9 @@ pub(super) fn check(receiver: &Receiver) -> Result<(), String> {
     }
     if matches!(protocol, Protocol::Syslog | Protocol::Hec | Protocol::Kafka) {
         return Ok(());
+    }
+    if !receiver.path.is_empty() && !receiver.path.starts_with(['/', '{']) && !receiver.path.contains("://") {
+        return Err("`path` must begin with `/`".to_owned());
     }
     if protocol == Protocol::Elasticsearch {
         elasticsearch::check(&receiver.path)?;

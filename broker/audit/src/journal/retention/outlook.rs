@@ -18,7 +18,7 @@ const BEHIND: Duration = Duration::from_secs(60);
 pub struct Outlook {
     /// What is going to happen.
     pub consequence: Consequence,
-    /// When; zero if it has begun.
+    /// When; zero if there is no room left.
     pub within: Duration,
     /// How much the journal grows in a day.
     pub bytes_per_day: u64,
