@@ -1,6 +1,6 @@
 //! Resource use of this process, and the descriptions of metrics that have no component of their own.
 
-use metrics::{Unit, describe_gauge, gauge};
+use metrics::{Unit, describe_counter, describe_gauge, gauge};
 use rustix::process::{Resource, getrlimit};
 
 /// Files and sockets that this process has open.
@@ -8,9 +8,13 @@ pub const OPEN_FILES: &str = "selvedge_process_open_files";
 /// Maximum number of open files and sockets.
 pub const OPEN_FILES_LIMIT: &str = "selvedge_process_open_files_limit";
 
+/// Connections that the shared port closed before a listener got them.
+pub const SHARED_PORT_REFUSED_TOTAL: &str = "selvedge_shared_port_refused_total";
+
 /// Describes the metrics that are not described where their component starts.
 pub(crate) fn describe() {
     selvedge_storage::metrics::describe();
+    describe_counter!(SHARED_PORT_REFUSED_TOTAL, "connections to the shared port that reached no listener, by reason");
     describe_gauge!(OPEN_FILES, Unit::Count, "files and sockets that this process has open");
     describe_gauge!(OPEN_FILES_LIMIT, Unit::Count, "files and sockets that this process may have open");
 }

@@ -8,13 +8,13 @@ use selvedge_proto::identity::Pin;
 
 use crate::api::Read;
 use crate::command::{
-    agent, apply, audit, cluster, connector, context, discover, events, explain, flows, gateway, health, identity,
+    agent, app, apply, audit, cluster, connector, context, discover, events, explain, flows, gateway, health, identity,
     import, keys, login, policy, portal, receiver, request, revision, revoke, session, suggest,
 };
 #[cfg(feature = "broker")]
 use crate::command::{broker, config};
 use crate::context::{Context, Contexts, Token};
-use crate::telemetry;
+use crate::{install, telemetry};
 
 const EXIT_CODES: &str = "\
 Exit codes:
@@ -95,6 +95,11 @@ impl Global {
 #[derive(Debug, Subcommand)]
 pub enum Command {
     #[cfg(feature = "broker")]
+    /// Create a cluster on this machine and start its first broker as a service (as root)
+    Setup(install::Setup),
+    /// Enrol this machine as what a join token says, and start its service (as root)
+    Join(install::Join),
+    #[cfg(feature = "broker")]
     /// Run a broker
     Broker(broker::Args),
     /// Create or join a cluster, inspect it, and manage its brokers
@@ -131,6 +136,9 @@ pub enum Command {
     /// Choose which cluster to administer
     #[command(subcommand)]
     Context(context::Command),
+    /// Make an application available to a group, without writing a file
+    #[command(subcommand)]
+    App(app::Command),
     /// Apply configuration files in one transaction
     Apply(apply::Apply),
     /// Turn the configuration of another product into files for `apply`

@@ -1,7 +1,7 @@
 //! The `selvedge` binary: broker, connector, client and the commands for administrators.
 //!
 //! **Invariant:** administrators' commands use only the admin API. Data directories are written by `broker` and by
-//! `cluster init|join|replace|restore|recover`, and read by `cluster doctor|snapshot`; `audit verify` reads a journal.
+//! `setup`, `join` and `cluster init|join|replace|restore|recover`, and read by `cluster doctor|snapshot`; `audit verify` reads a journal.
 //! **Exit codes:** 0 success or yes, 1 no (denied, different, damaged, not yet enforced), 2 error.
 
 mod allocator;
@@ -9,6 +9,7 @@ mod api;
 mod args;
 mod command;
 mod import;
+mod install;
 mod objects;
 mod output;
 mod seen;

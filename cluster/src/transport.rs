@@ -1,7 +1,7 @@
 //! Transport between brokers: connections whose other end has proven its identity.
 
 use std::io;
-use std::net::{IpAddr, TcpListener as StdListener};
+use std::net::IpAddr;
 use std::sync::Arc;
 
 use futures::future::BoxFuture;
@@ -9,10 +9,11 @@ use parking_lot::Mutex;
 use rustls_pki_types::ServerName;
 use selvedge_proto::http2::Collected;
 use selvedge_proto::identity::Peer as PeerIdentity;
+use selvedge_proto::incoming::Incoming;
 use selvedge_proto::places::Places;
 use selvedge_proto::tls;
 use tokio::io::{AsyncRead, AsyncWrite, BufReader, BufWriter};
-use tokio::net::{TcpListener, TcpStream};
+use tokio::net::TcpStream;
 use tokio_rustls::{TlsAcceptor, TlsConnector};
 
 use crate::listen::HANDSHAKES_MAX;
@@ -79,16 +80,16 @@ pub trait Steps: Send + Sync {
 
 /// Mutual TLS over TCP.
 pub struct Tls {
-    listener: Mutex<Option<StdListener>>,
+    listener: Mutex<Option<Incoming>>,
     server: Arc<rustls::ServerConfig>,
     client: Arc<rustls::ClientConfig>,
 }
 
 impl Tls {
-    /// Uses a bound socket, with `selvedge_proto::tls::peer_server` and `peer_client`. The latter accepts any broker;
+    /// Accepts from `listener`, with `selvedge_proto::tls::peer_server` and `peer_client`. The latter accepts any broker;
     /// which one it is gets checked after each handshake.
     pub fn shared(
-        listener: StdListener,
+        listener: Incoming,
         server: Arc<rustls::ServerConfig>,
         client: Arc<rustls::ClientConfig>,
     ) -> Arc<dyn Transport> {
@@ -100,9 +101,7 @@ impl Tls {
 impl Transport for Tls {
     async fn listen(&self) -> io::Result<Box<dyn Listener>> {
         let listener = self.listener.lock().take();
-        let listener = listener.ok_or_else(|| io::Error::other("the peer listener is already in use"))?;
-        listener.set_nonblocking(true)?;
-        let tcp = TcpListener::from_std(listener)?;
+        let tcp = listener.ok_or_else(|| io::Error::other("the peer listener is already in use"))?;
         let acceptor = TlsAcceptor::from(self.server.clone());
         Ok(Box::new(TlsListener { tcp, acceptor, unproven: Places::default() }))
     }
@@ -161,7 +160,7 @@ async fn secure(client: &Arc<rustls::ClientConfig>, tcp: impl Stream + 'static, 
 }
 
 struct TlsListener {
-    tcp: TcpListener,
+    tcp: Incoming,
     acceptor: TlsAcceptor,
     unproven: Places<IpAddr>,
 }

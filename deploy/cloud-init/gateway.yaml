@@ -9,7 +9,7 @@ write_files:
   - path: /etc/selvedge/install.env
     permissions: "0644"
     content: |
-      BROKER_WEB='fra-1.brokers.example.com:8443'
+      BROKER_WEB='fra-1.brokers.example.com:443'
       BINARY_URL='https://downloads.example.com/selvedge'
       BINARY_SHA256='replace with the output of sha256sum'
 

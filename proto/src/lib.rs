@@ -15,6 +15,7 @@ pub mod http2;
 pub mod http_client;
 pub mod https;
 pub mod identity;
+pub mod incoming;
 pub mod jwks;
 pub mod places;
 pub mod posture;

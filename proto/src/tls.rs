@@ -206,12 +206,14 @@ pub fn peer_client(
     not_before: NotBefore,
     time: &TimeSource,
 ) -> Result<ClientConfig, Error> {
-    let alpn = vec![b"h2".to_vec()];
+    let alpn = vec![b"h2".to_vec(), PEER_ALPN.to_vec()];
     mutual_client(identity, anchors, BROKERS, not_before, alpn, expected, time)
 }
 
+/// Extra ALPN entry sent by brokers to each other, by which a shared port knows them.
+pub const PEER_ALPN: &[u8] = b"selvedge-peer/1";
 /// Extra ALPN entry sent by callers that identify the web listener by a pin instead of its name.
-const PINNED_ALPN: &[u8] = b"selvedge-pinned/1";
+pub const PINNED_ALPN: &[u8] = b"selvedge-pinned/1";
 
 /// The web listener: does not request client certificates; HTTP/2 and HTTP/1.1. Callers that identify it by name get
 /// the certificate `named`, which may be the operator's own; callers that identify it by a pin get `pinned`, signed by

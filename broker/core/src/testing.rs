@@ -12,6 +12,7 @@ use selvedge_domain::rows::BrokerRole;
 use selvedge_domain::testing::{self, CLUSTER_ID};
 use selvedge_domain::{Asker, Body, sha256};
 use selvedge_proto::identity::{Anchors, Kind};
+use selvedge_proto::incoming::Incoming;
 use selvedge_proto::tls::{self, Identity, NotBefore};
 use selvedge_storage::DataDir;
 use selvedge_storage::audit::{Journal, StreamId};
@@ -62,7 +63,7 @@ impl SingleBroker {
             cluster_id: CLUSTER_ID,
             preset: Preset::Test,
             transport: Tls::shared(
-                TcpListener::bind("127.0.0.1:0").unwrap(),
+                Incoming::own(TcpListener::bind("127.0.0.1:0").unwrap()).unwrap(),
                 Arc::new(tls::peer_server(&identity, &anchors, NotBefore::judged(), &time).unwrap()),
                 Arc::new(tls::peer_client(&identity, &anchors, None, NotBefore::judged(), &time).unwrap()),
             ),

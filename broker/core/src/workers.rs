@@ -78,7 +78,7 @@ mod tests {
                 std::thread::sleep(Duration::from_millis(1));
             }
         };
-        let (release, released) = std::sync::mpsc::channel::<()>();
+        let (release, released) = std::sync::mpsc::sync_channel::<()>(0);
         tokio::spawn(async move { released.recv() });
         until(true);
         drop(release);

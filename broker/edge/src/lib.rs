@@ -43,8 +43,9 @@ use selvedge_domain::{Id, State};
 use selvedge_proto::clock::boot_ms;
 use selvedge_proto::frame::SessionCode;
 use selvedge_proto::identity::Anchors;
+use selvedge_proto::incoming::Incoming;
 use selvedge_proto::relay::Machine;
-use tokio::net::TcpListener;
+
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 
@@ -201,7 +202,7 @@ impl Edge {
     /// Serves the edge listener and the background tasks until `stop`.
     ///
     /// **Errors**: if the listener fails permanently.
-    pub async fn serve(self: &Arc<Self>, listener: TcpListener, stop: CancellationToken) -> std::io::Result<()> {
+    pub async fn serve(self: &Arc<Self>, listener: Incoming, stop: CancellationToken) -> std::io::Result<()> {
         self.background(&stop);
         listener::serve(self.clone(), listener, stop).await
     }

@@ -7,7 +7,7 @@ mod tests;
 
 use std::collections::BTreeMap;
 use std::fmt;
-use std::net::SocketAddr;
+use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::path::{Path, PathBuf};
 
 use ipnet::IpNet;
@@ -23,6 +23,8 @@ use layers::{Layers, Text, Value, quoted};
 
 /// Default log filter.
 pub const LOG_DEFAULT: &str = "info";
+/// Default of `ops.bind`, with `listen`.
+const OPS_DEFAULT: SocketAddr = SocketAddr::new(IpAddr::V4(Ipv4Addr::LOCALHOST), 9_443);
 /// Fields that a reload applies; all others need a restart.
 pub const RELOADED: [&str; 6] = ["log", "limits.", "audit.", "web.certificate", "web.key", "country_db"];
 
@@ -41,6 +43,8 @@ pub struct Config {
     pub preset: Preset,
     /// Log filter, e.g. `info` or `info,selvedge_broker=debug`.
     pub log: String,
+    /// One address for those of `edge`, `web` and `peer` that have none of their own.
+    pub listen: Option<SocketAddr>,
     /// Control streams and hops of clients and connectors.
     pub edge: Listener,
     /// Admin API, SCIM, enrolment.
@@ -219,11 +223,17 @@ impl Config {
         let data_dir = from.required("data_dir");
         let name = from.required("name");
         let region = from.required("region");
-        let host = from.required("host");
+        let host: Option<String> = from.required("host");
         let preset = from.or("preset", Preset::default());
         let log = from.or("log", LOG_DEFAULT.to_owned());
-        let edge = listener(from, "edge.bind", "edge.advertise");
-        let web = (from.required("web.bind"), from.optional("web.advertise"));
+        let listen: Option<SocketAddr> = from.optional("listen");
+        let shared = listen.map(|bind| {
+            let advertise =
+                host.as_ref().filter(|_| bind.ip().is_unspecified()).map(|host| format!("{host}:{}", bind.port()));
+            Listener { bind, advertise }
+        });
+        let edge = listener(from, "edge", shared.as_ref());
+        let web = listener(from, "web", shared.as_ref());
         let (certificate, key) = (from.optional("web.certificate"), from.optional("web.key"));
         let tls12 = from.or("web.tls12", true);
         let admin_from = networks(from, "web.admin_from");
@@ -231,8 +241,8 @@ impl Config {
             public_url: from.optional::<String>("login.public_url").map(|url| url.trim_end_matches('/').to_owned()),
             private_providers: from.or("login.private_providers", false),
         };
-        let peer = listener(from, "peer.bind", "peer.advertise");
-        let ops = from.required("ops.bind");
+        let peer = listener(from, "peer", shared.as_ref());
+        let ops = if listen.is_some() { Some(from.or("ops.bind", OPS_DEFAULT)) } else { from.required("ops.bind") };
         let seal = seal(from);
         let otlp_endpoint = from.optional("otlp_endpoint");
         let seeds: Option<String> = from.optional("peer.seeds");
@@ -250,7 +260,8 @@ impl Config {
         let drain_on_stop_s = from.or("drain_on_stop_s", DRAIN_ON_STOP_S_DEFAULT);
         let lost_after_s = from.or("lost_after_s", LOST_AFTER.as_secs() as u32);
         let country_db = from.optional("country_db");
-        let web = WebListener { bind: web.0?, advertise: web.1, certificate, key, tls12, admin_from };
+        let Listener { bind, advertise } = web?;
+        let web = WebListener { bind, advertise, certificate, key, tls12, admin_from };
         Some(Self {
             data_dir: data_dir?,
             name: name?,
@@ -258,6 +269,7 @@ impl Config {
             host: host?,
             preset,
             log,
+            listen,
             edge: edge?,
             web,
             login,
@@ -310,6 +322,9 @@ impl Config {
         {
             refuse("login.public_url", "must be `https://HOST` or `https://HOST:PORT`".to_owned());
         }
+        if self.listen.is_some_and(|listen| listen.port() == 0) {
+            refuse("listen", "must have the port that others dial".to_owned());
+        }
         let listeners = [
             ("edge.bind", "edge.advertise", &self.edge.advertise, self.edge.bind),
             ("web.bind", "web.advertise", &self.web.advertise, self.web.bind),
@@ -332,7 +347,12 @@ impl Config {
                 _ => {}
             }
         }
-        let binds = listeners.map(|(field, _, _, bind)| (field, bind)).into_iter().chain([("ops.bind", self.ops.bind)]);
+        let own = listeners
+            .map(|(field, _, _, bind)| (field, bind))
+            .into_iter()
+            .filter(|(_, bind)| Some(*bind) != self.listen);
+        let binds =
+            self.listen.map(|bind| ("listen", bind)).into_iter().chain(own).chain([("ops.bind", self.ops.bind)]);
         let mut taken: Vec<(&'static str, SocketAddr)> = Vec::new();
         for (field, bind) in binds {
             if let Some((other, _)) = taken.iter().find(|(_, other)| meet(*other, bind)) {
@@ -366,7 +386,18 @@ impl Config {
 
     /// The URL at which browsers reach the cluster to log in.
     pub fn login_url(&self) -> String {
-        self.login.public_url.clone().unwrap_or_else(|| format!("https://{}", self.web.advertised()))
+        let web = self.web.advertised();
+        // Identity providers know the URLs of earlier configurations with the port.
+        let web = web.strip_suffix(":443").filter(|_| self.listen.is_some()).unwrap_or(&web);
+        self.login.public_url.clone().unwrap_or_else(|| format!("https://{web}"))
+    }
+
+    /// The names and addresses by which callers reach the web listener.
+    pub fn web_hosts(&self) -> Vec<String> {
+        let host_of =
+            |url: String| Some(reqwest::Url::parse(&url).ok()?.host_str()?.trim_matches(['[', ']']).to_owned());
+        let urls = [self.login_url(), format!("https://{}", self.web.advertised())];
+        urls.into_iter().filter_map(host_of).chain([self.host.clone()]).collect()
     }
 
     /// The operator's certificate files for the web listener.
@@ -395,8 +426,18 @@ impl Config {
     }
 }
 
-fn listener(from: &mut Layers, bind: &str, advertise: &str) -> Option<Listener> {
-    let (bind, advertise) = (from.required(bind), from.optional(advertise));
+/// Reads a listener's table. Without an address of its own, it is on the shared port.
+fn listener(from: &mut Layers, table: &str, shared: Option<&Listener>) -> Option<Listener> {
+    let (bind_field, advertise_field) = (format!("{table}.bind"), format!("{table}.advertise"));
+    let bind = match shared {
+        Some(shared) => Some(from.or(&bind_field, shared.bind)),
+        None => from.required(&bind_field),
+    };
+    let advertise = match shared.filter(|shared| Some(shared.bind) == bind).and_then(|shared| shared.advertise.clone())
+    {
+        Some(usual) => Some(from.or(&advertise_field, usual)),
+        None => from.optional(&advertise_field),
+    };
     Some(Listener { bind: bind?, advertise })
 }
 

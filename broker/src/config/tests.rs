@@ -207,6 +207,7 @@ fn every_field_is_shown_once_with_its_default() {
             "host \"eu-1.brokers.example\"",
             "preset \"lan\"",
             "log \"info\"",
+            "listen -",
             "edge.bind \"127.0.0.1:443\"",
             "edge.advertise -",
             "web.bind \"127.0.0.1:8443\"",

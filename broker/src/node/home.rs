@@ -3,7 +3,7 @@ use std::path::PathBuf;
 use selvedge_domain::command::InitCluster;
 use selvedge_domain::limits::{HOLD_MS_DEFAULT, LEASE_MS_DEFAULT, LEASE_MS_MAX};
 use selvedge_domain::rows::BrokerRole;
-use selvedge_proto::identity::{Anchors, Kind, SpiffeId};
+use selvedge_proto::identity::{Anchors, Kind, Pin, SpiffeId};
 use selvedge_proto::private_file;
 use selvedge_proto::tls::{self, Identity};
 use selvedge_storage::DataDir;
@@ -252,6 +252,23 @@ pub fn join_complete(config: &Valid, request: &JoinRequest, reply: &JoinReply, t
     home.store(config)?;
     let key_path = config.node_dir().join("joining.key");
     std::fs::remove_file(&key_path).map_err(|source| Error::file(&key_path, source))
+}
+
+/// The cluster of this machine's broker.
+pub struct Standing {
+    /// Identifies the cluster.
+    pub pin: Pin,
+    /// The cluster was created here, and its owner's token has not been shown yet.
+    pub is_new: bool,
+}
+
+/// Reads which cluster this machine's broker belongs to, if any. The broker may be running.
+pub fn standing(config: &Valid) -> Result<Option<Standing>, Error> {
+    match Home::load(config) {
+        Ok(home) => Ok(Some(Standing { pin: home.anchors.pin(), is_new: home.first.is_some() })),
+        Err(Error::NotMember) => Ok(None),
+        Err(error) => Err(error),
+    }
 }
 
 /// The node ID of this machine's broker; `None` if it does not belong to a cluster yet.

@@ -1,13 +1,15 @@
 //! A whole broker: starts cluster, edge, web, audit and ops, and stops them in order.
 
 mod home;
+mod listeners;
 mod renewal;
 mod restore;
+mod shared_port;
 #[cfg(test)]
 mod tests;
 
 use std::convert::Infallible;
-use std::net::TcpListener;
+
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
@@ -40,7 +42,11 @@ use crate::splice::{RELAY_PIPES_MAX, Relay};
 use crate::web::{self, login};
 use home::new_owner_token;
 pub(crate) use home::{Home, identity_path};
-pub use home::{InitOptions, Initialised, JoinReply, JoinRequest, Seed, init, join_complete, join_request, member};
+pub use home::{
+    InitOptions, Initialised, JoinReply, JoinRequest, Seed, Standing, init, join_complete, join_request, member,
+    standing,
+};
+use listeners::Listeners;
 use renewal::Renewal;
 pub use renewal::{CERTIFICATE_LEFT_SECONDS, CERTIFICATE_RENEWALS_TOTAL};
 pub use restore::{From as RestoreFrom, Options as RestoreOptions, Restored, restore};
@@ -214,7 +220,12 @@ impl Broker {
         };
         let anchors = Arc::new(home.anchors.clone());
         let time = ClusterTime { cluster: Arc::default(), clock: clock.clone() };
-        let listeners = Listeners::bind(&config)?;
+        let (stop, tasks) = (CancellationToken::new(), TaskTracker::new());
+        let end_with_this = stop.clone().drop_guard();
+        let listeners = Listeners::bind(&config, &home.roles)?;
+        if let Some(port) = listeners.shared {
+            tasks.spawn(stop.clone().run_until_cancelled_owned(port.serve()));
+        }
         let (path, stream) = (dir.audit_path(), StreamId { broker: dir.node_id(), boot: dir.boot() });
         // Opening reads, and may write, much of the last stream.
         let open = move || Journal::open(&path, stream, selvedge_storage::audit::Options::default());
@@ -258,7 +269,6 @@ impl Broker {
         })
         .await?;
         let _ = time.cluster.set(cluster.clone());
-        let (stop, tasks) = (CancellationToken::new(), TaskTracker::new());
         let renewal = Renewal {
             cluster: cluster.clone(),
             issuer: issuer.clone(),
@@ -270,7 +280,6 @@ impl Broker {
         };
         // Before this broker registers: the others may no longer accept its certificate.
         tasks.spawn(renewal.run(stop.clone()));
-        let end_with_this = stop.clone().drop_guard();
         let decider = Decider::new();
         let routing = Routing::new(cluster.node());
         let edge_tls = tls::edge_server(&own, &anchors, vec![tls::CONTROL_ALPN.to_vec()], &time.source())?;
@@ -352,11 +361,7 @@ impl Broker {
             Arc::new(Reload::new(sources, set_log, loaded.shown, edge.clone(), log.clone(), certificates.clone()));
         let serve =
             |certificates| web::Web::serve(context, selvedge_broker_console::console(), listeners.web, certificates);
-        let web = certificates.map(serve).transpose().map_err(|source| Error::Listen {
-            listener: "web",
-            address: config.web.bind.to_string(),
-            source,
-        })?;
+        let web = certificates.map(serve);
         tasks.spawn(log.clone().catch_up(stop.clone()));
         tasks.spawn(retention::run(cluster.clone(), log.clone(), stop.clone()));
         let (ops, ops_stop) = (Ops::new(cluster.clone(), metrics, reload.clone()), stop.clone());
@@ -455,39 +460,6 @@ impl Broker {
             tracing::warn!("some components did not stop in time");
         }
         Ok(())
-    }
-}
-
-/// All sockets that a broker listens on, bound before anything else happens.
-struct Listeners {
-    edge: tokio::net::TcpListener,
-    web: TcpListener,
-    peer: TcpListener,
-    ops: tokio::net::TcpListener,
-}
-
-impl Listeners {
-    fn bind(config: &Valid) -> Result<Self, Error> {
-        let bind = |listener, address: std::net::SocketAddr| {
-            let failed = |source| Error::Listen { listener, address: address.to_string(), source };
-            let socket = TcpListener::bind(address).map_err(failed)?;
-            socket.set_nonblocking(true).map_err(failed)?;
-            Ok::<_, Error>(socket)
-        };
-        let tokio = |listener, address| {
-            let socket = bind(listener, address)?;
-            tokio::net::TcpListener::from_std(socket).map_err(|source| Error::Listen {
-                listener,
-                address: address.to_string(),
-                source,
-            })
-        };
-        Ok(Self {
-            edge: tokio("edge", config.edge.bind)?,
-            web: bind("web", config.web.bind)?,
-            peer: bind("peer", config.peer.bind)?,
-            ops: tokio("ops", config.ops.bind)?,
-        })
     }
 }
 

@@ -25,7 +25,7 @@ use selvedge_domain::limits::CODE_LOGIN_MS;
 use selvedge_domain::rows::{Broker, BrokerRole, Device, EnrolKey, EnrolKind, User};
 use selvedge_domain::state::IndexKey;
 use selvedge_domain::{ActorKind, Asker, Body, Credential, Id, Rejected, RejectedCode, State as Applied};
-use selvedge_proto::control::{Brokers, LoginGrant};
+use selvedge_proto::control::{BrokerList, Brokers, LoginGrant};
 use selvedge_proto::grant::{self, GRANT_VERSION};
 use selvedge_proto::identity::{Anchors, chain_pem};
 use selvedge_proto::places::prefix;
@@ -316,10 +316,14 @@ pub(super) async fn certified(context: &Context, issuer: &Issuer, device: Id, cs
 }
 
 pub(super) fn brokers(context: &Context, issuer: &Issuer, state: &Applied, now_ms: u64) -> Result<Brokers, Problem> {
-    if let Some(signed) = context.edge.as_ref().and_then(|edge| edge.broker_list()) {
+    let list = push::broker_list(state, now_ms);
+    // The edge signs a moment after a change: in a new cluster, its list is still empty.
+    let is_current =
+        |signed: &Brokers| BrokerList::decode(&*signed.list).is_ok_and(|known| known.brokers == list.brokers);
+    if let Some(signed) = context.edge.as_ref().and_then(|edge| edge.broker_list()).filter(is_current) {
         return Ok(signed);
     }
-    let list = push::broker_list(state, now_ms).encode_to_vec();
+    let list = list.encode_to_vec();
     let (signature, signer) = issuer.sign_list(&list).map_err(|error| Problem::internal(&error))?;
     Ok(Brokers { list, signature, signer })
 }

@@ -11,7 +11,7 @@ use crate::{api, output};
 
 const ADD_EXAMPLE: &str = "\
 Example:
-  selvedge context add prod --endpoint https://fra-1.example.com:8443 --pin PIN --token -";
+  selvedge context add prod --endpoint https://fra-1.example.com --pin PIN --token -";
 
 #[derive(Debug, clap::Subcommand)]
 pub enum Command {

@@ -4,12 +4,14 @@ use std::collections::BTreeSet;
 use std::process::ExitCode;
 use std::time::Duration;
 
+use anyhow::Context as _;
 use reqwest::Method;
 use serde_json::{Value, json};
 
 use super::made;
 use crate::api::{Client, Wait};
 use crate::args::Global;
+use crate::install::JoinToken;
 use crate::{NO, duration, output};
 
 /// Lifetime of a token, unless `--life` says otherwise.
@@ -199,7 +201,7 @@ pub async fn directory(command: Directory, global: &Global) -> anyhow::Result<Ex
     }
 }
 
-#[derive(Clone, Copy, Debug, clap::ValueEnum)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
 pub enum Kind {
     /// A connector in a connector group
     Connector,
@@ -369,11 +371,15 @@ async fn create(
     let body = json!({
         "kind": kind.name(), "name": name.unwrap_or(named), "target": target, "uses": uses, "life_s": life.as_secs(),
     });
-    let answer = super::client(global)?.change(Method::POST, "/api/v1/keys", &body, Wait::Committed).await?;
+    let mut answer = super::client(global)?.change(Method::POST, "/api/v1/keys", &body, Wait::Committed).await?;
+    let token = answer["secret"].as_str().context("the response contains no secret")?;
+    let token = JoinToken::new(kind, &global.context()?.endpoints, token)?;
+    answer["join_token"] = token.reveal().into();
     if !as_json {
         let until = answer["expires_ms"].as_u64().map(output::moment).unwrap_or_default();
         let uses = if uses == 1 { "one use".to_owned() } else { format!("{uses} uses") };
         output::line(format_args!("valid until {until}, for {uses}"))?;
+        output::line(format_args!("on that machine, run: {}", token.command()))?;
     }
     secret(&answer, "secret", as_json)
 }

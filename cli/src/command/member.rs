@@ -8,7 +8,7 @@ use anyhow::{Context as _, bail};
 use base64::Engine as _;
 use reqwest::Method;
 use selvedge_broker::config::{Config, Valid};
-use selvedge_broker::node::{self, InitOptions, JoinReply, Seed};
+use selvedge_broker::node::{self, InitOptions, Initialised, JoinReply, Seed};
 use selvedge_domain::rows::BrokerRole;
 use selvedge_link::enrol::{self, Secret};
 use selvedge_proto::identity::Anchors;
@@ -89,12 +89,7 @@ pub fn init(init: Init, global: &Global) -> anyhow::Result<ExitCode> {
     let made = node::init(&config, &options)?;
     let shown = match &init.root_key_out {
         Some(path) => {
-            if let Err(error) = private_file::create(path, made.root_key.reveal().as_bytes()) {
-                // There is no other copy of the key.
-                output::line(made.root_key.reveal())?;
-                return Err(error)
-                    .with_context(|| format!("cannot write `{}`; the root key was printed instead", path.display()));
-            }
+            save_root_key(&made, path)?;
             None
         }
         None => Some(made.root_key.reveal()),
@@ -120,6 +115,13 @@ pub fn init(init: Init, global: &Global) -> anyhow::Result<ExitCode> {
     Ok(ExitCode::SUCCESS)
 }
 
+/// Writes the root key to a new file, or prints it if that fails: there is no other copy.
+pub fn save_root_key(made: &Initialised, path: &Path) -> anyhow::Result<()> {
+    let Err(error) = private_file::create(path, made.root_key.reveal().as_bytes()) else { return Ok(()) };
+    output::line(made.root_key.reveal())?;
+    Err(error).with_context(|| format!("cannot write `{}`; the root key was printed instead", path.display()))
+}
+
 pub async fn join(args: Join, global: &Global) -> anyhow::Result<ExitCode> {
     let config = args.of.load(global)?.config;
     let token = selvedge_client::terminal::prompt::secret(&args.token)?;
@@ -136,7 +138,7 @@ pub async fn join(args: Join, global: &Global) -> anyhow::Result<ExitCode> {
 }
 
 /// Presents a join token to an issuer and stores the response. Repeating the request returns the same response.
-async fn join_with(config: &Valid<Config>, token: &str, via: &str) -> anyhow::Result<(u64, Anchors)> {
+pub async fn join_with(config: &Valid<Config>, token: &str, via: &str) -> anyhow::Result<(u64, Anchors)> {
     let secret = Secret::parse(token)?;
     let request = node::join_request(config)?;
     let broker = Some((request.node, config.host.as_str()));

@@ -1,6 +1,7 @@
 //! One file per group of commands.
 
 pub mod agent;
+pub mod app;
 pub mod apply;
 pub mod audit;
 #[cfg(feature = "broker")]
@@ -27,7 +28,7 @@ pub mod login;
 mod machine;
 pub mod made;
 #[cfg(feature = "broker")]
-mod member;
+pub mod member;
 pub mod policy;
 pub mod portal;
 mod query;
@@ -54,7 +55,7 @@ use tracing::level_filters::LevelFilter;
 
 use crate::api::Client;
 use crate::args::{Args, Command, Global};
-use crate::output;
+use crate::{install, output};
 
 /// Runs the command from the command line.
 pub async fn run(args: Args) -> anyhow::Result<ExitCode> {
@@ -83,6 +84,9 @@ pub async fn run(args: Args) -> anyhow::Result<ExitCode> {
     }
     let telemetry = global.logs.start(LevelFilter::WARN, "selvedge")?;
     let code = match args.command {
+        #[cfg(feature = "broker")]
+        Command::Setup(args) => install::setup(args).await,
+        Command::Join(args) => install::join(args).await,
         Command::Cluster(command) => cluster::run(command, &global).await,
         #[cfg(feature = "broker")]
         Command::Config(command) => config::run(command, &global).await,
@@ -94,6 +98,7 @@ pub async fn run(args: Args) -> anyhow::Result<ExitCode> {
         Command::Context(command) => context::run(command),
         Command::Login(args) => login::login(args, &global).await,
         Command::Logout(args) => login::logout(args, &global).await,
+        Command::App(command) => app::run(command, &global).await,
         Command::Apply(args) => apply::apply(args, &global).await,
         Command::Get(args) => apply::get(args, &global).await,
         Command::Diff(args) => apply::diff(args, &global).await,
@@ -165,7 +170,7 @@ fn changed(answer: &Value, what: &str, as_json: bool) -> anyhow::Result<ExitCode
 }
 
 /// Prints a warning to standard error.
-fn warn(what: impl std::fmt::Display) {
+pub fn warn(what: impl std::fmt::Display) {
     use std::io::Write as _;
     // If standard error is closed, nobody is interested in warnings.
     let _ = writeln!(std::io::stderr(), "{}", output::clean(&what.to_string()));

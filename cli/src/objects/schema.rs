@@ -17,6 +17,10 @@ pub fn json_schema() -> Value {
     if let Some(directory) = definitions.get_mut("Directory") {
         directory["properties"]["saml_metadata"] = elsewhere("The metadata of the SAML identity provider, its URL");
     }
+    // Well-known regions need no coordinates.
+    if let Some(region) = definitions.get_mut("Region") {
+        region["required"] = json!(["name"]);
+    }
     let kinds = KINDS.map(|kind| format!("{kind:?}"));
     for kind in &kinds {
         let Some(definition) = definitions.get_mut(kind) else { continue };

@@ -18,6 +18,7 @@ use selvedge_cluster::{
 use selvedge_domain::command::{CreateToken, InitCluster, PutBroker, RemoveBroker};
 use selvedge_domain::{Actor, Asker, Body, Credential, Envelope, Id, State};
 use selvedge_proto::identity::{Anchors, Role};
+use selvedge_proto::incoming::Incoming;
 use selvedge_proto::tls::{self, Identity, NotBefore};
 use selvedge_storage::engine::{Engine, rocks::Rocks, segments::Segments};
 use selvedge_storage::{DataDir, Error};
@@ -183,7 +184,7 @@ impl Setup {
             cluster_id: self.cluster_id,
             preset: Preset::Test,
             transport: Tls::shared(
-                listener,
+                Incoming::own(listener).unwrap(),
                 Arc::new(tls::peer_server(&identity, anchors, NotBefore::judged(), &time).unwrap()),
                 Arc::new(tls::peer_client(&identity, anchors, None, NotBefore::judged(), &time).unwrap()),
             ),

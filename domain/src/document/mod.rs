@@ -5,6 +5,7 @@
 
 mod causes;
 pub mod diff;
+mod places;
 mod secrets;
 
 use std::borrow::Cow;
@@ -14,6 +15,7 @@ use serde::de::DeserializeOwned;
 use serde_yaml_ng::{Mapping, Value};
 
 use crate::spec::{Kind, Object};
+pub use places::known_region;
 
 /// Every kind that `kind:` accepts.
 pub const KINDS: [Kind; 15] = [
@@ -130,7 +132,15 @@ impl Document<'_> {
             return Err(self.wrong(at, &why));
         }
         let object = match kind {
-            Kind::Region => Object::Region(self.fields(kind, kind_line, fields)?),
+            Kind::Region => match fields.get("name").and_then(Value::as_str).filter(|_| fields.len() == 1) {
+                Some(name) => Object::Region(known_region(name).ok_or_else(|| {
+                    self.wrong(
+                        line,
+                        &format!("`{name}` is not a well-known city or cloud region: add `latitude` and `longitude`"),
+                    )
+                })?),
+                None => Object::Region(self.fields(kind, kind_line, fields)?),
+            },
             Kind::Zone => Object::Zone(self.fields(kind, kind_line, fields)?),
             Kind::ConnectorGroup => Object::ConnectorGroup(self.fields(kind, kind_line, fields)?),
             Kind::SegmentGroup => Object::SegmentGroup(self.fields(kind, kind_line, fields)?),

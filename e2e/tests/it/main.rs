@@ -2,6 +2,7 @@
 
 mod access;
 mod agent;
+mod app;
 mod bad_input;
 mod coexistence;
 mod commands;
@@ -37,7 +38,9 @@ mod requests;
 mod restore;
 mod scim;
 mod services;
+mod setup;
 mod shop;
+mod site;
 mod splunk;
 mod streams;
 mod syslog;

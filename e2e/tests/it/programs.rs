@@ -97,7 +97,7 @@ fn every_command_on_the_page_about_programs_works() {
     let laptop = Laptop::new(&shop, ssh);
     let code = shop.deployment.secret("device", "ann@test.example");
     let values = [
-        ("broker.example.com:8443", shop.deployment.brokers[0].web.to_string()),
+        ("broker.example.com:443", shop.deployment.brokers[0].web.to_string()),
         ("sv1.…", code),
         ("127.0.0.1:1080", proxy.to_string()),
         ("selvedge client proxy", format!("selvedge client proxy --listen {proxy}")),

@@ -13,9 +13,10 @@ use bytes::Bytes;
 use parking_lot::Mutex;
 use selvedge_proto::control::control_server::ControlServer;
 use selvedge_proto::hello::{self, Hello, Kind};
+use selvedge_proto::incoming::Incoming;
 use selvedge_proto::places::{Place, Places, prefix};
 use selvedge_proto::tls;
-use tokio::net::{TcpListener, TcpStream};
+use tokio::net::TcpStream;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc};
 use tokio_rustls::TlsAcceptor;
 use tokio_stream::wrappers::ReceiverStream;
@@ -53,7 +54,7 @@ const HTTP2_KEEPALIVE: Duration = Duration::from_secs(10);
 const HTTP2_HEADER_BYTES_MAX: u32 = 16 * 1024;
 
 /// Serves until `stop`.
-pub(crate) async fn serve(edge: Arc<Edge>, listener: TcpListener, stop: CancellationToken) -> io::Result<()> {
+pub(crate) async fn serve(edge: Arc<Edge>, listener: Incoming, stop: CancellationToken) -> io::Result<()> {
     let (accepted, connections) = mpsc::channel::<io::Result<EdgeStream>>(ACCEPTED_QUEUE_MAX);
     let service = ControlServer::new(ControlService(edge.clone()))
         .max_decoding_message_size(CONTROL_MESSAGE_BYTES_MAX)
@@ -72,7 +73,7 @@ pub(crate) async fn serve(edge: Arc<Edge>, listener: TcpListener, stop: Cancella
 
 async fn accept(
     edge: Arc<Edge>,
-    listener: TcpListener,
+    mut listener: Incoming,
     accepted: mpsc::Sender<io::Result<EdgeStream>>,
     stop: CancellationToken,
 ) {

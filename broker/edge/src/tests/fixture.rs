@@ -26,12 +26,13 @@ use selvedge_proto::control::{CutDone, DialAnswer, FromBroker, FromEnd, Hello, L
 use selvedge_proto::frame::SessionCode;
 use selvedge_proto::hello::{ALPN_CONTROL, Ticket, ticket_hello};
 use selvedge_proto::identity::Kind;
+use selvedge_proto::incoming::Incoming;
 use selvedge_proto::relay::relay_client::RelayClient;
 use selvedge_proto::{grant, tls};
 use selvedge_storage::Error;
 use selvedge_storage::audit::Reader;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
-use tokio::net::{TcpListener, TcpStream};
+use tokio::net::TcpStream;
 use tokio::sync::{mpsc, watch};
 use tokio_stream::wrappers::ReceiverStream;
 use tokio_util::sync::CancellationToken;
@@ -275,8 +276,8 @@ pub(super) async fn start_broker() -> TestBroker {
         public_url: "https://login.demo.test".into(),
     });
     edge.routing.set_own(true, Load::default());
-    let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
-    let at = listener.local_addr().unwrap();
+    let listener = Incoming::own(std::net::TcpListener::bind("127.0.0.1:0").unwrap()).unwrap();
+    let at = listener.address();
     let stop = CancellationToken::new();
     let (serving, stopped) = (edge.clone(), stop.clone());
     tokio::spawn(async move { serving.serve(listener, stopped).await });

@@ -1,6 +1,5 @@
 //! The listener: connections, TLS, HTTP/1.1 and HTTP/2.
 
-use std::io;
 use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 use std::time::Duration;
@@ -9,8 +8,9 @@ use axum::Router;
 use axum::http::{HeaderValue, header};
 use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
 use hyper_util::server::conn::auto;
+use selvedge_proto::incoming::Incoming;
 use selvedge_proto::places::{Places, prefix};
-use tokio::net::{TcpListener, TcpStream};
+use tokio::net::TcpStream;
 use tokio::sync::{Semaphore, watch};
 use tokio_rustls::TlsAcceptor;
 use tokio_util::sync::CancellationToken;
@@ -51,18 +51,14 @@ pub struct Web {
 }
 
 impl Web {
-    /// Serves on a bound socket until [`Web::stop`].
-    ///
-    /// **Errors**: the socket cannot be used.
+    /// Serves until [`Web::stop`].
     pub fn serve(
         context: Arc<Context>,
         console: router::Console,
-        listener: std::net::TcpListener,
+        listener: Incoming,
         certificates: Arc<Certificates>,
-    ) -> io::Result<Self> {
-        listener.set_nonblocking(true)?;
-        let listener = TcpListener::from_std(listener)?;
-        let address = listener.local_addr()?;
+    ) -> Self {
+        let address = listener.address();
         let (stop, tasks) = (CancellationToken::new(), TaskTracker::new());
         let _ = context.certificates.set(certificates.clone());
         let server = Server {
@@ -74,7 +70,7 @@ impl Web {
             tasks: tasks.clone(),
         };
         tasks.spawn(server.run(listener));
-        Ok(Self { address, stop, tasks })
+        Self { address, stop, tasks }
     }
 
     /// Address that the listener is bound to.
@@ -102,7 +98,7 @@ struct Server {
 }
 
 impl Server {
-    async fn run(self, listener: TcpListener) {
+    async fn run(self, mut listener: Incoming) {
         let mut check = tokio::time::interval(CHECK_INTERVAL);
         check.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
         loop {

@@ -7,6 +7,7 @@ use std::time::{Duration, Instant};
 use axum::http::{Request, StatusCode, header};
 use http_body_util::{BodyExt as _, Full};
 use hyper_util::rt::TokioIo;
+use selvedge_proto::incoming::Incoming;
 use selvedge_proto::tls;
 use serde_json::{Value, json};
 use tempfile::TempDir;
@@ -25,10 +26,9 @@ pub(super) fn listen(server: &Server, files: Option<Files>) -> Web {
     Web::serve(
         server.context.clone(),
         Console::default(),
-        TcpListener::bind("127.0.0.1:0").unwrap(),
+        Incoming::own(TcpListener::bind("127.0.0.1:0").unwrap()).unwrap(),
         Arc::new(certificates),
     )
-    .unwrap()
 }
 
 #[tokio::test(flavor = "multi_thread")]

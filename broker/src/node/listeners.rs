@@ -1,0 +1,55 @@
+//! All sockets that a broker listens on, bound before anything else happens.
+
+use std::net::{SocketAddr, TcpListener};
+
+use selvedge_domain::rows::BrokerRole;
+use selvedge_proto::incoming::{Handover, Incoming};
+
+use super::Error;
+use super::shared_port::{Routes, SharedPort};
+use crate::config::Valid;
+
+pub(super) struct Listeners {
+    pub(super) edge: Incoming,
+    pub(super) web: Incoming,
+    pub(super) peer: Incoming,
+    pub(super) ops: tokio::net::TcpListener,
+    /// Feeds those of the first three that have no socket of their own.
+    pub(super) shared: Option<SharedPort>,
+}
+
+impl Listeners {
+    pub(super) fn bind(config: &Valid, roles: &[BrokerRole]) -> Result<Self, Error> {
+        let listener = |name, address| -> Result<(Option<Handover>, Incoming), Error> {
+            if config.listen == Some(address) {
+                let (handover, incoming) = Incoming::shared(address);
+                return Ok((Some(handover), incoming));
+            }
+            Ok((None, bind(name, address, Incoming::own)?))
+        };
+        let (to_edge, edge) = listener("edge", config.edge.bind)?;
+        let (to_web, web) = listener("web", config.web.bind)?;
+        let (to_peer, peer) = listener("peer", config.peer.bind)?;
+        let routes = Routes {
+            edge: to_edge.filter(|_| roles.contains(&BrokerRole::Edge)),
+            web: to_web.filter(|_| roles.contains(&BrokerRole::Web)),
+            peer: to_peer,
+            web_hosts: config.web_hosts(),
+        };
+        let shared = config.listen.map(|address| bind("listen", address, Incoming::own)).transpose()?;
+        let ops = bind("ops", config.ops.bind, |socket| {
+            socket.set_nonblocking(true)?;
+            tokio::net::TcpListener::from_std(socket)
+        })?;
+        Ok(Self { edge, web, peer, ops, shared: shared.map(|incoming| SharedPort { incoming, routes }) })
+    }
+}
+
+fn bind<T>(
+    listener: &'static str,
+    address: SocketAddr,
+    take: impl FnOnce(TcpListener) -> std::io::Result<T>,
+) -> Result<T, Error> {
+    let failed = |source| Error::Listen { listener, address: address.to_string(), source };
+    TcpListener::bind(address).and_then(take).map_err(failed)
+}

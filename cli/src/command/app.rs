@@ -1,0 +1,168 @@
+//! `selvedge app add`: everything that one application needs, as one revision of the configuration.
+
+use std::process::ExitCode;
+
+use anyhow::{Context as _, bail, ensure};
+use reqwest::Method;
+use selvedge_domain::document::known_region;
+use selvedge_domain::name::{Host, is_in_zone};
+use selvedge_domain::spec::{ConnectorGroup, Kind, Object, Region};
+use serde_json::{Value, json};
+
+use super::{apply, warn};
+use crate::api::Wait;
+use crate::args::Global;
+use crate::output;
+
+/// The connector group that is created if there is none.
+pub const DEFAULT_GROUP: &str = "default";
+/// The region of brokers that were given none.
+pub const DEFAULT_REGION: &str = "default";
+const EXAMPLES: &str = "\
+Examples:
+  selvedge app add wiki.internal:443 --allow engineering
+  selvedge app add 10.1.2.3:5432 --name orders-db --allow dba --user ann@example.com --connectors virginia";
+
+/// Make applications available.
+#[derive(Debug, clap::Subcommand)]
+pub enum Command {
+    /// Create the segment and the policy of an application, and its zone and connector group if they are missing
+    #[command(after_help = EXAMPLES)]
+    Add(Add),
+}
+
+#[derive(Debug, clap::Args)]
+pub struct Add {
+    /// Name or address, and ports: `wiki.internal:443`, `git.internal:22,443`, `10.1.2.3:8000-8099`
+    #[arg(value_name = "HOST:PORTS")]
+    target: String,
+    /// A group that may use it; can be repeated
+    #[arg(long, value_name = "GROUP", required_unless_present = "user")]
+    allow: Vec<String>,
+    /// A user who may use it; can be repeated
+    #[arg(long)]
+    user: Vec<String>,
+    /// Name of the segment and the policy (default: the host)
+    #[arg(long)]
+    name: Option<String>,
+    /// Connector group that reaches it; can be repeated (default: the only one)
+    #[arg(long, value_name = "GROUP")]
+    connectors: Vec<String>,
+    /// The ports are UDP ports
+    #[arg(long)]
+    udp: bool,
+    /// Show what would change without changing it
+    #[arg(long)]
+    dry_run: bool,
+    /// Print JSON
+    #[arg(long)]
+    json: bool,
+}
+
+pub async fn run(Command::Add(args): Command, global: &Global) -> anyhow::Result<ExitCode> {
+    let (host, ports) = target(&args.target)?;
+    let client = super::client(global)?;
+    let existing = apply::all(&client, &[]).await?;
+    let (mut objects, name) = (Vec::new(), args.name.clone().unwrap_or_else(|| host.to_string().replace(':', "-")));
+    let mut connectors = args.connectors.clone();
+    if connectors.is_empty() {
+        connectors = names(&existing.objects, Kind::ConnectorGroup);
+        ensure!(
+            connectors.len() <= 1,
+            "say which connectors reach it: `--connectors` with one of {}",
+            output::some_of(&connectors)
+        );
+    }
+    let needs_connector = connectors.is_empty();
+    if needs_connector {
+        objects.extend(default_group(&client.read("/api/v1/cluster", &[]).await?, &existing.objects)?);
+        connectors.push(DEFAULT_GROUP.to_owned());
+    }
+    let mut segment = json!({ "name": name, "connector_groups": connectors });
+    segment[if args.udp { "udp" } else { "tcp" }] = json!(ports);
+    segment[if matches!(host, Host::Name(_)) { "hosts" } else { "networks" }] = json!([host.to_string()]);
+    // Only the name itself: a zone takes every name below it away from public DNS.
+    if let Host::Name(host) = &host
+        && !names(&existing.objects, Kind::Zone).iter().any(|zone| is_in_zone(host, zone))
+    {
+        objects.push(serde_json::from_value(json!({ "Zone": { "name": host } }))?);
+    }
+    let mut policy = json!({ "name": name, "allow": { "segments": [name] } });
+    for (field, names) in [("groups", &args.allow), ("users", &args.user)] {
+        if !names.is_empty() {
+            policy["allow"][field] = json!(names);
+        }
+    }
+    for object in [json!({ "Segment": segment }), json!({ "Policy": policy })] {
+        objects.push(serde_json::from_value(object)?);
+    }
+
+    let reason = format!("selvedge app add {}", args.target);
+    let mut body =
+        json!({ "objects": objects, "dry_run": true, "reason": reason, "expect_revision": existing.revision });
+    let mut answer = client.change(Method::POST, "/api/v1/apply", &body, Wait::default()).await?;
+    if let Some(taken) = answer["changed"].as_array().into_iter().flatten().find(|one| one["change"] != "created") {
+        let kind = output::cell(taken.get("kind"));
+        bail!(
+            "{kind} `{name}` exists with other settings: choose another `--name`, or change it with `selvedge get` and `apply`"
+        );
+    }
+    if !args.dry_run {
+        body["dry_run"] = false.into();
+        answer = client.change(Method::POST, "/api/v1/apply", &body, Wait::default()).await?;
+    }
+    let exit = apply::tell(&answer, args.dry_run, args.json)?;
+    if needs_connector && !args.dry_run && !args.json {
+        output::line(format_args!(
+            "next, enrol a connector: selvedge key create --kind connector --target {DEFAULT_GROUP}"
+        ))?;
+    }
+    Ok(exit)
+}
+
+fn target(text: &str) -> anyhow::Result<(Host, Vec<&str>)> {
+    ensure!(
+        !text.contains('/'),
+        "`{text}` must be HOST:PORT, such as `wiki.internal:443`; for networks, use `selvedge apply`"
+    );
+    let parts = text.rsplit_once(':').filter(|(host, _)| !host.contains(':') || host.ends_with(']'));
+    let (host, ports) = parts.with_context(|| format!("`{text}` needs a port, such as `wiki.internal:443`"))?;
+    let host = Host::parse(host.trim_matches(['[', ']'])).with_context(|| format!("`{host}` is not a valid host"))?;
+    Ok((host, ports.split(',').collect()))
+}
+
+fn names(objects: &[Object], kind: Kind) -> Vec<String> {
+    objects.iter().map(Object::key).filter(|key| key.kind == kind).map(|key| key.name).collect()
+}
+
+/// Creates the broker's region and the default connector group, unless they exist.
+#[cfg(feature = "broker")]
+pub async fn create_defaults(client: &crate::api::Client) -> anyhow::Result<()> {
+    let existing = apply::all(client, &[]).await?;
+    let mut objects = default_group(&client.read("/api/v1/cluster", &[]).await?, &existing.objects)?;
+    objects.retain(|object| existing.objects.iter().all(|other| other.key() != object.key()));
+    if !objects.is_empty() {
+        let body = json!({ "objects": objects, "reason": "selvedge setup", "expect_revision": existing.revision });
+        client.change(Method::POST, "/api/v1/apply", &body, Wait::Committed).await?;
+    }
+    Ok(())
+}
+
+/// A connector group in the first broker's region, and that region if it is missing.
+fn default_group(cluster: &Value, existing: &[Object]) -> anyhow::Result<Vec<Object>> {
+    let broker = super::cluster::brokers(cluster).find(|row| row["removed"] == false);
+    let name = broker.and_then(|row| row["region"].as_str()).context("the cluster has no broker")?.to_owned();
+    let mut objects =
+        vec![Object::ConnectorGroup(ConnectorGroup { name: DEFAULT_GROUP.to_owned(), region: name.clone() })];
+    if !names(existing, Kind::Region).iter().any(|region| region.eq_ignore_ascii_case(&name)) {
+        objects.push(Object::Region(known_region(&name).unwrap_or_else(|| {
+            if name != DEFAULT_REGION {
+                warn(format_args!(
+                    "region `{name}` is not a well-known place: give it coordinates before you add another"
+                ));
+            }
+            Region { name, latitude: 0.0, longitude: 0.0 }
+        })));
+    }
+    Ok(objects)
+}

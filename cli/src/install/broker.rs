@@ -1,0 +1,83 @@
+//! What the first broker and later ones share: configuration, checks and start.
+
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
+use std::time::Duration;
+
+use anyhow::{Context as _, ensure};
+use selvedge_broker::config::{Config, Valid};
+use selvedge_broker::node;
+use selvedge_proto::http_client;
+use serde_json::json;
+
+use super::checks;
+use super::files::Files;
+use super::join::{Certificate, Place};
+use super::service::Service;
+use super::token::JoinToken;
+use crate::command::app::DEFAULT_REGION;
+use crate::command::keys::Kind;
+use crate::command::member::join_with;
+use crate::output;
+
+const PORT_DEFAULT: u16 = 443;
+
+/// Writes the configuration file, or reads the one that exists. For a broker of no cluster, checks the machine.
+pub(super) async fn prepare(
+    files: &mut Files,
+    host: Option<&str>,
+    place: &Place,
+    certificate: &Certificate,
+) -> anyhow::Result<Valid> {
+    let service = Service::of(Kind::Broker);
+    let (path, web) = (service.config(), certificate.settings(&service)?);
+    let mut given =
+        json!({ "data_dir": service.state(), "host": host, "name": place.name, "region": place.region, "web": web });
+    let mut usual = json!({ "region": DEFAULT_REGION });
+    if let Some(host) = host.filter(|_| place.port.is_some() || !path.exists()) {
+        let port = place.port.unwrap_or(PORT_DEFAULT);
+        let has_v4 = checks::addresses(host, port).await?.iter().any(SocketAddr::is_ipv4);
+        let any = if has_v4 { IpAddr::V4(Ipv4Addr::UNSPECIFIED) } else { IpAddr::V6(Ipv6Addr::UNSPECIFIED) };
+        given["listen"] = json!(SocketAddr::new(any, port));
+        usual["name"] = match host.parse::<IpAddr>() {
+            Ok(_) => host.replace(['.', ':'], "-").into(),
+            Err(_) => host.split('.').next().into(),
+        };
+    }
+    files.configure(&path, &given, &usual)?;
+    let config = Config::load(&path)?;
+    if node::standing(&config)?.is_none() {
+        if let Some(listen) = config.listen {
+            checks::name_leads_here(&config.host, listen).await?;
+        }
+        checks::free(config.ops.bind).await.context("the port for health checks and metrics (`ops.bind`)")?;
+        checks::clock();
+        files.expect(&config.data_dir);
+    }
+    Ok(config)
+}
+
+pub(super) async fn join(files: &mut Files, token: &JoinToken, config: &Valid) -> anyhow::Result<()> {
+    match node::standing(config)? {
+        Some(standing) => ensure!(
+            standing.pin == token.secret.pin(),
+            "`{}` holds a broker of another cluster",
+            config.data_dir.display()
+        ),
+        None => {
+            let joined = token.present(async |via| join_with(config, token.secret.text(), via).await).await;
+            super::join::settle(files, joined)?;
+            output::line(format_args!("joined as broker `{}`", config.name))?;
+        }
+    }
+    files.keep();
+    start(config).await
+}
+
+/// Starts the service, and waits until the broker holds its lease.
+pub(super) async fn start(config: &Valid) -> anyhow::Result<()> {
+    let service = Service::of(Kind::Broker);
+    if !service.start()? {
+        return Ok(());
+    }
+    service.confirm(async || http_client::is_ready(config.ops.bind, Duration::from_secs(2)).await).await
+}

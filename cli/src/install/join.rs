@@ -1,0 +1,179 @@
+//! `selvedge join`
+
+use std::path::{Path, PathBuf};
+use std::process::ExitCode;
+
+use anyhow::{Context as _, ensure};
+use selvedge_client::command::{host_name, say_enrolled};
+use selvedge_client::up::Running;
+use selvedge_link::enrol::{self, Options};
+use serde_json::{Value, json};
+
+use super::files::Files;
+use super::service::Service;
+use super::token::{Failure, JoinToken};
+use crate::command::keys::Kind;
+
+const EXAMPLES: &str = "\
+Examples:
+  sudo selvedge join connector@access.example.com:443/sv1.… --allow 10.20.0.0/16
+  sudo selvedge join broker@access.example.com:443/sv1.… --host iad-1.example.com --region virginia";
+
+#[derive(Debug, clap::Args)]
+#[command(after_help = EXAMPLES)]
+pub struct Join {
+    /// From `selvedge key create` or `code create`; `-` reads it from standard input
+    #[arg(env = "SELVEDGE_JOIN_TOKEN", hide_env_values = true)]
+    token: String,
+    /// Connector: a network that it may reach, such as `10.20.0.0/16` or `10.1.2.3:443`; can be repeated
+    #[arg(long, value_name = "NETWORK")]
+    allow: Vec<String>,
+    /// Gateway: a network interface at which the packets of workloads arrive; can be repeated
+    #[arg(long)]
+    interface: Vec<String>,
+    /// Broker: the DNS name of this machine
+    #[arg(long, value_name = "NAME")]
+    host: Option<String>,
+    #[command(flatten)]
+    place: Place,
+    #[command(flatten)]
+    certificate: Certificate,
+}
+
+/// What a machine is called, and where a broker is.
+#[derive(Debug, clap::Args)]
+pub(super) struct Place {
+    /// Name of this machine in lists (default: its host name)
+    #[arg(long)]
+    pub(super) name: Option<String>,
+    /// Broker: its region, such as `frankfurt` or `us-east-1` (default: `default`)
+    #[arg(long)]
+    pub(super) region: Option<String>,
+    /// Broker: the port for everything (default: 443)
+    #[arg(long)]
+    pub(super) port: Option<u16>,
+}
+
+#[derive(Debug, clap::Args)]
+pub(super) struct Certificate {
+    /// Broker or portal: a certificate that browsers trust (PEM, leaf first)
+    #[arg(long, value_name = "FILE", requires = "key")]
+    certificate: Option<PathBuf>,
+    /// Broker or portal: the key of that certificate, readable by the user `selvedge`
+    #[arg(long, value_name = "FILE", requires = "certificate")]
+    key: Option<PathBuf>,
+}
+
+impl Certificate {
+    /// Returns the files as a table of a configuration, if the service can run with them.
+    pub(super) fn settings(&self, service: &Service) -> anyhow::Result<Option<Value>> {
+        let Some((certificate, key)) = self.certificate.as_ref().zip(self.key.as_ref()) else {
+            return service.check(&[]).map(|()| None);
+        };
+        let (certificate, key) = (std::path::absolute(certificate)?, std::path::absolute(key)?);
+        for path in [&certificate, &key] {
+            std::fs::File::open(path).with_context(|| format!("cannot read `{}`", path.display()))?;
+        }
+        service.check(&[&certificate, &key])?;
+        Ok(Some(json!({ "certificate": certificate.to_string_lossy(), "key": key.to_string_lossy() })))
+    }
+}
+
+impl Join {
+    /// Refuses options of other kinds, and asks for those that a new configuration needs.
+    fn check_options(&self, kind: Kind) -> anyhow::Result<()> {
+        let is_new = !Service::of(kind).config().exists();
+        let (name, has_certificate) = (kind.name(), self.certificate.key.is_some());
+        for (option, is_given, is_needed, is_optional) in [
+            ("--allow", !self.allow.is_empty(), kind == Kind::Connector, false),
+            ("--interface", !self.interface.is_empty(), kind == Kind::Gateway, false),
+            ("--host", self.host.is_some(), kind == Kind::Broker, false),
+            ("--region", self.place.region.is_some(), false, kind == Kind::Broker),
+            ("--port", self.place.port.is_some(), false, kind == Kind::Broker),
+            ("--certificate", has_certificate, kind == Kind::Portal, kind == Kind::Broker),
+        ] {
+            ensure!(!is_given || is_needed || is_optional, "`{option}` does not apply to this token's kind, {name}");
+            ensure!(is_given || !is_needed || !is_new, "a {name} needs `{option}`; see `selvedge join --help`");
+        }
+        Ok(())
+    }
+}
+
+pub async fn join(args: Join) -> anyhow::Result<ExitCode> {
+    let token = JoinToken::parse(&selvedge_client::terminal::prompt::secret(&args.token)?)?;
+    args.check_options(token.kind)?;
+    let mut files = Files::lock()?;
+    if token.kind == Kind::Broker {
+        #[cfg(not(feature = "broker"))]
+        anyhow::bail!("this build has no broker");
+        #[cfg(feature = "broker")]
+        {
+            let config =
+                super::broker::prepare(&mut files, args.host.as_deref(), &args.place, &args.certificate).await?;
+            super::broker::join(&mut files, &token, &config).await?;
+            return Ok(ExitCode::SUCCESS);
+        }
+    }
+    let certificates = args.certificate.settings(&Service::of(token.kind))?.map(|files| [files]);
+    let some = |list: Vec<String>| Some(list).filter(|list| !list.is_empty());
+    let given = json!({ "allow": some(args.allow), "interfaces": some(args.interface), "certificates": certificates });
+    configure(&mut files, token.kind, given)?;
+    // A new code replaces the login, which the running client holds.
+    let service = Service::of(token.kind);
+    let was_running = token.kind == Kind::Device && service.stop()?;
+    if let Err(error) = enrol(&mut files, &token, args.place.name).await {
+        if was_running {
+            service.start()?;
+        }
+        return Err(error);
+    }
+    start(token.kind).await?;
+    Ok(ExitCode::SUCCESS)
+}
+
+/// Writes and checks the configuration of anything but a broker.
+pub(super) fn configure(files: &mut Files, kind: Kind, mut given: Value) -> anyhow::Result<()> {
+    let check: fn(&Path) -> anyhow::Result<()> = match kind {
+        Kind::Connector => |path| Ok(selvedge_connector::Config::load(path)?.validate().map(drop)?),
+        Kind::Gateway => |path| Ok(selvedge_gateway::Config::load(path).map(drop)?),
+        Kind::Agent => |path| Ok(selvedge_agent::Config::load(path).map(drop)?),
+        Kind::Portal => |path| Ok(selvedge_portal::check(&selvedge_portal::Config::load(path)?).map(drop)?),
+        Kind::Device | Kind::Workload | Kind::Broker => return Ok(()),
+    };
+    let service = Service::of(kind);
+    given["state"] = json!(service.state());
+    files.configure(&service.config(), &given, &Value::Null)?;
+    check(&service.config())
+}
+
+/// Enrols anything but a broker.
+pub(super) async fn enrol(files: &mut Files, token: &JoinToken, name: Option<String>) -> anyhow::Result<()> {
+    let (service, name) = (Service::of(token.kind), name.map_or_else(host_name, Ok)?);
+    let (kind, state_dir) = (token.kind.name().parse().map_err(anyhow::Error::msg)?, service.state());
+    files.expect(&state_dir);
+    let enrol = async |web: &str| {
+        let (web, secret) = (web.to_owned(), token.secret.text().to_owned());
+        Ok(enrol::enrol(Options { web, secret, kind, name: name.clone(), state_dir: state_dir.clone() }).await?)
+    };
+    let state = settle(files, token.present(enrol).await)?;
+    say_enrolled(&state, &state_dir, false)
+}
+
+/// Starts the service of anything but a broker. All but the client tell systemd when they are ready.
+pub(super) async fn start(kind: Kind) -> anyhow::Result<()> {
+    let service = Service::of(kind);
+    let has_names = async || {
+        let setup = Running::find().await.and_then(|client| client.status.machine);
+        setup.is_some_and(|setup| setup.resolver.is_some() || setup.trusted)
+    };
+    let is_ready = async || !matches!(kind, Kind::Device | Kind::Workload) || has_names().await;
+    if service.start()? { service.confirm(is_ready).await } else { Ok(()) }
+}
+
+/// Keeps the files if the cluster may know of them.
+pub(super) fn settle<T>(files: &mut Files, outcome: Result<T, Failure>) -> anyhow::Result<T> {
+    if outcome.as_ref().err().is_none_or(|failure| failure.may_be_enrolled) {
+        files.keep();
+    }
+    outcome.map_err(|failure| failure.error)
+}

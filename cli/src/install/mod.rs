@@ -1,0 +1,20 @@
+//! `selvedge setup` and `selvedge join`: one command gives a machine its identity, its configuration and its service.
+//!
+//! **Invariant:** both can be run again after any failure. They never change a configuration file that exists, and remove
+//! only what the same run created and the cluster cannot know of.
+
+#[cfg(feature = "broker")]
+mod broker;
+#[cfg(feature = "broker")]
+mod checks;
+mod files;
+mod join;
+mod service;
+#[cfg(feature = "broker")]
+mod setup;
+mod token;
+
+pub use join::{Join, join};
+#[cfg(feature = "broker")]
+pub use setup::{Setup, setup};
+pub use token::JoinToken;

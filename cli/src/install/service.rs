@@ -1,0 +1,155 @@
+//! The system service of each kind of machine.
+
+use std::path::{Path, PathBuf};
+use std::process::{Command, Stdio};
+use std::time::Duration;
+
+use anyhow::{Context as _, bail, ensure};
+
+use super::files::write_public;
+use crate::command::keys::Kind;
+use crate::output;
+
+/// The account of services that do not run as root.
+const USER: &str = "selvedge";
+/// Where the units expect the program.
+const USUAL_PROGRAM: &str = "/usr/local/bin/selvedge";
+/// Where a package or the operator may have put a unit; new ones go to the first.
+const UNIT_DIRS: [&str; 3] = ["/etc/systemd/system", "/usr/lib/systemd/system", "/lib/systemd/system"];
+
+pub(super) const READY_TIMEOUT: Duration = Duration::from_secs(60);
+const POLL: Duration = Duration::from_millis(200);
+
+pub(super) struct Service {
+    role: &'static str,
+    unit: &'static str,
+}
+
+impl Service {
+    pub(super) fn of(kind: Kind) -> Self {
+        let (role, unit) = match kind {
+            Kind::Broker => ("broker", include_str!("../../../deploy/systemd/selvedge-broker.service")),
+            Kind::Connector => ("connector", include_str!("../../../deploy/systemd/selvedge-connector.service")),
+            Kind::Gateway => ("gateway", include_str!("../../../deploy/systemd/selvedge-gateway.service")),
+            Kind::Agent => ("agent", include_str!("../../../deploy/systemd/selvedge-agent.service")),
+            Kind::Portal => ("portal", include_str!("../../../deploy/systemd/selvedge-portal.service")),
+            Kind::Device | Kind::Workload => {
+                ("client", include_str!("../../../deploy/systemd/selvedge-client.service"))
+            }
+        };
+        Self { role, unit }
+    }
+
+    pub(super) fn config(&self) -> PathBuf {
+        format!("/etc/selvedge/{}.toml", self.role).into()
+    }
+
+    pub(super) fn state(&self) -> PathBuf {
+        Path::new("/var/lib").join(self.setting("StateDirectory").unwrap_or_default())
+    }
+
+    /// Finds out, before anything is changed, whether the service could run this program and read these files.
+    pub(super) fn check(&self, reads: &[&Path]) -> anyhow::Result<()> {
+        if !has_systemd() || self.has_unit() {
+            return Ok(());
+        }
+        let is_hidden = |path: &Path| ["/home", "/root", "/tmp", "/var/tmp"].iter().any(|dir| path.starts_with(dir));
+        let program = program()?;
+        let is_plain = program.chars().all(|c| c.is_ascii_alphanumeric() || "/._-+".contains(c));
+        ensure!(
+            is_plain && !is_hidden(program.as_ref()),
+            "a service cannot run `{program}`: install it as `{USUAL_PROGRAM}`, and run that"
+        );
+        if let Some(path) = reads.iter().find(|path| is_hidden(path)) {
+            bail!("a service cannot read `{}`: move it to `/etc/selvedge`", path.display());
+        }
+        Ok(())
+    }
+
+    /// Starts the service now and at every boot. Without systemd, says how to start it, and returns `false`.
+    pub(super) fn start(&self) -> anyhow::Result<bool> {
+        let name = self.name();
+        if !has_systemd() {
+            let command = self.setting("ExecStart").unwrap_or_default().replace(USUAL_PROGRAM, "selvedge");
+            output::line(format_args!("this machine has no systemd, so start it yourself: {command}"))?;
+            return Ok(false);
+        }
+        if !self.has_unit() {
+            write_public(&Path::new(UNIT_DIRS[0]).join(&name), &self.unit.replace(USUAL_PROGRAM, &program()?))?;
+        }
+        run(&["systemctl", "daemon-reload"])?;
+        run(&["systemctl", "enable", &name])?;
+        if !self.is_active() {
+            if self.setting("User").is_some() {
+                if run(&["id", USER]).is_err() {
+                    let home = ["--home-dir", "/var/lib/selvedge", "--shell", "/usr/sbin/nologin"];
+                    run(&[&["useradd", "--system", "--user-group"], &home[..], &[USER]].concat())?;
+                }
+                // systemd does this only if the directory itself has another owner.
+                run(&["chown", "-R", "-P", &format!("{USER}:"), &self.state().to_string_lossy()])?;
+            }
+            output::line(format_args!("starting {name}"))?;
+            run(&["systemctl", "restart", &name]).map_err(|_| self.failure())?;
+        }
+        Ok(true)
+    }
+
+    /// Waits until the service is ready, and says so.
+    pub(super) async fn confirm(&self, is_ready: impl AsyncFn() -> bool) -> anyhow::Result<()> {
+        let ready = async {
+            while self.is_active() && !is_ready().await {
+                tokio::time::sleep(POLL).await;
+            }
+        };
+        if tokio::time::timeout(READY_TIMEOUT, ready).await.is_err() || !self.is_active() {
+            return Err(self.failure());
+        }
+        output::line(format_args!("{} is running, and starts with the machine", self.name()))
+    }
+
+    /// The service's last words, as an error.
+    fn failure(&self) -> anyhow::Error {
+        let name = self.name();
+        let log = run(&["journalctl", "--unit", &name, "--lines=12", "--output=cat", "--no-pager"]).unwrap_or_default();
+        anyhow::anyhow!("{name} does not work; correct the cause and run this command again. Its log:\n{log}")
+    }
+
+    /// Stops the service, and returns whether it was running.
+    pub(super) fn stop(&self) -> anyhow::Result<bool> {
+        Ok(self.is_active() && run(&["systemctl", "stop", &self.name()]).map(|_| true)?)
+    }
+
+    fn is_active(&self) -> bool {
+        has_systemd() && run(&["systemctl", "is-active", &self.name()]).is_ok()
+    }
+
+    fn name(&self) -> String {
+        format!("selvedge-{}.service", self.role)
+    }
+
+    fn has_unit(&self) -> bool {
+        UNIT_DIRS.iter().any(|dir| Path::new(dir).join(self.name()).exists())
+    }
+
+    fn setting(&self, key: &str) -> Option<&'static str> {
+        self.unit.lines().find_map(|line| line.strip_prefix(key)?.strip_prefix('='))
+    }
+}
+
+/// As `sd_booted`.
+fn has_systemd() -> bool {
+    Path::new("/run/systemd/system").is_dir()
+}
+
+pub(super) fn program() -> anyhow::Result<String> {
+    Ok(std::env::current_exe().context("cannot find this program's file")?.to_string_lossy().into_owned())
+}
+
+/// Runs a program, and returns its output if it succeeds.
+pub(super) fn run(words: &[&str]) -> anyhow::Result<String> {
+    let (program, args) = words.split_first().context("no program")?;
+    let done = Command::new(program).args(args).stdin(Stdio::null()).output();
+    let done = done.with_context(|| format!("cannot run `{program}`"))?;
+    ensure!(done.status.success(), "`{}` failed: {}", words.join(" "), String::from_utf8_lossy(&done.stderr).trim());
+    Ok(String::from_utf8_lossy(&done.stdout).trim().to_owned())
+}

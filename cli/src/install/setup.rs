@@ -1,0 +1,185 @@
+//! `selvedge setup`
+
+use std::io::{BufRead as _, BufReader};
+use std::path::Path;
+use std::process::{Child, Command, ExitCode, Stdio};
+
+use anyhow::{Context as _, bail, ensure};
+use reqwest::Method;
+use rustix::process::{Pid, Signal, kill_process};
+use selvedge_broker::config::Valid;
+use selvedge_broker::node::{self, InitOptions};
+use selvedge_link::state::State;
+use selvedge_proto::identity::Pin;
+use serde_json::json;
+
+use super::files::Files;
+use super::join::{self, Certificate, Place};
+use super::service::{READY_TIMEOUT, Service, program};
+use super::{JoinToken, broker};
+use crate::api::{self, Client, Wait};
+use crate::command::app::{DEFAULT_GROUP, create_defaults};
+use crate::command::keys::Kind;
+use crate::command::member::save_root_key;
+use crate::context::{Context, Contexts, Token};
+use crate::output;
+
+const ROOT_KEY: &str = "/etc/selvedge/root.key";
+const EXAMPLES: &str = "\
+Examples:
+  sudo selvedge setup access.example.com
+  sudo selvedge setup access.example.com --region frankfurt --connector 10.20.0.0/16";
+
+#[derive(Debug, clap::Args)]
+#[command(after_help = EXAMPLES)]
+pub struct Setup {
+    /// The DNS name of this machine
+    #[arg(value_name = "NAME")]
+    host: String,
+    /// Also run a connector here, which may reach this network; can be repeated
+    #[arg(long, value_name = "NETWORK")]
+    connector: Vec<String>,
+    /// Part of every identity; cannot be changed later (default: NAME)
+    #[arg(long, value_name = "DOMAIN")]
+    trust_domain: Option<String>,
+    #[command(flatten)]
+    place: Place,
+    #[command(flatten)]
+    certificate: Certificate,
+}
+
+pub async fn setup(args: Setup) -> anyhow::Result<ExitCode> {
+    let host = args.host.trim_end_matches('.').to_ascii_lowercase();
+    ensure!(!host.contains(['/', ':']), "give only a name, such as `access.example.com`; `--port` sets the port");
+    let mut files = Files::lock()?;
+    // Before there is a token to lose.
+    Contexts::load()?;
+    let config = broker::prepare(&mut files, Some(&host), &args.place, &args.certificate).await?;
+    if !args.connector.is_empty() {
+        join::configure(&mut files, Kind::Connector, json!({ "allow": args.connector }))?;
+    }
+    if node::standing(&config)?.is_none() {
+        ensure!(!Path::new(ROOT_KEY).exists(), "`{ROOT_KEY}` is the key of another cluster: move it off this machine");
+        let domain = args.trust_domain.unwrap_or(host);
+        let made = node::init(&config, &InitOptions::new(&domain));
+        let made = made.with_context(|| format!("cannot create a cluster with the trust domain `{domain}`"))?;
+        files.keep();
+        save_root_key(&made, ROOT_KEY.as_ref())?;
+        output::line(format_args!("created the cluster; its pin is {}", made.pin))?;
+    }
+    files.keep();
+    let standing = node::standing(&config)?.context("the cluster has not been created")?;
+    let first = if standing.is_new {
+        let first = FirstStart::run(&config, standing.pin).await?;
+        create_defaults(&owner(standing.pin)?).await?;
+        Some(first)
+    } else {
+        broker::start(&config).await?;
+        None
+    };
+    if !args.connector.is_empty() && State::load(&Service::of(Kind::Connector).state()).is_err() {
+        join::enrol(&mut files, &connector_token(&config, standing.pin).await?, args.place.name).await?;
+    }
+    if let Some(first) = first {
+        drop(first);
+        broker::start(&config).await?;
+    }
+    if !args.connector.is_empty() {
+        join::start(Kind::Connector).await?;
+    }
+    say_what_is_next(&config, args.connector.is_empty())?;
+    Ok(ExitCode::SUCCESS)
+}
+
+/// A new broker prints the owner's token, which must not get into the system's log. So it first runs as a child, until this
+/// is dropped.
+struct FirstStart(Child);
+
+impl FirstStart {
+    /// Starts the broker, and saves the token in a context.
+    async fn run(config: &Valid, pin: Pin) -> anyhow::Result<Self> {
+        let mut command = Command::new(program()?);
+        command.args(["broker", "--log", "error", "--config"]).arg(Service::of(Kind::Broker).config());
+        // The service will not have them either.
+        for (name, _) in std::env::vars_os().filter(|(name, _)| name.as_encoded_bytes().starts_with(b"SELVEDGE_")) {
+            command.env_remove(name);
+        }
+        let mut this =
+            Self(command.stdin(Stdio::null()).stdout(Stdio::piped()).spawn().context("cannot start the broker")?);
+        let stdout = this.0.stdout.take().context("the broker has no output")?;
+        let read = tokio::task::spawn_blocking(move || {
+            let mut lines = BufReader::new(stdout).lines().map_while(Result::ok);
+            let token = lines.by_ref().map(|line| line.trim().to_owned()).find(|line| line.starts_with("svt_"));
+            // The broker fails if it cannot print the rest.
+            (token, lines)
+        });
+        let Ok(Ok((Some(token), mut rest))) = tokio::time::timeout(READY_TIMEOUT, read).await else {
+            bail!("the broker did not start; correct the cause and run this command again");
+        };
+        std::thread::spawn(move || rest.by_ref().count());
+        if let Err(error) = save_context(config, pin, &token) {
+            output::line(format_args!("token of the owner: {token}"))?;
+            return Err(error.context("cannot save the owner's token, so it was printed: use `selvedge context add`"));
+        }
+        Ok(this)
+    }
+}
+
+impl Drop for FirstStart {
+    fn drop(&mut self) {
+        // Both fail only if it has ended already.
+        let _ = kill_process(Pid::from_child(&self.0), Signal::TERM);
+        let _ = self.0.wait();
+    }
+}
+
+fn endpoint(config: &Valid) -> anyhow::Result<String> {
+    api::endpoint(&format!("https://{}", config.web.advertised())).map_err(anyhow::Error::msg)
+}
+
+fn save_context(config: &Valid, pin: Pin, token: &str) -> anyhow::Result<()> {
+    let mut stored = Contexts::load()?;
+    // The context of an earlier cluster may hold the only copy of its token.
+    let is_taken = stored.contexts.get(&config.host).is_some_and(|context| context.pin != pin);
+    let name = if is_taken { format!("{}-{:.8}", config.host, pin.to_string()) } else { config.host.clone() };
+    stored.contexts.insert(name.clone(), Context { endpoints: vec![endpoint(config)?], pin, token: Token::new(token) });
+    stored.current = Some(name.clone());
+    stored.store()?;
+    output::line(format_args!("saved the owner's token in the context `{name}`"))
+}
+
+/// A client for this cluster, whichever context is the current one.
+fn owner(pin: Pin) -> anyhow::Result<Client> {
+    let context = Contexts::load()?.contexts.into_values().find(|context| context.pin == pin);
+    Ok(Client::new(&context.context("there is no context for this cluster: run `selvedge context add`")?, None)?)
+}
+
+async fn connector_token(config: &Valid, pin: Pin) -> anyhow::Result<JoinToken> {
+    let client = owner(pin)?;
+    create_defaults(&client).await?;
+    let body = json!({ "kind": "connector", "name": config.name, "target": DEFAULT_GROUP, "uses": 1, "life_s": 600 });
+    let answer = client.change(Method::POST, "/api/v1/keys", &body, Wait::Committed).await?;
+    JoinToken::new(
+        Kind::Connector,
+        &[endpoint(config)?],
+        answer["secret"].as_str().context("the response contains no secret")?,
+    )
+}
+
+fn say_what_is_next(config: &Valid, needs_connector: bool) -> anyhow::Result<()> {
+    output::line(format_args!("\nconsole  {}/console", config.login_url()))?;
+    if config.web_files().is_none() {
+        output::line(
+            "         Browsers will warn about its certificate, and cloud directories refuse it, until you set\n         \
+             `web.certificate` and `web.key` in /etc/selvedge/broker.toml. Selvedge's own programs need neither.",
+        )?;
+    }
+    if Path::new(ROOT_KEY).exists() {
+        output::line(format_args!("root key {ROOT_KEY}: move it off this machine; only new issuers need it"))?;
+    }
+    output::line("next     sudo selvedge app add wiki.internal:443 --allow GROUP")?;
+    if needs_connector {
+        output::line(format_args!("         sudo selvedge key create --kind connector --target {DEFAULT_GROUP}"))?;
+    }
+    output::line("         sudo selvedge directory create NAME")
+}

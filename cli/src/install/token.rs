@@ -1,0 +1,131 @@
+//! Join tokens: `KIND@HOST:PORT,HOST:PORT/SECRET`. Whoever runs one can read what the machine becomes, and where.
+
+use anyhow::{Context as _, ensure};
+use clap::ValueEnum as _;
+use reqwest::Url;
+use selvedge_link::enrol::{self, Secret};
+use selvedge_proto::https;
+
+use crate::command::keys::Kind;
+use crate::command::warn;
+
+const ADDRESSES_MAX: usize = 8;
+
+#[derive(Debug)]
+pub struct JoinToken {
+    pub(super) kind: Kind,
+    pub(super) secret: Secret,
+    /// Web listeners, in the order in which they are tried.
+    addresses: Vec<String>,
+}
+
+/// An enrolment that did not succeed.
+pub(super) struct Failure {
+    pub(super) error: anyhow::Error,
+    /// An answer may have been lost: only the same key can ask for it again.
+    pub(super) may_be_enrolled: bool,
+}
+
+impl JoinToken {
+    /// `endpoints` are URLs, as in a context.
+    pub fn new(kind: Kind, endpoints: &[String], secret: &str) -> anyhow::Result<Self> {
+        let addresses = endpoints.iter().take(ADDRESSES_MAX).map(|url| address(url)).collect::<Result<_, _>>()?;
+        Ok(Self { kind, secret: Secret::parse(secret)?, addresses })
+    }
+
+    /// Errors do not repeat the text, which is a secret.
+    pub(super) fn parse(text: &str) -> anyhow::Result<Self> {
+        let parts = text.trim().split_once('@').and_then(|(kind, rest)| Some((kind, rest.split_once('/')?)));
+        let (kind, (addresses, secret)) = parts.context(
+            "not a join token, which looks like `connector@HOST:443/sv1.…`; `selvedge key create` prints one",
+        )?;
+        let kind = Kind::from_str(kind, false).ok().context("the join token begins with an unknown kind of machine")?;
+        let endpoints: Vec<_> = addresses.split(',').map(|address| format!("https://{address}")).collect();
+        ensure!(endpoints.len() <= ADDRESSES_MAX, "a join token has at most {ADDRESSES_MAX} addresses");
+        Self::new(kind, &endpoints, secret).context("the join token is damaged: copy all of it")
+    }
+
+    pub fn reveal(&self) -> String {
+        format!("{}@{}/{}", self.kind.name(), self.addresses.join(","), self.secret.text())
+    }
+
+    /// The line to run on the new machine. Words in capitals are for the reader to replace.
+    pub fn command(&self) -> String {
+        let token = self.reveal();
+        // Shells expand the brackets of IPv6 addresses.
+        let token = if token.contains('[') { format!("'{token}'") } else { token };
+        let options = match self.kind {
+            Kind::Broker => " --host NAME",
+            Kind::Connector => " --allow NETWORK",
+            Kind::Gateway => " --interface INTERFACE",
+            Kind::Portal => " --certificate FILE --key FILE",
+            Kind::Agent | Kind::Device | Kind::Workload => "",
+        };
+        format!("sudo selvedge join {token}{options}")
+    }
+
+    /// Presents the token at one address after the other, until one accepts it or the cluster refuses it.
+    pub(super) async fn present<T>(&self, mut at: impl AsyncFnMut(&str) -> anyhow::Result<T>) -> Result<T, Failure> {
+        let (mut last, mut may_be_enrolled) = (None, false);
+        for address in &self.addresses {
+            if let Some(error) = last.take() {
+                warn(format_args!("{error}; trying `{address}`"));
+            }
+            let error = match at(address).await {
+                Ok(done) => return Ok(done),
+                Err(error) => error,
+            };
+            match error.downcast_ref() {
+                Some(enrol::Error::Refused { status: 400..=428, .. }) => {
+                    return Err(Failure { error, may_be_enrolled });
+                }
+                Some(enrol::Error::Web(https::Error::Unreachable { .. } | https::Error::WrongCluster { .. })) => {}
+                _ => may_be_enrolled = true,
+            }
+            last = Some(error);
+        }
+        Err(Failure {
+            error: last.unwrap_or_else(|| anyhow::anyhow!("the join token has no address")),
+            may_be_enrolled,
+        })
+    }
+}
+
+fn address(endpoint: &str) -> anyhow::Result<String> {
+    let url = Url::parse(endpoint).ok();
+    let address = url.and_then(|url| Some(format!("{}:{}", url.host_str()?, url.port_or_known_default()?)));
+    address.context("an address is not HOST:PORT")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn secret() -> String {
+        format!("sv1.{0}.{0}", "A".repeat(43))
+    }
+
+    #[test]
+    fn a_token_is_read_as_it_was_written() {
+        let endpoints = ["https://a.example".to_owned(), "https://[fd00::1]:8443".to_owned()];
+        let token = JoinToken::new(Kind::Agent, &endpoints, &secret()).unwrap();
+        let text = format!("agent@a.example:443,[fd00::1]:8443/{}", secret());
+        assert_eq!(token.command(), format!("sudo selvedge join '{text}'"));
+        assert_eq!(JoinToken::parse(&format!(" {text}\r\n")).unwrap().reveal(), text);
+    }
+
+    #[test]
+    fn a_damaged_token_is_refused_without_being_repeated() {
+        let secret = secret();
+        for (text, why) in [
+            (secret.clone(), "not a join token"),
+            (format!("router@a.example:443/{secret}"), "unknown kind"),
+            (format!("agent@/{secret}"), "not HOST:PORT"),
+            (format!("agent@{}a/{secret}", "a,".repeat(ADDRESSES_MAX)), "at most"),
+            (format!("agent@a.example:443/{}", &secret[..80]), "copy all of it"),
+        ] {
+            let said = format!("{:#}", JoinToken::parse(&text).unwrap_err());
+            assert!(said.contains(why) && !said.contains("AAAA"), "{said}");
+        }
+    }
+}
