@@ -159,7 +159,8 @@ pub fn init(config: &Valid, options: &InitOptions) -> Result<Initialised, Error>
     let (key, csr) = tls::new_key_and_csr()?;
     let issued = issuer.issue_broker(&dir.node_id().to_string(), std::slice::from_ref(&config.host), &csr, now_ms)?;
     Identity::from_pem(&format!("{}{}", issued.chain_pem, *key))?.save(&identity_path(config))?;
-    let first = Some(First { lease_ms: options.lease_ms, hold_ms: options.hold_ms, owner_token: None });
+    let first =
+        Some(First { lease_ms: options.lease_ms, hold_ms: options.hold_ms, owner_token: Some(new_owner_token()) });
     let home = Home { first, ..Home::of_the_only_broker(issuer.anchors().clone()) };
     dir.join_cluster(u128::from_be_bytes(cluster_id))?;
     home.store(config)?;
@@ -254,21 +255,18 @@ pub fn join_complete(config: &Valid, request: &JoinRequest, reply: &JoinReply, t
     std::fs::remove_file(&key_path).map_err(|source| Error::file(&key_path, source))
 }
 
-/// The cluster of this machine's broker.
-pub struct Standing {
-    /// Identifies the cluster.
-    pub pin: Pin,
-    /// The cluster was created here, and its owner's token has not been shown yet.
-    pub is_new: bool,
-}
-
-/// Reads which cluster this machine's broker belongs to, if any. The broker may be running.
-pub fn standing(config: &Valid) -> Result<Option<Standing>, Error> {
+/// The pin of the cluster that this machine's broker belongs to, if any. The broker may be running.
+pub fn pin(config: &Valid) -> Result<Option<Pin>, Error> {
     match Home::load(config) {
-        Ok(home) => Ok(Some(Standing { pin: home.anchors.pin(), is_new: home.first.is_some() })),
+        Ok(home) => Ok(Some(home.anchors.pin())),
         Err(Error::NotMember) => Ok(None),
         Err(error) => Err(error),
     }
+}
+
+/// The owner's token of a new cluster, until its broker has started and shown it.
+pub fn unshown_owner_token(config: &Valid) -> Result<Option<String>, Error> {
+    Ok(Home::load(config)?.first.and_then(|first| first.owner_token))
 }
 
 /// The node ID of this machine's broker; `None` if it does not belong to a cluster yet.

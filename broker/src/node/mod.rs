@@ -43,8 +43,8 @@ use crate::web::{self, login};
 use home::new_owner_token;
 pub(crate) use home::{Home, identity_path};
 pub use home::{
-    InitOptions, Initialised, JoinReply, JoinRequest, Seed, Standing, init, join_complete, join_request, member,
-    standing,
+    InitOptions, Initialised, JoinReply, JoinRequest, Seed, init, join_complete, join_request, member, pin,
+    unshown_owner_token,
 };
 use listeners::Listeners;
 use renewal::Renewal;

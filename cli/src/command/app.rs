@@ -1,8 +1,10 @@
 //! `selvedge app add`: everything that one application needs, as one revision of the configuration.
 
+use std::net::IpAddr;
 use std::process::ExitCode;
 
 use anyhow::{Context as _, bail, ensure};
+use ipnet::IpNet;
 use reqwest::Method;
 use selvedge_domain::document::known_region;
 use selvedge_domain::name::{Host, is_in_zone};
@@ -64,6 +66,11 @@ pub async fn run(Command::Add(args): Command, global: &Global) -> anyhow::Result
     let client = super::client(global)?;
     let existing = apply::all(&client, &[]).await?;
     let (mut objects, name) = (Vec::new(), args.name.clone().unwrap_or_else(|| host.to_string().replace(':', "-")));
+    if let Some(wider) = wider_segment(&existing.objects, &host) {
+        bail!(
+            "segment `{wider}` covers `{host}`, and a narrower one would end all access through it: change the configuration with `selvedge get` and `apply`"
+        );
+    }
     let mut connectors = args.connectors.clone();
     if connectors.is_empty() {
         connectors = names(&existing.objects, Kind::ConnectorGroup);
@@ -85,6 +92,9 @@ pub async fn run(Command::Add(args): Command, global: &Global) -> anyhow::Result
     if let Host::Name(host) = &host
         && !names(&existing.objects, Kind::Zone).iter().any(|zone| is_in_zone(host, zone))
     {
+        warn(format_args!(
+            "`{host}` becomes a zone: clients no longer ask ordinary DNS about it, or about names below it"
+        ));
         objects.push(serde_json::from_value(json!({ "Zone": { "name": host } }))?);
     }
     let mut policy = json!({ "name": name, "allow": { "segments": [name] } });
@@ -129,6 +139,26 @@ fn target(text: &str) -> anyhow::Result<(Host, Vec<&str>)> {
     let (host, ports) = parts.with_context(|| format!("`{text}` needs a port, such as `wiki.internal:443`"))?;
     let host = Host::parse(host.trim_matches(['[', ']'])).with_context(|| format!("`{host}` is not a valid host"))?;
     Ok((host, ports.split(',').collect()))
+}
+
+/// The name of a segment with a wildcard or a network that contains the host.
+fn wider_segment<'a>(objects: &'a [Object], host: &Host) -> Option<&'a str> {
+    let text = host.to_string();
+    let has_name =
+        |pattern: &String| pattern.strip_prefix('*').is_some_and(|domain| text.ends_with(&domain.to_ascii_lowercase()));
+    let has_address = |network: &String| {
+        let both = network.parse::<IpNet>().ok().zip(text.parse::<IpAddr>().ok());
+        both.is_some_and(|(network, address)| {
+            network.prefix_len() < network.max_prefix_len() && network.contains(&address)
+        })
+    };
+    objects.iter().find_map(|object| match object {
+        Object::Segment(segment) if !segment.internet => {
+            let covers = segment.hosts.iter().any(has_name) || segment.networks.iter().any(has_address);
+            covers.then_some(segment.name.as_str())
+        }
+        _ => None,
+    })
 }
 
 fn names(objects: &[Object], kind: Kind) -> Vec<String> {

@@ -4,7 +4,7 @@ use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::time::Duration;
 
 use anyhow::{Context as _, ensure};
-use selvedge_broker::config::{Config, Valid};
+use selvedge_broker::config::{Config, Sources, Valid};
 use selvedge_broker::node;
 use selvedge_proto::http_client;
 use serde_json::json;
@@ -12,7 +12,7 @@ use serde_json::json;
 use super::checks;
 use super::files::Files;
 use super::join::{Certificate, Place};
-use super::service::Service;
+use super::service::{Service, has_systemd};
 use super::token::JoinToken;
 use crate::command::app::DEFAULT_REGION;
 use crate::command::keys::Kind;
@@ -44,8 +44,9 @@ pub(super) async fn prepare(
         };
     }
     files.configure(&path, &given, &usual)?;
-    let config = Config::load(&path)?;
-    if node::standing(&config)?.is_none() {
+    // Without this shell's variables, like the service.
+    let config = Config::read(&Sources::file(&path))?.config;
+    if node::pin(&config)?.is_none() {
         if let Some(listen) = config.listen {
             checks::name_leads_here(&config.host, listen).await?;
         }
@@ -57,12 +58,14 @@ pub(super) async fn prepare(
 }
 
 pub(super) async fn join(files: &mut Files, token: &JoinToken, config: &Valid) -> anyhow::Result<()> {
-    match node::standing(config)? {
-        Some(standing) => ensure!(
-            standing.pin == token.secret.pin(),
-            "`{}` holds a broker of another cluster",
-            config.data_dir.display()
-        ),
+    match node::pin(config)? {
+        Some(pin) => {
+            let dir = config.data_dir.display();
+            ensure!(pin == token.secret.pin(), "`{dir}` holds a broker of another cluster");
+            output::line(format_args!(
+                "this broker has joined before, so the token is not used. If it was removed since, stop it and move `{dir}` away"
+            ))?;
+        }
         None => {
             let joined = token.present(async |via| join_with(config, token.secret.text(), via).await).await;
             super::join::settle(files, joined)?;
@@ -76,6 +79,10 @@ pub(super) async fn join(files: &mut Files, token: &JoinToken, config: &Valid) -
 /// Starts the service, and waits until the broker holds its lease.
 pub(super) async fn start(config: &Valid) -> anyhow::Result<()> {
     let service = Service::of(Kind::Broker);
+    if has_systemd() && !service.is_active() {
+        // Another broker would answer in its place.
+        checks::free(config.ops.bind).await?;
+    }
     if !service.start()? {
         return Ok(());
     }

@@ -39,8 +39,8 @@ impl Files {
         match fs::read_to_string(path) {
             Ok(text) => {
                 let there: Value = toml::from_str(&text).with_context(|| format!("cannot read `{shown}`"))?;
-                if let Some((key, _)) = fields(given).find(|(key, value)| !has(&there[key], value)) {
-                    bail!("`{shown}` exists, with another `{key}`: edit the file, or remove it");
+                if let Some((key, wanted)) = fields(given).find(|(key, value)| !has(&there[key], value)) {
+                    bail!("`{shown}` exists, with another `{key}` than {wanted}: edit the file, or remove it");
                 }
                 Ok(())
             }

@@ -16,8 +16,8 @@ use crate::command::keys::Kind;
 
 const EXAMPLES: &str = "\
 Examples:
-  sudo selvedge join connector@access.example.com:443/sv1.… --allow 10.20.0.0/16
-  sudo selvedge join broker@access.example.com:443/sv1.… --host iad-1.example.com --region virginia";
+  sudo selvedge join connector@access.example.com:443/svj1.… --allow 10.20.0.0/16
+  sudo selvedge join broker@access.example.com:443/svj1.… --host iad-1.example.com --region virginia";
 
 #[derive(Debug, clap::Args)]
 #[command(after_help = EXAMPLES)]
@@ -59,7 +59,7 @@ pub(super) struct Certificate {
     /// Broker or portal: a certificate that browsers trust (PEM, leaf first)
     #[arg(long, value_name = "FILE", requires = "key")]
     certificate: Option<PathBuf>,
-    /// Broker or portal: the key of that certificate, readable by the user `selvedge`
+    /// Broker or portal: the key of that certificate, which the service's user must be able to read
     #[arg(long, value_name = "FILE", requires = "certificate")]
     key: Option<PathBuf>,
 }

@@ -10,8 +10,6 @@ use super::files::write_public;
 use crate::command::keys::Kind;
 use crate::output;
 
-/// The account of services that do not run as root.
-const USER: &str = "selvedge";
 /// Where the units expect the program.
 const USUAL_PROGRAM: &str = "/usr/local/bin/selvedge";
 /// Where a package or the operator may have put a unit; new ones go to the first.
@@ -50,18 +48,26 @@ impl Service {
 
     /// Finds out, before anything is changed, whether the service could run this program and read these files.
     pub(super) fn check(&self, reads: &[&Path]) -> anyhow::Result<()> {
-        if !has_systemd() || self.has_unit() {
+        if !has_systemd() {
             return Ok(());
         }
         let is_hidden = |path: &Path| ["/home", "/root", "/tmp", "/var/tmp"].iter().any(|dir| path.starts_with(dir));
         let program = program()?;
         let is_plain = program.chars().all(|c| c.is_ascii_alphanumeric() || "/._-+".contains(c));
         ensure!(
-            is_plain && !is_hidden(program.as_ref()),
+            self.has_unit() || (is_plain && !is_hidden(program.as_ref())),
             "a service cannot run `{program}`: install it as `{USUAL_PROGRAM}`, and run that"
         );
-        if let Some(path) = reads.iter().find(|path| is_hidden(path)) {
-            bail!("a service cannot read `{}`: move it to `/etc/selvedge`", path.display());
+        for path in reads {
+            let shown = path.to_string_lossy();
+            ensure!(self.has_unit() || !is_hidden(path), "a service cannot read `{shown}`: move it to `/etc/selvedge`");
+            if let Some(user) = self.account()?
+                && run(&["runuser", "-u", &user, "--", "test", "-r", &shown]).is_err()
+            {
+                bail!(
+                    "the service's user `{user}` cannot read `{shown}`: `chgrp {user}` and `chmod g+r` it, and check its directories"
+                );
+            }
         }
         Ok(())
     }
@@ -80,13 +86,9 @@ impl Service {
         run(&["systemctl", "daemon-reload"])?;
         run(&["systemctl", "enable", &name])?;
         if !self.is_active() {
-            if self.setting("User").is_some() {
-                if run(&["id", USER]).is_err() {
-                    let home = ["--home-dir", "/var/lib/selvedge", "--shell", "/usr/sbin/nologin"];
-                    run(&[&["useradd", "--system", "--user-group"], &home[..], &[USER]].concat())?;
-                }
+            if let Some(user) = self.account()? {
                 // systemd does this only if the directory itself has another owner.
-                run(&["chown", "-R", "-P", &format!("{USER}:"), &self.state().to_string_lossy()])?;
+                run(&["chown", "-R", "-P", &format!("{user}:"), &self.state().to_string_lossy()])?;
             }
             output::line(format_args!("starting {name}"))?;
             run(&["systemctl", "restart", &name]).map_err(|_| self.failure())?;
@@ -119,8 +121,29 @@ impl Service {
         Ok(self.is_active() && run(&["systemctl", "stop", &self.name()]).map(|_| true)?)
     }
 
-    fn is_active(&self) -> bool {
+    pub(super) fn is_active(&self) -> bool {
         has_systemd() && run(&["systemctl", "is-active", &self.name()]).is_ok()
+    }
+
+    /// The user that the service runs as, unless it is root. Creates it if it is missing.
+    fn account(&self) -> anyhow::Result<Option<String>> {
+        let user = match self.has_unit() {
+            true => run(&["systemctl", "show", "--property=User", "--value", &self.name()])?,
+            false => self.setting("User").unwrap_or_default().to_owned(),
+        };
+        if !user.is_empty() && run(&["id", &user]).is_err() {
+            run(&[
+                "useradd",
+                "--system",
+                "--user-group",
+                "--home-dir",
+                "/nonexistent",
+                "--shell",
+                "/usr/sbin/nologin",
+                &user,
+            ])?;
+        }
+        Ok(Some(user).filter(|user| !user.is_empty()))
     }
 
     fn name(&self) -> String {
@@ -137,7 +160,7 @@ impl Service {
 }
 
 /// As `sd_booted`.
-fn has_systemd() -> bool {
+pub(super) fn has_systemd() -> bool {
     Path::new("/run/systemd/system").is_dir()
 }
 

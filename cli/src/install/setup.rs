@@ -1,12 +1,13 @@
 //! `selvedge setup`
 
 use std::io::{BufRead as _, BufReader};
+use std::os::unix::process::CommandExt as _;
 use std::path::Path;
 use std::process::{Child, Command, ExitCode, Stdio};
 
-use anyhow::{Context as _, bail, ensure};
+use anyhow::{Context as _, ensure};
 use reqwest::Method;
-use rustix::process::{Pid, Signal, kill_process};
+use rustix::process::{Pid, Signal, kill_process, set_parent_process_death_signal};
 use selvedge_broker::config::Valid;
 use selvedge_broker::node::{self, InitOptions};
 use selvedge_link::state::State;
@@ -52,13 +53,12 @@ pub async fn setup(args: Setup) -> anyhow::Result<ExitCode> {
     let host = args.host.trim_end_matches('.').to_ascii_lowercase();
     ensure!(!host.contains(['/', ':']), "give only a name, such as `access.example.com`; `--port` sets the port");
     let mut files = Files::lock()?;
-    // Before there is a token to lose.
-    Contexts::load()?;
+
     let config = broker::prepare(&mut files, Some(&host), &args.place, &args.certificate).await?;
     if !args.connector.is_empty() {
         join::configure(&mut files, Kind::Connector, json!({ "allow": args.connector }))?;
     }
-    if node::standing(&config)?.is_none() {
+    if node::pin(&config)?.is_none() {
         ensure!(!Path::new(ROOT_KEY).exists(), "`{ROOT_KEY}` is the key of another cluster: move it off this machine");
         let domain = args.trust_domain.unwrap_or(host);
         let made = node::init(&config, &InitOptions::new(&domain));
@@ -68,17 +68,18 @@ pub async fn setup(args: Setup) -> anyhow::Result<ExitCode> {
         output::line(format_args!("created the cluster; its pin is {}", made.pin))?;
     }
     files.keep();
-    let standing = node::standing(&config)?.context("the cluster has not been created")?;
-    let first = if standing.is_new {
-        let first = FirstStart::run(&config, standing.pin).await?;
-        create_defaults(&owner(standing.pin)?).await?;
+    let pin = node::pin(&config)?.context("the cluster has not been created")?;
+    let first = if let Some(token) = node::unshown_owner_token(&config)? {
+        save_context(&config, pin, &token)?;
+        let first = FirstStart::run().await?;
+        create_defaults(&owner(pin)?).await?;
         Some(first)
     } else {
         broker::start(&config).await?;
         None
     };
     if !args.connector.is_empty() && State::load(&Service::of(Kind::Connector).state()).is_err() {
-        join::enrol(&mut files, &connector_token(&config, standing.pin).await?, args.place.name).await?;
+        join::enrol(&mut files, &connector_token(&config, pin).await?, args.place.name).await?;
     }
     if let Some(first) = first {
         drop(first);
@@ -96,33 +97,35 @@ pub async fn setup(args: Setup) -> anyhow::Result<ExitCode> {
 struct FirstStart(Child);
 
 impl FirstStart {
-    /// Starts the broker, and saves the token in a context.
-    async fn run(config: &Valid, pin: Pin) -> anyhow::Result<Self> {
+    /// Starts the broker, and waits until it has printed the token.
+    async fn run() -> anyhow::Result<Self> {
         let mut command = Command::new(program()?);
         command.args(["broker", "--log", "error", "--config"]).arg(Service::of(Kind::Broker).config());
         // The service will not have them either.
         for (name, _) in std::env::vars_os().filter(|(name, _)| name.as_encoded_bytes().starts_with(b"SELVEDGE_")) {
             command.env_remove(name);
         }
+        end_with_this_process(&mut command);
         let mut this =
             Self(command.stdin(Stdio::null()).stdout(Stdio::piped()).spawn().context("cannot start the broker")?);
         let stdout = this.0.stdout.take().context("the broker has no output")?;
         let read = tokio::task::spawn_blocking(move || {
             let mut lines = BufReader::new(stdout).lines().map_while(Result::ok);
-            let token = lines.by_ref().map(|line| line.trim().to_owned()).find(|line| line.starts_with("svt_"));
+            let has_printed = lines.any(|line| line.trim().starts_with("svt_"));
             // The broker fails if it cannot print the rest.
-            (token, lines)
+            std::thread::spawn(move || lines.count());
+            has_printed
         });
-        let Ok(Ok((Some(token), mut rest))) = tokio::time::timeout(READY_TIMEOUT, read).await else {
-            bail!("the broker did not start; correct the cause and run this command again");
-        };
-        std::thread::spawn(move || rest.by_ref().count());
-        if let Err(error) = save_context(config, pin, &token) {
-            output::line(format_args!("token of the owner: {token}"))?;
-            return Err(error.context("cannot save the owner's token, so it was printed: use `selvedge context add`"));
-        }
+        let has_started = matches!(tokio::time::timeout(READY_TIMEOUT, read).await, Ok(Ok(true)));
+        ensure!(has_started, "the broker did not start; correct the cause and run this command again");
         Ok(this)
     }
+}
+
+#[expect(unsafe_code, reason = "`pre_exec` is unsafe")]
+fn end_with_this_process(command: &mut Command) {
+    // SAFETY: the closure makes one system call, and allocates nothing.
+    unsafe { command.pre_exec(|| Ok(set_parent_process_death_signal(Some(Signal::TERM))?)) };
 }
 
 impl Drop for FirstStart {

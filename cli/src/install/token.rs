@@ -10,6 +10,9 @@ use crate::command::keys::Kind;
 use crate::command::warn;
 
 const ADDRESSES_MAX: usize = 8;
+/// How the secret begins, alone and in a token. They differ, because scripts search the output of `key create` for the first.
+const ALONE: &str = "sv1.";
+const IN_TOKEN: &str = "svj1.";
 
 #[derive(Debug)]
 pub struct JoinToken {
@@ -37,16 +40,17 @@ impl JoinToken {
     pub(super) fn parse(text: &str) -> anyhow::Result<Self> {
         let parts = text.trim().split_once('@').and_then(|(kind, rest)| Some((kind, rest.split_once('/')?)));
         let (kind, (addresses, secret)) = parts.context(
-            "not a join token, which looks like `connector@HOST:443/sv1.…`; `selvedge key create` prints one",
+            "not a join token, which looks like `connector@HOST:443/svj1.…`; `selvedge key create` prints one",
         )?;
         let kind = Kind::from_str(kind, false).ok().context("the join token begins with an unknown kind of machine")?;
         let endpoints: Vec<_> = addresses.split(',').map(|address| format!("https://{address}")).collect();
         ensure!(endpoints.len() <= ADDRESSES_MAX, "a join token has at most {ADDRESSES_MAX} addresses");
-        Self::new(kind, &endpoints, secret).context("the join token is damaged: copy all of it")
+        Self::new(kind, &endpoints, &secret.replacen(IN_TOKEN, ALONE, 1))
+            .context("the join token is damaged: copy all of it")
     }
 
     pub fn reveal(&self) -> String {
-        format!("{}@{}/{}", self.kind.name(), self.addresses.join(","), self.secret.text())
+        format!("{}@{}/{}", self.kind.name(), self.addresses.join(","), self.secret.text().replacen(ALONE, IN_TOKEN, 1))
     }
 
     /// The line to run on the new machine. Words in capitals are for the reader to replace.
@@ -109,7 +113,7 @@ mod tests {
     fn a_token_is_read_as_it_was_written() {
         let endpoints = ["https://a.example".to_owned(), "https://[fd00::1]:8443".to_owned()];
         let token = JoinToken::new(Kind::Agent, &endpoints, &secret()).unwrap();
-        let text = format!("agent@a.example:443,[fd00::1]:8443/{}", secret());
+        let text = format!("agent@a.example:443,[fd00::1]:8443/{}", secret().replace("sv1", "svj1"));
         assert_eq!(token.command(), format!("sudo selvedge join '{text}'"));
         assert_eq!(JoinToken::parse(&format!(" {text}\r\n")).unwrap().reveal(), text);
     }

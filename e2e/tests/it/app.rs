@@ -40,5 +40,9 @@ fn one_command_makes_an_application_available_to_a_group_and_overwrites_nothing(
     refused("[fd00::5]:5432 --user bob@test.example", "`--connectors` with one of");
     let (is_done, told) = add("[fd00::5]:5432 --user bob@test.example --connectors dublin");
     assert!(is_done && allows("bob@test.example", "fd00::5", "5432"), "{told}");
+    let wide = "{kind: Segment, name: wide, hosts: ['*.wiki.example.com'], networks: [10.1.0.0/16], tcp: ['22'], connector_groups: [dublin]}";
+    assert!(deployment.apply(wide).status.success());
+    refused("old.wiki.example.com:80 --allow engineering --connectors dublin", "segment `wide` covers");
+    refused("10.1.2.3:80 --allow engineering --connectors dublin", "segment `wide` covers");
     assert!(said(&deployment.apply("{kind: Region, name: atlantis}")).contains("add `latitude` and `longitude`"));
 }
