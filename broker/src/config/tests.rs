@@ -50,7 +50,7 @@ fn with(variables: &[(&str, &str)], flags: &[(&str, &str)], mut sources: Sources
 #[test]
 fn every_mistake_is_reported_at_once_with_its_line() {
     let text = GOOD
-        .replace("name = \"eu-1\"", "name = 5\nlisten = 3")
+        .replace("name = \"eu-1\"", "name = 5\nbanner = 3")
         .replace("\"eu-1.brokers.example\"", "\"10.0.0.1\"")
         .replace("\"lan\"", "\"far\"")
         .replace("127.0.0.1:443\"", "localhost:443\", advertize = \"a:1\"")
@@ -59,7 +59,7 @@ fn every_mistake_is_reported_at_once_with_its_line() {
         problems(&text),
         [
             "broker.toml:2: `name` must be a string, not `5`",
-            "broker.toml:3: unknown field `listen`",
+            "broker.toml:3: unknown field `banner`",
             "broker.toml:6: `preset` must be `lan`, `wan` or `test`, not `far`",
             "broker.toml:7: `edge.bind` must be an address with a port, such as `0.0.0.0:443`, not `localhost:443`",
             "broker.toml:7: unknown field `edge.advertize`; did you mean `edge.advertise`?",

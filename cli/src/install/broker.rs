@@ -34,14 +34,12 @@ pub(super) async fn prepare(
         json!({ "data_dir": service.state(), "host": host, "name": place.name, "region": place.region, "web": web });
     let mut usual = json!({ "region": DEFAULT_REGION });
     if let Some(host) = host.filter(|_| place.port.is_some() || !path.exists()) {
+        ensure!(host.parse::<IpAddr>().is_err(), "a broker needs a DNS name, not an address");
         let port = place.port.unwrap_or(PORT_DEFAULT);
         let has_v4 = checks::addresses(host, port).await?.iter().any(SocketAddr::is_ipv4);
         let any = if has_v4 { IpAddr::V4(Ipv4Addr::UNSPECIFIED) } else { IpAddr::V6(Ipv6Addr::UNSPECIFIED) };
         given["listen"] = json!(SocketAddr::new(any, port));
-        usual["name"] = match host.parse::<IpAddr>() {
-            Ok(_) => host.replace(['.', ':'], "-").into(),
-            Err(_) => host.split('.').next().into(),
-        };
+        usual["name"] = host.split('.').next().into();
     }
     files.configure(&path, &given, &usual)?;
     // Without this shell's variables, like the service.

@@ -10,7 +10,7 @@ use crate::site::{Site, application, isolated};
 
 const PAGE: &str = include_str!("../../../docs/how-to/install.md");
 const HOSTS: &str = "198.51.100.11 access.example.com\n198.51.100.12 iad-1.example.com\n198.51.100.13 sin-1.example.com\n\
-                     198.51.100.1 elsewhere.example.com\n";
+                     198.51.100.21 office.example.com\n198.51.100.1 elsewhere.example.com\n";
 const MACHINES: [(&str, &[(&str, &str)]); 5] = [
     ("access", &[("internet", "198.51.100.11/24"), ("apps", "10.20.0.3/24")]),
     ("iad-1", &[("internet", "198.51.100.12/24")]),
@@ -65,6 +65,7 @@ fn mistakes_are_named_and_leave_nothing_behind() {
         };
         let _other_server = TcpListener::bind("198.51.100.1:443").expect("the address exists in this namespace");
         refused(&site, "access", "setup elsewhere.example.com", "does not arrive at this machine");
+        refused(&site, "access", "setup 198.51.100.11", "needs a DNS name");
         refused(&site, "access", "setup nowhere.example.com", "does not resolve");
         refused(&site, "access", "setup https://access.example.com", "give only a name");
         refused(&site, "access", "setup access.example.com --connector everything", "everything");
@@ -87,18 +88,22 @@ fn mistakes_are_named_and_leave_nothing_behind() {
         refused(&site, "iad-1", &format!("join {token} --allow NETWORK"), "NETWORK");
         refused(&site, "iad-1", &join(&token[..token.len() - 3]), "copy all of it");
         refused(&site, "iad-1", &join(&token.replace(":443", ":444")), "cannot reach");
+        let own = "state = '/var/lib/selvedge-connector'\nallow = ['10.20.0.0/24']\nhealth = '0.0.0.0:443'\n";
+        site.machine("office").write("/etc/selvedge/connector.toml", own);
         let second_address = token.replace('@', "@access.example.com:444,");
         site.carry_out("office", &format!("selvedge {}", join(&second_address)));
         assert_eq!(site.said("office", &format!("selvedge {}", join(&token))).0, Some(0));
         refused(&site, "iad-1", &join(&token), "the cluster refused");
+        wait("the port of the file that was there", || {
+            site.said("office", "curl -sf 127.0.0.1:443/livez").0 == Some(0)
+        });
+        assert!(site.said("office", "selvedge setup office.example.com").1.contains("port 443 is taken"));
+        assert_eq!(site.said("office", "ls /etc/selvedge").1, "connector.toml\n");
 
         site.carry_out("access", "selvedge key create --kind broker");
         let token = site.token.clone();
         refused(&site, "sin-1", &format!("join {token} --host iad-1.example.com"), "does not arrive at this machine");
         site.carry_out("iad-1", "selvedge join TOKEN --host iad-1.example.com");
         refused(&site, "sin-1", &format!("join {token} --host sin-1.example.com"), "the cluster refused");
-        let away = "mv /etc/selvedge /etc/old; mv /var/lib/selvedge /var/lib/old";
-        assert_eq!(site.said("iad-1", &format!("sh -c '{away}'")).0, Some(0));
-        refused(&site, "iad-1", "setup iad-1.example.com", "port 443 is taken");
     });
 }
