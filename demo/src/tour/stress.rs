@@ -18,6 +18,9 @@ const APART: Duration = Duration::from_secs(11);
 const PAUSE_MS_MAX: f64 = 1_500.0;
 /// Sessions that are opened at once to fill a journal.
 const USERS: usize = 8;
+/// Words of the findings that these faults cause.
+const DETOUR: &str = "only through";
+const UNWRITABLE: &str = "cannot write audit records";
 
 impl Tour {
     pub(super) async fn link_broken(&mut self) -> anyhow::Result<String> {
@@ -26,14 +29,14 @@ impl Tour {
         let session = self.carried_by(follower).await?;
         self.world.set_apart([leader, follower], true);
         tokio::time::sleep(APART).await;
-        let finding = self.finding("only through").await?;
+        let finding = self.finding(DETOUR).await?;
         let (ended, pause_ms) = (session.ended(), session.longest_gap_ms());
         ensure!(
             ended.is_none() && pause_ms < PAUSE_MS_MAX,
             "the session paused for {pause_ms:.0} ms, or ended: {ended:?}"
         );
         self.world.set_apart([leader, follower], false);
-        self.healthy().await?;
+        self.without_finding(DETOUR).await?;
         Ok(format!("`{finding}`; its session's longest pause in {} s was {pause_ms:.0} ms", APART.as_secs()))
     }
 
@@ -54,7 +57,7 @@ impl Tour {
             Ok(())
         })
         .await?;
-        self.healthy().await?;
+        self.without_finding(UNWRITABLE).await?;
         Ok(format!(
             "`{finding}`; {} took the next session; the receiver got a change made there, and the gap",
             carrier.name()
@@ -75,13 +78,23 @@ impl Tour {
                 }
             });
         }
-        let finding = self.finding("cannot write audit records").await?;
+        let finding = self.finding(UNWRITABLE).await?;
         drop::<JoinSet<()>>(users);
         self.world.directory.patch(web, &user, "displayName", json!("Alma Unrecorded")).await?;
         self.fresh_listener(SEAT, apps::CHAT).await?;
         let (carrier, _) = self.carriers(SEAT).await?;
         ensure!(carrier != Region::Frankfurt, "a broker that cannot record admitted a session");
         Ok((finding, carrier))
+    }
+
+    /// Waits until `selvedge health` no longer says something. It still names the machines that earlier steps have stopped.
+    async fn without_finding(&self, words: &str) -> anyhow::Result<()> {
+        until("the end of the finding", RECOVERY_LIMIT, async || {
+            let said = self.world.cli.run(["health", "--json"], b"").await?.text();
+            ensure!(said.contains("\"findings\"") && !said.contains(words), "{said}");
+            Ok(())
+        })
+        .await
     }
 
     /// Waits until `selvedge health` says something, and returns that finding.

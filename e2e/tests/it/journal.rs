@@ -151,6 +151,11 @@ fn a_broker_that_cannot_be_dialled_admits_not_to_know_its_changes_and_they_are_r
 
     sh(&format!("{nft} delete table ip t"));
     deployment.wait_ready(cut);
+    // Before it dies: the others deliver a dead broker's own records only after `lost_after_s`.
+    for change in ["unseen@test.example", "partner"] {
+        lake.first("admin.change", change);
+        assert_eq!(lake.all("admin.change", change).len(), 1, "{change}");
+    }
     shut(2);
     let asking = token.clone();
     // Its connection breaks.
@@ -161,9 +166,7 @@ fn a_broker_that_cannot_be_dialled_admits_not_to_know_its_changes_and_they_are_r
     deployment.kill_broker(cut);
     let record = lake.first("admin.change", "orphan@test.example");
     assert_eq!((&record["actor_name"], &record["changes"][0]["change"]), (&"people".into(), &"created".into()));
-    for change in ["unseen@test.example", "partner", "orphan@test.example"] {
-        assert_eq!(lake.all("admin.change", change).len(), 1, "{change}");
-    }
+    assert_eq!(lake.all("admin.change", "orphan@test.example").len(), 1);
 }
 
 #[test]

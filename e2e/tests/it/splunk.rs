@@ -35,7 +35,9 @@ impl Splunk {
             let acks: BTreeMap<_, _> = asked["acks"].iter().map(told).collect();
             return (200, cookie, json!({ "acks": acks }).to_string());
         }
-        if request.body.contains(r#""index":"typo""#) {
+        let events =
+            || serde_json::Deserializer::from_str(&request.body).into_iter::<Value>().map(|event| event.expect("JSON"));
+        if events().any(|event| event["index"] == "typo") {
             return (
                 400,
                 cookie,
@@ -44,8 +46,7 @@ impl Splunk {
         }
         let id = batches.len();
         batches.push(true);
-        for (number, event) in serde_json::Deserializer::from_str(&request.body).into_iter::<Value>().enumerate() {
-            let event = event.expect("JSON");
+        for (number, event) in events().enumerate() {
             if event.to_string().contains("poison") {
                 let error =
                     json!({ "text": "Invalid data format", "code": 6, "invalid-event-number": number, "ackId": id });
