@@ -8,23 +8,24 @@ use std::process::Command;
 
 /// Each crate by its folder, and the crates directly below it. It may use those and all that they may use, and no other, in
 /// tests and build scripts too.
-const ARROWS: [(&str, &[&str]); 23] = [
+const ARROWS: [(&str, &[&str]); 24] = [
     ("types", &[]),
     ("proto", &[]),
+    ("acme", &["proto", "types"]),
     ("domain", &["types"]),
     ("storage", &["types"]),
     ("cluster", &["domain", "storage", "proto"]),
     ("broker/core", &["cluster"]),
     ("broker/audit", &["broker/core"]),
     ("broker/edge", &["broker/audit"]),
-    ("broker/web", &["broker/edge"]),
+    ("broker/web", &["broker/edge", "acme"]),
     ("broker/console", &["broker/web"]),
     ("broker", &["broker/console"]),
     ("link", &["proto", "types"]),
     ("connector", &["link"]),
     ("client", &["link"]),
     ("gateway", &["client"]),
-    ("portal", &["client"]),
+    ("portal", &["client", "acme"]),
     ("agent", &["link", "domain"]),
     ("demo", &["storage", "proto"]),
     ("cli", &["broker", "connector", "gateway", "portal", "agent", "demo"]),

@@ -97,7 +97,7 @@ pub enum Command {
     #[cfg(feature = "broker")]
     /// Create a cluster on this machine and start its first broker as a service (as root)
     Setup(install::Setup),
-    /// Enrol this machine as what a join token says, and start its service (as root)
+    /// Enrol this machine as what a join token says, or sign in on a laptop, and start its service (as root)
     Join(install::Join),
     #[cfg(feature = "broker")]
     /// Run a broker
@@ -186,7 +186,7 @@ pub enum Command {
     /// Create one-time codes that let users enrol a device
     #[command(subcommand)]
     Code(keys::Code),
-    /// List, disable or enable users
+    /// List, disable or enable users; invite and manage local ones
     #[command(subcommand)]
     User(identity::User),
     /// List groups of users, or give one an administrator's role
@@ -207,6 +207,11 @@ pub enum Command {
     Completions {
         /// Shell
         shell: clap_complete::Shell,
+    },
+    /// Write a man page for each command
+    Manual {
+        /// Directory for the pages
+        dir: PathBuf,
     },
     #[cfg(feature = "broker")]
     /// Run a complete deployment on this machine until Ctrl-C, or inject faults into the one that is running

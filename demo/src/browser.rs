@@ -7,7 +7,7 @@ use std::time::Duration;
 use anyhow::{Context as _, bail};
 use http::Uri;
 use reqwest::Response;
-use reqwest::header::{ACCEPT, COOKIE, LOCATION, SET_COOKIE};
+use reqwest::header::{ACCEPT, CONTENT_TYPE, COOKIE, LOCATION, SET_COOKIE};
 use rustls::pki_types::CertificateDer;
 use selvedge_proto::identity::Pin;
 use selvedge_proto::{http_client, tls};
@@ -51,9 +51,28 @@ impl Browser {
 
     /// Opens a page, and returns the URL at which the redirects ended.
     pub async fn open(&mut self, url: &str) -> anyhow::Result<String> {
+        self.follow(url, None).await
+    }
+
+    /// Sends a form of the last page with its hidden field `state`, and follows the redirects.
+    pub async fn submit(&mut self, url: &str, fields: &[(&str, &str)]) -> anyhow::Result<String> {
+        let state = self.between("name=\"state\" value=\"", "\"")?;
+        let form =
+            form_urlencoded::Serializer::new(String::new()).append_pair("state", state).extend_pairs(fields).finish();
+        self.follow(url, Some(form)).await
+    }
+
+    /// The first text of the last page that is between two others.
+    pub fn between(&self, before: &str, after: &str) -> anyhow::Result<&str> {
+        let found = self.shown.split_once(before).and_then(|(_, rest)| rest.split_once(after));
+        Ok(found.with_context(|| format!("the page lacks `{before}`"))?.0)
+    }
+
+    async fn follow(&mut self, url: &str, mut form: Option<String>) -> anyhow::Result<String> {
         let mut url = url.to_owned();
         for _ in 0..REDIRECTS_MAX {
-            let response = tokio::time::timeout(ANSWER_LIMIT, self.fetch(&url)).await.context("timed out")??;
+            let response =
+                tokio::time::timeout(ANSWER_LIMIT, self.fetch(&url, form.take())).await.context("timed out")??;
             let uri: Uri = url.parse()?;
             let site = uri.authority().context("no host")?.to_string();
             for cookie in response.headers().get_all(SET_COOKIE) {
@@ -77,7 +96,7 @@ impl Browser {
         bail!("too many redirects");
     }
 
-    async fn fetch(&self, url: &str) -> anyhow::Result<Response> {
+    async fn fetch(&self, url: &str, form: Option<String>) -> anyhow::Result<Response> {
         let uri: Uri = url.parse()?;
         let site = uri.authority().context("no host")?.to_string();
         let cookies = self.cookies.iter().filter(|((of, _), _)| *of == site);
@@ -86,6 +105,12 @@ impl Browser {
             (Some(host), Some(tls)) => http_client::direct(tls.clone()).resolve(host, (Ipv4Addr::LOCALHOST, 0).into()),
             _ => http_client::direct(self.tls.clone()),
         };
-        Ok(client.build()?.get(url).header(ACCEPT, "text/html").header(COOKIE, cookies.join("; ")).send().await?)
+        let request = match form {
+            Some(form) => {
+                client.build()?.post(url).header(CONTENT_TYPE, "application/x-www-form-urlencoded").body(form)
+            }
+            None => client.build()?.get(url),
+        };
+        Ok(request.header(ACCEPT, "text/html").header(COOKIE, cookies.join("; ")).send().await?)
     }
 }

@@ -13,8 +13,6 @@ use super::world::World;
 
 pub const SHOP: &str = "shop";
 pub const STOCK: &str = "stock";
-/// Where `stock-api` listens.
-pub const STOCK_API: &str = "10.0.2.20:8080";
 pub const FILE: &str = "kind: Site\nname: dc\n";
 
 /// The hosts' programs, which are in `/usr/local/sbin` there.

@@ -52,6 +52,9 @@ const SIGNAL_WAIT: Duration = Duration::from_millis(300);
 /// How long to wait for a healed broker, so that the next command can use it. Without a majority none becomes ready.
 const HEAL_LIMIT: Duration = Duration::from_secs(15);
 
+/// For `demo shell`: the machine on which the demo runs.
+const HERE: &str = "here";
+
 /// `selvedge demo`
 #[derive(Debug, Parser)]
 pub struct Args {
@@ -96,15 +99,16 @@ enum Action {
         /// User, such as `leaver@demo.test`
         user: String,
     },
-    /// Run a command, or a shell, on one of the demo's machines (as root)
+    /// Open a shell, or run a command, in which `selvedge` administers the demo; or do so on one of its machines (as root)
     Shell {
-        /// Machine: `laptop`, on which `client up` runs; `reports`, a workload behind a gateway; `shop` or `stock`, with agents
+        /// Machine: `here`; `laptop`, on which `client up` runs; `reports`, a workload behind a gateway; `shop` or `stock`, with agents
+        #[arg(default_value = HERE)]
         machine: String,
         /// Command and its arguments (default: your shell)
         #[arg(trailing_var_arg = true, allow_hyphen_values = true)]
         command: Vec<OsString>,
     },
-    /// Show what is running, stopped, down or cut off
+    /// Show what is running, stopped, down or cut off, and the accounts, applications and addresses
     Status,
 }
 
@@ -131,7 +135,10 @@ pub async fn run(args: Args) -> anyhow::Result<ExitCode> {
         Some(Action::Heal { name }) => request("heal", name),
         Some(Action::Disable { user }) => request("disable", user),
         Some(Action::Status) => request("status", String::new()),
-        Some(Action::Shell { machine, command }) => return shell(&ask(&request("shell", machine)).await?, command),
+        Some(Action::Shell { machine, command }) => {
+            let is_here = machine == HERE;
+            return shell(is_here, &ask(&request("shell", machine)).await?, command);
+        }
     };
     say(ask(&request).await?.trim_end());
     Ok(ExitCode::SUCCESS)
@@ -142,15 +149,26 @@ async fn ask(request: &Request) -> anyhow::Result<String> {
     control::ask(&home::control(&dir), request).await
 }
 
-/// Becomes a command on one of the demo's machines, where `selvedge` is this binary. `entry` leads there.
-fn shell(entry: &str, mut words: Vec<OsString>) -> anyhow::Result<ExitCode> {
+/// Becomes a command on one of the demo's machines, where `selvedge` is this binary. `entry` leads there, or is the
+/// directory of the demo's context if it `is_here`.
+fn shell(is_here: bool, entry: &str, mut words: Vec<OsString>) -> anyhow::Result<ExitCode> {
     if words.is_empty() {
+        say("This shell is for the demo; `exit` leaves it.");
         words.push(std::env::var_os("SHELL").unwrap_or_else(|| "sh".into()));
     }
     let (own, path) = (std::env::current_exe()?, std::env::var_os("PATH").unwrap_or_default());
     let path = own.parent().map(Into::into).into_iter().chain(std::env::split_paths(&path));
     let mut command = Command::new("env");
-    command.args(entry.split_whitespace()).arg("--wd=.").args(words).env("PATH", std::env::join_paths(path)?);
+    if is_here {
+        // They would select another cluster.
+        for name in ["SELVEDGE_CONTEXT", "SELVEDGE_ENDPOINT", "SELVEDGE_PIN", "SELVEDGE_STATE", "SELVEDGE_TOKEN"] {
+            command.env_remove(name);
+        }
+        command.env("SELVEDGE_HOME", entry);
+    } else {
+        command.args(entry.split_whitespace()).arg("--wd=.");
+    }
+    command.args(words).env("PATH", std::env::join_paths(path)?);
     // The machine's proxy is out of reach there.
     Err(command.env("no_proxy", "*").exec()).context("cannot enter the machine")
 }
@@ -208,13 +226,14 @@ async fn demonstrate(keep: bool) -> anyhow::Result<ExitCode> {
     ];
     let status = world.cli.json(&["cluster", "status", "--json"]).await?;
     let leader = status["leader_name"].as_str().unwrap_or(Region::ALL[0].name());
-    say(&show::banner(&world, &listeners, &machines, &portal, leader, keep));
+    let details = show::details(&world, &listeners, &machines, &portal);
+    say(&show::banner(&world, &listeners, leader, keep));
     loop {
         tokio::select! {
             () = ended.wait() => break,
             Some(asked) = requests.recv() => {
                 let answer = tokio::select! {
-                    answer = act(&mut world, &machines, &asked.request) => answer,
+                    answer = act(&mut world, &machines, &details, &asked.request) => answer,
                     () = ended.wait() => break,
                 };
                 // Ignored: the caller may have disconnected.
@@ -237,8 +256,11 @@ async fn demonstrate(keep: bool) -> anyhow::Result<ExitCode> {
 /// The demo's other machines by name, or why they do not exist.
 type Machines<'a> = [(&'static str, Result<&'a namespace::Namespace, &'a anyhow::Error>)];
 
-async fn act(world: &mut World, machines: &Machines<'_>, request: &Request) -> anyhow::Result<String> {
+async fn act(world: &mut World, machines: &Machines<'_>, details: &str, request: &Request) -> anyhow::Result<String> {
     let name = request.name.as_str();
+    if request.action == "shell" && name == HERE {
+        return Ok(world.cli.home().to_string_lossy().into_owned());
+    }
     if request.action == "shell" {
         return match machines.iter().find(|(known, _)| *known == name) {
             Some((_, Ok(machine))) => Ok(machine.entry().join(" ".as_ref()).to_string_lossy().into_owned()),
@@ -258,7 +280,7 @@ async fn act(world: &mut World, machines: &Machines<'_>, request: &Request) -> a
         return Ok(format!("receiver: {}\n", if world.receiver.is_running() { "running" } else { "down" }));
     }
     if request.action == "status" {
-        return status(world);
+        return Ok(status(world)? + details);
     }
     if request.action == "disable" {
         return disable(world, name).await;

@@ -1,15 +1,14 @@
-//! The banner that the demo prints when it is ready.
+//! The banner that the demo prints when it is ready, and the longer description in `demo status`.
 
 use std::fmt::Write as _;
 use std::net::SocketAddr;
 use std::path::Path;
 
 use super::geography::Region;
-use super::hosts::{SHOP, STOCK, STOCK_API};
+use super::hosts::{SHOP, STOCK};
 use super::laptop::LAPTOP;
 use super::portal::Portal;
 use super::process::Process;
-use super::site::REPORTS;
 use super::world::World;
 use super::{Machines, apps};
 
@@ -37,18 +36,33 @@ pub async fn listeners(world: &mut World) -> anyhow::Result<Vec<Listener>> {
     Ok(listeners)
 }
 
-/// Returns the complete banner.
-pub fn banner(
-    world: &World,
-    listeners: &[Listener],
-    machines: &Machines,
-    portal: &Portal,
-    leader: &str,
-    keep: bool,
-) -> String {
+/// Returns the console's address and five things to try.
+pub fn banner(world: &World, listeners: &[Listener], leader: &str, keep: bool) -> String {
+    let binary = shown(&std::env::current_exe().unwrap_or_else(|_| "selvedge".into()));
+    let web = world.brokers.first().map(|broker| broker.web.to_string()).unwrap_or_default();
+    let crm = listeners.first().map(|listener| listener.address.to_string()).unwrap_or_default();
+    let things = [
+        (format!("curl http://{crm}/"), "a private application"),
+        (format!("selvedge explain --user denied@demo.test --host {} --port {}", apps::CRM.0, apps::CRM.1), "why not"),
+        ("selvedge demo disable leaver@demo.test".to_owned(), "their sessions end"),
+        (format!("selvedge demo kill {leader} && sleep 4 && selvedge cluster status"), "lose the leader"),
+        ("selvedge demo status".to_owned(), "accounts, machines, addresses"),
+    ];
+    let things = things.map(|(command, what)| format!("  {command:<72} # {what}\n")).concat();
+    let fate = if keep { "is kept" } else { "is deleted when you press Ctrl-C" };
+    format!(
+        "\nSelvedge is running: three brokers in three regions. Open the console, and sign in as `operator`:\n\n  \
+         console https://{web}/console\n\nIn another terminal, open a shell in which `selvedge` administers this demo:\n\n  \
+         {binary} demo shell\n\nThen try:\n\n{things}\nAll data is in {} and {fate}.\nPress Ctrl-C to stop.",
+        shown(world.dir())
+    )
+}
+
+/// Describes everything that the demo consists of.
+pub fn details(world: &World, listeners: &[Listener], machines: &Machines, portal: &Portal) -> String {
     let mut text = String::new();
     // Writing to a string cannot fail.
-    let _ = write(&mut text, world, listeners, machines, portal, leader, keep);
+    let _ = write(&mut text, world, listeners, machines, portal);
     text
 }
 
@@ -58,12 +72,8 @@ fn write(
     listeners: &[Listener],
     machines: &Machines,
     portal: &Portal,
-    leader: &str,
-    keep: bool,
 ) -> std::fmt::Result {
-    let binary = std::env::current_exe().unwrap_or_else(|_| "selvedge".into());
-    let binary = shown(&binary);
-    writeln!(text, "\nSelvedge is running: one cluster of three brokers in three regions.\n")?;
+    writeln!(text)?;
     for broker in &world.brokers {
         writeln!(
             text,
@@ -131,7 +141,7 @@ fn write(
             _ => "a workload without our software, behind the gateway `vpc-1` of the site `vpc`",
         };
         match machine {
-            Ok(_) => writeln!(text, "  `{name}` is {what}")?,
+            Ok(_) => writeln!(text, "  `selvedge demo shell {name}` enters {what}")?,
             Err(error) => writeln!(text, "  `{name}`, {what}, is left out because {error}")?,
         }
     }
@@ -141,69 +151,13 @@ fn write(
     if world.apps.moved {
         writeln!(text, "  127.77.0.0/24 is in use: the applications have other addresses in 127.77.0.0/16")?;
     }
-    let fate = if keep { "is kept" } else { "is deleted when you press Ctrl-C" };
-    writeln!(text, "\n  All data is in {} and {fate}.", shown(world.dir()))?;
-    writeln!(text, "\nTry these in another terminal:\n")?;
-    if let Some(crm) = listeners.first() {
-        writeln!(text, "  curl http://{}/", crm.address)?;
-    }
-    let has = |wanted: &str| machines.iter().any(|(name, machine)| *name == wanted && machine.is_ok());
-    if has(LAPTOP) {
-        writeln!(text, "  {binary} demo shell {LAPTOP} curl -sS {}:{}", apps::CRM.0, apps::CRM.1)?;
-        writeln!(text, "  {binary} demo shell {LAPTOP} selvedge client ping {}", apps::CRM.0)?;
-    }
-    if has(REPORTS) {
-        writeln!(text, "  {binary} demo shell {REPORTS} curl -sS {}:{}", apps::CRM.0, apps::CRM.1)?;
-    }
-    let home = shown(world.cli.home());
-    if has(SHOP) {
-        writeln!(text, "  {binary} demo shell {SHOP} curl -sS {STOCK_API}")?;
-        writeln!(text, "  SELVEDGE_HOME={home} {binary} flows")?;
-    }
-    let web = world.brokers.first().map(|broker| broker.web.to_string()).unwrap_or_default();
     writeln!(
         text,
-        "  SELVEDGE_HOME={home} {binary} explain --user denied@demo.test --host {} --port {}",
-        apps::CRM.0,
-        apps::CRM.1
-    )?;
-    writeln!(
-        text,
-        "  {binary} client nc --state {} {} {}   # is refused",
-        shown(&world.dir().join("clients/denied")),
-        apps::CRM.0,
-        apps::CRM.1
-    )?;
-    writeln!(text, "  SELVEDGE_HOME={home} {binary} health")?;
-    writeln!(text, "  SELVEDGE_HOME={home} {binary} audit query --user allowed@demo.test")?;
-    writeln!(text, "  SELVEDGE_HOME={home} {binary} get policies -o yaml")?;
-    writeln!(text, "  SELVEDGE_HOME={home} {binary} policy who-can {}:{}", apps::CRM.0, apps::CRM.1)?;
-    writeln!(
-        text,
-        "  {binary} client why --state {} {}:{} --request 'month-end figures'   # then approve it in the console",
-        shown(&world.dir().join("clients/allowed")),
-        apps::LEDGER.0,
-        apps::LEDGER.1
-    )?;
-    writeln!(text, "  SELVEDGE_HOME={home} {binary} discover")?;
-    writeln!(
-        text,
-        "  export SELVEDGE_HOME={home}; {binary} suggest | {binary} apply -f -   # narrows the office to what is used"
-    )?;
-    writeln!(
-        text,
-        "  SELVEDGE_HOME={home} {binary} directory create mine   # then push users to https://{}/scim/v2",
-        web
-    )?;
-    writeln!(
-        text,
-        "  rm {}   # stands for a security agent: without it, access ends within 10 seconds",
+        "\n  {} stands for a security agent: without it, access ends within 10 seconds",
         shown(&world.agent())
     )?;
-    writeln!(text, "  SELVEDGE_HOME={home} {binary} client login   # sign in with a click on a name")?;
-    writeln!(text, "  {binary} demo disable leaver@demo.test")?;
-    writeln!(text, "  {binary} demo kill {leader} && sleep 4 && SELVEDGE_HOME={home} {binary} cluster status")?;
-    writeln!(text, "\nPress Ctrl-C to stop.")
+    writeln!(text, "  enrolled clients, for `--state`, are in {}", shown(&world.dir().join("clients")))?;
+    writeln!(text, "  `selvedge demo shell` sets SELVEDGE_HOME={}", shown(world.cli.home()))
 }
 
 /// Quotes a path for the shell if necessary.

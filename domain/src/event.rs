@@ -27,7 +27,7 @@ pub struct Envelope {
     /// What happened.
     #[prost(
         oneof = "Event",
-        tags = "16, 17, 18, 19, 20, 21, 22, 23, 24, 25, 26, 27, 28, 29, 30, 31, 32, 33, 34, 35, 36, 37, 38, 39, 40, 41, 42, 43, 44, 45, 46, 47, 48, 49, 50, 51, 52, 53, 54, 55, 56, 57, 58"
+        tags = "16, 17, 18, 19, 20, 21, 22, 23, 24, 25, 26, 27, 28, 29, 30, 31, 32, 33, 34, 35, 36, 37, 38, 39, 40, 41, 42, 43, 44, 45, 46, 47, 48, 49, 50, 51, 52, 53, 54, 55, 56, 57, 58, 59, 60"
     )]
     pub event: Option<Event>,
 }
@@ -171,6 +171,12 @@ pub enum Event {
     /// A portal.
     #[prost(message, tag = "58")]
     PortalPut(rows::Portal),
+    /// The credentials of a local user.
+    #[prost(message, tag = "59")]
+    AccountPut(rows::Account),
+    /// A certificate from ACME, or an order for one.
+    #[prost(message, tag = "60")]
+    WebCertificatePut(rows::WebCertificate),
 }
 
 /// An object was deleted.
@@ -289,6 +295,8 @@ impl Event {
             Self::PortalGroupPut(_) => "portal_group.put",
             Self::WebApplicationPut(_) => "web_application.put",
             Self::PortalPut(_) => "portal.put",
+            Self::AccountPut(_) => "account.put",
+            Self::WebCertificatePut(_) => "web_certificate.put",
         }
     }
 }

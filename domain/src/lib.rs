@@ -14,6 +14,7 @@ pub mod document;
 pub mod enrolled;
 pub mod event;
 pub mod id;
+pub mod join;
 pub mod limits;
 pub mod path;
 pub mod permission;

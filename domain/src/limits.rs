@@ -114,6 +114,14 @@ pub const CODE_LOGIN_MS: u64 = 7 * 24 * 3_600_000;
 pub const CODE_USES_MAX: u32 = 10;
 /// Lifetime of a one-time code that an `enroller` makes, in days.
 pub const CODE_DAYS_MAX: u64 = 30;
+/// Failed attempts with a password after which an account is locked.
+pub const PASSWORD_ATTEMPTS: u32 = 5;
+/// The first lock-out, in milliseconds. Each further one lasts twice as long.
+pub const LOCK_OUT_MS: u64 = 15 * 60_000;
+/// The longest lock-out, in milliseconds.
+pub const LOCK_OUT_MS_MAX: u64 = 24 * 3_600_000;
+/// Groups that one command changes for a local user.
+pub const GROUP_CHANGES_MAX: usize = 100;
 /// Sources that one `reporter` token can report for.
 pub const REPORTER_SOURCES_MAX: usize = 32;
 /// Longest lifetime of an administrator's login, in milliseconds.

@@ -1,7 +1,7 @@
 //! What administrators may do: each role is a set of permissions.
 
 use crate::command::{Actor, ActorKind, Rejected, RejectedCode};
-use crate::rows::{AdminRole, Login, Token, User};
+use crate::rows::{Account, AdminRole, Login, Token, User};
 use crate::state::State;
 
 /// Something that an administrator may be allowed to do.
@@ -72,19 +72,26 @@ impl State {
                 token.ok_or_else(|| gone("the token is no longer valid"))?.role().permits(permission)
             }
             ActorKind::Login => {
-                let login = actor.id.and_then(|id| self.by_id::<Login>(id)).and_then(|login| self.user_in(&login));
-                let user = login.ok_or_else(|| gone("the login has ended: sign in again"))?;
-                self.roles_of(&user).any(|role| role.permits(permission))
+                let login = actor.id.and_then(|id| self.by_id::<Login>(id));
+                let found = login.and_then(|login| Some((self.user_in(&login)?, login)));
+                let (user, login) = found.ok_or_else(|| gone("the login has ended: sign in again"))?;
+                self.roles_in(&login, &user).any(|role| role.permits(permission))
             }
             _ => false,
         };
         if permitted { Ok(()) } else { Err(Rejected::new(RejectedCode::Forbidden, "permission denied")) }
     }
 
-    /// Roles that a user has through groups.
+    /// Roles that a user has, through groups or as an owner's account.
     pub fn roles_of<'a>(&'a self, user: &'a User) -> impl Iterator<Item = AdminRole> + 'a {
         // `owner` cannot be mapped, so such a row would be wrong.
-        self.groups_of(user).map(|group| group.role()).filter(|role| *role != AdminRole::Owner)
+        let mapped = self.groups_of(user).map(|group| group.role()).filter(|role| *role != AdminRole::Owner);
+        mapped.chain(self.by_id::<Account>(user.id()).filter(|account| account.is_owner).map(|_| AdminRole::Owner))
+    }
+
+    /// Roles that a user has in a login. No identity provider can sign in an owner.
+    pub fn roles_in<'a>(&'a self, login: &'a Login, user: &'a User) -> impl Iterator<Item = AdminRole> + 'a {
+        self.roles_of(user).filter(|role| *role != AdminRole::Owner || login.is_local())
     }
 
     /// Returns true if a token can be used. An owner's token that expires last remains valid: without it, nobody could

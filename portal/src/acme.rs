@@ -1,6 +1,4 @@
 //! Certificates from an ACME authority, one for each host name, proven on the portal's own port.
-//!
-//! **Source** RFC 8555; RFC 8737 (TLS-ALPN-01).
 
 use std::collections::BTreeMap;
 use std::io;
@@ -8,15 +6,11 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
-use instant_acme::{
-    Account, AuthorizationStatus, ChallengeType, Identifier, NewAccount, NewOrder, Order, OrderStatus, RetryPolicy,
-};
-use rustls::sign::CertifiedKey;
-use rustls_pki_types::PrivatePkcs8KeyDer;
+use selvedge_acme::{Account, Failure, ORDER_TIMEOUT, RETRY, Settings, answer};
 use selvedge_link::clock::unix_ms;
 use selvedge_proto::identity::sha256;
 use selvedge_proto::private_file;
-use selvedge_proto::tls::{self, Identity};
+use selvedge_proto::tls::Identity;
 use selvedge_types::Backoff;
 use tokio::task::spawn_blocking;
 use tokio::time::{Instant, sleep, timeout};
@@ -24,7 +18,7 @@ use tracing::{info, warn};
 
 use super::Portal;
 use super::certificates::Certificates;
-use super::config::Acme;
+
 use super::site::Site;
 use crate::metric_names::PORTAL_ORDERS;
 
@@ -32,12 +26,6 @@ use crate::metric_names::PORTAL_ORDERS;
 const LOOK_INTERVAL: Duration = Duration::from_millis(500);
 /// How often to parse every certificate while the settings stay the same.
 const CHECK_INTERVAL: Duration = Duration::from_secs(30);
-/// Time limit for an order.
-const ORDER_TIMEOUT: Duration = Duration::from_secs(90);
-/// The waits after failed orders: authorities allow few failures an hour.
-const RETRY: Backoff = Backoff::new(Duration::from_secs(120), Duration::from_secs(2 * 3_600));
-
-type Failure = Box<dyn std::error::Error + Send + Sync>;
 
 /// Orders and renews the certificates that no file covers.
 pub(super) async fn keep(portal: Arc<Portal>) {
@@ -96,31 +84,17 @@ fn file_of(dir: &Path, hostname: &str) -> PathBuf {
     dir.join(format!("{hostname}.pem"))
 }
 
-/// Returns true after two thirds of a certificate's life.
 fn is_due(identity: &Identity) -> bool {
-    !identity.validity_ms().is_ok_and(|(begin_ms, end_ms)| unix_ms() < end_ms - end_ms.saturating_sub(begin_ms) / 3)
+    selvedge_acme::is_due(identity, unix_ms())
 }
 
 /// Orders a certificate, puts it into use and stores it.
-async fn obtain(acme: &Acme, dir: &Path, hostname: &str, certificates: &Certificates) -> Result<(), Failure> {
-    let account = account(acme, dir).await?;
-    let mut order = account.new_order(&NewOrder::new(&[Identifier::Dns(hostname.to_owned())])).await?;
-    let mut authorizations = order.authorizations();
-    while let Some(mut authorization) = authorizations.next().await.transpose()? {
-        if authorization.status == AuthorizationStatus::Pending {
-            let challenge = authorization.challenge(ChallengeType::TlsAlpn01);
-            let mut challenge = challenge.ok_or("the authority does not offer the challenge `tls-alpn-01`")?;
-            let answer = answer(hostname, challenge.key_authorization().digest().as_ref())?;
-            *certificates.challenge.write() = Some((hostname.to_owned(), answer));
-            challenge.set_ready().await?;
-        }
+async fn obtain(acme: &Settings, dir: &Path, hostname: &str, certificates: &Certificates) -> Result<(), Failure> {
+    let order = account(acme, dir).await?.order(hostname).await?;
+    if let Some(digest) = &order.challenge {
+        *certificates.challenge.write() = Some((hostname.to_owned(), answer(hostname, digest)?));
     }
-    let patience = RetryPolicy::new().timeout(ORDER_TIMEOUT);
-    if order.poll_ready(&patience).await? != OrderStatus::Ready {
-        return Err(refusal(&mut order).await.unwrap_or_else(|| "the challenge failed".to_owned()).into());
-    }
-    let key = order.finalize().await?;
-    let identity = Identity::from_pem(&format!("{}\n{key}", order.poll_certificate(&patience).await?))?;
+    let identity = order.finish().await?;
     certificates.issued.write().insert(hostname.to_owned(), identity.clone());
     let path = file_of(dir, hostname);
     spawn_blocking(move || identity.save(&path)).await??;
@@ -129,36 +103,14 @@ async fn obtain(acme: &Acme, dir: &Path, hostname: &str, certificates: &Certific
 }
 
 /// The stored account, or a new one.
-async fn account(acme: &Acme, dir: &Path) -> Result<Account, Failure> {
-    let builder = acme.ca.as_ref().map_or_else(Account::builder, Account::builder_with_root)?;
+async fn account(acme: &Settings, dir: &Path) -> Result<Account, Failure> {
     let path = dir.join("account.json");
     match tokio::fs::read(&path).await {
-        Ok(stored) => return Ok(builder.from_credentials(serde_json::from_slice(&stored)?).await?),
+        Ok(stored) => return Account::load(acme, &stored).await,
         Err(error) if error.kind() == io::ErrorKind::NotFound => tokio::fs::create_dir_all(dir).await?,
         Err(error) => return Err(error.into()),
     }
-    let contact = acme.contact.as_ref().map(|address| format!("mailto:{}", address.trim_start_matches("mailto:")));
-    let contact = Vec::from_iter(contact.as_deref());
-    let new = NewAccount { contact: &contact, terms_of_service_agreed: true, only_return_existing: false };
-    let (account, credentials) = builder.create(&new, acme.directory.clone(), None).await?;
-    let stored = serde_json::to_vec(&credentials)?;
+    let (account, stored) = Account::create(acme).await?;
     spawn_blocking(move || private_file::replace(&path, &stored)).await??;
     Ok(account)
-}
-
-/// The certificate that answers a challenge.
-fn answer(hostname: &str, digest: &[u8]) -> Result<Arc<CertifiedKey>, Failure> {
-    let (key, mut params) = (rcgen::KeyPair::generate()?, rcgen::CertificateParams::new([hostname.to_owned()])?);
-    params.custom_extensions = vec![rcgen::CustomExtension::new_acme_identifier(digest)];
-    let chain = vec![params.self_signed(&key)?.der().clone()];
-    let key = tls::provider().key_provider.load_private_key(PrivatePkcs8KeyDer::from(key.serialize_der()).into())?;
-    Ok(Arc::new(CertifiedKey::new(chain, key)))
-}
-
-/// Why the authority did not accept the challenge.
-async fn refusal(order: &mut Order) -> Option<String> {
-    let mut authorizations = order.authorizations();
-    let mut authorization = authorizations.next().await?.ok()?;
-    let state = authorization.refresh().await.ok()?;
-    state.challenges.iter().find_map(|challenge| challenge.error.as_ref()).map(ToString::to_string)
 }

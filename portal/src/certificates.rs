@@ -10,6 +10,7 @@ use parking_lot::RwLock;
 use rustls::server::{ClientHello, ResolvesServerCert};
 use rustls::sign::CertifiedKey;
 use rustls_pki_types::ServerName;
+pub(super) use selvedge_acme::CHALLENGE_ALPN;
 use selvedge_link::clock::unix_ms;
 use selvedge_proto::tls::{self, Identity};
 use tokio::task::spawn_blocking;
@@ -20,8 +21,6 @@ use super::config::CertificateFiles;
 use super::{Config, Portal};
 use crate::metric_names::{PORTAL_CERTIFICATE_LEFT, PORTAL_UNCERTIFIED};
 
-/// The protocol with which an authority asks for the answer to its challenge (RFC 8737).
-pub(super) const CHALLENGE_ALPN: &[u8] = b"acme-tls/1";
 /// How often the files are read again.
 const CHECK_INTERVAL: Duration = Duration::from_secs(5);
 

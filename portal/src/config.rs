@@ -4,6 +4,7 @@ use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+use selvedge_acme::Settings as Acme;
 use selvedge_link::dial::Via;
 use selvedge_link::service::config;
 use serde::Deserialize;
@@ -37,24 +38,6 @@ struct File {
 pub(super) struct CertificateFiles {
     pub(super) certificate: PathBuf,
     pub(super) key: PathBuf,
-}
-
-/// The authority for host names that no file covers.
-#[derive(Clone, Debug, PartialEq, Deserialize)]
-#[serde(deny_unknown_fields)]
-pub(super) struct Acme {
-    #[serde(default = "lets_encrypt")]
-    pub(super) directory: String,
-    #[serde(default)]
-    agree_to_terms: bool,
-    /// An e-mail address.
-    pub(super) contact: Option<String>,
-    /// Verifies the directory's own certificate, in place of the machine's authorities.
-    pub(super) ca: Option<PathBuf>,
-}
-
-fn lets_encrypt() -> String {
-    instant_acme::LetsEncrypt::Production.url().to_owned()
 }
 
 /// A validated configuration.

@@ -24,6 +24,8 @@ const REJECTED_SHOWN: usize = 5;
 #[template(path = "console/directories.html")]
 struct Page {
     frame: Frame,
+    /// There is a directory besides the local one.
+    has_pushing: bool,
     directories: Vec<Directory>,
 }
 
@@ -32,6 +34,7 @@ struct Directory {
     holds: String,
     /// How its users sign in.
     signs_in: String,
+    is_local: bool,
     last: Option<When>,
     rejected: Vec<Rejected>,
     leavers: Vec<Leaver>,
@@ -78,7 +81,10 @@ pub(super) async fn page(State(context): State<Arc<Context>>, visitor: Visitor) 
         Frame::new(&visitor, "/console/directories", title, "selvedge audit query --kind admin.change --since 7d")
             .without(missing)
             .live();
-    show(StatusCode::OK, &Page { frame, directories })
+    show(
+        StatusCode::OK,
+        &Page { frame, has_pushing: directories.iter().any(|directory| !directory.is_local), directories },
+    )
 }
 
 /// A directory, and the brokers that did not answer.
@@ -109,6 +115,7 @@ async fn directory(visitor: &Visitor, row: &Value, now_ms: u64) -> Result<(Direc
         name: text(row, "name"),
         holds: holds.map(|(number, what)| count(number as usize, what)).join(", "),
         signs_in: text(row, "issuer"),
+        is_local: row["local"] == true,
         last: own().next().map(when),
         rejected: rejected.collect(),
         leavers: join_all(leavers).await,

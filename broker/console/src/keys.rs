@@ -7,7 +7,8 @@ use axum::extract::{Form, State};
 use axum::http::StatusCode;
 use axum::response::Response;
 use selvedge_broker_web::Context;
-use selvedge_domain::rows::Broker;
+use selvedge_domain::join;
+use selvedge_domain::rows::{Broker, BrokerRole, EnrolKind};
 use serde::Deserialize;
 use serde_json::json;
 
@@ -18,7 +19,7 @@ const LIFE_S: u64 = 3_600;
 
 #[derive(Deserialize)]
 pub(super) struct Wanted {
-    /// `device`, `workload` or `connector`.
+    /// Any kind but `broker`.
     kind: String,
     /// The user, workload or connector group.
     target: String,
@@ -29,7 +30,8 @@ pub(super) struct Wanted {
 struct Page {
     frame: Frame,
     secret: String,
-    /// What to run where the key is used, in order.
+    is_connector: bool,
+    /// Lines that use the key, one of which is to be run.
     commands: Vec<(&'static str, String)>,
 }
 
@@ -39,42 +41,9 @@ pub(super) async fn create(
     visitor: Visitor,
     Form(Wanted { kind, target }): Form<Wanted>,
 ) -> Response {
-    let web = context.cluster.state().rows::<Broker>().find(|broker| broker.node == context.cluster.node());
-    let web = web.map(|broker| broker.web).unwrap_or_default();
-    let (title, commands) = match kind.as_str() {
-        "device" => (
-            "Enrol the new device within an hour",
-            vec![
-                ("On the device, and enter the code", format!("selvedge client enrol --web {web} --code -")),
-                ("See what it may use", "selvedge client status".to_owned()),
-            ],
-        ),
-        "workload" => (
-            "Enrol the new instance within an hour",
-            vec![("On its machine, and enter the key", format!("selvedge client enrol --web {web} --secret -"))],
-        ),
-        "connector" => {
-            let state = "/var/lib/selvedge-connector";
-            (
-                "Enrol the new connector within an hour",
-                vec![
-                    (
-                        "Next to the application, and enter the key",
-                        format!(
-                            "selvedge connector enrol --web {web} --secret - --name \"$(hostname)\" --state {state}"
-                        ),
-                    ),
-                    (
-                        "Say what it may reach, whatever brokers ask for",
-                        format!(
-                            "cat > /etc/selvedge/connector.toml <<EOF\nstate = \"{state}\"\nname = \"$(hostname)\"\nallow = [\"10.0.0.0/8:443\"]\nEOF"
-                        ),
-                    ),
-                    ("Start it", "selvedge connector run --config /etc/selvedge/connector.toml".to_owned()),
-                ],
-            )
-        }
-        _ => return stopped(StatusCode::BAD_REQUEST, "This request is not valid", "Go back and try again."),
+    let known = EnrolKind::named(&kind).filter(|kind| *kind != EnrolKind::Broker);
+    let Some(known) = known else {
+        return stopped(StatusCode::BAD_REQUEST, "This request is not valid", "Go back and try again.");
     };
     // Without the directory of a user.
     let name = target.rsplit('/').next().unwrap_or_default();
@@ -83,8 +52,23 @@ pub(super) async fn create(
         Ok(made) => made,
         Err(refused) => return refused.page(),
     };
+    let mut brokers: Vec<Broker> = context.cluster.state().rows::<Broker>().filter(|row| !row.removed).collect();
+    // This broker first: it is known to run.
+    brokers.sort_by_key(|broker| broker.node != context.cluster.node());
+    let addresses: Vec<String> =
+        brokers.into_iter().filter(|row| row.has(BrokerRole::Web)).map(|row| row.web).collect();
+    let arguments = join::arguments(known, &join::token(known, &addresses, &text(&made, "secret")));
+    let mut commands = vec![("Run this on that machine", join::command(&arguments, None))];
+    if let Some(url) = made["install_url"].as_str() {
+        commands.push(("Or this, which installs Selvedge first", join::command(&arguments, Some(url))));
+    }
+    let title =
+        format!("Enrol the new {} within an hour", if known == EnrolKind::Workload { "instance" } else { &kind });
     let command = format!("selvedge key create --kind {kind} --target {} --life 1h", quoted(&target));
     let section = if kind == "connector" { "/console/connectors" } else { "/console/people" };
     let frame = Frame::new(&visitor, section, title, command);
-    show(StatusCode::OK, &Page { frame, secret: text(&made, "secret"), commands })
+    show(
+        StatusCode::OK,
+        &Page { frame, secret: text(&made, "secret"), commands, is_connector: known == EnrolKind::Connector },
+    )
 }

@@ -1,21 +1,16 @@
 //! The first application that somebody can reach, in three steps.
 
-use std::sync::Arc;
-
 use askama::Template;
-use axum::extract::{Query, State};
+use axum::extract::Query;
 use axum::http::StatusCode;
 use axum::response::Response;
-use selvedge_broker_web::Context;
+
 use selvedge_domain::Permission;
-use selvedge_domain::rows::Broker;
+
 use serde::Deserialize;
-use serde_json::json;
 
 use super::frame::{Frame, flag, link, list, quoted, show, text};
 use super::visitor::{RefusalPage as _, Visitor};
-
-const USER: &str = "urn:ietf:params:scim:schemas:core:2.0:User";
 
 #[derive(Deserialize)]
 pub(super) struct Asked {
@@ -58,11 +53,7 @@ struct Step {
     command: String,
 }
 
-pub(super) async fn page(
-    State(context): State<Arc<Context>>,
-    visitor: Visitor,
-    Query(asked): Query<Asked>,
-) -> Response {
+pub(super) async fn page(visitor: Visitor, Query(asked): Query<Asked>) -> Response {
     let ask = &visitor.ask;
     let users = link("/api/v1/users", &[("id", asked.user.trim())]);
     let answers = tokio::try_join!(ask.own("/api/v1/directories"), ask.own("/api/v1/connectors"));
@@ -72,8 +63,6 @@ pub(super) async fn page(
     };
     // Refused if there is no such user.
     let users = ask.own(&users).await.unwrap_or_default();
-    let web = context.cluster.state().rows::<Broker>().find(|broker| broker.node == context.cluster.node());
-    let web = web.map(|broker| broker.web).unwrap_or_default();
     let (host, port) = asked.to.trim().rsplit_once(':').unwrap_or((asked.to.trim(), "443"));
     let reach = link("/api/v1/explain", &[("user", asked.user.trim()), ("host", host), ("port", port)]);
     let why = ask.own(&reach).await.unwrap_or_default();
@@ -90,20 +79,9 @@ pub(super) async fn page(
         user = yaml(asked.user.trim()),
         first = yaml(&format!("first access to {host}")),
     );
-    // A broker without a public certificate proves nothing to curl, which matters only on the way to another machine.
-    let insecure = if web.starts_with("127.") || web.starts_with("[::1]") { " --insecure" } else { "" };
-    let person = json!({ "schemas": [USER], "userName": asked.user.trim(), "active": true });
-    // Creating it again would replace its token.
-    let directory = list(&directories, "directories").next().map(|directory| text(directory, "name"));
-    let user = match &directory {
-        Some(_) => String::new(),
-        None => format!(
-            "TOKEN=$(selvedge directory create people --json | grep -o 'svd_[^\"]*')\n\
-             curl{insecure} https://{web}/scim/v2/Users -H \"Authorization: Bearer $TOKEN\" \\\n  \
-             -H 'Content-Type: application/scim+json' \\\n  --data {}",
-            quoted(&person.to_string())
-        ),
-    };
+    let directory = list(&directories, "directories").find(|row| !flag(row, "local")).map(|row| text(row, "name"));
+    let user =
+        if directory.is_some() { String::new() } else { format!("selvedge user add {}", quoted(asked.user.trim())) };
     let found = list(&users, "users").next();
     let steps = [
         Step { title: "Say who there is", is_done: found.is_some(), command: user },

@@ -83,8 +83,8 @@ fn name_of(state: &Applied, actor: &Actor) -> Option<String> {
 
 fn has_role(state: &Applied, actor: &Actor) -> bool {
     let login = actor.id.filter(|_| actor.kind == ActorKind::Login).and_then(|id| state.by_id::<Login>(id));
-    let user = login.and_then(|login| state.user_in(&login));
-    user.is_none_or(|user| state.roles_of(&user).any(|role| role != AdminRole::Unspecified))
+    let found = login.and_then(|login| Some((state.user_in(&login)?, login)));
+    found.is_none_or(|(user, login)| state.roles_in(&login, &user).any(|role| role != AdminRole::Unspecified))
 }
 
 /// Returns true if a form was sent from one of these pages.

@@ -25,6 +25,8 @@ use layers::{Layers, Text, Value, quoted};
 pub const LOG_DEFAULT: &str = "info";
 /// Default of `ops.bind`, with `listen`.
 const OPS_DEFAULT: SocketAddr = SocketAddr::new(IpAddr::V4(Ipv4Addr::LOCALHOST), 9_443);
+/// Default of `web.packages`.
+const PACKAGES_DEFAULT: &str = "/srv/selvedge";
 /// Fields that a reload applies; all others need a restart.
 pub const RELOADED: [&str; 6] = ["log", "limits.", "audit.", "web.certificate", "web.key", "country_db"];
 
@@ -51,6 +53,8 @@ pub struct Config {
     pub web: WebListener,
     /// Logins through identity providers.
     pub login: LoginConfig,
+    /// Where the certificate for the public name is ordered; none unless its terms are agreed to.
+    pub acme: Option<selvedge_acme::Settings>,
     /// Raft and other traffic between brokers.
     pub peer: Listener,
     /// Health and metrics.
@@ -109,6 +113,8 @@ pub struct WebListener {
     pub tls12: bool,
     /// Networks from which administrators are served; all if empty.
     pub admin_from: Vec<IpNet>,
+    /// The folder with packages to download.
+    pub packages: PathBuf,
 }
 
 /// Logins through identity providers.
@@ -237,6 +243,13 @@ impl Config {
         let (certificate, key) = (from.optional("web.certificate"), from.optional("web.key"));
         let tls12 = from.or("web.tls12", true);
         let admin_from = networks(from, "web.admin_from");
+        let packages = from.or("web.packages", PathBuf::from(PACKAGES_DEFAULT));
+        let acme = selvedge_acme::Settings {
+            agree_to_terms: from.or("acme.agree_to_terms", false),
+            directory: from.or("acme.directory", selvedge_acme::lets_encrypt()),
+            contact: from.optional("acme.contact"),
+            ca: from.optional("acme.ca"),
+        };
         let login = LoginConfig {
             public_url: from.optional::<String>("login.public_url").map(|url| url.trim_end_matches('/').to_owned()),
             private_providers: from.or("login.private_providers", false),
@@ -261,7 +274,7 @@ impl Config {
         let lost_after_s = from.or("lost_after_s", LOST_AFTER.as_secs() as u32);
         let country_db = from.optional("country_db");
         let Listener { bind, advertise } = web?;
-        let web = WebListener { bind, advertise, certificate, key, tls12, admin_from };
+        let web = WebListener { bind, advertise, certificate, key, tls12, admin_from, packages };
         Some(Self {
             data_dir: data_dir?,
             name: name?,
@@ -273,6 +286,7 @@ impl Config {
             edge: edge?,
             web,
             login,
+            acme: Some(acme).filter(|acme| acme.agree_to_terms),
             peer: peer?,
             ops: OpsListener { bind: ops? },
             seal: seal?,
@@ -321,6 +335,9 @@ impl Config {
                 .is_ok_and(|url| url.scheme() == "https" && url.path() == "/" && url.query().is_none())
         {
             refuse("login.public_url", "must be `https://HOST` or `https://HOST:PORT`".to_owned());
+        }
+        if self.acme.as_ref().is_some_and(|acme| !acme.directory.starts_with("https://")) {
+            refuse("acme.directory", "must be an `https` URL".to_owned());
         }
         if self.listen.is_some_and(|listen| listen.port() == 0) {
             refuse("listen", "must have the port that others dial".to_owned());

@@ -344,6 +344,7 @@ impl Broker {
             anchors: anchors.clone(),
             secrets,
             exporter: exporter.clone(),
+            site: web::Site { acme: config.acme.clone(), packages: config.web.packages.clone() },
             login: login::Settings {
                 public_url: config.login_url(),
                 providers: Arc::new(Providers::new(config.login.private_providers)),

@@ -46,7 +46,14 @@ use selvedge_broker_edge::standing;
 pub const GRANT_REPEAT_MS: u64 = 600_000;
 
 pub(super) fn routes() -> Vec<Route> {
-    vec![Route { path: "/enrol/v1".to_owned(), need: Need::Nothing, read: None, handlers: post(enrol) }]
+    let route = |path: &str, handlers| Route { path: path.to_owned(), need: Need::Nothing, read: None, handlers };
+    vec![route("/enrol/v1", post(enrol)), route("/enrol/v1/site", post(site))]
+}
+
+/// The settings that a new broker must share with the others. They are public anyway.
+async fn site(State(context): State<Arc<Context>>) -> Json<serde_json::Value> {
+    let acme = context.site.acme.as_ref().map(|acme| &acme.directory);
+    Json(serde_json::json!({ "public_url": context.login.public_url, "acme_directory": acme }))
 }
 
 #[derive(Deserialize)]

@@ -14,6 +14,7 @@ mod auth;
 mod bearer;
 mod change;
 mod changes;
+mod download;
 pub mod enrol;
 pub mod login;
 pub mod oidc;
@@ -90,6 +91,12 @@ pub struct Context {
     pub exporter: Arc<audit::Exporter>,
     /// Settings for logins.
     pub login: login::Settings,
+    /// What the cluster offers at its public name.
+    pub site: Site,
+    public: Arc<server::acme::Public>,
+    downloads: download::Slots,
+    /// Password hashes that are computed at a time.
+    hashers: Arc<Semaphore>,
     limiter: limit::Limiter,
     /// In-flight requests per credential.
     callers: Places<limit::Who>,
@@ -101,6 +108,15 @@ pub struct Context {
     workers: Arc<Workers>,
     /// The listener's certificate, once it serves.
     certificates: OnceLock<Arc<Certificates>>,
+}
+
+/// What the cluster offers at its public name.
+#[derive(Default)]
+pub struct Site {
+    /// Where its certificate is ordered; none if this broker orders none.
+    pub acme: Option<selvedge_acme::Settings>,
+    /// The folder with packages to download.
+    pub packages: std::path::PathBuf,
 }
 
 /// Handles for building a [`Context`].
@@ -125,9 +141,21 @@ pub struct Parts {
     pub exporter: Arc<audit::Exporter>,
     /// Settings for logins.
     pub login: login::Settings,
+    /// What the cluster offers at its public name.
+    pub site: Site,
 }
 
 impl Context {
+    /// Returns true if the web listener has the operator's certificate.
+    fn has_files(&self) -> bool {
+        self.certificates.get().is_some_and(|certificates| certificates.has_files())
+    }
+
+    /// Returns true if browsers and programs can be expected to trust the certificate of the public name.
+    fn is_trusted(&self) -> bool {
+        self.has_files() || self.public.end_ms().is_some()
+    }
+
     /// IDs of the sessions that this broker carries now.
     fn live_sessions(&self) -> std::collections::BTreeSet<String> {
         let sessions = self.edge.iter().flat_map(|edge| edge.sessions());
@@ -137,8 +165,12 @@ impl Context {
     /// Creates a context from these handles.
     pub fn new(parts: Parts) -> Arc<Self> {
         metrics::describe();
-        let Parts { cluster, decider, edge, routing, audit, issuer, anchors, secrets, exporter, login } = parts;
+        let Parts { cluster, decider, edge, routing, audit, issuer, anchors, secrets, exporter, login, site } = parts;
         Arc::new(Self {
+            public: server::acme::Public::new(cluster.clone(), &login.public_url),
+            downloads: download::Slots::default(),
+            hashers: Arc::new(Semaphore::new(login::HASHERS_MAX)),
+            site,
             cluster,
             decider,
             edge,

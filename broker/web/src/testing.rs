@@ -55,6 +55,7 @@ impl Server {
         let log = audit::Log::new(broker.journal.clone(), tls::system_time());
         let exporter = audit::Exporter::new(cluster.clone(), log.clone(), secrets.clone(), None, None, "b1".to_owned());
         let context = Context::new(Parts {
+            site: crate::Site::default(),
             cluster,
             decider: Decider::new(),
             edge: None,

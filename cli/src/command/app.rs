@@ -11,9 +11,10 @@ use selvedge_domain::name::{Host, is_in_zone};
 use selvedge_domain::spec::{ConnectorGroup, Kind, Object, Region};
 use serde_json::{Value, json};
 
-use super::{apply, warn};
-use crate::api::Wait;
+use super::{apply, keys, warn};
+use crate::api::{Client, Wait};
 use crate::args::Global;
+use crate::install::JoinToken;
 use crate::output;
 
 /// The connector group that is created if there is none.
@@ -80,8 +81,7 @@ pub async fn run(Command::Add(args): Command, global: &Global) -> anyhow::Result
             output::some_of(&connectors)
         );
     }
-    let needs_connector = connectors.is_empty();
-    if needs_connector {
+    if connectors.is_empty() {
         objects.extend(default_group(&client.read("/api/v1/cluster", &[]).await?, &existing.objects)?);
         connectors.push(DEFAULT_GROUP.to_owned());
     }
@@ -122,12 +122,26 @@ pub async fn run(Command::Add(args): Command, global: &Global) -> anyhow::Result
         answer = client.change(Method::POST, "/api/v1/apply", &body, Wait::default()).await?;
     }
     let exit = apply::tell(&answer, args.dry_run, args.json)?;
-    if needs_connector && !args.dry_run && !args.json {
-        output::line(format_args!(
-            "next, enrol a connector: selvedge key create --kind connector --target {DEFAULT_GROUP}"
-        ))?;
+    if let ([group], false) = (&connectors[..], args.dry_run || args.json) {
+        offer_connector(&client, group, global).await?;
     }
     Ok(exit)
+}
+
+/// Prints the line for a group's first connector, unless it has one.
+async fn offer_connector(client: &Client, group: &str, global: &Global) -> anyhow::Result<()> {
+    let all: Value = client.read("/api/v1/connectors", &[]).await?;
+    let is_in_it = |row: &Value| {
+        row["revoked"] == false && row["group"].as_str().is_some_and(|own| own.eq_ignore_ascii_case(group))
+    };
+    if all["connectors"].as_array().into_iter().flatten().any(is_in_it) {
+        return Ok(());
+    }
+    let body = json!({ "kind": "connector", "name": group, "target": group, "uses": 1, "life_s": 3_600 });
+    let made = client.change(Method::POST, "/api/v1/keys", &body, Wait::Committed).await?;
+    let secret = made["secret"].as_str().context("the response contains no secret")?;
+    output::line("It needs a connector on a machine that can reach it. Within an hour,")?;
+    keys::say_how_to_join(&JoinToken::new(keys::Kind::Connector, &global.context()?.endpoints, secret)?, &made)
 }
 
 fn target(text: &str) -> anyhow::Result<(Host, Vec<&str>)> {
@@ -167,7 +181,7 @@ fn names(objects: &[Object], kind: Kind) -> Vec<String> {
 
 /// Creates the broker's region and the default connector group, unless they exist.
 #[cfg(feature = "broker")]
-pub async fn create_defaults(client: &crate::api::Client) -> anyhow::Result<()> {
+pub async fn create_defaults(client: &Client) -> anyhow::Result<()> {
     let existing = apply::all(client, &[]).await?;
     let mut objects = default_group(&client.read("/api/v1/cluster", &[]).await?, &existing.objects)?;
     objects.retain(|object| existing.objects.iter().all(|other| other.key() != object.key()));

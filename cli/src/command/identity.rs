@@ -54,6 +54,8 @@ pub enum User {
     Disable(Which),
     /// Enable a user that was disabled with `user disable`
     Enable(Which),
+    #[command(flatten)]
+    Local(super::account::Command),
 }
 
 #[derive(Debug, clap::Subcommand)]
@@ -137,6 +139,7 @@ async fn set(kind: &str, action: &str, which: Which, global: &Global) -> anyhow:
 pub async fn users(command: User, global: &Global) -> anyhow::Result<ExitCode> {
     let (Filter { name, json }, group) = match command {
         User::List { filter, group } => (filter, group),
+        User::Local(command) => return super::account::run(command, global).await,
         User::Disable(which) => return set("user", "disable", which, global).await,
         User::Enable(which) => return set("user", "enable", which, global).await,
     };
@@ -150,6 +153,8 @@ pub async fn users(command: User, global: &Global) -> anyhow::Result<ExitCode> {
         ("held", "/held"),
         ("groups", "/groups"),
         ("devices", "/devices"),
+        ("account", "/account"),
+        ("owner", "/owner"),
     ];
     let group = group.map(|group| ("group", group));
     named(global, "users", name, group, &columns, json).await

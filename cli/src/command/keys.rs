@@ -379,9 +379,18 @@ async fn create(
         let until = answer["expires_ms"].as_u64().map(output::moment).unwrap_or_default();
         let uses = if uses == 1 { "one use".to_owned() } else { format!("{uses} uses") };
         output::line(format_args!("valid until {until}, for {uses}"))?;
-        output::line(format_args!("on that machine, run: {}", token.command()))?;
+        say_how_to_join(&token, &answer)?;
     }
     secret(&answer, "secret", as_json)
+}
+
+/// Prints the lines for the new machine. `made` is the API's answer.
+pub(super) fn say_how_to_join(token: &JoinToken, made: &Value) -> anyhow::Result<()> {
+    output::line(format_args!("on that machine, run: {}", token.command(None)))?;
+    match made["install_url"].as_str() {
+        Some(url) => output::line(output::clean(&format!("or, to install first: {}", token.command(Some(url))))),
+        None => Ok(()),
+    }
 }
 
 /// Prints a response that contains a secret shown only once.

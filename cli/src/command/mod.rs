@@ -1,5 +1,6 @@
 //! One file per group of commands.
 
+pub mod account;
 pub mod agent;
 pub mod app;
 pub mod apply;
@@ -80,6 +81,11 @@ pub async fn run(args: Args) -> anyhow::Result<ExitCode> {
             output::print(&String::from_utf8(script)?)?;
             return Ok(ExitCode::SUCCESS);
         }
+        Command::Manual { dir } => {
+            std::fs::create_dir_all(&dir)?;
+            clap_mangen::generate_to(Args::command().propagate_version(false), dir)?;
+            return Ok(ExitCode::SUCCESS);
+        }
         _ => {}
     }
     let telemetry = global.logs.start(LevelFilter::WARN, "selvedge")?;
@@ -125,7 +131,7 @@ pub async fn run(args: Args) -> anyhow::Result<ExitCode> {
         Command::Receiver(command) => receiver::run(command, &global).await,
         Command::Session(command) => session::run(command, &global).await,
         Command::Revoke(args) => revoke::run(args, &global).await,
-        Command::Client(_) | Command::Completions { .. } => Ok(ExitCode::SUCCESS),
+        Command::Client(_) | Command::Completions { .. } | Command::Manual { .. } => Ok(ExitCode::SUCCESS),
         #[cfg(feature = "broker")]
         Command::Broker(_) | Command::Demo(_) | Command::Tour(_) => Ok(ExitCode::SUCCESS),
     };
@@ -177,7 +183,7 @@ pub fn warn(what: impl std::fmt::Display) {
 }
 
 /// Fetches all pages of a list and joins them.
-async fn pages(client: &Client, what: &str, query: &[(&str, String)]) -> anyhow::Result<Value> {
+pub async fn pages(client: &Client, what: &str, query: &[(&str, String)]) -> anyhow::Result<Value> {
     let path = format!("/api/v1/{what}");
     let mut all: Value = client.read(&path, query).await?;
     // Earlier broker versions do not return `next`.

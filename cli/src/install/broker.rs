@@ -6,7 +6,9 @@ use std::time::Duration;
 use anyhow::{Context as _, ensure};
 use selvedge_broker::config::{Config, Sources, Valid};
 use selvedge_broker::node;
+use selvedge_link::login::Server;
 use selvedge_proto::http_client;
+use serde::Deserialize;
 use serde_json::json;
 
 use super::checks;
@@ -21,18 +23,43 @@ use crate::output;
 
 const PORT_DEFAULT: u16 = 443;
 
+/// The settings that all brokers of a cluster share.
+#[derive(Default, Deserialize)]
+pub(super) struct Site {
+    pub public_url: Option<String>,
+    pub acme_directory: Option<String>,
+}
+
+/// Asks the brokers of a token. If none answers, joining fails anyway; earlier builds have nothing to say.
+pub(super) async fn site_of(token: &JoinToken) -> Site {
+    for address in &token.addresses {
+        let server = Server::pinned(address.clone(), token.secret.pin());
+        if let Ok(site) = server.ask("/enrol/v1/site", &json!({})).await {
+            return site;
+        }
+    }
+    Site::default()
+}
+
 /// Writes the configuration file, or reads the one that exists. For a broker of no cluster, checks the machine.
 pub(super) async fn prepare(
     files: &mut Files,
     host: Option<&str>,
     place: &Place,
     certificate: &Certificate,
+    site: Site,
 ) -> anyhow::Result<Valid> {
     let service = Service::of(Kind::Broker);
     let (path, web) = (service.config(), certificate.settings(&service)?);
     let mut given =
         json!({ "data_dir": service.state(), "host": host, "name": place.name, "region": place.region, "web": web });
     let mut usual = json!({ "region": DEFAULT_REGION });
+    if let Some(url) = site.public_url {
+        usual["login"] = json!({ "public_url": url });
+    }
+    if let Some(directory) = site.acme_directory.filter(|_| !certificate.is_given()) {
+        usual["acme"] = json!({ "agree_to_terms": true, "directory": directory });
+    }
     if let Some(host) = host.filter(|_| place.port.is_some() || !path.exists()) {
         ensure!(host.parse::<IpAddr>().is_err(), "a broker needs a DNS name, not an address");
         let port = place.port.unwrap_or(PORT_DEFAULT);

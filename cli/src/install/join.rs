@@ -7,6 +7,7 @@ use anyhow::{Context as _, ensure};
 use selvedge_client::command::{host_name, say_enrolled};
 use selvedge_client::up::Running;
 use selvedge_link::enrol::{self, Options};
+use selvedge_proto::identity::Pin;
 use serde_json::{Value, json};
 
 use super::files::Files;
@@ -14,17 +15,23 @@ use super::service::Service;
 use super::token::{Failure, JoinToken};
 use crate::command::keys::Kind;
 
+/// Text with so long a part is a damaged token, which must not be looked up or repeated.
+const SECRET_PART_CHARS: usize = 43;
 const EXAMPLES: &str = "\
 Examples:
+  sudo selvedge join access.example.com
   sudo selvedge join connector@access.example.com:443/svj1.… --allow 10.20.0.0/16
   sudo selvedge join broker@access.example.com:443/svj1.… --host iad-1.example.com --region virginia";
 
 #[derive(Debug, clap::Args)]
 #[command(after_help = EXAMPLES)]
 pub struct Join {
-    /// From `selvedge key create` or `code create`; `-` reads it from standard input
-    #[arg(env = "SELVEDGE_JOIN_TOKEN", hide_env_values = true)]
+    /// A token from `selvedge key create` or `code create`, or `-` to read it from standard input; on a laptop, the cluster's name
+    #[arg(value_name = "TOKEN|NAME", env = "SELVEDGE_JOIN_TOKEN", hide_env_values = true)]
     token: String,
+    /// Laptop: the pin of a cluster whose certificate is not from a public authority
+    #[arg(long, value_name = "HEX")]
+    pin: Option<Pin>,
     /// Connector: a network that it may reach, such as `10.20.0.0/16` or `10.1.2.3:443`; can be repeated
     #[arg(long, value_name = "NETWORK")]
     allow: Vec<String>,
@@ -65,6 +72,11 @@ pub(super) struct Certificate {
 }
 
 impl Certificate {
+    #[cfg(feature = "broker")]
+    pub(super) fn is_given(&self) -> bool {
+        self.key.is_some()
+    }
+
     /// Returns the files as a table of a configuration, if the service can run with them.
     pub(super) fn settings(&self, service: &Service) -> anyhow::Result<Option<Value>> {
         let Some((certificate, key)) = self.certificate.as_ref().zip(self.key.as_ref()) else {
@@ -100,7 +112,17 @@ impl Join {
 }
 
 pub async fn join(args: Join) -> anyhow::Result<ExitCode> {
-    let token = JoinToken::parse(&selvedge_client::terminal::prompt::secret(&args.token)?)?;
+    let text = selvedge_client::terminal::prompt::secret(&args.token)?;
+    if !text.contains('@')
+        && text.contains(['.', ':'])
+        && text.split(['.', '/']).all(|part| part.len() < SECRET_PART_CHARS)
+    {
+        args.check_options(Kind::Device)?;
+        super::laptop::sign_in(&text, args.pin, args.place.name).await?;
+        return Ok(ExitCode::SUCCESS);
+    }
+    let token = JoinToken::parse(&text)?;
+    ensure!(args.pin.is_none(), "`--pin` does not apply: a token has the pin in it");
     args.check_options(token.kind)?;
     let mut files = Files::lock()?;
     if token.kind == Kind::Broker {
@@ -108,8 +130,9 @@ pub async fn join(args: Join) -> anyhow::Result<ExitCode> {
         anyhow::bail!("this build has no broker");
         #[cfg(feature = "broker")]
         {
+            let site = super::broker::site_of(&token).await;
             let config =
-                super::broker::prepare(&mut files, args.host.as_deref(), &args.place, &args.certificate).await?;
+                super::broker::prepare(&mut files, args.host.as_deref(), &args.place, &args.certificate, site).await?;
             super::broker::join(&mut files, &token, &config).await?;
             return Ok(ExitCode::SUCCESS);
         }

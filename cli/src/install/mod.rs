@@ -9,10 +9,13 @@ mod broker;
 mod checks;
 mod files;
 mod join;
+mod laptop;
 mod service;
 #[cfg(feature = "broker")]
 mod setup;
 mod token;
+#[cfg(feature = "broker")]
+mod welcome;
 
 pub use join::{Join, join};
 #[cfg(feature = "broker")]

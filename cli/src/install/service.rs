@@ -13,7 +13,8 @@ use crate::output;
 /// Where the units expect the program.
 const USUAL_PROGRAM: &str = "/usr/local/bin/selvedge";
 /// Where a package or the operator may have put a unit; new ones go to the first.
-const UNIT_DIRS: [&str; 3] = ["/etc/systemd/system", "/usr/lib/systemd/system", "/lib/systemd/system"];
+const UNIT_DIRS: [&str; 4] =
+    ["/etc/systemd/system", "/usr/local/lib/systemd/system", "/usr/lib/systemd/system", "/lib/systemd/system"];
 
 pub(super) const READY_TIMEOUT: Duration = Duration::from_secs(60);
 const POLL: Duration = Duration::from_millis(200);

@@ -16,8 +16,9 @@ use serde_json::json;
 
 use super::files::Files;
 use super::join::{self, Certificate, Place};
-use super::service::{READY_TIMEOUT, Service, program};
-use super::{JoinToken, broker};
+use super::service::{READY_TIMEOUT, Service, has_systemd, program};
+use super::welcome::{invite_owner, say_about_certificate, say_what_is_next};
+use super::{JoinToken, broker, checks};
 use crate::api::{self, Client, Wait};
 use crate::command::app::{DEFAULT_GROUP, create_defaults};
 use crate::command::keys::Kind;
@@ -25,7 +26,7 @@ use crate::command::member::save_root_key;
 use crate::context::{Context, Contexts, Token};
 use crate::output;
 
-const ROOT_KEY: &str = "/etc/selvedge/root.key";
+pub(super) const ROOT_KEY: &str = "/etc/selvedge/root.key";
 const EXAMPLES: &str = "\
 Examples:
   sudo selvedge setup access.example.com
@@ -34,9 +35,21 @@ Examples:
 #[derive(Debug, clap::Args)]
 #[command(after_help = EXAMPLES)]
 pub struct Setup {
-    /// The DNS name of this machine
+    /// The DNS name at which everybody reaches the cluster; it must lead to this machine
     #[arg(value_name = "NAME")]
-    host: String,
+    public_name: String,
+    /// Another DNS name, for this broker alone, if NAME is to lead to several brokers later (default: NAME)
+    #[arg(long, value_name = "NAME")]
+    host: Option<String>,
+    /// User name of the owner's account
+    #[arg(long, value_name = "USER", default_value = "owner")]
+    owner: String,
+    /// The ACME authority that issues the certificate, whose terms of service you accept (default: Let's Encrypt)
+    #[arg(long, value_name = "URL", env = "SELVEDGE_ACME_DIRECTORY")]
+    acme: Option<String>,
+    /// Order no certificate; without `--certificate`, browsers will warn
+    #[arg(long)]
+    no_acme: bool,
     /// Also run a connector here, which may reach this network; can be repeated
     #[arg(long, value_name = "NETWORK")]
     connector: Vec<String>,
@@ -50,17 +63,25 @@ pub struct Setup {
 }
 
 pub async fn setup(args: Setup) -> anyhow::Result<ExitCode> {
-    let host = args.host.trim_end_matches('.').to_ascii_lowercase();
-    ensure!(!host.contains(['/', ':']), "give only a name, such as `access.example.com`; `--port` sets the port");
+    let (name, host) = (plain_name(&args.public_name)?, plain_name(args.host.as_ref().unwrap_or(&args.public_name))?);
     let mut files = Files::lock()?;
-
-    let config = broker::prepare(&mut files, Some(&host), &args.place, &args.certificate).await?;
+    let port = args.place.port.filter(|port| *port != 443).map(|port| format!(":{port}")).unwrap_or_default();
+    // Public authorities check port 443 only.
+    let usual_authority = port.is_empty().then(selvedge_acme::lets_encrypt);
+    let site = broker::Site {
+        public_url: Some(format!("https://{name}{port}")),
+        acme_directory: args.acme.or(usual_authority).filter(|_| !args.no_acme),
+    };
+    let config = broker::prepare(&mut files, Some(&host), &args.place, &args.certificate, site).await?;
+    if let Some(listen) = config.listen.filter(|_| name != host && matches!(node::pin(&config), Ok(None))) {
+        checks::name_leads_here(&name, listen).await?;
+    }
     if !args.connector.is_empty() {
         join::configure(&mut files, Kind::Connector, json!({ "allow": args.connector }))?;
     }
     if node::pin(&config)?.is_none() {
         ensure!(!Path::new(ROOT_KEY).exists(), "`{ROOT_KEY}` is the key of another cluster: move it off this machine");
-        let domain = args.trust_domain.unwrap_or(host);
+        let domain = args.trust_domain.unwrap_or(name);
         let made = node::init(&config, &InitOptions::new(&domain));
         let made = made.with_context(|| format!("cannot create a cluster with the trust domain `{domain}`"))?;
         files.keep();
@@ -81,6 +102,7 @@ pub async fn setup(args: Setup) -> anyhow::Result<ExitCode> {
     if !args.connector.is_empty() && State::load(&Service::of(Kind::Connector).state()).is_err() {
         join::enrol(&mut files, &connector_token(&config, pin).await?, args.place.name).await?;
     }
+    let invitation = if first.is_some() || has_systemd() { invite_owner(pin, &args.owner).await? } else { None };
     if let Some(first) = first {
         drop(first);
         broker::start(&config).await?;
@@ -88,8 +110,14 @@ pub async fn setup(args: Setup) -> anyhow::Result<ExitCode> {
     if !args.connector.is_empty() {
         join::start(Kind::Connector).await?;
     }
-    say_what_is_next(&config, args.connector.is_empty())?;
+    say_about_certificate(&config, pin).await?;
+    say_what_is_next(&config, invitation)?;
     Ok(ExitCode::SUCCESS)
+}
+
+fn plain_name(text: &str) -> anyhow::Result<String> {
+    ensure!(!text.contains(['/', ':']), "give only a name, such as `access.example.com`; `--port` sets the port");
+    Ok(text.trim_end_matches('.').to_ascii_lowercase())
 }
 
 /// A new broker prints the owner's token, which must not get into the system's log. So it first runs as a child, until this
@@ -105,6 +133,8 @@ impl FirstStart {
         for (name, _) in std::env::vars_os().filter(|(name, _)| name.as_encoded_bytes().starts_with(b"SELVEDGE_")) {
             command.env_remove(name);
         }
+        // An order that this short run abandons would count against the authority's limits.
+        command.env("SELVEDGE_BROKER_ACME_AGREE_TO_TERMS", "false");
         end_with_this_process(&mut command);
         let mut this =
             Self(command.stdin(Stdio::null()).stdout(Stdio::piped()).spawn().context("cannot start the broker")?);
@@ -152,7 +182,7 @@ fn save_context(config: &Valid, pin: Pin, token: &str) -> anyhow::Result<()> {
 }
 
 /// A client for this cluster, whichever context is the current one.
-fn owner(pin: Pin) -> anyhow::Result<Client> {
+pub(super) fn owner(pin: Pin) -> anyhow::Result<Client> {
     let context = Contexts::load()?.contexts.into_values().find(|context| context.pin == pin);
     Ok(Client::new(&context.context("there is no context for this cluster: run `selvedge context add`")?, None)?)
 }
@@ -167,22 +197,4 @@ async fn connector_token(config: &Valid, pin: Pin) -> anyhow::Result<JoinToken> 
         &[endpoint(config)?],
         answer["secret"].as_str().context("the response contains no secret")?,
     )
-}
-
-fn say_what_is_next(config: &Valid, needs_connector: bool) -> anyhow::Result<()> {
-    output::line(format_args!("\nconsole  {}/console", config.login_url()))?;
-    if config.web_files().is_none() {
-        output::line(
-            "         Browsers will warn about its certificate, and cloud directories refuse it, until you set\n         \
-             `web.certificate` and `web.key` in /etc/selvedge/broker.toml. Selvedge's own programs need neither.",
-        )?;
-    }
-    if Path::new(ROOT_KEY).exists() {
-        output::line(format_args!("root key {ROOT_KEY}: move it off this machine; only new issuers need it"))?;
-    }
-    output::line("next     sudo selvedge app add wiki.internal:443 --allow GROUP")?;
-    if needs_connector {
-        output::line(format_args!("         sudo selvedge key create --kind connector --target {DEFAULT_GROUP}"))?;
-    }
-    output::line("         sudo selvedge directory create NAME")
 }

@@ -1,25 +1,22 @@
-//! Join tokens: `KIND@HOST:PORT,HOST:PORT/SECRET`. Whoever runs one can read what the machine becomes, and where.
+//! Reads join tokens, and presents them to brokers.
 
 use anyhow::{Context as _, ensure};
 use clap::ValueEnum as _;
 use reqwest::Url;
+use selvedge_domain::join::{self, ADDRESSES_MAX, ALONE, IN_TOKEN};
+use selvedge_domain::rows::EnrolKind;
 use selvedge_link::enrol::{self, Secret};
 use selvedge_proto::https;
 
 use crate::command::keys::Kind;
 use crate::command::warn;
 
-const ADDRESSES_MAX: usize = 8;
-/// How the secret begins, alone and in a token. They differ, because scripts search the output of `key create` for the first.
-const ALONE: &str = "sv1.";
-const IN_TOKEN: &str = "svj1.";
-
 #[derive(Debug)]
 pub struct JoinToken {
     pub(super) kind: Kind,
     pub(super) secret: Secret,
     /// Web listeners, in the order in which they are tried.
-    addresses: Vec<String>,
+    pub(super) addresses: Vec<String>,
 }
 
 /// An enrolment that did not succeed.
@@ -50,22 +47,16 @@ impl JoinToken {
     }
 
     pub fn reveal(&self) -> String {
-        format!("{}@{}/{}", self.kind.name(), self.addresses.join(","), self.secret.text().replacen(ALONE, IN_TOKEN, 1))
+        join::token(self.enrol_kind(), &self.addresses, self.secret.text())
     }
 
-    /// The line to run on the new machine. Words in capitals are for the reader to replace.
-    pub fn command(&self) -> String {
-        let token = self.reveal();
-        // Shells expand the brackets of IPv6 addresses.
-        let token = if token.contains('[') { format!("'{token}'") } else { token };
-        let options = match self.kind {
-            Kind::Broker => " --host NAME",
-            Kind::Connector => " --allow NETWORK",
-            Kind::Gateway => " --interface INTERFACE",
-            Kind::Portal => " --certificate FILE --key FILE",
-            Kind::Agent | Kind::Device | Kind::Workload => "",
-        };
-        format!("sudo selvedge join {token}{options}")
+    /// The line to run on the new machine; with the URL of an install script, it installs the program first.
+    pub fn command(&self, install_url: Option<&str>) -> String {
+        join::command(&join::arguments(self.enrol_kind(), &self.reveal()), install_url)
+    }
+
+    fn enrol_kind(&self) -> EnrolKind {
+        EnrolKind::named(self.kind.name()).expect("both have the same kinds")
     }
 
     /// Presents the token at one address after the other, until one accepts it or the cluster refuses it.
@@ -114,7 +105,7 @@ mod tests {
         let endpoints = ["https://a.example".to_owned(), "https://[fd00::1]:8443".to_owned()];
         let token = JoinToken::new(Kind::Agent, &endpoints, &secret()).unwrap();
         let text = format!("agent@a.example:443,[fd00::1]:8443/{}", secret().replace("sv1", "svj1"));
-        assert_eq!(token.command(), format!("sudo selvedge join '{text}'"));
+        assert_eq!(token.command(None), format!("sudo selvedge join '{text}'"));
         assert_eq!(JoinToken::parse(&format!(" {text}\r\n")).unwrap().reveal(), text);
     }
 

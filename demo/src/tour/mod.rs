@@ -10,6 +10,7 @@ mod everywhere;
 mod faults;
 mod framing;
 mod gateway;
+mod invitation;
 mod login;
 mod narrowing;
 mod operator;
@@ -58,7 +59,7 @@ const TALK_LINES: usize = 64;
 const TALK_LINE_BYTES: usize = 4_000;
 
 /// The steps, in order.
-const STEPS: [&str; 29] = [
+const STEPS: [&str; 30] = [
     "transfer 64 MiB without a changed byte",
     "a denied application looks like one that does not exist",
     "a workload reaches its application in another region, and nothing else",
@@ -88,6 +89,7 @@ const STEPS: [&str; 29] = [
     "a deny holds while a fact is unknown, and a policy asks for a second factor",
     "a follower that is cut off only from the leader keeps its sessions",
     "a broker with a full journal sends its users elsewhere, and its changes are still recorded",
+    "somebody without a directory is invited, and signs in with a password and a one-time password",
 ];
 
 /// The measurements of the tour.
@@ -199,6 +201,7 @@ impl Tour {
             27 => self.doubted().await,
             28 => self.link_broken().await,
             29 => self.journal_filled().await,
+            30 => self.invited().await,
             other => bail!("step {other} does not exist"),
         }
     }

@@ -178,6 +178,21 @@ pub enum Body {
     /// Revokes the tokens, SCIM tokens and enrolment secrets that an administrator made, and what those tokens made.
     #[prost(message, tag = "70")]
     RevokeMade(RevokeMade),
+    /// Creates a user in the local directory, with an invitation.
+    #[prost(message, tag = "71")]
+    AddUser(AddUser),
+    /// Changes or deletes a user of the local directory.
+    #[prost(message, tag = "72")]
+    ChangeUser(ChangeUser),
+    /// Stores the passkey or password that an invited user has chosen.
+    #[prost(message, tag = "73")]
+    AcceptInvitation(AcceptInvitation),
+    /// Counts an attempt to sign in, or uses up a one-time password. Changes only the state: no journal row.
+    #[prost(message, tag = "74")]
+    UseAccount(UseAccount),
+    /// Records a step of an ACME order.
+    #[prost(message, tag = "75")]
+    OrderCertificate(OrderCertificate),
     /// Renames an administrator token.
     #[cfg(feature = "next")]
     #[prost(message, tag = "1000")]
@@ -205,7 +220,14 @@ impl Body {
         match self {
             #[cfg(feature = "next")]
             Self::RenameToken(_) => 4,
-            Self::DeleteRevoked(_) | Self::RevokeMade(_) => 3,
+            Self::DeleteRevoked(_)
+            | Self::RevokeMade(_)
+            | Self::AddUser(_)
+            | Self::ChangeUser(_)
+            | Self::AcceptInvitation(_)
+            | Self::UseAccount(_)
+            | Self::OrderCertificate(_) => 3,
+            Self::LogIn(login) if login.local.is_some() => 3,
             Self::CreateToken(create) if !create.sources.is_empty() => 3,
             Self::LogIn(login) if !login.methods.is_empty() || !login.levels.is_empty() => 3,
             Self::Apply(apply) if apply.restores.is_some() || apply.puts.iter().any(ApplyPut::needs_version_3) => 3,

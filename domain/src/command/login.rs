@@ -21,7 +21,7 @@ pub struct LogIn {
     /// When the user proved who they are. Cluster time, in milliseconds.
     #[prost(uint64, tag = "4")]
     pub login_ms: u64,
-    /// `oidc` or `saml`.
+    /// `local`, `oidc` or `saml`.
     #[prost(string, tag = "5")]
     pub method: String,
     /// Unique random name for the login.
@@ -45,6 +45,9 @@ pub struct LogIn {
     /// Levels of the login (`acr`, or SAML's context class). Since version 3.
     #[prost(string, repeated, tag = "16")]
     pub levels: Vec<String>,
+    /// Set, in place of `subject`, if the user signed in with an account. Since version 3.
+    #[prost(message, optional, tag = "17")]
+    pub local: Option<super::LocalUser>,
 }
 
 /// Where a user logs in.

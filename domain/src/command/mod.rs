@@ -7,6 +7,7 @@
 //! it is in force.
 
 mod access;
+mod account;
 mod address;
 mod agent;
 mod approval;
@@ -22,6 +23,7 @@ mod secret;
 #[cfg(test)]
 mod tests;
 mod version_1;
+mod web_certificate;
 
 use prost::Message as _;
 
@@ -29,6 +31,7 @@ use crate::decide::VERSION;
 use crate::id::Id;
 
 pub use access::*;
+pub use account::*;
 pub use address::*;
 pub use agent::*;
 pub use approval::*;
@@ -41,6 +44,7 @@ pub use people::*;
 pub use portal::*;
 pub use record::*;
 pub use secret::*;
+pub use web_certificate::*;
 
 /// Maximum size of an encoded command, in bytes.
 pub const COMMAND_BYTES_MAX: usize = 8 << 20;
@@ -179,14 +183,14 @@ struct Stored {
         not(feature = "next"),
         prost(
             oneof = "Body",
-            tags = "15, 16, 17, 18, 19, 20, 21, 22, 23, 24, 25, 26, 27, 28, 29, 30, 31, 32, 33, 34, 35, 36, 37, 38, 39, 40, 41, 42, 43, 44, 45, 46, 47, 48, 49, 50, 51, 52, 53, 54, 55, 56, 57, 58, 59, 60, 61, 62, 63, 64, 65, 66, 67, 68, 69, 70"
+            tags = "15, 16, 17, 18, 19, 20, 21, 22, 23, 24, 25, 26, 27, 28, 29, 30, 31, 32, 33, 34, 35, 36, 37, 38, 39, 40, 41, 42, 43, 44, 45, 46, 47, 48, 49, 50, 51, 52, 53, 54, 55, 56, 57, 58, 59, 60, 61, 62, 63, 64, 65, 66, 67, 68, 69, 70, 71, 72, 73, 74, 75"
         )
     )]
     #[cfg_attr(
         feature = "next",
         prost(
             oneof = "Body",
-            tags = "15, 16, 17, 18, 19, 20, 21, 22, 23, 24, 25, 26, 27, 28, 29, 30, 31, 32, 33, 34, 35, 36, 37, 38, 39, 40, 41, 42, 43, 44, 45, 46, 47, 48, 49, 50, 51, 52, 53, 54, 55, 56, 57, 58, 59, 60, 61, 62, 63, 64, 65, 66, 67, 68, 69, 70, 1000"
+            tags = "15, 16, 17, 18, 19, 20, 21, 22, 23, 24, 25, 26, 27, 28, 29, 30, 31, 32, 33, 34, 35, 36, 37, 38, 39, 40, 41, 42, 43, 44, 45, 46, 47, 48, 49, 50, 51, 52, 53, 54, 55, 56, 57, 58, 59, 60, 61, 62, 63, 64, 65, 66, 67, 68, 69, 70, 71, 72, 73, 74, 75, 1000"
         )
     )]
     body: Option<Body>,

@@ -91,6 +91,7 @@ pub(super) fn put_directory(draft: &mut Draft, put: &PutDirectory) -> Result<(),
         name: name.to_owned(),
         token_sha256: token_sha256.clone(),
         generation,
+        is_local: old.as_ref().is_some_and(|directory| directory.is_local),
         login: old.and_then(|directory| directory.login),
         token_maker: maker::actor(draft),
     }));

@@ -80,11 +80,14 @@ pub(super) fn delete(draft: &mut Draft, name: &str) -> Result<(), Rejected> {
 pub(super) fn need_owner_if_it_has_roles(
     draft: &Draft,
     directory: Id,
-    what: impl FnOnce() -> String,
+    what: impl Fn() -> String,
 ) -> Result<(), Rejected> {
     let has_role = |group: Group| group.role() != AdminRole::Unspecified;
     if draft.is_cautious() && draft.state.rows_of::<Group>(directory, 0).any(has_role) {
         draft.need_role(AdminRole::Owner, || format!("{}, whose groups have roles,", what()))?;
+    }
+    if draft.state.by_id::<Directory>(directory).is_some_and(|row| row.is_local) {
+        draft.need_role(AdminRole::Owner, || format!("{}, the local one,", what()))?;
     }
     Ok(())
 }
@@ -92,7 +95,7 @@ pub(super) fn need_owner_if_it_has_roles(
 fn end_logins(draft: &mut Draft, directory: &Directory) {
     claims::logins_in(draft, directory.id())
         .iter()
-        .filter(|row| !row.is_by_code())
+        .filter(|row| !row.is_by_code() && !row.is_local())
         .for_each(|row| login::end(draft, row));
 }
 

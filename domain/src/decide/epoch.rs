@@ -14,7 +14,7 @@ use crate::rows::{
 };
 use crate::state::{IndexKey, Table};
 
-use super::{Draft, access, bar, check_secret, cluster, forget_all, invalid, secret};
+use super::{Draft, access, account, bar, check_secret, cluster, forget_all, invalid, secret};
 
 /// How a new epoch starts.
 #[derive(Clone, Debug, PartialEq)]
@@ -69,6 +69,7 @@ pub(crate) fn begin_epoch(draft: &mut Draft, begin: &BeginEpoch) -> Result<(), R
     }
     draft.emit(Event::ClusterPut(row));
     void_tokens(draft);
+    account::void_grants(draft);
     let earlier = secret::node_with(draft.state, &begin.sealing_key);
     forget_brokers(draft);
     apply_beyond(draft, &begin.beyond);

@@ -13,6 +13,10 @@ use super::{Draft, check_version, claims, invalid, not_found, reference};
 
 pub(super) fn create(draft: &mut Draft, fields: &GroupFields) -> Result<(), Rejected> {
     let directory = draft.need_directory()?;
+    create_in(draft, directory, fields)
+}
+
+pub(super) fn create_in(draft: &mut Draft, directory: Id, fields: &GroupFields) -> Result<(), Rejected> {
     check_display_name(draft, directory, &fields.display_name, None)?;
     check_external_id(&fields.external_id)?;
     let members = users(draft, directory, &fields.members, true)?;
@@ -46,6 +50,10 @@ pub(super) fn create(draft: &mut Draft, fields: &GroupFields) -> Result<(), Reje
 
 pub(super) fn change(draft: &mut Draft, change: &ChangeGroup) -> Result<(), Rejected> {
     let directory = draft.need_directory()?;
+    change_in(draft, directory, change)
+}
+
+pub(super) fn change_in(draft: &mut Draft, directory: Id, change: &ChangeGroup) -> Result<(), Rejected> {
     let group = owned(draft, directory, change.id)?;
     check_version(change.version, group.version)?;
     if let Some(name) = &change.display_name {

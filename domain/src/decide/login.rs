@@ -26,10 +26,18 @@ pub(super) fn log_in(draft: &mut Draft, login: &LogIn) -> Result<(), Rejected> {
     draft.need_broker()?;
     let directory = draft.state.by_id::<Directory>(login.directory);
     let directory = directory.ok_or_else(|| not_found("directory", login.directory))?;
-    let settings = directory.login.as_deref().ok_or_else(|| denied("this directory has no identity provider"))?;
-    let user = match draft.state.user_of(&directory, &login.subject)? {
-        Some(user) => user,
-        None => create_user(draft, login, settings)?,
+    let usual = spec::Directory::default();
+    let settings = directory.login.as_deref().or(login.local.map(|_| &usual));
+    let settings = settings.ok_or_else(|| denied("this directory has no identity provider"))?;
+    if draft.is_cautious() && login.local.is_some() != (login.method == Login::LOCAL) {
+        return Err(invalid("the method `local` is for accounts, and for them only"));
+    }
+    let user = match login.local {
+        Some(local) => draft.state.local_user(local)?.0,
+        None => match draft.state.user_of(&directory, &login.subject)? {
+            Some(user) => user,
+            None => create_user(draft, login, &directory, settings)?,
+        },
     };
     if !user.is_enabled() {
         return Err(denied(format!("the user `{}` is disabled", user.user_name)));
@@ -51,7 +59,7 @@ pub(super) fn log_in(draft: &mut Draft, login: &LogIn) -> Result<(), Rejected> {
         browser: None,
         methods: login.methods.clone(),
         levels: login.levels.clone(),
-        unasked: Vec::new(),
+        unasked: settings.claims.keys().filter(|_| login.local.is_some()).cloned().collect(),
     };
     check_claims(login)?;
     let mut life_ms = settings.login_life_ms();
@@ -67,7 +75,7 @@ pub(super) fn log_in(draft: &mut Draft, login: &LogIn) -> Result<(), Rejected> {
         }
         LogInOn::NewDevice(new) => row.device = Some(enrol_device(draft, &user, settings, new)?),
         on @ (LogInOn::Api(secret_sha256) | LogInOn::Own(secret_sha256)) => {
-            let has_role = draft.state.roles_of(&user).any(|role| role != AdminRole::Unspecified);
+            let has_role = draft.state.roles_in(&row, &user).any(|role| role != AdminRole::Unspecified);
             if !has_role && matches!(on, LogInOn::Api(_)) {
                 return Err(denied(format!("the user `{}` has no administrator's role", user.user_name)));
             }
@@ -156,7 +164,12 @@ pub(super) fn end(draft: &mut Draft, login: &Login) {
     draft.emit(Event::Deleted(Deleted { table: Table::Login as u32, id: login.id, name }));
 }
 
-fn create_user(draft: &mut Draft, login: &LogIn, settings: &spec::Directory) -> Result<User, Rejected> {
+fn create_user(
+    draft: &mut Draft,
+    login: &LogIn,
+    directory: &Directory,
+    settings: &spec::Directory,
+) -> Result<User, Rejected> {
     let fields = login.fields.as_ref().filter(|_| settings.create_users);
     let fields = fields.ok_or_else(|| {
         let (claim, attribute) = (settings.claim(), attribute_name(settings.attribute()));
@@ -169,6 +182,14 @@ fn create_user(draft: &mut Draft, login: &LogIn, settings: &spec::Directory) -> 
     match settings.attribute() {
         UserAttribute::ExternalId => fields.external_id.clone_from(&login.subject),
         UserAttribute::UserName => fields.user_name.clone_from(&login.subject),
+    }
+    // Whoever was invited under this verified address keeps their groups and permits. From now on, only the ID counts.
+    let invited = draft.state.find::<User>(IndexKey::scoped(login.directory, &fields.user_name));
+    let is_unclaimed = |user: &User| directory.is_local && user.external_id.is_empty();
+    if let Some(user) = invited.filter(is_unclaimed).filter(|_| !fields.external_id.is_empty()) {
+        let user = User { external_id: fields.external_id, version: user.version + 1, ..user };
+        draft.emit(Event::UserPut(user.clone()));
+        return Ok(user);
     }
     user::insert(draft, login.directory, &fields)
 }
@@ -192,7 +213,7 @@ fn enrol_device(draft: &mut Draft, user: &User, settings: &spec::Directory, new:
         let how = if new.by_code && settings.enrol() == Enrolling::Browser { "a login with a code" } else { "a login" };
         return Err(denied(format!(
             "directory `{}` does not let {how} enrol a new device: ask an administrator for a one-time code",
-            settings.name
+            user.directory.and_then(|id| draft.state.by_id::<Directory>(id)).unwrap_or_default().name
         )));
     }
     let name = if new.name.is_empty() { "unnamed" } else { &new.name };

@@ -4,7 +4,7 @@ use crate::command::{Rejected, RejectedCode};
 use crate::event::Event;
 use crate::id::Id;
 use crate::permission::Permission;
-use crate::rows::{AdminRole, Directory, EnrolKey, EnrolKind, Maker, Token, User};
+use crate::rows::{Account, AdminRole, Directory, EnrolKey, EnrolKind, Invitation, Maker, Token, User};
 use crate::state::State;
 
 use super::Draft;
@@ -18,6 +18,8 @@ pub struct Made {
     pub keys: Vec<EnrolKey>,
     /// Directories, for their SCIM tokens.
     pub directories: Vec<Directory>,
+    /// Accounts, for their invitations.
+    pub invited: Vec<Account>,
 }
 
 /// The actor as the maker of a credential; none under rules that do not record it.
@@ -25,19 +27,26 @@ pub(super) fn actor(draft: &Draft) -> Option<Maker> {
     let (kind, id) = draft.is_cautious().then(|| draft.author())?;
     let id = id?;
     let token = draft.state.by_id::<Token>(id);
-    let is_owner = token.as_ref().is_some_and(|token| token.role() == AdminRole::Owner);
+    let is_owner =
+        token.as_ref().map_or_else(|| draft.need(Permission::Own).is_ok(), |token| token.role() == AdminRole::Owner);
     let name = token.map(|token| token.name).or_else(|| Some(draft.state.by_id::<User>(id)?.user_name))?;
     Some(Maker { id, name: format!("{kind}/{name}"), is_owner })
 }
 
 pub(super) fn revoke_made(draft: &mut Draft, maker: Id) -> Result<(), Rejected> {
     draft.need(Permission::Enrol)?;
-    let Made { tokens, keys, directories } = draft.state.made_by(maker, draft.author().1, draft.now_ms());
+    let Made { tokens, keys, directories, invited } = draft.state.made_by(maker, draft.author().1, draft.now_ms());
     if !tokens.is_empty() || keys.iter().any(|key| key.kind() == EnrolKind::Broker) {
         draft.need_role(AdminRole::Owner, || "revoking tokens".to_owned())?;
     }
     if !directories.is_empty() {
         draft.need_role(AdminRole::Admin, || "revoking SCIM tokens".to_owned())?;
+    }
+    for account in invited {
+        draft.need_role(if account.is_owner { AdminRole::Owner } else { AdminRole::Admin }, || {
+            "revoking invitations".to_owned()
+        })?;
+        draft.emit(Event::AccountPut(Account { invitation: None, ..account }));
     }
     for token in tokens {
         super::access::revoke_token(draft, token.id())?;
@@ -60,16 +69,19 @@ pub(super) fn revoke_made(draft: &mut Draft, maker: Id) -> Result<(), Rejected> 
 /// A one-time code acts as its user, so it is void once its maker could not make another.
 pub(super) fn check_code(state: &State, key: &EnrolKey) -> Result<(), Rejected> {
     let Some(maker) = key.maker.as_ref().filter(|_| key.kind() == EnrolKind::Device) else { return Ok(()) };
-    let may_enrol = |user: User| user.is_enabled() && state.roles_of(&user).any(|role| role.permits(Permission::Enrol));
-    if state.by_id::<Token>(maker.id).is_some_and(|token| state.is_valid(&token))
-        || state.by_id(maker.id).is_some_and(may_enrol)
-    {
+    if still_may(state, maker, Permission::Enrol) {
         return Ok(());
     }
     Err(Rejected::new(
         RejectedCode::KeyVoid,
         "the code is void, because whoever made it no longer may: ask for a new one",
     ))
+}
+
+/// Returns true if whoever made a credential still has the permission that it took.
+pub(super) fn still_may(state: &State, maker: &Maker, permission: Permission) -> bool {
+    let may = |user: User| user.is_enabled() && state.roles_of(&user).any(|role| role.permits(permission));
+    state.by_id::<Token>(maker.id).is_some_and(|token| state.is_valid(&token)) || state.by_id(maker.id).is_some_and(may)
 }
 
 impl State {
@@ -90,6 +102,8 @@ impl State {
         made.keys = self.rows::<EnrolKey>().filter(|key| is_theirs(&makers, &key.maker) && is_usable(key)).collect();
         let has_token = |row: &Directory| is_theirs(&makers, &row.token_maker) && !row.token_sha256.is_empty();
         made.directories = self.rows::<Directory>().filter(has_token).collect();
+        let is_open = |invitation: &Invitation| invitation.expires_ms > now_ms && is_theirs(&makers, &invitation.maker);
+        made.invited = self.rows::<Account>().filter(|row| row.invitation.as_ref().is_some_and(is_open)).collect();
         made
     }
 }

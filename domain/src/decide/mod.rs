@@ -5,6 +5,9 @@
 //! versions continue as one cluster until `RaiseMinVersion` confirms that all of them support the new one.
 
 mod access;
+mod account;
+#[cfg(test)]
+mod account_tests;
 mod address;
 mod agent;
 mod apply;
@@ -23,6 +26,7 @@ mod enrol_tests;
 mod epoch;
 mod forget;
 mod group;
+mod local;
 mod login;
 #[cfg(test)]
 mod login_tests;
@@ -49,6 +53,7 @@ mod site;
 pub(crate) mod tests;
 mod user;
 mod user_list;
+mod web_certificate;
 
 use std::cell::OnceCell;
 use std::collections::BTreeMap;
@@ -293,6 +298,13 @@ impl<'a> Draft<'a> {
             Event::PortalGroupPut(row) => self.put(row),
             Event::WebApplicationPut(row) => self.put(row),
             Event::PortalPut(row) => self.put(row),
+            Event::AccountPut(row) => {
+                self.put(row);
+                if row.invitation.is_some() {
+                    self.delete_secrets(Table::Account, row.id());
+                }
+            }
+            Event::WebCertificatePut(row) => self.put(row),
             Event::JournalCompacted(_) | Event::EpochBegan(_) | Event::TimeSet(_) => {}
             Event::Deleted(gone) => self.evolve_deleted(gone),
         }
@@ -315,6 +327,10 @@ impl<'a> Draft<'a> {
         {
             for group in &user.groups {
                 self.change_members(*group, &BTreeMap::from([(user.number, false)]));
+            }
+            if self.state.stored(Table::Account, &id.key()).is_some() {
+                self.delete_secrets(Table::Account, id);
+                self.delete(Table::Account, id.key().to_vec());
             }
         }
         self.delete_secrets(table, id);
@@ -541,6 +557,11 @@ pub(crate) fn decide(draft: &mut Draft, command: &Command) -> Result<(), Rejecte
         Body::SetGroupRole(set) => login::set_group_role(draft, set),
         Body::Disable(disable) => bar::disable(draft, disable),
         Body::RevokeMade(revoke) => maker::revoke_made(draft, revoke.maker),
+        Body::AddUser(add) => local::add(draft, add),
+        Body::ChangeUser(change) => local::change(draft, change),
+        Body::AcceptInvitation(accept) => account::accept(draft, accept),
+        Body::UseAccount(used) => account::record_use(draft, used),
+        Body::OrderCertificate(order) => web_certificate::order(draft, order),
         Body::ReportFacts(report) => posture::report(draft, report),
         Body::RequestAccess(ask) => approval::request(draft, ask),
         Body::AnswerAccess(given) => approval::answer(draft, given),

@@ -100,12 +100,16 @@ pub(super) fn delete(draft: &mut Draft, id: Id, version: Option<u64>) -> Result<
     let directory = draft.need_directory()?;
     let user = owned(draft, directory, id)?;
     check_version(version, user.version)?;
+    remove(draft, user);
+    Ok(())
+}
+
+pub(super) fn remove(draft: &mut Draft, user: User) {
     bar::keep(draft, &user);
     user_list::deleted(draft, &user);
-    let name = user.user_name;
+    let (id, name) = (user.id(), user.user_name);
     draft.emit(Event::Deleted(Deleted { table: Table::User as u32, id: Some(id), name: name.clone() }));
-    reference::deleted(draft, "User", id, Some(directory), &name);
-    Ok(())
+    reference::deleted(draft, "User", id, user.directory, &name);
 }
 
 fn owned(draft: &Draft, directory: Id, id: Id) -> Result<User, Rejected> {

@@ -33,7 +33,7 @@ pub struct Login {
     /// When the login ends.
     #[prost(uint64, tag = "7")]
     pub expires_ms: u64,
-    /// `code`, `oidc`.
+    /// `code`, `local`, `oidc` or `saml`.
     #[prost(string, tag = "8")]
     pub method: String,
     /// When the identity provider last confirmed it; its refresh token is a [`super::Secret`].
@@ -85,9 +85,17 @@ pub struct ClaimValues {
 }
 
 impl Login {
+    /// The method of logins with an [`super::Account`].
+    pub const LOCAL: &'static str = "local";
+
     /// Returns true if it came from a one-time code, not from an identity provider.
     pub fn is_by_code(&self) -> bool {
         self.method == "code"
+    }
+
+    /// Returns true if the user signed in with an [`super::Account`].
+    pub fn is_local(&self) -> bool {
+        self.method == Self::LOCAL
     }
 }
 

@@ -3,6 +3,7 @@
 //! Protobuf messages, so field numbers are permanent. References are IDs unless stated otherwise; names are for people.
 //! Times are cluster time in milliseconds since the Unix epoch.
 
+mod account;
 mod address;
 mod admin;
 mod agent;
@@ -18,7 +19,9 @@ mod revision;
 mod secret;
 mod segment;
 mod site;
+mod web_certificate;
 
+pub use account::{Account, Invitation, Passkey};
 pub use address::Address;
 pub use admin::{AdminRole, Cursor, Maker, Receiver, Token};
 pub use agent::{Agent, Enforcement, Inventory, Listener, Mode, Overhead, Software};
@@ -39,6 +42,7 @@ pub use revision::{Replaced, Revision};
 pub use secret::{KeyShare, Sealed, Secret, SecretKey, SecretScope};
 pub use segment::{ConnectorGroup, PortRange, Segment, SegmentGroup, Transport, Zone};
 pub use site::{Gateway, Placement, Site};
+pub use web_certificate::WebCertificate;
 
 use crate::state::{IndexKey, Table};
 

@@ -26,6 +26,9 @@ pub struct Directory {
     /// Who made its SCIM token; none for those from before rules version 3.
     #[prost(message, optional, tag = "6")]
     pub token_maker: Option<Maker>,
+    /// The local directory, whose users administrators invite. There is at most one.
+    #[prost(bool, tag = "7")]
+    pub is_local: bool,
 }
 
 /// The part of a [`Directory`] that each of its commands needs, decoded without the rest.

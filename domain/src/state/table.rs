@@ -140,6 +140,10 @@ tables! {
     Portal = 43: rows::Portal,
     /// Disabled users whom their directories have deleted.
     Bar = 44: rows::Bar,
+    /// Credentials of local users.
+    Account = 45: rows::Account,
+    /// Certificates from ACME.
+    WebCertificate = 46: rows::WebCertificate,
 }
 
 /// A secondary index key of a row.

@@ -18,7 +18,7 @@ fn every_page_of_the_console_works_in_a_browser() {
     };
     let place = Place::new();
     let mut terminal = Terminal::open(&place.command(&["demo"]));
-    let banner = terminal.read_until(BANNER_END).to_owned();
+    let banner = terminal.read_until(BANNER_END).to_owned() + &text(&place.run(&["demo", "status"]));
     let home = after(&banner, "SELVEDGE_HOME=");
     let program = binary().display();
     let token = place.paste(&format!("SELVEDGE_HOME={home} {program} token create shown --role auditor --json"));

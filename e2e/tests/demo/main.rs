@@ -65,9 +65,9 @@ impl Place {
         self.command(args).output().expect("the binary runs")
     }
 
-    /// Runs a line of the banner in a shell, as a user would.
+    /// Runs a line in the demo's shell, as a user would.
     fn paste(&self, line: &str) -> Output {
-        Command::new("sh").args(["-c", line]).env("TMPDIR", self.dir.path()).output().expect("a shell")
+        self.run(&["demo", "shell", "here", "sh", "-c", line])
     }
 
     /// Returns the IDs of all processes that were started here and are still running.
@@ -104,6 +104,8 @@ fn the_demo_shows_what_is_running_and_ctrl_c_leaves_nothing_behind() {
     let _taken = TcpListener::bind(("127.0.0.1", USUAL_PORT));
     let mut terminal = Terminal::open(&place.command(&["demo"]));
     let banner = terminal.read_until(BANNER_END).to_owned();
+    assert_eq!(banner.matches(" # ").count(), 5, "{banner}");
+    let banner = banner + &text(&place.run(&["demo", "status"]));
     for text in ["broker     frankfurt", "broker     virginia", "broker     singapore", "connector  singapore-1"] {
         assert!(banner.contains(text), "{banner}");
     }
@@ -159,7 +161,16 @@ fn next_commands(place: &Place, banner: &str) {
     reaches_crm(banner);
     let line =
         |of: &str| banner.lines().find(|line| line.contains(of)).unwrap_or_else(|| panic!("no `{of}`: {banner}"));
-    for line in banner.lines().filter(|line| line.contains(" demo shell ")) {
+    for (machine, command) in [
+        ("laptop", "curl -sS crm.internal:8080"),
+        ("laptop", "selvedge client ping crm.internal"),
+        ("reports", "curl -sS crm.internal:8080"),
+        ("shop", "curl -sS 10.0.2.20:8080"),
+    ] {
+        let line = &format!("selvedge demo shell {machine} {command}");
+        if !banner.contains(&format!("`selvedge demo shell {machine}` enters")) {
+            continue;
+        }
         let begun = Instant::now();
         while !place.paste(line).status.success() {
             assert!(begun.elapsed() < Duration::from_secs(60), "{:?}", place.paste(line));
@@ -182,7 +193,7 @@ fn next_commands(place: &Place, banner: &str) {
 fn first_steps(place: &Place, banner: &str) {
     let page = concat!(env!("CARGO_MANIFEST_DIR"), "/../docs/tutorial/first-steps.md");
     let page = std::fs::read_to_string(page).expect("the page");
-    let home = format!("SELVEDGE_HOME={}", after(banner, "SELVEDGE_HOME="));
+
     // Signs in with a click on a name.
     let click = tempfile::tempdir().expect("a directory");
     let (script, cookies) = (click.path().join("browser"), click.path().join("cookies"));
@@ -202,8 +213,8 @@ fn first_steps(place: &Place, banner: &str) {
         } else if let Some(rest) = line.strip_prefix("selvedge ") {
             taken += 1;
             let rest = rest.replace("NUMBER", &format!("{}", revision - 1));
-            let (program, at) = (binary().display(), click.path().display());
-            let done = place.paste(&format!("cd {at}; export {home} {browser}; {program} {rest}"));
+            let at = click.path().display();
+            let done = place.paste(&format!("cd {at}; export {browser}; selvedge {rest}"));
             if rest.starts_with("apply ") {
                 revision = after(&text(&done), "revision ").parse().expect("the new revision");
             }
@@ -254,7 +265,7 @@ fn every_step_of_the_tour_succeeds() {
     let pairs: Vec<(&str, &str)> = result.split(' ').map(|pair| pair.split_once('=').expect("`key=value`")).collect();
     assert!(pairs.iter().map(|(key, _)| *key).eq(RESULT_KEYS), "{result}");
     assert!(pairs.iter().all(|(_, value)| value.parse::<f64>().is_ok()), "{result}");
-    for (key, wanted) in [("steps", "29"), ("failed", "0"), ("audit_missing", "0"), ("audit_dup", "0")] {
+    for (key, wanted) in [("steps", "30"), ("failed", "0"), ("audit_missing", "0"), ("audit_dup", "0")] {
         assert!(pairs.contains(&(key, wanted)), "{result}");
     }
     if said.contains("skipped, because") {

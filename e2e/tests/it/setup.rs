@@ -1,17 +1,24 @@
 //! `selvedge setup` and `selvedge join`, on machines without systemd.
 
+use std::io::{BufRead as _, BufReader};
 use std::net::{Ipv4Addr, TcpListener};
-use std::path::Path;
+use std::path::{Path, PathBuf};
+use std::process::Stdio;
 
 use selvedge_e2e::machines::bridge;
-use selvedge_e2e::wait;
+use selvedge_e2e::{Process, skip, tool, wait};
+use serde_json::{Value, json};
 
+use crate::page::{Step, steps};
 use crate::site::{Site, application, isolated};
 
 const PAGE: &str = include_str!("../../../docs/how-to/install.md");
 const HOSTS: &str = "198.51.100.11 access.example.com\n198.51.100.12 iad-1.example.com\n198.51.100.13 sin-1.example.com\n\
                      198.51.100.21 office.example.com\n198.51.100.1 elsewhere.example.com\n";
-const MACHINES: [(&str, &[(&str, &str)]); 5] = [
+const ANN: &str = "ann@example.com";
+const INSTALL: &str = "curl -fsS https://access.example.com/download/install.sh | sudo sh";
+const MACHINES: [(&str, &[(&str, &str)]); 6] = [
+    ("acme", &[("internet", "198.51.100.2/24")]),
     ("access", &[("internet", "198.51.100.11/24"), ("apps", "10.20.0.3/24")]),
     ("iad-1", &[("internet", "198.51.100.12/24")]),
     ("sin-1", &[("internet", "198.51.100.13/24")]),
@@ -34,22 +41,151 @@ fn site(dir: &Path) -> Site {
     site
 }
 
+/// Starts an ACME authority, which all machines trust and `setup` uses.
+fn start_authority(site: &mut Site, pebble: &Path, dir: &Path) {
+    let own = rcgen::generate_simple_self_signed(["198.51.100.2".to_owned()]).expect("a certificate");
+    let settings = json!({ "pebble": {
+        "listenAddress": "0.0.0.0:443", "managementListenAddress": "0.0.0.0:15000", "tlsPort": 443,
+        "certificate": "acme.crt", "privateKey": "acme.key", "profiles": { "default": { "validityPeriod": 864_000 } },
+    }});
+    for (file, text) in [
+        ("acme.crt", own.cert.pem()),
+        ("acme.key", own.signing_key.serialize_pem()),
+        ("acme.json", settings.to_string()),
+    ] {
+        site.machine("acme").write(file, &text);
+    }
+    site.leave_running(
+        "acme",
+        &format!("env PEBBLE_VA_NOSLEEP=1 PEBBLE_WFE_NONCEREJECT=0 {} -config acme.json >&2", pebble.display()),
+    );
+    let root = || site.said("acme", "curl -ks --noproxy '*' https://127.0.0.1:15000/roots/0").1;
+    wait("the authority", || root().contains("CERTIFICATE"));
+    let trusted = dir.join("trusted.pem").display().to_string();
+    std::fs::write(&trusted, own.cert.pem() + &root()).expect("a file");
+    site.env = vec![
+        ("SELVEDGE_ACME_DIRECTORY", "https://198.51.100.2/dir".to_owned()),
+        ("SSL_CERT_FILE", trusted.clone()),
+        ("CURL_CA_BUNDLE", trusted),
+        ("no_proxy", "*".to_owned()),
+    ];
+}
+
+/// The laptop's browser.
+struct Browser {
+    playwright: PathBuf,
+    chromium: PathBuf,
+}
+
+impl Browser {
+    /// Accepts an invitation or signs in, and returns the last page. `how` is `passkey` or `password`.
+    fn open(&self, site: &Site, how: &str, user: &str, url: &str) -> String {
+        let script = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/login/accounts.js");
+        let (playwright, chromium) = (self.playwright.display(), self.chromium.display());
+        site.said("laptop", &format!("{playwright} {script} {chromium} {user}.json {how} {user} '{url}'")).1
+    }
+
+    /// Runs a command that waits for a sign-in, and signs in.
+    fn sign_in(&self, site: &Site, line: &str, how: &str, user: &str) {
+        let mut child = Process::spawn(site.shell("laptop", line).stdout(Stdio::null()).stderr(Stdio::piped()));
+        let mut lines = BufReader::new(child.stderr.take().expect("piped")).lines().map_while(Result::ok);
+        let url = lines.find(|line| line.contains("/login?request=")).expect("a link");
+        let page = self.open(site, how, user, url.trim());
+        assert!(page.contains("You are signed in"), "{page}");
+        assert!(child.wait().expect("it ends").success(), "{:?}", lines.collect::<Vec<_>>());
+    }
+}
+
+fn account(site: &Site, user: &str) -> Value {
+    let said = site.said("access", &format!("selvedge user list --name {user} --json")).1;
+    serde_json::from_str::<Value>(&said).expect("JSON")["users"][0]["account"].take()
+}
+
 #[test]
 fn the_install_page_leads_to_a_session_that_outlives_the_first_broker() {
-    isolated("setup::the_install_page_leads_to_a_session_that_outlives_the_first_broker", || {
-        let dir = tempfile::tempdir().expect("a directory");
+    const NAME: &str = "setup::the_install_page_leads_to_a_session_that_outlives_the_first_broker";
+    if ["pebble", "playwright-core", "chromium"].map(tool).contains(&None) {
+        return skip(NAME, "pebble, playwright-core and chromium");
+    }
+    isolated(NAME, || {
+        let [pebble, playwright, chromium] =
+            ["pebble", "playwright-core", "chromium"].map(|name| tool(name).expect("installed"));
+        let (dir, browser) = (tempfile::tempdir().expect("a directory"), Browser { playwright, chromium });
         let mut site = site(dir.path());
-        assert!(site.follow(PAGE) > 10);
+        start_authority(&mut site, &pebble, dir.path());
+        follow_the_page(&mut site, &browser);
         wait("three voters", || {
             let status = site.said("access", "selvedge cluster status --json").1;
-            let status: serde_json::Value = serde_json::from_str(&status).unwrap_or_default();
+            let status: Value = serde_json::from_str(&status).unwrap_or_default();
             status["brokers"].as_array().into_iter().flatten().filter(|row| row["raft"] == "voter").count() == 3
         });
+        guesses_add_up_across_brokers(&mut site, &browser);
+
         site.lose("access", "selvedge broker");
         wait("a session without the first broker", || {
             site.said("laptop", "curl -sm 5 wiki.internal:8080").1.contains("the wiki")
         });
+        site.said("laptop", "sed -i 's/.* access/198.51.100.12 access/' /etc/hosts");
+        wait("a leader", || {
+            site.said("laptop", "curl -s https://access.example.com/login/invitation").1.contains("was used")
+        });
+        browser.sign_in(&site, "selvedge join access.example.com", "passkey", ANN);
     });
+}
+
+fn follow_the_page(site: &mut Site, browser: &Browser) {
+    for step in steps(PAGE) {
+        let Step::Command { machine, line } = step else { panic!("the page has a file to edit") };
+        // `make test-packages` installs packages.
+        if line == INSTALL || line.contains("selvedge_") {
+            continue;
+        }
+        let line = line.replace(&format!("{INSTALL} -s"), "selvedge").replace("sudo ", "");
+        if line == "selvedge join access.example.com" {
+            browser.sign_in(site, &line, "passkey", ANN);
+            site.leave_running("laptop", "selvedge client up --state /var/lib/selvedge-client");
+            continue;
+        }
+        site.carry_out(&machine, &line);
+        let (user, page) = match line.split(' ').nth(1) {
+            Some("setup") => ("owner", "https://access.example.com/console "),
+            Some("user") => (ANN, "sudo selvedge join access.example.com\n"),
+            _ => continue,
+        };
+        wait("a trusted certificate", || {
+            site.said("laptop", "curl -fs https://access.example.com/download").0 == Some(0)
+        });
+        let shown = browser.open(site, "passkey", user, &site.link);
+        assert!(shown.contains(page), "{shown}");
+        assert!(site.said("laptop", &format!("curl -s {}", site.link)).1.contains("was used"));
+    }
+}
+
+fn guesses_add_up_across_brokers(site: &mut Site, browser: &Browser) {
+    site.carry_out("access", "selvedge user add bob --owner");
+    assert!(browser.open(site, "password", "bob", &site.link).contains("/console "));
+    let page = site.said("laptop", "curl -sL https://access.example.com/console/sign-in/organisation").1;
+    let state = page.split("name=\"state\" value=\"").nth(1).and_then(|rest| rest.split('"').next()).expect("a form");
+    let guess = |user: &str, broker: u8| {
+        let to = format!("--resolve access.example.com:443:198.51.100.{broker} https://access.example.com/login/local");
+        let (code, said) =
+            site.said("laptop", &format!("curl -sS -d 'state={state}&user={user}&password=x&code=1' {to}"));
+        assert!(code == Some(0) && said.contains("or the code is wrong"), "{said}");
+    };
+    std::thread::scope(|scope| {
+        scope.spawn(|| guess("nobody", 11));
+        for broker in [11, 12, 13, 11, 12, 13, 11, 12] {
+            scope.spawn(move || guess("bob", broker));
+        }
+    });
+    assert_eq!(account(site, "bob"), "locked");
+    site.carry_out("access", "selvedge user unlock bob");
+    browser.sign_in(site, "selvedge login https://access.example.com", "password", "bob");
+    // Only owners may.
+    site.carry_out("laptop", "selvedge token list");
+    site.carry_out("access", "selvedge user groups bob --add sales");
+    site.carry_out("access", "selvedge user delete bob");
+    assert_eq!(site.said("laptop", "selvedge token list").0, Some(2));
 }
 
 #[test]
@@ -72,8 +208,17 @@ fn mistakes_are_named_and_leave_nothing_behind() {
         refused(&site, "access", "setup access.example.com --trust-domain 'a b'", "trust domain");
         refused(&site, "access", "setup access.example.com --certificate no.pem --key no.key", "no.pem");
 
-        let setup = "selvedge setup access.example.com --connector 10.20.0.0/24";
+        let setup = "selvedge setup access.example.com --connector 10.20.0.0/24 --acme https://127.0.0.1:1/dir";
         site.carry_out("access", setup);
+        wait("a finding", || site.said("access", "selvedge health").1.contains("cannot obtain a certificate"));
+        assert!(
+            site.said("laptop", "curl -ks --noproxy '*' https://access.example.com/download").1.contains(" --pin ")
+        );
+        site.carry_out("access", "selvedge user add late --life 1s");
+        wait("the end of an invitation", || {
+            site.said("laptop", &format!("curl -ks --noproxy '*' {}", site.link)).1.contains("has expired")
+        });
+        refused(&site, "laptop", "join access.example.com", "--pin");
         let (code, again) = site.said("access", setup);
         assert!(code == Some(0) && !again.contains("created") && !again.contains("enrolled"), "{again}");
         assert!(site.said("access", "selvedge setup elsewhere.example.com").1.contains("with another `host`"));

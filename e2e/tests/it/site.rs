@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::io::{BufRead as _, BufReader, Read as _, Write as _};
 use std::net::{Ipv4Addr, TcpListener};
 use std::path::Path;
-use std::process::Stdio;
+use std::process::{Command, Stdio};
 
 use selvedge_e2e::machines::{Inside, Machine, inside};
 use selvedge_e2e::{DEADLINE, Process, binary, print_log_tail, skip, wait};
@@ -38,6 +38,10 @@ pub struct Site {
     pin: String,
     secret: String,
     pub token: String,
+    /// The last invitation that was printed.
+    pub link: String,
+    /// Variables of every command.
+    pub env: Vec<(&'static str, String)>,
 }
 
 impl Site {
@@ -50,8 +54,17 @@ impl Site {
             assert!(machine.shell("mount -t tmpfs run /run").status().expect("a shell").success());
             ((*name).to_owned(), machine)
         };
-        let [pin, secret, token] = Default::default();
-        Self { scim, machines: machines.iter().map(machine).collect(), running: Vec::new(), pin, secret, token }
+        let [pin, secret, token, link] = Default::default();
+        Self {
+            scim,
+            machines: machines.iter().map(machine).collect(),
+            running: Vec::new(),
+            pin,
+            secret,
+            token,
+            link,
+            env: Vec::new(),
+        }
     }
 
     /// Carries out a page, and returns how many commands it has.
@@ -73,6 +86,12 @@ impl Site {
 
     pub fn machine(&self, name: &str) -> &Machine {
         self.machines.get(name).unwrap_or_else(|| panic!("the page refers to an unknown machine `{name}`"))
+    }
+
+    pub fn shell(&self, machine: &str, line: &str) -> Command {
+        let mut command = self.machine(machine).shell(line);
+        command.envs(self.env.iter().cloned());
+        command
     }
 
     /// Runs a line of the page as an operator would, inserting printed values where the page says so.
@@ -129,6 +148,9 @@ impl Site {
         if let Some(command) = after("on that machine, run: sudo selvedge join ") {
             self.token = command.split(' ').next().expect("a token").to_owned();
         }
+        if let Some(link) = said.lines().find(|line| line.contains("/login/invitation")) {
+            link.clone_into(&mut self.link);
+        }
         if line.starts_with("selvedge directory create ") {
             let token = after("token ").expect("a directory's token");
             // The requests that the directory would send from then on.
@@ -148,10 +170,10 @@ impl Site {
     }
 
     /// Starts a program in the foreground, and waits until it reports that it is serving.
-    fn leave_running(&mut self, machine: &str, line: &str) {
+    pub fn leave_running(&mut self, machine: &str, line: &str) {
         let log = self.machine(machine).log("program.log");
         let file = std::fs::File::options().create(true).append(true).open(&log).expect("a log file");
-        let mut command = self.machine(machine).shell(line);
+        let mut command = self.shell(machine, line);
         let mut child = Process::spawn(command.stdout(Stdio::piped()).stderr(file));
         let stdout = if self.running.is_empty() && !self.pin.is_empty() { child.stdout.take() } else { None };
         self.running.push((machine.to_owned(), line.to_owned(), child));
@@ -168,7 +190,7 @@ impl Site {
 
     /// Runs a line with the last printed secret on standard input, and returns its exit code and output.
     pub fn said(&self, machine: &str, line: &str) -> (Option<i32>, String) {
-        let mut command = self.machine(machine).shell(line);
+        let mut command = self.shell(machine, line);
         let mut child =
             command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().expect("a shell");
         // Ignored: commands that read no input may end first.

@@ -278,7 +278,8 @@ fn admin<'a>(fields: &mut Fields<'a>) -> Meaning<'a> {
     let (class, activity) = match action.split_once('.').unwrap_or(("", action)) {
         _ if refused_login || matches!(action, "enrol" | "login") => (AUTHENTICATION, (1, "Logon")),
         ("", "logout") | ("logout", _) => (AUTHENTICATION, (2, "Logoff")),
-        ("user", "create") => (ACCOUNT_CHANGE, (1, "Create")),
+        ("user", "create" | "add") => (ACCOUNT_CHANGE, (1, "Create")),
+        ("user", "reset") => (ACCOUNT_CHANGE, (4, "Password Reset")),
         ("user", "enable") => (ACCOUNT_CHANGE, (2, "Enable")),
         ("user", "disable") => (ACCOUNT_CHANGE, (5, "Disable")),
         ("user", "delete") => (ACCOUNT_CHANGE, (6, "Delete")),

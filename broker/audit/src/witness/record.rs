@@ -17,7 +17,12 @@ pub(super) fn of(command: &[Envelope], state: &State, describe: Describe) -> Opt
         Some(Event::LoginPut(login)) if login.id == envelope.id => login.user,
         _ => None,
     });
-    let (kind, id) = login.map_or((first.actor.as_str(), first.actor_id.unwrap_or_default()), |user| ("user", user));
+    let invited = match &first.event {
+        Some(Event::AccountPut(account)) if first.actor == "broker" => account.id,
+        _ => None,
+    };
+    let (kind, id) =
+        login.or(invited).map_or((first.actor.as_str(), first.actor_id.unwrap_or_default()), |user| ("user", user));
     let actor_name = match kind {
         "token" => state.by_id::<Token>(id).map(|token| token.name),
         "directory" => state.by_id::<Directory>(id).map(|directory| directory.name),
@@ -49,6 +54,9 @@ fn deed(command: &[Envelope]) -> (String, String) {
         }
         Event::Deleted(row) if row.table == Table::User as u32 => {
             Some(("user.delete", format!("user/{}", row.id.unwrap_or_default())))
+        }
+        Event::AccountPut(row) if row.invitation.is_some() && command[0].event.as_ref() == Some(event) => {
+            Some(("user.reset", format!("user/{}", row.id())))
         }
         event => event.enrolled().filter(|row| row.revoked).map(|row| ("revoke", row.subject.to_string())),
     });

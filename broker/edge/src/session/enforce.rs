@@ -259,6 +259,8 @@ impl<'a> Found<'a> {
             | Event::ReceiverPut(_)
             | Event::TokenPut(_)
             | Event::DirectoryPut(_)
+            | Event::AccountPut(_)
+            | Event::WebCertificatePut(_)
             | Event::GroupPut(_)
             | Event::EnrolKeyPut(_)
             | Event::Enrolled(_)
@@ -309,6 +311,8 @@ impl<'a> Found<'a> {
                 | Table::Cursor
                 | Table::LoginCode
                 | Table::Bar
+                | Table::Account
+                | Table::WebCertificate
                 | Table::DeviceFacts
                 | Table::AccessRequest,
             ) => {}

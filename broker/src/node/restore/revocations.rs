@@ -126,7 +126,7 @@ fn take_record(line: &Value, state: &State, beyond: &mut Beyond) -> bool {
         (Some("device.disable"), Some(("device", which))) => {
             beyond.barred.extend(which.parse::<Id>().ok().map(Disabled::Device));
         }
-        (Some("user.delete" | "user.disable"), Some(("user", which))) => {
+        (Some("user.delete" | "user.disable" | "user.reset"), Some(("user", which))) => {
             beyond.disabled.extend(which.parse::<Id>().ok())
         }
         // Not by name: its successor often has the same one.

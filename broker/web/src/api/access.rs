@@ -201,6 +201,8 @@ pub(super) struct DirectoryView {
     issuer: Option<String>,
     /// Who made its SCIM token; null if it has none, or one from before rules version 3.
     token_made_by: Option<String>,
+    /// True for the local directory, whose users administrators invite.
+    local: bool,
 }
 
 /// Directories.
@@ -220,6 +222,7 @@ pub(super) async fn list_directories(Seen(state): Seen) -> Json<DirectoryList> {
         groups: state.count_of::<Group>(directory.id()),
         issuer: directory.login.map(|login| login.issuer),
         token_made_by: directory.token_maker.map(|maker| maker.name),
+        local: directory.is_local,
         name: directory.name,
     };
     Json(DirectoryList { directories: state.rows::<Directory>().map(view).collect() })

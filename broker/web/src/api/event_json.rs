@@ -166,6 +166,13 @@ pub(crate) fn row(event: &Event) -> Value {
             "generation": r.generation, "revoked": r.revoked, "enrolled_ms": r.enrolled_ms,
             "vouched_epoch": r.vouched_epoch, "signing_key": hex::encode(&r.signing_key),
         }),
+        Event::AccountPut(r) => json!({
+            "id": id(r.id), "owner": r.is_owner, "invited_until_ms": r.invitation.as_ref().map(|it| it.expires_ms),
+            "passkey": r.passkey.is_some(), "attempts": r.attempts, "locked_until_ms": r.locked_until_ms,
+        }),
+        Event::WebCertificatePut(r) => json!({
+            "id": id(r.id), "name": r.name, "authority": r.authority, "broker": r.broker.to_string(), "error": r.error,
+        }),
         Event::EnforcementPut(r) => {
             json!({ "id": id(r.id), "mode": r.mode(), "until_ms": r.until_ms, "before": r.before() })
         }
@@ -215,6 +222,8 @@ fn table(number: u32) -> &'static str {
         Some(Table::Group) => "group",
         Some(Table::Directory) => "directory",
         Some(Table::Login) => "login",
+        Some(Table::Account) => "account",
+        Some(Table::WebCertificate) => "web_certificate",
         Some(Table::Site) => "site",
         Some(Table::Placement) => "placement",
         Some(Table::Software) => "software",

@@ -25,15 +25,13 @@ use utoipa::ToSchema;
 
 use super::ends::reports;
 use super::unresolved::unresolved;
-use super::{access_health, agents, gateways, own_health, portals, some_of};
+use super::{access_health, agents, builds, certificate, gateways, own_health, portals, some_of};
 use crate::{Context, Problem};
 
 /// A member that lags by more entries than this needs attention.
 const LAG_ENTRIES_MAX: u64 = 10_000;
 /// How long a log receiver may take to accept a record.
 const RECEIVER_DELAY_MS_MAX: u64 = 60_000;
-/// Time left on the web listener's certificate that needs attention.
-const WEB_LEFT_MS_MIN: u64 = 7 * 24 * 3_600_000;
 /// Certificates are renewed long before only this share of their lifetime is left.
 const LEFT_SHARE_MIN: u64 = 6;
 
@@ -111,12 +109,8 @@ fn examine(context: &Context, of_others: Vec<Finding>) -> Health {
     findings.extend(agents(context, &state));
     findings.extend(portals(context, &state));
     findings.extend(certificates(&state, &fleet, context.anchors.trust_domain(), status.now_ms));
-    let web_end_ms = context.certificates.get().map(|certificates| certificates.end_ms());
-    if let Some(end_ms) = web_end_ms.filter(|end_ms| *end_ms < status.now_ms + WEB_LEFT_MS_MIN) {
-        let next = "replace the files `web.certificate` and `web.key`; the broker loads them within seconds";
-        findings.push(certificate_ends(&format!("web listener of broker `{broker}`"), end_ms, status.now_ms, next));
-    }
-
+    findings.extend(certificate::findings(context, &broker, status.now_ms));
+    findings.extend(builds::findings(context, &state, &status));
     findings.extend(policies(&state));
     findings.extend(access_health::findings(context, &state, &status));
     findings.extend(own_health::findings(context));
@@ -372,7 +366,7 @@ fn certificates(state: &Applied, fleet: &Fleet, trust_domain: &str, now_ms: u64)
     holders.into_values().filter_map(ends).collect()
 }
 
-fn certificate_ends(holder: &str, end_ms: u64, now_ms: u64, next: &str) -> Finding {
+pub(super) fn certificate_ends(holder: &str, end_ms: u64, now_ms: u64, next: &str) -> Finding {
     let message = match end_ms.checked_sub(now_ms) {
         Some(left_ms) => format!("the certificate of {holder} expires in {} h", left_ms / 3_600_000),
         None => format!("the certificate of {holder} has expired"),

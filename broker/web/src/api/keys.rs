@@ -92,6 +92,9 @@ pub(super) struct KeyMade {
     id: String,
     /// The secret. It is shown only once.
     secret: String,
+    /// URL of the install script, if this broker serves packages.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    install_url: Option<String>,
     /// Expiry: cluster time in milliseconds.
     expires_ms: u64,
     #[serde(flatten)]
@@ -195,6 +198,7 @@ pub(super) async fn create(
     let made = KeyMade {
         id: id.to_string(),
         secret: secret.reveal().to_owned(),
+        install_url: context.install_url().await,
         expires_ms: row.expires_ms,
         changed: changed.info(&context),
     };

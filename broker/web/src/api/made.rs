@@ -8,7 +8,7 @@ use axum::http::StatusCode;
 use axum::response::Response;
 use selvedge_broker_audit::clipped;
 use selvedge_domain::command::{Body, RevokeMade};
-use selvedge_domain::rows::{Directory, EnrolKey, Token};
+use selvedge_domain::rows::{Directory, EnrolKey, Token, User};
 use selvedge_domain::state::IndexKey;
 use selvedge_domain::{Id, Permission, State as Applied};
 use serde::{Deserialize, Serialize};
@@ -100,7 +100,9 @@ fn made(context: &Context, state: &Applied, caller: &Caller, maker: Id) -> MadeL
     let tokens = tokens.map(|token| view(token.id(), format!("{} token", token.role().name()), token.name));
     let directories = made.directories.into_iter().map(|row| view(row.id(), "SCIM token".to_owned(), row.name));
     let keys = made.keys.into_iter().map(|key| view(key.id(), format!("{} key", key.kind().as_str()), key.name));
-    MadeList { maker: maker.to_string(), credentials: tokens.chain(directories).chain(keys).collect() }
+    let invited = made.invited.into_iter().filter_map(|account| state.by_id::<User>(account.id()));
+    let invited = invited.map(|user| view(user.id(), "invitation".to_owned(), user.user_name));
+    MadeList { maker: maker.to_string(), credentials: tokens.chain(directories).chain(keys).chain(invited).collect() }
 }
 
 /// Finds a maker. The name on a credential comes first: its maker may be gone, and a namesake be there.

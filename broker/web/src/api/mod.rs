@@ -2,9 +2,12 @@
 
 mod access;
 mod access_health;
+mod accounts;
 mod agents;
 mod audit;
 mod brokers;
+mod builds;
+mod certificate;
 mod config;
 mod deleting;
 mod directories;
@@ -70,6 +73,7 @@ pub(super) fn routes() -> Vec<Described> {
         local(entry(Read, routes!(openapi))),
         cut_off(local(entry(Read, routes!(brokers::show)))),
         cut_off(local(entry(Read, routes!(health::health)))),
+        local(entry(Read, routes!(certificate::show))),
         entry(Own, routes!(brokers::settings)),
         entry(Own, routes!(brokers::set_limit)),
         entry(Own, routes!(brokers::raise_version)),
@@ -93,6 +97,11 @@ pub(super) fn routes() -> Vec<Described> {
         entry(Enrol, routes!(keys::create)),
         entry(Enrol, routes!(keys::revoke)),
         entry(Read, routes!(people::users)),
+        entry(Manage, routes!(accounts::add)),
+        entry(Manage, routes!(accounts::reset)),
+        entry(Manage, routes!(accounts::regroup)),
+        entry(Disable, routes!(accounts::unlock)),
+        entry(Manage, routes!(accounts::delete)),
         entry(Read, routes!(people::groups)),
         entry(Own, routes!(people::set_role)),
         entry(ListKeys, routes!(made::list)),

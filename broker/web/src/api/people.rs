@@ -8,7 +8,7 @@ use axum::http::StatusCode;
 use axum::response::Response;
 use selvedge_domain::Id;
 use selvedge_domain::command::{Body, SetGroupRole};
-use selvedge_domain::rows::{AdminRole, Directory, Group, Members, User};
+use selvedge_domain::rows::{Account, AdminRole, Directory, Group, Members, User};
 use selvedge_domain::state::IndexKey;
 use serde::{Deserialize, Serialize};
 use utoipa::{IntoParams, ToSchema};
@@ -105,6 +105,10 @@ pub(super) struct UserView {
     logins: usize,
     /// Increases when the user is disabled, deleted or revoked.
     generation: u64,
+    /// For local users: `invited`, `expired` (needs a new invitation), `passkey`, `password` or `locked`.
+    account: Option<&'static str>,
+    /// True if the user's account has the role `owner`.
+    owner: bool,
 }
 
 /// A page of users.
@@ -140,6 +144,8 @@ fn matching(state: &selvedge_domain::State, which: WhichUsers) -> Result<UserLis
         disabled: user.disabled,
         held: state.is_held(user.id(), user.vouched_epoch),
         generation: user.generation,
+        account: super::accounts::status(state, user.id()),
+        owner: state.by_id::<Account>(user.id()).is_some_and(|account| account.is_owner),
         user_name: user.user_name,
         display_name: user.display_name,
     };

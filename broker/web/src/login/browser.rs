@@ -22,7 +22,7 @@ use super::openid::Callback;
 use super::page::{SUBMIT_SCRIPT, escaped, page, problem};
 use super::sealed::{from_text, open, seal, to_text};
 use super::terminal::console;
-use super::{Confirmation, Failed, LOGIN_MS, Purpose, Request, Strength, Verified, Visit, openid, portal, saml};
+use super::{Confirmation, Failed, LOGIN_MS, Purpose, Request, Strength, Verified, Visit, local, openid, portal, saml};
 use crate::auth::Need;
 use crate::enrol::take;
 use crate::limit::Who;
@@ -87,8 +87,12 @@ async fn begin(State(context): State<Arc<Context>>, asked: Asked<Begin>) -> Resp
     let address = asked.address.as_deref().map(str::trim).filter(|text| text.len() <= ADDRESS_CHARS_MAX);
     let state = context.cluster.state();
     let mut directories: Vec<Directory> = state.rows::<Directory>().filter(|row| row.login.is_some()).collect();
+    let offers_accounts = local::is_offered(&state, request.purpose, !directories.is_empty());
+    if offers_accounts && directories.is_empty() {
+        return local::sign_in_form(&context, &request);
+    }
     if directories.is_empty() {
-        let why = "no directory has an identity provider yet; an administrator can add one with `selvedge apply`";
+        let why = "no directory has an identity provider yet; an administrator can add one with `selvedge apply`, or invite you with `selvedge user add`";
         return stopped(&context, &request, Stop::new(StatusCode::NOT_FOUND, "Nobody can sign in here yet", why));
     }
     if let Some(id) = asked.directory.as_deref().and_then(|id| id.parse::<Id>().ok()) {
@@ -98,11 +102,21 @@ async fn begin(State(context): State<Arc<Context>>, asked: Asked<Begin>) -> Resp
         let has_it = |row: &Directory| row.login.iter().flat_map(|login| &login.domains).any(|own| *own == domain);
         directories.retain(has_it);
     }
+    let account = match offers_accounts {
+        true => format!(
+            "<p><a href=\"/login/local?request={}\">Sign in with a local account</a></p>",
+            escaped(&asked.request)
+        ),
+        false => String::new(),
+    };
     match &directories[..] {
+        [_] if offers_accounts && address.is_none() && asked.directory.is_none() => {
+            choose_directory(&asked.request, &directories, &account)
+        }
         [one] => leave(&context, request, one, address).await,
-        [] => choose_address(&asked.request, address),
-        several if address.is_some() => choose_directory(&asked.request, several),
-        _ => choose_address(&asked.request, None),
+        [] => choose_address(&asked.request, address, &account),
+        several if address.is_some() => choose_directory(&asked.request, several, &account),
+        _ => choose_address(&asked.request, None, &account),
     }
 }
 
@@ -170,8 +184,8 @@ pub(super) fn outdated() -> Response {
     )
 }
 
-/// Asks for an e-mail address; `unknown` is one that belongs to no directory.
-fn choose_address(request: &str, unknown: Option<&str>) -> Response {
+/// Asks for an e-mail address; `unknown` is one that belongs to no directory. `more` is HTML.
+fn choose_address(request: &str, unknown: Option<&str>, more: &str) -> Response {
     let why = unknown.map(|address| {
         format!("<p class=\"problem\">Nobody with the address {} can sign in here.</p>", escaped(address))
     });
@@ -179,20 +193,20 @@ fn choose_address(request: &str, unknown: Option<&str>) -> Response {
         "{}<form action=\"/login\"><input type=\"hidden\" name=\"request\" value=\"{}\">\
          <label for=\"address\">Your e-mail address at work</label>\
          <input id=\"address\" name=\"address\" type=\"email\" autocomplete=\"email\" required autofocus>\
-         <button>Continue</button></form>",
+         <button>Continue</button></form>{more}",
         why.unwrap_or_default(),
         escaped(request)
     );
     page(StatusCode::OK, "Sign in", &content)
 }
 
-fn choose_directory(request: &str, directories: &[Directory]) -> Response {
+fn choose_directory(request: &str, directories: &[Directory], more: &str) -> Response {
     let link = |row: &Directory| {
-        let name = escaped(&row.name);
+        let name = if row.is_local { "Your organisation".to_owned() } else { escaped(&row.name) };
         format!("<li><a href=\"/login?request={}&amp;directory={}\">{name}</a></li>", escaped(request), row.id())
     };
     let links: String = directories.iter().map(link).collect();
-    page(StatusCode::OK, "Where is your account?", &format!("<ul>{links}</ul>"))
+    page(StatusCode::OK, "Where is your account?", &format!("<ul>{links}</ul>{more}"))
 }
 
 /// Sends the browser to the identity provider.
@@ -301,7 +315,7 @@ pub(super) async fn proceed(
     if let Some(why) = verified.request.step_up.missing_in(&verified.strength) {
         return Err(Stop::new(StatusCode::FORBIDDEN, "This needs a stronger login", why));
     }
-    let user = context.cluster.state().user_of(directory, &verified.subject);
+    let user = verified.user(&context.cluster.state(), directory);
     let user =
         user.map_err(|rejected| Stop::new(StatusCode::FORBIDDEN, "You cannot sign in here", rejected.message))?;
     // `decide` checks this again; here, the user can still be told in the browser.
@@ -481,7 +495,11 @@ fn random() -> Option<String> {
 
 /// Where the browser of an administrator signs in for the console.
 pub fn for_console(context: &Context, source: IpAddr) -> Result<String, Problem> {
-    let request = Request {
+    Ok(format!("{}/login?request={}", context.login.public_url, to_text(context, &console_request(context, source))?))
+}
+
+pub(super) fn console_request(context: &Context, source: IpAddr) -> Request {
+    Request {
         purpose: Purpose::Admin,
         challenge: String::new(),
         port: None,
@@ -495,6 +513,5 @@ pub fn for_console(context: &Context, source: IpAddr) -> Result<String, Problem>
         step_up: Strength::default(),
         refused_scopes: Vec::new(),
         at_ms: context.cluster.now_ms(),
-    };
-    Ok(format!("{}/login?request={}", context.login.public_url, to_text(context, &request)?))
+    }
 }

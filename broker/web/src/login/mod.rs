@@ -1,4 +1,4 @@
-//! Logins through identity providers.
+//! Logins, through identity providers or with the accounts of the local directory.
 //!
 //! A terminal asks for a login and gets a URL. In the browser, the user signs in at the identity provider, which sends
 //! the browser back here. The terminal then gets the result: through its own loopback port, or by asking for the code
@@ -11,8 +11,9 @@
 mod browser;
 mod claims;
 pub mod console_cookie;
+mod local;
 mod openid;
-mod page;
+pub(crate) mod page;
 mod pauses;
 mod portal;
 mod recheck;
@@ -25,8 +26,9 @@ use std::net::IpAddr;
 use std::sync::Arc;
 
 use ipnet::IpNet;
-use selvedge_domain::rows::Directory;
-use selvedge_domain::{Id, spec};
+use selvedge_domain::command::LocalUser;
+use selvedge_domain::rows::{Directory, User};
+use selvedge_domain::{Id, Rejected, State, spec};
 use serde::{Deserialize, Serialize};
 
 use super::router::Route;
@@ -35,6 +37,7 @@ use crate::oidc::Providers;
 
 pub use browser::{cookie, for_console};
 use claims::ForPolicies;
+pub(crate) use local::HASHERS_MAX;
 pub use recheck::{CHECK_INTERVAL, keep as recheck};
 use strength::Strength;
 pub use terminal::end_login_with;
@@ -75,7 +78,7 @@ impl Context {
 
 /// Pages for browsers.
 pub(super) fn pages() -> Vec<Route> {
-    browser::routes()
+    browser::routes().into_iter().chain(local::routes()).collect()
 }
 
 /// Requests of terminals.
@@ -145,6 +148,9 @@ struct Verified {
     request: Request,
     directory: Id,
     subject: String,
+    /// Set, in place of the subject, if the user signed in with an account.
+    #[serde(default)]
+    local: Option<LocalUser>,
     /// The address that the provider has verified, if it has one.
     address: Option<String>,
     name: Option<String>,
@@ -158,6 +164,16 @@ struct Verified {
     #[serde(default)]
     strength: Strength,
     at_ms: u64,
+}
+
+impl Verified {
+    /// The user, unless this login is to create them.
+    fn user(&self, state: &State, directory: &Directory) -> Result<Option<User>, Rejected> {
+        match self.local {
+            Some(local) => Ok(state.by_id(local.id)),
+            None => state.user_of(directory, &self.subject),
+        }
+    }
 }
 
 /// A login that cannot go on, for the terminal to show.

@@ -102,6 +102,7 @@ async fn verified(
     };
     let time_ms = claims.seconds("auth_time").map(|at_s| at_s.saturating_mul(1_000).min(now_ms));
     Ok(Verified {
+        local: None,
         subject,
         address: address.ok(),
         name: claims.text("name").map(str::to_owned),

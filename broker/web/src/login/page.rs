@@ -21,6 +21,14 @@ pub(super) fn page(status: StatusCode, heading: &str, content: &str) -> Response
     response
 }
 
+/// A page with a heading and a template's content.
+pub(crate) fn render(status: StatusCode, heading: &str, content: &impl askama::Template) -> Response {
+    match content.render() {
+        Ok(content) => page(status, heading, &content),
+        Err(error) => crate::Problem::internal(&error).into_response(),
+    }
+}
+
 /// Saves the user the click on the page of [`posting`].
 pub(super) const SUBMIT_SCRIPT: &str = "document.forms[0].submit();\n";
 

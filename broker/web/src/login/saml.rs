@@ -150,6 +150,7 @@ async fn accept(context: &Context, visit: &Visit, response: &str) -> Result<Resp
     let methods = METHODS.into_iter().filter_map(|name| asserted.attributes.get(name)).flatten();
     let methods = methods.map(|method| if method == MICROSOFT_MFA { "mfa".to_owned() } else { method.clone() });
     let verified = Verified {
+        local: None,
         subject: subject.unwrap_or_default(),
         address,
         name: NAMES.into_iter().find_map(first),

@@ -327,7 +327,8 @@ async fn admin(context: &Context, verified: Verified, in_browser: bool) -> Resul
     let login = log_in(context, verified, if in_browser { LogInOn::Own(hash) } else { LogInOn::Api(hash) }).await?;
     let state = context.cluster.state();
     let user = state.by_id::<User>(login.user.unwrap_or_default()).unwrap_or_default();
-    let mut roles: Vec<_> = state.roles_of(&user).map(|role| role.name()).filter(|role| *role != "none").collect();
+    let mut roles: Vec<_> =
+        state.roles_in(&login, &user).map(|role| role.name()).filter(|role| *role != "none").collect();
     roles.sort_unstable();
     roles.dedup();
     let brokers = state.rows::<Broker>().filter(|broker| !broker.removed && !broker.web.is_empty());
@@ -375,8 +376,12 @@ pub(super) async fn log_in(context: &Context, verified: Verified, on: LogInOn) -
         LogInOn::Portal(_) => "portal".to_owned(),
     };
     let row = state.by_id::<Directory>(verified.directory).and_then(|directory| directory.login);
-    let method = if row.is_some_and(|settings| settings.is_saml()) { "saml" } else { "oidc" };
-    let strength = Some(verified.strength).filter(|_| state.version() >= CAUTIOUS_SINCE).unwrap_or_default();
+    let method = match row {
+        _ if verified.local.is_some() => Login::LOCAL,
+        Some(settings) if settings.is_saml() => "saml",
+        _ => "oidc",
+    };
+    let strength = Some(verified.strength.clone()).filter(|_| state.version() >= CAUTIOUS_SINCE).unwrap_or_default();
     let body = Body::LogIn(LogIn {
         directory: verified.directory,
         subject: verified.subject.clone(),
@@ -386,15 +391,28 @@ pub(super) async fn log_in(context: &Context, verified: Verified, on: LogInOn) -
         name: name.clone(),
         refresh_token,
         on: Some(on),
-        claims: verified.claims.values.into_iter().map(|(name, values)| (name, ClaimValues { values })).collect(),
-        omitted: verified.claims.omitted.into_iter().chain(verified.lacks_time.then(|| AUTH_TIME.to_owned())).collect(),
+        claims: verified
+            .claims
+            .values
+            .clone()
+            .into_iter()
+            .map(|(name, values)| (name, ClaimValues { values }))
+            .collect(),
+        omitted: verified
+            .claims
+            .omitted
+            .iter()
+            .cloned()
+            .chain(verified.lacks_time.then(|| AUTH_TIME.to_owned()))
+            .collect(),
         methods: strength.methods,
         levels: strength.levels,
+        local: verified.local,
     });
     let result = context.propose_checked(Asker::BROKER, body, None).await;
     let after = context.cluster.state();
     let directory = after.by_id::<Directory>(verified.directory).unwrap_or_default();
-    let user = after.user_of(&directory, &verified.subject).ok().flatten();
+    let user = verified.user(&after, &directory).ok().flatten();
     let actor =
         user.as_ref().map_or_else(|| format!("directory/{}", verified.directory), |user| format!("user/{}", user.id()));
     let called = user.map_or_else(|| verified.subject.clone(), |user| user.user_name);

@@ -15,6 +15,7 @@ use rustls_pki_types::CertificateDer;
 use selvedge_broker_core::issuer::{self, Issuer};
 use selvedge_proto::tls::{self, Identity, Renewable, TimeSource};
 
+use super::acme::{Public, Resolver};
 use super::metrics::{CERTIFICATE_LEFT_SECONDS, CERTIFICATE_LOADS_TOTAL};
 
 /// How often the files are checked for changes.
@@ -74,6 +75,7 @@ struct Shown {
     chain: Vec<CertificateDer<'static>>,
     /// Expiry time; 0 if it cannot be read.
     end_ms: u64,
+    is_from_files: bool,
 }
 
 /// A certificate that is loaded but not yet in use.
@@ -126,14 +128,28 @@ impl Certificates {
         self.shown.lock().end_ms
     }
 
-    /// TLS configuration for the next connection.
+    /// Returns true if the certificate is the operator's.
+    pub(crate) fn has_files(&self) -> bool {
+        self.shown.lock().is_from_files
+    }
+
+    /// TLS configuration with the certificate in use.
     pub(crate) fn current(&self) -> Arc<ServerConfig> {
         self.current.load_full()
     }
 
+    /// TLS configuration for the next connection: also with what the log has for the public name.
+    pub(crate) fn with(&self, public: Arc<Public>) -> Arc<ServerConfig> {
+        let mut config = ServerConfig::clone(&self.current());
+        config.cert_resolver =
+            Arc::new(Resolver { public, shows_issued: !self.has_files(), usual: config.cert_resolver });
+        config.alpn_protocols.push(selvedge_acme::CHALLENGE_ALPN.to_vec());
+        Arc::new(config)
+    }
+
     /// Switches to a newer certificate if there is one. If it cannot be used, the current one stays.
-    pub(crate) fn refresh(&self) {
-        let end_ms = self.end_ms();
+    pub(crate) fn refresh(&self, public_end_ms: Option<u64>) {
+        let end_ms = public_end_ms.filter(|_| !self.has_files()).unwrap_or_else(|| self.end_ms());
         ::metrics::gauge!(CERTIFICATE_LEFT_SECONDS).set((end_ms as f64 - (tls::system_time())() as f64) / 1_000.0);
         let Some(files) = self.due() else { return };
         let source = if files.is_some() { "files" } else { "issuer" };
@@ -186,7 +202,8 @@ fn load(files: Option<Files>, signer: Option<&Signer>, own: &Renewable, tls12: b
         (None, None) => return Err(Error::None),
     };
     let end_ms = identity.validity_ms().map_or(0, |(_, end_ms)| end_ms);
-    let shown = Shown { chain: identity.chain().to_vec(), end_ms };
+    let shown =
+        Shown { chain: identity.chain().to_vec(), end_ms, is_from_files: matches!(source, Source::Files { .. }) };
     Ok(Prepared { source, config: tls::web_server(&identity, &pinned, tls12)?, shown })
 }
 

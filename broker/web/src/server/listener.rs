@@ -17,6 +17,7 @@ use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 use tower::ServiceExt as _;
 
+use super::acme;
 use super::certificate::{CHECK_INTERVAL, Certificates};
 use super::drain::Lent;
 use super::metrics::{CONNECTIONS, CONNECTIONS_REFUSED_TOTAL};
@@ -61,7 +62,9 @@ impl Web {
         let address = listener.address();
         let (stop, tasks) = (CancellationToken::new(), TaskTracker::new());
         let _ = context.certificates.set(certificates.clone());
+        tasks.spawn(stop.clone().run_until_cancelled_owned(acme::keep(context.clone())));
         let server = Server {
+            public: context.public.clone(),
             router: router::router(context, console),
             certificates,
             connections: Arc::new(Semaphore::new(CONNECTIONS_MAX)),
@@ -89,6 +92,7 @@ impl Web {
 }
 
 struct Server {
+    public: Arc<acme::Public>,
     router: Router,
     certificates: Arc<Certificates>,
     connections: Arc<Semaphore>,
@@ -105,8 +109,8 @@ impl Server {
             tokio::select! {
                 () = self.stop.cancelled() => return,
                 _ = check.tick() => {
-                    let certificates = self.certificates.clone();
-                    self.tasks.spawn_blocking(move || certificates.refresh());
+                    let (certificates, public) = (self.certificates.clone(), self.public.clone());
+                    self.tasks.spawn_blocking(move || certificates.refresh(public.end_ms()));
                 }
                 accepted = listener.accept() => match accepted {
                     Ok((stream, source)) => self.accept(stream, source),
@@ -127,7 +131,7 @@ impl Server {
         let Some(place) = self.prefixes.take(prefix(source.ip()), CONNECTIONS_PER_PREFIX_MAX) else {
             return refused("prefix_cap");
         };
-        let acceptor = TlsAcceptor::from(self.certificates.current());
+        let acceptor = TlsAcceptor::from(self.certificates.with(self.public.clone()));
         let (router, stop) = (self.router.clone(), self.stop.clone());
         self.tasks.spawn(async move {
             let _held = (permit, place, Open::new());
@@ -153,6 +157,10 @@ async fn connection(
         Ok(Err(_)) => return refused("handshake"),
         Err(_) => return refused("timeout"),
     };
+    if stream.get_ref().1.alpn_protocol() == Some(selvedge_acme::CHALLENGE_ALPN) {
+        // The handshake was the answer.
+        return;
+    }
     let (asked, mut last) = watch::channel(());
     let is_http2 = stream.get_ref().1.alpn_protocol() == Some(b"h2");
     let service = hyper::service::service_fn(move |mut request: hyper::Request<hyper::body::Incoming>| {

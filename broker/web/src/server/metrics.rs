@@ -11,10 +11,10 @@ pub const CONNECTIONS_REFUSED_TOTAL: &str = "selvedge_web_connections_refused_to
 /// Requests refused before reaching a handler, by reason (`rate`, `own_requests`, `busy`, `body`, `address`,
 /// `credential`, `role`, `stale`).
 pub const REQUESTS_REFUSED_TOTAL: &str = "selvedge_web_requests_refused_total";
-/// Logins through identity providers, by outcome (`done`, `refused` here, `failed` at the provider, `ended` because the
+/// Logins through identity providers or with local accounts, by outcome (`done`, `refused` here, `failed` at the provider, `ended` because the
 /// provider no longer confirms them).
 pub const LOGINS_TOTAL: &str = "selvedge_logins_total";
-/// Attempts to load or renew the web listener's certificate, by source (`files`, `issuer`) and outcome (`loaded`,
+/// Attempts to load or renew the web listener's certificate, by source (`files`, `issuer`, `acme`) and outcome (`loaded`,
 /// `failed`).
 pub const CERTIFICATE_LOADS_TOTAL: &str = "selvedge_web_certificate_loads_total";
 
@@ -31,7 +31,7 @@ pub(crate) fn describe() {
     metrics::describe_gauge!(CONNECTIONS, "open connections");
     metrics::describe_counter!(CONNECTIONS_REFUSED_TOTAL, "connections refused or abandoned, by reason");
     metrics::describe_counter!(REQUESTS_REFUSED_TOTAL, "requests refused before reaching a handler, by reason");
-    metrics::describe_counter!(LOGINS_TOTAL, "logins through identity providers, by outcome");
+    metrics::describe_counter!(LOGINS_TOTAL, "logins, by outcome");
     for outcome in ["done", "refused", "failed", "ended"] {
         metrics::counter!(LOGINS_TOTAL, "outcome" => outcome).increment(0);
     }
@@ -40,7 +40,9 @@ pub(crate) fn describe() {
         metrics::Unit::Seconds,
         "time until the web listener's certificate expires"
     );
-    for (source, outcome) in [("files", "loaded"), ("files", "failed"), ("issuer", "loaded"), ("issuer", "failed")] {
+    for (source, outcome) in
+        ["files", "issuer", "acme"].into_iter().flat_map(|source| [(source, "loaded"), (source, "failed")])
+    {
         // Start every series at 0, so that the first increment registers as an increase.
         metrics::counter!(CERTIFICATE_LOADS_TOTAL, "source" => source, "outcome" => outcome).increment(0);
     }

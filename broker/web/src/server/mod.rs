@@ -1,6 +1,7 @@
 //! HTTPS server: connections and their limits, the route table, request bodies and problems. Does not know what routes
 //! do.
 
+pub(crate) mod acme;
 pub(super) mod certificate;
 mod drain;
 pub(super) mod input;

@@ -17,7 +17,7 @@ use super::listener::Source;
 use super::metrics::{REQUEST_SECONDS, REQUESTS_REFUSED_TOTAL, REQUESTS_TOTAL};
 use crate::auth::{self, Need};
 use crate::read::Reading;
-use crate::{Context, Problem, api, ask, enrol, login, renew, scim};
+use crate::{Context, Problem, api, ask, download, enrol, login, renew, scim};
 
 /// Largest enrolment request body, in bytes.
 pub const ENROL_BODY_BYTES_MAX: usize = 64 * 1024;
@@ -81,6 +81,7 @@ pub(crate) fn router(context: Arc<Context>, console: Console) -> Router {
         (renew::routes(), ENROL_BODY_BYTES_MAX, Problem::into_response),
         (login::routes(), ENROL_BODY_BYTES_MAX, Problem::into_response),
         (login::pages(), ENROL_BODY_BYTES_MAX, Problem::into_response),
+        (download::routes(), ENROL_BODY_BYTES_MAX, Problem::into_response),
         (console.routes, ENROL_BODY_BYTES_MAX, Problem::into_response),
     ];
     serve(context, surfaces).layer(Extension(api)).layer(Extension(pages))

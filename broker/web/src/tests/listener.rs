@@ -77,10 +77,10 @@ async fn a_new_certificate_is_loaded_even_if_its_file_has_the_time_of_the_old_on
     let own = tls::Renewable::new(server.broker.identity.clone());
     let certificates = Certificates::new(Some(files.clone()), None, Vec::new(), own, tls::system_time(), true).unwrap();
     let first = certificates.current();
-    certificates.refresh();
+    certificates.refresh(None);
     assert!(Arc::ptr_eq(&first, &certificates.current()), "nothing has changed");
     write();
-    certificates.refresh();
+    certificates.refresh(None);
     assert!(!Arc::ptr_eq(&first, &certificates.current()));
 }
 

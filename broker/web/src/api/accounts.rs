@@ -1,0 +1,217 @@
+//! Users of the local directory: inviting, resetting, regrouping, unlocking and deleting them.
+
+use std::sync::Arc;
+
+use axum::extract::State;
+use axum::http::StatusCode;
+use axum::response::Response;
+use selvedge_domain::command::{AddUser, Body, ChangeUser, GroupChanges, Invite, UserChange};
+use selvedge_domain::rows::{Account, User};
+use selvedge_domain::state::{IndexKey, Table};
+use selvedge_domain::{Id, State as Applied};
+use serde::{Deserialize, Serialize};
+use unicode_normalization::UnicodeNormalization as _;
+use utoipa::ToSchema;
+
+use super::access::shown_before;
+use super::explain::user_id;
+use super::no_randomness;
+use crate::auth::Caller;
+use crate::change::{Changed, ChangedInfo, Wanted};
+use crate::input::Input;
+use crate::{Context, Problem, new_secret, sha256};
+
+const INVITATION_PREFIX: &str = "svi_";
+const LIFE_S_DEFAULT: u64 = 3 * 24 * 3_600;
+
+/// A user to invite.
+#[derive(Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+pub(super) struct NewUser {
+    /// The name to sign in with, usually an e-mail address.
+    user_name: String,
+    /// The name that people know.
+    #[serde(default)]
+    display_name: String,
+    /// Local groups, which are created if they are missing.
+    #[serde(default)]
+    groups: Vec<String>,
+    /// Gives the account the role `owner`.
+    #[serde(default)]
+    owner: bool,
+    /// How long the invitation is valid, in seconds; three days by default.
+    life_s: Option<u64>,
+}
+
+/// A local user to reset.
+#[derive(Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+pub(super) struct UserReset {
+    /// `userName` or ID.
+    user: String,
+    /// Whether the account has the role `owner` from now on; unchanged if omitted.
+    owner: Option<bool>,
+    /// How long the invitation is valid, in seconds; three days by default.
+    life_s: Option<u64>,
+}
+
+/// Changes to the groups of a local user.
+#[derive(Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+pub(super) struct UserGroups {
+    /// `userName` or ID.
+    user: String,
+    /// Groups to join, which are created if they are missing.
+    #[serde(default)]
+    add: Vec<String>,
+    /// Groups to leave.
+    #[serde(default)]
+    remove: Vec<String>,
+}
+
+/// A local user.
+#[derive(Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+pub(super) struct WhichLocalUser {
+    /// `userName` or ID.
+    user: String,
+}
+
+/// A new invitation.
+#[derive(Serialize, ToSchema)]
+pub(super) struct Invited {
+    /// ID of the user.
+    id: String,
+    /// The link at which the user chooses a passkey or a password. It is shown only once.
+    invitation: String,
+    /// Expiry: cluster time in milliseconds.
+    expires_ms: u64,
+    #[serde(flatten)]
+    changed: ChangedInfo,
+}
+
+/// Creates a user in the local directory, and returns their invitation.
+#[utoipa::path(post, operation_id = "add_user", path = "/api/v1/users/add", tag = "identity", request_body = NewUser,
+    responses((status = 201, body = Invited), (status = 409, body = Problem), (status = 422, body = Problem)))]
+pub(super) async fn add(
+    State(context): State<Arc<Context>>,
+    caller: Caller,
+    wanted: Wanted,
+    Input(new): Input<NewUser>,
+) -> Result<Response, Problem> {
+    let (secret, invite) = invitation(new.life_s, Some(new.owner))?;
+    let (user_name, groups) = (new.user_name.nfc().collect::<String>(), composed(&new.groups));
+    let target = format!("user:{user_name}");
+    let body = Body::AddUser(AddUser { user_name, display_name: new.display_name, groups, invite });
+    invited(&context, &context.change(&caller, &wanted, "user.add", &target, body).await?, &secret)
+}
+
+/// Voids the passkey or password of a local user, ends their logins, and returns a new invitation.
+#[utoipa::path(post, operation_id = "reset_user", path = "/api/v1/users/reset", tag = "identity", request_body = UserReset,
+    responses((status = 201, body = Invited), (status = 404, body = Problem), (status = 409, body = Problem)))]
+pub(super) async fn reset(
+    State(context): State<Arc<Context>>,
+    caller: Caller,
+    wanted: Wanted,
+    Input(reset): Input<UserReset>,
+) -> Result<Response, Problem> {
+    let (secret, invite) = invitation(reset.life_s, reset.owner)?;
+    let changed = change(&context, &caller, &wanted, &reset.user, UserChange::Reset(invite)).await?;
+    invited(&context, &changed, &secret)
+}
+
+/// Changes the groups of a local user.
+#[utoipa::path(post, operation_id = "regroup_user", path = "/api/v1/users/groups", tag = "identity", request_body = UserGroups,
+    responses((status = 200, body = ChangedInfo), (status = 404, body = Problem), (status = 409, body = Problem)))]
+pub(super) async fn regroup(
+    State(context): State<Arc<Context>>,
+    caller: Caller,
+    wanted: Wanted,
+    Input(groups): Input<UserGroups>,
+) -> Result<Response, Problem> {
+    let changes = UserChange::Groups(GroupChanges { add: composed(&groups.add), remove: composed(&groups.remove) });
+    let changed = change(&context, &caller, &wanted, &groups.user, changes).await?;
+    Ok(changed.answer(StatusCode::OK, changed.info(&context)))
+}
+
+/// Ends the lock-out of a local user.
+#[utoipa::path(post, operation_id = "unlock_user", path = "/api/v1/users/unlock", tag = "identity", request_body = WhichLocalUser,
+    responses((status = 200, body = ChangedInfo), (status = 404, body = Problem)))]
+pub(super) async fn unlock(
+    State(context): State<Arc<Context>>,
+    caller: Caller,
+    wanted: Wanted,
+    Input(which): Input<WhichLocalUser>,
+) -> Result<Response, Problem> {
+    let changed = change(&context, &caller, &wanted, &which.user, UserChange::Unlock(())).await?;
+    Ok(changed.answer(StatusCode::OK, changed.info(&context)))
+}
+
+/// Deletes a local user, which ends their sessions.
+#[utoipa::path(post, operation_id = "delete_user", path = "/api/v1/users/delete", tag = "identity", request_body = WhichLocalUser,
+    responses((status = 200, body = ChangedInfo), (status = 404, body = Problem)))]
+pub(super) async fn delete(
+    State(context): State<Arc<Context>>,
+    caller: Caller,
+    wanted: Wanted,
+    Input(which): Input<WhichLocalUser>,
+) -> Result<Response, Problem> {
+    let changed = change(&context, &caller, &wanted, &which.user, UserChange::Delete(())).await?;
+    Ok(changed.answer(StatusCode::OK, changed.info(&context)))
+}
+
+/// The state of a user's account, for lists; none if they have none.
+pub(super) fn status(state: &Applied, user: Id) -> Option<&'static str> {
+    let account = state.by_id::<Account>(user)?;
+    Some(match account.invitation {
+        Some(invitation) if state.invited(&invitation.secret_sha256, state.time_ms()).is_ok() => "invited",
+        _ if account.passkey.is_some() => "passkey",
+        _ if state.secret(Table::Account, user, Account::PASSWORD).is_none() => "expired",
+        _ if account.locked_until_ms > state.time_ms() => "locked",
+        _ => "password",
+    })
+}
+
+async fn change(
+    context: &Arc<Context>,
+    caller: &Caller,
+    wanted: &Wanted,
+    name: &str,
+    change: UserChange,
+) -> Result<Changed, Problem> {
+    let state = context.newest().await?;
+    let local = state.local_directory().and_then(|local| state.find::<User>(IndexKey::scoped(local.id(), name)));
+    let user = local.map_or_else(|| user_id(&state, name), |user| Ok(user.id()))?;
+    let action = match change {
+        UserChange::Reset(_) => "user.reset",
+        UserChange::Groups(_) => "user.groups",
+        UserChange::Unlock(()) => "user.unlock",
+        UserChange::Delete(()) => "user.delete",
+    };
+    let body = Body::ChangeUser(ChangeUser { user, change: Some(change) });
+    context.change(caller, wanted, action, &format!("user/{user}"), body).await
+}
+
+/// Terminals of different systems compose accents differently.
+fn composed(names: &[String]) -> Vec<String> {
+    names.iter().map(|name| name.nfc().collect()).collect()
+}
+
+fn invitation(life_s: Option<u64>, is_owner: Option<bool>) -> Result<(String, Invite), Problem> {
+    let secret = new_secret(INVITATION_PREFIX).ok_or_else(no_randomness)?;
+    let life_ms = life_s.unwrap_or(LIFE_S_DEFAULT).saturating_mul(1_000);
+    let invite = Invite { secret_sha256: sha256(&secret).to_vec(), life_ms, is_owner };
+    Ok((secret, invite))
+}
+
+fn invited(context: &Context, changed: &Changed, secret: &str) -> Result<Response, Problem> {
+    let account = changed.state(context)?.find::<Account>(IndexKey::secret(&sha256(secret)));
+    let (id, invitation) = account.and_then(|it| Some((it.id(), it.invitation?))).ok_or_else(shown_before)?;
+    let invited = Invited {
+        id: id.to_string(),
+        invitation: format!("{}/login/invitation?code={secret}", context.login.public_url),
+        expires_ms: invitation.expires_ms,
+        changed: changed.info(context),
+    };
+    Ok(changed.answer(StatusCode::CREATED, invited))
+}

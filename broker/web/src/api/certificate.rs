@@ -1,0 +1,63 @@
+//! The certificate that browsers get.
+
+use std::sync::Arc;
+
+use axum::Json;
+use axum::extract::State;
+use serde::Serialize;
+use utoipa::ToSchema;
+
+use super::health::{Finding, certificate_ends};
+use crate::Context;
+
+/// Time left on the certificate that needs attention.
+const LEFT_MS_MIN: u64 = 7 * 24 * 3_600_000;
+
+/// The certificate that the answering broker shows for the cluster's public name.
+#[derive(Serialize, ToSchema)]
+pub(super) struct CertificateView {
+    /// The public name.
+    name: String,
+    /// `files`, `acme`, or `issuer`, which browsers do not trust.
+    source: &'static str,
+    /// Expiry: cluster time in milliseconds.
+    ends_ms: Option<u64>,
+    /// Why the last ACME order failed; null if it did not, or this broker orders none.
+    error: Option<String>,
+}
+
+/// Says where the certificate for the cluster's public name comes from.
+#[utoipa::path(get, operation_id = "show_certificate", path = "/api/v1/certificate", tag = "cluster",
+    responses((status = 200, body = CertificateView)))]
+pub(super) async fn show(State(context): State<Arc<Context>>) -> Json<CertificateView> {
+    Json(view(&context))
+}
+
+fn view(context: &Context) -> CertificateView {
+    let own_ms = context.certificates.get().map(|certificates| certificates.end_ms());
+    let (source, ends_ms) = match context.public.end_ms() {
+        _ if context.has_files() => ("files", own_ms),
+        Some(end_ms) => ("acme", Some(end_ms)),
+        None => ("issuer", own_ms),
+    };
+    let orders = context.site.acme.is_some() && !context.has_files();
+    let error = context.public.row().map(|row| row.error).filter(|error| orders && !error.is_empty());
+    CertificateView { name: context.public.name.clone(), source, ends_ms, error }
+}
+
+pub(super) fn findings(context: &Context, broker: &str, now_ms: u64) -> Option<Finding> {
+    let CertificateView { name, source, ends_ms, error } = view(context);
+    if let Some(error) = error {
+        let message = format!("cannot obtain a certificate for `{name}`: {error}");
+        let next = "correct that, then restart a broker to try again at once; or set `web.certificate` and `web.key`";
+        return Some(Finding::new("acme_failed", name, message, next));
+    }
+    let next = match source {
+        // Some authorities issue certificates for a few days only.
+        "acme" if context.site.acme.is_some() => return None,
+        "acme" => "make sure that a running broker has `acme.agree_to_terms = true`",
+        _ => "replace the files `web.certificate` and `web.key`; the broker loads them within seconds",
+    };
+    let end_ms = ends_ms.filter(|end_ms| *end_ms < now_ms + LEFT_MS_MIN)?;
+    Some(certificate_ends(&format!("web listener of broker `{broker}`"), end_ms, now_ms, next))
+}

@@ -1,0 +1,121 @@
+//! The packages that an operator has put in a folder, with a page and an install script. Anybody may download them.
+//!
+//! **Invariant:** only files with the name of a package are served, whatever else is in the folder.
+
+mod folder;
+
+use std::net::IpAddr;
+use std::sync::Arc;
+use std::time::Duration;
+
+use askama::Template;
+use axum::Extension;
+use axum::body::Body;
+use axum::extract::{Path, State};
+use axum::http::{StatusCode, header};
+use axum::response::{IntoResponse as _, Redirect, Response};
+use axum::routing::get;
+use futures::StreamExt as _;
+use selvedge_proto::places::{Places, prefix};
+use tokio::sync::{Semaphore, mpsc};
+use tokio_stream::wrappers::ReceiverStream;
+use tokio_util::io::ReaderStream;
+
+use crate::auth::Need;
+use crate::listener::Source;
+use crate::login::page::render;
+use crate::router::Route;
+use crate::{Context, Problem};
+use folder::Package;
+pub(crate) use folder::version_numbers;
+
+const SCRIPT: &str = include_str!("install.sh");
+/// Downloads at a time, in all and from one address prefix.
+const DOWNLOADS_MAX: usize = 64;
+const DOWNLOADS_PER_PREFIX_MAX: usize = 16;
+const CHUNK_BYTES: usize = 64 * 1_024;
+/// A download ends if it takes longer than this to accept a chunk.
+const STALL_TIMEOUT: Duration = Duration::from_secs(30);
+
+pub(crate) struct Slots {
+    all: Arc<Semaphore>,
+    by_prefix: Places<IpAddr>,
+}
+
+impl Default for Slots {
+    fn default() -> Self {
+        Self { all: Arc::new(Semaphore::new(DOWNLOADS_MAX)), by_prefix: Places::default() }
+    }
+}
+
+pub(crate) fn routes() -> Vec<Route> {
+    let route = |path: &str, handlers| Route { path: path.to_owned(), need: Need::Nothing, read: None, handlers };
+    vec![
+        route("/", get(async || Redirect::to("/download"))),
+        route("/download", get(page)),
+        route("/download/install.sh", get(script)),
+        route("/download/{name}", get(file)),
+    ]
+}
+
+impl Context {
+    /// URL of the install script, if there are packages and `curl` can be expected to trust it.
+    pub async fn install_url(&self) -> Option<String> {
+        let is_offered = self.is_trusted() && !folder::newest(&self.site.packages).await.is_empty();
+        is_offered.then(|| format!("{}/download/install.sh", self.login.public_url))
+    }
+
+    /// The line with which a user signs in on a laptop.
+    pub(crate) async fn laptop_command(&self) -> String {
+        let host = self.login.public_url.trim_start_matches("https://");
+        let pin = if self.is_trusted() { String::new() } else { format!(" --pin {}", self.anchors.pin()) };
+        selvedge_domain::join::command(&format!("{host}{pin}"), self.install_url().await.as_deref())
+    }
+}
+
+#[derive(Template)]
+#[template(path = "download.html")]
+struct Page {
+    command: String,
+    packages: Vec<Package>,
+}
+
+async fn page(State(context): State<Arc<Context>>) -> Response {
+    let page = Page { command: context.laptop_command().await, packages: folder::newest(&context.site.packages).await };
+    render(StatusCode::OK, "Connect this machine", &page)
+}
+
+async fn script(State(context): State<Arc<Context>>) -> Response {
+    let packages = folder::newest(&context.site.packages).await;
+    let names: Vec<_> = packages.iter().map(|package| package.name.as_str()).collect();
+    let url = context.login.public_url.replace('\'', "%27");
+    let text = SCRIPT.replace("@PACKAGES@", &names.join(" ")).replace("@URL@", &url);
+    ([(header::CONTENT_TYPE, "text/plain; charset=utf-8")], text).into_response()
+}
+
+async fn file(
+    State(context): State<Arc<Context>>,
+    Extension(Source(source)): Extension<Source>,
+    Path(name): Path<String>,
+) -> Result<Response, Problem> {
+    let slots = &context.downloads;
+    let slot = slots.all.clone().try_acquire_owned().ok();
+    let slot = slot.zip(slots.by_prefix.take(prefix(source.ip()), DOWNLOADS_PER_PREFIX_MAX));
+    let slot = slot.ok_or_else(|| Problem::too_many(5))?;
+    let found = folder::open(&context.site.packages, &name).await;
+    let (file, bytes) = found.ok_or_else(|| Problem::not_found("package not found: see `/download`"))?;
+    let (sender, chunks) = mpsc::channel(2);
+    // A task of its own: a body is not polled while its reader stalls, and would keep the slot.
+    tokio::spawn(async move {
+        let mut file = ReaderStream::with_capacity(file, CHUNK_BYTES);
+        while let Some(chunk) = file.next().await {
+            if sender.send_timeout(chunk, STALL_TIMEOUT).await.is_err() {
+                break;
+            }
+        }
+        drop(slot);
+    });
+    let headers =
+        [(header::CONTENT_TYPE, "application/octet-stream".to_owned()), (header::CONTENT_LENGTH, bytes.to_string())];
+    Ok((headers, Body::from_stream(ReceiverStream::new(chunks))).into_response())
+}

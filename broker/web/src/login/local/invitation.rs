@@ -1,0 +1,166 @@
+//! An invited user chooses a passkey or a password. Opening the link uses nothing up: mail filters open links too.
+
+use std::sync::Arc;
+
+use askama::Template;
+use axum::Extension;
+use axum::extract::rejection::FormRejection;
+use axum::extract::{Form, Query, State};
+use axum::http::{HeaderMap, StatusCode};
+use axum::response::Response;
+use base64::Engine as _;
+use base64::engine::general_purpose::STANDARD;
+use selvedge_domain::command::AcceptInvitation;
+use selvedge_domain::rows::{AdminRole, User};
+use selvedge_domain::{Asker, Body};
+use selvedge_proto::places::prefix;
+use serde::{Deserialize, Serialize};
+
+use super::otp::Seed;
+use super::passkey::Answer;
+use super::password::{CHARS_MAX, CHARS_MIN, Stored};
+use super::{Entered, check_own_page, verified};
+use crate::change::By;
+use crate::enrol::take;
+use crate::limit::Who;
+use crate::listener::Source;
+use crate::login::browser::{Asked, Stop, console_request};
+use crate::login::console_cookie::with_cookie;
+use crate::login::page::render;
+use crate::login::sealed::{Step, from_text, to_text};
+use crate::login::terminal::{console, no_randomness};
+use crate::{Context, sha256};
+
+/// What the page carries until the user has chosen.
+#[derive(Serialize, Deserialize)]
+struct Choosing {
+    secret_sha256: [u8; 32],
+    seed: Seed,
+}
+
+impl Step for Choosing {
+    const NAME: &'static str = "invitation";
+}
+
+#[derive(Template)]
+#[template(path = "invitation.html")]
+struct Page<'a> {
+    user_name: &'a str,
+    user_id: String,
+    state: String,
+    challenge: String,
+    seed: String,
+    qr: String,
+    password_chars_min: usize,
+    problem: &'a str,
+    /// Show the form for a password at once.
+    is_open: bool,
+}
+
+#[derive(Template)]
+#[template(path = "invited.html")]
+struct Done {
+    is_administrator: bool,
+    command: String,
+}
+
+#[derive(Deserialize)]
+pub(super) struct Link {
+    code: String,
+}
+
+pub(super) async fn show(
+    State(context): State<Arc<Context>>,
+    Extension(source): Extension<Source>,
+    link: Asked<Link>,
+) -> Result<Response, Stop> {
+    let secret_sha256 = sha256(link.as_ref().map_or("", |Query(link)| link.code.trim()));
+    let user = invited(&context, source, &secret_sha256).await?;
+    form(&context, &user, &Choosing { secret_sha256, seed: Seed::generate().ok_or_else(no_randomness)? }, "")
+}
+
+pub(super) async fn accept(
+    State(context): State<Arc<Context>>,
+    Extension(source): Extension<Source>,
+    headers: HeaderMap,
+    entered: Result<Form<Entered>, FormRejection>,
+) -> Result<Response, Stop> {
+    check_own_page(&headers)?;
+    let entered = entered.map(|Form(entered)| entered).unwrap_or_default();
+    let choosing: Choosing = from_text(&context, &entered.state)
+        .ok_or_else(|| Stop::new(StatusCode::GONE, "This page has expired", "Open the invitation again."))?;
+    let user = invited(&context, source, &choosing.secret_sha256).await?;
+    let mut accept = AcceptInvitation { secret_sha256: choosing.secret_sha256.to_vec(), ..Default::default() };
+    let again = |problem: &str| form(&context, &user, &choosing, problem);
+    if !entered.passkey.is_empty() {
+        match Answer::parse(&entered.passkey).and_then(|answer| answer.created(entered.expected(&context))) {
+            Ok(passkey) => accept.passkey = Some(passkey),
+            Err(error) => return again(&format!("The passkey did not work: {error}.")),
+        }
+    } else if !(CHARS_MIN..=CHARS_MAX).contains(&entered.password.chars().count()) {
+        return again(&format!("The password must have {CHARS_MIN} to {CHARS_MAX} characters."));
+    } else if entered.password.to_lowercase() == user.user_name.to_lowercase() {
+        return again("The password must not be your user name.");
+    } else if let Some(step) = choosing.seed.step_of(&entered.code, context.cluster.now_ms()) {
+        let stored = Stored::new(&context, &entered.password, choosing.seed.clone()).await?;
+        (accept.password, accept.otp_step) = (Some(stored.seal(&context, user.id())?), step);
+    } else {
+        return again("The code is wrong. Enter the one that the app shows now, and check the clock of its device.");
+    }
+    // The account must get its audit record even if the browser disconnects.
+    let task = tokio::spawn(create(context, source, user, accept));
+    task.await.map_err(|error| crate::Problem::internal(&error))?
+}
+
+async fn create(context: Arc<Context>, source: Source, user: User, accept: AcceptInvitation) -> Result<Response, Stop> {
+    let (before, by_passkey) = (context.cluster.state(), accept.passkey.is_some());
+    let result = context.propose_checked(Asker::BROKER, Body::AcceptInvitation(accept), None).await;
+    let actor = format!("user/{}", user.id());
+    let by = By { actor: &actor, name: &user.user_name, source: &source.0.to_string() };
+    context.record(by, "user.accept", &actor, &before, &result).await;
+    result.map_err(|error| match crate::Problem::from(error) {
+        problem if problem.status == StatusCode::FORBIDDEN.as_u16() => unusable(&problem.detail),
+        problem => problem.into(),
+    })?;
+    let is_administrator = before.roles_of(&user).any(|role| role != AdminRole::Unspecified);
+    let done = Done { is_administrator, command: context.laptop_command().await };
+    let page = render(StatusCode::OK, "Your account is ready", &done);
+    if !is_administrator {
+        return Ok(page);
+    }
+    // If this fails, the console asks them to sign in.
+    match console(&context, verified(&context, console_request(&context, source.0.ip()), &user, by_passkey)).await {
+        Ok(credential) => Ok(with_cookie(page, &credential)),
+        Err(_) => Ok(page),
+    }
+}
+
+async fn invited(context: &Context, Source(source): Source, secret_sha256: &[u8]) -> Result<User, Stop> {
+    take(context, Who::Enrolments(prefix(source.ip())))?;
+    // Another broker may have made the invitation a moment ago.
+    let found = context.newest().await?.invited(secret_sha256, context.cluster.now_ms());
+    found.map(|(user, _)| user).map_err(|why| unusable(&why.message))
+}
+
+fn unusable(why: &str) -> Stop {
+    let why = format!("Ask your administrator for a new one: {why}.");
+    Stop::new(StatusCode::GONE, "This invitation does not work", why)
+}
+
+fn form(context: &Context, user: &User, choosing: &Choosing, problem: &str) -> Result<Response, Stop> {
+    let state = to_text(context, choosing)?;
+    let page = Page {
+        user_name: &user.user_name,
+        user_id: user.id().to_string(),
+        challenge: STANDARD.encode(sha256(&state)),
+        state,
+        seed: choosing.seed.text(),
+        qr: choosing.seed.qr_code(&context.public.name, &user.user_name).unwrap_or_default(),
+        password_chars_min: CHARS_MIN,
+        problem,
+        // Browsers refuse passkeys on pages whose certificate they do not trust.
+        is_open: !problem.is_empty() || !context.is_trusted(),
+    };
+    let status = if problem.is_empty() { StatusCode::OK } else { StatusCode::UNPROCESSABLE_ENTITY };
+    Ok(render(status, "Create your account", &page))
+}

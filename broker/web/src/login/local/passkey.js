@@ -1,0 +1,56 @@
+// Makes a passkey, or signs with one, and sends the result with the page's form. Passwords work without this script.
+(() => {
+  const form = /** @type {HTMLFormElement} */ (document.querySelector('form[data-passkey]'));
+  const problem = /** @type {HTMLElement} */ (document.querySelector('.problem'));
+  const offerPassword = () => document.querySelector('details')?.setAttribute('open', '');
+  if (!window.PublicKeyCredential) return offerPassword();
+
+  /** @param {ArrayBuffer | null} bytes */
+  const encoded = (bytes) => btoa(String.fromCharCode(...new Uint8Array(bytes ?? new ArrayBuffer(0))));
+  const challenge = Uint8Array.from(atob(form.dataset.challenge ?? ''), (c) => c.charCodeAt(0));
+
+  async function create() {
+    const name = form.dataset.name ?? '';
+    const credential = await navigator.credentials.create({
+      publicKey: {
+        challenge,
+        rp: { name: 'Selvedge' },
+        user: { id: new TextEncoder().encode(form.dataset.user), name, displayName: name },
+        pubKeyCredParams: [-7, -8, -257].map((alg) => ({ type: 'public-key', alg })),
+        authenticatorSelection: { residentKey: 'required', requireResidentKey: true, userVerification: 'required' },
+      },
+    });
+    const response = /** @type {AuthenticatorAttestationResponse} */ (/** @type {PublicKeyCredential} */ (credential).response);
+    return {
+      client_data: encoded(response.clientDataJSON),
+      authenticator_data: encoded(response.getAuthenticatorData()),
+      public_key: encoded(response.getPublicKey()),
+      algorithm: response.getPublicKeyAlgorithm(),
+    };
+  }
+
+  async function get() {
+    const credential = await navigator.credentials.get({ publicKey: { challenge, userVerification: 'required' } });
+    const response = /** @type {AuthenticatorAssertionResponse} */ (/** @type {PublicKeyCredential} */ (credential).response);
+    return {
+      client_data: encoded(response.clientDataJSON),
+      authenticator_data: encoded(response.authenticatorData),
+      signature: encoded(response.signature),
+      user: encoded(response.userHandle),
+    };
+  }
+
+  form.hidden = false;
+  form.addEventListener('submit', async (event) => {
+    event.preventDefault();
+    try {
+      const result = await (form.dataset.passkey === 'create' ? create() : get());
+      /** @type {HTMLInputElement} */ (form.elements.namedItem('passkey')).value = JSON.stringify(result);
+      form.submit();
+    } catch (error) {
+      problem.textContent = `The passkey did not work: ${error instanceof Error ? error.message : error}`;
+      problem.hidden = false;
+      offerPassword();
+    }
+  });
+})();

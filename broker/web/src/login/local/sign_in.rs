@@ -1,0 +1,189 @@
+//! Signing in with a passkey, or with a password and a one-time password.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use askama::Template;
+use axum::Extension;
+use axum::extract::rejection::FormRejection;
+use axum::extract::{Form, Query, State};
+use axum::http::{HeaderMap, StatusCode};
+use axum::response::{IntoResponse as _, Response};
+use base64::Engine as _;
+use base64::engine::general_purpose::STANDARD;
+use selvedge_broker_audit::{AdminChange, clipped};
+use selvedge_cluster::ProposeError;
+use selvedge_domain::command::{AccountUse, AskLoginCode, UseAccount};
+use selvedge_domain::rows::{Account, User};
+use selvedge_domain::state::IndexKey;
+use selvedge_domain::{Asker, Body, RejectedCode};
+use selvedge_proto::places::prefix;
+use serde::Deserialize;
+use tokio::time::{Instant, sleep_until};
+
+use super::passkey::{self, Answer};
+use super::password::Stored;
+use super::{Entered, check_own_page, local_user, verified};
+use crate::enrol::take;
+use crate::limit::Who;
+use crate::listener::Source;
+use crate::login::browser::{Asked, Stop, outdated, proceed, stopped};
+use crate::login::page::render;
+use crate::login::sealed::{from_text, seal, to_text};
+use crate::login::{LOGIN_MS, Request};
+use crate::metrics::LOGINS_TOTAL;
+use crate::{Context, Problem, sha256, spelling};
+
+/// A refused password is answered no sooner, so that the time does not tell which names exist.
+const REFUSAL_DELAY: Duration = Duration::from_millis(1_500);
+const WRONG: &str = "The name, the password or the code is wrong. Each code works once. After five failures, the \
+    password is locked for at least 15 minutes.";
+
+#[derive(Template)]
+#[template(path = "local.html")]
+struct Page<'a> {
+    state: String,
+    challenge: String,
+    user_name: &'a str,
+    problem: &'a str,
+}
+
+#[derive(Deserialize)]
+pub(super) struct Link {
+    request: String,
+}
+
+/// Why a user is not signed in.
+enum Refusal {
+    /// They can try again.
+    Denied(String),
+    Broker(Problem),
+}
+
+impl From<Problem> for Refusal {
+    fn from(problem: Problem) -> Self {
+        Self::Broker(problem)
+    }
+}
+
+impl From<passkey::Error> for Refusal {
+    fn from(error: passkey::Error) -> Self {
+        Self::Denied(error.to_string())
+    }
+}
+
+impl From<ProposeError> for Refusal {
+    fn from(error: ProposeError) -> Self {
+        match error {
+            ProposeError::Refused(why) if why.code == RejectedCode::Forbidden => Self::Denied(why.message),
+            ProposeError::Refused(why) if why.code == RejectedCode::Conflict => {
+                Self::Denied("this answer was used before".to_owned())
+            }
+            error => Self::Broker(error.into()),
+        }
+    }
+}
+
+pub(super) async fn show(State(context): State<Arc<Context>>, link: Asked<Link>) -> Response {
+    let request = link.ok().and_then(|Query(link)| current(&context, &link.request));
+    request.map_or_else(outdated, |request| form(&context, &request))
+}
+
+/// The page on which users sign in.
+pub(in crate::login) fn form(context: &Context, request: &Request) -> Response {
+    form_with(context, request, "", "")
+}
+
+pub(super) async fn submit(
+    State(context): State<Arc<Context>>,
+    Extension(source): Extension<Source>,
+    headers: HeaderMap,
+    entered: Result<Form<Entered>, FormRejection>,
+) -> Result<Response, Stop> {
+    check_own_page(&headers)?;
+    let entered = entered.map(|Form(entered)| entered).unwrap_or_default();
+    let Some(request) = current(&context, &entered.state) else { return Ok(outdated()) };
+    let (by_passkey, not_before) = (!entered.passkey.is_empty(), Instant::now() + REFUSAL_DELAY);
+    let caller = prefix(source.0.ip());
+    take(&context, if by_passkey { Who::Enrolments(caller) } else { Who::Failures(caller) })?;
+    let outcome = match by_passkey {
+        true => with_passkey(&context, &request, &entered).await,
+        false => with_password(&context, source, &entered).await,
+    };
+    let why = match outcome {
+        Ok(user) => {
+            let directory = context.cluster.state().local_directory().unwrap_or_default();
+            let proceeded = proceed(&context, &directory, verified(&context, request.clone(), &user, by_passkey)).await;
+            return Ok(proceeded.unwrap_or_else(|stop| stopped(&context, &request, stop)));
+        }
+        Err(Refusal::Broker(problem)) => return Err(problem.into()),
+        Err(Refusal::Denied(why)) => why,
+    };
+    ::metrics::counter!(LOGINS_TOTAL, "outcome" => "refused").increment(1);
+    if by_passkey {
+        return Ok(form_with(&context, &request, "", &format!("Signing in did not work: {why}.")));
+    }
+    sleep_until(not_before).await;
+    Ok(form_with(&context, &request, &entered.user, WRONG))
+}
+
+async fn with_passkey(context: &Context, request: &Request, entered: &Entered) -> Result<User, Refusal> {
+    let (answer, state) = (Answer::parse(&entered.passkey)?, context.newest().await?);
+    let found = answer.user().and_then(|id| Some((state.by_id::<User>(id)?, state.by_id::<Account>(id)?.passkey?)));
+    let (user, passkey) = found.ok_or(passkey::Error::Unknown)?;
+    let counter = answer.signed_by(&passkey, entered.expected(context))?;
+    // Remembered like the code of a login, for longer than the page is valid.
+    let once = AskLoginCode { code_sha256: sha256(&entered.state).to_vec(), request: seal(context, request)? };
+    context.propose_checked(Asker::BROKER, Body::AskLoginCode(once), None).await?;
+    record_use(context, &user, AccountUse::Passkey(counter)).await?;
+    Ok(user)
+}
+
+async fn with_password(context: &Context, source: Source, entered: &Entered) -> Result<User, Refusal> {
+    let unknown = || Refusal::Denied("no such account".to_owned());
+    let state = context.newest().await?;
+    let directory = state.local_directory().ok_or_else(unknown)?.id();
+    let find = |name: &str| state.find::<User>(IndexKey::scoped(directory, name));
+    let user = find(&spelling::known(entered.user.trim(), |name| find(name).is_some())).ok_or_else(unknown)?;
+    let stored = Stored::of(context, user.id())?.ok_or_else(unknown)?;
+    record_use(context, &user, AccountUse::Attempt(())).await?;
+    let is_right = stored.has(context, &entered.password).await?;
+    let outcome = match stored.seed.step_of(&entered.code, context.cluster.now_ms()) {
+        _ if !is_right => "wrong_password",
+        None => "wrong_code",
+        Some(step) => match record_use(context, &user, AccountUse::Password(step)).await {
+            Err(Refusal::Denied(_)) => "used_code",
+            recorded => return recorded.map(|()| user),
+        },
+    };
+    let record = AdminChange {
+        actor: format!("user/{}", user.id()),
+        actor_name: clipped(&user.user_name),
+        action: "login".to_owned(),
+        target: "password".to_owned(),
+        outcome: outcome.to_owned(),
+        source: source.0.to_string(),
+        ..AdminChange::default()
+    };
+    context.audit.note_change(record).await;
+    Err(Refusal::Denied(outcome.to_owned()))
+}
+
+async fn record_use(context: &Context, user: &User, how: AccountUse) -> Result<(), Refusal> {
+    let body = Body::UseAccount(UseAccount { user: local_user(user), how: Some(how) });
+    Ok(context.propose_checked(Asker::BROKER, body, None).await.map(drop)?)
+}
+
+fn current(context: &Context, text: &str) -> Option<Request> {
+    from_text::<Request>(context, text).filter(|request| context.cluster.now_ms() < request.at_ms + LOGIN_MS)
+}
+
+fn form_with(context: &Context, request: &Request, user_name: &str, problem: &str) -> Response {
+    // Sealed anew, which gives each page a challenge of its own.
+    let state = match to_text(context, request) {
+        Ok(state) => state,
+        Err(problem) => return Stop::from(problem).into_response(),
+    };
+    let status = if problem.is_empty() { StatusCode::OK } else { StatusCode::FORBIDDEN };
+    render(status, "Sign in", &Page { challenge: STANDARD.encode(sha256(&state)), state, user_name, problem })
+}

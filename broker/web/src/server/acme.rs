@@ -1,0 +1,199 @@
+//! The certificate for the cluster's public name, from an ACME authority.
+//!
+//! **Invariant:** challenge and certificate are in the log, so every `web` broker serves both, whichever one ordered.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use arc_swap::ArcSwapOption;
+use rustls::server::{ClientHello, ResolvesServerCert};
+use rustls::sign::CertifiedKey;
+use selvedge_acme::{Account, CHALLENGE_ALPN, Failure, ORDER_TIMEOUT, RETRY, Settings};
+use selvedge_broker_core::secrets::Field;
+use selvedge_cluster::{Cluster, Done};
+use selvedge_domain::command::{OrderCertificate, OrderStep, SealedField};
+use selvedge_domain::rows::{Sealed, SecretScope, WebCertificate};
+use selvedge_domain::state::{IndexKey, Table};
+use selvedge_domain::{Asker, Body};
+use selvedge_proto::tls::{Identity, PINNED_ALPN};
+use tokio::time::{Instant, sleep, timeout};
+
+use super::metrics::CERTIFICATE_LOADS_TOTAL;
+use crate::Context;
+
+const LOOK_INTERVAL: Duration = Duration::from_millis(500);
+/// How long other brokers leave an order to the one that began it.
+const RESERVE_MS: u64 = 120_000;
+/// How long to wait until every broker has the challenge.
+const SPREAD_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// What the log has for the public name.
+pub(crate) struct Public {
+    pub name: String,
+    cluster: Cluster,
+    issued: ArcSwapOption<Issued>,
+}
+
+struct Issued {
+    sealed: Sealed,
+    identity: Identity,
+    end_ms: u64,
+}
+
+impl Public {
+    pub fn new(cluster: Cluster, public_url: &str) -> Arc<Self> {
+        let name = reqwest::Url::parse(public_url).ok().and_then(|url| url.host_str().map(str::to_owned));
+        Arc::new(Self { name: name.unwrap_or_default(), cluster, issued: ArcSwapOption::empty() })
+    }
+
+    pub fn row(&self) -> Option<WebCertificate> {
+        self.cluster.state().find(IndexKey::name(&self.name))
+    }
+
+    /// When the certificate expires; none if there is no valid one.
+    pub fn end_ms(&self) -> Option<u64> {
+        self.valid().map(|issued| issued.end_ms)
+    }
+
+    fn valid(&self) -> Option<Arc<Issued>> {
+        self.issued.load_full().filter(|issued| self.cluster.now_ms() < issued.end_ms)
+    }
+}
+
+/// Answers challenges, and shows the public certificate to whoever asks for its name.
+pub(super) struct Resolver {
+    pub public: Arc<Public>,
+    /// False if the operator's files take precedence.
+    pub shows_issued: bool,
+    pub usual: Arc<dyn ResolvesServerCert>,
+}
+
+impl ResolvesServerCert for Resolver {
+    fn resolve(&self, hello: ClientHello<'_>) -> Option<Arc<CertifiedKey>> {
+        let offers = |wanted: &[u8]| hello.alpn().into_iter().flatten().any(|protocol| protocol == wanted);
+        let is_public = hello.server_name().is_some_and(|name| name.eq_ignore_ascii_case(&self.public.name));
+        if offers(CHALLENGE_ALPN) {
+            let row = self.public.row().filter(|row| is_public && !row.challenge.is_empty())?;
+            return selvedge_acme::answer(&row.name, &row.challenge).ok();
+        }
+        match self.public.valid().filter(|_| self.shows_issued && is_public && !offers(PINNED_ALPN)) {
+            Some(issued) => Some(issued.identity.certified_key()),
+            None => self.usual.resolve(hello),
+        }
+    }
+}
+
+impl std::fmt::Debug for Resolver {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.write_str("Resolver")
+    }
+}
+
+/// Takes over certificates from the log, and orders one when it is due. Never returns.
+pub(super) async fn keep(context: Arc<Context>) {
+    let mut backoff = RETRY;
+    let mut not_before = Instant::now();
+    // Once for each start: brokers with different settings must not take turns for ever.
+    let mut may_change_authority = true;
+    loop {
+        take_over(&context);
+        let settings = context.site.acme.as_ref().filter(|_| Instant::now() >= not_before && !context.has_files());
+        if let Some(settings) = settings.filter(|settings| is_due(&context, settings, may_change_authority))
+            && step(&context, OrderStep::Reserve(RESERVE_MS), Vec::new()).await.is_ok()
+        {
+            let name = &context.public.name;
+            let ordered = timeout(ORDER_TIMEOUT, order(&context, settings)).await;
+            let ordered = ordered.unwrap_or_else(|_| Err("timed out".into()));
+            let outcome = if ordered.is_ok() { "loaded" } else { "failed" };
+            ::metrics::counter!(CERTIFICATE_LOADS_TOTAL, "source" => "acme", "outcome" => outcome).increment(1);
+            match ordered {
+                Ok(()) => {
+                    tracing::info!(name, "obtained a certificate");
+                    (backoff, may_change_authority) = (RETRY, false);
+                }
+                Err(error) => {
+                    let causes = std::iter::successors(Some(&*error as &dyn std::error::Error), |error| error.source());
+                    let why = causes.map(ToString::to_string).collect::<Vec<_>>().join(": ");
+                    tracing::warn!(name, error = why, "cannot obtain a certificate; retrying");
+                    // If the log cannot be written either, `health` has a finding about that.
+                    let _ = step(&context, OrderStep::Failed(why), Vec::new()).await;
+                }
+            }
+            not_before = Instant::now() + backoff.fail();
+        }
+        sleep(LOOK_INTERVAL).await;
+    }
+}
+
+fn take_over(context: &Context) {
+    let issued = &context.public.issued;
+    let is_new = |sealed: &Sealed| issued.load().as_ref().is_none_or(|issued| issued.sealed != *sealed);
+    let opened = stored(context, WebCertificate::IDENTITY).filter(is_new).and_then(|sealed| {
+        let identity = Identity::from_pem(&String::from_utf8(open(context, WebCertificate::IDENTITY, &sealed)?).ok()?);
+        let identity = identity.ok()?;
+        Some(Issued { end_ms: identity.validity_ms().ok()?.1, identity, sealed })
+    });
+    if let Some(opened) = opened {
+        issued.store(Some(Arc::new(opened)));
+    }
+}
+
+fn is_due(context: &Context, settings: &Settings, may_change_authority: bool) -> bool {
+    let now_ms = context.cluster.now_ms();
+    // A broker that is behind, or lacks the key, cannot tell whether there is a certificate.
+    if !context.cluster.lease().open() || seal(context, WebCertificate::ACCOUNT, &[]).is_err() {
+        return false;
+    }
+    let Some(row) = context.public.row() else { return true };
+    let is_free = row.broker == context.cluster.node() || row.reserved_until_ms <= now_ms;
+    let is_old = context.public.valid().is_none_or(|issued| selvedge_acme::is_due(&issued.identity, now_ms));
+    is_free && (is_old || (may_change_authority && row.authority != settings.directory))
+}
+
+async fn order(context: &Context, settings: &Settings) -> Result<(), Failure> {
+    let order = account(context, settings).await?.order(&context.public.name).await?;
+    if let Some(digest) = &order.challenge {
+        let done = step(context, OrderStep::Challenge(digest.clone()), Vec::new()).await?;
+        // The authority may reach any broker.
+        context.cluster.enforced(done.position, SPREAD_TIMEOUT).await;
+    }
+    let identity = order.finish().await?;
+    if selvedge_acme::is_due(&identity, context.cluster.now_ms()) {
+        return Err("the new certificate is already due for renewal: check the clock".into());
+    }
+    let sealed = seal(context, WebCertificate::IDENTITY, identity.to_pem().as_bytes())?;
+    step(context, OrderStep::Issued(settings.directory.clone()), vec![sealed]).await.map(drop)
+}
+
+/// The stored account if it is one of this authority, or else a new one.
+async fn account(context: &Context, settings: &Settings) -> Result<Account, Failure> {
+    let heading = format!("{}\n", settings.directory);
+    let known = stored(context, WebCertificate::ACCOUNT).and_then(|row| open(context, WebCertificate::ACCOUNT, &row));
+    if let Some(credentials) = known.as_ref().and_then(|known| known.strip_prefix(heading.as_bytes())) {
+        return Account::load(settings, credentials).await;
+    }
+    let (account, credentials) = Account::create(settings).await?;
+    let sealed = seal(context, WebCertificate::ACCOUNT, &[heading.as_bytes(), &credentials].concat())?;
+    step(context, OrderStep::Reserve(RESERVE_MS), vec![sealed]).await?;
+    Ok(account)
+}
+
+async fn step(context: &Context, step: OrderStep, secrets: Vec<SealedField>) -> Result<Done, Failure> {
+    let order = OrderCertificate { name: context.public.name.clone(), step: Some(step), secrets };
+    Ok(context.propose_checked(Asker::BROKER, Body::OrderCertificate(order), None).await?)
+}
+
+fn stored(context: &Context, field: &str) -> Option<Sealed> {
+    Some(context.cluster.state().secret(Table::WebCertificate, context.public.row()?.id(), field)?.value)
+}
+
+fn seal(context: &Context, field: &str, clear: &[u8]) -> Result<SealedField, Failure> {
+    let of = Field { kind: &Table::WebCertificate.name(), name: &context.public.name, field };
+    let value = context.secrets.seal(&context.cluster.state(), SecretScope::Web, of, clear)?;
+    Ok(SealedField { field: field.to_owned(), value })
+}
+
+fn open(context: &Context, field: &str, sealed: &Sealed) -> Option<Vec<u8>> {
+    let of = Field { kind: &Table::WebCertificate.name(), name: &context.public.name, field };
+    context.secrets.open(&context.cluster.state(), of, sealed).ok().map(|clear| clear.to_vec())
+}

@@ -1,0 +1,118 @@
+//! `selvedge user add`, `reset`, `groups`, `unlock` and `delete`: the local directory.
+
+use std::process::ExitCode;
+use std::time::Duration;
+
+use reqwest::Method;
+use serde_json::{Value, json};
+
+use crate::api::Wait;
+use crate::args::Global;
+use crate::{duration, output};
+
+#[derive(Debug, clap::Subcommand)]
+pub enum Command {
+    /// Add a local user, and print the link at which they choose a passkey or a password
+    #[command(after_help = "Example:\n  selvedge user add ann@example.com --group sales")]
+    Add {
+        /// The name to sign in with: best the e-mail address that an identity provider would use later
+        name: String,
+        /// A group, which is created if it is missing; can be repeated
+        #[arg(long)]
+        group: Vec<String>,
+        /// The name that people know
+        #[arg(long, value_name = "NAME", default_value = "", hide_default_value = true)]
+        display_name: String,
+        #[command(flatten)]
+        invitation: Invitation,
+    },
+    /// Void a local user's passkey or password, end their logins, and print a new invitation
+    Reset {
+        /// The user's name, or ID
+        name: String,
+        /// Take the role `owner` away
+        #[arg(long, conflicts_with = "owner")]
+        no_owner: bool,
+        #[command(flatten)]
+        invitation: Invitation,
+    },
+    /// Add a local user to groups, or remove them
+    Groups {
+        /// A group to join, which is created if it is missing; can be repeated
+        #[arg(long, value_name = "GROUP", required_unless_present = "remove")]
+        add: Vec<String>,
+        /// A group to leave; can be repeated
+        #[arg(long, value_name = "GROUP")]
+        remove: Vec<String>,
+        #[command(flatten)]
+        which: Which,
+    },
+    /// End the lock-out of a local user's password
+    Unlock(Which),
+    /// Delete a local user; closes their sessions
+    Delete(Which),
+}
+
+#[derive(Debug, clap::Args)]
+pub struct Invitation {
+    /// Give the account the role `owner`
+    #[arg(long)]
+    owner: bool,
+    /// How long the invitation is valid; at most 30 days
+    #[arg(long, value_parser = duration::parse, default_value = "3d")]
+    life: Duration,
+    /// Print JSON
+    #[arg(long)]
+    json: bool,
+}
+
+#[derive(Debug, clap::Args)]
+pub struct Which {
+    /// The user's name, or ID
+    name: String,
+    /// Wait until the change is `committed` by a majority or `enforced` by every broker
+    #[arg(long, value_enum, default_value_t, hide_possible_values = true)]
+    wait: Wait,
+    /// Print JSON
+    #[arg(long)]
+    json: bool,
+}
+
+pub async fn run(command: Command, global: &Global) -> anyhow::Result<ExitCode> {
+    match command {
+        Command::Add { name, group, display_name, invitation } => {
+            let body =
+                json!({ "user_name": name, "display_name": display_name, "groups": group, "owner": invitation.owner });
+            invite("add", body, invitation, global).await
+        }
+        Command::Reset { name, no_owner, invitation } => {
+            let owner = (invitation.owner || no_owner).then_some(invitation.owner);
+            invite("reset", json!({ "user": name, "owner": owner }), invitation, global).await
+        }
+        Command::Groups { add, remove, which } => {
+            change("groups", json!({ "add": add, "remove": remove }), "changed", which, global).await
+        }
+        Command::Unlock(which) => change("unlock", json!({}), "unlocked", which, global).await,
+        Command::Delete(which) => change("delete", json!({}), "deleted", which, global).await,
+    }
+}
+
+async fn invite(action: &str, mut body: Value, invitation: Invitation, global: &Global) -> anyhow::Result<ExitCode> {
+    body["life_s"] = invitation.life.as_secs().into();
+    let path = format!("/api/v1/users/{action}");
+    let answer = super::client(global)?.change(Method::POST, &path, &body, Wait::Committed).await?;
+    if invitation.json {
+        output::json(&answer)?;
+    } else {
+        let until = answer["expires_ms"].as_u64().map(output::moment).unwrap_or_default();
+        output::line(format_args!("Send them this link. It works once, until {until}, and is not shown again:"))?;
+        output::line(output::cell(answer.get("invitation")))?;
+    }
+    Ok(ExitCode::SUCCESS)
+}
+
+async fn change(action: &str, mut body: Value, done: &str, which: Which, global: &Global) -> anyhow::Result<ExitCode> {
+    body["user"] = which.name.into();
+    let path = format!("/api/v1/users/{action}");
+    super::changed(&super::client(global)?.change(Method::POST, &path, &body, which.wait).await?, done, which.json)
+}

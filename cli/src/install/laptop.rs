@@ -1,0 +1,48 @@
+//! `selvedge join NAME`: a user signs in, which enrols the laptop, and the client starts as a service.
+
+use selvedge_client::SignInOptions;
+use selvedge_client::command::host_name;
+use selvedge_link::login::{Prompt, Server, StepUp, Way};
+use selvedge_proto::identity::Pin;
+
+use super::files::Files;
+use super::join;
+use super::service::Service;
+use crate::command::keys::Kind;
+use crate::command::warn;
+use crate::output;
+
+pub(super) async fn sign_in(cluster: &str, pin: Option<Pin>, name: Option<String>) -> anyhow::Result<()> {
+    let server = Server::parse(cluster, pin)?;
+    let mut files = Files::lock()?;
+    let service = Service::of(Kind::Device);
+    service.check(&[])?;
+    files.expect(&service.state());
+    let name = name.map_or_else(host_name, Ok)?;
+    let options = SignInOptions {
+        state_dir: service.state(),
+        server: Some(server),
+        name,
+        way: Way::Browser,
+        step_up: StepUp::default(),
+    };
+    let login = tokio::select! {
+        done = selvedge_client::login(options, show) => done?.login,
+        // So that the files are removed.
+        _ = tokio::signal::ctrl_c() => anyhow::bail!("nobody has signed in"),
+    };
+    files.keep();
+    output::line(output::clean(&format!(
+        "signed in as {} until {}",
+        login.user_name,
+        output::moment(login.expires_ms)
+    )))?;
+    join::start(Kind::Device).await
+}
+
+/// Opens no browser: it would run as root.
+fn show(prompt: Prompt<'_>) {
+    let (Prompt::Open { url, .. } | Prompt::Enter { url, .. }) = prompt;
+    warn(format_args!("Open this link in a browser on this machine, and sign in:\n\n  {url}\n"));
+    warn("Without a browser here, ask an administrator for the line that `selvedge code create` prints.");
+}

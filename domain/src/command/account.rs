@@ -1,0 +1,127 @@
+//! The local directory.
+
+use crate::id::Id;
+use crate::rows::{Passkey, Sealed};
+
+/// See [`Body::AddUser`].
+#[derive(Clone, PartialEq, prost::Message)]
+pub struct AddUser {
+    /// `userName`.
+    #[prost(string, tag = "1")]
+    pub user_name: String,
+    /// `displayName`, or empty.
+    #[prost(string, tag = "2")]
+    pub display_name: String,
+    /// Names of the user's groups, which are created if they are missing.
+    #[prost(string, repeated, tag = "3")]
+    pub groups: Vec<String>,
+    /// The user's invitation.
+    #[prost(message, required, tag = "4")]
+    pub invite: Invite,
+}
+
+/// A new invitation.
+#[derive(Clone, PartialEq, Eq, prost::Message)]
+pub struct Invite {
+    /// SHA-256 of its secret.
+    #[prost(bytes = "vec", tag = "1")]
+    pub secret_sha256: Vec<u8>,
+    /// How long it is valid.
+    #[prost(uint64, tag = "2")]
+    pub life_ms: u64,
+    /// Whether the user is an owner from now on; unchanged if none.
+    #[prost(bool, optional, tag = "3")]
+    pub is_owner: Option<bool>,
+}
+
+/// See [`Body::ChangeUser`].
+#[derive(Clone, PartialEq, prost::Message)]
+pub struct ChangeUser {
+    /// User.
+    #[prost(message, required, tag = "1")]
+    pub user: Id,
+    /// What to change.
+    #[prost(oneof = "UserChange", tags = "2, 3, 4, 5")]
+    pub change: Option<UserChange>,
+}
+
+/// What an administrator does to a local user.
+#[derive(Clone, PartialEq, prost::Oneof)]
+pub enum UserChange {
+    /// Voids the user's credentials and logins, and invites the user again.
+    #[prost(message, tag = "2")]
+    Reset(Invite),
+    /// Changes the user's groups.
+    #[prost(message, tag = "3")]
+    Groups(GroupChanges),
+    /// Ends a lock-out.
+    #[prost(message, tag = "4")]
+    Unlock(()),
+    /// Deletes the user.
+    #[prost(message, tag = "5")]
+    Delete(()),
+}
+
+/// Groups of the local directory, by name.
+#[derive(Clone, PartialEq, Eq, prost::Message)]
+pub struct GroupChanges {
+    /// Groups to join, which are created if they are missing.
+    #[prost(string, repeated, tag = "1")]
+    pub add: Vec<String>,
+    /// Groups to leave.
+    #[prost(string, repeated, tag = "2")]
+    pub remove: Vec<String>,
+}
+
+/// See [`Body::AcceptInvitation`].
+#[derive(Clone, PartialEq, prost::Message)]
+pub struct AcceptInvitation {
+    /// SHA-256 of the invitation's secret.
+    #[prost(bytes = "vec", tag = "1")]
+    pub secret_sha256: Vec<u8>,
+    /// The user's passkey, unless there is a password.
+    #[prost(message, optional, tag = "2")]
+    pub passkey: Option<Passkey>,
+    /// Password hash and seed of the one-time passwords, sealed.
+    #[prost(message, optional, tag = "3")]
+    pub password: Option<Sealed>,
+    /// Time step of the one-time password with which the user confirmed the seed.
+    #[prost(uint64, tag = "4")]
+    pub otp_step: u64,
+}
+
+/// A local user as they were when a credential was checked; a reset since then voids it.
+#[derive(Clone, Copy, PartialEq, Eq, prost::Message, serde::Serialize, serde::Deserialize)]
+pub struct LocalUser {
+    /// User.
+    #[prost(message, required, tag = "1")]
+    pub id: Id,
+    /// The user's generation.
+    #[prost(uint64, tag = "2")]
+    pub generation: u64,
+}
+
+/// See [`Body::UseAccount`].
+#[derive(Clone, PartialEq, prost::Message)]
+pub struct UseAccount {
+    /// Whose account it is.
+    #[prost(message, required, tag = "1")]
+    pub user: LocalUser,
+    /// What happens.
+    #[prost(oneof = "AccountUse", tags = "2, 3, 4")]
+    pub how: Option<AccountUse>,
+}
+
+/// A step of signing in that every broker must know of.
+#[derive(Clone, Copy, PartialEq, Eq, prost::Oneof)]
+pub enum AccountUse {
+    /// A password is about to be checked. Counted first, so that parallel guesses cannot get past the lock-out.
+    #[prost(message, tag = "2")]
+    Attempt(()),
+    /// The password was right, and so was the one-time password of this time step.
+    #[prost(uint64, tag = "3")]
+    Password(u64),
+    /// The passkey has signed, with this counter.
+    #[prost(uint32, tag = "4")]
+    Passkey(u32),
+}

@@ -1,0 +1,116 @@
+//! What local users do with their accounts. Brokers that serve `web` have checked passwords and signatures.
+//!
+//! **Invariant:** an invitation and a one-time password count once in the whole cluster.
+//! **Invariant:** a lock-out never blocks a passkey.
+
+use crate::command::{AcceptInvitation, AccountUse, LocalUser, Rejected, RejectedCode, SealedField, UseAccount};
+use crate::event::Event;
+use crate::limits::{LOCK_OUT_MS, LOCK_OUT_MS_MAX, PASSWORD_ATTEMPTS};
+use crate::permission::Permission;
+use crate::rows::{Account, Directory, User};
+use crate::state::{IndexKey, State, Table};
+
+use super::{Draft, invalid, maker, secret};
+
+/// Longest public key of a passkey.
+const PUBLIC_KEY_BYTES_MAX: usize = 2_048;
+
+pub(super) fn accept(draft: &mut Draft, accept: &AcceptInvitation) -> Result<(), Rejected> {
+    draft.need_broker()?;
+    let (user, account) = draft.state.invited(&accept.secret_sha256, draft.now_ms())?;
+    let is_too_long = accept.passkey.as_ref().is_some_and(|key| key.public_key.len() > PUBLIC_KEY_BYTES_MAX);
+    if accept.passkey.is_some() == accept.password.is_some() || is_too_long {
+        return Err(invalid("an account needs either a passkey or a password"));
+    }
+    let (passkey, otp_step) = (accept.passkey.clone(), accept.otp_step);
+    draft.emit(Event::AccountPut(Account { invitation: None, passkey, otp_step, ..account }));
+    draft.ids.push(user.id());
+    let sealed = accept.password.clone().map(|value| SealedField { field: Account::PASSWORD.to_owned(), value });
+    secret::put_fields(draft, Table::Account, sealed.as_slice())
+}
+
+pub(super) fn record_use(draft: &mut Draft, UseAccount { user, how }: &UseAccount) -> Result<(), Rejected> {
+    draft.need_broker()?;
+    let (_, mut account) = draft.state.local_user(*user)?;
+    match how.ok_or_else(|| invalid("nothing to record"))? {
+        AccountUse::Attempt(()) => {
+            if account.locked_until_ms > draft.now_ms() {
+                return Err(denied("the account is locked after repeated failures"));
+            }
+            account.attempts = account.attempts.saturating_add(1);
+            if account.attempts.is_multiple_of(PASSWORD_ATTEMPTS) {
+                let factor = 2_u64.saturating_pow(account.attempts / PASSWORD_ATTEMPTS - 1);
+                account.locked_until_ms = draft.now_ms() + LOCK_OUT_MS.saturating_mul(factor).min(LOCK_OUT_MS_MAX);
+            }
+        }
+        AccountUse::Password(step) => {
+            if step <= account.otp_step {
+                return Err(denied("the one-time password was used before"));
+            }
+            account = Account { otp_step: step, attempts: 0, locked_until_ms: 0, ..account };
+        }
+        AccountUse::Passkey(counter) => {
+            let passkey = account.passkey.as_mut().ok_or_else(|| denied("the account has no passkey"))?;
+            if passkey.counter != 0 && counter <= passkey.counter {
+                return Err(denied("the passkey's counter went back, so it may have been copied"));
+            }
+            passkey.counter = counter;
+        }
+    }
+    draft.put_quiet(&account);
+    Ok(())
+}
+
+/// For a new epoch: any invitation and any owner may have been withdrawn after the state was saved.
+pub(super) fn void_grants(draft: &mut Draft) {
+    let accounts = draft.state.rows::<Account>().filter(|account| account.is_owner || account.invitation.is_some());
+    for account in accounts.collect::<Vec<_>>() {
+        draft.emit(Event::AccountPut(Account { is_owner: false, invitation: None, ..account }));
+    }
+}
+
+fn denied(why: impl Into<String>) -> Rejected {
+    Rejected::new(RejectedCode::Forbidden, why)
+}
+
+impl State {
+    /// The user whom an invitation is for.
+    ///
+    /// **Errors** with the reason why it cannot be used.
+    pub fn invited(&self, secret_sha256: &[u8], now_ms: u64) -> Result<(User, Account), Rejected> {
+        let void = |why: &str| Rejected::new(RejectedCode::KeyVoid, why);
+        let found = self.find::<Account>(IndexKey::secret(secret_sha256));
+        let found =
+            found.and_then(|account| Some((self.by_id::<User>(account.id())?, account.invitation.clone()?, account)));
+        let (user, invitation, account) =
+            found.ok_or_else(|| void("this invitation was used or replaced, or the link is incomplete"))?;
+        if invitation.expires_ms <= now_ms {
+            return Err(void("this invitation has expired"));
+        }
+        let needed = if account.is_owner { Permission::Own } else { Permission::Manage };
+        if !invitation.maker.is_some_and(|maker| maker::still_may(self, &maker, needed)) {
+            return Err(void("this invitation is void, because whoever made it no longer may"));
+        }
+        if !user.is_enabled() {
+            return Err(void("this invitation is for a user who is disabled"));
+        }
+        Ok((user, account))
+    }
+
+    /// A user who may sign in with an account.
+    ///
+    /// **Errors** with the reason why not.
+    pub fn local_user(&self, wanted: LocalUser) -> Result<(User, Account), Rejected> {
+        let user = self.by_id::<User>(wanted.id).filter(|user| user.generation == wanted.generation);
+        let account = self.by_id::<Account>(wanted.id).filter(|account| account.invitation.is_none());
+        let (user, account) = user.zip(account).ok_or_else(|| denied("the account was reset or deleted"))?;
+        if !user.is_enabled() {
+            return Err(denied(format!("the user `{}` is disabled", user.user_name)));
+        }
+        let directory = user.directory.and_then(|id| self.by_id::<Directory>(id));
+        if !account.is_owner && directory.is_none_or(|directory| directory.login.is_some()) {
+            return Err(denied("this account has moved to the identity provider: sign in there"));
+        }
+        Ok((user, account))
+    }
+}

@@ -1,0 +1,199 @@
+use crate::command::{
+    AcceptInvitation, AccountUse, Actor, AddUser, ApplyPut, Body, ChangeUser, GroupChanges, GroupFields, Invite,
+    LocalUser, LogIn, LogInOn, OrderCertificate, OrderStep, Outcome, PutDirectory, RejectedCode, RevokeMade,
+    SetGroupRole, UseAccount, UserChange, UserFields,
+};
+use crate::id::Id;
+use crate::limits::{LOCK_OUT_MS, PASSWORD_ATTEMPTS};
+use crate::permission::Permission;
+use crate::rows::{Account, AdminRole, Login, Passkey, User};
+use crate::state::Table;
+use crate::testing::{self, Replica};
+use crate::{sha256, spec};
+
+const HOUR_MS: u64 = 3_600_000;
+
+fn invite(secret: &str, is_owner: Option<bool>) -> Invite {
+    Invite { secret_sha256: sha256(&[secret.as_bytes()]).to_vec(), life_ms: HOUR_MS, is_owner }
+}
+
+fn add(name: &str, groups: &[&str], is_owner: bool) -> Body {
+    let groups = groups.iter().map(|&group| group.to_owned()).collect();
+    let invite = invite(name, Some(is_owner));
+    Body::AddUser(AddUser { user_name: name.to_owned(), display_name: String::new(), groups, invite })
+}
+
+fn accept(secret: &str) -> Body {
+    let secret_sha256 = invite(secret, None).secret_sha256;
+    Body::AcceptInvitation(AcceptInvitation { secret_sha256, passkey: Some(Passkey::default()), ..Default::default() })
+}
+
+fn change(user: LocalUser, change: UserChange) -> Body {
+    Body::ChangeUser(ChangeUser { user: user.id, change: Some(change) })
+}
+
+fn used(user: LocalUser, how: AccountUse) -> Body {
+    Body::UseAccount(UseAccount { user, how: Some(how) })
+}
+
+fn member(replica: &mut Replica, name: &str, groups: &[&str], is_owner: bool) -> LocalUser {
+    let id = replica.done(replica.owner(), add(name, groups, is_owner))[0];
+    replica.done(Actor::BROKER, accept(name));
+    LocalUser { id, generation: 1 }
+}
+
+fn login(replica: &Replica, local: Option<LocalUser>) -> LogIn {
+    let name = replica.state.position().to_string();
+    LogIn {
+        directory: replica.state.local_directory().unwrap().id(),
+        login_ms: replica.state.time_ms(),
+        method: if local.is_some() { Login::LOCAL } else { "oidc" }.to_owned(),
+        on: Some(LogInOn::Own(sha256(&[name.as_bytes()]).to_vec())),
+        name,
+        local,
+        ..LogIn::default()
+    }
+}
+
+fn log_in(replica: &mut Replica, user: LocalUser) -> Actor {
+    Actor::login(replica.done(Actor::BROKER, Body::LogIn(login(replica, Some(user))))[0])
+}
+
+fn administrator(replica: &mut Replica) -> (Id, Actor) {
+    let user = member(replica, "admin", &["admins"], false);
+    let group = replica.state.group_named("admins").unwrap().id();
+    replica.done(replica.owner(), Body::SetGroupRole(SetGroupRole { group, role: AdminRole::Admin as i32 }));
+    (user.id, log_in(replica, user))
+}
+
+#[test]
+fn an_invitation_works_once_in_time_and_while_its_maker_may_invite() {
+    let mut replica = Replica::new();
+    let (maker, admin) = administrator(&mut replica);
+    assert_eq!(replica.refused(Actor::BROKER, accept("admin")), RejectedCode::KeyVoid);
+    replica.done(admin.clone(), add("revoked", &[], false));
+    replica.done(replica.owner(), Body::RevokeMade(RevokeMade { maker }));
+    replica.done(admin, add("orphan", &[], false));
+    replica.done(replica.owner(), change(LocalUser { id: maker, generation: 1 }, UserChange::Delete(())));
+    replica.done(replica.owner(), add("late", &[], false));
+    for name in ["revoked", "orphan"] {
+        assert_eq!(replica.refused(Actor::BROKER, accept(name)), RejectedCode::KeyVoid, "{name}");
+    }
+    replica.now_ms += HOUR_MS + 1_000;
+    assert_eq!(replica.refused(Actor::BROKER, accept("late")), RejectedCode::KeyVoid);
+    assert!(replica.state.stored(Table::Account, &maker.key()).is_none());
+}
+
+#[test]
+fn nobody_takes_over_a_user_who_outranks_them() {
+    let mut replica = Replica::new();
+    let owner = member(&mut replica, "olga", &[], true);
+    let ann = member(&mut replica, "ann", &[], false);
+    let (_, admin) = administrator(&mut replica);
+    let groups = GroupChanges { add: vec!["sales".to_owned()], remove: Vec::new() };
+    for body in [
+        add("accomplice", &[], true),
+        change(ann, UserChange::Reset(invite("new", Some(true)))),
+        change(owner, UserChange::Reset(invite("new", Some(false)))),
+        change(owner, UserChange::Groups(groups)),
+        change(owner, UserChange::Delete(())),
+        Body::PutDirectory(PutDirectory { name: "local".to_owned(), token_sha256: vec![9; 32] }),
+    ] {
+        assert_eq!(replica.refused(admin.clone(), body), RejectedCode::Forbidden);
+    }
+    let pushed = LocalUser { id: replica.user("pushed"), generation: 1 };
+    assert_eq!(replica.refused(admin, change(pushed, UserChange::Reset(invite("new", None)))), RejectedCode::Conflict);
+    let owner = log_in(&mut replica, owner);
+    replica.done(owner, add("partner", &[], true));
+}
+
+#[test]
+fn a_reset_voids_the_credential_its_logins_and_those_under_way() {
+    let mut replica = Replica::new();
+    let olga = member(&mut replica, "olga", &[], true);
+    let before = log_in(&mut replica, olga);
+    replica.done(replica.owner(), change(olga, UserChange::Reset(invite("again", None))));
+    assert!(replica.state.need(&before, Permission::Read).is_err());
+    assert_eq!(replica.state.by_id::<Account>(olga.id).unwrap().passkey, None);
+    replica.done(Actor::BROKER, accept("again"));
+    assert_eq!(replica.refused(Actor::BROKER, Body::LogIn(login(&replica, Some(olga)))), RejectedCode::Forbidden);
+    let after = log_in(&mut replica, LocalUser { generation: 2, ..olga });
+    assert!(replica.state.need(&after, Permission::Own).is_ok());
+}
+
+#[test]
+fn guessing_locks_passwords_for_longer_each_time_and_never_passkeys() {
+    let mut replica = Replica::new();
+    let ann = member(&mut replica, "ann", &[], false);
+    for lock_ms in [LOCK_OUT_MS, 2 * LOCK_OUT_MS] {
+        for _ in 0..PASSWORD_ATTEMPTS {
+            replica.done(Actor::BROKER, used(ann, AccountUse::Attempt(())));
+        }
+        replica.now_ms += lock_ms - 1_000;
+        assert_eq!(replica.refused(Actor::BROKER, used(ann, AccountUse::Attempt(()))), RejectedCode::Forbidden);
+        replica.done(Actor::BROKER, used(ann, AccountUse::Passkey(0)));
+        replica.now_ms += 2_000;
+    }
+    for how in [AccountUse::Password(7), AccountUse::Passkey(7)] {
+        replica.done(Actor::BROKER, used(ann, how));
+        assert_eq!(replica.refused(Actor::BROKER, used(ann, how)), RejectedCode::Forbidden);
+    }
+    assert_eq!(replica.state.by_id::<Account>(ann.id).unwrap().attempts, 0);
+}
+
+#[test]
+fn a_name_that_policies_know_from_elsewhere_does_not_become_a_local_one_by_accident() {
+    let mut replica = Replica::new();
+    replica.user("ann");
+    let sales = GroupFields { display_name: "sales".to_owned(), ..GroupFields::default() };
+    replica.done(replica.directory(), Body::CreateGroup(sales));
+    assert_eq!(replica.refused(replica.owner(), add("Ann", &[], false)), RejectedCode::Conflict);
+    assert_eq!(replica.refused(replica.owner(), add("bob", &["sales"], false)), RejectedCode::Conflict);
+    assert_eq!(replica.state.local_directory(), None);
+    replica.done(replica.owner(), add("bob", &["local/sales"], false));
+}
+
+#[test]
+fn an_identity_provider_takes_over_users_and_groups_but_not_the_owners_role() {
+    let mut replica = Replica::new();
+    let olga = member(&mut replica, "olga@example.com", &[], true);
+    let ann = member(&mut replica, "ann@example.com", &["sales"], false);
+    let provider = spec::Directory {
+        name: "local".to_owned(),
+        issuer: "https://id.example.com".to_owned(),
+        client_id: "selvedge".to_owned(),
+        domains: vec!["example.com".to_owned()],
+        create_users: true,
+        ..spec::Directory::default()
+    };
+    let put = ApplyPut::new(spec::Object::Directory(Box::new(provider)), None);
+    replica.done(replica.owner(), testing::apply(vec![put]));
+    assert_eq!(replica.refused(Actor::BROKER, Body::LogIn(login(&replica, Some(ann)))), RejectedCode::Forbidden);
+    let at_provider = |replica: &Replica, subject: &str, address: &str| {
+        let fields = Some(UserFields { user_name: address.to_owned(), ..UserFields::default() });
+        Body::LogIn(LogIn { subject: subject.to_owned(), fields, ..login(replica, None) })
+    };
+    let id = replica.done(Actor::BROKER, at_provider(&replica, "1", "ann@example.com"))[0];
+    assert_eq!(replica.state.by_id::<Login>(id).unwrap().user, Some(ann.id));
+    assert_eq!(replica.state.by_id::<User>(ann.id).unwrap().groups.len(), 1);
+    assert_eq!(replica.refused(Actor::BROKER, at_provider(&replica, "2", "ann@example.com")), RejectedCode::Conflict);
+    let id = replica.done(Actor::BROKER, at_provider(&replica, "3", "olga@example.com"))[0];
+    assert!(replica.state.need(&Actor::login(id), Permission::Read).is_err());
+    let own = log_in(&mut replica, olga);
+    assert!(replica.state.need(&own, Permission::Own).is_ok());
+}
+
+#[test]
+fn one_broker_at_a_time_orders_a_certificate() {
+    let mut replica = Replica::new();
+    replica.done(Actor::BOOTSTRAP, testing::broker(2));
+    let reserve = || {
+        let step = Some(OrderStep::Reserve(HOUR_MS));
+        Body::OrderCertificate(OrderCertificate { name: "access.example".to_owned(), step, secrets: Vec::new() })
+    };
+    replica.done(Actor::BROKER, reserve());
+    let refused = replica.apply(2, Actor::BROKER, reserve());
+    assert!(matches!(refused, Outcome::Refused(why) if why.code == RejectedCode::Conflict));
+    replica.now_ms += HOUR_MS + 1_000;
+    assert!(matches!(replica.apply(2, Actor::BROKER, reserve()), Outcome::Done { .. }));
+}

@@ -1,0 +1,44 @@
+//! ACME orders: one broker at a time orders for a name, and every `web` broker can answer the challenge.
+
+use crate::command::{OrderCertificate, OrderStep, Rejected, RejectedCode};
+use crate::event::Event;
+use crate::name::Host;
+use crate::rows::WebCertificate;
+use crate::state::{IndexKey, Table};
+
+use super::{Draft, check_sha256, invalid, secret};
+
+/// Longest reservation, in milliseconds.
+const RESERVE_MS_MAX: u64 = 6 * 3_600_000;
+/// Longest error or URL that is kept.
+const TEXT_CHARS_MAX: usize = 500;
+
+pub(super) fn order(draft: &mut Draft, order: &OrderCertificate) -> Result<(), Rejected> {
+    draft.need_broker()?;
+    if !matches!(Host::parse(&order.name), Ok(Host::Name(_))) {
+        return Err(invalid("a certificate needs a host name"));
+    }
+    let new = || WebCertificate { id: Some(draft.next_id()), name: order.name.clone(), ..WebCertificate::default() };
+    let mut row = draft.state.find::<WebCertificate>(IndexKey::name(&order.name)).unwrap_or_else(new);
+    if row.broker != draft.proposer && row.reserved_until_ms > draft.now_ms() {
+        return Err(Rejected::new(RejectedCode::Conflict, "another broker is ordering this certificate"));
+    }
+    row.broker = draft.proposer;
+    row.challenge.clear();
+    let clipped = |text: &str| text.chars().take(TEXT_CHARS_MAX).collect();
+    match order.step.as_ref().ok_or_else(|| invalid("the step is missing"))? {
+        OrderStep::Reserve(for_ms) => {
+            row.reserved_until_ms = draft.now_ms() + RESERVE_MS_MAX.min(*for_ms);
+            row.error.clear();
+        }
+        OrderStep::Challenge(digest) => {
+            check_sha256(digest)?;
+            row.challenge.clone_from(digest);
+        }
+        OrderStep::Issued(authority) => row.authority = clipped(authority),
+        OrderStep::Failed(why) => row.error = clipped(why),
+    }
+    draft.ids.push(row.id());
+    draft.emit(Event::WebCertificatePut(row));
+    secret::put_fields(draft, Table::WebCertificate, &order.secrets)
+}

@@ -1,0 +1,69 @@
+//! How users of the local directory prove who they are.
+
+use super::{Maker, Row, by_id};
+use crate::id::Id;
+use crate::state::{IndexKey, Table};
+
+/// The credentials of a user. Password hash and seed of the one-time passwords are its [`super::Secret`].
+#[derive(Clone, PartialEq, prost::Message)]
+pub struct Account {
+    /// ID of the user.
+    #[prost(message, optional, tag = "1")]
+    pub id: Option<Id>,
+    /// The user has the role `owner`, in logins with this account only.
+    #[prost(bool, tag = "2")]
+    pub is_owner: bool,
+    /// Set until the user has chosen a passkey or a password.
+    #[prost(message, optional, tag = "3")]
+    pub invitation: Option<Invitation>,
+    /// The user's passkey.
+    #[prost(message, optional, tag = "4")]
+    pub passkey: Option<Passkey>,
+    /// Attempts with a password since the last successful one.
+    #[prost(uint32, tag = "5")]
+    pub attempts: u32,
+    /// No password is checked before this time.
+    #[prost(uint64, tag = "6")]
+    pub locked_until_ms: u64,
+    /// Time step of the last one-time password that was used.
+    #[prost(uint64, tag = "7")]
+    pub otp_step: u64,
+}
+
+by_id!(Account, Table::Account, |r| {
+    let invitation = r.invitation.iter().map(|invitation| IndexKey::secret(&invitation.secret_sha256));
+    invitation.chain([IndexKey::name(&r.id().to_string())]).collect()
+});
+
+impl Account {
+    /// Name of its only secret field.
+    pub const PASSWORD: &'static str = "password";
+}
+
+/// A link with which a user chooses a passkey or a password, once.
+#[derive(Clone, PartialEq, prost::Message)]
+pub struct Invitation {
+    /// SHA-256 of the secret in the link.
+    #[prost(bytes = "vec", tag = "1")]
+    pub secret_sha256: Vec<u8>,
+    /// Expiry time.
+    #[prost(uint64, tag = "2")]
+    pub expires_ms: u64,
+    /// Who made it.
+    #[prost(message, optional, tag = "3")]
+    pub maker: Option<Maker>,
+}
+
+/// A WebAuthn credential.
+#[derive(Clone, PartialEq, Eq, prost::Message)]
+pub struct Passkey {
+    /// Public key, as SPKI.
+    #[prost(bytes = "vec", tag = "1")]
+    pub public_key: Vec<u8>,
+    /// COSE algorithm number.
+    #[prost(sint32, tag = "2")]
+    pub algorithm: i32,
+    /// The authenticator's signature counter; always 0 for passkeys that are synchronised.
+    #[prost(uint32, tag = "3")]
+    pub counter: u32,
+}

@@ -1,0 +1,36 @@
+# Shared by the tests of packages, which scripts/test-packages starts in namespaces of their own.
+# shellcheck shell=bash
+set -euo pipefail
+export PATH="$TOOLS/ip:$TOOLS/nft:$PATH"
+unset http_proxy https_proxy all_proxy HTTP_PROXY HTTPS_PROXY ALL_PROXY SSL_CERT_FILE SSL_CERT_DIR CURL_CA_BUNDLE
+mount -t tmpfs run /run
+mount -t tmpfs cgroups /sys/fs/cgroup
+mount -t cgroup2 none /sys/fs/cgroup
+ip link set lo up
+
+fail() {
+  echo "FAIL $*" >&2
+  exit 1
+}
+
+# says TEXT COMMAND...: the command prints the text, whatever its exit code.
+says() {
+  said="$("${@:2}" 2>&1 || true)"
+  [[ $said == *"$1"* ]]
+}
+
+expect() { says "$@" || fail "\`${*:2}\` does not say \`$1\`: $said"; }
+
+# eventually TEXT COMMAND...: the same within a minute and a half.
+eventually() {
+  local end=$((SECONDS + 90))
+  until says "$@"; do
+    ((SECONDS < end)) || fail "\`${*:2}\` never said \`$1\`: $said"
+    sleep 0.3
+  done
+}
+
+# An application on port 8080 of an address.
+serve_wiki() {
+  node -e 'require("http").createServer((_, answer) => answer.end("the wiki\n")).listen(8080, process.argv[1])' "$1" &
+}

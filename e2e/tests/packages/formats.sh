@@ -1,0 +1,66 @@
+# The tarball, the RPM, the image and the arm64 build.
+# shellcheck shell=bash source-path=SCRIPTDIR
+. "$ROOT/e2e/tests/packages/common.sh"
+mkdir -p "$WORK/formats"/{empty,amd64,arm64,oci,rpm}
+cd "$WORK/formats"
+
+(cd "$PACKAGES" && sha256sum --check --quiet SHA256SUMS)
+expect librocksdb-sys env SYFT_CHECK_FOR_APP_UPDATE=false "$TOOLS/syft/run" convert "$PACKAGES"/*_amd64.cdx.json
+for architecture in amd64 arm64; do
+  tar -xzf "$PACKAGES"/*_$architecture.tar.gz -C $architecture --strip-components=1
+  needs="$(readelf --wide --dynamic --version-info $architecture/bin/selvedge)"
+  if grep NEEDED <<<"$needs" | grep -Ev '\[(lib(c|m|dl|pthread)\.so|ld-linux)'; then fail "$architecture needs more than glibc"; fi
+  newest="$(grep -o 'GLIBC_[0-9.]*' <<<"$needs" | sort -V | tail -n 1)"
+  sort -VC <<<"$newest"$'\nGLIBC_2.34' || fail "$architecture needs $newest"
+done
+echo "ok   checksums, SBOM, and nothing but glibc 2.34"
+
+# An empty root has neither glibc nor a shell for the scripts.
+"$TOOLS/rpm/run" --root "$PWD/rpm" --install --nodeps --noscripts "$PACKAGES"/*_amd64.rpm
+"$TOOLS/rpm/run" --root "$PWD/rpm" --verify --nodeps --noscripts selvedge
+expect /usr/bin/selvedge cat rpm/usr/lib/systemd/system/selvedge-connector.service
+expect 'selvedge ' rpm/usr/bin/selvedge --version
+echo "ok   the RPM installs into an empty root"
+
+# A broker in the image, and an arm64 connector.
+tar -xf "$PACKAGES"/*_amd64.oci.tar -C oci
+"$TOOLS/umoci/run" unpack --image "oci:$("$TOOLS/umoci/run" list --layout oci)" bundle
+echo '127.0.0.1 localhost' >bundle/rootfs/etc/hosts
+printf '%s\n' "data_dir = '/var/lib/selvedge/data'" "name = 'one'" "region = 'frankfurt'" "host = 'localhost'" \
+  "listen = '127.0.0.1:8443'" >bundle/rootfs/etc/selvedge/broker.toml
+in_image() {
+  node -e 'const [config, ...args] = [require("./bundle/config.json"), ...process.argv.slice(1)];
+    Object.assign(config.process, { terminal: false, args: ["/usr/bin/selvedge", ...args] });
+    config.linux.namespaces = config.linux.namespaces.filter(({ type }) => type !== "network");
+    config.mounts = config.mounts.filter(({ destination }) => !/^.(sys|var)/.test(destination));
+    delete config.linux.resources;
+    require("fs").writeFileSync("bundle/config.json", JSON.stringify(config))' -- "$@" --config /etc/selvedge/broker.toml
+  "$TOOLS/crun/run" --cgroup-manager=disabled run --bundle bundle "$1" </dev/null
+}
+in_image cluster init --trust-domain example.com --root-key /var/lib/selvedge/root.key >init.log
+in_image broker >broker.log 2>&1 &
+eventually svt_ cat broker.log
+expect 65532 stat --format=%u bundle/rootfs/var/lib/selvedge/data
+echo "ok   a broker runs in the image as user 65532"
+
+export PATH="$PWD/amd64/bin:$PATH" SELVEDGE_HOME="$PWD/home" SELVEDGE_ENDPOINT=https://127.0.0.1:8443
+SELVEDGE_PIN="$(sed -n 's/^pin *//p' init.log)" SELVEDGE_TOKEN="$(grep -o 'svt_[^ ]*' broker.log)"
+export SELVEDGE_PIN SELVEDGE_TOKEN
+secret() { "$@" | sed -n 's/^secret *//p'; }
+arm() { "$TOOLS/qemu-aarch64/run" -L "$TOOLS/glibc-arm64/root/usr/aarch64-linux-gnu" arm64/bin/selvedge "$@"; }
+ip address add 10.20.0.10/32 dev lo
+serve_wiki 10.20.0.10
+selvedge user add ann >/dev/null
+selvedge app add 10.20.0.10:8080 --user ann >/dev/null
+secret selvedge key create --kind connector --target default |
+  arm connector enrol --web 127.0.0.1:8443 --secret - --name arm --state connector >/dev/null
+printf '%s\n' "state = '$PWD/connector'" "allow = ['10.20.0.0/24']" >connector.toml
+arm connector run --config connector.toml 2>connector.log &
+secret selvedge code create --user ann | selvedge client enrol --web 127.0.0.1:8443 --code - >/dev/null
+selvedge client connect 10.20.0.10:8080 --listen 8081 2>client.log &
+eventually 'the wiki' curl -sS --max-time 10 127.0.0.1:8081
+echo "ok   the arm64 connector carries a session"
+
+# As on a machine without the source.
+mount -t tmpfs hidden "$ROOT/demo"
+(cd empty && env --unset=SELVEDGE_HOME selvedge tour --only 1,2,16,19,25,30 | tail -n 1 | grep 'failed=0 ')

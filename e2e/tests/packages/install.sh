@@ -1,0 +1,110 @@
+# Follows docs/how-to/install.md word for word, then loses a broker, upgrades the packages and removes them.
+# shellcheck shell=bash source-path=SCRIPTDIR
+. "$ROOT/e2e/tests/packages/common.sh"
+. "$ROOT/e2e/tests/packages/machines.sh"
+mkdir -p "$WORK/install" "$WORK/shots"
+cd "$WORK/install"
+
+start_network
+start_authority
+for name in "${!addresses[@]}"; do boot "$name"; done
+cp "$PACKAGES"/* access/root/home/admin/
+# The application is on a network that only the office has.
+ip link add apps type veth peer name eth1 netns office
+ip address add 10.20.0.10/24 dev apps
+ip -n office address add 10.20.0.2/24 dev eth1
+ip link set apps up
+ip -n office link set eth1 up
+echo '10.20.0.10 wiki.internal' >>office/root/etc/hosts
+serve_wiki 10.20.0.10
+
+# sign_in MACHINE LINE passkey|password USER: runs a line that waits until somebody has used its link.
+sign_in() {
+  : >"$1.log"
+  on "$1" "$2" &>>"$1.log" &
+  eventually '/login?request=' cat "$1.log"
+  browse "$1" "$3" "$4" "$(grep -o 'https://.*/login?request=.*' "$1.log")" && wait $!
+}
+
+commands=0 token='' link='' counted=''
+while IFS='|' read -r machine line; do
+  echo "$machine\$ $line"
+  [[ $line == *selvedge_* || $line == *install.sh* ]] || commands=$((commands + 1))
+  case $line in
+  *' join access.example.com') sign_in "$machine" "$line" passkey ann@example.com ;;
+  'curl http://wiki.internal'*)
+    expect 'the wiki' on "$machine" "$line"
+    counted=${counted:-$commands}
+    ;;
+  *)
+    printed="$(on "$machine" "${line/TOKEN/$token}" 2>&1)" || fail "$printed"
+    [[ $line == *selvedge_* || $line == *'sudo sh' ]] || echo "$printed"
+    token="$(grep -om 1 '[a-z]*@[^ ]*/svj1[^ ]*' <<<"$printed" || true)"
+    link="$(grep -o 'https://.*/login/invitation.*' <<<"$printed" || echo "$link")"
+    case $line in
+    *'apt install'*)
+      if on "$machine" 'systemctl is-active selvedge-broker || systemctl is-enabled selvedge-broker' >/dev/null; then fail "the package starts a service"; fi
+      ;;
+    *' setup '*)
+      [[ $printed == *'got the certificate'* ]] || fail "no certificate"
+      expect 'Sessions' browse laptop passkey owner "$link"
+      ;;
+    *' user add '*) expect 'Your account is ready' browse laptop passkey ann@example.com "$link" ;;
+    esac
+    ;;
+  esac
+done < <(awk '/^```/ { machine = "" } machine { print machine "|" $0 } /^# on / { machine = $3 }' "$ROOT/docs/how-to/install.md")
+[[ $counted -le 6 && $counted -gt 0 ]] || fail "$counted commands up to the first curl"
+echo "ok   the install page"
+
+expect 'was used' browse stranger passkey mallory "$link"
+expect 'Connect this machine' browse stranger passkey mallory https://access.example.com/
+on stranger 'curl -fsS https://access.example.com/download/install.sh | sudo sh' &>/dev/null
+if sign_in stranger 'sudo timeout --signal=INT 20 selvedge join access.example.com' password mallory@example.com >/dev/null; then fail "a stranger signs in"; fi
+eventually 'nobody has signed in' cat stranger.log
+[[ ! -e stranger/root/var/lib/selvedge-client ]] || fail "a refused sign-in leaves files behind"
+expect 'Could not resolve' on stranger 'curl -sS --max-time 20 http://wiki.internal:8080/'
+echo "ok   somebody without an invitation is refused"
+
+expect 'console ' on access 'sudo selvedge setup access.example.com --region frankfurt'
+[[ $said != *invitation* ]] || fail "a second setup invites another owner"
+expect 'selvedge-setup' on access 'man selvedge-setup'
+eventually healthy on access 'sudo selvedge health'
+cluster="$(on access 'sudo cat /root/.config/selvedge/contexts.toml' | sed -n 's/^\(pin\|token\) = "\(.*\)"/SELVEDGE_\U\1\E=\2/p' | xargs)"
+administer() { on iad-1 "$cluster SELVEDGE_ENDPOINT=https://iad-1.example.com,https://sin-1.example.com selvedge $1"; }
+
+for name in sin-1 iad-1 access office laptop; do
+  cp "$WORK"/upgrade/*.deb "$name/root/tmp.deb"
+  started="systemctl show --property=ExecMainStartTimestampMonotonic --value 'selvedge-*'"
+  before="$(on $name "$started")"
+  on $name 'sudo apt install /tmp.deb' &>upgrade.log || fail "$(cat upgrade.log)"
+  [[ $(on $name "$started") != "$before" ]] || fail "the upgrade does not restart the service of $name"
+  eventually healthy administer health
+  eventually 'the wiki' on laptop 'curl -sS --max-time 5 http://wiki.internal:8080/'
+done
+echo "ok   an upgrade, machine by machine"
+
+pull_the_plug access
+eventually 'does not answer' administer health
+eventually 'the wiki' on laptop 'curl -sS --max-time 5 http://wiki.internal:8080/'
+# The name moves to another broker, which has the certificate and the accounts.
+for file in hosts laptop/root/etc/hosts; do
+  moved="$(sed 's/.* access.example.com/198.51.100.12 access.example.com/' $file)"
+  echo "$moved" >$file
+done
+eventually 'Connect this machine' on laptop 'curl -sS --max-time 5 https://access.example.com/download'
+sign_in laptop 'sudo selvedge join access.example.com' passkey ann@example.com >/dev/null
+eventually 'the wiki' on laptop 'curl -sS --max-time 5 http://wiki.internal:8080/'
+echo "ok   sessions and sign-in without the first broker"
+
+for name in laptop office sin-1; do
+  on $name 'sudo apt-get purge --yes selvedge' &>removal.log || fail "$(cat removal.log)"
+  [[ -z $(on $name "systemctl list-units --state=active --no-legend 'selvedge-*'") ]] || fail "a service of $name still runs"
+  [[ ! -e $name/root/usr/bin/selvedge && -n $(find $name/root/var/lib/selvedge* -type f) ]] || fail "$name has lost its data"
+done
+expect 'Could not resolve' on laptop 'curl -sS --max-time 20 http://wiki.internal:8080/'
+echo "ok   removal stops the services and keeps the data"
+
+# The firewalls pass one port, and the page has no file to write.
+if grep -q '^# /' "$ROOT/docs/how-to/install.md"; then fail "the page has a file to edit"; fi
+echo "RESULT install commands=$counted files_edited=0 ports=1"
