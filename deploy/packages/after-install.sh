@@ -2,6 +2,10 @@
 # Starts nothing. After an upgrade, restarts the services that are running.
 set -eu
 if command -v systemd-sysusers >/dev/null; then systemd-sysusers selvedge.conf; fi
+if [ -e /usr/local/bin/selvedge ] || grep -qs '^ExecStart=/usr/local/' /etc/systemd/system/selvedge-*.service; then
+  echo "WARNING: an earlier installation takes precedence over this package. Remove /usr/local/bin/selvedge and the files" \
+    "selvedge-*.service in /etc/systemd/system and /usr/local/lib/systemd/system, then run 'systemctl reenable' and 'restart' for each service." >&2
+fi
 if [ -d /run/systemd/system ]; then
   systemctl daemon-reload
   for role in broker connector gateway portal agent client; do

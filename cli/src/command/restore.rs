@@ -159,7 +159,7 @@ async fn begin(
             "cluster_id": restored.cluster_id, "pin": restored.pin, "node": restored.begun.node.to_string(),
             "from": restored.begun.from.to_string(), "position": restored.begun.position.to_string(),
             "epoch": restored.begun.position.epoch, "held": restored.holds, "survivors": restored.survivors,
-            "revoked_beyond": beyond.revoked.len(), "disabled_beyond": beyond.disabled.len() + beyond.barred.len(),
+            "revoked_beyond": beyond.revoked.len(), "disabled_beyond": beyond.disabled.len() + beyond.barred.len() + beyond.reset.len(),
             "token": token, "token_file": file,
         }))?;
         return Ok(ExitCode::SUCCESS);
@@ -183,7 +183,7 @@ fn show(restored: &Restored, of: &OfBroker, token: Option<&str>) -> anyhow::Resu
         restored.cluster_id, restored.begun.position.epoch, restored.begun.from, restored.begun.node
     ))?;
     let beyond = &restored.beyond;
-    let (revoked, disabled) = (beyond.revoked.len(), beyond.disabled.len() + beyond.barred.len());
+    let (revoked, disabled) = (beyond.revoked.len(), beyond.disabled.len() + beyond.barred.len() + beyond.reset.len());
     if revoked + disabled > 0 {
         output::line(format_args!("later     {revoked} revoked, {disabled} disabled or deleted"))?;
     }

@@ -30,15 +30,16 @@ pub(super) struct Site {
     pub acme_directory: Option<String>,
 }
 
-/// Asks the brokers of a token. If none answers, joining fails anyway; earlier builds have nothing to say.
-pub(super) async fn site_of(token: &JoinToken) -> Site {
-    for address in &token.addresses {
-        let server = Server::pinned(address.clone(), token.secret.pin());
-        if let Ok(site) = server.ask("/enrol/v1/site", &json!({})).await {
-            return site;
+/// Asks the brokers of a token, one after the other.
+pub(super) async fn site_of(token: &JoinToken) -> anyhow::Result<Site> {
+    let ask = async |address: &str| {
+        match Server::pinned(address.to_owned(), token.secret.pin()).ask("/enrol/v1/site", &json!({})).await {
+            // An earlier build.
+            Err(selvedge_link::enrol::Error::Refused { status: 404, .. }) => Ok(Site::default()),
+            answer => Ok(answer?),
         }
-    }
-    Site::default()
+    };
+    token.present(ask).await.map_err(|failure| failure.error)
 }
 
 /// Writes the configuration file, or reads the one that exists. For a broker of no cluster, checks the machine.

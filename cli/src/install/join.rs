@@ -130,7 +130,16 @@ pub async fn join(args: Join) -> anyhow::Result<ExitCode> {
         anyhow::bail!("this build has no broker");
         #[cfg(feature = "broker")]
         {
-            let site = super::broker::site_of(&token).await;
+            // With a configuration, this can be run again while no other broker answers.
+            let is_new = !Service::of(Kind::Broker).config().exists();
+            let site = if is_new { super::broker::site_of(&token).await? } else { Default::default() };
+            if let Some(url) =
+                site.public_url.as_ref().filter(|_| site.acme_directory.is_none() && !args.certificate.is_given())
+            {
+                crate::command::warn(format_args!(
+                    "warning: without `--certificate`, browsers will not trust this broker as {url}"
+                ));
+            }
             let config =
                 super::broker::prepare(&mut files, args.host.as_deref(), &args.place, &args.certificate, site).await?;
             super::broker::join(&mut files, &token, &config).await?;

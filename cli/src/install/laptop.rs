@@ -2,7 +2,8 @@
 
 use selvedge_client::SignInOptions;
 use selvedge_client::command::host_name;
-use selvedge_link::login::{Prompt, Server, StepUp, Way};
+use selvedge_link::login::{Finished, Prompt, Server, StepUp, Way};
+use selvedge_link::{enrol, state};
 use selvedge_proto::identity::Pin;
 
 use super::files::Files;
@@ -26,11 +27,15 @@ pub(super) async fn sign_in(cluster: &str, pin: Option<Pin>, name: Option<String
         way: Way::Browser,
         step_up: StepUp::default(),
     };
-    let login = tokio::select! {
-        done = selvedge_client::login(options, show) => done?.login,
-        // So that the files are removed.
-        _ = tokio::signal::ctrl_c() => anyhow::bail!("nobody has signed in"),
-    };
+    let mut outcome = log_in(options.clone()).await;
+    // A device that was revoked enrols anew, for which the client must not run.
+    let is_in_use =
+        |error: &anyhow::Error| matches!(error.downcast_ref(), Some(enrol::Error::State(state::Error::InUse(_))));
+    if outcome.as_ref().is_err_and(is_in_use) && service.stop()? {
+        outcome = log_in(options).await;
+        service.start()?;
+    }
+    let login = outcome?;
     files.keep();
     output::line(output::clean(&format!(
         "signed in as {} until {}",
@@ -38,6 +43,14 @@ pub(super) async fn sign_in(cluster: &str, pin: Option<Pin>, name: Option<String
         output::moment(login.expires_ms)
     )))?;
     join::start(Kind::Device).await
+}
+
+async fn log_in(options: SignInOptions) -> anyhow::Result<Finished> {
+    tokio::select! {
+        done = selvedge_client::login(options, show) => Ok(done?.login),
+        // So that the files are removed.
+        _ = tokio::signal::ctrl_c() => anyhow::bail!("nobody has signed in"),
+    }
 }
 
 /// Opens no browser: it would run as root.

@@ -70,9 +70,17 @@ pub async fn setup(args: Setup) -> anyhow::Result<ExitCode> {
     let usual_authority = port.is_empty().then(selvedge_acme::lets_encrypt);
     let site = broker::Site {
         public_url: Some(format!("https://{name}{port}")),
-        acme_directory: args.acme.or(usual_authority).filter(|_| !args.no_acme),
+        acme_directory: args.acme.clone().or(usual_authority).filter(|_| !args.no_acme),
     };
     let config = broker::prepare(&mut files, Some(&host), &args.place, &args.certificate, site).await?;
+    let ordered_at = config.acme.as_ref().map(|acme| &acme.directory);
+    let wanted_at = args.acme.as_ref().filter(|_| !args.no_acme && !args.certificate.is_given());
+    for (setting, agrees) in [
+        ("login.public_url", config.web_hosts().contains(&name)),
+        ("acme", (wanted_at.is_none() && !args.no_acme) || wanted_at == ordered_at),
+    ] {
+        ensure!(agrees, "/etc/selvedge/broker.toml exists, with another `{setting}`: edit the file, or remove it");
+    }
     if let Some(listen) = config.listen.filter(|_| name != host && matches!(node::pin(&config), Ok(None))) {
         checks::name_leads_here(&name, listen).await?;
     }

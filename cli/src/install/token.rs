@@ -16,7 +16,7 @@ pub struct JoinToken {
     pub(super) kind: Kind,
     pub(super) secret: Secret,
     /// Web listeners, in the order in which they are tried.
-    pub(super) addresses: Vec<String>,
+    addresses: Vec<String>,
 }
 
 /// An enrolment that did not succeed.

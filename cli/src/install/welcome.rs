@@ -29,10 +29,11 @@ pub(super) async fn invite_owner(pin: Pin, name: &str) -> anyhow::Result<Option<
     if owners.iter().any(|user| user["account"] != "invited" && user["account"] != "expired") {
         return Ok(None);
     }
-    let (path, body) = match owners.first() {
-        Some(user) => ("/api/v1/users/reset", json!({ "user": user["id"] })),
-        None => ("/api/v1/users/add", json!({ "user_name": name, "owner": true })),
-    };
+    let (path, body) =
+        match owners.iter().find(|user| user["user_name"].as_str().is_some_and(|own| own.eq_ignore_ascii_case(name))) {
+            Some(user) => ("/api/v1/users/reset", json!({ "user": user["id"] })),
+            None => ("/api/v1/users/add", json!({ "user_name": name, "owner": true })),
+        };
     let answer = client.change(Method::POST, path, &body, Wait::Committed).await.context("cannot invite the owner")?;
     Ok(Some(output::cell(answer.get("invitation"))))
 }

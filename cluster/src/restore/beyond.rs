@@ -5,7 +5,7 @@ use std::path::Path;
 
 use selvedge_domain::command::Disabled;
 use selvedge_domain::decide::Beyond;
-use selvedge_domain::rows::{Certificate, Device, EnrolKind, Group, User};
+use selvedge_domain::rows::{Account, Certificate, Device, EnrolKind, Group, User};
 use selvedge_domain::{Id, State};
 use selvedge_storage::inspect;
 
@@ -46,6 +46,10 @@ fn between(earlier: &State, later: &State) -> Beyond {
         let new = later.by_id::<User>(old.id());
         if !old.disabled && new.as_ref().is_some_and(|new| new.disabled && new.active) {
             beyond.barred.push(Disabled::User(old.id()));
+        } else if earlier.by_id::<Account>(old.id()).is_some()
+            && new.as_ref().is_some_and(|new| new.active && new.generation > old.generation)
+        {
+            beyond.reset.push(old.id());
         } else if old.active && new.as_ref().is_none_or(|new| !new.active || new.generation > old.generation) {
             beyond.disabled.push(old.id());
         }

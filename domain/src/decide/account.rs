@@ -5,12 +5,13 @@
 
 use crate::command::{AcceptInvitation, AccountUse, LocalUser, Rejected, RejectedCode, SealedField, UseAccount};
 use crate::event::Event;
+use crate::id::Id;
 use crate::limits::{LOCK_OUT_MS, LOCK_OUT_MS_MAX, PASSWORD_ATTEMPTS};
 use crate::permission::Permission;
 use crate::rows::{Account, Directory, User};
 use crate::state::{IndexKey, State, Table};
 
-use super::{Draft, invalid, maker, secret};
+use super::{Draft, invalid, login, maker, secret};
 
 /// Longest public key of a passkey.
 const PUBLIC_KEY_BYTES_MAX: usize = 2_048;
@@ -22,8 +23,8 @@ pub(super) fn accept(draft: &mut Draft, accept: &AcceptInvitation) -> Result<(),
     if accept.passkey.is_some() == accept.password.is_some() || is_too_long {
         return Err(invalid("an account needs either a passkey or a password"));
     }
-    let (passkey, otp_step) = (accept.passkey.clone(), accept.otp_step);
-    draft.emit(Event::AccountPut(Account { invitation: None, passkey, otp_step, ..account }));
+    let (passkey, has_password, otp_step) = (accept.passkey.clone(), accept.password.is_some(), accept.otp_step);
+    draft.emit(Event::AccountPut(Account { invitation: None, passkey, has_password, otp_step, ..account }));
     draft.ids.push(user.id());
     let sealed = accept.password.clone().map(|value| SealedField { field: Account::PASSWORD.to_owned(), value });
     secret::put_fields(draft, Table::Account, sealed.as_slice())
@@ -59,6 +60,20 @@ pub(super) fn record_use(draft: &mut Draft, UseAccount { user, how }: &UseAccoun
     }
     draft.put_quiet(&account);
     Ok(())
+}
+
+/// Deletes a user's passkey, password and invitation, and ends the logins that were made with them.
+pub(super) fn void(draft: &mut Draft, user: Id) {
+    if let Some(Account { id, is_owner, .. }) = draft.state.by_id(user) {
+        draft.emit(Event::AccountPut(Account { id, is_owner, ..Account::default() }));
+        draft.state.logins_of(user).iter().filter(|row| row.is_local()).for_each(|row| login::end(draft, row));
+    }
+}
+
+/// An identity provider takes over the local directory: whom it removes must not get in with an old password later.
+pub(super) fn hand_over(draft: &mut Draft) {
+    let users: Vec<Id> = draft.state.rows::<Account>().filter(|row| !row.is_owner).map(|row| row.id()).collect();
+    users.into_iter().for_each(|user| void(draft, user));
 }
 
 /// For a new epoch: any invitation and any owner may have been withdrawn after the state was saved.

@@ -1,12 +1,13 @@
 use crate::command::{
-    AcceptInvitation, AccountUse, Actor, AddUser, ApplyPut, Body, ChangeUser, GroupChanges, GroupFields, Invite,
-    LocalUser, LogIn, LogInOn, OrderCertificate, OrderStep, Outcome, PutDirectory, RejectedCode, RevokeMade,
+    AcceptInvitation, AccountUse, Actor, AddUser, ApplyPut, Body, ChangeUser, Disabled, GroupChanges, GroupFields,
+    Invite, LocalUser, LogIn, LogInOn, OrderCertificate, OrderStep, Outcome, PutDirectory, RejectedCode, RevokeMade,
     SetGroupRole, UseAccount, UserChange, UserFields,
 };
+use crate::decide::{BeginEpoch, Beyond};
 use crate::id::Id;
 use crate::limits::{LOCK_OUT_MS, PASSWORD_ATTEMPTS};
 use crate::permission::Permission;
-use crate::rows::{Account, AdminRole, Login, Passkey, User};
+use crate::rows::{Account, AdminRole, Login, Passkey, Token, User};
 use crate::state::Table;
 use crate::testing::{self, Replica};
 use crate::{sha256, spec};
@@ -97,7 +98,7 @@ fn nobody_takes_over_a_user_who_outranks_them() {
         change(owner, UserChange::Reset(invite("new", Some(false)))),
         change(owner, UserChange::Groups(groups)),
         change(owner, UserChange::Delete(())),
-        Body::PutDirectory(PutDirectory { name: "local".to_owned(), token_sha256: vec![9; 32] }),
+        Body::PutDirectory(PutDirectory { name: "local".to_owned(), token_sha256: vec![4; 32] }),
     ] {
         assert_eq!(replica.refused(admin.clone(), body), RejectedCode::Forbidden);
     }
@@ -167,7 +168,10 @@ fn an_identity_provider_takes_over_users_and_groups_but_not_the_owners_role() {
         ..spec::Directory::default()
     };
     let put = ApplyPut::new(spec::Object::Directory(Box::new(provider)), None);
+    let before = log_in(&mut replica, ann).id.unwrap();
     replica.done(replica.owner(), testing::apply(vec![put]));
+    assert_eq!(replica.state.by_id::<Login>(before), None);
+    assert_eq!(replica.state.by_id::<Account>(ann.id).unwrap().passkey, None);
     assert_eq!(replica.refused(Actor::BROKER, Body::LogIn(login(&replica, Some(ann)))), RejectedCode::Forbidden);
     let at_provider = |replica: &Replica, subject: &str, address: &str| {
         let fields = Some(UserFields { user_name: address.to_owned(), ..UserFields::default() });
@@ -184,9 +188,43 @@ fn an_identity_provider_takes_over_users_and_groups_but_not_the_owners_role() {
 }
 
 #[test]
+fn a_restore_brings_back_no_credential_that_was_replaced_and_no_user_who_was_deleted() {
+    let mut replica = Replica::new();
+    let [kept, reset, barred, deleted] =
+        ["kept", "reset", "barred", "deleted"].map(|name| member(&mut replica, name, &[], true));
+    let beyond = Beyond {
+        reset: vec![reset.id],
+        barred: vec![Disabled::User(barred.id)],
+        disabled: vec![deleted.id],
+        ..Beyond::default()
+    };
+    let begin = BeginEpoch {
+        cluster_id: testing::CLUSTER_ID,
+        epoch: 2,
+        broker: testing::broker_fields(2),
+        owner_sha256: [3; 32],
+        holds: true,
+        beyond,
+        sealing_key: Vec::new(),
+    };
+    replica.state.begin_epoch(replica.now_ms, &begin, &mut replica.changes).unwrap();
+    let accounts = [kept, reset, barred, deleted].map(|user| replica.state.by_id::<Account>(user.id).unwrap());
+    assert_eq!(
+        accounts.map(|row| (row.is_owner, row.passkey.is_some())),
+        [(false, true), (false, false), (false, false), (false, false)]
+    );
+    let owner = replica.state.rows::<Token>().find(|token| !token.revoked).unwrap();
+    let mut is_done = |user| {
+        let body = change(user, UserChange::Reset(invite(&format!("{user:?}"), None)));
+        matches!(replica.apply(2, Actor::token(owner.id(), 1), body), Outcome::Done { .. })
+    };
+    assert_eq!([is_done(reset), is_done(deleted)], [true, false]);
+}
+
+#[test]
 fn one_broker_at_a_time_orders_a_certificate() {
     let mut replica = Replica::new();
-    replica.done(Actor::BOOTSTRAP, testing::broker(2));
+    replica.done(replica.owner(), testing::broker(2));
     let reserve = || {
         let step = Some(OrderStep::Reserve(HOUR_MS));
         Body::OrderCertificate(OrderCertificate { name: "access.example".to_owned(), step, secrets: Vec::new() })

@@ -8,7 +8,7 @@ use crate::rows::{AdminRole, Bar, Directory, Group, User};
 use crate::spec;
 use crate::state::{IndexKey, Shared, Table};
 
-use super::{Draft, claims, invalid, login, not_found};
+use super::{Draft, account, claims, invalid, login, not_found};
 
 /// Longest lifetime of a login, in seconds: a quarter.
 const LOGIN_LIFE_S_MAX: u32 = 90 * 24 * 3_600;
@@ -31,8 +31,16 @@ pub(super) fn put(draft: &mut Draft, settings: &spec::Directory) -> Result<(), R
     let mut settings = settings.clone();
     settings.secrets().into_iter().for_each(|(_, secret)| *secret = None);
     let before = old.as_ref().and_then(|old| old.login.clone());
-    if before.as_ref().is_none_or(|before| before.trusts_otherwise(&settings)) {
+    let is_local = old.as_ref().is_some_and(|old| old.is_local);
+    // These decide who can claim a local user.
+    let claims_otherwise = |before: &spec::Directory| {
+        is_local && (&before.domains, before.create_users) != (&settings.domains, settings.create_users)
+    };
+    if before.as_ref().is_none_or(|before| before.trusts_otherwise(&settings) || claims_otherwise(before)) {
         need_owner_if_it_has_roles(draft, id, || format!("changing the identity provider of directory `{name}`"))?;
+    }
+    if is_local && before.is_none() {
+        account::hand_over(draft);
     }
     let before = before.unwrap_or_default();
     if draft.is_cautious() && before.claims != settings.claims {

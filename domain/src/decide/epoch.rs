@@ -44,6 +44,8 @@ pub struct Beyond {
     pub disabled: Vec<Id>,
     /// Users and devices that an administrator disabled.
     pub barred: Vec<Disabled>,
+    /// Local users whose passkey or password was reset.
+    pub reset: Vec<Id>,
     /// Groups, each with the users who left it.
     pub left: Vec<(Id, Vec<Id>)>,
     /// Certificates issued to identities that are not held, so that they need not enrol again.
@@ -157,6 +159,12 @@ fn apply_beyond(draft: &mut Draft, beyond: &Beyond) {
             let (generation, version) = (user.generation + 1, user.version + 1);
             draft.emit(Event::UserPut(User { active: false, generation, version, modified_ms, ..user }));
         }
+    }
+    // A reset often follows, or is the reason.
+    let barred =
+        beyond.barred.iter().filter_map(|subject| if let Disabled::User(id) = subject { Some(id) } else { None });
+    for user in beyond.reset.iter().chain(&beyond.disabled).chain(barred) {
+        account::void(draft, *user);
     }
     for subject in &beyond.barred {
         bar::set(draft, *subject, true);

@@ -52,11 +52,16 @@ pub(super) fn change(draft: &mut Draft, ChangeUser { user, change }: &ChangeUser
     }
     match change {
         UserChange::Reset(new) => {
+            if !user.active {
+                return Err(conflict(format!(
+                    "`{}` was deleted or deactivated: push them again, or delete and add them",
+                    user.user_name
+                )));
+            }
             invite(draft, &directory, user.id(), new)?;
-            // After a restore, this vouches for the user. Whom SCIM has deactivated stays inactive.
-            let (active, vouched_epoch) =
-                (user.active || directory.token_sha256.is_empty(), draft.state.position().epoch);
-            draft.emit(Event::UserPut(User { generation: user.generation + 1, active, vouched_epoch, ..user }));
+            // After a restore, this vouches for the user.
+            let vouched_epoch = draft.state.position().epoch;
+            draft.emit(Event::UserPut(User { generation: user.generation + 1, vouched_epoch, ..user }));
         }
         UserChange::Groups(changes) => regroup(draft, &directory, user.id(), changes)?,
         UserChange::Unlock(()) => {

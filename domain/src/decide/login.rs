@@ -13,7 +13,9 @@ use crate::limits::{
 };
 use crate::permission::Permission;
 use crate::policy::Principal;
-use crate::rows::{AdminRole, Device, Directory, Group, Login, LoginCode, PortalGroup, Row as _, Secret, User};
+use crate::rows::{
+    Account, AdminRole, Device, Directory, Group, Login, LoginCode, PortalGroup, Row as _, Secret, User,
+};
 use crate::spec::{self, Codes, Enrolling, UserAttribute};
 use crate::state::{IndexKey, Shared, State, Table};
 
@@ -36,7 +38,7 @@ pub(super) fn log_in(draft: &mut Draft, login: &LogIn) -> Result<(), Rejected> {
         Some(local) => draft.state.local_user(local)?.0,
         None => match draft.state.user_of(&directory, &login.subject)? {
             Some(user) => user,
-            None => create_user(draft, login, &directory, settings)?,
+            None => create_user(draft, login, settings)?,
         },
     };
     if !user.is_enabled() {
@@ -164,12 +166,7 @@ pub(super) fn end(draft: &mut Draft, login: &Login) {
     draft.emit(Event::Deleted(Deleted { table: Table::Login as u32, id: login.id, name }));
 }
 
-fn create_user(
-    draft: &mut Draft,
-    login: &LogIn,
-    directory: &Directory,
-    settings: &spec::Directory,
-) -> Result<User, Rejected> {
+fn create_user(draft: &mut Draft, login: &LogIn, settings: &spec::Directory) -> Result<User, Rejected> {
     let fields = login.fields.as_ref().filter(|_| settings.create_users);
     let fields = fields.ok_or_else(|| {
         let (claim, attribute) = (settings.claim(), attribute_name(settings.attribute()));
@@ -184,9 +181,10 @@ fn create_user(
         UserAttribute::UserName => fields.user_name.clone_from(&login.subject),
     }
     // Whoever was invited under this verified address keeps their groups and permits. From now on, only the ID counts.
+    // SAML does not say whether an address is verified.
     let invited = draft.state.find::<User>(IndexKey::scoped(login.directory, &fields.user_name));
-    let is_unclaimed = |user: &User| directory.is_local && user.external_id.is_empty();
-    if let Some(user) = invited.filter(is_unclaimed).filter(|_| !fields.external_id.is_empty()) {
+    let is_unclaimed = |user: &User| user.external_id.is_empty() && draft.state.by_id::<Account>(user.id()).is_some();
+    if let Some(user) = invited.filter(is_unclaimed).filter(|_| !fields.external_id.is_empty() && !settings.is_saml()) {
         let user = User { external_id: fields.external_id, version: user.version + 1, ..user };
         draft.emit(Event::UserPut(user.clone()));
         return Ok(user);

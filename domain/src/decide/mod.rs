@@ -300,7 +300,7 @@ impl<'a> Draft<'a> {
             Event::PortalPut(row) => self.put(row),
             Event::AccountPut(row) => {
                 self.put(row);
-                if row.invitation.is_some() {
+                if !row.has_password {
                     self.delete_secrets(Table::Account, row.id());
                 }
             }

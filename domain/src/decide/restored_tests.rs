@@ -224,6 +224,7 @@ fn what_was_revoked_after_the_state_was_saved_stays_revoked() {
         barred: vec![Disabled::User(bob), Disabled::Device(other), Disabled::User(unknown)],
         left: vec![(sales, vec![bob, unknown]), (unknown, vec![bob])],
         certificates: vec![rows::Certificate { serial: "bb".into(), ..Default::default() }],
+        ..Default::default()
     };
     replica.begin(&BeginEpoch { beyond, ..begin(true) });
     assert_eq!(code(replica.now(replica.new_owner(), Body::Release(Release::everything([1; 16])))), RejectedCode::None);

@@ -35,7 +35,7 @@ pub(super) fn order(draft: &mut Draft, order: &OrderCertificate) -> Result<(), R
             check_sha256(digest)?;
             row.challenge.clone_from(digest);
         }
-        OrderStep::Issued(authority) => row.authority = clipped(authority),
+        OrderStep::Issued(authority) => (row.authority, row.issued_ms) = (clipped(authority), draft.now_ms()),
         OrderStep::Failed(why) => row.error = clipped(why),
     }
     draft.ids.push(row.id());

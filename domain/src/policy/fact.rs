@@ -43,10 +43,12 @@ impl Context {
     pub fn with_login(mut self, state: &State, user: Id, login: Option<Login>) -> Self {
         let Some(login) = login.filter(|login| !login.is_by_code()) else {
             let directory = state.by_id::<User>(user).and_then(|user| state.by_id::<Directory>(user.directory?));
-            // A code skips the identity provider, if there is one.
-            if let Some(provider) = directory.and_then(|directory| directory.login) {
+            // A code skips the identity provider or the account, if there is one.
+            if let Some(directory) = directory.filter(|directory| directory.is_local || directory.login.is_some()) {
                 self.unknown.extend([Fact::LoginTime, Fact::LoginMethods, Fact::LoginLevels]);
-                self.unknown.extend(provider.claims.into_keys().map(Fact::Attribute));
+                self.unknown.extend(
+                    directory.login.into_iter().flat_map(|login| login.claims.into_keys()).map(Fact::Attribute),
+                );
             }
             return self;
         };

@@ -28,6 +28,9 @@ pub struct Account {
     /// Time step of the last one-time password that was used.
     #[prost(uint64, tag = "7")]
     pub otp_step: u64,
+    /// True if the user has a password; its secret is deleted otherwise.
+    #[prost(bool, tag = "8")]
+    pub has_password: bool,
 }
 
 by_id!(Account, Table::Account, |r| {

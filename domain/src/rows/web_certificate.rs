@@ -28,6 +28,9 @@ pub struct WebCertificate {
     /// Why the last order failed; empty if it did not.
     #[prost(string, tag = "7")]
     pub error: String,
+    /// When the certificate was issued.
+    #[prost(uint64, tag = "8")]
+    pub issued_ms: u64,
 }
 
 by_id!(WebCertificate, Table::WebCertificate, |r| vec![IndexKey::name(&r.name)]);

@@ -27,7 +27,10 @@ fn one_command_makes_an_application_available_to_a_group_and_overwrites_nothing(
     assert_eq!(deployment.json(&["get", "-o", "json"])["objects"], serde_json::json!([]));
 
     let (is_done, told) = add("Wiki.example.com:22,443 --allow engineering");
-    assert!(is_done && told.contains("Zone `wiki.example.com` created") && told.contains("--target default"), "{told}");
+    assert!(
+        is_done && told.contains("Zone `wiki.example.com` created") && told.contains("sudo selvedge join connector@"),
+        "{told}"
+    );
     assert!(
         allows("ann@test.example", "wiki.example.com", "22") && !allows("bob@test.example", "wiki.example.com", "22")
     );

@@ -121,6 +121,14 @@ fn the_install_page_leads_to_a_session_that_outlives_the_first_broker() {
         });
         guesses_add_up_across_brokers(&mut site, &browser);
 
+        let certificate =
+            || site.said("laptop", "curl -so /dev/null -w '%{certs}' https://access.example.com/download").1;
+        let first = certificate();
+        site.said("access", "selvedge cluster secret-keys --rotate");
+        wait("another certificate", || {
+            Some(certificate()).is_some_and(|now| now.contains("CERTIFICATE") && now != first)
+        });
+
         site.lose("access", "selvedge broker");
         wait("a session without the first broker", || {
             site.said("laptop", "curl -sm 5 wiki.internal:8080").1.contains("the wiki")
@@ -148,7 +156,7 @@ fn follow_the_page(site: &mut Site, browser: &Browser) {
         }
         site.carry_out(&machine, &line);
         let (user, page) = match line.split(' ').nth(1) {
-            Some("setup") => ("owner", "https://access.example.com/console "),
+            Some("setup") => ("owner", "https://access.example.com/console/start "),
             Some("user") => (ANN, "sudo selvedge join access.example.com\n"),
             _ => continue,
         };

@@ -47,7 +47,7 @@ while IFS='|' read -r machine line; do
       ;;
     *' setup '*)
       [[ $printed == *'got the certificate'* ]] || fail "no certificate"
-      expect 'Sessions' browse laptop passkey owner "$link"
+      expect 'first application' browse laptop passkey owner "$link"
       ;;
     *' user add '*) expect 'Your account is ready' browse laptop passkey ann@example.com "$link" ;;
     esac

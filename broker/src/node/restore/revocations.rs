@@ -8,7 +8,7 @@ use std::path::Path;
 use selvedge_cluster::restore::in_directory;
 use selvedge_domain::command::{Disabled, Subject};
 use selvedge_domain::decide::Beyond;
-use selvedge_domain::rows::{EnrolKind, Group, User};
+use selvedge_domain::rows::{Account, EnrolKind, Group, User};
 use selvedge_domain::state::IndexKey;
 use selvedge_domain::{Id, State};
 use serde_json::Value;
@@ -26,6 +26,7 @@ pub(super) fn merge(path: &Path, state: &State, beyond: &mut Beyond) -> Result<(
         beyond.revoked.extend(found.revoked);
         beyond.disabled.extend(found.disabled);
         beyond.barred.extend(found.barred);
+        beyond.reset.extend(found.reset);
         beyond.left.extend(found.left);
         beyond.certificates.extend(found.certificates);
         return Ok(());
@@ -83,6 +84,9 @@ fn take_event(line: &Value, state: &State, beyond: &mut Beyond) -> bool {
     match event {
         "device.put" if row["disabled"] == true => beyond.barred.push(Disabled::Device(of)),
         "user.put" if row["disabled"] == true && row["active"] != false => beyond.barred.push(Disabled::User(of)),
+        "user.put" if row["active"] != false && state.by_id::<Account>(of).is_some() => {
+            beyond.reset.extend(state.by_id::<User>(of).filter(|old| generation > old.generation).map(|_| of));
+        }
         "user.put"
             if row["active"] == false || state.by_id::<User>(of).is_some_and(|old| generation > old.generation) =>
         {
@@ -123,10 +127,11 @@ fn take_record(line: &Value, state: &State, beyond: &mut Beyond) -> bool {
         (Some("user.disable"), Some(("user", which))) if !by_directory => {
             beyond.barred.extend(which.parse::<Id>().ok().map(Disabled::User));
         }
+        (Some("user.reset"), Some(("user", which))) => beyond.reset.extend(which.parse::<Id>().ok()),
         (Some("device.disable"), Some(("device", which))) => {
             beyond.barred.extend(which.parse::<Id>().ok().map(Disabled::Device));
         }
-        (Some("user.delete" | "user.disable" | "user.reset"), Some(("user", which))) => {
+        (Some("user.delete" | "user.disable"), Some(("user", which))) => {
             beyond.disabled.extend(which.parse::<Id>().ok())
         }
         // Not by name: its successor often has the same one.

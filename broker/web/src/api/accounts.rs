@@ -7,7 +7,7 @@ use axum::http::StatusCode;
 use axum::response::Response;
 use selvedge_domain::command::{AddUser, Body, ChangeUser, GroupChanges, Invite, UserChange};
 use selvedge_domain::rows::{Account, User};
-use selvedge_domain::state::{IndexKey, Table};
+use selvedge_domain::state::IndexKey;
 use selvedge_domain::{Id, State as Applied};
 use serde::{Deserialize, Serialize};
 use unicode_normalization::UnicodeNormalization as _;
@@ -166,7 +166,7 @@ pub(super) fn status(state: &Applied, user: Id) -> Option<&'static str> {
     Some(match account.invitation {
         Some(invitation) if state.invited(&invitation.secret_sha256, state.time_ms()).is_ok() => "invited",
         _ if account.passkey.is_some() => "passkey",
-        _ if state.secret(Table::Account, user, Account::PASSWORD).is_none() => "expired",
+        _ if !account.has_password => "expired",
         _ if account.locked_until_ms > state.time_ms() => "locked",
         _ => "password",
     })

@@ -4,11 +4,13 @@ use std::sync::Arc;
 
 use axum::Json;
 use axum::extract::State;
+use selvedge_domain::policy::CAUTIOUS_SINCE;
 use serde::Serialize;
 use utoipa::ToSchema;
 
 use super::health::{Finding, certificate_ends};
 use crate::Context;
+use crate::server::acme::is_wanted;
 
 /// Time left on the certificate that needs attention.
 const LEFT_MS_MIN: u64 = 7 * 24 * 3_600_000;
@@ -40,8 +42,13 @@ fn view(context: &Context) -> CertificateView {
         Some(end_ms) => ("acme", Some(end_ms)),
         None => ("issuer", own_ms),
     };
-    let orders = context.site.acme.is_some() && !context.has_files();
-    let error = context.public.row().map(|row| row.error).filter(|error| orders && !error.is_empty());
+    let settings =
+        context.site.acme.as_ref().filter(|settings| !context.has_files() && is_wanted(context, Some(settings)));
+    let error = match context.cluster.state().version() {
+        ..CAUTIOUS_SINCE => Some("this needs version 3 of the rules: run `selvedge cluster raise-version`".to_owned()),
+        _ => context.public.row().map(|row| row.error),
+    };
+    let error = error.filter(|error| settings.is_some() && !error.is_empty());
     CertificateView { name: context.public.name.clone(), source, ends_ms, error }
 }
 

@@ -37,6 +37,9 @@ const CHUNK_BYTES: usize = 64 * 1_024;
 /// A download ends if it takes longer than this to accept a chunk.
 const STALL_TIMEOUT: Duration = Duration::from_secs(30);
 
+/// Time limit for a download.
+const DOWNLOAD_TIMEOUT: Duration = Duration::from_secs(15 * 60);
+
 pub(crate) struct Slots {
     all: Arc<Semaphore>,
     by_prefix: Places<IpAddr>,
@@ -106,7 +109,7 @@ async fn file(
     let (file, bytes) = found.ok_or_else(|| Problem::not_found("package not found: see `/download`"))?;
     let (sender, chunks) = mpsc::channel(2);
     // A task of its own: a body is not polled while its reader stalls, and would keep the slot.
-    tokio::spawn(async move {
+    tokio::spawn(tokio::time::timeout(DOWNLOAD_TIMEOUT, async move {
         let mut file = ReaderStream::with_capacity(file, CHUNK_BYTES);
         while let Some(chunk) = file.next().await {
             if sender.send_timeout(chunk, STALL_TIMEOUT).await.is_err() {
@@ -114,7 +117,7 @@ async fn file(
             }
         }
         drop(slot);
-    });
+    }));
     let headers =
         [(header::CONTENT_TYPE, "application/octet-stream".to_owned()), (header::CONTENT_LENGTH, bytes.to_string())];
     Ok((headers, Body::from_stream(ReceiverStream::new(chunks))).into_response())

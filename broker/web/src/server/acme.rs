@@ -24,6 +24,7 @@ use crate::Context;
 const LOOK_INTERVAL: Duration = Duration::from_millis(500);
 /// How long other brokers leave an order to the one that began it.
 const RESERVE_MS: u64 = 120_000;
+const RESERVE_RETRY: Duration = Duration::from_secs(30);
 /// How long to wait until every broker has the challenge.
 const SPREAD_TIMEOUT: Duration = Duration::from_secs(10);
 
@@ -98,10 +99,13 @@ pub(super) async fn keep(context: Arc<Context>) {
     loop {
         take_over(&context);
         let settings = context.site.acme.as_ref().filter(|_| Instant::now() >= not_before && !context.has_files());
-        if let Some(settings) = settings.filter(|settings| is_due(&context, settings, may_change_authority))
-            && step(&context, OrderStep::Reserve(RESERVE_MS), Vec::new()).await.is_ok()
-        {
+        if let Some(settings) = settings.filter(|settings| is_due(&context, settings, may_change_authority)) {
             let name = &context.public.name;
+            if let Err(error) = step(&context, OrderStep::Reserve(RESERVE_MS), Vec::new()).await {
+                tracing::warn!(name, %error, "cannot begin to order a certificate; retrying");
+                not_before = Instant::now() + RESERVE_RETRY;
+                continue;
+            }
             let ordered = timeout(ORDER_TIMEOUT, order(&context, settings)).await;
             let ordered = ordered.unwrap_or_else(|_| Err("timed out".into()));
             let outcome = if ordered.is_ok() { "loaded" } else { "failed" };
@@ -109,7 +113,7 @@ pub(super) async fn keep(context: Arc<Context>) {
             match ordered {
                 Ok(()) => {
                     tracing::info!(name, "obtained a certificate");
-                    (backoff, may_change_authority) = (RETRY, false);
+                    may_change_authority = false;
                 }
                 Err(error) => {
                     let causes = std::iter::successors(Some(&*error as &dyn std::error::Error), |error| error.source());
@@ -119,7 +123,12 @@ pub(super) async fn keep(context: Arc<Context>) {
                     let _ = step(&context, OrderStep::Failed(why), Vec::new()).await;
                 }
             }
-            not_before = Instant::now() + backoff.fail();
+            take_over(&context);
+            if is_wanted(&context, may_change_authority.then_some(settings)) {
+                not_before = Instant::now() + backoff.fail();
+            } else {
+                backoff = RETRY;
+            }
         }
         sleep(LOOK_INTERVAL).await;
     }
@@ -144,10 +153,21 @@ fn is_due(context: &Context, settings: &Settings, may_change_authority: bool) ->
     if !context.cluster.lease().open() || seal(context, WebCertificate::ACCOUNT, &[]).is_err() {
         return false;
     }
-    let Some(row) = context.public.row() else { return true };
-    let is_free = row.broker == context.cluster.node() || row.reserved_until_ms <= now_ms;
-    let is_old = context.public.valid().is_none_or(|issued| selvedge_acme::is_due(&issued.identity, now_ms));
-    is_free && (is_old || (may_change_authority && row.authority != settings.directory))
+    let is_free = |row: WebCertificate| row.broker == context.cluster.node() || row.reserved_until_ms <= now_ms;
+    context.public.row().is_none_or(is_free) && is_wanted(context, may_change_authority.then_some(settings))
+}
+
+/// Returns true if the certificate is missing, old, or not from the authority of `settings`. Rotating the keys of `web` brokers
+/// replaces it too: that is done when one of them can no longer be trusted.
+pub(crate) fn is_wanted(context: &Context, settings: Option<&Settings>) -> bool {
+    let Some((row, issued)) = context.public.row().zip(context.public.valid()) else { return true };
+    selvedge_acme::is_due(&issued.identity, context.cluster.now_ms())
+        || settings.is_some_and(|settings| settings.directory != row.authority)
+        || row.issued_ms < key_made_ms(context)
+}
+
+fn key_made_ms(context: &Context) -> u64 {
+    context.cluster.state().newest_key(SecretScope::Web as i32).map_or(0, |key| key.made_ms)
 }
 
 async fn order(context: &Context, settings: &Settings) -> Result<(), Failure> {
@@ -165,9 +185,9 @@ async fn order(context: &Context, settings: &Settings) -> Result<(), Failure> {
     step(context, OrderStep::Issued(settings.directory.clone()), vec![sealed]).await.map(drop)
 }
 
-/// The stored account if it is one of this authority, or else a new one.
+/// The stored account if it is one of this authority and the current keys, or else a new one.
 async fn account(context: &Context, settings: &Settings) -> Result<Account, Failure> {
-    let heading = format!("{}\n", settings.directory);
+    let heading = format!("{} {}\n", settings.directory, key_made_ms(context));
     let known = stored(context, WebCertificate::ACCOUNT).and_then(|row| open(context, WebCertificate::ACCOUNT, &row));
     if let Some(credentials) = known.as_ref().and_then(|known| known.strip_prefix(heading.as_bytes())) {
         return Account::load(settings, credentials).await;
