@@ -31,6 +31,6 @@ overrides:
     depends: [libc.so.6(GLIBC_2.34)(64bit)]
     recommends: [ca-certificates]
 deb:
-  compression: xz
+  compression: zstd
 rpm:
-  compression: xz
+  compression: zstd

@@ -13,6 +13,8 @@ fail() {
   exit 1
 }
 
+trap 'echo "FAIL ${BASH_SOURCE[0]##*/}, line $LINENO" >&2' ERR
+
 # says TEXT COMMAND...: the command prints the text, whatever its exit code.
 says() {
   said="$("${@:2}" 2>&1 || true)"

@@ -37,7 +37,7 @@ in_image() {
     require("fs").writeFileSync("bundle/config.json", JSON.stringify(config))' -- "$@" --config /etc/selvedge/broker.toml
   "$TOOLS/crun/run" --cgroup-manager=disabled run --bundle bundle "$1" </dev/null
 }
-in_image cluster init --trust-domain example.com --root-key /var/lib/selvedge/root.key >init.log
+in_image cluster init --trust-domain example.com --root-key-out /var/lib/selvedge/root.key >init.log
 in_image broker >broker.log 2>&1 &
 eventually svt_ cat broker.log
 expect 65532 stat --format=%u bundle/rootfs/var/lib/selvedge/data
@@ -54,7 +54,7 @@ selvedge user add ann >/dev/null
 selvedge app add 10.20.0.10:8080 --user ann >/dev/null
 secret selvedge key create --kind connector --target default |
   arm connector enrol --web 127.0.0.1:8443 --secret - --name arm --state connector >/dev/null
-printf '%s\n' "state = '$PWD/connector'" "allow = ['10.20.0.0/24']" >connector.toml
+printf '%s\n' "state = '$PWD/connector'" "allow = ['10.20.0.10:8080']" >connector.toml
 arm connector run --config connector.toml 2>connector.log &
 secret selvedge code create --user ann | selvedge client enrol --web 127.0.0.1:8443 --code - >/dev/null
 selvedge client connect 10.20.0.10:8080 --listen 8081 2>client.log &

@@ -31,7 +31,7 @@ while IFS='|' read -r machine line; do
   echo "$machine\$ $line"
   [[ $line == *selvedge_* || $line == *install.sh* ]] || commands=$((commands + 1))
   case $line in
-  *' join access.example.com') sign_in "$machine" "$line" passkey ann@example.com ;;
+  *' join access.example.com') sign_in "$machine" "$line" passkey ann@example.com || fail "$(cat "$machine.log")" ;;
   'curl http://wiki.internal'*)
     expect 'the wiki' on "$machine" "$line"
     counted=${counted:-$commands}
@@ -39,7 +39,7 @@ while IFS='|' read -r machine line; do
   *)
     printed="$(on "$machine" "${line/TOKEN/$token}" 2>&1)" || fail "$printed"
     [[ $line == *selvedge_* || $line == *'sudo sh' ]] || echo "$printed"
-    token="$(grep -om 1 '[a-z]*@[^ ]*/svj1[^ ]*' <<<"$printed" || true)"
+    token="$(grep -om 1 '[a-z]*@[^ ]*/svj1[^ ]*' <<<"$printed" || echo "$token")"
     link="$(grep -o 'https://.*/login/invitation.*' <<<"$printed" || echo "$link")"
     case $line in
     *'apt install'*)
@@ -70,8 +70,8 @@ expect 'console ' on access 'sudo selvedge setup access.example.com --region fra
 [[ $said != *invitation* ]] || fail "a second setup invites another owner"
 expect 'selvedge-setup' on access 'man selvedge-setup'
 eventually healthy on access 'sudo selvedge health'
-cluster="$(on access 'sudo cat /root/.config/selvedge/contexts.toml' | sed -n 's/^\(pin\|token\) = "\(.*\)"/SELVEDGE_\U\1\E=\2/p' | xargs)"
-administer() { on iad-1 "$cluster SELVEDGE_ENDPOINT=https://iad-1.example.com,https://sin-1.example.com selvedge $1"; }
+sign_in laptop 'selvedge login https://access.example.com' passkey owner >/dev/null
+administer() { on laptop "selvedge $1"; }
 
 for name in sin-1 iad-1 access office laptop; do
   cp "$WORK"/upgrade/*.deb "$name/root/tmp.deb"

@@ -44,11 +44,14 @@ boot() {
   rm -f "$etc/machine-id"
   ln -sf ../run/systemd/resolve/stub-resolv.conf "$etc/resolv.conf"
   cat acme.crt root.crt >>"$etc/ssl/certs/ca-certificates.crt"
+  # It would wait two minutes for an interface that it does not manage.
+  ln -s /dev/null "$etc/systemd/system/systemd-networkd-wait-online.service"
   chroot "$name/root" useradd --create-home admin
   printf 'admin ALL=(ALL) NOPASSWD: ALL\nDefaults !fqdn, env_keep += SELVEDGE_ACME_DIRECTORY\n' >"$etc/sudoers.d/admin"
   (echo $BASHPID >"/sys/fs/cgroup/$name/cgroup.procs" &&
     exec "$TOOLS/nspawn/run" --quiet --boot --directory "$name/root" --machine "$name" --register=no --keep-unit --console=pipe \
-      --network-namespace-path "/run/netns/$name" --resolv-conf=off --link-journal=no systemd.firstboot=off </dev/null &>"$name/boot.log") &
+      --network-namespace-path "/run/netns/$name" --capability=CAP_NET_ADMIN --resolv-conf=off --link-journal=no \
+      systemd.firstboot=off </dev/null &>"$name/boot.log") &
   disown
   eventually 'pid ' sed 's/^/pid /' "/sys/fs/cgroup/$name/payload/init.scope/cgroup.procs"
   inits[$name]="$(head -n 1 "/sys/fs/cgroup/$name/payload/init.scope/cgroup.procs")"
