@@ -10,6 +10,9 @@ use selvedge_link::state::State;
 use selvedge_proto::control::{LoginGrant, LoginStatus, SignedGrant};
 use serde::{Deserialize, Serialize};
 
+/// State directory of the client that runs as a service.
+const SERVICE_STATE: &str = "/var/lib/selvedge-client";
+
 /// A user's login on this device.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Login {
@@ -38,6 +41,7 @@ impl Login {
             Some(grant) if grant.method == "code" => {
                 format!("selvedge client enrol --web {} --state {} --code CODE", state.web, dir.display())
             }
+            _ if dir == Path::new(SERVICE_STATE) => format!("sudo selvedge join {}", state.web),
             _ => format!("selvedge client login --state {}", dir.display()),
         };
         let expires_ms = grant.map_or(0, |grant| grant.expires_ms);

@@ -19,7 +19,7 @@ const LIFE_S: u64 = 3_600;
 
 #[derive(Deserialize)]
 pub(super) struct Wanted {
-    /// Any kind but `broker`.
+    /// A kind of enrolment secret.
     kind: String,
     /// The user, workload or connector group.
     target: String,
@@ -30,7 +30,7 @@ pub(super) struct Wanted {
 struct Page {
     frame: Frame,
     secret: String,
-    is_connector: bool,
+    has_placeholder: bool,
     /// Lines that use the key, one of which is to be run.
     commands: Vec<(&'static str, String)>,
 }
@@ -41,12 +41,11 @@ pub(super) async fn create(
     visitor: Visitor,
     Form(Wanted { kind, target }): Form<Wanted>,
 ) -> Response {
-    let known = EnrolKind::named(&kind).filter(|kind| *kind != EnrolKind::Broker);
-    let Some(known) = known else {
+    let Some(known) = EnrolKind::named(&kind) else {
         return stopped(StatusCode::BAD_REQUEST, "This request is not valid", "Go back and try again.");
     };
     // Without the directory of a user.
-    let name = target.rsplit('/').next().unwrap_or_default();
+    let name = target.rsplit('/').next().filter(|name| !name.is_empty()).unwrap_or(&kind);
     let body = json!({ "kind": kind, "target": target, "name": name, "uses": 1, "life_s": LIFE_S });
     let made = match visitor.ask.change("POST", "/api/v1/keys", Some(&body)).await {
         Ok(made) => made,
@@ -65,10 +64,11 @@ pub(super) async fn create(
     let title =
         format!("Enrol the new {} within an hour", if known == EnrolKind::Workload { "instance" } else { &kind });
     let command = format!("selvedge key create --kind {kind} --target {} --life 1h", quoted(&target));
-    let section = if kind == "connector" { "/console/connectors" } else { "/console/people" };
+    let is_person_or_workload = matches!(known, EnrolKind::Device | EnrolKind::Workload);
+    let section = if is_person_or_workload { "/console/people" } else { "/console/connectors" };
     let frame = Frame::new(&visitor, section, title, command);
     show(
         StatusCode::OK,
-        &Page { frame, secret: text(&made, "secret"), commands, is_connector: known == EnrolKind::Connector },
+        &Page { frame, secret: text(&made, "secret"), commands, has_placeholder: arguments.contains(" --") },
     )
 }

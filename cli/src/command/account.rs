@@ -18,7 +18,7 @@ pub enum Command {
         /// The name to sign in with: best the e-mail address that an identity provider would use later
         name: String,
         /// A group, which is created if it is missing; can be repeated
-        #[arg(long)]
+        #[arg(long, value_delimiter = ',')]
         group: Vec<String>,
         /// The name that people know
         #[arg(long, value_name = "NAME", default_value = "", hide_default_value = true)]
@@ -39,10 +39,10 @@ pub enum Command {
     /// Add a local user to groups, or remove them
     Groups {
         /// A group to join, which is created if it is missing; can be repeated
-        #[arg(long, value_name = "GROUP", required_unless_present = "remove")]
+        #[arg(long, value_delimiter = ',', value_name = "GROUP", required_unless_present = "remove")]
         add: Vec<String>,
         /// A group to leave; can be repeated
-        #[arg(long, value_name = "GROUP")]
+        #[arg(long, value_delimiter = ',', value_name = "GROUP")]
         remove: Vec<String>,
         #[command(flatten)]
         which: Which,

@@ -69,9 +69,13 @@ pub(super) async fn prepare(
         given["listen"] = json!(SocketAddr::new(any, port));
         usual["name"] = host.split('.').next().into();
     }
+    let is_new = !path.exists();
     files.configure(&path, &given, &usual)?;
     // Without this shell's variables, like the service.
     let config = Config::read(&Sources::file(&path))?.config;
+    if is_new {
+        certificate.check_name(reqwest::Url::parse(&config.login_url())?.host_str().unwrap_or(&config.host))?;
+    }
     if node::pin(&config)?.is_none() {
         if let Some(listen) = config.listen {
             checks::name_leads_here(&config.host, listen).await?;
@@ -79,6 +83,10 @@ pub(super) async fn prepare(
         checks::free(config.ops.bind).await.context("the port for health checks and metrics (`ops.bind`)")?;
         checks::clock();
         files.expect(&config.data_dir);
+    } else if is_new {
+        // It runs with the file that was removed.
+        files.keep();
+        service.stop()?;
     }
     Ok(config)
 }

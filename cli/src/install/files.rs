@@ -40,7 +40,9 @@ impl Files {
             Ok(text) => {
                 let there: Value = toml::from_str(&text).with_context(|| format!("cannot read `{shown}`"))?;
                 if let Some((key, wanted)) = fields(given).find(|(key, value)| !has(&there[key], value)) {
-                    bail!("`{shown}` exists, with another `{key}` than {wanted}: edit the file, or remove it");
+                    bail!(
+                        "`{shown}` exists, with another `{key}` than {wanted}: repeat the options that wrote it, edit the file, or remove it"
+                    );
                 }
                 Ok(())
             }

@@ -7,13 +7,16 @@ use anyhow::{Context as _, ensure};
 use selvedge_client::command::{host_name, say_enrolled};
 use selvedge_client::up::Running;
 use selvedge_link::enrol::{self, Options};
+use selvedge_link::state::State;
 use selvedge_proto::identity::Pin;
+use selvedge_proto::tls::Identity;
 use serde_json::{Value, json};
 
 use super::files::Files;
 use super::service::Service;
 use super::token::{Failure, JoinToken};
 use crate::command::keys::Kind;
+use crate::output;
 
 /// Text with so long a part is a damaged token, which must not be looked up or repeated.
 const SECRET_PART_CHARS: usize = 43;
@@ -77,6 +80,16 @@ impl Certificate {
         self.key.is_some()
     }
 
+    /// Checks that the certificate, if there is one, is for a name.
+    #[cfg(feature = "broker")]
+    pub(super) fn check_name(&self, name: &str) -> anyhow::Result<()> {
+        let Some((certificate, key)) = self.certificate.as_ref().zip(self.key.as_ref()) else { return Ok(()) };
+        let identity = Identity::load_files(certificate, key)?;
+        let leaf = rustls::server::ParsedCertificate::try_from(identity.chain().first().context("no certificate")?)?;
+        rustls::client::verify_server_name(&leaf, &name.try_into()?)
+            .with_context(|| format!("`{}` is not for `{name}`", certificate.display()))
+    }
+
     /// Returns the files as a table of a configuration, if the service can run with them.
     pub(super) fn settings(&self, service: &Service) -> anyhow::Result<Option<Value>> {
         let Some((certificate, key)) = self.certificate.as_ref().zip(self.key.as_ref()) else {
@@ -86,6 +99,7 @@ impl Certificate {
         for path in [&certificate, &key] {
             std::fs::File::open(path).with_context(|| format!("cannot read `{}`", path.display()))?;
         }
+        Identity::load_files(&certificate, &key).context("cannot use `--certificate` with `--key`")?;
         service.check(&[&certificate, &key])?;
         Ok(Some(json!({ "certificate": certificate.to_string_lossy(), "key": key.to_string_lossy() })))
     }
@@ -149,10 +163,26 @@ pub async fn join(args: Join) -> anyhow::Result<ExitCode> {
     let certificates = args.certificate.settings(&Service::of(token.kind))?.map(|files| [files]);
     let some = |list: Vec<String>| Some(list).filter(|list| !list.is_empty());
     let given = json!({ "allow": some(args.allow), "interfaces": some(args.interface), "certificates": certificates });
-    configure(&mut files, token.kind, given)?;
-    // A new code replaces the login, which the running client holds.
     let service = Service::of(token.kind);
-    let was_running = token.kind == Kind::Device && service.stop()?;
+    let earlier = State::load(&service.state()).ok();
+    if earlier.as_ref().is_some_and(|state| state.anchors.pin() != token.secret.pin()) {
+        return Err(service.of_another_cluster());
+    }
+    configure(&mut files, token.kind, given)?;
+    // A new code replaces the login of a device.
+    if let Some(state) = earlier.filter(|state| token.kind != Kind::Device && state.kind == token.kind.name())
+        && enrol::is_valid(&state, &service.state()).await?
+    {
+        output::line(format_args!(
+            "this machine is the {} `{}` already, so the token is not used",
+            state.kind, state.name
+        ))?;
+        files.keep();
+        return start(token.kind).await.map(|()| ExitCode::SUCCESS);
+    }
+    // A client that runs as another kind is still in use.
+    let is_other_kind = State::load(&service.state()).is_ok_and(|state| state.kind != token.kind.name());
+    let was_running = !is_other_kind && service.stop()?;
     if let Err(error) = enrol(&mut files, &token, args.place.name).await {
         if was_running {
             service.start()?;

@@ -4,7 +4,9 @@ use selvedge_client::SignInOptions;
 use selvedge_client::command::host_name;
 use selvedge_link::login::{Finished, Prompt, Server, StepUp, Way};
 use selvedge_link::{enrol, state};
+use selvedge_proto::https;
 use selvedge_proto::identity::Pin;
+use serde_json::Value;
 
 use super::files::Files;
 use super::join;
@@ -14,11 +16,18 @@ use crate::command::warn;
 use crate::output;
 
 pub(super) async fn sign_in(cluster: &str, pin: Option<Pin>, name: Option<String>) -> anyhow::Result<()> {
-    let server = Server::parse(cluster, pin)?;
+    let mut server = Server::parse(cluster, pin)?;
     let mut files = Files::lock()?;
     let service = Service::of(Kind::Device);
     service.check(&[])?;
     files.expect(&service.state());
+    if let Ok(state) = state::State::load(&service.state()) {
+        server = Server::pinned(server.web().to_owned(), state.anchors.pin());
+        let answer = server.ask::<Value>("/enrol/v1/site", &Value::Null).await;
+        if matches!(answer, Err(enrol::Error::Web(https::Error::WrongCluster { .. }))) {
+            return Err(service.of_another_cluster());
+        }
+    }
     let name = name.map_or_else(host_name, Ok)?;
     let options = SignInOptions {
         state_dir: service.state(),

@@ -61,7 +61,14 @@ impl Service {
         );
         for path in reads {
             let shown = path.to_string_lossy();
-            ensure!(self.has_unit() || !is_hidden(path), "a service cannot read `{shown}`: move it to `/etc/selvedge`");
+            let sees_homes = || {
+                run(&["systemctl", "show", "--property=ProtectHome", "--value", &self.name()])
+                    .is_ok_and(|said| said == "no")
+            };
+            ensure!(
+                !is_hidden(path) || (self.has_unit() && sees_homes()),
+                "a service cannot read `{shown}`: move it to `/etc/selvedge`"
+            );
             if let Some(user) = self.account()?
                 && run(&["runuser", "-u", &user, "--", "test", "-r", &shown]).is_err()
             {
@@ -108,6 +115,15 @@ impl Service {
             return Err(self.failure());
         }
         output::line(format_args!("{} is running, and starts with the machine", self.name()))
+    }
+
+    /// The error for a machine whose state is that of another cluster.
+    pub(super) fn of_another_cluster(&self) -> anyhow::Error {
+        let (name, state) = (self.name(), self.state());
+        anyhow::anyhow!(
+            "this machine belongs to another cluster. To leave that, run `systemctl stop {name}` and remove `{}`",
+            state.display()
+        )
     }
 
     /// The service's last words, as an error.

@@ -64,6 +64,10 @@ pub struct Setup {
 
 pub async fn setup(args: Setup) -> anyhow::Result<ExitCode> {
     let (name, host) = (plain_name(&args.public_name)?, plain_name(args.host.as_ref().unwrap_or(&args.public_name))?);
+    ensure!(
+        !args.owner.is_empty() && args.owner.trim() == args.owner && !args.owner.contains('/'),
+        "`--owner` must be a user name, without `/`"
+    );
     let mut files = Files::lock()?;
     let port = args.place.port.filter(|port| *port != 443).map(|port| format!(":{port}")).unwrap_or_default();
     // Public authorities check port 443 only.
@@ -72,7 +76,10 @@ pub async fn setup(args: Setup) -> anyhow::Result<ExitCode> {
         public_url: Some(format!("https://{name}{port}")),
         acme_directory: args.acme.clone().or(usual_authority).filter(|_| !args.no_acme),
     };
-    let config = broker::prepare(&mut files, Some(&host), &args.place, &args.certificate, site).await?;
+    // An earlier run may have given the broker a name of its own.
+    let own_name = Some(&*host)
+        .filter(|_| args.host.is_some() || args.place.port.is_some() || !Service::of(Kind::Broker).config().exists());
+    let config = broker::prepare(&mut files, own_name, &args.place, &args.certificate, site).await?;
     let ordered_at = config.acme.as_ref().map(|acme| &acme.directory);
     let wanted_at = args.acme.as_ref().filter(|_| !args.no_acme && !args.certificate.is_given());
     for (setting, agrees) in [

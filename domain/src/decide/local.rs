@@ -143,8 +143,10 @@ fn regroup(draft: &mut Draft, directory: &Directory, user: Id, changes: &GroupCh
                 )?;
             }
             None if !joins => return Err(not_found("local group", name)),
-            None if name.trim() != name || name.contains('/') => {
-                return Err(invalid("a local group's name must not contain `/`, or begin or end with a space"));
+            None if name.is_empty() || name.trim() != name || name.contains('/') => {
+                return Err(invalid(
+                    "a local group's name must not be empty, contain `/`, or begin or end with a space",
+                ));
             }
             // Policies that have this name mean the other group.
             None if name == written && draft.state.group_named(name).err() != Some(Unnamed::Unknown) => {

@@ -148,6 +148,11 @@ async function keys(page) {
   await open(page, '/connectors');
   await page.getByRole('button', { name: 'Show the commands' }).click();
   await page.getByRole('heading', { name: 'Enrol the new connector' }).waitFor();
+  await page.getByText(/^sudo selvedge join connector@127.* --allow NETWORK$/).waitFor();
+  await open(page, '/connectors');
+  await page.locator('select[name="kind"]').selectOption('broker');
+  await page.getByRole('button', { name: 'Show its line' }).click();
+  await page.getByRole('heading', { name: 'Your role does not permit this' }).waitFor();
   await open(page, '/people?find=billing');
   await page.locator('#page a[href*="workload"]').click();
   await page.getByRole('button', { name: 'Create' }).click();

@@ -236,6 +236,7 @@ fn reaches_crm(banner: &str) {
 }
 
 #[test]
+#[ignore = "starts one more demo; `make test-long` runs it"]
 fn closing_the_terminal_leaves_nothing_of_the_demo_behind() {
     let place = Place::new();
     let mut terminal = Terminal::open(&place.command(&["demo"]));

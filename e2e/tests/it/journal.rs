@@ -170,6 +170,7 @@ fn a_broker_that_cannot_be_dialled_admits_not_to_know_its_changes_and_they_are_r
 }
 
 #[test]
+#[ignore = "takes two minutes; `make test-long` runs it"]
 fn a_full_journal_is_announced_and_then_refuses_or_deletes_its_oldest_records_as_configured() {
     let mut shop = Shop::open(1);
     let ann = shop.deployment.client("ann", "ann@test.example");

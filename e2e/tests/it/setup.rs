@@ -216,6 +216,20 @@ fn mistakes_are_named_and_leave_nothing_behind() {
         refused(&site, "access", "setup access.example.com --trust-domain 'a b'", "trust domain");
         refused(&site, "access", "setup access.example.com --certificate no.pem --key no.key", "no.pem");
 
+        refused(&site, "access", "setup access.example.com --owner a/b", "--owner");
+        let [own, other] = ["access", "other"]
+            .map(|name| rcgen::generate_simple_self_signed([format!("{name}.example.com")]).expect("a certificate"));
+        site.machine("access").write("other.crt", &other.cert.pem());
+        site.machine("access").write("other.key", &other.signing_key.serialize_pem());
+        site.machine("access").write("own.crt", &own.cert.pem());
+        refused(
+            &site,
+            "access",
+            "setup access.example.com --certificate other.crt --key other.key",
+            "is not for `access",
+        );
+        refused(&site, "access", "setup access.example.com --certificate own.crt --key other.key", "with `--key`");
+
         let setup = "selvedge setup access.example.com --connector 10.20.0.0/24 --acme https://127.0.0.1:1/dir";
         site.carry_out("access", setup);
         wait("a finding", || site.said("access", "selvedge health").1.contains("cannot obtain a certificate"));
@@ -229,7 +243,10 @@ fn mistakes_are_named_and_leave_nothing_behind() {
         refused(&site, "laptop", "join access.example.com", "--pin");
         let (code, again) = site.said("access", setup);
         assert!(code == Some(0) && !again.contains("created") && !again.contains("enrolled"), "{again}");
-        assert!(site.said("access", "selvedge setup elsewhere.example.com").1.contains("with another `host`"));
+        assert!(
+            site.said("access", "selvedge setup elsewhere.example.com").1.contains("with another `login.public_url`")
+        );
+        assert!(site.said("access", "selvedge setup access.example.com --no-acme").1.contains("with another `acme`"));
         wait("the connector", || site.said("access", "selvedge connector list --json").1.contains("\"up\": true"));
         assert!(!site.said("access", "cat ../program.log").1.contains("svt_"));
 

@@ -73,6 +73,14 @@ eventually healthy on access 'sudo selvedge health'
 sign_in laptop 'selvedge login https://access.example.com' passkey owner >/dev/null
 administer() { on laptop "selvedge $1"; }
 
+administer 'revoke connector office' >/dev/null
+administer 'revoke device laptop' >/dev/null
+token="$(administer 'key create --kind connector --target default' | grep -om 1 'connector@[^ ]*')"
+expect 'enrolled connector' on office "sudo selvedge join $token"
+sign_in laptop 'sudo selvedge join access.example.com' passkey ann@example.com >/dev/null
+eventually 'the wiki' on laptop 'curl -sS --max-time 5 http://wiki.internal:8080/'
+echo "ok   revoked machines join again"
+
 for name in sin-1 iad-1 access office laptop; do
   cp "$WORK"/upgrade/*.deb "$name/root/tmp.deb"
   started="systemctl show --property=ExecMainStartTimestampMonotonic --value 'selvedge-*'"
@@ -103,6 +111,8 @@ for name in laptop office sin-1; do
   [[ ! -e $name/root/usr/bin/selvedge && -n $(find $name/root/var/lib/selvedge* -type f) ]] || fail "$name has lost its data"
 done
 expect 'Could not resolve' on laptop 'curl -sS --max-time 20 http://wiki.internal:8080/'
+on office 'sudo apt install /tmp.deb' &>upgrade.log
+expect 'is running' on office "sudo selvedge join $token"
 echo "ok   removal stops the services and keeps the data"
 
 # The firewalls pass one port, and the page has no file to write.

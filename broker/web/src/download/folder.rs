@@ -46,7 +46,11 @@ pub(super) async fn newest(folder: &Path) -> Vec<Package> {
     let mut packages = Vec::new();
     for _ in 0..ENTRIES_MAX {
         let Ok(Some(entry)) = entries.next_entry().await else { break };
-        packages.extend(entry.file_name().to_str().and_then(Package::parse));
+        if let Some(package) = entry.file_name().to_str().and_then(Package::parse)
+            && open(folder, &package.name).await.is_some()
+        {
+            packages.push(package);
+        }
     }
     packages.sort_by_key(|package| version_numbers(&package.version));
     let by_kind: BTreeMap<_, _> = packages.into_iter().map(|it| ((it.architecture, it.system), it)).collect();

@@ -35,6 +35,9 @@ main() {
   trap 'rm -rf "$dir"' EXIT
   echo "install: downloading $package" >&2
   curl -fsS --retry 5 --speed-limit 1000 --speed-time 60 -o "$dir/$package" "$url/download/$package"
+  if sum="$(curl -fs "$url/download/SHA256SUMS" | grep -F " $package")"; then
+    (cd "$dir" && echo "$sum" | sha256sum -c >/dev/null) || stop "$package does not match SHA256SUMS: copy it to the broker again"
+  fi
   program=/usr/bin/selvedge
   case $package in
   *.deb) dpkg --refuse-downgrade --skip-same-version --install "$dir/$package" ;;
