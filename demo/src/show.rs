@@ -88,11 +88,7 @@ fn write(
         writeln!(text, "  connector  {:<12} in {}, no open ports", connector.name, connector.region.name())?;
     }
     if let Some(broker) = world.brokers.first() {
-        writeln!(
-            text,
-            "  console    https://{}/console   continue with your organisation's account, as `operator`",
-            broker.web
-        )?;
+        writeln!(text, "  console    https://{}/console   continue with your account, as `operator`", broker.web)?;
     }
     writeln!(text, "  portal     {}   the crm with only a browser, as `allowed`", portal.url(Portal::START))?;
     writeln!(

@@ -71,7 +71,7 @@ async function signedOut(browser) {
 async function operator(browser) {
   const page = await (await browser.newContext({ ignoreHTTPSErrors: true, viewport: DESKTOP })).newPage();
   await page.goto(url);
-  await page.getByRole('link', { name: /organisation/ }).click();
+  await page.getByRole('link', { name: /your account/ }).click();
   await page.getByRole('link', { name: /operator@/ }).click();
   await page.waitForURL(url);
   page.on('pageerror', (error) => assert.fail(error));
@@ -150,9 +150,10 @@ async function keys(page) {
   await page.getByRole('heading', { name: 'Enrol the new connector' }).waitFor();
   await page.getByText(/^sudo selvedge join connector@127.* --allow NETWORK$/).waitFor();
   await open(page, '/connectors');
-  await page.locator('select[name="kind"]').selectOption('broker');
+  await page.locator('select[name="kind"]').selectOption('portal');
+  await page.getByLabel('Its site or portal group').fill('public');
   await page.getByRole('button', { name: 'Show its line' }).click();
-  await page.getByRole('heading', { name: 'Your role does not permit this' }).waitFor();
+  await page.getByText(/^sudo selvedge join portal@/).waitFor();
   await open(page, '/people?find=billing');
   await page.locator('#page a[href*="workload"]').click();
   await page.getByRole('button', { name: 'Create' }).click();
@@ -192,7 +193,7 @@ async function discover(page) {
 async function request(page, browser) {
   const other = await (await browser.newContext({ ignoreHTTPSErrors: true, viewport: DESKTOP })).newPage();
   await other.goto(url);
-  await other.getByRole('link', { name: /organisation/ }).click();
+  await other.getByRole('link', { name: /your account/ }).click();
   await other.getByRole('link', { name: /allowed@/ }).click();
   await other.waitForURL(/requests$/);
   await other.getByLabel('Application').fill('crm.internal:8080');

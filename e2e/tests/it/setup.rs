@@ -119,6 +119,12 @@ fn the_install_page_leads_to_a_session_that_outlives_the_first_broker() {
             let status: Value = serde_json::from_str(&status).unwrap_or_default();
             status["brokers"].as_array().into_iter().flatten().filter(|row| row["raft"] == "voter").count() == 3
         });
+        for broker in [12, 13] {
+            let line = format!(
+                "curl -fs --resolve access.example.com:443:198.51.100.{broker} https://access.example.com/download"
+            );
+            wait("a new broker to get the key to the certificate", || site.said("laptop", &line).0 == Some(0));
+        }
         guesses_add_up_across_brokers(&mut site, &browser);
 
         let certificate =
