@@ -382,3 +382,28 @@ fn users_sign_in_with_keycloak_as_its_how_to_page_describes() {
     keycloak.disable("ann");
     assert!(is_cut(&mut live), "the provider no longer confirms the login");
 }
+
+#[test]
+fn a_provider_takes_over_local_users_and_their_policies_stay() {
+    let test = "a_provider_takes_over_local_users_and_their_policies_stay";
+    let Some((shop, mut identity, pin)) = open(test, 1, "") else { return };
+    let cluster = &shop.deployment;
+    let (state, url) = (cluster.path("laptop"), format!("https://{}", cluster.brokers[0].web));
+    let login = ["client", "login", &url, "--pin", &pin, "--browser", "--state", text(&state)];
+    cluster.ok(&["user", "add", "zoe@test.example", "--group", "guests"]);
+    let policy = "kind: Policy\nname: guests\ncedar: 'permit(principal in Group::\"guests\", action, resource);'";
+    assert!(cluster.apply(policy).status.success());
+    let (mut waiting, page, _said) = identity.begin("zoe", &mut cluster.command(&login));
+    waiting.kill().and_then(|()| waiting.wait()).expect("it ends");
+    assert!(page.contains("people") && page.contains("Sign in with a local account"), "{page}");
+
+    cluster.ok(&["delete", "directory", "people"]);
+    let provider = format!(
+        "{{kind: Directory, name: local, issuer: 'http://{}', client_id: selvedge, client_secret: {{env: OIDC_SECRET}}, \
+         domains: [test.example], create_users: true}}",
+        identity.address
+    );
+    assert!(cluster.apply(&provider).status.success());
+    succeeded(&identity.log_in("zoe", cluster.command(&login)));
+    wait("the permit of her local group", || shop.nc(&state, "shop.internal", shop.app.port()).0 == "HELLO\n");
+}

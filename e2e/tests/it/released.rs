@@ -218,6 +218,7 @@ fn a_cluster_of_version_2_opens_completely_and_deletes_machines_once_its_version
     assert!(said(&released.run(&["client", "why", "--state", "ann", "ledger.compat.internal"])).contains("9100"));
 
     if let Some(older) = &older {
+        wait("a finding", || said(&released.run(&["health"])).contains("these connectors run 0.1.0: `c1`"));
         replace_broker(&mut released, 2, older);
         serves(&released, [2, NEWEST, NEWEST]);
         assert!(said(&released.run(&["cluster", "raise-version"])).contains("which supports version 2"));
