@@ -20,7 +20,7 @@ start_authority() {
     -addext basicConstraints=CA:false -keyout acme.key -out acme.crt 2>/dev/null
   echo '{"pebble": {"listenAddress": "198.51.100.1:443", "managementListenAddress": "198.51.100.1:15000", "tlsPort": 443,
     "certificate": "acme.crt", "privateKey": "acme.key", "profiles": {"default": {"validityPeriod": 7776000}}}}' >pebble.json
-  PEBBLE_VA_NOSLEEP=1 PEBBLE_AUTHZREUSE=0 "$TOOLS/pebble/run" -config pebble.json &>pebble.log &
+  PEBBLE_VA_NOSLEEP=1 PEBBLE_WFE_NONCEREJECT=0 "$TOOLS/pebble/run" -config pebble.json &>pebble.log &
   eventually CERTIFICATE curl -sS --cacert acme.crt https://acme.example.com:15000/roots/0
   echo "${said:-}" >root.crt
 }
