@@ -6,6 +6,7 @@ use std::time::Duration;
 use reqwest::Method;
 use serde_json::{Value, json};
 
+use super::identity::Which;
 use crate::api::Wait;
 use crate::args::Global;
 use crate::{duration, output};
@@ -61,18 +62,6 @@ pub struct Invitation {
     /// How long the invitation is valid; at most 30 days
     #[arg(long, value_parser = duration::parse, default_value = "3d")]
     life: Duration,
-    /// Print JSON
-    #[arg(long)]
-    json: bool,
-}
-
-#[derive(Debug, clap::Args)]
-pub struct Which {
-    /// The user's name, or ID
-    name: String,
-    /// Wait until the change is `committed` by a majority or `enforced` by every broker
-    #[arg(long, value_enum, default_value_t, hide_possible_values = true)]
-    wait: Wait,
     /// Print JSON
     #[arg(long)]
     json: bool,

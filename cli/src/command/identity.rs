@@ -97,18 +97,18 @@ pub struct Filter {
     json: bool,
 }
 
-/// What to disable or enable.
+/// The user or device to change.
 #[derive(Debug, clap::Args)]
 pub struct Which {
-    /// Its name, or its ID
-    name: String,
+    /// Name or ID
+    pub(super) name: String,
     /// Wait until the change is `committed` by a majority or `enforced` by every broker (exits with 1 if that takes too
     /// long)
     #[arg(long, value_enum, default_value_t, hide_possible_values = true)]
-    wait: Wait,
+    pub(super) wait: Wait,
     /// Print JSON
     #[arg(long)]
-    json: bool,
+    pub(super) json: bool,
 }
 
 #[derive(Debug, clap::Subcommand)]

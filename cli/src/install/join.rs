@@ -18,7 +18,7 @@ use super::token::{Failure, JoinToken};
 use crate::command::keys::Kind;
 use crate::output;
 
-/// Text with so long a part is a damaged token, which must not be looked up or repeated.
+/// Length of each half of an enrolment secret.
 const SECRET_PART_CHARS: usize = 43;
 const EXAMPLES: &str = "\
 Examples:
@@ -127,10 +127,7 @@ impl Join {
 
 pub async fn join(args: Join) -> anyhow::Result<ExitCode> {
     let text = selvedge_client::terminal::prompt::secret(&args.token)?;
-    if !text.contains('@')
-        && text.contains(['.', ':'])
-        && text.split(['.', '/']).all(|part| part.len() < SECRET_PART_CHARS)
-    {
+    if is_cluster_name(&text) {
         args.check_options(Kind::Device)?;
         super::laptop::sign_in(&text, args.pin, args.place.name).await?;
         return Ok(ExitCode::SUCCESS);
@@ -193,6 +190,12 @@ pub async fn join(args: Join) -> anyhow::Result<ExitCode> {
     Ok(ExitCode::SUCCESS)
 }
 
+/// Tells a name from a token. A damaged token must not be taken for a name, which is looked up and shown in errors.
+fn is_cluster_name(text: &str) -> bool {
+    let is_secret = |part: &str| part.len() >= SECRET_PART_CHARS && part.contains(|c: char| c.is_ascii_uppercase());
+    !text.contains('@') && text.contains(['.', ':']) && !text.split(['.', '/']).any(is_secret)
+}
+
 /// Writes and checks the configuration of anything but a broker.
 pub(super) fn configure(files: &mut Files, kind: Kind, mut given: Value) -> anyhow::Result<()> {
     let check: fn(&Path) -> anyhow::Result<()> = match kind {
@@ -238,4 +241,20 @@ pub(super) fn settle<T>(files: &mut Files, outcome: Result<T, Failure>) -> anyho
         files.keep();
     }
     outcome.map_err(|failure| failure.error)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn long_names_are_names_and_parts_of_tokens_are_not() {
+        let (balancer, half) = (format!("{}-1234567890.elb.example", "a1".repeat(16)), "aB-".repeat(15));
+        for name in ["Access.Example.com", "https://sv1.example:8443", &balancer] {
+            assert!(is_cluster_name(name), "{name}");
+        }
+        for text in [format!("sv1.{half}.{half}"), format!("a.example:443/svj1.{half}"), "agent@a.example".to_owned()] {
+            assert!(!is_cluster_name(&text), "{text}");
+        }
+    }
 }

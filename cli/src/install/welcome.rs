@@ -13,6 +13,7 @@ use serde_json::{Value, json};
 use super::service::has_systemd;
 use super::setup::{ROOT_KEY, owner};
 use crate::api::Wait;
+use crate::command::warn;
 use crate::output;
 
 const POLL: Duration = Duration::from_millis(300);
@@ -20,7 +21,7 @@ const UNTRUSTED: &str = "Browsers will warn that the connection is not private a
     refuse\nto connect, until the broker has a certificate from `acme` or `web.certificate` in /etc/selvedge/broker.toml.\n\
     Passwords, clients and connectors work without one.";
 
-/// Returns a new link for the owner, unless an owner has an account already. An earlier link stops working.
+/// Returns a new link for the owner, unless an owner has an account already. It replaces that user's earlier link.
 pub(super) async fn invite_owner(pin: Pin, name: &str) -> anyhow::Result<Option<String>> {
     let client = owner(pin)?;
     let users = crate::command::pages(&client, "users", &[]).await?;
@@ -29,11 +30,17 @@ pub(super) async fn invite_owner(pin: Pin, name: &str) -> anyhow::Result<Option<
     if owners.iter().any(|user| user["account"] != "invited" && user["account"] != "expired") {
         return Ok(None);
     }
-    let (path, body) =
-        match owners.iter().find(|user| user["user_name"].as_str().is_some_and(|own| own.eq_ignore_ascii_case(name))) {
-            Some(user) => ("/api/v1/users/reset", json!({ "user": user["id"] })),
-            None => ("/api/v1/users/add", json!({ "user_name": name, "owner": true })),
-        };
+    let is_named = |user: &Value| user["user_name"].as_str().is_some_and(|own| own.eq_ignore_ascii_case(name));
+    for other in owners.iter().filter(|user| !is_named(user) && user["account"] == "invited") {
+        let other = output::cell(other.get("user_name"));
+        warn(format_args!(
+            "warning: the link for the owner `{other}` still works; `selvedge user delete {other}` voids it"
+        ));
+    }
+    let (path, body) = match owners.iter().find(|user| is_named(user)) {
+        Some(user) => ("/api/v1/users/reset", json!({ "user": user["id"] })),
+        None => ("/api/v1/users/add", json!({ "user_name": name, "owner": true })),
+    };
     let answer = client.change(Method::POST, path, &body, Wait::Committed).await.context("cannot invite the owner")?;
     Ok(Some(output::cell(answer.get("invitation"))))
 }

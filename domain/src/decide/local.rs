@@ -99,7 +99,7 @@ fn invite(draft: &mut Draft, directory: &Directory, user: Id, invite: &Invite) -
     }
     if !(1..=CODE_DAYS_MAX * 86_400_000).contains(&invite.life_ms) {
         return Err(invalid(format!(
-            "an invitation must be valid for more than no time, and at most {CODE_DAYS_MAX} days"
+            "the lifetime of an invitation must be between 1 second and {CODE_DAYS_MAX} days"
         )));
     }
     let was_owner = draft.state.by_id::<Account>(user).is_some_and(|account| account.is_owner);
