@@ -146,7 +146,9 @@ fn a_gateway_cuts_what_it_no_longer_allows(deployment: &Deployment, gateway: &Se
 }
 
 fn an_enforcing_agent_answers_and_follows_its_essentials(deployment: &Deployment, agent: &Service) {
-    let _server = within("agent", || TcpListener::bind("0.0.0.0:8080")).expect("a port");
+    let server = within("agent", || TcpListener::bind("0.0.0.0:8080")).expect("a port");
+    // Once its backlog is full, a server that accepts nothing looks like a closed firewall.
+    std::thread::spawn(move || server.incoming().for_each(drop));
     let connects = || on("connector", "timeout 1 bash -c ': </dev/tcp/10.0.1.21/8080'").0;
     assert!(connects());
     deployment.ok(&["agent", "mode", "enforce", "--host", "agent"]);
