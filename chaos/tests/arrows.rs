@@ -8,7 +8,7 @@ use std::process::Command;
 
 /// Each crate by its folder, and the crates directly below it. It may use those and all that they may use, and no other, in
 /// tests and build scripts too.
-const ARROWS: [(&str, &[&str]); 24] = [
+const ARROWS: [(&str, &[&str]); 25] = [
     ("types", &[]),
     ("proto", &[]),
     ("acme", &["proto", "types"]),
@@ -28,10 +28,11 @@ const ARROWS: [(&str, &[&str]); 24] = [
     ("portal", &["client", "acme"]),
     ("agent", &["link", "domain"]),
     ("demo", &["storage", "proto"]),
-    ("cli", &["broker", "connector", "gateway", "portal", "agent", "demo"]),
+    ("cli", &["broker", "connector", "gateway", "portal", "agent", "chaos"]),
     ("e2e", &["proto"]),
-    ("chaos", &["broker"]),
-    ("benches", &["broker", "chaos", "e2e"]),
+    ("chaos", &["demo", "domain"]),
+    ("chaos/simulation", &["chaos", "broker"]),
+    ("benches", &["broker", "e2e"]),
     (".config/workspace-hack", &[]),
 ];
 

@@ -4,6 +4,7 @@
 use std::io;
 use std::time::Duration;
 
+use selvedge_link::contact::Contact;
 use selvedge_link::{dial, end, metrics, trace};
 use selvedge_proto::control::{OpenRefused, Opened};
 use selvedge_proto::frame::{FRAME_VERSION, Frame, SessionCode, Start, Transport, write_frame};
@@ -11,6 +12,7 @@ use selvedge_proto::identity::Kind;
 use selvedge_proto::tls;
 use selvedge_types::name::Host;
 use tokio::net::TcpStream;
+use tokio::sync::watch;
 use tokio::time::{Instant, sleep, timeout};
 use tokio_rustls::client::TlsStream;
 use tracing::{Instrument as _, debug, debug_span, info_span};
@@ -201,7 +203,7 @@ async fn join(client: &Client, wish: &Wish, transport: Transport, begun: Begun) 
             return Err(Failure::Retry(node, Error::Detached(reason)));
         }
     };
-    finish(wish, transport, opened, *hop).await.map_err(|(session, code)| {
+    finish(wish, transport, opened, *hop, client.contact(node)).await.map_err(|(session, code)| {
         answer.report(session, code);
         Failure::Final(session_error(code))
     })
@@ -213,6 +215,7 @@ async fn finish(
     transport: Transport,
     opened: Opened,
     mut hop: TlsStream<TcpStream>,
+    contact: watch::Receiver<Contact>,
 ) -> Result<Tunnel, (Vec<u8>, SessionCode)> {
     let Ok(session) = <[u8; 16]>::try_from(opened.session.as_slice()).map(u128::from_be_bytes) else {
         return Err((opened.session, SessionCode::ProtocolError));
@@ -225,7 +228,7 @@ async fn finish(
     let start =
         Start { version: FRAME_VERSION, session, transport, host: wish.host.clone(), port: wish.port, features: 0 };
     match write_frame(&mut hop, &Frame::Start(start)).await {
-        Ok(()) => Ok(Tunnel::new(hop, session)),
+        Ok(()) => Ok(Tunnel::new(hop, session, contact)),
         Err(error) => {
             debug!(%error, "cannot send `Start`");
             Err((opened.session, SessionCode::PeerGone))

@@ -5,6 +5,7 @@
 
 mod attempt;
 pub mod command;
+mod contacts;
 pub mod dns;
 pub mod egress;
 mod endings;
@@ -101,6 +102,7 @@ struct Inner {
     anchors: Arc<Anchors>,
     source: Mutex<Source>,
     hop: Mutex<HopTls>,
+    contacts: contacts::Contacts,
     finding: tokio::sync::Mutex<()>,
     programs: os::Programs,
     turns: Turns,
@@ -243,6 +245,7 @@ impl Client {
                 anchors,
                 source,
                 hop,
+                contacts: contacts::Contacts::default(),
                 finding,
                 programs,
                 turns,

@@ -18,13 +18,14 @@ use std::time::Duration;
 
 use prost::Message as _;
 use rustix::fs::{FlockOperation, flock};
+use selvedge_link::contact::Contact;
 use selvedge_link::state::lock_path;
 use selvedge_proto::control::{Broker, OpenRefused, Opened, QueryAnswer, RecordType};
 use selvedge_proto::hello::Ticket;
 use serde::{Deserialize, Serialize};
 use tokio::io::{AsyncBufReadExt as _, AsyncReadExt as _, AsyncWriteExt as _, BufReader};
 use tokio::net::{UnixListener, UnixStream};
-use tokio::sync::Semaphore;
+use tokio::sync::{Semaphore, watch};
 use tokio::task::JoinSet;
 use tokio::time::{MissedTickBehavior, interval, sleep, timeout};
 use tokio_util::sync::CancellationToken;
@@ -97,6 +98,10 @@ enum Question {
     Ending {
         session: String,
     },
+    /// How is the contact to this broker? Answered at once, and again after each change.
+    Contact {
+        node: u64,
+    },
 }
 
 #[derive(Serialize, Deserialize)]
@@ -129,6 +134,7 @@ enum Reply {
     Records(Vec<u8>),
     Status(Box<Status>),
     Ending(String),
+    Contact(Contact),
     Adopted,
     Failed(String),
 }
@@ -224,9 +230,12 @@ async fn answer(own: &Arc<Own>, places: &Semaphore, stream: UnixStream) -> io::R
             _ = stream.read_u8() => Ok(()),
         };
     }
+    if let Question::Contact { node } = question {
+        return report_contact(own, node, &mut stream).await;
+    }
     let Ok(_place) = places.acquire().await else { return Ok(()) };
     let reply = match question {
-        Question::Ending { .. } => return Ok(()),
+        Question::Ending { .. } | Question::Contact { .. } => return Ok(()),
         Question::Status => Reply::Status(Box::new(own.status())),
         Question::Adopt { grant } => {
             own.adopt(grant).await;
@@ -281,6 +290,23 @@ async fn answer(own: &Arc<Own>, places: &Semaphore, stream: UnixStream) -> io::R
         }
     };
     write(&mut stream, &reply).await
+}
+
+/// Reports the contact to a broker until the guest closes the connection.
+async fn report_contact(own: &Own, node: u64, stream: &mut BufReader<UnixStream>) -> io::Result<()> {
+    let (told, mut latest) = watch::channel(Contact::default());
+    let mut following = std::pin::pin!(own.follow_contact(node, |contact| {
+        told.send_replace(contact);
+    }));
+    loop {
+        tokio::select! {
+            () = &mut following => return Ok(()),
+            _ = stream.read_u8() => return Ok(()),
+            _ = latest.changed() => {}
+        }
+        let contact = *latest.borrow_and_update();
+        write(stream, &Reply::Contact(contact)).await?;
+    }
 }
 
 /// Whether another client runs on a state directory.
@@ -396,6 +422,16 @@ impl Guest {
             Reply::Ending(reason) => Ok(reason),
             _ => Err(odd()),
         }
+    }
+
+    /// Reports the contact to a broker until the running client ends.
+    pub(super) async fn follow_contact(mut self, node: u64, tell: impl Fn(Contact)) -> Result<(), Error> {
+        let mut reply = self.ask(&Question::Contact { node }).await?;
+        while let Reply::Contact(contact) = reply {
+            tell(contact);
+            reply = read(&mut self.stream).await.map_err(|error| Error::Local(error.to_string()))?;
+        }
+        Err(odd())
     }
 
     pub(super) async fn verdict(&mut self) -> Verdict {

@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use parking_lot::Mutex;
+use selvedge_link::contact::Contact;
 use selvedge_link::end::End;
 use selvedge_link::stream::{Answer, Event, Link};
 use selvedge_link::streams::Links;
@@ -122,6 +123,18 @@ pub(super) struct Own {
 }
 
 impl Own {
+    /// Keeps a stream to a broker and reports the contact to it, until this process gives up its control streams.
+    pub(super) async fn follow_contact(&self, node: u64, tell: impl Fn(Contact)) {
+        let _session = self.end.fence(node).enter();
+        let mut contact = self.links.contact(node);
+        loop {
+            tell(*contact.borrow_and_update());
+            if !matches!(self.running.run_until_cancelled(contact.changed()).await, Some(Ok(()))) {
+                return;
+            }
+        }
+    }
+
     /// Attaches in the background and serves other processes that use this state directory.
     pub(super) fn start(end: Arc<End>, shutdown: &CancellationToken) -> Arc<Self> {
         let running = shutdown.child_token();

@@ -1,14 +1,18 @@
 //! An open session, as a stream of bytes.
 
 use std::io;
+use std::os::fd::AsRawFd as _;
 use std::pin::Pin;
 use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
+use parking_lot::Mutex;
+use selvedge_link::contact::{self, Contact};
 use selvedge_link::dial;
 use selvedge_proto::frame::{FRAME_BYTES_MAX, Frame, SessionCode};
 use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _, ReadBuf};
 use tokio::net::TcpStream;
+use tokio::sync::watch;
 use tokio::time::timeout;
 use tokio_rustls::client::TlsStream;
 
@@ -18,9 +22,10 @@ const CLOSE_TIMEOUT: Duration = Duration::from_millis(500);
 /// The end-to-end byte stream of one session. If dropped before both directions have ended, it resets the session.
 ///
 /// The connector's `Started` is read together with the first bytes, so that the first request need not wait for it.
-#[derive(Debug)]
 pub struct Tunnel {
     hop: TlsStream<TcpStream>,
+    /// Completes when the hop is dead; `None` after that. The mutex only makes the tunnel `Sync`.
+    dying: Option<Mutex<Pin<Box<dyn Future<Output = io::Error> + Send>>>>,
     session: u128,
     opening: Opening,
     wrote_end: bool,
@@ -35,8 +40,9 @@ enum Opening {
 }
 
 impl Tunnel {
-    pub(super) fn new(hop: TlsStream<TcpStream>, session: u128) -> Self {
-        Self { hop, session, opening: Opening::Awaited(Vec::new()), wrote_end: false, read_end: false }
+    pub(super) fn new(hop: TlsStream<TcpStream>, session: u128, contact: watch::Receiver<Contact>) -> Self {
+        let dying = Some(Mutex::new(Box::pin(contact::dead(contact, hop.get_ref().0.as_raw_fd())) as _));
+        Self { hop, dying, session, opening: Opening::Awaited(Vec::new()), wrote_end: false, read_end: false }
     }
 
     /// The session's ID.
@@ -54,6 +60,21 @@ impl Tunnel {
         };
         // Otherwise, dropping it resets the session.
         let _ = timeout(CLOSE_TIMEOUT, closing).await;
+    }
+
+    /// Fails an operation that waits for a dead hop.
+    fn unless_dead<T>(&mut self, cx: &mut Context<'_>, polled: Poll<io::Result<T>>) -> Poll<io::Result<T>> {
+        if let Poll::Ready(result) = polled {
+            return Poll::Ready(result.map_err(Broken::wrap));
+        }
+        let error = match &mut self.dying {
+            Some(dying) => ready!(dying.get_mut().as_mut().poll(cx)),
+            None => io::ErrorKind::TimedOut.into(),
+        };
+        self.dying = None;
+        // Wakes a task that waits for the other direction. Fails only if the socket is already gone.
+        let _ = rustix::net::shutdown(self.hop.get_ref().0, rustix::net::Shutdown::Both);
+        Poll::Ready(Err(Broken::wrap(error)))
     }
 
     /// Reads exactly the connector's first frame, and nothing after it.
@@ -91,9 +112,11 @@ impl Tunnel {
 
 impl AsyncRead for Tunnel {
     fn poll_read(mut self: Pin<&mut Self>, cx: &mut Context<'_>, buffer: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
-        ready!(self.poll_started(cx)).map_err(Broken::wrap)?;
+        let started = self.poll_started(cx);
+        ready!(self.unless_dead(cx, started))?;
         let before = buffer.filled().len();
-        ready!(Pin::new(&mut self.hop).poll_read(cx, buffer)).map_err(Broken::wrap)?;
+        let read = Pin::new(&mut self.hop).poll_read(cx, buffer);
+        ready!(self.unless_dead(cx, read))?;
         if buffer.filled().len() == before && buffer.remaining() > 0 {
             self.read_end = true;
         }
@@ -103,17 +126,26 @@ impl AsyncRead for Tunnel {
 
 impl AsyncWrite for Tunnel {
     fn poll_write(mut self: Pin<&mut Self>, cx: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
-        Pin::new(&mut self.hop).poll_write(cx, bytes).map_err(Broken::wrap)
+        let written = Pin::new(&mut self.hop).poll_write(cx, bytes);
+        self.unless_dead(cx, written)
     }
 
     fn poll_flush(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
-        Pin::new(&mut self.hop).poll_flush(cx).map_err(Broken::wrap)
+        let flushed = Pin::new(&mut self.hop).poll_flush(cx);
+        self.unless_dead(cx, flushed)
     }
 
     fn poll_shutdown(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
-        ready!(Pin::new(&mut self.hop).poll_shutdown(cx)).map_err(Broken::wrap)?;
+        let closed = Pin::new(&mut self.hop).poll_shutdown(cx);
+        ready!(self.unless_dead(cx, closed))?;
         self.wrote_end = true;
         Poll::Ready(Ok(()))
+    }
+}
+
+impl std::fmt::Debug for Tunnel {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("Tunnel").field("session", &self.session).finish_non_exhaustive()
     }
 }
 

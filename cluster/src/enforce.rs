@@ -406,7 +406,7 @@ pub(crate) async fn everywhere(core: &Core, position: Id, wait: Duration) -> Enf
             });
         }
         let now_ms = core.clock.boottime_ms();
-        if now_ms >= over_ms {
+        if now_ms >= over_ms || crate::planted::is("enforced-without-receipts") {
             receipts.extend(open.iter().map(|node| receipt(*node, How::LeaseOver)));
             open.clear();
         }

@@ -114,6 +114,9 @@ impl Lease {
     /// Also false, until the next renewal, if the wall clock has stepped: the machine may have been stopped in a way
     /// that its clocks do not show.
     pub fn open(&self) -> bool {
+        if crate::planted::is("lease-outlives-quorum") && self.end_ms() > 0 {
+            return true;
+        }
         if self.clock.boottime_ms() >= self.end_ms.load(Ordering::Acquire) {
             return false;
         }
@@ -126,6 +129,9 @@ impl Lease {
 
     /// Time left, milliseconds; 0 once expired.
     pub fn left_ms(&self) -> u64 {
+        if crate::planted::is("lease-outlives-quorum") && self.end_ms() > 0 {
+            return 10_000;
+        }
         self.end_ms.load(Ordering::Acquire).saturating_sub(self.clock.boottime_ms())
     }
 

@@ -32,6 +32,7 @@ mod members;
 mod membership;
 pub mod metrics;
 mod network;
+pub mod planted;
 mod propose;
 mod propose_stream;
 mod published;

@@ -2,6 +2,7 @@
 //! on the hop, and moves bytes until the session ends.
 
 use std::net::SocketAddr;
+use std::os::fd::AsRawFd as _;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
@@ -10,7 +11,7 @@ use selvedge_link::copy::{self, Counts, Ended, Limits};
 use selvedge_link::end::Fenced;
 use selvedge_link::stream::Link;
 use selvedge_link::udp;
-use selvedge_link::{clock, dial, metrics, trace};
+use selvedge_link::{clock, contact, dial, metrics, trace};
 use selvedge_proto::control::{Dial, DialAnswer, HopFailed, SessionEnded, from_end};
 use selvedge_proto::frame::{FRAME_VERSION, Frame, SessionCode, Start, Started, Transport, read_frame, write_frame};
 use selvedge_proto::hello::Ticket;
@@ -200,9 +201,17 @@ async fn join(role: &Role, link: &Link, request: &Request, entry: &Entry, fence:
         Err(code) => return Outcome::NotJoined(code),
     };
     let limits = Limits { cut: Some(&entry.cut), fence: Some((fence, role.hold())), idle: request.idle };
-    let ended = match &mut app {
-        App::Tcp(app) => copy::pump(app, &mut hop, counts, limits).await,
-        App::Udp(address) => udp::pump(*address, &mut hop, counts, limits).await,
+    let dead = contact::dead(role.links.contact(request.broker), hop.get_ref().0.as_raw_fd());
+    let pump = async {
+        match &mut app {
+            App::Tcp(app) => copy::pump(app, &mut hop, counts, limits).await,
+            App::Udp(address) => udp::pump(*address, &mut hop, counts, limits).await,
+        }
+    };
+    let ended = tokio::select! {
+        biased;
+        ended = pump => ended,
+        error = dead => Ended::Second(error),
     };
     if matches!(ended, Ended::Clean) {
         if let App::Tcp(app) = &app {

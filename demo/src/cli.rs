@@ -18,6 +18,7 @@ const COMMAND_LIMIT: Duration = Duration::from_secs(60);
 #[derive(Clone)]
 pub struct Cli {
     home: PathBuf,
+    program: Option<PathBuf>,
 }
 
 /// The result of a command.
@@ -25,7 +26,9 @@ pub struct Cli {
 pub struct Ran {
     /// Exit code, or `None` if a signal ended the command.
     pub code: Option<i32>,
+    /// Standard output.
     pub out: Vec<u8>,
+    /// Standard error.
     pub err: String,
 }
 
@@ -39,7 +42,12 @@ impl Ran {
 impl Cli {
     /// Creates a runner whose context is stored in `home`.
     pub fn new(home: PathBuf) -> Self {
-        Self { home }
+        Self { home, program: None }
+    }
+
+    /// Runs another build's commands, if one is given.
+    pub fn of_program(&self, program: Option<&Path>) -> Self {
+        Self { home: self.home.clone(), program: program.map(Path::to_owned) }
     }
 
     /// Returns the directory that contains the context.
@@ -50,7 +58,7 @@ impl Cli {
     /// Prepares a command.
     pub fn command<A: Into<OsString>>(&self, arguments: impl IntoIterator<Item = A>) -> tokio::process::Command {
         let arguments: Vec<OsString> = arguments.into_iter().map(Into::into).collect();
-        let mut command = process::command(&[], &arguments);
+        let mut command = process::command(&[], self.program.as_deref(), &arguments);
         command.env("SELVEDGE_HOME", &self.home).env("NO_COLOR", "1");
         command
     }

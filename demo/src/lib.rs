@@ -1,10 +1,10 @@
 //! `selvedge demo` and `selvedge tour`: a complete deployment on one machine. It consists of real processes of this
 //! binary, set up with the same commands and requests that users have. Links between the processes simulate distances
-//! and partitions.
+//! and partitions. `selvedge chaos` builds its deployments from the public modules.
 
 mod apps;
 mod browser;
-mod cli;
+pub mod cli;
 mod clock;
 mod control;
 mod geography;
@@ -13,13 +13,13 @@ mod hosts;
 mod identity;
 mod laptop;
 mod life;
-mod link;
+pub mod link;
 mod namespace;
 mod portal;
 mod ports;
-mod process;
+pub mod process;
 mod provision;
-mod receiver;
+pub mod receiver;
 mod show;
 mod site;
 mod tour;

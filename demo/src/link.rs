@@ -67,6 +67,12 @@ impl Link {
         self.bytes.load(Ordering::Relaxed)
     }
 
+    /// Returns the number of open connections.
+    pub fn connections(&self) -> usize {
+        // This value and the task that accepts have the other two references.
+        Arc::strong_count(&self.bytes) - 2
+    }
+
     /// Returns true if the link is cut.
     pub fn is_cut(&self) -> bool {
         *self.cut.borrow()

@@ -17,6 +17,8 @@ pub struct Process {
     env: Vec<(String, OsString)>,
     /// The words in front of the command, if it runs in a namespace.
     entry: Vec<OsString>,
+    /// Another build to run instead of this one.
+    program: Option<PathBuf>,
     log: PathBuf,
     child: Option<Child>,
     stopped: bool,
@@ -25,7 +27,16 @@ pub struct Process {
 impl Process {
     /// Describes a process without starting it. Its output is appended to `log`.
     pub fn new(name: impl Into<String>, arguments: Vec<OsString>, log: PathBuf) -> Self {
-        Self { name: name.into(), arguments, env: Vec::new(), entry: Vec::new(), log, child: None, stopped: false }
+        Self {
+            name: name.into(),
+            arguments,
+            env: Vec::new(),
+            entry: Vec::new(),
+            program: None,
+            log,
+            child: None,
+            stopped: false,
+        }
     }
 
     /// Adds an environment variable.
@@ -35,9 +46,24 @@ impl Process {
     }
 
     /// Makes the process run on another machine of the demo.
-    pub fn inside(mut self, namespace: &Namespace) -> Self {
-        self.entry = namespace.entry();
+    pub(crate) fn inside(self, namespace: &Namespace) -> Self {
+        self.behind(namespace.entry())
+    }
+
+    /// Puts words such as `nsenter` in front of the command.
+    pub fn behind(mut self, entry: Vec<OsString>) -> Self {
+        self.entry = entry;
         self
+    }
+
+    /// Chooses another build, or this one, for the next start.
+    pub fn set_program(&mut self, program: Option<&Path>) {
+        self.program = program.map(Path::to_owned);
+    }
+
+    /// Returns the process ID, until the process was seen to end.
+    pub fn id(&self) -> Option<u32> {
+        self.child.as_ref()?.id()
     }
 
     /// Starts the process if it is not running.
@@ -46,7 +72,7 @@ impl Process {
             return Ok(());
         }
         let out = std::fs::OpenOptions::new().create(true).append(true).open(&self.log)?;
-        let mut command = command(&self.entry, &self.arguments);
+        let mut command = command(&self.entry, self.program.as_deref(), &self.arguments);
         command
             .envs(self.env.iter().map(|(name, value)| (name, value)))
             .stdin(Stdio::null())
@@ -120,12 +146,12 @@ impl Process {
     }
 }
 
-/// Prepares a command of this binary that is killed when the demo ends, however that happens.
+/// Prepares a command of this binary, or of another build, that is killed when the demo ends, however that happens.
 #[allow(unsafe_code)]
-pub fn command(entry: &[OsString], arguments: &[OsString]) -> Command {
+pub fn command(entry: &[OsString], program: Option<&Path>, arguments: &[OsString]) -> Command {
     let parent = rustix::process::getpid();
     // This very program, even if a build has replaced its file in the meantime.
-    let own = OsString::from(format!("/proc/{}/exe", std::process::id()));
+    let own: OsString = program.map_or_else(|| format!("/proc/{}/exe", std::process::id()).into(), Into::into);
     let words: Vec<&OsString> = entry.iter().chain([&own]).chain(arguments).collect();
     let mut command = Command::new(words[0]);
     command.arg0("selvedge").args(&words[1..]).kill_on_drop(true);
@@ -144,8 +170,10 @@ pub fn command(entry: &[OsString], arguments: &[OsString]) -> Command {
     command
 }
 
-/// Returns true for variables of this binary, except those that configure logs and traces.
+/// Returns true for variables of this binary, except those that configure logs, traces and planted bugs.
 fn is_of_another_cluster(name: &OsStr) -> bool {
     let name = name.to_string_lossy();
-    name.starts_with("SELVEDGE_") && !name.starts_with("SELVEDGE_LOG") && name != "SELVEDGE_OTLP_ENDPOINT"
+    name.starts_with("SELVEDGE_")
+        && !name.starts_with("SELVEDGE_LOG")
+        && !["SELVEDGE_OTLP_ENDPOINT", "SELVEDGE_PLANTED_BUG"].contains(&&*name)
 }

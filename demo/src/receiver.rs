@@ -68,7 +68,8 @@ impl Receiver {
         self.running.is_some()
     }
 
-    fn listen(&mut self, listener: TcpListener) {
+    /// Accepts connections from a listener that the caller has bound.
+    pub fn listen(&mut self, listener: TcpListener) {
         let (stop, tasks) = (CancellationToken::new(), TaskTracker::new());
         let (until, connections, out) = (stop.clone(), tasks.clone(), self.out.clone());
         tasks.spawn(async move {

@@ -6,6 +6,7 @@
 
 pub mod allow;
 pub mod clock;
+pub mod contact;
 pub mod copy;
 pub mod dial;
 pub mod dns;

@@ -24,6 +24,7 @@ use selvedge_proto::control::{
 use selvedge_proto::frame::SessionCode;
 use selvedge_proto::hello::Ticket;
 use selvedge_proto::identity::Kind;
+use selvedge_proto::liveness::SILENCE_MAX;
 use selvedge_proto::{identity, tls};
 use selvedge_types::limits::LEASE_MS_MAX;
 use serde::{Deserialize, Serialize};
@@ -43,8 +44,7 @@ use crate::{clock, trust};
 
 /// Capacity of a stream's send queue; when it is full, senders wait or get [`Error::Busy`].
 const OUTBOX: usize = 512;
-/// A stream that receives nothing for this long is dropped.
-const SILENCE_MAX: Duration = Duration::from_secs(3);
+
 /// Maximum number of pending requests per stream.
 const PENDING_MAX: usize = 1024;
 /// Maximum number of tickets to keep, however many a broker sends.
@@ -111,6 +111,17 @@ pub enum Error {
     /// A renewed certificate was refused, or does not verify.
     #[error("renewal failed: {0}")]
     Renewal(String),
+}
+
+impl Error {
+    /// Returns true if nothing came back from the broker's machine, not even a refusal.
+    pub(crate) fn is_silence(&self) -> bool {
+        match self {
+            Self::Silent => true,
+            Self::Connect(error) => error.kind() != io::ErrorKind::ConnectionRefused,
+            _ => false,
+        }
+    }
 }
 
 impl From<tonic::Status> for Error {

@@ -12,6 +12,7 @@ use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
 use selvedge_proto::control::Broker;
+use selvedge_proto::liveness;
 use selvedge_types::Backoff;
 use serde::{Deserialize, Serialize};
 use tokio::sync::{Notify, watch};
@@ -20,6 +21,7 @@ use tokio::time::{sleep_until, timeout};
 use tokio_util::sync::CancellationToken;
 use tracing::{debug, info, warn};
 
+use crate::contact::Contact;
 use crate::end::End;
 use crate::metrics;
 pub use crate::stream::Error;
@@ -80,6 +82,7 @@ pub struct Links {
     attached: Mutex<Vec<Arc<Link>>>,
     changed: watch::Sender<u64>,
     demanded: Mutex<BTreeMap<u64, Instant>>,
+    contacts: Mutex<BTreeMap<u64, watch::Sender<Contact>>>,
     wake: Notify,
     last_error: Mutex<Option<Error>>,
     tickets_wanted: usize,
@@ -100,6 +103,7 @@ impl Links {
             attached: Mutex::new(Vec::new()),
             changed: watch::Sender::new(0),
             demanded: Mutex::new(BTreeMap::new()),
+            contacts: Mutex::default(),
             wake: Notify::new(),
             last_error: Mutex::new(None),
             tickets_wanted,
@@ -133,6 +137,11 @@ impl Links {
         if !known {
             self.wake.notify_one();
         }
+    }
+
+    /// Follows the contact to a broker. It is kept up only while a session has entered that broker's fence.
+    pub fn contact(&self, node: u64) -> watch::Receiver<Contact> {
+        self.contacts.lock().entry(node).or_default().subscribe()
     }
 
     /// Waits for a usable stream to any broker except `avoid`.
@@ -239,6 +248,10 @@ struct Known {
     measured_at: Option<Instant>,
     probing: bool,
     attaching: bool,
+    /// How many streams have ended.
+    breaks: u64,
+    /// Since when it is known not to answer.
+    silent_since: Option<Instant>,
 }
 
 impl Default for Known {
@@ -251,6 +264,8 @@ impl Default for Known {
             measured_at: None,
             probing: false,
             attaching: false,
+            breaks: 0,
+            silent_since: None,
         }
     }
 }
@@ -264,11 +279,19 @@ impl Known {
         self.measured_at.is_some_and(|at| now.duration_since(at) < PROBE_INTERVAL)
     }
 
+    fn contact(&self, now: Instant) -> Contact {
+        let is_lost = self.silent_since.is_some_and(|since| now.duration_since(since) >= liveness::GRACE);
+        Contact { breaks: self.breaks, is_lost }
+    }
+
     /// Plans the next attempt. `lasted` is how long the stream was attached, if it was.
     fn failed(&mut self, now: Instant, error: &Error, lasted: Option<Duration>) {
         if lasted.is_some() {
             self.failures.reset();
+            self.breaks += 1;
+            self.silent_since = None;
         }
+        self.silent_since = error.is_silence().then(|| self.silent_since.unwrap_or(now));
         if lasted.is_some_and(|lasted| lasted >= STEADY) {
             self.rejections.reset();
         }
@@ -366,6 +389,7 @@ impl Supervisor {
             link.close();
             self.links.end.end_fence(link.broker.node);
         }
+        self.publish_contacts(&attached, &list.brokers, now);
         let is_demanded = |node: u64| demanded.iter().any(|broker| broker.node == node);
         let usable = |link: &&Arc<Link>| link.is_usable();
         let candidates = self.candidates(&list.brokers, attached.is_empty());
@@ -427,6 +451,23 @@ impl Supervisor {
         }
     }
 
+    fn publish_contacts(&mut self, attached: &[Arc<Link>], listed: &[Broker], now: Instant) {
+        for (node, known) in &mut self.known {
+            if attached.iter().any(|link| link.broker.node == *node) {
+                known.silent_since = None;
+            } else if !listed.iter().any(|broker| broker.node == *node) {
+                known.silent_since.get_or_insert(now);
+            }
+            let new = known.contact(now);
+            self.links
+                .contacts
+                .lock()
+                .entry(*node)
+                .or_default()
+                .send_if_modified(|old| std::mem::replace(old, new) != new);
+        }
+    }
+
     /// The brokers to attach to: those that are not draining. If none of them can be reached, the draining ones as
     /// well: this end's list may be outdated, and only a broker could tell.
     fn candidates<'a>(&self, brokers: &'a [Broker], is_alone: bool) -> Vec<&'a Broker> {
@@ -477,6 +518,7 @@ impl Supervisor {
             Done::Probed(node, Ok(rtt)) => {
                 let known = self.known.entry(node).or_default();
                 known.probing = false;
+                known.silent_since = None;
                 known.rtt = Some(rtt);
                 known.measured_at = Some(now);
             }
@@ -564,6 +606,17 @@ mod tests {
         assert!(known.may_try(now + Duration::from_millis(150)));
         known.attaching = true;
         assert!(!known.may_try(now + Duration::from_secs(10)));
+    }
+
+    #[test]
+    fn a_broker_is_lost_only_if_it_stays_silent() {
+        let (now, mut known) = (Instant::now(), Known::default());
+        known.failed(now, &Error::Silent, Some(Duration::from_secs(60)));
+        assert_eq!(known.contact(now), Contact { breaks: 1, is_lost: false });
+        known.failed(now + liveness::GRACE / 2, &Error::Connect(std::io::ErrorKind::TimedOut.into()), None);
+        assert_eq!(known.contact(now + liveness::GRACE), Contact { breaks: 1, is_lost: true });
+        known.failed(now + liveness::GRACE, &Error::Behind, None);
+        assert!(!known.contact(now + 2 * liveness::GRACE).is_lost, "it has answered");
     }
 
     #[test]

@@ -17,6 +17,7 @@ pub mod https;
 pub mod identity;
 pub mod incoming;
 pub mod jwks;
+pub mod liveness;
 pub mod places;
 pub mod posture;
 pub mod private_file;

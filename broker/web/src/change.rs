@@ -110,7 +110,10 @@ impl Changed {
     ///
     /// **Errors** 504 if this broker has not received the change from the leader.
     pub(crate) fn state(&self, context: &Context) -> Result<Arc<State>, Problem> {
-        let state = Some(context.cluster.state()).filter(|state| state.position() >= self.done.position);
+        let is_recent = |state: &Arc<State>| {
+            state.position() >= self.done.position || selvedge_cluster::planted::is("scim-answers-from-old-state")
+        };
+        let state = Some(context.cluster.state()).filter(is_recent);
         let detail = "this broker is not receiving the log: read the result at another one".to_owned();
         state.ok_or_else(|| Problem { detail, ..ProposeError::Unknown.into() })
     }

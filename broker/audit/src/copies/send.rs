@@ -1,6 +1,6 @@
 //! Sends this broker's journal to another broker as it grows.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
 
 use selvedge_broker_core::routing::Routing;
@@ -30,7 +30,7 @@ const LAST_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Copies the journal to another broker until `stop`, and then its end.
 pub async fn run(cluster: Cluster, log: Log, routing: std::sync::Arc<Routing>, stop: CancellationToken) {
-    let mut sender = Sender { cluster, log, routing, full: BTreeMap::new() };
+    let mut sender = Sender { cluster, log, routing, full: BTreeMap::new(), too_old: BTreeSet::new() };
     loop {
         if let Some(holder) = sender.holder() {
             tokio::select! {
@@ -38,12 +38,18 @@ pub async fn run(cluster: Cluster, log: Log, routing: std::sync::Arc<Routing>, s
                 // The holder may have stopped, or be overloaded: perhaps another one is better now.
                 Err(error) = sender.copy_to(holder) => {
                     ::metrics::counter!(metrics::COPY_FAILURES).increment(1);
+                    if error.code() == Code::Unimplemented {
+                        sender.too_old.insert(holder);
+                    }
                     if matches!(error.code(), Code::FailedPrecondition | Code::Unimplemented) {
                         sender.full.insert(holder, Instant::now() + FULL_PAUSE);
                     }
                     tracing::debug!(holder, %error, "cannot copy the audit journal; retrying");
                 }
             }
+        }
+        if sender.is_alone() {
+            sender.log.shared.changes.lock().copied(tokio::time::Instant::now());
         }
         tokio::select! {
             () = stop.cancelled() => break,
@@ -62,6 +68,8 @@ struct Sender {
     routing: std::sync::Arc<Routing>,
     /// Brokers that could not store a copy, and until when that counts.
     full: BTreeMap<u64, Instant>,
+    /// Brokers whose build keeps no copies.
+    too_old: BTreeSet<u64>,
 }
 
 impl Sender {
@@ -77,6 +85,14 @@ impl Sender {
         live.min_by_key(order).map(|broker| broker.node)
     }
 
+    /// Returns true if the cluster has no other broker that could ever keep a copy.
+    fn is_alone(&self) -> bool {
+        let state = self.cluster.state();
+        state
+            .rows::<Broker>()
+            .all(|row| row.node == self.cluster.node() || row.removed || self.too_old.contains(&row.node))
+    }
+
     async fn copy_to(&self, holder: u64) -> Result<std::convert::Infallible, Status> {
         let journal = self.log.journal();
         let held = self.held(holder).await?;
@@ -90,7 +106,9 @@ impl Sender {
         let own = journal.stream();
         let mut next = held.get(&own.boot).copied().unwrap_or(1).max(undelivered(&state, own, journal.durable_seq()));
         loop {
+            let began = tokio::time::Instant::now();
             next = self.copy_stream(holder, own, next).await?;
+            self.log.shared.changes.lock().copied(began);
             ::metrics::gauge!(metrics::COPY_LAG).set((journal.durable_seq() + 1).saturating_sub(next) as f64);
             let mut reader = journal.reader_of_kept(own, next).map_err(failed)?;
             if !reader.wait().await {

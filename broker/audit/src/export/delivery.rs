@@ -138,6 +138,9 @@ impl<'a> Delivery<'a> {
         if self.open.as_ref().is_some_and(|open| open.stream() != first.stream) {
             self.seal().await?;
         }
+        if selvedge_cluster::planted::is("cursor-before-delivery") {
+            self.acknowledged.insert(last.stream, last.seq + 1);
+        }
         let (batches, rejected) = self.send(&messages).await?;
         let mark = |upto| Mark { upto, records: messages.len(), batches };
         if self.exporter.sealer.is_none() || !self.encoder.has_seals() {

@@ -1,7 +1,6 @@
 //! Which changes in the cluster's log this broker knows to have a record.
 
-use std::collections::BTreeMap;
-use std::time::Duration;
+use std::collections::{BTreeMap, BTreeSet};
 
 use selvedge_domain::Id;
 use selvedge_proto::relay::{RecordedReply, Unwritten};
@@ -9,8 +8,6 @@ use tokio::time::Instant;
 
 use crate::journal::Checked;
 
-/// Until then, only the holder of the copy vouches for a record: this broker might yet be lost with it.
-const COPIED_WITHIN: Duration = Duration::from_secs(8);
 /// Records that are kept for others to write.
 const UNWRITTEN_MAX: usize = 10_000;
 /// Bytes of such records in one reply.
@@ -19,20 +16,32 @@ const REPLY_BYTES_MAX: usize = 1 << 20;
 /// What is known about recent changes.
 pub(crate) struct Changes {
     pub(crate) checked: Option<Checked>,
-    /// Later changes that have a record here, with the time from which that counts.
-    recorded: BTreeMap<Id, Instant>,
+    /// Later changes that need no further record.
+    safe: BTreeSet<Id>,
+    /// Changes whose only record is this broker's own, and when that became durable. This broker might yet be lost with it.
+    uncopied: BTreeMap<Id, Instant>,
     /// Records that this broker could not write, and whether a broker has taken charge of each.
     unwritten: BTreeMap<Id, (Vec<u8>, bool)>,
 }
 
 impl Changes {
     pub(crate) fn new(checked: Option<Checked>) -> Self {
-        Self { checked, recorded: BTreeMap::new(), unwritten: BTreeMap::new() }
+        Self { checked, safe: BTreeSet::new(), uncopied: BTreeMap::new(), unwritten: BTreeMap::new() }
     }
 
     /// This broker has just written the record of a change.
     pub(crate) fn written(&mut self, position: Id) {
-        self.recorded.entry(position).or_insert(Instant::now() + COPIED_WITHIN);
+        self.uncopied.entry(position).or_insert_with(Instant::now);
+    }
+
+    /// What was durable at this time has a copy on another broker, or no broker can keep one.
+    pub(crate) fn copied(&mut self, before: Instant) {
+        self.safe.extend(self.uncopied.extract_if(.., |_, written| *written <= before).map(|(position, _)| position));
+    }
+
+    /// Returns true if this broker has the record of a change, but another one must have it too.
+    pub(super) fn awaits_copy(&self, position: Id) -> bool {
+        self.uncopied.contains_key(&position)
     }
 
     /// This broker could not write it. Returns the record if there is no room for it.
@@ -46,14 +55,15 @@ impl Changes {
 
     /// These changes need no further record.
     pub(crate) fn safe(&mut self, positions: impl IntoIterator<Item = Id>) {
-        self.recorded.extend(positions.into_iter().map(|position| (position, Instant::now())));
+        self.safe.extend(positions);
     }
 
     /// Every change that brokers follow in this part of the log has a record. Returns the unwritten records of other
     /// changes, such as logouts.
     pub(super) fn check(&mut self, checked: Checked) -> Vec<Vec<u8>> {
         self.checked = Some(checked);
-        self.recorded = self.recorded.split_off(&checked.upto);
+        self.safe = self.safe.split_off(&checked.upto);
+        self.uncopied = self.uncopied.split_off(&checked.upto);
         let passed = self.unwritten.extract_if(..=checked.upto, |_, _| true);
         passed.filter_map(|(_, (record, is_taken))| (!is_taken).then_some(record)).collect()
     }
@@ -62,8 +72,7 @@ impl Changes {
     pub(crate) fn reply(&mut self, epoch: u32, seqs: &[u64]) -> RecordedReply {
         let (mut reply, mut bytes) = (RecordedReply::default(), 0);
         for (seq, position) in seqs.iter().map(|seq| (*seq, Id::new(epoch, *seq))) {
-            let is_safe = self.recorded.get(&position).is_some_and(|from| *from <= Instant::now());
-            if is_safe || self.checked.is_some_and(|checked| checked.contains(position)) {
+            if self.safe.contains(&position) || self.checked.is_some_and(|checked| checked.contains(position)) {
                 reply.recorded.push(seq);
             } else if let Some((record, is_taken)) =
                 self.unwritten.get_mut(&position).filter(|_| bytes < REPLY_BYTES_MAX)
@@ -80,6 +89,18 @@ impl Changes {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn a_broker_vouches_for_its_own_record_only_once_that_has_a_copy() {
+        let mut changes = Changes::new(None);
+        changes.written(Id::new(1, 1));
+        let copy_began = Instant::now();
+        tokio::time::advance(std::time::Duration::from_secs(3_600)).await;
+        changes.written(Id::new(1, 2));
+        assert!(changes.reply(1, &[1, 2]).recorded.is_empty());
+        changes.copied(copy_began);
+        assert_eq!(changes.reply(1, &[1, 2]).recorded, [1]);
+    }
 
     #[test]
     fn an_unwritten_record_that_no_broker_has_asked_for_is_handed_back() {

@@ -179,8 +179,9 @@ impl Witness {
                 Err(_) => {}
             }
         }
-        if self.log.failure().is_none() {
-            let due = self.pending.iter().filter(|(_, pending)| pending.due + turn <= asked);
+        if self.log.failure().is_none() && !selvedge_cluster::planted::is("changes-without-witness") {
+            let awaits_copy = |seq: u64| self.log.shared.changes.lock().awaits_copy(Id::new(epoch, seq));
+            let due = self.pending.iter().filter(|(seq, pending)| pending.due + turn <= asked && !awaits_copy(**seq));
             let written =
                 join_all(due.take(WRITES_MAX).map(|(seq, pending)| self.write(Id::new(epoch, *seq), pending))).await;
             written.into_iter().flatten().for_each(|seq| drop(self.pending.remove(&seq)));

@@ -70,6 +70,8 @@ pub(crate) struct End {
     pub(crate) machine: OnceLock<Machine>,
     /// When it attached.
     pub(crate) since: Instant,
+    /// When its last message arrived.
+    pub(crate) heard: Mutex<Instant>,
     /// For an agent: how far its rules have got.
     pub(crate) rules: Mutex<Delivery>,
     pub(crate) in_flight: Arc<Semaphore>,
@@ -107,6 +109,7 @@ impl End {
             stale: Notify::new(),
             machine: OnceLock::new(),
             since: Instant::now(),
+            heard: Mutex::new(Instant::now()),
             rules: Mutex::default(),
             in_flight: Arc::new(Semaphore::new(OPENS_IN_FLIGHT_MAX)),
             opens: Buckets::default(),

@@ -41,6 +41,8 @@ pub(crate) struct Session {
     pub(crate) counters: Arc<Counters>,
     /// Once cancelled, nothing more is forwarded.
     pub(crate) cut: CancellationToken,
+    /// Notified when the control stream of one of its ends has had trouble.
+    pub(crate) doubt: Arc<Notify>,
     /// Cancelled when the last byte was forwarded and the session has left the indexes.
     pub(crate) over: CancellationToken,
     /// When the verdict expires, in milliseconds of cluster time.
@@ -102,6 +104,7 @@ impl Session {
             traceparent,
             counters: Arc::new(Counters::new()),
             cut: CancellationToken::new(),
+            doubt: Arc::default(),
             over: CancellationToken::new(),
             good_until_ms: AtomicU64::new(u64::MAX),
             judged_at: Mutex::default(),

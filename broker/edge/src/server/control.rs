@@ -27,7 +27,7 @@ use crate::limits::HELLO_TIMEOUT;
 use crate::names::{query, resolve};
 use crate::registry::ends::{CONTROL_QUEUE_MAX, End, GATEWAY_QUEUE_MAX, Refused};
 use crate::roles::{agents, portals, posture};
-use crate::session::{dial, egress, opens};
+use crate::session::{dial, egress, opens, silence};
 use crate::{Edge, metrics, told};
 
 /// Supported versions of the control protocol.
@@ -77,7 +77,10 @@ async fn serve(
         Ok(end) => {
             tracing::debug!(end = %end.peer.id, %source, stream = end.number, "control stream attached");
             let link = Link::default();
-            run(&edge, &end, &link, &mut incoming).await;
+            tokio::select! {
+                () = run(&edge, &end, &link, &mut incoming) => {}
+                () = silence::watch(&edge, &end) => {}
+            }
             detach(&edge, &end);
         }
         Err(why) => metrics::control_closed(why),
@@ -196,6 +199,7 @@ fn own_hello(edge: &Edge, state: &State, stream: u64) -> Hello {
 fn detach(edge: &Arc<Edge>, end: &Arc<End>) {
     end.closed.cancel();
     edge.ends.detach(end);
+    silence::probe(edge, end);
     edge.tickets.close_stream(end.key);
     match end.kind() {
         Kind::Connector => edge.routing.detach(end.subject, end.number),
@@ -243,6 +247,7 @@ async fn run(edge: &Arc<Edge>, end: &Arc<End>, link: &Link, incoming: &mut Strea
                     () = end.closed.cancelled() => return,
                     message = incoming.message() => match message {
                         Ok(Some(FromEnd { message: Some(message) })) => {
+                            *end.heard.lock() = Instant::now();
                             if let In::Pong(pong) = &message
                                 && let Some(rtt) = link.pong(pong.nonce)
                             {

@@ -256,6 +256,7 @@ impl Opening<'_> {
             gate: edge.gate.clone(),
             counters: session.counters.clone(),
             cut: session.cut.clone(),
+            doubt: session.doubt.clone(),
             answer_within: Some(dial::READY_TIMEOUT),
         };
         let carried_ms = boot_ms();

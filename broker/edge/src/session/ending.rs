@@ -141,6 +141,7 @@ const ACCESS_ENDED: &str = "access ended";
 fn code_reason(code: SessionCode) -> &'static str {
     match code {
         SessionCode::AppReset => "the application reset the connection",
+        SessionCode::PeerGone => "the connector next to the application does not answer",
         SessionCode::ClosedByAdmin => "closed by an administrator",
         SessionCode::Drained => "the broker is shutting down; connect again",
         SessionCode::LeaseOver => "the broker lost contact with the cluster; connect again",

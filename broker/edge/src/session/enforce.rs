@@ -218,6 +218,7 @@ impl<'a> Found<'a> {
             | Event::WebApplicationPut(_)
             | Event::ClusterPut(_) => self.touched.all = true,
             Event::UserPut(user) => self.user(user.id()),
+            Event::MembersChanged(_) if selvedge_cluster::planted::is("group-change-cuts-nothing") => {}
             Event::MembersChanged(changed) => {
                 let numbers = changed.added.iter().chain(&changed.removed);
                 let users: Vec<Id> = numbers

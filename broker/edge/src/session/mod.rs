@@ -8,3 +8,4 @@ pub(crate) mod ending;
 pub(crate) mod enforce;
 pub(crate) mod lease;
 pub(crate) mod opens;
+pub(crate) mod silence;

@@ -22,8 +22,10 @@ use async_trait::async_trait;
 use bytes::Bytes;
 use selvedge_broker_core::os::{since_last_ack, unsent_bytes};
 use selvedge_proto::clock::boot_ms;
+use selvedge_proto::liveness::is_unreachable;
 use socket2::{SockRef, TcpKeepalive};
 use tokio::net::TcpStream;
+use tokio::sync::Notify;
 use tokio_util::sync::CancellationToken;
 
 mod direction;
@@ -127,6 +129,8 @@ pub struct Flow {
     pub counters: Arc<Counters>,
     /// Cancel it to end the flow with resets on both sides.
     pub cut: CancellationToken,
+    /// Notify it to have both hops probed; the flow ends if one is dead.
+    pub doubt: Arc<Notify>,
     /// Timeout for the connector's first byte. `None`: no timeout.
     pub answer_within: Option<Duration>,
 }
@@ -202,7 +206,7 @@ impl Relay {
     ///
     /// **Cancel safety**: dropping the future closes both sockets, without a reset; cancel [`Flow::cut`] instead.
     pub async fn run(&self, flow: Flow) -> Closed {
-        let Flow { client, connector, preface, gate, counters, cut, answer_within } = flow;
+        let Flow { client, connector, preface, gate, counters, cut, doubt, answer_within } = flow;
         let _counted = Counted::new(metrics::FLOWS);
         let (pool, client_spoke, client_ended) = (&self.pool, AtomicBool::new(false), AtomicBool::new(false));
         let shared = Shared { pool, gate: &*gate, counters: &counters, client_spoke, client_ended };
@@ -219,7 +223,7 @@ impl Relay {
                     Err(Fault { side: Side::Connector, error }) => (Why::ConnectorFailed, Some(error)),
                 },
                 () = no_answer(answer_within, &shared) => (Why::NoAnswer, None),
-                side = silent([(&client, Side::Client), (&connector, Side::Connector)]) => {
+                side = silent([(&client, Side::Client), (&connector, Side::Connector)], &doubt) => {
                     let why = if side == Side::Client { Why::ClientFailed } else { Why::ConnectorFailed };
                     (why, Some(io::ErrorKind::TimedOut.into()))
                 }
@@ -279,10 +283,17 @@ async fn stitch(up: Direction<'_>, down: Direction<'_>) -> Result<(), Fault> {
     }
 }
 
-/// Returns when a side has died with data on its way. Keepalive notices a dead side only if there is none.
-async fn silent(sides: [(&TcpStream, Side); 2]) -> Side {
+/// Returns when a side fails a probe, or has died with data on its way. Keepalive notices a dead side only if there is none.
+async fn silent(sides: [(&TcpStream, Side); 2], doubt: &Notify) -> Side {
     loop {
-        tokio::time::sleep(SILENCE_CHECK).await;
+        if tokio::time::timeout(SILENCE_CHECK, doubt.notified()).await.is_ok() {
+            let probes = sides.map(|(stream, side)| {
+                Box::pin(async move { is_unreachable(stream.as_raw_fd()).await.then_some(side).ok_or(()) })
+            });
+            if let Ok((side, _)) = futures::future::select_ok(probes).await {
+                return side;
+            }
+        }
         let is_dead = |stream: &TcpStream| {
             let fd = stream.as_raw_fd();
             unsent_bytes(fd).is_ok_and(|bytes| bytes > 0) && since_last_ack(fd).is_ok_and(|age| age > SILENCE_MAX)

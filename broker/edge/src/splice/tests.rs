@@ -73,6 +73,7 @@ impl RunningFlow {
             gate: gate.clone(),
             counters: counters.clone(),
             cut: cut.clone(),
+            doubt: Arc::default(),
             answer_within,
         };
         let runs = relay.clone();
@@ -384,6 +385,7 @@ async fn a_client_is_given_back_if_its_connector_fails_before_it_answers() {
             gate: running.gate.clone(),
             counters: running.counters.clone(),
             cut: running.cut.clone(),
+            doubt: Arc::default(),
             answer_within: Some(DEADLINE),
         };
         let relay = running.relay.clone();

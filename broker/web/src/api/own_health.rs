@@ -35,6 +35,9 @@ pub(crate) fn findings(context: &Context) -> Vec<Finding> {
     let (state, status) = (context.cluster.state(), context.cluster.status());
     let broker = &*state.broker(status.node).map(|broker| broker.name).unwrap_or_default();
     let mut findings = receivers(&state, &context.exporter, broker, status.now_ms);
+    if selvedge_cluster::planted::is("health-ignores-disks") {
+        return findings;
+    }
     if status.no_room {
         let message = format!("the disk of broker `{broker}` is nearly full");
         findings.push(Finding::new("disk_full", broker, message, "see the runbook SE0110"));

@@ -14,7 +14,7 @@ use super::machine::{KEYS, description, directory, owner, user};
 use super::network::{digest, host};
 use super::testbed::Testbed;
 use super::{Bug, Change, Order};
-use crate::check::{Attempt, Seen};
+use selvedge_chaos::check::{Attempt, Seen};
 
 const WRITERS: u64 = 2;
 const READ_WAIT: Duration = Duration::from_secs(2);

@@ -15,7 +15,7 @@ use tokio::sync::Notify;
 use super::clock::{Now, SimClock};
 use super::network::{Held, host};
 use super::{Bug, Change, Order};
-use crate::check::History;
+use selvedge_chaos::check::History;
 
 /// State shared by the harness and all simulated machines. Clones refer to the same state.
 #[derive(Clone)]

@@ -2,7 +2,7 @@
 
 use std::sync::atomic::{AtomicU64, Ordering};
 
-use selvedge_chaos::sim::{self, Bug, Counts, Outcome};
+use selvedge_simulation::{self as sim, Bug, Counts, Outcome};
 
 const SEEDS: u64 = 5;
 const SEEDS_LONG: u64 = 500;
@@ -38,7 +38,9 @@ fn each<R: Send>(seeds: &[u64], run: impl Fn(u64) -> R + Sync) -> Vec<R> {
 }
 
 fn replay(seed: u64) -> String {
-    format!("SELVEDGE_SEED={seed} scripts/cargo test -p selvedge-chaos --test simulation every_seed -- --nocapture")
+    format!(
+        "SELVEDGE_SEED={seed} scripts/cargo test -p selvedge-simulation --test simulation every_seed -- --nocapture"
+    )
 }
 
 /// Shows where two traces diverge.

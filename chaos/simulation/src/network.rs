@@ -327,7 +327,7 @@ mod tests {
 
     #[test]
     fn frames_on_a_reset_stream_are_dropped_however_the_bytes_are_split() {
-        let testbed = Testbed::new(1, 3, 0, super::super::Bug::None);
+        let testbed = Testbed::new(1, 3, 0, crate::Bug::None);
         let mut sent = Frames::new("x".to_owned(), 0, false);
         sent.take(&frame(RST_STREAM, &[0, 0, 0, 8]), &BTreeSet::new(), &testbed);
         let (ping, data) = (frame(6, b"ping"), frame(DATA, b"hello"));
@@ -343,7 +343,7 @@ mod tests {
     fn frames_are_recorded_whole_however_the_bytes_are_split() {
         let all = [vec![b'P'; PREFACE_BYTES], frame(0, b"hello"), frame(HEADERS, b"date"), frame(6, b"")].concat();
         let traces = [1, 2, 10, all.len()].map(|cut| {
-            let testbed = Testbed::new(1, 3, 0, super::super::Bug::None);
+            let testbed = Testbed::new(1, 3, 0, crate::Bug::None);
             let mut frames = Frames::new("x".to_owned(), PREFACE_BYTES, true);
             let kept: Vec<u8> =
                 all.chunks(cut).flat_map(|chunk| frames.take(chunk, &BTreeSet::new(), &testbed)).collect();

@@ -25,9 +25,9 @@ use selvedge_storage::engine::mem::Disk;
 use selvedge_storage::log::Log;
 use turmoil::Sim;
 
-use crate::check::{self, Hashes};
 use network::{digest, host};
 use schedule::{Loss, Planned, Target, Trouble};
+use selvedge_chaos::check::{self, Hashes};
 use testbed::Testbed;
 
 /// Step of virtual time, and the shortest latency of a message.

@@ -1,0 +1,60 @@
+//! Ends the sessions of an end that has vanished or hangs, so that their other side does not wait for it.
+
+use std::sync::Arc;
+use std::time::Instant;
+
+use selvedge_cluster::planted;
+use selvedge_proto::frame::SessionCode;
+use selvedge_proto::identity::Kind;
+use selvedge_proto::liveness::{GRACE, SILENCE_MAX};
+
+use crate::Edge;
+use crate::registry::ends::End;
+use crate::registry::sessions::{Session, Touched};
+
+/// Acts each time that an end's control stream falls silent. Never returns.
+pub(crate) async fn watch(edge: &Arc<Edge>, end: &Arc<End>) {
+    let mut noticed = None;
+    loop {
+        let heard = *end.heard.lock();
+        if heard.elapsed() >= SILENCE_MAX && noticed.replace(heard) != Some(heard) {
+            probe(edge, end);
+            // A user may suspend a client, and its sessions may be in other processes.
+            if !matches!(end.kind(), Kind::Client | Kind::Workload) {
+                tokio::spawn(cut_unless_back(edge.clone(), end.clone(), heard));
+            }
+        }
+        tokio::time::sleep(SILENCE_MAX.checked_sub(heard.elapsed()).unwrap_or(SILENCE_MAX)).await;
+    }
+}
+
+/// Has the hops of an end's sessions probed.
+pub(crate) fn probe(edge: &Edge, end: &End) {
+    sessions_of(edge, end).iter().for_each(|session| session.doubt.notify_one());
+}
+
+/// The kernel of a machine whose process hangs still answers probes.
+async fn cut_unless_back(edge: Arc<Edge>, end: Arc<End>, heard: Instant) {
+    tokio::time::sleep(GRACE).await;
+    if *edge.ends.current(&end).as_ref().unwrap_or(&end).heard.lock() > heard || planted::is("dead-paths-hang") {
+        return;
+    }
+    let sessions = sessions_of(&edge, &end);
+    if !sessions.is_empty() {
+        tracing::info!(end = %end.peer.id, sessions = sessions.len(), "cutting the sessions of a machine that does not answer");
+    }
+    sessions.iter().for_each(|session| session.cut_for(SessionCode::PeerGone));
+}
+
+/// The sessions in which an end has a hop.
+fn sessions_of(edge: &Edge, end: &End) -> Vec<Arc<Session>> {
+    let mut touched = Touched::default();
+    match end.kind() {
+        Kind::Connector => touched.connectors.insert(end.subject),
+        _ => touched.presenters.insert(end.peer.id.to_string()),
+    };
+    let mut sessions = edge.sessions.touched(&touched);
+    // What a gateway connects to by itself does not pass through this broker.
+    sessions.retain(|session| end.kind() != Kind::Gateway || session.connector() != Some(end.subject));
+    sessions
+}

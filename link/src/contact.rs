@@ -1,0 +1,45 @@
+//! Notices when the path of a session has died without a reset: its broker is frozen or out of reach, or this machine has
+//! another address now. Left alone, TCP would retry for a quarter of an hour.
+
+use std::io;
+use std::os::fd::RawFd;
+
+use selvedge_proto::liveness;
+use serde::{Deserialize, Serialize};
+use tokio::sync::watch;
+
+/// What the control streams of an end know about one broker.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Contact {
+    /// How many streams to it have ended. Whatever ended one may have hit the hops too.
+    pub breaks: u64,
+    /// It has given no sign of life for [`liveness::GRACE`] after it fell silent.
+    pub is_lost: bool,
+}
+
+/// Returns when a hop to the broker of `contact` is dead. The socket must stay open while this is polled.
+pub async fn dead(mut contact: watch::Receiver<Contact>, hop: RawFd) -> io::Error {
+    let mut probed = contact.clone();
+    let lost = async {
+        if contact.borrow().is_lost {
+            // That is from before this hop was opened, and the next stream will tell.
+            tokio::time::sleep(liveness::GRACE).await;
+        }
+        if contact.wait_for(|contact| contact.is_lost).await.is_err() {
+            std::future::pending().await
+        }
+    };
+    let unreachable = async {
+        while probed.changed().await.is_ok() {
+            if liveness::is_unreachable(hop).await {
+                return;
+            }
+        }
+        std::future::pending().await
+    };
+    tokio::select! {
+        () = lost => {}
+        () = unreachable => {}
+    }
+    io::Error::new(io::ErrorKind::TimedOut, "the broker does not answer")
+}
