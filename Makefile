@@ -2,7 +2,7 @@
 SHELL := /bin/bash
 .SHELLFLAGS := -euo pipefail -c
 .DEFAULT_GOAL := help
-.PHONY: help demo tour test test-long test-packages dist verify fix bench bench-agent bench-audit bench-client bench-cluster bench-gateway bench-policy
+.PHONY: help demo tour test test-long test-packages chaos dist verify fix bench bench-agent bench-audit bench-client bench-cluster bench-gateway bench-policy
 
 help: ## List these commands
 	@sed -n 's/^\([a-z-]*\): ## \(.*\)/\1|\2/p' $(MAKEFILE_LIST) | while IFS='|' read -r name text; do printf '  make %-13s %s\n' "$$name" "$$text"; done
@@ -22,6 +22,10 @@ test: ## All tests; reports how many ran, and how many were skipped and why
 test-long: ## All tests, with more seeds, rounds and kills
 	@scripts/bootstrap
 	@scripts/test --long
+
+chaos: ## Every fault scenario on real processes, 300 simulated seeds, and the planted bugs; needs root
+	@scripts/bootstrap
+	@scripts/chaos
 
 dist: ## Packages, tarballs and container images for x86-64 and arm64, in target/dist/packages
 	@scripts/bootstrap

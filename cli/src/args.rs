@@ -12,7 +12,7 @@ use crate::command::{
     import, keys, login, policy, portal, receiver, request, revision, revoke, session, suggest,
 };
 #[cfg(feature = "broker")]
-use crate::command::{broker, config};
+use crate::command::{broker, chaos, config};
 use crate::context::{Context, Contexts, Token};
 use crate::{install, telemetry};
 
@@ -219,6 +219,10 @@ pub enum Command {
     #[cfg(feature = "broker")]
     /// Run every scenario of the demo unattended, measure it, and report failures
     Tour(selvedge_demo::TourArgs),
+    #[cfg(feature = "broker")]
+    /// Inject faults into a deployment of its own, judge what users and records saw, and write a report
+    #[command(subcommand)]
+    Chaos(chaos::Command),
 }
 
 /// Files and directories to read; `-` is standard input.

@@ -9,12 +9,14 @@ const SEEDS_LONG: u64 = 500;
 /// Number of seeds in which to look for a planted bug.
 const SEEDS_PER_BUG: u64 = 20;
 
-/// The seeds to run: `SELVEDGE_SEED` selects one, `SELVEDGE_LONG` many.
+/// The seeds to run: `SELVEDGE_SEED` selects one, `SELVEDGE_SEEDS` how many, `SELVEDGE_LONG` more.
 fn seeds() -> Vec<u64> {
     if let Ok(seed) = std::env::var("SELVEDGE_SEED") {
         return vec![seed.parse().expect("SELVEDGE_SEED is a number")];
     }
-    (1..=if std::env::var_os("SELVEDGE_LONG").is_some() { SEEDS_LONG } else { SEEDS }).collect()
+    let usual = if std::env::var_os("SELVEDGE_LONG").is_some() { SEEDS_LONG } else { SEEDS };
+    (1..=std::env::var("SELVEDGE_SEEDS").map_or(usual, |count| count.parse().expect("SELVEDGE_SEEDS is a number")))
+        .collect()
 }
 
 /// Runs a function for each seed, on every core.

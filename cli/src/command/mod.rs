@@ -8,6 +8,8 @@ pub mod audit;
 #[cfg(feature = "broker")]
 pub mod broker;
 pub mod bulk;
+#[cfg(feature = "broker")]
+pub mod chaos;
 pub mod cluster;
 #[cfg(feature = "broker")]
 pub mod config;
@@ -75,6 +77,8 @@ pub async fn run(args: Args) -> anyhow::Result<ExitCode> {
         Command::Demo(args) => return selvedge_demo::run(args).await,
         #[cfg(feature = "broker")]
         Command::Tour(args) => return selvedge_demo::tour(args).await,
+        #[cfg(feature = "broker")]
+        Command::Chaos(command) => return chaos::run(command).await,
         Command::Completions { shell } => {
             let mut script = Vec::new();
             clap_complete::generate(shell, &mut Args::command(), "selvedge", &mut script);
@@ -133,7 +137,7 @@ pub async fn run(args: Args) -> anyhow::Result<ExitCode> {
         Command::Revoke(args) => revoke::run(args, &global).await,
         Command::Client(_) | Command::Completions { .. } | Command::Manual { .. } => Ok(ExitCode::SUCCESS),
         #[cfg(feature = "broker")]
-        Command::Broker(_) | Command::Demo(_) | Command::Tour(_) => Ok(ExitCode::SUCCESS),
+        Command::Broker(_) | Command::Demo(_) | Command::Tour(_) | Command::Chaos(_) => Ok(ExitCode::SUCCESS),
     };
     telemetry.stop().await;
     code

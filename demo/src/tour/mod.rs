@@ -3,6 +3,7 @@
 mod agent;
 mod approval;
 mod audit;
+mod chaos;
 mod console;
 mod directory;
 mod doubt;
@@ -59,7 +60,7 @@ const TALK_LINES: usize = 64;
 const TALK_LINE_BYTES: usize = 4_000;
 
 /// The steps, in order.
-const STEPS: [&str; 30] = [
+const STEPS: [&str; 31] = [
     "transfer 64 MiB without a changed byte",
     "a denied application looks like one that does not exist",
     "a workload reaches its application in another region, and nothing else",
@@ -90,6 +91,7 @@ const STEPS: [&str; 30] = [
     "a follower that is cut off only from the leader keeps its sessions",
     "a broker with a full journal sends its users elsewhere, and its changes are still recorded",
     "somebody without a directory is invited, and signs in with a password and a one-time password",
+    "an operator's own fault scenario is run and judged",
 ];
 
 /// The measurements of the tour.
@@ -202,6 +204,7 @@ impl Tour {
             28 => self.link_broken().await,
             29 => self.journal_filled().await,
             30 => self.invited().await,
+            31 => self.chaos_judged().await,
             other => bail!("step {other} does not exist"),
         }
     }

@@ -1,0 +1,4 @@
+about: All brokers are killed at once, and started again.
+faults:
+  - kill: brokers
+    for: 20s

@@ -1,0 +1,7 @@
+about: A connector that carries sessions stands still.
+faults:
+  - freeze: connector
+    for: 20s
+expect:
+  new_sessions_pause: 3s
+  other_sessions_pause: 1s

@@ -1,0 +1,7 @@
+about: A connector that carries sessions is killed.
+faults:
+  - kill: connector
+    for: 20s
+expect:
+  new_sessions_pause: 3s
+  other_sessions_pause: 1s

@@ -1,0 +1,5 @@
+about: A follower starts with damage in its audit journal.
+faults:
+  - corrupt: follower
+    file: audit
+    for: 5s

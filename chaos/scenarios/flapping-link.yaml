@@ -1,0 +1,5 @@
+about: The leader's link goes down and up every four seconds.
+faults:
+  - cut: leader
+    every: 4s
+    for: 32s

@@ -1,0 +1,4 @@
+about: Every laptop gets another address, as on another Wi-Fi.
+faults:
+  - move: laptops
+    for: 15s

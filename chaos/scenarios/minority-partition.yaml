@@ -1,0 +1,7 @@
+about: The leader's side is cut off from the other brokers, but not from its users.
+faults:
+  - cut: minority
+    from: brokers
+    for: 20s
+expect:
+  writes_pause: 4s

@@ -1,0 +1,4 @@
+about: All brokers lose power at the same moment.
+faults:
+  - power_off: brokers
+    for: 12s

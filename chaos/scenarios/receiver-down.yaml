@@ -1,0 +1,6 @@
+about: The log receiver's machine loses power, for long enough that `health` must say so.
+faults:
+  - power_off: receiver
+    for: 80s
+expect:
+  other_sessions_pause: 1s

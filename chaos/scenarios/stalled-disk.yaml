@@ -1,0 +1,4 @@
+about: Writes to the leader's disk do not return.
+faults:
+  - stall_disk: leader
+    for: 20s

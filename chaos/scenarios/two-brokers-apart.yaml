@@ -1,0 +1,7 @@
+about: The leader and a follower cannot see each other, while a third broker sees both.
+faults:
+  - cut: leader
+    from: follower
+    for: 20s
+expect:
+  writes_pause: 4s

@@ -1,0 +1,261 @@
+//! Injects one fault, proves that it is in force, and heals it.
+
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+
+use anyhow::{Context as _, bail, ensure};
+use futures::future::try_join_all;
+use rustix::process::Signal;
+use tokio::time::{sleep, timeout};
+
+use crate::lab::{Lab, Rule, port};
+use crate::load::watch;
+use crate::observed::Injected;
+use crate::plan::{Action, Kind, Machines};
+use crate::report::describe;
+use crate::run::{Run, say};
+
+/// Time limit for a process to stop, and for a broker to become ready again.
+const RESTART_LIMIT: Duration = Duration::from_secs(40);
+/// Time between two restarts, in which ends find the restarted machine.
+const RESTART_PAUSE: Duration = Duration::from_secs(3);
+/// After this long, a broker with a damaged file is replaced.
+const DAMAGED_LIMIT: Duration = Duration::from_secs(5);
+
+/// What this machine lacks for a fault, if anything.
+pub(crate) fn lacks(lab: &Lab, action: Action) -> Option<&'static str> {
+    match action {
+        Action::Move | Action::Mute | Action::Degrade { .. } if !lab.network.has_packets() => {
+            Some("network namespaces, and so root")
+        }
+        Action::FillDisk | Action::StallDisk if !lab.disks.iter().all(|disk| disk.is_real()) => {
+            Some("root, loop devices and `mkfs.ext4`")
+        }
+        _ => None,
+    }
+}
+
+/// Returns when the fault has been healed.
+pub(crate) async fn inject(run: &Run, action: Action, hit: Machines, from: Machines, lasts: Duration) {
+    if matches!(action, Action::Restart | Action::Upgrade) {
+        for machine in hit {
+            let _alone = run.faulty[machine].lock().await;
+            record(run, action, [machine].into(), Machines::new(), restart(&run.lab, machine, action)).await;
+            sleep(RESTART_PAUSE).await;
+        }
+    } else if action.is_of_links() {
+        let others = if from == hit { from } else { &from - &hit };
+        record(run, action, hit.clone(), others.clone(), on_links(&run.lab, action, &hit, &others, lasts)).await;
+    } else {
+        // A machine has one fault at a time.
+        let mut alone = Vec::new();
+        for machine in &hit {
+            alone.push(run.faulty[*machine].lock().await);
+        }
+        let all = async {
+            Ok(try_join_all(hit.iter().map(|machine| on_machine(run, action, *machine, lasts))).await?.swap_remove(0))
+        };
+        record(run, action, hit.clone(), Machines::new(), all).await;
+    }
+}
+
+async fn record(
+    run: &Run,
+    action: Action,
+    hit: Machines,
+    from: Machines,
+    fault: impl Future<Output = anyhow::Result<String>>,
+) {
+    let injected = Injected {
+        action,
+        hit,
+        from,
+        begin_ms: run.now_ms(),
+        end_ms: u64::MAX,
+        proof: Err("it did not end".to_owned()),
+    };
+    say(&describe(&run.lab.deployment, &injected));
+    let index = {
+        let faults = &mut run.observed.lock().faults;
+        faults.push(injected);
+        faults.len() - 1
+    };
+    let revoke = async {
+        sleep(Duration::from_secs(1)).await;
+        run.revoke.send_replace(());
+    };
+    let ended = async {
+        let proof = fault.await.map_err(|error| format!("{error:#}"));
+        let injected = &mut run.observed.lock().faults[index];
+        (injected.proof, injected.end_ms) = (proof, run.now_ms());
+    };
+    tokio::join!(revoke, ended);
+}
+
+fn rule(action: Action, hit: &Machines, others: &Machines) -> Arc<Rule> {
+    let forth = hit.iter().flat_map(|one| others.iter().map(move |other| (*one, *other)));
+    let back =
+        forth.clone().map(|(one, other)| (other, one)).filter(|_| !matches!(action, Action::Block | Action::Mute));
+    let (loss_percent, delay) = match action {
+        Action::Degrade { loss_percent, delay } => (loss_percent, delay),
+        _ => (100, Duration::ZERO),
+    };
+    Arc::new(Rule {
+        ways: forth.chain(back).collect(),
+        is_of_dialler: action == Action::Block,
+        loss_percent,
+        delay,
+        hits: 0.into(),
+    })
+}
+
+async fn on_links(
+    lab: &Lab,
+    action: Action,
+    hit: &Machines,
+    others: &Machines,
+    lasts: Duration,
+) -> anyhow::Result<String> {
+    let rule = rule(action, hit, others);
+    let period = if let Action::Cut(Some(every)) = action { every } else { Duration::MAX };
+    let switch = async {
+        for is_in_force in [true, false].into_iter().cycle() {
+            lab.network.set(&rule, is_in_force);
+            sleep(period).await;
+        }
+    };
+    // It never ends by itself.
+    let _ = timeout(lasts, switch).await;
+    lab.network.set(&rule, false);
+    match rule.hits.load(Ordering::Relaxed) {
+        0 => bail!("nothing was sent between these machines"),
+        hits if lab.network.has_packets() => Ok(format!("it hit {hits} packets")),
+        _ => Ok("proxies held open connections".to_owned()),
+    }
+}
+
+async fn on_machine(run: &Run, action: Action, machine: usize, lasts: Duration) -> anyhow::Result<String> {
+    let lab = &run.lab;
+    let (service, disk) = (&lab.services[machine], lab.disks.get(machine));
+    let proof = match (action, disk) {
+        (Action::Kill, _) => {
+            stop(lab, machine).await?;
+            sleep(lasts).await;
+            start(lab, machine).await?;
+            "it was running, and ended".to_owned()
+        }
+        (Action::PowerOff, _) => {
+            let rule = rule(Action::Cut(None), &[machine].into(), &lab.deployment.with(|_| true));
+            lab.network.set(&rule, true);
+            if let Some(disk) = disk {
+                // It must not react to the errors of a disk that is gone.
+                service.lock().await.processes[0].stop()?;
+                disk.power_off()?;
+            }
+            stop(lab, machine).await?;
+            sleep(lasts).await;
+            if let Some(disk) = disk {
+                disk.power_on().await?;
+            }
+            lab.network.set(&rule, false);
+            start(lab, machine).await?;
+            let lost =
+                if disk.is_some_and(|disk| disk.is_real()) { ", and its disk lost what was not synced" } else { "" };
+            format!("it ended without a word{lost}")
+        }
+        (Action::Freeze, _) => {
+            service.lock().await.processes[0].stop()?;
+            sleep(lasts).await;
+            let process = &mut service.lock().await.processes[0];
+            let status = std::fs::read_to_string(format!("/proc/{}/status", process.id().context("it has ended")?))?;
+            process.cont()?;
+            ensure!(status.contains("(stopped)"), "the process was not stopped");
+            "the kernel listed it as stopped".to_owned()
+        }
+        (Action::Move, _) => {
+            let address = lab.network.move_away(machine)?;
+            sleep(lasts).await;
+            format!("its only address became {address}")
+        }
+        (Action::FillDisk, Some(disk)) => {
+            disk.fill()?;
+            sleep(lasts).await;
+            disk.free()?;
+            "a write failed for lack of space".to_owned()
+        }
+        (Action::StallDisk, Some(disk)) => {
+            let (stalled, ()) = tokio::join!(disk.stall(), sleep(lasts));
+            disk.resume().await.and(stalled)?;
+            "a write did not return".to_owned()
+        }
+        (Action::Destroy, Some(_)) => {
+            stop(lab, machine).await?;
+            watch::journal(run, machine);
+            sleep(lasts).await;
+            lab.replace(machine).await.context("cannot replace it")?;
+            "its data was deleted, and it joined as a new broker".to_owned()
+        }
+        (Action::Corrupt(part), Some(disk)) => {
+            stop(lab, machine).await?;
+            watch::journal(run, machine);
+            let damage = disk.corrupt(part)?;
+            start(lab, machine).await?;
+            sleep(lasts).await;
+            if lab.becomes_ready(machine, DAMAGED_LIMIT).await {
+                return Ok(format!("{damage}; it carried on"));
+            }
+            lab.replace(machine).await.context("cannot replace it")?;
+            format!("{damage}; it refused to start, and was replaced")
+        }
+        _ => bail!("`{}` does not work on `{}`", action.key(), lab.deployment.name(machine)),
+    };
+    Ok(proof)
+}
+
+async fn stop(lab: &Lab, machine: usize) -> anyhow::Result<()> {
+    if machine == lab.deployment.receiver() {
+        lab.receiver.lock().await.stop().await;
+        return Ok(());
+    }
+    let mut service = lab.services[machine].lock().await;
+    ensure!(service.processes[0].is_running(), "it was not running");
+    service.kill().await
+}
+
+async fn start(lab: &Lab, machine: usize) -> anyhow::Result<()> {
+    if machine == lab.deployment.receiver() {
+        let listener = lab.network.listen(machine, lab.network.address(machine, port::RECEIVER))?;
+        lab.receiver.lock().await.listen(listener);
+    }
+    lab.services[machine].lock().await.start()
+}
+
+async fn restart(lab: &Lab, machine: usize, action: Action) -> anyhow::Result<String> {
+    let service = &lab.services[machine];
+    {
+        let mut service = service.lock().await;
+        service.is_wanted = false;
+        service.processes[0].signal(Signal::TERM)?;
+    }
+    let ended = async {
+        while service.lock().await.processes[0].is_running() {
+            sleep(Duration::from_millis(50)).await;
+        }
+    };
+    timeout(RESTART_LIMIT, ended).await.context("it did not stop")?;
+    let mut proof = "it stopped, and started again".to_owned();
+    if action == Action::Upgrade {
+        let released = service.lock().await.released.take();
+        let (old, new) =
+            (lab.cli.of_program(released.as_deref()).ok(&["--version"]).await?, lab.cli.ok(&["--version"]).await?);
+        ensure!(old != new, "both builds are {}", new.trim());
+        proof = format!("{} was replaced by {}", old.trim(), new.trim());
+    }
+    start(lab, machine).await?;
+    if lab.deployment.machines[machine].kind == Kind::Broker {
+        // If it does not, the judges say so.
+        lab.becomes_ready(machine, RESTART_LIMIT).await;
+    }
+    Ok(proof)
+}

@@ -1,0 +1,90 @@
+//! The judge of what the log receiver has got.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use selvedge_storage::audit::StreamId;
+
+use crate::lab::user_name;
+use crate::observed::{AuditRecord, Observed, Session, seconds};
+use crate::plan::Deployment;
+
+/// How far cluster time may be from the run's clock.
+const SKEW_MS: u64 = 300;
+
+pub(crate) fn audit(deployment: &Deployment, observed: &Observed) -> Vec<String> {
+    let mut found = Vec::new();
+    let mut hashes = BTreeMap::new();
+    for line in &observed.received {
+        if *hashes.entry((&line.stream, line.seq)).or_insert(&line.hash) != &line.hash {
+            found.push(format!("record {}/{} arrived with two different contents", line.stream, line.seq));
+        }
+    }
+    let gaps: Vec<&AuditRecord> = of_kind(observed, "export.gap").collect();
+    for (stream, seqs) in &observed.journals {
+        let is_in_gap = |seq: u64| {
+            gaps.iter().any(|gap| gap.stream == *stream && (gap.from..=gap.upto.unwrap_or(u64::MAX)).contains(&seq))
+        };
+        let missing: Vec<&u64> =
+            seqs.iter().filter(|seq| !hashes.contains_key(&(stream, **seq)) && !is_in_gap(**seq)).collect();
+        found.extend(missing.first().map(|first| {
+            format!("the receiver lacks {} records of a journal, the first being {stream}/{first}", missing.len())
+        }));
+    }
+    // Even after a gap, another broker must record a change.
+    let recorded: BTreeSet<_> = of_kind(observed, "admin.change").filter_map(|record| record.position).collect();
+    let acknowledged = observed.history.writes.iter().filter_map(|write| write.acknowledged);
+    found.extend(
+        acknowledged
+            .filter(|(at, _)| !recorded.contains(at))
+            .map(|(at, _)| format!("the change at {at} has no record")),
+    );
+    if gaps.is_empty() {
+        let unrecorded = observed
+            .sessions
+            .iter()
+            .filter(|it| it.at_laptop.frames > 0 && opens(deployment, observed, it).next().is_none());
+        found.extend(unrecorded.map(|it| {
+            format!("the session of {} at {} has no record", deployment.name(it.laptop), seconds(it.dialled_ms))
+        }));
+    }
+    if gaps.is_empty() && of_kind(observed, "journal.gap").next().is_none() {
+        let ended: BTreeSet<&String> =
+            of_kind(observed, "session.close").chain(of_kind(observed, "session.lost")).map(|it| &it.session).collect();
+        let open = of_kind(observed, "session.open").filter(|record| !ended.contains(&record.session));
+        found.extend(open.map(|record| format!("the end of session {} has no record", record.session)));
+    }
+    found
+}
+
+/// Notes which broker carried each long session. Of the sessions that began at its time, it is the one that lasted longest.
+pub(crate) fn find_brokers(deployment: &Deployment, observed: &mut Observed) {
+    let lasted: BTreeMap<&String, u64> =
+        of_kind(observed, "session.close").map(|record| (&record.session, record.duration_ms)).collect();
+    let broker = |session: &Session| {
+        let (stream, _) = opens(deployment, observed, session)
+            .max_by_key(|(_, open)| lasted.get(&open.session).copied().unwrap_or(u64::MAX))?;
+        observed.nodes.get(&stream.parse::<StreamId>().ok()?.broker).copied()
+    };
+    let brokers: Vec<_> = observed.sessions.iter().map(broker).collect();
+    observed.sessions.iter_mut().zip(brokers).for_each(|(session, broker)| session.broker = broker);
+}
+
+/// The records that may be this session's, each with its stream.
+fn opens<'a>(
+    deployment: &'a Deployment,
+    observed: &'a Observed,
+    session: &Session,
+) -> impl Iterator<Item = (&'a String, &'a AuditRecord)> {
+    let (user, host) =
+        (user_name(deployment, session.laptop, session.is_leaver), &deployment.applications[session.application].host);
+    let times = observed.origin_unix_ms + session.dialled_ms - SKEW_MS
+        ..=observed.origin_unix_ms + session.at_laptop.first_ms + SKEW_MS;
+    let is = move |it: &AuditRecord| {
+        it.kind == "session.open" && times.contains(&it.started_ms) && it.party.name == user && it.host == *host
+    };
+    observed.received.iter().filter(move |line| is(&line.record)).map(|line| (&line.stream, &line.record))
+}
+
+fn of_kind<'a>(observed: &'a Observed, kind: &'a str) -> impl Iterator<Item = &'a AuditRecord> {
+    observed.received.iter().map(|line| &line.record).filter(move |record| record.kind == kind)
+}

@@ -1,0 +1,72 @@
+use super::*;
+use crate::observed::{Ending, Health, Injected, Revocation, Sample, Session};
+use crate::plan::{Action, DEPLOYMENT};
+
+const BROKER: usize = 0;
+
+/// The judges that object to a session through the first broker, which has its last frame at 10 s and is reset at `reset_ms`.
+fn objecting(reset_ms: u64, action: Action, change: impl FnOnce(&mut Observed)) -> Vec<&'static str> {
+    let deployment = Deployment::parse("chaos.yaml", DEPLOYMENT).unwrap();
+    let mut session = Session { laptop: 6, connector: Some(3), broker: Some(BROKER), ..Session::default() };
+    session.at_application.receive(0, 10_000);
+    session.at_application.ending = Some((reset_ms, Ending::Reset));
+    let fault = Injected {
+        action,
+        hit: [BROKER].into(),
+        from: [1, 2].into(),
+        begin_ms: 10_000,
+        end_ms: 40_000,
+        proof: Ok(String::new()),
+    };
+    let states = (0..3).map(|broker| (broker, Default::default(), String::new())).collect();
+    let mut observed = Observed {
+        sessions: vec![session],
+        faults: vec![fault],
+        states,
+        has_packets: true,
+        end_ms: 60_000,
+        ..Observed::default()
+    };
+    change(&mut observed);
+    all(&deployment, &observed, Expect::default())
+        .into_iter()
+        .filter(|(.., found)| !found.is_empty())
+        .map(|(name, ..)| name)
+        .collect()
+}
+
+#[test]
+fn a_session_on_a_dead_path_hangs_after_ten_seconds_and_a_held_one_does_not() {
+    assert!(objecting(20_000, Action::Freeze, |_| ()).is_empty());
+    assert_eq!(objecting(20_001, Action::Freeze, |_| ()), ["hangs"]);
+    let held = |observed: &mut Observed| {
+        observed.statuses.push(Sample { at_ms: 39_000, broker: BROKER, term: 1, leads: false, has_lease: false })
+    };
+    assert!(objecting(40_000, Action::Cut(None), held).is_empty());
+    assert_eq!(objecting(40_000, Action::Cut(None), |_| ()), ["hangs"]);
+    assert_eq!(objecting(40_000, Action::PowerOff, held), ["hangs"]);
+}
+
+#[test]
+fn each_judge_objects_to_what_it_is_for() {
+    let only = |change: &dyn Fn(&mut Observed)| objecting(11_000, Action::Kill, change);
+    assert_eq!(only(&|it| it.sessions[0].at_application.receive(2, 10_010)), ["frames"]);
+    assert_eq!(only(&|it| it.sessions[0].at_application.ending = Some((11_000, Ending::Closed))), ["frames"]);
+    assert_eq!(only(&|it| it.states[1].2 = "other".to_owned()), ["state"]);
+    assert_eq!(only(&|it| drop(it.journals.insert("stream".to_owned(), [1].into()))), ["audit"]);
+    assert_eq!(only(&|it| it.exits.push((0, 1, String::new()))), ["recovery"]);
+    let healthy = |begin_ms| Health { begin_ms, end_ms: begin_ms, findings: Ok(Vec::new()) };
+    assert!(only(&|it| it.health.push(healthy(24_000))).is_empty());
+    assert_eq!(only(&|it| it.health.push(healthy(26_000))), ["health"]);
+    let revoked = |at_laptop| Revocation {
+        laptop: 6,
+        asked_ms: 0,
+        enforced_ms: 500,
+        had_session: true,
+        is_in_force: false,
+        at_laptop,
+        at_application: None,
+    };
+    assert!(only(&|it| it.revocations.push(revoked(Some((499, 900))))).is_empty());
+    assert_eq!(only(&|it| it.revocations.push(revoked(Some((501, 900))))), ["revocation"]);
+}

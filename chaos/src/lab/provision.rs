@@ -1,0 +1,238 @@
+//! Sets a deployment up with the commands and requests that an operator and a directory would use.
+
+use std::collections::BTreeMap;
+use std::ffi::OsString;
+use std::time::Duration;
+
+use anyhow::{Context as _, anyhow, ensure};
+use futures::future::try_join_all;
+use reqwest::Method;
+use selvedge_demo::cli::Cli;
+use selvedge_demo::process::Process;
+use serde_json::{Value, json};
+
+use super::api::{Api, send};
+use super::{Lab, port};
+use crate::plan::{Deployment, Kind, Machine};
+
+/// The name of the log receiver.
+pub(crate) const RECEIVER: &str = "chaos-siem";
+/// Its members are denied everything.
+const REVOKED: &str = "chaos-revoked";
+/// Users whose display names the load changes and reads.
+const REGISTERS: usize = 16;
+const START_LIMIT: Duration = Duration::from_secs(60);
+
+/// What the directory has pushed, by SCIM ID, and the tokens.
+pub(crate) struct Directory {
+    pub(crate) scim: Api,
+    pub(crate) owner: Api,
+    pub(crate) registers: Vec<String>,
+    /// By laptop.
+    pub(crate) leavers: BTreeMap<usize, String>,
+    pub(crate) revoked: String,
+}
+
+pub(crate) fn user_name(deployment: &Deployment, laptop: usize, is_leaver: bool) -> String {
+    format!("{}.{}@chaos.test", if is_leaver { "leaver" } else { "user" }, deployment.name(laptop))
+}
+
+impl Lab {
+    /// Starts the cluster, its connectors and its clients.
+    pub(crate) async fn provision(&self, policy: &str) -> anyhow::Result<Directory> {
+        let (pin, token) = self.start_cluster().await?;
+        let owner = Api::new(pin.parse()?, token)?;
+        let Deployment { lease, hold, .. } = self.deployment;
+        if lease.or(hold).is_some() {
+            let settings = json!({ "lease_ms": lease.map(|time| time.ms()), "hold_ms": hold.map(|time| time.ms()) });
+            let request = owner.request(Method::PUT, self.web(0), "/api/v1/cluster/settings").json(&settings);
+            send(request).await.map_err(|why| anyhow!("cannot set `lease` and `hold`: {why}"))?;
+        }
+        let made = self.cli.json(&["directory", "create", "chaos", "--json"]).await?;
+        let directory = self.push_users(Api::new(pin.parse()?, field(&made, "token")?)?, owner).await?;
+        let own = format!(
+            "{policy}\n---\n{{kind: Receiver, name: {RECEIVER}, address: '{}', format: json}}\n---\nkind: Policy\nname: {REVOKED}\n\
+             cedar: 'forbid(principal in Group::\"{REVOKED}\", action == Action::\"connect\", resource);'\n",
+            self.network.receiver()
+        );
+        let applied = self.cli.run(["apply", "-f", "-"], own.as_bytes()).await?;
+        ensure!(applied.code == Some(0), "the policy was refused: {}", applied.err.trim());
+        let ends = self.deployment.with(|machine| matches!(machine.kind, Kind::Connector | Kind::Laptop));
+        try_join_all(ends.into_iter().map(|machine| self.start_end(machine))).await?;
+        // Later, so that the steps before do not wait for distant brokers.
+        for broker in self.deployment.of_kind(Kind::Broker).into_iter().skip(1) {
+            self.join(broker, 0).await?;
+        }
+        Ok(directory)
+    }
+
+    /// Replaces a broker that has lost its data, as the runbook says.
+    pub(crate) async fn replace(&self, broker: usize) -> anyhow::Result<()> {
+        self.services[broker].lock().await.kill().await?;
+        self.cli.ok(&["cluster", "remove", self.deployment.name(broker)]).await?;
+        std::fs::remove_dir_all(self.disks[broker].data())?;
+        for other in self.deployment.of_kind(Kind::Broker) {
+            if self.is_ready(other).await {
+                return self.join(broker, other).await;
+            }
+        }
+        Err(anyhow!("no other broker is ready"))
+    }
+
+    /// Returns the pin and the owner's token.
+    async fn start_cluster(&self) -> anyhow::Result<(String, String)> {
+        let (config, key) = (self.configure_broker(0).await?, self.path(0, "root.key"));
+        let init =
+            ["cluster", "init", "--config", &config, "--trust-domain", "chaos.test", "--root-key-out", &key, "--json"];
+        let pin = field(&self.cli_of(0).await.json(&init).await?, "pin")?;
+        self.start_broker(0).await?;
+        let log = self.services[0].lock().await.processes[0].log().to_owned();
+        let token = async {
+            loop {
+                if let Some(token) =
+                    std::fs::read_to_string(&log)?.split_whitespace().find(|word| word.starts_with("svt_"))
+                {
+                    return anyhow::Ok(token.to_owned());
+                }
+                tokio::time::sleep(Duration::from_millis(50)).await;
+            }
+        };
+        let token = tokio::time::timeout(START_LIMIT, token).await.context("the first broker printed no token")??;
+        let endpoints = self
+            .deployment
+            .of_kind(Kind::Broker)
+            .into_iter()
+            .map(|broker| format!("--endpoint=https://{}", self.web(broker)));
+        let context = ["context", "add", "chaos", "--pin", &pin, "--token", &token].map(str::to_owned);
+        self.cli.ok(&context.into_iter().chain(endpoints).collect::<Vec<_>>()).await?;
+        Ok((pin, token))
+    }
+
+    async fn join(&self, broker: usize, through: usize) -> anyhow::Result<()> {
+        let (config, machine) = (self.configure_broker(broker).await?, &self.deployment.machines[broker]);
+        let secret =
+            self.secret("broker", &machine.name, if machine.is_learner { "issuer,web,edge" } else { "" }).await?;
+        let join =
+            ["cluster", "join", "--config", &config, "--token", &secret, "--via", &self.web(through).to_string()];
+        self.cli_of(broker).await.ok(&join).await?;
+        self.start_broker(broker).await
+    }
+
+    /// Returns the path of its configuration.
+    async fn configure_broker(&self, broker: usize) -> anyhow::Result<String> {
+        let Machine { name, region, .. } = &self.deployment.machines[broker];
+        let [edge, web, peer, ops] =
+            [port::EDGE, port::WEB, port::PEER, port::OPS].map(|port| self.network.address(broker, port));
+        let text = format!(
+            "data_dir = {}\nname = '{name}'\nregion = '{region}'\nhost = '{name}.chaos.test'\npreset = '{}'\ndrain_on_stop_s = 2\n\
+             edge.bind = '{edge}'\nweb.bind = '{web}'\npeer.bind = '{peer}'\nops.bind = '{ops}'\n[peer_via]\n{}",
+            json!(self.disks[broker].data()),
+            self.deployment.preset,
+            self.via(broker)
+        );
+        let config = self.path(broker, "broker.toml");
+        std::fs::write(&config, text)?;
+        self.services[broker].lock().await.processes =
+            vec![self.process(broker, name, &["broker", "--config", &config])];
+        Ok(config)
+    }
+
+    async fn start_broker(&self, broker: usize) -> anyhow::Result<()> {
+        self.services[broker].lock().await.start()?;
+        let is_ready = self.becomes_ready(broker, START_LIMIT).await;
+        let said = self.services[broker].lock().await.processes[0].last_words();
+        ensure!(is_ready, "broker `{}` did not become ready: {said}", self.deployment.name(broker));
+        Ok(())
+    }
+
+    async fn push_users(&self, scim: Api, owner: Api) -> anyhow::Result<Directory> {
+        let create = async |kind: &str, body: Value| {
+            let answer = send(scim.request(Method::POST, self.web(0), &format!("/scim/v2/{kind}")).json(&body)).await;
+            field(&answer.map_err(|why| anyhow!("cannot push {body}: {why}"))?.body, "id")
+        };
+        let user = |name: String| create("Users", json!({ "userName": name, "active": true }));
+        let registers = try_join_all((0..REGISTERS).map(|key| user(format!("key-{key}")))).await?;
+        let (mut members, mut leavers) = (Vec::new(), BTreeMap::new());
+        for laptop in self.deployment.of_kind(Kind::Laptop) {
+            let [own, leaver] = [false, true].map(|is_leaver| user(user_name(&self.deployment, laptop, is_leaver)));
+            let (own, leaver) = tokio::try_join!(own, leaver)?;
+            members.extend([json!({ "value": own }), json!({ "value": leaver })]);
+            leavers.insert(laptop, leaver);
+        }
+        for group in &self.deployment.groups {
+            create("Groups", json!({ "displayName": group, "members": members })).await?;
+        }
+        let revoked = create("Groups", json!({ "displayName": REVOKED })).await?;
+        Ok(Directory { scim, owner, registers, leavers, revoked })
+    }
+
+    /// Enrols and starts a connector, or the two clients of a laptop.
+    async fn start_end(&self, machine: usize) -> anyhow::Result<()> {
+        let Machine { name, group, kind, .. } = &self.deployment.machines[machine];
+        let (cli, web, mut processes) = (self.cli_of(machine).await, self.web(0).to_string(), Vec::new());
+        if *kind == Kind::Connector {
+            let (secret, state) = (self.secret("connector", name, group).await?, self.path(machine, "state"));
+            cli.ok(&["connector", "enrol", "--web", &web, "--secret", &secret, "--name", name, "--state", &state])
+                .await?;
+            let address = self.network.local(machine, 0).ip();
+            let hosts: String =
+                self.deployment.applications.iter().map(|it| format!("'{}' = '{address}'\n", it.host)).collect();
+            let allow: Vec<String> =
+                self.deployment.applications.iter().map(|it| format!("{address}:{}", it.port)).collect();
+            let text = format!(
+                "state = {}\nallow = {allow:?}\ndrain_ms = 2000\n[hosts]\n{hosts}[via]\n{}",
+                json!(state),
+                self.via(machine)
+            );
+            let config = self.path(machine, "connector.toml");
+            std::fs::write(&config, text)?;
+            processes.push(self.process(machine, name, &["connector", "run", "--config", &config]));
+        }
+        for is_leaver in [false, true].into_iter().filter(|_| *kind == Kind::Laptop) {
+            let device = if is_leaver { format!("{name}.leaver") } else { name.clone() };
+            let code = self.secret("device", &device, &user_name(&self.deployment, machine, is_leaver)).await?;
+            let state = self.path(machine, &u8::from(is_leaver).to_string());
+            cli.ok(&["client", "enrol", "--web", &web, "--code", &code, "--name", &device, "--state", &state]).await?;
+            let listen = self.network.local(machine, port::PROXY + u16::from(is_leaver)).to_string();
+            let via: Vec<String> =
+                self.network.via(machine).iter().map(|(edge, proxy)| format!("--via={edge}={proxy}")).collect();
+            let arguments = ["client", "proxy", "--state", &state, "--listen", &listen]
+                .into_iter()
+                .chain(via.iter().map(String::as_str));
+            processes.push(self.process(machine, &device, &arguments.collect::<Vec<_>>()));
+        }
+        let mut service = self.services[machine].lock().await;
+        service.processes = processes;
+        service.start()
+    }
+
+    async fn secret(&self, kind: &str, name: &str, target: &str) -> anyhow::Result<String> {
+        let target = ["--target", target].into_iter().filter(|_| !target.is_empty());
+        let create: Vec<&str> =
+            ["key", "create", "--json", "--kind", kind, "--name", name].into_iter().chain(target).collect();
+        field(&self.cli.json(&create).await?, "secret")
+    }
+
+    /// The commands of the build that a machine runs.
+    async fn cli_of(&self, machine: usize) -> Cli {
+        self.cli.of_program(self.services[machine].lock().await.released.as_deref())
+    }
+
+    fn process(&self, machine: usize, name: &str, arguments: &[&str]) -> Process {
+        let process =
+            Process::new(name, arguments.iter().map(OsString::from).collect(), self.logs.join(format!("{name}.log")));
+        process.with_env("SELVEDGE_HOME", self.cli.home()).behind(self.network.entry(machine))
+    }
+
+    fn via(&self, machine: usize) -> String {
+        self.network.via(machine).iter().map(|(advertised, proxy)| format!("'{advertised}' = '{proxy}'\n")).collect()
+    }
+
+    fn path(&self, machine: usize, file: &str) -> String {
+        self.dir.join(self.deployment.name(machine)).join(file).display().to_string()
+    }
+}
+
+fn field(answer: &Value, name: &str) -> anyhow::Result<String> {
+    answer[name].as_str().map(str::to_owned).with_context(|| format!("the answer has no `{name}`"))
+}

@@ -1,0 +1,125 @@
+//! A directory that changes and reads users over SCIM, and takes access away.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures::future::select_ok;
+use reqwest::Method;
+use serde_json::json;
+use tokio::time::sleep;
+
+use super::{sessions, timed};
+use crate::check::Attempt;
+use crate::lab::api::send;
+use crate::observed::{Asked, Revocation};
+use crate::run::Run;
+
+const PAUSE: Duration = Duration::from_millis(200);
+/// How long a revocation stays in force after the last fault if its session does not end: a broker that was cut off catches
+/// up in that time.
+const CATCH_UP_MS: u64 = 3_000;
+
+/// Writes a unique value. If that fails, repeats it once at the next broker.
+pub(super) async fn write(run: Arc<Run>, first: usize) {
+    let registers = &run.directory.registers;
+    let op = run.observed.lock().history.new_write(rand::random_range(0..registers.len()));
+    for broker in [first, (first + 1) % run.lab.disks.len()] {
+        let (key, value) = run.observed.lock().history.invoke(op, broker as u64);
+        let operation = json!({ "op": "replace", "path": "displayName", "value": value });
+        let request =
+            run.directory.scim.patch(run.lab.web(broker), &format!("Users/{}", registers[key]), &operation, &value);
+        let answer = timed(&run, Asked::Write(broker), send(request)).await;
+        let mut observed = run.observed.lock();
+        let Some((position, body)) = answer.and_then(|answer| Some((answer.position?, answer.body))) else {
+            observed.history.answer(op, Attempt::Maybe);
+            continue;
+        };
+        observed.history.answer(op, Attempt::Done(position));
+        return observed.answers.push((value, body["displayName"].as_str().unwrap_or_default().to_owned()));
+    }
+}
+
+pub(super) async fn read(run: Arc<Run>, broker: usize) {
+    let key = rand::random_range(0..run.directory.registers.len());
+    let request = run.directory.scim.request(
+        Method::GET,
+        run.lab.web(broker),
+        &format!("/scim/v2/Users/{}", run.directory.registers[key]),
+    );
+    let invoked = run.observed.lock().history.tick();
+    if let Some(answer) = timed(&run, Asked::Read(broker), send(request)).await {
+        let value = answer.body["displayName"].as_str().unwrap_or_default().to_owned();
+        run.observed.lock().history.read(key, value, answer.position.unwrap_or_default(), invoked);
+    }
+}
+
+/// Keeps a session of a laptop's leaver open, and revokes their access whenever the run says so.
+pub(super) async fn revoke_repeatedly(run: Arc<Run>, laptop: usize) {
+    let mut orders = run.revoke.subscribe();
+    let mut session = None;
+    let is_open =
+        |session: &Option<tokio::task::JoinHandle<()>>| session.as_ref().is_some_and(|task| !task.is_finished());
+    loop {
+        sleep(PAUSE).await;
+        if orders.borrow_and_update().has_changed() {
+            let index = revoke(&run, laptop, is_open(&session)).await;
+            let enforced_ms = run.now_ms();
+            while is_open(&session)
+                && run.now_ms() < run.observed.lock().healed_ms().max(enforced_ms).saturating_add(CATCH_UP_MS)
+            {
+                sleep(PAUSE).await;
+            }
+            if !is_open(&session) {
+                // It must be refused; otherwise its frames show that.
+                session = sessions::open(&run, laptop, true, 0).await;
+                sleep(if session.is_some() { 5 * PAUSE } else { Duration::ZERO }).await;
+            }
+            run.observed.lock().revocations[index].is_in_force = false;
+            restore(&run, laptop).await;
+        } else if !is_open(&session) {
+            session = sessions::open(&run, laptop, true, 0).await;
+        }
+    }
+}
+
+/// Asks all brokers with the same idempotency key, until one reports the change as enforced. Returns its index.
+async fn revoke(run: &Run, laptop: usize, had_session: bool) -> usize {
+    let (asked_ms, group) = (run.now_ms(), format!("Groups/{}", run.directory.revoked));
+    let operation = json!({ "op": "add", "path": "members", "value": [{ "value": run.directory.leavers[&laptop] }] });
+    let ask = |broker| {
+        let request =
+            run.directory.scim.patch(run.lab.web(broker), &group, &operation, &format!("revoke-{laptop}-{asked_ms}"));
+        Box::pin(async {
+            send(request.header("prefer", "enforced, wait=25")).await.ok().filter(|answer| answer.is_enforced).ok_or(())
+        })
+    };
+    while select_ok((0..run.lab.disks.len()).map(ask)).await.is_err() {
+        sleep(PAUSE).await;
+    }
+    let revocations = &mut run.observed.lock().revocations;
+    let enforced_ms = run.now_ms();
+    revocations.push(Revocation {
+        laptop,
+        asked_ms,
+        enforced_ms,
+        had_session,
+        is_in_force: true,
+        at_laptop: None,
+        at_application: None,
+    });
+    revocations.len() - 1
+}
+
+async fn restore(run: &Run, laptop: usize) {
+    let (key, group) = (format!("restore-{laptop}-{}", run.now_ms()), format!("Groups/{}", run.directory.revoked));
+    let operation =
+        json!({ "op": "remove", "path": format!("members[value eq \"{}\"]", run.directory.leavers[&laptop]) });
+    for broker in (0..run.lab.disks.len()).cycle() {
+        if run.lab.is_ready(broker).await
+            && send(run.directory.scim.patch(run.lab.web(broker), &group, &operation, &key)).await.is_ok()
+        {
+            return;
+        }
+        sleep(PAUSE).await;
+    }
+}

@@ -1,0 +1,151 @@
+//! Sessions from laptops to applications, both ends of which are here.
+//!
+//! **Shape:** a session begins with its index, or [`SHORT`]. Then each end sends frames: a number and the time.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+use std::time::Duration;
+
+use anyhow::ensure;
+use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
+use tokio::net::TcpStream;
+use tokio::time::{MissedTickBehavior, sleep, timeout};
+
+use super::timed;
+use crate::lab::port;
+use crate::observed::{Asked, Ending, Failure, Session, Side};
+use crate::plan::{Application, Kind};
+use crate::run::Run;
+
+const SHORT: u64 = u64::MAX;
+const FRAME_INTERVAL: Duration = Duration::from_millis(10);
+const REDIAL_PAUSE: Duration = Duration::from_millis(300);
+/// Longer than a client tries to open a session, and than a broker without a lease holds one by default.
+const SHORT_TIMEOUT: Duration = Duration::from_secs(60);
+
+/// Serves every application next to every connector.
+pub(super) fn start_applications(run: &Arc<Run>) -> anyhow::Result<()> {
+    let (deployment, network) = (&run.lab.deployment, &run.lab.network);
+    for connector in deployment.of_kind(Kind::Connector) {
+        for port in deployment.applications.iter().map(|application| application.port).collect::<BTreeSet<_>>() {
+            let (listener, run) = (network.listen(connector, network.local(connector, port))?, run.clone());
+            tokio::spawn(async move {
+                while let Ok((stream, _)) = listener.accept().await {
+                    tokio::spawn(serve(run.clone(), connector, stream));
+                }
+            });
+        }
+    }
+    Ok(())
+}
+
+async fn serve(run: Arc<Run>, connector: usize, mut stream: TcpStream) -> Option<()> {
+    let index = stream.read_u64().await.ok()?;
+    if index == SHORT {
+        return stream.write_u64(SHORT).await.ok();
+    }
+    run.observed.lock().sessions.get_mut(index as usize)?.connector = Some(connector);
+    exchange(&run, index as usize, Side::Application, stream).await;
+    Some(())
+}
+
+/// One question and its answer, in a session of their own.
+pub(super) async fn short(run: Arc<Run>, laptop: usize, application: usize) {
+    let ask = async {
+        let mut stream = dial(&run, laptop, false, application).await?;
+        stream.write_u64(SHORT).await?;
+        ensure!(stream.read_u64().await? == SHORT, "wrong answer");
+        Ok(())
+    };
+    let ask = async {
+        timeout(SHORT_TIMEOUT, ask).await.map_err(|_| Failure::Hung)?.map_err(|error| Failure::Error(error.to_string()))
+    };
+    timed(&run, Asked::Session(laptop, application), ask).await;
+}
+
+/// Like a user of ssh: waits for ever, and connects again when the session breaks.
+pub(super) async fn keep_open(run: Arc<Run>, laptop: usize, application: usize) {
+    loop {
+        if let Some(session) = open(&run, laptop, false, application).await {
+            // Fails only if the task has panicked.
+            let _ = session.await;
+        }
+        sleep(REDIAL_PAUSE).await;
+    }
+}
+
+/// Opens a long session. The task ends with its end at the laptop.
+pub(super) async fn open(
+    run: &Arc<Run>,
+    laptop: usize,
+    is_leaver: bool,
+    application: usize,
+) -> Option<tokio::task::JoinHandle<()>> {
+    let dialled_ms = run.now_ms();
+    let mut stream = dial(run, laptop, is_leaver, application).await.ok()?;
+    let index = {
+        let sessions = &mut run.observed.lock().sessions;
+        sessions.push(Session { laptop, application, is_leaver, dialled_ms, ..Session::default() });
+        sessions.len() - 1
+    };
+    stream.write_u64(index as u64).await.ok()?;
+    let run = run.clone();
+    Some(tokio::spawn(async move { exchange(&run, index, Side::Laptop, stream).await }))
+}
+
+/// Connects through a client's SOCKS proxy (RFC 1928).
+async fn dial(run: &Run, laptop: usize, is_leaver: bool, application: usize) -> anyhow::Result<TcpStream> {
+    let (network, Application { host, port }) = (&run.lab.network, &run.lab.deployment.applications[application]);
+    let mut stream = network.socket(laptop)?.connect(network.local(laptop, port::PROXY + u16::from(is_leaver))).await?;
+    stream.write_all(&[5, 1, 0]).await?;
+    stream.read_exact(&mut [0; 2]).await?;
+    stream.write_all(&[&[5, 1, 0, 3, host.len() as u8], host.as_bytes(), &port.to_be_bytes()].concat()).await?;
+    let mut reply = [0; 10];
+    stream.read_exact(&mut reply).await?;
+    ensure!(reply[1] == 0, "refused with SOCKS code {}", reply[1]);
+    Ok(stream)
+}
+
+async fn exchange(run: &Run, index: usize, side: Side, mut stream: TcpStream) {
+    // Without a reset, the other end would take this one's failure for an orderly end.
+    let _ = stream.set_nodelay(true).and_then(|()| stream.set_zero_linger());
+    let (mut reader, mut writer) = stream.split();
+    let send = async {
+        let mut ticks = tokio::time::interval(FRAME_INTERVAL);
+        ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
+        for number in 0_u128.. {
+            ticks.tick().await;
+            if writer.write_u128(number << 64 | u128::from(run.now_ms())).await.is_err() {
+                break;
+            }
+        }
+    };
+    let receive = async {
+        loop {
+            let frame = match reader.read_u128().await {
+                Ok(frame) => frame,
+                Err(error) if error.kind() == std::io::ErrorKind::UnexpectedEof => return Ending::Closed,
+                Err(_) => return Ending::Reset,
+            };
+            let (observed, now_ms) = (&mut *run.observed.lock(), run.now_ms());
+            let session = &mut observed.sessions[index];
+            session.end_mut(side).receive((frame >> 64) as u64, now_ms);
+            for revocation in observed
+                .revocations
+                .iter_mut()
+                .filter(|it| session.is_leaver && it.is_in_force && it.laptop == session.laptop)
+            {
+                let last =
+                    if side == Side::Laptop { &mut revocation.at_laptop } else { &mut revocation.at_application };
+                *last = Some((frame as u64, now_ms));
+            }
+        }
+    };
+    let ending = tokio::select! {
+        biased;
+        () = run.stop.cancelled() => Ending::Stopped,
+        ending = receive => ending,
+        () = send => Ending::Reset,
+    };
+    run.observed.lock().sessions[index].end_mut(side).ending = Some((run.now_ms(), ending));
+}

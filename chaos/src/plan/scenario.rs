@@ -1,0 +1,289 @@
+//! A scenario: which faults to inject, and which bounds to expect.
+
+use std::time::Duration;
+
+use serde::{Deserialize, Deserializer};
+
+use super::deployment::{Deployment, Kind};
+use super::target::{ROLES, Roles, Target};
+use super::yaml::{self, Mistake, Source, Time};
+
+const FAULTS_MAX: usize = 100;
+const DURATION_DEFAULT: Duration = Duration::from_secs(20);
+const FLAP_MIN: Duration = Duration::from_millis(100);
+
+/// What to do to a deployment.
+#[derive(Clone, Debug, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct Scenario {
+    /// A sentence for the list and the report.
+    #[serde(default)]
+    pub about: String,
+    /// The machines that start with an earlier build.
+    pub(crate) released: Option<Target>,
+    pub(crate) faults: Vec<Fault>,
+    #[serde(default)]
+    pub(crate) expect: Expect,
+}
+
+/// Bounds on what users may notice.
+#[derive(Clone, Copy, Debug, Default, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub(crate) struct Expect {
+    /// Longest time in which no broker acknowledges a change.
+    pub(crate) writes_pause: Option<Time>,
+    /// Longest wait for a new session, beyond the usual.
+    pub(crate) new_sessions_pause: Option<Time>,
+    /// Longest pause of a session whose path no fault has hit.
+    pub(crate) other_sessions_pause: Option<Time>,
+}
+
+#[derive(Clone, Debug, PartialEq)]
+pub(crate) struct Fault {
+    pub(crate) action: Action,
+    pub(crate) target: Target,
+    /// The other side, for faults of the network.
+    pub(crate) from: Target,
+    /// When it begins, after the first fault; `None`: after the one before has ended.
+    pub(crate) at: Option<Duration>,
+    pub(crate) lasts: Duration,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq)]
+pub(crate) enum Action {
+    Kill,
+    Freeze,
+    PowerOff,
+    Restart,
+    Upgrade,
+    Destroy,
+    Corrupt(Damaged),
+    FillDisk,
+    StallDisk,
+    Move,
+    /// Drops packets in both directions; with a time, by turns for that long and not for that long.
+    Cut(Option<Duration>),
+    /// Drops only the connections that the target opens.
+    Block,
+    /// Drops only the packets that the target sends.
+    Mute,
+    Degrade {
+        loss_percent: u8,
+        delay: Duration,
+    },
+    /// Stands for this many faults that the seed chooses.
+    Random(usize),
+}
+
+/// The part of a data directory that is damaged.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Deserialize)]
+#[serde(rename_all = "lowercase")]
+pub(crate) enum Damaged {
+    Log,
+    State,
+    Audit,
+}
+
+impl Action {
+    /// Its key in a file.
+    pub(crate) fn key(self) -> &'static str {
+        match self {
+            Self::Kill => "kill",
+            Self::Freeze => "freeze",
+            Self::PowerOff => "power_off",
+            Self::Restart => "restart",
+            Self::Upgrade => "upgrade",
+            Self::Destroy => "destroy",
+            Self::Corrupt(_) => "corrupt",
+            Self::FillDisk => "fill_disk",
+            Self::StallDisk => "stall_disk",
+            Self::Move => "move",
+            Self::Cut(_) => "cut",
+            Self::Block => "block",
+            Self::Mute => "mute",
+            Self::Degrade { .. } => "degrade",
+            Self::Random(_) => "random",
+        }
+    }
+
+    /// Returns true if it hits the links between two sides, not machines.
+    pub(crate) fn is_of_links(self) -> bool {
+        matches!(self, Self::Cut(_) | Self::Block | Self::Mute | Self::Degrade { .. })
+    }
+
+    /// The kinds of machine that it can hit, and how to say that.
+    fn hits(self) -> (&'static [Kind], &'static str) {
+        use Kind::{Broker, Connector, Laptop, Receiver};
+        match self {
+            Self::Kill | Self::PowerOff => (&[Broker, Connector, Receiver], "brokers, connectors and the receiver"),
+            Self::Freeze | Self::Restart | Self::Upgrade => (&[Broker, Connector], "brokers and connectors"),
+            Self::Destroy | Self::Corrupt(_) | Self::FillDisk | Self::StallDisk => (&[Broker], "brokers"),
+            Self::Move => (&[Laptop], "laptops"),
+            _ => (&[Broker, Connector, Laptop, Receiver], "some of the machines: `others` belongs after `from`"),
+        }
+    }
+}
+
+impl Scenario {
+    /// Reads a scenario, and checks that the deployment has the machines that it names.
+    pub fn parse(file: &str, text: &str, deployment: &Deployment) -> Result<Self, Mistake> {
+        let source = Source { file, text };
+        let scenario: Self = source.parse()?;
+        if !(1..=FAULTS_MAX).contains(&scenario.faults.len()) {
+            return Err(source.mistake("faults", format!("`faults` needs 1 to {FAULTS_MAX} entries")));
+        }
+        scenario.check(deployment).map_err(|(word, what)| source.mistake(&word, what))?;
+        Ok(scenario)
+    }
+
+    /// Returns true if it needs the binary of an earlier build.
+    pub fn needs_released(&self) -> bool {
+        self.released.is_some()
+    }
+
+    /// **Errors** a word near the mistake, and what is wrong.
+    fn check(&self, deployment: &Deployment) -> Result<(), (String, String)> {
+        let roles = Roles::first(deployment);
+        let resolve = |target: &Target| {
+            target.resolve(deployment, roles).map_err(|word| {
+                let what = match ROLES.contains(&&*word) {
+                    true => format!("the deployment has too few voters for `{word}`"),
+                    false => format!(
+                        "`{word}` is not a machine or region of the deployment, nor one of {}",
+                        ROLES.join(", ")
+                    ),
+                };
+                (word, what)
+            })
+        };
+        let released = self.released.as_ref().map(resolve).transpose()?.unwrap_or_default();
+        for Fault { action, target, from, .. } in &self.faults {
+            let (hit, other_side) = (resolve(target)?, resolve(from)?);
+            let wrong = |what: String| Err((action.key().to_owned(), what));
+            let (kinds, in_words) = action.hits();
+            if hit.iter().any(|machine| !kinds.contains(&deployment.machines[*machine].kind)) {
+                return wrong(format!("`{}` works only on {in_words}", action.key()));
+            }
+            if action.is_of_links() && hit.len() == 1 && hit == other_side {
+                return wrong("both sides are the same machine".to_owned());
+            }
+            if *action == Action::Upgrade && !hit.is_subset(&released) {
+                return wrong(
+                    "`upgrade` needs machines that start with an earlier build: add them to `released`".to_owned(),
+                );
+            }
+        }
+        Ok(())
+    }
+}
+
+impl Roles {
+    /// The roles when a deployment has just started.
+    pub(crate) fn first(deployment: &Deployment) -> Self {
+        let first = |kind| deployment.of_kind(kind).pop_first().expect("a deployment has machines of every kind");
+        let follower = deployment.with(|it| it.kind == Kind::Broker && !it.is_learner).into_iter().nth(1);
+        Self { leader: 0, follower, connector: first(Kind::Connector), laptop: first(Kind::Laptop) }
+    }
+}
+
+/// A fault as it is written.
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+struct Written {
+    kill: Option<Target>,
+    freeze: Option<Target>,
+    power_off: Option<Target>,
+    restart: Option<Target>,
+    upgrade: Option<Target>,
+    destroy: Option<Target>,
+    corrupt: Option<Target>,
+    fill_disk: Option<Target>,
+    stall_disk: Option<Target>,
+    r#move: Option<Target>,
+    cut: Option<Target>,
+    block: Option<Target>,
+    mute: Option<Target>,
+    degrade: Option<Target>,
+    random: Option<usize>,
+    from: Option<Target>,
+    r#for: Option<Time>,
+    at: Option<Time>,
+    every: Option<Time>,
+    loss: Option<Percent>,
+    delay: Option<Time>,
+    file: Option<Damaged>,
+}
+
+struct Percent(u8);
+
+impl<'de> Deserialize<'de> for Percent {
+    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
+        yaml::scalar(deserializer, |text| match text.strip_suffix('%').map(|number| number.trim().parse()) {
+            Some(Ok(percent @ 1..100)) => Ok(Self(percent)),
+            _ => Err(format!("`{text}` is not a share from `1%` to `99%`")),
+        })
+    }
+}
+
+impl<'de> Deserialize<'de> for Fault {
+    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
+        yaml::mapping::<D, Written, Self>(deserializer, "a fault, such as `kill: leader`")
+    }
+}
+
+impl TryFrom<Written> for Fault {
+    type Error = String;
+
+    fn try_from(it: Written) -> Result<Self, String> {
+        let loss_percent = it.loss.as_ref().map_or(0, |loss| loss.0);
+        let degrade = Action::Degrade { loss_percent, delay: it.delay.map_or(Duration::ZERO, |delay| delay.0) };
+        let actions = [
+            (Action::Kill, it.kill),
+            (Action::Freeze, it.freeze),
+            (Action::PowerOff, it.power_off),
+            (Action::Restart, it.restart),
+            (Action::Upgrade, it.upgrade),
+            (Action::Destroy, it.destroy),
+            (Action::Corrupt(it.file.unwrap_or(Damaged::Log)), it.corrupt),
+            (Action::FillDisk, it.fill_disk),
+            (Action::StallDisk, it.stall_disk),
+            (Action::Move, it.r#move),
+            (Action::Cut(it.every.map(|every| every.0)), it.cut),
+            (Action::Block, it.block),
+            (Action::Mute, it.mute),
+            (degrade, it.degrade),
+            (Action::Random(it.random.unwrap_or(0)), it.random.map(|_| Target::of("brokers"))),
+        ];
+        let keys = actions.each_ref().map(|(action, _)| action.key()).join(", ");
+        let mut given = actions.into_iter().filter_map(|(action, target)| Some((action, target?)));
+        let (Some((action, target)), None) = (given.next(), given.next()) else {
+            return Err(format!("a fault needs exactly one of {keys}"));
+        };
+        let is_degrade = matches!(action, Action::Degrade { .. });
+        for (field, is_given, applies) in [
+            ("from", it.from.is_some(), action.is_of_links()),
+            ("every", it.every.is_some(), matches!(action, Action::Cut(_))),
+            ("loss", it.loss.is_some(), is_degrade),
+            ("delay", it.delay.is_some(), is_degrade),
+            ("file", it.file.is_some(), matches!(action, Action::Corrupt(_))),
+            ("for", it.r#for.is_some(), !matches!(action, Action::Restart | Action::Upgrade)),
+        ] {
+            if is_given && !applies {
+                return Err(format!("`{field}` does not apply to `{}`", action.key()));
+            }
+        }
+        match action {
+            Action::Degrade { loss_percent: 0, delay: Duration::ZERO } => {
+                return Err("`degrade` needs `loss` or `delay`".to_owned());
+            }
+            Action::Cut(Some(every)) if every < FLAP_MIN => return Err("`every` must be at least 100ms".to_owned()),
+            Action::Random(count) if !(1..=FAULTS_MAX).contains(&count) => {
+                return Err(format!("`random` needs 1 to {FAULTS_MAX} faults"));
+            }
+            _ => {}
+        }
+        let from = it.from.unwrap_or_else(|| Target::of("others"));
+        let lasts = it.r#for.map_or(DURATION_DEFAULT, |time| time.0);
+        Ok(Self { action, target, from, at: it.at.map(|at| at.0), lasts })
+    }
+}

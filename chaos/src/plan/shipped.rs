@@ -1,0 +1,38 @@
+//! The deployment and the scenarios that are part of the program.
+
+/// The `chaos.yaml` that is used without `--config`.
+pub const DEPLOYMENT: &str = include_str!("../../deployment/chaos.yaml");
+/// Its policy.
+pub const POLICY: &str = include_str!("../../deployment/policy/policy.yaml");
+
+macro_rules! scenarios {
+    ($($name:literal,)*) => {
+        &[$(($name, include_str!(concat!("../../scenarios/", $name, ".yaml")))),*]
+    };
+}
+
+/// The name and text of each scenario.
+pub const SCENARIOS: &[(&str, &str)] = scenarios![
+    "leader-killed",
+    "all-brokers-killed",
+    "region-lost",
+    "minority-partition",
+    "one-way-partition",
+    "two-brokers-apart",
+    "flapping-link",
+    "packet-loss",
+    "frozen-broker",
+    "power-loss",
+    "power-loss-everywhere",
+    "full-disk",
+    "stalled-disk",
+    "corrupt-file",
+    "corrupt-journal",
+    "broker-lost",
+    "rolling-upgrade",
+    "connector-killed",
+    "connector-frozen",
+    "laptop-moves",
+    "receiver-down",
+    "random-mix",
+];

@@ -1,0 +1,52 @@
+use rand::SeedableRng as _;
+
+use super::*;
+
+fn deployment() -> Deployment {
+    Deployment::parse("chaos.yaml", DEPLOYMENT).unwrap()
+}
+
+#[test]
+fn every_scenario_file_is_shipped_and_valid() {
+    assert_eq!(std::fs::read_dir("scenarios").unwrap().count(), SCENARIOS.len());
+    for (name, text) in SCENARIOS {
+        Scenario::parse(name, text, &deployment()).unwrap();
+    }
+}
+
+#[test]
+fn a_mistake_in_a_scenario_names_its_line() {
+    for (fault, what) in [
+        ("kil: leader", "unknown field `kil`"),
+        ("kill: ledaer", "`ledaer` is not a machine"),
+        ("{kill: leader, for: 20}", "not a valid duration"),
+        ("{kill: leader, from: brokers}", "`from` does not apply"),
+        ("{kill: leader, cut: leader}", "exactly one"),
+        ("fill_disk: laptop", "only on brokers"),
+        ("upgrade: brokers", "`released`"),
+    ] {
+        let text = format!("# first\nfaults:\n  - freeze: follower\n  - {fault}\n  - freeze: leader\n");
+        let said = Scenario::parse("own.yaml", &text, &deployment()).unwrap_err().to_string();
+        assert!(said.starts_with("own.yaml:4: ") && said.contains(what), "{said}");
+    }
+}
+
+#[test]
+fn a_deployment_needs_every_round_trip_and_unique_names() {
+    for (old, new, what) in [
+        ("[virginia, singapore]", "[virginia, frankfurt]", "[singapore, virginia]"),
+        ("fra-c2", "fra-c1", "chaos.yaml:8"),
+    ] {
+        let said = Deployment::parse("chaos.yaml", &DEPLOYMENT.replace(old, new)).unwrap_err().to_string();
+        assert!(said.contains(what), "{said}");
+    }
+}
+
+#[test]
+fn the_seed_decides_the_random_faults() {
+    let scenario = Scenario::parse("own.yaml", "faults: [{random: 10}]", &deployment()).unwrap();
+    let chosen = |seed| expand(&scenario.faults, &deployment(), true, &mut rand::rngs::StdRng::seed_from_u64(seed));
+    assert_eq!(chosen(1).len(), 10);
+    assert_eq!(chosen(1), chosen(1));
+    assert_ne!(chosen(1), chosen(2));
+}

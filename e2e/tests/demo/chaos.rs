@@ -1,0 +1,52 @@
+//! `selvedge chaos` as a pipeline runs it.
+
+use std::io::{BufRead as _, BufReader};
+use std::process::Stdio;
+
+use selvedge_e2e::{network, said, skip, text};
+
+use super::Place;
+
+#[test]
+fn three_scenarios_pass_and_leave_only_their_report() {
+    if !network::is_permitted() {
+        return skip("chaos::three_scenarios_pass_and_leave_only_their_report", "root and /dev/net/tun");
+    }
+    let (place, out) = (Place::new(), tempfile::tempdir().expect("a directory"));
+    let mut command = place.command(&["chaos", "run", "--jobs", "3", "--out", text(out.path())]);
+    // Longer than the ten seconds for which a session on a dead path may wait.
+    for (name, fault) in [("power", "power_off: leader"), ("frozen", "freeze: connector"), ("moved", "move: laptops")] {
+        let file = out.path().join(format!("{name}.yaml"));
+        std::fs::write(&file, format!("about: <b>{name}</b>\r\nfaults:\r\n  - {fault}\r\n    for: 12s\r\n"))
+            .expect("a file");
+        command.arg(file);
+    }
+    let ran = command.output().expect("the binary runs");
+    assert!(ran.status.success() && said(&ran).contains("scenarios=3 violations=0 invalid=0"), "{}", said(&ran));
+    let read = |name| std::fs::read_to_string(out.path().join(name)).expect("a report");
+    assert!(read("report.html").contains("3 of 3 passed") && !read("report.html").contains("<b>power"));
+    assert_eq!(read("junit.xml").matches("<testsuite ").count(), 3);
+    let report: serde_json::Value = serde_json::from_str(&read("report.json")).expect("JSON");
+    assert!(
+        report["runs"].as_array().expect("runs").iter().all(|run| run["sessions_cut"].as_u64() > Some(0)),
+        "{report}"
+    );
+    place.is_clean();
+}
+
+#[test]
+fn a_killed_run_leaves_nothing_behind() {
+    let (place, out) = (Place::new(), tempfile::tempdir().expect("a directory"));
+    for more in [&[][..], &["--proxies"]] {
+        let mut command = place.command(&["chaos", "run", "leader-killed", "--out", text(out.path())]);
+        let mut run = command.args(more).stderr(Stdio::piped()).spawn().expect("the binary runs");
+        let mut lines = BufReader::new(run.stderr.take().expect("piped")).lines().map_while(Result::ok);
+        assert!(lines.any(|line| line.contains("starting the deployment")));
+        let log = out.path().join("leader-killed.logs/fra-1.log");
+        selvedge_e2e::wait("the first broker", || {
+            std::fs::read_to_string(&log).is_ok_and(|log| log.contains("serving"))
+        });
+        run.kill().and_then(|()| run.wait()).expect("it was running");
+        place.is_clean();
+    }
+}
