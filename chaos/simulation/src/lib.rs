@@ -11,6 +11,7 @@ mod client;
 mod clock;
 mod engine;
 mod machine;
+mod monotonic;
 mod network;
 mod schedule;
 mod testbed;
@@ -136,6 +137,7 @@ fn rng(seed: u64, salt: u64) -> StdRng {
 
 /// Runs a seed, with a planted bug if there is one.
 pub fn run(seed: u64, bug: Bug) -> Outcome {
+    let _stopped = monotonic::Stopped::now();
     let mut draws = rng(seed, 0);
     let brokers = if draws.random_bool(0.3) { 5 } else { 3 };
     let mut plan = schedule::plan(&mut draws, brokers, bug);

@@ -70,15 +70,7 @@ fn every_seed_keeps_every_invariant_and_runs_the_same_way_twice() {
     let seeds = seeds();
     let alone = std::env::var_os("SELVEDGE_SEED").is_some();
     let results = each(&seeds, |seed| {
-        let (mut first, mut second) = (sim::run(seed, Bug::None), sim::run(seed, Bug::None));
-        for _ in 0..3 {
-            if !first.violations.is_empty() || first.trace == second.trace {
-                break;
-            }
-            // On a busy machine, two requests of one virtual instant sometimes swap places, for a reason not found yet. A
-            // run that depends on more than its seed differs again and again.
-            (first, second) = (sim::run(seed, Bug::None), sim::run(seed, Bug::None));
-        }
+        let (first, second) = (sim::run(seed, Bug::None), sim::run(seed, Bug::None));
         if alone {
             println!("{} {:?}", keep(seed, "", &first.trace), first.counts);
         }

@@ -13,7 +13,15 @@ fn three_scenarios_pass_and_leave_only_their_report() {
         return skip("chaos::three_scenarios_pass_and_leave_only_their_report", "root and /dev/net/tun");
     }
     let (place, out) = (Place::new(), tempfile::tempdir().expect("a directory"));
-    let mut command = place.command(&["chaos", "run", "--jobs", "3", "--out", text(out.path())]);
+    let config = out.path().join("own");
+    assert!(place.run(&["chaos", "init", text(&config)]).status.success());
+    // With one laptop and one application, three runs fit on two cores.
+    let all = std::fs::read_to_string(config.join("chaos.yaml")).expect("a file").replace(", wiki.internal:8080", "");
+    let small: Vec<&str> =
+        all.lines().filter(|line| !line.contains("iad-laptop") && !line.contains("sin-laptop")).collect();
+    std::fs::write(config.join("chaos.yaml"), small.join("\n")).expect("a file");
+    let mut command =
+        place.command(&["chaos", "run", "--jobs", "3", "--config", text(&config), "--out", text(out.path())]);
     // Longer than the ten seconds for which a session on a dead path may wait.
     for (name, fault) in [("power", "power_off: leader"), ("frozen", "freeze: connector"), ("moved", "move: laptops")] {
         let file = out.path().join(format!("{name}.yaml"));
