@@ -82,8 +82,10 @@ pub async fn run(
     };
     let mut command = Command::new(words[0]);
     command.args(&words[1..]).arg(dir.path()).arg(std::env::current_exe()?).args(arguments).arg(dir.path());
-    // A proxy would get the requests for the run's own brokers.
-    for name in ["https_proxy", "HTTPS_PROXY", "http_proxy", "HTTP_PROXY", "all_proxy", "ALL_PROXY"] {
+    // The user's proxy and trace collector would get the run's traffic.
+    for name in
+        ["https_proxy", "HTTPS_PROXY", "http_proxy", "HTTP_PROXY", "all_proxy", "ALL_PROXY", "SELVEDGE_OTLP_ENDPOINT"]
+    {
         command.env_remove(name);
     }
     // Signals from the terminal must not end the shell before it has cleaned up.

@@ -12,8 +12,9 @@ use super::{Client, Error, Source};
 
 /// How long a broker is followed after its last session: programs often open the next one soon.
 const LINGER: Duration = Duration::from_secs(2);
-/// Pause after the process with the control streams has ended, or is too old to tell.
-const RETRY: Duration = Duration::from_secs(1);
+/// Pause after the process with the control streams has ended, or is too old to tell. A service that restarts gets its
+/// place back before this process would take it.
+const RETRY: Duration = Duration::from_secs(10);
 
 /// The brokers that are being followed.
 #[derive(Default)]
@@ -48,6 +49,7 @@ async fn follow(client: Client, node: u64, told: watch::Sender<Contact>) {
             if let Err(error) = pass_on(&client, node, &told).await {
                 tracing::debug!(%error, node, "cannot follow the contact to a broker; retrying");
             }
+            told.send_if_modified(|contact| std::mem::take(&mut contact.is_lost));
             sleep(RETRY).await;
         }
     };

@@ -98,7 +98,7 @@ enum Question {
     Ending {
         session: String,
     },
-    /// How is the contact to this broker? Answered at once, and again after each change.
+    /// How is the contact to this broker? Answered after each change, and every second.
     Contact {
         node: u64,
     },
@@ -303,6 +303,7 @@ async fn report_contact(own: &Own, node: u64, stream: &mut BufReader<UnixStream>
             () = &mut following => return Ok(()),
             _ = stream.read_u8() => return Ok(()),
             _ = latest.changed() => {}
+            () = sleep(CHECK_INTERVAL) => {}
         }
         let contact = *latest.borrow_and_update();
         write(stream, &Reply::Contact(contact)).await?;
@@ -424,12 +425,14 @@ impl Guest {
         }
     }
 
-    /// Reports the contact to a broker until the running client ends.
+    /// Reports the contact to a broker until the running client ends or is suspended.
     pub(super) async fn follow_contact(mut self, node: u64, tell: impl Fn(Contact)) -> Result<(), Error> {
         let mut reply = self.ask(&Question::Contact { node }).await?;
         while let Reply::Contact(contact) = reply {
             tell(contact);
-            reply = read(&mut self.stream).await.map_err(|error| Error::Local(error.to_string()))?;
+            let next = timeout(ASK_TIMEOUT, read(&mut self.stream)).await;
+            reply =
+                next.unwrap_or(Err(io::ErrorKind::TimedOut.into())).map_err(|error| Error::Local(error.to_string()))?;
         }
         Err(odd())
     }

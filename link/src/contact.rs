@@ -25,9 +25,14 @@ pub async fn dead(mut contact: watch::Receiver<Contact>, hop: RawFd) -> io::Erro
             // That is from before this hop was opened, and the next stream will tell.
             tokio::time::sleep(liveness::GRACE).await;
         }
-        if contact.wait_for(|contact| contact.is_lost).await.is_err() {
-            std::future::pending().await
+        while contact.wait_for(|contact| contact.is_lost).await.is_ok() {
+            // A broker that still forwards is alive, whatever keeps its control stream away.
+            match liveness::quiet_for(hop).and_then(|quiet| liveness::GRACE.checked_sub(quiet)) {
+                Some(left) => tokio::time::sleep(left).await,
+                None => return,
+            }
         }
+        std::future::pending().await
     };
     let unreachable = async {
         while probed.changed().await.is_ok() {

@@ -118,7 +118,10 @@ impl Error {
     pub(crate) fn is_silence(&self) -> bool {
         match self {
             Self::Silent => true,
-            Self::Connect(error) => error.kind() != io::ErrorKind::ConnectionRefused,
+            Self::Connect(error) => matches!(
+                error.kind(),
+                io::ErrorKind::TimedOut | io::ErrorKind::HostUnreachable | io::ErrorKind::NetworkUnreachable
+            ),
             _ => false,
         }
     }

@@ -28,6 +28,18 @@ pub async fn is_unreachable(socket: RawFd) -> bool {
     is_unreachable
 }
 
+/// The time since a TCP connection last received data.
+#[cfg(target_os = "linux")]
+pub fn quiet_for(socket: RawFd) -> Option<Duration> {
+    linux::info(socket).map(|info| Duration::from_millis(info.tcpi_last_data_recv.into()))
+}
+
+/// This system does not tell.
+#[cfg(not(target_os = "linux"))]
+pub fn quiet_for(_socket: RawFd) -> Option<Duration> {
+    None
+}
+
 /// On this system, only the usual keepalives find a dead hop.
 #[cfg(not(target_os = "linux"))]
 pub async fn is_unreachable(_socket: RawFd) -> bool {
@@ -58,18 +70,21 @@ mod linux {
         Ok(before)
     }
 
-    /// The time since the last acknowledgement, if data or probes have been repeated since.
-    ///
-    /// **Source** tcp(7), `TCP_INFO`.
+    /// The time since the last acknowledgement or data, if data or probes have been repeated since.
     pub(super) fn unanswered_for(socket: RawFd) -> Option<Duration> {
+        let info = info(socket).filter(|info| info.tcpi_retransmits > 0 || info.tcpi_probes > 1)?;
+        Some(Duration::from_millis(info.tcpi_last_ack_recv.min(info.tcpi_last_data_recv).into()))
+    }
+
+    /// **Source** tcp(7), `TCP_INFO`.
+    pub(super) fn info(socket: RawFd) -> Option<libc::tcp_info> {
         // SAFETY: `tcp_info` consists of integers, for which all zeros is valid.
         let mut info: libc::tcp_info = unsafe { std::mem::zeroed() };
         let mut len = size_of::<libc::tcp_info>() as libc::socklen_t;
         // SAFETY: the call writes at most `len` bytes.
         let status =
             unsafe { libc::getsockopt(socket, libc::SOL_TCP, libc::TCP_INFO, (&raw mut info).cast(), &raw mut len) };
-        let is_repeating = info.tcpi_retransmits > 0 || info.tcpi_probes > 1;
-        (status == 0 && is_repeating).then(|| Duration::from_millis(info.tcpi_last_ack_recv.into()))
+        (status == 0).then_some(info)
     }
 }
 

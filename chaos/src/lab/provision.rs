@@ -20,7 +20,7 @@ pub(crate) const RECEIVER: &str = "chaos-siem";
 /// Its members are denied everything.
 const REVOKED: &str = "chaos-revoked";
 /// Users whose display names the load changes and reads.
-const REGISTERS: usize = 16;
+const REGISTERS: usize = 48;
 const START_LIMIT: Duration = Duration::from_secs(60);
 
 /// What the directory has pushed, by SCIM ID, and the tokens.

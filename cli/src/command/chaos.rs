@@ -100,6 +100,9 @@ async fn run_all(args: Run) -> anyhow::Result<ExitCode> {
         super::warn("using link proxies: real packets and faults of disks need root, `unshare` and `ip`");
     }
     let out = std::path::absolute(&args.out)?;
+    let lock = std::fs::create_dir_all(&out).and_then(|()| std::fs::File::open(&out));
+    let lock = lock.with_context(|| format!("cannot create `{}`", out.display()))?;
+    ensure!(lock.try_lock().is_ok(), "another run is writing to `{}`: choose another `--out`", out.display());
     let stop = CancellationToken::new();
     let (mut interrupt, mut terminate, stopping) =
         (signal(SignalKind::interrupt())?, signal(SignalKind::terminate())?, stop.clone());
@@ -146,7 +149,9 @@ async fn run_one(job: Job, scenario: Scenario, stop: &CancellationToken) -> anyh
     if job.logs.join("received.jsonl").exists() {
         std::fs::remove_dir_all(&job.logs)?;
     }
-    std::fs::create_dir_all(&job.logs).with_context(|| format!("cannot create `{}`", job.logs.display()))?;
+    // Only an empty directory may be somebody else's, because it is deleted after the run.
+    let _ = std::fs::remove_dir(&job.logs);
+    std::fs::create_dir(&job.logs).with_context(|| format!("cannot create `{}`", job.logs.display()))?;
     let say = |text: &str| super::warn(format_args!("{}: {text}", job.name));
     let outcome = sandbox::run(&job, &["chaos", "inside"], say, stop).await;
     ensure!(!stop.is_cancelled(), "interrupted");
@@ -182,6 +187,8 @@ fn read_deployment(dir: Option<&Path>) -> anyhow::Result<(String, Deployment, St
             Object::Receiver(_) | Object::Directory(_) => continue,
             // They name users that the run does not have.
             Object::Policy(policy) => policy.tests.clear(),
+            // Connectors would look their names up.
+            Object::Segment(segment) => segment.set_health_checks(selvedge_domain::spec::HealthChecks::Never),
             _ => {}
         }
         documents.push(objects::yaml(&object)?);

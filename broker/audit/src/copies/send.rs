@@ -40,6 +40,8 @@ pub async fn run(cluster: Cluster, log: Log, routing: std::sync::Arc<Routing>, s
                     ::metrics::counter!(metrics::COPY_FAILURES).increment(1);
                     if error.code() == Code::Unimplemented {
                         sender.too_old.insert(holder);
+                    } else {
+                        sender.too_old.remove(&holder);
                     }
                     if matches!(error.code(), Code::FailedPrecondition | Code::Unimplemented) {
                         sender.full.insert(holder, Instant::now() + FULL_PAUSE);

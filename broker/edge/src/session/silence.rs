@@ -19,8 +19,8 @@ pub(crate) async fn watch(edge: &Arc<Edge>, end: &Arc<End>) {
         let heard = *end.heard.lock();
         if heard.elapsed() >= SILENCE_MAX && noticed.replace(heard) != Some(heard) {
             probe(edge, end);
-            // A user may suspend a client, and its sessions may be in other processes.
-            if !matches!(end.kind(), Kind::Client | Kind::Workload) {
+            // A user may suspend a client, and released gateways and portals may carry on without a stream to this broker.
+            if end.kind() == Kind::Connector {
                 tokio::spawn(cut_unless_back(edge.clone(), end.clone(), heard));
             }
         }
@@ -41,7 +41,7 @@ async fn cut_unless_back(edge: Arc<Edge>, end: Arc<End>, heard: Instant) {
     }
     let sessions = sessions_of(&edge, &end);
     if !sessions.is_empty() {
-        tracing::info!(end = %end.peer.id, sessions = sessions.len(), "cutting the sessions of a machine that does not answer");
+        tracing::info!(end = %end.peer.id, sessions = sessions.len(), "cutting the sessions of a connector that does not answer");
     }
     sessions.iter().for_each(|session| session.cut_for(SessionCode::PeerGone));
 }
