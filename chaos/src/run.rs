@@ -186,7 +186,7 @@ impl Run {
             observed
                 .sessions
                 .iter()
-                .filter(|it| it.connector == Some(connector) && it.at_laptop.ending.is_none())
+                .filter(|it| !it.is_leaver && it.connector == Some(connector) && it.at_laptop.ending.is_none())
                 .count()
         };
         let has_sibling =

@@ -23,7 +23,7 @@ fn three_scenarios_pass_and_leave_only_their_report() {
     let mut command =
         place.command(&["chaos", "run", "--jobs", "3", "--config", text(&config), "--out", text(out.path())]);
     // Longer than the ten seconds for which a session on a dead path may wait.
-    for (name, fault) in [("power", "power_off: leader"), ("frozen", "freeze: connector"), ("moved", "move: laptops")] {
+    for (name, fault) in [("power", "power_off: fra-1"), ("frozen", "freeze: connector"), ("moved", "move: laptops")] {
         let file = out.path().join(format!("{name}.yaml"));
         std::fs::write(&file, format!("about: <b>{name}</b>\r\nfaults:\r\n  - {fault}\r\n    for: 12s\r\n"))
             .expect("a file");
