@@ -2,7 +2,7 @@
 SHELL := /bin/bash
 .SHELLFLAGS := -euo pipefail -c
 .DEFAULT_GOAL := help
-.PHONY: help demo tour test test-long test-packages chaos dist verify fix bench bench-agent bench-audit bench-client bench-cluster bench-gateway bench-policy
+.PHONY: help demo tour test test-long test-packages chaos fuzz dist verify fix bench bench-agent bench-audit bench-client bench-cluster bench-gateway bench-policy
 
 help: ## List these commands
 	@sed -n 's/^\([a-z-]*\): ## \(.*\)/\1|\2/p' $(MAKEFILE_LIST) | while IFS='|' read -r name text; do printf '  make %-13s %s\n' "$$name" "$$text"; done
@@ -26,6 +26,10 @@ test-long: ## All tests, with more seeds, rounds and kills
 chaos: ## Every fault scenario on real processes, 300 simulated seeds, and the planted bugs; needs root
 	@scripts/bootstrap
 	@scripts/chaos
+
+fuzz: ## Fuzz each of our own parsers for a minute; ARGS="600 scim" fuzzes some for longer
+	@scripts/bootstrap
+	@scripts/fuzz $(ARGS)
 
 dist: ## Packages, tarballs and container images for x86-64 and arm64, in target/dist/packages
 	@scripts/bootstrap

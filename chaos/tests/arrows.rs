@@ -8,7 +8,7 @@ use std::process::Command;
 
 /// Each crate by its folder, and the crates directly below it. It may use those and all that they may use, and no other, in
 /// tests and build scripts too.
-const ARROWS: [(&str, &[&str]); 25] = [
+const ARROWS: [(&str, &[&str]); 26] = [
     ("types", &[]),
     ("proto", &[]),
     ("acme", &["proto", "types"]),
@@ -31,13 +31,14 @@ const ARROWS: [(&str, &[&str]); 25] = [
     ("cli", &["broker", "connector", "gateway", "portal", "agent", "chaos"]),
     ("e2e", &["proto"]),
     ("chaos", &["demo", "domain"]),
+    ("chaos/fuzz", &[]),
     ("chaos/simulation", &["chaos", "broker"]),
     ("benches", &["broker", "e2e"]),
     (".config/workspace-hack", &[]),
 ];
 
 /// Crates that the tests of every crate may use.
-const FOR_TESTS: [&str; 2] = ["e2e", ".config/workspace-hack"];
+const FOR_TESTS: [&str; 3] = ["e2e", "chaos/fuzz", ".config/workspace-hack"];
 
 /// The folders of the edge. Each may import only from those before it.
 const EDGE_FOLDERS: [&str; 8] = ["caller", "registry", "verdict", "session", "names", "roles", "server", "peers"];

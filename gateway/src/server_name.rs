@@ -121,4 +121,15 @@ mod tests {
             assert_eq!(find(request), Found::Nothing, "{}", request.escape_ascii());
         }
     }
+
+    #[test]
+    fn fuzz_server_names() {
+        let hello = selvedge_proto::hello::ticket_hello("api.example", &selvedge_proto::hello::Ticket::random());
+        selvedge_fuzz::run(&[&hello[..], b"GET / HTTP/1.1\r\nHost: API.example.:8080\r\n\r\n"], |input| {
+            if let Found::Name(name) = find(input) {
+                assert_eq!(Host::parse(&name).ok(), Some(Host::Name(name.clone())));
+                assert_eq!(find(&[input, b"more"].concat()), Found::Name(name));
+            }
+        });
+    }
 }

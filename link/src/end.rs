@@ -174,7 +174,9 @@ impl End {
             protocol_min: PROTOCOL.0,
             protocol_max: PROTOCOL.1,
             build: env!("CARGO_PKG_VERSION").to_owned(),
-            features: ["hop-raw", feature::DIALLED_ADDRESS, feature::RULES_IN_PARTS].map(str::to_owned).into(),
+            features: ["hop-raw", feature::DIALLED_ADDRESS, feature::RULES_IN_PARTS, feature::STAYS_ATTACHED]
+                .map(str::to_owned)
+                .into(),
             instance: self.instance.to_vec(),
             role: self.spiffe.kind().to_string(),
             position,

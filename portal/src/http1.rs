@@ -261,4 +261,34 @@ mod tests {
             }
         }
     }
+
+    /// Whatever is let through, hyper must see the same end of the request, and the path must stay below the root.
+    #[test]
+    fn fuzz_http1() {
+        let seeds = [
+            "GET /a/%2e%2Fb;c?d=e HTTP/1.1\r\nHost: wiki.example.com:443\r\n\r\n",
+            "PUT https://a.example/ HTTP/1.1\r\nhost: a.example\r\nContent-Length: 3\r\nExpect: 100-continue\r\n\r\nabc",
+            "POST /.selvedge/x HTTP/1.1\r\nHost: a.example\r\nTransfer-Encoding: chunked\r\n\r\n3\r\nabc\r\nA\r\n0\r\n\r\n01234\r\n0\r\n\r\n",
+        ];
+        let runtime = tokio::runtime::Builder::new_current_thread().enable_time().build().unwrap();
+        selvedge_fuzz::run(&seeds, |input| {
+            let Ok(Some((request, Expected::Nothing))) = runtime.block_on(begin(&mut &input[..])) else { return };
+            let paths = parking_lot::Mutex::new(Vec::new());
+            let service = hyper::service::service_fn(async |request: hyper::Request<hyper::body::Incoming>| {
+                let (head, body) = request.into_parts();
+                if crate::target::check(&head).is_ok() {
+                    assert!(!head.uri.path().split('/').any(|segment| segment == ".."));
+                }
+                http_body_util::BodyExt::collect(body).await.expect("the body is complete");
+                paths.lock().push(head.uri.path().to_owned());
+                hyper::Response::builder().body(String::new())
+            });
+            let both = [&request[..], b"GET /next HTTP/1.1\r\n\r\n"].concat();
+            let stream = hyper_util::rt::TokioIo::new(tokio::io::join(&both[..], tokio::io::sink()));
+            let mut server = hyper::server::conn::http1::Builder::new();
+            let served = runtime.block_on(server.half_close(true).serve_connection(stream, service));
+            let paths = paths.into_inner();
+            assert!(paths.len() < 2 || paths[1..] == ["/next"] && served.is_ok(), "{paths:?}, {served:?}");
+        });
+    }
 }

@@ -4,3 +4,5 @@
 pub const DIALLED_ADDRESS: &str = "dialled-address";
 /// An agent takes its rules in several messages, and confirms them.
 pub const RULES_IN_PARTS: &str = "rules-in-parts";
+/// An end keeps a control stream to every broker that carries one of its sessions, so its silence means that it hangs.
+pub const STAYS_ATTACHED: &str = "stays-attached";

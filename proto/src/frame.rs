@@ -577,4 +577,25 @@ mod tests {
             prop_assert_eq!(Frame::decode(&bytes[2..]).unwrap(), frame);
         }
     }
+
+    #[test]
+    fn fuzz_frames() {
+        let frames = [Frame::Start(start()), Frame::Started(Started { version: 1, session: 7, features: 1 })];
+        selvedge_fuzz::run(&frames.map(|frame| frame.encode().unwrap().slice(2..)), |input| {
+            if let Ok(frame) = Frame::decode(input) {
+                assert_eq!(Frame::decode(&frame.encode().unwrap()[2..]).unwrap(), frame);
+            }
+        });
+    }
+
+    #[test]
+    fn fuzz_datagrams() {
+        selvedge_fuzz::run(&[b"\0\0\0\x01\0\x02hi\0\0\0\x02\0\0"], |input| {
+            let (mut rest, mut again) = (BytesMut::from(input), BytesMut::new());
+            while let Ok(Some(datagram)) = DatagramCodec.decode(&mut rest) {
+                DatagramCodec.encode(datagram, &mut again).unwrap();
+            }
+            assert_eq!([again, rest].concat(), input);
+        });
+    }
 }

@@ -169,3 +169,25 @@ impl<'a> Question<'a> {
 pub async fn next_question(stream: &mut (impl AsyncRead + Unpin)) -> Option<Vec<u8>> {
     timeout(IDLE, read(stream)).await.ok()?.ok()
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn fuzz_dns_questions() {
+        let seeds: [&[u8]; 2] = [
+            b"\x12\x34\x01\0\0\x01\0\0\0\0\0\x01\x04Wiki\x08internal\0\0\x01\0\x01\0\0\x29\x04\xd0\0\0\0\0\0\0",
+            b"\x12\x34\x01\0\0\x01\0\0\0\0\0\0\x011\x012\x013\x0210\x07in-addr\x04arpa\0\0\x0c\0\x01",
+        ];
+        selvedge_fuzz::run(&seeds, |input| {
+            let Some(question) = Question::parse(input, false) else { return };
+            reversed(&question.name);
+            for count in [0, 100] {
+                let answer = question.response(ResponseCode::NoError, vec![RData::A(A::new(10, 0, 0, 1)); count]);
+                assert!(answer.len() <= usize::from(DATAGRAM_BYTES_MAX));
+                assert_eq!(answer[..2], input[..2], "the ID");
+            }
+        });
+    }
+}

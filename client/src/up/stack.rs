@@ -203,3 +203,36 @@ impl phy::Device for Queues {
         capabilities
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::super::packet::{Packet, Protocol, datagram};
+    use super::*;
+
+    #[test]
+    fn fuzz_packets() {
+        let tcp = |flags: u8| {
+            let ip = b"\x45\0\0\x2c\0\0\x40\0\x40\x06\0\0\x0a\0\0\x01\x0a\0\0\x02";
+            [&ip[..], b"\x12\x67\0\x50\0\0\0\x01\0\0\0\0\x60", &[flags], b"\xff\xff\0\0\0\0\x02\x04\x05\xb4"].concat()
+        };
+        let udp = datagram("[fd00::1]:4711".parse().unwrap(), "[fd00::2]:53".parse().unwrap(), b"hello").unwrap();
+        let echo = b"\x45\0\0\x1c\0\0\x40\0\x40\x01\0\0\x0a\0\0\x01\x0a\0\0\x02\x08\0\0\0\0\x01\0\x01";
+        let seeds = [selvedge_fuzz::joined(&[tcp(2), tcp(16), tcp(17)]), selvedge_fuzz::joined(&[&udp[..], echo])];
+        selvedge_fuzz::run(&seeds, |input| {
+            let mut connection: Option<Connection> = None;
+            for bytes in selvedge_fuzz::parts(input) {
+                let Some(Packet { from, to, protocol }) = Packet::parse(bytes) else { continue };
+                if let Protocol::Udp(payload) = protocol {
+                    let answer = datagram(to, from, payload).unwrap();
+                    assert_eq!(Packet::parse(&answer).map(|it| (it.from, it.to)), Some((to, from)));
+                    continue;
+                }
+                match &mut connection {
+                    Some(connection) => connection.queues.received.push_back(bytes.to_vec()),
+                    None => connection = Some(Connection::new(to, bytes.to_vec())),
+                }
+                connection.iter_mut().for_each(Connection::poll);
+            }
+        });
+    }
+}

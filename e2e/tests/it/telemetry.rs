@@ -220,7 +220,10 @@ impl Shop {
         assert!(deployment.apply(policy).status.success());
         deployment.connector_via("connector", &["shop.internal"], &near);
         if apart {
-            wait("the connector to use the other brokers", || attachments(&deployment).len() == 2);
+            // On a busy machine, a near broker can seem far until it is measured again.
+            wait("the connector to use only the other brokers", || {
+                attachments(&deployment).into_iter().map(|(_, broker)| broker).eq(["b2", "b3"])
+            });
         }
         for name in ["ann", "bob"] {
             deployment.client(name, &format!("{name}@test.example"));

@@ -181,3 +181,20 @@ proptest! {
         }
     }
 }
+
+#[test]
+fn fuzz_client_hello() {
+    let control = rustls_hello("edge.example.com", vec![ALPN_CONTROL.to_vec(), KnockKey::random().knock()]);
+    let hop = ticket_hello("edge.example.com", &Ticket::random());
+    selvedge_fuzz::run(&[fragmented(&hop, 7), control, hop], |input| {
+        let at_once = HelloReader::new().push(input).ok().flatten();
+        let mut reader = HelloReader::new();
+        let in_pieces = input.chunks(5).find_map(|piece| reader.push(piece).transpose()).and_then(Result::ok);
+        let parsed = |hello: &Hello| (hello.server_name.clone(), hello.alpn.clone(), hello.hello_len);
+        assert_eq!(at_once.as_ref().map(parsed), in_pieces.as_ref().map(parsed));
+        if let Some(hello) = at_once {
+            assert_eq!((&hello.raw[..], hello.beyond()), (input, &input[hello.hello_len..]));
+            hello.kind();
+        }
+    });
+}

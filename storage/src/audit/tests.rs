@@ -293,3 +293,34 @@ fn retention_deletes_only_sealed_segments_that_are_no_longer_needed() {
     fill(&journal, 1);
     verified(dir.path()).expect("verifies");
 }
+
+#[test]
+fn fuzz_audit_segments() {
+    let (mut frames, mut hash) = (Vec::new(), [0; 32]);
+    for seq in 1..=2 {
+        frames.push(Vec::new());
+        hash = record::frame(frames.last_mut().expect("pushed"), STREAM, seq, 1_000, &hash, b"record");
+    }
+    let records: Vec<&[u8]> = frames.iter().map(|frame| &frame[record::FRAME_BYTES..]).collect();
+    let dir = directory();
+    let segment = segment::Segment::new(&dir.path().join(STREAM.to_string()), 1).path;
+    fs::create_dir(segment.parent().expect("in a directory")).expect("creates");
+    selvedge_fuzz::run(&[selvedge_fuzz::joined(&records), selvedge_fuzz::joined(&frames)], |input| {
+        // What is no record stands for damage.
+        let mut bytes = Vec::new();
+        for part in selvedge_fuzz::parts(input) {
+            match Record::parse(part.to_vec()) {
+                Ok(record) => record::frame_of(&mut bytes, &record),
+                Err(_) => bytes.extend(part),
+            }
+        }
+        fs::write(&segment, bytes).expect("writes");
+        let read = Reader::open(dir.path(), STREAM, 1).and_then(|mut reader| reader.next_batch(1_000, usize::MAX));
+        if let Ok(report) = verified(dir.path()) {
+            let read = read.expect("what verifies can be read");
+            assert_eq!(read.len() as u64, report.records());
+            assert!(read.windows(2).all(|two| two[1].prev_hash == two[0].hash && two[1].seq == two[0].seq + 1));
+        }
+        drop(Copy::open(dir.path(), STREAM));
+    });
+}

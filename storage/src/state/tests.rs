@@ -425,3 +425,25 @@ fn a_journal_written_by_an_earlier_build_continues() {
     store.compact_journal(3).expect("compacts");
     assert_eq!(store.journal(4, usize::MAX).expect("reads"), [event(4)]);
 }
+
+#[test]
+fn fuzz_snapshots() {
+    let blocks: [&[u8]; 2] =
+        [b"HSLVGSNP1\0\0\0\0\0\0\0\x07meta", b"R\0\0\0\x02\x01a\0\0\0\x01x\0\0\0\x02\x01b\0\0\0\0"];
+    selvedge_fuzz::run(&[selvedge_fuzz::joined(&blocks)], |input| {
+        drop(snapshot::verify(input, |_, _, _| ()));
+        let mut stream = Vec::new();
+        let mut sink = block::Sink::new(&mut stream);
+        for (tag, content) in selvedge_fuzz::parts(input).filter_map(<[u8]>::split_first) {
+            sink.write(*tag, content).expect("writes");
+        }
+        sink.write(b'E', &[&2u64.to_be_bytes()[..], &sink.digest()].concat()).expect("writes");
+        let (mut verified, mut installed) = (Vec::new(), Vec::new());
+        let head =
+            snapshot::verify(&stream[..], |table, key, value| verified.push((table, key.to_vec(), value.to_vec())));
+        let store = open(&Disk::new());
+        assert_eq!(store.install(&stream[..]).ok(), head.as_ref().ok().map(|head| head.meta.clone()));
+        store.load(|table, key, value| installed.push((table, key.to_vec(), value.to_vec()))).expect("loads");
+        assert_eq!(installed, head.map_or(Vec::new(), |_| verified));
+    });
+}

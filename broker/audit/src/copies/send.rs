@@ -113,7 +113,8 @@ impl Sender {
             self.log.shared.changes.lock().copied(began);
             ::metrics::gauge!(metrics::COPY_LAG).set((journal.durable_seq() + 1).saturating_sub(next) as f64);
             let mut reader = journal.reader_of_kept(own, next).map_err(failed)?;
-            if !reader.wait().await {
+            // Also without new records: the witness may have come to wait for those that are already copied.
+            if tokio::time::timeout(RETRY, reader.wait()).await == Ok(false) {
                 return Err(Status::cancelled("the journal is closed"));
             }
             tokio::time::sleep(GATHER).await;

@@ -10,7 +10,10 @@ use crate::journal::Checked;
 
 /// Records that are kept for others to write.
 const UNWRITTEN_MAX: usize = 10_000;
-/// Bytes of such records in one reply.
+/// Changes that wait for a copy of their record. Beyond that, the oldest do without: if no other broker can store one,
+/// this broker must still go on checking.
+const UNCOPIED_MAX: usize = 10_000;
+/// Bytes of unwritten records in one reply.
 const REPLY_BYTES_MAX: usize = 1 << 20;
 
 /// What is known about recent changes.
@@ -29,9 +32,12 @@ impl Changes {
         Self { checked, safe: BTreeSet::new(), uncopied: BTreeMap::new(), unwritten: BTreeMap::new() }
     }
 
-    /// This broker has just written the record of a change.
+    /// This broker has the record of a change on its own disk.
     pub(crate) fn written(&mut self, position: Id) {
         self.uncopied.entry(position).or_insert_with(Instant::now);
+        if self.uncopied.len() > UNCOPIED_MAX {
+            self.safe.extend(self.uncopied.pop_first().map(|(oldest, _)| oldest));
+        }
     }
 
     /// What was durable at this time has a copy on another broker, or no broker can keep one.
@@ -100,6 +106,13 @@ mod tests {
         assert!(changes.reply(1, &[1, 2]).recorded.is_empty());
         changes.copied(copy_began);
         assert_eq!(changes.reply(1, &[1, 2]).recorded, [1]);
+    }
+
+    #[test]
+    fn only_so_many_changes_wait_for_a_copy() {
+        let mut changes = Changes::new(None);
+        (0..=UNCOPIED_MAX as u64).for_each(|seq| changes.written(Id::new(1, seq)));
+        assert_eq!(changes.reply(1, &[0, 1]).recorded, [0]);
     }
 
     #[test]

@@ -50,7 +50,7 @@ pub async fn run(cluster: Cluster, log: Log, describe: Describe) {
     let (reading, back_to_ms) = (log.clone(), noted.map_or(u64::MAX, |checked| checked.time_ms));
     let Ok(mut left) = tokio::task::spawn_blocking(move || Left::read(&reading, back_to_ms)).await else { return };
     left.record_sessions(&log);
-    log.shared.changes.lock().safe(left.recorded);
+    left.recorded.into_iter().for_each(|position| log.shared.changes.lock().written(position));
     // Without notes, this broker answers for its own earlier changes only.
     let (checked, next_seq) = match noted {
         Some(checked) => (checked, checked.upto.seq + 1),
@@ -222,7 +222,7 @@ impl Witness {
         }
     }
 
-    /// Records a change; returns its number if that is done with.
+    /// Records a change, which then waits for a copy like any other. Returns its number if it can never be recorded.
     async fn write(&self, position: Id, pending: &Pending) -> Option<u64> {
         let state = self.cluster.state();
         let change = match pending.original.clone() {
@@ -241,8 +241,8 @@ impl Witness {
         self.log.append_durable(&Record::AdminChange(change)).await.ok()?;
         tracing::info!(%position, "recorded a change that had no audit record");
         ::metrics::counter!(metrics::RECOVERED).increment(1);
-        self.log.shared.changes.lock().safe([position]);
-        Some(position.seq)
+        self.log.shared.changes.lock().written(position);
+        None
     }
 
     /// Notes up to where every change has a record.

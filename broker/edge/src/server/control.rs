@@ -12,7 +12,7 @@ use selvedge_proto::control::from_end::Message as In;
 use selvedge_proto::control::{
     self as wire, FromBroker, FromEnd, Hello, LeaseLeft, Ping, Pong, Renewed, Upgrade, control_server,
 };
-use selvedge_proto::feature::{DIALLED_ADDRESS, RULES_IN_PARTS};
+use selvedge_proto::feature::{DIALLED_ADDRESS, RULES_IN_PARTS, STAYS_ATTACHED};
 use selvedge_proto::frame::SessionCode;
 use selvedge_proto::identity::Kind;
 use selvedge_proto::relay::Machine;
@@ -141,7 +141,7 @@ async fn greet(
             build: printable_build(&hello.build),
             address: attached.source.ip().to_canonical().to_string(),
             certificate_ends_ms: end.peer.not_after_ms,
-            features: [DIALLED_ADDRESS, RULES_IN_PARTS]
+            features: [DIALLED_ADDRESS, RULES_IN_PARTS, STAYS_ATTACHED]
                 .map(str::to_owned)
                 .into_iter()
                 .filter(|known| hello.features.contains(known))

@@ -4,6 +4,7 @@ use std::sync::Arc;
 use std::time::Instant;
 
 use selvedge_cluster::planted;
+use selvedge_proto::feature::STAYS_ATTACHED;
 use selvedge_proto::frame::SessionCode;
 use selvedge_proto::identity::Kind;
 use selvedge_proto::liveness::{GRACE, SILENCE_MAX};
@@ -20,7 +21,8 @@ pub(crate) async fn watch(edge: &Arc<Edge>, end: &Arc<End>) {
         if heard.elapsed() >= SILENCE_MAX && noticed.replace(heard) != Some(heard) {
             probe(edge, end);
             // A user may suspend a client, and released gateways and portals may carry on without a stream to this broker.
-            if end.kind() == Kind::Connector {
+            let stays = end.machine.get().is_some_and(|machine| machine.features.iter().any(|it| it == STAYS_ATTACHED));
+            if end.kind() == Kind::Connector || stays {
                 tokio::spawn(cut_unless_back(edge.clone(), end.clone(), heard));
             }
         }
@@ -41,7 +43,7 @@ async fn cut_unless_back(edge: Arc<Edge>, end: Arc<End>, heard: Instant) {
     }
     let sessions = sessions_of(&edge, &end);
     if !sessions.is_empty() {
-        tracing::info!(end = %end.peer.id, sessions = sessions.len(), "cutting the sessions of a connector that does not answer");
+        tracing::info!(end = %end.peer.id, sessions = sessions.len(), "cutting the sessions of a machine that does not answer");
     }
     sessions.iter().for_each(|session| session.cut_for(SessionCode::PeerGone));
 }

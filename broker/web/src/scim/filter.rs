@@ -579,4 +579,25 @@ mod tests {
         assert_eq!(required(r#"members.value eq "1-2""#, "members", Some("value")).as_deref(), Some("1-2"));
         assert_eq!(required(r#"not (displayName eq "x")"#, "displayName", None), None);
     }
+
+    #[test]
+    fn fuzz_scim_filters() {
+        let seeds = [
+            r#"userName eq "anna@demo.test" and not (active eq false or name.familyName co "\u00c4")"#,
+            r#"emails[type eq "work" and value ew ".test"].value sw "a" or title pr"#,
+            r#"meta.lastModified gt "2026-01-02T03:04:05Z" and members[value ne null]"#,
+            r#"urn:ietf:params:scim:schemas:extension:enterprise:2.0:User:manager.value le "1-7""#,
+        ];
+        let user = user();
+        selvedge_fuzz::run(&seeds, |input| {
+            let text = String::from_utf8_lossy(input);
+            for filter in [Resource::User, Resource::Group].into_iter().flat_map(|of| Filter::parse(&text, of)) {
+                // A list looks only at the user with the required name.
+                if let (true, Some(name)) = (filter.matches(&user), filter.required("userName", None)) {
+                    assert_eq!(name.to_lowercase(), "anna@demo.test");
+                }
+                filter.equalities();
+            }
+        });
+    }
 }

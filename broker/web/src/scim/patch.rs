@@ -716,4 +716,27 @@ mod tests {
         assert_eq!(change(json!([{ "op": "remove", "path": "members" }])).members, Some(BTreeSet::new()));
         assert!(change(json!([{ "op": "remove", "path": "members[display eq \"Eve\"]" }])).depends);
     }
+
+    #[test]
+    fn fuzz_scim_patches() {
+        let seeds = [
+            json!([{ "op": "Replace", "value": { "active": "False", "name.givenName": "A", ENTERPRISE: { "manager": "1-2" } } }]),
+            json!([{ "op": "add", "path": "emails[type eq \"work\"].value", "value": "x" }, { "op": "remove", "path": "name" }]),
+            json!([{ "op": "add", "path": "members", "value": [{ "value": "1-7" }] }, { "op": "remove", "path": "members[value pr]" }]),
+        ];
+        selvedge_fuzz::run(&seeds.map(|seed| json!({ "Operations": seed }).to_string()), |input| {
+            let Ok(body) = serde_json::from_slice::<Value>(input) else { return };
+            disables(&body);
+            let mut user = user();
+            if parse(body.clone(), Resource::User).and_then(|patch| apply_to_user(&mut user, &patch.operations)).is_ok()
+            {
+                drop(user_fields(&user));
+            }
+            let present = || vec![(Id::new(1, 7), json!({ "value": "1-7" }))];
+            if let Ok(change) = parse(body, Resource::Group).and_then(|patch| group_change(&patch.operations, present))
+            {
+                assert!(change.add.is_disjoint(&change.remove), "{change:?}");
+            }
+        });
+    }
 }

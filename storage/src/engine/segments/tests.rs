@@ -231,3 +231,28 @@ fn a_log_of_another_build_is_refused() {
 }
 
 const GOLDEN_FRAME: &str = "00000018b244e4490000000000000009010000000001000000020102030201000000010000000004";
+
+#[test]
+fn fuzz_log_segments() {
+    let dir = TempDir::new().expect("a directory");
+    let mut batch = WriteBatch::new();
+    batch.put(Space::Log, 1u64.to_be_bytes(), *b"record");
+    batch.put(Space::LogMeta, *b"vote", *b"1");
+    batch.delete_range(Space::Log, 0u64.to_be_bytes(), 1u64.to_be_bytes());
+    let changes = encode(1, batch.ops(), 0).split_off(HEAD_BYTES);
+    selvedge_fuzz::run(&[selvedge_fuzz::joined(&[&changes, &changes])], |input| {
+        let mut frames = Vec::new();
+        for (changes, number) in selvedge_fuzz::parts(input).zip(1u64..) {
+            let checked = [&number.to_be_bytes(), changes].concat();
+            frames.extend([changes.len() as u32, crc32c::crc32c(&checked)].map(u32::to_be_bytes).concat());
+            frames.extend(checked);
+        }
+        for content in [input, &frames] {
+            fs::write(segment_path(dir.path(), 1), [FORMAT, &[VERSION][..], content].concat()).expect("writes");
+            if let Ok(segments) = Segments::look_at(dir.path()) {
+                rows(&segments);
+                drop(crate::log::inspect(&segments));
+            }
+        }
+    });
+}
