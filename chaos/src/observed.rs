@@ -10,6 +10,9 @@ use crate::plan::{Action, Machines};
 
 /// A time between two frames that users would notice.
 pub(crate) const PAUSE_MS_MIN: u64 = 500;
+/// If the run's own process had to wait this long, times prove nothing.
+const STALL_MS_MAX: u64 = 1_000;
+const BUSY_MS_MAX: u64 = 10_000;
 
 #[derive(Default)]
 pub(crate) struct Observed {
@@ -44,6 +47,8 @@ pub(crate) struct Observed {
     pub(crate) end_ms: u64,
     /// The longest time for which this process was not scheduled.
     pub(crate) stall_ms: u64,
+    /// The longest time for which no processor of this machine was idle.
+    pub(crate) busy_ms: u64,
 }
 
 /// A fault on these machines.
@@ -271,6 +276,16 @@ pub(crate) struct Party {
 }
 
 impl Observed {
+    /// Why times that were measured in this run mean nothing, if that is so.
+    pub(crate) fn overload(&self) -> Option<String> {
+        let why = match (self.stall_ms > STALL_MS_MAX, self.busy_ms > BUSY_MS_MAX) {
+            (true, _) => format!("the run itself stood still for {}", seconds(self.stall_ms)),
+            (_, true) => format!("its processors were fully used for {}", seconds(self.busy_ms)),
+            _ => return None,
+        };
+        Some(format!("this machine was too busy to measure times: {why}; stop other work, or lower `--jobs`"))
+    }
+
     pub(crate) fn first_fault_ms(&self) -> u64 {
         self.faults.iter().map(|fault| fault.begin_ms).min().unwrap_or(u64::MAX)
     }

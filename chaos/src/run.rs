@@ -131,6 +131,9 @@ impl Run {
     async fn warm_up(&self) -> anyhow::Result<()> {
         let deployment = &self.lab.deployment;
         if let Err(troubles) = self.until_working(0).await {
+            if let Some(overload) = self.observed.lock().overload() {
+                bail!("even without a fault, {overload}");
+            }
             let (user, Application { host, port }) =
                 (user_name(deployment, Roles::first(deployment).laptop, false), &deployment.applications[0]);
             let why = self

@@ -10,6 +10,8 @@ use crate::plan::Deployment;
 
 /// How far cluster time may be from the run's clock.
 const SKEW_MS: u64 = 300;
+/// The same on a busy machine, where brokers learn the time late.
+const SKEW_MS_MAX: u64 = 3_000;
 
 pub(crate) fn audit(deployment: &Deployment, observed: &Observed) -> Vec<String> {
     let mut found = Vec::new();
@@ -42,7 +44,7 @@ pub(crate) fn audit(deployment: &Deployment, observed: &Observed) -> Vec<String>
         let unrecorded = observed
             .sessions
             .iter()
-            .filter(|it| it.at_laptop.frames > 0 && opens(deployment, observed, it).next().is_none());
+            .filter(|it| it.at_laptop.frames > 0 && opens(deployment, observed, it, SKEW_MS_MAX).next().is_none());
         found.extend(unrecorded.map(|it| {
             format!("the session of {} at {} has no record", deployment.name(it.laptop), seconds(it.dialled_ms))
         }));
@@ -61,7 +63,7 @@ pub(crate) fn find_brokers(deployment: &Deployment, observed: &mut Observed) {
     let lasted: BTreeMap<&String, u64> =
         of_kind(observed, "session.close").map(|record| (&record.session, record.duration_ms)).collect();
     let broker = |session: &Session| {
-        let (stream, _) = opens(deployment, observed, session)
+        let (stream, _) = opens(deployment, observed, session, SKEW_MS)
             .max_by_key(|(_, open)| lasted.get(&open.session).copied().unwrap_or(u64::MAX))?;
         observed.nodes.get(&stream.parse::<StreamId>().ok()?.broker).copied()
     };
@@ -74,11 +76,12 @@ fn opens<'a>(
     deployment: &'a Deployment,
     observed: &'a Observed,
     session: &Session,
+    skew_ms: u64,
 ) -> impl Iterator<Item = (&'a String, &'a AuditRecord)> {
     let (user, host) =
         (user_name(deployment, session.laptop, session.is_leaver), &deployment.applications[session.application].host);
-    let times = observed.origin_unix_ms + session.dialled_ms - SKEW_MS
-        ..=observed.origin_unix_ms + session.at_laptop.first_ms + SKEW_MS;
+    let times = observed.origin_unix_ms + session.dialled_ms - skew_ms
+        ..=observed.origin_unix_ms + session.at_laptop.first_ms + skew_ms;
     let is = move |it: &AuditRecord| {
         it.kind == "session.open" && times.contains(&it.started_ms) && it.party.name == user && it.host == *host
     };

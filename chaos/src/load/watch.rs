@@ -95,12 +95,30 @@ pub(super) async fn processes(run: Arc<Run>) {
 
 /// Notes if the machine is too busy for measurements to mean anything.
 pub(super) async fn own_delays(run: Arc<Run>) {
+    let (mut idle, mut idle_at_ms) = (idle_ticks(), run.now_ms());
     loop {
         let due_ms = run.now_ms() + STATUS_INTERVAL.as_millis() as u64;
         sleep(STATUS_INTERVAL).await;
+        let (before, now_ms) = (std::mem::replace(&mut idle, idle_ticks()), run.now_ms());
+        // One tick is within rounding.
+        if idle.zip(before).is_none_or(|(idle, before)| idle > before + 1) {
+            idle_at_ms = now_ms;
+        }
         let mut observed = run.observed.lock();
-        observed.stall_ms = observed.stall_ms.max(run.now_ms().saturating_sub(due_ms));
+        observed.stall_ms = observed.stall_ms.max(now_ms.saturating_sub(due_ms));
+        observed.busy_ms = observed.busy_ms.max(now_ms - idle_at_ms);
     }
+}
+
+/// **Source** proc_stat(5): `idle` and `iowait` of all processors.
+fn idle_ticks() -> Option<u64> {
+    std::fs::read_to_string("/proc/stat")
+        .ok()?
+        .split_whitespace()
+        .skip(4)
+        .take(2)
+        .map(|it| it.parse::<u64>().ok())
+        .sum()
 }
 
 /// Notes which records a broker's journal has, as far as it can be read.

@@ -14,8 +14,6 @@ use crate::sandbox::{Isolation, Job};
 
 /// Violations that are kept for each judge.
 const VIOLATIONS_MAX: usize = 20;
-/// If the run's own process had to wait this long, times prove nothing.
-const STALL_MS_MAX: u64 = 1_000;
 
 /// The result of one scenario. Times are milliseconds since its load began.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
@@ -98,15 +96,13 @@ impl Outcome {
             .iter()
             .filter_map(|it| Some(format!("{}: {}", describe(deployment, it), it.proof.as_ref().err()?)));
         let mut invalid: Vec<String> = unproven.collect();
+        let has_crashed = !observed.panics.is_empty() || !observed.exits.is_empty();
+        let is_timed = |judge: &str| ["hangs", "bounds"].contains(&judge) || judge == "recovery" && !has_crashed;
         let (timed, certain): (Vec<_>, Vec<_>) =
-            judges.iter().filter(|it| it.count > 0).partition(|it| ["hangs", "bounds"].contains(&&*it.judge));
-        let is_late = !timed.is_empty() && observed.stall_ms > STALL_MS_MAX;
-        invalid.extend(is_late.then(|| {
-            format!(
-                "this machine was too busy to measure times: the run itself stood still for {}",
-                seconds(observed.stall_ms)
-            )
-        }));
+            judges.iter().filter(|it| it.count > 0).partition(|it| is_timed(&it.judge));
+        let overload = observed.overload().filter(|_| !timed.is_empty());
+        let is_late = overload.is_some();
+        invalid.extend(overload);
         let verdict = match (certain.is_empty() && (timed.is_empty() || is_late), invalid.is_empty()) {
             (false, _) => Verdict::Violated,
             (true, false) => Verdict::Invalid,

@@ -26,21 +26,26 @@ pub(super) enum Protocol<'a> {
 }
 
 impl<'a> Packet<'a> {
-    /// Parses a packet; none if it is not TCP, UDP or ICMP, or malformed.
+    /// Parses a packet; none if it is malformed, or neither UDP nor unicast TCP or ICMP.
     pub(super) fn parse(bytes: &'a [u8]) -> Option<Self> {
-        let (from, to, protocol, payload): (IpAddress, IpAddress, _, _) = match IpVersion::of_packet(bytes).ok()? {
-            IpVersion::Ipv4 => {
-                let packet = Ipv4Packet::new_checked(bytes).ok()?;
-                // The device is large enough for every packet, so nothing is fragmented.
-                let is_whole = !packet.more_frags() && packet.frag_offset() == 0;
-                let (from, to) = (packet.src_addr().into(), packet.dst_addr().into());
-                is_whole.then_some((from, to, packet.next_header(), packet.payload()))?
-            }
-            IpVersion::Ipv6 => {
-                let packet = Ipv6Packet::new_checked(bytes).ok()?;
-                (packet.src_addr().into(), packet.dst_addr().into(), packet.next_header(), packet.payload())
-            }
-        };
+        let (from, to, protocol, payload): (IpAddress, IpAddress, _, _) =
+            match IpVersion::of_packet(bytes.get(..1)?).ok()? {
+                IpVersion::Ipv4 => {
+                    let packet = Ipv4Packet::new_checked(bytes).ok()?;
+                    // The device is large enough for every packet, so nothing is fragmented.
+                    let is_whole = !packet.more_frags() && packet.frag_offset() == 0;
+                    let (from, to) = (packet.src_addr().into(), packet.dst_addr().into());
+                    is_whole.then_some((from, to, packet.next_header(), packet.payload()))?
+                }
+                IpVersion::Ipv6 => {
+                    let packet = Ipv6Packet::new_checked(bytes).ok()?;
+                    (packet.src_addr().into(), packet.dst_addr().into(), packet.next_header(), packet.payload())
+                }
+            };
+        // A stack cannot have such an address.
+        if protocol != IpProtocol::Udp && !to.is_unicast() {
+            return None;
+        }
         let (ports, protocol) = match protocol {
             IpProtocol::Tcp => {
                 let packet = TcpPacket::new_checked(payload).ok()?;

@@ -273,9 +273,9 @@ fn workloads_reach_what_policy_permits_and_nothing_else() {
     wait("the finding", || said(&sites.deployment.run(&["health"])).contains("gateway `a1` is offline"));
     start_gateway(&mut sites.deployment, "a1");
     let _open = connection(&format!("{crm}:8080"), "crm.internal");
-sites.deployment.signal("a2", Signal::STOP);
+    sites.deployment.signal("a2", Signal::STOP);
     wait("the first one again", || on("a", "curl -sS -m 1 crm.internal:8080").0);
-sites.record("session.close", |record| record["party"]["presenter_name"] == "a2" && record["why"] == "peer_gone");
+    sites.record("session.close", |record| record["party"]["presenter_name"] == "a2" && record["why"] == "peer_gone");
     sites.deployment.signal("a2", Signal::CONT);
 
     // A revoked gateway speaks for nobody.

@@ -730,7 +730,7 @@ mod tests {
             let mut user = user();
             if parse(body.clone(), Resource::User).and_then(|patch| apply_to_user(&mut user, &patch.operations)).is_ok()
             {
-                drop(user_fields(&user));
+                drop(user_fields(user, None));
             }
             let present = || vec![(Id::new(1, 7), json!({ "value": "1-7" }))];
             if let Ok(change) = parse(body, Resource::Group).and_then(|patch| group_change(&patch.operations, present))
