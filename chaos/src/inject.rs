@@ -45,7 +45,12 @@ pub(crate) async fn inject(run: &Run, action: Action, hit: Machines, from: Machi
             sleep(RESTART_PAUSE).await;
         }
     } else if action.is_of_links() {
-        let others = if from == hit { from } else { &from - &hit };
+        // A machine that both lists name belongs to the shorter one, as in `block: brokers` with `from: leader`.
+        let (hit, others) = match (from.is_subset(&hit), from == hit) {
+            (_, true) => (hit, from),
+            (true, false) => (&hit - &from, from),
+            (false, false) => (hit.clone(), &from - &hit),
+        };
         record(run, action, hit.clone(), others.clone(), on_links(&run.lab, action, &hit, &others, lasts)).await;
     } else {
         // A machine has one fault at a time.
