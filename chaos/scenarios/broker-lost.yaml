@@ -4,3 +4,4 @@ faults:
     for: 10s
 expect:
   writes_pause: 4s
+  sessions_pause: 2s

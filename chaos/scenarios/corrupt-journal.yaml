@@ -3,3 +3,5 @@ faults:
   - corrupt: follower
     file: audit
     for: 5s
+expect:
+  sessions_pause: 2s

@@ -3,3 +3,5 @@ faults:
   - cut: leader
     every: 4s
     for: 32s
+expect:
+  sessions_pause: 6s

@@ -5,3 +5,4 @@ faults:
 expect:
   writes_pause: 4s
   other_sessions_pause: 1s
+  sessions_pause: 2s

@@ -5,3 +5,4 @@ faults:
     for: 20s
 expect:
   writes_pause: 4s
+  sessions_pause: 1s

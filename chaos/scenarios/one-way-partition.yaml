@@ -6,3 +6,5 @@ faults:
   - block: leader
     from: brokers
     for: 15s
+expect:
+  sessions_pause: 1s

@@ -8,3 +8,5 @@ faults:
     loss: 5%
     delay: 30ms
     for: 15s
+expect:
+  sessions_pause: 6s

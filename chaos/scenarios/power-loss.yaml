@@ -4,3 +4,4 @@ faults:
     for: 20s
 expect:
   writes_pause: 4s
+  sessions_pause: 6s

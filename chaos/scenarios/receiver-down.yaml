@@ -3,4 +3,4 @@ faults:
   - power_off: receiver
     for: 80s
 expect:
-  other_sessions_pause: 1s
+  sessions_pause: 1s

@@ -2,3 +2,5 @@ about: Writes to the leader's disk do not return.
 faults:
   - stall_disk: leader
     for: 20s
+expect:
+  sessions_pause: 6s

@@ -18,8 +18,7 @@ const BUSY_MS_MAX: u64 = 10_000;
 pub(crate) struct Observed {
     /// When the load began, in milliseconds of Unix time.
     pub(crate) origin_unix_ms: u64,
-    /// False if the links were proxies, which acknowledge whatever they are sent.
-    pub(crate) has_packets: bool,
+
     pub(crate) faults: Vec<Injected>,
     pub(crate) sessions: Vec<Session>,
     pub(crate) requests: Vec<Request>,
@@ -93,6 +92,8 @@ pub(crate) struct Session {
     pub(crate) connector: Option<usize>,
     /// Known from its audit record.
     pub(crate) broker: Option<usize>,
+    /// The brokers that it has moved to, in order.
+    pub(crate) moved_to: Vec<usize>,
     pub(crate) at_laptop: SessionEnd,
     pub(crate) at_application: SessionEnd,
 }
@@ -104,6 +105,11 @@ pub(crate) enum Side {
 }
 
 impl Session {
+    /// The brokers that have carried it.
+    pub(crate) fn brokers(&self) -> impl Iterator<Item = usize> {
+        self.broker.into_iter().chain(self.moved_to.iter().copied())
+    }
+
     pub(crate) fn end(&self, side: Side) -> &SessionEnd {
         if side == Side::Laptop { &self.at_laptop } else { &self.at_application }
     }
@@ -262,6 +268,8 @@ pub(crate) struct AuditRecord {
     pub(crate) host: String,
     pub(crate) started_ms: u64,
     pub(crate) duration_ms: u64,
+    /// Of a move.
+    pub(crate) decided_ms: u64,
     pub(crate) position: Option<Id>,
     /// Of a gap: the stream, and the first and last record that are missing.
     pub(crate) stream: String,

@@ -93,11 +93,7 @@ async fn carry_out(job: &Job, scenario: &Scenario, deployment: Deployment, dir: 
     let directory = lab.provision(&job.policy).await.context("cannot start the deployment")?;
     let origin_unix_ms = SystemTime::now().duration_since(UNIX_EPOCH)?.as_millis() as u64;
     let run = Arc::new(Run {
-        observed: Mutex::new(Observed {
-            origin_unix_ms,
-            has_packets: lab.network.has_packets(),
-            ..Observed::default()
-        }),
+        observed: Mutex::new(Observed { origin_unix_ms, ..Observed::default() }),
         faulty: lab.services.iter().map(|_| tokio::sync::Mutex::default()).collect(),
         plain: selvedge_proto::http_client::plain().timeout(Duration::from_secs(1)).build()?,
         stop: CancellationToken::new(),

@@ -4,21 +4,21 @@
 use std::io;
 use std::time::Duration;
 
-use selvedge_link::contact::Contact;
-use selvedge_link::{dial, end, metrics, trace};
+use selvedge_link::{dial, end, metrics, resume, trace};
 use selvedge_proto::control::{OpenRefused, Opened};
-use selvedge_proto::frame::{FRAME_VERSION, Frame, SessionCode, Start, Transport, write_frame};
+use selvedge_proto::frame::{FRAME_VERSION, Frame, RESUMABLE, SessionCode, Start, Transport, write_frame};
 use selvedge_proto::identity::Kind;
 use selvedge_proto::tls;
 use selvedge_types::name::Host;
 use tokio::net::TcpStream;
-use tokio::sync::watch;
+
 use tokio::time::{Instant, sleep, timeout};
 use tokio_rustls::client::TlsStream;
 use tracing::{Instrument as _, debug, debug_span, info_span};
 
+use super::hop::Hop;
 use super::source::{Begun, Verdict, Wish};
-use super::{Client, Error, Source, Tunnel};
+use super::{Client, Error, Source, Tunnel, moves};
 
 /// Time limit for one broker, which tries two connectors for 2 s each.
 const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(6);
@@ -54,8 +54,8 @@ pub(super) async fn open(
     if port == 0 {
         return Err(no_such_name());
     }
-    let lane = if client.2.is_empty() { client.lane() } else { Some(format!("{name}:{port}")) };
-    let outcome = retried(client, lane, |avoid| once(client, &name, port, transport, program, avoid)).await;
+    let outcome =
+        retried(client, lane(client, &name, port), |avoid| once(client, &name, port, transport, program, avoid)).await;
     let code = match &outcome {
         Ok(_) => "opened",
         Err(Error::NoSuchName { .. }) => "no_such_name",
@@ -66,6 +66,11 @@ pub(super) async fn open(
         ::metrics::counter!(metrics::SESSIONS_ENDED, "code" => code).increment(1);
     }
     outcome
+}
+
+/// With whom a request for a session takes turns.
+pub(super) fn lane(client: &Client, host: &str, port: u16) -> Option<String> {
+    if client.2.is_empty() { client.lane() } else { Some(format!("{host}:{port}")) }
 }
 
 /// Repeats a request while brokers are busy, and at another broker if one fails. `once` gets the broker to avoid.
@@ -139,18 +144,30 @@ async fn once(
         program: program.map(str::to_owned),
         source: client.source_text(),
         grant: client.2.to_vec(),
+        resumable: true,
+        resume: None,
     };
-    attempt(client, &wish, transport, avoid).instrument(span).await
+    let opening = async { start(client, &wish, transport, attempt(client, &wish, avoid).await?).await };
+    opening.instrument(span).await
 }
 
-async fn attempt(client: &Client, wish: &Wish, transport: Transport, avoid: Option<u64>) -> Result<Tunnel, Failure> {
+/// A hop at whose other end is the connector that the broker has named.
+pub(super) struct Joined {
+    pub(super) node: u64,
+    pub(super) session: u128,
+    pub(super) opened: Opened,
+    pub(super) hop: TlsStream<TcpStream>,
+}
+
+/// Asks one broker for a hop.
+pub(super) async fn attempt(client: &Client, wish: &Wish, avoid: Option<u64>) -> Result<Joined, Failure> {
     let begun = match client.source().await.map_err(Failure::Final)? {
         Source::Own(own) => own.begin(wish, avoid).await,
         Source::Guest => client.guest().await.map_err(Failure::Final)?.begin(wish, avoid).await,
     };
     let begun = begun.map_err(Failure::Final)?;
     let node = begun.broker.node;
-    match timeout(ATTEMPT_TIMEOUT, join(client, wish, transport, begun)).await {
+    match timeout(ATTEMPT_TIMEOUT, join(client, wish, begun)).await {
         Ok(outcome) => outcome,
         Err(_) => Err(Failure::Retry(node, Error::TimedOut(wish.host.clone()))),
     }
@@ -162,7 +179,7 @@ enum Met {
     Not(Verdict),
 }
 
-async fn join(client: &Client, wish: &Wish, transport: Transport, begun: Begun) -> Result<Tunnel, Failure> {
+async fn join(client: &Client, wish: &Wish, begun: Begun) -> Result<Joined, Failure> {
     let Begun { broker, ticket, mut answer } = begun;
     let node = broker.node;
     let session_error = |code| Error::Session { host: wish.host.clone(), code };
@@ -194,8 +211,16 @@ async fn join(client: &Client, wish: &Wish, transport: Transport, begun: Begun) 
         Met::Opened(opened, Ok(hop)) => (opened, hop),
         Met::Opened(opened, Err(error)) => {
             debug!(%error, "end-to-end handshake failed");
-            answer.report(opened.session, SessionCode::HandshakeFailed);
+            if wish.resume.is_none() {
+                answer.report(opened.session, SessionCode::HandshakeFailed);
+            }
             return Err(Failure::Retry(node, session_error(SessionCode::HandshakeFailed)));
+        }
+        // Another broker may reach the connector of a session that exists.
+        Met::Not(Verdict::Refused(refused))
+            if wish.resume.is_some() && refused.code == SessionCode::Unavailable as u32 =>
+        {
+            return Err(Failure::Retry(node, Error::Unavailable(wish.host.clone())));
         }
         Met::Not(Verdict::Refused(refused)) => return Err(refusal(&wish.host, node, &refused)),
         Met::Not(_) => {
@@ -203,37 +228,37 @@ async fn join(client: &Client, wish: &Wish, transport: Transport, begun: Begun) 
             return Err(Failure::Retry(node, Error::Detached(reason)));
         }
     };
-    finish(wish, transport, opened, *hop, client.contact(node)).await.map_err(|(session, code)| {
-        answer.report(session, code);
-        Failure::Final(session_error(code))
-    })
+    let is_expected = tls::peer_of(hop.get_ref().1).is_ok_and(|peer| peer.id.to_string() == opened.connector)
+        && wish
+            .resume
+            .as_ref()
+            .is_none_or(|resume| (&resume.connector, &resume.session) == (&opened.connector, &opened.session));
+    let code = match <[u8; 16]>::try_from(opened.session.as_slice()).map(u128::from_be_bytes) {
+        Ok(session) if is_expected => return Ok(Joined { node, session, opened, hop: *hop }),
+        Ok(_) => SessionCode::WrongPeer,
+        Err(_) => SessionCode::ProtocolError,
+    };
+    answer.report(opened.session, code);
+    Err(Failure::Final(session_error(code)))
 }
 
-/// Checks that the expected connector answered, and sends `Start`.
-async fn finish(
-    wish: &Wish,
-    transport: Transport,
-    opened: Opened,
-    mut hop: TlsStream<TcpStream>,
-    contact: watch::Receiver<Contact>,
-) -> Result<Tunnel, (Vec<u8>, SessionCode)> {
-    let Ok(session) = <[u8; 16]>::try_from(opened.session.as_slice()).map(u128::from_be_bytes) else {
-        return Err((opened.session, SessionCode::ProtocolError));
-    };
+/// Sends `Start` on a session's first hop.
+async fn start(client: &Client, wish: &Wish, transport: Transport, joined: Joined) -> Result<Tunnel, Failure> {
+    let Joined { node, session, opened, mut hop } = joined;
     tracing::Span::current().record("session", tracing::field::display(format_args!("{session:032x}")));
-    let is_expected = tls::peer_of(hop.get_ref().1).is_ok_and(|peer| peer.id.to_string() == opened.connector);
-    if !is_expected {
-        return Err((opened.session, SessionCode::WrongPeer));
-    }
+    let secret = resume::secret(hop.get_ref().1).filter(|_| opened.hold_ms > 0);
+    let features = if secret.is_some() { RESUMABLE } else { 0 };
     let start =
-        Start { version: FRAME_VERSION, session, transport, host: wish.host.clone(), port: wish.port, features: 0 };
-    match write_frame(&mut hop, &Frame::Start(start)).await {
-        Ok(()) => Ok(Tunnel::new(hop, session, contact)),
-        Err(error) => {
-            debug!(%error, "cannot send `Start`");
-            Err((opened.session, SessionCode::PeerGone))
-        }
+        Start { version: FRAME_VERSION, session, transport, host: wish.host.clone(), port: wish.port, features };
+    if let Err(error) = write_frame(&mut hop, &Frame::Start(start)).await {
+        debug!(%error, "cannot send `Start`");
+        return Err(Failure::Final(Error::Session { host: wish.host.clone(), code: SessionCode::PeerGone }));
     }
+    let hop = Hop::new(hop, session, client.contact(node));
+    Ok(match secret {
+        Some(secret) => Tunnel::new(moves::begin(client, wish.clone(), session, &opened, secret, node, hop), session),
+        None => Tunnel::new(hop, session),
+    })
 }
 
 pub(super) fn refusal(host: &str, node: u64, refused: &OpenRefused) -> Failure {

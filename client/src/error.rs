@@ -150,6 +150,7 @@ fn cause(code: SessionCode) -> &'static str {
         SessionCode::HopTimeout => "the connection to the broker took too long",
         SessionCode::BrokerDraining | SessionCode::Stale => "the broker accepts no sessions now",
         SessionCode::ConnectorDraining => "the connector is shutting down",
+
         code => code.as_str(),
     }
 }

@@ -12,8 +12,10 @@ mod endings;
 mod error;
 pub mod forward;
 mod front;
+mod hop;
 pub mod local;
 mod login;
+mod moves;
 mod os;
 mod pac;
 mod ping;
@@ -74,6 +76,9 @@ const GUEST_TIMEOUT: Duration = Duration::from_secs(5);
 /// How long to wait for a broker to say why a session ended; it may first ask the connector.
 const ENDING_TIMEOUT: Duration = Duration::from_secs(2);
 
+/// How long a client that stops waits for the last frames of its sessions to leave.
+const STOP_TIMEOUT: Duration = Duration::from_secs(2);
+
 /// How to start a client.
 #[derive(Clone, Debug)]
 pub struct Options {
@@ -103,11 +108,15 @@ struct Inner {
     source: Mutex<Source>,
     hop: Mutex<HopTls>,
     contacts: contacts::Contacts,
+    /// Why this process has given up resuming sessions.
+    given_up: endings::Endings,
     finding: tokio::sync::Mutex<()>,
     programs: os::Programs,
     turns: Turns,
     /// For a portal's questions about grants, which anybody can cause.
     visits: Turns,
+    /// The tasks that carry resumable sessions.
+    carriers: tokio_util::task::TaskTracker,
     shutdown: CancellationToken,
 }
 
@@ -246,10 +255,12 @@ impl Client {
                 source,
                 hop,
                 contacts: contacts::Contacts::default(),
+                given_up: endings::Endings::default(),
                 finding,
                 programs,
                 turns,
                 visits: Turns::default(),
+                carriers: tokio_util::task::TaskTracker::new(),
                 shutdown,
             }),
             None,
@@ -345,14 +356,23 @@ impl Client {
 
     /// Finds out why a session broke off, in words for the user.
     pub(crate) async fn ending(&self, session: u128) -> String {
-        let told = async {
+        let reason = timeout(ENDING_TIMEOUT, self.told_ending(session)).await.ok().flatten();
+        reason.unwrap_or_else(|| "the connection to the broker was lost".to_owned())
+    }
+
+    /// Waits until it is known why a session has ended; `None` if this process cannot find out.
+    async fn told_ending(&self, session: u128) -> Option<String> {
+        let by_broker = async {
             match self.source().await.ok()? {
                 Source::Own(own) => Some(own.endings.of(session).await),
                 Source::Guest => self.guest().await.ok()?.ending(session).await.ok(),
             }
         };
-        let reason = timeout(ENDING_TIMEOUT, told).await.ok().flatten();
-        reason.unwrap_or_else(|| "the connection to the broker was lost".to_owned())
+        tokio::select! {
+            biased;
+            reason = self.0.given_up.of(session) => Some(reason),
+            reason = by_broker => reason,
+        }
     }
 
     /// Resolves a host. A name in a zone gets an address made up by the brokers, if the name exists for this user; an
@@ -483,9 +503,12 @@ impl Client {
         self.status().await
     }
 
-    /// Ends the control streams if they belong to this client. Open sessions continue.
+    /// Ends the control streams if they belong to this client, and resets resumable sessions, so that no connector holds them.
     pub async fn stop(&self) {
         self.0.shutdown.cancel();
+        self.0.carriers.close();
+        // The connector then holds what is left until its hold time is over.
+        let _ = timeout(STOP_TIMEOUT, self.0.carriers.wait()).await;
         let source = self.0.source.lock().clone();
         if let Source::Own(own) = source {
             own.stopped().await;

@@ -20,7 +20,7 @@ use prost::Message as _;
 use rustix::fs::{FlockOperation, flock};
 use selvedge_link::contact::Contact;
 use selvedge_link::state::lock_path;
-use selvedge_proto::control::{Broker, OpenRefused, Opened, QueryAnswer, RecordType};
+use selvedge_proto::control::{Broker, OpenRefused, Opened, QueryAnswer, RecordType, Resume};
 use selvedge_proto::hello::Ticket;
 use serde::{Deserialize, Serialize};
 use tokio::io::{AsyncBufReadExt as _, AsyncReadExt as _, AsyncWriteExt as _, BufReader};
@@ -57,16 +57,9 @@ pub(super) fn path(dir: &Path) -> PathBuf {
 #[derive(Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 enum Question {
-    Open {
-        host: String,
-        port: u16,
-        transport: u32,
-        traceparent: String,
-        initiator: String,
-        avoid: Option<u64>,
-        #[serde(default)]
-        program: Option<String>,
-    },
+    Open(Opening),
+    /// With an encoded `Resume`. Earlier clients do not understand it.
+    Resume(Opening, Vec<u8>),
     Why {
         host: String,
         port: u16,
@@ -105,6 +98,20 @@ enum Question {
 }
 
 #[derive(Serialize, Deserialize)]
+struct Opening {
+    host: String,
+    port: u16,
+    transport: u32,
+    traceparent: String,
+    initiator: String,
+    avoid: Option<u64>,
+    #[serde(default)]
+    program: Option<String>,
+    #[serde(default)]
+    resumable: bool,
+}
+
+#[derive(Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 enum Reply {
     /// Where to open the hop, and the ticket for it.
@@ -118,6 +125,10 @@ enum Reply {
     Opened {
         session: String,
         connector: String,
+        #[serde(default)]
+        hold_ms: u64,
+        #[serde(default)]
+        started_ms: u64,
     },
     Refused {
         code: u32,
@@ -259,37 +270,37 @@ async fn answer(own: &Arc<Own>, places: &Semaphore, stream: UnixStream) -> io::R
                 Err(error) => Reply::Failed(error.to_string()),
             }
         }
-        Question::Open { host, port, transport, traceparent, initiator, avoid, program } => {
-            let wish = Wish {
-                host,
-                port,
-                transport,
-                traceparent,
-                initiator,
-                program,
-                source: String::new(),
-                grant: Vec::new(),
-            };
-            match own.begin(&wish, avoid).await {
-                Ok(Begun { broker, ticket, mut answer }) => {
-                    let Broker { node, name, host, edge, .. } = broker;
-                    let lane = Reply::Lane { node, name, host, edge, ticket: hex::encode(ticket.as_bytes()) };
-                    write(&mut stream, &lane).await?;
-                    match answer.verdict().await {
-                        Verdict::Opened(opened) => {
-                            Reply::Opened { session: hex::encode(opened.session), connector: opened.connector }
-                        }
-                        Verdict::Refused(OpenRefused { code, denial, retry_after_ms, remedy, .. }) => {
-                            Reply::Refused { code, denial, retry_after_ms, remedy }
-                        }
-                        Verdict::Lost => Reply::Lost,
-                    }
-                }
-                Err(error) => Reply::Failed(error.to_string()),
-            }
-        }
+        Question::Open(opening) => open(own, opening, None, &mut stream).await?,
+        Question::Resume(opening, resume) => open(own, opening, Some(Resume::decode(&*resume)?), &mut stream).await?,
     };
     write(&mut stream, &reply).await
+}
+
+/// Tells the guest where to open its hop, and returns the broker's answer.
+async fn open(
+    own: &Arc<Own>,
+    opening: Opening,
+    resume: Option<Resume>,
+    stream: &mut BufReader<UnixStream>,
+) -> io::Result<Reply> {
+    let Opening { host, port, transport, traceparent, initiator, avoid, program, resumable } = opening;
+    let (source, grant) = (String::new(), Vec::new());
+    let wish = Wish { host, port, transport, traceparent, initiator, program, source, grant, resumable, resume };
+    let Begun { broker, ticket, mut answer } = match own.begin(&wish, avoid).await {
+        Ok(begun) => begun,
+        Err(error) => return Ok(Reply::Failed(error.to_string())),
+    };
+    let Broker { node, name, host, edge, .. } = broker;
+    write(stream, &Reply::Lane { node, name, host, edge, ticket: hex::encode(ticket.as_bytes()) }).await?;
+    Ok(match answer.verdict().await {
+        Verdict::Opened(Opened { session, connector, hold_ms, started_ms, .. }) => {
+            Reply::Opened { session: hex::encode(session), connector, hold_ms, started_ms }
+        }
+        Verdict::Refused(OpenRefused { code, denial, retry_after_ms, remedy, .. }) => {
+            Reply::Refused { code, denial, retry_after_ms, remedy }
+        }
+        Verdict::Lost => Reply::Lost,
+    })
 }
 
 /// Reports the contact to a broker until the guest closes the connection.
@@ -368,8 +379,12 @@ impl Guest {
     }
 
     pub(super) async fn begin(mut self, wish: &Wish, avoid: Option<u64>) -> Result<Begun, Error> {
-        let Wish { host, port, transport, traceparent, initiator, program, .. } = wish.clone();
-        let question = Question::Open { host, port, transport, traceparent, initiator, avoid, program };
+        let Wish { host, port, transport, traceparent, initiator, program, resumable, resume, .. } = wish.clone();
+        let opening = Opening { host, port, transport, traceparent, initiator, avoid, program, resumable };
+        let question = match resume {
+            Some(resume) => Question::Resume(opening, resume.encode_to_vec()),
+            None => Question::Open(opening),
+        };
         match self.ask(&question).await? {
             Reply::Lane { node, name, host, edge, ticket } => {
                 let ticket = hex::decode(ticket).ok().and_then(|bytes| Ticket::from_bytes(&bytes)).ok_or_else(odd)?;
@@ -439,9 +454,9 @@ impl Guest {
 
     pub(super) async fn verdict(&mut self) -> Verdict {
         match read(&mut self.stream).await {
-            Ok(Reply::Opened { session, connector }) => {
+            Ok(Reply::Opened { session, connector, hold_ms, started_ms }) => {
                 let session = hex::decode(session).unwrap_or_default();
-                Verdict::Opened(Opened { session, connector, ..Opened::default() })
+                Verdict::Opened(Opened { session, connector, hold_ms, started_ms, ..Opened::default() })
             }
             Ok(Reply::Refused { code, denial, retry_after_ms, remedy }) => {
                 Verdict::Refused(OpenRefused { code, denial, retry_after_ms, remedy, ..OpenRefused::default() })

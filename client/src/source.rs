@@ -10,7 +10,8 @@ use selvedge_link::end::End;
 use selvedge_link::stream::{Answer, Event, Link};
 use selvedge_link::streams::Links;
 use selvedge_proto::control::{
-    Broker, Cut, HopFailed, Open, OpenRefused, Opened, Query, QueryAnswer, RecordType, Resolve, Why, from_end,
+    Broker, Cut, HopFailed, MoveReason, Open, OpenRefused, Opened, Query, QueryAnswer, RecordType, Resolve, Resume,
+    Why, from_end,
 };
 use selvedge_proto::frame::SessionCode;
 use selvedge_proto::hello::Ticket;
@@ -29,6 +30,10 @@ use super::{Error, Plea, Resolved, Status, posture};
 
 /// How long an attempt waits for a control stream.
 const ATTACH_TIMEOUT: Duration = Duration::from_secs(5);
+/// How long it waits for a stream to a broker in the segment's regions.
+const ELSEWHERE_TIMEOUT: Duration = Duration::from_secs(2);
+/// How long an attempt to resume a session waits for a control stream; it is repeated.
+const RESUME_TIMEOUT: Duration = Duration::from_secs(2);
 /// How long an attempt waits for a ticket.
 const TICKET_TIMEOUT: Duration = Duration::from_secs(2);
 /// How long to wait for the private zones.
@@ -56,6 +61,10 @@ pub(super) struct Wish {
     pub(super) source: String,
     /// That browser's grant.
     pub(super) grant: Vec<u8>,
+    /// The process that opens the hop can resume the session.
+    pub(super) resumable: bool,
+    /// The session to continue, instead of opening one.
+    pub(super) resume: Option<Resume>,
 }
 
 /// A requested session: where to open its hop, and the pending answer.
@@ -93,6 +102,12 @@ impl Waiting {
                     if refused.code == SessionCode::BrokerDraining as u32 {
                         // A draining broker tells every end, but this answer may arrive first.
                         link.leave();
+                    }
+                    if refused.elsewhere != 0 {
+                        own.remember(target.clone(), refused.elsewhere);
+                        let attached = own.links.pick(|_| own.links.to(refused.elsewhere));
+                        // Otherwise the next attempt goes to any other broker.
+                        let _ = timeout(ELSEWHERE_TIMEOUT, attached).await;
                     }
                     Verdict::Refused(refused)
                 }
@@ -162,7 +177,8 @@ impl Own {
         tokio::spawn(async move {
             while let Some((link, event)) = happened.recv().await {
                 let (Event::Cut(Cut { session, reason, .. }), Some(own)) = (event, hearing.upgrade()) else { continue };
-                if is_gateway {
+                // One with a reason is about a session through a connector.
+                if is_gateway && reason.is_empty() {
                     tokio::spawn(async move { own.cuts.cut(&link, session).await });
                 } else if let Ok(session) = session.try_into() {
                     own.endings.put(u128::from_be_bytes(session), reason);
@@ -192,6 +208,9 @@ impl Own {
 
     /// Requests a session on the best stream, or on another one if that stream fails before the request is sent.
     pub(super) async fn begin(self: &Arc<Self>, wish: &Wish, avoid: Option<u64>) -> Result<Begun, Error> {
+        if let Some(resume) = &wish.resume {
+            return self.begin_on(&self.link_to_resume(wish, resume, avoid).await?, wish).await;
+        }
         let link = self.link(&wish.host, wish.port, avoid).await?;
         match self.begin_on(&link, wish).await {
             Err(error) if avoid.is_none() => {
@@ -221,6 +240,8 @@ impl Own {
                     initiator: wish.initiator.clone(),
                     source: wish.source.clone(),
                     grant: wish.grant.clone(),
+                    resumable: wish.resumable,
+                    resume: wish.resume.clone(),
                 })
             })
             .map_err(|error| Error::Detached(error.to_string()))?;
@@ -339,6 +360,30 @@ impl Own {
             return Ok(link);
         }
         timeout(ATTACH_TIMEOUT, self.links.any(avoid)).await.map_err(|_| self.detached())
+    }
+
+    /// The stream on which to resume a session. That to `avoid` comes last.
+    async fn link_to_resume(&self, wish: &Wish, resume: &Resume, avoid: Option<u64>) -> Result<Arc<Link>, Error> {
+        if let Some(session) = resume.session.as_slice().try_into().ok().filter(|_| self.links.is_expelled()) {
+            // No broker will say so, because none talks to this end.
+            self.endings.put(u128::from_be_bytes(session), "access ended".to_owned());
+            return Err(self.detached());
+        }
+        let reason = resume.reason();
+        let remembered = self.better.lock().get(&(wish.host.clone(), wish.port)).copied();
+        let draining = self.links.to(resume.from).filter(|_| reason == MoveReason::BrokerDraining);
+        let pick = |usable: Vec<Arc<Link>>| {
+            let leaves =
+                matches!(reason, MoveReason::BrokerDraining | MoveReason::LeaseEnding | MoveReason::BetterPath);
+            let able = usable.into_iter().filter(|link| link.resumes && !(leaves && link.broker.node == resume.from));
+            able.min_by_key(|link| {
+                // In a rolling upgrade, a broker that was started after the draining one has had its turn.
+                let may_be_next = draining.as_ref().is_some_and(|draining| link.started_ms <= draining.started_ms);
+                let is_best = reason != MoveReason::BetterPath && Some(link.broker.node) == remembered;
+                (Some(link.broker.node) == avoid, link.is_lease_ending(), may_be_next, !is_best)
+            })
+        };
+        timeout(RESUME_TIMEOUT, self.links.pick(pick)).await.map_err(|_| self.detached())
     }
 
     fn remember(&self, target: (String, u16), better: u64) {

@@ -5,8 +5,10 @@
 
 mod config;
 mod health;
+mod held;
 mod parked;
 mod query;
+mod reports;
 mod role;
 mod session;
 #[cfg(test)]
@@ -108,6 +110,8 @@ struct Entry {
     done: CancellationToken,
     /// The application's address, once it is connected.
     address: Arc<OnceLock<SocketAddr>>,
+    /// Set if it can outlive its hop.
+    held: Option<Arc<held::Held>>,
 }
 
 /// State shared by all sessions of a connector.
@@ -122,6 +126,7 @@ struct Role {
     /// The brokers' IP addresses, by advertised address.
     brokers: ArcSwap<BTreeMap<String, Vec<IpAddr>>>,
     sessions: Mutex<HashMap<u128, Entry>>,
+    endings: reports::Endings,
     acceptor: Mutex<(Arc<Identity>, TlsAcceptor)>,
 }
 
@@ -133,6 +138,7 @@ impl Role {
             acceptor: Mutex::new((identity, acceptor)),
             brokers: ArcSwap::from_pointee(BTreeMap::new()),
             sessions: Mutex::new(HashMap::new()),
+            endings: reports::Endings::default(),
             parked: Parked::new(config.parked_hops),
             health: Health::default(),
             config: ArcSwap::from_pointee(config),
@@ -153,6 +159,12 @@ impl Role {
                 },
             };
             match event {
+                Event::Dial(dial) if dial.leg.as_ref().is_some_and(|leg| leg.resumes) => {
+                    tasks.spawn(session::run(self.clone(), link, *dial));
+                }
+                Event::Check(check) => {
+                    tasks.spawn(reports::answer(self.clone(), link, check));
+                }
                 Event::Dial(dial) => {
                     let is_full = self.sessions.lock().len() >= self.config.load().sessions_max;
                     if is_full {
@@ -167,7 +179,8 @@ impl Role {
                     let _ = link.try_send(from_end::Message::DialAnswer(refusal));
                 }
                 Event::Cut(cut) => {
-                    let entry = session_id(&cut.session).and_then(|id| self.sessions.lock().get(&id).cloned());
+                    let entry = session_id(&cut.session).and_then(|id| self.entry(id));
+                    let entry = entry.filter(|entry| entry.held.as_ref().is_none_or(|held| held.takes(&cut)));
                     let code = SessionCode::from_wire(i32::try_from(cut.code).unwrap_or(0));
                     debug!(%code, found = entry.is_some(), "received `Cut`");
                     let done = from_end::Message::CutDone(CutDone { session: cut.session });
@@ -263,12 +276,16 @@ impl Role {
         Ok(cached.1.clone())
     }
 
-    fn enter(&self, session: u128) -> Option<Entry> {
+    fn entry(&self, session: u128) -> Option<Entry> {
+        self.sessions.lock().get(&session).cloned()
+    }
+
+    fn enter(&self, session: u128, held: Option<Arc<held::Held>>) -> Option<Entry> {
         let mut sessions = self.sessions.lock();
         if sessions.contains_key(&session) {
             return None;
         }
-        let entry = Entry::default();
+        let entry = Entry { held, ..Entry::default() };
         sessions.insert(session, entry.clone());
         ::metrics::gauge!(metrics::SESSIONS).set(sessions.len() as f64);
         Some(entry)

@@ -7,13 +7,15 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
-use selvedge_link::copy::{self, Counts, Ended, Limits};
+use selvedge_link::copy::{self, Counts, Ended, Limits, Side};
 use selvedge_link::end::Fenced;
 use selvedge_link::stream::Link;
 use selvedge_link::udp;
-use selvedge_link::{clock, contact, dial, metrics, trace};
-use selvedge_proto::control::{Dial, DialAnswer, HopFailed, SessionEnded, from_end};
-use selvedge_proto::frame::{FRAME_VERSION, Frame, SessionCode, Start, Started, Transport, read_frame, write_frame};
+use selvedge_link::{clock, contact, dial, metrics, resume, trace};
+use selvedge_proto::control::{Dial, DialAnswer, HopFailed, Leg, LegTaken, SessionEnded, from_end};
+use selvedge_proto::frame::{
+    FRAME_VERSION, Frame, RESUMABLE, SessionCode, Start, Started, Transport, read_frame, write_frame,
+};
 use selvedge_proto::hello::Ticket;
 use selvedge_proto::identity::SpiffeId;
 use selvedge_proto::tls;
@@ -23,7 +25,8 @@ use tokio::time::timeout;
 use tokio_rustls::server::TlsStream;
 use tracing::{Instrument as _, debug, debug_span, info_span, warn};
 
-use super::{Entry, Role, parked, session_id};
+use super::held::{self, Arrival, Held};
+use super::{Entry, Role, parked, reports, session_id};
 
 /// Longest time for opening the application and the hop, whatever deadline the broker sets.
 const READY_MAX: Duration = Duration::from_secs(2);
@@ -49,27 +52,28 @@ async fn serve(role: Arc<Role>, link: Arc<Link>, dial: Dial) {
             return refuse(&link, session, SessionCode::ProtocolError).await;
         }
     };
-    let Some(entry) = role.enter(request.session) else {
+    if let Some(leg) = request.leg.as_ref().filter(|leg| leg.resumes) {
+        return continue_session(&role, &link, &request, leg).await;
+    }
+    let held = request.leg.clone().map(|leg| Held::new(&request, leg));
+    let Some(entry) = role.enter(request.session, held) else {
         return refuse(&link, session, SessionCode::ProtocolError).await;
     };
-    let fence = role.end.fence(request.broker);
-    fence.open_by_dial(clock::boot_ms(), request.lease_left_ms);
-    let fence = fence.enter();
-    if role.links.to(request.broker).is_none() {
-        role.links.demand(request.broker);
-    }
-    let counts = Counts::default();
+    let own_counts = Counts::default();
+    let counts = entry.held.as_ref().map_or(&own_counts, |held| &held.counts);
     // `join` closes everything the session holds before `leave` reports it as done.
-    let outcome = join(&role, &link, &request, &entry, &fence, &counts).await;
+    let outcome = join(&role, &link, &request, &entry, counts).await;
+    let last = entry.held.as_ref().zip(outcome.ended()).map(|(held, code)| role.endings.add(held, code));
     role.leave(request.session, &entry);
-    drop(fence);
-
     let (up, down) = (counts.back.load(Ordering::Relaxed), counts.forth.load(Ordering::Relaxed));
     ::metrics::counter!(metrics::BYTES, "direction" => "up").increment(up);
     ::metrics::counter!(metrics::BYTES, "direction" => "down").increment(down);
     let code = outcome.code();
     ::metrics::counter!(metrics::SESSIONS_ENDED, "code" => code.as_str()).increment(1);
     debug!(%code, up, down, "session ended");
+    if let Some(last) = last {
+        return reports::tell_end(&role, last).await;
+    }
     let told = match outcome {
         Outcome::Ended(code) => {
             let code = code as u32;
@@ -81,6 +85,42 @@ async fn serve(role: Arc<Role>, link: Arc<Link>, dial: Dial) {
     let link = role.links.to(request.broker).unwrap_or(link);
     // Fails only if the stream has ended.
     let _ = link.send(told).await;
+}
+
+/// Counts a leg for its broker's fence, and keeps a stream to that broker.
+fn enter_fence(role: &Role, request: &Request) -> Fenced {
+    let fence = role.end.fence(request.broker);
+    fence.open_by_dial(clock::boot_ms(), request.lease_left_ms);
+    let fence = fence.enter();
+    if role.links.to(request.broker).is_none() {
+        role.links.demand(request.broker);
+    }
+    fence
+}
+
+/// Gives a session that this connector has a new hop, once its client has proved itself there.
+async fn continue_session(role: &Role, link: &Link, request: &Request, leg: &Leg) {
+    let answer = DialAnswer { session: request.session.to_be_bytes().to_vec(), leg: leg.id, ..DialAnswer::default() };
+    let ready = async {
+        let held = role.entry(request.session).and_then(|entry| entry.held).ok_or(SessionCode::NotHeld)?;
+        let offer = held.offer(request, leg).ok_or(SessionCode::NotHeld)?;
+        let fence = enter_fence(role, request);
+        let hop = timeout(request.ready, hop(role, request)).await.unwrap_or(Err(SessionCode::HopTimeout))?;
+        Ok::<_, SessionCode>((held, offer, fence, hop))
+    };
+    let ready = ready.await;
+    let answer = match &ready {
+        Ok((held, ..)) => DialAnswer { address: held.address(), taken: Some(held.taken()), ..answer },
+        Err(code) => DialAnswer { code: *code as u32, ..answer },
+    };
+    // Fails only if the stream has ended.
+    let _ = link.send(from_end::Message::DialAnswer(answer)).await;
+    let Ok((held, _offer, fence, hop)) = ready else { return };
+    let is_expected = |frame: &Frame| matches!(frame, Frame::Resume { session, secret } if *session == request.session && held.has_secret(secret));
+    match accept(role, request, hop, is_expected).await {
+        Ok(hop) => held.arrive(Arrival::new(request, leg.clone(), hop, fence)).await,
+        Err(code) => debug!(%code, "a session was not resumed"),
+    }
 }
 
 enum Outcome {
@@ -95,6 +135,10 @@ enum Outcome {
 }
 
 impl Outcome {
+    fn ended(&self) -> Option<SessionCode> {
+        if let Self::Ended(code) = self { Some(*code) } else { None }
+    }
+
     fn code(&self) -> SessionCode {
         match self {
             Self::NotReady(code) | Self::NotJoined(code) | Self::Ended(code) => *code,
@@ -104,20 +148,21 @@ impl Outcome {
 }
 
 /// A parsed `Dial`.
-struct Request {
-    session: u128,
+pub(super) struct Request {
+    pub(super) session: u128,
     ticket: Ticket,
     is_parked: bool,
     /// Node ID. Nothing else that a `Dial` says about the broker is trusted: see [`selvedge_link::end::End::listed`].
-    broker: u64,
-    host: Host,
-    port: u16,
-    transport: Transport,
-    presenter: SpiffeId,
+    pub(super) broker: u64,
+    pub(super) host: Host,
+    pub(super) port: u16,
+    pub(super) transport: Transport,
+    pub(super) presenter: SpiffeId,
     lease_left_ms: u64,
     ready: Duration,
-    idle: Option<Duration>,
+    pub(super) idle: Option<Duration>,
     is_on_internet: bool,
+    leg: Option<Leg>,
 }
 
 impl Request {
@@ -140,6 +185,7 @@ impl Request {
             ready: if deadline.is_zero() { READY_MAX } else { deadline.min(READY_MAX) },
             idle: (dial.idle_ms > 0).then(|| Duration::from_millis(dial.idle_ms)),
             is_on_internet: dial.internet,
+            leg: dial.leg,
         })
     }
 
@@ -147,17 +193,31 @@ impl Request {
         start.session == self.session
             && start.transport == self.transport
             && start.port == self.port
+            && (start.features & RESUMABLE != 0) == self.leg.is_some()
             && Host::parse(&start.host).is_ok_and(|host| host == self.host)
     }
 }
 
 /// The application's side of a session.
-enum App {
+pub(super) enum App {
     Tcp(TcpStream),
     Udp(SocketAddr),
 }
 
 impl App {
+    /// Moves bytes until the session ends. Unless it ends cleanly, the application's connection is reset.
+    pub(super) async fn pump(self, far: &mut impl Side, counts: &Counts, limits: Limits<'_>) -> Ended {
+        let mut app = match self {
+            Self::Tcp(app) => app,
+            Self::Udp(address) => return udp::pump(address, far, counts, limits).await,
+        };
+        let ended = copy::pump(&mut app, far, counts, limits).await;
+        if matches!(ended, Ended::Clean) {
+            dial::close_in_order(&app);
+        }
+        ended
+    }
+
     fn address(&self) -> Result<SocketAddr, SessionCode> {
         match self {
             Self::Tcp(stream) => stream.peer_addr().map_err(|_| SessionCode::AppUnreachable),
@@ -166,7 +226,8 @@ impl App {
     }
 }
 
-async fn join(role: &Role, link: &Link, request: &Request, entry: &Entry, fence: &Fenced, counts: &Counts) -> Outcome {
+async fn join(role: &Role, link: &Link, request: &Request, entry: &Entry, counts: &Counts) -> Outcome {
+    let fence = enter_fence(role, request);
     let ready = tokio::select! {
         () = entry.cut.cancelled() => return Outcome::Cut,
         ready = timeout(request.ready, open(role, request)) => ready.unwrap_or(Err(SessionCode::AppTimeout)),
@@ -178,7 +239,7 @@ async fn join(role: &Role, link: &Link, request: &Request, entry: &Entry, fence:
         let _ = entry.address.set(address);
         if role.is_allowed(address) { Ok(ready) } else { Err(SessionCode::NotAllowed) }
     });
-    let (mut app, hop, app_rtt_us) = match ready {
+    let (app, hop, app_rtt_us) = match ready {
         Ok(ready) => ready,
         Err(code) => {
             refuse(link, session, code).await;
@@ -190,33 +251,33 @@ async fn join(role: &Role, link: &Link, request: &Request, entry: &Entry, fence:
         dial::reset_on_close(app);
     }
     let address = entry.address.get().map(|address| address.ip().to_string()).unwrap_or_default();
+    let taken = request.leg.as_ref().map(|_| LegTaken::default());
+    let answer = DialAnswer { session, app_rtt_us, address: address.clone(), taken, ..DialAnswer::default() };
     // Fails only if the stream has ended.
-    let _ = link.send(from_end::Message::DialAnswer(DialAnswer { session, code: 0, app_rtt_us, address })).await;
+    let _ = link.send(from_end::Message::DialAnswer(answer)).await;
+    let is_expected = |frame: &Frame| matches!(frame, Frame::Start(start) if request.agrees_with(start));
     let accepted = tokio::select! {
         () = entry.cut.cancelled() => return Outcome::Cut,
-        accepted = accept(role, request, hop).instrument(debug_span!("connector.handshake")) => accepted,
+        accepted = accept(role, request, hop, is_expected).instrument(debug_span!("connector.handshake")) => accepted,
     };
     let mut hop = match accepted {
         Ok(hop) => hop,
         Err(code) => return Outcome::NotJoined(code),
     };
-    let limits = Limits { cut: Some(&entry.cut), fence: Some((fence, role.hold())), idle: request.idle };
+    if let Some((held, leg)) = entry.held.as_ref().zip(request.leg.clone()) {
+        let Some(secret) = resume::secret(hop.get_ref().1) else { return Outcome::NotJoined(SessionCode::Internal) };
+        let arrivals = held.begin(&secret, address);
+        let first = Arrival::new(request, leg, hop, fence);
+        return Outcome::Ended(held::run(role, held, &entry.cut, app, first, arrivals).await);
+    }
+    let limits = Limits { cut: Some(&entry.cut), fence: Some((&fence, role.hold())), idle: request.idle };
     let dead = contact::dead(role.links.contact(request.broker), hop.get_ref().0.as_raw_fd());
-    let pump = async {
-        match &mut app {
-            App::Tcp(app) => copy::pump(app, &mut hop, counts, limits).await,
-            App::Udp(address) => udp::pump(*address, &mut hop, counts, limits).await,
-        }
-    };
     let ended = tokio::select! {
         biased;
-        ended = pump => ended,
+        ended = app.pump(&mut hop, counts, limits) => ended,
         error = dead => Ended::Second(error),
     };
     if matches!(ended, Ended::Clean) {
-        if let App::Tcp(app) = &app {
-            dial::close_in_order(app);
-        }
         return Outcome::Ended(ended.code());
     }
     debug!(%ended, "resetting both sides");
@@ -246,31 +307,36 @@ async fn open(role: &Role, request: &Request) -> Result<(App, TcpStream, u64), S
         let rtt_us = u64::try_from(began.elapsed().as_micros()).unwrap_or(u64::MAX).max(1);
         Ok((App::Tcp(stream), rtt_us))
     };
-    let hop = async {
-        let parked = request.is_parked.then(|| role.parked.take(request.broker, &request.ticket)).flatten();
-        match parked {
-            Some(stream) => Ok(stream),
-            None if request.is_parked => Err(SessionCode::HopTimeout),
-            None => {
-                let listed = timeout(LISTED_WAIT, role.end.listed(request.broker)).await;
-                let broker = listed.map_err(|_| {
-                    warn!(broker = request.broker, "session refused: its broker is not in the signed list");
-                    SessionCode::HopTimeout
-                })?;
-                parked::open(&role.end.via, &broker, &request.ticket).await.map_err(|error| {
-                    debug!(%error, "cannot open the hop");
-                    SessionCode::HopTimeout
-                })
-            }
-        }
-    };
-    let hop = hop.instrument(debug_span!("connector.dial", broker = request.broker, parked = request.is_parked));
+    let hop = hop(role, request).instrument(debug_span!(
+        "connector.dial",
+        broker = request.broker,
+        parked = request.is_parked
+    ));
     let ((app, rtt_us), hop) = tokio::try_join!(app, hop)?;
     Ok((app, hop, rtt_us))
 }
 
-/// Completes the end-to-end handshake and the exchange of `Start` and `Started`.
-async fn accept(role: &Role, request: &Request, hop: TcpStream) -> Result<TlsStream<TcpStream>, SessionCode> {
+async fn hop(role: &Role, request: &Request) -> Result<TcpStream, SessionCode> {
+    if request.is_parked {
+        return role.parked.take(request.broker, &request.ticket).ok_or(SessionCode::HopTimeout);
+    }
+    let broker = timeout(LISTED_WAIT, role.end.listed(request.broker)).await.map_err(|_| {
+        warn!(broker = request.broker, "session refused: its broker is not in the signed list");
+        SessionCode::HopTimeout
+    })?;
+    parked::open(&role.end.via, &broker, &request.ticket).await.map_err(|error| {
+        debug!(%error, "cannot open the hop");
+        SessionCode::HopTimeout
+    })
+}
+
+/// Completes the end-to-end handshake, and answers the client's frame with `Started`.
+async fn accept(
+    role: &Role,
+    request: &Request,
+    hop: TcpStream,
+    is_expected: impl FnOnce(&Frame) -> bool,
+) -> Result<TlsStream<TcpStream>, SessionCode> {
     let acceptor = role.acceptor().map_err(|error| {
         tracing::warn!(%error, "cannot use this connector's certificate");
         SessionCode::Internal
@@ -286,8 +352,8 @@ async fn accept(role: &Role, request: &Request, hop: TcpStream) -> Result<TlsStr
     if peer.id != request.presenter {
         return fail(hop, SessionCode::WrongPeer).await;
     }
-    let start = match timeout(START_TIMEOUT, read_frame(&mut hop)).await {
-        Ok(Ok(Frame::Start(start))) => start,
+    let frame = match timeout(START_TIMEOUT, read_frame(&mut hop)).await {
+        Ok(Ok(frame @ (Frame::Start(_) | Frame::Resume { .. }))) => frame,
         Ok(Ok(_)) => return fail(hop, SessionCode::ProtocolError).await,
         Ok(Err(error)) => {
             debug!(%error, "cannot read `Start`");
@@ -295,10 +361,12 @@ async fn accept(role: &Role, request: &Request, hop: TcpStream) -> Result<TlsStr
         }
         Err(_) => return fail(hop, SessionCode::ProtocolError).await,
     };
-    if !request.agrees_with(&start) {
+    if !is_expected(&frame) {
         return fail(hop, SessionCode::StartMismatch).await;
     }
-    let started = Started { version: FRAME_VERSION.min(start.version), session: request.session, features: 0 };
+    let version = if let Frame::Start(start) = frame { FRAME_VERSION.min(start.version) } else { FRAME_VERSION };
+    let started =
+        Started { version, session: request.session, features: if request.leg.is_some() { RESUMABLE } else { 0 } };
     write_frame(&mut hop, &Frame::Started(started)).await.map_err(|_| SessionCode::PeerGone)?;
     Ok(hop)
 }

@@ -56,7 +56,7 @@ async fn a_reload_cuts_what_is_no_longer_allowed_and_a_wrong_file_changes_nothin
     let dir = tempfile::tempdir().unwrap();
     let role = connector(dir.path(), "allow = ['10.0.0.0/8']");
     let sessions = [(1, "10.0.0.1:80"), (2, "10.1.0.1:80")].map(|(id, address)| {
-        let entry = role.enter(id).unwrap();
+        let entry = role.enter(id, None).unwrap();
         entry.address.set(address.parse().unwrap()).unwrap();
         entry
     });
@@ -80,7 +80,7 @@ async fn a_reload_cuts_what_is_no_longer_allowed_and_a_wrong_file_changes_nothin
 async fn a_connector_that_stops_waits_until_its_cut_sessions_have_closed() {
     let dir = tempfile::tempdir().unwrap();
     let role = connector(dir.path(), "");
-    let session = role.enter(1).unwrap();
+    let session = role.enter(1, None).unwrap();
     assert_eq!(role.open(), 1);
     let mut cutting = std::pin::pin!(role.cut_all());
     let mut is_over = || cutting.as_mut().poll(&mut Context::from_waker(Waker::noop())).is_ready();

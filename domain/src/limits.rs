@@ -156,6 +156,10 @@ pub const LEASE_MS_MIN: u64 = 2_700;
 pub const LEASE_MS_DEFAULT: u64 = 10_000;
 /// How long flows are held after the lease expires, in milliseconds.
 pub const HOLD_MS_DEFAULT: u64 = 30_000;
+/// How long a connector holds a session that has lost its path, unless its segment says otherwise, in seconds.
+pub const SEGMENT_HOLD_S_DEFAULT: u32 = 120;
+/// The longest time that a segment can set for that.
+pub const SEGMENT_HOLD_S_MAX: u32 = 86_400;
 /// Default time for a broker to drain, in milliseconds: 8 hours.
 pub const DRAIN_MS_DEFAULT: u64 = 8 * 3_600_000;
 /// Longest time for a broker to drain, in milliseconds: 30 days.

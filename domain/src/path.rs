@@ -43,6 +43,9 @@ pub const BETTER_BY_MS_MIN: f64 = 10.0;
 /// Another broker is better only if it saves at least this share.
 pub const BETTER_BY_SHARE_MIN: f64 = 0.2;
 
+/// Penalty for a broker, and for a connector, outside the preferred regions: more than any path takes. In milliseconds.
+pub const NOT_PREFERRED_MS: f64 = 1_000.0;
+
 /// Estimates the RTT between two places, in milliseconds.
 pub fn estimated_rtt_ms(from: Option<Place>, to: Option<Place>) -> f64 {
     match (from, to) {
@@ -104,7 +107,7 @@ pub struct Link {
 }
 
 /// A request for a path: who carries this session?
-#[derive(Clone, Debug, PartialEq)]
+#[derive(Clone, Debug, Default, PartialEq)]
 pub struct Question {
     /// The deciding broker, which holds the client's control stream.
     pub at: u64,
@@ -116,6 +119,30 @@ pub struct Question {
     pub connectors: Vec<Connector>,
     /// Seed for choosing among equally good pairs.
     pub seed: u64,
+    /// Keeps a principal at one connector for a host. Without it, load decides among equally good pairs.
+    pub affinity: Option<Affinity>,
+    /// Brokers outside the segment's regions.
+    pub brokers_outside: BTreeMap<u64, Outside>,
+    /// The same for connectors.
+    pub connectors_outside: BTreeMap<Id, Outside>,
+}
+
+/// Which of a segment's regions a broker or connector is not in.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Outside {
+    /// The preferred ones.
+    Preferred,
+    /// Those that it is restricted to.
+    Allowed,
+}
+
+/// Applications tie logins and data connections to the source address, which is the connector's.
+#[derive(Clone, Copy, Debug, PartialEq)]
+pub struct Affinity {
+    /// The same at every broker for a principal and a host.
+    pub key: u64,
+    /// The connector of an open session between them.
+    pub in_use: Option<Id>,
 }
 
 /// The chosen path, with all candidates.
@@ -165,7 +192,8 @@ pub struct Candidate {
     pub fate: Fate,
 }
 
-/// Parts of a cost. The total is `client_broker_ms + broker_connector_ms + app_over_group_ms + load_over_group_ms`.
+/// Parts of a cost. The total is `client_broker_ms + broker_connector_ms + app_over_group_ms + load_over_group_ms +
+/// not_preferred_ms`.
 ///
 /// **Units** milliseconds.
 #[derive(Clone, Copy, Debug, PartialEq, Serialize, Deserialize, ToSchema)]
@@ -184,6 +212,9 @@ pub struct Cost {
     pub app_over_group_ms: f64,
     /// Penalty for load above the lowest in its group.
     pub load_over_group_ms: f64,
+    /// Penalty for being outside the segment's preferred regions.
+    #[serde(default)]
+    pub not_preferred_ms: f64,
     /// The total.
     pub total_ms: f64,
 }
@@ -211,6 +242,8 @@ pub enum Fate {
     BrokerStale,
     /// No broker has heard from the connector within the last minute.
     Unheard,
+    /// The broker or the connector is not in a region that the segment is restricted to.
+    OutsideRegions,
     /// The connector cannot take this session.
     Unhealthy {
         /// Why.
@@ -229,6 +262,7 @@ impl std::fmt::Display for Fate {
             Self::BrokerDraining => f.write_str("the broker is draining"),
             Self::BrokerStale => f.write_str("the broker has no freshness lease"),
             Self::Unheard => f.write_str("no broker has heard from the connector within the last minute"),
+            Self::OutsideRegions => f.write_str("outside the segment's regions"),
             Self::Unhealthy { why } => f.write_str(why),
         }
     }
@@ -246,17 +280,16 @@ pub fn choose(question: &Question) -> Choice {
     let able = |c: &&Candidate| !is_out(&c.fate);
     let here: Vec<Candidate> =
         candidates.iter().filter(able).filter(|c| c.pair.broker == question.at).cloned().collect();
-    let chosen = draw(&here, question.seed);
+    let chosen = question.affinity.and_then(|affinity| keep(&here, affinity)).or_else(|| draw(&here, question.seed));
     let rest: Vec<Candidate> = here.iter().filter(|c| Some(c.pair) != chosen).cloned().collect();
     let second = draw(&rest, question.seed.rotate_left(17));
 
-    let best_here = here.first().map(|c| c.cost.total_ms);
+    let best_here = here.first().map(|c| c.cost);
     let elsewhere = candidates.iter().filter(able).find(|c| c.pair.broker != question.at);
     let better_broker = elsewhere.and_then(|other| {
         let Some(best) = best_here else { return Some(BetterBroker { node: other.pair.broker, saves_ms: 0.0 }) };
-        let saves_ms = best - other.cost.total_ms;
-        (saves_ms > BETTER_BY_MS_MIN.max(best * BETTER_BY_SHARE_MIN))
-            .then_some(BetterBroker { node: other.pair.broker, saves_ms })
+        let saves_ms = best.total_ms - other.cost.total_ms;
+        other.cost.is_much_better_than(best).then_some(BetterBroker { node: other.pair.broker, saves_ms })
     });
 
     let chosen_ms = candidates.iter().find(|c| Some(c.pair) == chosen).map(|c| c.cost.total_ms);
@@ -266,11 +299,49 @@ pub fn choose(question: &Question) -> Choice {
             pair if pair == chosen => Fate::Chosen,
             pair if pair == second => Fate::Second,
             _ if candidate.pair.broker != question.at => Fate::OtherBroker,
-            _ if best_here.is_some_and(|best| is_near(candidate.cost.total_ms, best)) => Fate::NearTie,
+            _ if over_ms <= 0.0 || best_here.is_some_and(|best| is_near(candidate.cost, best)) => Fate::NearTie,
             _ => Fate::Costlier { by_ms: over_ms },
         };
     }
     Choice { chosen, second, better_broker, candidates }
+}
+
+impl Choice {
+    /// The cost of a pair that can carry the session.
+    pub fn cost_of(&self, pair: Pair) -> Option<Cost> {
+        self.candidates.iter().find(|c| c.pair == pair && is_able(&c.fate)).map(|c| c.cost)
+    }
+
+    /// The best broker for a session that has its connector already.
+    pub fn best_broker_for(&self, connector: Id) -> Option<u64> {
+        self.candidates.iter().find(|c| c.pair.connector == connector && is_able(&c.fate)).map(|c| c.pair.broker)
+    }
+}
+
+impl Cost {
+    /// Returns true if the saving is worth a change of path.
+    pub fn is_much_better_than(self, other: Self) -> bool {
+        other.total_ms - self.total_ms > BETTER_BY_MS_MIN.max(other.time_ms() * BETTER_BY_SHARE_MIN)
+    }
+
+    fn time_ms(self) -> f64 {
+        self.total_ms - self.not_preferred_ms
+    }
+}
+
+/// The connector in use if it is healthy. Otherwise one that no other is much better than, by rendezvous hashing.
+///
+/// `sorted` must be sorted by cost.
+fn keep(sorted: &[Candidate], affinity: Affinity) -> Option<Pair> {
+    let best = sorted.first()?.cost;
+    let in_use = sorted.iter().find(|c| Some(c.pair.connector) == affinity.in_use);
+    let weight = |id: Id| splitmix(affinity.key ^ splitmix(id.seq ^ u64::from(id.epoch) << 48));
+    let good = sorted.iter().take_while(|c| !best.is_much_better_than(c.cost));
+    in_use.or_else(|| good.max_by_key(|c| weight(c.pair.connector))).map(|c| c.pair)
+}
+
+fn is_able(fate: &Fate) -> bool {
+    !is_out(fate) || matches!(fate, Fate::Costlier { .. } | Fate::OtherBroker)
 }
 
 /// All pairs with their costs; those that can be chosen have the provisional fate `NearTie`.
@@ -280,7 +351,11 @@ fn weigh(question: &Question) -> Vec<Candidate> {
     for connector in &question.connectors {
         let heard = connector.links.iter().any(|link| link.heard_age_ms <= HEARD_AGE_MS_MAX);
         for broker in &question.brokers {
+            let outside = [question.brokers_outside.get(&broker.node), question.connectors_outside.get(&connector.id)];
+            let not_preferred_ms = outside.iter().flatten().count() as f64 * NOT_PREFERRED_MS;
+            let cost = groups.cost(question, broker, connector);
             let fate = match &connector.unhealthy {
+                _ if outside.contains(&Some(&Outside::Allowed)) => Fate::OutsideRegions,
                 _ if broker.draining => Fate::BrokerDraining,
                 _ if !broker.fresh => Fate::BrokerStale,
                 Some(why) => Fate::Unhealthy { why: why.clone() },
@@ -291,7 +366,7 @@ fn weigh(question: &Question) -> Vec<Candidate> {
                 pair: Pair { broker: broker.node, connector: connector.id },
                 broker_name: broker.name.clone(),
                 connector_name: connector.name.clone(),
-                cost: groups.cost(question, broker, connector),
+                cost: Cost { not_preferred_ms, total_ms: cost.total_ms + not_preferred_ms, ..cost },
                 fate,
             });
         }
@@ -342,6 +417,7 @@ impl GroupLeast {
             connector_app_ms,
             app_over_group_ms,
             load_over_group_ms,
+            not_preferred_ms: 0.0,
             total_ms: client_broker_ms + broker_connector_ms + app_over_group_ms + load_over_group_ms,
         }
     }
@@ -370,16 +446,16 @@ fn load_ms(connector: &Connector) -> f64 {
     load * LOAD_PENALTY_MS_MAX
 }
 
-fn is_near(total_ms: f64, best_ms: f64) -> bool {
-    total_ms <= best_ms + NEAR_TIE_MS.max(best_ms * NEAR_TIE_SHARE)
+fn is_near(cost: Cost, best: Cost) -> bool {
+    cost.total_ms <= best.total_ms + NEAR_TIE_MS.max(best.time_ms() * NEAR_TIE_SHARE)
 }
 
 /// Power of two choices: draws two of the pairs that are as good as the best, by seed, and returns the less loaded one.
 ///
 /// `sorted` must be sorted by cost.
 fn draw(sorted: &[Candidate], seed: u64) -> Option<Pair> {
-    let best_ms = sorted.first()?.cost.total_ms;
-    let near = &sorted[..sorted.iter().take_while(|c| is_near(c.cost.total_ms, best_ms)).count()];
+    let best = sorted.first()?.cost;
+    let near = &sorted[..sorted.iter().take_while(|c| is_near(c.cost, best)).count()];
     let count = near.len() as u64;
     let first = splitmix(seed) % count;
     let second = match count {
@@ -425,7 +501,7 @@ mod tests {
     }
 
     fn question(brokers: Vec<Broker>, connectors: Vec<Connector>) -> Question {
-        Question { at: 1, client: None, brokers, connectors, seed: 7 }
+        Question { at: 1, brokers, connectors, seed: 7, ..Question::default() }
     }
 
     fn chosen(question: &Question) -> Option<u64> {
@@ -445,6 +521,39 @@ mod tests {
         );
         assert_eq!(chosen(&q), Some(2));
         assert!(matches!(fate_of(&choose(&q), 1, 1), Fate::Second));
+    }
+
+    #[test]
+    fn a_principal_keeps_its_connector_while_that_is_healthy_and_principals_are_spread() {
+        let with = |key, in_use: Option<u64>, change: &dyn Fn(&mut [Connector])| {
+            let mut connectors = [1, 2, 3].map(|seq| connector(seq, 1, FRANKFURT, &[(1, 2.0)]));
+            change(&mut connectors);
+            let affinity = Some(Affinity { key, in_use: in_use.map(|seq| Id::new(1, seq)) });
+            chosen(&Question { affinity, ..question(vec![broker(1, FRANKFURT, Some(5.0))], connectors.into()) })
+                .unwrap()
+        };
+        let usual: Vec<u64> = (0..30).map(|key| with(key, None, &|_| ())).collect();
+        assert!([1, 2, 3].iter().all(|seq| usual.contains(seq)));
+        for (key, seq) in (0..).zip(usual) {
+            assert_eq!(with(key, None, &|all| all[0].links[0].rtt_ms = Some(7.0)), seq, "noise");
+            assert!(with(key, None, &|all| all[0].unhealthy = Some(String::new())) == seq || seq == 1);
+            assert_eq!(with(key, Some(3), &|all| all[2].links[0].rtt_ms = Some(90.0)), 3);
+            assert_ne!(with(key, Some(3), &|all| all[2].unhealthy = Some(String::new())), 3);
+        }
+    }
+
+    #[test]
+    fn preferred_regions_come_before_speed_and_others_are_a_last_resort_only_if_allowed() {
+        let brokers = vec![broker(1, FRANKFURT, Some(5.0)), broker(2, TOKYO, Some(200.0))];
+        let mut q =
+            question(brokers, vec![connector(1, 1, FRANKFURT, &[(1, 2.0)]), connector(2, 2, TOKYO, &[(1, 200.0)])]);
+        q.connectors_outside.insert(Id::new(1, 1), Outside::Preferred);
+        q.brokers_outside.insert(1, Outside::Preferred);
+        assert_eq!((chosen(&q), choose(&q).better_broker.map(|it| it.node)), (Some(2), Some(2)));
+        q.connectors[1].unhealthy = Some(String::new());
+        assert_eq!(chosen(&q), Some(1));
+        q.connectors_outside.insert(Id::new(1, 1), Outside::Allowed);
+        assert_eq!((chosen(&q), fate_of(&choose(&q), 2, 1)), (None, Fate::OutsideRegions));
     }
 
     #[test]

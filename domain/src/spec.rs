@@ -295,6 +295,18 @@ pub struct Segment {
     #[serde(default, skip_serializing_if = "is_default")]
     #[prost(bool, tag = "13")]
     pub internet: bool,
+    /// How long a session that has lost its path waits to be resumed, in seconds; 120 if omitted. With 0, it ends at once.
+    #[serde(default, skip_serializing_if = "is_default")]
+    #[prost(uint32, optional, tag = "14")]
+    pub hold_s: Option<u32>,
+    /// Only brokers and connectors in these regions carry its sessions; any if omitted.
+    #[serde(default, skip_serializing_if = "is_default")]
+    #[prost(string, repeated, tag = "15")]
+    pub regions: Vec<String>,
+    /// Brokers and connectors in these regions carry its sessions whenever they can.
+    #[serde(default, skip_serializing_if = "is_default")]
+    #[prost(string, repeated, tag = "16")]
+    pub preferred_regions: Vec<String>,
 }
 
 /// When connectors check that the applications of a segment respond. An application that is not checked counts as

@@ -72,6 +72,19 @@ pub fn sentence(record: &Value, names: &Value) -> String {
     let bytes = || format!("{} up, {} down", size(number("/up_bytes")), size(number("/down_bytes")));
     match text("/kind") {
         "session.open" => format!("{} opened {}{}", who(), target(), through()),
+        "session.move" => {
+            format!(
+                "{}'s session with {} moved from {} to {} ({})",
+                who(),
+                target(),
+                text("/from_broker_name"),
+                text("/to_broker_name"),
+                text("/reason")
+            )
+        }
+        "session.traffic" if record["left"] == true => {
+            format!("{}'s session with {} left this broker: {}", who(), target(), bytes())
+        }
         "session.traffic" => format!("{} is using {}: {}", who(), target(), bytes()),
         // Brokers of earlier builds do not repeat who it was.
         "session.close" if record["party"].is_null() => {

@@ -45,7 +45,9 @@ async fn carry(gateway: &Gateway, mut stream: TcpStream, flow: Flow) -> Option<(
     let (reader, writer) = stream.split();
     let mut workload = tokio::io::join(first.as_slice().chain(reader), writer);
     let ended = match far {
-        Far::Session(mut tunnel) => copy::pump(&mut tunnel, &mut workload, &Counts::default(), Limits::default()).await,
+        Far::Session(mut tunnel) => {
+            copy::pump(&mut *tunnel, &mut workload, &Counts::default(), Limits::default()).await
+        }
         Far::Direct(mut permit) => {
             let (limits, address) = (permit.limits(), [flow.to]);
             let connected = limits.cut?.run_until_cancelled(dial::application(&address, CONNECT_TIMEOUT)).await?;

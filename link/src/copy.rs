@@ -89,14 +89,39 @@ pub struct Limits<'a> {
     pub idle: Option<Duration>,
 }
 
+/// What [`pump`] copies from and to. A side that keeps bytes in memory anyway can hand over its buffers.
+pub trait Side: AsyncRead + AsyncWrite + Unpin {
+    /// Puts what is available into an empty buffer. Returns something if the bytes have ended, or reading has failed.
+    fn fill(&mut self, cx: &mut Context<'_>, buffer: &mut BytesMut) -> Option<io::Result<()>> {
+        buffer.reserve(BUFFER_BYTES);
+        while buffer.len() < BUFFER_BYTES {
+            match poll_read_buf(Pin::new(&mut *self), cx, buffer) {
+                Poll::Ready(Ok(1..)) => {}
+                Poll::Ready(end) => return Some(end.map(drop)),
+                Poll::Pending => break,
+            }
+        }
+        None
+    }
+
+    /// Takes bytes from the front of the buffer, and returns how many.
+    fn poll_drain(&mut self, cx: &mut Context<'_>, buffer: &mut BytesMut) -> Poll<io::Result<usize>> {
+        Pin::new(self).poll_write(cx, buffer).map_ok(|written| {
+            buffer.advance(written);
+            written
+        })
+    }
+}
+
+impl Side for tokio::net::TcpStream {}
+impl Side for tokio::io::DuplexStream {}
+impl Side for tokio_rustls::server::TlsStream<tokio::net::TcpStream> {}
+impl<R: AsyncRead + Unpin, W: AsyncWrite + Unpin> Side for tokio::io::Join<R, W> {}
+
 /// Copies until both directions have ended or a limit is reached.
 ///
 /// **Cancel safety**: dropping the future loses bytes that were read but not yet written.
-pub async fn pump<A, B>(first: &mut A, second: &mut B, counts: &Counts, limits: Limits<'_>) -> Ended
-where
-    A: AsyncRead + AsyncWrite + Unpin,
-    B: AsyncRead + AsyncWrite + Unpin,
-{
+pub async fn pump(first: &mut impl Side, second: &mut impl Side, counts: &Counts, limits: Limits<'_>) -> Ended {
     let Limits { cut, fence, idle } = limits;
     let mut forth = Direction::default();
     let mut back = Direction::default();
@@ -132,7 +157,7 @@ async fn cut_off(cut: Option<&CancellationToken>) {
 }
 
 /// Returns once the fence has been closed for as long as the hold.
-pub(crate) async fn lease_over(fence: Option<(&Fence, Duration)>) {
+pub async fn lease_over(fence: Option<(&Fence, Duration)>) {
     let Some((fence, hold)) = fence else { return std::future::pending().await };
     loop {
         let extended = fence.extended();
@@ -179,27 +204,22 @@ struct Direction {
 }
 
 impl Direction {
-    fn poll<R, W>(
+    fn poll(
         &mut self,
         cx: &mut Context<'_>,
-        reader: &mut R,
-        writer: &mut W,
+        reader: &mut impl Side,
+        writer: &mut impl Side,
         count: &AtomicU64,
         open: &impl Fn() -> bool,
-    ) -> Poll<Result<(), Failed>>
-    where
-        R: AsyncRead + Unpin,
-        W: AsyncWrite + Unpin,
-    {
+    ) -> Poll<Result<(), Failed>> {
         if self.done {
             return Poll::Ready(Ok(()));
         }
         loop {
             while !self.buffer.is_empty() {
-                match ready!(Pin::new(&mut *writer).poll_write(cx, &self.buffer)) {
+                match ready!(writer.poll_drain(cx, &mut self.buffer)) {
                     Ok(0) => return Poll::Ready(Err(Failed::Write(io::ErrorKind::WriteZero.into()))),
                     Ok(written) => {
-                        self.buffer.advance(written);
                         self.unflushed = true;
                         count.fetch_add(written as u64, Ordering::Relaxed);
                     }
@@ -215,8 +235,10 @@ impl Direction {
                 self.buffer = BytesMut::new();
                 return Poll::Ready(Ok(()));
             }
-            if open() {
-                self.fill(cx, reader);
+            if open()
+                && let Some(end) = reader.fill(cx, &mut self.buffer)
+            {
+                (self.ended, self.failed) = (end.is_ok(), end.err());
             }
             if self.buffer.is_empty() && !self.ended && self.failed.is_none() {
                 if self.unflushed {
@@ -225,25 +247,6 @@ impl Direction {
                 }
                 self.buffer = BytesMut::new();
                 return Poll::Pending;
-            }
-        }
-    }
-
-    /// Reads until no more data is available or the buffer is full.
-    fn fill<R: AsyncRead + Unpin>(&mut self, cx: &mut Context<'_>, reader: &mut R) {
-        self.buffer.reserve(BUFFER_BYTES);
-        while self.buffer.len() < BUFFER_BYTES {
-            match poll_read_buf(Pin::new(&mut *reader), cx, &mut self.buffer) {
-                Poll::Ready(Ok(0)) => {
-                    self.ended = true;
-                    return;
-                }
-                Poll::Ready(Ok(_)) => {}
-                Poll::Ready(Err(error)) => {
-                    self.failed = Some(error);
-                    return;
-                }
-                Poll::Pending => return,
             }
         }
     }

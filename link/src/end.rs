@@ -185,6 +185,7 @@ impl End {
             node: 0,
             name: self.name(),
             platform: std::env::consts::OS.to_owned(),
+            uptime_ms: 0,
         }
     }
 
@@ -428,6 +429,13 @@ impl Fence {
 
 /// Guard for one session counted by a [`Fence`].
 pub struct Fenced(Arc<Fence>);
+
+impl Fenced {
+    /// The fence, without counting another session.
+    pub fn shared(&self) -> Arc<Fence> {
+        self.0.clone()
+    }
+}
 
 impl std::ops::Deref for Fenced {
     type Target = Fence;

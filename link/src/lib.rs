@@ -17,6 +17,8 @@ pub mod metrics;
 pub mod os;
 pub mod places;
 mod rejection;
+pub mod resume;
+mod roaming;
 pub mod service;
 pub mod state;
 pub mod stream;

@@ -8,6 +8,10 @@ pub const SESSIONS: &str = "selvedge_end_sessions";
 pub const SESSIONS_ENDED: &str = "selvedge_end_sessions_ended_total";
 /// Counter: application bytes, by `direction` (`up` is towards the application).
 pub const BYTES: &str = "selvedge_end_bytes_total";
+/// Gauge: memory that the windows of resumable sessions may take beyond their minimum.
+pub(crate) const WINDOW_BYTES: &str = "selvedge_end_window_bytes";
+/// Gauge: sessions that a connector holds without a hop.
+pub const SESSIONS_PAUSED: &str = "selvedge_connector_paused_sessions";
 /// Gauge: hops parked at brokers.
 pub const PARKED_HOPS: &str = "selvedge_connector_parked_hops";
 /// Counter: local connections refused by a front end, by `reason`.

@@ -18,8 +18,8 @@ use selvedge_proto::control::HostRules;
 use selvedge_proto::control::control_client::ControlClient;
 use selvedge_proto::control::egress_answer::Way;
 use selvedge_proto::control::{
-    Broker, Cut, Dial, FromBroker, FromEnd, LeaseAsk, OpenRefused, Opened, Ping, Pong, Position, Query, QueryAnswer,
-    Renew, Renewed, SessionEnded, Targets, TicketsWanted, VisitAnswer, from_broker, from_end,
+    Broker, CheckSession, Cut, Dial, FromBroker, FromEnd, Hello, LeaseAsk, OpenRefused, Opened, Ping, Pong, Query,
+    QueryAnswer, Renew, Renewed, SessionEnded, Targets, TicketsWanted, VisitAnswer, from_broker, from_end,
 };
 use selvedge_proto::frame::SessionCode;
 use selvedge_proto::hello::Ticket;
@@ -40,6 +40,7 @@ use tracing::{info, warn};
 
 use crate::end::{End, Fence, PROTOCOL, Told};
 use crate::rejection::Rejection;
+use crate::roaming::Route;
 use crate::{clock, trust};
 
 /// Capacity of a stream's send queue; when it is full, senders wait or get [`Error::Busy`].
@@ -141,6 +142,8 @@ pub enum Event {
     Dial(Box<Dial>),
     /// Request to cut a session.
     Cut(Cut),
+    /// Request to report on a resumable session.
+    Check(CheckSession),
     /// Request to look up DNS records at this connector.
     Query(Query),
     /// The targets that this connector should check.
@@ -205,6 +208,12 @@ pub struct Link {
     pub broker: Broker,
     /// Until when that broker's lease is known to last.
     pub fence: Arc<Fence>,
+    /// Sessions can move to it.
+    pub resumes: bool,
+    /// When it was started, on this machine's boot clock.
+    pub started_ms: i64,
+    pub(crate) route: Route,
+    is_lease_ending: AtomicBool,
     outbox: mpsc::Sender<FromEnd>,
     closed: CancellationToken,
     draining: AtomicBool,
@@ -234,6 +243,7 @@ impl Link {
         tickets_wanted: usize,
     ) -> Result<(Arc<Self>, Inbound), Error> {
         let (stream, rtt) = end.connect(&broker).await?;
+        let route = Route::to(stream.get_ref().0.peer_addr().map_err(Error::Connect)?);
         let (outbox, messages) = mpsc::channel(OUTBOX);
         let hello = FromEnd { message: Some(from_end::Message::Hello(end.hello())) };
         outbox.try_send(hello).map_err(|_| Error::Closed)?;
@@ -243,15 +253,19 @@ impl Link {
             let mut inbound =
                 attached.map_err(|status| rejected(end, status.message()).unwrap_or(status.into()))?.into_inner();
             let first = inbound.message().await?.ok_or(Error::Closed)?;
-            let position = check_hello(first, &broker)?;
-            if end.is_ahead_of(position.as_ref()) {
+            let hello = check_hello(first, &broker)?;
+            if end.is_ahead_of(hello.position.as_ref()) {
                 return Err(Error::Behind);
             }
-            Ok::<_, Error>(Inbound { messages: inbound, _client: client })
+            Ok::<_, Error>((Inbound { messages: inbound, _client: client }, hello))
         };
-        let inbound = timeout(HELLO_TIMEOUT, attach).await.map_err(|_| Error::Silent)??;
+        let (inbound, hello) = timeout(HELLO_TIMEOUT, attach).await.map_err(|_| Error::Silent)??;
         let link = Self {
             fence: end.fence(broker.node),
+            resumes: hello.features.iter().any(|it| it == selvedge_proto::feature::RESUME),
+            started_ms: clock::boot_ms().checked_signed_diff(hello.uptime_ms).unwrap_or(i64::MIN),
+            route,
+            is_lease_ending: AtomicBool::new(false),
             broker,
             outbox,
             closed: CancellationToken::new(),
@@ -331,6 +345,7 @@ impl Link {
                     }
                 }
                 from_broker::Message::LeaseLeft(left) => {
+                    self.is_lease_ending.store(left.is_ending, Ordering::Relaxed);
                     // Counted from the moment of asking, so the deadline is never later than the broker's own.
                     if let Some((_, asked_ms)) = lease_asks.iter().find(|(nonce, _)| *nonce == left.nonce) {
                         self.fence.extend(asked_ms.saturating_add(left.left_ms.min(LEASE_MS_MAX)));
@@ -376,6 +391,7 @@ impl Link {
             Message::QueryAnswer(answer) => self.answer(answer.request, Answer::Records(answer)),
             Message::Dial(dial) => self.tell(events, Event::Dial(Box::new(dial))).await,
             Message::Cut(cut) => self.tell(events, Event::Cut(cut)).await,
+            Message::CheckSession(check) => self.tell(events, Event::Check(check)).await,
             Message::Targets(targets) => self.tell(events, Event::Targets(targets)).await,
             Message::HostRules(rules) => self.tell(events, Event::Rules(rules)).await,
             Message::HostReportAnswer(answer) => self.answer(answer.request, Answer::Stored(answer.stored)),
@@ -541,6 +557,16 @@ impl Link {
         !self.closed.is_cancelled() && !self.draining.load(Ordering::Acquire)
     }
 
+    /// Returns true if the broker has said that it drains.
+    pub(crate) fn is_draining(&self) -> bool {
+        self.draining.load(Ordering::Acquire)
+    }
+
+    /// Returns true if the broker was about to lose its lease when a session last had it asked.
+    pub fn is_lease_ending(&self) -> bool {
+        self.is_lease_ending.load(Ordering::Relaxed) && self.fence.sessions() > 0
+    }
+
     /// Returns true if somebody waits for an answer on this stream.
     pub(crate) fn has_pending(&self) -> bool {
         self.pending.lock().iter().flat_map(BTreeMap::values).any(|waiting| !waiting.is_closed())
@@ -593,8 +619,8 @@ fn rejected(end: &End, reason: &str) -> Option<Error> {
     Rejection::parse(reason).map(|why| Error::Rejected { kind: end.spiffe.kind(), why })
 }
 
-/// Checks the broker's first message and returns its log position.
-fn check_hello(first: FromBroker, broker: &Broker) -> Result<Option<Position>, Error> {
+/// Checks the broker's first message.
+fn check_hello(first: FromBroker, broker: &Broker) -> Result<Hello, Error> {
     match first.message {
         Some(from_broker::Message::Hello(hello)) => {
             if hello.protocol_max < PROTOCOL.0 || hello.protocol_min > PROTOCOL.1 {
@@ -604,7 +630,7 @@ fn check_hello(first: FromBroker, broker: &Broker) -> Result<Option<Position>, E
                 warn!(expected = broker.node, found = hello.node, "rejected broker: unexpected node ID");
                 return Err(Error::Protocol("`Hello` from another node"));
             }
-            Ok(hello.position)
+            Ok(hello)
         }
         Some(from_broker::Message::Upgrade(upgrade)) => {
             Err(Error::Upgrade { min: upgrade.protocol_min, max: upgrade.protocol_max })
@@ -628,7 +654,7 @@ mod tests {
     use std::net::SocketAddr;
 
     use selvedge_proto::control::control_server::{Control, ControlServer};
-    use selvedge_proto::control::{BrokerList, Hello, LeaseLeft};
+    use selvedge_proto::control::{BrokerList, LeaseLeft, Position};
     use tokio::net::TcpListener;
     use tokio_rustls::TlsAcceptor;
     use tonic::{Request, Response, Status};
@@ -685,7 +711,7 @@ mod tests {
                     if let from_end::Message::LeaseAsk(LeaseAsk { nonce }) = question {
                         let _ = asked.try_send(clock::boot_ms());
                         tokio::time::sleep(SLOW).await;
-                        let left = LeaseLeft { nonce, left_ms: LEFT_MS };
+                        let left = LeaseLeft { nonce, left_ms: LEFT_MS, is_ending: false };
                         let _ = say.send(message(from_broker::Message::LeaseLeft(left))).await;
                     }
                 }

@@ -21,9 +21,12 @@ use tokio::time::{sleep_until, timeout};
 use tokio_util::sync::CancellationToken;
 use tracing::{debug, info, warn};
 
+use crate::clock::boot_ms;
 use crate::contact::Contact;
 use crate::end::End;
 use crate::metrics;
+use crate::rejection::Rejection;
+use crate::roaming::Wakes;
 pub use crate::stream::Error;
 use crate::stream::{Events, Link};
 
@@ -56,7 +59,7 @@ const PATIENT: Backoff = Backoff::new(Duration::from_secs(1), Duration::from_sec
 /// A stream that lasts this long shows that an earlier rejection was resolved. Longer than the longest wait, after which
 /// another machine with the same identity comes back.
 const STEADY: Duration = Duration::from_secs(300);
-const WAKE: Duration = Duration::from_millis(500);
+const WAKE: Duration = Duration::from_millis(300);
 
 /// Status of one attached broker, as shown to users.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -146,10 +149,15 @@ impl Links {
 
     /// Waits for a usable stream to any broker except `avoid`.
     pub async fn any(&self, avoid: Option<u64>) -> Arc<Link> {
+        self.pick(|usable| usable.into_iter().find(|link| Some(link.broker.node) != avoid)).await
+    }
+
+    /// Waits until `pick` finds what it wants among the usable streams, which it gets nearest first.
+    pub async fn pick(&self, pick: impl Fn(Vec<Arc<Link>>) -> Option<Arc<Link>>) -> Arc<Link> {
         let mut changed = self.changed.subscribe();
         loop {
             changed.borrow_and_update();
-            if let Some(link) = self.usable().into_iter().find(|link| Some(link.broker.node) != avoid) {
+            if let Some(link) = pick(self.usable()) {
                 return link;
             }
             if changed.changed().await.is_err() {
@@ -198,6 +206,16 @@ impl Links {
     pub fn trouble(&self) -> Option<String> {
         let why = || self.last_error().map_or_else(String::new, |error| format!(": {error}"));
         self.usable().is_empty().then(|| format!("not connected to a broker{}", why()))
+    }
+
+    /// Returns true if brokers say that this end has lost its standing, and with that its sessions.
+    pub fn is_expelled(&self) -> bool {
+        use Rejection::{Disabled, Held, Revoked, Superseded};
+        let is_rejected = matches!(
+            *self.last_error.lock(),
+            Some(Error::Rejected { why: Revoked | Disabled | Superseded | Held, .. })
+        );
+        is_rejected && self.usable().is_empty()
     }
 
     /// Why the last attempt to attach failed.
@@ -250,6 +268,9 @@ struct Known {
     attaching: bool,
     /// How many streams have ended.
     breaks: u64,
+    new_address_ms: u64,
+    /// Its round trip, while a stream is being closed only to be opened again.
+    roaming: Option<Duration>,
     /// Since when it is known not to answer.
     silent_since: Option<Instant>,
 }
@@ -265,6 +286,8 @@ impl Default for Known {
             probing: false,
             attaching: false,
             breaks: 0,
+            new_address_ms: 0,
+            roaming: None,
             silent_since: None,
         }
     }
@@ -281,7 +304,7 @@ impl Known {
 
     fn contact(&self, now: Instant) -> Contact {
         let is_lost = self.silent_since.is_some_and(|since| now.duration_since(since) >= liveness::GRACE);
-        Contact { breaks: self.breaks, is_lost }
+        Contact { breaks: self.breaks, is_lost, new_address_ms: self.new_address_ms, ..Contact::default() }
     }
 
     /// Plans the next attempt. `lasted` is how long the stream was attached, if it was.
@@ -317,12 +340,23 @@ struct Supervisor {
     renew_at: Instant,
     /// When to ask the web listeners for the list of brokers, and the wait after that; `None` while a stream is usable.
     lost: Option<(Instant, Backoff)>,
+    clocks: Wakes,
+    woke_ms: u64,
 }
 
 impl Supervisor {
     fn new(links: Arc<Links>) -> Self {
         let now = Instant::now();
-        Self { links, known: BTreeMap::new(), tasks: JoinSet::new(), began: now, renew_at: now, lost: None }
+        Self {
+            links,
+            known: BTreeMap::new(),
+            tasks: JoinSet::new(),
+            began: now,
+            renew_at: now,
+            lost: None,
+            clocks: Wakes::new(),
+            woke_ms: 0,
+        }
     }
 
     async fn run(mut self) {
@@ -389,6 +423,7 @@ impl Supervisor {
             link.close();
             self.links.end.end_fence(link.broker.node);
         }
+        self.follow_machine(&attached);
         self.publish_contacts(&attached, &list.brokers, now);
         let is_demanded = |node: u64| demanded.iter().any(|broker| broker.node == node);
         let usable = |link: &&Arc<Link>| link.is_usable();
@@ -409,7 +444,8 @@ impl Supervisor {
         self.probe(&candidates, &attached, now);
 
         let attaching = candidates.iter().filter(|broker| self.is_attaching(broker.node)).count();
-        let have = attached.iter().filter(usable).count() + attaching;
+        let roaming = self.known.values().filter(|known| known.roaming.is_some()).count();
+        let have = attached.iter().filter(usable).count() + attaching + roaming;
         let mut need = STREAMS.saturating_sub(have);
         // The nearest broker answers first and is used at once; for the second, the others get time to answer.
         if have + need > 1 && self.is_probing() && now.duration_since(self.began) < PROBE_GRACE {
@@ -441,9 +477,10 @@ impl Supervisor {
             {
                 debug!(broker = worst.broker.name, "replaced by a nearer broker");
                 worst.close();
-            } else if let (Some(worst), Some((rtt, broker))) = (mine.last(), free.first())
-                && mine.len() == STREAMS
-                && is_much_better(*rtt, Duration::from_micros(worst.rtt_us()))
+            } else if let Some((rtt, broker)) = free.first()
+                && let Some(rival_us) = (mine.last().filter(|_| mine.len() == STREAMS).map(|worst| worst.rtt_us()))
+                    .or(attached.iter().filter(usable).map(|link| link.rtt_us()).min())
+                && is_much_better(*rtt, Duration::from_micros(rival_us))
             {
                 self.known.entry(broker.node).or_default().attaching = true;
                 self.spawn_attach((*broker).clone());
@@ -451,14 +488,44 @@ impl Supervisor {
         }
     }
 
+    /// Closes the streams that a change of network, or a sleep, has left dead without a word.
+    fn follow_machine(&mut self, attached: &[Arc<Link>]) {
+        let has_slept = self.clocks.has_slept();
+        if has_slept {
+            self.woke_ms = boot_ms();
+        }
+        for link in attached.iter().filter(|link| !link.closing().is_cancelled()) {
+            let has_moved = link.route.has_changed();
+            let known = self.known.entry(link.broker.node).or_default();
+            if has_moved {
+                known.new_address_ms = boot_ms();
+            }
+            if has_moved || has_slept {
+                known.roaming = Some(Duration::from_micros(link.rtt_us()));
+                info!(broker = link.broker.name, has_slept, "this machine may be on another network; attaching again");
+                link.close();
+            }
+        }
+    }
+
     fn publish_contacts(&mut self, attached: &[Arc<Link>], listed: &[Broker], now: Instant) {
+        let nearest = attached.iter().filter(|link| link.is_usable() && link.resumes).min_by_key(|link| link.rtt_us());
         for (node, known) in &mut self.known {
-            if attached.iter().any(|link| link.broker.node == *node) {
+            let link = attached.iter().find(|link| link.broker.node == *node);
+            if link.is_some() {
                 known.silent_since = None;
             } else if !listed.iter().any(|broker| broker.node == *node) {
                 known.silent_since.get_or_insert(now);
             }
-            let new = known.contact(now);
+            let rtt = |link: &Link| Duration::from_micros(link.rtt_us());
+            let nearer = nearest.zip(link).filter(|(nearest, link)| is_much_better(rtt(nearest), rtt(link)));
+            let new = Contact {
+                woke_ms: self.woke_ms,
+                is_draining: link.is_some_and(|link| link.is_draining()),
+                is_lease_ending: link.is_some_and(|link| link.is_lease_ending()),
+                nearer: nearer.map(|(nearest, _)| nearest.broker.node),
+                ..known.contact(now)
+            };
             self.links
                 .contacts
                 .lock()
@@ -537,6 +604,9 @@ impl Supervisor {
                 known.rtt = None;
                 known.measured_at = None;
                 known.failed(now, &error, lasted);
+                if let Some(rtt) = known.roaming.take() {
+                    (known.rtt, known.measured_at, known.retry_at) = (Some(rtt), Some(now), None);
+                }
                 if !matches!(error, Error::Closed) {
                     warn!(node, %error, "control stream ended");
                     self.links.failed(error);
@@ -585,7 +655,6 @@ mod tests {
     use selvedge_proto::identity::Kind;
 
     use super::*;
-    use crate::rejection::Rejection;
 
     #[test]
     fn a_broker_is_replaced_only_by_one_that_is_much_nearer() {
@@ -612,9 +681,9 @@ mod tests {
     fn a_broker_is_lost_only_if_it_stays_silent() {
         let (now, mut known) = (Instant::now(), Known::default());
         known.failed(now, &Error::Silent, Some(Duration::from_secs(60)));
-        assert_eq!(known.contact(now), Contact { breaks: 1, is_lost: false });
+        assert_eq!(known.contact(now), Contact { breaks: 1, is_lost: false, ..Contact::default() });
         known.failed(now + liveness::GRACE / 2, &Error::Connect(std::io::ErrorKind::TimedOut.into()), None);
-        assert_eq!(known.contact(now + liveness::GRACE), Contact { breaks: 1, is_lost: true });
+        assert_eq!(known.contact(now + liveness::GRACE), Contact { breaks: 1, is_lost: true, ..Contact::default() });
         known.failed(now + liveness::GRACE, &Error::Behind, None);
         assert!(!known.contact(now + 2 * liveness::GRACE).is_lost, "it has answered");
     }

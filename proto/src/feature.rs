@@ -6,3 +6,5 @@ pub const DIALLED_ADDRESS: &str = "dialled-address";
 pub const RULES_IN_PARTS: &str = "rules-in-parts";
 /// An end keeps a control stream to every broker that carries one of its sessions, so its silence means that it hangs.
 pub const STAYS_ATTACHED: &str = "stays-attached";
+/// A broker lets sessions move to it, and keeps paused ones.
+pub const RESUME: &str = "resume";

@@ -2,7 +2,8 @@
 //!
 //! The client sends [`Start`], the connector replies with [`Started`] or [`Frame::Failed`]. A frame is a two-byte
 //! length, big-endian, followed by that many bytes of protobuf. After that, a UDP session carries [`Datagram`]s and a
-//! TCP session raw bytes.
+//! TCP session raw bytes; with [`RESUMABLE`], both inside the frames of [`crate::resume`]. Each later hop of such a session
+//! begins with [`Frame::Resume`].
 //!
 //! Invariants: a reader consumes no bytes after its frame, because application data may follow immediately; a decoded
 //! frame contains only valid values.
@@ -16,6 +17,8 @@ use tokio_util::codec::{Decoder, Encoder};
 
 /// Version of the end-to-end frames in this build.
 pub const FRAME_VERSION: u32 = 1;
+/// The feature bit of a session that can outlive its hop.
+pub const RESUMABLE: u64 = 1;
 /// Maximum length of a frame, without its length prefix.
 pub const FRAME_BYTES_MAX: usize = 4 * 1024;
 /// Maximum length of the host in a frame.
@@ -114,6 +117,10 @@ pub enum SessionCode {
     Posture = 29,
     /// An owner of the application has to approve access first.
     Approval = 30,
+    /// The connector no longer has the session that was to be resumed.
+    NotHeld = 31,
+    /// The session was not resumed within its hold time.
+    HoldOver = 32,
 }
 
 impl SessionCode {
@@ -151,6 +158,8 @@ impl SessionCode {
             Self::ClosedByAdmin => "closed_by_admin",
             Self::Posture => "posture",
             Self::Approval => "approval",
+            Self::NotHeld => "not_held",
+            Self::HoldOver => "hold_over",
         }
     }
 
@@ -208,6 +217,13 @@ pub struct Started {
 pub enum Frame {
     /// Client to connector: requests the application.
     Start(Start),
+    /// Client to connector: continues a session on this hop.
+    Resume {
+        /// The session ID.
+        session: u128,
+        /// Exported from the TLS session of its first hop.
+        secret: [u8; 32],
+    },
     /// Connector to client: the session has started.
     Started(Started),
     /// Connector to client: the session could not be started.
@@ -322,7 +338,7 @@ impl Decoder for DatagramCodec {
 mod wire {
     #[derive(Clone, PartialEq, prost::Message)]
     pub(super) struct Frame {
-        #[prost(oneof = "Body", tags = "1, 2, 3")]
+        #[prost(oneof = "Body", tags = "1, 2, 3, 5")]
         pub(super) body: Option<Body>,
     }
 
@@ -334,6 +350,16 @@ mod wire {
         Started(Started),
         #[prost(message, tag = "3")]
         Failed(Failed),
+        #[prost(message, tag = "5")]
+        Resume(Resume),
+    }
+
+    #[derive(Clone, PartialEq, prost::Message)]
+    pub(super) struct Resume {
+        #[prost(bytes = "vec", tag = "1")]
+        pub(super) session: Vec<u8>,
+        #[prost(bytes = "vec", tag = "2")]
+        pub(super) secret: Vec<u8>,
     }
 
     #[derive(Clone, PartialEq, prost::Message)]
@@ -399,6 +425,9 @@ impl From<&Frame> for wire::Body {
                 session: started.session.to_be_bytes().to_vec(),
                 features: started.features,
             }),
+            Frame::Resume { session, secret } => {
+                Self::Resume(wire::Resume { session: session.to_be_bytes().to_vec(), secret: secret.to_vec() })
+            }
             Frame::Failed { code } => Self::Failed(wire::Failed { code: (*code).into() }),
         }
     }
@@ -426,6 +455,10 @@ impl TryFrom<wire::Body> for Frame {
                 session: session(&started.session)?,
                 features: started.features,
             }),
+            wire::Body::Resume(resume) => Self::Resume {
+                session: session(&resume.session)?,
+                secret: resume.secret.try_into().map_err(|_| Error::Field("secret"))?,
+            },
             wire::Body::Failed(failed) => Self::Failed { code: SessionCode::from_wire(failed.code) },
         })
     }
@@ -480,6 +513,7 @@ mod tests {
             Frame::Start(start()),
             Frame::Started(Started { version: 1, session: 9, features: 0 }),
             Frame::Failed { code: SessionCode::StartMismatch },
+            Frame::Resume { session: 9, secret: [7; 32] },
         ];
         let frames = sent.clone();
         let writer = tokio::spawn(async move {

@@ -22,6 +22,7 @@ pub mod places;
 pub mod posture;
 pub mod private_file;
 pub mod renewal;
+pub mod resume;
 pub mod seal;
 pub mod tls;
 

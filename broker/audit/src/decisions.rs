@@ -127,7 +127,7 @@ fn session_before(record: &Record, since_ms: u64) -> Option<String> {
         #[serde(default)]
         started_ms: u64,
     }
-    if !["session.traffic", "session.close", "session.lost"].contains(&kind_of(record)) {
+    if !["session.move", "session.traffic", "session.close", "session.lost"].contains(&kind_of(record)) {
         return None;
     }
     let line: Line = serde_json::from_slice(record.body()).ok()?;

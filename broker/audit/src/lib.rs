@@ -24,6 +24,7 @@ pub use flows::RecordedFlows;
 pub use journal::{
     About, AccessRequested, AdminChange, AgentAlert, AgentFlow, Appended, Candidate, Change, DecisionInputs, Denials,
     Denied, EnforceReceipt, Error, ExportGap, Initiator, JournalGap, Log, NameUnknown, Party, Record, Recovered,
-    SessionClose, SessionLost, SessionOpen, SessionTraffic, Setup, Strangers, clipped, open_gap, retention,
+    SessionClose, SessionLost, SessionMove, SessionOpen, SessionTraffic, Setup, Strangers, clipped, open_gap,
+    retention,
 };
 pub use query::{FAILED, Found, Query, each_block, index_all};

@@ -46,6 +46,7 @@ struct Page {
 
 struct Row {
     id: String,
+    is_paused: bool,
     link: String,
     who: String,
     device: String,
@@ -132,6 +133,7 @@ impl Row {
             device: text("presenter_name"),
             application: format!("{}:{}{udp}", text("host"), number("port")),
             broker: broker.to_owned(),
+            is_paused: row["paused"] == true,
             since: When::new(number("started_ms"), now_ms),
             size: size(number("up_bytes") + number("down_bytes")),
             started_ms: number("started_ms"),

@@ -38,6 +38,8 @@ use selvedge_broker_audit::Log;
 use selvedge_broker_core::decision::Decider;
 use selvedge_broker_core::issuer::Issuer;
 use selvedge_broker_core::routing::{Load, Routing};
+use selvedge_domain::name::Host;
+use selvedge_domain::policy::Principal;
 use selvedge_domain::rows::Broker;
 use selvedge_domain::{Id, State};
 use selvedge_proto::clock::boot_ms;
@@ -55,7 +57,7 @@ use peers::{availability, exchange};
 use registry::{ends, owed, sessions, tickets};
 use roles::{agents, posture};
 use server::{control, listener, strangers};
-use session::{dial, drain, lease};
+use session::{checks, dial, drain, keep, lease};
 use verdict::{denials, inputs};
 
 pub use caller::countries::Countries;
@@ -124,6 +126,8 @@ pub struct Edge {
     tickets: Arc<tickets::Tickets>,
     sessions: Arc<sessions::Sessions>,
     dials: dial::Dials,
+    checks: checks::Checks,
+    unconfirmed: keep::Unconfirmed,
     queries: query::Queries,
     owed: Arc<owed::Owed>,
     knocks: knock::Knocks,
@@ -138,6 +142,8 @@ pub struct Edge {
     unrecorded: AtomicBool,
     cut_by_drain: AtomicU64,
     started: Instant,
+    /// When renewals of the lease were last overdue.
+    unsteady_at: parking_lot::Mutex<Instant>,
     limits: ArcSwap<Limits>,
     countries: ArcSwap<Countries>,
     public_url: String,
@@ -180,6 +186,8 @@ impl Edge {
             tickets: Arc::default(),
             sessions: Arc::default(),
             dials: dial::Dials::default(),
+            checks: checks::Checks::default(),
+            unconfirmed: keep::Unconfirmed::default(),
             queries: query::Queries::default(),
             owed: Arc::default(),
             knocks: knock::Knocks::default(),
@@ -193,6 +201,7 @@ impl Edge {
             unrecorded: AtomicBool::new(false),
             cut_by_drain: AtomicU64::new(0),
             started: Instant::now(),
+            unsteady_at: Instant::now().into(),
             limits: ArcSwap::from_pointee(limits),
             countries: ArcSwap::from_pointee(countries),
             public_url,
@@ -238,9 +247,17 @@ impl Edge {
 
     /// The current sessions, oldest first.
     pub fn sessions(&self) -> Vec<SessionInfo> {
-        let mut sessions: Vec<SessionInfo> = self.sessions.all().iter().map(|s| SessionInfo::from(&**s)).collect();
-        sessions.sort_by_key(|session| session.started_ms);
+        let mut sessions: Vec<SessionInfo> =
+            self.sessions.all().iter().filter(|it| is_shown(it)).map(|s| SessionInfo::from(&**s)).collect();
+        // Of two legs of a session, the one that has a hop.
+        sessions.sort_by(|a, b| (a.started_ms, &a.session, a.paused).cmp(&(b.started_ms, &b.session, b.paused)));
+        sessions.dedup_by(|a, b| a.session == b.session);
         sessions
+    }
+
+    /// The connector through which a principal has a session with a host at this broker.
+    pub fn connector_in_use(&self, principal: Principal, host: &Host) -> Option<Id> {
+        self.sessions.connector_in_use(principal, host)
     }
 
     /// Closes the sessions that an administrator means, and returns them.
@@ -248,11 +265,12 @@ impl Edge {
         let mut cut = Vec::new();
         for session in self.sessions.all() {
             let info = SessionInfo::from(&*session);
-            if is_meant(&info) {
+            if is_meant(&info) && is_shown(&session) {
                 session.cut_for(SessionCode::ClosedByAdmin);
                 cut.push(info);
             }
         }
+        cut.dedup_by(|a, b| a.session == b.session);
         cut
     }
 
@@ -296,6 +314,11 @@ impl Edge {
     fn lease_left_for(&self, connector: Id) -> u64 {
         self.owed.left_ms(connector, boot_ms(), self.ground.lease_left_ms())
     }
+}
+
+/// A request to resume a session is not that session until its connector has agreed.
+fn is_shown(session: &sessions::Session) -> bool {
+    session.leg.resumes.is_none() || session.leg.is_resumable()
 }
 
 /// A random 128-bit number.

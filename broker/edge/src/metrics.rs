@@ -11,6 +11,8 @@ const TICKETS: &str = "selvedge_edge_tickets";
 pub(super) const SESSIONS: &str = "selvedge_edge_sessions";
 const OPENS: &str = "selvedge_edge_opens_total";
 const OPEN_SECONDS: &str = "selvedge_edge_open_seconds";
+const MOVES: &str = "selvedge_edge_moves_total";
+const PAUSED: &str = "selvedge_edge_paused_sessions";
 const DIALS: &str = "selvedge_edge_dials_total";
 const CUTS: &str = "selvedge_edge_cuts_total";
 const CUT_UNCONFIRMED: &str = "selvedge_edge_cuts_unconfirmed_total";
@@ -32,6 +34,8 @@ pub(super) fn describe() {
     describe_gauge!(SESSIONS, "sessions of this broker");
     describe_counter!(OPENS, "attempts to open a session, by outcome");
     describe_histogram!(OPEN_SECONDS, "seconds from `Open` to `Opened`");
+    describe_counter!(MOVES, "sessions that have moved to a new hop through this broker, by reason");
+    describe_gauge!(PAUSED, "sessions without a hop that this broker keeps");
     describe_counter!(DIALS, "dials of connectors, by outcome");
     describe_counter!(CUTS, "sessions cut, by reason");
     describe_counter!(CUT_UNCONFIRMED, "cuts that the connector did not confirm in time");
@@ -117,4 +121,24 @@ pub(super) fn limited(limit: &'static str) {
 
 pub(super) fn judged(sessions: usize) {
     counter!(JUDGED).increment(sessions as u64);
+}
+
+pub(super) fn moved(reason: String) {
+    counter!(MOVES, "reason" => reason).increment(1);
+}
+
+/// Counts a session as paused until it is dropped.
+pub(super) struct Paused;
+
+impl Paused {
+    pub(super) fn count() -> Self {
+        gauge!(PAUSED).increment(1);
+        Self
+    }
+}
+
+impl Drop for Paused {
+    fn drop(&mut self) {
+        gauge!(PAUSED).decrement(1);
+    }
 }

@@ -15,11 +15,13 @@ pub(super) struct Refused {
     pub(super) retry_after_ms: u64,
     /// What the user can do about it, if policy discloses that.
     pub(super) remedy: String,
+    /// A broker in the segment's regions; 0 for none.
+    pub(super) elsewhere: u64,
 }
 
 impl Refused {
     pub(super) fn caller(code: SessionCode) -> Self {
-        Self { code, denial: String::new(), retry_after_ms: 0, remedy: String::new() }
+        Self { code, denial: String::new(), retry_after_ms: 0, remedy: String::new(), elsewhere: 0 }
     }
 
     /// This broker cannot admit anyone now. Every build of the client then tries another one.

@@ -432,12 +432,19 @@ impl Broker {
             tracing::error!(code = fatal.code(), %fatal, "fatal error; stopping this broker");
             return Err(fatal.into());
         }
-        self.edge.begin_drain();
+        // Ends have nowhere else to go, so a lone broker admits sessions to the last.
+        let is_lone = self.edge.is_lone();
+        if is_lone {
+            tracing::info!("stopping soon; there is no other broker, so sessions are admitted until then");
+        } else {
+            self.edge.begin_drain();
+        }
         edge::Ground::hand_over(&self.cluster).await;
         // A drain that was already under way has its own deadline.
         let wait = self.edge.drain_left().unwrap_or(self.drain_on_stop);
         tokio::select! {
-            () = self.edge.is_left() => {}
+            () = self.edge.is_left(), if !is_lone => {}
+            () = self.edge.only_resumable(), if is_lone => {}
             () = tokio::time::sleep(wait) => {}
             () = now.cancelled() => {}
             fatal = self.cluster.fatal() => {
@@ -445,6 +452,7 @@ impl Broker {
                 return Err(fatal.into());
             }
         }
+        self.edge.begin_drain();
         let cut = self.edge.cut_rest().await;
         tracing::info!(sessions_cut = cut, "stopping");
         self.edge.dismiss();

@@ -49,6 +49,12 @@ pub(crate) fn audit(deployment: &Deployment, observed: &Observed) -> Vec<String>
             format!("the session of {} at {} has no record", deployment.name(it.laptop), seconds(it.dialled_ms))
         }));
     }
+    let mut closes: BTreeMap<&String, BTreeSet<_>> = BTreeMap::new();
+    for line in observed.received.iter().filter(|line| line.record.kind == "session.close") {
+        closes.entry(&line.record.session).or_default().insert((&line.stream, line.seq));
+    }
+    let twice = closes.iter().filter(|(_, records)| records.len() > 1);
+    found.extend(twice.map(|(session, _)| format!("the end of session {session} has several records")));
     if gaps.is_empty() && of_kind(observed, "journal.gap").next().is_none() {
         let ended: BTreeSet<&String> =
             of_kind(observed, "session.close").chain(of_kind(observed, "session.lost")).map(|it| &it.session).collect();
@@ -62,13 +68,19 @@ pub(crate) fn audit(deployment: &Deployment, observed: &Observed) -> Vec<String>
 pub(crate) fn find_brokers(deployment: &Deployment, observed: &mut Observed) {
     let lasted: BTreeMap<&String, u64> =
         of_kind(observed, "session.close").map(|record| (&record.session, record.duration_ms)).collect();
-    let broker = |session: &Session| {
-        let (stream, _) = opens(deployment, observed, session, SKEW_MS)
+    let writer = |stream: &str| observed.nodes.get(&stream.parse::<StreamId>().ok()?.broker).copied();
+    let brokers = |session: &Session| {
+        let (stream, open) = opens(deployment, observed, session, SKEW_MS)
             .max_by_key(|(_, open)| lasted.get(&open.session).copied().unwrap_or(u64::MAX))?;
-        observed.nodes.get(&stream.parse::<StreamId>().ok()?.broker).copied()
+        let moves =
+            observed.received.iter().filter(|it| it.record.kind == "session.move" && it.record.session == open.session);
+        let moves: BTreeSet<_> = moves.filter_map(|it| Some((it.record.decided_ms, writer(&it.stream)?))).collect();
+        Some((writer(stream), moves.into_iter().map(|(_, broker)| broker).collect()))
     };
-    let brokers: Vec<_> = observed.sessions.iter().map(broker).collect();
-    observed.sessions.iter_mut().zip(brokers).for_each(|(session, broker)| session.broker = broker);
+    let brokers: Vec<_> = observed.sessions.iter().map(brokers).collect();
+    for (session, brokers) in observed.sessions.iter_mut().zip(brokers) {
+        (session.broker, session.moved_to) = brokers.unwrap_or_default();
+    }
 }
 
 /// The records that may be this session's, each with its stream.
@@ -80,7 +92,7 @@ fn opens<'a>(
 ) -> impl Iterator<Item = (&'a String, &'a AuditRecord)> {
     let (user, host) =
         (user_name(deployment, session.laptop, session.is_leaver), &deployment.applications[session.application].host);
-    let times = observed.origin_unix_ms + session.dialled_ms - skew_ms
+    let times = (observed.origin_unix_ms + session.dialled_ms).saturating_sub(skew_ms)
         ..=observed.origin_unix_ms + session.at_laptop.first_ms + skew_ms;
     let is = move |it: &AuditRecord| {
         it.kind == "session.open" && times.contains(&it.started_ms) && it.party.name == user && it.host == *host

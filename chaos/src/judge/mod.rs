@@ -215,11 +215,14 @@ fn bounds(deployment: &Deployment, observed: &Observed, expect: Expect) -> Vec<S
             .filter(|bound| ms > bound.ms())
             .map(|bound| format!("{what} paused for {}, more than {}", seconds(ms), seconds(bound.ms())))
     });
-    over.chain(
-        expect
-            .other_sessions_pause
-            .into_iter()
-            .flat_map(|bound| sessions::bystanders(deployment, observed, bound.ms())),
-    )
-    .collect()
+    let survivors =
+        expect.sessions_pause.into_iter().flat_map(|bound| sessions::survivors(deployment, observed, bound.ms()));
+    over.chain(survivors)
+        .chain(
+            expect
+                .other_sessions_pause
+                .into_iter()
+                .flat_map(|bound| sessions::bystanders(deployment, observed, bound.ms())),
+        )
+        .collect()
 }

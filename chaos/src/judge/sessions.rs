@@ -1,14 +1,12 @@
 //! Judges of long sessions.
 
-use selvedge_domain::limits::HOLD_MS_DEFAULT;
+use selvedge_domain::limits::SEGMENT_HOLD_S_DEFAULT;
 
 use crate::observed::{Ending, Injected, Observed, Session, Side, seconds};
 use crate::plan::{Action, Deployment};
 
-/// A session on a dead path must be reset within this time.
+/// A session must continue, or be reset, within this time once nothing excuses its silence.
 const DEAD_MS_MAX: u64 = 10_000;
-/// Brokers cut held sessions over this period.
-const SPREAD_MS: u64 = 5_000;
 /// After loss has ended, TCP may wait this long before it tries again.
 const BACKOFF_MS: u64 = 20_000;
 /// How long a frame that the connector has written may take to be read here.
@@ -17,8 +15,10 @@ const SIDES: [Side; 2] = [Side::Laptop, Side::Application];
 
 /// A session's machines, for a sentence.
 pub(crate) fn paths(deployment: &Deployment, session: &Session) -> String {
-    let machines = [Some(session.laptop), session.broker, session.connector];
-    machines.into_iter().flatten().map(|machine| deployment.name(machine)).collect::<Vec<_>>().join(" → ")
+    let brokers = session.brokers().map(|broker| deployment.name(broker)).collect::<Vec<_>>().join(", then ");
+    let connector = session.connector.map_or("", |connector| deployment.name(connector));
+    let names = [deployment.name(session.laptop), &brokers, connector];
+    names.into_iter().filter(|name| !name.is_empty()).collect::<Vec<_>>().join(" → ")
 }
 
 fn name(deployment: &Deployment, session: &Session, side: Side) -> String {
@@ -57,11 +57,10 @@ pub(super) fn revocations(deployment: &Deployment, observed: &Observed) -> Vec<S
 }
 
 pub(super) fn hangs(deployment: &Deployment, observed: &Observed) -> Vec<String> {
-    let hold_ms = deployment.hold.map_or(HOLD_MS_DEFAULT, |hold| hold.ms());
     let mut found = Vec::new();
     for (session, side) in observed.sessions.iter().flat_map(|session| SIDES.map(|side| (session, side))) {
         for (begin_ms, end_ms) in session.end(side).silences(observed.end_ms) {
-            if end_ms > excused_until_ms(observed, session, side, (begin_ms, end_ms), hold_ms) + DEAD_MS_MAX {
+            if end_ms > excused_until_ms(observed, session, side, (begin_ms, end_ms)) + DEAD_MS_MAX {
                 let name = name(deployment, session, side);
                 found.push(format!(
                     "{name} was neither reset nor continued for {} from {}",
@@ -75,67 +74,53 @@ pub(super) fn hangs(deployment: &Deployment, observed: &Observed) -> Vec<String>
 }
 
 /// Until when a silence has a reason: its beginning, if it has none.
-fn excused_until_ms(
-    observed: &Observed,
-    session: &Session,
-    side: Side,
-    (begin_ms, end_ms): (u64, u64),
-    hold_ms: u64,
-) -> u64 {
-    let during =
-        || observed.faults.iter().filter(|fault| fault.overlap_ms(begin_ms, end_ms) > 0 && is_on_path(fault, session));
-    let is_at_connector = |fault: &Injected| session.connector.is_some_and(|connector| fault.hit.contains(&connector));
-    // Nobody can reset the application's socket while its connector stands still. Behind a proxy, a laptop that is cut off
-    // looks like one that its user has suspended.
-    let is_unseen = |fault: &&Injected| {
-        let is_of_laptop =
-            fault.action.is_of_links() && session.broker.is_some_and(|broker| fault.affects(session.laptop, broker));
-        side == Side::Application
-            && ((fault.action == Action::Freeze && is_at_connector(fault)) || (is_of_laptop && !observed.has_packets))
+fn excused_until_ms(observed: &Observed, session: &Session, side: Side, (begin_ms, end_ms): (u64, u64)) -> u64 {
+    let during = || observed.faults.iter().filter(|fault| fault.overlap_ms(begin_ms, end_ms) > 0);
+    // A session cannot outlive its connector, and healthy brokers must find that out.
+    let loses_connector = |fault: &Injected| {
+        !fault.action.is_of_links() && session.connector.is_some_and(|connector| fault.hit.contains(&connector))
     };
-    if let Some(until_ms) = during().filter(is_unseen).map(|fault| fault.end_ms).max() {
-        return until_ms;
+    if side == Side::Laptop && during().all(loses_connector) {
+        return begin_ms;
     }
-    let is_lossy = |fault: &&Injected| matches!(fault.action, Action::Cut(Some(_)) | Action::Degrade { .. });
-    let dead = during().filter(|fault| {
-        !is_lossy(fault) && fault.action != Action::FillDisk && fault.overlap_ms(begin_ms, end_ms) >= DEAD_MS_MAX
-    });
-    if let Some(dead_ms) = dead.map(|fault| fault.begin_ms.max(begin_ms)).min() {
-        return dead_ms;
-    }
-    let held = observed
-        .statuses
-        .iter()
-        .filter(|it| Some(it.broker) == session.broker && !it.has_lease && (begin_ms..end_ms).contains(&it.at_ms));
-    let held_ms = held.map(|sample| sample.at_ms.min(begin_ms + hold_ms + SPREAD_MS)).max();
-    during()
-        .filter(is_lossy)
-        .map(|fault| fault.end_ms.saturating_add(BACKOFF_MS - DEAD_MS_MAX))
-        .max()
-        .max(held_ms)
-        .unwrap_or(begin_ms)
+    let held_until_ms = begin_ms + u64::from(SEGMENT_HOLD_S_DEFAULT) * 1_000;
+    // A laptop that gives up during a fault may have no way to say so.
+    let has_given_up = side == Side::Application && matches!(session.at_laptop.ending, Some((_, Ending::Reset)));
+    let until_ms = |fault: &Injected| match fault.action {
+        _ if has_given_up && !loses_connector(fault) => u64::MAX,
+        Action::Cut(_) | Action::Degrade { .. } => fault.end_ms.saturating_add(BACKOFF_MS - DEAD_MS_MAX),
+        _ => fault.end_ms,
+    };
+    during().map(until_ms).max().map_or(begin_ms, |until_ms| until_ms.min(held_until_ms))
 }
 
 fn is_on_path(fault: &Injected, session: &Session) -> bool {
-    let Some(broker) = session.broker else { return true };
-    [Some(session.laptop), session.connector].into_iter().flatten().any(|end| fault.affects(end, broker))
+    let ends = || [Some(session.laptop), session.connector].into_iter().flatten();
+    session.broker.is_none() || session.brokers().any(|broker| ends().any(|end| fault.affects(end, broker)))
+}
+
+/// Every session must go on, except those that lose their access.
+pub(super) fn survivors(deployment: &Deployment, observed: &Observed, pause_ms_max: u64) -> Vec<String> {
+    let long = observed.sessions.iter().filter(|session| !session.is_leaver);
+    long.filter_map(|session| goes_on(deployment, observed, session, pause_ms_max)).collect()
 }
 
 /// Sessions that no fault has hit must go on.
 pub(super) fn bystanders(deployment: &Deployment, observed: &Observed, pause_ms_max: u64) -> Vec<String> {
     let is_bystander =
         |session: &&Session| !session.is_leaver && !observed.faults.iter().any(|fault| is_on_path(fault, session));
-    let judge = |session: &Session| {
-        let name = name(deployment, session, Side::Laptop);
-        if let Some((at_ms, Ending::Reset)) =
-            session.at_laptop.ending.filter(|(at_ms, _)| *at_ms > observed.first_fault_ms())
-        {
-            return Some(format!("{name} was cut at {}, although no fault hit it", seconds(at_ms)));
-        }
-        let pauses =
-            session.at_laptop.silences(observed.end_ms).filter(|(_, end_ms)| *end_ms > observed.first_fault_ms());
-        let longest_ms = pauses.map(|(begin_ms, end_ms)| end_ms - begin_ms).max().filter(|ms| *ms > pause_ms_max)?;
-        Some(format!("{name} paused for {}, although no fault hit it", seconds(longest_ms)))
-    };
-    observed.sessions.iter().filter(is_bystander).filter_map(judge).collect()
+    let bystanders = observed.sessions.iter().filter(is_bystander);
+    let found = bystanders.filter_map(|session| goes_on(deployment, observed, session, pause_ms_max));
+    found.map(|found| format!("{found}, although no fault hit it")).collect()
+}
+
+/// Says so if a session was cut after the first fault began, or paused for too long.
+fn goes_on(deployment: &Deployment, observed: &Observed, session: &Session, pause_ms_max: u64) -> Option<String> {
+    let (name, first_ms) = (name(deployment, session, Side::Laptop), observed.first_fault_ms());
+    if let Some((at_ms, Ending::Reset)) = session.at_laptop.ending.filter(|(at_ms, _)| *at_ms > first_ms) {
+        return Some(format!("{name} was cut at {}", seconds(at_ms)));
+    }
+    let pauses = session.at_laptop.silences(observed.end_ms).filter(|(_, end_ms)| *end_ms > first_ms);
+    let longest_ms = pauses.map(|(begin_ms, end_ms)| end_ms - begin_ms).max().filter(|ms| *ms > pause_ms_max)?;
+    Some(format!("{name} paused for {}", seconds(longest_ms)))
 }

@@ -1,5 +1,5 @@
 use super::*;
-use crate::observed::{Ending, Health, Injected, Revocation, Sample, Session};
+use crate::observed::{AuditRecord, Ending, Health, Injected, Received, Revocation, Session};
 use crate::plan::{Action, DEPLOYMENT};
 
 const BROKER: usize = 0;
@@ -19,14 +19,8 @@ fn objecting(reset_ms: u64, action: Action, change: impl FnOnce(&mut Observed)) 
         proof: Ok(String::new()),
     };
     let states = (0..3).map(|broker| (broker, Default::default(), String::new())).collect();
-    let mut observed = Observed {
-        sessions: vec![session],
-        faults: vec![fault],
-        states,
-        has_packets: true,
-        end_ms: 60_000,
-        ..Observed::default()
-    };
+    let mut observed =
+        Observed { sessions: vec![session], faults: vec![fault], states, end_ms: 60_000, ..Observed::default() };
     change(&mut observed);
     all(&deployment, &observed, Expect::default())
         .into_iter()
@@ -36,15 +30,18 @@ fn objecting(reset_ms: u64, action: Action, change: impl FnOnce(&mut Observed)) 
 }
 
 #[test]
-fn a_session_on_a_dead_path_hangs_after_ten_seconds_and_a_held_one_does_not() {
-    assert!(objecting(20_000, Action::Freeze, |_| ()).is_empty());
-    assert_eq!(objecting(20_001, Action::Freeze, |_| ()), ["hangs"]);
-    let held = |observed: &mut Observed| {
-        observed.statuses.push(Sample { at_ms: 39_000, broker: BROKER, term: 1, leads: false, has_lease: false })
+fn a_session_may_wait_for_a_path_but_not_for_its_connector() {
+    assert!(objecting(50_000, Action::Freeze, |_| ()).is_empty());
+    assert_eq!(objecting(50_001, Action::Freeze, |_| ()), ["hangs"]);
+    let at_laptop = |observed: &mut Observed| {
+        observed.faults[0].hit = [3].into();
+        observed.sessions[0].at_laptop = observed.sessions[0].at_application.clone();
+        // Excuses the lack of its records.
+        let record = AuditRecord { kind: "export.gap".to_owned(), ..AuditRecord::default() };
+        observed.received.push(Received { stream: String::new(), seq: 1, hash: String::new(), record });
     };
-    assert!(objecting(40_000, Action::Cut(None), held).is_empty());
-    assert_eq!(objecting(40_000, Action::Cut(None), |_| ()), ["hangs"]);
-    assert_eq!(objecting(40_000, Action::PowerOff, held), ["hangs"]);
+    assert!(objecting(20_000, Action::Freeze, at_laptop).is_empty());
+    assert_eq!(objecting(20_001, Action::Freeze, at_laptop), ["hangs"]);
 }
 
 #[test]

@@ -116,7 +116,12 @@ impl Network {
     pub(crate) fn listen(&self, machine: usize, address: SocketAddr) -> anyhow::Result<TcpListener> {
         let socket = self.socket(machine)?;
         socket.set_reuseaddr(true)?;
-        socket.bind(address).with_context(|| format!("cannot listen on port {}", address.port()))?;
+        socket.bind(address).with_context(|| match address.port() {
+            port @ ..1_024 => {
+                format!("cannot listen on port {port}: run as root, or list an application on a port from 1024 up")
+            }
+            port => format!("cannot listen on port {port}"),
+        })?;
         Ok(socket.listen(1_024)?)
     }
 

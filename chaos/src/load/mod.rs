@@ -13,7 +13,9 @@ use crate::observed::{Asked, Failure, Request};
 use crate::plan::Kind;
 use crate::run::Run;
 
-/// Interval between short sessions of a laptop with one application, and between changes and between reads at one broker.
+/// Interval between short sessions of a laptop with one application.
+const SESSION_INTERVAL: Duration = Duration::from_millis(800);
+/// Interval between changes, and between reads, at one broker.
 const REQUEST_INTERVAL: Duration = Duration::from_millis(400);
 
 /// Starts everything; it ends with `run.stop`.
@@ -23,13 +25,13 @@ pub(crate) fn start(run: &Arc<Run>) -> anyhow::Result<()> {
     for laptop in deployment.of_kind(Kind::Laptop) {
         for application in 0..deployment.applications.len() {
             run.spawn(sessions::keep_open(run.clone(), laptop, application));
-            run.spawn(repeat(run.clone(), move |run| sessions::short(run, laptop, application)));
+            run.spawn(repeat(run.clone(), SESSION_INTERVAL, move |run| sessions::short(run, laptop, application)));
         }
         run.spawn(directory::revoke_repeatedly(run.clone(), laptop));
     }
     for broker in deployment.of_kind(Kind::Broker) {
-        run.spawn(repeat(run.clone(), move |run| directory::write(run, broker)));
-        run.spawn(repeat(run.clone(), move |run| directory::read(run, broker)));
+        run.spawn(repeat(run.clone(), REQUEST_INTERVAL, move |run| directory::write(run, broker)));
+        run.spawn(repeat(run.clone(), REQUEST_INTERVAL, move |run| directory::read(run, broker)));
         run.spawn(watch::broker(run.clone(), broker));
     }
     run.spawn(watch::health(run.clone()));
@@ -39,9 +41,13 @@ pub(crate) fn start(run: &Arc<Run>) -> anyhow::Result<()> {
 }
 
 /// Starts requests at a fixed rate, however long earlier ones take.
-async fn repeat<F: Future<Output = ()> + Send + 'static>(run: Arc<Run>, request: impl Fn(Arc<Run>) -> F) {
-    tokio::time::sleep(REQUEST_INTERVAL.mul_f64(rand::random())).await;
-    let mut ticks = tokio::time::interval(REQUEST_INTERVAL);
+async fn repeat<F: Future<Output = ()> + Send + 'static>(
+    run: Arc<Run>,
+    interval: Duration,
+    request: impl Fn(Arc<Run>) -> F,
+) {
+    tokio::time::sleep(interval.mul_f64(rand::random())).await;
+    let mut ticks = tokio::time::interval(interval);
     ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
     loop {
         ticks.tick().await;

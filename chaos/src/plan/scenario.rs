@@ -34,6 +34,8 @@ pub(crate) struct Expect {
     pub(crate) writes_pause: Option<Time>,
     /// Longest wait for a new session, beyond the usual.
     pub(crate) new_sessions_pause: Option<Time>,
+    /// Longest pause of any session; none may be cut.
+    pub(crate) sessions_pause: Option<Time>,
     /// Longest pause of a session whose path no fault has hit.
     pub(crate) other_sessions_pause: Option<Time>,
 }

@@ -29,10 +29,12 @@ pub const SCENARIOS: &[(&str, &str)] = scenarios![
     "corrupt-file",
     "corrupt-journal",
     "broker-lost",
+    "rolling-restart",
     "rolling-upgrade",
     "connector-killed",
     "connector-frozen",
     "laptop-moves",
+    "revoked-while-moving",
     "receiver-down",
     "random-mix",
 ];

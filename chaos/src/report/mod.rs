@@ -35,6 +35,9 @@ pub struct Outcome {
     pub sessions_cut: usize,
     /// The longest time that one of them waited for a frame or a reset.
     pub pause_max_ms: u64,
+    /// The scenario expects every session to survive.
+    #[serde(default)]
+    pub expects_survival: bool,
     /// The longest time in which no broker acknowledged a change.
     pub writes_pause_ms: u64,
     duration_ms: u64,
@@ -131,6 +134,7 @@ impl Outcome {
                 .filter(|end| matches!(end.ending, Some((at_ms, Ending::Reset)) if at_ms >= first_ms))
                 .count(),
             pause_max_ms: silences.map(|(begin_ms, end_ms)| end_ms - begin_ms).max().unwrap_or(0),
+            expects_survival: scenario.expect.sessions_pause.is_some(),
             writes_pause_ms: judge::writes_pause_ms(observed),
             duration_ms: observed.end_ms,
             timeline: timeline::lanes(deployment, observed),

@@ -133,9 +133,13 @@ async fn run_all(args: Run) -> anyhow::Result<ExitCode> {
         .sum();
     let invalid = report.count(Verdict::Invalid);
     output::line(output::clean(&format!("report: {}", args.out.join("report.html").display())))?;
+    let surviving = || report.runs.iter().filter(|run| run.expects_survival);
+    let (cut, pause_ms) =
+        (surviving().map(|run| run.sessions_cut).sum::<usize>(), surviving().map(|run| run.pause_max_ms).max());
     output::line(format_args!(
-        "RESULT chaos scenarios={} violations={violations} invalid={invalid} seed={seed}",
-        report.runs.len() - invalid
+        "RESULT chaos scenarios={} violations={violations} invalid={invalid} seed={seed} sessions_cut={cut} pause_max_ms={}",
+        report.runs.len() - invalid,
+        pause_ms.unwrap_or(0)
     ))?;
     Ok(match (violations, invalid) {
         (0, 0) => ExitCode::SUCCESS,
@@ -181,7 +185,7 @@ fn read_deployment(dir: Option<&Path>) -> anyhow::Result<(String, Deployment, St
     let text = read(&file)?;
     let deployment = Deployment::parse(&file.display().to_string(), &text)?;
     let mut documents = Vec::new();
-    for mut object in objects::read(&[dir.join(&deployment.policy)], true)?.objects {
+    for mut object in objects::read(&[dir.join(&deployment.policy)], true).context("`policy` in chaos.yaml")?.objects {
         match &mut object {
             // They name real servers.
             Object::Receiver(_) | Object::Directory(_) => continue,

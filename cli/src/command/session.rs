@@ -105,8 +105,19 @@ fn show(sessions: &[Value], as_json: bool) -> anyhow::Result<()> {
     if as_json {
         return output::json(&json!({ "sessions": sessions }));
     }
-    let headers =
-        ["session", "user", "device", "target", "segment", "connector", "since", "bytes up", "bytes down", "broker"];
+    let headers = [
+        "session",
+        "user",
+        "device",
+        "target",
+        "segment",
+        "connector",
+        "since",
+        "bytes up",
+        "bytes down",
+        "broker",
+        "state",
+    ];
     let row = |session: &Value| {
         let text = |name: &str| output::cell(session.get(name));
         vec![
@@ -120,6 +131,7 @@ fn show(sessions: &[Value], as_json: bool) -> anyhow::Result<()> {
             text("up_bytes"),
             text("down_bytes"),
             text("endpoint"),
+            if session["paused"] == true { "paused" } else { "open" }.to_owned(),
         ]
     };
     output::table(&headers, sessions.iter().map(row))

@@ -10,6 +10,7 @@ use tokio::task::JoinSet;
 use super::super::apps;
 use super::super::clock::Moment;
 use super::super::geography::Region;
+use super::super::provision::until;
 use super::framing::Framing;
 use super::{RECOVERY_LIMIT, RETRY_EVERY, Tour, WATCH, first_answer};
 
@@ -78,6 +79,28 @@ impl Tour {
         Ok(format!("{} killed; next session through {} after {broker_loss_ms:.0} ms", broker.name(), next.name()))
     }
 
+    pub(super) async fn session_survives(&mut self) -> anyhow::Result<String> {
+        let session = self.carried_by(Region::Virginia).await?;
+        let (broker, _) = self.carriers("allowed-virginia").await?;
+        self.world.broker(broker).process.kill().await?;
+        tokio::time::sleep(WATCH).await;
+        let frames = session.frames();
+        until("the next frames", RECOVERY_LIMIT, async || {
+            ensure!(session.frames() > frames, "the session has stopped: {:?}", session.ended());
+            Ok(())
+        })
+        .await?;
+        self.world.start_broker(broker).await?;
+        if let Some(why) = session.ended() {
+            bail!("the session ended: {why}");
+        }
+        Ok(format!(
+            "{} killed; the session paused for {:.0} ms, and lost no frame",
+            broker.name(),
+            session.longest_gap_ms()
+        ))
+    }
+
     pub(super) async fn region_cut_off(&mut self) -> anyhow::Result<String> {
         let leader = self.leader().await?;
         let held = self.carried_by(leader).await?;
@@ -85,13 +108,19 @@ impl Tour {
         let webs: Vec<SocketAddr> = majority.iter().map(|region| self.world.broker(*region).web).collect();
         let cut = Moment::now();
         self.world.set_partition(leader, true);
-        let (write_ms, stop_ms) = tokio::try_join!(self.first_write(&webs, cut), stopped(&held, cut))?;
+        // The region's user is cut off too; otherwise the session would move to another broker.
+        let seat = self.world.seat(&format!("allowed-{}", leader.name()))?;
+        let set_cut = |is_cut| majority.iter().for_each(|region| seat.links[region.index()].set_cut(is_cut));
+        set_cut(true);
+        let measured = tokio::try_join!(self.first_write(&webs, cut), stopped(&held, cut));
+        let frames = held.frames();
+        set_cut(false);
+        let (write_ms, stop_ms) = measured?;
         self.figures.isolated_stop_ms = Some(stop_ms);
         ensure!(stop_ms <= STOP_MS_MAX, "the isolated broker kept forwarding for {stop_ms:.0} ms");
         if let Some(why) = held.ended() {
             bail!("the session was cut instead of held: {why}");
         }
-        let frames = held.frames();
         self.world.set_partition(leader, false);
         let healed = Moment::now();
         let resumed = async {

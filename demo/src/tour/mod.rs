@@ -60,7 +60,7 @@ const TALK_LINES: usize = 64;
 const TALK_LINE_BYTES: usize = 4_000;
 
 /// The steps, in order.
-const STEPS: [&str; 31] = [
+const STEPS: [&str; 32] = [
     "transfer 64 MiB without a changed byte",
     "a denied application looks like one that does not exist",
     "a workload reaches its application in another region, and nothing else",
@@ -92,6 +92,7 @@ const STEPS: [&str; 31] = [
     "a broker with a full journal sends its users elsewhere, and its changes are still recorded",
     "somebody without a directory is invited, and signs in with a password and a one-time password",
     "an operator's own fault scenario is run and judged",
+    "a session outlives the broker that carries it",
 ];
 
 /// The measurements of the tour.
@@ -205,6 +206,7 @@ impl Tour {
             29 => self.journal_filled().await,
             30 => self.invited().await,
             31 => self.chaos_judged().await,
+            32 => self.session_survives().await,
             other => bail!("step {other} does not exist"),
         }
     }

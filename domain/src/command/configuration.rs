@@ -50,6 +50,9 @@ impl ApplyPut {
                 self.compiled.as_ref().is_some_and(|compiled| crate::policy::reads_login_strength(&compiled.template))
                     || policy.tests.iter().any(|test| !test.login_method.is_empty() || !test.login_level.is_empty())
             }
+            Some(spec::Object::Segment(it)) => {
+                it.hold_s.is_some() || !it.regions.is_empty() || !it.preferred_regions.is_empty()
+            }
             Some(spec::Object::Receiver(receiver)) => receiver.protocol > spec::Protocol::Kafka as i32,
             Some(spec::Object::Directory(it)) => !it.scopes.is_empty() || it.codes != 0 || !it.step_up.is_empty(),
             _ => false,

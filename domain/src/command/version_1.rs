@@ -517,7 +517,7 @@ structs! {
         groups: Vec<String>,
         idle_timeout_s: u32,
         absolute_timeout_s: u32,
-    } + { health_checks, owners, internet }
+    } + { health_checks, owners, internet, hold_s, regions, preferred_regions }
     Policy { name: String, cedar: String, simulate: bool } + { allow, deny, tests }
     Receiver { name: String, address: String, tls_ca: String, tls_name: String } + {
         protocol, format, tls, tls_certificate, tls_key, framing, token, path, hec, topic, user, password, sasl, lss,

@@ -338,6 +338,12 @@ fn segment_row(draft: &Draft, segment: &spec::Segment) -> Result<rows::Segment, 
     let owners = owners(state, name, &segment.owners)?;
     let health_checks = HealthChecks::try_from(segment.health_checks)
         .map_err(|_| wrong("`health_checks` must be `always`, `on_access` or `never`".to_owned()))?;
+    if segment.hold_s.is_some_and(|hold_s| hold_s > crate::limits::SEGMENT_HOLD_S_MAX) {
+        return Err(wrong(format!("`hold_s` can be at most {}", crate::limits::SEGMENT_HOLD_S_MAX)));
+    }
+    for region in segment.regions.iter().chain(&segment.preferred_regions) {
+        state.find::<rows::Region>(IndexKey::name(region)).ok_or_else(|| not_found("region", region))?;
+    }
     Ok(rows::Segment {
         id: None,
         name: name.clone(),
@@ -352,6 +358,9 @@ fn segment_row(draft: &Draft, segment: &spec::Segment) -> Result<rows::Segment, 
         health_checks: health_checks as i32,
         owners,
         internet: segment.internet,
+        hold_s: segment.hold_s,
+        regions: segment.regions.clone(),
+        preferred_regions: segment.preferred_regions.clone(),
     })
 }
 
@@ -380,6 +389,17 @@ fn check_references(draft: &Draft) -> Result<(), Rejected> {
     for segment in state.rows::<rows::Segment>() {
         if segment.connector_groups.iter().any(|id| state.by_id::<rows::ConnectorGroup>(*id).is_none()) {
             return Err(in_use(format!("segment `{}` uses a connector group that is being deleted", segment.name)));
+        }
+        let is_gone = |region: &String| state.find::<rows::Region>(IndexKey::name(region)).is_none();
+        if segment.regions.iter().chain(&segment.preferred_regions).any(is_gone) {
+            return Err(in_use(format!("segment `{}` names a region that is being deleted", segment.name)));
+        }
+        let mut served_from = segment.connector_groups.iter().filter_map(|id| state.by_id::<rows::ConnectorGroup>(*id));
+        if !segment.regions.is_empty() && !served_from.any(|group| segment.admits(&group.region)) {
+            return Err(invalid(format!(
+                "segment `{}`: none of its connector groups is in its `regions`",
+                segment.name
+            )));
         }
         if segment.groups.iter().any(|id| state.by_id::<rows::SegmentGroup>(*id).is_none()) {
             return Err(in_use(format!("segment `{}` is in a segment group that is being deleted", segment.name)));

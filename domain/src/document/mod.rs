@@ -236,7 +236,8 @@ fn as_meant(mut fields: Mapping) -> Mapping {
             }
         }
     }
-    for number in ["latitude", "longitude", "idle_timeout_s", "absolute_timeout_s", "login_life_s", "max_age_s", "port"]
+    for number in
+        ["latitude", "longitude", "idle_timeout_s", "absolute_timeout_s", "hold_s", "login_life_s", "max_age_s", "port"]
     {
         let Some(value) = fields.get_mut(number) else { continue };
         if let Some(Value::Number(number)) = value.as_str().and_then(|text| serde_yaml_ng::from_str(text.trim()).ok()) {

@@ -87,10 +87,34 @@ pub struct Segment {
     /// Destinations on the internet, for the action `egress`. Without connector groups, traffic leaves from the gateway.
     #[prost(bool, tag = "13")]
     pub internet: bool,
+    /// See [`Segment::hold_ms`].
+    #[prost(uint32, optional, tag = "14")]
+    pub hold_s: Option<u32>,
+    /// Names of the regions whose brokers and connectors may carry its sessions; empty for all.
+    #[prost(string, repeated, tag = "15")]
+    pub regions: Vec<String>,
+    /// Names of the regions whose brokers and connectors come first.
+    #[prost(string, repeated, tag = "16")]
+    pub preferred_regions: Vec<String>,
 }
 by_id!(Segment, Table::Segment, |r| vec![IndexKey::name(&r.name)]);
 
 impl Segment {
+    /// How long a session that has lost its path waits to be resumed; 0 if it does not.
+    pub fn hold_ms(&self) -> u64 {
+        u64::from(self.hold_s.unwrap_or(crate::limits::SEGMENT_HOLD_S_DEFAULT)) * 1_000
+    }
+
+    /// Returns true if brokers and connectors in this region may carry its sessions.
+    pub fn admits(&self, region: &str) -> bool {
+        self.regions.is_empty() || self.regions.iter().any(|own| own.eq_ignore_ascii_case(region))
+    }
+
+    /// Returns true if no other region comes before this one.
+    pub fn prefers(&self, region: &str) -> bool {
+        self.preferred_regions.is_empty() || self.preferred_regions.iter().any(|own| own.eq_ignore_ascii_case(region))
+    }
+
     /// The segment as users write it.
     pub fn spec(&self, state: &State) -> spec::Segment {
         let port = |range: &PortRange| match range.first == range.last {
@@ -116,6 +140,9 @@ impl Segment {
             health_checks: self.health_checks,
             owners: self.owners.iter().map(|owner| name_now(state, owner)).collect(),
             internet: self.internet,
+            hold_s: self.hold_s,
+            regions: self.regions.clone(),
+            preferred_regions: self.preferred_regions.clone(),
         }
     }
 }

@@ -118,7 +118,7 @@ impl Survey<'_> {
             spec::Group { name: name.clone(), users: names.collect() }
         };
         let groups = plan.groups.iter().map(group).collect();
-        let segment = |place| if let Place::New(segment) = place { Some(segment) } else { None };
+        let segment = |place| if let Place::New(segment) = place { Some(*segment) } else { None };
         let segments = plan.places.into_iter().filter_map(segment).chain(plan.broad.into_values()).collect();
         Draft { segments, groups, suggestions, replaced: replaced.into_iter().collect(), kept, later }
     }

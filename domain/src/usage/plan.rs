@@ -31,7 +31,7 @@ pub(super) enum Who {
 pub(super) enum Place {
     /// The name of one that exists.
     Known(String),
-    New(spec::Segment),
+    New(Box<spec::Segment>),
 }
 
 impl Place {
@@ -109,7 +109,7 @@ impl Plan {
         if !part.through.inclusive {
             self.broad.insert(part.through.id(), broad);
         }
-        self.places.push(Place::New(narrow));
+        self.places.push(Place::New(Box::new(narrow)));
     }
 
     /// Describes the users of each place by groups. Users whom no group describes form new ones, or stay alone.

@@ -35,10 +35,9 @@ fn three_scenarios_pass_and_leave_only_their_report() {
     assert!(read("report.html").contains("3 of 3 passed") && !read("report.html").contains("<b>power"));
     assert_eq!(read("junit.xml").matches("<testsuite ").count(), 3);
     let report: serde_json::Value = serde_json::from_str(&read("report.json")).expect("JSON");
-    assert!(
-        report["runs"].as_array().expect("runs").iter().all(|run| run["sessions_cut"].as_u64() > Some(0)),
-        "{report}"
-    );
+    for run in report["runs"].as_array().expect("runs") {
+        assert_eq!(run["sessions_cut"].as_u64() > Some(0), run["scenario"] == "frozen", "{report}");
+    }
     place.is_clean();
 }
 

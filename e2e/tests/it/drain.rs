@@ -53,6 +53,7 @@ fn a_rolling_restart_cuts_no_session_that_ends_in_time_and_refuses_no_write() {
 #[test]
 fn a_drain_waits_until_its_deadline_and_survives_a_restart() {
     let mut shop = Shop::open(3);
+    shop.set_segment("hold_s: 0");
     let ann = shop.deployment.client("ann", "ann@test.example");
     let address = shop.listener(&ann);
     let mut live = session(address);
@@ -111,15 +112,18 @@ fn no_new_session_is_refused_while_brokers_drain_in_turn() {
 #[test]
 fn a_second_signal_cuts_the_sessions_of_a_stopping_broker() {
     let mut shop = Shop::open(1);
+    shop.set_segment("hold_s: 0");
     let ann = shop.deployment.client("ann", "ann@test.example");
     let address = shop.listener(&ann);
     let mut live = session(address);
     shop.deployment.ask_broker_to_stop(0);
-    wait("the broker to start draining", || shop.deployment.log_of(0).contains("draining"));
+    wait("the broker to begin to stop", || shop.deployment.log_of(0).contains("no other broker"));
+    drop(session(address));
     live.write_all(b"still\n").expect("the write succeeds");
     let mut answer = [0; 6];
     live.read_exact(&mut answer).expect("the session continues");
     assert_eq!(&answer, b"STILL\n");
+    wait("the other session to end", || sessions(&shop.deployment).len() == 1);
     shop.deployment.ask_broker_to_stop(0);
     assert!(is_cut(&mut live));
     shop.deployment.wait_stopped(0);

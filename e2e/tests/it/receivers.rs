@@ -172,7 +172,7 @@ fn records_in_ocsf_are_valid_and_rejected_ones_are_set_aside() {
     let output = shop.deployment.apply(&yaml);
     assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
     let tested = shop.deployment.ok(&["receivers", "test", "lake"]);
-    assert!(tested.starts_with("b1: accepted session.open, session.traffic, "), "{tested}");
+    assert!(tested.starts_with("b1: accepted session.open, session.move, session.traffic, "), "{tested}");
 
     let file = shop.deployment.path("b1").join("audit-rejected/lake.jsonl");
     wait("the rejected record", || std::fs::read_to_string(&file).is_ok_and(|kept| kept.contains("poison@")));

@@ -174,7 +174,7 @@ fn a_client_and_an_event_follower_continue_when_the_leader_is_killed() {
     for number in &others {
         user(&shop, *number, &format!("after-{number}@test.example"));
     }
-    assert!(is_cut(&mut live), "the broker was killed");
+    crate::survival::talk(&mut live);
     drop(session(address));
     user(&shop, others[0], "last@test.example");
     until_user(&followed, &mut seen, "last@test.example");

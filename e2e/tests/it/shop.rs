@@ -48,6 +48,15 @@ impl Shop {
         Self { deployment, token, app, ann, group }
     }
 
+    /// Applies the application's segment again, with more fields.
+    pub fn set_segment(&self, more: &str) {
+        let port = self.app.port();
+        let applied = self.deployment.apply(&format!(
+            "{{kind: Segment, name: shop, hosts: [shop.internal], tcp: ['{port}'], connector_groups: [here], {more}}}"
+        ));
+        assert!(applied.status.success(), "{}", String::from_utf8_lossy(&applied.stderr));
+    }
+
     pub fn target(&self) -> String {
         format!("shop.internal:{}", self.app.port())
     }

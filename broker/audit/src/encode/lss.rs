@@ -49,7 +49,9 @@ pub enum LogType {
 impl LogType {
     fn of(kind: &str) -> Option<Self> {
         match kind {
-            "session.open" | "session.traffic" | "session.close" | "session.lost" => Some(Self::UserActivity),
+            "session.open" | "session.move" | "session.traffic" | "session.close" | "session.lost" => {
+                Some(Self::UserActivity)
+            }
             "session.denied" | "session.denials" | "name.unknown" => Some(Self::UserActivity),
             "admin.change" => Some(Self::Audit),
             _ => None,
@@ -108,7 +110,7 @@ fn user_activity(field: &str, time_ms: u64, broker: &str, record: &Value) -> Val
     // Summarised denials name several targets; ZPA's lines have room for one.
     let target = record["targets"][0].as_str().and_then(|target| target.rsplit_once(':'));
     let has_session = !matches!(kind, "session.denied" | "session.denials" | "name.unknown");
-    let has_ended = !matches!(kind, "session.open" | "session.traffic" | "session.lost");
+    let has_ended = !matches!(kind, "session.open" | "session.move" | "session.traffic" | "session.lost");
     match field {
         "LogTimestamp" => micros(Some(time_ms)),
         "SessionID" => id.into(),
@@ -116,7 +118,7 @@ fn user_activity(field: &str, time_ms: u64, broker: &str, record: &Value) -> Val
         "ConnectionID" => id.map(|id| format!("{id},{id}")).into(),
         "InternalReason" => internal_reason(record).into(),
         "ConnectionStatus" if kind == "session.open" => "open".into(),
-        "ConnectionStatus" if kind == "session.traffic" => "active".into(),
+        "ConnectionStatus" if !has_ended && kind != "session.lost" => "active".into(),
         "ConnectionStatus" => "close".into(),
         "IPProtocol" if record["transport"] == "tcp" => 6.into(),
         "IPProtocol" if record["transport"] == "udp" => 17.into(),
@@ -176,7 +178,7 @@ fn first_of<'a>(record: &'a Value, fields: &[&str]) -> &'a str {
 fn internal_reason(record: &Value) -> &'static str {
     let why = if record["why"].is_null() { &record["reason"] } else { &record["why"] };
     match (text(&record["kind"]), text(why)) {
-        ("session.open" | "session.traffic", _) => "OPEN_OR_ACTIVE_CONNECTION",
+        ("session.open" | "session.move" | "session.traffic", _) => "OPEN_OR_ACTIVE_CONNECTION",
         ("session.lost", _) | (_, "peer_gone") => "MT_CLOSED_TLS_CONN_GONE",
         ("session.denials", _) => "BRK_MT_SETUP_FAIL_TOO_MANY_FAILED_ATTEMPTS",
         ("name.unknown", _) | (_, "no_segment" | "wrong_port") => "BRK_MT_SETUP_FAIL_APP_NOT_FOUND",

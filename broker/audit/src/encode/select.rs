@@ -9,7 +9,8 @@ use crate::journal::KINDS;
 /// Kinds that are sent only to receivers that name them: they serve this cluster's own analyses.
 const INTERNAL: [&str; 1] = ["decision.inputs"];
 /// Kinds about someone who got what they asked for, and about someone who did not.
-const ALLOWED: [&str; 5] = ["session.open", "session.traffic", "session.close", "session.lost", "flow.passed"];
+const ALLOWED: [&str; 6] =
+    ["session.open", "session.move", "session.traffic", "session.close", "session.lost", "flow.passed"];
 const DENIED: [&str; 5] = ["session.denied", "session.denials", "name.unknown", "edge.strangers", "flow.denied"];
 
 /// A receiver's filter.
@@ -65,7 +66,7 @@ impl Selection {
 
 /// Returns true if records of a kind are about someone with this verdict: `allowed` or `denied`.
 pub(crate) fn is_verdict(verdict: &str, kind: &str) -> bool {
-    let kinds = if verdict == "allowed" { ALLOWED } else { DENIED };
+    let kinds: &[&str] = if verdict == "allowed" { &ALLOWED } else { &DENIED };
     kinds.contains(&kind)
 }
 

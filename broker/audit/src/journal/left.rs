@@ -17,12 +17,18 @@ const UNDER_WAY_MS: u64 = 60_000;
 pub(crate) struct Left {
     /// Sessions without a close record, with the stream that holds their open record.
     open: BTreeMap<String, (StreamId, About)>,
-    /// Sessions already recorded as lost.
-    lost: BTreeSet<String>,
+    /// Sessions already recorded as lost, each with the stream in which it was.
+    lost: BTreeSet<(String, String)>,
     /// Positions of the changes that have a record.
     pub(crate) recorded: BTreeSet<Id>,
     /// Records from before this time were not read.
     pub(crate) since_ms: u64,
+}
+
+/// Counts a leg of a session.
+fn begin(open: &mut BTreeMap<String, (i64, About)>, session: String, about: About) {
+    let (legs, _) = open.entry(session).or_insert((0, about));
+    *legs = (*legs).max(0) + 1;
 }
 
 impl Left {
@@ -53,15 +59,22 @@ impl Left {
         while let Ok(Some(stored)) = reader.read_next() {
             span = Some((span.map_or(stored.time_ms, |(first_ms, _)| first_ms), stored.time_ms));
             match serde_json::from_slice(stored.body()) {
-                Ok(Record::SessionOpen(record)) => drop(open.insert(record.session, record.about)),
+                Ok(Record::SessionOpen(record)) => begin(&mut open, record.session, record.about),
+                Ok(Record::SessionMove(record)) => begin(&mut open, record.decision.session, record.decision.about),
+                // A session that moves within one broker has its next leg before the last one is over.
+                Ok(Record::SessionTraffic(record)) if record.left => {
+                    open.entry(record.session).and_modify(|(legs, _)| *legs -= 1);
+                }
                 Ok(Record::SessionClose(record)) => drop(open.remove(&record.session)),
-                Ok(Record::SessionLost(record)) => drop(self.lost.insert(record.session)),
+                Ok(Record::SessionLost(record)) => drop(self.lost.insert((record.session, record.stream))),
                 Ok(Record::AdminChange(record)) => self.recorded.extend(record.position.filter(|_| !record.unchanged)),
                 _ => {}
             }
         }
-        let open = open.into_iter().filter(|(session, _)| !self.lost.contains(session));
-        self.open.extend(open.map(|(session, about)| (session, (stream, about))));
+        let open = open
+            .into_iter()
+            .filter(|(session, (legs, _))| *legs > 0 && !self.lost.contains(&(session.clone(), stream.to_string())));
+        self.open.extend(open.map(|(session, (_, about))| (session, (stream, about))));
         span
     }
 

@@ -17,6 +17,6 @@ pub(super) use notes::{Checked, Notes};
 pub use record::{
     About, AccessRequested, AdminChange, AgentAlert, AgentFlow, Candidate, Change, DecisionInputs, Denials, Denied,
     EnforceReceipt, ExportGap, Initiator, JournalGap, KINDS, NameUnknown, Party, Record, Recovered, SCHEMA_VERSION,
-    SessionClose, SessionLost, SessionOpen, SessionTraffic, Setup, Strangers, clipped,
+    SessionClose, SessionLost, SessionMove, SessionOpen, SessionTraffic, Setup, Strangers, clipped,
 };
 pub(super) use samples::samples;

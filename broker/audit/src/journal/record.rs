@@ -23,6 +23,9 @@ pub enum Record {
     /// A session was admitted.
     #[serde(rename = "session.open")]
     SessionOpen(Box<SessionOpen>),
+    /// A session continues on another path.
+    #[serde(rename = "session.move")]
+    SessionMove(Box<SessionMove>),
     /// What a session has transferred so far.
     #[serde(rename = "session.traffic")]
     SessionTraffic(Box<SessionTraffic>),
@@ -74,8 +77,9 @@ pub enum Record {
 }
 
 /// All kinds of records, and `seal`, which only receivers get.
-pub const KINDS: [&str; 18] = [
+pub const KINDS: [&str; 19] = [
     "session.open",
+    "session.move",
     "session.traffic",
     "session.close",
     "session.denied",
@@ -100,6 +104,7 @@ impl Record {
     pub fn kind(&self) -> &'static str {
         match self {
             Self::SessionOpen(_) => "session.open",
+            Self::SessionMove(_) => "session.move",
             Self::SessionTraffic(_) => "session.traffic",
             Self::SessionClose(_) => "session.close",
             Self::SessionDenied(_) => "session.denied",
@@ -253,6 +258,28 @@ pub struct SessionOpen {
     pub inputs: String,
 }
 
+/// A session was admitted again, and continues through this broker to the same connector.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub struct SessionMove {
+    /// The new decision. Its `started_ms` is the session's.
+    #[serde(flatten)]
+    pub decision: SessionOpen,
+    /// Why, according to the client: `broken_hop`, `address_changed`, ...
+    pub reason: String,
+    /// Node ID of the broker that has carried it so far.
+    pub from_broker: u64,
+    /// Its name.
+    pub from_broker_name: String,
+    /// Node ID of this broker.
+    pub to_broker: u64,
+    /// Its name.
+    pub to_broker_name: String,
+    /// Bytes from the client since the session was opened.
+    pub up_bytes: u64,
+    /// Bytes from the application.
+    pub down_bytes: u64,
+}
+
 /// What a session has transferred since it was opened.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct SessionTraffic {
@@ -267,6 +294,9 @@ pub struct SessionTraffic {
     pub down_bytes: u64,
     /// Since it was opened, milliseconds.
     pub duration_ms: u64,
+    /// The session goes on, but no longer at this broker.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub left: bool,
 }
 
 /// A session ended.

@@ -7,7 +7,7 @@ use serde_json::json;
 use super::{
     About, AccessRequested, AdminChange, AgentAlert, AgentFlow, Candidate, Change, DecisionInputs, Denials, Denied,
     EnforceReceipt, ExportGap, Initiator, JournalGap, NameUnknown, Party, Record, SessionClose, SessionLost,
-    SessionOpen, SessionTraffic, Setup, Strangers,
+    SessionMove, SessionOpen, SessionTraffic, Setup, Strangers,
 };
 
 /// A record of each kind, about people and applications that cannot exist.
@@ -85,16 +85,27 @@ pub fn samples(now_ms: u64) -> Vec<Record> {
     };
     let alert =
         Alert { alert: AlertKind::ModifiedProgram, message: text("this is a test"), program: Some(program.clone()) };
+    let open = SessionOpen {
+        session: session.clone(),
+        about: about.clone(),
+        position,
+        revision: 1,
+        simulated: None,
+        candidates: vec![Candidate { broker: 1, connector: text("0-4"), cost_ms: 12.5, lost: String::new() }],
+        decided_ms: now_ms,
+        inputs: "0".repeat(64),
+    };
     vec![
-        Record::SessionOpen(Box::new(SessionOpen {
-            session: session.clone(),
-            about: about.clone(),
-            position,
-            revision: 1,
-            simulated: None,
-            candidates: vec![Candidate { broker: 1, connector: text("0-4"), cost_ms: 12.5, lost: String::new() }],
-            decided_ms: now_ms,
-            inputs: "0".repeat(64),
+        Record::SessionOpen(Box::new(open.clone())),
+        Record::SessionMove(Box::new(SessionMove {
+            decision: open,
+            reason: text("address_changed"),
+            from_broker: 2,
+            from_broker_name: text("b2"),
+            to_broker: 1,
+            to_broker_name: text("b1"),
+            up_bytes: 256,
+            down_bytes: 1_024,
         })),
         Record::SessionTraffic(Box::new(SessionTraffic {
             session: session.clone(),
@@ -102,6 +113,7 @@ pub fn samples(now_ms: u64) -> Vec<Record> {
             up_bytes: 512,
             down_bytes: 2_048,
             duration_ms: 900_000,
+            left: false,
         })),
         Record::SessionClose(Box::new(SessionClose {
             session: session.clone(),

@@ -14,7 +14,8 @@ use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
 use selvedge_domain::limits::DOWN_TARGETS_MAX;
-use selvedge_domain::path::{self, Choice, Place};
+use selvedge_domain::path::{self, Affinity, Choice, Outside, Place};
+use selvedge_domain::policy::Principal;
 use selvedge_domain::rows::{self, Availability, Transport};
 use selvedge_domain::segment::Endpoint;
 use selvedge_domain::{Id, State};
@@ -111,6 +112,17 @@ pub enum Via {
     Here,
     /// It is attached to another broker, which relays.
     Broker(u64),
+}
+
+/// Whose session needs a path.
+#[derive(Clone, Copy, Default)]
+pub struct Asker<'a> {
+    /// SPIFFE ID of the client or workload, if its RTT may have been measured.
+    pub end: Option<&'a str>,
+    /// Whose permissions apply; they keep their connector for a host.
+    pub principal: Option<Principal>,
+    /// The connector of one of their open sessions with that host.
+    pub in_use: Option<Id>,
 }
 
 impl Routing {
@@ -329,19 +341,26 @@ impl Routing {
         node == self.node || self.soft.lock().brokers.get(&node).is_some_and(Heard::alive)
     }
 
-    /// How to reach a connector: through this broker, or else through the nearest live one, preferably one that is not
-    /// draining.
+    /// The best of [`Routing::ways`].
     pub fn via(&self, connector: Id) -> Option<Via> {
+        self.ways(connector).into_iter().next()
+    }
+
+    /// How to reach a connector: through this broker, or else through live ones, the nearest first. Those that drain or
+    /// have just fallen silent come last.
+    pub fn ways(&self, connector: Id) -> Vec<Via> {
         let soft = self.soft.lock();
         if soft.connectors.contains_key(&connector) {
-            return Some(Via::Here);
+            return vec![Via::Here];
         }
         let id = connector.to_string();
-        soft.brokers
-            .iter()
-            .filter(|(_, heard)| heard.alive() && heard.state.connectors.iter().any(|there| there.connector == id))
-            .min_by_key(|(_, heard)| (heard.state.draining, heard.rtt.unwrap_or(Duration::MAX)))
-            .map(|(node, _)| Via::Broker(*node))
+        let has_it = |heard: &Heard| heard.alive() && heard.state.connectors.iter().any(|there| there.connector == id);
+        let mut brokers: Vec<_> = soft.brokers.iter().filter(|(_, heard)| has_it(heard)).collect();
+        brokers.sort_by_key(|(_, heard)| {
+            let is_late = heard.at.elapsed() > BROKER_HEARD_MAX / 2;
+            (is_late || !heard.state.fresh, heard.state.draining, heard.rtt.unwrap_or(Duration::MAX))
+        });
+        brokers.into_iter().map(|(node, _)| Via::Broker(*node)).collect()
     }
 
     /// Returns true if a connector of these groups could take a session now.
@@ -364,11 +383,26 @@ impl Routing {
     }
 
     /// Weighs every path of a session to `endpoint` in `segment`.
-    ///
-    /// `end` is the SPIFFE ID of the client or workload, if its RTT may have been measured. `seed` decides between
-    /// equal paths.
-    pub fn candidates(&self, state: &State, segment: Id, endpoint: &Endpoint, end: Option<&str>, seed: u64) -> Choice {
-        let groups = state.by_id::<rows::Segment>(segment).map(|s| s.connector_groups).unwrap_or_default();
+    pub fn candidates(&self, state: &State, segment: Id, endpoint: &Endpoint, asker: Asker<'_>) -> Choice {
+        path::choose(&self.question(state, segment, endpoint, asker))
+    }
+
+    /// The same at the broker that a client ends up asking: the nearest one that it is attached to, or a better one that
+    /// this names. Also returns that broker; this one if the client is attached nowhere.
+    pub fn usual(&self, state: &State, segment: Id, endpoint: &Endpoint, asker: Asker<'_>) -> (u64, Choice) {
+        let mut question = self.question(state, segment, endpoint, asker);
+        let attached =
+            question.brokers.iter().filter(|it| !it.draining).filter_map(|it| Some((it.client_rtt_ms?, it.node)));
+        if let Some((_, nearest)) = attached.min_by(|one, other| one.0.total_cmp(&other.0)) {
+            question.at = nearest;
+            question.at = path::choose(&question).better_broker.map_or(nearest, |better| better.node);
+        }
+        (question.at, path::choose(&question))
+    }
+
+    fn question(&self, state: &State, segment: Id, endpoint: &Endpoint, asker: Asker<'_>) -> path::Question {
+        let (segment, end) = (state.by_id::<rows::Segment>(segment).unwrap_or_default(), asker.end);
+        let groups = segment.connector_groups.iter().copied();
         let soft = self.soft.lock();
         let brokers: Vec<path::Broker> = state
             .rows::<rows::Broker>()
@@ -380,14 +414,30 @@ impl Routing {
             // Connectors check only TCP: no result applies.
             Transport::Udp => String::new(),
         };
-        let connectors = BTreeSet::from_iter(groups)
+        let connectors: Vec<path::Connector> = BTreeSet::from_iter(groups)
             .into_iter()
             .flat_map(|group| state.connectors_of(group))
             .filter(|connector| !connector.revoked)
             .map(|connector| self.connector(&soft, state, connector, &target))
             .collect();
         drop(soft);
-        path::choose(&path::Question { at: self.node, client: None, brokers, connectors, seed })
+        let affinity = asker.principal.map(|principal| {
+            let hash = selvedge_domain::sha256(&[format!("{principal} {}", endpoint.host).as_bytes()]);
+            Affinity { key: hash.first_chunk().copied().map_or(0, u64::from_be_bytes), in_use: asker.in_use }
+        });
+        let mut question = path::Question { at: self.node, brokers, connectors, affinity, ..path::Question::default() };
+        if !segment.regions.is_empty() || !segment.preferred_regions.is_empty() {
+            let outside = |region: String| match segment.admits(&region) {
+                true => (!segment.prefers(&region)).then_some(Outside::Preferred),
+                false => Some(Outside::Allowed),
+            };
+            let of_broker = |it: &path::Broker| Some((it.node, outside(state.broker(it.node)?.region)?));
+            let of_connector =
+                |it: &path::Connector| Some((it.id, outside(state.by_id::<rows::ConnectorGroup>(it.group)?.region)?));
+            question.brokers_outside = question.brokers.iter().filter_map(of_broker).collect();
+            question.connectors_outside = question.connectors.iter().filter_map(of_connector).collect();
+        }
+        question
     }
 
     fn broker(&self, soft: &Soft, state: &State, broker: rows::Broker, end: Option<&str>) -> Option<path::Broker> {
@@ -554,7 +604,7 @@ mod tests {
         routing.attach(connector, 1);
         let fate = |transport, port| {
             let endpoint = Endpoint { host: Host::parse("dns.internal").unwrap(), port, transport };
-            let choice = routing.candidates(&state, segment.id(), &endpoint, None, 0);
+            let choice = routing.candidates(&state, segment.id(), &endpoint, Asker::default());
             choice.candidates[0].fate.to_string()
         };
         let down = ["dns.internal:53", "dns.internal:54"].map(str::to_owned).to_vec();

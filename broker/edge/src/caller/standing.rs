@@ -14,6 +14,7 @@ use selvedge_proto::control::{LoginGrant, LoginStatus};
 use selvedge_proto::frame::SessionCode;
 use selvedge_proto::grant;
 use selvedge_proto::identity::{Anchors, Kind, Peer, Role};
+use serde::{Deserialize, Serialize};
 
 /// Why an end is refused. A closed set, for metrics.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -113,7 +114,7 @@ pub fn check_certificate(state: &State, peer: &Peer, found: Option<(bool, u64)>,
 }
 
 /// Where a browser is.
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, Serialize, Deserialize)]
 pub(crate) struct Visiting {
     pub(crate) group: Id,
     /// The public host name that its grant is for.
@@ -122,7 +123,7 @@ pub(crate) struct Visiting {
 }
 
 /// A verified login grant of the device that presents it, or the login of a browser.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Login {
     pub(crate) user: Id,
     generation: u64,
@@ -201,7 +202,7 @@ struct Times {
 pub(crate) const GRANTS_MAX: usize = 4;
 
 /// Whose permissions apply, and what they are judged by: everything about the caller that a session keeps.
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, Serialize, Deserialize)]
 pub(crate) struct Caller {
     pub(crate) peer: Peer,
     pub(crate) principal: Principal,
@@ -219,7 +220,7 @@ pub(crate) struct Caller {
 }
 
 /// Where a workload behind a gateway is.
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Copy, Debug, Serialize, Deserialize)]
 pub(crate) struct Behind {
     pub(crate) site: Id,
     /// Its address there; `None` for the gateway itself.
@@ -261,6 +262,13 @@ impl Caller {
             Err(_) => return Err(SessionCode::Revoked),
         }
         self.login.as_ref().map_or(Ok(()), |login| login.check(state, now_ms))
+    }
+
+    /// A hash of what must stay the same for a session that began at this time to be resumed.
+    pub(crate) fn binding(&self, started_ms: u64) -> Vec<u8> {
+        let login = self.login.as_ref().map(|login| (login.id, login.generation, login.epoch));
+        let same = (self.principal, login, self.behind.map(|behind| behind.address), started_ms);
+        selvedge_domain::sha256(&[serde_json::json!(same).to_string().as_bytes()]).to_vec()
     }
 
     /// No verdict about this caller is valid for longer.

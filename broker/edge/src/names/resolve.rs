@@ -281,7 +281,7 @@ fn why(edge: &Edge, end: &End, ask: &Why) -> String {
     let Some(segment) = verdict.and_then(|verdict| state.by_id::<Segment>(verdict.segment?)) else {
         return NOT_AVAILABLE.into();
     };
-    let choice = edge.routing.candidates(&state, segment.id(), &endpoint, None, 0);
+    let choice = edge.routing.candidates(&state, segment.id(), &endpoint, Default::default());
     if choice.chosen.is_some() {
         "you may use it, and a connector is available".into()
     } else {

@@ -12,17 +12,19 @@ use selvedge_domain::name::Host;
 use selvedge_domain::policy::Context;
 use selvedge_domain::rows::{Connector, Segment, Transport};
 use selvedge_domain::segment::Endpoint;
-use selvedge_proto::control::{Dial, QueryAnswer};
+use selvedge_proto::control::{Dial, QueryAnswer, SessionReport};
 use selvedge_proto::frame::SessionCode;
 use selvedge_proto::relay::relay_server::RelayServer;
-use selvedge_proto::relay::{CutReply, CutRequest, DialReply, DialRequest, QueryRequest, SoftState, relay_server};
+use selvedge_proto::relay::{
+    CheckRequest, CutReply, CutRequest, DialReply, DialRequest, QueryRequest, SoftState, relay_server,
+};
 use tokio_util::task::AbortOnDropHandle;
 use tonic::{Request, Response, Status};
 use tracing::Instrument as _;
 
 use crate::names::query;
-use crate::session::dial;
 use crate::session::enforce::Hook;
+use crate::session::{checks, dial};
 use crate::{Edge, ground, trace};
 
 /// How long a relayed dial waits for this broker to apply the state that the caller decided on.
@@ -74,6 +76,14 @@ impl relay_server::Relay for RelayService {
         Ok(Response::new(CutReply { confirmed: dial::cut_here(edge, connector, cut).await }))
     }
 
+    async fn check(&self, request: Request<CheckRequest>) -> Result<Response<SessionReport>, Status> {
+        let check = request.get_ref().check.clone().ok_or_else(|| Status::invalid_argument("check"))?;
+        let edge = self.edge(&request, check.node)?;
+        let connector: Id = request.get_ref().connector.parse().map_err(|_| Status::invalid_argument("connector"))?;
+        let report = checks::ask_here(edge, connector, check).await;
+        report.map(Response::new).ok_or_else(|| Status::unavailable("the connector does not answer"))
+    }
+
     async fn query(&self, request: Request<QueryRequest>) -> Result<Response<QueryAnswer>, Status> {
         let edge = self.edge(&request, request.get_ref().node)?;
         let QueryRequest { connector, query, .. } = request.into_inner();
@@ -100,7 +110,7 @@ async fn relayed(edge: &Edge, request: DialRequest) -> Result<DialReply, Session
     allowed(edge, connector, &request.principal, &request.context, &asked)?;
     let end = edge.ends.connector(connector).ok_or(SessionCode::Unavailable)?;
     let answer = dial::ask_here(edge, &end, asked).await?;
-    Ok(DialReply { code: answer.code, app_rtt_us: answer.app_rtt_us, address: answer.address })
+    Ok(DialReply { code: answer.code, app_rtt_us: answer.app_rtt_us, address: answer.address, taken: answer.taken })
 }
 
 /// Repeats the caller's evaluation, and checks that the connector serves the requested segment.

@@ -76,6 +76,7 @@ pub(crate) struct End {
     pub(crate) rules: Mutex<Delivery>,
     pub(crate) in_flight: Arc<Semaphore>,
     pub(crate) opens: Buckets,
+    pub(crate) moves: Buckets,
     pub(crate) resolves: Buckets,
     /// A gateway's sessions that are over, but whose byte counts it has not reported yet.
     pub(crate) totals_due: Mutex<BTreeMap<u128, Arc<Session>>>,
@@ -113,6 +114,7 @@ impl End {
             rules: Mutex::default(),
             in_flight: Arc::new(Semaphore::new(OPENS_IN_FLIGHT_MAX)),
             opens: Buckets::default(),
+            moves: Buckets::default(),
             resolves: Buckets::default(),
             totals_due: Mutex::default(),
             why: OnceLock::new(),
@@ -167,9 +169,10 @@ impl End {
 
     /// Refuses an `Open` of this end.
     pub(crate) fn refuse(&self, open: &Open, refused: told::Refused) {
-        let told::Refused { code, denial, retry_after_ms, remedy } = refused;
+        let told::Refused { code, denial, retry_after_ms, remedy, elsewhere } = refused;
         metrics::open(code.as_str());
-        let refused = OpenRefused { request: open.request, code: code as u32, denial, retry_after_ms, remedy };
+        let refused =
+            OpenRefused { request: open.request, code: code as u32, denial, retry_after_ms, remedy, elsewhere };
         self.send(Message::OpenRefused(refused));
     }
 

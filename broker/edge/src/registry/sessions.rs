@@ -11,6 +11,7 @@ use std::time::{Duration, Instant};
 use parking_lot::Mutex;
 use selvedge_broker_audit::Setup;
 use selvedge_domain::Id;
+use selvedge_domain::name::Host;
 use selvedge_domain::policy::Principal;
 use selvedge_domain::segment::{Endpoint, transport_name};
 use selvedge_proto::frame::SessionCode;
@@ -18,6 +19,7 @@ use serde::Serialize;
 use tokio::sync::{Notify, SetOnce};
 use tokio_util::sync::CancellationToken;
 
+use super::leg::Leg;
 use crate::caller::standing::Caller;
 use crate::limits::Limits;
 use crate::metrics;
@@ -26,6 +28,8 @@ use crate::splice::Counters;
 /// A session, from its `Open` on.
 pub(crate) struct Session {
     pub(crate) id: u128,
+    /// Which of its hops this is, and what its connector says about it.
+    pub(crate) leg: Leg,
     pub(crate) caller: Caller,
     pub(crate) endpoint: Endpoint,
     /// The real address that a workload has dialled at its gateway.
@@ -41,6 +45,8 @@ pub(crate) struct Session {
     pub(crate) counters: Arc<Counters>,
     /// Once cancelled, nothing more is forwarded.
     pub(crate) cut: CancellationToken,
+    /// Resets the hops, which a resumable session outlives. Also cancelled by `cut`.
+    pub(crate) let_go: CancellationToken,
     /// Notified when the control stream of one of its ends has had trouble.
     pub(crate) doubt: Arc<Notify>,
     /// Cancelled when the last byte was forwarded and the session has left the indexes.
@@ -93,9 +99,12 @@ impl Session {
         program: Option<String>,
         started_ms: u64,
         traceparent: String,
-    ) -> Arc<Self> {
-        Arc::new(Self {
+    ) -> Self {
+        let cut = CancellationToken::new();
+        Self {
             id,
+            leg: Leg::first(),
+            let_go: cut.child_token(),
             caller,
             endpoint,
             program,
@@ -103,7 +112,7 @@ impl Session {
             started_ms,
             traceparent,
             counters: Arc::new(Counters::new()),
-            cut: CancellationToken::new(),
+            cut,
             doubt: Arc::default(),
             over: CancellationToken::new(),
             good_until_ms: AtomicU64::new(u64::MAX),
@@ -119,7 +128,27 @@ impl Session {
             reported: OnceLock::new(),
             setup: OnceLock::new(),
             ended: SetOnce::new(),
-        })
+        }
+    }
+
+    /// Makes it a later leg of a session that has begun before `now_ms`.
+    pub(crate) fn continued(self, leg: Leg, now_ms: u64) -> Self {
+        let age = Duration::from_millis(now_ms.saturating_sub(self.started_ms));
+        Self { leg, started: self.started.checked_sub(age).unwrap_or(self.started), ..self }
+    }
+
+    /// Bytes from the client and from the application.
+    pub(crate) fn bytes(&self) -> (u64, u64) {
+        self.leg.bytes((self.counters.up_bytes(), self.counters.down_bytes()))
+    }
+
+    /// Takes the payload that its connector has counted.
+    pub(crate) fn count(&self, payload: (u64, u64)) {
+        self.leg.count(payload, (self.counters.up_bytes(), self.counters.down_bytes()));
+    }
+
+    fn key(&self) -> Key {
+        (self.id, self.leg.id)
     }
 
     /// Sets how long a verdict is valid, unless the session has been evaluated against a newer state than the
@@ -218,13 +247,15 @@ pub struct SessionInfo {
     pub down_bytes: u64,
     /// True once bytes are carried; before that, the session is being decided and dialled.
     pub carried: bool,
+    /// It has no path now, and its connector holds it until it is resumed.
+    pub paused: bool,
     /// How long each phase took until data could flow, once it can.
     pub setup: Option<Setup>,
 }
 
 impl From<&Session> for SessionInfo {
     fn from(session: &Session) -> Self {
-        let route = session.route.lock().clone();
+        let (route, (up_bytes, down_bytes)) = (session.route.lock().clone(), session.bytes());
         Self {
             session: session.name(),
             principal: session.caller.principal.to_string(),
@@ -235,20 +266,24 @@ impl From<&Session> for SessionInfo {
             segment: route.segment.map(|id| id.to_string()),
             connector: route.connector.map(|id| id.to_string()),
             started_ms: session.started_ms,
-            up_bytes: session.counters.up_bytes(),
-            down_bytes: session.counters.down_bytes(),
+            up_bytes,
+            down_bytes,
+            paused: session.leg.is_paused(),
             carried: session.carried.load(Ordering::Relaxed),
             setup: session.setup.get().copied(),
         }
     }
 }
 
+/// A session and one of its legs: while it moves, a broker may have two.
+type Key = (u128, u64);
+
 #[derive(Default)]
 struct Inner {
-    by_id: BTreeMap<u128, Arc<Session>>,
-    by_principal: BTreeMap<Principal, BTreeSet<u128>>,
-    by_presenter: BTreeMap<String, BTreeSet<u128>>,
-    by_connector: BTreeMap<Id, BTreeSet<u128>>,
+    by_id: BTreeMap<Key, Arc<Session>>,
+    by_principal: BTreeMap<Principal, BTreeSet<Key>>,
+    by_presenter: BTreeMap<String, BTreeSet<Key>>,
+    by_connector: BTreeMap<Id, BTreeSet<Key>>,
 }
 
 /// What a change affects.
@@ -290,14 +325,33 @@ impl Drop for Entered {
 impl Sessions {
     /// Adds a session to the indexes; `None` if a limit is reached.
     pub(crate) fn enter(self: &Arc<Self>, session: &Arc<Session>, limits: Limits) -> Option<Entered> {
+        self.enter_at(session, limits, None)
+    }
+
+    /// The same for a session that may have its connector already.
+    pub(crate) fn enter_at(
+        self: &Arc<Self>,
+        session: &Arc<Session>,
+        limits: Limits,
+        connector: Option<Id>,
+    ) -> Option<Entered> {
         let mut inner = self.inner.lock();
         let of_principal = inner.by_principal.get(&session.caller.principal).map_or(0, BTreeSet::len);
-        if inner.by_id.len() >= limits.sessions as usize || of_principal >= limits.sessions_per_principal as usize {
+        let is_full =
+            inner.by_id.len() >= limits.sessions as usize || of_principal >= limits.sessions_per_principal as usize;
+        // One that is counted already may have a second leg.
+        let legs: Vec<_> = inner.by_id.range((session.id, 0)..=(session.id, u64::MAX)).map(|(_, it)| it).collect();
+        let is_counted = matches!(legs[..], [only] if only.caller.principal == session.caller.principal);
+        if is_full && !is_counted || inner.by_id.contains_key(&session.key()) {
             return None;
         }
-        inner.by_id.insert(session.id, session.clone());
-        inner.by_principal.entry(session.caller.principal).or_default().insert(session.id);
-        inner.by_presenter.entry(session.caller.peer.id.to_string()).or_default().insert(session.id);
+        inner.by_id.insert(session.key(), session.clone());
+        inner.by_principal.entry(session.caller.principal).or_default().insert(session.key());
+        inner.by_presenter.entry(session.caller.peer.id.to_string()).or_default().insert(session.key());
+        if let Some(connector) = connector {
+            session.route.lock().connector = Some(connector);
+            inner.by_connector.entry(connector).or_default().insert(session.key());
+        }
         metrics::sessions(inner.by_id.len());
         Some(Entered { sessions: self.clone(), session: session.clone() })
     }
@@ -306,13 +360,26 @@ impl Sessions {
     pub(crate) fn set_connector(&self, session: &Session, connector: Id) {
         let mut inner = self.inner.lock();
         if let Some(before) = session.route.lock().connector.replace(connector) {
-            forget(&mut inner.by_connector, &before, session.id);
+            forget(&mut inner.by_connector, &before, session.key());
         }
-        inner.by_connector.entry(connector).or_default().insert(session.id);
+        inner.by_connector.entry(connector).or_default().insert(session.key());
     }
 
+    /// The first leg of a session, which is the only one unless it is resumable.
     pub(crate) fn find(&self, id: u128) -> Option<Arc<Session>> {
-        self.inner.lock().by_id.get(&id).cloned()
+        self.find_leg(id, Leg::FIRST)
+    }
+
+    pub(crate) fn find_leg(&self, id: u128, leg: u64) -> Option<Arc<Session>> {
+        self.inner.lock().by_id.get(&(id, leg)).cloned()
+    }
+
+    /// The connector through which a principal has a session with a host.
+    pub(crate) fn connector_in_use(&self, principal: Principal, host: &Host) -> Option<Id> {
+        let inner = self.inner.lock();
+        let own =
+            inner.by_principal.get(&principal)?.iter().take(IN_USE_SEARCHED_MAX).filter_map(|key| inner.by_id.get(key));
+        own.filter(|it| it.endpoint.host == *host && it.carried.load(Ordering::Relaxed)).find_map(|it| it.connector())
     }
 
     pub(crate) fn all(&self) -> Vec<Arc<Session>> {
@@ -338,18 +405,18 @@ impl Sessions {
 
     fn leave(&self, session: &Session) {
         let mut inner = self.inner.lock();
-        inner.by_id.remove(&session.id);
-        forget(&mut inner.by_principal, &session.caller.principal, session.id);
-        forget(&mut inner.by_presenter, &session.caller.peer.id.to_string(), session.id);
+        inner.by_id.remove(&session.key());
+        forget(&mut inner.by_principal, &session.caller.principal, session.key());
+        forget(&mut inner.by_presenter, &session.caller.peer.id.to_string(), session.key());
         let route = session.route.lock().clone();
         if let Some(connector) = route.connector {
-            forget(&mut inner.by_connector, &connector, session.id);
+            forget(&mut inner.by_connector, &connector, session.key());
         }
         metrics::sessions(inner.by_id.len());
     }
 }
 
-fn forget<K: Ord>(index: &mut BTreeMap<K, BTreeSet<u128>>, key: &K, id: u128) {
+fn forget<K: Ord>(index: &mut BTreeMap<K, BTreeSet<Key>>, key: &K, id: Key) {
     if let Some(ids) = index.get_mut(key) {
         ids.remove(&id);
         if ids.is_empty() {
@@ -376,13 +443,14 @@ pub(crate) fn next_look(
     left(idle_ms, quiet).min(left(absolute_ms, age)).min(verdict).clamp(LOOK_MIN, LOOK_MAX)
 }
 
+/// Beyond this many sessions of a principal, hashing alone keeps them at a connector.
+const IN_USE_SEARCHED_MAX: usize = 256;
 const LOOK_MIN: Duration = Duration::from_millis(10);
 /// Bounded because cluster time may step, which brings the end of a verdict closer.
 const LOOK_MAX: Duration = Duration::from_secs(60);
 
 #[cfg(test)]
 pub(crate) mod tests {
-    use selvedge_domain::name::Host;
     use selvedge_domain::rows::Transport;
     use selvedge_proto::identity::{Kind, Peer, SpiffeId};
 
@@ -408,7 +476,7 @@ pub(crate) mod tests {
             platform: None,
         };
         let endpoint = Endpoint { host: Host::parse("crm.internal").unwrap(), port: 80, transport: Transport::Tcp };
-        Session::new(id, caller, endpoint, None, 0, String::new())
+        Arc::new(Session::new(id, caller, endpoint, None, 0, String::new()))
     }
 
     #[test]

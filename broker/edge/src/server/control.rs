@@ -12,7 +12,7 @@ use selvedge_proto::control::from_end::Message as In;
 use selvedge_proto::control::{
     self as wire, FromBroker, FromEnd, Hello, LeaseLeft, Ping, Pong, Renewed, Upgrade, control_server,
 };
-use selvedge_proto::feature::{DIALLED_ADDRESS, RULES_IN_PARTS, STAYS_ATTACHED};
+use selvedge_proto::feature::{DIALLED_ADDRESS, RESUME, RULES_IN_PARTS, STAYS_ATTACHED};
 use selvedge_proto::frame::SessionCode;
 use selvedge_proto::identity::Kind;
 use selvedge_proto::relay::Machine;
@@ -27,7 +27,7 @@ use crate::limits::HELLO_TIMEOUT;
 use crate::names::{query, resolve};
 use crate::registry::ends::{CONTROL_QUEUE_MAX, End, GATEWAY_QUEUE_MAX, Refused};
 use crate::roles::{agents, portals, posture};
-use crate::session::{dial, egress, opens, silence};
+use crate::session::{dial, egress, keep, lease, opens, silence};
 use crate::{Edge, metrics, told};
 
 /// Supported versions of the control protocol.
@@ -192,6 +192,8 @@ fn own_hello(edge: &Edge, state: &State, stream: u64) -> Hello {
         stream,
         node: edge.ground.node(),
         name: edge.name.clone(),
+        features: vec![RESUME.to_owned()],
+        uptime_ms: edge.started.elapsed().as_millis() as u64,
         ..Hello::default()
     }
 }
@@ -304,10 +306,11 @@ fn take(edge: &Arc<Edge>, end: &Arc<End>, message: In) {
         In::LeaseAsk(ask) => {
             // Only connectors owe confirmations; any other end is told the whole lease.
             let left_ms = edge.lease_left_for(end.subject);
-            end.send(Out::LeaseLeft(LeaseLeft { nonce: ask.nonce, left_ms }));
+            end.send(Out::LeaseLeft(LeaseLeft { nonce: ask.nonce, left_ms, is_ending: lease::is_ending(edge) }));
         }
         In::Health(health) if is_connector => edge.routing.health(end.subject, &health),
         In::DialAnswer(answer) if is_connector => edge.dials.answered(end.subject, &answer),
+        In::SessionReport(report) if is_connector => keep::take(edge, end, report),
         In::CutDone(done) if is_connector || is_gateway => edge.dials.cut_done(end.subject, &done.session),
         In::TicketsWanted(_) if is_connector => end.send_tickets(edge.tickets.mint_parking(end.key)),
         In::TicketsWanted(_) if is_caller || is_portal => end.send_tickets(edge.tickets.mint(end.key)),
@@ -355,6 +358,7 @@ fn take(edge: &Arc<Edge>, end: &Arc<End>, message: In) {
         }
         In::Health(_)
         | In::DialAnswer(_)
+        | In::SessionReport(_)
         | In::CutDone(_)
         | In::Resolve(_)
         | In::Query(_)

@@ -7,13 +7,13 @@ use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
-use selvedge_broker_audit::{About, Appended, Record, SessionClose, SessionTraffic, Setup};
+use selvedge_broker_audit::{About, Appended, Record, SessionClose, SessionOpen, Setup};
 use selvedge_domain::path::{BetterBroker, Choice, Pair};
 use selvedge_domain::rows::{Connector, Gateway, Segment};
 use selvedge_domain::{Id, State};
 use selvedge_proto::clock::boot_ms;
 use selvedge_proto::control::from_broker::Message as Out;
-use selvedge_proto::control::{Open, Opened};
+use selvedge_proto::control::{Leg, Open, Opened};
 use selvedge_proto::frame::SessionCode;
 use selvedge_proto::identity::{Kind, SpiffeId};
 use socket2::SockRef;
@@ -21,7 +21,8 @@ use tokio::net::TcpStream;
 use tracing::Instrument as _;
 
 use super::opens::Denial;
-use super::{dial, ending};
+use super::voucher::Voucher;
+use super::{checks, dial, ending, keep, moves};
 use crate::limits::OPEN_TIMEOUT;
 use crate::registry::ends::End;
 use crate::registry::sessions::{Entered, Session, next_look};
@@ -48,21 +49,49 @@ pub(crate) struct Admitted {
     pub(crate) choice: Choice,
     pub(crate) segment: Segment,
     pub(crate) about: About,
-    pub(crate) record: Appended,
+    pub(crate) record: Decision,
     pub(crate) begun: Instant,
 }
 
-/// Runs an admitted session to its end.
+/// The record of an admission.
+pub(crate) enum Decision {
+    Recorded(Appended),
+    /// Recorded once the connector has agreed.
+    ToMove(Box<SessionOpen>),
+}
+
+/// Runs an admitted session to its end, or until it has left this broker.
 pub(crate) async fn carry(edge: &Arc<Edge>, end: &Arc<End>, open: &Open, admitted: Admitted) {
     let Admitted { entered, mut hop, choice, segment, about, record, begun } = admitted;
     let session = entered.session.clone();
-    let durable = tokio::spawn(record.durable());
+
     let pairs: Vec<Pair> = choice.chosen.into_iter().chain(choice.second).collect();
     let better = choice.better_broker;
     let phases = Phases::begin(begun);
     let about = Mutex::new(about);
     let opening = Opening { edge, end, open, session: &session, segment: &segment, better, begun, about, phases };
-    let ended = opening.run(&pairs, &mut hop, durable).await;
+    let mut is_recorded = false;
+    let ended = opening.run(&pairs, &mut hop, record, &mut is_recorded).await;
+    match ended {
+        Ended::Carried(_) if session.leg.is_resumable() => {
+            let setup = opening.phases.setup();
+            return keep::finish(edge, entered, opening.about.into_inner(), setup).await;
+        }
+        Ended::Failed(code) if session.leg.resumes.is_some() => {
+            // Only a caller whom the connector has recognised can lose the session here.
+            let ends = |code: &SessionCode| {
+                session.leg.is_resumable()
+                    && ![SessionCode::Drained, SessionCode::LeaseOver, SessionCode::PeerGone].contains(code)
+            };
+            session.cut_code().filter(ends).into_iter().for_each(|code| drop(keep::end_for_good(edge, &session, code)));
+            drop(entered);
+            if is_recorded {
+                keep::record_traffic(edge, &session, opening.about.into_inner(), true);
+            }
+            return end.refuse(open, Refused::caller(moves::refusal(edge, &session, code, begun)));
+        }
+        _ => {}
+    }
     if let (Some(code), Some(connector)) = (session.cut_code(), session.connector()) {
         dial::abandon(edge, &session, connector, code);
     }
@@ -137,14 +166,12 @@ struct Opening<'a> {
 }
 
 impl Opening<'_> {
-    async fn run(
-        &self,
-        pairs: &[Pair],
-        client: &mut Awaited,
-        durable: tokio::task::JoinHandle<Result<(), selvedge_broker_audit::Error>>,
-    ) -> Ended {
+    async fn run(&self, pairs: &[Pair], client: &mut Awaited, record: Decision, is_recorded: &mut bool) -> Ended {
         let (edge, session) = (self.edge, self.session);
-        let mut durable = Some(durable);
+        let (mut durable, mut to_move) = match record {
+            Decision::Recorded(record) => (Some(tokio::spawn(record.durable())), None),
+            Decision::ToMove(decision) => (None, Some(*decision)),
+        };
         let mut waiting: Option<Hop> = None;
         let mut last = SessionCode::Unavailable;
         for (nth, pair) in pairs.iter().enumerate() {
@@ -153,11 +180,11 @@ impl Opening<'_> {
                 edge.sessions.set_connector(session, pair.connector);
                 set_connector(&mut self.about.lock(), edge, &edge.ground.state(), pair.connector);
             }
-            let dialed = dial::dial(edge, session, self.segment, pair.connector)
+            let dialed = dial::dial(edge, session, self.segment, pair.connector, self.leg(pair.connector))
                 .instrument(tracing::debug_span!("dial", connector = %pair.connector))
                 .await;
-            let connector = match dialed {
-                Ok(hop) => hop,
+            let (connector, taken) = match dialed {
+                Ok(dialed) => dialed,
                 Err(code) => {
                     last = code;
                     if session.cut.is_cancelled() {
@@ -167,6 +194,13 @@ impl Opening<'_> {
                 }
             };
             self.phases.end(|setup| &mut setup.connector_us);
+            if let (Some(decision), Some(resume), Some(taken)) = (to_move.take(), &session.leg.resumes, taken) {
+                session.count((taken.up_bytes, taken.down_bytes));
+                let Some(record) = moves::record(edge, &edge.ground.state(), decision, resume, taken) else {
+                    return Ended::Failed(SessionCode::Stale);
+                };
+                (durable, *is_recorded) = (Some(tokio::spawn(record.durable())), true);
+            }
             if waiting.is_none() {
                 let left = OPEN_TIMEOUT.saturating_sub(self.begun.elapsed());
                 waiting = tokio::time::timeout(left, client.hop()).await.ok().flatten();
@@ -214,10 +248,35 @@ impl Opening<'_> {
         match session.cut_code() {
             // Another broker will take the session.
             Some(SessionCode::Drained) => last = SessionCode::BrokerDraining,
+            Some(SessionCode::LeaseOver | SessionCode::PeerGone) if session.leg.resumes.is_some() => {
+                last = SessionCode::Stale
+            }
             Some(_) => last = SessionCode::Refused,
             None => {}
         }
         Ended::Failed(last)
+    }
+
+    /// What lets the session outlive this hop, if its client and its segment want that.
+    fn leg(&self, connector: Id) -> Option<Leg> {
+        let (session, resumes) = (self.session, self.session.leg.resumes.is_some());
+        // A session that exists stays resumable until it has lost its hop.
+        let hold_ms = self.segment.hold_ms().max(resumes.into());
+        if !self.open.resumable || hold_ms == 0 {
+            return None;
+        }
+        let (caller, about, program) = (session.caller.clone(), self.about.lock().clone(), session.program.clone());
+        let voucher = Voucher {
+            caller,
+            about,
+            program,
+            traceparent: session.traceparent.clone(),
+            hold_ms,
+            region: self.edge.region.clone(),
+        };
+        let voucher =
+            voucher.seal(&self.edge.ground.state(), (session.id, session.leg.id, connector)).unwrap_or_default();
+        Some(Leg { id: session.leg.id, resumes, hold_ms, binding: session.caller.binding(session.started_ms), voucher })
     }
 
     /// Tells the client which connector it is connected to.
@@ -230,13 +289,17 @@ impl Opening<'_> {
         self.phases.end(|setup| &mut setup.answer_us);
         let _ = self.session.setup.set(self.phases.setup());
         let better = self.better.and_then(|better| state.broker(better.node));
-        metrics::opened(self.begun.elapsed());
-        metrics::open("opened");
+        if self.session.leg.resumes.is_none() {
+            metrics::opened(self.begun.elapsed());
+            metrics::open("opened");
+        }
         self.end.send(Out::Opened(Opened {
             request: self.open.request,
             session: self.session.id.to_be_bytes().to_vec(),
             connector: connector.to_string(),
             better: better.map(|broker| told::broker(&state, broker)),
+            hold_ms: self.session.leg.hold_ms.load(Ordering::Relaxed),
+            started_ms: self.session.started_ms,
         }));
     }
 
@@ -255,7 +318,7 @@ impl Opening<'_> {
             preface: client.raw,
             gate: edge.gate.clone(),
             counters: session.counters.clone(),
-            cut: session.cut.clone(),
+            cut: session.let_go.clone(),
             doubt: session.doubt.clone(),
             answer_within: Some(dial::READY_TIMEOUT),
         };
@@ -264,12 +327,13 @@ impl Opening<'_> {
         tokio::pin!(run);
         let mut traffic = tokio::time::interval_at(tokio::time::Instant::now() + TRAFFIC_INTERVAL, TRAFFIC_INTERVAL);
         let mut recorded = (0, 0);
+        let mut informing = std::pin::pin!(self.inform_connector());
         loop {
             let quiet =
                 Duration::from_millis(boot_ms().saturating_sub(session.counters.active_at_ms().max(carried_ms)));
             let verdict_left_ms = session.good_until_ms.load(Ordering::Relaxed).saturating_sub(edge.ground.now_ms());
             let age = session.started.elapsed();
-            let (idle_ms, absolute_ms) = self.timeouts_ms();
+            let (idle_ms, absolute_ms) = self.own_timeouts_ms();
             let look = next_look(age, quiet, idle_ms, absolute_ms, verdict_left_ms);
             tokio::select! {
                 biased;
@@ -289,27 +353,47 @@ impl Opening<'_> {
                     return (closed, told);
                 }
                 () = session.good_until_moved.notified() => {}
-                _ = traffic.tick() => self.record_traffic(&mut recorded),
+                _ = traffic.tick(), if !session.leg.is_resumable() => self.record_traffic(session.bytes(), &mut recorded),
+                never = &mut informing => match never {},
                 () = tokio::time::sleep(look), if !session.cut.is_cancelled() => self.look(carried_ms),
             }
         }
     }
 
-    /// Records what the session has transferred, if that changed.
-    fn record_traffic(&self, recorded: &mut (u64, u64)) {
-        let session = self.session;
-        let (up_bytes, down_bytes) = (session.counters.up_bytes(), session.counters.down_bytes());
-        if std::mem::replace(recorded, (up_bytes, down_bytes)) == (up_bytes, down_bytes) {
-            return;
+    /// Tells the connector of a resumable session when its timeouts change, and asks it for the traffic, because only it can tell
+    /// payload from keepalives.
+    async fn inform_connector(&self) -> std::convert::Infallible {
+        let (edge, session) = (self.edge, self.session);
+        if !session.leg.is_resumable() {
+            return std::future::pending().await;
         }
-        let traffic = SessionTraffic {
-            session: session.name(),
-            about: self.about.lock().clone(),
-            up_bytes,
-            down_bytes,
-            duration_ms: session.started.elapsed().as_millis() as u64,
-        };
-        self.edge.audit.note(&Record::SessionTraffic(Box::new(traffic)));
+        let mut told = (self.segment.idle_ms, self.segment.absolute_ms, self.segment.hold_ms());
+        let (mut recorded, mut due) = (session.leg.payload(), tokio::time::Instant::now() + TRAFFIC_INTERVAL);
+        loop {
+            let is_due = tokio::time::timeout_at(due, session.leg.judged.notified()).await.is_err();
+            let timeouts = checks::timeouts_ms(edge, session);
+            while (is_due || timeouts != told) && checks::ask(edge, session).await.is_none() {
+                tokio::time::sleep(Duration::from_secs(1)).await;
+            }
+            told = timeouts;
+            if is_due {
+                due = tokio::time::Instant::now() + TRAFFIC_INTERVAL;
+                self.record_traffic(session.leg.payload(), &mut recorded);
+            }
+        }
+    }
+
+    /// Records what the session has transferred, if that changed.
+    fn record_traffic(&self, bytes: (u64, u64), recorded: &mut (u64, u64)) {
+        if std::mem::replace(recorded, bytes) != bytes {
+            keep::record_traffic(self.edge, self.session, self.about.lock().clone(), false);
+        }
+    }
+
+    /// The timeouts that this broker enforces: it cannot see whether a resumable session is idle.
+    fn own_timeouts_ms(&self) -> (u64, u64) {
+        let (idle_ms, absolute_ms) = self.timeouts_ms();
+        (if self.session.leg.is_resumable() { 0 } else { idle_ms }, absolute_ms)
     }
 
     /// The idle and absolute timeouts, from the segment's current row.
@@ -320,7 +404,7 @@ impl Opening<'_> {
     }
 
     fn look(&self, carried_ms: u64) {
-        let (edge, session, (idle_ms, absolute_ms)) = (self.edge, self.session, self.timeouts_ms());
+        let (edge, session, (idle_ms, absolute_ms)) = (self.edge, self.session, self.own_timeouts_ms());
         let quiet_ms = boot_ms().saturating_sub(session.counters.active_at_ms().max(carried_ms));
         let age_ms = session.started.elapsed().as_millis() as u64;
         let over = |limit_ms: u64, passed_ms: u64| limit_ms > 0 && passed_ms >= limit_ms;

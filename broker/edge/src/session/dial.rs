@@ -9,11 +9,11 @@ use selvedge_broker_core::routing::Via;
 use selvedge_domain::rows::Segment;
 use selvedge_domain::{Id, State};
 use selvedge_proto::control::from_broker::Message as Out;
-use selvedge_proto::control::{Cut, Dial, DialAnswer};
+use selvedge_proto::control::{Cut, Dial, DialAnswer, Leg, LegTaken};
 use selvedge_proto::frame::SessionCode;
 use selvedge_proto::hello::Ticket;
 use selvedge_proto::identity::Kind;
-use selvedge_proto::relay::{CutRequest, DialRequest};
+use selvedge_proto::relay::{CutRequest, DialReply, DialRequest};
 use tokio::sync::oneshot;
 use tokio::time::{Instant, sleep_until, timeout};
 
@@ -42,14 +42,16 @@ type Waiting<T> = Mutex<BTreeMap<(u128, Id), T>>;
 /// Unanswered requests to connectors attached here.
 #[derive(Default)]
 pub(crate) struct Dials {
-    answers: Waiting<oneshot::Sender<DialAnswer>>,
+    /// Also by the leg, if that resumes a session; otherwise 0.
+    answers: Mutex<BTreeMap<(u128, u64, Id), oneshot::Sender<DialAnswer>>>,
     cuts: Waiting<Vec<oneshot::Sender<()>>>,
 }
 
 impl Dials {
     /// Delivers an answer. It counts only if it comes from the connector that was asked.
     pub(crate) fn answered(&self, connector: Id, answer: &DialAnswer) {
-        let waiting = session_id(&answer.session).and_then(|id| self.answers.lock().remove(&(id, connector)));
+        let waiting =
+            session_id(&answer.session).and_then(|id| self.answers.lock().remove(&(id, answer.leg, connector)));
         if let Some(waiting) = waiting {
             // The caller may have given up.
             let _ = waiting.send(answer.clone());
@@ -72,22 +74,28 @@ pub(crate) async fn ask_here(edge: &Edge, end: &End, dial: Dial) -> Result<DialA
         edge.expel(end, unfit);
         return Err(SessionCode::Unavailable);
     }
+    // A full queue would close the stream, which other users' sessions need too.
+    if !end.has_room() {
+        return Err(SessionCode::Busy);
+    }
     let (waiting, answer) = oneshot::channel();
-    edge.dials.answers.lock().insert((session, end.subject), waiting);
+    let key = (session, dial.leg.as_ref().filter(|leg| leg.resumes).map_or(0, |leg| leg.id), end.subject);
+    edge.dials.answers.lock().insert(key, waiting);
     let asked = end.send(Out::Dial(dial));
     let answer = if asked { timeout(READY_TIMEOUT, answer).await.ok().and_then(Result::ok) } else { None };
-    edge.dials.answers.lock().remove(&(session, end.subject));
+    edge.dials.answers.lock().remove(&key);
     answer.ok_or(SessionCode::DialTimeout)
 }
 
-/// Dials `connector` for a session; returns its hop, or why there is none.
+/// Dials `connector` for a session; returns its hop and whether it has taken `leg`, or why there is none.
 pub(crate) async fn dial(
     edge: &Arc<Edge>,
     session: &Arc<Session>,
     segment: &Segment,
     connector: Id,
-) -> Result<Hop, SessionCode> {
-    let dialed = try_dial(edge, session, segment, connector).await;
+    leg: Option<Leg>,
+) -> Result<(Hop, Option<LegTaken>), SessionCode> {
+    let dialed = try_dial(edge, session, segment, connector, leg).await;
     match &dialed {
         Ok(_) => metrics::dial("ready"),
         Err(code) => {
@@ -104,7 +112,8 @@ async fn try_dial(
     session: &Arc<Session>,
     segment: &Segment,
     connector: Id,
-) -> Result<Hop, SessionCode> {
+    leg: Option<Leg>,
+) -> Result<(Hop, Option<LegTaken>), SessionCode> {
     let begun = Instant::now();
     let state = edge.ground.state();
     // Segment and connector have been in the indexes since the first verdict: an earlier change is in this state, a
@@ -112,7 +121,7 @@ async fn try_dial(
     if edge.judge_again(session, &state, false) {
         return Err(session.cut_code().unwrap_or(SessionCode::Revoked));
     }
-    let via = edge.routing.via(connector).ok_or(SessionCode::Unavailable)?;
+    let ways = Some(edge.routing.ways(connector)).filter(|ways| !ways.is_empty()).ok_or(SessionCode::Unavailable)?;
     let here = edge.ends.connector(connector);
     // A hop that is parked here can be used whichever broker forwards the dial.
     let parked = here.as_ref().and_then(|end| {
@@ -127,14 +136,25 @@ async fn try_dial(
             (ticket, None, Some(awaited))
         }
     };
-    let dial = message(edge, &state, session, segment, connector, &ticket, hop.is_some());
-    let answer = ask(edge, &state, session, via, connector, dial);
+    let hold_ms = leg.as_ref().map_or(0, |leg| leg.hold_ms);
+    let dial = Dial { leg, ..message(edge, &state, session, segment, connector, &ticket, hop.is_some()) };
+    let answer = async {
+        // A broker that has just died is still listed.
+        for via in ways {
+            match ask(edge, &state, session, via, connector, dial.clone()).await {
+                Err(SessionCode::Unavailable) => {}
+                answer => return answer,
+            }
+        }
+        Err(SessionCode::Unavailable)
+    };
+    let mut taken = None;
     tokio::pin!(answer);
 
     let mut answered = false;
     loop {
         if answered && let Some(hop) = hop.take() {
-            return Ok(hop);
+            return Ok((hop, taken));
         }
         let confirmed = answered || (hop.is_some() && awaited.is_some());
         tokio::select! {
@@ -142,8 +162,17 @@ async fn try_dial(
             () = session.cut.cancelled() => return Err(session.cut_code().unwrap_or(SessionCode::Revoked)),
             result = &mut answer, if !answered => match result {
                 Ok(answer) if answer.code == 0 => {
+                    taken = answer.taken.filter(|_| hold_ms > 0);
+                    if session.leg.resumes.is_some() && taken.is_none() {
+                        return Err(SessionCode::Stale);
+                    }
+                    session.leg.hold_ms.store(taken.map_or(0, |_| hold_ms), std::sync::atomic::Ordering::Relaxed);
                     edge.judge_resolved(session, answer.address.parse().ok())?;
                     answered = true;
+                }
+                // From a broker in between that is behind, or too old to pass on the leg.
+                Ok(answer) if session.leg.resumes.is_some() && [SessionCode::Stale, SessionCode::ProtocolError].contains(&SessionCode::from_wire(answer.code as i32)) => {
+                    return Err(SessionCode::Stale);
                 }
                 Ok(answer) => return Err(failure(answer.code)),
                 Err(code) => return Err(code),
@@ -177,6 +206,7 @@ fn failure(code: u32) -> SessionCode {
         | SessionCode::NotAllowed
         | SessionCode::Busy
         | SessionCode::ConnectorDraining
+        | SessionCode::NotHeld
         | SessionCode::HopTimeout) => code,
         _ => SessionCode::Unavailable,
     }
@@ -206,6 +236,7 @@ fn message(
         deadline_ms: READY_TIMEOUT.as_millis() as u64,
         idle_ms: segment.idle_ms,
         internet: segment.internet,
+        leg: None,
     }
 }
 
@@ -240,24 +271,32 @@ async fn ask(
             })?;
             let reply = reply.into_inner();
             let session = session.id.to_be_bytes().to_vec();
-            Ok(DialAnswer { session, code: reply.code, app_rtt_us: reply.app_rtt_us, address: reply.address })
+            let DialReply { code, app_rtt_us, address, taken } = reply;
+            Ok(DialAnswer { session, code, app_rtt_us, address, taken, leg: 0 })
         }
     }
 }
 
 /// Tells a connector to drop a dial, without waiting for it.
-pub(crate) fn abandon(edge: &Arc<Edge>, session: &Session, connector: Id, code: SessionCode) {
-    let (edge, id) = (edge.clone(), session.id);
+/// A session that has failed to move goes on.
+pub(crate) fn abandon(edge: &Arc<Edge>, session: &Arc<Session>, connector: Id, code: SessionCode) {
+    if session.leg.resumes.is_some() {
+        return;
+    }
+    let (edge, session) = (edge.clone(), session.clone());
     tokio::spawn(async move {
-        if !cut(&edge, connector, id, code).await {
+        if !cut(&edge, connector, &session, code).await {
             metrics::cut_unconfirmed();
         }
     });
 }
 
 /// Cuts a session at its connector; true once the connector has confirmed that it forwards nothing more.
-pub(crate) async fn cut(edge: &Edge, connector: Id, session: u128, code: SessionCode) -> bool {
-    let message = Cut { session: session.to_be_bytes().to_vec(), code: code as u32, reason: String::new() };
+pub(crate) async fn cut(edge: &Edge, connector: Id, session: &Session, code: SessionCode) -> bool {
+    // The end of a session whose connector was gone has been recorded, wherever it has moved since.
+    let leg = if code == SessionCode::NotHeld { 0 } else { session.leg.id };
+    let (session, node) = (session.id.to_be_bytes().to_vec(), edge.ground.node());
+    let message = Cut { session, code: code as u32, reason: String::new(), leg, node };
     // A gateway's session is at the broker that it asked.
     let is_gateway = edge.ends.connector(connector).is_some_and(|end| end.kind() == Kind::Gateway);
     match if is_gateway { Some(Via::Here) } else { edge.routing.via(connector) } {

@@ -53,6 +53,20 @@ impl Edge {
         tokio::join!(self.emptied(), tokio::time::sleep(NOTICE));
     }
 
+    /// Returns true if no other broker has an edge that ends could go to.
+    pub fn is_lone(&self) -> bool {
+        let is_other =
+            |broker: Broker| broker.node != self.ground.node() && !broker.removed && broker.has(BrokerRole::Edge);
+        !self.ground.state().rows::<Broker>().any(is_other)
+    }
+
+    /// Waits until only sessions are left that outlive a restart.
+    pub async fn only_resumable(&self) {
+        while self.sessions.all().iter().any(|session| !session.leg.is_resumable()) {
+            tokio::time::sleep(LOOK_INTERVAL).await;
+        }
+    }
+
     /// Waits until every session has ended.
     pub async fn emptied(&self) {
         // A session that was still being decided may have been added meanwhile.
@@ -61,16 +75,17 @@ impl Edge {
         }
     }
 
-    /// Cuts the remaining sessions, and waits until the end of each is recorded. Returns how many were cut.
+    /// Cuts the remaining sessions, lets resumable ones go, and waits until that is recorded. Returns how many were cut.
     pub async fn cut_rest(&self) -> usize {
         let left = self.sessions.all();
         // Counted before they end: whoever sees that none are left asks how many were cut.
-        self.cut_by_drain.fetch_add(left.len() as u64, Ordering::Relaxed);
+        let cut = left.iter().filter(|session| !session.leg.is_resumable() && session.leg.resumes.is_none()).count();
+        self.cut_by_drain.fetch_add(cut as u64, Ordering::Relaxed);
         left.iter().for_each(|session| session.cut_for(SessionCode::Drained));
         if tokio::time::timeout(CUT_TIMEOUT, self.emptied()).await.is_err() {
             tracing::warn!(sessions = self.sessions.len(), "some sessions did not end after they were cut");
         }
-        left.len()
+        cut
     }
 
     /// Closes every control stream, because this broker is stopping.

@@ -45,7 +45,7 @@ pub(crate) fn ask(edge: &Arc<Edge>, end: &Arc<End>, ask: Egress) {
     let (host, source) = (destination(edge, &ask), ask.source.clone());
     let open = Open { request: ask.request, host, port: ask.port, transport: ask.transport, source, ..Open::default() };
     let caller = edge.caller(end, &open.source);
-    let permit = match opens::within_limits(edge, end, caller.as_ref(), begun) {
+    let permit = match opens::within_limits(edge, end, caller.as_ref(), &open, begun) {
         Ok(permit) => permit,
         Err(refused) => return end.refuse(&open, refused),
     };

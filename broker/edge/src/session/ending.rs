@@ -15,6 +15,7 @@ use selvedge_proto::frame::SessionCode;
 
 use crate::Edge;
 use crate::registry::ends::End;
+use crate::registry::leg::Fate;
 use crate::registry::sessions::Session;
 use crate::splice::{Closed, Why};
 
@@ -47,9 +48,30 @@ impl Ending {
             && session.caller.visiting.is_none()
             && let Some(end) = edge.ends.current(end).filter(|end| end.has_room())
         {
-            let session = session.id.to_be_bytes().to_vec();
-            end.send(Out::Cut(Cut { session, code: self.code as u32, reason: self.reason.clone() }));
+            self.send(&end, session);
         }
+    }
+
+    /// The same for a resumable session, whose presenter would otherwise try to resume it.
+    pub(crate) fn tell_presenter(&self, edge: &Edge, session: &Session) {
+        let peer = &session.caller.peer;
+        let is_own = |end: &&Arc<End>| {
+            end.kind() != selvedge_proto::identity::Kind::Workload || end.peer.spki_sha256 == peer.spki_sha256
+        };
+        for end in edge.ends.of(&peer.id).iter().filter(is_own).filter(|end| !self.reason.is_empty() && end.has_room())
+        {
+            self.send(end, session);
+        }
+    }
+
+    fn send(&self, end: &End, session: &Session) {
+        let session = session.id.to_be_bytes().to_vec();
+        end.send(Out::Cut(Cut { session, code: self.code as u32, reason: self.reason.clone(), ..Cut::default() }));
+    }
+
+    fn connector_gone() -> Self {
+        let reason = "the connector next to the application is gone".to_owned();
+        Self { why: Why::ConnectorFailed.as_str(), code: SessionCode::PeerGone, reason }
     }
 }
 
@@ -61,11 +83,7 @@ pub(crate) async fn of(edge: &Edge, session: &Arc<Session>, closed: &Closed, lim
         (_, None, Some(code)) => Ending::for_code(code, ""),
         (Why::Ended, ..) => Ending::expected(Why::Ended.as_str()),
         (why, ..) => match report(edge, session).await {
-            Report::Gone => Ending {
-                why: Why::ConnectorFailed.as_str(),
-                code: SessionCode::PeerGone,
-                reason: "the connector next to the application is gone".to_owned(),
-            },
+            Report::Gone => Ending::connector_gone(),
             Report::Ended(SessionCode::Unspecified) => Ending::expected(Why::Ended.as_str()),
             // The connector's TLS session broke off: the client left without closing it.
             Report::Ended(SessionCode::PeerGone) if closed.client_ended || why == Why::ClientFailed => {
@@ -81,6 +99,26 @@ pub(crate) async fn of(edge: &Edge, session: &Arc<Session>, closed: &Closed, lim
             Report::Ended(code) => Ending::for_code(code, code_reason(code)),
         },
     }
+}
+
+/// How a resumable session has ended; `None` if it goes on without this broker.
+pub(crate) fn of_resumable(edge: &Edge, session: &Session, limits_ms: (u64, u64)) -> Option<Ending> {
+    Some(match (session.cut_code(), session.leg.fate.get()) {
+        (_, Some(Fate::Left)) | (Some(SessionCode::Drained), None) => return None,
+        (Some(SessionCode::NotHeld), _) => Ending::connector_gone(),
+        (Some(code), _) if code != SessionCode::Drained => {
+            Ending::for_code(code, cut_reason(edge, session, code, limits_ms))
+        }
+        (_, Some(Fate::Ended(SessionCode::Unspecified))) => Ending::expected(Why::Ended.as_str()),
+        (_, Some(Fate::Ended(SessionCode::PeerGone))) => Ending::expected(Why::ClientFailed.as_str()),
+        (_, Some(Fate::Ended(SessionCode::Expired))) if limits_ms.0 > 0 => {
+            Ending::for_code(SessionCode::Expired, idle_reason(limits_ms.0))
+        }
+        (_, Some(Fate::Ended(code))) => Ending::for_code(*code, code_reason(*code)),
+        (_, Some(Fate::Unknown) | None) => {
+            session.reported().map_or_else(Ending::connector_gone, |code| Ending::for_code(code, ""))
+        }
+    })
 }
 
 /// What a connector reports about the end of a session.
@@ -143,6 +181,7 @@ fn code_reason(code: SessionCode) -> &'static str {
         SessionCode::AppReset => "the application reset the connection",
         SessionCode::PeerGone => "the connector next to the application does not answer",
         SessionCode::ClosedByAdmin => "closed by an administrator",
+        SessionCode::HoldOver => "the session was not resumed in time",
         SessionCode::Drained => "the broker is shutting down; connect again",
         SessionCode::LeaseOver => "the broker lost contact with the cluster; connect again",
         _ => ACCESS_ENDED,

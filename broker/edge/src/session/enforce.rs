@@ -85,7 +85,9 @@ impl Edge {
             self.decider.indexes(&self.ground.state());
         }
         self.wake_ends(state, touched);
-        let sessions = self.sessions.touched(touched);
+        let mut sessions = self.sessions.touched(touched);
+        sessions
+            .retain(|session| session.leg.resumes.is_none() || !selvedge_cluster::planted::is("moved-sessions-escape"));
         if sessions.is_empty() {
             return None;
         }
@@ -158,7 +160,10 @@ impl Edge {
     /// Tells a session's connector of the cut until it confirms, but no longer than its fence can last. `None` if the
     /// connector was revoked: its confirmation would mean nothing, and it has been cut off itself.
     fn confirmed(self: &Arc<Self>, session: &Arc<Session>, state: &State) -> Option<JoinHandle<()>> {
-        let connector = session.connector()?;
+        // A removed broker lets resumable sessions go.
+        let connector = session
+            .connector()
+            .filter(|_| !session.leg.is_resumable() || session.cut_code() != Some(SessionCode::Drained))?;
         let revoked = state.by_id::<Connector>(connector).map(|row| row.revoked);
         revoked.or_else(|| state.by_id::<Gateway>(connector).map(|row| row.revoked)).filter(|revoked| !revoked)?;
         let owing = self.owed.enter(connector, boot_ms() + self.ground.lease_left_ms());
@@ -167,7 +172,7 @@ impl Edge {
         Some(self.runtime.spawn(async move {
             let code = session.cut_code().unwrap_or(SessionCode::Revoked);
             let confirmed = async {
-                while !dial::cut(&edge, connector, session.id, code).await {
+                while !dial::cut(&edge, connector, &session, code).await {
                     tokio::time::sleep(CUT_RETRY).await;
                 }
             };

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use selvedge_domain::limits::HOLD_MS_DEFAULT;
+use selvedge_domain::limits::{HOLD_MS_DEFAULT, LEASE_MS_DEFAULT};
 use selvedge_proto::frame::SessionCode;
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
@@ -17,6 +17,28 @@ use crate::registry::sessions::Session;
 pub const CUT_SPREAD: Duration = Duration::from_secs(5);
 const LOOK_INTERVAL: Duration = Duration::from_millis(200);
 
+/// Connectors come back within this time, once a broker can be reached again.
+const STEADY_AFTER: Duration = Duration::from_secs(4);
+
+/// The share of the lease that is left, in per cent. It is renewed at 75.
+fn left_percent(edge: &Edge) -> u64 {
+    let lease_ms = edge.ground.state().cluster().map_or(LEASE_MS_DEFAULT, |cluster| cluster.lease_ms);
+    edge.ground.lease_left_ms().saturating_mul(100) / lease_ms.max(1)
+}
+
+/// Returns true if renewals have failed for longer than an election takes.
+pub(crate) fn is_ending(edge: &Edge) -> bool {
+    left_percent(edge) < 35
+}
+
+/// Returns true if this broker had been in touch with the cluster for a while at a time. If it then misses a machine, the
+/// trouble is with that machine.
+pub(crate) fn is_steady(edge: &Edge, at: std::time::Instant) -> bool {
+    at.saturating_duration_since(*edge.unsteady_at.lock()) >= STEADY_AFTER
+        && !is_ending(edge)
+        && !selvedge_cluster::planted::is("dead-paths-hang")
+}
+
 /// Watches the lease until `stop`.
 pub(crate) async fn watch(edge: Arc<Edge>, stop: CancellationToken) {
     let mut renewed = edge.ground.lease_renewed();
@@ -26,6 +48,9 @@ pub(crate) async fn watch(edge: Arc<Edge>, stop: CancellationToken) {
             () = stop.cancelled() => return,
             () = tokio::time::sleep(LOOK_INTERVAL) => {}
             Ok(()) = renewed.changed() => {}
+        }
+        if left_percent(&edge) < 55 {
+            *edge.unsteady_at.lock() = std::time::Instant::now();
         }
         let hold_ms = edge.ground.state().cluster().map_or(HOLD_MS_DEFAULT, |cluster| cluster.hold_ms);
         let hold = Duration::from_millis(hold_ms);
@@ -61,8 +86,13 @@ fn cut_late(edge: &Edge, over: Duration) {
     for session in edge.sessions.all() {
         // Each session is cut at its own moment within the spread, derived from its random ID.
         let part = (session.id as u64) as f64 / u64::MAX as f64;
-        if over >= CUT_SPREAD.mul_f64(part) {
-            session.cut_for(SessionCode::LeaseOver);
+        if over < CUT_SPREAD.mul_f64(part) || session.leg.is_paused() {
+            continue;
+        }
+        // If this broker is cut off from the connector too, the session may be doing well elsewhere.
+        match session.leg.is_resumable() && super::checks::connector_of(edge, &session).is_none() {
+            true => session.let_go.cancel(),
+            false => session.cut_for(SessionCode::LeaseOver),
         }
     }
 }

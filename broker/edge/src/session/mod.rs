@@ -1,11 +1,15 @@
 //! The life of a session, from its `Open` to its end.
 
 pub(crate) mod carry;
+pub(crate) mod checks;
 pub(crate) mod dial;
 pub(crate) mod drain;
 pub(crate) mod egress;
 pub(crate) mod ending;
 pub(crate) mod enforce;
+pub(crate) mod keep;
 pub(crate) mod lease;
+pub(crate) mod moves;
 pub(crate) mod opens;
 pub(crate) mod silence;
+pub(crate) mod voucher;

@@ -9,6 +9,7 @@ use std::time::Instant;
 use selvedge_broker_audit::{
     self as audit, About, Appended, Denials, Denied, NameUnknown, Record, SessionOpen, clipped,
 };
+use selvedge_broker_core::routing::Asker;
 use selvedge_domain::State;
 use selvedge_domain::name::Host;
 use selvedge_domain::path::{Choice, Fate};
@@ -23,10 +24,12 @@ use selvedge_proto::identity::Kind;
 use tokio::sync::OwnedSemaphorePermit;
 use tracing::Instrument as _;
 
-use super::carry::{self, Admitted, set_connector};
+use super::carry::{self, Admitted, Decision, set_connector};
+use super::{dial, moves};
 use crate::caller::standing::Caller;
 use crate::limits::REFUSAL_FLOOR;
 use crate::registry::ends::End;
+use crate::registry::leg::Leg;
 use crate::registry::sessions::{DeniedAddress, Entered, Session};
 use crate::told::Refused;
 use crate::verdict::approval;
@@ -52,7 +55,7 @@ pub(crate) fn open(edge: &Arc<Edge>, end: &Arc<End>, open: Open) {
         Kind::Web => edge.visitor(end, &open.source, &open.grant),
         _ => edge.caller(end, &open.source).ok_or(SessionCode::Reauthenticate),
     };
-    let permit = match within_limits(edge, end, caller.as_ref().ok(), begun) {
+    let permit = match within_limits(edge, end, caller.as_ref().ok(), &open, begun) {
         Ok(permit) => permit,
         Err(refused) => return busy(edge, end, &open, refused),
     };
@@ -82,13 +85,19 @@ pub(crate) fn within_limits(
     edge: &Edge,
     end: &End,
     caller: Option<&Caller>,
+    open: &Open,
     now: Instant,
 ) -> Result<OwnedSemaphorePermit, Refused> {
     let permit = end.in_flight.clone().try_acquire_owned().map_err(|_| {
         metrics::limited("opens_in_flight");
         Refused::busy()
     })?;
-    end.opens.take(edge.account(caller), now, edge.limits().opens_per_second).map_err(|wait| {
+    let (buckets, rate) = match (&open.resume, edge.limits()) {
+        // All sessions of a caller may have to move at once.
+        (Some(_), limits) => (&end.moves, limits.opens_per_second.max(limits.sessions_per_principal)),
+        (None, limits) => (&end.opens, limits.opens_per_second),
+    };
+    buckets.take(edge.account(caller), now, rate).map_err(|wait| {
         metrics::limited("opens");
         Refused { retry_after_ms: (wait.as_millis() as u64).max(1), ..Refused::busy() }
     })?;
@@ -123,9 +132,16 @@ async fn admit(
     let session = entered.session.clone();
     let presenter = caller.peer.id.to_string();
     edge.say_own();
-    let choice = tracing::debug_span!("path").in_scope(|| {
-        edge.routing.candidates(&state, segment.id(), &session.endpoint, Some(&presenter), session.id as u64)
-    });
+    let in_use = edge.sessions.connector_in_use(caller.principal, &session.endpoint.host);
+    let asker = Asker { end: Some(&presenter), principal: Some(caller.principal), in_use };
+    let mut choice = tracing::debug_span!("path")
+        .in_scope(|| edge.routing.candidates(&state, segment.id(), &session.endpoint, asker));
+    if let Some(resume) = &session.leg.resumes {
+        let pair = moves::path(edge, resume, &segment, &choice)?;
+        choice = Choice { chosen: Some(pair), ..Choice::default() };
+    } else if let Some(better) = choice.better_broker.filter(|_| !segment.admits(&edge.region)) {
+        return Err(Refused { elsewhere: better.node, ..Refused::elsewhere() });
+    }
     let Some(chosen) = choice.chosen else {
         // The broker may have begun to drain, or lost its lease, since the first check.
         takes_sessions(edge)?;
@@ -143,7 +159,10 @@ async fn admit(
         "session admitted"
     );
     let about = about(edge, &session, &state, &verdict, &segment);
-    let record = record_open(edge, &session, &state, &verdict, &about, &choice)?;
+    let record = match session.leg.resumes {
+        Some(_) => Decision::ToMove(Box::new(decision(edge, &session, &state, &verdict, &about, &choice))),
+        None => Decision::Recorded(record_open(edge, &session, &state, &verdict, &about, &choice)?),
+    };
     Ok(Admitted { entered, hop, choice, segment, about, record, begun })
 }
 
@@ -161,8 +180,15 @@ pub(crate) async fn judge(denial: &Denial<'_>, traceparent: String) -> Result<Ju
     let Some(endpoint) = endpoint_of(open) else {
         return Err(denial.no_such_name(Reason::NoSegment.code()).await);
     };
-    let id = random_u128().ok_or_else(Refused::busy)?;
-    let session = Session::new(id, caller.clone(), endpoint, program_of(open), edge.ground.now_ms(), traceparent);
+    let (random, now_ms) = (random_u128().ok_or_else(Refused::busy)?, edge.ground.now_ms());
+    let new = |id, started_ms| Session::new(id, caller.clone(), endpoint, program_of(open), started_ms, traceparent);
+    let session = Arc::new(match &open.resume {
+        Some(resume) => {
+            let id = dial::session_id(&resume.session).ok_or(Refused::caller(SessionCode::ProtocolError))?;
+            new(id, resume.started_ms).continued(Leg::new(random as u64 | 2, Some(resume.clone())), now_ms)
+        }
+        None => new(random, now_ms),
+    });
     tracing::Span::current().record("session", session.name());
     let Some(entered) = edge.sessions.enter(&session, edge.limits()) else {
         metrics::limited("sessions");
@@ -196,7 +222,19 @@ pub(crate) fn record_open(
     about: &About,
     choice: &Choice,
 ) -> Result<Appended, Refused> {
-    let record = SessionOpen {
+    let record = decision(edge, session, state, verdict, about, choice);
+    edge.audit.append(&Record::SessionOpen(Box::new(record))).map_err(|_| Refused::elsewhere())
+}
+
+fn decision(
+    edge: &Edge,
+    session: &Session,
+    state: &State,
+    verdict: &Verdict,
+    about: &About,
+    choice: &Choice,
+) -> SessionOpen {
+    SessionOpen {
         session: session.name(),
         about: about.clone(),
         position: state.position(),
@@ -205,8 +243,7 @@ pub(crate) fn record_open(
         candidates: candidates(choice),
         decided_ms: verdict.at_ms,
         inputs: edge.inputs(state, &session.caller, session.program.clone(), verdict.at_ms),
-    };
-    edge.audit.append(&Record::SessionOpen(Box::new(record))).map_err(|_| Refused::elsewhere())
+    }
 }
 
 /// Refuses if this broker accepts no new sessions now; another one may.

@@ -22,6 +22,10 @@ pub(crate) async fn watch(edge: &Arc<Edge>, end: &Arc<End>) {
             probe(edge, end);
             // A user may suspend a client, and released gateways and portals may carry on without a stream to this broker.
             let stays = end.machine.get().is_some_and(|machine| machine.features.iter().any(|it| it == STAYS_ATTACHED));
+            if end.kind() != Kind::Connector && stays {
+                // Until its next answer, so that all brokers can tell whether any of them still hears it.
+                edge.routing.end_gone(&end.peer.id.to_string());
+            }
             if end.kind() == Kind::Connector || stays {
                 tokio::spawn(cut_unless_back(edge.clone(), end.clone(), heard));
             }
@@ -45,7 +49,16 @@ async fn cut_unless_back(edge: Arc<Edge>, end: Arc<End>, heard: Instant) {
     if !sessions.is_empty() {
         tracing::info!(end = %end.peer.id, sessions = sessions.len(), "cutting the sessions of a machine that does not answer");
     }
-    sessions.iter().for_each(|session| session.cut_for(SessionCode::PeerGone));
+    let is_gone = end.kind() != Kind::Connector
+        && super::lease::is_steady(&edge, Instant::now())
+        && !edge.routing.is_attached(&end.peer.id.to_string());
+    for session in sessions {
+        // The machine may be silent only towards this broker, which its keeper finds out.
+        match session.leg.is_resumable() && !is_gone {
+            true => session.let_go.cancel(),
+            false => session.cut_for(SessionCode::PeerGone),
+        }
+    }
 }
 
 /// The sessions in which an end has a hop.

@@ -327,7 +327,10 @@ async fn a_thousand_cuts_at_once_leave_the_connector_attached() {
     let broker = start_broker().await;
     let _dialed = with_connector(&broker, Manner::echoes()).await;
     let end = broker.edge.ends.connector(broker.connector.id).expect("attached");
-    let cut = |session| crate::session::dial::cut(&broker.edge, broker.connector.id, session, SessionCode::Revoked);
-    let confirmed = futures::future::join_all((0..1_000).map(cut)).await;
+    let sessions: Vec<_> = (0..1_000).map(|id| crate::registry::sessions::tests::session_of(id, 1, 1)).collect();
+    let cuts = sessions
+        .iter()
+        .map(|it| crate::session::dial::cut(&broker.edge, broker.connector.id, it, SessionCode::Revoked));
+    let confirmed = futures::future::join_all(cuts).await;
     assert!(!end.closed.is_cancelled() && confirmed[0], "{}", end.why_closed());
 }

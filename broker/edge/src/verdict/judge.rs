@@ -2,7 +2,7 @@
 
 use selvedge_broker_core::decision::Decider;
 use selvedge_domain::policy::{self, Context, Fact, Reason, StepUp, Verdict};
-use selvedge_domain::rows::{Connector, Gateway, Segment};
+use selvedge_domain::rows::{Connector, ConnectorGroup, Gateway, Segment};
 use selvedge_domain::segment::Endpoint;
 use selvedge_domain::{Id, State};
 use selvedge_proto::frame::SessionCode;
@@ -54,7 +54,8 @@ impl Edge {
         if !session.caller.is_presented(state, &session.endpoint) {
             return Err(Refusal::NotPresented);
         }
-        let context = session.caller.context(state, self.ground.now_ms(), &self.region, session.program.clone());
+        let context =
+            session.caller.context(state, self.ground.now_ms(), self.region_of(session), session.program.clone());
         let mut verdict = self.decide_in(state, &session.caller, &session.endpoint, context)?;
         match self.decide_resolved(session, state, &self.decider.indexes(state)) {
             Some(resolved) if !resolved.allowed => return Err(Refusal::Policy(Box::new(resolved))),
@@ -66,6 +67,11 @@ impl Edge {
         }
         session.is_good(verdict.good_until_ms.min(session.caller.good_until_ms(state)), state.position());
         Ok(verdict)
+    }
+
+    /// The region in which a session is judged: that of the broker that has admitted it.
+    pub(crate) fn region_of<'a>(&'a self, session: &'a Session) -> &'a str {
+        session.leg.region.as_deref().unwrap_or(&self.region)
     }
 
     /// The verdict if a policy forbids the address behind a session's server name.
@@ -148,9 +154,10 @@ impl Edge {
     /// Re-evaluates a session, and cuts it if it is refused. Returns true if it was cut.
     pub(crate) fn judge_again(&self, session: &Session, state: &State, because_of_time: bool) -> bool {
         let code = match self.judge(session, state) {
-            Ok(verdict) => match carrier(session, &verdict, state) {
+            Ok(verdict) => match carrier(session, &verdict, state, &self.region) {
                 Ok(()) => {
                     verdict.segment.into_iter().for_each(|segment| session.set_segment(segment));
+                    session.leg.judged.notify_one();
                     return false;
                 }
                 Err(code) => code,
@@ -199,7 +206,7 @@ impl Edge {
             let is_in_place = session.caller.is_in_place(&decider.indexes(after))
                 && session.caller.is_presented(after, &session.endpoint);
             let is_denied = self.decide_resolved(session, after, &decider.indexes(after)).is_some_and(|it| !it.allowed);
-            !verdict.allowed || is_denied || !is_in_place || carrier(session, &verdict, after).is_err()
+            !verdict.allowed || is_denied || !is_in_place || carrier(session, &verdict, after, &self.region).is_err()
         };
         self.sessions
             .all()
@@ -211,24 +218,26 @@ impl Edge {
 }
 
 /// Checks that a session's connector serves the segment of its verdict, which may be a narrower one than before.
-fn carrier(session: &Session, verdict: &Verdict, state: &State) -> Result<(), SessionCode> {
+fn carrier(session: &Session, verdict: &Verdict, state: &State, region: &str) -> Result<(), SessionCode> {
     let Some(connector) = session.connector() else {
         // One is being chosen for the segment from before.
         let is_same = session.segment().is_none_or(|before| verdict.segment == Some(before));
         return if is_same { Ok(()) } else { Err(SessionCode::PolicyChanged) };
     };
-    let groups = verdict.segment.and_then(|id| state.by_id::<Segment>(id)).map(|row| row.connector_groups);
+    let segment = verdict.segment.and_then(|id| state.by_id::<Segment>(id));
     let is_served = if state.by_id::<Gateway>(connector).is_some() {
-        groups.is_some_and(|groups| groups.is_empty())
+        segment.is_some_and(|segment| segment.connector_groups.is_empty())
     } else {
         let connector = state.by_id::<Connector>(connector).filter(|row| !row.revoked).ok_or(SessionCode::Revoked)?;
-        serves(connector.group, groups.as_deref().unwrap_or_default())
+        // A keeper forwards nothing, so it may be anywhere.
+        segment.is_some_and(|it| serves(state, connector.group, &it) && (it.admits(region) || session.leg.is_paused()))
     };
     if is_served { Ok(()) } else { Err(SessionCode::PolicyChanged) }
 }
 
-fn serves(group: Option<Id>, groups: &[Id]) -> bool {
-    group.is_some_and(|group| groups.contains(&group))
+fn serves(state: &State, group: Option<Id>, segment: &Segment) -> bool {
+    let is_admitted = |id| state.by_id::<ConnectorGroup>(id).is_some_and(|group| segment.admits(&group.region));
+    group.is_some_and(|id| segment.connector_groups.contains(&id) && (segment.regions.is_empty() || is_admitted(id)))
 }
 
 /// How a user gets the login that a policy asks for.

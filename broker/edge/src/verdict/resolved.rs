@@ -57,7 +57,8 @@ impl Edge {
         if covering.is_empty() {
             return None;
         }
-        let mut context = session.caller.context(state, self.ground.now_ms(), &self.region, session.program.clone());
+        let mut context =
+            session.caller.context(state, self.ground.now_ms(), self.region_of(session), session.program.clone());
         match resolved {
             Resolved::Address(address) => context.resolved = Some(address),
             Resolved::Unknown => drop(context.unknown.insert(Fact::Address)),

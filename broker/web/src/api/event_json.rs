@@ -67,6 +67,7 @@ pub(crate) fn row(event: &Event) -> Value {
             })).collect::<Vec<_>>(),
             "inclusive": r.inclusive, "connector_groups": ids(&r.connector_groups), "groups": ids(&r.groups),
             "idle_ms": r.idle_ms, "absolute_ms": r.absolute_ms, "health_checks": r.health_checks(),
+            "hold_ms": r.hold_ms(), "regions": r.regions, "preferred_regions": r.preferred_regions,
         }),
         Event::PolicyPut(r) => json!({
             "id": id(r.id), "name": r.name, "cedar": r.source,

@@ -229,8 +229,11 @@ pub(super) async fn path(
     // Show paths for a denied request too, using the segment that matches the host, if any.
     let segment = verdict.segment.or_else(|| verdict.matched.first().map(|matched| matched.segment));
     let ends = ends(&context, &state, principal);
-    let choice =
-        segment.map(|segment| routing.candidates(&state, segment, &endpoint, ends.first().map(String::as_str), 0));
+    let end = ends.iter().find(|end| routing.is_attached(end)).map(String::as_str);
+    let in_use = context.edge.as_ref().and_then(|edge| edge.connector_in_use(principal, &endpoint.host));
+    let asker = selvedge_broker_core::routing::Asker { end, principal: Some(principal), in_use };
+    let (at, choice) = segment.map(|segment| routing.usual(&state, segment, &endpoint, asker)).unzip();
+    let at = at.unwrap_or(context.cluster.node());
     let broker_name = |node| state.broker(node).map(|broker| broker.name).unwrap_or_default();
     let pair = |pair: Pair| PairView {
         broker: pair.broker.to_string(),
@@ -249,8 +252,8 @@ pub(super) async fn path(
         allowed: verdict.allowed,
         reason: verdict.reason.to_string(),
         segment: row.map(|row| row.name),
-        broker: context.cluster.node().to_string(),
-        broker_name: broker_name(context.cluster.node()),
+        broker: at.to_string(),
+        broker_name: broker_name(at),
         chosen: choice.as_ref().and_then(|choice| choice.chosen).map(pair),
         second: choice.as_ref().and_then(|choice| choice.second).map(pair),
         better_broker: choice.as_ref().and_then(|choice| choice.better_broker).map(better),

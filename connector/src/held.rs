@@ -1,0 +1,302 @@
+//! A resumable session: keeps the application's socket while hops come and go.
+//!
+//! **Invariants:** without a hop, nothing reaches the application; a hop is taken only from the caller of the first one, with
+//! the same login and the secret of its TLS session.
+
+use std::os::fd::AsRawFd as _;
+use std::pin::pin;
+use std::sync::atomic::Ordering;
+use std::sync::{Arc, OnceLock};
+use std::time::Duration;
+
+use parking_lot::Mutex;
+use selvedge_link::copy::{Counts, Ended, Limits, lease_over};
+use selvedge_link::end::Fenced;
+use selvedge_link::resume::{self, Carrier, Gate, Over};
+use selvedge_link::{clock, contact, dial, metrics};
+use selvedge_proto::control::{CheckSession, Cut, Leg, LegTaken, SessionReport, SessionState};
+use selvedge_proto::frame::{SessionCode, Transport};
+use selvedge_proto::identity::{SpiffeId, sha256};
+use selvedge_types::name::Host;
+use tokio::net::TcpStream;
+use tokio::sync::{mpsc, watch};
+use tokio::time::{sleep, timeout};
+use tokio_rustls::server::TlsStream;
+use tokio_util::sync::CancellationToken;
+use tracing::debug;
+
+use super::session::{App, Request};
+use super::{Role, reports};
+
+/// How long the last frames may take to leave, and the application to take the last bytes of a client that has given up.
+const FLUSH_TIMEOUT: Duration = Duration::from_secs(3);
+/// Hops that may be on their way to one session at a time.
+const OFFERS_MAX: usize = 8;
+
+/// What other tasks know about a resumable session.
+pub(super) struct Held {
+    pub(super) session: u128,
+    pub(super) counts: Counts,
+    /// What every leg must have in common with the first.
+    same: (SpiffeId, Host, u16, Transport, Vec<u8>),
+    begun: OnceLock<Begun>,
+    pub(super) now: Mutex<Now>,
+    timeouts: watch::Sender<Timeouts>,
+}
+
+struct Begun {
+    secret_sha256: [u8; 32],
+    address: String,
+    arrivals: mpsc::Sender<Arrival>,
+}
+
+pub(super) struct Now {
+    /// The last leg that has had a hop, and its broker.
+    pub(super) leg: Leg,
+    broker: u64,
+    /// The broker that lists the session.
+    pub(super) keeper: u64,
+    is_paused: bool,
+    /// Legs whose hops are on their way.
+    offers: Vec<u64>,
+    cut: Option<SessionCode>,
+    /// The broker that has cut the current leg, and so records the end.
+    pub(super) cut_by: Option<u64>,
+}
+
+#[derive(Clone, Copy)]
+struct Timeouts {
+    /// 0 for none.
+    idle_ms: u64,
+    hold_ms: u64,
+}
+
+/// A hop on which the client has proved itself.
+pub(super) struct Arrival {
+    leg: Leg,
+    broker: u64,
+    idle_ms: u64,
+    hop: TlsStream<TcpStream>,
+    fence: Fenced,
+}
+
+impl Arrival {
+    pub(super) fn new(request: &Request, leg: Leg, hop: TlsStream<TcpStream>, fence: Fenced) -> Self {
+        // Until the session has ended on this hop, closing the socket resets it.
+        dial::reset_on_close(hop.get_ref().0);
+        Self { leg, broker: request.broker, idle_ms: request.idle.unwrap_or_default().as_millis() as u64, hop, fence }
+    }
+}
+
+/// A leg whose hop is on its way, until this is dropped.
+pub(super) struct Offer(Arc<Held>, u64);
+
+impl Drop for Offer {
+    fn drop(&mut self) {
+        self.0.now.lock().offers.retain(|leg| *leg != self.1);
+    }
+}
+
+impl Held {
+    pub(super) fn new(request: &Request, leg: Leg) -> Arc<Self> {
+        let (broker, timeouts) = (request.broker, watch::Sender::new(Timeouts { idle_ms: 0, hold_ms: leg.hold_ms }));
+        let same = same(request, &leg);
+        let now = Now { leg, broker, keeper: broker, is_paused: false, offers: Vec::new(), cut: None, cut_by: None };
+        let (session, counts) = (request.session, Counts::default());
+        Arc::new(Self { session, counts, same, begun: OnceLock::new(), now: Mutex::new(now), timeouts })
+    }
+
+    /// Lets later hops come.
+    pub(super) fn begin(&self, secret: &[u8; 32], address: String) -> mpsc::Receiver<Arrival> {
+        let (arrivals, arrived) = mpsc::channel(1);
+        self.begun.get_or_init(|| Begun { secret_sha256: sha256(secret), address, arrivals });
+        arrived
+    }
+
+    /// Expects a hop for another leg, if that belongs to this session.
+    pub(super) fn offer(self: &Arc<Self>, request: &Request, leg: &Leg) -> Option<Offer> {
+        self.begun.get().filter(|_| same(request, leg) == self.same)?;
+        let offers = &mut self.now.lock().offers;
+        if offers.len() >= OFFERS_MAX {
+            return None;
+        }
+        offers.push(leg.id);
+        Some(Offer(self.clone(), leg.id))
+    }
+
+    /// Compares hashes, so that the time reveals nothing.
+    pub(super) fn has_secret(&self, secret: &[u8; 32]) -> bool {
+        self.begun.get().is_some_and(|begun| begun.secret_sha256 == sha256(secret))
+    }
+
+    /// Returns once the session has taken the hop, or has ended.
+    pub(super) async fn arrive(&self, arrival: Arrival) {
+        if let Some(begun) = self.begun.get()
+            && begun.arrivals.send(arrival).await.is_ok()
+        {
+            // There is room again when it was taken.
+            drop(begun.arrivals.reserve().await);
+        }
+    }
+
+    pub(super) fn address(&self) -> String {
+        self.begun.get().map(|begun| begun.address.clone()).unwrap_or_default()
+    }
+
+    pub(super) fn taken(&self) -> LegTaken {
+        let (up_bytes, down_bytes) =
+            (self.counts.back.load(Ordering::Relaxed), self.counts.forth.load(Ordering::Relaxed));
+        LegTaken { from: self.now.lock().broker, up_bytes, down_bytes }
+    }
+
+    pub(super) fn report(&self, leg: u64, state: SessionState) -> SessionReport {
+        let LegTaken { up_bytes, down_bytes, .. } = self.taken();
+        let (session, address) = (self.session.to_be_bytes().to_vec(), self.address());
+        SessionReport { session, leg, state: state.into(), up_bytes, down_bytes, address, ..SessionReport::default() }
+    }
+
+    /// Answers a broker, and takes the timeouts if that is the keeper.
+    pub(super) fn check(&self, check: &CheckSession) -> SessionState {
+        let now = self.now.lock();
+        if (check.node, check.leg) != (now.keeper, now.leg.id) {
+            return if now.offers.contains(&check.leg) { SessionState::Carried } else { SessionState::Left };
+        }
+        self.timeouts.send_replace(Timeouts { idle_ms: check.idle_ms, hold_ms: check.hold_ms });
+        if now.is_paused { SessionState::Paused } else { SessionState::Carried }
+    }
+
+    /// Returns true if a cut ends the session. A verdict about an earlier leg does not: the current one has its own.
+    pub(super) fn takes(&self, cut: &Cut) -> bool {
+        let (mut now, code) = (self.now.lock(), SessionCode::from_wire(cut.code as i32));
+        let is_current = cut.leg == now.leg.id || cut.leg == 0;
+        let ends = is_current || now.offers.contains(&cut.leg) || code == SessionCode::ClosedByAdmin;
+        if ends && now.cut.is_none() {
+            (now.cut, now.cut_by) = (Some(code), (is_current && cut.node != 0).then_some(cut.node));
+        }
+        ends
+    }
+
+    /// Returns when `limit_ms` of the current timeouts has passed since `since_ms`; never if there is no limit.
+    async fn passed(&self, limit_ms: fn(Timeouts) -> Option<u64>, since_ms: impl Fn() -> u64) {
+        let mut timeouts = self.timeouts.subscribe();
+        loop {
+            let limit_ms = limit_ms(*timeouts.borrow_and_update()).unwrap_or(u64::MAX);
+            match since_ms().saturating_add(limit_ms).saturating_sub(clock::boot_ms()) {
+                0 => return,
+                left_ms => _ = timeout(Duration::from_millis(left_ms.min(u32::MAX.into())), timeouts.changed()).await,
+            }
+        }
+    }
+}
+
+fn same(request: &Request, leg: &Leg) -> (SpiffeId, Host, u16, Transport, Vec<u8>) {
+    (request.presenter.clone(), request.host.clone(), request.port, request.transport, leg.binding.clone())
+}
+
+/// Runs a session to its end, and returns why it ended: `Unspecified` if cleanly.
+pub(super) async fn run(
+    role: &Role,
+    held: &Held,
+    cut: &CancellationToken,
+    app: App,
+    first: Arrival,
+    arrivals: mpsc::Receiver<Arrival>,
+) -> SessionCode {
+    let (mut stream, carrier) = resume::pair(Gate::Closed);
+    // UDP has an idle timeout even if the segment has none.
+    let idle = (matches!(app, App::Udp(_)) && first.idle_ms > 0).then_some(Duration::from_secs(u32::MAX.into()));
+    let finished = CancellationToken::new();
+    let mut hops = pin!(hops(role, held, &carrier, first, arrivals, &finished));
+    let is_cut = async || {
+        cut.cancelled().await;
+        held.now.lock().cut.unwrap_or(SessionCode::Revoked)
+    };
+    let code = tokio::select! {
+        biased;
+        code = is_cut() => return code,
+        code = &mut hops => return code,
+        () = held.passed(|it| (it.idle_ms > 0).then_some(it.idle_ms), || carrier.used_ms()) => SessionCode::Expired,
+        ended = app.pump(&mut stream, &held.counts, Limits { idle, ..Limits::default() }) => {
+            if !matches!(ended, Ended::Clean) {
+                debug!(%ended, "resetting both sides");
+            }
+            ended.code()
+        }
+    };
+    stream.reset(code);
+    if !held.now.lock().is_paused {
+        let _ = timeout(FLUSH_TIMEOUT, cut.run_until_cancelled(finished.run_until_cancelled(hops))).await;
+    }
+    code
+}
+
+/// Carries the session over one hop after the other. Returns if there will be no further one.
+async fn hops(
+    role: &Role,
+    held: &Held,
+    carrier: &Carrier,
+    mut next: Arrival,
+    mut arrivals: mpsc::Receiver<Arrival>,
+    finished: &CancellationToken,
+) -> SessionCode {
+    loop {
+        let Arrival { leg, broker, idle_ms, mut hop, fence } = next;
+        held.timeouts.send_replace(Timeouts { idle_ms, hold_ms: leg.hold_ms });
+        let (before, keeper) = {
+            let mut now = held.now.lock();
+            (now.broker, now.is_paused) = (broker, false);
+            (std::mem::replace(&mut now.leg, leg).id, std::mem::replace(&mut now.keeper, broker))
+        };
+        if before != held.now.lock().leg.id {
+            reports::tell(role, keeper, held.report(before, SessionState::Left));
+        }
+        carrier.set_gate(Gate::Fenced(fence.shared()));
+        let dead = contact::dead(role.links.contact(broker), hop.get_ref().0.as_raw_fd());
+        let error = tokio::select! {
+            biased;
+            () = lease_over(Some((&fence, role.hold()))) => return SessionCode::LeaseOver,
+            Some(arrival) = arrivals.recv() => {
+                next = arrival;
+                continue;
+            }
+            over = carrier.carry(&mut hop) => match over {
+                Over::Broken(error) => error,
+                Over::Violated(_) => return SessionCode::ProtocolError,
+                Over::Finished => {
+                    dial::close_in_order(hop.get_ref().0);
+                    drop(hop);
+                    finished.cancel();
+                    sleep(FLUSH_TIMEOUT).await;
+                    return SessionCode::PeerGone;
+                }
+            },
+            error = dead => error,
+        };
+        debug!(%error, "session paused");
+        carrier.set_gate(Gate::Closed);
+        drop((hop, fence));
+        held.now.lock().is_paused = true;
+        let (_counted, paused_ms) = (Paused::count(), clock::boot_ms());
+        next = tokio::select! {
+            Some(arrival) = arrivals.recv() => arrival,
+            () = held.passed(|it| Some(it.hold_ms), || paused_ms) => return SessionCode::HoldOver,
+            never = reports::stay_listed(role, held) => match never {},
+        };
+    }
+}
+
+/// Counts a session as paused until it is dropped.
+struct Paused;
+
+impl Paused {
+    fn count() -> Self {
+        ::metrics::gauge!(metrics::SESSIONS_PAUSED).increment(1);
+        Self
+    }
+}
+
+impl Drop for Paused {
+    fn drop(&mut self) {
+        ::metrics::gauge!(metrics::SESSIONS_PAUSED).decrement(1);
+    }
+}

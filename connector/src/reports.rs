@@ -1,0 +1,165 @@
+//! Tells brokers what has become of resumable sessions.
+//!
+//! **Invariant:** one broker is told that a session has ended, and every other that it has left. So its end has one record.
+
+use std::collections::{HashMap, VecDeque};
+use std::convert::Infallible;
+use std::sync::{Arc, Weak};
+use std::time::Duration;
+
+use parking_lot::Mutex;
+use selvedge_link::stream::Link;
+use selvedge_proto::control::{CheckSession, SessionReport, SessionState, from_end};
+use selvedge_proto::frame::SessionCode;
+use tokio::time::{sleep, timeout};
+
+use super::held::Held;
+use super::{Role, session_id};
+
+/// Ended sessions that are remembered for brokers that have missed their report.
+const ENDINGS_MAX: usize = 32_768;
+/// How often a paused session checks that it has a keeper.
+const KEEPER_INTERVAL: Duration = Duration::from_millis(500);
+/// How long the end of a session waits for a stream to its keeper, which a short session may not have yet.
+const KEEPER_TIMEOUT: Duration = Duration::from_secs(3);
+
+/// How long it then waits for any broker.
+const RECORDER_TIMEOUT: Duration = Duration::from_secs(3_600);
+
+/// The last sessions that have ended, and their order.
+#[derive(Default)]
+pub(super) struct Endings(Mutex<(HashMap<u128, Ending>, VecDeque<u128>)>);
+
+#[derive(Clone, Copy)]
+struct Ending {
+    /// The broker that records it.
+    recorder: u64,
+    /// That broker has asked.
+    is_told: bool,
+    leg: u64,
+    code: SessionCode,
+    up_bytes: u64,
+    down_bytes: u64,
+}
+
+/// The end of a session, before brokers are told.
+pub(super) struct Last {
+    session: u128,
+    report: SessionReport,
+    keeper: u64,
+    cut_by: Option<u64>,
+    voucher: Vec<u8>,
+}
+
+impl Endings {
+    pub(super) fn add(&self, held: &Held, code: SessionCode) -> Last {
+        let (leg, voucher, keeper, cut_by) = {
+            let now = held.now.lock();
+            (now.leg.id, now.leg.voucher.clone(), now.keeper, now.cut_by)
+        };
+        let report = SessionReport { code: code as u32, ..held.report(leg, SessionState::Ended) };
+        let (up_bytes, down_bytes) = (report.up_bytes, report.down_bytes);
+        let (endings, order) = &mut *self.0.lock();
+        endings.insert(
+            held.session,
+            Ending { recorder: cut_by.unwrap_or(keeper), is_told: false, leg, code, up_bytes, down_bytes },
+        );
+        order.push_back(held.session);
+        if order.len() > ENDINGS_MAX {
+            order.pop_front().and_then(|oldest| endings.remove(&oldest));
+        }
+        Last { session: held.session, report, keeper, cut_by, voucher }
+    }
+}
+
+/// Answers a broker's question about a session.
+pub(super) async fn answer(role: Arc<Role>, link: Arc<Link>, check: CheckSession) {
+    let Some(session) = session_id(&check.session) else { return };
+    let report = match role.entry(session).and_then(|entry| entry.held) {
+        Some(held) => held.report(check.leg, held.check(&check)),
+        None => {
+            let unknown = SessionReport { session: check.session, leg: check.leg, ..SessionReport::default() };
+            match role.endings.0.lock().0.get_mut(&session) {
+                Some(&mut Ending { recorder, ref mut is_told, leg, code, up_bytes, down_bytes }) => {
+                    let records = (recorder, leg) == (check.node, check.leg);
+                    *is_told |= records;
+                    let state = if records { SessionState::Ended } else { SessionState::Left };
+                    SessionReport { state: state.into(), code: code as u32, up_bytes, down_bytes, ..unknown }
+                }
+                None => unknown,
+            }
+        }
+    };
+    send(&link, SessionReport { node: check.node, ..report }).await;
+}
+
+/// Tells a broker, if there is a stream to it.
+pub(super) fn tell(role: &Role, node: u64, report: SessionReport) {
+    if let Some(link) = role.links.to(node) {
+        tokio::spawn(async move { send(&link, report).await });
+    }
+}
+
+/// Has a broker list and judge a paused session, and another one if that is gone or drains.
+pub(super) async fn stay_listed(role: &Role, held: &Held) -> Infallible {
+    let mut told = Weak::new();
+    loop {
+        let keeper = held.now.lock().keeper;
+        let own = role.links.to(keeper).filter(|link| link.resumes);
+        let link = own.clone().filter(|link| link.is_usable()).or_else(|| other_keeper(role)).or(own);
+        if let Some(link) = link.filter(|link| !Weak::ptr_eq(&told, &Arc::downgrade(link))) {
+            told = Arc::downgrade(&link);
+            let (leg, voucher) = {
+                let mut now = held.now.lock();
+                now.keeper = link.broker.node;
+                (now.leg.id, now.leg.voucher.clone())
+            };
+            send(&link, SessionReport { voucher, ..held.report(leg, SessionState::Paused) }).await;
+            if link.broker.node != keeper {
+                tell(role, keeper, held.report(leg, SessionState::Left));
+            }
+        }
+        sleep(KEEPER_INTERVAL).await;
+    }
+}
+
+/// Has the end of a session recorded.
+pub(super) async fn tell_end(role: &Role, Last { session, report, keeper, cut_by, voucher }: Last) {
+    // A broker that cuts a session asks afterwards.
+    if let Some(recorder) = cut_by {
+        if recorder != keeper {
+            tell(role, keeper, SessionReport { state: SessionState::Left.into(), ..report });
+        }
+        return;
+    }
+    if let Some(link) = role.links.to(keeper).filter(|link| link.is_usable()) {
+        return send(&link, report).await;
+    }
+    let link = match timeout(KEEPER_TIMEOUT, role.links.pick(|_| role.links.to(keeper))).await {
+        Ok(link) => Ok(link),
+        Err(_) => {
+            timeout(RECORDER_TIMEOUT, role.links.pick(|usable| usable.into_iter().find(|link| link.resumes))).await
+        }
+    };
+    let Ok(link) = link else { return };
+    let is_untold = role
+        .endings
+        .0
+        .lock()
+        .0
+        .get_mut(&session)
+        .filter(|ending| !ending.is_told)
+        .map(|ending| ending.recorder = link.broker.node);
+    if is_untold.is_some() {
+        send(&link, SessionReport { voucher, ..report }).await;
+    }
+}
+
+fn other_keeper(role: &Role) -> Option<Arc<Link>> {
+    role.links.usable().into_iter().find(|link| link.resumes)
+}
+
+async fn send(link: &Link, report: SessionReport) {
+    // Fails only if the stream has ended, and the broker asks again on the next one.
+    let _ = link.send(from_end::Message::SessionReport(report)).await;
+}

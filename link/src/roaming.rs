@@ -1,0 +1,61 @@
+//! Notices when this machine has moved to another network, or has slept.
+
+use std::net::{IpAddr, SocketAddr, UdpSocket};
+use std::time::{Duration, Instant};
+
+use crate::clock::boot_ms;
+
+/// After a sleep of this length, brokers have begun to give this machine up.
+const SLEPT_MIN: Duration = Duration::from_secs(3);
+
+/// The way to a broker when a connection was opened.
+pub(crate) struct Route {
+    to: SocketAddr,
+    from: Option<IpAddr>,
+}
+
+impl Route {
+    pub(crate) fn to(to: SocketAddr) -> Self {
+        Self { to, from: source(to) }
+    }
+
+    /// Returns true if a new connection would come from another address. Not while there is no route: it may come back.
+    pub(crate) fn has_changed(&self) -> bool {
+        self.from.zip(source(self.to)).is_some_and(|(before, now)| before != now)
+    }
+}
+
+/// Asks the routing table; sends nothing.
+fn source(to: SocketAddr) -> Option<IpAddr> {
+    let any: IpAddr = if to.is_ipv4() { [0_u8; 4].into() } else { [0_u8; 16].into() };
+    let socket = UdpSocket::bind((any, 0)).ok()?;
+    socket.connect(to).and_then(|()| socket.local_addr()).ok().map(|local| local.ip())
+}
+
+/// Compares the clock that counts sleep with the one that does not.
+pub(crate) struct Wakes(Instant, u64);
+
+impl Wakes {
+    pub(crate) fn new() -> Self {
+        Self(Instant::now(), boot_ms())
+    }
+
+    /// Returns true if the machine has slept since the last call.
+    pub(crate) fn has_slept(&mut self) -> bool {
+        let Self(awake_since, booted_ms) = std::mem::replace(self, Self::new());
+        Duration::from_millis(self.1 - booted_ms) >= awake_since.elapsed() + SLEPT_MIN
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_time_that_the_machine_was_not_awake_counts_as_sleep() {
+        let (now, minute) = (Instant::now(), Duration::from_secs(60));
+        let mut slept = Wakes(now, boot_ms() - 5_000);
+        assert!(slept.has_slept() && !slept.has_slept());
+        assert!(!Wakes(now - minute, boot_ms() - 5_000).has_slept(), "a process that was merely stopped");
+    }
+}
