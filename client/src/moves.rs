@@ -12,7 +12,9 @@ use selvedge_link::contact::Contact;
 use selvedge_link::resume::{self, Carrier, Gate, Over, Stream};
 use selvedge_proto::control::{MoveReason, Opened, Resume};
 use selvedge_proto::frame::{Frame, SessionCode, write_frame};
+use selvedge_proto::resume::reset_frame;
 use selvedge_types::Backoff;
+use tokio::io::AsyncWriteExt as _;
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep, timeout};
 use tracing::debug;
@@ -35,6 +37,7 @@ const CONNECTOR_GRACE: Duration = Duration::from_secs(3);
 /// A nearer broker must be there for this long, and the session too, before it is tried.
 const SETTLE: Duration = Duration::from_secs(5);
 const RETRY: Backoff = Backoff::new(Duration::from_millis(50), Duration::from_secs(1));
+const FAREWELL_RETRY: Backoff = Backoff::new(Duration::from_secs(2), Duration::from_secs(300));
 /// Pause after a broker has refused a move that can wait.
 const REFUSED_PAUSE: Duration = Duration::from_secs(30);
 
@@ -83,12 +86,16 @@ pub(super) fn begin(
         is_switching: false.into(),
         missing: None.into(),
     };
-    let first = Leg { hop, node, hold: Duration::from_millis(opened.hold_ms), since_ms: boot_ms() };
+    let hold = Duration::from_millis(opened.hold_ms);
+    let first = Leg { hop, node, hold, since_ms: boot_ms() };
     client.0.carriers.spawn(async move {
         if let Err(reason) = session.run(first).await {
             debug!(reason, "session not resumed");
             session.client.0.given_up.put(session.id, reason.clone());
             session.carrier.fail(&reason);
+            if session.missing.lock().is_some() {
+                session.client.0.shutdown.run_until_cancelled(timeout(hold, Box::pin(session.farewell(node)))).await;
+            }
         }
     });
     stream
@@ -264,6 +271,22 @@ impl Session {
             Some(reason) = self.client.told_ending(self.id) => Err(reason),
             outcome = &mut trying => outcome.unwrap_or_else(|_| is_over()),
         }
+    }
+
+    /// Tells a connector that was only cut off that the session is over, so that its application does not wait for the hold time.
+    async fn farewell(&self, node: u64) -> Option<()> {
+        let mut retry = FAREWELL_RETRY;
+        let Leg { mut hop, .. } = loop {
+            sleep(retry.fail_with_jitter(rand::random())).await;
+            match self.attempt(node, MoveReason::BrokenHop, None).await {
+                Ok(leg) => break leg,
+                Err(Failure::Final(error)) if is_refusal(&error) => return None,
+                Err(_) => {}
+            }
+        };
+        hop.write_all(&reset_frame(SessionCode::PeerGone)).await.ok()?;
+        hop.shutdown().await.ok()?;
+        timeout(STARTED_TIMEOUT, tokio::io::copy_buf(&mut hop, &mut tokio::io::sink())).await.ok()?.ok().map(drop)
     }
 
     /// Asks one broker to continue the session.

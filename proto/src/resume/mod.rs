@@ -48,6 +48,11 @@ pub enum Read {
     Reset(SessionCode),
 }
 
+/// The frame that gives up a stream at once, without what it has not delivered yet.
+pub fn reset_frame(code: SessionCode) -> [u8; HEAD_BYTES] {
+    Head::Reset(code).encode()
+}
+
 /// One side of a stream.
 pub struct Machine {
     sender: Sender,
