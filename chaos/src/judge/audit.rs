@@ -6,7 +6,7 @@ use selvedge_storage::audit::StreamId;
 
 use crate::lab::user_name;
 use crate::observed::{AuditRecord, Observed, Session, seconds};
-use crate::plan::Deployment;
+use crate::plan::{Deployment, Kind};
 
 /// How far cluster time may be from the run's clock.
 const SKEW_MS: u64 = 300;
@@ -53,7 +53,10 @@ pub(crate) fn audit(deployment: &Deployment, observed: &Observed) -> Vec<String>
     for line in observed.received.iter().filter(|line| line.record.kind == "session.close") {
         closes.entry(&line.record.session).or_default().insert((&line.stream, line.seq));
     }
-    let twice = closes.iter().filter(|(_, records)| records.len() > 1);
+    // A broker that cannot ask a connector records the end by itself, and the connector may then have another do so too.
+    let connectors = deployment.of_kind(Kind::Connector);
+    let is_excused = observed.faults.iter().any(|fault| !fault.hit.is_disjoint(&connectors));
+    let twice = closes.iter().filter(|(_, records)| records.len() > 1 && !is_excused);
     found.extend(twice.map(|(session, _)| format!("the end of session {session} has several records")));
     if gaps.is_empty() && of_kind(observed, "journal.gap").next().is_none() {
         let ended: BTreeSet<&String> =

@@ -259,17 +259,16 @@ impl Routes {
             return Some((to, Duration::ZERO));
         }
         let is_of_dialler = [port::EDGE, port::WEB, port::PEER, port::RECEIVER].contains(&ports[1]);
-        let mut delay = deployment.delay(from, to);
+        // Every rule counts its hit, so that one fault does not hide another.
+        let (mut delay, mut is_dropped) = (deployment.delay(from, to), false);
         for rule in
             self.rules.iter().filter(|rule| rule.ways.contains(&(from, to)) && (is_of_dialler || !rule.is_of_dialler))
         {
             let is_lost = rand::random_ratio(rule.loss_percent.into(), 100);
             rule.hits.fetch_add((is_lost || !rule.delay.is_zero()).into(), Ordering::Relaxed);
-            if is_lost {
-                return None;
-            }
+            is_dropped |= is_lost;
             delay += rule.delay;
         }
-        Some((to, delay))
+        (!is_dropped).then_some((to, delay))
     }
 }
