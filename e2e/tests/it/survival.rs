@@ -64,6 +64,9 @@ fn a_session_outlives_a_killed_a_stopped_and_a_frozen_broker_as_one_session() {
 
     let (_, third) = only_session(&shop.deployment, false);
     shop.deployment.signal_broker(third, Signal::STOP);
+    // The signal takes effect only when one of its threads runs.
+    let status = format!("/proc/{}/status", shop.deployment.broker_pid(third));
+    wait("the broker to stand still", || std::fs::read_to_string(&status).unwrap().contains("(stopped)"));
     talk(&mut live);
     shop.deployment.signal_broker(third, Signal::CONT);
     live.shutdown(Shutdown::Write).unwrap();
@@ -78,8 +81,8 @@ fn a_session_outlives_a_killed_a_stopped_and_a_frozen_broker_as_one_session() {
             && reasons.contains(&&json!("silent_path")),
         "{reasons:?}"
     );
-    assert_eq!(*fields(&story, "session.move", "from_broker_name")[0], shop.deployment.brokers[first].name);
-    assert_eq!(*fields(&story, "session.move", "up_bytes")[0], 6);
+    let moved = story.iter().find(|record| record["reason"] == "broken_hop").unwrap();
+    assert_eq!(json!([moved["from_broker_name"], moved["up_bytes"]]), json!([shop.deployment.brokers[first].name, 6]));
     assert_eq!(fields(&story, "session.open", "started_ms"), fields(&story, "session.close", "started_ms"));
     let end = ["why", "up_bytes", "down_bytes"].map(|field| fields(&story, "session.close", field));
     assert_eq!(json!(end), json!([["ended"], [24], [24]]));
