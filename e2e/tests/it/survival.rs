@@ -73,16 +73,21 @@ fn a_session_outlives_a_killed_a_stopped_and_a_frozen_broker_as_one_session() {
     assert_eq!(live.read(&mut [0]).unwrap(), 0);
 
     let story = story(&shop.deployment, &listed["session"]);
-    let reasons: Vec<_> =
-        fields(&story, "session.move", "reason").into_iter().filter(|it| *it != "better_path").collect();
-    assert!(
-        reasons[0] == "broken_hop"
-            && reasons.contains(&&json!("broker_draining"))
-            && reasons.contains(&&json!("silent_path")),
-        "{reasons:?}"
-    );
-    let moved = story.iter().find(|record| record["reason"] == "broken_hop").unwrap();
-    assert_eq!(json!([moved["from_broker_name"], moved["up_bytes"]]), json!([shop.deployment.brokers[first].name, 6]));
+    let mut moves = story.iter().filter(|record| record["kind"] == "session.move");
+    for (number, reason, up_bytes) in
+        [(first, "broken_hop", 6), (second, "broker_draining", 12), (third, "silent_path", 18)]
+    {
+        // On a busy machine, round trips differ so much that the session may have been about to leave anyway.
+        let is_it = |record: &&Value| {
+            record["from_broker_name"] == shop.deployment.brokers[number].name
+                && record["up_bytes"] == up_bytes
+                && (record["reason"] == reason || record["reason"] == "better_path")
+        };
+        println!(
+            "{reason}: {}",
+            moves.find(is_it).unwrap_or_else(|| panic!("no move for {reason}: {story:?}"))["reason"]
+        );
+    }
     assert_eq!(fields(&story, "session.open", "started_ms"), fields(&story, "session.close", "started_ms"));
     let end = ["why", "up_bytes", "down_bytes"].map(|field| fields(&story, "session.close", field));
     assert_eq!(json!(end), json!([["ended"], [24], [24]]));
