@@ -3,6 +3,8 @@
 //!
 //! Both carry the same bytes from the same source to the same sink on this machine, in turn, five times each. HAProxy
 //! runs in `mode tcp` without splice, as its packages configure it, with one thread per core.
+//!
+//! A third flow of each round goes to a segment with `hold_s: 0`, which shows what resumption costs client and connector.
 
 use std::io::{Read as _, Write as _};
 use std::net::{SocketAddr, TcpStream};
@@ -36,29 +38,44 @@ fn main() -> anyhow::Result<()> {
         ("bulk", "bulk.internal", source.address.port()),
         ("echo", "echo.internal", echo.address.port()),
     ]);
+    let plain = format!(
+        "kind: Segment\nname: plain\nhosts: [plain.internal]\ntcp: [\"{}\"]\nconnector_groups: [here]\nhold_s: 0\n",
+        source.address.port()
+    );
+    ensure!(deployment.apply(&plain).status.success(), "the segment was refused");
     let policy =
         "kind: Policy\nname: everybody\ncedar: |\n  permit(principal, action == Action::\"connect\", resource);\n";
     ensure!(deployment.apply(policy).status.success(), "the policy was refused");
-    deployment.connector("connector", &["bulk.internal", "echo.internal"]);
+    deployment.connector("connector", &["bulk.internal", "plain.internal", "echo.internal"]);
     let state = deployment.client("client", "bench@test.example");
-    let [bulk, first] = free_ports();
+    let [bulk, plain, first] = free_ports();
+    listen(&mut deployment, "plain", &state, &format!("plain.internal:{}", source.address.port()), plain);
     listen(&mut deployment, "bulk", &state, &format!("bulk.internal:{}", source.address.port()), bulk);
     listen(&mut deployment, "echo", &state, &format!("echo.internal:{}", echo.address.port()), first);
     let rival = Haproxy::start(source.address)?;
-    wait("a first flow", || flow(bulk, 1 << 20).is_ok() && flow(rival.address, 1 << 20).is_ok());
+    wait("a first flow", || [bulk, plain, rival.address].iter().all(|address| flow(*address, 1 << 20).is_ok()));
 
     print_machine(&rival.version);
     let broker = deployment.broker_pid(0);
+    let connector = deployment.pid("connector");
     let (mut ours, mut theirs) = (Vec::new(), Vec::new());
+    let (mut resumable_ends, mut plain_ends) = (Vec::new(), Vec::new());
     for pair in 1..=PAIRS {
-        let (own, own_s) = measured(broker, bulk)?;
-        let (other, other_s) = measured(rival.process.id(), rival.address)?;
+        let ([own, client, far], own_s) = measured([broker, deployment.pid("bulk-listener"), connector], bulk)?;
+        let ([other], other_s) = measured([rival.process.id()], rival.address)?;
+        let ([plain_own, plain_client, plain_far], plain_s) =
+            measured([broker, deployment.pid("plain-listener"), connector], plain)?;
+        println!("pair {pair}, CPU s/GiB: haproxy {other:.3} ({other_s:.1} s)");
+        println!("  resumable: broker {own:.3}, client {client:.3}, connector {far:.3} ({own_s:.1} s)");
         println!(
-            "pair {pair}: broker {own:.4} CPU s/GiB ({own_s:.1} s), haproxy {other:.4} CPU s/GiB ({other_s:.1} s)"
+            "  hold_s 0:  broker {plain_own:.3}, client {plain_client:.3}, connector {plain_far:.3} ({plain_s:.1} s)"
         );
         ours.push(own);
         theirs.push(other);
+        resumable_ends.push(client + far);
+        plain_ends.push(plain_client + plain_far);
     }
+    let resume_ratio = median(&resumable_ends) / median(&plain_ends);
     let ratio = median(&ours) / median(&theirs);
     println!("medians of {PAIRS}: broker {:.4}, haproxy {:.4} CPU s/GiB", median(&ours), median(&theirs));
 
@@ -75,7 +92,9 @@ fn main() -> anyhow::Result<()> {
         "first response byte: median {first_byte_ms:.2} ms, p99 {:.2} ms of {FIRST_BYTES}",
         samples[FIRST_BYTES * 99 / 100]
     );
-    println!("RESULT bench cpu_ratio_haproxy={ratio:.3} first_byte_ms={first_byte_ms:.2}");
+    println!(
+        "RESULT bench cpu_ratio_haproxy={ratio:.3} resume_cpu_ratio={resume_ratio:.3} first_byte_ms={first_byte_ms:.2}"
+    );
     Ok(())
 }
 
@@ -87,12 +106,16 @@ fn listen(deployment: &mut Deployment, name: &str, state: &Path, target: &str, a
     wait("the client's listener", || TcpStream::connect(address).is_ok());
 }
 
-/// Returns the CPU seconds per GiB of one flow, and how long the flow took.
-fn measured(pid: u32, address: SocketAddr) -> anyhow::Result<(f64, f64)> {
-    let (cpu, begun) = (cpu_seconds(pid)?, Instant::now());
+/// Returns the CPU seconds per GiB that each process spends on one flow, and how long the flow took.
+fn measured<const N: usize>(pids: [u32; N], address: SocketAddr) -> anyhow::Result<([f64; N], f64)> {
+    let before = pids.iter().map(|pid| cpu_seconds(*pid)).collect::<anyhow::Result<Vec<_>>>()?;
+    let begun = Instant::now();
     flow(address, FLOW_BYTES)?;
-    let spent = cpu_seconds(pid)? - cpu;
-    Ok((spent / (FLOW_BYTES as f64 / f64::from(1 << 30)), begun.elapsed().as_secs_f64()))
+    let mut spent = [0.0; N];
+    for ((spent, pid), before) in spent.iter_mut().zip(pids).zip(before) {
+        *spent = (cpu_seconds(pid)? - before) / (FLOW_BYTES >> 30) as f64;
+    }
+    Ok((spent, begun.elapsed().as_secs_f64()))
 }
 
 /// Fetches the given number of bytes.
