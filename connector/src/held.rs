@@ -300,3 +300,39 @@ impl Drop for Paused {
         ::metrics::gauge!(metrics::SESSIONS_PAUSED).decrement(1);
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use selvedge_proto::control::{Broker, Dial};
+
+    use super::*;
+
+    #[test]
+    fn only_the_same_caller_with_the_same_login_target_and_secret_can_resume() {
+        let leg = Leg { id: 1, binding: vec![1], ..Leg::default() };
+        let first = Dial {
+            session: vec![1; 16],
+            ticket: vec![2; 32],
+            broker: Some(Broker::default()),
+            host: "crm.internal".into(),
+            port: 8080,
+            presenter: "spiffe://td/client/1-2".into(),
+            ..Dial::default()
+        };
+        let held = Held::new(&Request::parse(first.clone()).unwrap(), leg.clone());
+        let is_offered = |dial: Dial, leg: &Leg| held.offer(&Request::parse(dial).unwrap(), leg).is_some();
+        assert!(!is_offered(first.clone(), &leg) && !held.has_secret(&[0; 32]), "it has not begun");
+        let _arrivals = held.begin(&[7; 32], String::new());
+        assert!(is_offered(first.clone(), &leg) && held.has_secret(&[7; 32]));
+        assert!(!held.has_secret(&[8; 32]));
+        assert!(!is_offered(first.clone(), &Leg { binding: vec![2], ..leg.clone() }));
+        for other in [
+            Dial { presenter: "spiffe://td/client/1-3".into(), ..first.clone() },
+            Dial { host: "erp.internal".into(), ..first.clone() },
+            Dial { port: 8081, ..first.clone() },
+            Dial { transport: 1, ..first },
+        ] {
+            assert!(!is_offered(other, &leg));
+        }
+    }
+}

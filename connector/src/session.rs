@@ -166,7 +166,7 @@ pub(super) struct Request {
 }
 
 impl Request {
-    fn parse(dial: Dial) -> Result<Self, &'static str> {
+    pub(super) fn parse(dial: Dial) -> Result<Self, &'static str> {
         let deadline = Duration::from_millis(dial.deadline_ms);
         Ok(Self {
             session: session_id(&dial.session).ok_or("session")?,

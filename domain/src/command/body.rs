@@ -193,6 +193,9 @@ pub enum Body {
     /// Records a step of an ACME order.
     #[prost(message, tag = "75")]
     OrderCertificate(OrderCertificate),
+    /// Keeps sessions that an administrator has cut from being resumed. Changes only the state: no journal row.
+    #[prost(message, tag = "76")]
+    CutSessions(CutSessions),
     /// Renames an administrator token.
     #[cfg(feature = "next")]
     #[prost(message, tag = "1000")]
@@ -226,6 +229,7 @@ impl Body {
             | Self::ChangeUser(_)
             | Self::AcceptInvitation(_)
             | Self::UseAccount(_)
+            | Self::CutSessions(_)
             | Self::OrderCertificate(_) => 3,
             Self::LogIn(login) if login.local.is_some() => 3,
             Self::CreateToken(create) if !create.sources.is_empty() => 3,

@@ -20,6 +20,7 @@ mod people;
 mod portal;
 mod record;
 mod secret;
+mod session;
 #[cfg(test)]
 mod tests;
 mod version_1;
@@ -44,6 +45,7 @@ pub use people::*;
 pub use portal::*;
 pub use record::*;
 pub use secret::*;
+pub use session::*;
 pub use web_certificate::*;
 
 /// Maximum size of an encoded command, in bytes.

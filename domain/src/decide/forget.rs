@@ -1,10 +1,10 @@
 //! Deletes rows that are no longer needed: otherwise the state would grow for as long as a cluster lives.
 
 use crate::command::{Rejected, RowKey};
-use crate::limits::{ADDRESS_MS, REQUEST_MS};
+use crate::limits::{ADDRESS_MS, REQUEST_MS, SEGMENT_HOLD_S_MAX};
 use crate::rows::{
-    AccessRequest, Address, Certificate, Device, DeviceFacts, EnrolKey, Enrolment, Idempotency, Login, LoginCode, Row,
-    Secret,
+    AccessRequest, Address, Certificate, CutSession, Device, DeviceFacts, EnrolKey, Enrolment, Idempotency, Login,
+    LoginCode, Row, Secret,
 };
 use crate::state::{State, Table};
 
@@ -68,6 +68,13 @@ impl Ends for Address {
     }
 }
 
+impl Ends for CutSession {
+    fn is_over(&self, _: &State, now_ms: u64) -> bool {
+        // Twice the hold time, which begins only when the connector notices that its hop is gone.
+        self.at_ms.saturating_add(2_000 * u64::from(SEGMENT_HOLD_S_MAX)) <= now_ms
+    }
+}
+
 impl Ends for AccessRequest {
     fn is_over(&self, _: &State, now_ms: u64) -> bool {
         self.asked_ms.max(self.until_ms).saturating_add(REQUEST_MS) <= now_ms
@@ -95,6 +102,7 @@ impl State {
         self.find_over::<DeviceFacts>(now_ms, &mut over);
         self.find_over::<AccessRequest>(now_ms, &mut over);
         self.find_over::<Address>(now_ms, &mut over);
+        self.find_over::<CutSession>(now_ms, &mut over);
         over
     }
 
@@ -122,6 +130,7 @@ pub(super) fn forget(draft: &mut Draft, rows: &[RowKey]) -> Result<(), Rejected>
             Some(Table::DeviceFacts) => forget_row::<DeviceFacts>(draft, key),
             Some(Table::AccessRequest) => forget_row::<AccessRequest>(draft, key),
             Some(Table::Address) => forget_row::<Address>(draft, key),
+            Some(Table::CutSession) => forget_row::<CutSession>(draft, key),
             _ => {}
         }
     }

@@ -48,6 +48,7 @@ mod revision;
 mod role_tests;
 mod rollback;
 mod secret;
+mod session;
 mod site;
 #[cfg(test)]
 pub(crate) mod tests;
@@ -560,6 +561,7 @@ pub(crate) fn decide(draft: &mut Draft, command: &Command) -> Result<(), Rejecte
         Body::AddUser(add) => local::add(draft, add),
         Body::ChangeUser(change) => local::change(draft, change),
         Body::AcceptInvitation(accept) => account::accept(draft, accept),
+        Body::CutSessions(cut) => session::cut(draft, cut),
         Body::UseAccount(used) => account::record_use(draft, used),
         Body::OrderCertificate(order) => web_certificate::order(draft, order),
         Body::ReportFacts(report) => posture::report(draft, report),

@@ -18,6 +18,7 @@ mod posture;
 mod revision;
 mod secret;
 mod segment;
+mod session;
 mod site;
 mod web_certificate;
 
@@ -41,6 +42,7 @@ pub use posture::{DeviceFacts, Posture};
 pub use revision::{Replaced, Revision};
 pub use secret::{KeyShare, Sealed, Secret, SecretKey, SecretScope};
 pub use segment::{ConnectorGroup, PortRange, Segment, SegmentGroup, Transport, Zone};
+pub use session::CutSession;
 pub use site::{Gateway, Placement, Site};
 pub use web_certificate::WebCertificate;
 

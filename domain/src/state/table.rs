@@ -144,6 +144,8 @@ tables! {
     Account = 45: rows::Account,
     /// Certificates from ACME.
     WebCertificate = 46: rows::WebCertificate,
+    /// Sessions that must not be resumed.
+    CutSession = 47: rows::CutSession,
 }
 
 /// A secondary index key of a row.

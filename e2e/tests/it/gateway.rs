@@ -261,6 +261,14 @@ fn workloads_reach_what_policy_permits_and_nothing_else() {
     assert!(is_cut(&mut open));
     apply(&sites.deployment, FILES);
 
+    // Connections outlive their broker.
+    let mut open = connection(&format!("{crm}:8080"), "crm.internal");
+    sites.deployment.kill_broker(0);
+    sites.deployment.start_broker(0);
+    open.write_all(b"GET / HTTP/1.1\r\n\r\n").expect("it is open");
+    assert!(open.read(&mut [0; 512]).expect("an answer") > 0);
+    drop(open);
+
     // The other gateway takes over, and knows addresses that it has never given out.
     sh("ip -n a route replace default via 10.0.1.2");
     works("a", "curl -sS jobs.internal:8080", "jobs sees");

@@ -59,3 +59,25 @@ fn a_segment_that_is_restricted_to_a_region_is_carried_only_there() {
     let _inside = session(address);
     assert_eq!(stitched_by(&shop.deployment, &only_session(&shop.deployment, false).0), "b2");
 }
+
+#[test]
+fn sessions_use_a_preferred_region_for_as_long_as_it_has_a_connector() {
+    let mut shop = Shop::open(1);
+    let applied = shop.deployment.apply(&format!(
+        "{{kind: Region, name: there, latitude: -33, longitude: 151}}\n---\n{{kind: ConnectorGroup, name: there, region: there}}\n---\n\
+         {{kind: Segment, name: shop, hosts: [shop.internal], tcp: ['{}'], connector_groups: [here, there], preferred_regions: [there]}}",
+        shop.app.port()
+    ));
+    assert!(applied.status.success(), "{}", said(&applied));
+    shop.deployment.connector("far", &["shop.internal"]);
+    shop.deployment.ok(&["connector", "move", "far", "--group", "there"]);
+    wait("both connectors", || attachments(&shop.deployment).len() == 2);
+    let ann = shop.deployment.client("ann", "ann@test.example");
+    let address = shop.listener(&ann);
+    let open = session(address);
+    assert_eq!(only_session(&shop.deployment, false).0["connector_name"], "far");
+    drop(open);
+    shop.deployment.stop("far");
+    let _open = session(address);
+    assert_eq!(only_session(&shop.deployment, false).0["connector_name"], "connector");
+}

@@ -4,11 +4,11 @@ use std::io::{Read as _, Write as _};
 use std::net::{Ipv4Addr, Shutdown, TcpStream, UdpSocket};
 use std::process::Stdio;
 
-use selvedge_e2e::{DEADLINE, Deployment, Process, Signal, binary, free_ports, said, text, wait, wait_for};
+use selvedge_e2e::{DEADLINE, Deployment, Process, Signal, binary, free_ports, is_long, said, text, wait, wait_for};
 use serde_json::{Value, json};
 
 use crate::line::Line;
-use crate::regions::sessions;
+use crate::regions::{sessions, stitched_by};
 use crate::shop::{Shop, is_cut, session};
 
 pub fn talk(stream: &mut TcpStream) {
@@ -153,6 +153,38 @@ fn a_paused_session_is_listed_and_whatever_ends_it_meanwhile_ends_it_for_good() 
         json!([{ "op": "replace", "path": "active", "value": false }]),
     );
     ends(held, "revoked");
+}
+
+#[test]
+fn a_cut_holds_although_neither_end_has_heard_of_it_and_its_broker_has_restarted() {
+    let mut shop = Shop::prepare(1);
+    let line = Line::new(Ipv4Addr::LOCALHOST, shop.deployment.brokers[0].edge);
+    shop.deployment.connector_via("connector", &["shop.internal"], &[("b1", line.address)]);
+    let ann = shop.deployment.client("ann", "ann@test.example");
+    let mut live = session(shop.listener_via("listener", &ann, &[("b1", line.address)]));
+    only_session(&shop.deployment, false);
+    line.unplug();
+    assert!(shop.deployment.ok(&["session", "cut", "--user", "ann@test.example"]).starts_with("closed"));
+    shop.deployment.kill_broker(0);
+    shop.deployment.start_broker(0);
+    live.write_all(b"late\n").unwrap();
+    line.plug_in();
+    assert!(is_cut(&mut live));
+}
+
+#[test]
+fn all_sessions_of_a_killed_broker_move_at_once() {
+    let count = if is_long() { 1_900 } else { 100 };
+    let mut shop = Shop::open(3);
+    let ann = shop.deployment.client("ann", "ann@test.example");
+    let address = shop.listener(&ann);
+    let mut open: Vec<_> = (0..count).map(|_| session(address)).collect();
+    let carrier = stitched_by(&shop.deployment, &sessions(&shop.deployment)[count / 2]);
+    let carrier = shop.deployment.brokers.iter().position(|broker| broker.name == carrier).unwrap();
+    let begun = std::time::Instant::now();
+    shop.deployment.kill_broker(carrier);
+    open.iter_mut().for_each(talk);
+    println!("{count} sessions answered {:?} after the kill", begun.elapsed());
 }
 
 #[test]

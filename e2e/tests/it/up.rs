@@ -9,6 +9,7 @@ use selvedge_e2e::{Process, free_ports, is_long, said, skip, text, tool, wait};
 
 use crate::programs::{Database, SSH_SERVER, site};
 use crate::shop::Shop;
+use crate::survival::talk;
 
 /// How often a test kills the client.
 pub fn kills() -> usize {
@@ -56,6 +57,11 @@ fn programs_reach_private_names_and_everything_else_stays_as_it_was() {
             shop.deployment.kill("up");
         }
     }
+    let mut live = TcpStream::connect(("shop.internal", port)).expect("a connection");
+    talk(&mut live);
+    shop.deployment.kill_broker(0);
+    shop.deployment.start_broker(0);
+    talk(&mut live);
     shop.deployment.stop("up");
     assert_eq!(resolv_conf(), RESOLV_CONF);
     assert_eq!(addresses("shop.internal"), [IpAddr::from([127, 0, 0, 9])]);

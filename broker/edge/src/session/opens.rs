@@ -319,6 +319,9 @@ impl<'a> Denial<'a> {
 
     async fn by_caller(&self, state: &State, code: SessionCode) -> Refused {
         let record = self.record(state, code.as_str(), None);
+        if code == SessionCode::ClosedByAdmin {
+            return self.answer(record, SessionCode::NotHeld).await;
+        }
         // Whatever is wrong with the caller, the remedy is to log in again.
         self.answer(record, SessionCode::Reauthenticate).await
     }

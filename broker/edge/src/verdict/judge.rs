@@ -2,7 +2,7 @@
 
 use selvedge_broker_core::decision::Decider;
 use selvedge_domain::policy::{self, Context, Fact, Reason, StepUp, Verdict};
-use selvedge_domain::rows::{Connector, ConnectorGroup, Gateway, Segment};
+use selvedge_domain::rows::{Connector, ConnectorGroup, CutSession, Gateway, Segment};
 use selvedge_domain::segment::Endpoint;
 use selvedge_domain::{Id, State};
 use selvedge_proto::frame::SessionCode;
@@ -48,6 +48,9 @@ impl Edge {
             return Err(Refusal::Removed);
         }
         session.caller.check(state, self.ground.now_ms()).map_err(Refusal::Caller)?;
+        if state.row::<CutSession>(&session.id.to_be_bytes()).is_some() {
+            return Err(Refusal::Caller(SessionCode::ClosedByAdmin));
+        }
         if !session.caller.is_in_place(&self.decider.indexes(state)) {
             return Err(Refusal::Caller(SessionCode::PolicyChanged));
         }

@@ -1,11 +1,13 @@
 //! Live sessions on the answering broker, and how an administrator closes them.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use axum::Json;
 use axum::extract::State;
 use selvedge_broker_edge::SessionInfo;
-use selvedge_domain::State as Applied;
+use selvedge_domain::command::CutSessions;
+use selvedge_domain::{Asker, Body, State as Applied};
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
@@ -14,6 +16,9 @@ use super::names::{id_in, name_of};
 use crate::auth::Caller;
 use crate::input::Input;
 use crate::{Context, Problem};
+
+/// Cutting sessions does not depend on a quorum, so its answer waits no longer than this for one.
+const REMEMBER_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// A session, with the names of what it involves.
 #[derive(Serialize, ToSchema)]
@@ -92,6 +97,16 @@ pub(super) async fn cut_sessions(
     let sessions = context.edge.as_ref().map(|edge| edge.cut(is_meant)).unwrap_or_default();
     if !sessions.is_empty() {
         context.record_direct(&caller, "session.cut", &target, "done").await;
+        remember(&context, &sessions).await;
     }
     Ok(Json(list(&context, sessions)))
+}
+
+/// Has every broker refuse to resume these sessions, in case this one stops before their connectors have heard of the cut.
+async fn remember(context: &Context, sessions: &[SessionInfo]) {
+    let sessions = sessions.iter().filter_map(|session| hex::decode(&session.session).ok()).collect();
+    let proposal = context.cluster.propose(Asker::BROKER, Body::CutSessions(CutSessions { sessions }), None);
+    if !matches!(tokio::time::timeout(REMEMBER_TIMEOUT, proposal).await, Ok(Ok(_))) {
+        tracing::info!("a cut is not in the log; this broker repeats it until the connector confirms it");
+    }
 }

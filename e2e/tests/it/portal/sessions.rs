@@ -129,6 +129,19 @@ impl InFlight {
 }
 
 #[test]
+fn sockets_and_uploads_outlive_their_broker() {
+    let Some(mut front) = Front::open("sockets_and_uploads_outlive_their_broker") else { return };
+    let ann = front.ann();
+    let InFlight(_events, mut socket, mut upload) = InFlight::begin(&front, &ann);
+    front.shop.deployment.kill_broker(0);
+    front.shop.deployment.start_broker(0);
+    socket.write_all(b"again").expect("it is sent");
+    read_until(&mut socket, "again");
+    upload.write_all(b" more").expect("it is sent");
+    read_until(&mut upload, "\r\n\r\n9");
+}
+
+#[test]
 fn whatever_ends_access_closes_requests_and_sockets_that_are_under_way() {
     let Some(mut front) = Front::open("whatever_ends_access_closes_requests_and_sockets_that_are_under_way") else {
         return;
