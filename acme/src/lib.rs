@@ -3,6 +3,8 @@
 //!
 //! **Source** RFC 8555; RFC 8737 (TLS-ALPN-01).
 
+mod client;
+
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
@@ -80,8 +82,8 @@ impl Account {
 
 const NOT_OFFERED: &str = "the authority does not offer the challenge `tls-alpn-01`";
 
-fn builder(settings: &Settings) -> Result<instant_acme::AccountBuilder, instant_acme::Error> {
-    settings.ca.as_ref().map_or_else(instant_acme::Account::builder, instant_acme::Account::builder_with_root)
+fn builder(settings: &Settings) -> Result<instant_acme::AccountBuilder, Failure> {
+    Ok(instant_acme::Account::builder_with_http(Box::new(client::Client::new(settings)?)))
 }
 
 /// An order that is under way.

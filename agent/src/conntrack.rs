@@ -7,8 +7,8 @@ use std::net::{IpAddr, SocketAddr};
 
 use rustix::net::netlink::NETFILTER;
 use selvedge_domain::rows::Transport;
+use selvedge_link::os::netlink::{ACK, DUMP, Netlink, attribute, bytes, find};
 
-use super::netlink::{ACK, DUMP, Netlink, attribute, bytes, find};
 use super::queue::transport;
 
 const GET: u16 = 0x101;

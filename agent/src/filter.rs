@@ -100,6 +100,11 @@ impl Filter {
     /// Does what is due. To be called every second.
     pub(super) fn maintain(&mut self) -> io::Result<()> {
         self.notice_rollback();
+        // Other hosts refuse connections to a floating address until they learn that it is here.
+        if super::networks::Network::addresses_here().is_ok_and(|now| now != self.guard.networks.load().host.addresses)
+        {
+            self.guard.refresh_networks();
+        }
         if self.checked.elapsed() >= CHECK_INTERVAL {
             self.checked = Instant::now();
             self.guard.refresh_networks();

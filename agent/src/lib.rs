@@ -16,7 +16,7 @@ mod firewall;
 mod flows;
 mod guard;
 mod inventory;
-mod netlink;
+mod launches;
 mod networks;
 mod owners;
 mod packages;

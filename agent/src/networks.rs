@@ -77,6 +77,11 @@ impl Networks {
 
 impl Network {
     fn here() -> io::Result<Self> {
+        Ok(Self { sockets: Sockets::open()?, addresses: Self::addresses_here()? })
+    }
+
+    /// The addresses in this thread's namespace.
+    pub(super) fn addresses_here() -> io::Result<BTreeSet<IpAddr>> {
         let address = |interface: nix::ifaddrs::InterfaceAddress| {
             let any = interface.address?;
             let v4 = any.as_sockaddr_in().map(|v4| v4.ip()).filter(|v4| !v4.is_link_local()).map(IpAddr::from);
@@ -84,7 +89,7 @@ impl Network {
                 || any.as_sockaddr_in6().map(|v6| v6.ip()).filter(|v6| !v6.is_unicast_link_local()).map(IpAddr::from);
             v4.or_else(v6).filter(|address| !address.is_loopback())
         };
-        Ok(Self { sockets: Sockets::open()?, addresses: nix::ifaddrs::getifaddrs()?.filter_map(address).collect() })
+        Ok(nix::ifaddrs::getifaddrs()?.filter_map(address).collect())
     }
 }
 

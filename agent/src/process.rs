@@ -21,6 +21,13 @@ pub(super) struct Process {
     executable: (u64, u64),
 }
 
+/// What one `exec` has loaded. Processes that are forked afterwards have the same; the address of the stack is random.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, serde::Serialize, serde::Deserialize)]
+pub(super) struct Image {
+    stack: u64,
+    pub(super) executable: (u64, u64),
+}
+
 impl Process {
     /// Returns `None` if it has ended, or is a thread of the kernel.
     pub(super) fn read(pid: u32) -> Option<Self> {
@@ -31,6 +38,10 @@ impl Process {
     /// Returns true if it has not called `exec` since it was `earlier`.
     pub(super) fn runs_the_same(self, earlier: Self) -> bool {
         Self { parent: earlier.parent, ..self } == earlier
+    }
+
+    pub(super) fn image(self) -> Image {
+        Image { stack: self.stack, executable: self.executable }
     }
 
     pub(super) fn path(&self, name: &str) -> PathBuf {

@@ -10,9 +10,10 @@ use parking_lot::Mutex;
 use selvedge_domain::agent::Program;
 
 use super::files::{Hasher, Root, through};
+use super::launches::{Launches, in_command_line};
 use super::packages::Packages;
 use super::process::{Process, file_id};
-use super::script::{is_interpreter, script};
+use super::script::is_interpreter;
 
 /// Processes, users and packaged files that are remembered; with more, all are forgotten.
 const KNOWN_MAX: usize = 8_192;
@@ -24,6 +25,7 @@ const UNNAMED: &str = "unnamed";
 pub(super) struct Programs {
     hasher: Hasher,
     packages: Packages,
+    launches: Launches,
     running: Mutex<HashMap<(Process, u32), Arc<Program>>>,
     users: Mutex<HashMap<u32, String>>,
     /// Package and version of files that were seen intact, by hash and path. An upgrade replaces the file of a program
@@ -39,6 +41,7 @@ impl Programs {
         Self {
             hasher: Hasher::default(),
             packages: Packages::default(),
+            launches: Launches::new(state),
             running: Mutex::default(),
             users: Mutex::default(),
             intact: Mutex::new(intact.unwrap_or_default()),
@@ -69,7 +72,7 @@ impl Programs {
     fn identify(&self, process: Process) -> Option<Program> {
         let executable = File::open(process.path("exe")).ok()?;
         let root = Root::open(&process.path("root"))?;
-        let file = script_of(process, &root, &executable).unwrap_or(executable);
+        let file = script_of(process, &root, &executable, &self.launches).unwrap_or(executable);
         let (path, is_deleted) = path_of(&file)?;
         let (unit, mut container) = process.unit_and_container();
         let hashes = self.hasher.of(&file);
@@ -134,14 +137,11 @@ impl Programs {
 }
 
 /// The script that a process runs, if its executable is an interpreter that only root can have put there.
-fn script_of(process: Process, root: &Root, executable: &File) -> Option<File> {
+fn script_of(process: Process, root: &Root, executable: &File, launches: &Launches) -> Option<File> {
     let (path, _) = path_of(executable).filter(|(path, _)| is_interpreter(path))?;
     executable.metadata().ok().filter(|it| it.uid() == 0 && it.mode() & 0o022 == 0)?;
-    let line = fs::read(process.path("cmdline")).ok()?;
-    let line = String::from_utf8_lossy(&line);
-    let script = Path::new(script(&path, &line.split('\0').skip(1).collect::<Vec<_>>())?);
-    let directory = if script.is_absolute() { PathBuf::new() } else { fs::read_link(process.path("cwd")).ok()? };
-    root.file(&directory.join(script))
+    let named = in_command_line(process, &path).and_then(|script| root.file(&script));
+    named.or_else(|| root.file(&launches.script(process)?))
 }
 
 /// The path of an open file, and whether it has been deleted or replaced.

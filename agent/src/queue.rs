@@ -7,8 +7,7 @@ use std::net::{IpAddr, SocketAddr};
 
 use rustix::net::netlink::NETFILTER;
 use selvedge_domain::rows::Transport;
-
-use super::netlink::{ACK, BUFFER_BYTES, Netlink, attribute, bytes, find};
+use selvedge_link::os::netlink::{ACK, BUFFER_BYTES, Netlink, attribute, bytes, find};
 
 /// Number of the queue in the firewall rules.
 pub(super) const NUMBER: u16 = 24_095;

@@ -11,6 +11,9 @@ use selvedge_link::streams::Links;
 use super::Config;
 use super::guard::Guard;
 
+/// How long the first start waits for its rules.
+const FIRST_RULES_WAIT: Duration = Duration::from_secs(15);
+
 pub(super) struct AgentRole {
     pub(super) guard: Arc<Guard>,
     pub(super) links: Arc<Links>,
@@ -20,6 +23,11 @@ impl Role for AgentRole {
     const NAME: &str = "agent";
     /// The stored rules are in force by now. The network waits for this service, so it cannot wait for a broker.
     const START_WAIT: Duration = Duration::ZERO;
+
+    /// After an enrolment there are none, and the network is up already.
+    fn start_wait(&self) -> Duration {
+        if self.guard.current.load().judge.has_rules() { Self::START_WAIT } else { FIRST_RULES_WAIT }
+    }
 
     fn trouble(&self) -> Option<String> {
         let has_rules = self.guard.current.load().judge.has_rules();

@@ -1,37 +1,105 @@
 //! Finds the script that an interpreter runs.
 
-/// Interpreters by the name of their file without its version, each with the options that do not change what it runs.
-const INTERPRETERS: [(&[&str], &[&str]); 6] = [
-    (&["python"], &["-u", "-B", "-E", "-I", "-O", "-OO", "-P", "-s", "-S", "-Es", "-sP", "-Wignore"]),
-    (&["sh", "bash", "dash"], &["-e", "-u", "-x", "-eu", "-ex", "-eux"]),
-    (&["perl", "ruby"], &["-w", "-T", "-wT"]),
-    (&["php"], &["-f"]),
-    (&["node", "nodejs"], &["--enable-source-maps", "--max-old-space-size=*"]),
-    (&["java"], &["-jar", "-server", "-Xm*", "-Xss*", "-XX:+*", "-XX:-*", "-XX:Max*", "-D*"]),
+/// An interpreter's command line. Options that are not listed stand alone, and do not change which script runs.
+struct Interpreter {
+    /// Of its file, without a version.
+    names: &'static [&'static str],
+    /// Options whose value is the next argument.
+    with_value: &'static [&'static str],
+    /// Options after which no argument is a script.
+    without_script: &'static [&'static str],
+}
+
+const INTERPRETERS: [Interpreter; 7] = [
+    Interpreter {
+        names: &["python"],
+        with_value: &["-W", "-X", "--check-hash-based-pycs"],
+        without_script: &["-c", "-m"],
+    },
+    Interpreter {
+        names: &["sh", "bash", "dash"],
+        with_value: &["-o", "-O", "--rcfile"],
+        without_script: &["-c", "-s"],
+    },
+    Interpreter { names: &["perl"], with_value: &["-I", "-M", "-m"], without_script: &["-e", "-E"] },
+    Interpreter { names: &["ruby"], with_value: &["-I", "-r", "-E", "-C"], without_script: &["-e"] },
+    Interpreter { names: &["php"], with_value: &["-d", "-c", "-z"], without_script: &["-r", "-a", "-S", "-R", "-B"] },
+    Interpreter {
+        names: &["node", "nodejs"],
+        with_value: &[
+            "-r",
+            "--require",
+            "--import",
+            "--loader",
+            "--experimental-loader",
+            "--env-file",
+            "--title",
+            "-C",
+            "--conditions",
+        ],
+        without_script: &["-e", "--eval", "-p", "--print", "-i", "--run", "--test"],
+    },
+    // Its script is the argument after `-jar`.
+    Interpreter { names: &[JAVA], with_value: &JAVA_WITH_VALUE, without_script: &["-m", "--module"] },
+];
+const JAVA: &str = "java";
+const JAVA_WITH_VALUE: [&str; 13] = [
+    "-cp",
+    "-classpath",
+    "--class-path",
+    "-p",
+    "--module-path",
+    "--upgrade-module-path",
+    "--add-modules",
+    "--add-opens",
+    "--add-exports",
+    "--add-reads",
+    "--patch-module",
+    "--limit-modules",
+    "--enable-native-access",
 ];
 
 /// Returns true if an executable is a known interpreter.
 pub(super) fn is_interpreter(executable: &str) -> bool {
-    options_of(executable).is_some()
+    interpreter(executable).is_some()
 }
 
-/// The argument that names the script. `None` if an earlier one might make the interpreter run something else.
+/// The argument that names the script. `None` if the interpreter runs something else.
 pub(super) fn script<'a>(executable: &str, arguments: &[&'a str]) -> Option<&'a str> {
-    let options = options_of(executable)?;
-    let is_harmless = |argument: &str| {
-        options
-            .iter()
-            .any(|option| option.strip_suffix('*').map_or(argument == *option, |start| argument.starts_with(start)))
-    };
-    let at = arguments.iter().position(|argument| !is_harmless(argument))?;
-    // Otherwise it is the name of a class.
-    let is_file = !options.contains(&"-jar") || arguments[..at].contains(&"-jar");
-    Some(arguments[at]).filter(|argument| is_file && !argument.is_empty() && !argument.starts_with(['-', '+']))
+    let interpreter = interpreter(executable)?;
+    let is_java = interpreter.names == [JAVA];
+    let (mut rest, mut is_file) = (arguments.iter().copied(), !is_java);
+    loop {
+        let argument = rest.next().filter(|argument| !["", "-"].contains(argument))?;
+        let is_option = argument.starts_with('-') || (is_java && argument.starts_with('@'));
+        if !is_option {
+            // Otherwise it is the name of a class.
+            return is_file.then_some(argument);
+        }
+        is_file |= argument == "-jar";
+        let options: Vec<String> =
+            match argument.strip_prefix('-').filter(|letters| !is_java && !letters.starts_with('-')) {
+                Some(letters) => letters.chars().map(|letter| format!("-{letter}")).collect(),
+                None => argument.split('=').take(1).map(str::to_owned).collect(),
+            };
+        for (at, option) in options.iter().enumerate() {
+            if interpreter.without_script.contains(&&**option) {
+                return None;
+            }
+            if interpreter.with_value.contains(&&**option) {
+                // Its value is the rest of this argument, if there is one.
+                if at + 1 == options.len() && !argument.contains('=') {
+                    rest.next();
+                }
+                break;
+            }
+        }
+    }
 }
 
-fn options_of(executable: &str) -> Option<&'static [&'static str]> {
+fn interpreter(executable: &str) -> Option<&'static Interpreter> {
     let name = executable.rsplit('/').next()?.trim_end_matches(|c: char| c.is_ascii_digit() || c == '.');
-    INTERPRETERS.iter().find(|(names, _)| names.contains(&name)).map(|(_, options)| *options)
+    INTERPRETERS.iter().find(|interpreter| interpreter.names.contains(&name))
 }
 
 #[cfg(test)]
@@ -45,7 +113,15 @@ mod tests {
             ("/usr/bin/python3.11 -c /opt/app.py", None),
             ("/usr/bin/python3.11 - /opt/app.py", None),
             ("/usr/bin/bash -s /opt/app", None),
-            ("/usr/bin/node --require=/tmp/x app.js", None),
+            ("/usr/bin/python3.11 -Wignore -X dev /opt/app.py", Some("/opt/app.py")),
+            ("/usr/bin/python3.11 -um http.server /opt/app.py", None),
+            ("/usr/bin/bash -euo pipefail /opt/app", Some("/opt/app")),
+            ("/usr/bin/bash -ec /opt/app", None),
+            ("/usr/bin/perl -Ilib -Mfeature=say app.pl", Some("app.pl")),
+            ("/usr/bin/node -r dotenv/config --require=x --inspect app.js", Some("app.js")),
+            ("/usr/bin/node --eval=x app.js", None),
+            ("/jdk/bin/java --add-opens java.base/java.lang=ALL-UNNAMED -ea @options -jar app.jar", Some("app.jar")),
+            ("/jdk/bin/java -cp app.jar Main -jar app.jar", None),
             ("/jdk/bin/java -Xmx1g -Da=b -jar app.jar", Some("app.jar")),
             ("/jdk/bin/java Main", None),
             ("/usr/bin/curl /opt/app.py", None),

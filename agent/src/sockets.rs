@@ -8,8 +8,7 @@ use std::net::{IpAddr, SocketAddr};
 use parking_lot::Mutex;
 use rustix::net::netlink::SOCK_DIAG;
 use selvedge_domain::rows::Transport;
-
-use super::netlink::{ACK, DUMP, Netlink, bytes, find};
+use selvedge_link::os::netlink::{ACK, DUMP, Netlink, bytes, find};
 
 const BY_FAMILY: u16 = 20;
 const DESTROY: u16 = 21;

@@ -180,13 +180,13 @@ enum Met {
 }
 
 async fn join(client: &Client, wish: &Wish, begun: Begun) -> Result<Joined, Failure> {
-    let Begun { broker, ticket, mut answer } = begun;
+    let Begun { broker, way, ticket, mut answer } = begun;
     let node = broker.node;
     let session_error = |code| Error::Session { host: wish.host.clone(), code };
     let connector = client.hop_connector().map_err(Failure::Final)?;
     let server = end::server_name(&broker).map_err(|error| Failure::Final(Error::Detached(error.to_string())))?;
     let hop = async {
-        let dial = dial::broker(&client.0.options.via, &broker);
+        let dial = dial::broker(&client.0.options.via, &broker, &way);
         let stream = dial.instrument(debug_span!("session.dial", broker = node)).await?;
         let alpn = vec![tls::HOP_ALPN.to_vec(), ticket.alpn()];
         let handshake = connector.with_alpn(alpn).connect(server, stream);

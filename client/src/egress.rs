@@ -11,7 +11,7 @@ use selvedge_link::clock;
 use selvedge_link::copy::{Counts, Limits};
 use selvedge_link::end::Fenced;
 use selvedge_link::stream::{Answer, Link};
-use selvedge_proto::control::{CutDone, Direct, Egress, NameCheck, SessionEnded, egress_answer, from_end};
+use selvedge_proto::control::{CutDone, Direct, Egress, Forward, NameCheck, SessionEnded, egress_answer, from_end};
 use selvedge_proto::frame::{SessionCode, Transport};
 use tokio::time::{sleep, timeout};
 use tokio_util::sync::CancellationToken;
@@ -25,6 +25,13 @@ const CUT_TIMEOUT: Duration = Duration::from_secs(2);
 /// How long a cut is remembered, in case it has overtaken the answer that began its session.
 const CUT_KEPT: Duration = Duration::from_secs(10);
 
+/// How long a session waits for the stream that replaces its own. The broker waits longer.
+const REPLACED_TIMEOUT: Duration = Duration::from_millis(2_500);
+/// How long the end of a session waits for a stream to its broker; longer than the broker waits for one.
+const REPORT_TIMEOUT: Duration = Duration::from_secs(10);
+/// Two streams that differ by less about when their broker was started lead to the same process.
+const SAME_START_MS: u64 = 1_000;
+
 /// How a permitted connection goes on.
 pub enum Way {
     /// Find out whether the address belongs to the server name, and ask again.
@@ -36,13 +43,33 @@ pub enum Way {
 }
 
 impl Client {
-    /// Asks about a connection of the workload that this client speaks for.
+    /// Asks whether the workload that this client speaks for may ask other name servers about a name.
+    pub async fn may_forward(&self, name: &str) -> Result<bool, Error> {
+        self.own()?.may_forward(name, self.source_text()).await
+    }
+
+    /// Has such a question recorded. Returns false if no broker can be told now.
+    pub fn note_forward(&self, name: &str) -> bool {
+        let forward = Forward { source: self.source_text(), name: name.to_owned(), ..Forward::default() };
+        let link = self.own().ok().and_then(|own| own.links.usable().into_iter().next());
+        link.is_some_and(|link| link.try_send(from_end::Message::Forward(forward)).is_ok())
+    }
+
+    /// Tells the brokers why this machine cannot do its work, or that it can.
+    pub fn set_trouble(&self, trouble: Option<String>) {
+        if let Ok(own) = self.own() {
+            *own.end.trouble.lock() = trouble.unwrap_or_default();
+        }
+    }
+
+    /// Asks about a connection of that workload. Without a server name, `resolved` are names that have its address.
     pub async fn egress(
         &self,
         to: SocketAddr,
         transport: Transport,
         name: &str,
         check: NameCheck,
+        resolved: Vec<String>,
     ) -> Result<Way, Error> {
         let own = self.own()?;
         let ask = Egress {
@@ -53,6 +80,7 @@ impl Client {
             transport: attempt::on_wire(transport),
             name: name.to_owned(),
             check: check.into(),
+            resolved,
         };
         let host = if name.is_empty() { &ask.address } else { name };
         let (own, ask) = (&own, &ask);
@@ -90,9 +118,13 @@ pub struct Permit {
 
 impl Permit {
     fn new(own: &Arc<Own>, link: Arc<Link>, Direct { session, lease_left_ms, idle_ms }: Direct) -> Self {
-        // Without its control stream, nobody could cut the session.
-        let fresh = || Entry { cut: link.closing(), done: CancellationToken::new() };
-        let entry = own.cuts.0.lock().entry(session.clone()).or_insert_with(fresh).clone();
+        let entry = own.cuts.0.lock().entry(session.clone()).or_default().clone();
+        let (watched, Entry { cut, done }) = (orphaned(own.clone(), link.clone()), entry.clone());
+        tokio::spawn(done.run_until_cancelled_owned(async move {
+            watched.await;
+            // Without a control stream, nobody could cut the session.
+            cut.cancel();
+        }));
         link.fence.open_by_dial(clock::boot_ms(), lease_left_ms);
         let (fence, idle) = (link.fence.enter(), (idle_ms > 0).then(|| Duration::from_millis(idle_ms)));
         let (counts, code) = (Counts::default(), SessionCode::Unspecified);
@@ -116,9 +148,24 @@ impl Drop for Permit {
             up_bytes: self.counts.back.load(Ordering::Relaxed),
             down_bytes: self.counts.forth.load(Ordering::Relaxed),
         };
-        let link = self.link.clone();
-        // Fails only if the stream has ended, and the session with it.
-        tokio::spawn(async move { link.send(from_end::Message::SessionEnded(ended)).await });
+        let (links, node) = (self.own.links.clone(), self.link.broker.node);
+        // Fails only if there is no stream, and the broker has ended the session itself.
+        tokio::spawn(timeout(REPORT_TIMEOUT, async move {
+            let link = links.pick(|_| links.to(node).filter(|link| !link.closing().is_cancelled())).await;
+            link.send(from_end::Message::SessionEnded(ended)).await
+        }));
+    }
+}
+
+/// Returns once a control stream has ended, unless it was only replaced, as it is after a renewal.
+async fn orphaned(own: Arc<Own>, mut link: Arc<Link>) -> Option<()> {
+    loop {
+        link.closing().cancelled().await;
+        (link.keeps_direct && link.is_replaced.load(Ordering::Acquire)).then_some(())?;
+        let next = own.links.pick(|_| own.links.to(link.broker.node).filter(|next| !Arc::ptr_eq(next, &link)));
+        let next = timeout(REPLACED_TIMEOUT, next).await.ok()?;
+        // A broker that has restarted has forgotten the session.
+        link = Some(next).filter(|next| next.started_ms.abs_diff(link.started_ms) < SAME_START_MS)?;
     }
 }
 

@@ -156,12 +156,10 @@ impl<R: Fn(Report) + Sync> Served<'_, R> {
             Ok(status) => status,
             Err(error) => return refused(StatusCode::SERVICE_UNAVAILABLE, &error.to_string()),
         };
-        let Some(mut zones) = status.zones else {
+        let Some(known) = status.known() else {
             return refused(StatusCode::SERVICE_UNAVAILABLE, "no broker has sent the private zones yet; try again");
         };
-        // Of these, only the names that the user may reach are for the proxy.
-        zones.retain(|zone| !status.pass.contains(zone));
-        let mut response = Response::new(Either::Left(pac::file(self.own, &zones, &status.names).into()));
+        let mut response = Response::new(Either::Left(pac::file(self.own, &known).into()));
         let headers = [
             (header::CONTENT_TYPE, "application/x-ns-proxy-autoconfig"),
             (header::CACHE_CONTROL, "no-store"),

@@ -63,12 +63,11 @@ pub async fn connect(
     client: &Client,
     host: &str,
     port: u16,
-    listen: SocketAddr,
+    listen: Listen,
     shutdown: CancellationToken,
     report: impl Fn(Report) + Send + Sync + 'static,
 ) -> Result<(), Error> {
-    let listener = bind(listen).await?;
-    report(Report::Listening(listener.local_addr()?));
+    let listener = listen.bind(TcpListener::bind, TcpListener::local_addr, &report).await?;
     let shared = Arc::new((client.clone(), host.to_owned(), report));
     accept(listener, &shutdown, &shared.2, |stream, place| {
         let shared = shared.clone();
@@ -149,18 +148,43 @@ pub(super) async fn program_of(client: &Client, stream: &TcpStream) -> Option<St
     client.program_at(stream.peer_addr().ok()?, stream.local_addr().ok()?).await
 }
 
-/// Listens on a loopback address, which only processes on this machine can reach.
-pub(super) async fn bind(listen: SocketAddr) -> Result<TcpListener, Error> {
-    if !listen.ip().is_loopback() {
-        return Err(Error::NotLoopback(listen));
+/// Where to listen: on loopback, which only processes on this machine can reach.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Listen {
+    /// The address.
+    pub address: SocketAddr,
+    /// Also on the same port of `::1`, which programs try first for `localhost`.
+    pub is_localhost: bool,
+}
+
+impl Listen {
+    /// Binds the sockets, and reports the first.
+    pub(super) async fn bind<S, F: Future<Output = io::Result<S>>>(
+        self,
+        bind: impl Fn(SocketAddr) -> F,
+        address_of: fn(&S) -> io::Result<SocketAddr>,
+        report: &impl Fn(Report),
+    ) -> Result<Vec<S>, Error> {
+        if !self.address.ip().is_loopback() {
+            return Err(Error::NotLoopback(self.address));
+        }
+        let first = bind(self.address).await.map_err(|source| Error::Listen { address: self.address, source })?;
+        let address = address_of(&first)?;
+        let v6 = SocketAddr::from((std::net::Ipv6Addr::LOCALHOST, address.port()));
+        let second = if self.is_localhost { Some(bind(v6).await) } else { None };
+        report(Report::Listening(address));
+        // Any other error means that this machine has no IPv6.
+        if matches!(&second, Some(Err(error)) if error.kind() == io::ErrorKind::AddrInUse) {
+            report(Report::Trouble(format!("another program listens on {v6}, and may get connections to `localhost`")));
+        }
+        Ok(std::iter::once(first).chain(second.and_then(Result::ok)).collect())
     }
-    TcpListener::bind(listen).await.map_err(|source| Error::Listen { address: listen, source })
 }
 
 /// Passes each connection to `serve`, with a permit that counts it, until `shutdown`; then waits until all permits are
 /// back.
 pub(super) async fn accept(
-    listener: TcpListener,
+    listeners: Vec<TcpListener>,
     shutdown: &CancellationToken,
     report: &impl Fn(Report),
     mut serve: impl FnMut(TcpStream, OwnedSemaphorePermit),
@@ -169,7 +193,7 @@ pub(super) async fn accept(
     loop {
         let stream = tokio::select! {
             () = shutdown.cancelled() => break,
-            accepted = listener.accept() => match accepted {
+            (accepted, ..) = futures::future::select_all(listeners.iter().map(|listener| Box::pin(listener.accept()))) => match accepted {
                 Ok((stream, _)) => stream,
                 Err(error) => {
                     // Most likely out of file descriptors; open connections will free some.
@@ -188,7 +212,7 @@ pub(super) async fn accept(
         let _ = dial::prepare(&stream);
         serve(stream, place);
     }
-    drop(listener);
+    drop(listeners);
     let open = CONNECTIONS_MAX - places.available_permits();
     if open > 0 {
         report(Report::Closing(open));

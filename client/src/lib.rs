@@ -21,6 +21,7 @@ mod pac;
 mod ping;
 mod posture;
 mod proxy;
+mod scope;
 mod sign_in;
 mod source;
 pub mod terminal;
@@ -48,8 +49,9 @@ use selvedge_link::streams::LinkStatus;
 use selvedge_proto::control::{BrokerList, QueryAnswer, RecordType, Zones};
 use selvedge_proto::frame::Transport;
 use selvedge_proto::identity::{Anchors, Kind, SpiffeId};
+use selvedge_proto::outbound::Proxy;
 use selvedge_proto::tls::{self, Identity};
-use selvedge_types::name::{Host, is_in_zone};
+use selvedge_types::name::Host;
 use serde::{Deserialize, Serialize};
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep, timeout};
@@ -58,7 +60,7 @@ use tokio_util::sync::CancellationToken;
 use tracing::debug;
 
 pub use error::Error;
-pub use front::{Report, connect, nc};
+pub use front::{Listen, Report, connect, nc};
 pub use login::Login;
 pub use ping::Step;
 pub use proxy::proxy;
@@ -67,6 +69,7 @@ pub use tunnel::Tunnel;
 pub use udp::connect_udp;
 
 use local::{Guest, Running};
+use scope::Scope;
 pub use selvedge_link::stream::Resolved;
 use source::Own;
 use turns::Turns;
@@ -165,31 +168,6 @@ pub struct Plea {
     pub life_ms: u64,
 }
 
-/// Who answers for a name.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Scope {
-    /// The machine's other name servers.
-    Public,
-    /// Brokers.
-    Private,
-    /// Brokers if the user can reach it through them, else the machine's other name servers.
-    Pass,
-}
-
-impl Scope {
-    /// `is_shared` says that the names are those of a whole site, so the one who asks may be unable to reach them.
-    fn of(name: &str, known: &Zones, is_shared: bool) -> Self {
-        let zone = known.zones.iter().filter(|zone| is_in_zone(name, zone)).max_by_key(|zone| zone.len());
-        match zone {
-            Some(zone) if known.pass.contains(zone) => Self::Pass,
-            Some(_) => Self::Private,
-            None if !known.names.iter().any(|own| own == name) => Self::Public,
-            None if is_shared => Self::Pass,
-            None => Self::Private,
-        }
-    }
-}
-
 /// A client's state, as shown to its user.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct Status {
@@ -204,6 +182,15 @@ pub struct Status {
     pub pass: Vec<String>,
     /// Names that the user may currently reach, outside the zones or in those that are set to `pass`.
     pub names: Vec<String>,
+    /// The same for wildcards, without `*.`.
+    #[serde(default)]
+    pub wildcards: Vec<String>,
+    /// Networks that the user may currently reach.
+    #[serde(default)]
+    pub networks: Vec<String>,
+    /// Those of the zones in which names without a dot are looked for.
+    #[serde(default)]
+    pub search: Vec<String>,
     /// When the certificate expires, in milliseconds of Unix time.
     pub certificate_expires_ms: u64,
     /// The user's login; `None` for workloads.
@@ -217,6 +204,14 @@ pub struct Status {
     /// What `client up` has set up; `None` unless it runs with this identity.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub machine: Option<crate::up::Setup>,
+}
+
+impl Status {
+    /// What a broker has said about names; none until one has.
+    fn known(self) -> Option<Zones> {
+        let Self { zones, names, pass, wildcards, networks, search, .. } = self;
+        Some(Zones { zones: zones?, names, pass, wildcards, networks, search })
+    }
 }
 
 impl Client {
@@ -423,7 +418,7 @@ impl Client {
     async fn passed_on(&self, host: &str) -> &'static str {
         match Host::parse(host) {
             Ok(Host::Name(name)) if self.scope(&name).await == Scope::Pass => {
-                "\nits zone is set to `pass`, so programs get its address from the machine's other name servers"
+                "\nits zone is set to `pass`, or it has none, so programs get its address from the machine's other name servers"
             }
             _ => "",
         }
@@ -463,10 +458,16 @@ impl Client {
         {
             return Ok(scope != Scope::Public);
         }
-        let status = self.zones().await?;
         // Without zones, brokers are asked about every name.
-        let Some(zones) = status.zones else { return Ok(true) };
-        Ok(zones.iter().any(|zone| is_in_zone(name, zone)) || status.names.contains(name))
+        Ok(self.zones().await?.known().is_none_or(|known| Scope::of(name, &known, false) != Scope::Public))
+    }
+
+    /// The zones in which names without a dot are looked for.
+    pub(crate) async fn search_zones(&self) -> Vec<String> {
+        match self.own() {
+            Ok(own) => own.end.zones.borrow().as_ref().map(|known| known.search.clone()).unwrap_or_default(),
+            Err(_) => self.status().await.map(|status| status.search).unwrap_or_default(),
+        }
     }
 
     /// Who answers programs that ask about a name. Never brokers for their own names, which this client needs to find
@@ -476,9 +477,9 @@ impl Client {
             Ok(Source::Own(own)) => {
                 own.end.zones.borrow().as_ref().map(|known| Scope::of(name, known, self.1.is_some()))
             }
-            Ok(Source::Guest) => self.status().await.ok().map(|Status { zones, names, pass, .. }| {
-                Scope::of(name, &Zones { zones: zones.unwrap_or_default(), names, pass }, false)
-            }),
+            Ok(Source::Guest) => {
+                self.status().await.ok().and_then(Status::known).map(|known| Scope::of(name, &known, false))
+            }
             Err(_) => None,
         };
         scope.filter(|scope| *scope != Scope::Public && !self.is_broker(name)).unwrap_or(Scope::Public)
@@ -486,13 +487,22 @@ impl Client {
 
     fn is_broker(&self, name: &str) -> bool {
         let is_at = |address: &str| address.rsplit_once(':').is_some_and(|(host, _)| host.eq_ignore_ascii_case(name));
-        let has = |list: &BrokerList| list.brokers.iter().any(|broker| is_at(&broker.edge) || is_at(&broker.web));
+        self.lifelines().iter().any(|address| is_at(address))
+    }
+
+    /// `host:port` of everything that this client dials itself: the brokers, and the proxy.
+    pub(crate) fn lifelines(&self) -> Vec<String> {
         let source = self.0.source.lock().clone();
-        match source {
-            Source::Own(own) => has(&own.end.brokers()),
-            Source::Guest => State::load(&self.0.options.state_dir)
-                .is_ok_and(|state| stored_brokers(&state).is_ok_and(|list| has(&list))),
-        }
+        let list: Option<Arc<BrokerList>> = match source {
+            Source::Own(own) => Some(own.end.brokers()),
+            Source::Guest => {
+                State::load(&self.0.options.state_dir).ok().and_then(|state| stored_brokers(&state).ok()).map(Arc::new)
+            }
+        };
+        let brokers = list.iter().flat_map(|list| &list.brokers).flat_map(|broker| [&broker.edge, &broker.web]);
+        let mut all: Vec<String> = brokers.chain(self.0.options.via.values()).cloned().collect();
+        all.extend(all.iter().find_map(|address| Proxy::of(address)).map(|proxy| proxy.address().to_owned()));
+        all
     }
 
     /// Returns the current state, with the private zones if they arrive in time.
@@ -610,10 +620,21 @@ impl fmt::Display for Status {
         if !self.names.is_empty() {
             writeln!(f, "names        {}", self.names.join(" "))?;
         }
+        let wildcards: Vec<String> = self.wildcards.iter().map(|domain| format!("*.{domain}")).collect();
+        for (label, list) in [("wildcards", &wildcards), ("networks", &self.networks), ("search", &self.search)] {
+            if !list.is_empty() {
+                writeln!(f, "{label:<12} {}", list.join(" "))?;
+            }
+        }
         for broker in &self.brokers {
             let rtt_ms = broker.rtt_us as f64 / 1_000.0;
             let state = if broker.usable { "attached" } else { "draining" };
-            writeln!(f, "broker       {} ({}) {} {state}, {rtt_ms:.1} ms", broker.name, broker.region, broker.edge)?;
+            let way = if broker.way.is_empty() { String::new() } else { format!(", {}", broker.way) };
+            writeln!(
+                f,
+                "broker       {} ({}) {} {state}, {rtt_ms:.1} ms{way}",
+                broker.name, broker.region, broker.edge
+            )?;
         }
         if self.brokers.is_empty() {
             let reason = self.last_error.as_deref().unwrap_or("not attached yet");

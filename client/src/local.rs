@@ -22,6 +22,7 @@ use selvedge_link::contact::Contact;
 use selvedge_link::state::lock_path;
 use selvedge_proto::control::{Broker, OpenRefused, Opened, QueryAnswer, RecordType, Resume};
 use selvedge_proto::hello::Ticket;
+use selvedge_proto::outbound::Way;
 use serde::{Deserialize, Serialize};
 use tokio::io::{AsyncBufReadExt as _, AsyncReadExt as _, AsyncWriteExt as _, BufReader};
 use tokio::net::{UnixListener, UnixStream};
@@ -120,6 +121,10 @@ enum Reply {
         name: String,
         host: String,
         edge: String,
+        #[serde(default)]
+        web: String,
+        #[serde(default)]
+        way: Way,
         ticket: String,
     },
     Opened {
@@ -286,12 +291,12 @@ async fn open(
     let Opening { host, port, transport, traceparent, initiator, avoid, program, resumable } = opening;
     let (source, grant) = (String::new(), Vec::new());
     let wish = Wish { host, port, transport, traceparent, initiator, program, source, grant, resumable, resume };
-    let Begun { broker, ticket, mut answer } = match own.begin(&wish, avoid).await {
+    let Begun { broker, way, ticket, mut answer } = match own.begin(&wish, avoid).await {
         Ok(begun) => begun,
         Err(error) => return Ok(Reply::Failed(error.to_string())),
     };
-    let Broker { node, name, host, edge, .. } = broker;
-    write(stream, &Reply::Lane { node, name, host, edge, ticket: hex::encode(ticket.as_bytes()) }).await?;
+    let Broker { node, name, host, edge, web, .. } = broker;
+    write(stream, &Reply::Lane { node, name, host, edge, web, way, ticket: hex::encode(ticket.as_bytes()) }).await?;
     Ok(match answer.verdict().await {
         Verdict::Opened(Opened { session, connector, hold_ms, started_ms, .. }) => {
             Reply::Opened { session: hex::encode(session), connector, hold_ms, started_ms }
@@ -386,10 +391,10 @@ impl Guest {
             None => Question::Open(opening),
         };
         match self.ask(&question).await? {
-            Reply::Lane { node, name, host, edge, ticket } => {
+            Reply::Lane { node, name, host, edge, web, way, ticket } => {
                 let ticket = hex::decode(ticket).ok().and_then(|bytes| Ticket::from_bytes(&bytes)).ok_or_else(odd)?;
-                let broker = Broker { node, name, host, edge, ..Broker::default() };
-                Ok(Begun { broker, ticket, answer: Waiting::Guest(self) })
+                let broker = Broker { node, name, host, edge, web, ..Broker::default() };
+                Ok(Begun { broker, way, ticket, answer: Waiting::Guest(self) })
             }
             Reply::Failed(reason) => Err(Error::Local(reason)),
             _ => Err(odd()),

@@ -16,7 +16,7 @@ const ATTACH_TIMEOUT: Duration = Duration::from_secs(5);
 /// One thing that a connection depends on.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct Step {
-    /// What was tried: `broker`, `login`, `name`, `policy`, `session`, `resolver` or `route`.
+    /// What was tried: `broker`, `login`, `alias`, `name`, `policy`, `session`, `resolver` or `route`.
     pub step: String,
     /// True if it works.
     pub ok: bool,
@@ -65,7 +65,10 @@ impl Client {
             }
         };
         let nearest = status.brokers.iter().filter(|broker| broker.usable).min_by_key(|broker| broker.rtt_us);
-        let nearest = nearest.map(|broker| format!("{}, {:.1} ms", broker.name, broker.rtt_us as f64 / 1_000.0));
+        let nearest = nearest.map(|broker| {
+            let way = if broker.way.is_empty() { "directly" } else { &broker.way };
+            format!("{}, {:.1} ms, {way}", broker.name, broker.rtt_us as f64 / 1_000.0)
+        });
         note("broker", nearest.ok_or_else(|| "the connection to the broker was lost".to_owned()))?;
         if let Some(login) = &status.login {
             note("login", if login.is_valid() { Ok(login.to_string()) } else { Err(login.to_string()) })?;
@@ -75,6 +78,9 @@ impl Client {
             Err(Error::NoSuchName { .. }) => {
                 // Only an attempt leaves a record that an administrator can look up.
                 let reason = match self.open_for(Some(PROGRAM), host, port.unwrap_or(443)).await {
+                    Err(Error::Session { .. }) => {
+                        self.explanation(host, port, None).await.unwrap_or_else(|error| error.to_string())
+                    }
                     Err(error) => error.to_string(),
                     Ok(_) => "it has just become available: try again".to_owned(),
                 };
@@ -82,7 +88,9 @@ impl Client {
             }
             Err(error) => return note("name", Err(error.to_string())),
         };
-        note("name", Ok(format!("`{host}` is a private name, and it resolves")))?;
+        if host.parse::<std::net::IpAddr>().is_err() {
+            note("name", Ok(format!("`{host}` is a private name, and it resolves")))?;
+        }
         let why = self.explanation(host, port, None).await.unwrap_or_else(|error| error.to_string());
         let advice = if port.is_none() { "; to try another port, write HOST:PORT" } else { "" };
         let Some(port) = port.or(found.port) else { return note("policy", Err(why)) };

@@ -16,7 +16,7 @@ use tokio::time::timeout;
 use tokio_util::sync::CancellationToken;
 use tracing::{debug, warn};
 
-use super::front::{Report, accept, bind, carry, program_of};
+use super::front::{Listen, Report, accept, carry, program_of};
 use super::{Client, Error, Tunnel, forward, pac};
 use crate::os;
 
@@ -32,13 +32,13 @@ const COMMAND_CONNECT: u8 = 1;
 /// ones have ended.
 pub async fn proxy(
     client: &Client,
-    listen: SocketAddr,
+    listen: Listen,
     shutdown: CancellationToken,
     report: impl Fn(Report) + Send + Sync + 'static,
 ) -> Result<(), Error> {
-    let listener = bind(listen).await?;
-    let address = listener.local_addr()?;
-    report(Report::Listening(address));
+    let listener = listen.bind(tokio::net::TcpListener::bind, tokio::net::TcpListener::local_addr, &report).await?;
+    let address = listener[0].local_addr()?;
+    selvedge_proto::outbound::Proxy::exclude(address);
     report(Report::ProxySettings(format!("http://{address}{}", pac::PATH)));
     let shared = Arc::new((client.clone(), shutdown.clone(), report));
     accept(listener, &shutdown, &shared.2, |stream, place| {

@@ -10,15 +10,16 @@ use selvedge_link::end::End;
 use selvedge_link::stream::{Answer, Event, Link};
 use selvedge_link::streams::Links;
 use selvedge_proto::control::{
-    Broker, Cut, HopFailed, MoveReason, Open, OpenRefused, Opened, Query, QueryAnswer, RecordType, Resolve, Resume,
-    Why, from_end,
+    Broker, Cut, Forward, HopFailed, MoveReason, Open, OpenRefused, Opened, Query, QueryAnswer, RecordType, Resolve,
+    Resume, Why, from_end,
 };
 use selvedge_proto::frame::SessionCode;
 use selvedge_proto::hello::Ticket;
 use selvedge_proto::identity::Kind;
+use selvedge_proto::outbound::Way;
 use tokio::sync::{mpsc, oneshot};
 use tokio::task::JoinHandle;
-use tokio::time::timeout;
+use tokio::time::{Instant, sleep, timeout};
 use tokio_util::sync::CancellationToken;
 use tracing::debug;
 
@@ -26,6 +27,7 @@ use super::egress::Cuts;
 use super::endings::Endings;
 use super::local::{self, Guest, Socket};
 use super::login::Login;
+use super::turns::Turns;
 use super::{Error, Plea, Resolved, Status, posture};
 
 /// How long an attempt waits for a control stream.
@@ -40,6 +42,10 @@ const TICKET_TIMEOUT: Duration = Duration::from_secs(2);
 const ZONES_TIMEOUT: Duration = Duration::from_secs(3);
 /// How long a question about a name waits for its answer.
 const ASK_TIMEOUT: Duration = Duration::from_secs(5);
+/// How long it is repeated while the broker is busy; shorter than programs wait for a name server.
+const BUSY_TIMEOUT: Duration = Duration::from_millis(4_500);
+/// Shortest pause before it is repeated.
+const BUSY_WAIT: Duration = Duration::from_millis(100);
 /// Unused tickets to keep for each stream.
 const TICKETS: usize = 16;
 /// Capacity of the queue of control stream events.
@@ -70,6 +76,8 @@ pub(super) struct Wish {
 /// A requested session: where to open its hop, and the pending answer.
 pub(super) struct Begun {
     pub(super) broker: Broker,
+    /// How its control stream has got there.
+    pub(super) way: Way,
     pub(super) ticket: Ticket,
     pub(super) answer: Waiting,
 }
@@ -132,6 +140,8 @@ pub(super) struct Own {
     pub(super) links: Arc<Links>,
     pub(super) endings: Endings,
     pub(super) cuts: Cuts,
+    /// Questions about names wait for their turn: a burst of answers would overflow the control stream.
+    questions: Turns,
     running: CancellationToken,
     better: Mutex<BTreeMap<(String, u16), u64>>,
     tasks: Mutex<Vec<JoinHandle<()>>>,
@@ -160,6 +170,7 @@ impl Own {
             links,
             endings: Endings::default(),
             cuts: Cuts::default(),
+            questions: Turns::default(),
             running,
             better: Mutex::new(BTreeMap::new()),
             tasks: Mutex::new(vec![supervisor]),
@@ -247,7 +258,7 @@ impl Own {
             .map_err(|error| Error::Detached(error.to_string()))?;
         let target = (wish.host.clone(), wish.port);
         let answer = Waiting::Own { own: self.clone(), link: link.clone(), answer, target };
-        Ok(Begun { broker: link.broker.clone(), ticket, answer })
+        Ok(Begun { broker: link.broker.clone(), way: self.end.ways.to(link.broker.node), ticket, answer })
     }
 
     /// Without a port, asks about every port that the user may use. `plea` requests the approval that access lacks.
@@ -279,7 +290,7 @@ impl Own {
     ) -> Result<Option<Resolved>, Error> {
         let resolve = Resolve { request: 0, host: name.to_owned(), wants_number, source, number: 0 };
         let question = |request| from_end::Message::Resolve(Resolve { request, ..resolve.clone() });
-        match self.ask_any(name, 0, question).await? {
+        match self.ask_patiently(name, &resolve.source, question).await? {
             Answer::Resolved(found) => Ok(found),
             _ => Err(another_answer()),
         }
@@ -289,17 +300,46 @@ impl Own {
     pub(super) async fn numbered(&self, number: u32, source: String) -> Result<Option<String>, Error> {
         let resolve = Resolve { source, number: number + 1, ..Resolve::default() };
         let question = |request| from_end::Message::Resolve(Resolve { request, ..resolve.clone() });
-        Ok(if let Answer::Named(name) = self.ask_any("", 0, question).await? { Some(name) } else { None })
+        Ok(if let Answer::Named(name) = self.ask_patiently("", &resolve.source, question).await? {
+            Some(name)
+        } else {
+            None
+        })
     }
 
     /// DNS records of a name, as far as this user may see them.
     pub(super) async fn query(&self, name: &str, kind: RecordType, source: String) -> Result<QueryAnswer, Error> {
         let query = Query { request: 0, name: name.to_owned(), r#type: kind.into(), source };
         let question = |request| from_end::Message::Query(Query { request, ..query.clone() });
-        match self.ask_any(name, 0, question).await? {
+        match self.ask_patiently(name, &query.source, question).await? {
             Answer::Records(answer) => Ok(answer),
             _ => Err(another_answer()),
         }
+    }
+
+    /// Returns true if a workload may ask other name servers about a name. The broker records the question.
+    pub(super) async fn may_forward(&self, name: &str, source: String) -> Result<bool, Error> {
+        let forward = Forward { request: 0, source, name: name.to_owned(), if_permitted: true };
+        let question = |request| from_end::Message::Forward(Forward { request, ..forward.clone() });
+        Ok(matches!(self.ask_patiently(name, &forward.source, question).await?, Answer::Permitted(true)))
+    }
+
+    /// Asks about a name, and again for as long as that exceeds the caller's rate.
+    async fn ask_patiently(
+        &self,
+        name: &str,
+        source: &str,
+        question: impl Fn(u64) -> from_end::Message,
+    ) -> Result<Answer, Error> {
+        let begun = Instant::now();
+        let turn = timeout(BUSY_TIMEOUT, self.questions.take(Some(source.to_owned()))).await;
+        while turn.is_ok() && begun.elapsed() < BUSY_TIMEOUT {
+            match self.ask_any(name, 0, &question).await? {
+                Answer::Busy => sleep(BUSY_WAIT.mul_f64(rand::random_range(1.0..2.0))).await,
+                answer => return Ok(answer),
+            }
+        }
+        Err(Error::Detached("too many questions about names, or the connectors' name servers do not answer".to_owned()))
     }
 
     /// Asks on the best stream, and again on another if that one ends before the answer.
@@ -338,6 +378,9 @@ impl Own {
             brokers: self.links.status(),
             zones: zones.as_ref().map(|zones| zones.zones.clone()),
             pass: zones.as_ref().map(|zones| zones.pass.clone()).unwrap_or_default(),
+            wildcards: zones.as_ref().map(|zones| zones.wildcards.clone()).unwrap_or_default(),
+            networks: zones.as_ref().map(|zones| zones.networks.clone()).unwrap_or_default(),
+            search: zones.as_ref().map(|zones| zones.search.clone()).unwrap_or_default(),
             names: zones.map(|zones| zones.names).unwrap_or_default(),
             certificate_expires_ms: expires_ms,
             login: Login::of(self.end.dir()).map(|login| login.updated(self.end.login.borrow().as_ref())),
@@ -409,7 +452,6 @@ fn claims(wish: &Wish) -> HashMap<String, String> {
 pub(super) async fn ask(link: &Link, question: impl FnOnce(u64) -> from_end::Message) -> Result<Answer, Error> {
     let answer = link.ask(question).map_err(|error| Error::Detached(error.to_string()))?;
     match timeout(ASK_TIMEOUT, answer).await {
-        Ok(Ok(Answer::Busy)) => Err(Error::Detached("too many questions about names".to_owned())),
         Ok(Ok(answer)) => Ok(answer),
         Ok(Err(_)) => Err(Error::Detached("the control stream was lost".to_owned())),
         Err(_) => Err(Error::TimedOut(link.broker.name.clone())),

@@ -35,16 +35,12 @@ pub async fn connect_udp(
     client: &Client,
     host: &str,
     port: u16,
-    listen: SocketAddr,
+    listen: crate::Listen,
     shutdown: CancellationToken,
     report: impl Fn(Report) + Send + Sync + 'static,
 ) -> Result<(), Error> {
-    if !listen.ip().is_loopback() {
-        return Err(Error::NotLoopback(listen));
-    }
-    let socket = UdpSocket::bind(listen).await.map_err(|source| Error::Listen { address: listen, source })?;
-    report(Report::Listening(socket.local_addr()?));
-    let sessions = async {
+    let sockets = listen.bind(UdpSocket::bind, UdpSocket::local_addr, &report).await?;
+    let sessions = async |socket: &UdpSocket| {
         loop {
             if let Err(error) = socket.peek_from(&mut [0]).await {
                 debug!(%error, "cannot read from the local port");
@@ -52,7 +48,7 @@ pub async fn connect_udp(
             match client.open(host, port, Transport::Udp).await {
                 Ok(tunnel) => {
                     let session = tunnel.session();
-                    if let Err(error) = carry(&socket, tunnel).await {
+                    if let Err(error) = carry(socket, tunnel).await {
                         debug!(%error, "session aborted");
                         let reason = client.ending(session).await;
                         report(Report::Ended { target: format!("{host}:{port}"), reason });
@@ -62,14 +58,14 @@ pub async fn connect_udp(
                 Err(error) => {
                     report(Report::Failed { target: format!("{host}:{port}"), error });
                     sleep(RETRY_PAUSE).await;
-                    forget(&socket);
+                    forget(socket);
                 }
             }
         }
     };
     tokio::select! {
         () = shutdown.cancelled() => {}
-        () = sessions => {}
+        _ = futures::future::join_all(sockets.iter().map(sessions)) => {}
     }
     Ok(())
 }

@@ -7,6 +7,7 @@ use selvedge_link::allow::Allow;
 use selvedge_link::dial::Via;
 use selvedge_link::dns::upstream;
 use selvedge_link::service::config;
+use selvedge_proto::proxy_protocol::Version;
 use selvedge_types::name::Host;
 use serde::Deserialize;
 
@@ -41,6 +42,9 @@ pub struct Config {
     /// Where to dial instead of a broker's advertised edge address.
     #[serde(default)]
     pub via: Via,
+    /// Applications that expect a PROXY header.
+    #[serde(default)]
+    pub proxy_protocol: ProxyProtocol,
     /// Hops to keep parked at each broker.
     #[serde(default = "parked_hops")]
     pub parked_hops: usize,
@@ -56,6 +60,14 @@ pub struct Config {
     /// How long sessions have to end when the connector is asked to stop.
     #[serde(default = "drain_ms")]
     pub drain_ms: u64,
+}
+
+/// Addresses and ports of applications, written as in `allow`, by the version of the PROXY protocol that they expect.
+#[derive(Clone, Debug, Default, Deserialize)]
+#[serde(default, deny_unknown_fields)]
+pub struct ProxyProtocol {
+    v1: Vec<String>,
+    v2: Vec<String>,
 }
 
 fn parked_hops() -> usize {
@@ -84,6 +96,7 @@ pub struct Valid {
     pub(super) name_servers: Vec<SocketAddr>,
     pub(super) health: Option<SocketAddr>,
     pub(super) via: Via,
+    pub(super) proxy_protocol: [(Version, Allow); 2],
     pub(super) parked_hops: usize,
     pub(super) sessions_max: usize,
     pub(super) hold: Option<Duration>,
@@ -108,7 +121,13 @@ impl Config {
             Ok((Host::parse(&name).map_err(|error| Error::Config(format!("`hosts`: {error}")))?, address))
         };
         let check_ms = within("check_ms", usize::try_from(self.check_ms).unwrap_or(usize::MAX), 100, 600_000)?;
+        let targets =
+            |lines| Allow::parse(lines).map_err(|reason| Error::Config(format!("`proxy_protocol`: {reason}")));
         Ok(Valid {
+            proxy_protocol: [
+                (Version::One, targets(&self.proxy_protocol.v1)?),
+                (Version::Two, targets(&self.proxy_protocol.v2)?),
+            ],
             allow: Allow::parse(&self.allow).map_err(|reason| Error::Config(format!("`allow`: {reason}")))?,
             hosts: self.hosts.into_iter().map(parse_host).collect::<Result<_, Error>>()?,
             name_servers: upstream::parse_all(&self.name_servers).map_err(Error::Config)?,
@@ -168,6 +187,7 @@ mod tests {
             ("state = '/x'\nsessions_max = 0", "sessions_max"),
             ("state = '/x'\nname_servers = ['dns.internal']", "dns.internal"),
             ("state = '/x'\ncheck_ms = 1", "check_ms"),
+            ("state = '/x'\nproxy_protocol.v2 = ['crm']", "proxy_protocol"),
             ("state = '/x'\n[hosts]\n'a b' = '10.0.0.1'", "a b"),
         ] {
             let error = valid(text).unwrap_err();

@@ -8,7 +8,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
-use selvedge_link::dial;
+
 use selvedge_link::stream::Link;
 use selvedge_proto::control::{self, Target, TargetRtt, from_end};
 use selvedge_proto::frame::SessionCode;
@@ -264,7 +264,7 @@ async fn check(role: &Role, (host, port): &Key) -> Found {
         Err(_) => return Found::Down,
     };
     let began = Instant::now();
-    match dial::application(&addresses, CHECK_TIMEOUT).await {
+    match role.connect(&addresses, None, CHECK_TIMEOUT).await {
         Ok(_) => Found::Up(u64::try_from(began.elapsed().as_micros()).unwrap_or(u64::MAX).max(1)),
         Err(_) => Found::Down,
     }

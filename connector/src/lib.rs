@@ -15,6 +15,7 @@ mod session;
 mod tests;
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
+use std::io;
 use std::net::{IpAddr, SocketAddr};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
@@ -29,9 +30,11 @@ use selvedge_link::{dial, metrics, state};
 use selvedge_proto::control::{CutDone, DialAnswer, from_end};
 use selvedge_proto::frame::SessionCode;
 use selvedge_proto::identity::Kind;
+use selvedge_proto::proxy_protocol;
 use selvedge_proto::tls::{self, Identity};
 use selvedge_types::name::Host;
-use tokio::net::lookup_host;
+use tokio::io::AsyncWriteExt as _;
+use tokio::net::{TcpStream, lookup_host};
 use tokio::sync::mpsc;
 use tokio::task::JoinSet;
 use tokio::time::timeout;
@@ -237,6 +240,23 @@ impl Role {
         let allowed: Vec<_> =
             found.into_iter().filter(|address| self.is_allowed(*address)).take(dial::ADDRESSES_MAX).collect();
         if allowed.is_empty() { Err(code) } else { Ok(allowed) }
+    }
+
+    /// Connects to an application, and tells it on whose behalf if it expects a PROXY header.
+    async fn connect(
+        &self,
+        addresses: &[SocketAddr],
+        source: Option<IpAddr>,
+        within: Duration,
+    ) -> io::Result<TcpStream> {
+        let mut stream = dial::application(addresses, within).await?;
+        let (to, config) = (stream.peer_addr()?, self.config.load_full());
+        if let Some((version, _)) = config.proxy_protocol.iter().find(|(_, targets)| targets.lists(to)) {
+            // The user's own port means nothing here, and some applications refuse port 0.
+            let port = stream.local_addr()?.port();
+            stream.write_all(&proxy_protocol::header(*version, source.map(|it| (it, port).into()), to)?).await?;
+        }
+        Ok(stream)
     }
 
     fn is_allowed(&self, address: SocketAddr) -> bool {

@@ -5,9 +5,9 @@ use std::mem::MaybeUninit;
 use std::sync::Arc;
 
 use parking_lot::Mutex;
-use selvedge_link::dial::{self, Via};
-use selvedge_link::metrics;
+use selvedge_link::end::End;
 use selvedge_link::stream::Link;
+use selvedge_link::{dial, metrics};
 use selvedge_proto::control::Broker;
 use selvedge_proto::hello::{Ticket, ticket_hello};
 use socket2::SockRef;
@@ -80,7 +80,7 @@ pub(super) async fn fill(role: Arc<Role>, link: Arc<Link>) {
     let node = link.broker.node;
     while role.parked.missing(node) > 0 && link.is_usable() {
         let Some(ticket) = link.take_ticket() else { return };
-        match open(&role.end.via, &link.broker, &ticket).await {
+        match open(&role.end, &link.broker, &ticket).await {
             Ok(stream) => role.parked.add(node, ticket, stream),
             Err(error) => return debug!(broker = link.broker.name, %error, "cannot park a hop"),
         }
@@ -89,8 +89,8 @@ pub(super) async fn fill(role: Arc<Role>, link: Arc<Link>) {
 }
 
 /// Opens a hop: a connection to a broker's edge that begins with its ticket.
-pub(super) async fn open(via: &Via, broker: &Broker, ticket: &Ticket) -> std::io::Result<TcpStream> {
-    let mut stream = dial::broker(via, broker).await?;
+pub(super) async fn open(end: &End, broker: &Broker, ticket: &Ticket) -> std::io::Result<TcpStream> {
+    let mut stream = dial::broker(&end.via, broker, &end.ways.to(broker.node)).await?;
     stream.write_all(&ticket_hello(&broker.host, ticket)).await?;
     Ok(stream)
 }

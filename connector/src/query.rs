@@ -1,4 +1,4 @@
-//! Looks up SRV, TXT and PTR records for clients, at the name servers of the private network.
+//! Looks up SRV, TXT and PTR records for clients, at the name servers of the private network, and tells brokers whether a name exists.
 
 use std::sync::Arc;
 
@@ -9,6 +9,8 @@ use selvedge_link::dns::{records, upstream};
 use selvedge_link::os;
 use selvedge_link::stream::Link;
 use selvedge_proto::control::{Query, QueryAnswer, QueryOutcome, from_end};
+use selvedge_proto::frame::SessionCode;
+use selvedge_types::name::Host;
 
 use super::Role;
 
@@ -24,6 +26,14 @@ pub(super) async fn answer(role: Arc<Role>, link: Arc<Link>, query: Query) {
 
 async fn look_up(role: &Role, query: &Query) -> Option<QueryAnswer> {
     let kind = RecordType::from(u16::try_from(query.r#type).ok()?);
+    if kind == RecordType::A {
+        let exists = match role.resolve(&Host::parse(&query.name).ok()?, 0).await {
+            Err(SessionCode::AppTimeout) => return Some(QueryAnswer { busy: true, ..QueryAnswer::default() }),
+            found => found.is_ok_and(|addresses| !addresses.is_empty()),
+        };
+        let outcome = if exists { QueryOutcome::Found } else { QueryOutcome::NoSuchName };
+        return Some(QueryAnswer { outcome: outcome.into(), ..QueryAnswer::default() });
+    }
     records::kind(kind)?;
     let mut servers = role.config.load().name_servers.clone();
     if servers.is_empty() {
@@ -41,5 +51,5 @@ async fn look_up(role: &Role, query: &Query) -> Option<QueryAnswer> {
         bytes += record.encoded_len();
         bytes <= RECORDS_BYTES_MAX
     });
-    Some(QueryAnswer { request: 0, outcome: outcome.into(), records: records.collect() })
+    Some(QueryAnswer { outcome: outcome.into(), records: records.collect(), ..QueryAnswer::default() })
 }

@@ -1,7 +1,7 @@
 //! One session at the connector: opens the application and the hop at the same time, answers the end-to-end handshake
 //! on the hop, and moves bytes until the session ends.
 
-use std::net::SocketAddr;
+use std::net::{IpAddr, SocketAddr};
 use std::os::fd::AsRawFd as _;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -162,6 +162,8 @@ pub(super) struct Request {
     ready: Duration,
     pub(super) idle: Option<Duration>,
     is_on_internet: bool,
+    /// The address of the user or workload; released brokers send none.
+    source: Option<IpAddr>,
     leg: Option<Leg>,
 }
 
@@ -185,6 +187,7 @@ impl Request {
             ready: if deadline.is_zero() { READY_MAX } else { deadline.min(READY_MAX) },
             idle: (dial.idle_ms > 0).then(|| Duration::from_millis(dial.idle_ms)),
             is_on_internet: dial.internet,
+            source: dial.source.parse().ok(),
             leg: dial.leg,
         })
     }
@@ -300,7 +303,8 @@ async fn open(role: &Role, request: &Request) -> Result<(App, TcpStream, u64), S
         role.health.accessed(&request.host, request.port);
         let began = Instant::now();
         let span = debug_span!("connector.app_connect");
-        let stream = dial::application(&addresses, request.ready)
+        let stream = role
+            .connect(&addresses, request.source, request.ready)
             .instrument(span)
             .await
             .map_err(|error| dial::application_code(&error))?;
@@ -324,7 +328,7 @@ async fn hop(role: &Role, request: &Request) -> Result<TcpStream, SessionCode> {
         warn!(broker = request.broker, "session refused: its broker is not in the signed list");
         SessionCode::HopTimeout
     })?;
-    parked::open(&role.end.via, &broker, &request.ticket).await.map_err(|error| {
+    parked::open(&role.end, &broker, &request.ticket).await.map_err(|error| {
         debug!(%error, "cannot open the hop");
         SessionCode::HopTimeout
     })

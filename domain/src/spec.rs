@@ -203,6 +203,10 @@ pub struct Zone {
     #[serde(default, skip_serializing_if = "is_default")]
     #[prost(bool, tag = "2")]
     pub pass: bool,
+    /// Look for names without a dot here, so that `wiki` stands for `wiki.DOMAIN`.
+    #[serde(default, skip_serializing_if = "is_default")]
+    #[prost(bool, tag = "3")]
+    pub search: bool,
 }
 
 /// Connectors next to the same applications.

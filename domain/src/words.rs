@@ -104,6 +104,7 @@ pub fn sentence(record: &Value, names: &Value) -> String {
         }
         "session.lost" => format!("{} used {}; the end was not recorded", who(), target()),
         "name.unknown" => format!("{} asked for {}, which no segment has", who(), text("/host")),
+        "name.forwarded" => format!("{} looked up {}", who(), text("/host")),
         "flow.passed" | "flow.denied" => flow(record),
         "agent.alert" => format!("agent {}: {}", text("/agent_name"), text("/message")),
         "admin.change" => change(record),

@@ -1,7 +1,7 @@
 //! The configuration file of a gateway.
 
 use std::collections::BTreeSet;
-use std::net::SocketAddr;
+use std::net::{Ipv4Addr, SocketAddr};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
@@ -31,6 +31,8 @@ struct File {
     name_servers: Vec<String>,
     #[serde(default)]
     other_names: OtherNames,
+    #[serde(default)]
+    private_ipv6: bool,
     allow: Option<Vec<String>>,
     health: Option<SocketAddr>,
     connections_max: Option<usize>,
@@ -47,6 +49,8 @@ struct File {
 pub(super) enum OtherNames {
     #[default]
     Forward,
+    /// Forwarded if a policy lets the workload reach the name.
+    Permitted,
     Refuse,
 }
 
@@ -69,6 +73,8 @@ pub struct Config {
     /// Empty for those of the machine.
     pub(super) name_servers: Vec<SocketAddr>,
     pub(super) other_names: OtherNames,
+    /// Private names have IPv6 addresses too.
+    pub(super) private_ipv6: bool,
     allow: Allow,
     pub(super) health: SocketAddr,
     pub(super) connections_max: usize,
@@ -84,6 +90,11 @@ impl Config {
     /// **Errors**: [`Error::Config`].
     pub fn load(path: &Path) -> Result<Self, Error> {
         config::load(path, Self::parse).map_err(Error::Config)
+    }
+
+    /// The address in the pool at which workloads can ask about names.
+    pub(super) fn name_server(&self) -> Ipv4Addr {
+        Ipv4Addr::from_bits(self.pool.network().to_bits() + 2)
     }
 
     pub(super) fn allows(&self, to: SocketAddr) -> bool {
@@ -107,7 +118,7 @@ impl Config {
         }
         let limit = |name: &str, value: usize| config::within(name, value, 1..=CONNECTIONS_MAX);
         let per_address = file.connections_per_address_max.unwrap_or(4_096);
-        let allow = file.allow.unwrap_or_else(|| vec!["0.0.0.0/0".to_owned()]);
+        let allow = file.allow.unwrap_or_else(|| vec!["0.0.0.0/0".to_owned(), "::/0".to_owned()]);
         Ok(Self {
             pool: parse_pool(file.pool.as_deref().unwrap_or("100.127.0.0/16"))
                 .map_err(|why| format!("`pool`: {why}"))?,
@@ -120,6 +131,7 @@ impl Config {
             state: file.state,
             interfaces: file.interfaces,
             other_names: file.other_names,
+            private_ipv6: file.private_ipv6,
             via: file.via,
             pair: file.pair,
         })

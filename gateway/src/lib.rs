@@ -8,22 +8,27 @@
 
 mod carry;
 mod config;
+mod handshake;
 mod metric_names;
 mod name_server;
 mod pair;
+mod passage;
 mod role;
 mod rules;
+mod seen;
 mod server_name;
 mod sockets;
+mod table;
 mod tcp;
 mod udp;
 
 use std::io;
-use std::net::SocketAddr;
+use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
+
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use selvedge_client::dns::Names;
 use selvedge_client::{self as client, Client};
 use selvedge_link::enrol::EnrolKind;
@@ -39,8 +44,10 @@ pub use config::Config;
 pub use rules::restore;
 
 use crate::metric_names::GATEWAY_LIMITS;
-use name_server::Seen;
+use handshake::Handshakes;
+use passage::Passage;
 use rules::Rules;
+use seen::Seen;
 use sockets::Capture;
 
 /// How often to check that nobody has removed the firewall rules.
@@ -77,7 +84,9 @@ struct Gateway {
     seen: Seen,
     connections: Places,
     questions: Places,
-    has_rules: AtomicBool,
+    held: tcp::Held,
+    /// Why the packets of workloads do not get here.
+    obstacle: Mutex<Option<String>>,
     /// Cancelled once the site should use the other gateway.
     drain: CancellationToken,
 }
@@ -87,12 +96,19 @@ struct Gateway {
 /// **Errors**: only for problems found before it starts; after that it retries indefinitely.
 pub async fn run(service: Service) -> Result<(), Error> {
     let config = Config::load(&service.file)?;
-    let (connections, questions) = (Capture::open()?, Capture::open()?);
-    let (ports, to_install) = ([&connections, &questions].map(Capture::ports), config.clone());
+    let open = |loopback| Ok::<_, Error>([Capture::open(loopback)?, Capture::open(loopback)?]);
+    let mut captures = vec![open(Ipv4Addr::LOCALHOST.into())?];
+    // Fails if the machine has no IPv6.
+    captures.extend(open(Ipv6Addr::LOCALHOST.into()).ok());
     let options = client::Options { state_dir: config.state.clone(), via: config.via.clone() };
     let client = Client::start_as(EnrolKind::Gateway, options).await?;
     let health = service::listen(Some(config.health)).await?;
-    let rules = spawn_blocking(move || Rules::install(&to_install, ports)).await.map_err(io::Error::other)??;
+    let handshakes = Handshakes::open().inspect_err(|error| {
+        warn!(%error, "cannot hold SYNs (the kernel needs nfnetlink_log): connections to dead servers are accepted, then reset");
+    });
+    let families = captures.iter().map(|both| both.each_ref().map(Capture::ports)).collect();
+    let (sockets, to_install) = (table::Sockets { families, holds: handshakes.is_ok() }, config.clone());
+    let rules = spawn_blocking(move || Rules::install(&to_install, &sockets)).await.map_err(io::Error::other)??;
     let rules = Arc::new(rules);
     let gateway = Arc::new(Gateway {
         names: Names::new(config.pool),
@@ -109,17 +125,23 @@ pub async fn run(service: Service) -> Result<(), Error> {
             name_server::QUESTIONS_MAX,
             name_server::QUESTIONS_PER_ADDRESS_MAX,
         ),
-        has_rules: AtomicBool::new(true),
+        held: tcp::Held::default(),
+        obstacle: Mutex::new(Some("checking the firewall".to_owned())),
         drain: service.signals.drain.clone(),
         client,
         config: watch::Sender::new(Arc::new(config.clone())),
     });
     info!(interfaces = config.interfaces.join(" "), pool = %config.pool, "gateway started");
     let mut tasks = JoinSet::new();
-    tasks.spawn(tcp::serve(gateway.clone(), connections.tcp));
-    tasks.spawn(udp::serve(gateway.clone(), connections.udp));
-    tasks.spawn(name_server::serve_streams(gateway.clone(), questions.tcp));
-    tasks.spawn(name_server::serve_datagrams(gateway.clone(), questions.udp));
+    for [connections, questions] in captures {
+        tasks.spawn(tcp::serve(gateway.clone(), connections.tcp));
+        tasks.spawn(udp::serve(gateway.clone(), connections.udp));
+        tasks.spawn(name_server::serve_streams(gateway.clone(), questions.tcp));
+        tasks.spawn(name_server::serve_datagrams(gateway.clone(), questions.udp));
+    }
+    if let Ok(handshakes) = handshakes {
+        tasks.spawn(tcp::serve_held(gateway.clone(), Arc::new(handshakes)));
+    }
     tasks.spawn(pair::watch(gateway.clone()));
     tokio::select! {
         () = gateway.keep(&rules) => {}
@@ -143,14 +165,25 @@ impl Gateway {
         if config.name_servers.is_empty() { self.seen.machine_servers() } else { config.name_servers.clone() }
     }
 
-    /// Puts the rules back whenever somebody has removed them, as reloading a firewall does.
+    /// Puts the rules back whenever somebody has removed them, as reloading a firewall does, and checks that packets get through.
     async fn keep(&self, rules: &Arc<Rules>) {
+        let passage = Arc::new(Mutex::new(Passage::default()));
         loop {
+            let (rules, passage, config) = (rules.clone(), passage.clone(), self.config());
+            let check = move || {
+                if rules.keep()? {
+                    passage.lock().reset();
+                }
+                passage.lock().check(&config)
+            };
+            let checked = spawn_blocking(check).await.map_err(io::Error::other).flatten();
+            let obstacle = checked.unwrap_or_else(|error| Some(format!("the firewall rules are missing: {error}")));
+            if *self.obstacle.lock() != obstacle {
+                obstacle.iter().for_each(|obstacle| warn!("{obstacle}"));
+                self.client.set_trouble(obstacle.clone());
+                *self.obstacle.lock() = obstacle;
+            }
             sleep(RULES_INTERVAL).await;
-            let rules = rules.clone();
-            let kept = spawn_blocking(move || rules.keep()).await.map_err(io::Error::other).flatten();
-            let kept = kept.inspect_err(|error| warn!(%error, "cannot put the firewall rules back"));
-            self.has_rules.store(kept.is_ok(), Ordering::Relaxed);
         }
     }
 }

@@ -1,16 +1,15 @@
-//! DNS for a site's workloads, and which addresses public names have.
+//! DNS for a site's workloads.
 
-use std::collections::HashMap;
-use std::net::{IpAddr, SocketAddr};
+use std::net::IpAddr;
 use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use hickory_proto::op::{Message, ResponseCode};
-use hickory_proto::rr::{RData, RecordType};
-use parking_lot::Mutex;
+use hickory_proto::rr::RecordType;
 use selvedge_client::dns::{self, Question};
+use selvedge_client::{Client, Error};
 use selvedge_link::dns::upstream;
-use selvedge_link::os;
+use selvedge_types::name::is_private;
 use tokio::net::{TcpListener, UdpSocket};
 use tracing::debug;
 
@@ -23,53 +22,45 @@ pub(super) const QUESTIONS_MAX: usize = 768;
 pub(super) const QUESTIONS_PER_ADDRESS_MAX: usize = 256;
 /// Largest question over UDP.
 const QUESTION_BYTES_MAX: usize = 4_096;
-/// How long an address counts as a name's after a name server has said so. Programs keep addresses longer than they may.
-const SEEN_FOR: Duration = Duration::from_secs(600);
-/// Pairs of name and address that are kept; beyond that, all are forgotten.
-const SEEN_MAX: usize = 100_000;
-/// How often the machine's name servers are read again.
-const SERVERS_FOR: Duration = Duration::from_secs(5);
-
-/// What other name servers have said.
-#[derive(Default)]
-pub(super) struct Seen {
-    addresses: Mutex<HashMap<(String, IpAddr), Instant>>,
-    servers: Mutex<Option<(Vec<SocketAddr>, Instant)>>,
-}
-
-impl Seen {
-    /// Returns true if a name server has lately given this address for this name.
-    pub(super) fn has(&self, name: &str, address: IpAddr) -> bool {
-        self.addresses.lock().get(&(name.to_owned(), address)).is_some_and(|at| at.elapsed() < SEEN_FOR)
-    }
-
-    /// The name servers of this machine.
-    pub(super) fn machine_servers(&self) -> Vec<SocketAddr> {
-        let mut known = self.servers.lock();
-        known.take_if(|(_, at)| at.elapsed() > SERVERS_FOR);
-        known.get_or_insert_with(|| (os::name_servers(), Instant::now())).0.clone()
-    }
-
-    fn note(&self, name: &str, answer: &Message) {
-        let mut addresses = self.addresses.lock();
-        if addresses.len() >= SEEN_MAX {
-            addresses.clear();
-        }
-        for record in &answer.answers {
-            if let RData::A(address) = &record.data {
-                addresses.insert((name.to_owned(), address.0.into()), Instant::now());
-            }
-        }
-    }
-}
+/// How long the same question of a workload is passed on without another record.
+const RECORDED_FOR: Duration = Duration::from_secs(600);
+/// How long a broker's verdict on a question counts, if it permits it and if it does not.
+const PERMITTED_FOR: Duration = Duration::from_secs(60);
+const REFUSED_FOR: Duration = Duration::from_secs(2);
 
 impl Gateway {
-    /// Looks up whether a name has an address.
-    pub(super) async fn has_address(&self, name: &str, address: IpAddr) -> bool {
-        if let Some(answer) = upstream::look_up(&self.name_servers(), name, RecordType::A).await {
-            self.seen.note(name, &answer);
+    /// Looks a name up. Returns `dialled` if that is one of its addresses, or else another that is public.
+    pub(super) async fn address_for(&self, name: &str, dialled: IpAddr) -> Option<IpAddr> {
+        let kind = if dialled.is_ipv4() { RecordType::A } else { RecordType::AAAA };
+        let answer = upstream::look_up(&self.name_servers(), name, kind).await?;
+        self.seen.note(name, None, &answer);
+        let mut addresses = answer.answers.iter().filter_map(|record| record.data.ip_addr());
+        let is_usable = |address: &IpAddr| address.is_ipv4() == dialled.is_ipv4() && !is_private(*address);
+        if self.seen.has(name, dialled) { Some(dialled) } else { addresses.find(is_usable) }
+    }
+
+    /// Decides whether a question goes to other name servers, and has that recorded.
+    async fn may_forward(&self, client: &Client, from: IpAddr, name: &str) -> Result<bool, Error> {
+        match (self.config().other_names, self.seen.verdict(from, name)) {
+            (OtherNames::Refuse, _) => Ok(false),
+            (_, Some(is_permitted)) => Ok(is_permitted),
+            (OtherNames::Forward, None) => {
+                if client.note_forward(name) {
+                    self.seen.keep_verdict(from, name, true, RECORDED_FOR);
+                }
+                Ok(true)
+            }
+            (OtherNames::Permitted, None) => {
+                let is_permitted = client.may_forward(name).await?;
+                self.seen.keep_verdict(
+                    from,
+                    name,
+                    is_permitted,
+                    if is_permitted { PERMITTED_FOR } else { REFUSED_FOR },
+                );
+                Ok(is_permitted)
+            }
         }
-        self.seen.has(name, address)
     }
 
     /// Answers a workload's question; none if it is malformed.
@@ -79,17 +70,19 @@ impl Gateway {
             // Any name could be private.
             return Some(question.refusal(ResponseCode::ServFail));
         }
-        if let Some(answer) = question.answer(&self.client.speaking_for(from), &self.names, |_| false).await {
+        let (client, has_ipv6) = (self.client.speaking_for(from), self.config().private_ipv6);
+        if let Some(answer) = question.answer(&client, &self.names, |_| has_ipv6).await {
             return Some(answer);
         }
-        if self.config().other_names == OtherNames::Refuse || !question.is_query() {
-            return Some(question.refusal(ResponseCode::Refused));
+        match if question.is_query() { self.may_forward(&client, from, &question.name).await } else { Ok(false) } {
+            Ok(true) => {}
+            Ok(false) => return Some(question.refusal(ResponseCode::Refused)),
+            Err(_) => return Some(question.refusal(ResponseCode::ServFail)),
         }
         let answer = question.forward(&self.name_servers()).await;
-        if let Some(message) = question.is_for_address().then(|| Message::from_vec(&answer).ok()).flatten() {
-            self.seen.note(&question.name, &message);
-        }
-        Some(answer)
+        let Ok(message) = Message::from_vec(&answer) else { return Some(answer) };
+        self.seen.note(&question.name, Some(from), &message);
+        Some(question.follow_alias(&message, &client, &self.names, |_| has_ipv6).await.unwrap_or(answer))
     }
 }
 

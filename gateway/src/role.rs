@@ -2,7 +2,7 @@
 
 use std::path::Path;
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
+
 use std::time::Duration;
 
 use selvedge_link::metrics::Limits;
@@ -19,10 +19,7 @@ impl Role for Gateway {
     const DRAIN_MIN: Duration = Duration::from_secs(3);
 
     fn trouble(&self) -> Option<String> {
-        if !self.has_rules.load(Ordering::Relaxed) {
-            return Some("the firewall rules are missing".to_owned());
-        }
-        self.client.is_attached().err().map(|error| error.to_string())
+        self.obstacle.lock().clone().or_else(|| self.client.is_attached().err().map(|error| error.to_string()))
     }
 
     fn reload(&self, file: &Path) -> Result<Vec<&'static str>, String> {
@@ -36,6 +33,7 @@ impl Role for Gateway {
         fixed.keep("via", &mut new.via, &old.via);
         self.connections.set_limits(new.connections_max, new.connections_per_address_max);
         self.config.send_replace(Arc::new(new));
+        self.seen.forget_verdicts();
         Ok(fixed.0)
     }
 

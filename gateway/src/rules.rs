@@ -5,7 +5,7 @@
 //! **Source** Linux, `Documentation/networking/tproxy.rst`.
 
 use std::io::{self, PipeWriter};
-use std::net::Ipv4Addr;
+
 use std::os::fd::OwnedFd;
 use std::os::linux::net::SocketAddrExt as _;
 use std::os::unix::net::{SocketAddr, UnixListener};
@@ -15,34 +15,37 @@ use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
 
-use super::sockets::Ports;
+use super::passage::{PROBE_DEVICES, PROBE_OWN};
+use super::table::{NO_TABLE, Sockets, table};
 use super::{Config, Error};
 
-/// Marks captured packets, and is the number of the routing table that delivers them here.
-const MARK: u32 = 24_094;
+/// Marks captured packets. Also the number of the routing table that delivers them here, and of the log group for held SYNs.
+pub(super) const MARK: u16 = 24_094;
 /// Held for as long as the rules may exist. An abstract socket belongs to the network namespace, as they do.
 const LOCK: &str = "selvedge-gateway";
 /// How long a start waits for the rules of a killed gateway to be removed.
 const LOCK_TIMEOUT: Duration = Duration::from_secs(3);
-/// Removes our table if it exists, in the same transaction as what follows.
-const NO_TABLE: &str = "table inet selvedge\ndelete table inet selvedge\n";
 
 /// Installed rules.
 pub(super) struct Rules {
     table: String,
+    has_ipv6: bool,
     /// The process that removes the rules, and the pipe whose end it waits for. `None` once they are removed.
     remover: Mutex<Option<(Child, PipeWriter)>>,
 }
 
 impl Rules {
-    /// Captures connections at the first of these ports, and DNS questions at the second.
-    pub(super) fn install(config: &Config, ports: [Ports; 2]) -> Result<Self, Error> {
+    pub(super) fn install(config: &Config, sockets: &Sockets) -> Result<Self, Error> {
         check(config)?;
         let (lock, (reader, writer)) = (lock()?, io::pipe()?);
         let mut remover = Command::new("sh");
         remover.args(["-c", &format!("trap '' HUP INT TERM; read -r _; {}", removal())]).process_group(0);
         let remover = remover.stdin(reader).stdout(OwnedFd::from(lock)).stderr(Stdio::null()).spawn()?;
-        let rules = Self { table: table(config, ports), remover: Mutex::new(Some((remover, writer))) };
+        let rules = Self {
+            table: table(config, sockets),
+            has_ipv6: sockets.families.len() > 1,
+            remover: Mutex::new(Some((remover, writer))),
+        };
         if let Err(error) = rules.run(&rules.installation()) {
             rules.remove()?;
             return Err(Error::Machine(format!(
@@ -52,15 +55,15 @@ impl Rules {
         Ok(rules)
     }
 
-    /// Installs the rules again if they are gone.
-    pub(super) fn keep(&self) -> io::Result<()> {
+    /// Installs the rules again if they are gone, and returns true then.
+    pub(super) fn keep(&self) -> io::Result<bool> {
         let are_there = format!(
             "nft list chain inet selvedge capture | grep -q tproxy && ip rule list table {MARK} | grep -q . && \
              ip route list table {MARK} | grep -q ."
         );
-        self.run(&are_there).or_else(|_| {
+        self.run(&are_there).map(|()| false).or_else(|_| {
             tracing::warn!("somebody has removed the firewall rules; installing them again");
-            self.run(&self.installation())
+            self.run(&self.installation()).map(|()| true)
         })
     }
 
@@ -73,12 +76,20 @@ impl Rules {
 
     /// The route comes first: it does nothing until the table marks packets.
     fn installation(&self) -> String {
-        format!(
-            "ip route replace local default dev lo table {MARK}\n\
-             ip rule list table {MARK} | grep -q . || ip rule add priority 94 fwmark {MARK} table {MARK}\n\
-             printf %s '{}' | nft -f -",
-            self.table
-        )
+        let route = |family: &str| {
+            format!(
+                "ip {family} route replace local default dev lo table {MARK}\n\
+                 ip {family} rule list table {MARK} | grep -q . || ip {family} rule add priority 94 fwmark {MARK} table {MARK}\n"
+            )
+        };
+        let routes = route("-4") + &if self.has_ipv6 { route("-6") } else { String::new() };
+        // Without ARP, a device sends to its own address. Without these devices, only the packets of workloads tell whether they pass.
+        let ([inner, outer], same) = (PROBE_DEVICES, "address 02:00:00:00:5e:1e");
+        let probe = format!(
+            "ip link add {inner} {same} type veth peer name {outer} {same} && ip address add {PROBE_OWN}/30 dev {inner} && \
+             for end in {inner} {outer}; do ip link set $end addrgenmode none || true; ip link set $end arp off up; done"
+        );
+        format!("{routes}({probe}) 2>/dev/null || true\nprintf %s '{}' | nft -f -", self.table)
     }
 
     fn run(&self, script: &str) -> io::Result<()> {
@@ -102,7 +113,9 @@ pub fn restore() -> Result<(), Error> {
 fn removal() -> String {
     format!(
         "status=0; printf %s '{NO_TABLE}' | nft -f - || status=1\n\
-         ip rule delete table {MARK} 2>/dev/null || true; ip route flush table {MARK} 2>/dev/null || true; exit $status"
+         for family in -4 -6; do ip $family rule delete table {MARK} || true; ip $family route flush table {MARK} || true; done 2>/dev/null\n\
+         ip link delete {} 2>/dev/null || true; exit $status",
+        PROBE_DEVICES[0]
     )
 }
 
@@ -137,36 +150,4 @@ fn check(config: &Config) -> Result<(), Error> {
         }
     }
     Ok(())
-}
-
-fn table(config: &Config, [connections, questions]: [Ports; 2]) -> String {
-    let interfaces: Vec<String> = config.interfaces.iter().map(|name| format!("\"{name}\"")).collect();
-    let (interfaces, name_server) = (interfaces.join(", "), Ipv4Addr::from_bits(config.pool.network().to_bits() + 2));
-    let capture = |condition: &str, Ports { tcp, udp }| {
-        let rule = |(protocol, port)| {
-            format!("meta l4proto {protocol} {condition} tproxy ip to 127.0.0.1:{port} meta mark set {MARK} accept")
-        };
-        [("tcp", tcp), ("udp", udp)].map(rule).join("\n")
-    };
-    format!(
-        "{NO_TABLE}table inet selvedge {{
-            chain capture {{
-                type filter hook prerouting priority mangle
-                iifname != {{ {interfaces} }} return
-                fib daddr type {{ broadcast, multicast }} return
-                {}
-                {}
-                fib daddr type local return
-                {}
-                icmp type destination-unreachable meta mark set {MARK} accept
-            }}
-            chain forward {{
-                type filter hook forward priority filter
-                iifname {{ {interfaces} }} drop
-            }}
-        }}\n",
-        capture("th dport 53 fib daddr type local", questions),
-        capture(&format!("th dport 53 ip daddr {name_server}"), questions),
-        capture("", connections),
-    )
 }

@@ -1,11 +1,13 @@
 //! Transparent sockets: they receive for, and send from, addresses that this machine does not have.
 
 use std::io::{self, IoSliceMut};
-use std::net::{Ipv4Addr, SocketAddr, SocketAddrV4};
+use std::net::{IpAddr, SocketAddr};
 use std::os::fd::AsRawFd as _;
 use std::time::Duration;
 
-use nix::sys::socket::{ControlMessageOwned, MsgFlags, SockaddrIn, recvmsg, setsockopt, sockopt};
+use nix::sys::socket::{
+    ControlMessageOwned, MsgFlags, SockaddrIn, SockaddrIn6, SockaddrStorage, recvmsg, setsockopt, sockopt,
+};
 use socket2::{Domain, Socket, Type};
 use tokio::io::Interest;
 use tokio::net::{TcpListener, TcpStream, UdpSocket};
@@ -27,27 +29,31 @@ pub(super) struct Capture {
 
 #[derive(Clone, Copy)]
 pub(super) struct Ports {
+    pub(super) loopback: IpAddr,
     pub(super) tcp: u16,
     pub(super) udp: u16,
 }
 
 /// A workload's address, and the one that it sends to.
-#[derive(Clone, Copy)]
+#[derive(Clone, Copy, PartialEq, Eq, Hash)]
 pub(super) struct Flow {
     pub(super) from: SocketAddr,
     pub(super) to: SocketAddr,
 }
 
 impl Capture {
-    pub(super) fn open() -> Result<Self, Error> {
+    pub(super) fn open(loopback: IpAddr) -> Result<Self, Error> {
         let open = || {
-            let loopback = (Ipv4Addr::LOCALHOST, 0).into();
-            let (tcp, udp) = (transparent(Type::STREAM, loopback)?, transparent(Type::DGRAM, loopback)?);
+            let any_port = (loopback, 0).into();
+            let (tcp, udp) = (transparent(Type::STREAM, any_port)?, transparent(Type::DGRAM, any_port)?);
             tcp.listen(BACKLOG)?;
-            setsockopt(&udp, sockopt::Ipv4OrigDstAddr, &true)?;
+            match loopback {
+                IpAddr::V4(_) => setsockopt(&udp, sockopt::Ipv4OrigDstAddr, &true)?,
+                IpAddr::V6(_) => setsockopt(&udp, sockopt::Ipv6OrigDstAddr, &true)?,
+            }
             let (tcp, udp) = (TcpListener::from_std(tcp.into())?, UdpSocket::from_std(udp.into())?);
             io::Result::Ok(Self {
-                ports: Ports { tcp: tcp.local_addr()?.port(), udp: udp.local_addr()?.port() },
+                ports: Ports { loopback, tcp: tcp.local_addr()?.port(), udp: udp.local_addr()?.port() },
                 tcp,
                 udp,
             })
@@ -69,7 +75,10 @@ pub(super) async fn accept(listener: &TcpListener) -> (TcpStream, Flow) {
         match listener.accept().await.and_then(|(stream, from)| Ok((Flow { from, to: stream.local_addr()? }, stream))) {
             // A program on this machine is no workload.
             Ok((flow, _)) if flow.to.ip().is_loopback() => {}
-            Ok((flow, stream)) => return (stream, flow),
+            // Without the flow label of IPv6, which a held SYN does not have either.
+            Ok((Flow { from, to }, stream)) => {
+                return (stream, Flow { from: (from.ip(), from.port()).into(), to: (to.ip(), to.port()).into() });
+            }
             Err(error) => pause(&error).await,
         }
     }
@@ -77,18 +86,21 @@ pub(super) async fn accept(listener: &TcpListener) -> (TcpStream, Flow) {
 
 /// The length and the addresses of the next captured packet.
 pub(super) async fn receive(socket: &UdpSocket, buffer: &mut [u8]) -> (usize, Flow) {
-    let mut control = nix::cmsg_space!(nix::libc::sockaddr_in);
+    let mut control = nix::cmsg_space!(nix::libc::sockaddr_in6);
     loop {
         let received = socket.async_io(Interest::READABLE, || {
             let mut parts = [IoSliceMut::new(buffer)];
-            let message = recvmsg::<SockaddrIn>(socket.as_raw_fd(), &mut parts, Some(&mut control), MsgFlags::empty())?;
+            let message =
+                recvmsg::<SockaddrStorage>(socket.as_raw_fd(), &mut parts, Some(&mut control), MsgFlags::empty())?;
             let to = message.cmsgs()?.find_map(|control| match control {
-                ControlMessageOwned::Ipv4OrigDstAddr(to) => Some(SocketAddrV4::from(SockaddrIn::from(to))),
+                ControlMessageOwned::Ipv4OrigDstAddr(to) => Some(SockaddrIn::from(to).into()),
+                ControlMessageOwned::Ipv6OrigDstAddr(to) => Some(SockaddrIn6::from(to).into()),
                 _ => None,
             });
-            let flow =
-                |(from, to): (SockaddrIn, SocketAddrV4)| Flow { from: SocketAddrV4::from(from).into(), to: to.into() };
-            Ok((message.bytes, message.address.zip(to).map(flow)))
+            let address = |any: SockaddrStorage| {
+                any.as_sockaddr_in().map(|v4| (*v4).into()).or_else(|| Some((*any.as_sockaddr_in6()?).into()))
+            };
+            Ok((message.bytes, message.address.and_then(address).zip(to).map(|(from, to)| Flow { from, to })))
         });
         match received.await {
             Ok((length, Some(flow))) if !flow.to.ip().is_loopback() => return (length, flow),
@@ -103,8 +115,9 @@ pub(super) fn answering_from(address: SocketAddr) -> io::Result<UdpSocket> {
     UdpSocket::from_std(transparent(Type::DGRAM, address)?.into())
 }
 
-fn transparent(kind: Type, address: SocketAddr) -> io::Result<Socket> {
-    let socket = Socket::new(Domain::IPV4, kind.nonblocking(), None)?;
+pub(super) fn transparent(kind: Type, address: SocketAddr) -> io::Result<Socket> {
+    let socket = Socket::new(Domain::for_address(address), kind.nonblocking(), None)?;
+    // This counts for IPv6 too.
     socket.set_ip_transparent_v4(true)?;
     // Many workloads send to the same address.
     socket.set_reuse_address(address.port() != 0)?;
@@ -112,7 +125,7 @@ fn transparent(kind: Type, address: SocketAddr) -> io::Result<Socket> {
     Ok(socket)
 }
 
-async fn pause(error: &io::Error) {
+pub(super) async fn pause(error: &io::Error) {
     debug!(%error, "cannot receive from a workload");
     tokio::time::sleep(PAUSE).await;
 }

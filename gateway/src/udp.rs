@@ -33,7 +33,7 @@ pub(super) async fn serve(gateway: Arc<Gateway>, socket: UdpSocket) {
                 posts.remove(&key);
             }
         }
-        let port = if gateway.names.is_in_pool(flow.to.ip()) { 0 } else { flow.from.port() };
+        let port = if gateway.names.is_made_up(flow.to.ip()) { 0 } else { flow.from.port() };
         let key = (SocketAddr::new(flow.from.ip(), port), flow.to);
         if posts.get(&key).is_none_or(Post::is_closed) {
             let Some(place) = gateway.connections.take(flow.from.ip()) else { continue };
@@ -60,12 +60,12 @@ async fn carry(gateway: &Gateway, flow: Flow, inbox: Inbox) -> io::Result<()> {
     match far {
         Far::Session(tunnel) => udp::carry(&port, tunnel).await,
         // Both halves of a session, joined in memory.
-        Far::Direct(mut permit) => {
+        Far::Direct(mut permit, to) => {
             let (near, mut far) = tokio::io::duplex(4 * DATAGRAM_BYTES_MAX);
             permit.code = tokio::select! {
                 carried = udp::carry(&port, near) => return carried,
-                ended = pump(flow.to, &mut far, &permit.counts, permit.limits()) => ended.code(),
-                () = gateway.disallowed(flow.to) => Ended::Cut.code(),
+                ended = pump(to, &mut far, &permit.counts, permit.limits()) => ended.code(),
+                () = gateway.disallowed(to) => Ended::Cut.code(),
             };
             Ok(())
         }

@@ -125,6 +125,11 @@ impl Allow {
         Ok(Self { rules, special })
     }
 
+    /// Returns true if any rule has `target`, however special that is.
+    pub fn lists(&self, target: SocketAddr) -> bool {
+        self.rules.iter().any(|rule| rule.matches(target.ip().to_canonical(), target.port()))
+    }
+
     /// Checks whether `target` may be connected to; `brokers` are the addresses of all brokers.
     pub fn check(&self, target: SocketAddr, brokers: &BTreeSet<IpAddr>) -> Result<(), Refusal> {
         let address = target.ip().to_canonical();

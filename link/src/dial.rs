@@ -9,6 +9,8 @@ use futures::StreamExt as _;
 use futures::stream::FuturesUnordered;
 use selvedge_proto::control::Broker;
 use selvedge_proto::frame::SessionCode;
+use selvedge_proto::outbound::{Target, Way};
+use selvedge_proto::websocket::Listener;
 use socket2::{SockRef, TcpKeepalive};
 use tokio::net::TcpStream;
 use tokio::time::timeout;
@@ -30,14 +32,18 @@ const KEEPALIVE_PROBES: u32 = 3;
 /// **Shape**: keys are the edge's `host:port`, a node ID, or a broker's name; values are `host:port`.
 pub type Via = BTreeMap<String, String>;
 
-/// Opens a TCP connection to a broker's edge.
-pub async fn broker(via: &Via, broker: &Broker) -> io::Result<TcpStream> {
-    let address = edge_address(via, broker);
-    let stream = timeout(CONNECT_TIMEOUT, TcpStream::connect(address))
-        .await
-        .map_err(|_| io::Error::new(io::ErrorKind::TimedOut, "connection to the broker timed out"))??;
+/// Opens a TCP connection to a broker's edge, on a way that is known to lead there.
+pub async fn broker(via: &Via, broker: &Broker, way: &Way) -> io::Result<TcpStream> {
+    let (stream, _) = way.open(target(via, broker)).await?;
     prepare(&stream)?;
     Ok(stream)
+}
+
+/// Where a broker's edge is. With an override, no other address is tried.
+pub fn target<'a>(via: &'a Via, broker: &'a Broker) -> Target<'a> {
+    let address = edge_address(via, broker);
+    let behind = (address == broker.edge && !broker.web.is_empty()).then_some((&*broker.web, Listener::Edge));
+    Target { address, behind, within: CONNECT_TIMEOUT }
 }
 
 /// Opens a TCP connection to an application, at the first of its addresses that accepts.

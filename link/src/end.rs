@@ -1,6 +1,7 @@
 //! What all control streams of one process share: its identity, its trust anchors and the list of brokers.
 
 use std::collections::BTreeMap;
+use std::io;
 use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
@@ -18,6 +19,7 @@ use selvedge_proto::control::{
 use selvedge_proto::feature;
 use selvedge_proto::hello::KnockKey;
 use selvedge_proto::identity::{Anchors, Kind, SpiffeId};
+use selvedge_proto::outbound::{Connected, Failure};
 use selvedge_proto::tls::{self, Identity};
 use tokio::net::TcpStream;
 use tokio::sync::{Notify, watch};
@@ -30,6 +32,7 @@ use crate::clock::SignedClock;
 use crate::dial::{self, Via};
 use crate::state::{Lock, SignedBrokers, Store};
 use crate::stream::Error;
+use crate::ways::Ways;
 use crate::{clock, enrol, state, trust};
 
 /// Lowest and highest version of the control protocol that this build supports.
@@ -68,6 +71,10 @@ pub struct End {
     pub spiffe: SpiffeId,
     /// Addresses to dial instead of those that brokers advertise.
     pub via: Via,
+    /// How each broker was last reached.
+    pub ways: Ways,
+    /// Why this machine cannot do its work; empty if it can. Brokers are told.
+    pub trouble: Mutex<String>,
     /// The private zones; none until a broker has sent them.
     pub zones: watch::Sender<Option<Zones>>,
     /// What a portal presents; `None` until a broker has said so.
@@ -113,6 +120,8 @@ impl End {
             identity: ArcSwap::from_pointee(identity),
             spiffe: state.spiffe,
             via,
+            ways: Ways::default(),
+            trouble: Mutex::default(),
             zones: watch::Sender::new(None),
             portal_settings: watch::Sender::new(None),
             login: watch::Sender::new(None),
@@ -174,9 +183,15 @@ impl End {
             protocol_min: PROTOCOL.0,
             protocol_max: PROTOCOL.1,
             build: env!("CARGO_PKG_VERSION").to_owned(),
-            features: ["hop-raw", feature::DIALLED_ADDRESS, feature::RULES_IN_PARTS, feature::STAYS_ATTACHED]
-                .map(str::to_owned)
-                .into(),
+            features: [
+                "hop-raw",
+                feature::DIALLED_ADDRESS,
+                feature::RULES_IN_PARTS,
+                feature::STAYS_ATTACHED,
+                feature::KEEPS_DIRECT,
+            ]
+            .map(str::to_owned)
+            .into(),
             instance: self.instance.to_vec(),
             role: self.spiffe.kind().to_string(),
             position,
@@ -186,23 +201,32 @@ impl End {
             name: self.name(),
             platform: std::env::consts::OS.to_owned(),
             uptime_ms: 0,
+            way: String::new(),
         }
     }
 
     /// Opens a TLS connection for a control stream; also returns the round-trip time of the handshake.
-    pub async fn connect(&self, broker: &Broker) -> Result<(TlsStream<TcpStream>, Duration), Error> {
+    pub async fn connect(&self, broker: &Broker) -> Result<Connected<(TlsStream<TcpStream>, Duration)>, Error> {
         let expected = SpiffeId::new(self.anchors.trust_domain(), Kind::Broker, &broker.node.to_string())?;
         let alpn = vec![tls::CONTROL_ALPN.to_vec(), self.knock.load().knock()];
         let identity = self.identity.load();
         let config = tls::edge_client(&**identity, &self.anchors, alpn, Some(expected), &self.clock.source())?;
         let server = server_name(broker)?;
-        let stream = dial::broker(&self.via, broker).await.map_err(Error::Connect)?;
-        let began = Instant::now();
-        let stream = timeout(HANDSHAKE_TIMEOUT, TlsConnector::from(Arc::new(config)).connect(server, stream))
-            .await
-            .map_err(|_| Error::Silent)?
-            .map_err(Error::Handshake)?;
-        Ok((stream, began.elapsed()))
+        let tls = TlsConnector::from(Arc::new(config));
+        let handshake = |stream: TcpStream| {
+            let (tls, server) = (tls.clone(), server.clone());
+            async move {
+                dial::prepare(&stream)?;
+                let began = Instant::now();
+                Ok((timeout(HANDSHAKE_TIMEOUT, tls.connect(server, stream)).await??, began.elapsed()))
+            }
+        };
+        let connected = Box::pin(self.ways.connect(broker.node, dial::target(&self.via, broker), &handshake)).await;
+        connected.map_err(|failure| match failure {
+            Failure::Connect(error) => Error::Connect(error),
+            Failure::Handshake(error) if error.kind() == io::ErrorKind::TimedOut => Error::Silent,
+            Failure::Handshake(error) => Error::Handshake(error),
+        })
     }
 
     /// Takes over a signed list that a broker has sent, if it is newer.

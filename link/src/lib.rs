@@ -28,3 +28,4 @@ pub mod testing;
 pub mod trace;
 mod trust;
 pub mod udp;
+pub mod ways;

@@ -19,12 +19,13 @@ use selvedge_proto::control::control_client::ControlClient;
 use selvedge_proto::control::egress_answer::Way;
 use selvedge_proto::control::{
     Broker, CheckSession, Cut, Dial, FromBroker, FromEnd, Hello, LeaseAsk, OpenRefused, Opened, Ping, Pong, Query,
-    QueryAnswer, Renew, Renewed, SessionEnded, Targets, TicketsWanted, VisitAnswer, from_broker, from_end,
+    QueryAnswer, Renew, Renewed, SessionEnded, Targets, TicketsWanted, Trouble, VisitAnswer, from_broker, from_end,
 };
 use selvedge_proto::frame::SessionCode;
 use selvedge_proto::hello::Ticket;
 use selvedge_proto::identity::Kind;
 use selvedge_proto::liveness::SILENCE_MAX;
+use selvedge_proto::outbound::Connected;
 use selvedge_proto::{identity, tls};
 use selvedge_types::limits::LEASE_MS_MAX;
 use serde::{Deserialize, Serialize};
@@ -178,6 +179,8 @@ pub enum Answer {
     Records(QueryAnswer),
     /// How a workload may reach the internet.
     Egress(Way),
+    /// Whether a question about a public name may be passed on.
+    Permitted(bool),
     /// Whether an agent's report was stored.
     Stored(bool),
     /// Who is visiting a portal, and what they may see.
@@ -210,6 +213,12 @@ pub struct Link {
     pub fence: Arc<Fence>,
     /// Sessions can move to it.
     pub resumes: bool,
+    /// Direct sessions outlive a stream that is replaced.
+    pub keeps_direct: bool,
+    /// How the stream leaves this network, in words; empty if directly.
+    pub way: String,
+    /// This end has closed the stream only to open it again.
+    pub is_replaced: AtomicBool,
     /// When it was started, on this machine's boot clock.
     pub started_ms: i64,
     pub(crate) route: Route,
@@ -242,10 +251,11 @@ impl Link {
         broker: Broker,
         tickets_wanted: usize,
     ) -> Result<(Arc<Self>, Inbound), Error> {
-        let (stream, rtt) = end.connect(&broker).await?;
-        let route = Route::to(stream.get_ref().0.peer_addr().map_err(Error::Connect)?);
+        let Connected { stream: (stream, rtt), way, next } = end.connect(&broker).await?;
+        let route = Route::to(next);
         let (outbox, messages) = mpsc::channel(OUTBOX);
-        let hello = FromEnd { message: Some(from_end::Message::Hello(end.hello())) };
+        let way = if way.is_direct() { String::new() } else { way.to_string() };
+        let hello = FromEnd { message: Some(from_end::Message::Hello(Hello { way: way.clone(), ..end.hello() })) };
         outbox.try_send(hello).map_err(|_| Error::Closed)?;
         let attach = async {
             let mut client = open_http2(stream).await?;
@@ -263,6 +273,9 @@ impl Link {
         let link = Self {
             fence: end.fence(broker.node),
             resumes: hello.features.iter().any(|it| it == selvedge_proto::feature::RESUME),
+            keeps_direct: hello.features.iter().any(|it| it == selvedge_proto::feature::KEEPS_DIRECT),
+            way,
+            is_replaced: AtomicBool::new(false),
             started_ms: clock::boot_ms().checked_signed_diff(hello.uptime_ms).unwrap_or(i64::MIN),
             route,
             is_lease_ending: AtomicBool::new(false),
@@ -310,6 +323,7 @@ impl Link {
         let mut pings: VecDeque<(u64, Instant)> = VecDeque::new();
         let mut lease_asks: VecDeque<(u64, u64)> = VecDeque::new();
         let mut nonce = 0;
+        let mut told_trouble = String::new();
         loop {
             let message = tokio::select! {
                 () = self.closed.cancelled() => return Ok(()),
@@ -322,6 +336,10 @@ impl Link {
                         pings.push_back((nonce, Instant::now()));
                     }
                     self.send_if_room(from_end::Message::Ping(Ping { nonce }))?;
+                    let text = end.trouble.lock().clone();
+                    if text != told_trouble && self.try_send(from_end::Message::Trouble(Trouble { text: text.clone() })).is_ok() {
+                        told_trouble = text;
+                    }
                     // A broker without tickets to give does not answer: ask again.
                     self.tickets_asked.store(0, Ordering::Release);
                     self.ask_for_tickets();
@@ -371,6 +389,9 @@ impl Link {
             Message::ResolveAnswer(resolved) if !resolved.host.is_empty() => {
                 self.answer(resolved.request, Answer::Named(resolved.host));
             }
+            Message::QueryAnswer(answer) if answer.busy => self.answer(answer.request, Answer::Busy),
+            Message::ForwardAnswer(answer) if answer.busy => self.answer(answer.request, Answer::Busy),
+            Message::ForwardAnswer(answer) => self.answer(answer.request, Answer::Permitted(answer.permitted)),
             Message::EgressAnswer(answer) => {
                 let way = answer.way.ok_or(Error::Protocol("an `EgressAnswer` without a way"))?;
                 if let Some(Answer::Egress(Way::Direct(direct))) = self.try_answer(answer.request, Answer::Egress(way))

@@ -76,6 +76,9 @@ pub struct LinkStatus {
     pub rtt_us: u64,
     /// Whether new sessions may use it.
     pub usable: bool,
+    /// How the stream leaves this network, in words; empty if directly.
+    #[serde(default)]
+    pub way: String,
 }
 
 /// The control streams of one end.
@@ -172,6 +175,7 @@ impl Links {
         for link in self.all() {
             let mut changed = self.changed.subscribe();
             let node = link.broker.node;
+            link.is_replaced.store(true, std::sync::atomic::Ordering::Release);
             link.close();
             let back = async {
                 while self.to(node).is_none_or(|new| Arc::ptr_eq(&new, &link)) && changed.changed().await.is_ok() {}
@@ -198,6 +202,7 @@ impl Links {
             edge: link.broker.edge.clone(),
             rtt_us: link.rtt_us(),
             usable: link.is_usable(),
+            way: link.way.clone(),
         };
         all.iter().map(status).collect()
     }
@@ -556,7 +561,7 @@ impl Supervisor {
             known.probing = true;
             let (end, broker) = (self.links.end.clone(), (*broker).clone());
             self.tasks.spawn(async move {
-                let measured = end.connect(&broker).await.map(|(_, rtt)| rtt);
+                let measured = end.connect(&broker).await.map(|connected| connected.stream.1);
                 Done::Probed(broker.node, measured)
             });
         }
@@ -570,7 +575,8 @@ impl Supervisor {
                 Ok(attached) => attached,
                 Err(error) => return Done::Ended(node, None, error),
             };
-            info!(broker = link.broker.name, rtt_us = link.rtt_us(), "attached");
+            let way = Some(&*link.way).filter(|way| !way.is_empty());
+            info!(broker = link.broker.name, rtt_us = link.rtt_us(), way, "attached");
             links.add(&link);
             let began = Instant::now();
             let error = link.serve(&links.end, inbound, links.events.as_ref()).await;

@@ -1,9 +1,10 @@
 //! The configuration file of a portal.
 
-use std::net::SocketAddr;
+use std::net::{IpAddr, SocketAddr};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+use ipnet::IpNet;
 use selvedge_acme::Settings as Acme;
 use selvedge_link::dial::Via;
 use selvedge_link::service::config;
@@ -21,6 +22,8 @@ struct File {
     state: PathBuf,
     listen: Option<SocketAddr>,
     health: Option<SocketAddr>,
+    #[serde(default)]
+    proxy_protocol_from: Vec<String>,
     #[serde(default)]
     certificates: Vec<CertificateFiles>,
     acme: Option<Acme>,
@@ -46,6 +49,7 @@ pub struct Config {
     pub(super) state: PathBuf,
     pub(super) listen: SocketAddr,
     pub(super) health: SocketAddr,
+    pub(super) proxy_protocol_from: Vec<IpNet>,
     pub(super) certificates: Vec<CertificateFiles>,
     pub(super) acme: Option<Acme>,
     pub(super) application_ca: Option<PathBuf>,
@@ -86,7 +90,12 @@ impl Config {
         if listen == health {
             return Err(format!("`listen` and `health` are both `{listen}`"));
         }
+        let network = |text: &String| {
+            let parsed = text.parse().or_else(|_| text.parse::<IpAddr>().map(IpNet::from));
+            parsed.map_err(|_| format!("`proxy_protocol_from`: `{text}` is not a network such as `10.0.0.0/8`"))
+        };
         Ok(Self {
+            proxy_protocol_from: file.proxy_protocol_from.iter().map(network).collect::<Result<_, _>>()?,
             listen,
             health,
             connections_max: limit("connections_max", file.connections_max.unwrap_or(10_000))?,
@@ -116,6 +125,7 @@ mod tests {
             ("connections_max = 0\n[acme]\nagree_to_terms = true", "connections_max"),
             ("listen = '127.0.0.1:8092'\n[acme]\nagree_to_terms = true", "both"),
             ("[[certificates]]\ncertificate = 'a'", "key"),
+            ("proxy_protocol_from = ['lb']\n[acme]\nagree_to_terms = true", "`lb` is not a network"),
         ] {
             let error = with(more).unwrap_err();
             assert!(error.contains(needle), "{error}");

@@ -116,7 +116,11 @@ pub async fn run(service: Service) -> Result<(), Error> {
     let certificates = Arc::new(Certificates::load(&config).map_err(Error::Config)?);
     let application_tls = upstream::tls(&config).map_err(Error::Config)?;
     let address = config.listen;
-    let public = TcpListener::bind(address).await.map_err(|source| client::Error::Listen { address, source })?;
+    let public = TcpListener::bind(address)
+        .await
+        .and_then(|listener| selvedge_proto::incoming::Incoming::own(listener.into_std()?));
+    let public =
+        public.map_err(|source| client::Error::Listen { address, source })?.behind(&config.proxy_protocol_from);
     let health = service::listen(Some(config.health)).await?;
     let options = client::Options { state_dir: config.state.clone(), via: config.via.clone() };
     let client = Client::start_as(EnrolKind::Portal, options).await?;

@@ -16,9 +16,9 @@ use hyper::{Request, StatusCode};
 use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
 use rustls::ServerConfig;
 use selvedge_link::places::{Place, subscriber};
-use selvedge_proto::tls;
+use selvedge_proto::{incoming, tls};
 use socket2::{SockRef, TcpKeepalive};
-use tokio::net::{TcpListener, TcpStream};
+use tokio::net::TcpStream;
 use tokio::sync::watch;
 use tokio::time::{sleep, timeout};
 use tokio_rustls::TlsAcceptor;
@@ -46,7 +46,7 @@ const STREAMS_MAX: u32 = 128;
 /// Bytes of uploads that can wait in memory, for one request and for one connection.
 const WINDOW_BYTES: (u32, u32) = (1 << 20, 3 << 20);
 
-pub(super) async fn serve(portal: Arc<Portal>, listener: TcpListener) {
+pub(super) async fn serve(portal: Arc<Portal>, mut listener: incoming::Incoming) {
     let builder = ServerConfig::builder_with_provider(tls::provider().clone()).with_safe_default_protocol_versions();
     let builder = builder.expect("the provider has cipher suites for the default versions");
     let mut config = builder.with_no_client_auth().with_cert_resolver(portal.certificates.clone());

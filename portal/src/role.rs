@@ -36,6 +36,7 @@ impl Role for Portal {
         fixed.keep("state", &mut new.state, &old.state);
         fixed.keep("listen", &mut new.listen, &old.listen);
         fixed.keep("health", &mut new.health, &old.health);
+        fixed.keep("proxy_protocol_from", &mut new.proxy_protocol_from, &old.proxy_protocol_from);
         fixed.keep("via", &mut new.via, &old.via);
         let application_tls = upstream::tls(&new)?;
         self.certificates.replace_files(&new)?;

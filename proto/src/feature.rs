@@ -8,3 +8,5 @@ pub const RULES_IN_PARTS: &str = "rules-in-parts";
 pub const STAYS_ATTACHED: &str = "stays-attached";
 /// A broker lets sessions move to it, and keeps paused ones.
 pub const RESUME: &str = "resume";
+/// A gateway's direct sessions go on while it replaces its control stream. Both sides announce it.
+pub const KEEPS_DIRECT: &str = "keeps-direct";

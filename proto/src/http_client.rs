@@ -10,6 +10,8 @@ use rustls::{ClientConfig, RootCertStore};
 
 use crate::tls;
 
+pub(crate) const USER_AGENT: &str = concat!("selvedge/", env!("CARGO_PKG_VERSION"));
+
 /// Why a response's body could not be read.
 #[derive(Debug, thiserror::Error)]
 pub enum BodyError {
@@ -28,10 +30,7 @@ pub fn direct(tls: ClientConfig) -> ClientBuilder {
 
 /// Prepares a client that uses the proxies that the environment names.
 pub fn through_proxies(tls: ClientConfig) -> ClientBuilder {
-    Client::builder()
-        .tls_backend_preconfigured(tls)
-        .redirect(redirect::Policy::none())
-        .user_agent(concat!("selvedge/", env!("CARGO_PKG_VERSION")))
+    Client::builder().tls_backend_preconfigured(tls).redirect(redirect::Policy::none()).user_agent(USER_AGENT)
 }
 
 /// Prepares a direct client for `http://` URLs only: it trusts no certificate.

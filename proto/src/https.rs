@@ -2,19 +2,29 @@
 //! valid identity yet or any longer.
 
 use std::io;
+use std::sync::Arc;
 use std::time::Duration;
 
+use http_body_util::{BodyExt as _, Full, LengthLimitError, Limited};
+use hyper::Request;
+use hyper::header::{CONTENT_TYPE, HOST, USER_AGENT};
+use hyper_util::rt::TokioIo;
 use reqwest::Url;
-use reqwest::header::CONTENT_TYPE;
 use rustls::ClientConfig;
+use tokio::time::timeout;
+use tokio_rustls::TlsConnector;
 
 use crate::http_client;
 use crate::identity::Pin;
+use crate::outbound::{self, Failure, Proxy, Target};
 use crate::tls::{self, TimeSource};
+use crate::websocket::Listener;
 
+/// Time limit for a direct connection, and for a TLS handshake.
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(8);
 /// Maximum size of a response in bytes.
 pub const ANSWER_BYTES_MAX: usize = 1024 * 1024;
-/// Time limit for the whole exchange: connecting, sending and reading.
+/// Time limit for sending a request and reading its response.
 pub const TIMEOUT: Duration = Duration::from_secs(30);
 
 /// The reason why a request got no response.
@@ -74,21 +84,17 @@ pub enum Error {
 /// **Errors**: if there is no response. A response of any status is a success.
 pub async fn post(web: &str, pin: Pin, time: &TimeSource, path: &str, json: &str) -> Result<(u16, Vec<u8>), Error> {
     let wrong = |address, source| Error::WrongCluster { address, source };
-    within(web, exchange(web, tls::pinned_web_client(pin, time)?, wrong, path, json)).await
+    exchange(web, tls::pinned_web_client(pin, time)?, wrong, path, json).await
 }
 
 /// The same for a listener whose certificate is verified as `config` says.
 pub async fn post_trusting(web: &str, config: ClientConfig, path: &str, json: &str) -> Result<(u16, Vec<u8>), Error> {
-    within(web, exchange(web, config, |address, source| Error::Untrusted { address, source }, path, json)).await
-}
-
-async fn within<T>(web: &str, exchange: impl Future<Output = Result<T, Error>>) -> Result<T, Error> {
-    tokio::time::timeout(TIMEOUT, exchange).await.map_err(|_| Error::TimedOut(web.to_owned()))?
+    exchange(web, config, |address, source| Error::Untrusted { address, source }, path, json).await
 }
 
 async fn exchange(
     web: &str,
-    config: ClientConfig,
+    mut config: ClientConfig,
     untrusted: impl FnOnce(String, io::Error) -> Error,
     path: &str,
     json: &str,
@@ -97,21 +103,54 @@ async fn exchange(
     let url =
         Url::parse(&format!("https://{web}{path}")).ok().filter(|_| has_port && !web.contains(['/', '@', '?', '#']));
     let url = url.ok_or_else(|| Error::Address(web.to_owned()))?;
-    let request = async {
-        let client = http_client::direct(config).http1_only().build()?;
-        client.post(url).header(CONTENT_TYPE, "application/json").body(json.to_owned()).send().await
+    let address = format!("{}:{}", url.host_str().unwrap_or_default(), url.port().unwrap_or(443));
+    let name = tls::server_name_of(&address).map_err(|_| Error::Address(web.to_owned()))?;
+    config.alpn_protocols.retain(|protocol| protocol != b"h2");
+    let tls = TlsConnector::from(Arc::new(config));
+    let handshake = |stream| {
+        let handshake = timeout(CONNECT_TIMEOUT, tls.connect(name.clone(), stream));
+        async { handshake.await? }
     };
-    let response = request.await.map_err(|error| {
-        let (address, reason) = (web.to_owned(), http_client::cause(&error));
-        if http_client::is_tls_failure(&error) {
-            untrusted(address, io::Error::other(reason))
-        } else if error.is_connect() {
-            Error::Unreachable { address, source: io::Error::other(reason) }
-        } else {
-            Error::Exchange { address, reason }
+    let target = Target { address: &address, behind: Some((&address, Listener::Web)), within: CONNECT_TIMEOUT };
+    let stream = match Box::pin(outbound::connect(target, &handshake)).await {
+        Ok(connected) => connected.stream,
+        Err(Failure::Handshake(error)) if error.kind() == io::ErrorKind::InvalidData => {
+            return Err(untrusted(web.to_owned(), error));
         }
-    })?;
-    let status = response.status().as_u16();
-    let body = http_client::body(response, ANSWER_BYTES_MAX).await;
-    Ok((status, body.map_err(|error| Error::Exchange { address: web.to_owned(), reason: error.to_string() })?))
+        Err(failure) => {
+            return Err(Error::Unreachable {
+                address: web.to_owned(),
+                source: advised(failure.into_error(), &address),
+            });
+        }
+    };
+    let request = async {
+        let (mut sender, connection) = hyper::client::conn::http1::handshake(TokioIo::new(stream)).await?;
+        // Ends when `sender` is dropped.
+        tokio::spawn(connection);
+        let request = Request::post(path).header(HOST, &address).header(USER_AGENT, http_client::USER_AGENT);
+        let request =
+            request.header(CONTENT_TYPE, "application/json").body(Full::<bytes::Bytes>::from(json.to_owned()))?;
+        let (head, body) = sender.send_request(request).await?.into_parts();
+        let body = Limited::new(body, ANSWER_BYTES_MAX).collect().await?;
+        Ok::<_, Box<dyn std::error::Error + Send + Sync>>((head.status.as_u16(), body.to_bytes().into()))
+    };
+    timeout(TIMEOUT, request).await.map_err(|_| Error::TimedOut(web.to_owned()))?.map_err(|error| {
+        let reason = match error.is::<LengthLimitError>() {
+            true => http_client::BodyError::TooLong(ANSWER_BYTES_MAX).to_string(),
+            false => error.source().map_or_else(|| error.to_string(), ToString::to_string),
+        };
+        Error::Exchange { address: web.to_owned(), reason }
+    })
+}
+
+/// Adds the likely cure to the error of a connection that nothing has answered.
+fn advised(error: io::Error, address: &str) -> io::Error {
+    if Proxy::of(address).is_some() || error.kind() == io::ErrorKind::ConnectionRefused {
+        return error;
+    }
+    io::Error::new(
+        error.kind(),
+        format!("{error}; if this network has a proxy, set HTTPS_PROXY (with sudo, after `sudo`)"),
+    )
 }

@@ -18,13 +18,16 @@ pub mod identity;
 pub mod incoming;
 pub mod jwks;
 pub mod liveness;
+pub mod outbound;
 pub mod places;
 pub mod posture;
 pub mod private_file;
+pub mod proxy_protocol;
 pub mod renewal;
 pub mod resume;
 pub mod seal;
 pub mod tls;
+pub mod websocket;
 
 pub use generated::selvedge::control::v1 as control;
 pub use generated::selvedge::peer::v1 as peer;

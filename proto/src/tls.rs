@@ -210,6 +210,12 @@ pub fn peer_client(
     mutual_client(identity, anchors, BROKERS, not_before, alpn, expected, time)
 }
 
+/// The name to verify in the certificate of `host:port`.
+pub(crate) fn server_name_of(address: &str) -> std::io::Result<rustls_pki_types::ServerName<'static>> {
+    let host = address.rsplit_once(':').map_or(address, |(host, _)| host).trim_matches(['[', ']']);
+    host.to_owned().try_into().map_err(|error| std::io::Error::new(std::io::ErrorKind::InvalidInput, error))
+}
+
 /// Extra ALPN entry sent by brokers to each other, by which a shared port knows them.
 pub const PEER_ALPN: &[u8] = b"selvedge-peer/1";
 /// Extra ALPN entry sent by callers that identify the web listener by a pin instead of its name.

@@ -4,6 +4,7 @@
 mod backoff;
 pub mod limits;
 pub mod name;
+pub mod networks;
 mod place;
 mod row;
 mod sha256;

@@ -1,4 +1,4 @@
-//! What would have happened to recorded sessions and denials with another configuration.
+//! What would have happened to recorded sessions, denials and flows with another configuration.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet, HashMap};
@@ -7,13 +7,15 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use selvedge_domain::State;
+use selvedge_domain::agent::{self, Flow, review};
 use selvedge_domain::policy::{Inputs, PolicyIndex, Verdict, changed_profiles};
 use selvedge_domain::segment::{Endpoint, SegmentIndex};
+use selvedge_domain::state::Table;
 use selvedge_storage::audit::Journal;
 use serde::Serialize;
 use utoipa::ToSchema;
 
-use crate::{Decision, each_decision};
+use crate::{Decision, RecordedFlows, each_decision};
 
 /// Longest time to read records.
 const TIME_MAX: Duration = Duration::from_secs(60);
@@ -56,7 +58,7 @@ pub struct Simulated {
 /// Changed verdicts of one user about one application.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, ToSchema)]
 pub struct VerdictChange {
-    /// Name of the user or workload.
+    /// Name of the user, workload or program.
     pub user: String,
     /// The application: `crm.internal:443` or `dns.internal:53/udp`.
     pub application: String,
@@ -104,7 +106,25 @@ impl Simulation {
         })?;
         let mut simulated = Simulated { more: read.more, ..Simulated::default() };
         self.judge_all(asked, &read.inputs, &mut simulated);
+        if self.before.state.count(Table::Agent) > 0 {
+            let recorded = RecordedFlows::read(journal, since_ms)?;
+            simulated.more |= recorded.since_ms > since_ms;
+            self.judge_flows(recorded.flows().collect(), &mut simulated);
+        }
+        simulated.changes.sort_by_key(|change| Reverse(change.count));
         Ok(simulated)
+    }
+
+    fn judge_flows(&self, mut flows: Vec<Flow>, simulated: &mut Simulated) {
+        agent::complete(&self.before.state, &mut flows);
+        let (unchanged, changes) = review::compare(&self.before.state, &self.after.state, &flows);
+        simulated.unchanged = simulated.unchanged.saturating_add(unchanged);
+        for review::Changed { from, to, talk, count, last_ms } in changes {
+            let total = if talk.allowed { &mut simulated.newly_allowed } else { &mut simulated.newly_denied };
+            *total = total.saturating_add(count);
+            let (allowed, why) = (talk.allowed, talk.why());
+            simulated.changes.push(VerdictChange { user: from, application: to, allowed, why, count, last_ms });
+        }
     }
 
     fn judge_all(&self, asked: Asked, inputs: &HashMap<String, Inputs>, simulated: &mut Simulated) {

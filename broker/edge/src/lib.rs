@@ -45,7 +45,7 @@ use selvedge_domain::{Id, State};
 use selvedge_proto::clock::boot_ms;
 use selvedge_proto::frame::SessionCode;
 use selvedge_proto::identity::Anchors;
-use selvedge_proto::incoming::Incoming;
+use selvedge_proto::incoming::{Handover, Incoming};
 use selvedge_proto::relay::Machine;
 
 use tokio::sync::watch;
@@ -129,6 +129,9 @@ pub struct Edge {
     checks: checks::Checks,
     unconfirmed: keep::Unconfirmed,
     queries: query::Queries,
+    existing: names::exists::Known,
+    reached: server::reached::Reached,
+    handover: std::sync::OnceLock<Handover>,
     owed: Arc<owed::Owed>,
     knocks: knock::Knocks,
     renewals: pace::Pace,
@@ -189,6 +192,9 @@ impl Edge {
             checks: checks::Checks::default(),
             unconfirmed: keep::Unconfirmed::default(),
             queries: query::Queries::default(),
+            existing: names::exists::Known::default(),
+            reached: server::reached::Reached::default(),
+            handover: std::sync::OnceLock::new(),
             owed: Arc::default(),
             knocks: knock::Knocks::default(),
             renewals: pace::Pace::new(control::RENEWAL_INTERVAL_MIN),
@@ -213,7 +219,13 @@ impl Edge {
     /// **Errors**: if the listener fails permanently.
     pub async fn serve(self: &Arc<Self>, listener: Incoming, stop: CancellationToken) -> std::io::Result<()> {
         self.background(&stop);
+        self.handover.get_or_init(|| listener.handover());
         listener::serve(self.clone(), listener, stop).await
+    }
+
+    /// A way to give the listener further connections; none unless it serves.
+    pub fn handover(&self) -> Option<Handover> {
+        self.handover.get().cloned()
     }
 
     /// Starts what also runs on a broker whose edge listener is off: exchange with the other brokers, availability, the

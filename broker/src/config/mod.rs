@@ -47,6 +47,8 @@ pub struct Config {
     pub log: String,
     /// One address for those of `edge`, `web` and `peer` that have none of their own.
     pub listen: Option<SocketAddr>,
+    /// Load balancers whose connections to `listen`, `edge` and `web` begin with a PROXY header.
+    pub proxy_protocol_from: Vec<IpNet>,
     /// Control streams and hops of clients and connectors.
     pub edge: Listener,
     /// Admin API, SCIM, enrolment.
@@ -115,6 +117,8 @@ pub struct WebListener {
     pub admin_from: Vec<IpNet>,
     /// The folder with packages to download.
     pub packages: PathBuf,
+    /// Accept connections inside WebSockets, from networks that inspect TLS.
+    pub websocket: bool,
 }
 
 /// Logins through identity providers.
@@ -124,6 +128,8 @@ pub struct LoginConfig {
     pub public_url: Option<String>,
     /// Also connect to identity providers at loopback and private addresses.
     pub private_providers: bool,
+    /// Host names of identity providers that only the HTTP proxy can resolve.
+    pub proxy_names: Vec<String>,
 }
 
 impl WebListener {
@@ -233,6 +239,7 @@ impl Config {
         let preset = from.or("preset", Preset::default());
         let log = from.or("log", LOG_DEFAULT.to_owned());
         let listen: Option<SocketAddr> = from.optional("listen");
+        let proxy_protocol_from = networks(from, "proxy_protocol_from");
         let shared = listen.map(|bind| {
             let advertise =
                 host.as_ref().filter(|_| bind.ip().is_unspecified()).map(|host| format!("{host}:{}", bind.port()));
@@ -244,6 +251,7 @@ impl Config {
         let tls12 = from.or("web.tls12", true);
         let admin_from = networks(from, "web.admin_from");
         let packages = from.or("web.packages", PathBuf::from(PACKAGES_DEFAULT));
+        let websocket = from.or("web.websocket", true);
         let acme = selvedge_acme::Settings {
             agree_to_terms: from.or("acme.agree_to_terms", false),
             directory: from.or("acme.directory", selvedge_acme::lets_encrypt()),
@@ -253,6 +261,7 @@ impl Config {
         let login = LoginConfig {
             public_url: from.optional::<String>("login.public_url").map(|url| url.trim_end_matches('/').to_owned()),
             private_providers: from.or("login.private_providers", false),
+            proxy_names: list(from, "login.proxy_names"),
         };
         let peer = listener(from, "peer", shared.as_ref());
         let ops = if listen.is_some() { Some(from.or("ops.bind", OPS_DEFAULT)) } else { from.required("ops.bind") };
@@ -274,7 +283,7 @@ impl Config {
         let lost_after_s = from.or("lost_after_s", LOST_AFTER.as_secs() as u32);
         let country_db = from.optional("country_db");
         let Listener { bind, advertise } = web?;
-        let web = WebListener { bind, advertise, certificate, key, tls12, admin_from, packages };
+        let web = WebListener { bind, advertise, certificate, key, tls12, admin_from, packages, websocket };
         Some(Self {
             data_dir: data_dir?,
             name: name?,
@@ -283,6 +292,7 @@ impl Config {
             preset,
             log,
             listen,
+            proxy_protocol_from,
             edge: edge?,
             web,
             login,
@@ -458,12 +468,17 @@ fn listener(from: &mut Layers, table: &str, shared: Option<&Listener>) -> Option
     Some(Listener { bind: bind?, advertise })
 }
 
+/// Words that are separated by commas.
+fn list(from: &mut Layers, field: &str) -> Vec<String> {
+    let text: String = from.optional(field).unwrap_or_default();
+    text.split(',').map(str::trim).filter(|one| !one.is_empty()).map(str::to_owned).collect()
+}
+
 /// Networks in CIDR form or single addresses, separated by commas.
 fn networks(from: &mut Layers, field: &str) -> Vec<IpNet> {
-    let text: String = from.optional(field).unwrap_or_default();
     let mut networks = Vec::new();
-    for one in text.split(',').map(str::trim).filter(|one| !one.is_empty()) {
-        match selvedge_domain::segment::parse_network(one) {
+    for one in list(from, field) {
+        match selvedge_domain::segment::parse_network(&one) {
             Some(network) => networks.push(network),
             None => {
                 from.problem(from.place_of(field), format!("`{field}`: `{one}` is not a network such as `10.0.0.0/8`"))

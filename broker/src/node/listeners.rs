@@ -20,12 +20,17 @@ pub(super) struct Listeners {
 
 impl Listeners {
     pub(super) fn bind(config: &Valid, roles: &[BrokerRole]) -> Result<Self, Error> {
+        let balanced = |socket| Incoming::own(socket).map(|incoming| incoming.behind(&config.proxy_protocol_from));
         let listener = |name, address| -> Result<(Option<Handover>, Incoming), Error> {
             if config.listen == Some(address) {
                 let (handover, incoming) = Incoming::shared(address);
                 return Ok((Some(handover), incoming));
             }
-            Ok((None, bind(name, address, Incoming::own)?))
+            // Brokers dial each other's own port without a load balancer.
+            Ok((
+                None,
+                if name == "peer" { bind(name, address, Incoming::own)? } else { bind(name, address, balanced)? },
+            ))
         };
         let (to_edge, edge) = listener("edge", config.edge.bind)?;
         let (to_web, web) = listener("web", config.web.bind)?;
@@ -36,7 +41,7 @@ impl Listeners {
             peer: to_peer,
             web_hosts: config.web_hosts(),
         };
-        let shared = config.listen.map(|address| bind("listen", address, Incoming::own)).transpose()?;
+        let shared = config.listen.map(|address| bind("listen", address, balanced)).transpose()?;
         let ops = bind("ops", config.ops.bind, |socket| {
             socket.set_nonblocking(true)?;
             tokio::net::TcpListener::from_std(socket)

@@ -344,11 +344,20 @@ impl Broker {
             anchors: anchors.clone(),
             secrets,
             exporter: exporter.clone(),
-            site: web::Site { acme: config.acme.clone(), packages: config.web.packages.clone() },
+            site: web::Site {
+                acme: config.acme.clone(),
+                packages: config.web.packages.clone(),
+                websocket: config.web.websocket,
+            },
             login: login::Settings {
                 public_url: config.login_url(),
-                providers: Arc::new(Providers::new(config.login.private_providers)),
-                saml: Arc::new(crate::saml::Providers::new(config.login.private_providers)),
+                providers: Arc::new(
+                    Providers::new(config.login.private_providers).with_proxy_names(config.login.proxy_names.clone()),
+                ),
+                saml: Arc::new(
+                    crate::saml::Providers::new(config.login.private_providers)
+                        .with_proxy_names(config.login.proxy_names.clone()),
+                ),
                 admin_from: config.web.admin_from.clone(),
             },
         });

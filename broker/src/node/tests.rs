@@ -366,7 +366,7 @@ async fn a_broker_renews_its_certificate_and_presents_the_new_one_without_a_rest
 async fn a_change_that_a_killed_broker_did_not_record_is_recorded_exactly_once_after_the_next_start() {
     let mut brokers = Brokers::new().await;
     let zone = |name: &str| {
-        let object = spec::Object::Zone(spec::Zone { name: name.to_owned(), pass: false });
+        let object = spec::Object::Zone(spec::Zone { name: name.to_owned(), pass: false, search: false });
         let puts = vec![ApplyPut::new(object, None)];
         Body::Apply(Apply { puts, ..Apply::default() })
     };

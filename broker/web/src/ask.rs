@@ -60,7 +60,10 @@ impl admin_server::Admin for AdminService {
     async fn findings(&self, request: tonic::Request<FindingsRequest>) -> Result<tonic::Response<AskReply>, Status> {
         Caller::of(&request)?;
         let (context, _) = self.0.get().cloned().ok_or_else(|| Status::unavailable("this broker is starting"))?;
-        let found = tokio::task::spawn_blocking(move || serde_json::json!(own_health::findings(&context))).await;
+        let unreachable = crate::api::network_health::unreachable(&context).await;
+        let all =
+            move || serde_json::json!(Vec::from_iter(own_health::findings(&context).into_iter().chain(unreachable)));
+        let found = tokio::task::spawn_blocking(all).await;
         let body = found.map_err(|error| Status::internal(error.to_string()))?.to_string().into_bytes();
         Ok(tonic::Response::new(AskReply { status: StatusCode::OK.as_u16().into(), body }))
     }

@@ -117,6 +117,8 @@ pub struct Site {
     pub acme: Option<selvedge_acme::Settings>,
     /// The folder with packages to download.
     pub packages: std::path::PathBuf,
+    /// Connections to the edge and to the web listener may come inside WebSockets.
+    pub websocket: bool,
 }
 
 /// Handles for building a [`Context`].

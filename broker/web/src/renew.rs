@@ -54,6 +54,7 @@ async fn known_brokers(State(context): State<Arc<Context>>, request: Request) ->
     let peer = proven(&context, &asked)?;
     let state = context.cluster.linearizable(FRESH_WAIT).await?;
     stands(&context, &state, &peer)?;
+    context.edge.iter().for_each(|edge| edge.note_stranded());
     let now_ms = context.cluster.now_ms();
     let Brokers { list, signature, signer } = brokers(&context, &issuer, &state, now_ms)?;
     let secret = state.cluster().unwrap_or_default().knock_secret;

@@ -53,16 +53,23 @@ impl Asked {
 const EXPLAIN_EXAMPLES: &str = "\
 Examples:
   selvedge explain --user ann@example.com --host crm.internal --port 8080
+  selvedge explain --software billing --to postgres --port 5432
   selvedge explain --id DENIAL
   selvedge explain --id SESSION --then";
 
 /// Explain why access is allowed or denied; exits with 0 if allowed, 1 if denied, 2 on errors.
 #[derive(Debug, clap::Args)]
 #[command(after_help = EXPLAIN_EXAMPLES)]
-#[command(group = clap::ArgGroup::new("who").required(true).args(["user", "workload", "id"]))]
+#[command(group = clap::ArgGroup::new("who").required(true).args(["user", "workload", "id", "software"]))]
 pub struct Explain {
     #[command(flatten)]
     asked: Asked,
+    /// Name of software, instead of a user: explains a connection between programs, as agents decide it
+    #[arg(long, requires_all = ["to", "port"], conflicts_with_all = ["host", "device", "browser"])]
+    software: Option<String>,
+    /// With `--software`: name of the software that listens
+    #[arg(long, value_name = "SOFTWARE", requires = "software")]
+    to: Option<String>,
     /// ID that a denied caller was given, or ID of a session; explains the request in its audit record
     #[arg(long, value_name = "ID", conflicts_with_all = ["host", "port"])]
     id: Option<String>,
@@ -96,10 +103,16 @@ struct Explained {
     /// Earlier brokers do not say.
     #[serde(default)]
     logged_in: Option<bool>,
+    #[serde(default)]
+    obstacle: Option<String>,
 }
 
 pub async fn explain(args: Explain, global: &Global) -> anyhow::Result<ExitCode> {
     let client = super::client(global)?;
+    if let Some((software, to)) = args.software.zip(args.to) {
+        let query = [args.asked.query(), vec![("software", software), ("to", to)]].concat();
+        return say_talk(&client.read("/api/v1/explain/talk", &query).await?, args.json);
+    }
     let answer: Value = match &args.id {
         Some(id) => recorded(&client, id, args.then).await?,
         None => connected(&client, &args.asked.query()).await?,
@@ -118,8 +131,33 @@ pub async fn explain(args: Explain, global: &Global) -> anyhow::Result<ExitCode>
         if explained.explanation.allowed && explained.logged_in == Some(false) {
             output::line("but they are logged in nowhere, and have to log in first")?;
         }
+        if let Some(obstacle) = &explained.obstacle {
+            output::line(output::clean(&format!("but {obstacle}")))?;
+        }
     }
     Ok(if explained.explanation.allowed { ExitCode::SUCCESS } else { ExitCode::from(NO) })
+}
+
+fn say_talk(answer: &Value, as_json: bool) -> anyhow::Result<ExitCode> {
+    let (is_allowed, text) = (answer["allowed"] == true, |name: &str| output::cell(answer.get(name)));
+    let verdict = |is_allowed| if is_allowed { "allowed" } else { "denied" };
+    if as_json {
+        output::json(answer)?;
+    } else {
+        let mut lines = vec![format!("{}: {}", verdict(is_allowed), text("why"))];
+        lines.push(format!("the program that connects is {}; the one that listens is {}", text("from"), text("to")));
+        if answer["simulated"] != is_allowed {
+            lines.push(format!("with the simulated policies, it would be {}", verdict(!is_allowed)));
+        }
+        if !is_allowed && (answer["hosts_enforcing"] != answer["hosts"] || answer["hosts"] == 0) {
+            let (enforcing, all) = (text("hosts_enforcing"), text("hosts"));
+            lines.push(format!(
+                "but only {enforcing} of {all} hosts with an agent enforce this; between the others, it passes"
+            ));
+        }
+        lines.iter().try_for_each(|line| output::line(output::clean(line)))?;
+    }
+    Ok(if is_allowed { ExitCode::SUCCESS } else { ExitCode::from(NO) })
 }
 
 /// Explains a decision as the broker sees it to which the caller's client is connected, or else any.

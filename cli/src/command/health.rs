@@ -1,6 +1,6 @@
 //! `selvedge health`: what every broker knows about problems, in one list.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::process::ExitCode;
 
 use serde_json::{Value, json};
@@ -31,10 +31,12 @@ pub async fn run(args: Args, global: &Global) -> anyhow::Result<ExitCode> {
         (name, one.name(), answer)
     });
     let (mut findings, mut failed, mut answered) = (BTreeMap::new(), Vec::new(), false);
+    let mut notes = BTreeSet::new();
     for (name, endpoint, answer) in futures::future::join_all(asked).await {
         match answer {
             Ok(mut answer) => {
                 answered = true;
+                notes.extend(answer["notes"].as_array().into_iter().flatten().map(|note| output::cell(Some(note))));
                 let Value::Array(found) = answer["findings"].take() else { continue };
                 for finding in found {
                     findings.entry(key(&finding)).or_insert(finding);
@@ -62,7 +64,7 @@ pub async fn run(args: Args, global: &Global) -> anyhow::Result<ExitCode> {
     let is_known = |one: &Value| one["kind"] == "broker_silent" && cut_off.contains(&one["subject"]);
     let findings: Vec<Value> = findings.into_values().filter(|one| !is_known(one)).collect();
     if args.json {
-        output::json(&json!({ "healthy": findings.is_empty(), "findings": findings }))?;
+        output::json(&json!({ "healthy": findings.is_empty(), "findings": findings, "notes": notes }))?;
     } else if findings.is_empty() {
         output::line("healthy")?;
     } else {
@@ -77,6 +79,9 @@ pub async fn run(args: Args, global: &Global) -> anyhow::Result<ExitCode> {
         if hidden > 0 {
             output::line(format_args!("and {hidden} more of these kinds; --json lists all"))?;
         }
+    }
+    for note in notes.iter().take(if args.json { 0 } else { PRINTED_MAX }) {
+        output::line(output::clean(&format!("note: {note}")))?;
     }
     Ok(if findings.is_empty() { ExitCode::SUCCESS } else { ExitCode::from(NO) })
 }

@@ -32,9 +32,6 @@ pub async fn run(
         anyhow::ensure!(parts.len() == 1, "{}: `simulate` is limited to one transaction", bulk::SEVERAL);
         change = parts[0].request(true);
     }
-    if contents.objects.iter().any(is_for_agents) {
-        warn("only sessions are simulated, not flows between programs; for those, see `selvedge agent mode --help`");
-    }
     let mut body = json!({ "change": change, "since_ms": since_ms });
     // Earlier brokers do not know the field.
     if raise_version {
@@ -53,16 +50,6 @@ pub async fn run(
     }
     total.show(as_json)?;
     Ok(if total.changes.is_empty() { ExitCode::SUCCESS } else { ExitCode::from(NO) })
-}
-
-fn is_for_agents(object: &Object) -> bool {
-    match object {
-        Object::Policy(policy) => {
-            policy.cedar.contains("\"talk\"")
-                || policy.allow.iter().chain(&policy.deny).any(|rule| rule.is_about_talk())
-        }
-        other => matches!(other, Object::Software(_)),
-    }
 }
 
 /// The results of all brokers.

@@ -16,6 +16,9 @@ const USUAL_PROGRAM: &str = "/usr/local/bin/selvedge";
 const UNIT_DIRS: [&str; 4] =
     ["/etc/systemd/system", "/usr/local/lib/systemd/system", "/usr/lib/systemd/system", "/lib/systemd/system"];
 
+/// The variables of all services.
+const ENVIRONMENT: &str = "/etc/selvedge/environment";
+
 pub(super) const READY_TIMEOUT: Duration = Duration::from_secs(60);
 const POLL: Duration = Duration::from_millis(200);
 
@@ -91,6 +94,7 @@ impl Service {
         if !self.has_unit() {
             write_public(&Path::new(UNIT_DIRS[0]).join(&name), &self.unit.replace(USUAL_PROGRAM, &program()?))?;
         }
+        keep_proxy()?;
         run(&["systemctl", "daemon-reload"])?;
         run(&["systemctl", "enable", &name])?;
         if !self.is_active() {
@@ -192,4 +196,20 @@ pub(super) fn run(words: &[&str]) -> anyhow::Result<String> {
     let done = done.with_context(|| format!("cannot run `{program}`"))?;
     ensure!(done.status.success(), "`{}` failed: {}", words.join(" "), String::from_utf8_lossy(&done.stderr).trim());
     Ok(String::from_utf8_lossy(&done.stdout).trim().to_owned())
+}
+
+/// Gives the services the proxy that this command has, unless they have settings already.
+fn keep_proxy() -> anyhow::Result<()> {
+    let line = |name: &&str| {
+        let value = std::env::var(name).ok().filter(|value| !value.is_empty() && !value.contains(['\'', '\n']))?;
+        Some(format!("{name}='{value}'\n"))
+    };
+    let text: String = selvedge_proto::outbound::VARIABLES.iter().filter_map(line).collect();
+    if text.is_empty() || Path::new(ENVIRONMENT).exists() {
+        return Ok(());
+    }
+    // Only root may read it: it can have a password.
+    selvedge_proto::private_file::replace(ENVIRONMENT.as_ref(), text.as_bytes())
+        .with_context(|| format!("cannot write `{ENVIRONMENT}`"))?;
+    output::line(format_args!("the service gets this command's proxy from {ENVIRONMENT}"))
 }

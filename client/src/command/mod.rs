@@ -22,7 +22,7 @@ use tracing::level_filters::LevelFilter;
 
 use crate::terminal::context::{self, Contexts};
 use crate::terminal::{duration, output, prompt, telemetry};
-use crate::{self as client, Client, Options, Report, up};
+use crate::{self as client, Client, Listen, Options, Report, up};
 
 /// Longest wait for the first control stream.
 const READY_WITHIN: Duration = Duration::from_secs(10);
@@ -46,7 +46,7 @@ pub enum Command {
         target: (String, u16),
         /// Loopback address to listen on: ADDRESS:PORT, localhost:PORT or just PORT; port 0 picks a free port
         #[arg(long, value_name = "ADDR", default_value = "127.0.0.1:0", value_parser = listen)]
-        listen: SocketAddr,
+        listen: Listen,
         /// After SIGTERM, how long open sessions may take to finish
         #[arg(long, value_name = "DURATION", default_value = "30s", value_parser = duration::parse)]
         grace: Duration,
@@ -72,7 +72,7 @@ pub enum Command {
     Proxy {
         /// Loopback address to listen on: ADDRESS:PORT, localhost:PORT or just PORT; port 0 picks a free port
         #[arg(long, value_name = "ADDR", default_value = "127.0.0.1:1080", value_parser = listen)]
-        listen: SocketAddr,
+        listen: Listen,
         /// After SIGTERM, how long open sessions may take to finish
         #[arg(long, value_name = "DURATION", default_value = "30s", value_parser = duration::parse)]
         grace: Duration,
@@ -81,9 +81,13 @@ pub enum Command {
     },
     /// Make private names work in every program on this machine, until you stop it (Linux, as root)
     Up {
-        /// IPv4 addresses for private names; no other network may use them
-        #[arg(long, value_name = "CIDR", default_value = "100.127.0.0/16", value_parser = up::parse_pool)]
-        pool: ipnet::Ipv4Net,
+        /// IPv4 addresses for private names; no other network may use them (default: 100.127.0.0/16, or other ones where
+        /// those do not work)
+        #[arg(long, value_name = "CIDR", value_parser = up::parse_pool)]
+        pool: Option<ipnet::Ipv4Net>,
+        /// With systemd-resolved: get all DNS questions, so that public aliases (CNAME) of private names work
+        #[arg(long)]
+        all_names: bool,
         /// Reach applications directly on a network that meets all of these conditions: dns=ADDRESS, gateway=ADDRESS,
         /// network=CIDR, separated by commas; may be repeated for other networks
         #[arg(long, value_name = "CONDITIONS")]
@@ -294,10 +298,10 @@ async fn act(command: Command, context: Option<&str>) -> anyhow::Result<ExitCode
             result?;
             Ok(ExitCode::SUCCESS)
         }
-        Command::Up { pool, trusted, seat } => {
+        Command::Up { pool, all_names, trusted, seat } => {
             let stop = signals::with_grace(Duration::ZERO)?;
             let client = start(seat).await?;
-            let result = up::up(&client, up::Options { pool, trusted }, stop.accepting, report).await;
+            let result = up::up(&client, up::Options { pool, all_names, trusted }, stop.accepting, report).await;
             client.stop().await;
             result?;
             Ok(ExitCode::SUCCESS)
@@ -458,12 +462,14 @@ fn host_and_port(text: &str) -> anyhow::Result<(String, Option<u16>)> {
 }
 
 /// Parses a local address. `localhost` is never looked up, so it cannot stand for another machine.
-fn listen(text: &str) -> Result<SocketAddr, String> {
+fn listen(text: &str) -> Result<Listen, String> {
     let port = text.strip_prefix("localhost:").unwrap_or(text);
     if let Ok(port) = port.parse::<u16>() {
-        return Ok(SocketAddr::from((Ipv4Addr::LOCALHOST, port)));
+        return Ok(Listen { address: SocketAddr::from((Ipv4Addr::LOCALHOST, port)), is_localhost: true });
     }
-    text.parse().map_err(|_| format!("`{text}` is not of the form ADDRESS:PORT, localhost:PORT or PORT"))
+    let address =
+        text.parse().map_err(|_| format!("`{text}` is not of the form ADDRESS:PORT, localhost:PORT or PORT"))?;
+    Ok(Listen { address, is_localhost: false })
 }
 
 fn via(text: &str) -> Result<(String, String), String> {
@@ -483,7 +489,7 @@ mod tests {
             ("[::1]:0", "[::1]:0"),
             ("127.0.0.2:1", "127.0.0.2:1"),
         ] {
-            assert_eq!(listen(text), Ok(address.parse().expect("an address")), "{text}");
+            assert_eq!(listen(text).map(|it| it.address), Ok(address.parse().expect("an address")), "{text}");
         }
         for text in ["", "localhost", "crm.internal:80", "65536", "127.0.0.1"] {
             assert!(listen(text).is_err(), "{text}");

@@ -8,7 +8,7 @@ use std::net::{IpAddr, Ipv6Addr};
 use std::time::Duration;
 
 use hickory_proto::op::{Edns, Message, OpCode, ResponseCode};
-use hickory_proto::rr::rdata::{A, AAAA, PTR};
+use hickory_proto::rr::rdata::{A, AAAA, CNAME, PTR};
 use hickory_proto::rr::{Name, RData, Record, RecordType};
 use selvedge_link::dns::{IDLE, read, records, upstream};
 use selvedge_proto::control::QueryOutcome;
@@ -27,6 +27,9 @@ const TTL_S: u32 = 5;
 const ATTACH_TIMEOUT: Duration = Duration::from_secs(1);
 /// Largest answer over UDP. **Source** DNS Flag Day 2020.
 const DATAGRAM_BYTES_MAX: u16 = 1_232;
+
+/// Aliases of one answer that are followed.
+const ALIASES_MAX: usize = 8;
 
 /// A program's question.
 pub struct Question<'a> {
@@ -63,6 +66,9 @@ impl<'a> Question<'a> {
         let scope = if own.is_some() { Scope::Private } else { client.scope(&self.name).await };
         let is_query = self.is_query();
         match scope {
+            Scope::Public if is_query && !self.name.contains('.') => {
+                return self.search(client, names, leads_here).await;
+            }
             Scope::Public => return None,
             Scope::Pass if !is_query => return None,
             Scope::Private if !is_query => return Some(self.refusal(ResponseCode::Refused)),
@@ -72,7 +78,7 @@ impl<'a> Question<'a> {
             client.ready(ATTACH_TIMEOUT).await?;
             match own {
                 Some(address) => self.pointer(client, names, address).await,
-                None => self.find(client, names, leads_here).await,
+                None => self.find(&self.name, client, names, leads_here).await,
             }
         };
         let found = match found.await {
@@ -87,6 +93,30 @@ impl<'a> Question<'a> {
         }
     }
 
+    /// Replaces another name server's answer if that says that the name is an alias of a private one which the user may reach.
+    pub async fn follow_alias(
+        &self,
+        answer: &Message,
+        client: &Client,
+        names: &Names,
+        leads_here: impl Fn(Ipv6Addr) -> bool,
+    ) -> Option<Vec<u8>> {
+        for target in aliases(answer) {
+            let scope = client.scope(&target).await;
+            if scope == Scope::Public {
+                continue;
+            }
+            match self.find_as(&target, client, names, &leads_here).await {
+                Ok(None) => {}
+                Ok(answer) => return answer,
+                // The public address would lead around the brokers.
+                Err(_) if scope == Scope::Private => return Some(self.refusal(ResponseCode::ServFail)),
+                Err(_) => {}
+            }
+        }
+        None
+    }
+
     /// Asks other name servers, one after the other.
     pub async fn forward(&self, servers: &[std::net::SocketAddr]) -> Vec<u8> {
         let answer = upstream::ask(servers, self.bytes, self.is_stream).await;
@@ -98,38 +128,63 @@ impl<'a> Question<'a> {
         self.message.metadata.op_code == OpCode::Query
     }
 
-    /// Returns true if it asks for IPv4 addresses.
-    pub fn is_for_address(&self) -> bool {
-        self.kind == RecordType::A
-    }
-
     /// An answer without records.
     pub fn refusal(&self, code: ResponseCode) -> Vec<u8> {
         self.response(code, Vec::new())
     }
 
+    /// Looks for a name without a dot in the zones that are set to `search`.
+    async fn search(&self, client: &Client, names: &Names, leads_here: impl Fn(Ipv6Addr) -> bool) -> Option<Vec<u8>> {
+        for zone in client.search_zones().await.iter().filter(|_| !["", "localhost"].contains(&&*self.name)) {
+            if let Ok(Some(answer)) = self.find_as(&format!("{}.{zone}", self.name), client, names, &leads_here).await {
+                return Some(answer);
+            }
+        }
+        None
+    }
+
+    /// Answers that the name is an alias of a private one; none if that does not exist.
+    async fn find_as(
+        &self,
+        name: &str,
+        client: &Client,
+        names: &Names,
+        leads_here: impl Fn(Ipv6Addr) -> bool,
+    ) -> Result<Option<Vec<u8>>, Error> {
+        client.ready(ATTACH_TIMEOUT).await?;
+        let found = match self.find(name, client, names, leads_here).await {
+            Err(Error::NoSuchName { .. } | Error::NotPrivate(_)) => None,
+            found => found?,
+        };
+        let alias = Name::from_ascii(format!("{name}.")).ok().map(|target| RData::CNAME(CNAME(target)));
+        Ok(alias
+            .zip(found)
+            .map(|(alias, records)| self.response(ResponseCode::NoError, [vec![alias], records].concat())))
+    }
+
     async fn find(
         &self,
+        name: &str,
         client: &Client,
         names: &Names,
         leads_here: impl Fn(Ipv6Addr) -> bool,
     ) -> Result<Found, Error> {
         if let Some(kind) = records::kind(self.kind) {
-            let answer = client.query(&self.name, kind).await?;
+            let answer = client.query(name, kind).await?;
             return match answer.outcome() {
                 QueryOutcome::Found => Ok(Some(answer.records.iter().filter_map(|r| records::data(kind, r)).collect())),
                 QueryOutcome::NoSuchName => Ok(None),
-                QueryOutcome::Failed => Err(Error::Unavailable(self.name.clone())),
+                QueryOutcome::Failed => Err(Error::Unavailable(name.to_owned())),
             };
         }
-        let found = names.look_up(client, &self.name, self.kind == RecordType::A).await?;
+        let found = names.look_up(client, name, self.kind == RecordType::A).await?;
         let address = match (self.kind, found.address) {
             (RecordType::A, _) => found.number.and_then(|number| names.numbered(number)).map(IpAddr::V4),
             (RecordType::AAAA, IpAddr::V6(address)) if leads_here(address) => Some(found.address),
             _ => None,
         };
         let data = |address: IpAddr| {
-            names.note(address, &self.name);
+            names.note(address, name);
             match address {
                 IpAddr::V4(address) => RData::A(A(address)),
                 IpAddr::V6(address) => RData::AAAA(AAAA(address)),
@@ -153,8 +208,11 @@ impl<'a> Question<'a> {
         message.metadata.recursion_desired = asked.metadata.recursion_desired;
         message.metadata.recursion_available = true;
         message.queries.clone_from(&asked.queries);
-        let record = |data| Record::from_rdata(asked.queries[0].name().clone(), TTL_S, data);
-        message.answers.extend(records.into_iter().map(record));
+        let mut owner = asked.queries[0].name().clone();
+        for data in records {
+            let next = if let RData::CNAME(target) = &data { target.0.clone() } else { owner.clone() };
+            message.answers.push(Record::from_rdata(std::mem::replace(&mut owner, next), TTL_S, data));
+        }
         if asked.edns.is_some() {
             message.edns.insert(Edns::new()).set_max_payload(DATAGRAM_BYTES_MAX);
         }
@@ -163,6 +221,15 @@ impl<'a> Question<'a> {
         // Without records, it has only what was parsed from the question.
         whole.unwrap_or_else(|| message.truncate().to_vec().unwrap_or_default())
     }
+}
+
+/// The names that an answer's CNAME records lead to, in order.
+pub(crate) fn aliases(answer: &Message) -> Vec<String> {
+    let target = |record: &Record| match &record.data {
+        RData::CNAME(target) => Some(target.0.to_ascii().trim_end_matches('.').to_lowercase()),
+        _ => None,
+    };
+    answer.answers.iter().filter_map(target).take(ALIASES_MAX).collect()
 }
 
 /// Reads the next question from a stream; none if it ends, or stays silent.

@@ -84,6 +84,11 @@ impl Names {
         self.by_address.read().get(&address).map(|(name, _)| name.clone())
     }
 
+    /// Returns true if an address is in the pool, or is the IPv6 address of a name.
+    pub fn is_made_up(&self, address: IpAddr) -> bool {
+        self.is_in_pool(address) || (address.is_ipv6() && self.by_address.read().contains_key(&address))
+    }
+
     /// Returns true if an address is in the pool.
     pub fn is_in_pool(&self, address: IpAddr) -> bool {
         matches!(address, IpAddr::V4(address) if self.pool.contains(&address))

@@ -8,7 +8,10 @@ use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
+use hickory_proto::rr::RecordType;
 use parking_lot::Mutex;
+use selvedge_link::dns::upstream;
+use selvedge_types::name::Host;
 use serde::{Deserialize, Serialize};
 use tokio::io::BufReader;
 use tokio::net::{UnixListener, UnixStream, lookup_host};
@@ -16,10 +19,10 @@ use tokio::time::{sleep, timeout};
 use tracing::debug;
 
 use super::Shared;
-use super::machine::Machine as _;
+use super::machine::{Machine as _, source_for};
 use crate::local::{read, write};
 use crate::os::ThisMachine;
-use crate::{Error, Plea, Report, Status, Step};
+use crate::{Error, Plea, Report, Scope, Status, Step, dns};
 
 /// Questions of one user at a time; further ones are turned away.
 const QUESTIONS_PER_USER_MAX: usize = 16;
@@ -72,18 +75,22 @@ impl Running {
             return Err(odd());
         };
         if steps.iter().all(|step| step.ok) && host.parse::<IpAddr>().is_err() {
-            steps.push(Step::new("resolver", self.resolve(host).await));
+            let is_alias = steps.iter().any(|step| step.step == "alias");
+            steps.push(Step::new("resolver", self.resolve(host, is_alias).await));
         }
         Ok(steps)
     }
 
-    async fn resolve(&self, host: &str) -> Result<String, String> {
+    async fn resolve(&self, host: &str, is_alias: bool) -> Result<String, String> {
         let setup = self.status.machine.clone().unwrap_or_default();
         let found = lookup_host((host, 0)).await.into_iter().flatten().map(|address| address.ip());
         let pool: Option<ipnet::IpNet> = setup.pool.parse().ok();
         match found.min() {
             Some(address) if setup.trusted => Ok(format!("programs get {address} from the trusted network")),
             Some(address) if pool.is_some_and(|pool| pool.contains(&address)) => Ok(format!("programs get {address}")),
+            Some(address) if is_alias && setup.resolver.is_some_and(|how| how == "systemd-resolved") => Err(format!(
+                "programs get {address}, because systemd-resolved asks other name servers: start `client up` with `--all-names`"
+            )),
             Some(address) => Err(format!("programs get {address} from elsewhere: look at /etc/hosts and other VPNs")),
             None if setup.trusted => Err("the trusted network's name servers do not know the name".to_owned()),
             None => Err("programs do not find the name: look at `hosts:` in /etc/nsswitch.conf".to_owned()),
@@ -161,13 +168,46 @@ async fn answer(shared: &Shared, user: u32, question: Question) -> Result<Reply,
         }
         Question::Why { host, port, plea } => shared.client.why(&host, port, plea).await.map(Reply::Why),
         Question::Ping { host, port } => {
-            let mut steps = shared.client.ping(&host, port).await;
+            let alias = private_alias(shared, &host).await;
+            let mut steps = shared.client.ping(alias.as_ref().unwrap_or(&host), port).await;
+            if let Some((alias, at)) = alias.zip(steps.iter().position(|step| step.step == "name")) {
+                steps.insert(at, Step::new("alias", Ok(format!("`{host}` stands for `{alias}`"))));
+            }
             if steps.iter().all(|step| step.ok) {
-                let setup = shared.setup.load();
-                let route = format!("{} leads to {}", setup.pool, setup.device);
-                steps.push(Step::new("route", setup.problem.clone().map_or(Ok(route), Err)));
+                steps.push(Step::new("route", route(shared, host.parse().ok())));
             }
             Ok(Reply::Steps(steps))
         }
+    }
+}
+
+/// The private name that programs reach when they ask for a short name, or for a public alias.
+async fn private_alias(shared: &Shared, host: &str) -> Option<String> {
+    let Ok(Host::Name(name)) = Host::parse(host) else { return None };
+    if shared.client.scope(&name).await != Scope::Public {
+        return None;
+    }
+    let answer = upstream::look_up(&[shared.pool.load().name_server()], &name, RecordType::A).await?;
+    let target = dns::aliases(&answer).pop()?;
+    (shared.client.scope(&target).await != Scope::Public).then_some(target)
+}
+
+/// Where packets to an address go, or those to private names.
+fn route(shared: &Shared, address: Option<IpAddr>) -> Result<String, String> {
+    let setup = shared.setup.load();
+    let Some(address) = address else {
+        return setup.problem.clone().map_or_else(|| Ok(format!("{} leads to {}", setup.pool, setup.device)), Err);
+    };
+    let is_elsewhere = |from: IpAddr| from.is_ipv4() && from != shared.pool.load().own;
+    match shared.routed_host(address) {
+        None if setup.trusted => Ok(format!("{address} is reached directly on this trusted network")),
+        None => Err(format!(
+            "programs reach {address} without a broker: it is on this machine's own network, or is its name server, router, \
+             proxy or broker; use `selvedge client connect`, or give the application a name"
+        )),
+        Some(_) if source_for(address).is_none_or(is_elsewhere) => {
+            Err(format!("another VPN or a routing rule takes {address}"))
+        }
+        Some(_) => setup.problem.clone().map_or_else(|| Ok(format!("{address} leads to {}", setup.device)), Err),
     }
 }

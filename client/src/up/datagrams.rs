@@ -9,7 +9,7 @@ use parking_lot::Mutex;
 use selvedge_proto::frame::Transport;
 use tracing::debug;
 
-use super::{Flow, Shared};
+use super::{CONNECTIONS_MAX, Flow, Shared};
 use crate::udp::{self, Datagrams, Inbox, Post, carry};
 use crate::{Error, Report};
 
@@ -24,7 +24,8 @@ impl Sessions {
         if let Some(session) = sessions.get(&to).filter(|session| !session.is_closed()) {
             return session.deliver(from, payload);
         }
-        let Some(host) = shared.name_of(to.ip()) else { return };
+        let host = shared.pool.load().names.name(to.ip()).or_else(|| shared.routed_host(to.ip()));
+        let Some(host) = host.filter(|_| sessions.len() < CONNECTIONS_MAX) else { return };
         let (post, packets) = udp::inbox();
         post.deliver(from, payload);
         sessions.insert(to, post);

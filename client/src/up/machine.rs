@@ -3,7 +3,7 @@
 use std::io;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 
-use ipnet::Ipv4Net;
+use ipnet::{IpNet, Ipv4Net};
 use selvedge_types::name::is_in_zone;
 
 /// A machine's configuration. All functions block.
@@ -29,10 +29,22 @@ pub(crate) trait Machine: Default + Send + 'static {
 
     /// Makes programs ask `own`, at least about `domains`, and says how. Called again and again, because other software
     /// changes the same settings.
-    fn redirect(&mut self, own: Ipv4Addr, domains: &[String]) -> io::Result<&'static str>;
+    fn redirect(&mut self, own: Ipv4Addr, domains: &Domains) -> io::Result<&'static str>;
+
+    /// Makes exactly these networks lead to the device, besides those of its addresses. The routes end with the device.
+    fn route(&mut self, networks: &[IpNet]) -> io::Result<()>;
 
     /// Undoes `redirect`, even that of an earlier process.
     fn restore(&mut self) -> io::Result<()>;
+}
+
+/// What programs have to ask us about.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct Domains {
+    /// The most important first; an empty one stands for all names.
+    pub(crate) all: Vec<String>,
+    /// Those of them in which names without a dot are looked for.
+    pub(crate) search: Vec<String>,
 }
 
 /// The network that a machine is on.
@@ -42,6 +54,8 @@ pub(crate) struct Network {
     pub(crate) upstreams: Vec<Upstream>,
     /// Routers of the default routes.
     pub(crate) gateways: Vec<IpAddr>,
+    /// The addresses of the other devices, with their networks.
+    pub(crate) addresses: Vec<IpNet>,
 }
 
 /// The name servers of one interface, such as another VPN.
@@ -93,7 +107,7 @@ mod tests {
             is_default,
         };
         let upstreams = vec![upstream(1, &["example"], true), upstream(2, &["corp.example"], false)];
-        let mut network = Network { upstreams, gateways: Vec::new() };
+        let mut network = Network { upstreams, ..Network::default() };
         assert_eq!(network.servers_for("a.corp.example"), network.upstreams[1].servers);
         assert_eq!(network.servers_for("other.test"), network.upstreams[0].servers);
         network.upstreams.push(upstream(3, &[""], false));

@@ -2,9 +2,10 @@
 //!
 //! Programs ask a name server in this process. It gives permitted names addresses that lead to a TUN device, and
 //! forwards all other questions. Connections to those addresses end in a TCP stack in this process, and continue as
-//! sessions.
+//! sessions. So do connections to the networks that the user may reach.
 //!
 //! **Invariant:** a name that the user may not reach does not exist, and its connections are refused.
+//! **Invariant:** only this machine uses the device, even if it routes for others.
 //! **Invariant:** packets and names of others are left alone, and the machine's configuration is restored.
 
 mod control;
@@ -12,17 +13,20 @@ mod datagrams;
 mod keeper;
 pub(crate) mod machine;
 mod packet;
+mod pool;
+mod routes;
 mod stack;
 mod tcp;
 mod trusted;
 
 use std::collections::HashMap;
 use std::io::ErrorKind;
-use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
+use std::net::{IpAddr, Ipv6Addr, SocketAddr};
 use std::sync::Arc;
 
 use arc_swap::ArcSwap;
-use ipnet::{Ipv4Net, Ipv6Net};
+use hickory_proto::op::Message;
+use ipnet::{IpNet, Ipv4Net, Ipv6Net};
 use parking_lot::Mutex;
 use tokio::sync::{Semaphore, mpsc};
 use tokio_util::sync::CancellationToken;
@@ -34,12 +38,13 @@ pub use control::Running;
 pub use keeper::Setup;
 pub use trusted::Trusted;
 
+use crate::dns::Question;
 pub use crate::dns::parse_pool;
-use crate::dns::{Names, Question};
 use crate::os::ThisMachine;
 use crate::{Client, Error, Report};
 use machine::{Machine as _, Network};
 use packet::{Packet, Protocol};
+use pool::{PROBE, Pool};
 
 /// Largest packet. No packet leaves the machine, so large ones cost nothing and carry more.
 const MTU: u16 = 65_000;
@@ -50,11 +55,16 @@ const CONNECTIONS_MAX: usize = 4_096;
 /// DNS questions at a time; further ones are dropped. This also ends a loop with a name server that asks us in turn.
 const QUESTIONS_MAX: usize = 512;
 
+/// The device's address for routed IPv6 networks, on a machine that may have no other.
+const OWN_V6: Ipv6Addr = Ipv6Addr::new(0xfd73, 0x656c, 0x7665, 0, 0, 0, 0, 1);
+
 /// How to set up the machine.
 #[derive(Clone, Debug)]
 pub struct Options {
-    /// Addresses for private names, from [`parse_pool`].
-    pub pool: Ipv4Net,
+    /// Addresses for private names, from [`parse_pool`]; none to take whichever work.
+    pub pool: Option<Ipv4Net>,
+    /// Get all DNS questions, even where the machine could send only those about private names.
+    pub all_names: bool,
     /// Networks on which applications are reached directly.
     pub trusted: Vec<Trusted>,
 }
@@ -65,17 +75,14 @@ type Reporter = Arc<dyn Fn(Report) + Send + Sync>;
 struct Shared {
     client: Client,
     device: AsyncDevice,
-    pool: Ipv4Net,
-    names: Names,
+    pool: ArcSwap<Pool>,
+    /// The networks that lead to the device besides.
+    routed: ArcSwap<Vec<IpNet>>,
     /// The network of the cluster's IPv6 addresses, once one is known.
     network_v6: Mutex<Option<Ipv6Net>>,
     /// The network that the machine is on.
     network: ArcSwap<Network>,
     setup: ArcSwap<Setup>,
-    /// The machine's address on the device.
-    own: Ipv4Addr,
-    /// Our name server.
-    server: Ipv4Addr,
     report: Reporter,
 }
 
@@ -84,11 +91,10 @@ struct Shared {
 /// **Errors:** if the machine does not permit that.
 pub async fn up(
     client: &Client,
-    Options { pool, trusted }: Options,
+    options: Options,
     shutdown: CancellationToken,
     report: impl Fn(Report) + Send + Sync + 'static,
 ) -> Result<(), Error> {
-    let [own, server] = [1, 2].map(|place| Ipv4Addr::from_bits(pool.network().to_bits() + place));
     // Only one process can have the device, so from here on nobody else changes the machine.
     let device = DeviceBuilder::new().name(ThisMachine::DEVICE).mtu(MTU).build_async();
     let device = device.map_err(|error| match error.kind() {
@@ -99,28 +105,22 @@ pub async fn up(
     // First of all: what a killed process has left keeps us from finding the brokers by name.
     let mut machine = ThisMachine::default();
     machine.restore().map_err(|error| Error::Machine(error.to_string()))?;
-    if let Some(route) = ThisMachine::overlap(pool) {
-        return Err(Error::Machine(format!("{pool} is in use ({route}): choose other addresses with `--pool`")));
-    }
-    let addressed = device.set_network_address(own, pool.prefix_len(), None);
-    addressed.map_err(|error| Error::Machine(format!("cannot give the network device an address: {error}")))?;
+    let pool = Pool::on(&device, Pool::candidates::<ThisMachine>(options.pool)?[0])?;
     let shared = Arc::new(Shared {
         client: client.clone(),
         device,
-        pool,
-        names: Names::new(pool),
+        pool: ArcSwap::new(pool),
+        routed: ArcSwap::default(),
         network_v6: Mutex::default(),
         network: ArcSwap::default(),
         setup: ArcSwap::default(),
-        own,
-        server,
         report: Arc::new(report),
     });
     let _control = AbortOnDropHandle::new(tokio::spawn(control::serve(shared.clone())));
     let (stop, restored) = (shutdown.child_token(), CancellationToken::new());
     let keeping = async {
         let _restored = restored.drop_guard_ref();
-        keeper::keep(&shared, machine, trusted, &stop).await
+        keeper::keep(&shared, machine, options, &stop).await
     };
     // Programs get answers for as long as they ask us.
     let serving = async {
@@ -158,11 +158,20 @@ impl Shared {
         let mut buffer = vec![0; usize::from(MTU)];
         loop {
             let length = self.device.recv(&mut buffer).await?;
-            let Some(packet) = Packet::parse(&buffer[..length]) else { continue };
+            let Some(packet) = Packet::parse(&buffer[..length]).filter(|packet| self.is_own(packet.from.ip())) else {
+                continue;
+            };
             let flow = (packet.from, packet.to);
             match packet.protocol {
                 Protocol::Udp(payload) if self.is_name_server(packet.to) => {
-                    let Ok(place) = questions.clone().try_acquire_owned() else { continue };
+                    let Ok(place) = questions.clone().try_acquire_owned() else {
+                        // A burst of questions must not look like a firewall.
+                        if let Some(probe) = Question::parse(payload, false).filter(|question| question.name == PROBE.0)
+                        {
+                            self.send_datagram(flow.1, flow.0, &probe.refusal(PROBE.1)).await;
+                        }
+                        continue;
+                    };
                     let (shared, question) = (self.clone(), payload.to_vec());
                     tokio::spawn(async move {
                         if let Some(answer) = shared.answer(&question, false).await {
@@ -171,7 +180,8 @@ impl Shared {
                         drop(place);
                     });
                 }
-                Protocol::Echo if self.name_of(packet.to.ip()).is_none() => {}
+                // An answer for a real address would claim that its machine is up.
+                Protocol::Echo if self.pool.load().names.name(packet.to.ip()).is_none() => {}
                 Protocol::Echo => stack::answer(&self.device, buffer[..length].to_vec(), flow.1).await?,
                 Protocol::Udp(payload) => datagrams.pass(self, flow, payload),
                 Protocol::Tcp { is_first } => {
@@ -204,15 +214,30 @@ impl Shared {
     /// Answers a DNS question; none if it is malformed.
     async fn answer(&self, question: &[u8], is_stream: bool) -> Option<Vec<u8>> {
         let question = Question::parse(question, is_stream)?;
-        if let Some(answer) = question.answer(&self.client, &self.names, |address| self.leads_here(address)).await {
+        if question.name == PROBE.0 {
+            return Some(question.refusal(PROBE.1));
+        }
+        let (pool, leads_here) = (self.pool.load_full(), |address| self.leads_here(address));
+        if let Some(answer) = question.answer(&self.client, &pool.names, leads_here).await {
             return Some(answer);
         }
         let servers = self.network.load().servers_for(&question.name);
-        Some(question.forward(&servers).await)
+        let answer = question.forward(&servers).await;
+        let Ok(message) = Message::from_vec(&answer) else { return Some(answer) };
+        Some(question.follow_alias(&message, &self.client, &pool.names, leads_here).await.unwrap_or(answer))
     }
 
     fn is_name_server(&self, to: SocketAddr) -> bool {
-        to == SocketAddr::from((self.server, selvedge_link::dns::PORT))
+        to == self.pool.load().name_server()
+    }
+
+    /// Returns true for this machine's addresses. Containers have one after NAT.
+    fn is_own(&self, address: IpAddr) -> bool {
+        let is_of_device = match address {
+            IpAddr::V4(v4) => v4 == self.pool.load().own,
+            IpAddr::V6(v6) => v6 == OWN_V6 || self.network_v6.lock().is_some_and(|network| v6 == first_of(network)),
+        };
+        is_of_device || self.network.load().addresses.iter().any(|own| own.addr() == address)
     }
 
     async fn send_datagram(&self, from: SocketAddr, to: SocketAddr, payload: &[u8]) {
@@ -230,8 +255,7 @@ impl Shared {
         let Ok(network) = Ipv6Net::new(address, 48).map(|network| network.trunc()) else { return false };
         let mut known = self.network_v6.lock();
         if known.is_none() {
-            let own = Ipv6Addr::from_bits(network.network().to_bits() | 1);
-            match self.device.add_address_v6(own, network.prefix_len()) {
+            match self.device.add_address_v6(first_of(network), network.prefix_len()) {
                 Ok(()) => *known = Some(network),
                 Err(error) => debug!(%error, "cannot use IPv6"),
             }
@@ -239,8 +263,12 @@ impl Shared {
         *known == Some(network)
     }
 
-    /// The name that an address stands for.
-    fn name_of(&self, address: IpAddr) -> Option<String> {
-        self.names.name(address)
+    /// The address itself as a host, if its network is routed here.
+    fn routed_host(&self, address: IpAddr) -> Option<String> {
+        self.routed.load().iter().any(|network| network.contains(&address)).then(|| address.to_string())
     }
+}
+
+fn first_of(network: Ipv6Net) -> Ipv6Addr {
+    Ipv6Addr::from_bits(network.network().to_bits() | 1)
 }

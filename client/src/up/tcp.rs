@@ -26,7 +26,8 @@ pub(super) async fn serve(
         let driven = Connection::new(to, first).drive(&shared.device, packets, ours, &broken);
         return tokio::join!(answer_questions(shared, theirs), driven).1;
     }
-    let Ok(Some(host)) = shared.names.find(&shared.client, to.ip()).await else {
+    let name = shared.pool.load_full().names.find(&shared.client, to.ip()).await;
+    let Some(host) = name.ok().flatten().or_else(|| shared.routed_host(to.ip())) else {
         return stack::answer(&shared.device, first, to).await;
     };
     let target = format!("{host}:{}", to.port());

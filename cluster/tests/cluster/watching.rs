@@ -84,7 +84,7 @@ impl Follower {
 }
 
 fn zones(count: usize) -> Body {
-    let zone = |n| spec::Object::Zone(spec::Zone { name: format!("zone{n}.example"), pass: false });
+    let zone = |n| spec::Object::Zone(spec::Zone { name: format!("zone{n}.example"), pass: false, search: false });
     let puts = (0..count).map(|n| ApplyPut::new(zone(n), None)).collect();
     Body::Apply(Apply { puts, ..Apply::default() })
 }

@@ -10,10 +10,12 @@ mod judge;
 mod map;
 mod naming;
 mod program;
+pub mod review;
 mod rules;
 mod suggest;
 #[cfg(test)]
 mod tests;
+mod versions;
 
 pub use flow::{Alert, AlertKind, Flow, Party, Protocol, Report, Side, Verdict};
 pub use hindsight::complete;

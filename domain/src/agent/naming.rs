@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 
+use super::versions::{any_version, plain_name};
 use super::{Flow, Identities, Node, NodeKind, PUBLIC, Party, Program, Side};
 use crate::id::Id;
 use crate::name::is_private;
@@ -116,16 +117,21 @@ fn identity(program: &Program) -> spec::Software {
     let fact = |fact: &str| Vec::from_iter((!fact.is_empty()).then(|| fact.to_owned()));
     let is_packaged = !program.package.is_empty();
     // A path with a star in it would be a pattern.
-    let is_unsafe = WRITABLE.iter().any(|start| program.path.starts_with(start)) || program.path.contains('*');
+    let is_at_home = !program.user.is_empty() && program.path.starts_with(&format!("/home/{}/", program.user));
+    let is_unsafe =
+        (WRITABLE.iter().any(|start| program.path.starts_with(start)) && !is_at_home) || program.path.contains('*');
+    // Whoever can write below a star could otherwise have the identity.
+    let has_owner = !program.user.is_empty() || !program.unit.is_empty();
+    let path = if is_unsafe || !has_owner { program.path.clone() } else { any_version(&program.path) };
     let unit = match program.unit.split_once('@') {
         Some((template, _)) => format!("{template}@*"),
         None => program.unit.clone(),
     };
-    let file = program.path.rsplit('/').next().unwrap_or_default();
+
     spec::Software {
-        name: if is_packaged { program.package.clone() } else { file.to_owned() },
+        name: if is_packaged { program.package.clone() } else { plain_name(&path) },
         packages: fact(&program.package),
-        paths: if is_packaged { Vec::new() } else { fact(&program.path) },
+        paths: if is_packaged { Vec::new() } else { fact(&path) },
         sha256: if is_unsafe && !is_packaged { fact(&program.sha256) } else { Vec::new() },
         units: fact(&unit),
         containers: fact(if program.container.is_empty() { "" } else { "*" }),

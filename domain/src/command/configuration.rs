@@ -48,8 +48,11 @@ impl ApplyPut {
         match &self.object {
             Some(spec::Object::Policy(policy)) => {
                 self.compiled.as_ref().is_some_and(|compiled| crate::policy::reads_login_strength(&compiled.template))
-                    || policy.tests.iter().any(|test| !test.login_method.is_empty() || !test.login_level.is_empty())
+                    || policy.tests.iter().any(|test| {
+                        !test.login_method.is_empty() || !test.login_level.is_empty() || !test.software.is_empty()
+                    })
             }
+            Some(spec::Object::Zone(zone)) => zone.search,
             Some(spec::Object::Segment(it)) => {
                 it.hold_s.is_some() || !it.regions.is_empty() || !it.preferred_regions.is_empty()
             }

@@ -26,7 +26,7 @@ fn samples() -> Vec<Body> {
     };
     let objects = [
         Object::Region(spec::Region { name: text("eu"), latitude: 50.1, longitude: -8.6 }),
-        Object::Zone(spec::Zone { name: text("corp.test"), pass: false }),
+        Object::Zone(spec::Zone { name: text("corp.test"), pass: false, search: false }),
         Object::ConnectorGroup(spec::ConnectorGroup { name: text("eu"), region: text("eu") }),
         Object::SegmentGroup(spec::SegmentGroup { name: text("sales") }),
         Object::Segment(segment),
@@ -294,7 +294,8 @@ fn every_command_survives_a_round_trip() {
 fn commands_that_version_1_lacks_cannot_be_encoded_until_a_later_version_is_in_force() {
     let kind = Body::PutSealingKey(PutSealingKey { public_key: vec![1; 32] });
     let value = Sealed { scope: SecretScope::Brokers as i32, key: 1, bytes: vec![1] };
-    let mut put = ApplyPut::new(Object::Zone(spec::Zone { name: "corp.test".to_owned(), pass: false }), None);
+    let mut put =
+        ApplyPut::new(Object::Zone(spec::Zone { name: "corp.test".to_owned(), pass: false, search: false }), None);
     put.secrets.push(SealedField { field: "token".to_owned(), value });
     let field = Body::Apply(Apply { puts: vec![put], ..Apply::default() });
     let segment = spec::Segment { health_checks: spec::HealthChecks::Never as i32, ..spec::Segment::default() };

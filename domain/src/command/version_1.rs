@@ -503,7 +503,7 @@ structs! {
     RowKey { table: Byte, key: Bytes }
     SetLimit { limit: Place<6>, value: u64 }
     Region { name: String, latitude: f64, longitude: f64 }
-    Zone { name: String } + { pass }
+    Zone { name: String } + { pass, search }
     ConnectorGroup { name: String, region: String }
     SegmentGroup { name: String }
     Segment {

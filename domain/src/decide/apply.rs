@@ -200,7 +200,7 @@ fn put(
             put_row(
                 draft,
                 &domain,
-                |id| rows::Zone { id: Some(id), name: domain.clone(), pass: zone.pass },
+                |id| rows::Zone { id: Some(id), name: domain.clone(), pass: zone.pass, search: zone.search },
                 Event::ZonePut,
                 rows::Zone::id,
             );

@@ -336,7 +336,7 @@ mod tests {
         let read = parse("f.yaml", FILE).unwrap();
         let lines: Vec<usize> = read.iter().map(|(place, _)| place.line).collect();
         assert_eq!(lines, [3, 6, 13]);
-        assert_eq!(read[0].1, Object::Zone(Zone { name: "internal".to_owned(), pass: false }));
+        assert_eq!(read[0].1, Object::Zone(Zone { name: "internal".to_owned(), pass: false, search: false }));
         let Object::Policy(Policy { cedar, .. }) = &read[2].1 else { panic!("{:?}", read[2]) };
         assert_eq!(cedar, "permit(principal,\n  action, resource);\n");
     }

@@ -1,6 +1,6 @@
 //! Expected verdicts that are stored with policies: a change that would break one is not made.
 
-use super::{Claimed, Context, ELSEWHERE, PolicyIndex, Principal, Request, decide};
+use super::{Claimed, Context, ELSEWHERE, PolicyIndex, Principal, Request, TalkPolicies, decide};
 use crate::id::Id;
 use crate::name::Host;
 use crate::rows::{self, Transport, Workload};
@@ -50,13 +50,17 @@ pub fn check_denials(before: &State, after: &State, now_ms: u64) -> Checked {
 
 fn check_tests_of(state: &State, tested: impl Iterator<Item = rows::Policy>, now_ms: u64) -> Checked {
     let mut checked = Checked::default();
-    let mut indexes = None;
+    let (mut indexes, talk) = (None, std::cell::LazyCell::new(|| TalkPolicies::new(state.rows())));
     for policy in tested.filter(|policy| !policy.tests.is_empty()) {
         let (segments, policies) =
             indexes.get_or_insert_with(|| (SegmentIndex::build(state), PolicyIndex::build(state)));
         for expected in &policy.tests {
             let test = format!("policy `{}`: test `{expected}`", policy.name);
-            let why = match verdict(state, segments, policies, expected, now_ms) {
+            let verdict = match expected.software.is_empty() {
+                true => verdict(state, segments, policies, expected, now_ms),
+                false => verdict_on_talk(state, &talk, expected),
+            };
+            let why = match verdict {
                 Ok((allowed, _)) if allowed == expected.allowed => {
                     checked.met += 1;
                     continue;
@@ -141,6 +145,21 @@ fn verdict(
     Ok((verdict.allowed, verdict.reason.to_string()))
 }
 
+fn verdict_on_talk(state: &State, policies: &TalkPolicies, expected: &Expected) -> Result<(bool, String), Problem> {
+    let Expected { software, to, allowed, .. } = expected.clone();
+    if *expected != (Expected { software, to, allowed, ..Expected::default() }) {
+        return Err(Problem::Wrong("`software` goes only with `to` and `allowed`".to_owned()));
+    }
+    let wrong = || Problem::Wrong("`to` must be `SOFTWARE:PORT`, or `SOFTWARE:PORT/udp`".to_owned());
+    let (to, port, transport) = split(&expected.to).ok_or_else(wrong)?;
+    let id = |name: &str| {
+        let found = state.find::<rows::Software>(IndexKey::name(name)).map(|row| row.id());
+        found.ok_or_else(|| Problem::Wrong(format!("software `{name}` does not exist")))
+    };
+    let talk = policies.decide(&[id(&expected.software)?], &[id(to)?], transport, port);
+    Ok((talk.allowed, talk.why()))
+}
+
 /// Adds somebody to the state who is in these groups and no other.
 fn member(state: &mut State, groups: &[String]) -> Result<Id, Problem> {
     let mut numbers = Vec::new();
@@ -163,19 +182,24 @@ fn member(state: &mut State, groups: &[String]) -> Result<Id, Problem> {
 }
 
 fn endpoint(text: &str) -> Option<Endpoint> {
+    let (host, port, transport) = split(text)?;
+    Some(Endpoint { host: Host::parse(host.trim_matches(['[', ']'])).ok()?, port, transport })
+}
+
+/// Splits `NAME:PORT` or `NAME:PORT/udp`.
+fn split(text: &str) -> Option<(&str, u16, Transport)> {
     let (text, transport) = match text.strip_suffix("/udp") {
         Some(text) => (text, Transport::Udp),
         None => (text, Transport::Tcp),
     };
-    let (host, port) = text.rsplit_once(':')?;
-    let host = Host::parse(host.trim_matches(['[', ']'])).ok()?;
-    Some(Endpoint { host, port: port.parse().ok().filter(|port| *port != 0)?, transport })
+    let (name, port) = text.rsplit_once(':')?;
+    Some((name, port.parse().ok().filter(|port| *port != 0)?, transport))
 }
 
 impl std::fmt::Display for Expected {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         let who = match (self.user.as_str(), self.workload.as_str()) {
-            ("", "") => self.groups.join("+"),
+            ("", "") => self.groups.join("+") + &self.software,
             (user, workload) => format!("{user}{workload}"),
         };
         write!(f, "{who} to {}", self.to)

@@ -44,6 +44,17 @@ pub struct Talk {
     pub guarding: Vec<Id>,
 }
 
+impl Talk {
+    /// The reason for the verdict, in words.
+    pub fn why(&self) -> String {
+        match self.deciding.first() {
+            Some(policy) if self.allowed => format!("policy `{}` permits it", policy.name),
+            Some(policy) => format!("policy `{}` forbids it", policy.name),
+            None => "no policy permits it".to_owned(),
+        }
+    }
+}
+
 impl TalkPolicies {
     /// Takes those of the policies that are about `talk`.
     pub fn new(policies: impl IntoIterator<Item = rows::Policy>) -> Self {

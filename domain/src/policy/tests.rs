@@ -49,7 +49,7 @@ impl Company {
         company.put(&rows::Workload { id: Some(BILLING), name: "billing".into(), ..Default::default() });
         company.put(&rows::Device { id: Some(LAPTOP), user: Some(ALICE), name: "laptop".into(), ..Default::default() });
         company.put(&rows::SegmentGroup { id: Some(OFFICE), name: "office".into() });
-        company.put(&rows::Zone { id: Some(id(9)), name: "internal".into(), pass: false });
+        company.put(&rows::Zone { id: Some(id(9)), name: "internal".into(), pass: false, search: false });
         company.put(&segment(CRM, "crm", "crm.internal", true, vec![OFFICE]));
         company.put(&segment(WILD, "wild", "*.internal", true, vec![]));
         company

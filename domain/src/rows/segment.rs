@@ -18,6 +18,9 @@ pub struct Zone {
     /// Names that the caller cannot reach through a broker are left to the caller's other name servers.
     #[prost(bool, tag = "3")]
     pub pass: bool,
+    /// Names without a dot are looked for here.
+    #[prost(bool, tag = "4")]
+    pub search: bool,
 }
 by_id!(Zone, Table::Zone, |r| vec![IndexKey::name(&r.name)]);
 

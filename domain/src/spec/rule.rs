@@ -220,6 +220,10 @@ pub struct Expected {
     #[serde(default, deserialize_with = "some", skip_serializing_if = "is_default")]
     #[prost(string, repeated, tag = "14")]
     pub login_level: Vec<String>,
+    /// Instead of `user`: a program that is this software and no other. `to` then names software too: `postgres:5432`.
+    #[serde(default, skip_serializing_if = "is_default")]
+    #[prost(string, tag = "15")]
+    pub software: String,
 }
 
 /// Refuses an empty list: without its restriction, a rule would concern everybody or everything.

@@ -385,7 +385,7 @@ fn objects(a: usize, b: usize, c: usize, flag: bool) -> Apply {
         7 => Object::Group(spec::Group { name: name.clone(), users: vec![NAMES[b].to_owned()] }),
         0 => Object::Region(region(&name)),
         6 => Object::Policy(policy(a, b, flag)),
-        1 => Object::Zone(spec::Zone { name: format!("z{a}.internal"), pass: false }),
+        1 => Object::Zone(spec::Zone { name: format!("z{a}.internal"), pass: false, search: false }),
         2 => Object::SegmentGroup(spec::SegmentGroup { name: name.clone() }),
         3 => Object::Segment(spec::Segment {
             name: name.clone(),

@@ -38,6 +38,11 @@ pub trait Role: Send + Sync + 'static {
     /// a restart does not bring back a broker, and interrupts what does work.
     const START_WAIT: Duration = Duration::from_secs(60);
 
+    /// [`Self::START_WAIT`], unless that depends on the state.
+    fn start_wait(&self) -> Duration {
+        Self::START_WAIT
+    }
+
     /// Why the service is not ready; `None` if it is.
     fn trouble(&self) -> Option<String>;
 
@@ -127,7 +132,7 @@ impl Service {
         };
         tokio::select! {
             () = serve_health => {}
-            () = systemd::report(&trouble, R::START_WAIT) => {}
+            () = systemd::report(&trouble, role.start_wait()) => {}
             () = self.follow_reloads(role) => {}
             () = self.drained(&**role) => {}
             () = self.signals.stop.cancelled() => info!(open = role.open(), "stopping at once: cutting what is still open"),

@@ -9,8 +9,15 @@ use crate::journal::KINDS;
 /// Kinds that are sent only to receivers that name them: they serve this cluster's own analyses.
 const INTERNAL: [&str; 1] = ["decision.inputs"];
 /// Kinds about someone who got what they asked for, and about someone who did not.
-const ALLOWED: [&str; 6] =
-    ["session.open", "session.move", "session.traffic", "session.close", "session.lost", "flow.passed"];
+const ALLOWED: [&str; 7] = [
+    "session.open",
+    "session.move",
+    "session.traffic",
+    "session.close",
+    "session.lost",
+    "name.forwarded",
+    "flow.passed",
+];
 const DENIED: [&str; 5] = ["session.denied", "session.denials", "name.unknown", "edge.strangers", "flow.denied"];
 
 /// A receiver's filter.

@@ -12,7 +12,7 @@ use rustls::pki_types::pem::PemObject as _;
 use rustls::pki_types::{PrivateKeyDer, ServerName};
 use selvedge_broker_core::authorities;
 use selvedge_domain::spec::Receiver;
-use selvedge_proto::http_client;
+use selvedge_proto::{http_client, outbound};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::net::TcpStream;
 use tokio::time::timeout;
@@ -73,22 +73,27 @@ impl Dialer {
     }
 
     /// Prepares an HTTP client that connects to `host:port` as [`Dialer::dial`] does; and the origin to use in its URLs.
-    pub(super) fn http_client(&self, address: &str) -> (reqwest::ClientBuilder, String) {
-        let Some(tls) = &self.tls else { return (http_client::plain(), format!("http://{address}")) };
-        let client = http_client::direct(ClientConfig::clone(tls.config()));
-        match (&self.name, address.rsplit_once(':')) {
+    pub(super) async fn http_client(&self, address: &str) -> Result<(reqwest::ClientBuilder, String), Error> {
+        let (client, scheme) = match &self.tls {
+            Some(tls) => (http_client::direct(ClientConfig::clone(tls.config())), "https"),
+            None => (http_client::plain(), "http"),
+        };
+        if let Some(proxy) = outbound::proxy_for(address).await? {
+            return Ok((proxy.apply(client).map_err(io::Error::other)?, format!("{scheme}://{address}")));
+        }
+        Ok(match (&self.name, address.rsplit_once(':')) {
             // The handshake announces the name in the URL.
             (Some(ServerName::DnsName(name)), Some((_, port))) => {
                 (client.dns_resolver(AtHost(address.to_owned())), format!("https://{}:{port}", name.as_ref()))
             }
-            _ => (client, format!("https://{address}")),
-        }
+            _ => (client, format!("{scheme}://{address}")),
+        })
     }
 
     /// Connects to `host:port`.
     pub(super) async fn dial(&self, address: &str) -> Result<Stream, Error> {
-        let socket = timeout(IO_TIMEOUT, TcpStream::connect(address)).await.map_err(|_| Error::Timeout)??;
-        socket.set_nodelay(true)?;
+        let socket =
+            timeout(IO_TIMEOUT, outbound::tcp(address, 2 * IO_TIMEOUT)).await.map_err(|_| Error::Timeout)??.stream;
         let Some(tls) = &self.tls else { return Ok(Stream::Plain(socket)) };
         let name = match &self.name {
             Some(name) => name.clone(),

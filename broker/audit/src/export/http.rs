@@ -59,7 +59,7 @@ impl Http {
         }
         // A receiver counts as connected only if it can be reached, even while there is nothing to send.
         drop(dialer.dial(address).await?);
-        let (client, origin) = dialer.http_client(address);
+        let (client, origin) = dialer.http_client(address).await?;
         let client = client.http1_only().default_headers(all).connect_timeout(IO_TIMEOUT).timeout(REQUEST_TIMEOUT);
         let client = client.tcp_user_timeout(REQUEST_TIMEOUT);
         Ok(Self { client: client.build().map_err(failure)?, origin, cookies: BTreeMap::new(), not_before: None })

@@ -44,6 +44,9 @@ pub enum Record {
     /// A name in a configured zone that matches no segment.
     #[serde(rename = "name.unknown")]
     NameUnknown(NameUnknown),
+    /// A gateway has passed a workload's question about a name to other name servers.
+    #[serde(rename = "name.forwarded")]
+    NameForwarded(NameUnknown),
     /// Connections that an agent let pass.
     #[serde(rename = "flow.passed")]
     FlowPassed(Box<AgentFlow>),
@@ -77,7 +80,7 @@ pub enum Record {
 }
 
 /// All kinds of records, and `seal`, which only receivers get.
-pub const KINDS: [&str; 19] = [
+pub const KINDS: [&str; 20] = [
     "session.open",
     "session.move",
     "session.traffic",
@@ -86,6 +89,7 @@ pub const KINDS: [&str; 19] = [
     "session.denials",
     "session.lost",
     "name.unknown",
+    "name.forwarded",
     "flow.passed",
     "flow.denied",
     "agent.alert",
@@ -111,6 +115,7 @@ impl Record {
             Self::SessionDenials(_) => "session.denials",
             Self::SessionLost(_) => "session.lost",
             Self::NameUnknown(_) => "name.unknown",
+            Self::NameForwarded(_) => "name.forwarded",
             Self::FlowPassed(_) => "flow.passed",
             Self::FlowDenied(_) => "flow.denied",
             Self::AgentAlert(_) => "agent.alert",
@@ -418,7 +423,7 @@ pub struct SessionLost {
     pub stream: String,
 }
 
-/// A name in a configured zone that matches no segment.
+/// A question about a name that no private segment has.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct NameUnknown {
     /// Who asked.

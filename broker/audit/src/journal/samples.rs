@@ -156,7 +156,8 @@ pub fn samples(now_ms: u64) -> Vec<Record> {
             targets: vec![text("test.selvedge.invalid:443")],
         })),
         Record::SessionLost(Box::new(SessionLost { session, about: Some(about), stream: stream.clone() })),
-        Record::NameUnknown(NameUnknown { party, host: text("unknown.selvedge.invalid") }),
+        Record::NameUnknown(NameUnknown { party: party.clone(), host: text("unknown.selvedge.invalid") }),
+        Record::NameForwarded(NameUnknown { party, host: text("public.selvedge.invalid") }),
         Record::FlowPassed(flow(Verdict::Allowed)),
         Record::FlowDenied(flow(Verdict::Denied)),
         Record::AgentAlert(Box::new(AgentAlert {

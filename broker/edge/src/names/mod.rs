@@ -1,4 +1,7 @@
 //! Which private names exist for a caller, and their records.
 
+pub(crate) mod exists;
+pub(crate) mod forward;
 pub(crate) mod query;
+pub(crate) mod reachable;
 pub(crate) mod resolve;

@@ -77,7 +77,7 @@ pub(crate) async fn answer(edge: Arc<Edge>, end: Arc<End>, ask: Query) {
         resolve::await_report(&edge, &end, subjects(&ask.name)).await;
         look_up(&edge, caller, &ask).await.unwrap_or(no_such_name)
     } else {
-        QueryAnswer::default()
+        QueryAnswer { busy: true, ..QueryAnswer::default() }
     };
     metrics::query(match answer.outcome() {
         QueryOutcome::Found => "found",
@@ -93,6 +93,9 @@ pub(crate) async fn answer(edge: Arc<Edge>, end: Arc<End>, ask: Query) {
 /// `None` if the name does not exist for the caller.
 async fn look_up(edge: &Edge, caller: Option<Caller>, ask: &Query) -> Option<QueryAnswer> {
     let Host::Name(name) = Host::parse(&ask.name).ok()? else { return None };
+    if ask.r#type() == RecordType::A {
+        return None;
+    }
     let caller = &edge.asker(caller?, subjects(&name));
     let connectors = {
         let state = valid_state(edge, caller)?;
@@ -111,7 +114,7 @@ async fn look_up(edge: &Edge, caller: Option<Caller>, ask: &Query) -> Option<Que
             break;
         }
     }
-    let mut answer = answer?;
+    let mut answer = QueryAnswer { busy: false, ..answer? };
     let state = valid_state(edge, caller)?;
     answer.records.truncate(if ask.r#type() == RecordType::Ptr { POINTERS_MAX } else { RECORDS_MAX });
     answer.records.retain(|record| is_visible(edge, &state, caller, ask, record));
@@ -153,7 +156,7 @@ fn is_visible(edge: &Edge, state: &State, caller: &Caller, ask: &Query, record: 
     }
 }
 
-async fn ask_connector(edge: &Edge, connector: Id, query: Query) -> Option<QueryAnswer> {
+pub(super) async fn ask_connector(edge: &Edge, connector: Id, query: Query) -> Option<QueryAnswer> {
     match edge.routing.via(connector)? {
         Via::Here => ask_here(edge, connector, query).await,
         Via::Broker(node) => {

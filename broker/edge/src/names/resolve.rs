@@ -45,9 +45,14 @@ pub(crate) async fn resolve(edge: Arc<Edge>, end: Arc<End>, ask: Resolve) {
     let caller = caller.filter(|_| is_within).map(|caller| edge.asker(caller, Host::parse(&host)));
     await_report(&edge, &end, Host::parse(&host).ok().filter(|_| is_within)).await;
     let mut answer = ResolveAnswer { request: ask.request, busy: !is_within, ..ResolveAnswer::default() };
-    if let Some(caller) = caller
-        && let Some((address, port)) = address(&edge, &caller, &host, ask.wants_number)
-    {
+    let mut found = caller.and_then(|caller| Some((address(&edge, &caller, &host, ask.wants_number)?, caller)));
+    // A name that has a number has existed, and a connection to it finds out more.
+    if let (Some(((.., groups), _)), Ok(host), 0) = (&found, Host::parse(&host), ask.number) {
+        let exists = edge.exists(&host, groups).await;
+        answer.busy = exists.is_none();
+        found = found.filter(|_| exists == Some(true));
+    }
+    if let Some(((address, port, _), caller)) = found {
         let number = if ask.wants_number { number(&edge, &caller, &host).await } else { None };
         let host = if ask.number == 0 { String::new() } else { host };
         answer = ResolveAnswer { address, number: number.map_or(0, |number| number + 1), port, host, ..answer };
@@ -68,12 +73,18 @@ pub(super) async fn await_report(edge: &Edge, end: &End, hosts: impl IntoIterato
 
 /// Counts a question about a name against the caller's limit.
 pub(crate) fn is_within_limit(edge: &Edge, end: &End, caller: Option<&Caller>, now: Instant) -> bool {
-    let is_resolver = caller
-        .filter(|caller| caller.behind.is_some())
-        .is_some_and(|caller| caller.resolver_of(&edge.decider.indexes(&edge.ground.state())).is_some());
-    let per_second = edge.limits().resolves_per_second.saturating_mul(if is_resolver { RESOLVER_SHARES } else { 1 });
-    let taken = end.resolves.take(edge.account(caller), now, per_second);
+    let taken = end.resolves.take(edge.account(caller), now, edge.resolves_per_second(caller));
     taken.inspect_err(|_| metrics::limited("resolves")).is_ok()
+}
+
+impl Edge {
+    /// How often a caller may ask about names.
+    pub(super) fn resolves_per_second(&self, caller: Option<&Caller>) -> u32 {
+        let is_resolver = caller
+            .filter(|caller| caller.behind.is_some())
+            .is_some_and(|caller| caller.resolver_of(&self.decider.indexes(&self.ground.state())).is_some());
+        self.limits().resolves_per_second.saturating_mul(if is_resolver { RESOLVER_SHARES } else { 1 })
+    }
 }
 
 /// The number of a name's IPv4 address, which it gets if it has none. Keeps it for as long as somebody asks for it.
@@ -92,8 +103,8 @@ async fn number(edge: &Edge, caller: &Caller, host: &str) -> Option<u32> {
     find().map(|row| row.number)
 }
 
-/// The address of a name, and the first TCP port that the caller may use there.
-fn address(edge: &Arc<Edge>, caller: &Caller, host: &str, wants_number: bool) -> Option<(Vec<u8>, u32)> {
+/// The address of a name, the first TCP port that the caller may use there, and the connector groups that serve it.
+fn address(edge: &Arc<Edge>, caller: &Caller, host: &str, wants_number: bool) -> Option<(Vec<u8>, u32, Vec<Id>)> {
     let state = edge.ground.state();
     let host = Host::parse(host).ok()?;
     let Host::Name(name) = &host else { return None };
@@ -119,7 +130,7 @@ fn address(edge: &Arc<Edge>, caller: &Caller, host: &str, wants_number: bool) ->
     }
     let cluster = state.cluster().map(|row| row.cluster_id).unwrap_or_default();
     let tcp = reach.allowed.iter().find(|(range, _)| range.transport() == Transport::Tcp);
-    Some((synthetic(&cluster, name).octets().to_vec(), tcp.map_or(0, |(range, _)| range.first)))
+    Some((synthetic(&cluster, name).octets().to_vec(), tcp.map_or(0, |(range, _)| range.first), groups))
 }
 
 /// Records a lookup like a connection to the segment's first port: a workload behind a gateway gets no further than this.
@@ -231,6 +242,7 @@ pub(crate) async fn explain(edge: Arc<Edge>, end: Arc<End>, ask: Why) {
         first_report::await_report(&edge, &end, |_| true).await;
         match requested(&edge, &end, &ask).await {
             Some(answer) => answer,
+            None if is_missing(&edge, &end, &ask.host).await => MISSING.to_owned(),
             None => why(&edge, &end, &ask),
         }
     } else {
@@ -238,6 +250,17 @@ pub(crate) async fn explain(edge: Arc<Edge>, end: Arc<End>, ask: Why) {
     };
     tokio::time::sleep_until((begun + REFUSAL_FLOOR).into()).await;
     end.send(Out::WhyAnswer(WhyAnswer { request: ask.request, text }));
+}
+
+/// Returns true if the user could use a name, but it does not exist.
+async fn is_missing(edge: &Edge, end: &End, host: &str) -> bool {
+    let (Some(caller), Ok(host)) = (&end.caller, Host::parse(host)) else { return false };
+    if !edge.ground.lease_open() || caller.check(&edge.ground.state(), edge.ground.now_ms()).is_err() {
+        return false;
+    }
+    let reach = reach(edge, &edge.ground.state(), caller, &host);
+    let groups: Vec<Id> = reach.segments().flat_map(|segment| segment.connector_groups.clone()).collect();
+    edge.exists(&host, &groups).await == Some(false)
 }
 
 /// Requests the approval that access lacks, if the user wants that. `None` if it lacks something else.
@@ -288,6 +311,8 @@ fn why(edge: &Edge, end: &End, ask: &Why) -> String {
         "you may use it, but no connector can reach it now".into()
     }
 }
+
+const MISSING: &str = "you may use names like it, but this one does not exist: its connectors cannot resolve it";
 
 /// The answer for denied and unknown targets.
 const NOT_AVAILABLE: &str = "no such application is available to you; if it should be, run \

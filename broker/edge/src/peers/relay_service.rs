@@ -89,7 +89,8 @@ impl relay_server::Relay for RelayService {
         let QueryRequest { connector, query, .. } = request.into_inner();
         let connector: Id = connector.parse().map_err(|_| Status::invalid_argument("connector"))?;
         let query = query.ok_or_else(|| Status::invalid_argument("query"))?;
-        Ok(Response::new(query::ask_here(edge, connector, query).await.unwrap_or_default()))
+        let unanswered = QueryAnswer { busy: true, ..QueryAnswer::default() };
+        Ok(Response::new(query::ask_here(edge, connector, query).await.unwrap_or(unanswered)))
     }
 
     async fn exchange(&self, request: Request<SoftState>) -> Result<Response<SoftState>, Status> {

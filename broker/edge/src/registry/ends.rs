@@ -78,6 +78,9 @@ pub(crate) struct End {
     pub(crate) opens: Buckets,
     pub(crate) moves: Buckets,
     pub(crate) resolves: Buckets,
+    pub(crate) forwards: Buckets,
+    /// Why a machine says that it cannot do its work; empty if it can.
+    pub(crate) trouble: Mutex<String>,
     /// A gateway's sessions that are over, but whose byte counts it has not reported yet.
     pub(crate) totals_due: Mutex<BTreeMap<u128, Arc<Session>>>,
     why: OnceLock<&'static str>,
@@ -116,6 +119,8 @@ impl End {
             opens: Buckets::default(),
             moves: Buckets::default(),
             resolves: Buckets::default(),
+            forwards: Buckets::default(),
+            trouble: Mutex::default(),
             totals_due: Mutex::default(),
             why: OnceLock::new(),
             out,
@@ -295,11 +300,22 @@ impl Ends {
         self.attached.read().get(&end.slot()).cloned()
     }
 
+    /// The stream with which the same process has replaced this one.
+    pub(crate) fn successor(&self, end: &End) -> Option<Arc<End>> {
+        self.current(end).filter(|next| next.instance == end.instance && !next.closed.is_cancelled())
+    }
+
     /// The attached connectors, gateways, agents and portals.
     pub(crate) fn machines(&self) -> Vec<Machine> {
         let machine = |end: &Arc<End>| {
             let (machine, rules) = (end.machine.get()?.clone(), end.rules.lock());
-            Some(Machine { rules: rules.enforced.map(told::position), rules_too_large: rules.is_too_large, ..machine })
+            let trouble = end.trouble.lock().clone();
+            Some(Machine {
+                trouble,
+                rules: rules.enforced.map(told::position),
+                rules_too_large: rules.is_too_large,
+                ..machine
+            })
         };
         self.all().iter().filter_map(machine).collect()
     }

@@ -12,7 +12,7 @@ use selvedge_proto::control::from_end::Message as In;
 use selvedge_proto::control::{
     self as wire, FromBroker, FromEnd, Hello, LeaseLeft, Ping, Pong, Renewed, Upgrade, control_server,
 };
-use selvedge_proto::feature::{DIALLED_ADDRESS, RESUME, RULES_IN_PARTS, STAYS_ATTACHED};
+use selvedge_proto::feature::{DIALLED_ADDRESS, KEEPS_DIRECT, RESUME, RULES_IN_PARTS, STAYS_ATTACHED};
 use selvedge_proto::frame::SessionCode;
 use selvedge_proto::identity::Kind;
 use selvedge_proto::relay::Machine;
@@ -24,7 +24,7 @@ use super::push;
 use super::stream::Attached;
 use crate::caller::standing::{Caller, Login};
 use crate::limits::HELLO_TIMEOUT;
-use crate::names::{query, resolve};
+use crate::names::{forward, query, resolve};
 use crate::registry::ends::{CONTROL_QUEUE_MAX, End, GATEWAY_QUEUE_MAX, Refused};
 use crate::roles::{agents, portals, posture};
 use crate::session::{dial, egress, keep, lease, opens, silence};
@@ -43,6 +43,8 @@ const LINGER: Duration = Duration::from_millis(500);
 pub(crate) const RENEWAL_INTERVAL_MIN: Duration = Duration::from_secs(600);
 /// Maximum length of the build that a machine reports; the rest is dropped.
 const BUILD_CHARS_MAX: usize = 64;
+/// The same for its way and its trouble.
+const TEXT_CHARS_MAX: usize = 256;
 /// Maximum size of a certificate request in bytes.
 const CSR_BYTES_MAX: usize = 8 * 1024;
 
@@ -141,7 +143,8 @@ async fn greet(
             build: printable_build(&hello.build),
             address: attached.source.ip().to_canonical().to_string(),
             certificate_ends_ms: end.peer.not_after_ms,
-            features: [DIALLED_ADDRESS, RULES_IN_PARTS, STAYS_ATTACHED]
+            way: printable(&hello.way, TEXT_CHARS_MAX),
+            features: [DIALLED_ADDRESS, KEEPS_DIRECT, RULES_IN_PARTS, STAYS_ATTACHED]
                 .map(str::to_owned)
                 .into_iter()
                 .filter(|known| hello.features.contains(known))
@@ -179,7 +182,11 @@ async fn greet(
 
 /// Makes a reported build safe to show in a terminal, and small enough to send to every broker each second.
 fn printable_build(reported: &str) -> String {
-    reported.chars().take(BUILD_CHARS_MAX).map(|c| if c == ' ' || c.is_ascii_graphic() { c } else { '?' }).collect()
+    printable(reported, BUILD_CHARS_MAX)
+}
+
+fn printable(reported: &str, chars_max: usize) -> String {
+    reported.chars().take(chars_max).map(|c| if c == ' ' || c.is_ascii_graphic() { c } else { '?' }).collect()
 }
 
 fn own_hello(edge: &Edge, state: &State, stream: u64) -> Hello {
@@ -192,7 +199,7 @@ fn own_hello(edge: &Edge, state: &State, stream: u64) -> Hello {
         stream,
         node: edge.ground.node(),
         name: edge.name.clone(),
-        features: vec![RESUME.to_owned()],
+        features: vec![RESUME.to_owned(), KEEPS_DIRECT.to_owned()],
         uptime_ms: edge.started.elapsed().as_millis() as u64,
         ..Hello::default()
     }
@@ -323,6 +330,10 @@ fn take(edge: &Arc<Edge>, end: &Arc<End>, message: In) {
         In::QueryAnswer(answer) if is_connector => edge.queries.answered(end.subject, answer),
         In::Open(open) if is_caller || is_portal => opens::open(edge, end, open),
         In::Egress(ask) if is_gateway => egress::ask(edge, end, ask),
+        In::Forward(ask) if is_gateway => {
+            tokio::spawn(forward::answer(edge.clone(), end.clone(), ask));
+        }
+        In::Trouble(trouble) => *end.trouble.lock() = printable(&trouble.text, TEXT_CHARS_MAX),
         In::Why(ask) if is_caller => {
             tokio::spawn(resolve::explain(edge.clone(), end.clone(), ask));
         }
@@ -365,6 +376,7 @@ fn take(edge: &Arc<Edge>, end: &Arc<End>, message: In) {
         | In::QueryAnswer(_)
         | In::Open(_)
         | In::Egress(_)
+        | In::Forward(_)
         | In::Why(_)
         | In::TicketsWanted(_)
         | In::HostReport(_)

@@ -181,6 +181,7 @@ impl Connection {
             edge.strangers.count(from.ip(), "handshake");
             return None;
         };
+        edge.reached.now();
         let subject = fit(&edge, &peer).await;
         if let Err(unfit) = subject {
             edge.strangers.count(from.ip(), unfit.as_str());

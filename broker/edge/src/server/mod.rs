@@ -4,5 +4,6 @@ pub(crate) mod control;
 pub mod knock;
 pub(crate) mod listener;
 pub mod push;
+pub(crate) mod reached;
 pub(crate) mod strangers;
 pub(crate) mod stream;

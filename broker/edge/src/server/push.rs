@@ -1,6 +1,5 @@
 //! What ends are sent without asking: brokers, zones, knock keys, targets, rules.
 
-use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -19,19 +18,13 @@ use selvedge_proto::identity::Kind;
 use tokio_util::sync::CancellationToken;
 
 use super::knock;
-use crate::names::resolve;
+use crate::names::reachable::{self, Reachable};
 use crate::registry::ends::End;
 use crate::roles::{agents, portals, posture};
 use crate::{Edge, told};
 
-/// Maximum number of names outside the zones that one end is sent.
-pub const NAMES_TOLD_MAX: usize = 1_000;
-/// How often the names of a gateway are determined again, in case a permit depends on the time.
-const GATEWAY_NAMES_MS: u64 = 60_000;
 /// Maximum number of targets that one connector is told to check.
 pub const TARGETS_TOLD_MAX: usize = 1_000;
-/// Maximum number of ports per range that a connector is told to check.
-const PORTS_OF_RANGE_MAX: u32 = 16;
 /// How often a list is signed again, so that ends see that it is current.
 const LIST_INTERVAL: Duration = Duration::from_secs(600);
 /// Pause after a change of the brokers, so that changes in quick succession are sent together.
@@ -114,20 +107,14 @@ pub(crate) async fn keep_list(edge: Arc<Edge>, stop: CancellationToken) {
 pub(crate) struct Told {
     keys: Option<(Vec<u8>, u64)>,
     revision: Option<(u64, Vec<u8>, Option<Standing>)>,
-    names: Names,
+    reachable: Reachable,
+    /// When the passing of time could change that, in milliseconds of cluster time; 0 until it has been determined.
+    reachable_until_ms: u64,
     login: Option<LoginStatus>,
     /// Policy revision, and number and time of the device's last report.
     posture: Option<(u64, u64, u64)>,
     rules: Option<Arc<SiteRules>>,
     settings: Option<portals::Sent>,
-}
-
-/// Exact names that an end may use, outside the zones or in those that are set to `pass`.
-#[derive(Default)]
-struct Names {
-    names: Vec<String>,
-    /// When the passing of time could change them, in milliseconds of cluster time; 0 until they have been determined.
-    good_until_ms: u64,
 }
 
 impl Told {
@@ -144,12 +131,11 @@ impl Told {
 
     /// Sends the names again if the passing of time has changed them: a permit may apply from 9:00 on.
     pub(crate) fn refresh_names(&mut self, edge: &Edge, end: &End) {
-        if (1..=edge.ground.now_ms()).contains(&self.names.good_until_ms) {
+        if (1..=edge.ground.now_ms()).contains(&self.reachable_until_ms) {
             let state = edge.ground.state();
-            let now = names(edge, end, &state);
-            let changed = now.names != self.names.names;
-            self.names = now;
-            if changed {
+            let (now, until_ms) = reachable::of(edge, end, &state);
+            self.reachable_until_ms = until_ms;
+            if std::mem::replace(&mut self.reachable, now) != self.reachable {
                 self.send_zones(end, &state);
             }
         }
@@ -200,7 +186,9 @@ impl Told {
     fn send_zones(&self, end: &End, state: &State) {
         let zones = state.rows::<Zone>().map(|zone| zone.name).collect();
         let pass = state.rows::<Zone>().filter(|zone| zone.pass).map(|zone| zone.name).collect();
-        end.send(Out::Zones(Zones { zones, names: self.names.names.clone(), pass }));
+        let search = state.rows::<Zone>().filter(|zone| zone.search).map(|zone| zone.name).collect();
+        let Reachable { names, wildcards, networks } = self.reachable.clone();
+        end.send(Out::Zones(Zones { zones, names, pass, wildcards, networks, search }));
     }
 
     /// Sends zones and names, or targets, if the policy set or the end's own row has changed.
@@ -218,7 +206,7 @@ impl Told {
         if end.kind() == Kind::Connector {
             end.send(Out::Targets(targets(state, end.subject)));
         } else if !matches!(end.kind(), Kind::Agent | Kind::Web) {
-            self.names = names(edge, end, state);
+            (self.reachable, self.reachable_until_ms) = reachable::of(edge, end, state);
             self.send_zones(end, state);
         }
     }
@@ -243,39 +231,8 @@ fn encoded<R: rows::Row>(row: Option<R>) -> Vec<u8> {
     row.map(|row| row.encode_to_vec()).unwrap_or_default()
 }
 
-fn names(edge: &Edge, end: &End, state: &State) -> Names {
-    let mut good_until_ms = u64::MAX;
-    let Some(caller) = &end.caller else { return Names { names: Vec::new(), good_until_ms } };
-    let indexes = edge.decider.indexes(state);
-    let hosts: BTreeSet<String> = state
-        .rows::<Segment>()
-        .filter(|segment| !segment.internet)
-        .flat_map(|segment| segment.hosts)
-        .filter_map(|host| match Pattern::parse(&host) {
-            Ok(Pattern::Exact(name)) => Some(name),
-            _ => None,
-        })
-        .filter(|name| {
-            let host = selvedge_domain::name::Host::Name(name.clone());
-            !indexes.segments.in_zone(&host) || indexes.segments.passes(&host)
-        })
-        .take(NAMES_TOLD_MAX)
-        .collect();
-    let may_use = |name: &String| {
-        let host = selvedge_domain::name::Host::Name(name.clone());
-        if caller.behind.is_some() {
-            good_until_ms = edge.ground.now_ms() + GATEWAY_NAMES_MS;
-            return edge.any_workload(state, caller, &host).is_some();
-        }
-        let reach = resolve::reach(edge, state, caller, &host);
-        good_until_ms = good_until_ms.min(reach.good_until_ms);
-        reach.segments().next().is_some()
-    };
-    let names = hosts.into_iter().filter(may_use).collect();
-    Names { names, good_until_ms }
-}
-
-/// Exact hosts and TCP ports of the segments that a connector's group serves, unless they are never checked.
+/// Exact hosts and single TCP ports of the segments that a connector's group serves, unless they are never checked. The ports of a
+/// range are left out: an application such as an FTP server opens one just before it is used.
 fn targets(state: &State, connector: Id) -> Targets {
     let group = state.by_id::<rows::Connector>(connector).and_then(|row| row.group);
     let reached =
@@ -295,14 +252,13 @@ fn targets(state: &State, connector: Id) -> Targets {
             let network = selvedge_domain::segment::parse_network(network)?;
             (network.prefix_len() == network.max_prefix_len()).then(|| network.addr().to_string())
         });
-        let tcp = |range: &&rows::PortRange| range.transport == rows::Transport::Tcp as i32;
+        let tcp =
+            |range: &&rows::PortRange| range.transport == rows::Transport::Tcp as i32 && range.first == range.last;
         for host in exact.chain(single) {
-            for range in segment.ports.iter().filter(tcp) {
-                let last = range.last.min(range.first.saturating_add(PORTS_OF_RANGE_MAX - 1));
-                let before = targets.len();
-                targets.extend((range.first..=last).take(left).map(|port| Target { host: host.clone(), port }));
-                left -= targets.len() - before;
-            }
+            let before = targets.len();
+            let ports = segment.ports.iter().filter(tcp).take(left);
+            targets.extend(ports.map(|range| Target { host: host.clone(), port: range.first }));
+            left -= targets.len() - before;
         }
     }
     all

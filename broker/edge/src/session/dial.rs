@@ -136,6 +136,9 @@ async fn try_dial(
             (ticket, None, Some(awaited))
         }
     };
+    // A hop through a proxy takes several round trips more.
+    let is_detour = here.as_ref().and_then(|end| end.machine.get()).is_some_and(|machine| !machine.way.is_empty());
+    let confirm_by = begun + if is_detour { READY_TIMEOUT } else { CONFIRM_TIMEOUT };
     let hold_ms = leg.as_ref().map_or(0, |leg| leg.hold_ms);
     let dial = Dial { leg, ..message(edge, &state, session, segment, connector, &ticket, hop.is_some()) };
     let answer = async {
@@ -181,7 +184,7 @@ async fn try_dial(
                 Some(came) => hop = Some(came),
                 None => return Err(SessionCode::HopTimeout),
             },
-            () = sleep_until(begun + CONFIRM_TIMEOUT), if !confirmed => return Err(SessionCode::DialTimeout),
+            () = sleep_until(confirm_by), if !confirmed => return Err(SessionCode::DialTimeout),
             () = sleep_until(begun + READY_TIMEOUT) => {
                 return Err(if answered { SessionCode::HopTimeout } else { SessionCode::AppTimeout });
             }
@@ -236,6 +239,13 @@ fn message(
         deadline_ms: READY_TIMEOUT.as_millis() as u64,
         idle_ms: segment.idle_ms,
         internet: segment.internet,
+        source: session
+            .caller
+            .behind
+            .and_then(|it| it.address)
+            .unwrap_or(session.caller.source)
+            .to_canonical()
+            .to_string(),
         leg: None,
     }
 }

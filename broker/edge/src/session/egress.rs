@@ -19,10 +19,12 @@ use selvedge_domain::segment::Endpoint;
 use selvedge_proto::control::egress_answer::Way;
 use selvedge_proto::control::from_broker::Message as Out;
 use selvedge_proto::control::{Direct, Egress, EgressAnswer, NameCheck, Open};
+use selvedge_proto::feature::KEEPS_DIRECT;
 use selvedge_proto::frame::SessionCode;
 
 use super::dial;
 use super::opens::{self, Denial, Judged};
+use crate::caller::standing::Caller;
 use crate::registry::ends::End;
 use crate::registry::sessions::{Entered, Session, next_look};
 use crate::told::Refused;
@@ -33,6 +35,12 @@ const REASON_MISMATCH: &str = "name_mismatch";
 /// How long the record of a session that was cut waits for the gateway's byte counts.
 const TOTALS_TIMEOUT: Duration = Duration::from_secs(3);
 
+/// Names of an address that are tried.
+const RESOLVED_MAX: usize = 8;
+/// How long a session waits for its gateway's next control stream. The gateway gives up sooner.
+const REPLACED_TIMEOUT: Duration = Duration::from_secs(5);
+const REPLACED_POLL: Duration = Duration::from_millis(50);
+
 /// A session that leaves from the gateway.
 struct Leaving {
     entered: Entered,
@@ -42,9 +50,11 @@ struct Leaving {
 /// Decides an `Egress` in a task of its own.
 pub(crate) fn ask(edge: &Arc<Edge>, end: &Arc<End>, ask: Egress) {
     let begun = Instant::now();
+    let caller = edge.caller(end, &ask.source);
+    let ask = with_resolved_name(edge, caller.as_ref(), ask);
     let (host, source) = (destination(edge, &ask), ask.source.clone());
     let open = Open { request: ask.request, host, port: ask.port, transport: ask.transport, source, ..Open::default() };
-    let caller = edge.caller(end, &open.source);
+
     let permit = match opens::within_limits(edge, end, caller.as_ref(), &open, begun) {
         Ok(permit) => permit,
         Err(refused) => return end.refuse(&open, refused),
@@ -63,12 +73,25 @@ pub(crate) fn ask(edge: &Arc<Edge>, end: &Arc<End>, ask: Egress) {
                 end.send(Out::EgressAnswer(EgressAnswer { request: ask.request, way: Some(way) }));
                 if let Some(leaving) = leaving {
                     metrics::open("opened");
-                    watch(&edge, &end, leaving).await;
+                    watch(&edge, end, leaving).await;
                 }
             }
             Err(refused) => end.refuse(&open, refused),
         }
     });
+}
+
+/// A connection without a server name counts as one to a permitted name that has its address.
+fn with_resolved_name(edge: &Edge, caller: Option<&Caller>, ask: Egress) -> Egress {
+    let is_permitted = |name: &&String| {
+        let open = Open { host: (*name).clone(), port: ask.port, transport: ask.transport, ..Open::default() };
+        let asked = caller.zip(opens::endpoint_of(&open));
+        asked.is_some_and(|(caller, endpoint)| edge.decide(&edge.ground.state(), caller, &endpoint).is_ok())
+    };
+    match ask.resolved.iter().take(if ask.name.is_empty() { RESOLVED_MAX } else { 0 }).find(is_permitted).cloned() {
+        Some(name) => Egress { name, check: NameCheck::Matches.into(), ..ask },
+        None => ask,
+    }
 }
 
 /// The host that the decision is about: the server name if an internet segment has it, or if no segment has the address.
@@ -135,7 +158,7 @@ async fn decide(edge: &Edge, end: &End, ask: &Egress, denial: Denial<'_>) -> Res
 }
 
 /// Keeps a session until the gateway reports its end, loses its control stream, or is told to cut it.
-async fn watch(edge: &Arc<Edge>, end: &End, leaving: Leaving) {
+async fn watch(edge: &Arc<Edge>, mut end: Arc<End>, leaving: Leaving) {
     let session = leaving.entered.session.clone();
     let why = loop {
         let (state, age) = (edge.ground.state(), session.started.elapsed());
@@ -151,11 +174,20 @@ async fn watch(edge: &Arc<Edge>, end: &End, leaving: Leaving) {
             biased;
             () = session.cut.cancelled() => {
                 let code = session.cut_code().unwrap_or(SessionCode::Revoked);
-                dial::abandon(edge, &session, end.subject, code);
+                let (edge, session, gateway) = (edge.clone(), session.clone(), end.subject);
+                // The gateway may be between two streams.
+                tokio::spawn(tokio::time::timeout(2 * REPLACED_TIMEOUT, async move {
+                    while !dial::cut(&edge, gateway, &session, code).await {
+                        tokio::time::sleep(4 * REPLACED_POLL).await;
+                    }
+                }));
                 break code.as_str();
             }
             code = session.ended.wait() => break if *code == SessionCode::Unspecified { "ended" } else { code.as_str() },
-            () = end.closed.cancelled() => break SessionCode::PeerGone.as_str(),
+            next = successor(edge, &end) => match next {
+                Some(next) => end = next,
+                None => break SessionCode::PeerGone.as_str(),
+            },
             () = session.good_until_moved.notified() => {}
             () = tokio::time::sleep(next_look(age, Duration::ZERO, 0, absolute_ms, verdict_left_ms)) => {}
         }
@@ -166,6 +198,18 @@ async fn watch(edge: &Arc<Edge>, end: &End, leaving: Leaving) {
     let _ = end.closed.run_until_cancelled(tokio::time::timeout(TOTALS_TIMEOUT, session.ended.wait())).await;
     end.totals_due.lock().remove(&session.id);
     close(edge, &session, leaving.about, why);
+}
+
+/// Waits until a gateway's control stream has ended, and returns the one that replaces it, as after a renewal.
+async fn successor(edge: &Edge, end: &End) -> Option<Arc<End>> {
+    end.closed.cancelled().await;
+    end.machine.get().filter(|machine| machine.features.iter().any(|feature| feature == KEEPS_DIRECT))?;
+    loop {
+        match edge.ends.successor(end) {
+            None if end.heard.lock().elapsed() < REPLACED_TIMEOUT => tokio::time::sleep(REPLACED_POLL).await,
+            next => return next,
+        }
+    }
 }
 
 fn absolute_ms(state: &State, session: &Session) -> u64 {

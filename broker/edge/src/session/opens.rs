@@ -299,7 +299,7 @@ impl<'a> Denial<'a> {
         self.answer(record, SessionCode::Refused).await
     }
 
-    async fn no_such_name(&self, reason: &str) -> Refused {
+    pub(crate) async fn no_such_name(&self, reason: &str) -> Refused {
         let state = self.edge.ground.state();
         let record = self.record(&state, reason, None);
         self.answer(record, SessionCode::Refused).await

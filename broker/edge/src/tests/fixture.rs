@@ -303,7 +303,7 @@ pub(super) fn apply(ground: &TestGround, owner: &Actor, cedar: &str) -> Changes 
     let compiled = policy::compile(&rule).unwrap();
     let puts = vec![
         (spec::Object::Region(spec::Region { name: "here".into(), latitude: 0.0, longitude: 0.0 }), None),
-        (spec::Object::Zone(spec::Zone { name: "internal".into(), pass: false }), None),
+        (spec::Object::Zone(spec::Zone { name: "internal".into(), pass: false, search: false }), None),
         (spec::Object::ConnectorGroup(spec::ConnectorGroup { name: "dc".into(), region: "here".into() }), None),
         (segment("crm", "crm.internal", "dc"), None),
         (segment("hr", "hr.internal", "dc"), None),

@@ -56,7 +56,7 @@ pub(crate) fn row(event: &Event) -> Value {
         Event::RegionPut(r) => json!({
             "id": id(r.id), "name": r.name, "latitude": r.latitude, "longitude": r.longitude,
         }),
-        Event::ZonePut(r) => json!({ "id": id(r.id), "name": r.name, "pass": r.pass }),
+        Event::ZonePut(r) => json!({ "id": id(r.id), "name": r.name, "pass": r.pass, "search": r.search }),
         Event::ConnectorGroupPut(r) => json!({ "id": id(r.id), "name": r.name, "region": r.region }),
         Event::SegmentGroupPut(r) => json!({ "id": id(r.id), "name": r.name }),
         Event::SegmentPut(r) => json!({

@@ -68,6 +68,8 @@ pub(super) struct Explained {
     connected: bool,
     /// False for a user who is logged in nowhere, and has to log in first.
     logged_in: bool,
+    /// Why it does not work although it is allowed, if that is known.
+    obstacle: Option<String>,
 }
 
 /// Explains a verdict: the segment, each policy with its first unmet condition, and the deciding policy.
@@ -87,7 +89,13 @@ pub(super) async fn explain(
             let line = audit::line(&record, false);
             if asked.then {
                 let explanation = repeated(&context, state, &record).await?;
-                return Ok(Json(Explained { explanation, recorded: Some(line), connected: true, logged_in: true }));
+                return Ok(Json(Explained {
+                    explanation,
+                    recorded: Some(line),
+                    connected: true,
+                    logged_in: true,
+                    obstacle: None,
+                }));
             }
             // Where the caller came from, and with what, is the same as then.
             let inputs = inputs_in(&context, &record).await.ok().map(|(_, inputs)| inputs.context().clone());
@@ -114,6 +122,7 @@ pub(super) async fn explain(
         Principal::User(id) => state.by_id::<User>(id).filter(|user| user.disabled).map(|user| user.user_name),
         _ => None,
     };
+    let obstacle = obstacle(&context, &state, &endpoint).await;
     let decider = context.decider.clone();
     let explained =
         tokio::task::spawn_blocking(move || decider.explain(&state, principal, &endpoint, &circumstances)).await;
@@ -125,7 +134,16 @@ pub(super) async fn explain(
         explanation.change =
             Some(format!("if the name is right, add a `WebApplication` for `{}`", asked.host.unwrap_or_default()));
     }
-    Ok(Json(Explained { explanation, recorded, connected, logged_in }))
+    let obstacle = obstacle.filter(|_| explanation.allowed);
+    Ok(Json(Explained { explanation, recorded, connected, logged_in, obstacle }))
+}
+
+async fn obstacle(context: &Context, state: &Arc<Applied>, endpoint: &Endpoint) -> Option<String> {
+    let segment = context.decider.indexes(state).segments.matched(endpoint).into_iter().next()?;
+    let exists =
+        context.edge.as_ref().filter(|_| !segment.internet)?.exists(&endpoint.host, &segment.connector_groups).await?;
+    (!exists)
+        .then(|| format!("the name does not exist: the connectors of segment `{}` cannot resolve it", segment.name))
 }
 
 /// A question about an application's public host name is about a browser at its private one.

@@ -25,7 +25,7 @@ use utoipa::ToSchema;
 
 use super::ends::reports;
 use super::unresolved::unresolved;
-use super::{access_health, agents, builds, certificate, gateways, own_health, portals, some_of};
+use super::{access_health, agents, builds, certificate, gateways, network_health, own_health, portals, some_of};
 use crate::{Context, Problem};
 
 /// A member that lags by more entries than this needs attention.
@@ -80,12 +80,16 @@ pub(super) struct Health {
     broker: String,
     /// What is wrong.
     findings: Vec<Finding>,
+    /// What works, but is worth knowing: the machines that connect through a proxy or in a WebSocket.
+    notes: Vec<String>,
 }
 
 /// Reports what is wrong in the cluster, as far as the answering broker knows.
 #[utoipa::path(get, path = "/api/v1/health", tag = "cluster", responses((status = 200, body = Health)))]
 pub(super) async fn health(State(context): State<Arc<Context>>) -> Result<Json<Health>, Problem> {
-    let of_others = own_health::of_brokers_without_web(&context).await;
+    let (mut of_others, unreachable) =
+        tokio::join!(own_health::of_brokers_without_web(&context), network_health::unreachable(&context));
+    of_others.extend(unreachable);
     // Scans whole tables and reads the audit journal.
     let examined = tokio::task::spawn_blocking(move || examine(&context, of_others)).await;
     Ok(Json(examined.map_err(|error| Problem::internal(&error))?))
@@ -99,7 +103,7 @@ fn examine(context: &Context, of_others: Vec<Finding>) -> Health {
         // What it knows about the others is out of date.
         let message = format!("broker `{broker}` has lost contact with the cluster and admits no sessions");
         let finding = Finding::new("broker_cut_off", &broker, message, "check its network and the other brokers");
-        return Health { healthy: false, broker, findings: vec![finding] };
+        return Health { healthy: false, broker, findings: vec![finding], notes: Vec::new() };
     }
     let mut findings = members(&state, &status, context.routing.as_deref());
     findings.extend(versions(&state, &status));
@@ -114,8 +118,10 @@ fn examine(context: &Context, of_others: Vec<Finding>) -> Health {
     findings.extend(policies(&state));
     findings.extend(access_health::findings(context, &state, &status));
     findings.extend(own_health::findings(context));
+    let (of_networks, notes) = network_health::examine(context, &state);
+    findings.extend(of_networks);
     findings.extend(of_others);
-    Health { healthy: findings.is_empty(), broker, findings }
+    Health { healthy: findings.is_empty(), broker, findings, notes }
 }
 
 fn members(state: &Applied, status: &Status, routing: Option<&Routing>) -> Vec<Finding> {

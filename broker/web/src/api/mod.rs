@@ -23,6 +23,7 @@ pub(super) mod keys;
 mod machines;
 mod made;
 mod names;
+pub(crate) mod network_health;
 mod objects;
 pub(crate) mod own_health;
 mod people;
@@ -39,6 +40,7 @@ mod sessions;
 mod simulate;
 mod software;
 mod surprises;
+mod talk;
 mod unresolved;
 pub mod usage;
 
@@ -127,6 +129,7 @@ pub(super) fn routes() -> Vec<Described> {
         entry(Manage, routes!(deleting::delete_workload)),
         entry(Manage, routes!(ends::release)),
         entry(Read, routes!(explain::explain)),
+        entry(Read, routes!(talk::explain)),
         for_anybody(entry(Read, routes!(requests::list, requests::create))),
         for_anybody(entry(Read, routes!(requests::answer))),
         local(entry(Manage, routes!(simulate::simulate))),

@@ -89,7 +89,11 @@ pub(super) fn of_kind(state: &State, kind: Option<Kind>) -> Vec<Object> {
             Object::Region(spec::Region { name: row.name, latitude: row.latitude, longitude: row.longitude })
         }),
     );
-    objects.extend(state.rows::<rows::Zone>().map(|row| Object::Zone(spec::Zone { name: row.name, pass: row.pass })));
+    objects.extend(
+        state
+            .rows::<rows::Zone>()
+            .map(|row| Object::Zone(spec::Zone { name: row.name, pass: row.pass, search: row.search })),
+    );
     objects.extend(
         state
             .rows::<rows::ConnectorGroup>()

@@ -10,7 +10,7 @@ use axum::extract::State;
 use axum::{Extension, Json};
 use selvedge_domain::agent;
 use selvedge_domain::name::Host;
-use selvedge_domain::policy::{Permit, Principal, is_about_talk};
+use selvedge_domain::policy::{Permit, Principal};
 use selvedge_domain::rows::{self, Revision, Transport, User, Workload};
 use selvedge_domain::segment::{Endpoint, transport_name};
 // `utoipa` takes any type called `Object` for an arbitrary JSON object, so schemas need another name.
@@ -546,7 +546,7 @@ pub(super) struct PolicyUseView {
     created_ms: Option<u64>,
 }
 
-/// Lists all policies, except those for agents, with the sessions and denials that they decided.
+/// Lists all policies with the sessions and denials that they decided; those for agents, with the connections that they decide.
 #[utoipa::path(post, path = "/api/v1/policies/usage", tag = "policy", request_body = Since,
     responses((status = 200, body = PolicyUsage)))]
 pub(super) async fn of_policies(
@@ -555,7 +555,14 @@ pub(super) async fn of_policies(
     caller: Caller,
     Input(Since { since_ms }): Input<Since>,
 ) -> Result<Json<PolicyUsage>, Problem> {
-    let collected = collected(&caller.ask(&context, api), since_ms).await?;
+    let ask = caller.ask(&context, api);
+    let mut collected = collected(&ask, since_ms).await?;
+    let (talk, flows_since_ms, missing) =
+        flows::examined(&ask, since_ms, selvedge_domain::agent::review::deciding).await?;
+    collected.policies.extend(talk.into_iter().map(|(name, (times, last_ms))| (name, Deciding { times, last_ms })));
+    collected.since_ms = collected.since_ms.max(flows_since_ms);
+    collected.missing =
+        std::collections::BTreeSet::from_iter(collected.missing.into_iter().chain(missing)).into_iter().collect();
     let task = tokio::task::spawn_blocking(move || {
         let state = context.cluster.state();
         let created = created(&state);
@@ -571,8 +578,7 @@ pub(super) async fn of_policies(
                 name: row.name,
             }
         };
-        let for_sessions = state.rows::<rows::Policy>().filter(|row| !is_about_talk(row));
-        let mut policies: Vec<PolicyUseView> = for_sessions.map(view).collect();
+        let mut policies: Vec<PolicyUseView> = state.rows::<rows::Policy>().map(view).collect();
         policies.sort_by(|a, b| (a.last_ms, &a.name).cmp(&(b.last_ms, &b.name)));
         Json(PolicyUsage { since_ms: collected.since_ms, missing: collected.missing, policies })
     });

@@ -10,6 +10,7 @@ use reqwest::{Client, RequestBuilder, StatusCode, Url};
 use rustls::ClientConfig;
 use selvedge_broker_core::authorities;
 use selvedge_proto::http_client;
+use selvedge_proto::outbound::{self, Proxy};
 use serde::de::DeserializeOwned;
 
 use super::Error;
@@ -25,7 +26,10 @@ const ANSWER_BYTES_MAX: usize = 1 << 20;
 /// An HTTP client for one identity provider.
 pub(crate) struct Http {
     client: Client,
+    tls: ClientConfig,
     allow_private: bool,
+    /// Names that only the proxy can resolve, so that their addresses cannot be checked.
+    proxy_names: Vec<String>,
 }
 
 impl Http {
@@ -33,11 +37,13 @@ impl Http {
     pub(crate) fn new(ca: &str, allow_private: bool) -> Result<Self, Error> {
         let roots = authorities::roots(ca).map_err(|why| Error::Settings(format!("`ca` {why}")))?;
         let tls = ClientConfig::builder().with_root_certificates(roots).with_no_client_auth();
-        // A proxy would connect to any address.
-        let client = http_client::direct(tls).dns_resolver(Guarded { allow_private }).timeout(TIMEOUT);
-        // A provider may close an idle connection just as it is used again, and a code can be redeemed only once.
-        let client = client.pool_max_idle_per_host(0).build().map_err(|error| Error::Settings(error.to_string()))?;
-        Ok(Self { client, allow_private })
+        let client = build(http_client::direct(tls.clone()).dns_resolver(Guarded { allow_private }))?;
+        Ok(Self { client, tls, allow_private, proxy_names: Vec::new() })
+    }
+
+    /// Lets these names go to the proxy unchecked.
+    pub(crate) fn with_proxy_names(self, names: &[String]) -> Self {
+        Self { proxy_names: names.to_vec(), ..self }
     }
 
     /// Fetches a JSON document.
@@ -47,7 +53,7 @@ impl Http {
 
     /// Fetches a JSON document with an access token.
     pub(super) async fn get_as<T: DeserializeOwned>(&self, url: &str, access_token: &str) -> Result<T, Error> {
-        match send(self.client.get(self.checked(url)?).bearer_auth(access_token)).await? {
+        match self.send(self.client.get(self.checked(url)?).bearer_auth(access_token)).await? {
             (StatusCode::OK, bytes) => {
                 serde_json::from_slice(&bytes).map_err(|error| Error::Unreachable(format!("{url}: {error}")))
             }
@@ -63,7 +69,7 @@ impl Http {
 
     async fn bytes(&self, url: &str) -> Result<Vec<u8>, Error> {
         let url = self.checked(url)?;
-        let (status, bytes) = send(self.client.get(url.clone())).await?;
+        let (status, bytes) = self.send(self.client.get(url.clone())).await?;
         match status {
             StatusCode::OK => Ok(bytes),
             _ => Err(Error::Unreachable(format!("{url} answered {status}"))),
@@ -80,7 +86,7 @@ impl Http {
         let body = form_urlencoded(form);
         let request = self.client.post(self.checked(url)?).body(body);
         let request = request.header("content-type", "application/x-www-form-urlencoded");
-        send(match login {
+        self.send(match login {
             Some((user, password)) => request.basic_auth(user, Some(password)),
             None => request,
         })
@@ -90,6 +96,41 @@ impl Http {
     fn checked(&self, url: &str) -> Result<Url, Error> {
         check_url(url, self.allow_private)
     }
+
+    async fn send(&self, request: RequestBuilder) -> Result<(StatusCode, Vec<u8>), Error> {
+        let request = request.build().map_err(|error| Error::Settings(http_client::cause(&error)))?;
+        let client = match self.proxy_for(request.url()).await? {
+            Some(proxy) => {
+                let client = proxy.apply(http_client::direct(self.tls.clone()));
+                build(client.map_err(|error| Error::Settings(error.to_string()))?)?
+            }
+            None => self.client.clone(),
+        };
+        send(RequestBuilder::from_parts(client, request)).await
+    }
+
+    /// A proxy would connect to any address, so it gets only names whose addresses have all been checked.
+    async fn proxy_for(&self, url: &Url) -> Result<Option<Proxy>, Error> {
+        let host = url.host_str().unwrap_or_default();
+        let address = format!("{host}:{}", url.port_or_known_default().unwrap_or(443));
+        let Some(proxy) = Proxy::of(&address) else { return Ok(None) };
+        if self.proxy_names.iter().any(|name| name.eq_ignore_ascii_case(host)) {
+            return Ok(Some(proxy));
+        }
+        let Ok(Ok(found)) = tokio::time::timeout(TIMEOUT, tokio::net::lookup_host(&address)).await else {
+            let advice = "if only the proxy can, add it to `login.proxy_names`";
+            return Err(Error::Unreachable(format!("cannot resolve `{host}`; {advice}")));
+        };
+        if !found.into_iter().all(|found| may_connect(found.ip(), self.allow_private)) {
+            return Ok(None);
+        }
+        outbound::proxy_for(&address).await.map_err(|error| Error::Unreachable(format!("{address}: {error}")))
+    }
+}
+
+fn build(client: reqwest::ClientBuilder) -> Result<Client, Error> {
+    // A provider may close an idle connection just as it is used again, and a code can be redeemed only once.
+    client.timeout(TIMEOUT).pool_max_idle_per_host(0).build().map_err(|error| Error::Settings(error.to_string()))
 }
 
 /// Checks the URL of an identity provider. An address in place of a name is not resolved, so it is checked here.

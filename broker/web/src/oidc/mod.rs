@@ -93,6 +93,7 @@ struct Known {
 /// The identity providers of all directories.
 pub struct Providers {
     allow_private: bool,
+    proxy_names: Vec<String>,
     /// By issuer and certification authority.
     known: Mutex<BTreeMap<(String, String), Arc<Known>>>,
 }
@@ -135,7 +136,13 @@ struct Tokens {
 impl Providers {
     /// `allow_private`: also connect to loopback and private addresses.
     pub fn new(allow_private: bool) -> Self {
-        Self { allow_private, known: Mutex::default() }
+        Self { allow_private, proxy_names: Vec::new(), known: Mutex::default() }
+    }
+
+    /// Lets these names go to the proxy although this broker cannot resolve them.
+    #[must_use]
+    pub fn with_proxy_names(self, proxy_names: Vec<String>) -> Self {
+        Self { proxy_names, ..self }
     }
 
     /// The URL to which the browser is sent.
@@ -252,7 +259,7 @@ impl Providers {
         if let Some(known) = known.filter(|known| known.since.elapsed() < KNOWN_FOR) {
             return Ok(known);
         }
-        let http = Http::new(&settings.ca, self.allow_private)?;
+        let http = Http::new(&settings.ca, self.allow_private)?.with_proxy_names(&self.proxy_names);
         let description: Description =
             http.get(&format!("{}{DISCOVERY}", settings.issuer.trim_end_matches('/'))).await?;
         if description.issuer != settings.issuer {

@@ -48,6 +48,7 @@ struct Known {
 /// The SAML identity providers of all directories.
 pub struct Providers {
     allow_private: bool,
+    proxy_names: Vec<String>,
     /// By issuer, metadata and certification authority.
     known: Mutex<BTreeMap<[String; 3], Arc<Known>>>,
 }
@@ -71,7 +72,13 @@ fn is_url(metadata: &str) -> bool {
 impl Providers {
     /// `allow_private`: also connect to loopback and private addresses.
     pub fn new(allow_private: bool) -> Self {
-        Self { allow_private, known: Mutex::default() }
+        Self { allow_private, proxy_names: Vec::new(), known: Mutex::default() }
+    }
+
+    /// Lets these names go to the proxy although this broker cannot resolve them.
+    #[must_use]
+    pub fn with_proxy_names(self, proxy_names: Vec<String>) -> Self {
+        Self { proxy_names, ..self }
     }
 
     /// How the browser takes a request to the provider.
@@ -109,7 +116,12 @@ impl Providers {
             return Ok(known);
         }
         let text = match is_url(&settings.saml_metadata) {
-            true => Http::new(&settings.ca, self.allow_private)?.text(&settings.saml_metadata).await?,
+            true => {
+                Http::new(&settings.ca, self.allow_private)?
+                    .with_proxy_names(&self.proxy_names)
+                    .text(&settings.saml_metadata)
+                    .await?
+            }
             false => settings.saml_metadata.clone(),
         };
         let provider = metadata::parse(&text, &settings.issuer)?;

@@ -1,13 +1,14 @@
 //! The listener: connections, TLS, HTTP/1.1 and HTTP/2.
 
 use std::net::{IpAddr, SocketAddr};
+use std::pin::{Pin, pin};
 use std::sync::Arc;
 use std::time::Duration;
 
 use axum::Router;
 use axum::http::{HeaderValue, header};
+use hyper::server::conn::{http1, http2};
 use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
-use hyper_util::server::conn::auto;
 use selvedge_proto::incoming::Incoming;
 use selvedge_proto::places::{Places, prefix};
 use tokio::net::TcpStream;
@@ -21,6 +22,7 @@ use super::acme;
 use super::certificate::{CHECK_INTERVAL, Certificates};
 use super::drain::Lent;
 use super::metrics::{CONNECTIONS, CONNECTIONS_REFUSED_TOTAL};
+use super::tunnel::Tunnels;
 use crate::{Context, router};
 
 /// Concurrent connections.
@@ -65,6 +67,7 @@ impl Web {
         tasks.spawn(stop.clone().run_until_cancelled_owned(acme::keep(context.clone())));
         let server = Server {
             public: context.public.clone(),
+            tunnels: context.site.websocket.then(|| Tunnels { edge: context.edge.clone(), web: listener.handover() }),
             router: router::router(context, console),
             certificates,
             connections: Arc::new(Semaphore::new(CONNECTIONS_MAX)),
@@ -93,6 +96,7 @@ impl Web {
 
 struct Server {
     public: Arc<acme::Public>,
+    tunnels: Option<Tunnels>,
     router: Router,
     certificates: Arc<Certificates>,
     connections: Arc<Semaphore>,
@@ -132,11 +136,11 @@ impl Server {
             return refused("prefix_cap");
         };
         let acceptor = TlsAcceptor::from(self.certificates.with(self.public.clone()));
-        let (router, stop) = (self.router.clone(), self.stop.clone());
+        let (router, tunnels, stop) = (self.router.clone(), self.tunnels.clone(), self.stop.clone());
         self.tasks.spawn(async move {
             let _held = (permit, place, Open::new());
             tokio::select! {
-                () = connection(stream, source, acceptor, router, &stop) => {}
+                () = connection(stream, source, acceptor, router, tunnels, &stop) => {}
                 // Endless streams (`follow`) would otherwise keep the connection open.
                 () = async { stop.cancelled().await; tokio::time::sleep(STOP_TIMEOUT).await } => {}
             }
@@ -149,6 +153,7 @@ async fn connection(
     source: SocketAddr,
     acceptor: TlsAcceptor,
     router: Router,
+    tunnels: Option<Tunnels>,
     stop: &CancellationToken,
 ) {
     let _ = stream.set_nodelay(true);
@@ -161,15 +166,19 @@ async fn connection(
         // The handshake was the answer.
         return;
     }
-    let (asked, mut last) = watch::channel(());
+    let (asked, last) = watch::channel(());
     let is_http2 = stream.get_ref().1.alpn_protocol() == Some(b"h2");
     let service = hyper::service::service_fn(move |mut request: hyper::Request<hyper::body::Incoming>| {
         asked.send_replace(());
         request.extensions_mut().insert(Source(source));
+        let tunnel = tunnels.as_ref().filter(|_| !is_http2).and_then(|tunnels| tunnels.accept(&mut request, source));
         let (parts, body) = request.into_parts();
         let (body, rest) = Lent::new(body);
         let answer = router.clone().oneshot(axum::extract::Request::from_parts(parts, axum::body::Body::new(body)));
         async move {
+            if let Some(accepted) = tunnel {
+                return Ok(accepted);
+            }
             let mut answer = answer.await;
             if is_http2 {
                 rest.drain().await;
@@ -182,28 +191,42 @@ async fn connection(
             answer
         }
     });
-    let builder = auto::Builder::new(TokioExecutor::new());
-    // ALPN has already settled the protocol; detecting it would wait indefinitely for the first bytes.
-    let mut builder = if is_http2 { builder.http2_only() } else { builder.http1_only() };
-    builder.http1().timer(TokioTimer::new()).header_read_timeout(HEADER_TIMEOUT).max_buf_size(HEADER_BYTES_MAX);
-    builder
-        .http2()
-        .timer(TokioTimer::new())
-        .max_concurrent_streams(STREAMS_PER_CONNECTION_MAX)
-        .max_header_list_size(HEADER_BYTES_MAX as u32)
-        .keep_alive_interval(KEEP_ALIVE_INTERVAL);
-    let serving = builder.serve_connection(TokioIo::new(stream), service);
-    tokio::pin!(serving);
-    let idle = async { while let Ok(Ok(())) = tokio::time::timeout(IDLE_TIMEOUT, last.changed()).await {} };
-    let ended = tokio::select! {
-        ended = serving.as_mut() => ended,
-        () = async { tokio::select! { () = stop.cancelled() => {}, () = idle => {} } } => {
-            serving.as_mut().graceful_shutdown();
-            serving.await
-        }
+    let ended = if is_http2 {
+        let serving = http2::Builder::new(TokioExecutor::new())
+            .timer(TokioTimer::new())
+            .max_concurrent_streams(STREAMS_PER_CONNECTION_MAX)
+            .max_header_list_size(HEADER_BYTES_MAX as u32)
+            .keep_alive_interval(KEEP_ALIVE_INTERVAL)
+            .serve_connection(TokioIo::new(stream), service);
+        until_idle(serving, http2::Connection::graceful_shutdown, last, stop).await
+    } else {
+        let serving = http1::Builder::new()
+            .timer(TokioTimer::new())
+            .header_read_timeout(HEADER_TIMEOUT)
+            .max_buf_size(HEADER_BYTES_MAX)
+            .serve_connection(TokioIo::new(stream), service);
+        until_idle(serving.with_upgrades(), http1::UpgradeableConnection::graceful_shutdown, last, stop).await
     };
     if let Err(error) = ended {
         tracing::debug!(%error, "web connection failed");
+    }
+}
+
+/// Serves a connection, and has it `finish` once no request has come for a while, or at `stop`.
+async fn until_idle<C: Future>(
+    serving: C,
+    finish: fn(Pin<&mut C>),
+    mut requests: watch::Receiver<()>,
+    stop: &CancellationToken,
+) -> C::Output {
+    let mut serving = pin!(serving);
+    let idle = async { while let Ok(Ok(())) = tokio::time::timeout(IDLE_TIMEOUT, requests.changed()).await {} };
+    tokio::select! {
+        ended = serving.as_mut() => ended,
+        _ = stop.run_until_cancelled(idle) => {
+            finish(serving.as_mut());
+            serving.await
+        }
     }
 }
 

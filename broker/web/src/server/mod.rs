@@ -10,3 +10,4 @@ pub(super) mod listener;
 pub(super) mod metrics;
 pub(super) mod problem;
 pub(super) mod router;
+mod tunnel;

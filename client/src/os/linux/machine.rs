@@ -6,14 +6,16 @@ use std::path::Path;
 use std::process::{Command, Stdio};
 use std::time::{Duration, Instant};
 
-use ipnet::Ipv4Net;
+use ipnet::{IpNet, Ipv4Net};
 use selvedge_link::os::resolv_conf::{self, PATH};
 
 use super::resolved::{self, Links, STUB};
-use crate::up::machine::{Machine, Network, Upstream};
+use crate::up::machine::{Domains, Machine, Network, Upstream};
 
 /// How often systemd-resolved is asked about its settings while nothing else changes.
 const RESOLVED_INTERVAL: Duration = Duration::from_secs(10);
+/// How often the routes are compared with those that we have set.
+const ROUTES_INTERVAL: Duration = Duration::from_secs(2);
 /// Changes with the name servers of systemd-resolved.
 const RESOLVED_SERVERS: &str = "/run/systemd/resolve/resolv.conf";
 /// Commands whose output helps to find out why a name does not work.
@@ -38,6 +40,10 @@ pub(crate) struct Linux {
     is_changing: bool,
     /// `None` if systemd-resolved does not run.
     resolved: Option<Seen>,
+    /// The search domains that it was given.
+    search: Vec<String>,
+    /// The routes that were last set, and when.
+    routed: Option<(Vec<IpNet>, Instant)>,
 }
 
 /// The settings of systemd-resolved.
@@ -94,17 +100,30 @@ impl Machine for Linux {
         // These would pass questions back to us.
         let is_loop = |server: &SocketAddr| server.ip() == own || (self.resolved.is_some() && *server == STUB);
         upstreams.iter_mut().for_each(|upstream| upstream.servers.retain(|server| !is_loop(server)));
-        Network { upstreams, gateways: gateways() }
+        Network { upstreams, gateways: gateways(), addresses: super::routes::addresses(Self::DEVICE) }
     }
 
-    fn redirect(&mut self, own: Ipv4Addr, domains: &[String]) -> io::Result<&'static str> {
+    fn route(&mut self, networks: &[IpNet]) -> io::Result<()> {
+        let is_current = match &self.routed {
+            Some((set, at)) => set == networks && (set.is_empty() || at.elapsed() < ROUTES_INTERVAL),
+            None => networks.is_empty(),
+        };
+        if !is_current {
+            super::routes::set(Self::DEVICE, networks)?;
+            self.routed = Some((networks.to_vec(), Instant::now()));
+        }
+        Ok(())
+    }
+
+    fn redirect(&mut self, own: Ipv4Addr, domains: &Domains) -> io::Result<&'static str> {
         let uses_stub = self.uses_stub();
         if let Some(seen) = &mut self.resolved {
             let links = seen.links.as_mut().map_err(|error| io::Error::other(error.to_string()))?;
-            let wanted = resolved::fitting(domains);
+            let wanted = resolved::fitting(&domains.all);
             links.own.domains.sort();
-            if links.own.domains != wanted || links.own.servers.is_empty() {
-                resolved::redirect(Self::DEVICE, own, &wanted)?;
+            if links.own.domains != wanted || links.own.servers.is_empty() || self.search != domains.search {
+                resolved::redirect(Self::DEVICE, own, &wanted, &domains.search)?;
+                self.search.clone_from(&domains.search);
                 links.own = Upstream { servers: vec![(own, STUB.port()).into()], domains: wanted, is_default: false };
             }
         }

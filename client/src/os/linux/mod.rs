@@ -3,6 +3,7 @@
 pub(super) mod machine;
 pub(super) mod posture;
 mod resolved;
+mod routes;
 mod screen_lock;
 
 use std::io;

@@ -56,13 +56,18 @@ pub(super) fn fitting(domains: &[String]) -> Vec<String> {
 }
 
 /// Sends questions about `domains`, and only those, to `own`.
-pub(super) fn redirect(device: &str, own: Ipv4Addr, domains: &[String]) -> io::Result<()> {
+pub(super) fn redirect(device: &str, own: Ipv4Addr, domains: &[String], search: &[String]) -> io::Result<()> {
     for setting in ["default-route", "dnssec", "dnsovertls", "llmnr", "mdns"] {
         resolvectl(&[setting, device, "no"])?;
     }
     resolvectl(&["dns", device, &own.to_string()])?;
     // With `~`, programs do not append them to short names.
-    let domains: Vec<String> = domains.iter().map(|domain| format!("~{domain}")).collect();
+    let written = |domain: &String| match domain.as_str() {
+        "" => "~.".to_owned(),
+        _ if search.contains(domain) => domain.clone(),
+        _ => format!("~{domain}"),
+    };
+    let domains: Vec<String> = domains.iter().map(written).collect();
     let arguments: Vec<&str> = ["domain", device].into_iter().chain(domains.iter().map(String::as_str)).collect();
     resolvectl(&arguments).map(drop)
 }

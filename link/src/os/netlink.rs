@@ -3,27 +3,28 @@
 //! **Source** Linux, `Documentation/userspace-api/netlink/intro.rst`.
 
 use std::io;
-use std::os::fd::{AsFd, BorrowedFd, OwnedFd};
+use std::os::fd::{AsFd, AsRawFd, BorrowedFd, OwnedFd, RawFd};
 
 use rustix::io::retry_on_intr;
 use rustix::net::{AddressFamily, Protocol, RecvFlags, SendFlags, SocketFlags, SocketType};
 
 const REQUEST: u16 = 1;
 /// Asks for one answer, and a confirmation.
-pub(super) const ACK: u16 = 4;
+pub const ACK: u16 = 4;
 /// Asks for all objects.
-pub(super) const DUMP: u16 = 0x300;
+pub const DUMP: u16 = 0x300;
 const ERROR: u16 = 2;
 const DONE: u16 = 3;
 const HEADER_BYTES: usize = 16;
 /// The kernel makes the parts of a dump as large as the reader's buffer, and no message here is larger than this.
-pub(super) const BUFFER_BYTES: usize = 8_192;
+pub const BUFFER_BYTES: usize = 8_192;
 
 /// A socket to the kernel, in the network namespace of the thread that opened it.
-pub(super) struct Netlink(OwnedFd);
+pub struct Netlink(OwnedFd);
 
 impl Netlink {
-    pub(super) fn open(protocol: Protocol) -> io::Result<Self> {
+    /// Opens a socket that blocks.
+    pub fn open(protocol: Protocol) -> io::Result<Self> {
         Ok(Self(rustix::net::socket_with(
             AddressFamily::NETLINK,
             SocketType::RAW,
@@ -33,13 +34,7 @@ impl Netlink {
     }
 
     /// Sends a request, and passes each answer to `take`.
-    pub(super) fn request(
-        &mut self,
-        kind: u16,
-        flags: u16,
-        body: &[u8],
-        mut take: impl FnMut(&[u8]),
-    ) -> io::Result<()> {
+    pub fn request(&mut self, kind: u16, flags: u16, body: &[u8], mut take: impl FnMut(&[u8])) -> io::Result<()> {
         self.send(kind, flags, body)?;
         let mut buffer = [0; BUFFER_BYTES];
         loop {
@@ -53,17 +48,15 @@ impl Netlink {
         }
     }
 
-    pub(super) fn send(&self, kind: u16, flags: u16, body: &[u8]) -> io::Result<()> {
+    /// Sends a message.
+    pub fn send(&self, kind: u16, flags: u16, body: &[u8]) -> io::Result<()> {
         let length = ((HEADER_BYTES + body.len()) as u32).to_ne_bytes();
         let message = [&length[..], &kind.to_ne_bytes(), &(flags | REQUEST).to_ne_bytes(), &[0; 8], body].concat();
         Ok(retry_on_intr(|| rustix::net::send(&self.0, &message, SendFlags::empty())).map(drop)?)
     }
 
     /// Waits for messages, and returns the type and body of each.
-    pub(super) fn receive<'a>(
-        &self,
-        buffer: &'a mut [u8],
-    ) -> io::Result<impl Iterator<Item = (u16, &'a [u8])> + use<'a>> {
+    pub fn receive<'a>(&self, buffer: &'a mut [u8]) -> io::Result<impl Iterator<Item = (u16, &'a [u8])> + use<'a>> {
         let (length, _) = retry_on_intr(|| rustix::net::recv(&self.0, &mut *buffer, RecvFlags::empty()))?;
         let mut rest = &buffer[..length];
         Ok(std::iter::from_fn(move || {
@@ -75,6 +68,12 @@ impl Netlink {
     }
 }
 
+impl AsRawFd for Netlink {
+    fn as_raw_fd(&self) -> RawFd {
+        self.0.as_raw_fd()
+    }
+}
+
 impl AsFd for Netlink {
     fn as_fd(&self) -> BorrowedFd<'_> {
         self.0.as_fd()
@@ -82,14 +81,14 @@ impl AsFd for Netlink {
 }
 
 /// Encodes an attribute.
-pub(super) fn attribute(kind: u16, value: &[u8]) -> Vec<u8> {
+pub fn attribute(kind: u16, value: &[u8]) -> Vec<u8> {
     let mut encoded = [&(4 + value.len() as u16).to_ne_bytes()[..], &kind.to_ne_bytes(), value].concat();
     encoded.resize(encoded.len().next_multiple_of(4), 0);
     encoded
 }
 
 /// The value of an attribute in a list.
-pub(super) fn find(mut attributes: &[u8], wanted: u16) -> Option<&[u8]> {
+pub fn find(mut attributes: &[u8], wanted: u16) -> Option<&[u8]> {
     loop {
         let length = usize::from(u16::from_ne_bytes(bytes(attributes, 0)?));
         let value = attributes.get(4..length)?;
@@ -102,6 +101,6 @@ pub(super) fn find(mut attributes: &[u8], wanted: u16) -> Option<&[u8]> {
 }
 
 /// The bytes at an offset.
-pub(super) fn bytes<const N: usize>(data: &[u8], at: usize) -> Option<[u8; N]> {
+pub fn bytes<const N: usize>(data: &[u8], at: usize) -> Option<[u8; N]> {
     data.get(at..)?.first_chunk().copied()
 }

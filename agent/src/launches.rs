@@ -1,0 +1,136 @@
+//! Remembers which script an interpreter was started with, because servers overwrite their command line with a title.
+//!
+//! **Source** `fanotify(7)`, `getauxval(3)`.
+
+use std::collections::HashMap;
+use std::fs::{self, File};
+use std::io;
+use std::os::fd::AsRawFd as _;
+use std::os::unix::fs::FileExt as _;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::time::Duration;
+
+use nix::sys::fanotify::{EventFFlags, Fanotify, InitFlags, MarkFlags, MaskFlags};
+use parking_lot::Mutex;
+
+use super::process::{Image, Process, file_id};
+use super::script::{is_interpreter, script};
+
+/// Interpreters are looked for on the file systems of these directories.
+const WATCHED: [&str; 4] = ["/", "/usr", "/usr/local", "/opt"];
+/// Launches that are remembered; with more, those of processes that have ended are forgotten.
+const KNOWN_MAX: usize = 8_192;
+/// The kernel reports an `exec` when it begins, and the new command line is there a moment later.
+const EXEC_POLL: Duration = Duration::from_micros(500);
+const EXEC_POLLS: usize = 200;
+const AT_EXECFN: usize = 31;
+
+pub(super) struct Launches {
+    known: Arc<Mutex<HashMap<Image, PathBuf>>>,
+    /// Those that were needed. They are kept on disk, for the agent's next start.
+    needed: Mutex<HashMap<Image, PathBuf>>,
+    file: PathBuf,
+}
+
+impl Launches {
+    pub(super) fn new(state: &Path) -> Self {
+        let file = state.join("launches.json");
+        let stored = fs::read(&file).ok().and_then(|bytes| serde_json::from_slice::<Vec<_>>(&bytes).ok());
+        let known = Arc::<Mutex<HashMap<Image, PathBuf>>>::default();
+        if let Err(error) = watch(known.clone()) {
+            tracing::warn!(%error, "cannot watch programs start; a script that changes its title may count as its interpreter");
+        }
+        Self { known, needed: Mutex::new(stored.into_iter().flatten().collect()), file }
+    }
+
+    /// The script that a process, or the one that it was forked from, was started with.
+    pub(super) fn script(&self, process: Process) -> Option<PathBuf> {
+        let mut needed = self.needed.lock();
+        if let Some(script) = needed.get(&process.image()) {
+            return Some(script.clone());
+        }
+        let Some(script) = self.known.lock().get(&process.image()).cloned() else { return executed(process) };
+        needed.insert(process.image(), script.clone());
+        forget_ended(&mut needed, KNOWN_MAX / 16);
+        let new = self.file.with_extension("new");
+        let written = fs::write(&new, serde_json::to_vec(&Vec::from_iter(&*needed)).unwrap_or_default());
+        if let Err(error) = written.and_then(|()| fs::rename(new, &self.file)) {
+            tracing::warn!(%error, "cannot save the list of scripts");
+        }
+        Some(script)
+    }
+}
+
+/// The script in a process's command line as it is now.
+pub(super) fn in_command_line(process: Process, interpreter: &str) -> Option<PathBuf> {
+    let line = fs::read(process.path("cmdline")).ok()?;
+    let line = String::from_utf8_lossy(&line);
+    absolute(process, script(interpreter, &line.split('\0').skip(1).collect::<Vec<_>>())?)
+}
+
+fn absolute(process: Process, path: &str) -> Option<PathBuf> {
+    let directory = if path.starts_with('/') { PathBuf::new() } else { fs::read_link(process.path("cwd")).ok()? };
+    Some(directory.join(path))
+}
+
+/// The file that `exec` was given, which is the script if that begins with `#!` and the interpreter's path.
+fn executed(process: Process) -> Option<PathBuf> {
+    let vector = fs::read(process.path("auxv")).ok()?;
+    let words: Vec<usize> = vector.as_chunks().0.iter().copied().map(usize::from_ne_bytes).collect();
+    let address = words.as_chunks::<2>().0.iter().find(|[kind, _]| *kind == AT_EXECFN)?[1];
+    let mut bytes = [0; 4_096];
+    File::open(process.path("mem")).ok()?.read_at(&mut bytes, address as u64).ok()?;
+    let path = std::ffi::CStr::from_bytes_until_nul(&bytes).ok()?.to_str().ok()?;
+    absolute(process, path).filter(|_| !is_interpreter(path))
+}
+
+fn watch(known: Arc<Mutex<HashMap<Image, PathBuf>>>) -> io::Result<()> {
+    let group = Fanotify::init(InitFlags::FAN_CLOEXEC, EventFFlags::O_RDONLY | EventFFlags::O_CLOEXEC)?;
+    for directory in WATCHED.into_iter().filter_map(|path| File::open(path).ok()) {
+        group.mark(
+            MarkFlags::FAN_MARK_ADD | MarkFlags::FAN_MARK_FILESYSTEM,
+            MaskFlags::FAN_OPEN_EXEC,
+            &directory,
+            None::<&str>,
+        )?;
+    }
+    let serve = move || {
+        loop {
+            let events = group.read_events().inspect_err(|_| std::thread::sleep(100 * EXEC_POLL));
+            for event in events.into_iter().flatten() {
+                let Some(file) = event.fd().map(|file| format!("/proc/self/fd/{}", file.as_raw_fd())) else { continue };
+                if let Some((image, script)) = launch(event.pid() as u32, &file) {
+                    let mut known = known.lock();
+                    known.insert(image, script);
+                    forget_ended(&mut known, KNOWN_MAX);
+                }
+            }
+        }
+    };
+    std::thread::Builder::new().name("launches".to_owned()).spawn(serve).map(drop)
+}
+
+/// What a process runs once it has executed `file`, if that is an interpreter with a script.
+fn launch(pid: u32, file: &str) -> Option<(Image, PathBuf)> {
+    let interpreter =
+        fs::read_link(file).ok()?.into_os_string().into_string().ok().filter(|path| is_interpreter(path))?;
+    let id = file_id(file)?;
+    for _ in 0..EXEC_POLLS {
+        let process = Process::read(pid)?;
+        if process.image().executable == id && fs::read(process.path("cmdline")).is_ok_and(|line| !line.is_empty()) {
+            let script = in_command_line(process, &interpreter)?;
+            return Process::read(pid).filter(|now| now.runs_the_same(process)).map(|_| (process.image(), script));
+        }
+        std::thread::sleep(EXEC_POLL);
+    }
+    None
+}
+
+fn forget_ended(launches: &mut HashMap<Image, PathBuf>, kept_max: usize) {
+    if launches.len() > kept_max {
+        let running: std::collections::HashSet<Image> =
+            super::process::all(None).into_iter().filter_map(Process::read).map(Process::image).collect();
+        launches.retain(|image, _| running.contains(image));
+    }
+}

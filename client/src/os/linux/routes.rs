@@ -1,0 +1,41 @@
+//! The machine's addresses, and the routes of our device.
+
+use std::collections::BTreeSet;
+use std::io;
+use std::net::IpAddr;
+
+use ipnet::IpNet;
+use nix::sys::socket::SockaddrStorage;
+use route_manager::{Route, RouteManager};
+
+/// Tells our routes from those that the kernel adds. An equal route of another VPN wins unless its metric is higher.
+const METRIC: u32 = 94;
+
+/// The addresses of all devices but one, with their networks.
+pub(super) fn addresses(except: &str) -> Vec<IpNet> {
+    let ip = |any: SockaddrStorage| {
+        any.as_sockaddr_in().map(|v4| IpAddr::from(v4.ip())).or_else(|| Some(any.as_sockaddr_in6()?.ip().into()))
+    };
+    let others = nix::ifaddrs::getifaddrs().into_iter().flatten().filter(|one| one.interface_name != except);
+    others.filter_map(|one| IpNet::with_netmask(ip(one.address?)?, ip(one.netmask?)?).ok()).collect()
+}
+
+/// Adds the routes that are missing, and deletes those that are no longer wanted.
+pub(super) fn set(device: &str, wanted: &[IpNet]) -> io::Result<()> {
+    let (mut manager, index) = (RouteManager::new()?, nix::net::if_::if_nametoindex(device)?);
+    let own =
+        manager.list()?.into_iter().filter(|route| (route.if_index(), route.metric()) == (Some(index), Some(METRIC)));
+    let there: BTreeSet<IpNet> = own.filter_map(|route| IpNet::new(route.destination(), route.prefix()).ok()).collect();
+    let wanted: BTreeSet<IpNet> = wanted.iter().copied().collect();
+    let route = |to: &IpNet| Route::new(to.addr(), to.prefix_len()).with_if_index(index).with_metric(METRIC);
+    let mut outcome = Ok(());
+    // New ones first, so that no packet takes another way in between.
+    for (to, is_new) in
+        wanted.difference(&there).map(|to| (to, true)).chain(there.difference(&wanted).map(|to| (to, false)))
+    {
+        let done = if is_new { manager.add(&route(to)) } else { manager.delete(&route(to)) };
+        outcome =
+            outcome.and(done.map_err(|error| io::Error::other(format!("cannot change the route to {to}: {error}"))));
+    }
+    outcome
+}

@@ -1,0 +1,62 @@
+//! Who answers for a name: brokers, or the machine's other name servers.
+
+use selvedge_proto::control::Zones;
+use selvedge_types::name::is_in_zone;
+
+/// Domains that clouds and container runtimes answer for. A zone `internal` leaves their names to them.
+const OTHERS_INTERNAL: [&str; 6] =
+    ["docker.internal", "containers.internal", "lima.internal", "google.internal", "ec2.internal", "compute.internal"];
+
+/// Who answers for a name.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Scope {
+    /// The machine's other name servers.
+    Public,
+    /// Brokers.
+    Private,
+    /// Brokers if the user can reach it through them, else the machine's other name servers.
+    Pass,
+}
+
+impl Scope {
+    /// `is_shared` says that the names are those of a whole site, so the one who asks may be unable to reach them.
+    pub(crate) fn of(name: &str, known: &Zones, is_shared: bool) -> Self {
+        let zone = known.zones.iter().filter(|zone| is_in_zone(name, zone)).max_by_key(|zone| zone.len());
+        match zone {
+            Some(zone) if known.pass.contains(zone) => Self::Pass,
+            Some(zone) if zone == "internal" && OTHERS_INTERNAL.iter().any(|other| is_in_zone(name, other)) => {
+                Self::Pass
+            }
+            Some(_) => Self::Private,
+            None if known.names.iter().any(|own| own == name) => {
+                if is_shared {
+                    Self::Pass
+                } else {
+                    Self::Private
+                }
+            }
+            None if known.wildcards.iter().any(|domain| domain != name && is_in_zone(name, domain)) => Self::Pass,
+            None => Self::Public,
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_wildcard_without_a_zone_and_the_names_of_clouds_are_tried_at_both() {
+        let known = Zones { zones: vec!["internal".into()], wildcards: vec!["corp.test".into()], ..Zones::default() };
+        for (name, scope) in [
+            ("crm.internal", Scope::Private),
+            ("host.docker.internal", Scope::Pass),
+            ("ip-10-0-0-1.eu-west-1.compute.internal", Scope::Pass),
+            ("wiki.corp.test", Scope::Pass),
+            ("corp.test", Scope::Public),
+            ("notcorp.test", Scope::Public),
+        ] {
+            assert_eq!(Scope::of(name, &known, false), scope, "{name}");
+        }
+    }
+}
