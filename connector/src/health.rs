@@ -8,7 +8,6 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
-
 use selvedge_link::stream::Link;
 use selvedge_proto::control::{self, Target, TargetRtt, from_end};
 use selvedge_proto::frame::SessionCode;

@@ -27,5 +27,5 @@ pub use kafka::Kafka;
 pub use ports::free_ports;
 pub use process::{Process, print_log_tail, said, text};
 pub use rustix::process::Signal;
-pub use tools::{is_long, skip, tool};
+pub use tools::{fake_clock, is_long, skip, tool};
 pub use wait::{DEADLINE, wait, wait_for};

@@ -65,9 +65,14 @@ pub fn enrol(deployment: &Deployment, kind: &str, name: &str, target: &str, more
 
 /// Prepares the command that runs an enrolled gateway or connector on a machine.
 pub fn command(deployment: &Deployment, kind: &str, name: &str, machine: &str) -> Command {
-    let own = deployment.command(&[kind, "run", "--config", text(&deployment.path(&format!("{name}.toml")))]);
+    inside(machine, &deployment.command(&[kind, "run", "--config", text(&deployment.path(&format!("{name}.toml")))]))
+}
+
+/// The same command, on a machine.
+pub fn inside(machine: &str, own: &Command) -> Command {
     let mut command = Command::new("ip");
     command.args(["netns", "exec", machine]).arg(own.get_program()).args(own.get_args());
+    command.envs(own.get_envs().filter_map(|(name, value)| Some((name, value?))));
     command
 }
 

@@ -14,6 +14,18 @@ pub fn tool(name: &str) -> Option<PathBuf> {
     String::from_utf8(output.stdout).ok()?.trim().lines().last().map(PathBuf::from)
 }
 
+/// Variables that set a program's wall clock as `setting` says, such as `+3d`, or as the file with that path does.
+/// `faketime` is the path of that tool.
+pub fn fake_clock(faketime: &Path, setting: &str) -> [(&'static str, String); 4] {
+    let library = faketime.with_file_name("root/usr/lib/x86_64-linux-gnu/faketime/libfaketimeMT.so.1");
+    [
+        ("LD_PRELOAD", crate::text(&library).to_owned()),
+        (if setting.starts_with('/') { "FAKETIME_TIMESTAMP_FILE" } else { "FAKETIME" }, setting.to_owned()),
+        ("FAKETIME_DONT_FAKE_MONOTONIC", "1".to_owned()),
+        ("DONT_FAKE_MONOTONIC", "1".to_owned()),
+    ]
+}
+
 /// Reports a skipped test.
 pub fn skip(test: &str, needs: &str) {
     use std::io::Write as _;

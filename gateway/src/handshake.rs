@@ -7,13 +7,14 @@
 
 use std::io;
 use std::net::{IpAddr, SocketAddr};
+use std::os::fd::AsFd as _;
 
 use rustix::net::netlink::NETFILTER;
 use selvedge_link::os::netlink::{ACK, BUFFER_BYTES, Netlink, attribute, find};
 use smoltcp::phy::ChecksumCapabilities;
 use smoltcp::wire::{IpProtocol, IpRepr, Ipv4Packet, Ipv6Packet, TcpPacket};
 use socket2::{Domain, Protocol, Socket, Type};
-use tokio::io::unix::AsyncFd;
+use tokio::net::UnixDatagram;
 use tracing::debug;
 
 use super::rules::MARK;
@@ -39,7 +40,9 @@ pub(super) struct Syn {
 
 /// Gets the held SYNs, and answers them.
 pub(super) struct Handshakes {
-    log: AsyncFd<Netlink>,
+    log: Netlink,
+    /// The same socket, in a form that the runtime can wait for.
+    ready: UnixDatagram,
     /// For IPv4 and, if the machine has it, IPv6: a socket that sends to the listener, and one that sends to workloads.
     raw: [Option<[Socket; 2]>; 2],
 }
@@ -52,17 +55,18 @@ impl Handshakes {
         let settings = [attribute(1, &bind), attribute(2, &copy), attribute(5, &at_once)].concat();
         log.request(CONFIG, ACK, &[&[0, 0][..], &MARK.to_be_bytes(), &settings].concat(), |_| {})?;
         rustix::io::ioctl_fionbio(&log, true)?;
-        Ok(Self { log: AsyncFd::new(log)?, raw: [Some(raw(Domain::IPV4)?), raw(Domain::IPV6).ok()] })
+        let ready = UnixDatagram::from_std(log.as_fd().try_clone_to_owned()?.into())?;
+        Ok(Self { log, ready, raw: [Some(raw(Domain::IPV4)?), raw(Domain::IPV6).ok()] })
     }
 
     /// Waits for the next ones. **Cancel safety:** safe.
     pub(super) async fn next(&self) -> Vec<Syn> {
-        let receive = |log: &Netlink| {
+        let receive = || {
             let mut buffer = [0; BUFFER_BYTES];
-            let packets = log.receive(&mut buffer)?.filter(|(kind, _)| *kind == PACKET);
+            let packets = self.log.receive(&mut buffer)?.filter(|(kind, _)| *kind == PACKET);
             Ok(packets.filter_map(|(_, body)| Syn::parse(find(body.get(4..)?, PAYLOAD)?)).collect())
         };
-        match self.log.async_io(tokio::io::Interest::READABLE, receive).await {
+        match self.ready.async_io(tokio::io::Interest::READABLE, receive).await {
             Ok(syns) => syns,
             Err(error) => {
                 pause(&error).await;

@@ -25,7 +25,6 @@ mod udp;
 use std::io;
 use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::sync::Arc;
-
 use std::time::Duration;
 
 use parking_lot::Mutex;

@@ -5,7 +5,6 @@
 //! **Source** Linux, `Documentation/networking/tproxy.rst`.
 
 use std::io::{self, PipeWriter};
-
 use std::os::fd::OwnedFd;
 use std::os::linux::net::SocketAddrExt as _;
 use std::os::unix::net::{SocketAddr, UnixListener};

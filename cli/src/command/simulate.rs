@@ -3,7 +3,6 @@
 use std::collections::BTreeMap;
 use std::process::ExitCode;
 
-use selvedge_domain::spec::Object;
 use serde_json::{Value, json};
 
 use super::apply::{self, all};

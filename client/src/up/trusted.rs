@@ -60,7 +60,8 @@ mod tests {
     #[test]
     fn all_conditions_must_be_met() {
         let upstream = Upstream { servers: vec![([127, 0, 0, 5], 53).into()], ..Upstream::default() };
-        let network = Network { upstreams: vec![upstream], gateways: vec![[127, 0, 0, 6].into()] };
+        let network =
+            Network { upstreams: vec![upstream], gateways: vec![[127, 0, 0, 6].into()], addresses: Vec::new() };
         let is = |text: &str| text.parse::<Trusted>().unwrap().is(&network, [100, 127, 0, 1].into());
         assert!(is("dns=127.0.0.5") && is("DNS=127.0.0.5, gateway=127.0.0.6,network=127.0.0.0/8"));
         assert!(!is("dns=127.0.0.5,gateway=127.0.0.7") && !is("dns=127.0.0.6") && !is("network=127.9.0.0/16"));

@@ -17,6 +17,7 @@ mod narrowing;
 mod operator;
 mod portal;
 mod posture;
+mod proxy;
 mod reach;
 mod rehearsal;
 mod revoke;
@@ -60,7 +61,7 @@ const TALK_LINES: usize = 64;
 const TALK_LINE_BYTES: usize = 4_000;
 
 /// The steps, in order.
-const STEPS: [&str; 32] = [
+const STEPS: [&str; 33] = [
     "transfer 64 MiB without a changed byte",
     "a denied application looks like one that does not exist",
     "a workload reaches its application in another region, and nothing else",
@@ -93,6 +94,7 @@ const STEPS: [&str; 32] = [
     "somebody without a directory is invited, and signs in with a password and a one-time password",
     "an operator's own fault scenario is run and judged",
     "a session outlives the broker that carries it",
+    "a client gets out through an HTTP proxy",
 ];
 
 /// The measurements of the tour.
@@ -207,6 +209,7 @@ impl Tour {
             30 => self.invited().await,
             31 => self.chaos_judged().await,
             32 => self.session_survives().await,
+            33 => self.through_proxy().await,
             other => bail!("step {other} does not exist"),
         }
     }

@@ -16,6 +16,42 @@ impl Deployment {
         self.run(&["apply", "-f", text(&path)])
     }
 
+    /// Applies objects, one in each line. That must succeed.
+    #[track_caller]
+    pub fn apply_lines(&self, lines: &str) {
+        let applied = self.apply(&lines.trim().lines().map(str::trim).collect::<Vec<_>>().join("\n---\n"));
+        assert!(applied.status.success(), "{}", crate::said(&applied));
+    }
+
+    /// Waits for an audit record of this kind that matches.
+    #[track_caller]
+    pub fn record(&self, kind: &str, is_it: impl Fn(&serde_json::Value) -> bool) -> serde_json::Value {
+        crate::wait_for(&format!("a record of kind {kind}"), || {
+            let record = |line: &str| serde_json::from_str::<serde_json::Value>(line).expect("JSON")["record"].take();
+            let lines = self.ok(&["audit", "show", "--json"]);
+            lines.lines().map(record).find(|it| it["kind"] == kind && is_it(it))
+        })
+    }
+
+    /// Runs a command, given as words with spaces between them, and returns what it prints.
+    pub fn says(&self, words: &str) -> String {
+        crate::said(&self.run(&words.split(' ').collect::<Vec<_>>()))
+    }
+
+    /// Waits until a command prints something.
+    #[track_caller]
+    pub fn wait_until_it_says(&self, words: &str, expected: &str) {
+        let mut last = String::new();
+        crate::wait(&format!("`{words}` to say `{expected}`"), || {
+            let now = self.says(words);
+            if now != last {
+                println!("{words}: {now}");
+            }
+            last = now;
+            last.contains(expected)
+        });
+    }
+
     /// Applies region `here`, connector group `here`, zone `internal`, and a segment for each `(name, host, port)`.
     pub fn apply_segments(&self, segments: &[(&str, &str, u16)]) {
         let mut yaml = "kind: Region\nname: here\nlatitude: 50.1\nlongitude: 8.7\n---\nkind: ConnectorGroup\nname: here\nregion: here\n---\nkind: Zone\nname: internal\n".to_owned();

@@ -155,6 +155,10 @@ fn the_client_follows_the_machine_from_network_to_network() {
 
     // Another VPN has addresses of the pool.
     device("lan", "100.127.7.2/24");
+    shop.deployment.spawn("up", &up[..4]);
+    shop.deployment.wait_until_it_says("client status", "198.19.0.0/16");
+    shop.deployment.stop("up");
+    let up = [&up[..], &["--pool", "100.127.0.0/16"]].concat();
     let refused = shop.deployment.run(&up);
     assert!(String::from_utf8_lossy(&refused.stderr).contains("100.127.7.0/24 on `lan`"), "{refused:?}");
     sh("ip address flush dev lan");

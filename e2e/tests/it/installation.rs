@@ -52,13 +52,13 @@ fn walk() {
     // Without a session, the application is unreachable.
     let straight = site.machine("laptop").shell("ip route get 10.20.0.10").output().expect("a shell");
     assert!(!straight.status.success());
-    let unknown = site.said("laptop", "printf 'x' | selvedge client nc payroll.internal 8080");
+    let unknown = site.said("laptop", "printf 'x' | selvedge client nc payroll.corp.internal 8080");
     assert_eq!(unknown.0, Some(1), "{}", unknown.1);
 
     // One machine is lost without any warning to the others.
     site.lose("fra-1", "selvedge broker");
     wait("a session without fra-1", || {
-        site.said("laptop", "printf 'GET / HTTP/1.0\\r\\n\\r\\n' | selvedge client nc crm.internal 8080")
+        site.said("laptop", "printf 'GET / HTTP/1.0\\r\\n\\r\\n' | selvedge client nc crm.corp.internal 8080")
             .1
             .contains("the crm")
     });

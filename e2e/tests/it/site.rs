@@ -109,10 +109,10 @@ impl Site {
             "selvedge health" => &["healthy"],
             "selvedge explain" => &["allowed"],
             "selvedge client status" => &["spiffe://example.com/client/", "internal"],
-            "selvedge audit tail" => &["opened wiki.internal:8080"],
+            "selvedge audit tail" => &["opened wiki.corp.internal:8080"],
             _ if line.starts_with("curl ") => &["the wiki"],
-            _ if line.ends_with("client nc crm.internal 8080") => &["HTTP/1.0 200 OK", "the crm"],
-            _ if line.ends_with("client nc wiki.internal 8080") => &["HTTP/1.0 200 OK", "the wiki"],
+            _ if line.ends_with("client nc crm.corp.internal 8080") => &["HTTP/1.0 200 OK", "the crm"],
+            _ if line.ends_with("client nc wiki.corp.internal 8080") => &["HTTP/1.0 200 OK", "the wiki"],
             _ => {
                 let (code, said) = self.said(machine, &line);
                 assert_eq!(code, Some(0), "on {machine}: {line}\n{said}");

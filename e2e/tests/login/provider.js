@@ -1,12 +1,13 @@
 // An identity provider for tests: `oidc-provider` with its built-in login form, where any name is accepted.
 // Usage: provider.js PORT REDIRECT_URI...
+// With ISSUER, it expects a proxy in front that has this URL.
 // GET /control/disable/ID disables a user; GET /control/keys replaces the signing keys.
 const http = require('node:http');
 const { createPrivateKey, generateKeyPairSync } = require('node:crypto');
 const { Provider } = require('oidc-provider');
 
 const [port, ...redirectUris] = process.argv.slice(2);
-const issuer = `http://127.0.0.1:${port}`;
+const issuer = process.env.ISSUER ?? `http://127.0.0.1:${port}`;
 const disabled = new Set();
 
 // Users enter their ID, such as `id-ann`.
@@ -21,7 +22,7 @@ function start() {
   // By way of PEM: Node.js 20 can deadlock if it collects garbage while it exports a key that it has just generated.
   const { privateKey } = generateKeyPairSync('rsa', { modulusLength: 2048, privateKeyEncoding: { type: 'pkcs8', format: 'pem' } });
   const key = createPrivateKey(privateKey).export({ format: 'jwk' });
-  return new Provider(issuer, {
+  const started = new Provider(issuer, {
     clients: [{
       client_id: 'selvedge', client_secret: 'a secret', redirect_uris: redirectUris,
       grant_types: ['authorization_code', 'refresh_token'], response_types: ['code'],
@@ -35,6 +36,8 @@ function start() {
     pkce: { required: () => true },
     findAccount: async (_, id) => (disabled.has(id) ? undefined : { accountId: id, claims: async () => claims(id) }),
   });
+  started.proxy = 'ISSUER' in process.env;
+  return started;
 }
 
 let provider = start();

@@ -37,6 +37,6 @@ pub fn data(kind: RecordType, record: &Record) -> Option<RData> {
         }
         RecordType::Ptr => RData::PTR(PTR(target()?)),
         RecordType::Txt => RData::TXT(TXT::try_new(record.text.iter().cloned()).ok()?),
-        RecordType::Unspecified => return None,
+        RecordType::Unspecified | RecordType::A => return None,
     })
 }

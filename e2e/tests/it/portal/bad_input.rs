@@ -275,3 +275,21 @@ fn an_upload_over_http2_that_is_cancelled_does_not_look_complete() {
         );
     }
 }
+
+#[test]
+fn only_a_load_balancer_can_say_where_a_browser_is() {
+    let test = "only_a_load_balancer_can_say_where_a_browser_is";
+    let Some(haproxy) = selvedge_e2e::tool("haproxy") else { return selvedge_e2e::skip(test, "HAProxy") };
+    let Some(mut front) = Front::prepare(test) else { return };
+    front.start("portal", &format!("proxy_protocol_from = ['127.0.0.2']\n{}", front.in_files()));
+    let (ann, portal, config) = (front.ann(), front.listen, front.shop.deployment.path("haproxy.cfg"));
+    front.listen.set_ip([127, 0, 0, 3].into());
+    let settings = format!("listen one\n bind {}\n server one {portal} source 127.0.0.2 send-proxy-v2\n", front.listen);
+    std::fs::write(&config, settings).expect("a file");
+    let mut balancer = std::process::Command::new(haproxy);
+    balancer.args(["-db", "-f"]).arg(config);
+    front.shop.deployment.keep("haproxy", balancer);
+    selvedge_e2e::wait("HAProxy", || std::net::TcpStream::connect(front.listen).is_ok());
+    let seen = rest(ann.raw(&front, "GET / HTTP/1.1\r\nHOST\r\nCOOKIE\r\n\r\n")).to_lowercase();
+    assert!(seen.contains("x-forwarded-for: 127.0.0.1\r\n"), "{seen}");
+}

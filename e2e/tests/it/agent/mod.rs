@@ -1,5 +1,7 @@
 //! Agents on hosts in namespaces and cgroups of the test's own, with real programs and packages.
 
+mod deploys;
+
 use std::io::{BufRead as _, BufReader, Write as _};
 use std::process::{Child, Command, Stdio};
 

@@ -1,5 +1,7 @@
 //! Gateways: two VPCs with the same addresses, a data centre and the internet, in namespaces of the test's own.
 
+mod networks;
+
 use std::io::{BufRead as _, BufReader, Read, Write};
 use std::net::{TcpListener, TcpStream, UdpSocket};
 use std::process::Command;
@@ -8,8 +10,7 @@ use std::sync::Arc;
 use rustix::process::Signal;
 use selvedge_e2e::network::{is_inside, provide, sh};
 use selvedge_e2e::sites::{self, PUBLIC, on, start_gateway, within};
-use selvedge_e2e::{DEADLINE, Deployment, binary, said, skip, text, tool, wait, wait_for};
-use serde_json::Value;
+use selvedge_e2e::{DEADLINE, Deployment, binary, said, skip, text, tool, wait};
 
 use crate::programs::Database;
 use crate::shop::is_cut;
@@ -51,7 +52,7 @@ impl Sites {
         provide("nft", text(&nft));
         provide("dig", text(&dig));
         let mut deployment = Deployment::start(binary(), 1);
-        apply(&deployment, FILES);
+        deployment.apply_lines(FILES);
         sites::internet(&deployment);
         sites::host("a", "vpc-a", &["10.0.1.10", "10.0.1.11", "10.0.1.53", "10.0.1.99"]);
         sites::host("b", "vpc-b", &["10.0.1.10"]);
@@ -79,27 +80,11 @@ impl Sites {
         web_server("0.0.0.0:80", "internet");
         Some(Self { deployment })
     }
-
-    /// Records of this kind, once there is one that matches.
-    fn record(&self, kind: &str, is_it: impl Fn(&Value) -> bool) -> Value {
-        wait_for(&format!("a record of kind {kind}"), || {
-            let lines = self.deployment.ok(&["audit", "show", "--json"]);
-            let mut records =
-                lines.lines().map(|line| serde_json::from_str::<Value>(line).expect("JSON")["record"].take());
-            records.find(|record| record["kind"] == kind && is_it(record))
-        })
-    }
-}
-
-/// Applies objects, one in each line.
-fn apply(deployment: &Deployment, lines: &str) {
-    let applied = deployment.apply(&lines.trim().replace('\n', "\n---\n"));
-    assert!(applied.status.success(), "{}", said(&applied));
 }
 
 /// Answers each request on a connection with a name and the caller's address.
 fn answer(stream: impl Read + Write, name: &str, from: std::net::SocketAddr) -> std::io::Result<()> {
-    let (mut stream, body) = (BufReader::new(stream), format!("{name} sees {}\n", from.ip()));
+    let (mut stream, body) = (BufReader::new(stream), format!("{name} sees {}\n", from.ip().to_canonical()));
     loop {
         let mut line = String::new();
         while line != "\r\n" {
@@ -124,7 +109,7 @@ fn serve(at: &str, work: impl Fn(TcpStream, std::net::SocketAddr) -> std::io::Re
     });
 }
 
-fn web_server(at: &str, name: &'static str) {
+pub fn web_server(at: &str, name: &'static str) {
     serve(at, move |stream, from| answer(stream, name, from));
 }
 
@@ -141,7 +126,7 @@ fn tls_server(at: &str) {
     });
 }
 
-fn udp_echo(at: &str) {
+pub fn udp_echo(at: &str) {
     let socket = UdpSocket::bind(at).expect("a free port");
     std::thread::spawn(move || {
         let mut packet = [0; 9_000];
@@ -151,11 +136,11 @@ fn udp_echo(at: &str) {
     });
 }
 
-fn udp_script(host: &str) -> String {
+pub fn udp_script(host: &str) -> String {
     format!("exec 3<>/dev/udp/{host}/7; echo hello >&3; timeout 2 head -c 6 <&3")
 }
 
-fn works(machine: &str, script: &str, expected: &str) {
+pub fn works(machine: &str, script: &str, expected: &str) {
     let (is_done, said) = on(machine, script);
     assert!(is_done && said.contains(expected), "{machine}: {script}: {said}");
 }
@@ -213,7 +198,9 @@ fn workloads_reach_what_policy_permits_and_nothing_else() {
     ] {
         works(machine, &format!("dig {question}"), &format!("status: {status}"));
     }
-    sites.record("session.denied", |record| record["party"]["name"] == "web" && record["host"] == "db.internal");
+    sites
+        .deployment
+        .record("session.denied", |record| record["party"]["name"] == "web" && record["host"] == "db.internal");
     is_refused("b", &format!("{crm}:8080"));
     assert!(!on("a", &format!("psql -h {db} -U ann -c 'select 1' postgres")).0);
     assert!(!on("b", &udp_script(crm)).0);
@@ -239,11 +226,11 @@ fn workloads_reach_what_policy_permits_and_nothing_else() {
     assert!(!on("dc", "dig +tries=1 +time=1 @203.0.113.12 crm.internal").0, "only the site can ask");
 
     // Records and tools follow the workload, not the gateway.
-    let opened = sites.record("session.open", |record| record["host"] == "db.internal");
+    let opened = sites.deployment.record("session.open", |record| record["host"] == "db.internal");
     let party = ["initiator", "name", "presenter_name", "site", "address"].map(|field| &opened["party"][field]);
     assert_eq!(party, ["gateway", "batch", "gb", "vpc-b", "10.0.1.10"]);
-    sites.record("session.denied", |record| record["party"]["name"] == "unknown (10.0.1.99 at vpc-a)");
-    let denied = sites.record("session.denied", |record| record["party"]["name"] == "printers");
+    sites.deployment.record("session.denied", |record| record["party"]["name"] == "unknown (10.0.1.99 at vpc-a)");
+    let denied = sites.deployment.record("session.denied", |record| record["party"]["name"] == "printers");
     let explained = said(&sites.deployment.run(&["explain", "--id", denied["denial"].as_str().expect("an ID")]));
     assert!(explained.contains("printers") && explained.contains("denied"), "{explained}");
     assert!(
@@ -257,9 +244,9 @@ fn workloads_reach_what_policy_permits_and_nothing_else() {
     // An address that becomes another workload's loses its connections.
     let mut open = connection(&format!("{crm}:8080"), "crm.internal");
     assert!(sites.deployment.ok(&["session", "list"]).contains("web"));
-    apply(&sites.deployment, "{kind: Workload, name: web, site: vpc-a, addresses: [10.0.1.20]}");
+    sites.deployment.apply_lines("{kind: Workload, name: web, site: vpc-a, addresses: [10.0.1.20]}");
     assert!(is_cut(&mut open));
-    apply(&sites.deployment, FILES);
+    sites.deployment.apply_lines(FILES);
 
     // Connections outlive their broker.
     let mut open = connection(&format!("{crm}:8080"), "crm.internal");
@@ -283,7 +270,9 @@ fn workloads_reach_what_policy_permits_and_nothing_else() {
     let _open = connection(&format!("{crm}:8080"), "crm.internal");
     sites.deployment.signal("a2", Signal::STOP);
     wait("the first one again", || on("a", "curl -sS -m 1 crm.internal:8080").0);
-    sites.record("session.close", |record| record["party"]["presenter_name"] == "a2" && record["why"] == "peer_gone");
+    sites
+        .deployment
+        .record("session.close", |record| record["party"]["presenter_name"] == "a2" && record["why"] == "peer_gone");
     sites.deployment.signal("a2", Signal::CONT);
 
     // A revoked gateway speaks for nobody.
@@ -318,9 +307,6 @@ fn the_internet_is_closed_unless_a_policy_with_the_action_egress_names_it() {
         "https://partner.example",
         PUBLIC,
         "--interface 10.0.1.11 eu.api.example",
-        "--resolve eu.api.example:80:198.51.100.20 eu.api.example",
-        "--resolve eu.api.example:443:198.51.100.20 https://eu.api.example",
-        "--resolve partner.example:80:198.51.100.20 partner.example",
     ] {
         is_refused("a", arguments);
     }
@@ -328,9 +314,14 @@ fn the_internet_is_closed_unless_a_policy_with_the_action_egress_names_it() {
     is_refused("b", &format!("--resolve eu.api.example:80:{PUBLIC} eu.api.example"));
     let explain = ["explain", "--workload", "batch", "--host", "eu.api.example", "--port", "80"];
     assert!(said(&sites.deployment.run(&explain)).contains("Action::\"egress\""));
-    sites.record("session.denied", |record| record["host"] == "www.example" && record["reason"] == "no_segment");
-    sites.record("session.denied", |record| record["host"] == "eu.api.example" && record["reason"] == "name_mismatch");
-    let closed = sites.record("session.close", |record| record["host"] == "us.api.example");
+    sites
+        .deployment
+        .record("session.denied", |record| record["host"] == "www.example" && record["reason"] == "no_segment");
+    // A permitted name does not lead to an address of the workload's choice.
+    works("a", "curl -sSk --resolve other.api.example:443:198.51.100.20 https://other.api.example", "tls sees");
+    let redirected = sites.deployment.record("session.close", |record| record["host"] == "other.api.example");
+    assert_eq!(redirected["destination"], PUBLIC);
+    let closed = sites.deployment.record("session.close", |record| record["host"] == "us.api.example");
     assert!(closed["connector_name"] == "a1" && closed["up_bytes"].as_u64() > Some(0), "{closed}");
     let path = sites.deployment.ok(&["path", "--workload", "web", "--host", "eu.api.example", "--port", "80"]);
     assert!(path.contains("leaves from the workload's gateway"), "{path}");
@@ -342,16 +333,15 @@ fn the_internet_is_closed_unless_a_policy_with_the_action_egress_names_it() {
     let wide = "{kind: Segment, name: all, internet: true, networks: [0.0.0.0/0], tcp: ['80']}
         {kind: Segment, name: inside, internet: true, hosts: [crm.example], tcp: ['8080'], connector_groups: [dc]}
         {kind: Policy, name: all, allow: {action: egress, workloads: [printers], segments: [all, api, inside]}}";
-    apply(&sites.deployment, wide);
+    sites.deployment.apply_lines(wide);
     let printer = |target: &str| format!("--interface 10.0.1.11 {target}");
     works("a", &format!("curl -sS {}", printer("198.51.100.20 eu.api.example")), "internet sees");
     is_refused("a", &printer("172.16.0.1"));
     is_refused("a", &printer("crm.example:8080"));
     let no = format!("{{kind: Segment, name: bad, internet: true, networks: [{PUBLIC}], tcp: ['80']}}");
-    apply(
-        &sites.deployment,
-        &format!("{no}\n{{kind: Policy, name: bad, deny: {{workloads: [printers], segments: [bad]}}}}"),
-    );
+    sites
+        .deployment
+        .apply_lines(&format!("{no}\n{{kind: Policy, name: bad, deny: {{workloads: [printers], segments: [bad]}}}}"));
     is_refused("a", &printer("eu.api.example"));
     let private =
         sites.deployment.apply("{kind: Segment, name: x, internet: true, networks: [10.0.0.0/8], tcp: ['80']}");
@@ -370,9 +360,9 @@ fn the_internet_is_closed_unless_a_policy_with_the_action_egress_names_it() {
 
     // What leaves from the gateway is cut like any session, by a change of policy or by the loss of its broker.
     assert!(sites.deployment.ok(&["session", "list"]).contains("eu.api.example"));
-    apply(&sites.deployment, "{kind: Policy, name: stop, deny: {workloads: [web]}}");
+    sites.deployment.apply_lines("{kind: Policy, name: stop, deny: {workloads: [web]}}");
     assert!(is_cut(&mut open));
-    let cut = sites.record("session.close", |record| record["why"] == "policy_changed");
+    let cut = sites.deployment.record("session.close", |record| record["why"] == "policy_changed");
     assert!(cut["down_bytes"].as_u64() > Some(0), "{cut}");
     sites.deployment.ok(&["delete", "Policy", "stop", "--wait", "enforced"]);
     let mut open = connection(&format!("{PUBLIC}:80"), "eu.api.example");
@@ -401,7 +391,7 @@ fn the_deployment_templates_agree_with_the_binary() {
 fn a_stream_is_delivered_whole_or_ends_in_a_reset() {
     let Some(mut sites) = Sites::start("gateway::a_stream_is_delivered_whole_or_ends_in_a_reset") else { return };
     let crm = "{kind: Segment, name: crm, hosts: [crm.internal], tcp: ['8080', '9000'], connector_groups: [dc], health_checks: never}";
-    apply(&sites.deployment, crm);
+    sites.deployment.apply_lines(crm);
     let server = within("dc", || TcpListener::bind("127.0.0.1:9000")).expect("a free port");
     start_gateway(&mut sites.deployment, "a1");
     wait("the connector", || on("a", "curl -sS crm.internal:8080").1.contains(" sees "));
