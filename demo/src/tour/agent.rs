@@ -30,6 +30,7 @@ impl Tour {
         .await?;
         let answer = hosts.shop.run("/usr/local/sbin/checkout").await?;
         ensure!(answer.contains("in stock"), "unexpected response: {answer}");
+        cli.ok(&["explain", "--software", "checkout", "--to", "stock-api", "--port", "8080"]).await?;
         for host in [SHOP, STOCK] {
             cli.ok(&["revoke", "agent", host]).await?;
         }
