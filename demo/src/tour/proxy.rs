@@ -25,7 +25,10 @@ impl Tour {
         office.lead_out(proxy, proxy, Duration::ZERO)?;
         let mut running = JoinSet::new();
         running.spawn(serve(listener, seat.links.iter().map(|link| link.address()).collect()));
-        let via = seat.via.iter().map(|(broker, link)| format!(" --via {broker}=brokers.invalid:{}", link.port()));
+        let via = seat
+            .via
+            .iter()
+            .map(|(broker, link)| format!(" --via {broker}={}", link.replace("127.0.0.1", "brokers.invalid")));
         let ping = format!(
             "NO_PROXY= no_proxy= HTTPS_PROXY=http://{proxy} /proc/{}/exe client ping {} --state '{}'{}",
             std::process::id(),
