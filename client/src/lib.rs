@@ -485,8 +485,11 @@ impl Client {
         scope.filter(|scope| *scope != Scope::Public && !self.is_broker(name)).unwrap_or(Scope::Public)
     }
 
-    fn is_broker(&self, name: &str) -> bool {
-        let is_at = |address: &str| address.rsplit_once(':').is_some_and(|(host, _)| host.eq_ignore_ascii_case(name));
+    pub(crate) fn is_broker(&self, name: &str) -> bool {
+        // Programs append search domains to a name without a dot.
+        let forms = [name, name.split('.').next().unwrap_or(name)];
+        let is_it = |host: &str| forms.iter().any(|form| host.eq_ignore_ascii_case(form));
+        let is_at = |address: &str| address.rsplit_once(':').is_some_and(|(host, _)| is_it(host));
         self.lifelines().iter().any(|address| is_at(address))
     }
 

@@ -9,10 +9,11 @@ use selvedge_link::dns::{records, upstream};
 use selvedge_link::os;
 use selvedge_link::stream::Link;
 use selvedge_proto::control::{Query, QueryAnswer, QueryOutcome, from_end};
-use selvedge_proto::frame::SessionCode;
 use selvedge_types::name::Host;
+use tokio::net::lookup_host;
+use tokio::time::timeout;
 
-use super::Role;
+use super::{RESOLVE_TIMEOUT, Role};
 
 /// Bytes of the records in one answer; further ones are left out.
 const RECORDS_BYTES_MAX: usize = 8 * 1024;
@@ -24,15 +25,24 @@ pub(super) async fn answer(role: Arc<Role>, link: Arc<Link>, query: Query) {
     let _ = link.send(from_end::Message::QueryAnswer(QueryAnswer { request: query.request, ..answer })).await;
 }
 
+/// Whether a name has an address. `busy` says that the name servers have failed, or have not answered.
+async fn existence(role: &Role, name: &str) -> QueryAnswer {
+    let is_listed = Host::parse(name).is_ok_and(|host| role.config.load().hosts.contains_key(&host));
+    let found = async { if is_listed { Ok(()) } else { lookup_host((name, 0)).await.map(drop) } };
+    // The standard library has only the text of `EAI_AGAIN`, which differs between glibc and musl.
+    let is_temporary = |error: String| error.contains("Temporary failure") || error.contains("Try again");
+    let (outcome, busy) = match timeout(RESOLVE_TIMEOUT, found).await {
+        Ok(Ok(())) => (QueryOutcome::Found, false),
+        Ok(Err(error)) => (QueryOutcome::NoSuchName, is_temporary(error.to_string())),
+        Err(_) => (QueryOutcome::Failed, true),
+    };
+    QueryAnswer { outcome: outcome.into(), busy, ..QueryAnswer::default() }
+}
+
 async fn look_up(role: &Role, query: &Query) -> Option<QueryAnswer> {
     let kind = RecordType::from(u16::try_from(query.r#type).ok()?);
     if kind == RecordType::A {
-        let exists = match role.resolve(&Host::parse(&query.name).ok()?, 0).await {
-            Err(SessionCode::AppTimeout) => return Some(QueryAnswer { busy: true, ..QueryAnswer::default() }),
-            found => found.is_ok_and(|addresses| !addresses.is_empty()),
-        };
-        let outcome = if exists { QueryOutcome::Found } else { QueryOutcome::NoSuchName };
-        return Some(QueryAnswer { outcome: outcome.into(), ..QueryAnswer::default() });
+        return Some(existence(role, &query.name).await);
     }
     records::kind(kind)?;
     let mut servers = role.config.load().name_servers.clone();

@@ -36,5 +36,5 @@ pub use credential::{Asker, Credential};
 pub use event::{Envelope, Event};
 pub use id::Id;
 pub use permission::Permission;
-pub use selvedge_types::{name, networks, sha256};
+pub use selvedge_types::{name, sha256};
 pub use state::{Changes, JournalRow, RowChange, State};

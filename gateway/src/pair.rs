@@ -6,7 +6,6 @@ use std::process::Stdio;
 use std::sync::Arc;
 use std::time::Duration;
 
-use selvedge_link::service::Role as _;
 use selvedge_proto::http_client::is_ready;
 use tokio::process::Command;
 use tokio::time::{Instant, sleep, timeout};
@@ -43,7 +42,9 @@ pub(super) async fn watch(gateway: Arc<Gateway>) {
             continue;
         }
         failures = FAILURES.min(failures + 1);
-        if failures < FAILURES || Instant::now() < due || gateway.drain.is_cancelled() || gateway.trouble().is_some() {
+        // A firewall may only seem closed, as long as no packets of workloads come.
+        let is_unfit = gateway.drain.is_cancelled() || gateway.client.is_attached().is_err();
+        if failures < FAILURES || Instant::now() < due || is_unfit {
             continue;
         }
         let ran = take_over(&pair.take_over).await;

@@ -47,7 +47,7 @@ impl Passage {
         let [Some(arrived), Some(passed), Some(probes)] = ["arrived", "passed", "probes"].map(count) else {
             return Err(io::Error::other("the counters are missing"));
         };
-        let is_blocked = self.take(Counts { arrived, passed, probes }, is_sent, || names_interface(config));
+        let is_blocked = self.take(Counts { arrived, passed, probes }, is_sent, || favours_workloads(config));
         Ok(is_blocked.then(|| {
             format!("this machine's firewall drops the packets of workloads: accept them, as with `iptables -I INPUT -m mark --mark {MARK} -j ACCEPT`")
         }))
@@ -58,7 +58,7 @@ impl Passage {
         self.counts = Counts::default();
     }
 
-    fn take(&mut self, now: Counts, is_probe_sent: bool, names_interface: impl FnOnce() -> bool) -> bool {
+    fn take(&mut self, now: Counts, is_probe_sent: bool, is_favoured: impl FnOnce() -> bool) -> bool {
         let before = std::mem::replace(&mut self.counts, now);
         let is_probe_dropped = is_probe_sent && now.probes == before.probes;
         let was_probe_dropped = std::mem::replace(&mut self.was_probe_dropped, is_probe_dropped);
@@ -67,7 +67,7 @@ impl Passage {
         self.is_blocked = if has_passed || self.do_probes_mislead {
             false
         } else if is_probe_dropped {
-            self.is_blocked || now.arrived != before.arrived || !names_interface()
+            self.is_blocked || now.arrived != before.arrived || !is_favoured()
         } else {
             // A probe that passes again shows that the firewall was opened. Some workloads may be kept out on purpose.
             !was_probe_dropped && now.passed == 0 && (self.is_blocked || now.arrived != before.arrived)
@@ -82,11 +82,19 @@ fn probe(config: &Config) -> io::Result<()> {
     socket.send_to(&[], &std::net::SocketAddr::from((config.name_server(), selvedge_link::dns::PORT)).into()).map(drop)
 }
 
-/// Returns true if other rules mention an interface of workloads, and so may treat their packets better than a probe.
-fn names_interface(config: &Config) -> bool {
+/// Returns true if other rules may treat the packets of workloads better than a probe.
+fn favours_workloads(config: &Config) -> bool {
     let others =
         output("nft list ruleset | sed '/^table inet selvedge {/,/^}/d'; iptables-save || true").unwrap_or_default();
-    others.split([' ', '"', '\n']).any(|word| config.interfaces.iter().any(|name| name == word))
+    others.lines().any(|rule| favours(rule, &config.interfaces))
+}
+
+/// Returns true for a rule about all ports of one of these interfaces, or of some source.
+fn favours(rule: &str, interfaces: &[String]) -> bool {
+    let has = |wanted: &[&str]| rule.split([' ', '"']).any(|word| wanted.contains(&word));
+    let interfaces: Vec<&str> = interfaces.iter().map(String::as_str).collect();
+    (has(&interfaces) || has(&["saddr", "-s"]))
+        && !has(&["dport", "--dport", "--dports", "drop", "DROP", "masquerade", "MASQUERADE"])
 }
 
 fn output(script: &str) -> io::Result<String> {
@@ -99,8 +107,18 @@ mod tests {
     use super::*;
 
     #[test]
+    fn a_rule_for_ssh_does_not_open_the_firewall_for_workloads() {
+        let favours = |rule| favours(rule, &["eth0".to_owned()]);
+        assert!(favours("-A INPUT -s 10.0.0.0/16 -j ACCEPT") && favours("iifname \"eth0\" accept"));
+        assert!(
+            !favours("-A INPUT -i eth0 -s 10.0.0.9/32 -p tcp --dport 22 -j ACCEPT")
+                && !favours("iifname \"lo\" accept")
+        );
+    }
+
+    #[test]
     fn real_packets_count_for_more_than_probes() {
-        for (story, names_interface, steps) in [
+        for (story, is_favoured, steps) in [
             (
                 "closed, then opened",
                 false,
@@ -114,7 +132,7 @@ mod tests {
             let mut passage = Passage::default();
             for ([arrived, passed, probes], is_blocked) in steps {
                 assert_eq!(
-                    passage.take(Counts { arrived, passed, probes }, true, || names_interface),
+                    passage.take(Counts { arrived, passed, probes }, true, || is_favoured),
                     is_blocked,
                     "{story}"
                 );

@@ -19,13 +19,13 @@ use bytes::{Bytes, BytesMut};
 use futures::{SinkExt as _, StreamExt as _};
 use http_body_util::Empty;
 use hyper::header::{CONNECTION, HOST, SEC_WEBSOCKET_ACCEPT, SEC_WEBSOCKET_KEY, SEC_WEBSOCKET_VERSION, UPGRADE};
-use hyper::upgrade::{OnUpgrade, Upgraded};
+use hyper::upgrade::OnUpgrade;
 use hyper::{HeaderMap, Request, Response, StatusCode};
 use hyper_util::rt::TokioIo;
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
 use rustls::{ClientConfig, DigitallySignedStruct, SignatureScheme};
 use rustls_pki_types::{CertificateDer, ServerName, UnixTime};
-use tokio::io::Interest;
+use tokio::io::{AsyncRead, AsyncWrite, Interest};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::time::{sleep, timeout};
 use tokio_rustls::TlsConnector;
@@ -36,10 +36,11 @@ use tokio_util::sync::CancellationToken;
 use crate::tls;
 
 const MESSAGE_BYTES_MAX: usize = 64 * 1024;
-/// Shorter than proxies keep a quiet connection.
-const PING_INTERVAL: Duration = Duration::from_secs(20);
-/// How long the other side has to close after both ends of the stream.
-const LINGER: Duration = Duration::from_secs(10);
+/// The sockets on loopback say nothing about the path, so each side keeps sending, and gives up when the other has stopped.
+const PING_INTERVAL: Duration = Duration::from_secs(2);
+const SILENCE_MAX: Duration = Duration::from_secs(8);
+/// After a socket on loopback has ended its stream, only a keepalive shows whether it is gone or still reads.
+const KEEPALIVE: Duration = Duration::from_secs(10);
 
 /// The listener of a broker that a WebSocket leads to.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -73,9 +74,9 @@ pub fn acceptance<B: Default>(request: &HeaderMap) -> Option<Response<B>> {
     response.header(UPGRADE, "websocket").header(SEC_WEBSOCKET_ACCEPT, accept).body(B::default()).ok()
 }
 
-/// Returns the connection inside, once the [`acceptance`] has been sent.
-pub async fn accept(upgrade: OnUpgrade) -> io::Result<TcpStream> {
-    unwrap(upgrade.await.map_err(io::Error::other)?, Role::Server).await
+/// Returns the connection inside, once the [`acceptance`] has been sent. `held` is dropped when the WebSocket has ended.
+pub async fn accept(upgrade: OnUpgrade, held: impl Send + 'static) -> io::Result<TcpStream> {
+    unwrap(TokioIo::new(upgrade.await.map_err(io::Error::other)?), Role::Server, held).await
 }
 
 /// Turns a connection to the web listener at `host:port` into one to `listener`.
@@ -103,18 +104,26 @@ pub(crate) async fn open(stream: TcpStream, web: &str, listener: Listener) -> io
             "refused with {status}: the proxy and the broker must permit WebSockets"
         )));
     }
-    unwrap(hyper::upgrade::on(response).await.map_err(io::Error::other)?, Role::Client).await
+    unwrap(TokioIo::new(hyper::upgrade::on(response).await.map_err(io::Error::other)?), Role::Client, ()).await
 }
 
-async fn unwrap(upgraded: Upgraded, role: Role) -> io::Result<TcpStream> {
+async fn unwrap(
+    upgraded: impl AsyncRead + AsyncWrite + Send + Unpin + 'static,
+    role: Role,
+    held: impl Send + 'static,
+) -> io::Result<TcpStream> {
     let config = WebSocketConfig::default()
         .read_buffer_size(4 * 1024)
         .write_buffer_size(0)
         .max_frame_size(Some(MESSAGE_BYTES_MAX))
         .max_message_size(Some(MESSAGE_BYTES_MAX));
-    let socket = WebSocketStream::from_raw_socket(TokioIo::new(upgraded), role, Some(config)).await;
+    let socket = WebSocketStream::from_raw_socket(upgraded, role, Some(config)).await;
     let (outer, inner) = socket_pair().await?;
+    rustix::net::sockopt::set_socket_keepalive(&inner, true)?;
+    rustix::net::sockopt::set_tcp_keepidle(&inner, KEEPALIVE)?;
+    rustix::net::sockopt::set_tcp_keepintvl(&inner, KEEPALIVE)?;
     tokio::spawn(async move {
+        let _held = held;
         if let Err(error) = pump(socket, &inner).await {
             tracing::debug!(%error, "a connection in a WebSocket was reset");
             // Fails only if it has been reset already.
@@ -137,7 +146,7 @@ async fn socket_pair() -> io::Result<(TcpStream, TcpStream)> {
 }
 
 /// Moves bytes until both directions have ended.
-async fn pump(socket: WebSocketStream<TokioIo<Upgraded>>, inner: &TcpStream) -> io::Result<()> {
+async fn pump(socket: WebSocketStream<impl AsyncRead + AsyncWrite + Unpin>, inner: &TcpStream) -> io::Result<()> {
     let (mut sink, mut messages) = socket.split();
     let (sent_end, got_end) = (CancellationToken::new(), CancellationToken::new());
     let sending = async {
@@ -153,12 +162,11 @@ async fn pump(socket: WebSocketStream<TokioIo<Upgraded>>, inner: &TcpStream) -> 
             sink.send(message).await.map_err(io::Error::other)?;
         }
         // Closing with unread bytes would reset the connection, so the other side's answer is awaited.
-        let _ = timeout(LINGER, sink.close()).await;
-        sleep(LINGER).await;
-        Ok(())
+        let _ = sink.close().await;
+        std::future::pending().await
     };
     let receiving = async {
-        while let Some(Ok(message)) = messages.next().await {
+        while let Ok(Some(Ok(message))) = timeout(SILENCE_MAX, messages.next()).await {
             match message {
                 Message::Binary(piece) if piece.is_empty() => {
                     rustix::net::shutdown(inner, rustix::net::Shutdown::Write)?;
@@ -263,8 +271,8 @@ mod tests {
             Request::get("/").header(UPGRADE, "websocket").header(SEC_WEBSOCKET_KEY, "dGhlIHNhbXBsZSBub25jZQ==");
         let response = sender.send_request(request.body(Empty::<Bytes>::new()).unwrap()).await.unwrap();
         assert_eq!(response.headers()[SEC_WEBSOCKET_ACCEPT], "s3pPLMBiTxaQ9kYGzzhZRbK+xOo=");
-        let near = unwrap(hyper::upgrade::on(response).await.unwrap(), Role::Client).await.unwrap();
-        (near, accept(accepted.recv().await.unwrap()).await.unwrap())
+        let near = unwrap(TokioIo::new(hyper::upgrade::on(response).await.unwrap()), Role::Client, ()).await.unwrap();
+        (near, accept(accepted.recv().await.unwrap(), ()).await.unwrap())
     }
 
     #[tokio::test]
@@ -277,6 +285,15 @@ mod tests {
             assert!(std::mem::take(&mut received) == sent);
             std::mem::swap(&mut near, &mut far);
         }
+    }
+
+    #[tokio::test]
+    async fn a_silent_peer_is_reset_and_gives_its_place_back() {
+        let ((near, far), (held, released)) = (tokio::io::duplex(1_024), tokio::sync::oneshot::channel::<()>());
+        let mut inside = unwrap(far, Role::Server, held).await.unwrap();
+        assert_eq!(inside.read(&mut [0]).await.unwrap_err().kind(), io::ErrorKind::ConnectionReset);
+        assert!(released.await.is_err());
+        drop(near);
     }
 
     #[tokio::test]

@@ -85,6 +85,9 @@ pub enum Command {
         /// those do not work)
         #[arg(long, value_name = "CIDR", value_parser = up::parse_pool)]
         pool: Option<ipnet::Ipv4Net>,
+        /// Do not route this network, even if you may reach it through a broker; may be repeated
+        #[arg(long, value_name = "CIDR")]
+        except: Vec<ipnet::IpNet>,
         /// With systemd-resolved: get all DNS questions, so that public aliases (CNAME) of private names work
         #[arg(long)]
         all_names: bool,
@@ -298,10 +301,11 @@ async fn act(command: Command, context: Option<&str>) -> anyhow::Result<ExitCode
             result?;
             Ok(ExitCode::SUCCESS)
         }
-        Command::Up { pool, all_names, trusted, seat } => {
+        Command::Up { pool, except, all_names, trusted, seat } => {
             let stop = signals::with_grace(Duration::ZERO)?;
             let client = start(seat).await?;
-            let result = up::up(&client, up::Options { pool, all_names, trusted }, stop.accepting, report).await;
+            let result =
+                up::up(&client, up::Options { pool, except, all_names, trusted }, stop.accepting, report).await;
             client.stop().await;
             result?;
             Ok(ExitCode::SUCCESS)

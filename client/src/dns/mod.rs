@@ -66,7 +66,7 @@ impl<'a> Question<'a> {
         let scope = if own.is_some() { Scope::Private } else { client.scope(&self.name).await };
         let is_query = self.is_query();
         match scope {
-            Scope::Public if is_query && !self.name.contains('.') => {
+            Scope::Public if is_query && !self.name.contains('.') && !client.is_broker(&self.name) => {
                 return self.search(client, names, leads_here).await;
             }
             Scope::Public => return None,
@@ -103,7 +103,7 @@ impl<'a> Question<'a> {
     ) -> Option<Vec<u8>> {
         for target in aliases(answer) {
             let scope = client.scope(&target).await;
-            if scope == Scope::Public {
+            if scope == Scope::Public || client.is_broker(&self.name) {
                 continue;
             }
             match self.find_as(&target, client, names, &leads_here).await {

@@ -203,7 +203,7 @@ fn route(shared: &Shared, address: Option<IpAddr>) -> Result<String, String> {
         None if setup.trusted => Ok(format!("{address} is reached directly on this trusted network")),
         None => Err(format!(
             "programs reach {address} without a broker: it is on this machine's own network, or is its name server, router, \
-             proxy or broker; use `selvedge client connect`, or give the application a name"
+             proxy or broker, or is left out; use `selvedge client connect`, or give the application a name"
         )),
         Some(_) if source_for(address).is_none_or(is_elsewhere) => {
             Err(format!("another VPN or a routing rule takes {address}"))

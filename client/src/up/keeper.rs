@@ -85,6 +85,8 @@ struct Keeper<M> {
     options: Options,
     wanted: Wanted,
     routes: Routes,
+    /// Who had a connection to this machine when the networks last changed.
+    visitors: Vec<IpAddr>,
     has_address_v6: bool,
 }
 
@@ -97,8 +99,14 @@ pub(super) async fn keep<M: Machine>(
     options: Options,
     stop: &CancellationToken,
 ) -> Result<(), Error> {
-    let mut keeper =
-        Keeper { machine, options, wanted: Wanted::default(), routes: Routes::default(), has_address_v6: false };
+    let mut keeper = Keeper {
+        machine,
+        options,
+        wanted: Wanted::default(),
+        routes: Routes::default(),
+        visitors: Vec::new(),
+        has_address_v6: false,
+    };
     let mut tell_at = Some(Instant::now() + QUIET_FOR);
     let mut probe_at = Instant::now();
     let mut lifelines = Lifelines::default();
@@ -148,7 +156,12 @@ impl<M: Machine> Keeper<M> {
         let network = self.machine.network(pool.server);
         let trusted = self.options.trusted.iter().any(|one| one.is(&network, pool.own.into()));
         let permitted = if trusted { &[] } else { &self.wanted.networks[..] };
-        self.routes.update(permitted, &network, &self.wanted.lifelines, pool.network.into());
+        // Whoever is logged in here from one of these networks could not undo the new routes.
+        if permitted != self.routes.permitted() {
+            self.visitors = M::visitors();
+        }
+        let needed = [&self.wanted.lifelines[..], &self.visitors].concat();
+        self.routes.update(permitted, &network, &needed, &[&self.options.except[..], &[pool.network.into()]].concat());
         let mut setup = Setup {
             device: M::DEVICE.to_owned(),
             pool: pool.network.to_string(),

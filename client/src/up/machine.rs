@@ -31,6 +31,9 @@ pub(crate) trait Machine: Default + Send + 'static {
     /// changes the same settings.
     fn redirect(&mut self, own: Ipv4Addr, domains: &Domains) -> io::Result<&'static str>;
 
+    /// The addresses from which connections to this machine are open.
+    fn visitors() -> Vec<IpAddr>;
+
     /// Makes exactly these networks lead to the device, besides those of its addresses. The routes end with the device.
     fn route(&mut self, networks: &[IpNet]) -> io::Result<()>;
 

@@ -5,7 +5,7 @@
 //! sessions. So do connections to the networks that the user may reach.
 //!
 //! **Invariant:** a name that the user may not reach does not exist, and its connections are refused.
-//! **Invariant:** only this machine uses the device, even if it routes for others.
+//! **Invariant:** only packets from this machine's addresses are taken, even if it routes for others.
 //! **Invariant:** packets and names of others are left alone, and the machine's configuration is restored.
 
 mod control;
@@ -63,6 +63,8 @@ const OWN_V6: Ipv6Addr = Ipv6Addr::new(0xfd73, 0x656c, 0x7665, 0, 0, 0, 0, 1);
 pub struct Options {
     /// Addresses for private names, from [`parse_pool`]; none to take whichever work.
     pub pool: Option<Ipv4Net>,
+    /// Networks that are never routed.
+    pub except: Vec<IpNet>,
     /// Get all DNS questions, even where the machine could send only those about private names.
     pub all_names: bool,
     /// Networks on which applications are reached directly.

@@ -53,10 +53,15 @@ pub(super) struct Routes {
 }
 
 impl Routes {
-    pub(super) fn update(&mut self, permitted: &[IpNet], machine: &Network, lifelines: &[IpAddr], pool: IpNet) {
+    pub(super) fn permitted(&self) -> &[IpNet] {
+        &self.inputs.0
+    }
+
+    pub(super) fn update(&mut self, permitted: &[IpNet], machine: &Network, lifelines: &[IpAddr], except: &[IpNet]) {
         let single =
             machine.servers().map(|server| server.ip()).chain(machine.gateways.iter().chain(lifelines).copied());
-        let own = machine.addresses.iter().map(IpNet::trunc).chain(single.map(IpNet::from)).chain([pool]);
+        let own =
+            machine.addresses.iter().map(IpNet::trunc).chain(single.map(IpNet::from)).chain(except.iter().copied());
         let inputs = (permitted.to_vec(), IpNet::aggregate(&own.collect()));
         if inputs == self.inputs {
             return;
@@ -82,7 +87,7 @@ mod tests {
             &["0.0.0.0/0".parse().unwrap()],
             &machine,
             &[address("10.0.0.5")],
-            "100.127.0.0/16".parse().unwrap(),
+            &["100.127.0.0/16".parse().unwrap()],
         );
         let is_routed = |text| routes.networks.iter().any(|network| network.contains(&address(text)));
         assert!(["10.0.0.4", "10.0.0.6", "192.168.2.1"].into_iter().all(is_routed));

@@ -139,9 +139,15 @@ fn networks_are_routed_and_only_names_that_exist_are_taken() {
     works("box", "curl -sS -m 20 wiki.corp.test 10.1.0.5", "dc sees 10.1.0.5\ndc sees");
     sh("ip link delete laptop-2");
 
-    // Routes follow the policy.
+    // Routes follow the policy, and spare whoever is connected to the laptop.
+    sh("ip address add 172.20.0.9 dev lo");
+    within("laptop", || web_server("0.0.0.0:22", "laptop"));
+    sh("ip route add 203.0.113.10 dev wan src 172.20.0.9");
+    let _visitor = TcpStream::connect("203.0.113.10:22").expect("a connection");
     laptop.deployment.apply_lines("{kind: Policy, name: ann, allow: {users: [ann@test.example], segments: [secret]}}");
     wait("the other network", || on("laptop", "curl -sS -m 1 172.20.0.5").0);
+    assert!(sh("curl -sS -m 20 203.0.113.10:22").contains("laptop sees 172.20.0.9"));
+    sh("ip route del 203.0.113.10");
     assert!(!on("laptop", "ip route get 10.1.0.5").1.contains("selvedge0"));
     laptop.deployment.stop("up");
     assert_eq!(on("laptop", "ip route; ip -6 route").1, before);
@@ -158,8 +164,9 @@ fn a_firewall_of_another_vpn_is_avoided_or_named() {
     wait("other addresses", || laptop.says("status").contains("198.19.0.0/16"));
     laptop.wait_for_wiki();
     laptop.deployment.stop("up");
-    laptop.up(&[]);
+    laptop.up(&["--except", "10.1.0.0/16"]);
     laptop.wait_for_wiki();
+    assert!(laptop.says("ping 10.1.0.5:80").contains("FAIL  route"));
     laptop.deployment.stop("up");
 
     // A choice is kept, and public names go on working.

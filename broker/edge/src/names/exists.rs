@@ -56,11 +56,15 @@ impl Edge {
         if let Some((exists, _)) = self.existing.0.lock().get(&key).copied().filter(is_fresh) {
             return Some(exists);
         }
+        let mut doubted = None;
         for connector in connectors {
             let query = Query { name: name.to_owned(), r#type: RecordType::A.into(), ..Query::default() };
-            let Some(answer) = ask_connector(self, connector, query).await.filter(|answer| !answer.busy) else {
+            let Some(answer) = ask_connector(self, connector, query).await else { continue };
+            if answer.busy {
+                // Its name servers have failed. Those of the next connector may know the name.
+                doubted = doubted.or((answer.outcome() == QueryOutcome::NoSuchName).then_some(false));
                 continue;
-            };
+            }
             // Released connectors fail this question, and so have every name.
             let exists = answer.outcome() != QueryOutcome::NoSuchName;
             let mut known = self.existing.0.lock();
@@ -70,6 +74,6 @@ impl Edge {
             known.insert(key, (exists, Instant::now()));
             return Some(exists);
         }
-        None
+        doubted
     }
 }

@@ -55,10 +55,10 @@ impl Queries {
         }
     }
 
-    fn expect(&self, connector: Id) -> Option<(u64, oneshot::Receiver<QueryAnswer>)> {
+    fn expect(&self, connector: Id, waiting_max: usize) -> Option<(u64, oneshot::Receiver<QueryAnswer>)> {
         let mut waiting = self.waiting.lock();
         waiting.retain(|_, sender| !sender.is_closed());
-        if waiting.range((connector, 0)..=(connector, u64::MAX)).count() >= WAITING_MAX {
+        if waiting.range((connector, 0)..=(connector, u64::MAX)).count() >= waiting_max {
             metrics::limited("queries");
             return None;
         }
@@ -171,7 +171,9 @@ pub(super) async fn ask_connector(edge: &Edge, connector: Id, query: Query) -> O
 /// Sends a query to a connector that is attached here, and waits for its answer.
 pub(crate) async fn ask_here(edge: &Edge, connector: Id, query: Query) -> Option<QueryAnswer> {
     let end = edge.ends.connector(connector)?;
-    let (request, answer) = edge.queries.expect(connector)?;
+    // Anybody can make up names under a wildcard. That must leave room for records, without which nobody logs in to a domain.
+    let waiting_max = if query.r#type() == RecordType::A { WAITING_MAX * 3 / 4 } else { WAITING_MAX };
+    let (request, answer) = edge.queries.expect(connector, waiting_max)?;
     end.send(Out::Query(Query { request, ..query })).then_some(())?;
     timeout(ANSWER_TIMEOUT, answer).await.ok()?.ok()
 }
@@ -191,13 +193,13 @@ mod tests {
     #[test]
     fn a_connector_gets_a_limited_number_of_queries_at_a_time() {
         let (queries, connector) = (Queries::default(), Id::new(1, 1));
-        let mut waiting: Vec<_> = (0..WAITING_MAX).map(|_| queries.expect(connector).unwrap()).collect();
-        assert!(queries.expect(connector).is_none());
-        assert!(queries.expect(Id::new(1, 2)).is_some());
+        let mut waiting: Vec<_> = (0..WAITING_MAX).map(|_| queries.expect(connector, WAITING_MAX).unwrap()).collect();
+        assert!(queries.expect(connector, WAITING_MAX).is_none());
+        assert!(queries.expect(Id::new(1, 2), WAITING_MAX).is_some());
         let (request, mut answer) = waiting.remove(0);
         queries.answered(Id::new(1, 2), QueryAnswer { request, ..QueryAnswer::default() });
         assert!(answer.try_recv().is_err(), "another connector cannot answer");
         drop(answer);
-        assert!(queries.expect(connector).is_some());
+        assert!(queries.expect(connector, WAITING_MAX).is_some());
     }
 }

@@ -67,7 +67,7 @@ impl Web {
         tasks.spawn(stop.clone().run_until_cancelled_owned(acme::keep(context.clone())));
         let server = Server {
             public: context.public.clone(),
-            tunnels: context.site.websocket.then(|| Tunnels { edge: context.edge.clone(), web: listener.handover() }),
+            tunnels: context.site.websocket.then(|| Tunnels::new(context.edge.clone(), listener.handover())),
             router: router::router(context, console),
             certificates,
             connections: Arc::new(Semaphore::new(CONNECTIONS_MAX)),
@@ -230,7 +230,7 @@ async fn until_idle<C: Future>(
     }
 }
 
-fn refused(reason: &'static str) {
+pub(super) fn refused(reason: &'static str) {
     ::metrics::counter!(CONNECTIONS_REFUSED_TOTAL, "reason" => reason).increment(1);
 }
 

@@ -103,6 +103,10 @@ impl Machine for Linux {
         Network { upstreams, gateways: gateways(), addresses: super::routes::addresses(Self::DEVICE) }
     }
 
+    fn visitors() -> Vec<IpAddr> {
+        super::routes::visitors()
+    }
+
     fn route(&mut self, networks: &[IpNet]) -> io::Result<()> {
         let is_current = match &self.routed {
             Some((set, at)) => set == networks && (set.is_empty() || at.elapsed() < ROUTES_INTERVAL),

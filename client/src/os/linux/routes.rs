@@ -39,3 +39,27 @@ pub(super) fn set(device: &str, wanted: &[IpNet]) -> io::Result<()> {
     }
     outcome
 }
+
+/// The addresses from which TCP connections to this machine are open.
+pub(super) fn visitors() -> Vec<IpAddr> {
+    const ESTABLISHED: &str = "01";
+    const LISTENING: &str = "0A";
+    let tables =
+        ["/proc/net/tcp", "/proc/net/tcp6"].map(|table| std::fs::read_to_string(table).unwrap_or_default()).concat();
+    let sockets = tables.lines().filter_map(|line| {
+        let mut columns = line.split_ascii_whitespace().skip(1);
+        Some((columns.next()?.split_once(':')?.1, columns.next()?.split_once(':')?.0, columns.next()?))
+    });
+    let listening: BTreeSet<&str> =
+        sockets.clone().filter(|(.., state)| *state == LISTENING).map(|(port, ..)| port).collect();
+    let accepted = sockets.filter(|(port, _, state)| *state == ESTABLISHED && listening.contains(port));
+    accepted.filter_map(|(_, remote, _)| address_in_table(remote)).collect()
+}
+
+/// Such a table has 32-bit words in native byte order.
+fn address_in_table(text: &str) -> Option<IpAddr> {
+    let words = hex::decode(text).ok()?;
+    let bytes: Vec<u8> = words.as_chunks().0.iter().flat_map(|word| u32::from_be_bytes(*word).to_ne_bytes()).collect();
+    let v4 = <[u8; 4]>::try_from(&*bytes).map(IpAddr::from);
+    v4.or_else(|_| <[u8; 16]>::try_from(&*bytes).map(IpAddr::from)).ok().map(|address| address.to_canonical())
+}
