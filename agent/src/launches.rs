@@ -8,10 +8,10 @@ use std::io;
 use std::os::fd::AsRawFd as _;
 use std::os::unix::fs::FileExt as _;
 use std::path::{Path, PathBuf};
-use std::sync::Arc;
-use std::time::Duration;
+use std::sync::{Arc, mpsc};
+use std::time::{Duration, Instant};
 
-use nix::sys::fanotify::{EventFFlags, Fanotify, InitFlags, MarkFlags, MaskFlags};
+use nix::sys::fanotify::{EventFFlags, Fanotify, FanotifyEvent, InitFlags, MarkFlags, MaskFlags};
 use parking_lot::Mutex;
 
 use super::process::{Image, Process, file_id};
@@ -22,8 +22,8 @@ const WATCHED: [&str; 4] = ["/", "/usr", "/usr/local", "/opt"];
 /// Launches that are remembered; with more, those of processes that have ended are forgotten.
 const KNOWN_MAX: usize = 8_192;
 /// The kernel reports an `exec` when it begins, and the new command line is there a moment later.
-const EXEC_POLL: Duration = Duration::from_micros(500);
-const EXEC_POLLS: usize = 200;
+const EXEC_POLL: Duration = Duration::from_millis(1);
+const EXEC_TIMEOUT: Duration = Duration::from_millis(100);
 const AT_EXECFN: usize = 31;
 
 pub(super) struct Launches {
@@ -95,36 +95,62 @@ fn watch(known: Arc<Mutex<HashMap<Image, PathBuf>>>) -> io::Result<()> {
             None::<&str>,
         )?;
     }
-    let serve = move || {
+    let (sender, begun) = mpsc::sync_channel(KNOWN_MAX);
+    let listen = move || {
         loop {
-            let events = group.read_events().inspect_err(|_| std::thread::sleep(100 * EXEC_POLL));
-            for event in events.into_iter().flatten() {
-                let Some(file) = event.fd().map(|file| format!("/proc/self/fd/{}", file.as_raw_fd())) else { continue };
-                if let Some((image, script)) = launch(event.pid() as u32, &file) {
-                    let mut known = known.lock();
-                    known.insert(image, script);
-                    forget_ended(&mut known, KNOWN_MAX);
-                }
+            let events = group.read_events().inspect_err(|_| std::thread::sleep(EXEC_TIMEOUT));
+            for launch in events.iter().flatten().filter_map(Launch::of) {
+                // If too many are waiting, it is not remembered.
+                let _ = sender.try_send(launch);
             }
         }
     };
-    std::thread::Builder::new().name("launches".to_owned()).spawn(serve).map(drop)
+    std::thread::Builder::new().name("execs".to_owned()).spawn(listen)?;
+    std::thread::Builder::new().name("launches".to_owned()).spawn(move || follow(&begun, &known)).map(drop)
 }
 
-/// What a process runs once it has executed `file`, if that is an interpreter with a script.
-fn launch(pid: u32, file: &str) -> Option<(Image, PathBuf)> {
-    let interpreter =
-        fs::read_link(file).ok()?.into_os_string().into_string().ok().filter(|path| is_interpreter(path))?;
-    let id = file_id(file)?;
-    for _ in 0..EXEC_POLLS {
-        let process = Process::read(pid)?;
-        if process.image().executable == id && fs::read(process.path("cmdline")).is_ok_and(|line| !line.is_empty()) {
-            let script = in_command_line(process, &interpreter)?;
-            return Process::read(pid).filter(|now| now.runs_the_same(process)).map(|_| (process.image(), script));
-        }
-        std::thread::sleep(EXEC_POLL);
+/// Looks at all launches in turn, so that none waits for another.
+fn follow(begun: &mpsc::Receiver<Launch>, known: &Mutex<HashMap<Image, PathBuf>>) {
+    let mut pending = Vec::new();
+    loop {
+        pending.extend(if pending.is_empty() { begun.recv().ok() } else { begun.recv_timeout(EXEC_POLL).ok() });
+        pending.extend(begun.try_iter());
+        pending.retain(|launch| {
+            let Some(process) = launch.loaded() else { return launch.at.elapsed() < EXEC_TIMEOUT };
+            let is_still_it = |_: &PathBuf| Process::read(launch.pid).is_some_and(|now| now.runs_the_same(process));
+            if let Some(script) = in_command_line(process, &launch.interpreter).filter(is_still_it) {
+                let mut known = known.lock();
+                known.insert(process.image(), script);
+                forget_ended(&mut known, KNOWN_MAX);
+            }
+            false
+        });
     }
-    None
+}
+
+/// A process that has begun to execute an interpreter.
+struct Launch {
+    pid: u32,
+    interpreter: String,
+    file: (u64, u64),
+    at: Instant,
+}
+
+impl Launch {
+    fn of(event: &FanotifyEvent) -> Option<Self> {
+        let file = format!("/proc/self/fd/{}", event.fd()?.as_raw_fd());
+        let interpreter =
+            fs::read_link(&file).ok()?.into_os_string().into_string().ok().filter(|it| is_interpreter(it))?;
+        Some(Self { pid: event.pid() as u32, interpreter, file: file_id(&file)?, at: Instant::now() })
+    }
+
+    /// The process, once it has its new command line.
+    fn loaded(&self) -> Option<Process> {
+        let process = Process::read(self.pid).filter(|process| process.image().executable == self.file)?;
+        fs::read(process.path("cmdline")).ok().filter(|line| !line.is_empty())?;
+        // Until then, it had no stack.
+        Process::read(self.pid).filter(|now| now.runs_the_same(process))
+    }
 }
 
 fn forget_ended(launches: &mut HashMap<Image, PathBuf>, kept_max: usize) {

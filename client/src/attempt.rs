@@ -189,7 +189,9 @@ async fn join(client: &Client, wish: &Wish, begun: Begun) -> Result<Joined, Fail
         let dial = dial::broker(&client.0.options.via, &broker, &way);
         let stream = dial.instrument(debug_span!("session.dial", broker = node)).await?;
         let alpn = vec![tls::HOP_ALPN.to_vec(), ticket.alpn()];
-        let handshake = connector.with_alpn(alpn).connect(server, stream);
+        let handshake = connector
+            .with_alpn(alpn)
+            .connect_with(server, stream, |tls| tls.set_buffer_limit(Some(selvedge_link::resume::TLS_BUFFER_BYTES)));
         handshake.instrument(debug_span!("session.handshake")).await.map(Box::new)
     };
     let met = {

@@ -76,11 +76,12 @@ impl Client {
         let found = match self.lookup(host, false).await {
             Ok(found) => found,
             Err(Error::NoSuchName { .. }) => {
+                let why = self.explanation(host, port, None).await.unwrap_or_default();
+                if why.contains("does not exist") {
+                    return note("name", Err(why + self.passed_on(host).await));
+                }
                 // Only an attempt leaves a record that an administrator can look up.
                 let reason = match self.open_for(Some(PROGRAM), host, port.unwrap_or(443)).await {
-                    Err(Error::Session { .. }) => {
-                        self.explanation(host, port, None).await.unwrap_or_else(|error| error.to_string())
-                    }
                     Err(error) => error.to_string(),
                     Ok(_) => "it has just become available: try again".to_owned(),
                 };
@@ -93,7 +94,12 @@ impl Client {
         }
         let why = self.explanation(host, port, None).await.unwrap_or_else(|error| error.to_string());
         let advice = if port.is_none() { "; to try another port, write HOST:PORT" } else { "" };
-        let Some(port) = port.or(found.port) else { return note("policy", Err(why)) };
+        let port = match port.or(found.port) {
+            // A client that runs in another process tells the port only together with the number.
+            None if self.own().is_err() => self.lookup(host, true).await.ok().and_then(|found| found.port),
+            port => port,
+        };
+        let Some(port) = port else { return note("policy", Err(why)) };
         let begun = Instant::now();
         match self.open_for(Some(PROGRAM), host, port).await {
             Ok(tunnel) => {

@@ -345,10 +345,10 @@ async fn accept(
         tracing::warn!(%error, "cannot use this connector's certificate");
         SessionCode::Internal
     })?;
-    let mut hop = timeout(HANDSHAKE_TIMEOUT, acceptor.accept(hop))
-        .await
-        .map_err(|_| SessionCode::HandshakeFailed)?
-        .map_err(|error| {
+    let accepting =
+        acceptor.accept_with(hop, |tls| tls.set_buffer_limit(Some(selvedge_link::resume::TLS_BUFFER_BYTES)));
+    let mut hop =
+        timeout(HANDSHAKE_TIMEOUT, accepting).await.map_err(|_| SessionCode::HandshakeFailed)?.map_err(|error| {
             debug!(%error, "end-to-end handshake failed");
             SessionCode::HandshakeFailed
         })?;

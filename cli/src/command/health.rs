@@ -32,7 +32,14 @@ pub async fn run(args: Args, global: &Global) -> anyhow::Result<ExitCode> {
     });
     let (mut findings, mut failed, mut answered) = (BTreeMap::new(), Vec::new(), false);
     let mut notes = BTreeSet::new();
-    for (name, endpoint, answer) in futures::future::join_all(asked).await {
+    let mut answers = futures::future::join_all(asked).await;
+    // The context may have an address that works, where the advertised ones do not.
+    if answers.iter().all(|(.., answer)| answer.is_err())
+        && let Ok(answer) = client.read("/api/v1/health", &[]).await
+    {
+        answers.push(("", client.name(), Ok(answer)));
+    }
+    for (name, endpoint, answer) in answers {
         match answer {
             Ok(mut answer) => {
                 answered = true;

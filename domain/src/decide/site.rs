@@ -96,11 +96,13 @@ fn networks(draft: &Draft, texts: &[String]) -> Result<Vec<String>, String> {
     if texts.len() > count_max {
         return Err(format!("at most {count_max} addresses and networks"));
     }
-    let ipv4 = |text: &String| match network(text)? {
-        IpNet::V4(network) => Ok(network.to_string()),
-        IpNet::V6(_) => Err(format!("`{text}` is not IPv4, and gateways carry nothing else")),
+    let carried = |text: &String| match network(text)? {
+        IpNet::V6(_) if draft.state.version() < 3 => {
+            Err(format!("`{text}` is not IPv4, and so needs version 3 of the rules"))
+        }
+        network => Ok(network.to_string()),
     };
-    texts.iter().map(ipv4).collect()
+    texts.iter().map(carried).collect()
 }
 
 pub(super) fn network(text: &str) -> Result<IpNet, String> {
@@ -156,7 +158,7 @@ mod tests {
 
         let twin = apply(vec![workload("twin", "a", "10.0.0.5/32")]);
         assert_eq!(replica.refused(owner.clone(), twin), RejectedCode::Conflict);
-        for wrong in ["web", "10.0.7.5/16", "fd00::1"] {
+        for wrong in ["web", "10.0.7.5/16", "fd00::1/64"] {
             assert_eq!(replica.refused(owner.clone(), apply(vec![workload("x", "a", wrong)])), RejectedCode::Invalid);
         }
         assert_eq!(replica.refused(owner.clone(), delete(Kind::Site, "b")), RejectedCode::InUse);

@@ -78,7 +78,9 @@ fn policies_records_and_applications_see_the_user_behind_a_load_balancer() {
         for port in [81, 82] {
             wait(&format!("{address} at port {port}"), || visit(laptop, port).ends_with(&format!("sees {address}")));
         }
-        deployment.record("session.open", |record| record["party"]["address"] == address);
+        deployment.record("session.open", |record| {
+            record["party"]["source"].as_str().is_some_and(|source| source.contains(address))
+        });
     }
     deployment.apply_lines("{kind: Policy, name: not-there, deny: {when: {network: [203.0.113.7]}}}");
     assert!(!visit("cafe", 81).contains("sees") && visit("home", 81).contains("sees"));

@@ -80,7 +80,7 @@ fn records_come_from_a_connector_and_reveal_no_name_that_is_denied() {
     assert!(applied.status.success(), "{}", said(&applied));
     // Client and connector are at different brokers, so queries are relayed.
     let nowhere = "127.0.0.1:1".parse().expect("an address");
-    shop.deployment.connector_via("connector", &[], &[("b1", nowhere)]);
+    shop.deployment.connector_via("connector", &["dc1.ad.internal"], &[("b1", nowhere)]);
     shop.deployment.kill("connector");
     let config = shop.deployment.path("connector.toml");
     sh(&format!("sed -i '1i name_servers = [\"127.0.0.5:5353\"]' {}", text(&config)));

@@ -134,8 +134,8 @@ fn everything_gets_through_a_proxy_with_a_password() {
     }
     office.works(|| start_tinyproxy(&tinyproxy), &faketime, "through proxy 10.0.1.1:3128");
     let _proxy = start_tinyproxy(&tinyproxy);
-    sh(&format!("cd {}; sed -i 's/127.0.0.1:443/b1.brokers.test:443/' home/*.*", text(&office.deployment.path(""))));
-    let listed = office.says(PROXY, "user list");
+    let listed = office.command(PROXY, "user list").env("SELVEDGE_ENDPOINT", "https://b1.brokers.test").output();
+    let listed = said(&listed.expect("it runs"));
     assert!(listed.contains("ann@test.example"), "{listed}");
 }
 
@@ -153,7 +153,7 @@ fn everything_gets_through_a_proxy_that_inspects_tls() {
     sh(&format!(
         "cp -a {} /mnt/squid; mount -t tmpfs none /dev/shm; : >/etc/netns/office/hosts; cd /mnt/squid
          openssl req -x509 -newkey rsa:2048 -nodes -subj /CN=inspection -keyout ca.pem -out ca.crt; cat ca.crt >>ca.pem
-         echo ann:$(openssl passwd -apr1 p4ss) >users; chown -R 65534 .",
+         echo ann:$(openssl passwd -apr1 p4ss) >users; mkdir pages; chown -R 65534 .",
         text(&squid.with_file_name("root"))
     ));
     let start = |more: &str| {
@@ -164,7 +164,7 @@ fn everything_gets_through_a_proxy_that_inspects_tls() {
              acl known proxy_auth REQUIRED\nacl secure port 443\nhttp_access allow known secure\nhttp_access deny all
              acl first at_step SslBump1\nssl_bump peek first\nssl_bump bump all\nsslproxy_cert_error allow all
              cache_effective_user nobody\npid_filename none\naccess_log none\ncache_log /mnt/squid/log\npinger_enable off
-             mime_table /dev/null\nicon_directory /mnt/squid\nerror_directory /mnt/squid/errors\nvisible_hostname proxy
+             mime_table /dev/null\nicon_directory /mnt/squid\nerror_directory /mnt/squid/pages\nvisible_hostname proxy
              unlinkd_program /bin/true\nlogfile_daemon /bin/true\ncache deny all\n{more}"
         );
         std::fs::write("/mnt/squid/conf", config).expect("a file");
@@ -239,7 +239,7 @@ fn brokers_reach_identity_providers_and_receivers_through_a_proxy() {
     wait("the cluster's first key", || deployment.apply(&directory("idp.cloud.test")).status.success());
     deployment.apply_lines(&format!(
         "{{kind: Receiver, name: syslog, address: 'siem.cloud.test:514', format: json}}
-         {{kind: Receiver, name: hec, address: 'siem.cloud.test:8088', protocol: hec, format: json, tls: true, ca: {ca}, token: {{env: SECRET}}}}"
+         {{kind: Receiver, name: hec, address: 'siem.cloud.test:8088', protocol: hec, format: json, tls: true, tls_ca: {ca}, token: {{env: SECRET}}}}"
     ));
     let mut waiting = vec!["hec", "syslog"];
     while !waiting.is_empty() {

@@ -40,8 +40,8 @@ impl Laptop {
         deployment.apply_lines(FILES);
         sites::internet(&deployment);
         web_server("0.0.0.0:80", "internet");
-        sites::machine("printer", "10.9.0.20", &[("home", "10.9.0.20")], "10.9.0.10");
-        sites::machine("laptop", "10.9.0.20", &[("home", "10.9.0.10"), ("wan", "203.0.113.10")], "203.0.113.1");
+        sites::machine("printer", "10.9.0.20", &[("flat", "10.9.0.20")], "10.9.0.10");
+        sites::machine("laptop", "10.9.0.20", &[("flat", "10.9.0.10"), ("wan", "203.0.113.10")], "203.0.113.1");
         sites::machine("dc", "127.0.0.1", &[("wan", "203.0.113.30")], "203.0.113.1");
         sh("echo search corp.test >>/etc/netns/laptop/resolv.conf; echo options ndots:5 >>/etc/netns/laptop/resolv.conf
             for address in 10.1.0.5 10.9.0.20 172.20.0.5 fd00:1::5; do ip -n dc address add $address dev lo; done");
@@ -58,7 +58,13 @@ impl Laptop {
                 .args(records.split(' '));
             deployment.keep(&format!("{machine}-dns"), inside(machine, &server));
         }
-        sites::enrol(&deployment, "connector", "c1", "dc", "allow = ['10.0.0.0/8', '172.20.0.0/16', 'fd00:1::/64']");
+        sites::enrol(
+            &deployment,
+            "connector",
+            "c1",
+            "dc",
+            "allow = ['10.1.0.5', '10.9.0.20', '172.20.0.5', 'fd00:1::5']",
+        );
         deployment.keep("c1", sites::command(&deployment, "connector", "c1", "dc"));
         deployment.client("ann", "ann@test.example");
         Some(Self { deployment })
@@ -80,7 +86,7 @@ impl Laptop {
     }
 
     fn wait_for_wiki(&self) {
-        wait("the wiki", || on("laptop", "curl -sS -m 2 wiki.corp.test").1.contains("dc sees"));
+        wait("the wiki", || on("laptop", "curl -sS -4 -m 2 wiki.corp.test").1.contains("dc sees"));
     }
 }
 

@@ -6,7 +6,9 @@ use selvedge_proto::control::{Record, RecordType};
 
 /// The type on control streams; none for types that connectors do not look up.
 pub fn kind(kind: rr::RecordType) -> Option<RecordType> {
-    RecordType::try_from(i32::from(u16::from(kind))).ok().filter(|kind| *kind != RecordType::Unspecified)
+    RecordType::try_from(i32::from(u16::from(kind)))
+        .ok()
+        .filter(|kind| !matches!(kind, RecordType::Unspecified | RecordType::A))
 }
 
 /// A record for a control stream.

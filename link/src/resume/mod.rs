@@ -17,6 +17,9 @@ pub use stream::Stream;
 use crate::clock::boot_ms;
 use crate::end::Fence;
 
+/// What TLS may buffer on a hop. With less than a whole frame, the rest of each would be a packet of its own, and wake the broker.
+pub const TLS_BUFFER_BYTES: usize = 65 << 10;
+
 /// What all sessions of a process may buffer beyond their smallest windows.
 const BUDGET_BYTES: u32 = 256 << 20;
 static BUDGET: LazyLock<Budget> = LazyLock::new(|| Budget::new(BUDGET_BYTES));

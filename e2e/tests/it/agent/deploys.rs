@@ -2,8 +2,8 @@
 
 use super::*;
 
-/// Overwrites its command line, as Gunicorn and Puma do, and then asks nginx for a page.
-const TITLED: &str = "use IO::Socket::INET; $0 = 'shop: worker ' . 'x' x 200; select undef, undef, undef, 0.2;
+/// Overwrites its command line once it has started, as Gunicorn and Puma do, and then asks nginx for a page.
+const TITLED: &str = "use IO::Socket::INET; select undef, undef, undef, 0.3; $0 = 'shop: worker ' . 'x' x 200;
 $s = IO::Socket::INET->new(\"$ARGV[0]:80\") or die \"$!\"; print $s \"GET / HTTP/1.0\\r\\n\\r\\n\"; exit(<$s> !~ /200/)";
 
 #[test]
@@ -19,6 +19,7 @@ fn a_new_release_a_new_title_and_a_new_address_keep_their_access() {
     let first = format!("{} 10.0.1.20", release("20260101"));
     let suggested = wait_for("a policy", || {
         let suggested = site.passes("app", &first).then(|| site.deployment.ok(&["suggest", "--only", "software"]));
+
         suggested.filter(|suggested| suggested.contains("name: shop.pl-to-nginx"))
     });
     assert!(suggested.contains("/mnt/shop/releases/*/shop.pl"), "{suggested}");

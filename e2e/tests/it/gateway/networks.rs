@@ -23,7 +23,7 @@ fn a_closed_firewall_is_named_and_dead_servers_and_port_ranges_behave_as_without
     let config = deployment.path("dc-1.toml");
     sh(&format!(
         "printf \"\\n'dead.internal' = '10.7.0.5'\\n'ftp.internal' = '127.0.0.1'\" >>{0}
-         sed -i \"s|^allow = .|&'10.7.0.0/16', 'fd00:7::/64', |\" {0}
+         sed -i \"s|^allow = .|&'10.7.0.5', 'fd00:7::5', |\" {0}
          ip -n dc address add 10.7.0.5 dev lo; ip -n dc address add fd00:7::5 dev lo
          ip -n a address add fd00:1::10/64 dev eth0 nodad; ip -n a1 address add fd00:1::2/64 dev eth0 nodad
          ip -n a -6 route add default via fd00:1::2; install -d -m 555 /mnt/ftp; echo the file >/mnt/ftp/file",
@@ -31,8 +31,9 @@ fn a_closed_firewall_is_named_and_dead_servers_and_port_ranges_behave_as_without
     ));
     deployment.kill("dc-1");
     deployment.keep("dc-1", sites::command(&deployment, "connector", "dc-1", "dc"));
-    let settings = "listen=YES\nanonymous_enable=YES\nftp_username=nobody\nanon_root=/mnt/ftp\nsecure_chroot_dir=/mnt/ftp\n\
+    let settings = "listen=YES\nanonymous_enable=YES\nftp_username=files\nsecure_chroot_dir=/mnt/ftp\n\
         pasv_min_port=30000\npasv_max_port=30003\nseccomp_sandbox=NO\n";
+    sh("echo files:x:65533:65534::/mnt/ftp:/bin/false >>/etc/passwd");
     std::fs::write("/mnt/vsftpd.conf", settings).expect("a file");
     let _servers = within("dc", || {
         web_server("[::]:80", "lan");
