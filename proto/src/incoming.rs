@@ -57,6 +57,10 @@ impl Incoming {
     /// Expects a PROXY header on connections from these networks.
     #[must_use]
     pub fn behind(self, balancers: &[IpNet]) -> Self {
+        metrics::describe_counter!(
+            PROXY_HEADERS_REFUSED_TOTAL,
+            "connections of load balancers that were closed for lack of a PROXY header, by reason"
+        );
         Self { balancers: balancers.to_vec(), ..self }
     }
 

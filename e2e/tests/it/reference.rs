@@ -8,7 +8,7 @@ use selvedge_e2e::{binary, skip, tool, without_settings};
 use serde_yaml_ng::Value;
 
 /// Crates whose metrics a broker exports. Those of the other roles are documented with their configuration.
-const EXPORTING: [&str; 3] = ["storage", "cluster", "broker"];
+const EXPORTING: [&str; 4] = ["proto/src", "storage", "cluster", "broker"];
 /// Valid endings of metric names.
 const SUFFIXES: [&str; 24] = [
     "_bytes",

@@ -30,10 +30,6 @@ pub(crate) fn describe() {
     );
     metrics::describe_gauge!(CONNECTIONS, "open connections");
     metrics::describe_counter!(CONNECTIONS_REFUSED_TOTAL, "connections refused or abandoned, by reason");
-    metrics::describe_counter!(
-        selvedge_proto::incoming::PROXY_HEADERS_REFUSED_TOTAL,
-        "connections of load balancers that were closed for lack of a PROXY header, by reason"
-    );
     metrics::describe_counter!(REQUESTS_REFUSED_TOTAL, "requests refused before reaching a handler, by reason");
     metrics::describe_counter!(LOGINS_TOTAL, "logins, by outcome");
     for outcome in ["done", "refused", "failed", "ended"] {
