@@ -9,7 +9,7 @@ use instant_acme::{BodyWrapper, BytesResponse, Error, HttpClient};
 use rustls::{ClientConfig, RootCertStore};
 use rustls_pki_types::CertificateDer;
 use rustls_pki_types::pem::PemObject as _;
-use selvedge_proto::{http_client, outbound, tls};
+use selvedge_proto::{http_client, outbound, text_file, tls};
 
 use crate::{Failure, Settings};
 
@@ -22,7 +22,9 @@ impl Client {
     pub(crate) fn new(settings: &Settings) -> Result<Self, Failure> {
         let mut roots = RootCertStore::empty();
         roots.add_parsable_certificates(match &settings.ca {
-            Some(path) => CertificateDer::pem_file_iter(path)?.collect::<Result<_, _>>()?,
+            Some(path) => {
+                CertificateDer::pem_slice_iter(text_file::read(path)?.as_bytes()).collect::<Result<_, _>>()?
+            }
             None => rustls_native_certs::load_native_certs().certs,
         });
         let config =

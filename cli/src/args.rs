@@ -57,13 +57,17 @@ pub struct Global {
 impl Global {
     /// Adds settings that have no global flag, so that commands can use the same names for their own options.
     pub fn with_environment(mut self) -> anyhow::Result<Self> {
-        let variable = |name| std::env::var(name).ok().filter(|text| !text.is_empty());
-        if let Some(endpoints) = variable("SELVEDGE_ENDPOINT") {
+        let variable = |name| {
+            let text = selvedge_proto::text_file::variable(name).transpose();
+            let text = text.map_err(|_| anyhow::anyhow!("`{name}` is not UTF-8"))?;
+            anyhow::Ok(text.filter(|text| !text.is_empty()).map(|text| text.trim().to_owned()))
+        };
+        if let Some(endpoints) = variable("SELVEDGE_ENDPOINT")? {
             let endpoints = endpoints.split(',').map(|text| crate::api::endpoint(text.trim()));
             self.endpoint = endpoints.collect::<Result<_, _>>().map_err(anyhow::Error::msg)?;
         }
-        self.token = variable("SELVEDGE_TOKEN");
-        self.pin = variable("SELVEDGE_PIN").map(|text| text.parse()).transpose()?;
+        self.token = variable("SELVEDGE_TOKEN")?;
+        self.pin = variable("SELVEDGE_PIN")?.map(|text| text.parse()).transpose()?;
         Ok(self)
     }
 

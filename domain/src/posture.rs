@@ -3,7 +3,7 @@
 //! **Invariant:** a fact that is unknown, too old or from another source neither satisfies a profile nor rules it out.
 
 use crate::id::Id;
-use crate::policy::Attested;
+use crate::policy::{Attested, CAUTIOUS_SINCE};
 use crate::rows::{self, DeviceFacts};
 use crate::spec::{self, Accepted, CLIENT, RequiredCertificate, RequiredFile};
 use crate::state::State;
@@ -14,6 +14,8 @@ pub const ATTESTED_MS: u64 = 24 * 3_600_000;
 pub const CLIENT_FACTS: [&str; 6] = ["os", "os_version", "kernel", "disk_encrypted", "firewall", "screen_lock"];
 /// Those that are `true` or `false`.
 pub const CLIENT_FLAGS: [&str; 3] = ["disk_encrypted", "firewall", "screen_lock"];
+/// The fact by which the exports of device management systems are matched with devices.
+pub const SERIAL: &str = "serial";
 
 /// What is known about a device at a certain time.
 #[derive(Clone, Debug, PartialEq)]
@@ -39,6 +41,10 @@ impl State {
         let mut standing =
             Standing { profiles: Vec::new(), unknown: Vec::new(), attested: None, good_until_ms: u64::MAX };
         for rows::Posture { profile, .. } in self.rows::<rows::Posture>() {
+            if self.flaw(&profile).is_some() {
+                standing.unknown.push(profile.name);
+                continue;
+            }
             match check(&profile, reports, now_ms) {
                 Ok(until_ms) => {
                     standing.good_until_ms = standing.good_until_ms.min(until_ms);
@@ -61,13 +67,42 @@ impl State {
 
     /// What a device lacks for a profile, in words; nothing if it satisfies the profile.
     pub fn lacks(&self, device: Id, profile: &spec::Posture, now_ms: u64) -> Vec<String> {
-        check(profile, &self.facts_about(device), now_ms).err().unwrap_or_default()
+        match self.flaw(profile) {
+            Some(flaw) => vec![flaw],
+            None => check(profile, &self.facts_about(device), now_ms).err().unwrap_or_default(),
+        }
     }
 
     /// What each source has reported about a device.
     pub fn facts_about(&self, device: Id) -> Vec<DeviceFacts> {
         self.rows_under(&device.key()).collect()
     }
+
+    /// Why a stored profile says nothing about any device.
+    fn flaw(&self, profile: &spec::Posture) -> Option<String> {
+        profile.unclear_minimum().filter(|_| self.version() >= CAUTIOUS_SINCE)
+    }
+}
+
+/// A serial number in the form in which it is compared; `None` for what manufacturers write when there is none.
+pub fn serial(text: &str) -> Option<String> {
+    const PLACEHOLDERS: [&str; 12] = [
+        "TOBEFILLEDBYO.E.M.",
+        "DEFAULTSTRING",
+        "SYSTEMSERIALNUMBER",
+        "CHASSISSERIALNUMBER",
+        "NOTSPECIFIED",
+        "NOTAPPLICABLE",
+        "NOTAVAILABLE",
+        "UNKNOWN",
+        "NONE",
+        "N/A",
+        "0123456789",
+        "123456789",
+    ];
+    // Intune drops the spaces in those of virtual machines.
+    let serial = text.replace(char::is_whitespace, "").to_ascii_uppercase();
+    (serial.contains(|c| !matches!(c, '0' | '-')) && !PLACEHOLDERS.contains(&serial.as_str())).then_some(serial)
 }
 
 /// Returns until when the profile is satisfied, or everything that is missing.
@@ -130,6 +165,23 @@ fn attested(report: &DeviceFacts) -> Attested {
     }
 }
 
+impl spec::Posture {
+    /// Describes a lowest version of which digits would be ignored: every version is at least `22H2`.
+    pub(crate) fn unclear_minimum(&self) -> Option<String> {
+        let is_unclear = |least: &&str| {
+            let first_word = parts(least).find(|part| part.parse::<u64>().is_err());
+            first_word.is_some_and(|word| word.starts_with(|c: char| c.is_ascii_digit()))
+        };
+        self.facts.iter().find_map(|(name, accepted)| {
+            let least = accepted.any.iter().filter_map(|value| value.strip_prefix(">=")).find(is_unclear)?;
+            Some(format!(
+                "fact `{name}`: `>={least}` cannot be compared: write only numbers, such as `>=10.0.19045` for \
+                 Windows 10 22H2, or list the accepted values"
+            ))
+        })
+    }
+}
+
 impl RequiredFile {
     /// Name of the fact that says whether the file is there.
     pub fn fact(&self) -> String {
@@ -173,12 +225,15 @@ impl std::fmt::Display for Accepted {
 
 /// The numbers of a version, without zeros at the end: `6.1.0-18-amd64` is 6, 1, 0, 18.
 fn version(text: &str) -> Vec<u64> {
-    let numbers = text.trim().split(['.', '-', '_', '+', '~', ' ']).map_while(|part| part.parse().ok());
-    let mut numbers: Vec<u64> = numbers.collect();
+    let mut numbers: Vec<u64> = parts(text).map_while(|part| part.parse().ok()).collect();
     while numbers.last() == Some(&0) {
         numbers.pop();
     }
     numbers
+}
+
+fn parts(version: &str) -> impl Iterator<Item = &str> {
+    version.trim().split(['.', '-', '_', '+', '~', ' '])
 }
 
 #[cfg(test)]
@@ -236,5 +291,13 @@ mod tests {
         assert!(check(&profile, &[report("intune", &good)], 1_000_000).unwrap_err()[0].contains("not reported"));
         let missing = check(&profile, &[report(CLIENT, &[("disk_encrypted", "false")])], 1_000_000).unwrap_err();
         assert_eq!(missing, ["`disk_encrypted` is `false`, but must be `true`", "`os` is unknown"]);
+    }
+
+    #[test]
+    fn placeholders_are_no_serial_numbers() {
+        assert_eq!(serial(" VMware-56 4d\n").as_deref(), Some("VMWARE-564D"));
+        for text in ["", "0", "0000-0000", "To be filled by O.E.M.", "Default string"] {
+            assert_eq!(serial(text), None, "{text}");
+        }
     }
 }

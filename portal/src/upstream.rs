@@ -41,8 +41,8 @@ pub(super) fn tls(config: &Config) -> Result<TlsConnector, String> {
     roots.add_parsable_certificates(rustls_native_certs::load_native_certs().certs);
     if let Some(path) = &config.application_ca {
         let wrong = |why: &dyn ToString| format!("`application_ca`: `{}`: {}", path.display(), why.to_string());
-        let text = std::fs::read_to_string(path).map_err(|error| wrong(&error))?;
-        let own = CertificateDer::pem_slice_iter(text.trim_start_matches('\u{feff}').as_bytes()).flatten();
+        let text = selvedge_proto::text_file::read(path).map_err(|error| wrong(&error))?;
+        let own = CertificateDer::pem_slice_iter(text.as_bytes()).flatten();
         if roots.add_parsable_certificates(own).0 == 0 {
             return Err(wrong(&"it has no certificate in PEM form"));
         }

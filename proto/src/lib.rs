@@ -26,6 +26,7 @@ pub mod proxy_protocol;
 pub mod renewal;
 pub mod resume;
 pub mod seal;
+pub mod text_file;
 pub mod tls;
 pub mod websocket;
 

@@ -3,6 +3,7 @@
 
 mod backoff;
 pub mod limits;
+pub mod log_filter;
 pub mod name;
 pub mod networks;
 mod place;

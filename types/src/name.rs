@@ -14,6 +14,9 @@ pub enum Error {
         "`{0}` is not a valid name: up to {NAME_CHARS_MAX} letters, digits, `.`, `_`, `-`, `@`, `/` and inner spaces"
     )]
     Object(String),
+    /// The name of a device is empty, too long or contains invisible characters.
+    #[error("{0:?} is not a valid device name: up to {NAME_CHARS_MAX} visible characters and inner spaces")]
+    Device(String),
     /// Not a valid host name or address.
     #[error("`{0}` is not a valid host name")]
     Host(String),
@@ -29,6 +32,19 @@ pub fn check_object(name: &str) -> Result<(), Error> {
         && name.trim() == name
         && name.chars().all(|c| c.is_alphanumeric() || matches!(c, '.' | '_' | '-' | '@' | ' ' | '/'));
     if fine { Ok(()) } else { Err(Error::Object(name.chars().take(64).collect())) }
+}
+
+/// Checks the name of a device, which is whatever its owner has called it: `Ann’s MacBook Pro (2)`. Characters that
+/// break a line, hide text or change its direction are refused.
+pub fn check_device(name: &str) -> Result<(), Error> {
+    let is_invisible = |c: char| {
+        c.is_control()
+            || matches!(c, '\u{ad}' | '\u{61c}' | '\u{200b}' | '\u{200e}' | '\u{200f}' | '\u{feff}')
+            || matches!(c, '\u{2028}'..='\u{202e}' | '\u{2060}'..='\u{206f}' | '\u{e0000}'..='\u{e007f}')
+    };
+    let fine =
+        (1..=NAME_CHARS_MAX).contains(&name.chars().count()) && name.trim() == name && !name.contains(is_invisible);
+    if fine { Ok(()) } else { Err(Error::Device(name.chars().take(64).collect())) }
 }
 
 /// A host in canonical form: a lower-case ASCII name without a trailing dot, or an address.
@@ -202,5 +218,16 @@ mod tests {
         assert!(!pattern.matches("corp.example"));
         assert!(!pattern.matches("acorp.example"));
         assert!(Pattern::parse("*").is_err() && Pattern::parse("*.").is_err() && Pattern::parse("a.*.b").is_err());
+    }
+
+    #[test]
+    fn a_device_may_have_any_visible_name() {
+        for name in ["Ann’s MacBook Pro (2)", "MacBook\u{a0}Air de Zoe\u{301}", "Bob's PC #3, \"old\"", "👩\u{200d}💻"]
+        {
+            assert_eq!(check_device(name), Ok(()));
+        }
+        for name in ["", " a", "a\nb", "a\u{1b}[2J", "a\u{202e}b", "a\u{2028}b", &"a".repeat(129)] {
+            assert!(check_device(name).is_err(), "{name:?}");
+        }
     }
 }

@@ -403,13 +403,13 @@ pub(super) fn quoted(text: &str) -> String {
 fn read(path: &Path) -> Result<String, String> {
     use std::io::Read as _;
     let file = std::fs::File::open(path).map_err(|error| format!("cannot be read: {error}"))?;
-    let mut text = String::new();
-    let size = file.take(FILE_BYTES_MAX + 1).read_to_string(&mut text);
+    let mut bytes = Vec::new();
+    let size = file.take(FILE_BYTES_MAX + 1).read_to_end(&mut bytes);
     let size = size.map_err(|error| format!("cannot be read: {error}"))?;
     if size as u64 > FILE_BYTES_MAX {
         return Err("is larger than 1 MiB".to_owned());
     }
-    Ok(text)
+    selvedge_proto::text_file::decode(&bytes).map_err(|error| format!("cannot be read: {error}"))
 }
 
 fn written(text: &str, value: &Spanned<DeValue<'_>>) -> Text {

@@ -333,6 +333,9 @@ impl Config {
         if let Err(error) = tracing_subscriber::EnvFilter::try_new(&self.log) {
             refuse("log", error.to_string());
         }
+        if let Err(why) = selvedge_domain::log_filter::check(&self.log) {
+            refuse("log", why);
+        }
         if let Err(error) = Countries::open(self.country_db.as_deref()) {
             refuse("country_db", error.to_string());
         }

@@ -244,3 +244,13 @@ fn every_field_is_shown_once_with_its_default() {
         ]
     );
 }
+
+#[test]
+fn a_file_may_be_saved_as_utf_16_and_a_log_level_must_exist() {
+    let file = File::new("");
+    let text = format!("\u{feff}{GOOD}log = \"warning\"\n").replace('\n', "\r\n");
+    let bytes: Vec<u8> = text.encode_utf16().flat_map(u16::to_le_bytes).collect();
+    std::fs::write(file.0.path().join("broker.toml"), bytes).unwrap();
+    let problems = file.problems(&file.sources());
+    assert!(problems.len() == 1 && problems[0].contains("write `warn`"), "{problems:?}");
+}

@@ -36,7 +36,7 @@ impl Files {
     /// must agree with `given`.
     pub(super) fn configure(&mut self, path: &Path, given: &Value, usual: &Value) -> anyhow::Result<()> {
         let shown = path.display();
-        match fs::read_to_string(path) {
+        match selvedge_proto::text_file::read(path) {
             Ok(text) => {
                 let there: Value = toml::from_str(&text).with_context(|| format!("cannot read `{shown}`"))?;
                 if let Some((key, wanted)) = fields(given).find(|(key, value)| !has(&there[key], value)) {

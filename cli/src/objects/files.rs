@@ -3,6 +3,8 @@
 use std::io::Read as _;
 use std::path::{Path, PathBuf};
 
+use selvedge_proto::text_file;
+
 use super::{Error, Place, Wrong};
 
 /// The name and text of a file.
@@ -107,46 +109,14 @@ pub(super) fn file(path: &Path, left: &mut u64) -> Result<Text, Error> {
     text(path, opened, left)
 }
 
-fn text(path: &Path, input: impl std::io::Read, left: &mut u64) -> Result<Text, Error> {
+pub(super) fn text(path: &Path, input: impl std::io::Read, left: &mut u64) -> Result<Text, Error> {
     let (name, mut bytes) = (path.display().to_string(), Vec::new());
     let read = input.take(*left + 1).read_to_end(&mut bytes);
     read.map_err(|source| Error::Read { path: path.to_owned(), source })?;
     *left = left.checked_sub(bytes.len() as u64).ok_or_else(|| Error::TooLarge(name.clone()))?;
-    let text = decode(bytes).map_err(|(line, why)| Wrong(Place { file: name.clone(), line }, why.to_owned()))?;
+    let wrong = |error: text_file::Error| Wrong(Place { file: name.clone(), line: error.line }, error.why.to_owned());
+    let text = text_file::with_unix_lines(text_file::decode(&bytes).map_err(wrong)?);
     Ok(Text { name, text })
-}
-
-/// Decodes UTF-8 or UTF-16 (called Unicode on Windows), removes byte order marks and normalises line endings.
-///
-/// **Errors** the line that cannot be decoded, and why.
-fn decode(bytes: Vec<u8>) -> Result<String, (usize, &'static str)> {
-    let units = |of: fn([u8; 2]) -> u16| bytes.chunks_exact(2).map(|pair| of([pair[0], pair[1]])).collect::<Vec<_>>();
-    let text = match bytes[..] {
-        [0xff, 0xfe, ..] | [_, 0, _, 0, ..] => String::from_utf16(&units(u16::from_le_bytes)),
-        [0xfe, 0xff, ..] | [0, _, 0, _, ..] => String::from_utf16(&units(u16::from_be_bytes)),
-        _ => {
-            return match String::from_utf8(bytes) {
-                Ok(text) => Ok(plain(text)),
-                Err(error) => {
-                    let before = &error.as_bytes()[..error.utf8_error().valid_up_to()];
-                    let line = 1 + before.iter().filter(|byte| **byte == b'\n').count();
-                    Err((line, "not UTF-8, but possibly Windows-1252 or Latin-1: save the file as UTF-8"))
-                }
-            };
-        }
-    };
-    text.map(plain).map_err(|_| (1, "neither UTF-8 nor UTF-16: save the file as UTF-8"))
-}
-
-fn plain(mut text: String) -> String {
-    // Concatenated files also have byte order marks in the middle.
-    if text.contains('\u{feff}') {
-        text = text.replace('\u{feff}', "");
-    }
-    if text.contains('\r') {
-        text = text.replace("\r\n", "\n").replace('\r', "\n");
-    }
-    text
 }
 
 #[cfg(test)]
@@ -154,22 +124,12 @@ mod tests {
     use super::*;
 
     #[test]
-    fn text_is_the_same_in_every_encoding_and_with_every_line_ending() {
-        let text = "kind: Zone\nname: büro.test\n";
-        let utf16 = |of: fn(u16) -> [u8; 2]| text.encode_utf16().flat_map(of).collect::<Vec<u8>>();
-        for bytes in [
-            text.as_bytes().to_vec(),
-            [b"\xef\xbb\xbf", text.as_bytes()].concat(),
-            text.replace('\n', "\r\n").into_bytes(),
-            text.replace('\n', "\r").into_bytes(),
-            [b"\xff\xfe", &utf16(u16::to_le_bytes)[..]].concat(),
-            [b"\xfe\xff", &utf16(u16::to_be_bytes)[..]].concat(),
-            utf16(u16::to_le_bytes),
-        ] {
-            assert_eq!(decode(bytes).as_deref(), Ok(text));
+    fn text_is_the_same_with_every_line_ending_and_errors_name_the_line() {
+        let read = |bytes: &[u8]| text(Path::new("f"), bytes, &mut 100).map(|file| file.text);
+        for bytes in [&b"a\r\nb\r"[..], b"\xff\xfea\0\n\0b\0\n\0"] {
+            assert_eq!(read(bytes).unwrap(), "a\nb\n");
         }
-        assert_eq!(decode(b"kind: Zone\nname: b\xfcro\n".to_vec()).unwrap_err().0, 2);
-        assert_eq!(decode(Vec::new()).as_deref(), Ok(""));
+        assert!(read(b"kind: Zone\nname: b\xfcro\n").unwrap_err().to_string().starts_with("f:2: not UTF-8"));
     }
 
     #[test]

@@ -8,6 +8,7 @@ use std::path::{Path, PathBuf};
 
 use selvedge_domain::document::{KINDS, Place, Wrong, parse};
 use selvedge_domain::spec::{Key, Kind, Object};
+use selvedge_proto::text_file;
 
 pub use files::Skipped;
 pub use schema::json_schema;
@@ -101,13 +102,19 @@ pub fn text(path: &Path, left: &mut u64) -> Result<String, Error> {
     files::file(path, left).map(|file| file.text)
 }
 
+/// The same for standard input.
+pub fn standard_input(left: &mut u64) -> Result<String, Error> {
+    files::text(Path::new("-"), std::io::stdin().lock(), left).map(|file| file.text)
+}
+
 /// The text to which `{env: NAME}` or `{file: PATH}` refers. Paths are relative to the configuration file.
 fn elsewhere(file: &str, how: &str, which: &str) -> Result<String, String> {
     if how == "env" {
-        return std::env::var(which).map_err(|_| format!("the environment variable `{which}` is not set"));
+        let value = text_file::variable(which).ok_or_else(|| format!("the environment variable `{which}` is not set"));
+        return value?.map_err(|_| format!("the environment variable `{which}` is not UTF-8"));
     }
     let path = Path::new(file).parent().unwrap_or(Path::new("")).join(which);
-    std::fs::read_to_string(&path).map_err(|error| format!("cannot read `{}`: {error}", path.display()))
+    text_file::read(&path).map_err(|error| format!("cannot read `{}`: {error}", path.display()))
 }
 
 #[cfg(test)]
@@ -138,5 +145,18 @@ mod tests {
         assert!(error.contains("b.yml:1") && error.contains("a.yaml:1"), "{error}");
         std::fs::write(dir.path().join("a.yaml"), " ".repeat(usize::try_from(BYTES_MAX).unwrap() + 1)).unwrap();
         assert!(matches!(read(&[dir.path().to_owned()], false), Err(Error::TooLarge(_))));
+    }
+
+    #[test]
+    fn a_secret_in_a_file_has_no_byte_order_mark() {
+        let dir = tempfile::tempdir().unwrap();
+        let path = dir.path().join("f.yaml");
+        std::fs::write(&path, "kind: Receiver\nname: r\naddress: a.test:1\ntoken: {file: token}\n").unwrap();
+        for bytes in [&b"\xef\xbb\xbfab\r\n"[..], b"\xff\xfea\0b\0\r\0\n\0"] {
+            std::fs::write(dir.path().join("token"), bytes).unwrap();
+            let objects = read(std::slice::from_ref(&path), false).unwrap().objects;
+            let [Object::Receiver(receiver)] = &objects[..] else { panic!("{objects:?}") };
+            assert_eq!(receiver.token.as_ref().unwrap().text(), Some("ab"));
+        }
     }
 }

@@ -9,7 +9,7 @@ use std::path::PathBuf;
 use anyhow::{Context as _, bail};
 use selvedge_link::login::Server;
 use selvedge_proto::identity::Pin;
-use selvedge_proto::private_file;
+use selvedge_proto::{private_file, text_file};
 use serde::{Deserialize, Serialize};
 use zeroize::Zeroizing;
 
@@ -96,7 +96,7 @@ impl Contexts {
     /// Loads the stored contexts; empty if the file does not exist.
     pub fn load() -> anyhow::Result<Self> {
         let path = home()?.join(FILE);
-        let text = match std::fs::read_to_string(&path) {
+        let text = match text_file::read(&path) {
             Ok(text) => Zeroizing::new(text),
             Err(error) if error.kind() == std::io::ErrorKind::NotFound => {
                 return Ok(Self { version: VERSION, current: None, contexts: BTreeMap::new() });

@@ -4,6 +4,7 @@ use std::io::BufRead as _;
 
 use anyhow::Context as _;
 use selvedge_link::login::Prompt;
+use selvedge_proto::text_file;
 use zeroize::Zeroizing;
 
 use super::output;
@@ -16,10 +17,10 @@ pub fn secret(argument: &str) -> anyhow::Result<Zeroizing<String>> {
     let mut text = Zeroizing::new(argument.to_owned());
     if argument == "-" {
         text.clear();
-        let stdin = std::io::Read::take(std::io::stdin().lock(), SECRET_BYTES_MAX);
-        std::io::BufReader::new(stdin).read_line(&mut text).context("cannot read the secret from standard input")?;
+        let stdin = text_file::stream(std::io::Read::take(std::io::stdin().lock(), SECRET_BYTES_MAX));
+        stdin.and_then(|mut stdin| stdin.read_line(&mut text)).context("cannot read the secret from standard input")?;
     }
-    let text = Zeroizing::new(text.trim().to_owned());
+    let text = Zeroizing::new(text.trim_start_matches('\u{feff}').trim().to_owned());
     anyhow::ensure!(!text.is_empty(), "the secret is empty");
     Ok(text)
 }

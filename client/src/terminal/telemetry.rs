@@ -103,6 +103,7 @@ pub fn start(options: &Options) -> anyhow::Result<Telemetry> {
 /// Parses a filter in the syntax of `--log`. A plain level shows only warnings of the Raft library, whose other lines
 /// are useful only for debugging Raft.
 fn filter(text: &str) -> anyhow::Result<EnvFilter> {
+    selvedge_types::log_filter::check(text).map_err(anyhow::Error::msg)?;
     let text = match text.parse::<LevelFilter>() {
         Ok(level) => format!("{level},openraft={}", level.min(LevelFilter::WARN)),
         Err(_) => log_targets::translate(text),

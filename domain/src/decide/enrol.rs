@@ -13,7 +13,8 @@ use crate::rows::{
 use crate::state::IndexKey;
 
 use super::{
-    Draft, check_name, check_secret, check_sha256, forbidden, invalid, login, maker, not_found, reference, site,
+    Draft, check_device_name, check_name, check_secret, check_sha256, forbidden, invalid, login, maker, not_found,
+    reference, site,
 };
 
 pub(super) fn create_key(draft: &mut Draft, create: &CreateEnrolKey) -> Result<(), Rejected> {
@@ -157,7 +158,7 @@ pub(super) fn enrol(draft: &mut Draft, enrol: &Enrol) -> Result<(), Rejected> {
         ));
     }
     let name = if enrol.name.is_empty() { "unnamed" } else { &enrol.name };
-    check_name(name)?;
+    if key.kind() == EnrolKind::Device { check_device_name(draft, name) } else { check_name(name) }?;
     key.uses += 1;
     draft.emit(Event::EnrolKeyPut(key.clone()));
     let made = make(draft, &key, name, enrol)?;

@@ -19,7 +19,7 @@ use crate::rows::{
 use crate::spec::{self, Codes, Enrolling, UserAttribute};
 use crate::state::{IndexKey, Shared, State, Table};
 
-use super::{Draft, check_name, check_secret, check_sha256, enrol, invalid, not_found, secret, user};
+use super::{Draft, check_device_name, check_secret, check_sha256, enrol, invalid, not_found, secret, user};
 
 /// Name of a login's only secret field.
 pub const REFRESH_TOKEN: &str = "refresh_token";
@@ -215,7 +215,7 @@ fn enrol_device(draft: &mut Draft, user: &User, settings: &spec::Directory, new:
         )));
     }
     let name = if new.name.is_empty() { "unnamed" } else { &new.name };
-    check_name(name)?;
+    check_device_name(draft, name)?;
     let id = draft.next_id();
     let enrolled_ms = draft.now_ms();
     draft.emit(Event::DevicePut(Device {

@@ -594,6 +594,13 @@ fn check_name(name: &str) -> Result<(), Rejected> {
     crate::name::check_object(name).map_err(|error| invalid(error.to_string()))
 }
 
+fn check_device_name(draft: &Draft, name: &str) -> Result<(), Rejected> {
+    match draft.is_cautious() {
+        true => crate::name::check_device(name).map_err(|error| invalid(error.to_string())),
+        false => check_name(name),
+    }
+}
+
 /// A caller is identified only by the hash of its secret, so no two tokens, logins, directories or enrolments can share
 /// one.
 fn check_secret(state: &State, sha256: &[u8], own: Option<Id>) -> Result<(), Rejected> {

@@ -6,6 +6,7 @@
 mod causes;
 pub mod diff;
 mod places;
+mod quoting;
 mod secrets;
 
 use std::borrow::Cow;
@@ -274,7 +275,7 @@ pub fn yaml(object: &Object) -> Result<String, serde_yaml_ng::Error> {
         document
             .extend(fields.into_iter().filter(|(name, value)| !is_default(name.as_str().unwrap_or_default(), value)));
     }
-    serde_yaml_ng::to_string(&document)
+    quoting::to_string(document.into())
 }
 
 fn is_default(name: &str, value: &Value) -> bool {

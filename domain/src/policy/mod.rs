@@ -49,6 +49,7 @@ use crate::state::State;
 pub(crate) use claims::{GROUPS, withdrawn};
 pub use compile::{Error, compile, expand};
 pub use context::{Approval, Attested, Claimed, Context, ELSEWHERE};
+pub(crate) use context::{CLIENT_TYPES, PLATFORMS};
 pub use evaluate::{Permit, Reason, TIMED_VERDICT_MS_MAX, Verdict, decide};
 pub use expected::{Checked, TestFailure, check_denials, check_expected};
 pub use explain::{
@@ -64,7 +65,7 @@ pub use repeat::{Inputs, changed_profiles};
 pub use schema::{DEREFERENCES_MAX, SCHEMA};
 pub use step_up::{StepUp, step_up};
 pub use talk::{Talk, TalkPolicies, is_about_talk};
-pub(crate) use template::reads_login_strength;
+pub(crate) use template::{context_path, reads_login_strength};
 
 /// First rules version in which doubts count against the caller.
 pub const CAUTIOUS_SINCE: u32 = 3;

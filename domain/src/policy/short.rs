@@ -339,6 +339,7 @@ when {
         for rule in [
             r#"{"groups": ["a"], "segments": []}"#,
             r#"{"groups": ["a"], "when": {"posture": []}}"#,
+            r#"{"groups": ["a"], "when": {"approved_within": ""}}"#,
             r#"{"groups": ["a"], "when": {"attributes": {"title": []}}}"#,
         ] {
             let wrong = serde_json::from_str::<spec::Policy>(&format!(r#"{{"name": "p", "allow": {rule}}}"#));

@@ -291,7 +291,7 @@ fn texts_in(value: &Value, texts: &mut BTreeSet<String>) {
 }
 
 /// `context.a.b` as `[a, b]`; none if the expression is something else.
-pub(super) fn context_path(expression: &Value) -> Option<Vec<&str>> {
+pub(crate) fn context_path(expression: &Value) -> Option<Vec<&str>> {
     if expression.get("Var").is_some_and(|var| var == "context") {
         return Some(Vec::new());
     }

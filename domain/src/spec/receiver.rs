@@ -318,7 +318,8 @@ impl Serialize for SecretText {
 impl<'de> Deserialize<'de> for SecretText {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
         Written::deserialize(deserializer).map(|written| match written {
-            Written::Text(text) => Self(Some(text)),
+            // Programs that read a secret from a file pass its byte order mark on.
+            Written::Text(text) => Self(Some(text.trim_start_matches('\u{feff}').to_owned())),
             Written::Sealed { .. } => Self::SEALED,
         })
     }
@@ -375,5 +376,6 @@ mod tests {
         let read = |text: &str| serde_json::from_str::<SecretText>(text).unwrap();
         assert_eq!(serde_json::to_string(&read("{\"sealed\":true}")).unwrap(), "{\"sealed\":true}");
         assert_eq!(read("\"x\"").text(), Some("x"));
+        assert_eq!(read("\"\u{feff}x\"").text(), Some("x"));
     }
 }

@@ -97,7 +97,7 @@ pub struct Conditions {
     #[prost(string, repeated, tag = "1")]
     pub posture: Vec<String>,
     /// How long ago the user may have signed in, such as `12h`.
-    #[serde(default, skip_serializing_if = "is_default")]
+    #[serde(default, deserialize_with = "duration", skip_serializing_if = "is_default")]
     #[prost(string, tag = "2")]
     pub login_within: String,
     /// Hours of the day.
@@ -130,7 +130,7 @@ pub struct Conditions {
     #[prost(string, repeated, tag = "9")]
     pub client_type: Vec<String>,
     /// How long ago an owner of the application may have approved the user's request for access, such as `8h`.
-    #[serde(default, skip_serializing_if = "is_default")]
+    #[serde(default, deserialize_with = "duration", skip_serializing_if = "is_default")]
     #[prost(string, tag = "10")]
     pub approved_within: String,
     /// Authentication methods (`amr`), such as `mfa`, with one of which the user must have signed in.
@@ -234,6 +234,12 @@ pub(super) fn some<'de, D: Deserializer<'de>, T: Deserialize<'de>>(deserializer:
     } else {
         Ok(list)
     }
+}
+
+/// Refuses an empty duration, such as a template leaves behind: it would drop the condition.
+fn duration<'de, D: Deserializer<'de>>(deserializer: D) -> Result<String, D::Error> {
+    let text = Some(String::deserialize(deserializer)?).filter(|text| !text.is_empty());
+    text.ok_or_else(|| D::Error::custom("the time is empty: write one such as `12h`, or leave the field out"))
 }
 
 /// Ports are text, because of ranges, but are mostly written as numbers.

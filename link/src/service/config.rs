@@ -1,19 +1,16 @@
 //! What the configuration files of all services have in common.
 
-use std::io::ErrorKind;
 use std::ops::RangeInclusive;
 use std::path::Path;
 
+use selvedge_proto::text_file;
 use serde::de::DeserializeOwned;
 
 /// Reads a file and hands its text to `parse`.
 ///
 /// **Errors**: the reason, with the file's name.
 pub fn load<C>(path: &Path, parse: impl FnOnce(&str) -> Result<C, String>) -> Result<C, String> {
-    let text = std::fs::read_to_string(path).map_err(|error| match error.kind() {
-        ErrorKind::InvalidData => "it is not UTF-8 text; save it as UTF-8".to_owned(),
-        _ => error.to_string(),
-    });
+    let text = text_file::read(path).map_err(|error| error.to_string());
     text.and_then(|text| parse(&text)).map_err(|reason| format!("file `{}`: {reason}", path.display()))
 }
 
@@ -41,5 +38,19 @@ impl NeedsRestart {
             new.clone_from(in_use);
             self.0.push(name);
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_file_may_be_saved_as_utf_16() {
+        let file = tempfile::NamedTempFile::new().unwrap();
+        let bytes: Vec<u8> = "\u{feff}name = 'büro'\r\n".encode_utf16().flat_map(u16::to_le_bytes).collect();
+        std::fs::write(&file, bytes).unwrap();
+        let table: toml::Table = load(file.path(), from_toml).unwrap();
+        assert_eq!(table["name"].as_str(), Some("büro"));
     }
 }

@@ -17,7 +17,7 @@ use zeroize::Zeroizing;
 
 use super::{Error, PINNED_ALPN, provider};
 use crate::identity::{self, Peer};
-use crate::private_file;
+use crate::{private_file, text_file};
 
 /// Maximum size of an identity file in bytes.
 const IDENTITY_FILE_BYTES_MAX: u64 = 256 * 1024;
@@ -260,17 +260,13 @@ fn request(key: &KeyPair) -> Result<Vec<u8>, Error> {
 }
 
 fn read_bounded(file: File, path: &Path) -> Result<Zeroizing<String>, Error> {
-    let mut text = Zeroizing::new(String::new());
+    let mut bytes = Zeroizing::new(Vec::new());
     let read =
-        file.take(IDENTITY_FILE_BYTES_MAX + 1).read_to_string(&mut text).map_err(|source| file_error(path, source))?;
+        file.take(IDENTITY_FILE_BYTES_MAX + 1).read_to_end(&mut bytes).map_err(|source| file_error(path, source))?;
     if read as u64 > IDENTITY_FILE_BYTES_MAX {
         return Err(Error::Pem("file exceeds 256 KiB"));
     }
-    // Editors on Windows add a byte order mark, which would hide the first section.
-    if text.starts_with('\u{feff}') {
-        text.remove(0);
-    }
-    Ok(text)
+    text_file::decode(&bytes).map(Zeroizing::new).map_err(|error| file_error(path, error.into()))
 }
 
 fn file_error(path: &Path, source: io::Error) -> Error {

@@ -1,6 +1,5 @@
 //! Encrypts keys at rest and on their way to a joining broker.
 
-use std::env;
 use std::fs::{DirBuilder, File};
 use std::io::{self, Read};
 use std::os::unix::fs::{DirBuilderExt, PermissionsExt};
@@ -8,7 +7,7 @@ use std::path::{Path, PathBuf};
 
 use aws_lc_rs::aead::{AES_256_GCM, Aad, LessSafeKey, NONCE_LEN, Nonce, UnboundKey};
 use aws_lc_rs::rand;
-use selvedge_proto::private_file;
+use selvedge_proto::{private_file, text_file};
 use serde::{Deserialize, Serialize};
 use zeroize::Zeroizing;
 
@@ -37,10 +36,12 @@ impl Seal {
     pub(super) fn key(&self) -> Result<Zeroizing<[u8; KEY_BYTES]>, Error> {
         match self {
             Seal::File(path) => key_of_file(path),
-            Seal::Env(name) => match env::var(name) {
-                Ok(text) => parse_hex(&Zeroizing::new(text))
+            Seal::Env(name) => match text_file::variable(name) {
+                Some(text) => text
+                    .ok()
+                    .and_then(|text| parse_hex(&Zeroizing::new(text)))
                     .ok_or(Error::SealKey { name: name.clone(), reason: "not 64 hexadecimal digits" }),
-                Err(_) => Err(Error::SealKey { name: name.clone(), reason: "the variable is not set" }),
+                None => Err(Error::SealKey { name: name.clone(), reason: "the variable is not set" }),
             },
         }
     }
@@ -155,12 +156,13 @@ fn key_of_file(path: &Path) -> Result<Zeroizing<[u8; KEY_BYTES]>, Error> {
     if mode & 0o077 != 0 {
         return Err(refuse("the file must be accessible only to its owner"));
     }
-    let mut bytes = Zeroizing::new(Vec::with_capacity(128));
-    file.take(128).read_to_end(&mut bytes).map_err(|source| file_error(path, source))?;
+    let mut bytes = Zeroizing::new(Vec::with_capacity(256));
+    file.take(256).read_to_end(&mut bytes).map_err(|source| file_error(path, source))?;
     if let Ok(key) = <[u8; KEY_BYTES]>::try_from(bytes.as_slice()) {
         return Ok(Zeroizing::new(key));
     }
-    std::str::from_utf8(&bytes).ok().and_then(parse_hex).ok_or(refuse("neither 32 bytes nor 64 hexadecimal digits"))
+    let text = text_file::decode(&bytes).map(Zeroizing::new);
+    text.ok().and_then(|text| parse_hex(&text)).ok_or(refuse("neither 32 bytes nor 64 hexadecimal digits"))
 }
 
 fn parse_hex(text: &str) -> Option<Zeroizing<[u8; KEY_BYTES]>> {
@@ -194,5 +196,13 @@ mod tests {
         assert!(parse_hex(&"zz".repeat(32)).is_none());
         let unset = Seal::Env("SELVEDGE_TEST_NO_SUCH_VARIABLE".into());
         assert!(matches!(unset.key(), Err(Error::SealKey { .. })));
+    }
+
+    #[test]
+    fn a_key_file_may_be_saved_as_utf_16() {
+        let file = tempfile::NamedTempFile::new().unwrap();
+        let text = format!("\u{feff}{}\r\n", "07".repeat(KEY_BYTES));
+        std::fs::write(&file, text.encode_utf16().flat_map(u16::to_le_bytes).collect::<Vec<u8>>()).unwrap();
+        assert_eq!(*key_of_file(file.path()).unwrap(), [7; KEY_BYTES]);
     }
 }

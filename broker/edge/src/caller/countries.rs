@@ -1,9 +1,13 @@
 //! Countries of addresses, from a database file that the operator supplies.
 
+use std::io;
 use std::net::IpAddr;
 use std::path::Path;
 
-use maxminddb::{MaxMindDbError, Reader, path};
+use maxminddb::{LookupResult, Reader, WithinOptions, path};
+
+/// Networks of a database among which one must have a country.
+const SAMPLED_MAX: usize = 10_000;
 
 /// A database in the MaxMind DB format, or none.
 #[derive(Default)]
@@ -12,9 +16,24 @@ pub struct Countries(Option<Reader<Vec<u8>>>);
 impl Countries {
     /// Reads a database; without a path, no country is known.
     ///
-    /// **Errors** if the file cannot be read, or is not such a database.
-    pub fn open(path: Option<&Path>) -> Result<Self, MaxMindDbError> {
-        path.map(Reader::open_readfile).transpose().map(Self)
+    /// **Errors** if the file cannot be read, is not such a database, or has no countries.
+    pub fn open(path: Option<&Path>) -> io::Result<Self> {
+        path.map_or(Ok(Self(None)), |path| Self::parse(std::fs::read(path)?))
+    }
+
+    fn parse(bytes: Vec<u8>) -> io::Result<Self> {
+        if bytes.starts_with(&[0x1f, 0x8b]) || bytes.starts_with(b"PK\x03\x04") {
+            return Err(io::Error::other("the file is an archive: unpack it, and name the `*.mmdb` file in it"));
+        }
+        let reader = Reader::from_source(bytes).map_err(io::Error::other)?;
+        let networks = reader.networks(WithinOptions::default()).map_err(io::Error::other)?;
+        if !networks.take(SAMPLED_MAX).flatten().any(|found| country(&found).is_some()) {
+            return Err(io::Error::other(format!(
+                "the database `{}` has no countries: use one of countries or cities, such as GeoLite2-Country",
+                reader.metadata().database_type
+            )));
+        }
+        Ok(Self(Some(reader)))
     }
 
     /// Returns true if there is a database.
@@ -24,9 +43,15 @@ impl Countries {
 
     /// The ISO 3166 code of an address's country, such as `DE`.
     pub(crate) fn of(&self, address: IpAddr) -> Option<String> {
-        let found = self.0.as_ref()?.lookup(address.to_canonical()).ok()?;
-        found.decode_path(&path!["country", "iso_code"]).ok()?
+        country(&self.0.as_ref()?.lookup(address.to_canonical()).ok()?)
     }
+}
+
+/// The code where MaxMind and DB-IP put it, or else where IPinfo does.
+fn country(found: &LookupResult<'_, Vec<u8>>) -> Option<String> {
+    let paths = [&path!["country", "iso_code"][..], &path!["country_code"], &path!["country"]];
+    let is_code = |text: &String| text.len() == 2 && text.bytes().all(|byte| byte.is_ascii_uppercase());
+    paths.into_iter().find_map(|path| found.decode_path(path).ok().flatten().filter(is_code))
 }
 
 #[cfg(test)]
@@ -34,9 +59,14 @@ pub(crate) mod tests {
     use super::*;
 
     /// A database in which `127.0.0.0/8` is in Germany.
+    pub fn loopback_in_germany() -> Countries {
+        Countries::parse(database(&["country", "iso_code"], "DE")).unwrap()
+    }
+
+    /// A database that has one value for `127.0.0.0/8`, in nested maps.
     ///
     /// **Source** MaxMind DB File Format Specification, version 2.0.
-    pub fn loopback_in_germany() -> Countries {
+    fn database(keys: &[&str], value: &str) -> Vec<u8> {
         const NODES: u32 = 8;
         let text = |text: &str| [&[0x40 | text.len() as u8], text.as_bytes()].concat();
         let mut file = Vec::new();
@@ -48,8 +78,8 @@ pub(crate) mod tests {
             records.iter().for_each(|record| file.extend(&record.to_be_bytes()[1..]));
         }
         file.extend([0; 16]);
-        let code = [&[0xe1][..], &text("iso_code"), &text("DE")].concat();
-        file.extend([&[0xe1][..], &text("country"), &code].concat());
+        keys.iter().for_each(|key| file.extend([vec![0xe1], text(key)].concat()));
+        file.extend(text(value));
         file.extend(b"\xab\xcd\xefMaxMind.com");
         let short = |value: u8| vec![0xa1, value];
         let fields = [
@@ -65,7 +95,7 @@ pub(crate) mod tests {
         ];
         file.push(0xe0 | fields.len() as u8);
         fields.iter().for_each(|(name, value)| file.extend([text(name), value.clone()].concat()));
-        Countries(Some(Reader::from_source(file).unwrap()))
+        file
     }
 
     #[test]
@@ -78,5 +108,18 @@ pub(crate) mod tests {
         assert_eq!(Countries::default().of("127.0.0.1".parse().unwrap()), None);
         let text = tempfile::NamedTempFile::new().unwrap();
         assert!(Countries::open(Some(text.path())).is_err());
+    }
+
+    #[test]
+    fn a_database_must_have_countries_in_a_known_place() {
+        let flat = Countries::parse(database(&["country_code"], "NO")).unwrap();
+        assert_eq!(flat.of("127.0.0.1".parse().unwrap()).as_deref(), Some("NO"));
+        for (bytes, why) in [
+            (database(&["autonomous_system"], "Example"), "has no countries"),
+            (database(&["country"], "Norway"), "has no countries"),
+            (vec![0x1f, 0x8b, 8, 0], "unpack it"),
+        ] {
+            assert!(Countries::parse(bytes).is_err_and(|error| error.to_string().contains(why)), "{why}");
+        }
     }
 }

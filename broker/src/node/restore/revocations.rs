@@ -2,7 +2,7 @@
 //! records.
 
 use std::fs::File;
-use std::io::{BufRead as _, BufReader};
+use std::io::BufRead as _;
 use std::path::Path;
 
 use selvedge_cluster::restore::in_directory;
@@ -32,7 +32,7 @@ pub(super) fn merge(path: &Path, state: &State, beyond: &mut Beyond) -> Result<(
         return Ok(());
     }
     let failed = |source| Error::file(path, source);
-    let mut lines = BufReader::new(File::open(path).map_err(failed)?);
+    let mut lines = File::open(path).and_then(selvedge_proto::text_file::stream).map_err(failed)?;
     let (mut line, mut number, mut known) = (Vec::new(), 0_usize, 0_usize);
     loop {
         line.clear();

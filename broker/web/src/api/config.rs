@@ -11,7 +11,7 @@ use selvedge_domain::command::{Apply, ApplyDelete, ApplyPut, Body, CompiledPolic
 // `utoipa` takes any type called `Object` for an arbitrary JSON object, so schemas need another name.
 use selvedge_domain::spec::Object as ConfigObject;
 use selvedge_domain::spec::{self, Key, Kind, Object};
-use selvedge_domain::{State as Applied, policy, prune};
+use selvedge_domain::{State as Applied, mistakes, policy, prune};
 use serde::{Deserialize, Serialize};
 use utoipa::{IntoParams, ToSchema};
 
@@ -186,7 +186,7 @@ pub(super) async fn apply(
 ) -> Result<Response, Problem> {
     let dry_run = request.dry_run;
     let restores = rollback.restores.filter(|_| context.cluster.state().version() >= policy::CAUTIOUS_SINCE);
-    let applied = Arc::new(Apply { restores, ..prepare(&context, request).await? });
+    let applied = Arc::new(Apply { restores, ..prepare(&context, request, rollback.restores.is_some()).await? });
     let mut attempt = 0;
     let (before, checked, done) = loop {
         let mut before = context.cluster.state();
@@ -294,11 +294,16 @@ async fn remarks(
 }
 
 /// Turns a request into a command. Policies are compiled here, by this broker's engine; the log carries the result.
-pub(super) async fn prepare(context: &Context, request: ApplyRequest) -> Result<Apply, Problem> {
+/// A rollback may bring back values that were accepted at the time.
+pub(super) async fn prepare(context: &Context, request: ApplyRequest, is_rollback: bool) -> Result<Apply, Problem> {
     // That takes a while.
     let (state, sealer) = (context.cluster.state(), context.secrets.clone());
-    let built = tokio::task::spawn_blocking(move || build(&state, &sealer, request)).await;
-    built.map_err(|error| Problem::internal(&error))?
+    let built = tokio::task::spawn_blocking(move || {
+        let apply = build(&state, &sealer, request)?;
+        let wrong: Vec<String> = apply.puts.iter().filter(|_| !is_rollback).filter_map(mistakes::of).collect();
+        if wrong.is_empty() { Ok(apply) } else { Err(Problem::invalid(wrong.join("\n"))) }
+    });
+    built.await.map_err(|error| Problem::internal(&error))?
 }
 
 fn build(state: &Applied, sealer: &Secrets, mut request: ApplyRequest) -> Result<Apply, Problem> {
@@ -462,6 +467,7 @@ mod tests {
             let refused = crate::input::json::<ApplyRequest>(body.as_bytes()).map(|_| ()).unwrap_err();
             assert_eq!(refused.status, 422, "{body}");
         }
+        assert!(crate::input::json::<ApplyRequest>("\u{feff}{\"objects\": []}".as_bytes()).is_ok());
         assert_eq!(crate::input::json::<ApplyRequest>(b"{").map(|_| ()).unwrap_err().status, 400);
     }
 }

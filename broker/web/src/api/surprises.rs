@@ -10,7 +10,7 @@ use selvedge_domain::rows::{
 use selvedge_domain::segment::{Endpoint, Fate, SegmentIndex, transport_name};
 use selvedge_domain::spec::{Action, Conditions, Kind, Object};
 use selvedge_domain::state::IndexKey;
-use selvedge_domain::{Id, State};
+use selvedge_domain::{Id, State, mistakes};
 use serde_json::Value;
 
 use super::reach::samples;
@@ -45,6 +45,7 @@ pub(super) fn surprises(before: &State, after: &State, applied: &[&Object], has_
         .chain(super::software::surprises(before, after, applied))
         .chain(hidden(after, applied))
         .chain(futile)
+        .chain(applied.iter().filter_map(|object| mistakes::wide_network(object)))
         .chain(stranded)
         .chain(ownerless)
         .chain(lonely)

@@ -63,8 +63,8 @@ impl Http {
 
     /// Fetches a text.
     pub(crate) async fn text(&self, url: &str) -> Result<String, Error> {
-        let text = String::from_utf8(self.bytes(url).await?);
-        text.map_err(|_| Error::Unreachable(format!("{url} is not UTF-8")))
+        let text = selvedge_proto::text_file::decode(&self.bytes(url).await?);
+        text.map_err(|_| Error::Unreachable(format!("{url} is neither UTF-8 nor UTF-16")))
     }
 
     async fn bytes(&self, url: &str) -> Result<Vec<u8>, Error> {

@@ -318,6 +318,14 @@ async fn requests_are_signed_with_the_key_of_the_directory() {
 }
 
 #[test]
+fn metadata_may_declare_the_encoding_that_its_file_had() {
+    let body = IDP.metadata.split_once("?>").map_or(&*IDP.metadata, |(_, body)| body);
+    for start in ["\u{feff}", "<?xml version=\"1.0\" encoding=\"utf-16\"?>", "\u{feff}<?xml version=\"1.0\"?>\r\n"] {
+        assert_eq!(metadata::parse(&format!("{start}{body}"), ISSUER).err().map(|error| error.to_string()), None);
+    }
+}
+
+#[test]
 fn metadata_that_cannot_work_is_refused_with_the_cause() {
     let wrong = |text: &str, issuer: &str, why: &str| {
         let error = metadata::parse(text, issuer).err().unwrap().to_string();

@@ -8,6 +8,7 @@ use axum::http::request::Parts;
 use axum::http::{HeaderMap, header};
 use bytes::Bytes;
 use http_body_util::{BodyExt as _, LengthLimitError, Limited};
+use selvedge_proto::text_file;
 use serde::de::DeserializeOwned;
 
 use super::metrics::REQUESTS_REFUSED_TOTAL;
@@ -83,7 +84,10 @@ impl<T: DeserializeOwned, S: Send + Sync> FromRequestParts<S> for Params<T> {
 
 /// Parses JSON: invalid JSON is `malformed`, valid JSON of the wrong shape is `invalid`.
 pub(crate) fn json<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, Problem> {
-    serde_json::from_slice(bytes).map_err(|error| {
+    // `curl --data-binary @FILE` sends a file as it was saved.
+    let decoded = text_file::has_mark(bytes).then(|| text_file::decode(bytes)).transpose();
+    let decoded = decoded.map_err(|error| Problem::malformed(error.to_string()))?;
+    serde_json::from_slice(decoded.as_ref().map_or(bytes, String::as_bytes)).map_err(|error| {
         let message = error.to_string();
         match error.classify() {
             serde_json::error::Category::Data => Problem::invalid(message),
