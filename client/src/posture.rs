@@ -68,6 +68,9 @@ struct Hashed {
 impl Reporter {
     async fn check(&mut self, own: &Own, told: &Told) {
         let mut facts: posture::Facts = os::facts(Path::new("/")).await.into_iter().collect();
+        if !told.posture.wants_serial {
+            facts.remove("serial");
+        }
         let (wanted, mut hashes) = (told.posture.files.clone(), std::mem::take(&mut self.hashes));
         let looked = tokio::task::spawn_blocking(move || {
             let is_there = |file: &WantedFile| (file.fact.clone(), hashes.is_there(file).to_string());

@@ -32,7 +32,7 @@ pub enum Device {
         #[arg(long)]
         json: bool,
     },
-    /// Report what a device management system knows about devices, from a CSV file
+    /// Report what a device management system knows about devices, from its export as CSV or JSON
     Report(super::report::Report),
     /// Disable a device until it is enabled again; closes its sessions
     Disable(Which),

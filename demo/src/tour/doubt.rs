@@ -32,7 +32,7 @@ impl Tour {
         ))
     }
 
-    async fn enforce(&self, objects: &str) -> anyhow::Result<()> {
+    pub(super) async fn enforce(&self, objects: &str) -> anyhow::Result<()> {
         let applied = self.world.cli.run(["apply", "-f", "-", "--wait", "enforced"], objects.as_bytes()).await?;
         ensure!(applied.code == Some(0), "{}", applied.err);
         Ok(())

@@ -5,7 +5,12 @@ use anyhow::{Context as _, bail, ensure};
 use super::super::apps;
 use super::super::clock::Moment;
 use super::super::provision::until;
+use super::super::world::ALLOWED;
 use super::{CLIENT_LIMIT, RECOVERY_LIMIT, RETRY_EVERY, Tour, WATCH};
+
+const COMPLIANT: &str = "kind: Posture\nname: compliant\nsource: intune\nfacts: {compliant: true}\n\
+    help: open the Company Portal\n---\n\
+    kind: Policy\nname: compliant\ndeny: {segments: [chat], unless: {posture: [compliant]}}\n";
 
 impl Tour {
     pub(super) async fn unprotected(&mut self) -> anyhow::Result<String> {
@@ -36,6 +41,34 @@ impl Tour {
             Ok(())
         })
         .await?;
-        Ok(format!("{:.1} s after a required file was deleted; the user was told how to fix it", took_ms / 1_000.0))
+        self.exported(SEAT).await?;
+        Ok(format!(
+            "{:.1} s after a required file was deleted; the user was told how to fix it; an Intune export decided, too",
+            took_ms / 1_000.0
+        ))
+    }
+
+    /// Access follows what an export of Intune says about the user's devices.
+    async fn exported(&self, seat: &str) -> anyhow::Result<()> {
+        self.enforce(COMPLIANT).await?;
+        let listed = self.world.cli.json(&["device", "list", "--user", ALLOWED, "--json"]).await?;
+        let devices = listed["devices"].as_array().into_iter().flatten().filter(|device| device["revoked"] == false);
+        let ids: Vec<&str> = devices.filter_map(|device| device["id"].as_str()).collect();
+        for (compliance, expected) in [("Noncompliant", "open the Company Portal"), ("Compliant", "HELLO")] {
+            let rows: String = ids.iter().map(|id| format!("Laptop,{id},Windows,{compliance},True\r\n")).collect();
+            let export =
+                format!("\u{feff}Device name,Notes,OS,Compliance,Encrypted\r\n{rows}Phone,,iOS,Compliant,True\r\n");
+            // The demo's devices share one machine, and so its serial number.
+            let report = ["device", "report", "intune", "-", "--column", "id=Notes", "--at", "now"];
+            let reported = self.world.cli.run(report, export.as_bytes()).await?;
+            ensure!(reported.code == Some(0), "{}", reported.err);
+            until("the export to count", CLIENT_LIMIT, async || {
+                let answer = self.nc(seat, apps::CHAT, b"hello\n").await?;
+                ensure!(answer.text().contains(expected) || answer.err.contains(expected), "{answer:?}");
+                Ok(())
+            })
+            .await?;
+        }
+        self.world.cli.ok(&["delete", "policy", "compliant"]).await.map(drop)
     }
 }

@@ -6,7 +6,7 @@
 use std::fs;
 use std::path::Path;
 use std::process::Command;
-use std::time::{Duration, Instant};
+use std::time::{Duration, Instant, SystemTime};
 
 use selvedge_e2e::{skip, text, wait};
 use serde_json::json;
@@ -37,6 +37,7 @@ fn encrypted_machine(dir: &Path) {
     };
     write("proc/self/mountinfo", "22 1 254:0 / / rw,relatime shared:1 - ext4 /dev/mapper/root rw\n");
     write("proc/sys/kernel/osrelease", "6.1.0-18-amd64\n");
+    write("sys/class/dmi/id/product_serial", "PF3ABC12\n");
     write("sys/dev/block/254:0/dm/uuid", "CRYPT-LUKS2-0123456789abcdef-root\n");
 }
 
@@ -48,6 +49,15 @@ fn on_machine(dir: &Path, command: &Command) -> Command {
     inside.args(command.get_args());
     inside.envs(command.get_envs().filter_map(|(name, value)| Some((name, value?))));
     inside
+}
+
+fn now_s() -> u64 {
+    SystemTime::UNIX_EPOCH.elapsed().expect("a clock").as_secs()
+}
+
+/// Text as Windows PowerShell saves it.
+fn utf16(text: &str) -> Vec<u8> {
+    format!("\u{feff}{}", text.replace('\n', "\r\n")).encode_utf16().flat_map(u16::to_le_bytes).collect()
 }
 
 #[test]
@@ -120,7 +130,10 @@ fn a_device_management_system_vouches_for_a_device() {
         shell.env("SELVEDGE_HOME", shop.deployment.path("home")).env("SELVEDGE_TOKEN", &token);
         shell.output().expect("the script runs")
     };
-    let reported = run(&format!("{id},,TRUE,10.0.22631"));
+    let undated = run(&format!("{id},,TRUE,10.0.22631"));
+    assert!(!undated.status.success() && String::from_utf8_lossy(&undated.stderr).contains("does not say when"));
+    assert!(shop.nc(&ann, "shop.internal", port).1.contains("Ask the help desk"));
+    let reported = run(&format!("{id},{},TRUE,10.0.22631", now_s()));
     assert!(reported.status.success(), "{}", String::from_utf8_lossy(&reported.stderr));
     assert_eq!(shop.nc(&ann, "shop.internal", port).0, "HELLO\n");
     let unknown = run("1-99999,2026-05-31T08:00:00Z,true,");
@@ -135,6 +148,7 @@ fn a_device_management_system_vouches_for_a_device() {
 
     for (body, expected, why) in [
         (json!({ "source": "intune", "at": "2020-01-31T10:00:00Z", "facts": {} }), 409, "newer report"),
+        (json!({ "source": "intune", "at": "1970-01-01T00:00:00Z", "facts": {} }), 409, "newer report"),
         (json!({ "source": "intune", "at": "yesterday", "facts": {} }), 422, "must be a time such as"),
         (json!({ "source": "intune", "facts": { "apps": ["x"] } }), 422, "fact `apps` must be text"),
         (json!({ "source": "client", "facts": {} }), 422, "use another name"),
@@ -149,4 +163,50 @@ fn a_device_management_system_vouches_for_a_device() {
     assert!(said.contains("asks for posture profile `encryptd`, which does not exist"), "{said}");
     let (status, _) = shop.deployment.http(0, "GET", "/api/v1/devices", &token, None);
     assert_eq!(status, 403, "the token can do nothing else");
+}
+
+#[test]
+fn an_export_of_intune_is_matched_by_the_serial_number_that_a_client_reports() {
+    const NAME: &str = "an_export_of_intune_is_matched_by_the_serial_number_that_a_client_reports";
+    const DEVICE: &str = "Ann’s MacBook Pro (2)";
+    let mut shop = Shop::open(1);
+    let machine = shop.deployment.path("machine");
+    encrypted_machine(&machine);
+    if !on_machine(&machine, &Command::new("true")).status().is_ok_and(|status| status.success()) {
+        return skip(NAME, "root, or unprivileged user namespaces");
+    }
+    let ann = shop.deployment.client(DEVICE, "ann@test.example");
+    let policy = POLICY.replace("help:", "source: intune\nhelp:");
+    let refused = shop.deployment.apply(&policy.replace("disk_encrypted: true", "os_version: '>=22H2'"));
+    assert!(!refused.status.success() && String::from_utf8_lossy(&refused.stderr).contains("cannot be compared"));
+    assert!(shop.deployment.apply(&policy).status.success());
+    let [address] = selvedge_e2e::free_ports();
+    let (target, listen) = (shop.target(), address.to_string());
+    let client = shop.deployment.command(&["client", "connect", &target, "--listen", &listen, "--state", text(&ann)]);
+    shop.deployment.keep("listener", on_machine(&machine, &client));
+    let known = || shop.deployment.ok(&["device", "posture", DEVICE]);
+    wait("the serial number", || exchange(address).is_err() && known().contains("serial: PF3ABC12"));
+
+    let token = shop.deployment.json(&["token", "create", "intune", "--role", "reporter", "--json"]);
+    let token = format!("\u{feff}{}\r", token["token"].as_str().expect("a token"));
+    let export = shop.deployment.path("devices.csv");
+    let report = |rows: &str, more: &[&str]| {
+        let head = "#TYPE Selected.ManagedDevice\nId,SerialNumber,LastSyncDateTime,IsEncrypted,ComplianceState\n";
+        fs::write(&export, utf16(&format!("{head}{rows}"))).expect("the file is written");
+        let mut command = shop.deployment.command(&["device", "report", "intune", text(&export)]);
+        let output = command.args(more).env("SELVEDGE_TOKEN", &token).output().expect("the command runs");
+        (output.status.success(), String::from_utf8_lossy(&[output.stdout, output.stderr].concat()).into_owned())
+    };
+    let good = format!("7c0e,pf3abc12,{},True,compliant\n7c0f,,,False,unknown\n", now_s());
+    let (is_done, said) = report(&good, &["--dry-run"]);
+    assert!(is_done && said.contains("compliant=true disk_encrypted=true"), "{said}");
+    let (is_done, said) = report(&format!("{good}{}", good.replace("True", "False")), &[]);
+    assert!(!is_done && said.contains("say different things"), "{said}");
+    assert!(!known().contains("by intune"), "{}", known());
+    let (is_done, said) = report(&good, &[]);
+    assert!(is_done && said.contains("1 devices reported") && said.contains("serial number: line 4"), "{said}");
+    wait("access", || exchange(address).is_ok());
+
+    let (is_done, said) = report(&good, &["--serials-from", "inventory"]);
+    assert!(!is_done && said.contains("no device has one of its serial numbers"), "{said}");
 }

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use selvedge_domain::posture::{ATTESTED_MS, CLIENT_FACTS};
+use selvedge_domain::posture::{ATTESTED_MS, CLIENT_FACTS, SERIAL};
 use selvedge_domain::rows::DeviceFacts;
 use selvedge_domain::spec::{self, CLIENT};
 use selvedge_domain::{Body, Id, State};
@@ -54,7 +54,8 @@ fn command(state: &State, device: Id, report: PostureReport, now_ms: u64) -> Dev
     });
     // Nothing that nobody asked for: each change is kept in the journal.
     let is_wanted = |name: &String, value: &String| {
-        value.len() <= VALUE_BYTES_MAX && (CLIENT_FACTS.contains(&name.as_str()) || files.contains(name))
+        value.len() <= VALUE_BYTES_MAX
+            && (CLIENT_FACTS.contains(&name.as_str()) || name == SERIAL || files.contains(name))
     };
     let claimed = report.facts.iter().filter(|(name, value)| is_wanted(name, value));
     let facts = claimed.map(|(name, value)| (name.clone(), value.clone())).chain(certificates).collect();
@@ -64,7 +65,12 @@ fn command(state: &State, device: Id, report: PostureReport, now_ms: u64) -> Dev
 /// What a device is told about its last report and the next one.
 pub(crate) fn told(state: &State, device: Id, now_ms: u64) -> Posture {
     let last = state.row::<DeviceFacts>(&DeviceFacts::key_of(device, CLIENT)).unwrap_or_default();
-    let mut told = Posture { number: last.number, facts: last.facts.into_iter().collect(), ..Posture::default() };
+    let mut told = Posture {
+        number: last.number,
+        facts: last.facts.into_iter().collect(),
+        wants_serial: true,
+        ..Posture::default()
+    };
     let mut life_ms = ATTESTED_MS;
     for profile in own_profiles(state) {
         life_ms = life_ms.min(profile.max_age_ms());

@@ -113,6 +113,7 @@ pub(super) fn routes() -> Vec<Described> {
         entry(Read, routes!(ends::devices)),
         entry(Read, routes!(posture::device_posture)),
         entry(Report, routes!(posture::report_posture)),
+        entry(Report, routes!(posture::serials)),
         entry(Read, routes!(ends::workloads)),
         entry(Read, routes!(ends::connectors)),
         entry(Read, routes!(gateways::list)),

@@ -9,14 +9,15 @@ use axum::http::StatusCode;
 use axum::response::Response;
 use selvedge_domain::command::Body;
 use selvedge_domain::rows::{self, Device, DeviceFacts};
+use selvedge_domain::{posture, spec};
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
-use utoipa::ToSchema;
+use utoipa::{IntoParams, ToSchema};
 
 use super::id_of;
 use crate::auth::Caller;
 use crate::change::{ChangedInfo, Wanted};
-use crate::input::Input;
+use crate::input::{Input, Params};
 use crate::read::Seen;
 use crate::{Context, Problem};
 
@@ -62,7 +63,9 @@ pub(super) async fn report_posture(
 
 fn time_ms(text: &str) -> Result<u64, Problem> {
     let time = text.parse::<jiff::Timestamp>().ok().and_then(|time| u64::try_from(time.as_millisecond()).ok());
-    time.ok_or_else(|| Problem::invalid("`at` must be a time such as `2026-05-31T08:00:00Z`"))
+    // In a command, 0 means now.
+    time.map(|time_ms| time_ms.max(1))
+        .ok_or_else(|| Problem::invalid("`at` must be a time such as `2026-05-31T08:00:00Z`"))
 }
 
 /// A fact's value as text; none if it is unknown.
@@ -77,6 +80,38 @@ fn text(name: &str, value: Value) -> Result<Option<String>, Problem> {
             selvedge_broker_audit::clipped(name)
         ))),
     }
+}
+
+/// Whose serial numbers to return.
+#[derive(Deserialize, IntoParams)]
+#[into_params(parameter_in = Query)]
+#[serde(deny_unknown_fields)]
+pub(super) struct SerialSource {
+    /// The source that has reported them; `client`, the devices themselves, if omitted.
+    source: Option<String>,
+}
+
+/// Serial numbers of the devices that are not revoked.
+#[derive(Serialize, ToSchema)]
+pub(super) struct SerialList {
+    /// IDs of devices by serial number, in capitals and without spaces.
+    serials: BTreeMap<String, Vec<String>>,
+}
+
+/// Lists the serial numbers of devices, to match them with those that a device management system knows.
+#[utoipa::path(get, operation_id = "list_serials", path = "/api/v1/devices/serials", tag = "identity",
+    params(SerialSource), responses((status = 200, body = SerialList)))]
+pub(super) async fn serials(Seen(state): Seen, Params(asked): Params<SerialSource>) -> Json<SerialList> {
+    let source = asked.source.as_deref().unwrap_or(spec::CLIENT).to_ascii_lowercase();
+    let mut serials = BTreeMap::<String, Vec<String>>::new();
+    for report in state.rows::<DeviceFacts>().filter(|report| report.source == source) {
+        let fact = report.facts.iter().find(|(name, _)| name.eq_ignore_ascii_case(posture::SERIAL));
+        let is_active = state.by_id::<Device>(report.device).is_some_and(|device| !device.revoked);
+        if let Some(serial) = fact.and_then(|(_, text)| posture::serial(text)).filter(|_| is_active) {
+            serials.entry(serial).or_default().push(report.device.to_string());
+        }
+    }
+    Json(SerialList { serials })
 }
 
 /// What is known about a device.

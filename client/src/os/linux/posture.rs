@@ -14,6 +14,8 @@ use super::screen_lock::screen_lock;
 
 /// How long a program may take to answer.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(5);
+/// Brokers drop longer values.
+const SERIAL_BYTES_MAX: usize = 100;
 /// Where users mount other people's disks, and boot loaders, which cannot be encrypted.
 const IGNORED_MOUNTS: [&str; 7] = ["/boot", "/efi", "/media", "/mnt", "/run", "/snap", "/var/lib/snapd"];
 /// The types of cryptsetup's devices that encrypt. `VERITY` and `INTEGRITY` only detect changes.
@@ -34,6 +36,7 @@ pub(crate) async fn facts(root: &Path) -> BTreeMap<String, String> {
     put("os", variable(&release, "ID"));
     put("os_version", variable(&release, "VERSION_ID"));
     put("kernel", read(root, "proc/sys/kernel/osrelease").map(|text| text.trim().to_owned()));
+    put("serial", serial(root));
     put("disk_encrypted", disk_encrypted(root).map(|is| is.to_string()));
     put("firewall", firewall(root).await.map(|is| is.to_string()));
     put("screen_lock", screen_lock(root).await.map(|is| is.to_string()));
@@ -42,6 +45,14 @@ pub(crate) async fn facts(root: &Path) -> BTreeMap<String, String> {
 
 fn read(root: &Path, path: &str) -> Option<String> {
     std::fs::read_to_string(root.join(path)).ok()
+}
+
+/// The serial number from the firmware. On a PC, only root can read it.
+fn serial(root: &Path) -> Option<String> {
+    let paths = ["sys/class/dmi/id/product_serial", "sys/firmware/devicetree/base/serial-number"];
+    let text = paths.into_iter().find_map(|path| read(root, path))?;
+    let serial = text.trim_end_matches('\0').trim();
+    (1..=SERIAL_BYTES_MAX).contains(&serial.len()).then(|| serial.to_owned())
 }
 
 /// The value of a variable in the format of os-release(5).
@@ -180,6 +191,7 @@ mod tests {
         write("sys/dev/block/254:1/slaves/dm-0/dm/uuid", "CRYPT-LUKS2-1234-root\n");
         write("sys/class/block/dm-2/dm/uuid", "CRYPT-LUKS2-5678-home\n");
         write("sys/class/block/dm-3/dm/uuid", "CRYPT-PLAIN-swap\n");
+        write("sys/class/dmi/id/product_serial", "PF3ABC12 \n");
         dir
     }
 
@@ -189,7 +201,7 @@ mod tests {
         let facts = facts(machine.path()).await;
         let of = |name: &str| facts.get(name).map(String::as_str);
         assert_eq!((of("os"), of("os_version"), of("kernel")), (Some("debian"), Some("12"), Some("6.1.0-18-amd64")));
-        assert_eq!(of("disk_encrypted"), Some("true"));
+        assert_eq!((of("disk_encrypted"), of("serial")), (Some("true"), Some("PF3ABC12")));
     }
 
     #[test]

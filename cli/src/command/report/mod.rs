@@ -1,0 +1,135 @@
+//! `selvedge device report`: facts about many devices, exported from a device management system.
+//!
+//! **Invariant:** nothing is sent before the whole export has been understood.
+
+mod columns;
+mod plan;
+mod table;
+#[cfg(test)]
+mod tests;
+mod times;
+
+use std::path::{Path, PathBuf};
+use std::process::ExitCode;
+
+use anyhow::Context as _;
+use jiff::Timestamp;
+use jiff::tz::TimeZone;
+use reqwest::Method;
+use selvedge_domain::spec::CLIENT;
+use serde::Deserialize;
+use serde_json::json;
+
+use crate::api::Wait;
+use crate::args::Global;
+use crate::{objects, output};
+use columns::{Columns, Key, Mapping};
+use plan::{Plan, Serials};
+use table::Table;
+use times::Order;
+
+const EXAMPLES: &str = "\
+Exports of Intune and Jamf are read as they come, also through PowerShell, and matched with devices by serial number.
+In a file of your own, name the columns `id` or `serial` for the device, optionally `at` for the time at which the facts
+were true, and any other after its fact.
+
+Examples:
+  selvedge device report intune devices.csv --dry-run
+  selvedge device report jamf computers.json --column sip=security.sipStatus
+  selvedge device report edr hosts.csv --column serial='BIOS serial' --column at=Seen --column risk=Risk";
+
+/// What to report.
+#[derive(Debug, clap::Args)]
+#[command(after_help = EXAMPLES)]
+pub struct Report {
+    /// Name of the device management system, as in the `source` of posture profiles
+    source: String,
+    /// CSV or JSON file, or `-` for standard input
+    file: PathBuf,
+    #[command(flatten)]
+    reading: Reading,
+    /// Match the serial numbers that this source has reported as the fact `serial`
+    #[arg(long, value_name = "SOURCE", default_value = CLIENT)]
+    serials_from: String,
+    /// Show what would be reported, and change nothing
+    #[arg(long)]
+    dry_run: bool,
+}
+
+/// How to read an export.
+#[derive(Debug, clap::Args)]
+struct Reading {
+    /// Take `id`, `serial`, `at` or a fact from this column; may be repeated
+    #[arg(long, value_name = "NAME=COLUMN")]
+    column: Vec<Mapping>,
+    /// When the facts were true, if no column says so: a time such as `2026-05-31T08:00:00Z`, or `now`
+    #[arg(long, value_name = "TIME", value_parser = moment)]
+    at: Option<Timestamp>,
+    /// Time zone of times that name none, such as `Europe/Berlin` (default: UTC)
+    #[arg(long, value_parser = TimeZone::get)]
+    zone: Option<TimeZone>,
+    /// How to read dates such as 4/5/2026, if the other dates do not tell
+    #[arg(long, value_enum, value_name = "ORDER")]
+    dates: Option<Order>,
+}
+
+#[derive(Default, Deserialize)]
+struct SerialList {
+    serials: Serials,
+}
+
+pub async fn run(args: Report, global: &Global) -> anyhow::Result<ExitCode> {
+    let text = read(&args.file)?;
+    let file = args.file.display();
+    let failed = || format!("cannot use `{file}`, so nothing was reported");
+    let table = Table::parse(&text, |names| columns::has_key(names, &args.reading.column)).with_context(failed)?;
+    let columns = Columns::of(&table, &args.reading).with_context(failed)?;
+    let client = super::client(global)?;
+    let known = match columns.key {
+        Key::Id(_) => SerialList::default(),
+        Key::Serial(_) => {
+            let known = client.read("/api/v1/devices/serials", &[("source", args.serials_from.clone())]).await;
+            known.context("cannot look up serial numbers")?
+        }
+    };
+    let plan = Plan::of(&table, &columns, &args.reading, &known.serials).with_context(failed)?;
+    plan.notes.iter().for_each(|note| eprintln!("{}", output::clean(&format!("{file}: {note}"))));
+    let (count, mut failed) = (plan.devices.len(), 0);
+    if args.dry_run {
+        show(&plan)?;
+    }
+    for (id, device) in plan.devices {
+        let mut problem = device.problem;
+        if let Some(facts) = device.facts.filter(|_| !args.dry_run) {
+            let body = json!({ "source": args.source, "at": device.at.map(|at| at.to_string()), "facts": facts });
+            let path = format!("/api/v1/devices/{id}/posture");
+            if let Err(error) = client.change(Method::POST, &path, &body, Wait::Committed).await {
+                problem = Some(output::chain(&error.into()));
+            }
+        }
+        if let Some(problem) = problem {
+            failed += 1;
+            eprintln!("{}", output::clean(&format!("{file}:{}: device `{id}`: {problem}", device.place)));
+        }
+    }
+    anyhow::ensure!(failed == 0, "{failed} of {count} devices were not reported");
+    output::line(format_args!("{count} devices {}", if args.dry_run { "would be reported" } else { "reported" }))?;
+    Ok(ExitCode::SUCCESS)
+}
+
+fn moment(text: &str) -> Result<Timestamp, jiff::Error> {
+    if text == "now" { Ok(Timestamp::now()) } else { text.parse() }
+}
+
+fn read(file: &Path) -> Result<String, objects::Error> {
+    let mut left = objects::BYTES_MAX;
+    if file == Path::new("-") { objects::standard_input(&mut left) } else { objects::text(file, &mut left) }
+}
+
+fn show(plan: &Plan) -> anyhow::Result<()> {
+    let rows = plan.devices.iter().filter_map(|(id, device)| {
+        let facts: Vec<String> = device.facts.as_ref()?.iter().map(|(name, value)| format!("{name}={value}")).collect();
+        Some(vec![id.to_string(), device.at.map_or("now".to_owned(), |at| at.to_string()), facts.join(" ")])
+    });
+    output::table(&["device", "at", "facts"], rows)
+}
