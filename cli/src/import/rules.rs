@@ -7,12 +7,16 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use selvedge_domain::spec::{Conditions, Policy, Rule as Short};
 
+use super::report::Report;
+
 /// An access rule.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Rule {
     pub name: String,
     pub action: Action,
     pub when: Term,
+    /// Lower ones come first. Without one, the rule may be anywhere.
+    pub order: Option<u64>,
 }
 
 /// What a rule does with requests that match.
@@ -33,6 +37,8 @@ pub enum Term {
     Is(Fact),
     /// Something that policies cannot ask for.
     Unknown,
+    /// Something that holds whenever the first term does, and only if the second does.
+    Between(Box<[Term; 2]>),
 }
 
 /// A fact about a request.
@@ -42,51 +48,97 @@ pub enum Fact {
     SegmentGroup(String),
     Group(String),
     Attribute(String, String),
+    HasAttribute(String),
     Posture(String),
     Platform(String),
     Country(String),
     ClientType(String),
 }
 
+impl Term {
+    pub const NEVER: Self = Self::Any(Vec::new());
+
+    pub fn between(surely: Self, possibly: Self) -> Self {
+        if surely == possibly { surely } else { Self::Between(Box::new([surely, possibly])) }
+    }
+
+    pub fn negated(self) -> Self {
+        Self::Not(Box::new(self))
+    }
+
+    /// Replaces every doubt by what takes access away. `takes_away` is true if the term does that when it holds.
+    fn settled(&self, takes_away: bool) -> Self {
+        match self {
+            Self::Unknown if takes_away => Self::All(Vec::new()),
+            Self::Unknown => Self::NEVER,
+            Self::Between(bounds) => bounds[usize::from(takes_away)].settled(takes_away),
+            Self::Not(inner) => inner.settled(!takes_away).negated(),
+            Self::Is(_) => self.clone(),
+            Self::All(terms) | Self::Any(terms) => {
+                let is_all = matches!(self, Self::All(_));
+                let mut flat = Vec::new();
+                for term in terms {
+                    match (term.settled(takes_away), is_all) {
+                        (Self::All(inner), true) | (Self::Any(inner), false) => flat.extend(inner),
+                        (Self::All(inner), false) if inner.is_empty() => return Self::All(inner),
+                        (Self::Any(inner), true) if inner.is_empty() => return Self::NEVER,
+                        (term, _) if flat.contains(&term) => {}
+                        (term, _) => flat.push(term),
+                    }
+                }
+                match flat.len() {
+                    1 => flat.remove(0),
+                    _ if is_all => Self::All(flat),
+                    _ => Self::Any(flat),
+                }
+            }
+        }
+    }
+}
+
 /// For how long an approval counts.
 const APPROVED_WITHIN: (&str, u64) = ("8h", 8 * 3_600);
 
-/// Policies that together decide as the rules do in their order. Each keeps the name of its rule. Also returns what is
-/// worth knowing about them, one sentence each.
-pub fn policies(rules: &[Rule]) -> (Vec<Policy>, Vec<String>) {
-    let (mut policies, mut notes) = (Vec::new(), Vec::new());
-    let useless = |rule: &Rule| format!("rule `{}` is left out: it can never apply", rule.name);
-    let is_first_allowed = rules.iter().position(|rule| rule.action != Action::Deny).unwrap_or(rules.len());
-    for (at, rule) in rules.iter().enumerate() {
-        if rule.action == Action::Deny {
-            // Denials override every permit, so only those before the first permit can stand alone.
-            if at < is_first_allowed {
-                match policy(rule, &[]) {
-                    Some(policy) => policies.push(policy),
-                    None => notes.push(useless(rule)),
-                }
-            } else {
-                notes.push(format!(
-                    "rule `{}` denies only what later rules allow: it is now an exception in their policies, and policies \
-                     that you add need it too",
-                    rule.name
-                ));
-            }
+/// Policies that together decide as the rules do in their order. Each keeps the name of its rule. `inclusive` has the
+/// segments of which one request can match several.
+pub fn policies(rules: &[Rule], inclusive: &BTreeSet<String>, report: &mut Report) -> Vec<Policy> {
+    let may_precede = |one: &Rule, other: &Rule| one.order.zip(other.order).is_none_or(|(one, other)| one <= other);
+    let settled = |rule: &Rule, takes_away: bool| Rule { when: rule.when.settled(takes_away), ..rule.clone() };
+    let permits = || rules.iter().filter(|rule| rule.action != Action::Deny);
+    // Denials override every permit, so only those before the first permit can stand alone.
+    let stands_alone = |rule: &Rule| rule.action == Action::Deny && permits().all(|permit| may_precede(rule, permit));
+    let is_exception = |rule: &&Rule| rule.action != Action::Allow && !stands_alone(rule);
+    let exceptions: Vec<Rule> = rules.iter().filter(is_exception).map(|rule| settled(rule, true)).collect();
+    let mut policies = Vec::new();
+    for rule in rules {
+        report.exact("rule", &rule.name);
+        let mut differing = rules.iter().filter(|other| other.action != rule.action);
+        if differing.any(|other| rule.order.is_none() || rule.order == other.order) {
+            let place = if rule.action == Action::Allow { "after" } else { "before" };
+            report.narrower("rule", &rule.name, format!("its order is not known, so it counts {place} all others"));
+        }
+        if rule.action == Action::Deny && !stands_alone(rule) {
+            report.task(format!(
+                "rule `{}` denies only what later rules allow: it is now an exception in their policies, and policies that \
+                 you add need it too",
+                rule.name
+            ));
             continue;
         }
+        let rule = settled(rule, rule.action == Action::Deny);
         // An earlier rule would have decided first. Earlier permits allow the request themselves.
-        let earlier = rules[..at].iter().enumerate().filter(|(place, earlier)| match earlier.action {
-            Action::Allow => false,
-            Action::Deny => *place >= is_first_allowed,
-            Action::Approve => true,
-        });
-        let earlier: Vec<&Rule> = earlier.map(|(_, earlier)| earlier).filter(|other| can_meet(rule, other)).collect();
-        match policy(rule, &earlier) {
+        let decides_first = |other: &&Rule| {
+            rule.action != Action::Deny
+                && other.action != rule.action
+                && may_precede(other, &rule)
+                && can_meet(&rule, other, inclusive)
+        };
+        match policy(&rule, &exceptions.iter().filter(decides_first).collect::<Vec<_>>()) {
             Some(policy) => policies.push(policy),
-            None => notes.push(useless(rule)),
+            None => report.untranslated("rule", &rule.name, "it can never apply"),
         }
     }
-    (policies, notes)
+    policies
 }
 
 /// A policy for a rule, unless an earlier one matches. None if it can never apply.
@@ -123,9 +175,10 @@ fn policy(rule: &Rule, earlier: &[&Rule]) -> Option<Policy> {
 }
 
 /// Returns false if two rules are about different segments. Segments in groups may be in both.
-fn can_meet(one: &Rule, other: &Rule) -> bool {
+fn can_meet(one: &Rule, other: &Rule, inclusive: &BTreeSet<String>) -> bool {
+    let is_inclusive = |segments: &BTreeSet<&str>| segments.iter().any(|name| inclusive.contains(*name));
     match (segments(&one.when), segments(&other.when)) {
-        (Some(one), Some(other)) => !one.is_disjoint(&other),
+        (Some(one), Some(other)) => !one.is_disjoint(&other) || is_inclusive(&one) && is_inclusive(&other),
         _ => true,
     }
 }
@@ -175,6 +228,7 @@ fn short(rule: &Rule) -> Option<Short> {
                 Fact::Country(code) => when.country.push(code),
                 Fact::ClientType(name) => when.client_type.push(name),
                 Fact::Attribute(name, value) => when.attributes.entry(name).or_default().any.push(value),
+                Fact::HasAttribute(_) => return None,
             }
         }
     }
@@ -210,8 +264,7 @@ enum Text {
 /// `unknown` is the value of what policies cannot ask for: whatever takes access away.
 fn cedar(term: &Term, unknown: bool) -> Text {
     match term {
-        Term::Unknown if unknown => Text::Always,
-        Term::Unknown => Text::Never,
+        Term::Unknown | Term::Between(_) => cedar(&term.settled(unknown), unknown),
         Term::Not(inner) => match cedar(inner, !unknown) {
             Text::Always => Text::Never,
             Text::Never => Text::Always,
@@ -261,6 +314,7 @@ fn lists(facts: &BTreeSet<&Fact>, takes_away: bool) -> Vec<String> {
             Fact::Country(code) => ((5, ""), quoted(code)),
             Fact::ClientType(name) => ((6, ""), quoted(name)),
             Fact::Attribute(name, value) => ((7, name.as_str()), quoted(value)),
+            Fact::HasAttribute(name) => ((8, name.as_str()), String::new()),
         };
         by_kind.entry(kind).or_default().push(value);
     }
@@ -277,6 +331,7 @@ fn lists(facts: &BTreeSet<&Fact>, takes_away: bool) -> Vec<String> {
             }
             5 => format!("(context.observed has country && {list}.contains(context.observed.country))"),
             6 => format!("(context.observed has client_type && {list}.contains(context.observed.client_type))"),
+            8 => format!("principal.hasTag({name})"),
             _ => format!("(principal.hasTag({name}) && principal.getTag({name}).containsAny({list}))"),
         }
     };

@@ -268,3 +268,26 @@ fn terraform_is_imported_however_it_was_saved_and_no_file_is_overwritten() {
         "{said}"
     );
 }
+
+#[test]
+fn terraforms_state_is_imported_with_descriptions_and_a_report() {
+    let home = Home::new();
+    let values =
+        serde_json::json!({"id": "1", "name": "office", "description": "Für alle\r\nkind: Zone\u{2028}name: x"});
+    let group = serde_json::json!({"address": "a.b", "mode": "managed", "type": "zpa_segment_group", "values": values});
+    let state = serde_json::json!({"format_version": "1.0", "values": {"root_module": {"resources": [group]}}});
+    // As PowerShell redirects it.
+    let utf16: Vec<u8> =
+        [0xfeff].into_iter().chain(state.to_string().encode_utf16()).flat_map(u16::to_le_bytes).collect();
+    let file = home.0.path().join("zpa.json");
+    std::fs::write(&file, utf16).expect("a file");
+    let file = file.to_str().expect("UTF-8");
+    let done = home.run(&["import", "zpa", file]);
+    assert_eq!(out(&done), "# Für alle\n# kind: Zone name: x\nkind: SegmentGroup\nname: office\n", "{}", err(&done));
+    let report = "Translated exactly: 1\n  segment group: `office`\nTranslated more narrowly: 0\nNot translated: 0\n";
+    assert_eq!(err(&done), report);
+
+    std::fs::write(home.0.path().join("policies.yaml"), "").expect("a file");
+    let refused = home.run(&["import", "zpa", file, "--out", home.0.path().to_str().expect("UTF-8")]);
+    assert!(refused.status.code() == Some(2) && !home.0.path().join("segments.yaml").exists(), "{}", err(&refused));
+}

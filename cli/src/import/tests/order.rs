@@ -11,8 +11,7 @@ use selvedge_domain::spec::Object;
 use selvedge_domain::state::{Meta, RowChange};
 use selvedge_domain::{Id, State};
 
-use super::terraform::Terraform;
-use super::zpa::import;
+use super::{Random, import_tf};
 
 const NOW_MS: u64 = 1_800_000_000_000;
 const CASES: u64 = 400;
@@ -21,19 +20,6 @@ const SEGMENTS: usize = 4;
 const GROUPS: usize = 3;
 const PLATFORMS: [(&str, &str); 2] = [("mac", "macos"), ("linux", "linux")];
 const COUNTRIES: [&str; 2] = ["DE", "US"];
-
-/// SplitMix64.
-struct Random(u64);
-
-impl Random {
-    fn below(&mut self, end: usize) -> usize {
-        self.0 = self.0.wrapping_add(0x9e37_79b9_7f4a_7c15);
-        let mut mixed = self.0;
-        mixed = (mixed ^ (mixed >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
-        mixed = (mixed ^ (mixed >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);
-        ((mixed ^ (mixed >> 31)) % end as u64) as usize
-    }
-}
 
 /// What a request is about, by number.
 #[derive(Debug)]
@@ -319,7 +305,7 @@ fn imported_policies_decide_like_the_first_rule_that_matches() {
         let random = &mut Random(seed);
         let rules = rules(random);
         let text = terraform(&rules, seed % 2 == 0);
-        let imported = import(&Terraform::of(&text).unwrap_or_else(|error| panic!("{error}\n{text}")));
+        let imported = import_tf(&text);
         let state = state(imported.objects);
         let indexes = (SegmentIndex::build(&state), PolicyIndex::build(&state));
         let has_unknown = text.contains("TRUSTED_NETWORK");
@@ -420,7 +406,7 @@ resource "zpa_policy_access_rule_reorder" "this" {
 }
 resource "zpa_lss_config_controller" "log" {}
 "#;
-    let imported = import(&Terraform::of(text).unwrap());
+    let imported = import_tf(text);
     let yaml: Vec<String> =
         imported.objects.iter().map(|object| selvedge_domain::document::yaml(object).unwrap()).collect();
     let yaml = yaml.join("---\n");
@@ -433,11 +419,8 @@ resource "zpa_lss_config_controller" "log" {}
         assert!(yaml.contains(expected), "{expected}\n\n{yaml}");
     }
     assert!(yaml.find("name: deny") < yaml.find("name: allow"), "{yaml}");
-    let notes = imported.notes.join("\n");
-    assert!(
-        notes.contains("`DC & Co` is called `DC - Co`") && notes.contains("`zpa_lss_config_controller`"),
-        "{notes}"
-    );
+    let notes = imported.report.to_string();
+    assert!(notes.contains("`DC & Co` is called `DC - Co`") && notes.contains("zpa_lss_config_controller"), "{notes}");
 }
 
 #[test]
@@ -449,9 +432,9 @@ fn nobody_gets_access_through_a_rule_that_cannot_be_evaluated() {
         "action = \"ALLOW\"\nenabled = module.rules.on",
         "action = module.rules.action",
     ] {
-        let imported = import(&Terraform::of(&rule(more)).unwrap());
+        let imported = import_tf(&rule(more));
         let allows = |object: &Object| matches!(object, Object::Policy(policy) if policy.allow.is_some() || policy.cedar.contains("permit"));
         assert!(!imported.objects.iter().any(allows), "{more}: {:?}", imported.objects);
-        assert!(imported.notes.iter().any(|note| note.contains("cannot evaluate")), "{more}: {:?}", imported.notes);
+        assert!(imported.report.to_string().contains("cannot evaluate"), "{more}: {}", imported.report);
     }
 }
