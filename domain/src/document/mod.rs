@@ -362,7 +362,7 @@ mod tests {
     fn errors_name_file_and_line() {
         assert_eq!(
             fails("kind: Zone\nname: a\n---\n\nkind: Zone\nnome: b\n"),
-            "f.yaml:6: unknown field `nome`, expected `name` or `pass`"
+            "f.yaml:6: unknown field `nome`, expected one of `name`, `pass`, `search`"
         );
         assert!(fails("\nkind: Nonsense\nname: x\n").starts_with("f.yaml:2: `Nonsense` is not a valid kind"));
         assert!(fails("# nothing\nname: x\n").starts_with("f.yaml:2: `kind` is missing"));
