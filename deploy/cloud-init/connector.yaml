@@ -30,6 +30,8 @@ write_files:
 
       [Service]
       Type=notify
+      # For HTTPS_PROXY and NO_PROXY.
+      EnvironmentFile=-/etc/selvedge/environment
       ExecStart=/usr/local/bin/selvedge connector run --config /etc/selvedge/connector.toml
       ExecReload=/bin/kill -HUP $MAINPID
       # Keep this above drain_ms.

@@ -44,6 +44,8 @@ write_files:
 
       [Service]
       Type=notify
+      # For HTTPS_PROXY and NO_PROXY.
+      EnvironmentFile=-/etc/selvedge/environment
       ExecStart=/usr/local/bin/selvedge gateway run --config /etc/selvedge/gateway.toml
       ExecReload=/bin/kill -HUP $MAINPID
       # After a crash, the capture rules would send packets to a listener that is gone.

@@ -341,3 +341,14 @@ fn a_command_of_maximum_size_with_the_smallest_parts_can_be_decoded() {
         assert!(Command::decode(&bytes).unwrap() == command);
     }
 }
+
+/// prost does not check this, and a command that is missing there stops every broker.
+#[test]
+fn every_kind_of_command_is_in_the_lists_of_tags() {
+    let after = |text: &'static str, start| text.split(start).skip(1).filter_map(|rest| rest.split('"').next());
+    for list in after(include_str!("mod.rs"), " tags = \"") {
+        for tag in after(include_str!("body.rs"), "(message, tag = \"").filter(|tag| *tag != "1000") {
+            assert!(list.split(", ").any(|listed| listed == tag), "{tag}");
+        }
+    }
+}
