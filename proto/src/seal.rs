@@ -17,6 +17,21 @@ const PURPOSE: &[u8] = b"selvedge seal\0";
 /// Bytes of each line's digest in [`Seal::marks`]: enough to tell which line was changed.
 pub const MARK_BYTES: usize = 2;
 
+/// The fields of a line in the format `json`. Any others were added after it was sealed.
+pub const JSON_FIELDS: &[&str] = &["id", "stream", "seq", "time_ms", "prev", "hash", "record"];
+/// The fields that a line in the format `ocsf` can have. Keep those that brokers no longer send: old lines have them.
+#[rustfmt::skip]
+pub const OCSF_FIELDS: &[&str] = &[
+    "action", "action_id", "activity_id", "activity_name", "actor", "api", "app_name", "authorizations", "category_uid",
+    "class_name", "class_uid", "connection_info", "count", "cumulative_traffic", "device", "disposition", "disposition_id",
+    "dst_endpoint", "duration", "end_time", "entity", "finding_info", "group", "log_name", "log_provider", "metadata",
+    "observables", "policy", "proxy_endpoint", "resources", "service", "severity", "severity_id", "src_endpoint",
+    "start_time", "status", "status_code", "status_detail", "status_id", "time", "traffic", "type_uid", "unmapped", "user",
+];
+/// The same for the fields in its `metadata`, where OCSF has collectors add their own.
+pub const OCSF_METADATA_FIELDS: &[&str] =
+    &["correlation_uid", "event_code", "log_name", "log_version", "product", "profiles", "sequence", "uid", "version"];
+
 /// What a seal says about the lines of a stream, from one record to another.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Seal {

@@ -57,9 +57,9 @@ pub async fn run(command: Command, global: &Global) -> anyhow::Result<ExitCode> 
         Command::Show { streams: true, json, .. } => streams(&super::client(global)?, json).await,
         Command::Show { stream, from, json, .. } => show(&super::client(global)?, stream, from, json).await,
         Command::Query(query) => super::query::run(&super::client(global)?, query).await,
-        Command::Verify(Verify { lines: Some(file), pin, json, .. }) => {
+        Command::Verify(Verify { lines: Some(file), pin, in_order, json, .. }) => {
             let pin = pin.map_or_else(|| global.context().map(|context| context.pin), Ok)?;
-            super::lines::run(&file, pin, json)
+            super::lines::run(&file, pin, in_order, json)
         }
         #[cfg(feature = "broker")]
         Command::Verify(Verify { dir: Some(dir), json, .. }) => super::verify::run(dir, json).await,
@@ -72,13 +72,16 @@ pub async fn run(command: Command, global: &Global) -> anyhow::Result<ExitCode> 
 pub struct Verify {
     /// The `audit` directory in a broker's data directory, or a copy of it: checks every byte
     dir: Option<PathBuf>,
-    /// Records that a log receiver stored in the format `json` or `ocsf`, one per line: checks them against the signed
-    /// seals among them
+    /// Records that a log receiver stored in the format `json` or `ocsf`, exported as text, JSON or CSV: checks them
+    /// against the signed seals among them
     #[arg(long, value_name = "FILE")]
     lines: Option<PathBuf>,
     /// Pin of the cluster that sent the lines (default: that of the current context)
     #[arg(long, requires = "lines")]
     pin: Option<Pin>,
+    /// Also report records that come after later ones, for a file that is in the order of arrival
+    #[arg(long, requires = "lines")]
+    in_order: bool,
     /// Print JSON
     #[arg(long)]
     json: bool,

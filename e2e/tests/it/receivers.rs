@@ -136,7 +136,9 @@ fn tampering_is_found(deployment: &Deployment, splunk: &Mutex<Splunk>) {
     let changed = change(&|lines| lines[at] = lines[at].replace("before7@", "nobody@"));
     assert_eq!(changed, (Some(1), "changed".to_owned(), line));
     assert_eq!(change(&|lines| drop(lines.remove(at))), (Some(1), "missing".to_owned(), None));
-    assert_eq!(change(&|lines| lines.swap(at, at + 1)).1, "reordered");
+    assert_eq!(change(&|lines| lines.reverse()).0, Some(0));
+    let ordered = deployment.run(&["audit", "verify", "--lines", text(&deployment.path("export.json")), "--in-order"]);
+    assert!(String::from_utf8_lossy(&ordered.stdout).contains("reordered"), "{ordered:?}");
     let other = "0".repeat(64);
     let output =
         deployment.run(&["audit", "verify", "--lines", text(&deployment.path("export.json")), "--pin", &other]);

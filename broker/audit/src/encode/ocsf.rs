@@ -459,6 +459,19 @@ mod tests {
     }
 
     #[test]
+    fn audit_verify_knows_every_field_that_is_sent() {
+        use selvedge_proto::seal::{OCSF_FIELDS, OCSF_METADATA_FIELDS};
+        let golden = include_str!("../../tests/golden/records.jsonl").lines();
+        let golden = golden.map(|line| line.parse::<Value>().unwrap()["record"].take());
+        for event in golden.chain(crate::journal::samples(0).iter().map(|sample| json!(sample))).map(encode) {
+            for (fields, known) in [(&event, OCSF_FIELDS), (&event["metadata"], OCSF_METADATA_FIELDS)] {
+                let unknown = fields.as_object().unwrap().keys().find(|name| !known.contains(&name.as_str()));
+                assert_eq!(unknown, None, "{event}");
+            }
+        }
+    }
+
+    #[test]
     fn adding_up_traffic_counts_each_session_once() {
         let report = encode(json!({ "kind": "session.traffic", "up_bytes": 1, "down_bytes": 2 }));
         let close = encode(json!({ "kind": "session.close", "up_bytes": 10, "down_bytes": 20 }));

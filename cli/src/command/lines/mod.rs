@@ -1,19 +1,27 @@
 //! `selvedge audit verify --lines`: checks what a log receiver stored, using only those lines and the cluster's pin.
 //!
-//! Brokers send a signed seal after every few lines. Lines are found in whatever surrounds them: a syslog header, or the
-//! `_raw` field of an export.
+//! Brokers send a signed seal after every few lines. Seals cover each line's sequence number, so the order of an export
+//! does not matter.
+
+mod copies;
+mod export;
+mod record;
+mod search;
+#[cfg(test)]
+mod tests;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs::File;
-use std::io::{BufRead, BufReader};
+use std::io::Read;
 use std::path::Path;
 use std::process::ExitCode;
 
 use selvedge_proto::identity::Pin;
-use selvedge_proto::seal::{MARK_BYTES, Seal, Signed, digest};
+use selvedge_proto::seal::{self, MARK_BYTES, Seal, Signed, digest};
 use serde::Serialize;
-use serde_json::{Value, json};
+use serde_json::json;
 
+use self::search::Found;
 use crate::{NO, output};
 
 /// Problems printed; more are only counted.
@@ -22,6 +30,11 @@ const PRINTED_MAX: usize = 100;
 const SEALED_WITHIN_MS: u64 = 300_000;
 /// Stream of the records that `selvedge receiver test` sends, which nobody seals.
 const TEST_STREAM: &str = "test";
+/// Names of added fields that are reported.
+const ADDED_MAX: usize = 20;
+
+/// Returns what a seal says, and whether the broker that wrote its stream signed it.
+type OpenSeal<'a> = &'a dyn Fn(&Signed) -> Result<(Seal, bool), seal::Error>;
 
 /// Something wrong with the lines.
 #[derive(Debug, PartialEq, Eq, Serialize)]
@@ -65,19 +78,29 @@ struct Report {
     /// The first line after the last seal of each stream: its ID, number and time.
     ends: Vec<(String, usize, u64)>,
     newest_ms: u64,
+    /// Test records, and lines that were cut off or are not valid JSON.
+    ignored: usize,
+    /// Names of fields that were added to records, and that no seal covers.
+    added: BTreeSet<String>,
 }
 
-pub fn run(file: &Path, pin: Pin, as_json: bool) -> anyhow::Result<ExitCode> {
+pub fn run(file: &Path, pin: Pin, in_order: bool, as_json: bool) -> anyhow::Result<ExitCode> {
     use anyhow::Context as _;
-    let opened = File::open(file).with_context(|| format!("cannot read `{}`", file.display()))?;
-    let report = verify(BufReader::new(opened), pin)?;
-    anyhow::ensure!(report.lines > 0, "`{}` contains no audit records in the format `json` or `ocsf`", file.display());
-    let Report { problems, lines, sealed, sealed_by_others, unsealed, .. } = &report;
+    let unreadable = || format!("cannot read `{}`", file.display());
+    let opened = File::open(file).with_context(unreadable)?;
+    let report = verify(opened, &|signed| signed.verify(pin), in_order).with_context(unreadable)?;
+    anyhow::ensure!(
+        report.lines > 0,
+        "`{}` contains no audit records in the format `json` or `ocsf`: export text, JSON or CSV with each record's \
+         whole line (`_raw` in Splunk, `message` in Elasticsearch)",
+        file.display()
+    );
+    let Report { problems, lines, sealed, sealed_by_others, unsealed, ignored, added, .. } = &report;
     if as_json {
         let ok = problems.is_empty();
         output::json(&json!({
             "ok": ok, "lines": lines, "sealed": sealed, "sealed_by_others": sealed_by_others, "unsealed": unsealed,
-            "problems": problems,
+            "ignored": ignored, "added_fields": added, "problems": problems,
         }))?;
     } else {
         for Problem { what, id, line, why } in problems.iter().take(PRINTED_MAX) {
@@ -94,57 +117,52 @@ pub fn run(file: &Path, pin: Pin, as_json: bool) -> anyhow::Result<ExitCode> {
         if *sealed_by_others > 0 {
             output::line(format_args!("{sealed_by_others} were sealed by another broker, for one that was lost"))?;
         }
+        if *ignored > 0 {
+            output::line(format_args!("not checked: {ignored} test records or lines that are not valid JSON"))?;
+        }
+        if !added.is_empty() {
+            let names = added.iter().map(String::as_str).collect::<Vec<_>>().join(", ");
+            output::line(output::clean(&format!("not checked: fields that brokers do not send ({names})")))?;
+        }
     }
     Ok(if problems.is_empty() { ExitCode::SUCCESS } else { ExitCode::from(NO) })
 }
 
-fn verify(input: impl BufRead, pin: Pin) -> anyhow::Result<Report> {
+fn verify(input: impl Read, open: OpenSeal<'_>, in_order: bool) -> anyhow::Result<Report> {
     let mut report = Report::default();
-    for (number, text) in (1..).zip(input.split(b'\n')) {
-        if let Some(event) = event_in(&String::from_utf8_lossy(&text?)) {
-            report.take(number, &event, pin);
-        }
-    }
+    let unreadable = export::read(input, &mut |found| report.take(found, open, in_order))?;
+    report.ignored += unreadable;
     report.check();
     report.problems.sort_by_key(|problem| (problem.line, problem.id.clone()));
     Ok(report)
 }
 
-/// The record in a line, however the receiver wrapped it.
-fn event_in(text: &str) -> Option<Value> {
-    let (start, end) = (text.find('{')?, text.rfind('}')?);
-    let value: Value = serde_json::from_str(text.get(start..=end)?).ok()?;
-    let raw = ["/_raw", "/result/_raw", "/message", "/_source/message"]
-        .into_iter()
-        .find_map(|path| value.pointer(path)?.as_str());
-    let inner = raw.and_then(|raw| serde_json::from_str(raw.get(raw.find('{')?..)?.trim_end()).ok());
-    Some(inner.unwrap_or(value))
-}
-
 impl Report {
-    fn take(&mut self, number: usize, event: &Value, pin: Pin) {
-        // Formats `json` and `ocsf`.
-        let id = event["id"].as_str().or(event["metadata"]["uid"].as_str());
-        let Some((stream, seq)) = id.and_then(|id| id.split_once('/')) else { return };
-        if stream == TEST_STREAM {
+    fn take(&mut self, Found { line: number, record }: Found, open: OpenSeal<'_>, in_order: bool) {
+        let id = record.id.clone();
+        let Some((stream, seq)) = record.id.split_once('/').filter(|(stream, _)| *stream != TEST_STREAM) else {
+            self.ignored += 1;
             return;
+        };
+        if let Some(doubt) = &record.doubt {
+            self.add("changed", id.clone(), Some(number), doubt.clone());
         }
-        let record = if event["record"].is_object() { &event["record"] } else { &event["unmapped"]["record"] };
-        let id = format!("{stream}/{seq}");
-        if let Ok(signed) = serde_json::from_value::<Signed>(record.clone()) {
-            match signed.verify(pin) {
-                Ok((seal, is_writer)) => {
+        let Ok(seq) = seq.parse::<u64>() else {
+            match record.seal().map(|signed| open(&signed)) {
+                Some(Ok((seal, is_writer))) => {
                     let stream = self.streams.entry(seal.stream.clone()).or_default();
                     if is_writer { &mut stream.seals } else { &mut stream.others }.push(seal);
                 }
-                Err(error) => self.add("forged_seal", id, Some(number), error.to_string()),
+                Some(Err(error)) => self.add("forged_seal", id, Some(number), error.to_string()),
+                None => self.add("foreign", id, Some(number), "neither a numbered record nor a seal".to_owned()),
             }
             return;
-        }
-        let Ok(seq) = seq.parse::<u64>() else { return };
-        let time_ms = event["time_ms"].as_u64().or(event["time"].as_u64()).unwrap_or_default();
+        };
+        self.added.extend(record.added.iter().take(ADDED_MAX.saturating_sub(self.added.len())).cloned());
+        let time_ms = record.time_ms();
         self.newest_ms = self.newest_ms.max(time_ms);
-        let (digest, lines) = (digest(event), &mut self.streams.entry(stream.to_owned()).or_default().lines);
+        let digest = digest(&record.sealed);
+        let lines = &mut self.streams.entry(stream.to_owned()).or_default().lines;
         match lines.get(&seq) {
             // Sent again after a broken connection.
             Some(first) if first.digest == digest => {}
@@ -156,7 +174,7 @@ impl Report {
                 let is_late = lines.last_key_value().is_some_and(|(last, _)| *last > seq);
                 lines.insert(seq, Line { number, time_ms, digest });
                 self.lines += 1;
-                if is_late {
+                if is_late && in_order {
                     self.add("reordered", id, Some(number), "comes after later records".to_owned());
                 }
             }
@@ -211,7 +229,8 @@ impl Report {
             let lines: Vec<(u64, &Line)> =
                 stream.lines.range(seal.from..=seal.upto).map(|(seq, l)| (*seq, l)).collect();
             let numbers = lines.iter().map(|(seq, _)| *seq);
-            if covered.is_empty() && starts_within(seal, &lines) {
+            let is_first = stream.lines.range(..seal.from).next().is_none();
+            if is_first && covered.is_empty() && starts_within(seal, &lines) {
                 cut.extend(numbers);
             } else {
                 covered.extend(numbers);
