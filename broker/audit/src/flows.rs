@@ -24,8 +24,9 @@ pub struct RecordedFlows {
     pub since_ms: u64,
     /// Ends of flows.
     parties: Vec<Party>,
-    /// For each flow: what it is, the number of connections, and when it was last reported.
-    #[schema(value_type = Vec<Vec<Object>>)]
+    /// For each flow: what it is, the number of connections, and when it was last reported. The first is a list of site,
+    /// side, the places of both ends in `parties`, port, transport, verdict, and whether it was established.
+    #[schema(value_type = Vec<Vec<serde_json::Value>>)]
     flows: Vec<(Key, u64, u64)>,
 }
 

@@ -16,7 +16,7 @@ use serde::de::DeserializeOwned;
 use serde_yaml_ng::{Mapping, Value};
 
 use crate::spec::{Kind, Object};
-pub use places::known_region;
+pub use places::{known_region, known_region_names};
 
 /// Every kind that `kind:` accepts.
 pub const KINDS: [Kind; 15] = [

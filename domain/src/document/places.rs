@@ -77,6 +77,11 @@ pub fn known_region(name: &str) -> Option<Region> {
     })
 }
 
+/// The names that [`known_region`] knows, in lower case.
+pub fn known_region_names() -> impl Iterator<Item = &'static str> {
+    PLACES.lines().flat_map(|line| line.split_whitespace().skip(2))
+}
+
 #[cfg(test)]
 mod tests {
     use std::collections::BTreeSet;
@@ -85,7 +90,7 @@ mod tests {
 
     #[test]
     fn every_name_has_one_place_and_similar_names_of_two_clouds_differ() {
-        let names: Vec<&str> = PLACES.lines().flat_map(|line| line.split_whitespace().skip(2)).collect();
+        let names: Vec<&str> = known_region_names().collect();
         assert_eq!(names.iter().collect::<BTreeSet<_>>().len(), names.len());
         assert!(names.iter().all(|name| known_region(name).is_some()));
         let latitude = |name| known_region(name).map(|region| region.latitude);

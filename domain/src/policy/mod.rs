@@ -48,8 +48,7 @@ use crate::state::State;
 
 pub(crate) use claims::{GROUPS, withdrawn};
 pub use compile::{Error, compile, expand};
-pub use context::{Approval, Attested, Claimed, Context, ELSEWHERE};
-pub(crate) use context::{CLIENT_TYPES, PLATFORMS};
+pub use context::{Approval, Attested, CLIENT_TYPES, Claimed, Context, ELSEWHERE, PLATFORMS};
 pub use evaluate::{Permit, Reason, TIMED_VERDICT_MS_MAX, Verdict, decide};
 pub use expected::{Checked, TestFailure, check_denials, check_expected};
 pub use explain::{

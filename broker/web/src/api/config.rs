@@ -23,7 +23,7 @@ use super::surprises::surprises;
 use super::unresolved::{Unresolved, misspelt, unresolved, with_similar};
 use super::{directories, receivers, revisions, sealing};
 use crate::auth::Caller;
-use crate::change::{ChangedInfo, Wanted};
+use crate::change::{ChangedInfo, EnforcedInfo, Wanted};
 use crate::input::{Input, Params};
 use crate::read::Seen;
 use crate::{Context, Problem, spelling};
@@ -136,8 +136,12 @@ pub(super) struct ApplyAnswer {
     tests: Tests,
     /// In a dry run: number of open sessions on the answering broker that the change would end.
     ends_sessions: usize,
-    #[serde(flatten)]
-    info: Option<ChangedInfo>,
+    /// Log position after the change; absent in a dry run.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    position: Option<String>,
+    /// With `Prefer: enforced`: which brokers enforce the change, and which may not yet.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    enforced: Option<EnforcedInfo>,
 }
 
 /// Results of the tests in policies.
@@ -234,8 +238,10 @@ pub(super) async fn apply(
     let state = context.cluster.state();
     let revision = policy::revision(&state);
     let Remarks { unresolved, warnings } = remarks(&context, before, state, applied).await?;
-    let (tests, info) = (Tests::from(checked), Some(done.info(&context)));
-    let answer = ApplyAnswer { revision, dry_run, changed, unresolved, warnings, tests, ends_sessions: 0, info };
+    let ChangedInfo { position, enforced } = done.info(&context);
+    let (tests, position) = (Tests::from(checked), Some(position.to_string()));
+    let answer =
+        ApplyAnswer { revision, dry_run, changed, unresolved, warnings, tests, ends_sessions: 0, position, enforced };
     Ok(done.answer(StatusCode::OK, answer))
 }
 
@@ -256,7 +262,8 @@ async fn rehearsed(
         warnings,
         tests: Tests::from(checked),
         ends_sessions,
-        info: None,
+        position: None,
+        enforced: None,
     })
 }
 

@@ -185,7 +185,8 @@ fn cut_off(mut described: Described) -> Described {
 }
 
 /// Returns this OpenAPI document.
-#[utoipa::path(get, path = "/api/v1/openapi.json", tag = "api", responses((status = 200, description = "OpenAPI 3.1")))]
+#[utoipa::path(get, path = "/api/v1/openapi.json", tag = "api",
+    responses((status = 200, description = "OpenAPI 3.1", body = Object)))]
 async fn openapi() -> axum::Json<utoipa::openapi::OpenApi> {
     axum::Json(super::openapi::document())
 }

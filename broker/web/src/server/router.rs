@@ -173,6 +173,9 @@ async fn admit(State(guard): State<Guard>, mut request: Request, next: Next) -> 
                 request.extensions_mut().insert(read.seen());
             }
             let mut response = next.run(request).await;
+            if path.starts_with("/api/") && is_unreadable_path(&response) {
+                return (guard.shape)(Problem::malformed("a part of the path is not valid UTF-8"));
+            }
             if let Some(read) = read {
                 read.mark(response.headers_mut());
             }
@@ -180,6 +183,12 @@ async fn admit(State(guard): State<Guard>, mut request: Request, next: Next) -> 
         }
         Err(problem) => (guard.shape)(problem),
     }
+}
+
+/// Returns true for the plain text with which `axum` refuses the variable parts of a path.
+fn is_unreadable_path(response: &Response) -> bool {
+    let media_type = response.headers().get(header::CONTENT_TYPE).map(HeaderValue::as_bytes);
+    response.status() == StatusCode::BAD_REQUEST && media_type.is_some_and(|it| it.starts_with(b"text/plain"))
 }
 
 /// Applies to every request: checks readiness and limits, sets headers, records metrics.
