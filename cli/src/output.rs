@@ -3,15 +3,21 @@
 use std::io::IsTerminal as _;
 
 use comfy_table::{ContentArrangement, Table, presets};
+use selvedge_domain::{printable, words};
 use serde::Serialize;
 use serde_json::Value;
 
-pub use selvedge_client::terminal::output::{chain, clean, json, line, moment, print};
-pub use selvedge_domain::words::{cell, some_of, with_names};
+pub use selvedge_client::terminal::output::{chain, clean, clean_lines, json, line, moment, print};
+pub use selvedge_domain::words::{some_of, with_names};
+
+/// Formats a value from the API for a table or a sentence, on one line.
+pub fn cell(value: Option<&Value>) -> String {
+    clean(&words::cell(value))
+}
 
 /// Prints JSON on one line.
 pub fn json_line(value: &impl Serialize) -> anyhow::Result<()> {
-    line(serde_json::to_string(value)?)
+    line(printable::json(&serde_json::to_string(value)?))
 }
 
 /// Prints a table, wrapped to the width of the terminal. In a pipe, every row is one line.

@@ -7,6 +7,7 @@ pub mod log_filter;
 pub mod name;
 pub mod networks;
 mod place;
+pub mod printable;
 mod row;
 mod sha256;
 

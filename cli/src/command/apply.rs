@@ -437,7 +437,7 @@ pub async fn test(files: Files, global: &Global) -> anyhow::Result<ExitCode> {
     let answer = match answer.map_err(|error| explained(error, &contents)) {
         Ok(answer) => answer,
         Err(error) if error.downcast_ref::<Error>().is_some_and(|error| error.has_code("tests_failed")) => {
-            eprintln!("{error}");
+            warn(error);
             return Ok(ExitCode::from(NO));
         }
         Err(error) => return Err(error),

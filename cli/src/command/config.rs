@@ -125,7 +125,7 @@ fn check(of: &File, global: &Global, as_json: bool) -> anyhow::Result<ExitCode> 
         output::json(&json!({ "ok": read.is_ok(), "problems": problems }))?;
     } else {
         for problem in problems {
-            output::line(output::clean(&problem.to_string()))?;
+            output::line(problem)?;
         }
         match problems.len() {
             0 => output::line(format_args!("{}: no problems", of.file.display()))?,
@@ -160,7 +160,7 @@ fn show(of: &File, global: &Global, origin: bool, as_json: bool) -> anyhow::Resu
                 format!("{:<fields$}  {value:<values$}  {}", shown.field, shown.origin)
             }
         };
-        output::line(output::clean(&line))?;
+        output::line(line)?;
     }
     Ok(ExitCode::SUCCESS)
 }

@@ -216,8 +216,11 @@ fn say_recorded(recorded: &Value, then: bool) -> anyhow::Result<()> {
 fn say(why: &Explanation) -> anyhow::Result<()> {
     let names = |names: &[String]| if names.is_empty() { "none".to_owned() } else { names.join(", ") };
     let verdict = if why.allowed { "allowed" } else { "denied" };
-    let mut text = format!("{verdict}: {}\n\n", why.message);
-    let mut put = |name: &str, value: &str| text.push_str(&format!("{name:<12}{value}\n"));
+    let mut text = format!("{verdict}: {}\n\n", output::clean(&why.message));
+    let mut put = |name: &str, value: &str| {
+        // Conditions of policies may have several lines. Indented, none can pass for an entry of its own.
+        text.push_str(&format!("{name:<12}{}\n", value.replace('\n', "\n              ")));
+    };
     put("principal", &why.principal);
     put("groups", &names(&why.groups));
     put("target", &format!("{}:{} ({})", why.host, why.port, why.transport));
@@ -286,8 +289,7 @@ fn say(why: &Explanation) -> anyhow::Result<()> {
         put("to change", change);
     }
     put("as of", &format!("revision {}, position {}", why.revision, why.position));
-    let text: Vec<String> = text.lines().map(|line| output::clean(line.trim_end())).collect();
-    output::line(text.join("\n"))
+    output::line(text.lines().map(str::trim_end).collect::<Vec<_>>().join("\n"))
 }
 
 pub async fn path(args: Path, global: &Global) -> anyhow::Result<ExitCode> {

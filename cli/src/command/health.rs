@@ -78,7 +78,7 @@ pub async fn run(args: Args, global: &Global) -> anyhow::Result<ExitCode> {
         let kinds = findings.chunk_by(|one, next| one["kind"] == next["kind"]);
         let hidden: usize = kinds.clone().map(|kind| kind.len().saturating_sub(PRINTED_MAX)).sum();
         for finding in kinds.flat_map(|kind| kind.iter().take(PRINTED_MAX)) {
-            let text = |name: &str| output::cell(finding.get(name)).replace('\n', " ");
+            let text = |name: &str| finding[name].as_str().unwrap_or("-").replace('\n', " ");
             let since = finding["since_ms"].as_u64().map(|ms| format!(" (since {})", output::moment(ms)));
             let line = format!("{}{}: {}", text("message"), since.unwrap_or_default(), text("next"));
             output::line(output::clean(&line))?;

@@ -63,12 +63,12 @@ pub async fn login(args: Login, global: &Global) -> anyhow::Result<ExitCode> {
             "roles": admin.roles, "context": name,
         }))?;
     } else {
-        output::line(output::clean(&format!(
+        output::line(format_args!(
             "logged in as {} ({}) until {}\ncontext  {name}",
-            finished.user_name,
+            output::clean(&finished.user_name),
             admin.roles.join(", "),
             output::moment(finished.expires_ms)
-        )))?;
+        ))?;
     }
     Ok(ExitCode::SUCCESS)
 }

@@ -183,7 +183,7 @@ fn changed(answer: &Value, what: &str, as_json: bool) -> anyhow::Result<ExitCode
 pub fn warn(what: impl std::fmt::Display) {
     use std::io::Write as _;
     // If standard error is closed, nobody is interested in warnings.
-    let _ = writeln!(std::io::stderr(), "{}", output::clean(&what.to_string()));
+    let _ = writeln!(std::io::stderr(), "{}", output::clean_lines(&what.to_string()));
 }
 
 /// Fetches all pages of a list and joins them.

@@ -325,7 +325,7 @@ async fn act(command: Command, context: Option<&str>) -> anyhow::Result<ExitCode
             if json {
                 output::json(&status)?
             } else {
-                output::line(output::clean(status.to_string().trim_end()))?
+                output::line(status.to_string().trim_end())?
             }
             Ok(ExitCode::SUCCESS)
         }
@@ -345,7 +345,7 @@ async fn act(command: Command, context: Option<&str>) -> anyhow::Result<ExitCode
             let client = diagnosis::Subject::find(seat).await?;
             let why = client.why(&host, port, plea).await;
             client.stop().await;
-            output::line(output::clean(why?.trim_end()))?;
+            output::line(why?.trim_end())?;
             Ok(ExitCode::SUCCESS)
         }
     }
@@ -375,10 +375,12 @@ fn report(report: Report) {
         Report::Closing(1) => "waiting for one connection to finish; press Ctrl-C to end it now".to_owned(),
         Report::Closing(open) => format!("waiting for {open} connections to finish; press Ctrl-C to end them now"),
         Report::Ended { target, reason } => output::clean(&format!("session with `{target}` ended: {reason}")),
-        Report::Failed { target, error } => format!("{target}: {}", output::chain(&error.into())),
+        Report::Failed { target, error } => {
+            format!("{}: {}", output::clean(&target.to_string()), output::chain(&error.into()))
+        }
     };
     // Ignored: the terminal may be closed, and the listener must keep running.
-    let _ = writeln!(std::io::stderr(), "{text}");
+    let _ = writeln!(std::io::stderr(), "{}", output::clean_lines(&text));
 }
 
 async fn login(args: Login, context: Option<&str>) -> anyhow::Result<ExitCode> {

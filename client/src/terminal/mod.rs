@@ -2,6 +2,7 @@
 
 pub mod context;
 pub mod duration;
+mod log_line;
 mod log_targets;
 pub mod output;
 pub mod prompt;

@@ -3,7 +3,10 @@
 use std::fmt;
 use std::io::Write as _;
 
+use selvedge_types::printable;
 use serde::Serialize;
+
+pub use printable::{line as clean, lines as clean_lines};
 
 /// Standard output cannot be written to. Not a failure if its reader closed the pipe.
 #[derive(Debug, thiserror::Error)]
@@ -17,25 +20,21 @@ pub fn print(text: &str) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Prints one line.
+/// Prints text and a newline. No control character reaches the terminal; to keep other people's text from starting a line
+/// of its own, [`clean`] it.
 pub fn line(text: impl fmt::Display) -> anyhow::Result<()> {
-    print(&format!("{text}\n"))
+    print(&clean_lines(&format!("{text}\n")))
 }
 
 /// Prints JSON over several lines, indented.
 pub fn json(value: &impl Serialize) -> anyhow::Result<()> {
-    line(serde_json::to_string_pretty(value)?)
+    line(printable::json(&serde_json::to_string_pretty(value)?))
 }
 
 /// Formats cluster time as a UTC timestamp.
 pub fn moment(ms: u64) -> String {
     let timestamp = i64::try_from(ms).ok().and_then(|ms| jiff::Timestamp::from_millisecond(ms).ok());
     timestamp.map_or_else(|| ms.to_string(), |timestamp| timestamp.to_string())
-}
-
-/// Replaces control characters in text from other sources, so that it cannot manipulate the terminal.
-pub fn clean(text: &str) -> String {
-    text.chars().map(|c| if c.is_control() && c != '\n' { '\u{fffd}' } else { c }).collect()
 }
 
 /// Formats an error with its causes, except those that the preceding text already contains.
@@ -49,5 +48,5 @@ pub fn chain(error: &anyhow::Error) -> String {
             text = format!("{text}: {cause}");
         }
     }
-    clean(&text)
+    clean_lines(&text)
 }

@@ -44,7 +44,7 @@ pub fn sign_in(prompt: Prompt<'_>) {
         }
     };
     // If standard error is closed, the browser may still open.
-    let _ = writeln!(std::io::stderr(), "{}", output::clean(&text));
+    let _ = writeln!(std::io::stderr(), "{}", output::clean_lines(&text));
 }
 
 /// Returns true if this session can show a browser.

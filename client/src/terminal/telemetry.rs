@@ -16,6 +16,7 @@ use tracing_subscriber::layer::SubscriberExt as _;
 use tracing_subscriber::util::SubscriberInitExt as _;
 use tracing_subscriber::{EnvFilter, Layer as _, Registry, reload};
 
+use super::log_line::LogLine;
 use super::log_targets;
 
 /// Format of log lines.
@@ -80,7 +81,9 @@ pub struct Telemetry {
 pub fn start(options: &Options) -> anyhow::Result<Telemetry> {
     let filter = filter(&options.filter)?;
     let (filter, handle) = reload::Layer::new(filter);
-    let lines = tracing_subscriber::fmt::layer().with_writer(std::io::stderr).with_ansi(false);
+    let format = options.format;
+    let lines =
+        tracing_subscriber::fmt::layer().with_writer(move || LogLine::new(format, std::io::stderr())).with_ansi(false);
     let lines = match options.format {
         Format::Text => lines.with_filter(filter).boxed(),
         Format::Json => lines.json().with_filter(filter).boxed(),

@@ -41,7 +41,8 @@ fn a_request_for_access_reaches_its_owners_and_is_answered_for_a_while() {
         said = shop.nc(&client, "shop.internal", port).1;
         said.contains("--request")
     });
-    let ask = ["client", "why", &target, "--state", text(&client), "--request", "stock-taking", "--for", "2h"];
+    let reason = "stock-taking\nforged\u{2028}\u{9b}2J\u{202e}";
+    let ask = ["client", "why", &target, "--state", text(&client), "--request", reason, "--for", "2h"];
     let told = shop.deployment.ok(&ask);
     assert!(told.contains("as soon as an owner of `shop` has approved it"), "{told}");
     let find = |path: &str| {
@@ -69,6 +70,10 @@ fn a_request_for_access_reaches_its_owners_and_is_answered_for_a_while() {
     assert!(refused.contains("ended your access (closed)"), "{refused}");
     let found = shop.deployment.ok(&["audit", "query", "--user", "ann@test.example"]);
     assert!(found.contains("stock-taking"), "{found}");
+    for command in ["audit tail -n 500", "audit show --json", "request list", "request list --json", "events"] {
+        let said = shop.deployment.says(command);
+        assert!(said.contains(r"stock-taking\nforged") && !said.contains(['\u{2028}', '\u{9b}', '\u{202e}']), "{said}");
+    }
 
     // Both wait for the channel, which then rejects one of them.
     server.stop();

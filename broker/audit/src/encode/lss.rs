@@ -36,6 +36,8 @@ const AUDIT: &str = "
     RequestID=%j{requestId} SessionID=%j{sessionId} AuditOldValue=%j{auditOldValue} AuditNewValue=%j{auditNewValue}
     AuditOperationType=%j{auditOperationType} ObjectType=%j{objectType} ObjectName=%j{objectName} ObjectID=%d{objectId}
     CustomerID=%d{customerId} User=%j{modifiedByUser} ClientAuditUpdate=%d{clientAuditUpdate}";
+/// The field with a comma that parsers of ZPA's CSV lines count on.
+pub(super) const TWO_COLUMNS: &str = "ConnectionID";
 
 /// One of ZPA's log types. A template belongs to one of them.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -114,8 +116,7 @@ fn user_activity(field: &str, time_ms: u64, broker: &str, record: &Value) -> Val
     match field {
         "LogTimestamp" => micros(Some(time_ms)),
         "SessionID" => id.into(),
-        // Parsers of ZPA's CSV lines count on the comma.
-        "ConnectionID" => id.map(|id| format!("{id},{id}")).into(),
+        TWO_COLUMNS => id.map(|id| format!("{id},{id}")).into(),
         "InternalReason" => internal_reason(record).into(),
         "ConnectionStatus" if kind == "session.open" => "open".into(),
         "ConnectionStatus" if !has_ended && kind != "session.lost" => "active".into(),

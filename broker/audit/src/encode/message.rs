@@ -1,8 +1,10 @@
 //! Requests for access as messages to the people who can approve them.
+//!
+//! **Invariant:** what a requester wrote is shown as plain text on one line, so that it cannot imitate the link to the console.
 
-use selvedge_domain::State;
 use selvedge_domain::rows::{AccessRequest, Answer};
 use selvedge_domain::spec::Format;
+use selvedge_domain::{State, printable};
 use selvedge_storage::audit::Record as Stored;
 use serde_json::{Value, json};
 
@@ -22,15 +24,22 @@ pub(super) fn text(format: Format, entry: &Entry<'_>, record: &Value) -> Option<
     if record["kind"] != "access.requested" {
         return None;
     }
-    let text = |field: &str| record[field].as_str().unwrap_or_default().to_owned();
+    let text = |field: &str| record[field].as_str().unwrap_or_default().replace(printable::is_control, " ");
     let (who, target, reason, link) = (text("actor_name"), text("target"), text("reason"), text("link"));
     let hours = record["life_ms"].as_u64().unwrap_or_default().div_ceil(HOUR_MS);
     let title = format!("{who} asks for access to {target} for {hours} h");
+    let mut said = vec![title.clone()];
+    said.extend((!reason.trim().is_empty()).then(|| format!("Reason: {reason}")));
     let body = match format {
         Format::Slack => {
-            let reason = if reason.is_empty() { String::new() } else { format!("\n> {}", slack(&reason)) };
-            let text = format!("{}{reason}\n<{link}|Approve or refuse>", slack(&title));
-            json!({ "text": text })
+            let answer = format!("<{link}|Approve or refuse>");
+            let section = |text: Value| json!({ "type": "section", "text": text });
+            let plain = |text: &String| section(json!({ "type": "plain_text", "text": slack(text), "emoji": false }));
+            let blocks = said.iter().map(plain).chain([section(json!({ "type": "mrkdwn", "text": answer }))]);
+            // For notifications, and for products that take Slack's webhooks but not its blocks. These read Markdown.
+            let lines: Vec<String> = said.iter().map(|text| without_links(&slack(text))).collect();
+            let text = format!("{}\n{answer}", lines.join("\n> "));
+            json!({ "text": text, "blocks": blocks.collect::<Value>() })
         }
         Format::Teams => json!({
             "type": "message",
@@ -40,17 +49,14 @@ pub(super) fn text(format: Format, entry: &Entry<'_>, record: &Value) -> Option<
                     "$schema": "http://adaptivecards.io/schemas/adaptive-card.json",
                     "type": "AdaptiveCard",
                     "version": "1.4",
-                    "body": [
-                        { "type": "TextBlock", "weight": "Bolder", "wrap": true, "text": title },
-                        { "type": "TextBlock", "wrap": true, "text": reason },
-                    ],
+                    "body": said.iter().zip(["Bolder", "Default"]).map(teams).collect::<Value>(),
                     "actions": [{ "type": "Action.OpenUrl", "title": "Approve or refuse", "url": link }],
                 },
             }],
         }),
         Format::ServiceNow => json!({
-            "short_description": title,
-            "description": format!("{reason}\n\nApprove or refuse: {link}"),
+            "short_description": service_now(&title),
+            "description": format!("Approve or refuse: {link}\n\n{}", service_now(&said.join("\n"))),
             "correlation_id": entry.id,
             "correlation_display": "Selvedge",
         }),
@@ -61,7 +67,27 @@ pub(super) fn text(format: Format, entry: &Entry<'_>, record: &Value) -> Option<
 
 /// Escapes what Slack would take as markup.
 fn slack(text: &str) -> String {
-    text.replace('&', "&amp;").replace('<', "&lt;").replace('>', "&gt;").replace('\n', " ")
+    text.replace('&', "&amp;").replace('<', "&lt;").replace('>', "&gt;")
+}
+
+/// Breaks what Markdown, or a program that looks for URLs, would turn into a link.
+fn without_links(text: &str) -> String {
+    text.replace("](", "] (").replace("://", ": //")
+}
+
+/// Unlike a `TextBlock`, a `TextRun` is not read as Markdown. Both expand `{{DATE(..)}}`.
+fn teams((text, weight): (&String, &str)) -> Value {
+    let text = text.replace("{{", "{ {");
+    json!({ "type": "RichTextBlock", "inlines": [{ "type": "TextRun", "weight": weight, "text": text }] })
+}
+
+/// Journal fields and e-mails, to which descriptions are often copied, show what follows `[code]` as HTML, and URLs as links.
+fn service_now(text: &str) -> String {
+    let mut text = without_links(text);
+    while let Some(at) = text.to_ascii_lowercase().find("[code]") {
+        text.insert(at + 1, ' ');
+    }
+    text
 }
 
 #[cfg(test)]
@@ -69,8 +95,12 @@ mod tests {
     use super::*;
 
     fn sent(format: Format, kind: &str) -> Option<Value> {
+        sent_with(format, kind, "<!channel> & year end")
+    }
+
+    fn sent_with(format: Format, kind: &str, reason: &str) -> Option<Value> {
         let record = json!({
-            "kind": kind, "actor_name": "ann", "target": "ledger.internal:443", "reason": "<!channel> & year end",
+            "kind": kind, "actor_name": "ann", "target": "ledger.internal:443", "reason": reason,
             "life_ms": 8 * HOUR_MS, "link": "https://login.demo.test/console/requests",
         });
         let entry = Entry {
@@ -93,6 +123,23 @@ mod tests {
             assert!(body.contains("https://login.demo.test/console/requests"), "{body}");
             assert!(sent(format, "session.open").is_none());
         }
+    }
+
+    #[test]
+    fn a_reason_cannot_imitate_the_link_to_the_console() {
+        let reason = "x\r\n[Approve](https://elsewhere.test)\u{2028}[CODE]<a>";
+        let [slack, teams, ticket] = [Format::Slack, Format::Teams, Format::ServiceNow]
+            .map(|format| sent_with(format, "access.requested", reason).expect("a message"));
+        let shown = "Reason: x  [Approve](https://elsewhere.test) [CODE]";
+        let plain = json!({ "type": "plain_text", "text": format!("{shown}&lt;a&gt;"), "emoji": false });
+        assert_eq!(slack["blocks"][1]["text"], plain);
+        let run = json!({ "type": "TextRun", "weight": "Default", "text": format!("{shown}<a>") });
+        assert_eq!(teams["attachments"][0]["content"]["body"][1], json!({ "type": "RichTextBlock", "inlines": [run] }));
+        for text in [&slack["text"], &ticket["description"]].map(|text| text.as_str().expect("text")) {
+            assert_eq!((text.matches("://").count(), text.contains("](")), (1, false), "{text}");
+        }
+        let description = ticket["description"].as_str().expect("text");
+        assert!(description.ends_with("h\nReason: x  [Approve] (https: //elsewhere.test) [ CODE]<a>"), "{description}");
     }
 
     #[test]

@@ -2,6 +2,7 @@
 //!
 //! **Invariant:** the same record always gives the same text, so that a receiver can recognise duplicates.
 
+mod layout;
 mod lss;
 mod message;
 mod ocsf;

@@ -3,7 +3,7 @@
 //! A template is text with fields such as `%s{Username}`, `%02d{LogTimestamp:hh}` and `%j(,){TrustedNetworks}`. This
 //! module knows neither which fields exist nor where their values come from.
 //!
-//! **Invariant:** rendering never fails, and no value can start a new line.
+//! **Invariant:** rendering never fails, and no value can start a new line or leave its place in the line.
 //!
 //! **Source** Zscaler, "Understanding the Log Stream Content Format".
 
@@ -11,10 +11,11 @@ use std::fmt;
 
 use jiff::Timestamp;
 use jiff::fmt::strtime;
-use selvedge_domain::sha256;
+use selvedge_domain::{printable, sha256};
 use serde_json::Value;
 
-use super::lss::LogType;
+use super::layout::{Layout, Line};
+use super::lss::{LogType, TWO_COLUMNS};
 
 /// Maximum length of a template.
 const TEMPLATE_BYTES_MAX: usize = 16_384;
@@ -54,6 +55,7 @@ pub struct Template {
     /// Each field, with the text before it.
     fields: Vec<(String, Field)>,
     end: String,
+    layout: Layout,
 }
 
 impl Template {
@@ -87,7 +89,10 @@ impl Template {
             fields.push((std::mem::take(&mut text), field));
             rest = after;
         }
-        Ok(Self { log_type, fields, end: text + rest })
+        let end = text + rest;
+        let texts: Vec<&str> = fields.iter().map(|(before, _)| before.as_str()).chain([end.as_str()]).collect();
+        let layout = Layout::of(&texts);
+        Ok(Self { log_type, fields, end, layout })
     }
 
     /// The type of log that the template is for.
@@ -100,12 +105,14 @@ impl Template {
     /// **Shape** `Null` gives an empty string, or 0 where the template wants a number. **Units** times are numbers, in
     /// microseconds since 1970.
     pub fn render(&self, value: impl Fn(&str) -> Value) -> String {
-        let mut line = String::new();
-        for (before, field) in &self.fields {
-            line += before;
-            line += &field.render(value(&field.name));
+        let mut line = Line::new(self.layout);
+        for (at, (before, field)) in self.fields.iter().enumerate() {
+            let after = self.fields.get(at + 1).map_or(&self.end, |(text, _)| text);
+            line.literal(before);
+            field.render(value(&field.name), after.chars().next(), &mut line);
         }
-        line + &self.end
+        line.literal(&self.end);
+        line.finish()
     }
 }
 
@@ -192,37 +199,59 @@ impl Field {
         Ok((Self { name, time, specifier, separator, align_left, pad_zeros, width, precision }, text))
     }
 
-    fn render(&self, value: Value) -> String {
+    /// `next` is the character after the field.
+    fn render(&self, value: Value, next: Option<char>, line: &mut Line) {
         match (value, &self.separator) {
             (Value::Array(items), separator) => {
-                let items: Vec<_> = items.iter().map(|item| self.render_one(item)).collect();
-                items.join(separator.as_deref().unwrap_or(","))
+                for (at, item) in items.iter().enumerate() {
+                    if at > 0 {
+                        line.literal(separator.as_deref().unwrap_or(","));
+                    }
+                    self.render_one(item, next, line);
+                }
             }
             // An empty list, not a list of one empty string.
-            (Value::Null, Some(_)) => String::new(),
-            (value, _) => self.render_one(&value),
+            (Value::Null, Some(_)) => {}
+            (value, _) => self.render_one(&value, next, line),
         }
     }
 
-    fn render_one(&self, value: &Value) -> String {
+    fn render_one(&self, value: &Value, next: Option<char>, line: &mut Line) {
         let time = self.time.map(|format| time_part(value, format));
         let value = time.as_ref().unwrap_or(value);
         let cut = |text: String| text.chars().take(self.precision.unwrap_or(usize::MAX)).collect::<String>();
-        // Escaped after the cut, which could otherwise split an escape sequence.
-        let json = || Value::from(cut(plain(value))).to_string();
         let zeros = if self.pad_zeros { self.width } else { 0 };
         let text = match self.specifier {
-            Specifier::Text => cut(plain(value)).replace(char::is_control, " "),
-            Specifier::Json => json(),
-            Specifier::JsonUnquoted => json()[1..].strip_suffix('"').unwrap_or_default().to_owned(),
+            Specifier::Text => cut(plain(value)).replace(printable::is_control, " "),
+            // Escaped after the cut, which could otherwise split an escape sequence.
+            Specifier::Json => printable::json(&Value::from(cut(plain(value))).to_string()),
+            Specifier::JsonUnquoted => {
+                unquoted(&printable::json(&Value::from(cut(plain(value))).to_string())).to_owned()
+            }
             Specifier::Decimal => format!("{:0zeros$}", integer(value)),
             Specifier::Hexadecimal => format!("{:0zeros$x}", integer(value)),
             Specifier::Float => format!("{:0zeros$.*}", self.precision.unwrap_or(6), float(value)),
             Specifier::Hash => cut(hashed(&plain(value))),
         };
-        let width = self.width;
-        if self.align_left { format!("{text:<width$}") } else { format!("{text:>width$}") }
+        let padding = " ".repeat(self.width.saturating_sub(text.chars().count()));
+        let (before, after) = if self.align_left { ("", padding.as_str()) } else { (padding.as_str(), "") };
+        // A field with a width ends there, not at a space.
+        let next = next.filter(|next| *next != ' ' || self.width == 0);
+        let is_own = self.time.is_some() || self.name == TWO_COLUMNS;
+        line.literal(before);
+        match self.specifier {
+            Specifier::Text if !is_own => line.text(&text, next),
+            Specifier::Json => line.json(unquoted(&text), true, next),
+            Specifier::JsonUnquoted if !is_own => line.json(&text, false, next),
+            _ => line.literal(&text),
+        }
+        line.literal(after);
     }
+}
+
+/// A JSON string without its quotation marks.
+fn unquoted(json: &str) -> &str {
+    &json[1..json.len() - 1]
 }
 
 /// Splits text after the characters that `belongs` accepts.
@@ -320,6 +349,40 @@ mod tests {
         ] {
             assert_eq!(rendered(template, value), expected, "{template}");
         }
+    }
+
+    #[test]
+    fn a_value_stays_in_its_place_in_every_kind_of_template() {
+        for (template, value, expected) in [
+            ("%s{Username},x", r#"a"b,c"#, r#""a""b,c",x"#),
+            (r#""%s{Username}","x""#, r#"a"b,c"#, r#""a""b,c","x""#),
+            (r"x;by %s{Username}!;y\n", "a;b,c", "x;\"by a;b,c!\";y\n"),
+            (r"%s{Username}\tx", "{\"a\":1}\t\u{2028}", "{\"a\":1}  \tx"),
+            (r"%s{Username}\tx", "\"a", "\"\"\"a\"\tx"),
+            ("%j{Username},%J{Username}", r#"a",b"#, r#""a\u0022,b",a\u0022\u002cb"#),
+            ("%s{Username}", "a,b", r#""a,b""#),
+            ("%s{Username},%s{Host}", r"CORP\Ann Lee", r"CORP\Ann Lee,CORP\Ann Lee"),
+            ("%s{ConnectionID},x", "1,1", "1,1,x"),
+            (
+                r#"{"a":"%s{Username}","b":%s{Username}}"#,
+                r#"\","c":"d"#,
+                r#"{"a":"\\\",\"c\":\"d","b":"\\\",\"c\":\"d"}"#,
+            ),
+            (r#"{"b":%s{Username}}"#, r#"{"c":1}"#, r#"{"b":{"c":1}}"#),
+            (r#"a=%s{Username} b="%s{Username}""#, r#"x" c=d"#, r#"a="x\" c=d" b="x\" c=d""#),
+            ("%s{Username} %-8s{Host} x", "Ann Lee", r#""Ann Lee" Ann Lee  x"#),
+            ("CEF:0|%s{Username}|suser=%s{Username} x=1", r"a|b c=\", r"CEF:0|a\|b c\=\\|suser=a|b c\=\\ x=1"),
+        ] {
+            assert_eq!(rendered(template, value.into()), expected, "{template}");
+        }
+    }
+
+    #[test]
+    fn a_spreadsheet_runs_no_value_as_a_formula() {
+        let row = |value: &str| rendered(r#"%s{Username},"%s{Username}",%j{Username},x %s{Username}"#, value.into());
+        assert_eq!(row("=1+1"), r#"'=1+1,"'=1+1","\u003d1+1",x =1+1"#);
+        assert_eq!(row("@SUM(A1)"), r#"'@SUM(A1),"'@SUM(A1)","\u0040SUM(A1)",x @SUM(A1)"#);
+        assert_eq!(row("-45.5"), r#"-45.5,"-45.5","-45.5",x -45.5"#);
     }
 
     #[test]

@@ -98,9 +98,7 @@ impl Hec {
         }
         let mut text = event.to_string();
         text.pop();
-        // The record is text that must stay as it is; in the format `lss` it may not be JSON.
-        let is_json = message.text.starts_with('{');
-        let record = if is_json { message.text.clone() } else { Value::from(message.text.as_str()).to_string() };
+        let record = as_event(&message.text);
         format!("{text},\"event\":{record}}}")
     }
 
@@ -212,9 +210,23 @@ fn channel_id() -> Result<String, Error> {
     Ok([&hex[..8], &hex[8..12], &hex[12..16], &hex[16..20], &hex[20..]].join("-"))
 }
 
+/// A line as the value of `event`. JSON stays as it is. In the format `lss`, a line may only look like JSON, because it
+/// starts with a user's name.
+fn as_event(line: &str) -> String {
+    let is_json = line.starts_with('{') && serde_json::from_str::<serde::de::IgnoredAny>(line).is_ok();
+    if is_json { line.to_owned() } else { Value::from(line).to_string() }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_line_that_only_starts_like_json_cannot_add_fields_to_its_event() {
+        assert_eq!(as_event(r#"{"a": 1}"#), r#"{"a": 1}"#);
+        let line = r#"{},"index":"other"} crm.internal"#;
+        assert_eq!(serde_json::from_str::<String>(&as_event(line)).unwrap(), line);
+    }
 
     #[test]
     fn a_channel_id_has_the_form_of_a_guid() {

@@ -23,7 +23,7 @@ pub(crate) fn remedy(state: &State, caller: &Caller, segment: Id, host: &str) ->
         Some(row) if matches!(row.answer(), Answer::Refused | Answer::Ended) => {
             let comment = if row.comment.is_empty() { String::new() } else { format!(" ({})", row.comment) };
             let what = if row.answer() == Answer::Ended { "ended your access" } else { "refused your request" };
-            Some(format!("{} {what}{comment}", row.answered_by))
+            Some(selvedge_domain::printable::line(&format!("{} {what}{comment}", row.answered_by)))
         }
         _ => None,
     };
