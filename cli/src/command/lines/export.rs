@@ -3,8 +3,9 @@
 //! Every guess here is safe, because seals decide: text that was misread does not match them.
 
 use std::borrow::Cow;
-use std::io::{BufRead, BufReader, Cursor, Read};
+use std::io::{BufRead, Cursor, Read};
 
+use selvedge_proto::text_file;
 use serde::de::IgnoredAny;
 
 use super::search::{Found, Search};
@@ -16,27 +17,15 @@ const DELIMITERS: [u8; 4] = *b",;\t|";
 const WINDOWS_1252: &str = "€\u{81}‚ƒ„…†‡ˆ‰Š‹Œ\u{8d}Ž\u{8f}\u{90}‘’“”•–—˜™š›œ\u{9d}žŸ";
 
 /// Passes on each record in an export. Returns the number of lines with a record that is too damaged to be read.
-pub(super) fn read(mut input: impl Read, take: &mut dyn FnMut(Found)) -> anyhow::Result<usize> {
+pub(super) fn read(input: impl Read, take: &mut dyn FnMut(Found)) -> anyhow::Result<usize> {
+    let mut input = text_file::stream(input)?;
     let mut head = Vec::new();
     input.by_ref().take(HEAD_BYTES).read_to_end(&mut head)?;
-    let unit: Option<fn([u8; 2]) -> u16> = match head[..] {
-        [0x1f, 0x8b, ..] => anyhow::bail!("it is compressed: unpack it with `gunzip`"),
-        [b'P', b'K', 3, 4, ..] => anyhow::bail!("it is a ZIP archive or a workbook: unpack it, or export CSV"),
-        [0xff, 0xfe, ..] | [_, 0, _, 0, ..] => Some(u16::from_le_bytes),
-        [0xfe, 0xff, ..] | [0, _, 0, _, ..] => Some(u16::from_be_bytes),
-        _ => None,
-    };
-    if let Some(unit) = unit {
-        input.read_to_end(&mut head)?;
-        let units: Vec<u16> = head.as_chunks().0.iter().copied().map(unit).collect();
-        head = String::from_utf16_lossy(&units).into_bytes();
-    }
-    if head.starts_with("\u{feff}".as_bytes()) {
-        head.drain(..3);
-    }
+    anyhow::ensure!(!head.starts_with(b"\x1f\x8b"), "it is compressed: unpack it with `gunzip`");
+    anyhow::ensure!(!head.starts_with(b"PK\x03\x04"), "it is a ZIP archive or a workbook: unpack it, or export CSV");
     let end = if head.contains(&b'\r') && !head.contains(&b'\n') { b'\r' } else { b'\n' };
-    let delimiter = delimiter(&head[..head.len().min(HEAD_BYTES as usize)], end);
-    let input = BufReader::new(Cursor::new(head).chain(input));
+    let delimiter = delimiter(&head, end);
+    let input = Cursor::new(head).chain(input);
     let mut search = Search::default();
     match delimiter {
         Some(delimiter) => table(rows(input, delimiter, end), &mut search, take)?,

@@ -26,7 +26,8 @@ pub(super) fn of_fields() -> Vec<(&'static str, Value)> {
         "type": "object", "required": ["path"], "additionalProperties": false,
         "properties": { "path": text("/.*"), "sha256": text(&format!("({SHA256})?")) },
     });
-    let days = ["mon", "tue", "wed", "thu", "fri", "sat", "sun"].map(any_case).join("|");
+    let days = ["mondays", "tuesdays", "wednesdays", "weds", "thursdays", "fridays", "saturdays", "sundays"];
+    let days: Vec<String> = days.iter().flat_map(|day| (3..=day.len()).map(|end| any_case(&day[..end]))).collect();
     let handed_on = ["email", "preferred_username", "upn", "unique_name"];
     vec![
         ("Region.latitude", range(-90, 90)),
@@ -37,19 +38,20 @@ pub(super) fn of_fields() -> Vec<(&'static str, Value)> {
         ("Segment.tcp[] Segment.udp[] Rule.tcp[] Rule.udp[]", ports),
         ("Segment.hold_s", range(0, SEGMENT_HOLD_S_MAX.into())),
         ("Policy.tests", json!({ "maxItems": POLICY_TESTS_MAX })),
-        ("Conditions.login_within Conditions.approved_within", optional(" *0*[1-9][0-9]* *[smhd]")),
+        ("Conditions.login_within Conditions.approved_within", text(" *0*[1-9][0-9]* *[smhd]")),
         ("Conditions.country[]", text("[A-Za-z]{2}")),
         ("Conditions.platform[]", one_of(&PLATFORMS)),
         ("Conditions.client_type[]", one_of(&CLIENT_TYPES)),
         ("Conditions.attributes Posture.facts", json!({ "additionalProperties": accepted })),
         ("Hours.from Hours.to", text(" *(([01]?[0-9]|2[0-3]) *: *[0-5]?[0-9]|24 *: *0?0) *")),
         ("Hours.zone", text("[A-Za-z][A-Za-z0-9/_+-]*")),
-        ("Hours.days[]", text(&format!("({days}).*"))),
+        ("Hours.days[]", text(&format!("({})[. ]*", days.join("|")))),
         ("Expected.to", text(".+:[0-9]+(/(tcp|udp))?")),
         ("Expected.at", optional("[0-9]{4}.+")),
         ("Expected.from", optional(NETWORK)),
-        ("Receiver.address", text(&format!("[^/]+:(0|{PORT})"))),
+        ("Receiver.address", text(&format!(r"({HOST}|{NETWORK}|.*%.*):{PORT}"))),
         ("Receiver.tls_ca Receiver.tls_certificate Directory.ca", optional(r"[\s\S]*-----BEGIN [\s\S]*")),
+        ("Filter.segments[]", name()),
         ("Filter.verdicts[]", json!({ "enum": ["allowed", "denied"] })),
         ("Directory.name", json!({ "not": text(".*/.*") })),
         ("Directory.client_id Directory.issuer", json!({ "minLength": 1 })),
@@ -61,6 +63,11 @@ pub(super) fn of_fields() -> Vec<(&'static str, Value)> {
         ("RequiredCertificate.path RequiredCertificate.key", text("/.*")),
         ("RequiredCertificate.authority", text(r"[\s\S]*-----BEGIN CERTIFICATE-----[\s\S]*")),
         ("Software.paths[] Software.parents[]", text("[/*].*")),
+        ("Software.paths[] Software.parents[]", json!({ "not": text(r".*(//|/\.\.?/).*|.*[/ ]") })),
+        ("Software.packages[]", json!({ "pattern": "^[^/=, ]*$" })),
+        ("Software.units[]", json!({ "not": text(r".*[/, ].*|.*\.(socket|timer|target|scope|slice|path)") })),
+        ("Software.containers[]", json!({ "pattern": "^[^:/]*$" })),
+        ("Software.users[]", json!({ "pattern": "^[^:,]*$" })),
         ("Software.sha256[]", json!({ "anyOf": [text(SHA256), { "type": "number", "minimum": 1e63 }] })),
         ("Software.addresses[]", text(&format!("{NETWORK}|{}", any_case("public")))),
         (
