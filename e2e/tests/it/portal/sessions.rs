@@ -133,6 +133,10 @@ fn sockets_and_uploads_outlive_their_broker() {
     let Some(mut front) = Front::open("sockets_and_uploads_outlive_their_broker") else { return };
     let ann = front.ann();
     let InFlight(_events, mut socket, mut upload) = InFlight::begin(&front, &ann);
+    // A session that is still being opened cannot move.
+    selvedge_e2e::wait("the upload's session", || {
+        front.application.seen().iter().any(|line| line.starts_with("PUT /upload"))
+    });
     front.shop.deployment.kill_broker(0);
     front.shop.deployment.start_broker(0);
     socket.write_all(b"again").expect("it is sent");
