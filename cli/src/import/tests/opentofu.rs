@@ -196,9 +196,9 @@ fn variables_modules_and_instances_are_those_of_opentofus_plan() {
 }
 
 fn tofu(test: &str) -> Option<std::path::PathBuf> {
-    let tofu = selvedge_e2e::tools::tool("opentofu");
+    let tofu = selvedge_e2e::tool("opentofu");
     if tofu.is_none() {
-        selvedge_e2e::tools::skip(test, "opentofu");
+        selvedge_e2e::skip(test, "opentofu");
     }
     tofu
 }

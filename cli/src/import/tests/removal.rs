@@ -12,7 +12,7 @@ type Input = (Vec<(&'static str, String)>, String);
 fn every_format_permits_what_zpa_permits() {
     let cluster = Cluster::new();
     let (mut exact, mut allowed) = (0, 0);
-    for seed in 0..if selvedge_e2e::tools::is_long() { 600 } else { 40 } {
+    for seed in 0..if selvedge_e2e::is_long() { 600 } else { 40 } {
         let tenant = Tenant::new(&mut Random(seed));
         let theirs = tenant.permitted();
         let results = whole(&tenant).map(|input| permitted(&cluster, &tenant, &input).unwrap());
