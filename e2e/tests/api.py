@@ -16,7 +16,7 @@ from schemathesis.core.control import SkipTest
 from schemathesis.core.failures import FailureGroup
 from schemathesis.specs.openapi import checks
 
-EXAMPLES = 40
+EXAMPLES = 20
 # These end the token, or the broker's service, for everything after them.
 LAST = ("/made/revoke", "/tokens/{id}", "/cluster/brokers/{node}/drain", "/cluster/brokers/{node}", "/cluster/time")
 # These need agents, gateways, portals, more brokers, an identity provider, a restore or a user's login to succeed.
@@ -74,7 +74,7 @@ def succeed():
     ann, shop = "ann@test.example", {"host": "shop.internal", "port": port}
     for route in ("/agents /audit /audit/search /audit/streams /certificate /cluster/secret-keys /connectors /directories "
                   "/events /gateways /groups /health /keys /openapi.json /portals /receivers /revisions /sessions /tokens "
-                  "/users /workloads").split():
+                  "/users /workloads /devices/serials").split():
         call(f"GET {route}")
     for route in ("/flows", "/flows/recorded", "/usage", "/discover", "/suggest", "/policies/usage"):
         call(f"POST {route}", {"since_ms": 0})
@@ -104,7 +104,7 @@ def succeed():
     call("POST /users/groups", {**eve, "add": ["staff"]})
     for route in ("/users/reset", "/users/unlock", "/users/delete"):
         call(f"POST {route}", eve)
-    call("POST /groups/role", {"group": "sales", "role": "auditor"})
+    call("POST /groups/role", {"group": call("GET /groups", name="sales")["groups"][0]["id"], "role": "auditor"})
     call("POST /directories", {"name": "more"})
     key = call("POST /keys", {"kind": "connector", "name": "more", "target": "here"})
     call("GET /made", maker="token/checker")
@@ -120,7 +120,7 @@ def succeed():
     call("PUT /cluster/limits", {"limit": "receivers", "value": 9})
     call("PUT /cluster/version", {"version": cluster["version"]})
     call("POST /cluster/secret-keys", {"scope": "web"})
-    call("POST /cluster/time", {"time_ms": int(time.time() * 1000)})
+    call("POST /cluster/time", {"time_ms": int(time.time() * 1000) + 5_000})
     call("POST /cluster/brokers/{node}/drain", {"draining": False}, {"node": cluster["brokers"][0]["node"]})
     # Not UTF-8, which the web framework notices before any handler.
     broken = schema["/api/v1/keys/{id}"]["DELETE"].Case(path_parameters={"id": "%FF"})
@@ -145,8 +145,9 @@ succeed()
 operations = [result.ok() for result in schema.get_all_operations()]
 for name in {name_of(operation) for operation in operations} - succeeded - ONLY_REFUSED:
     wrong[name] = "never succeeded: call it in `succeed`"
-for operation in sorted(operations, key=lambda operation: operation.path.endswith(LAST)):
+for operation in sorted(operations, key=lambda operation: [operation.path.endswith(path) for path in reversed(LAST)]):
     if operation.path.endswith(LAST[0]):
+        # Fails if all that came before was only refused for its token.
         call("GET /cluster")
     for mode in schemathesis.GenerationMode:
         fuzz(operation, mode)

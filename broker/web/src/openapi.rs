@@ -106,6 +106,14 @@ mod tests {
 
     use super::*;
 
+    /// The check with schemathesis has no agent, and so no flows.
+    #[test]
+    fn a_recorded_flow_may_contain_lists_and_numbers() {
+        let document = serde_json::to_value(document()).unwrap();
+        let flow = &document["components"]["schemas"]["RecordedFlows"]["properties"]["flows"]["items"];
+        assert_eq!(flow, &serde_json::json!({ "type": "array", "items": {} }));
+    }
+
     #[test]
     fn every_operation_and_schema_has_its_own_name_and_every_error_its_media_type() {
         let document = serde_json::to_value(document()).unwrap();
