@@ -99,7 +99,13 @@ impl Client {
             None if self.own().is_err() => self.lookup(host, true).await.ok().and_then(|found| found.port),
             port => port,
         };
-        let Some(port) = port else { return note("policy", Err(why)) };
+        let Some(port) = port else {
+            let is_usable = why.starts_with("you may use port");
+            return note(
+                "policy",
+                if is_usable { Ok(format!("{why}; to try a TCP port, write HOST:PORT")) } else { Err(why) },
+            );
+        };
         let begun = Instant::now();
         match self.open_for(Some(PROGRAM), host, port).await {
             Ok(tunnel) => {

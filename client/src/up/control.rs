@@ -166,7 +166,10 @@ async fn answer(shared: &Shared, user: u32, question: Question) -> Result<Reply,
         Question::Why { plea: Some(_), .. } if !is_owner => {
             Err(Error::Machine("only root can request access for this machine's client: use sudo".to_owned()))
         }
-        Question::Why { host, port, plea } => shared.client.why(&host, port, plea).await.map(Reply::Why),
+        Question::Why { host, port, plea } => {
+            let host = private_alias(shared, &host).await.unwrap_or(host);
+            shared.client.why(&host, port, plea).await.map(Reply::Why)
+        }
         Question::Ping { host, port } => {
             let alias = private_alias(shared, &host).await;
             let mut steps = shared.client.ping(alias.as_ref().unwrap_or(&host), port).await;

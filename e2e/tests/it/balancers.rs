@@ -85,6 +85,18 @@ fn policies_records_and_applications_see_the_user_behind_a_load_balancer() {
     deployment.apply_lines("{kind: Policy, name: not-there, deny: {when: {network: [203.0.113.7]}}}");
     assert!(!visit("cafe", 81).contains("sees") && visit("home", 81).contains("sees"));
 
+    if selvedge_e2e::is_long() {
+        // The balancer keeps the connection of a laptop that is gone.
+        let mut nc = inside(
+            "home",
+            &deployment.command(&["client", "nc", "shop.internal", "81", "--state", text(&deployment.path("home"))]),
+        );
+        let _nc = selvedge_e2e::Process::spawn(nc.stdin(std::process::Stdio::piped()));
+        deployment.wait_until_it_says("session list", "shop.internal:81");
+        sh("ip link set home-0 nomaster");
+        deployment.wait_until_it_says("session list", "paused");
+    }
+
     // A header from anybody else is not believed: the balancer puts its own in front.
     let mut forged = within("cafe", || TcpStream::connect("203.0.113.1:443")).expect("a connection");
     forged.write_all(b"PROXY TCP4 203.0.113.8 203.0.113.1 1 443\r\n").expect("it is open");

@@ -123,6 +123,8 @@ fn networks_are_routed_and_only_names_that_exist_are_taken() {
         ("ping wiki", "stands for `wiki.corp.test`"),
         ("ping nothing.corp.test", "does not exist"),
         ("why nothing.corp.test", "does not exist"),
+        ("why wiki", "you may use port 80"),
+        ("ping 10.1.0.5", "ok    route"),
         ("status", "not routed   10.9.0.0/24"),
     ] {
         let told = laptop.says(words);

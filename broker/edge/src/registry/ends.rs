@@ -81,6 +81,8 @@ pub(crate) struct End {
     pub(crate) forwards: Buckets,
     /// Why a machine says that it cannot do its work; empty if it can.
     pub(crate) trouble: Mutex<String>,
+    /// It says that it does not connect directly.
+    pub(crate) is_behind_proxy: std::sync::atomic::AtomicBool,
     /// A gateway's sessions that are over, but whose byte counts it has not reported yet.
     pub(crate) totals_due: Mutex<BTreeMap<u128, Arc<Session>>>,
     why: OnceLock<&'static str>,
@@ -121,6 +123,7 @@ impl End {
             resolves: Buckets::default(),
             forwards: Buckets::default(),
             trouble: Mutex::default(),
+            is_behind_proxy: false.into(),
             totals_due: Mutex::default(),
             why: OnceLock::new(),
             out,

@@ -136,6 +136,7 @@ async fn greet(
         attached.connection.child_token(),
         out.clone(),
     );
+    end.is_behind_proxy.store(!hello.way.is_empty(), std::sync::atomic::Ordering::Relaxed);
     if !matches!(kind, Kind::Client | Kind::Workload) {
         // Set only here, once.
         let _ = end.machine.set(Machine {

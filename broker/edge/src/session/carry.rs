@@ -31,6 +31,8 @@ use crate::splice::{Closed, Flow, Why};
 use crate::told::Refused;
 use crate::{Edge, metrics, told};
 
+/// The client of a resumable session sends something at least twice within this time.
+const KEEPALIVES_MISSED: Duration = Duration::from_secs(45);
 /// How often to record what a long session has transferred.
 const TRAFFIC_INTERVAL: Duration = Duration::from_secs(15 * 60);
 
@@ -312,7 +314,14 @@ impl Opening<'_> {
         tokio::pin!(answer);
         let (mut answered, mut told) = (false, false);
         session.carried.store(true, Ordering::Release);
+        // A proxy or load balancer answers probes for a client that is gone. Only the client's own keepalives tell.
+        let is_indirect = self.end.is_behind_proxy.load(Ordering::Relaxed)
+            || client
+                .stream
+                .peer_addr()
+                .is_ok_and(|peer| peer.ip().to_canonical() != session.caller.source.to_canonical());
         let flow = Flow {
+            client_quiet_max: (is_indirect && session.leg.is_resumable()).then_some(KEEPALIVES_MISSED),
             client: client.stream,
             connector: connector.stream,
             preface: client.raw,

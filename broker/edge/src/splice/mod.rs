@@ -22,7 +22,7 @@ use async_trait::async_trait;
 use bytes::Bytes;
 use selvedge_broker_core::os::{since_last_ack, unsent_bytes};
 use selvedge_proto::clock::boot_ms;
-use selvedge_proto::liveness::is_unreachable;
+use selvedge_proto::liveness::{is_unreachable, quiet_for};
 use socket2::{SockRef, TcpKeepalive};
 use tokio::net::TcpStream;
 use tokio::sync::Notify;
@@ -133,6 +133,8 @@ pub struct Flow {
     pub doubt: Arc<Notify>,
     /// Timeout for the connector's first byte. `None`: no timeout.
     pub answer_within: Option<Duration>,
+    /// The client counts as gone after it has sent nothing for this long.
+    pub client_quiet_max: Option<Duration>,
 }
 
 /// How a flow ended.
@@ -206,7 +208,7 @@ impl Relay {
     ///
     /// **Cancel safety**: dropping the future closes both sockets, without a reset; cancel [`Flow::cut`] instead.
     pub async fn run(&self, flow: Flow) -> Closed {
-        let Flow { client, connector, preface, gate, counters, cut, doubt, answer_within } = flow;
+        let Flow { client, connector, preface, gate, counters, cut, doubt, answer_within, client_quiet_max } = flow;
         let _counted = Counted::new(metrics::FLOWS);
         let (pool, client_spoke, client_ended) = (&self.pool, AtomicBool::new(false), AtomicBool::new(false));
         let shared = Shared { pool, gate: &*gate, counters: &counters, client_spoke, client_ended };
@@ -223,6 +225,7 @@ impl Relay {
                     Err(Fault { side: Side::Connector, error }) => (Why::ConnectorFailed, Some(error)),
                 },
                 () = no_answer(answer_within, &shared) => (Why::NoAnswer, None),
+                () = quiet(&client, client_quiet_max) => (Why::ClientFailed, Some(io::ErrorKind::TimedOut.into())),
                 side = silent([(&client, Side::Client), (&connector, Side::Connector)], &doubt) => {
                     let why = if side == Side::Client { Why::ClientFailed } else { Why::ConnectorFailed };
                     (why, Some(io::ErrorKind::TimedOut.into()))
@@ -281,6 +284,15 @@ async fn stitch(up: Direction<'_>, down: Direction<'_>) -> Result<(), Fault> {
             }
         }
     }
+}
+
+/// Returns when nothing has come from a side for `max`.
+async fn quiet(stream: &TcpStream, max: Option<Duration>) {
+    while let Some((max, quiet)) = max.and_then(|max| Some((max, quiet_for(stream.as_raw_fd())?))) {
+        let Some(left) = max.checked_sub(quiet) else { return };
+        tokio::time::sleep(left).await;
+    }
+    std::future::pending().await
 }
 
 /// Returns when a side fails a probe, or has died with data on its way. Keepalive notices a dead side only if there is none.

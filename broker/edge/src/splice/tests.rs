@@ -74,6 +74,7 @@ impl RunningFlow {
             counters: counters.clone(),
             cut: cut.clone(),
             doubt: Arc::default(),
+            client_quiet_max: None,
             answer_within,
         };
         let runs = relay.clone();
@@ -386,6 +387,7 @@ async fn a_client_is_given_back_if_its_connector_fails_before_it_answers() {
             counters: running.counters.clone(),
             cut: running.cut.clone(),
             doubt: Arc::default(),
+            client_quiet_max: None,
             answer_within: Some(DEADLINE),
         };
         let relay = running.relay.clone();
