@@ -62,8 +62,8 @@ fn from_yaml(yaml: &Yaml, source: &str) -> Outcome {
         Yaml::Null => Ok(NULL),
         Yaml::Bool(is) => Ok(Value::Bool(*is)),
         Yaml::Number(number) => match Value::number(&number.to_string()) {
-            Some(value) if is_unquoted(&number.to_string(), source) => Ok(value),
-            _ => unsure(format!("write the number {number} in plain decimal notation")),
+            Some(value) if is_unquoted(&number.to_string(), source) && !has_other_base(source) => Ok(value),
+            _ => unsure(format!("cannot be sure of {number}: write all numbers in YAML in plain decimal notation")),
         },
         Yaml::String(text) if is_ambiguous(text) && is_unquoted(text, source) => {
             unsure(format!("Terraform does not read `{text}` in YAML as a string: put it in quotes"))
@@ -94,6 +94,12 @@ fn is_ambiguous(text: &str) -> bool {
         || unsigned.parse::<f64>().is_ok()
         || ["0x", "0o", "0b"].iter().any(|prefix| unsigned.starts_with(prefix))
         || is_date
+}
+
+/// Returns true if some number may be written as `0b1` or `-0x1`. Terraform takes some of these for strings.
+fn has_other_base(source: &str) -> bool {
+    let mut words = source.split(|c: char| c.is_whitespace() || "[]{},:".contains(c));
+    words.any(|word| ["0b", "0o", "0x"].iter().any(|base| word.trim_start_matches(['+', '-']).starts_with(base)))
 }
 
 /// Returns true if the source has the text as a word of its own. The parser does not say which strings had quotes.

@@ -278,6 +278,11 @@ impl<'a> Scope<'a> {
             Value::Null(Type::List(_) | Type::Set(_) | Type::Tuple(_) | Type::Unknown) => {
                 return unsure("`[*]` is applied to a null list");
             }
+            Value::List(_, items) | Value::Set(_, items)
+                if self.is_tried && items.is_empty() && !operators.is_empty() =>
+            {
+                return unsure("Terraform also checks what follows `[*]` on an empty list");
+            }
             Value::Set(..) => ordered(value)?,
             _ => value.each(),
         };

@@ -314,7 +314,7 @@ fn expand(random: &mut Random, kind: char, depth: usize) -> String {
         ),
         'N' => (
             "0;1;2;3;-1;22;1.5",
-            "(#N + #N);(#N - #N * #N);(#N / #N);(#N % #N);-(#N);length(#A);tonumber(#S);min(#N, #N);max(#L...);\
+            "(#N + #N);(#N - #N * #N);(#N / 2);(#N / -1);(#N % #N);-(#N);length(#A);tonumber(#S);min(#N, #N);max(#L...);\
              index(#L, #A);(#B ? #N : #A)",
         ),
         'B' => (

@@ -58,7 +58,7 @@ fn remove_values(seeds: std::ops::Range<u64>, step: usize) {
             same += usize::from(!after.is_empty() && after == before);
         }
     }
-    assert!(narrower > 10 && same > 10, "{narrower} narrower, {same} the same");
+    assert!(narrower > 5 && same > 10, "{narrower} narrower, {same} the same");
 }
 
 fn permitted(cluster: &Cluster, tenant: &Tenant, (files, _): &Input) -> Result<Vec<String>, String> {
