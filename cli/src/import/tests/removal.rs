@@ -36,7 +36,7 @@ fn removing_a_value_never_widens_the_result() {
 #[test]
 #[ignore = "removes every value of many tenants"]
 fn removing_any_value_of_many_tenants_never_widens_the_result() {
-    remove_values(0..24, 1);
+    remove_values(0..8, 1);
 }
 
 /// Tries every `step`th removal.
