@@ -58,6 +58,7 @@ VALUES = [None, "", "a b!", "600", 0, -1, 600, 70_000, 2**32, 1.5, True, [], ["a
 # Refusals that need other objects, or more than a schema can express.
 BEYOND_SCHEMAS = re.compile("|".join([
     "not found", "does not exist", "is not a time zone", "no kind of record", "`token` is required", "test `",
+    "environment variable",
 ]))
 
 
@@ -98,6 +99,9 @@ def disagreement(document):
     is_valid = validator.is_valid(document)
     if is_applied and not is_valid:
         return f"only the schema refuses {json.dumps(document)}"
+    # A schema has no ranges for numbers in quotes.
+    if '"600"' in json.dumps(document) and "must be -90 to 90" in said:
+        return None
     if is_valid and not is_applied and not BEYOND_SCHEMAS.search(said):
         return f"only apply refuses {json.dumps(document)}: {said.strip()}"
     return None
@@ -109,7 +113,9 @@ validator = jsonschema_rs.validator_for(json.loads(run("policy", "schema", "--fi
 is_ready, why = run("apply", "-f", "-", text="\n---\n".join(BASE.strip().splitlines()))
 assert is_ready, why
 examples = [yaml.safe_load(line) for line in EXAMPLES.strip().splitlines()]
-assert all(map(validator.is_valid, examples)), [example for example in examples if not validator.is_valid(example)]
+for example in examples:
+    is_ready, why = run("apply", "--dry-run", "-f", "-", text=yaml.safe_dump(example))
+    assert is_ready, f"{example}: {why}"
 with concurrent.futures.ThreadPoolExecutor(2) as pool:
     found = [one for one in pool.map(disagreement, (one for example in examples for one in variants(example))) if one]
 print("\n".join(found))

@@ -17,8 +17,14 @@ const DELIMITERS: [u8; 4] = *b",;\t|";
 const WINDOWS_1252: &str = "€\u{81}‚ƒ„…†‡ˆ‰Š‹Œ\u{8d}Ž\u{8f}\u{90}‘’“”•–—˜™š›œ\u{9d}žŸ";
 
 /// Passes on each record in an export. Returns the number of lines with a record that is too damaged to be read.
-pub(super) fn read(input: impl Read, take: &mut dyn FnMut(Found)) -> anyhow::Result<usize> {
-    let mut input = text_file::stream(input)?;
+pub(super) fn read(mut input: impl Read, take: &mut dyn FnMut(Found)) -> anyhow::Result<usize> {
+    let mut start = Vec::new();
+    input.by_ref().take(4).read_to_end(&mut start)?;
+    // Without a byte order mark, a first line of only `{` is too short for `stream` to recognise UTF-16.
+    if matches!(start[..], [_, 0, b'\n', 0]) {
+        start = [&[0xff, 0xfe], &start[..]].concat();
+    }
+    let mut input = text_file::stream(Cursor::new(start).chain(input))?;
     let mut head = Vec::new();
     input.by_ref().take(HEAD_BYTES).read_to_end(&mut head)?;
     anyhow::ensure!(!head.starts_with(b"\x1f\x8b"), "it is compressed: unpack it with `gunzip`");

@@ -196,6 +196,7 @@ impl Report {
             }
             stream.seals.append(&mut stream.others);
             stream.seals.sort_by_key(|seal| (seal.from, seal.upto));
+            stream.seals.dedup();
             self.check_stream(name, stream);
         }
         for stream in streams.values() {

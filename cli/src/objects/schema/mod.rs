@@ -1,7 +1,7 @@
 //! JSON Schema of configuration files, with which editors complete and check them.
 //!
-//! **Invariant:** the schema accepts every document that `apply` does. It cannot check what depends on other objects, or
-//! on a parser such as Cedar's.
+//! **Invariant:** the schema accepts what `apply` does. It cannot check what depends on other objects or on a parser such
+//! as Cedar's, nor the range of a number in quotes.
 
 mod patterns;
 mod rules;
@@ -64,7 +64,7 @@ pub fn json_schema() -> Value {
 /// Allows what `apply` reads in YAML, and the API does not in JSON: text without quotes, numbers in quotes, and optional
 /// fields without a value.
 fn as_in_yaml(definition: &mut Value, refuses_empty_lists: bool) {
-    let text = json!(["string", "number", "boolean"]);
+    let text = json!(["string", "number", "boolean", "null"]);
     let required = definition["required"].as_array().cloned().unwrap_or_default();
     for (name, field) in definition.get_mut("properties").and_then(Value::as_object_mut).into_iter().flatten() {
         for inner in ["items", "additionalProperties"] {

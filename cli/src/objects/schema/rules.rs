@@ -21,7 +21,11 @@ pub(super) fn of_fields() -> Vec<(&'static str, Value)> {
         "type": ["string", "integer"], "minimum": 1, "maximum": 65_535, "pattern": format!("^ *{PORT} *(- *{PORT} *)?$"),
     });
     let value = json!({ "type": ["string", "integer", "boolean"] });
-    let accepted = json!({ "anyOf": [value, { "type": "array", "minItems": 1, "items": value }] });
+    let item = json!({ "anyOf": [value, { "type": "array", "minItems": 1, "maxItems": 1, "items": value }] });
+    let accepted = json!({ "anyOf": [value, { "type": "array", "minItems": 1, "items": item }] });
+    // Without quotes, `true` is a host name too.
+    let host = |pattern: &str| json!({ "anyOf": [text(pattern), { "type": "boolean" }] });
+    let filled = json!({ "not": { "type": "null" }, "pattern": r"\S" });
     let file = json!({
         "type": "object", "required": ["path"], "additionalProperties": false,
         "properties": { "path": text("/.*"), "sha256": text(&format!("({SHA256})?")) },
@@ -32,8 +36,8 @@ pub(super) fn of_fields() -> Vec<(&'static str, Value)> {
     vec![
         ("Region.latitude", range(-90, 90)),
         ("Region.longitude", range(-180, 180)),
-        ("Zone.name Directory.domains[]", text(HOST)),
-        ("Segment.hosts[]", text(&format!(r"(\*\.)?{HOST}|{NETWORK}"))),
+        ("Zone.name Directory.domains[]", host(HOST)),
+        ("Segment.hosts[]", host(&format!(r"(\*\.)?{HOST}|{NETWORK}"))),
         ("Segment.networks[] Site.resolvers[] Workload.addresses[] Conditions.network[]", text(NETWORK)),
         ("Segment.tcp[] Segment.udp[] Rule.tcp[] Rule.udp[]", ports),
         ("Segment.hold_s", range(0, SEGMENT_HOLD_S_MAX.into())),
@@ -56,6 +60,9 @@ pub(super) fn of_fields() -> Vec<(&'static str, Value)> {
         ("Directory.name", json!({ "not": text(".*/.*") })),
         ("Directory.client_id Directory.issuer", json!({ "minLength": 1 })),
         ("Directory.claim", json!({ "not": { "enum": handed_on } })),
+        ("Directory.claims Directory.step_up", json!({ "additionalProperties": filled })),
+        ("Software.sites[] Directory.scopes[] Filter.segments[]", filled.clone()),
+        ("Posture.source", json!({ "anyOf": [{ "const": "" }, name()] })),
         ("Directory.scopes[]", json!({ "pattern": "^[!-+.-~-]+$" })),
         ("Directory.login_life_s", zero_or(300, 90 * 24 * 3_600)),
         ("Posture.max_age_s", zero_or(POSTURE_AGE_S_MIN, POSTURE_AGE_S_MAX)),
@@ -72,7 +79,7 @@ pub(super) fn of_fields() -> Vec<(&'static str, Value)> {
         ("Software.addresses[]", text(&format!("{NETWORK}|{}", any_case("public")))),
         (
             "Software.packages[] Software.units[] Software.containers[] Software.users[] Software.hosts[]",
-            json!({ "pattern": r"\S" }),
+            filled.clone(),
         ),
         ("PortalGroup.hostname WebApplication.hostname", text(&format!(r"[^._]+\.{HOST}"))),
         ("PortalGroup.port WebApplication.port", range(0, 65_535)),
