@@ -63,7 +63,7 @@ impl Times {
             }
         };
         let [year, month, day] = match (numbers(date).with_context(wrong)?, self.order) {
-            (date @ [32.., ..], _) => date,
+            (date @ [(32..), ..], _) => date,
             (never @ [1, 1, 1], _) => never,
             ([day, month, year], None) if date.contains('.') || day == month => [year, month, day],
             ([day, month, year], Some(Order::DayFirst)) | ([month, day, year], Some(Order::MonthFirst)) => {
