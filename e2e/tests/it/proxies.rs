@@ -195,7 +195,7 @@ fn brokers_reach_identity_providers_and_receivers_through_a_proxy() {
     let mut deployment =
         Deployment::start_with(binary(), 1, env.map(|(name, value)| (name.into(), value.into())).into());
 
-    let (sender, received) = mpsc::channel();
+    let (sender, received) = mpsc::sync_channel(1_024);
     let (events, syslog) = (sender.clone(), within("cloud", || TcpListener::bind("0.0.0.0:514")).expect("a free port"));
     let splunk = within("cloud", || {
         WebServer::start(move |request| {
