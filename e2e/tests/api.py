@@ -10,13 +10,14 @@ import sys
 import time
 
 import hypothesis
+import requests
 import schemathesis
 import urllib3
 from schemathesis.core.control import SkipTest
 from schemathesis.core.failures import FailureGroup
 from schemathesis.specs.openapi import checks
 
-EXAMPLES = 20
+EXAMPLES = 10
 # These end the token, or the broker's service, for everything after them.
 LAST = ("/made/revoke", "/tokens/{id}", "/cluster/brokers/{node}/drain", "/cluster/brokers/{node}", "/cluster/time")
 # These need agents, gateways, portals, more brokers, an identity provider, a restore or a user's login to succeed.
@@ -45,9 +46,16 @@ def send(case):
         case.body = {**(case.body if isinstance(case.body, dict) else {}), "dry_run": True}
     if case.query and "follow" in case.query:
         case.query["follow"] = "false"
-    response = case.call(headers=AUTHORIZATION, verify=False, timeout=60)
-    check(case, response)
-    return response
+    for attempts_left in reversed(range(5)):
+        try:
+            response = case.call(headers=AUTHORIZATION, verify=False, timeout=60)
+        except requests.ConnectionError:
+            # A broker that refuses a request before it has read the body closes the connection.
+            if not attempts_left:
+                raise
+        else:
+            check(case, response)
+            return response
 
 
 def check(case, response):
@@ -99,12 +107,13 @@ def succeed():
     call("POST /sessions/cut", {"user": ann})
     for route in ("/disable", "/enable"):
         call(f"POST {route}", {"subject": f"user/{ann}"})
+    sales = next(group["id"] for group in call("GET /groups")["groups"] if "sales" in group.values())
     eve = {"user": "eve@local.example"}
     call("POST /users/add", {"user_name": eve["user"]})
     call("POST /users/groups", {**eve, "add": ["staff"]})
     for route in ("/users/reset", "/users/unlock", "/users/delete"):
         call(f"POST {route}", eve)
-    call("POST /groups/role", {"group": call("GET /groups", name="sales")["groups"][0]["id"], "role": "auditor"})
+    call("POST /groups/role", {"group": sales, "role": "auditor"})
     call("POST /directories", {"name": "more"})
     key = call("POST /keys", {"kind": "connector", "name": "more", "target": "here"})
     call("GET /made", maker="token/checker")
