@@ -265,10 +265,10 @@ fn a_cluster_of_version_2_opens_completely_and_deletes_machines_once_its_version
 /// Checks every kind of object and row that version 2 stores.
 fn check_version_2(released: &Deployment) {
     assert_eq!(released.json(&["cluster", "status", "--json"])["version"], 2);
-    assert_eq!(
-        released.ok(&["get", "-o", "yaml"]),
-        std::fs::read_to_string(released.path("all.yaml")).expect("a file")
-    );
+    // That release left times of day unquoted, which YAML 1.1 reads as numbers.
+    let all = std::fs::read_to_string(released.path("all.yaml")).expect("a file");
+    let all = all.replace("from: 20:00", "from: '20:00'").replace("to: 23:00", "to: '23:00'");
+    assert_eq!(released.ok(&["get", "-o", "yaml"]), all);
     // The files would make no new revision only if the broker can open the stored secrets, and finds the same text.
     let diff = ["diff", "-f", "policy", "--json"];
     assert_eq!(released.json(&diff)["revision"], 2);
