@@ -110,6 +110,8 @@ pub(super) fn of_definitions() -> Vec<(&'static str, Value)> {
                       approved_within login_method login_level";
     let flag = json!({ "enum": [true, false, "true", "false"] });
     let flags = CLIENT_FLAGS.map(|name| with(name, json!({ "anyOf": [flag, { "type": "array", "items": flag }] })));
+    let word = "^(>=.*|[^*,| ]+)$";
+    let reported = json!({ "pattern": word, "items": { "pattern": word, "items": { "pattern": word } } });
     let is_own = json!({ "anyOf": [not(has("source")), is("source", &["client"])] });
     let is_syslog = json!({ "anyOf": [not(has("protocol")), is("protocol", &["syslog"])] });
     let over_http = ["https", "datadog", "elasticsearch", "otlp"];
@@ -153,6 +155,7 @@ pub(super) fn of_definitions() -> Vec<(&'static str, Value)> {
         ),
         ("Posture", has("facts files certificate")),
         ("Posture", needs(has("files certificate"), is_own.clone())),
+        ("Posture", needs(is_own.clone(), with("facts", json!({ "additionalProperties": reported })))),
         ("Posture", needs(is_own, with("facts", json!({ "propertyNames": { "enum": CLIENT_FACTS }, "allOf": flags })))),
         ("Workload", has("addresses")),
         ("Software", json!({ "oneOf": [has(of_programs), has("addresses")] })),
