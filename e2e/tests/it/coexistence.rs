@@ -99,6 +99,12 @@ fn systemd_resolved_sends_only_private_names_here_and_another_vpn_keeps_its_own(
     sh("resolvectl domain vpn ''; resolvectl default-route vpn no");
     wait("the default name server", || is_at("old.corp.test", [127, 0, 0, 9]));
     sh("resolvectl revert vpn; resolvectl dns vpn 198.51.100.2; resolvectl domain vpn '~corp.test'");
+    shop.deployment.apply_lines("{kind: Zone, name: internal, search: true}");
+    wait("the short name", || is_carried("shop") && sh("resolvectl domain selvedge0").contains(" internal"));
+    shop.deployment.stop("up");
+    shop.deployment.spawn("up", &["client", "up", "--state", text(&client), "--all-names"]);
+    wait("all names", || is_carried("shop.internal") && sh("resolvectl domain selvedge0").contains("~."));
+    assert!(is_at("www.example.", [127, 0, 0, 9]) && is_at("old.corp.test.", [127, 0, 0, 8]));
     shop.deployment.stop("up");
     wait("the machine to be as before", || machine() == before);
     assert_eq!(kill_repeatedly(&mut shop.deployment, &client, "shop.internal", kills()), [] as [String; 0]);

@@ -12,8 +12,8 @@ use crate::up::machine::Upstream;
 
 /// Where it listens.
 pub(super) const STUB: SocketAddr = SocketAddr::new(std::net::IpAddr::V4(Ipv4Addr::new(127, 0, 0, 53)), PORT);
-/// Domains that it accepts for one device.
-const DOMAINS_MAX: usize = 256;
+/// Domains that it accepts for one device, less the one that `redirect` adds for a moment.
+const DOMAINS_MAX: usize = 255;
 
 /// Returns true if it runs in this network namespace. One that runs in another namespace would answer `resolvectl` too,
 /// and change whichever of its devices has the same number as ours.
@@ -69,6 +69,8 @@ pub(super) fn redirect(device: &str, own: Ipv4Addr, domains: &[String], search: 
     };
     let domains: Vec<String> = domains.iter().map(written).collect();
     let arguments: Vec<&str> = ["domain", device].into_iter().chain(domains.iter().map(String::as_str)).collect();
+    // systemd-resolved rewrites its `resolv.conf` only if a domain comes or goes, not if one loses its `~`.
+    resolvectl(&[&arguments[..], &["~selvedge.invalid"]].concat())?;
     resolvectl(&arguments).map(drop)
 }
 

@@ -82,7 +82,7 @@ fn names_on_the_internet_work_whatever_their_protocol_and_address() {
         "ip address add 203.0.113.53 dev wan; ip address add 198.51.100.21 dev lo; ip address add 2001:db8::1/64 dev wan nodad
          ip -n a1 address add 2001:db8::12/64 dev eth1 nodad; ip -n a1 address add fd00:1::2/64 dev eth0 nodad
          ip -n a address add fd00:1::10/64 dev eth0 nodad; ip -n a -6 route add default via fd00:1::2; ip address add 2001:db8::80 dev wan nodad
-         sed -i \"1i other_names = 'permitted'\\nname_servers = ['203.0.113.53']\" {}; echo +0 >/mnt/clock",
+         sed -i \"1i private_ipv6 = true\\nother_names = 'permitted'\\nname_servers = ['203.0.113.53']\" {}; echo +0 >/mnt/clock",
         text(&deployment.path("a1.toml"))
     ));
     let mut server = Command::new(dnsmasq);
@@ -98,6 +98,7 @@ fn names_on_the_internet_work_whatever_their_protocol_and_address() {
     deployment.keep("a1", gateway);
     wait("the gateway", || on("a", "curl -sS -4 -m 2 s3.api.example").0);
 
+    wait("the connector", || on("a", "curl -sS -6 crm.internal:8080").1.contains("crm sees"));
     works("a", "curl -sS -6 s3.api.example", "six sees 2001:db8::12");
     // The workload has another of the name's addresses than the gateway gets.
     works("a", "curl -sS --resolve s3.api.example:80:198.51.100.21 s3.api.example", "internet sees");
