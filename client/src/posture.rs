@@ -71,6 +71,8 @@ impl Reporter {
         if !told.posture.wants_serial {
             facts.remove("serial");
         }
+        // Brokers keep the first one.
+        facts.extend(told.posture.facts.get("serial").map(|serial| ("serial".to_owned(), serial.clone())));
         let (wanted, mut hashes) = (told.posture.files.clone(), std::mem::take(&mut self.hashes));
         let looked = tokio::task::spawn_blocking(move || {
             let is_there = |file: &WantedFile| (file.fact.clone(), hashes.is_there(file).to_string());

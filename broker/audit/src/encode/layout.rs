@@ -108,8 +108,8 @@ impl Line {
                 }
                 // CSV does not know `\"`.
                 content = content.replace("\\\"", "\\u0022");
-                if self.is_at_start() && is_formula(&content) {
-                    content = format!("\\u{:04x}{}", content.as_bytes()[0], &content[1..]);
+                if let Some(first) = content.chars().next().filter(|_| self.is_at_start() && is_formula(&content)) {
+                    content = format!("\\u{:04x}{}", u32::from(first), &content[first.len_utf8()..]);
                 }
             }
             Layout::Event => ['=', '|'].into_iter().for_each(code),

@@ -381,6 +381,7 @@ mod tests {
     fn a_spreadsheet_runs_no_value_as_a_formula() {
         let row = |value: &str| rendered(r#"%s{Username},"%s{Username}",%j{Username},x %s{Username}"#, value.into());
         assert_eq!(row("=1+1"), r#"'=1+1,"'=1+1","\u003d1+1",x =1+1"#);
+        assert!(row("\u{a0}=1").contains(r#""\u00a0=1""#));
         assert_eq!(row("@SUM(A1)"), r#"'@SUM(A1),"'@SUM(A1)","\u0040SUM(A1)",x @SUM(A1)"#);
         assert_eq!(row("-45.5"), r#"-45.5,"-45.5","-45.5",x -45.5"#);
     }

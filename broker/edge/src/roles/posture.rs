@@ -58,7 +58,10 @@ fn command(state: &State, device: Id, report: PostureReport, now_ms: u64) -> Dev
             && (CLIENT_FACTS.contains(&name.as_str()) || name == SERIAL || files.contains(name))
     };
     let claimed = report.facts.iter().filter(|(name, value)| is_wanted(name, value));
-    let facts = claimed.map(|(name, value)| (name.clone(), value.clone())).chain(certificates).collect();
+    // A device keeps its first serial number, or it could get away from what a management system says about it.
+    let last = state.row::<DeviceFacts>(&DeviceFacts::key_of(device, CLIENT)).unwrap_or_default();
+    let serial = last.facts.into_iter().find(|(name, _)| name == SERIAL);
+    let facts = claimed.map(|(name, value)| (name.clone(), value.clone())).chain(certificates).chain(serial).collect();
     DeviceFacts { device, source: CLIENT.to_owned(), number: report.number, at_ms: 0, facts }
 }
 

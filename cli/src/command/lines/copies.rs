@@ -51,10 +51,15 @@ impl Copies {
             let own = path.strip_prefix(ELASTIC).and_then(|path| path.strip_prefix('.'));
             values.get(own.or(path.contains('.').then_some(path))?)
         };
+        // Brokers put nothing else there, except under another name.
+        let is_invented = |path: &str| {
+            path.strip_prefix(ELASTIC).is_some_and(|rest| rest.starts_with('.') && !rest.ends_with(".from_seq"))
+        };
         let field = self.fields.iter().find(|(path, copy)| {
-            originals(path).is_some_and(|originals| !originals.iter().any(|original| is_same(original, copy)))
+            originals(path).map_or(is_invented(path), |all| !all.iter().any(|original| is_same(original, copy)))
         });
-        let is_wrong = |(path, cell): &&(String, String)| originals(path).is_some_and(|all| !may_show(all, cell));
+        let is_wrong =
+            |(path, cell): &&(String, String)| originals(path).map_or(is_invented(path), |all| !may_show(all, cell));
         let (path, _) = field.or_else(|| self.cells.iter().find(is_wrong))?;
         Some(format!("the field `{path}` beside it says something else"))
     }
@@ -90,9 +95,12 @@ fn is_same(original: &Value, copy: &str) -> bool {
 
 /// Returns true if a cell can stand for the values of a field.
 fn may_show(originals: &[&Value], cell: &str) -> bool {
+    let is_numeric = |text: &str| !text.is_empty() && text.chars().all(|c| c == '-' || c.is_ascii_digit());
+    let is_id = |text: &str| is_numeric(text) && text.matches('-').count() == 1 && !text.starts_with('0');
     // Spreadsheets reformat numbers and flags, and take an ID such as `1-12` for a date.
     let is_reformatted = |value: &&Value| match value {
-        Value::String(text) => !text.is_empty() && text.chars().all(|c| c == '-' || c.is_ascii_digit()),
+        Value::String(text) => is_numeric(text) && !(is_id(text) && is_id(cell)),
+        Value::Bool(flag) => cell.to_lowercase().parse::<bool>().ok().is_none_or(|shown| shown == *flag),
         Value::Array(_) => false,
         _ => true,
     };

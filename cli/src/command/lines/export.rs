@@ -105,7 +105,10 @@ fn lines(input: impl BufRead, end: u8, search: &mut Search, take: &mut dyn FnMut
 /// Returns true if a line begins a JSON document of several lines.
 fn continues(line: &str) -> bool {
     let line = line.trim_start_matches('\u{feff}').trim_start();
-    line.starts_with(['{', '[']) && serde_json::from_str::<IgnoredAny>(line).is_err_and(|error| error.is_eof())
+    // Brokers write a record on one line, so that one was cut off.
+    line.starts_with(['{', '['])
+        && !super::record::Record::may_begin(line)
+        && serde_json::from_str::<IgnoredAny>(line).is_err_and(|error| error.is_eof())
 }
 
 fn text(bytes: &[u8]) -> Cow<'_, str> {

@@ -77,7 +77,10 @@ impl Record {
                 _ => false,
             }
         }
-        has(&self.sealed, &other.text)
+        // What no seal covers could hide anything.
+        let is_covered =
+            self.id.split_once('/').is_some_and(|(stream, seq)| stream != "test" && seq.parse::<u64>().is_ok());
+        is_covered && has(&self.sealed, &other.text)
     }
 }
 

@@ -200,12 +200,18 @@ fn an_original_does_not_vouch_for_a_changed_copy_beside_it() {
         changed["message"] = line.to_string().into();
         changed.to_string()
     };
+    let hidden = |line: &Value| {
+        let changed = line.to_string().replace("user2", "nobody");
+        json!({ "_raw": changed, "a": line, "b": { "id": "test/1", "record": { "t": changed } } }).to_string()
+    };
     for (export, line) in [
         (plain.replace(r#""actor_name":"user2""#, r#""actor_name":"nobody","actor_name":"user2""#), 2),
         (plain.replacen(r#""record":"#, r#""record":{"kind":"other"},"record":"#, 1), 1),
         (documents.replace(r#":"user2""#, r#":"nobody""#), 2),
         (splunk_csv(&lines, ",").replace(r#","user2","#, r#","nobody","#), 3),
         (each(&lines, beside), 2),
+        (each(&lines, hidden), 2),
+        (documents.replace(r#""actor_name":"user2""#, r#""actor_name":"user2","host":"ledger""#), 2),
     ] {
         let mut found = problems(&export);
         found.dedup();

@@ -106,7 +106,8 @@ impl Columns {
         let mut chosen = mapped(names, &reading.column)?;
         let key = key(table, &chosen)?;
         let (Key::Id(key_column) | Key::Serial(key_column)) = key;
-        let is_own = [ID, SERIAL].iter().any(|own| names[key_column].eq_ignore_ascii_case(own));
+        let is_own =
+            [ID, SERIAL].iter().any(|own| names[key_column].eq_ignore_ascii_case(own) && !chosen.contains_key(*own));
         let mut verbatim = Vec::new();
         if is_own {
             let free = |(column, _): &(usize, &String)| *column != key_column && !chosen.values().any(|c| c == column);
@@ -191,7 +192,7 @@ fn key(table: &Table, chosen: &BTreeMap<String, usize>) -> anyhow::Result<Key> {
     let has_ids = |column: usize| table.rows.iter().any(|row| id(row.cell(column)).is_some());
     Ok(match (chosen.get(ID), chosen.get(SERIAL), own, known(names, SERIAL)) {
         (Some(column), ..) => Key::Id(*column),
-        (None, _, Some(column), _) if has_ids(column) => Key::Id(column),
+        (None, None, Some(column), _) if has_ids(column) => Key::Id(column),
         (None, Some(&column), ..) | (None, None, _, Some(column)) => Key::Serial(column),
         (None, None, Some(column), None) => Key::Id(column),
         (None, None, None, None) => {

@@ -94,6 +94,9 @@ fn other_columns_are_mapped() {
     assert_eq!(sent(text, &[&flags[..], &["--dates=day-first"]].concat()), expected);
     assert_eq!(sent(text, &[flags[0], flags[2], flags[3], "--at=2026-04-05T00:00:00Z"]), expected);
     assert!(error(text, &[&flags[..], &["--at=now"]].concat()).contains("leave out `--at`"));
+    let (assets, flags) = ("id,Serial,Healthy\n1-99,PF3ABC12,Yes\n", ["--column=serial=Serial", flags[2], "--at=now"]);
+    assert!(error(assets, &flags[..2]).contains("no column says when"));
+    assert!(sent(assets, &flags).starts_with("1-43 "));
 }
 
 #[test]
