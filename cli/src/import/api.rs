@@ -80,6 +80,13 @@ impl Export {
                 rule.doubt = Some("it has no `policyType`, so it may not be an access rule".to_owned());
             }
         }
+        // Unlike a configuration, an export can say whether a group is disabled.
+        let groups = source.resources.iter().chain(&self.resources).filter(|one| one.class() == Class::SegmentGroup);
+        let groups: BTreeSet<String> = groups.filter_map(|group| group.get("id").known()).map(str::to_owned).collect();
+        for segment in self.resources.iter_mut().filter(|resource| resource.class() == Class::Segment) {
+            let missing = segment.get("segment_group_id").known().filter(|id| !groups.contains(*id));
+            segment.doubt = missing.map(|id| format!("its segment group {id} is not in the input"));
+        }
         source.resources.extend(self.resources);
     }
 

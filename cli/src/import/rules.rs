@@ -99,6 +99,9 @@ impl Term {
 /// For how long an approval counts.
 const APPROVED_WITHIN: (&str, u64) = ("8h", 8 * 3_600);
 
+/// Up to this number, each exception has a clause of its own.
+const CLAUSES_MAX: usize = 16;
+
 /// Policies that together decide as the rules do in their order. Each keeps the name of its rule. `inclusive` has the
 /// segments of which one request can match several.
 pub fn policies(rules: &[Rule], inclusive: &BTreeSet<String>, report: &mut Report) -> Vec<Policy> {
@@ -161,8 +164,8 @@ fn policy(rule: &Rule, earlier: &[&Rule]) -> Option<Policy> {
     if rule.action == Action::Approve {
         clauses.push(format!("when {{ context has approval_age && context.approval_age < {} }}", APPROVED_WITHIN.1));
     }
-    for other in earlier {
-        match cedar(&other.when, true) {
+    for exception in exceptions(earlier) {
+        match cedar(&exception, true) {
             Text::Always => return None,
             Text::Never => {}
             Text::When(text) => clauses.push(format!("unless {{ {text} }}")),
@@ -172,6 +175,29 @@ fn policy(rule: &Rule, earlier: &[&Rule]) -> Option<Policy> {
     let clauses: Vec<String> = clauses.iter().map(|clause| format!("\n{clause}")).collect();
     let cedar = format!("{effect}(principal, action == Action::\"connect\", resource){};", clauses.concat());
     Some(Policy { name, cedar, ..Policy::default() })
+}
+
+/// When earlier rules match. If they are many, those that differ only in their last condition share a term.
+fn exceptions(earlier: &[&Rule]) -> Vec<Term> {
+    if earlier.len() <= CLAUSES_MAX {
+        return earlier.iter().map(|rule| rule.when.clone()).collect();
+    }
+    let mut merged: Vec<(&[Term], Vec<Term>)> = Vec::new();
+    for rule in earlier {
+        let (last, shared) = match &rule.when {
+            Term::All(terms) => terms.split_last().unwrap_or((&rule.when, &[])),
+            one => (one, &[][..]),
+        };
+        let choices = match last {
+            Term::Any(terms) => terms.as_slice(),
+            one => std::slice::from_ref(one),
+        };
+        match merged.iter_mut().find(|(other, _)| *other == shared) {
+            Some((_, all)) => all.extend_from_slice(choices),
+            None => merged.push((shared, choices.to_vec())),
+        }
+    }
+    merged.into_iter().map(|(shared, choices)| Term::All([shared, &[Term::Any(choices)]].concat())).collect()
 }
 
 /// Returns false if two rules are about different segments. Segments in groups may be in both.

@@ -6,7 +6,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use serde_json::Value as Json;
 
-use super::source::{Resource, Source};
+use super::source::{Class, Resource, Source, provider_gap};
 use super::value::{NULL, Value};
 
 /// Attributes that the provider fills in if they are not written, so that a plan calls them unknown.
@@ -47,7 +47,7 @@ pub fn read(json: &Json, prefix: &str, source: &mut Source) -> anyhow::Result<()
     anyhow::ensure!(json["errored"] != true, "Terraform could not finish this plan: correct its errors and plan again");
     let changes = list(&json["resource_changes"]).iter().filter(|change| change.get("deposed").is_none());
     let changes = changes.filter_map(|change| Some((change["address"].as_str()?, &change["change"]))).collect();
-    let mut reader = Reader { prefix, changes, resources: Vec::new(), unplanned: Vec::new() };
+    let mut reader = Reader { prefix, changes, resources: Vec::new(), unplanned: Vec::new(), empty: Vec::new() };
     let Some(planned) = json.get("planned_values") else {
         anyhow::ensure!(
             json["values"].is_object(),
@@ -60,7 +60,8 @@ pub fn read(json: &Json, prefix: &str, source: &mut Source) -> anyhow::Result<()
     reader.module(&planned["root_module"], &json["configuration"]["root_module"])?;
 
     // Data sources that were read while planning are only in the prior state.
-    let mut prior = Reader { prefix, changes: BTreeMap::new(), resources: Vec::new(), unplanned: Vec::new() };
+    let mut prior =
+        Reader { prefix, changes: BTreeMap::new(), resources: Vec::new(), unplanned: Vec::new(), empty: Vec::new() };
     prior.module(&json["prior_state"]["values"]["root_module"], &Json::Null)?;
     let addresses: BTreeSet<String> = reader.resources.iter().map(|resource| resource.address.clone()).collect();
     for resource in prior.resources.into_iter().filter(|resource| !addresses.contains(&resource.address)) {
@@ -75,6 +76,16 @@ pub fn read(json: &Json, prefix: &str, source: &mut Source) -> anyhow::Result<()
         source.gaps.push(format!("the plan leaves out `{address}`: plan again without `-target` or `-refresh-only`"));
     } else if json["complete"] == false {
         source.gaps.push("the plan is incomplete: plan again without `-target`, or import the state".to_owned());
+    } else if let Some(address) = reader.empty.first().filter(|_| json["complete"] != true) {
+        source.gaps.push(format!(
+            "the plan has no instance of `{address}`, and may have been made with `-target`: import the state"
+        ));
+    }
+    let providers = json["configuration"]["provider_config"].as_object().into_iter().flatten();
+    for (_, provider) in providers.filter(|(_, provider)| provider["name"] == "zpa") {
+        let Some(written) = provider["expressions"].get("microtenant_id") else { continue };
+        let id = written.get("constant_value").map_or_else(|| Value::Unknown(UNTIL_APPLY.to_owned()), Value::from_json);
+        source.gaps.extend(provider_gap(&id));
     }
     source.resources.extend(reader.resources);
     Ok(())
@@ -86,6 +97,8 @@ struct Reader<'a> {
     resources: Vec<Resource>,
     /// Resources that exist or are written, and that the plan says nothing about.
     unplanned: Vec<String>,
+    /// Repeated blocks and calls that decide access and have no instance: there are none, or the plan passed them over.
+    empty: Vec<String>,
 }
 
 impl Reader<'_> {
@@ -108,7 +121,7 @@ impl Reader<'_> {
             anyhow::ensure!(fields.fields().is_some(), "`{address}` has no `values`");
             if let Some(block) = list(&written["resources"]).iter().find(|block| is_same(block, resource)) {
                 let filler = Filler { scope: &scope, is_ordered: !UNORDERED.contains(&kind) };
-                fields = filler.block(&fields, &block["expressions"]);
+                fields = filler.block(kind, &fields, &block["expressions"]);
             }
             let address = format!("{}{address}", self.prefix);
             self.resources.push(Resource {
@@ -119,10 +132,14 @@ impl Reader<'_> {
                 doubt: None,
             });
         }
-        for block in list(&written["resources"]).iter().filter(|block| is_single(block) && block["mode"] == "managed") {
+        for block in list(&written["resources"]).iter().filter(|block| block["mode"] == "managed") {
             let address = block["address"].as_str().unwrap_or_default();
             if address.starts_with("zpa_") && !list(&module["resources"]).iter().any(|one| is_same(block, one)) {
-                self.unplanned.push(format!("{scope}{address}"));
+                if is_single(block) {
+                    self.unplanned.push(format!("{scope}{address}"));
+                } else if may_decide(block) {
+                    self.empty.push(format!("{scope}{address}"));
+                }
             }
         }
         let mut called = BTreeSet::new();
@@ -133,8 +150,12 @@ impl Reader<'_> {
             self.module(child, &written["module_calls"][name]["module"])?;
         }
         let calls = written["module_calls"].as_object().into_iter().flatten();
-        for (name, call) in calls.filter(|(name, call)| is_single(call) && !called.contains(name.as_str())) {
-            self.module(&serde_json::json!({ "address": format!("{path}module.{name}") }), &call["module"])?;
+        for (name, call) in calls.filter(|(name, _)| !called.contains(name.as_str())) {
+            if is_single(call) {
+                self.module(&serde_json::json!({ "address": format!("{path}module.{name}") }), &call["module"])?;
+            } else if may_decide(call) {
+                self.empty.push(format!("{scope}module.{name}"));
+            }
         }
         Ok(())
     }
@@ -162,21 +183,20 @@ struct Filler<'a> {
 }
 
 impl Filler<'_> {
-    fn block(&self, block: &Value, written: &Json) -> Value {
+    fn block(&self, kind: &str, block: &Value, written: &Json) -> Value {
         let (Some(fields), true) = (block.fields(), written.is_object()) else { return block.clone() };
-        Value::object(fields.iter().map(|(name, value)| (name, self.attribute(name, value, &written[name]))))
+        Value::object(fields.iter().map(|(name, value)| (name, self.attribute(kind, name, value, &written[name]))))
     }
 
-    fn attribute(&self, name: &str, value: &Value, written: &Json) -> Value {
+    /// `within` is the type of the block that has the attribute.
+    fn attribute(&self, within: &str, name: &str, value: &Value, written: &Json) -> Value {
         let is_unknown = |value: &Value| matches!(value, Value::Unknown(_));
         match (value, written, self.ids(written)) {
             (Value::Unknown(_), Json::Null, _) if COMPUTED.contains(&name) => NULL,
-            // The expression may also have constants, which the plan does not show.
-            (Value::Unknown(_), _, Some(ids)) if matches!(name, "values" | "rhs_list" | "application_ids") => {
-                Value::tuple(ids.into_iter().chain([value.clone()]))
-            }
+            // The expression may drop IDs that it mentions, and add constants, which the plan does not show.
+            (Value::Unknown(_), ..) if matches!(name, "values" | "rhs_list" | "application_ids") => value.clone(),
             (Value::Unknown(_), _, Some(mut ids)) if ids.len() == 1 => ids.remove(0),
-            (Value::Unknown(_), _, Some(ids)) if name == "id" => Value::tuple(ids),
+            (Value::Unknown(_), _, Some(ids)) if name == "id" && within != "applications" => Value::tuple(ids),
             (Value::Tuple(items), _, Some(ids))
                 if items.iter().filter(|item| is_unknown(item)).count() == ids.len() =>
             {
@@ -186,8 +206,8 @@ impl Filler<'_> {
             (Value::Tuple(blocks), Json::Array(written), _) if blocks.len() == written.len() => {
                 Value::tuple(blocks.iter().zip(written).map(|(block, in_place)| {
                     match &written.iter().filter(|written| may_be(block, written)).collect::<Vec<_>>()[..] {
-                        _ if self.is_ordered => self.block(block, in_place),
-                        [only] => self.block(block, only),
+                        _ if self.is_ordered => self.block(name, block, in_place),
+                        [only] => self.block(name, block, only),
                         _ => block.clone(),
                     }
                 }))
@@ -223,6 +243,16 @@ fn may_be(block: &Value, written: &Json) -> bool {
             _ => true,
         }
     })
+}
+
+/// Returns true if a written block may make a rule or a segment, or calls a module that may.
+fn may_decide(block: &Json) -> bool {
+    let module = &block["module"];
+    let calls = module["module_calls"].as_object().into_iter().flat_map(|calls| calls.values());
+    let class = Class::of(block["type"].as_str().unwrap_or_default());
+    let decides = block["mode"] == "managed" && matches!(class, Class::Rule | Class::Reorder | Class::Segment);
+    block["count_expression"]["constant_value"] != 0
+        && (decides || list(&module["resources"]).iter().chain(calls).any(may_decide))
 }
 
 fn is_single(block: &Json) -> bool {

@@ -1,5 +1,6 @@
 //! The resources of a ZPA tenant, in the shape that the Terraform provider gives them, whichever input they came from.
 
+use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 
 use anyhow::Context as _;
@@ -7,7 +8,7 @@ use serde_json::Value as Json;
 
 use super::api::Export;
 use super::terraform::{self, Variables};
-use super::value::Value;
+use super::value::{Setting, Value};
 use super::{api, show};
 use crate::objects::{self, BYTES_MAX};
 
@@ -160,6 +161,14 @@ impl Class {
     }
 }
 
+/// The gap that the `microtenant_id` of a provider leaves, unless it is the default.
+pub(super) fn provider_gap(microtenant_id: &Value) -> Option<String> {
+    let is_default = microtenant_id.setting() == Setting::Unset || microtenant_id.known() == Some("0");
+    let gap =
+        "the provider sets `microtenant_id`, so the rules may be only those of a microtenant: export through the API";
+    (!is_default).then(|| gap.to_owned())
+}
+
 /// The names of the files in a directory, in alphabetical order, without hidden ones.
 pub(super) fn file_names(dir: &Path) -> anyhow::Result<Vec<String>> {
     let mut names = Vec::new();
@@ -185,17 +194,19 @@ fn json_files(path: &Path) -> anyhow::Result<Vec<PathBuf>> {
     Ok(files)
 }
 
-/// Programs write the same fields for every object. If they spell out a default for one object, another one that lacks the
+/// Programs write the same fields for every object of a type. If they spell out a default for one object, another one that lacks the
 /// field has lost it, and its value is unknown.
 fn doubt_missing(resources: &mut [Resource]) {
-    for class in [Class::Rule, Class::Segment] {
-        let is_of_class = |resource: &Resource| resource.class() == class && !resource.is_lookup;
-        let all = || resources.iter().filter(|resource| is_of_class(resource));
+    let deciding = resources.iter().filter(|resource| matches!(resource.class(), Class::Rule | Class::Segment));
+    let kinds: BTreeSet<String> = deciding.map(|resource| resource.kind.clone()).collect();
+    for kind in kinds {
+        let is_of_kind = |resource: &Resource| resource.kind == kind && !resource.is_lookup;
+        let all = || resources.iter().filter(|resource| is_of_kind(resource));
         let mut expected = spelled_out(&all().map(|resource| &resource.fields).collect::<Vec<_>>());
         let in_conditions = spelled_out(&all().flat_map(|rule| rule.get("conditions").each()).collect::<Vec<_>>());
         // Without conditions, a rule is for everybody: only an empty list says so.
-        expected.extend((class == Class::Rule).then_some("conditions"));
-        for resource in resources.iter_mut().filter(|resource| is_of_class(resource)) {
+        expected.extend((Class::of(&kind) == Class::Rule).then_some("conditions"));
+        for resource in resources.iter_mut().filter(|resource| is_of_kind(resource)) {
             let mut fields = resource.fields.fields().cloned().unwrap_or_default();
             if let Some(conditions) = fields.get_mut("conditions").filter(|conditions| conditions.items().is_some()) {
                 *conditions = Value::tuple(conditions.each().iter().map(|one| completed(one, &in_conditions)));

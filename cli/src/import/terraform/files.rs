@@ -9,7 +9,7 @@ use hcl::edit::structure::{Block, Body, Structure};
 
 use super::Variables;
 use super::expression::constant;
-use crate::import::source::file_names;
+use crate::import::source::{file_names, provider_gap};
 use crate::import::value::{Fields, Value};
 use crate::objects::{self, BYTES_MAX};
 
@@ -74,7 +74,11 @@ impl Declarations {
                 return Ok(());
             }
             (what, _) => {
-                self.providers += usize::from(what == "provider" && labels == ["zpa"] && !is_override);
+                if what == "provider" && labels == ["zpa"] {
+                    self.providers += usize::from(!is_override);
+                    let microtenant = block.body.get_attribute("microtenant_id");
+                    self.gaps.extend(microtenant.and_then(|id| provider_gap(&constant(&id.value))));
+                }
                 return Ok(());
             }
         };

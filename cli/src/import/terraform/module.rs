@@ -37,6 +37,8 @@ pub struct Module<'a> {
     prefix: String,
     /// The names of the calls that lead to it.
     calls: Vec<String>,
+    /// The real directories of its callers, and its own.
+    lineage: Vec<PathBuf>,
     /// Why it is not certain that this instance exists.
     doubt: Option<String>,
     declared: Rc<Declarations>,
@@ -78,6 +80,7 @@ pub fn evaluate_root(
         dir: PathBuf::new(),
         prefix: prefix.to_owned(),
         calls: Vec::new(),
+        lineage: vec![run.real(Path::new(""))],
         doubt: None,
         declared,
         inputs,
@@ -89,6 +92,11 @@ pub fn evaluate_root(
 }
 
 impl Run<'_> {
+    fn real(&self, dir: &Path) -> PathBuf {
+        let path = self.root.join(dir);
+        path.canonicalize().unwrap_or(path)
+    }
+
     fn declarations(&self, dir: &Path) -> anyhow::Result<Rc<Declarations>> {
         if let Some(known) = self.declarations.borrow().get(dir) {
             return Ok(known.clone());
@@ -253,6 +261,15 @@ impl Module<'_> {
         if !files::is_configuration(&self.run.root.join(&dir)).unwrap_or(false) {
             return unread(&format!("there are no `.tf` files in `{}`", self.run.root.join(&dir).display()));
         }
+        let real = self.run.real(&dir);
+        if self.lineage.contains(&real) {
+            let error = anyhow::anyhow!("module `{}` calls itself: correct its `source`", calls.join("."));
+            self.run.error.borrow_mut().get_or_insert(error);
+        }
+        if self.run.error.borrow().is_some() {
+            return unread("the configuration is not valid");
+        }
+        let lineage = [&self.lineage[..], &[real]].concat();
         let declared = match self.run.declarations(&dir) {
             Ok(declared) => declared,
             Err(error) => {
@@ -265,7 +282,8 @@ impl Module<'_> {
         let inputs = inputs.map(|(name, value)| (name.to_owned(), instance.scope.value(value))).collect();
         let prefix = format!("{}module.{name}{}.", self.prefix, instance.suffix);
         let doubt = instance.doubt;
-        Module { run: self.run, dir, prefix, calls, doubt, declared, inputs, values: RefCell::default() }.evaluate()
+        Module { run: self.run, dir, prefix, calls, lineage, doubt, declared, inputs, values: RefCell::default() }
+            .evaluate()
     }
 }
 

@@ -279,6 +279,124 @@ fn a_plan_knows_plain_references_to_new_resources_and_nothing_else() {
     check(&read(&targeted).unwrap(), &["ann wiki.corp.test:443"], "Translated more narrowly: 0");
 }
 
+#[test]
+fn a_plan_that_may_have_passed_over_a_repeated_rule_stops_the_import() {
+    let read = |plan: &Json| import(&[("plan.json", &plan.to_string())]);
+    let single = json!({"address": "zpa_policy_access_rule.d", "mode": "managed", "type": "zpa_policy_access_rule", "name": "d"});
+    for (count, is_read) in [(json!({"references": ["var.n"]}), false), (json!({"constant_value": 0}), true)] {
+        let plain = first_plan(&json!({"references": ["zpa_application_segment.a.id"]}));
+        let (mut direct, mut called, mut repeated) = (plain.clone(), plain, single.clone());
+        repeated["count_expression"] = count.clone();
+        direct["configuration"]["root_module"]["resources"] = json!([repeated]);
+        called["configuration"]["root_module"]["module_calls"]["n"] =
+            json!({"count_expression": count, "module": {"resources": [single]}});
+        for mut plan in [direct, called] {
+            match read(&plan) {
+                Ok(_) => assert!(is_read, "{plan}"),
+                Err(error) => assert!(!is_read && error.to_string().contains("import the state"), "{error}"),
+            }
+            plan["complete"] = true.into();
+            read(&plan).unwrap();
+        }
+    }
+}
+
+#[test]
+fn an_unknown_list_does_not_permit_the_ids_that_it_mentions() {
+    let with = |unknown: Json| {
+        let mut plan = first_plan(&Json::Null);
+        plan["resource_changes"][3]["change"]["after_unknown"]["conditions"][0]["operands"][0] =
+            json!({"values": unknown});
+        let rule = &mut plan["configuration"]["root_module"]["module_calls"]["m"]["module"]["resources"][3];
+        rule["expressions"]["conditions"][0]["operands"][0] =
+            json!({"values": {"references": ["zpa_application_segment.a.id"]}});
+        import(&[("plan.json", &plan.to_string())]).unwrap()
+    };
+    check(&with(json!(true)), &[], "not known until the plan is applied");
+    check(&with(json!([true])), &["ann wiki.corp.test:443"], "Translated more narrowly: 0");
+}
+
+#[test]
+fn modules_that_call_themselves_stop_the_import() {
+    let calls =
+        |source: &str| ["a", "b", "c"].map(|name| format!("module \"{name}\" {{ source = \"{source}\" }}\n")).concat();
+    assert!(error(&[("main.tf", &calls("./"))]).contains("module `a` calls itself"));
+    assert!(error(&[("main.tf", &calls("./m")), ("m/main.tf", &calls("../"))]).contains("module `a.a` calls itself"));
+}
+
+#[test]
+fn a_denial_of_one_segment_and_another_denies_both() {
+    let operands = ["wiki", "hr"]
+        .map(|name| format!("operands {{\nobject_type = \"APP\"\nrhs = zpa_application_segment.{name}.id\n}}\n"));
+    let settings =
+        format!("action = \"DENY\"\nrule_order = 1\nconditions {{\noperator = \"AND\"\n{}}}", operands.concat());
+    let hr = segment("hr", "\"hr.corp.test\"", "");
+    check(&imported(&[&wiki(), &hr, &rule("deny", &settings, &[]), &allow_staff()]), &[], "AND between alternatives");
+}
+
+#[test]
+fn the_provider_of_a_microtenant_stops_the_import() {
+    let main = |id: &str| format!("{BASE}{}{}provider \"zpa\" {{ microtenant_id = {id} }}\n", wiki(), allow_staff());
+    for id in ["\"77\"", "var.unset"] {
+        assert!(error(&[("main.tf", &main(id))]).contains("the provider sets `microtenant_id`"));
+    }
+    import(&[("main.tf", &main("null"))]).unwrap();
+    let mut plan = first_plan(&json!({"references": ["zpa_application_segment.a.id"]}));
+    plan["configuration"]["provider_config"] =
+        json!({"zpa": {"name": "zpa", "expressions": {"microtenant_id": {"constant_value": "77"}}}});
+    assert!(error(&[("plan.json", &plan.to_string())]).contains("the provider sets `microtenant_id`"));
+}
+
+#[test]
+fn a_listed_rule_that_is_not_in_the_input_stops_the_import() {
+    for list in ["resource \"zpa_policy_access_rule_reorder\"", "data \"zpa_policy_type\""] {
+        let main = |policy: &str, id: &str| {
+            let list = format!("{list} \"l\" {{\npolicy_type = \"{policy}\"\nrules {{\nid = {id}\norder = 1\n}}\n}}\n");
+            [BASE, &wiki(), &allow_staff(), &list].concat()
+        };
+        assert!(error(&[("main.tf", &main("ACCESS_POLICY", "7205"))]).contains("names the access rule `7205`"));
+        import(&[("main.tf", &main("ACCESS_POLICY", "zpa_policy_access_rule.allow.id"))]).unwrap();
+        import(&[("main.tf", &main("TIMEOUT_POLICY", "7205"))]).unwrap();
+    }
+}
+
+#[test]
+fn a_segment_does_not_lack_what_only_another_type_has() {
+    let mut plan = first_plan(&json!({"references": ["zpa_application_segment.a.id"]}));
+    plan["planned_values"]["root_module"]["resources"] = json!([{"address": "zpa_application_segment_pra.b", "mode": "managed",
+        "type": "zpa_application_segment_pra", "values": {"domain_names": ["b.test"], "microtenant_id": null}}]);
+    check(&import(&[("plan.json", &plan.to_string())]).unwrap(), &["ann wiki.corp.test:443"], "segment: `wiki`");
+}
+
+#[test]
+fn a_segment_group_with_a_literal_id_may_be_any_group() {
+    let wiki = segment("wiki", "\"wiki.corp.test\"", "segment_group_id = \"7205\"");
+    let group = |enabled: bool| format!("resource \"zpa_segment_group\" \"g\" {{ enabled = {enabled} }}\n");
+    let deny = deny("object_type = \"APP_GROUP\"\nrhs = zpa_segment_group.g.id");
+    check(&imported(&[&wiki, &group(true), &allow_staff()]), &["ann wiki.corp.test:443"], "check that it is enabled");
+    check(&imported(&[&wiki, &group(true), &deny, &allow_staff()]), &[], "may overlap");
+    check(&imported(&[&wiki, &group(false), &allow_staff()]), &[], "its segment group is not known");
+    let export = json!([{"id": "11", "name": "wiki", "domainNames": ["wiki.corp.test"], "segmentGroupId": "12"}]);
+    check(&import(&[("api.json", &export.to_string())]).unwrap(), &[], "its segment group 12 is not in the input");
+}
+
+#[test]
+fn many_denials_between_permits_do_not_stop_the_import() {
+    let with = |conditions: &[&str], last: &str| {
+        let groups = format!(
+            "data \"zpa_scim_groups\" \"g\" {{\ncount = 100\nname = count.index == 99 ? \"{last}\" : \"g${{count.index}}\"\nidp_name = \"Okta\"\n}}\n"
+        );
+        let first = rule("first", "action = \"ALLOW\"\nrule_order = 1", &[&STAFF.replace(".staff", ".g[0]")]);
+        let denials = rule("deny", "count = 100\naction = \"DENY\"\nrule_order = 2", conditions);
+        imported(&[&wiki(), &groups, &first, &denials, &allow_staff()])
+    };
+    let app = "object_type = \"APP\"\nrhs = zpa_application_segment.wiki.id";
+    let group = STAFF.replace(".staff", ".g[count.index]");
+    check(&with(&[app, &group], "admins"), &["ann wiki.corp.test:443"], "Not translated: 0");
+    check(&with(&[app, &group], "staff"), &[], "Not translated: 0");
+    check(&with(&[&group, app], "admins"), &[], "rule `allow`: it does not fit into a policy");
+}
+
 fn api_export(rules: &Json) -> anyhow::Result<Imported> {
     let web = json!({"name": "Wiki (HQ)", "enabled": true, "domain": "wiki.corp.test", "applicationPort": "443",
         "applicationProtocol": "HTTPS", "description": "Manuals"});

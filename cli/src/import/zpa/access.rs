@@ -7,7 +7,7 @@ use super::people::{self, People, Translated};
 use super::segments::Segments;
 use crate::import::report::Report;
 use crate::import::rules::{Action, Fact, Rule, Term};
-use crate::import::source::{Class, Resource};
+use crate::import::source::{Class, Resource, Source};
 use crate::import::value::{NULL, Setting, Value};
 
 /// Conditions of which a request can meet only one value, so that ZPA always joins their values with OR.
@@ -33,13 +33,37 @@ pub fn rules(catalog: &Catalog<'_>, segments: &Segments<'_>, people: &People<'_>
     rules
 }
 
+/// A gap for each list of access rules that names one that the input lacks.
+pub fn gaps(source: &Source, catalog: &Catalog<'_>) -> Vec<String> {
+    let is_missing = |entry: &&Value| {
+        let id = entry.get("id");
+        (id.known().is_some() || matches!(id, Value::Id(_)))
+            && entry.get("default_rule").known() != Some("true")
+            && catalog.find(Class::Rule, id).is_none_or(|rule| rule.is_lookup)
+    };
+    let gap = |list: &Resource| {
+        let entry = list.get("rules").each().iter().find(is_missing)?;
+        let rule = match entry.get("id") {
+            Value::Id(address) => address.as_str(),
+            id => entry.get("name").known().or(id.known())?,
+        };
+        Some(format!(
+            "`{}` names the access rule `{rule}`, which is not in the input: export through the API",
+            list.address
+        ))
+    };
+    let lists = source.resources.iter().filter(|one| one.class() == Class::Reorder || one.kind == "zpa_policy_type");
+    lists.filter(|list| is_about_access(list)).filter_map(gap).collect()
+}
+
+fn is_about_access(list: &Resource) -> bool {
+    list.get("policy_type").known().is_none_or(|kind| matches!(kind, "1" | "ACCESS_POLICY" | "GLOBAL_POLICY"))
+}
+
 /// The orders that are certain, by address. Terraform creates rules in parallel, so their place in a file means nothing.
 fn orders<'a>(catalog: &Catalog<'a>, rules: &[&'a Resource]) -> BTreeMap<&'a str, u64> {
     let number = |order: &Value| order.known()?.parse::<u64>().ok().filter(|order| *order > 0);
-    let is_about_access = |reorder: &&Resource| {
-        reorder.get("policy_type").known().is_none_or(|kind| matches!(kind, "ACCESS_POLICY" | "GLOBAL_POLICY"))
-    };
-    let reorders: Vec<&Resource> = catalog.of(Class::Reorder).filter(is_about_access).collect();
+    let reorders: Vec<&Resource> = catalog.of(Class::Reorder).filter(|reorder| is_about_access(reorder)).collect();
     if reorders.is_empty() {
         return rules
             .iter()
@@ -138,7 +162,14 @@ impl Reader<'_, '_> {
             |operand: &Value| operand.get("object_type").known().map(|kind| kind.replace("APP_GROUP", "APP"));
         let is_choice =
             operands.iter().all(|operand| is_one_of(operand) && is_about(operand) == is_about(&operands[0]));
-        let term = self.joined(terms, condition.get("operator"), is_choice.then_some(Term::Any));
+        let operator = condition.get("operator");
+        let is_and = operator.known().is_some_and(|operator| operator.eq_ignore_ascii_case("AND"));
+        let term = if is_choice && is_and && terms.len() > 1 {
+            self.narrower("ZPA may read AND between alternatives as OR, so it is whichever permits less");
+            Term::between(Term::All(terms.clone()), Term::Any(terms))
+        } else {
+            self.joined(terms, operator, is_choice.then_some(Term::Any))
+        };
         if is_negated { term.negated() } else { term }
     }
 

@@ -40,15 +40,22 @@ pub fn import(source: &Source, directories: &BTreeMap<String, String>) -> anyhow
     web::translate(&catalog, &segments, &mut imported);
 
     let rules = access::rules(&catalog, &segments, &people, &mut imported.report);
+    let gaps = [source.gaps.clone(), access::gaps(source, &catalog)].concat();
     anyhow::ensure!(
-        source.gaps.is_empty() || rules.iter().all(|rule| rule.action == Action::Deny),
+        gaps.is_empty() || rules.iter().all(|rule| rule.action == Action::Deny),
         "a part of the input is missing, and may deny what the rest permits:\n{}",
-        source.gaps.join("\n")
+        gaps.join("\n")
     );
     let described: BTreeMap<&str, &Resource> = catalog.of(Class::Rule).map(|rule| (catalog.name(rule), rule)).collect();
     for written in rules::policies(&rules, &segments.inclusive(), &mut imported.report) {
         let mut expanded = written.clone();
         let compiled = policy::expand(&mut expanded).and_then(|()| policy::compile(&expanded));
+        if let Err(error) = &compiled
+            && rules.iter().any(|rule| rule.name == written.name && rule.action != Action::Deny)
+        {
+            imported.report.untranslated("rule", &written.name, format!("it does not fit into a policy: {error}"));
+            continue;
+        }
         compiled.with_context(|| format!("cannot translate rule `{}`", written.name))?;
         let rule = described.get(written.name.as_str()).copied();
         imported.add(Object::Policy(written), rule);
@@ -58,7 +65,7 @@ pub fn import(source: &Source, directories: &BTreeMap<String, String>) -> anyhow
     for resource in source.resources.iter().filter(is_other).filter(|one| one.kind != "zpa_application_server") {
         imported.report.untranslated(&resource.kind, resource.label(), "it has no equivalent");
     }
-    source.gaps.iter().chain(&source.notes).for_each(|note| imported.report.task(note));
+    gaps.iter().chain(&source.notes).for_each(|note| imported.report.task(note));
     Ok(imported)
 }
 

@@ -318,7 +318,10 @@ impl<'a> Entry<'a> {
         };
         let Some(group) = group else {
             self.has_unknown_group = true;
-            if is_required || !listing.is_empty() {
+            // A literal ID stands for a group elsewhere, or for one here whose ID is not known.
+            let may_be_off = |group: &Resource| group.get("id").known().is_none() && catalog.why_off(group).is_some();
+            let is_usable = id.known().is_some() && !catalog.of(Class::SegmentGroup).any(may_be_off);
+            if is_required && !is_usable || !listing.is_empty() {
                 self.closed.push(format!("its segment group is not known: {}", why_not_found(id)));
             }
             return;
@@ -332,6 +335,9 @@ impl<'a> Entry<'a> {
         report.exact("segment", name);
         if self.resource.get("enabled").is_null() {
             report.task("no segment sets `enabled`, so all count as enabled: check that they are in ZPA");
+        }
+        if let Some(id) = self.resource.get("segment_group_id").known().filter(|_| self.has_unknown_group) {
+            report.task(format!("the segment group {id} is not in the input: check that it is enabled in ZPA"));
         }
         for host in self.segment.hosts.iter().filter(|host| host.starts_with("*.")) {
             report.task(format!(
