@@ -21,6 +21,8 @@ use super::{Counters, Gate};
 /// Bytes that a quiet flow copies at once; a flow with more waiting is busy, and borrows a pipe. A little above the
 /// longest TLS record.
 const COPY_BYTES: usize = 32 << 10;
+/// Short reads in a row after which a busy flow is quiet. A single one is often only the end of a long write.
+const SHORT_READS: u8 = 3;
 /// Bytes that a direction forwards before it lets others run.
 const TURN_BYTES: usize = PIPE_BYTES;
 
@@ -56,7 +58,8 @@ pub(super) struct Direction<'a> {
     pub(super) shared: &'a Shared<'a>,
     pub(super) forwarded: &'a ::metrics::Counter,
     load: Load,
-    busy: bool,
+    /// How many more short reads it takes until the flow counts as quiet.
+    busy: u8,
 }
 
 /// Data that has been read but not forwarded yet.
@@ -84,7 +87,7 @@ impl<'a> Direction<'a> {
         forwarded: &'a ::metrics::Counter,
     ) -> Self {
         let (side, load) = (Side::Client, Load::Bytes(preface));
-        Self { from: client, to: connector, side, shared, forwarded, load, busy: false }
+        Self { from: client, to: connector, side, shared, forwarded, load, busy: 0 }
     }
 
     pub(super) fn down(
@@ -93,7 +96,7 @@ impl<'a> Direction<'a> {
         forwarded: &'a ::metrics::Counter,
     ) -> Self {
         let (side, load) = (Side::Connector, Load::Nothing);
-        Self { from: connector, to: client, side, shared, forwarded, load, busy: false }
+        Self { from: connector, to: client, side, shared, forwarded, load, busy: 0 }
     }
 
     /// Runs until the source ends and that end has been passed on.
@@ -149,7 +152,7 @@ impl<'a> Direction<'a> {
 
     /// Reads what the source has; zero means its end. Call this only when nothing is loaded.
     fn take(&mut self) -> io::Result<usize> {
-        if self.busy
+        if self.busy > 0
             && !matches!(self.load, Load::Pipe(_))
             && let Some(pipe) = self.shared.pool.borrow()
         {
@@ -164,7 +167,7 @@ impl<'a> Direction<'a> {
                 taken
             }
         };
-        self.busy = taken >= COPY_BYTES;
+        self.busy = if taken >= COPY_BYTES { SHORT_READS } else { self.busy.saturating_sub(1) };
         if self.side == Side::Client {
             self.shared.client_spoke.store(true, Ordering::Relaxed);
         }
