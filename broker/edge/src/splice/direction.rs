@@ -21,8 +21,6 @@ use super::{Counters, Gate};
 /// Bytes that a quiet flow copies at once; a flow with more waiting is busy, and borrows a pipe. A little above the
 /// longest TLS record.
 const COPY_BYTES: usize = 32 << 10;
-/// Short reads in a row after which a busy flow is quiet. A single one is often only the end of a long write.
-const SHORT_READS: u8 = 3;
 /// Bytes that a direction forwards before it lets others run.
 const TURN_BYTES: usize = PIPE_BYTES;
 
@@ -58,8 +56,7 @@ pub(super) struct Direction<'a> {
     pub(super) shared: &'a Shared<'a>,
     pub(super) forwarded: &'a ::metrics::Counter,
     load: Load,
-    /// How many more short reads it takes until the flow counts as quiet.
-    busy: u8,
+    busy: bool,
 }
 
 /// Data that has been read but not forwarded yet.
@@ -87,7 +84,7 @@ impl<'a> Direction<'a> {
         forwarded: &'a ::metrics::Counter,
     ) -> Self {
         let (side, load) = (Side::Client, Load::Bytes(preface));
-        Self { from: client, to: connector, side, shared, forwarded, load, busy: 0 }
+        Self { from: client, to: connector, side, shared, forwarded, load, busy: false }
     }
 
     pub(super) fn down(
@@ -96,7 +93,7 @@ impl<'a> Direction<'a> {
         forwarded: &'a ::metrics::Counter,
     ) -> Self {
         let (side, load) = (Side::Connector, Load::Nothing);
-        Self { from: connector, to: client, side, shared, forwarded, load, busy: 0 }
+        Self { from: connector, to: client, side, shared, forwarded, load, busy: false }
     }
 
     /// Runs until the source ends and that end has been passed on.
@@ -152,7 +149,7 @@ impl<'a> Direction<'a> {
 
     /// Reads what the source has; zero means its end. Call this only when nothing is loaded.
     fn take(&mut self) -> io::Result<usize> {
-        if self.busy > 0
+        if self.busy
             && !matches!(self.load, Load::Pipe(_))
             && let Some(pipe) = self.shared.pool.borrow()
         {
@@ -167,7 +164,7 @@ impl<'a> Direction<'a> {
                 taken
             }
         };
-        self.busy = if taken >= COPY_BYTES { SHORT_READS } else { self.busy.saturating_sub(1) };
+        self.busy = taken >= COPY_BYTES;
         if self.side == Side::Client {
             self.shared.client_spoke.store(true, Ordering::Relaxed);
         }
