@@ -2,10 +2,10 @@
 SHELL := /bin/bash
 .SHELLFLAGS := -euo pipefail -c
 .DEFAULT_GOAL := help
-.PHONY: help demo tour test test-long test-packages test-desktops chaos fuzz dist verify fix bench bench-agent bench-audit bench-client bench-cluster bench-gateway bench-policy
+.PHONY: help demo tour test test-long test-packages test-kubernetes test-desktops chaos fuzz dist verify fix bench bench-agent bench-audit bench-client bench-cluster bench-gateway bench-policy bench-scale
 
 help: ## List these commands
-	@sed -n 's/^\([a-z-]*\): ## \(.*\)/\1|\2/p' $(MAKEFILE_LIST) | while IFS='|' read -r name text; do printf '  make %-13s %s\n' "$$name" "$$text"; done
+	@sed -n 's/^\([a-z-]*\): ## \(.*\)/\1|\2/p' $(MAKEFILE_LIST) | while IFS='|' read -r name text; do printf '  make %-15s %s\n' "$$name" "$$text"; done
 
 demo: ## Three brokers in three regions, connectors and applications on this machine, until Ctrl-C
 	@scripts/bootstrap
@@ -19,9 +19,10 @@ test: ## All tests; reports how many ran, and how many were skipped and why
 	@scripts/bootstrap
 	@scripts/test
 
-test-long: ## All tests, with more seeds, rounds and kills
+test-long: ## All tests, with more seeds, rounds and kills, and an hour of churn
 	@scripts/bootstrap
 	@scripts/test --long
+	@scripts/bench bench-scale --thousands 1 --soak 60
 
 chaos: ## Every fault scenario on real processes, 300 simulated seeds, and the planted bugs; needs root
 	@scripts/bootstrap
@@ -37,6 +38,10 @@ dist: ## Packages and images for Linux, an MSI and macOS archives, in target/dis
 
 test-packages: dist ## Install them on machines with systemd, as the install page says; needs root
 	@scripts/test-packages
+
+test-kubernetes: ## Install the Helm charts on a Kubernetes node, as the docs say; needs root
+	@scripts/bootstrap
+	@scripts/test-kubernetes
 
 test-desktops: ## Run the Windows client under Wine against real clusters, link the macOS ones, and test their installer
 	@scripts/bootstrap
@@ -79,3 +84,7 @@ bench-gateway: ## Measure a gateway against HAProxy as a transparent proxy; need
 bench-policy: ## Measure decisions with 1,000,000 users, and suggestions; ARGS="--roles DIR" measures only those
 	@scripts/bootstrap
 	@scripts/bench bench-policy $(ARGS)
+
+bench-scale: ## Measure three brokers with 10,000 clients; ARGS="--thousands 1" runs a tenth of the size
+	@scripts/bootstrap
+	@scripts/bench bench-scale $(ARGS)

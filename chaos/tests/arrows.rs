@@ -8,7 +8,7 @@ use std::process::Command;
 
 /// Each crate by its folder, and the crates directly below it. It may use those and all that they may use, and no other, in
 /// tests and build scripts too.
-const ARROWS: [(&str, &[&str]); 26] = [
+const ARROWS: [(&str, &[&str]); 27] = [
     ("types", &[]),
     ("proto", &[]),
     ("acme", &["proto", "types"]),
@@ -23,17 +23,18 @@ const ARROWS: [(&str, &[&str]); 26] = [
     ("broker", &["broker/console"]),
     ("link", &["proto", "types"]),
     ("connector", &["link"]),
+    ("kubernetes", &["link"]),
     ("client", &["connector"]),
     ("gateway", &["client"]),
     ("portal", &["client", "acme"]),
     ("agent", &["link", "domain"]),
     ("demo", &["storage", "proto"]),
-    ("cli", &["broker", "connector", "gateway", "portal", "agent", "chaos"]),
+    ("cli", &["broker", "connector", "gateway", "portal", "agent", "kubernetes", "chaos"]),
     ("e2e", &["proto"]),
     ("chaos", &["demo", "domain"]),
     ("chaos/fuzz", &[]),
     ("chaos/simulation", &["chaos", "broker"]),
-    ("benches", &["broker", "e2e"]),
+    ("benches", &["broker", "client", "connector", "e2e"]),
     (".config/workspace-hack", &[]),
 ];
 

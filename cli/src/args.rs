@@ -9,7 +9,7 @@ use selvedge_proto::identity::Pin;
 use crate::api::Read;
 use crate::command::{
     agent, app, apply, audit, cluster, connector, context, discover, events, explain, flows, gateway, health, identity,
-    import, keys, login, policy, portal, receiver, request, revision, revoke, session, suggest,
+    import, join_rule, keys, kubernetes, login, policy, portal, receiver, request, revision, revoke, session, suggest,
 };
 #[cfg(feature = "broker")]
 use crate::command::{broker, chaos, config};
@@ -130,9 +130,17 @@ pub enum Command {
     /// Enrol this machine as a client and connect to applications
     #[command(subcommand)]
     Client(selvedge_client::command::Command),
+    /// Run a command with access to private applications, without root and without changing this machine
+    Run(selvedge_client::command::Run),
     /// Enrol this machine as a workload; list and delete workloads
     #[command(subcommand)]
     Workload(identity::Workload),
+    /// See which pods and CI jobs have joined without a secret
+    #[command(subcommand)]
+    JoinRule(join_rule::Command),
+    /// Commands for pods: publish annotated Services, or form a cluster of brokers
+    #[command(subcommand)]
+    Kubernetes(kubernetes::Command),
     /// Log in as an administrator with your organisation's account
     Login(login::Login),
     /// Log out as an administrator

@@ -18,12 +18,14 @@ use tracing::{Instrument as _, debug, debug_span, info_span};
 
 use super::hop::Hop;
 use super::source::{Begun, Verdict, Wish};
-use super::{Client, Error, Source, Tunnel, moves};
+use super::{Client, Error, Tunnel, moves};
 
 /// Time limit for one broker, which tries two connectors for 2 s each.
 const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(6);
 /// Maximum number of brokers tried for one session.
 const ATTEMPTS_MAX: usize = 3;
+/// Further attempts, at any broker, for a request that another client has passed on: that client may have ended meanwhile.
+const HANDOVERS_MAX: usize = 3;
 /// How long to keep trying while the broker is busy: programs open many connections at once.
 const BUSY_TIMEOUT: Duration = Duration::from_secs(5);
 /// Shortest wait before asking a busy broker again.
@@ -82,10 +84,12 @@ pub(super) async fn retried<T, F: Future<Output = Result<T, Failure>>>(
     let (mut avoid, mut left) = (None, ATTEMPTS_MAX);
     let began = Instant::now();
     let mut refusal = None;
+    let mut handovers = 0;
     loop {
         left -= 1;
         let reports = client.first_report();
         let turn = client.0.turns.take(lane.clone()).await;
+        let is_guest = client.own().is_err();
         let outcome = once(avoid).await;
         drop(turn);
         match outcome {
@@ -102,13 +106,21 @@ pub(super) async fn retried<T, F: Future<Output = Result<T, Failure>>>(
                 }
                 left += 1;
             }
+            Err(Failure::Retry(_, Error::Detached(_) | Error::Session { code: SessionCode::HandshakeFailed, .. }))
+                if is_guest && handovers < HANDOVERS_MAX =>
+            {
+                handovers += 1;
+                left += 1;
+            }
             Err(Failure::Retry(node, error)) if left > 0 => {
                 debug!(node, %error, "trying another broker");
                 avoid = Some(node);
                 refusal = matches!(error, Error::Session { .. }).then_some(error);
             }
             // There is no other broker, and the refusal says more than that.
-            Err(Failure::Final(error @ (Error::Detached(_) | Error::Local(_)))) => break Err(refusal.unwrap_or(error)),
+            Err(Failure::Final(error @ (Error::Detached(_) | Error::Local(_) | Error::Gone(_)))) => {
+                break Err(refusal.unwrap_or(error));
+            }
             Err(Failure::Final(error) | Failure::Retry(_, error)) => break Err(error),
             Ok(done) => break Ok(done),
         }
@@ -161,11 +173,8 @@ pub(super) struct Joined {
 
 /// Asks one broker for a hop.
 pub(super) async fn attempt(client: &Client, wish: &Wish, avoid: Option<u64>) -> Result<Joined, Failure> {
-    let begun = match client.source().await.map_err(Failure::Final)? {
-        Source::Own(own) => own.begin(wish, avoid).await,
-        Source::Guest => client.guest().await.map_err(Failure::Final)?.begin(wish, avoid).await,
-    };
-    let begun = begun.map_err(Failure::Final)?;
+    let begun = client.ask(|own| async move { own.begin(wish, avoid).await }, |guest| guest.begin(wish, avoid));
+    let begun = begun.await.map_err(Failure::Final)?;
     let node = begun.broker.node;
     match timeout(ATTEMPT_TIMEOUT, join(client, wish, begun)).await {
         Ok(outcome) => outcome,

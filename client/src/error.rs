@@ -94,6 +94,9 @@ pub enum Error {
     /// The client that already runs on this state directory did not answer properly.
     #[error("the client running on this state directory: {0}")]
     Local(String),
+    /// That client ended before it answered. Another one takes over, so the question can be repeated.
+    #[error("the client running on this state directory has ended: {0}")]
+    Gone(#[source] io::Error),
     /// The machine cannot be set up as wanted.
     #[error("{0}")]
     Machine(String),

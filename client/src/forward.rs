@@ -27,6 +27,7 @@ use tracing::debug;
 use super::front::{Report, carry};
 use super::proxy::{REQUEST_TIMEOUT, open};
 use super::{Client, Error, Tunnel, pac};
+use crate::run::{Caller, NextProxy};
 
 type Body = Either<Full<Bytes>, Incoming>;
 
@@ -46,6 +47,7 @@ const HOP_BY_HOP: [HeaderName; 8] = [
 /// A program's connection to the proxy.
 struct Served<'a, R> {
     client: &'a Client,
+    caller: Option<&'a Caller>,
     program: Option<&'a str>,
     report: &'a R,
     own: SocketAddr,
@@ -57,20 +59,24 @@ struct Served<'a, R> {
 
 struct Kept {
     target: (String, u16),
-    session: u128,
+    /// None if the connection is direct.
+    session: Option<u128>,
+    /// Set if the connection leads to another proxy.
+    next: Option<NextProxy>,
     sender: SendRequest<Incoming>,
 }
 
 /// Serves HTTP on a connection until it ends.
 pub(super) async fn serve<R: Fn(Report) + Sync>(
     client: &Client,
+    caller: Option<&Caller>,
     stream: TcpStream,
     program: Option<&str>,
     shutdown: &CancellationToken,
     report: &R,
 ) {
     let Ok(own) = stream.local_addr() else { return };
-    let served = Served { client, program, report, own, tunnel: Mutex::default(), kept: Mutex::default() };
+    let served = Served { client, caller, program, report, own, tunnel: Mutex::default(), kept: Mutex::default() };
     let connection = server::Builder::new()
         .auto_date_header(false)
         .preserve_header_case(true)
@@ -98,7 +104,15 @@ pub(super) async fn serve<R: Fn(Report) + Sync>(
 /// Answers one request, if it begins with `path`, which is that of the PAC file with a key. Returns false for any other.
 pub(super) async fn serve_settings(client: &Client, stream: TcpStream, path: Option<&str>) -> bool {
     let (Some(path), Ok(own)) = (path, stream.local_addr()) else { return false };
-    let served = Served { client, program: None, report: &drop, own, tunnel: Mutex::default(), kept: Mutex::default() };
+    let served = Served {
+        client,
+        caller: None,
+        program: None,
+        report: &drop,
+        own,
+        tunnel: Mutex::default(),
+        kept: Mutex::default(),
+    };
     let answer = async |request: Request<Incoming>| {
         let asked = request.uri().path_and_query().and_then(|asked| asked.as_str().as_bytes().get(..path.len()));
         aws_lc_rs::constant_time::verify_slices_are_equal(asked.unwrap_or_default(), path.as_bytes())
@@ -127,6 +141,12 @@ async fn join(
 
 impl<R: Fn(Report) + Sync> Served<'_, R> {
     async fn answer(&self, request: Request<Incoming>) -> Result<Response<Body>, hyper::Error> {
+        if self.caller.is_some_and(|caller| !caller.is_authorized(request.headers())) {
+            let mut response = refused(StatusCode::PROXY_AUTHENTICATION_REQUIRED, "this proxy is for one command only");
+            let challenge = HeaderValue::from_static("Basic realm=\"selvedge run\"");
+            response.headers_mut().insert(header::PROXY_AUTHENTICATE, challenge);
+            return Ok(response);
+        }
         if request.method() == Method::CONNECT {
             return Ok(self.connect(request).await);
         }
@@ -142,7 +162,7 @@ impl<R: Fn(Report) + Sync> Served<'_, R> {
         else {
             return refused(StatusCode::BAD_REQUEST, "CONNECT needs a host and a port");
         };
-        match open(self.client, self.program, &host, port).await {
+        match open(self.client, self.caller, self.program, &host, port).await {
             Ok(tunnel) => {
                 let target = format!("{host}:{port}");
                 *self.tunnel.lock() = Some((hyper::upgrade::on(request), tunnel, target));
@@ -197,7 +217,7 @@ impl<R: Fn(Report) + Sync> Served<'_, R> {
         if let Some(mut kept) = kept
             && kept.sender.ready().await.is_ok()
         {
-            match kept.sender.try_send_request(request).await {
+            match kept.sender.try_send_request(addressed(request, kept.next.as_ref())).await {
                 Ok(response) => return Ok(self.keep(kept, response)),
                 Err(mut error) => match error.take_message() {
                     Some(unsent) => request = unsent,
@@ -206,11 +226,15 @@ impl<R: Fn(Report) + Sync> Served<'_, R> {
                 },
             }
         }
-        let tunnel = match open(self.client, self.program, host, *port).await {
-            Ok(tunnel) => tunnel,
+        let opened = match self.caller {
+            Some(caller) => caller.open_http(self.program, host, *port).await,
+            None => open(self.client, None, self.program, host, *port).await.map(|tunnel| (tunnel, None)),
+        };
+        let (tunnel, next) = match opened {
+            Ok(opened) => opened,
             Err(error) => return Ok(self.failed(host, *port, error)),
         };
-        let session = tunnel.session();
+        let session = (!tunnel.is_direct()).then(|| tunnel.session());
         let (sender, connection) =
             client::Builder::new().preserve_header_case(true).handshake(TokioIo::new(tunnel)).await?;
         tokio::spawn(async move {
@@ -219,12 +243,15 @@ impl<R: Fn(Report) + Sync> Served<'_, R> {
                 Err(error) => debug!(%error, "connection to an application failed"),
             }
         });
-        let mut kept = Kept { target: target.clone(), session, sender };
-        match kept.sender.send_request(request).await {
+        let mut kept = Kept { target: target.clone(), session, next, sender };
+        match kept.sender.send_request(addressed(request, kept.next.as_ref())).await {
             Ok(response) => Ok(self.keep(kept, response)),
             Err(error) => {
                 debug!(%error, "no response from an application");
-                let reason = self.client.ending(kept.session).await;
+                let reason = match kept.session {
+                    Some(session) => self.client.ending(session).await,
+                    None => error.to_string(),
+                };
                 Ok(self.failed(host, *port, Error::Ended { host: host.clone(), reason }))
             }
         }
@@ -281,6 +308,22 @@ fn rewritten<B>(mut request: Request<B>) -> Option<((String, u16), Request<B>)> 
     strip(request.headers_mut());
     request.headers_mut().insert(header::HOST, host);
     Some((target, request))
+}
+
+/// Turns a [`rewritten`] request into one for the next proxy, or back if there is none.
+fn addressed<B>(mut request: Request<B>, next: Option<&NextProxy>) -> Request<B> {
+    let mut parts = request.uri().clone().into_parts();
+    let host = next.and(request.headers().get(header::HOST));
+    parts.authority = host.and_then(|host| Authority::try_from(host.as_bytes()).ok());
+    parts.scheme = parts.authority.is_some().then_some(Scheme::HTTP);
+    if let Ok(uri) = Uri::from_parts(parts) {
+        *request.uri_mut() = uri;
+    }
+    match next.and_then(|next| next.authorization.clone()) {
+        Some(authorization) => request.headers_mut().insert(header::PROXY_AUTHORIZATION, authorization),
+        None => request.headers_mut().remove(header::PROXY_AUTHORIZATION),
+    };
+    request
 }
 
 /// Removes the headers about one connection. The length of a body in chunks is not trusted: hyper sets it again.

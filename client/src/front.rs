@@ -22,7 +22,7 @@ pub const CONNECTIONS_MAX: usize = 4_096;
 /// How long `nc` waits for more input after the application has closed its side.
 pub const INPUT_WAIT: Duration = Duration::from_secs(2);
 
-const ACCEPT_PAUSE: Duration = Duration::from_millis(50);
+pub(super) const ACCEPT_PAUSE: Duration = Duration::from_millis(50);
 
 /// What a front end reports to its caller.
 #[derive(Debug)]
@@ -241,7 +241,7 @@ pub(super) async fn carry(
     debug!(%ended, "session aborted");
     dial::reset_on_close(&stream);
     drop(stream);
-    if matches!(ended, Ended::Second(_)) {
+    if matches!(ended, Ended::Second(_)) && !tunnel.is_direct() {
         let session = tunnel.session();
         drop(tunnel);
         report(Report::Ended { target, reason: client.ending(session).await });

@@ -25,6 +25,7 @@ mod ping;
 mod posture;
 mod proxy;
 mod refusals;
+mod run;
 mod scope;
 mod selftest;
 mod setup;
@@ -120,6 +121,8 @@ struct Inner {
     /// Why this process has given up resuming sessions.
     given_up: endings::Endings,
     finding: tokio::sync::Mutex<()>,
+    /// The zones that another client last reported. After taking over, they apply until a broker sends its own.
+    borrowed_zones: Mutex<Option<Zones>>,
     programs: os::Programs,
     turns: Turns,
     /// For a portal's questions about grants, which anybody can cause.
@@ -158,8 +161,9 @@ impl Source {
     }
 }
 
-/// TLS for opening end-to-end handshakes, built from the identity file as of `modified`.
+/// TLS for opening end-to-end handshakes, built from the identity in use, or for a guest from its file as of `modified`.
 struct HopTls {
+    identity: Arc<Identity>,
     modified: Option<SystemTime>,
     checked: Instant,
     connector: TlsConnector,
@@ -224,6 +228,16 @@ impl Status {
         let Self { zones, names, pass, wildcards, networks, search, .. } = self;
         Some(Zones { zones: zones?, names, pass, wildcards, networks, search })
     }
+
+    /// Fills in what was known earlier, if no broker has said anything yet.
+    fn or_zones(self, earlier: Option<Zones>) -> Self {
+        match earlier.filter(|_| self.zones.is_none()) {
+            Some(Zones { zones, names, pass, wildcards, networks, search }) => {
+                Self { zones: Some(zones), names, pass, wildcards, networks, search, ..self }
+            }
+            None => self,
+        }
+    }
 }
 
 impl Client {
@@ -249,6 +263,13 @@ impl Client {
         Self::new(options, state, Source::Own(own), shutdown)
     }
 
+    /// The same without posture and without a socket for other processes: a load generator has thousands on one machine.
+    pub fn start_bare(options: Options) -> Result<Self, Error> {
+        let (state, shutdown) = (State::load(&options.state_dir)?, CancellationToken::new());
+        let own = Own::start_bare(End::open(&options.state_dir, options.via.clone())?, &shutdown);
+        Self::new(options, state, Source::Own(own), shutdown)
+    }
+
     fn new(options: Options, state: State, source: Source, shutdown: CancellationToken) -> Result<Self, Error> {
         let (anchors, turns) = (Arc::new(state.anchors), Turns::default());
         let hop = HopTls::load(&options.state_dir, &anchors, &source)?;
@@ -264,6 +285,7 @@ impl Client {
                 contacts: contacts::Contacts::default(),
                 given_up: endings::Endings::default(),
                 finding,
+                borrowed_zones: Mutex::default(),
                 programs,
                 turns,
                 visits: Turns::default(),
@@ -328,7 +350,7 @@ impl Client {
             match self.source().await? {
                 Source::Own(own) => return own.ready(deadline.saturating_duration_since(Instant::now())).await,
                 Source::Guest => {
-                    let status = self.guest().await?.status().await?;
+                    let status = self.status_now().await?;
                     if status.brokers.iter().any(|broker| broker.usable) {
                         return Ok(());
                     }
@@ -402,19 +424,14 @@ impl Client {
         if !self.is_private(&parsed).await? {
             return Err(Error::NotPrivate(host.to_owned()));
         }
-        let address = match self.source().await? {
-            Source::Own(own) => own.resolve(name, wants_number, self.source_text()).await?,
-            Source::Guest => self.guest().await?.resolve(name, wants_number).await?,
-        };
-        address.ok_or_else(no_such_name)
+        let by_own = |own: Arc<Own>| async move { own.resolve(name, wants_number, self.source_text()).await };
+        self.ask(by_own, |guest| guest.resolve(name, wants_number)).await?.ok_or_else(no_such_name)
     }
 
     /// Looks up DNS records of a private name through a connector.
     pub async fn query(&self, name: &str, kind: RecordType) -> Result<QueryAnswer, Error> {
-        match self.source().await? {
-            Source::Own(own) => own.query(name, kind, self.source_text()).await,
-            Source::Guest => self.guest().await?.query(name, kind).await,
-        }
+        let by_own = |own: Arc<Own>| async move { own.query(name, kind, self.source_text()).await };
+        self.ask(by_own, |guest| guest.query(name, kind)).await
     }
 
     /// Explains the decision about a target, as far as policy discloses it. Without a port, about every port that the
@@ -450,23 +467,25 @@ impl Client {
 
     /// Returns the client's current state.
     pub async fn status(&self) -> Result<Status, Error> {
-        match self.source().await? {
-            Source::Own(own) => {
-                if !own.links.usable().is_empty() {
-                    own.told().await;
-                }
-                Ok(own.status())
+        let by_own = |own: Arc<Own>| async move {
+            if !own.links.usable().is_empty() {
+                own.told().await;
             }
-            Source::Guest => self.guest().await?.status().await,
-        }
+            Ok(own.status())
+        };
+        self.ask(by_own, |guest| self.borrowed_status(guest)).await
     }
 
     /// The same without waiting for what a broker has yet to send.
     pub(crate) async fn status_now(&self) -> Result<Status, Error> {
-        match self.source().await? {
-            Source::Own(own) => Ok(own.status()),
-            Source::Guest => self.guest().await?.status().await,
-        }
+        self.ask(|own| async move { Ok(own.status()) }, |guest| self.borrowed_status(guest)).await
+    }
+
+    async fn borrowed_status(&self, guest: Guest) -> Result<Status, Error> {
+        let status = guest.status().await?;
+        let mut borrowed = self.0.borrowed_zones.lock();
+        *borrowed = status.clone().known().or(borrowed.take());
+        Ok(status.or_zones(borrowed.clone()))
     }
 
     /// What brokers have refused lately.
@@ -571,8 +590,31 @@ impl Client {
             return Ok(own);
         }
         let found = Source::find(&self.0.options, &self.0.shutdown).await?;
+        if let (Source::Own(own), Some(zones)) = (&found, self.0.borrowed_zones.lock().clone()) {
+            own.end.zones.send_if_modified(|known| known.is_none() && known.replace(zones).is_none());
+        }
         *self.0.source.lock() = found.clone();
         Ok(found)
+    }
+
+    /// Asks over this client's own control streams, or through the running client. If that ends meanwhile, asks again.
+    async fn ask<T, A, B>(&self, own: impl Fn(Arc<Own>) -> A, guest: impl Fn(Guest) -> B) -> Result<T, Error>
+    where
+        A: Future<Output = Result<T, Error>>,
+        B: Future<Output = Result<T, Error>>,
+    {
+        let deadline = Instant::now() + GUEST_TIMEOUT;
+        loop {
+            if let Source::Own(source) = self.source().await? {
+                return own(source).await;
+            }
+            let asking = async { guest(Guest::connect(&self.0.options.state_dir).await.map_err(Error::Gone)?).await };
+            match asking.await {
+                Err(Error::Gone(_)) if Instant::now() < deadline => {}
+                answer => return answer,
+            }
+            sleep(Duration::from_millis(50)).await;
+        }
     }
 
     /// Becomes true with the device's first report about itself; `None` if the cluster has it already.
@@ -599,7 +641,8 @@ impl Client {
         let mut hop = self.0.hop.lock();
         if hop.checked.elapsed() > Duration::from_secs(1) {
             hop.checked = Instant::now();
-            if modified(&self.0.options.state_dir) != hop.modified {
+            let is_renewed = self.own().is_ok_and(|own| !Arc::ptr_eq(&own.end.identity.load(), &hop.identity));
+            if is_renewed || modified(&self.0.options.state_dir) != hop.modified {
                 let source = self.0.source.lock().clone();
                 *hop = HopTls::load(&self.0.options.state_dir, &self.0.anchors, &source)?;
             }
@@ -611,17 +654,16 @@ impl Client {
 impl HopTls {
     fn load(dir: &Path, anchors: &Arc<Anchors>, source: &Source) -> Result<Self, Error> {
         let modified = modified(dir);
-        let identity = Identity::load(&identity_path(dir))?;
-        let clock = match source {
-            Source::Own(own) => own.end.clock.clone(),
+        let (identity, clock) = match source {
+            Source::Own(own) => (own.end.identity.load_full(), own.end.clock.clone()),
             Source::Guest => {
                 let clock = SignedClock::default();
                 clock.hear(stored_brokers(&State::load(dir)?).map_or(0, |brokers| brokers.time_ms));
-                clock
+                (Arc::new(Identity::load(&identity_path(dir))?), clock)
             }
         };
-        let config = tls::hop_client(&identity, anchors, Vec::new(), None, &clock.source())?;
-        Ok(Self { modified, checked: Instant::now(), connector: TlsConnector::from(Arc::new(config)) })
+        let config = tls::hop_client(&*identity, anchors, Vec::new(), None, &clock.source())?;
+        Ok(Self { identity, modified, checked: Instant::now(), connector: TlsConnector::from(Arc::new(config)) })
     }
 }
 

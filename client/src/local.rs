@@ -459,7 +459,8 @@ impl Guest {
             read(&mut self.stream).await
         };
         match timeout(ANSWER_TIMEOUT, exchange).await {
-            Ok(reply) => reply.map_err(|error| Error::Local(error.to_string())),
+            Ok(Err(error)) if error.kind() == io::ErrorKind::InvalidData => Err(Error::Local(error.to_string())),
+            Ok(reply) => reply.map_err(Error::Gone),
             Err(_) => Err(Error::Local("timed out waiting for an answer".to_owned())),
         }
     }

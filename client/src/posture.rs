@@ -129,8 +129,8 @@ impl Reporter {
             Ok(signed) => signed,
             Err(error) => return info!(%error, "cannot sign a posture report"),
         };
-        // Older brokers ignore reports, so the one that asked gets it.
-        let Some(link) = own.links.to(told.node) else { return };
+        // Older brokers ignore reports, so the one that asked gets it while it is there.
+        let Some(link) = own.links.to(told.node).or_else(|| own.links.usable().into_iter().next()) else { return };
         if link.try_send(from_end::Message::Posture(signed)).is_ok() {
             debug!(number, facts = ?report.facts, "posture reported");
             (self.number, self.certificates) = (number, certificates);

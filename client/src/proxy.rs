@@ -1,7 +1,7 @@
 //! SOCKS5 (RFC 1928) and HTTP on one loopback port, for this user only.
 //!
 //! Invariants: a connection from another user is closed without sending a byte, unless it knows the PAC file's key; a name outside the zones is refused,
-//! never connected to directly.
+//! never connected to directly. The proxy of `run` shares the protocols, and has its own rules in [`Caller`].
 
 use std::io;
 use std::net::{Ipv4Addr, Ipv6Addr};
@@ -19,12 +19,16 @@ use tracing::{debug, warn};
 use super::front::{Listen, Report, accept, carry, program_of};
 use super::{Client, Error, Tunnel, forward, pac};
 use crate::os;
+use crate::run::Caller;
 
 /// Time limit for receiving a request.
 pub(super) const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
 
 const SOCKS5: u8 = 5;
 const NO_AUTHENTICATION: u8 = 0;
+const PASSWORD: u8 = 2;
+/// Version of the exchange for [`PASSWORD`].
+const PASSWORD_VERSION: u8 = 1;
 const NO_METHOD: u8 = 0xff;
 const COMMAND_CONNECT: u8 = 1;
 
@@ -58,7 +62,7 @@ pub(crate) async fn serve_all(
         tokio::spawn(async move {
             let (client, shutdown, report, open_path) = &*shared;
             if is_same_user(&stream).await {
-                serve(client, stream, shutdown, report).await;
+                serve(client, None, stream, shutdown, report).await;
             } else if !forward::serve_settings(client, stream, open_path.as_deref()).await {
                 ::metrics::counter!(metrics::FRONT_REFUSED, "reason" => "other_user").increment(1);
                 warn!("refused a connection from another user");
@@ -70,8 +74,10 @@ pub(crate) async fn serve_all(
     Ok(())
 }
 
-async fn serve(
+/// Serves one connection. `caller` is set for the proxy of `run`.
+pub(crate) async fn serve(
     client: &Client,
+    caller: Option<&Caller>,
     mut stream: TcpStream,
     shutdown: &CancellationToken,
     report: &(impl Fn(Report) + Sync),
@@ -81,17 +87,17 @@ async fn serve(
     match timeout(REQUEST_TIMEOUT, stream.peek(&mut first)).await {
         Ok(Ok(1)) if first[0] == SOCKS5 => {}
         Ok(Ok(1)) if first[0].is_ascii_uppercase() => {
-            return forward::serve(client, stream, program.as_deref(), shutdown, report).await;
+            return forward::serve(client, caller, stream, program.as_deref(), shutdown, report).await;
         }
         _ => return debug!("neither SOCKS5 nor HTTP"),
     }
-    let (host, port) = match timeout(REQUEST_TIMEOUT, read_socks(&mut stream)).await {
+    let (host, port) = match timeout(REQUEST_TIMEOUT, read_socks(&mut stream, caller)).await {
         Ok(Ok(target)) => target,
         Ok(Err(error)) => return debug!(%error, "malformed SOCKS5 request"),
         Err(_) => return debug!("timed out waiting for a SOCKS5 request"),
     };
     let target = format!("{host}:{port}");
-    match open(client, program.as_deref(), &host, port).await {
+    match open(client, caller, program.as_deref(), &host, port).await {
         Ok(tunnel) => {
             if stream.write_all(&socks_reply(0)).await.is_ok() {
                 carry(client, stream, tunnel, target, report).await;
@@ -107,7 +113,16 @@ async fn serve(
 }
 
 /// Opens a session if the host is private.
-pub(super) async fn open(client: &Client, program: Option<&str>, host: &str, port: u16) -> Result<Tunnel, Error> {
+pub(super) async fn open(
+    client: &Client,
+    caller: Option<&Caller>,
+    program: Option<&str>,
+    host: &str,
+    port: u16,
+) -> Result<Tunnel, Error> {
+    if let Some(caller) = caller {
+        return caller.open(program, host, port).await;
+    }
     let name = Host::parse(host).map_err(|_| Error::no_such_name(host))?;
     if client.is_private(&name).await? {
         client.open_for(program, host, port).await
@@ -140,19 +155,23 @@ fn code_of(error: &Error) -> u8 {
 }
 
 /// Reads a SOCKS5 request, and returns the requested host and port.
-async fn read_socks<S: AsyncRead + AsyncWrite + Unpin>(stream: &mut S) -> io::Result<(String, u16)> {
+async fn read_socks<S: AsyncRead + AsyncWrite + Unpin>(
+    stream: &mut S,
+    caller: Option<&Caller>,
+) -> io::Result<(String, u16)> {
     if stream.read_u8().await? != SOCKS5 {
         return Err(malformed("unsupported SOCKS version"));
     }
-    let count = stream.read_u8().await?;
-    let mut methods = vec![0; usize::from(count)];
-    stream.read_exact(&mut methods).await?;
-    if !methods.contains(&NO_AUTHENTICATION) {
+    let method = if caller.is_some() { PASSWORD } else { NO_AUTHENTICATION };
+    if !read_field(stream).await?.contains(&method) {
         stream.write_all(&[SOCKS5, NO_METHOD]).await?;
         return Err(malformed("no supported authentication method"));
     }
-    stream.write_all(&[SOCKS5, NO_AUTHENTICATION]).await?;
+    stream.write_all(&[SOCKS5, method]).await?;
     stream.flush().await?;
+    if let Some(caller) = caller {
+        check_password(stream, caller).await?;
+    }
 
     let mut head = [0; 4];
     stream.read_exact(&mut head).await?;
@@ -166,12 +185,7 @@ async fn read_socks<S: AsyncRead + AsyncWrite + Unpin>(stream: &mut S) -> io::Re
             stream.read_exact(&mut address).await?;
             Some(Ipv4Addr::from(address).to_string())
         }
-        3 => {
-            let len = stream.read_u8().await?;
-            let mut name = vec![0; usize::from(len)];
-            stream.read_exact(&mut name).await?;
-            String::from_utf8(name).ok().filter(|name| !name.is_empty())
-        }
+        3 => String::from_utf8(read_field(stream).await?).ok().filter(|name| !name.is_empty()),
         4 => {
             let mut address = [0; 16];
             stream.read_exact(&mut address).await?;
@@ -194,6 +208,22 @@ async fn read_socks<S: AsyncRead + AsyncWrite + Unpin>(stream: &mut S) -> io::Re
     Ok((host, port))
 }
 
+/// **Source** RFC 1929.
+async fn check_password<S: AsyncRead + AsyncWrite + Unpin>(stream: &mut S, caller: &Caller) -> io::Result<()> {
+    let version = stream.read_u8().await?;
+    let given = [read_field(stream).await?, read_field(stream).await?].join(&b':');
+    let is_right = version == PASSWORD_VERSION && caller.is_credential(&given);
+    stream.write_all(&[PASSWORD_VERSION, u8::from(!is_right)]).await?;
+    if is_right { Ok(()) } else { Err(malformed("wrong password")) }
+}
+
+/// Reads a length of one byte, and that many bytes.
+async fn read_field(stream: &mut (impl AsyncRead + Unpin)) -> io::Result<Vec<u8>> {
+    let mut field = vec![0; usize::from(stream.read_u8().await?)];
+    stream.read_exact(&mut field).await?;
+    Ok(field)
+}
+
 fn socks_reply(code: u8) -> Vec<u8> {
     vec![SOCKS5, code, 0, 1, 0, 0, 0, 0, 0, 0]
 }
@@ -213,7 +243,7 @@ mod tests {
         let (mut near, mut far) = duplex(64 * 1024);
         near.write_all(bytes).await.unwrap();
         near.shutdown().await.unwrap();
-        let outcome = timeout(Duration::from_secs(5), read_socks(&mut far)).await.unwrap();
+        let outcome = timeout(Duration::from_secs(5), read_socks(&mut far, None)).await.unwrap();
         drop(far);
         let mut sent = Vec::new();
         near.read_to_end(&mut sent).await.unwrap();

@@ -169,6 +169,19 @@ impl Own {
 
     /// Attaches in the background and serves other processes that use this state directory.
     pub(super) fn start(end: Arc<End>, shutdown: &CancellationToken) -> Arc<Self> {
+        let own = Self::start_bare(end, shutdown);
+        if matches!(own.end.spiffe.kind(), Kind::Client | Kind::Workload)
+            && let Some(socket) = Socket::bind(own.end.dir())
+        {
+            own.tasks.lock().push(tokio::spawn(local::serve(own.clone(), socket, own.running.clone())));
+        }
+        if own.end.spiffe.kind() == Kind::Client {
+            tokio::spawn(posture::report(Arc::downgrade(&own), own.running.clone()));
+        }
+        own
+    }
+
+    pub(super) fn start_bare(end: Arc<End>, shutdown: &CancellationToken) -> Arc<Self> {
         let running = shutdown.child_token();
         let (events, mut happened) = mpsc::channel(EVENTS_QUEUED);
         let (links, supervisor) = Links::start(end.clone(), TICKETS, Some(events), running.clone());
@@ -184,14 +197,6 @@ impl Own {
             tasks: Mutex::new(vec![supervisor]),
         });
         let is_gateway = own.end.spiffe.kind() == Kind::Gateway;
-        if matches!(own.end.spiffe.kind(), Kind::Client | Kind::Workload)
-            && let Some(socket) = Socket::bind(own.end.dir())
-        {
-            own.tasks.lock().push(tokio::spawn(local::serve(own.clone(), socket, own.running.clone())));
-        }
-        if own.end.spiffe.kind() == Kind::Client {
-            tokio::spawn(posture::report(Arc::downgrade(&own), own.running.clone()));
-        }
         let hearing = Arc::downgrade(&own);
         tokio::spawn(async move {
             while let Some((link, event)) = happened.recv().await {

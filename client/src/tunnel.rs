@@ -2,27 +2,52 @@
 
 use std::io;
 use std::pin::Pin;
-use std::task::{Context, Poll};
+use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
 use bytes::BytesMut;
 use selvedge_link::copy::Side;
 use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _, ReadBuf};
+use tokio::net::TcpStream;
 use tokio::time::timeout;
+use tokio_util::sync::CancellationToken;
 
 /// How long [`Tunnel::close`] waits for the application to close its side.
 const CLOSE_TIMEOUT: Duration = Duration::from_millis(500);
+/// What an application's machine takes even if the application does not read.
+const UNREAD_BYTES_MAX: usize = 32 << 10;
 
 /// The end-to-end byte stream of one session. If dropped before both directions have ended, it resets the session.
 pub struct Tunnel {
     /// Its only hop, or a stream that moves from hop to hop.
     bytes: Box<dyn Side + Send + Sync>,
+    /// 0 if it is direct.
     session: u128,
+    /// Cancelled once this side is closed, and a reset can no longer keep the application from reading everything.
+    sent: Option<CancellationToken>,
+    written_bytes: usize,
 }
 
 impl Tunnel {
     pub(super) fn new(bytes: impl Side + Send + Sync + 'static, session: u128) -> Self {
-        Self { bytes: Box::new(bytes), session }
+        Self { bytes: Box::new(bytes), session, sent: None, written_bytes: 0 }
+    }
+
+    /// An ordinary connection in the place of a session, for the targets of `run` that are not private.
+    pub(crate) fn direct(stream: TcpStream) -> Self {
+        // Fails only if the connection is gone, which its first read reports.
+        let _ = stream.set_nodelay(true);
+        Self::new(stream, 0)
+    }
+
+    /// Cancels `sent` when a shutdown has completed, unless the connector may still have bytes for a slow application.
+    pub(crate) fn telling(self, sent: CancellationToken) -> Self {
+        Self { sent: Some(sent), ..self }
+    }
+
+    /// Returns true if no broker knows about it.
+    pub(crate) fn is_direct(&self) -> bool {
+        self.session == 0
     }
 
     /// The session's ID.
@@ -44,6 +69,10 @@ impl Tunnel {
         // Otherwise, dropping it resets the session.
         let _ = timeout(CLOSE_TIMEOUT, closing).await;
     }
+
+    fn count(&mut self, written: io::Result<usize>) -> io::Result<usize> {
+        written.inspect(|bytes| self.written_bytes = self.written_bytes.saturating_add(*bytes)).map_err(Broken::wrap)
+    }
 }
 
 impl Side for Tunnel {
@@ -52,7 +81,7 @@ impl Side for Tunnel {
     }
 
     fn poll_drain(&mut self, cx: &mut Context<'_>, buffer: &mut BytesMut) -> Poll<io::Result<usize>> {
-        self.bytes.poll_drain(cx, buffer).map_err(Broken::wrap)
+        self.bytes.poll_drain(cx, buffer).map(|written| self.count(written))
     }
 }
 
@@ -64,7 +93,7 @@ impl AsyncRead for Tunnel {
 
 impl AsyncWrite for Tunnel {
     fn poll_write(mut self: Pin<&mut Self>, cx: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
-        Pin::new(&mut self.bytes).poll_write(cx, bytes).map_err(Broken::wrap)
+        Pin::new(&mut self.bytes).poll_write(cx, bytes).map(|written| self.count(written))
     }
 
     fn poll_flush(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
@@ -72,7 +101,11 @@ impl AsyncWrite for Tunnel {
     }
 
     fn poll_shutdown(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
-        Pin::new(&mut self.bytes).poll_shutdown(cx).map_err(Broken::wrap)
+        let result = ready!(Pin::new(&mut self.bytes).poll_shutdown(cx));
+        if let Some(sent) = self.sent.as_ref().filter(|_| self.is_direct() || self.written_bytes <= UNREAD_BYTES_MAX) {
+            sent.cancel();
+        }
+        Poll::Ready(result.map_err(Broken::wrap))
     }
 }
 

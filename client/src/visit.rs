@@ -95,6 +95,14 @@ impl Client {
         if own.links.usable().is_empty() { Err(own.detached()) } else { Ok(()) }
     }
 
+    /// Waits until the cluster has removed this portal's ephemeral identity.
+    pub async fn replaced(&self) {
+        match self.own() {
+            Ok(own) => own.end.replaced.cancelled().await,
+            Err(_) => std::future::pending().await,
+        }
+    }
+
     /// The ID in the end's certificate.
     pub fn id(&self) -> &str {
         self.0.spiffe.id()

@@ -528,5 +528,6 @@ fn spawn(
     tasks.spawn(housekeeping::find_moved(core.clone(), options.look_at));
     tasks.spawn(housekeeping::keep_log_short(core.clone()));
     tasks.spawn(housekeeping::forget(core.clone()));
+    tasks.spawn(housekeeping::remove_ended(core.clone()));
     tasks.spawn(membership::keep(core.clone()));
 }

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use openraft::async_runtime::WatchReceiver as _;
 
-use selvedge_domain::command::Forget;
+use selvedge_domain::command::{Forget, RemoveEnded};
 use selvedge_domain::{Asker, Body};
 use selvedge_proto::peer as wire;
 
@@ -131,6 +131,35 @@ pub(crate) async fn forget(core: Arc<Core>) {
         for rows in over.chunks(FORGET_ROWS) {
             if let Err(error) = core.propose(Asker::BROKER, Body::Forget(Forget { rows: rows.to_vec() }), None).await {
                 tracing::warn!(%error, "expired rows were not removed");
+                break;
+            }
+        }
+    }
+}
+
+/// Interval between checks for ephemeral identities that have ended.
+const ENDED_INTERVAL: Duration = Duration::from_secs(10);
+/// How many of those checks a leader leaves connectors to come back in: all brokers may have been down.
+const RETURN_CHECKS: u32 = 12;
+
+/// While this broker leads, proposes to remove ephemeral identities that have ended.
+pub(crate) async fn remove_ended(core: Arc<Core>) {
+    let mut checks = 0;
+    while core.pause(ENDED_INTERVAL).await.is_ok() {
+        checks = if core.leads() && core.lease.open() { checks + 1 } else { 0 };
+        if checks == 0 {
+            continue;
+        }
+        let (state, now_ms) = (core.published.state(), core.published.now_ms());
+        let find = move || {
+            let abandoned = if checks > RETURN_CHECKS { state.abandoned_connectors(now_ms) } else { Vec::new() };
+            [state.ended_identities(now_ms), abandoned].concat()
+        };
+        let Ok(ended) = core.blocking.call(find).await else { return };
+        for ids in ended.chunks(FORGET_ROWS) {
+            let body = Body::RemoveEnded(RemoveEnded { ids: ids.to_vec() });
+            if let Err(error) = core.propose(Asker::BROKER, body, None).await {
+                tracing::warn!(%error, "ephemeral identities that have ended were not removed");
                 break;
             }
         }

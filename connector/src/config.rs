@@ -3,9 +3,11 @@ use std::net::{IpAddr, SocketAddr};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+use ipnet::IpNet;
 use selvedge_link::allow::Allow;
 use selvedge_link::dial::Via;
 use selvedge_link::dns::upstream;
+use selvedge_link::join;
 use selvedge_link::service::config;
 use selvedge_proto::proxy_protocol::Version;
 use selvedge_types::name::Host;
@@ -24,6 +26,9 @@ pub const PARKED_HOPS_MAX: usize = 4;
 pub struct Config {
     /// The state directory that `enrol` created.
     pub state: PathBuf,
+    /// How to join by a rule when it starts, instead of being enrolled.
+    #[serde(default)]
+    pub join: Option<join::Settings>,
     /// Name to show in logs; defaults to the name given at enrolment.
     #[serde(default)]
     pub name: String,
@@ -33,6 +38,12 @@ pub struct Config {
     /// Addresses of names that this machine's resolver cannot resolve.
     #[serde(default)]
     pub hosts: BTreeMap<String, IpAddr>,
+    /// Names below each of these domains are looked up below the other one.
+    #[serde(default)]
+    pub domains: BTreeMap<String, String>,
+    /// Networks that may read `/metrics`, besides this machine.
+    #[serde(default)]
+    pub metrics_from: Vec<String>,
     /// Name servers to ask for SRV, TXT and PTR records, as `ADDRESS` or `ADDRESS:PORT`; defaults to this machine's.
     #[serde(default)]
     pub name_servers: Vec<String>,
@@ -90,7 +101,11 @@ fn drain_ms() -> u64 {
 #[derive(Clone, Debug)]
 pub struct Valid {
     pub(super) state: PathBuf,
+    pub(super) join: Option<join::Settings>,
     pub(super) name: String,
+    /// The longest first, each with a leading dot.
+    domains: Vec<(String, String)>,
+    pub(super) metrics_from: Vec<IpNet>,
     pub(super) allow: Allow,
     pub(super) hosts: BTreeMap<Host, IpAddr>,
     pub(super) name_servers: Vec<SocketAddr>,
@@ -123,7 +138,17 @@ impl Config {
         let check_ms = within("check_ms", usize::try_from(self.check_ms).unwrap_or(usize::MAX), 100, 600_000)?;
         let targets =
             |lines| Allow::parse(lines).map_err(|reason| Error::Config(format!("`proxy_protocol`: {reason}")));
+        let domain = |text: &str| match Host::parse(text) {
+            Ok(Host::Name(domain)) => Ok(format!(".{domain}")),
+            _ => Err(Error::Config(format!("`domains`: `{text}` is not a valid domain"))),
+        };
+        let domains = self.domains.iter().map(|(asked, real)| Ok((domain(asked)?, domain(real)?)));
+        let mut domains = domains.collect::<Result<Vec<_>, Error>>()?;
+        domains.sort_by_key(|(asked, _)| std::cmp::Reverse(asked.len()));
         Ok(Valid {
+            domains,
+            join: config::join(self.join).map_err(Error::Config)?,
+            metrics_from: config::networks("metrics_from", &self.metrics_from).map_err(Error::Config)?,
             proxy_protocol: [
                 (Version::One, targets(&self.proxy_protocol.v1)?),
                 (Version::Two, targets(&self.proxy_protocol.v2)?),
@@ -141,6 +166,14 @@ impl Config {
             health: self.health,
             via: self.via,
         })
+    }
+}
+
+impl Valid {
+    /// The name to ask the resolver for. One that `domains` has changed is absolute, so that no search domain is tried.
+    pub(super) fn real_name(&self, name: &str) -> String {
+        let changed = |(asked, real): &(String, String)| Some(format!("{}{real}.", name.strip_suffix(asked)?));
+        self.domains.iter().find_map(changed).unwrap_or_else(|| name.to_owned())
     }
 }
 
@@ -175,6 +208,13 @@ mod tests {
         let config = valid(text).unwrap();
         assert!(config.hosts.contains_key(&Host::parse("crm.internal").unwrap()));
         assert_eq!(config.hold, Some(Duration::from_secs(3)));
+    }
+
+    #[test]
+    fn a_name_is_looked_up_below_the_domain_that_the_longest_match_stands_for() {
+        let config = valid("state = '/x'\n[domains]\n'K.test' = 'svc.cluster.local'\n'eu.k.test' = 'eu'").unwrap();
+        let real = ["web.shop.k.test", "web.eu.k.test", "k.test", "ok.test"].map(|name| config.real_name(name));
+        assert_eq!(real, ["web.shop.svc.cluster.local.", "web.eu.", "k.test", "ok.test"]);
     }
 
     #[test]

@@ -32,6 +32,10 @@ const TARGETS_MAX: usize = 10_000;
 const ACCESSED_FOR: Duration = Duration::from_secs(30 * 60);
 /// Longest time between two reports.
 const REPORT_INTERVAL: Duration = Duration::from_secs(10);
+/// The same at a broker with many streams, in rests of a stream.
+const REPORT_RESTS: u32 = 6;
+/// A smaller change of the load waits for the next report.
+const LOAD_STEP_PERMILLE: u32 = 10;
 /// Shortest time between two reports: changes in quick succession are reported together.
 const REPORT_GAP: Duration = Duration::from_millis(100);
 
@@ -269,9 +273,9 @@ async fn check(role: &Role, (host, port): &Key) -> Found {
     }
 }
 
-fn report(role: &Role, reported: &mut BTreeMap<u64, (control::Health, Instant)>) {
+fn report(role: &Role, reported: &mut BTreeMap<u64, (control::Health, Instant, CancellationToken)>) {
     let links = role.links.all();
-    reported.retain(|node, _| links.iter().any(|link| link.broker.node == *node));
+    reported.retain(|_, (.., closed)| !closed.is_cancelled());
     for link in links {
         let node = link.broker.node;
         let report = control::Health {
@@ -280,16 +284,16 @@ fn report(role: &Role, reported: &mut BTreeMap<u64, (control::Health, Instant)>)
             draining: role.drain.is_cancelled(),
             ..role.health.report(node)
         };
-        let is_due = reported.get(&node).is_none_or(|(last, at)| {
-            at.elapsed() >= REPORT_INTERVAL
+        let is_due = reported.get(&node).is_none_or(|(last, at, _)| {
+            at.elapsed() >= REPORT_INTERVAL.max(link.rest() * REPORT_RESTS)
                 || last.down != report.down
                 || last.not_allowed != report.not_allowed
                 || last.draining != report.draining
-                || last.parked != report.parked
+                || last.load_permille.abs_diff(report.load_permille) >= LOAD_STEP_PERMILLE
                 || last.rtts.len() != report.rtts.len()
         });
         if is_due && link.try_send(from_end::Message::Health(report.clone())).is_ok() {
-            reported.insert(node, (report, Instant::now()));
+            reported.insert(node, (report, Instant::now(), link.closing()));
         }
     }
 }

@@ -276,7 +276,7 @@ async fn hops(
         carrier.set_gate(Gate::Closed);
         drop((hop, fence));
         held.now.lock().is_paused = true;
-        let (_counted, paused_ms) = (Paused::count(), clock::boot_ms());
+        let (_counted, paused_ms) = ((Paused::count(), role.end.paused.enter()), clock::boot_ms());
         next = tokio::select! {
             Some(arrival) = arrivals.recv() => arrival,
             () = held.passed(|it| Some(it.hold_ms), || paused_ms) => return SessionCode::HoldOver,

@@ -23,6 +23,7 @@ use std::time::Duration;
 use arc_swap::ArcSwap;
 use parking_lot::Mutex;
 use selvedge_link::end::End;
+use selvedge_link::enrol::{self, EnrolKind};
 use selvedge_link::service::{self, Service};
 use selvedge_link::stream::{Event, Link};
 use selvedge_link::streams::Links;
@@ -69,6 +70,12 @@ pub enum Error {
     /// The state directory belongs to something other than a connector.
     #[error("`{0}` is not a connector's state directory")]
     NotAConnector(String),
+    /// It cannot join by its rule.
+    #[error(transparent)]
+    Join(#[from] enrol::Error),
+    /// Its ephemeral identity has ended.
+    #[error(transparent)]
+    Replaced(#[from] service::Replaced),
     /// TLS setup failed.
     #[error(transparent)]
     Tls(#[from] tls::Error),
@@ -76,9 +83,15 @@ pub enum Error {
 
 /// Runs a connector until its signals end it.
 ///
-/// **Errors**: only for problems found before it starts; after that it retries indefinitely.
+/// **Errors**: only for problems found before it starts; after that it retries indefinitely, unless its ephemeral
+/// identity has ended.
 pub async fn run(service: Service) -> Result<(), Error> {
     let config = Config::load(&service.file)?.validate()?;
+    let (join, dir) = (config.join.clone(), config.state.clone());
+    service::while_joined(join.as_ref(), EnrolKind::Connector, &dir, &service.signals, serve(&service, config)).await
+}
+
+async fn serve(service: &Service, config: Valid) -> Result<(), Error> {
     let end = End::open(&config.state, config.via.clone())?;
     if end.spiffe.kind() != Kind::Connector {
         return Err(Error::NotAConnector(config.state.display().to_string()));
@@ -95,7 +108,7 @@ pub async fn run(service: Service) -> Result<(), Error> {
     tokio::select! {
         () = role.serve(inbox) => {}
         () = async {
-            service.run(&role, health).await;
+            role.end.replaced.run_until_cancelled(service.run(&role, health)).await;
             role.cut_all().await;
         } => {}
     }
@@ -103,7 +116,7 @@ pub async fn run(service: Service) -> Result<(), Error> {
     // Both tasks end on `over`.
     let _ = tokio::join!(checks, supervisor);
     info!("connector stopped");
-    Ok(())
+    if role.end.replaced.is_cancelled() { Err(service::Replaced.into()) } else { Ok(()) }
 }
 
 /// Lets `Cut` end a session and wait until it is closed.
@@ -223,13 +236,14 @@ impl Role {
         if let Some(address) = self.config.load().hosts.get(host) {
             return Ok(vec![SocketAddr::new(*address, port)]);
         }
-        match host {
-            Host::Address(address) => Ok(vec![SocketAddr::new(*address, port)]),
-            Host::Name(name) => match timeout(RESOLVE_TIMEOUT, lookup_host((name.as_str(), port))).await {
-                Ok(Ok(addresses)) => Ok(addresses.collect()),
-                Ok(Err(_)) => Err(SessionCode::AppUnreachable),
-                Err(_) => Err(SessionCode::AppTimeout),
-            },
+        let name = match host {
+            Host::Address(address) => return Ok(vec![SocketAddr::new(*address, port)]),
+            Host::Name(name) => self.config.load().real_name(name),
+        };
+        match timeout(RESOLVE_TIMEOUT, lookup_host((name, port))).await {
+            Ok(Ok(addresses)) => Ok(addresses.collect()),
+            Ok(Err(_)) => Err(SessionCode::AppUnreachable),
+            Err(_) => Err(SessionCode::AppTimeout),
         }
     }
 

@@ -28,6 +28,7 @@ pub(super) async fn answer(role: Arc<Role>, link: Arc<Link>, query: Query) {
 /// Whether a name has an address. `busy` says that the name servers have failed, or have not answered.
 async fn existence(role: &Role, name: &str) -> QueryAnswer {
     let is_listed = Host::parse(name).is_ok_and(|host| role.config.load().hosts.contains_key(&host));
+    let name = role.config.load().real_name(name);
     let found = async { if is_listed { Ok(()) } else { lookup_host((name, 0)).await.map(drop) } };
     // The standard library has only the text of `EAI_AGAIN`, which differs between glibc and musl.
     let is_temporary = |error: String| error.contains("Temporary failure") || error.contains("Try again");

@@ -13,6 +13,10 @@ use super::{Config, Role};
 impl service::Role for Role {
     const NAME: &str = "connector";
 
+    fn shows_metrics_to(&self, address: std::net::IpAddr) -> bool {
+        self.config.load().metrics_from.iter().any(|network| network.contains(&address))
+    }
+
     fn trouble(&self) -> Option<String> {
         self.links.trouble()
     }
@@ -22,6 +26,7 @@ impl service::Role for Role {
         let old = self.config.load_full();
         let mut fixed = NeedsRestart::default();
         fixed.keep("state", &mut new.state, &old.state);
+        fixed.keep("join", &mut new.join, &old.join);
         fixed.keep("health", &mut new.health, &old.health);
         fixed.keep("via", &mut new.via, &old.via);
         fixed.keep("parked_hops", &mut new.parked_hops, &old.parked_hops);

@@ -27,7 +27,7 @@ pub struct Envelope {
     /// What happened.
     #[prost(
         oneof = "Event",
-        tags = "16, 17, 18, 19, 20, 21, 22, 23, 24, 25, 26, 27, 28, 29, 30, 31, 32, 33, 34, 35, 36, 37, 38, 39, 40, 41, 42, 43, 44, 45, 46, 47, 48, 49, 50, 51, 52, 53, 54, 55, 56, 57, 58, 59, 60, 61"
+        tags = "16, 17, 18, 19, 20, 21, 22, 23, 24, 25, 26, 27, 28, 29, 30, 31, 32, 33, 34, 35, 36, 37, 38, 39, 40, 41, 42, 43, 44, 45, 46, 47, 48, 49, 50, 51, 52, 53, 54, 55, 56, 57, 58, 59, 60, 61, 62, 63"
     )]
     pub event: Option<Event>,
 }
@@ -180,6 +180,12 @@ pub enum Event {
     /// A token for a web application.
     #[prost(message, tag = "61")]
     PortalTokenPut(rows::PortalToken),
+    /// A join rule.
+    #[prost(message, tag = "62")]
+    JoinRulePut(rows::JoinRule),
+    /// An identity that has joined by a rule.
+    #[prost(message, tag = "63")]
+    EphemeralPut(rows::Ephemeral),
 }
 
 /// An object was deleted.
@@ -301,6 +307,8 @@ impl Event {
             Self::AccountPut(_) => "account.put",
             Self::WebCertificatePut(_) => "web_certificate.put",
             Self::PortalTokenPut(_) => "portal_token.put",
+            Self::JoinRulePut(_) => "join_rule.put",
+            Self::EphemeralPut(_) => "ephemeral.put",
         }
     }
 }

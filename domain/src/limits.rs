@@ -1,7 +1,7 @@
 //! Limits that `decide` enforces. Those on how much an installation may hold are in the state, where an owner can
 //! change them. The others are part of the rules: a change to any of them requires `RaiseMinVersion`.
 
-pub use selvedge_types::limits::{ADDRESSES, LEASE_MS_MAX, NAME_CHARS_MAX};
+pub use selvedge_types::limits::{ADDRESSES, LEASE_MS_MAX, NAME_CHARS_MAX, PUBLISHED_MAX};
 
 use serde::{Deserialize, Serialize};
 
@@ -64,6 +64,18 @@ impl Limit {
     }
 }
 
+/// Bytes of one join rule, with its keys.
+pub const JOIN_RULE_BYTES_MAX: usize = 32 * 1024;
+/// How long an ephemeral identity lasts without a fresh token, unless its rule says otherwise.
+pub const JOIN_LIFE_S_DEFAULT: u32 = 3_600;
+/// The shortest life that a rule can give it.
+pub const JOIN_LIFE_S_MIN: u32 = 10;
+/// The longest.
+pub const JOIN_LIFE_S_MAX: u32 = 86_400;
+/// Identities that have joined by one rule.
+pub const EPHEMERALS_MAX: usize = 10_000;
+/// How long a connector of an ephemeral key is kept while it is offline.
+pub const EPHEMERAL_OFFLINE_MS: u64 = 3_600_000;
 /// Bytes of one Cedar policy.
 pub const POLICY_BYTES_MAX: usize = 32 * 1024;
 /// Expected verdicts in one policy.

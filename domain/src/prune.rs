@@ -2,12 +2,17 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use crate::spec::{Key, Kind};
+use crate::spec::{Key, Kind, Object};
 
 /// Kinds that are pruned even if a transaction contains none of them. Do not add later kinds: files written before a
 /// kind existed are not meant to delete its objects.
 const ALWAYS: [Kind; 7] =
     [Kind::Region, Kind::Zone, Kind::ConnectorGroup, Kind::SegmentGroup, Kind::Segment, Kind::Policy, Kind::Receiver];
+
+/// The keys of the objects that pruning can delete.
+pub fn keys(objects: &[Object]) -> Vec<Key> {
+    objects.iter().filter(|object| !object.is_published()).map(Object::key).collect()
+}
 
 /// Existing objects that are not among those given.
 pub fn missing(there: &[Key], given: &[Key]) -> Vec<Key> {

@@ -242,6 +242,12 @@ impl SegmentIndex {
             .collect()
     }
 
+    /// Every segment that has a host, and the segment groups of those.
+    pub fn having(&self, host: &Host) -> BTreeSet<Id> {
+        let entries = self.levels(host).into_iter().flat_map(|(_, level)| level).map(|at| &self.segments[*at]);
+        entries.flat_map(|entry| entry.groups.iter().copied().chain([entry.id])).collect()
+    }
+
     /// Every segment that has the endpoint's host, most specific first, and whether it matched.
     pub fn considered(&self, endpoint: &Endpoint) -> Vec<Considered> {
         self.walk(endpoint)

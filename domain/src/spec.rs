@@ -4,6 +4,7 @@
 //! unchanged, so field numbers are permanent.
 
 mod directory;
+mod join_rule;
 mod portal;
 mod posture;
 mod receiver;
@@ -19,6 +20,7 @@ use utoipa::ToSchema;
 use crate::name::Pattern;
 
 pub use directory::{Codes, Directory, Enrolling, LOGIN_LIFE_S_DEFAULT, UserAttribute};
+pub use join_rule::{JoinRule, Publishing};
 pub use portal::{IdentityHeaders, OpenPath, PortalGroup, WebApplication};
 pub use posture::{Accepted, CLIENT, Posture, RequiredCertificate, RequiredFile};
 pub use receiver::{Filter, Format, Framing, Hec, HecKind, Lss, Protocol, Receiver, Sasl, SecretText};
@@ -74,6 +76,10 @@ pub enum Object {
     /// A web application.
     #[prost(message, boxed, tag = "15")]
     WebApplication(Box<WebApplication>),
+    /// A join rule.
+    // 16 and 17 are the other fields of `ApplyPut`.
+    #[prost(message, boxed, tag = "18")]
+    JoinRule(Box<JoinRule>),
 }
 
 impl Object {
@@ -106,8 +112,14 @@ impl Object {
             Self::Software(o) => (Kind::Software, &o.name),
             Self::PortalGroup(o) => (Kind::PortalGroup, &o.name),
             Self::WebApplication(o) => (Kind::WebApplication, &o.name),
+            Self::JoinRule(o) => (Kind::JoinRule, &o.name),
         };
         Key { kind, name: name.clone() }
+    }
+
+    /// Returns true for a segment that a join rule publishes. `apply` and pruning leave it alone.
+    pub fn is_published(&self) -> bool {
+        matches!(self, Self::Segment(segment) if !segment.published_by.is_empty())
     }
 
     /// Converts host names to ASCII, as used in DNS. Invalid names are left unchanged, and rejected later.
@@ -121,6 +133,7 @@ impl Object {
             Self::Zone(zone) => fold(&mut zone.name),
             Self::Segment(segment) => segment.hosts.iter_mut().for_each(fold),
             Self::Directory(directory) => directory.domains.iter_mut().for_each(fold),
+            Self::JoinRule(rule) => rule.publish.iter_mut().for_each(|publish| fold(&mut publish.domain)),
             Self::PortalGroup(group) => fold(&mut group.hostname),
             Self::WebApplication(application) => {
                 [&mut application.hostname, &mut application.host].into_iter().for_each(fold)
@@ -166,6 +179,8 @@ pub enum Kind {
     PortalGroup = 14,
     /// A web application.
     WebApplication = 15,
+    /// A join rule.
+    JoinRule = 16,
 }
 
 /// Identifies an object.
@@ -311,6 +326,10 @@ pub struct Segment {
     #[serde(default, skip_serializing_if = "is_default")]
     #[prost(string, repeated, tag = "16")]
     pub preferred_regions: Vec<String>,
+    /// Set by brokers: the name of the join rule that publishes it. `apply` skips such a segment.
+    #[serde(default, skip_serializing_if = "is_default")]
+    #[prost(string, tag = "17")]
+    pub published_by: String,
 }
 
 /// When connectors check that the applications of a segment respond. An application that is not checked counts as

@@ -165,6 +165,7 @@ pub fn key(kind: EnrolKind, target: &str, uses_max: u32) -> Body {
         secret_sha256: vec![7; 32],
         uses_max,
         life_ms: 60_000,
+        ephemeral: false,
     })
 }
 

@@ -183,9 +183,19 @@ fn change(record: &Value) -> String {
         };
         format!("{} {} {}{fields}", of("kind"), of("name"), of("change"))
     };
+    let joined = record["changes"].as_array().into_iter().flatten().find(|it| it["new"]["claims"]["sub"].is_string());
+    if let Some(joined) = joined.filter(|_| text("action") == "join") {
+        let (who, name) = (cell(joined["new"]["claims"].get("sub")), cell(joined.get("name")));
+        return format!("{who} ({name}) joined by rule {actor}");
+    }
+    if text("action") == "join" && !text("reason").is_empty() {
+        let who = if text("target").is_empty() { "a token" } else { text("target") };
+        return format!("rule {actor} refused {who}{outcome} ({})", cell(record.get("reason")));
+    }
     let changes: Vec<String> = record["changes"].as_array().into_iter().flatten().map(one).collect();
     let what = if changes.is_empty() { text("target").to_owned() } else { changes.join("; ") };
-    format!("{actor} {} {what}{outcome}", text("action")).replace("  ", " ")
+    let reason = if text("reason").is_empty() { String::new() } else { format!(" ({})", cell(record.get("reason"))) };
+    format!("{actor} {} {what}{outcome}{reason}", text("action")).replace("  ", " ")
 }
 
 /// Formats a number of bytes.
@@ -227,6 +237,11 @@ mod tests {
         let change = json!({ "kind": "admin.change", "actor_name": "okta", "action": "user.disable", "target": "user/1-2",
             "outcome": "done", "changes": [{ "kind": "user", "name": "ann", "change": "changed", "new": { "active": false } }] });
         assert_eq!(say(&change), "okta user.disable user ann changed (active)");
+        let mut join = json!({ "kind": "admin.change", "actor_name": "ci", "action": "join", "outcome": "done",
+            "changes": [{ "name": "runner", "new": { "claims": { "sub": "repo:acme/shop" } } }] });
+        assert_eq!(say(&join), "repo:acme/shop (runner) joined by rule ci");
+        (join["changes"], join["outcome"], join["reason"]) = (json!([]), "expired".into(), "5 s ago".into());
+        assert_eq!(say(&join), "rule ci refused a token: expired (5 s ago)");
         assert_eq!(say(&json!({ "kind": "novel", "a": 1 })), "novel {\"a\":1}");
     }
 }

@@ -26,10 +26,12 @@ use tokio::sync::{Notify, watch};
 use tokio::time::timeout;
 use tokio_rustls::TlsConnector;
 use tokio_rustls::client::TlsStream;
+use tokio_util::sync::CancellationToken;
 use tracing::{info, warn};
 
 use crate::clock::SignedClock;
 use crate::dial::{self, Via};
+use crate::join::Joined;
 use crate::state::{Lock, SignedBrokers, Store};
 use crate::stream::Error;
 use crate::ways::Ways;
@@ -87,6 +89,16 @@ pub struct End {
     pub reported: watch::Sender<bool>,
     /// The time by which certificates are judged.
     pub clock: SignedClock,
+    /// Cancelled if the cluster has removed this ephemeral machine: only a new start can use its next identity.
+    pub replaced: CancellationToken,
+    /// Counts the sessions that wait for any broker, and so keep all streams from resting. It never opens.
+    pub paused: Arc<Fence>,
+    /// Notified when a broker does not know this end.
+    pub(crate) unknown: Notify,
+    /// Notified when a stream stops resting.
+    pub(crate) woken: Notify,
+    /// Set if it has joined by a rule.
+    pub(crate) joined: Option<Joined>,
     store: Store,
     instance: [u8; 16],
     grants: ArcSwap<Vec<Vec<u8>>>,
@@ -116,6 +128,11 @@ impl End {
         clock.hear(brokers.time_ms);
         let grants: Vec<_> = state.grants.iter().filter_map(|grant| STANDARD.decode(grant).ok()).collect();
         Ok(Arc::new(Self {
+            joined: Joined::load(dir, &state),
+            replaced: CancellationToken::new(),
+            paused: Arc::default(),
+            woken: Notify::new(),
+            unknown: Notify::new(),
             anchors: Arc::new(state.anchors),
             identity: ArcSwap::from_pointee(identity),
             spiffe: state.spiffe,
@@ -190,6 +207,7 @@ impl End {
                 feature::STAYS_ATTACHED,
                 feature::KEEPS_DIRECT,
                 feature::WEB_APPLICATIONS_3,
+                feature::RESTS,
             ]
             .map(str::to_owned)
             .into(),
@@ -295,7 +313,11 @@ impl End {
             self.grants.store(Arc::new(grants));
             self.save(|state| state.grants = texts);
         }
-        identity.save(&state::identity_path(self.store.dir()))?;
+        match identity.save(&state::identity_path(self.store.dir())) {
+            // Its certificates last minutes, and its next start needs only the key, which stays the same.
+            Err(error) if self.joined.is_some() => warn!(%error, "cannot save the renewed certificate"),
+            saved => saved?,
+        }
         self.identity.store(Arc::new(identity));
         info!("certificate renewed");
         Ok(())
@@ -307,7 +329,7 @@ impl End {
     }
 
     /// The web listeners: the one used for enrolment, then those of all known brokers.
-    fn webs(&self) -> Vec<String> {
+    pub(crate) fn webs(&self) -> Vec<String> {
         let first = self.store.with(|state| state.web.clone());
         let brokers = self.brokers.load();
         let others = brokers.brokers.iter().map(|broker| &broker.web).filter(|web| !web.is_empty() && **web != first);
@@ -399,6 +421,8 @@ pub struct Fence {
     ended: AtomicBool,
     sessions: AtomicUsize,
     extended: Notify,
+    /// Notified when a session or a request begins to depend on the broker.
+    pub(crate) needed: Notify,
 }
 
 impl Fence {
@@ -448,6 +472,9 @@ impl Fence {
     /// Counts a session until the returned guard is dropped.
     pub fn enter(self: &Arc<Self>) -> Fenced {
         self.sessions.fetch_add(1, Ordering::AcqRel);
+        self.needed.notify_waiters();
+        // For a stream that is not waiting just now.
+        self.needed.notify_one();
         Fenced(self.clone())
     }
 }

@@ -39,6 +39,12 @@ pub enum Error {
     /// The text is not an enrolment secret.
     #[error("not an enrolment secret: {0}")]
     Secret(&'static str),
+    /// The settings for joining by a rule cannot work, or there is no token.
+    #[error("{0}")]
+    Join(String),
+    /// Whatever issues tokens has failed; trying again may help.
+    #[error("cannot get a token from {0}")]
+    TokenService(String),
     /// The directory holds another enrolment.
     #[error("`{dir}` holds the {kind} `{name}`, which is still valid: choose another `--state`, or revoke it first")]
     AlreadyEnrolled {
@@ -216,7 +222,8 @@ pub struct Options {
     pub state_dir: PathBuf,
 }
 
-/// Enrols an end and stores the result. Repeated with the same secret, it returns what is already stored. With a new
+/// Enrols an end and stores the result. Repeated with the same secret, it returns what is already stored, except for a
+/// connector that the cluster has removed. With a new
 /// secret, a person logs in again and replaces whoever was logged in there; any other enrolment replaces only one that is
 /// no longer valid.
 ///
@@ -227,7 +234,12 @@ pub async fn enrol(options: Options) -> Result<State, Error> {
     let secret_sha256 = hex::encode(identity::sha256(secret.text().as_bytes()));
     prepare_dir(&state_dir)?;
     let _lock = match State::load(&state_dir) {
-        Ok(state) if state.secret_sha256 == secret_sha256 && state.kind == kind.as_str() => return Ok(state),
+        Ok(state) if state.secret_sha256 == secret_sha256 && state.kind == kind.as_str() => {
+            if kind != EnrolKind::Connector || !was_removed(&state, &state_dir).await {
+                return Ok(state);
+            }
+            Some(Lock::take(&state_dir)?)
+        }
         Ok(state) => {
             // A process still running with the old identity would overwrite the new one.
             let lock = Lock::take(&state_dir)?;
@@ -265,9 +277,7 @@ pub struct Settled {
 /// Verifies and stores the answer to an enrolment.
 pub fn settle(answer: Answer, key_pem: &str, settled: Settled, state_dir: &Path) -> Result<State, Error> {
     let Settled { web, pin, kind, name, secret_sha256 } = settled;
-    let chain = verify(&answer, pin, kind.identity())?;
-    let key = PrivateKeyDer::from_pem_slice(key_pem.as_bytes()).map_err(|_| tls::Error::Pem("no private key"))?;
-    let identity = Identity::new(chain, key)?;
+    let identity = identity_in(&answer, pin, kind, key_pem)?;
     // If interrupted between the two files, the enrolment starts over instead of mixing old and new.
     State::forget(state_dir)?;
     identity.save(&identity_path(state_dir))?;
@@ -290,6 +300,20 @@ pub fn settle(answer: Answer, key_pem: &str, settled: Settled, state_dir: &Path)
     // If this fails, all that remains is a second copy of the stored key.
     let _ = fs::remove_file(state_dir.join(PENDING_FILE));
     Ok(state)
+}
+
+/// Verifies an answer, and combines its certificate with the key.
+pub(crate) fn identity_in(answer: &Answer, pin: Pin, kind: EnrolKind, key_pem: &str) -> Result<Identity, Error> {
+    let chain = verify(answer, pin, kind.identity())?;
+    let key = PrivateKeyDer::from_pem_slice(key_pem.as_bytes()).map_err(|_| tls::Error::Pem("no private key"))?;
+    Ok(Identity::new(chain, key)?)
+}
+
+/// Returns true if the cluster says that it no longer has the identity in a directory.
+async fn was_removed(state: &State, dir: &Path) -> bool {
+    let Ok(identity) = Identity::load(&identity_path(dir)) else { return false };
+    let answer = brokers(&state.web, &state.anchors, &identity, &SignedClock::default()).await;
+    matches!(answer, Err(Error::Refused { code, .. }) if code == "unknown_id")
 }
 
 /// Returns false if the identity enrolled in a directory is known to be expired, revoked or unreadable.

@@ -92,7 +92,7 @@ impl Server {
 }
 
 /// TLS that trusts the certification authorities of this machine.
-fn trusted() -> Result<ClientConfig, Error> {
+pub(crate) fn trusted() -> Result<ClientConfig, Error> {
     let mut roots = RootCertStore::empty();
     roots.add_parsable_certificates(rustls_native_certs::load_native_certs().certs);
     let config = ClientConfig::builder_with_provider(tls::provider().clone()).with_safe_default_protocol_versions();

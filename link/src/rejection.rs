@@ -15,6 +15,8 @@ pub enum Rejection {
     Superseded,
     /// Held since the cluster was restored from a backup.
     Held,
+    /// Removed from the cluster's state while it was attached.
+    Removed,
     /// Not in the cluster's state.
     Unknown,
 }
@@ -28,6 +30,7 @@ impl Rejection {
             "disabled" => Some(Self::Disabled),
             "superseded" => Some(Self::Superseded),
             "restored" => Some(Self::Held),
+            "removed" => Some(Self::Removed),
             "unknown_id" | "unknown_certificate" => Some(Self::Unknown),
             _ => None,
         }
@@ -44,6 +47,7 @@ impl Rejection {
             Self::Held => {
                 format!("this {kind} is on hold since the cluster was restored: an administrator must release it")
             }
+            Self::Removed => format!("the cluster has removed this {kind}: its join rule or its token may have ended"),
             Self::Unknown => format!("the cluster does not know this {kind}: enrol it again"),
         }
     }

@@ -1,7 +1,7 @@
 //! One control stream to one broker.
 //!
-//! Invariants: nothing else is sent before both sides have sent `Hello`; a stream that has been silent for
-//! [`SILENCE_MAX`] is dropped; requests that are pending when a stream ends are cancelled.
+//! Invariants: nothing else is sent before both sides have sent `Hello`; a stream whose broker has fallen
+//! silent is dropped; requests that are pending when a stream ends are cancelled.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::io;
@@ -24,14 +24,14 @@ use selvedge_proto::control::{
 use selvedge_proto::frame::SessionCode;
 use selvedge_proto::hello::Ticket;
 use selvedge_proto::identity::Kind;
-use selvedge_proto::liveness::SILENCE_MAX;
+use selvedge_proto::liveness::REST_MAX;
 use selvedge_proto::outbound::Connected;
 use selvedge_proto::{identity, tls};
 use selvedge_types::limits::LEASE_MS_MAX;
 use serde::{Deserialize, Serialize};
 use tokio::net::TcpStream;
 use tokio::sync::{Notify, mpsc, oneshot};
-use tokio::time::{MissedTickBehavior, interval, timeout};
+use tokio::time::{sleep, timeout};
 use tokio_rustls::client::TlsStream;
 use tokio_stream::wrappers::ReceiverStream;
 use tokio_util::sync::CancellationToken;
@@ -40,6 +40,7 @@ use tonic::transport::{Channel, Endpoint};
 use tracing::{info, warn};
 
 use crate::end::{End, Fence, PROTOCOL, Told};
+use crate::pulse::{Beat, Pulse};
 use crate::rejection::Rejection;
 use crate::roaming::Route;
 use crate::{clock, trust};
@@ -224,11 +225,14 @@ pub struct Link {
     /// When it was started, on this machine's boot clock.
     pub started_ms: i64,
     pub(crate) route: Route,
+    /// Its broker is silent, but not given up yet.
+    pub(crate) is_in_doubt: AtomicBool,
     is_lease_ending: AtomicBool,
     outbox: mpsc::Sender<FromEnd>,
     closed: CancellationToken,
     draining: AtomicBool,
     rtt_us: AtomicU64,
+    rest_ms: AtomicU32,
     tickets: Mutex<VecDeque<Ticket>>,
     tickets_came: Notify,
     tickets_wanted: usize,
@@ -280,12 +284,14 @@ impl Link {
             is_replaced: AtomicBool::new(false),
             started_ms: clock::boot_ms().checked_signed_diff(hello.uptime_ms).unwrap_or(i64::MIN),
             route,
+            is_in_doubt: AtomicBool::new(false),
             is_lease_ending: AtomicBool::new(false),
             broker,
             outbox,
             closed: CancellationToken::new(),
             draining: AtomicBool::new(false),
             rtt_us: AtomicU64::new(micros(rtt)),
+            rest_ms: AtomicU32::new(0),
             tickets: Mutex::new(VecDeque::new()),
             tickets_came: Notify::new(),
             tickets_wanted,
@@ -319,25 +325,26 @@ impl Link {
         inbound: &mut Inbound,
         events: Option<&Events>,
     ) -> Result<(), Error> {
-        let mut tick = interval(TICK);
-        tick.set_missed_tick_behavior(MissedTickBehavior::Delay);
-        let mut heard = Instant::now();
-        let mut pings: VecDeque<(u64, Instant)> = VecDeque::new();
+        let mut tick = std::pin::pin!(sleep(Duration::ZERO));
+        let is_connector = end.spiffe.kind() == Kind::Connector;
+        let mut pulse = Pulse::new(Instant::now());
         let mut lease_asks: VecDeque<(u64, u64)> = VecDeque::new();
-        let mut nonce = 0;
         let mut told_trouble = String::new();
         loop {
             let message = tokio::select! {
                 () = self.closed.cancelled() => return Ok(()),
-                _ = tick.tick() => {
-                    if heard.elapsed() > SILENCE_MAX {
-                        return Err(Error::Silent);
+                () = self.needed(end), if !self.rest().is_zero() => {
+                    pulse.wake(Instant::now());
+                    let soon = tick.deadline().min((Instant::now() + TICK).into());
+                    tick.as_mut().reset(soon);
+                    if !is_connector {
+                        end.woken.notify_one();
                     }
-                    nonce += 1;
-                    if pings.len() < 8 {
-                        pings.push_back((nonce, Instant::now()));
-                    }
-                    self.send_if_room(from_end::Message::Ping(Ping { nonce }))?;
+                    continue;
+                }
+                () = &mut tick => {
+                    let now = Instant::now();
+                    tick.as_mut().reset((now + TICK).into());
                     let text = end.trouble.lock().clone();
                     if text != told_trouble && self.try_send(from_end::Message::Trouble(Trouble { text: text.clone() })).is_ok() {
                         told_trouble = text;
@@ -345,6 +352,24 @@ impl Link {
                     // A broker without tickets to give does not answer: ask again.
                     self.tickets_asked.store(0, Ordering::Release);
                     self.ask_for_tickets();
+                    let lacks_tickets = !is_connector && self.tickets_wanted > 0 && self.tickets.lock().is_empty();
+                    let may_rest = self.is_resting() && !lacks_tickets && end.paused.sessions() == 0;
+                    let rest = if may_rest { self.rest() } else { Duration::ZERO };
+                    let lease_left = Duration::from_millis(self.fence.until_ms().saturating_sub(clock::boot_ms()));
+                    let nonce = match pulse.tick(now, rest, (is_connector && self.fence.sessions() > 0).then_some(lease_left)) {
+                        Beat::Rest(left) => {
+                            tick.as_mut().reset((now + left).into());
+                            continue;
+                        }
+                        Beat::Ping(nonce) => nonce,
+                        // A broker with many streams may only be overloaded, and new handshakes would keep it so.
+                        Beat::Silent(silence) if silence < self.rest() => {
+                            self.is_in_doubt.store(true, Ordering::Relaxed);
+                            continue;
+                        }
+                        Beat::Silent(_) => return Err(Error::Silent),
+                    };
+                    self.send_if_room(from_end::Message::Ping(Ping { nonce, ..Ping::default() }))?;
                     if self.fence.sessions() > 0 {
                         lease_asks.truncate(LEASE_ASKS_MAX);
                         lease_asks.push_front((nonce, clock::boot_ms()));
@@ -354,15 +379,24 @@ impl Link {
                 }
                 message = inbound.messages.message() => message?.ok_or(Error::Closed)?,
             };
-            heard = Instant::now();
+            pulse.hear(Instant::now());
+            self.is_in_doubt.store(false, Ordering::Relaxed);
             let Some(message) = message.message else { continue };
             match message {
-                from_broker::Message::Ping(Ping { nonce }) => self.try_send(from_end::Message::Pong(Pong { nonce }))?,
-                from_broker::Message::Pong(Pong { nonce }) => {
-                    if let Some(at) = pings.iter().position(|(sent, _)| *sent == nonce) {
-                        self.measured(pings[at].1.elapsed());
-                        pings.drain(..=at);
+                from_broker::Message::Ping(Ping { nonce, rest_ms, rtt_us }) => {
+                    if self.rest_ms.swap(rest_ms, Ordering::Relaxed) > 0 && rest_ms == 0 {
+                        tick.as_mut().reset(Instant::now().into());
+                        end.woken.notify_one();
                     }
+                    if rtt_us > 0 && self.is_resting() {
+                        self.measured(Duration::from_micros(rtt_us.into()));
+                    }
+                    if nonce != 0 || rest_ms == 0 {
+                        self.try_send(from_end::Message::Pong(Pong { nonce }))?;
+                    }
+                }
+                from_broker::Message::Pong(Pong { nonce }) => {
+                    pulse.pong(Instant::now(), nonce).into_iter().for_each(|rtt| self.measured(rtt));
                 }
                 from_broker::Message::LeaseLeft(left) => {
                     self.is_lease_ending.store(left.is_ending, Ordering::Relaxed);
@@ -373,6 +407,14 @@ impl Link {
                 }
                 other => self.take(end, other, events).await?,
             }
+        }
+    }
+
+    /// Returns when a request or a session begins to depend on this broker, or a paused session on any.
+    async fn needed(&self, end: &End) {
+        tokio::select! {
+            () = self.fence.needed.notified() => {}
+            () = end.paused.needed.notified() => {}
         }
     }
 
@@ -443,6 +485,7 @@ impl Link {
                 }
                 info!(broker = self.broker.name, reason = away.reason, "the broker asks this end to use another one");
                 self.leave();
+                end.woken.notify_one();
             }
             Message::Upgrade(upgrade) => {
                 return Err(Error::Upgrade { min: upgrade.protocol_min, max: upgrade.protocol_max });
@@ -501,6 +544,7 @@ impl Link {
             }
             pending.insert(request, sender);
         }
+        self.fence.needed.notify_one();
         self.try_send(question(request)).inspect_err(|_| {
             if let Some(pending) = self.pending.lock().as_mut() {
                 pending.remove(&request);
@@ -516,6 +560,7 @@ impl Link {
             if let Some(ticket) = self.take_ticket() {
                 return Ok(ticket);
             }
+            self.fence.needed.notify_one();
             tokio::select! {
                 () = self.closed.cancelled() => return Err(Error::Closed),
                 () = came => {}
@@ -597,6 +642,16 @@ impl Link {
         self.pending.lock().iter().flat_map(BTreeMap::values).any(|waiting| !waiting.is_closed())
     }
 
+    /// How long the broker lets this stream rest, which says how many others it has; zero if those are few.
+    pub fn rest(&self) -> Duration {
+        Duration::from_millis(self.rest_ms.load(Ordering::Relaxed).into()).min(REST_MAX)
+    }
+
+    /// Returns true if it may rest, and nobody waits for news from its broker.
+    pub(crate) fn is_resting(&self) -> bool {
+        !self.rest().is_zero() && !self.is_lease_ending() && !self.has_pending()
+    }
+
     /// The smoothed round-trip time.
     pub fn rtt_us(&self) -> u64 {
         self.rtt_us.load(Ordering::Relaxed)
@@ -604,7 +659,10 @@ impl Link {
 
     fn measured(&self, sample: Duration) {
         let old = self.rtt_us();
-        self.rtt_us.store((old * 7 + micros(sample)) / 8, Ordering::Relaxed);
+        let smoothed = (old * 7 + micros(sample)) / 8;
+        // At a broker with many streams, samples are rare, and a slow one more often means a queue than a distance.
+        self.rtt_us
+            .store(if self.rest().is_zero() { smoothed } else { smoothed.min(micros(sample)) }, Ordering::Relaxed);
     }
 
     fn answer(&self, request: u64, answer: Answer) {

@@ -12,6 +12,7 @@ use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
 use selvedge_proto::control::Broker;
+use selvedge_proto::identity::Kind;
 use selvedge_proto::liveness;
 use selvedge_types::Backoff;
 use serde::{Deserialize, Serialize};
@@ -19,22 +20,27 @@ use tokio::sync::{Notify, watch};
 use tokio::task::JoinSet;
 use tokio::time::{sleep_until, timeout};
 use tokio_util::sync::CancellationToken;
+use tokio_util::task::AbortOnDropHandle;
 use tracing::{debug, info, warn};
 
 use crate::clock::boot_ms;
 use crate::contact::Contact;
 use crate::end::End;
-use crate::metrics;
 use crate::rejection::Rejection;
 use crate::roaming::Wakes;
 pub use crate::stream::Error;
 use crate::stream::{Events, Link};
+use crate::{join, metrics};
 
 /// Number of control streams that an end maintains.
 pub(crate) const STREAMS: usize = 2;
 
 /// How often brokers without a stream are measured.
 const PROBE_INTERVAL: Duration = Duration::from_secs(10);
+/// The same among many ends, in rests of a stream: a handshake costs a broker as much as dozens of pings.
+const PROBE_RESTS: u32 = 60;
+/// Among many ends, streams are replaced by nearer ones only once they have been measured for this many rests.
+const SETTLE_RESTS: u32 = 12;
 /// How long the second stream waits for measurements of slower brokers.
 const PROBE_GRACE: Duration = Duration::from_secs(1);
 /// Maximum number of concurrent probes.
@@ -60,6 +66,12 @@ const PATIENT: Backoff = Backoff::new(Duration::from_secs(1), Duration::from_sec
 /// another machine with the same identity comes back.
 const STEADY: Duration = Duration::from_secs(300);
 const WAKE: Duration = Duration::from_millis(300);
+/// The same while all streams rest.
+const WAKE_AT_REST: Duration = Duration::from_secs(30);
+/// The same if sessions should follow the machine to another network.
+const WAKE_WITH_SESSIONS: Duration = Duration::from_secs(1);
+/// Among many ends, a lost spare stream is replaced within this many rests.
+const PATIENT_RESTS: u32 = 8;
 
 /// Status of one attached broker, as shown to users.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -120,10 +132,10 @@ impl Links {
         (links, task)
     }
 
-    /// The streams that new sessions may use, nearest first.
+    /// The streams that new sessions may use, nearest first, and silent ones last.
     pub fn usable(&self) -> Vec<Arc<Link>> {
         let mut links: Vec<_> = self.attached.lock().iter().filter(|link| link.is_usable()).cloned().collect();
-        links.sort_by_key(|link| link.rtt_us());
+        links.sort_by_cached_key(|link| (link.is_in_doubt.load(std::sync::atomic::Ordering::Relaxed), link.rtt_us()));
         links
     }
 
@@ -163,6 +175,7 @@ impl Links {
             if let Some(link) = pick(self.usable()) {
                 return link;
             }
+            self.wake.notify_one();
             if changed.changed().await.is_err() {
                 // Unreachable: `self` holds the sender.
                 std::future::pending::<()>().await;
@@ -215,10 +228,10 @@ impl Links {
 
     /// Returns true if brokers say that this end has lost its standing, and with that its sessions.
     pub fn is_expelled(&self) -> bool {
-        use Rejection::{Disabled, Held, Revoked, Superseded};
+        use Rejection::{Disabled, Held, Removed, Revoked, Superseded};
         let is_rejected = matches!(
             *self.last_error.lock(),
-            Some(Error::Rejected { why: Revoked | Disabled | Superseded | Held, .. })
+            Some(Error::Rejected { why: Revoked | Disabled | Superseded | Held | Removed, .. })
         );
         is_rejected && self.usable().is_empty()
     }
@@ -238,10 +251,20 @@ impl Links {
 
     /// Keeps a rejection until it is resolved: that one broker is down as well explains less.
     fn failed(&self, error: Error) {
-        let mut last = self.last_error.lock();
-        if !matches!(*last, Some(Error::Rejected { .. })) || matches!(error, Error::Rejected { .. }) {
-            *last = Some(error);
+        let why = |error: &Error| if let Error::Rejected { why, .. } = error { Some(*why) } else { None };
+        if matches!(why(&error), Some(Rejection::Unknown | Rejection::Removed)) {
+            self.end.unknown.notify_one();
         }
+        let mut last = self.last_error.lock();
+        match (last.as_ref().and_then(why), why(&error)) {
+            (Some(_), None) | (Some(Rejection::Removed), Some(Rejection::Unknown)) => {}
+            _ => *last = Some(error),
+        }
+    }
+
+    /// Returns true if somebody waits for another stream. A connector cannot know.
+    fn is_wanting(&self) -> bool {
+        self.changed.receiver_count() > 0 || self.end.spiffe.kind() == Kind::Connector
     }
 
     fn add(&self, link: &Arc<Link>) {
@@ -286,6 +309,8 @@ struct Known {
     roaming: Option<Duration>,
     /// Since when it is known not to answer.
     silent_since: Option<Instant>,
+    /// The rest that this end's streams were last allowed, which says how many other ends may be retrying too.
+    rest: Duration,
 }
 
 impl Default for Known {
@@ -302,6 +327,7 @@ impl Default for Known {
             new_address_ms: 0,
             roaming: None,
             silent_since: None,
+            rest: Duration::ZERO,
         }
     }
 }
@@ -311,8 +337,8 @@ impl Known {
         !self.attaching && self.retry_at.is_none_or(|at| at <= now)
     }
 
-    fn is_measured(&self, now: Instant) -> bool {
-        self.measured_at.is_some_and(|at| now.duration_since(at) < PROBE_INTERVAL)
+    fn is_measured(&self, now: Instant, rest: Duration) -> bool {
+        self.measured_at.is_some_and(|at| now.duration_since(at) < PROBE_INTERVAL.max(rest * PROBE_RESTS))
     }
 
     fn contact(&self, now: Instant) -> Contact {
@@ -335,7 +361,8 @@ impl Known {
             Error::Rejected { .. } => &mut self.rejections,
             _ => &mut self.failures,
         };
-        self.retry_at = Some(now + backoff.fail_with_jitter(rand::random()));
+        let spread = if lasted.is_none() { self.rest.mul_f64(rand::random()) / 2 } else { Duration::ZERO };
+        self.retry_at = Some(now + backoff.fail_with_jitter(rand::random()) + spread);
     }
 }
 
@@ -355,6 +382,12 @@ struct Supervisor {
     lost: Option<(Instant, Backoff)>,
     clocks: Wakes,
     woke_ms: u64,
+    /// Until then, an end among many others makes do with the streams that it has.
+    patient_until: Instant,
+    /// When a stream was last opened.
+    opened: Instant,
+    /// How many streams were usable at the last step.
+    usable: usize,
 }
 
 impl Supervisor {
@@ -369,12 +402,17 @@ impl Supervisor {
             lost: None,
             clocks: Wakes::new(),
             woke_ms: 0,
+            patient_until: now,
+            opened: now,
+            usable: 0,
         }
     }
 
     async fn run(mut self) {
         let links = self.links.clone();
         let mut renewal = tokio::task::JoinSet::new();
+        let keep = |joined| AbortOnDropHandle::new(tokio::spawn(join::keep(links.end.clone(), joined)));
+        let _keeper = links.end.joined.clone().map(keep);
         loop {
             self.step();
             if renewal.is_empty() && Instant::now() >= self.renew_at && renewal_is_possible(&links) {
@@ -390,13 +428,17 @@ impl Supervisor {
                     }
                 });
             }
+            let wake = self.pause();
             tokio::select! {
+                // The end of a stream also wakes this task, and has to be seen first.
+                biased;
                 () = links.shutdown.cancelled() => break,
-                () = links.wake.notified() => {}
-                () = links.end.brokers_changed() => {}
                 Some(done) = self.tasks.join_next() => if let Ok(done) = done { self.finish(done) },
+                () = links.wake.notified() => {}
+                () = links.end.woken.notified(), if wake > WAKE => {}
+                () = links.end.brokers_changed() => {}
                 Some(_) = renewal.join_next() => {}
-                () = sleep_until((Instant::now() + WAKE).into()) => {}
+                () = sleep_until((Instant::now() + wake).into()) => {}
             }
         }
         for link in links.all() {
@@ -405,6 +447,23 @@ impl Supervisor {
         let ended = async { while self.tasks.join_next().await.is_some() {} };
         // A stream that does not end in time is dropped with its task.
         let _ = timeout(Duration::from_secs(1), ended).await;
+    }
+
+    /// How long the next step can wait, unless something happens.
+    fn pause(&self) -> Duration {
+        let links = &self.links;
+        let in_use: Vec<u64> =
+            self.known.keys().copied().filter(|node| links.end.fence(*node).sessions() > 0).collect();
+        let is_resting = !self.rest().is_zero() && links.all().iter().all(|link| link.is_resting());
+        let has_enough =
+            links.usable().len() >= STREAMS || (Instant::now() < self.patient_until && !links.is_wanting());
+        if !is_resting || !has_enough || in_use.iter().any(|node| links.to(*node).is_none()) {
+            WAKE
+        } else if in_use.is_empty() || links.end.spiffe.kind() == Kind::Connector {
+            WAKE_AT_REST
+        } else {
+            WAKE_WITH_SESSIONS
+        }
     }
 
     /// Returns true if it is time to ask the web listeners for the list of brokers.
@@ -436,6 +495,9 @@ impl Supervisor {
             link.close();
             self.links.end.end_fence(link.broker.node);
         }
+        if let Some(rest) = attached.iter().map(|link| link.rest()).max() {
+            self.known.values_mut().for_each(|known| known.rest = rest);
+        }
         self.follow_machine(&attached);
         self.publish_contacts(&attached, &list.brokers, now);
         let is_demanded = |node: u64| demanded.iter().any(|broker| broker.node == node);
@@ -454,6 +516,18 @@ impl Supervisor {
             }
         }
 
+        // When a broker fails, drains or returns, its thousands of ends must not all make a handshake at once.
+        if std::mem::replace(&mut self.usable, attached.iter().filter(usable).count()) > self.usable {
+            self.be_patient(now);
+        }
+        let has_spare = attached.iter().filter(usable).any(|link| !link.rest().is_zero() && !link.is_lease_ending());
+        if has_spare && now < self.patient_until && !self.links.is_wanting() {
+            return;
+        }
+        // An agent has no sessions that a nearer broker would speed up.
+        if self.links.end.spiffe.kind() == Kind::Agent && attached.iter().filter(usable).count() >= STREAMS {
+            return;
+        }
         self.probe(&candidates, &attached, now);
 
         let attaching = candidates.iter().filter(|broker| self.is_attaching(broker.node)).count();
@@ -486,11 +560,14 @@ impl Supervisor {
             if mine.len() > STREAMS
                 && let Some(worst) = mine.pop()
                 && worst.fence.sessions() == 0
+                // The next session through that broker would need it again.
+                && (links.end.spiffe.kind() != Kind::Connector || now >= self.opened + worst.rest() * PROBE_RESTS)
                 && !worst.has_pending()
             {
                 debug!(broker = worst.broker.name, "replaced by a nearer broker");
                 worst.close();
             } else if let Some((rtt, broker)) = free.first()
+                && now.duration_since(self.opened) >= self.rest() * SETTLE_RESTS
                 && let Some(rival_us) = (mine.last().filter(|_| mine.len() == STREAMS).map(|worst| worst.rtt_us()))
                     .or(attached.iter().filter(usable).map(|link| link.rtt_us()).min())
                 && is_much_better(*rtt, Duration::from_micros(rival_us))
@@ -499,6 +576,11 @@ impl Supervisor {
                 self.spawn_attach((*broker).clone());
             }
         }
+    }
+
+    /// The longest rest that a usable stream is allowed.
+    fn rest(&self) -> Duration {
+        self.links.usable().iter().map(|link| link.rest()).max().unwrap_or_default()
     }
 
     /// Closes the streams that a change of network, or a sleep, has left dead without a word.
@@ -517,6 +599,7 @@ impl Supervisor {
                 known.roaming = Some(Duration::from_micros(link.rtt_us()));
                 info!(broker = link.broker.name, has_slept, "this machine may be on another network; attaching again");
                 link.close();
+                self.known.values_mut().for_each(|known| known.measured_at = None);
             }
         }
     }
@@ -558,11 +641,11 @@ impl Supervisor {
 
     fn probe(&mut self, candidates: &[&Broker], attached: &[Arc<Link>], now: Instant) {
         let under_way = self.known.values().filter(|known| known.probing).count();
-        let mut free = PROBES_MAX.saturating_sub(under_way);
+        let (mut free, rest) = (PROBES_MAX.saturating_sub(under_way), self.rest());
         for broker in candidates {
             let known = self.known.entry(broker.node).or_default();
             let has_stream = attached.iter().any(|link| link.broker.node == broker.node);
-            if free == 0 || has_stream || known.probing || known.is_measured(now) || !known.may_try(now) {
+            if free == 0 || has_stream || known.probing || known.is_measured(now, rest) || !known.may_try(now) {
                 continue;
             }
             free -= 1;
@@ -576,6 +659,7 @@ impl Supervisor {
     }
 
     fn spawn_attach(&mut self, broker: Broker) {
+        self.opened = Instant::now();
         let links = self.links.clone();
         self.tasks.spawn(async move {
             let node = broker.node;
@@ -595,6 +679,9 @@ impl Supervisor {
 
     fn finish(&mut self, done: Done) {
         let now = Instant::now();
+        if matches!(done, Done::Probed(_, Err(_))) && self.usable >= STREAMS {
+            self.be_patient(now);
+        }
         match done {
             Done::Probed(node, Ok(rtt)) => {
                 let known = self.known.entry(node).or_default();
@@ -629,6 +716,10 @@ impl Supervisor {
         }
     }
 
+    fn be_patient(&mut self, now: Instant) {
+        self.patient_until = now + (self.rest() * PATIENT_RESTS).mul_f64(rand::random());
+    }
+
     fn is_attaching(&self, node: u64) -> bool {
         let attached = self.links.to(node).is_some();
         self.known.get(&node).is_some_and(|known| known.attaching) && !attached
@@ -642,7 +733,7 @@ impl Supervisor {
 /// Renewal needs a control stream. Without one, a web listener renews certificates that have expired, which no broker's
 /// edge accepts.
 fn renewal_is_possible(links: &Links) -> bool {
-    !links.usable().is_empty() || links.end.has_expired()
+    links.end.joined.is_none() && (!links.usable().is_empty() || links.end.has_expired())
 }
 
 /// Renews the certificate after a third of its lifetime, then reopens all streams, one after the other.
@@ -666,8 +757,6 @@ fn is_much_better(new: Duration, old: Duration) -> bool {
 
 #[cfg(test)]
 mod tests {
-    use selvedge_proto::identity::Kind;
-
     use super::*;
 
     #[test]

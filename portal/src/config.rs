@@ -1,12 +1,13 @@
 //! The configuration file of a portal.
 
-use std::net::{IpAddr, SocketAddr};
+use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use ipnet::IpNet;
 use selvedge_acme::Settings as Acme;
 use selvedge_link::dial::Via;
+use selvedge_link::join;
 use selvedge_link::service::config;
 use selvedge_types::name::Host;
 use serde::Deserialize;
@@ -21,6 +22,9 @@ const CONNECTIONS_MAX: usize = 100_000;
 #[serde(deny_unknown_fields)]
 struct File {
     state: PathBuf,
+    join: Option<join::Settings>,
+    #[serde(default)]
+    metrics_from: Vec<String>,
     listen: Option<SocketAddr>,
     listen_http: Option<SocketAddr>,
     health: Option<SocketAddr>,
@@ -49,6 +53,8 @@ pub(super) struct CertificateFiles {
 #[derive(Clone, Debug)]
 pub struct Config {
     pub(super) state: PathBuf,
+    pub(super) join: Option<join::Settings>,
+    pub(super) metrics_from: Vec<IpNet>,
     pub(super) listen: SocketAddr,
     /// Off by default: port 80 may belong to another portal, a web server, or the program that renews certificates.
     pub(super) listen_http: Option<SocketAddr>,
@@ -114,12 +120,10 @@ impl Config {
                 return Err(format!("`listen_http` and `{name}` are both `{address}`"));
             }
         }
-        let network = |text: &String| {
-            let parsed = text.parse().or_else(|_| text.parse::<IpAddr>().map(IpNet::from));
-            parsed.map_err(|_| format!("`proxy_protocol_from`: `{text}` is not a network such as `10.0.0.0/8`"))
-        };
         Ok(Self {
-            proxy_protocol_from: file.proxy_protocol_from.iter().map(network).collect::<Result<_, _>>()?,
+            proxy_protocol_from: config::networks("proxy_protocol_from", &file.proxy_protocol_from)?,
+            metrics_from: config::networks("metrics_from", &file.metrics_from)?,
+            join: config::join(file.join)?,
             listen,
             listen_http: file.listen_http,
             health,

@@ -84,6 +84,12 @@ type Response = hyper::Response<Body>;
 /// Why a portal cannot run.
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
+    /// It cannot join by its rule.
+    #[error(transparent)]
+    Join(#[from] selvedge_link::enrol::Error),
+    /// Its ephemeral identity has ended.
+    #[error(transparent)]
+    Replaced(#[from] service::Replaced),
     /// The configuration is invalid.
     #[error("configuration: {0}")]
     Config(String),
@@ -138,6 +144,11 @@ pub fn check(config: &Config) -> Result<(), Error> {
 /// **Errors**: only for problems found before it starts; after that it retries indefinitely.
 pub async fn run(service: Service) -> Result<(), Error> {
     let config = Config::load(&service.file)?;
+    let (join, dir) = (config.join.clone(), config.state.clone());
+    service::while_joined(join.as_ref(), EnrolKind::Portal, &dir, &service.signals, serve(&service, config)).await
+}
+
+async fn serve(service: &Service, config: Config) -> Result<(), Error> {
     let certificates = Arc::new(Certificates::load(&config).map_err(Error::Config)?);
     let trust = Trust::load(&config).map_err(Error::Config)?;
     let address = config.listen;
@@ -179,6 +190,7 @@ pub async fn run(service: Service) -> Result<(), Error> {
     let outcome = tokio::select! {
         outcome = portal.follow() => outcome,
         () = portal.visitors.tidy() => Ok(()),
+        () = portal.client.replaced() => Err(service::Replaced.into()),
         () = service.run(&portal, health) => Ok(()),
     };
     tasks.shutdown().await;

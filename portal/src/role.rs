@@ -16,6 +16,10 @@ impl Role for Portal {
     const NAME: &str = "portal";
     const LIMITS: Limits = PORTAL_LIMITS;
 
+    fn shows_metrics_to(&self, address: std::net::IpAddr) -> bool {
+        self.config.load().metrics_from.iter().any(|network| network.contains(&address))
+    }
+
     fn trouble(&self) -> Option<String> {
         let waiting = || match self.ready_site() {
             None => Some("waiting for the settings".to_owned()),
@@ -35,6 +39,7 @@ impl Role for Portal {
         }
         let mut fixed = NeedsRestart::default();
         fixed.keep("state", &mut new.state, &old.state);
+        fixed.keep("join", &mut new.join, &old.join);
         fixed.keep("listen", &mut new.listen, &old.listen);
         fixed.keep("listen_http", &mut new.listen_http, &old.listen_http);
         fixed.keep("health", &mut new.health, &old.health);

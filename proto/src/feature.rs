@@ -13,3 +13,5 @@ pub const KEEPS_DIRECT: &str = "keeps-direct";
 /// A portal knows the fields of web applications from version 3 of the rules. Others are not told of applications that rely
 /// on pins or on `withheld_headers`.
 pub const WEB_APPLICATIONS_3: &str = "web-applications-3";
+/// An end understands `Ping.rest_ms`.
+pub const RESTS: &str = "rests";

@@ -16,6 +16,7 @@ pub mod http_client;
 pub mod https;
 pub mod identity;
 pub mod incoming;
+pub mod join;
 pub mod jwks;
 pub mod liveness;
 pub mod os;

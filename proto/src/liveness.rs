@@ -7,8 +7,10 @@ use std::time::Duration;
 
 pub use crate::os::{is_unreachable, quiet_for};
 
-/// A control stream that receives nothing for this long is in trouble: both of its sides ping.
+/// A control stream that receives nothing for this long is in trouble: both of its sides ping, unless it rests.
 pub const SILENCE_MAX: Duration = Duration::from_secs(3);
 /// How long the other side then has to show that it is alive. Together they stay below the ten seconds within which a
 /// session on a dead path is reset.
 pub const GRACE: Duration = Duration::from_millis(4_500);
+/// Longest time between two pings on an idle control stream. Some load balancers close connections after 30 s of silence.
+pub const REST_MAX: Duration = Duration::from_secs(25);

@@ -6,3 +6,5 @@ pub const NAME_CHARS_MAX: usize = 128;
 pub const ADDRESSES: u32 = 65_000;
 /// Longest freshness lease, in milliseconds.
 pub const LEASE_MS_MAX: u64 = 120_000;
+/// Services that one join rule publishes.
+pub const PUBLISHED_MAX: usize = 1_000;

@@ -86,6 +86,10 @@ impl Query {
             return false;
         }
         let body = String::from_utf8_lossy(record.body());
+        // Much cheaper than parsing, and kinds need no escapes.
+        if self.kind.as_ref().is_some_and(|kind| !kind.split('*').all(|part| body.contains(part))) {
+            return false;
+        }
         let Ok(body) = serde_json::from_str::<Value>(&body) else { return false };
         let kind = body["kind"].as_str().unwrap_or_default();
         let is_kind = match &self.kind {
@@ -118,7 +122,8 @@ impl Query {
                 && wanted.iter().all(|word| block.may_have(word))
         };
         each_block(journal, may_match, |records| {
-            found.records.extend(records.into_iter().rev().filter(|record| self.matches(record)));
+            let room = (self.limit - found.records.len()).saturating_add(1);
+            found.records.extend(records.into_iter().rev().filter(|record| self.matches(record)).take(room));
             found.more = found.records.len() > self.limit || begun.elapsed() > TIME_MAX;
             if found.more { ControlFlow::Break(()) } else { ControlFlow::Continue(()) }
         })?;
@@ -167,11 +172,7 @@ pub fn index_all(journal: &Journal) -> Result<(), selvedge_storage::Error> {
 fn index(journal: &Journal, stream: StreamId, segment: u64) -> Result<Index, selvedge_storage::Error> {
     let root = journal.root();
     let is_written = stream == journal.stream() && journal.segment_behind(stream, segment)?.is_none();
-    if is_written {
-        Index::build(root, stream, segment, words)
-    } else {
-        Index::of(&dir(root), root, stream, segment, words)
-    }
+    if is_written { journal.open_index(segment, words) } else { Index::of(&dir(root), root, stream, segment, words) }
 }
 
 fn dir(root: &Path) -> PathBuf {

@@ -83,7 +83,7 @@ fn routes() -> Vec<Route> {
 /// The pages that are kept up to date while they are open.
 fn live_pages() -> Vec<Route> {
     vec![
-        route("/console", get(overview::page)),
+        route("/console", get(overview::page).layer(axum::Extension(overview::Shared::default()))),
         route("/console/applications", get(applications::page)),
         route("/console/audit", get(audit::page)),
         route("/console/cluster", get(cluster::page)),

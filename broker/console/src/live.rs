@@ -12,6 +12,7 @@ use axum::http::{HeaderMap, HeaderValue, Request, StatusCode, header};
 use axum::response::sse::{Event, KeepAlive, Sse};
 use axum::response::{IntoResponse as _, Response};
 use axum::{Extension, Router};
+use selvedge_broker_core::background;
 use selvedge_broker_web::{Context, LivePages, Source};
 use selvedge_domain::Permission;
 use serde::Deserialize;
@@ -56,12 +57,25 @@ pub(super) async fn follow(
         cookies: headers.get_all(header::COOKIE).iter().cloned().collect(),
         page: asked.page,
         shown: None,
+        refresh: Refresh { opened: Instant::now() },
         pause: PAUSE_MIN,
         is_over: false,
         _place: place,
     };
     let events = futures::stream::unfold(viewer, Viewer::next);
     Sse::new(events).keep_alive(KeepAlive::default()).into_response()
+}
+
+/// Marks a request that brings an open page up to date.
+#[derive(Clone, Copy)]
+pub(super) struct Refresh {
+    /// The page has shown at least what was known then.
+    pub opened: Instant,
+}
+
+/// How long to wait before repeating something that took this long.
+pub(super) fn pause_after(took: Duration) -> Duration {
+    (took * PAUSE_FACTOR).clamp(PAUSE_MIN, PAUSE_MAX)
 }
 
 /// An event that has nothing to carry. Browsers ignore one without data.
@@ -84,6 +98,7 @@ struct Viewer {
     cookies: Vec<HeaderValue>,
     page: String,
     shown: Option<String>,
+    refresh: Refresh,
     pause: Duration,
     is_over: bool,
     _place: OwnedSemaphorePermit,
@@ -95,7 +110,7 @@ impl Viewer {
             tokio::time::sleep(self.pause).await;
             let begun = Instant::now();
             let page = self.render().await;
-            self.pause = (begun.elapsed() * PAUSE_FACTOR).clamp(PAUSE_MIN, PAUSE_MAX);
+            self.pause = pause_after(begun.elapsed());
             let event = match page {
                 Rendered::Page(page) if self.shown.as_ref() != Some(&page) => {
                     let event = Event::default().event("page").data(&page);
@@ -122,7 +137,10 @@ impl Viewer {
         let Ok(mut request) = Request::get(&self.page).body(Body::empty()) else { return Rendered::Refused };
         request.extensions_mut().insert(self.source);
         request.headers_mut().extend(self.cookies.iter().map(|cookie| (header::COOKIE, cookie.clone())));
-        let Ok(response) = self.pages.clone().oneshot(request).await;
+        request.extensions_mut().insert(self.refresh);
+        let Some(Ok(response)) = background::run(self.pages.clone().oneshot(request)).await else {
+            return Rendered::Failed;
+        };
         match response.status() {
             StatusCode::OK => {}
             StatusCode::TOO_MANY_REQUESTS => return Rendered::Failed,

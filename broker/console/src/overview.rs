@@ -2,20 +2,25 @@
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
+use std::time::Instant;
 
 use askama::Template;
+use axum::Extension;
 use axum::extract::State;
 use axum::http::StatusCode;
 use axum::response::{IntoResponse as _, Redirect, Response};
 use futures::future::join_all;
 use selvedge_broker_web::Context;
-use selvedge_broker_web::ask::Answers;
+use selvedge_broker_web::ask::{Answers, Refused};
 use selvedge_domain::Permission;
+use selvedge_domain::rows::Segment;
 use serde_json::Value;
+use tokio::sync::Mutex;
 
 use super::attention::{self, DAY_MS, Need};
 use super::frame::{Frame, When, count, link, list, number, sentence, show, text};
 use super::history::{Change, changes};
+use super::live::{Refresh, pause_after};
 use super::map::Map;
 use super::visitor::{RefusalPage as _, Visitor};
 
@@ -26,17 +31,43 @@ const CHANGES_SHOWN: usize = 5;
 
 #[derive(Template)]
 #[template(path = "console/overview.html")]
-struct Page {
+struct Page<'a> {
     frame: Frame,
-    needs: Vec<Need>,
+    needs: Vec<&'a Need>,
+    expiring: Vec<Expiring>,
+    common: &'a Common,
+}
+
+/// What is the same for everybody who may read.
+struct Common {
+    begun: Instant,
+    /// Open pages show it until then.
+    until: Instant,
+    troubles: Vec<Need>,
+    mistakes: Vec<Need>,
     /// Changes of the configuration, and what directories and administrators did besides.
     changes: Vec<Change>,
-    expiring: Vec<Expiring>,
     sessions: String,
     people: String,
     directories: Vec<Pushing>,
     receivers: String,
     map: Map,
+    /// Brokers that have not answered.
+    missing: Vec<String>,
+}
+
+/// Makes any number of open overviews cost as much as one.
+#[derive(Clone, Default)]
+pub(super) struct Shared(Arc<Mutex<Option<Arc<Common>>>>);
+
+impl Shared {
+    async fn common(&self, visitor: &Visitor, refresh: Refresh) -> Result<Arc<Common>, Refused> {
+        let mut kept = self.0.lock().await;
+        match kept.clone().filter(|common| refresh.opened <= common.begun && Instant::now() < common.until) {
+            Some(common) => Ok(common),
+            None => Ok(kept.insert(common(visitor).await?).clone()),
+        }
+    }
 }
 
 /// A secret that expires soon.
@@ -51,8 +82,39 @@ struct Pushing {
     last: Option<When>,
 }
 
-pub(super) async fn page(State(context): State<Arc<Context>>, visitor: Visitor) -> Response {
-    let now_ms = context.cluster.now_ms();
+pub(super) async fn page(
+    State(context): State<Arc<Context>>,
+    Extension(shared): Extension<Shared>,
+    refresh: Option<Extension<Refresh>>,
+    visitor: Visitor,
+) -> Result<Response, Response> {
+    // The first proves that this visitor may read what was asked on behalf of another.
+    let asked = tokio::try_join!(visitor.ask.own("/api/v1/directories"), visitor.ask.own("/api/v1/requests"));
+    let (_, requests) = asked.map_err(Refused::page)?;
+    if context.cluster.state().rows::<Segment>().all(|segment| segment.is_withdrawn()) {
+        return Ok(Redirect::to("/console/start").into_response());
+    }
+    let common = match refresh {
+        Some(Extension(refresh)) => shared.common(&visitor, refresh).await,
+        None => common(&visitor).await,
+    };
+    let (common, waiting) = (common.map_err(Refused::page)?, waiting(&requests));
+    let needs: Vec<&Need> = common.troubles.iter().chain(&waiting).chain(&common.mistakes).collect();
+    let title = match &needs[..] {
+        [] => "Everything works".to_owned(),
+        [one] => one.title.clone(),
+        several => format!("{} need attention", count(several.len(), "thing")),
+    };
+    let frame =
+        Frame::new(&visitor, "/console", title, "selvedge health; selvedge audit query --verdict denied --since 1d")
+            .without(common.missing.clone())
+            .live();
+    let expiring = expiring(&visitor, context.cluster.now_ms()).await;
+    Ok(show(StatusCode::OK, &Page { frame, needs, expiring, common: &common }))
+}
+
+async fn common(visitor: &Visitor) -> Result<Arc<Common>, Refused> {
+    let (begun, now_ms) = (Instant::now(), visitor.ask.context.cluster.now_ms());
     let ask = &visitor.ask;
     let since = |span_ms: u64| now_ms.saturating_sub(span_ms).to_string();
     let search =
@@ -61,7 +123,7 @@ pub(super) async fn page(State(context): State<Arc<Context>>, visitor: Visitor) 
     let failed = search(&[("verdict", "failed"), ("since_ms", &since(attention::HOUR_MS))]);
     let done = search(&[("kind", "admin.change"), ("since_ms", &since(DAY_MS))]);
     let revisions = format!("/api/v1/revisions?limit={CHANGES_SHOWN}");
-    let asked = tokio::try_join!(
+    let (health, sessions, denied, failed, done, receivers, revisions, directories) = tokio::try_join!(
         ask.all("/api/v1/health"),
         ask.all("/api/v1/sessions"),
         ask.all(&denied),
@@ -70,46 +132,24 @@ pub(super) async fn page(State(context): State<Arc<Context>>, visitor: Visitor) 
         ask.all("/api/v1/receivers"),
         ask.own(&revisions),
         ask.own("/api/v1/directories"),
-        ask.own("/api/v1/objects?kind=Segment"),
-        ask.own("/api/v1/requests"),
-    );
-    let (health, sessions, denied, failed, done, receivers, revisions, directories, segments, requests) = match asked {
-        Ok(answers) => answers,
-        Err(refused) => return refused.page(),
-    };
-    if list(&segments, "objects").next().is_none() {
-        return Redirect::to("/console/start").into_response();
-    }
-    let mut needs = attention::unreachable(&visitor, &failed, now_ms).await;
-    needs.extend(findings(&health));
-    needs.extend(waiting(&requests));
-    needs.extend(attention::mistakes(&visitor, &denied, now_ms).await);
-    let open = sessions.rows("sessions").count();
+    )?;
+    let mut troubles = attention::unreachable(visitor, &failed, now_ms).await;
+    troubles.extend(findings(&health));
     let people: std::collections::BTreeSet<_> =
         sessions.rows("sessions").filter_map(|(_, session)| session["principal"].as_str()).collect();
-    let title = match &needs[..] {
-        [] => "Everything works".to_owned(),
-        [one] => one.title.clone(),
-        several => format!("{} need attention", count(several.len(), "thing")),
-    };
-    let missing = [&health, &sessions, &denied, &failed, &done, &receivers].map(|answers| answers.missing.clone());
-    let frame =
-        Frame::new(&visitor, "/console", title, "selvedge health; selvedge audit query --verdict denied --since 1d")
-            .without(missing.concat())
-            .live();
-    let map = Map::new(&visitor, &sessions).await;
-    let page = Page {
-        needs,
+    Ok(Arc::new(Common {
+        troubles,
+        mistakes: attention::mistakes(visitor, &denied, now_ms).await,
         changes: lately(changes(&revisions, now_ms), attention::done(&done), now_ms),
-        expiring: expiring(&visitor, now_ms).await,
-        sessions: count(open, "session"),
+        sessions: count(sessions.rows("sessions").count(), "session"),
         people: count(people.len(), "user"),
-        directories: pushing(&visitor, &directories, now_ms).await,
+        directories: pushing(visitor, &directories, now_ms).await,
         receivers: delivery(&receivers),
-        map,
-        frame,
-    };
-    show(StatusCode::OK, &page)
+        map: Map::new(visitor, &sessions).await,
+        missing: [&health, &sessions, &denied, &failed, &done, &receivers].map(|it| it.missing.clone()).concat(),
+        until: Instant::now() + pause_after(begun.elapsed()),
+        begun,
+    }))
 }
 
 /// Everything that was done, latest first.
@@ -175,7 +215,7 @@ async fn expiring(visitor: &Visitor, now_ms: u64) -> Vec<Expiring> {
         found.extend(valid.map(|token| (number(token, "expires_ms"), format!("Token {}", text(token, "name")))));
     }
     if visitor.may(Permission::ListKeys)
-        && let Ok(keys) = visitor.ask.own("/api/v1/keys").await
+        && let Ok(keys) = visitor.ask.own("/api/v1/keys?reusable=true").await
     {
         // A code for one device is meant to expire.
         let usable = list(&keys, "keys").filter(|key| {

@@ -165,7 +165,7 @@ impl WorkloadRow {
             link: link("/console/people/workload", &[("id", &text(workload, "id"))]),
             name: text(workload, "name"),
             state: if flag(workload, "revoked") { "revoked" } else { "" },
-            instances: count(number(workload, "instances") as usize, "instance"),
+            instances: instances(workload),
         }
     }
 }
@@ -347,6 +347,9 @@ pub(super) async fn workload(
     let can_enrol = visitor.may(Permission::Enrol) && !revoked;
     let title = match revoked {
         true => format!("{name} is revoked"),
+        false if list(workload, "join_rules").next().is_some() => {
+            format!("{name} can use {}, and what its claims allow", count(applications.len(), "application"))
+        }
         false => format!("{name} can use {}", count(applications.len(), "application")),
     };
     let page = Person {
@@ -355,7 +358,7 @@ pub(super) async fn workload(
         made: Vec::new(),
         about: match workload["site"].as_str() {
             Some(site) => vec![format!("Workload at {site}"), words::some_of(&texts(workload, "addresses"))],
-            None => vec!["Workload".to_owned(), count(number(workload, "instances") as usize, "instance")],
+            None => vec!["Workload".to_owned(), instances(workload)],
         },
         acts: if visitor.may(Permission::Manage) && !revoked { vec![act] } else { Vec::new() },
         enrols: can_enrol.then_some(Enrols {
@@ -368,6 +371,14 @@ pub(super) async fn workload(
         records: records.lines,
     };
     show(StatusCode::OK, &page)
+}
+
+fn instances(workload: &Value) -> String {
+    let instances = count((number(workload, "instances") + number(workload, "joined")) as usize, "instance");
+    match texts(workload, "join_rules") {
+        rules if rules.is_empty() => instances,
+        rules => format!("{instances}, joins by rule {}", words::some_of(&rules)),
+    }
 }
 
 fn reachable(answer: &Value) -> Vec<Reachable> {

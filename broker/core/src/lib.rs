@@ -1,6 +1,7 @@
 //! What all parts of a broker build on: certificates, secrets, policy decisions and paths.
 
 pub mod authorities;
+pub mod background;
 pub mod decision;
 pub mod issuer;
 pub mod os;

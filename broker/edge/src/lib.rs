@@ -17,6 +17,7 @@ mod metrics;
 mod names;
 mod pace;
 mod peers;
+mod pings;
 mod registry;
 mod roles;
 mod server;
@@ -75,6 +76,8 @@ pub use session::enforce::Hook;
 
 /// How long after the start it takes to learn what the other brokers know.
 const WARMING: Duration = Duration::from_secs(3);
+/// The same if that takes many messages.
+const CATCHING_UP_MAX: Duration = Duration::from_secs(60);
 
 /// The components of an edge.
 pub struct Parts {
@@ -130,6 +133,9 @@ pub struct Edge {
     unconfirmed: keep::Unconfirmed,
     queries: query::Queries,
     existing: names::exists::Known,
+    candidates: names::reachable::Candidates,
+    turns: server::destinations::Turns,
+    moving: session::move_queue::Queue,
     reached: server::reached::Reached,
     handover: std::sync::OnceLock<Handover>,
     owed: Arc<owed::Owed>,
@@ -193,6 +199,9 @@ impl Edge {
             unconfirmed: keep::Unconfirmed::default(),
             queries: query::Queries::default(),
             existing: names::exists::Known::default(),
+            candidates: names::reachable::Candidates::default(),
+            turns: server::destinations::Turns::default(),
+            moving: Default::default(),
             reached: server::reached::Reached::default(),
             handover: std::sync::OnceLock::new(),
             owed: Arc::default(),
@@ -319,7 +328,9 @@ impl Edge {
     /// Returns true shortly after the start, when this broker may not know yet who reaches what, but others may.
     fn is_warming(&self, state: &State) -> bool {
         let unheard = |broker: &Broker| !broker.removed && !self.routing.alive(broker.node);
-        self.started.elapsed() < WARMING && state.rows::<Broker>().any(|broker| unheard(&broker))
+        let age = self.started.elapsed();
+        (age < WARMING && state.rows::<Broker>().any(|broker| unheard(&broker)))
+            || (age < CATCHING_UP_MAX && self.routing.is_catching_up())
     }
 
     /// How much of the lease to report to a connector.

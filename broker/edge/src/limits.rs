@@ -22,6 +22,8 @@ pub struct Limits {
     pub opens_per_second: u32,
     /// Names that one control stream may resolve per second, and the burst after a pause.
     pub resolves_per_second: u32,
+    /// Control streams rest for as long as it takes to ping them all at this rate.
+    pub pings_per_second: u32,
 }
 
 impl Default for Limits {
@@ -32,19 +34,21 @@ impl Default for Limits {
             control_streams: 20_000,
             opens_per_second: 200,
             resolves_per_second: 100,
+            pings_per_second: 250,
         }
     }
 }
 
 impl Limits {
     /// Each limit with its name in the configuration file.
-    pub fn named(self) -> [(&'static str, u32); 5] {
+    pub fn named(self) -> [(&'static str, u32); 6] {
         [
             ("limits.sessions", self.sessions),
             ("limits.sessions_per_principal", self.sessions_per_principal),
             ("limits.control_streams", self.control_streams),
             ("limits.opens_per_second", self.opens_per_second),
             ("limits.resolves_per_second", self.resolves_per_second),
+            ("limits.pings_per_second", self.pings_per_second),
         ]
     }
 }

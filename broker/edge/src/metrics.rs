@@ -7,6 +7,7 @@ const REFUSED: &str = "selvedge_edge_connections_refused_total";
 const CONTROL_STREAMS: &str = "selvedge_edge_control_streams";
 const CONTROL_QUEUE_FULL: &str = "selvedge_edge_control_queue_full_total";
 const CONTROL_CLOSED: &str = "selvedge_edge_control_streams_closed_total";
+const CONTROL_REST: &str = "selvedge_edge_control_rest_seconds";
 const TICKETS: &str = "selvedge_edge_tickets";
 pub(super) const SESSIONS: &str = "selvedge_edge_sessions";
 const OPENS: &str = "selvedge_edge_opens_total";
@@ -30,6 +31,7 @@ pub(super) fn describe() {
     describe_gauge!(CONTROL_STREAMS, "control streams, by role");
     describe_counter!(CONTROL_QUEUE_FULL, "control streams closed because their queue was full");
     describe_counter!(CONTROL_CLOSED, "control streams that ended, by reason");
+    describe_gauge!(CONTROL_REST, "how long the control streams of clients may rest");
     describe_gauge!(TICKETS, "live tickets");
     describe_gauge!(SESSIONS, "sessions of this broker");
     describe_counter!(OPENS, "attempts to open a session, by outcome");
@@ -65,6 +67,10 @@ pub(super) fn control_queue_full() {
 
 pub(super) fn control_closed(why: &'static str) {
     counter!(CONTROL_CLOSED, "why" => why).increment(1);
+}
+
+pub(super) fn control_rest(rest: std::time::Duration) {
+    gauge!(CONTROL_REST).set(rest);
 }
 
 pub(super) fn tickets(live: usize) {

@@ -10,20 +10,28 @@ use selvedge_domain::Id;
 pub(super) struct Pace {
     interval: Duration,
     last: Mutex<BTreeMap<Id, Instant>>,
+    /// When old entries were last removed.
+    swept: Mutex<Instant>,
 }
 
 impl Pace {
     /// At most once in each `interval`.
     pub(super) fn new(interval: Duration) -> Self {
-        Self { interval, last: Mutex::default() }
+        Self { interval, last: Mutex::default(), swept: Instant::now().into() }
     }
 
     /// Returns true if the end may do it now.
     pub(super) fn begin(&self, subject: Id, now: Instant) -> bool {
-        let mut last = self.last.lock();
-        last.retain(|_, at| now.duration_since(*at) < self.interval);
-        let is_due = !last.contains_key(&subject);
-        last.entry(subject).or_insert(now);
+        let (mut last, mut swept) = (self.last.lock(), self.swept.lock());
+        let is_recent = |at: &Instant| now.duration_since(*at) < self.interval;
+        if !is_recent(&swept) {
+            last.retain(|_, at| is_recent(at));
+            *swept = now;
+        }
+        let is_due = !last.get(&subject).is_some_and(is_recent);
+        if is_due {
+            last.insert(subject, now);
+        }
         is_due
     }
 

@@ -281,6 +281,7 @@ impl Config {
             control_streams: from.or("limits.control_streams", usual.control_streams),
             opens_per_second: from.or("limits.opens_per_second", usual.opens_per_second),
             resolves_per_second: from.or("limits.resolves_per_second", usual.resolves_per_second),
+            pings_per_second: from.or("limits.pings_per_second", usual.pings_per_second),
         };
         let audit = audit::read(from);
         let drain_on_stop_s = from.or("drain_on_stop_s", DRAIN_ON_STOP_S_DEFAULT);

@@ -48,6 +48,9 @@ pub(crate) struct First {
     /// The first owner's token, until it has been shown.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub owner_token: Option<String>,
+    /// Somebody has that token already, so the broker must not print it.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_handed_over: bool,
 }
 
 impl First {
@@ -159,8 +162,12 @@ pub fn init(config: &Valid, options: &InitOptions) -> Result<Initialised, Error>
     let (key, csr) = tls::new_key_and_csr()?;
     let issued = issuer.issue_broker(&dir.node_id().to_string(), std::slice::from_ref(&config.host), &csr, now_ms)?;
     Identity::from_pem(&format!("{}{}", issued.chain_pem, *key))?.save(&identity_path(config))?;
-    let first =
-        Some(First { lease_ms: options.lease_ms, hold_ms: options.hold_ms, owner_token: Some(new_owner_token()) });
+    let first = Some(First {
+        lease_ms: options.lease_ms,
+        hold_ms: options.hold_ms,
+        owner_token: Some(new_owner_token()),
+        is_handed_over: false,
+    });
     let home = Home { first, ..Home::of_the_only_broker(issuer.anchors().clone()) };
     dir.join_cluster(u128::from_be_bytes(cluster_id))?;
     home.store(config)?;
@@ -266,7 +273,14 @@ pub fn pin(config: &Valid) -> Result<Option<Pin>, Error> {
 
 /// The owner's token of a new cluster, until its broker has started and shown it.
 pub fn unshown_owner_token(config: &Valid) -> Result<Option<String>, Error> {
-    Ok(Home::load(config)?.first.and_then(|first| first.owner_token))
+    Ok(Home::load(config)?.first.filter(|first| !first.is_handed_over).and_then(|first| first.owner_token))
+}
+
+/// Keeps the broker of a new cluster from printing the owner's token, which the caller has stored.
+pub fn never_show_owner_token(config: &Valid) -> Result<(), Error> {
+    let mut home = Home::load(config)?;
+    home.first.iter_mut().for_each(|first| first.is_handed_over = true);
+    home.store(config)
 }
 
 /// The node ID of this machine's broker; `None` if it does not belong to a cluster yet.

@@ -43,8 +43,8 @@ use crate::web::{self, login};
 use home::new_owner_token;
 pub(crate) use home::{Home, identity_path};
 pub use home::{
-    InitOptions, Initialised, JoinReply, JoinRequest, Seed, init, join_complete, join_request, member, pin,
-    unshown_owner_token,
+    InitOptions, Initialised, JoinReply, JoinRequest, Seed, init, join_complete, join_request, member,
+    never_show_owner_token, pin, unshown_owner_token,
 };
 use listeners::Listeners;
 use renewal::Renewal;
@@ -414,7 +414,9 @@ impl Broker {
     /// stored until `show` has succeeded.
     pub fn show_owner_token<E: From<Error>>(&mut self, show: impl FnOnce(&str) -> Result<(), E>) -> Result<(), E> {
         let Some((token, home, config)) = self.unseen.take() else { return Ok(()) };
-        show(&token)?;
+        if home.first.as_ref().is_none_or(|first| !first.is_handed_over) {
+            show(&token)?;
+        }
         Home { first: None, ..home }.store(&config).map_err(E::from)
     }
 

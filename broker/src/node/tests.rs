@@ -212,6 +212,7 @@ impl Brokers {
             secret_sha256: sha256(secret).to_vec(),
             uses_max: 1,
             life_ms: 3_600_000,
+            ephemeral: false,
         };
         let cluster = self.machines[0].cluster();
         cluster.propose(self.as_owner(), Body::CreateEnrolKey(key), None).await.unwrap();

@@ -54,7 +54,11 @@ impl admin_server::Admin for AdminService {
             .get()
             .and_then(|(_, router)| router.clone())
             .ok_or_else(|| Status::unavailable("this broker is starting"))?;
-        answer(router, request.into_inner()).await.map(tonic::Response::new).map_err(Status::invalid_argument)
+        let answered = selvedge_broker_core::background::run(answer(router, request.into_inner())).await;
+        answered
+            .ok_or_else(|| Status::internal("the request has failed"))?
+            .map(tonic::Response::new)
+            .map_err(Status::invalid_argument)
     }
 
     async fn findings(&self, request: tonic::Request<FindingsRequest>) -> Result<tonic::Response<AskReply>, Status> {

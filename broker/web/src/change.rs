@@ -357,6 +357,7 @@ impl Context {
                 _ => Vec::new(),
             },
             unchanged: result.as_ref().is_ok_and(|done| done.unchanged),
+            reason: String::new(),
             recovered: None,
         };
         self.audit.note_change(record).await;

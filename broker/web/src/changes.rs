@@ -4,9 +4,9 @@ use selvedge_broker_audit::Change;
 use selvedge_domain::State;
 use selvedge_domain::event::{Envelope, Event};
 use selvedge_domain::rows::{
-    Account, Agent, Broker, Connector, ConnectorGroup, Device, Directory, Enforcement, EnrolKey, Gateway, Group,
-    Placement, Policy, Portal, PortalGroup, PortalToken, Receiver, Region, Segment, SegmentGroup, Site, Software,
-    Token, User, WebApplication, Workload, Zone,
+    Account, Agent, Broker, Connector, ConnectorGroup, Device, Directory, Enforcement, EnrolKey, Ephemeral, Gateway,
+    Group, JoinRule, Placement, Policy, Portal, PortalGroup, PortalToken, Receiver, Region, Segment, SegmentGroup,
+    Site, Software, Token, User, WebApplication, Workload, Zone,
 };
 use selvedge_domain::state::Table;
 use serde_json::{Map, Value};
@@ -96,7 +96,8 @@ fn earlier(before: &State, event: &Event) -> Option<(&'static str, Option<Map<St
         Placement PlacementPut "Workload", Gateway GatewayPut "gateway", Software SoftwarePut "Software",
         Agent AgentPut "agent", Enforcement EnforcementPut "mode", Portal PortalPut "portal",
         PortalGroup PortalGroupPut "PortalGroup", WebApplication WebApplicationPut "WebApplication",
-        Account AccountPut "account", PortalToken PortalTokenPut "portal token",
+        Account AccountPut "account", PortalToken PortalTokenPut "portal token", JoinRule JoinRulePut "JoinRule",
+        Ephemeral EphemeralPut "ephemeral identity",
     );
     Some((kind, old.as_ref().map(fields)))
 }

@@ -122,9 +122,18 @@ async fn enrol(State(context): State<Arc<Context>>, request: Request) -> Result<
 
 /// Applies the rate limit for enrolments and renewals, and returns the caller's address.
 pub(super) fn limit(context: &Context, request: &Request) -> Result<SocketAddr, Problem> {
+    limit_as(Who::Enrolments, context, request)
+}
+
+/// The same for the steps of a login.
+pub(super) fn limit_login(context: &Context, request: &Request) -> Result<SocketAddr, Problem> {
+    limit_as(Who::Logins, context, request)
+}
+
+fn limit_as(who: fn(std::net::IpAddr) -> Who, context: &Context, request: &Request) -> Result<SocketAddr, Problem> {
     let source = request.extensions().get::<Source>().map(|source| source.0);
     let source = source.ok_or_else(|| Problem::malformed("the caller's address is unknown"))?;
-    take(context, Who::Enrolments(prefix(source.ip())))?;
+    take(context, who(prefix(source.ip())))?;
     Ok(source)
 }
 
@@ -216,7 +225,7 @@ pub(super) fn refused_request(error: selvedge_broker_core::issuer::Error) -> Pro
     }
 }
 
-async fn answer(
+pub(super) async fn answer(
     context: &Context,
     issuer: &Issuer,
     made: &Subject,

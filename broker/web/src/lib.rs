@@ -16,6 +16,7 @@ mod change;
 mod changes;
 mod download;
 pub mod enrol;
+mod join;
 pub mod login;
 pub mod oidc;
 pub mod openapi;

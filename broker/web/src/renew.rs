@@ -80,8 +80,12 @@ async fn whole(context: &Context, renewal: &Renewal, source: SocketAddr) -> Resu
         Err(error) => return Err(error.into()),
     };
     let of = stands(context, &state, &peer)?;
+    if standing::ephemeral(&state, &peer).is_some() {
+        return Err(Problem::forbidden("an ephemeral identity is renewed only with a fresh token"));
+    }
     if let Some(id) = of.id() {
         take(context, Who::Renewals(id))?;
+        context.limiter.refund(Who::Enrolments(selvedge_proto::places::prefix(source.ip())), std::time::Instant::now());
     }
     let now_ms = context.cluster.now_ms();
     let (kind, id) = (peer.id.kind(), peer.id.id());
@@ -138,7 +142,10 @@ pub(super) fn stands(context: &Context, state: &Applied, peer: &Peer) -> Result<
             code: "disabled",
             ..Problem::forbidden("this device is disabled; an administrator can enable it again")
         },
-        unfit => Problem::forbidden(format!("`{}` cannot renew its certificate: {}", peer.id, unfit.as_str())),
+        unfit => {
+            let problem = Problem::forbidden(format!("`{}` cannot renew its certificate: {}", peer.id, unfit.as_str()));
+            Problem { code: if unfit == Unfit::Unknown { unfit.as_str() } else { problem.code }, ..problem }
+        }
     })
 }
 

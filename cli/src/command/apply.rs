@@ -349,6 +349,10 @@ fn summary(object: &Object) -> String {
             format!("{}{protocol}{}", receiver.address, if receiver.uses_tls() { " over TLS" } else { "" })
         }
         Object::Directory(directory) => format!("signs in at {}", directory.issuer),
+        Object::JoinRule(rule) => {
+            let (kind, name) = rule.target().map(|(kind, name)| (kind.as_str(), name)).unwrap_or_default();
+            format!("{} joins as {kind} of {name}", rule.issuer)
+        }
         Object::Site(site) if site.resolvers.is_empty() => String::new(),
         Object::Site(site) => format!("resolvers {}", output::some_of(&site.resolvers)),
         Object::Workload(workload) => format!("{} at {}", output::some_of(&workload.addresses), workload.site),

@@ -62,7 +62,7 @@ pub fn changes(before: &[Object], objects: &[Object], prune: bool) -> Vec<(Key, 
 }
 
 fn missing(before: &[Object], objects: &[Object]) -> Vec<Key> {
-    prune::missing(&keys(before), &keys(objects))
+    prune::missing(&prune::keys(before), &keys(objects))
 }
 
 fn keys(objects: &[Object]) -> Vec<Key> {
@@ -74,7 +74,7 @@ fn keys(objects: &[Object]) -> Vec<Key> {
 /// **Errors** if these are most objects of a kind, and not `confirmed`.
 pub fn pruned(before: &[Object], objects: &[Object], confirmed: bool) -> anyhow::Result<Vec<Key>> {
     let deletes = missing(before, objects);
-    if let Some(doubt) = prune::doubt(&keys(before), &deletes).filter(|_| !confirmed) {
+    if let Some(doubt) = prune::doubt(&prune::keys(before), &deletes).filter(|_| !confirmed) {
         anyhow::bail!("{doubt}: check `selvedge diff --prune`, then repeat with `--confirm-deletes`");
     }
     Ok(deletes)

@@ -20,6 +20,9 @@ struct Asked {
     /// Name of a workload, instead of a user
     #[arg(long, conflicts_with = "user")]
     workload: Option<String>,
+    /// A claim of the token that the workload has joined with; may be repeated (default: those of a connected instance)
+    #[arg(long, value_name = "NAME=VALUE", requires = "workload")]
+    claim: Vec<String>,
     /// ID of the user's device; by default, one on which the user is logged in, if possible one that is allowed
     #[arg(long, conflicts_with = "workload")]
     device: Option<String>,
@@ -48,6 +51,7 @@ impl Asked {
         let mut query = vec![("transport", self.transport.clone())];
         query.extend(self.user.clone().map(|user| ("user", user)));
         query.extend(self.workload.clone().map(|workload| ("workload", workload)));
+        query.extend((!self.claim.is_empty()).then(|| ("claims", self.claim.join("\n"))));
         query.extend(self.device.clone().map(|device| ("device", device)));
         query.extend(self.browser.then(|| ("browser", "true".to_owned())));
         query.extend(self.with_token.then(|| ("token", "true".to_owned())));
@@ -276,7 +280,7 @@ fn say(why: &Explanation) -> anyhow::Result<()> {
         put("unknown", &format!("{fact}; that counts against the caller"));
     }
     for name in &why.absent {
-        put("absent", &format!("attribute `{name}`: the user does not have it"));
+        put("absent", &format!("attribute `{name}`: the caller does not have it"));
     }
     for claim in &why.omitted_claims {
         put(

@@ -114,7 +114,7 @@ pub struct Which {
 #[derive(Debug, clap::Subcommand)]
 pub enum Workload {
     /// Enrol this machine as an instance of a workload; then connect with `selvedge client`
-    Enrol(Enrol),
+    Enrol(Box<Enrol>),
     /// Delete a revoked workload, so that its name can be used again
     ///
     /// Policies that deny the workload also deny the next one of that name. Policies that allow it do not allow the
@@ -261,7 +261,7 @@ async fn posture(name: &str, as_json: bool, global: &Global) -> anyhow::Result<E
 
 pub async fn workload(command: Workload, global: &Global) -> anyhow::Result<ExitCode> {
     match command {
-        Workload::Enrol(args) => selvedge_client::command::enrol(args, true).await,
+        Workload::Enrol(args) => selvedge_client::command::enrol(*args, true).await,
         Workload::Delete(args) => machine::delete(Kind::Workload, args, global).await,
         Workload::List { json } => {
             let answer: Value = super::client(global)?.read("/api/v1/workloads", &[]).await?;
@@ -273,6 +273,7 @@ pub async fn workload(command: Workload, global: &Global) -> anyhow::Result<Exit
                 ("instances", "/instances"),
                 ("revoked", "/revoked"),
                 ("held", "/held"),
+                ("joined", "/joined"),
             ];
             output::list(&answer, "workloads", &columns, json)?;
             Ok(ExitCode::SUCCESS)

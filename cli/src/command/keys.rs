@@ -258,6 +258,9 @@ pub enum Key {
         /// How long the secret is valid
         #[arg(long, value_parser = duration::parse, default_value = "24h")]
         life: Duration,
+        /// For connectors that scale automatically: remove each one from the cluster once it has been offline for an hour
+        #[arg(long)]
+        ephemeral: bool,
         /// Print JSON
         #[arg(long)]
         json: bool,
@@ -287,9 +290,9 @@ pub enum Key {
 
 pub async fn key(command: Key, global: &Global) -> anyhow::Result<ExitCode> {
     match command {
-        Key::Create { kind, target, name, uses, life, json } => {
+        Key::Create { kind, target, name, uses, life, ephemeral, json } => {
             anyhow::ensure!(!target.is_empty() || matches!(kind, Kind::Broker), "`--target` is required for this kind");
-            create(kind, target, name, uses, life, json, global).await
+            create(NewKey { kind, target, name, uses, life, ephemeral }, json, global).await
         }
         Key::List { made_by: Some(maker), json } => made::list(&maker, json, global).await,
         Key::Revoke { made_by: Some(maker), json, .. } => made::revoke(&maker, json, global).await,
@@ -344,7 +347,7 @@ pub enum Code {
 
 pub async fn code(command: Code, global: &Global) -> anyhow::Result<ExitCode> {
     let Code::Create { user, life, json } = command;
-    create(Kind::Device, user, None, 1, life, json, global).await
+    create(NewKey { kind: Kind::Device, target: user, name: None, uses: 1, life, ephemeral: false }, json, global).await
 }
 
 /// Creates and prints a join token.
@@ -355,22 +358,33 @@ pub(super) async fn join_token(
     json: bool,
     global: &Global,
 ) -> anyhow::Result<ExitCode> {
-    create(Kind::Broker, roles, Some(name), 1, life, json, global).await
+    create(
+        NewKey { kind: Kind::Broker, target: roles, name: Some(name), uses: 1, life, ephemeral: false },
+        json,
+        global,
+    )
+    .await
 }
 
-async fn create(
+struct NewKey {
     kind: Kind,
     target: String,
     name: Option<String>,
     uses: u32,
     life: Duration,
-    as_json: bool,
-    global: &Global,
-) -> anyhow::Result<ExitCode> {
+    ephemeral: bool,
+}
+
+async fn create(new: NewKey, as_json: bool, global: &Global) -> anyhow::Result<ExitCode> {
+    let NewKey { kind, target, name, uses, life, ephemeral } = new;
     let named = if target.is_empty() { kind.name().to_owned() } else { target.clone() };
-    let body = json!({
+    let mut body = json!({
         "kind": kind.name(), "name": name.unwrap_or(named), "target": target, "uses": uses, "life_s": life.as_secs(),
     });
+    // Earlier brokers refuse the field.
+    if ephemeral {
+        body["ephemeral"] = true.into();
+    }
     let mut answer = super::client(global)?.change(Method::POST, "/api/v1/keys", &body, Wait::Committed).await?;
     let token = answer["secret"].as_str().context("the response contains no secret")?;
     let token = JoinToken::new(kind, &global.context()?.endpoints, token)?;

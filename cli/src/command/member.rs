@@ -197,9 +197,6 @@ pub async fn replace(args: Replace, global: &Global) -> anyhow::Result<ExitCode>
 }
 
 /// Joins this machine's broker with the roles of the old one.
-///
-/// Stores the token until the response has arrived, because an enrolled node ID is certified again only for the same
-/// token.
 async fn join_in_place(
     client: &Client,
     path: &Path,
@@ -211,11 +208,31 @@ async fn join_in_place(
     let endpoint = global.context()?.endpoints.into_iter().next();
     let endpoint = endpoint.map(|url| url.trim_start_matches("https://").trim_end_matches('/').to_owned());
     let via = via.map(str::to_owned).or(endpoint).context("no endpoint known; specify `--via`")?;
+    let roles: Vec<_> = old["roles"].as_array().into_iter().flatten().filter_map(Value::as_str).collect();
+    let purpose = format!("replace-{}", output::cell(old.get("node")));
+    let name = format!("replace {}", output::cell(old.get("name")));
+    let node = join_by_own_token(client, &config, &via, &purpose, &name, &roles.join(",")).await?;
+    output::line(format_args!("joined as node {node}\nnow start it: selvedge broker --config {}", path.display()))?;
+    Ok(node.to_string())
+}
+
+/// Creates a join token with a name, joins with it, and returns the node ID.
+///
+/// Stores the token, in a file named after `purpose`, until the response has arrived: an enrolled node ID is certified
+/// again only for the same token.
+pub(super) async fn join_by_own_token(
+    client: &Client,
+    config: &Valid,
+    via: &str,
+    purpose: &str,
+    name: &str,
+    roles: &str,
+) -> anyhow::Result<u64> {
     // Also creates the directory.
-    node::join_request(&config)?;
-    let kept = config.node_dir().join(format!("replace-{}.token", output::cell(old.get("node"))));
+    node::join_request(config)?;
+    let kept = config.node_dir().join(format!("{purpose}.token"));
     let joined = match std::fs::read_to_string(&kept) {
-        Ok(token) => join_with(&config, &token, &via).await.map(Some).or_else(|error| match error.downcast_ref() {
+        Ok(token) => join_with(config, &token, via).await.map(Some).or_else(|error| match error.downcast_ref() {
             // The token is no longer valid.
             Some(enrol::Error::Refused { status: 400..=428, .. }) => Ok(None),
             _ => Err(error),
@@ -225,17 +242,14 @@ async fn join_in_place(
     let (node, _) = match joined {
         Some(joined) => joined,
         None => {
-            let roles: Vec<_> = old["roles"].as_array().into_iter().flatten().filter_map(Value::as_str).collect();
-            let name = format!("replace {}", output::cell(old.get("name")));
-            let token = new_join_token(client, &name, &roles.join(",")).await?;
+            let token = new_join_token(client, name, roles).await?;
             private_file::replace(&kept, token.as_bytes())
                 .with_context(|| format!("cannot write `{}`", kept.display()))?;
-            join_with(&config, &token, &via).await?
+            join_with(config, &token, via).await?
         }
     };
     std::fs::remove_file(&kept).with_context(|| format!("cannot remove `{}`", kept.display()))?;
-    output::line(format_args!("joined as node {node}\nnow start it: selvedge broker --config {}", path.display()))?;
-    Ok(node.to_string())
+    Ok(node)
 }
 
 async fn wait_for(client: &Client, within: Duration, is: impl Fn(&Value) -> bool) -> anyhow::Result<()> {

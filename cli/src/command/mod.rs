@@ -21,11 +21,15 @@ pub mod doctor;
 pub mod events;
 pub mod explain;
 pub mod flows;
+#[cfg(feature = "broker")]
+mod form;
 pub mod gateway;
 pub mod health;
 pub mod identity;
 pub mod import;
+pub mod join_rule;
 pub mod keys;
+pub mod kubernetes;
 pub mod lines;
 pub mod login;
 mod machine;
@@ -71,7 +75,12 @@ pub async fn run(args: Args) -> anyhow::Result<ExitCode> {
         Command::Gateway(gateway::Command::Run(file)) => return service::gateway(&file.config, &global).await,
         Command::Agent(agent::Command::Run(file)) => return service::agent(&file.config, &global).await,
         Command::Portal(portal::Command::Run(file)) => return service::portal(&file.config, &global).await,
+        Command::Kubernetes(command) => return kubernetes::run(command, &global).await,
         Command::Client(command) => {
+            return selvedge_client::command::run(command, global.context.as_deref(), &global.logs).await;
+        }
+        Command::Run(args) => {
+            let command = selvedge_client::command::Command::Run(args);
             return selvedge_client::command::run(command, global.context.as_deref(), &global.logs).await;
         }
         #[cfg(feature = "broker")]
@@ -129,6 +138,7 @@ pub async fn run(args: Args) -> anyhow::Result<ExitCode> {
         Command::Token(command) => keys::token(command, &global).await,
         Command::Directory(command) => keys::directory(command, &global).await,
         Command::Key(command) => keys::key(command, &global).await,
+        Command::JoinRule(command) => join_rule::run(command, &global).await,
         Command::Code(command) => keys::code(command, &global).await,
         Command::User(command) => identity::users(command, &global).await,
         Command::Group(command) => identity::groups(command, &global).await,
@@ -136,9 +146,12 @@ pub async fn run(args: Args) -> anyhow::Result<ExitCode> {
         Command::Receiver(command) => receiver::run(command, &global).await,
         Command::Session(command) => session::run(command, &global).await,
         Command::Revoke(args) => revoke::run(args, &global).await,
-        Command::Client(_) | Command::Completions { .. } | Command::Manual { .. } => Ok(ExitCode::SUCCESS),
+        Command::Kubernetes(_) | Command::Client(_) | Command::Completions { .. } | Command::Manual { .. } => {
+            Ok(ExitCode::SUCCESS)
+        }
         #[cfg(feature = "broker")]
         Command::Broker(_) | Command::Demo(_) | Command::Tour(_) | Command::Chaos(_) => Ok(ExitCode::SUCCESS),
+        Command::Run(_) => Ok(ExitCode::SUCCESS),
     };
     telemetry.stop().await;
     code

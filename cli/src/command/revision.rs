@@ -12,8 +12,9 @@ use crate::api::Wait;
 use crate::args::Global;
 use crate::{NO, output};
 
-/// Kinds that a rollback leaves alone: they have secrets, of which no earlier versions are kept.
-const KEPT: [Kind; 2] = [Kind::Receiver, Kind::Directory];
+/// Kinds that a rollback leaves alone: they have secrets, of which no earlier versions are kept, or would bring back
+/// trust that was withdrawn.
+const KEPT: [Kind; 3] = [Kind::Receiver, Kind::Directory, Kind::JoinRule];
 
 #[derive(Debug, clap::Subcommand)]
 pub enum Revision {
@@ -85,7 +86,7 @@ pub async fn run(command: Revision, global: &Global) -> anyhow::Result<ExitCode>
         }
         Revision::Rollback { to, reason, dry_run, drop_tests, wait, json } => {
             let restored = |list: ObjectList| {
-                let is_restored = |object: &Object| !KEPT.contains(&object.key().kind);
+                let is_restored = |object: &Object| !KEPT.contains(&object.key().kind) && !object.is_published();
                 (list.revision, list.objects.into_iter().filter(is_restored).collect::<Vec<_>>())
             };
             let (mut revision, now) = restored(all(&client, &[]).await?);

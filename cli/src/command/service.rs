@@ -27,7 +27,7 @@ pub async fn portal(config: &Path, global: &Global) -> anyhow::Result<ExitCode> 
     run("selvedge-portal", selvedge_portal::run, config, global).await
 }
 
-async fn run<E: std::error::Error + Send + Sync + 'static>(
+pub(super) async fn run<E: std::error::Error + Send + Sync + 'static>(
     name: &'static str,
     role: impl AsyncFnOnce(Service) -> Result<(), E>,
     config: &Path,

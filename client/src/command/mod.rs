@@ -2,7 +2,9 @@
 #![allow(missing_docs, reason = "doc comments here are the text of `--help`")]
 
 pub(crate) mod diagnosis;
+pub mod joining;
 mod page;
+mod run;
 pub(crate) mod signals;
 pub(crate) mod system_proxy;
 
@@ -27,6 +29,7 @@ pub use crate::os::SystemCommand;
 use crate::terminal::context::{self, Contexts};
 use crate::terminal::{duration, output, prompt, telemetry};
 use crate::{self as client, Client, Listen, Options, Report, os, up};
+pub use run::Args as Run;
 
 /// Longest wait for the first control stream.
 const READY_WITHIN: Duration = Duration::from_secs(10);
@@ -86,6 +89,8 @@ pub enum Command {
         #[command(flatten)]
         seat: Seat,
     },
+    /// Run a command with access to private applications, without root and without changing this machine
+    Run(Run),
     /// Make private names work in every program on this machine, until you stop it (as root or an administrator)
     Up {
         /// IPv4 addresses for private names; no other network may use them (default: 100.127.0.0/16, or other ones where
@@ -240,10 +245,10 @@ pub struct StateDir {
 #[derive(Debug, clap::Args)]
 pub struct Enrol {
     /// Address of a broker's web listener
-    #[arg(long, value_name = "HOST:PORT")]
-    web: String,
+    #[arg(long, value_name = "HOST:PORT", required_unless_present = "rule")]
+    web: Option<String>,
     /// One-time code of a user, from `selvedge code create`; `-` reads it from standard input
-    #[arg(long, conflicts_with = "secret", required_unless_present = "secret")]
+    #[arg(long, conflicts_with = "secret", required_unless_present_any = ["secret", "rule"])]
     code: Option<String>,
     /// Provisioning key of a workload, from `selvedge key create`; `-` reads it from standard input
     #[arg(long)]
@@ -261,6 +266,8 @@ pub struct Enrol {
     /// Print JSON
     #[arg(long)]
     json: bool,
+    #[command(flatten)]
+    join: joining::Flags,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
@@ -342,6 +349,7 @@ async fn act(command: Command, context: Option<&str>) -> anyhow::Result<ExitCode
             result?;
             Ok(ExitCode::SUCCESS)
         }
+        Command::Run(args) => run::run(args).await,
         Command::Page(args) => page::run(args, context).await.map(|()| ExitCode::SUCCESS),
         Command::Selftest { all, json } => {
             let steps = crate::selftest::run(!json, all, &signals::hangup()?).await;
@@ -408,7 +416,13 @@ fn state_dir(given: Option<PathBuf>) -> anyhow::Result<PathBuf> {
 
 pub(crate) fn report(report: Report) {
     use std::io::Write as _;
-    let text = match report {
+    // Ignored: the terminal may be closed, and the listener must keep running.
+    let _ = writeln!(std::io::stderr(), "{}", output::clean_lines(&describe(report)));
+}
+
+/// A report in words for the user.
+pub(crate) fn describe(report: Report) -> String {
+    match report {
         Report::Listening(address) => format!("listening on {address}"),
         Report::Up => "private names work in every program on this machine, until you stop this command".to_owned(),
         Report::Direct => "this network is trusted: programs reach applications directly".to_owned(),
@@ -423,9 +437,7 @@ pub(crate) fn report(report: Report) {
         Report::Failed { target, error } => {
             format!("{}: {}", output::clean(&target.to_string()), output::chain(&error.into()))
         }
-    };
-    // Ignored: the terminal may be closed, and the listener must keep running.
-    let _ = writeln!(std::io::stderr(), "{}", output::clean_lines(&text));
+    }
 }
 
 async fn login(args: Login, context: Option<&str>) -> anyhow::Result<ExitCode> {
@@ -465,6 +477,12 @@ pub fn host_name() -> anyhow::Result<String> {
 
 /// Enrols a device or a workload.
 pub async fn enrol(args: Enrol, workload: bool) -> anyhow::Result<ExitCode> {
+    // A secret comes first: the rule may be from the environment.
+    if let Some(settings) = args.join.settings().filter(|_| args.code.is_none() && args.secret.is_none()) {
+        let dir = state_dir(args.state)?;
+        say_enrolled(&joining::as_workload(&settings, args.name, &dir, joining::PATIENCE).await?, &dir, args.json)?;
+        return Ok(ExitCode::SUCCESS);
+    }
     let kind = match (args.kind, workload || args.secret.is_some()) {
         (Some(Kind::Workload), _) | (None, true) => EnrolKind::Workload,
         (Some(Kind::Device), _) | (None, false) => EnrolKind::Device,
@@ -473,7 +491,8 @@ pub async fn enrol(args: Enrol, workload: bool) -> anyhow::Result<ExitCode> {
     let secret = prompt::secret(&secret)?.to_string();
     let name = args.name.map_or_else(host_name, Ok)?;
     let dir = state_dir(args.state)?;
-    let options = enrol::Options { web: args.web, secret, kind, name, state_dir: dir.clone() };
+    let options =
+        enrol::Options { web: args.web.context("`--web` is required")?, secret, kind, name, state_dir: dir.clone() };
     let state = enrol::enrol(options).await?;
     say_enrolled(&state, &dir, args.json)?;
     Ok(ExitCode::SUCCESS)

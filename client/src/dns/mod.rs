@@ -128,6 +128,11 @@ impl<'a> Question<'a> {
         self.message.metadata.op_code == OpCode::Query
     }
 
+    /// Returns true if it asks for an IPv4 or IPv6 address.
+    pub(crate) fn is_for_address(&self) -> bool {
+        self.kind.is_ip_addr()
+    }
+
     /// An answer without records.
     pub fn refusal(&self, code: ResponseCode) -> Vec<u8> {
         self.response(code, Vec::new())

@@ -48,11 +48,14 @@ pub(crate) fn start_quietly(program: &str, argument: &str) -> io::Result<()> {
     Command::new(program).arg(argument).stdin(quiet()).stdout(quiet()).stderr(quiet()).spawn().map(drop)
 }
 
+pub(crate) use family::relay::Relay;
 pub(crate) use family::signals::Signals;
 pub(crate) use family::{ADMINISTRATOR, detach, local, machine_socket};
 pub use product::SystemCommand;
+pub(crate) use product::launcher::{HAS_NAMESPACES, Launcher, supervise_if_asked};
 pub(crate) use product::{
-    HAS_SYSTEM_PROXY, PROGRAM, RESTORE_HELP, SystemProxy, argument, is_service_state, restore, service_login,
+    HAS_SYSTEM_PROXY, PROGRAM, RESTORE_HELP, SystemProxy, argument, is_service_state, localhost_services, own_network,
+    restore, service_login,
 };
 
 pub(crate) use system::{

@@ -18,17 +18,39 @@ pub const FAILED: u8 = 2;
 
 /// Parses the command line, runs the command, and reports its error.
 pub fn main<A: clap::Parser>(run: impl AsyncFnOnce(A) -> anyhow::Result<ExitCode>) -> ExitCode {
+    if let Some(code) = crate::os::supervise_if_asked() {
+        return code;
+    }
     crate::os::raise_open_files();
     selvedge_proto::tls::install_provider();
-    let args = A::parse();
+    // The usual exit codes of failures could be those of the command that `run` runs.
+    let failed = |code| if is_run::<A>() { ExitCode::from(crate::run::FAILED) } else { code };
+    let args = match A::try_parse() {
+        Ok(args) => args,
+        Err(error) if error.use_stderr() => {
+            // Ignored: the terminal may be closed.
+            let _ = error.print();
+            return failed(ExitCode::from(FAILED));
+        }
+        Err(help) => help.exit(),
+    };
     let runtime = match tokio::runtime::Builder::new_multi_thread().enable_all().build() {
         Ok(runtime) => runtime,
-        Err(error) => return report(&error.into()),
+        Err(error) => return failed(report(&error.into())),
     };
-    let code = runtime.block_on(async { run(args).await.unwrap_or_else(|error| report(&error)) });
+    let code = runtime.block_on(async { run(args).await.unwrap_or_else(|error| failed(report(&error))) });
     // Do not wait for a thread that is still blocked reading standard input.
     runtime.shutdown_background();
     code
+}
+
+/// Returns true if the command line is for `run` or `client run`, even if it is invalid.
+fn is_run<A: clap::Parser>() -> bool {
+    let Ok(matches) = A::command().ignore_errors(true).try_get_matches() else { return false };
+    match matches.subcommand() {
+        Some(("client", matches)) => matches.subcommand_name() == Some("run"),
+        other => other.is_some_and(|(name, _)| name == "run"),
+    }
 }
 
 fn report(error: &anyhow::Error) -> ExitCode {

@@ -13,10 +13,11 @@ mod control;
 mod datagrams;
 mod keeper;
 pub(crate) mod machine;
+pub(crate) mod namespace;
 mod operator;
 mod packet;
 mod pool;
-mod routes;
+pub(crate) mod routes;
 mod stack;
 mod tcp;
 pub(crate) mod trial;
@@ -35,6 +36,7 @@ use parking_lot::Mutex;
 use tokio::sync::{Semaphore, mpsc};
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::AbortOnDropHandle;
+use tokio_util::task::task_tracker::TaskTrackerToken;
 use tracing::debug;
 use tun_rs::AsyncDevice;
 
@@ -88,13 +90,15 @@ struct Shared {
     device: AsyncDevice,
     pool: ArcSwap<Pool>,
     /// The networks that lead to the device besides.
-    routed: ArcSwap<Vec<IpNet>>,
+    routed: Arc<ArcSwap<Vec<IpNet>>>,
     /// The network of the cluster's IPv6 addresses, once one is known.
     network_v6: Mutex<Option<Ipv6Net>>,
     /// The network that the machine is on.
-    network: ArcSwap<Network>,
+    network: Arc<ArcSwap<Network>>,
     setup: ArcSwap<Setup>,
     report: Reporter,
+    /// Set if the device is in the namespace of a command.
+    command: Option<namespace::Command>,
 }
 
 /// The cluster of a client that runs as a service, to which the machine's users sign in. Read at each sign-in.
@@ -160,11 +164,12 @@ async fn set_up(
         client: client.clone(),
         device,
         pool: ArcSwap::new(pool),
-        routed: ArcSwap::default(),
+        routed: Arc::default(),
         network_v6: Mutex::default(),
-        network: ArcSwap::default(),
+        network: Arc::default(),
         setup: ArcSwap::default(),
         report,
+        command: None,
     });
     host.shared.store(Some(shared.clone()));
     let (stop, restored) = (shutdown.child_token(), CancellationToken::new());
@@ -175,7 +180,7 @@ async fn set_up(
     // Programs get answers for as long as they ask us.
     let serving = async {
         let _stop = stop.drop_guard_ref();
-        restored.run_until_cancelled(shared.serve()).await.unwrap_or(Ok(()))
+        restored.run_until_cancelled(shared.serve(None)).await.unwrap_or(Ok(()))
     };
     let (kept, served) = tokio::join!(keeping, serving);
     served.and(kept)
@@ -200,14 +205,22 @@ pub fn describe() -> Vec<(&'static str, String)> {
 type Flow = (SocketAddr, SocketAddr);
 
 impl Shared {
-    /// Passes each packet to the connection that it belongs to.
-    async fn serve(self: &Arc<Self>) -> Result<(), Error> {
+    /// Passes each packet to the connection that it belongs to. Drops `unread` once the last packets of a command were read.
+    async fn serve(self: &Arc<Self>, mut unread: Option<TaskTrackerToken>) -> Result<(), Error> {
         let connections = Arc::<Mutex<HashMap<Flow, mpsc::Sender<Vec<u8>>>>>::default();
         let (places, datagrams) = (Arc::new(Semaphore::new(CONNECTIONS_MAX)), datagrams::Sessions::default());
         let questions = Arc::new(Semaphore::new(QUESTIONS_MAX));
         let mut buffer = vec![0; usize::from(MTU)];
         loop {
-            let length = self.device.recv(&mut buffer).await?;
+            let length = tokio::select! {
+                biased;
+                length = self.device.recv(&mut buffer) => length?,
+                () = self.ended(), if unread.is_some() => {
+                    datagrams.close();
+                    unread = None;
+                    continue;
+                }
+            };
             let Some(packet) = Packet::parse(&buffer[..length]).filter(|packet| self.is_own(packet.from.ip())) else {
                 continue;
             };
@@ -233,6 +246,7 @@ impl Shared {
                 // An answer for a real address would claim that its machine is up.
                 Protocol::Echo if self.pool.load().names.name(packet.to.ip()).is_none() => {}
                 Protocol::Echo => stack::answer(&self.device, buffer[..length].to_vec(), flow.1).await?,
+                Protocol::Udp(_) if unread.is_none() && self.has_ended() => {}
                 Protocol::Udp(payload) => datagrams.pass(self, flow, payload),
                 Protocol::Tcp { is_first } => {
                     let known = connections.lock().get(&flow).cloned();
@@ -242,14 +256,15 @@ impl Shared {
                         continue;
                     }
                     let first = buffer[..length].to_vec();
-                    let Some(place) = places.clone().try_acquire_owned().ok().filter(|_| is_first) else {
+                    let Some(place) = places.clone().try_acquire_owned().ok().filter(|_| is_first && !self.has_ended())
+                    else {
                         stack::answer(&self.device, first, flow.1).await?;
                         continue;
                     };
                     let (sender, packets) = mpsc::channel(QUEUED_MAX);
                     connections.lock().insert(flow, sender);
                     let (shared, connections) = (self.clone(), connections.clone());
-                    tokio::spawn(async move {
+                    self.spawn(async move {
                         if let Err(error) = tcp::serve(&shared, flow, first, packets).await {
                             debug!(%error, "connection failed");
                         }
@@ -269,6 +284,7 @@ impl Shared {
         }
         let (pool, leads_here) = (self.pool.load_full(), |address| self.leads_here(address));
         if let Some(answer) = question.answer(&self.client, &pool.names, leads_here).await {
+            self.explain(&question, &answer);
             return Some(answer);
         }
         let servers = self.network.load().servers_for(&question.name);
@@ -304,6 +320,10 @@ impl Shared {
     fn leads_here(&self, address: Ipv6Addr) -> bool {
         let Ok(network) = Ipv6Net::new(address, 48).map(|network| network.trunc()) else { return false };
         let mut known = self.network_v6.lock();
+        if let Some(command) = &self.command {
+            // Every address leads here already.
+            return command.has_ipv6 && *known.get_or_insert(network) == network;
+        }
         if known.is_none() {
             match self.device.add_address_v6(first_of(network), network.prefix_len()) {
                 Ok(()) => *known = Some(network),

@@ -36,6 +36,11 @@ pub(super) struct Pool {
 }
 
 impl Pool {
+    pub(super) fn new(network: Ipv4Net) -> Self {
+        let [own, server] = [1, 2].map(|place| Ipv4Addr::from_bits(network.network().to_bits() + place));
+        Self { network, own, server, names: Names::new(network) }
+    }
+
     /// The pools that no other network of the machine uses, the preferred one first.
     ///
     /// **Errors:** if there is none.
@@ -52,10 +57,10 @@ impl Pool {
 
     /// Gives the device an address of `network`, in place of the one that it has.
     pub(super) fn on(device: &tun_rs::AsyncDevice, network: Ipv4Net) -> Result<Arc<Self>, Error> {
-        let [own, server] = [1, 2].map(|place| Ipv4Addr::from_bits(network.network().to_bits() + place));
-        let addressed = device.set_network_address(own, network.prefix_len(), None);
+        let pool = Self::new(network);
+        let addressed = device.set_network_address(pool.own, network.prefix_len(), None);
         addressed.map_err(|error| Error::Machine(format!("cannot give the network device an address: {error}")))?;
-        Ok(Arc::new(Self { network, own, server, names: Names::new(network) }))
+        Ok(Arc::new(pool))
     }
 
     pub(super) fn name_server(&self) -> SocketAddr {

@@ -20,14 +20,14 @@ const RESOLVE_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The addresses of brokers and the proxy, by `host:port`.
 #[derive(Default)]
-pub(super) struct Lifelines {
+pub(crate) struct Lifelines {
     addresses: BTreeMap<String, Vec<IpAddr>>,
     resolved: Option<Instant>,
 }
 
 impl Lifelines {
     /// Resolves them if that is due. A name that does not resolve keeps its addresses.
-    pub(super) async fn refresh(&mut self, all: Vec<String>) -> Vec<IpAddr> {
+    pub(crate) async fn refresh(&mut self, all: Vec<String>) -> Vec<IpAddr> {
         let is_due = self.resolved.is_none_or(|at| at.elapsed() > RESOLVE_INTERVAL);
         if is_due || all.iter().any(|one| !self.addresses.contains_key(one)) {
             let resolve = async |one: String| {
@@ -45,9 +45,9 @@ impl Lifelines {
 
 /// The routes for the device, and what they were computed from.
 #[derive(Default)]
-pub(super) struct Routes {
+pub(crate) struct Routes {
     inputs: (Vec<IpNet>, Vec<IpNet>),
-    pub(super) networks: Vec<IpNet>,
+    pub(crate) networks: Vec<IpNet>,
     /// The machine's own networks and lifelines that overlap with what the user may reach.
     pub(super) left_out: Vec<IpNet>,
 }
@@ -57,7 +57,7 @@ impl Routes {
         &self.inputs.0
     }
 
-    pub(super) fn update(&mut self, permitted: &[IpNet], machine: &Network, lifelines: &[IpAddr], except: &[IpNet]) {
+    pub(crate) fn update(&mut self, permitted: &[IpNet], machine: &Network, lifelines: &[IpAddr], except: &[IpNet]) {
         let single =
             machine.servers().map(|server| server.ip()).chain(machine.gateways.iter().chain(lifelines).copied());
         let own =

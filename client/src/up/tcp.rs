@@ -1,17 +1,23 @@
 //! TCP connections of programs: to our name server, or to an application.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use selvedge_link::copy::{self, Counts, Ended, Limits};
 use tokio::io::{DuplexStream, duplex};
+use tokio::net::TcpStream;
 use tokio::sync::mpsc;
+use tokio::time::sleep;
 use tokio_util::sync::CancellationToken;
 use tracing::debug;
 
 use super::stack::{self, CHUNK_BYTES, Connection};
 use super::{Flow, Shared};
 use crate::dns;
-use crate::{Error, Report};
+use crate::{Report, Tunnel};
+
+/// How long a connection that is cut has to tell its program.
+const RESET_TIMEOUT: Duration = Duration::from_millis(100);
 
 /// Serves a connection until it ends. `first` is the packet that began it.
 pub(super) async fn serve(
@@ -20,32 +26,25 @@ pub(super) async fn serve(
     first: Vec<u8>,
     packets: mpsc::Receiver<Vec<u8>>,
 ) -> std::io::Result<()> {
-    let (_, to) = flow;
+    let (from, to) = flow;
     if shared.is_name_server(to) {
         let ((ours, theirs), broken) = (duplex(CHUNK_BYTES), CancellationToken::new());
         let driven = Connection::new(to, first).drive(&shared.device, packets, ours, &broken);
-        return tokio::join!(answer_questions(shared, theirs), driven).1;
+        return tokio::select! {
+            (_, driven) = async { tokio::join!(answer_questions(shared, theirs), driven) } => driven,
+            () = shared.ended() => Ok(()),
+        };
     }
-    let name = shared.pool.load_full().names.find(&shared.client, to.ip()).await;
-    let Some(host) = name.ok().flatten().or_else(|| shared.routed_host(to.ip())) else {
-        return stack::answer(&shared.device, first, to).await;
+    let opened = tokio::select! {
+        opened = open(shared, flow) => opened,
+        () = shared.ended() => None,
     };
-    let target = format!("{host}:{}", to.port());
-    let program = shared.client.program_at(flow.0, to).await;
-    let tunnel = match shared.client.open_for(program.as_deref(), &host, to.port()).await {
-        Ok(tunnel) => tunnel,
-        Err(error) => {
-            // A port that the user may not use looks closed.
-            if !matches!(error, Error::NoSuchName { .. }) {
-                (shared.report)(Report::Failed { target, error });
-            }
-            return stack::answer(&shared.device, first, to).await;
-        }
-    };
+    let Some((tunnel, target)) = opened else { return stack::answer(&shared.device, first, to).await };
     let (ours, mut theirs) = duplex(CHUNK_BYTES);
     let broken = CancellationToken::new();
+    let sent = CancellationToken::new();
     let session = async {
-        let mut tunnel = tunnel;
+        let mut tunnel = tunnel.telling(sent.clone());
         let limits = Limits { cut: Some(&broken), ..Limits::default() };
         let ended = copy::pump(&mut theirs, &mut tunnel, &Counts::default(), limits).await;
         if !matches!(ended, Ended::Clean) {
@@ -53,15 +52,43 @@ pub(super) async fn serve(
             broken.cancel();
         }
         drop(theirs);
-        if matches!(ended, Ended::Second(_)) {
+        if matches!(ended, Ended::Second(_)) && !tunnel.is_direct() {
             let session = tunnel.session();
             drop(tunnel);
             let reason = shared.client.ending(session).await;
             (shared.report)(Report::Ended { target, reason });
         }
     };
+    let cut = async {
+        let Some(access) = shared.access() else { return std::future::pending().await };
+        access.cut_due(from, to, &sent).await;
+        broken.cancel();
+        sleep(RESET_TIMEOUT).await;
+    };
     let driven = Connection::new(to, first).drive(&shared.device, packets, ours, &broken);
-    tokio::join!(session, driven).1
+    tokio::select! {
+        (_, driven) = async { tokio::join!(session, driven) } => driven,
+        () = cut => Ok(()),
+    }
+}
+
+/// Connects to what an address stands for, and names that; none if the program is to be refused.
+async fn open(shared: &Shared, (from, to): Flow) -> Option<(Tunnel, String)> {
+    let name = shared.pool.load_full().names.find(&shared.client, to.ip()).await;
+    let Some(host) = name.ok().flatten().or_else(|| shared.routed_host(to.ip())) else {
+        shared.passes_on(to.ip()).then_some(())?;
+        let connected = TcpStream::connect(to).await.inspect_err(|error| debug!(%error, %to, "cannot connect"));
+        return Some((Tunnel::direct(connected.ok()?), to.to_string()));
+    };
+    let target = format!("{host}:{}", to.port());
+    let program = shared.client.program_at(from, to).await;
+    match shared.client.open_for(program.as_deref(), &host, to.port()).await {
+        Ok(tunnel) => Some((tunnel, target)),
+        Err(error) => {
+            shared.report_failure(target, error);
+            None
+        }
+    }
 }
 
 async fn answer_questions(shared: &Shared, mut stream: DuplexStream) -> Option<()> {

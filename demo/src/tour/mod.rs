@@ -12,6 +12,7 @@ mod faults;
 mod framing;
 mod gateway;
 mod invitation;
+mod joining;
 mod login;
 mod narrowing;
 mod operator;
@@ -22,6 +23,7 @@ mod proxy;
 mod reach;
 mod rehearsal;
 mod revoke;
+mod scale;
 mod service;
 mod stress;
 
@@ -62,7 +64,7 @@ const TALK_LINES: usize = 64;
 const TALK_LINE_BYTES: usize = 4_000;
 
 /// The steps, in order.
-const STEPS: [&str; 34] = [
+const STEPS: [&str; 36] = [
     "transfer 64 MiB without a changed byte",
     "a denied application looks like one that does not exist",
     "a workload reaches its application in another region, and nothing else",
@@ -97,6 +99,8 @@ const STEPS: [&str; 34] = [
     "a session outlives the broker that carries it",
     "a client gets out through an HTTP proxy",
     "a user without a terminal sees their applications on the client's page",
+    "a CI job without a secret reaches its application with one line",
+    "a change costs nothing for the sessions that it does not concern",
 ];
 
 /// The measurements of the tour.
@@ -213,6 +217,8 @@ impl Tour {
             32 => self.session_survives().await,
             33 => self.through_proxy().await,
             34 => self.on_the_page().await,
+            35 => self.job().await,
+            36 => self.unconcerned().await,
             other => bail!("step {other} does not exist"),
         }
     }

@@ -43,7 +43,7 @@ Parameters:
     MaxValue: 65535
   KeySecretArn:
     Type: String
-    Description: ARN of the Secrets Manager secret that holds the provisioning key as plain text
+    Description: ARN of the Secrets Manager secret that holds the provisioning key as plain text. Create the key with --ephemeral, so that replaced instances leave the list of connectors
     AllowedPattern: '^arn:[a-z-]+:secretsmanager:[a-z0-9-]+:[0-9]{12}:secret:[A-Za-z0-9/_+=.@-]+$'
     ConstraintDescription: must be the full ARN of a secret
   BinaryUrl:
@@ -171,6 +171,7 @@ Resources:
                 state = "/var/lib/selvedge-connector"
                 allow = ["${AllowList}"]
                 drain_ms = 20000
+                health = "127.0.0.1:8090"
                 EOF
                 /usr/local/bin/selvedge connector check --config /etc/selvedge/connector.toml
 
@@ -222,15 +223,50 @@ Resources:
                 WantedBy=multi-user.target
                 EOF
 
+                cat >/usr/local/sbin/selvedge-enrol <<'EOF'
+                #!/bin/bash
+                set -euo pipefail
                 # The provisioning key passes through a pipe only.
-                enrol() {
-                  aws secretsmanager get-secret-value --region '${AWS::Region}' --secret-id '${KeySecretArn}' \
-                    --query SecretString --output text |
-                    runuser -u selvedge -- /usr/local/bin/selvedge connector enrol --web '${BrokerHost}:${BrokerWebPort}' \
-                      --secret - --name "$(cat /var/lib/cloud/data/instance-id)" --state /var/lib/selvedge-connector
-                }
+                aws secretsmanager get-secret-value --region '${AWS::Region}' --secret-id '${KeySecretArn}' \
+                  --query SecretString --output text |
+                  runuser -u selvedge -- /usr/local/bin/selvedge connector enrol --web '${BrokerHost}:${BrokerWebPort}' \
+                    --secret - --name "$(cat /var/lib/cloud/data/instance-id)" --state /var/lib/selvedge-connector
+                EOF
+
+                # The cluster removes the connectors of an ephemeral key after an hour offline, even those that were only cut off.
+                cat >/usr/local/sbin/selvedge-enrol-again <<'EOF'
+                #!/bin/bash
+                curl --fail --silent --noproxy '*' --max-time 5 --output /dev/null http://127.0.0.1:8090/readyz && exit
+                # Does nothing if the connector is still enrolled, and fails if it must enrol again while it runs.
+                /usr/local/sbin/selvedge-enrol && exit
+                systemctl stop selvedge-connector.service
+                /usr/local/sbin/selvedge-enrol
+                systemctl start --no-block selvedge-connector.service
+                EOF
+                chmod 0755 /usr/local/sbin/selvedge-enrol /usr/local/sbin/selvedge-enrol-again
+
+                cat >/etc/systemd/system/selvedge-enrol.service <<'EOF'
+                [Unit]
+                Description=Enrol the Selvedge connector again if the cluster has removed it
+
+                [Service]
+                Type=oneshot
+                EnvironmentFile=-/etc/selvedge/environment
+                ExecStart=/usr/local/sbin/selvedge-enrol-again
+                TimeoutStartSec=240
+                EOF
+
+                cat >/etc/systemd/system/selvedge-enrol.timer <<'EOF'
+                [Timer]
+                OnActiveSec=5min
+                OnUnitInactiveSec=5min
+
+                [Install]
+                WantedBy=timers.target
+                EOF
+
                 attempts=1
-                until enrol; do
+                until /usr/local/sbin/selvedge-enrol; do
                   if ((attempts++ == 30)); then
                     echo 'cannot enrol: check that the provisioning key is valid and the broker is reachable' >&2
                     exit 1
@@ -238,7 +274,7 @@ Resources:
                   sleep 10
                 done
                 systemctl daemon-reload
-                systemctl enable --now --no-block selvedge-connector.service
+                systemctl enable --now --no-block selvedge-enrol.timer selvedge-connector.service
               - AllowList: !Join ['", "', !Ref Allow]
 
   Group:

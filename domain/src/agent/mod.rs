@@ -21,6 +21,7 @@ pub use flow::{Alert, AlertKind, Flow, Party, Protocol, Report, Side, Verdict};
 pub use hindsight::complete;
 pub use judge::{Decision, End, Judge};
 pub use map::{Edge, Node, NodeKind, map};
+pub(crate) use program::is_like;
 pub use program::{Identities, PUBLIC, Program};
 pub use rules::{Peer, PeerListener, Rules, SiteRules};
 pub use suggest::{Proposal, suggest};

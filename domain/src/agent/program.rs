@@ -141,7 +141,8 @@ fn accepts(patterns: &[String], fact: &str) -> bool {
     patterns.is_empty() || (!fact.is_empty() && patterns.iter().any(|pattern| is_like(pattern, fact)))
 }
 
-fn is_like(pattern: &str, text: &str) -> bool {
+/// Returns true if a text matches a pattern, in which `*` stands for any text.
+pub(crate) fn is_like(pattern: &str, text: &str) -> bool {
     let Some((first, rest)) = pattern.split_once('*') else { return pattern == text };
     let (middle, last) = rest.rsplit_once('*').unwrap_or(("", rest));
     let between = text.strip_prefix(first).and_then(|text| text.strip_suffix(last));

@@ -103,6 +103,16 @@ pub struct PeerListener {
 impl SiteRules {
     /// Compiles the rules of a site. `is_up` returns true for agents that are attached.
     pub fn compile(state: &State, site: Id, is_up: impl Fn(Id) -> bool) -> Self {
+        Self::compile_with(state, state.rows().filter(is_about_talk), site, is_up)
+    }
+
+    /// The same for a caller who has found the state's policies about `talk` already.
+    pub fn compile_with(
+        state: &State,
+        talk: impl Iterator<Item = rows::Policy>,
+        site: Id,
+        is_up: impl Fn(Id) -> bool,
+    ) -> Self {
         let (mut places, mut programs) = (BTreeMap::new(), Vec::new());
         let mut place = |program: Program| {
             *places.entry(program).or_insert_with_key(|program| {
@@ -126,7 +136,7 @@ impl SiteRules {
             peers.push(Peer { id, name, up: is_up(id), addresses, listeners, clients, essentials });
         }
         let bare = |row| rows::Policy { source: String::new(), allow: None, deny: None, tests: Vec::new(), ..row };
-        let policies: Vec<rows::Policy> = state.rows().filter(is_about_talk).map(bare).collect();
+        let policies: Vec<rows::Policy> = talk.map(bare).collect();
         let ids = policies.iter().map(rows::Policy::id).chain(peers.iter().map(|peer| peer.id));
         let ids: BTreeSet<Id> = ids.chain([site]).collect();
         Self {

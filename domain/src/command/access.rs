@@ -72,6 +72,9 @@ pub struct CreateEnrolKey {
     /// Lifetime from now, in milliseconds.
     #[prost(uint64, tag = "6")]
     pub life_ms: u64,
+    /// For connectors: the cluster removes them once they have been offline for a while. Since version 3.
+    #[prost(bool, tag = "7")]
+    pub ephemeral: bool,
 }
 
 /// See [`Body::RevokeEnrolKey`].

@@ -1,6 +1,7 @@
 //! Command kinds.
 
 use crate::rows::{BrokerRole, DeviceFacts, EnrolKind, Inventory};
+use crate::spec::Kind;
 
 use super::*;
 
@@ -205,6 +206,19 @@ pub enum Body {
     /// Revokes such a token.
     #[prost(message, tag = "79")]
     RevokePortalToken(RevokePortalToken),
+    /// Creates an ephemeral identity for the holder of a token, or renews it. A renewal with the same claims changes only the
+    /// state: no journal row.
+    #[prost(message, tag = "80")]
+    Join(Join),
+    /// Ends an ephemeral identity at its holder's request.
+    #[prost(message, tag = "81")]
+    Leave(Leave),
+    /// Removes ephemeral identities that have ended, and keeps the others.
+    #[prost(message, tag = "82")]
+    RemoveEnded(RemoveEnded),
+    /// Replaces the segments that a join rule publishes.
+    #[prost(message, tag = "83")]
+    Publish(Publish),
     /// Renames an administrator token.
     #[cfg(feature = "next")]
     #[prost(message, tag = "1000")]
@@ -242,7 +256,13 @@ impl Body {
             | Self::ShareChallenge(_)
             | Self::CreatePortalToken(_)
             | Self::RevokePortalToken(_)
+            | Self::Join(_)
+            | Self::Leave(_)
+            | Self::RemoveEnded(_)
+            | Self::Publish(_)
             | Self::OrderCertificate(_) => 3,
+            Self::CreateEnrolKey(create) if create.ephemeral => 3,
+            Self::Apply(apply) if apply.deletes.iter().any(|delete| delete.kind == Kind::JoinRule as i32) => 3,
             Self::LogIn(login) if login.local.is_some() => 3,
             Self::CreateToken(create) if !create.sources.is_empty() => 3,
             Self::LogIn(login) if !login.methods.is_empty() || !login.levels.is_empty() => 3,
@@ -262,7 +282,7 @@ impl Body {
     /// The role that a broker needs to propose this command; none if any broker may.
     pub fn proposer_role(&self) -> Option<BrokerRole> {
         match self {
-            Self::Enrol(_) | Self::CertificateIssued(_) => Some(BrokerRole::Issuer),
+            Self::Enrol(_) | Self::CertificateIssued(_) | Self::Join(_) | Self::Leave(_) | Self::Publish(_) => Some(BrokerRole::Issuer),
             Self::Availability(_) | Self::ReportInventory(_) | Self::PublishSigningKey(_) | Self::LogOutBrowser(_) => Some(BrokerRole::Edge),
             Self::ShareChallenge(_)
             | Self::CreatePortalToken(CreatePortalToken { login: Some(_), .. })
@@ -277,6 +297,7 @@ impl Body {
             | Self::DrainBroker(_)
             | Self::MoveCursors(_)
             | Self::Forget(_)
+            | Self::RemoveEnded(_)
             | Self::PutSealingKey(_)
             // Any broker that has a key may share it.
             | Self::ShareSecretKey(_)

@@ -27,7 +27,7 @@ pub struct Apply {
 #[derive(Clone, PartialEq, prost::Message)]
 pub struct ApplyPut {
     /// The object.
-    #[prost(oneof = "spec::Object", tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15")]
+    #[prost(oneof = "spec::Object", tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 18")]
     pub object: Option<spec::Object>,
     /// Compiled form of a policy; none for other objects.
     #[prost(message, optional, tag = "16")]
@@ -52,13 +52,20 @@ impl ApplyPut {
                 };
                 self.compiled.as_ref().is_some_and(|compiled| is_new(&compiled.template))
                     || policy.tests.iter().any(|test| {
-                        !test.login_method.is_empty() || !test.login_level.is_empty() || !test.software.is_empty()
+                        !test.login_method.is_empty()
+                            || !test.login_level.is_empty()
+                            || !test.software.is_empty()
+                            || !test.claims.is_empty()
                     })
             }
+            Some(spec::Object::JoinRule(_)) => true,
             Some(spec::Object::Zone(zone)) => zone.search,
             Some(spec::Object::WebApplication(application)) => application.needs_version_3(),
             Some(spec::Object::Segment(it)) => {
-                it.hold_s.is_some() || !it.regions.is_empty() || !it.preferred_regions.is_empty()
+                it.hold_s.is_some()
+                    || !it.published_by.is_empty()
+                    || !it.regions.is_empty()
+                    || !it.preferred_regions.is_empty()
             }
             Some(spec::Object::Receiver(receiver)) => receiver.protocol > spec::Protocol::Kafka as i32,
             Some(spec::Object::Directory(it)) => !it.scopes.is_empty() || it.codes != 0 || !it.step_up.is_empty(),

@@ -120,6 +120,7 @@ fn samples() -> Vec<Body> {
             secret_sha256: vec![5; 32],
             uses_max: 3,
             life_ms: 3_600_000,
+            ephemeral: false,
         }),
         Body::RevokeEnrolKey(RevokeEnrolKey { id: id(11) }),
         Body::Enrol(Enrol {

@@ -481,7 +481,7 @@ structs! {
         secret_sha256: [u8; 32],
         uses_max: u32,
         life_ms: u64,
-    }
+    } + { ephemeral }
     RevokeEnrolKey { id: Id }
     Enrol { secret_sha256: [u8; 32], kind: i32, key_sha256: [u8; 32], name: String, node: u64 }
     CertificateIssued {
@@ -517,7 +517,7 @@ structs! {
         groups: Vec<String>,
         idle_timeout_s: u32,
         absolute_timeout_s: u32,
-    } + { health_checks, owners, internet, hold_s, regions, preferred_regions }
+    } + { health_checks, owners, internet, hold_s, regions, preferred_regions, published_by }
     Policy { name: String, cedar: String, simulate: bool } + { allow, deny, tests }
     Receiver { name: String, address: String, tls_ca: String, tls_name: String } + {
         protocol, format, tls, tls_certificate, tls_key, framing, token, path, hec, topic, user, password, sasl, lss,

@@ -14,8 +14,8 @@ use crate::state::{IndexKey, State, Table};
 
 use super::rollback::Rollback;
 use super::{
-    Draft, agent, check_name, directory, invalid, not_found, portal, posture, reference, revision, secret, site,
-    user_list,
+    Draft, agent, check_name, directory, invalid, join_rule, not_found, portal, posture, publish, reference, revision,
+    secret, site, user_list,
 };
 
 pub(super) fn apply(draft: &mut Draft, change: &Apply) -> Result<(), Rejected> {
@@ -63,11 +63,14 @@ pub(super) fn apply(draft: &mut Draft, change: &Apply) -> Result<(), Rejected> {
         delete(draft, key)?;
     }
     puts.sort_by_key(|(object, _)| rank(object.key().kind));
-    for (object, one) in puts {
+    for (object, one) in puts.into_iter().filter(|(object, _)| !object.is_published()) {
         check_secrets_stay(draft, object, &one.secrets)?;
         put(draft, object, one.compiled.as_ref(), rollback.as_ref())?;
         secret::put_fields(draft, table_of(object.key().kind), &one.secrets)?;
     }
+    publish::tidy(draft);
+    publish::check_denies(draft.state)?;
+    join_rule::check_all(draft.state)?;
     check_references(draft)?;
     site::check_placements(draft.state)?;
     portal::check_applications(draft.state)?;
@@ -84,7 +87,7 @@ fn rank(kind: Kind) -> u8 {
         Kind::Zone | Kind::Receiver | Kind::Directory | Kind::Posture | Kind::Site | Kind::PortalGroup => 1,
         Kind::ConnectorGroup | Kind::Workload | Kind::Software => 2,
         Kind::SegmentGroup | Kind::Group => 3,
-        Kind::Segment => 4,
+        Kind::Segment | Kind::JoinRule => 4,
         Kind::Policy | Kind::WebApplication => 5,
     }
 }
@@ -106,6 +109,7 @@ fn table_of(kind: Kind) -> Table {
         Kind::Software => Table::Software,
         Kind::PortalGroup => Table::PortalGroup,
         Kind::WebApplication => Table::WebApplication,
+        Kind::JoinRule => Table::JoinRule,
     }
 }
 
@@ -117,7 +121,10 @@ fn delete(draft: &mut Draft, key: &spec::Key) -> Result<(), Rejected> {
         Kind::Zone => state.find::<rows::Zone>(name).map(|row| row.id()),
         Kind::ConnectorGroup => state.find::<rows::ConnectorGroup>(name).map(|row| row.id()),
         Kind::SegmentGroup => state.find::<rows::SegmentGroup>(name).map(|row| row.id()),
-        Kind::Segment => state.find::<rows::Segment>(name).map(|row| row.id()),
+        Kind::Segment => {
+            publish::check_is_not_published(state, &key.name)?;
+            state.find::<rows::Segment>(name).map(|row| row.id())
+        }
         Kind::Policy => state.find::<rows::Policy>(name).map(|row| row.id()),
         Kind::Receiver => state.find::<rows::Receiver>(name).map(|row| row.id()),
         Kind::Posture => state.find::<rows::Posture>(name).map(|row| row.id()),
@@ -127,6 +134,7 @@ fn delete(draft: &mut Draft, key: &spec::Key) -> Result<(), Rejected> {
         Kind::PortalGroup => state.find::<rows::PortalGroup>(name).map(|row| row.id()),
         Kind::WebApplication => state.find::<rows::WebApplication>(name).map(|row| row.id()),
         Kind::Directory => return directory::delete(draft, &key.name),
+        Kind::JoinRule => return join_rule::delete(draft, &key.name),
         Kind::Group => return user_list::delete(draft, &key.name),
     };
     let id = id.ok_or_else(|| not_found(&format!("{:?}", key.kind), &key.name))?;
@@ -217,6 +225,7 @@ fn put(
             put_row(draft, &name, row, Event::SegmentGroupPut, rows::SegmentGroup::id);
         }
         Object::Segment(segment) => {
+            publish::check_is_not_published(draft.state, &name)?;
             let row = segment_row(draft, segment)?;
             let row = |id| rows::Segment { id: Some(id), ..row };
             put_row(draft, &name, row, Event::SegmentPut, rows::Segment::id);
@@ -252,6 +261,7 @@ fn put(
         Object::Software(software) => agent::put_software(draft, software)?,
         Object::PortalGroup(group) => portal::put_group(draft, group)?,
         Object::WebApplication(application) => portal::put_application(draft, application)?,
+        Object::JoinRule(rule) => join_rule::put(draft, rule)?,
     }
     Ok(())
 }
@@ -361,6 +371,7 @@ fn segment_row(draft: &Draft, segment: &spec::Segment) -> Result<rows::Segment, 
         hold_s: segment.hold_s,
         regions: segment.regions.clone(),
         preferred_regions: segment.preferred_regions.clone(),
+        published_by: String::new(),
     })
 }
 

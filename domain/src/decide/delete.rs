@@ -10,10 +10,10 @@ use crate::event::{Deleted, Event};
 use crate::id::Id;
 use crate::permission::Permission;
 use crate::policy::{admits, excludes};
-use crate::rows::{Placement, Policy};
+use crate::rows::{Connector, EnrolKey, Placement, Policy};
 use crate::state::{IndexKey, Shared, State};
 
-use super::{Draft, access, invalid, reference};
+use super::{Draft, access, invalid, join_rule, reference};
 
 pub(super) fn delete(draft: &mut Draft, subject: Option<Subject>) -> Result<(), Rejected> {
     draft.need(Permission::Manage)?;
@@ -24,13 +24,31 @@ pub(super) fn delete(draft: &mut Draft, subject: Option<Subject>) -> Result<(), 
     if !revoked {
         return Err(in_use(format!("{} `{name}` is not revoked: revoke it first", subject.kind().as_str())));
     }
+    if let Subject::Connector(id) = subject {
+        check_cannot_return(draft, id)?;
+    }
     draft.emit(Event::Deleted(Deleted { table: subject.table() as u32, id: Some(id), name: name.clone() }));
     if let Subject::Workload(_) = subject {
         check_has_no_addresses(draft.state, &name)?;
+        join_rule::check_has_no_rule(draft.state, id, &name)?;
         check_policies(draft.state, id, &name)?;
         reference::deleted(draft, "Workload", id, None, &name);
     }
     Ok(())
+}
+
+/// The machine of an ephemeral connector enrols again by itself once the cluster no longer knows it.
+fn check_cannot_return(draft: &Draft, id: Id) -> Result<(), Rejected> {
+    let Some(connector) = draft.state.by_id::<Connector>(id).filter(|row| row.ephemeral) else { return Ok(()) };
+    let is_usable = |key: &EnrolKey| !key.revoked && key.uses < key.uses_max && draft.now_ms() < key.expires_ms;
+    let may_be_its_own = |key: &EnrolKey| key.ephemeral && key.target == connector.group && key.id() < id;
+    match draft.state.rows().filter(may_be_its_own).find(is_usable) {
+        Some(key) => Err(in_use(format!(
+            "connector `{}` could enrol again with key `{}`: replace and revoke that key first",
+            connector.name, key.name
+        ))),
+        None => Ok(()),
+    }
 }
 
 /// A revoked workload keeps its addresses from counting as those of a larger network's workload. If its configuration

@@ -30,6 +30,11 @@ pub(super) fn create_key(draft: &mut Draft, create: &CreateEnrolKey) -> Result<(
     }
     check_secret(draft.state, &create.secret_sha256, None)?;
     let kind = EnrolKind::try_from(create.kind).unwrap_or(EnrolKind::Unspecified);
+    if create.ephemeral && kind != EnrolKind::Connector {
+        return Err(invalid(
+            "only keys for connectors can be ephemeral; for workloads and portals, write a `JoinRule`",
+        ));
+    }
     let mut roles = Vec::new();
     let target = match kind {
         EnrolKind::Unspecified => return Err(invalid("unknown enrolment kind")),
@@ -88,6 +93,7 @@ pub(super) fn create_key(draft: &mut Draft, create: &CreateEnrolKey) -> Result<(
         roles,
         target_generation: generation_of(draft, kind, target),
         maker: maker::actor(draft),
+        ephemeral: create.ephemeral,
     }));
     draft.ids.push(id);
     Ok(())
@@ -198,16 +204,16 @@ fn make(draft: &mut Draft, key: &EnrolKey, name: &str, enrol: &Enrol) -> Result<
         home.name(draft.state, target).ok_or_else(|| not_found(home.as_str(), target))?;
     }
     macro_rules! machine {
-        ($put:ident($row:ident { $home:ident: $value:expr })) => {{
+        ($put:ident($row:ident { $($field:ident: $value:expr),* })) => {{
             let (name, key_sha256) = (name.to_owned(), enrol.key_sha256.clone());
             let row =
-                $row { id: Some(id), name, $home: $value, key_sha256, generation: 1, enrolled_ms, ..$row::default() };
+                $row { id: Some(id), name, $($field: $value,)* key_sha256, generation: 1, enrolled_ms, ..$row::default() };
             draft.emit(Event::$put(row));
             Ok(Some(id))
         }};
     }
     match key.kind() {
-        EnrolKind::Connector => machine!(ConnectorPut(Connector { group: Some(target) })),
+        EnrolKind::Connector => machine!(ConnectorPut(Connector { group: Some(target), ephemeral: key.ephemeral })),
         EnrolKind::Gateway => machine!(GatewayPut(Gateway { site: target })),
         EnrolKind::Agent => machine!(AgentPut(Agent { site: target })),
         EnrolKind::Portal => machine!(PortalPut(Portal { group: target })),

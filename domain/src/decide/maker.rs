@@ -4,7 +4,9 @@ use crate::command::{Rejected, RejectedCode};
 use crate::event::Event;
 use crate::id::Id;
 use crate::permission::Permission;
-use crate::rows::{Account, AdminRole, Directory, EnrolKey, EnrolKind, Invitation, Maker, PortalToken, Token, User};
+use crate::rows::{
+    Account, AdminRole, Directory, EnrolKey, EnrolKind, Invitation, JoinRule, Maker, PortalToken, Token, User,
+};
 use crate::state::State;
 
 use super::Draft;
@@ -22,6 +24,8 @@ pub struct Made {
     pub invited: Vec<Account>,
     /// Tokens of workloads for web applications.
     pub portal_tokens: Vec<PortalToken>,
+    /// Join rules that they were the last to change.
+    pub join_rules: Vec<JoinRule>,
 }
 
 /// The actor as the maker of a credential; none under rules that do not record it.
@@ -37,13 +41,18 @@ pub(super) fn actor(draft: &Draft) -> Option<Maker> {
 
 pub(super) fn revoke_made(draft: &mut Draft, maker: Id) -> Result<(), Rejected> {
     draft.need(Permission::Enrol)?;
-    let Made { tokens, keys, directories, invited, portal_tokens } =
+    let Made { tokens, keys, directories, invited, portal_tokens, join_rules } =
         draft.state.made_by(maker, draft.author().1, draft.now_ms());
     if !tokens.is_empty() || keys.iter().any(|key| key.kind() == EnrolKind::Broker) {
         draft.need_role(AdminRole::Owner, || "revoking tokens".to_owned())?;
     }
     if !directories.is_empty() {
         draft.need_role(AdminRole::Admin, || "revoking SCIM tokens".to_owned())?;
+    }
+    if !join_rules.is_empty() {
+        draft.need_role(AdminRole::Admin, || "deleting join rules".to_owned())?;
+        join_rules.iter().try_for_each(|rule| super::join_rule::delete(draft, &rule.spec.name))?;
+        super::revision::next(draft, "join rules revoked with their maker");
     }
     for account in invited {
         draft.need_role(if account.is_owner { AdminRole::Owner } else { AdminRole::Admin }, || {
@@ -112,6 +121,7 @@ impl State {
         made.invited = self.rows::<Account>().filter(|row| row.invitation.as_ref().is_some_and(is_open)).collect();
         let is_live = |token: &PortalToken| is_theirs(&makers, &token.maker) && !token.has_ended(self, now_ms);
         made.portal_tokens = self.rows().filter(is_live).collect();
+        made.join_rules = self.rows::<JoinRule>().filter(|rule| is_theirs(&makers, &rule.maker)).collect();
         made
     }
 }

@@ -23,9 +23,13 @@ mod directory;
 mod enrol;
 #[cfg(test)]
 mod enrol_tests;
+mod ephemeral;
 mod epoch;
 mod forget;
 mod group;
+mod join_rule;
+#[cfg(test)]
+mod join_tests;
 mod local;
 mod login;
 #[cfg(test)]
@@ -36,6 +40,7 @@ mod portal_token;
 mod posture;
 #[cfg(test)]
 mod posture_tests;
+mod publish;
 mod reference;
 mod remember;
 #[cfg(test)]
@@ -76,6 +81,7 @@ pub(crate) use epoch::begin_epoch;
 pub use epoch::{BeginEpoch, Beyond};
 pub use login::REFRESH_TOKEN;
 pub use maker::Made;
+pub use publish::Publication;
 pub(crate) use remember::Memory;
 use remember::forget_all;
 
@@ -309,6 +315,8 @@ impl<'a> Draft<'a> {
             }
             Event::WebCertificatePut(row) => self.put(row),
             Event::PortalTokenPut(row) => self.put(row),
+            Event::JoinRulePut(row) => self.put(row),
+            Event::EphemeralPut(row) => self.put(row),
             Event::JournalCompacted(_) | Event::EpochBegan(_) | Event::TimeSet(_) => {}
             Event::Deleted(gone) => self.evolve_deleted(gone),
         }
@@ -579,6 +587,10 @@ pub(crate) fn decide(draft: &mut Draft, command: &Command) -> Result<(), Rejecte
         Body::ShareChallenge(share) => portal::share_challenge(draft, share),
         Body::CreatePortalToken(create) => portal_token::create(draft, create),
         Body::RevokePortalToken(revoke) => portal_token::revoke(draft, revoke),
+        Body::Join(join) => ephemeral::join(draft, join),
+        Body::Leave(leave) => ephemeral::leave(draft, leave.id),
+        Body::RemoveEnded(remove) => ephemeral::remove_ended(draft, &remove.ids),
+        Body::Publish(services) => publish::publish(draft, services),
         #[cfg(feature = "next")]
         Body::RenameToken(rename) => access::rename_token(draft, rename.id, &rename.name),
     }

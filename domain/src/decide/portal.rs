@@ -78,8 +78,11 @@ pub(super) fn check_applications(state: &State) -> Result<(), Rejected> {
             let message = format!("the open paths of a portal group can have at most {OPEN_PATHS_BYTES_MAX} bytes");
             return Err(Rejected::new(RejectedCode::Limit, message));
         }
-        state.by_id::<Segment>(application.segment).ok_or_else(|| in_use("segment"))?;
-        application.endpoint(state).map_err(|why| invalid(format!("{what}: {why}")))?;
+        let segment = state.by_id::<Segment>(application.segment).ok_or_else(|| in_use("segment"))?;
+        // A publisher that changes its ports must not keep administrators from applying anything.
+        if segment.published_by.is_empty() {
+            application.endpoint(state).map_err(|why| invalid(format!("{what}: {why}")))?;
+        }
         take(application.spec.hostname, what)?;
     }
     Ok(())

@@ -82,6 +82,7 @@ fn named(table: Table, row: &[u8]) -> Option<(Id, String)> {
         Table::Site => named!(rows::Site, name),
         Table::Placement => named!(rows::Placement, name),
         Table::Software => named!(rows::Software, spec.name),
+        Table::JoinRule => named!(rows::JoinRule, spec.name),
         Table::Posture => named!(rows::Posture, profile.name),
         Table::PortalGroup => named!(rows::PortalGroup, spec.name),
         Table::WebApplication => named!(rows::WebApplication, spec.name),

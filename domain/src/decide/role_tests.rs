@@ -63,6 +63,7 @@ impl Company {
             secret_sha256,
             uses_max,
             life_ms,
+            ephemeral: false,
         })
     }
 

@@ -33,18 +33,21 @@ pub(super) fn put_workload(draft: &mut Draft, workload: &spec::Workload) -> Resu
     }
     let addresses = networks(draft, &workload.addresses).map_err(wrong)?;
     // A revoked one keeps its addresses, so that they do not count as those of a larger network's workload.
-    let workload = match draft.state.find::<Workload>(IndexKey::name(name)) {
-        Some(known) => known.id(),
-        None => {
-            let id = create_workload(draft, name);
-            let waiting = reference::awaiting(draft, "Workload", None, name);
-            waiting.into_iter().for_each(|policy| draft.emit(Event::PolicyPut(policy)));
-            id
-        }
-    };
+    let workload = workload_named(draft, name);
     let row = |id| Placement { id: Some(id), name: name.clone(), workload, site, addresses };
     put_row(draft, name, row, Event::PlacementPut, Placement::id);
     Ok(())
+}
+
+/// The workload that a configuration object names; it is created if it does not exist.
+pub(super) fn workload_named(draft: &mut Draft, name: &str) -> Id {
+    if let Some(known) = draft.state.find::<Workload>(IndexKey::name(name)) {
+        return known.id();
+    }
+    let id = create_workload(draft, name);
+    let waiting = reference::awaiting(draft, "Workload", None, name);
+    waiting.into_iter().for_each(|policy| draft.emit(Event::PolicyPut(policy)));
+    id
 }
 
 /// Creates the identity of a workload.

@@ -20,6 +20,7 @@ fn names(kind: Kind) -> &'static [&'static str] {
 fn texts(kind: Kind) -> &'static [&'static str] {
     match kind {
         Kind::Directory => &["saml_metadata"],
+        Kind::JoinRule => &["keys", "ca"],
         _ => &[],
     }
 }
@@ -35,6 +36,11 @@ pub(super) fn resolve(
     for name in names(kind).iter().chain(texts(kind)) {
         let value = fields.get_mut(*name).filter(|value| value.is_mapping() || !texts(kind).contains(name));
         if let Some(value) = value {
+            // A JSON Web Key Set that was pasted without quotes.
+            if *name == "keys" && value.get("keys").is_some() {
+                *value = serde_json::to_string(value).map_err(|why| (*name, why.to_string()))?.into();
+                continue;
+            }
             *value = value_of(name, elsewhere, value).map_err(|why| (*name, why))?;
         }
     }

@@ -4,12 +4,15 @@
 //! whatever they contain.
 
 mod country;
+mod join_rule;
 mod policy;
 mod posture;
 
 use std::net::IpAddr;
 
 use ipnet::IpNet;
+
+pub use join_rule::STANDARD_CLAIMS;
 
 use crate::command::ApplyPut;
 use crate::name::{Host, check_object};
@@ -20,6 +23,7 @@ pub fn of(put: &ApplyPut) -> Option<String> {
     let object = put.object.as_ref()?;
     let (kind, checked) = match object {
         Object::Policy(written) => ("policy", policy::check(written, put.compiled.as_ref())),
+        Object::JoinRule(rule) => ("join rule", join_rule::check(rule)),
         Object::Posture(profile) => ("posture", posture::check(profile)),
         Object::Segment(written) => ("segment", segment(written)),
         Object::Software(written) => ("software", software(written)),

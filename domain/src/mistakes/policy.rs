@@ -18,6 +18,7 @@ pub(super) fn check(policy: &Policy, compiled: Option<&CompiledPolicy>) -> Resul
     for rule in policy.allow.iter().chain(&policy.deny) {
         rule.when.iter().chain(&rule.unless).try_for_each(conditions)?;
         can_apply(rule, policy.allow.is_some())?;
+        claims(rule)?;
     }
     policy.tests.iter().try_for_each(test)?;
     // The short form has been translated, so this covers the values of both forms.
@@ -36,6 +37,18 @@ fn conditions(conditions: &Conditions) -> Result<(), String> {
             return Err(format!("attribute `{name}`: `{value}` is compared as it is: list each accepted value"));
         }
         without_padding("attributes", name)?;
+    }
+    Ok(())
+}
+
+/// A `*` is a pattern in join rules, which are often in the same file.
+fn claims(rule: &Rule) -> Result<(), String> {
+    let conditions = rule.when.iter().chain(&rule.unless).filter(|_| !rule.workloads.is_empty());
+    let is_only_workloads = rule.users.is_empty() && rule.groups.is_empty();
+    for (name, accepted) in conditions.flat_map(|conditions| &conditions.attributes) {
+        if let Some(value) = accepted.any.iter().find(|value| is_only_workloads && value.contains('*')) {
+            return Err(format!("claim `{name}`: `{value}` is no pattern in a policy: list each accepted value"));
+        }
     }
     Ok(())
 }

@@ -35,7 +35,7 @@ pub struct Context {
     /// Names of the posture profiles that the device satisfies.
     #[serde(default)]
     pub posture: Vec<String>,
-    /// What the identity provider said about the person at the login.
+    /// What the identity provider said about the person at the login, or the issuer about a workload that has joined.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub claims: BTreeMap<String, Vec<String>>,
     /// Claims that the provider left out: those with too many values, and the time of the login.

@@ -277,7 +277,7 @@ pub(super) struct Subject {
     /// Lists of users that had a deleted user of the same name. They count where a policy takes access away.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub former_groups: Vec<Id>,
-    /// The claims of a person's login.
+    /// The attributes of a person, or the claims that a workload has joined with.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub tags: BTreeMap<String, Vec<String>>,
 }
@@ -326,8 +326,12 @@ impl Subject {
 
     /// Adds the attributes that policies read, or all.
     pub fn with_tags(mut self, state: &State, context: &Context, wanted: Option<&BTreeSet<String>>) -> Self {
-        let is_person = self.kind == "User" && wanted.is_none_or(|wanted| !wanted.is_empty());
-        if let Some(user) = is_person.then(|| state.by_id::<rows::User>(self.id)).flatten() {
+        if wanted.is_some_and(BTreeSet::is_empty) {
+            return self;
+        }
+        if self.kind == "Workload" {
+            self.tags.clone_from(&context.claims);
+        } else if let Some(user) = (self.kind == "User").then(|| state.by_id::<rows::User>(self.id)).flatten() {
             self.tags = claims::of(state, &user, &context.claims, wanted);
         }
         self
@@ -518,10 +522,11 @@ impl<'a> Asked<'a> {
     }
 
     /// Returns false for permits that must not open the internet (those for any action, and all of them for people), and
-    /// for those that do not name an anonymous caller.
+    /// for those that do not name an anonymous caller, or that a workload's claims would meet in place of a user's attributes.
     pub fn counts(&self, body: &Body) -> bool {
         match self.subject.kind {
             _ if body.effect == Effect::Forbid => true,
+            "Workload" if body.is_about_users && !self.context.claims.is_empty() => false,
             kind if self.is_egress => body.names_action && kind == "Workload",
             kind => kind != "Anonymous" || body.names_anonymous,
         }

@@ -122,6 +122,10 @@ fn verdict(
     let (auth_time_ms, country) = (Some(now_ms), Some(country));
     let mut context =
         Context { now_ms, auth_time_ms, source, country, client_type, posture, claimed, ..Context::default() };
+    if !expected.claims.is_empty() && expected.workload.is_empty() {
+        return Err(wrong("`claims` is for workloads"));
+    }
+    context.claims = expected.claims.iter().map(|(name, values)| (name.clone(), values.any.clone())).collect();
     context.auth_methods.clone_from(&expected.login_method);
     context.auth_levels.clone_from(&expected.login_level);
     if let Some(segment) = segments.matched(&endpoint).first().filter(|_| expected.approved) {

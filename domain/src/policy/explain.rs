@@ -329,6 +329,7 @@ fn trace(state: &State, asked: &Asked<'_>, loaded: &Loaded, entities: &Entities,
         _ => unmet.first().map(|(_, _, unmet)| unmet.clone()).or_else(|| {
             let (part, text) = match asked.is_egress {
                 true => ("action", "action == Action::\"egress\", for a workload"),
+                false if asked.subject.kind == "Workload" => ("principal", "principal is Workload"),
                 false => ("principal", "principal is Anonymous"),
             };
             let is_left_out = loaded.body().is_ok_and(|body| !asked.counts(body));
@@ -610,7 +611,7 @@ impl fmt::Display for Explanation {
             writeln!(f, "  unknown    {fact}")?;
         }
         for name in &self.absent {
-            writeln!(f, "  absent     attribute `{name}`: the user does not have it")?;
+            writeln!(f, "  absent     attribute `{name}`: the caller does not have it")?;
         }
         if self.policies_left_out > 0 {
             writeln!(f, "  policy     and {} more", self.policies_left_out)?;

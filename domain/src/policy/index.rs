@@ -2,6 +2,7 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, OnceLock};
 
 use cedar_policy::{ActionConstraint, Effect, Policy, PolicyId, PolicySet, PrincipalConstraint};
+use imbl::OrdMap;
 use serde::Deserialize;
 use serde_json::Value;
 
@@ -9,7 +10,7 @@ use super::template::{Tags, Times, asked_of, conjuncts, each_entity, reads_login
 use super::{CAUTIOUS_SINCE, PolicyRef, cautious};
 use crate::id::Id;
 use crate::rows::{self, PolicyMode};
-use crate::state::State;
+use crate::state::{State, Table, TableSnapshot};
 
 /// Why a stored policy cannot be evaluated.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -27,10 +28,16 @@ pub enum Broken {
 pub struct PolicyIndex {
     revision: u64,
     is_cautious: bool,
-    by_id: BTreeMap<Id, Arc<Loaded>>,
-    by_scope: BTreeMap<Scope, BTreeMap<Scope, Vec<Arc<Loaded>>>>,
+    rows: TableSnapshot,
+    by_id: OrdMap<Id, Arc<Loaded>>,
+    /// By principal, then by resource.
+    by_scope: BTreeMap<Scope, Arc<ByResource>>,
     tags: Tags,
+    /// Policies about `talk`, which only agents evaluate.
+    talk: OrdMap<Id, rows::Policy>,
 }
+
+type ByResource = BTreeMap<Scope, Vec<Arc<Loaded>>>;
 
 /// Entries of one policy in the index.
 const ENTRIES_MAX: usize = 1_000;
@@ -120,6 +127,10 @@ pub(super) struct Body {
     pub names_action: bool,
     /// Its scope says `principal is Anonymous`.
     pub names_anonymous: bool,
+    /// It reads attributes of the principal, and names neither a workload nor that type.
+    pub is_about_users: bool,
+    /// It permits `connect` to every user and endpoint for which the index finds it.
+    pub is_unconditional: bool,
     pub times: Times,
 }
 
@@ -129,26 +140,67 @@ impl PolicyIndex {
         Self::default().rebuild(state)
     }
 
-    /// Builds the index of another state; unchanged policies are not loaded again.
+    /// Builds the index of another state; unchanged policies are not read again.
     pub fn rebuild(&self, state: &State) -> Self {
-        let is_cautious = state.version() >= CAUTIOUS_SINCE;
-        let mut index = Self { revision: super::revision(state), is_cautious, ..Self::default() };
-        for row in state.rows::<rows::Policy>().filter(|row| !super::is_about_talk(row)) {
-            let loaded = match self.by_id.get(&row.id()) {
-                Some(loaded) if loaded.row == row => loaded.clone(),
-                _ => Arc::new(Loaded::new(row)),
-            };
-            index.tags.extend(&loaded.tags);
-            let [principals, resources] = &loaded.scopes;
-            for principal in principals {
-                let by_resource = index.by_scope.entry(principal.clone()).or_default();
-                for resource in resources {
-                    by_resource.entry(resource.clone()).or_default().push(loaded.clone());
-                }
-            }
-            index.by_id.insert(loaded.row.id(), loaded);
+        let (is_cautious, rows) = (state.version() >= CAUTIOUS_SINCE, state.snapshot_of(Table::Policy));
+        let (gone, new) = (self.rows.rows_not_in::<rows::Policy>(&rows), rows.rows_not_in(&self.rows));
+        let mut index = Self { revision: super::revision(state), is_cautious, rows, ..self.clone() };
+        let gone: Vec<Arc<Loaded>> = gone.iter().filter_map(|row| index.remove(row.id())).collect();
+        if gone.iter().any(|loaded| loaded.tags != Tags::default()) {
+            index.tags = Tags::default();
+            index.by_id.values().for_each(|loaded| index.tags.extend(&loaded.tags));
         }
+        new.into_iter().for_each(|row| index.insert(row));
         index
+    }
+
+    fn insert(&mut self, row: rows::Policy) {
+        if super::is_about_talk(&row) {
+            self.talk.insert(row.id(), row);
+            return;
+        }
+        let loaded = Arc::new(Loaded::new(row));
+        self.tags.extend(&loaded.tags);
+        for principal in loaded.principals() {
+            let by_resource = Arc::make_mut(self.by_scope.entry(principal.clone()).or_default());
+            for resource in loaded.resources() {
+                by_resource.entry(resource.clone()).or_default().push(loaded.clone());
+            }
+        }
+        self.by_id.insert(loaded.row.id(), loaded);
+    }
+
+    fn remove(&mut self, id: Id) -> Option<Arc<Loaded>> {
+        self.talk.remove(&id);
+        let loaded = self.by_id.remove(&id)?;
+        for principal in loaded.principals() {
+            let Some(by_resource) = self.by_scope.get_mut(principal).map(Arc::make_mut) else { continue };
+            for resource in loaded.resources() {
+                let mut others = by_resource.remove(resource).unwrap_or_default();
+                others.retain(|other| !Arc::ptr_eq(other, &loaded));
+                by_resource.extend((!others.is_empty()).then(|| (resource.clone(), others)));
+            }
+            if by_resource.is_empty() {
+                self.by_scope.remove(principal);
+            }
+        }
+        Some(loaded)
+    }
+
+    /// The policies about `talk`, ordered by ID.
+    pub fn about_talk(&self) -> impl Iterator<Item = &rows::Policy> {
+        self.talk.values()
+    }
+
+    /// Returns true if any policy has tests.
+    pub fn has_tests(&self) -> bool {
+        self.all().map(|loaded| &loaded.row).chain(self.about_talk()).any(|row| !row.tests.is_empty())
+    }
+
+    /// The resources of the permits that can match these principals.
+    pub(super) fn permitted_to<'a>(&'a self, principals: &'a [Scope]) -> impl Iterator<Item = &'a Scope> {
+        let entries = principals.iter().filter_map(|principal| self.by_scope.get(principal)).flat_map(|it| it.iter());
+        entries.filter(|(_, policies)| !policies.iter().all(|loaded| loaded.forbids())).map(|(resource, _)| resource)
     }
 
     /// Segments and segment groups to which a policy is limited; none if it can apply to every application.
@@ -227,7 +279,7 @@ impl PolicyIndex {
     }
 
     fn of_resources<'a>(
-        by_resource: impl Iterator<Item = &'a BTreeMap<Scope, Vec<Arc<Loaded>>>>,
+        by_resource: impl Iterator<Item = &'a Arc<ByResource>>,
         resources: &[Scope],
     ) -> Vec<&'a Arc<Loaded>> {
         let mut found: Vec<&Arc<Loaded>> = by_resource
@@ -307,18 +359,44 @@ impl Body {
         let form = |error: &dyn std::fmt::Display| Broken::Form(error.to_string());
         let json = bound(row, id_text)?;
         let times = Times::read_by(&json);
+        let mut tags = Tags::default();
+        tags.scan(&json);
+        let names_workloads =
+            [r#""type":"Workload""#, r#""entity_type":"Workload""#].map(|it| row.template.contains(it));
+        let is_about_users = !tags.attributes.is_empty() && !names_workloads.contains(&true);
         let parse = |json| Policy::from_json(Some(PolicyId::new(row.id().to_string())), json).map_err(|e| form(&e));
         let set = |policy| PolicySet::from_policies([policy]).map_err(|e| form(&e));
         let rewritten =
             Some(cautious::rewrite(&json, json["effect"] == "forbid")).filter(|rewritten| *rewritten != json);
         let cautious = rewritten.map(|rewritten| set(parse(rewritten)?)).transpose()?;
+        let is_unconditional = is_unconditional(&json);
         let policy = parse(json)?;
         let effect = policy.effect();
         let names_action = policy.action_constraint() != ActionConstraint::Any;
         let names_anonymous =
             matches!(policy.principal_constraint(), PrincipalConstraint::Is(kind) if kind.basename() == "Anonymous");
-        Ok(Self { alone: set(policy)?, cautious, effect, names_action, names_anonymous, times })
+        Ok(Self {
+            alone: set(policy)?,
+            cautious,
+            effect,
+            names_action,
+            names_anonymous,
+            is_about_users,
+            is_unconditional,
+            times,
+        })
     }
+}
+
+fn is_unconditional(policy: &Value) -> bool {
+    let is = |variable: &str, op: &str, kind: &str| {
+        policy[variable]["op"] == op && policy[variable]["entity"]["type"] == kind
+    };
+    policy["effect"] == "permit"
+        && policy["conditions"].as_array().is_some_and(Vec::is_empty)
+        && (is("principal", "in", "Group") || is("principal", "in", "User") || is("principal", "==", "User"))
+        && (policy["action"]["op"] == "All" || policy["action"]["entity"]["id"] == "connect")
+        && (is("resource", "in", "Segment") || is("resource", "in", "SegmentGroup"))
 }
 
 /// The entities of which a policy requires one, because of a condition such as `principal in [..]`.

@@ -13,6 +13,9 @@
 //!
 //! This module does not know where the state, the time or the facts of the context come from.
 
+mod audience;
+#[cfg(test)]
+mod audience_tests;
 mod cautious;
 #[cfg(test)]
 mod cautious_tests;
@@ -46,6 +49,7 @@ use crate::id::Id;
 use crate::segment::Endpoint;
 use crate::state::State;
 
+pub use audience::{Audience, Edits};
 pub use claims::group_names;
 pub(crate) use claims::{GROUPS, withdrawn};
 pub use compile::{Error, compile, expand};
@@ -60,7 +64,7 @@ pub use gaps::{Gap, GapKind, denies_of_networks, gaps};
 pub use index::{Broken, PolicyIndex};
 pub(crate) use names::{admits, directory_of, excludes, resolve, without_names};
 pub use names::{is_there, mistaken, name_now, profiles, rule_now, text_now, unresolved};
-pub use reach::{might_reach, workloads_that_might_reach};
+pub use reach::{might_be_reached, might_reach, surely_reached, workloads_that_might_reach};
 pub use repeat::{Inputs, changed_profiles};
 pub use schema::{DEREFERENCES_MAX, SCHEMA};
 pub use step_up::{StepUp, step_up};

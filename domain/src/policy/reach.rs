@@ -4,9 +4,9 @@ use std::collections::BTreeSet;
 
 use cedar_policy::Effect;
 
-use super::evaluate::resource_scopes;
+use super::evaluate::{Subject, resource_scopes};
 use super::index::Scope;
-use super::{PolicyIndex, Principal};
+use super::{Context, PolicyIndex, Principal, Request, Verdict};
 use crate::id::Id;
 use crate::rows::{Group, Members, User, WebApplication, Workload};
 use crate::segment::{Endpoint, SegmentIndex};
@@ -54,6 +54,37 @@ pub fn workloads_that_might_reach(
     workloads.filter(|id| all || scopes.contains(&Scope::Entity(*id, "Workload"))).collect()
 }
 
+/// The segments and segment groups outside which no policy permits a principal anything; `None` if one might anywhere.
+pub fn might_be_reached(state: &State, policies: &PolicyIndex, principal: Principal) -> Option<BTreeSet<Id>> {
+    let scopes = Subject::find(state, principal).map(|(subject, _)| subject.scopes()).unwrap_or_default();
+    let id = |scope: &Scope| match scope {
+        Scope::Entity(id, "Segment" | "SegmentGroup") => Some(*id),
+        _ => None,
+    };
+    policies.permitted_to(&scopes).map(id).collect()
+}
+
+/// Tells, without evaluating anything, whether only permits without conditions bear on a user and an endpoint, so that
+/// [`decide`](super::decide) would allow it. False says nothing. This is for lists of names; no session is admitted by it.
+pub fn surely_reached(
+    state: &State,
+    segments: &SegmentIndex,
+    policies: &PolicyIndex,
+    principal: Principal,
+    context: Context,
+) -> impl Fn(&Endpoint) -> bool {
+    let user = Subject::standing(state, principal, &context).ok().filter(|subject| subject.kind == "User");
+    move |endpoint| {
+        let Some(user) = &user else { return false };
+        let request = Request { principal, endpoint: endpoint.clone(), context: context.clone() };
+        let verdict = Verdict::denial(segments, policies, &request);
+        let candidates = user.candidates(policies, &verdict);
+        verdict.matched.first().is_some_and(|segment| !segment.internet)
+            && candidates.iter().any(|loaded| !loaded.is_simulated())
+            && candidates.iter().all(|loaded| loaded.body().is_ok_and(|body| body.is_unconditional))
+    }
+}
+
 /// Whom the permits about an endpoint name.
 fn permitted<'a>(segments: &SegmentIndex, policies: &'a PolicyIndex, endpoint: &Endpoint) -> BTreeSet<&'a Scope> {
     let permits = policies.about(&resource_scopes(&segments.matched(endpoint))).into_iter();
@@ -61,7 +92,7 @@ fn permitted<'a>(segments: &SegmentIndex, policies: &'a PolicyIndex, endpoint: &
     permits.flat_map(|loaded| loaded.principals()).collect()
 }
 
-fn members(state: &State, group: Id) -> impl Iterator<Item = Id> {
+pub(super) fn members(state: &State, group: Id) -> impl Iterator<Item = Id> {
     let number = state.by_id::<Group>(group).map(|group| group.number.to_be_bytes());
     let chunks = number.into_iter().flat_map(|number| state.rows_under::<Members>(&number).collect::<Vec<_>>());
     let numbers = chunks.flat_map(|chunk| chunk.users);

@@ -88,6 +88,9 @@ pub struct Connector {
     /// Last epoch in which somebody vouched for it; 0 if nobody has had to since it was created.
     #[prost(uint32, tag = "8")]
     pub vouched_epoch: u32,
+    /// Removed by the cluster once it is gone: it has joined by a rule, or with an ephemeral key.
+    #[prost(bool, tag = "9")]
+    pub ephemeral: bool,
 }
 by_id!(Connector, Table::Connector, |r| vec![IndexKey::Shared(Shared::Owner(r.group.unwrap_or_default()), r.id())]);
 
@@ -152,6 +155,9 @@ pub struct EnrolKey {
     /// Who made it; none for those from before rules version 3.
     #[prost(message, optional, tag = "12")]
     pub maker: Option<Maker>,
+    /// The connectors that it enrols are ephemeral.
+    #[prost(bool, tag = "13")]
+    pub ephemeral: bool,
 }
 by_id!(EnrolKey, Table::EnrolKey, |r| vec![IndexKey::Secret(r.secret_sha256.clone())]);
 

@@ -10,6 +10,7 @@ mod agent;
 mod approval;
 mod cluster;
 mod end;
+mod join_rule;
 mod login;
 mod person;
 mod policy;
@@ -33,6 +34,7 @@ pub use cluster::{
     Broker, BrokerRole, BrokerStanding, Client, ClientOutcomes, Cluster, Idempotency, KeptOutcome, Region,
 };
 pub use end::{Availability, Certificate, Connector, Device, EnrolKey, EnrolKind, Enrolment, Workload};
+pub use join_rule::{Ephemeral, JoinRule, Proof};
 pub use login::{AUTH_TIME, Browser, ClaimValues, Login, LoginCode};
 pub(crate) use person::DirectoryStanding;
 pub(crate) use person::LISTED;

@@ -48,6 +48,9 @@ impl WebApplication {
     pub fn endpoint(&self, state: &State) -> Result<Endpoint, String> {
         let segment = state.by_id::<Segment>(self.segment).ok_or("its segment is being deleted")?;
         let name = &segment.name;
+        if segment.is_withdrawn() {
+            return Err(format!("segment `{name}` is not published at the moment"));
+        }
         if segment.internet {
             return Err(format!("segment `{name}` is on the internet"));
         }

@@ -99,10 +99,18 @@ pub struct Segment {
     /// Names of the regions whose brokers and connectors come first.
     #[prost(string, repeated, tag = "16")]
     pub preferred_regions: Vec<String>,
+    /// Name of the join rule that publishes it; empty if an administrator wrote it.
+    #[prost(string, tag = "17")]
+    pub published_by: String,
 }
 by_id!(Segment, Table::Segment, |r| vec![IndexKey::name(&r.name)]);
 
 impl Segment {
+    /// Returns true if it is no longer published, and is kept only because something names it.
+    pub fn is_withdrawn(&self) -> bool {
+        !self.published_by.is_empty() && self.hosts.is_empty()
+    }
+
     /// How long a session that has lost its path waits to be resumed; 0 if it does not.
     pub fn hold_ms(&self) -> u64 {
         u64::from(self.hold_s.unwrap_or(crate::limits::SEGMENT_HOLD_S_DEFAULT)) * 1_000
@@ -146,6 +154,7 @@ impl Segment {
             hold_s: self.hold_s,
             regions: self.regions.clone(),
             preferred_regions: self.preferred_regions.clone(),
+            published_by: self.published_by.clone(),
         }
     }
 }

@@ -116,7 +116,8 @@ pub struct Conditions {
     #[serde(default, deserialize_with = "some", skip_serializing_if = "is_default")]
     #[prost(string, repeated, tag = "5")]
     pub program: Vec<String>,
-    /// Attributes of the user, from the directory or the login: accepted values by name.
+    /// Attributes of the user, from the directory or the login, or claims of the token that a workload has joined with:
+    /// accepted values by name.
     #[serde(default, skip_serializing_if = "is_default")]
     #[schema(value_type = BTreeMap<String, serde_json::Value>)]
     #[prost(btree_map = "string, message", tag = "6")]
@@ -228,6 +229,11 @@ pub struct Expected {
     #[serde(default, skip_serializing_if = "is_default")]
     #[prost(string, tag = "15")]
     pub software: String,
+    /// With `workload`: the claims of the token that it has joined with.
+    #[serde(default, skip_serializing_if = "is_default")]
+    #[schema(value_type = BTreeMap<String, serde_json::Value>)]
+    #[prost(btree_map = "string, message", tag = "16")]
+    pub claims: BTreeMap<String, Accepted>,
 }
 
 /// Refuses an empty list: without its restriction, a rule would concern everybody or everything.

@@ -6,6 +6,7 @@
 mod hash;
 mod key;
 mod read;
+mod snapshot;
 mod table;
 #[cfg(test)]
 mod tests;
@@ -18,6 +19,7 @@ use imbl::OrdMap;
 use hash::Known;
 pub use hash::StateHash;
 pub use read::Unnamed;
+pub use snapshot::TableSnapshot;
 pub use table::{IndexKey, Shared, Table};
 
 use crate::command::{Actor, Body, Command, Outcome, RegisterClient, Rejected};

@@ -148,6 +148,10 @@ tables! {
     CutSession = 47: rows::CutSession,
     /// Tokens for web applications.
     PortalToken = 48: rows::PortalToken,
+    /// Join rules.
+    JoinRule = 49: rows::JoinRule,
+    /// Identities that have joined by them.
+    Ephemeral = 50: rows::Ephemeral,
 }
 
 /// A secondary index key of a row.

@@ -241,6 +241,7 @@ impl StoredReplica {
                         secret_sha256: secret_sha256.to_vec(),
                         uses_max,
                         life_ms,
+                        ephemeral: false,
                     }),
                 )
             }

@@ -1,7 +1,9 @@
 //! Finds the fewest groups that describe who uses what.
 //!
 //! **Source** A. Ene and others, "Fast exact and heuristic methods for role minimization problems" (SACMAT 2008): the
-//! greedy heuristic.
+//! greedy heuristic, whose result [`search`] improves.
+
+mod search;
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
@@ -15,7 +17,7 @@ pub struct Block {
     pub columns: BTreeSet<u32>,
 }
 
-/// Covers exactly these pairs of row and column with as few blocks as a greedy search finds.
+/// Covers exactly these pairs of row and column with as few blocks as a bounded search finds.
 pub fn cover(pairs: impl IntoIterator<Item = (u32, u32)>) -> Vec<Block> {
     let mut graph = Graph::default();
     pairs.into_iter().for_each(|(row, column)| graph.connect(row, column));
@@ -40,7 +42,8 @@ pub fn cover(pairs: impl IntoIterator<Item = (u32, u32)>) -> Vec<Block> {
         queue.extend(left.map(|(side, vertex)| graph.place(side, vertex)));
         blocks.push(Block { rows, columns });
     }
-    without_needless(blocks)
+    let greedy = without_needless(blocks);
+    search::fewer(&graph.all, &greedy).map_or(greedy, without_needless)
 }
 
 /// Which rows and columns belong together: neighbours of each row (side 0) and each column (side 1).
@@ -119,6 +122,12 @@ mod tests {
         let blocks = cover(sales.chain(everybody));
         assert_eq!(blocks.len(), 2, "{blocks:?}");
         assert!(cover([]).is_empty());
+    }
+
+    #[test]
+    fn six_people_who_each_lack_another_of_six_permissions_need_four_groups() {
+        let given = (0..6).flat_map(|user| (0..6).filter(move |it| *it != user).map(move |it| (user, it)));
+        assert_eq!(cover(given).len(), 4);
     }
 
     proptest! {

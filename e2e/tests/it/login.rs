@@ -194,7 +194,7 @@ fn users_sign_in_take_turns_on_a_device_and_lose_access_when_they_log_out_or_are
 fn a_login_that_is_too_old_for_a_policy_is_renewed_by_signing_in_again_even_without_a_browser() {
     let test = "a_login_that_is_too_old_for_a_policy_is_renewed_by_signing_in_again_even_without_a_browser";
     let Some((shop, mut identity, pin)) = open(test, 1, "") else { return };
-    let policy = "kind: Policy\nname: sales-shop\ncedar: |\n  permit(principal in Group::\"sales\", action, resource in Segment::\"shop\")\n  when { context has auth_age && context.auth_age < 8 };\n";
+    let policy = "kind: Policy\nname: sales-shop\ncedar: |\n  permit(principal in Group::\"sales\", action, resource in Segment::\"shop\")\n  when { context has auth_age && context.auth_age < 3600 };\n";
     assert!(shop.deployment.apply(policy).status.success());
     let (state, url) = (shop.deployment.path("server"), format!("https://{}", shop.deployment.brokers[0].web));
     let (state_text, port) = (text(&state).to_owned(), shop.app.port());
@@ -217,6 +217,7 @@ fn a_login_that_is_too_old_for_a_policy_is_renewed_by_signing_in_again_even_with
     assert!(explained.contains("denied: ") && explained.contains("by a one-time code"), "{explained}");
     succeeded(&identity.log_in("ann", sign_in()));
     wait("the connector", || shop.nc(&state, "shop.internal", port).0 == "HELLO\n");
+    assert!(shop.deployment.apply(&crate::provider::only_new_logins("sales-shop", "shop")).status.success());
     wait("the login to be too old", || shop.nc(&state, "shop.internal", port).0.is_empty());
     let (_, error, code) = shop.nc(&state, "shop.internal", port);
     assert!(error.contains("log in again") && !error.contains("no such name"), "{error}");

@@ -3,6 +3,7 @@
 use std::net::SocketAddr;
 use std::process::Command;
 
+use jiff::Timestamp;
 use selvedge_e2e::{free_ports, http_get, skip, tool, wait};
 use serde_json::json;
 
@@ -32,4 +33,17 @@ pub fn shop(test: &str, brokers: usize, more: &str) -> Option<(Shop, SocketAddr)
     );
     wait("the cluster's first key", || shop.deployment.apply(&settings).status.success());
     Some((shop, address))
+}
+
+/// A policy for `sales` under which every login so far is too old, and no later one ever is. With a limit of a few seconds,
+/// a new login could get too old on the provider's last pages.
+pub fn only_new_logins(name: &str, segment: &str) -> String {
+    // Providers give the time of a login in whole seconds.
+    let from = Timestamp::from_second(Timestamp::now().as_second() + 1).expect("a valid time");
+    wait("the next second", || Timestamp::now() >= from);
+    let cedar = format!(
+        r#"permit(principal in Group::"sales", action, resource in Segment::"{segment}") when {{
+        context has auth_age && context.auth_age <= context.clock.now.durationSince(datetime("{from}")).toSeconds() }};"#
+    );
+    json!({ "kind": "Policy", "name": name, "cedar": cedar }).to_string()
 }

@@ -7,7 +7,7 @@ use selvedge_e2e::network::{is_inside, provide, sh};
 use selvedge_e2e::sites::{self, PUBLIC, inside, on, within};
 use selvedge_e2e::{Deployment, binary, skip, text, tool, wait};
 
-use crate::gateway::{udp_echo, udp_script, web_server, works};
+use crate::gateway::{DIG_ALL, udp_echo, udp_script, web_server, works};
 
 const FILES: &str = "
 {kind: Region, name: here, latitude: 50.1, longitude: 8.7}
@@ -134,8 +134,7 @@ fn networks_are_routed_and_only_names_that_exist_are_taken() {
     assert!(explained.contains("but the name does not exist"), "{explained}");
 
     // Three times the rate.
-    let burst = "seq -f x%g.corp.test 300 | xargs -P 30 -n 10 dig +tries=1 +time=10 | grep -c 'status: NXDOMAIN'";
-    works("laptop", burst, "300");
+    works("laptop", &format!("seq -f x%g.corp.test 300 | {DIG_ALL} | grep -c 'status: NXDOMAIN'"), "300");
 
     // A neighbour cannot use the laptop as its way in, but a container can, after NAT.
     on("laptop", "sysctl -qw net.ipv4.ip_forward=1");

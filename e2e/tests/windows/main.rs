@@ -3,6 +3,7 @@
 #[path = "../it/person.rs"]
 mod person;
 #[path = "../it/provider.rs"]
+#[expect(dead_code, reason = "shared with the tests for Linux, which use more of it")]
 mod provider;
 mod rollout;
 #[path = "../it/shop.rs"]

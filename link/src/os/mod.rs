@@ -27,3 +27,6 @@ pub use resolv_conf::name_servers;
 pub(crate) use systemd as service_manager;
 #[cfg(windows)]
 pub use windows::name_servers;
+
+/// Where pods mount their projected service account token.
+pub(crate) const POD_TOKEN: &str = "/var/run/secrets/selvedge/token";

@@ -1,10 +1,14 @@
 //! What the configuration files of all services have in common.
 
+use std::net::IpAddr;
 use std::ops::RangeInclusive;
 use std::path::Path;
 
+use ipnet::IpNet;
 use selvedge_proto::text_file;
 use serde::de::DeserializeOwned;
+
+use crate::join;
 
 /// Reads a file and hands its text to `parse`.
 ///
@@ -25,6 +29,21 @@ pub fn within(name: &str, value: usize, range: RangeInclusive<usize>) -> Result<
         return Ok(value);
     }
     Err(format!("`{name}` is {value}, must be between {} and {}", range.start(), range.end()))
+}
+
+/// Parses a setting that lists networks or single addresses.
+pub fn networks(name: &str, texts: &[String]) -> Result<Vec<IpNet>, String> {
+    let network = |text: &String| {
+        let parsed = text.parse().or_else(|_| text.parse::<IpAddr>().map(IpNet::from));
+        parsed.map_err(|_| format!("`{name}`: `{text}` is not a network such as `10.0.0.0/8`"))
+    };
+    texts.iter().map(network).collect()
+}
+
+/// Checks the table `[join]`.
+pub fn join(settings: Option<join::Settings>) -> Result<Option<join::Settings>, String> {
+    settings.iter().try_for_each(|settings| settings.server().map(drop).map_err(|error| format!("`join`: {error}")))?;
+    Ok(settings)
 }
 
 /// The settings of a reloaded file that change only with a restart.

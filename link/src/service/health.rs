@@ -1,6 +1,7 @@
-//! The health port: `/livez`, `/readyz` for load balancers and the other gateway of a pair, and `/metrics` for this machine only.
+//! The health port: `/livez`, `/readyz` for load balancers and the other gateway of a pair, and `/metrics` for this machine and configured networks.
 
 use std::convert::Infallible;
+use std::net::IpAddr;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -26,6 +27,7 @@ pub(super) async fn serve(
     trouble: impl Fn() -> Option<String> + Clone + Send + 'static,
     limits: Limits,
     metrics: fn() -> String,
+    shows_metrics_to: impl Fn(IpAddr) -> bool,
 ) {
     let places = Places::new(limits, "health", CONNECTIONS_MAX.0, CONNECTIONS_MAX.1);
     loop {
@@ -35,6 +37,7 @@ pub(super) async fn serve(
         };
         let Some(place) = places.take(from.ip()) else { continue };
         let (trouble, is_local) = (trouble.clone(), from.ip().to_canonical().is_loopback());
+        let may_scrape = is_local || shows_metrics_to(from.ip().to_canonical());
         let respond = service_fn(move |request: hyper::Request<_>| {
             let (status, text) = match (request.uri().path(), trouble()) {
                 ("/livez", _) => (StatusCode::OK, "ok\n".to_owned()),
@@ -44,7 +47,7 @@ pub(super) async fn serve(
                     StatusCode::SERVICE_UNAVAILABLE,
                     if is_local { format!("not ready: {why}\n") } else { "not ready\n".into() },
                 ),
-                ("/metrics", _) if is_local => (StatusCode::OK, metrics()),
+                ("/metrics", _) if may_scrape => (StatusCode::OK, metrics()),
                 _ => (StatusCode::NOT_FOUND, "not found\n".to_owned()),
             };
             let mut response = Response::new(Full::new(Bytes::from(text)));

@@ -2,11 +2,12 @@
 
 pub mod config;
 mod health;
+mod joined;
 #[cfg(test)]
 mod tests;
 
 use std::io;
-use std::net::SocketAddr;
+use std::net::{IpAddr, SocketAddr};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
@@ -17,6 +18,8 @@ use tokio::task::spawn_blocking;
 use tokio::time::{sleep, timeout};
 use tokio_util::sync::CancellationToken;
 use tracing::{info, warn};
+
+pub use joined::{Replaced, while_joined};
 
 use crate::metrics::{self, Limits};
 use crate::os::service_manager;
@@ -41,6 +44,11 @@ pub trait Role: Send + Sync + 'static {
     /// [`Self::START_WAIT`], unless that depends on the state.
     fn start_wait(&self) -> Duration {
         Self::START_WAIT
+    }
+
+    /// Returns true if this address may read `/metrics`, besides those of this machine.
+    fn shows_metrics_to(&self, _: IpAddr) -> bool {
+        false
     }
 
     /// Why the service is not ready; `None` if it is.
@@ -128,7 +136,8 @@ impl Service {
                 HealthPort::Open(listener) => listener,
                 HealthPort::WhenPossible(address) => listen_when_possible(address).await,
             };
-            health::serve(listener, trouble.clone(), R::LIMITS, self.metrics).await;
+            let role = role.clone();
+            health::serve(listener, trouble.clone(), R::LIMITS, self.metrics, |from| role.shows_metrics_to(from)).await;
         };
         tokio::select! {
             () = serve_health => {}

@@ -12,7 +12,7 @@ use super::{Reader, Record, StreamId, segment::segments};
 use crate::{Error, dir::make_private};
 
 /// Size of the records in one block.
-const BLOCK_BYTES: usize = 1 << 20;
+const BLOCK_BYTES: u64 = 1 << 20;
 /// Bits of a block's filter: with 6,000 words, a block is read in vain in one of 13 cases.
 const FILTER_BITS: u64 = 1 << 15;
 /// Bits set for each word.
@@ -68,6 +68,9 @@ pub struct Index {
     /// The blocks.
     #[prost(message, repeated, tag = "1")]
     pub blocks: Vec<Block>,
+    /// Offset behind the last record; 0 in files from before version 3.
+    #[prost(uint64, tag = "2")]
+    end: u64,
 }
 
 impl Index {
@@ -101,10 +104,27 @@ impl Index {
         first_seq: u64,
         words: impl Fn(&Record) -> Vec<String>,
     ) -> Result<Index, Error> {
-        let next = super::segment_behind(root, stream, first_seq)?.unwrap_or(u64::MAX);
-        let mut reader = Reader::open(root, stream, first_seq)?;
         let mut index = Index::default();
-        let mut size_bytes = usize::MAX;
+        index.extend(root, stream, first_seq, u64::MAX, words).map(|()| index)
+    }
+
+    /// Adds the records that were written to the segment since this index was built or last extended.
+    pub(super) fn extend(
+        &mut self,
+        root: &Path,
+        stream: StreamId,
+        first_seq: u64,
+        durable_seq: u64,
+        words: impl Fn(&Record) -> Vec<String>,
+    ) -> Result<(), Error> {
+        let next = super::segment_behind(root, stream, first_seq)?.unwrap_or(durable_seq.saturating_add(1));
+        let mut reader = match self.blocks.last() {
+            Some(last) => {
+                let rest = Block { first_seq: last.first_seq + last.records, offset: self.end, ..Block::default() };
+                Reader::at(root, stream, first_seq, &rest)?
+            }
+            None => Reader::open(root, stream, first_seq)?,
+        };
         while reader.position() < next {
             let offset = reader.offset();
             let record = match reader.read_next() {
@@ -113,20 +133,19 @@ impl Index {
                 Ok(None) | Err(Error::AuditBroken(_)) => break,
                 Err(error) => return Err(error),
             };
-            if size_bytes >= BLOCK_BYTES {
+            self.end = reader.offset();
+            if self.blocks.last().is_none_or(|last| offset.saturating_sub(last.offset) >= BLOCK_BYTES) {
                 let (first_seq, first_ms) = (record.seq, record.time_ms);
-                index.blocks.push(Block { first_seq, offset, first_ms, ..Block::default() });
-                size_bytes = 0;
+                self.blocks.push(Block { first_seq, offset, first_ms, ..Block::default() });
             }
-            size_bytes += record.bytes().len();
-            if let Some(block) = index.blocks.last_mut() {
+            if let Some(block) = self.blocks.last_mut() {
                 block.records += 1;
                 block.first_ms = block.first_ms.min(record.time_ms);
                 block.last_ms = block.last_ms.max(record.time_ms);
                 words(&record).iter().for_each(|word| block.add(word));
             }
         }
-        Ok(index)
+        Ok(())
     }
 }
 
@@ -160,6 +179,18 @@ fn path(dir: &Path, stream: StreamId, first_seq: u64) -> PathBuf {
 mod tests {
     use super::super::{Journal, Options};
     use super::*;
+
+    #[test]
+    fn each_record_of_the_open_segment_is_indexed_once() {
+        let (dir, stream) = (tempfile::tempdir().unwrap(), StreamId { broker: 1, boot: 1 });
+        let journal = Journal::open(dir.path(), stream, Options::default()).unwrap();
+        let (words, read) = (|record: &Record| vec![record.seq.to_string()], std::cell::Cell::new(0));
+        for n in 1..=8 {
+            journal.append(n, &vec![b'x'; 200_000]).unwrap().wait().unwrap();
+            let index = journal.open_index(1, |record| (read.set(read.get() + 1), words(record)).1).unwrap();
+            assert_eq!((index, read.get()), (Index::build(dir.path(), stream, 1, words).unwrap(), n));
+        }
+    }
 
     #[test]
     fn only_blocks_that_may_have_a_word_need_to_be_read() {

@@ -86,6 +86,8 @@ pub struct Journal {
     broken: Mutex<BTreeMap<String, Arc<Broken>>>,
     /// The last record of each earlier stream of this broker.
     ends: Mutex<BTreeMap<StreamId, u64>>,
+    /// The first record of the segment that was being written at the last search, and its index.
+    open_index: Mutex<(u64, super::Index)>,
     thread: Option<JoinHandle<()>>,
 }
 
@@ -165,11 +167,34 @@ impl Journal {
             .map_err(Error::io("start the thread of", root))?;
         metrics::gauge!(AUDIT_DISK_BYTES).set(disk_bytes as f64);
         metrics::gauge!(AUDIT_BROKEN_STREAMS).set(0.0);
-        let journal = Journal { shared, broken: Mutex::default(), ends: Mutex::new(ends), thread: Some(thread) };
+        let journal = Journal {
+            shared,
+            broken: Mutex::default(),
+            ends: Mutex::new(ends),
+            open_index: Mutex::default(),
+            thread: Some(thread),
+        };
         for place in &broken {
             journal.found_broken(place);
         }
         Ok(journal)
+    }
+
+    /// The index of the segment that is being written. Reads only the records that are new since the last
+    /// call, so `words` must always be the same.
+    pub fn open_index(
+        &self,
+        segment: u64,
+        words: impl Fn(&super::Record) -> Vec<String>,
+    ) -> Result<super::Index, Error> {
+        let mut kept = self.open_index.lock();
+        if kept.0 != segment {
+            *kept = (segment, super::Index::default());
+        }
+        kept.1.extend(self.root(), self.stream(), segment, self.durable_seq(), &words)?;
+        // What is not durable yet may be overwritten after a failure, so it is not kept.
+        let mut index = kept.1.clone();
+        index.extend(self.root(), self.stream(), segment, u64::MAX, words).map(|()| index)
     }
 
     /// Appends a record. Its position is final now; it is durable once the ticket resolves.

@@ -12,8 +12,9 @@ use std::time::Instant;
 use anyhow::{Context as _, ensure};
 use cedar_policy::{Authorizer, Decision, Entities, Entity, EntityUid, PolicySet};
 use selvedge_benches::machine;
-use selvedge_benches::machine::median;
+use selvedge_benches::machine::{median, p99};
 use selvedge_broker::decision::Decider;
+use selvedge_domain::decide::VERSION;
 use selvedge_domain::name::Host;
 use selvedge_domain::policy::{self, Context, Principal, Request};
 use selvedge_domain::rows::{self, Row, Transport};
@@ -91,7 +92,7 @@ struct Organisation {
 impl Organisation {
     fn new(policies: u64) -> anyhow::Result<Self> {
         let texts: Vec<String> = (0..policies).map(text).collect();
-        let mut rows = vec![change(&rows::Cluster { policy_revision: 1, ..Default::default() })];
+        let mut rows = vec![change(&rows::Cluster { policy_revision: 1, version: VERSION, ..Default::default() })];
         for number in 0..GROUPS {
             let id = Some(group(number));
             let display_name = format!("g{number}");
@@ -162,6 +163,10 @@ impl Organisation {
     /// Microseconds per decision of requests that have been decided before.
     fn warm(&self) -> anyhow::Result<Vec<f64>> {
         let requests = self.requests(REPEATED)?;
+        // Twice, because a cache that fills up during the first pass starts again.
+        for (_, _, request) in requests.iter().chain(&requests) {
+            self.decide(request);
+        }
         let mut random = Random(2);
         let mut block = |_| {
             let drawn: Vec<_> = (0..BLOCK).map(|_| &requests[random.below(REPEATED as u64) as usize].2).collect();
@@ -264,12 +269,6 @@ fn small(number: u64) -> anyhow::Result<u32> {
 
 fn uid(kind: &str, id: &str) -> anyhow::Result<EntityUid> {
     Ok(EntityUid::from_type_name_and_id(kind.parse()?, cedar_policy::EntityId::new(id)))
-}
-
-fn p99(samples: &[f64]) -> f64 {
-    let mut sorted = samples.to_vec();
-    sorted.sort_by(f64::total_cmp);
-    sorted.get(sorted.len() * 99 / 100).copied().unwrap_or(f64::NAN)
 }
 
 /// SplitMix64: the same requests in every run.

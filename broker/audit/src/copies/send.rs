@@ -9,7 +9,7 @@ use selvedge_domain::State;
 use selvedge_domain::rows::Broker;
 use selvedge_proto::relay::copies_client::CopiesClient;
 use selvedge_proto::relay::{HeldRequest, StoreRequest};
-use selvedge_storage::audit::StreamId;
+use selvedge_storage::audit::{Reader, StreamId};
 use tokio_util::sync::CancellationToken;
 use tonic::{Code, Status};
 
@@ -106,13 +106,15 @@ impl Sender {
             }
         }
         let own = journal.stream();
-        let mut next = held.get(&own.boot).copied().unwrap_or(1).max(undelivered(&state, own, journal.durable_seq()));
+        let next = held.get(&own.boot).copied().unwrap_or(1).max(undelivered(&state, own, journal.durable_seq()));
+        // One for all rounds: a new one would read its segment from the start.
+        let mut reader = journal.reader_of_kept(own, next).map_err(failed)?;
         loop {
             let began = tokio::time::Instant::now();
-            next = self.copy_stream(holder, own, next).await?;
+            reader = self.copy_from(holder, own, reader).await?;
             self.log.shared.changes.lock().copied(began);
-            ::metrics::gauge!(metrics::COPY_LAG).set((journal.durable_seq() + 1).saturating_sub(next) as f64);
-            let mut reader = journal.reader_of_kept(own, next).map_err(failed)?;
+            ::metrics::gauge!(metrics::COPY_LAG)
+                .set((journal.durable_seq() + 1).saturating_sub(reader.position()) as f64);
             // Also without new records: the witness may have come to wait for those that are already copied.
             if tokio::time::timeout(RETRY, reader.wait()).await == Ok(false) {
                 return Err(Status::cancelled("the journal is closed"));
@@ -124,9 +126,14 @@ impl Sender {
         }
     }
 
-    /// Sends the records that are durable now, and returns the number of the next one.
-    async fn copy_stream(&self, holder: u64, stream: StreamId, from: u64) -> Result<u64, Status> {
-        let mut reader = self.log.journal().reader_of_kept(stream, from).map_err(failed)?;
+    /// Sends the records that are durable now.
+    async fn copy_stream(&self, holder: u64, stream: StreamId, from: u64) -> Result<(), Status> {
+        let reader = self.log.journal().reader_of_kept(stream, from).map_err(failed)?;
+        self.copy_from(holder, stream, reader).await.map(drop)
+    }
+
+    /// The same with a reader, which it gives back.
+    async fn copy_from(&self, holder: u64, stream: StreamId, mut reader: Reader) -> Result<Reader, Status> {
         loop {
             let read = move || {
                 let batch = reader.next_batch(BATCH_RECORDS, BATCH_BYTES);
@@ -137,7 +144,7 @@ impl Sender {
             reader = back;
             let records: Vec<Vec<u8>> = batch.map_err(failed)?.iter().map(|record| record.bytes().to_vec()).collect();
             if records.is_empty() {
-                return Ok(reader.position());
+                return Ok(reader);
             }
             self.store(holder, StoreRequest { boot: stream.boot, records, complete: false }).await?;
         }

@@ -276,7 +276,7 @@ fn admin<'a>(fields: &mut Fields<'a>) -> Meaning<'a> {
     // An actor that is empty, rather than missing, could not prove who it is.
     let refused_login = status == FAILURE && fields.record["actor"] == "";
     let (class, activity) = match action.split_once('.').unwrap_or(("", action)) {
-        _ if refused_login || matches!(action, "enrol" | "login") => (AUTHENTICATION, (1, "Logon")),
+        _ if refused_login || matches!(action, "enrol" | "join" | "login") => (AUTHENTICATION, (1, "Logon")),
         ("", "logout") | ("logout", _) => (AUTHENTICATION, (2, "Logoff")),
         ("user", "create" | "add") => (ACCOUNT_CHANGE, (1, "Create")),
         ("user", "reset") => (ACCOUNT_CHANGE, (4, "Password Reset")),

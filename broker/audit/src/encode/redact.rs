@@ -10,7 +10,7 @@ use crate::journal::samples;
 /// Fields without which a record says nothing.
 const NEEDED: [&str; 1] = ["kind"];
 /// Fields whose content depends on the record.
-const OPEN: [&str; 4] = ["old", "new", "inputs", "candidates"];
+const OPEN: [&str; 5] = ["old", "new", "inputs", "candidates", "claims"];
 /// Bytes of a hash that are kept.
 const HASH_BYTES: usize = 16;
 

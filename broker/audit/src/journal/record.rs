@@ -192,6 +192,12 @@ pub struct Party {
     /// For an anonymous caller at a portal, the open path as the application lists it.
     #[serde(default, skip_serializing_if = "String::is_empty")]
     pub open_path: String,
+    /// For a workload that has joined by a rule, the name of that rule.
+    #[serde(default, skip_serializing_if = "String::is_empty")]
+    pub join_rule: String,
+    /// The claims of its token that say who it is, and those that the rule names.
+    #[serde(default, skip_serializing_if = "std::collections::BTreeMap::is_empty")]
+    pub claims: std::collections::BTreeMap<String, String>,
 }
 
 /// A candidate path.
@@ -480,6 +486,9 @@ pub struct AdminChange {
     pub target: String,
     /// `done`, or the code of the refusal.
     pub outcome: String,
+    /// Why the token of a join was refused.
+    #[serde(default, skip_serializing_if = "String::is_empty")]
+    pub reason: String,
     /// Position after the change, if it is in the log.
     pub position: Option<Id>,
     /// Address of the caller.

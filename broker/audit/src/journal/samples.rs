@@ -27,6 +27,8 @@ pub fn samples(now_ms: u64) -> Vec<Record> {
         directory: text("test"),
         token: text("0-9"),
         open_path: text("/test"),
+        join_rule: text("test"),
+        claims: [(text("sub"), text("test"))].into(),
     };
     let about = About {
         party: party.clone(),
@@ -175,6 +177,7 @@ pub fn samples(now_ms: u64) -> Vec<Record> {
             action: text("apply"),
             target: text("Segment/test"),
             outcome: text("done"),
+            reason: text("test"),
             position: Some(position),
             source: text("192.0.2.1:50000"),
             changes: vec![change(json!({ "tcp": ["443"] }), json!({ "tcp": ["443", "8443"] }))],

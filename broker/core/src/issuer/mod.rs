@@ -255,14 +255,22 @@ impl Issuer {
     /// **Errors**: [`Error::Request`] if the request is invalid ([`Csr::parse`]), or asks for a CA certificate or
     /// another ID; [`Error::KindNotIssued`] for an issuer.
     pub fn issue(&self, kind: Kind, id: &str, csr_der: &[u8], now_ms: u64) -> Result<Issued, Error> {
-        self.certify(kind, id, Vec::new(), csr_der, now_ms)
+        let lifetime_ms = if kind == Kind::Broker { BROKER_LIFETIME_MS } else { DEVICE_LIFETIME_MS };
+        self.certify(kind, id, Vec::new(), csr_der, now_ms, lifetime_ms)
+    }
+
+    /// Certifies an ephemeral identity until it ends.
+    ///
+    /// **Errors**: as [`Issuer::issue`].
+    pub fn issue_until(&self, kind: Kind, id: &str, csr_der: &[u8], now_ms: u64, end_ms: u64) -> Result<Issued, Error> {
+        self.certify(kind, id, Vec::new(), csr_der, now_ms, end_ms.saturating_sub(now_ms))
     }
 
     /// Certifies a broker, including its host names and addresses.
     ///
     /// **Errors**: as [`Issuer::issue`]; [`Error::Host`], [`Error::Hosts`].
     pub fn issue_broker(&self, id: &str, hosts: &[String], csr_der: &[u8], now_ms: u64) -> Result<Issued, Error> {
-        self.certify(Kind::Broker, id, host_names(hosts)?, csr_der, now_ms)
+        self.certify(Kind::Broker, id, host_names(hosts)?, csr_der, now_ms, BROKER_LIFETIME_MS)
     }
 
     /// Creates a key and a certificate for the web listener, used until the operator provides one. It is signed by the
@@ -294,7 +302,15 @@ impl Issuer {
         Ok((self.brokers.sign_bytes(bytes)?, self.anchors.certificate(Role::Brokers).to_vec()))
     }
 
-    fn certify(&self, kind: Kind, id: &str, hosts: Vec<SanType>, csr_der: &[u8], now_ms: u64) -> Result<Issued, Error> {
+    fn certify(
+        &self,
+        kind: Kind,
+        id: &str,
+        hosts: Vec<SanType>,
+        csr_der: &[u8],
+        now_ms: u64,
+        lifetime_ms: u64,
+    ) -> Result<Issued, Error> {
         if kind == Kind::Issuer {
             return Err(Error::KindNotIssued(kind));
         }
@@ -304,15 +320,8 @@ impl Issuer {
         let uri = id.to_string().try_into().map_err(|_| identity::Error::SpiffeId("invalid character"))?;
         let mut names = vec![SanType::URI(uri)];
         names.extend(hosts);
-        let leaf = Leaf {
-            names,
-            server: matches!(kind.role(), Role::Brokers | Role::Connectors),
-            client: true,
-            lifetime_ms: match kind {
-                Kind::Broker => BROKER_LIFETIME_MS,
-                _ => DEVICE_LIFETIME_MS,
-            },
-        };
+        let leaf =
+            Leaf { names, server: matches!(kind.role(), Role::Brokers | Role::Connectors), client: true, lifetime_ms };
         let certificate = self.authority(kind.role()).sign(&leaf, request.public_key(), now_ms)?;
         let mut chain = vec![certificate];
         if kind == Kind::Broker {

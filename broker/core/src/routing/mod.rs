@@ -7,6 +7,7 @@
 //! connectors that only it has.
 
 pub mod availability;
+mod changes;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -20,13 +21,15 @@ use selvedge_domain::rows::{self, Availability, Transport};
 use selvedge_domain::segment::Endpoint;
 use selvedge_domain::{Id, State};
 use selvedge_proto::control::{Health, TargetRtt};
-use selvedge_proto::relay::{Attached, EndRtt, Machine, NodeRtt, SoftState};
+use selvedge_proto::relay::{Attached, Machine, NodeRtt, SoftState};
 use tokio::sync::Notify;
+
+use changes::{Changes, Key, Lists};
 
 /// A broker that has not been heard from for this long is considered dead.
 pub const BROKER_HEARD_MAX: Duration = Duration::from_secs(4);
-/// Maximum number of ends whose RTT is reported to the other brokers.
-pub const ENDS_TOLD_MAX: usize = 10_000;
+/// Round-trip times of a connector that differ by less than this, or by a thirtieth, are not reported again.
+const RTT_NOISE_US: u64 = 500;
 /// Maximum number of targets that one connector may report.
 pub const TARGETS_REPORTED_MAX: usize = DOWN_TARGETS_MAX;
 /// How long a connector counts as copied after two machines took turns; ends come back within a minute.
@@ -51,6 +54,15 @@ struct Soft {
     connectors: BTreeMap<Id, Here>,
     brokers: BTreeMap<u64, Heard>,
     ends: BTreeMap<String, Duration>,
+    machines: BTreeMap<Id, Machine>,
+    changes: Changes,
+}
+
+impl Soft {
+    /// What is attached to each broker that has been heard from lately.
+    fn elsewhere(&self) -> impl Iterator<Item = &Lists> {
+        self.brokers.values().filter(|heard| heard.alive()).map(|heard| &heard.lists)
+    }
 }
 
 /// A connector that is attached to this broker.
@@ -63,6 +75,8 @@ struct Here {
     hurried: Option<Instant>,
     heard: Instant,
     rtt: Option<Duration>,
+    /// The round-trip time that other brokers were last told of.
+    told_rtt: Option<Duration>,
     load_permille: u32,
     /// TCP targets that do not respond.
     down: BTreeSet<String>,
@@ -78,6 +92,21 @@ struct Here {
 impl Here {
     fn is_copied(&self) -> bool {
         self.copied.is_some_and(|at| at.elapsed() < COPIED_FOR)
+    }
+
+    fn report(&self, id: Id) -> Attached {
+        let refused = (0..).zip(&self.down).filter(|(_, target)| self.not_allowed.contains(*target));
+        Attached {
+            connector: id.to_string(),
+            stream: self.stream,
+            rtt_us: self.rtt.map_or(0, micros),
+            load_permille: self.load_permille,
+            down: self.down.iter().cloned().collect(),
+            rtts: self.app_rtts.clone(),
+            not_allowed: refused.map(|(at, _)| at).collect(),
+            draining: self.draining,
+            copied: self.is_copied(),
+        }
     }
 }
 
@@ -96,7 +125,9 @@ pub struct Load {
 struct Heard {
     at: Instant,
     rtt: Option<Duration>,
+    /// Its last message.
     state: SoftState,
+    lists: Lists,
 }
 
 impl Heard {
@@ -168,6 +199,7 @@ impl Routing {
             hurried: None,
             heard: now,
             rtt: None,
+            told_rtt: None,
             load_permille: 0,
             down: BTreeSet::new(),
             not_allowed: BTreeSet::new(),
@@ -175,7 +207,9 @@ impl Routing {
             copied: None,
             app_rtts: Vec::new(),
         };
-        self.soft.lock().connectors.insert(connector, here);
+        let mut soft = self.soft.lock();
+        soft.connectors.insert(connector, here);
+        soft.changes.note(Key::Connector(connector));
         self.changed.notify_one();
     }
 
@@ -184,6 +218,7 @@ impl Routing {
         let mut soft = self.soft.lock();
         if soft.connectors.get(&connector).is_some_and(|here| here.stream == stream) {
             soft.connectors.remove(&connector);
+            soft.changes.note(Key::Connector(connector));
             self.changed.notify_one();
         }
     }
@@ -197,10 +232,9 @@ impl Routing {
 
     /// Returns true if several machines were found to use this connector's identity lately.
     pub fn is_copied(&self, connector: Id) -> bool {
-        let (soft, id) = (self.soft.lock(), connector.to_string());
-        let told = |heard: &Heard| heard.state.connectors.iter().any(|there| there.copied && there.connector == id);
+        let soft = self.soft.lock();
         soft.connectors.get(&connector).is_some_and(Here::is_copied)
-            || soft.brokers.values().any(|heard| heard.alive() && told(heard))
+            || soft.elsewhere().filter_map(|lists| lists.connectors.get(&connector)).any(|there| there.copied)
     }
 
     /// The targets that a connector's own configuration does not allow, as it told this broker.
@@ -209,16 +243,20 @@ impl Routing {
         if broker == self.node {
             return soft.connectors.get(&connector).into_iter().flat_map(|here| &here.not_allowed).cloned().collect();
         }
-        let (id, heard) = (connector.to_string(), soft.brokers.get(&broker).filter(|heard| heard.alive()));
-        let there = heard.and_then(|heard| heard.state.connectors.iter().find(|there| there.connector == id));
+        let heard = soft.brokers.get(&broker).filter(|heard| heard.alive());
+        let there = heard.and_then(|heard| heard.lists.connectors.get(&connector));
         there.into_iter().flat_map(|there| chosen(&there.down, &there.not_allowed)).cloned().collect()
     }
 
     /// Notes a connector's answer to a ping.
     pub fn connector_answered(&self, connector: Id, rtt: Duration) {
-        if let Some(here) = self.soft.lock().connectors.get_mut(&connector) {
-            here.heard = Instant::now();
-            here.rtt = Some(smoothed(here.rtt, rtt));
+        let mut soft = self.soft.lock();
+        let Some(here) = soft.connectors.get_mut(&connector) else { return };
+        here.heard = Instant::now();
+        let rtt = *here.rtt.insert(distance(here.rtt, rtt));
+        if here.copied.is_some() || !here.told_rtt.is_some_and(|told| is_near(micros(told), micros(rtt))) {
+            here.told_rtt = Some(rtt);
+            soft.changes.note(Key::Connector(connector));
         }
     }
 
@@ -226,8 +264,15 @@ impl Routing {
     pub fn health(&self, connector: Id, health: &Health) {
         let mut soft = self.soft.lock();
         let Some(here) = soft.connectors.get_mut(&connector) else { return };
+        let before = here.report(connector);
         here.load_permille = health.load_permille.min(1_000);
-        here.app_rtts = health.rtts.iter().take(TARGETS_REPORTED_MAX).cloned().collect();
+        let rtts = health.rtts.iter().filter(|rtt| rtt.host.len() <= TARGET_BYTES_MAX).take(TARGETS_REPORTED_MAX);
+        let is_like = |(new, old): (&TargetRtt, &TargetRtt)| {
+            (&new.host, new.port) == (&old.host, old.port) && is_near(new.rtt_us, old.rtt_us)
+        };
+        if rtts.clone().count() != here.app_rtts.len() || !rtts.clone().zip(&here.app_rtts).all(is_like) {
+            here.app_rtts = rtts.cloned().collect();
+        }
         let fits = |target: &&String| target.len() <= TARGET_BYTES_MAX;
         let down: BTreeSet<String> = health.down.iter().filter(fits).take(TARGETS_REPORTED_MAX).cloned().collect();
         here.not_allowed =
@@ -238,33 +283,56 @@ impl Routing {
             here.health_since = Instant::now();
             self.changed.notify_one();
         }
+        if here.report(connector) != before {
+            soft.changes.note(Key::Connector(connector));
+        }
+    }
+
+    /// Sets the machines that are attached to this broker. Called regularly.
+    pub fn set_machines(&self, machines: Vec<Machine>) {
+        let now: BTreeMap<Id, Machine> =
+            machines.into_iter().filter_map(|it| Some((it.id.parse().ok()?, it))).collect();
+        let soft = &mut *self.soft.lock();
+        let changed = now.iter().filter(|(id, machine)| soft.machines.get(id) != Some(machine)).map(|(id, _)| id);
+        for id in changed.chain(soft.machines.keys().filter(|id| !now.contains_key(id))) {
+            soft.changes.note(Key::Machine(*id));
+        }
+        soft.machines = now;
+        soft.forget_gone();
     }
 
     /// Notes the round-trip time to an end that is not a connector.
     pub fn end_answered(&self, end: &str, rtt: Duration) {
         let mut soft = self.soft.lock();
         let before = soft.ends.get(end).copied();
-        soft.ends.insert(end.to_owned(), smoothed(before, rtt));
+        if !before.is_some_and(|before| is_near(micros(before), micros(rtt))) {
+            soft.ends.insert(end.to_owned(), distance(before, rtt));
+            soft.changes.note(Key::End(end.to_owned()));
+        }
     }
 
     /// Forgets the round-trip time to an end that has detached.
     pub fn end_gone(&self, end: &str) {
-        self.soft.lock().ends.remove(end);
+        let mut soft = self.soft.lock();
+        soft.ends.remove(end);
+        soft.changes.note(Key::End(end.to_owned()));
     }
 
     /// Takes another broker's report; `rtt` is the round-trip time of the call that brought it.
-    pub fn hear(&self, state: SoftState, rtt: Option<Duration>) {
+    pub fn hear(&self, mut state: SoftState, rtt: Option<Duration>) {
         let mut soft = self.soft.lock();
         let before = soft.brokers.get(&state.node).and_then(|heard| heard.rtt);
         let rtt = match (before, rtt) {
             (before, Some(rtt)) => Some(smoothed(before, rtt)),
             (before, None) => before,
         };
-        soft.brokers.insert(state.node, Heard { at: Instant::now(), rtt, state });
+        let mut lists = soft.brokers.remove(&state.node).map(|heard| heard.lists).unwrap_or_default();
+        lists.take(&mut state);
+        soft.brokers.insert(state.node, Heard { at: Instant::now(), rtt, state, lists });
     }
 
-    /// What this broker reports to the others.
-    pub fn tell(&self) -> SoftState {
+    /// What this broker reports to another.
+    pub fn tell(&self, node: u64) -> SoftState {
         let Load { draining, sessions, sessions_cut } = *self.load.lock();
         let soft = self.soft.lock();
         SoftState {
@@ -273,67 +341,41 @@ impl Routing {
             sessions,
             sessions_cut,
             fresh: self.fresh.load(Ordering::Relaxed),
-            brokers: None,
-            machines: Vec::new(),
-            connectors: soft
-                .connectors
-                .iter()
-                .map(|(id, here)| Attached {
-                    connector: id.to_string(),
-                    stream: here.stream,
-                    rtt_us: here.rtt.map_or(0, micros),
-                    load_permille: here.load_permille,
-                    down: here.down.iter().cloned().collect(),
-                    rtts: here.app_rtts.clone(),
-                    not_allowed: (0..)
-                        .zip(&here.down)
-                        .filter(|(_, t)| here.not_allowed.contains(*t))
-                        .map(|(at, _)| at)
-                        .collect(),
-                    draining: here.draining,
-                    copied: here.is_copied(),
-                })
-                .collect(),
             nodes: soft
                 .brokers
                 .iter()
                 .filter_map(|(node, heard)| Some(NodeRtt { node: *node, rtt_us: micros(heard.rtt?) }))
                 .collect(),
-            // Gateways, agents and portals first: administrators see from this whether they are up.
-            ends: (soft.ends.iter().filter(|(end, _)| is_watched(end)))
-                .chain(soft.ends.iter().filter(|(end, _)| !is_watched(end)))
-                .take(ENDS_TOLD_MAX)
-                .map(|(end, rtt)| EndRtt { end: end.clone(), rtt_us: micros(*rtt) })
-                .collect(),
+            ..soft.changes_for(node)
         }
     }
 
-    /// Returns true if an end other than a connector is attached to a broker that has been heard from lately.
+    /// Returns true if an end other than a connector is, or may be, attached to a broker that has been heard from lately.
     pub fn is_attached(&self, end: &str) -> bool {
         let soft = self.soft.lock();
-        let told = |heard: &Heard| heard.alive() && heard.state.ends.iter().any(|there| there.end == end);
-        soft.ends.contains_key(end) || soft.brokers.values().any(told)
+        soft.ends.contains_key(end) || soft.elsewhere().any(|lists| lists.ends.contains_key(end) || !lists.is_complete)
+    }
+
+    /// Returns true while another broker has told only a part of what is attached to it.
+    pub fn is_catching_up(&self) -> bool {
+        self.soft.lock().elsewhere().any(|lists| !lists.is_complete)
     }
 
     /// The agents that are attached to a broker that has been heard from lately.
     pub fn attached_agents(&self) -> BTreeSet<Id> {
         let soft = self.soft.lock();
-        let there = soft.brokers.values().filter(|heard| heard.alive()).flat_map(|heard| &heard.state.ends);
-        let all = soft.ends.keys().chain(there.map(|there| &there.end));
-        all.filter_map(|end| end.split_once("/agent/")?.1.parse().ok()).collect()
+        soft.elsewhere().flat_map(|lists| agents(&lists.ends)).chain(agents(&soft.ends)).collect()
     }
 
     /// The machines that are attached to other brokers that have been heard from lately.
     pub fn machines_elsewhere(&self) -> Vec<Machine> {
         let soft = self.soft.lock();
-        soft.brokers.values().filter(|heard| heard.alive()).flat_map(|heard| heard.state.machines.clone()).collect()
+        soft.elsewhere().flat_map(|lists| lists.machines.values().cloned()).collect()
     }
 
     /// The IP address from which a machine is attached to another broker.
     pub fn address_elsewhere(&self, machine: Id) -> Option<String> {
-        let (soft, id) = (self.soft.lock(), machine.to_string());
-        let mut machines = soft.brokers.values().filter(|heard| heard.alive()).flat_map(|heard| &heard.state.machines);
-        machines.find(|machine| machine.id == id).map(|machine| machine.address.clone())
+        self.soft.lock().elsewhere().find_map(|lists| Some(lists.machines.get(&machine)?.address.clone()))
     }
 
     /// Returns true if a broker has been heard from lately.
@@ -353,8 +395,7 @@ impl Routing {
         if soft.connectors.contains_key(&connector) {
             return vec![Via::Here];
         }
-        let id = connector.to_string();
-        let has_it = |heard: &Heard| heard.alive() && heard.state.connectors.iter().any(|there| there.connector == id);
+        let has_it = |heard: &Heard| heard.alive() && heard.lists.connectors.contains_key(&connector);
         let mut brokers: Vec<_> = soft.brokers.iter().filter(|(_, heard)| has_it(heard)).collect();
         brokers.sort_by_key(|(_, heard)| {
             let is_late = heard.at.elapsed() > BROKER_HEARD_MAX / 2;
@@ -370,16 +411,13 @@ impl Routing {
 
     /// Up to `count` connectors of these groups that could take a session now; those attached to this broker come first.
     pub fn healthy(&self, state: &State, groups: &[Id], count: usize) -> Vec<Id> {
+        let rows = BTreeSet::from_iter(groups).into_iter().flat_map(|group| state.connectors_of(*group));
+        let members: BTreeSet<Id> = rows.filter(|row| !row.revoked).map(|row| row.id()).collect();
         let soft = self.soft.lock();
-        let reaches = |id: &Id| {
-            let connector = state.by_id::<rows::Connector>(*id);
-            connector.is_some_and(|c| !c.revoked && c.group.is_some_and(|group| groups.contains(&group)))
-        };
-        let here = soft.connectors.iter().filter(|(_, here)| !here.draining).map(|(id, _)| *id);
-        let there = soft.brokers.values().filter(|heard| heard.alive()).flat_map(|heard| &heard.state.connectors);
-        let there = there.filter(|there| !there.draining).filter_map(|there| there.connector.parse().ok());
-        let mut seen = BTreeSet::new();
-        here.chain(there).filter(reaches).filter(|id| seen.insert(*id)).take(count).collect()
+        let is_here = |id: &&Id| soft.connectors.get(id).is_some_and(|here| !here.draining);
+        let is_there = |id: &&Id| soft.elsewhere().filter_map(|lists| lists.connectors.get(id)).any(|it| !it.draining);
+        let there = members.iter().filter(|id| !is_here(id) && is_there(id));
+        members.iter().filter(is_here).chain(there).take(count).copied().collect()
     }
 
     /// Weighs every path of a session to `endpoint` in `segment`.
@@ -452,8 +490,7 @@ impl Routing {
             if own {
                 return soft.ends.get(end).map(|rtt| millis(*rtt));
             }
-            let there = heard?.state.ends.iter().find(|there| there.end == end)?;
-            Some(there.rtt_us as f64 / 1_000.0)
+            Some(*heard?.lists.ends.get(end)? as f64 / 1_000.0)
         });
         Some(path::Broker {
             node: broker.node,
@@ -497,9 +534,8 @@ impl Routing {
             let problem = problem(here.draining, here.down.contains(target), here.not_allowed.contains(target));
             take(link, here.load_permille, problem, rtt);
         }
-        let text = id.to_string();
         for (node, heard) in soft.brokers.iter().filter(|(_, heard)| heard.alive()) {
-            let Some(there) = heard.state.connectors.iter().find(|there| there.connector == text) else { continue };
+            let Some(there) = heard.lists.connectors.get(&id) else { continue };
             let heard_age_ms = heard.at.elapsed().as_millis() as u64;
             let rtt_ms = (there.rtt_us > 0).then_some(there.rtt_us as f64 / 1_000.0);
             let rtt = of_target(&there.rtts).map(|at| &there.rtts[at]);
@@ -545,8 +581,18 @@ fn smoothed(before: Option<Duration>, sample: Duration) -> Duration {
     }
 }
 
-fn is_watched(end: &str) -> bool {
-    ["/gateway/", "/agent/", "/web/"].iter().any(|kind| end.contains(kind))
+/// Falls at once and rises slowly: a slow answer from an end more often means a queue than a longer way.
+fn distance(before: Option<Duration>, sample: Duration) -> Duration {
+    smoothed(before, sample).min(sample)
+}
+
+fn is_near(one_us: u64, other_us: u64) -> bool {
+    one_us.abs_diff(other_us) < RTT_NOISE_US.max(one_us / 30)
+}
+
+/// The agents among ends, whose SPIFFE IDs sort before those of all other kinds.
+fn agents<T>(ends: &BTreeMap<String, T>) -> impl Iterator<Item = Id> {
+    ends.keys().map_while(|end| end.rsplit_once("/agent/")?.1.parse().ok())
 }
 
 fn micros(rtt: Duration) -> u64 {
@@ -614,7 +660,7 @@ mod tests {
         assert!(refused.contains("not allowed by the connector's `allow` list"), "{refused}");
         assert_eq!(fate(Transport::Udp, 53), Fate::Chosen.to_string());
         assert_eq!(routing.not_allowed(connector, 1), ["dns.internal:54"]);
-        assert_eq!(routing.tell().connectors[0].not_allowed, [1]);
+        assert_eq!(routing.tell(2).connectors[0].not_allowed, [1]);
 
         routing.health(connector, &Health { draining: true, ..Health::default() });
         assert!(fate(Transport::Udp, 53).contains("stopping"));

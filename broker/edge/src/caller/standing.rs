@@ -9,8 +9,10 @@ use selvedge_broker_audit::{Initiator, Party};
 use selvedge_domain::command::Subject;
 use selvedge_domain::policy::{Claimed, Context, Principal};
 use selvedge_domain::rows::{
-    self, Certificate, Device, EnrolKind, Gateway, PortalToken, Site, User, WebApplication, Workload,
+    self, Certificate, Device, EnrolKind, Ephemeral, Gateway, JoinRule, PortalToken, Site, User, WebApplication,
+    Workload,
 };
+use selvedge_domain::state::Table;
 use selvedge_domain::{Id, State};
 use selvedge_proto::control::{LoginGrant, LoginStatus};
 use selvedge_proto::frame::SessionCode;
@@ -93,11 +95,28 @@ pub fn check(state: &State, peer: &Peer, now_ms: u64) -> Result<Id, Unfit> {
     check_certificate(state, peer, found, now_ms).map(|()| id)
 }
 
+/// The ephemeral identity that a certificate was issued to. Such certificates have no rows of their own.
+pub fn ephemeral(state: &State, peer: &Peer) -> Option<Ephemeral> {
+    if state.stored(Table::Certificate, peer.serial.as_bytes()).is_some() {
+        return None;
+    }
+    let subject = subject_of(peer.id.kind(), peer.id.id().parse().ok()?)?;
+    state.ephemeral(&peer.spki_sha256).filter(|identity| identity.subject == Some(subject))
+}
+
 /// Checks a certificate, given whether the state has its subject as revoked, and the subject's generation.
 pub fn check_certificate(state: &State, peer: &Peer, found: Option<(bool, u64)>, now_ms: u64) -> Result<(), Unfit> {
     let (revoked, generation) = found.ok_or(Unfit::Unknown)?;
     if revoked {
         return Err(Unfit::Revoked);
+    }
+    // A stream or session outlives the certificate that it began with, for as long as the identity is renewed.
+    match ephemeral(state, peer) {
+        Some(identity) if identity.generation != generation => return Err(Unfit::Superseded),
+        Some(identity) if identity.id().epoch < state.position().epoch => return Err(Unfit::CertificateUnknown),
+        Some(identity) if identity.expires_ms <= now_ms => return Err(Unfit::Expired),
+        Some(_) => return Ok(()),
+        None => {}
     }
     let row: Certificate = state.row(peer.serial.as_bytes()).ok_or(Unfit::CertificateUnknown)?;
     if row.revoked {
@@ -303,7 +322,13 @@ impl Caller {
     /// No verdict about this caller is valid for longer.
     pub(crate) fn good_until_ms(&self, state: &State) -> u64 {
         let login_ms = |login: &Login| login.times(state).map_or(0, |times| times.expires_ms);
-        self.login.as_ref().map_or(u64::MAX, login_ms).min(self.peer.not_after_ms).min(self.token_until_ms(state))
+        let identity_ms = ephemeral(state, &self.peer).map_or(self.peer.not_after_ms, |identity| identity.expires_ms);
+        self.login.as_ref().map_or(u64::MAX, login_ms).min(identity_ms).min(self.token_until_ms(state))
+    }
+
+    /// The identity of a workload that has joined by a rule. A portal's claims say nothing about its callers.
+    fn joined(&self, state: &State) -> Option<Ephemeral> {
+        (self.peer.id.kind() == Kind::Workload).then(|| ephemeral(state, &self.peer)).flatten()
     }
 
     /// What the user of a client may be told about the login; `None` if it is not valid.
@@ -334,6 +359,7 @@ impl Caller {
             .to_owned(),
             claimed: Some(Claimed { program, platform: self.platform.clone() })
                 .filter(|claimed| *claimed != Claimed::default()),
+            claims: self.joined(state).map(Ephemeral::claims).unwrap_or_default(),
             ..Context::default()
         };
         if self.token().is_some() {
@@ -366,14 +392,18 @@ impl Caller {
         let site = self.behind.and_then(|behind| state.by_id::<Site>(behind.site)).map(|site| site.name);
         let address = self.behind.and_then(|behind| behind.address).map(|address| address.to_string());
         let name = name.or_else(|| Some(format!("unknown ({} at {})", address.as_ref()?, site.as_ref()?)));
+        let joined = self.joined(state).and_then(|joined| Some((state.by_id::<JoinRule>(joined.rule)?, joined)));
+        let claims = joined.iter().flat_map(|(rule, joined)| joined.notable_claims(rule));
         Party {
+            claims: claims.map(|(name, value)| (name, selvedge_broker_audit::clipped(&value))).collect(),
+            join_rule: joined.as_ref().map(|(rule, _)| rule.spec.name.clone()).unwrap_or_default(),
             initiator: if self.behind.is_some() { Initiator::Gateway } else { initiator },
             site: site.unwrap_or_default(),
             address: address.unwrap_or_default(),
             principal: self.principal.to_string(),
             name: name.unwrap_or_default(),
             presenter: self.peer.id.to_string(),
-            presenter_name: self.presenter_name(state),
+            presenter_name: joined.map_or_else(|| self.presenter_name(state), |(_, joined)| joined.name),
             source: self.source.to_string(),
             platform: self.platform.clone().unwrap_or_default(),
             country: self.country.clone().unwrap_or_default(),

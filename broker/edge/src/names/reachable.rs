@@ -1,13 +1,16 @@
 //! What an end has to know in order to send it to a broker: the names, wildcards and networks that its user may reach.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
+use std::sync::Arc;
 
 use ipnet::{IpAdd as _, IpNet};
-use selvedge_domain::State;
+use parking_lot::Mutex;
 use selvedge_domain::name::{Host, Pattern};
-use selvedge_domain::rows::Segment;
-use selvedge_domain::segment::parse_network;
+use selvedge_domain::rows::{PortRange, Segment, Transport};
+use selvedge_domain::segment::{Endpoint, SegmentIndex, parse_network};
+use selvedge_domain::state::{Table, TableSnapshot};
+use selvedge_domain::{Id, State, policy};
 
 use super::resolve;
 use crate::Edge;
@@ -15,7 +18,7 @@ use crate::registry::ends::End;
 
 /// Maximum number of names that one end is sent; the same for wildcards, and for networks.
 const NAMES_TOLD_MAX: usize = 1_000;
-/// The wildcards among which those are looked for, and the networks. Each costs a decision.
+/// The names among which those are looked for; the same for wildcards, and for networks. Each costs a decision.
 const EXAMINED_MAX: usize = 5_000;
 /// How often the names of a gateway are determined again, in case a permit depends on the time.
 const GATEWAY_NAMES_MS: u64 = 60_000;
@@ -23,7 +26,7 @@ const GATEWAY_NAMES_MS: u64 = 60_000;
 pub(super) const ANY_LABEL: &str = "any-name-of-the-wildcard";
 
 /// Names and wildcards count only outside the zones, or in those that are set to `pass`.
-#[derive(Clone, Default, PartialEq)]
+#[derive(Default)]
 pub(crate) struct Reachable {
     pub(crate) names: Vec<String>,
     /// Without `*.`.
@@ -31,44 +34,109 @@ pub(crate) struct Reachable {
     pub(crate) networks: Vec<String>,
 }
 
-/// Also returns when the passing of time could change it, in milliseconds of cluster time.
+/// Everything that ends may be told, kept until a segment or zone changes.
+#[derive(Default)]
+pub(crate) struct Candidates(Mutex<([TableSnapshot; 2], Arc<[Listing; 3]>)>);
+
+/// All names, all wildcards or all networks.
+#[derive(Default)]
+struct Listing {
+    /// What an end is told, and the host whose verdict counts for it.
+    entries: Vec<(String, Host)>,
+    /// One port of each entry.
+    endpoints: Vec<Option<Endpoint>>,
+    /// The places of the entries that a permit about a segment or segment group can reach.
+    by_resource: BTreeMap<Id, Vec<usize>>,
+}
+
+/// Also returns when the passing of time could change it, in milliseconds of cluster time. Blocks.
 pub(crate) fn of(edge: &Edge, end: &End, state: &State) -> (Reachable, u64) {
     let mut good_until_ms = u64::MAX;
     let Some(caller) = &end.caller else { return (Reachable::default(), good_until_ms) };
-    let indexes = edge.decider.indexes(state);
-    let is_told = |host: &Host| !indexes.segments.in_zone(host) || indexes.segments.passes(host);
-    let below = |domain: &str| Host::Name(format!("{ANY_LABEL}.{domain}"));
-    let (mut names, mut wildcards, mut networks) = (BTreeSet::new(), BTreeSet::new(), BTreeSet::new());
-    for segment in state.rows::<Segment>().filter(|segment| !segment.internet) {
-        for pattern in segment.hosts.iter().filter_map(|host| Pattern::parse(host).ok()) {
-            match pattern {
-                Pattern::Exact(name) if names.len() < NAMES_TOLD_MAX && is_told(&Host::Name(name.clone())) => {
-                    names.insert(name);
-                }
-                Pattern::Below(domain) if wildcards.len() < EXAMINED_MAX && is_told(&below(&domain)) => {
-                    wildcards.insert(domain);
-                }
-                _ => {}
-            }
-        }
-        // A gateway gets whatever its site routes to it.
-        let routed = segment.networks.iter().filter_map(|text| parse_network(text)).filter(|_| caller.behind.is_none());
-        networks.extend(routed.take(EXAMINED_MAX - networks.len()).map(|network| network.trunc()));
-    }
-    let mut may_use = |host: Host| {
-        if caller.behind.is_some() {
+    let (indexes, is_gateway) = (edge.decider.indexes(state), caller.behind.is_some());
+    let resources = policy::might_be_reached(state, &indexes.policies, caller.principal).filter(|_| !is_gateway);
+    let mut may_use = |host: &Host| {
+        if is_gateway {
             good_until_ms = edge.ground.now_ms() + GATEWAY_NAMES_MS;
-            return edge.any_workload(state, caller, &host).is_some();
+            return edge.any_workload(state, caller, host).is_some();
         }
-        let reach = resolve::reach(edge, state, caller, &host);
+        let reach = resolve::reach(edge, state, caller, host);
         good_until_ms = good_until_ms.min(reach.good_until_ms);
         reach.segments().next().is_some()
     };
-    names.retain(|name| may_use(Host::Name(name.clone())));
-    let wildcards = wildcards.into_iter().filter(|domain| may_use(below(domain))).take(NAMES_TOLD_MAX).collect();
-    let usable = networks.iter().filter(|network| may_use(Host::Address(own_address(**network, &networks))));
-    let networks = usable.take(NAMES_TOLD_MAX).map(ToString::to_string).collect();
-    (Reachable { names: names.into_iter().collect(), wildcards, networks }, good_until_ms)
+    let is_sure = policy::surely_reached(
+        state,
+        &indexes.segments,
+        &indexes.policies,
+        caller.principal,
+        edge.question(state, caller),
+    );
+    let mut usable = |listing: &Listing| {
+        let examined = listing.within(resources.as_ref()).take(EXAMINED_MAX);
+        let usable = examined
+            .filter(|at| listing.endpoints[*at].as_ref().is_some_and(&is_sure) || may_use(&listing.entries[*at].1));
+        usable.take(NAMES_TOLD_MAX).map(|at| listing.entries[at].0.clone()).collect()
+    };
+    let [names, wildcards, networks] = &*edge.candidates.of(state, &indexes.segments);
+    // A gateway gets whatever its site routes to it.
+    let networks = if is_gateway { Vec::new() } else { usable(networks) };
+    (Reachable { names: usable(names), wildcards: usable(wildcards), networks }, good_until_ms)
+}
+
+impl Candidates {
+    fn of(&self, state: &State, index: &SegmentIndex) -> Arc<[Listing; 3]> {
+        let (tables, mut kept) = ([Table::Segment, Table::Zone].map(|table| state.snapshot_of(table)), self.0.lock());
+        if !kept.0.iter().zip(&tables).all(|(then, now)| then.is_same(now)) {
+            *kept = (tables, Arc::new(listings(state, index)));
+        }
+        kept.1.clone()
+    }
+}
+
+fn listings(state: &State, index: &SegmentIndex) -> [Listing; 3] {
+    let (mut names, mut wildcards, mut networks) = (BTreeMap::new(), BTreeMap::new(), BTreeSet::new());
+    let mut first_ports = BTreeMap::new();
+    for segment in state.rows::<Segment>().filter(|segment| !segment.internet) {
+        first_ports.extend(segment.ports.first().map(|range| (segment.id(), *range)));
+        for pattern in segment.hosts.iter().filter_map(|host| Pattern::parse(host).ok()) {
+            match pattern {
+                Pattern::Exact(name) => names.insert(name.clone(), Host::Name(name)),
+                Pattern::Below(domain) => wildcards.insert(domain.clone(), Host::Name(format!("{ANY_LABEL}.{domain}"))),
+            };
+        }
+        networks.extend(segment.networks.iter().filter_map(|text| parse_network(text)).map(|network| network.trunc()));
+    }
+    let told = |all: BTreeMap<String, Host>| {
+        all.into_iter().filter(|(_, host)| !index.in_zone(host) || index.passes(host)).collect()
+    };
+    let networks = networks.iter().map(|it| (it.to_string(), Host::Address(own_address(*it, &networks)))).collect();
+    [told(names), told(wildcards), networks].map(|entries| Listing::new(entries, &first_ports, index))
+}
+
+impl Listing {
+    fn new(entries: Vec<(String, Host)>, first_ports: &BTreeMap<Id, PortRange>, index: &SegmentIndex) -> Self {
+        let mut by_resource = BTreeMap::<Id, Vec<usize>>::new();
+        for (at, (_, host)) in entries.iter().enumerate() {
+            index.having(host).into_iter().for_each(|id| by_resource.entry(id).or_default().push(at));
+        }
+        let endpoints = entries.iter().map(|(_, host)| first_endpoint(first_ports, index, host)).collect();
+        Self { entries, endpoints, by_resource }
+    }
+
+    /// The places of the entries of some segments and segment groups, or all, in order.
+    fn within(&self, resources: Option<&BTreeSet<Id>>) -> impl Iterator<Item = usize> {
+        let places: BTreeSet<usize> = match resources {
+            Some(ids) => ids.iter().filter_map(|id| self.by_resource.get(id)).flatten().copied().collect(),
+            None => (0..self.entries.len()).collect(),
+        };
+        places.into_iter()
+    }
+}
+
+fn first_endpoint(first_ports: &BTreeMap<Id, PortRange>, index: &SegmentIndex, host: &Host) -> Option<Endpoint> {
+    let any = Endpoint { host: host.clone(), port: 443, transport: Transport::Tcp };
+    let range = first_ports.get(&index.considered(&any).first()?.segment)?;
+    Some(Endpoint { port: range.first.try_into().ok()?, transport: range.transport.try_into().ok()?, ..any })
 }
 
 /// An address of a network that no narrower one has, and whose verdict is therefore the network's own.

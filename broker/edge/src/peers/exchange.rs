@@ -4,12 +4,12 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use selvedge_domain::rows::Broker;
+use selvedge_proto::identity::Kind;
 use selvedge_proto::relay::SoftState;
 use tokio::task::JoinSet;
 use tokio_util::sync::CancellationToken;
 
-use crate::Edge;
-use selvedge_broker_core::routing::ENDS_TOLD_MAX;
+use crate::{Edge, metrics, pings};
 
 /// Interval between exchanges with the same broker.
 pub const EXCHANGE_INTERVAL: Duration = Duration::from_secs(1);
@@ -17,11 +17,9 @@ pub const EXCHANGE_INTERVAL: Duration = Duration::from_secs(1);
 pub const EXCHANGE_TIMEOUT: Duration = Duration::from_secs(2);
 
 impl Edge {
-    /// What this broker reports to the others.
-    pub(crate) fn soft_state(&self) -> SoftState {
-        let mut machines = self.ends.machines();
-        machines.truncate(ENDS_TOLD_MAX);
-        SoftState { brokers: self.broker_list(), machines, ..self.routing.tell() }
+    /// What this broker reports to another.
+    pub(crate) fn soft_state(&self, node: u64) -> SoftState {
+        SoftState { brokers: self.broker_list(), ..self.routing.tell(node) }
     }
 
     /// Takes another broker's report; `rtt` is the round-trip time of the call that brought it.
@@ -44,13 +42,15 @@ pub(crate) async fn run(edge: Arc<Edge>, stop: CancellationToken) {
             _ = ticks.tick() => {}
         }
         edge.say_own();
+        metrics::control_rest(pings::rest(Kind::Client, edge.ends.len(), edge.limits().pings_per_second));
+        edge.routing.set_machines(edge.ends.machines());
         // Calls may overlap: otherwise the slowest broker would delay all others. Late calls time out.
         while calls.try_join_next().is_some() {}
         let state = edge.ground.state();
         let others = state.rows::<Broker>().filter(|broker| !broker.removed && broker.node != edge.ground.node());
         for broker in others {
             let Some(mut relay) = edge.ground.relay(broker.node) else { continue };
-            let (edge, told, node) = (edge.clone(), edge.soft_state(), broker.node);
+            let (edge, told, node) = (edge.clone(), edge.soft_state(broker.node), broker.node);
             calls.spawn(async move {
                 let asked = Instant::now();
                 match tokio::time::timeout(EXCHANGE_TIMEOUT, relay.exchange(told)).await {

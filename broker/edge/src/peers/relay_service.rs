@@ -94,9 +94,10 @@ impl relay_server::Relay for RelayService {
     }
 
     async fn exchange(&self, request: Request<SoftState>) -> Result<Response<SoftState>, Status> {
-        let edge = self.edge(&request, request.get_ref().node)?;
+        let node = request.get_ref().node;
+        let edge = self.edge(&request, node)?;
         edge.hear(request.into_inner(), None);
-        Ok(Response::new(edge.soft_state()))
+        Ok(Response::new(edge.soft_state(node)))
     }
 }
 

@@ -13,6 +13,7 @@ use selvedge_domain::Id;
 use selvedge_proto::control::{FromBroker, GoAway, LoginGrant, Open, OpenRefused, from_broker::Message};
 use selvedge_proto::hello::Ticket;
 use selvedge_proto::identity::{Kind, Peer, SpiffeId};
+use selvedge_proto::liveness::SILENCE_MAX;
 use selvedge_proto::relay::Machine;
 use tokio::sync::{Notify, Semaphore, mpsc};
 use tokio_util::sync::CancellationToken;
@@ -31,6 +32,8 @@ pub(crate) const GATEWAY_QUEUE_MAX: usize = 65_536;
 /// Maximum number of undecided `Open`s per control stream; further ones are `busy`.
 pub const OPENS_IN_FLIGHT_MAX: usize = 256;
 
+/// Places that one end can have in the queue of moves: its connector may hang.
+const MOVING_MAX: usize = 8;
 /// Maximum number of earlier processes to remember per end.
 const EARLIER_MAX: usize = 8;
 
@@ -72,9 +75,14 @@ pub(crate) struct End {
     pub(crate) since: Instant,
     /// When its last message arrived.
     pub(crate) heard: Mutex<Instant>,
+    /// It need not send anything before this time.
+    pub(crate) rests_until: Mutex<Instant>,
+    /// Notified when its stream must stop resting.
+    pub(crate) wake: Notify,
     /// For an agent: how far its rules have got.
     pub(crate) rules: Mutex<Delivery>,
     pub(crate) in_flight: Arc<Semaphore>,
+    pub(crate) moving: Arc<Semaphore>,
     pub(crate) opens: Buckets,
     pub(crate) moves: Buckets,
     pub(crate) resolves: Buckets,
@@ -118,8 +126,11 @@ impl End {
             machine: OnceLock::new(),
             since: Instant::now(),
             heard: Mutex::new(Instant::now()),
+            rests_until: Mutex::new(Instant::now()),
+            wake: Notify::new(),
             rules: Mutex::default(),
             in_flight: Arc::new(Semaphore::new(OPENS_IN_FLIGHT_MAX)),
+            moving: Arc::new(Semaphore::new(MOVING_MAX)),
             opens: Buckets::default(),
             moves: Buckets::default(),
             resolves: Buckets::default(),
@@ -140,6 +151,12 @@ impl End {
 
     pub(crate) fn kind(&self) -> Kind {
         self.peer.id.kind()
+    }
+
+    /// When it counts as silent, unless a message arrives.
+    pub(crate) fn silent_at(&self) -> Instant {
+        let heard = *self.heard.lock();
+        heard.max(*self.rests_until.lock()) + SILENCE_MAX
     }
 
     /// Sends a message, or closes the stream if its queue is full. Returns false if the stream is closed.
@@ -240,6 +257,8 @@ pub(crate) struct Ends {
     attached: RwLock<BTreeMap<Slot, Arc<End>>>,
     /// Ends that reach applications: connectors, and gateways for the internet.
     connectors: RwLock<BTreeMap<Id, Arc<End>>>,
+    /// Connectors, gateways, agents and portals.
+    machines: RwLock<BTreeMap<Id, Arc<End>>>,
 }
 
 /// Why an end could not attach.
@@ -269,6 +288,9 @@ impl Ends {
         if matches!(end.kind(), Kind::Connector | Kind::Gateway) {
             self.connectors.write().insert(end.subject, end.clone());
         }
+        if end.machine.get().is_some() {
+            self.machines.write().insert(end.subject, end.clone());
+        }
         drop(attached);
         if let Some(before) = replaced {
             end.replaces(&before);
@@ -283,9 +305,10 @@ impl Ends {
         if attached.get(&end.slot()).is_some_and(|now| now.key == end.key) {
             attached.remove(&end.slot());
         }
-        let mut connectors = self.connectors.write();
-        if connectors.get(&end.subject).is_some_and(|now| now.key == end.key) {
-            connectors.remove(&end.subject);
+        for mut index in [self.connectors.write(), self.machines.write()] {
+            if index.get(&end.subject).is_some_and(|now| now.key == end.key) {
+                index.remove(&end.subject);
+            }
         }
         metrics::control_streams(end.kind().as_str(), -1.0);
     }
@@ -323,7 +346,16 @@ impl Ends {
                 ..machine
             })
         };
-        self.all().iter().filter_map(machine).collect()
+        self.of_machines().iter().filter_map(machine).collect()
+    }
+
+    /// The streams of those machines.
+    pub(crate) fn of_machines(&self) -> Vec<Arc<End>> {
+        self.machines.read().values().cloned().collect()
+    }
+
+    pub(crate) fn len(&self) -> usize {
+        self.attached.read().len()
     }
 
     pub(crate) fn is_empty(&self) -> bool {
@@ -444,9 +476,9 @@ pub(crate) mod tests {
     fn a_full_queue_closes_the_stream() {
         let (end, _kept) = end_of(Kind::Client, 5, 1, 1);
         for nonce in 0..CONTROL_QUEUE_MAX as u64 {
-            assert!(end.send(Message::Ping(selvedge_proto::control::Ping { nonce })));
+            assert!(end.send(Message::Ping(selvedge_proto::control::Ping { nonce, ..Default::default() })));
         }
-        assert!(!end.send(Message::Ping(selvedge_proto::control::Ping { nonce: 0 })));
+        assert!(!end.send(Message::Ping(selvedge_proto::control::Ping::default())));
         assert!(end.closed.is_cancelled());
         assert_eq!(end.why_closed(), "queue_full");
     }

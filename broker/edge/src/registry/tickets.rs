@@ -133,10 +133,10 @@ impl Tickets {
         let mut inner = self.inner.lock();
         let Some(stream) = inner.streams.remove(&key) else { return };
         inner.parked -= stream.parked.len();
-        inner.slots.retain(|_, slot| match slot {
-            Slot::Unused(of) | Slot::Parking(of) | Slot::Came(of, _) => *of != key,
-            Slot::Awaited(..) => true,
-        });
+        #[expect(clippy::iter_over_hash_type, reason = "the order does not matter")]
+        for ticket in &stream.unused {
+            inner.slots.remove(ticket);
+        }
         inner.count();
     }
 

@@ -12,6 +12,7 @@ use selvedge_domain::agent::{
     Verdict,
 };
 use selvedge_domain::rows::{Agent, Inventory, Site};
+use selvedge_domain::state::{Table, TableSnapshot};
 use selvedge_domain::{Body, Id, State, policy};
 use selvedge_proto::control::from_broker::Message as Out;
 use selvedge_proto::control::host_report::Content;
@@ -52,6 +53,8 @@ struct Compiled {
     revision: u64,
     position: Id,
     state_ms: u64,
+    /// What the rules are made of, besides the configuration.
+    tables: Arc<[TableSnapshot; 3]>,
     rules: Arc<SiteRules>,
 }
 
@@ -150,9 +153,21 @@ fn compiled(edge: &Edge, state: &State, site: Id) -> Compiled {
         return recent.clone();
     }
     let attached = edge.routing.attached_agents();
-    let rules = SiteRules::compile(state, site, |agent| attached.contains(&agent));
-    let rules = before.map(|it| it.rules.clone()).filter(|before| **before == rules).unwrap_or_else(|| Arc::new(rules));
-    let now = Compiled { at: Instant::now(), revision, position: state.position(), state_ms: state.time_ms(), rules };
+    let tables = Arc::new([Table::Agent, Table::Inventory, Table::Enforcement].map(|table| state.snapshot_of(table)));
+    let is_same = |it: &&Compiled| {
+        it.revision == revision
+            && it.tables.iter().zip(&*tables).all(|(then, now)| then.is_same(now))
+            && it.rules.peers.iter().all(|peer| peer.up == attached.contains(&peer.id))
+    };
+    let rules = before.filter(is_same).map(|it| it.rules.clone()).unwrap_or_else(|| {
+        let indexes = edge.decider.indexes(state);
+        let rules = SiteRules::compile_with(state, indexes.policies.about_talk().cloned(), site, |agent| {
+            attached.contains(&agent)
+        });
+        before.map(|it| it.rules.clone()).filter(|before| **before == rules).unwrap_or_else(|| Arc::new(rules))
+    });
+    let now =
+        Compiled { at: Instant::now(), revision, position: state.position(), state_ms: state.time_ms(), tables, rules };
     all.insert(site, now.clone());
     now
 }

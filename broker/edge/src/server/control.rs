@@ -1,10 +1,8 @@
 //! `Control.Attach`: one stream for as long as an end is attached.
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
-use parking_lot::Mutex;
 use selvedge_broker_audit::clipped;
 use selvedge_domain::{Id, State};
 use selvedge_proto::control::from_broker::Message as Out;
@@ -13,7 +11,7 @@ use selvedge_proto::control::{
     self as wire, FromBroker, FromEnd, Hello, LeaseLeft, Ping, Pong, Renewed, Upgrade, control_server,
 };
 use selvedge_proto::feature::{
-    DIALLED_ADDRESS, KEEPS_DIRECT, RESUME, RULES_IN_PARTS, STAYS_ATTACHED, WEB_APPLICATIONS_3,
+    DIALLED_ADDRESS, KEEPS_DIRECT, RESTS, RESUME, RULES_IN_PARTS, STAYS_ATTACHED, WEB_APPLICATIONS_3,
 };
 use selvedge_proto::frame::SessionCode;
 use selvedge_proto::identity::Kind;
@@ -22,11 +20,13 @@ use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Request, Response, Status, Streaming};
 
+use super::destinations::Destinations;
 use super::push;
 use super::stream::Attached;
-use crate::caller::standing::{Caller, Login};
+use crate::caller::standing::{self, Caller, Login, Unfit};
 use crate::limits::HELLO_TIMEOUT;
 use crate::names::{forward, query, resolve};
+use crate::pings::{self, Pings};
 use crate::registry::ends::{CONTROL_QUEUE_MAX, End, GATEWAY_QUEUE_MAX, Refused};
 use crate::roles::{agents, portal_settings, portals, posture};
 use crate::session::{dial, egress, keep, lease, opens, silence};
@@ -34,10 +34,6 @@ use crate::{Edge, metrics, told};
 
 /// Supported versions of the control protocol.
 pub const PROTOCOL: std::ops::RangeInclusive<u32> = 1..=1;
-/// Interval between pings.
-pub const PING_INTERVAL: Duration = Duration::from_secs(2);
-/// A stream without a pong for this long is closed.
-pub const PONG_TIMEOUT: Duration = Duration::from_secs(9);
 /// How long a connection may outlive its stream, to deliver what is still queued.
 const LINGER: Duration = Duration::from_millis(500);
 /// Minimum interval between two certificates of one end. Each is a row in the log's state for weeks, and the old one stays
@@ -78,13 +74,9 @@ async fn serve(
 ) {
     let (connection, source) = (attached.connection.clone(), attached.source);
     match greet(&edge, attached, subject, &mut incoming, out).await {
-        Ok(end) => {
+        Ok((end, can_rest)) => {
             tracing::debug!(end = %end.peer.id, %source, stream = end.number, "control stream attached");
-            let link = Link::default();
-            tokio::select! {
-                () = run(&edge, &end, &link, &mut incoming) => {}
-                () = silence::watch(&edge, &end) => {}
-            }
+            run(&edge, &end, can_rest, &mut incoming).await;
             detach(&edge, &end);
         }
         Err(why) => metrics::control_closed(why),
@@ -93,14 +85,14 @@ async fn serve(
     connection.cancel();
 }
 
-/// Exchanges hellos, attaches the end, and tells it what it needs.
+/// Exchanges hellos, attaches the end, and tells it what it needs. Also returns whether the end can rest.
 async fn greet(
     edge: &Arc<Edge>,
     attached: Attached,
     subject: Id,
     incoming: &mut Streaming<FromEnd>,
     out: mpsc::Sender<Result<FromBroker, Status>>,
-) -> Result<Arc<End>, &'static str> {
+) -> Result<(Arc<End>, bool), &'static str> {
     let first = tokio::time::timeout(HELLO_TIMEOUT, incoming.message()).await.map_err(|_| "no_hello")?;
     let Ok(Some(FromEnd { message: Some(In::Hello(hello)) })) = first else { return Err("no_hello") };
     let answer = |message| {
@@ -145,7 +137,9 @@ async fn greet(
             id: subject.to_string(),
             build: printable_build(&hello.build),
             address: attached.source.ip().to_canonical().to_string(),
-            certificate_ends_ms: end.peer.not_after_ms,
+            // An ephemeral identity is renewed without a new stream.
+            certificate_ends_ms: crate::caller::standing::ephemeral(&state, &end.peer)
+                .map_or(end.peer.not_after_ms, |_| 0),
             way: printable(&hello.way, TEXT_CHARS_MAX),
             features: [DIALLED_ADDRESS, KEEPS_DIRECT, RULES_IN_PARTS, STAYS_ATTACHED, WEB_APPLICATIONS_3]
                 .map(str::to_owned)
@@ -180,7 +174,7 @@ async fn greet(
     } else if kind != Kind::Agent {
         end.send_tickets(edge.tickets.mint(end.key));
     }
-    Ok(end)
+    Ok((end, hello.features.iter().any(|it| it == RESTS)))
 }
 
 /// Makes a reported build safe to show in a terminal, and small enough to send to every broker each second.
@@ -224,82 +218,94 @@ fn detach(edge: &Arc<Edge>, end: &Arc<End>) {
     tracing::debug!(end = %end.peer.id, stream = end.number, why = end.why_closed(), "control stream ended");
 }
 
-/// Outstanding pings of one stream.
-#[derive(Default)]
-struct Link {
-    nonce: AtomicU64,
-    asked: Mutex<Option<Instant>>,
-}
-
-impl Link {
-    fn ping(&self) -> Ping {
-        *self.asked.lock() = Some(Instant::now());
-        Ping { nonce: self.nonce.fetch_add(1, Ordering::Relaxed) + 1 }
-    }
-
-    /// The round-trip time, if the pong answers the last ping.
-    fn pong(&self, nonce: u64) -> Option<Duration> {
-        if nonce != self.nonce.load(Ordering::Relaxed) {
-            return None;
-        }
-        self.asked.lock().take().map(|at| at.elapsed())
-    }
-}
-
-async fn run(edge: &Arc<Edge>, end: &Arc<End>, link: &Link, incoming: &mut Streaming<FromEnd>) {
+async fn run(edge: &Arc<Edge>, end: &Arc<End>, can_rest: bool, incoming: &mut Streaming<FromEnd>) {
     let mut lists = edge.brokers.subscribe();
     lists.mark_changed();
     end.stale.notify_one();
-    let mut told = push::Told::default();
-    let mut pings = tokio::time::interval(PING_INTERVAL);
-    pings.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
-    let mut heard = Instant::now();
+    let (mut told, mut destinations) = (push::Told::default(), Destinations::default());
+    let mut pings = Pings::new(edge.started, end.key);
+    let mut ping_due = std::pin::pin!(tokio::time::sleep(Duration::ZERO));
+    let mut watch = silence::Watch::default();
+    let mut silent = std::pin::pin!(tokio::time::sleep_until(end.silent_at().into()));
     loop {
         tokio::select! {
-                    () = end.closed.cancelled() => return,
-                    message = incoming.message() => match message {
-                        Ok(Some(FromEnd { message: Some(message) })) => {
-                            *end.heard.lock() = Instant::now();
-                            if let In::Pong(pong) = &message
-                                && let Some(rtt) = link.pong(pong.nonce)
-                            {
-                                heard = Instant::now();
-                                match end.kind() {
-                                    Kind::Connector => edge.routing.connector_answered(end.subject, rtt),
-                                    _ => edge.routing.end_answered(&end.peer.id.to_string(), rtt),
-                                }
-                            }
-                            take(edge, end, message);
-                        }
-                        // Messages of a later protocol version are ignored.
-                        Ok(Some(FromEnd { message: None })) => {}
-                        Ok(None) => return end.close("gone"),
-                        Err(status) => {
-                            tracing::debug!(end = %end.peer.id, %status, "control stream failed");
-                            return end.close("failed");
-                        }
-                    },
-                    _ = pings.tick() => {
-                        if heard.elapsed() > PONG_TIMEOUT {
-                            return end.close("silent");
-                        }
-                        end.send(Out::Ping(link.ping()));
-                        told.refresh_keys(edge, end);
-                        told.refresh_names(edge, end);
-                        told.refresh_login(edge, end);
-                        told.refresh_posture(edge, end);
-                        told.refresh_rules(edge, end);
-        told.refresh_settings(edge, end);
+            () = end.closed.cancelled() => return,
+            message = incoming.message() => match message {
+                Ok(Some(FromEnd { message: Some(message) })) => {
+                    let now = Instant::now();
+                    *end.heard.lock() = now;
+                    let In::Pong(pong) = message else {
+                        take(edge, end, message);
+                        continue;
+                    };
+                    let Some(rtt) = pings.pong(now, pong.nonce) else { continue };
+                    ping_due.as_mut().reset(pings.due().into());
+                    if pings.is_resting() {
+                        *end.rests_until.lock() = pings.due();
+                        silent.as_mut().reset(end.silent_at().into());
                     }
-                    changed = lists.changed() => if changed.is_ok() {
-                        let list = lists.borrow_and_update().clone();
-                        if let Some(list) = list {
-                            end.send(Out::Brokers(list));
-                        }
-                    },
-                    () = end.stale.notified() => told.refresh(edge, end, &edge.ground.state()),
+                    match end.kind() {
+                        Kind::Connector => edge.routing.connector_answered(end.subject, rtt),
+                        _ => edge.routing.end_answered(&end.peer.id.to_string(), rtt),
+                    }
                 }
+                // Messages of a later protocol version are ignored.
+                Ok(Some(FromEnd { message: None })) => {}
+                Ok(None) => return end.close("gone"),
+                Err(status) => {
+                    tracing::debug!(end = %end.peer.id, %status, "control stream failed");
+                    return end.close("failed");
+                }
+            },
+            () = &mut silent => silent.as_mut().reset(watch.look(edge, end).into()),
+            () = end.wake.notified(), if pings.is_resting() => {
+                let now = Instant::now();
+                pings.wake();
+                let until = now.min(*end.rests_until.lock());
+                *end.rests_until.lock() = until;
+                silent.as_mut().reset(end.silent_at().into());
+                ping_due.as_mut().reset(now.into());
+            }
+            () = &mut ping_due => {
+                if has_expired(edge, end) {
+                    return edge.expel(end, Unfit::Expired);
+                }
+                let rest = pings::rest(end.kind(), edge.ends.len(), edge.limits().pings_per_second);
+                let rest = if can_rest && !rest.is_zero() && silence::may_rest(edge, end) { rest } else { Duration::ZERO };
+                let Some(ping) = pings.ping(Instant::now(), rest) else { return end.close("silent") };
+                ping_due.as_mut().reset(pings.due().into());
+                end.send(Out::Ping(ping));
+                if ping.nonce == 0 {
+                    *end.rests_until.lock() = pings.due();
+                    silent.as_mut().reset(end.silent_at().into());
+                } else {
+                    told.refresh(edge, end);
+                }
+                destinations.expire(edge, end);
+            }
+            changed = lists.changed() => if changed.is_ok() {
+                let list = lists.borrow_and_update().clone();
+                if let Some(list) = list {
+                    end.send(Out::Brokers(list));
+                }
+            },
+            () = end.stale.notified() => {
+                told.refresh(edge, end);
+                destinations.refresh(edge, end);
+            }
+            () = destinations.deliver(edge, end) => {}
+        }
     }
+}
+
+/// No event announces an expiry. Without a lease, this broker may have missed a renewal.
+fn has_expired(edge: &Edge, end: &End) -> bool {
+    let now_ms = edge.ground.now_ms();
+    // Other kinds may have an ephemeral identity, which can end before its certificate.
+    let may_have = end.peer.not_after_ms <= now_ms || !matches!(end.kind(), Kind::Client | Kind::Agent);
+    may_have
+        && edge.ground.lease_open()
+        && matches!(standing::check(&edge.ground.state(), &end.peer, now_ms), Err(Unfit::Expired))
 }
 
 /// Handles a message from an end. Nothing here waits: slow work runs in a task of its own.
@@ -309,7 +315,7 @@ fn take(edge: &Arc<Edge>, end: &Arc<End>, message: In) {
     let is_portal = end.kind() == Kind::Web;
     match message {
         In::Hello(_) => end.close("second_hello"),
-        In::Ping(Ping { nonce }) => {
+        In::Ping(Ping { nonce, .. }) => {
             end.send(Out::Pong(Pong { nonce }));
         }
         In::Pong(_) => {}
@@ -438,8 +444,11 @@ async fn renew(edge: &Edge, end: &End, csr: &[u8]) -> Result<(Vec<Vec<u8>>, Vec<
         return Err("the certificate request is too large".into());
     }
     let now_ms = edge.ground.now_ms();
-    crate::caller::standing::check(&edge.ground.state(), &end.peer, now_ms)
-        .map_err(|unfit| unfit.as_str().to_owned())?;
+    let state = edge.ground.state();
+    crate::caller::standing::check(&state, &end.peer, now_ms).map_err(|unfit| unfit.as_str().to_owned())?;
+    if crate::caller::standing::ephemeral(&state, &end.peer).is_some() {
+        return Err("an ephemeral identity is renewed only with a fresh token".into());
+    }
     let issued = issuer
         .issue(end.kind(), &end.subject.to_string(), csr, now_ms)
         .map_err(|_| "the certificate request was refused".to_owned())?;

@@ -50,7 +50,6 @@ const ACCEPTED_QUEUE_MAX: usize = 64;
 const ACCEPT_RETRY_AFTER: Duration = Duration::from_millis(100);
 /// Only `Attach` is needed.
 const STREAMS_PER_CONNECTION_MAX: u32 = 4;
-const HTTP2_KEEPALIVE: Duration = Duration::from_secs(10);
 const HTTP2_HEADER_BYTES_MAX: u32 = 16 * 1024;
 
 /// Serves until `stop`.
@@ -61,7 +60,6 @@ pub(crate) async fn serve(edge: Arc<Edge>, listener: Incoming, stop: Cancellatio
         .max_encoding_message_size(CONTROL_MESSAGE_BYTES_MAX * 16);
     let server = tonic::transport::Server::builder()
         .max_concurrent_streams(STREAMS_PER_CONNECTION_MAX)
-        .http2_keepalive_interval(Some(HTTP2_KEEPALIVE))
         .http2_max_header_list_size(HTTP2_HEADER_BYTES_MAX)
         .add_service(service)
         .serve_with_incoming_shutdown(ReceiverStream::new(connections), stop.clone().cancelled_owned());

@@ -1,6 +1,7 @@
 //! The edge listener and the control streams on it.
 
 pub(crate) mod control;
+pub(crate) mod destinations;
 pub mod knock;
 pub(crate) mod listener;
 pub mod push;

@@ -10,7 +10,7 @@ use tokio::time::timeout;
 
 use crate::Edge;
 
-/// Ends that have a stream elsewhere complete a handshake several times within this.
+/// Ends that have a stream elsewhere complete handshakes more often than this.
 const RECENT: Duration = Duration::from_secs(60);
 /// An end that has got the list of brokers attaches within this time, if it can. It asks again before the end of the range.
 const STRANDED: std::ops::Range<Duration> = Duration::from_secs(10)..Duration::from_secs(30 * 60);

@@ -36,6 +36,10 @@ impl AsyncRead for Replayed {
         let len = self.first.len().min(buf.remaining());
         buf.put_slice(&self.first[..len]);
         self.first.advance(len);
+        if self.first.is_empty() {
+            // Frees them.
+            self.first = Bytes::new();
+        }
         Poll::Ready(Ok(()))
     }
 }

@@ -20,9 +20,10 @@ use socket2::SockRef;
 use tokio::net::TcpStream;
 use tracing::Instrument as _;
 
+use super::move_queue::Turn;
 use super::opens::Denial;
 use super::voucher::Voucher;
-use super::{checks, dial, ending, keep, moves};
+use super::{checks, dial, ending, keep, moves, silence};
 use crate::limits::OPEN_TIMEOUT;
 use crate::registry::ends::End;
 use crate::registry::sessions::{Entered, Session, next_look};
@@ -53,6 +54,7 @@ pub(crate) struct Admitted {
     pub(crate) about: About,
     pub(crate) record: Decision,
     pub(crate) begun: Instant,
+    pub(crate) turn: Option<Turn>,
 }
 
 /// The record of an admission.
@@ -62,22 +64,35 @@ pub(crate) enum Decision {
     ToMove(Box<SessionOpen>),
 }
 
-/// Runs an admitted session to its end, or until it has left this broker.
-pub(crate) async fn carry(edge: &Arc<Edge>, end: &Arc<End>, open: &Open, admitted: Admitted) {
-    let Admitted { entered, mut hop, choice, segment, about, record, begun } = admitted;
+/// Runs an admitted session to its end, or until it has left this broker. Steps that are soon over are boxed, so that an
+/// idle session does not keep their memory.
+pub(crate) async fn carry(edge: &Arc<Edge>, end: &Arc<End>, open: &Open, admitted: Box<Admitted>) {
+    let Admitted { entered, mut hop, choice, segment, about, record, begun, turn } = *admitted;
     let session = entered.session.clone();
 
     let pairs: Vec<Pair> = choice.chosen.into_iter().chain(choice.second).collect();
     let better = choice.better_broker;
     let phases = Phases::begin(begun);
     let about = Mutex::new(about);
-    let opening = Opening { edge, end, open, session: &session, segment: &segment, better, begun, about, phases };
+    let opening = Opening {
+        edge,
+        end,
+        open,
+        session: &session,
+        segment: &segment,
+        better,
+        begun,
+        about,
+        phases,
+        turn: Mutex::new(turn),
+    };
     let mut is_recorded = false;
     let ended = opening.run(&pairs, &mut hop, record, &mut is_recorded).await;
+    opening.turn.lock().take();
     match ended {
         Ended::Carried(_) if session.leg.is_resumable() => {
             let setup = opening.phases.setup();
-            return keep::finish(edge, entered, opening.about.into_inner(), setup).await;
+            return Box::pin(keep::finish(edge, entered, opening.about.into_inner(), setup)).await;
         }
         Ended::Failed(code) if session.leg.resumes.is_some() => {
             // Only a caller whom the connector has recognised can lose the session here.
@@ -112,7 +127,7 @@ pub(crate) async fn carry(edge: &Arc<Edge>, end: &Arc<End>, open: &Open, admitte
         tracing::Span::current().record("code", code.as_str());
         let denial = Denial::new(edge, &session.caller, open, &open.traceparent, begun).ok();
         let refused = match denial.zip(session.denied_address.get()) {
-            Some((denial, denied)) => denial.by_address(&edge.ground.state(), denied).await,
+            Some((denial, denied)) => Box::pin(denial.by_address(&edge.ground.state(), denied)).await,
             None => Refused::caller(code),
         };
         end.refuse(open, refused);
@@ -165,6 +180,7 @@ struct Opening<'a> {
     /// For records.
     about: Mutex<About>,
     phases: Phases,
+    turn: Mutex<Option<Turn>>,
 }
 
 impl Opening<'_> {
@@ -182,9 +198,12 @@ impl Opening<'_> {
                 edge.sessions.set_connector(session, pair.connector);
                 set_connector(&mut self.about.lock(), edge, &edge.ground.state(), pair.connector);
             }
-            let dialed = dial::dial(edge, session, self.segment, pair.connector, self.leg(pair.connector))
-                .instrument(tracing::debug_span!("dial", connector = %pair.connector))
-                .await;
+            // If two connectors are slow, or many sessions move, giving up early would only add the clients' retries.
+            let is_patient = nth > 0 || self.turn.lock().is_some();
+            let dialed =
+                Box::pin(dial::dial(edge, session, self.segment, pair.connector, self.leg(pair.connector), is_patient))
+                    .instrument(tracing::debug_span!("dial", connector = %pair.connector))
+                    .await;
             let (connector, taken) = match dialed {
                 Ok(dialed) => dialed,
                 Err(code) => {
@@ -250,9 +269,7 @@ impl Opening<'_> {
         match session.cut_code() {
             // Another broker will take the session.
             Some(SessionCode::Drained) => last = SessionCode::BrokerDraining,
-            Some(SessionCode::LeaseOver | SessionCode::PeerGone) if session.leg.resumes.is_some() => {
-                last = SessionCode::Stale
-            }
+            Some(SessionCode::LeaseOver | SessionCode::PeerGone) => last = SessionCode::Stale,
             Some(_) => last = SessionCode::Refused,
             None => {}
         }
@@ -283,6 +300,7 @@ impl Opening<'_> {
 
     /// Tells the client which connector it is connected to.
     fn opened(&self, connector: Id) {
+        self.turn.lock().take();
         let Ok(connector) = SpiffeId::new(self.edge.anchors.trust_domain(), Kind::Connector, &connector.to_string())
         else {
             return;
@@ -314,6 +332,7 @@ impl Opening<'_> {
         tokio::pin!(answer);
         let (mut answered, mut told) = (false, false);
         session.carried.store(true, Ordering::Release);
+        silence::wake_for(edge, session);
         // A proxy or load balancer answers probes for a client that is gone. Only the client's own keepalives tell.
         let is_indirect = self.end.is_behind_proxy.load(Ordering::Relaxed)
             || client
@@ -381,7 +400,7 @@ impl Opening<'_> {
         loop {
             let is_due = tokio::time::timeout_at(due, session.leg.judged.notified()).await.is_err();
             let timeouts = checks::timeouts_ms(edge, session);
-            while (is_due || timeouts != told) && checks::ask(edge, session).await.is_none() {
+            while (is_due || timeouts != told) && Box::pin(checks::ask(edge, session)).await.is_none() {
                 tokio::time::sleep(Duration::from_secs(1)).await;
             }
             told = timeouts;

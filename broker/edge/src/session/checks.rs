@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
 use selvedge_broker_core::routing::Via;
@@ -11,7 +11,6 @@ use selvedge_domain::rows::Segment;
 use selvedge_proto::control::from_broker::Message as Out;
 use selvedge_proto::control::{CheckSession, SessionReport, SessionState};
 use selvedge_proto::frame::SessionCode;
-use selvedge_proto::liveness::SILENCE_MAX;
 use selvedge_proto::relay::CheckRequest;
 use tokio::sync::oneshot;
 use tokio::time::timeout;
@@ -50,7 +49,7 @@ pub(crate) fn timeouts_ms(edge: &Edge, session: &Session) -> (u64, u64, u64) {
 /// The control stream of a session's connector, if that answers.
 pub(crate) fn connector_of(edge: &Edge, session: &Session) -> Option<Arc<End>> {
     let end = edge.ends.connector(session.connector()?)?;
-    let answers = !end.closed.is_cancelled() && end.heard.lock().elapsed() < SILENCE_MAX;
+    let answers = !end.closed.is_cancelled() && Instant::now() < end.silent_at();
     answers.then_some(end)
 }
 

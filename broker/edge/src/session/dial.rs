@@ -94,13 +94,18 @@ pub(crate) async fn dial(
     segment: &Segment,
     connector: Id,
     leg: Option<Leg>,
+    is_patient: bool,
 ) -> Result<(Hop, Option<LegTaken>), SessionCode> {
-    let dialed = try_dial(edge, session, segment, connector, leg).await;
+    let dialed = try_dial(edge, session, segment, connector, leg, is_patient).await;
     match &dialed {
         Ok(_) => metrics::dial("ready"),
         Err(code) => {
             metrics::dial(code.as_str());
             tracing::info!(%connector, %code, "connector did not accept a session");
+            if *code == SessionCode::DialTimeout {
+                // A ping tells whether it hangs.
+                edge.ends.connector(connector).inspect(|end| end.wake.notify_one());
+            }
             abandon(edge, session, connector, *code);
         }
     }
@@ -113,6 +118,7 @@ async fn try_dial(
     segment: &Segment,
     connector: Id,
     leg: Option<Leg>,
+    is_patient: bool,
 ) -> Result<(Hop, Option<LegTaken>), SessionCode> {
     let begun = Instant::now();
     let state = edge.ground.state();
@@ -138,7 +144,7 @@ async fn try_dial(
     };
     // A hop through a proxy takes several round trips more.
     let is_detour = here.as_ref().and_then(|end| end.machine.get()).is_some_and(|machine| !machine.way.is_empty());
-    let confirm_by = begun + if is_detour { READY_TIMEOUT } else { CONFIRM_TIMEOUT };
+    let confirm_by = begun + if is_detour || is_patient { READY_TIMEOUT } else { CONFIRM_TIMEOUT };
     let hold_ms = leg.as_ref().map_or(0, |leg| leg.hold_ms);
     let dial = Dial { leg, ..message(edge, &state, session, segment, connector, &ticket, hop.is_some()) };
     let answer = async {

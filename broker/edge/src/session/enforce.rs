@@ -6,8 +6,9 @@ use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use selvedge_cluster::{Confirmation, Enforcer};
+use selvedge_domain::command::Subject;
 use selvedge_domain::event::{Deleted, Envelope, Event};
-use selvedge_domain::policy::Principal;
+use selvedge_domain::policy::{Edits, Principal};
 use selvedge_domain::rows::{Connector, Gateway, User};
 use selvedge_domain::state::{IndexKey, Table};
 use selvedge_domain::{Id, State};
@@ -69,13 +70,24 @@ impl Edge {
         state: &Arc<State>,
         events: impl IntoIterator<Item = &'a Envelope>,
     ) -> Confirmation {
-        let found = Found::in_events(state, self.anchors.trust_domain(), events);
-        self.enforce_touched(state, &found.touched, found.ends)
+        let Found { mut touched, ends, edits, .. } = Found::in_events(state, self.anchors.trust_domain(), events);
+        if !edits.is_empty() && !touched.all {
+            let indexes = self.decider.indexes(state);
+            match edits.audience(state, &indexes.segments, &indexes.policies) {
+                Some(audience) => {
+                    self.wake_machines(state, &audience.connector_groups);
+                    touched.principals.extend(audience.principals);
+                }
+                None => touched.all = true,
+            }
+        }
+        self.enforce_touched(state, &touched, ends)
     }
 
     fn enforce_touched(self: &Arc<Self>, state: &Arc<State>, touched: &Touched, ends: bool) -> Confirmation {
         if ends {
-            self.check_ends(state);
+            // An end may have attached in a later state than the one that is being enforced.
+            self.check_ends(&self.ground.state(), touched);
         }
         if touched.is_nothing() {
             return None;
@@ -84,6 +96,7 @@ impl Edge {
             // Here, where it may take a while, and not where sessions are opened.
             self.decider.indexes(&self.ground.state());
         }
+        self.check_instances(touched);
         self.wake_ends(state, touched);
         let mut sessions = self.sessions.touched(touched);
         sessions
@@ -132,16 +145,39 @@ impl Edge {
             };
             ids.iter().flat_map(|id| self.ends.of(id)).for_each(|end| end.stale.notify_one());
         }
-        let presenters = touched.presenters.iter().filter_map(|id| id.parse().ok());
-        presenters.flat_map(|id| self.ends.of(&id)).for_each(|end| end.stale.notify_one());
-        touched.connectors.iter().filter_map(|id| self.ends.connector(*id)).for_each(|end| end.stale.notify_one());
+        self.ends_named(touched).iter().for_each(|end| end.stale.notify_one());
+    }
+
+    /// Wakes the connectors of some groups, and all other machines: those speak for many principals.
+    fn wake_machines(&self, state: &State, groups: &BTreeSet<Id>) {
+        let connectors = groups.iter().flat_map(|group| state.connectors_of(*group));
+        let others = self.ends.of_machines().into_iter().filter(|end| end.kind() != Kind::Connector);
+        connectors.filter_map(|row| self.ends.connector(row.id())).chain(others).for_each(|end| end.stale.notify_one());
+    }
+
+    /// The ends whose own rows or certificates have changed.
+    fn ends_named(&self, touched: &Touched) -> Vec<Arc<End>> {
+        let presenters = touched.presenters.iter().filter_map(|id| id.parse().ok()).flat_map(|id| self.ends.of(&id));
+        presenters.chain(touched.connectors.iter().filter_map(|id| self.ends.connector(*id))).collect()
     }
 
     /// Closes the control streams of ends that are no longer valid, and with them their tickets and parked hops.
-    fn check_ends(&self, state: &State) {
+    fn check_ends(&self, state: &State, touched: &Touched) {
         let now_ms = self.ground.now_ms();
-        for end in self.ends.all() {
+        for end in if touched.all { self.ends.all() } else { self.ends_named(touched) } {
             if let Err(unfit) = standing::check(state, &end.peer, now_ms) {
+                self.expel(&end, unfit);
+            }
+        }
+    }
+
+    /// The same for the instances of the workloads that a change affects: an ephemeral one can end by itself.
+    fn check_instances(&self, touched: &Touched) {
+        let (state, now_ms) = (self.ground.state(), self.ground.now_ms());
+        let workloads = touched.principals.iter().filter(|principal| matches!(principal, Principal::Workload(_)));
+        let spiffe = |id: Id| SpiffeId::new(self.anchors.trust_domain(), Kind::Workload, &id.to_string()).ok();
+        for end in workloads.filter_map(|workload| spiffe(workload.id())).flat_map(|id| self.ends.of(&id)) {
+            if let Err(unfit) = standing::check(&state, &end.peer, now_ms) {
                 self.expel(&end, unfit);
             }
         }
@@ -153,7 +189,8 @@ impl Edge {
             end = %end.peer.id, reason = unfit.as_str(),
             "closing a control stream: its end is no longer valid"
         );
-        end.close(unfit.as_str());
+        // It was known when it attached, so this broker is not merely behind.
+        end.close(if unfit.may_pass() { "removed" } else { unfit.as_str() });
         self.tickets.close_stream(end.key);
     }
 
@@ -198,13 +235,20 @@ struct Found<'a> {
     touched: Touched,
     /// Whether control streams must be checked.
     ends: bool,
+    edits: Edits,
 }
 
 impl<'a> Found<'a> {
     fn in_events<'e>(state: &'a State, trust_domain: &'a str, events: impl IntoIterator<Item = &'e Envelope>) -> Self {
-        let mut found = Self { state, trust_domain, touched: Touched::default(), ends: false };
-        for event in events.into_iter().filter_map(|envelope| envelope.event.as_ref()) {
-            found.take(event);
+        let mut found = Self { state, trust_domain, touched: Touched::default(), ends: false, edits: Edits::default() };
+        for envelope in events {
+            match &envelope.event {
+                // Nobody has a session with a new identity yet.
+                Some(Event::EphemeralPut(identity)) if identity.id == envelope.id => {}
+                Some(event) if found.edits.take(state, event) => {}
+                Some(event) => found.take(event),
+                None => {}
+            }
         }
         found
     }
@@ -237,6 +281,11 @@ impl<'a> Found<'a> {
                 self.touched.principals.insert(Principal::Workload(workload.id()));
                 self.presenter(Kind::Workload, workload.id());
             }
+            Event::EphemeralPut(identity) => {
+                if let Some(Subject::Workload(id)) = identity.subject {
+                    self.touched.principals.insert(Principal::Workload(id));
+                }
+            }
             Event::GatewayPut(gateway) => self.presenter(Kind::Gateway, gateway.id()),
             Event::PortalPut(portal) => self.presenter(Kind::Web, portal.id()),
             Event::AgentPut(agent) => self.presenter(Kind::Agent, agent.id()),
@@ -256,8 +305,8 @@ impl<'a> Found<'a> {
             Event::AccessRequestPut(request) => self.user(request.user.unwrap_or_default()),
             Event::DeviceFactsPut(facts) => self.on_device(Some(facts.device)),
             Event::Deleted(deleted) => self.deleted(deleted),
-            // Logins, certificates and verdicts may have expired with the new time.
-            Event::TimeSet(_) => (self.touched.all, self.ends) = (true, true),
+            // Logins, certificates and verdicts may have expired with the new time, and identities ended with a narrower rule.
+            Event::TimeSet(_) | Event::JoinRulePut(_) => (self.touched.all, self.ends) = (true, true),
             // The removed broker must lose all its sessions; on the others, re-evaluating changes nothing.
             Event::BrokerPut(broker) if broker.removed => self.touched.all = true,
             Event::BrokerPut(_)
@@ -293,7 +342,10 @@ impl<'a> Found<'a> {
                 Ok(Principal::User(user)) => self.user(user),
                 _ => self.on_device(deleted.name.parse().ok()),
             },
-            Some(Table::PortalToken) => self.touched.principals.extend(deleted.name.parse::<Principal>()),
+            Some(Table::JoinRule) => (self.touched.all, self.ends) = (true, true),
+            Some(Table::PortalToken | Table::Ephemeral) => {
+                self.touched.principals.extend(deleted.name.parse::<Principal>())
+            }
             Some(Table::Device) => self.presenter(Kind::Client, id),
             Some(Table::Gateway) => self.presenter(Kind::Gateway, id),
             Some(Table::Agent) => self.presenter(Kind::Agent, id),
@@ -364,11 +416,11 @@ mod tests {
     }
 
     #[test]
-    fn a_policy_or_segment_change_affects_every_session() {
-        assert!(touched(Event::PolicyPut(rows::Policy::default())).0.all);
-        assert!(touched(Event::SegmentPut(rows::Segment::default())).0.all);
+    fn a_change_of_a_zone_or_the_cluster_affects_every_session() {
+        assert!(touched(Event::ZonePut(rows::Zone::default())).0.all);
+        assert!(touched(Event::ClusterPut(rows::Cluster::default())).0.all);
         let deleted = |table: Table| touched(Event::Deleted(Deleted { table: table as u32, ..Deleted::default() }));
-        assert!(deleted(Table::Policy).0.all && deleted(Table::Group).0.all);
+        assert!(deleted(Table::Zone).0.all && deleted(Table::Group).0.all);
     }
 
     #[test]

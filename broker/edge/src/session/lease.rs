@@ -43,6 +43,7 @@ pub(crate) fn is_steady(edge: &Edge, at: std::time::Instant) -> bool {
 pub(crate) async fn watch(edge: Arc<Edge>, stop: CancellationToken) {
     let mut renewed = edge.ground.lease_renewed();
     let mut closed_since: Option<Instant> = None;
+    let mut was_ending = false;
     loop {
         tokio::select! {
             () = stop.cancelled() => return,
@@ -52,6 +53,11 @@ pub(crate) async fn watch(edge: Arc<Edge>, stop: CancellationToken) {
         if left_percent(&edge) < 55 {
             *edge.unsteady_at.lock() = std::time::Instant::now();
         }
+        let ends_soon = is_ending(&edge);
+        if ends_soon && !was_ending {
+            edge.sessions.all().iter().for_each(|session| super::silence::wake_for(&edge, session));
+        }
+        was_ending = ends_soon;
         let hold_ms = edge.ground.state().cluster().map_or(HOLD_MS_DEFAULT, |cluster| cluster.hold_ms);
         let hold = Duration::from_millis(hold_ms);
         if edge.ground.lease_open() {

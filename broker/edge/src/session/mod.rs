@@ -9,6 +9,7 @@ pub(crate) mod ending;
 pub(crate) mod enforce;
 pub(crate) mod keep;
 pub(crate) mod lease;
+pub(crate) mod move_queue;
 pub(crate) mod moves;
 pub(crate) mod opens;
 pub(crate) mod silence;

@@ -25,7 +25,7 @@ use tokio::sync::OwnedSemaphorePermit;
 use tracing::Instrument as _;
 
 use super::carry::{self, Admitted, Decision, set_connector};
-use super::{dial, moves};
+use super::{dial, move_queue, moves};
 use crate::caller::standing::Caller;
 use crate::limits::REFUSAL_FLOOR;
 use crate::registry::ends::End;
@@ -64,7 +64,8 @@ pub(crate) fn open(edge: &Arc<Edge>, end: &Arc<End>, open: Open) {
     let traceparent = trace::accept(&open.traceparent);
     trace::follow(&span, &traceparent);
     let attempt = async move {
-        let admitted = admit(&edge, &end, caller, &open, traceparent, begun).await;
+        // Boxed, so that a session does not keep this memory for as long as it lasts.
+        let admitted = Box::pin(admit(&edge, &end, caller, &open, traceparent, begun)).await;
         // The `Open` is decided; its session no longer counts as in flight.
         drop(permit);
         // A ticket was used: mint a replacement, so that the client keeps its number of unused ones.
@@ -118,10 +119,11 @@ async fn admit(
     open: &Open,
     traceparent: String,
     begun: Instant,
-) -> Result<Admitted, Refused> {
+) -> Result<Box<Admitted>, Refused> {
     let ticket = Ticket::from_bytes(&open.ticket);
     let hop = ticket.and_then(|ticket| edge.tickets.expect(end.key, &ticket));
     let hop = hop.ok_or_else(|| Refused::caller(SessionCode::ProtocolError))?;
+    let turn = if open.resume.is_some() { move_queue::enter(edge, end).await? } else { None };
     takes_sessions(edge)?;
     let caller = caller.map_err(Refused::caller)?;
     let is_refused =
@@ -163,7 +165,8 @@ async fn admit(
         Some(_) => Decision::ToMove(Box::new(decision(edge, &session, &state, &verdict, &about, &choice))),
         None => Decision::Recorded(record_open(edge, &session, &state, &verdict, &about, &choice)?),
     };
-    Ok(Admitted { entered, hop, choice, segment, about, record, begun })
+    choice.candidates = Vec::new();
+    Ok(Box::new(Admitted { entered, hop, choice, segment, about, record, begun, turn }))
 }
 
 /// A session that policy allows.

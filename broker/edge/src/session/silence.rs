@@ -1,6 +1,7 @@
 //! Ends the sessions of an end that has vanished or hangs, so that their other side does not wait for it.
 
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::Instant;
 
 use selvedge_cluster::planted;
@@ -13,12 +14,24 @@ use crate::Edge;
 use crate::registry::ends::End;
 use crate::registry::sessions::{Session, Touched};
 
-/// Acts each time that an end's control stream falls silent. Never returns.
-pub(crate) async fn watch(edge: &Arc<Edge>, end: &Arc<End>) {
-    let mut noticed = None;
-    loop {
+/// An idle resumable session notices a dead path, and moves, within this time.
+const RESTING_HOLD_MS_MIN: u64 = 30_000;
+
+/// Acts once each time that an end's control stream falls silent.
+#[derive(Default)]
+pub(crate) struct Watch {
+    noticed: Option<Instant>,
+}
+
+impl Watch {
+    /// Returns when to look again.
+    pub(crate) fn look(&mut self, edge: &Arc<Edge>, end: &Arc<End>) -> Instant {
+        let (now, silent_at) = (Instant::now(), end.silent_at());
+        if now < silent_at {
+            return silent_at;
+        }
         let heard = *end.heard.lock();
-        if heard.elapsed() >= SILENCE_MAX && noticed.replace(heard) != Some(heard) {
+        if self.noticed.replace(heard) != Some(heard) {
             probe(edge, end);
             // A user may suspend a client, and released gateways and portals may carry on without a stream to this broker.
             let stays = end.machine.get().is_some_and(|machine| machine.features.iter().any(|it| it == STAYS_ATTACHED));
@@ -30,8 +43,32 @@ pub(crate) async fn watch(edge: &Arc<Edge>, end: &Arc<End>) {
                 tokio::spawn(cut_unless_back(edge.clone(), end.clone(), heard));
             }
         }
-        tokio::time::sleep(SILENCE_MAX.checked_sub(heard.elapsed()).unwrap_or(SILENCE_MAX)).await;
+        now + SILENCE_MAX
     }
+}
+
+/// Returns true unless a session needs this end to ping.
+pub(crate) fn may_rest(edge: &Edge, end: &End) -> bool {
+    let sessions = sessions_of(edge, end);
+    sessions.is_empty() || !(must_all_hurry(edge) || sessions.iter().any(|session| must_hurry(session)))
+}
+
+/// Ends the rest of a session's ends, if it needs them to ping.
+pub(crate) fn wake_for(edge: &Edge, session: &Session) {
+    if must_hurry(session) || must_all_hurry(edge) {
+        let connector = session.connector().and_then(|id| edge.ends.connector(id));
+        edge.ends.of(&session.caller.peer.id).into_iter().chain(connector).for_each(|end| end.wake.notify_one());
+    }
+}
+
+/// Returns true if a session would be over before its own keepalives notice a dead path.
+fn must_hurry(session: &Session) -> bool {
+    session.carried.load(Ordering::Acquire) && session.leg.hold_ms.load(Ordering::Relaxed) < RESTING_HOLD_MS_MIN
+}
+
+/// The same for all sessions, because of the lease.
+fn must_all_hurry(edge: &Edge) -> bool {
+    super::lease::is_ending(edge) || edge.ground.state().cluster().is_none_or(|it| it.hold_ms < RESTING_HOLD_MS_MIN)
 }
 
 /// Has the hops of an end's sessions probed.

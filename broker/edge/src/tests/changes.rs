@@ -334,3 +334,39 @@ async fn a_thousand_cuts_at_once_leave_the_connector_attached() {
     let confirmed = futures::future::join_all(cuts).await;
     assert!(!end.closed.is_cancelled() && confirmed[0], "{}", end.why_closed());
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_control_stream_ends_with_its_certificate_although_nothing_changes() {
+    let broker = start_broker().await;
+    let until_ms = broker.ground.now_ms() + 60_000;
+    let short = enrol_until(&broker.ground, &broker.issuer, &broker.owner, EnrolKind::Connector, "dc", until_ms);
+    let mut connector = broker.attach(&short, 1).await;
+    connector.ticket().await;
+    broker.ground.pass(Duration::from_secs(120));
+    let reason = |message: &FromB| if let FromB::GoAway(away) = message { Some(away.reason.clone()) } else { None };
+    assert_eq!(connector.until(reason).await, "expired");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_client_is_told_its_names_among_thousands_of_others_and_only_when_they_change() {
+    let broker = start_broker().await;
+    let put = |object| {
+        let puts = vec![ApplyPut::new(object, None)];
+        broker.ground.apply(broker.owner.clone(), Body::Apply(Apply { puts, ..Apply::default() })).1
+    };
+    let spec::Object::Segment(many) = segment("many", "a.example.com", "dc") else { unreachable!() };
+    let hosts = (0..1_000).map(|n| format!("a{n}.example.com")).collect();
+    put(spec::Object::Segment(spec::Segment { hosts, ..many }));
+    put(segment("www", "www.example.com", "dc"));
+    apply(
+        &broker.ground,
+        &broker.owner,
+        r#"permit(principal == User::"ann@demo.test", action, resource in Segment::"www");"#,
+    );
+    let mut client = broker.attach(&broker.client, 1).await;
+    let names = |message: &FromB| if let FromB::Zones(zones) = message { Some(zones.names.clone()) } else { None };
+    assert_eq!(client.until(names).await, ["www.example.com"]);
+    broker.enforce(put(segment("other", "*.other.example.com", "dc"))).await;
+    broker.enforce(put(segment("www", "web.example.com", "dc"))).await;
+    assert_eq!(client.until(names).await, ["web.example.com"]);
+}

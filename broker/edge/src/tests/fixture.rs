@@ -187,6 +187,7 @@ pub(super) fn enrol_until(
         secret_sha256: secret.to_vec(),
         uses_max: 1,
         life_ms: 60_000,
+        ephemeral: false,
     };
     let enrolment = Actor::enrolment(ground.apply(owner.clone(), Body::CreateEnrolKey(key)).0[0]);
     let asked = Enrol {

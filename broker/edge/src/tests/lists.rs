@@ -30,18 +30,18 @@ async fn a_broker_without_an_issuer_adopts_the_newest_list_signed_by_an_issuer()
     let mut lists = broker.edge.brokers.subscribe();
     let first = lists.wait_for(Option::is_some).await.unwrap().clone().unwrap();
     let forged = Brokers { signature: vec![0; 70], ..first.clone() };
-    let mut told = broker.edge.soft_state();
+    let mut told = broker.edge.soft_state(0);
     told.brokers = Some(forged);
     other.hear(told, None);
     assert_eq!(other.broker_list(), None);
-    other.hear(broker.edge.soft_state(), None);
+    other.hear(broker.edge.soft_state(0), None);
     assert_eq!(other.broker_list(), Some(first.clone()));
 
     broker
         .ground
         .apply(broker.owner.clone(), Body::DrainBroker(DrainBroker { node: NODE, draining: true, within_ms: 60_000 }));
     let second = lists.wait_for(|list| *list != Some(first.clone())).await.unwrap().clone();
-    other.hear(broker.edge.soft_state(), None);
+    other.hear(broker.edge.soft_state(0), None);
     assert_eq!(other.broker_list(), second);
     let old = SoftState { node: NODE, brokers: Some(first), ..Default::default() };
     other.hear(old, None);

@@ -10,5 +10,6 @@ mod lists;
 mod opens;
 mod portals;
 mod posture;
+mod resting;
 mod simulation;
 mod strangers;

@@ -110,6 +110,8 @@ mod tests {
             directory: String::new(),
             token: String::new(),
             open_path: String::new(),
+            join_rule: String::new(),
+            claims: Default::default(),
         };
         Denials { denial: "5f".to_owned(), party, count: 0, since_ms: 1, targets: Vec::new() }
     }

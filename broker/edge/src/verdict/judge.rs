@@ -97,7 +97,7 @@ impl Edge {
     }
 
     /// The circumstances of a question. A client names the program only when it connects.
-    fn question(&self, state: &State, caller: &Caller) -> Context {
+    pub(crate) fn question(&self, state: &State, caller: &Caller) -> Context {
         let mut context = caller.context(state, self.ground.now_ms(), &self.region, None);
         if caller.behind.is_none() && caller.visiting.is_none() {
             context.unknown.remove(&Fact::Program);

@@ -1,6 +1,5 @@
 //! Configuration objects: zones, segments, groups, policies, receivers.
 
-use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use axum::Json;
@@ -20,11 +19,12 @@ use selvedge_broker_core::secrets::Secrets;
 use super::objects::{ObjectChange, all, changed_by, of_kind};
 use super::preview::{self, Preview};
 use super::surprises::surprises;
-use super::unresolved::{Unresolved, misspelt, unresolved, with_similar};
+use super::unresolved::{Unresolved, misspelt, unresolved, unresolved_in, with_similar};
 use super::{directories, receivers, revisions, sealing};
 use crate::auth::Caller;
 use crate::change::{ChangedInfo, EnforcedInfo, Wanted};
 use crate::input::{Input, Params};
+use crate::oidc::issuer_keys;
 use crate::read::Seen;
 use crate::{Context, Problem, spelling};
 
@@ -72,17 +72,12 @@ fn matching(state: Arc<Applied>, which: Which) -> Result<ObjectList, Problem> {
     let mut objects = of_kind(&state, which.kind);
     let name = which.name.map(|name| name.to_lowercase());
     objects.retain(|object| name.as_ref().is_none_or(|name| *name == object.key().name.to_lowercase()));
-    let names: BTreeSet<_> = objects.iter().map(|object| folded(object.key())).collect();
     Ok(ObjectList {
         revision: policy::revision(&state),
         position: state.position().to_string(),
-        unresolved: unresolved(&state, |kind, name| names.contains(&(kind, name.to_lowercase()))),
+        unresolved: unresolved_in(&state, objects.iter()),
         objects,
     })
-}
-
-fn folded(key: Key) -> (Kind, String) {
-    (key.kind, key.name.to_lowercase())
 }
 
 /// Changes to the configuration, made in one transaction: all or none.
@@ -195,7 +190,7 @@ pub(super) async fn apply(
     let (before, checked, done) = loop {
         let mut before = context.cluster.state();
         let (mut command, mut checked) = (Apply::clone(&applied), policy::Checked::default());
-        let is_tested = preview::is_tested(&before, &applied);
+        let is_tested = preview::is_tested(&context.decider.indexes(&before).policies, &applied);
         if is_tested {
             // What is tested must be what is changed.
             before = context.newest().await?;
@@ -280,21 +275,20 @@ async fn remarks(
     applied: Arc<Apply>,
 ) -> Result<Remarks, Problem> {
     let has_countries = context.edge.as_ref().is_none_or(|edge| edge.has_countries());
+    let decider = context.decider.clone();
     let task = tokio::task::spawn_blocking(move || {
         let objects: Vec<&Object> = applied.puts.iter().filter_map(|put| put.object.as_ref()).collect();
-        let names: BTreeSet<_> = objects.iter().map(|object| folded(object.key())).collect();
-        let is_asked = |kind, name: &str| names.contains(&(kind, name.to_lowercase()));
-        let mut found = unresolved(&after, is_asked);
+        let mut found = unresolved_in(&after, objects.iter().copied());
         if !applied.deletes.is_empty() {
             // Policies may refer to what was deleted.
-            let known = unresolved(&before, |_, _| true);
-            found.extend(unresolved(&after, |_, _| true).into_iter().filter(|one| !known.contains(one)));
+            let known = unresolved(&before);
+            found.extend(unresolved(&after).into_iter().filter(|one| !known.contains(one)));
             found.sort();
             found.dedup();
         }
         Remarks {
             unresolved: with_similar(&after, found),
-            warnings: surprises(&before, &after, &objects, has_countries),
+            warnings: surprises(&before, &decider.indexes(&before), &after, &objects, has_countries),
         }
     });
     task.await.map_err(|error| Problem::internal(&error))
@@ -321,7 +315,7 @@ fn build(state: &Applied, sealer: &Secrets, mut request: ApplyRequest) -> Result
     let (expect_revision, reason) = (request.expect_revision, request.reason);
     let mut apply = Apply { expect_revision, reason, ..Apply::default() };
     if request.prune {
-        let there: Vec<Key> = all(state).iter().map(Object::key).collect();
+        let there = prune::keys(&all(state));
         let given: Vec<Key> = request.objects.iter().map(Object::key).collect();
         let missing = prune::missing(&there, &given);
         if let Some(doubt) = prune::doubt(&there, &missing).filter(|_| !request.dry_run && !request.confirm_deletes) {
@@ -346,6 +340,9 @@ fn build(state: &Applied, sealer: &Secrets, mut request: ApplyRequest) -> Result
             }
             Some(Object::Directory(directory)) => {
                 directories::prepare(state, sealer, directory).map(|sealed| put.secrets = sealed)
+            }
+            Some(Object::JoinRule(rule)) => {
+                issuer_keys::check(rule).map_err(|why| format!("join rule `{}`: {why}", rule.name))
             }
             Some(Object::Group(group)) => {
                 let known = |name: &String| spelling::known(name, |form| state.user_named(form).is_ok());

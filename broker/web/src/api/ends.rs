@@ -10,7 +10,8 @@ use selvedge_broker_audit::clipped;
 use selvedge_broker_core::routing::Routing;
 use selvedge_domain::command::{self, Body, MoveConnector, Release, Subject};
 use selvedge_domain::rows::{
-    Availability, Broker, Connector, ConnectorGroup, Device, EnrolKind, Placement, Segment, User, Workload,
+    Availability, Broker, Connector, ConnectorGroup, Device, EnrolKind, Ephemeral, JoinRule, Placement, Segment, User,
+    Workload,
 };
 use selvedge_domain::state::IndexKey;
 use selvedge_domain::{Id, State as Applied};
@@ -114,6 +115,10 @@ pub(super) struct WorkloadView {
     addresses: Vec<String>,
     /// Number of instances enrolled.
     instances: u64,
+    /// Names of the join rules that lead to it.
+    join_rules: Vec<String>,
+    /// Number of instances that are joined by those now.
+    joined: usize,
     /// True if it was revoked.
     revoked: bool,
     /// True if held since the cluster was restored and not yet released.
@@ -130,7 +135,9 @@ pub(super) struct WorkloadList {
 /// Lists workloads.
 #[utoipa::path(get, path = "/api/v1/workloads", tag = "identity", responses((status = 200, body = WorkloadList)))]
 pub(super) async fn workloads(Seen(state): Seen) -> Json<WorkloadList> {
+    let rules: Vec<JoinRule> = state.rows().collect();
     let view = |row: Workload| {
+        let rules = rules.iter().filter(|rule| rule.target == row.id());
         let placed = state.find::<Placement>(IndexKey::name(&row.name)).map(|placement| placement.spec(&state));
         let (site, addresses) = placed.map(|placed| (placed.site, placed.addresses)).unzip();
         WorkloadView {
@@ -139,6 +146,8 @@ pub(super) async fn workloads(Seen(state): Seen) -> Json<WorkloadList> {
             addresses: addresses.unwrap_or_default(),
             held: !row.revoked && state.is_held(row.id(), row.vouched_epoch),
             instances: row.instances,
+            join_rules: rules.clone().map(|rule| rule.spec.name.clone()).collect(),
+            joined: rules.map(|rule| state.count_of::<Ephemeral>(rule.id())).sum(),
             revoked: row.revoked,
             name: row.name,
         }
@@ -155,6 +164,8 @@ pub(super) struct ConnectorView {
     group: String,
     /// True if several machines use its identity and keep replacing each other: enrol each machine on its own.
     copied: bool,
+    /// True if the cluster removes it once it is gone.
+    ephemeral: bool,
     /// Its state as each broker sees it.
     seen: Vec<SeenView>,
 }
@@ -194,6 +205,7 @@ pub(super) async fn connectors(State(context): State<Arc<Context>>, Seen(state):
         ConnectorView {
             group: row.group.and_then(|id| state.by_id::<ConnectorGroup>(id)).map(|row| row.name).unwrap_or_default(),
             copied: routing.is_some_and(|routing| routing.is_copied(row.id())),
+            ephemeral: row.ephemeral,
             machine: attached.view(&state, up, row.enrolled_ms, row.into()),
             seen,
         }

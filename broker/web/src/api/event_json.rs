@@ -160,6 +160,12 @@ pub(crate) fn row(event: &Event) -> Value {
             "vouched_epoch": r.vouched_epoch,
         }),
         Event::SoftwarePut(r) => with_id(json!(r.spec), id(r.id)),
+        Event::JoinRulePut(r) => with_id(json!(r.spec), id(r.id)),
+        Event::EphemeralPut(r) => json!({
+            "id": id(r.id), "name": r.name, "rule": r.rule.to_string(), "subject": r.subject.map(|it| it.to_string()),
+            "key_sha256": hex::encode(&r.key_sha256), "joined_ms": r.joined_ms, "expires_ms": r.expires_ms,
+            "claims": r.proof.claims.iter().map(|(name, claim)| (name, claim.values.join(","))).collect::<BTreeMap<_, _>>(),
+        }),
         Event::PortalGroupPut(r) => with_id(json!(r.spec), id(r.id)),
         Event::WebApplicationPut(r) => with_id(json!(r.spec), id(r.id)),
         Event::PortalPut(r) => json!({
@@ -240,6 +246,8 @@ fn table(number: u32) -> &'static str {
         Some(Table::Agent) => "agent",
         Some(Table::Portal) => "portal",
         Some(Table::PortalToken) => "portal_token",
+        Some(Table::JoinRule) => "join_rule",
+        Some(Table::Ephemeral) => "ephemeral",
         Some(Table::Workload) => "workload",
         _ => "other",
     }

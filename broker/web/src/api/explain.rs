@@ -38,6 +38,8 @@ pub(super) struct Asked {
     pub user: Option<String>,
     /// Name of a workload.
     pub workload: Option<String>,
+    /// With `workload`: the claims of its token, as `NAME=VALUE` on one line each; by default those of a connected instance.
+    pub claims: Option<String>,
     /// ID of the user's device; if omitted, one on which the user is logged in, if possible one that is allowed.
     pub device: Option<String>,
     /// The user comes through a portal, with only a browser. Assumed for users who are logged in only there.
@@ -117,6 +119,9 @@ pub(super) async fn explain(
     if let Some(then) = then {
         circumstances = arriving_like(then, circumstances);
     }
+    if let Some(lines) = &asked.claims {
+        circumstances.claims = claims_of(lines, principal)?;
+    }
     let connected = circumstances.source.is_some();
     let logged_in = match principal {
         Principal::User(id) if !asked.token => state.logins_of(id).iter().any(|login| state.user_in(login).is_some()),
@@ -144,6 +149,17 @@ pub(super) async fn explain(
     }
     let obstacle = obstacle.filter(|_| explanation.allowed);
     Ok(Json(Explained { explanation, recorded, connected, logged_in, obstacle }))
+}
+
+fn claims_of(lines: &str, principal: Principal) -> Result<std::collections::BTreeMap<String, Vec<String>>, Problem> {
+    let mut claims = std::collections::BTreeMap::<String, Vec<String>>::new();
+    for line in lines.lines() {
+        let claim = line.split_once('=').filter(|_| matches!(principal, Principal::Workload(_)));
+        let (name, value) =
+            claim.ok_or_else(|| Problem::invalid("claims are for workloads, and written `NAME=VALUE`"))?;
+        claims.entry(name.to_owned()).or_default().push(value.to_owned());
+    }
+    Ok(claims)
 }
 
 async fn obstacle(context: &Context, state: &Arc<Applied>, endpoint: &Endpoint) -> Option<String> {
@@ -471,7 +487,10 @@ pub(super) fn circumstances(
 
 /// `circumstances` for a caller who comes from where `seen` came, with the same program, to the same address.
 fn arriving_like(seen: Circumstances, mut circumstances: Circumstances) -> Circumstances {
-    let Circumstances { source, country, claimed, resolved, unknown, .. } = seen;
+    let Circumstances { source, country, claimed, resolved, unknown, client_type, claims, .. } = seen;
+    if client_type == "workload" {
+        circumstances.claims = claims;
+    }
     let is_arrival = |fact: &Fact| matches!(fact, Fact::Program | Fact::Platform | Fact::Country | Fact::Address);
     circumstances.unknown.retain(|fact| !is_arrival(fact));
     circumstances.unknown.extend(unknown.into_iter().filter(is_arrival));

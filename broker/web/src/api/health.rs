@@ -18,7 +18,6 @@ use selvedge_domain::rows::{
     Transport,
 };
 use selvedge_domain::segment::{Endpoint, Matched, SegmentIndex};
-use selvedge_domain::spec::Kind;
 use selvedge_domain::{Id, State as Applied};
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
@@ -112,6 +111,7 @@ fn examine(context: &Context, of_others: Vec<Finding>) -> Health {
     findings.extend(gateways(context, &state));
     findings.extend(agents(context, &state));
     findings.extend(portals(context, &state));
+    findings.extend(super::join_rules::findings(context, &state));
     findings.extend(certificates(&state, &fleet, context.anchors.trust_domain(), status.now_ms));
     findings.extend(certificate::findings(context, &broker, status.now_ms));
     findings.extend(builds::findings(context, &state, &status));
@@ -163,7 +163,11 @@ fn portals(context: &Context, state: &Applied) -> Vec<Finding> {
             let next = "create a key with `selvedge key create --kind portal`, then run `selvedge portal enrol`";
             findings.push(Finding::new("portal_group_empty", group_name, message, next));
         }
-        for Portal { name, .. } in own.iter().filter(|row| context.routing.is_some() && !portals::is_up(context, row)) {
+        // An ephemeral one that is gone has been replaced, unless no other is up.
+        let has_one_up = own.iter().any(|row| portals::is_up(context, row));
+        let is_replaced = |row: &Portal| has_one_up && state.ephemeral(&row.key_sha256).is_some();
+        let is_missed = |row: &&Portal| !portals::is_up(context, row) && !is_replaced(row);
+        for Portal { name, .. } in own.iter().filter(|_| context.routing.is_some()).filter(is_missed) {
             let next = "start it and check its log; if it is gone for good, run `selvedge revoke portal`";
             findings.push(Finding::new(
                 "portal_offline",
@@ -294,7 +298,8 @@ impl<'a> Fleet<'a> {
                 let finding = Finding::new("connector_group_down", name, message, START_CONNECTOR);
                 findings.push(finding.since(since_ms.and_then(|since_ms| since_ms.into_iter().max())));
             } else {
-                findings.extend(members.iter().filter(|one| !one.is_online).map(|one| one.offline()));
+                findings
+                    .extend(members.iter().filter(|one| !one.is_online && !one.row.ephemeral).map(|one| one.offline()));
             }
         }
         for one in members.into_values().flatten() {
@@ -382,7 +387,7 @@ pub(super) fn certificate_ends(holder: &str, end_ms: u64, now_ms: u64, next: &st
 
 fn policies(state: &Applied) -> Vec<Finding> {
     let mut names: BTreeMap<String, Vec<String>> = BTreeMap::new();
-    for one in unresolved(state, |kind, _| kind == Kind::Policy) {
+    for one in unresolved(state).into_iter().filter(|one| !one.policy.is_empty()) {
         names.entry(one.policy).or_default().push(format!("{} {}", one.kind, one.name));
     }
     let finding = |(policy, names): (String, Vec<String>)| {

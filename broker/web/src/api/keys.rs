@@ -12,13 +12,13 @@ use selvedge_domain::name::check_object;
 use selvedge_domain::rows::{BrokerRole, EnrolKey, EnrolKind, User, Workload};
 use selvedge_domain::{Id, State as Applied};
 use serde::{Deserialize, Serialize};
-use utoipa::ToSchema;
+use utoipa::{IntoParams, ToSchema};
 
 use super::access::shown_before;
 use super::{id_of, no_randomness};
 use crate::auth::Caller;
 use crate::change::{ChangedInfo, Wanted};
-use crate::input::Input;
+use crate::input::{Input, Params};
 use crate::read::Seen;
 use crate::{Context, EnrolSecret, Problem, sha256, spelling};
 
@@ -75,6 +75,9 @@ pub(super) struct NewKey {
     /// Lifetime in seconds; 3600 by default.
     #[serde(default = "an_hour")]
     life_s: u64,
+    /// For connectors: remove each one from the cluster once it has been offline for an hour.
+    #[serde(default)]
+    ephemeral: bool,
 }
 
 fn one() -> u32 {
@@ -122,6 +125,8 @@ pub(super) struct KeyView {
     revoked: bool,
     /// Who made it, as `token/NAME` or `user/NAME`; null for those from before rules version 3.
     made_by: Option<String>,
+    /// True if its connectors are removed once they have been offline for an hour.
+    ephemeral: bool,
 }
 
 /// Enrolment secrets.
@@ -131,9 +136,19 @@ pub(super) struct KeyList {
     keys: Vec<KeyView>,
 }
 
+/// Filter for enrolment secrets.
+#[derive(Deserialize, IntoParams)]
+#[into_params(parameter_in = Query)]
+pub(super) struct WhichKeys {
+    /// Only those that were made for several uses.
+    #[serde(default)]
+    reusable: bool,
+}
+
 /// Lists enrolment secrets, without the secrets themselves.
-#[utoipa::path(get, operation_id = "list_keys", path = "/api/v1/keys", tag = "enrolment", responses((status = 200, body = KeyList)))]
-pub(super) async fn list(Seen(state): Seen) -> Json<KeyList> {
+#[utoipa::path(get, operation_id = "list_keys", path = "/api/v1/keys", tag = "enrolment", params(WhichKeys),
+    responses((status = 200, body = KeyList)))]
+pub(super) async fn list(Seen(state): Seen, Params(which): Params<WhichKeys>) -> Json<KeyList> {
     let view = |key: EnrolKey| KeyView {
         id: key.id().to_string(),
         kind: key.kind().as_str(),
@@ -145,10 +160,13 @@ pub(super) async fn list(Seen(state): Seen) -> Json<KeyList> {
         uses_max: key.uses_max,
         expires_ms: key.expires_ms,
         revoked: key.revoked,
+        ephemeral: key.ephemeral,
         made_by: key.maker.map(|maker| maker.name),
         name: key.name,
     };
-    Json(KeyList { keys: state.rows::<EnrolKey>().map(view).collect() })
+    Json(KeyList {
+        keys: state.rows::<EnrolKey>().filter(|key| !which.reusable || key.uses_max > 1).map(view).collect(),
+    })
 }
 
 fn target_name(state: &Applied, kind: EnrolKind, target: Id) -> String {
@@ -188,6 +206,7 @@ pub(super) async fn create(
         secret_sha256: secret_sha256.to_vec(),
         uses_max,
         life_ms,
+        ephemeral: new.ephemeral,
     };
     let changed = context.change(&caller, &wanted, "key.create", &target, Body::CreateEnrolKey(key)).await?;
     let id = changed.done.ids.last().copied().unwrap_or_default();

@@ -54,7 +54,7 @@ impl Attached {
             held: !row.revoked && state.is_held(row.id, row.vouched_epoch),
             build: attached.map(|machine| machine.build.clone()),
             address: attached.map(|machine| machine.address.clone()),
-            certificate_ends_ms: attached.map(|machine| machine.certificate_ends_ms),
+            certificate_ends_ms: attached.map(|machine| machine.certificate_ends_ms).filter(|ms| *ms != 0),
         }
     }
 }

@@ -104,7 +104,8 @@ fn made(context: &Context, state: &Applied, caller: &Caller, maker: Id) -> MadeL
     let invited = invited.map(|user| view(user.id(), "invitation".to_owned(), user.user_name));
     let portal_tokens =
         made.portal_tokens.into_iter().map(|token| view(token.id(), "portal token".to_owned(), token.name));
-    let credentials = tokens.chain(directories).chain(keys).chain(invited).chain(portal_tokens).collect();
+    let rules = made.join_rules.into_iter().map(|rule| view(rule.id(), "join rule".to_owned(), rule.spec.name));
+    let credentials = tokens.chain(directories).chain(keys).chain(invited).chain(portal_tokens).chain(rules).collect();
     MadeList { maker: maker.to_string(), credentials }
 }
 
@@ -114,6 +115,7 @@ fn find(state: &Applied, maker: &str) -> Result<Id, Problem> {
     let makers =
         state.rows::<EnrolKey>().map(|key| key.maker).chain(state.rows::<Directory>().map(|row| row.token_maker));
     let makers = makers.chain(state.rows::<PortalToken>().map(|token| token.maker));
+    let makers = makers.chain(state.rows::<selvedge_domain::rows::JoinRule>().map(|rule| rule.maker));
     let mut named: Vec<Id> =
         makers.flatten().filter(|known| known.name.eq_ignore_ascii_case(maker)).map(|known| known.id).collect();
     named.sort();

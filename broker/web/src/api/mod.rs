@@ -19,6 +19,7 @@ mod explain;
 pub mod flows;
 mod gateways;
 pub mod health;
+mod join_rules;
 pub(super) mod keys;
 mod machines;
 mod made;
@@ -97,6 +98,7 @@ pub(super) fn routes() -> Vec<Described> {
         entry(Read, routes!(access::list_directories)),
         entry(Manage, routes!(access::put_directory)),
         entry(Manage, routes!(directories::test)),
+        entry(Read, routes!(join_rules::list)),
         entry(ListKeys, routes!(keys::list)),
         entry(Enrol, routes!(keys::create)),
         entry(Enrol, routes!(keys::revoke)),

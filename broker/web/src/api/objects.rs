@@ -39,6 +39,7 @@ pub(super) fn changed_by(events: Vec<Envelope>) -> Vec<ObjectChange> {
             Event::SitePut(row) => (Kind::Site, row.name, row.id),
             Event::PlacementPut(row) => (Kind::Workload, row.name, row.id),
             Event::SoftwarePut(row) => (Kind::Software, row.spec.name, row.id),
+            Event::JoinRulePut(row) => (Kind::JoinRule, row.spec.name, row.id),
             Event::PortalGroupPut(row) => (Kind::PortalGroup, row.spec.name, row.id),
             Event::WebApplicationPut(row) => (Kind::WebApplication, row.spec.name, row.id),
             Event::PosturePut(row) => (Kind::Posture, row.profile.name, row.id),
@@ -70,6 +71,7 @@ pub(super) fn kind_of_table(number: u32) -> Option<Kind> {
         Table::Software => Some(Kind::Software),
         Table::PortalGroup => Some(Kind::PortalGroup),
         Table::WebApplication => Some(Kind::WebApplication),
+        Table::JoinRule => Some(Kind::JoinRule),
         Table::Posture => Some(Kind::Posture),
         Table::Group => Some(Kind::Group),
         _ => None,
@@ -101,7 +103,8 @@ pub(super) fn of_kind(state: &State, kind: Option<Kind>) -> Vec<Object> {
     );
     let group = |row: rows::SegmentGroup| Object::SegmentGroup(spec::SegmentGroup { name: row.name });
     objects.extend(state.rows::<rows::SegmentGroup>().map(group));
-    objects.extend(state.rows::<rows::Segment>().map(|row| Object::Segment(row.spec(state))));
+    let segments = state.rows::<rows::Segment>().filter(|row| !row.is_withdrawn());
+    objects.extend(segments.map(|row| Object::Segment(row.spec(state))));
     let is_same = |one: &str, other: &str| spelling::composed(one) == spelling::composed(other);
     // Finding the names in policies takes a while.
     let policies = state.rows::<rows::Policy>().take_while(|_| kind.is_none_or(|kind| kind == Kind::Policy));
@@ -132,6 +135,7 @@ pub(super) fn of_kind(state: &State, kind: Option<Kind>) -> Vec<Object> {
     objects.extend(state.rows::<rows::Software>().map(|row| Object::Software(row.spec.into())));
     objects.extend(state.rows::<rows::PortalGroup>().map(|row| Object::PortalGroup(row.spec)));
     objects.extend(state.rows::<rows::WebApplication>().map(|row| Object::WebApplication(row.spec.into())));
+    objects.extend(state.rows::<rows::JoinRule>().map(|row| Object::JoinRule(row.spec.into())));
     objects.retain(|object| kind.is_none_or(|kind| kind == object.key().kind));
     objects.sort_by_cached_key(Object::key);
     objects

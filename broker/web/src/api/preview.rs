@@ -5,7 +5,6 @@ use std::sync::Arc;
 use axum::http::StatusCode;
 use selvedge_domain::command::{Apply, Body};
 use selvedge_domain::policy::{Checked, TestFailure};
-use selvedge_domain::rows::Policy;
 use selvedge_domain::spec::Object;
 use selvedge_domain::{Changes, Command, Outcome, State, policy};
 
@@ -53,10 +52,9 @@ impl Preview {
 }
 
 /// Returns true if a policy of the state or the change has tests.
-pub(super) fn is_tested(state: &State, change: &Apply) -> bool {
+pub(super) fn is_tested(policies: &policy::PolicyIndex, change: &Apply) -> bool {
     let mut objects = change.puts.iter().filter_map(|put| put.object.as_ref());
-    objects.any(|object| matches!(object, Object::Policy(policy) if !policy.tests.is_empty()))
-        || state.rows::<Policy>().any(|policy| !policy.tests.is_empty())
+    objects.any(|object| matches!(object, Object::Policy(policy) if !policy.tests.is_empty())) || policies.has_tests()
 }
 
 /// Refuses a change that breaks tests. One that fails anyway, because a user has changed groups or it is evening, must

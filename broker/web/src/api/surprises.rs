@@ -2,10 +2,11 @@
 
 use std::collections::BTreeSet;
 
+use selvedge_broker_core::decision::Indexes;
 use selvedge_domain::name::is_in_zone;
 use selvedge_domain::policy::{self, PolicyIndex};
 use selvedge_domain::rows::{
-    ConnectorGroup, Directory, Group, PortRange, Segment, SegmentGroup, Transport, User, Zone,
+    ConnectorGroup, Directory, Ephemeral, Group, JoinRule, PortRange, Segment, SegmentGroup, Transport, User, Zone,
 };
 use selvedge_domain::segment::{Endpoint, Fate, SegmentIndex, transport_name};
 use selvedge_domain::spec::{Action, Conditions, Kind, Object};
@@ -21,8 +22,14 @@ use super::unresolved::similar;
 const SURPRISES_MAX: usize = 20;
 
 /// Surprises in a state about objects that were just applied. `has_countries` is false if no country is known for any
-/// address.
-pub(super) fn surprises(before: &State, after: &State, applied: &[&Object], has_countries: bool) -> Vec<String> {
+/// address. `indexes` are those of `before`.
+pub(super) fn surprises(
+    before: &State,
+    indexes: &Indexes,
+    after: &State,
+    applied: &[&Object],
+    has_countries: bool,
+) -> Vec<String> {
     let segments: Vec<Segment> =
         of(applied, Kind::Segment).filter_map(|name| after.find(IndexKey::name(&name))).collect();
     let index = if segments.is_empty() { SegmentIndex::default() } else { SegmentIndex::build(after) };
@@ -39,13 +46,15 @@ pub(super) fn surprises(before: &State, after: &State, applied: &[&Object], has_
     let unknown = applied.iter().filter_map(|object| unknown_attribute(after, object));
     let unlimited = applied.iter().filter_map(|object| unlimited(object));
     let futile = applied.iter().filter_map(|object| wrong_action(after, object));
-    gaps(before, after, applied)
+    gaps(before, &indexes.policies, after, applied)
         .into_iter()
         .chain(taken)
         .chain(super::software::surprises(before, after, applied))
         .chain(hidden(after, applied))
         .chain(super::web_surprises::surprises(before, after, applied))
         .chain(futile)
+        .chain(of(applied, Kind::JoinRule).filter_map(|name| narrowed(before, after, &name)))
+        .chain(applied.iter().filter_map(|object| skipped(after, object)))
         .chain(applied.iter().filter_map(|object| mistakes::wide_network(object)))
         .chain(stranded)
         .chain(ownerless)
@@ -57,9 +66,27 @@ pub(super) fn surprises(before: &State, after: &State, applied: &[&Object], has_
         .collect()
 }
 
+/// A join rule that no longer admits some of its identities.
+fn narrowed(before: &State, after: &State, name: &str) -> Option<String> {
+    let rule = before.find::<JoinRule>(IndexKey::name(name))?.id();
+    let (had, has) = (before.count_of::<Ephemeral>(rule), after.count_of::<Ephemeral>(rule));
+    let ended = had.checked_sub(has).filter(|ended| *ended > 0)?;
+    Some(format!("join rule `{name}` no longer admits {ended} of its {had} identities: their sessions end"))
+}
+
+/// A published segment that was submitted with changes, which `apply` ignores.
+fn skipped(state: &State, object: &Object) -> Option<String> {
+    let Object::Segment(written) = object else { return None };
+    let is_same =
+        || state.find::<Segment>(IndexKey::name(&written.name)).is_some_and(|row| row.spec(state) == *written);
+    let (name, rule) = (&written.name, &written.published_by);
+    (object.is_published() && !is_same())
+        .then(|| format!("segment `{name}` was skipped: join rule `{rule}` publishes it"))
+}
+
 /// Ways around denies that the change opens, and those around the policies that it names.
-fn gaps(before: &State, after: &State, applied: &[&Object]) -> Vec<String> {
-    let find = |state: &State| policy::gaps(state, &SegmentIndex::build(state), &PolicyIndex::build(state));
+fn gaps(before: &State, policies: &PolicyIndex, after: &State, applied: &[&Object]) -> Vec<String> {
+    let find = |state: &State| policy::gaps(state, &SegmentIndex::build(state), &policies.rebuild(state));
     let mut gaps = find(after);
     if !gaps.is_empty() {
         let (known, named): (_, Vec<String>) = (find(before), of(applied, Kind::Policy).collect());
@@ -256,7 +283,8 @@ const SEARCHED_MAX: usize = 1_000;
 /// A policy that asks for an attribute which users do not seem to have.
 fn unknown_attribute(state: &State, object: &Object) -> Option<String> {
     let Object::Policy(policy) = object else { return None };
-    let rules = policy.allow.iter().chain(&policy.deny);
+    // The claims of workloads are up to their issuers.
+    let rules = policy.allow.iter().chain(&policy.deny).filter(|rule| rule.workloads.is_empty());
     let conditions = rules.flat_map(|rule| rule.when.iter().chain(&rule.unless));
     let mut asked = conditions.flat_map(|conditions| conditions.attributes.keys()).peekable();
     asked.peek()?;

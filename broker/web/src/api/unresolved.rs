@@ -39,8 +39,25 @@ pub(super) struct Unresolved {
     pub similar: Option<String>,
 }
 
-/// Unresolved names in the policies and groups selected by `is_asked`.
-pub(super) fn unresolved(state: &State, is_asked: impl Fn(Kind, &str) -> bool) -> Vec<Unresolved> {
+/// Unresolved names in all policies and groups.
+pub(super) fn unresolved(state: &State) -> Vec<Unresolved> {
+    find(state, state.rows(), |_| true)
+}
+
+/// Unresolved names in the stored versions of some objects.
+pub(super) fn unresolved_in<'a>(state: &State, objects: impl Iterator<Item = &'a Object>) -> Vec<Unresolved> {
+    let keys: Vec<_> = objects.map(Object::key).collect();
+    let names = |kind| keys.iter().filter(move |key| key.kind == kind).map(|key| &key.name);
+    let groups: std::collections::BTreeSet<String> = names(Kind::Group).map(|name| name.to_lowercase()).collect();
+    let policies = names(Kind::Policy).filter_map(|name| state.find(IndexKey::name(name)));
+    find(state, policies, |group| groups.contains(&group.to_lowercase()))
+}
+
+fn find(
+    state: &State,
+    policies: impl Iterator<Item = rows::Policy>,
+    is_asked: impl Fn(&str) -> bool,
+) -> Vec<Unresolved> {
     let mut unresolved = Vec::new();
     let one = |reference: &Reference, name: String, why| Unresolved {
         kind: reference.kind.clone(),
@@ -52,7 +69,7 @@ pub(super) fn unresolved(state: &State, is_asked: impl Fn(Kind, &str) -> bool) -
         let why = if reference.id.is_some() { "deleted" } else { "not_found" };
         one(reference, policy::name_now(state, reference), why)
     };
-    for row in state.rows::<rows::Policy>().filter(|row| is_asked(Kind::Policy, &row.name)) {
+    for row in policies {
         let is_missing = |name: &String| {
             let profile = state.find::<rows::Posture>(IndexKey::name(name));
             profile.is_none_or(|row| row.profile.name != *name)
@@ -63,7 +80,7 @@ pub(super) fn unresolved(state: &State, is_asked: impl Fn(Kind, &str) -> bool) -
         let names = names.chain(policy::mistaken(state, &row).map(|found| one(found, found.name.clone(), "renamed")));
         unresolved.extend(names.map(|found| Unresolved { policy: row.name.clone(), ..found }));
     }
-    for row in state.rows_of::<rows::Group>(Id::default(), 0).filter(|row| is_asked(Kind::Group, &row.display_name)) {
+    for row in state.rows_of::<rows::Group>(Id::default(), 0).filter(|row| is_asked(&row.display_name)) {
         let names = row.users.iter().filter(|user| !policy::is_there(state, user)).map(missing);
         unresolved.extend(names.map(|found| Unresolved { group: row.display_name.clone(), ..found }));
     }

@@ -3,10 +3,12 @@
 //! Every broker that serves `web` could ask about every login. They take turns: if the first one does not, the next one
 //! does a little later. A provider that fails, or asks for a pause, is left alone for longer each time.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use futures::stream::{FuturesUnordered, StreamExt as _};
+use parking_lot::Mutex;
 use selvedge_broker_core::secrets::Field;
 use selvedge_domain::command::{ConfirmLogins, ConfirmedLogin, LogOut};
 use selvedge_domain::rows::{Broker, Directory, Login, SecretScope, User};
@@ -35,50 +37,75 @@ const REFRESH_TOKEN: &str = selvedge_domain::decide::REFRESH_TOKEN;
 /// Confirms logins until `stop`.
 pub async fn keep(context: Arc<Context>, interval: Duration, stop: CancellationToken) {
     let every = LOOK_EVERY.min(interval / 4);
-    let mut pauses = Pauses::new(every * 2, interval);
+    let pauses = Mutex::new(Pauses::new(every * 2, interval));
+    let mut ticks = tokio::time::interval_at(tokio::time::Instant::now() + every, every);
+    ticks.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
+    let mut rounds = FuturesUnordered::new();
+    let mut under_way = BTreeSet::new();
     loop {
         tokio::select! {
-            () = stop.cancelled() => return,
-            () = tokio::time::sleep(every) => {}
+            () = stop.cancelled() => break,
+            Some(directory) = rounds.next() => drop(under_way.remove(&directory)),
+            _ = ticks.tick() => {
+                let due = due(&context, interval).into_iter().filter(|(directory, _)| under_way.insert(*directory));
+                rounds.extend(due.map(|(directory, logins)| round(&context, interval, &pauses, directory, logins, &stop)));
+            }
         }
-        // Without a lease, this state may be older than what others have decided.
-        if context.cluster.lease().open() {
-            round(&context, interval, &mut pauses).await;
-        }
+    }
+    // Refresh tokens that have been replaced must still be recorded.
+    rounds.count().await;
+}
+
+/// The logins that this broker should ask about now, by directory.
+fn due(context: &Context, interval: Duration) -> BTreeMap<Id, Vec<Id>> {
+    let state = context.cluster.state();
+    let mut due: BTreeMap<Id, Vec<Id>> = BTreeMap::new();
+    for login in state.rows::<Login>().filter(is_due(context, &state, interval)) {
+        let directory = state.user_in(&login).and_then(|user| user.directory);
+        due.entry(directory.unwrap_or_default()).or_default().push(login.id());
+    }
+    due
+}
+
+fn is_due(context: &Context, state: &State, interval: Duration) -> impl Fn(&Login) -> bool {
+    let brokers: Vec<u64> =
+        state.rows::<Broker>().filter(|broker| SecretScope::Web.admits(broker)).map(|broker| broker.node).collect();
+    let (now_ms, interval_ms) = (context.cluster.now_ms(), interval.as_millis() as u64);
+    // Without a lease, this state may be older than what others have decided.
+    let is_fresh = context.cluster.lease().open();
+    move |login| {
+        let due_ms = login.checked_ms + interval_ms;
+        let wait_ms = || turn(&brokers, context.cluster.node(), login) * TURN_MS.min(interval_ms);
+        is_fresh
+            && login.checked_ms != 0
+            && due_ms <= now_ms
+            && due_ms + wait_ms() <= now_ms
+            && state.user_in(login).is_some()
     }
 }
 
-async fn round(context: &Context, interval: Duration, pauses: &mut Pauses) {
-    let (state, now_ms) = (context.cluster.state(), context.cluster.now_ms());
-    let brokers: Vec<u64> =
-        state.rows::<Broker>().filter(|broker| SecretScope::Web.admits(broker)).map(|broker| broker.node).collect();
-    let interval_ms = interval.as_millis() as u64;
-    let is_due = |state: &State, login: &Login| {
-        let due_ms = login.checked_ms + interval_ms;
-        let wait_ms = || turn(&brokers, context.cluster.node(), login) * TURN_MS.min(interval_ms);
-        login.checked_ms != 0 && due_ms <= now_ms && due_ms + wait_ms() <= now_ms && state.user_in(login).is_some()
-    };
-    let mut due: BTreeMap<Id, Vec<Id>> = BTreeMap::new();
-    for login in state.rows::<Login>().filter(|login| is_due(&state, login)) {
-        due.entry(state.user_in(&login).and_then(|user| user.directory).unwrap_or_default())
-            .or_default()
-            .push(login.id());
+/// Asks one directory's provider, so that a slow one holds up no other. Returns the directory.
+async fn round(
+    context: &Context,
+    interval: Duration,
+    pauses: &Mutex<Pauses>,
+    directory: Id,
+    logins: Vec<Id>,
+    stop: &CancellationToken,
+) -> Id {
+    let mut logins = pauses.lock().in_order(directory, logins).into_iter().peekable();
+    while logins.peek().is_some() && !stop.is_cancelled() {
+        let Some(count) = pauses.lock().allowed(directory, Instant::now()) else { break };
+        // Others may have used and replaced a refresh token since the round began.
+        let state = context.cluster.state();
+        let some = logins.by_ref().filter_map(|id| state.by_id::<Login>(id)).filter(is_due(context, &state, interval));
+        let some: Vec<Login> = some.take(count).collect();
+        let checked = futures::future::join_all(some.iter().map(|login| check(context, &state, login))).await;
+        let failures: Vec<&Error> = checked.iter().filter_map(|checked| checked.as_ref().err()).collect();
+        pauses.lock().note(directory, some.len(), &failures, Instant::now());
+        record(context, checked.into_iter().filter_map(Result::ok).flatten().collect()).await;
     }
-    for (directory, logins) in due {
-        let mut logins = pauses.in_order(directory, logins).into_iter().peekable();
-        while logins.peek().is_some()
-            && let Some(count) = pauses.allowed(directory, Instant::now())
-        {
-            // Others may have used and replaced a refresh token since the round began.
-            let state = context.cluster.state();
-            let some = logins.by_ref().filter_map(|id| state.by_id::<Login>(id)).filter(|login| is_due(&state, login));
-            let some: Vec<Login> = some.take(count).collect();
-            let checked = futures::future::join_all(some.iter().map(|login| check(context, &state, login))).await;
-            let failures: Vec<&Error> = checked.iter().filter_map(|checked| checked.as_ref().err()).collect();
-            pauses.note(directory, some.len(), &failures, Instant::now());
-            record(context, checked.into_iter().filter_map(Result::ok).flatten().collect()).await;
-        }
-    }
+    directory
 }
 
 async fn record(context: &Context, logins: Vec<ConfirmedLogin>) {

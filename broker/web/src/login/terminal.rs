@@ -90,7 +90,7 @@ struct Begun {
 }
 
 async fn begin(State(context): State<Arc<Context>>, request: axum::extract::Request) -> Result<Json<Begun>, Problem> {
-    let source = enrol::limit(&context, &request)?;
+    let source = enrol::limit_login(&context, &request)?;
     let Input(begin) = <Input<Begin> as axum::extract::FromRequest<_>>::from_request(request, &context).await?;
     let is_digest = hex::decode(&begin.challenge).is_ok_and(|bytes| bytes.len() == 32);
     if !is_digest || begin.port == Some(0) {
@@ -120,6 +120,8 @@ async fn begin(State(context): State<Arc<Context>>, request: axum::extract::Requ
         let url = format!("{public_url}/login?request={}", to_text(&context, &request)?);
         return Ok(Json(Begun { url, code: None, interval_s: POLL_S, expires_in_s }));
     }
+    // A code is a row in the state.
+    enrol::take(&context, crate::limit::Who::Enrolments(selvedge_proto::places::prefix(source.ip())))?;
     let code = new_code().ok_or_else(no_randomness)?;
     let hash = code_sha256(&code);
     request.code_sha256 = Some(hex::encode(hash));
@@ -155,7 +157,7 @@ struct Asked {
 
 /// Tells a terminal whether its code was confirmed.
 async fn ask(State(context): State<Arc<Context>>, request: axum::extract::Request) -> Result<Json<Asked>, Problem> {
-    enrol::limit(&context, &request)?;
+    enrol::limit_login(&context, &request)?;
     let Input(ask) = <Input<Ask> as axum::extract::FromRequest<_>>::from_request(request, &context).await?;
     let row = context.cluster.state().row::<LoginCode>(&code_sha256(&ask.code));
     let row = row.filter(|row| row.expires_ms > context.cluster.now_ms());
@@ -223,7 +225,7 @@ struct Admin {
 }
 
 async fn finish(State(context): State<Arc<Context>>, request: axum::extract::Request) -> Result<Response, Problem> {
-    enrol::limit(&context, &request)?;
+    enrol::limit_login(&context, &request)?;
     let Whole(bytes) = <Whole as axum::extract::FromRequest<_>>::from_request(request, &context).await?;
     let finish: Finish = json(&bytes)?;
     let now_ms = context.cluster.now_ms();
@@ -439,7 +441,7 @@ struct End {
 /// Ends a login. Succeeds if it has already ended.
 async fn log_out(State(context): State<Arc<Context>>, request: axum::extract::Request) -> Result<StatusCode, Problem> {
     let source: Option<Source> = request.extensions().get().copied();
-    enrol::limit(&context, &request)?;
+    enrol::limit_login(&context, &request)?;
     let Input(end) = <Input<End> as axum::extract::FromRequest<_>>::from_request(request, &context).await?;
     let state = context.newest().await?;
     let login = match (end.device, end.token) {

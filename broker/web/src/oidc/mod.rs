@@ -3,6 +3,8 @@
 
 mod address;
 mod http;
+pub(crate) mod issuer_keys;
+pub(crate) mod issuer_token;
 mod refusal;
 mod request;
 #[cfg(test)]
@@ -96,6 +98,8 @@ pub struct Providers {
     proxy_names: Vec<String>,
     /// By issuer and certification authority.
     known: Mutex<BTreeMap<(String, String), Arc<Known>>>,
+    /// Those of join rules.
+    issuers: issuer_keys::Fetched,
 }
 
 /// Checks that a directory's settings can work, as far as that is possible without asking the provider.
@@ -136,7 +140,12 @@ struct Tokens {
 impl Providers {
     /// `allow_private`: also connect to loopback and private addresses.
     pub fn new(allow_private: bool) -> Self {
-        Self { allow_private, proxy_names: Vec::new(), known: Mutex::default() }
+        Self {
+            allow_private,
+            proxy_names: Vec::new(),
+            known: Mutex::default(),
+            issuers: issuer_keys::Fetched::default(),
+        }
     }
 
     /// Lets these names go to the proxy although this broker cannot resolve them.

@@ -69,6 +69,11 @@ pub(crate) enum Said {
 pub(crate) struct Claims(Map<String, Value>);
 
 impl Claims {
+    /// All claims.
+    pub(super) fn fields(&self) -> &Map<String, Value> {
+        &self.0
+    }
+
     /// A claim that is text.
     pub(crate) fn text(&self, name: &str) -> Option<&str> {
         self.0.get(name)?.as_str()
@@ -84,14 +89,9 @@ impl Claims {
     /// **Source** OpenID Connect Core 1.0, section 5.6.2: `_claim_names` lists claims that have to be fetched elsewhere.
     /// Microsoft does that for more than 200 groups, or sends `hasgroups`.
     pub(crate) fn said(&self, name: &str) -> Said {
-        let text = |value: &Value| match value {
-            Value::String(text) => Some(text.clone()),
-            Value::Bool(_) | Value::Number(_) => Some(value.to_string()),
-            _ => None,
-        };
         match self.0.get(name) {
-            Some(Value::Array(values)) => Said::Values(values.iter().filter_map(text).collect()),
-            Some(value) => text(value).map_or(Said::Nothing, |value| Said::Values(vec![value])),
+            Some(Value::Array(values)) => Said::Values(values.iter().filter_map(text_of).collect()),
+            Some(value) => text_of(value).map_or(Said::Nothing, |value| Said::Values(vec![value])),
             None if self.0.get("_claim_names").is_some_and(|names| names.get(name).is_some()) => Said::Withheld,
             None if name == "groups" && self.is_true("hasgroups") => Said::Withheld,
             None => Said::Nothing,
@@ -160,8 +160,27 @@ impl<'de> Deserialize<'de> for Claims {
     }
 }
 
-/// Verifies a token and returns its claims.
-pub(super) fn verify(token: &str, keys: &JwkSet, expected: &Expected<'_>, now_s: u64) -> Result<Claims, Invalid> {
+/// The text of a claim's value, unless it is a list, an object or null.
+pub(super) fn text_of(value: &Value) -> Option<String> {
+    match value {
+        Value::String(text) => Some(text.clone()),
+        Value::Bool(_) | Value::Number(_) => Some(value.to_string()),
+        _ => None,
+    }
+}
+
+/// Verifies only the signature of a token, and returns its claims with the key.
+pub(super) fn signed<'a>(token: &str, keys: &'a JwkSet) -> Result<(Claims, &'a Jwk), Invalid> {
+    let (algorithm, key) = signer(token, keys)?;
+    let mut validation = Validation::new(algorithm);
+    validation.required_spec_claims.clear();
+    validation.validate_exp = false;
+    validation.validate_aud = false;
+    Ok((decode(token, &DecodingKey::from_jwk(key).map_err(invalid)?, &validation).map_err(invalid)?.claims, key))
+}
+
+/// The algorithm and the key that a token's header names.
+fn signer<'a>(token: &str, keys: &'a JwkSet) -> Result<(Algorithm, &'a Jwk), Invalid> {
     if token.len() > TOKEN_BYTES_MAX {
         return Err(invalid("it is too long"));
     }
@@ -175,7 +194,12 @@ pub(super) fn verify(token: &str, keys: &JwkSet, expected: &Expected<'_>, now_s:
     if !ALGORITHMS.contains(&algorithm) {
         return Err(invalid("its `alg` is not accepted"));
     }
-    let key = key(keys, header.text("kid"), algorithm)?;
+    Ok((algorithm, key(keys, header.text("kid"), algorithm)?))
+}
+
+/// Verifies an ID token and returns its claims.
+pub(super) fn verify(token: &str, keys: &JwkSet, expected: &Expected<'_>, now_s: u64) -> Result<Claims, Invalid> {
+    let (algorithm, key) = signer(token, keys)?;
     let mut validation = Validation::new(algorithm);
     validation.set_issuer(&[expected.issuer]);
     validation.set_audience(&[expected.client_id]);

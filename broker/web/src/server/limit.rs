@@ -24,8 +24,20 @@ pub(crate) enum Who {
     Failures(IpAddr),
     /// Enrolments from an address prefix.
     Enrolments(IpAddr),
+    /// Steps of logins from an address prefix, which may be a whole office. They store nothing for strangers.
+    Logins(IpAddr),
     /// Renewals of an end's certificate: each adds a row that every broker keeps in memory for weeks.
     Renewals(Id),
+    /// Sign-ins of a local user that do not count against their address prefix. Each is a row for ten minutes.
+    SignIns(Id),
+    /// New identities of a join rule.
+    Joins(Id),
+    /// Refused tokens from an address prefix: each gets an audit record.
+    FailedJoins(IpAddr),
+    /// Requests of the ephemeral identity with this key to renew or leave.
+    Ephemeral([u8; 32]),
+    /// Lists of services for a join rule: each change has every session judged again.
+    Publications(Id),
 }
 
 impl Who {
@@ -34,9 +46,13 @@ impl Who {
         match self {
             Self::Token(_) => (100.0, 400.0),
             Self::Directory(_) => (200.0, 5_000.0),
-            Self::Failures(_) => (2.0, 60.0),
+            Self::Failures(_) | Self::FailedJoins(_) => (2.0, 60.0),
+            Self::Joins(_) => (200.0, 2_000.0),
+            Self::Ephemeral(_) => (1.0, 10.0),
+            Self::Publications(_) => (0.5, 20.0),
+            Self::Logins(_) => (100.0, 2_000.0),
             Self::Enrolments(_) => (5.0, 120.0),
-            Self::Renewals(_) => (1.0 / 600.0, 5.0),
+            Self::Renewals(_) | Self::SignIns(_) => (1.0 / 600.0, 5.0),
         }
     }
 }
@@ -60,6 +76,11 @@ impl Limiter {
             }
             Err(((1.0 - *left) / who.rate().0).ceil().max(1.0) as u64)
         })
+    }
+
+    /// Returns the token of a caller who has proved who they are, so that a whole office can share an address.
+    pub(crate) fn refund(&self, who: Who, now: Instant) {
+        self.with(who, now, |left| *left += 1.0);
     }
 
     /// Like [`Limiter::take`], but leaves the token in the bucket.
@@ -96,6 +117,17 @@ mod tests {
     use std::time::Duration;
 
     use super::*;
+
+    #[test]
+    fn only_requests_that_are_not_refunded_use_up_a_limit() {
+        let (limiter, now) = (Limiter::default(), Instant::now());
+        let office = Who::Failures([192, 0, 2, 0].into());
+        for _ in 0..1_000 {
+            limiter.take(office, now).unwrap();
+            limiter.refund(office, now);
+        }
+        assert_eq!((0..1_000).filter(|_| limiter.take(office, now).is_ok()).count(), 60);
+    }
 
     #[test]
     fn a_caller_over_its_rate_limit_waits_and_others_do_not() {

@@ -14,6 +14,8 @@ pub const REQUESTS_REFUSED_TOTAL: &str = "selvedge_web_requests_refused_total";
 /// Logins through identity providers or with local accounts, by outcome (`done`, `refused` here, `failed` at the provider, `ended` because the
 /// provider no longer confirms them).
 pub const LOGINS_TOTAL: &str = "selvedge_logins_total";
+/// Tokens presented for join rules, by outcome (`joined`, `renewed`, `failed`, or the code of the refusal).
+pub const JOINS_TOTAL: &str = "selvedge_joins_total";
 /// Attempts to load or renew the web listener's certificate, by source (`files`, `issuer`, `acme`) and outcome (`loaded`,
 /// `failed`).
 pub const CERTIFICATE_LOADS_TOTAL: &str = "selvedge_web_certificate_loads_total";
@@ -31,6 +33,8 @@ pub(crate) fn describe() {
     metrics::describe_gauge!(CONNECTIONS, "open connections");
     metrics::describe_counter!(CONNECTIONS_REFUSED_TOTAL, "connections refused or abandoned, by reason");
     metrics::describe_counter!(REQUESTS_REFUSED_TOTAL, "requests refused before reaching a handler, by reason");
+    metrics::describe_counter!(JOINS_TOTAL, "tokens presented for join rules, by outcome");
+    metrics::counter!(JOINS_TOTAL, "outcome" => "joined").increment(0);
     metrics::describe_counter!(LOGINS_TOTAL, "logins, by outcome");
     for outcome in ["done", "refused", "failed", "ended"] {
         metrics::counter!(LOGINS_TOTAL, "outcome" => outcome).increment(0);

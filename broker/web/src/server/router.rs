@@ -79,6 +79,7 @@ pub(crate) fn router(context: Arc<Context>, console: Console) -> Router {
         (scim::routes(), SCIM_BODY_BYTES_MAX, scim::problem),
         (enrol::routes(), ENROL_BODY_BYTES_MAX, Problem::into_response),
         (renew::routes(), ENROL_BODY_BYTES_MAX, Problem::into_response),
+        (crate::join::routes(), crate::join::BODY_BYTES_MAX, Problem::into_response),
         (login::routes(), ENROL_BODY_BYTES_MAX, Problem::into_response),
         (login::pages(), ENROL_BODY_BYTES_MAX, Problem::into_response),
         (download::routes(), ENROL_BODY_BYTES_MAX, Problem::into_response),

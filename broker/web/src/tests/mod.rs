@@ -613,3 +613,12 @@ async fn a_device_gets_a_login_and_a_broker_the_sealed_issuer() {
     let body = json!({ "secret": taken, "kind": "broker", "name": "b3", "csr": csr(), "node": "77" });
     assert_eq!(server.call("POST", "/enrol/v1", "", body).await.expect(409)["code"], "conflict");
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_whole_office_can_wait_for_its_logins_at_once() {
+    let server = Server::new().await;
+    for _ in 0..500 {
+        let asked = serde_json::json!({ "code": "BCDF-GHJK", "verifier": "v" });
+        assert_eq!(server.call("POST", "/login/v1/code", "", Some(asked)).await.status, StatusCode::GONE);
+    }
+}

@@ -118,6 +118,10 @@ fn refer_elsewhere(definitions: &mut Value) {
         "description": "Where the secret is: `{file: PATH}` or `{env: NAME}`. `{sealed: true}` keeps the stored one.",
         "anyOf": [env, file, only("sealed", "boolean")],
     });
+    for name in ["keys", "ca"] {
+        let field = &mut definitions["JoinRule"]["properties"][name];
+        *field = json!({ "description": field["description"], "anyOf": [{ "type": ["string", "null"] }, env, file] });
+    }
     definitions["Directory"]["properties"]["saml_metadata"] = json!({
         "description": "The metadata of the SAML identity provider, its URL, or where it is: `{file: PATH}` or `{env: NAME}`.",
         "anyOf": [{ "type": ["string", "null"], "pattern": r"^$|^https?://|<" }, env, file],

@@ -2,8 +2,9 @@
 
 use selvedge_domain::document::known_region_names;
 use selvedge_domain::limits::{
-    DESCRIPTION_CHARS_MAX, NAME_CHARS_MAX, OPEN_PATHS_MAX, PINS_MAX, POLICY_TESTS_MAX, PORTAL_TOKEN_LIFE_S_MAX,
-    POSTURE_AGE_S_MAX, POSTURE_AGE_S_MIN, SEGMENT_HOLD_S_MAX, TITLE_CHARS_MAX, TRUSTED_ORIGINS_MAX,
+    DESCRIPTION_CHARS_MAX, JOIN_LIFE_S_MAX, JOIN_LIFE_S_MIN, NAME_CHARS_MAX, OPEN_PATHS_MAX, PINS_MAX,
+    POLICY_TESTS_MAX, PORTAL_TOKEN_LIFE_S_MAX, POSTURE_AGE_S_MAX, POSTURE_AGE_S_MIN, SEGMENT_HOLD_S_MAX,
+    TITLE_CHARS_MAX, TRUSTED_ORIGINS_MAX,
 };
 use selvedge_domain::policy::{CLIENT_TYPES, PLATFORMS};
 use selvedge_domain::posture::{CLIENT_FACTS, CLIENT_FLAGS};
@@ -41,12 +42,17 @@ pub(super) fn of_fields() -> Vec<(&'static str, Value)> {
         ("Segment.networks[] Site.resolvers[] Workload.addresses[] Conditions.network[]", text(NETWORK)),
         ("Segment.tcp[] Segment.udp[] Rule.tcp[] Rule.udp[]", ports),
         ("Segment.hold_s", range(0, SEGMENT_HOLD_S_MAX.into())),
+        ("JoinRule.life_s", zero_or(JOIN_LIFE_S_MIN, JOIN_LIFE_S_MAX)),
+        ("Publishing.domain", text(HOST)),
         ("Policy.tests", json!({ "maxItems": POLICY_TESTS_MAX })),
         ("Conditions.login_within Conditions.approved_within", text(" *0*[1-9][0-9]* *[smhd]")),
         ("Conditions.country[]", text("[A-Za-z]{2}")),
         ("Conditions.platform[]", one_of(&PLATFORMS)),
         ("Conditions.client_type[]", one_of(&CLIENT_TYPES)),
-        ("Conditions.attributes Posture.facts", json!({ "additionalProperties": accepted })),
+        (
+            "Conditions.attributes Posture.facts JoinRule.claims Expected.claims",
+            json!({ "additionalProperties": accepted }),
+        ),
         ("Hours.from Hours.to", text(" *(([01]?[0-9]|2[0-3]) *: *[0-5]?[0-9]|24 *: *0?0) *")),
         ("Hours.zone", text("[A-Za-z][A-Za-z0-9/_+-]*")),
         ("Hours.days[]", text(&format!("({})[. ]*", days.join("|")))),
@@ -176,6 +182,9 @@ pub(super) fn of_definitions() -> Vec<(&'static str, Value)> {
         ("Posture", needs(is_own, with("facts", json!({ "propertyNames": { "enum": CLIENT_FACTS }, "allOf": flags })))),
         ("Rule", needs(is_set("anonymous"), not(has("groups users workloads software to")))),
         ("IdentityHeaders", has("user email name groups")),
+        ("JoinRule", json!({ "oneOf": (["workload", "connector_group", "portal_group"].map(has)) })),
+        ("JoinRule", json!({ "allOf": (["issuer", "audience", "claims"].map(has)) })),
+        ("JoinRule", needs(has_block("publish"), has("connector_group"))),
         ("Workload", has("addresses")),
         ("Software", json!({ "oneOf": [has(of_programs), has("addresses")] })),
     ]

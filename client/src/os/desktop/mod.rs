@@ -1,6 +1,7 @@
 //! What Windows and macOS share: `selvedge-client` is the only program there, so it also has the connector.
 
 mod connector;
+pub(super) mod launcher;
 pub(super) mod machine;
 pub(super) mod run;
 mod service;
@@ -9,6 +10,7 @@ mod system_proxy;
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
+pub(crate) use launcher::{localhost_services, own_network};
 pub(crate) use system_proxy::SystemProxy;
 
 use crate::terminal::telemetry;

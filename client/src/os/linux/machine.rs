@@ -153,6 +153,14 @@ impl Machine for Linux {
     }
 }
 
+/// The network that this process is on, with the name servers that its C library asks. Blocks.
+pub(crate) fn own_network() -> Network {
+    let file = resolv_conf::read(Path::new(PATH));
+    let servers = if file.is_empty() && resolved::is_running() { vec![STUB] } else { resolv_conf::servers(&file) };
+    let upstreams = vec![Upstream { servers, domains: Vec::new(), is_default: true }];
+    Network { upstreams, gateways: gateways(), addresses: super::routes::addresses("") }
+}
+
 /// An IPv4 route in the main table.
 struct Route {
     device: String,

@@ -1,5 +1,6 @@
 //! Linux.
 
+pub(super) mod launcher;
 pub(super) mod machine;
 mod posture;
 mod programs;
@@ -11,11 +12,15 @@ use std::collections::BTreeMap;
 use std::io;
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
+use std::sync::OnceLock;
 
 use anyhow::Context as _;
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 
+pub(super) use launcher::is_ignored;
+pub(crate) use machine::own_network;
 pub(crate) use programs::{Programs, is_same_user, parent_program};
+pub(crate) use routes::localhost_services;
 
 use crate::terminal::telemetry;
 
@@ -30,6 +35,9 @@ pub(crate) const HAS_SYSTEM_PROXY: bool = false;
 pub(super) const MACHINE_SOCKET: &str = "\0selvedge-client-up";
 /// Where to look if programs do not ask our name server.
 pub(crate) const RESOLVER_SETTINGS: &str = "`hosts:` in /etc/nsswitch.conf";
+
+/// The limit before it was raised. The command of `selvedge run` gets it back: programs that use select(2) rely on it.
+static OPEN_FILES_AT_START: OnceLock<Option<u64>> = OnceLock::new();
 
 // On Linux, `selvedge-client` has only the commands of `selvedge client`. A doc comment would become its help text.
 #[expect(missing_docs)]
@@ -123,6 +131,7 @@ pub(crate) async fn facts() -> BTreeMap<String, String> {
 /// sessions at a client, connector or broker.
 pub(crate) fn raise_open_files() {
     let limit = getrlimit(Resource::Nofile);
+    OPEN_FILES_AT_START.get_or_init(|| limit.current);
     // Ignored: logs are not set up yet, and `cluster doctor` and the metrics show the limit.
     let _ = setrlimit(Resource::Nofile, Rlimit { current: limit.maximum, maximum: limit.maximum });
 }

@@ -2,27 +2,43 @@
 
 use std::io;
 use std::net::{IpAddr, SocketAddr};
+use std::sync::OnceLock;
 use std::sync::atomic::{AtomicU32, Ordering};
 
 /// A socket on this machine.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-struct Socket {
+pub(super) struct Socket {
     /// The user who opened it.
     uid: u32,
     inode: u64,
 }
 
-/// Returns true if the other end of a loopback connection belongs to this user.
-pub(crate) async fn is_same_user(peer: SocketAddr, own: SocketAddr) -> io::Result<bool> {
-    Ok(socket_of(peer, own)?.is_some_and(|socket| socket.uid == rustix::process::geteuid().as_raw()))
+impl Socket {
+    /// Returns false for other users' processes too, which cannot be read.
+    pub(super) fn is_held_by(self, process: u32) -> bool {
+        let wanted = format!("socket:[{}]", self.inode);
+        let files = std::fs::read_dir(format!("/proc/{process}/fd")).into_iter().flatten().flatten();
+        files.filter_map(|file| std::fs::read_link(file.path()).ok()).any(|target| target.as_os_str() == &*wanted)
+    }
 }
 
-/// The other end of a loopback connection, according to the kernel's socket tables.
+/// Returns true if the other end of a loopback connection belongs to this user.
+pub(crate) async fn is_same_user(peer: SocketAddr, own: SocketAddr) -> io::Result<bool> {
+    Ok(socket_of(None, peer, own)?.is_some_and(|socket| socket.uid == rustix::process::geteuid().as_raw()))
+}
+
+/// The socket from `peer` to `own` in the network of a process, unless it has been closed.
+pub(super) fn open_socket(network_of: u32, peer: SocketAddr, own: SocketAddr) -> Option<Socket> {
+    socket_of(Some(network_of), peer, own).ok()?.filter(|socket| socket.inode != 0)
+}
+
+/// The other end of a loopback connection, according to the kernel's socket tables for this process or another.
 ///
 /// **Source** proc_pid_net(5): `/proc/net/tcp` and `tcp6`.
-fn socket_of(peer: SocketAddr, own: SocketAddr) -> io::Result<Option<Socket>> {
-    for table in ["/proc/net/tcp", "/proc/net/tcp6"] {
-        let text = match std::fs::read_to_string(table) {
+fn socket_of(network_of: Option<u32>, peer: SocketAddr, own: SocketAddr) -> io::Result<Option<Socket>> {
+    let process = network_of.map_or_else(|| "self".to_owned(), |process| process.to_string());
+    for table in ["tcp", "tcp6"] {
+        let text = match std::fs::read_to_string(format!("/proc/{process}/net/{table}")) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => continue,
             text => text?,
         };
@@ -38,22 +54,24 @@ fn socket_of(peer: SocketAddr, own: SocketAddr) -> io::Result<Option<Socket>> {
 pub(crate) struct Programs {
     /// The process found last: many connections come from the same one.
     last: AtomicU32,
+    /// A process in the network namespace that connections come from, if that is not ours.
+    network_of: OnceLock<u32>,
 }
 
 impl Programs {
+    /// From now on, connections come from the network namespace of this process.
+    pub(super) fn look_in_network_of(&self, process: u32) {
+        self.network_of.get_or_init(|| process);
+    }
+
     /// Name of the program at the other end of a loopback connection. Blocks.
     pub(crate) fn at(&self, peer: SocketAddr, own: SocketAddr) -> Option<String> {
-        self.holding(socket_of(peer, own).ok()??)
+        self.holding(socket_of(self.network_of.get().copied(), peer, own).ok()??)
     }
 
     /// Name of the program that holds a socket; `None` if it belongs to another user or has been closed.
     fn holding(&self, socket: Socket) -> Option<String> {
-        let wanted = format!("socket:[{}]", socket.inode);
-        let holds = |process: &u32| {
-            // Other users' processes cannot be read.
-            let files = std::fs::read_dir(format!("/proc/{process}/fd")).into_iter().flatten().flatten();
-            files.filter_map(|file| std::fs::read_link(file.path()).ok()).any(|target| target.as_os_str() == &*wanted)
-        };
+        let holds = |process: &u32| socket.is_held_by(*process);
         let last = self.last.load(Ordering::Relaxed);
         let process = Some(last).filter(holds).or_else(|| {
             let names = std::fs::read_dir("/proc").into_iter().flatten().flatten();
@@ -116,7 +134,7 @@ mod tests {
         let listener = TcpListener::bind("127.0.0.1:0").unwrap();
         let near = TcpStream::connect(listener.local_addr().unwrap()).unwrap();
         let (far, peer) = listener.accept().unwrap();
-        let socket = socket_of(peer, far.local_addr().unwrap()).unwrap().unwrap();
+        let socket = socket_of(None, peer, far.local_addr().unwrap()).unwrap().unwrap();
         assert_eq!(socket.uid, rustix::process::geteuid().as_raw());
         let own = std::env::current_exe().unwrap();
         assert_eq!(Programs::default().holding(socket).as_deref(), own.file_name().and_then(|name| name.to_str()));
@@ -127,6 +145,6 @@ mod tests {
     fn a_connection_that_does_not_exist_has_no_owner() {
         let nobody = "127.0.0.1:1".parse().unwrap();
         assert_eq!(find("header\n  0: garbage\n  1:\n", nobody, nobody), None);
-        assert_eq!(socket_of(nobody, nobody).unwrap(), None);
+        assert_eq!(socket_of(None, nobody, nobody).unwrap(), None);
     }
 }

@@ -1,8 +1,9 @@
 //! The machine's addresses, and the routes of our device.
 
 use std::collections::BTreeSet;
-use std::io;
-use std::net::IpAddr;
+use std::fs::File;
+use std::io::{self, BufRead as _, BufReader};
+use std::net::{IpAddr, SocketAddr};
 
 use ipnet::IpNet;
 use nix::sys::socket::SockaddrStorage;
@@ -10,6 +11,9 @@ use route_manager::{Route, RouteManager};
 
 /// Tells our routes from those that the kernel adds. An equal route of another VPN wins unless its metric is higher.
 const METRIC: u32 = 94;
+
+/// The state of a listening socket in the kernel's tables.
+const LISTENING: &str = "0A";
 
 /// The addresses of all devices but one, with their networks.
 pub(super) fn addresses(except: &str) -> Vec<IpNet> {
@@ -43,7 +47,6 @@ pub(super) fn set(device: &str, wanted: &[IpNet]) -> io::Result<()> {
 /// The addresses from which TCP connections to this machine are open.
 pub(super) fn visitors() -> Vec<IpAddr> {
     const ESTABLISHED: &str = "01";
-    const LISTENING: &str = "0A";
     let tables =
         ["/proc/net/tcp", "/proc/net/tcp6"].map(|table| std::fs::read_to_string(table).unwrap_or_default()).concat();
     let sockets = tables.lines().filter_map(|line| {
@@ -54,6 +57,26 @@ pub(super) fn visitors() -> Vec<IpAddr> {
         sockets.clone().filter(|(.., state)| *state == LISTENING).map(|(port, ..)| port).collect();
     let accepted = sockets.filter(|(port, _, state)| *state == ESTABLISHED && listening.contains(port));
     accepted.filter_map(|(_, remote, _)| address_in_table(remote)).collect()
+}
+
+/// The addresses of the TCP listeners that can be reached on localhost. Blocks.
+pub(crate) fn localhost_services() -> BTreeSet<SocketAddr> {
+    let listener = |line: String| {
+        let mut columns = line.split_ascii_whitespace().skip(1);
+        let (address, port) = columns.next()?.split_once(':')?;
+        let address = SocketAddr::new(address_in_table(address)?, u16::from_str_radix(port, 16).ok()?);
+        (columns.nth(1)? == LISTENING).then_some(address)
+    };
+    let tables = ["/proc/net/tcp", "/proc/net/tcp6"].into_iter().flat_map(File::open);
+    // Listeners come first, and the rest of a table can be long.
+    let all = tables.flat_map(|table| BufReader::new(table).lines().map_while(Result::ok).skip(1).map_while(listener));
+    let mut services = BTreeSet::new();
+    for address in all.filter(|address| address.ip().is_loopback() || address.ip().is_unspecified()) {
+        services.insert(address);
+        // The table does not say whether a listener on `::` takes IPv4 too. Most do.
+        services.extend(address.ip().is_unspecified().then(|| SocketAddr::from(([0; 4], address.port()))));
+    }
+    services
 }
 
 /// Such a table has 32-bit words in native byte order.

@@ -11,7 +11,8 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use anyhow::Context as _;
-use rustix::process::{Resource, Rlimit, geteuid, getrlimit, setrlimit};
+use rustix::process::{Pid, Resource, Rlimit, Signal, geteuid, getpgrp, getrlimit, kill_process, setrlimit};
+use rustix::termios::tcgetpgrp;
 use tokio::process::Command;
 use tokio::sync::Semaphore;
 use tokio::time::timeout;
@@ -65,6 +66,24 @@ pub(crate) async fn is_same_user(peer: SocketAddr, own: SocketAddr) -> io::Resul
     let listing = Command::new("/usr/sbin/lsof").args(lsof::arguments(peer)).kill_on_drop(true).output();
     let output = timeout(LSOF_TIMEOUT, listing).await??;
     Ok(lsof::user(&String::from_utf8_lossy(&output.stdout), peer, own) == Some(geteuid().as_raw()))
+}
+
+/// Returns true if `selvedge run` leaves a signal ignored: it catches all.
+pub(super) fn is_ignored(_signal: Signal) -> bool {
+    false
+}
+
+/// Passes a signal on to the command of `selvedge run`, unless the terminal has sent it there too.
+pub(super) fn pass_on(process: u32, signal: u8) {
+    let (Some(process), Some(signal)) = (Pid::from_raw(process.cast_signed()), Signal::from_named_raw(signal.into()))
+    else {
+        return;
+    };
+    let has_terminal = std::fs::File::open("/dev/tty").is_ok_and(|terminal| tcgetpgrp(&terminal) == Ok(getpgrp()));
+    if !(has_terminal && [Signal::INT, Signal::QUIT].contains(&signal)) {
+        // Fails only if the command has ended.
+        let _ = kill_process(process, signal);
+    }
 }
 
 /// The directory of this user's settings.

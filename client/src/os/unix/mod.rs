@@ -2,6 +2,7 @@
 
 pub(crate) mod local;
 pub(crate) mod machine_socket;
+pub(super) mod relay;
 pub(super) mod signals;
 
 /// Who may change the machine.

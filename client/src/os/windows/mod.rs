@@ -7,6 +7,7 @@ mod posture;
 mod programs;
 pub(super) mod proxy_settings;
 mod registry;
+pub(super) mod relay;
 pub(super) mod resolver;
 pub(super) mod service;
 pub(super) mod signals;
@@ -32,6 +33,9 @@ pub(crate) const ADMINISTRATOR: &str = "an administrator";
 pub(super) const DEVICE: &str = "Selvedge";
 /// Where to look if programs do not ask our name server.
 pub(crate) const RESOLVER_SETTINGS: &str = "`Get-DnsClientNrptPolicy` in PowerShell";
+
+/// Does nothing: the console has sent its event to the command too.
+pub(super) fn pass_on(_process: u32, _signal: u8) {}
 
 /// Commands whose output helps to find out why a name does not work.
 pub(crate) const DESCRIPTIONS: [(&str, &[&str]); 4] = [

@@ -72,7 +72,7 @@ variable "broker_edge_port" {
 }
 
 variable "key_secret_arn" {
-  description = "ARN of the Secrets Manager secret that holds the provisioning key as plain text"
+  description = "ARN of the Secrets Manager secret that holds the provisioning key as plain text. Create the key with --ephemeral, so that replaced instances leave the list of connectors"
   type        = string
 
   validation {

@@ -136,6 +136,11 @@ pub fn udp_echo(at: &str) {
     });
 }
 
+/// Asks for the names on its input, 30 at a time. Each `dig` gets a port of its own: it sets `SO_REUSEPORT`, so two can be
+/// given the same one, and then receive each other's answers.
+pub const DIG_ALL: &str =
+    r#"xargs --process-slot-var=N -P 30 -n 10 sh -c 'exec dig -b "0.0.0.0#$((20000 + N))" +tries=1 +time=10 "$@"' dig"#;
+
 pub fn udp_script(host: &str) -> String {
     format!("exec 3<>/dev/udp/{host}/7; echo hello >&3; timeout 2 head -c 6 <&3")
 }

@@ -62,8 +62,7 @@ fn a_closed_firewall_is_named_and_dead_servers_and_port_ranges_behave_as_without
     works("a", "curl -sS '[fd00:7::5]'", "lan sees");
     works("a", &udp_script("fd00:7::5"), "hello");
     works("a", "for _ in $(seq 8); do curl -sS ftp://ftp.internal/file; done | grep -c 'the file'", "8");
-    let burst = "yes crm.internal | head -300 | xargs -P 30 -n 10 dig +tries=1 +time=10 | grep -c 'status: NOERROR'";
-    works("a", burst, "300");
+    works("a", &format!("yes crm.internal | head -300 | {DIG_ALL} | grep -c 'status: NOERROR'"), "300");
 }
 
 #[test]

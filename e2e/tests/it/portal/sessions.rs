@@ -247,7 +247,7 @@ fn a_denied_application_looks_like_one_that_does_not_exist_and_policies_apply_as
     front.shop.deployment.ok(&["request", "approve", requests["requests"][0]["id"].as_str().expect("an ID")]);
     assert_eq!(ann.get(&app).status, 200);
 
-    front.apply("kind: Policy\nname: app\nallow: {groups: [sales], segments: [app], when: {login_within: 8s}}\n");
+    front.apply(&crate::provider::only_new_logins("app", "app"));
     wait("the login to be too old", || ann.get(&app).status == 401);
     ann.visited.clear();
     ann.ignores_prompt = true;

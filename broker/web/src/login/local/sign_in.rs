@@ -117,7 +117,8 @@ pub(super) async fn submit(
     let (by_passkey, not_before) = (!entered.passkey.is_empty(), Instant::now() + REFUSAL_DELAY);
     let caller = prefix(source.0.ip());
     let again = |problem: Problem| Stop::from(problem).page(&context, &request);
-    if let Err(problem) = take(&context, if by_passkey { Who::Enrolments(caller) } else { Who::Failures(caller) }) {
+    let who = if by_passkey { Who::Enrolments(caller) } else { Who::Failures(caller) };
+    if let Err(problem) = take(&context, who) {
         return Ok(again(problem));
     }
     let outcome = match by_passkey {
@@ -126,6 +127,10 @@ pub(super) async fn submit(
     };
     let why = match outcome {
         Ok(user) => {
+            let now = std::time::Instant::now();
+            if context.limiter.take(Who::SignIns(user.id()), now).is_ok() {
+                context.limiter.refund(who, now);
+            }
             let directory = context.cluster.state().local_directory().unwrap_or_default();
             let proceeded = proceed(&context, &directory, verified(&context, request.clone(), &user, by_passkey)).await;
             return Ok(proceeded.unwrap_or_else(|stop| stopped(&context, &request, stop)));

@@ -1,0 +1,77 @@
+//! Requests to the brokers' web listeners.
+
+use std::net::{IpAddr, SocketAddr};
+use std::time::Duration;
+
+use anyhow::{Context as _, bail};
+use reqwest::{Method, StatusCode};
+use selvedge_e2e::Deployment;
+use serde_json::{Value, json};
+
+const ATTEMPTS_MAX: usize = 300;
+
+/// A caller with a credential and a source address.
+#[derive(Clone)]
+pub struct Api {
+    pub http: reqwest::Client,
+    pub token: String,
+    webs: Vec<SocketAddr>,
+}
+
+impl Api {
+    pub fn new(deployment: &Deployment, token: String) -> anyhow::Result<Self> {
+        Ok(Self { http: http(0)?, token, webs: deployment.brokers.iter().map(|broker| broker.web).collect() })
+    }
+
+    pub fn with_token(&self, token: String) -> Self {
+        Self { token, ..self.clone() }
+    }
+
+    /// The same caller, with connections of its own from another network.
+    pub fn in_network(&self, network: usize) -> anyhow::Result<Self> {
+        Ok(Self { http: http(network)?, ..self.clone() })
+    }
+
+    /// Any number stands for one of the brokers.
+    pub fn web(&self, broker: usize) -> SocketAddr {
+        self.webs[broker % self.webs.len()]
+    }
+
+    pub async fn post(&self, broker: usize, path: &str, body: Value) -> anyhow::Result<Value> {
+        self.send(broker, Method::POST, path, body).await
+    }
+
+    pub async fn apply(&self, objects: &[Value]) -> anyhow::Result<()> {
+        self.post(0, "/api/v1/apply", json!({ "objects": objects })).await.map(drop)
+    }
+
+    /// Sends a request, and again while it is rate limited.
+    pub async fn send(&self, broker: usize, method: Method, path: &str, body: Value) -> anyhow::Result<Value> {
+        for _ in 0..ATTEMPTS_MAX {
+            let request = self.http.request(method.clone(), format!("https://{}{path}", self.web(broker)));
+            let request = request.bearer_auth(&self.token).header("content-type", "application/json");
+            let answer = request.body(body.to_string()).send().await?;
+            match (answer.status(), answer.text().await?) {
+                (StatusCode::TOO_MANY_REQUESTS, _) => tokio::time::sleep(Duration::from_millis(200)).await,
+                (StatusCode::NO_CONTENT, _) => return Ok(Value::Null),
+                (status, text) if status.is_success() => return Ok(serde_json::from_str(&text)?),
+                (status, text) => bail!("{method} {path}: {status}: {text}"),
+            }
+        }
+        bail!("{method} {path} is still rate limited")
+    }
+}
+
+/// An address on loopback; each number has a /24 of its own.
+pub fn address_in(network: usize) -> IpAddr {
+    [127, (network >> 8) as u8, network as u8, 1].into()
+}
+
+pub fn text(answer: &Value, field: &str) -> anyhow::Result<String> {
+    answer[field].as_str().map(str::to_owned).with_context(|| format!("an answer lacks `{field}`"))
+}
+
+fn http(network: usize) -> reqwest::Result<reqwest::Client> {
+    let builder = reqwest::Client::builder().tls_danger_accept_invalid_certs(true).no_proxy();
+    builder.local_address(address_in(network)).read_timeout(Duration::from_secs(120)).build()
+}

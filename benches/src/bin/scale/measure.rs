@@ -1,0 +1,308 @@
+//! The phases of a run, and their figures.
+
+use std::ops::Range;
+use std::time::Duration;
+
+use anyhow::{Context as _, bail, ensure};
+use futures::future::try_join_all;
+use selvedge_benches::machine::{Moment, cpu_seconds, median, p99, rss_bytes};
+use selvedge_e2e::{Deployment, http_get};
+use tokio::time::sleep;
+
+use crate::api::Api;
+use crate::crowd::{Application, Process, ask_all};
+use crate::generator::{Order, PATIENCE, Share, now_ms};
+use crate::organisation::{Organisation, Size};
+use crate::{BROKERS, disturb};
+
+/// Processes with clients, and as many with connectors.
+const PROCESSES: usize = 4;
+const OPENS_PER_SECOND: usize = 100;
+/// A tenth of the clients keep this many sessions open.
+const SESSIONS_EACH: usize = 4;
+const LEAVERS: usize = 200;
+const CHANGES: usize = 20;
+const SETTLE: Duration = Duration::from_secs(10);
+const STREAMS: &str = "selvedge_edge_control_streams{";
+
+pub type Figures = Vec<(&'static str, f64)>;
+
+struct Run<'a> {
+    deployment: &'a mut Deployment,
+    api: &'a Api,
+    organisation: &'a Organisation,
+    application: Application,
+    phase: Duration,
+    machines: Vec<Process>,
+    clients: Vec<Process>,
+    figures: Figures,
+    /// Timed sessions that could not be opened.
+    failed: usize,
+}
+
+/// CPU seconds of each broker, and of all load generators, up to a moment.
+struct Cpu {
+    brokers: Vec<f64>,
+    load: f64,
+    at: Moment,
+}
+
+pub async fn all(deployment: &mut Deployment, api: &Api, size: Size, seconds: u64) -> anyhow::Result<Figures> {
+    let (begun, application) = (Moment::now(), Application::start().await?);
+    let organisation = &Organisation::create(deployment, api, size, application.port).await?;
+    println!("created and enrolled in {:.0?}", begun.elapsed());
+    let share = Share { size, states: organisation.states(), port: application.port, connectors: 0..0, clients: 0..0 };
+    let each = size.connectors / PROCESSES;
+    let mut machines = Vec::new();
+    for n in 0..PROCESSES {
+        machines.push(Process::start(Share { connectors: n * each..(n + 1) * each, ..share.clone() }).await?);
+    }
+    let phase = Duration::from_secs(seconds);
+    let mut run = Run {
+        deployment,
+        api,
+        organisation,
+        application,
+        phase,
+        machines,
+        clients: Vec::new(),
+        figures: Vec::new(),
+        failed: 0,
+    };
+    run.attach(share).await?;
+    run.idle().await?;
+    run.hold().await?;
+    run.change().await?;
+
+    let quiet = run.opens("quiet").await?;
+    let edges: Vec<_> = run.deployment.brokers.iter().map(|broker| broker.edge).collect();
+    let hostile = during(disturb::strangers(&edges), run.opens("with strangers")).await?;
+    run.note("hostile_p99_ratio", hostile / quiet);
+    let busy = async {
+        let busy = run.opens("with administration").await?;
+        run.note("open_p99_ratio", busy / quiet);
+        run.revoke().await
+    };
+    during(disturb::administration(api, organisation), busy).await?;
+    run.storm().await?;
+    run.note("failed_opens", run.failed as f64);
+    Ok(run.figures)
+}
+
+impl Run<'_> {
+    async fn attach(&mut self, share: Share) -> anyhow::Result<()> {
+        let Size { clients, connectors, agents, .. } = share.size;
+        let each = self.each();
+        let start = |n| Process::start(Share { clients: n * each..(n + 1) * each, ..share.clone() });
+        // The first clients also make the brokers load every policy, which is not a cost of each.
+        self.clients = try_join_all((0..PROCESSES / 2).map(start)).await?;
+        self.attached(connectors + agents + clients / 2).await?;
+        let (rss, streams, cpu) = (self.rss_kib()?, self.metric(STREAMS)?, self.cpu()?);
+        self.clients.extend(try_join_all((PROCESSES / 2..PROCESSES).map(start)).await?);
+        self.attached(connectors + agents + clients).await?;
+        self.spent("attaching the second half", &cpu)?;
+        let (rss_now, streams_now) = (self.rss_kib()?, self.metric(STREAMS)?);
+        println!(
+            "  all brokers: {streams_now} streams; {:.0} MiB, of which {:.0} before",
+            rss_now / 1024.0,
+            rss / 1024.0
+        );
+        self.note("control_kib", (rss_now - rss) / (streams_now - streams));
+        Ok(())
+    }
+
+    /// Waits until so many ends have two streams each.
+    async fn attached(&self, ends: usize) -> anyhow::Result<()> {
+        let begun = Moment::now();
+        while self.metric(STREAMS)? < 2.0 * ends as f64 {
+            ensure!(begun.elapsed() < PATIENCE, "{ends} ends have only {} streams", self.metric(STREAMS)?);
+            sleep(Duration::from_secs(1)).await;
+        }
+        sleep(SETTLE).await;
+        Ok(())
+    }
+
+    async fn idle(&mut self) -> anyhow::Result<()> {
+        // Until then, streams that attached early still have the shorter rest of that time.
+        sleep(selvedge_proto::liveness::REST_MAX - SETTLE).await;
+        let cpu = self.cpu()?;
+        sleep(self.phase).await;
+        let busiest = self.spent("idle", &cpu)?.into_iter().fold(0.0, f64::max);
+        self.note("idle_cpu_pct", 100.0 * busiest / self.phase.as_secs_f64());
+        Ok(())
+    }
+
+    async fn hold(&mut self) -> anyhow::Result<()> {
+        let holders = self.each() / 10;
+        // The first sessions also make connectors attach to a third broker, which is not a cost of each.
+        ask_all(&mut self.clients, Order::Hold { clients: 0..holders, each: SESSIONS_EACH / 2 }).await?;
+        sleep(SETTLE).await;
+        let (rss, streams) = (self.rss_kib()?, self.metric(STREAMS)?);
+        ask_all(&mut self.clients, Order::Hold { clients: 0..holders, each: SESSIONS_EACH / 2 }).await?;
+        sleep(SETTLE).await;
+        println!("idle sessions: {streams} streams before the second half, {} after", self.metric(STREAMS)?);
+        self.note("idle_kib", (self.rss_kib()? - rss) / (PROCESSES * holders * SESSIONS_EACH / 2) as f64);
+        Ok(())
+    }
+
+    /// Subtracts what the same time costs without changes.
+    async fn change(&mut self) -> anyhow::Result<()> {
+        let cpu = self.cpu()?;
+        for n in 0..CHANGES {
+            disturb::change_for_nobody(self.api, self.organisation, n).await?;
+            sleep(Duration::from_millis(500)).await;
+        }
+        let (took, with) = (cpu.at.elapsed(), self.spent("changes", &cpu)?);
+        let cpu = self.cpu()?;
+        sleep(took).await;
+        let without = self.spent("idle sessions", &cpu)?;
+        let busiest = with.iter().zip(without).map(|(with, without)| with - without).fold(0.0, f64::max);
+        self.note("change_cpu_ms", 1e3 * busiest / CHANGES as f64);
+        Ok(())
+    }
+
+    /// Returns the 99th percentile.
+    async fn opens(&mut self, what: &str) -> anyhow::Result<f64> {
+        let (cpu, count) = (self.cpu()?, OPENS_PER_SECOND * self.phase.as_secs() as usize / PROCESSES);
+        let order = Order::Open { clients: self.staying(), count, within: self.phase };
+        let times = ask_all(&mut self.clients, order).await?;
+        self.spent(what, &cpu)?;
+        println!("  {} opens: median {:.1} ms, p99 {:.1} ms", times.len(), median(&times), p99(&times));
+        let failed = times.iter().filter(|ms| **ms >= PATIENCE.as_millis() as f64).count();
+        ensure!(failed * 100 < times.len(), "{failed} of them have failed");
+        self.failed += failed;
+        Ok(p99(&times))
+    }
+
+    async fn revoke(&mut self) -> anyhow::Result<()> {
+        let (follower, each, leaving) = (self.deployment.leader() + 1, self.each(), self.staying().end..self.each());
+        let mut answered = Vec::new();
+        for (number, process) in self.clients.iter_mut().enumerate() {
+            for client in leaving.clone() {
+                process.ask(&Order::Send { client }).await?;
+                sleep(Duration::from_millis(50)).await;
+                process.ask(&Order::StillSending).await?;
+                self.organisation.patch(follower, number * each + client, "active", false.into()).await?;
+                answered.push((number * each + client, now_ms()));
+            }
+        }
+        let mut times = Vec::new();
+        for ((user, answered_ms), last_ms) in
+            answered.into_iter().zip(ask_all(&mut self.clients, Order::LastFrames).await?)
+        {
+            let last_ms = self.application.last_ms(user).context("the application has seen no frame")?.max(last_ms);
+            times.push((last_ms - answered_ms).max(0.0));
+        }
+        self.note("revoke_p99_ms", p99(&times));
+        Ok(())
+    }
+
+    /// Kills the leader, and counts what the whole run has lost.
+    async fn storm(&mut self) -> anyhow::Result<()> {
+        let leader = self.deployment.leader();
+        let order = Order::Mark { clients: self.staying(), broker: self.deployment.brokers[leader].name.clone() };
+        ask_all(&mut self.clients, order).await?;
+        let (mut dropped, killed_ms) = (self.dropped(leader)?, now_ms());
+        self.deployment.kill_broker(leader);
+        let mut times = Vec::new();
+        for (key, spare) in [("storm_s", false), ("storm_with_spares_s", true)] {
+            times.extend(ask_all(&mut self.clients, Order::Recover { spare }).await?);
+            println!("after the leader was killed, {} clients have opened a session", times.len());
+            self.note(key, (p99(&times) - killed_ms) / 1e3);
+        }
+        let lost = ask_all(&mut self.clients, Order::Lost).await?;
+        self.note("sessions_lost", lost.iter().sum());
+        let Size { clients, connectors, agents, .. } = self.organisation.size;
+        let streams = || {
+            (0..BROKERS).filter(|it| *it != leader).map(|it| self.metric_of(it, STREAMS)).sum::<anyhow::Result<f64>>()
+        };
+        while streams()? < 0.99 * 2.0 * (clients - LEAVERS + connectors + agents) as f64 {
+            ensure!(now_ms() - killed_ms < 3.0 * PATIENCE.as_millis() as f64, "only {} streams are back", streams()?);
+            sleep(Duration::from_secs(1)).await;
+        }
+        self.note("reattach_s", (now_ms() - killed_ms) / 1e3);
+        for living in (0..BROKERS).filter(|broker| *broker != leader) {
+            dropped += self.dropped(living)?;
+        }
+        let timed_out =
+            [ask_all(&mut self.clients, Order::TimedOut).await?, ask_all(&mut self.machines, Order::TimedOut).await?];
+        self.note("dropped", dropped + timed_out.concat().iter().sum::<f64>());
+        // A broker starts without a lease.
+        let lost = |log: String| {
+            Some(log.split_once("freshness lease regained")?.1.matches("freshness lease regained").count())
+        };
+        let lost: Option<usize> = (0..BROKERS).map(|broker| lost(self.deployment.log_of(broker))).sum();
+        let still = self.deployment.brokers.iter().filter(|broker| !broker.is_ready()).count() - 1;
+        self.note("lease_lost", (lost.context("a broker's log does not mention its lease")? + still) as f64);
+        Ok(())
+    }
+
+    /// Streams that a broker has closed, as opposed to their ends.
+    fn dropped(&self, broker: usize) -> anyhow::Result<f64> {
+        let closed = |label| self.metric_of(broker, &format!("selvedge_edge_control_streams_closed_total{{{label}"));
+        let by_ends = closed("why=\"gone\"")? + closed("why=\"failed\"")?;
+        println!("  ends have closed {by_ends} streams to b{}", broker + 1);
+        Ok(closed("")? - by_ends)
+    }
+
+    /// Clients of one process.
+    fn each(&self) -> usize {
+        self.organisation.size.clients / PROCESSES
+    }
+
+    /// Those of them whose users are never disabled.
+    fn staying(&self) -> Range<usize> {
+        0..self.each() - LEAVERS / PROCESSES
+    }
+
+    fn note(&mut self, key: &'static str, value: f64) {
+        let value = (value * 100.0).round() / 100.0;
+        println!("  {key}={value}");
+        self.figures.push((key, value));
+    }
+
+    fn metric(&self, start: &str) -> anyhow::Result<f64> {
+        (0..BROKERS).map(|broker| self.metric_of(broker, start)).sum()
+    }
+
+    /// The sum of the series that start like this.
+    fn metric_of(&self, broker: usize, start: &str) -> anyhow::Result<f64> {
+        let page = http_get(self.deployment.brokers[broker].ops, "/metrics").context("a broker shows no metrics")?;
+        let values = page.lines().filter(|line| line.starts_with(start)).filter_map(|line| line.rsplit(' ').next());
+        values.map(str::parse::<f64>).try_fold(0.0, |sum, value| Ok(sum + value?))
+    }
+
+    fn rss_kib(&self) -> anyhow::Result<f64> {
+        (0..BROKERS).map(|broker| Ok(rss_bytes(self.deployment.broker_pid(broker))? as f64 / 1024.0)).sum()
+    }
+
+    fn cpu(&self) -> anyhow::Result<Cpu> {
+        let brokers = (0..BROKERS).map(|broker| cpu_seconds(self.deployment.broker_pid(broker)));
+        let load =
+            self.clients.iter().chain(&self.machines).map(|it| it.pid).chain([std::process::id()]).map(cpu_seconds);
+        Ok(Cpu { brokers: brokers.collect::<Result<_, _>>()?, load: load.sum::<Result<_, _>>()?, at: Moment::now() })
+    }
+
+    /// Prints the CPU seconds since an earlier reading, and returns those of the brokers.
+    fn spent(&self, what: &str, before: &Cpu) -> anyhow::Result<Vec<f64>> {
+        let now = self.cpu()?;
+        let brokers: Vec<f64> = now.brokers.iter().zip(&before.brokers).map(|(now, before)| now - before).collect();
+        let (took, load) = (before.at.elapsed(), now.load - before.load);
+        println!("{what}, {took:.0?}: CPU s of the brokers {brokers:.2?}, of the load {load:.2}");
+        Ok(brokers)
+    }
+}
+
+/// Measures once a disturbance is in full swing.
+pub async fn during<T>(
+    disturbance: impl Future<Output = anyhow::Result<()>>,
+    measurement: impl Future<Output = anyhow::Result<T>>,
+) -> anyhow::Result<T> {
+    tokio::select! {
+        ended = disturbance => {
+            ended?;
+            bail!("a disturbance has ended early")
+        }
+        measured = async { sleep(SETTLE).await; measurement.await } => measured,
+    }
+}

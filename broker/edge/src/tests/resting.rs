@@ -1,0 +1,49 @@
+//! Streams that rest, and what wakes them.
+
+use std::sync::atomic::Ordering;
+
+use selvedge_domain::rows::EnrolKind;
+use selvedge_proto::control::from_broker::Message as FromB;
+use selvedge_proto::control::from_end::Message as FromE;
+use selvedge_proto::control::{Hello, Pong};
+use selvedge_proto::feature::RESTS;
+
+use super::fixture::*;
+use crate::limits::Limits;
+
+/// Answers pings until one says whether the stream may rest as expected.
+async fn until_told(client: &mut Attached, may_rest: bool) {
+    let told = async {
+        loop {
+            if let Some(FromB::Ping(ping)) = client.messages.message().await.unwrap().unwrap().message {
+                client.send(FromE::Pong(Pong { nonce: ping.nonce })).await;
+                if (ping.rest_ms > 0) == may_rest {
+                    return;
+                }
+            }
+        }
+    };
+    tokio::time::timeout(DEADLINE, told).await.unwrap();
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_client_rests_unless_its_session_cannot_be_resumed_or_the_lease_is_ending() {
+    let broker = start_broker().await;
+    broker.ground.lease_left_ms.store(9_000, Ordering::SeqCst);
+    broker.edge.set_limits(Limits { pings_per_second: 1, ..Limits::default() });
+    let _dialed = with_connector(&broker, Manner::echoes()).await;
+    // With these, a rest is longer than the deadline.
+    let mut others = Vec::new();
+    for _ in 0..20 {
+        let other = enrol(&broker.ground, &broker.issuer, &broker.owner, EnrolKind::Device, "ann@demo.test");
+        others.push(play_connector(broker.at, broker.attach(&other, 1).await, Manner::echoes()));
+    }
+    let hello = Hello { features: vec![RESTS.to_owned()], ..hello(&broker.client, 1) };
+    let mut client = broker.attach_with(&broker.client, hello).await.unwrap();
+    let _hop = open_echo(&broker, &mut client).await;
+    until_told(&mut client, false).await;
+    broker.edge.sessions.all()[0].leg.hold_ms.store(120_000, Ordering::Relaxed);
+    until_told(&mut client, true).await;
+    broker.ground.lease_left_ms.store(500, Ordering::SeqCst);
+    until_told(&mut client, false).await;
+}

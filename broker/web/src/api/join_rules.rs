@@ -1,0 +1,126 @@
+//! Join rules, with what has joined and was published by them.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use axum::Json;
+use axum::extract::State;
+use futures::future::join_all;
+use selvedge_domain::State as Applied;
+use selvedge_domain::rows::{Ephemeral, JoinRule};
+use serde::Serialize;
+use utoipa::ToSchema;
+
+use super::health::Finding;
+use crate::oidc::issuer_keys;
+use crate::read::Seen;
+use crate::{Context, Problem};
+
+/// Identities listed for one rule.
+const LISTED_MAX: usize = 1_000;
+
+/// Join rules.
+#[derive(Serialize, ToSchema)]
+pub(super) struct JoinRuleList {
+    /// Join rules.
+    join_rules: Vec<JoinRuleView>,
+}
+
+/// A join rule.
+#[derive(Serialize, ToSchema)]
+pub(super) struct JoinRuleView {
+    /// Its name.
+    name: String,
+    /// The issuer that it trusts.
+    issuer: String,
+    /// What a match becomes: `workload`, `connector` or `portal`.
+    kind: &'static str,
+    /// Name of the workload, connector group or portal group.
+    target: String,
+    /// Who changed it last, as `token/NAME` or `user/NAME`.
+    made_by: Option<String>,
+    /// Why nobody can join at the answering broker; null if that works.
+    problem: Option<String>,
+    /// Number of its identities.
+    identity_count: usize,
+    /// The newest 1,000 of them.
+    identities: Vec<IdentityView>,
+    /// Names of the segments that it publishes.
+    published: Vec<String>,
+}
+
+/// An identity that has joined by a rule.
+#[derive(Serialize, ToSchema)]
+pub(super) struct IdentityView {
+    /// Its ID.
+    id: String,
+    /// The name that it gave itself.
+    name: String,
+    /// When it joined: cluster time in milliseconds.
+    joined_ms: u64,
+    /// When it ends, unless it presents another token.
+    expires_ms: u64,
+    /// The claims that say who it is, and those that the rule names.
+    claims: BTreeMap<String, String>,
+}
+
+/// Lists join rules, with their identities and published segments. Checks that the issuers' keys can be fetched.
+#[utoipa::path(get, path = "/api/v1/join-rules", operation_id = "list_join_rules", tag = "enrolment",
+    responses((status = 200, body = JoinRuleList)))]
+pub(super) async fn list(
+    State(context): State<Arc<Context>>,
+    Seen(state): Seen,
+) -> Result<Json<JoinRuleList>, Problem> {
+    let rules: Vec<JoinRule> = state.rows().collect();
+    let keys = join_all(rules.iter().map(|rule| issuer_keys::of(&context.login.providers, &rule.spec, false))).await;
+    let views = move || rules.into_iter().zip(keys).map(|(rule, keys)| view(&state, rule, keys.err())).collect();
+    let join_rules = tokio::task::spawn_blocking(views).await.map_err(|error| Problem::internal(&error))?;
+    Ok(Json(JoinRuleList { join_rules }))
+}
+
+fn view(state: &Applied, rule: JoinRule, unreachable: Option<String>) -> JoinRuleView {
+    let identities = state.joined_by(rule.id());
+    let identity = |row: &Ephemeral| IdentityView {
+        id: row.id().to_string(),
+        name: row.name.clone(),
+        joined_ms: row.joined_ms,
+        expires_ms: row.expires_ms,
+        claims: row.notable_claims(&rule),
+    };
+    let void = rule.is_void(state).then(|| VOID.to_owned());
+    JoinRuleView {
+        kind: rule.kind().as_str(),
+        target: rule.spec.target().map(|(_, name)| name.to_owned()).unwrap_or_default(),
+        problem: void.or(unreachable.map(|why| format!("cannot get the issuer's keys: {why}"))),
+        identity_count: identities.len(),
+        identities: identities.iter().rev().take(LISTED_MAX).map(identity).collect(),
+        published: state.published_by(&rule).into_iter().map(|segment| segment.name).collect(),
+        made_by: rule.maker.map(|maker| maker.name),
+        name: rule.spec.name,
+        issuer: rule.spec.issuer,
+    }
+}
+
+const VOID: &str = "it is void since the cluster was restored";
+
+/// Rules by which nobody can join.
+pub(super) fn findings(context: &Context, state: &Applied) -> Vec<Finding> {
+    let finding = |rule: JoinRule| {
+        let (why, next) = match issuer_keys::failure(&context.login.providers, &rule.spec) {
+            _ if rule.is_void(state) => (VOID.to_owned(), "check it, and apply it again"),
+            Some(why) => (
+                format!("this broker cannot get its issuer's keys: {why}"),
+                "let the brokers reach the issuer, or write its keys into the rule's `keys`",
+            ),
+            None => return None,
+        };
+        let name = &rule.spec.name;
+        Some(Finding::new(
+            "join_rule_failing",
+            name,
+            format!("join rule `{name}` may refuse valid tokens: {why}"),
+            next,
+        ))
+    };
+    state.rows().filter_map(finding).collect()
+}

@@ -1,0 +1,49 @@
+//! Replaces the segments that a join rule publishes.
+
+use std::net::SocketAddr;
+use std::sync::Arc;
+
+use axum::Json;
+use axum::extract::{Extension, State};
+use selvedge_domain::command::{Publish, Service};
+use selvedge_domain::{Asker, Body};
+use selvedge_proto::join::{self, PublishRequest, Published};
+
+use super::admit::{Admitted, admit};
+use crate::change::By;
+use crate::enrol::{elsewhere, take};
+use crate::input::Input;
+use crate::limit::Who;
+use crate::listener::Source;
+use crate::{Context, Problem};
+
+pub(super) async fn publish(
+    State(context): State<Arc<Context>>,
+    Extension(Source(source)): Extension<Source>,
+    Input(request): Input<PublishRequest>,
+) -> Result<Json<Published>, Problem> {
+    super::to_the_end(async move { replace(&context, request, source).await }).await.map(Json)
+}
+
+async fn replace(context: &Context, request: PublishRequest, source: SocketAddr) -> Result<Published, Problem> {
+    context.issuer.as_ref().ok_or_else(|| elsewhere(&context.cluster.state()))?;
+    let Admitted { rule, proof } = admit(context, &request.credential, "publish", source).await?;
+    take(context, Who::Publications(rule.id()))?;
+    let numbers = |ports: Vec<u16>| ports.into_iter().map(u32::from).collect();
+    let service = |join::Service { name, tcp, udp }| Service { name, tcp: numbers(tcp), udp: numbers(udp) };
+    let services: Vec<Service> = request.services.into_iter().map(service).collect();
+    let before = context.newest().await?;
+    let (state, own, wanted) = (before.clone(), rule.clone(), services.clone());
+    // Reads all segments.
+    let publication = tokio::task::spawn_blocking(move || state.publication(&own, &wanted)).await;
+    let publication = publication.map_err(|error| Problem::internal(&error))??;
+    let domain = rule.spec.publish.as_ref().map(|publish| publish.domain.clone()).unwrap_or_default();
+    if !publication.is_in_force() {
+        let body = Body::Publish(Publish { rule: rule.id(), proof, services });
+        let result = context.propose_checked(Asker::BROKER, body, None).await;
+        let by = By { actor: &super::actor(&rule), name: &rule.spec.name, source: &source.to_string() };
+        context.record(by, "publish", &domain, &before, &result).await;
+        result?;
+    }
+    Ok(Published { domain, refused: publication.refused })
+}

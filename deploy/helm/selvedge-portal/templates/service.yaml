@@ -1,0 +1,18 @@
+{{- $portal := list . "portal" -}}
+apiVersion: v1
+kind: Service
+metadata:
+  {{- include "selvedge.metadata" $portal | nindent 2 }}
+  {{- with .Values.service.annotations }}
+  annotations:
+    {{- toYaml . | nindent 4 }}
+  {{- end }}
+spec:
+  {{- include "selvedge.serviceType" .Values.service | nindent 2 }}
+  selector:
+    {{- include "selvedge.selector" $portal | nindent 4 }}
+  ports:
+    - {name: https, port: {{ .Values.port }}, targetPort: https}
+    {{- with .Values.config.listen_http }}
+    - {name: http, port: 80, targetPort: {{ splitList ":" . | last }}}
+    {{- end }}

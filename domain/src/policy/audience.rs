@@ -1,0 +1,134 @@
+//! Whom a change of policies and segments concerns, so that brokers can leave everybody else alone.
+//!
+//! **Invariant:** whoever is not in the audience is allowed the same before, during and after the change. In doubt, it
+//! concerns everybody.
+
+use std::collections::BTreeSet;
+
+use super::index::{Loaded, Scope};
+use super::reach::members;
+use super::{PolicyIndex, Principal};
+use crate::event::Event;
+use crate::id::Id;
+use crate::name::{Host, Pattern};
+use crate::rows::{Group, Policy, Revision, Segment};
+use crate::segment::SegmentIndex;
+use crate::state::{State, Table, decoded};
+
+/// With more principals than this, listing them costs more than it saves.
+const PRINCIPALS_MAX: usize = 5_000;
+
+/// Every version of the policies and segments that a series of events has changed.
+#[derive(Default)]
+pub struct Edits {
+    policies: Vec<Policy>,
+    segments: Vec<Segment>,
+    /// Changed objects whose earlier versions the next revision has.
+    awaited: BTreeSet<Id>,
+}
+
+/// Those whom edits concern.
+#[derive(Debug, Default, PartialEq, Eq)]
+pub struct Audience {
+    /// Their access may have changed.
+    pub principals: BTreeSet<Principal>,
+    /// Their segments have changed.
+    pub connector_groups: BTreeSet<Id>,
+}
+
+impl Edits {
+    /// Takes the next of the events that led to a state. Returns false if it is about something else.
+    pub fn take(&mut self, state: &State, event: &Event) -> bool {
+        let id = match event {
+            Event::PolicyPut(row) => self.policies.push_mut(row.clone()).id(),
+            Event::SegmentPut(row) => self.segments.push_mut(row.clone()).id(),
+            Event::Deleted(gone) if [Table::Policy as u32, Table::Segment as u32].contains(&gone.table) => {
+                gone.id.unwrap_or_default()
+            }
+            // After an edit, this only counts the revision.
+            Event::ClusterPut(row) if !self.awaited.is_empty() => {
+                return state.row(&row.policy_revision.to_be_bytes()).is_some_and(|revision| self.complete(revision));
+            }
+            _ => return false,
+        };
+        self.awaited.insert(id);
+        true
+    }
+
+    /// Returns true if no event was about a policy or segment.
+    pub fn is_empty(&self) -> bool {
+        self.policies.is_empty() && self.segments.is_empty() && self.awaited.is_empty()
+    }
+
+    /// Whom the edits concern in the state after them, with that state's indexes; `None` for everybody. Leaves out users who
+    /// have left a group meanwhile: that is an event of its own.
+    pub fn audience(self, state: &State, segments: &SegmentIndex, policies: &PolicyIndex) -> Option<Audience> {
+        if !self.awaited.is_empty() {
+            return None;
+        }
+        let mut scopes = BTreeSet::new();
+        for loaded in self.policies.into_iter().map(Loaded::new) {
+            // A list also takes access away from the namesakes of its deleted members.
+            if loaded.forbids() && loaded.principals().iter().any(|scope| is_list(state, scope)) {
+                return None;
+            }
+            scopes.extend(loaded.principals().iter().cloned());
+        }
+        let mut audience = Audience::default();
+        let mut resources = BTreeSet::new();
+        for segment in &self.segments {
+            resources.extend(resources_around(segment, segments)?);
+            audience.connector_groups.extend(&segment.connector_groups);
+        }
+        let permits = policies.about(&Vec::from_iter(resources)).into_iter().filter(|loaded| !loaded.forbids());
+        scopes.extend(permits.flat_map(|loaded| loaded.principals()).cloned());
+        for scope in scopes {
+            let principals = &mut audience.principals;
+            match scope {
+                Scope::Entity(id, "Group") => {
+                    principals.extend(members(state, id).take(PRINCIPALS_MAX + 1).map(Principal::User));
+                }
+                Scope::Entity(id, "User") => _ = principals.insert(Principal::User(id)),
+                Scope::Entity(id, "Workload") => _ = principals.insert(Principal::Workload(id)),
+                _ => return None,
+            }
+            if principals.len() > PRINCIPALS_MAX {
+                return None;
+            }
+        }
+        Some(audience)
+    }
+
+    /// Takes the earlier versions from a revision. Returns false if that has changed anything else too.
+    fn complete(&mut self, revision: Revision) -> bool {
+        for replaced in revision.replaced {
+            let before = Some(&replaced.row[..]).filter(|row| !row.is_empty());
+            match u8::try_from(replaced.table).ok().and_then(Table::from_number) {
+                _ if !replaced.id.is_some_and(|id| self.awaited.remove(&id)) => return false,
+                Some(Table::Policy) => self.policies.extend(before.map(decoded)),
+                Some(Table::Segment) => self.segments.extend(before.map(decoded)),
+                _ => return false,
+            }
+        }
+        revision.version_before == 0 && self.awaited.is_empty()
+    }
+}
+
+fn is_list(state: &State, scope: &Scope) -> bool {
+    matches!(scope, Scope::Entity(id, "Group") if state.by_id::<Group>(*id).is_none_or(|row| row.directory.is_none()))
+}
+
+/// The resources through which a permit can reach a segment's hosts. `None` if it has wildcards or networks, which also
+/// bear on the hosts of other segments, or is on the internet.
+fn resources_around(segment: &Segment, index: &SegmentIndex) -> Option<Vec<Scope>> {
+    if !segment.networks.is_empty() || segment.internet {
+        return None;
+    }
+    let mut ids: BTreeSet<Id> = segment.groups.iter().copied().chain([segment.id()]).collect();
+    for host in &segment.hosts {
+        let Ok(Pattern::Exact(name)) = Pattern::parse(host) else { return None };
+        ids.extend(index.having(&Host::Name(name)));
+    }
+    let entities = ids.into_iter().flat_map(|id| [Scope::Entity(id, "Segment"), Scope::Entity(id, "SegmentGroup")]);
+    Some(entities.chain([Scope::Any, Scope::Kind("Endpoint")]).collect())
+}
