@@ -113,10 +113,12 @@ pub fn resolv_conf() -> String {
     std::fs::read_to_string("/etc/resolv.conf").expect("a file")
 }
 
-/// Everything that `client up` could leave behind.
+/// Everything that `client up` could leave behind. Without carriers and link-local routes: the kernel changes those for seconds
+/// after a test has added a link.
 pub fn machine() -> String {
-    sh("cat /etc/resolv.conf; stat -c '%N %i %a %U' /etc/resolv*; ip -4 route show table all; ip -6 route show table all
-        ip rule; ip -6 rule; ip -o link
+    sh("cat /etc/resolv.conf; stat -c '%N %i %a %U' /etc/resolv*; ip rule; ip -6 rule
+        (ip -4 route show table all; ip -6 route show table all; ip -o link) |
+            sed -E '/^(local |anycast |multicast )?(fe80|ff00)::/d; s/NO-CARRIER,|,LOWER_UP| linkdown| state [A-Z]+//g'
         if [ -e /run/systemd/resolve ]; then resolvectl dns; resolvectl domain; ls /run/systemd/resolve/netif; fi")
 }
 
