@@ -9,11 +9,9 @@ use parking_lot::Mutex;
 use rustix::net::netlink::SOCK_DIAG;
 use selvedge_domain::rows::Transport;
 use selvedge_link::os::netlink::{ACK, DUMP, Netlink, bytes, find};
+use selvedge_link::os::sock_diag::{self, BY_FAMILY, INODE_AT, IPV4, IPV6, TCP, UDP, UID_AT, id};
 
-const BY_FAMILY: u16 = 20;
 const DESTROY: u16 = 21;
-const IPV4: u8 = libc::AF_INET as u8;
-const IPV6: u8 = libc::AF_INET6 as u8;
 
 // Sets of TCP states. A UDP socket is established if it is connected, and closed otherwise.
 const CONNECTING: u32 = 1 << 2;
@@ -121,18 +119,7 @@ fn listening(transport: Transport) -> u32 {
 }
 
 fn request(family: u8, transport: Transport, states: u32, id: &[u8]) -> Vec<u8> {
-    let protocol = if transport == Transport::Tcp { 6 } else { 17 };
-    [&[family, protocol, 0, 0][..], &states.to_ne_bytes(), id].concat()
-}
-
-fn id(source: SocketAddr, destination: SocketAddr) -> Vec<u8> {
-    let address = |address: SocketAddr| match address.ip() {
-        IpAddr::V4(v4) => [&v4.octets()[..], &[0; 12]].concat(),
-        IpAddr::V6(v6) => v6.octets().to_vec(),
-    };
-    let ports = [source, destination].map(|end| end.port().to_be_bytes()).concat();
-    // On any interface, with any cookie.
-    [ports, address(source), address(destination), vec![0; 4], vec![0xff; 8]].concat()
+    sock_diag::request(family, if transport == Transport::Tcp { TCP } else { UDP }, states, id)
 }
 
 fn socket(transport: Transport, body: &[u8]) -> Option<Socket> {
@@ -144,7 +131,7 @@ fn socket(transport: Transport, body: &[u8]) -> Option<Socket> {
     };
     let number = |at| bytes(body, at).map(u32::from_ne_bytes);
     let cookie = u64::from(number(44)?) | u64::from(number(48)?) << 32;
-    let (local, remote, uid, inode) = (end(4, 8)?, end(6, 24)?, number(64)?, number(68)?);
+    let (local, remote, uid, inode) = (end(4, 8)?, end(6, 24)?, number(UID_AT)?, number(INODE_AT)?);
     let is_ipv6_only = find(body.get(72..)?, 11) == Some(&[1]);
     Some(Socket { transport, local, remote, uid, inode, cookie, is_ipv6_only, state, family, id: bytes(body, 4)? })
 }

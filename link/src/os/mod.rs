@@ -11,6 +11,8 @@ pub(crate) mod no_readiness;
 #[cfg(unix)]
 pub mod resolv_conf;
 #[cfg(target_os = "linux")]
+pub mod sock_diag;
+#[cfg(target_os = "linux")]
 pub(crate) mod systemd;
 #[cfg(windows)]
 mod windows;

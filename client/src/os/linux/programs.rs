@@ -5,6 +5,10 @@ use std::net::{IpAddr, SocketAddr};
 use std::sync::OnceLock;
 use std::sync::atomic::{AtomicU32, Ordering};
 
+use rustix::net::netlink::SOCK_DIAG;
+use selvedge_link::os::netlink::{ACK, Netlink, bytes};
+use selvedge_link::os::sock_diag::{self, BY_FAMILY, INODE_AT, IPV4, IPV6, REMOTE_PORT_AT, TCP, UID_AT};
+
 /// A socket on this machine.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Socket {
@@ -14,6 +18,11 @@ pub(super) struct Socket {
 }
 
 impl Socket {
+    /// The kernel lists a socket that has been closed as root's, whoever opened it.
+    fn belongs_to(self, uid: u32) -> bool {
+        self.uid == uid && (uid != 0 || self.inode != 0)
+    }
+
     /// Returns false for other users' processes too, which cannot be read.
     pub(super) fn is_held_by(self, process: u32) -> bool {
         let wanted = format!("socket:[{}]", self.inode);
@@ -24,7 +33,7 @@ impl Socket {
 
 /// Returns true if the other end of a loopback connection belongs to this user.
 pub(crate) async fn is_same_user(peer: SocketAddr, own: SocketAddr) -> io::Result<bool> {
-    Ok(socket_of(None, peer, own)?.is_some_and(|socket| socket.uid == rustix::process::geteuid().as_raw()))
+    Ok(socket_of(None, peer, own)?.is_some_and(|socket| socket.belongs_to(rustix::process::geteuid().as_raw())))
 }
 
 /// The socket from `peer` to `own` in the network of a process, unless it has been closed.
@@ -32,10 +41,35 @@ pub(super) fn open_socket(network_of: u32, peer: SocketAddr, own: SocketAddr) ->
     socket_of(Some(network_of), peer, own).ok()?.filter(|socket| socket.inode != 0)
 }
 
-/// The other end of a loopback connection, according to the kernel's socket tables for this process or another.
+/// The other end of a loopback connection, in the network of this process or another.
+fn socket_of(network_of: Option<u32>, peer: SocketAddr, own: SocketAddr) -> io::Result<Option<Socket>> {
+    if network_of.is_none()
+        && let Some(socket) = look_up(peer, own)
+    {
+        return Ok(Some(socket));
+    }
+    // Sandboxes and small kernels have no `sock_diag`.
+    search_tables(network_of, peer, own)
+}
+
+fn look_up(peer: SocketAddr, own: SocketAddr) -> Option<Socket> {
+    let family = if peer.is_ipv4() { IPV4 } else { IPV6 };
+    let request = sock_diag::request(family, TCP, u32::MAX, &sock_diag::id(peer, own));
+    let parse = |body: &[u8]| {
+        let number = |at| bytes(body, at).map(u32::from_ne_bytes);
+        // If there is no such connection, the kernel answers with a listener on the same port.
+        let is_connected = bytes(body, REMOTE_PORT_AT)? == own.port().to_be_bytes();
+        is_connected.then_some(Socket { uid: number(UID_AT)?, inode: number(INODE_AT)?.into() })
+    };
+    let mut found = None;
+    Netlink::open(SOCK_DIAG).ok()?.request(BY_FAMILY, ACK, &request, |body| found = parse(body)).ok()?;
+    found
+}
+
+/// Takes milliseconds, even with few sockets.
 ///
 /// **Source** proc_pid_net(5): `/proc/net/tcp` and `tcp6`.
-fn socket_of(network_of: Option<u32>, peer: SocketAddr, own: SocketAddr) -> io::Result<Option<Socket>> {
+fn search_tables(network_of: Option<u32>, peer: SocketAddr, own: SocketAddr) -> io::Result<Option<Socket>> {
     let process = network_of.map_or_else(|| "self".to_owned(), |process| process.to_string());
     for table in ["tcp", "tcp6"] {
         let text = match std::fs::read_to_string(format!("/proc/{process}/net/{table}")) {
@@ -139,6 +173,28 @@ mod tests {
         let own = std::env::current_exe().unwrap();
         assert_eq!(Programs::default().holding(socket).as_deref(), own.file_name().and_then(|name| name.to_str()));
         drop(near);
+    }
+
+    #[test]
+    fn the_kernel_names_the_same_socket_as_its_tables_and_never_a_listener() {
+        for (bound, dialled) in [("127.0.0.1", "127.0.0.1"), ("::1", "::1"), ("127.0.0.1", "::ffff:127.0.0.1")] {
+            let listener = TcpListener::bind((bound, 0)).unwrap();
+            let own = listener.local_addr().unwrap();
+            let _near = TcpStream::connect((dialled, own.port())).unwrap();
+            let (_far, peer) = listener.accept().unwrap();
+            assert_eq!(look_up(peer, own).unwrap(), search_tables(None, peer, own).unwrap().unwrap(), "{dialled}");
+            assert_eq!(look_up(own, SocketAddr::new(own.ip(), 1)), None);
+        }
+    }
+
+    #[test]
+    fn a_connection_that_its_program_has_closed_does_not_count_as_roots() {
+        let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+        let own = listener.local_addr().unwrap();
+        drop(TcpStream::connect(own).unwrap());
+        let (mut far, peer) = listener.accept().unwrap();
+        assert_eq!(io::Read::read(&mut far, &mut [0]).unwrap(), 0);
+        assert!(!socket_of(None, peer, own).unwrap().unwrap().belongs_to(0));
     }
 
     #[test]
