@@ -198,8 +198,9 @@ impl Opening<'_> {
                 edge.sessions.set_connector(session, pair.connector);
                 set_connector(&mut self.about.lock(), edge, &edge.ground.state(), pair.connector);
             }
-            // If two connectors are slow, or many sessions move, giving up early would only add the clients' retries.
-            let is_patient = nth > 0 || self.turn.lock().is_some();
+            // Without another connector to try, or if many sessions move, giving up early would only add the clients' retries.
+            let is_last = nth + 1 == pairs.len() && session.leg.resumes.is_none();
+            let is_patient = is_last || self.turn.lock().is_some();
             let dialed =
                 Box::pin(dial::dial(edge, session, self.segment, pair.connector, self.leg(pair.connector), is_patient))
                     .instrument(tracing::debug_span!("dial", connector = %pair.connector))

@@ -23,7 +23,7 @@ use crate::registry::sessions::Session;
 use crate::registry::tickets::{Awaited, Hop};
 use crate::{Edge, metrics, told, trace};
 
-/// A connector must answer or open its hop within this time.
+/// A connector must answer or open its hop within this time, or the next one is tried.
 pub const CONFIRM_TIMEOUT: Duration = Duration::from_millis(500);
 /// The application and the hop must both be connected within this time; also the timeout of the connector's first byte.
 pub const READY_TIMEOUT: Duration = Duration::from_secs(2);

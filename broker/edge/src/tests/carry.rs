@@ -110,3 +110,12 @@ async fn a_session_still_expires_after_its_connector_has_closed_without_a_byte()
     client.refusal().await;
     assert_eq!(broker.why_ended().await, "expired");
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_slow_connector_is_waited_for_if_there_is_no_other() {
+    let broker = start_broker().await;
+    let delay = crate::session::dial::CONFIRM_TIMEOUT + Duration::from_millis(100);
+    let dialed = with_connector(&broker, Manner::echoes_after(delay)).await;
+    let _hop = open_echo(&broker, &mut broker.attach(&broker.client, 1).await).await;
+    assert_eq!(*dialed.borrow(), 1);
+}

@@ -520,6 +520,8 @@ pub(super) struct Manner {
     /// What it does with the data on its hop.
     hop: Hop,
     confirms_cuts: bool,
+    /// How long it takes to react to a dial.
+    delay: Duration,
 }
 
 #[derive(Clone, Copy)]
@@ -533,7 +535,11 @@ enum Hop {
 
 impl Manner {
     pub(super) fn echoes() -> Self {
-        Self { answer: Box::new(|| 0), hop: Hop::Echoes, confirms_cuts: true }
+        Self { answer: Box::new(|| 0), hop: Hop::Echoes, confirms_cuts: true, delay: Duration::ZERO }
+    }
+
+    pub(super) fn echoes_after(delay: Duration) -> Self {
+        Self { delay, ..Self::echoes() }
     }
 
     pub(super) fn ends_mute() -> Self {
@@ -569,6 +575,7 @@ pub(super) fn play_connector(at: SocketAddr, mut end: Attached, mut manner: Mann
                 }
                 FromB::Dial(dial) => {
                     dialed.send_modify(|count| *count += 1);
+                    tokio::time::sleep(manner.delay).await;
                     let code = (manner.answer)();
                     if code == 0 {
                         assert!(!dial.parked);
