@@ -15,7 +15,7 @@ use selvedge_broker_web::ask::{Answers, Refused};
 use selvedge_domain::Permission;
 use selvedge_domain::rows::Segment;
 use serde_json::Value;
-use tokio::sync::Mutex;
+use tokio::sync::{Mutex, OnceCell};
 
 use super::attention::{self, DAY_MS, Need};
 use super::frame::{Frame, When, count, link, list, number, sentence, show, text};
@@ -54,6 +54,8 @@ struct Common {
     map: Map,
     /// Brokers that have not answered.
     missing: Vec<String>,
+    /// Reusable enrolment keys, once a visitor who may list them has asked.
+    keys: OnceCell<Value>,
 }
 
 /// Makes any number of open overviews cost as much as one.
@@ -109,7 +111,7 @@ pub(super) async fn page(
         Frame::new(&visitor, "/console", title, "selvedge health; selvedge audit query --verdict denied --since 1d")
             .without(common.missing.clone())
             .live();
-    let expiring = expiring(&visitor, context.cluster.now_ms()).await;
+    let expiring = expiring(&visitor, &common, context.cluster.now_ms()).await;
     Ok(show(StatusCode::OK, &Page { frame, needs, expiring, common: &common }))
 }
 
@@ -143,12 +145,13 @@ async fn common(visitor: &Visitor) -> Result<Arc<Common>, Refused> {
         changes: lately(changes(&revisions, now_ms), attention::done(&done), now_ms),
         sessions: count(sessions.rows("sessions").count(), "session"),
         people: count(people.len(), "user"),
-        directories: pushing(visitor, &directories, now_ms).await,
+        directories: pushing(visitor, &directories, &done, now_ms).await,
         receivers: delivery(&receivers),
         map: Map::new(visitor, &sessions).await,
         missing: [&health, &sessions, &denied, &failed, &done, &receivers].map(|it| it.missing.clone()).concat(),
         until: Instant::now() + pause_after(begun.elapsed()),
         begun,
+        keys: OnceCell::new(),
     }))
 }
 
@@ -206,7 +209,7 @@ fn place_of(kind: &str) -> String {
 }
 
 /// Enrolment secrets and tokens that expire soon and can still be used. Tokens are listed only for owners.
-async fn expiring(visitor: &Visitor, now_ms: u64) -> Vec<Expiring> {
+async fn expiring(visitor: &Visitor, common: &Common, now_ms: u64) -> Vec<Expiring> {
     let mut found = Vec::new();
     if visitor.may(Permission::Own)
         && let Ok(tokens) = visitor.ask.own("/api/v1/tokens").await
@@ -215,10 +218,10 @@ async fn expiring(visitor: &Visitor, now_ms: u64) -> Vec<Expiring> {
         found.extend(valid.map(|token| (number(token, "expires_ms"), format!("Token {}", text(token, "name")))));
     }
     if visitor.may(Permission::ListKeys)
-        && let Ok(keys) = visitor.ask.own("/api/v1/keys?reusable=true").await
+        && let Ok(keys) = common.keys.get_or_try_init(|| visitor.ask.own("/api/v1/keys?reusable=true")).await
     {
         // A code for one device is meant to expire.
-        let usable = list(&keys, "keys").filter(|key| {
+        let usable = list(keys, "keys").filter(|key| {
             key["revoked"] == false && number(key, "uses_max") > 1 && number(key, "uses") < number(key, "uses_max")
         });
         found.extend(usable.map(|key| (number(key, "expires_ms"), format!("Key {}", text(key, "name")))));
@@ -229,15 +232,23 @@ async fn expiring(visitor: &Visitor, now_ms: u64) -> Vec<Expiring> {
     found.into_iter().map(view).collect()
 }
 
-async fn pushing(visitor: &Visitor, directories: &Value, now_ms: u64) -> Vec<Pushing> {
+/// Searches only for the directories that are not among the latest changes, `done`.
+async fn pushing(visitor: &Visitor, directories: &Value, done: &Answers, now_ms: u64) -> Vec<Pushing> {
     let since = now_ms.saturating_sub(DAY_MS).to_string();
     let views = list(directories, "directories").map(|directory| {
         let actor = format!("directory/{}", text(directory, "id"));
         let query = [("user", actor.as_str()), ("kind", "admin.change"), ("since_ms", &since), ("limit", "1")];
         let path = link("/api/v1/audit/search", &query);
+        let own = done.rows("records").filter(|(_, line)| line["record"]["actor"] == actor);
+        let known = own.map(|(_, line)| number(line, "time_ms")).max();
         async move {
-            let found = visitor.ask.all(&path).await.unwrap_or_default();
-            let last = found.rows("records").map(|(_, line)| number(line, "time_ms")).max();
+            let last = match known {
+                None => {
+                    let found = visitor.ask.all(&path).await.unwrap_or_default();
+                    found.rows("records").map(|(_, line)| number(line, "time_ms")).max()
+                }
+                known => known,
+            };
             Pushing { name: text(directory, "name"), last: last.map(|at_ms| When::new(at_ms, now_ms)) }
         }
     });

@@ -3,10 +3,17 @@
 
 use std::io;
 use std::sync::LazyLock;
+use std::time::Duration;
 
 use tokio::runtime::{Builder, Handle, Runtime};
+use tokio::sync::Semaphore;
+use tokio::task::JoinError;
 use tokio_util::task::AbortOnDropHandle;
 
+/// After waiting this long for its turn, a scan starts anyway: one search can take many seconds.
+const TURN_WAIT_MAX: Duration = Duration::from_secs(2);
+
+static TURN: Semaphore = Semaphore::const_new(1);
 static RUNTIME: LazyLock<io::Result<Runtime>> = LazyLock::new(|| {
     let built = Builder::new_multi_thread().worker_threads(1).thread_name("selvedge-admin").enable_all().build();
     built.inspect_err(|error| tracing::warn!(%error, "cannot start background threads; their work may delay sessions"))
@@ -15,6 +22,13 @@ static RUNTIME: LazyLock<io::Result<Runtime>> = LazyLock::new(|| {
 /// Runs a future there; `None` if it has panicked. **Cancel safety**: cancels the work.
 pub async fn run<T: Send + 'static>(work: impl Future<Output = T> + Send + 'static) -> Option<T> {
     AbortOnDropHandle::new(handle().spawn(work)).await.ok()
+}
+
+/// Runs a scan of tables or journals on a thread that may block. Scans take turns: one page asks for a dozen, and together
+/// they would take most of the processors from sessions.
+pub async fn scan<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -> Result<T, JoinError> {
+    let _turn = tokio::time::timeout(TURN_WAIT_MAX, TURN.acquire()).await;
+    tokio::task::spawn_blocking(work).await
 }
 
 fn handle() -> Handle {

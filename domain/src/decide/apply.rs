@@ -10,7 +10,7 @@ use crate::name::{Host, Pattern};
 use crate::permission::Permission;
 use crate::rows::{self, Reference, Row, Transport};
 use crate::spec::{self, HealthChecks, Key, Kind, Object};
-use crate::state::{IndexKey, State, Table};
+use crate::state::{IndexKey, State, Table, TableSnapshot};
 
 use super::rollback::Rollback;
 use super::{
@@ -58,6 +58,7 @@ pub(super) fn apply(draft: &mut Draft, change: &Apply) -> Result<(), Rejected> {
     // Objects are created before those that refer to them, and deleted after them.
     let rollback = change.restores.map(|number| Rollback::to(draft.state, number)).transpose()?;
     let before = draft.state.position();
+    let policies_before = draft.state.snapshot_of(Table::Policy);
     deletes.sort_by_key(|key| std::cmp::Reverse(rank(key.kind)));
     for key in &deletes {
         delete(draft, key)?;
@@ -71,7 +72,9 @@ pub(super) fn apply(draft: &mut Draft, change: &Apply) -> Result<(), Rejected> {
     publish::tidy(draft);
     publish::check_denies(draft.state)?;
     join_rule::check_all(draft.state)?;
-    check_references(draft)?;
+    // Only a deletion can break the references of a policy that has not changed.
+    let is_only_policies = deletes.iter().all(|key| key.kind == Kind::Policy);
+    check_references(draft, &if is_only_policies { policies_before } else { TableSnapshot::default() })?;
     site::check_placements(draft.state)?;
     portal::check_applications(draft.state)?;
     posture::check_unused(draft, deletes.iter().filter(|key| key.kind == Kind::Posture))?;
@@ -394,7 +397,7 @@ fn owners(state: &State, segment: &str, names: &[String]) -> Result<Vec<Referenc
 }
 
 /// After all changes: no object refers to a deleted one, and no two segments claim the same host and port.
-fn check_references(draft: &Draft) -> Result<(), Rejected> {
+fn check_references(draft: &Draft, sound_policies: &TableSnapshot) -> Result<(), Rejected> {
     let state = &draft.state;
     let in_use = |message: String| Rejected::new(RejectedCode::InUse, message);
     for segment in state.rows::<rows::Segment>() {
@@ -421,7 +424,7 @@ fn check_references(draft: &Draft) -> Result<(), Rejected> {
             return Err(in_use(format!("connector group `{}` is in a region that is being deleted", group.name)));
         }
     }
-    for policy in state.rows::<rows::Policy>() {
+    for policy in state.snapshot_of(Table::Policy).rows_not_in::<rows::Policy>(sound_policies) {
         for reference in &policy.references {
             let id = reference.id.unwrap_or_default();
             let gone = match reference.kind.as_str() {

@@ -11,7 +11,7 @@ use super::template::profiles_in;
 use crate::id::Id;
 use crate::rows::{self, Directory, Policy, Reference};
 use crate::spec::Rule;
-use crate::state::{IndexKey, State, Unnamed};
+use crate::state::{IndexKey, State, Table, Unnamed};
 
 /// Resolves a name in a policy to the object that it refers to now.
 pub(crate) fn resolve(state: &State, kind: &str, name: &str) -> Result<Id, Unnamed> {
@@ -30,7 +30,14 @@ pub(crate) fn resolve(state: &State, kind: &str, name: &str) -> Result<Id, Unnam
 
 /// Returns true if the object that a reference is bound to exists.
 pub fn is_there(state: &State, reference: &Reference) -> bool {
-    object(state, reference).is_some()
+    let table = match reference.kind.as_str() {
+        "User" => Table::User,
+        "Group" => Table::Group,
+        "Segment" => Table::Segment,
+        _ => return object(state, reference).is_some(),
+    };
+    // Without decoding the row: health checks ask this about every name in every policy.
+    reference.id.is_some_and(|id| state.stored(table, &id.key()).is_some())
 }
 
 /// The directory of the object that a reference is bound to, or waits for.

@@ -189,11 +189,13 @@ pub(super) async fn search(
         until_ms: search.until_ms.unwrap_or(u64::MAX),
         limit: search.limit.unwrap_or(100).min(super::ROWS_MAX),
     };
-    let journal = context.audit.journal().clone();
-    let found = blocking(move || query.run(&journal)).await?.map_err(|error| Problem::internal(&error))?;
-    let state = context.cluster.state();
-    let records = found.records.iter().map(|record| names::add(&state, line(record, false))).collect();
-    Ok(Json(FoundList { records, more: found.more }))
+    let listed = selvedge_broker_core::background::scan(move || {
+        let found = query.run(context.audit.journal()).map_err(|error| Problem::internal(&error))?;
+        let state = context.cluster.state();
+        let records = found.records.iter().map(|record| names::add(&state, line(record, false))).collect();
+        Ok(Json(FoundList { records, more: found.more }))
+    });
+    listed.await.map_err(|error| Problem::internal(&error))?
 }
 
 /// A stream of audit records.

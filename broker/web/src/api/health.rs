@@ -90,7 +90,7 @@ pub(super) async fn health(State(context): State<Arc<Context>>) -> Result<Json<H
         tokio::join!(own_health::of_brokers_without_web(&context), network_health::unreachable(&context));
     of_others.extend(unreachable);
     // Scans whole tables and reads the audit journal.
-    let examined = tokio::task::spawn_blocking(move || examine(&context, of_others)).await;
+    let examined = selvedge_broker_core::background::scan(move || examine(&context, of_others)).await;
     Ok(Json(examined.map_err(|error| Problem::internal(&error))?))
 }
 
