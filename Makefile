@@ -2,7 +2,7 @@
 SHELL := /bin/bash
 .SHELLFLAGS := -euo pipefail -c
 .DEFAULT_GOAL := help
-.PHONY: help demo tour test test-long test-packages test-kubernetes test-desktops chaos fuzz dist verify fix bench bench-agent bench-audit bench-client bench-cluster bench-gateway bench-policy bench-scale
+.PHONY: help demo tour test test-long test-packages test-kubernetes test-desktops chaos fuzz dist verify fix bench bench-agent bench-audit bench-client bench-cluster bench-gateway bench-policy bench-scale bench-session
 
 help: ## List these commands
 	@sed -n 's/^\([a-z-]*\): ## \(.*\)/\1|\2/p' $(MAKEFILE_LIST) | while IFS='|' read -r name text; do printf '  make %-15s %s\n' "$$name" "$$text"; done
@@ -88,3 +88,7 @@ bench-policy: ## Measure decisions with 1,000,000 users, and suggestions; ARGS="
 bench-scale: ## Measure three brokers with 10,000 clients; ARGS="--thousands 1" runs a tenth of the size
 	@scripts/bootstrap
 	@scripts/bench bench-scale $(ARGS)
+
+bench-session: ## Measure round trips and throughput over a long path, and CPU against rathole; needs root
+	@scripts/bootstrap
+	@scripts/bench bench-session

@@ -3,6 +3,7 @@
 pub mod datacentre;
 pub mod machine;
 pub mod source;
+pub mod wireguard;
 
 use std::path::PathBuf;
 

@@ -36,6 +36,14 @@ pub fn cpu_seconds(pid: u32) -> anyhow::Result<f64> {
     Ok(ticks as f64 / per_second as f64)
 }
 
+/// The CPU seconds per GiB that each of some processes spends while `flow` moves so many bytes.
+pub fn cpu_per_gib(pids: &[u32], bytes: u64, flow: impl FnOnce() -> anyhow::Result<()>) -> anyhow::Result<Vec<f64>> {
+    let before = pids.iter().map(|pid| cpu_seconds(*pid)).collect::<anyhow::Result<Vec<_>>>()?;
+    flow()?;
+    let gib = bytes as f64 / f64::from(1 << 30);
+    pids.iter().zip(before).map(|(pid, before)| Ok((cpu_seconds(*pid)? - before) / gib)).collect()
+}
+
 /// Resident memory of a process.
 pub fn rss_bytes(pid: u32) -> anyhow::Result<u64> {
     let status = std::fs::read_to_string(format!("/proc/{pid}/status"))?;

@@ -6,14 +6,13 @@
 //!
 //! A third flow of each round goes to a segment with `hold_s: 0`, which shows what resumption costs client and connector.
 
-use std::io::{Read as _, Write as _};
 use std::net::{SocketAddr, TcpStream};
 use std::path::Path;
 use std::process::Command;
-use std::time::{Duration, Instant};
+use std::time::Instant;
 
 use anyhow::{Context as _, ensure};
-use selvedge_benches::machine::{cpu_seconds, median};
+use selvedge_benches::machine::{cpu_per_gib, median, p99};
 use selvedge_benches::source::{Echo, Source};
 use selvedge_benches::{machine, source};
 use selvedge_e2e::{Deployment, Process, free_ports, text, tool, wait};
@@ -79,21 +78,19 @@ fn main() -> anyhow::Result<()> {
     let ratio = median(&ours) / median(&theirs);
     println!("medians of {PAIRS}: broker {:.4}, haproxy {:.4} CPU s/GiB", median(&ours), median(&theirs));
 
-    for _ in 0..WARM_UP {
-        first_byte(first)?;
-    }
-    let mut samples = Vec::with_capacity(FIRST_BYTES);
-    for _ in 0..FIRST_BYTES {
-        samples.push(first_byte(first)?.as_secs_f64() * 1_000.0);
-    }
-    samples.sort_by(f64::total_cmp);
-    let first_byte_ms = median(&samples);
+    let rival = Haproxy::start(echo.address)?;
+    wait("haproxy", || source::first_byte_ms(rival.address).is_ok());
+    let pair = |_| anyhow::Ok((source::first_byte_ms(first)?, source::first_byte_ms(rival.address)?));
+    let (ours, theirs): (Vec<f64>, Vec<f64>) = (0..WARM_UP + FIRST_BYTES).map(pair).collect::<Result<_, _>>()?;
+    let (first_byte_ms, rival_ms) = (median(&ours[WARM_UP..]), median(&theirs[WARM_UP..]));
     println!(
-        "first response byte: median {first_byte_ms:.2} ms, p99 {:.2} ms of {FIRST_BYTES}",
-        samples[FIRST_BYTES * 99 / 100]
+        "first response byte: median {first_byte_ms:.2} ms, p99 {:.2} ms of {FIRST_BYTES}; haproxy {rival_ms:.2} ms",
+        p99(&ours[WARM_UP..])
     );
     println!(
-        "RESULT bench cpu_ratio_haproxy={ratio:.3} resume_cpu_ratio={resume_ratio:.3} first_byte_ms={first_byte_ms:.2}"
+        "RESULT bench cpu_ratio_haproxy={ratio:.3} resume_cpu_ratio={resume_ratio:.3} first_byte_ms={first_byte_ms:.2} \
+         first_byte_ratio_haproxy={:.1}",
+        first_byte_ms / rival_ms
     );
     Ok(())
 }
@@ -108,29 +105,14 @@ fn listen(deployment: &mut Deployment, name: &str, state: &Path, target: &str, a
 
 /// Returns the CPU seconds per GiB that each process spends on one flow, and how long the flow took.
 fn measured<const N: usize>(pids: [u32; N], address: SocketAddr) -> anyhow::Result<([f64; N], f64)> {
-    let before = pids.iter().map(|pid| cpu_seconds(*pid)).collect::<anyhow::Result<Vec<_>>>()?;
     let begun = Instant::now();
-    flow(address, FLOW_BYTES)?;
-    let mut spent = [0.0; N];
-    for ((spent, pid), before) in spent.iter_mut().zip(pids).zip(before) {
-        *spent = (cpu_seconds(pid)? - before) / (FLOW_BYTES >> 30) as f64;
-    }
-    Ok((spent, begun.elapsed().as_secs_f64()))
+    let spent = cpu_per_gib(&pids, FLOW_BYTES, || flow(address, FLOW_BYTES))?;
+    Ok((spent[..].try_into()?, begun.elapsed().as_secs_f64()))
 }
 
 /// Fetches the given number of bytes.
 fn flow(address: SocketAddr, bytes: u64) -> anyhow::Result<()> {
     source::fetch(TcpStream::connect(address)?, bytes)
-}
-
-fn first_byte(address: SocketAddr) -> anyhow::Result<Duration> {
-    let begun = Instant::now();
-    let mut stream = TcpStream::connect(address)?;
-    stream.set_nodelay(true)?;
-    stream.set_read_timeout(Some(Duration::from_secs(10)))?;
-    stream.write_all(b"x")?;
-    stream.read_exact(&mut [0])?;
-    Ok(begun.elapsed())
 }
 
 fn print_machine(haproxy: &str) {
