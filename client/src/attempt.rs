@@ -4,18 +4,19 @@
 use std::io;
 use std::time::Duration;
 
-use selvedge_link::{dial, end, metrics, resume, trace};
+use selvedge_link::hop_socket::HopSocket;
+use selvedge_link::{dial, metrics, resume, trace};
 use selvedge_proto::control::{OpenRefused, Opened};
 use selvedge_proto::frame::{FRAME_VERSION, Frame, RESUMABLE, SessionCode, Start, Transport, write_frame};
 use selvedge_proto::identity::Kind;
 use selvedge_proto::tls;
 use selvedge_types::name::Host;
-use tokio::net::TcpStream;
 
 use tokio::time::{Instant, sleep, timeout};
 use tokio_rustls::client::TlsStream;
 use tracing::{Instrument as _, debug, debug_span, info_span};
 
+use super::handshake::Handshake;
 use super::hop::Hop;
 use super::source::{Begun, Verdict, Wish};
 use super::{Client, Error, Tunnel, moves};
@@ -168,12 +169,13 @@ pub(super) struct Joined {
     pub(super) node: u64,
     pub(super) session: u128,
     pub(super) opened: Opened,
-    pub(super) hop: TlsStream<TcpStream>,
+    pub(super) hop: TlsStream<HopSocket>,
 }
 
 /// Asks one broker for a hop.
 pub(super) async fn attempt(client: &Client, wish: &Wish, avoid: Option<u64>) -> Result<Joined, Failure> {
-    let begun = client.ask(|own| async move { own.begin(wish, avoid).await }, |guest| guest.begin(wish, avoid));
+    let begun =
+        client.ask(|own| async move { own.begin(wish, avoid, Some(client)).await }, |guest| guest.begin(wish, avoid));
     let begun = begun.await.map_err(Failure::Final)?;
     let node = begun.broker.node;
     match timeout(ATTEMPT_TIMEOUT, join(client, wish, begun)).await {
@@ -184,24 +186,19 @@ pub(super) async fn attempt(client: &Client, wish: &Wish, avoid: Option<u64>) ->
 
 /// The combined outcome of `Open` and the hop.
 enum Met {
-    Opened(Opened, io::Result<Box<TlsStream<TcpStream>>>),
+    Opened(Opened, io::Result<Box<TlsStream<HopSocket>>>),
     Not(Verdict),
 }
 
 async fn join(client: &Client, wish: &Wish, begun: Begun) -> Result<Joined, Failure> {
-    let Begun { broker, way, ticket, mut answer } = begun;
+    let Begun { broker, way, ticket, handshake, mut answer } = begun;
     let node = broker.node;
     let session_error = |code| Error::Session { host: wish.host.clone(), code };
-    let connector = client.hop_connector().map_err(Failure::Final)?;
-    let server = end::server_name(&broker).map_err(|error| Failure::Final(Error::Detached(error.to_string())))?;
+    let handshake = handshake.map_or_else(|| Handshake::begin(client, &broker, &ticket), Ok).map_err(Failure::Final)?;
     let hop = async {
         let dial = dial::broker(&client.0.options.via, &broker, &way);
         let stream = dial.instrument(debug_span!("session.dial", broker = node)).await?;
-        let alpn = vec![tls::HOP_ALPN.to_vec(), ticket.alpn()];
-        let handshake = connector
-            .with_alpn(alpn)
-            .connect_with(server, stream, |tls| tls.set_buffer_limit(Some(selvedge_link::resume::TLS_BUFFER_BYTES)));
-        handshake.instrument(debug_span!("session.handshake")).await.map(Box::new)
+        handshake.finish(stream).instrument(debug_span!("session.handshake")).await.map(Box::new)
     };
     let met = {
         let verdict = answer.verdict();

@@ -7,10 +7,10 @@ use std::task::{Context, Poll, ready};
 use parking_lot::Mutex;
 use selvedge_link::contact::{self, Contact};
 use selvedge_link::dial;
+use selvedge_link::hop_socket::HopSocket;
 use selvedge_proto::frame::{FRAME_BYTES_MAX, Frame, SessionCode};
 use selvedge_proto::os::raw_socket;
 use tokio::io::{AsyncBufRead, AsyncRead, AsyncWrite, ReadBuf};
-use tokio::net::TcpStream;
 use tokio::sync::watch;
 
 use tokio_rustls::client::TlsStream;
@@ -19,7 +19,7 @@ use tokio_rustls::client::TlsStream;
 ///
 /// The connector's `Started` is read together with the first bytes, so that the first request need not wait for it.
 pub(super) struct Hop {
-    hop: TlsStream<TcpStream>,
+    hop: TlsStream<HopSocket>,
     /// Completes when the hop is dead; `None` after that. The mutex only makes the hop `Sync`.
     dying: Option<Mutex<Pin<Box<dyn Future<Output = io::Error> + Send>>>>,
     session: u128,
@@ -36,8 +36,8 @@ enum Opening {
 }
 
 impl Hop {
-    pub(super) fn new(hop: TlsStream<TcpStream>, session: u128, contact: watch::Receiver<Contact>) -> Self {
-        let dying = Some(Mutex::new(Box::pin(contact::dead(contact, raw_socket(hop.get_ref().0))) as _));
+    pub(super) fn new(hop: TlsStream<HopSocket>, session: u128, contact: watch::Receiver<Contact>) -> Self {
+        let dying = Some(Mutex::new(Box::pin(contact::dead(contact, raw_socket(hop.get_ref().0.tcp()))) as _));
         Self { hop, dying, session, opening: Opening::Awaited(Vec::new()), wrote_end: false, read_end: false }
     }
 
@@ -61,7 +61,7 @@ impl Hop {
         };
         self.dying = None;
         // Wakes a task that waits for the other direction. Fails only if the socket is already gone.
-        let _ = socket2::SockRef::from(self.hop.get_ref().0).shutdown(std::net::Shutdown::Both);
+        let _ = socket2::SockRef::from(self.hop.get_ref().0.tcp()).shutdown(std::net::Shutdown::Both);
         Poll::Ready(Err(error))
     }
 
@@ -160,7 +160,7 @@ impl selvedge_link::copy::Side for Hop {}
 impl Drop for Hop {
     fn drop(&mut self) {
         if !(self.wrote_end && self.read_end) {
-            dial::reset_on_close(self.hop.get_ref().0);
+            dial::reset_on_close(self.hop.get_ref().0.tcp());
         }
     }
 }

@@ -14,6 +14,7 @@ mod endings;
 mod error;
 pub mod forward;
 mod front;
+mod handshake;
 mod hop;
 pub mod local;
 mod login;
@@ -639,9 +640,9 @@ impl Client {
     /// TLS for opening end-to-end handshakes; reloaded after the certificate was renewed.
     fn hop_connector(&self) -> Result<TlsConnector, Error> {
         let mut hop = self.0.hop.lock();
-        if hop.checked.elapsed() > Duration::from_secs(1) {
+        let is_renewed = self.own().is_ok_and(|own| !Arc::ptr_eq(&own.end.identity.load(), &hop.identity));
+        if is_renewed || hop.checked.elapsed() > Duration::from_secs(1) {
             hop.checked = Instant::now();
-            let is_renewed = self.own().is_ok_and(|own| !Arc::ptr_eq(&own.end.identity.load(), &hop.identity));
             if is_renewed || modified(&self.0.options.state_dir) != hop.modified {
                 let source = self.0.source.lock().clone();
                 *hop = HopTls::load(&self.0.options.state_dir, &self.0.anchors, &source)?;

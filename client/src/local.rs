@@ -266,7 +266,7 @@ async fn open(
     let Opening { host, port, transport, traceparent, initiator, avoid, program, resumable } = opening;
     let (source, grant) = (String::new(), Vec::new());
     let wish = Wish { host, port, transport, traceparent, initiator, program, source, grant, resumable, resume };
-    let Begun { broker, way, ticket, mut answer } = match own.begin(&wish, avoid).await {
+    let Begun { broker, way, ticket, mut answer, .. } = match own.begin(&wish, avoid, None).await {
         Ok(begun) => begun,
         Err(error) => return Ok(Reply::Failed(error.to_string())),
     };
@@ -362,7 +362,7 @@ impl Guest {
             Reply::Lane { node, name, host, edge, web, way, ticket } => {
                 let ticket = hex::decode(ticket).ok().and_then(|bytes| Ticket::from_bytes(&bytes)).ok_or_else(odd)?;
                 let broker = Broker { node, name, host, edge, web, ..Broker::default() };
-                Ok(Begun { broker, way, ticket, answer: Waiting::Guest(self) })
+                Ok(Begun { broker, way, ticket, handshake: None, answer: Waiting::Guest(self) })
             }
             Reply::Failed(reason) => Err(Error::Local(reason)),
             _ => Err(odd()),

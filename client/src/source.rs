@@ -26,11 +26,12 @@ use tracing::debug;
 use super::attempt::{Failure, refusal};
 use super::egress::Cuts;
 use super::endings::Endings;
+use super::handshake::Handshake;
 use super::local::{self, Guest, Socket};
 use super::login::Login;
 use super::refusals::Refusals;
 use super::turns::Turns;
-use super::{Error, Plea, Resolved, Status, posture};
+use super::{Client, Error, Plea, Resolved, Status, posture};
 
 /// How long an attempt waits for a control stream.
 const ATTACH_TIMEOUT: Duration = Duration::from_secs(5);
@@ -81,6 +82,8 @@ pub(super) struct Begun {
     /// How its control stream has got there.
     pub(super) way: Way,
     pub(super) ticket: Ticket,
+    /// Set if its hello was sent with the request.
+    pub(super) handshake: Option<Handshake>,
     pub(super) answer: Waiting,
 }
 
@@ -231,26 +234,38 @@ impl Own {
     }
 
     /// Requests a session on the best stream, or on another one if that stream fails before the request is sent.
-    pub(super) async fn begin(self: &Arc<Self>, wish: &Wish, avoid: Option<u64>) -> Result<Begun, Error> {
+    /// `opener` is given unless another process opens the hop.
+    pub(super) async fn begin(
+        self: &Arc<Self>,
+        wish: &Wish,
+        avoid: Option<u64>,
+        opener: Option<&Client>,
+    ) -> Result<Begun, Error> {
         if let Some(resume) = &wish.resume {
-            return self.begin_on(&self.link_to_resume(wish, resume, avoid).await?, wish).await;
+            return self.begin_on(&self.link_to_resume(wish, resume, avoid).await?, wish, opener).await;
         }
         let link = self.link(&wish.host, wish.port, avoid).await?;
-        match self.begin_on(&link, wish).await {
+        match self.begin_on(&link, wish, opener).await {
             Err(error) if avoid.is_none() => {
                 debug!(broker = link.broker.name, %error, "cannot request the session here; trying another broker");
                 let other = self.link(&wish.host, wish.port, Some(link.broker.node)).await?;
-                self.begin_on(&other, wish).await
+                self.begin_on(&other, wish, opener).await
             }
             outcome => outcome,
         }
     }
 
-    async fn begin_on(self: &Arc<Self>, link: &Arc<Link>, wish: &Wish) -> Result<Begun, Error> {
+    async fn begin_on(
+        self: &Arc<Self>,
+        link: &Arc<Link>,
+        wish: &Wish,
+        opener: Option<&Client>,
+    ) -> Result<Begun, Error> {
         let ticket = timeout(TICKET_TIMEOUT, link.ticket())
             .await
             .map_err(|_| Error::Detached("timed out waiting for a ticket".to_owned()))?
             .map_err(|error| Error::Detached(error.to_string()))?;
+        let handshake = opener.map(|client| Handshake::begin(client, &link.broker, &ticket)).transpose()?;
         let answer = link
             .ask(|request| {
                 from_end::Message::Open(Open {
@@ -266,12 +281,13 @@ impl Own {
                     grant: wish.grant.clone(),
                     resumable: wish.resumable,
                     resume: wish.resume.clone(),
+                    client_hello: handshake.as_ref().map_or_else(Vec::new, |handshake| handshake.hello.clone()),
                 })
             })
             .map_err(|error| Error::Detached(error.to_string()))?;
         let target = (wish.host.clone(), wish.port);
         let answer = Waiting::Own { own: self.clone(), link: link.clone(), answer, target };
-        Ok(Begun { broker: link.broker.clone(), way: self.end.ways.to(link.broker.node), ticket, answer })
+        Ok(Begun { broker: link.broker.clone(), way: self.end.ways.to(link.broker.node), ticket, handshake, answer })
     }
 
     /// Without a port, asks about every port that the user may use. `plea` requests the approval that access lacks.
@@ -419,6 +435,7 @@ impl Own {
         let remembered = self.better.lock().get(&(host.to_owned(), port)).copied();
         if let Some(link) = remembered.filter(|node| Some(*node) != avoid).and_then(|node| self.links.to(node))
             && link.is_usable()
+            && !link.is_in_doubt()
         {
             self.links.demand(link.broker.node);
             return Ok(link);
@@ -444,7 +461,7 @@ impl Own {
                 // In a rolling upgrade, a broker that was started after the draining one has had its turn.
                 let may_be_next = draining.as_ref().is_some_and(|draining| link.started_ms <= draining.started_ms);
                 let is_best = reason != MoveReason::BetterPath && Some(link.broker.node) == remembered;
-                (Some(link.broker.node) == avoid, link.is_lease_ending(), may_be_next, !is_best)
+                (Some(link.broker.node) == avoid, link.is_in_doubt(), link.is_lease_ending(), may_be_next, !is_best)
             })
         };
         timeout(RESUME_TIMEOUT, self.links.pick(pick)).await.map_err(|_| self.detached())

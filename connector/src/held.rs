@@ -11,6 +11,7 @@ use std::time::Duration;
 use parking_lot::Mutex;
 use selvedge_link::copy::{Counts, Ended, Limits, lease_over};
 use selvedge_link::end::Fenced;
+use selvedge_link::hop_socket::HopSocket;
 use selvedge_link::resume::{self, Carrier, Gate, Over};
 use selvedge_link::{clock, contact, dial, metrics};
 use selvedge_proto::control::{CheckSession, Cut, Leg, LegTaken, SessionReport, SessionState};
@@ -18,7 +19,6 @@ use selvedge_proto::frame::{SessionCode, Transport};
 use selvedge_proto::identity::{SpiffeId, sha256};
 use selvedge_proto::os::raw_socket;
 use selvedge_types::name::Host;
-use tokio::net::TcpStream;
 use tokio::sync::{mpsc, watch};
 use tokio::time::{sleep, timeout};
 use tokio_rustls::server::TlsStream;
@@ -76,14 +76,14 @@ pub(super) struct Arrival {
     leg: Leg,
     broker: u64,
     idle_ms: u64,
-    hop: TlsStream<TcpStream>,
+    hop: TlsStream<HopSocket>,
     fence: Fenced,
 }
 
 impl Arrival {
-    pub(super) fn new(request: &Request, leg: Leg, hop: TlsStream<TcpStream>, fence: Fenced) -> Self {
+    pub(super) fn new(request: &Request, leg: Leg, hop: TlsStream<HopSocket>, fence: Fenced) -> Self {
         // Until the session has ended on this hop, closing the socket resets it.
-        dial::reset_on_close(hop.get_ref().0);
+        dial::reset_on_close(hop.get_ref().0.tcp());
         Self { leg, broker: request.broker, idle_ms: request.idle.unwrap_or_default().as_millis() as u64, hop, fence }
     }
 }
@@ -251,7 +251,7 @@ async fn hops(
             reports::tell(role, keeper, held.report(before, SessionState::Left));
         }
         carrier.set_gate(Gate::Fenced(fence.shared()));
-        let dead = contact::dead(role.links.contact(broker), raw_socket(hop.get_ref().0));
+        let dead = contact::dead(role.links.contact(broker), raw_socket(hop.get_ref().0.tcp()));
         let error = tokio::select! {
             biased;
             () = lease_over(Some((&fence, role.hold()))) => return SessionCode::LeaseOver,
@@ -263,7 +263,7 @@ async fn hops(
                 Over::Broken(error) => error,
                 Over::Violated(_) => return SessionCode::ProtocolError,
                 Over::Finished => {
-                    dial::close_in_order(hop.get_ref().0);
+                    dial::close_in_order(hop.get_ref().0.tcp());
                     drop(hop);
                     finished.cancel();
                     sleep(FLUSH_TIMEOUT).await;

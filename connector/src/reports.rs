@@ -106,7 +106,8 @@ pub(super) async fn stay_listed(role: &Role, held: &Held) -> Infallible {
     loop {
         let keeper = held.now.lock().keeper;
         let own = role.links.to(keeper).filter(|link| link.resumes);
-        let link = own.clone().filter(|link| link.is_usable()).or_else(|| other_keeper(role)).or(own);
+        let answering = own.clone().filter(|link| link.is_usable() && !link.is_in_doubt());
+        let link = answering.or_else(|| other_keeper(role)).or(own);
         if let Some(link) = link.filter(|link| !Weak::ptr_eq(&told, &Arc::downgrade(link))) {
             told = Arc::downgrade(&link);
             let (leg, voucher) = {
@@ -132,6 +133,10 @@ pub(super) async fn tell_end(role: &Role, Last { session, report, keeper, cut_by
         }
         return;
     }
+    // The report is sent only once, so not to a broker that may be dead.
+    while role.links.to(keeper).is_some_and(|link| link.is_in_doubt()) {
+        sleep(KEEPER_INTERVAL).await;
+    }
     if let Some(link) = role.links.to(keeper).filter(|link| link.is_usable()) {
         return send(&link, report).await;
     }
@@ -156,7 +161,7 @@ pub(super) async fn tell_end(role: &Role, Last { session, report, keeper, cut_by
 }
 
 fn other_keeper(role: &Role) -> Option<Arc<Link>> {
-    role.links.usable().into_iter().find(|link| link.resumes)
+    role.links.usable().into_iter().find(|link| link.resumes && !link.is_in_doubt())
 }
 
 async fn send(link: &Link, report: SessionReport) {

@@ -8,6 +8,7 @@ use std::time::{Duration, Instant};
 
 use selvedge_link::copy::{self, Counts, Ended, Limits, Side};
 use selvedge_link::end::Fenced;
+use selvedge_link::hop_socket::HopSocket;
 use selvedge_link::stream::Link;
 use selvedge_link::udp;
 use selvedge_link::{clock, contact, dial, metrics, resume, trace};
@@ -30,7 +31,7 @@ use super::{Entry, Role, parked, reports, session_id};
 
 /// Longest time for opening the application and the hop, whatever deadline the broker sets.
 const READY_MAX: Duration = Duration::from_secs(2);
-/// Longest wait for a new broker to be listed: the broker that requests the session gives up after 500 ms.
+/// Longest wait for a new broker to be listed: the broker that requests the session may give up after 500 ms.
 const LISTED_WAIT: Duration = Duration::from_millis(400);
 /// From the answer to the `Dial` to the end of the handshake.
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(5);
@@ -152,6 +153,8 @@ pub(super) struct Request {
     pub(super) session: u128,
     ticket: Ticket,
     is_parked: bool,
+    /// What the hop will begin with; empty if that is not known.
+    client_hello: Vec<u8>,
     /// Node ID. Nothing else that a `Dial` says about the broker is trusted: see [`selvedge_link::end::End::listed`].
     pub(super) broker: u64,
     pub(super) host: Host,
@@ -174,6 +177,7 @@ impl Request {
             session: session_id(&dial.session).ok_or("session")?,
             ticket: Ticket::from_bytes(&dial.ticket).ok_or("ticket")?,
             is_parked: dial.parked,
+            client_hello: dial.client_hello,
             broker: dial.broker.ok_or("broker")?.node,
             host: Host::parse(&dial.host).map_err(|_| "host")?,
             port: u16::try_from(dial.port).ok().filter(|port| *port > 0).ok_or("port")?,
@@ -274,7 +278,7 @@ async fn join(role: &Role, link: &Link, request: &Request, entry: &Entry, counts
         return Outcome::Ended(held::run(role, held, &entry.cut, app, first, arrivals).await);
     }
     let limits = Limits { cut: Some(&entry.cut), fence: Some((&fence, role.hold())), idle: request.idle };
-    let dead = contact::dead(role.links.contact(request.broker), raw_socket(hop.get_ref().0));
+    let dead = contact::dead(role.links.contact(request.broker), raw_socket(hop.get_ref().0.tcp()));
     let ended = tokio::select! {
         biased;
         ended = app.pump(&mut hop, counts, limits) => ended,
@@ -284,7 +288,7 @@ async fn join(role: &Role, link: &Link, request: &Request, entry: &Entry, counts
         return Outcome::Ended(ended.code());
     }
     debug!(%ended, "resetting both sides");
-    dial::reset_on_close(hop.get_ref().0);
+    dial::reset_on_close(hop.get_ref().0.tcp());
     Outcome::Ended(ended.code())
 }
 
@@ -340,11 +344,12 @@ async fn accept(
     request: &Request,
     hop: TcpStream,
     is_expected: impl FnOnce(&Frame) -> bool,
-) -> Result<TlsStream<TcpStream>, SessionCode> {
+) -> Result<TlsStream<HopSocket>, SessionCode> {
     let acceptor = role.acceptor().map_err(|error| {
         tracing::warn!(%error, "cannot use this connector's certificate");
         SessionCode::Internal
     })?;
+    let hop = HopSocket::new(hop, request.client_hello.clone());
     let accepting =
         acceptor.accept_with(hop, |tls| tls.set_buffer_limit(Some(selvedge_link::resume::TLS_BUFFER_BYTES)));
     let mut hop =
@@ -376,7 +381,7 @@ async fn accept(
 }
 
 /// Sends `code` to the client if it is still connected, and returns it as the error.
-async fn fail<T>(mut hop: TlsStream<TcpStream>, code: SessionCode) -> Result<T, SessionCode> {
+async fn fail<T>(mut hop: TlsStream<HopSocket>, code: SessionCode) -> Result<T, SessionCode> {
     use tokio::io::AsyncWriteExt as _;
     let tell = async {
         write_frame(&mut hop, &Frame::Failed { code }).await.ok()?;

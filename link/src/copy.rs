@@ -115,7 +115,7 @@ pub trait Side: AsyncRead + AsyncWrite + Unpin {
 
 impl Side for tokio::net::TcpStream {}
 impl Side for tokio::io::DuplexStream {}
-impl Side for tokio_rustls::server::TlsStream<tokio::net::TcpStream> {}
+impl Side for tokio_rustls::server::TlsStream<crate::hop_socket::HopSocket> {}
 impl<R: AsyncRead + Unpin, W: AsyncWrite + Unpin> Side for tokio::io::Join<R, W> {}
 
 /// Copies until both directions have ended or a limit is reached.

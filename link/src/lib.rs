@@ -12,6 +12,7 @@ pub mod dial;
 pub mod dns;
 pub mod end;
 pub mod enrol;
+pub mod hop_socket;
 pub mod join;
 pub mod login;
 pub mod metrics;

@@ -225,8 +225,7 @@ pub struct Link {
     /// When it was started, on this machine's boot clock.
     pub started_ms: i64,
     pub(crate) route: Route,
-    /// Its broker is silent, but not given up yet.
-    pub(crate) is_in_doubt: AtomicBool,
+    is_in_doubt: AtomicBool,
     is_lease_ending: AtomicBool,
     outbox: mpsc::Sender<FromEnd>,
     closed: CancellationToken,
@@ -352,6 +351,10 @@ impl Link {
                     // A broker without tickets to give does not answer: ask again.
                     self.tickets_asked.store(0, Ordering::Release);
                     self.ask_for_tickets();
+                    if self.fence.sessions() == 0 {
+                        // Nobody asks about the lease now, and the next session must not flee from an old answer.
+                        self.is_lease_ending.store(false, Ordering::Relaxed);
+                    }
                     let lacks_tickets = !is_connector && self.tickets_wanted > 0 && self.tickets.lock().is_empty();
                     let may_rest = self.is_resting() && !lacks_tickets && end.paused.sessions() == 0;
                     let rest = if may_rest { self.rest() } else { Duration::ZERO };
@@ -625,6 +628,11 @@ impl Link {
     /// Returns true if new sessions may use this stream.
     pub fn is_usable(&self) -> bool {
         !self.closed.is_cancelled() && !self.draining.load(Ordering::Acquire)
+    }
+
+    /// Returns true if its broker is silent, but not given up yet.
+    pub fn is_in_doubt(&self) -> bool {
+        self.is_in_doubt.load(Ordering::Relaxed) && !self.closed.is_cancelled()
     }
 
     /// Returns true if the broker has said that it drains.

@@ -135,7 +135,7 @@ impl Links {
     /// The streams that new sessions may use, nearest first, and silent ones last.
     pub fn usable(&self) -> Vec<Arc<Link>> {
         let mut links: Vec<_> = self.attached.lock().iter().filter(|link| link.is_usable()).cloned().collect();
-        links.sort_by_cached_key(|link| (link.is_in_doubt.load(std::sync::atomic::Ordering::Relaxed), link.rtt_us()));
+        links.sort_by_cached_key(|link| (link.is_in_doubt(), link.rtt_us()));
         links
     }
 
@@ -605,7 +605,8 @@ impl Supervisor {
     }
 
     fn publish_contacts(&mut self, attached: &[Arc<Link>], listed: &[Broker], now: Instant) {
-        let nearest = attached.iter().filter(|link| link.is_usable() && link.resumes).min_by_key(|link| link.rtt_us());
+        let able = attached.iter().filter(|link| link.is_usable() && link.resumes && !link.is_in_doubt());
+        let nearest = able.min_by_key(|link| link.rtt_us());
         for (node, known) in &mut self.known {
             let link = attached.iter().find(|link| link.broker.node == *node);
             if link.is_some() {

@@ -11,7 +11,7 @@ use tokio::task::JoinError;
 use tokio_util::task::AbortOnDropHandle;
 
 /// After waiting this long for its turn, a scan starts anyway: one search can take many seconds.
-const TURN_WAIT_MAX: Duration = Duration::from_secs(2);
+const TURN_WAIT_MAX: Duration = Duration::from_secs(1);
 
 static TURN: Semaphore = Semaphore::const_new(1);
 static RUNTIME: LazyLock<io::Result<Runtime>> = LazyLock::new(|| {
@@ -27,8 +27,12 @@ pub async fn run<T: Send + 'static>(work: impl Future<Output = T> + Send + 'stat
 /// Runs a scan of tables or journals on a thread that may block. Scans take turns: one page asks for a dozen, and together
 /// they would take most of the processors from sessions.
 pub async fn scan<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -> Result<T, JoinError> {
-    let _turn = tokio::time::timeout(TURN_WAIT_MAX, TURN.acquire()).await;
-    tokio::task::spawn_blocking(work).await
+    let turn = tokio::time::timeout(TURN_WAIT_MAX, TURN.acquire()).await;
+    tokio::task::spawn_blocking(move || {
+        let _turn = turn;
+        work()
+    })
+    .await
 }
 
 fn handle() -> Handle {

@@ -39,6 +39,8 @@ pub(crate) struct Session {
     /// Set if a policy denies that address.
     pub(crate) denied_address: OnceLock<DeniedAddress>,
     pub(crate) program: Option<String>,
+    /// A copy of what its hop will begin with, until the first connector is dialled.
+    pub(crate) client_hello: Mutex<Vec<u8>>,
     pub(crate) started: Instant,
     pub(crate) started_ms: u64,
     pub(crate) traceparent: String,
@@ -108,6 +110,7 @@ impl Session {
             caller,
             endpoint,
             program,
+            client_hello: Mutex::default(),
             started: Instant::now(),
             started_ms,
             traceparent,

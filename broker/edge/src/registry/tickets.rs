@@ -10,8 +10,10 @@ use std::collections::{HashMap, HashSet, VecDeque};
 use std::sync::Arc;
 
 use bytes::Bytes;
+use futures::FutureExt as _;
 use parking_lot::Mutex;
 use selvedge_proto::hello::Ticket;
+use tokio::io::Interest;
 use tokio::net::TcpStream;
 use tokio::sync::oneshot;
 
@@ -36,6 +38,11 @@ pub(crate) struct Hop {
 }
 
 impl Hop {
+    /// Returns true if the other side is known to have closed it, even if there is still something to read.
+    pub(crate) fn has_ended(&self) -> bool {
+        matches!(self.stream.ready(Interest::READABLE).now_or_never(), Some(Ok(ready)) if ready.is_read_closed())
+    }
+
     /// A connector's hop begins with a hello that only carries its ticket; nothing may follow it.
     fn is_bare(&self) -> bool {
         self.raw.len() == self.hello_len

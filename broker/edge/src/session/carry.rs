@@ -1,9 +1,9 @@
 //! Carries an admitted session: dials, splices, watches its deadlines, and records its end.
 
-use std::io::ErrorKind;
-use std::mem::MaybeUninit;
+use std::future::poll_fn;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
+use std::task::Poll;
 use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
@@ -16,8 +16,6 @@ use selvedge_proto::control::from_broker::Message as Out;
 use selvedge_proto::control::{Leg, Open, Opened};
 use selvedge_proto::frame::SessionCode;
 use selvedge_proto::identity::{Kind, SpiffeId};
-use socket2::SockRef;
-use tokio::net::TcpStream;
 use tracing::Instrument as _;
 
 use super::move_queue::Turn;
@@ -205,6 +203,7 @@ impl Opening<'_> {
                 Box::pin(dial::dial(edge, session, self.segment, pair.connector, self.leg(pair.connector), is_patient))
                     .instrument(tracing::debug_span!("dial", connector = %pair.connector))
                     .await;
+            self.turn.lock().take();
             let (connector, taken) = match dialed {
                 Ok(dialed) => dialed,
                 Err(code) => {
@@ -245,6 +244,13 @@ impl Opening<'_> {
                 last = if session.cut.is_cancelled() { SessionCode::Refused } else { SessionCode::Stale };
                 dial::abandon(edge, session, pair.connector, last);
                 break;
+            }
+            // Otherwise its early answer would make the client take it for alive.
+            if connector.has_ended() {
+                last = SessionCode::Unavailable;
+                dial::abandon(edge, session, pair.connector, last);
+                waiting = Some(hop);
+                continue;
             }
             let raw = hop.raw.clone();
             match self.stitch(hop, connector, pair.connector).await {
@@ -301,7 +307,6 @@ impl Opening<'_> {
 
     /// Tells the client which connector it is connected to.
     fn opened(&self, connector: Id) {
-        self.turn.lock().take();
         let Ok(connector) = SpiffeId::new(self.edge.anchors.trust_domain(), Kind::Connector, &connector.to_string())
         else {
             return;
@@ -329,9 +334,7 @@ impl Opening<'_> {
     /// whether the client was told.
     async fn stitch(&self, client: Hop, connector: Hop, id: Id) -> (Closed, bool) {
         let (edge, session) = (self.edge, self.session);
-        let answer = first_answer(&connector.stream);
-        tokio::pin!(answer);
-        let (mut answered, mut told) = (false, false);
+        let mut told = false;
         session.carried.store(true, Ordering::Release);
         silence::wake_for(edge, session);
         // A proxy or load balancer answers probes for a client that is gone. Only the client's own keepalives tell.
@@ -366,13 +369,6 @@ impl Opening<'_> {
             let look = next_look(age, quiet, idle_ms, absolute_ms, verdict_left_ms);
             tokio::select! {
                 biased;
-                answers = &mut answer, if !answered => {
-                    answered = true;
-                    if answers {
-                        self.opened(id);
-                        told = true;
-                    }
-                }
                 closed = &mut run => {
                     // The connector may have answered and closed between two polls.
                     if !told && session.counters.answered() {
@@ -380,6 +376,11 @@ impl Opening<'_> {
                         told = true;
                     }
                     return (closed, told);
+                }
+                // Needs no waker: the counter changes only while `run` is polled, just above.
+                () = poll_fn(|_| if session.counters.answered() { Poll::Ready(()) } else { Poll::Pending }), if !told => {
+                    self.opened(id);
+                    told = true;
                 }
                 () = session.good_until_moved.notified() => {}
                 _ = traffic.tick(), if !session.leg.is_resumable() => self.record_traffic(session.bytes(), &mut recorded),
@@ -441,24 +442,6 @@ impl Opening<'_> {
             session.cut_for(SessionCode::Expired);
         } else if session.good_until_ms.load(Ordering::Relaxed) <= edge.ground.now_ms() {
             edge.judge_again(session, &edge.ground.state(), true);
-        }
-    }
-}
-
-/// Waits for a connector's first bytes without reading them; false if the connection ends or fails first. Returns true
-/// at once if the socket cannot be duplicated: the client is then told early.
-fn first_answer(connector: &TcpStream) -> impl Future<Output = bool> + use<> {
-    let twin = SockRef::from(connector).try_clone().and_then(|socket| TcpStream::from_std(socket.into()));
-    async move {
-        let Ok(twin) = twin else { return true };
-        if twin.readable().await.is_err() {
-            return false;
-        }
-        let mut byte = [MaybeUninit::uninit()];
-        match SockRef::from(&twin).peek(&mut byte) {
-            Ok(len) => len > 0,
-            // The relay has already read them.
-            Err(error) => error.kind() == ErrorKind::WouldBlock,
         }
     }
 }

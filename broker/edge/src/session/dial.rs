@@ -27,6 +27,8 @@ use crate::{Edge, metrics, told, trace};
 pub const CONFIRM_TIMEOUT: Duration = Duration::from_millis(500);
 /// The application and the hop must both be connected within this time; also the timeout of the connector's first byte.
 pub const READY_TIMEOUT: Duration = Duration::from_secs(2);
+/// With a parked hop, a connector gives its application up earlier: only its answer shows that it does not hang itself.
+const APPLICATION_TIMEOUT: Duration = Duration::from_millis(1_700);
 /// A connector that has not confirmed a cut within this time is told again, or left to the reset of its hop.
 pub const CUT_TIMEOUT: Duration = Duration::from_secs(2);
 /// How often a cut looks for room in a connector's queue.
@@ -230,10 +232,13 @@ fn message(
     ticket: &Ticket,
     parked: bool,
 ) -> Dial {
+    let client_hello = std::mem::take(&mut *session.client_hello.lock());
     Dial {
         session: session.id.to_be_bytes().to_vec(),
         ticket: ticket.as_bytes().to_vec(),
         parked,
+        // On a new hop, an early answer could not be told from the hello with its ticket.
+        client_hello: if parked { client_hello } else { Vec::new() },
         broker: state.broker(edge.ground.node()).map(|own| told::broker(state, own)),
         host: session.endpoint.host.to_string(),
         port: session.endpoint.port.into(),
@@ -242,7 +247,7 @@ fn message(
         presenter: session.caller.peer.id.to_string(),
         lease_left_ms: edge.lease_left_for(connector),
         traceparent: trace::onward(&session.traceparent),
-        deadline_ms: READY_TIMEOUT.as_millis() as u64,
+        deadline_ms: if parked { APPLICATION_TIMEOUT } else { READY_TIMEOUT }.as_millis() as u64,
         idle_ms: segment.idle_ms,
         internet: segment.internet,
         source: session

@@ -43,13 +43,15 @@ use crate::{Edge, metrics, random_u128, trace};
 const CANDIDATES_RECORDED_MAX: usize = 32;
 /// Maximum characters of the program name that a caller claims.
 const PROGRAM_CHARS_MAX: usize = 128;
+/// A longer ClientHello is not sent ahead: it would hold up other users' dials on the connector's stream.
+const CLIENT_HELLO_BYTES_MAX: usize = 4 << 10;
 /// The recorded reason when no connector is available.
 const REASON_UNAVAILABLE: &str = "unavailable";
 /// The recorded reason when a portal asks for something other than the application that the grant names.
 pub(crate) const REASON_NOT_PRESENTED: &str = "not_presented";
 
 /// Decides an `Open` in a task of its own.
-pub(crate) fn open(edge: &Arc<Edge>, end: &Arc<End>, open: Open) {
+pub(crate) fn open(edge: &Arc<Edge>, end: &Arc<End>, mut open: Open) {
     let begun = Instant::now();
     let caller = match end.kind() {
         Kind::Web => edge.visitor(end, &open.source, &open.grant),
@@ -63,6 +65,7 @@ pub(crate) fn open(edge: &Arc<Edge>, end: &Arc<End>, open: Open) {
     let span = tracing::info_span!("session", session = tracing::field::Empty, code = tracing::field::Empty);
     let traceparent = trace::accept(&open.traceparent);
     trace::follow(&span, &traceparent);
+    let client_hello = Some(std::mem::take(&mut open.client_hello)).filter(|it| it.len() <= CLIENT_HELLO_BYTES_MAX);
     let attempt = async move {
         // Boxed, so that a session does not keep this memory for as long as it lasts.
         let admitted = Box::pin(admit(&edge, &end, caller, &open, traceparent, begun)).await;
@@ -71,7 +74,10 @@ pub(crate) fn open(edge: &Arc<Edge>, end: &Arc<End>, open: Open) {
         // A ticket was used: mint a replacement, so that the client keeps its number of unused ones.
         end.send_tickets(edge.tickets.mint(end.key));
         match admitted {
-            Ok(admitted) => carry::carry(&edge, &end, &open, admitted).await,
+            Ok(admitted) => {
+                *admitted.entered.session.client_hello.lock() = client_hello.unwrap_or_default();
+                carry::carry(&edge, &end, &open, admitted).await;
+            }
             Err(refused) => {
                 tracing::Span::current().record("code", refused.code.as_str());
                 end.refuse(&open, refused);

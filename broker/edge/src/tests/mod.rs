@@ -4,6 +4,7 @@ mod approval;
 mod carry;
 mod changes;
 mod drain;
+mod early_hello;
 mod fixture;
 mod lease;
 mod lists;

@@ -178,6 +178,9 @@ mod tests {
     #[test]
     fn the_kernel_names_the_same_socket_as_its_tables_and_never_a_listener() {
         for (bound, dialled) in [("127.0.0.1", "127.0.0.1"), ("::1", "::1"), ("127.0.0.1", "::ffff:127.0.0.1")] {
+            if dialled.contains(':') && TcpListener::bind("[::1]:0").is_err() {
+                continue;
+            }
             let listener = TcpListener::bind((bound, 0)).unwrap();
             let own = listener.local_addr().unwrap();
             let _near = TcpStream::connect((dialled, own.port())).unwrap();
