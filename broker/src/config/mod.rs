@@ -411,7 +411,9 @@ impl Config {
             refuse("peer.seeds", format!("`{seed}` is not a valid `host:port`"));
         }
         for (field, value) in self.limits.named() {
-            if value == 0 {
+            if value == 0 && field == "limits.pings_per_second" {
+                refuse(field, "must be at least 1; the value of `limits.control_streams` turns resting off".to_owned());
+            } else if value == 0 {
                 refuse(field, "a limit of 0 admits nothing".to_owned());
             }
         }
