@@ -280,7 +280,10 @@ async function signOut(page) {
     const steps = { everyPage, session, search, keys, why, policy, discover, request, signOut };
     for (const [name, step] of Object.entries(steps)) {
       console.log(name);
-      await step(page, browser);
+      await step(page, browser).catch(async (error) => {
+        console.error(`${page.url()} shows:\n${await page.locator('body').innerText()}`);
+        throw error;
+      });
     }
     await auditor(browser);
     assert.equal(flaws.join('\n'), '');

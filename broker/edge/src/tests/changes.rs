@@ -246,6 +246,16 @@ async fn a_change_is_not_enforced_while_a_flow_is_between_reading_and_forwarding
     tokio::time::timeout(DEADLINE, enforcing).await.expect("enforcing ends with the session").unwrap();
 }
 
+#[tokio::test(flavor = "multi_thread")]
+async fn an_attempt_that_is_being_refused_is_not_a_session_that_a_change_would_end() {
+    let broker = start_broker().await;
+    let session = session_of(1, 900, 901);
+    let _entered = broker.edge.sessions.enter(&session, Limits::default()).unwrap();
+    assert!(broker.edge.would_end(&broker.ground.state()).is_empty());
+    session.carried.store(true, Ordering::SeqCst);
+    assert_eq!(broker.edge.would_end(&broker.ground.state()).len(), 1);
+}
+
 type Change = fn(&TestGround, &Actor);
 const CHANGES: [Change; 2] =
     [|ground, owner| drop(apply(ground, owner, ONLY_HR)), |ground, owner| drop(move_elsewhere(ground, owner))];

@@ -1,5 +1,7 @@
 //! Evaluates a session against a state: the same checks at its `Open`, after a change, and when its verdict expires.
 
+use std::sync::atomic::Ordering;
+
 use selvedge_broker_core::decision::Decider;
 use selvedge_domain::policy::{self, Context, Fact, Reason, StepUp, Verdict};
 use selvedge_domain::rows::{Connector, ConnectorGroup, CutSession, Gateway, Segment};
@@ -215,7 +217,8 @@ impl Edge {
         self.sessions
             .all()
             .iter()
-            .filter(|session| ends(session))
+            // An attempt is among the sessions while it is being refused.
+            .filter(|session| session.carried.load(Ordering::Acquire) && !session.cut.is_cancelled() && ends(session))
             .map(|session| SessionInfo::from(&**session))
             .collect()
     }
