@@ -32,6 +32,11 @@ impl Id {
         key[4..].copy_from_slice(&self.seq.to_be_bytes());
         key
     }
+
+    pub(crate) fn from_key(key: &[u8]) -> Option<Self> {
+        let (epoch, seq) = key.split_first_chunk()?;
+        Some(Self::new(u32::from_be_bytes(*epoch), u64::from_be_bytes(seq.try_into().ok()?)))
+    }
 }
 
 impl fmt::Display for Id {

@@ -11,6 +11,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
+use std::sync::Arc;
 
 use ipnet::{IpNet, Ipv4Net};
 use serde::{Deserialize, Serialize};
@@ -19,7 +20,7 @@ use utoipa::ToSchema;
 use crate::id::Id;
 use crate::name::{Host, Pattern};
 use crate::rows::{self, Transport};
-use crate::state::State;
+use crate::state::{State, Table, TableSnapshot};
 
 /// The destination of a request.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -99,6 +100,13 @@ pub enum Fate {
 #[derive(Clone, Debug, Default)]
 pub struct SegmentIndex {
     revision: u64,
+    lookup: Arc<Lookup>,
+}
+
+#[derive(Debug, Default)]
+struct Lookup {
+    /// The segments and zones that it was built from.
+    tables: [TableSnapshot; 2],
     segments: Vec<Entry>,
     exact: BTreeMap<String, Vec<usize>>,
     below: BTreeMap<String, Vec<usize>>,
@@ -139,19 +147,7 @@ impl Entry {
     }
 }
 
-impl SegmentIndex {
-    /// Indexes the segments and zones of a state.
-    pub fn build(state: &State) -> Self {
-        let mut index = Self { revision: crate::policy::revision(state), ..Self::default() };
-        for zone in state.rows::<rows::Zone>() {
-            index.zones.insert(zone.name, zone.pass);
-        }
-        for segment in state.rows::<rows::Segment>() {
-            index.insert(segment);
-        }
-        index
-    }
-
+impl Lookup {
     fn insert(&mut self, segment: rows::Segment) {
         let at = self.segments.len();
         for target in targets(&segment) {
@@ -177,6 +173,26 @@ impl SegmentIndex {
             internet: segment.internet,
         });
     }
+}
+
+impl SegmentIndex {
+    /// Indexes the segments and zones of a state.
+    pub fn build(state: &State) -> Self {
+        Self::default().rebuild(state)
+    }
+
+    /// The index of another state. Takes no time if segments and zones are unchanged.
+    pub fn rebuild(&self, state: &State) -> Self {
+        let revision = crate::policy::revision(state);
+        let tables = [Table::Segment, Table::Zone].map(|table| state.snapshot_of(table));
+        if self.lookup.tables.iter().zip(&tables).all(|(then, now)| then.is_same(now)) {
+            return Self { revision, lookup: self.lookup.clone() };
+        }
+        let zones = state.rows::<rows::Zone>().map(|zone| (zone.name, zone.pass)).collect();
+        let mut lookup = Lookup { tables, zones, ..Lookup::default() };
+        state.rows().for_each(|segment| lookup.insert(segment));
+        Self { revision, lookup: Arc::new(lookup) }
+    }
 
     /// The policy revision that the index was built from.
     pub fn revision(&self) -> u64 {
@@ -186,12 +202,12 @@ impl SegmentIndex {
     /// The zone that contains a host: the longest one if zones are nested. Addresses are in no zone.
     pub fn zone_of(&self, host: &Host) -> Option<&str> {
         let Host::Name(name) = host else { return None };
-        domains_from(name).find_map(|domain| self.zones.get_key_value(domain)).map(|(zone, _)| zone.as_str())
+        domains_from(name).find_map(|domain| self.lookup.zones.get_key_value(domain)).map(|(zone, _)| zone.as_str())
     }
 
     /// Returns true if the zone that contains a host is set to `pass`.
     pub fn passes(&self, host: &Host) -> bool {
-        self.zone_of(host).is_some_and(|zone| self.zones[zone])
+        self.zone_of(host).is_some_and(|zone| self.lookup.zones[zone])
     }
 
     /// Returns true if a host is in a zone.
@@ -204,7 +220,7 @@ impl SegmentIndex {
         self.walk(endpoint)
             .into_iter()
             .filter(|step| step.fate == Fate::Matched)
-            .map(|step| self.segments[step.at].matched_by(step.by))
+            .map(|step| self.lookup.segments[step.at].matched_by(step.by))
             .collect()
     }
 
@@ -217,7 +233,7 @@ impl SegmentIndex {
 
     /// Like [`Self::covering`], for a name that may resolve to any address.
     pub fn covering_any_address(&self, endpoint: &Endpoint, matched: &[Matched]) -> Vec<Matched> {
-        let levels = self.networks.iter().map(|(network, level)| (network.to_string(), &level[..]));
+        let levels = self.lookup.networks.iter().map(|(network, level)| (network.to_string(), &level[..]));
         self.covering_in(levels.collect(), endpoint, matched, false)
     }
 
@@ -231,7 +247,8 @@ impl SegmentIndex {
         // A private application is not on the internet, whatever its name or address.
         let may_be_internet = !is_private && matched.first().is_some_and(|first| first.internet);
         let mut seen: BTreeSet<Id> = matched.iter().map(|one| one.segment).collect();
-        let entries = levels.iter().flat_map(|(by, level)| level.iter().map(move |&at| (by, &self.segments[at])));
+        let entries =
+            levels.iter().flat_map(|(by, level)| level.iter().map(move |&at| (by, &self.lookup.segments[at])));
         entries
             .filter(|(_, entry)| {
                 (may_be_internet || !entry.internet)
@@ -244,7 +261,7 @@ impl SegmentIndex {
 
     /// Every segment that has a host, and the segment groups of those.
     pub fn having(&self, host: &Host) -> BTreeSet<Id> {
-        let entries = self.levels(host).into_iter().flat_map(|(_, level)| level).map(|at| &self.segments[*at]);
+        let entries = self.levels(host).into_iter().flat_map(|(_, level)| level).map(|at| &self.lookup.segments[*at]);
         entries.flat_map(|entry| entry.groups.iter().copied().chain([entry.id])).collect()
     }
 
@@ -253,7 +270,7 @@ impl SegmentIndex {
         self.walk(endpoint)
             .into_iter()
             .map(|step| {
-                let entry = &self.segments[step.at];
+                let entry = &self.lookup.segments[step.at];
                 Considered {
                     segment: entry.id,
                     name: entry.name.clone(),
@@ -267,7 +284,7 @@ impl SegmentIndex {
 
     /// The name of a segment.
     pub fn name_of(&self, segment: Id) -> Option<&str> {
-        self.segments.iter().find(|entry| entry.id == segment).map(|entry| entry.name.as_str())
+        self.lookup.segments.iter().find(|entry| entry.id == segment).map(|entry| entry.name.as_str())
     }
 
     fn walk(&self, endpoint: &Endpoint) -> Vec<Step> {
@@ -276,18 +293,21 @@ impl SegmentIndex {
         let (mut ended, mut internet) = (false, None);
         let is_private = matches!(endpoint.host, Host::Address(address) if crate::name::is_private(address));
         for (depth, (by, level)) in self.levels(&endpoint.host).into_iter().enumerate() {
-            let level = level.iter().copied().filter(|&at| !(is_private && self.segments[at].internet));
+            let level = level.iter().copied().filter(|&at| !(is_private && self.lookup.segments[at].internet));
             // A segment counts only at its most specific level.
             let level: Vec<usize> = level.filter(|&at| seen.insert(at)).collect();
-            let has_port = |at: usize| self.segments[at].has_port(endpoint.transport, endpoint.port);
+            let has_port = |at: usize| self.lookup.segments[at].has_port(endpoint.transport, endpoint.port);
             // If any segment of this level has the port, only those that do decide whether the level is exclusive.
             let some_have_port = level.iter().any(|&at| has_port(at));
-            let exclusive = level.iter().any(|&at| !self.segments[at].inclusive && (has_port(at) || !some_have_port));
+            let exclusive =
+                level.iter().any(|&at| !self.lookup.segments[at].inclusive && (has_port(at) || !some_have_port));
             ended |= exclusive && depth > 0;
             steps.extend(level.into_iter().map(|at| {
                 let fate = match has_port(at) {
                     _ if ended => Fate::Hidden,
-                    true if *internet.get_or_insert(self.segments[at].internet) == self.segments[at].internet => {
+                    true if *internet.get_or_insert(self.lookup.segments[at].internet)
+                        == self.lookup.segments[at].internet =>
+                    {
                         Fate::Matched
                     }
                     true => Fate::Hidden,
@@ -304,20 +324,20 @@ impl SegmentIndex {
     fn levels(&self, host: &Host) -> Vec<(String, &[usize])> {
         match host {
             Host::Name(name) => {
-                let exact = self.exact.get(name).map(|level| (name.clone(), &level[..]));
-                let below = domains_from(name)
-                    .skip(1)
-                    .filter_map(|domain| self.below.get(domain).map(|level| (format!("*.{domain}"), &level[..])));
+                let exact = self.lookup.exact.get(name).map(|level| (name.clone(), &level[..]));
+                let below = domains_from(name).skip(1).filter_map(|domain| {
+                    self.lookup.below.get(domain).map(|level| (format!("*.{domain}"), &level[..]))
+                });
                 exact.into_iter().chain(below).collect()
             }
             Host::Address(address) => {
-                let prefixes = if address.is_ipv4() { &self.prefixes_v4 } else { &self.prefixes_v6 };
+                let prefixes = if address.is_ipv4() { &self.lookup.prefixes_v4 } else { &self.lookup.prefixes_v6 };
                 prefixes
                     .iter()
                     .rev()
                     .filter_map(|&length| {
                         let network = IpNet::new(*address, length).ok()?.trunc();
-                        self.networks.get(&network).map(|level| (network.to_string(), &level[..]))
+                        self.lookup.networks.get(&network).map(|level| (network.to_string(), &level[..]))
                     })
                     .collect()
             }
@@ -463,9 +483,9 @@ mod tests {
     }
 
     fn index(segments: &[rows::Segment]) -> SegmentIndex {
-        let mut index = SegmentIndex::default();
-        segments.iter().cloned().for_each(|segment| index.insert(segment));
-        index
+        let mut lookup = Lookup::default();
+        segments.iter().cloned().for_each(|segment| lookup.insert(segment));
+        SegmentIndex { revision: 0, lookup: lookup.into() }
     }
 
     fn endpoint(host: &str, port: u16) -> Endpoint {
@@ -600,7 +620,7 @@ mod tests {
     #[test]
     fn a_zone_contains_its_domain_and_everything_below() {
         let mut index = SegmentIndex::default();
-        index.zones.insert("corp.example".into(), false);
+        Arc::get_mut(&mut index.lookup).unwrap().zones.insert("corp.example".into(), false);
         for (host, inside) in [
             ("corp.example", true),
             ("a.b.corp.example", true),

@@ -73,7 +73,7 @@ impl Decider {
         let built = Arc::new(Indexes {
             epoch: state.position().epoch,
             cluster: state.stored(Table::Cluster, &[]).cloned(),
-            segments: SegmentIndex::build(state),
+            segments: before.segments.rebuild(state),
             sites: SiteIndex::build(state),
             policies: before.policies.rebuild(state),
         });

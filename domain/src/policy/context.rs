@@ -109,6 +109,34 @@ pub const ELSEWHERE: &str = "ZZ";
 const HOUR_MS: u64 = 3_600_000;
 const DAY_MS: u64 = 24 * HOUR_MS;
 
+/// How much of the context a policy can read. Preparing all of it takes longer than evaluating most policies.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum Reads {
+    Nothing,
+    NoRecords,
+    All,
+}
+
+impl Reads {
+    /// Errs on the side of more: any text in the policy's JSON form counts as the name of an attribute.
+    pub fn of(policy: &serde_json::Value) -> Self {
+        use serde_json::Value;
+        let named = |text: &str| match text {
+            "observed" | "clock" | "attested" | "claimed" => Self::All,
+            "context" => Self::NoRecords,
+            _ => Self::Nothing,
+        };
+        match policy {
+            Value::String(text) => named(text),
+            Value::Array(items) => items.iter().map(Self::of).fold(Self::Nothing, Self::max),
+            Value::Object(fields) => {
+                fields.iter().map(|(key, field)| named(key).max(Self::of(field))).fold(Self::Nothing, Self::max)
+            }
+            _ => Self::Nothing,
+        }
+    }
+}
+
 impl Context {
     /// Seconds since the login.
     pub fn auth_age_s(&self) -> Option<u64> {
@@ -174,7 +202,25 @@ impl Context {
         tags: &Tags,
         approval: Option<&Approval>,
         unknown: &BTreeSet<String>,
+        reads: Reads,
     ) -> Result<cedar_policy::Context, Box<dyn std::error::Error>> {
+        if reads == Reads::Nothing {
+            return Ok(cedar_policy::Context::empty());
+        }
+        let mut context = vec![
+            ("posture".to_owned(), texts(&self.posture)),
+            (POSSIBLE_POSTURE.to_owned(), texts(self.posture.iter().chain(self.unknown_profiles()))),
+            (UNKNOWN.to_owned(), texts(unknown)),
+            ("auth_methods".to_owned(), texts(&self.auth_methods)),
+            ("auth_levels".to_owned(), texts(&self.auth_levels)),
+        ];
+        context.extend(self.auth_age_s().map(|age_s| ("auth_age".to_owned(), number(age_s))));
+        let approval_age_s = approval.map(|approval| self.now_ms.saturating_sub(approval.at_ms) / 1_000);
+        context.extend(approval_age_s.map(|age_s| ("approval_age".to_owned(), number(age_s))));
+        if reads == Reads::NoRecords {
+            return Ok(cedar_policy::Context::from_pairs(context)?);
+        }
+
         let mut observed = vec![
             ("transport", text(transport_name(endpoint.transport))),
             ("host", text(&endpoint.host.to_string())),
@@ -194,18 +240,7 @@ impl Context {
             clock.push(("now", RestrictedExpression::new_datetime(datetime(self.now_ms))));
         }
 
-        let mut context = vec![
-            ("observed".to_owned(), record(observed)?),
-            ("clock".to_owned(), record(clock)?),
-            ("posture".to_owned(), texts(&self.posture)),
-            (POSSIBLE_POSTURE.to_owned(), texts(self.posture.iter().chain(self.unknown_profiles()))),
-            (UNKNOWN.to_owned(), texts(unknown)),
-            ("auth_methods".to_owned(), texts(&self.auth_methods)),
-            ("auth_levels".to_owned(), texts(&self.auth_levels)),
-        ];
-        context.extend(self.auth_age_s().map(|age_s| ("auth_age".to_owned(), number(age_s))));
-        let approval_age_s = approval.map(|approval| self.now_ms.saturating_sub(approval.at_ms) / 1_000);
-        context.extend(approval_age_s.map(|age_s| ("approval_age".to_owned(), number(age_s))));
+        context.extend([("observed".to_owned(), record(observed)?), ("clock".to_owned(), record(clock)?)]);
         if let Some(attested) = &self.attested {
             context.push(("attested".to_owned(), record(attested.attributes())?));
         }

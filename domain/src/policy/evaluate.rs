@@ -1,3 +1,4 @@
+use std::cell::OnceCell;
 use std::collections::{BTreeMap, BTreeSet, HashSet};
 use std::sync::{Arc, LazyLock};
 
@@ -10,6 +11,7 @@ use utoipa::ToSchema;
 
 use super::cautious::{WIDER, folded};
 use super::context::texts;
+use super::context::{Approval, Reads};
 use super::index::{Body, KINDS, Loaded, Scope};
 use super::template::Tags;
 use super::{Context, Fact, PolicyIndex, PolicyRef, Principal, Request};
@@ -18,7 +20,7 @@ use crate::id::Id;
 use crate::name::Host;
 use crate::rows;
 use crate::segment::{Endpoint, Matched, SegmentIndex};
-use crate::state::{IndexKey, State};
+use crate::state::{IndexKey, State, Table};
 
 /// Longest validity of a verdict that depends on the current time or the age of a login, in milliseconds.
 pub const TIMED_VERDICT_MS_MAX: u64 = 60_000;
@@ -252,7 +254,7 @@ fn prepare<'a>(
     subject: Subject,
     segments: &SegmentIndex,
     policies: &PolicyIndex,
-    tags: &Tags,
+    tags: &'a Tags,
     request: &'a Request,
     verdict: &Verdict,
 ) -> Result<Asked<'a>, Reason> {
@@ -297,8 +299,7 @@ impl Subject {
         match principal {
             Principal::User(id) => {
                 let user: rows::User = state.by_id(id)?;
-                let group_of =
-                    |number: &u32| state.find::<rows::Group>(IndexKey::Number(*number)).map(|group| group.id());
+                let group_of = |number: &u32| state.find_id(Table::Group, &IndexKey::Number(*number));
                 let groups: Vec<Id> = user.groups.iter().filter_map(group_of).collect();
                 let former_groups = state.lists_of_namesakes(&user, &groups);
                 let barred =
@@ -402,7 +403,10 @@ pub(super) enum Outcome {
 /// A request in Cedar's terms.
 pub(super) struct Asked<'a> {
     pub subject: Subject,
-    request: cedar_policy::Request,
+    /// One for each of [`Reads`], once a policy has needed it.
+    requests: [OnceCell<Result<cedar_policy::Request, String>>; 3],
+    tags: &'a Tags,
+    approval: Option<&'a Approval>,
     endpoint: &'a Endpoint,
     context: &'a Context,
     clocks: Entity,
@@ -417,7 +421,7 @@ impl<'a> Asked<'a> {
     pub fn new(
         mut subject: Subject,
         request: &'a Request,
-        tags: &Tags,
+        tags: &'a Tags,
         verdict: &Verdict,
         is_cautious: bool,
     ) -> Result<Self, Reason> {
@@ -429,22 +433,14 @@ impl<'a> Asked<'a> {
             subject.spell_tags_as(&tags.attributes);
             unknown = request.context.unknown_paths(&subject.tags);
         }
-        let context = request.context.to_cedar(&request.endpoint, tags, approval, &unknown);
-        let context = context.map_err(|error| unanswerable(error.to_string()))?;
-        let cedar = cedar_policy::Request::new(
-            uid(subject.kind, subject.id),
-            if is_egress { EGRESS.clone() } else { CONNECT.clone() },
-            endpoint_uid(&request.endpoint),
-            context,
-            None,
-        )
-        .map_err(|error| unanswerable(error.to_string()))?;
         let local = |zone: &String| Some((zone.clone(), clock::local(request.context.now_ms, zone)?));
         let clocks = tags.zones.iter().filter_map(local);
         let clocks = Entity::new_with_tags(clocks_uid(), [], [], clocks).map_err(|e| unanswerable(e.to_string()))?;
         Ok(Self {
             subject,
-            request: cedar,
+            requests: Default::default(),
+            tags,
+            approval,
             endpoint: &request.endpoint,
             context: &request.context,
             clocks,
@@ -465,12 +461,12 @@ impl<'a> Asked<'a> {
         let mut entities = None;
         let candidates = self.subject.candidates(policies, verdict);
         let mut outcomes: Vec<(&'i Arc<Loaded>, Outcome)> = Vec::with_capacity(candidates.len());
-        for loaded in candidates {
+        for &loaded in &candidates {
             let before = known.iter().find(|(known, _)| Arc::ptr_eq(known, loaded)).map(|(_, outcome)| outcome.clone());
             let outcome = match (before, &entities) {
                 (Some(outcome), _) => outcome,
                 (None, Some(entities)) => self.ask(loaded, entities),
-                (None, None) => match self.entities(&verdict.matched) {
+                (None, None) => match self.entities_for(&verdict.matched, Some(&candidates)) {
                     Ok(built) => self.ask(loaded, entities.insert(built)),
                     Err(reason) => {
                         verdict.reason = reason;
@@ -515,7 +511,8 @@ impl<'a> Asked<'a> {
         match loaded.body() {
             Ok(body) if !self.counts(body) => Outcome::Unsatisfied,
             Ok(body) => {
-                self.ask_alone(body.cautious.as_ref().filter(|_| self.is_cautious).unwrap_or(&body.alone), entities)
+                let alone = body.cautious.as_ref().filter(|_| self.is_cautious).unwrap_or(&body.alone);
+                self.evaluate(alone, entities, body.reads)
             }
             Err(broken) => Outcome::Failed(broken.to_string()),
         }
@@ -534,15 +531,37 @@ impl<'a> Asked<'a> {
 
     /// Evaluates the only policy of a set.
     pub fn ask_alone(&self, alone: &PolicySet, entities: &Entities) -> Outcome {
-        outcome(&self.request, alone, entities)
+        self.evaluate(alone, entities, Reads::All)
+    }
+
+    fn evaluate(&self, alone: &PolicySet, entities: &Entities, reads: Reads) -> Outcome {
+        match self.requests[reads as usize].get_or_init(|| self.request(reads).map_err(|error| error.to_string())) {
+            Ok(request) => outcome(request, alone, entities),
+            Err(message) => Outcome::Failed(message.clone()),
+        }
+    }
+
+    fn request(&self, reads: Reads) -> Result<cedar_policy::Request, Box<dyn std::error::Error>> {
+        let context = self.context.to_cedar(self.endpoint, self.tags, self.approval, &self.unknown, reads)?;
+        let action = if self.is_egress { EGRESS.clone() } else { CONNECT.clone() };
+        let principal = uid(self.subject.kind, self.subject.id);
+        Ok(cedar_policy::Request::new(principal, action, endpoint_uid(self.endpoint), context, None)?)
     }
 
     /// Only the entities of this request: the principal with its groups, the endpoint with its segments and their
     /// groups.
     pub fn entities(&self, matched: &[Matched]) -> Result<Entities, Reason> {
+        self.entities_for(matched, None)
+    }
+
+    /// Leaves out the groups and clocks that these policies cannot ask about: each entity takes Cedar microseconds.
+    fn entities_for(&self, matched: &[Matched], policies: Option<&[&Arc<Loaded>]>) -> Result<Entities, Reason> {
         let failed = |message: String| Reason::Unanswerable { message };
+        let any = |needs: &dyn Fn(&Loaded) -> bool| policies.is_none_or(|all| all.iter().any(|loaded| needs(loaded)));
+        let is_named = |group: &&Id| any(&|loaded| loaded.row.references.iter().any(|it| it.id == Some(**group)));
         let subject = &self.subject;
-        let groups: HashSet<EntityUid> = subject.groups.iter().map(|&group| uid("Group", group)).collect();
+        let groups: HashSet<EntityUid> =
+            subject.groups.iter().filter(is_named).map(|&group| uid("Group", group)).collect();
         let name = ("name".to_owned(), RestrictedExpression::new_string(subject.name.clone()));
         let tags = subject.tags.iter().map(|(name, values)| (name.clone(), texts(values)));
         let mut entities = vec![
@@ -550,7 +569,9 @@ impl<'a> Asked<'a> {
                 .map_err(|error| failed(error.to_string()))?,
         ];
         let segments = matched.iter().map(|segment| uid("Segment", segment.segment)).collect();
-        entities.push(self.clocks.clone());
+        if any(&|loaded| loaded.body().is_ok_and(|body| body.reads == Reads::All)) {
+            entities.push(self.clocks.clone());
+        }
         entities.push(Entity::new_no_attrs(endpoint_uid(self.endpoint), segments));
         entities.extend(matched.iter().map(|segment| {
             let groups = segment.groups.iter().map(|&group| uid("SegmentGroup", group)).collect();

@@ -6,6 +6,7 @@ use imbl::OrdMap;
 use serde::Deserialize;
 use serde_json::Value;
 
+use super::context::Reads;
 use super::template::{Tags, Times, asked_of, conjuncts, each_entity, reads_login_strength};
 use super::{CAUTIOUS_SINCE, PolicyRef, cautious};
 use crate::id::Id;
@@ -132,6 +133,7 @@ pub(super) struct Body {
     /// It permits `connect` to every user and endpoint for which the index finds it.
     pub is_unconditional: bool,
     pub times: Times,
+    pub reads: Reads,
 }
 
 impl PolicyIndex {
@@ -368,6 +370,7 @@ impl Body {
         let set = |policy| PolicySet::from_policies([policy]).map_err(|e| form(&e));
         let rewritten =
             Some(cautious::rewrite(&json, json["effect"] == "forbid")).filter(|rewritten| *rewritten != json);
+        let reads = rewritten.iter().map(Reads::of).fold(Reads::of(&json), Reads::max);
         let cautious = rewritten.map(|rewritten| set(parse(rewritten)?)).transpose()?;
         let is_unconditional = is_unconditional(&json);
         let policy = parse(json)?;
@@ -384,6 +387,7 @@ impl Body {
             is_about_users,
             is_unconditional,
             times,
+            reads,
         })
     }
 }

@@ -354,11 +354,12 @@ impl State {
     /// IDs of the rows that probably share a key, without decoding them.
     pub(crate) fn ids_sharing(&self, table: Table, shared: &Shared) -> impl Iterator<Item = Id> + '_ {
         let (first, last) = Place::shared(table, shared);
-        let id = |key: &[u8]| {
-            let (epoch, seq) = key.split_first_chunk()?;
-            Some(Id::new(u32::from_be_bytes(*epoch), u64::from_be_bytes(seq.try_into().ok()?)))
-        };
-        self.index.range(first..=last).filter_map(move |(_, key)| id(key.as_bytes()))
+        self.index.range(first..=last).filter_map(|(_, key)| Id::from_key(key.as_bytes()))
+    }
+
+    /// Like [`State::find`] in a table whose keys are IDs, without decoding the row.
+    pub(crate) fn find_id(&self, table: Table, index: &IndexKey) -> Option<Id> {
+        Id::from_key(self.index.get(&Place::of(table, index))?.as_bytes())
     }
 
     /// Number of rows that a directory has in a table.

@@ -5,7 +5,7 @@ mod roles;
 mod simulate;
 
 use std::hint::black_box;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Instant;
 
@@ -23,6 +23,10 @@ use selvedge_domain::state::{Meta, RowChange, State};
 use selvedge_domain::{Id, spec};
 
 use simulate::SESSIONS;
+
+/// As in a broker.
+#[global_allocator]
+static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
 const USERS: u64 = 1_000_000;
 const GROUPS: u64 = 10_000;
@@ -43,7 +47,7 @@ const PORT: u16 = 443;
 /// Measures decisions about access, and suggestions of groups.
 #[derive(clap::Parser)]
 struct Args {
-    /// Only find the fewest groups for the files in this directory, which have a user and a permission per line
+    /// Instead, find the fewest groups for the files in this directory, which have a user and a permission per line
     #[arg(long, value_name = "DIR")]
     roles: Option<PathBuf>,
 }
@@ -53,10 +57,6 @@ fn main() -> anyhow::Result<()> {
     println!("machine: {}; selvedge {}", machine::description(), env!("CARGO_PKG_VERSION"));
     if let Some(dir) = roles {
         return roles::measure(&dir);
-    }
-    match Path::new(roles::USUAL) {
-        dir if dir.is_dir() => roles::measure(dir)?,
-        dir => println!("groups are not measured: `{}` does not exist; use `--roles DIR`", dir.display()),
     }
     let few = Organisation::new(POLICIES_FEW)?.cold(REQUESTS / 10)?;
     let organisation = Organisation::new(POLICIES)?;

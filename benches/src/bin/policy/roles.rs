@@ -7,9 +7,6 @@ use std::time::Instant;
 use anyhow::{Context as _, ensure};
 use selvedge_domain::usage::cover;
 
-/// Permissions of real organisations, if this checkout has them next to it.
-pub const USUAL: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../../shared/data/roles");
-
 /// Describes each file of a directory by groups. A line of a file is a user and a permission; the table in `README.md` may
 /// have the fewest groups that are known, in its last column.
 pub fn measure(dir: &Path) -> anyhow::Result<()> {
