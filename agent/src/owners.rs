@@ -3,16 +3,19 @@
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::fs;
 use std::path::PathBuf;
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
 
 use super::bpf::Callers;
-use super::process::{self, Process, TICK_NS};
+use super::process::{self, Opened, Process, TICK_NS};
 use super::sockets::Socket;
 
 /// Sockets whose owners are remembered; with more, all are forgotten.
 const KNOWN_MAX: usize = 65_536;
+/// The same for processes whose files are kept open.
+const OPENED_MAX: usize = 64;
 /// When to search again for a socket that no process had, or only `init`, which hands its sockets to services.
 const SEARCH_AGAIN: Duration = Duration::from_secs(30);
 
@@ -22,6 +25,7 @@ pub(super) struct Owners {
     cgroup: Option<PathBuf>,
     /// By inode, with the time of the search.
     known: Mutex<HashMap<u32, (Option<Process>, Instant)>>,
+    opened: Mutex<HashMap<u32, Arc<Opened>>>,
 }
 
 impl Owners {
@@ -32,7 +36,7 @@ impl Owners {
         let callers = callers.and_then(|path| Callers::attach(path)).inspect_err(|error| {
             tracing::warn!(%error, "cannot use eBPF; searching /proc for each connection instead, which is slower");
         });
-        Self { callers: callers.ok(), cgroup, known: Mutex::default() }
+        Self { callers: callers.ok(), cgroup, known: Mutex::default(), opened: Mutex::default() }
     }
 
     /// The process that connected a socket or sent on it, or else one that has it open.
@@ -55,7 +59,22 @@ impl Owners {
     pub(super) fn caller(&self, socket: &Socket) -> Option<Process> {
         let (pid, at_ns) = self.callers.as_ref()?.of(socket.cookie)?;
         // Its ID may have gone to a later process.
-        Process::read(pid).filter(|process| process.started * TICK_NS <= at_ns)
+        self.process(pid).filter(|process| process.started * TICK_NS <= at_ns)
+    }
+
+    /// Like [`Process::read`], for a process that is likely to be asked about again.
+    fn process(&self, pid: u32) -> Option<Process> {
+        let known = self.opened.lock().get(&pid).cloned();
+        known.and_then(|files| files.read()).or_else(|| {
+            let files = Opened::of(pid)?;
+            let process = files.read()?;
+            let mut opened = self.opened.lock();
+            if opened.len() >= OPENED_MAX {
+                opened.clear();
+            }
+            opened.insert(pid, Arc::new(files));
+            Some(process)
+        })
     }
 
     fn remembered(&self, inode: u32) -> Option<Option<Process>> {
@@ -67,7 +86,7 @@ impl Owners {
             return None;
         }
         let Some(holder) = holder else { return Some(None) };
-        Process::read(holder.pid).filter(|now| now.started == holder.started).map(Some)
+        self.process(holder.pid).filter(|now| now.started == holder.started).map(Some)
     }
 
     fn search(&self, wanted: BTreeSet<u32>) -> BTreeMap<u32, Process> {

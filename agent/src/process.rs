@@ -2,9 +2,11 @@
 //!
 //! **Source** `proc(5)`.
 
-use std::fs;
-use std::os::unix::fs::MetadataExt as _;
+use std::fs::{self, File};
+use std::os::unix::fs::{FileExt as _, MetadataExt as _};
 use std::path::{Path, PathBuf};
+
+use rustix::fs::{AtFlags, Mode, OFlags};
 
 /// The unit of times in `/proc`, on every architecture that is supported.
 pub(super) const TICK_NS: u64 = 10_000_000;
@@ -31,8 +33,7 @@ pub(super) struct Image {
 impl Process {
     /// Returns `None` if it has ended, or is a thread of the kernel.
     pub(super) fn read(pid: u32) -> Option<Self> {
-        let [parent, started, stack] = numbers(pid, [4, 22, 28])?;
-        Some(Self { pid, parent: parent as u32, started, stack, executable: file_id(format!("/proc/{pid}/exe"))? })
+        Opened::of(pid)?.read()
     }
 
     /// Returns true if it has not called `exec` since it was `earlier`.
@@ -59,11 +60,37 @@ impl Process {
     }
 }
 
+/// The files of one process. Reading them again is cheaper than finding them, and fails once it has ended.
+pub(super) struct Opened {
+    pid: u32,
+    dir: File,
+    stat: File,
+}
+
+impl Opened {
+    pub(super) fn of(pid: u32) -> Option<Self> {
+        let dir = File::open(format!("/proc/{pid}")).ok()?;
+        let stat = rustix::fs::openat(&dir, "stat", OFlags::RDONLY | OFlags::CLOEXEC, Mode::empty()).ok()?.into();
+        Some(Self { pid, dir, stat })
+    }
+
+    pub(super) fn read(&self) -> Option<Process> {
+        let mut stat = [0; 2_048];
+        let length = self.stat.read_at(&mut stat, 0).ok()?;
+        let [parent, started, stack] = numbers_in(&stat[..length], [4, 22, 28])?;
+        let file = rustix::fs::statat(&self.dir, "exe", AtFlags::empty()).ok()?;
+        Some(Process { pid: self.pid, parent: parent as u32, started, stack, executable: (file.st_dev, file.st_ino) })
+    }
+}
+
 /// Fields of a process's `stat`, counted from 1.
 pub(super) fn numbers<const N: usize>(pid: u32, places: [usize; N]) -> Option<[u64; N]> {
-    let stat = fs::read(format!("/proc/{pid}/stat")).ok()?;
+    numbers_in(&fs::read(format!("/proc/{pid}/stat")).ok()?, places)
+}
+
+fn numbers_in<const N: usize>(stat: &[u8], places: [usize; N]) -> Option<[u64; N]> {
     // The name comes second, and may contain anything.
-    let rest = str::from_utf8(&stat[memchr::memrchr(b')', &stat)? + 1..]).ok()?;
+    let rest = str::from_utf8(&stat[memchr::memrchr(b')', stat)? + 1..]).ok()?;
     let fields: Vec<&str> = rest.split_ascii_whitespace().collect();
     let numbers = places.iter().map(|place| fields.get(place - 3)?.parse().ok()).collect::<Option<Vec<u64>>>()?;
     numbers.try_into().ok()

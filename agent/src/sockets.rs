@@ -91,7 +91,7 @@ impl Sockets {
         let id = if transport == Transport::Tcp { id(local, remote) } else { id(remote, local) };
         let request = request(if local.is_ipv4() { IPV4 } else { IPV6 }, transport, u32::MAX, &id);
         let mut found = None;
-        self.0.lock().request(BY_FAMILY, ACK, &request, |body| found = socket(transport, body)).ok().and(found)
+        self.0.lock().request(BY_FAMILY, 0, &request, |body| found = socket(transport, body)).ok().and(found)
     }
 
     /// All sockets in these states, with this local port unless it is 0.

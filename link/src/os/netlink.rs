@@ -33,7 +33,7 @@ impl Netlink {
         )?))
     }
 
-    /// Sends a request, and passes each answer to `take`.
+    /// Sends a request, and passes each answer to `take`. Without flags, there must be exactly one.
     pub fn request(&mut self, kind: u16, flags: u16, body: &[u8], mut take: impl FnMut(&[u8])) -> io::Result<()> {
         self.send(kind, flags, body)?;
         let mut buffer = [0; BUFFER_BYTES];
@@ -44,6 +44,9 @@ impl Netlink {
                     (ERROR | DONE, code) => return Err(io::Error::from_raw_os_error(-code)),
                     _ => take(body),
                 }
+            }
+            if flags == 0 {
+                return Ok(());
             }
         }
     }

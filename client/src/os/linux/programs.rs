@@ -6,7 +6,7 @@ use std::sync::OnceLock;
 use std::sync::atomic::{AtomicU32, Ordering};
 
 use rustix::net::netlink::SOCK_DIAG;
-use selvedge_link::os::netlink::{ACK, Netlink, bytes};
+use selvedge_link::os::netlink::{Netlink, bytes};
 use selvedge_link::os::sock_diag::{self, BY_FAMILY, INODE_AT, IPV4, IPV6, REMOTE_PORT_AT, TCP, UID_AT};
 
 /// A socket on this machine.
@@ -62,7 +62,7 @@ fn look_up(peer: SocketAddr, own: SocketAddr) -> Option<Socket> {
         is_connected.then_some(Socket { uid: number(UID_AT)?, inode: number(INODE_AT)?.into() })
     };
     let mut found = None;
-    Netlink::open(SOCK_DIAG).ok()?.request(BY_FAMILY, ACK, &request, |body| found = parse(body)).ok()?;
+    Netlink::open(SOCK_DIAG).ok()?.request(BY_FAMILY, 0, &request, |body| found = parse(body)).ok()?;
     found
 }
 
