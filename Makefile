@@ -2,7 +2,7 @@
 SHELL := /bin/bash
 .SHELLFLAGS := -euo pipefail -c
 .DEFAULT_GOAL := help
-.PHONY: help demo tour test test-long test-packages test-kubernetes test-desktops chaos fuzz dist verify fix bench bench-agent bench-audit bench-client bench-cluster bench-gateway bench-policy bench-scale bench-session
+.PHONY: help demo tour test test-long test-packages test-kubernetes test-desktops chaos fuzz dist verify fix bench bench-agent bench-audit bench-client bench-cluster bench-gateway bench-policy bench-portal bench-scale bench-session
 
 help: ## List these commands
 	@sed -n 's/^\([a-z-]*\): ## \(.*\)/\1|\2/p' $(MAKEFILE_LIST) | while IFS='|' read -r name text; do printf '  make %-15s %s\n' "$$name" "$$text"; done
@@ -84,6 +84,10 @@ bench-gateway: ## Measure a gateway against HAProxy as a transparent proxy; need
 bench-policy: ## Measure decisions with 1,000,000 users, and suggestions; ARGS="--roles DIR" measures only those
 	@scripts/bootstrap
 	@scripts/bench bench-policy $(ARGS)
+
+bench-portal: ## Measure a portal against nginx as a reverse proxy
+	@scripts/bootstrap
+	@scripts/bench bench-portal
 
 bench-scale: ## Measure three brokers with 10,000 clients; ARGS="--thousands 1" runs a tenth of the size
 	@scripts/bootstrap

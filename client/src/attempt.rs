@@ -12,6 +12,7 @@ use selvedge_proto::identity::Kind;
 use selvedge_proto::tls;
 use selvedge_types::name::Host;
 
+use tokio::net::TcpStream;
 use tokio::time::{Instant, sleep, timeout};
 use tokio_rustls::client::TlsStream;
 use tracing::{Instrument as _, debug, debug_span, info_span};
@@ -19,12 +20,13 @@ use tracing::{Instrument as _, debug, debug_span, info_span};
 use super::handshake::Handshake;
 use super::hop::Hop;
 use super::source::{Begun, Verdict, Wish};
-use super::{Client, Error, Tunnel, moves};
+use super::spares::{self, HopName};
+use super::{Client, Error, Tunnel, moves, on_spare};
 
 /// Time limit for one broker, which tries two connectors for 2 s each.
-const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(6);
+pub(super) const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(6);
 /// Maximum number of brokers tried for one session.
-const ATTEMPTS_MAX: usize = 3;
+pub(super) const ATTEMPTS_MAX: usize = 3;
 /// Further attempts, at any broker, for a request that another client has passed on: that client may have ended meanwhile.
 const HANDOVERS_MAX: usize = 3;
 /// How long to keep trying while the broker is busy: programs open many connections at once.
@@ -51,6 +53,7 @@ pub(super) async fn open(
     port: u16,
     transport: Transport,
     program: Option<&str>,
+    local: Option<&TcpStream>,
 ) -> Result<Tunnel, Error> {
     let no_such_name = || Error::no_such_name(host);
     let name = Host::parse(host).map_err(|_| no_such_name())?.to_string();
@@ -58,7 +61,8 @@ pub(super) async fn open(
         return Err(no_such_name());
     }
     let outcome =
-        retried(client, lane(client, &name, port), |avoid| once(client, &name, port, transport, program, avoid)).await;
+        retried(client, lane(client, &name, port), |avoid| once(client, &name, port, transport, program, local, avoid))
+            .await;
     let code = match &outcome {
         Ok(_) => "opened",
         Err(Error::NoSuchName { .. }) => "no_such_name",
@@ -142,6 +146,7 @@ async fn once(
     port: u16,
     transport: Transport,
     program: Option<&str>,
+    local: Option<&TcpStream>,
     avoid: Option<u64>,
 ) -> Result<Tunnel, Failure> {
     let span = info_span!("session.attempt", traceparent = tracing::field::Empty, session = tracing::field::Empty);
@@ -160,7 +165,15 @@ async fn once(
         resumable: true,
         resume: None,
     };
-    let opening = async { start(client, &wish, transport, attempt(client, &wish, avoid).await?).await };
+    let opening = async {
+        if avoid.is_none()
+            && let Some(outcome) = on_spare::open(client, &wish, transport, local).await
+        {
+            return outcome;
+        }
+        Box::pin(async { start(client, &wish, transport, attempt(client, &wish, avoid).await?, local.is_some()).await })
+            .await
+    };
     opening.instrument(span).await
 }
 
@@ -170,6 +183,7 @@ pub(super) struct Joined {
     pub(super) session: u128,
     pub(super) opened: Opened,
     pub(super) hop: TlsStream<HopSocket>,
+    name: Option<HopName>,
 }
 
 /// Asks one broker for a hop.
@@ -191,7 +205,7 @@ enum Met {
 }
 
 async fn join(client: &Client, wish: &Wish, begun: Begun) -> Result<Joined, Failure> {
-    let Begun { broker, way, ticket, handshake, mut answer } = begun;
+    let Begun { broker, way, ticket, handshake, name, mut answer } = begun;
     let node = broker.node;
     let session_error = |code| Error::Session { host: wish.host.clone(), code };
     let handshake = handshake.map_or_else(|| Handshake::begin(client, &broker, &ticket), Ok).map_err(Failure::Final)?;
@@ -242,7 +256,7 @@ async fn join(client: &Client, wish: &Wish, begun: Begun) -> Result<Joined, Fail
             .as_ref()
             .is_none_or(|resume| (&resume.connector, &resume.session) == (&opened.connector, &opened.session));
     let code = match <[u8; 16]>::try_from(opened.session.as_slice()).map(u128::from_be_bytes) {
-        Ok(session) if is_expected => return Ok(Joined { node, session, opened, hop: *hop }),
+        Ok(session) if is_expected => return Ok(Joined { node, session, opened, hop: *hop, name }),
         Ok(_) => SessionCode::WrongPeer,
         Err(_) => SessionCode::ProtocolError,
     };
@@ -251,22 +265,33 @@ async fn join(client: &Client, wish: &Wish, begun: Begun) -> Result<Joined, Fail
 }
 
 /// Sends `Start` on a session's first hop.
-async fn start(client: &Client, wish: &Wish, transport: Transport, joined: Joined) -> Result<Tunnel, Failure> {
-    let Joined { node, session, opened, mut hop } = joined;
+async fn start(
+    client: &Client,
+    wish: &Wish,
+    transport: Transport,
+    joined: Joined,
+    joins_ahead: bool,
+) -> Result<Tunnel, Failure> {
+    let Joined { node, session, opened, mut hop, name } = joined;
     tracing::Span::current().record("session", tracing::field::display(format_args!("{session:032x}")));
     let secret = resume::secret(hop.get_ref().1).filter(|_| opened.hold_ms > 0);
     let features = if secret.is_some() { RESUMABLE } else { 0 };
-    let start =
-        Start { version: FRAME_VERSION, session, transport, host: wish.host.clone(), port: wish.port, features };
+    let start = start_of(wish, transport, session, features);
     if let Err(error) = write_frame(&mut hop, &Frame::Start(start)).await {
         debug!(%error, "cannot send `Start`");
         return Err(Failure::Final(Error::Session { host: wish.host.clone(), code: SessionCode::PeerGone }));
     }
-    let hop = Hop::new(hop, session, client.contact(node));
-    Ok(match secret {
-        Some(secret) => Tunnel::new(moves::begin(client, wish.clone(), session, &opened, secret, node, hop), session),
-        None => Tunnel::new(hop, session),
-    })
+    let mut hop = Hop::new(hop, session, client.contact(node));
+    let Some(secret) = secret else { return Ok(Tunnel::new(hop, session)) };
+    hop.name = name;
+    if joins_ahead {
+        spares::join_ahead(client, wish, &opened, &hop);
+    }
+    Ok(Tunnel::new(moves::begin(client, wish.clone(), &opened, secret, node, hop, &[]), session))
+}
+
+pub(super) fn start_of(wish: &Wish, transport: Transport, session: u128, features: u64) -> Start {
+    Start { version: FRAME_VERSION, session, transport, host: wish.host.clone(), port: wish.port, features }
 }
 
 pub(super) fn refusal(host: &str, node: u64, refused: &OpenRefused) -> Failure {

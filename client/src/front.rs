@@ -6,6 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use selvedge_link::copy::{self, BUFFER_BYTES, Counts, Ended, Limits};
+use selvedge_link::worker::on_worker;
 use selvedge_link::{dial, metrics};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::{TcpListener, TcpStream};
@@ -73,12 +74,12 @@ pub async fn connect(
 ) -> Result<(), Error> {
     let listener = listen.bind(TcpListener::bind, TcpListener::local_addr, &report).await?;
     let shared = Arc::new((client.clone(), host.to_owned(), report));
-    accept(listener, &shutdown, &shared.2, |stream, place| {
+    let reporting = shared.clone();
+    let serve = move |stream: TcpStream, place| {
         let shared = shared.clone();
         tokio::spawn(async move {
             let (client, host, report) = &*shared;
-            let program = program_of(client, &stream).await;
-            match client.open_for(program.as_deref(), host, port).await {
+            match client.open_accepted(&stream, host, port).await {
                 Ok(tunnel) => carry(client, stream, tunnel, format!("{host}:{port}"), report).await,
                 Err(error) => {
                     dial::reset_on_close(&stream);
@@ -87,8 +88,8 @@ pub async fn connect(
             }
             drop(place);
         });
-    })
-    .await;
+    };
+    on_worker(async move { accept(listener, &shutdown, &reporting.2, serve).await }).await;
     Ok(())
 }
 

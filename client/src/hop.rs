@@ -8,12 +8,15 @@ use parking_lot::Mutex;
 use selvedge_link::contact::{self, Contact};
 use selvedge_link::dial;
 use selvedge_link::hop_socket::HopSocket;
+use selvedge_link::seldom::seldom;
 use selvedge_proto::frame::{FRAME_BYTES_MAX, Frame, SessionCode};
 use selvedge_proto::os::raw_socket;
 use tokio::io::{AsyncBufRead, AsyncRead, AsyncWrite, ReadBuf};
 use tokio::sync::watch;
 
 use tokio_rustls::client::TlsStream;
+
+use super::spares::HopName;
 
 /// If dropped before both directions have ended, it is reset.
 ///
@@ -22,7 +25,9 @@ pub(super) struct Hop {
     hop: TlsStream<HopSocket>,
     /// Completes when the hop is dead; `None` after that. The mutex only makes the hop `Sync`.
     dying: Option<Mutex<Pin<Box<dyn Future<Output = io::Error> + Send>>>>,
-    session: u128,
+    pub(super) session: u128,
+    /// Set if it may become a spare.
+    pub(super) name: Option<HopName>,
     opening: Opening,
     wrote_end: bool,
     read_end: bool,
@@ -37,8 +42,38 @@ enum Opening {
 
 impl Hop {
     pub(super) fn new(hop: TlsStream<HopSocket>, session: u128, contact: watch::Receiver<Contact>) -> Self {
-        let dying = Some(Mutex::new(Box::pin(contact::dead(contact, raw_socket(hop.get_ref().0.tcp()))) as _));
-        Self { hop, dying, session, opening: Opening::Awaited(Vec::new()), wrote_end: false, read_end: false }
+        let new = Self {
+            hop,
+            dying: None,
+            session,
+            name: None,
+            opening: Opening::Started,
+            wrote_end: false,
+            read_end: false,
+        };
+        new.for_session(session, contact)
+    }
+
+    pub(super) fn for_session(mut self, session: u128, contact: watch::Receiver<Contact>) -> Self {
+        self.dying = Some(Mutex::new(Box::pin(seldom(contact::dead(contact, raw_socket(self.tcp()))))));
+        self.session = session;
+        self.opening = Opening::Awaited(Vec::new());
+        self
+    }
+
+    /// Stops following the broker, so that its control stream can rest.
+    pub(super) fn between_sessions(mut self) -> Self {
+        self.dying = None;
+        self
+    }
+
+    pub(super) fn tcp(&self) -> &tokio::net::TcpStream {
+        self.hop.get_ref().0.tcp()
+    }
+
+    /// Proves on a later hop that a session has begun on this one.
+    pub(super) fn secret(&self) -> Option<[u8; 32]> {
+        selvedge_link::resume::secret(self.hop.get_ref().1)
     }
 
     /// Waits for the connector's first frame.

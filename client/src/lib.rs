@@ -19,6 +19,7 @@ mod hop;
 pub mod local;
 mod login;
 mod moves;
+mod on_spare;
 mod os;
 mod pac;
 mod page;
@@ -32,6 +33,7 @@ mod selftest;
 mod setup;
 mod sign_in;
 mod source;
+mod spares;
 pub mod terminal;
 pub mod tunnel;
 mod turns;
@@ -369,12 +371,23 @@ impl Client {
     ///
     /// If a broker fails before any byte was sent, others are tried.
     pub async fn open(&self, host: &str, port: u16, transport: Transport) -> Result<Tunnel, Error> {
-        attempt::open(self, host, port, transport, None).await
+        attempt::open(self, host, port, transport, None, None).await
     }
 
     /// Opens one TCP session for a program, whose name policies may ask for.
     pub(crate) async fn open_for(&self, program: Option<&str>, host: &str, port: u16) -> Result<Tunnel, Error> {
-        attempt::open(self, host, port, Transport::Tcp, program).await
+        attempt::open(self, host, port, Transport::Tcp, program, None).await
+    }
+
+    /// The same for a connection that has been accepted already. Its first bytes may be read and sent meanwhile.
+    pub(crate) async fn open_accepted(
+        &self,
+        local: &tokio::net::TcpStream,
+        host: &str,
+        port: u16,
+    ) -> Result<Tunnel, Error> {
+        let program = front::program_of(self, local).await;
+        attempt::open(self, host, port, Transport::Tcp, program.as_deref(), Some(local)).await
     }
 
     /// Name of the program that has a local connection open, from its end to ours.

@@ -362,7 +362,7 @@ impl Guest {
             Reply::Lane { node, name, host, edge, web, way, ticket } => {
                 let ticket = hex::decode(ticket).ok().and_then(|bytes| Ticket::from_bytes(&bytes)).ok_or_else(odd)?;
                 let broker = Broker { node, name, host, edge, web, ..Broker::default() };
-                Ok(Begun { broker, way, ticket, handshake: None, answer: Waiting::Guest(self) })
+                Ok(Begun { broker, way, ticket, handshake: None, name: None, answer: Waiting::Guest(self) })
             }
             Reply::Failed(reason) => Err(Error::Local(reason)),
             _ => Err(odd()),

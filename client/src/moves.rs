@@ -10,6 +10,7 @@ use parking_lot::Mutex;
 use selvedge_link::clock::boot_ms;
 use selvedge_link::contact::Contact;
 use selvedge_link::resume::{self, Carrier, Gate, Over, Stream};
+use selvedge_link::seldom::seldom;
 use selvedge_proto::control::{MoveReason, Opened, Resume};
 use selvedge_proto::frame::{Frame, SessionCode, write_frame};
 use selvedge_proto::resume::reset_frame;
@@ -22,7 +23,7 @@ use tracing::debug;
 use super::attempt::{self, Failure, Joined};
 use super::hop::Hop;
 use super::source::Wish;
-use super::{Client, Error};
+use super::{Client, Error, spares};
 
 /// A path that does not answer a ping within this time is silent.
 const PATIENCE: Duration = Duration::from_secs(3);
@@ -67,19 +68,20 @@ struct Leg {
 pub(super) fn begin(
     client: &Client,
     wish: Wish,
-    id: u128,
     opened: &Opened,
     secret: [u8; 32],
     node: u64,
     hop: Hop,
+    sent_early: &[u8],
 ) -> Stream {
     let (stream, carrier) = resume::pair(Gate::Open);
+    stream.begin_with(sent_early);
     let (session, connector) = (opened.session.clone(), opened.connector.clone());
     let resume = Resume { session, connector, started_ms: opened.started_ms, ..Resume::default() };
     let session = Session {
         client: client.clone(),
         wish,
-        id,
+        id: hop.session,
         resume,
         secret,
         carrier,
@@ -116,11 +118,15 @@ impl Session {
             let mut leaving = Box::pin(self.leave(node, hold, since_ms, contact.clone()));
             let error = tokio::select! {
                 over = self.carrier.carry(&mut hop) => match over {
-                    Over::Finished => return Ok(()),
+                    Over::Finished => {
+                        drop(leaving);
+                        Box::pin(spares::finish(&self.client, &self.wish, &self.resume.connector, &self.carrier, hop)).await;
+                        return Ok(());
+                    }
                     Over::Violated(violation) => return Err(violation.to_string()),
                     Over::Broken(error) => error,
                 },
-                next = &mut leaving => {
+                next = seldom(&mut leaving) => {
                     leg = next?;
                     continue;
                 }
@@ -294,7 +300,7 @@ impl Session {
         let resume = Resume { reason: reason.into(), from, ..self.resume.clone() };
         let wish = Wish { resume: Some(resume), ..self.wish.clone() };
         let turn = self.client.0.turns.take(attempt::lane(&self.client, &wish.host, wish.port)).await;
-        let Joined { node, session, opened, mut hop } = attempt::attempt(&self.client, &wish, avoid).await?;
+        let Joined { node, session, opened, mut hop, .. } = attempt::attempt(&self.client, &wish, avoid).await?;
         drop(turn);
         let failed = || Failure::Retry(node, Error::TimedOut(wish.host.clone()));
         self.is_switching.store(true, Ordering::Relaxed);

@@ -30,6 +30,7 @@ use super::handshake::Handshake;
 use super::local::{self, Guest, Socket};
 use super::login::Login;
 use super::refusals::Refusals;
+use super::spares::{HopName, Spares};
 use super::turns::Turns;
 use super::{Client, Error, Plea, Resolved, Status, posture};
 
@@ -84,6 +85,8 @@ pub(super) struct Begun {
     pub(super) ticket: Ticket,
     /// Set if its hello was sent with the request.
     pub(super) handshake: Option<Handshake>,
+    /// Set if the hop may become a spare.
+    pub(super) name: Option<HopName>,
     pub(super) answer: Waiting,
 }
 
@@ -123,7 +126,9 @@ impl Waiting {
                         // Otherwise the next attempt goes to any other broker.
                         let _ = timeout(ELSEWHERE_TIMEOUT, attached).await;
                     }
-                    if let Failure::Final(error) = refusal(&target.0, link.broker.node, &refused) {
+                    if refused.code != SessionCode::NoSpare as u32
+                        && let Failure::Final(error) = refusal(&target.0, link.broker.node, &refused)
+                    {
                         own.refusals.note(&target.0, Some(target.1), &error);
                     }
                     Verdict::Refused(refused)
@@ -150,6 +155,7 @@ pub(super) struct Own {
     pub(super) endings: Endings,
     pub(super) cuts: Cuts,
     pub(super) refusals: Refusals,
+    pub(super) spares: Spares,
     /// Questions about names wait for their turn: a burst of answers would overflow the control stream.
     questions: Turns,
     running: CancellationToken,
@@ -194,6 +200,7 @@ impl Own {
             endings: Endings::default(),
             cuts: Cuts::default(),
             refusals: Refusals::default(),
+            spares: Spares::default(),
             questions: Turns::default(),
             running,
             better: Mutex::new(BTreeMap::new()),
@@ -203,7 +210,12 @@ impl Own {
         let hearing = Arc::downgrade(&own);
         tokio::spawn(async move {
             while let Some((link, event)) = happened.recv().await {
-                let (Event::Cut(Cut { session, reason, .. }), Some(own)) = (event, hearing.upgrade()) else { continue };
+                let Some(own) = hearing.upgrade() else { continue };
+                if let Event::Spare(spare) = event {
+                    own.spares.confirm(spare);
+                    continue;
+                }
+                let Event::Cut(Cut { session, reason, .. }) = event else { continue };
                 // One with a reason is about a session through a connector.
                 if is_gateway && reason.is_empty() {
                     tokio::spawn(async move { own.cuts.cut(&link, session).await });
@@ -266,11 +278,30 @@ impl Own {
             .map_err(|_| Error::Detached("timed out waiting for a ticket".to_owned()))?
             .map_err(|error| Error::Detached(error.to_string()))?;
         let handshake = opener.map(|client| Handshake::begin(client, &link.broker, &ticket)).transpose()?;
+        let name = (opener.is_some() && wish.resume.is_none()).then(|| HopName::new(link));
+        let open = Open {
+            ticket: ticket.as_bytes().to_vec(),
+            client_hello: handshake.as_ref().map_or_else(Vec::new, |handshake| handshake.hello.clone()),
+            hop: name.as_ref().map_or(0, |name| name.id),
+            ..Open::default()
+        };
+        let answer = self.request(link, wish, open)?;
+        Ok(Begun {
+            broker: link.broker.clone(),
+            way: self.end.ways.to(link.broker.node),
+            ticket,
+            handshake,
+            name,
+            answer,
+        })
+    }
+
+    /// Sends `Open`. What concerns the hop is taken from `hop`.
+    pub(super) fn request(self: &Arc<Self>, link: &Arc<Link>, wish: &Wish, hop: Open) -> Result<Waiting, Error> {
         let answer = link
             .ask(|request| {
                 from_end::Message::Open(Open {
                     request,
-                    ticket: ticket.as_bytes().to_vec(),
                     host: wish.host.clone(),
                     port: u32::from(wish.port),
                     transport: wish.transport,
@@ -281,13 +312,12 @@ impl Own {
                     grant: wish.grant.clone(),
                     resumable: wish.resumable,
                     resume: wish.resume.clone(),
-                    client_hello: handshake.as_ref().map_or_else(Vec::new, |handshake| handshake.hello.clone()),
+                    ..hop
                 })
             })
             .map_err(|error| Error::Detached(error.to_string()))?;
         let target = (wish.host.clone(), wish.port);
-        let answer = Waiting::Own { own: self.clone(), link: link.clone(), answer, target };
-        Ok(Begun { broker: link.broker.clone(), way: self.end.ways.to(link.broker.node), ticket, handshake, answer })
+        Ok(Waiting::Own { own: self.clone(), link: link.clone(), answer, target })
     }
 
     /// Without a port, asks about every port that the user may use. `plea` requests the approval that access lacks.

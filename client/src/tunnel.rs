@@ -80,6 +80,10 @@ impl Side for Tunnel {
         self.bytes.fill(cx, buffer).map(|end| end.map_err(Broken::wrap))
     }
 
+    fn batch_bytes(&self) -> usize {
+        self.bytes.batch_bytes()
+    }
+
     fn poll_drain(&mut self, cx: &mut Context<'_>, buffer: &mut BytesMut) -> Poll<io::Result<usize>> {
         self.bytes.poll_drain(cx, buffer).map(|written| self.count(written))
     }

@@ -12,10 +12,12 @@ use parking_lot::Mutex;
 use selvedge_link::copy::{Counts, Ended, Limits, lease_over};
 use selvedge_link::end::Fenced;
 use selvedge_link::hop_socket::HopSocket;
-use selvedge_link::resume::{self, Carrier, Gate, Over};
+use selvedge_link::resume::{self, Carrier, Gate, Over, Release};
+use selvedge_link::seldom::seldom;
 use selvedge_link::{clock, contact, dial, metrics};
 use selvedge_proto::control::{CheckSession, Cut, Leg, LegTaken, SessionReport, SessionState};
 use selvedge_proto::frame::{SessionCode, Transport};
+use selvedge_proto::hello::Ticket;
 use selvedge_proto::identity::{SpiffeId, sha256};
 use selvedge_proto::os::raw_socket;
 use selvedge_types::name::Host;
@@ -39,6 +41,8 @@ pub(super) struct Held {
     pub(super) counts: Counts,
     /// What every leg must have in common with the first.
     same: (SpiffeId, Host, u16, Transport, Vec<u8>),
+    /// The ID of the spare that it has begun on.
+    spare: Option<u64>,
     begun: OnceLock<Begun>,
     pub(super) now: Mutex<Now>,
     timeouts: watch::Sender<Timeouts>,
@@ -62,6 +66,7 @@ pub(super) struct Now {
     cut: Option<SessionCode>,
     /// The broker that has cut the current leg, and so records the end.
     pub(super) cut_by: Option<u64>,
+    pub(super) is_hop_kept: bool,
 }
 
 #[derive(Clone, Copy)]
@@ -77,6 +82,8 @@ pub(super) struct Arrival {
     broker: u64,
     idle_ms: u64,
     hop: TlsStream<HopSocket>,
+    hop_id: u64,
+    ticket: Ticket,
     fence: Fenced,
 }
 
@@ -84,7 +91,8 @@ impl Arrival {
     pub(super) fn new(request: &Request, leg: Leg, hop: TlsStream<HopSocket>, fence: Fenced) -> Self {
         // Until the session has ended on this hop, closing the socket resets it.
         dial::reset_on_close(hop.get_ref().0.tcp());
-        Self { leg, broker: request.broker, idle_ms: request.idle.unwrap_or_default().as_millis() as u64, hop, fence }
+        let idle_ms = request.idle.unwrap_or_default().as_millis() as u64;
+        Self { leg, broker: request.broker, idle_ms, hop, hop_id: request.hop, ticket: request.ticket.clone(), fence }
     }
 }
 
@@ -101,9 +109,19 @@ impl Held {
     pub(super) fn new(request: &Request, leg: Leg) -> Arc<Self> {
         let (broker, timeouts) = (request.broker, watch::Sender::new(Timeouts { idle_ms: 0, hold_ms: leg.hold_ms }));
         let same = same(request, &leg);
-        let now = Now { leg, broker, keeper: broker, is_paused: false, offers: Vec::new(), cut: None, cut_by: None };
+        let now = Now {
+            leg,
+            broker,
+            keeper: broker,
+            is_paused: false,
+            offers: Vec::new(),
+            cut: None,
+            cut_by: None,
+            is_hop_kept: false,
+        };
         let (session, counts) = (request.session, Counts::default());
-        Arc::new(Self { session, counts, same, begun: OnceLock::new(), now: Mutex::new(now), timeouts })
+        let spare = request.on_spare.then_some(request.hop);
+        Arc::new(Self { session, counts, same, spare, begun: OnceLock::new(), now: Mutex::new(now), timeouts })
     }
 
     /// Lets later hops come.
@@ -176,6 +194,15 @@ impl Held {
         ends
     }
 
+    /// Returns true, and notes why it is about to be cut, if it has begun on this spare.
+    pub(super) fn gives_up(&self, presenter: &SpiffeId, spare: u64) -> bool {
+        let is_meant = self.spare == Some(spare) && self.same.0 == *presenter;
+        if is_meant {
+            self.now.lock().cut.get_or_insert(SessionCode::PeerGone);
+        }
+        is_meant
+    }
+
     /// Returns when `limit_ms` of the current timeouts has passed since `since_ms`; never if there is no limit.
     async fn passed(&self, limit_ms: fn(Timeouts) -> Option<u64>, since_ms: impl Fn() -> u64) {
         let mut timeouts = self.timeouts.subscribe();
@@ -215,7 +242,7 @@ pub(super) async fn run(
         biased;
         code = is_cut() => return code,
         code = &mut hops => return code,
-        () = held.passed(|it| (it.idle_ms > 0).then_some(it.idle_ms), || carrier.used_ms()) => SessionCode::Expired,
+        () = seldom(held.passed(|it| (it.idle_ms > 0).then_some(it.idle_ms), || carrier.used_ms())) => SessionCode::Expired,
         ended = app.pump(&mut stream, &held.counts, Limits { idle, ..Limits::default() }) => {
             if !matches!(ended, Ended::Clean) {
                 debug!(%ended, "resetting both sides");
@@ -240,7 +267,7 @@ async fn hops(
     finished: &CancellationToken,
 ) -> SessionCode {
     loop {
-        let Arrival { leg, broker, idle_ms, mut hop, fence } = next;
+        let Arrival { leg, broker, idle_ms, mut hop, hop_id, ticket, fence } = next;
         held.timeouts.send_replace(Timeouts { idle_ms, hold_ms: leg.hold_ms });
         let (before, keeper) = {
             let mut now = held.now.lock();
@@ -252,6 +279,12 @@ async fn hops(
         }
         carrier.set_gate(Gate::Fenced(fence.shared()));
         let dead = contact::dead(role.links.contact(broker), raw_socket(hop.get_ref().0.tcp()));
+        let carried = async {
+            let over = carrier.carry(&mut hop).await;
+            let release = if hop_id != 0 && role.spares.has_room() { Release::Offer } else { Release::Never };
+            let is_released = matches!(over, Over::Finished) && carrier.finish(&mut hop, release).await;
+            (over, is_released)
+        };
         let error = tokio::select! {
             biased;
             () = lease_over(Some((&fence, role.hold()))) => return SessionCode::LeaseOver,
@@ -259,18 +292,23 @@ async fn hops(
                 next = arrival;
                 continue;
             }
-            over = carrier.carry(&mut hop) => match over {
+            (over, is_released) = carried => match over {
                 Over::Broken(error) => error,
                 Over::Violated(_) => return SessionCode::ProtocolError,
                 Over::Finished => {
                     dial::close_in_order(hop.get_ref().0.tcp());
-                    drop(hop);
+                    if is_released {
+                        role.spares.keep(held.same.0.clone(), hop_id, ticket, hop);
+                        held.now.lock().is_hop_kept = true;
+                    } else {
+                        drop(hop);
+                    }
                     finished.cancel();
                     sleep(FLUSH_TIMEOUT).await;
                     return SessionCode::PeerGone;
                 }
             },
-            error = dead => error,
+            error = seldom(dead) => error,
         };
         debug!(%error, "session paused");
         carrier.set_gate(Gate::Closed);

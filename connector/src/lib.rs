@@ -4,6 +4,7 @@
 //! connects to; no application byte passes while the lease of the broker that splices the session is expired.
 
 mod config;
+mod handshake;
 mod health;
 mod held;
 mod parked;
@@ -11,6 +12,7 @@ mod query;
 mod reports;
 mod role;
 mod session;
+mod spares;
 #[cfg(test)]
 mod tests;
 
@@ -27,6 +29,7 @@ use selvedge_link::enrol::{self, EnrolKind};
 use selvedge_link::service::{self, Service};
 use selvedge_link::stream::{Event, Link};
 use selvedge_link::streams::Links;
+use selvedge_link::worker::on_worker;
 use selvedge_link::{dial, metrics, state};
 use selvedge_proto::control::{CutDone, DialAnswer, from_end};
 use selvedge_proto::frame::SessionCode;
@@ -106,7 +109,7 @@ async fn serve(service: &Service, config: Valid) -> Result<(), Error> {
     role.find_brokers().await;
     let checks = tokio::spawn(health::run(role.clone(), over.clone()));
     tokio::select! {
-        () = role.serve(inbox) => {}
+        () = on_worker(role.clone().serve(inbox)) => {}
         () = async {
             role.end.replaced.run_until_cancelled(service.run(&role, health)).await;
             role.cut_all().await;
@@ -136,6 +139,7 @@ struct Role {
     end: Arc<End>,
     links: Arc<Links>,
     parked: Parked,
+    spares: spares::Spares,
     health: Health,
     /// Cancelled once no new sessions are accepted.
     drain: CancellationToken,
@@ -156,6 +160,7 @@ impl Role {
             sessions: Mutex::new(HashMap::new()),
             endings: reports::Endings::default(),
             parked: Parked::new(config.parked_hops),
+            spares: spares::Spares::default(),
             health: Health::default(),
             config: ArcSwap::from_pointee(config),
             end,
@@ -164,7 +169,7 @@ impl Role {
         })
     }
 
-    async fn serve(self: &Arc<Self>, mut inbox: mpsc::Receiver<(Arc<Link>, Event)>) {
+    async fn serve(self: Arc<Self>, mut inbox: mpsc::Receiver<(Arc<Link>, Event)>) {
         let mut tasks = JoinSet::new();
         loop {
             let (link, event) = tokio::select! {
@@ -177,6 +182,9 @@ impl Role {
             match event {
                 Event::Dial(dial) if dial.leg.as_ref().is_some_and(|leg| leg.resumes) => {
                     tasks.spawn(session::run(self.clone(), link, *dial));
+                }
+                Event::Dial(dial) if dial.joins_ahead => {
+                    tasks.spawn(spares::join_ahead(self.clone(), link, *dial));
                 }
                 Event::Check(check) => {
                     tasks.spawn(reports::answer(self.clone(), link, check));
@@ -215,7 +223,7 @@ impl Role {
                     tasks.spawn(query::answer(self.clone(), link, query));
                 }
                 Event::Targets(targets) => self.health.take(&link, targets),
-                Event::Rules(_) => {}
+                Event::Rules(_) | Event::Spare(_) => {}
                 Event::Attached => {
                     self.parked.forget(link.broker.node);
                     self.health.changed();

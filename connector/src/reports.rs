@@ -53,11 +53,11 @@ pub(super) struct Last {
 
 impl Endings {
     pub(super) fn add(&self, held: &Held, code: SessionCode) -> Last {
-        let (leg, voucher, keeper, cut_by) = {
+        let (leg, voucher, keeper, cut_by, hop_kept) = {
             let now = held.now.lock();
-            (now.leg.id, now.leg.voucher.clone(), now.keeper, now.cut_by)
+            (now.leg.id, now.leg.voucher.clone(), now.keeper, now.cut_by, now.is_hop_kept)
         };
-        let report = SessionReport { code: code as u32, ..held.report(leg, SessionState::Ended) };
+        let report = SessionReport { code: code as u32, hop_kept, ..held.report(leg, SessionState::Ended) };
         let (up_bytes, down_bytes) = (report.up_bytes, report.down_bytes);
         let (endings, order) = &mut *self.0.lock();
         endings.insert(

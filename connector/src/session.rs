@@ -8,45 +8,47 @@ use std::time::{Duration, Instant};
 
 use selvedge_link::copy::{self, Counts, Ended, Limits, Side};
 use selvedge_link::end::Fenced;
-use selvedge_link::hop_socket::HopSocket;
 use selvedge_link::stream::Link;
 use selvedge_link::udp;
 use selvedge_link::{clock, contact, dial, metrics, resume, trace};
 use selvedge_proto::control::{Dial, DialAnswer, HopFailed, Leg, LegTaken, SessionEnded, from_end};
-use selvedge_proto::frame::{
-    FRAME_VERSION, Frame, RESUMABLE, SessionCode, Start, Started, Transport, read_frame, write_frame,
-};
+use selvedge_proto::frame::{Frame, RESUMABLE, SessionCode, Start, Transport};
 use selvedge_proto::hello::Ticket;
 use selvedge_proto::identity::SpiffeId;
 use selvedge_proto::os::raw_socket;
-use selvedge_proto::tls;
 use selvedge_types::name::Host;
 use tokio::net::TcpStream;
 use tokio::time::timeout;
-use tokio_rustls::server::TlsStream;
 use tracing::{Instrument as _, debug, debug_span, info_span, warn};
 
+use super::handshake::{Hop, accept};
 use super::held::{self, Arrival, Held};
-use super::{Entry, Role, parked, reports, session_id};
+use super::{Entry, Role, parked, reports, session_id, spares};
 
 /// Longest time for opening the application and the hop, whatever deadline the broker sets.
 const READY_MAX: Duration = Duration::from_secs(2);
 /// Longest wait for a new broker to be listed: the broker that requests the session may give up after 500 ms.
 const LISTED_WAIT: Duration = Duration::from_millis(400);
-/// From the answer to the `Dial` to the end of the handshake.
-const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(5);
-const START_TIMEOUT: Duration = Duration::from_secs(3);
 
-/// Serves one `Dial` until its session has ended.
-pub(super) async fn run(role: Arc<Role>, link: Arc<Link>, dial: Dial) {
+/// Serves one `Dial` until its session has ended. The session is entered at once, so that a `Cut` right behind finds it.
+pub(super) fn run(role: Arc<Role>, link: Arc<Link>, dial: Dial) -> impl Future<Output = ()> {
     let span = info_span!("connector.session", session = %hex::encode(&dial.session), principal = dial.principal, traceparent = dial.traceparent);
     trace::follow(&span, &dial.traceparent);
-    serve(role, link, dial).instrument(span).await;
+    let session = dial.session.clone();
+    let request = Request::parse(dial);
+    let new = request.as_ref().ok().filter(|request| !request.leg.as_ref().is_some_and(|leg| leg.resumes));
+    let entry = new.and_then(|new| role.enter(new.session, new.leg.clone().map(|leg| Held::new(new, leg))));
+    Box::pin(serve(role, link, session, request, entry)).instrument(span)
 }
 
-async fn serve(role: Arc<Role>, link: Arc<Link>, dial: Dial) {
-    let session = dial.session.clone();
-    let request = match Request::parse(dial) {
+async fn serve(
+    role: Arc<Role>,
+    link: Arc<Link>,
+    session: Vec<u8>,
+    request: Result<Request, &str>,
+    entry: Option<Entry>,
+) {
+    let request = match request {
         Ok(request) => request,
         Err(what) => {
             debug!(what, "malformed `Dial`");
@@ -56,8 +58,7 @@ async fn serve(role: Arc<Role>, link: Arc<Link>, dial: Dial) {
     if let Some(leg) = request.leg.as_ref().filter(|leg| leg.resumes) {
         return continue_session(&role, &link, &request, leg).await;
     }
-    let held = request.leg.clone().map(|leg| Held::new(&request, leg));
-    let Some(entry) = role.enter(request.session, held) else {
+    let Some(entry) = entry else {
         return refuse(&link, session, SessionCode::ProtocolError).await;
     };
     let own_counts = Counts::default();
@@ -103,6 +104,9 @@ fn enter_fence(role: &Role, request: &Request) -> Fenced {
 async fn continue_session(role: &Role, link: &Link, request: &Request, leg: &Leg) {
     let answer = DialAnswer { session: request.session.to_be_bytes().to_vec(), leg: leg.id, ..DialAnswer::default() };
     let ready = async {
+        if u64::try_from(request.session).is_ok_and(|hop| spares::give_up(role, &request.presenter, hop)) {
+            return Err(SessionCode::NoSpare);
+        }
         let held = role.entry(request.session).and_then(|entry| entry.held).ok_or(SessionCode::NotHeld)?;
         let offer = held.offer(request, leg).ok_or(SessionCode::NotHeld)?;
         let fence = enter_fence(role, request);
@@ -151,10 +155,13 @@ impl Outcome {
 /// A parsed `Dial`.
 pub(super) struct Request {
     pub(super) session: u128,
-    ticket: Ticket,
+    pub(super) ticket: Ticket,
     is_parked: bool,
     /// What the hop will begin with; empty if that is not known.
-    client_hello: Vec<u8>,
+    pub(super) client_hello: Vec<u8>,
+    /// The hop's ID as a spare; 0 if it is not to be kept.
+    pub(super) hop: u64,
+    pub(super) on_spare: bool,
     /// Node ID. Nothing else that a `Dial` says about the broker is trusted: see [`selvedge_link::end::End::listed`].
     pub(super) broker: u64,
     pub(super) host: Host,
@@ -167,7 +174,7 @@ pub(super) struct Request {
     is_on_internet: bool,
     /// The address of the user or workload; released brokers send none.
     source: Option<IpAddr>,
-    leg: Option<Leg>,
+    pub(super) leg: Option<Leg>,
 }
 
 impl Request {
@@ -178,6 +185,8 @@ impl Request {
             ticket: Ticket::from_bytes(&dial.ticket).ok_or("ticket")?,
             is_parked: dial.parked,
             client_hello: dial.client_hello,
+            hop: dial.hop,
+            on_spare: dial.on_spare,
             broker: dial.broker.ok_or("broker")?.node,
             host: Host::parse(&dial.host).map_err(|_| "host")?,
             port: u16::try_from(dial.port).ok().filter(|port| *port > 0).ok_or("port")?,
@@ -293,7 +302,7 @@ async fn join(role: &Role, link: &Link, request: &Request, entry: &Entry, counts
 }
 
 /// Checks the allow list, then opens the application and the hop at the same time.
-async fn open(role: &Role, request: &Request) -> Result<(App, TcpStream, u64), SessionCode> {
+async fn open(role: &Role, request: &Request) -> Result<(App, Hop, u64), SessionCode> {
     let mut addresses = role.permitted(&request.host, request.port).await?;
     // Whoever owns a public name decides which addresses it has.
     addresses.retain(|address| !(request.is_on_internet && selvedge_types::name::is_private(address.ip())));
@@ -324,72 +333,22 @@ async fn open(role: &Role, request: &Request) -> Result<(App, TcpStream, u64), S
     Ok((app, hop, rtt_us))
 }
 
-async fn hop(role: &Role, request: &Request) -> Result<TcpStream, SessionCode> {
+async fn hop(role: &Role, request: &Request) -> Result<Hop, SessionCode> {
+    if request.on_spare {
+        let spare = role.spares.take(&request.presenter, &request.ticket);
+        return spare.map(|hop| Hop::Spare(hop.into())).ok_or(SessionCode::NoSpare);
+    }
     if request.is_parked {
-        return role.parked.take(request.broker, &request.ticket).ok_or(SessionCode::HopTimeout);
+        return role.parked.take(request.broker, &request.ticket).map(Hop::New).ok_or(SessionCode::HopTimeout);
     }
     let broker = timeout(LISTED_WAIT, role.end.listed(request.broker)).await.map_err(|_| {
         warn!(broker = request.broker, "session refused: its broker is not in the signed list");
         SessionCode::HopTimeout
     })?;
-    parked::open(&role.end, &broker, &request.ticket).await.map_err(|error| {
+    parked::open(&role.end, &broker, &request.ticket).await.map(Hop::New).map_err(|error| {
         debug!(%error, "cannot open the hop");
         SessionCode::HopTimeout
     })
-}
-
-/// Completes the end-to-end handshake, and answers the client's frame with `Started`.
-async fn accept(
-    role: &Role,
-    request: &Request,
-    hop: TcpStream,
-    is_expected: impl FnOnce(&Frame) -> bool,
-) -> Result<TlsStream<HopSocket>, SessionCode> {
-    let acceptor = role.acceptor().map_err(|error| {
-        tracing::warn!(%error, "cannot use this connector's certificate");
-        SessionCode::Internal
-    })?;
-    let hop = HopSocket::new(hop, request.client_hello.clone());
-    let accepting =
-        acceptor.accept_with(hop, |tls| tls.set_buffer_limit(Some(selvedge_link::resume::TLS_BUFFER_BYTES)));
-    let mut hop =
-        timeout(HANDSHAKE_TIMEOUT, accepting).await.map_err(|_| SessionCode::HandshakeFailed)?.map_err(|error| {
-            debug!(%error, "end-to-end handshake failed");
-            SessionCode::HandshakeFailed
-        })?;
-    let peer = tls::peer_of(hop.get_ref().1).map_err(|_| SessionCode::HandshakeFailed)?;
-    if peer.id != request.presenter {
-        return fail(hop, SessionCode::WrongPeer).await;
-    }
-    let frame = match timeout(START_TIMEOUT, read_frame(&mut hop)).await {
-        Ok(Ok(frame @ (Frame::Start(_) | Frame::Resume { .. }))) => frame,
-        Ok(Ok(_)) => return fail(hop, SessionCode::ProtocolError).await,
-        Ok(Err(error)) => {
-            debug!(%error, "cannot read `Start`");
-            return fail(hop, SessionCode::ProtocolError).await;
-        }
-        Err(_) => return fail(hop, SessionCode::ProtocolError).await,
-    };
-    if !is_expected(&frame) {
-        return fail(hop, SessionCode::StartMismatch).await;
-    }
-    let version = if let Frame::Start(start) = frame { FRAME_VERSION.min(start.version) } else { FRAME_VERSION };
-    let started =
-        Started { version, session: request.session, features: if request.leg.is_some() { RESUMABLE } else { 0 } };
-    write_frame(&mut hop, &Frame::Started(started)).await.map_err(|_| SessionCode::PeerGone)?;
-    Ok(hop)
-}
-
-/// Sends `code` to the client if it is still connected, and returns it as the error.
-async fn fail<T>(mut hop: TlsStream<HopSocket>, code: SessionCode) -> Result<T, SessionCode> {
-    use tokio::io::AsyncWriteExt as _;
-    let tell = async {
-        write_frame(&mut hop, &Frame::Failed { code }).await.ok()?;
-        hop.shutdown().await.ok()
-    };
-    // Best effort: the broker gets the code in any case.
-    let _ = timeout(Duration::from_secs(1), tell).await;
-    Err(code)
 }
 
 async fn refuse(link: &Link, session: Vec<u8>, code: SessionCode) {

@@ -94,7 +94,7 @@ pub trait Side: AsyncRead + AsyncWrite + Unpin {
     /// Puts what is available into an empty buffer. Returns something if the bytes have ended, or reading has failed.
     fn fill(&mut self, cx: &mut Context<'_>, buffer: &mut BytesMut) -> Option<io::Result<()>> {
         buffer.reserve(BUFFER_BYTES);
-        while buffer.len() < BUFFER_BYTES {
+        while buffer.len() < buffer.capacity() {
             match poll_read_buf(Pin::new(&mut *self), cx, buffer) {
                 Poll::Ready(Ok(1..)) => {}
                 Poll::Ready(end) => return Some(end.map(drop)),
@@ -102,6 +102,11 @@ pub trait Side: AsyncRead + AsyncWrite + Unpin {
             }
         }
         None
+    }
+
+    /// How much a busy direction should read for this side at once.
+    fn batch_bytes(&self) -> usize {
+        0
     }
 
     /// Takes bytes from the front of the buffer, and returns how many.
@@ -200,6 +205,7 @@ struct Direction {
     ended: bool,
     failed: Option<io::Error>,
     unflushed: bool,
+    is_busy: bool,
     done: bool,
 }
 
@@ -235,10 +241,16 @@ impl Direction {
                 self.buffer = BytesMut::new();
                 return Poll::Ready(Ok(()));
             }
+            if self.is_busy {
+                self.buffer.reserve(writer.batch_bytes());
+            }
             if open()
                 && let Some(end) = reader.fill(cx, &mut self.buffer)
             {
                 (self.ended, self.failed) = (end.is_ok(), end.err());
+            }
+            if !self.buffer.is_empty() {
+                self.is_busy = self.buffer.len() >= BUFFER_BYTES / 2;
             }
             if self.buffer.is_empty() && !self.ended && self.failed.is_none() {
                 if self.unflushed {

@@ -11,7 +11,7 @@ use tokio::net::TcpStream;
 use tokio_util::io::poll_read_buf;
 
 /// What a busy hop reads at once. rustls by itself makes several system calls for each record.
-const READ_AHEAD_BYTES: usize = 128 << 10;
+const READ_AHEAD_BYTES: usize = selvedge_proto::resume::BATCH_BYTES;
 
 /// A hop's socket. The default is not connected yet, so that TLS can write its hello first.
 #[derive(Default)]

@@ -16,12 +16,12 @@ pub(crate) struct Route {
 
 impl Route {
     pub(crate) fn to(to: SocketAddr) -> Self {
-        Self { to, from: source(to) }
+        Self { to, from: if to.ip().is_loopback() { None } else { source(to) } }
     }
 
     /// Returns true if a new connection would come from another address. Not while there is no route: it may come back.
     pub(crate) fn has_changed(&self) -> bool {
-        self.from.zip(source(self.to)).is_some_and(|(before, now)| before != now)
+        self.from.is_some_and(|before| source(self.to).is_some_and(|now| before != now))
     }
 }
 

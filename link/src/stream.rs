@@ -51,7 +51,7 @@ const OUTBOX: usize = 512;
 /// Maximum number of pending requests per stream.
 const PENDING_MAX: usize = 1024;
 /// Maximum number of tickets to keep, however many a broker sends.
-const TICKETS_KEPT_MAX: usize = 32;
+const TICKETS_KEPT_MAX: usize = 128;
 const HELLO_TIMEOUT: Duration = Duration::from_secs(5);
 const TICK: Duration = Duration::from_secs(1);
 const LEASE_ASKS_MAX: usize = 8;
@@ -146,6 +146,8 @@ pub enum Event {
     Cut(Cut),
     /// Request to report on a resumable session.
     Check(CheckSession),
+    /// The broker keeps a hop for another session.
+    Spare(selvedge_proto::control::Spare),
     /// Request to look up DNS records at this connector.
     Query(Query),
     /// The targets that this connector should check.
@@ -462,6 +464,7 @@ impl Link {
             Message::Dial(dial) => self.tell(events, Event::Dial(Box::new(dial))).await,
             Message::Cut(cut) => self.tell(events, Event::Cut(cut)).await,
             Message::CheckSession(check) => self.tell(events, Event::Check(check)).await,
+            Message::Spare(spare) => self.tell(events, Event::Spare(spare)).await,
             Message::Targets(targets) => self.tell(events, Event::Targets(targets)).await,
             Message::HostRules(rules) => self.tell(events, Event::Rules(rules)).await,
             Message::HostReportAnswer(answer) => self.answer(answer.request, Answer::Stored(answer.stored)),

@@ -51,7 +51,7 @@ pub(super) struct Mended<S> {
     mender: Mender,
     /// Mended, but not passed on yet.
     ready: Bytes,
-    /// If true, requests have no bodies, so whatever is written asks for another response.
+    /// If true, each request is written at once, so whatever is written asks for another response.
     is_reused: bool,
 }
 

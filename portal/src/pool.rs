@@ -13,9 +13,9 @@ use super::pages::Problem;
 use super::upstream::{OPEN_TIMEOUT, Opened, Purpose, TLS_TIMEOUT, Way};
 
 /// How long a connection is kept after its last request. HTTP/2 streams that are open by then go on.
-const IDLE_MAX: Duration = Duration::from_secs(30);
+pub(super) const IDLE_MAX: Duration = Duration::from_secs(30);
 /// Idle HTTP/1.1 connections.
-const KEPT_MAX: usize = 16;
+const KEPT_MAX: usize = 64;
 /// Connections that are opened at a time. A page with many images then reuses them instead of opening more.
 const OPENING_MAX: usize = 6;
 
@@ -52,19 +52,24 @@ impl Pool {
         way.open_http1(purpose).await
     }
 
-    /// Any HTTP/1.1 connection for a request without a body, and true if it has been used before.
-    pub(super) async fn any(&self, way: &Way<'_>) -> Result<(http1::SendRequest<Body>, bool), Problem> {
+    /// Any HTTP/1.1 connection that has not been idle for longer than `idle_max`, and true if it has been used before.
+    pub(super) async fn any(
+        &self,
+        way: &Way<'_>,
+        idle_max: Duration,
+    ) -> Result<(http1::SendRequest<Body>, bool), Problem> {
         let mut turn = std::pin::pin!(self.opening.acquire());
         loop {
             let returned = self.returned.notified();
-            self.tidy();
-            if let Some((sender, _)) = self.idle.lock().pop() {
-                return Ok((sender, true));
+            while let Some((sender, _)) = self.idle.lock().pop_if(|(_, since)| since.elapsed() < idle_max) {
+                if !sender.is_closed() {
+                    return Ok((sender, true));
+                }
             }
             tokio::select! {
                 biased;
                 () = returned => {}
-                _turn = &mut turn => return Ok((way.open_http1(Purpose::RequestsWithoutBodies).await?.sender, false)),
+                _turn = &mut turn => return Ok((way.open_http1(Purpose::ShortRequests).await?.sender, false)),
             }
         }
     }

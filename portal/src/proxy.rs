@@ -1,14 +1,14 @@
 //! Passes a request on to its application, and the response back, both as they arrive.
 //!
-//! **Invariant:** an HTTP/1.1 connection that has carried a body is not used again, so a body that an application leaves
-//! unread is never taken for a request.
+//! **Invariant:** without `keep_alive`, an HTTP/1.1 connection that has carried a body is not used again, so a body that an
+//! application leaves unread is never taken for a request.
 //! **Invariant:** only GET, HEAD and OPTIONS are ever sent twice.
 
 use std::io;
 use std::sync::atomic::Ordering;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
-use http_body_util::{Either, Full};
+use http_body_util::{BodyExt as _, Either, Full};
 use hyper::body::{Body as _, Incoming};
 use hyper::header::{self, HeaderMap, HeaderValue};
 use hyper::http::uri::Scheme;
@@ -26,7 +26,7 @@ use tracing::debug;
 use super::diagnosis::Cause;
 use super::headers::{self, Passage};
 use super::pages::Problem;
-use super::pool::Share;
+use super::pool::{IDLE_MAX, Share};
 use super::program::Credential;
 use super::relayed::Relayed;
 use super::route::Asked;
@@ -39,6 +39,11 @@ use super::{Body, Response, target};
 const ATTEMPTS_MAX: usize = 3;
 /// After this long without a response, later requests get another HTTP/2 connection: its server may have vanished.
 const SILENCE_MAX: Duration = Duration::from_secs(5);
+/// A longer body, or one of unknown length, gets a connection of its own even with `keep_alive`.
+const SHORT_BODY_BYTES_MAX: u64 = 32 << 10;
+/// A request that cannot be repeated must not meet a server that is closing an idle connection. Gunicorn does so after 2 s.
+const UNREPEATABLE_IDLE_MAX: Duration = Duration::from_secs(1);
+const BAD_BODY: Problem = Problem::Rejected("the body is malformed or incomplete");
 
 /// Forwards a request for an application. The body is taken only when it is sent.
 pub(super) async fn forward(asked: &mut Asked<'_>, body: &mut Option<Incoming>) -> Result<Response, Problem> {
@@ -62,7 +67,7 @@ pub(super) async fn forward(asked: &mut Asked<'_>, body: &mut Option<Incoming>) 
         if application.http2 {
             known.pool.http2(&way).await?;
         } else {
-            known.pool.clone().keep(known.pool.any(&way).await?.0);
+            known.pool.clone().keep(known.pool.any(&way, IDLE_MAX).await?.0);
         }
         return Err(Problem::RawPath);
     }
@@ -75,6 +80,7 @@ pub(super) async fn forward(asked: &mut Asked<'_>, body: &mut Option<Incoming>) 
     passage.for_application(request.headers_mut(), &known.identity);
     let version = asked.head.version;
     let takes_no_body = target::takes_no_body(request.method());
+    let is_short = body.as_ref().and_then(|body| body.size_hint().exact()).is_some_and(|it| it <= SHORT_BODY_BYTES_MAX);
     let upload = || {
         let Some(body) = body.take_if(|body| !takes_no_body && !body.is_end_stream()) else { return no_body() };
         let withheld = application.withheld_headers.clone();
@@ -92,6 +98,9 @@ pub(super) async fn forward(asked: &mut Asked<'_>, body: &mut Option<Incoming>) 
             (multiplexed(&way, &known, request, upload).await?, false)
         }
         None if takes_no_body => (repeatable(&way, &known, &request).await?, false),
+        None if application.keep_alive && is_short && !is_anonymous => {
+            (kept_alive(&way, &known, request, upload).await?, false)
+        }
         None => (once(&way, &known, request, upload).await?, false),
     };
     way.succeeded();
@@ -162,15 +171,46 @@ async fn multiplexed(
 
 /// Sends a request without a body on an idle connection, and again on a new one if that has been closed meanwhile.
 async fn repeatable(way: &Way<'_>, known: &Known, request: &Request<()>) -> Result<Answer, Problem> {
-    let (mut sender, is_used) = known.pool.any(way).await?;
+    let (mut sender, is_used) = known.pool.any(way, IDLE_MAX).await?;
     let mut answer = sender.send_request(empty(request.clone())).await;
     if is_used && answer.is_err() {
-        sender = known.pool.open(way, Purpose::RequestsWithoutBodies).await?.sender;
+        sender = known.pool.open(way, Purpose::ShortRequests).await?.sender;
         answer = sender.send_request(empty(request.clone())).await;
     }
     let answer = answer.map_err(|error| way.failed(&error))?;
     // Anonymous callers at one address share a pool, and some schemes authenticate the connection.
     if !(way.is_anonymous && request.headers().contains_key(header::AUTHORIZATION)) {
+        known.pool.clone().keep(sender);
+    }
+    Ok(answer)
+}
+
+/// Sends a request with a short body on an idle connection. It goes to a new one only if no byte of it has left.
+async fn kept_alive(
+    way: &Way<'_>,
+    known: &Known,
+    mut request: Request<()>,
+    upload: impl FnOnce() -> Body,
+) -> Result<Answer, Problem> {
+    let (mut sender, _) = known.pool.any(way, UNREPEATABLE_IDLE_MAX).await?;
+    let taken = Instant::now();
+    let body = upload().collect().await.map_err(|_| BAD_BODY)?.to_bytes();
+    if taken.elapsed() > UNREPEATABLE_IDLE_MAX / 2 {
+        (sender, _) = known.pool.any(way, UNREPEATABLE_IDLE_MAX).await?;
+    }
+    if !body.is_empty() || request.method() != Method::DELETE {
+        request.headers_mut().insert(header::CONTENT_LENGTH, body.len().into());
+    }
+    let answer = match sender.try_send_request(request.map(|()| Either::Left(Full::new(body)))).await {
+        Ok(answer) => answer,
+        Err(mut error) => {
+            let unsent = error.take_message().ok_or_else(|| way.failed(&error.into_error()))?;
+            sender = known.pool.open(way, Purpose::ShortRequests).await?.sender;
+            sender.send_request(unsent).await.map_err(|error| way.failed(&error))?
+        }
+    };
+    // Even good servers have left bodies unread when they refused or redirected a request.
+    if answer.status().is_success() {
         known.pool.clone().keep(sender);
     }
     Ok(answer)
@@ -190,7 +230,7 @@ async fn once(
         request.headers_mut().insert(header::CONTENT_LENGTH, length.into());
     }
     sender.send_request(request.map(|()| body)).await.map_err(|error| match error.is_user() {
-        true => Problem::Rejected("the body is malformed or incomplete"),
+        true => BAD_BODY,
         false => way.failed(&error),
     })
 }

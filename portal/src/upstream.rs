@@ -56,12 +56,12 @@ pub(super) struct Opened {
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum Purpose {
     OneRequest,
-    RequestsWithoutBodies,
+    ShortRequests,
 }
 
 impl Way<'_> {
     pub(super) async fn open_http1(&self, purpose: Purpose) -> Result<Opened, Problem> {
-        let stream = Mended::new(self.connect(false).await?, purpose == Purpose::RequestsWithoutBodies);
+        let stream = Mended::new(self.connect(false).await?, purpose == Purpose::ShortRequests);
         let handshake = http1::Builder::new()
             // Some applications compare the names of headers with their usual spelling.
             .title_case_headers(true)

@@ -121,6 +121,8 @@ pub enum SessionCode {
     NotHeld = 31,
     /// The session was not resumed within its hold time.
     HoldOver = 32,
+    /// The spare hop cannot be used; a new hop may work.
+    NoSpare = 33,
 }
 
 impl SessionCode {
@@ -160,6 +162,7 @@ impl SessionCode {
             Self::Approval => "approval",
             Self::NotHeld => "not_held",
             Self::HoldOver => "hold_over",
+            Self::NoSpare => "no_spare",
         }
     }
 

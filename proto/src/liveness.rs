@@ -14,3 +14,6 @@ pub const SILENCE_MAX: Duration = Duration::from_secs(3);
 pub const GRACE: Duration = Duration::from_millis(4_500);
 /// Longest time between two pings on an idle control stream. Some load balancers close connections after 30 s of silence.
 pub const REST_MAX: Duration = Duration::from_secs(25);
+
+/// How long a client keeps a spare hop. Brokers and connectors keep it a little longer.
+pub const SPARE_LIFE: Duration = Duration::from_secs(60);

@@ -30,7 +30,9 @@ fn main() -> anyhow::Result<()> {
     let bin = selvedge_benches::binary()?;
     let source = Source::start()?;
     let echo = Echo::start()?;
-    let mut deployment = Deployment::start(&bin, 1);
+    // First bytes are sampled faster than a user may open sessions.
+    let limits = vec![("SELVEDGE_BROKER_LIMITS_OPENS_PER_SECOND".to_owned(), "50000".to_owned())];
+    let mut deployment = Deployment::start_with(&bin, 1, limits);
     let token = deployment.directory("bench");
     deployment.user(&token, "bench@test.example");
     deployment.apply_segments(&[
@@ -48,9 +50,10 @@ fn main() -> anyhow::Result<()> {
     deployment.connector("connector", &["bulk.internal", "plain.internal", "echo.internal"]);
     let state = deployment.client("client", "bench@test.example");
     let [bulk, plain, first] = free_ports();
+    // Only the first process on a state directory has control streams, and so spare hops.
+    listen(&mut deployment, "echo", &state, &format!("echo.internal:{}", echo.address.port()), first);
     listen(&mut deployment, "plain", &state, &format!("plain.internal:{}", source.address.port()), plain);
     listen(&mut deployment, "bulk", &state, &format!("bulk.internal:{}", source.address.port()), bulk);
-    listen(&mut deployment, "echo", &state, &format!("echo.internal:{}", echo.address.port()), first);
     let rival = Haproxy::start(source.address)?;
     wait("a first flow", || [bulk, plain, rival.address].iter().all(|address| flow(*address, 1 << 20).is_ok()));
 

@@ -1,8 +1,10 @@
-//! A thread for the console's regular work and for other brokers' questions, so that neither sessions nor the lease wait for
-//! a long list. It has normal priority: with a lower one, it starves on a busy machine.
+//! Threads for the console's regular work and for other brokers' questions, so that neither sessions nor the lease wait for
+//! a long list. They have a lower priority only at a broker with many clients: a small one may share its machine with
+//! programs that would starve them.
 
 use std::io;
 use std::sync::LazyLock;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use tokio::runtime::{Builder, Handle, Runtime};
@@ -14,10 +16,15 @@ use tokio_util::task::AbortOnDropHandle;
 const TURN_WAIT_MAX: Duration = Duration::from_secs(1);
 
 static TURN: Semaphore = Semaphore::const_new(1);
-static RUNTIME: LazyLock<io::Result<Runtime>> = LazyLock::new(|| {
-    let built = Builder::new_multi_thread().worker_threads(1).thread_name("selvedge-admin").enable_all().build();
-    built.inspect_err(|error| tracing::warn!(%error, "cannot start background threads; their work may delay sessions"))
-});
+static IS_CROWDED: AtomicBool = AtomicBool::new(false);
+/// There are two, because a thread cannot get its priority back.
+static NORMAL: LazyLock<io::Result<Runtime>> = LazyLock::new(|| start(|| ()));
+static LOW: LazyLock<io::Result<Runtime>> = LazyLock::new(|| start(crate::os::lower_thread_priority));
+
+/// Says whether this broker has many clients.
+pub fn set_crowded(is_crowded: bool) {
+    IS_CROWDED.store(is_crowded, Ordering::Relaxed);
+}
 
 /// Runs a future there; `None` if it has panicked. **Cancel safety**: cancels the work.
 pub async fn run<T: Send + 'static>(work: impl Future<Output = T> + Send + 'static) -> Option<T> {
@@ -35,6 +42,14 @@ pub async fn scan<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) 
     .await
 }
 
-fn handle() -> Handle {
-    RUNTIME.as_ref().map_or_else(|_| Handle::current(), |runtime| runtime.handle().clone())
+fn start(prepare: fn()) -> io::Result<Runtime> {
+    let mut builder = Builder::new_multi_thread();
+    let built = builder.worker_threads(1).thread_name("selvedge-admin").on_thread_start(prepare).enable_all().build();
+    built.inspect_err(|error| tracing::warn!(%error, "cannot start background threads; their work may delay sessions"))
+}
+
+/// The runtime of these threads.
+pub fn handle() -> Handle {
+    let runtime = if IS_CROWDED.load(Ordering::Relaxed) { &LOW } else { &NORMAL };
+    runtime.as_ref().map_or_else(|_| Handle::current(), |runtime| runtime.handle().clone())
 }

@@ -128,6 +128,7 @@ pub struct Edge {
     agents: agents::Agents,
     tickets: Arc<tickets::Tickets>,
     sessions: Arc<sessions::Sessions>,
+    spare_count: Arc<std::sync::atomic::AtomicU32>,
     dials: dial::Dials,
     checks: checks::Checks,
     unconfirmed: keep::Unconfirmed,
@@ -194,6 +195,7 @@ impl Edge {
             agents: agents::Agents::default(),
             tickets: Arc::default(),
             sessions: Arc::default(),
+            spare_count: Arc::default(),
             dials: dial::Dials::default(),
             checks: checks::Checks::default(),
             unconfirmed: keep::Unconfirmed::default(),
@@ -262,8 +264,10 @@ impl Edge {
     /// The connectors, gateways, agents and portals that are attached to this broker or to one that it hears from, by
     /// ID. For those attached to several, this broker's own view wins.
     pub fn machines(&self) -> BTreeMap<Id, Machine> {
-        let all = self.routing.machines_elsewhere().into_iter().chain(self.ends.machines());
-        all.filter_map(|machine| Some((machine.id.parse().ok()?, machine))).collect()
+        let mut all = BTreeMap::new();
+        all.extend(self.ends.of_machines().iter().filter_map(|end| Some((end.subject, end.as_machine()?))));
+        all.extend(self.routing.machines_elsewhere(|id| !all.contains_key(id)));
+        all
     }
 
     /// The current sessions, oldest first.

@@ -24,6 +24,8 @@ pub struct Limits {
     pub resolves_per_second: u32,
     /// Control streams rest for as long as it takes to ping them all at this rate.
     pub pings_per_second: u32,
+    /// Hops that are kept for their callers' next sessions; 0 for none.
+    pub spare_hops: u32,
 }
 
 impl Default for Limits {
@@ -35,13 +37,14 @@ impl Default for Limits {
             opens_per_second: 200,
             resolves_per_second: 100,
             pings_per_second: 250,
+            spare_hops: 1_000,
         }
     }
 }
 
 impl Limits {
     /// Each limit with its name in the configuration file.
-    pub fn named(self) -> [(&'static str, u32); 6] {
+    pub fn named(self) -> [(&'static str, u32); 7] {
         [
             ("limits.sessions", self.sessions),
             ("limits.sessions_per_principal", self.sessions_per_principal),
@@ -49,6 +52,7 @@ impl Limits {
             ("limits.opens_per_second", self.opens_per_second),
             ("limits.resolves_per_second", self.resolves_per_second),
             ("limits.pings_per_second", self.pings_per_second),
+            ("limits.spare_hops", self.spare_hops),
         ]
     }
 }

@@ -24,6 +24,8 @@ const QUERIES: &str = "selvedge_edge_queries_total";
 const LIMITED: &str = "selvedge_edge_limited_total";
 const JUDGED: &str = "selvedge_edge_sessions_judged_again_total";
 const PARKED: &str = "selvedge_edge_parked_hops";
+const SPARES: &str = "selvedge_edge_spare_hops";
+const SPARES_USED: &str = "selvedge_edge_spare_hops_used_total";
 
 pub(super) fn describe() {
     describe_gauge!(CONNECTIONS_PENDING, "connections that have presented neither knock nor ticket yet");
@@ -50,6 +52,8 @@ pub(super) fn describe() {
     describe_counter!(QUERIES, "queries for SRV, TXT and PTR records, by outcome");
     describe_counter!(LIMITED, "requests refused by a limit, by limit");
     describe_counter!(JUDGED, "sessions re-evaluated after a change");
+    describe_gauge!(SPARES, "hops from a caller to a connector that wait for the next session");
+    describe_counter!(SPARES_USED, "sessions that were admitted on a spare hop");
     describe_gauge!(PARKED, "connectors' hops that are parked until a session needs them");
 }
 
@@ -79,6 +83,14 @@ pub(super) fn tickets(live: usize) {
 
 pub(super) fn parked(hops: usize) {
     gauge!(PARKED).set(hops as f64);
+}
+
+pub(super) fn spares(by: f64) {
+    gauge!(SPARES).increment(by);
+}
+
+pub(super) fn spare_used() {
+    counter!(SPARES_USED).increment(1);
 }
 
 pub(super) fn sessions(live: usize) {

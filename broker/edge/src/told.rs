@@ -17,11 +17,13 @@ pub(super) struct Refused {
     pub(super) remedy: String,
     /// A broker in the segment's regions; 0 for none.
     pub(super) elsewhere: u64,
+    /// What was sent on a spare hop may have reached the application.
+    pub(super) forwarded: bool,
 }
 
 impl Refused {
     pub(super) fn caller(code: SessionCode) -> Self {
-        Self { code, denial: String::new(), retry_after_ms: 0, remedy: String::new(), elsewhere: 0 }
+        Self { code, denial: String::new(), retry_after_ms: 0, remedy: String::new(), elsewhere: 0, forwarded: false }
     }
 
     /// This broker cannot admit anyone now. Every build of the client then tries another one.

@@ -282,6 +282,7 @@ impl Config {
             opens_per_second: from.or("limits.opens_per_second", usual.opens_per_second),
             resolves_per_second: from.or("limits.resolves_per_second", usual.resolves_per_second),
             pings_per_second: from.or("limits.pings_per_second", usual.pings_per_second),
+            spare_hops: from.or("limits.spare_hops", usual.spare_hops),
         };
         let audit = audit::read(from);
         let drain_on_stop_s = from.or("drain_on_stop_s", DRAIN_ON_STOP_S_DEFAULT);
@@ -413,7 +414,7 @@ impl Config {
         for (field, value) in self.limits.named() {
             if value == 0 && field == "limits.pings_per_second" {
                 refuse(field, "must be at least 1; the value of `limits.control_streams` turns resting off".to_owned());
-            } else if value == 0 {
+            } else if value == 0 && field != "limits.spare_hops" {
                 refuse(field, "a limit of 0 admits nothing".to_owned());
             }
         }

@@ -241,6 +241,7 @@ fn every_field_is_shown_once_with_its_default() {
             "limits.opens_per_second 200",
             "limits.resolves_per_second 100",
             "limits.pings_per_second 250",
+            "limits.spare_hops 1000",
             "audit.max_size \"10GiB\"",
             "audit.max_age \"90d\"",
             "audit.when_full \"delete_unless_waiting\"",

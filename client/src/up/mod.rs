@@ -16,6 +16,7 @@ pub(crate) mod machine;
 pub(crate) mod namespace;
 mod operator;
 mod packet;
+mod pipe;
 mod pool;
 pub(crate) mod routes;
 mod stack;
@@ -33,6 +34,7 @@ use arc_swap::ArcSwap;
 use hickory_proto::op::Message;
 use ipnet::{IpNet, Ipv4Net, Ipv6Net};
 use parking_lot::Mutex;
+use selvedge_link::worker::on_worker;
 use tokio::sync::{Semaphore, mpsc};
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::AbortOnDropHandle;
@@ -180,7 +182,8 @@ async fn set_up(
     // Programs get answers for as long as they ask us.
     let serving = async {
         let _stop = stop.drop_guard_ref();
-        restored.run_until_cancelled(shared.serve(None)).await.unwrap_or(Ok(()))
+        let (shared, restored) = (shared.clone(), restored.clone());
+        on_worker(async move { restored.run_until_cancelled(shared.serve(None)).await }).await.unwrap_or(Ok(()))
     };
     let (kept, served) = tokio::join!(keeping, serving);
     served.and(kept)

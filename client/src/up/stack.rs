@@ -5,22 +5,21 @@ use std::net::SocketAddr;
 
 use std::time::Duration;
 
+use selvedge_proto::resume::BATCH_BYTES;
 use smoltcp::iface::{Config, Interface, SocketHandle, SocketSet};
 use smoltcp::phy::{self, Checksum, DeviceCapabilities, Medium};
 use smoltcp::socket::tcp::{Socket, SocketBuffer, State};
 use smoltcp::time::Instant;
 use smoltcp::wire::{HardwareAddress, IpCidr};
-use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _, DuplexStream, split};
 use tokio::sync::mpsc;
 use tokio_util::sync::{CancellationToken, DropGuardRef};
 use tun_rs::AsyncDevice;
 
 use super::MTU;
+use super::pipe::Pipe;
 
 /// What a program can send before it is processed, and the other way round.
 const WINDOW_BYTES: usize = 512 << 10;
-/// Most bytes moved at once.
-pub(super) const CHUNK_BYTES: usize = 64 << 10;
 /// Longest sleep of an idle connection.
 const IDLE: Duration = Duration::from_secs(60);
 
@@ -84,13 +83,11 @@ impl Connection {
         mut self,
         device: &AsyncDevice,
         mut packets: mpsc::Receiver<Vec<u8>>,
-        stream: DuplexStream,
+        Pipe(reader, writer): Pipe,
         broken: &CancellationToken,
     ) -> std::io::Result<()> {
         let mut unfinished = Some(broken.drop_guard_ref());
-        let (mut reader, mut writer) = split(stream);
         let (mut reads, mut writes) = (true, true);
-        let mut chunk = vec![0; CHUNK_BYTES];
         loop {
             self.poll();
             self.flush(device).await?;
@@ -102,17 +99,17 @@ impl Connection {
             }
             // It listens again if the program gave up during the handshake.
             if !socket.is_open() || socket.is_listening() {
-                if writes && unfinished.is_none() {
+                if writes && unfinished.is_none() && socket.recv_queue() > 0 {
                     // The program was told that all of this has arrived.
                     let mut rest = vec![0; socket.recv_queue()];
-                    if rest.is_empty() || socket.recv_slice(&mut rest) == Ok(rest.len()) {
+                    if socket.recv_slice(&mut rest) == Ok(rest.len()) {
                         // The application may not read until its answers, which nobody wants any more, are taken.
                         let discard = async {
-                            let _ = tokio::io::copy(&mut reader, &mut tokio::io::sink()).await;
+                            while !reader.take(usize::MAX).await.is_empty() {}
                             std::future::pending().await
                         };
                         tokio::select! {
-                            written = writer.write_all(&rest) => written?,
+                            written = writer.write(&rest) => written.map(drop)?,
                             () = discard => {}
                         }
                     } else {
@@ -125,10 +122,10 @@ impl Connection {
             if writes && has_begun && !socket.may_recv() {
                 // The program has sent everything.
                 writes = false;
-                let _ = writer.shutdown().await;
+                writer.close();
             }
             let room = if reads && socket.may_send() { socket.send_capacity() - socket.send_queue() } else { 0 };
-            let received = if writes { socket.peek(CHUNK_BYTES).unwrap_or_default() } else { &[] };
+            let received = if writes { socket.peek(BATCH_BYTES).unwrap_or_default() } else { &[] };
             tokio::select! {
                 biased;
                 packet = packets.recv() => {
@@ -143,13 +140,13 @@ impl Connection {
                     // Nobody reads it any more.
                     Err(_) => self.socket().abort(),
                 },
-                read = reader.read(&mut chunk[..room.min(CHUNK_BYTES)]), if room > 0 => match read {
-                    Ok(0) | Err(_) => {
+                read = reader.take(room), if room > 0 => match &read[..] {
+                    [] => {
                         reads = false;
                         if broken.is_cancelled() { self.socket().abort() } else { self.socket().close() }
                     }
                     // There is room for all of it.
-                    Ok(count) => drop(self.socket().send_slice(&chunk[..count])),
+                    bytes => drop(self.socket().send_slice(bytes)),
                 },
                 () = tokio::time::sleep(delay) => {}
             }

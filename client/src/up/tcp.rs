@@ -4,14 +4,14 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use selvedge_link::copy::{self, Counts, Ended, Limits};
-use tokio::io::{DuplexStream, duplex};
 use tokio::net::TcpStream;
 use tokio::sync::mpsc;
 use tokio::time::sleep;
 use tokio_util::sync::CancellationToken;
 use tracing::debug;
 
-use super::stack::{self, CHUNK_BYTES, Connection};
+use super::pipe::{self, Pipe};
+use super::stack::{self, Connection};
 use super::{Flow, Shared};
 use crate::dns;
 use crate::{Report, Tunnel};
@@ -28,7 +28,7 @@ pub(super) async fn serve(
 ) -> std::io::Result<()> {
     let (from, to) = flow;
     if shared.is_name_server(to) {
-        let ((ours, theirs), broken) = (duplex(CHUNK_BYTES), CancellationToken::new());
+        let ((ours, theirs), broken) = (pipe::pair(), CancellationToken::new());
         let driven = Connection::new(to, first).drive(&shared.device, packets, ours, &broken);
         return tokio::select! {
             (_, driven) = async { tokio::join!(answer_questions(shared, theirs), driven) } => driven,
@@ -40,7 +40,7 @@ pub(super) async fn serve(
         () = shared.ended() => None,
     };
     let Some((tunnel, target)) = opened else { return stack::answer(&shared.device, first, to).await };
-    let (ours, mut theirs) = duplex(CHUNK_BYTES);
+    let (ours, mut theirs) = pipe::pair();
     let broken = CancellationToken::new();
     let sent = CancellationToken::new();
     let session = async {
@@ -91,7 +91,7 @@ async fn open(shared: &Shared, (from, to): Flow) -> Option<(Tunnel, String)> {
     }
 }
 
-async fn answer_questions(shared: &Shared, mut stream: DuplexStream) -> Option<()> {
+async fn answer_questions(shared: &Shared, mut stream: Pipe) -> Option<()> {
     loop {
         let question = dns::next_question(&mut stream).await?;
         selvedge_link::dns::write(&mut stream, &shared.answer(&question, true).await?).await.ok()?;

@@ -25,6 +25,7 @@ mod rehearsal;
 mod revoke;
 mod scale;
 mod service;
+mod spare_hop;
 mod stress;
 
 use std::collections::BTreeMap;
@@ -64,7 +65,7 @@ const TALK_LINES: usize = 64;
 const TALK_LINE_BYTES: usize = 4_000;
 
 /// The steps, in order.
-const STEPS: [&str; 36] = [
+const STEPS: [&str; 37] = [
     "transfer 64 MiB without a changed byte",
     "a denied application looks like one that does not exist",
     "a workload reaches its application in another region, and nothing else",
@@ -101,6 +102,7 @@ const STEPS: [&str; 36] = [
     "a user without a terminal sees their applications on the client's page",
     "a CI job without a secret reaches its application with one line",
     "a change costs nothing for the sessions that it does not concern",
+    "the next connection to an application needs no handshake",
 ];
 
 /// The measurements of the tour.
@@ -219,6 +221,7 @@ impl Tour {
             34 => self.on_the_page().await,
             35 => self.job().await,
             36 => self.unconcerned().await,
+            37 => self.on_spare_hop().await,
             other => bail!("step {other} does not exist"),
         }
     }

@@ -6,6 +6,7 @@ use super::super::geography::Region;
 use super::super::world::{ALLOWED, DENIED};
 use super::{ANSWER_LIMIT, Tour};
 
+const JUDGED: &str = "selvedge_edge_sessions_judged_again_total";
 const SESSIONS: u64 = 20;
 const CHANGES: u64 = 5;
 
@@ -27,23 +28,24 @@ impl Tour {
     }
 
     async fn judged_by_permits_for(&mut self, user: &str) -> anyhow::Result<u64> {
-        let before = self.judged().await?;
+        let before = self.counter(JUDGED).await?;
         for _ in 0..CHANGES {
             self.enforce(&format!("kind: Policy\nname: passing\nallow: {{users: [{user}], segments: [chat]}}\n"))
                 .await?;
             self.world.cli.ok(&["delete", "policy", "passing"]).await?;
         }
-        Ok(self.judged().await?.saturating_sub(before))
+        Ok(self.counter(JUDGED).await?.saturating_sub(before))
     }
 
-    async fn judged(&mut self) -> anyhow::Result<u64> {
+    /// The sum of a counter over all brokers.
+    pub(super) async fn counter(&mut self, name: &str) -> anyhow::Result<u64> {
         let http = selvedge_proto::http_client::plain().timeout(ANSWER_LIMIT).build()?;
         let mut sum = 0;
         for region in Region::ALL {
             let page =
                 http.get(format!("http://{}/metrics", self.world.broker(region).ops)).send().await?.text().await?;
             // A counter appears with its first count.
-            let count = page.lines().find_map(|line| line.strip_prefix("selvedge_edge_sessions_judged_again_total "));
+            let count = page.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(' '));
             sum += count.map_or(Ok(0), str::parse)?;
         }
         Ok(sum)

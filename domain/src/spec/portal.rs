@@ -112,13 +112,21 @@ pub struct WebApplication {
     #[serde(default, skip_serializing_if = "is_default")]
     #[prost(message, repeated, tag = "17")]
     pub open_paths: Vec<OpenPath>,
+    /// The application's server reads or discards every body, so an HTTP/1.1 connection can be used again after one.
+    #[serde(default, skip_serializing_if = "is_default")]
+    #[prost(bool, tag = "18")]
+    pub keep_alive: bool,
 }
 
 impl WebApplication {
     /// Returns true if it has a field that version 2 of the rules does not know.
     pub fn needs_version_3(&self) -> bool {
         let has_programs = self.token_life_s != 0 || !self.open_paths.is_empty();
-        has_programs || self.http2 || self.identity_headers.is_some() || !self.certificate_sha256.is_empty()
+        has_programs
+            || self.http2
+            || self.keep_alive
+            || self.identity_headers.is_some()
+            || !self.certificate_sha256.is_empty()
     }
 }
 

@@ -52,6 +52,7 @@ mod services;
 mod setup;
 mod shop;
 mod site;
+mod spare_hops;
 mod splunk;
 mod streams;
 mod survival;

@@ -1,5 +1,6 @@
 //! The half of a session that moves its frames over a hop, and notices when the hop falls silent.
 
+use std::collections::VecDeque;
 use std::future::poll_fn;
 use std::io::{self, IoSlice};
 use std::pin::{Pin, pin};
@@ -9,8 +10,8 @@ use std::time::Duration;
 
 use bytes::{Buf as _, Bytes};
 use selvedge_proto::frame::SessionCode;
-use selvedge_proto::resume::{HEAD_BYTES, Violation};
-use tokio::io::{AsyncBufRead, AsyncWrite, AsyncWriteExt as _};
+use selvedge_proto::resume::{BATCH_BYTES, Violation, release_frame};
+use tokio::io::{AsyncBufRead, AsyncBufReadExt as _, AsyncWrite, AsyncWriteExt as _};
 use tokio::time::{Instant, sleep, timeout};
 
 use super::{BUDGET, BUDGET_BYTES, Gate, Shared, State};
@@ -27,11 +28,25 @@ const PING_MS: u64 = 1_500;
 const KEEPALIVE_MS: u64 = 20_000;
 /// How long the other end has to close a hop after the last frame.
 const LINGER: Duration = Duration::from_secs(2);
+/// Heads and payloads in one write.
+const PARTS_MAX: usize = 16;
+
+/// Whether an end would keep a hop after its session. The client answers the connector, so the connector learns when nothing
+/// is in flight in either direction.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub enum Release {
+    /// The hop is closed.
+    Never,
+    /// The connector's part.
+    Offer,
+    /// The client's part.
+    Accept,
+}
 
 /// How a hop has ended.
 #[derive(Debug)]
 pub enum Over {
-    /// With its session.
+    /// With its session. Call [`Carrier::finish`] next.
     Finished,
     /// The session can go on over another hop.
     Broken(io::Error),
@@ -44,11 +59,7 @@ pub struct Carrier(Arc<Shared>);
 
 /// What is on its way into a hop.
 #[derive(Default)]
-struct Outgoing {
-    head: [u8; HEAD_BYTES],
-    head_left: usize,
-    payload: Bytes,
-}
+struct Outgoing(VecDeque<Bytes>);
 
 impl Carrier {
     pub(super) fn new(shared: Arc<Shared>) -> Self {
@@ -130,16 +141,41 @@ impl Carrier {
                 _ => Poll::Pending,
             }
         });
-        let over = moving.await;
-        if matches!(over, Over::Finished) {
+        moving.await
+    }
+
+    /// Returns true if both ends have released the hop for another session. Otherwise closes it in order.
+    pub async fn finish<H: AsyncBufRead + AsyncWrite + Unpin>(&self, hop: &mut H, release: Release) -> bool {
+        let may_keep = release != Release::Never && self.0.state.lock().machine.is_complete();
+        let finishing = async {
+            if may_keep && self.release(hop, release).await.is_some() {
+                return Ok(true);
+            }
             // Closing a socket with unread bytes would reset it, and the last frame might never arrive.
-            let closing = async {
-                hop.shutdown().await?;
-                tokio::io::copy_buf(hop, &mut tokio::io::sink()).await
-            };
-            let _ = timeout(LINGER, closing).await;
+            hop.shutdown().await?;
+            tokio::io::copy_buf(hop, &mut tokio::io::sink()).await.map(|_| false)
+        };
+        matches!(timeout(LINGER, finishing).await, Ok(Ok(true)))
+    }
+
+    async fn release<H: AsyncBufRead + AsyncWrite + Unpin>(&self, hop: &mut H, release: Release) -> Option<()> {
+        if release == Release::Accept {
+            self.released(hop).await?;
         }
-        over
+        hop.write_all(&release_frame()).await.ok()?;
+        hop.flush().await.ok()?;
+        self.released(hop).await
+    }
+
+    /// Waits for the other end's release.
+    async fn released(&self, hop: &mut (impl AsyncBufRead + Unpin)) -> Option<()> {
+        while !self.0.state.lock().machine.is_released() {
+            let bytes = hop.fill_buf().await.ok().filter(|bytes| !bytes.is_empty())?;
+            self.0.state.lock().machine.receive(bytes).ok()?;
+            let count = bytes.len();
+            hop.consume(count);
+        }
+        Some(())
     }
 
     /// Keeps the hop alive, and returns once it has not answered within `patience`.
@@ -211,18 +247,33 @@ impl Outgoing {
         state: &mut State,
     ) -> Poll<io::Result<()>> {
         loop {
-            if self.head_left == 0 && self.payload.is_empty() {
-                self.payload = Bytes::new();
-                let Some(frame) = state.machine.transmit() else { return Pin::new(hop).poll_flush(cx) };
-                ((self.head, self.payload), self.head_left) = (frame, HEAD_BYTES);
+            self.load(state);
+            if self.0.is_empty() {
+                return Pin::new(hop).poll_flush(cx);
             }
-            let parts = [&self.head[HEAD_BYTES - self.head_left..], &self.payload].map(IoSlice::new);
-            let written = ready!(Pin::new(&mut *hop).poll_write_vectored(cx, &parts))?;
+            let parts: Vec<IoSlice<'_>> = self.0.iter().map(|part| IoSlice::new(part)).collect();
+            let mut written = ready!(Pin::new(&mut *hop).poll_write_vectored(cx, &parts))?;
             if written == 0 {
                 return Poll::Ready(Err(io::ErrorKind::WriteZero.into()));
             }
-            self.payload.advance(written.saturating_sub(self.head_left));
-            self.head_left = self.head_left.saturating_sub(written);
+            while let Some(part) = self.0.pop_front_if(|part| part.len() <= written) {
+                written -= part.len();
+            }
+            if let Some(part) = self.0.front_mut() {
+                part.advance(written);
+            }
+        }
+    }
+
+    /// Takes the next batch of frames, once the last one has left.
+    fn load(&mut self, state: &mut State) {
+        let mut room = if self.0.is_empty() { BATCH_BYTES } else { 0 };
+        while room > 0
+            && self.0.len() < PARTS_MAX
+            && let Some((head, payload)) = state.machine.transmit()
+        {
+            room = room.saturating_sub(payload.len());
+            self.0.extend([Bytes::copy_from_slice(&head), payload]);
         }
     }
 }

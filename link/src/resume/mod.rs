@@ -8,17 +8,17 @@ use std::sync::{Arc, LazyLock};
 use std::task::Waker;
 
 use parking_lot::Mutex;
-use selvedge_proto::resume::{Budget, Machine};
+use selvedge_proto::resume::{BATCH_BYTES, Budget, Machine};
 use tokio::sync::Notify;
 
-pub use carrier::{Carrier, Over};
+pub use carrier::{Carrier, Over, Release};
 pub use stream::Stream;
 
 use crate::clock::boot_ms;
 use crate::end::Fence;
 
-/// What TLS may buffer on a hop. With less than a whole frame, the rest of each would be a packet of its own, and wake the broker.
-pub const TLS_BUFFER_BYTES: usize = 65 << 10;
+/// What TLS may buffer on a hop. With less than a whole batch, the rest of each would be a packet of its own, and wake the broker.
+pub const TLS_BUFFER_BYTES: usize = BATCH_BYTES + (1 << 10);
 
 /// What all sessions of a process may buffer beyond their smallest windows.
 const BUDGET_BYTES: u32 = 256 << 20;

@@ -7,7 +7,7 @@ use std::task::{Context, Poll, ready};
 
 use bytes::BytesMut;
 use selvedge_proto::frame::SessionCode;
-use selvedge_proto::resume::Read;
+use selvedge_proto::resume::{BATCH_BYTES, Read};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 
 use super::{Shared, State};
@@ -20,6 +20,11 @@ pub struct Stream(Arc<Shared>);
 impl Stream {
     pub(super) fn new(shared: Arc<Shared>) -> Self {
         Self(shared)
+    }
+
+    /// Begins a new stream with bytes that were sent ahead in [`selvedge_proto::resume::first_frame`].
+    pub fn begin_with(&self, first: &[u8]) {
+        self.0.state.lock().machine.write(&mut first.into());
     }
 
     /// Gives the session up, and tells the other end why.
@@ -84,6 +89,10 @@ impl Side for Stream {
             end => return Some(end.map(drop)),
         }
         None
+    }
+
+    fn batch_bytes(&self) -> usize {
+        self.0.state.lock().machine.window_left().min(BATCH_BYTES)
     }
 
     fn poll_drain(&mut self, cx: &mut Context<'_>, buffer: &mut BytesMut) -> Poll<io::Result<usize>> {

@@ -17,6 +17,8 @@ pub(super) enum Head {
     },
     Ack(Ack),
     Reset(SessionCode),
+    /// The stream is complete, and nothing more of it follows on this hop.
+    Release,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -46,6 +48,7 @@ impl Head {
             Self::End { offset } => (2, false, 0, offset, 0),
             Self::Ack(Ack { offset, window, wants_answer, round }) => (3, wants_answer, round, offset, window),
             Self::Reset(code) => (4, false, 0, 0, code as u32),
+            Self::Release => (5, false, 0, 0, 0),
         };
         let mut bytes = [0; HEAD_BYTES];
         bytes[..3].copy_from_slice(&[kind, flag.into(), round]);
@@ -62,6 +65,7 @@ impl Head {
             2 => Ok(Self::End { offset }),
             3 => Ok(Self::Ack(Ack { offset, window: length, wants_answer: flag, round })),
             4 => Ok(Self::Reset(SessionCode::from_wire(length as i32))),
+            5 => Ok(Self::Release),
             _ => Err(Violation("a frame that is unknown or too long")),
         }
     }

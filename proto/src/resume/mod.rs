@@ -19,7 +19,7 @@ use bytes::{Bytes, BytesMut};
 use crate::frame::SessionCode;
 pub use budget::Budget;
 pub use head::HEAD_BYTES;
-use head::Head;
+use head::{Data, Head};
 use receiver::Receiver;
 use sender::Sender;
 
@@ -27,6 +27,8 @@ use sender::Sender;
 pub const WINDOW_BYTES_MIN: u32 = 128 << 10;
 /// The window grows to this while it limits a transfer.
 pub const WINDOW_BYTES_MAX: u32 = 8 << 20;
+/// What a busy stream moves with one system call.
+pub const BATCH_BYTES: usize = 256 << 10;
 /// Longest payload of a frame.
 const CHUNK_BYTES_MAX: usize = 64 << 10;
 
@@ -53,6 +55,17 @@ pub fn reset_frame(code: SessionCode) -> [u8; HEAD_BYTES] {
     Head::Reset(code).encode()
 }
 
+/// The frame that frees a hop for another stream.
+pub fn release_frame() -> [u8; HEAD_BYTES] {
+    Head::Release.encode()
+}
+
+/// A frame with the first bytes of a stream, at most 64 KiB. They must also be written to its [`Machine`].
+pub fn first_frame(payload: &[u8]) -> Vec<u8> {
+    let head = Head::Data(Data { offset: 0, length: payload.len() as u32, is_last: false, round: 0 });
+    [&head.encode(), payload].concat()
+}
+
 /// One side of a stream.
 pub struct Machine {
     sender: Sender,
@@ -63,6 +76,7 @@ pub struct Machine {
     /// Why this side gives up, and whether it has said so on this hop.
     own_reset: Option<(SessionCode, bool)>,
     peer_reset: Option<SessionCode>,
+    is_released: bool,
 }
 
 impl Machine {
@@ -75,12 +89,18 @@ impl Machine {
             is_ping_due: false,
             own_reset: None,
             peer_reset: None,
+            is_released: false,
         }
     }
 
     /// How many bytes [`Machine::write`] takes now.
     pub fn room(&self) -> usize {
         self.sender.room()
+    }
+
+    /// How many more bytes fit into the window.
+    pub fn window_left(&self) -> usize {
+        self.sender.window_left() as usize
     }
 
     /// Takes bytes from the front of `bytes`, and returns how many.
@@ -114,6 +134,11 @@ impl Machine {
     /// Returns true if both directions were read to their ends.
     pub fn is_complete(&self) -> bool {
         self.sender.is_delivered() && self.receiver.is_at_end()
+    }
+
+    /// Returns true once the peer has sent its [`release_frame`].
+    pub fn is_released(&self) -> bool {
+        self.is_released
     }
 
     /// Why the peer has given up.
@@ -201,6 +226,7 @@ impl Machine {
                     }
                 }
                 Head::Reset(code) => self.peer_reset = Some(code),
+                Head::Release => self.is_released = true,
             }
         }
     }

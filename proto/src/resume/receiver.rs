@@ -6,7 +6,7 @@ use bytes::BytesMut;
 
 use super::budget::{Budget, Window};
 use super::head::{Ack, Data, Head};
-use super::{CHUNK_BYTES_MAX, Read, Violation};
+use super::{BATCH_BYTES, CHUNK_BYTES_MAX, Read, Violation};
 
 pub(super) struct Receiver {
     /// What the program has not read. All but the first and the last are full.
@@ -140,12 +140,15 @@ impl Receiver {
         self.has_news |= !own.is_empty();
         let mut new = &own[repeated..];
         while !new.is_empty() {
-            if self.chunks.back().is_none_or(|last| last.len() >= CHUNK_BYTES_MAX) {
-                self.chunks.push_back(BytesMut::with_capacity((self.payload.end - self.received) as usize));
+            let room = |chunk: &BytesMut| chunk.capacity().clamp(CHUNK_BYTES_MAX, BATCH_BYTES) - chunk.len();
+            if self.chunks.back().is_none_or(|last| room(last) == 0) {
+                let is_busy = self.window.bytes() >= 4 * BATCH_BYTES as u64;
+                let capacity = if is_busy { BATCH_BYTES } else { (self.payload.end - self.received) as usize };
+                self.chunks.push_back(BytesMut::with_capacity(capacity));
             }
             let Some(last) = self.chunks.back_mut() else { break };
             let part;
-            (part, new) = new.split_at(new.len().min(CHUNK_BYTES_MAX - last.len()));
+            (part, new) = new.split_at(new.len().min(room(last)));
             last.extend_from_slice(part);
             self.received += part.len() as u64;
         }

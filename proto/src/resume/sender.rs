@@ -6,12 +6,12 @@ use bytes::{Buf as _, Bytes, BytesMut};
 
 use super::budget::{Budget, Window};
 use super::head::{Ack, Data, Head};
-use super::{CHUNK_BYTES_MAX, Violation, WINDOW_BYTES_MIN};
+use super::{BATCH_BYTES, CHUNK_BYTES_MAX, Violation, WINDOW_BYTES_MIN};
 
 /// Writes that are kept. Each costs memory, however short it is.
 const CHUNKS_MAX: usize = 2_048;
 /// Bytes that may wait for the hop. More would only fill the window.
-const UNSENT_BYTES_MAX: u64 = 4 * CHUNK_BYTES_MAX as u64;
+const UNSENT_BYTES_MAX: u64 = BATCH_BYTES as u64;
 
 struct Chunk {
     offset: u64,
@@ -62,7 +62,7 @@ impl Sender {
         self.chunks.iter().map(|chunk| chunk.bytes.len()).sum()
     }
 
-    fn window_left(&self) -> u64 {
+    pub(super) fn window_left(&self) -> u64 {
         if self.chunks.len() < CHUNKS_MAX { self.acknowledged + self.window.bytes() - self.written } else { 0 }
     }
 
@@ -77,7 +77,7 @@ impl Sender {
             return 0;
         }
         // A small part must not keep a large buffer alive.
-        let bytes = if 2 * count >= from.capacity().max(CHUNK_BYTES_MAX) {
+        let bytes = if 2 * count >= CHUNK_BYTES_MAX && 2 * from.len() >= from.capacity() {
             from.split_to(count).freeze()
         } else {
             let bytes = Bytes::copy_from_slice(&from[..count]);

@@ -34,6 +34,7 @@ use crate::{
 
 /// Delay before retrying to repair a segment after a failed write.
 const REPAIR_PAUSE: Duration = Duration::from_secs(1);
+const UNHURRIED_WAIT: Duration = Duration::from_millis(2);
 
 /// A segment takes at most one part in this many of the quota, so that little is deleted at a time.
 const QUOTA_SEGMENTS: u64 = 32;
@@ -111,6 +112,8 @@ struct Inner {
     waiting: Vec<oneshot::Sender<Result<(), Error>>>,
     failed: Option<Error>,
     closing: bool,
+    /// Somebody waits for one of the pending records.
+    is_awaited: bool,
 }
 
 impl Journal {
@@ -148,6 +151,7 @@ impl Journal {
             waiting: Vec::new(),
             failed: None,
             closing: false,
+            is_awaited: false,
         };
         let shared = Arc::new(Shared {
             root: root.to_owned(),
@@ -202,7 +206,16 @@ impl Journal {
     /// **Errors:** [`Error::AuditFull`], [`Error::AuditRecordTooLarge`], or the reason why the disk cannot be written.
     /// The caller must then deny the operation that it wanted to record.
     pub fn append(&self, time_ms: u64, body: &[u8]) -> Result<Ticket, Error> {
-        let taken = self.shared.append(time_ms, body);
+        self.take(time_ms, body, true)
+    }
+
+    /// The same for a record that nobody waits for. It is kept back for a moment, so that the next one need not wait for two syncs.
+    pub fn append_unhurried(&self, time_ms: u64, body: &[u8]) -> Result<Ticket, Error> {
+        self.take(time_ms, body, false)
+    }
+
+    fn take(&self, time_ms: u64, body: &[u8], is_awaited: bool) -> Result<Ticket, Error> {
+        let taken = self.shared.append(time_ms, body, is_awaited);
         if taken.is_err() {
             metrics::counter!(AUDIT_REFUSED_TOTAL).increment(1);
         }
@@ -368,7 +381,7 @@ impl Drop for Journal {
 }
 
 impl Shared {
-    fn append(&self, time_ms: u64, body: &[u8]) -> Result<Ticket, Error> {
+    fn append(&self, time_ms: u64, body: &[u8], is_awaited: bool) -> Result<Ticket, Error> {
         if body.len() > BODY_BYTES_MAX {
             return Err(Error::AuditRecordTooLarge { bytes: body.len(), limit_bytes: BODY_BYTES_MAX });
         }
@@ -395,6 +408,7 @@ impl Shared {
         inner.head = Head { seq, hash };
         let (tell, done) = oneshot::channel();
         inner.waiting.push(tell);
+        inner.is_awaited |= is_awaited;
         metrics::gauge!(AUDIT_QUEUE_BYTES).set(inner.pending.len() as f64);
         drop(inner);
         self.work.notify_one();
@@ -453,6 +467,8 @@ impl Writer {
         let mut inner = shared.inner.lock();
         loop {
             if !inner.pending.is_empty() {
+                shared.work.wait_while_for(&mut inner, |inner| !inner.is_awaited && !inner.closing, UNHURRIED_WAIT);
+                inner.is_awaited = false;
                 metrics::gauge!(AUDIT_QUEUE_BYTES).set(0.0);
                 return Some(Batch {
                     bytes: std::mem::take(&mut inner.pending),

@@ -74,7 +74,7 @@ impl Log {
     /// Records something that has happened: now, or once the journal can be written again.
     pub fn note(&self, record: &Record) {
         let Some(body) = body_of(record) else { return };
-        let ticket = self.try_append(record, &body);
+        let ticket = self.journal().append_unhurried(self.now_ms(), &body).inspect(|_| count(record));
         let mut backlog = self.shared.backlog.lock();
         let ticket = ticket.inspect_err(|error| _ = backlog.failed(error, self.now_ms())).ok();
         backlog.push(body, ticket);
@@ -134,9 +134,7 @@ impl Log {
     }
 
     fn try_append(&self, record: &Record, body: &[u8]) -> Result<Ticket, selvedge_storage::Error> {
-        let ticket = self.journal().append(self.now_ms(), body)?;
-        ::metrics::counter!(metrics::RECORDS, "kind" => record.kind()).increment(1);
-        Ok(ticket)
+        self.journal().append(self.now_ms(), body).inspect(|_| count(record))
     }
 
     fn refuse(&self, error: selvedge_storage::Error) -> Error {
@@ -148,6 +146,10 @@ impl Log {
         }
         error.into()
     }
+}
+
+fn count(record: &Record) {
+    ::metrics::counter!(metrics::RECORDS, "kind" => record.kind()).increment(1);
 }
 
 /// A record as it is stored; `None` if it never can be, which is a bug.

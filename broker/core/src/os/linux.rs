@@ -42,3 +42,12 @@ pub fn since_last_ack(fd: i32) -> io::Result<Duration> {
         Err(io::Error::last_os_error())
     }
 }
+
+/// Gives the calling thread a tenth of the usual share of a busy processor. On failure, it keeps its priority.
+///
+/// **Source** setpriority(2): on Linux, the nice value belongs to a thread.
+#[expect(unsafe_code, reason = "the standard library has no such call")]
+pub fn lower_thread_priority() {
+    // SAFETY: takes only numbers.
+    unsafe { libc::setpriority(libc::PRIO_PROCESS, 0, 10) };
+}

@@ -4,4 +4,4 @@
 mod linux;
 
 #[cfg(target_os = "linux")]
-pub use linux::{clock_is_synchronised, since_last_ack, unsent_bytes};
+pub use linux::{clock_is_synchronised, lower_thread_priority, since_last_ack, unsent_bytes};

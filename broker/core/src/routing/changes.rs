@@ -222,7 +222,7 @@ mod tests {
 
         (0..=GONE_MAX).for_each(|n| one.end_gone(&n.to_string()));
         one.detach(Id::new(1, 8), 1);
-        one.set_machines(Vec::new());
+        one.update_machines(Vec::new());
         assert_eq!(exchange(&one, &other).since, 0, "a new series");
         assert_eq!(reached(&other, 1_000).len(), 999, "what is still to come is not forgotten");
         while exchange(&one, &other).more {}

@@ -288,16 +288,16 @@ impl Routing {
         }
     }
 
-    /// Sets the machines that are attached to this broker. Called regularly.
-    pub fn set_machines(&self, machines: Vec<Machine>) {
-        let now: BTreeMap<Id, Machine> =
-            machines.into_iter().filter_map(|it| Some((it.id.parse().ok()?, it))).collect();
+    /// Takes changes of the machines that are attached here; `None` for one that has left. Call this regularly.
+    pub fn update_machines(&self, changes: Vec<(Id, Option<Machine>)>) {
         let soft = &mut *self.soft.lock();
-        let changed = now.iter().filter(|(id, machine)| soft.machines.get(id) != Some(machine)).map(|(id, _)| id);
-        for id in changed.chain(soft.machines.keys().filter(|id| !now.contains_key(id))) {
-            soft.changes.note(Key::Machine(*id));
+        for (id, machine) in changes {
+            match machine {
+                Some(machine) => soft.machines.insert(id, machine),
+                None => soft.machines.remove(&id),
+            };
+            soft.changes.note(Key::Machine(id));
         }
-        soft.machines = now;
         soft.forget_gone();
     }
 
@@ -368,9 +368,11 @@ impl Routing {
     }
 
     /// The machines that are attached to other brokers that have been heard from lately.
-    pub fn machines_elsewhere(&self) -> Vec<Machine> {
+    pub fn machines_elsewhere(&self, is_wanted: impl Fn(&Id) -> bool) -> BTreeMap<Id, Machine> {
         let soft = self.soft.lock();
-        soft.elsewhere().flat_map(|lists| lists.machines.values().cloned()).collect()
+        let all = soft.elsewhere().flat_map(|lists| &lists.machines);
+        let distinct: BTreeMap<&Id, &Machine> = all.filter(|(id, _)| is_wanted(id)).collect();
+        distinct.into_iter().map(|(id, machine)| (*id, machine.clone())).collect()
     }
 
     /// The IP address from which a machine is attached to another broker.

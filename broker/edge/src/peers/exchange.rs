@@ -1,14 +1,18 @@
 //! Exchanges measurements with the other brokers every second, and measures the round trip to them.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use selvedge_broker_core::background;
+use selvedge_domain::Id;
 use selvedge_domain::rows::Broker;
 use selvedge_proto::identity::Kind;
 use selvedge_proto::relay::SoftState;
 use tokio::task::JoinSet;
 use tokio_util::sync::CancellationToken;
 
+use crate::registry::ends::MachineVersion;
 use crate::{Edge, metrics, pings};
 
 /// Interval between exchanges with the same broker.
@@ -35,6 +39,7 @@ impl Edge {
 pub(crate) async fn run(edge: Arc<Edge>, stop: CancellationToken) {
     let mut ticks = tokio::time::interval(EXCHANGE_INTERVAL);
     ticks.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
+    let mut machines = BTreeMap::new();
     let mut calls = JoinSet::new();
     loop {
         tokio::select! {
@@ -42,8 +47,10 @@ pub(crate) async fn run(edge: Arc<Edge>, stop: CancellationToken) {
             _ = ticks.tick() => {}
         }
         edge.say_own();
-        metrics::control_rest(pings::rest(Kind::Client, edge.ends.len(), edge.limits().pings_per_second));
-        edge.routing.set_machines(edge.ends.machines());
+        let rest = pings::rest(Kind::Client, edge.ends.len(), edge.limits().pings_per_second);
+        metrics::control_rest(rest);
+        background::set_crowded(!rest.is_zero());
+        machines = report_machines(&edge, machines);
         // Calls may overlap: otherwise the slowest broker would delay all others. Late calls time out.
         while calls.try_join_next().is_some() {}
         let state = edge.ground.state();
@@ -64,4 +71,20 @@ pub(crate) async fn run(edge: Arc<Edge>, stop: CancellationToken) {
             });
         }
     }
+}
+
+/// Passes on what has changed since `before`, and returns the current versions.
+fn report_machines(edge: &Edge, mut before: BTreeMap<Id, MachineVersion>) -> BTreeMap<Id, MachineVersion> {
+    let mut now = BTreeMap::new();
+    let mut changes = Vec::new();
+    for end in edge.ends.of_machines() {
+        let version = end.machine_version();
+        if before.remove(&end.subject).as_ref() != Some(&version) {
+            changes.push((end.subject, end.as_machine()));
+        }
+        now.insert(end.subject, version);
+    }
+    changes.extend(before.into_keys().map(|id| (id, None)));
+    edge.routing.update_machines(changes);
+    now
 }

@@ -52,6 +52,8 @@ pub(crate) struct Delivery {
     pub(crate) is_reduced: bool,
 }
 
+pub(crate) type MachineVersion = (StreamKey, Option<Id>, bool, String);
+
 /// An attached end.
 pub(crate) struct End {
     pub(crate) key: StreamKey,
@@ -83,8 +85,10 @@ pub(crate) struct End {
     pub(crate) rules: Mutex<Delivery>,
     pub(crate) in_flight: Arc<Semaphore>,
     pub(crate) moving: Arc<Semaphore>,
+    pub(crate) spares: super::spares::Spares,
     pub(crate) opens: Buckets,
     pub(crate) moves: Buckets,
+    pub(crate) joins: Buckets,
     pub(crate) resolves: Buckets,
     pub(crate) forwards: Buckets,
     /// Held while its list of applications is waited for, or made.
@@ -131,8 +135,10 @@ impl End {
             rules: Mutex::default(),
             in_flight: Arc::new(Semaphore::new(OPENS_IN_FLIGHT_MAX)),
             moving: Arc::new(Semaphore::new(MOVING_MAX)),
+            spares: Default::default(),
             opens: Buckets::default(),
             moves: Buckets::default(),
+            joins: Buckets::default(),
             resolves: Buckets::default(),
             listing: tokio::sync::Mutex::default(),
             forwards: Buckets::default(),
@@ -151,6 +157,22 @@ impl End {
 
     pub(crate) fn kind(&self) -> Kind {
         self.peer.id.kind()
+    }
+
+    /// What administrators are shown about it now.
+    pub(crate) fn as_machine(&self) -> Option<Machine> {
+        let (_, enforced, rules_too_large, trouble) = self.machine_version();
+        Some(Machine { trouble, rules: enforced.map(told::position), rules_too_large, ..self.machine.get()?.clone() })
+    }
+
+    /// Differs whenever [`End::as_machine`] does, and is much cheaper.
+    pub(crate) fn machine_version(&self) -> MachineVersion {
+        let rules = self.rules.lock();
+        (self.key, rules.enforced, rules.is_too_large, self.trouble.lock().clone())
+    }
+
+    pub(crate) fn speaks_for_many(&self) -> bool {
+        matches!(self.kind(), Kind::Gateway | Kind::Web)
     }
 
     /// When it counts as silent, unless a message arrives.
@@ -197,10 +219,17 @@ impl End {
 
     /// Refuses an `Open` of this end.
     pub(crate) fn refuse(&self, open: &Open, refused: told::Refused) {
-        let told::Refused { code, denial, retry_after_ms, remedy, elsewhere } = refused;
+        let told::Refused { code, denial, retry_after_ms, remedy, elsewhere, forwarded } = refused;
         metrics::open(code.as_str());
-        let refused =
-            OpenRefused { request: open.request, code: code as u32, denial, retry_after_ms, remedy, elsewhere };
+        let refused = OpenRefused {
+            request: open.request,
+            code: code as u32,
+            denial,
+            retry_after_ms,
+            remedy,
+            elsewhere,
+            forwarded,
+        };
         self.send(Message::OpenRefused(refused));
     }
 
@@ -334,22 +363,7 @@ impl Ends {
         self.current(end).filter(|next| next.instance == end.instance && !next.closed.is_cancelled())
     }
 
-    /// The attached connectors, gateways, agents and portals.
-    pub(crate) fn machines(&self) -> Vec<Machine> {
-        let machine = |end: &Arc<End>| {
-            let (machine, rules) = (end.machine.get()?.clone(), end.rules.lock());
-            let trouble = end.trouble.lock().clone();
-            Some(Machine {
-                trouble,
-                rules: rules.enforced.map(told::position),
-                rules_too_large: rules.is_too_large,
-                ..machine
-            })
-        };
-        self.of_machines().iter().filter_map(machine).collect()
-    }
-
-    /// The streams of those machines.
+    /// The streams of connectors, gateways, agents and portals.
     pub(crate) fn of_machines(&self) -> Vec<Arc<End>> {
         self.machines.read().values().cloned().collect()
     }

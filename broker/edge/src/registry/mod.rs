@@ -4,4 +4,5 @@ pub(crate) mod ends;
 pub(crate) mod leg;
 pub(crate) mod owed;
 pub(crate) mod sessions;
+pub(crate) mod spares;
 pub(crate) mod tickets;

@@ -41,6 +41,8 @@ pub(crate) struct Session {
     pub(crate) program: Option<String>,
     /// A copy of what its hop will begin with, until the first connector is dialled.
     pub(crate) client_hello: Mutex<Vec<u8>>,
+    /// The ticket of its connector's hop.
+    pub(crate) ticket: Mutex<Option<selvedge_proto::hello::Ticket>>,
     pub(crate) started: Instant,
     pub(crate) started_ms: u64,
     pub(crate) traceparent: String,
@@ -51,6 +53,8 @@ pub(crate) struct Session {
     pub(crate) let_go: CancellationToken,
     /// Notified when the control stream of one of its ends has had trouble.
     pub(crate) doubt: Arc<Notify>,
+    /// Notified when it has ended, and its connector keeps the hop.
+    pub(crate) release: Arc<Notify>,
     /// Cancelled when the last byte was forwarded and the session has left the indexes.
     pub(crate) over: CancellationToken,
     /// When the verdict expires, in milliseconds of cluster time.
@@ -111,12 +115,14 @@ impl Session {
             endpoint,
             program,
             client_hello: Mutex::default(),
+            ticket: Mutex::default(),
             started: Instant::now(),
             started_ms,
             traceparent,
             counters: Arc::new(Counters::new()),
             cut,
             doubt: Arc::default(),
+            release: Arc::default(),
             over: CancellationToken::new(),
             good_until_ms: AtomicU64::new(u64::MAX),
             judged_at: Mutex::default(),

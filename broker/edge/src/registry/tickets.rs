@@ -21,6 +21,8 @@ use crate::metrics;
 
 /// Maximum number of unused tickets per control stream of a client or workload.
 pub const TICKETS_PER_STREAM_MAX: usize = 16;
+/// The same for a gateway or portal.
+const TICKETS_PER_GATEWAY_MAX: usize = 128;
 /// Maximum number of hops that one connector keeps parked here, including tickets for further ones.
 pub const PARKED_HOPS_MAX: usize = 4;
 
@@ -150,6 +152,11 @@ impl Tickets {
     /// Mints tickets for a client's stream, up to [`TICKETS_PER_STREAM_MAX`] unused ones.
     pub(crate) fn mint(&self, key: StreamKey) -> Vec<Ticket> {
         self.fill(key, TICKETS_PER_STREAM_MAX, Slot::Unused)
+    }
+
+    /// The same for a gateway or portal.
+    pub(crate) fn mint_for_gateway(&self, key: StreamKey) -> Vec<Ticket> {
+        self.fill(key, TICKETS_PER_GATEWAY_MAX, Slot::Unused)
     }
 
     /// Mints tickets for hops that a connector parks, up to [`PARKED_HOPS_MAX`] including those already parked.

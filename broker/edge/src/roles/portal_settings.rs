@@ -116,6 +116,7 @@ fn presented(
         description: spec.description,
         private_host_header: spec.private_host_header,
         raw_paths: spec.raw_paths,
+        keep_alive: spec.keep_alive,
         trusted_origins: spec.trusted_origins,
         certificate_sha256: spec.certificate_sha256.iter().map(hex::decode).collect::<Result<_, _>>().ok()?,
         http2: spec.http2,

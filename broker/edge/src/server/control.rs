@@ -172,7 +172,7 @@ async fn greet(
         }
         end.send_tickets(edge.tickets.mint_parking(end.key));
     } else if kind != Kind::Agent {
-        end.send_tickets(edge.tickets.mint(end.key));
+        edge.refill_tickets(&end);
     }
     Ok((end, hello.features.iter().any(|it| it == RESTS)))
 }
@@ -329,7 +329,7 @@ fn take(edge: &Arc<Edge>, end: &Arc<End>, message: In) {
         In::SessionReport(report) if is_connector => keep::take(edge, end, report),
         In::CutDone(done) if is_connector || is_gateway => edge.dials.cut_done(end.subject, &done.session),
         In::TicketsWanted(_) if is_connector => end.send_tickets(edge.tickets.mint_parking(end.key)),
-        In::TicketsWanted(_) if is_caller || is_portal => end.send_tickets(edge.tickets.mint(end.key)),
+        In::TicketsWanted(_) if is_caller || is_portal => edge.refill_tickets(end),
         In::Resolve(ask) if is_caller => {
             tokio::spawn(resolve::resolve(edge.clone(), end.clone(), ask));
         }
@@ -338,6 +338,9 @@ fn take(edge: &Arc<Edge>, end: &Arc<End>, message: In) {
         }
         In::QueryAnswer(answer) if is_connector => edge.queries.answered(end.subject, answer),
         In::Open(open) if is_caller || is_portal => opens::open(edge, end, open),
+        In::JoinAhead(request) if is_caller => {
+            tokio::spawn(crate::session::join_ahead::join(edge.clone(), end.clone(), request));
+        }
         In::Egress(ask) if is_gateway => egress::ask(edge, end, ask),
         In::Forward(ask) if is_gateway => {
             tokio::spawn(forward::answer(edge.clone(), end.clone(), ask));
@@ -381,6 +384,7 @@ fn take(edge: &Arc<Edge>, end: &Arc<End>, message: In) {
         }
         In::Health(_)
         | In::DialAnswer(_)
+        | In::JoinAhead(_)
         | In::SessionReport(_)
         | In::CutDone(_)
         | In::Resolve(_)

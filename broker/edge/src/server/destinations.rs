@@ -5,6 +5,7 @@
 use std::sync::Arc;
 
 use futures::future::BoxFuture;
+use selvedge_broker_core::background;
 use selvedge_domain::name::Pattern;
 use selvedge_domain::policy::Principal;
 use selvedge_domain::posture::Standing;
@@ -89,7 +90,8 @@ impl Destinations {
             let [clients, machines] = if is_first { &edge.turns.first } else { &edge.turns.later };
             let _turn = if end.machine.get().is_some() { machines } else { clients }.lock().await;
             let edge = edge.clone();
-            tokio::task::spawn_blocking(move || determine(&edge, &end)).await.ok()
+            let runtime = if is_first { edge.runtime.clone() } else { background::handle() };
+            runtime.spawn_blocking(move || determine(&edge, &end)).await.ok()
         }));
     }
 }

@@ -21,12 +21,13 @@ use tracing::Instrument as _;
 use super::move_queue::Turn;
 use super::opens::Denial;
 use super::voucher::Voucher;
-use super::{checks, dial, ending, keep, moves, silence};
+use super::{checks, dial, ending, keep, moves, on_spare, silence};
 use crate::limits::OPEN_TIMEOUT;
 use crate::registry::ends::End;
 use crate::registry::sessions::{Entered, Session, next_look};
+use crate::registry::spares::Spare;
 use crate::registry::tickets::{Awaited, Hop};
-use crate::splice::{Closed, Flow, Why};
+use crate::splice::{self, Closed, Flow, Why};
 use crate::told::Refused;
 use crate::{Edge, metrics, told};
 
@@ -46,13 +47,18 @@ enum Ended {
 /// An admitted session, with everything needed to carry it.
 pub(crate) struct Admitted {
     pub(crate) entered: Entered,
-    pub(crate) hop: Awaited,
+    pub(crate) hop: ClientHop,
     pub(crate) choice: Choice,
     pub(crate) segment: Segment,
     pub(crate) about: About,
     pub(crate) record: Decision,
     pub(crate) begun: Instant,
     pub(crate) turn: Option<Turn>,
+}
+
+pub(crate) enum ClientHop {
+    New(Awaited),
+    Spare(Box<Spare>),
 }
 
 /// The record of an admission.
@@ -65,7 +71,7 @@ pub(crate) enum Decision {
 /// Runs an admitted session to its end, or until it has left this broker. Steps that are soon over are boxed, so that an
 /// idle session does not keep their memory.
 pub(crate) async fn carry(edge: &Arc<Edge>, end: &Arc<End>, open: &Open, admitted: Box<Admitted>) {
-    let Admitted { entered, mut hop, choice, segment, about, record, begun, turn } = *admitted;
+    let Admitted { entered, hop, choice, segment, about, record, begun, turn } = *admitted;
     let session = entered.session.clone();
 
     let pairs: Vec<Pair> = choice.chosen.into_iter().chain(choice.second).collect();
@@ -85,10 +91,20 @@ pub(crate) async fn carry(edge: &Arc<Edge>, end: &Arc<End>, open: &Open, admitte
         turn: Mutex::new(turn),
     };
     let mut is_recorded = false;
-    let ended = opening.run(&pairs, &mut hop, record, &mut is_recorded).await;
+    let (ended, joined) = match hop {
+        ClientHop::New(mut hop) => (opening.run(&pairs, &mut hop, record, &mut is_recorded).await, begun),
+        ClientHop::Spare(spare) => {
+            let joined = spare.joined;
+            (opening.run_on_spare(&pairs, spare, record).await, joined)
+        }
+    };
     opening.turn.lock().take();
     match ended {
-        Ended::Carried(_) if session.leg.is_resumable() => {
+        Ended::Carried(closed) if session.leg.is_resumable() => {
+            let ticket = session.ticket.lock().take();
+            if let Some((hops, ticket)) = closed.released.zip(ticket) {
+                edge.keep_spare(end, &session, (open.hop, ticket), *hops, joined);
+            }
             let setup = opening.phases.setup();
             return Box::pin(keep::finish(edge, entered, opening.about.into_inner(), setup)).await;
         }
@@ -120,16 +136,22 @@ pub(crate) async fn carry(edge: &Arc<Edge>, end: &Arc<End>, open: &Open, admitte
     };
     let (about, setup) = (opening.about.into_inner(), opening.phases.setup());
     // Before its end is recorded, the session leaves the indexes and releases those who wait for the cut.
-    drop(entered);
+    let forwarded = open.on_spare && session.carried.load(Ordering::Acquire);
+    let entered = Some(entered).filter(|_| forwarded && !session.cut.is_cancelled());
     if let Ended::Failed(code) = ended {
         tracing::Span::current().record("code", code.as_str());
         let denial = Denial::new(edge, &session.caller, open, &open.traceparent, begun).ok();
         let refused = match denial.zip(session.denied_address.get()) {
             Some((denial, denied)) => Box::pin(denial.by_address(&edge.ground.state(), denied)).await,
+            None if open.on_spare && may_help_to_retry(code, pairs.len() > 1) => Refused::caller(SessionCode::NoSpare),
             None => Refused::caller(code),
         };
-        end.refuse(open, refused);
+        end.refuse(open, Refused { forwarded, ..refused });
+        if forwarded {
+            Box::pin(on_spare::recall(edge, &session, code)).await;
+        }
     }
+    drop(entered);
     let closed = SessionClose {
         session: session.name(),
         about: Some(about),
@@ -142,6 +164,15 @@ pub(crate) async fn carry(edge: &Arc<Edge>, end: &Arc<End>, open: &Open, admitte
     };
     tracing::debug!(why, up = closed.up_bytes, down = closed.down_bytes, "session ended");
     edge.audit.note(&Record::SessionClose(Box::new(closed)));
+}
+
+/// Returns true if what has failed on a spare hop might work on a new one through this broker.
+fn may_help_to_retry(code: SessionCode, has_second_choice: bool) -> bool {
+    match code {
+        SessionCode::Refused | SessionCode::Stale | SessionCode::BrokerDraining => false,
+        SessionCode::HopTimeout | SessionCode::Unavailable => true,
+        _ => has_second_choice,
+    }
 }
 
 /// Measures the phases of opening a session.
@@ -199,10 +230,17 @@ impl Opening<'_> {
             // Without another connector to try, or if many sessions move, giving up early would only add the clients' retries.
             let is_last = nth + 1 == pairs.len() && session.leg.resumes.is_none();
             let is_patient = is_last || self.turn.lock().is_some();
-            let dialed =
-                Box::pin(dial::dial(edge, session, self.segment, pair.connector, self.leg(pair.connector), is_patient))
-                    .instrument(tracing::debug_span!("dial", connector = %pair.connector))
-                    .await;
+            let dialed = Box::pin(dial::dial(
+                edge,
+                session,
+                self.segment,
+                pair.connector,
+                self.leg(pair.connector),
+                self.open.hop,
+                is_patient,
+            ))
+            .instrument(tracing::debug_span!("dial", connector = %pair.connector))
+            .await;
             self.turn.lock().take();
             let (connector, taken) = match dialed {
                 Ok(dialed) => dialed,
@@ -273,14 +311,47 @@ impl Opening<'_> {
                 }
             }
         }
-        match session.cut_code() {
-            // Another broker will take the session.
-            Some(SessionCode::Drained) => last = SessionCode::BrokerDraining,
-            Some(SessionCode::LeaseOver | SessionCode::PeerGone) => last = SessionCode::Stale,
-            Some(_) => last = SessionCode::Refused,
-            None => {}
+        self.failed(last)
+    }
+
+    async fn run_on_spare(&self, pairs: &[Pair], spare: Box<Spare>, record: Decision) -> Ended {
+        let id = pairs[0].connector;
+        let (Decision::Recorded(record), Some(leg)) = (record, self.leg(id)) else {
+            return Ended::Failed(SessionCode::Internal);
+        };
+        metrics::spare_used();
+        let is_patient = self.open.sends_early || pairs.len() == 1;
+        let dialed = on_spare::dial(self.edge, self.session, self.segment, (&spare, leg), record, is_patient);
+        let code = match Box::pin(dialed).instrument(tracing::debug_span!("dial", connector = %id)).await {
+            Ok(()) => {
+                self.phases.end(|setup| &mut setup.connector_us);
+                self.phases.end(|setup| &mut setup.client_us);
+                let [client, connector] =
+                    spare.hops.map(|stream| Hop { stream, raw: Default::default(), hello_len: 0 });
+                match self.stitch(client, connector, id).await {
+                    (closed, true) => return Ended::Carried(closed),
+                    (_, false) => SessionCode::HopTimeout,
+                }
+            }
+            Err(code) => {
+                spare.hops.iter().for_each(splice::reset);
+                code
+            }
+        };
+        if !self.session.carried.load(Ordering::Acquire) {
+            dial::abandon(self.edge, self.session, id, code);
         }
-        Ended::Failed(last)
+        self.failed(code)
+    }
+
+    fn failed(&self, code: SessionCode) -> Ended {
+        Ended::Failed(match self.session.cut_code() {
+            // Another broker will take the session.
+            Some(SessionCode::Drained) => SessionCode::BrokerDraining,
+            Some(SessionCode::LeaseOver | SessionCode::PeerGone) => SessionCode::Stale,
+            Some(_) => SessionCode::Refused,
+            None => code,
+        })
     }
 
     /// What lets the session outlive this hop, if its client and its segment want that.
@@ -352,6 +423,7 @@ impl Opening<'_> {
             counters: session.counters.clone(),
             cut: session.let_go.clone(),
             doubt: session.doubt.clone(),
+            release: session.release.clone(),
             answer_within: Some(dial::READY_TIMEOUT),
         };
         let carried_ms = boot_ms();

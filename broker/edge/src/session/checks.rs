@@ -104,6 +104,9 @@ pub(crate) fn apply(session: &Session, report: &SessionReport) {
     };
     // Only the first counts.
     fate.into_iter().for_each(|fate| _ = session.leg.fate.set(fate));
+    if state == SessionState::Ended && report.hop_kept {
+        session.release.notify_one();
+    }
     if matches!(state, SessionState::Paused | SessionState::Left) {
         session.let_go.cancel();
     }

@@ -83,10 +83,19 @@ pub(crate) async fn ask_here(edge: &Edge, end: &End, dial: Dial) -> Result<DialA
     let (waiting, answer) = oneshot::channel();
     let key = (session, dial.leg.as_ref().filter(|leg| leg.resumes).map_or(0, |leg| leg.id), end.subject);
     edge.dials.answers.lock().insert(key, waiting);
+    let _pending = Pending(&edge.dials, key);
     let asked = end.send(Out::Dial(dial));
     let answer = if asked { timeout(READY_TIMEOUT, answer).await.ok().and_then(Result::ok) } else { None };
-    edge.dials.answers.lock().remove(&key);
     answer.ok_or(SessionCode::DialTimeout)
+}
+
+/// Forgets a dial when it is dropped.
+struct Pending<'a>(&'a Dials, (u128, u64, Id));
+
+impl Drop for Pending<'_> {
+    fn drop(&mut self) {
+        self.0.answers.lock().remove(&self.1);
+    }
 }
 
 /// Dials `connector` for a session; returns its hop and whether it has taken `leg`, or why there is none.
@@ -96,9 +105,10 @@ pub(crate) async fn dial(
     segment: &Segment,
     connector: Id,
     leg: Option<Leg>,
+    hop_id: u64,
     is_patient: bool,
 ) -> Result<(Hop, Option<LegTaken>), SessionCode> {
-    let dialed = try_dial(edge, session, segment, connector, leg, is_patient).await;
+    let dialed = try_dial(edge, session, segment, connector, leg, hop_id, is_patient).await;
     match &dialed {
         Ok(_) => metrics::dial("ready"),
         Err(code) => {
@@ -120,6 +130,7 @@ async fn try_dial(
     segment: &Segment,
     connector: Id,
     leg: Option<Leg>,
+    hop_id: u64,
     is_patient: bool,
 ) -> Result<(Hop, Option<LegTaken>), SessionCode> {
     let begun = Instant::now();
@@ -148,7 +159,8 @@ async fn try_dial(
     let is_detour = here.as_ref().and_then(|end| end.machine.get()).is_some_and(|machine| !machine.way.is_empty());
     let confirm_by = begun + if is_detour || is_patient { READY_TIMEOUT } else { CONFIRM_TIMEOUT };
     let hold_ms = leg.as_ref().map_or(0, |leg| leg.hold_ms);
-    let dial = Dial { leg, ..message(edge, &state, session, segment, connector, &ticket, hop.is_some()) };
+    let hop_id = if here.is_some() && session.leg.resumes.is_none() && edge.has_room_for_spare() { hop_id } else { 0 };
+    let dial = Dial { leg, hop: hop_id, ..message(edge, &state, session, segment, connector, &ticket, hop.is_some()) };
     let answer = async {
         // A broker that has just died is still listed.
         for via in ways {
@@ -209,7 +221,7 @@ async fn hop_of(awaited: &mut Option<Awaited>) -> Option<Hop> {
 
 /// Only these codes about an application are passed on, so that a connector cannot make the broker report anything
 /// else.
-fn failure(code: u32) -> SessionCode {
+pub(super) fn failure(code: u32) -> SessionCode {
     match SessionCode::from_wire(code as i32) {
         code @ (SessionCode::AppRefused
         | SessionCode::AppTimeout
@@ -218,12 +230,13 @@ fn failure(code: u32) -> SessionCode {
         | SessionCode::Busy
         | SessionCode::ConnectorDraining
         | SessionCode::NotHeld
+        | SessionCode::NoSpare
         | SessionCode::HopTimeout) => code,
         _ => SessionCode::Unavailable,
     }
 }
 
-fn message(
+pub(super) fn message(
     edge: &Edge,
     state: &State,
     session: &Session,
@@ -232,6 +245,7 @@ fn message(
     ticket: &Ticket,
     parked: bool,
 ) -> Dial {
+    *session.ticket.lock() = Some(ticket.clone());
     let client_hello = std::mem::take(&mut *session.client_hello.lock());
     Dial {
         session: session.id.to_be_bytes().to_vec(),
@@ -257,7 +271,7 @@ fn message(
             .unwrap_or(session.caller.source)
             .to_canonical()
             .to_string(),
-        leg: None,
+        ..Dial::default()
     }
 }
 

@@ -114,7 +114,7 @@ fn destination(edge: &Edge, ask: &Egress) -> String {
 
 async fn decide(edge: &Edge, end: &End, ask: &Egress, denial: Denial<'_>) -> Result<(Way, Option<Leaving>), Refused> {
     opens::takes_sessions(edge)?;
-    let Judged { entered, state, verdict, segment } = opens::judge(&denial, trace::accept("")).await?;
+    let Judged { entered, state, verdict, segment } = opens::judge(&denial, trace::accept(""), None).await?;
     let session = entered.session.clone();
     match (&session.endpoint, ask.check()) {
         (Endpoint { host: Host::Address(_), .. }, _) | (_, NameCheck::Matches) => {}

@@ -24,7 +24,7 @@ use selvedge_proto::identity::Kind;
 use tokio::sync::OwnedSemaphorePermit;
 use tracing::Instrument as _;
 
-use super::carry::{self, Admitted, Decision, set_connector};
+use super::carry::{self, Admitted, ClientHop, Decision, set_connector};
 use super::{dial, move_queue, moves};
 use crate::caller::standing::Caller;
 use crate::limits::REFUSAL_FLOOR;
@@ -72,7 +72,7 @@ pub(crate) fn open(edge: &Arc<Edge>, end: &Arc<End>, mut open: Open) {
         // The `Open` is decided; its session no longer counts as in flight.
         drop(permit);
         // A ticket was used: mint a replacement, so that the client keeps its number of unused ones.
-        end.send_tickets(edge.tickets.mint(end.key));
+        edge.refill_tickets(&end);
         match admitted {
             Ok(admitted) => {
                 *admitted.entered.session.client_hello.lock() = client_hello.unwrap_or_default();
@@ -113,8 +113,8 @@ pub(crate) fn within_limits(
 
 /// Refuses an `Open` that may be repeated later. Replaces its ticket, because the hop that carries it may be on its way.
 fn busy(edge: &Arc<Edge>, end: &Arc<End>, open: &Open, refused: Refused) {
-    drop(Ticket::from_bytes(&open.ticket).and_then(|ticket| edge.tickets.expect(end.key, &ticket)));
-    end.send_tickets(edge.tickets.mint(end.key));
+    drop(client_hop(edge, end, open));
+    edge.refill_tickets(end);
     end.refuse(open, refused);
 }
 
@@ -126,9 +126,8 @@ async fn admit(
     traceparent: String,
     begun: Instant,
 ) -> Result<Box<Admitted>, Refused> {
-    let ticket = Ticket::from_bytes(&open.ticket);
-    let hop = ticket.and_then(|ticket| edge.tickets.expect(end.key, &ticket));
-    let hop = hop.ok_or_else(|| Refused::caller(SessionCode::ProtocolError))?;
+    let hop = client_hop(edge, end, open)?;
+    let spare = if let ClientHop::Spare(spare) = &hop { Some(&**spare) } else { None };
     let turn = if open.resume.is_some() { move_queue::enter(edge, end).await? } else { None };
     takes_sessions(edge)?;
     let caller = caller.map_err(Refused::caller)?;
@@ -136,7 +135,7 @@ async fn admit(
         |caller: &Caller| endpoint_of(open).is_some_and(|it| edge.decide(&edge.ground.state(), caller, &it).is_err());
     await_report(edge, end, is_refused).await;
     let denial = Denial::new(edge, &caller, open, &traceparent, begun)?;
-    let Judged { entered, state, verdict, segment } = judge(&denial, traceparent).await?;
+    let Judged { entered, state, verdict, segment } = judge(&denial, traceparent, spare.map(|it| it.session)).await?;
     let session = entered.session.clone();
     let presenter = caller.peer.id.to_string();
     edge.say_own();
@@ -159,6 +158,9 @@ async fn admit(
         return Err(denial.unavailable(&state, &verdict).await);
     };
     edge.sessions.set_connector(&session, chosen.connector);
+    if spare.is_some_and(|spare| segment.hold_ms() == 0 || !spare.suits(&session)) {
+        return Err(Refused::caller(SessionCode::NoSpare));
+    }
     tracing::debug!(
         host = %session.endpoint.host,
         port = session.endpoint.port,
@@ -175,6 +177,16 @@ async fn admit(
     Ok(Box::new(Admitted { entered, hop, choice, segment, about, record, begun, turn }))
 }
 
+/// Uses up the ticket or the spare that a request names.
+fn client_hop(edge: &Edge, end: &End, open: &Open) -> Result<ClientHop, Refused> {
+    if open.on_spare {
+        let spare = end.spares.take(open.hop).filter(|_| open.resumable && open.resume.is_none());
+        return spare.map(ClientHop::Spare).ok_or_else(|| Refused::caller(SessionCode::NoSpare));
+    }
+    let hop = Ticket::from_bytes(&open.ticket).and_then(|ticket| edge.tickets.expect(end.key, &ticket));
+    hop.map(ClientHop::New).ok_or_else(|| Refused::caller(SessionCode::ProtocolError))
+}
+
 /// A session that policy allows.
 pub(crate) struct Judged {
     pub(crate) entered: Entered,
@@ -184,12 +196,12 @@ pub(crate) struct Judged {
 }
 
 /// Enters a session for a request and evaluates it. A refusal is recorded.
-pub(crate) async fn judge(denial: &Denial<'_>, traceparent: String) -> Result<Judged, Refused> {
+pub(crate) async fn judge(denial: &Denial<'_>, traceparent: String, id: Option<u128>) -> Result<Judged, Refused> {
     let Denial { edge, caller, open, .. } = *denial;
     let Some(endpoint) = endpoint_of(open) else {
         return Err(denial.no_such_name(Reason::NoSegment.code()).await);
     };
-    let (random, now_ms) = (random_u128().ok_or_else(Refused::busy)?, edge.ground.now_ms());
+    let (random, now_ms) = (id.or_else(random_u128).ok_or_else(Refused::busy)?, edge.ground.now_ms());
     let new = |id, started_ms| Session::new(id, caller.clone(), endpoint, program_of(open), started_ms, traceparent);
     let session = Arc::new(match &open.resume {
         Some(resume) => {
@@ -474,6 +486,12 @@ pub(crate) fn about(edge: &Edge, session: &Session, state: &State, verdict: &Ver
 }
 
 impl Edge {
+    /// Replaces the tickets that a caller has used.
+    pub(crate) fn refill_tickets(&self, end: &End) {
+        let tickets = &self.tickets;
+        end.send_tickets(if end.speaks_for_many() { tickets.mint_for_gateway(end.key) } else { tickets.mint(end.key) });
+    }
+
     /// Records that a caller asked for a name that no segment has, unless that happens all the time.
     pub(crate) fn record_unknown(&self, state: &State, caller: &Caller, name: &str) {
         let party = caller.party(state);

@@ -9,6 +9,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use bytes::{Buf, Bytes};
+use rustix::buffer::spare_capacity;
 use rustix::io::ioctl_fionread;
 use socket2::SockRef;
 use tokio::io::Interest;
@@ -159,7 +160,7 @@ impl<'a> Direction<'a> {
             Load::Pipe(pipe) => self.from.try_io(Interest::READABLE, || pipe.fill(self.from))?,
             load => {
                 let mut buffer = Vec::with_capacity(COPY_BYTES);
-                let taken = self.from.try_read_buf(&mut buffer)?;
+                let taken = read_once(self.from, &mut buffer)?;
                 *load = Load::Bytes(buffer.into());
                 taken
             }
@@ -221,6 +222,15 @@ impl<'a> Direction<'a> {
         };
         Fault { side, error }
     }
+}
+
+/// Like `try_read_buf`, but a short read counts as having emptied the socket, which saves the call that would find that out.
+fn read_once(stream: &TcpStream, buffer: &mut Vec<u8>) -> io::Result<usize> {
+    let read = stream.try_io(Interest::READABLE, || match rustix::io::read(stream, spare_capacity(buffer))? {
+        1..COPY_BYTES => Err(io::ErrorKind::WouldBlock.into()),
+        count => Ok(count),
+    });
+    if buffer.is_empty() { read } else { Ok(buffer.len()) }
 }
 
 /// Waits until a socket that is no longer read fails.

@@ -100,7 +100,7 @@ impl Counters {
         self.down_bytes.store(down_bytes, Ordering::Relaxed);
     }
 
-    fn add_up(&self, len: u64) {
+    pub(crate) fn add_up(&self, len: u64) {
         self.up_bytes.fetch_add(len, Ordering::Relaxed);
         self.touch();
     }
@@ -131,6 +131,8 @@ pub struct Flow {
     pub cut: CancellationToken,
     /// Notify it to have both hops probed; the flow ends if one is dead.
     pub doubt: Arc<Notify>,
+    /// Notify it to end the flow and get both hops back. What is in flight then may be lost.
+    pub release: Arc<Notify>,
     /// Timeout for the connector's first byte. `None`: no timeout.
     pub answer_within: Option<Duration>,
     /// The client counts as gone after it has sent nothing for this long.
@@ -153,6 +155,8 @@ pub struct Closed {
     /// The client's hop, if it can be given to another connector with the same preface: this one failed before any of
     /// its bytes was forwarded, and the client sent nothing beyond the preface.
     pub client: Option<TcpStream>,
+    /// The hops of the client and the connector, after [`Flow::release`].
+    pub released: Option<Box<[TcpStream; 2]>>,
 }
 
 /// Why a flow ended.
@@ -208,10 +212,12 @@ impl Relay {
     ///
     /// **Cancel safety**: dropping the future closes both sockets, without a reset; cancel [`Flow::cut`] instead.
     pub async fn run(&self, flow: Flow) -> Closed {
-        let Flow { client, connector, preface, gate, counters, cut, doubt, answer_within, client_quiet_max } = flow;
+        let Flow { client, connector, preface, gate, counters, cut, doubt, release, answer_within, client_quiet_max } =
+            flow;
         let _counted = Counted::new(metrics::FLOWS);
         let (pool, client_spoke, client_ended) = (&self.pool, AtomicBool::new(false), AtomicBool::new(false));
         let shared = Shared { pool, gate: &*gate, counters: &counters, client_spoke, client_ended };
+        let mut is_released = false;
         let (why, error) = {
             let ends = [&client, &connector];
             let up = Direction::up(ends, preface, &shared, &self.up);
@@ -224,6 +230,10 @@ impl Relay {
                     Err(Fault { side: Side::Client, error }) => (Why::ClientFailed, Some(error)),
                     Err(Fault { side: Side::Connector, error }) => (Why::ConnectorFailed, Some(error)),
                 },
+                () = release.notified() => {
+                    is_released = true;
+                    (Why::Ended, None)
+                }
                 () = no_answer(answer_within, &shared) => (Why::NoAnswer, None),
                 () = quiet(&client, client_quiet_max) => (Why::ClientFailed, Some(io::ErrorKind::TimedOut.into())),
                 side = silent([(&client, Side::Client), (&connector, Side::Connector)], &doubt) => {
@@ -243,7 +253,9 @@ impl Relay {
         metrics::closed(why);
         let (up_bytes, down_bytes) = (counters.up_bytes(), counters.down_bytes());
         let client_ended = shared.client_ended.load(Ordering::Relaxed);
-        Closed { why, error, up_bytes, down_bytes, client_ended, client: again.then_some(client) }
+        let (client, released) =
+            if is_released { (None, Some([client, connector].into())) } else { (again.then_some(client), None) };
+        Closed { why, error, up_bytes, down_bytes, client_ended, client, released }
     }
 }
 

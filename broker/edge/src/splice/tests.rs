@@ -67,6 +67,7 @@ impl RunningFlow {
         let counters = Arc::new(Counters::new());
         let cut = CancellationToken::new();
         let flow = Flow {
+            release: Arc::default(),
             client: near,
             connector: far,
             preface: Bytes::from_static(PREFACE),
@@ -380,6 +381,7 @@ async fn a_client_is_given_back_if_its_connector_fails_before_it_answers() {
 
         let (mut second, far) = pair().await;
         let flow = Flow {
+            release: Arc::default(),
             client: closed.client.expect("the client is given back"),
             connector: far,
             preface: Bytes::from_static(PREFACE),

@@ -33,6 +33,17 @@ impl Edge {
         Err(SessionCode::Refused)
     }
 
+    /// Returns true if no address would be denied. The session is then judged as if it could have any, until it has one.
+    pub(crate) fn admit_any_address(&self, session: &Session) -> bool {
+        let state = self.ground.state();
+        let indexes = self.decider.indexes(&state);
+        let request = self.request_for(session, Some(Resolved::Unknown), &state, &indexes);
+        let is_allowed =
+            request.is_none_or(|it| policy::decide(&state, &indexes.segments, &indexes.policies, &it).allowed);
+        *session.resolved.lock() = is_allowed.then_some(Resolved::Unknown);
+        is_allowed
+    }
+
     /// The verdict with the session's address; none if it has none yet, or no segment contains it.
     pub(crate) fn decide_resolved(&self, session: &Session, state: &State, indexes: &Indexes) -> Option<Verdict> {
         let request = self.resolved_request(session, state, indexes)?;
@@ -40,6 +51,17 @@ impl Edge {
     }
 
     fn resolved_request(&self, session: &Session, state: &State, indexes: &Indexes) -> Option<Request> {
+        let resolved = *session.resolved.lock();
+        self.request_for(session, resolved, state, indexes)
+    }
+
+    fn request_for(
+        &self,
+        session: &Session,
+        resolved: Option<Resolved>,
+        state: &State,
+        indexes: &Indexes,
+    ) -> Option<Request> {
         let (endpoint, segments) = (&session.endpoint, &indexes.segments);
         if !indexes.policies.is_cautious() || matches!(endpoint.host, Host::Address(_)) {
             return None;
@@ -48,7 +70,7 @@ impl Edge {
             Host::Address(address) => Some(Resolved::Address(address)),
             Host::Name(_) => None,
         });
-        let resolved = session.resolved.lock().or(at_gateway)?;
+        let resolved = resolved.or(at_gateway)?;
         let matched = segments.matched(endpoint);
         let covering = match resolved {
             Resolved::Address(address) => segments.covering(endpoint, &Host::Address(address.to_canonical()), &matched),

@@ -47,6 +47,7 @@ fn serve(mut stream: TcpStream, seen: &Mutex<Vec<String>>) -> io::Result<()> {
         let (mut more, mut text) = ("", head.clone());
         match path {
             "/upload" => text = body(&mut reader, header("Content-Length"))?.to_string(),
+            "/crash" => return Ok(()),
             "/ending" => {
                 let ending = if body(&mut reader, None).is_ok() { "whole" } else { "broken" };
                 seen.lock().expect("not poisoned").push(format!("ending: {ending}"));

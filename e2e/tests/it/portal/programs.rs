@@ -268,3 +268,28 @@ fn plain_identity_headers_come_only_from_the_portal_under_every_name_of_a_server
     let page = forged();
     assert!(header(&page, "X-Teams") == Some("sales") && !page.text.contains("admin"), "{page:?}");
 }
+
+#[test]
+fn with_keep_alive_short_bodies_share_connections_and_a_request_is_never_sent_twice() {
+    let Some(front) = Front::open("with_keep_alive_short_bodies_share_connections_and_a_request_is_never_sent_twice")
+    else {
+        return;
+    };
+    let mut ann = front.ann();
+    let mut post = |path: &str, bytes: usize| {
+        front.application.seen();
+        let request = ann.request(Method::POST, &front.url(APP, path)).body("x".repeat(bytes));
+        (ann.fetch(request), front.application.seen())
+    };
+    let mut closes = |bytes: usize| {
+        let (page, seen) = post("/upload", bytes);
+        assert_eq!(page.text, bytes.to_string());
+        seen.contains(&"Connection: close".to_owned())
+    };
+    assert!(closes(10));
+    front.present("app", front.application.address.port(), "keep_alive: true\n");
+    wait("the setting", || !closes(10));
+    assert_eq!([0, 32 << 10, 33 << 10, 1].map(closes), [false, false, true, false]);
+    let (page, seen) = post("/crash", 10);
+    assert_eq!((page.status, seen.iter().filter(|line| line.starts_with("POST")).count()), (502, 1));
+}

@@ -1,0 +1,99 @@
+//! Dials a session whose hop is a spare. The client's first bytes follow the `Dial` without waiting for its answer.
+//!
+//! **Invariant:** they leave only once the record is durable, and only if policy permits whatever the name may resolve to.
+
+use std::future::pending;
+use std::pin::pin;
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+
+use futures::FutureExt as _;
+use selvedge_broker_audit::Appended;
+use selvedge_domain::rows::Segment;
+use selvedge_proto::control::{Dial, Leg};
+use selvedge_proto::frame::SessionCode;
+use tokio::net::TcpStream;
+use tokio::time::timeout;
+
+use super::dial::{self, CONFIRM_TIMEOUT, READY_TIMEOUT};
+use super::keep;
+use crate::registry::sessions::Session;
+use crate::registry::spares::Spare;
+use crate::{Edge, metrics};
+
+/// More than this waits for the connector's answer.
+const EARLY_BYTES_MAX: usize = 20 << 10;
+
+/// Returns once the application is connected and the record is durable. After an error, `carried` says whether the application
+/// may have received anything.
+pub(crate) async fn dial(
+    edge: &Arc<Edge>,
+    session: &Session,
+    segment: &Segment,
+    (spare, leg): (&Spare, Leg),
+    record: Appended,
+    is_patient: bool,
+) -> Result<(), SessionCode> {
+    let is_any_address = edge.admit_any_address(session);
+    let state = edge.ground.state();
+    if edge.judge_again(session, &state, false) {
+        return Err(SessionCode::Refused);
+    }
+    let end = session.connector().and_then(|id| edge.ends.connector(id)).ok_or(SessionCode::Unavailable)?;
+    session.leg.hold_ms.store(leg.hold_ms, Ordering::Relaxed);
+    let message = dial::message(edge, &state, session, segment, end.subject, &spare.ticket, true);
+    let message = Dial { leg: Some(leg), hop: spare.id, on_spare: true, ..message };
+    let within = if is_patient { READY_TIMEOUT } else { CONFIRM_TIMEOUT };
+    let durable = async { record.durable().await.is_ok() }.shared();
+    let early = pin!(async {
+        if is_any_address && durable.clone().await {
+            forward(edge, session, &spare.hops).await;
+        }
+        pending().await
+    });
+    let answer = tokio::select! {
+        biased;
+        () = session.cut.cancelled() => Err(SessionCode::Refused),
+        answer = timeout(within, dial::ask_here(edge, &end, message)) => answer.unwrap_or(Err(SessionCode::DialTimeout)),
+        never = early => never,
+    };
+    let outcome = answer.and_then(|answer| {
+        if answer.code == 0 {
+            return edge.judge_resolved(session, answer.address.parse().ok());
+        }
+        // A connector that refuses has read nothing.
+        session.carried.store(false, Ordering::Release);
+        Err(dial::failure(answer.code))
+    });
+    metrics::dial(outcome.err().map_or("ready", SessionCode::as_str));
+    if outcome == Err(SessionCode::DialTimeout) {
+        // A ping tells whether it hangs.
+        end.wake.notify_one();
+    }
+    outcome?;
+    if durable.clone().await && edge.ground.lease_open() { Ok(()) } else { Err(SessionCode::Stale) }
+}
+
+/// Cuts a session that has failed after its first bytes were forwarded. Until this returns, a revocation must find it.
+pub(crate) async fn recall(edge: &Arc<Edge>, session: &Arc<Session>, code: SessionCode) {
+    if let Some(confirmed) = keep::end_for_good(edge, session, code) {
+        let fence = Duration::from_millis(edge.ground.lease_told_over_ms());
+        session.cut.run_until_cancelled(timeout(fence, confirmed)).await;
+    }
+}
+
+/// Leaves every difficulty to the relay. **Cancel safety**: takes from the client only what it has passed on.
+async fn forward(edge: &Edge, session: &Session, [client, connector]: &[TcpStream; 2]) -> Option<()> {
+    let mut buffer = vec![0; 2 << 10];
+    let mut total = 0;
+    while total < EARLY_BYTES_MAX {
+        let count = client.peek(&mut buffer).await.ok().filter(|count| *count > 0)?;
+        session.carried.store(true, Ordering::SeqCst);
+        (!session.let_go.is_cancelled() && edge.ground.lease_open()).then_some(())?;
+        let count = connector.try_write(&buffer[..count]).ok()?;
+        session.counters.add_up(count as u64);
+        total += client.try_read(&mut buffer[..count]).ok()?;
+    }
+    Some(())
+}

@@ -1,0 +1,95 @@
+//! The beginning of a session on a hop: TLS, unless the hop is a spare, and then `Start` and `Started`.
+
+use std::time::Duration;
+
+use selvedge_link::hop_socket::HopSocket;
+use selvedge_proto::frame::{FRAME_VERSION, Frame, RESUMABLE, SessionCode, Started, read_frame, write_frame};
+use selvedge_proto::identity::SpiffeId;
+use selvedge_proto::tls;
+use tokio::net::TcpStream;
+use tokio::time::timeout;
+use tokio_rustls::server::TlsStream;
+use tracing::debug;
+
+use super::Role;
+use super::session::Request;
+
+/// From the answer to the `Dial` to the end of the handshake.
+const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(5);
+const START_TIMEOUT: Duration = Duration::from_secs(3);
+
+pub(super) enum Hop {
+    New(TcpStream),
+    Spare(Box<TlsStream<HopSocket>>),
+}
+
+/// Completes the end-to-end handshake, and answers the client's frame with `Started`.
+pub(super) async fn accept(
+    role: &Role,
+    request: &Request,
+    hop: Hop,
+    is_expected: impl FnOnce(&Frame) -> bool,
+) -> Result<TlsStream<HopSocket>, SessionCode> {
+    let mut hop = match hop {
+        Hop::New(hop) => {
+            Box::pin(secure(role, HopSocket::new(hop, request.client_hello.clone()), &request.presenter)).await?
+        }
+        Hop::Spare(hop) => *hop,
+    };
+    let frame = match timeout(START_TIMEOUT, read_frame(&mut hop)).await {
+        Ok(Ok(frame @ (Frame::Start(_) | Frame::Resume { .. }))) => frame,
+        Ok(Ok(_)) => return fail(hop, SessionCode::ProtocolError).await,
+        Ok(Err(error)) => {
+            debug!(%error, "cannot read `Start`");
+            return fail(hop, SessionCode::ProtocolError).await;
+        }
+        Err(_) => return fail(hop, SessionCode::ProtocolError).await,
+    };
+    if !is_expected(&frame) {
+        return fail(hop, SessionCode::StartMismatch).await;
+    }
+    if request.on_spare && !role.spares.claim(&request.presenter, request.hop) {
+        return fail(hop, SessionCode::NoSpare).await;
+    }
+    let version = if let Frame::Start(start) = frame { FRAME_VERSION.min(start.version) } else { FRAME_VERSION };
+    let started =
+        Started { version, session: request.session, features: if request.leg.is_some() { RESUMABLE } else { 0 } };
+    write_frame(&mut hop, &Frame::Started(started)).await.map_err(|_| SessionCode::PeerGone)?;
+    Ok(hop)
+}
+
+/// Completes TLS with this caller and no other.
+pub(super) async fn secure(
+    role: &Role,
+    hop: HopSocket,
+    presenter: &SpiffeId,
+) -> Result<TlsStream<HopSocket>, SessionCode> {
+    let acceptor = role.acceptor().map_err(|error| {
+        tracing::warn!(%error, "cannot use this connector's certificate");
+        SessionCode::Internal
+    })?;
+    let accepting =
+        acceptor.accept_with(hop, |tls| tls.set_buffer_limit(Some(selvedge_link::resume::TLS_BUFFER_BYTES)));
+    let hop =
+        timeout(HANDSHAKE_TIMEOUT, accepting).await.map_err(|_| SessionCode::HandshakeFailed)?.map_err(|error| {
+            debug!(%error, "end-to-end handshake failed");
+            SessionCode::HandshakeFailed
+        })?;
+    let peer = tls::peer_of(hop.get_ref().1).map_err(|_| SessionCode::HandshakeFailed)?;
+    if peer.id != *presenter {
+        return fail(hop, SessionCode::WrongPeer).await;
+    }
+    Ok(hop)
+}
+
+/// Sends `code` to the client if it is still connected, and returns it as the error.
+async fn fail<T>(mut hop: TlsStream<HopSocket>, code: SessionCode) -> Result<T, SessionCode> {
+    use tokio::io::AsyncWriteExt as _;
+    let tell = async {
+        write_frame(&mut hop, &Frame::Failed { code }).await.ok()?;
+        hop.shutdown().await.ok()
+    };
+    // Best effort: the broker gets the code in any case.
+    let _ = timeout(Duration::from_secs(1), tell).await;
+    Err(code)
+}
