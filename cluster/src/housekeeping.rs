@@ -237,11 +237,11 @@ pub(crate) async fn keep_log_short(core: Arc<Core>) {
             continue;
         }
         (snapshot_at_bytes, snapshot_at_index) = (written, last);
+        // Read first: the snapshot may lack whatever is applied once it has been requested.
+        let next = *core.published.applied().borrow();
         if core.raft.trigger().snapshot().await.is_err() {
             return;
         }
-        let applied = core.published.applied();
-        let next = *applied.borrow();
         let mut snapshots = core.raft.metrics();
         let made = async {
             while snapshots.borrow_watched().snapshot.as_ref().is_none_or(|id| id.index + 1 < next) {
