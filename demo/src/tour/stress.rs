@@ -46,11 +46,16 @@ impl Tour {
         std::fs::write(&config, format!("{usual}\n[audit]\nmax_size = \"1MB\"\n"))?;
         self.world.cli.ok(&["config", "reload", &config]).await?;
         self.world.receiver.stop().await;
-        let outcome = self.overflow().await;
+        let outcome = match self.overflow().await {
+            // The smaller journal is full at once, but only until the broker has deleted what was delivered.
+            Ok((_, Region::Frankfurt)) if self.without_finding(UNWRITABLE).await.is_ok() => self.overflow().await,
+            outcome => outcome,
+        };
         std::fs::write(&config, usual)?;
         self.world.cli.ok(&["config", "reload", &config]).await?;
         self.world.receiver.resume().await?;
         let (finding, carrier) = outcome?;
+        ensure!(carrier != Region::Frankfurt, "a broker that cannot record admitted a session");
         until("the change and the gap at the receiver", RECOVERY_LIMIT, async || {
             let received = std::fs::read_to_string(self.world.receiver.file())?;
             ensure!(received.contains("Alma Unrecorded") && received.contains("journal.gap"), "not received");
@@ -83,7 +88,6 @@ impl Tour {
         self.world.directory.patch(web, &user, "displayName", json!("Alma Unrecorded")).await?;
         self.fresh_listener(SEAT, apps::CHAT).await?;
         let (carrier, _) = self.carriers(SEAT).await?;
-        ensure!(carrier != Region::Frankfurt, "a broker that cannot record admitted a session");
         Ok((finding, carrier))
     }
 

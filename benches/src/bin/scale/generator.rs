@@ -13,6 +13,7 @@ use selvedge_domain::rows::{Inventory, Listener};
 use selvedge_link::dial::Via;
 use selvedge_link::end::End;
 use selvedge_link::service::{Service, Signals};
+use selvedge_link::state::Lock;
 use selvedge_link::stream::Event;
 use selvedge_link::streams::Links;
 use selvedge_proto::control::{HostReport, RulesTaken, from_end, host_report};
@@ -140,6 +141,7 @@ impl Generator {
             }
             Order::Restart { client } => {
                 self.clients.remove(client).stop().await;
+                released(&self.share.states.join(format!("device{}", self.share.clients.start + client))).await?;
                 self.clients.insert(client, start_client(&self.share, self.share.clients.start + client).await?);
             }
             Order::TimedOut => return Ok(vec![trouble::timed_out().into()]),
@@ -210,6 +212,16 @@ async fn send_frames(mut tunnel: Tunnel, n: usize) -> f64 {
             return last_ms;
         }
     }
+}
+
+/// Waits for a stopped client's lock, which sessions that are still closing hold.
+async fn released(state_dir: &Path) -> anyhow::Result<()> {
+    let deadline = Instant::now() + PATIENCE;
+    while let Err(error) = Lock::take(state_dir) {
+        ensure!(Instant::now() < deadline, error);
+        sleep(FRAME_INTERVAL).await;
+    }
+    Ok(())
 }
 
 async fn start_client(share: &Share, n: usize) -> anyhow::Result<Client> {

@@ -44,15 +44,19 @@ pub async fn run(deployment: &Deployment, api: &Api, size: Size, minutes: u64) -
     let churn = async {
         let begun = Moment::now();
         for minute in 1..=minutes {
+            let mut peak = Sample::default();
             while begun.elapsed().as_secs() < minute * 60 {
                 let open =
                     Order::Open { clients: 0..size.clients, count: OPENS_PER_SECOND, within: Duration::from_secs(1) };
                 times.extend(clients.ask(&open).await?);
                 clients.ask(&Order::Restart { client: rand::random_range(0..size.clients) }).await?;
+                // Often, because the log's size is a sawtooth.
+                let now = sample(deployment)?;
+                peak = std::array::from_fn(|at| peak[at].max(now[at]));
             }
-            let now @ [memory, descriptors, disk] = sample(deployment)?;
+            let [memory, descriptors, disk] = peak;
             println!("minute {minute}: {memory} MiB of memory, {descriptors} descriptors, {disk} MiB on disk");
-            samples.push(now);
+            samples.push(peak);
         }
         Ok(())
     };
