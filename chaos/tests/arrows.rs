@@ -8,15 +8,16 @@ use std::process::Command;
 
 /// Each crate by its folder, and the crates directly below it. It may use those and all that they may use, and no other, in
 /// tests and build scripts too.
-const ARROWS: [(&str, &[&str]); 27] = [
+const ARROWS: [(&str, &[&str]); 28] = [
     ("types", &[]),
     ("proto", &[]),
     ("acme", &["proto", "types"]),
     ("domain", &["types"]),
+    ("api", &["domain"]),
     ("storage", &["types"]),
     ("cluster", &["domain", "storage", "proto"]),
     ("broker/core", &["cluster"]),
-    ("broker/audit", &["broker/core"]),
+    ("broker/audit", &["broker/core", "api"]),
     ("broker/edge", &["broker/audit"]),
     ("broker/web", &["broker/edge", "acme"]),
     ("broker/console", &["broker/web"]),

@@ -5,10 +5,13 @@ use std::time::Duration;
 
 use futures::StreamExt as _;
 use reqwest::{Method, Response, StatusCode, Url};
+use selvedge_api::cluster::ClusterView;
+use selvedge_api::problem::{Problem, StreamEnd};
 use selvedge_proto::http_client::{self, cause};
 use selvedge_proto::identity::Pin;
 use selvedge_proto::tls;
 use serde::de::DeserializeOwned;
+use serde::{Deserialize as _, Serialize};
 use serde_json::Value;
 use tokio::time::{Instant, sleep};
 
@@ -43,6 +46,9 @@ pub enum Error {
     /// HTTP client setup failed.
     #[error("cannot set up the HTTP client")]
     Http(#[source] reqwest::Error),
+    /// The body of the request cannot be written as JSON.
+    #[error("cannot encode the request")]
+    Request(#[source] serde_json::Error),
     /// No endpoint was reachable and able to handle the request.
     #[error("{}", unreachable(.0))]
     Unreachable(Vec<(String, String)>),
@@ -152,9 +158,9 @@ impl Client {
 
     /// Returns one client for each broker that serves `web`, for data that every broker keeps to itself.
     pub async fn brokers(&self) -> Result<Vec<Self>, Error> {
-        let view: Value = self.read("/api/v1/cluster", &[]).await?;
-        let present = view["brokers"].as_array().into_iter().flatten().filter(|row| row["removed"] == false);
-        Ok(present.filter_map(|row| self.at(row["web"].as_str()?)).collect())
+        let view: ClusterView = self.read("/api/v1/cluster", &[]).await?;
+        let present = view.brokers.iter().filter(|row| !row.removed);
+        Ok(present.filter_map(|row| self.at(&row.web)).collect())
     }
 
     /// The first endpoint, to show in messages.
@@ -228,22 +234,29 @@ impl Client {
         Err(Error::Unreachable(tried))
     }
 
-    /// Sends a change and returns the body of the response (null if it has none).
+    /// Sends a change and returns the body of the response. In both directions, `()` stands for no body.
     ///
     /// **Errors** [`Error::Unknown`] if an attempt may have been applied but no broker confirmed it.
-    pub async fn change(&self, method: Method, path: &str, body: &Value, wait: Wait) -> Result<Value, Error> {
+    pub async fn change<T: DeserializeOwned>(
+        &self,
+        method: Method,
+        path: &str,
+        body: &impl Serialize,
+        wait: Wait,
+    ) -> Result<T, Error> {
         self.change_with(method, path, &[], body, wait).await
     }
 
     /// The same, with parameters.
-    pub async fn change_with(
+    pub async fn change_with<T: DeserializeOwned>(
         &self,
         method: Method,
         path: &str,
         query: &[(&str, String)],
-        body: &Value,
+        body: &impl Serialize,
         wait: Wait,
-    ) -> Result<Value, Error> {
+    ) -> Result<T, Error> {
+        let body = &serde_json::to_value(body).map_err(Error::Request)?;
         let key = uuid::Uuid::now_v7().to_string();
         let deadline = Instant::now() + CHANGE_DEADLINE;
         let mut unknown = false;
@@ -256,7 +269,10 @@ impl Client {
                     url.query_pairs_mut().extend_pairs(query);
                 }
                 match self.change_at(endpoint, &method, url, body, wait, &key).await {
-                    Attempt::Answered(answer) => return answer,
+                    Attempt::Answered(answer) => {
+                        let answer = serde_json::from_value(answer?);
+                        return answer.map_err(|error| Error::Answer(shown(endpoint), error.to_string()));
+                    }
                     Attempt::NotDone(why) => {
                         reached = true;
                         tried.push((shown(endpoint), why));
@@ -276,7 +292,7 @@ impl Client {
     }
 
     /// Sends a question that needs a body and may take a while to answer. It changes nothing.
-    pub async fn ask(&self, path: &str, body: &Value) -> Result<Value, Error> {
+    pub async fn ask<T: DeserializeOwned>(&self, path: &str, body: &impl Serialize) -> Result<T, Error> {
         let mut tried = Vec::new();
         for endpoint in &self.endpoints {
             let mut url = endpoint.clone();
@@ -371,17 +387,12 @@ fn shown(endpoint: &Url) -> String {
 
 async fn refusal(response: Response) -> Error {
     let status = response.status();
-    let problem: Value = match whole(response).await {
-        Ok(bytes) => serde_json::from_slice(&bytes).unwrap_or(Value::Null),
-        Err(_) => Value::Null,
+    let problem = whole(response).await.ok().and_then(|bytes| serde_json::from_slice(&bytes).ok());
+    let (code, detail) = match problem {
+        Some(Problem { code, title, detail, .. }) => (code, if detail.is_empty() { title } else { detail }),
+        None => (status.as_u16().to_string(), format!("the broker responded with {status}")),
     };
-    let text = |field: &str| problem[field].as_str().map(str::to_owned);
-    let detail = text("detail").filter(|detail| !detail.is_empty()).or_else(|| text("title"));
-    Error::Refused {
-        status: status.as_u16(),
-        code: text("code").unwrap_or_else(|| status.as_u16().to_string()),
-        detail: detail.unwrap_or_else(|| format!("the broker responded with {status}")),
-    }
+    Error::Refused { status: status.as_u16(), code, detail }
 }
 
 async fn whole(response: Response) -> Result<Vec<u8>, String> {
@@ -409,15 +420,15 @@ impl Lines {
     /// Returns the next object, or `None` at the end of the stream.
     ///
     /// **Cancel safety** no data is lost.
-    pub async fn next(&mut self) -> Result<Option<Value>, Error> {
+    pub async fn next<T: DeserializeOwned>(&mut self) -> Result<Option<T>, Error> {
         loop {
             if let Some(at) = self.buffer[self.seen..].iter().position(|byte| *byte == b'\n') {
                 let line: Vec<u8> = self.buffer.drain(..=self.seen + at).collect();
                 self.seen = 0;
                 let object: Value = serde_json::from_slice(&line).map_err(|error| self.broken(error.to_string()))?;
-                return match object["error"].as_str() {
-                    Some(error) => Err(self.broken(error.to_owned())),
-                    None => Ok(Some(object)),
+                return match StreamEnd::deserialize(&object) {
+                    Ok(end) => Err(self.broken(end.error)),
+                    Err(_) => serde_json::from_value(object).map(Some).map_err(|error| self.broken(error.to_string())),
                 };
             }
             self.seen = self.buffer.len();

@@ -3,17 +3,25 @@
 use std::io::IsTerminal as _;
 
 use comfy_table::{ContentArrangement, Table, presets};
+use selvedge_api::{List, Verbatim};
 use selvedge_domain::{printable, words};
 use serde::Serialize;
-use serde_json::Value;
 
 pub use selvedge_client::terminal::output::{chain, clean, clean_lines, json, line, moment, print};
 pub use selvedge_domain::words::{some_of, with_names};
 
 /// Formats a value from the API for a table or a sentence, on one line.
-pub fn cell(value: Option<&Value>) -> String {
-    clean(&words::cell(value))
+pub fn cell(value: &impl Serialize) -> String {
+    clean(&words::cell(Some(&serde_json::json!(value))))
 }
+
+/// Formats values of any types as a row of a table, each like [`cell`].
+macro_rules! cells {
+    ($($value:expr),* $(,)?) => {
+        vec![$($crate::output::cell(&$value)),*]
+    };
+}
+pub(crate) use cells;
 
 /// Prints JSON on one line.
 pub fn json_line(value: &impl Serialize) -> anyhow::Result<()> {
@@ -36,17 +44,12 @@ pub fn table(headers: &[&str], rows: impl IntoIterator<Item = Vec<String>>) -> a
     print(&table.lines().map(flush).collect::<String>())
 }
 
-/// Prints a list from the API: the whole response as JSON, or a table with one column per (header, JSON pointer).
-pub fn list(answer: &Value, key: &str, columns: &[(&str, &str)], as_json: bool) -> anyhow::Result<()> {
-    if as_json {
-        return json(answer);
-    }
-    let headers: Vec<&str> = columns.iter().map(|(header, _)| *header).collect();
-    let empty = Vec::new();
-    let rows = answer[key].as_array().unwrap_or(&empty);
-    table(&headers, rows.iter().map(|row| columns.iter().map(|(_, pointer)| cell(row.pointer(pointer))).collect()))?;
-    if answer["more"] == true {
-        line("... and more; use `--name` to narrow the list")?;
-    }
-    Ok(())
+/// Prints a list from the API: the whole response as JSON, or a table of its rows.
+pub fn list<T: List>(
+    answer: &Verbatim<T>,
+    headers: &[&str],
+    row: impl Fn(&T::Row) -> Vec<String>,
+    as_json: bool,
+) -> anyhow::Result<()> {
+    if as_json { json(answer) } else { table(headers, answer.rows().iter().map(row)) }
 }

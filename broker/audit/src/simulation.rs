@@ -6,14 +6,13 @@ use std::panic::resume_unwind;
 use std::sync::Arc;
 use std::time::Duration;
 
+use selvedge_api::config::{Simulated, VerdictChange};
 use selvedge_domain::State;
 use selvedge_domain::agent::{self, Flow, review};
 use selvedge_domain::policy::{Inputs, PolicyIndex, Verdict, changed_profiles};
 use selvedge_domain::segment::{Endpoint, SegmentIndex};
 use selvedge_domain::state::Table;
 use selvedge_storage::audit::Journal;
-use serde::Serialize;
-use utoipa::ToSchema;
 
 use crate::{Decision, RecordedFlows, each_decision};
 
@@ -36,40 +35,6 @@ struct Side {
     state: Arc<State>,
     segments: SegmentIndex,
     policies: PolicyIndex,
-}
-
-/// The difference that another configuration would have made.
-#[derive(Debug, Default, PartialEq, Eq, Serialize, ToSchema)]
-pub struct Simulated {
-    /// Sessions and denials with the same verdict.
-    pub unchanged: u64,
-    /// Those that would be allowed, and are denied under the current policies.
-    pub newly_allowed: u64,
-    /// Those that would be denied, and are allowed under the current policies.
-    pub newly_denied: u64,
-    /// Those that cannot be evaluated, because what they were based on is not recorded any more.
-    pub unknown: u64,
-    /// The changed verdicts by user and application, most frequent first.
-    pub changes: Vec<VerdictChange>,
-    /// True if there are older records that were not read in time.
-    pub more: bool,
-}
-
-/// Changed verdicts of one user about one application.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, ToSchema)]
-pub struct VerdictChange {
-    /// Name of the user, workload or program.
-    pub user: String,
-    /// The application: `crm.internal:443` or `dns.internal:53/udp`.
-    pub application: String,
-    /// True if access would be allowed.
-    pub allowed: bool,
-    /// Why, with the new policies.
-    pub why: String,
-    /// Number of sessions and denials.
-    pub count: u64,
-    /// The last of them: cluster time in milliseconds.
-    pub last_ms: u64,
 }
 
 impl Side {

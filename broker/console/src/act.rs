@@ -5,9 +5,16 @@ use askama::filters::HtmlSafe;
 use axum::extract::Form;
 use axum::http::StatusCode;
 use axum::response::{IntoResponse as _, Redirect, Response};
+use selvedge_api::access::MadeBy;
+use selvedge_api::agents::Confirmation;
+use selvedge_api::cluster::Drain;
+use selvedge_api::machines::{Deletion, ReleaseAsked, Revoke};
+use selvedge_api::people::Which;
+use selvedge_api::sessions::Cut;
 use selvedge_broker_web::ask::{ANSWER_TIMEOUT, Refused};
-use serde::Deserialize;
-use serde_json::{Value, json};
+use selvedge_domain::rows::EnrolKind;
+use serde::de::IgnoredAny;
+use serde::{Deserialize, Serialize};
 
 use super::frame::stopped;
 use super::visitor::{RefusalPage as _, Visitor};
@@ -45,27 +52,29 @@ pub(super) async fn act(visitor: Visitor, Form(sent): Form<Sent>) -> Response {
         return stopped(StatusCode::BAD_REQUEST, "This request is not valid", "Go back and try again.");
     }
     let done = match action.as_str() {
-        "disable" | "enable" | "revoke" | "release" => {
-            change(&visitor, "POST", &format!("/api/v1/{action}"), &json!({ "subject": subject })).await
+        "disable" | "enable" => change(&visitor, "POST", &format!("/api/v1/{action}"), &Which { subject }).await,
+        "revoke" => change(&visitor, "POST", "/api/v1/revoke", &Revoke { subject }).await,
+        "release" => {
+            change(&visitor, "POST", "/api/v1/release", &ReleaseAsked { subject: Some(subject), cluster_id: None })
+                .await
         }
-        "revoke-made" => change(&visitor, "POST", "/api/v1/made/revoke", &json!({ "maker": subject })).await,
-        "confirm-mode" => change(&visitor, "POST", "/api/v1/agents/confirm", &json!({ "subject": subject })).await,
+        "revoke-made" => change(&visitor, "POST", "/api/v1/made/revoke", &MadeBy { maker: subject }).await,
+        "confirm-mode" => change(&visitor, "POST", "/api/v1/agents/confirm", &Confirmation { subject }).await,
         "delete" => match subject.split_once('/') {
             Some((kind @ ("connector" | "gateway" | "agent" | "portal"), id)) => {
-                change(&visitor, "POST", &format!("/api/v1/{kind}s/delete"), &json!({ kind: id })).await
+                let body = EnrolKind::named(kind).and_then(|kind| Deletion::new(kind, id.to_owned()));
+                change(&visitor, "POST", &format!("/api/v1/{kind}s/delete"), &body).await
             }
             _ => return stopped(StatusCode::BAD_REQUEST, "This request is not valid", "Go back and try again."),
         },
         "drain" | "serve" if is_id(&subject) => {
             let path = format!("/api/v1/cluster/brokers/{subject}/drain");
-            change(&visitor, "POST", &path, &json!({ "draining": action == "drain" })).await
+            change(&visitor, "POST", &path, &Drain { draining: action == "drain", deadline_ms: None }).await
         }
-        "revoke-key" if is_id(&subject) => {
-            change(&visitor, "DELETE", &format!("/api/v1/keys/{subject}"), &Value::Null).await
-        }
+        "revoke-key" if is_id(&subject) => change(&visitor, "DELETE", &format!("/api/v1/keys/{subject}"), &()).await,
         // Only the broker that carries a session can end it.
-        "end-session" => cut(&visitor, &json!({ "session": subject })).await,
-        "end-sessions" => cut(&visitor, &json!({ "user": subject })).await,
+        "end-session" => cut(&visitor, &Cut { session: Some(subject), user: None }).await,
+        "end-sessions" => cut(&visitor, &Cut { session: None, user: Some(subject) }).await,
         _ => return stopped(StatusCode::BAD_REQUEST, "This request is not valid", "Go back and try again."),
     };
     match done {
@@ -79,12 +88,12 @@ pub(super) fn is_id(text: &str) -> bool {
     !text.is_empty() && text.chars().all(|c| c.is_ascii_alphanumeric() || c == '-')
 }
 
-async fn change(visitor: &Visitor, method: &str, path: &str, body: &Value) -> Result<(), Refused> {
-    visitor.ask.change(method, path, Some(body)).await.map(drop)
+async fn change(visitor: &Visitor, method: &str, path: &str, body: &impl Serialize) -> Result<(), Refused> {
+    visitor.ask.change::<IgnoredAny>(method, path, body).await.map(drop)
 }
 
-async fn cut(visitor: &Visitor, body: &Value) -> Result<(), Refused> {
-    let answers = visitor.ask.send("POST", "/api/v1/sessions/cut", Some(body), ANSWER_TIMEOUT).await?;
+async fn cut(visitor: &Visitor, body: &Cut) -> Result<(), Refused> {
+    let answers = visitor.ask.send::<IgnoredAny>("POST", "/api/v1/sessions/cut", body, ANSWER_TIMEOUT).await?;
     if answers.missing.is_empty() {
         return Ok(());
     }

@@ -7,6 +7,12 @@ use askama::Template;
 use axum::extract::{Query, State};
 use axum::http::StatusCode;
 use axum::response::Response;
+use selvedge_api::audit::FoundList;
+use selvedge_api::config::ObjectList;
+use selvedge_api::explain::WhoCan;
+use selvedge_api::machines::{ConnectorList, ConnectorView};
+use selvedge_api::record::Record;
+use selvedge_api::sessions::SessionList;
 use selvedge_broker_web::Context;
 use selvedge_broker_web::api::health::segment_of;
 use selvedge_domain::rows::{PortalGroup, WebApplication};
@@ -14,10 +20,9 @@ use selvedge_domain::segment::SegmentIndex;
 use selvedge_domain::spec::{Object, Segment};
 use selvedge_domain::{Permission, words};
 use serde::Deserialize;
-use serde_json::Value;
 
 use super::attention::DAY_MS;
-use super::frame::{Frame, count, flag, link, list, number, quoted, show, stopped, text, texts};
+use super::frame::{Frame, count, link, quoted, show, stopped};
 use super::visitor::{RefusalPage as _, Visitor};
 
 /// Applications in the table; the search finds the others.
@@ -71,23 +76,23 @@ pub(super) async fn page(
 ) -> Response {
     let ask = &visitor.ask;
     let answers = tokio::try_join!(
-        ask.own("/api/v1/objects?kind=Segment"),
-        ask.own("/api/v1/connectors"),
-        ask.all("/api/v1/sessions")
+        ask.own::<ObjectList>("/api/v1/objects?kind=Segment"),
+        ask.own::<ConnectorList>("/api/v1/connectors"),
+        ask.all::<SessionList>("/api/v1/sessions")
     );
     let (segments, connectors, sessions) = match answers {
         Ok(answers) => answers,
         Err(refused) => return refused.page(),
     };
-    let segments = segments_in(&segments);
+    let segments = segments_in(segments);
     let indexes = context.decider.indexes(&context.cluster.state());
     let index = &indexes.segments;
     let mut users = BTreeMap::<&str, BTreeSet<&str>>::new();
     let mut open = BTreeMap::<&str, usize>::new();
-    for (_, session) in sessions.rows("sessions") {
-        let segment = session["segment_name"].as_str().unwrap_or_default();
+    for (_, session) in sessions.rows() {
+        let segment = session.segment_name.as_deref().unwrap_or_default();
         *open.entry(segment).or_default() += 1;
-        users.entry(segment).or_default().extend(session["principal_name"].as_str());
+        users.entry(segment).or_default().extend(session.principal_name.as_deref());
     }
     if !asked.name.is_empty() {
         let Some(segment) = segments.into_iter().find(|segment| segment.name.eq_ignore_ascii_case(&asked.name)) else {
@@ -130,36 +135,35 @@ pub(super) async fn page(
     show(StatusCode::OK, &Page { frame, find: asked.find, rows, more, may_change: visitor.may(Permission::Manage) })
 }
 
-pub(super) fn segments_in(answer: &Value) -> Vec<Segment> {
-    let objects: Vec<Object> = serde_json::from_value(answer["objects"].clone()).unwrap_or_default();
+pub(super) fn segments_in(answer: ObjectList) -> Vec<Segment> {
     let segment = |object| if let Object::Segment(segment) = object { Some(segment) } else { None };
-    objects.into_iter().filter_map(segment).collect()
+    answer.objects.into_iter().filter_map(segment).collect()
 }
 
 /// The connectors that serve a segment, and what they report about it.
-fn reaching(index: &SegmentIndex, segment: &Segment, connectors: &Value) -> Vec<Reaches> {
-    let serves = |connector: &&Value| {
-        let group = text(connector, "group");
-        !flag(connector, "revoked") && segment.connector_groups.iter().any(|own| own.eq_ignore_ascii_case(&group))
+fn reaching(index: &SegmentIndex, segment: &Segment, connectors: &ConnectorList) -> Vec<Reaches> {
+    let serves = |connector: &&ConnectorView| {
+        !connector.machine.revoked
+            && segment.connector_groups.iter().any(|own| own.eq_ignore_ascii_case(&connector.group))
     };
-    let view = |connector: &Value| {
-        let seen = list(connector, "seen").filter(|seen| flag(seen, "up"));
+    let view = |connector: &ConnectorView| {
+        let seen = connector.seen.iter().filter(|seen| seen.up);
         let down: BTreeSet<String> =
-            seen.flat_map(|seen| texts(seen, "down")).filter(|target| concerns(index, segment, target)).collect();
-        let is_up = flag(connector, "up");
+            seen.flat_map(|seen| seen.down.clone()).filter(|target| concerns(index, segment, target)).collect();
+        let is_up = connector.machine.up;
         let state = match (is_up, down.is_empty()) {
             (false, _) => "offline".to_owned(),
             (true, true) => "online".to_owned(),
             _ => format!("does not reach {}", words::some_of(&down.iter().cloned().collect::<Vec<_>>())),
         };
         Reaches {
-            name: text(connector, "name"),
-            group: text(connector, "group"),
+            name: connector.machine.name.clone(),
+            group: connector.group.clone(),
             state,
             is_down: !is_up || !down.is_empty(),
         }
     };
-    list(connectors, "connectors").filter(serves).map(view).collect()
+    connectors.connectors.iter().filter(serves).map(view).collect()
 }
 
 /// Returns true if a target (`host:port`) belongs to a segment.
@@ -212,25 +216,27 @@ async fn one(
     index: &SegmentIndex,
     visitor: &Visitor,
     segment: Segment,
-    connectors: &Value,
+    connectors: &ConnectorList,
     now: Vec<String>,
     lists_all: bool,
 ) -> Response {
     let since = context.cluster.now_ms().saturating_sub(7 * DAY_MS).to_string();
     let query =
         [("application", segment.name.as_str()), ("kind", "session.open"), ("since_ms", &since), ("limit", "1000")];
-    let opened = visitor.ask.all(&link("/api/v1/audit/search", &query)).await.unwrap_or_default();
-    let lately = opened.rows("records").filter_map(|(_, line)| line["record"]["party"]["name"].as_str());
-    let lately: BTreeSet<String> =
-        lately.filter(|name| !now.iter().any(|one| one == name)).map(str::to_owned).collect();
+    let opened = visitor.ask.all::<FoundList>(&link("/api/v1/audit/search", &query)).await.unwrap_or_default();
+    let lately = opened.rows().filter_map(|(_, line)| match line.typed()? {
+        Record::SessionOpen(open) => Some(open.about.party.name),
+        _ => None,
+    });
+    let lately: BTreeSet<String> = lately.filter(|name| !now.contains(name)).collect();
     let (host, port, transport) = sample(&segment);
     let may = if lists_all {
         let query = [("host", host.as_str()), ("port", &port), ("transport", transport)];
-        match visitor.ask.own(&link("/api/v1/reach/who", &query)).await {
+        match visitor.ask.own::<WhoCan>(&link("/api/v1/reach/who", &query)).await {
             Ok(answer) => {
                 let names: Vec<String> =
-                    list(&answer, "principals").take(PEOPLE_SHOWN).map(|one| text(one, "name")).collect();
-                let all = number(&answer, "count") as usize;
+                    answer.principals.iter().take(PEOPLE_SHOWN).map(|one| one.name.clone()).collect();
+                let all = answer.count;
                 let more = if all > names.len() { ", and others" } else { "" };
                 Some(format!("{} and workloads: {}{more}", count(all, "person"), names.join(", ")))
             }

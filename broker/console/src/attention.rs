@@ -3,12 +3,15 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use futures::future::join_all;
+use selvedge_api::audit::{AuditLine, FoundList};
+use selvedge_api::explain::Explained;
+use selvedge_api::record::{About, AdminChange, Denied, Initiator, Party, Record};
 use selvedge_broker_web::ask::Answers;
 use selvedge_domain::rows::{Broker, User};
 use selvedge_domain::words;
-use serde_json::Value;
 
-use super::frame::{When, count, link, number, plain, sentence, text, texts};
+use super::audit::admin_changes;
+use super::frame::{When, count, link, plain, sentence};
 use super::visitor::Visitor;
 
 pub(super) const HOUR_MS: u64 = 3_600_000;
@@ -33,36 +36,66 @@ pub(super) struct Need {
     pub action: &'static str,
 }
 
-/// Attempts of the same kind.
-#[derive(Default)]
-struct Attempts<'a> {
-    people: BTreeSet<&'a str>,
-    lines: Vec<&'a Value>,
+/// An attempt that was refused, or that did not reach its application.
+struct Attempt {
+    party: Party,
+    host: String,
+    port: u16,
+    transport: String,
+    at_ms: u64,
+    /// Why it was refused, or why its session ended.
+    reason: String,
+    /// ID of the refusal; none for a session.
+    denial: Option<String>,
 }
 
-impl<'a> Attempts<'a> {
-    fn add(&mut self, line: &'a Value) {
-        self.people.extend(line["record"]["party"]["name"].as_str());
-        self.lines.push(line);
+impl Attempt {
+    fn of(line: &AuditLine) -> Option<Self> {
+        let at_ms = line.time_ms;
+        match line.typed()? {
+            Record::SessionDenied(denied) => {
+                let Denied { party, host, port, transport, reason, denial, .. } = *denied;
+                Some(Self { party, host, port, transport, at_ms, reason, denial: Some(denial) })
+            }
+            Record::SessionClose(close) => {
+                let About { party, host, port, transport, .. } = close.about?;
+                Some(Self { party, host, port, transport, at_ms, reason: close.why, denial: None })
+            }
+            _ => None,
+        }
     }
 
-    fn last(&self) -> &'a Value {
-        self.lines.iter().copied().max_by_key(|line| number(line, "time_ms")).unwrap_or(&Value::Null)
+    fn application(&self) -> String {
+        let udp = if self.transport == "udp" { "/udp" } else { "" };
+        format!("{}:{}{udp}", self.host, self.port)
+    }
+}
+
+/// Attempts of the same kind.
+#[derive(Default)]
+struct Attempts {
+    people: BTreeSet<String>,
+    lines: Vec<Attempt>,
+}
+
+impl Attempts {
+    fn add(&mut self, attempt: Attempt) {
+        self.people.insert(attempt.party.name.clone());
+        self.lines.push(attempt);
+    }
+
+    fn last(&self) -> Option<&Attempt> {
+        self.lines.iter().max_by_key(|attempt| attempt.at_ms)
     }
 
     fn who(&self) -> String {
-        let names: Vec<String> = self.people.iter().map(|name| (*name).to_owned()).collect();
+        let names: Vec<String> = self.people.iter().cloned().collect();
         words::some_of(&names)
     }
 }
 
-fn application(record: &Value) -> String {
-    let udp = if record["transport"] == "udp" { "/udp" } else { "" };
-    format!("{}:{}{udp}", text(record, "host"), number(record, "port"))
-}
-
 /// Applications that policy allows, and that people could not reach in the last hour, by the region of their broker.
-pub(super) async fn unreachable(visitor: &Visitor, failed: &Answers, now_ms: u64) -> Vec<Need> {
+pub(super) async fn unreachable(visitor: &Visitor, failed: &Answers<FoundList>, now_ms: u64) -> Vec<Need> {
     let groups = by_region(visitor, failed);
     if groups.is_empty() {
         return Vec::new();
@@ -75,8 +108,8 @@ pub(super) async fn unreachable(visitor: &Visitor, failed: &Answers, now_ms: u64
             0 => "never at this hour in the last week".to_owned(),
             often => format!("at this hour usually {}", count(often as usize, "time")),
         };
-        let why = text(&attempts.last()["record"], "why").replace('_', " ");
-        let why = if why.is_empty() { "no connector is available".to_owned() } else { why };
+        let session = attempts.last().filter(|last| last.denial.is_none());
+        let why = session.map_or("no connector is available".to_owned(), |last| last.reason.replace('_', " "));
         let need = Need {
             title: format!("{application} does not answer from {region}"),
             detail: format!(
@@ -94,13 +127,14 @@ pub(super) async fn unreachable(visitor: &Visitor, failed: &Answers, now_ms: u64
 }
 
 /// Attempts by application and the region of the broker that recorded them.
-fn by_region<'a>(visitor: &Visitor, failed: &'a Answers) -> BTreeMap<(String, String), Attempts<'a>> {
+fn by_region(visitor: &Visitor, failed: &Answers<FoundList>) -> BTreeMap<(String, String), Attempts> {
     let state = visitor.ask.context.cluster.state();
     let regions: BTreeMap<String, String> = state.rows::<Broker>().map(|broker| (broker.name, broker.region)).collect();
-    let mut groups = BTreeMap::<_, Attempts<'_>>::new();
-    for (broker, line) in failed.rows("records") {
+    let mut groups = BTreeMap::<_, Attempts>::new();
+    for (broker, line) in failed.rows() {
         let region = regions.get(broker).cloned().unwrap_or_default();
-        groups.entry((application(&line["record"]), region)).or_default().add(line);
+        let Some(attempt) = Attempt::of(line) else { continue };
+        groups.entry((attempt.application(), region)).or_default().add(attempt);
     }
     groups
 }
@@ -111,7 +145,7 @@ async fn usual(visitor: &Visitor, now_ms: u64) -> BTreeMap<(String, String), u64
         let until_ms = now_ms.saturating_sub(day * DAY_MS);
         let (since, until) = (until_ms.saturating_sub(HOUR_MS).to_string(), until_ms.to_string());
         let parameters = [("verdict", "failed"), ("since_ms", &since), ("until_ms", &until), ("limit", "1000")];
-        visitor.ask.all(&link("/api/v1/audit/search", &parameters)).await.unwrap_or_default()
+        visitor.ask.all::<FoundList>(&link("/api/v1/audit/search", &parameters)).await.unwrap_or_default()
     });
     let mut counts = BTreeMap::new();
     for day in join_all(days).await {
@@ -124,58 +158,58 @@ async fn usual(visitor: &Visitor, now_ms: u64) -> BTreeMap<(String, String), u64
 
 /// Refusals that look like mistakes, because several people or one persistent person met them, and that would happen
 /// again.
-pub(super) async fn mistakes(visitor: &Visitor, denied: &Answers, now_ms: u64) -> Vec<Need> {
+pub(super) async fn mistakes(visitor: &Visitor, denied: &Answers<FoundList>, now_ms: u64) -> Vec<Need> {
     let state = visitor.ask.context.cluster.state();
-    let mut groups = BTreeMap::<(String, String), Attempts<'_>>::new();
-    for (_, line) in denied.rows("records") {
-        let record = &line["record"];
-        let person = record["party"]["principal"].as_str().and_then(|id| id.strip_prefix("user/")?.parse().ok());
+    let mut groups = BTreeMap::<(String, String), Attempts>::new();
+    for attempt in denied.rows().filter_map(|(_, line)| Attempt::of(line)) {
+        let person = attempt.party.principal.strip_prefix("user/").and_then(|id| id.parse().ok());
         // Whoever has left is denied on purpose.
         let has_left =
             person.is_some_and(|id| !state.by_id::<User>(id).is_some_and(|user| user.active && !user.disabled));
         // Counted as unreachable.
-        if record["reason"] != "unavailable" && !has_left {
-            groups.entry((application(record), text(record, "reason"))).or_default().add(line);
+        if attempt.reason != "unavailable" && !has_left {
+            groups.entry((attempt.application(), attempt.reason.clone())).or_default().add(attempt);
         }
     }
     let mut groups: Vec<_> = groups.into_values().collect();
     groups.retain(|attempts| attempts.people.len() > 1 || attempts.lines.len() >= ATTEMPTS_OF_ONE);
     groups.sort_by_key(|attempts| std::cmp::Reverse((attempts.people.len(), attempts.lines.len())));
     groups.truncate(MISTAKES_SHOWN);
-    let is_all = denied.given.iter().all(|(_, answer)| answer["more"] == false);
+    let is_all = denied.given.iter().all(|(_, answer)| !answer.more);
     let needs = groups.iter().map(|attempts| mistake(visitor, attempts, now_ms, is_all));
     join_all(needs).await.into_iter().flatten().collect()
 }
 
-async fn mistake(visitor: &Visitor, attempts: &Attempts<'_>, now_ms: u64, is_all: bool) -> Option<Need> {
-    let last = &attempts.last()["record"];
+async fn mistake(visitor: &Visitor, attempts: &Attempts, now_ms: u64, is_all: bool) -> Option<Need> {
+    let last = attempts.last()?;
     // One attempt of each person.
     let mut by_person = BTreeMap::new();
-    for line in &attempts.lines {
-        by_person.entry(line["record"]["party"]["principal"].as_str()?).or_insert(&line["record"]);
+    for attempt in &attempts.lines {
+        by_person.entry(attempt.party.principal.as_str()).or_insert(attempt);
     }
-    let (host, port, transport) = (text(last, "host"), number(last, "port").to_string(), text(last, "transport"));
+    let port = last.port.to_string();
     let asked = by_person.into_iter().take(PEOPLE_COMPARED).filter_map(|(principal, record)| {
         let principal = principal.split_once('/')?;
-        let mut question = vec![principal, ("host", &host), ("port", &port), ("transport", &transport)];
-        match (record["party"]["initiator"] == "web", record["party"]["token"].is_string()) {
+        let mut question = vec![principal, ("host", &last.host), ("port", &port), ("transport", &last.transport)];
+        match (record.party.initiator == Initiator::Web, !record.party.token.is_empty()) {
             (true, true) => question.push(("token", "true")),
             (true, false) if principal.0 == "user" => question.push(("browser", "true")),
             _ => {}
         }
         let path = link("/api/v1/explain", &question);
-        Some(async move { (record, visitor.ask.own(&path).await.unwrap_or_default()) })
+        Some(async move { Some((record, visitor.ask.own::<Explained>(&path).await.ok()?)) })
     });
     let answers = join_all(asked).await;
     // Whoever can reach it by now, or only has to log in, needs nobody's help.
-    let still: Vec<(&Value, &Value)> = answers
-        .iter()
-        .filter(|(_, answer)| answer["explanation"]["allowed"] == false && answer["logged_in"] != false)
-        .map(|(record, answer)| (*record, &answer["explanation"]))
+    let still: Vec<_> = answers
+        .into_iter()
+        .flatten()
+        .filter(|(_, answer)| !answer.explanation.allowed && answer.logged_in)
+        .map(|(record, answer)| (record, answer.explanation))
         .collect();
     let (record, one) = still.first()?;
-    let who: Vec<String> = still.iter().map(|(record, _)| text(&record["party"], "name")).collect();
-    let groups = still.iter().map(|(_, why)| texts(why, "groups").into_iter().collect::<BTreeSet<_>>());
+    let who: Vec<String> = still.iter().map(|(record, _)| record.party.name.clone()).collect();
+    let groups = still.iter().map(|(_, why)| why.groups.iter().cloned().collect::<BTreeSet<_>>());
     let common = groups.reduce(|a, b| &a & &b).unwrap_or_default().into_iter().collect::<Vec<_>>();
     let common = match (common.is_empty(), who.len()) {
         (true, 1) => "In no group".to_owned(),
@@ -183,10 +217,10 @@ async fn mistake(visitor: &Visitor, attempts: &Attempts<'_>, now_ms: u64, is_all
         (_, 1) => format!("In {}", words::some_of(&common)),
         _ => format!("All in {}", words::some_of(&common)),
     };
-    let change = one["change"].as_str().map(|change| format!(" {}.", sentence(change).trim_end_matches('.')));
-    let when = When::new(number(attempts.last(), "time_ms"), now_ms);
+    let change = one.change.as_deref().map(|change| format!(" {}.", sentence(change).trim_end_matches('.')));
+    let when = When::new(last.at_ms, now_ms);
     Some(Need {
-        title: format!("{} cannot reach {}", words::some_of(&who), application(last)),
+        title: format!("{} cannot reach {}", words::some_of(&who), last.application()),
         detail: format!(
             "{} since yesterday, last {} ago. {common}.{}",
             if is_all {
@@ -197,7 +231,7 @@ async fn mistake(visitor: &Visitor, attempts: &Attempts<'_>, now_ms: u64, is_all
             when.ago,
             change.unwrap_or_default()
         ),
-        link: link("/console/why", &[("id", &text(record, "denial"))]),
+        link: link("/console/why", &[("id", record.denial.as_deref()?)]),
         action: "Review",
     })
 }
@@ -210,16 +244,15 @@ pub(super) struct Done {
 }
 
 /// What administrators and directories did, by who and what, latest first.
-pub(super) fn done(records: &Answers) -> Vec<Done> {
+pub(super) fn done(records: &Answers<FoundList>) -> Vec<Done> {
     let mut groups = BTreeMap::<(String, &str), (usize, u64, String)>::new();
-    for (_, line) in records.rows("records") {
-        let record = &line["record"];
-        let Some(what) = deed(record) else { continue };
-        let group = groups.entry((text(record, "actor_name"), what)).or_default();
+    for (line, record) in admin_changes(records) {
+        let Some(what) = deed(&record) else { continue };
+        let group = groups.entry((record.actor_name.clone(), what)).or_default();
         group.0 += 1;
-        if number(line, "time_ms") >= group.1 {
-            group.1 = number(line, "time_ms");
-            group.2 = name_in(line);
+        if line.time_ms >= group.1 {
+            group.1 = line.time_ms;
+            group.2 = name_in(line, &record);
         }
     }
     let mut done: Vec<_> = groups.into_iter().collect();
@@ -236,18 +269,13 @@ pub(super) fn done(records: &Answers) -> Vec<Done> {
 }
 
 /// In words, what was done to its target.
-fn deed(record: &Value) -> Option<&'static str> {
-    if record["outcome"] != "done" {
+fn deed(record: &AdminChange) -> Option<&'static str> {
+    if record.outcome != "done" {
         return None;
     }
-    let turned = |active: bool| {
-        record["changes"].as_array().into_iter().flatten().any(|change| change["new"]["active"] == active)
-    };
-    let creates = |kind: &str| {
-        let changes = record["changes"].as_array().into_iter().flatten();
-        changes.into_iter().any(|change| change["kind"] == kind && change["change"] == "created")
-    };
-    Some(match record["action"].as_str()? {
+    let turned = |active: bool| record.changes.iter().any(|change| change.active() == Some(active));
+    let creates = |kind: &str| record.changes.iter().any(|change| change.kind == kind && change.change == "created");
+    Some(match record.action.as_str() {
         "user.create" => "added",
         "user.delete" => "deleted",
         "user.patch" | "user.replace" if turned(false) => "disabled",
@@ -268,9 +296,8 @@ fn deed(record: &Value) -> Option<&'static str> {
 }
 
 /// The last object that changed, or else the target.
-fn name_in(line: &Value) -> String {
-    let record = &line["record"];
-    let changed = record["changes"].as_array().into_iter().flatten().next_back().map(|change| text(change, "name"));
-    let target = || words::cell(Some(&words::with_names(&record["target"], &line["names"])));
+fn name_in(line: &AuditLine, record: &AdminChange) -> String {
+    let changed = record.changes.last().map(|change| change.name.clone());
+    let target = || words::cell(Some(&words::with_names(&record.target.as_str().into(), &line.names)));
     plain(&changed.filter(|name| !name.is_empty()).unwrap_or_else(target))
 }

@@ -7,15 +7,17 @@ use askama::Template;
 use axum::extract::{Query, State};
 use axum::http::StatusCode;
 use axum::response::Response;
+use selvedge_api::audit::{AuditLine, FoundList};
+use selvedge_api::record::{AdminChange, Record};
+use selvedge_api::{Open, Verbatim};
 use selvedge_broker_web::Context;
-use selvedge_broker_web::ask::Refused;
+use selvedge_broker_web::ask::{Answers, Refused};
 use selvedge_domain::words;
 use serde::Deserialize;
-use serde_json::Value;
 
 use super::act::is_id;
 use super::attention::HOUR_MS;
-use super::frame::{Frame, When, count, link, moment, number, quoted, sentence, show, stopped, text};
+use super::frame::{Frame, When, count, link, moment, quoted, sentence, show, stopped};
 use super::visitor::{RefusalPage as _, Visitor};
 
 const SHOWN_MAX: usize = 200;
@@ -96,8 +98,8 @@ pub(super) async fn lines(
     shown_max: usize,
 ) -> Result<Lines, Refused> {
     let query = [query, &[("limit", READ_MAX)]].concat();
-    let found = visitor.ask.all(&link("/api/v1/audit/search", &query)).await?;
-    let mut all: Vec<Line> = found.rows("records").map(|(_, line)| Line::new(line, now_ms)).collect();
+    let found = visitor.ask.all::<FoundList>(&link("/api/v1/audit/search", &query)).await?;
+    let mut all: Vec<Line> = found.rows().map(|(_, line)| Line::new(line, now_ms)).collect();
     all.sort_by_key(|line| std::cmp::Reverse(line.at_ms));
     let mut lines: Vec<Line> = Vec::new();
     let mut places = BTreeMap::<String, usize>::new();
@@ -110,39 +112,53 @@ pub(super) async fn lines(
             }
         }
     }
-    let more = lines.len() > shown_max || found.given.iter().any(|(_, answer)| answer["more"] == true);
+    let more = lines.len() > shown_max || found.given.iter().any(|(_, answer)| answer.more);
     lines.truncate(shown_max);
     Ok(Lines { lines, more, missing: found.missing })
 }
 
+/// The changes among the records that a search found.
+pub(super) fn admin_changes(found: &Answers<FoundList>) -> Vec<(&AuditLine, AdminChange)> {
+    let changes = found.rows().filter_map(|(_, line)| match line.typed()? {
+        Record::AdminChange(change) => Some((line, change)),
+        _ => None,
+    });
+    changes.collect()
+}
+
 impl Line {
-    fn new(line: &Value, now_ms: u64) -> Self {
-        let mut record = line["record"].clone();
+    fn new(line: &AuditLine, now_ms: u64) -> Self {
+        let mut record = line.record.clone();
         for field in ["reason", "why"] {
             if let Some(code) = record[field].as_str() {
                 record[field] = code.replace('_', " ").into();
             }
         }
-        let is_refusal = record["kind"] == "session.denied";
-        let gist =
-            || format!("{} {}:{} {}", record["party"]["presenter"], record["host"], record["port"], record["reason"]);
-        let (stream, seq) = (text(line, "stream"), number(line, "seq").to_string());
+        let typed = line.typed();
+        let gist = match &typed {
+            Some(Record::SessionDenied(it)) => {
+                Some(format!("{} {:?}:{} {}", it.party.presenter, it.host, it.port, it.reason))
+            }
+            _ => None,
+        };
+        let is_refusal = gist.is_some();
+        let (stream, seq) = (line.stream.clone(), line.seq.to_string());
         Self {
-            gist: is_refusal.then(gist),
-            sentence: words::sentence(&record, &line["names"]),
-            when: When::new(number(line, "time_ms"), now_ms),
+            gist,
+            sentence: words::sentence(&record, &line.names),
+            when: When::new(line.time_ms, now_ms),
             link: link("/console/audit/record", &[("stream", &stream), ("seq", &seq)]),
-            why: why(&line["record"]),
+            why: typed.as_ref().and_then(why),
             is_refusal,
             earlier: 0,
-            at_ms: number(line, "time_ms"),
+            at_ms: line.time_ms,
         }
     }
 }
 
 /// The page that explains the decision of a record.
-fn why(record: &Value) -> Option<String> {
-    let id = ["denial", "session"].into_iter().find_map(|name| record[name].as_str())?;
+fn why(record: &Record) -> Option<String> {
+    let id = record.decision_id()?;
     Some(link("/console/why", &[("id", id)]))
 }
 
@@ -211,10 +227,14 @@ pub(super) async fn record(visitor: Visitor, Query(Which { stream, seq }): Query
         return stopped(StatusCode::BAD_REQUEST, "This address is not valid", "Search for the record instead.");
     }
     let path = format!("/api/v1/audit?stream={stream}&from={seq}&limit=1");
-    let found = match visitor.ask.own(&path).await {
-        Ok(line) if number(&line, "seq") == seq => Some(line),
+    // Without the record, the answer is a later one, empty, or an error in the stream.
+    let found = match visitor.ask.own::<Open<Verbatim<AuditLine>>>(&path).await {
+        Ok(Open::Known(line)) if line.seq == seq => Some(line),
         Err(refused) if refused.status != StatusCode::NOT_FOUND => return refused.page(),
-        _ => visitor.ask.others(&path).await.into_iter().find(|line| number(line, "seq") == seq),
+        _ => {
+            let others = visitor.ask.others::<Open<Verbatim<AuditLine>>>(&path).await;
+            others.iter().filter_map(Open::known).find(|line| line.seq == seq).cloned()
+        }
     };
     let Some(line) = found else {
         return stopped(
@@ -223,10 +243,10 @@ pub(super) async fn record(visitor: Visitor, Query(Which { stream, seq }): Query
             "It may have been deleted, or its broker does not answer.",
         );
     };
-    let record = &line["record"];
+    let record = &line.record;
     let fields = record.as_object().into_iter().flatten().filter(|(name, _)| *name != "schema_version");
     let fields = fields.map(|(name, value)| {
-        let value = words::with_names(value, &line["names"]);
+        let value = words::with_names(value, &line.names);
         let parts = value
             .as_object()
             .map(|parts| parts.iter().map(|(name, part)| format!("{name} {}", words::cell(Some(part)))));
@@ -236,13 +256,13 @@ pub(super) async fn record(visitor: Visitor, Query(Which { stream, seq }): Query
     let frame = Frame::new(
         &visitor,
         "/console/audit",
-        words::sentence(record, &line["names"]),
+        words::sentence(record, &line.names),
         format!("selvedge audit show --stream {stream} --from {seq} | head -n 1"),
     );
     let page = RecordPage {
-        at: moment(number(&line, "time_ms")),
+        at: moment(line.time_ms),
         fields: fields.collect(),
-        why: why(record),
+        why: line.typed().as_ref().and_then(why),
         json: serde_json::to_string_pretty(&line).unwrap_or_default(),
         frame,
     };

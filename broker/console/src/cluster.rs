@@ -6,12 +6,12 @@ use askama::Template;
 use axum::extract::State;
 use axum::http::StatusCode;
 use axum::response::Response;
+use selvedge_api::cluster::{BrokerView, ClusterView};
 use selvedge_broker_web::Context;
 use selvedge_domain::Permission;
-use serde_json::Value;
 
 use super::act::Act;
-use super::frame::{Frame, count, flag, list, number, show, span, text, texts};
+use super::frame::{Frame, count, show, span, stopped};
 use super::visitor::{RefusalPage as _, Visitor};
 
 /// Log entries that a broker may lack without being late.
@@ -44,35 +44,36 @@ struct Row {
 }
 
 pub(super) async fn page(State(_): State<Arc<Context>>, visitor: Visitor) -> Response {
-    let answers = match visitor.ask.all("/api/v1/cluster").await {
+    let answers = match visitor.ask.all::<ClusterView>("/api/v1/cluster").await {
         Ok(answers) => answers,
         Err(refused) => return refused.page(),
     };
     // Only the leader knows how far the others are behind.
-    let is_leader = |answer: &&Value| answer["leader"] == answer["this"];
-    let told =
-        answers.given.iter().map(|(_, answer)| answer).find(is_leader).or(answers.own()).cloned().unwrap_or_default();
+    let is_leader = |answer: &&ClusterView| answer.leader.as_ref() == Some(&answer.this);
+    let Some(told) = answers.given.iter().map(|(_, answer)| answer).find(is_leader).or(answers.own()).cloned() else {
+        return stopped(StatusCode::BAD_GATEWAY, "This did not work", "no broker answered");
+    };
     let may_manage = visitor.may(Permission::Manage);
-    let brokers = list(&told, "brokers").filter(|broker| !flag(broker, "removed"));
+    let brokers = told.brokers.iter().filter(|broker| !broker.removed);
     let rows: Vec<Row> = brokers.map(|broker| Row::new(broker, may_manage)).collect();
-    let leader = list(&told, "brokers").find(|broker| flag(broker, "leader")).map(|broker| text(broker, "name"));
+    let leader = told.brokers.iter().find(|broker| broker.leader).map(|broker| broker.name.clone());
     let down = rows.iter().filter(|row| row.is_down).count();
     let title = match (leader, down) {
         (None, _) => "There is no leader, so nothing can be changed".to_owned(),
         (Some(leader), 0) => format!("{}, led by {leader}", count(rows.len(), "broker")),
         (Some(_), down) => format!("{} of {} need attention", down, count(rows.len(), "broker")),
     };
-    let version = match told["version_next"].as_u64() {
+    let version = match told.version_next {
         Some(next) => {
-            format!("{}; {next} can be put into force with: selvedge cluster raise-version", number(&told, "version"))
+            format!("{}; {next} can be put into force with: selvedge cluster raise-version", told.version)
         }
-        None => number(&told, "version").to_string(),
+        None => told.version.to_string(),
     };
     let page = Page {
         frame: Frame::new(&visitor, "/console/cluster", title, "selvedge cluster status")
             .without(answers.missing)
             .live(),
-        revision: number(&told, "revision"),
+        revision: told.revision,
         version,
         rows,
     };
@@ -80,19 +81,19 @@ pub(super) async fn page(State(_): State<Arc<Context>>, visitor: Visitor) -> Res
 }
 
 impl Row {
-    fn new(broker: &Value, may_manage: bool) -> Self {
-        let (lag, contact) = (number(broker, "lag_entries"), number(broker, "last_contact_ms"));
-        let is_silent = broker["sessions"].is_null();
+    fn new(broker: &BrokerView, may_manage: bool) -> Self {
+        let (lag, contact) = (broker.lag_entries.unwrap_or(0), broker.last_contact_ms.unwrap_or(0));
+        let is_silent = broker.sessions.is_none();
         let (state, is_down) = if is_silent {
             ("does not answer".to_owned(), true)
-        } else if flag(broker, "draining") {
+        } else if broker.draining {
             ("accepts no new sessions".to_owned(), false)
         } else if lag > LAG_MAX {
             (format!("{lag} entries behind, heard {} ago", span(contact)), true)
         } else {
             ("up to date".to_owned(), false)
         };
-        let node = text(broker, "node");
+        let node = broker.node.clone();
         let act = |action, label, warning| Act {
             action,
             subject: node.clone(),
@@ -100,7 +101,7 @@ impl Row {
             warning,
             back: "/console/cluster".to_owned(),
         };
-        let acts = match (may_manage, flag(broker, "draining")) {
+        let acts = match (may_manage, broker.draining) {
             (false, _) => Vec::new(),
             (_, true) => vec![act("serve", "Accept sessions", "")],
             _ => vec![act(
@@ -110,19 +111,19 @@ impl Row {
             )],
         };
         Self {
-            name: text(broker, "name"),
-            region: text(broker, "region"),
-            roles: match texts(broker, "roles") {
+            name: broker.name.clone(),
+            region: broker.region.clone(),
+            roles: match &broker.roles {
                 roles if roles.len() == ROLES => "all".to_owned(),
                 roles => roles.join(", "),
             },
-            part: match (flag(broker, "leader"), broker["raft"].as_str()) {
+            part: match (broker.leader, broker.raft.as_str()) {
                 (true, _) => "leads",
-                (_, Some("voter")) => "votes",
+                (_, "voter") => "votes",
                 _ => "follows",
             },
-            sessions: broker["sessions"].as_u64().map(|sessions| sessions.to_string()).unwrap_or_default(),
-            build: text(broker, "build"),
+            sessions: broker.sessions.map(|sessions| sessions.to_string()).unwrap_or_default(),
+            build: broker.build.clone().unwrap_or_default(),
             state,
             is_down,
             acts,

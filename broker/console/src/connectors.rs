@@ -7,12 +7,14 @@ use askama::Template;
 use axum::extract::State;
 use axum::http::StatusCode;
 use axum::response::Response;
+use selvedge_api::config::ObjectList;
+use selvedge_api::machines::{ConnectorList, ConnectorView, GatewayList, MachineView, PortalList};
+use selvedge_api::sessions::{SessionList, SessionView};
 use selvedge_broker_web::Context;
 use selvedge_domain::{Permission, words};
-use serde_json::Value;
 
 use super::act::Act;
-use super::frame::{Frame, When, count, flag, list, number, show, span, text, texts};
+use super::frame::{Frame, When, count, show, span};
 use super::visitor::{RefusalPage as _, Visitor};
 
 const PATH: &str = "/console/connectors";
@@ -55,42 +57,42 @@ struct EndRow {
 pub(super) async fn page(State(context): State<Arc<Context>>, visitor: Visitor) -> Response {
     let ask = &visitor.ask;
     let answers = tokio::try_join!(
-        ask.all("/api/v1/connectors"),
-        ask.all("/api/v1/sessions"),
-        ask.own("/api/v1/objects?kind=ConnectorGroup"),
-        ask.own("/api/v1/gateways"),
-        ask.own("/api/v1/portals")
+        ask.all::<ConnectorList>("/api/v1/connectors"),
+        ask.all::<SessionList>("/api/v1/sessions"),
+        ask.own::<ObjectList>("/api/v1/objects?kind=ConnectorGroup"),
+        ask.own::<GatewayList>("/api/v1/gateways"),
+        ask.own::<PortalList>("/api/v1/portals")
     );
     let (connectors, sessions, groups, gateways, portals) = match answers {
         Ok(answers) => answers,
         Err(refused) => return refused.page(),
     };
     let mut load = BTreeMap::<&str, usize>::new();
-    for (_, session) in sessions.rows("sessions") {
-        *load.entry(session["connector"].as_str().unwrap_or_default()).or_default() += 1;
-        let presenter = session["presenter"].as_str().and_then(|presenter| presenter.rsplit_once('/'));
-        if let Some((_, id)) = presenter.filter(|(_, id)| session["connector"] != *id) {
+    for (_, SessionView { session, .. }) in sessions.rows() {
+        *load.entry(session.connector.as_deref().unwrap_or_default()).or_default() += 1;
+        let presenter = session.presenter.rsplit_once('/');
+        if let Some((_, id)) = presenter.filter(|(_, id)| session.connector.as_deref() != Some(*id)) {
             *load.entry(id).or_default() += 1;
         }
     }
     // Brokers before version 3 do not pass on the build and certificate of their connectors.
     let mut attached = BTreeMap::<String, (String, u64)>::new();
-    for (_, connector) in connectors.rows("connectors") {
-        if let Some(build) = connector["build"].as_str() {
-            attached.insert(text(connector, "id"), (build.to_owned(), number(connector, "certificate_ends_ms")));
+    for (_, ConnectorView { machine, .. }) in connectors.rows() {
+        if let Some(build) = &machine.build {
+            attached.insert(machine.id.clone(), (build.clone(), machine.certificate_ends_ms.unwrap_or(0)));
         }
     }
     let (may_manage, now_ms) = (visitor.may(Permission::Manage), context.cluster.now_ms());
-    let rows = list(connectors.own().unwrap_or(&Value::Null), "connectors").map(|connector| {
-        let id = text(connector, "id");
+    let rows = connectors.own().into_iter().flat_map(|own| &own.connectors).map(|connector| {
+        let id = connector.machine.id.clone();
         let (build, ends_ms) = attached.get(&id).cloned().unwrap_or_default();
         let (state, is_down) = state_of(connector, now_ms);
         Row {
             sessions: load.get(id.as_str()).copied().unwrap_or_default(),
             certificate: certificate(ends_ms, now_ms),
-            acts: if may_manage { acts("connector", connector, PATH) } else { Vec::new() },
-            name: text(connector, "name"),
-            group: text(connector, "group"),
+            acts: if may_manage { acts("connector", &connector.machine, PATH) } else { Vec::new() },
+            name: connector.machine.name.clone(),
+            group: connector.group.clone(),
             build,
             state,
             is_down,
@@ -108,20 +110,20 @@ pub(super) async fn page(State(context): State<Arc<Context>>, visitor: Visitor) 
     };
     let frame = Frame::new(&visitor, PATH, title, "selvedge connector list");
     let frame = frame.without([connectors.missing.clone(), sessions.missing.clone()].concat()).live();
-    let groups = list(&groups, "objects").map(|object| text(&object["ConnectorGroup"], "name")).collect();
-    let end = |kind: &str, place: &str, end: &Value| {
-        let (state, is_down) = match ["revoked", "held", "up"].map(|name| flag(end, name)) {
+    let groups = groups.objects.iter().map(|object| object.key().name).collect();
+    let end = |kind: &str, place: &str, end: &MachineView| {
+        let (state, is_down) = match [end.revoked, end.held, end.up] {
             [true, ..] => ("is revoked", false),
             [_, true, _] => ("is held since a restore", true),
             [.., true] => ("is online", false),
             _ => ("is offline", true),
         };
         let acts = if may_manage { acts(kind, end, PATH) } else { Vec::new() };
-        let sessions = load.get(text(end, "id").as_str()).copied().unwrap_or_default();
-        EndRow { name: text(end, "name"), place: text(end, place), state, is_down, sessions, acts }
+        let sessions = load.get(end.id.as_str()).copied().unwrap_or_default();
+        EndRow { name: end.name.clone(), place: place.to_owned(), state, is_down, sessions, acts }
     };
-    let gateways = list(&gateways, "gateways").map(|gateway| end("gateway", "site", gateway)).collect();
-    let portals = list(&portals, "portals").map(|portal| end("portal", "group", portal)).collect();
+    let gateways = gateways.gateways.iter().map(|gateway| end("gateway", &gateway.site, &gateway.machine)).collect();
+    let portals = portals.portals.iter().map(|portal| end("portal", &portal.group, &portal.machine)).collect();
     let others = [("Gateway", "Site", gateways), ("Portal", "Group", portals)];
     show(StatusCode::OK, &Page { frame, rows, others, groups, may_enrol: visitor.may(Permission::Enrol) })
 }
@@ -138,23 +140,23 @@ fn certificate(ends_ms: u64, now_ms: u64) -> String {
 }
 
 /// The state of a connector in words, and whether somebody should look at it.
-fn state_of(connector: &Value, now_ms: u64) -> (String, bool) {
-    let seen = || list(connector, "seen");
-    if flag(connector, "revoked") {
+fn state_of(connector: &ConnectorView, now_ms: u64) -> (String, bool) {
+    let seen = || connector.seen.iter();
+    if connector.machine.revoked {
         return ("is revoked".to_owned(), false);
     }
-    if flag(connector, "held") {
+    if connector.machine.held {
         return ("is held since a restore".to_owned(), true);
     }
-    if flag(connector, "copied") {
+    if connector.copied {
         return ("runs on several machines at once".to_owned(), true);
     }
-    if !flag(connector, "up") {
-        let since = seen().map(|seen| number(seen, "since_ms")).max();
+    if !connector.machine.up {
+        let since = seen().map(|seen| seen.since_ms).max();
         let since = since.map(|since_ms| format!(" for {}", When::new(since_ms, now_ms).ago)).unwrap_or_default();
         return (format!("is offline{since}"), true);
     }
-    let mut down: Vec<String> = seen().filter(|seen| flag(seen, "up")).flat_map(|seen| texts(seen, "down")).collect();
+    let mut down: Vec<String> = seen().filter(|seen| seen.up).flat_map(|seen| seen.down.clone()).collect();
     down.sort_unstable();
     down.dedup();
     match down.is_empty() {
@@ -164,10 +166,10 @@ fn state_of(connector: &Value, now_ms: u64) -> (String, bool) {
 }
 
 /// What can be done with a connector, gateway, agent or portal, on the page `back`.
-pub(super) fn acts(kind: &str, connector: &Value, back: &str) -> Vec<Act> {
+pub(super) fn acts(kind: &str, connector: &MachineView, back: &str) -> Vec<Act> {
     let back = back.to_owned();
-    let id = text(connector, "id");
-    let act = match (flag(connector, "revoked"), flag(connector, "held")) {
+    let id = &connector.id;
+    let act = match (connector.revoked, connector.held) {
         (true, _) => Act { action: "delete", subject: format!("{kind}/{id}"), label: "Delete", warning: "", back },
         (_, true) => Act { action: "release", subject: format!("{kind}/{id}"), label: "Release", warning: "", back },
         _ => {

@@ -7,12 +7,15 @@ use axum::extract::State;
 use axum::http::StatusCode;
 use axum::response::Response;
 use futures::future::join_all;
+use selvedge_api::access::{DirectoryList, DirectoryView};
+use selvedge_api::audit::{AuditLine, FoundList};
+use selvedge_api::record::AdminChange;
 use selvedge_broker_web::Context;
 use selvedge_broker_web::ask::Refused;
-use serde_json::Value;
 
 use super::attention::DAY_MS;
-use super::frame::{Frame, When, count, link, list, number, plain, show, span, text};
+use super::audit::admin_changes;
+use super::frame::{Frame, When, count, link, plain, show, span};
 use super::visitor::{RefusalPage as _, Visitor};
 
 /// How far back to look.
@@ -56,11 +59,11 @@ struct Leaver {
 
 pub(super) async fn page(State(context): State<Arc<Context>>, visitor: Visitor) -> Response {
     let now_ms = context.cluster.now_ms();
-    let directories = match visitor.ask.own("/api/v1/directories").await {
+    let directories = match visitor.ask.own::<DirectoryList>("/api/v1/directories").await {
         Ok(answer) => answer,
         Err(refused) => return refused.page(),
     };
-    let views = list(&directories, "directories").map(|one| directory(&visitor, one, now_ms));
+    let views = directories.directories.iter().map(|one| directory(&visitor, one, now_ms));
     let (mut directories, mut missing) = (Vec::new(), Vec::new());
     for view in join_all(views).await {
         match view {
@@ -88,35 +91,31 @@ pub(super) async fn page(State(context): State<Arc<Context>>, visitor: Visitor) 
 }
 
 /// A directory, and the brokers that did not answer.
-async fn directory(visitor: &Visitor, row: &Value, now_ms: u64) -> Result<(Directory, Vec<String>), Refused> {
+async fn directory(visitor: &Visitor, row: &DirectoryView, now_ms: u64) -> Result<(Directory, Vec<String>), Refused> {
     let since = now_ms.saturating_sub(DAYS * DAY_MS).to_string();
-    let actor = format!("directory/{}", text(row, "id"));
+    let actor = format!("directory/{}", row.id);
     let query = [("user", actor.as_str()), ("kind", "admin.change"), ("since_ms", &since), ("limit", "1000")];
-    let done = visitor.ask.all(&link("/api/v1/audit/search", &query)).await?;
-    let mut lines: Vec<&Value> = done.rows("records").map(|(_, line)| line).collect();
-    lines.sort_by_key(|line| std::cmp::Reverse(number(line, "time_ms")));
-    let own = || lines.iter().copied().filter(|line| line["record"]["actor"] == *actor);
-    let when = |line: &Value| When::new(number(line, "time_ms"), now_ms);
-    let rejected = own().filter(|line| line["record"]["outcome"] != "done");
-    let rejected = rejected.take(REJECTED_SHOWN).map(|line| {
-        let record = &line["record"];
-        let outcome = text(record, "outcome").replace('_', " ");
-        Rejected {
-            what: format!("{} {}: {outcome}", text(record, "action"), plain(&text(record, "target"))),
-            when: when(line),
-        }
+    let done = visitor.ask.all::<FoundList>(&link("/api/v1/audit/search", &query)).await?;
+    let mut own = admin_changes(&done);
+    own.retain(|(_, record)| record.actor == actor);
+    own.sort_by_key(|(line, _)| std::cmp::Reverse(line.time_ms));
+    let when = |line: &AuditLine| When::new(line.time_ms, now_ms);
+    let rejected = own.iter().filter(|(_, record)| record.outcome != "done");
+    let rejected = rejected.take(REJECTED_SHOWN).map(|(line, record)| {
+        let outcome = record.outcome.replace('_', " ");
+        Rejected { what: format!("{} {}: {outcome}", record.action, plain(&record.target)), when: when(line) }
     });
-    let left = own().filter_map(|line| Some((line, leaver(&line["record"])?)));
+    let left = own.iter().filter_map(|(line, record)| Some((*line, leaver(record)?)));
     let leavers = left.take(LEAVERS_SHOWN).map(|(line, (id, name))| async move {
-        Leaver { sessions: last_session(visitor, &id, number(line, "time_ms")).await, name, when: when(line) }
+        Leaver { sessions: last_session(visitor, &id, line.time_ms).await, name, when: when(line) }
     });
-    let holds = [(number(row, "users"), "user"), (number(row, "groups"), "group")];
+    let holds = [(row.users, "user"), (row.groups, "group")];
     let directory = Directory {
-        name: text(row, "name"),
-        holds: holds.map(|(number, what)| count(number as usize, what)).join(", "),
-        signs_in: text(row, "issuer"),
-        is_local: row["local"] == true,
-        last: own().next().map(when),
+        name: row.name.clone(),
+        holds: holds.map(|(number, what)| count(number, what)).join(", "),
+        signs_in: row.issuer.clone().unwrap_or_default(),
+        is_local: row.local,
+        last: own.first().map(|(line, _)| when(line)),
         rejected: rejected.collect(),
         leavers: join_all(leavers).await,
     };
@@ -124,18 +123,17 @@ async fn directory(visitor: &Visitor, row: &Value, now_ms: u64) -> Result<(Direc
 }
 
 /// ID and name of a user whom a record says was disabled or deleted.
-fn leaver(record: &Value) -> Option<(String, String)> {
-    let change = list(record, "changes").find(|change| {
-        change["kind"].as_str().is_some_and(|kind| kind.eq_ignore_ascii_case("user"))
-            && (change["change"] == "deleted" || change["new"]["active"] == false)
+fn leaver(record: &AdminChange) -> Option<(String, String)> {
+    let change = record.changes.iter().find(|change| {
+        change.kind.eq_ignore_ascii_case("user") && (change.change == "deleted" || change.active() == Some(false))
     })?;
-    (record["outcome"] == "done").then(|| (text(record, "target"), text(change, "name")))
+    (record.outcome == "done").then(|| (record.target.clone(), change.name.clone()))
 }
 
 async fn last_session(visitor: &Visitor, id: &str, left_ms: u64) -> String {
     let path = link("/api/v1/audit/search", &[("user", id), ("kind", "session.close"), ("limit", "1")]);
-    let Ok(found) = visitor.ask.all(&path).await else { return String::new() };
-    let last_ms = found.rows("records").map(|(_, line)| number(line, "time_ms")).max();
+    let Ok(found) = visitor.ask.all::<FoundList>(&path).await else { return String::new() };
+    let last_ms = found.rows().map(|(_, line)| line.time_ms).max();
     match last_ms {
         None => "had no session".to_owned(),
         Some(last_ms) if last_ms < left_ms => "had no open session".to_owned(),

@@ -6,8 +6,10 @@ use askama::Template;
 use axum::extract::{Form, Query, State};
 use axum::http::StatusCode;
 use axum::response::Response;
+use selvedge_api::Open;
+use selvedge_api::usage::{ApplicationView, Only, PartView};
 use selvedge_broker_web::Context;
-use selvedge_broker_web::api::usage::{ApplicationView, Only, PartView, discovered, suggested};
+use selvedge_broker_web::api::usage::{discovered, suggested};
 use selvedge_domain::spec::Object;
 use selvedge_domain::{Permission, words};
 use serde::Deserialize;
@@ -102,7 +104,7 @@ impl Row {
             sessions: part.sessions,
             refused: part.refused,
             last: When::new(part.last_ms, now_ms),
-            text: Draft::of(part.objects, &[], String::new()).text,
+            text: Draft::of(part.objects.iter().filter_map(Open::known).cloned().collect(), &[], String::new()).text,
         }
     }
 }
@@ -148,7 +150,7 @@ pub(super) async fn suggest(
             later.new
         ));
     }
-    let objects: Vec<Object> = found.objects;
+    let objects: Vec<Object> = found.objects.iter().filter_map(Open::known).cloned().collect();
     let reason = if only == Some(Only::Software) { "permits what programs use" } else { "narrowed to what is used" };
     reviewed(visitor, Draft::of(objects, &[], reason.to_owned()), warnings).await
 }

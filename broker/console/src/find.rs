@@ -3,9 +3,14 @@
 use axum::extract::Query;
 use axum::http::StatusCode;
 use axum::response::{IntoResponse as _, Redirect, Response};
+use selvedge_api::config::ObjectList;
+use selvedge_api::machines::{ConnectorList, WorkloadList};
+use selvedge_api::people::{GroupList, UserList};
+use selvedge_domain::spec::Segment;
 use serde::Deserialize;
 
-use super::frame::{link, list, text, texts};
+use super::applications::segments_in;
+use super::frame::link;
 use super::visitor::{RefusalPage as _, Visitor};
 
 /// The shortest part of an ID that is not taken for a name.
@@ -24,10 +29,10 @@ pub(super) async fn page(visitor: Visitor, Query(Typed { q }): Query<Typed>) -> 
         return Redirect::to("/console").into_response();
     }
     let ask = &visitor.ask;
-    match ask.own(&link("/api/v1/users", &[("id", typed)])).await {
+    match ask.own::<UserList>(&link("/api/v1/users", &[("id", typed)])).await {
         Ok(users) => {
-            if let Some(user) = list(&users, "users").next() {
-                return to("/console/people/user", "id", &text(user, "id"));
+            if let Some(user) = users.users.first() {
+                return to("/console/people/user", "id", &user.id);
             }
         }
         // Not found, or in several directories.
@@ -40,35 +45,36 @@ pub(super) async fn page(visitor: Visitor, Query(Typed { q }): Query<Typed>) -> 
     if is_hex && typed.len() >= ID_CHARS_MIN {
         return to("/console/why", "id", typed);
     }
-    let segments = match ask.own("/api/v1/objects?kind=Segment").await {
+    let segments = match ask.own::<ObjectList>("/api/v1/objects?kind=Segment").await {
         Ok(segments) => segments,
         Err(refused) => return refused.page(),
     };
     let host = typed.rsplit_once(':').map_or(typed, |(host, _)| host).to_lowercase();
-    let is_it = |segment: &&serde_json::Value| {
-        let segment = &segment["Segment"];
-        text(segment, "name").eq_ignore_ascii_case(typed) || texts(segment, "hosts").contains(&host)
-    };
-    if let Some(segment) = list(&segments, "objects").find(is_it) {
-        return to("/console/applications", "name", &text(&segment["Segment"], "name"));
+    let is_it = |segment: &Segment| segment.name.eq_ignore_ascii_case(typed) || segment.hosts.contains(&host);
+    if let Some(segment) = segments_in(segments).into_iter().find(is_it) {
+        return to("/console/applications", "name", &segment.name);
     }
     let (groups, policies) =
         (link("/api/v1/groups", &[("name", typed)]), link("/api/v1/objects", &[("kind", "Policy"), ("name", typed)]));
-    let asked =
-        tokio::join!(ask.own(&groups), ask.own(&policies), ask.own("/api/v1/connectors"), ask.own("/api/v1/workloads"));
+    let asked = tokio::join!(
+        ask.own::<GroupList>(&groups),
+        ask.own::<ObjectList>(&policies),
+        ask.own::<ConnectorList>("/api/v1/connectors"),
+        ask.own::<WorkloadList>("/api/v1/workloads")
+    );
     if let (Ok(groups), Ok(policies), Ok(connectors), Ok(workloads)) = asked {
-        let is_named = |row: &&serde_json::Value, field: &str| text(row, field).eq_ignore_ascii_case(typed);
-        if let Some(group) = list(&groups, "groups").find(|group| is_named(group, "display_name")) {
-            return to("/console/people", "group", &text(group, "id"));
+        let is_named = |name: &str| name.eq_ignore_ascii_case(typed);
+        if let Some(group) = groups.groups.iter().find(|group| is_named(&group.display_name)) {
+            return to("/console/people", "group", &group.id);
         }
-        if list(&policies, "objects").next().is_some() {
+        if !policies.objects.is_empty() {
             return Redirect::to(&link("/console/policies/edit", &[("kind", "Policy"), ("name", typed)]))
                 .into_response();
         }
-        if let Some(workload) = list(&workloads, "workloads").find(|workload| is_named(workload, "name")) {
-            return to("/console/people/workload", "id", &text(workload, "id"));
+        if let Some(workload) = workloads.workloads.iter().find(|workload| is_named(&workload.name)) {
+            return to("/console/people/workload", "id", &workload.id);
         }
-        if list(&connectors, "connectors").any(|connector| is_named(&connector, "name")) {
+        if connectors.connectors.iter().any(|connector| is_named(&connector.machine.name)) {
             return Redirect::to("/console/connectors").into_response();
         }
     }

@@ -7,17 +7,18 @@ use askama::Template;
 use axum::extract::{Query, State};
 use axum::http::StatusCode;
 use axum::response::Response;
+use selvedge_api::Open;
+use selvedge_api::agents::{AgentList, AgentView, ModeView};
 use selvedge_broker_web::Context;
-use selvedge_broker_web::api::flows::mapped;
-use selvedge_domain::agent::{Edge, Node, NodeKind, Protocol};
+use selvedge_broker_web::api::flows::examined;
+use selvedge_domain::agent::{Edge, Node, NodeKind, Protocol, map};
 use selvedge_domain::{Permission, words};
 use serde::Deserialize;
-use serde_json::Value;
 
 use super::act::Act;
 use super::attention::DAY_MS;
 use super::flow_map::FlowMap;
-use super::frame::{Frame, When, count, flag, list, moment, show, text};
+use super::frame::{Frame, When, count, moment, show};
 use super::visitor::{RefusalPage as _, Visitor};
 
 const PATH: &str = "/console/flows";
@@ -76,15 +77,16 @@ pub(super) async fn page(
 ) -> Response {
     let (now_ms, days, program) = (context.cluster.now_ms(), asked.days.unwrap_or(1), asked.program);
     let since_ms = now_ms.saturating_sub(days.saturating_mul(DAY_MS));
-    let (mut found, agents) = match tokio::try_join!(mapped(&visitor.ask, since_ms), visitor.ask.own("/api/v1/agents"))
-    {
+    let answers =
+        tokio::try_join!(examined(&visitor.ask, since_ms, map), visitor.ask.own::<AgentList>("/api/v1/agents"));
+    let ((mut flows, _, missing), agents) = match answers {
         Ok(answers) => answers,
         Err(refused) => return refused.page(),
     };
-    found.flows.retain(|edge| program.is_empty() || edge.from.name == program || edge.to.name == program);
+    flows.retain(|edge| program.is_empty() || edge.from.name == program || edge.to.name == program);
     // What needs a decision comes first.
-    found.flows.sort_by_key(|edge| (edge.to.kind == NodeKind::Closed, edge.permitted));
-    let title = match (found.flows.len(), found.flows.iter().filter(|edge| !edge.permitted).count()) {
+    flows.sort_by_key(|edge| (edge.to.kind == NodeKind::Closed, edge.permitted));
+    let title = match (flows.len(), flows.iter().filter(|edge| !edge.permitted).count()) {
         (0, _) => "No flows between programs".to_owned(),
         (all, 0) => format!("{} between programs, all permitted", count(all, "flow")),
         (all, open) => format!("{} between programs, {open} not permitted", count(all, "flow")),
@@ -92,23 +94,19 @@ pub(super) async fn page(
     let only =
         if program.is_empty() { String::new() } else { format!(" --program '{}'", program.replace('\'', "'\\''")) };
     let may_change = visitor.may(Permission::Manage);
-    let trial = |mode: &Value| {
-        let (subject, until_ms) = (text(mode, "subject"), mode["until_ms"].as_u64().filter(|ms| *ms > now_ms)?);
+    let trial = |mode: &ModeView| {
+        let (subject, until_ms) = (mode.subject.clone(), mode.until_ms.filter(|ms| *ms > now_ms)?);
         let what = format!("The enforcement for {} rolls back on {}.", subject.replacen('/', " ", 1), moment(until_ms));
         let act = Act { action: "confirm-mode", subject, label: "Confirm", warning: "", back: PATH.to_owned() };
         Some((what, may_change.then_some(act)))
     };
     let page = Page {
-        frame: Frame::new(&visitor, PATH, title, format!("selvedge flows --since {days}d{only}"))
-            .without(found.missing),
-        map: FlowMap::new(&found.flows, days),
-        rows: found.flows.iter().take(SHOWN_MAX).map(|edge| Row::new(edge, now_ms)).collect(),
-        more: found.flows.len().saturating_sub(SHOWN_MAX),
-        trials: list(&agents, "modes").filter_map(trial).collect(),
-        agents: list(&agents, "agents")
-            .filter(|it| !flag(it, "revoked"))
-            .map(|it| AgentRow::new(it, may_change))
-            .collect(),
+        frame: Frame::new(&visitor, PATH, title, format!("selvedge flows --since {days}d{only}")).without(missing),
+        map: FlowMap::new(&flows, days),
+        rows: flows.iter().take(SHOWN_MAX).map(|edge| Row::new(edge, now_ms)).collect(),
+        more: flows.len().saturating_sub(SHOWN_MAX),
+        trials: agents.modes.iter().filter_map(trial).collect(),
+        agents: agents.agents.iter().filter(|it| !it.machine.revoked).map(|it| AgentRow::new(it, may_change)).collect(),
         days,
         program,
         may_change,
@@ -150,20 +148,21 @@ impl Row {
 }
 
 impl AgentRow {
-    fn new(agent: &Value, may_change: bool) -> Self {
-        let overhead = &agent["overhead"];
-        let cost = overhead["cpu_pct"].as_f64().zip(overhead["memory_bytes"].as_u64());
+    fn new(agent: &AgentView, may_change: bool) -> Self {
+        let cost =
+            agent.overhead.as_ref().and_then(Open::known).map(|overhead| (overhead.cpu_pct, overhead.memory_bytes));
         Self {
-            name: text(agent, "name"),
-            site: text(agent, "site"),
-            state: [("held", "held"), ("up", "online")]
-                .into_iter()
-                .find(|(it, _)| flag(agent, it))
-                .map_or("offline", |it| it.1),
-            mode: text(agent, "mode"),
+            name: agent.machine.name.clone(),
+            site: agent.site.clone(),
+            state: match (agent.machine.held, agent.machine.up) {
+                (true, _) => "held",
+                (_, true) => "online",
+                _ => "offline",
+            },
+            mode: agent.mode.to_string(),
             overhead: cost.map(|(cpu, bytes)| format!("{cpu:.1} % CPU, {} MiB", bytes >> 20)).unwrap_or_default(),
-            modified: words::cell(agent.get("modified")),
-            acts: if may_change { super::connectors::acts("agent", agent, PATH) } else { Vec::new() },
+            modified: agent.modified.join(", "),
+            acts: if may_change { super::connectors::acts("agent", &agent.machine, PATH) } else { Vec::new() },
         }
     }
 }

@@ -4,7 +4,6 @@ use askama::Template;
 use askama::filters::HtmlSafe;
 use axum::http::{HeaderValue, StatusCode, header};
 use axum::response::{Html, IntoResponse as _, Response};
-use serde_json::Value;
 
 use super::visitor::Visitor;
 
@@ -158,31 +157,6 @@ pub(super) fn link(path: &str, query: &[(&str, &str)]) -> String {
     url.set_path(path);
     url.query_pairs_mut().extend_pairs(query);
     format!("{}?{}", url.path(), url.query().unwrap_or_default())
-}
-
-/// A text in JSON; empty if there is none.
-pub(super) fn text(value: &Value, field: &str) -> String {
-    value[field].as_str().unwrap_or_default().to_owned()
-}
-
-/// A number in JSON; 0 if there is none.
-pub(super) fn number(value: &Value, field: &str) -> u64 {
-    value[field].as_u64().unwrap_or_default()
-}
-
-/// True if JSON has this field and it is true.
-pub(super) fn flag(value: &Value, field: &str) -> bool {
-    value[field] == true
-}
-
-/// The items of a list in JSON.
-pub(super) fn list<'a>(value: &'a Value, field: &str) -> impl Iterator<Item = &'a Value> + use<'a> {
-    value[field].as_array().into_iter().flatten()
-}
-
-/// The texts in a list in JSON.
-pub(super) fn texts(value: &Value, field: &str) -> Vec<String> {
-    list(value, field).filter_map(Value::as_str).map(str::to_owned).collect()
 }
 
 /// Text without the marks that command lines put around names, beginning with a capital letter.

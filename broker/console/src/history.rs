@@ -6,14 +6,14 @@ use askama::Template;
 use axum::extract::{Form, Query, State};
 use axum::http::StatusCode;
 use axum::response::Response;
+use selvedge_api::config::{ObjectChange, RevisionList, RevisionView};
 use selvedge_broker_web::Context;
 use selvedge_broker_web::ask::{Ask, Refused};
 use selvedge_domain::Permission;
 use selvedge_domain::spec::{Key, Object};
 use serde::Deserialize;
-use serde_json::Value;
 
-use super::frame::{Frame, When, count, link, list, number, show, stopped, text};
+use super::frame::{Frame, When, count, link, show, stopped};
 use super::review::{Difference, Draft, keys_in, objects_at, reviewed, with_key};
 use super::visitor::{RefusalPage as _, Visitor};
 
@@ -33,13 +33,13 @@ pub(super) struct Change {
 }
 
 /// The changes that `/api/v1/revisions` returned.
-pub(super) fn changes(revisions: &Value, now_ms: u64) -> Vec<Change> {
-    list(revisions, "revisions").map(|row| change(row, now_ms)).collect()
+pub(super) fn changes(revisions: &RevisionList, now_ms: u64) -> Vec<Change> {
+    revisions.revisions.iter().map(|row| change(row, now_ms)).collect()
 }
 
-fn change(row: &Value, now_ms: u64) -> Change {
-    let one = |object: &Value| format!("{} {} {}", text(object, "kind"), text(object, "name"), text(object, "change"));
-    let objects: Vec<String> = list(row, "changed").map(one).collect();
+fn change(row: &RevisionView, now_ms: u64) -> Change {
+    let one = |object: &ObjectChange| format!("{} {} {}", object.kind, object.name, object.change);
+    let objects: Vec<String> = row.changed.iter().map(one).collect();
     let what = match &objects[..] {
         [] => "Names that policies refer to".to_owned(),
         [one] => one.clone(),
@@ -47,11 +47,11 @@ fn change(row: &Value, now_ms: u64) -> Change {
     };
     Change {
         what,
-        who: text(row, "actor_name"),
-        reason: text(row, "reason"),
-        when: When::new(number(row, "time_ms"), now_ms),
-        at_ms: number(row, "time_ms"),
-        link: link("/console/policies/change", &[("revision", &number(row, "revision").to_string())]),
+        who: row.actor_name.clone(),
+        reason: row.reason.clone(),
+        when: When::new(row.time_ms, now_ms),
+        at_ms: row.time_ms,
+        link: link("/console/policies/change", &[("revision", &row.revision.to_string())]),
     }
 }
 
@@ -78,13 +78,12 @@ pub(super) async fn page(
     let before = asked.before.map(|before| before.to_string());
     let mut parameters = vec![("limit", limit.as_str())];
     parameters.extend(before.as_ref().map(|before| ("before", before.as_str())));
-    let answer = match visitor.ask.own(&link("/api/v1/revisions", &parameters)).await {
+    let answer = match visitor.ask.own::<RevisionList>(&link("/api/v1/revisions", &parameters)).await {
         Ok(answer) => answer,
         Err(refused) => return refused.page(),
     };
-    let last = list(&answer, "revisions").last().map(|row| number(row, "revision").to_string());
-    let older =
-        last.filter(|_| answer["more"] == true).map(|last| link("/console/policies/history", &[("before", &last)]));
+    let last = answer.revisions.last().map(|row| row.revision.to_string());
+    let older = last.filter(|_| answer.more).map(|last| link("/console/policies/history", &[("before", &last)]));
     let frame = Frame::new(&visitor, "/console/policies", "What was changed, and by whom", "selvedge revision list");
     let changes = changes(&answer, context.cluster.now_ms());
     show(StatusCode::OK, &Page { frame, changes, older })
@@ -117,7 +116,7 @@ pub(super) async fn one(State(context): State<Arc<Context>>, visitor: Visitor, Q
     let differences = changed.into_iter().take(COMPARED_MAX);
     let differences = differences.map(|one| Difference::new(&one.key, &one.change, one.before, one.after)).collect();
     let (from, to) = (which.revision.saturating_sub(1), which.revision);
-    let title = format!("{} changed {}", change.who, count(list(&row, "changed").count(), "object"));
+    let title = format!("{} changed {}", change.who, count(row.changed.len(), "object"));
     let frame = Frame::new(&visitor, "/console/policies", title, format!("selvedge revision diff {from} {to}"));
     let may_undo = visitor.may(Permission::Manage) && left_out == 0;
     let page = ChangePage { frame, change, revision: which.revision, differences, left_out, may_undo };
@@ -146,7 +145,7 @@ pub(super) async fn undo(visitor: Visitor, Form(which): Form<Which>) -> Response
     let later: Vec<String> = later.collect();
     let created: Vec<Key> = changed.iter().filter(|one| one.before.is_none()).map(|one| one.key.clone()).collect();
     let objects: Vec<Object> = changed.into_iter().filter_map(|one| one.before).collect();
-    let reason = format!("Undo revision {}", number(&row, "revision"));
+    let reason = format!("Undo revision {}", row.revision);
     let restores = which.revision.saturating_sub(1).to_string();
     reviewed(visitor, Draft { restores, ..Draft::of(objects, &created, reason) }, later).await
 }
@@ -159,13 +158,13 @@ struct Changed {
     after: Option<Object>,
 }
 
-async fn found(ask: &Ask, revision: u64) -> Result<(Value, Vec<Changed>), Refused> {
+async fn found(ask: &Ask, revision: u64) -> Result<(RevisionView, Vec<Changed>), Refused> {
     let before = revision.saturating_add(1).to_string();
-    let answer = ask.own(&link("/api/v1/revisions", &[("before", &before), ("limit", "1")])).await?;
-    let row = list(&answer, "revisions").next().filter(|row| number(row, "revision") == revision).cloned();
+    let answer = ask.own::<RevisionList>(&link("/api/v1/revisions", &[("before", &before), ("limit", "1")])).await?;
+    let row = answer.revisions.first().filter(|row| row.revision == revision).cloned();
     let missing = || Refused { status: StatusCode::NOT_FOUND, why: "this revision is not kept any more".to_owned() };
     let row = row.ok_or_else(missing)?;
-    let changed = keys_in(&row);
+    let changed = keys_in(&row.changed);
     let keys: Vec<Key> = changed.iter().map(|(key, _)| key.clone()).collect();
     let before = objects_at(ask, &keys, Some(revision.saturating_sub(1))).await?;
     let after = objects_at(ask, &keys, Some(revision)).await?;

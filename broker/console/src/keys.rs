@@ -6,13 +6,13 @@ use askama::Template;
 use axum::extract::{Form, State};
 use axum::http::StatusCode;
 use axum::response::Response;
+use selvedge_api::enrolment::{KeyKind, KeyMade, NewKey};
 use selvedge_broker_web::Context;
 use selvedge_domain::join;
 use selvedge_domain::rows::{Broker, BrokerRole, EnrolKind};
 use serde::Deserialize;
-use serde_json::json;
 
-use super::frame::{Frame, quoted, show, stopped, text};
+use super::frame::{Frame, quoted, show, stopped};
 use super::visitor::{RefusalPage as _, Visitor};
 
 const LIFE_S: u64 = 3_600;
@@ -41,13 +41,14 @@ pub(super) async fn create(
     visitor: Visitor,
     Form(Wanted { kind, target }): Form<Wanted>,
 ) -> Response {
-    let Some(known) = EnrolKind::named(&kind) else {
+    let Ok(key_kind) = selvedge_api::named::<KeyKind>(&kind) else {
         return stopped(StatusCode::BAD_REQUEST, "This request is not valid", "Go back and try again.");
     };
+    let known = EnrolKind::from(key_kind);
     // Without the directory of a user.
     let name = target.rsplit('/').next().filter(|name| !name.is_empty()).unwrap_or(&kind);
-    let body = json!({ "kind": kind, "target": target, "name": name, "uses": 1, "life_s": LIFE_S });
-    let made = match visitor.ask.change("POST", "/api/v1/keys", Some(&body)).await {
+    let body = NewKey::single_use(key_kind, name, &target, LIFE_S);
+    let made = match visitor.ask.change::<KeyMade>("POST", "/api/v1/keys", &body).await {
         Ok(made) => made,
         Err(refused) => return refused.page(),
     };
@@ -56,9 +57,9 @@ pub(super) async fn create(
     brokers.sort_by_key(|broker| broker.node != context.cluster.node());
     let addresses: Vec<String> =
         brokers.into_iter().filter(|row| row.has(BrokerRole::Web)).map(|row| row.web).collect();
-    let arguments = join::arguments(known, &join::token(known, &addresses, &text(&made, "secret")));
+    let arguments = join::arguments(known, &join::token(known, &addresses, &made.secret));
     let mut commands = vec![("Run this on that machine", join::command(&arguments, None))];
-    if let Some(url) = made["install_url"].as_str() {
+    if let Some(url) = made.install_url.as_deref() {
         commands.push(("Or this, which installs Selvedge first", join::command(&arguments, Some(url))));
     }
     let title =
@@ -67,8 +68,5 @@ pub(super) async fn create(
     let is_person_or_workload = matches!(known, EnrolKind::Device | EnrolKind::Workload);
     let section = if is_person_or_workload { "/console/people" } else { "/console/connectors" };
     let frame = Frame::new(&visitor, section, title, command);
-    show(
-        StatusCode::OK,
-        &Page { frame, secret: text(&made, "secret"), commands, has_placeholder: arguments.contains(" --") },
-    )
+    show(StatusCode::OK, &Page { frame, secret: made.secret, commands, has_placeholder: arguments.contains(" --") })
 }

@@ -4,11 +4,14 @@ use std::collections::BTreeMap;
 
 use askama::Template;
 use askama::filters::HtmlSafe;
+use selvedge_api::config::ObjectList;
+use selvedge_api::machines::{ConnectorList, ConnectorView};
+use selvedge_api::sessions::{SessionList, SessionView};
 use selvedge_broker_web::ask::Answers;
 use selvedge_domain::rows::Broker;
-use serde_json::Value;
+use selvedge_domain::spec::Object;
 
-use super::frame::{count, list, text};
+use super::frame::count;
 use super::visitor::Visitor;
 
 /// Space around the outermost regions, and the least width of the section of the world that is shown.
@@ -57,44 +60,47 @@ struct Way {
 
 impl Map {
     /// Draws the sessions that brokers reported. Empty if nothing has a place.
-    pub async fn new(visitor: &Visitor, sessions: &Answers) -> Self {
+    pub async fn new(visitor: &Visitor, sessions: &Answers<SessionList>) -> Self {
         let ask = &visitor.ask;
         let asked = tokio::try_join!(
-            ask.own("/api/v1/objects?kind=Region"),
-            ask.own("/api/v1/objects?kind=ConnectorGroup"),
-            ask.own("/api/v1/connectors"),
+            ask.own::<ObjectList>("/api/v1/objects?kind=Region"),
+            ask.own::<ObjectList>("/api/v1/objects?kind=ConnectorGroup"),
+            ask.own::<ConnectorList>("/api/v1/connectors"),
         );
         let Ok((regions, groups, connectors)) = asked else { return Self::default() };
         let brokers: Vec<Broker> =
             ask.context.cluster.state().rows::<Broker>().filter(|broker| !broker.removed).collect();
-        let group_region: BTreeMap<String, String> = list(&groups, "objects")
-            .map(|object| &object["ConnectorGroup"])
-            .map(|group| (text(group, "name"), text(group, "region")))
+        let group_region: BTreeMap<String, String> = groups
+            .objects
+            .iter()
+            .filter_map(|object| match object {
+                Object::ConnectorGroup(group) => Some((group.name.clone(), group.region.clone())),
+                _ => None,
+            })
             .collect();
-        let region_of = |connector: &Value| group_region.get(&text(connector, "group")).cloned().unwrap_or_default();
+        let region_of = |connector: &ConnectorView| group_region.get(&connector.group).cloned().unwrap_or_default();
         let connector_region: BTreeMap<String, String> =
-            list(&connectors, "connectors").map(|one| (text(one, "id"), region_of(one))).collect();
+            connectors.connectors.iter().map(|one| (one.machine.id.clone(), region_of(one))).collect();
         let broker_region: BTreeMap<&str, &str> =
             brokers.iter().map(|broker| (broker.name.as_str(), broker.region.as_str())).collect();
 
         let (mut through, mut between) = (BTreeMap::<String, usize>::new(), BTreeMap::<(String, String), usize>::new());
-        for (broker, session) in sessions.rows("sessions") {
+        for (broker, SessionView { session, .. }) in sessions.rows() {
             let from = broker_region.get(broker).copied().unwrap_or_default().to_owned();
             *through.entry(from.clone()).or_default() += 1;
-            if let Some(to) = connector_region.get(&text(session, "connector")) {
+            if let Some(to) = session.connector.as_ref().and_then(|id| connector_region.get(id)) {
                 *between.entry((from, to.clone())).or_default() += 1;
             }
         }
         let mut points = BTreeMap::new();
         let mut places = Vec::new();
-        for region in list(&regions, "objects").map(|object| &object["Region"]) {
-            let name = text(region, "name");
-            let degrees = |field: &str| region[field].as_f64().unwrap_or_default();
-            let (x, y) = projected(degrees("latitude"), degrees("longitude"));
+        for object in regions.objects {
+            let Object::Region(region) = object else { continue };
+            let name = region.name;
+            let (x, y) = projected(region.latitude, region.longitude);
             points.insert(name.clone(), (x, y));
             let here = through.get(&name).copied().unwrap_or_default();
-            let online =
-                list(&connectors, "connectors").filter(|one| one["up"] == true && region_of(one) == name).count();
+            let online = connectors.connectors.iter().filter(|one| one.machine.up && region_of(one) == name).count();
             let own = brokers.iter().filter(|broker| broker.region == name).count();
             let parts = [(here, "session"), (own, "broker"), (online, "connector")];
             let parts: Vec<String> =

@@ -10,15 +10,23 @@ use axum::extract::State;
 use axum::http::StatusCode;
 use axum::response::{IntoResponse as _, Redirect, Response};
 use futures::future::join_all;
+use selvedge_api::access::{DirectoryList, TokenList};
+use selvedge_api::audit::FoundList;
+use selvedge_api::config::RevisionList;
+use selvedge_api::enrolment::KeyList;
+use selvedge_api::health::Health;
+use selvedge_api::receivers::ReceiverList;
+use selvedge_api::requests::{RequestList, RequestView};
+use selvedge_api::sessions::SessionList;
 use selvedge_broker_web::Context;
 use selvedge_broker_web::ask::{Answers, Refused};
 use selvedge_domain::Permission;
 use selvedge_domain::rows::Segment;
-use serde_json::Value;
 use tokio::sync::{Mutex, OnceCell};
 
 use super::attention::{self, DAY_MS, Need};
-use super::frame::{Frame, When, count, link, list, number, sentence, show, text};
+use super::audit::admin_changes;
+use super::frame::{Frame, When, count, link, sentence, show};
 use super::history::{Change, changes};
 use super::live::{Refresh, pause_after};
 use super::map::Map;
@@ -55,7 +63,7 @@ struct Common {
     /// Brokers that have not answered.
     missing: Vec<String>,
     /// Reusable enrolment keys, once a visitor who may list them has asked.
-    keys: OnceCell<Value>,
+    keys: OnceCell<KeyList>,
 }
 
 /// Makes any number of open overviews cost as much as one.
@@ -91,7 +99,10 @@ pub(super) async fn page(
     visitor: Visitor,
 ) -> Result<Response, Response> {
     // The first proves that this visitor may read what was asked on behalf of another.
-    let asked = tokio::try_join!(visitor.ask.own("/api/v1/directories"), visitor.ask.own("/api/v1/requests"));
+    let asked = tokio::try_join!(
+        visitor.ask.own::<DirectoryList>("/api/v1/directories"),
+        visitor.ask.own::<RequestList>("/api/v1/requests")
+    );
     let (_, requests) = asked.map_err(Refused::page)?;
     if context.cluster.state().rows::<Segment>().all(|segment| segment.is_withdrawn()) {
         return Ok(Redirect::to("/console/start").into_response());
@@ -126,29 +137,37 @@ async fn common(visitor: &Visitor) -> Result<Arc<Common>, Refused> {
     let done = search(&[("kind", "admin.change"), ("since_ms", &since(DAY_MS))]);
     let revisions = format!("/api/v1/revisions?limit={CHANGES_SHOWN}");
     let (health, sessions, denied, failed, done, receivers, revisions, directories) = tokio::try_join!(
-        ask.all("/api/v1/health"),
-        ask.all("/api/v1/sessions"),
-        ask.all(&denied),
-        ask.all(&failed),
-        ask.all(&done),
-        ask.all("/api/v1/receivers"),
-        ask.own(&revisions),
-        ask.own("/api/v1/directories"),
+        ask.all::<Health>("/api/v1/health"),
+        ask.all::<SessionList>("/api/v1/sessions"),
+        ask.all::<FoundList>(&denied),
+        ask.all::<FoundList>(&failed),
+        ask.all::<FoundList>(&done),
+        ask.all::<ReceiverList>("/api/v1/receivers"),
+        ask.own::<RevisionList>(&revisions),
+        ask.own::<DirectoryList>("/api/v1/directories"),
     )?;
     let mut troubles = attention::unreachable(visitor, &failed, now_ms).await;
     troubles.extend(findings(&health));
     let people: std::collections::BTreeSet<_> =
-        sessions.rows("sessions").filter_map(|(_, session)| session["principal"].as_str()).collect();
+        sessions.rows().map(|(_, view)| view.session.principal.as_str()).collect();
     Ok(Arc::new(Common {
         troubles,
         mistakes: attention::mistakes(visitor, &denied, now_ms).await,
         changes: lately(changes(&revisions, now_ms), attention::done(&done), now_ms),
-        sessions: count(sessions.rows("sessions").count(), "session"),
+        sessions: count(sessions.rows().count(), "session"),
         people: count(people.len(), "user"),
         directories: pushing(visitor, &directories, &done, now_ms).await,
         receivers: delivery(&receivers),
         map: Map::new(visitor, &sessions).await,
-        missing: [&health, &sessions, &denied, &failed, &done, &receivers].map(|it| it.missing.clone()).concat(),
+        missing: [
+            health.missing,
+            sessions.missing.clone(),
+            denied.missing,
+            failed.missing,
+            done.missing,
+            receivers.missing,
+        ]
+        .concat(),
         until: Instant::now() + pause_after(begun.elapsed()),
         begun,
         keys: OnceCell::new(),
@@ -170,28 +189,28 @@ fn lately(mut changes: Vec<Change>, done: Vec<attention::Done>, now_ms: u64) -> 
 }
 
 /// Requests for access that the visitor can answer.
-fn waiting(requests: &Value) -> Option<Need> {
-    let is_waiting = |one: &&Value| one["answer"] == "open" && one["can_answer"] == true && one["own"] == false;
-    let waiting: Vec<&Value> = list(requests, "requests").filter(is_waiting).collect();
+fn waiting(requests: &RequestList) -> Option<Need> {
+    let is_waiting = |one: &&RequestView| one.answer == "open" && one.can_answer && !one.own;
+    let waiting: Vec<&RequestView> = requests.requests.iter().filter(is_waiting).collect();
     let first = waiting.first()?;
     let title = match waiting.len() {
-        1 => format!("{} asks for access to {}", text(first, "user"), text(first, "target")),
+        1 => format!("{} asks for access to {}", first.user, first.target),
         more => format!("{} for access wait for an answer", count(more, "request")),
     };
-    Some(Need { title, detail: text(first, "reason"), link: "/console/requests".to_owned(), action: "Answer" })
+    Some(Need { title, detail: first.reason.clone(), link: "/console/requests".to_owned(), action: "Answer" })
 }
 
 /// What brokers found wrong, each thing once.
-fn findings(health: &Answers) -> Vec<Need> {
+fn findings(health: &Answers<Health>) -> Vec<Need> {
     let mut findings = BTreeMap::new();
-    for (_, finding) in health.rows("findings") {
+    for (_, finding) in health.rows() {
         let need = Need {
-            title: sentence(&text(finding, "message")),
-            detail: sentence(&text(finding, "next")),
-            link: place_of(&text(finding, "kind")),
+            title: sentence(&finding.message),
+            detail: sentence(&finding.next),
+            link: place_of(&finding.kind),
             action: "View",
         };
-        findings.entry((text(finding, "kind"), text(finding, "subject"))).or_insert(need);
+        findings.entry((finding.kind.clone(), finding.subject.clone())).or_insert(need);
     }
     findings.into_values().collect()
 }
@@ -212,19 +231,17 @@ fn place_of(kind: &str) -> String {
 async fn expiring(visitor: &Visitor, common: &Common, now_ms: u64) -> Vec<Expiring> {
     let mut found = Vec::new();
     if visitor.may(Permission::Own)
-        && let Ok(tokens) = visitor.ask.own("/api/v1/tokens").await
+        && let Ok(tokens) = visitor.ask.own::<TokenList>("/api/v1/tokens").await
     {
-        let valid = list(&tokens, "tokens").filter(|token| token["valid"] == true);
-        found.extend(valid.map(|token| (number(token, "expires_ms"), format!("Token {}", text(token, "name")))));
+        let valid = tokens.tokens.iter().filter(|token| token.valid == Some(true));
+        found.extend(valid.filter_map(|token| Some((token.expires_ms?, format!("Token {}", token.name)))));
     }
     if visitor.may(Permission::ListKeys)
-        && let Ok(keys) = common.keys.get_or_try_init(|| visitor.ask.own("/api/v1/keys?reusable=true")).await
+        && let Ok(keys) = common.keys.get_or_try_init(|| visitor.ask.own::<KeyList>("/api/v1/keys?reusable=true")).await
     {
         // A code for one device is meant to expire.
-        let usable = list(keys, "keys").filter(|key| {
-            key["revoked"] == false && number(key, "uses_max") > 1 && number(key, "uses") < number(key, "uses_max")
-        });
-        found.extend(usable.map(|key| (number(key, "expires_ms"), format!("Key {}", text(key, "name")))));
+        let usable = keys.keys.iter().filter(|key| !key.revoked && key.uses_max > 1 && key.uses < key.uses_max);
+        found.extend(usable.map(|key| (key.expires_ms, format!("Key {}", key.name))));
     }
     found.retain(|(expires_ms, _)| (now_ms..now_ms + EXPIRES_MS).contains(expires_ms));
     found.sort_unstable();
@@ -233,23 +250,29 @@ async fn expiring(visitor: &Visitor, common: &Common, now_ms: u64) -> Vec<Expiri
 }
 
 /// Searches only for the directories that are not among the latest changes, `done`.
-async fn pushing(visitor: &Visitor, directories: &Value, done: &Answers, now_ms: u64) -> Vec<Pushing> {
+async fn pushing(
+    visitor: &Visitor,
+    directories: &DirectoryList,
+    done: &Answers<FoundList>,
+    now_ms: u64,
+) -> Vec<Pushing> {
     let since = now_ms.saturating_sub(DAY_MS).to_string();
-    let views = list(directories, "directories").map(|directory| {
-        let actor = format!("directory/{}", text(directory, "id"));
+    let done = admin_changes(done);
+    let views = directories.directories.iter().map(|directory| {
+        let actor = format!("directory/{}", directory.id);
         let query = [("user", actor.as_str()), ("kind", "admin.change"), ("since_ms", &since), ("limit", "1")];
         let path = link("/api/v1/audit/search", &query);
-        let own = done.rows("records").filter(|(_, line)| line["record"]["actor"] == actor);
-        let known = own.map(|(_, line)| number(line, "time_ms")).max();
+        let own = done.iter().filter(|(_, record)| record.actor == actor);
+        let known = own.map(|(line, _)| line.time_ms).max();
         async move {
             let last = match known {
                 None => {
-                    let found = visitor.ask.all(&path).await.unwrap_or_default();
-                    found.rows("records").map(|(_, line)| number(line, "time_ms")).max()
+                    let found = visitor.ask.all::<FoundList>(&path).await.unwrap_or_default();
+                    found.rows().map(|(_, line)| line.time_ms).max()
                 }
                 known => known,
             };
-            Pushing { name: text(directory, "name"), last: last.map(|at_ms| When::new(at_ms, now_ms)) }
+            Pushing { name: directory.name.clone(), last: last.map(|at_ms| When::new(at_ms, now_ms)) }
         }
     });
     join_all(views).await
@@ -259,10 +282,10 @@ async fn pushing(visitor: &Visitor, directories: &Value, done: &Answers, now_ms:
 const WAITING_MAX: u64 = 1_000;
 
 /// Whether log receivers keep up, in one line.
-fn delivery(receivers: &Answers) -> String {
+fn delivery(receivers: &Answers<ReceiverList>) -> String {
     let mut waiting = BTreeMap::<String, u64>::new();
-    for (_, receiver) in receivers.rows("receivers") {
-        *waiting.entry(text(receiver, "name")).or_default() += number(receiver, "waiting");
+    for (_, receiver) in receivers.rows() {
+        *waiting.entry(receiver.name.clone()).or_default() += receiver.waiting;
     }
     let one = |(name, waiting): (&String, &u64)| match waiting {
         0..WAITING_MAX => format!("{name} is up to date"),

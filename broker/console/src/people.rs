@@ -6,14 +6,17 @@ use askama::Template;
 use axum::extract::{Query, State};
 use axum::http::StatusCode;
 use axum::response::Response;
+use selvedge_api::access::MadeList;
+use selvedge_api::explain::{ReachableView, WhatCan};
+use selvedge_api::machines::{DeviceList, DeviceView, WorkloadList, WorkloadView};
+use selvedge_api::people::{GroupList, GroupView, UserList, UserView};
 use selvedge_broker_web::Context;
 use selvedge_domain::{Permission, words};
 use serde::Deserialize;
-use serde_json::Value;
 
 use super::act::Act;
 use super::audit::{Line, lines};
-use super::frame::{Frame, When, count, flag, link, list, number, quoted, show, stopped, text, texts};
+use super::frame::{Frame, When, count, link, quoted, show, stopped};
 use super::visitor::{RefusalPage as _, Visitor};
 
 /// Rows of each kind; the search finds the others.
@@ -75,21 +78,25 @@ pub(super) async fn page(visitor: Visitor, Query(asked): Query<Asked>) -> Respon
     let groups = link("/api/v1/groups", &[("name", find), ("limit", &limit)]);
     let ask = &visitor.ask;
     let devices = link("/api/v1/devices", &[("name", find), ("limit", if find.is_empty() { "0" } else { &limit })]);
-    let answers = tokio::try_join!(ask.own(&users), ask.own(&groups), ask.own("/api/v1/workloads"), ask.own(&devices));
+    let answers = tokio::try_join!(
+        ask.own::<UserList>(&users),
+        ask.own::<GroupList>(&groups),
+        ask.own::<WorkloadList>("/api/v1/workloads"),
+        ask.own::<DeviceList>(&devices)
+    );
     let (users, groups, workloads, devices) = match answers {
         Ok(answers) => answers,
         Err(refused) => return refused.page(),
     };
-    let group =
-        list(&groups, "groups").find(|group| text(group, "id") == asked.group).map(|group| text(group, "display_name"));
-    let is_found = |workload: &&Value| text(workload, "name").to_lowercase().contains(&find.to_lowercase());
+    let group = groups.groups.iter().find(|group| group.id == asked.group).map(|group| group.display_name.clone());
+    let is_found = |workload: &&WorkloadView| workload.name.to_lowercase().contains(&find.to_lowercase());
     let mut page = Page {
         frame: Frame::new(&visitor, "/console/people", "", command(find, &asked.group)),
-        users: list(&users, "users").map(UserRow::new).collect(),
-        more_users: users["more"] == true,
-        groups: list(&groups, "groups").map(GroupRow::new).collect(),
-        workloads: list(&workloads, "workloads").filter(is_found).take(SHOWN_MAX).map(WorkloadRow::new).collect(),
-        devices: list(&devices, "devices").map(device_row).collect(),
+        users: users.users.iter().map(UserRow::new).collect(),
+        more_users: users.more,
+        groups: groups.groups.iter().map(GroupRow::new).collect(),
+        workloads: workloads.workloads.iter().filter(is_found).take(SHOWN_MAX).map(WorkloadRow::new).collect(),
+        devices: devices.devices.iter().map(device_row).collect(),
         group: asked.group.clone(),
         find: asked.find,
     };
@@ -117,18 +124,18 @@ fn command(find: &str, group: &str) -> String {
     format!("selvedge user list{}{}", option("name", find), option("group", group))
 }
 
-fn device_row(device: &Value) -> (String, String, String) {
-    let user = text(device, "user");
-    (text(device, "name"), link("/console/people", &[("find", &user)]), user)
+fn device_row(device: &DeviceView) -> (String, String, String) {
+    let user = device.user.clone();
+    (device.name.clone(), link("/console/people", &[("find", &user)]), user)
 }
 
 /// Why a user cannot work; empty if they can.
-fn state_of(user: &Value) -> &'static str {
-    if flag(user, "disabled") {
+fn state_of(user: &UserView) -> &'static str {
+    if user.disabled {
         "disabled here"
-    } else if user["active"] == false {
+    } else if !user.active {
         "disabled by the directory"
-    } else if flag(user, "held") {
+    } else if user.held {
         "held since a restore"
     } else {
         ""
@@ -136,35 +143,35 @@ fn state_of(user: &Value) -> &'static str {
 }
 
 impl UserRow {
-    fn new(user: &Value) -> Self {
+    fn new(user: &UserView) -> Self {
         Self {
-            link: link("/console/people/user", &[("id", &text(user, "id"))]),
-            name: text(user, "user_name"),
-            display_name: text(user, "display_name"),
-            groups: words::some_of(&texts(user, "groups")),
+            link: link("/console/people/user", &[("id", &user.id)]),
+            name: user.user_name.clone(),
+            display_name: user.display_name.clone(),
+            groups: words::some_of(&user.groups),
             state: state_of(user),
         }
     }
 }
 
 impl GroupRow {
-    fn new(group: &Value) -> Self {
+    fn new(group: &GroupView) -> Self {
         Self {
-            link: link("/console/people", &[("group", &text(group, "id"))]),
-            name: text(group, "display_name"),
-            directory: text(group, "directory"),
-            members: count(number(group, "members") as usize, "member"),
-            role: Some(text(group, "role")).filter(|role| role != "none").unwrap_or_default(),
+            link: link("/console/people", &[("group", &group.id)]),
+            name: group.display_name.clone(),
+            directory: group.directory.clone(),
+            members: count(group.members, "member"),
+            role: Some(group.role.clone()).filter(|role| role != "none").unwrap_or_default(),
         }
     }
 }
 
 impl WorkloadRow {
-    fn new(workload: &Value) -> Self {
+    fn new(workload: &WorkloadView) -> Self {
         Self {
-            link: link("/console/people/workload", &[("id", &text(workload, "id"))]),
-            name: text(workload, "name"),
-            state: if flag(workload, "revoked") { "revoked" } else { "" },
+            link: link("/console/people/workload", &[("id", &workload.id)]),
+            name: workload.name.clone(),
+            state: if workload.revoked { "revoked" } else { "" },
             instances: instances(workload),
         }
     }
@@ -220,19 +227,19 @@ pub(super) async fn user(
     let ask = &visitor.ask;
     let (user, devices) = (link("/api/v1/users", &[("id", &id)]), link("/api/v1/devices", &[("user", &id)]));
     let reach = link("/api/v1/reach/what", &[("user", &id)]);
-    let (users, devices) = match tokio::try_join!(ask.own(&user), ask.own(&devices)) {
+    let (users, devices) = match tokio::try_join!(ask.own::<UserList>(&user), ask.own::<DeviceList>(&devices)) {
         Ok(answers) => answers,
         Err(refused) => return refused.page(),
     };
-    let Some(user) = list(&users, "users").next() else {
+    let Some(user) = users.users.first() else {
         return stopped(StatusCode::NOT_FOUND, "This user does not exist", "Their directory may have deleted them.");
     };
-    let (name, state, now_ms) = (text(user, "user_name"), state_of(user), context.cluster.now_ms());
+    let (name, state, now_ms) = (user.user_name.clone(), state_of(user), context.cluster.now_ms());
     let back = link("/console/people/user", &[("id", &id)]);
     let act = |action, subject: String, label, warning| Act { action, subject, label, warning, back: back.clone() };
     let mut acts = Vec::new();
     if visitor.may(Permission::Disable) {
-        acts.push(match flag(user, "disabled") {
+        acts.push(match user.disabled {
             true => act("enable", format!("user/{id}"), "Enable", ""),
             false => act(
                 "disable",
@@ -242,9 +249,9 @@ pub(super) async fn user(
             ),
         });
     }
-    let made = ask.own(&link("/api/v1/made", &[("maker", &id)])).await.unwrap_or_default();
+    let made = ask.own::<MadeList>(&link("/api/v1/made", &[("maker", &id)])).await;
     let made: Vec<String> =
-        list(&made, "credentials").map(|one| format!("{} ({})", text(one, "name"), text(one, "kind"))).collect();
+        made.iter().flat_map(|made| &made.credentials).map(|one| format!("{} ({})", one.name, one.kind)).collect();
     if !made.is_empty() && visitor.may(Permission::Enrol) {
         acts.push(act(
             "revoke-made",
@@ -256,11 +263,11 @@ pub(super) async fn user(
     if visitor.may(Permission::Manage) {
         acts.push(act("end-sessions", id.clone(), "End sessions", "The user can open new ones at once."));
     }
-    let device = |device: &Value| {
-        let subject = format!("device/{}", text(device, "id"));
+    let device = |device: &DeviceView| {
+        let subject = format!("device/{}", device.id);
         let mut acts = Vec::new();
         if visitor.may(Permission::Disable) {
-            acts.push(match flag(device, "disabled") {
+            acts.push(match device.disabled {
                 true => act("enable", subject.clone(), "Enable", ""),
                 false => act("disable", subject.clone(), "Disable", "Ends its sessions until you enable it again."),
             });
@@ -274,30 +281,29 @@ pub(super) async fn user(
             ));
         }
         let login =
-            device["login"].as_str().map_or("nobody is logged in".to_owned(), |who| format!("{who} is logged in"));
-        let enrolled = When::new(number(device, "enrolled_ms"), now_ms);
-        let state = if flag(device, "disabled") { "disabled, " } else { "" };
-        Device { name: text(device, "name"), about: format!("{state}enrolled {} ago, {login}", enrolled.ago), acts }
+            device.login.as_deref().map_or("nobody is logged in".to_owned(), |who| format!("{who} is logged in"));
+        let enrolled = When::new(device.enrolled_ms, now_ms);
+        let state = if device.disabled { "disabled, " } else { "" };
+        Device { name: device.name.clone(), about: format!("{state}enrolled {} ago, {login}", enrolled.ago), acts }
     };
-    let devices: Vec<Device> =
-        list(&devices, "devices").filter(|device| !flag(device, "revoked")).map(device).collect();
+    let devices: Vec<Device> = devices.devices.iter().filter(|device| !device.revoked).map(device).collect();
     let query = [("user", format!("user/{id}"))];
     let query = query.each_ref().map(|(name, value)| (*name, value.as_str()));
     let (applications, records) =
-        match tokio::try_join!(ask.own(&reach), lines(&visitor, &query, now_ms, RECORDS_SHOWN)) {
+        match tokio::try_join!(ask.own::<WhatCan>(&reach), lines(&visitor, &query, now_ms, RECORDS_SHOWN)) {
             Ok((applications, records)) => (reachable(&applications), records),
             Err(refused) => return refused.page(),
         };
     let title = match state {
-        "" if number(user, "logins") == 0 => {
+        "" if user.logins == 0 => {
             format!("{name} is logged in nowhere, and could use {}", count(applications.len(), "application"))
         }
         "" => format!("{name} can use {}", count(applications.len(), "application")),
         state => format!("{name} is {state}"),
     };
-    let groups = texts(user, "groups");
+    let groups = &user.groups;
     let groups = if groups.is_empty() { "in no group".to_owned() } else { format!("in {}", groups.join(", ")) };
-    let about = [text(user, "display_name"), format!("from {}", text(user, "directory")), groups];
+    let about = [user.display_name.clone(), format!("from {}", user.directory), groups];
     let command = format!("selvedge policy what-can {}", quoted(&name));
     let page = Person {
         frame: Frame::new(&visitor, "/console/people", title, command).without(records.missing),
@@ -306,7 +312,7 @@ pub(super) async fn user(
         acts,
         enrols: visitor.may(Permission::Enrol).then(|| Enrols {
             kind: "device",
-            target: format!("{}/{name}", text(user, "directory")),
+            target: format!("{}/{name}", user.directory),
             label: "Create a code for a new device",
         }),
         devices,
@@ -323,31 +329,31 @@ pub(super) async fn workload(
     visitor: Visitor,
     Query(Which { id }): Query<Which>,
 ) -> Response {
-    let answer = match visitor.ask.own("/api/v1/workloads").await {
+    let answer = match visitor.ask.own::<WorkloadList>("/api/v1/workloads").await {
         Ok(answer) => answer,
         Err(refused) => return refused.page(),
     };
-    let Some(workload) = list(&answer, "workloads").find(|workload| text(workload, "id") == id) else {
+    let Some(workload) = answer.workloads.iter().find(|workload| workload.id == id) else {
         return stopped(StatusCode::NOT_FOUND, "This workload does not exist", "Search for its name.");
     };
-    let name = text(workload, "name");
+    let name = workload.name.clone();
     let reach = link("/api/v1/reach/what", &[("workload", &name)]);
     let ask = &visitor.ask;
     let now_ms = context.cluster.now_ms();
     let query = [("user", format!("workload/{id}"))];
     let query = query.each_ref().map(|(name, value)| (*name, value.as_str()));
     let (applications, records) =
-        match tokio::try_join!(ask.own(&reach), lines(&visitor, &query, now_ms, RECORDS_SHOWN)) {
+        match tokio::try_join!(ask.own::<WhatCan>(&reach), lines(&visitor, &query, now_ms, RECORDS_SHOWN)) {
             Ok((applications, records)) => (reachable(&applications), records),
             Err(refused) => return refused.page(),
         };
-    let (revoked, back) = (flag(workload, "revoked"), link("/console/people/workload", &[("id", &id)]));
+    let (revoked, back) = (workload.revoked, link("/console/people/workload", &[("id", &id)]));
     let warning = "For good: its name cannot be used again.";
     let act = Act { action: "revoke", subject: format!("workload/{id}"), label: "Revoke", warning, back };
     let can_enrol = visitor.may(Permission::Enrol) && !revoked;
     let title = match revoked {
         true => format!("{name} is revoked"),
-        false if list(workload, "join_rules").next().is_some() => {
+        false if !workload.join_rules.is_empty() => {
             format!("{name} can use {}, and what its claims allow", count(applications.len(), "application"))
         }
         false => format!("{name} can use {}", count(applications.len(), "application")),
@@ -356,8 +362,8 @@ pub(super) async fn workload(
         frame: Frame::new(&visitor, "/console/people", title, "selvedge workload list").without(records.missing),
         name: name.clone(),
         made: Vec::new(),
-        about: match workload["site"].as_str() {
-            Some(site) => vec![format!("Workload at {site}"), words::some_of(&texts(workload, "addresses"))],
+        about: match workload.site.as_deref() {
+            Some(site) => vec![format!("Workload at {site}"), words::some_of(&workload.addresses)],
             None => vec!["Workload".to_owned(), instances(workload)],
         },
         acts: if visitor.may(Permission::Manage) && !revoked { vec![act] } else { Vec::new() },
@@ -373,23 +379,19 @@ pub(super) async fn workload(
     show(StatusCode::OK, &page)
 }
 
-fn instances(workload: &Value) -> String {
-    let instances = count((number(workload, "instances") + number(workload, "joined")) as usize, "instance");
-    match texts(workload, "join_rules") {
-        rules if rules.is_empty() => instances,
-        rules => format!("{instances}, joins by rule {}", words::some_of(&rules)),
+fn instances(workload: &WorkloadView) -> String {
+    let instances = count(workload.instances as usize + workload.joined, "instance");
+    match workload.join_rules.as_slice() {
+        [] => instances,
+        rules => format!("{instances}, joins by rule {}", words::some_of(rules)),
     }
 }
 
-fn reachable(answer: &Value) -> Vec<Reachable> {
-    let view = |application: &Value| Reachable {
-        link: link("/console/applications", &[("name", &text(application, "segment"))]),
-        segment: text(application, "segment"),
-        ports: format!(
-            "{}, port {}",
-            words::some_of(&texts(application, "hosts")),
-            texts(application, "ports").join(", ")
-        ),
+fn reachable(answer: &WhatCan) -> Vec<Reachable> {
+    let view = |application: &ReachableView| Reachable {
+        link: link("/console/applications", &[("name", &application.segment)]),
+        segment: application.segment.clone(),
+        ports: format!("{}, port {}", words::some_of(&application.hosts), application.ports.join(", ")),
     };
-    list(answer, "applications").map(view).collect()
+    answer.applications.iter().map(view).collect()
 }

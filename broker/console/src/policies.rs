@@ -4,10 +4,10 @@ use askama::Template;
 use axum::extract::Query;
 use axum::http::StatusCode;
 use axum::response::Response;
+use selvedge_api::config::ObjectList;
 use selvedge_domain::spec::{Object, Policy, Rule};
 use selvedge_domain::{Permission, words};
 use serde::Deserialize;
-use serde_json::Value;
 
 use super::frame::{Frame, count, link, show};
 use super::visitor::{RefusalPage as _, Visitor};
@@ -42,8 +42,8 @@ struct Row {
 }
 
 pub(super) async fn page(visitor: Visitor, Query(asked): Query<Asked>) -> Response {
-    let policies = match visitor.ask.own("/api/v1/objects?kind=Policy").await {
-        Ok(answer) => policies_in(&answer),
+    let policies = match visitor.ask.own::<ObjectList>("/api/v1/objects?kind=Policy").await {
+        Ok(answer) => policies_in(answer),
         Err(refused) => return refused.page(),
     };
     let all = policies.len();
@@ -58,10 +58,9 @@ pub(super) async fn page(visitor: Visitor, Query(asked): Query<Asked>) -> Respon
     show(StatusCode::OK, &Page { frame, find: asked.find, rows, more, may_change })
 }
 
-fn policies_in(answer: &Value) -> Vec<Policy> {
-    let objects: Vec<Object> = serde_json::from_value(answer["objects"].clone()).unwrap_or_default();
+fn policies_in(answer: ObjectList) -> Vec<Policy> {
     let policy = |object| if let Object::Policy(policy) = object { Some(policy) } else { None };
-    objects.into_iter().filter_map(policy).collect()
+    answer.objects.into_iter().filter_map(policy).collect()
 }
 
 impl Row {

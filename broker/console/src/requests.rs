@@ -4,13 +4,14 @@ use askama::Template;
 use axum::extract::{Form, State};
 use axum::http::StatusCode;
 use axum::response::{IntoResponse as _, Redirect, Response};
-use serde::Deserialize;
-use serde_json::{Value, json};
+use selvedge_api::requests::{AnswerRequest, NewRequest, RequestList, RequestView};
+use serde::de::IgnoredAny;
+use serde::{Deserialize, Serialize};
 use std::sync::Arc;
 
 use selvedge_broker_web::Context;
 
-use super::frame::{Frame, When, count, flag, list, number, show, span, text};
+use super::frame::{Frame, When, count, show, span};
 use super::visitor::{RefusalPage as _, Visitor};
 
 const PATH: &str = "/console/requests";
@@ -44,15 +45,15 @@ struct Row {
 }
 
 pub(super) async fn page(State(context): State<Arc<Context>>, visitor: Visitor) -> Response {
-    let answer = match visitor.ask.own("/api/v1/requests").await {
+    let answer = match visitor.ask.own::<RequestList>("/api/v1/requests").await {
         Ok(answer) => answer,
         Err(refused) => return refused.page(),
     };
     let now_ms = context.cluster.now_ms();
     let (mut waiting, mut own, mut answered) = (Vec::new(), Vec::new(), Vec::new());
-    for request in list(&answer, "requests") {
+    for request in &answer.requests {
         let row = row(request, now_ms);
-        match (flag(request, "own"), text(request, "answer") == "open" && flag(request, "can_answer")) {
+        match (request.own, request.answer == "open" && request.can_answer) {
             (true, _) => own.push(row),
             (_, true) => waiting.push(row),
             _ => answered.push(row),
@@ -76,12 +77,12 @@ impl Row {
     }
 }
 
-fn row(request: &Value, now_ms: u64) -> Row {
-    let (by, comment) = (text(request, "answered_by"), text(request, "comment"));
+fn row(request: &RequestView, now_ms: u64) -> Row {
+    let (by, comment) = (request.answered_by.clone(), request.comment.clone());
     let comment = if comment.is_empty() { comment } else { format!(": {comment}") };
-    let until_ms = number(request, "until_ms");
-    let answer = match text(request, "answer").as_str() {
-        "approved" if flag(request, "in_force") => {
+    let until_ms = request.until_ms;
+    let answer = match request.answer.as_str() {
+        "approved" if request.in_force => {
             format!("approved by {by} for another {}{comment}", span((until_ms + MINUTE_MS).saturating_sub(now_ms)))
         }
         "approved" => {
@@ -91,15 +92,15 @@ fn row(request: &Value, now_ms: u64) -> Row {
         _ => "waiting for an answer".to_owned(),
     };
     Row {
-        id: text(request, "id"),
-        user: text(request, "user"),
-        target: text(request, "target"),
-        segment: text(request, "segment"),
-        reason: text(request, "reason"),
-        asked: When::new(number(request, "asked_ms"), now_ms),
-        hours: (number(request, "life_ms") / HOUR_MS).max(1),
+        id: request.id.clone(),
+        user: request.user.clone(),
+        target: request.target.clone(),
+        segment: request.segment.clone(),
+        reason: request.reason.clone(),
+        asked: When::new(request.asked_ms, now_ms),
+        hours: (request.life_ms / HOUR_MS).max(1),
         answer,
-        can_end: flag(request, "in_force") && flag(request, "can_answer"),
+        can_end: request.in_force && request.can_answer,
     }
 }
 
@@ -116,10 +117,12 @@ pub(super) struct Answered {
 
 /// Sends the visitor's answer.
 pub(super) async fn answer(visitor: Visitor, Form(sent): Form<Answered>) -> Response {
-    let body = json!({
-        "request": sent.request, "approved": sent.answer == "approve", "comment": sent.comment,
-        "life_ms": sent.hours.saturating_mul(HOUR_MS),
-    });
+    let body = AnswerRequest {
+        request: sent.request,
+        approved: sent.answer == "approve",
+        comment: sent.comment,
+        life_ms: sent.hours.saturating_mul(HOUR_MS),
+    };
     send(&visitor, "/api/v1/requests/answer", &body).await
 }
 
@@ -132,12 +135,12 @@ pub(super) struct Wanted {
 
 /// Requests access for the visitor.
 pub(super) async fn request(visitor: Visitor, Form(Wanted { target, reason, hours }): Form<Wanted>) -> Response {
-    let body = json!({ "target": target, "reason": reason, "life_ms": hours.saturating_mul(HOUR_MS) });
+    let body = NewRequest { target, reason, life_ms: hours.saturating_mul(HOUR_MS) };
     send(&visitor, "/api/v1/requests", &body).await
 }
 
-async fn send(visitor: &Visitor, path: &str, body: &Value) -> Response {
-    match visitor.ask.change("POST", path, Some(body)).await {
+async fn send(visitor: &Visitor, path: &str, body: &impl Serialize) -> Response {
+    match visitor.ask.change::<IgnoredAny>("POST", path, body).await {
         Ok(_) => Redirect::to(PATH).into_response(),
         Err(refused) => refused.page(),
     }

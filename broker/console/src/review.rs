@@ -9,14 +9,17 @@ use askama::Template;
 use axum::extract::{Form, Query};
 use axum::http::StatusCode;
 use axum::response::{IntoResponse as _, Redirect, Response};
+use selvedge_api::config::{ApplyAnswer, ApplyRequest, ObjectChange, ObjectList, SimulateRequest, Simulated};
+use selvedge_api::people::GroupList;
 use selvedge_broker_web::ask::{Ask, Refused};
 use selvedge_domain::Permission;
 use selvedge_domain::document::{self, Wrong, diff};
 use selvedge_domain::spec::{Key, Object};
 use serde::Deserialize;
+use serde::de::IgnoredAny;
 use serde_json::{Value, json};
 
-use super::frame::{Frame, count, link, list, number, plain, quoted, sentence, show, text, texts};
+use super::frame::{Frame, count, link, plain, quoted, sentence, show};
 use super::visitor::{RefusalPage as _, Visitor};
 
 /// How long brokers may take to try a change on their records.
@@ -153,8 +156,8 @@ pub(super) async fn edit(visitor: Visitor, Query(which): Query<Which>) -> Respon
     draft.text = which.template();
     let mut command = "selvedge apply -f FILE".to_owned();
     if !which.name.is_empty() {
-        let found = match visitor.ask.own(&path).await {
-            Ok(answer) => objects_in(&answer),
+        let found = match visitor.ask.own::<ObjectList>(&path).await {
+            Ok(answer) => answer.objects,
             Err(refused) => return refused.page(),
         };
         let Some(object) = found.into_iter().next() else {
@@ -167,7 +170,7 @@ pub(super) async fn edit(visitor: Visitor, Query(which): Query<Which>) -> Respon
     }
     let frame = Frame::new(&visitor, "/console/policies", title, command);
     let may_change = visitor.may(Permission::Manage);
-    if let Err(refused) = visitor.ask.own("/api/v1/objects?kind=Zone").await {
+    if let Err(refused) = visitor.ask.own::<ObjectList>("/api/v1/objects?kind=Zone").await {
         return refused.page();
     }
     let names = names(&visitor.ask).await;
@@ -179,15 +182,15 @@ pub(super) async fn edit(visitor: Visitor, Query(which): Query<Which>) -> Respon
 async fn names(ask: &Ask) -> Vec<(&'static str, String)> {
     let groups = link("/api/v1/groups", &[("limit", NAMES_SHOWN)]);
     let asked = tokio::join!(
-        ask.own(&groups),
-        ask.own("/api/v1/objects?kind=Segment"),
-        ask.own("/api/v1/objects?kind=ConnectorGroup"),
-        ask.own("/api/v1/objects?kind=Posture")
+        ask.own::<GroupList>(&groups),
+        ask.own::<ObjectList>("/api/v1/objects?kind=Segment"),
+        ask.own::<ObjectList>("/api/v1/objects?kind=ConnectorGroup"),
+        ask.own::<ObjectList>("/api/v1/objects?kind=Posture")
     );
     let (Ok(groups), Ok(segments), Ok(connector_groups), Ok(posture)) = asked else { return Vec::new() };
-    let objects = |answer: &Value| objects_in(answer).iter().map(|object| object.key().name).collect::<Vec<_>>();
+    let objects = |answer: &ObjectList| answer.objects.iter().map(|object| object.key().name).collect::<Vec<_>>();
     let names = [
-        ("groups", list(&groups, "groups").map(|group| text(group, "display_name")).collect()),
+        ("groups", groups.groups.iter().map(|group| group.display_name.clone()).collect()),
         ("segments (applications)", objects(&segments)),
         ("connector_groups", objects(&connector_groups)),
         ("posture", objects(&posture)),
@@ -227,7 +230,7 @@ pub(super) async fn reviewed(visitor: Visitor, mut draft: Draft, warnings: Vec<S
 
 /// Makes a reviewed change.
 pub(super) async fn apply(visitor: Visitor, Form(draft): Form<Draft>) -> Response {
-    if let Err(refused) = visitor.ask.own("/api/v1/objects?kind=Zone").await {
+    if let Err(refused) = visitor.ask.own::<ObjectList>("/api/v1/objects?kind=Zone").await {
         return refused.page();
     }
     let body = match draft.request(false) {
@@ -235,7 +238,7 @@ pub(super) async fn apply(visitor: Visitor, Form(draft): Form<Draft>) -> Respons
         // Not reviewed, or not valid.
         Err(_) => return reviewed(visitor, draft, Vec::new()).await,
     };
-    match visitor.ask.change("POST", &draft.path(), Some(&body)).await {
+    match visitor.ask.change::<IgnoredAny>("POST", &draft.path(), &body).await {
         Ok(_) => Redirect::to("/console/policies/history").into_response(),
         Err(refused) if refused.status == StatusCode::PRECONDITION_FAILED => super::frame::stopped(
             refused.status,
@@ -272,13 +275,18 @@ impl Draft {
         serde_json::from_str(&self.deletes).unwrap_or_default()
     }
 
-    fn request(&self, dry_run: bool) -> Result<Value, String> {
+    fn request(&self, dry_run: bool) -> Result<ApplyRequest, String> {
         let (objects, deletes) = (self.objects()?, self.deletes());
-        let mut body =
-            json!({ "objects": objects, "deletes": deletes, "dry_run": dry_run, "reason": self.reason.trim() });
+        let mut body = ApplyRequest {
+            objects,
+            deletes,
+            dry_run,
+            reason: self.reason.trim().to_owned(),
+            ..ApplyRequest::default()
+        };
         if !dry_run {
             let revision: u64 = self.revision.parse().map_err(|_| "this change has not been reviewed".to_owned())?;
-            body["expect_revision"] = revision.into();
+            body.expect_revision = Some(revision);
         }
         Ok(body)
     }
@@ -287,17 +295,16 @@ impl Draft {
 /// The revision on which a change was tried, and what it would do.
 async fn examined(ask: &Ask, draft: &Draft) -> Result<(u64, Review), Refused> {
     // Checks the credential, before any work is done for the visitor.
-    let now = ask.own("/api/v1/objects?kind=Zone").await?;
+    let now = ask.own::<ObjectList>("/api/v1/objects?kind=Zone").await?;
     let invalid = |why| Refused { status: StatusCode::UNPROCESSABLE_ENTITY, why };
     let objects = draft.objects().map_err(invalid)?;
     let change = draft.request(true).map_err(invalid)?;
-    let rehearsed = ask.send("POST", &draft.path(), Some(&change), TRIAL_TIMEOUT).await?;
-    let own = rehearsed.own().cloned().unwrap_or_default();
+    let rehearsed = ask.send::<ApplyAnswer>("POST", &draft.path(), &change, TRIAL_TIMEOUT).await?;
     let mut review = Review::default();
-    if list(&own, "changed").next().is_none() {
-        return Ok((number(&now, "revision"), review));
-    }
-    let changed = keys_in(&own);
+    let Some(own) = rehearsed.own().filter(|own| !own.changed.is_empty()) else {
+        return Ok((now.revision, review));
+    };
+    let changed = keys_in(&own.changed);
     let keys: Vec<Key> = changed.iter().map(|(key, _)| key.clone()).collect();
     let before = objects_at(ask, &keys, None).await?;
     let compared = changed.iter().take(COMPARED_MAX);
@@ -305,41 +312,41 @@ async fn examined(ask: &Ask, draft: &Draft) -> Result<(u64, Review), Refused> {
         .map(|(key, change)| Difference::new(key, change, with_key(&before, key), with_key(&objects, key)))
         .collect();
     review.left_out = changed.len().saturating_sub(COMPARED_MAX);
-    review.warnings = texts(&own, "warnings").iter().map(|warning| sentence(warning)).collect();
-    review.warnings.extend(list(&own, "unresolved").map(|one| {
-        let similar = one["similar"].as_str().map(|name| format!(" Did you mean {name}?")).unwrap_or_default();
-        format!("{} {} was not found.{similar}", text(one, "kind"), text(one, "name"))
+    review.warnings = own.warnings.iter().map(|warning| sentence(warning)).collect();
+    review.warnings.extend(own.unresolved.iter().map(|one| {
+        let similar = one.similar.as_deref().map(|name| format!(" Did you mean {name}?")).unwrap_or_default();
+        format!("{} {} was not found.{similar}", one.kind, one.name)
     }));
-    review.misses_names = list(&own, "unresolved").next().is_some();
-    review.tests = match (number(&own["tests"], "passed"), texts(&own["tests"], "failed")) {
+    review.misses_names = !own.unresolved.is_empty();
+    review.tests = match (own.tests.passed, &own.tests.failed) {
         (0, failed) if failed.is_empty() => String::new(),
-        (passed, failed) if failed.is_empty() => format!("{} passed.", count(passed as usize, "test")),
+        (passed, failed) if failed.is_empty() => format!("{} passed.", count(passed, "test")),
         (passed, failed) => format!("{passed} passed; fails also without this change: {}", plain(&failed.join("; "))),
     };
     review.missing = rehearsed.missing.clone();
-    review.ends = rehearsed.given.iter().map(|(_, answer)| number(answer, "ends_sessions") as usize).sum();
+    review.ends = rehearsed.given.iter().map(|(_, answer)| answer.ends_sessions).sum();
     let since_ms = ask.context.cluster.now_ms().saturating_sub(TRIED_MS);
-    let trial = json!({ "change": change, "since_ms": since_ms });
-    match ask.send("POST", "/api/v1/simulate", Some(&trial), TRIAL_TIMEOUT).await {
+    let trial = SimulateRequest { change, since_ms, raise_version: false };
+    match ask.send::<Simulated>("POST", "/api/v1/simulate", &trial, TRIAL_TIMEOUT).await {
         Ok(tried) => {
             review.add_verdicts(tried.given.iter().map(|(_, answer)| answer));
             review.missing.extend(tried.missing);
         }
         Err(refused) => review.untried = refused.why,
     }
-    Ok((number(&now, "revision"), review))
+    Ok((now.revision, review))
 }
 
 impl Review {
-    fn add_verdicts<'a>(&mut self, tried: impl Iterator<Item = &'a Value>) {
+    fn add_verdicts<'a>(&mut self, tried: impl Iterator<Item = &'a Simulated>) {
         let mut changes = std::collections::BTreeMap::<(bool, String, String), u64>::new();
         for answer in tried {
-            self.unchanged += number(answer, "unchanged");
-            self.unknown += number(answer, "unknown");
-            self.is_partial |= answer["more"] == true;
-            for change in list(answer, "changes") {
-                let key = (change["allowed"] == true, text(change, "user"), text(change, "application"));
-                *changes.entry(key).or_default() += number(change, "count");
+            self.unchanged += answer.unchanged;
+            self.unknown += answer.unknown;
+            self.is_partial |= answer.more;
+            for change in &answer.changes {
+                let key = (change.allowed, change.user.clone(), change.application.clone());
+                *changes.entry(key).or_default() += change.count;
             }
         }
         self.verdicts_left_out = changes.len().saturating_sub(VERDICTS_SHOWN);
@@ -417,7 +424,7 @@ pub(super) async fn objects_at(ask: &Ask, keys: &[Key], revision: Option<u64>) -
         let kind = format!("{kind:?}");
         let mut parameters = vec![("kind", kind.as_str())];
         parameters.extend(revision.as_ref().map(|number| ("revision", number.as_str())));
-        objects.extend(objects_in(&ask.own(&link("/api/v1/objects", &parameters)).await?));
+        objects.extend(ask.own::<ObjectList>(&link("/api/v1/objects", &parameters)).await?.objects);
     }
     objects.retain(|object| keys.iter().any(|key| same(key, &object.key())));
     Ok(objects)
@@ -429,16 +436,8 @@ pub(super) fn with_key(objects: &[Object], key: &Key) -> Option<Object> {
 }
 
 /// The keys of changed objects.
-pub(super) fn keys_in(answer: &Value) -> Vec<(Key, String)> {
-    let key = |changed: &Value| {
-        let key = json!({ "kind": changed["kind"], "name": changed["name"] });
-        Some((serde_json::from_value(key).ok()?, text(changed, "change")))
-    };
-    list(answer, "changed").filter_map(key).collect()
-}
-
-fn objects_in(answer: &Value) -> Vec<Object> {
-    serde_json::from_value(answer["objects"].clone()).unwrap_or_default()
+pub(super) fn keys_in(changed: &[ObjectChange]) -> Vec<(Key, String)> {
+    changed.iter().filter_map(|one| Some((one.key()?, one.change.clone()))).collect()
 }
 
 /// An object as its author would write it: without what is generated.

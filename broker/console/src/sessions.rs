@@ -7,10 +7,12 @@ use askama::Template;
 use axum::extract::{Query, State};
 use axum::http::StatusCode;
 use axum::response::Response;
+use selvedge_api::audit::FoundList;
+use selvedge_api::record::{Candidate, Record, Setup};
+use selvedge_api::sessions::{SessionList, SessionView};
 use selvedge_broker_web::Context;
 use selvedge_domain::Permission;
 use serde::Deserialize;
-use serde_json::Value;
 
 use super::act::Act;
 use super::frame::{Frame, When, count, link, show, size};
@@ -85,17 +87,16 @@ pub(super) async fn page(
     visitor: Visitor,
     Query(asked): Query<Asked>,
 ) -> Response {
-    let answers = match visitor.ask.all("/api/v1/sessions").await {
+    let answers = match visitor.ask.all::<SessionList>("/api/v1/sessions").await {
         Ok(answers) => answers,
         Err(refused) => return refused.page(),
     };
     let now_ms = context.cluster.now_ms();
     let mut by_broker = BTreeMap::<&str, usize>::new();
-    answers.rows("sessions").for_each(|(broker, _)| *by_broker.entry(broker).or_default() += 1);
+    answers.rows().for_each(|(broker, _)| *by_broker.entry(broker).or_default() += 1);
     let all: usize = by_broker.values().sum();
     let places: Vec<String> = by_broker.iter().map(|(broker, count)| format!("{count} through {broker}")).collect();
-    let mut rows: Vec<Row> =
-        answers.rows("sessions").map(|(broker, row)| Row::new(broker, row, now_ms, &asked.find)).collect();
+    let mut rows: Vec<Row> = answers.rows().map(|(broker, row)| Row::new(broker, row, now_ms, &asked.find)).collect();
     let wanted = asked.find.trim().to_lowercase();
     let has_it = |row: &Row| {
         [&row.who, &row.device, &row.application, &row.id].iter().any(|text| text.to_lowercase().contains(&wanted))
@@ -122,22 +123,21 @@ pub(super) async fn page(
 }
 
 impl Row {
-    fn new(broker: &str, row: &Value, now_ms: u64, find: &str) -> Self {
-        let text = |field: &str| row[field].as_str().unwrap_or_default().to_owned();
-        let number = |field: &str| row[field].as_u64().unwrap_or_default();
-        let (id, transport) = (text("session"), text("transport"));
-        let udp = if transport == "udp" { "/udp" } else { "" };
+    fn new(broker: &str, row: &SessionView, now_ms: u64, find: &str) -> Self {
+        let session = &row.session;
+        let id = session.session.clone();
+        let udp = if session.transport == "udp" { "/udp" } else { "" };
         Self {
             link: link("/console/sessions", &[("find", find), ("id", &id)]),
-            who: text("principal_name"),
-            device: text("presenter_name"),
-            application: format!("{}:{}{udp}", text("host"), number("port")),
+            who: row.principal_name.clone().unwrap_or_default(),
+            device: row.presenter_name.clone().unwrap_or_default(),
+            application: format!("{}:{}{udp}", session.host, session.port),
             broker: broker.to_owned(),
-            is_paused: row["paused"] == true,
-            since: When::new(number("started_ms"), now_ms),
-            size: size(number("up_bytes") + number("down_bytes")),
-            started_ms: number("started_ms"),
-            phases: phases(&row["setup"]),
+            is_paused: session.paused,
+            since: When::new(session.started_ms, now_ms),
+            size: size(session.up_bytes + session.down_bytes),
+            started_ms: session.started_ms,
+            phases: session.setup.map(phases).unwrap_or_default(),
             id,
         }
     }
@@ -146,22 +146,21 @@ impl Row {
 /// Finds the record of a session's decision; its broker has it.
 async fn detail(visitor: &Visitor, row: &Row, now_ms: u64, find: &str) -> Option<Detail> {
     let path = link("/api/v1/audit/search", &[("id", &row.id), ("kind", "session.open"), ("limit", "1")]);
-    let answers = visitor.ask.all(&path).await.ok()?;
-    let (_, found) = answers.rows("records").next()?;
-    let (record, names) = (&found["record"], &found["names"]);
-    let name = |value: &Value| {
-        let id = value.as_u64().map_or_else(|| value.as_str().unwrap_or_default().to_owned(), |id| id.to_string());
-        names[&id].as_str().unwrap_or(&id).to_owned()
+    let answers = visitor.ask.all::<FoundList>(&path).await.ok()?;
+    let (_, found) = answers.rows().next()?;
+    let Record::SessionOpen(record) = found.typed()? else { return None };
+    let path = |candidate: &Candidate| Path {
+        name: format!(
+            "{}, connector {}",
+            found.name_of(&candidate.broker.to_string()),
+            found.name_of(&candidate.connector)
+        ),
+        cost: format!("{:.0} ms", candidate.cost_ms),
+        lost: candidate.lost.clone(),
     };
-    let path = |candidate: &Value| Path {
-        name: format!("{}, connector {}", name(&candidate["broker"]), name(&candidate["connector"])),
-        cost: format!("{:.0} ms", candidate["cost_ms"].as_f64().unwrap_or_default()),
-        lost: candidate["lost"].as_str().unwrap_or_default().to_owned(),
-    };
-    let policies = record["policies"].as_array().into_iter().flatten().filter_map(Value::as_str);
     let may_end = visitor.may(Permission::Manage);
     let back = link("/console/sessions", &[("find", find)]);
-    let mut paths: Vec<Path> = record["candidates"].as_array().into_iter().flatten().map(path).collect();
+    let mut paths: Vec<Path> = record.candidates.iter().map(path).collect();
     // The chosen one first, then by cost.
     paths.sort_by_key(|path| !path.lost.is_empty());
     let act = Act {
@@ -179,19 +178,19 @@ async fn detail(visitor: &Visitor, row: &Row, now_ms: u64, find: &str) -> Option
         device: row.device.clone(),
         application: row.application.clone(),
         since: When::new(row.started_ms, now_ms),
-        policies: policies.collect::<Vec<_>>().join(", "),
+        policies: record.about.policies.join(", "),
         paths,
     })
 }
 
 /// The phases of opening a session, in words.
-fn phases(setup: &Value) -> String {
+fn phases(setup: Setup) -> String {
     let names = [
-        ("decide_us", "decision"),
-        ("connector_us", "connector"),
-        ("client_us", "client"),
-        ("answer_us", "first answer"),
+        (setup.decide_us, "decision"),
+        (setup.connector_us, "connector"),
+        (setup.client_us, "client"),
+        (setup.answer_us, "first answer"),
     ];
-    let phase = |(field, name): (&str, &str)| Some(format!("{name} {:.1} ms", setup[field].as_f64()? / 1_000.0));
+    let phase = |(took_us, name): (Option<u64>, &str)| Some(format!("{name} {:.1} ms", took_us? as f64 / 1_000.0));
     names.into_iter().filter_map(phase).collect::<Vec<_>>().join(", ")
 }

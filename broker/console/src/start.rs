@@ -4,12 +4,16 @@ use askama::Template;
 use axum::extract::Query;
 use axum::http::StatusCode;
 use axum::response::Response;
+use selvedge_api::access::DirectoryList;
+use selvedge_api::explain::Explained;
+use selvedge_api::machines::ConnectorList;
+use selvedge_api::people::UserList;
 
 use selvedge_domain::Permission;
 
 use serde::Deserialize;
 
-use super::frame::{Frame, flag, link, list, quoted, show, text};
+use super::frame::{Frame, link, quoted, show};
 use super::visitor::{RefusalPage as _, Visitor};
 
 #[derive(Deserialize)]
@@ -56,16 +60,19 @@ struct Step {
 pub(super) async fn page(visitor: Visitor, Query(asked): Query<Asked>) -> Response {
     let ask = &visitor.ask;
     let users = link("/api/v1/users", &[("id", asked.user.trim())]);
-    let answers = tokio::try_join!(ask.own("/api/v1/directories"), ask.own("/api/v1/connectors"));
+    let answers = tokio::try_join!(
+        ask.own::<DirectoryList>("/api/v1/directories"),
+        ask.own::<ConnectorList>("/api/v1/connectors")
+    );
     let (directories, connectors) = match answers {
         Ok(answers) => answers,
         Err(refused) => return refused.page(),
     };
     // Refused if there is no such user.
-    let users = ask.own(&users).await.unwrap_or_default();
+    let users = ask.own::<UserList>(&users).await.ok();
     let (host, port) = asked.to.trim().rsplit_once(':').unwrap_or((asked.to.trim(), "443"));
     let reach = link("/api/v1/explain", &[("user", asked.user.trim()), ("host", host), ("port", port)]);
-    let why = ask.own(&reach).await.unwrap_or_default();
+    let why = ask.own::<Explained>(&reach).await;
     let zone = host.split_once('.').map_or(host, |(_, zone)| zone);
     let yaml = |text: &str| serde_json::Value::from(text).to_string();
     let objects = format!(
@@ -79,20 +86,20 @@ pub(super) async fn page(visitor: Visitor, Query(asked): Query<Asked>) -> Respon
         user = yaml(asked.user.trim()),
         first = yaml(&format!("first access to {host}")),
     );
-    let directory = list(&directories, "directories").find(|row| !flag(row, "local")).map(|row| text(row, "name"));
+    let directory = directories.directories.iter().find(|row| !row.local).map(|row| row.name.clone());
     let user =
         if directory.is_some() { String::new() } else { format!("selvedge user add {}", quoted(asked.user.trim())) };
-    let found = list(&users, "users").next();
+    let found = users.as_ref().and_then(|found| found.users.first());
     let steps = [
         Step { title: "Say who there is", is_done: found.is_some(), command: user },
         Step {
             title: "Describe the application, and who may use it",
-            is_done: why["explanation"]["allowed"] == true,
+            is_done: why.is_ok_and(|why| why.explanation.allowed),
             command: format!("selvedge apply -f - <<'EOF'\n{objects}EOF"),
         },
         Step {
             title: "Run a connector next to it",
-            is_done: list(&connectors, "connectors").any(|connector| flag(connector, "up")),
+            is_done: connectors.connectors.iter().any(|connector| connector.machine.up),
             command: "selvedge key create --kind connector --target main".to_owned(),
         },
     ];
@@ -105,7 +112,7 @@ pub(super) async fn page(visitor: Visitor, Query(asked): Query<Asked>) -> Respon
     };
     let page = Page {
         frame: Frame::new(&visitor, "/console", title, "selvedge health"),
-        user: found.map(|user| link("/console/people/user", &[("id", &text(user, "id"))])),
+        user: found.map(|user| link("/console/people/user", &[("id", &user.id)])),
         connect: format!("selvedge client connect {} --listen 127.0.0.1:8080", quoted(&format!("{host}:{port}"))),
         may_change: visitor.may(Permission::Manage),
         may_enrol: visitor.may(Permission::Enrol),

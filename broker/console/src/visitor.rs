@@ -20,6 +20,7 @@ use selvedge_broker_web::login::{console_page, cookie, end_login_with, for_conso
 use selvedge_domain::rows::{AdminRole, Login, Token};
 use selvedge_domain::{Actor, ActorKind, Credential, Permission, State as Applied};
 use serde::Deserialize;
+use serde::de::IgnoredAny;
 
 use super::frame::{show, stopped};
 
@@ -176,7 +177,7 @@ pub(super) async fn sign_in(
     let credential = entered.token.trim().to_owned();
     let ask = Ask { context, api, credential: credential.clone(), source };
     let next = console_page(&entered.next);
-    match ask.own("/api/v1/cluster").await {
+    match ask.own::<IgnoredAny>("/api/v1/cluster").await {
         Ok(_) => with_cookie(Redirect::to(next).into_response(), &credential),
         Err(refused) => show(refused.status, &SignIn { problem: &refused.why, next }),
     }

@@ -6,17 +6,20 @@ use askama::Template;
 use axum::extract::{Query, State};
 use axum::http::StatusCode;
 use axum::response::Response;
+use selvedge_api::audit::AuditLine;
+use selvedge_api::config::ObjectList;
+use selvedge_api::explain::Explained;
+use selvedge_api::record::Record;
 use selvedge_broker_web::Context;
 use selvedge_broker_web::ask::Refused;
 use selvedge_domain::Permission;
 use selvedge_domain::policy::{Explanation, PolicyOutcome, PolicyTrace, Reason, SegmentTrace};
 use selvedge_domain::segment::Fate;
 use serde::Deserialize;
-use serde_json::Value;
 
 use super::applications::{sample, segments_in};
 use super::audit::{Line, lines};
-use super::frame::{Frame, link, quoted, sentence, show, text};
+use super::frame::{Frame, link, quoted, sentence, show};
 use super::visitor::{RefusalPage as _, Visitor};
 
 const LATEST_SHOWN: usize = 10;
@@ -107,21 +110,17 @@ pub(super) async fn page(
             );
         }
     };
-    let Ok(why) = serde_json::from_value::<Explanation>(answer["explanation"].clone()) else {
-        let problem = "The answer cannot be read: the brokers may run different versions.".to_owned();
-        return show(StatusCode::OK, &Page { frame, asked, problem, latest: Vec::new(), found: None });
-    };
+    let why = answer.explanation;
     let who = why.principal.split_once(' ').map_or(why.principal.as_str(), |(_, name)| name);
-    let is_logged_in = answer["logged_in"] != false;
+    let is_logged_in = answer.logged_in;
     frame.title = match (why.allowed, is_logged_in) {
         _ if matches!(why.reason, Reason::PrincipalInactive) => format!("{who} cannot reach {}:{}", why.host, why.port),
         (true, false) => format!("{who} has to log in to reach {}:{}", why.host, why.port),
         (true, _) => format!("{who} can reach {}:{}", why.host, why.port),
         _ => format!("{who} cannot reach {}:{}", why.host, why.port),
     };
-    let record = &answer["recorded"]["record"];
-    let recorded = match record["kind"].as_str() {
-        Some("session.denied") => format!("Denied at the time: {}.", text(record, "reason").replace('_', " ")),
+    let recorded = match answer.recorded.as_ref().and_then(AuditLine::typed) {
+        Some(Record::SessionDenied(record)) => format!("Denied at the time: {}.", record.reason.replace('_', " ")),
         Some(_) => "Allowed at the time.".to_owned(),
         None => String::new(),
     };
@@ -201,23 +200,23 @@ async fn endpoint(visitor: &Visitor, typed: &str) -> Option<(String, String, &'s
         let (port, transport) = port.strip_suffix("/udp").map_or((port, "tcp"), |port| (port, "udp"));
         return Some((host.to_owned(), port.to_owned(), transport));
     }
-    let answer = visitor.ask.own("/api/v1/objects?kind=Segment").await.ok()?;
+    let answer = visitor.ask.own::<ObjectList>("/api/v1/objects?kind=Segment").await.ok()?;
     let is_it = |name: &String| name.eq_ignore_ascii_case(typed);
     let segment =
-        segments_in(&answer).into_iter().find(|segment| is_it(&segment.name) || segment.hosts.iter().any(is_it))?;
+        segments_in(answer).into_iter().find(|segment| is_it(&segment.name) || segment.hosts.iter().any(is_it))?;
     Some(sample(&segment))
 }
 
 /// Asks the broker to which the user's client is connected, or that has the record; otherwise this one.
-async fn answer(visitor: &Visitor, path: &str) -> Result<Value, Refused> {
-    let own = visitor.ask.own(path).await;
-    if own.as_ref().is_ok_and(|answer| answer["connected"] == true)
+async fn answer(visitor: &Visitor, path: &str) -> Result<Explained, Refused> {
+    let own = visitor.ask.own::<Explained>(path).await;
+    if own.as_ref().is_ok_and(|answer| answer.connected)
         || own.as_ref().is_err_and(|refused| refused.status != StatusCode::NOT_FOUND)
     {
         return own;
     }
-    let others = visitor.ask.others(path).await;
-    match others.into_iter().find(|answer| answer["connected"] == true || own.is_err()) {
+    let others = visitor.ask.others::<Explained>(path).await;
+    match others.into_iter().find(|answer| answer.connected || own.is_err()) {
         Some(answer) => Ok(answer),
         None => own,
     }

@@ -35,6 +35,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
 use arc_swap::ArcSwap;
+use selvedge_api::sessions::SessionInfo;
 use selvedge_broker_audit::Log;
 use selvedge_broker_core::decision::Decider;
 use selvedge_broker_core::issuer::Issuer;
@@ -67,7 +68,6 @@ pub use ground::Ground;
 pub use limits::{Limits, REFUSAL_FLOOR};
 pub use peers::relay_service::RelayService;
 pub use registry::ends::{CONTROL_QUEUE_MAX, OPENS_IN_FLIGHT_MAX};
-pub use registry::sessions::SessionInfo;
 pub use registry::tickets::{PARKED_HOPS_MAX, TICKETS_PER_STREAM_MAX};
 pub use server::listener::{HANDSHAKES_MAX, PENDING_MAX, PENDING_PER_PREFIX_MAX, SHOW_TIMEOUT};
 pub use server::{knock, push};

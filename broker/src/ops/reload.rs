@@ -5,7 +5,7 @@
 use std::sync::Arc;
 
 use parking_lot::Mutex;
-use serde::Serialize;
+use serde::{Deserialize, Serialize};
 
 use crate::audit::Log;
 use crate::config::{Config, Error, Loaded, Problem, RELOADED, Shown, Sources};
@@ -37,7 +37,7 @@ pub struct Reload {
 }
 
 /// The result of a reload.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Reloaded {
     /// Changed, and in force now.
     pub changed: Vec<Change>,
@@ -48,7 +48,7 @@ pub struct Reloaded {
 }
 
 /// A field whose value has changed.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Change {
     /// The field's name.
     pub field: String,

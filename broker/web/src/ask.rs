@@ -10,12 +10,15 @@ use axum::Router;
 use axum::body::{Body, to_bytes};
 use axum::http::{Request, StatusCode, header};
 use futures::future::join_all;
+use selvedge_api::List;
+use selvedge_api::problem::Problem;
 use selvedge_cluster::Caller;
 use selvedge_domain::rows::{Broker, BrokerRole};
 use selvedge_proto::relay::admin_client::AdminClient;
 use selvedge_proto::relay::admin_server::{self, AdminServer};
 use selvedge_proto::relay::{AskReply, AskRequest, FindingsRequest};
-use serde_json::Value;
+use serde::Serialize;
+use serde::de::DeserializeOwned;
 use tonic::Status;
 use tower::ServiceExt as _;
 
@@ -111,60 +114,75 @@ pub struct Refused {
 }
 
 /// What the brokers answered.
-#[derive(Debug, Default)]
-pub struct Answers {
+#[derive(Debug)]
+pub struct Answers<T> {
     /// Name of each broker that answered, and what; this one first.
-    pub given: Vec<(String, Value)>,
-    /// Names of those that did not.
+    pub given: Vec<(String, T)>,
+    /// Names of those that did not, or whose answer cannot be read.
     pub missing: Vec<String>,
 }
 
-impl Answers {
+impl<T> Default for Answers<T> {
+    fn default() -> Self {
+        Self { given: Vec::new(), missing: Vec::new() }
+    }
+}
+
+impl<T> Answers<T> {
     /// The answer of this broker.
-    pub fn own(&self) -> Option<&Value> {
+    pub fn own(&self) -> Option<&T> {
         self.given.first().map(|(_, answer)| answer)
     }
+}
 
-    /// The rows in a list of every answer, with the names of the brokers.
-    pub fn rows<'a>(&'a self, list: &'a str) -> impl Iterator<Item = (&'a str, &'a Value)> {
-        self.given.iter().flat_map(move |(broker, answer)| {
-            answer[list].as_array().into_iter().flatten().map(move |row| (broker.as_str(), row))
-        })
+impl<T: List> Answers<T> {
+    /// The rows of every answer, with the names of the brokers.
+    pub fn rows(&self) -> impl Iterator<Item = (&str, &T::Row)> {
+        self.given.iter().flat_map(|(broker, answer)| answer.rows().iter().map(move |row| (broker.as_str(), row)))
     }
 }
 
 impl Ask {
     /// Asks this broker.
-    pub async fn own(&self, path: &str) -> Result<Value, Refused> {
-        read(answer(self.api.clone(), self.question("GET", path, None)).await)
+    pub async fn own<T: DeserializeOwned>(&self, path: &str) -> Result<T, Refused> {
+        read(answer(self.api.clone(), self.question("GET", path, Vec::new())).await)
     }
 
     /// Has this broker change something.
-    pub async fn change(&self, method: &str, path: &str, body: Option<&Value>) -> Result<Value, Refused> {
-        read(answer(self.api.clone(), self.question(method, path, body)).await)
+    pub async fn change<T: DeserializeOwned>(
+        &self,
+        method: &str,
+        path: &str,
+        body: &impl Serialize,
+    ) -> Result<T, Refused> {
+        read(answer(self.api.clone(), self.question(method, path, encoded(body)?)).await)
     }
 
     /// Asks every broker at once.
     ///
     /// **Errors** if this one refuses.
-    pub async fn all(&self, path: &str) -> Result<Answers, Refused> {
-        self.send("GET", path, None, ANSWER_TIMEOUT).await
+    pub async fn all<T: DeserializeOwned>(&self, path: &str) -> Result<Answers<T>, Refused> {
+        self.each(&self.question("GET", path, Vec::new()), ANSWER_TIMEOUT).await
     }
 
     /// Sends a request to every broker at once.
     ///
     /// **Errors** if this one refuses.
-    pub async fn send(
+    pub async fn send<T: DeserializeOwned>(
         &self,
         method: &str,
         path: &str,
-        body: Option<&Value>,
+        body: &impl Serialize,
         timeout: Duration,
-    ) -> Result<Answers, Refused> {
+    ) -> Result<Answers<T>, Refused> {
+        self.each(&self.question(method, path, encoded(body)?), timeout).await
+    }
+
+    async fn each<T: DeserializeOwned>(&self, question: &AskRequest, timeout: Duration) -> Result<Answers<T>, Refused> {
         let (state, own) = (self.context.cluster.state(), self.context.cluster.node());
         let brokers = state.rows::<Broker>().filter(|broker| !broker.removed);
         let answers = join_all(brokers.map(|broker| async move {
-            let question = self.question(method, path, body);
+            let question = question.clone();
             let answer = match broker.node == own {
                 true => read(answer(self.api.clone(), question).await),
                 false => self.other(&broker, question, timeout).await,
@@ -185,15 +203,20 @@ impl Ask {
     }
 
     /// Asks every other broker at once, and returns the answers of those that have one.
-    pub async fn others(&self, path: &str) -> Vec<Value> {
+    pub async fn others<T: DeserializeOwned>(&self, path: &str) -> Vec<T> {
         let (state, own) = (self.context.cluster.state(), self.context.cluster.node());
         let others = state.rows::<Broker>().filter(|broker| !broker.removed && broker.node != own);
-        let question = || self.question("GET", path, None);
+        let question = || self.question("GET", path, Vec::new());
         let answers = others.map(|broker| async move { self.other(&broker, question(), ANSWER_TIMEOUT).await });
         join_all(answers).await.into_iter().flatten().collect()
     }
 
-    async fn other(&self, broker: &Broker, question: AskRequest, timeout: Duration) -> Result<Value, Refused> {
+    async fn other<T: DeserializeOwned>(
+        &self,
+        broker: &Broker,
+        question: AskRequest,
+        timeout: Duration,
+    ) -> Result<T, Refused> {
         if !broker.has(BrokerRole::Web) {
             return read(Err("this broker does not have the role `web`".to_owned()));
         }
@@ -206,24 +229,33 @@ impl Ask {
         read(answer)
     }
 
-    fn question(&self, method: &str, path: &str, body: Option<&Value>) -> AskRequest {
+    fn question(&self, method: &str, path: &str, body: Vec<u8>) -> AskRequest {
         AskRequest {
             method: method.to_owned(),
             path: path.to_owned(),
             credential: self.credential.clone(),
             source: self.source.to_string(),
-            body: body.map(|body| body.to_string().into_bytes()).unwrap_or_default(),
+            body,
         }
     }
 }
 
-fn read(answer: Result<AskReply, String>) -> Result<Value, Refused> {
+fn encoded(body: &impl Serialize) -> Result<Vec<u8>, Refused> {
+    serde_json::to_vec(body)
+        .map_err(|error| Refused { status: StatusCode::INTERNAL_SERVER_ERROR, why: error.to_string() })
+}
+
+/// Reads an answer; one without a body counts as `null`.
+fn read<T: DeserializeOwned>(answer: Result<AskReply, String>) -> Result<T, Refused> {
     let AskReply { status, body } = answer.map_err(|why| Refused { status: StatusCode::BAD_GATEWAY, why })?;
     let status = u16::try_from(status).ok().and_then(|status| StatusCode::from_u16(status).ok());
     let status = status.unwrap_or(StatusCode::BAD_GATEWAY);
-    let value: Value = serde_json::from_slice(&body).unwrap_or_default();
-    if status.is_success() {
-        return Ok(value);
+    if !status.is_success() {
+        let why = serde_json::from_slice(&body).map_or_else(|_| "no reason given".to_owned(), |it: Problem| it.detail);
+        return Err(Refused { status, why });
     }
-    Err(Refused { status, why: value["detail"].as_str().unwrap_or("no reason given").to_owned() })
+    serde_json::from_slice(if body.is_empty() { b"null" } else { &body }).map_err(|error| {
+        tracing::warn!(expected = std::any::type_name::<T>(), %error, "cannot read a broker's answer");
+        Refused { status: StatusCode::BAD_GATEWAY, why: format!("cannot read the broker's answer: {error}") }
+    })
 }

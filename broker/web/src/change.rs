@@ -9,11 +9,11 @@ use axum::extract::FromRequestParts;
 use axum::http::request::Parts;
 use axum::http::{HeaderValue, StatusCode};
 use axum::response::{IntoResponse, Response};
+use selvedge_api::change::{ChangedInfo, EnforcedInfo, OpenInfo, ReceiptInfo};
 use selvedge_broker_audit::{AdminChange, Change, EnforceReceipt, Record, clipped};
 use selvedge_cluster::{Done, Enforced, How, ProposeError};
 use selvedge_domain::{Asker, Body, Command, Id, Rejected, State};
 use serde::Serialize;
-use utoipa::ToSchema;
 
 use super::auth::Caller;
 use super::input::BodyDigest;
@@ -119,55 +119,6 @@ impl Changed {
     }
 }
 
-/// Included in every response to a change.
-#[derive(Clone, Debug, Serialize, ToSchema)]
-pub(crate) struct ChangedInfo {
-    /// Log position after the change.
-    #[schema(value_type = String)]
-    pub position: Id,
-    /// With `Prefer: enforced`: which brokers enforce the change, and which may not yet.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub enforced: Option<EnforcedInfo>,
-}
-
-/// Which brokers enforce a change.
-#[derive(Clone, Debug, Serialize, ToSchema)]
-pub(crate) struct EnforcedInfo {
-    /// True if every broker and agent enforces the change: from now on, no data that it forbids gets through.
-    pub complete: bool,
-    /// Brokers that enforce the change.
-    pub receipts: Vec<ReceiptInfo>,
-    /// Brokers that may not enforce it yet.
-    pub open: Vec<OpenInfo>,
-    /// If the change concerns agents: those that do not enforce it yet, such as because they are offline.
-    pub open_agents: Vec<String>,
-}
-
-/// A broker that enforces a change.
-#[derive(Clone, Debug, Serialize, ToSchema)]
-pub(crate) struct ReceiptInfo {
-    /// Node ID.
-    pub broker: String,
-    /// Name of the broker.
-    pub name: String,
-    /// `reported`: the broker confirmed it. `lease_over`: the broker's lease expired, so it no longer acts on older
-    /// state.
-    pub how: &'static str,
-    /// Time of the receipt: cluster time in milliseconds.
-    pub at_ms: u64,
-}
-
-/// A broker that may not enforce a change yet.
-#[derive(Clone, Debug, Serialize, ToSchema)]
-pub(crate) struct OpenInfo {
-    /// Node ID.
-    pub broker: String,
-    /// Name of the broker.
-    pub name: String,
-    /// The broker may act on the previous state until this time at the latest: cluster time in milliseconds.
-    pub until_ms: u64,
-}
-
 impl Changed {
     /// The part of the response that describes the change's position and enforcement.
     pub fn info(&self, context: &Context) -> ChangedInfo {
@@ -182,7 +133,7 @@ impl Changed {
                 .map(|receipt| ReceiptInfo {
                     broker: receipt.node.to_string(),
                     name: name(receipt.node),
-                    how: how_name(receipt.how),
+                    how: how_name(receipt.how).to_owned(),
                     at_ms: receipt.at_ms,
                 })
                 .collect(),

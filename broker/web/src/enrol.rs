@@ -18,6 +18,7 @@ use axum::routing::post;
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use prost::Message as _;
+use selvedge_api::enrolment::{KeyKind as Asked, PeerView, Site};
 use selvedge_broker_core::issuer::{Csr, Issued, Issuer};
 use selvedge_broker_edge::{knock, push};
 use selvedge_domain::command::{Enrol, Subject};
@@ -31,7 +32,6 @@ use selvedge_proto::identity::{Anchors, chain_pem};
 use selvedge_proto::places::prefix;
 use serde::{Deserialize, Serialize};
 
-use super::api::keys::Kind as Asked;
 use super::auth::{self, Need};
 use super::change::By;
 use super::input::Input;
@@ -51,9 +51,9 @@ pub(super) fn routes() -> Vec<Route> {
 }
 
 /// The settings that a new broker must share with the others. They are public anyway.
-async fn site(State(context): State<Arc<Context>>) -> Json<serde_json::Value> {
-    let acme = context.site.acme.as_ref().map(|acme| &acme.directory);
-    Json(serde_json::json!({ "public_url": context.login.public_url, "acme_directory": acme }))
+async fn site(State(context): State<Arc<Context>>) -> Json<Site> {
+    let acme_directory = context.site.acme.as_ref().map(|acme| acme.directory.clone());
+    Json(Site { public_url: Some(context.login.public_url.clone()), acme_directory })
 }
 
 #[derive(Deserialize)]
@@ -101,13 +101,6 @@ struct SignedBrokers {
     list: String,
     signature: String,
     signer: String,
-}
-
-#[derive(Serialize)]
-struct PeerView {
-    node: String,
-    peer: String,
-    host: String,
 }
 
 async fn enrol(State(context): State<Arc<Context>>, request: Request) -> Result<Response, Problem> {

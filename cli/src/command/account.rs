@@ -4,7 +4,9 @@ use std::process::ExitCode;
 use std::time::Duration;
 
 use reqwest::Method;
-use serde_json::{Value, json};
+use selvedge_api::Verbatim;
+use selvedge_api::people::{Invited, NewUser, UserGroups, UserReset, WhichLocalUser};
+use serde::Serialize;
 
 use super::identity::Which;
 use crate::api::Wait;
@@ -70,38 +72,52 @@ pub struct Invitation {
 pub async fn run(command: Command, global: &Global) -> anyhow::Result<ExitCode> {
     match command {
         Command::Add { name, group, display_name, invitation } => {
-            let body =
-                json!({ "user_name": name, "display_name": display_name, "groups": group, "owner": invitation.owner });
+            let life_s = Some(invitation.life.as_secs());
+            let body = NewUser { user_name: name, display_name, groups: group, owner: invitation.owner, life_s };
             invite("add", body, invitation, global).await
         }
         Command::Reset { name, no_owner, invitation } => {
             let owner = (invitation.owner || no_owner).then_some(invitation.owner);
-            invite("reset", json!({ "user": name, "owner": owner }), invitation, global).await
+            let life_s = Some(invitation.life.as_secs());
+            invite("reset", UserReset { user: name, owner, life_s }, invitation, global).await
         }
         Command::Groups { add, remove, which } => {
-            change("groups", json!({ "add": add, "remove": remove }), "changed", which, global).await
+            change("groups", UserGroups { user: which.name.clone(), add, remove }, "changed", which, global).await
         }
-        Command::Unlock(which) => change("unlock", json!({}), "unlocked", which, global).await,
-        Command::Delete(which) => change("delete", json!({}), "deleted", which, global).await,
+        Command::Unlock(which) => {
+            change("unlock", WhichLocalUser { user: which.name.clone() }, "unlocked", which, global).await
+        }
+        Command::Delete(which) => {
+            change("delete", WhichLocalUser { user: which.name.clone() }, "deleted", which, global).await
+        }
     }
 }
 
-async fn invite(action: &str, mut body: Value, invitation: Invitation, global: &Global) -> anyhow::Result<ExitCode> {
-    body["life_s"] = invitation.life.as_secs().into();
+async fn invite(
+    action: &str,
+    body: impl Serialize,
+    invitation: Invitation,
+    global: &Global,
+) -> anyhow::Result<ExitCode> {
     let path = format!("/api/v1/users/{action}");
-    let answer = super::client(global)?.change(Method::POST, &path, &body, Wait::Committed).await?;
+    let answer: Verbatim<Invited> = super::client(global)?.change(Method::POST, &path, &body, Wait::Committed).await?;
     if invitation.json {
         output::json(&answer)?;
     } else {
-        let until = answer["expires_ms"].as_u64().map(output::moment).unwrap_or_default();
+        let until = output::moment(answer.expires_ms);
         output::line(format_args!("Send them this link. It works once, until {until}, and is not shown again:"))?;
-        output::line(output::cell(answer.get("invitation")))?;
+        output::line(output::cell(&answer.invitation))?;
     }
     Ok(ExitCode::SUCCESS)
 }
 
-async fn change(action: &str, mut body: Value, done: &str, which: Which, global: &Global) -> anyhow::Result<ExitCode> {
-    body["user"] = which.name.into();
+async fn change(
+    action: &str,
+    body: impl Serialize,
+    done: &str,
+    which: Which,
+    global: &Global,
+) -> anyhow::Result<ExitCode> {
     let path = format!("/api/v1/users/{action}");
     super::changed(&super::client(global)?.change(Method::POST, &path, &body, which.wait).await?, done, which.json)
 }

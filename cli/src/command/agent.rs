@@ -6,8 +6,10 @@ use std::time::Duration;
 
 use reqwest::Method;
 use selvedge_agent::{self as agent, Config};
+use selvedge_api::agents::{AgentList, AgentView, Confirmation, ModeView, NewMode};
+use selvedge_api::{Open, Verbatim};
+use selvedge_domain::rows;
 use selvedge_link::enrol::EnrolKind;
-use serde_json::{Value, json};
 
 use super::connector::{self, Enrol};
 use super::keys::Kind;
@@ -75,8 +77,7 @@ pub struct File {
     pub config: PathBuf,
 }
 
-#[derive(Clone, Copy, Debug, clap::ValueEnum, serde::Serialize)]
-#[serde(rename_all = "lowercase")]
+#[derive(Clone, Copy, Debug, clap::ValueEnum)]
 pub enum Mode {
     /// Record connections
     Observe,
@@ -86,6 +87,17 @@ pub enum Mode {
     Enforce,
     /// No mode of its own: a host follows its site, a policy each host, and a site observes
     Inherit,
+}
+
+impl From<Mode> for rows::Mode {
+    fn from(mode: Mode) -> Self {
+        match mode {
+            Mode::Observe => Self::Observe,
+            Mode::Simulate => Self::Simulate,
+            Mode::Enforce => Self::Enforce,
+            Mode::Inherit => Self::Inherit,
+        }
+    }
 }
 
 #[derive(Debug, clap::Args)]
@@ -125,17 +137,17 @@ pub async fn other(command: Command, global: &Global) -> anyhow::Result<ExitCode
         }
         Command::Standby(file) => agent::standby(&file.config)?,
         Command::Delete(args) => return machine::delete(Kind::Agent, args, global).await,
-        Command::List { json } => list(&machine::list(Kind::Agent, json, global).await?, json)?,
+        Command::List { json } => list(&super::client(global)?.read("/api/v1/agents", &[]).await?, json)?,
         Command::Mode { mode, subject, confirm_within, json } => {
             let is_one_end = matches!(mode, Mode::Enforce) && subject.host.is_some();
             let (client, within_ms) = (super::client(global)?, confirm_within.as_millis() as u64);
-            let body = json!({ "subject": subject.text(), "mode": mode, "confirm_within_ms": within_ms });
+            let body = NewMode { subject: subject.text(), mode: mode.into(), confirm_within_ms: Some(within_ms) };
             let answer = client.change(Method::POST, "/api/v1/agents/mode", &body, Wait::Committed).await?;
             let code = super::changed(&answer, "mode set", json)?;
             if !json {
-                let all: Value = client.read("/api/v1/agents", &[]).await?;
-                let is_shown = |mode: &&Value| mode["subject"] == body["subject"] || !mode["until_ms"].is_null();
-                modes(&all).filter(is_shown).try_for_each(|mode| output::line(in_words(mode)))?;
+                let all: AgentList = client.read("/api/v1/agents", &[]).await?;
+                let is_shown = |mode: &&ModeView| mode.subject == body.subject || mode.until_ms.is_some();
+                all.modes.iter().filter(is_shown).try_for_each(|mode| output::line(in_words(mode)))?;
                 if is_one_end {
                     super::warn(
                         "a server cannot tell programs apart on hosts that do not enforce: enforce on its clients too",
@@ -145,7 +157,7 @@ pub async fn other(command: Command, global: &Global) -> anyhow::Result<ExitCode
             return Ok(code);
         }
         Command::Confirm { subject, json } => {
-            let (client, body) = (super::client(global)?, json!({ "subject": subject.text() }));
+            let (client, body) = (super::client(global)?, Confirmation { subject: subject.text() });
             let answer = client.change(Method::POST, "/api/v1/agents/confirm", &body, Wait::Committed).await?;
             return super::changed(&answer, "confirmed", json);
         }
@@ -153,42 +165,37 @@ pub async fn other(command: Command, global: &Global) -> anyhow::Result<ExitCode
     Ok(ExitCode::SUCCESS)
 }
 
-fn list(answer: &Value, json: bool) -> anyhow::Result<()> {
+fn list(answer: &Verbatim<AgentList>, json: bool) -> anyhow::Result<()> {
     if json {
         return output::json(answer);
     }
-    let row = |agent: &Value| {
-        let text = |name: &str| output::cell(agent.get(name));
-        let state = ["revoked", "held", "up"].into_iter().find(|name| agent[name] == true).unwrap_or("offline");
-        let overhead = &agent["overhead"];
-        let cost = overhead["cpu_pct"].as_f64().zip(overhead["memory_bytes"].as_u64()).map(|(cpu, bytes)| {
-            format!("{cpu:.1} % CPU, {} MiB, {} us per connection", bytes >> 20, overhead["decision_us"])
+    let row = |agent: &AgentView| {
+        let it = machine::shown(&agent.machine);
+        let state = match [it.revoked, it.held, it.up] {
+            [true, ..] => "revoked",
+            [_, true, _] => "held",
+            [.., true] => "up",
+            _ => "offline",
+        };
+        let cost = agent.overhead.as_ref().and_then(Open::known).map_or(String::new(), |cost| {
+            format!(
+                "{:.1} % CPU, {} MiB, {} us per connection",
+                cost.cpu_pct,
+                cost.memory_bytes >> 20,
+                cost.decision_us
+            )
         });
-        vec![
-            text("id"),
-            text("name"),
-            text("site"),
-            state.to_owned(),
-            text("mode"),
-            cost.unwrap_or_default(),
-            text("modified"),
-            text("build"),
-            text("address"),
-        ]
+        output::cells![it.id, it.name, agent.site, state, agent.mode, cost, agent.modified, it.build, it.address]
     };
     let headers = ["id", "name", "site", "state", "mode", "overhead", "modified programs", "build", "address"];
-    output::table(&headers, answer["agents"].as_array().into_iter().flatten().map(row))?;
-    modes(answer).try_for_each(|mode| output::line(in_words(mode)))
+    output::table(&headers, answer.agents.iter().map(row))?;
+    answer.modes.iter().try_for_each(|mode| output::line(in_words(mode)))
 }
 
-fn modes(answer: &Value) -> impl Iterator<Item = &Value> {
-    answer["modes"].as_array().into_iter().flatten()
-}
-
-fn in_words(mode: &Value) -> String {
-    let (subject, now) = (output::cell(mode.get("subject")).replacen('/', " ", 1), output::cell(mode.get("mode")));
-    output::clean(&match mode["until_ms"].as_u64().map(|ms| output::moment(ms / 1_000 * 1_000)) {
-        Some(at) if mode["rolled_back"] == true => {
+fn in_words(mode: &ModeView) -> String {
+    let (subject, now) = (output::cell(&mode.subject).replacen('/', " ", 1), output::cell(&mode.mode));
+    output::clean(&match mode.until_ms.map(|ms| output::moment(ms / 1_000 * 1_000)) {
+        Some(at) if mode.rolled_back => {
             format!("{subject}: rolled back to {now} at {at}, for lack of a confirmation")
         }
         Some(at) => format!("{subject}: {now}; rolls back at {at} unless you run `selvedge agent confirm --{subject}`"),

@@ -6,10 +6,14 @@ use std::process::ExitCode;
 use anyhow::{Context as _, bail, ensure};
 use ipnet::IpNet;
 use reqwest::Method;
+use selvedge_api::Verbatim;
+use selvedge_api::cluster::ClusterView;
+use selvedge_api::config::{ApplyAnswer, ApplyRequest};
+use selvedge_api::enrolment::{KeyKind, KeyMade, NewKey};
+use selvedge_api::machines::{ConnectorList, ConnectorView};
 use selvedge_domain::document::known_region;
 use selvedge_domain::name::{Host, is_in_zone};
-use selvedge_domain::spec::{ConnectorGroup, Kind, Object, Region};
-use serde_json::{Value, json};
+use selvedge_domain::spec::{ConnectorGroup, Kind, Object, Policy, Region, Rule, Segment, Zone};
 
 use super::{apply, keys, warn};
 use crate::api::{Client, Wait};
@@ -85,9 +89,11 @@ pub async fn run(Command::Add(args): Command, global: &Global) -> anyhow::Result
         objects.extend(default_group(&client.read("/api/v1/cluster", &[]).await?, &existing.objects)?);
         connectors.push(DEFAULT_GROUP.to_owned());
     }
-    let mut segment = json!({ "name": name, "connector_groups": connectors });
-    segment[if args.udp { "udp" } else { "tcp" }] = json!(ports);
-    segment[if matches!(host, Host::Name(_)) { "hosts" } else { "networks" }] = json!([host.to_string()]);
+    let mut segment = Segment { name: name.clone(), connector_groups: connectors.clone(), ..Segment::default() };
+    let listed = if args.udp { &mut segment.udp } else { &mut segment.tcp };
+    listed.extend(ports.into_iter().map(str::to_owned));
+    let listed = if matches!(host, Host::Name(_)) { &mut segment.hosts } else { &mut segment.networks };
+    listed.push(host.to_string());
     // Only the name itself: a zone takes every name below it away from public DNS.
     if let Host::Name(host) = &host
         && !names(&existing.objects, Kind::Zone).iter().any(|zone| is_in_zone(host, zone))
@@ -95,33 +101,29 @@ pub async fn run(Command::Add(args): Command, global: &Global) -> anyhow::Result
         warn(format_args!(
             "`{host}` becomes a zone: clients no longer ask ordinary DNS about it, or about names below it"
         ));
-        objects.push(serde_json::from_value(json!({ "Zone": { "name": host } }))?);
+        objects.push(Object::Zone(Zone { name: host.to_string(), ..Zone::default() }));
     }
-    let mut policy = json!({ "name": name, "allow": { "segments": [name] } });
-    for (field, names) in [("groups", &args.allow), ("users", &args.user)] {
-        if !names.is_empty() {
-            policy["allow"][field] = json!(names);
-        }
-    }
-    for object in [json!({ "Segment": segment }), json!({ "Policy": policy })] {
-        objects.push(serde_json::from_value(object)?);
-    }
+    let allow =
+        Rule { segments: vec![name.clone()], groups: args.allow.clone(), users: args.user.clone(), ..Rule::default() };
+    let policy = Policy { name: name.clone(), allow: Some(allow.into()), ..Policy::default() };
+    objects.extend([Object::Segment(segment), Object::Policy(policy)]);
 
     let reason = format!("selvedge app add {}", args.target);
-    let mut body =
-        json!({ "objects": objects, "dry_run": true, "reason": reason, "expect_revision": existing.revision });
-    let mut answer = client.change(Method::POST, "/api/v1/apply", &body, Wait::default()).await?;
-    if let Some(taken) = answer["changed"].as_array().into_iter().flatten().find(|one| one["change"] != "created") {
-        let kind = output::cell(taken.get("kind"));
+    let expect_revision = Some(existing.revision);
+    let mut body = ApplyRequest { objects, dry_run: true, reason, expect_revision, ..ApplyRequest::default() };
+    let mut answer: Verbatim<ApplyAnswer> =
+        client.change(Method::POST, "/api/v1/apply", &body, Wait::default()).await?;
+    if let Some(taken) = answer.changed.iter().find(|one| one.change != "created") {
+        let kind = output::cell(&taken.kind);
         bail!(
             "{kind} `{name}` exists with other settings: choose another `--name`, or change it with `selvedge get` and `apply`"
         );
     }
     if !args.dry_run {
-        body["dry_run"] = false.into();
+        body.dry_run = false;
         answer = client.change(Method::POST, "/api/v1/apply", &body, Wait::default()).await?;
     }
-    let exit = apply::tell(&answer, args.dry_run, args.json)?;
+    let exit = apply::tell(answer, args.dry_run, args.json)?;
     if let ([group], false) = (&connectors[..], args.dry_run || args.json) {
         offer_connector(&client, group, global).await?;
     }
@@ -130,18 +132,15 @@ pub async fn run(Command::Add(args): Command, global: &Global) -> anyhow::Result
 
 /// Prints the line for a group's first connector, unless it has one.
 async fn offer_connector(client: &Client, group: &str, global: &Global) -> anyhow::Result<()> {
-    let all: Value = client.read("/api/v1/connectors", &[]).await?;
-    let is_in_it = |row: &Value| {
-        row["revoked"] == false && row["group"].as_str().is_some_and(|own| own.eq_ignore_ascii_case(group))
-    };
-    if all["connectors"].as_array().into_iter().flatten().any(is_in_it) {
+    let all: ConnectorList = client.read("/api/v1/connectors", &[]).await?;
+    let is_in_it = |row: &ConnectorView| !row.machine.revoked && row.group.eq_ignore_ascii_case(group);
+    if all.connectors.iter().any(is_in_it) {
         return Ok(());
     }
-    let body = json!({ "kind": "connector", "name": group, "target": group, "uses": 1, "life_s": 3_600 });
-    let made = client.change(Method::POST, "/api/v1/keys", &body, Wait::Committed).await?;
-    let secret = made["secret"].as_str().context("the response contains no secret")?;
+    let body = NewKey::single_use(KeyKind::Connector, group, group, 3_600);
+    let made: KeyMade = client.change(Method::POST, "/api/v1/keys", &body, Wait::Committed).await?;
     output::line("It needs a connector on a machine that can reach it. Within an hour,")?;
-    keys::say_how_to_join(&JoinToken::new(keys::Kind::Connector, &global.context()?.endpoints, secret)?, &made)
+    keys::say_how_to_join(&JoinToken::new(keys::Kind::Connector, &global.context()?.endpoints, &made.secret)?, &made)
 }
 
 fn target(text: &str) -> anyhow::Result<(Host, Vec<&str>)> {
@@ -186,16 +185,21 @@ pub async fn create_defaults(client: &Client) -> anyhow::Result<()> {
     let mut objects = default_group(&client.read("/api/v1/cluster", &[]).await?, &existing.objects)?;
     objects.retain(|object| existing.objects.iter().all(|other| other.key() != object.key()));
     if !objects.is_empty() {
-        let body = json!({ "objects": objects, "reason": "selvedge setup", "expect_revision": existing.revision });
-        client.change(Method::POST, "/api/v1/apply", &body, Wait::Committed).await?;
+        let body = ApplyRequest {
+            objects,
+            reason: "selvedge setup".to_owned(),
+            expect_revision: Some(existing.revision),
+            ..ApplyRequest::default()
+        };
+        client.change::<ApplyAnswer>(Method::POST, "/api/v1/apply", &body, Wait::Committed).await?;
     }
     Ok(())
 }
 
 /// A connector group in the first broker's region, and that region if it is missing.
-fn default_group(cluster: &Value, existing: &[Object]) -> anyhow::Result<Vec<Object>> {
-    let broker = super::cluster::brokers(cluster).find(|row| row["removed"] == false);
-    let name = broker.and_then(|row| row["region"].as_str()).context("the cluster has no broker")?.to_owned();
+fn default_group(cluster: &ClusterView, existing: &[Object]) -> anyhow::Result<Vec<Object>> {
+    let broker = cluster.brokers.iter().find(|row| !row.removed);
+    let name = broker.context("the cluster has no broker")?.region.clone();
     let mut objects =
         vec![Object::ConnectorGroup(ConnectorGroup { name: DEFAULT_GROUP.to_owned(), region: name.clone() })];
     if !names(existing, Kind::Region).iter().any(|region| region.eq_ignore_ascii_case(&name)) {

@@ -3,11 +3,14 @@
 use std::collections::BTreeMap;
 use std::process::ExitCode;
 
+use anyhow::Context as _;
 use reqwest::Method;
+use selvedge_api::Verbatim;
+use selvedge_api::change::ChangedInfo;
+use selvedge_api::config::{ApplyAnswer, ApplyRequest, ObjectChange, ObjectList, Unresolved};
 use selvedge_domain::document::diff;
 use selvedge_domain::spec::{Key, Kind, Object, Protocol};
-use serde::Deserialize;
-use serde_json::{Value, json};
+use serde_json::json;
 
 use super::{bulk, warn};
 use crate::api::{Client, Error, Wait};
@@ -111,15 +114,6 @@ pub struct Delete {
     json: bool,
 }
 
-#[derive(Deserialize)]
-pub(super) struct ObjectList {
-    pub revision: u64,
-    pub objects: Vec<Object>,
-    /// Missing in responses of earlier broker versions.
-    #[serde(default)]
-    unresolved: Vec<Value>,
-}
-
 /// Reads files and reports skipped ones on standard error.
 pub(super) fn read(files: &Files) -> anyhow::Result<Contents> {
     let contents = objects::read(&files.files, files.recursive)?;
@@ -127,49 +121,45 @@ pub(super) fn read(files: &Files) -> anyhow::Result<Contents> {
     Ok(contents)
 }
 
-/// Reports on standard error the names in policies that do not resolve.
-fn warn_unresolved(unresolved: &[Value]) {
-    for one in unresolved {
-        let text = |name: &str| output::cell(one.get(name));
-        let (policy, kind, name) = (text("policy"), text("kind"), text("name"));
-        let similar = one["similar"].as_str().map(|name| format!("; did you mean `{name}`?")).unwrap_or_default();
-        match one["why"].as_str() {
-            Some("deleted") if policy.is_empty() => warn(format_args!(
-                "group `{}` lists User `{name}`, who was deleted; it will not admit a new user of that name (for the \
-                 new one, write `directory/{name}`)",
-                text("group")
-            )),
-            _ if policy.is_empty() => {
-                warn(format_args!("group `{}` lists User `{name}`, who does not exist yet{similar}", text("group")))
-            }
-            Some("deleted") if kind == "Workload" => warn(format_args!(
-                "policy `{policy}` refers to Workload `{name}`, which was deleted; it will not apply to a new Workload of \
-                 that name (for the new one, run `selvedge delete policy \"{policy}\"` and apply the policy again)"
-            )),
-            Some("deleted") => warn(format_args!(
-                "policy `{policy}` refers to {kind} `{name}`, which was deleted; it will not apply to a new {kind} of \
-                 that name (for the new one, write `directory/{name}`)"
-            )),
-            _ if kind == "Posture" => warn(format_args!(
-                "policy `{policy}` asks for posture profile `{name}`, which does not exist: no device satisfies it{similar}"
-            )),
-            Some("renamed") => warn(format_args!(
-                "policy `{policy}` refers to the {kind} that was called `{name}` before it was renamed, not to the \
-                 current one (for the current one, write `directory/{name}`)"
-            )),
-            _ => warn(format_args!(
-                "policy `{policy}` refers to {kind} `{name}`, which does not exist yet; it will apply once it does{similar}"
-            )),
+/// Reports on standard error a name in a policy that does not resolve.
+fn warn_unresolved(one: &Unresolved) {
+    let [policy, group, kind, name] = [&one.policy, &one.group, &one.kind, &one.name].map(output::cell);
+    let similar = one.similar.as_deref().map(|name| format!("; did you mean `{name}`?")).unwrap_or_default();
+    match one.why.as_str() {
+        "deleted" if policy.is_empty() => warn(format_args!(
+            "group `{group}` lists User `{name}`, who was deleted; it will not admit a new user of that name (for the \
+             new one, write `directory/{name}`)"
+        )),
+        _ if policy.is_empty() => {
+            warn(format_args!("group `{group}` lists User `{name}`, who does not exist yet{similar}"))
         }
+        "deleted" if kind == "Workload" => warn(format_args!(
+            "policy `{policy}` refers to Workload `{name}`, which was deleted; it will not apply to a new Workload of \
+             that name (for the new one, run `selvedge delete policy \"{policy}\"` and apply the policy again)"
+        )),
+        "deleted" => warn(format_args!(
+            "policy `{policy}` refers to {kind} `{name}`, which was deleted; it will not apply to a new {kind} of \
+             that name (for the new one, write `directory/{name}`)"
+        )),
+        _ if kind == "Posture" => warn(format_args!(
+            "policy `{policy}` asks for posture profile `{name}`, which does not exist: no device satisfies it{similar}"
+        )),
+        "renamed" => warn(format_args!(
+            "policy `{policy}` refers to the {kind} that was called `{name}` before it was renamed, not to the \
+             current one (for the current one, write `directory/{name}`)"
+        )),
+        _ => warn(format_args!(
+            "policy `{policy}` refers to {kind} `{name}`, which does not exist yet; it will apply once it does{similar}"
+        )),
     }
 }
 
 /// Reports on standard error what the author of a change may not expect.
-fn warn_about(answer: &Value) {
-    warn_unresolved(answer["unresolved"].as_array().map_or(&[], Vec::as_slice));
-    answer["warnings"].as_array().into_iter().flatten().for_each(|warning| warn(output::cell(Some(warning))));
-    let skipped = answer["tests"]["skipped"].as_array().into_iter().flatten();
-    skipped.for_each(|test| warn(format_args!("skipped: {}", output::cell(Some(test)))));
+fn warn_about(answer: &ApplyAnswer) {
+    answer.unresolved.iter().for_each(warn_unresolved);
+    answer.warnings.iter().for_each(|warning| warn(output::cell(warning)));
+    let skipped = answer.tests.skipped.iter();
+    skipped.for_each(|test| warn(format_args!("skipped: {}", output::cell(test))));
 }
 
 pub async fn apply(args: Apply, global: &Global) -> anyhow::Result<ExitCode> {
@@ -187,24 +177,18 @@ pub async fn apply(args: Apply, global: &Global) -> anyhow::Result<ExitCode> {
     if !bulk::fits(objects)? {
         return apply_parts(&client, &contents, &args).await;
     }
-    let mut body = json!({ "objects": objects, "dry_run": args.dry_run, "prune": args.prune });
-    if args.confirm_deletes {
-        body["confirm_deletes"] = true.into();
-    }
-    if let Some(revision) = args.expect_revision {
-        body["expect_revision"] = revision.into();
-    }
-    explain(&mut body, &args.reason);
+    let body = ApplyRequest {
+        objects: objects.clone(),
+        deletes: Vec::new(),
+        expect_revision: args.expect_revision,
+        dry_run: args.dry_run,
+        prune: args.prune,
+        confirm_deletes: args.confirm_deletes,
+        reason: args.reason,
+    };
     let answer = client.change(Method::POST, "/api/v1/apply", &body, args.wait).await;
     let answer = answer.map_err(|error| explained(error, &contents))?;
-    tell(&answer, args.dry_run, args.json)
-}
-
-/// Adds the reason to a change. Earlier broker versions do not know the field.
-fn explain(body: &mut Value, reason: &str) {
-    if !reason.is_empty() {
-        body["reason"] = reason.into();
-    }
+    tell(answer, args.dry_run, args.json)
 }
 
 /// Applies more objects than fit into one transaction.
@@ -222,11 +206,10 @@ async fn apply_parts(client: &Client, contents: &Contents, args: &Apply) -> anyh
     }
     let mut exit = ExitCode::SUCCESS;
     for part in parts {
-        let mut body = part.request(args.dry_run);
-        explain(&mut body, &args.reason);
+        let body = ApplyRequest { reason: args.reason.clone(), ..part.request(args.dry_run) };
         let answer = client.change(Method::POST, "/api/v1/apply", &body, args.wait).await;
         let answer = answer.map_err(|error| explained(error, contents))?;
-        exit = tell(&answer, args.dry_run, args.json)?;
+        exit = tell(answer, args.dry_run, args.json)?;
     }
     Ok(exit)
 }
@@ -243,38 +226,37 @@ pub(super) fn explained(mut error: Error, contents: &Contents) -> anyhow::Error 
 }
 
 pub async fn delete(args: Delete, global: &Global) -> anyhow::Result<ExitCode> {
-    let mut body = json!({ "deletes": [Key { kind: args.kind, name: args.name }] });
-    explain(&mut body, &args.reason);
+    let deletes = vec![Key { kind: args.kind, name: args.name }];
+    let body = ApplyRequest { deletes, reason: args.reason, ..ApplyRequest::default() };
     let answer = super::client(global)?.change(Method::POST, "/api/v1/apply", &body, args.wait).await?;
-    tell(&answer, false, args.json)
+    tell(answer, false, args.json)
 }
 
 /// Prints what a transaction changed.
-pub(super) fn tell(answer: &Value, dry_run: bool, as_json: bool) -> anyhow::Result<ExitCode> {
-    if as_json {
-        return super::changed(answer, "applied", true);
-    }
-    warn_about(answer);
-    let changes = changes(answer);
-    for (key, change) in &changes {
-        let would = if dry_run { "would be " } else { "" };
-        output::line(format_args!("{:?} `{}` {would}{change}", key.kind, key.name))?;
-    }
-    if changes.is_empty() {
-        output::line("no changes")?;
+pub(super) fn tell(answer: Verbatim<ApplyAnswer>, dry_run: bool, as_json: bool) -> anyhow::Result<ExitCode> {
+    if !as_json {
+        warn_about(&answer);
+        for ObjectChange { kind, name, change } in &answer.changed {
+            let would = if dry_run { "would be " } else { "" };
+            output::line(format_args!("{kind} `{name}` {would}{change}"))?;
+        }
+        if answer.changed.is_empty() {
+            output::line("no changes")?;
+        }
     }
     if dry_run {
+        if as_json {
+            output::json(&answer)?;
+        }
         return Ok(ExitCode::SUCCESS);
     }
-    super::changed(answer, &format!("revision {}", output::cell(answer.get("revision"))), false)
+    let position = answer.position.context("the response contains no position")?;
+    let what = format!("revision {}", answer.revision);
+    super::changed(&answer.map(|answer| ChangedInfo { position, enforced: answer.enforced }), &what, as_json)
 }
 
-fn changes(answer: &Value) -> Vec<(Key, String)> {
-    let change = |change: &Value| {
-        let key = serde_json::from_value(json!({ "kind": change["kind"], "name": change["name"] })).ok()?;
-        Some((key, change["change"].as_str()?.to_owned()))
-    };
-    answer["changed"].as_array().into_iter().flatten().filter_map(change).collect()
+fn changes(answer: &ApplyAnswer) -> Vec<(Key, String)> {
+    answer.changed.iter().filter_map(|one| Some((one.key()?, one.change.clone()))).collect()
 }
 
 pub(super) async fn all(client: &Client, query: &[(&str, String)]) -> anyhow::Result<ObjectList> {
@@ -292,7 +274,7 @@ pub async fn get(args: Get, global: &Global) -> anyhow::Result<ExitCode> {
         anyhow::bail!("{kind:?} `{name}` not found");
     }
     if args.output != Form::Json {
-        warn_unresolved(&list.unresolved);
+        list.unresolved.iter().for_each(|one| warn_unresolved(one));
     }
     match args.output {
         Form::Json => {
@@ -359,10 +341,7 @@ fn summary(object: &Object) -> String {
         Object::Software(software) => {
             let fields = serde_json::json!(software);
             let facts = fields.as_object().into_iter().flatten().filter(|(field, _)| *field != "name");
-            facts
-                .map(|(field, values)| format!("{field} {}", output::cell(Some(values))))
-                .collect::<Vec<_>>()
-                .join("; ")
+            facts.map(|(field, values)| format!("{field} {}", output::cell(values))).collect::<Vec<_>>().join("; ")
         }
         Object::PortalGroup(group) => group.origin(&group.hostname),
         Object::WebApplication(web) => format!("{} to {}, at {}", web.hostname, web.segment, web.portal_group),
@@ -385,28 +364,30 @@ pub async fn diff(args: Diff, global: &Global) -> anyhow::Result<ExitCode> {
     let before = all(&client, &[]).await?;
     // The broker does the comparison, because it knows which texts mean the same. With the expected revision it fails
     // if the state changed after it was read above.
-    let mut body = json!({ "objects": objects, "dry_run": true, "prune": args.prune });
+    let mut body =
+        ApplyRequest { objects: objects.clone(), dry_run: true, prune: args.prune, ..ApplyRequest::default() };
     if !bulk::fits(objects)? {
         let deletes = if args.prune { bulk::pruned(&before.objects, objects, true)? } else { Vec::new() };
         let parts = bulk::parts(&before.objects, objects, deletes)?;
         anyhow::ensure!(parts.len() == 1, "{}: `diff` is limited to one transaction", bulk::SEVERAL);
         body = parts[0].request(true);
     }
-    body["expect_revision"] = before.revision.into();
-    let mut answer = match client.change(Method::POST, "/api/v1/apply", &body, Wait::Committed).await {
-        Ok(answer) => answer,
-        Err(error) => {
-            // The differences help to find the reason.
-            if !args.json {
-                show(&before.objects, objects, &bulk::changes(&before.objects, objects, args.prune))?;
+    body.expect_revision = Some(before.revision);
+    let mut answer: Verbatim<ApplyAnswer> =
+        match client.change(Method::POST, "/api/v1/apply", &body, Wait::Committed).await {
+            Ok(answer) => answer,
+            Err(error) => {
+                // The differences help to find the reason.
+                if !args.json {
+                    show(&before.objects, objects, &bulk::changes(&before.objects, objects, args.prune))?;
+                }
+                return Err(explained(error, &contents));
             }
-            return Err(explained(error, &contents));
-        }
-    };
+        };
     let changes = changes(&answer);
     let ended = if changes.is_empty() { 0 } else { ended_by(&client, &body).await? };
     if args.json {
-        answer["ends_sessions"] = ended.into();
+        answer.update(|answer| answer.ends_sessions = ended);
         output::json(&answer)?;
     } else {
         warn_about(&answer);
@@ -420,13 +401,13 @@ pub async fn diff(args: Diff, global: &Global) -> anyhow::Result<ExitCode> {
 }
 
 /// Asks every broker how many of its sessions a change would end.
-async fn ended_by(client: &Client, body: &Value) -> anyhow::Result<u64> {
+async fn ended_by(client: &Client, body: &ApplyRequest) -> anyhow::Result<usize> {
     let (mut ended, mut body) = (0, body.clone());
     // A broker may be behind by some changes.
-    body["expect_revision"] = Value::Null;
+    body.expect_revision = None;
     for broker in client.brokers().await? {
-        match broker.change(Method::POST, "/api/v1/apply", &body, Wait::Committed).await {
-            Ok(answer) => ended += answer["ends_sessions"].as_u64().unwrap_or_default(),
+        match broker.change::<ApplyAnswer>(Method::POST, "/api/v1/apply", &body, Wait::Committed).await {
+            Ok(answer) => ended += answer.ends_sessions,
             Err(error) => warn(format_args!("cannot count the sessions of a broker: {error}")),
         }
     }
@@ -436,9 +417,9 @@ async fn ended_by(client: &Client, body: &Value) -> anyhow::Result<u64> {
 /// Checks the expected verdicts of all policies, with those of the given files.
 pub async fn test(files: Files, global: &Global) -> anyhow::Result<ExitCode> {
     let contents = if files.files.is_empty() { Contents::default() } else { read(&files)? };
-    let body = json!({ "objects": contents.objects, "dry_run": true });
+    let body = ApplyRequest { objects: contents.objects.clone(), dry_run: true, ..ApplyRequest::default() };
     let answer = super::client(global)?.change(Method::POST, "/api/v1/apply", &body, Wait::Committed).await;
-    let answer = match answer.map_err(|error| explained(error, &contents)) {
+    let answer: ApplyAnswer = match answer.map_err(|error| explained(error, &contents)) {
         Ok(answer) => answer,
         Err(error) if error.downcast_ref::<Error>().is_some_and(|error| error.has_code("tests_failed")) => {
             warn(error);
@@ -446,15 +427,14 @@ pub async fn test(files: Files, global: &Global) -> anyhow::Result<ExitCode> {
         }
         Err(error) => return Err(error),
     };
-    let tests = |kind: &str| answer["tests"][kind].as_array().cloned().unwrap_or_default();
-    for skipped in tests("skipped") {
-        warn(format_args!("skipped: {}", output::cell(Some(&skipped))));
+    for skipped in &answer.tests.skipped {
+        warn(format_args!("skipped: {}", output::cell(skipped)));
     }
-    for failed in tests("failed") {
-        warn(contents.located(&output::cell(Some(&failed))));
+    for failed in &answer.tests.failed {
+        warn(contents.located(&output::cell(failed)));
     }
-    output::line(format_args!("{} tests passed", output::cell(answer["tests"].get("passed"))))?;
-    Ok(if tests("failed").is_empty() { ExitCode::SUCCESS } else { ExitCode::from(NO) })
+    output::line(format_args!("{} tests passed", answer.tests.passed))?;
+    Ok(if answer.tests.failed.is_empty() { ExitCode::SUCCESS } else { ExitCode::from(NO) })
 }
 
 /// Prints each changed object with the lines that differ.

@@ -4,9 +4,11 @@ use std::collections::BTreeMap;
 use std::path::PathBuf;
 use std::process::ExitCode;
 
+use selvedge_api::Verbatim;
+use selvedge_api::audit::{AuditLine, StreamList};
 use selvedge_domain::words::sentence;
 use selvedge_proto::identity::Pin;
-use serde_json::{Value, json};
+use serde_json::json;
 use tokio::sync::mpsc;
 
 use crate::api::{Client, Error, Lines};
@@ -128,18 +130,16 @@ async fn tail(client: &Client, follow: bool, lines: u64, as_json: bool) -> anyho
     missed(failed)
 }
 
-async fn follow_one(
-    one: &Client,
-    follow: bool,
-    lines: u64,
-    sender: &mpsc::Sender<Result<Value, (String, anyhow::Result<()>)>>,
-) -> anyhow::Result<()> {
+/// A record, or the name of a broker and how its stream ended.
+type Followed = Result<Verbatim<AuditLine>, (String, anyhow::Result<()>)>;
+
+async fn follow_one(one: &Client, follow: bool, lines: u64, sender: &mpsc::Sender<Followed>) -> anyhow::Result<()> {
     let mut query = Vec::new();
     if follow {
         // Start `lines` records before the end of the current stream.
-        let streams: Value = one.read("/api/v1/audit/streams", &[]).await?;
-        let own = streams["streams"].as_array().into_iter().flatten().find(|stream| stream["current"] == true);
-        let last = own.and_then(|stream| stream["durable_seq"].as_u64()).unwrap_or_default();
+        let streams: StreamList = one.read("/api/v1/audit/streams", &[]).await?;
+        let own = streams.streams.iter().find(|stream| stream.current);
+        let last = own.and_then(|stream| stream.durable_seq).unwrap_or_default();
         query.push(("from", (last + 1).saturating_sub(lines).max(1).to_string()));
         query.push(("follow", "true".to_owned()));
     } else {
@@ -193,7 +193,7 @@ async fn show(client: &Client, stream: Option<String>, from: u64, as_json: bool)
 struct Journal {
     broker: Client,
     lines: Lines,
-    next: Option<Value>,
+    next: Option<Verbatim<AuditLine>>,
     /// The stream of the last record, and the sequence number after it.
     place: Option<(String, u64)>,
 }
@@ -216,15 +216,12 @@ impl Journal {
             }
             (next, _) => next?,
         };
-        self.place = self.next.as_ref().and_then(|record| {
-            let (stream, seq) = (record["stream"].as_str()?.to_owned(), record["seq"].as_u64()?);
-            Some((stream, seq + 1))
-        });
+        self.place = self.next.as_ref().map(|record| (record.stream.clone(), record.seq + 1));
         Ok(())
     }
 
     fn order(&self) -> Option<(u64, String, u64)> {
-        self.next.as_ref().map(order)
+        self.next.as_deref().map(order)
     }
 }
 
@@ -237,28 +234,23 @@ async fn records(broker: &Client, stream: Option<String>, from: u64) -> Result<L
 async fn streams(client: &Client, as_json: bool) -> anyhow::Result<ExitCode> {
     let (mut rows, mut failed) = (Vec::new(), 0);
     for one in client.brokers().await? {
-        match one.read::<Value>("/api/v1/audit/streams", &[]).await {
-            Ok(answer) => {
-                for stream in answer["streams"].as_array().into_iter().flatten() {
-                    let mut stream = stream.clone();
-                    stream["endpoint"] = one.name().into();
-                    rows.push(stream);
-                }
-            }
+        match one.read::<Verbatim<StreamList>>("/api/v1/audit/streams", &[]).await {
+            Ok(mut answer) => rows.extend(answer.take_rows().into_iter().map(|stream| (one.name(), stream))),
             Err(error) => {
                 failed += 1;
                 warn(&one.name(), &error.into());
             }
         }
     }
-    let columns = [
-        ("stream", "/stream"),
-        ("current", "/current"),
-        ("durable", "/durable_seq"),
-        ("endpoint", "/endpoint"),
-        ("damaged", "/broken"),
-    ];
-    output::list(&json!({ "streams": rows }), "streams", &columns, as_json)?;
+    if as_json {
+        let rows: Vec<_> = rows.iter().map(|(endpoint, stream)| stream.with("endpoint", endpoint)).collect();
+        output::json(&json!({ "streams": rows }))?;
+    } else {
+        let rows = rows
+            .iter()
+            .map(|(endpoint, it)| output::cells![it.stream, it.current, it.durable_seq, endpoint, it.broken]);
+        output::table(&["stream", "current", "durable", "endpoint", "damaged"], rows)?;
+    }
     missed(failed)
 }
 
@@ -276,17 +268,14 @@ fn warn(endpoint: &str, error: &anyhow::Error) {
     let _ = writeln!(std::io::stderr(), "warning: {endpoint}: {}", output::chain(error));
 }
 
-pub(super) fn order(record: &Value) -> (u64, String, u64) {
-    let stream = record["stream"].as_str().unwrap_or_default().to_owned();
-    (record["time_ms"].as_u64().unwrap_or_default(), stream, record["seq"].as_u64().unwrap_or_default())
+pub(super) fn order(record: &AuditLine) -> (u64, String, u64) {
+    (record.time_ms, record.stream.clone(), record.seq)
 }
 
-pub(super) fn say(record: &Value, as_json: bool) -> anyhow::Result<()> {
+pub(super) fn say(record: &Verbatim<AuditLine>, as_json: bool) -> anyhow::Result<()> {
     if as_json {
-        let mut record = record.clone();
-        record["id"] = format!("{}/{}", output::cell(record.get("stream")), output::cell(record.get("seq"))).into();
-        return output::json_line(&record);
+        return output::json_line(&record.with("id", format!("{}/{}", output::cell(&record.stream), record.seq)));
     }
-    let at = record["time_ms"].as_u64().map(output::moment).unwrap_or_default();
-    output::line(output::clean(&format!("{at} {}", sentence(&record["record"], &record["names"]))))
+    let at = output::moment(record.time_ms);
+    output::line(output::clean(&format!("{at} {}", sentence(&record.record, &record.names))))
 }

@@ -3,10 +3,10 @@
 
 use std::collections::BTreeMap;
 
+use selvedge_api::config::ApplyRequest;
 use selvedge_domain::limits::APPLY_OBJECTS_MAX;
 use selvedge_domain::prune;
 use selvedge_domain::spec::{Key, Kind, Object};
-use serde_json::{Value, json};
 
 /// Limit on the objects of one transaction. Brokers accept requests of 8 MiB, including everything around the objects.
 const BYTES_MAX: usize = 7 << 20;
@@ -17,15 +17,20 @@ pub const SEVERAL: &str = "the differences exceed one transaction (10,000 object
 /// One transaction.
 #[derive(Debug, Default)]
 pub struct Part {
-    objects: Vec<Value>,
+    objects: Vec<Object>,
     deletes: Vec<Key>,
     bytes: usize,
 }
 
 impl Part {
     /// Returns the body of the `apply` request.
-    pub fn request(&self, dry_run: bool) -> Value {
-        json!({ "objects": self.objects, "deletes": self.deletes, "dry_run": dry_run })
+    pub fn request(&self, dry_run: bool) -> ApplyRequest {
+        ApplyRequest {
+            objects: self.objects.clone(),
+            deletes: self.deletes.clone(),
+            dry_run,
+            ..ApplyRequest::default()
+        }
     }
 
     fn has_room(&self, bytes: usize) -> bool {
@@ -89,10 +94,9 @@ pub fn parts(before: &[Object], objects: &[Object], mut deletes: Vec<Key>) -> an
     deletes.sort_by_key(|key| std::cmp::Reverse(key.kind));
     let mut parts = vec![Part::default()];
     for object in changed {
-        let value = serde_json::to_value(object)?;
-        let bytes = value.to_string().len();
+        let bytes = serde_json::to_vec(object)?.len();
         let part = with_room(&mut parts, bytes);
-        part.objects.push(value);
+        part.objects.push(object.clone());
         part.bytes += bytes;
     }
     for key in deletes {
@@ -133,7 +137,7 @@ mod tests {
             |parts: &[Part]| parts.iter().map(|part| (part.objects.len(), part.deletes.len())).collect::<Vec<_>>();
         let all = parts(true);
         assert_eq!(sizes(&all), [(10_000, 0), (3_001, 100)]);
-        assert!(all[0].objects[0].get("Region").is_some(), "objects that others refer to come first");
+        assert!(matches!(all[0].objects[0], Object::Region(_)), "objects that others refer to come first");
         assert_eq!(sizes(&parts(false)), [(10_000, 0), (3_001, 0)]);
         assert_eq!(sizes(&super::parts(&after, &after, Vec::new()).unwrap()), [(0, 0)]);
         assert!(pruned(&before, &after[20_000..], false).is_err());

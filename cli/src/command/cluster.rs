@@ -7,9 +7,14 @@ use std::time::{Duration, Instant};
 use anyhow::{Context as _, bail};
 use clap::builder::PossibleValuesParser;
 use reqwest::Method;
+use selvedge_api::Verbatim;
+use selvedge_api::cluster::{
+    ClusterView, Drain, NewLimit, Rotate, SecretKeyList, SecretKeyView, Settings, Transfer, Version,
+};
 use selvedge_domain::limits::Limit;
 use selvedge_domain::rows::SecretScope;
-use serde_json::{Value, json};
+use serde::de::IgnoredAny;
+use serde_json::json;
 
 use crate::api::{Client, Wait};
 use crate::args::Global;
@@ -226,7 +231,7 @@ pub async fn run(command: Command, global: &Global) -> anyhow::Result<ExitCode> 
             let node = node_of(&client, &broker).await?;
             let path = format!("/api/v1/cluster/brokers/{node}/drain");
             let deadline_ms = (!undo).then(|| u64::try_from(deadline.as_millis()).unwrap_or(u64::MAX));
-            let body = json!({ "draining": !undo, "deadline_ms": deadline_ms });
+            let body = Drain { draining: !undo, deadline_ms };
             let answer = client.change(Method::POST, &path, &body, wait).await?;
             if undo || detach {
                 return super::changed(&answer, if undo { "accepting new sessions" } else { "draining" }, json);
@@ -235,13 +240,13 @@ pub async fn run(command: Command, global: &Global) -> anyhow::Result<ExitCode> 
         }
         Command::Promote { broker } => {
             let path = format!("/api/v1/cluster/brokers/{}/promote", node_of(&client, &broker).await?);
-            client.change(Method::POST, &path, &Value::Null, Wait::Committed).await?;
+            client.change::<IgnoredAny>(Method::POST, &path, &(), Wait::Committed).await?;
             output::line("promoted to voter")?;
             Ok(ExitCode::SUCCESS)
         }
         Command::Remove { broker, wait, json } => {
             let path = format!("/api/v1/cluster/brokers/{}", node_of(&client, &broker).await?);
-            let answer = client.change(Method::DELETE, &path, &Value::Null, wait).await?;
+            let answer = client.change(Method::DELETE, &path, &(), wait).await?;
             super::changed(&answer, "removed", json)
         }
         Command::Transfer { to } => {
@@ -249,36 +254,34 @@ pub async fn run(command: Command, global: &Global) -> anyhow::Result<ExitCode> 
                 Some(broker) => Some(node_of(&client, &broker).await?),
                 None => None,
             };
-            client.change(Method::POST, "/api/v1/cluster/transfer", &json!({ "to": to }), Wait::Committed).await?;
+            client
+                .change::<IgnoredAny>(Method::POST, "/api/v1/cluster/transfer", &Transfer { to }, Wait::Committed)
+                .await?;
             output::line("leadership transferred")?;
             Ok(ExitCode::SUCCESS)
         }
         Command::RaiseVersion { version, json } => {
-            let view: Value = client.read("/api/v1/cluster", &[]).await?;
-            let version = version.map_or_else(|| view["version_next"].clone(), Value::from);
-            if version.is_null() {
-                output::line(format_args!(
-                    "version {} is in force, and no broker supports a newer one",
-                    view["version"]
-                ))?;
+            let view: ClusterView = client.read("/api/v1/cluster", &[]).await?;
+            let Some(version) = version.or(view.version_next) else {
+                output::line(format_args!("version {} is in force, and no broker supports a newer one", view.version))?;
                 return Ok(ExitCode::SUCCESS);
-            }
-            let body = json!({ "version": version });
+            };
+            let body = Version { version };
             let answer = client.change(Method::PUT, "/api/v1/cluster/version", &body, Wait::Committed).await?;
             super::changed(&answer, &format!("version {version} is in force"), json)
         }
         Command::Limit { limit: Some(limit), value, json } => {
-            let body = json!({ "limit": limit, "value": value });
+            let body = NewLimit { limit: selvedge_api::named(&limit)?, value: value.context("specify the new value")? };
             let answer = client.change(Method::PUT, "/api/v1/cluster/limits", &body, Wait::Committed).await?;
             super::changed(&answer, "limit changed", json)
         }
         Command::Limit { limit: None, json, .. } => {
-            let view: Value = client.read("/api/v1/cluster", &[]).await?;
+            let view: ClusterView = client.read("/api/v1/cluster", &[]).await?;
             if json {
-                output::json(&view["limits"])?;
+                output::json(&view.limits)?;
                 return Ok(ExitCode::SUCCESS);
             }
-            let row = |limit: Limit| vec![limit.name().to_owned(), output::cell(view["limits"].get(limit.name()))];
+            let row = |limit: Limit| output::cells![limit.name(), view.limits.get(limit.name())];
             output::table(&["limit", "value"], Limit::ALL.map(row))?;
             Ok(ExitCode::SUCCESS)
         }
@@ -286,7 +289,7 @@ pub async fn run(command: Command, global: &Global) -> anyhow::Result<ExitCode> 
             let scopes =
                 scope.map_or_else(|| SecretScope::ALL.map(|scope| scope.name().to_owned()).to_vec(), |s| vec![s]);
             for scope in scopes {
-                let body = json!({ "scope": scope });
+                let body = Rotate { scope: selvedge_api::named(&scope)? };
                 let answer = client.change(Method::POST, SECRET_KEYS, &body, Wait::Committed).await?;
                 super::changed(&answer, &format!("new key for `{scope}`"), json)?;
             }
@@ -296,28 +299,29 @@ pub async fn run(command: Command, global: &Global) -> anyhow::Result<ExitCode> 
             Ok(ExitCode::SUCCESS)
         }
         Command::SecretKeys { json, .. } => {
-            let view: Value = client.read(SECRET_KEYS, &[]).await?;
+            let view: Verbatim<SecretKeyList> = client.read(SECRET_KEYS, &[]).await?;
             if json {
                 output::json(&view)?;
                 return Ok(ExitCode::SUCCESS);
             }
-            let row = |key: &Value| {
-                let names = |field: &str| {
-                    let names = key[field].as_array().into_iter().flatten().filter_map(Value::as_str);
-                    names.collect::<Vec<_>>().join(", ")
-                };
-                let text = |field: &str| output::cell(key.get(field));
-                let made = key["made_ms"].as_u64().map(output::moment).unwrap_or_default();
-                vec![text("scope"), text("number"), made, text("secrets"), names("brokers"), names("lacking")]
+            let row = |key: &SecretKeyView| {
+                output::cells![
+                    key.scope,
+                    key.number,
+                    output::moment(key.made_ms),
+                    key.secrets,
+                    key.brokers,
+                    key.lacking
+                ]
             };
             output::table(
                 &["scope", "number", "created", "secrets", "brokers", "missing on"],
-                view["secret_keys"].as_array().into_iter().flatten().map(row),
+                view.secret_keys.iter().map(row),
             )?;
             Ok(ExitCode::SUCCESS)
         }
         Command::Settings { lease, hold, json } => {
-            let body = json!({ "lease_ms": ms(lease), "hold_ms": ms(hold) });
+            let body = Settings { lease_ms: Some(ms(lease)), hold_ms: Some(ms(hold)), journal_keep_ms: None };
             let answer = client.change(Method::PUT, "/api/v1/cluster/settings", &body, Wait::Committed).await?;
             super::changed(&answer, "settings changed", json)
         }
@@ -332,14 +336,14 @@ pub(super) fn ms(duration: Duration) -> u64 {
 async fn drained(client: &Client, node: &str, as_json: bool) -> anyhow::Result<ExitCode> {
     let (mut heard, mut said) = (Instant::now(), None);
     loop {
-        let view: Value = client.read("/api/v1/cluster", &[]).await?;
+        let view: ClusterView = client.read("/api/v1/cluster", &[]).await?;
         let row =
-            brokers(&view).find(|row| row["node"] == node).with_context(|| format!("broker `{node}` not found"))?;
-        anyhow::ensure!(row["draining"] == true, "the drain was cancelled");
-        if let (Some(true), Some(sessions)) = (row["drains"].as_bool(), row["sessions"].as_u64()) {
+            view.brokers.iter().find(|row| row.node == node).with_context(|| format!("broker `{node}` not found"))?;
+        anyhow::ensure!(row.draining, "the drain was cancelled");
+        if let (Some(true), Some(sessions)) = (row.drains, row.sessions) {
             heard = Instant::now();
             if sessions == 0 {
-                let cut = row["sessions_cut"].as_u64().unwrap_or(0);
+                let cut = row.sessions_cut.unwrap_or(0);
                 if as_json {
                     output::json(&json!({ "node": node, "sessions_cut": cut }))?;
                 } else {
@@ -348,7 +352,7 @@ async fn drained(client: &Client, node: &str, as_json: bool) -> anyhow::Result<E
                 return Ok(ExitCode::SUCCESS);
             }
             if said.replace(sessions) != Some(sessions) {
-                let until = row["drain_until_ms"].as_u64().map(output::moment).unwrap_or_default();
+                let until = row.drain_until_ms.map(output::moment).unwrap_or_default();
                 // Ignored: the terminal may be closed, and the drain continues.
                 let _ = writeln!(std::io::stderr(), "{sessions} sessions left; deadline {until}");
             }
@@ -371,79 +375,81 @@ pub(super) async fn node_of(client: &Client, broker: &str) -> anyhow::Result<Str
     if broker.chars().all(|c| c.is_ascii_digit()) {
         return Ok(broker.to_owned());
     }
-    let view: Value = client.read("/api/v1/cluster", &[]).await?;
-    let named = brokers(&view).find(|row| row["name"] == broker && row["removed"] == false);
-    let node = named.and_then(|row| row["node"].as_str());
-    node.map(str::to_owned).with_context(|| format!("broker `{broker}` not found"))
-}
-
-pub(super) fn brokers(view: &Value) -> impl Iterator<Item = &Value> {
-    view["brokers"].as_array().into_iter().flatten()
+    let view: ClusterView = client.read("/api/v1/cluster", &[]).await?;
+    let named = view.brokers.iter().find(|row| row.name == broker && !row.removed);
+    named.map(|row| row.node.clone()).with_context(|| format!("broker `{broker}` not found"))
 }
 
 /// Without contact for this long, a broker counts as not responding. The longest heartbeat interval is half a second.
 const SILENT_MS: u64 = 5_000;
 
 async fn status(client: &Client, as_json: bool) -> anyhow::Result<ExitCode> {
-    let mut view: Value = client.read("/api/v1/cluster", &[]).await?;
+    let mut view: Verbatim<ClusterView> = client.read("/api/v1/cluster", &[]).await?;
     // Only the leader knows how far behind the others are.
-    let leader = brokers(&view).find(|row| row["leader"] == true && row["this"] == false);
-    if let Some(leader) = leader.and_then(|row| client.at(row["web"].as_str()?))
-        && let Ok(of_leader) = leader.read::<Value>("/api/v1/cluster", &[]).await
-        && of_leader["leader"] == of_leader["this"]
+    let leader = view.brokers.iter().find(|row| row.leader && !row.this);
+    if let Some(leader) = leader.and_then(|row| client.at(&row.web))
+        && let Ok(of_leader) = leader.read::<Verbatim<ClusterView>>("/api/v1/cluster", &[]).await
+        && of_leader.leader.as_ref() == Some(&of_leader.this)
     {
         view = of_leader;
     }
-    let leader = brokers(&view).find(|row| row["leader"] == true).map(|row| row["name"].clone());
-    view["leader_name"] = leader.unwrap_or(Value::Null);
+    let leader = view.brokers.iter().find(|row| row.leader).map(|row| &row.name);
     if as_json {
-        output::json(&view)?;
+        output::json(&view.with("leader_name", leader))?;
         return Ok(ExitCode::SUCCESS);
     }
-    let field = |name: &str| output::cell(view.get(name));
     output::line(format_args!(
         "cluster {}  trust domain {}  term {}  leader {}  version {}\naccording to {}: position {}, applied {} of {}, policy revision {}, lease {} of {} ms left\n",
-        field("cluster_id"),
-        field("trust_domain"),
-        field("term"),
-        field("leader_name"),
-        field("version"),
-        output::cell(brokers(&view).find(|row| row["this"] == true).and_then(|row| row.get("name"))),
-        field("position"),
-        field("applied"),
-        field("last_log"),
-        field("revision"),
-        field("lease_left_ms"),
-        field("lease_ms"),
+        output::cell(&view.cluster_id),
+        output::cell(&view.trust_domain),
+        view.term,
+        output::cell(&leader),
+        view.version,
+        output::cell(&view.brokers.iter().find(|row| row.this).map(|row| &row.name)),
+        output::cell(&view.position),
+        output::cell(&view.applied),
+        output::cell(&view.last_log),
+        view.revision,
+        view.lease_left_ms,
+        view.lease_ms,
     ))?;
     let headers =
         ["name", "node", "region", "roles", "raft", "lag", "last contact (ms)", "state", "build", "edge", "web"];
-    let rows = brokers(&view).map(|row| {
-        let text = |name: &str| output::cell(row.get(name));
-        let raft = if row["leader"] == true { "leader".to_owned() } else { text("raft") };
-        let lag = if row["leader"] == true { "0".to_owned() } else { text("lag_entries") };
-        let is_silent = row["last_contact_ms"].as_u64().is_some_and(|ms| ms > SILENT_MS);
-        let state = match (row["removed"] == true, row["draining"] == true) {
+    let rows = view.brokers.iter().map(|row| {
+        let raft = if row.leader { "leader" } else { &row.raft };
+        let lag = if row.leader { Some(0) } else { row.lag_entries };
+        let is_silent = row.last_contact_ms.is_some_and(|ms| ms > SILENT_MS);
+        let state = match (row.removed, row.draining) {
             (true, _) => "removed",
             _ if is_silent => "not responding",
             (_, true) => "draining",
             _ => "serving",
         };
-        let state = state.to_owned();
-        let (name, node, region, roles) = (text("name"), text("node"), text("region"), text("roles"));
-        let build = match row["version"].as_u64() {
-            Some(version) => format!("{} supports {version}", text("build")),
+        let build = match row.version {
+            Some(version) => format!("{} supports {version}", output::cell(&row.build)),
             None => String::new(),
         };
-        vec![name, node, region, roles, raft, lag, text("last_contact_ms"), state, build, text("edge"), text("web")]
+        output::cells![
+            row.name,
+            row.node,
+            row.region,
+            row.roles,
+            raft,
+            lag,
+            row.last_contact_ms,
+            state,
+            build,
+            row.edge,
+            row.web
+        ]
     });
     output::table(&headers, rows)?;
-    if view["lease_left_ms"] == 0 {
+    if view.lease_left_ms == 0 {
         output::line("\nthe answering broker has lost contact with the cluster: this may be out of date")?;
     }
-    if let Some(next) = view["version_next"].as_u64() {
-        let back = brokers(&view).filter(|row| row["holds_raise_back"] == true);
-        let back: Vec<String> = back.map(|row| output::cell(row.get("name"))).collect();
+    if let Some(next) = view.version_next {
+        let back = view.brokers.iter().filter(|row| row.holds_raise_back);
+        let back: Vec<String> = back.map(|row| output::cell(&row.name)).collect();
         output::line(match back.is_empty() {
             true => format!(
                 "\nversion {next} is supported by all brokers: put it in force with `selvedge cluster raise-version`"

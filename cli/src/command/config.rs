@@ -5,7 +5,9 @@ use std::process::ExitCode;
 use std::time::Duration;
 
 use anyhow::Context as _;
+use selvedge_api::Verbatim;
 use selvedge_broker::config::{Config, Loaded, Origin, Sources};
+use selvedge_broker::ops::Reloaded;
 use serde_json::{Value, json};
 
 use crate::args::Global;
@@ -173,21 +175,21 @@ async fn reload(of: &File, global: &Global, as_json: bool) -> anyhow::Result<Exi
         answer.with_context(|| format!("cannot reach the broker at `{ops}`, the `ops` listener in this file"))?;
     let (status, text) = (answer.status(), answer.text().await?);
     anyhow::ensure!(status.is_success(), "the broker kept its current configuration: {}", text.trim_end());
-    let reloaded: Value = serde_json::from_str(&text).context("cannot read the broker's response")?;
+    let reloaded: Verbatim<Reloaded> = serde_json::from_str(&text).context("cannot read the broker's response")?;
     if as_json {
         output::json(&reloaded)?;
         return Ok(ExitCode::SUCCESS);
     }
-    let list = |name: &str| reloaded[name].as_array().cloned().unwrap_or_default();
-    for (name, what) in [("changed", "changed"), ("needs_restart", "needs a restart")] {
-        for change in list(name) {
-            let [field, from, to] = ["field", "from", "to"].map(|name| output::cell(change.get(name)));
+    for (changes, what) in [(&reloaded.changed, "changed"), (&reloaded.needs_restart, "needs a restart")] {
+        for change in changes {
+            let field = &change.field;
+            let [from, to] = [&change.from, &change.to].map(output::cell);
             output::line(output::clean(&format!("{what}: {field} = {to} (was {from})")))?;
         }
     }
-    if reloaded["certificate"] == true {
+    if reloaded.certificate {
         output::line("changed: the web listener's certificate")?;
-    } else if list("changed").is_empty() && list("needs_restart").is_empty() {
+    } else if reloaded.changed.is_empty() && reloaded.needs_restart.is_empty() {
         output::line("no changes")?;
     }
     Ok(ExitCode::SUCCESS)

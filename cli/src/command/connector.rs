@@ -5,9 +5,10 @@ use std::path::PathBuf;
 use std::process::ExitCode;
 
 use reqwest::Method;
+use selvedge_api::Verbatim;
+use selvedge_api::machines::{ConnectorList, ConnectorView, Move, Moved};
 use selvedge_connector as connector;
 use selvedge_link::enrol::{self, EnrolKind, Options};
-use serde_json::{Value, json};
 
 use super::keys::Kind;
 use super::machine;
@@ -94,59 +95,51 @@ pub async fn other(command: Command, global: &Global) -> anyhow::Result<ExitCode
             Ok(ExitCode::SUCCESS)
         }
         Command::Move { connector, group, json } => {
-            let body = json!({ "connector": connector, "group": group });
+            let body = Move { connector, group };
             let client = super::client(global)?;
-            let answer = client.change(Method::POST, "/api/v1/connectors/move", &body, Wait::Committed).await?;
-            if let (Some(warning), false) = (answer["warning"].as_str(), json) {
+            let answer: Verbatim<Moved> =
+                client.change(Method::POST, "/api/v1/connectors/move", &body, Wait::Committed).await?;
+            if let (Some(warning), false) = (answer.warning.as_deref(), json) {
                 super::warn(format_args!("warning: {warning}"));
             }
-            super::changed(&answer, "moved", json)
+            super::changed(&answer.map(|moved| moved.changed), "moved", json)
         }
         Command::Delete { connector, json } => {
             machine::delete(Kind::Connector, machine::Delete { name: connector, json }, global).await
         }
         Command::List { json } => {
-            let answer = machine::list(Kind::Connector, json, global).await?;
-            if json {
-                output::json(&answer)?;
-                return Ok(ExitCode::SUCCESS);
-            }
-            let row = |connector: &Value| {
-                let text = |name: &str| output::cell(connector.get(name));
-                let seen = connector["seen"].as_array();
-                let up = seen.into_iter().flatten().filter(|seen| seen["up"] == true);
-                let brokers: Vec<String> = up.clone().map(|seen| output::cell(seen.get("broker_name"))).collect();
-                let targets = |field: &'static str| {
-                    let targets = up.clone().flat_map(move |seen| seen[field].as_array()).flatten();
-                    targets.map(|target| output::cell(Some(target))).collect::<BTreeSet<String>>()
-                };
-                let not_allowed = targets("not_allowed");
-                let down = targets("down").into_iter().map(|target| match not_allowed.contains(&target) {
+            let answer: Verbatim<ConnectorList> = super::client(global)?.read("/api/v1/connectors", &[]).await?;
+            let row = |connector: &ConnectorView| {
+                let up = || connector.seen.iter().filter(|seen| seen.up);
+                let brokers: Vec<&str> = up().map(|seen| seen.broker_name.as_str()).collect();
+                let not_allowed: BTreeSet<String> = up().flat_map(|seen| seen.not_allowed.clone()).collect();
+                let down: BTreeSet<String> = up().flat_map(|seen| seen.down.clone()).collect();
+                let down = down.into_iter().map(|target| match not_allowed.contains(&target) {
                     true => format!("{target} (not in its `allow` list)"),
                     false => target,
                 });
                 let mut connected = brokers.join(", ");
-                if connector["copied"] == true {
+                if connector.copied {
                     connected.push_str(" (several machines use this identity: enrol each on its own)");
                 }
-                let (id, name, group) = (text("id"), text("name"), text("group"));
+                let it = machine::shown(&connector.machine);
                 let down = output::some_of(&down.collect::<Vec<_>>());
-                vec![
-                    id,
-                    name,
-                    group,
-                    text("up"),
+                output::cells![
+                    it.id,
+                    it.name,
+                    connector.group,
+                    it.up,
                     connected,
                     down,
-                    text("revoked"),
-                    text("held"),
-                    text("build"),
-                    text("address"),
+                    it.revoked,
+                    it.held,
+                    it.build,
+                    it.address
                 ]
             };
             let headers =
                 ["id", "name", "group", "up", "connected to", "unreachable", "revoked", "held", "build", "address"];
-            output::table(&headers, answer["connectors"].as_array().into_iter().flatten().map(row))?;
+            output::list(&answer, &headers, row, json)?;
             Ok(ExitCode::SUCCESS)
         }
     }

@@ -2,7 +2,8 @@
 
 use std::process::ExitCode;
 
-use serde_json::{Value, json};
+use selvedge_api::Verbatim;
+use selvedge_api::usage::{ApplicationView, Discovered, PartView, Since};
 
 use super::{suggest, warn};
 use crate::args::Global;
@@ -23,50 +24,54 @@ pub struct Discover {
 }
 
 pub async fn run(args: Discover, global: &Global) -> anyhow::Result<ExitCode> {
-    let answer = super::client(global)?.ask("/api/v1/discover", &json!({ "since_ms": args.since })).await?;
+    let answer: Verbatim<Discovered> =
+        super::client(global)?.ask("/api/v1/discover", &Since { since_ms: args.since }).await?;
     if args.json {
         output::json(&answer)?;
         return Ok(ExitCode::SUCCESS);
     }
-    suggest::warn_if_incomplete(&answer, args.since);
-    let applications = answer["applications"].as_array().into_iter().flatten();
+    suggest::warn_if_incomplete(&answer.missing, answer.since_ms, args.since);
+    let applications = answer.applications.iter();
     let parts = applications.flat_map(|application| {
-        let parts = application["parts"].as_array().into_iter().flatten();
+        let parts = application.parts.iter();
         parts.map(move |part| (application, part))
     });
-    let text = |value: &Value, field: &str| output::cell(value.get(field));
-    let last = |value: &Value| value["last_ms"].as_u64().map(output::moment).unwrap_or_default();
     match args.application {
         None => {
-            let row = |(application, part): (&Value, &Value)| {
-                let counts = ["people", "sessions", "refused"].map(|field| text(part, field));
-                let names = [text(application, "name"), text(part, "hosts"), text(part, "ports")];
-                [&names[..], &counts, &[last(part), text(part, "through")]].concat()
+            let row = |(application, part): (&ApplicationView, &PartView)| {
+                let last = output::moment(part.last_ms);
+                output::cells![
+                    application.name,
+                    part.hosts,
+                    part.ports,
+                    part.people,
+                    part.sessions,
+                    part.refused,
+                    last,
+                    part.through
+                ]
             };
             let headers = ["application", "hosts", "ports", "people", "sessions", "refused", "last", "through"];
             output::table(&headers, parts.map(row))?;
         }
         Some(wanted) => {
             let host = wanted.rsplit_once(':').map_or(wanted.as_str(), |(host, _)| host);
-            let is_it = |(application, part): &(&Value, &Value)| {
-                let hosts = part["hosts"].as_array().into_iter().flatten().filter_map(Value::as_str);
-                let names = [&application["name"], &part["name"]].into_iter().filter_map(Value::as_str);
-                names.chain(hosts).any(|name| name.eq_ignore_ascii_case(host))
+            let is_it = |(application, part): &(&ApplicationView, &PartView)| {
+                [&application.name, &part.name]
+                    .into_iter()
+                    .chain(&part.hosts)
+                    .any(|name| name.eq_ignore_ascii_case(host))
             };
-            let found: Vec<(&Value, &Value)> = parts.filter(is_it).collect();
+            let found: Vec<(&ApplicationView, &PartView)> = parts.filter(is_it).collect();
             anyhow::ensure!(!found.is_empty(), "nobody used `{wanted}` through a broad segment; it may have its own");
             let rows = found.iter().flat_map(|(_, part)| {
-                let users = part["users"].as_array().into_iter().flatten();
-                users.map(|user| {
-                    let counts = ["sessions", "refused"].map(|field| text(user, field));
-                    let [sessions, refused] = counts;
-                    vec![text(user, "name"), text(part, "hosts"), text(part, "ports"), sessions, refused, last(user)]
+                part.users.iter().map(|user| {
+                    let last = output::moment(user.last_ms);
+                    output::cells![user.name, part.hosts, part.ports, user.sessions, user.refused, last]
                 })
             });
             output::table(&["user", "hosts", "ports", "sessions", "refused", "last"], rows)?;
-            let listed = |part: &Value| part["users"].as_array().map_or(0, Vec::len) as u64;
-            let more = found.iter().map(|(_, part)| part["people"].as_u64().unwrap_or_default() - listed(part));
-            let more: u64 = more.sum();
+            let more: usize = found.iter().map(|(_, part)| part.people.saturating_sub(part.users.len())).sum();
             if more > 0 {
                 warn(format_args!("and {more} more"));
             }

@@ -3,8 +3,9 @@
 use std::process::ExitCode;
 use std::time::Duration;
 
+use selvedge_api::Verbatim;
+use selvedge_api::events::LogLine;
 use selvedge_domain::Id;
-use serde_json::Value;
 
 use crate::api::{Client, Error, Lines};
 use crate::args::Global;
@@ -52,12 +53,10 @@ async fn show(client: &Client, args: Args) -> anyhow::Result<()> {
             Err(error) => return Err(error.into()),
         };
         let broke = loop {
-            match lines.next().await {
+            match lines.next::<Verbatim<LogLine>>().await {
                 Ok(Some(event)) => {
                     failures = 0;
-                    if let Some(id) =
-                        event["id"].as_str().or(event["bookmark"].as_str()).and_then(|id| id.parse::<Id>().ok())
-                    {
+                    if let Some(id) = event.position() {
                         from = Some(Id::new(id.epoch, id.seq + 1).to_string());
                     }
                     say(&event, args.json)?;
@@ -83,19 +82,17 @@ async fn open(client: &Client, args: &Args, from: Option<&String>) -> Result<Lin
     client.lines("/api/v1/events", &query).await
 }
 
-fn say(event: &Value, as_json: bool) -> anyhow::Result<()> {
+fn say(line: &Verbatim<LogLine>, as_json: bool) -> anyhow::Result<()> {
     if as_json {
-        return output::json_line(event);
+        return output::json_line(line);
     }
-    if event["bookmark"].is_string() {
-        return Ok(());
-    }
-    let at = event["time_ms"].as_u64().map(output::moment).unwrap_or_default();
+    let LogLine::Event(event) = &**line else { return Ok(()) };
+    let at = output::moment(event.time_ms);
     output::line(output::clean(&format!(
         "{:<10} {at} {:<18} by {:<14} {}",
-        output::cell(event.get("id")),
-        output::cell(event.get("event")),
-        output::cell(Some(&output::with_names(&event["actor"], &event["names"]))),
-        output::with_names(&event["row"], &event["names"]),
+        output::cell(&event.id),
+        output::cell(&event.event),
+        output::cell(&output::with_names(&event.actor.as_str().into(), &event.names)),
+        output::with_names(&event.row, &event.names),
     )))
 }

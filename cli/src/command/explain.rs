@@ -2,10 +2,12 @@
 
 use std::process::ExitCode;
 
+use selvedge_api::Verbatim;
+use selvedge_api::audit::AuditLine;
+use selvedge_api::explain::{CandidateView, Explained, PathView, TalkExplained};
+use selvedge_api::record::Record;
 use selvedge_domain::policy::{Explanation, PolicyOutcome};
 use selvedge_domain::segment::Fate;
-use serde::Deserialize;
-use serde_json::Value;
 
 use crate::api::{Client, Error};
 use crate::args::Global;
@@ -107,40 +109,27 @@ pub struct Path {
 /// Length of the ID of a denial or session.
 const ID_DIGITS: usize = 32;
 
-#[derive(Deserialize)]
-struct Explained {
-    explanation: Explanation,
-    #[serde(default)]
-    recorded: Option<Value>,
-    /// Earlier brokers do not say.
-    #[serde(default)]
-    logged_in: Option<bool>,
-    #[serde(default)]
-    obstacle: Option<String>,
-}
-
 pub async fn explain(args: Explain, global: &Global) -> anyhow::Result<ExitCode> {
     let client = super::client(global)?;
     if let Some((software, to)) = args.software.zip(args.to) {
         let query = [args.asked.query(), vec![("software", software), ("to", to)]].concat();
         return say_talk(&client.read("/api/v1/explain/talk", &query).await?, args.json);
     }
-    let answer: Value = match &args.id {
+    let explained = match &args.id {
         Some(id) => recorded(&client, id, args.then).await?,
         None => connected(&client, &args.asked.query()).await?,
     };
-    let explained: Explained = serde_json::from_value(answer.clone())?;
     if args.json {
-        output::json(&answer)?;
+        output::json(&explained)?;
     } else {
         if let Some(recorded) = &explained.recorded {
             say_recorded(recorded, args.then)?;
         }
         say(&explained.explanation)?;
-        if explained.explanation.allowed && args.id.is_none() && answer["connected"] == false {
+        if explained.explanation.allowed && args.id.is_none() && !explained.connected {
             output::line("this assumes a new login; their address, country and platform were not checked")?;
         }
-        if explained.explanation.allowed && explained.logged_in == Some(false) {
+        if explained.explanation.allowed && !explained.logged_in {
             output::line("but they are logged in nowhere, and have to log in first")?;
         }
         if let Some(obstacle) = &explained.obstacle {
@@ -150,19 +139,23 @@ pub async fn explain(args: Explain, global: &Global) -> anyhow::Result<ExitCode>
     Ok(if explained.explanation.allowed { ExitCode::SUCCESS } else { ExitCode::from(NO) })
 }
 
-fn say_talk(answer: &Value, as_json: bool) -> anyhow::Result<ExitCode> {
-    let (is_allowed, text) = (answer["allowed"] == true, |name: &str| output::cell(answer.get(name)));
+fn say_talk(answer: &Verbatim<TalkExplained>, as_json: bool) -> anyhow::Result<ExitCode> {
+    let is_allowed = answer.allowed;
     let verdict = |is_allowed| if is_allowed { "allowed" } else { "denied" };
     if as_json {
         output::json(answer)?;
     } else {
-        let mut lines = vec![format!("{}: {}", verdict(is_allowed), text("why"))];
-        lines.push(format!("the program that connects is {}; the one that listens is {}", text("from"), text("to")));
-        if answer["simulated"] != is_allowed {
+        let mut lines = vec![format!("{}: {}", verdict(is_allowed), answer.why)];
+        lines.push(format!(
+            "the program that connects is {}; the one that listens is {}",
+            answer.from.join(", "),
+            answer.to.join(", ")
+        ));
+        if answer.simulated != is_allowed {
             lines.push(format!("with the simulated policies, it would be {}", verdict(!is_allowed)));
         }
-        if !is_allowed && (answer["hosts_enforcing"] != answer["hosts"] || answer["hosts"] == 0) {
-            let (enforcing, all) = (text("hosts_enforcing"), text("hosts"));
+        if !is_allowed && (answer.hosts_enforcing != answer.hosts || answer.hosts == 0) {
+            let (enforcing, all) = (answer.hosts_enforcing, answer.hosts);
             lines.push(format!(
                 "but only {enforcing} of {all} hosts with an agent enforce this; between the others, it passes"
             ));
@@ -173,14 +166,14 @@ fn say_talk(answer: &Value, as_json: bool) -> anyhow::Result<ExitCode> {
 }
 
 /// Explains a decision as the broker sees it to which the caller's client is connected, or else any.
-async fn connected(client: &Client, query: &[(&str, String)]) -> anyhow::Result<Value> {
-    let first: Value = client.read("/api/v1/explain", query).await?;
-    if first["connected"] != false {
+async fn connected(client: &Client, query: &[(&str, String)]) -> anyhow::Result<Verbatim<Explained>> {
+    let first: Verbatim<Explained> = client.read("/api/v1/explain", query).await?;
+    if first.connected {
         return Ok(first);
     }
     for one in client.brokers().await? {
-        match one.read::<Value>("/api/v1/explain", query).await {
-            Ok(answer) if answer["connected"] == true => return Ok(answer),
+        match one.read::<Verbatim<Explained>>("/api/v1/explain", query).await {
+            Ok(answer) if answer.connected => return Ok(answer),
             _ => {}
         }
     }
@@ -188,7 +181,7 @@ async fn connected(client: &Client, query: &[(&str, String)]) -> anyhow::Result<
 }
 
 /// Explains a recorded decision. Only the broker that made it has the record, so every broker is asked.
-async fn recorded(client: &Client, id: &str, then: bool) -> anyhow::Result<Value> {
+async fn recorded(client: &Client, id: &str, then: bool) -> anyhow::Result<Verbatim<Explained>> {
     let id = id.trim().to_lowercase();
     anyhow::ensure!(
         id.len() == ID_DIGITS && id.chars().all(|c| c.is_ascii_hexdigit()),
@@ -209,19 +202,21 @@ async fn recorded(client: &Client, id: &str, then: bool) -> anyhow::Result<Value
     anyhow::bail!("no broker has a record of `{id}`")
 }
 
-fn say_recorded(recorded: &Value, then: bool) -> anyhow::Result<()> {
-    let record = &recorded["record"];
-    let at = recorded["time_ms"].as_u64().map(output::moment).unwrap_or_default();
-    let (verdict, reason) = match record["kind"].as_str() {
-        Some("session.open") => ("allowed", "by ".to_owned() + &output::cell(record.get("policies"))),
-        _ => ("denied", output::cell(record.get("reason"))),
+fn say_recorded(recorded: &AuditLine, then: bool) -> anyhow::Result<()> {
+    let at = output::moment(recorded.time_ms);
+    let (verdict, reason, revision) = match recorded.typed() {
+        Some(Record::SessionOpen(open)) => {
+            ("allowed", format!("by {}", output::cell(&open.about.policies)), Some(open.revision))
+        }
+        Some(Record::SessionDenied(denied)) => ("denied", output::cell(&denied.reason), Some(denied.revision)),
+        _ => ("recorded", "this build cannot read the record; `--json` shows it".to_owned(), None),
     };
     let with = if then { "with the policies of that time" } else { "with the current policies" };
     output::line(format_args!(
         "{verdict:<12}{at} at revision {}: {reason}\nrecord      {}/{}\n\n{with}:",
-        output::cell(record.get("revision")),
-        output::cell(recorded.get("stream")),
-        output::cell(recorded.get("seq")),
+        output::cell(&revision),
+        output::cell(&recorded.stream),
+        output::cell(&recorded.seq),
     ))
 }
 
@@ -305,54 +300,55 @@ fn say(why: &Explanation) -> anyhow::Result<()> {
 }
 
 pub async fn path(args: Path, global: &Global) -> anyhow::Result<ExitCode> {
-    let answer: Value = super::client(global)?.read("/api/v1/path", &args.asked.query()).await?;
-    let allowed = answer["allowed"] == true;
+    let answer: Verbatim<PathView> = super::client(global)?.read("/api/v1/path", &args.asked.query()).await?;
+    let allowed = answer.allowed;
     // The client moves to a better broker, which may be the only one with a path.
-    let has_path = answer["chosen"].is_object() || answer["better_broker"].is_object() || answer["direct"] == true;
+    let has_path = answer.chosen.is_some() || answer.better_broker.is_some() || answer.direct;
     let exit = if allowed && has_path { ExitCode::SUCCESS } else { ExitCode::from(NO) };
     if args.json {
         output::json(&answer)?;
         return Ok(exit);
     }
-    let empty = Vec::new();
-    let candidates = answer["candidates"].as_array().unwrap_or(&empty);
-    let name_of = |broker: &Value| {
+    let candidates = &answer.candidates;
+    let name_of = |node: &str, name: &str| {
         // Earlier broker versions name only the brokers of candidates.
-        let named = candidates.iter().find(|candidate| candidate["broker"] == broker["broker"]);
-        let name = broker.get("broker_name").or_else(|| named?.get("broker_name"));
-        output::clean(&output::cell(name.or_else(|| broker.get("broker"))))
+        let named = candidates.iter().find(|candidate| candidate.broker == node);
+        output::clean(if name.is_empty() { named.map_or(node, |named| &named.broker_name) } else { name })
     };
     output::line(format_args!(
         "{}: {}\nsegment {}, for a client connected to {}\n",
         if allowed { "allowed" } else { "denied" },
-        output::clean(&output::cell(answer.get("reason"))),
-        output::cell(answer.get("segment")),
-        name_of(&answer),
+        output::clean(&answer.reason),
+        output::cell(&answer.segment),
+        name_of(&answer.broker, &answer.broker_name),
     ))?;
-    if answer["direct"] == true {
+    if answer.direct {
         output::line("the traffic leaves from the workload's gateway, through no broker or connector")?;
         return Ok(exit);
     }
-    if let better @ Value::Object(_) = &answer["better_broker"] {
-        let saved = millis(better.get("saves_ms"));
-        output::line(format_args!("the client will move to {}, saving {saved} ms\n", name_of(better)))?;
+    if let Some(better) = &answer.better_broker {
+        let saved = millis(better.saves_ms);
+        output::line(format_args!(
+            "the client will move to {}, saving {saved} ms\n",
+            name_of(&better.broker, &better.broker_name)
+        ))?;
     }
-    let row = |candidate: &Value| {
-        let cost = &candidate["cost"];
+    let row = |candidate: &CandidateView| {
+        let cost = &candidate.cost;
         // `~` marks an estimate from geography.
-        let leg = |ms: &str, measured: &str| {
-            let mark = if cost[measured] == true { "" } else { "~" };
-            format!("{mark}{}", millis(cost.get(ms)))
+        let leg = |ms: f64, measured: bool| {
+            let mark = if measured { "" } else { "~" };
+            format!("{mark}{}", millis(ms))
         };
         vec![
-            output::cell(candidate.get("broker_name")),
-            output::cell(candidate.get("connector_name")),
-            leg("client_broker_ms", "client_broker_measured"),
-            leg("broker_connector_ms", "broker_connector_measured"),
-            millis(cost.get("connector_app_ms")),
-            millis(cost.get("load_over_group_ms")),
-            millis(cost.get("total_ms")),
-            output::cell(candidate.get("why")),
+            output::cell(&candidate.broker_name),
+            output::cell(&candidate.connector_name),
+            leg(cost.client_broker_ms, cost.client_broker_measured),
+            leg(cost.broker_connector_ms, cost.broker_connector_measured),
+            millis(cost.connector_app_ms),
+            millis(cost.load_over_group_ms),
+            millis(cost.total_ms),
+            output::cell(&candidate.why),
         ]
     };
     if candidates.is_empty() {
@@ -367,6 +363,6 @@ pub async fn path(args: Path, global: &Global) -> anyhow::Result<ExitCode> {
     Ok(exit)
 }
 
-fn millis(value: Option<&Value>) -> String {
-    value.and_then(Value::as_f64).map_or_else(|| "-".to_owned(), |ms| format!("{ms:.1}"))
+fn millis(ms: f64) -> String {
+    format!("{ms:.1}")
 }

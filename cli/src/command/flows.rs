@@ -1,8 +1,12 @@
 //! `selvedge flows`: which programs talk to which.
 
+use std::collections::BTreeSet;
 use std::process::ExitCode;
 
-use serde_json::{Value, json};
+use selvedge_api::flows::{Edge, FlowMap, Node, NodeKind};
+use selvedge_api::usage::Since;
+use selvedge_api::{Open, Verbatim};
+use selvedge_domain::agent::Protocol;
 
 use crate::args::Global;
 use crate::output;
@@ -28,23 +32,22 @@ pub struct Flows {
 }
 
 pub async fn run(args: Flows, global: &Global) -> anyhow::Result<ExitCode> {
-    let mut answer = super::client(global)?.ask("/api/v1/flows", &json!({ "since_ms": args.since })).await?;
-    let is_wanted = |flow: &Value| {
-        let has_program = |name: &String| ["from", "to"].iter().any(|end| flow[end]["name"] == **name);
-        let has_host = |name: &String| hosts(flow, "from").contains(name) || hosts(flow, "to").contains(name);
+    let mut answer: Verbatim<FlowMap> =
+        super::client(global)?.ask("/api/v1/flows", &Since { since_ms: args.since }).await?;
+    let is_wanted = |flow: &Edge| {
+        let has_program = |name: &String| flow.from.name == *name || flow.to.name == *name;
+        let has_host = |name: &String| flow.from_hosts.contains(name) || flow.to_hosts.contains(name);
         args.program.as_ref().is_none_or(has_program)
             && args.host.as_ref().is_none_or(has_host)
-            && !(args.unpermitted && flow["permitted"] == true)
+            && !(args.unpermitted && flow.permitted)
     };
-    if let Some(flows) = answer["flows"].as_array_mut() {
-        flows.retain(is_wanted);
-    }
+    answer.retain(is_wanted);
     if args.json {
         output::json(&answer)?;
         return Ok(ExitCode::SUCCESS);
     }
-    super::suggest::warn_if_incomplete(&answer, args.since);
-    let flows = answer["flows"].as_array().cloned().unwrap_or_default();
+    super::suggest::warn_if_incomplete(&answer.missing, answer.since_ms, args.since);
+    let flows = &answer.flows;
     if flows.is_empty() {
         super::warn("no flows match; `selvedge agent list` shows the hosts that report any");
         return Ok(ExitCode::SUCCESS);
@@ -54,27 +57,29 @@ pub async fn run(args: Flows, global: &Global) -> anyhow::Result<ExitCode> {
     Ok(ExitCode::SUCCESS)
 }
 
-fn row(flow: &Value) -> Vec<String> {
-    let end = |end: &str| {
-        let name = output::cell(flow[end].get("name"));
-        let name = match flow[end]["kind"].as_str().unwrap_or_default() {
-            "software" => name,
-            "program" => format!("{name} (new)"),
-            "unidentified" => "(unknown program)".to_owned(),
-            "closed" => "(nothing listens)".to_owned(),
-            kind => format!("{name} ({kind})"),
-        };
-        [name, output::some_of(&hosts(flow, end))]
+fn row(flow: &Edge) -> Vec<String> {
+    let end = |Node { name, kind }: &Node| match kind.known() {
+        Some(NodeKind::Software) => name.clone(),
+        Some(NodeKind::Program) => format!("{name} (new)"),
+        Some(NodeKind::Unidentified) => "(unknown program)".to_owned(),
+        Some(NodeKind::Closed) => "(nothing listens)".to_owned(),
+        _ => format!("{name} ({kind})"),
     };
-    let port = match (flow["port"].as_u64().unwrap_or_default(), flow["transport"] == "udp") {
+    let hosts = |hosts: &BTreeSet<String>| output::some_of(&Vec::from_iter(hosts.iter().cloned()));
+    let port = match (flow.port, flow.transport == Open::Known(Protocol::Udp)) {
         (0, _) => "-".to_owned(),
         (port, true) => format!("{port}/udp"),
         (port, false) => port.to_string(),
     };
-    let numbers = ["connections", "permitted", "denied", "would_deny"].map(|field| output::cell(flow.get(field)));
-    [end("from"), end("to")].into_iter().flatten().chain([port]).chain(numbers).collect()
-}
-
-fn hosts(flow: &Value, end: &str) -> Vec<String> {
-    flow[format!("{end}_hosts")].as_array().into_iter().flatten().map(|host| output::cell(Some(host))).collect()
+    output::cells![
+        end(&flow.from),
+        hosts(&flow.from_hosts),
+        end(&flow.to),
+        hosts(&flow.to_hosts),
+        port,
+        flow.connections,
+        flow.permitted,
+        flow.denied,
+        flow.would_deny
+    ]
 }

@@ -11,6 +11,7 @@ use std::time::Duration;
 
 use anyhow::{Context as _, ensure};
 use reqwest::{Method, Url};
+use selvedge_api::cluster::{BrokerView, ClusterView};
 use selvedge_broker::config::Valid;
 use selvedge_broker::node::{self, InitOptions};
 use selvedge_client::command::host_name;
@@ -18,10 +19,10 @@ use selvedge_kubernetes::secret::Secret;
 use selvedge_link::enrol;
 use selvedge_link::login::Server;
 use selvedge_proto::https;
+use serde::de::IgnoredAny;
 use serde_json::Value;
 use tokio::time::sleep;
 
-use super::cluster::brokers;
 use super::config::OfBroker;
 use super::member::{join_by_own_token, save_root_key};
 use crate::api::{self, Client, Wait};
@@ -142,17 +143,16 @@ async fn hand_over(config: &Valid, secret: &Secret) -> anyhow::Result<()> {
 
 async fn join(args: &Form, config: &Valid, client: &Client) -> anyhow::Result<()> {
     let own = node::join_request(config)?.node.to_string();
-    let view: Value = client.read("/api/v1/cluster", &[]).await?;
+    let view: ClusterView = client.read("/api/v1/cluster", &[]).await?;
     // A StatefulSet never has two pods of one name, so this is the same pod with a volume that it has lost.
-    let is_former = |row: &&Value| {
-        row["name"] == *config.name && row["host"] == *config.host && row["node"] != *own && row["removed"] == false
-    };
-    for former in brokers(&view).filter(is_former) {
-        let is_up = former["this"] == true || former["leader"] == true || !former["sessions"].is_null();
+    let is_former =
+        |row: &&BrokerView| row.name == config.name && row.host == config.host && row.node != own && !row.removed;
+    for former in view.brokers.iter().filter(is_former) {
+        let is_up = former.this || former.leader || former.sessions.is_some();
         ensure!(!is_up, "another broker with the name `{}` is running", config.name);
-        let node = output::cell(former.get("node"));
+        let node = output::cell(&former.node);
         client
-            .change(Method::DELETE, &format!("/api/v1/cluster/brokers/{node}"), &Value::Null, Wait::Committed)
+            .change::<IgnoredAny>(Method::DELETE, &format!("/api/v1/cluster/brokers/{node}"), &(), Wait::Committed)
             .await?;
         output::line(format_args!("removed node {node}, whose volume is lost"))?;
     }

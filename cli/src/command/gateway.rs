@@ -3,6 +3,8 @@
 use std::path::PathBuf;
 use std::process::ExitCode;
 
+use selvedge_api::Verbatim;
+use selvedge_api::machines::{GatewayList, GatewayView};
 use selvedge_gateway::{self as gateway, Config};
 use selvedge_link::enrol::EnrolKind;
 
@@ -53,18 +55,12 @@ pub async fn other(command: Command, global: &Global) -> anyhow::Result<ExitCode
         }
         Command::Delete(args) => return machine::delete(Kind::Gateway, args, global).await,
         Command::List { json } => {
-            let answer = machine::list(Kind::Gateway, json, global).await?;
-            let columns = [
-                ("id", "/id"),
-                ("name", "/name"),
-                ("site", "/site"),
-                ("up", "/up"),
-                ("revoked", "/revoked"),
-                ("held", "/held"),
-                ("build", "/build"),
-                ("address", "/address"),
-            ];
-            output::list(&answer, "gateways", &columns, json)?;
+            let answer: Verbatim<GatewayList> = super::client(global)?.read("/api/v1/gateways", &[]).await?;
+            let row = |gateway: &GatewayView| {
+                let it = machine::shown(&gateway.machine);
+                output::cells![it.id, it.name, gateway.site, it.up, it.revoked, it.held, it.build, it.address]
+            };
+            output::list(&answer, &["id", "name", "site", "up", "revoked", "held", "build", "address"], row, json)?;
         }
     }
     Ok(ExitCode::SUCCESS)

@@ -3,7 +3,10 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::process::ExitCode;
 
-use serde_json::{Value, json};
+use selvedge_api::Verbatim;
+use selvedge_api::cluster::{BrokerView, ClusterView};
+use selvedge_api::health::{Finding, Health};
+use serde_json::json;
 
 use crate::args::Global;
 use crate::{NO, output};
@@ -21,13 +24,13 @@ pub struct Args {
 
 pub async fn run(args: Args, global: &Global) -> anyhow::Result<ExitCode> {
     let client = super::client(global)?;
-    let view: Value = client.read("/api/v1/cluster", &[]).await?;
+    let view: ClusterView = client.read("/api/v1/cluster", &[]).await?;
     // Brokers with the role `web` report for those without.
-    let has_web = |row: &&Value| row["roles"].as_array().is_none_or(|roles| roles.contains(&"web".into()));
-    let brokers = super::cluster::brokers(&view).filter(|row| row["removed"] == false).filter(has_web);
-    let brokers = brokers.filter_map(|row| Some((row["name"].as_str()?, client.at(row["web"].as_str()?)?)));
+    let has_web = |row: &&BrokerView| row.roles.iter().any(|role| role == "web");
+    let brokers = view.brokers.iter().filter(|row| !row.removed).filter(has_web);
+    let brokers = brokers.filter_map(|row| Some((row.name.as_str(), client.at(&row.web)?)));
     let asked = brokers.map(|(name, one)| async move {
-        let answer = one.read::<Value>("/api/v1/health", &[]).await;
+        let answer = one.read::<Verbatim<Health>>("/api/v1/health", &[]).await;
         (name, one.name(), answer)
     });
     let (mut findings, mut failed, mut answered) = (BTreeMap::new(), Vec::new(), false);
@@ -43,9 +46,8 @@ pub async fn run(args: Args, global: &Global) -> anyhow::Result<ExitCode> {
         match answer {
             Ok(mut answer) => {
                 answered = true;
-                notes.extend(answer["notes"].as_array().into_iter().flatten().map(|note| output::cell(Some(note))));
-                let Value::Array(found) = answer["findings"].take() else { continue };
-                for finding in found {
+                notes.extend(answer.notes.iter().map(output::cell));
+                for finding in answer.take_rows() {
                     findings.entry(key(&finding)).or_insert(finding);
                 }
             }
@@ -57,30 +59,28 @@ pub async fn run(args: Args, global: &Global) -> anyhow::Result<ExitCode> {
         anyhow::bail!("no broker reported its health\n{}", why.join("\n"));
     }
     for (name, endpoint, why) in failed {
-        let finding = json!({
-            "kind": "broker_silent", "subject": name, "since_ms": null,
-            "message": format!("broker `{name}` did not report its health: {why}"),
-            "next": format!("make sure that it runs, and that {endpoint} can be reached from here"),
-        });
+        let message = format!("broker `{name}` did not report its health: {why}");
+        let next = format!("make sure that it runs, and that {endpoint} can be reached from here");
+        let finding = Verbatim::new(Finding::new("broker_silent", name, message, next));
         // Unless the other brokers cannot reach it either.
         findings.entry(key(&finding)).or_insert(finding);
     }
     // A broker that is cut off runs, although the others say that it does not answer.
-    let cut_off: Vec<Value> =
-        findings.values().filter(|one| one["kind"] == "broker_cut_off").map(|one| one["subject"].clone()).collect();
-    let is_known = |one: &Value| one["kind"] == "broker_silent" && cut_off.contains(&one["subject"]);
-    let findings: Vec<Value> = findings.into_values().filter(|one| !is_known(one)).collect();
+    let cut_off: Vec<_> =
+        findings.values().filter(|one| one.kind == "broker_cut_off").map(|one| one.subject.clone()).collect();
+    let is_known = |one: &Finding| one.kind == "broker_silent" && cut_off.contains(&one.subject);
+    let findings: Vec<_> = findings.into_values().filter(|one| !is_known(one)).collect();
     if args.json {
         output::json(&json!({ "healthy": findings.is_empty(), "findings": findings, "notes": notes }))?;
     } else if findings.is_empty() {
         output::line("healthy")?;
     } else {
-        let kinds = findings.chunk_by(|one, next| one["kind"] == next["kind"]);
+        let kinds = findings.chunk_by(|one, next| one.kind == next.kind);
         let hidden: usize = kinds.clone().map(|kind| kind.len().saturating_sub(PRINTED_MAX)).sum();
         for finding in kinds.flat_map(|kind| kind.iter().take(PRINTED_MAX)) {
-            let text = |name: &str| finding[name].as_str().unwrap_or("-").replace('\n', " ");
-            let since = finding["since_ms"].as_u64().map(|ms| format!(" (since {})", output::moment(ms)));
-            let line = format!("{}{}: {}", text("message"), since.unwrap_or_default(), text("next"));
+            let [message, next] = [&finding.message, &finding.next].map(|text| text.replace('\n', " "));
+            let since = finding.since_ms.map(|ms| format!(" (since {})", output::moment(ms)));
+            let line = format!("{message}{}: {next}", since.unwrap_or_default());
             output::line(output::clean(&line))?;
         }
         if hidden > 0 {
@@ -94,6 +94,6 @@ pub async fn run(args: Args, global: &Global) -> anyhow::Result<ExitCode> {
 }
 
 /// Brokers report the same problem with the same kind and subject.
-fn key(finding: &Value) -> (String, String) {
-    (output::cell(finding.get("kind")), output::cell(finding.get("subject")))
+fn key(finding: &Finding) -> (String, String) {
+    (output::cell(&finding.kind), output::cell(&finding.subject))
 }

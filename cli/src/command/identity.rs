@@ -2,9 +2,12 @@
 
 use std::process::ExitCode;
 
-use clap::ValueEnum as _;
 use reqwest::Method;
-use serde_json::{Value, json};
+use selvedge_api::Verbatim;
+use selvedge_api::access::Role;
+use selvedge_api::machines::{DeviceList, DeviceView, WorkloadList, WorkloadView};
+use selvedge_api::people::{self, GroupList, GroupView, UserList, UserView};
+use selvedge_api::posture::PostureView;
 
 use super::keys::Kind;
 use super::machine;
@@ -130,10 +133,10 @@ pub enum Workload {
 
 /// Disables or enables a user or a device.
 async fn set(kind: &str, action: &str, which: Which, global: &Global) -> anyhow::Result<ExitCode> {
-    let body = json!({ "subject": format!("{kind}/{}", which.name) });
+    let body = people::Which { subject: format!("{kind}/{}", which.name) };
     let path = format!("/api/v1/{action}");
     let answer = super::client(global)?.change(Method::POST, &path, &body, which.wait).await?;
-    super::made::changed(&answer, &format!("{action}d"), which.json)
+    super::made::changed(answer, &format!("{action}d"), which.json)
 }
 
 pub async fn users(command: User, global: &Global) -> anyhow::Result<ExitCode> {
@@ -143,55 +146,60 @@ pub async fn users(command: User, global: &Global) -> anyhow::Result<ExitCode> {
         User::Disable(which) => return set("user", "disable", which, global).await,
         User::Enable(which) => return set("user", "enable", which, global).await,
     };
-    let columns = [
-        ("id", "/id"),
-        ("user", "/user_name"),
-        ("name", "/display_name"),
-        ("directory", "/directory"),
-        ("active", "/active"),
-        ("disabled", "/disabled"),
-        ("held", "/held"),
-        ("groups", "/groups"),
-        ("devices", "/devices"),
-        ("account", "/account"),
-        ("owner", "/owner"),
-    ];
-    let group = group.map(|group| ("group", group));
-    named(global, "users", name, group, &columns, json).await
+    let query: Vec<_> = std::iter::once(("name", name)).chain(group.map(|group| ("group", group))).collect();
+    let answer =
+        super::pages(&super::client(global)?, "/api/v1/users", &query, |page: &UserList| page.next.clone()).await?;
+    let headers =
+        ["id", "user", "name", "directory", "active", "disabled", "held", "groups", "devices", "account", "owner"];
+    let row = |it: &UserView| {
+        output::cells![
+            it.id,
+            it.user_name,
+            it.display_name,
+            it.directory,
+            it.active,
+            it.disabled,
+            it.held,
+            it.groups,
+            it.devices,
+            it.account,
+            it.owner
+        ]
+    };
+    output::list(&answer, &headers, row, json)?;
+    say_if_more(answer.more && !json)
 }
 
 pub async fn groups(command: Group, global: &Global) -> anyhow::Result<ExitCode> {
     let Filter { name, json } = match command {
         Group::List(filter) => filter,
         Group::Role { group, role, json } => {
-            let role = role.to_possible_value().filter(|_| role != GroupRole::None);
-            let body = json!({ "group": group, "role": role.map(|role| role.get_name().to_owned()) });
+            let role = match role {
+                GroupRole::None => None,
+                GroupRole::Auditor => Some(Role::Auditor),
+                GroupRole::Helpdesk => Some(Role::Helpdesk),
+                GroupRole::Enroller => Some(Role::Enroller),
+                GroupRole::Admin => Some(Role::Admin),
+            };
+            let body = people::GroupRole { group, role };
             let client = super::client(global)?;
             let answer = client.change(Method::POST, "/api/v1/groups/role", &body, Wait::Committed).await?;
             return super::changed(&answer, "changed", json);
         }
     };
-    let columns = [
-        ("id", "/id"),
-        ("name", "/display_name"),
-        ("directory", "/directory"),
-        ("members", "/members"),
-        ("role", "/role"),
-    ];
-    named(global, "groups", name, None, &columns, json).await
+    let query = [("name", name)];
+    let answer =
+        super::pages(&super::client(global)?, "/api/v1/groups", &query, |page: &GroupList| page.next.clone()).await?;
+    let row = |it: &GroupView| output::cells![it.id, it.display_name, it.directory, it.members, it.role];
+    output::list(&answer, &["id", "name", "directory", "members", "role"], row, json)?;
+    say_if_more(answer.more && !json)
 }
 
-async fn named(
-    global: &Global,
-    what: &str,
-    name: String,
-    more: Option<(&'static str, String)>,
-    columns: &[(&str, &str)],
-    as_json: bool,
-) -> anyhow::Result<ExitCode> {
-    let parameters: Vec<_> = std::iter::once(("name", name)).chain(more).collect();
-    let answer = super::pages(&super::client(global)?, what, &parameters).await?;
-    output::list(&answer, what, columns, as_json)?;
+/// Ends a table that may be incomplete, because earlier brokers return only the first page.
+fn say_if_more(has_more: bool) -> anyhow::Result<ExitCode> {
+    if has_more {
+        output::line("... and more; use `--name` to narrow the list")?;
+    }
     Ok(ExitCode::SUCCESS)
 }
 
@@ -204,55 +212,45 @@ pub async fn devices(command: Device, global: &Global) -> anyhow::Result<ExitCod
         Device::Enable(which) => return set("device", "enable", which, global).await,
     };
     let user: Vec<_> = user.map(|user| ("user", user)).into_iter().collect();
-    let answer: Value = super::client(global)?.read("/api/v1/devices", &user).await?;
-    let columns = [
-        ("id", "/id"),
-        ("name", "/name"),
-        ("user", "/user"),
-        ("logged in", "/login"),
-        ("revoked", "/revoked"),
-        ("disabled", "/disabled"),
-        ("held", "/held"),
-    ];
-    output::list(&answer, "devices", &columns, json)?;
+    let answer: Verbatim<DeviceList> = super::client(global)?.read("/api/v1/devices", &user).await?;
+    let row = |it: &DeviceView| output::cells![it.id, it.name, it.user, it.login, it.revoked, it.disabled, it.held];
+    output::list(&answer, &["id", "name", "user", "logged in", "revoked", "disabled", "held"], row, json)?;
     Ok(ExitCode::SUCCESS)
 }
 
 async fn posture(name: &str, as_json: bool, global: &Global) -> anyhow::Result<ExitCode> {
     let client = super::client(global)?;
-    let devices: Value = client.read("/api/v1/devices", &[]).await?;
-    let devices = devices["devices"].as_array().into_iter().flatten();
-    let is_it = |device: &&Value| device["id"] == name || (device["name"] == name && device["revoked"] == false);
-    let ids: Vec<_> = devices.filter(is_it).filter_map(|device| device["id"].as_str()).collect();
+    let devices: DeviceList = client.read("/api/v1/devices", &[]).await?;
+    let devices = devices.devices.iter();
+    let is_it = |device: &&DeviceView| device.id == name || (device.name == name && !device.revoked);
+    let ids: Vec<_> = devices.filter(is_it).map(|device| device.id.as_str()).collect();
     let id = match ids[..] {
         [id] => id,
         [] => anyhow::bail!("no device is called `{name}`: see `selvedge device list`"),
         _ => anyhow::bail!("several devices are called `{name}`: use one of the IDs {}", ids.join(", ")),
     };
-    let answer: Value = client.read(&format!("/api/v1/devices/{id}/posture"), &[]).await?;
+    let answer: Verbatim<PostureView> = client.read(&format!("/api/v1/devices/{id}/posture"), &[]).await?;
     if as_json {
         output::json(&answer)?;
         return Ok(ExitCode::SUCCESS);
     }
-    let (empty, mut text) = (Vec::new(), String::new());
-    let list = |value: &Value| value.as_array().unwrap_or(&empty).clone();
+    let mut text = String::new();
     let mut put = |name: &str, value: String| text.push_str(&format!("{name:<12}{}\n", output::clean(&value)));
-    put("device", format!("{} ({})", output::cell(answer.get("name")), output::cell(answer.get("device"))));
-    for profile in list(&answer["satisfied"]) {
-        put("satisfied", output::cell(Some(&profile)));
+    put("device", format!("{} ({})", output::cell(&answer.name), output::cell(&answer.device)));
+    for profile in &answer.satisfied {
+        put("satisfied", profile.clone());
     }
-    for profile in list(&answer["unsatisfied"]) {
-        let lacks: Vec<_> = list(&profile["lacks"]).iter().map(|one| output::cell(Some(one))).collect();
-        put("unsatisfied", format!("{}: {}", output::cell(profile.get("profile")), lacks.join("; ")));
+    for profile in &answer.unsatisfied {
+        put("unsatisfied", format!("{}: {}", profile.profile, profile.lacks.join("; ")));
     }
-    for report in list(&answer["reports"]) {
-        let at = report["at_ms"].as_u64().map(output::moment).unwrap_or_default();
-        put("reported", format!("by {} at {at}", output::cell(report.get("source"))));
-        for (name, value) in report["facts"].as_object().into_iter().flatten() {
-            put("", format!("{name}: {}", output::cell(Some(value))));
+    for report in &answer.reports {
+        let at = output::moment(report.at_ms);
+        put("reported", format!("by {} at {at}", output::cell(&report.source)));
+        for (name, value) in &report.facts {
+            put("", format!("{name}: {}", output::cell(value)));
         }
     }
-    if list(&answer["reports"]).is_empty() {
+    if answer.reports.is_empty() {
         put("reported", "nothing yet".to_owned());
     }
     output::line(text.trim_end())?;
@@ -264,18 +262,12 @@ pub async fn workload(command: Workload, global: &Global) -> anyhow::Result<Exit
         Workload::Enrol(args) => selvedge_client::command::enrol(*args, true).await,
         Workload::Delete(args) => machine::delete(Kind::Workload, args, global).await,
         Workload::List { json } => {
-            let answer: Value = super::client(global)?.read("/api/v1/workloads", &[]).await?;
-            let columns = [
-                ("id", "/id"),
-                ("name", "/name"),
-                ("site", "/site"),
-                ("addresses", "/addresses"),
-                ("instances", "/instances"),
-                ("revoked", "/revoked"),
-                ("held", "/held"),
-                ("joined", "/joined"),
-            ];
-            output::list(&answer, "workloads", &columns, json)?;
+            let answer: Verbatim<WorkloadList> = super::client(global)?.read("/api/v1/workloads", &[]).await?;
+            let headers = ["id", "name", "site", "addresses", "instances", "revoked", "held", "joined"];
+            let row = |it: &WorkloadView| {
+                output::cells![it.id, it.name, it.site, it.addresses, it.instances, it.revoked, it.held, it.joined]
+            };
+            output::list(&answer, &headers, row, json)?;
             Ok(ExitCode::SUCCESS)
         }
     }

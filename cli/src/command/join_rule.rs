@@ -3,7 +3,8 @@
 use std::process::ExitCode;
 
 use anyhow::Context as _;
-use serde_json::Value;
+use selvedge_api::Verbatim;
+use selvedge_api::enrolment::{IdentityView, JoinRuleList, JoinRuleView};
 
 use crate::args::Global;
 use crate::output;
@@ -21,20 +22,22 @@ pub enum Command {
 }
 
 pub async fn run(Command::List { name, json }: Command, global: &Global) -> anyhow::Result<ExitCode> {
-    let answer: Value = super::client(global)?.read("/api/v1/join-rules", &[]).await?;
-    let mut rules = list(&answer["join_rules"]);
+    let mut answer: Verbatim<JoinRuleList> = super::client(global)?.read("/api/v1/join-rules", &[]).await?;
     match name {
         None if json => output::json(&answer)?,
-        None => output::table(&["name", "issuer", "joins as", "identities", "published", "problem"], rules.map(rule))?,
+        None => output::table(
+            &["name", "issuer", "joins as", "identities", "published", "problem"],
+            answer.join_rules.iter().map(rule),
+        )?,
         Some(name) => {
-            let is_it = |rule: &&Value| rule["name"].as_str().is_some_and(|own| own.eq_ignore_ascii_case(&name));
-            let rule = rules.find(is_it).with_context(|| format!("join rule `{name}` not found"))?;
+            let rule = answer.take_rows().into_iter().find(|rule| rule.name.eq_ignore_ascii_case(&name));
+            let rule = rule.with_context(|| format!("join rule `{name}` not found"))?;
             if json {
-                output::json(rule)?;
+                output::json(&rule)?;
             } else {
                 output::table(
                     &["id", "name", "joined", "valid until", "claims"],
-                    list(&rule["identities"]).map(identity),
+                    rule.identities.iter().map(identity),
                 )?;
             }
         }
@@ -42,25 +45,16 @@ pub async fn run(Command::List { name, json }: Command, global: &Global) -> anyh
     Ok(ExitCode::SUCCESS)
 }
 
-fn list(value: &Value) -> impl Iterator<Item = &Value> {
-    value.as_array().into_iter().flatten()
+fn rule(rule: &JoinRuleView) -> Vec<String> {
+    let within = if rule.kind == "workload" { "" } else { " in" };
+    let target = format!("{}{within} {}", rule.kind, rule.target);
+    output::cells![rule.name, rule.issuer, target, rule.identity_count, output::some_of(&rule.published), rule.problem]
 }
 
-fn rule(rule: &Value) -> Vec<String> {
-    let text = |field: &str| output::cell(rule.get(field));
-    let published: Vec<String> = list(&rule["published"]).map(|name| output::cell(Some(name))).collect();
-    let within = if rule["kind"] == "workload" { "" } else { " in" };
-    let target = format!("{}{within} {}", text("kind"), text("target"));
-    vec![text("name"), text("issuer"), target, text("identity_count"), output::some_of(&published), text("problem")]
-}
-
-fn identity(identity: &Value) -> Vec<String> {
-    let moment = |field: &str| identity[field].as_u64().map(output::moment).unwrap_or_default();
+fn identity(identity: &IdentityView) -> Vec<String> {
     // `sub` only repeats the others, if there are any.
-    let claims = identity["claims"].as_object().into_iter().flatten();
-    let claims =
-        claims.filter(|(name, _)| *name != "sub" || identity["claims"].as_object().is_some_and(|all| all.len() == 1));
-    let claims: Vec<String> = claims.map(|(name, value)| format!("{name}={}", output::cell(Some(value)))).collect();
-    let [id, name] = ["id", "name"].map(|field| output::cell(identity.get(field)));
-    vec![id, name, moment("joined_ms"), moment("expires_ms"), output::clean(&claims.join(" "))]
+    let claims = identity.claims.iter().filter(|(name, _)| *name != "sub" || identity.claims.len() == 1);
+    let claims: Vec<String> = claims.map(|(name, value)| format!("{name}={}", output::cell(value))).collect();
+    let [joined, until] = [identity.joined_ms, identity.expires_ms].map(output::moment);
+    output::cells![identity.id, identity.name, joined, until, claims.join(" ")]
 }

@@ -4,18 +4,21 @@ use std::collections::BTreeSet;
 use std::process::ExitCode;
 use std::time::Duration;
 
-use anyhow::Context as _;
 use reqwest::Method;
-use serde_json::{Value, json};
+use selvedge_api::Verbatim;
+use selvedge_api::access::{
+    self, DirectoryList, DirectoryMade, DirectoryView, NewDirectory, NewToken, TestDirectory, TestedDirectory,
+    TokenList, TokenMade, TokenView,
+};
+use selvedge_api::enrolment::{self, KeyKind, KeyList, KeyMade, KeyView};
+use serde::Serialize;
+use serde_json::json;
 
 use super::made;
 use crate::api::{Client, Wait};
 use crate::args::Global;
 use crate::install::JoinToken;
 use crate::{NO, duration, output};
-
-/// Lifetime of a token, unless `--life` says otherwise.
-const LIFE_DEFAULT: Duration = Duration::from_secs(365 * 24 * 3_600);
 
 #[derive(Clone, Copy, Debug, clap::ValueEnum)]
 pub enum Role {
@@ -33,15 +36,15 @@ pub enum Role {
     Owner,
 }
 
-impl Role {
-    fn name(self) -> &'static str {
-        match self {
-            Self::Auditor => "auditor",
-            Self::Helpdesk => "helpdesk",
-            Self::Enroller => "enroller",
-            Self::Reporter => "reporter",
-            Self::Admin => "admin",
-            Self::Owner => "owner",
+impl From<Role> for access::Role {
+    fn from(role: Role) -> Self {
+        match role {
+            Role::Auditor => Self::Auditor,
+            Role::Helpdesk => Self::Helpdesk,
+            Role::Enroller => Self::Enroller,
+            Role::Reporter => Self::Reporter,
+            Role::Admin => Self::Admin,
+            Role::Owner => Self::Owner,
         }
     }
 }
@@ -87,36 +90,29 @@ pub async fn token(command: Token, global: &Global) -> anyhow::Result<ExitCode> 
     let client = super::client(global)?;
     match command {
         Token::Create { name, role, life, source, json } => {
-            let mut body = json!({ "name": name, "role": role.name() });
-            // Earlier brokers do not know the field.
-            if life != LIFE_DEFAULT {
-                body["life_s"] = life.as_secs().into();
-            }
-            if !source.is_empty() {
-                body["sources"] = source.into();
-            }
-            let answer = client.change(Method::POST, "/api/v1/tokens", &body, Wait::Committed).await?;
-            secret(&answer, "token", json)
+            let body = NewToken { name, role: role.into(), life_s: life.as_secs(), sources: source };
+            let answer: Verbatim<TokenMade> =
+                client.change(Method::POST, "/api/v1/tokens", &body, Wait::Committed).await?;
+            secret(&answer, &answer.id, "token", &answer.token, json)
         }
         Token::List { json } => {
-            let answer: Value = client.read("/api/v1/tokens", &[]).await?;
+            let answer: Verbatim<TokenList> = client.read("/api/v1/tokens", &[]).await?;
             if json {
                 output::json(&answer)?;
                 return Ok(ExitCode::SUCCESS);
             }
-            let row = |token: &Value| {
-                let text = |name: &str| output::cell(token.get(name));
-                let until = token["expires_ms"].as_u64().map(output::moment).unwrap_or_default();
-                vec![text("id"), text("name"), text("role"), until, text("valid"), text("revoked"), text("made_by")]
+            let row = |token: &TokenView| {
+                let until = token.expires_ms.map(output::moment).unwrap_or_default();
+                output::cells![token.id, token.name, token.role, until, token.valid, token.revoked, token.made_by]
             };
             let headers = ["id", "name", "role", "valid until", "valid", "revoked", "made by"];
-            output::table(&headers, answer["tokens"].as_array().into_iter().flatten().map(row))?;
+            output::table(&headers, answer.tokens.iter().map(row))?;
             Ok(ExitCode::SUCCESS)
         }
         Token::Revoke { id, json } => {
             let path = format!("/api/v1/tokens/{}", super::segment(&id)?);
-            let answer = client.change(Method::DELETE, &path, &Value::Null, Wait::Committed).await?;
-            made::changed(&answer, "revoked", json)
+            let answer = client.change(Method::DELETE, &path, &(), Wait::Committed).await?;
+            made::changed(answer, "revoked", json)
         }
     }
 }
@@ -149,27 +145,24 @@ pub enum Directory {
 
 /// Asks every broker to try out a directory's identity provider.
 async fn test(client: &Client, name: &str, as_json: bool) -> anyhow::Result<ExitCode> {
-    let (body, mut results) = (json!({ "name": name }), Vec::new());
+    let body = TestDirectory { name: name.to_owned() };
+    let mut results: Vec<Verbatim<TestedDirectory>> = Vec::new();
     for one in client.brokers().await? {
         results.push(one.change(Method::POST, "/api/v1/directories/test", &body, Wait::Committed).await?);
     }
-    let results: Vec<Value> = results;
     if as_json {
         output::json(&json!({ "results": results }))?;
     } else {
         for result in &results {
-            let said = match result["error"].as_str() {
-                None => "the identity provider accepts the client ID and secret",
-                Some(error) => error,
-            };
-            output::line(output::clean(&format!("{}: {said}", output::cell(result.get("broker")))))?;
+            let said = result.error.as_deref().unwrap_or("the identity provider accepts the client ID and secret");
+            output::line(output::clean(&format!("{}: {said}", output::cell(&result.broker))))?;
         }
-        let uris: BTreeSet<_> = results.iter().filter_map(|result| result["redirect_uri"].as_str()).collect();
+        let uris: BTreeSet<_> = results.iter().map(|result| &result.redirect_uri).collect();
         for uri in uris {
             output::line(output::clean(&format!("redirect URI to enter at the provider: {uri}")))?;
         }
     }
-    let is_ok = results.iter().all(|result| result["ok"] == true);
+    let is_ok = results.iter().all(|result| result.ok);
     Ok(if is_ok { ExitCode::SUCCESS } else { ExitCode::from(NO) })
 }
 
@@ -178,24 +171,19 @@ pub async fn directory(command: Directory, global: &Global) -> anyhow::Result<Ex
     match command {
         Directory::Test { name, json } => test(&client, &name, json).await,
         Directory::Create { name, json } => {
-            let body = json!({ "name": name });
-            let answer = client.change(Method::POST, "/api/v1/directories", &body, Wait::Committed).await?;
+            let body = NewDirectory { name };
+            let answer: Verbatim<DirectoryMade> =
+                client.change(Method::POST, "/api/v1/directories", &body, Wait::Committed).await?;
             if !json {
-                output::line(format_args!("SCIM endpoint: https://BROKER{}", output::cell(answer.get("scim_path"))))?;
+                output::line(format_args!("SCIM endpoint: https://BROKER{}", output::cell(&answer.scim_path)))?;
             }
-            secret(&answer, "token", json)
+            secret(&answer, &answer.id, "token", &answer.token, json)
         }
         Directory::List { json } => {
-            let answer: Value = client.read("/api/v1/directories", &[]).await?;
-            let columns = [
-                ("id", "/id"),
-                ("name", "/name"),
-                ("users", "/users"),
-                ("groups", "/groups"),
-                ("generation", "/generation"),
-                ("identity provider", "/issuer"),
-            ];
-            output::list(&answer, "directories", &columns, json)?;
+            let answer: Verbatim<DirectoryList> = client.read("/api/v1/directories", &[]).await?;
+            let row =
+                |it: &DirectoryView| output::cells![it.id, it.name, it.users, it.groups, it.generation, it.issuer];
+            output::list(&answer, &["id", "name", "users", "groups", "generation", "identity provider"], row, json)?;
             Ok(ExitCode::SUCCESS)
         }
     }
@@ -229,6 +217,20 @@ impl Kind {
             Self::Gateway => "gateway",
             Self::Agent => "agent",
             Self::Portal => "portal",
+        }
+    }
+}
+
+impl From<Kind> for KeyKind {
+    fn from(kind: Kind) -> Self {
+        match kind {
+            Kind::Connector => Self::Connector,
+            Kind::Workload => Self::Workload,
+            Kind::Device => Self::Device,
+            Kind::Broker => Self::Broker,
+            Kind::Gateway => Self::Gateway,
+            Kind::Agent => Self::Agent,
+            Kind::Portal => Self::Portal,
         }
     }
 }
@@ -297,33 +299,23 @@ pub async fn key(command: Key, global: &Global) -> anyhow::Result<ExitCode> {
         Key::List { made_by: Some(maker), json } => made::list(&maker, json, global).await,
         Key::Revoke { made_by: Some(maker), json, .. } => made::revoke(&maker, json, global).await,
         Key::List { json, .. } => {
-            let answer: Value = super::client(global)?.read("/api/v1/keys", &[]).await?;
+            let answer: Verbatim<KeyList> = super::client(global)?.read("/api/v1/keys", &[]).await?;
             if json {
                 output::json(&answer)?;
                 return Ok(ExitCode::SUCCESS);
             }
             let headers = ["id", "kind", "name", "target", "uses", "valid until", "revoked", "made by"];
-            let row = |key: &Value| {
-                let text = |name: &str| output::cell(key.get(name));
-                let until = key["expires_ms"].as_u64().map(output::moment).unwrap_or_default();
-                let uses = format!("{} of {}", text("uses"), text("uses_max"));
-                vec![
-                    text("id"),
-                    text("kind"),
-                    text("name"),
-                    text("target"),
-                    uses,
-                    until,
-                    text("revoked"),
-                    text("made_by"),
-                ]
+            let row = |key: &KeyView| {
+                let until = output::moment(key.expires_ms);
+                let uses = format!("{} of {}", key.uses, key.uses_max);
+                output::cells![key.id, key.kind, key.name, key.target, uses, until, key.revoked, key.made_by]
             };
-            output::table(&headers, answer["keys"].as_array().into_iter().flatten().map(row))?;
+            output::table(&headers, answer.keys.iter().map(row))?;
             Ok(ExitCode::SUCCESS)
         }
         Key::Revoke { id, json, .. } => {
             let path = format!("/api/v1/keys/{}", super::segment(&id.unwrap_or_default())?);
-            let answer = super::client(global)?.change(Method::DELETE, &path, &Value::Null, Wait::Committed).await?;
+            let answer = super::client(global)?.change(Method::DELETE, &path, &(), Wait::Committed).await?;
             super::changed(&answer, "revoked", json)
         }
     }
@@ -378,45 +370,41 @@ struct NewKey {
 async fn create(new: NewKey, as_json: bool, global: &Global) -> anyhow::Result<ExitCode> {
     let NewKey { kind, target, name, uses, life, ephemeral } = new;
     let named = if target.is_empty() { kind.name().to_owned() } else { target.clone() };
-    let mut body = json!({
-        "kind": kind.name(), "name": name.unwrap_or(named), "target": target, "uses": uses, "life_s": life.as_secs(),
-    });
-    // Earlier brokers refuse the field.
-    if ephemeral {
-        body["ephemeral"] = true.into();
-    }
-    let mut answer = super::client(global)?.change(Method::POST, "/api/v1/keys", &body, Wait::Committed).await?;
-    let token = answer["secret"].as_str().context("the response contains no secret")?;
-    let token = JoinToken::new(kind, &global.context()?.endpoints, token)?;
-    answer["join_token"] = token.reveal().into();
+    let name = name.unwrap_or(named);
+    let body = enrolment::NewKey { kind: kind.into(), name, target, uses, life_s: life.as_secs(), ephemeral };
+    let answer: Verbatim<KeyMade> =
+        super::client(global)?.change(Method::POST, "/api/v1/keys", &body, Wait::Committed).await?;
+    let token = JoinToken::new(kind, &global.context()?.endpoints, &answer.secret)?;
     if !as_json {
-        let until = answer["expires_ms"].as_u64().map(output::moment).unwrap_or_default();
+        let until = output::moment(answer.expires_ms);
         let uses = if uses == 1 { "one use".to_owned() } else { format!("{uses} uses") };
         output::line(format_args!("valid until {until}, for {uses}"))?;
         say_how_to_join(&token, &answer)?;
     }
-    secret(&answer, "secret", as_json)
+    secret(&answer.with("join_token", token.reveal()), &answer.id, "secret", &answer.secret, as_json)
 }
 
 /// Prints the lines for the new machine. `made` is the API's answer.
-pub(super) fn say_how_to_join(token: &JoinToken, made: &Value) -> anyhow::Result<()> {
+pub(super) fn say_how_to_join(token: &JoinToken, made: &KeyMade) -> anyhow::Result<()> {
     output::line(format_args!("on that machine, run: {}", token.command(None)))?;
-    match made["install_url"].as_str() {
+    match made.install_url.as_deref() {
         Some(url) => output::line(output::clean(&format!("or, to install first: {}", token.command(Some(url))))),
         None => Ok(()),
     }
 }
 
 /// Prints a response that contains a secret shown only once.
-pub(super) fn secret(answer: &Value, field: &str, as_json: bool) -> anyhow::Result<ExitCode> {
+pub(super) fn secret(
+    answer: &impl Serialize,
+    id: &str,
+    label: &str,
+    secret: &str,
+    as_json: bool,
+) -> anyhow::Result<ExitCode> {
     if as_json {
         output::json(answer)?;
     } else {
-        output::line(format_args!(
-            "id     {}\n{field:<6} {}",
-            output::cell(answer.get("id")),
-            output::cell(answer.get(field))
-        ))?;
+        output::line(format_args!("id     {}\n{label:<6} {}", output::clean(id), output::clean(secret)))?;
         output::line("Save it now: it is not shown again.")?;
     }
     Ok(ExitCode::SUCCESS)

@@ -2,8 +2,10 @@
 
 use std::process::ExitCode;
 
+use anyhow::Context as _;
 use reqwest::Method;
-use serde_json::{Value, json};
+use selvedge_api::enrolment::KeyKind;
+use selvedge_api::machines::{Deletion, MachineView};
 
 use super::keys::Kind;
 use crate::api::Wait;
@@ -20,29 +22,21 @@ pub struct Delete {
 
 /// Deletes a revoked machine or workload.
 pub async fn delete(kind: Kind, args: Delete, global: &Global) -> anyhow::Result<ExitCode> {
-    let kind = kind.name();
-    let (path, body) = (format!("/api/v1/{kind}s/delete"), json!({ kind: args.name }));
+    let path = format!("/api/v1/{}s/delete", kind.name());
+    let body = Deletion::new(KeyKind::from(kind).into(), args.name).context("this kind cannot be deleted")?;
     let answer = super::client(global)?.change(Method::POST, &path, &body, Wait::Committed).await?;
     super::changed(&answer, "deleted", args.json)
 }
 
-/// Reads the list of one kind of machine. For a table, those that are up have `unknown` in place of a missing build or
-/// address.
-pub async fn list(kind: Kind, json: bool, global: &Global) -> anyhow::Result<Value> {
-    let key = format!("{}s", kind.name());
-    let mut answer: Value = super::client(global)?.read(&format!("/api/v1/{key}"), &[]).await?;
-    if !json {
-        answer.get_mut(&key).and_then(Value::as_array_mut).into_iter().flatten().for_each(mark_unknown);
-    }
-    Ok(answer)
-}
-
-fn mark_unknown(machine: &mut Value) {
-    for field in ["build", "address"] {
-        if machine["up"] == true && machine[field].as_str().is_none_or(str::is_empty) {
-            machine[field] = "unknown".into();
+/// A machine as tables show it: one that is up has `unknown` in place of a missing build or address.
+pub fn shown(machine: &MachineView) -> MachineView {
+    let mut shown = machine.clone();
+    for field in [&mut shown.build, &mut shown.address] {
+        if machine.up && field.as_deref().is_none_or(str::is_empty) {
+            *field = Some("unknown".to_owned());
         }
     }
+    shown
 }
 
 #[cfg(test)]
@@ -51,10 +45,10 @@ mod tests {
 
     #[test]
     fn what_a_machine_that_is_up_has_not_reported_is_unknown() {
-        let mut machines =
-            [json!({ "up": true, "build": "", "address": "::1" }), json!({ "up": true }), json!({ "up": false })];
-        machines.iter_mut().for_each(mark_unknown);
-        let shown = machines.each_ref().map(|machine| [machine["build"].as_str(), machine["address"].as_str()]);
+        let up = MachineView { up: true, ..MachineView::default() };
+        let partial = MachineView { build: Some(String::new()), address: Some("::1".to_owned()), ..up.clone() };
+        let machines = [&partial, &up, &MachineView::default()].map(shown);
+        let shown = machines.each_ref().map(|machine| [machine.build.as_deref(), machine.address.as_deref()]);
         assert_eq!(shown, [[Some("unknown"), Some("::1")], [Some("unknown"); 2], [None; 2]]);
     }
 }

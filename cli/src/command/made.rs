@@ -3,14 +3,16 @@
 use std::process::ExitCode;
 
 use reqwest::Method;
-use serde_json::{Value, json};
+use selvedge_api::Verbatim;
+use selvedge_api::access::{ChangedMaker, MadeBy, MadeList, MadeView};
 
 use crate::api::Wait;
 use crate::args::Global;
 use crate::output;
 
 pub(super) async fn list(maker: &str, as_json: bool, global: &Global) -> anyhow::Result<ExitCode> {
-    let answer: Value = super::client(global)?.read("/api/v1/made", &[("maker", maker.to_owned())]).await?;
+    let answer: Verbatim<MadeList> =
+        super::client(global)?.read("/api/v1/made", &[("maker", maker.to_owned())]).await?;
     if as_json {
         output::json(&answer)?
     } else {
@@ -20,32 +22,30 @@ pub(super) async fn list(maker: &str, as_json: bool, global: &Global) -> anyhow:
 }
 
 pub(super) async fn revoke(maker: &str, as_json: bool, global: &Global) -> anyhow::Result<ExitCode> {
-    let body = json!({ "maker": maker });
-    let answer = super::client(global)?.change(Method::POST, "/api/v1/made/revoke", &body, Wait::Committed).await?;
+    let body = MadeBy { maker: maker.to_owned() };
+    let answer: Verbatim<ChangedMaker> =
+        super::client(global)?.change(Method::POST, "/api/v1/made/revoke", &body, Wait::Committed).await?;
     if !as_json {
-        show(&answer["made"])?;
+        answer.made.iter().try_for_each(show)?;
     }
-    super::changed(&answer, "revoked", as_json)
+    super::changed(&answer.map(|answer| answer.changed), "revoked", as_json)
 }
 
 /// Prints the result of disabling or revoking somebody, with what they made.
-pub(super) fn changed(answer: &Value, what: &str, as_json: bool) -> anyhow::Result<ExitCode> {
-    let exit = super::changed(answer, what, as_json)?;
-    let made = &answer["made"];
-    if !as_json && made["credentials"].as_array().is_some_and(|all| !all.is_empty()) {
+pub(super) fn changed(answer: Verbatim<ChangedMaker>, what: &str, as_json: bool) -> anyhow::Result<ExitCode> {
+    let made = answer.made.clone().filter(|made| !as_json && !made.credentials.is_empty());
+    let exit = super::changed(&answer.map(|answer| answer.changed), what, as_json)?;
+    if let Some(made) = &made {
         output::line("\nThey made these credentials, which are not revoked:")?;
         show(made)?;
-        output::line(format_args!(
-            "To revoke them: selvedge key revoke --made-by {}",
-            output::cell(made.get("maker"))
-        ))?;
+        output::line(format_args!("To revoke them: selvedge key revoke --made-by {}", output::cell(&made.maker)))?;
     }
     Ok(exit)
 }
 
-fn show(made: &Value) -> anyhow::Result<()> {
+fn show(made: &MadeList) -> anyhow::Result<()> {
     let columns = ["id", "kind", "name"];
-    let row = |credential: &Value| columns.map(|column| output::cell(credential.get(column))).to_vec();
-    output::table(&columns, made["credentials"].as_array().into_iter().flatten().map(row))?;
+    let row = |credential: &MadeView| output::cells![credential.id, credential.kind, credential.name];
+    output::table(&columns, made.credentials.iter().map(row))?;
     Ok(())
 }

@@ -7,15 +7,18 @@ use std::time::Duration;
 use anyhow::{Context as _, bail};
 use base64::Engine as _;
 use reqwest::Method;
+use selvedge_api::cluster::{BrokerView, ClusterView};
+use selvedge_api::enrolment::{KeyKind, KeyMade, NewKey, PeerView};
 use selvedge_broker::config::{Config, Valid};
 use selvedge_broker::node::{self, InitOptions, Initialised, JoinReply, Seed};
 use selvedge_domain::rows::BrokerRole;
 use selvedge_link::enrol::{self, Secret};
 use selvedge_proto::identity::Anchors;
 use selvedge_proto::private_file;
+use serde::de::IgnoredAny;
 use serde_json::{Value, json};
 
-use super::cluster::{brokers, ms, node_of};
+use super::cluster::{ms, node_of};
 use super::config::OfBroker;
 use crate::api::{Client, Wait};
 use crate::args::Global;
@@ -163,16 +166,16 @@ pub async fn join_with(config: &Valid<Config>, token: &str, via: &str) -> anyhow
 /// Joins the new broker, promotes it and removes the old one. Skips steps that are already done.
 pub async fn replace(args: Replace, global: &Global) -> anyhow::Result<ExitCode> {
     let client = super::client(global)?;
-    let view: Value = client.read("/api/v1/cluster", &[]).await?;
+    let view: ClusterView = client.read("/api/v1/cluster", &[]).await?;
     let here = args.config.as_deref().map(Config::load).transpose()?.map(|config| node::member(&config)).transpose()?;
     let here = here.flatten().map(|node| node.to_string());
-    let named = |row: &&Value| row["name"] == *args.broker || row["node"] == *args.broker;
+    let named = |row: &&BrokerView| row.name == args.broker || row.node == args.broker;
     // The new broker may have the same name as the old one. Removed brokers are included, so that a second run can
     // finish what the first began.
-    let others = brokers(&view).filter(named).filter(|row| row["node"].as_str() != here.as_deref());
-    let row = others.max_by_key(|row| (row["removed"] == false, row["joined_ms"].as_u64()));
+    let others = view.brokers.iter().filter(named).filter(|row| Some(&row.node) != here.as_ref());
+    let row = others.max_by_key(|row| (!row.removed, row.joined_ms));
     let row = row.with_context(|| format!("broker `{}` not found", args.broker))?;
-    let old = row["node"].as_str().unwrap_or_default();
+    let old = row.node.as_str();
     let new = match (here, &args.config, &args.by) {
         (Some(node), ..) => node,
         (None, Some(path), _) => join_in_place(&client, path, args.via.as_deref(), row, global).await?,
@@ -182,16 +185,16 @@ pub async fn replace(args: Replace, global: &Global) -> anyhow::Result<ExitCode>
     if new == old {
         bail!("a broker cannot replace itself");
     }
-    let has_started = |view: &Value| brokers(view).any(|row| row["node"] == *new && row["raft"] != "none");
+    let has_started = |view: &ClusterView| view.brokers.iter().any(|row| row.node == new && row.raft != "none");
     wait_for(&client, args.wait, has_started).await.with_context(|| format!("node {new} did not start"))?;
     output::line(format_args!("node {new} has joined"))?;
-    if row["roles"].as_array().is_some_and(|roles| roles.iter().any(|role| role == "voter")) {
+    if row.roles.iter().any(|role| role == "voter") {
         let path = format!("/api/v1/cluster/brokers/{new}/promote");
-        client.change(Method::POST, &path, &Value::Null, Wait::Committed).await?;
+        client.change::<IgnoredAny>(Method::POST, &path, &(), Wait::Committed).await?;
         output::line(format_args!("node {new} is a voter"))?;
     }
     let path = format!("/api/v1/cluster/brokers/{old}");
-    client.change(Method::DELETE, &path, &Value::Null, Wait::Committed).await?;
+    client.change::<IgnoredAny>(Method::DELETE, &path, &(), Wait::Committed).await?;
     output::line(format_args!("node {old} removed"))?;
     Ok(ExitCode::SUCCESS)
 }
@@ -201,17 +204,16 @@ async fn join_in_place(
     client: &Client,
     path: &Path,
     via: Option<&str>,
-    old: &Value,
+    old: &BrokerView,
     global: &Global,
 ) -> anyhow::Result<String> {
     let config = Config::load(path)?;
     let endpoint = global.context()?.endpoints.into_iter().next();
     let endpoint = endpoint.map(|url| url.trim_start_matches("https://").trim_end_matches('/').to_owned());
     let via = via.map(str::to_owned).or(endpoint).context("no endpoint known; specify `--via`")?;
-    let roles: Vec<_> = old["roles"].as_array().into_iter().flatten().filter_map(Value::as_str).collect();
-    let purpose = format!("replace-{}", output::cell(old.get("node")));
-    let name = format!("replace {}", output::cell(old.get("name")));
-    let node = join_by_own_token(client, &config, &via, &purpose, &name, &roles.join(",")).await?;
+    let purpose = format!("replace-{}", output::cell(&old.node));
+    let name = format!("replace {}", output::cell(&old.name));
+    let node = join_by_own_token(client, &config, &via, &purpose, &name, &old.roles.join(",")).await?;
     output::line(format_args!("joined as node {node}\nnow start it: selvedge broker --config {}", path.display()))?;
     Ok(node.to_string())
 }
@@ -252,11 +254,11 @@ pub(super) async fn join_by_own_token(
     Ok(node)
 }
 
-async fn wait_for(client: &Client, within: Duration, is: impl Fn(&Value) -> bool) -> anyhow::Result<()> {
+async fn wait_for(client: &Client, within: Duration, is: impl Fn(&ClusterView) -> bool) -> anyhow::Result<()> {
     let deadline = tokio::time::Instant::now() + within;
     loop {
         // Errors are ignored: the brokers may respond again before the deadline.
-        if client.read::<Value>("/api/v1/cluster", &[]).await.is_ok_and(|view| is(&view)) {
+        if client.read::<ClusterView>("/api/v1/cluster", &[]).await.is_ok_and(|view| is(&view)) {
             return Ok(());
         }
         if tokio::time::Instant::now() >= deadline {
@@ -267,20 +269,14 @@ async fn wait_for(client: &Client, within: Duration, is: impl Fn(&Value) -> bool
 }
 
 fn seed(peer: &Value) -> anyhow::Result<Seed> {
-    let node = match &peer["node"] {
-        Value::String(text) => text.parse().ok(),
-        other => other.as_u64(),
-    };
-    let address = peer["peer"].as_str().map(str::to_owned);
-    match (node, address) {
-        (Some(node), Some(peer)) => Ok(Seed { node, peer }),
-        _ => bail!("the response contains an invalid broker entry"),
-    }
+    const INVALID: &str = "the response contains an invalid broker entry";
+    let PeerView { node, peer, .. } = serde_json::from_value(peer.clone()).context(INVALID)?;
+    Ok(Seed { node: node.parse().context(INVALID)?, peer })
 }
 
 /// Creates a join token for one broker that joins immediately.
 async fn new_join_token(client: &Client, name: &str, roles: &str) -> anyhow::Result<String> {
-    let body = json!({ "kind": "broker", "name": name, "target": roles, "uses": 1, "life_s": 600 });
-    let answer = client.change(Method::POST, "/api/v1/keys", &body, Wait::Committed).await?;
-    answer["secret"].as_str().map(str::to_owned).context("the response contains no secret")
+    let body = NewKey::single_use(KeyKind::Broker, name, roles, 600);
+    let answer: KeyMade = client.change(Method::POST, "/api/v1/keys", &body, Wait::Committed).await?;
+    Ok(answer.secret)
 }

@@ -58,7 +58,9 @@ pub mod verify;
 use std::process::ExitCode;
 
 use clap::CommandFactory as _;
-use serde_json::Value;
+use selvedge_api::change::{ChangedInfo, EnforcedInfo};
+use selvedge_api::{List, Verbatim};
+use serde::de::DeserializeOwned;
 use tracing::level_filters::LevelFilter;
 
 use crate::api::Client;
@@ -165,32 +167,33 @@ fn client(global: &Global) -> anyhow::Result<Client> {
 /// Prints the result of a change: the whole response as JSON, or its log position and which brokers enforce it.
 ///
 /// Returns exit code 1 if enforcement was requested and is not complete.
-fn changed(answer: &Value, what: &str, as_json: bool) -> anyhow::Result<ExitCode> {
-    let open = answer["enforced"]["open"].as_array().cloned().unwrap_or_default();
-    let complete = answer["enforced"].is_null() || answer["enforced"]["complete"] == true;
+fn changed(answer: &Verbatim<ChangedInfo>, what: &str, as_json: bool) -> anyhow::Result<ExitCode> {
     if as_json {
         output::json(answer)?;
     } else {
-        match answer["position"].as_str() {
-            Some(position) => output::line(format_args!("{what} at position {position}"))?,
-            None => output::line(what)?,
-        }
-        for receipt in answer["enforced"]["receipts"].as_array().unwrap_or(&Vec::new()) {
-            let how = if receipt["how"] == "lease_over" { "lease expired" } else { "enforced" };
-            output::line(format_args!("  {}: {how}", output::cell(receipt.get("name"))))?;
-        }
-        for broker in &open {
-            let until = broker["until_ms"].as_u64().map(output::moment).unwrap_or_default();
-            output::line(format_args!(
-                "  {}: not confirmed; enforced by {until} at the latest",
-                output::cell(broker.get("name"))
-            ))?;
-        }
-        for agent in answer["enforced"]["open_agents"].as_array().into_iter().flatten() {
-            output::line(format_args!("  agent {}: not confirmed; see `selvedge health`", output::cell(Some(agent))))?;
-        }
+        output::line(format_args!("{what} at position {}", answer.position))?;
+        answer.enforced.iter().try_for_each(say_enforced)?;
     }
+    let complete = answer.enforced.as_ref().is_none_or(|enforced| enforced.complete);
     Ok(if complete { ExitCode::SUCCESS } else { ExitCode::from(crate::NO) })
+}
+
+fn say_enforced(enforced: &EnforcedInfo) -> anyhow::Result<()> {
+    for receipt in &enforced.receipts {
+        let how = if receipt.how == "lease_over" { "lease expired" } else { "enforced" };
+        output::line(format_args!("  {}: {how}", output::cell(&receipt.name)))?;
+    }
+    for broker in &enforced.open {
+        let until = output::moment(broker.until_ms);
+        output::line(format_args!(
+            "  {}: not confirmed; enforced by {until} at the latest",
+            output::cell(&broker.name)
+        ))?;
+    }
+    for agent in &enforced.open_agents {
+        output::line(format_args!("  agent {}: not confirmed; see `selvedge health`", output::cell(agent)))?;
+    }
+    Ok(())
 }
 
 /// Prints a warning to standard error.
@@ -200,21 +203,22 @@ pub fn warn(what: impl std::fmt::Display) {
     let _ = writeln!(std::io::stderr(), "{}", output::clean_lines(&what.to_string()));
 }
 
-/// Fetches all pages of a list and joins them.
-pub async fn pages(client: &Client, what: &str, query: &[(&str, String)]) -> anyhow::Result<Value> {
-    let path = format!("/api/v1/{what}");
-    let mut all: Value = client.read(&path, query).await?;
+/// Fetches all pages of a list and joins them. `next` says where the page after one starts.
+pub async fn pages<T: List + DeserializeOwned>(
+    client: &Client,
+    path: &str,
+    query: &[(&str, String)],
+    next: fn(&T) -> Option<String>,
+) -> anyhow::Result<Verbatim<T>> {
+    let mut page: Verbatim<T> = client.read(path, query).await?;
+    let mut rows = page.take_rows();
     // Earlier broker versions do not return `next`.
-    while let Some(next) = all["next"].as_str().map(str::to_owned) {
-        let mut page: Value = client.read(&path, &[query, &[("after", next)]].concat()).await?;
-        let (rows, more) = (page[what].take(), page["next"].take());
-        if let (Some(all), Value::Array(rows)) = (all[what].as_array_mut(), rows) {
-            all.extend(rows);
-        }
-        all["more"] = page["more"].take();
-        all["next"] = more;
+    while let Some(after) = next(&page) {
+        page = client.read(path, &[query, &[("after", after)]].concat()).await?;
+        rows.extend(page.take_rows());
     }
-    Ok(all)
+    page.set_rows(rows);
+    Ok(page)
 }
 
 /// Checks that an ID is a single segment of an API path.

@@ -4,8 +4,10 @@ use std::path::PathBuf;
 use std::process::ExitCode;
 
 use anyhow::Context as _;
+use selvedge_api::Verbatim;
+use selvedge_api::explain::{WhatCan, WhoCan};
+use selvedge_api::usage::{PolicyUsage, PolicyUseView, Since};
 use selvedge_domain::policy::SCHEMA;
-use serde_json::{Value, json};
 
 use super::{apply, simulate, suggest};
 use crate::args::{Files, Global};
@@ -96,52 +98,58 @@ pub async fn run(command: Policy, global: &Global) -> anyhow::Result<ExitCode> {
             let (host, port) = target.rsplit_once(':').context("write the application as HOST:PORT")?;
             let host = host.trim_matches(['[', ']']).to_owned();
             let query = [("host", host), ("port", port.to_owned()), ("transport", transport)];
-            let answer: Value = super::client(global)?.read("/api/v1/reach/who", &query).await?;
-            let columns = [("name", "/name"), ("directory", "/directory"), ("id", "/id")];
-            output::list(&answer, "principals", &columns, json)?;
-            let (count, shown) = (answer["count"].as_u64(), answer["principals"].as_array().map_or(0, Vec::len));
-            if let Some(count) = count.filter(|count| !json && *count > shown as u64) {
-                output::line(format_args!("and {} more", count - shown as u64))?;
+            let answer: Verbatim<WhoCan> = super::client(global)?.read("/api/v1/reach/who", &query).await?;
+            output::list(
+                &answer,
+                &["name", "directory", "id"],
+                |it| output::cells![it.name, it.directory, it.id],
+                json,
+            )?;
+            if !json && answer.count > answer.principals.len() {
+                output::line(format_args!("and {} more", answer.count - answer.principals.len()))?;
             }
         }
         Policy::WhatCan { name, workload, device, json } => {
             let mut query = vec![(if workload { "workload" } else { "user" }, name)];
             query.extend(device.map(|device| ("device", device)));
-            let answer: Value = super::client(global)?.read("/api/v1/reach/what", &query).await?;
-            let columns = [("segment", "/segment"), ("hosts", "/hosts"), ("ports", "/ports")];
-            output::list(&answer, "applications", &columns, json)?;
+            let answer: Verbatim<WhatCan> = super::client(global)?.read("/api/v1/reach/what", &query).await?;
+            output::list(
+                &answer,
+                &["segment", "hosts", "ports"],
+                |it| output::cells![it.segment, it.hosts, it.ports],
+                json,
+            )?;
         }
     }
     Ok(ExitCode::SUCCESS)
 }
 
 async fn usage(since: u64, as_json: bool, global: &Global) -> anyhow::Result<()> {
-    let answer = super::client(global)?.ask("/api/v1/policies/usage", &json!({ "since_ms": since })).await?;
+    let answer: Verbatim<PolicyUsage> =
+        super::client(global)?.ask("/api/v1/policies/usage", &Since { since_ms: since }).await?;
     if as_json {
         return output::json(&answer);
     }
-    suggest::warn_if_incomplete(&answer, since);
-    let policies = || answer["policies"].as_array().into_iter().flatten();
-    let time = |policy: &Value, field: &str| policy[field].as_u64().map_or_else(|| "-".to_owned(), output::moment);
-    let row = |policy: &Value| {
-        let text = |field: &str| output::cell(policy.get(field));
-        let effect = if policy["simulated"] == true { "simulated".to_owned() } else { text("effect") };
-        vec![text("name"), effect, text("times"), time(policy, "last_ms"), time(policy, "created_ms")]
+    suggest::warn_if_incomplete(&answer.missing, answer.since_ms, since);
+    let policies = || answer.policies.iter();
+    let row = |policy: &PolicyUseView| {
+        let effect = if policy.simulated { "simulated" } else { &policy.effect };
+        let [last, created] = [policy.last_ms, policy.created_ms].map(|at_ms| at_ms.map(output::moment));
+        output::cells![policy.name, effect, policy.times, last, created]
     };
     output::table(&["policy", "effect", "decisions", "last", "created"], policies().map(row))?;
     // If records are missing, nobody knows.
-    let is_complete = answer["since_ms"].as_u64().is_some_and(|from_ms| from_ms <= since)
-        && answer["missing"].as_array().is_some_and(Vec::is_empty);
-    let is_unused = |policy: &&Value| {
-        let is_old = policy["created_ms"].as_u64().is_none_or(|created_ms| created_ms < since);
-        is_complete && is_old && policy["last_ms"].is_null() && policy["effect"] == "permit"
+    let is_complete = answer.since_ms <= since && answer.missing.is_empty();
+    let is_unused = |policy: &&PolicyUseView| {
+        let is_old = policy.created_ms.is_none_or(|created_ms| created_ms < since);
+        is_complete && is_old && policy.last_ms.is_none() && policy.effect == "permit"
     };
-    let unused: Vec<&Value> = policies().filter(is_unused).collect();
+    let unused: Vec<&PolicyUseView> = policies().filter(is_unused).collect();
     if !unused.is_empty() {
         output::line(format_args!("\nunused since {}; to remove them:", output::moment(since)))?;
     }
     for policy in unused {
-        let name = output::cell(policy.get("name"));
+        let name = output::cell(&policy.name);
         let is_plain = name.chars().all(|c| c.is_alphanumeric() || "-_.".contains(c));
         output::line(format_args!("  selvedge delete policy {}", if is_plain { name } else { format!("'{name}'") }))?;
     }

@@ -3,6 +3,8 @@
 use std::path::PathBuf;
 use std::process::ExitCode;
 
+use selvedge_api::Verbatim;
+use selvedge_api::machines::{PortalList, PortalView};
 use selvedge_link::enrol::EnrolKind;
 use selvedge_portal::{self as portal, Config};
 
@@ -51,19 +53,23 @@ pub async fn other(command: Command, global: &Global) -> anyhow::Result<ExitCode
         Command::Delete(args) => return machine::delete(Kind::Portal, args, global).await,
         Command::Token(command) => return super::portal_token::run(command, global).await,
         Command::List { json } => {
-            let answer = machine::list(Kind::Portal, json, global).await?;
-            let columns = [
-                ("id", "/id"),
-                ("name", "/name"),
-                ("group", "/group"),
-                ("start page", "/url"),
-                ("up", "/up"),
-                ("revoked", "/revoked"),
-                ("held", "/held"),
-                ("build", "/build"),
-                ("address", "/address"),
-            ];
-            output::list(&answer, "portals", &columns, json)?;
+            let answer: Verbatim<PortalList> = super::client(global)?.read("/api/v1/portals", &[]).await?;
+            let row = |portal: &PortalView| {
+                let it = machine::shown(&portal.machine);
+                output::cells![
+                    it.id,
+                    it.name,
+                    portal.group,
+                    portal.url,
+                    it.up,
+                    it.revoked,
+                    it.held,
+                    it.build,
+                    it.address
+                ]
+            };
+            let headers = ["id", "name", "group", "start page", "up", "revoked", "held", "build", "address"];
+            output::list(&answer, &headers, row, json)?;
         }
     }
     Ok(ExitCode::SUCCESS)

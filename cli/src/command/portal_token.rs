@@ -4,7 +4,8 @@ use std::process::ExitCode;
 use std::time::Duration;
 
 use reqwest::Method;
-use serde_json::{Value, json};
+use selvedge_api::Verbatim;
+use selvedge_api::portal_tokens::{NewPortalToken, PortalTokenList, PortalTokenMade, PortalTokenView};
 
 use crate::api::Wait;
 use crate::args::Global;
@@ -58,10 +59,11 @@ pub async fn run(command: Command, global: &Global) -> anyhow::Result<ExitCode> 
     match command {
         Command::Create { name, application, workload, life, json } => {
             let life_s = life.map(|life| life.as_secs());
-            let body = json!({ "name": name, "application": application, "workload": workload, "life_s": life_s });
-            let answer = client.change(Method::POST, PATH, &body, Wait::Committed).await?;
-            let code = super::keys::secret(&answer, "token", json)?;
-            if let Some(until) = answer["expires_ms"].as_u64().map(output::moment).filter(|_| !json) {
+            let body = NewPortalToken { name, application, workload: workload.clone(), life_s };
+            let answer: Verbatim<PortalTokenMade> = client.change(Method::POST, PATH, &body, Wait::Committed).await?;
+            let code = super::keys::secret(&answer, &answer.id, "token", &answer.token, json)?;
+            if !json {
+                let until = output::moment(answer.expires_ms);
                 output::line(output::clean(&format!(
                     "It is valid until {until}, while a policy has `allow: {{workloads: [{workload}]}}` for the segment."
                 )))?;
@@ -70,7 +72,8 @@ pub async fn run(command: Command, global: &Global) -> anyhow::Result<ExitCode> 
         }
         Command::List { user, workload, json } => {
             let query = [user.map(|name| ("user", name)), workload.map(|name| ("workload", name))];
-            let answer: Value = client.read(PATH, &Vec::from_iter(query.into_iter().flatten())).await?;
+            let answer: Verbatim<PortalTokenList> =
+                client.read(PATH, &Vec::from_iter(query.into_iter().flatten())).await?;
             if json {
                 output::json(&answer)?
             } else {
@@ -82,20 +85,19 @@ pub async fn run(command: Command, global: &Global) -> anyhow::Result<ExitCode> 
             // A whole token must not end up in a URL and in the audit stream.
             let id = selvedge_proto::program::Token::find(id.as_bytes()).map_or(id.as_str(), |token| token.id);
             let path = format!("{PATH}/{}", super::segment(id)?);
-            super::changed(&client.change(Method::DELETE, &path, &Value::Null, Wait::Enforced).await?, "revoked", json)
+            super::changed(&client.change(Method::DELETE, &path, &(), Wait::Enforced).await?, "revoked", json)
         }
     }
 }
 
-fn table(answer: &Value) -> anyhow::Result<()> {
-    let tokens = answer["tokens"].as_array().map_or(&[][..], Vec::as_slice);
-    let row = |token: &Value| {
-        let text = |name: &str| output::cell(token.get(name));
-        let until = token["expires_ms"].as_u64().map(output::moment).unwrap_or_default();
-        vec![text("id"), text("name"), text("application"), text("owner"), until, text("made_by")]
+fn table(answer: &PortalTokenList) -> anyhow::Result<()> {
+    let tokens = &answer.tokens;
+    let row = |token: &PortalTokenView| {
+        let until = output::moment(token.expires_ms);
+        output::cells![token.id, token.name, token.application, token.owner, until, token.made_by]
     };
     output::table(&["id", "name", "application", "owner", "valid until", "made by"], tokens.iter().map(row))?;
-    if answer["count"].as_u64().is_some_and(|count| count > tokens.len() as u64) {
+    if answer.count > tokens.len() {
         output::line("There are more: narrow the list with `--user` or `--workload`.")?;
     }
     Ok(())

@@ -2,7 +2,8 @@
 
 use std::process::ExitCode;
 
-use serde_json::Value;
+use selvedge_api::Verbatim;
+use selvedge_api::audit::FoundList;
 
 use super::audit::{order, say};
 use crate::api::Client;
@@ -53,16 +54,14 @@ pub async fn run(client: &Client, query: Query) -> anyhow::Result<ExitCode> {
     let brokers = client.brokers().await?;
     let search = |one: Client| {
         let parameters = &parameters;
-        async move { (one.name(), one.read::<Value>("/api/v1/audit/search", parameters).await) }
+        async move { (one.name(), one.read::<Verbatim<FoundList>>("/api/v1/audit/search", parameters).await) }
     };
     let (mut records, mut more, mut silent) = (Vec::new(), false, Vec::new());
     for (name, found) in futures::future::join_all(brokers.into_iter().map(search)).await {
         match found {
             Ok(mut found) => {
-                more |= found["more"] == true;
-                if let Value::Array(found) = found["records"].take() {
-                    records.extend(found);
-                }
+                more |= found.more;
+                records.extend(found.take_rows());
             }
             Err(error) => silent.push(format!("  {name}: {}", output::chain(&error.into()))),
         }

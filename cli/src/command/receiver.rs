@@ -3,7 +3,9 @@
 use std::process::ExitCode;
 
 use reqwest::Method;
-use serde_json::{Value, json};
+use selvedge_api::Verbatim;
+use selvedge_api::receivers::{ReceiverList, ReceiverView, TestRequest, Tested};
+use serde_json::json;
 
 use crate::api::{Client, Wait};
 use crate::args::Global;
@@ -38,29 +40,31 @@ pub async fn run(command: Command, global: &Global) -> anyhow::Result<ExitCode> 
 async fn list(client: &Client, as_json: bool) -> anyhow::Result<ExitCode> {
     let (mut rows, mut failed) = (Vec::new(), Vec::new());
     for one in client.brokers().await? {
-        match one.read::<Value>("/api/v1/receivers", &[]).await {
-            Ok(mut answer) => {
-                if let Value::Array(receivers) = answer["receivers"].take() {
-                    rows.extend(receivers);
-                }
-            }
+        match one.read::<Verbatim<ReceiverList>>("/api/v1/receivers", &[]).await {
+            Ok(mut answer) => rows.extend(answer.take_rows()),
             Err(error) => failed.push(format!("{}: {}", one.name(), output::chain(&error.into()))),
         }
     }
-    rows.sort_by_key(|row| (row["name"].to_string(), row["broker"].to_string()));
+    rows.sort_by_key(|row| (row.name.clone(), row.broker.clone()));
     if as_json {
         output::json(&json!({ "receivers": rows }))?;
     } else {
-        let row = |receiver: &Value| {
-            let text = |name: &str| output::cell(receiver.get(name));
-            let moment = |name: &str| receiver[name].as_u64().map_or_else(|| "-".to_owned(), output::moment);
-            let error = match (receiver["error"].as_str(), receiver["error_ms"].as_u64()) {
+        let row = |receiver: &Verbatim<ReceiverView>| {
+            let error = match (receiver.error.as_deref(), receiver.error_ms) {
                 (Some(error), Some(at_ms)) => format!("{error} ({})", output::moment(at_ms)),
                 _ => "-".to_owned(),
             };
-            let mut cells: Vec<String> = ["name", "broker", "protocol", "address", "waiting"].map(text).into();
-            cells.extend([moment("waiting_since_ms"), text("rejected"), error]);
-            cells
+            let since = receiver.waiting_since_ms.map(output::moment);
+            output::cells![
+                receiver.name,
+                receiver.broker,
+                receiver.protocol,
+                receiver.address,
+                receiver.waiting,
+                since,
+                receiver.rejected,
+                error
+            ]
         };
         let headers = ["receiver", "broker", "protocol", "address", "waiting", "since", "rejected", "last error"];
         output::table(&headers, rows.iter().map(row))?;
@@ -70,19 +74,20 @@ async fn list(client: &Client, as_json: bool) -> anyhow::Result<ExitCode> {
 }
 
 async fn test(client: &Client, name: &str, as_json: bool) -> anyhow::Result<ExitCode> {
-    let (body, mut results, mut ok) = (json!({ "name": name }), Vec::new(), true);
+    let (body, mut results, mut ok) = (TestRequest { name: name.to_owned() }, Vec::new(), true);
     for one in client.brokers().await? {
-        let result: Value = one.change(Method::POST, "/api/v1/receivers/test", &body, Wait::Committed).await?;
-        ok &= result["ok"] == true;
+        let result: Verbatim<Tested> =
+            one.change(Method::POST, "/api/v1/receivers/test", &body, Wait::Committed).await?;
+        ok &= result.ok;
         results.push(result);
     }
     if as_json {
         output::json(&json!({ "results": results }))?;
     } else {
         for result in &results {
-            let broker = output::cell(result.get("broker"));
-            let line = match result["error"].as_str() {
-                None => format!("{broker}: accepted {}", output::cell(result.get("kinds"))),
+            let broker = output::cell(&result.broker);
+            let line = match result.error.as_deref() {
+                None => format!("{broker}: accepted {}", output::cell(&result.kinds)),
                 Some(error) => format!("{broker}: {error}"),
             };
             output::line(output::clean(&line))?;

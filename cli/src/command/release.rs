@@ -4,7 +4,8 @@ use std::process::ExitCode;
 
 use anyhow::Context as _;
 use reqwest::Method;
-use serde_json::json;
+use selvedge_api::cluster::NewTime;
+use selvedge_api::machines::ReleaseAsked;
 
 use crate::api::Wait;
 use crate::args::Global;
@@ -59,17 +60,14 @@ pub async fn release(args: Release, global: &Global) -> anyhow::Result<ExitCode>
         ("portal", portal),
     ];
     let subject = named.into_iter().find_map(|(kind, which)| Some(format!("{kind}/{}", which?)));
-    let body = match subject {
-        Some(subject) => json!({ "subject": subject }),
-        None => json!({ "cluster_id": everything }),
-    };
+    let body = ReleaseAsked { cluster_id: everything.filter(|_| subject.is_none()), subject };
     let answer = super::client(global)?.change(Method::POST, "/api/v1/release", &body, Wait::Committed).await?;
     super::changed(&answer, "released", json)
 }
 
 pub async fn set_time(args: SetTime, global: &Global) -> anyhow::Result<ExitCode> {
     let time_ms = u64::try_from(args.time.as_millisecond()).context("the time is before 1970")?;
-    let body = json!({ "time_ms": time_ms });
+    let body = NewTime { time_ms };
     let answer = super::client(global)?.change(Method::POST, "/api/v1/cluster/time", &body, Wait::Committed).await?;
     super::changed(&answer, "cluster time set", args.json)
 }

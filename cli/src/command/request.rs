@@ -4,7 +4,8 @@ use std::process::ExitCode;
 use std::time::Duration;
 
 use reqwest::Method;
-use serde_json::{Value, json};
+use selvedge_api::Verbatim;
+use selvedge_api::requests::{AnswerRequest, RequestList, RequestView};
 
 use crate::api::Wait;
 use crate::args::Global;
@@ -56,25 +57,29 @@ pub struct How {
 pub async fn run(command: Request, global: &Global) -> anyhow::Result<ExitCode> {
     match command {
         Request::List { open, json } => {
-            let mut answer: Value = super::client(global)?.read("/api/v1/requests", &[]).await?;
-            if let Some(requests) = answer["requests"].as_array_mut().filter(|_| open) {
-                requests.retain(|request| request["answer"] == "open");
-            }
+            let mut answer: Verbatim<RequestList> = super::client(global)?.read("/api/v1/requests", &[]).await?;
+            answer.retain(|request| !open || request.answer == "open");
             if json {
                 output::json(&answer)?;
                 return Ok(ExitCode::SUCCESS);
             }
-            let row = |request: &Value| {
-                let text = |field: &str| output::cell(request.get(field));
-                let minutes = request["life_ms"].as_u64().unwrap_or_default() / 60_000;
+            let row = |request: &RequestView| {
+                let minutes = request.life_ms / 60_000;
                 let life =
                     if minutes.is_multiple_of(60) { format!("{}h", minutes / 60) } else { format!("{minutes}m") };
-                let until = request["until_ms"].as_u64().filter(|until_ms| *until_ms > 0).map(output::moment);
-                let [id, user, target, reason, answer, by] =
-                    ["id", "user", "target", "reason", "answer", "answered_by"].map(text);
-                vec![id, user, target, reason, life, answer, by, until.unwrap_or_default()]
+                let until = if request.until_ms > 0 { output::moment(request.until_ms) } else { String::new() };
+                output::cells![
+                    request.id,
+                    request.user,
+                    request.target,
+                    request.reason,
+                    life,
+                    request.answer,
+                    request.answered_by,
+                    until
+                ]
             };
-            let requests = answer["requests"].as_array().into_iter().flatten();
+            let requests = answer.requests.iter();
             output::table(&["id", "user", "application", "reason", "for", "answer", "by", "until"], requests.map(row))?;
             Ok(ExitCode::SUCCESS)
         }
@@ -85,7 +90,7 @@ pub async fn run(command: Request, global: &Global) -> anyhow::Result<ExitCode> 
 
 async fn answer(id: &str, approved: bool, life: Duration, how: How, global: &Global) -> anyhow::Result<ExitCode> {
     let life_ms = u64::try_from(life.as_millis())?;
-    let body = json!({ "request": id, "approved": approved, "life_ms": life_ms, "comment": how.comment });
+    let body = AnswerRequest { request: id.to_owned(), approved, life_ms, comment: how.comment };
     let answer = super::client(global)?.change(Method::POST, "/api/v1/requests/answer", &body, how.wait).await?;
     super::changed(&answer, if approved { "approved" } else { "refused" }, how.json)
 }

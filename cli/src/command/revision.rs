@@ -3,10 +3,11 @@
 use std::process::ExitCode;
 
 use reqwest::Method;
+use selvedge_api::Verbatim;
+use selvedge_api::config::{ApplyAnswer, ObjectChange, ObjectList, RevisionList, RevisionView};
 use selvedge_domain::spec::{Key, Kind, Object};
-use serde_json::Value;
 
-use super::apply::{ObjectList, all, show, tell};
+use super::apply::{all, show, tell};
 use super::{bulk, warn};
 use crate::api::Wait;
 use crate::args::Global;
@@ -61,19 +62,19 @@ pub async fn run(command: Revision, global: &Global) -> anyhow::Result<ExitCode>
     let client = super::client(global)?;
     match command {
         Revision::List { limit, json } => {
-            let answer: Value = client.read("/api/v1/revisions", &[("limit", limit.to_string())]).await?;
+            let answer: Verbatim<RevisionList> =
+                client.read("/api/v1/revisions", &[("limit", limit.to_string())]).await?;
             if json {
                 output::json(&answer)?;
                 return Ok(ExitCode::SUCCESS);
             }
-            let row = |row: &Value| {
-                let when = row["time_ms"].as_u64().map(output::moment).unwrap_or_default();
-                let text = |field: &str| output::cell(row.get(field));
-                vec![text("revision"), when, text("actor_name"), summary(&row["changed"]), text("reason")]
+            let row = |row: &RevisionView| {
+                let when = output::moment(row.time_ms);
+                output::cells![row.revision, when, row.actor_name, summary(&row.changed), row.reason]
             };
             let headers = ["revision", "when", "who", "changed", "reason"];
-            output::table(&headers, answer["revisions"].as_array().into_iter().flatten().map(row))?;
-            if answer["more"] == true {
+            output::table(&headers, answer.revisions.iter().map(row))?;
+            if answer.more {
                 output::line("... and more; use `--limit` to see them")?;
             }
         }
@@ -99,12 +100,13 @@ pub async fn run(command: Revision, global: &Global) -> anyhow::Result<ExitCode>
             let mut exit = ExitCode::SUCCESS;
             for part in parts {
                 let mut body = part.request(dry_run);
-                body["expect_revision"] = revision.into();
-                body["reason"] = reason.clone().unwrap_or_else(|| format!("rollback to revision {to}")).into();
+                body.expect_revision = Some(revision);
+                body.reason = reason.clone().unwrap_or_else(|| format!("rollback to revision {to}"));
                 let query = [("restores", to.to_string()), ("drop_tests", drop_tests.to_string())];
-                let answer = client.change_with(Method::POST, "/api/v1/apply", &query, &body, wait).await?;
-                revision = answer["revision"].as_u64().unwrap_or(revision);
-                exit = tell(&answer, dry_run, json)?;
+                let answer: Verbatim<ApplyAnswer> =
+                    client.change_with(Method::POST, "/api/v1/apply", &query, &body, wait).await?;
+                revision = answer.revision;
+                exit = tell(answer, dry_run, json)?;
             }
             return Ok(exit);
         }
@@ -125,15 +127,14 @@ fn gone(before: &[Object], after: &[Object]) -> Vec<Key> {
 }
 
 /// The first few objects of a change.
-fn summary(changed: &Value) -> String {
-    let one = |change: &Value| {
-        let text = |field: &str| output::cell(change.get(field));
-        let sign = match change["change"].as_str() {
-            Some("created") => "+",
-            Some("deleted") => "-",
+fn summary(changed: &[ObjectChange]) -> String {
+    let one = |change: &ObjectChange| {
+        let sign = match change.change.as_str() {
+            "created" => "+",
+            "deleted" => "-",
             _ => "",
         };
-        format!("{sign}{} {}", text("kind"), text("name"))
+        format!("{sign}{} {}", change.kind, change.name)
     };
-    output::some_of(&changed.as_array().into_iter().flatten().map(one).collect::<Vec<_>>())
+    output::some_of(&changed.iter().map(one).collect::<Vec<_>>())
 }

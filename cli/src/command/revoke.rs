@@ -3,7 +3,7 @@
 use std::process::ExitCode;
 
 use reqwest::Method;
-use serde_json::json;
+use selvedge_api::machines::Revoke;
 
 use crate::api::Wait;
 use crate::args::Global;
@@ -46,7 +46,7 @@ pub async fn run(args: Args, global: &Global) -> anyhow::Result<ExitCode> {
         Kind::Portal => "portal",
         Kind::Broker => "broker",
     };
-    let body = json!({ "subject": format!("{kind}/{}", args.id) });
+    let body = Revoke { subject: format!("{kind}/{}", args.id) };
     let answer = super::client(global)?.change(Method::POST, "/api/v1/revoke", &body, args.wait).await?;
     super::changed(&answer, "revoked", args.json)
 }

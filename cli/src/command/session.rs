@@ -3,7 +3,9 @@
 use std::process::ExitCode;
 
 use reqwest::Method;
-use serde_json::{Value, json};
+use selvedge_api::Verbatim;
+use selvedge_api::sessions::{Cut, SessionList, SessionView};
+use serde_json::json;
 
 use crate::api::{Client, Error, Wait};
 use crate::args::Global;
@@ -54,7 +56,7 @@ async fn cut(
     user: Option<String>,
     as_json: bool,
 ) -> anyhow::Result<ExitCode> {
-    let body = json!({ "session": session, "user": user });
+    let body = Cut { session: session.clone(), user };
     let (mut sessions, mut failed) = (Vec::new(), Vec::new());
     for one in client.brokers().await? {
         let answer = one.change(Method::POST, "/api/v1/sessions/cut", &body, Wait::Committed).await;
@@ -74,10 +76,10 @@ async fn cut(
     if as_json {
         show(&sessions, true)?;
     } else {
-        for session in &sessions {
-            let text = |name: &str| output::cell(session.get(name));
-            let (id, user) = (text("session"), named(session, "principal"));
-            let line = format!("closed {id} of {user} to {}:{}", text("host"), text("port"));
+        for Listed { view, .. } in &sessions {
+            let session = &view.session;
+            let user = view.principal_name.as_ref().unwrap_or(&session.principal);
+            let line = format!("closed {} of {user} to {}:{}", session.session, session.host, session.port);
             output::line(output::clean(&line))?;
         }
         if sessions.is_empty() && failed.is_empty() {
@@ -87,22 +89,30 @@ async fn cut(
     complete(&failed)
 }
 
+/// A session, and the broker that carries it.
+struct Listed {
+    view: Verbatim<SessionView>,
+    endpoint: String,
+}
+
 /// Adds the sessions in a broker's answer, or why there is none.
-fn take(broker: &Client, answer: Result<Value, Error>, sessions: &mut Vec<Value>, failed: &mut Vec<String>) {
+fn take(
+    broker: &Client,
+    answer: Result<Verbatim<SessionList>, Error>,
+    sessions: &mut Vec<Listed>,
+    failed: &mut Vec<String>,
+) {
     match answer {
         Ok(mut answer) => {
-            let Value::Array(found) = answer["sessions"].take() else { return };
-            sessions.extend(found.into_iter().map(|mut session| {
-                session["endpoint"] = broker.name().into();
-                session
-            }));
+            sessions.extend(answer.take_rows().into_iter().map(|view| Listed { view, endpoint: broker.name() }));
         }
         Err(error) => failed.push(output::chain(&error.into())),
     }
 }
 
-fn show(sessions: &[Value], as_json: bool) -> anyhow::Result<()> {
+fn show(sessions: &[Listed], as_json: bool) -> anyhow::Result<()> {
     if as_json {
+        let sessions: Vec<_> = sessions.iter().map(|it| it.view.with("endpoint", &it.endpoint)).collect();
         return output::json(&json!({ "sessions": sessions }));
     }
     let headers = [
@@ -118,29 +128,24 @@ fn show(sessions: &[Value], as_json: bool) -> anyhow::Result<()> {
         "broker",
         "state",
     ];
-    let row = |session: &Value| {
-        let text = |name: &str| output::cell(session.get(name));
-        vec![
-            text("session"),
-            named(session, "principal"),
-            named(session, "presenter"),
-            format!("{}:{}/{}", text("host"), text("port"), text("transport")),
-            named(session, "segment"),
-            named(session, "connector"),
-            session["started_ms"].as_u64().map(output::moment).unwrap_or_default(),
-            text("up_bytes"),
-            text("down_bytes"),
-            text("endpoint"),
-            if session["paused"] == true { "paused" } else { "open" }.to_owned(),
+    let row = |Listed { view, endpoint }: &Listed| {
+        let session = &view.session;
+        // Brokers of earlier builds do not send names.
+        output::cells![
+            session.session,
+            view.principal_name.as_ref().unwrap_or(&session.principal),
+            view.presenter_name.as_ref().unwrap_or(&session.presenter),
+            format!("{}:{}/{}", session.host, session.port, session.transport),
+            view.segment_name.as_ref().or(session.segment.as_ref()),
+            view.connector_name.as_ref().or(session.connector.as_ref()),
+            output::moment(session.started_ms),
+            session.up_bytes,
+            session.down_bytes,
+            endpoint,
+            if session.paused { "paused" } else { "open" }
         ]
     };
     output::table(&headers, sessions.iter().map(row))
-}
-
-/// The name of what a field refers to, or its ID: brokers of earlier builds do not send names.
-fn named(session: &Value, field: &str) -> String {
-    let name = session.get(format!("{field}_name")).filter(|name| name.is_string());
-    output::cell(name.or_else(|| session.get(field)))
 }
 
 fn complete(failed: &[String]) -> anyhow::Result<ExitCode> {

@@ -3,7 +3,9 @@
 use std::collections::BTreeMap;
 use std::process::ExitCode;
 
-use serde_json::{Value, json};
+use selvedge_api::Verbatim;
+use selvedge_api::config::{ApplyRequest, SimulateRequest, Simulated, VerdictChange};
+use serde_json::json;
 
 use super::apply::{self, all};
 use super::{bulk, warn};
@@ -23,7 +25,7 @@ pub async fn run(
 ) -> anyhow::Result<ExitCode> {
     let contents = if files.files.is_empty() { Default::default() } else { apply::read(files)? };
     let client = super::client(global)?;
-    let mut change = json!({ "objects": contents.objects, "prune": prune });
+    let mut change = ApplyRequest { objects: contents.objects.clone(), prune, ..ApplyRequest::default() };
     if !bulk::fits(&contents.objects)? {
         let before = all(&client, &[]).await?;
         let deletes = if prune { bulk::pruned(&before.objects, &contents.objects, true)? } else { Vec::new() };
@@ -31,16 +33,12 @@ pub async fn run(
         anyhow::ensure!(parts.len() == 1, "{}: `simulate` is limited to one transaction", bulk::SEVERAL);
         change = parts[0].request(true);
     }
-    let mut body = json!({ "change": change, "since_ms": since_ms });
-    // Earlier brokers do not know the field.
-    if raise_version {
-        body["raise_version"] = true.into();
-    }
+    let body = SimulateRequest { change, since_ms, raise_version };
     let mut total = Total::default();
     // Each broker has its own records.
     for broker in client.brokers().await? {
         match broker.ask("/api/v1/simulate", &body).await {
-            Ok(answer) => total.add(&answer),
+            Ok(answer) => total.add(answer),
             Err(error @ crate::api::Error::Unreachable(_)) => {
                 warn(format_args!("the records of a broker are missing: {error}"))
             }
@@ -54,52 +52,51 @@ pub async fn run(
 /// The results of all brokers.
 #[derive(Default)]
 struct Total {
-    counts: BTreeMap<&'static str, u64>,
-    changes: BTreeMap<(String, String, bool), Value>,
+    unchanged: u64,
+    newly_allowed: u64,
+    newly_denied: u64,
+    unknown: u64,
+    changes: BTreeMap<(String, String, bool), Verbatim<VerdictChange>>,
     more: bool,
 }
 
 impl Total {
-    fn add(&mut self, answer: &Value) {
-        for name in ["unchanged", "newly_allowed", "newly_denied", "unknown"] {
-            *self.counts.entry(name).or_default() += answer[name].as_u64().unwrap_or_default();
-        }
-        self.more |= answer["more"] == true;
-        for change in answer["changes"].as_array().into_iter().flatten() {
-            let text = |field: &str| output::cell(change.get(field));
-            let known = self
-                .changes
-                .entry((text("user"), text("application"), change["allowed"] == true))
-                .or_insert_with(|| json!({ "count": 0, "last_ms": 0 }));
-            let number = |value: &Value, field: &str| value[field].as_u64().unwrap_or_default();
-            let (count, last_ms) = (number(known, "count"), number(known, "last_ms"));
-            *known = change.clone();
-            known["count"] = (count + number(change, "count")).into();
-            known["last_ms"] = last_ms.max(number(change, "last_ms")).into();
+    fn add(&mut self, mut answer: Verbatim<Simulated>) {
+        self.unchanged += answer.unchanged;
+        self.newly_allowed += answer.newly_allowed;
+        self.newly_denied += answer.newly_denied;
+        self.unknown += answer.unknown;
+        self.more |= answer.more;
+        for mut change in answer.take_rows() {
+            let key = (change.user.clone(), change.application.clone(), change.allowed);
+            if let Some(known) = self.changes.get(&key) {
+                change.update(|change| {
+                    change.count += known.count;
+                    change.last_ms = change.last_ms.max(known.last_ms);
+                });
+            }
+            self.changes.insert(key, change);
         }
     }
 
     fn show(&self, as_json: bool) -> anyhow::Result<()> {
-        let mut changes: Vec<&Value> = self.changes.values().collect();
-        changes.sort_by_key(|change| std::cmp::Reverse(change["count"].as_u64()));
+        let mut changes: Vec<_> = self.changes.values().collect();
+        changes.sort_by_key(|change| std::cmp::Reverse(change.count));
         if as_json {
-            let mut answer = json!({ "changes": changes, "more": self.more });
-            self.counts.iter().for_each(|(name, count)| answer[*name] = (*count).into());
-            return output::json(&answer);
+            return output::json(&json!({
+                "changes": changes, "more": self.more, "newly_allowed": self.newly_allowed,
+                "newly_denied": self.newly_denied, "unchanged": self.unchanged, "unknown": self.unknown,
+            }));
         }
-        let count = |name| self.counts.get(name).copied().unwrap_or_default();
         output::line(format_args!(
             "{} newly allowed, {} newly denied, {} unchanged",
-            count("newly_allowed"),
-            count("newly_denied"),
-            count("unchanged")
+            self.newly_allowed, self.newly_denied, self.unchanged
         ))?;
         if !changes.is_empty() {
-            let row = |change: &&Value| {
-                let text = |field: &str| output::cell(change.get(field));
-                let verdict = if change["allowed"] == true { "allowed" } else { "denied" };
-                let last = change["last_ms"].as_u64().map(output::moment).unwrap_or_default();
-                vec![verdict.to_owned(), text("user"), text("application"), text("count"), last, text("why")]
+            let row = |change: &&Verbatim<VerdictChange>| {
+                let verdict = if change.allowed { "allowed" } else { "denied" };
+                let last = output::moment(change.last_ms);
+                output::cells![verdict, change.user, change.application, change.count, last, change.why]
             };
             let headers = ["would be", "user", "application", "times", "last", "why"];
             output::table(&headers, changes.iter().take(SHOWN_MAX).map(row))?;
@@ -107,11 +104,8 @@ impl Total {
         if changes.len() > SHOWN_MAX {
             output::line(format_args!("and {} more; `--json` lists them", changes.len() - SHOWN_MAX))?;
         }
-        if count("unknown") > 0 {
-            warn(format_args!(
-                "{} cannot be evaluated: what they were based on is no longer recorded",
-                count("unknown")
-            ));
+        if self.unknown > 0 {
+            warn(format_args!("{} cannot be evaluated: what they were based on is no longer recorded", self.unknown));
         }
         if self.more {
             warn("there are too many records: older ones were left out");

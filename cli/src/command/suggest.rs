@@ -4,9 +4,10 @@ use std::fmt::Write as _;
 use std::process::ExitCode;
 
 use anyhow::Context as _;
+use selvedge_api::Verbatim;
+use selvedge_api::usage::{SuggestRequest, Suggested, SuggestionView};
 use selvedge_domain::document;
 use selvedge_domain::spec::Object;
-use serde_json::{Value, json};
 
 use super::warn;
 use crate::args::Global;
@@ -37,22 +38,20 @@ pub struct Suggest {
 }
 
 pub async fn run(args: Suggest, global: &Global) -> anyhow::Result<ExitCode> {
-    let mut request = json!({ "since_ms": args.since, "keep": args.keep });
-    if let Some(only) = args.only {
-        request["only"] = only.into();
-    }
-    let answer = super::client(global)?.ask("/api/v1/suggest", &request).await?;
+    let only = args.only.as_deref().map(selvedge_api::named).transpose()?;
+    let request = SuggestRequest { since_ms: args.since, keep: args.keep, only };
+    let answer: Verbatim<Suggested> = super::client(global)?.ask("/api/v1/suggest", &request).await?;
     if args.json {
         output::json(&answer)?;
         return Ok(ExitCode::SUCCESS);
     }
-    warn_if_incomplete(&answer, args.since);
-    for kept in list(&answer, "kept") {
-        let (policy, why) = (output::cell(kept.get("policy")), output::cell(kept.get("why")));
+    warn_if_incomplete(&answer.missing, answer.since_ms, args.since);
+    for kept in &answer.kept {
+        let (policy, why) = (output::cell(&kept.policy), output::cell(&kept.why));
         warn(format_args!("policy `{policy}` stays as it is: {why}"));
     }
-    list(&answer, "left_out").for_each(|why| warn(format_args!("left out: {}", output::cell(Some(why)))));
-    if list(&answer, "objects").next().is_none() {
+    answer.left_out.iter().for_each(|why| warn(format_args!("left out: {}", output::cell(why))));
+    if answer.objects.is_empty() {
         warn("nothing to suggest: no broad policy permits anything that was used, and no flow needs a policy");
         return Ok(ExitCode::SUCCESS);
     }
@@ -60,45 +59,37 @@ pub async fn run(args: Suggest, global: &Global) -> anyhow::Result<ExitCode> {
     Ok(ExitCode::SUCCESS)
 }
 
-/// Says what an answer about recorded sessions does not cover.
-pub fn warn_if_incomplete(answer: &Value, since_ms: u64) {
-    for broker in list(answer, "missing") {
-        warn(format_args!("broker `{}` did not answer: its records are missing", output::cell(Some(broker))));
+/// Says what an answer about recorded sessions does not cover: `missing` brokers, and the time from `since_ms`, which
+/// was asked for, to `from_ms`, where the records begin.
+pub fn warn_if_incomplete(missing: &[String], from_ms: u64, since_ms: u64) {
+    for broker in missing {
+        warn(format_args!("broker `{}` did not answer: its records are missing", output::cell(broker)));
     }
-    if let Some(from_ms) = answer["since_ms"].as_u64().filter(|from_ms| *from_ms > since_ms) {
+    if from_ms > since_ms {
         warn(format_args!("records only go back to {}", output::moment(from_ms)));
     }
 }
 
-fn list<'a>(answer: &'a Value, field: &str) -> impl Iterator<Item = &'a Value> + use<'a> {
-    answer[field].as_array().into_iter().flatten()
-}
-
 /// The suggested objects as a file, with comments about how well they fit.
-fn file(answer: &Value) -> anyhow::Result<String> {
-    let mut text = format!(
-        "# Permits what was used since {}, and little else.\n",
-        answer["since_ms"].as_u64().map(output::moment).unwrap_or_default()
-    );
-    let number = |value: &Value, field: &str| value[field].as_u64().unwrap_or_default();
-    if let Some(later) = answer.get("later").filter(|later| !later.is_null()) {
+fn file(answer: &Suggested) -> anyhow::Result<String> {
+    let mut text = format!("# Permits what was used since {}, and little else.\n", output::moment(answer.since_ms));
+    if let Some(later) = &answer.later {
         writeln!(
             text,
             "# Tested: pairs of user and application that are new since {}: {}, of which an earlier suggestion would have \
              denied {}.",
-            output::moment(number(later, "from_ms")),
-            number(later, "new"),
-            number(later, "missed")
+            output::moment(later.from_ms),
+            later.new,
+            later.missed
         )?;
     }
-    let replaced: Vec<String> = list(answer, "replaced").map(|name| output::cell(Some(name))).collect();
-    for object in list(answer, "objects") {
-        let object: Object = serde_json::from_value(object.clone()).context("cannot read a suggested object")?;
+    for object in &answer.objects {
+        let object = object.known().context("cannot read a suggested object")?;
         let name = object.key().name;
         text.push_str("---\n");
-        let fit = list(answer, "suggestions").find(|one| one["policy"] == name.as_str());
-        if let (Object::Policy(_), Some(fit)) = (&object, fit) {
-            let [permitted, used, refused] = ["permitted", "used", "refused"].map(|field| number(fit, field));
+        let fit = answer.suggestions.iter().find(|one| one.policy == name);
+        if let (Object::Policy(_), Some(fit)) = (object, fit) {
+            let SuggestionView { permitted, used, refused, .. } = *fit;
             let asked = used + refused;
             let excess = 100 * permitted.saturating_sub(asked) / asked.max(1);
             let refused = if refused > 0 { format!(", {refused} refused until now") } else { String::new() };
@@ -106,7 +97,7 @@ fn file(answer: &Value) -> anyhow::Result<String> {
                 text,
                 "# Pairs of user and application: {permitted} permitted, {used} used{refused} ({excess} % more)."
             )?;
-            let missed: Vec<String> = list(fit, "missed").map(|name| output::cell(Some(name))).collect();
+            let missed: Vec<String> = fit.missed.iter().map(output::cell).collect();
             if !missed.is_empty() {
                 writeln!(
                     text,
@@ -114,18 +105,20 @@ fn file(answer: &Value) -> anyhow::Result<String> {
                     selvedge_domain::words::some_of(&missed)
                 )?;
             }
-        } else if matches!(object, Object::Policy(_)) && replaced.contains(&name) {
+        } else if matches!(object, Object::Policy(_)) && answer.replaced.contains(&name) {
             text.push_str("# No longer permits anything; `selvedge suggest` uses it to find what is still missing.\n");
-        } else if matches!(&object, Object::Policy(policy) if policy.simulate) {
+        } else if matches!(object, Object::Policy(policy) if policy.simulate) {
             text.push_str("# Seen only once or twice. Permits nothing until you remove `simulate`.\n");
         }
-        text.push_str(&document::yaml(&object)?);
+        text.push_str(&document::yaml(object)?);
     }
     Ok(text)
 }
 
 #[cfg(test)]
 mod tests {
+    use serde_json::json;
+
     use super::*;
 
     #[test]
@@ -138,10 +131,10 @@ mod tests {
                 { "Policy": { "name": "open", "cedar": "permit(principal, action, resource);", "simulate": true } },
             ],
             "suggestions": [{ "policy": "crm-for-sales", "used": 4, "refused": 1, "permitted": 6, "missed": ["ann"] }],
-            "replaced": ["open"],
+            "replaced": ["open"], "missing": [], "kept": [], "left_out": [],
             "later": { "from_ms": 1_700_000_000_000u64, "new": 4, "missed": 1 },
         });
-        let text = file(&answer).expect("a file");
+        let text = file(&serde_json::from_value(answer).expect("an answer")).expect("a file");
         let objects = document::parse("f", &text, &|_, _| Err(String::new())).expect("objects");
         assert_eq!(objects.len(), 3, "{text}");
         assert!(

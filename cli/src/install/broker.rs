@@ -4,11 +4,11 @@ use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::time::Duration;
 
 use anyhow::{Context as _, ensure};
+use selvedge_api::enrolment::Site;
 use selvedge_broker::config::{Config, Sources, Valid};
 use selvedge_broker::node;
 use selvedge_link::login::Server;
 use selvedge_proto::http_client;
-use serde::Deserialize;
 use serde_json::json;
 
 use super::checks;
@@ -22,13 +22,6 @@ use crate::command::member::join_with;
 use crate::output;
 
 const PORT_DEFAULT: u16 = 443;
-
-/// The settings that all brokers of a cluster share.
-#[derive(Default, Deserialize)]
-pub(super) struct Site {
-    pub public_url: Option<String>,
-    pub acme_directory: Option<String>,
-}
 
 /// Asks the brokers of a token, one after the other.
 pub(super) async fn site_of(token: &JoinToken) -> anyhow::Result<Site> {

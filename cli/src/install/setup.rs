@@ -8,6 +8,7 @@ use std::process::{Child, Command, ExitCode, Stdio};
 use anyhow::{Context as _, ensure};
 use reqwest::Method;
 use rustix::process::{Pid, Signal, kill_process, set_parent_process_death_signal};
+use selvedge_api::enrolment::{KeyKind, KeyMade, NewKey, Site};
 use selvedge_broker::config::Valid;
 use selvedge_broker::node::{self, InitOptions};
 use selvedge_link::state::State;
@@ -72,7 +73,7 @@ pub async fn setup(args: Setup) -> anyhow::Result<ExitCode> {
     let port = args.place.port.filter(|port| *port != 443).map(|port| format!(":{port}")).unwrap_or_default();
     // Public authorities check port 443 only.
     let usual_authority = port.is_empty().then(selvedge_acme::lets_encrypt);
-    let site = broker::Site {
+    let site = Site {
         public_url: Some(format!("https://{name}{port}")),
         acme_directory: args.acme.clone().or(usual_authority).filter(|_| !args.no_acme),
     };
@@ -205,11 +206,7 @@ pub(super) fn owner(pin: Pin) -> anyhow::Result<Client> {
 async fn connector_token(config: &Valid, pin: Pin) -> anyhow::Result<JoinToken> {
     let client = owner(pin)?;
     create_defaults(&client).await?;
-    let body = json!({ "kind": "connector", "name": config.name, "target": DEFAULT_GROUP, "uses": 1, "life_s": 600 });
-    let answer = client.change(Method::POST, "/api/v1/keys", &body, Wait::Committed).await?;
-    JoinToken::new(
-        Kind::Connector,
-        &[endpoint(config)?],
-        answer["secret"].as_str().context("the response contains no secret")?,
-    )
+    let body = NewKey::single_use(KeyKind::Connector, &config.name, DEFAULT_GROUP, 600);
+    let answer: KeyMade = client.change(Method::POST, "/api/v1/keys", &body, Wait::Committed).await?;
+    JoinToken::new(Kind::Connector, &[endpoint(config)?], &answer.secret)
 }

@@ -6,9 +6,10 @@ use std::time::Duration;
 use anyhow::Context as _;
 use reqwest::Method;
 use selvedge_acme::ORDER_TIMEOUT;
+use selvedge_api::cluster::CertificateView;
+use selvedge_api::people::{Invited, NewUser, UserList, UserReset, UserView};
 use selvedge_broker::config::Valid;
 use selvedge_proto::identity::Pin;
-use serde_json::{Value, json};
 
 use super::service::has_systemd;
 use super::setup::{ROOT_KEY, owner};
@@ -24,25 +25,30 @@ const UNTRUSTED: &str = "Browsers will warn that the connection is not private a
 /// Returns a new link for the owner, unless an owner has an account already. It replaces that user's earlier link.
 pub(super) async fn invite_owner(pin: Pin, name: &str) -> anyhow::Result<Option<String>> {
     let client = owner(pin)?;
-    let users = crate::command::pages(&client, "users", &[]).await?;
-    let owners: Vec<&Value> =
-        users["users"].as_array().into_iter().flatten().filter(|user| user["owner"] == true).collect();
-    if owners.iter().any(|user| user["account"] != "invited" && user["account"] != "expired") {
+    let users = crate::command::pages(&client, "/api/v1/users", &[], |page: &UserList| page.next.clone()).await?;
+    let owners: Vec<&UserView> = users.users.iter().filter(|user| user.owner).collect();
+    if owners.iter().any(|user| !matches!(user.account.as_deref(), Some("invited" | "expired"))) {
         return Ok(None);
     }
-    let is_named = |user: &Value| user["user_name"].as_str().is_some_and(|own| own.eq_ignore_ascii_case(name));
-    for other in owners.iter().filter(|user| !is_named(user) && user["account"] == "invited") {
-        let other = output::cell(other.get("user_name"));
+    let is_named = |user: &UserView| user.user_name.eq_ignore_ascii_case(name);
+    for other in owners.iter().filter(|user| !is_named(user) && user.account.as_deref() == Some("invited")) {
+        let other = output::cell(&other.user_name);
         warn(format_args!(
             "warning: the link for the owner `{other}` still works; `selvedge user delete {other}` voids it"
         ));
     }
-    let (path, body) = match owners.iter().find(|user| is_named(user)) {
-        Some(user) => ("/api/v1/users/reset", json!({ "user": user["id"] })),
-        None => ("/api/v1/users/add", json!({ "user_name": name, "owner": true })),
+    let answer = match owners.iter().find(|user| is_named(user)) {
+        Some(user) => {
+            let body = UserReset { user: user.id.clone(), owner: None, life_s: None };
+            client.change(Method::POST, "/api/v1/users/reset", &body, Wait::Committed).await
+        }
+        None => {
+            let body = NewUser { user_name: name.to_owned(), owner: true, ..NewUser::default() };
+            client.change(Method::POST, "/api/v1/users/add", &body, Wait::Committed).await
+        }
     };
-    let answer = client.change(Method::POST, path, &body, Wait::Committed).await.context("cannot invite the owner")?;
-    Ok(Some(output::cell(answer.get("invitation"))))
+    let answer: Invited = answer.context("cannot invite the owner")?;
+    Ok(Some(output::cell(&answer.invitation)))
 }
 
 /// Waits for the running broker's order, and says what browsers will make of the certificate.
@@ -62,9 +68,9 @@ pub(super) async fn say_about_certificate(config: &Valid, pin: Pin) -> anyhow::R
     let client = owner(pin)?;
     let ordered = async {
         loop {
-            let view: Value = client.read("/api/v1/certificate", &[]).await?;
-            if view["source"] == "acme" || view["error"].is_string() {
-                return anyhow::Ok(view["error"].as_str().map(output::clean));
+            let view: CertificateView = client.read("/api/v1/certificate", &[]).await?;
+            if view.source == "acme" || view.error.is_some() {
+                return anyhow::Ok(view.error.as_deref().map(output::clean));
             }
             tokio::time::sleep(POLL).await;
         }

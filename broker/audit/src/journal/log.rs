@@ -4,7 +4,7 @@ use parking_lot::Mutex;
 use selvedge_storage::audit::{BODY_BYTES_MAX, Journal, StreamId, Ticket};
 
 use super::backlog::Backlog;
-use super::record::{AdminChange, JournalGap, Record};
+use super::{AdminChange, JournalGap, Record};
 use super::{Notes, metrics, retention};
 use crate::witness::Changes;
 

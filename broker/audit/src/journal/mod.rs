@@ -4,7 +4,6 @@ mod backlog;
 mod left;
 mod log;
 mod notes;
-mod record;
 pub mod retention;
 mod samples;
 
@@ -14,9 +13,9 @@ pub(super) use left::Left;
 pub use log::{Appended, Error, Log};
 pub use notes::open_gap;
 pub(super) use notes::{Checked, Notes};
-pub use record::{
+pub(super) use samples::samples;
+pub use selvedge_api::record::{
     About, AccessRequested, AdminChange, AgentAlert, AgentFlow, Candidate, Change, DecisionInputs, Denials, Denied,
     EnforceReceipt, ExportGap, Initiator, JournalGap, KINDS, NameUnknown, Party, Record, Recovered, SCHEMA_VERSION,
     SessionClose, SessionLost, SessionMove, SessionOpen, SessionTraffic, Setup, Strangers, clipped,
 };
-pub(super) use samples::samples;

@@ -9,13 +9,13 @@ use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
+use selvedge_api::sessions::SessionInfo;
 use selvedge_broker_audit::Setup;
 use selvedge_domain::Id;
 use selvedge_domain::name::Host;
 use selvedge_domain::policy::Principal;
 use selvedge_domain::segment::{Endpoint, transport_name};
 use selvedge_proto::frame::SessionCode;
-use serde::Serialize;
 use tokio::sync::{Notify, SetOnce};
 use tokio_util::sync::CancellationToken;
 
@@ -227,39 +227,6 @@ impl Session {
     pub(crate) fn connector(&self) -> Option<Id> {
         self.route.lock().connector
     }
-}
-
-/// A session, as shown to administrators.
-#[derive(Clone, Debug, Serialize, utoipa::ToSchema)]
-pub struct SessionInfo {
-    /// 32 hexadecimal digits.
-    pub session: String,
-    /// `user/1-42`, `workload/1-43`.
-    pub principal: String,
-    /// SPIFFE ID of the presented certificate.
-    pub presenter: String,
-    /// Canonical host.
-    pub host: String,
-    /// Port.
-    pub port: u16,
-    /// `tcp` or `udp`.
-    pub transport: String,
-    /// Segment's ID, once it is decided.
-    pub segment: Option<String>,
-    /// Connector's ID, once it is chosen.
-    pub connector: Option<String>,
-    /// When it was requested, in milliseconds since the Unix epoch.
-    pub started_ms: u64,
-    /// Bytes from the client.
-    pub up_bytes: u64,
-    /// Bytes from the application.
-    pub down_bytes: u64,
-    /// True once bytes are carried; before that, the session is being decided and dialled.
-    pub carried: bool,
-    /// It has no path now, and its connector holds it until it is resumed.
-    pub paused: bool,
-    /// How long each phase took until data could flow, once it can.
-    pub setup: Option<Setup>,
 }
 
 impl From<&Session> for SessionInfo {

@@ -1,6 +1,7 @@
 //! Recorded decisions, repeated exactly and with other policies.
 
-use selvedge_broker_audit::simulation::{Simulated, Simulation, VerdictChange};
+use selvedge_api::config::{Simulated, VerdictChange};
+use selvedge_broker_audit::simulation::Simulation;
 use selvedge_broker_audit::{Decision, each_block, inputs_of};
 use selvedge_domain::command::{Apply, ApplyPut, Body};
 use selvedge_domain::policy::{PolicyIndex, revision};

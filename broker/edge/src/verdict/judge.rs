@@ -2,6 +2,7 @@
 
 use std::sync::atomic::Ordering;
 
+use selvedge_api::sessions::SessionInfo;
 use selvedge_broker_core::decision::Decider;
 use selvedge_domain::policy::{self, Context, Fact, Reason, StepUp, Verdict};
 use selvedge_domain::rows::{Connector, ConnectorGroup, CutSession, Gateway, Segment};
@@ -11,9 +12,9 @@ use selvedge_proto::frame::SessionCode;
 use selvedge_proto::identity::{Kind, SpiffeId};
 
 use super::lacking::{Lacking, lacking};
+use crate::Edge;
 use crate::caller::standing::Caller;
 use crate::registry::sessions::Session;
-use crate::{Edge, SessionInfo};
 
 /// Why a session may not begin or continue.
 #[derive(Debug)]

@@ -5,12 +5,14 @@ use std::fs::File;
 use std::io::BufRead as _;
 use std::path::Path;
 
+use selvedge_api::revocations::{Deleted, SavedChange, SavedEvent, SavedRecord, SavedRow};
 use selvedge_cluster::restore::in_directory;
 use selvedge_domain::command::{Disabled, Subject};
 use selvedge_domain::decide::Beyond;
 use selvedge_domain::rows::{Account, EnrolKind, Group, User};
 use selvedge_domain::state::IndexKey;
 use selvedge_domain::{Id, State};
+use serde::Deserialize as _;
 use serde_json::Value;
 
 use super::Error;
@@ -52,7 +54,8 @@ pub(super) fn merge(path: &Path, state: &State, beyond: &mut Beyond) -> Result<(
                 ));
             }
         };
-        known += usize::from(take_event(&object, state, beyond) || take_record(&object, state, beyond));
+        let unreadable = |error| Error::Damaged(path.to_owned(), format!("cannot read line {number}: {error}"));
+        known += usize::from(take(&object, state, beyond).map_err(unreadable)?);
     }
     if known == 0 {
         return Err(Error::Damaged(path.to_owned(), "no events or audit records found".to_owned()));
@@ -60,88 +63,86 @@ pub(super) fn merge(path: &Path, state: &State, beyond: &mut Beyond) -> Result<(
     Ok(())
 }
 
-fn id(value: &Value) -> Option<Id> {
-    value.as_str()?.parse().ok()
-}
-
-/// Reads a line of `selvedge events --json`. Returns false if it is not one.
-fn take_event(line: &Value, state: &State, beyond: &mut Beyond) -> bool {
-    let (Some(at), Some(event)) = (id(&line["id"]), line["event"].as_str()) else { return false };
-    if at <= state.position() {
-        return true;
-    }
-    let row = &line["row"];
-    let Some(of) = id(&row["id"]).or_else(|| id(&row["group"])) else { return true };
-    let generation = row["generation"].as_u64().unwrap_or(0);
-    let revoked = row["revoked"] == true;
-    let subject = event.strip_suffix(".put").and_then(EnrolKind::named).and_then(|kind| kind.subject(of));
-    let is_void =
-        |subject: &Subject| revoked || state.enrolled(*subject).is_some_and(|old| generation > old.generation);
-    if let Some(subject) = subject.filter(is_void) {
-        beyond.revoked.push(subject);
-        return true;
-    }
-    match event {
-        "device.put" if row["disabled"] == true => beyond.barred.push(Disabled::Device(of)),
-        "user.put" if row["disabled"] == true && row["active"] != false => beyond.barred.push(Disabled::User(of)),
-        "user.put" if row["active"] != false && state.by_id::<Account>(of).is_some() => {
-            beyond.reset.extend(state.by_id::<User>(of).filter(|old| generation > old.generation).map(|_| of));
-        }
-        "user.put"
-            if row["active"] == false || state.by_id::<User>(of).is_some_and(|old| generation > old.generation) =>
+/// Reads a line of `selvedge events --json`, or an audit record as stored or as a log receiver got it. Returns false if
+/// the line is neither.
+fn take(line: &Value, state: &State, beyond: &mut Beyond) -> serde_json::Result<bool> {
+    if let Ok(event) = SavedEvent::deserialize(line) {
+        if event.id > state.position()
+            && let Some(row) = event.row()?
         {
-            beyond.disabled.push(of);
+            take_row(row, state, beyond);
         }
-        "deleted" if row["table"] == "user" => beyond.disabled.push(of),
-        "deleted" if row["table"] == "group" => {
-            let Some(group) = state.by_id::<Group>(of) else { return true };
-            let members = state.rows::<User>().filter(|user| user.groups.contains(&group.number));
-            beyond.left.push((of, members.map(|user| user.id()).collect()));
-        }
-        // Only what was revoked can be deleted.
-        "deleted" => {
-            beyond.revoked.extend(row["table"].as_str().and_then(EnrolKind::named).and_then(|kind| kind.subject(of)))
-        }
-        "members.changed" => {
-            let removed = row["removed"].as_array().into_iter().flatten().filter_map(Value::as_u64);
-            let users = removed.filter_map(|number| state.find::<User>(IndexKey::Number(u32::try_from(number).ok()?)));
-            beyond.left.push((of, users.map(|user| user.id()).collect()));
-        }
-        _ => {}
+        return Ok(true);
     }
-    true
+    let record = SavedRecord::in_line(line)?;
+    if let Some(SavedRecord::AdminChange(change)) = &record {
+        take_change(change, state, beyond);
+    }
+    Ok(record.is_some())
 }
 
-/// Reads an audit record, as stored or as a log receiver got it. Returns false if it is not one.
-fn take_record(line: &Value, state: &State, beyond: &mut Beyond) -> bool {
-    let record = if line["record"].is_object() { &line["record"] } else { line };
-    let Some(kind) = record["kind"].as_str() else { return false };
-    let is_later = serde_json::from_value::<Id>(record["position"].clone()).is_ok_and(|at| at > state.position());
-    if kind != "admin.change" || record["outcome"] != "done" || !is_later {
-        return true;
+fn take_row(row: SavedRow, state: &State, beyond: &mut Beyond) {
+    match row {
+        SavedRow::Enrolled(kind, row) => {
+            let is_void = |subject: &Subject| {
+                row.revoked || state.enrolled(*subject).is_some_and(|old| row.generation > old.generation)
+            };
+            if let Some(subject) = kind.subject(row.id).filter(is_void) {
+                beyond.revoked.push(subject);
+            } else if kind == EnrolKind::Device && row.disabled {
+                beyond.barred.push(Disabled::Device(row.id));
+            }
+        }
+        SavedRow::User(user) => {
+            let is_void = state.by_id::<User>(user.id).is_some_and(|old| user.generation > old.generation);
+            if user.active && user.disabled {
+                beyond.barred.push(Disabled::User(user.id));
+            } else if user.active && state.by_id::<Account>(user.id).is_some() {
+                beyond.reset.extend(is_void.then_some(user.id));
+            } else if !user.active || is_void {
+                beyond.disabled.push(user.id);
+            }
+        }
+        SavedRow::Deleted(Deleted { id: None, .. }) => {}
+        SavedRow::Deleted(Deleted { table, id: Some(id) }) => match table.as_str() {
+            "user" => beyond.disabled.push(id),
+            "group" => {
+                let Some(group) = state.by_id::<Group>(id) else { return };
+                let members = state.rows::<User>().filter(|user| user.groups.contains(&group.number));
+                beyond.left.push((id, members.map(|user| user.id()).collect()));
+            }
+            // Only what was revoked can be deleted.
+            table => beyond.revoked.extend(EnrolKind::named(table).and_then(|kind| kind.subject(id))),
+        },
+        SavedRow::Members(change) => {
+            let users = change.removed.into_iter().filter_map(|number| state.find::<User>(IndexKey::Number(number)));
+            beyond.left.push((change.group, users.map(|user| user.id()).collect()));
+        }
     }
-    let (action, target) = (record["action"].as_str(), record["target"].as_str().unwrap_or_default());
-    let by_directory = record["actor"].as_str().is_some_and(|actor| actor.starts_with("directory/"));
-    match (action, target.split_once('/')) {
-        (Some("revoke"), Some((kind, which))) => revoke(kind, which, state, beyond),
-        (Some("user.disable"), Some(("user", which))) if !by_directory => {
+}
+
+fn take_change(change: &SavedChange, state: &State, beyond: &mut Beyond) {
+    if change.outcome != "done" || change.position.is_none_or(|at| at <= state.position()) {
+        return;
+    }
+    let by_directory = change.actor.as_ref().is_some_and(|actor| actor.starts_with("directory/"));
+    match (change.action.as_str(), change.target.split_once('/')) {
+        ("revoke", Some((kind, which))) => revoke(kind, which, state, beyond),
+        ("user.disable", Some(("user", which))) if !by_directory => {
             beyond.barred.extend(which.parse::<Id>().ok().map(Disabled::User));
         }
-        (Some("user.reset"), Some(("user", which))) => beyond.reset.extend(which.parse::<Id>().ok()),
-        (Some("device.disable"), Some(("device", which))) => {
+        ("user.reset", Some(("user", which))) => beyond.reset.extend(which.parse::<Id>().ok()),
+        ("device.disable", Some(("device", which))) => {
             beyond.barred.extend(which.parse::<Id>().ok().map(Disabled::Device));
         }
-        (Some("user.delete" | "user.disable"), Some(("user", which))) => {
-            beyond.disabled.extend(which.parse::<Id>().ok())
-        }
+        ("user.delete" | "user.disable", Some(("user", which))) => beyond.disabled.extend(which.parse::<Id>().ok()),
         // Not by name: its successor often has the same one.
-        (Some(action), Some((kind, _))) if action.strip_suffix(".delete") == Some(kind) => {
-            let deleted = id(&record["changes"][0]["old"]["id"]);
+        (action, Some((kind, _))) if action.strip_suffix(".delete") == Some(kind) => {
+            let deleted = change.deleted();
             beyond.revoked.extend(EnrolKind::named(kind).zip(deleted).and_then(|(kind, id)| kind.subject(id)));
         }
         _ => {}
     }
-    true
 }
 
 /// Revokes by ID, or by the name that an administrator entered: then everything with that name.
@@ -260,6 +261,16 @@ mod tests {
         )
         .expect("events and records");
         assert_eq!(beyond.revoked, [Subject::Gateway(Id::new(1, 20)), Subject::Connector(Id::new(1, 22))]);
+    }
+
+    #[test]
+    fn a_line_that_may_hide_a_revocation_is_refused() {
+        for (line, field) in [
+            (r#"{"id":"1-101","event":"device.put","row":{"id":"1-10","generation":1}}"#, "`revoked`"),
+            (r#"{"kind":"admin.change","action":"revoke","target":"device/1-10","outcome":"done"}"#, "`position`"),
+        ] {
+            assert!(matches!(merged(line), Err(Error::Damaged(_, why)) if why.contains(field)), "{line}");
+        }
     }
 
     #[test]

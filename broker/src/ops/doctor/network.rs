@@ -124,8 +124,16 @@ fn is_of(port: u16, pid: u32) -> Option<bool> {
     Some(links.into_iter().any(|link| inodes.contains(&*link.to_string_lossy())))
 }
 
+/// The part of [`selvedge_cluster::Status`] that the doctor checks.
+#[derive(serde::Deserialize)]
+struct LiveStatus {
+    node: u64,
+    leader: Option<u64>,
+    lease_left_ms: u64,
+}
+
 /// The status that the running broker reports.
-fn status(ops: SocketAddr) -> Option<serde_json::Value> {
+fn status(ops: SocketAddr) -> Option<LiveStatus> {
     let url = format!("http://{}/status", SocketAddr::new(reachable(ops.ip()), ops.port()));
     let ask = async {
         let response = http_client::plain().timeout(LOCAL_TIMEOUT).build().ok()?.get(url).send().await.ok()?;
@@ -136,13 +144,13 @@ fn status(ops: SocketAddr) -> Option<serde_json::Value> {
     std::thread::scope(|scope| scope.spawn(run).join().ok()?)
 }
 
-fn live(status: Option<&serde_json::Value>, node: &Node, report: &mut Report) {
+fn live(status: Option<&LiveStatus>, node: &Node, report: &mut Report) {
     let Some(status) = status else {
         let next = "it may still be starting: check its log, and try again";
         return report.error(LISTENER, "ops listener", "the running broker does not report its status", next);
     };
-    if status["node"].as_u64() != Some(node.id) {
-        let message = format!("node {} answers there instead of node {}", status["node"], node.id);
+    if status.node != node.id {
+        let message = format!("node {} answers there instead of node {}", status.node, node.id);
         return report.error(
             LISTENER,
             "ops listener",
@@ -150,7 +158,7 @@ fn live(status: Option<&serde_json::Value>, node: &Node, report: &mut Report) {
             "correct `ops.bind`: two brokers share this file's port",
         );
     }
-    match status["leader"].as_u64() {
+    match status.leader {
         Some(leader) if leader == node.id => report.fine(LEADER, "leader", "this broker leads"),
         Some(leader) => report.fine(LEADER, "leader", format!("node {leader} leads")),
         None => {
@@ -158,12 +166,12 @@ fn live(status: Option<&serde_json::Value>, node: &Node, report: &mut Report) {
             report.error(LEADER, "leader", "this broker does not know a leader", next);
         }
     }
-    match status["lease_left_ms"].as_u64() {
-        Some(0) | None => {
+    match status.lease_left_ms {
+        0 => {
             let next = "without it nothing is admitted or forwarded: find out why this broker cannot reach a majority";
             report.error(LEASE, "freshness lease", "this broker does not hold one", next);
         }
-        Some(left_ms) => report.fine(LEASE, "freshness lease", format!("{left_ms} ms left")),
+        left_ms => report.fine(LEASE, "freshness lease", format!("{left_ms} ms left")),
     }
 }
 

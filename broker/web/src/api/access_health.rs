@@ -3,13 +3,13 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use selvedge_api::health::Finding;
 use selvedge_cluster::Status;
 use selvedge_domain::policy::{self, CAUTIOUS_SINCE, GapKind, Principal};
 use selvedge_domain::rows::{Agent, Connector, Directory, EnrolKey, Login, PortalToken, Site, User};
 use selvedge_domain::{Id, State};
 use selvedge_proto::feature::{DIALLED_ADDRESS, RULES_IN_PARTS};
 
-use super::health::Finding;
 use super::some_of;
 use crate::Context;
 use crate::login::CHECK_INTERVAL;

@@ -5,90 +5,24 @@ use std::sync::Arc;
 use axum::extract::State;
 use axum::http::StatusCode;
 use axum::response::Response;
+use selvedge_api::change::ChangedInfo;
+use selvedge_api::people::{Invited, NewUser, UserGroups, UserReset, WhichLocalUser};
 use selvedge_domain::command::{AddUser, Body, ChangeUser, GroupChanges, Invite, UserChange};
 use selvedge_domain::rows::{Account, User};
 use selvedge_domain::state::IndexKey;
 use selvedge_domain::{Id, State as Applied};
-use serde::{Deserialize, Serialize};
 use unicode_normalization::UnicodeNormalization as _;
-use utoipa::ToSchema;
 
 use super::access::shown_before;
 use super::explain::user_id;
 use super::no_randomness;
 use crate::auth::Caller;
-use crate::change::{Changed, ChangedInfo, Wanted};
+use crate::change::{Changed, Wanted};
 use crate::input::Input;
 use crate::{Context, Problem, new_secret, sha256};
 
 const INVITATION_PREFIX: &str = "svi_";
 const LIFE_S_DEFAULT: u64 = 3 * 24 * 3_600;
-
-/// A user to invite.
-#[derive(Deserialize, ToSchema)]
-#[serde(deny_unknown_fields)]
-pub(super) struct NewUser {
-    /// The name to sign in with, usually an e-mail address.
-    user_name: String,
-    /// The name that people know.
-    #[serde(default)]
-    display_name: String,
-    /// Local groups, which are created if they are missing.
-    #[serde(default)]
-    groups: Vec<String>,
-    /// Gives the account the role `owner`.
-    #[serde(default)]
-    owner: bool,
-    /// How long the invitation is valid, in seconds; three days by default.
-    life_s: Option<u64>,
-}
-
-/// A local user to reset.
-#[derive(Deserialize, ToSchema)]
-#[serde(deny_unknown_fields)]
-pub(super) struct UserReset {
-    /// `userName` or ID.
-    user: String,
-    /// Whether the account has the role `owner` from now on; unchanged if omitted.
-    owner: Option<bool>,
-    /// How long the invitation is valid, in seconds; three days by default.
-    life_s: Option<u64>,
-}
-
-/// Changes to the groups of a local user.
-#[derive(Deserialize, ToSchema)]
-#[serde(deny_unknown_fields)]
-pub(super) struct UserGroups {
-    /// `userName` or ID.
-    user: String,
-    /// Groups to join, which are created if they are missing.
-    #[serde(default)]
-    add: Vec<String>,
-    /// Groups to leave.
-    #[serde(default)]
-    remove: Vec<String>,
-}
-
-/// A local user.
-#[derive(Deserialize, ToSchema)]
-#[serde(deny_unknown_fields)]
-pub(super) struct WhichLocalUser {
-    /// `userName` or ID.
-    user: String,
-}
-
-/// A new invitation.
-#[derive(Serialize, ToSchema)]
-pub(super) struct Invited {
-    /// ID of the user.
-    id: String,
-    /// The link at which the user chooses a passkey or a password. It is shown only once.
-    invitation: String,
-    /// Expiry: cluster time in milliseconds.
-    expires_ms: u64,
-    #[serde(flatten)]
-    changed: ChangedInfo,
-}
 
 /// Creates a user in the local directory, and returns their invitation.
 #[utoipa::path(post, operation_id = "add_user", path = "/api/v1/users/add", tag = "identity", request_body = NewUser,

@@ -6,10 +6,12 @@ use axum::Json;
 use axum::extract::State;
 use axum::http::StatusCode;
 use axum::response::Response;
+use selvedge_api::audit::{AuditLine, FoundList, StreamList, StreamView};
+use selvedge_api::problem::{Resume, StreamEnd};
 use selvedge_broker_audit::{Decision, FAILED};
 use selvedge_storage::audit::{Record, StreamId};
-use serde::{Deserialize, Serialize};
-use serde_json::{Value, json};
+use serde::Deserialize;
+use serde_json::Value;
 use utoipa::{IntoParams, ToSchema};
 
 use super::events::lines;
@@ -83,14 +85,17 @@ pub(super) async fn tail(
             reader = back;
             let records = match records {
                 Ok(records) => records,
-                Err(error) => return Some(json!({ "error": error.to_string(), "code": "journal" })),
+                Err(error) => {
+                    return Some(StreamEnd { error: error.to_string(), code: "journal".to_owned(), resume: None });
+                }
             };
             left -= records.len() as u64;
             let (end, state) = (records.is_empty(), cluster.state());
             for record in records {
-                if !sender.send(names::add(&state, line(&record, tail.raw))).await {
-                    let resume = record.seq;
-                    return Some(json!({ "error": "the client read too slowly", "code": "slow", "resume": resume }));
+                if !sender.send(with_names(&state, line(&record, tail.raw))).await {
+                    let resume = Some(Resume::Record(record.seq).into());
+                    let error = "the client read too slowly".to_owned();
+                    return Some(StreamEnd { error, code: "slow".to_owned(), resume });
                 }
             }
             if end && (!tail.follow || !reader.wait().await) {
@@ -101,20 +106,22 @@ pub(super) async fn tail(
     })
 }
 
-pub(super) fn line(record: &Record, raw: bool) -> Value {
+pub(super) fn line(record: &Record, raw: bool) -> AuditLine {
     use base64::Engine as _;
-    let mut line = json!({
-        "stream": record.stream.to_string(),
-        "seq": record.seq,
-        "time_ms": record.time_ms,
-        "prev_hash": hex::encode(record.prev_hash),
-        "hash": hex::encode(record.hash),
-        "record": body(record),
-    });
-    if raw {
-        line["raw"] = base64::engine::general_purpose::STANDARD.encode(record.bytes()).into();
+    AuditLine {
+        stream: record.stream.to_string(),
+        seq: record.seq,
+        time_ms: record.time_ms,
+        prev_hash: hex::encode(record.prev_hash),
+        hash: hex::encode(record.hash),
+        record: body(record),
+        raw: raw.then(|| base64::engine::general_purpose::STANDARD.encode(record.bytes())),
+        names: Value::Null,
     }
-    line
+}
+
+fn with_names(state: &selvedge_domain::State, line: AuditLine) -> AuditLine {
+    AuditLine { names: names::of(state, &line.record), ..line }
 }
 
 fn body(record: &Record) -> Value {
@@ -157,16 +164,6 @@ pub(super) enum Outcome {
     Failed,
 }
 
-/// Records that match a search.
-#[derive(Serialize, ToSchema)]
-pub(super) struct FoundList {
-    /// Newest first, in the format of `GET /audit`.
-    #[schema(value_type = Vec<Object>)]
-    records: Vec<Value>,
-    /// True if older records may match, too.
-    more: bool,
-}
-
 /// Searches the audit records on this broker's disk, newest first.
 #[utoipa::path(get, operation_id = "search_audit", path = "/api/v1/audit/search", tag = "audit", params(SearchParams),
     responses((status = 200, body = FoundList)))]
@@ -192,32 +189,10 @@ pub(super) async fn search(
     let listed = selvedge_broker_core::background::scan(move || {
         let found = query.run(context.audit.journal()).map_err(|error| Problem::internal(&error))?;
         let state = context.cluster.state();
-        let records = found.records.iter().map(|record| names::add(&state, line(record, false))).collect();
+        let records = found.records.iter().map(|record| with_names(&state, line(record, false))).collect();
         Ok(Json(FoundList { records, more: found.more }))
     });
     listed.await.map_err(|error| Problem::internal(&error))?
-}
-
-/// A stream of audit records.
-#[derive(Serialize, ToSchema)]
-pub(super) struct StreamView {
-    /// ID of the stream.
-    stream: String,
-    /// Node ID of the broker that wrote it.
-    broker: String,
-    /// True if it is being written now.
-    current: bool,
-    /// Sequence number of the last durable record; only for the current stream.
-    durable_seq: Option<u64>,
-    /// Where this broker found the stream broken, if it did.
-    broken: Option<String>,
-}
-
-/// Audit streams.
-#[derive(Serialize, ToSchema)]
-pub(super) struct StreamList {
-    /// Streams on this broker's disk.
-    streams: Vec<StreamView>,
 }
 
 /// Lists the audit streams on this broker's disk.

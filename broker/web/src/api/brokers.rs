@@ -1,6 +1,5 @@
 //! The cluster and its brokers.
 
-use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -8,18 +7,18 @@ use axum::Json;
 use axum::extract::{Path, State};
 use axum::http::StatusCode;
 use axum::response::{IntoResponse as _, Response};
+use selvedge_api::change::ChangedInfo;
+use selvedge_api::cluster::{BrokerView, ClusterView, Drain, NewLimit, NewTime, Settings, Transfer, Version};
 use selvedge_domain::command::{
     Body, DrainBroker, KeepJournal, PutBroker, PutSettings, RaiseMinVersion, RemoveBroker, SetLimit, SetTime,
 };
-use selvedge_domain::limits::{DRAIN_MS_DEFAULT, Limit};
+use selvedge_domain::limits::DRAIN_MS_DEFAULT;
 use selvedge_domain::rows::{Broker, BrokerRole};
-use serde::{Deserialize, Serialize};
-use utoipa::ToSchema;
 
 use super::event_json::limits;
 use super::node_of;
 use crate::auth::Caller;
-use crate::change::{ChangedInfo, Wanted};
+use crate::change::Wanted;
 use crate::input::Input;
 use crate::read::Seen;
 use crate::{Context, Problem};
@@ -29,113 +28,6 @@ const HAND_OVER_WAIT: Duration = Duration::from_secs(10);
 const HAND_OVER_POLL: Duration = Duration::from_millis(50);
 /// Furthest ahead of this broker's own clock that cluster time can be set.
 const AHEAD_MS_MAX: u64 = 60_000;
-
-/// The cluster as the answering broker sees it.
-#[derive(Serialize, ToSchema)]
-pub(super) struct ClusterView {
-    /// ID of the cluster, hex.
-    cluster_id: String,
-    /// Trust domain of all identities.
-    trust_domain: String,
-    /// SHA-256 of the issuer's key, hex.
-    pin: String,
-    /// Version of the rules in force.
-    version: u32,
-    /// Newest rules version that any member supports, if it is not in force yet. It can be put into force once all
-    /// members support it.
-    version_next: Option<u32>,
-    /// Epoch of the log.
-    epoch: u32,
-    /// Users, devices, workloads and connectors from before this epoch are held until someone vouches for them; 0 if
-    /// none are.
-    held_before_epoch: u32,
-    /// Log position of this broker's state.
-    position: String,
-    /// Hash of this broker's state, hex.
-    state_hash: String,
-    /// Policy revision.
-    revision: u64,
-    /// Freshness lease in milliseconds: how long a broker may decide without hearing from a quorum.
-    lease_ms: u64,
-    /// Hold in milliseconds: how long sessions are held after their broker's lease has run out.
-    hold_ms: u64,
-    /// How long the event journal is kept, milliseconds.
-    journal_keep_ms: u64,
-    /// Limits on the size of the installation, by name.
-    limits: BTreeMap<&'static str, u64>,
-    /// Cluster time, milliseconds.
-    now_ms: u64,
-    /// Node ID of the answering broker.
-    this: String,
-    /// Node ID of the leader, as far as this broker knows.
-    leader: Option<String>,
-    /// Raft term.
-    term: u64,
-    /// Index of the last log entry that this broker has applied.
-    applied: Option<u64>,
-    /// Index of the last entry in this broker's log.
-    last_log: Option<u64>,
-    /// Index of the last log entry that this broker enforces.
-    enforced: Option<u64>,
-    /// Time left on this broker's lease, milliseconds.
-    lease_left_ms: u64,
-    /// True if this broker may admit and forward sessions.
-    lease_open: bool,
-    /// All brokers, including removed ones.
-    brokers: Vec<BrokerView>,
-}
-
-/// A broker.
-#[derive(Serialize, ToSchema)]
-pub(super) struct BrokerView {
-    /// Node ID.
-    node: String,
-    /// Name of the broker.
-    name: String,
-    /// Region of the broker.
-    region: String,
-    /// Host name in its TLS certificate.
-    host: String,
-    /// `host:port` of the edge listener.
-    edge: String,
-    /// `host:port` of the web listener.
-    web: String,
-    /// `host:port` for other brokers.
-    peer: String,
-    /// Any of `voter`, `issuer`, `web`, `edge`.
-    roles: Vec<&'static str>,
-    /// Raft membership: `voter`, `learner` or `none`.
-    raft: &'static str,
-    /// True if it is the leader.
-    leader: bool,
-    /// True if it answered this request.
-    this: bool,
-    /// True if it was told to accept no new sessions.
-    draining: bool,
-    /// When its remaining sessions are closed: cluster time in milliseconds.
-    drain_until_ms: Option<u64>,
-    /// True if it reports that it accepts no new sessions. This and the next two are null if it was not heard from
-    /// recently.
-    drains: Option<bool>,
-    /// Number of sessions that it is splicing.
-    sessions: Option<u64>,
-    /// Number of sessions closed since it started to drain.
-    sessions_cut: Option<u64>,
-    /// True if it was removed permanently.
-    removed: bool,
-    /// Number of entries by which its log is behind; known only to the leader.
-    lag_entries: Option<u64>,
-    /// Time since it last answered the leader, milliseconds; known only to the leader.
-    last_contact_ms: Option<u64>,
-    /// Its build. This and the next are null if it was not heard from recently.
-    build: Option<String>,
-    /// Newest rules version that it supports.
-    version: Option<u32>,
-    /// True if it is a member that is not known to support `version_next`.
-    holds_raise_back: bool,
-    /// When it joined: cluster time in milliseconds.
-    joined_ms: u64,
-}
 
 /// Shows the cluster: members, roles, leader and replication lag.
 #[utoipa::path(get, path = "/api/v1/cluster", tag = "cluster", responses((status = 200, body = ClusterView)))]
@@ -149,8 +41,8 @@ pub(super) async fn show(State(context): State<Arc<Context>>, Seen(state): Seen)
         let member = status.members.iter().find(|member| member.node == row.node);
         BrokerView {
             node: row.node.to_string(),
-            roles: row.roles().map(BrokerRole::name).collect(),
-            raft: member.map_or("none", |member| if member.voter { "voter" } else { "learner" }),
+            roles: row.roles().map(BrokerRole::name).map(str::to_owned).collect(),
+            raft: member.map_or("none", |member| if member.voter { "voter" } else { "learner" }).to_owned(),
             leader: status.leader == Some(row.node),
             this: status.node == row.node,
             lag_entries: member.and_then(|member| member.lag_entries),
@@ -201,18 +93,6 @@ pub(super) async fn show(State(context): State<Arc<Context>>, Seen(state): Seen)
     })
 }
 
-/// Cluster-wide settings. Absent fields stay as they are.
-#[derive(Deserialize, ToSchema)]
-#[serde(deny_unknown_fields)]
-pub(super) struct Settings {
-    /// Freshness lease in milliseconds: how long a broker may decide without hearing from a quorum.
-    lease_ms: Option<u64>,
-    /// Hold in milliseconds: how long sessions are held after their broker's lease has run out.
-    hold_ms: Option<u64>,
-    /// How long the event journal is kept, milliseconds.
-    journal_keep_ms: Option<u64>,
-}
-
 /// Changes cluster settings: either lease and hold, or how long events are kept.
 #[utoipa::path(put, path = "/api/v1/cluster/settings", tag = "cluster", request_body = Settings,
     responses((status = 200, body = ChangedInfo), (status = 422, body = Problem)))]
@@ -237,16 +117,6 @@ pub(super) async fn settings(
     Ok(changed.answer(StatusCode::OK, changed.info(&context)))
 }
 
-/// A limit and its new value.
-#[derive(Deserialize, ToSchema)]
-#[serde(deny_unknown_fields)]
-pub(super) struct NewLimit {
-    /// Which limit to change.
-    limit: Limit,
-    /// New value. Objects that already exist stay, even if there are more.
-    value: u64,
-}
-
 /// Changes a limit on the size of the installation.
 #[utoipa::path(put, path = "/api/v1/cluster/limits", tag = "cluster", request_body = NewLimit,
     responses((status = 200, body = ChangedInfo), (status = 422, body = Problem)))]
@@ -261,14 +131,6 @@ pub(super) async fn set_limit(
     Ok(changed.answer(StatusCode::OK, changed.info(&context)))
 }
 
-/// The rules version to put into force.
-#[derive(Deserialize, ToSchema)]
-#[serde(deny_unknown_fields)]
-pub(super) struct Version {
-    /// Version that every member must support.
-    version: u32,
-}
-
 /// Raises the version of the rules in force. This is permanent: older builds no longer start.
 #[utoipa::path(put, path = "/api/v1/cluster/version", tag = "cluster", request_body = Version,
     responses((status = 200, body = ChangedInfo), (status = 409, body = Problem), (status = 422, body = Problem)))]
@@ -281,16 +143,6 @@ pub(super) async fn raise_version(
     let body = Body::RaiseMinVersion(RaiseMinVersion { version });
     let changed = context.change(&caller, &wanted, "cluster.raise_version", "cluster", body).await?;
     Ok(changed.answer(StatusCode::OK, changed.info(&context)))
-}
-
-/// Whether a broker should drain.
-#[derive(Deserialize, ToSchema)]
-#[serde(deny_unknown_fields)]
-pub(super) struct Drain {
-    /// True to accept no new sessions.
-    draining: bool,
-    /// Remaining sessions are closed after this many milliseconds; 8 hours by default.
-    deadline_ms: Option<u64>,
 }
 
 /// Starts or stops draining a broker.
@@ -392,15 +244,6 @@ async fn hand_over_from(context: &Context, caller: &Caller, leader: u64) -> Resu
     Ok(())
 }
 
-/// Target of a leadership transfer.
-#[derive(Deserialize, ToSchema)]
-#[serde(deny_unknown_fields)]
-pub(super) struct Transfer {
-    /// Node ID of the new leader; by default the voter with the most complete log.
-    #[serde(default)]
-    to: Option<String>,
-}
-
 /// Transfers leadership to another voter.
 #[utoipa::path(post, path = "/api/v1/cluster/transfer", tag = "cluster", request_body = Transfer,
     responses((status = 204), (status = 409, body = Problem)))]
@@ -415,14 +258,6 @@ pub(super) async fn transfer(
     membership_record(&context, &caller, "cluster.transfer", &target, &result).await;
     result?;
     Ok(StatusCode::NO_CONTENT.into_response())
-}
-
-/// The new cluster time.
-#[derive(Deserialize, ToSchema)]
-#[serde(deny_unknown_fields)]
-pub(super) struct NewTime {
-    /// Milliseconds since the Unix epoch.
-    time_ms: u64,
 }
 
 /// Sets cluster time forward.

@@ -2,11 +2,11 @@
 
 use std::collections::BTreeMap;
 
+use selvedge_api::health::Finding;
 use selvedge_cluster::Status;
 use selvedge_domain::State;
 use selvedge_domain::rows::EnrolKind;
 
-use super::health::Finding;
 use super::some_of;
 use crate::Context;
 use crate::download::version_numbers;

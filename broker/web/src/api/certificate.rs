@@ -4,29 +4,16 @@ use std::sync::Arc;
 
 use axum::Json;
 use axum::extract::State;
+use selvedge_api::cluster::CertificateView;
+use selvedge_api::health::Finding;
 use selvedge_domain::policy::CAUTIOUS_SINCE;
-use serde::Serialize;
-use utoipa::ToSchema;
 
-use super::health::{Finding, certificate_ends};
+use super::health::certificate_ends;
 use crate::Context;
 use crate::server::acme::is_wanted;
 
 /// Time left on the certificate that needs attention.
 const LEFT_MS_MIN: u64 = 7 * 24 * 3_600_000;
-
-/// The certificate that the answering broker shows for the cluster's public name.
-#[derive(Serialize, ToSchema)]
-pub(super) struct CertificateView {
-    /// The public name.
-    name: String,
-    /// `files`, `acme`, or `issuer`, which browsers do not trust.
-    source: &'static str,
-    /// Expiry: cluster time in milliseconds.
-    ends_ms: Option<u64>,
-    /// Why the last ACME order failed; null if it did not, or this broker orders none.
-    error: Option<String>,
-}
 
 /// Says where the certificate for the cluster's public name comes from.
 #[utoipa::path(get, operation_id = "show_certificate", path = "/api/v1/certificate", tag = "cluster",
@@ -49,7 +36,7 @@ fn view(context: &Context) -> CertificateView {
         _ => context.public.row().map(|row| row.error),
     };
     let error = error.filter(|error| settings.is_some() && !error.is_empty());
-    CertificateView { name: context.public.name.clone(), source, ends_ms, error }
+    CertificateView { name: context.public.name.clone(), source: source.to_owned(), ends_ms, error }
 }
 
 pub(super) fn findings(context: &Context, broker: &str, now_ms: u64) -> Option<Finding> {
@@ -59,7 +46,7 @@ pub(super) fn findings(context: &Context, broker: &str, now_ms: u64) -> Option<F
         let next = "correct that, then restart a broker to try again at once; or set `web.certificate` and `web.key`";
         return Some(Finding::new("acme_failed", name, message, next));
     }
-    let next = match source {
+    let next = match source.as_str() {
         // Some authorities issue certificates for a few days only.
         "acme" if context.site.acme.is_some() => return None,
         "acme" => "make sure that a running broker has `acme.agree_to_terms = true`",

@@ -6,23 +6,24 @@ use axum::Json;
 use axum::extract::State;
 use axum::http::StatusCode;
 use axum::response::{IntoResponse as _, Response};
+use selvedge_api::Verbatim;
+use selvedge_api::change::ChangedInfo;
+use selvedge_api::config::{ApplyAnswer, ApplyRequest, ObjectList, Tests, Unresolved};
 use selvedge_domain::command::{Apply, ApplyDelete, ApplyPut, Body, CompiledPolicy};
-// `utoipa` takes any type called `Object` for an arbitrary JSON object, so schemas need another name.
-use selvedge_domain::spec::Object as ConfigObject;
 use selvedge_domain::spec::{self, Key, Kind, Object};
 use selvedge_domain::{State as Applied, mistakes, policy, prune};
-use serde::{Deserialize, Serialize};
-use utoipa::{IntoParams, ToSchema};
+use serde::Deserialize;
+use utoipa::IntoParams;
 
 use selvedge_broker_core::secrets::Secrets;
 
-use super::objects::{ObjectChange, all, changed_by, of_kind};
+use super::objects::{all, changed_by, of_kind};
 use super::preview::{self, Preview};
 use super::surprises::surprises;
-use super::unresolved::{Unresolved, misspelt, unresolved, unresolved_in, with_similar};
+use super::unresolved::{misspelt, unresolved, unresolved_in, with_similar};
 use super::{directories, receivers, revisions, sealing};
 use crate::auth::Caller;
-use crate::change::{ChangedInfo, EnforcedInfo, Wanted};
+use crate::change::Wanted;
 use crate::input::{Input, Params};
 use crate::oidc::issuer_keys;
 use crate::read::Seen;
@@ -39,20 +40,6 @@ pub(super) struct Which {
     name: Option<String>,
     /// As they were at this policy revision.
     revision: Option<u64>,
-}
-
-/// Configuration objects, in the format that `apply` accepts.
-#[derive(Serialize, ToSchema)]
-pub(super) struct ObjectList {
-    /// Policy revision. Pass it to `apply` as `expect_revision` to make sure that nobody has changed the configuration
-    /// in the meantime.
-    revision: u64,
-    /// Log position of this state.
-    position: String,
-    /// Objects, sorted by kind and name.
-    objects: Vec<ConfigObject>,
-    /// Names in these policies that match nobody, or now belong to someone other than the policy means.
-    unresolved: Vec<Unresolved>,
 }
 
 /// Lists configuration objects, in the format that `apply` accepts.
@@ -75,86 +62,9 @@ fn matching(state: Arc<Applied>, which: Which) -> Result<ObjectList, Problem> {
     Ok(ObjectList {
         revision: policy::revision(&state),
         position: state.position().to_string(),
-        unresolved: unresolved_in(&state, objects.iter()),
+        unresolved: unresolved_in(&state, objects.iter()).into_iter().map(Verbatim::new).collect(),
         objects,
     })
-}
-
-/// Changes to the configuration, made in one transaction: all or none.
-#[derive(Deserialize, ToSchema)]
-#[serde(deny_unknown_fields)]
-pub(super) struct ApplyRequest {
-    /// Objects to create or replace.
-    #[serde(default)]
-    objects: Vec<ConfigObject>,
-    /// Objects to delete.
-    #[serde(default)]
-    deletes: Vec<Key>,
-    /// Reject the request (412) unless this is still the current policy revision.
-    #[serde(default)]
-    expect_revision: Option<u64>,
-    /// Report what would change, without changing anything.
-    #[serde(default)]
-    dry_run: bool,
-    /// Delete every object that is not listed in `objects`.
-    #[serde(default)]
-    prune: bool,
-    /// Allow `prune` to delete most objects of a kind; without this, such a request is rejected (409 `unconfirmed`).
-    #[serde(default)]
-    confirm_deletes: bool,
-    /// Why, for the history of the configuration: at most 500 characters.
-    #[serde(default)]
-    reason: String,
-}
-
-impl ApplyRequest {
-    /// The same request as a dry run.
-    pub(super) fn rehearsal(self) -> Self {
-        Self { dry_run: true, ..self }
-    }
-}
-
-/// Result of an `apply`.
-#[derive(Serialize, ToSchema)]
-pub(super) struct ApplyAnswer {
-    /// Policy revision after the change.
-    revision: u64,
-    /// True if this was a dry run, which changes nothing.
-    dry_run: bool,
-    /// Objects that changed or, in a dry run, would change. Unchanged objects are omitted.
-    changed: Vec<ObjectChange>,
-    /// Names in the submitted policies that match nobody, or now belong to someone other than the policy means.
-    unresolved: Vec<Unresolved>,
-    /// Effects of the submitted objects that their author may not expect.
-    warnings: Vec<String>,
-    /// Results of the tests in policies.
-    tests: Tests,
-    /// In a dry run: number of open sessions on the answering broker that the change would end.
-    ends_sessions: usize,
-    /// Log position after the change; absent in a dry run.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    position: Option<String>,
-    /// With `Prefer: enforced`: which brokers enforce the change, and which may not yet.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    enforced: Option<EnforcedInfo>,
-}
-
-/// Results of the tests in policies.
-#[derive(Serialize, ToSchema)]
-pub(super) struct Tests {
-    /// Number of tests that passed.
-    passed: usize,
-    /// Tests that fail, also without this change.
-    failed: Vec<String>,
-    /// Tests about somebody who does not exist or is disabled.
-    skipped: Vec<String>,
-}
-
-impl From<policy::Checked> for Tests {
-    fn from(checked: policy::Checked) -> Self {
-        let failed = checked.unmet.iter().map(ToString::to_string).collect();
-        Self { passed: checked.met, failed, skipped: checked.skipped }
-    }
 }
 
 /// What makes a change a rollback.
@@ -234,7 +144,7 @@ pub(super) async fn apply(
     let revision = policy::revision(&state);
     let Remarks { unresolved, warnings } = remarks(&context, before, state, applied).await?;
     let ChangedInfo { position, enforced } = done.info(&context);
-    let (tests, position) = (Tests::from(checked), Some(position.to_string()));
+    let (tests, position) = (Tests::from(checked), Some(position));
     let answer =
         ApplyAnswer { revision, dry_run, changed, unresolved, warnings, tests, ends_sessions: 0, position, enforced };
     Ok(done.answer(StatusCode::OK, answer))
@@ -438,7 +348,8 @@ mod tests {
 
         let pruned = command(&state, request(objects()[..3].to_vec(), true));
         let (_, changed) = preview::after(&state, 3, &pruned).unwrap();
-        let gone: Vec<_> = changed.iter().map(|change| (change.kind, change.change)).collect();
+        let gone: Vec<_> =
+            changed.iter().map(|change| (*change.kind.known().unwrap(), change.change.as_str())).collect();
         assert_eq!(gone, [(Kind::Policy, "deleted"), (Kind::Segment, "deleted")]);
     }
 

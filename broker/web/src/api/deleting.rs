@@ -5,14 +5,14 @@ use std::sync::Arc;
 use axum::extract::State;
 use axum::http::StatusCode;
 use axum::response::Response;
+use selvedge_api::change::ChangedInfo;
+use selvedge_api::machines::{Delete, DeleteAgent, DeleteGateway, DeletePortal, DeleteWorkload};
 use selvedge_domain::Body;
 use selvedge_domain::rows::EnrolKind;
-use serde::Deserialize;
-use utoipa::ToSchema;
 
 use super::ends::only;
 use crate::auth::Caller;
-use crate::change::{ChangedInfo, Wanted};
+use crate::change::Wanted;
 use crate::input::Input;
 use crate::{Context, Problem};
 use selvedge_broker_audit::clipped;
@@ -20,14 +20,6 @@ use selvedge_broker_audit::clipped;
 /// One route for each kind, whose body has a field that is named after the kind.
 macro_rules! routes {
     ($($(#[doc = $doc:literal])* $handler:ident(path = $path:literal, $body:ident { $field:ident }, $kind:ident);)*) => {$(
-        /// What to delete.
-        #[derive(Deserialize, ToSchema)]
-        #[serde(deny_unknown_fields)]
-        pub(super) struct $body {
-            /// Its ID, or its name if that is unique among the revoked ones.
-            $field: String,
-        }
-
         $(#[doc = $doc])*
         #[utoipa::path(post, path = $path, tag = "identity", request_body = $body,
             responses((status = 200, body = ChangedInfo), (status = 404, body = Problem), (status = 409, body = Problem)))]

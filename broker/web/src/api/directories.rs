@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use axum::Json;
 use axum::extract::State as Extracted;
+use selvedge_api::access::{TestDirectory, TestedDirectory};
 use selvedge_domain::State;
 use selvedge_domain::command::SealedField;
 use selvedge_domain::rows::{Directory, SecretScope};
@@ -12,35 +13,12 @@ use selvedge_domain::state::{IndexKey, Table};
 
 use selvedge_broker_audit::clipped;
 use selvedge_broker_core::secrets::Secrets;
-use serde::{Deserialize, Serialize};
-use utoipa::ToSchema;
 
 use super::sealing::Owner;
 use crate::auth::Caller;
 use crate::input::Input;
 use crate::login::client_secret;
 use crate::{Context, Problem};
-
-/// Which directory to test.
-#[derive(Deserialize, ToSchema)]
-#[serde(deny_unknown_fields)]
-pub(super) struct TestDirectory {
-    /// Its name.
-    name: String,
-}
-
-/// Whether users can sign in through a directory's identity provider.
-#[derive(Serialize, ToSchema)]
-pub(super) struct TestedDirectory {
-    /// True if the provider can be reached and accepts the client ID and secret.
-    ok: bool,
-    /// Name of the broker that asked it.
-    broker: String,
-    /// The redirect URI, or the URL for SAML responses, that the provider must know.
-    redirect_uri: String,
-    /// What is wrong.
-    error: Option<String>,
-}
 
 /// Asks the identity provider of a directory whether the settings are right.
 #[utoipa::path(post, operation_id = "test_directory", path = "/api/v1/directories/test", tag = "access",

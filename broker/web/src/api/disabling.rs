@@ -5,26 +5,18 @@ use std::sync::Arc;
 use axum::extract::State;
 use axum::http::StatusCode;
 use axum::response::Response;
+use selvedge_api::change::ChangedInfo;
+use selvedge_api::people::Which;
 use selvedge_domain::State as Applied;
 use selvedge_domain::command::{Body, Disable, Disabled, Subject};
 use selvedge_domain::state::Unnamed;
-use serde::Deserialize;
-use utoipa::ToSchema;
 
 use super::ends;
-use super::made::ChangedMaker;
+use super::made::changed_maker;
 use crate::auth::Caller;
-use crate::change::{ChangedInfo, Wanted};
+use crate::change::Wanted;
 use crate::input::Input;
 use crate::{Context, Problem, spelling};
-
-/// What to disable or enable.
-#[derive(Deserialize, ToSchema)]
-#[serde(deny_unknown_fields)]
-pub(super) struct Which {
-    /// `user/ann@corp.example`, `user/1-42`, `device/laptop` or `device/1-43`: a unique name, or an ID.
-    subject: String,
-}
 
 /// Disables a user or a device: sessions are closed, and logins of a user end. Lasts until it is enabled again, whatever
 /// the directory says. For a user, the response also has `made`, as from `GET /api/v1/made`.
@@ -75,7 +67,7 @@ async fn set(
     let changed = context.change(caller, wanted, &action, &target, body).await?;
     Ok(match found {
         Disabled::User(id) if disabled => {
-            changed.answer(StatusCode::OK, ChangedMaker::new(context, caller, id, changed.info(context)))
+            changed.answer(StatusCode::OK, changed_maker(context, caller, id, changed.info(context)))
         }
         _ => changed.answer(StatusCode::OK, changed.info(context)),
     })

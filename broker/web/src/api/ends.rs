@@ -6,6 +6,11 @@ use axum::Json;
 use axum::extract::State;
 use axum::http::StatusCode;
 use axum::response::Response;
+use selvedge_api::change::ChangedInfo;
+use selvedge_api::machines::{
+    ConnectorList, ConnectorView, DeviceList, DeviceView, Move, Moved, ReleaseAsked, Revoke, SeenView, WorkloadList,
+    WorkloadView,
+};
 use selvedge_broker_audit::clipped;
 use selvedge_broker_core::routing::Routing;
 use selvedge_domain::command::{self, Body, MoveConnector, Release, Subject};
@@ -15,46 +20,16 @@ use selvedge_domain::rows::{
 };
 use selvedge_domain::state::IndexKey;
 use selvedge_domain::{Id, State as Applied};
-use serde::{Deserialize, Serialize};
-use utoipa::{IntoParams, ToSchema};
+use serde::Deserialize;
+use utoipa::IntoParams;
 
 use super::explain::user_id;
-use super::machines::{Attached, MachineView};
+use super::machines::Attached;
 use crate::auth::Caller;
-use crate::change::{ChangedInfo, Wanted};
+use crate::change::Wanted;
 use crate::input::{Input, Params};
 use crate::read::Seen;
 use crate::{Context, Problem};
-
-/// A device.
-#[derive(Serialize, ToSchema)]
-pub(super) struct DeviceView {
-    /// ID of the device.
-    id: String,
-    /// Name given by its owner.
-    name: String,
-    /// `userName` of its owner.
-    user: String,
-    /// Time of enrolment: cluster time in milliseconds.
-    enrolled_ms: u64,
-    /// True if it was revoked.
-    revoked: bool,
-    /// True if an administrator has disabled it.
-    disabled: bool,
-    /// True if held since the cluster was restored and not yet released.
-    held: bool,
-    /// `userName` of whoever is logged in on it; null if nobody is.
-    login: Option<String>,
-    /// When the login ends: cluster time in milliseconds.
-    login_expires_ms: Option<u64>,
-}
-
-/// Devices.
-#[derive(Serialize, ToSchema)]
-pub(super) struct DeviceList {
-    /// Devices.
-    devices: Vec<DeviceView>,
-}
 
 /// Whose devices to return.
 #[derive(Deserialize, IntoParams)]
@@ -102,36 +77,6 @@ pub(super) async fn devices(
     Ok(Json(DeviceList { devices }))
 }
 
-/// A workload.
-#[derive(Serialize, ToSchema)]
-pub(super) struct WorkloadView {
-    /// ID of the workload.
-    id: String,
-    /// Name of the workload.
-    name: String,
-    /// Its site, if it is behind a gateway.
-    site: Option<String>,
-    /// Its addresses there.
-    addresses: Vec<String>,
-    /// Number of instances enrolled.
-    instances: u64,
-    /// Names of the join rules that lead to it.
-    join_rules: Vec<String>,
-    /// Number of instances that are joined by those now.
-    joined: usize,
-    /// True if it was revoked.
-    revoked: bool,
-    /// True if held since the cluster was restored and not yet released.
-    held: bool,
-}
-
-/// Workloads.
-#[derive(Serialize, ToSchema)]
-pub(super) struct WorkloadList {
-    /// Workloads.
-    workloads: Vec<WorkloadView>,
-}
-
 /// Lists workloads.
 #[utoipa::path(get, path = "/api/v1/workloads", tag = "identity", responses((status = 200, body = WorkloadList)))]
 pub(super) async fn workloads(Seen(state): Seen) -> Json<WorkloadList> {
@@ -153,45 +98,6 @@ pub(super) async fn workloads(Seen(state): Seen) -> Json<WorkloadList> {
         }
     };
     Json(WorkloadList { workloads: state.rows::<Workload>().map(view).collect() })
-}
-
-/// A connector.
-#[derive(Serialize, ToSchema)]
-pub(super) struct ConnectorView {
-    #[serde(flatten)]
-    machine: MachineView,
-    /// Name of its connector group.
-    group: String,
-    /// True if several machines use its identity and keep replacing each other: enrol each machine on its own.
-    copied: bool,
-    /// True if the cluster removes it once it is gone.
-    ephemeral: bool,
-    /// Its state as each broker sees it.
-    seen: Vec<SeenView>,
-}
-
-/// State of a connector as one broker sees it.
-#[derive(Serialize, ToSchema)]
-pub(super) struct SeenView {
-    /// Node ID of the broker.
-    broker: String,
-    /// Name of the broker.
-    broker_name: String,
-    /// True if it is connected.
-    pub up: bool,
-    /// Targets that do not respond.
-    pub down: Vec<String>,
-    /// Targets in `down` that the connector's own `allow` list does not contain.
-    not_allowed: Vec<String>,
-    /// Start of this state: cluster time in milliseconds.
-    pub since_ms: u64,
-}
-
-/// Connectors.
-#[derive(Serialize, ToSchema)]
-pub(super) struct ConnectorList {
-    /// Connectors.
-    connectors: Vec<ConnectorView>,
 }
 
 /// Lists connectors with their availability.
@@ -236,14 +142,6 @@ fn seen(state: &Applied, routing: Option<&Routing>, row: Availability) -> SeenVi
     }
 }
 
-/// What to revoke.
-#[derive(Deserialize, ToSchema)]
-#[serde(deny_unknown_fields)]
-pub(super) struct Revoke {
-    /// `device/1-42`, `workload/billing`, `connector/1-43`, `broker/123`: an ID, or a unique name.
-    subject: String,
-}
-
 /// Revokes a device, workload, connector or broker: its certificates become void and its sessions are closed.
 #[utoipa::path(post, path = "/api/v1/revoke", tag = "identity", request_body = Revoke,
     responses((status = 200, body = ChangedInfo), (status = 404, body = Problem)))]
@@ -258,25 +156,6 @@ pub(super) async fn revoke(
         .change(&caller, &wanted, "revoke", &revoke.subject, Body::Revoke(command::Revoke { subject: Some(subject) }))
         .await?;
     Ok(changed.answer(StatusCode::OK, changed.info(&context)))
-}
-
-/// A connector and its new connector group.
-#[derive(Deserialize, ToSchema)]
-#[serde(deny_unknown_fields)]
-pub(super) struct Move {
-    /// ID of the connector, or its name if that is unique.
-    connector: String,
-    /// Name of the new connector group.
-    group: String,
-}
-
-/// A moved connector.
-#[derive(Serialize, ToSchema)]
-pub(super) struct Moved {
-    /// What else the move caused: the old group may have no connectors left for its segments.
-    warning: Option<String>,
-    #[serde(flatten)]
-    changed: ChangedInfo,
 }
 
 /// Moves a connector to another connector group. Sessions to applications that only the old group reaches are closed.
@@ -311,16 +190,6 @@ fn deserted(state: &Applied, group: Id) -> Option<String> {
     (!served.is_empty()).then(|| {
         format!("connector group `{name}` has no connectors left, but serves {}", super::some_of(&served, "segments"))
     })
-}
-
-/// What to release.
-#[derive(Deserialize, ToSchema)]
-#[serde(deny_unknown_fields)]
-pub(super) struct ReleaseAsked {
-    /// `device/1-42`, `workload/billing` or `connector/1-43`: an ID, or a unique name.
-    subject: Option<String>,
-    /// Instead of `subject`: release everything, including users, in the cluster with this ID (hex). Requires an owner.
-    cluster_id: Option<String>,
 }
 
 /// Releases what has been held since the cluster was restored: one device, workload or connector, or everything.

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use selvedge_api::events::EventLine;
 use selvedge_domain::Id;
 use selvedge_domain::event::{Envelope, Event};
 use selvedge_domain::limits::Limit;
@@ -12,20 +13,21 @@ use serde_json::{Value, json};
 const HIDDEN: &str = "***";
 
 /// An event with its ID, time, proposer and actor.
-pub(super) fn envelope(envelope: &Envelope) -> Value {
+pub(super) fn envelope(envelope: &Envelope) -> EventLine {
     let event = envelope.event.as_ref();
-    json!({
-        "id": id(envelope.id),
-        "time_ms": envelope.time_ms,
-        "proposer": envelope.proposer.to_string(),
-        "actor": match envelope.actor_id {
+    EventLine {
+        id: envelope.id,
+        time_ms: envelope.time_ms,
+        proposer: envelope.proposer.to_string(),
+        actor: match envelope.actor_id {
             Some(actor) => format!("{}/{actor}", envelope.actor),
             None => envelope.actor.clone(),
         },
-        "last": envelope.last,
-        "event": event.map_or("unknown", Event::name),
-        "row": event.map_or(Value::Null, row),
-    })
+        last: envelope.last,
+        event: event.map_or("unknown", Event::name).to_owned(),
+        row: event.map_or(Value::Null, row),
+        names: Value::Null,
+    }
 }
 
 fn id(id: Option<Id>) -> Value {
@@ -37,8 +39,8 @@ fn ids(ids: &[Id]) -> Vec<String> {
 }
 
 /// Current value of each limit of the installation.
-pub(super) fn limits(cluster: &rows::Cluster) -> BTreeMap<&'static str, u64> {
-    Limit::ALL.into_iter().map(|limit| (limit.name(), cluster.limit(limit))).collect()
+pub(super) fn limits(cluster: &rows::Cluster) -> BTreeMap<String, u64> {
+    Limit::ALL.into_iter().map(|limit| (limit.name().to_owned(), cluster.limit(limit))).collect()
 }
 
 pub(crate) fn row(event: &Event) -> Value {
@@ -255,7 +257,36 @@ fn table(number: u32) -> &'static str {
 
 #[cfg(test)]
 mod tests {
+    use selvedge_api::revocations as saved;
+    use selvedge_domain::event;
+
     use super::*;
+
+    #[test]
+    fn a_restore_reads_every_event_that_takes_access_away() {
+        let id = Some(Id::new(1, 7));
+        let read = |event| {
+            let line = json!(envelope(&Envelope { id, event: Some(event), ..Default::default() }));
+            serde_json::from_value::<saved::SavedEvent>(line).unwrap().row().unwrap().unwrap()
+        };
+        for event in [
+            Event::WorkloadPut(rows::Workload { id, revoked: true, ..Default::default() }),
+            Event::ConnectorPut(rows::Connector { id, revoked: true, ..Default::default() }),
+            Event::GatewayPut(rows::Gateway { id, revoked: true, ..Default::default() }),
+            Event::AgentPut(rows::Agent { id, revoked: true, ..Default::default() }),
+            Event::PortalPut(rows::Portal { id, revoked: true, ..Default::default() }),
+        ] {
+            assert!(matches!(read(event), saved::SavedRow::Enrolled(_, row) if row.revoked));
+        }
+        let device = Event::DevicePut(rows::Device { id, disabled: true, ..Default::default() });
+        assert!(matches!(read(device), saved::SavedRow::Enrolled(_, row) if row.disabled));
+        let user = Event::UserPut(rows::User { id, disabled: true, ..Default::default() });
+        assert!(matches!(read(user), saved::SavedRow::User(row) if row.disabled));
+        let deleted = Event::Deleted(event::Deleted { id, table: Table::User as u32, ..Default::default() });
+        assert!(matches!(read(deleted), saved::SavedRow::Deleted(row) if row.table == "user" && row.id == id));
+        let left = Event::MembersChanged(event::MembersChanged { group: id, removed: vec![2], ..Default::default() });
+        assert!(matches!(read(left), saved::SavedRow::Members(row) if row.removed == [2]));
+    }
 
     #[test]
     fn hashes_of_secrets_are_not_shown() {
@@ -267,7 +298,7 @@ mod tests {
             Event::ClusterPut(rows::Cluster { knock_secret: secret, ..Default::default() }),
         ];
         for event in events {
-            let text = envelope(&Envelope { event: Some(event), ..Default::default() }).to_string();
+            let text = json!(envelope(&Envelope { event: Some(event), ..Default::default() })).to_string();
             assert!(text.contains(HIDDEN) && !text.contains("abab") && !text.contains("171"), "{text}");
         }
     }

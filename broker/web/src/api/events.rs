@@ -9,11 +9,13 @@ use axum::http::header;
 use axum::response::{IntoResponse as _, Response};
 use bytes::Bytes;
 use futures::StreamExt as _;
+use selvedge_api::events::Bookmark;
+use selvedge_api::problem::{Resume, StreamEnd};
 use selvedge_cluster::{Error, Frame};
 use selvedge_domain::Id;
 use selvedge_domain::Permission;
-use serde::Deserialize;
-use serde_json::{Value, json};
+use serde::{Deserialize, Serialize};
+use serde_json::json;
 use tokio::sync::{mpsc, oneshot};
 use tokio_stream::wrappers::ReceiverStream;
 use utoipa::IntoParams;
@@ -88,7 +90,9 @@ pub(super) async fn watch(
                     }
                     let state = context.cluster.state();
                     for event in &events {
-                        if !sender.send(names::add(&state, event_json::envelope(event))).await {
+                        let mut line = event_json::envelope(event);
+                        line.names = names::of(&state, &json!(line));
+                        if !sender.send(line).await {
                             return Some(end(&Error::Slow { resume }.into(), Some(resume)));
                         }
                     }
@@ -100,10 +104,11 @@ pub(super) async fn watch(
                     }
                 }
                 Ok(Frame::Bookmark { position, state_hash, journal_hash }) => {
-                    let line = json!({
-                        "bookmark": position.to_string(), "state_hash": hex::encode(state_hash),
-                        "journal_hash": hex::encode(journal_hash),
-                    });
+                    let line = Bookmark {
+                        bookmark: position,
+                        state_hash: hex::encode(state_hash),
+                        journal_hash: hex::encode(journal_hash),
+                    };
                     if !sender.send(line).await {
                         return Some(end(&Error::Slow { resume }.into(), Some(resume)));
                     }
@@ -126,16 +131,13 @@ pub(super) async fn watch(
 }
 
 /// The last line of a stream that cannot continue.
-fn end(problem: &Problem, resume: Option<Id>) -> Value {
-    let mut line = json!({ "error": problem.detail, "code": problem.code });
-    if let Some(resume) = resume {
-        line["resume"] = resume.to_string().into();
-    }
-    line
+fn end(problem: &Problem, resume: Option<Id>) -> StreamEnd {
+    let resume = resume.map(|id| Resume::Event(id).into());
+    StreamEnd { error: problem.detail.clone(), code: problem.code.to_owned(), resume }
 }
 
 /// The last line for a client whose credential is no longer valid; none while it is.
-fn ended(context: &Context, caller: &Caller) -> Option<Value> {
+fn ended(context: &Context, caller: &Caller) -> Option<StreamEnd> {
     let state = context.cluster.state();
     let void = caller.credential.actor(&state).as_ref() != Some(&caller.actor);
     if !void && state.need(&caller.actor, Permission::Read).is_err() {
@@ -145,7 +147,7 @@ fn ended(context: &Context, caller: &Caller) -> Option<Value> {
 }
 
 /// Waits until the client may no longer read, and returns the last line to send.
-async fn until_ended(context: Arc<Context>, caller: Caller) -> Value {
+async fn until_ended(context: Arc<Context>, caller: Caller) -> StreamEnd {
     let (mut states, mut look) = (context.cluster.subscribe(), tokio::time::interval(CALLER_CHECK_INTERVAL));
     let mut stale = false;
     loop {
@@ -174,13 +176,13 @@ pub(super) struct Lines(mpsc::Sender<Bytes>);
 
 impl Lines {
     /// Sends one line. Returns false if the client has disconnected or is too slow.
-    pub async fn send(&self, object: Value) -> bool {
+    pub async fn send(&self, object: impl Serialize) -> bool {
         self.0.send_timeout(line(&object), READER_TIMEOUT).await.is_ok()
     }
 }
 
-fn line(object: &Value) -> Bytes {
-    let mut line = object.to_string();
+fn line(object: &impl Serialize) -> Bytes {
+    let mut line = serde_json::to_string(object).expect("lines are structs of JSON values");
     line.push('\n');
     line.into()
 }
@@ -190,7 +192,7 @@ fn line(object: &Value) -> Bytes {
 pub(super) fn lines<P, F>(context: &Arc<Context>, caller: &Caller, produce: P) -> Result<Response, Problem>
 where
     P: FnOnce(Lines) -> F,
-    F: Future<Output = Option<Value>> + Send + 'static,
+    F: Future<Output = Option<StreamEnd>> + Send + 'static,
 {
     let place = context.followers.clone().try_acquire_owned().map_err(|_| Problem::too_many(5))?;
     let (sender, receiver) = mpsc::channel(LINES_QUEUED_MAX);

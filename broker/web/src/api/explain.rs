@@ -5,9 +5,12 @@ use std::sync::Arc;
 use axum::Json;
 use axum::extract::State;
 use axum::http::StatusCode;
+use selvedge_api::audit::AuditLine;
+use selvedge_api::explain::{BetterView, CandidateView, Explained, PairView, PathView};
+use selvedge_api::record::{self, Initiator, Party};
 use selvedge_broker_audit::{Decision, inputs_of};
 use selvedge_domain::name::Host;
-use selvedge_domain::path::{BetterBroker, Candidate, Cost, Pair};
+use selvedge_domain::path::{BetterBroker, Candidate, Pair};
 use selvedge_domain::policy::{self, Context as Circumstances, Explanation, Fact, Inputs, PolicyIndex, Principal};
 use selvedge_domain::rows::Login;
 use selvedge_domain::rows::{Connector, Device, Transport, User, WebApplication, Workload};
@@ -15,9 +18,8 @@ use selvedge_domain::segment::{Endpoint, SegmentIndex};
 use selvedge_domain::state::{IndexKey, Unnamed};
 use selvedge_domain::{Id, State as Applied};
 use selvedge_storage::audit::Record;
-use serde::{Deserialize, Serialize};
-use serde_json::Value;
-use utoipa::{IntoParams, ToSchema};
+use serde::Deserialize;
+use utoipa::IntoParams;
 
 use super::reach::{on_each_device, published};
 use super::{audit, id_of, revisions};
@@ -61,22 +63,6 @@ pub(super) struct Asked {
     pub port: Option<u16>,
     /// `tcp` (default) or `udp`.
     pub transport: Option<String>,
-}
-
-/// An explained verdict.
-#[derive(Serialize, ToSchema)]
-pub(super) struct Explained {
-    /// Verdict of the current policy, or of that time.
-    explanation: Explanation,
-    /// For a denial or session: its audit record, with the log position and policy revision that it was based on.
-    recorded: Option<Value>,
-    /// False if the caller's address, country and platform are unknown, because their client is not connected to this
-    /// broker. Policies that ask for those may decide otherwise.
-    connected: bool,
-    /// False for a user who is logged in nowhere, and has to log in first.
-    logged_in: bool,
-    /// Why it does not work although it is allowed, if that is known.
-    obstacle: Option<String>,
 }
 
 /// Explains a verdict: the segment, each policy with its first unmet condition, and the deciding policy.
@@ -132,7 +118,8 @@ pub(super) async fn explain(
         Principal::User(id) => state.by_id::<User>(id).filter(|user| user.disabled).map(|user| user.user_name),
         _ => None,
     };
-    let token = recorded.as_ref().and_then(|line| line["record"]["party"]["token"].as_str());
+    let attempt = recorded.as_ref().map(Attempt::of).transpose()?;
+    let token = attempt.as_ref().map(|attempt| attempt.party.token.as_str()).filter(|token| !token.is_empty());
     let closed = token.and_then(|id| unusable_token(&context, &state, id, &endpoint));
     let closed = closed.or_else(|| closed_to_programs(&state, principal, &endpoint, asked.token));
     let obstacle = closed.or(obstacle(&context, &state, &endpoint).await);
@@ -184,74 +171,6 @@ pub(super) fn behind_portal(state: &Applied, asked: Asked) -> Asked {
         }
         None => asked,
     }
-}
-
-/// Paths that a session could take, and how each was rated.
-#[derive(Serialize, ToSchema)]
-pub(super) struct PathView {
-    /// True if policy allows the session.
-    allowed: bool,
-    /// Reason for the verdict.
-    reason: String,
-    /// Segment whose connectors are considered.
-    segment: Option<String>,
-    /// True if the traffic leaves from the workload's gateway, and takes no path through a broker.
-    direct: bool,
-    /// Node ID of the answering broker. Paths are rated as for a client connected to it.
-    broker: String,
-    /// Name of the answering broker.
-    broker_name: String,
-    /// Path that the session would take.
-    chosen: Option<PairView>,
-    /// Path that would be tried next.
-    second: Option<PairView>,
-    /// Broker that the client would be better off using.
-    better_broker: Option<BetterView>,
-    /// All paths, best first.
-    candidates: Vec<CandidateView>,
-}
-
-/// A path through a broker and a connector.
-#[derive(Serialize, ToSchema)]
-pub(super) struct PairView {
-    /// Node ID of the broker.
-    broker: String,
-    /// Name of the broker.
-    broker_name: String,
-    /// ID of the connector.
-    connector: String,
-    /// Name of the connector.
-    connector_name: String,
-}
-
-/// A broker that the client would be better off using.
-#[derive(Serialize, ToSchema)]
-pub(super) struct BetterView {
-    /// Node ID of the broker.
-    broker: String,
-    /// Name of the broker.
-    broker_name: String,
-    /// Time saved per round trip, milliseconds.
-    saves_ms: f64,
-}
-
-/// A path that was considered.
-#[derive(Serialize, ToSchema)]
-pub(super) struct CandidateView {
-    /// Node ID of the broker.
-    broker: String,
-    /// Name of the broker.
-    broker_name: String,
-    /// ID of the connector.
-    connector: String,
-    /// Name of the connector.
-    connector_name: String,
-    /// Cost of the path.
-    cost: Cost,
-    /// `chosen`, `second`, or why it was not chosen.
-    fate: String,
-    /// The same, in words.
-    why: String,
 }
 
 /// Shows the paths that a session could take, their costs, and why the others were not chosen.
@@ -353,12 +272,35 @@ async fn recorded(context: &Context, id: String) -> Result<Record, Problem> {
     record.ok_or_else(|| Problem::not_found("not found in this broker's journals; ask another broker"))
 }
 
+/// What the records of a session and of a denial have in common.
+struct Attempt {
+    party: Party,
+    host: String,
+    port: u16,
+    transport: String,
+    revision: u64,
+}
+
+impl Attempt {
+    fn of(line: &AuditLine) -> Result<Self, Problem> {
+        let open = match line.typed() {
+            Some(record::Record::SessionOpen(open)) => *open,
+            Some(record::Record::SessionDenied(denied)) => {
+                let record::Denied { party, host, port, transport, revision, .. } = *denied;
+                return Ok(Self { party, host, port, transport, revision });
+            }
+            _ => return Err(Problem::invalid("this build cannot read the record of that decision")),
+        };
+        let record::About { party, host, port, transport, .. } = open.about;
+        Ok(Self { party, host, port, transport, revision: open.revision })
+    }
+}
+
 /// The principal and endpoint of a recorded decision.
-fn asked_in(line: &Value) -> Result<Asked, Problem> {
-    let record = &line["record"];
-    let text = |value: &Value| value.as_str().map(str::to_owned);
+fn asked_in(line: &AuditLine) -> Result<Asked, Problem> {
+    let Attempt { party, host, port, transport, .. } = Attempt::of(line)?;
     let (mut user, mut workload, mut anonymous) = (None, None, None);
-    match record["party"]["principal"].as_str().and_then(|principal| principal.split_once('/')) {
+    match party.principal.split_once('/') {
         Some(("user", id)) => user = Some(id.to_owned()),
         Some(("workload", id)) => workload = Some(id.to_owned()),
         Some(("anonymous", id)) => anonymous = Some(id.to_owned()),
@@ -367,13 +309,13 @@ fn asked_in(line: &Value) -> Result<Asked, Problem> {
     Ok(Asked {
         user,
         workload,
-        device: text(&record["party"]["presenter"]).and_then(|id| Some(id.split_once("/client/")?.1.to_owned())),
-        browser: record["party"]["initiator"] == "web",
-        token: record["party"]["token"].is_string(),
+        device: party.presenter.split_once("/client/").map(|(_, id)| id.to_owned()),
+        browser: party.initiator == Initiator::Web,
+        token: !party.token.is_empty(),
         anonymous,
-        host: text(&record["host"]),
-        port: record["port"].as_u64().and_then(|port| u16::try_from(port).ok()),
-        transport: text(&record["transport"]),
+        host: Some(host),
+        port: Some(port),
+        transport: Some(transport),
         ..Asked::default()
     })
 }
@@ -392,7 +334,7 @@ async fn inputs_in(context: &Arc<Context>, record: &Record) -> Result<(Decision,
 
 /// Repeats a recorded decision with the policies and circumstances of that time.
 async fn repeated(context: &Arc<Context>, state: Arc<Applied>, record: &Record) -> Result<Explanation, Problem> {
-    let revision = audit::line(record, false)["record"]["revision"].as_u64().unwrap_or_default();
+    let revision = Attempt::of(&audit::line(record, false))?.revision;
     let (decision, inputs) = inputs_in(context, record).await?;
     let task = tokio::task::spawn_blocking(move || {
         let then = revisions::at(&state, revision)?;

@@ -4,29 +4,12 @@ use std::sync::Arc;
 
 use axum::Json;
 use axum::extract::State;
+use selvedge_api::machines::{GatewayList, GatewayView};
 use selvedge_domain::rows::{Gateway, Site};
-use serde::Serialize;
-use utoipa::ToSchema;
 
-use super::machines::{Attached, MachineView};
+use super::machines::Attached;
 use crate::Context;
 use crate::read::Seen;
-
-/// A gateway.
-#[derive(Serialize, ToSchema)]
-pub(super) struct GatewayView {
-    #[serde(flatten)]
-    machine: MachineView,
-    /// Name of its site.
-    site: String,
-}
-
-/// Gateways.
-#[derive(Serialize, ToSchema)]
-pub(super) struct GatewayList {
-    /// Gateways.
-    gateways: Vec<GatewayView>,
-}
 
 /// Lists gateways.
 #[utoipa::path(get, path = "/api/v1/gateways", tag = "identity", responses((status = 200, body = GatewayList)))]

@@ -8,6 +8,8 @@ use std::sync::Arc;
 
 use axum::Json;
 use axum::extract::State;
+use selvedge_api::agents::{AgentList, AgentView};
+use selvedge_api::health::{Finding, Health};
 use selvedge_broker_audit::Exporter;
 use selvedge_broker_core::issuer::{BROKER_LIFETIME_MS, DEVICE_LIFETIME_MS};
 use selvedge_broker_core::routing::Routing;
@@ -19,8 +21,6 @@ use selvedge_domain::rows::{
 };
 use selvedge_domain::segment::{Endpoint, Matched, SegmentIndex};
 use selvedge_domain::{Id, State as Applied};
-use serde::{Deserialize, Serialize};
-use utoipa::ToSchema;
 
 use super::ends::reports;
 use super::unresolved::unresolved;
@@ -33,55 +33,6 @@ const LAG_ENTRIES_MAX: u64 = 10_000;
 const RECEIVER_DELAY_MS_MAX: u64 = 60_000;
 /// Certificates are renewed long before only this share of their lifetime is left.
 const LEFT_SHARE_MIN: u64 = 6;
-
-/// Something that is wrong.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
-pub(crate) struct Finding {
-    /// Machine-readable kind, such as `connector_offline`.
-    kind: String,
-    /// What it is about; unique within its kind.
-    subject: String,
-    /// What is wrong.
-    message: String,
-    /// Since when: cluster time in milliseconds; null if unknown.
-    since_ms: Option<u64>,
-    /// What to do about it.
-    next: String,
-}
-
-impl Finding {
-    pub(super) fn new(
-        kind: &'static str,
-        subject: impl Into<String>,
-        message: impl Into<String>,
-        next: impl Into<String>,
-    ) -> Self {
-        Self {
-            kind: kind.to_owned(),
-            subject: subject.into(),
-            message: message.into(),
-            since_ms: None,
-            next: next.into(),
-        }
-    }
-
-    pub(super) fn since(self, since_ms: Option<u64>) -> Self {
-        Self { since_ms, ..self }
-    }
-}
-
-/// The health of the cluster, as far as the answering broker knows.
-#[derive(Serialize, ToSchema)]
-pub(super) struct Health {
-    /// True if there are no findings.
-    healthy: bool,
-    /// Name of the answering broker.
-    broker: String,
-    /// What is wrong.
-    findings: Vec<Finding>,
-    /// What works, but is worth knowing: the machines that connect through a proxy or in a WebSocket.
-    notes: Vec<String>,
-}
 
 /// Reports what is wrong in the cluster, as far as the answering broker knows.
 #[utoipa::path(get, path = "/api/v1/health", tag = "cluster", responses((status = 200, body = Health)))]
@@ -181,8 +132,8 @@ fn portals(context: &Context, state: &Applied) -> Vec<Finding> {
 }
 
 fn agents(context: &Context, state: &Applied) -> Vec<Finding> {
-    let (agents::AgentList { agents, modes }, mut findings) = (agents::listed(context, state), Vec::new());
-    for agents::AgentView { machine, modified, .. } in agents.into_iter().filter(|agent| !agent.machine.revoked) {
+    let (AgentList { agents, modes }, mut findings) = (agents::listed(context, state), Vec::new());
+    for AgentView { machine, modified, .. } in agents.into_iter().filter(|agent| !agent.machine.revoked) {
         let (name, up) = (machine.name, machine.up);
         if !up && context.routing.is_some() {
             let next = "start it and check its log; if the host is gone for good, run `selvedge revoke agent`";

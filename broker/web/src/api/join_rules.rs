@@ -1,68 +1,21 @@
 //! Join rules, with what has joined and was published by them.
 
-use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use axum::Json;
 use axum::extract::State;
 use futures::future::join_all;
+use selvedge_api::enrolment::{IdentityView, JoinRuleList, JoinRuleView};
+use selvedge_api::health::Finding;
 use selvedge_domain::State as Applied;
 use selvedge_domain::rows::{Ephemeral, JoinRule};
-use serde::Serialize;
-use utoipa::ToSchema;
 
-use super::health::Finding;
 use crate::oidc::issuer_keys;
 use crate::read::Seen;
 use crate::{Context, Problem};
 
 /// Identities listed for one rule.
 const LISTED_MAX: usize = 1_000;
-
-/// Join rules.
-#[derive(Serialize, ToSchema)]
-pub(super) struct JoinRuleList {
-    /// Join rules.
-    join_rules: Vec<JoinRuleView>,
-}
-
-/// A join rule.
-#[derive(Serialize, ToSchema)]
-pub(super) struct JoinRuleView {
-    /// Its name.
-    name: String,
-    /// The issuer that it trusts.
-    issuer: String,
-    /// What a match becomes: `workload`, `connector` or `portal`.
-    kind: &'static str,
-    /// Name of the workload, connector group or portal group.
-    target: String,
-    /// Who changed it last, as `token/NAME` or `user/NAME`.
-    made_by: Option<String>,
-    /// Why nobody can join at the answering broker; null if that works.
-    problem: Option<String>,
-    /// Number of its identities.
-    identity_count: usize,
-    /// The newest 1,000 of them.
-    identities: Vec<IdentityView>,
-    /// Names of the segments that it publishes.
-    published: Vec<String>,
-}
-
-/// An identity that has joined by a rule.
-#[derive(Serialize, ToSchema)]
-pub(super) struct IdentityView {
-    /// Its ID.
-    id: String,
-    /// The name that it gave itself.
-    name: String,
-    /// When it joined: cluster time in milliseconds.
-    joined_ms: u64,
-    /// When it ends, unless it presents another token.
-    expires_ms: u64,
-    /// The claims that say who it is, and those that the rule names.
-    claims: BTreeMap<String, String>,
-}
 
 /// Lists join rules, with their identities and published segments. Checks that the issuers' keys can be fetched.
 #[utoipa::path(get, path = "/api/v1/join-rules", operation_id = "list_join_rules", tag = "enrolment",
@@ -89,7 +42,7 @@ fn view(state: &Applied, rule: JoinRule, unreachable: Option<String>) -> JoinRul
     };
     let void = rule.is_void(state).then(|| VOID.to_owned());
     JoinRuleView {
-        kind: rule.kind().as_str(),
+        kind: rule.kind().as_str().to_owned(),
         target: rule.spec.target().map(|(_, name)| name.to_owned()).unwrap_or_default(),
         problem: void.or(unreachable.map(|why| format!("cannot get the issuer's keys: {why}"))),
         identity_count: identities.len(),

@@ -6,135 +6,23 @@ use axum::Json;
 use axum::extract::{Path, State};
 use axum::http::StatusCode;
 use axum::response::Response;
+use selvedge_api::change::ChangedInfo;
+use selvedge_api::enrolment::{KeyList, KeyMade, KeyView, NewKey};
 use selvedge_domain::command::{Body, CreateEnrolKey, RevokeEnrolKey};
 use selvedge_domain::limits::NAME_CHARS_MAX;
 use selvedge_domain::name::check_object;
 use selvedge_domain::rows::{BrokerRole, EnrolKey, EnrolKind, User, Workload};
 use selvedge_domain::{Id, State as Applied};
-use serde::{Deserialize, Serialize};
-use utoipa::{IntoParams, ToSchema};
+use serde::Deserialize;
+use utoipa::IntoParams;
 
 use super::access::shown_before;
 use super::{id_of, no_randomness};
 use crate::auth::Caller;
-use crate::change::{ChangedInfo, Wanted};
+use crate::change::Wanted;
 use crate::input::{Input, Params};
 use crate::read::Seen;
 use crate::{Context, EnrolSecret, Problem, sha256, spelling};
-
-/// What an enrolment secret can enrol.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Deserialize, ToSchema)]
-#[schema(as = KeyKind)]
-#[serde(rename_all = "lowercase")]
-pub(crate) enum Kind {
-    /// A connector, in a connector group.
-    Connector,
-    /// An instance of a workload.
-    Workload,
-    /// A user's device.
-    Device,
-    /// A broker.
-    Broker,
-    /// A gateway, for a site.
-    Gateway,
-    /// An agent, for a site.
-    Agent,
-    /// A portal, into a portal group.
-    Portal,
-}
-
-impl From<Kind> for EnrolKind {
-    fn from(kind: Kind) -> Self {
-        match kind {
-            Kind::Connector => Self::Connector,
-            Kind::Workload => Self::Workload,
-            Kind::Device => Self::Device,
-            Kind::Broker => Self::Broker,
-            Kind::Gateway => Self::Gateway,
-            Kind::Agent => Self::Agent,
-            Kind::Portal => Self::Portal,
-        }
-    }
-}
-
-/// An enrolment secret to create.
-#[derive(Deserialize, ToSchema)]
-#[serde(deny_unknown_fields)]
-pub(super) struct NewKey {
-    /// What it can enrol.
-    kind: Kind,
-    /// Descriptive name.
-    name: String,
-    /// The connector group, the workload, or the user's `userName` (`directory/userName` if several directories have
-    /// it). For brokers, their roles (`voter,issuer,web,edge`), or empty for all roles.
-    #[serde(default)]
-    target: String,
-    /// How many times it can be used; 1 by default.
-    #[serde(default = "one")]
-    uses: u32,
-    /// Lifetime in seconds; 3600 by default.
-    #[serde(default = "an_hour")]
-    life_s: u64,
-    /// For connectors: remove each one from the cluster once it has been offline for an hour.
-    #[serde(default)]
-    ephemeral: bool,
-}
-
-fn one() -> u32 {
-    1
-}
-
-fn an_hour() -> u64 {
-    3_600
-}
-
-/// A new enrolment secret.
-#[derive(Serialize, ToSchema)]
-pub(super) struct KeyMade {
-    /// ID of the enrolment secret.
-    id: String,
-    /// The secret. It is shown only once.
-    secret: String,
-    /// URL of the install script, if this broker serves packages.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    install_url: Option<String>,
-    /// Expiry: cluster time in milliseconds.
-    expires_ms: u64,
-    #[serde(flatten)]
-    changed: ChangedInfo,
-}
-
-/// An enrolment secret, without the secret itself.
-#[derive(Serialize, ToSchema)]
-pub(super) struct KeyView {
-    /// ID of the enrolment secret.
-    id: String,
-    /// What it can enrol.
-    kind: &'static str,
-    /// Descriptive name.
-    name: String,
-    /// Name of the connector group, workload or user that it is bound to; for brokers, their roles.
-    target: String,
-    /// How many times it has been used.
-    uses: u32,
-    /// How many times it can be used.
-    uses_max: u32,
-    /// Expiry: cluster time in milliseconds.
-    expires_ms: u64,
-    /// True if it was revoked.
-    revoked: bool,
-    /// Who made it, as `token/NAME` or `user/NAME`; null for those from before rules version 3.
-    made_by: Option<String>,
-    /// True if its connectors are removed once they have been offline for an hour.
-    ephemeral: bool,
-}
-
-/// Enrolment secrets.
-#[derive(Serialize, ToSchema)]
-pub(super) struct KeyList {
-    /// Enrolment secrets.
-    keys: Vec<KeyView>,
-}
 
 /// Filter for enrolment secrets.
 #[derive(Deserialize, IntoParams)]
@@ -151,7 +39,7 @@ pub(super) struct WhichKeys {
 pub(super) async fn list(Seen(state): Seen, Params(which): Params<WhichKeys>) -> Json<KeyList> {
     let view = |key: EnrolKey| KeyView {
         id: key.id().to_string(),
-        kind: key.kind().as_str(),
+        kind: key.kind().as_str().to_owned(),
         target: match key.kind() {
             EnrolKind::Broker => key.roles().map(BrokerRole::name).collect::<Vec<_>>().join(","),
             kind => target_name(&state, kind, key.target.unwrap_or_default()),

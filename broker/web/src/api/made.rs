@@ -6,62 +6,23 @@ use axum::Json;
 use axum::extract::State;
 use axum::http::StatusCode;
 use axum::response::Response;
+use selvedge_api::access::{ChangedMaker, MadeBy, MadeList, MadeView};
+use selvedge_api::change::ChangedInfo;
 use selvedge_broker_audit::clipped;
 use selvedge_domain::command::{Body, RevokeMade};
 use selvedge_domain::rows::{Directory, EnrolKey, PortalToken, Token, User};
 use selvedge_domain::state::IndexKey;
 use selvedge_domain::{Id, Permission, State as Applied};
-use serde::{Deserialize, Serialize};
-use utoipa::{IntoParams, ToSchema};
 
 use crate::auth::Caller;
-use crate::change::{ChangedInfo, Wanted};
+use crate::change::Wanted;
 use crate::input::{Input, Params};
 use crate::read::Seen;
 use crate::{Context, Problem};
 
-/// Whose credentials are meant.
-#[derive(Deserialize, IntoParams, ToSchema)]
-#[into_params(parameter_in = Query)]
-#[serde(deny_unknown_fields)]
-pub(super) struct MadeBy {
-    /// `user/NAME`, `token/NAME`, or the ID of either.
-    maker: String,
-}
-
-/// Credentials that somebody made, or that their tokens made, and that are neither revoked nor used up.
-#[derive(Serialize, ToSchema)]
-pub(super) struct MadeList {
-    /// ID of the user or token.
-    maker: String,
-    /// The credentials.
-    credentials: Vec<MadeView>,
-}
-
-/// A credential, without its secret.
-#[derive(Serialize, ToSchema)]
-pub(super) struct MadeView {
-    /// Its ID; for a SCIM token, that of the directory.
-    id: String,
-    /// `admin token`, `SCIM token`, `connector key`, ...
-    kind: String,
-    /// Its name.
-    name: String,
-}
-
-/// A change that concerns an administrator.
-#[derive(Serialize, ToSchema)]
-pub(super) struct ChangedMaker {
-    /// What they made.
-    made: MadeList,
-    #[serde(flatten)]
-    changed: ChangedInfo,
-}
-
-impl ChangedMaker {
-    pub(super) fn new(context: &Context, caller: &Caller, maker: Id, changed: ChangedInfo) -> Self {
-        Self { made: made(context, &context.cluster.state(), caller, maker), changed }
-    }
+/// The answer to a change that concerns an administrator, with what they made.
+pub(super) fn changed_maker(context: &Context, caller: &Caller, maker: Id, changed: ChangedInfo) -> ChangedMaker {
+    ChangedMaker { made: Some(made(context, &context.cluster.state(), caller, maker)), changed }
 }
 
 /// Lists the credentials that an administrator made. Only owners see tokens.
@@ -90,7 +51,7 @@ pub(super) async fn revoke(
     let made = made(&context, &state, &caller, maker);
     let changed =
         context.change(&caller, &wanted, "made.revoke", &which.maker, Body::RevokeMade(RevokeMade { maker })).await?;
-    Ok(changed.answer(StatusCode::OK, ChangedMaker { made, changed: changed.info(&context) }))
+    Ok(changed.answer(StatusCode::OK, ChangedMaker { made: Some(made), changed: changed.info(&context) }))
 }
 
 fn made(context: &Context, state: &Applied, caller: &Caller, maker: Id) -> MadeList {

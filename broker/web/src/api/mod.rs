@@ -20,7 +20,7 @@ pub mod flows;
 mod gateways;
 pub mod health;
 mod join_rules;
-pub(super) mod keys;
+mod keys;
 mod machines;
 mod made;
 mod names;

@@ -38,14 +38,11 @@ pub(super) fn id_in(text: &str) -> Option<Id> {
     text.rsplit('/').next()?.parse().ok()
 }
 
-/// Adds `names` to a JSON object: the name of each object and broker that it refers to, by ID.
-pub(super) fn add(state: &State, mut line: Value) -> Value {
+/// The name of each object and broker that a JSON object refers to, by ID; null if there are none.
+pub(super) fn of(state: &State, object: &Value) -> Value {
     let mut names = Map::new();
-    collect(state, "", &line, &mut names);
-    if !names.is_empty() {
-        line["names"] = names.into();
-    }
-    line
+    collect(state, "", object, &mut names);
+    if names.is_empty() { Value::Null } else { names.into() }
 }
 
 fn collect(state: &State, field: &str, value: &Value, names: &mut Map<String, Value>) {

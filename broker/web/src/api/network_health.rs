@@ -2,12 +2,12 @@
 
 use std::collections::BTreeMap;
 
+use selvedge_api::health::Finding;
 use selvedge_domain::limits::{ADDRESSES_MAX, ADDRESSES_PER_PRINCIPAL_MAX};
 use selvedge_domain::rows::{Address, Portal};
 use selvedge_domain::{Id, State};
 use selvedge_proto::feature::WEB_APPLICATIONS_3;
 
-use super::health::Finding;
 use super::names::name_of;
 use crate::Context;
 

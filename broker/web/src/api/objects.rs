@@ -1,25 +1,13 @@
 //! Configuration objects as users write them.
 
+use selvedge_api::config::ObjectChange;
 use selvedge_domain::rows::{self, PolicyMode};
 use selvedge_domain::spec::{self, Kind, Object};
 use selvedge_domain::state::Table;
 use selvedge_domain::{Envelope, Event, Id, State, policy};
-use serde::Serialize;
-use utoipa::ToSchema;
 
 use super::{directories, receivers};
 use crate::spelling;
-
-/// A configuration object that changed.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, ToSchema)]
-pub(super) struct ObjectChange {
-    /// Kind of the object.
-    pub kind: Kind,
-    /// Name of the object.
-    pub name: String,
-    /// `created`, `changed` or `deleted`.
-    pub change: &'static str,
-}
 
 /// The objects changed by the events of one command.
 pub(super) fn changed_by(events: Vec<Envelope>) -> Vec<ObjectChange> {
@@ -33,7 +21,7 @@ pub(super) fn changed_by(events: Vec<Envelope>) -> Vec<ObjectChange> {
             Event::PolicyPut(row) => (Kind::Policy, row.name, row.id),
             Event::ReceiverPut(row) => (Kind::Receiver, row.name, row.id),
             Event::DirectoryPut(row) if row.login.is_none() => {
-                return Some(ObjectChange { kind: Kind::Directory, name: row.name, change: "deleted" });
+                return Some(ObjectChange::new(Kind::Directory, row.name, "deleted"));
             }
             Event::DirectoryPut(row) => (Kind::Directory, row.name, row.id),
             Event::SitePut(row) => (Kind::Site, row.name, row.id),
@@ -45,13 +33,13 @@ pub(super) fn changed_by(events: Vec<Envelope>) -> Vec<ObjectChange> {
             Event::PosturePut(row) => (Kind::Posture, row.profile.name, row.id),
             Event::GroupPut(row) if row.directory.is_none() => (Kind::Group, row.display_name, row.id),
             Event::Deleted(gone) => {
-                return Some(ObjectChange { kind: kind_of_table(gone.table)?, name: gone.name, change: "deleted" });
+                return Some(ObjectChange::new(kind_of_table(gone.table)?, gone.name, "deleted"));
             }
             _ => return None,
         };
         // An object's ID is the ID of the event that created it.
         let change = if id == envelope.id { "created" } else { "changed" };
-        Some(ObjectChange { kind, name, change })
+        Some(ObjectChange::new(kind, name, change))
     });
     changed.collect()
 }

@@ -3,13 +3,14 @@
 use std::time::Duration;
 
 use futures::future::join_all;
+use selvedge_api::health::Finding;
 use selvedge_broker_audit::retention::{Consequence, Outlook};
 use selvedge_domain::rows::{Broker, BrokerRole};
 use selvedge_domain::words::{duration, size};
 use selvedge_proto::relay::FindingsRequest;
 use selvedge_proto::relay::admin_client::AdminClient;
 
-use super::health::{Finding, receivers};
+use super::health::receivers;
 use crate::Context;
 
 const HOUR_S: u64 = 3_600;

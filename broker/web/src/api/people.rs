@@ -6,18 +6,19 @@ use axum::Json;
 use axum::extract::State;
 use axum::http::StatusCode;
 use axum::response::Response;
+use selvedge_api::change::ChangedInfo;
+use selvedge_api::people::{GroupList, GroupRole, GroupView, UserList, UserView};
 use selvedge_domain::Id;
 use selvedge_domain::command::{Body, SetGroupRole};
 use selvedge_domain::rows::{Account, AdminRole, Directory, Group, Members, User};
 use selvedge_domain::state::IndexKey;
-use serde::{Deserialize, Serialize};
-use utoipa::{IntoParams, ToSchema};
+use serde::Deserialize;
+use utoipa::IntoParams;
 
-use super::access::Role;
 use super::explain::user_id;
 use super::{ROWS_MAX, id_of};
 use crate::auth::Caller;
-use crate::change::{ChangedInfo, Wanted};
+use crate::change::Wanted;
 use crate::input::{Input, Params};
 use crate::read::Seen;
 use crate::{Context, Problem};
@@ -80,48 +81,6 @@ fn next(is_more: bool, last: Option<&String>) -> Option<String> {
     last.filter(|_| is_more).cloned()
 }
 
-/// A user.
-#[derive(Serialize, ToSchema)]
-pub(super) struct UserView {
-    /// ID of the user.
-    id: String,
-    /// Name of the directory.
-    directory: String,
-    /// `userName` in the directory.
-    user_name: String,
-    /// `displayName` in the directory.
-    display_name: String,
-    /// `active` in the directory.
-    active: bool,
-    /// True if an administrator has disabled the user.
-    disabled: bool,
-    /// True if held since the cluster was restored. Ends when the directory pushes the user again.
-    held: bool,
-    /// Names of the user's groups.
-    groups: Vec<String>,
-    /// Number of devices that are not revoked.
-    devices: usize,
-    /// Number of devices on which the user is logged in.
-    logins: usize,
-    /// Increases when the user is disabled, deleted or revoked.
-    generation: u64,
-    /// For local users: `invited`, `expired` (needs a new invitation), `passkey`, `password` or `locked`.
-    account: Option<&'static str>,
-    /// True if the user's account has the role `owner`.
-    owner: bool,
-}
-
-/// A page of users.
-#[derive(Serialize, ToSchema)]
-pub(super) struct UserList {
-    /// Users, ordered by ID.
-    users: Vec<UserView>,
-    /// True if there are more.
-    more: bool,
-    /// Pass it as `after` to get the next page; null on the last page.
-    next: Option<String>,
-}
-
 /// Lists users with their groups.
 #[utoipa::path(get, path = "/api/v1/users", tag = "identity", params(WhichUsers),
     responses((status = 200, body = UserList), (status = 404, body = Problem)))]
@@ -144,7 +103,7 @@ fn matching(state: &selvedge_domain::State, which: WhichUsers) -> Result<UserLis
         disabled: user.disabled,
         held: state.is_held(user.id(), user.vouched_epoch),
         generation: user.generation,
-        account: super::accounts::status(state, user.id()),
+        account: super::accounts::status(state, user.id()).map(str::to_owned),
         owner: state.by_id::<Account>(user.id()).is_some_and(|account| account.is_owner),
         user_name: user.user_name,
         display_name: user.display_name,
@@ -176,32 +135,6 @@ fn members(state: &selvedge_domain::State, group: &Group) -> Vec<User> {
     users
 }
 
-/// A group.
-#[derive(Serialize, ToSchema)]
-pub(super) struct GroupView {
-    /// ID of the group.
-    id: String,
-    /// Name of the directory.
-    directory: String,
-    /// `displayName` in the directory.
-    display_name: String,
-    /// Number of members.
-    members: usize,
-    /// The administrator's role of its members, or `none`.
-    role: &'static str,
-}
-
-/// A page of groups.
-#[derive(Serialize, ToSchema)]
-pub(super) struct GroupList {
-    /// Groups, ordered by ID.
-    groups: Vec<GroupView>,
-    /// True if there are more.
-    more: bool,
-    /// Pass it as `after` to get the next page; null on the last page.
-    next: Option<String>,
-}
-
 /// Lists groups of users.
 #[utoipa::path(get, path = "/api/v1/groups", tag = "identity", params(Which), responses((status = 200, body = GroupList)))]
 pub(super) async fn groups(Seen(state): Seen, Params(which): Params<Which>) -> Result<Json<GroupList>, Problem> {
@@ -209,23 +142,13 @@ pub(super) async fn groups(Seen(state): Seen, Params(which): Params<Which>) -> R
         id: group.id().to_string(),
         directory: directory_name(&state, group.directory),
         members: state.rows_under::<Members>(&group.number.to_be_bytes()).map(|chunk| chunk.users.len()).sum(),
-        role: group.role().name(),
+        role: group.role().name().to_owned(),
         display_name: group.display_name,
     };
     let mut rows = state.rows_after::<Group>(which.after()?).filter(|group| which.takes(&group.display_name));
     let groups: Vec<_> = rows.by_ref().take(which.limit()).map(view).collect();
     let more = rows.next().is_some();
     Ok(Json(GroupList { more, next: next(more, groups.last().map(|group| &group.id)), groups }))
-}
-
-/// A group and the administrator's role of its members.
-#[derive(Deserialize, ToSchema)]
-#[serde(deny_unknown_fields)]
-pub(super) struct GroupRole {
-    /// ID of the group. A name is not accepted: whoever controls a directory can reuse one.
-    group: String,
-    /// `auditor`, `helpdesk`, `enroller`, `admin`, or null for none.
-    role: Option<Role>,
 }
 
 /// Gives the members of a group an administrator's role, or takes it away.

@@ -6,18 +6,20 @@ use axum::Json;
 use axum::extract::{Path, State};
 use axum::http::StatusCode;
 use axum::response::Response;
+use selvedge_api::change::ChangedInfo;
+use selvedge_api::portal_tokens::{NewPortalToken, PortalTokenList, PortalTokenMade, PortalTokenView};
 use selvedge_domain::command::{Body, CreatePortalToken, RevokePortalToken};
 use selvedge_domain::rows::{PortalToken, User, WebApplication, Workload};
 use selvedge_domain::state::IndexKey;
 use selvedge_proto::program::{Token, new_secret, secret_sha256};
-use serde::{Deserialize, Serialize};
-use utoipa::{IntoParams, ToSchema};
+use serde::Deserialize;
+use utoipa::IntoParams;
 
 use super::access::shown_before;
 use super::explain::{Asked, principal};
 use super::{id_of, no_randomness};
 use crate::auth::Caller;
-use crate::change::{ChangedInfo, Wanted};
+use crate::change::Wanted;
 use crate::input::{Input, Params};
 use crate::read::Seen;
 use crate::{Context, Problem};
@@ -34,36 +36,6 @@ pub(super) struct Whose {
     user: Option<String>,
     /// Name of a workload.
     workload: Option<String>,
-}
-
-/// A token, without its secret.
-#[derive(Serialize, ToSchema)]
-pub(super) struct PortalTokenView {
-    /// ID of the token.
-    id: String,
-    /// What it is for.
-    name: String,
-    /// Name of the web application.
-    application: String,
-    /// `user/1-42` or `workload/1-43`.
-    principal: String,
-    /// Name of the user or workload.
-    owner: String,
-    /// When it was made: cluster time in milliseconds.
-    created_ms: u64,
-    /// Expiry: cluster time in milliseconds.
-    expires_ms: u64,
-    /// The administrator who made it, as `token/NAME` or `user/NAME`; null if its user did.
-    made_by: Option<String>,
-}
-
-/// Tokens for web applications.
-#[derive(Serialize, ToSchema)]
-pub(super) struct PortalTokenList {
-    /// Number of tokens.
-    count: usize,
-    /// The first 10,000 of them.
-    tokens: Vec<PortalTokenView>,
 }
 
 /// Lists the tokens for web applications that have not ended.
@@ -98,33 +70,6 @@ pub(super) async fn list(
         PortalTokenList { count: tokens.len(), tokens: tokens.into_iter().take(LISTED_MAX).filter_map(view).collect() }
     });
     Ok(Json(task.await.map_err(|error| Problem::internal(&error))?))
-}
-
-/// A token to create.
-#[derive(Deserialize, ToSchema)]
-#[serde(deny_unknown_fields)]
-pub(super) struct NewPortalToken {
-    /// What it is for.
-    name: String,
-    /// Name of the web application.
-    application: String,
-    /// Name of the workload, which is created if it does not exist. Users make their own tokens at the portal.
-    workload: String,
-    /// Lifetime in seconds; by default the application's `token_life_s`.
-    life_s: Option<u64>,
-}
-
-/// A new token.
-#[derive(Serialize, ToSchema)]
-pub(super) struct PortalTokenMade {
-    /// ID of the token.
-    id: String,
-    /// The token. It is shown only once.
-    token: String,
-    /// Expiry: cluster time in milliseconds.
-    expires_ms: u64,
-    #[serde(flatten)]
-    changed: ChangedInfo,
 }
 
 /// Creates a token with which a workload uses one web application, if a policy permits that. Requires version 3 of the rules.

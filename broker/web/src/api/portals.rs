@@ -4,31 +4,12 @@ use std::sync::Arc;
 
 use axum::Json;
 use axum::extract::State;
+use selvedge_api::machines::{PortalList, PortalView};
 use selvedge_domain::rows::{Portal, PortalGroup};
-use serde::Serialize;
-use utoipa::ToSchema;
 
-use super::machines::{Attached, MachineView};
+use super::machines::Attached;
 use crate::Context;
 use crate::read::Seen;
-
-/// A portal.
-#[derive(Serialize, ToSchema)]
-pub(super) struct PortalView {
-    #[serde(flatten)]
-    machine: MachineView,
-    /// Name of its portal group.
-    group: String,
-    /// URL of the group's start page.
-    url: String,
-}
-
-/// Portals.
-#[derive(Serialize, ToSchema)]
-pub(super) struct PortalList {
-    /// Portals.
-    portals: Vec<PortalView>,
-}
 
 /// Lists portals.
 #[utoipa::path(get, path = "/api/v1/portals", operation_id = "list_portals", tag = "identity", responses((status = 200, body = PortalList)))]

@@ -7,33 +7,21 @@ use axum::Json;
 use axum::extract::{Path, State};
 use axum::http::StatusCode;
 use axum::response::Response;
+use selvedge_api::change::ChangedInfo;
+use selvedge_api::posture::{PostureView, Report, ReportView, SerialList, UnsatisfiedView};
 use selvedge_domain::command::Body;
 use selvedge_domain::rows::{self, Device, DeviceFacts};
 use selvedge_domain::{posture, spec};
-use serde::{Deserialize, Serialize};
+use serde::Deserialize;
 use serde_json::Value;
-use utoipa::{IntoParams, ToSchema};
+use utoipa::IntoParams;
 
 use super::id_of;
 use crate::auth::Caller;
-use crate::change::{ChangedInfo, Wanted};
+use crate::change::Wanted;
 use crate::input::{Input, Params};
 use crate::read::Seen;
 use crate::{Context, Problem};
-
-/// What a device management system knows about a device. Replaces what the same source has reported before.
-#[derive(Deserialize, ToSchema)]
-#[serde(deny_unknown_fields)]
-pub(super) struct Report {
-    /// Name of the device management system, as posture profiles have it in `source`.
-    source: String,
-    /// When the facts were true, such as `2026-05-31T08:00:00Z`; now if omitted.
-    #[serde(default)]
-    at: Option<String>,
-    /// Values by name: text, whole numbers, `true` or `false`. Null means unknown.
-    #[schema(value_type = BTreeMap<String, Value>)]
-    facts: BTreeMap<String, Value>,
-}
 
 /// Reports facts about a device.
 #[utoipa::path(post, path = "/api/v1/devices/{id}/posture", tag = "identity", request_body = Report,
@@ -91,62 +79,20 @@ pub(super) struct SerialSource {
     source: Option<String>,
 }
 
-/// Serial numbers of the devices that are not revoked.
-#[derive(Serialize, ToSchema)]
-pub(super) struct SerialList {
-    /// IDs of devices by serial number, in capitals and without spaces.
-    serials: BTreeMap<String, Vec<String>>,
-}
-
 /// Lists the serial numbers of devices, to match them with those that a device management system knows.
 #[utoipa::path(get, operation_id = "list_serials", path = "/api/v1/devices/serials", tag = "identity",
     params(SerialSource), responses((status = 200, body = SerialList)))]
 pub(super) async fn serials(Seen(state): Seen, Params(asked): Params<SerialSource>) -> Json<SerialList> {
     let source = asked.source.as_deref().unwrap_or(spec::CLIENT).to_ascii_lowercase();
-    let mut serials = BTreeMap::<String, Vec<String>>::new();
+    let mut serials = BTreeMap::<String, Vec<_>>::new();
     for report in state.rows::<DeviceFacts>().filter(|report| report.source == source) {
         let fact = report.facts.iter().find(|(name, _)| name.eq_ignore_ascii_case(posture::SERIAL));
         let is_active = state.by_id::<Device>(report.device).is_some_and(|device| !device.revoked);
         if let Some(serial) = fact.and_then(|(_, text)| posture::serial(text)).filter(|_| is_active) {
-            serials.entry(serial).or_default().push(report.device.to_string());
+            serials.entry(serial).or_default().push(report.device);
         }
     }
     Json(SerialList { serials })
-}
-
-/// What is known about a device.
-#[derive(Serialize, ToSchema)]
-pub(super) struct PostureView {
-    /// ID of the device.
-    device: String,
-    /// Name given by its owner.
-    name: String,
-    /// Posture profiles that it satisfies.
-    satisfied: Vec<String>,
-    /// The other profiles.
-    unsatisfied: Vec<UnsatisfiedView>,
-    /// Reports, one for each source.
-    reports: Vec<ReportView>,
-}
-
-/// A profile that a device does not satisfy.
-#[derive(Serialize, ToSchema)]
-pub(super) struct UnsatisfiedView {
-    /// Name of the profile.
-    profile: String,
-    /// What is missing.
-    lacks: Vec<String>,
-}
-
-/// What one source has reported.
-#[derive(Serialize, ToSchema)]
-pub(super) struct ReportView {
-    /// `client` for the device itself, or the name of a device management system.
-    source: String,
-    /// When the facts were true: cluster time in milliseconds.
-    at_ms: u64,
-    /// Values by name.
-    facts: BTreeMap<String, String>,
 }
 
 /// Shows what is known about a device, and which posture profiles it satisfies.

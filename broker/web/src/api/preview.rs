@@ -3,12 +3,13 @@
 use std::sync::Arc;
 
 use axum::http::StatusCode;
+use selvedge_api::config::ObjectChange;
 use selvedge_domain::command::{Apply, Body};
 use selvedge_domain::policy::{Checked, TestFailure};
 use selvedge_domain::spec::Object;
 use selvedge_domain::{Changes, Command, Outcome, State, policy};
 
-use super::objects::{ObjectChange, changed_by};
+use super::objects::changed_by;
 use crate::auth::Caller;
 use crate::{Context, Problem};
 

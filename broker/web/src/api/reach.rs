@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use axum::Json;
 use axum::extract::State;
+use selvedge_api::explain::{PrincipalView, ReachableView, WhatCan, WhoCan};
 use selvedge_domain::State as Applied;
 use selvedge_domain::name::{Host, Pattern};
 use selvedge_domain::policy::{self, Context as Circumstances, Principal};
@@ -12,8 +13,8 @@ use selvedge_domain::rows::{
     Directory, PortRange, PortalToken, Posture, Segment, Transport, User, WebApplication, Workload,
 };
 use selvedge_domain::segment::{Endpoint, parse_network, transport_name};
-use serde::{Deserialize, Serialize};
-use utoipa::{IntoParams, ToSchema};
+use serde::Deserialize;
+use utoipa::IntoParams;
 
 use super::ROWS_MAX;
 use super::explain::{Asked, behind_portal, circumstances, endpoint, in_browser, of_program, principal};
@@ -32,26 +33,6 @@ pub(super) struct Application {
     port: u16,
     /// `tcp` (default) or `udp`.
     transport: Option<String>,
-}
-
-/// Everybody who can reach an application.
-#[derive(Serialize, ToSchema)]
-pub(super) struct WhoCan {
-    /// Number of users and workloads that can reach it.
-    count: usize,
-    /// The first 1,000 of them.
-    principals: Vec<PrincipalView>,
-}
-
-/// A user or workload.
-#[derive(Serialize, ToSchema)]
-pub(super) struct PrincipalView {
-    /// `user/1-42`, `workload/1-43`, or `anonymous/1-44` for the open paths of a web application.
-    id: String,
-    /// `userName` of the user, or name of the workload.
-    name: String,
-    /// Name of the user's directory.
-    directory: Option<String>,
 }
 
 /// Lists who can reach an application. Assumes that everybody has just logged in. Nothing is known about addresses and
@@ -163,24 +144,6 @@ pub(super) struct Whose {
     workload: Option<String>,
     /// ID of the user's device; if omitted, any on which the user is logged in.
     device: Option<String>,
-}
-
-/// What a user or workload can reach.
-#[derive(Serialize, ToSchema)]
-pub(super) struct WhatCan {
-    /// Applications, by segment.
-    applications: Vec<ReachableView>,
-}
-
-/// The part of a segment that a user or workload can reach.
-#[derive(Serialize, ToSchema)]
-pub(super) struct ReachableView {
-    /// Name of the segment.
-    segment: String,
-    /// Hosts and networks.
-    hosts: Vec<String>,
-    /// Ports, such as `443`, `8000-8099` or `53/udp`.
-    ports: Vec<String>,
 }
 
 /// Lists what a user or workload can reach. Assumes that they have just logged in.

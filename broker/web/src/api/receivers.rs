@@ -4,6 +4,8 @@ use std::sync::Arc;
 
 use axum::Json;
 use axum::extract::State;
+use selvedge_api::Open;
+use selvedge_api::receivers::{ReceiverList, ReceiverView, TestRequest, Tested};
 use selvedge_broker_audit as audit;
 use selvedge_broker_core::secrets::Secrets;
 use selvedge_domain::State as Applied;
@@ -11,49 +13,11 @@ use selvedge_domain::command::SealedField;
 use selvedge_domain::rows::{Receiver, SecretScope};
 use selvedge_domain::spec::{self, SecretText};
 use selvedge_domain::state::{IndexKey, Table};
-use serde::{Deserialize, Serialize};
-use utoipa::ToSchema;
 
 use super::sealing::Owner;
 use crate::auth::Caller;
 use crate::input::Input;
 use crate::{Context, Problem};
-
-/// The delivery of one broker's records to one receiver.
-#[derive(Serialize, ToSchema)]
-pub(super) struct ReceiverView {
-    /// Name of the receiver.
-    name: String,
-    /// `host:port`.
-    address: String,
-    /// `syslog`, `hec`, `https` or `kafka`.
-    protocol: spec::Protocol,
-    /// `json`, `ocsf` or `lss`.
-    format: spec::Format,
-    /// Whether the connection uses TLS.
-    tls: bool,
-    /// Name of the answering broker.
-    broker: String,
-    /// Records of this broker that the receiver has not acknowledged.
-    waiting: u64,
-    /// Time of the oldest of them: cluster time in milliseconds.
-    waiting_since_ms: Option<u64>,
-    /// Since when the broker has been connected: cluster time in milliseconds; null while it is not.
-    connected_ms: Option<u64>,
-    /// The last error; null once a later connection has delivered something.
-    error: Option<String>,
-    /// When it occurred: cluster time in milliseconds.
-    error_ms: Option<u64>,
-    /// Records that the receiver rejected for good since this broker started.
-    rejected: u64,
-}
-
-/// Log receivers, as the answering broker sees them.
-#[derive(Serialize, ToSchema)]
-pub(super) struct ReceiverList {
-    /// Receivers, sorted by name.
-    receivers: Vec<ReceiverView>,
-}
 
 /// Lists how the delivery of this broker's audit records is going.
 #[utoipa::path(get, operation_id = "list_receivers", path = "/api/v1/receivers", tag = "audit",
@@ -70,11 +34,11 @@ fn views(context: &Context) -> Vec<ReceiverView> {
     let view = |row: Receiver| {
         let (id, spec, delivered) = (row.id(), row.spec(), exporter.delivered(row.id()));
         ReceiverView {
-            protocol: spec.protocol(),
-            format: match spec.format() {
+            protocol: spec.protocol().into(),
+            format: Open::Known(match spec.format() {
                 spec::Format::Unspecified => spec::Format::Json,
                 format => format,
-            },
+            }),
             tls: spec.uses_tls(),
             name: spec.name,
             address: spec.address,
@@ -90,27 +54,6 @@ fn views(context: &Context) -> Vec<ReceiverView> {
     let mut views: Vec<ReceiverView> = state.rows::<Receiver>().map(view).collect();
     views.sort_by(|one, other| one.name.cmp(&other.name));
     views
-}
-
-/// Result of a test.
-#[derive(Serialize, ToSchema)]
-pub(super) struct Tested {
-    /// True if the receiver acknowledged the records.
-    ok: bool,
-    /// Name of the broker that sent them.
-    broker: String,
-    /// Kinds of the records that were sent.
-    kinds: Vec<String>,
-    /// Why it failed. Never contains a receiver's answer.
-    error: Option<String>,
-}
-
-/// The receiver to test.
-#[derive(Deserialize, ToSchema)]
-#[serde(deny_unknown_fields)]
-pub(super) struct TestRequest {
-    /// Name of the receiver.
-    name: String,
 }
 
 /// Sends one record of each kind to a receiver, from this broker.

@@ -8,6 +8,8 @@ use axum::Json;
 use axum::extract::State;
 use axum::http::StatusCode;
 use axum::response::Response;
+use selvedge_api::change::ChangedInfo;
+use selvedge_api::requests::{AnswerRequest, NewRequest, RequestList, RequestView, Requested};
 use selvedge_broker_audit::{AccessRequested, Record};
 use selvedge_domain::command::{AnswerAccess, RequestAccess};
 use selvedge_domain::name::Host;
@@ -15,58 +17,14 @@ use selvedge_domain::policy::{Context as Circumstances, Principal};
 use selvedge_domain::rows::{AccessRequest, Segment, Transport, User};
 use selvedge_domain::segment::Endpoint;
 use selvedge_domain::{ActorKind, Asker, Body, Id, Permission, State as Applied};
-use serde::{Deserialize, Serialize};
-use utoipa::ToSchema;
 
 use super::reach::on_each_device;
 use super::{ROWS_MAX, id_of};
 use crate::auth::Caller;
-use crate::change::{ChangedInfo, Wanted};
+use crate::change::Wanted;
 use crate::input::Input;
 use crate::read::Seen;
 use crate::{Context, Problem};
-
-/// A request for access, and the answer.
-#[derive(Serialize, ToSchema)]
-pub(super) struct RequestView {
-    /// ID.
-    id: String,
-    /// Name of the user.
-    user: String,
-    /// The requested application, as `host:port`.
-    target: String,
-    /// Name of its segment.
-    segment: String,
-    /// Why, in the user's words.
-    reason: String,
-    /// When it was requested: cluster time in milliseconds.
-    asked_ms: u64,
-    /// For how long, in milliseconds.
-    life_ms: u64,
-    /// `open`, `approved`, `refused`, or `ended` if somebody ended an approval early.
-    answer: &'static str,
-    /// Who answered.
-    answered_by: String,
-    /// Why, in their words.
-    comment: String,
-    /// When it was answered.
-    answered_ms: u64,
-    /// When the approval ends, or ended.
-    until_ms: u64,
-    /// True if access is approved now.
-    in_force: bool,
-    /// True if it is the caller's own request.
-    own: bool,
-    /// True if the caller may answer it.
-    can_answer: bool,
-}
-
-/// Requests for access.
-#[derive(Serialize, ToSchema)]
-pub(super) struct RequestList {
-    /// Newest first, at most 1,000.
-    requests: Vec<RequestView>,
-}
 
 /// Lists the caller's own requests for access and those that the caller may answer; administrators see all.
 #[utoipa::path(get, operation_id = "list_requests", path = "/api/v1/requests", tag = "policy",
@@ -88,7 +46,7 @@ pub(super) async fn list(State(context): State<Arc<Context>>, Seen(state): Seen,
             segment: segment.name,
             asked_ms: row.asked_ms,
             life_ms: row.life_ms,
-            answer: row.answer().name(),
+            answer: row.answer().name().to_owned(),
             answered_ms: row.answered_ms,
             until_ms: row.until_ms,
             in_force: row.is_in_force(now_ms),
@@ -109,26 +67,6 @@ pub(super) async fn list(State(context): State<Arc<Context>>, Seen(state): Seen,
 /// The user behind a login.
 fn user_of(caller: &Caller) -> Option<Id> {
     (caller.actor.kind == ActorKind::Login).then_some(caller.id)
-}
-
-/// What somebody wants to use, and why.
-#[derive(Deserialize, ToSchema)]
-#[serde(deny_unknown_fields)]
-pub(super) struct NewRequest {
-    /// The application, as `host:port`.
-    target: String,
-    /// Why, for whoever answers.
-    reason: String,
-    /// For how long, in milliseconds: 8 hours if omitted, at most 30 days.
-    #[serde(default)]
-    life_ms: u64,
-}
-
-/// The request that was made.
-#[derive(Serialize, ToSchema)]
-pub(super) struct Requested {
-    /// Its ID.
-    request: String,
 }
 
 /// Requests the approval that the caller's access to an application lacks.
@@ -168,22 +106,6 @@ fn lacks_approval(context: &Context, state: &Applied, user: Id, endpoint: &Endpo
     let allows = |one: &Circumstances| context.decider.decide(state, principal, endpoint, one).allowed;
     let lacks = each.iter().any(|one| !allows(one) && allows(&one.with_approval(matched.segment)));
     Ok(lacks.then_some(matched.segment))
-}
-
-/// The answer to a request for access.
-#[derive(Deserialize, ToSchema)]
-#[serde(deny_unknown_fields)]
-pub(super) struct AnswerRequest {
-    /// ID of the request.
-    request: String,
-    /// True to approve it, false to refuse it or to end an approval.
-    approved: bool,
-    /// For how long, in milliseconds: as long as requested if omitted, at most 30 days.
-    #[serde(default)]
-    life_ms: u64,
-    /// Why.
-    #[serde(default)]
-    comment: String,
 }
 
 /// Approves or refuses a request for access, or ends an approval.

@@ -1,13 +1,14 @@
 //! The history of the configuration.
 
 use axum::Json;
+use selvedge_api::config::{ObjectChange, RevisionList, RevisionView};
 use selvedge_domain::State;
 use selvedge_domain::policy;
 use selvedge_domain::rows::{Replaced, Revision};
-use serde::{Deserialize, Serialize};
-use utoipa::{IntoParams, ToSchema};
+use serde::Deserialize;
+use utoipa::IntoParams;
 
-use super::objects::{ObjectChange, kind_of_table};
+use super::objects::kind_of_table;
 use super::{ROWS_MAX, names};
 use crate::Problem;
 use crate::input::Params;
@@ -22,32 +23,6 @@ pub(super) struct Which {
     before: Option<u64>,
     /// Maximum number of revisions; 100 by default, at most 1,000.
     limit: Option<usize>,
-}
-
-/// A change of the configuration.
-#[derive(Serialize, ToSchema)]
-pub(super) struct RevisionView {
-    /// The policy revision that it led to.
-    revision: u64,
-    /// When it was made: cluster time in milliseconds.
-    time_ms: u64,
-    /// Who made it: `token`, `user`, or `directory` if it renamed, created or deleted somebody whom policies name.
-    actor: String,
-    /// Name of the token, user or directory.
-    actor_name: String,
-    /// Why, in the author's words.
-    reason: String,
-    /// Objects that it changed.
-    changed: Vec<ObjectChange>,
-}
-
-/// Changes of the configuration.
-#[derive(Serialize, ToSchema)]
-pub(super) struct RevisionList {
-    /// Newest first.
-    revisions: Vec<RevisionView>,
-    /// True if there are more.
-    more: bool,
 }
 
 /// Lists changes of the configuration, newest first. The last 1,000 are kept, up to 32 MiB.
@@ -69,10 +44,10 @@ fn view(state: &State, row: Revision) -> RevisionView {
             (_, true) => "deleted",
             _ => "changed",
         };
-        Some(ObjectChange { kind: kind_of_table(replaced.table)?, name: replaced.name, change })
+        Some(ObjectChange::new(kind_of_table(replaced.table)?, replaced.name, change))
     };
     let mut changed: Vec<ObjectChange> = row.replaced.into_iter().filter_map(change).collect();
-    changed.sort_by(|a, b| (a.kind, &a.name).cmp(&(b.kind, &b.name)));
+    changed.sort_by_cached_key(ObjectChange::key);
     RevisionView {
         revision: row.number,
         time_ms: row.time_ms,

@@ -6,40 +6,16 @@ use axum::Json;
 use axum::extract::State;
 use axum::http::StatusCode;
 use axum::response::Response;
+use selvedge_api::change::ChangedInfo;
+use selvedge_api::cluster::{Rotate, Scope, SecretKeyList, SecretKeyView};
 use selvedge_domain::command::Body;
 use selvedge_domain::rows::{Broker, Secret, SecretKey, SecretScope};
-use serde::{Deserialize, Serialize};
-use utoipa::ToSchema;
 
 use crate::auth::Caller;
-use crate::change::{ChangedInfo, Wanted};
+use crate::change::Wanted;
 use crate::input::Input;
 use crate::read::Seen;
 use crate::{Context, Problem};
-
-/// A cluster key that seals secrets. The key itself is never shown.
-#[derive(Serialize, ToSchema)]
-pub(super) struct SecretKeyView {
-    /// `brokers`: shared by all brokers; `web`: shared by those that serve `web`.
-    scope: &'static str,
-    /// Counts from 1. New secrets are sealed with the highest number in their scope.
-    number: u32,
-    /// Time of creation: cluster time in milliseconds.
-    made_ms: u64,
-    /// Names of the brokers that have the key.
-    brokers: Vec<String>,
-    /// Names of the brokers that are entitled to the key but do not have it.
-    lacking: Vec<String>,
-    /// Number of secrets sealed with it.
-    secrets: usize,
-}
-
-/// Cluster keys.
-#[derive(Serialize, ToSchema)]
-pub(super) struct SecretKeyList {
-    /// Keys, ordered by scope and number.
-    secret_keys: Vec<SecretKeyView>,
-}
 
 /// Lists the keys that seal secrets, and which brokers have them.
 #[utoipa::path(get, operation_id = "list_secret_keys", path = "/api/v1/cluster/secret-keys", tag = "cluster",
@@ -47,7 +23,7 @@ pub(super) struct SecretKeyList {
 pub(super) async fn list(Seen(state): Seen) -> Json<SecretKeyList> {
     let name = |node: u64| state.row::<Broker>(&node.to_be_bytes()).map_or_else(|| node.to_string(), |row| row.name);
     let view = |key: SecretKey| SecretKeyView {
-        scope: key.scope().name(),
+        scope: key.scope().name().to_owned(),
         number: key.number,
         made_ms: key.made_ms,
         brokers: key.shares.iter().map(|share| name(share.node)).collect(),
@@ -58,24 +34,6 @@ pub(super) async fn list(Seen(state): Seen) -> Json<SecretKeyList> {
             .count(),
     };
     Json(SecretKeyList { secret_keys: state.rows::<SecretKey>().map(view).collect() })
-}
-
-/// Which brokers share a key.
-#[derive(Clone, Copy, Deserialize, ToSchema)]
-#[serde(rename_all = "lowercase")]
-pub(super) enum Scope {
-    /// All brokers.
-    Brokers,
-    /// Brokers that serve `web`.
-    Web,
-}
-
-/// The key to replace.
-#[derive(Deserialize, ToSchema)]
-#[serde(deny_unknown_fields)]
-pub(super) struct Rotate {
-    /// Scope of the key.
-    scope: Scope,
 }
 
 /// Creates a new key for a scope. Brokers reseal every secret with it, and then delete the previous key.

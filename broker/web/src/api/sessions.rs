@@ -5,11 +5,9 @@ use std::time::Duration;
 
 use axum::Json;
 use axum::extract::State;
-use selvedge_broker_edge::SessionInfo;
+use selvedge_api::sessions::{Cut, SessionInfo, SessionList, SessionView};
 use selvedge_domain::command::CutSessions;
 use selvedge_domain::{Asker, Body, State as Applied};
-use serde::{Deserialize, Serialize};
-use utoipa::ToSchema;
 
 use super::explain::user_id;
 use super::names::{id_in, name_of};
@@ -20,42 +18,18 @@ use crate::{Context, Problem};
 /// Cutting sessions does not depend on a quorum, so its answer waits no longer than this for one.
 const REMEMBER_TIMEOUT: Duration = Duration::from_secs(3);
 
-/// A session, with the names of what it involves.
-#[derive(Serialize, ToSchema)]
-pub(super) struct SessionView {
-    #[serde(flatten)]
-    session: SessionInfo,
-    /// `userName` of the user, or name of the workload.
-    principal_name: Option<String>,
-    /// Name of the device, or of the workload if it has no device.
-    presenter_name: Option<String>,
-    /// Name of the segment.
-    segment_name: Option<String>,
-    /// Name of the connector.
-    connector_name: Option<String>,
-}
-
-impl SessionView {
-    fn new(state: &Applied, session: SessionInfo) -> Self {
-        let name = |text: &str| {
-            let name = name_of(state, id_in(text)?)?;
-            Some(if text.starts_with("anonymous/") { format!("anonymous ({name})") } else { name })
-        };
-        Self {
-            principal_name: name(&session.principal),
-            presenter_name: name(&session.presenter),
-            segment_name: session.segment.as_deref().and_then(name),
-            connector_name: session.connector.as_deref().and_then(name),
-            session,
-        }
+fn view(state: &Applied, session: SessionInfo) -> SessionView {
+    let name = |text: &str| {
+        let name = name_of(state, id_in(text)?)?;
+        Some(if text.starts_with("anonymous/") { format!("anonymous ({name})") } else { name })
+    };
+    SessionView {
+        principal_name: name(&session.principal),
+        presenter_name: name(&session.presenter),
+        segment_name: session.segment.as_deref().and_then(name),
+        connector_name: session.connector.as_deref().and_then(name),
+        session,
     }
-}
-
-/// Sessions on a broker.
-#[derive(Serialize, ToSchema)]
-pub(super) struct SessionList {
-    /// Sessions on the answering broker, oldest first.
-    sessions: Vec<SessionView>,
 }
 
 /// Lists the sessions that this broker is splicing.
@@ -67,17 +41,7 @@ pub(super) async fn sessions(State(context): State<Arc<Context>>) -> Json<Sessio
 
 fn list(context: &Context, sessions: Vec<SessionInfo>) -> SessionList {
     let state = context.cluster.state();
-    SessionList { sessions: sessions.into_iter().map(|session| SessionView::new(&state, session)).collect() }
-}
-
-/// Which sessions to close.
-#[derive(Deserialize, ToSchema)]
-#[serde(deny_unknown_fields)]
-pub(super) struct Cut {
-    /// ID of a session.
-    session: Option<String>,
-    /// Instead of `session`: all sessions of this user, as `userName` or `directory/userName`.
-    user: Option<String>,
+    SessionList { sessions: sessions.into_iter().map(|session| view(&state, session)).collect() }
 }
 
 /// Closes sessions on the answering broker, and returns them; the list is empty if there are none.

@@ -4,30 +4,16 @@ use std::sync::Arc;
 
 use axum::Json;
 use axum::extract::State;
-use selvedge_broker_audit::simulation::{Simulated, Simulation};
+use selvedge_api::config::{SimulateRequest, Simulated};
+use selvedge_broker_audit::simulation::Simulation;
 use selvedge_domain::Command;
 use selvedge_domain::command::Body;
-use serde::Deserialize;
-use utoipa::ToSchema;
 
-use super::config::{ApplyRequest, prepare};
+use super::config::prepare;
 use super::{ROWS_MAX, preview};
 use crate::auth::Caller;
 use crate::input::Input;
 use crate::{Context, Problem};
-
-/// A change, and what to try it on.
-#[derive(Deserialize, ToSchema)]
-#[serde(deny_unknown_fields)]
-pub(super) struct SimulateRequest {
-    /// The change; nothing is applied.
-    change: ApplyRequest,
-    /// Time of the earliest sessions and denials: cluster time in milliseconds.
-    since_ms: u64,
-    /// Also raise the rules to the newest version that this broker supports.
-    #[serde(default)]
-    raise_version: bool,
-}
 
 /// Evaluates the sessions and denials that the answering broker has recorded under a changed configuration, and
 /// compares the verdicts with those of the current one. Lists at most 1,000 changed combinations of user and

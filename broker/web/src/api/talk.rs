@@ -4,11 +4,12 @@ use std::sync::Arc;
 
 use axum::Json;
 use axum::extract::State;
+use selvedge_api::explain::TalkExplained;
 use selvedge_domain::agent::{Protocol, review};
 use selvedge_domain::rows::Software;
 use selvedge_domain::state::IndexKey;
-use serde::{Deserialize, Serialize};
-use utoipa::{IntoParams, ToSchema};
+use serde::Deserialize;
+use utoipa::IntoParams;
 
 use crate::input::Params;
 use crate::read::Seen;
@@ -27,27 +28,6 @@ pub(super) struct TalkQuestion {
     port: u16,
     /// `tcp` (default) or `udp`.
     transport: Option<Protocol>,
-}
-
-/// What policies say about a connection between two programs.
-#[derive(Serialize, ToSchema)]
-pub(super) struct TalkExplained {
-    /// True if it is allowed for all programs that agents know as this software.
-    allowed: bool,
-    /// The reason, in words.
-    why: String,
-    /// Names of the policies that decide.
-    policies: Vec<String>,
-    /// True if it would be allowed with the simulated policies too.
-    simulated: bool,
-    /// All software that the connecting program is.
-    from: Vec<String>,
-    /// All software that the listening program is.
-    to: Vec<String>,
-    /// Number of hosts whose agents enforce this verdict.
-    hosts_enforcing: usize,
-    /// Number of hosts with an agent.
-    hosts: usize,
 }
 
 /// Explains whether one software may talk to another, and on how many hosts that is enforced.

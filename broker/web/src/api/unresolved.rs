@@ -2,13 +2,12 @@
 
 use std::collections::BTreeSet;
 
+use selvedge_api::config::Unresolved;
 use selvedge_domain::command::{ApplyPut, PolicyReference};
 use selvedge_domain::rows::{self, Reference};
 use selvedge_domain::spec::{Key, Kind, Object};
 use selvedge_domain::state::{IndexKey, Table};
 use selvedge_domain::{Id, State, policy};
-use serde::Serialize;
-use utoipa::ToSchema;
 
 /// Least similarity of a name that is suggested, from 0 to 1.
 const SIMILARITY_MIN: f64 = 0.7;
@@ -17,27 +16,6 @@ const COMPARED_MAX: usize = 20_000;
 
 /// Most names for which a similar one is looked up.
 const EXPLAINED_MAX: usize = 20;
-
-/// A name in a policy or group that matches nobody, or now belongs to someone other than meant.
-#[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, ToSchema)]
-pub(super) struct Unresolved {
-    /// Name of the policy; empty for a group.
-    pub policy: String,
-    /// Name of the group that lists the user.
-    #[serde(skip_serializing_if = "String::is_empty")]
-    pub group: String,
-    /// `User`, `Group`, `Workload` or `Posture`.
-    pub kind: String,
-    /// The name that does not resolve.
-    pub name: String,
-    /// `not_found`: nothing has this name yet; the policy will apply to the first that does. `deleted`: the policy
-    /// means something that was deleted, and does not apply to a successor with the same name. `renamed`: the policy
-    /// means something that used to have this name, and does not apply to what has it now.
-    why: &'static str,
-    /// An existing name that is similar.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub similar: Option<String>,
-}
 
 /// Unresolved names in all policies and groups.
 pub(super) fn unresolved(state: &State) -> Vec<Unresolved> {
@@ -59,10 +37,10 @@ fn find(
     is_asked: impl Fn(&str) -> bool,
 ) -> Vec<Unresolved> {
     let mut unresolved = Vec::new();
-    let one = |reference: &Reference, name: String, why| Unresolved {
+    let one = |reference: &Reference, name: String, why: &str| Unresolved {
         kind: reference.kind.clone(),
         name,
-        why,
+        why: why.to_owned(),
         ..Unresolved::default()
     };
     let missing = |reference: &Reference| {
@@ -74,7 +52,12 @@ fn find(
             let profile = state.find::<rows::Posture>(IndexKey::name(name));
             profile.is_none_or(|row| row.profile.name != *name)
         };
-        let profile = |name| Unresolved { kind: "Posture".to_owned(), name, why: "not_found", ..Unresolved::default() };
+        let profile = |name| Unresolved {
+            kind: "Posture".to_owned(),
+            name,
+            why: "not_found".to_owned(),
+            ..Unresolved::default()
+        };
         let names = policy::unresolved(state, &row).map(missing);
         let names = names.chain(policy::profiles(&row).into_iter().filter(is_missing).map(profile));
         let names = names.chain(policy::mistaken(state, &row).map(|found| one(found, found.name.clone(), "renamed")));

@@ -8,19 +8,22 @@ use std::time::Duration;
 
 use axum::extract::State;
 use axum::{Extension, Json};
+use selvedge_api::Open;
+use selvedge_api::usage::{
+    ApplicationView, Discovered, KeptView, LaterView, Only, PartView, PolicyUsage, PolicyUseView, Since,
+    SuggestRequest, Suggested, SuggestionView, UseView,
+};
 use selvedge_domain::agent;
 use selvedge_domain::name::Host;
 use selvedge_domain::policy::{Permit, Principal};
 use selvedge_domain::rows::{self, Revision, Transport, User, Workload};
 use selvedge_domain::segment::{Endpoint, transport_name};
-// `utoipa` takes any type called `Object` for an arbitrary JSON object, so schemas need another name.
-use selvedge_domain::spec::Object as ConfigObject;
 use selvedge_domain::spec::{Kind, Object};
 use selvedge_domain::state::{IndexKey, Table};
 use selvedge_domain::usage::{Application, Draft, Part, Standing, Survey, Use, merged};
 use selvedge_domain::{Id, State as Applied};
 use serde::{Deserialize, Serialize};
-use serde_json::{Value, json};
+use serde_json::Value;
 use utoipa::ToSchema;
 
 use selvedge_broker_audit::usage::{Deciding, Recorded, read};
@@ -38,14 +41,6 @@ pub(super) const ANSWER_TIMEOUT: Duration = Duration::from_secs(90);
 const USES_MAX: usize = 200_000;
 /// Users listed for each part of an application, those with the most sessions.
 const USERS_MAX: usize = 100;
-
-/// The period in question.
-#[derive(Deserialize, ToSchema)]
-#[serde(deny_unknown_fields)]
-pub(super) struct Since {
-    /// Time of the earliest records: cluster time in milliseconds.
-    pub since_ms: u64,
-}
 
 /// What one broker has recorded, in a compact form.
 #[derive(Serialize, Deserialize, ToSchema)]
@@ -196,14 +191,10 @@ struct Collected {
 }
 
 async fn collected(ask: &Ask, since_ms: u64) -> Result<Collected, Refused> {
-    let answers = ask.send("POST", "/api/v1/usage", Some(&json!({ "since_ms": since_ms })), ANSWER_TIMEOUT).await?;
-    let (mut uses, mut collected) = (Vec::new(), Vec::new());
+    let answers = ask.send::<UsageView>("POST", "/api/v1/usage", &Since { since_ms }, ANSWER_TIMEOUT).await?;
+    let mut uses = Vec::new();
     let mut all = Collected { uses: Vec::new(), policies: BTreeMap::new(), since_ms, missing: answers.missing };
-    collected.extend(answers.given.into_iter().filter_map(|(name, answer)| {
-        let view = serde_json::from_value::<UsageView>(answer);
-        view.inspect_err(|error| tracing::warn!(broker = name, %error, "cannot read what a broker has recorded")).ok()
-    }));
-    for view in &collected {
+    for (_, view) in &answers.given {
         all.since_ms = all.since_ms.max(view.since_ms);
         uses.extend(view.uses());
         for (name, [times, last_ms]) in &view.policies {
@@ -227,64 +218,6 @@ impl Caller {
     }
 }
 
-/// Applications that are used through broad segments.
-#[derive(Serialize, ToSchema)]
-pub struct Discovered {
-    /// Everything since this time is included: cluster time in milliseconds.
-    pub since_ms: u64,
-    /// Brokers that did not answer; what only they have recorded is missing.
-    pub missing: Vec<String>,
-    /// Applications, the most used one first.
-    pub applications: Vec<ApplicationView>,
-}
-
-/// Hosts and ports that look like one application.
-#[derive(Serialize, ToSchema)]
-pub struct ApplicationView {
-    /// Suggested name.
-    pub name: String,
-    /// Its parts, the most used one first.
-    pub parts: Vec<PartView>,
-}
-
-/// Hosts that offer the same ports to the same people.
-#[derive(Serialize, ToSchema)]
-pub struct PartView {
-    /// Suggested name of a segment.
-    pub name: String,
-    /// Hosts.
-    pub hosts: Vec<String>,
-    /// Ports, such as `443` or `53/udp`.
-    pub ports: Vec<String>,
-    /// The broad segment through which they are used.
-    pub through: String,
-    /// Sessions.
-    pub sessions: u64,
-    /// Refused attempts.
-    pub refused: u64,
-    /// The last of them: cluster time in milliseconds.
-    pub last_ms: u64,
-    /// Number of users and workloads.
-    pub people: usize,
-    /// The 100 with the most sessions.
-    pub users: Vec<UseView>,
-    /// What to apply to give it a segment of its own; empty if the broad segment must stay as it is.
-    pub objects: Vec<ConfigObject>,
-}
-
-/// How much somebody uses an application.
-#[derive(Serialize, ToSchema)]
-pub struct UseView {
-    /// Name of the user or workload.
-    pub name: String,
-    /// Sessions.
-    pub sessions: u64,
-    /// Refused attempts.
-    pub refused: u64,
-    /// The last of them: cluster time in milliseconds.
-    pub last_ms: u64,
-}
-
 /// Lists what is used or requested through segments with wildcards, networks or more than 100 ports, and by whom.
 #[utoipa::path(post, path = "/api/v1/discover", tag = "policy", request_body = Since,
     responses((status = 200, body = Discovered)))]
@@ -302,7 +235,7 @@ pub async fn discovered(ask: &Ask, since_ms: u64) -> Result<Discovered, Refused>
     let Collected { uses, since_ms, missing, .. } = collected(ask, since_ms).await?;
     let applications = surveyed(&ask.context, uses, |state, survey| {
         let application = |application: Application<'_>| {
-            let parts = application.parts.into_iter().map(|part| PartView::of(state, survey, part));
+            let parts = application.parts.into_iter().map(|part| part_view(state, survey, part));
             ApplicationView { name: application.name, parts: parts.collect() }
         };
         survey.applications().into_iter().map(application).collect()
@@ -325,129 +258,46 @@ async fn surveyed<T: Send + 'static>(
     task.await.map_err(|error| Refused { status: http::StatusCode::INTERNAL_SERVER_ERROR, why: error.to_string() })
 }
 
-impl PartView {
-    fn of(state: &Applied, survey: &Survey<'_>, part: Part<'_>) -> Self {
-        let name = |principal: Principal| match principal {
-            Principal::User(id) => state.by_id::<User>(id).map(|user| user.user_name),
-            Principal::Workload(id) => state.by_id::<Workload>(id).map(|workload| workload.name),
-            Principal::Anonymous(id) => state
-                .by_id::<selvedge_domain::rows::WebApplication>(id)
-                .map(|row| format!("anonymous ({})", row.spec.name)),
-            Principal::Device(_) => None,
-        };
-        let mut by_name: BTreeMap<String, UseView> = BTreeMap::new();
-        for one in &part.uses {
-            let name = name(one.principal).unwrap_or_else(|| one.principal.to_string());
-            let new = || UseView { name: name.clone(), sessions: 0, refused: 0, last_ms: 0 };
-            let user = by_name.entry(name.clone()).or_insert_with(new);
-            user.sessions += one.sessions;
-            user.refused += one.refused;
-            user.last_ms = user.last_ms.max(one.last_ms);
+fn part_view(state: &Applied, survey: &Survey<'_>, part: Part<'_>) -> PartView {
+    let name = |principal: Principal| match principal {
+        Principal::User(id) => state.by_id::<User>(id).map(|user| user.user_name),
+        Principal::Workload(id) => state.by_id::<Workload>(id).map(|workload| workload.name),
+        Principal::Anonymous(id) => {
+            state.by_id::<selvedge_domain::rows::WebApplication>(id).map(|row| format!("anonymous ({})", row.spec.name))
         }
-        let mut users: Vec<UseView> = by_name.into_values().collect();
-        users.sort_by_key(|user| std::cmp::Reverse((user.sessions, user.refused)));
-        let port = |(transport, port): &(Transport, u16)| match transport {
-            Transport::Tcp => port.to_string(),
-            Transport::Udp => format!("{port}/udp"),
-        };
-        let objects = match survey.can_narrow(&part.through) {
-            true => part.segments(state).map(Object::Segment).to_vec(),
-            false => Vec::new(),
-        };
-        Self {
-            sessions: users.iter().map(|user| user.sessions).sum(),
-            refused: users.iter().map(|user| user.refused).sum(),
-            last_ms: users.iter().map(|user| user.last_ms).max().unwrap_or_default(),
-            people: users.len(),
-            users: users.into_iter().take(USERS_MAX).collect(),
-            hosts: part.hosts.iter().map(ToString::to_string).collect(),
-            ports: part.ports.iter().map(port).collect(),
-            through: part.through.name,
-            name: part.name,
-            objects,
-        }
+        Principal::Device(_) => None,
+    };
+    let mut by_name: BTreeMap<String, UseView> = BTreeMap::new();
+    for one in &part.uses {
+        let name = name(one.principal).unwrap_or_else(|| one.principal.to_string());
+        let new = || UseView { name: name.clone(), sessions: 0, refused: 0, last_ms: 0 };
+        let user = by_name.entry(name.clone()).or_insert_with(new);
+        user.sessions += one.sessions;
+        user.refused += one.refused;
+        user.last_ms = user.last_ms.max(one.last_ms);
     }
-}
-
-/// The period in question, and what to leave alone.
-#[derive(Deserialize, ToSchema)]
-#[serde(deny_unknown_fields)]
-pub(super) struct SuggestRequest {
-    /// Time of the earliest records: cluster time in milliseconds.
-    since_ms: u64,
-    /// Names of broad policies that stay as they are.
-    #[serde(default)]
-    keep: Vec<String>,
-    /// Suggest policies of this kind only.
-    only: Option<Only>,
-}
-
-/// Kinds of suggestions.
-#[derive(Clone, Copy, PartialEq, Eq, Deserialize, ToSchema)]
-#[serde(rename_all = "snake_case")]
-pub enum Only {
-    /// Narrow policies for users and workloads, in place of broad ones.
-    Applications,
-    /// Software identities, and policies for the flows that agents have reported.
-    Software,
-}
-
-/// Narrow segments and policies in place of broad ones.
-#[derive(Default, Serialize, ToSchema)]
-pub struct Suggested {
-    /// Everything used since this time is permitted: cluster time in milliseconds.
-    pub since_ms: u64,
-    /// Brokers that did not answer; what was used only through them may be denied.
-    pub missing: Vec<String>,
-    /// Objects to apply in one transaction. Broad policies are among them, with `simulate`: they no longer permit anything,
-    /// but show what is still missing.
-    pub objects: Vec<ConfigObject>,
-    /// How well each new policy fits.
-    pub suggestions: Vec<SuggestionView>,
-    /// Names of the broad policies that are replaced.
-    pub replaced: Vec<String>,
-    /// Broad policies that stay as they are.
-    pub kept: Vec<KeptView>,
-    /// How policies suggested from the first four fifths of the period would have done in the rest; null if nothing new
-    /// was used then.
-    pub later: Option<LaterView>,
-    /// Flows between programs that no suggested policy permits, and why.
-    pub left_out: Vec<String>,
-}
-
-/// How well a suggested policy fits.
-#[derive(Serialize, ToSchema)]
-pub struct SuggestionView {
-    /// Name of the policy.
-    pub policy: String,
-    /// Pairs of user and segment that were used.
-    pub used: usize,
-    /// Pairs of user and segment that were only refused until now.
-    pub refused: usize,
-    /// Pairs of user and segment that it permits.
-    pub permitted: usize,
-    /// Users who were new in the last fifth of the period, and whom a policy suggested before would have denied.
-    pub missed: Vec<String>,
-}
-
-/// A broad policy that stays as it is.
-#[derive(Serialize, ToSchema)]
-pub struct KeptView {
-    /// Its name.
-    pub policy: String,
-    /// Why.
-    pub why: String,
-}
-
-/// How earlier suggestions would have done later.
-#[derive(Serialize, ToSchema)]
-pub struct LaterView {
-    /// Beginning of the last fifth of the period: cluster time in milliseconds.
-    pub from_ms: u64,
-    /// Pairs of user and application that were new in it.
-    pub new: usize,
-    /// Those that would have been denied.
-    pub missed: usize,
+    let mut users: Vec<UseView> = by_name.into_values().collect();
+    users.sort_by_key(|user| std::cmp::Reverse((user.sessions, user.refused)));
+    let port = |(transport, port): &(Transport, u16)| match transport {
+        Transport::Tcp => port.to_string(),
+        Transport::Udp => format!("{port}/udp"),
+    };
+    let objects = match survey.can_narrow(&part.through) {
+        true => part.segments(state).map(Object::Segment).map(Open::Known).to_vec(),
+        false => Vec::new(),
+    };
+    PartView {
+        sessions: users.iter().map(|user| user.sessions).sum(),
+        refused: users.iter().map(|user| user.refused).sum(),
+        last_ms: users.iter().map(|user| user.last_ms).max().unwrap_or_default(),
+        people: users.len(),
+        users: users.into_iter().take(USERS_MAX).collect(),
+        hosts: part.hosts.iter().map(ToString::to_string).collect(),
+        ports: part.ports.iter().map(port).collect(),
+        through: part.through.name,
+        name: part.name,
+        objects,
+    }
 }
 
 /// Suggests segments, groups and policies that permit what was used and little else. Changes nothing.
@@ -470,8 +320,9 @@ pub async fn suggested(ask: &Ask, since_ms: u64, keep: Vec<String>, only: Option
     };
     if only != Some(Only::Applications) {
         let (proposal, since_ms, missing) = flows::examined(ask, since_ms, agent::suggest).await?;
-        all.objects.extend(proposal.software.into_iter().map(|software| Object::Software(software.into())));
-        all.objects.extend(proposal.policies.into_iter().map(Object::Policy));
+        all.objects
+            .extend(proposal.software.into_iter().map(|software| Open::Known(Object::Software(software.into()))));
+        all.objects.extend(proposal.policies.into_iter().map(Object::Policy).map(Open::Known));
         all.missing.retain(|broker| !missing.contains(broker));
         all.missing.extend(missing);
         (all.since_ms, all.left_out) = (all.since_ms.max(since_ms), proposal.left_out);
@@ -510,7 +361,7 @@ async fn narrowed(ask: &Ask, since_ms: u64, keep: Vec<String>) -> Result<Suggest
         Suggested {
             since_ms,
             missing,
-            objects,
+            objects: objects.into_iter().map(Open::Known).collect(),
             suggestions: suggestions.collect(),
             replaced,
             kept: kept.into_iter().map(|kept| KeptView { policy: kept.policy, why: kept.why.to_owned() }).collect(),
@@ -519,34 +370,6 @@ async fn narrowed(ask: &Ask, since_ms: u64, keep: Vec<String>) -> Result<Suggest
         }
     };
     surveyed(&ask.context, uses, work).await
-}
-
-/// How often each policy decided.
-#[derive(Serialize, ToSchema)]
-pub(super) struct PolicyUsage {
-    /// Everything since this time is included: cluster time in milliseconds.
-    since_ms: u64,
-    /// Brokers that did not answer; what only they have recorded is missing.
-    missing: Vec<String>,
-    /// All policies, those that decided longest ago first.
-    policies: Vec<PolicyUseView>,
-}
-
-/// How often a policy decided.
-#[derive(Serialize, ToSchema)]
-pub(super) struct PolicyUseView {
-    /// Its name.
-    name: String,
-    /// `permit` or `forbid`.
-    effect: String,
-    /// Evaluated, but not enforced: such a policy never decides.
-    simulated: bool,
-    /// Sessions and denials that it decided.
-    times: u64,
-    /// The last of them: cluster time in milliseconds.
-    last_ms: Option<u64>,
-    /// When it was created: cluster time in milliseconds; null if that was before the history begins.
-    created_ms: Option<u64>,
 }
 
 /// Lists all policies with the sessions and denials that they decided; those for agents, with the connections that they decide.

@@ -5,13 +5,14 @@
 use axum::Json;
 use axum::http::{HeaderValue, StatusCode, header};
 use axum::response::{IntoResponse, Response};
+use selvedge_api::problem::Problem as Body;
 use selvedge_cluster::ProposeError;
 use selvedge_domain::{Rejected, RejectedCode};
-use serde::Serialize;
-use utoipa::ToSchema;
+use utoipa::openapi::{RefOr, Schema};
+use utoipa::{PartialSchema, ToSchema};
 
 /// Why a request failed: `code` for programs, `title` and `detail` for people.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, ToSchema)]
+#[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Problem {
     /// Error code from a closed set: `invalid`, `not_found`, `conflict`, `unauthenticated`, ...
     pub code: &'static str,
@@ -22,10 +23,8 @@ pub struct Problem {
     /// HTTP status code.
     pub status: u16,
     /// `unknown` if the change may have been applied, or may still be.
-    #[serde(skip_serializing_if = "Option::is_none")]
     pub outcome: Option<&'static str>,
     /// Sent as the `Retry-After` header.
-    #[serde(skip)]
     pub retry_after_s: Option<u64>,
 }
 
@@ -220,11 +219,26 @@ pub(crate) fn rejected_code(code: RejectedCode) -> &'static str {
     }
 }
 
+impl PartialSchema for Problem {
+    fn schema() -> RefOr<Schema> {
+        Body::schema()
+    }
+}
+
+impl ToSchema for Problem {}
+
 impl IntoResponse for Problem {
     fn into_response(self) -> Response {
         let status = StatusCode::from_u16(self.status).unwrap_or(StatusCode::INTERNAL_SERVER_ERROR);
         let retry_after_s = self.retry_after_s;
-        let mut response = (status, Json(self)).into_response();
+        let body = Body {
+            code: self.code.to_owned(),
+            title: self.title.to_owned(),
+            detail: self.detail,
+            status: self.status,
+            outcome: self.outcome.map(str::to_owned),
+        };
+        let mut response = (status, Json(body)).into_response();
         let headers = response.headers_mut();
         headers.insert(header::CONTENT_TYPE, HeaderValue::from_static("application/problem+json"));
         if let Some(seconds) = retry_after_s {

@@ -16,15 +16,15 @@ use anyhow::Context as _;
 use jiff::Timestamp;
 use jiff::tz::TimeZone;
 use reqwest::Method;
+use selvedge_api::posture::{self, SerialList};
 use selvedge_domain::spec::CLIENT;
-use serde::Deserialize;
-use serde_json::json;
+use serde::de::IgnoredAny;
 
 use crate::api::Wait;
 use crate::args::Global;
 use crate::{objects, output};
 use columns::{Columns, Key, Mapping};
-use plan::{Plan, Serials};
+use plan::Plan;
 use table::Table;
 use times::Order;
 
@@ -73,11 +73,6 @@ struct Reading {
     dates: Option<Order>,
 }
 
-#[derive(Default, Deserialize)]
-struct SerialList {
-    serials: Serials,
-}
-
 pub async fn run(args: Report, global: &Global) -> anyhow::Result<ExitCode> {
     let text = read(&args.file)?;
     let file = args.file.display();
@@ -101,9 +96,10 @@ pub async fn run(args: Report, global: &Global) -> anyhow::Result<ExitCode> {
     for (id, device) in plan.devices {
         let mut problem = device.problem;
         if let Some(facts) = device.facts.filter(|_| !args.dry_run) {
-            let body = json!({ "source": args.source, "at": device.at.map(|at| at.to_string()), "facts": facts });
+            let facts = facts.into_iter().map(|(name, value)| (name, value.into())).collect();
+            let body = posture::Report { source: args.source.clone(), at: device.at.map(|at| at.to_string()), facts };
             let path = format!("/api/v1/devices/{id}/posture");
-            if let Err(error) = client.change(Method::POST, &path, &body, Wait::Committed).await {
+            if let Err(error) = client.change::<IgnoredAny>(Method::POST, &path, &body, Wait::Committed).await {
                 problem = Some(output::chain(&error.into()));
             }
         }

@@ -129,6 +129,20 @@ impl Record {
         }
     }
 
+    /// The ID of the session or denial that the record is about.
+    pub fn decision_id(&self) -> Option<&str> {
+        Some(match self {
+            Self::SessionOpen(open) => &open.session,
+            Self::SessionMove(moved) => &moved.decision.session,
+            Self::SessionTraffic(traffic) => &traffic.session,
+            Self::SessionClose(close) => &close.session,
+            Self::SessionLost(lost) => &lost.session,
+            Self::SessionDenied(denied) => &denied.denial,
+            Self::SessionDenials(denials) => &denials.denial,
+            _ => return None,
+        })
+    }
+
     /// Encodes the record for the journal.
     pub fn to_json(&self) -> Result<Vec<u8>, serde_json::Error> {
         let text = serde_json::to_string(self)?;
@@ -528,6 +542,13 @@ pub struct Change {
     /// Values after the change.
     #[serde(default, skip_serializing_if = "serde_json::Map::is_empty")]
     pub new: serde_json::Map<String, serde_json::Value>,
+}
+
+impl Change {
+    /// The new value of a user's `active`, if that changed.
+    pub fn active(&self) -> Option<bool> {
+        self.new.get("active")?.as_bool()
+    }
 }
 
 /// A broker enforced a change, and how that is known.

@@ -1,0 +1,233 @@
+//! Configuration objects, changes to them, and their history.
+
+// `utoipa` takes any type called `Object` for an arbitrary JSON object, so schemas need another name.
+use selvedge_domain::spec::Object as ConfigObject;
+use selvedge_domain::spec::{Key, Kind};
+use selvedge_domain::{Id, policy};
+use serde::{Deserialize, Serialize};
+use utoipa::ToSchema;
+
+use crate::change::EnforcedInfo;
+use crate::{Open, Verbatim, list};
+
+/// Configuration objects, in the format that `apply` accepts.
+#[derive(Clone, Debug, Serialize, Deserialize, ToSchema)]
+pub struct ObjectList {
+    /// Policy revision. Pass it to `apply` as `expect_revision` to make sure that nobody has changed the configuration
+    /// in the meantime.
+    pub revision: u64,
+    /// Log position of this state.
+    pub position: String,
+    /// Objects, sorted by kind and name.
+    pub objects: Vec<ConfigObject>,
+    /// Names in these policies that match nobody, or now belong to someone other than the policy means.
+    #[serde(default)]
+    #[schema(value_type = Vec<Unresolved>, required = true)]
+    pub unresolved: Vec<Verbatim<Unresolved>>,
+}
+
+/// Changes to the configuration, made in one transaction: all or none.
+#[derive(Clone, Debug, Default, Serialize, Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+pub struct ApplyRequest {
+    /// Objects to create or replace.
+    #[serde(default)]
+    pub objects: Vec<ConfigObject>,
+    /// Objects to delete.
+    #[serde(default)]
+    pub deletes: Vec<Key>,
+    /// Reject the request (412) unless this is still the current policy revision.
+    #[serde(default)]
+    pub expect_revision: Option<u64>,
+    /// Report what would change, without changing anything.
+    #[serde(default)]
+    pub dry_run: bool,
+    /// Delete every object that is not listed in `objects`.
+    #[serde(default)]
+    pub prune: bool,
+    /// Allow `prune` to delete most objects of a kind; without this, such a request is rejected (409 `unconfirmed`).
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub confirm_deletes: bool,
+    /// Why, for the history of the configuration: at most 500 characters.
+    #[serde(default, skip_serializing_if = "String::is_empty")]
+    pub reason: String,
+}
+
+impl ApplyRequest {
+    /// The same request as a dry run.
+    pub fn rehearsal(self) -> Self {
+        Self { dry_run: true, ..self }
+    }
+}
+
+/// Result of an `apply`.
+#[derive(Clone, Debug, Serialize, Deserialize, ToSchema)]
+pub struct ApplyAnswer {
+    /// Policy revision after the change.
+    pub revision: u64,
+    /// True if this was a dry run, which changes nothing.
+    pub dry_run: bool,
+    /// Objects that changed or, in a dry run, would change. Unchanged objects are omitted.
+    pub changed: Vec<ObjectChange>,
+    /// Names in the submitted policies that match nobody, or now belong to someone other than the policy means.
+    #[serde(default)]
+    #[schema(required = true)]
+    pub unresolved: Vec<Unresolved>,
+    /// Effects of the submitted objects that their author may not expect.
+    #[serde(default)]
+    #[schema(required = true)]
+    pub warnings: Vec<String>,
+    /// Results of the tests in policies.
+    #[serde(default)]
+    #[schema(required = true)]
+    pub tests: Tests,
+    /// In a dry run: number of open sessions on the answering broker that the change would end.
+    #[serde(default)]
+    #[schema(required = true)]
+    pub ends_sessions: usize,
+    /// Log position after the change; absent in a dry run.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[schema(value_type = Option<String>)]
+    pub position: Option<Id>,
+    /// With `Prefer: enforced`: which brokers enforce the change, and which may not yet.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub enforced: Option<EnforcedInfo>,
+}
+
+/// Results of the tests in policies.
+#[derive(Clone, Debug, Default, Serialize, Deserialize, ToSchema)]
+pub struct Tests {
+    /// Number of tests that passed.
+    pub passed: usize,
+    /// Tests that fail, also without this change.
+    pub failed: Vec<String>,
+    /// Tests about somebody who does not exist or is disabled.
+    pub skipped: Vec<String>,
+}
+
+impl From<policy::Checked> for Tests {
+    fn from(checked: policy::Checked) -> Self {
+        let failed = checked.unmet.iter().map(ToString::to_string).collect();
+        Self { passed: checked.met, failed, skipped: checked.skipped }
+    }
+}
+
+/// A configuration object that changed.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+pub struct ObjectChange {
+    /// Kind of the object.
+    #[schema(value_type = Kind)]
+    pub kind: Open<Kind>,
+    /// Name of the object.
+    pub name: String,
+    /// `created`, `changed` or `deleted`.
+    pub change: String,
+}
+
+impl ObjectChange {
+    /// Describes a change.
+    pub fn new(kind: Kind, name: String, change: &str) -> Self {
+        Self { kind: kind.into(), name, change: change.to_owned() }
+    }
+
+    /// The object's key; `None` if this build does not know its kind.
+    pub fn key(&self) -> Option<Key> {
+        Some(Key { kind: *self.kind.known()?, name: self.name.clone() })
+    }
+}
+
+/// A name in a policy or group that matches nobody, or now belongs to someone other than meant.
+#[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, ToSchema)]
+pub struct Unresolved {
+    /// Name of the policy; empty for a group.
+    pub policy: String,
+    /// Name of the group that lists the user.
+    #[serde(default, skip_serializing_if = "String::is_empty")]
+    pub group: String,
+    /// `User`, `Group`, `Workload` or `Posture`.
+    pub kind: String,
+    /// The name that does not resolve.
+    pub name: String,
+    /// `not_found`: nothing has this name yet; the policy will apply to the first that does. `deleted`: the policy
+    /// means something that was deleted, and does not apply to a successor with the same name. `renamed`: the policy
+    /// means something that used to have this name, and does not apply to what has it now.
+    pub why: String,
+    /// An existing name that is similar.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub similar: Option<String>,
+}
+
+/// A change of the configuration.
+#[derive(Clone, Debug, Serialize, Deserialize, ToSchema)]
+pub struct RevisionView {
+    /// The policy revision that it led to.
+    pub revision: u64,
+    /// When it was made: cluster time in milliseconds.
+    pub time_ms: u64,
+    /// Who made it: `token`, `user`, or `directory` if it renamed, created or deleted somebody whom policies name.
+    pub actor: String,
+    /// Name of the token, user or directory.
+    pub actor_name: String,
+    /// Why, in the author's words.
+    pub reason: String,
+    /// Objects that it changed.
+    pub changed: Vec<ObjectChange>,
+}
+
+/// Changes of the configuration.
+#[derive(Clone, Debug, Serialize, Deserialize, ToSchema)]
+pub struct RevisionList {
+    /// Newest first.
+    pub revisions: Vec<RevisionView>,
+    /// True if there are more.
+    pub more: bool,
+}
+
+/// A change, and what to try it on.
+#[derive(Clone, Debug, Serialize, Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+pub struct SimulateRequest {
+    /// The change; nothing is applied.
+    pub change: ApplyRequest,
+    /// Time of the earliest sessions and denials: cluster time in milliseconds.
+    pub since_ms: u64,
+    /// Also raise the rules to the newest version that this broker supports.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub raise_version: bool,
+}
+
+/// The difference that another configuration would have made.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+pub struct Simulated {
+    /// Sessions and denials with the same verdict.
+    pub unchanged: u64,
+    /// Those that would be allowed, and are denied under the current policies.
+    pub newly_allowed: u64,
+    /// Those that would be denied, and are allowed under the current policies.
+    pub newly_denied: u64,
+    /// Those that cannot be evaluated, because what they were based on is not recorded any more.
+    pub unknown: u64,
+    /// The changed verdicts by user and application, most frequent first.
+    pub changes: Vec<VerdictChange>,
+    /// True if there are older records that were not read in time.
+    pub more: bool,
+}
+
+list!(Simulated, changes, VerdictChange);
+
+/// Changed verdicts of one user about one application.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+pub struct VerdictChange {
+    /// Name of the user, workload or program.
+    pub user: String,
+    /// The application: `crm.internal:443` or `dns.internal:53/udp`.
+    pub application: String,
+    /// True if access would be allowed.
+    pub allowed: bool,
+    /// Why, with the new policies.
+    pub why: String,
+    /// Number of sessions and denials.
+    pub count: u64,
+    /// The last of them: cluster time in milliseconds.
+    pub last_ms: u64,
+}

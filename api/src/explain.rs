@@ -1,0 +1,189 @@
+//! Why access is allowed or denied, over which path, and for whom.
+
+use selvedge_domain::path::Cost;
+use selvedge_domain::policy::{Explanation, Reason};
+use serde::{Deserialize, Serialize};
+use serde_json::{Value, json};
+use utoipa::ToSchema;
+
+use crate::audit::AuditLine;
+use crate::list;
+
+/// An explained verdict.
+#[derive(Clone, Debug, Serialize, Deserialize, ToSchema)]
+pub struct Explained {
+    /// Verdict of the current policy, or of that time.
+    #[serde(deserialize_with = "with_any_reason")]
+    pub explanation: Explanation,
+    /// For a denial or session: its audit record, with the log position and policy revision that it was based on.
+    #[schema(value_type = Option<Value>)]
+    pub recorded: Option<AuditLine>,
+    /// False if the caller's address, country and platform are unknown, because their client is not connected to this
+    /// broker. Policies that ask for those may decide otherwise.
+    #[serde(default = "assumed")]
+    #[schema(required = true)]
+    pub connected: bool,
+    /// False for a user who is logged in nowhere, and has to log in first.
+    #[serde(default = "assumed")]
+    #[schema(required = true)]
+    pub logged_in: bool,
+    /// Why it does not work although it is allowed, if that is known.
+    pub obstacle: Option<String>,
+}
+
+/// For what earlier brokers do not say.
+fn assumed() -> bool {
+    true
+}
+
+/// Reads a reason that only newer brokers know as `Unanswerable`. The verdict and its message are fields of their own.
+fn with_any_reason<'de, D: serde::Deserializer<'de>>(deserializer: D) -> Result<Explanation, D::Error> {
+    let mut explanation = Value::deserialize(deserializer)?;
+    if let Some(reason) = explanation.get_mut("reason")
+        && Reason::deserialize(&*reason).is_err()
+    {
+        *reason = json!(Reason::Unanswerable { message: reason.to_string() });
+    }
+    serde_json::from_value(explanation).map_err(serde::de::Error::custom)
+}
+
+/// Paths that a session could take, and how each was rated.
+#[derive(Clone, Debug, Serialize, Deserialize, ToSchema)]
+pub struct PathView {
+    /// True if policy allows the session.
+    pub allowed: bool,
+    /// Reason for the verdict.
+    pub reason: String,
+    /// Segment whose connectors are considered.
+    pub segment: Option<String>,
+    /// True if the traffic leaves from the workload's gateway, and takes no path through a broker.
+    #[serde(default)]
+    #[schema(required = true)]
+    pub direct: bool,
+    /// Node ID of the answering broker. Paths are rated as for a client connected to it.
+    pub broker: String,
+    /// Name of the answering broker.
+    #[serde(default)]
+    #[schema(required = true)]
+    pub broker_name: String,
+    /// Path that the session would take.
+    pub chosen: Option<PairView>,
+    /// Path that would be tried next.
+    pub second: Option<PairView>,
+    /// Broker that the client would be better off using.
+    pub better_broker: Option<BetterView>,
+    /// All paths, best first.
+    pub candidates: Vec<CandidateView>,
+}
+
+/// A path through a broker and a connector.
+#[derive(Clone, Debug, Serialize, Deserialize, ToSchema)]
+pub struct PairView {
+    /// Node ID of the broker.
+    pub broker: String,
+    /// Name of the broker.
+    #[serde(default)]
+    #[schema(required = true)]
+    pub broker_name: String,
+    /// ID of the connector.
+    pub connector: String,
+    /// Name of the connector.
+    #[serde(default)]
+    #[schema(required = true)]
+    pub connector_name: String,
+}
+
+/// A broker that the client would be better off using.
+#[derive(Clone, Debug, Serialize, Deserialize, ToSchema)]
+pub struct BetterView {
+    /// Node ID of the broker.
+    pub broker: String,
+    /// Name of the broker.
+    #[serde(default)]
+    #[schema(required = true)]
+    pub broker_name: String,
+    /// Time saved per round trip, milliseconds.
+    pub saves_ms: f64,
+}
+
+/// A path that was considered.
+#[derive(Clone, Debug, Serialize, Deserialize, ToSchema)]
+pub struct CandidateView {
+    /// Node ID of the broker.
+    pub broker: String,
+    /// Name of the broker.
+    pub broker_name: String,
+    /// ID of the connector.
+    pub connector: String,
+    /// Name of the connector.
+    pub connector_name: String,
+    /// Cost of the path.
+    pub cost: Cost,
+    /// `chosen`, `second`, or why it was not chosen.
+    pub fate: String,
+    /// The same, in words.
+    pub why: String,
+}
+
+/// What policies say about a connection between two programs.
+#[derive(Clone, Debug, Serialize, Deserialize, ToSchema)]
+pub struct TalkExplained {
+    /// True if it is allowed for all programs that agents know as this software.
+    pub allowed: bool,
+    /// The reason, in words.
+    pub why: String,
+    /// Names of the policies that decide.
+    pub policies: Vec<String>,
+    /// True if it would be allowed with the simulated policies too.
+    pub simulated: bool,
+    /// All software that the connecting program is.
+    pub from: Vec<String>,
+    /// All software that the listening program is.
+    pub to: Vec<String>,
+    /// Number of hosts whose agents enforce this verdict.
+    pub hosts_enforcing: usize,
+    /// Number of hosts with an agent.
+    pub hosts: usize,
+}
+
+/// Everybody who can reach an application.
+#[derive(Clone, Debug, Serialize, Deserialize, ToSchema)]
+pub struct WhoCan {
+    /// Number of users and workloads that can reach it.
+    pub count: usize,
+    /// The first 1,000 of them.
+    pub principals: Vec<PrincipalView>,
+}
+
+list!(WhoCan, principals, PrincipalView);
+
+/// A user or workload.
+#[derive(Clone, Debug, Serialize, Deserialize, ToSchema)]
+pub struct PrincipalView {
+    /// `user/1-42`, `workload/1-43`, or `anonymous/1-44` for the open paths of a web application.
+    pub id: String,
+    /// `userName` of the user, or name of the workload.
+    pub name: String,
+    /// Name of the user's directory.
+    pub directory: Option<String>,
+}
+
+/// What a user or workload can reach.
+#[derive(Clone, Debug, Serialize, Deserialize, ToSchema)]
+pub struct WhatCan {
+    /// Applications, by segment.
+    pub applications: Vec<ReachableView>,
+}
+
+list!(WhatCan, applications, ReachableView);
+
+/// The part of a segment that a user or workload can reach.
+#[derive(Clone, Debug, Serialize, Deserialize, ToSchema)]
+pub struct ReachableView {
+    /// Name of the segment.
+    pub segment: String,
+    /// Hosts and networks.
+    pub hosts: Vec<String>,
+    /// Ports, such as `443`, `8000-8099` or `53/udp`.
+    pub ports: Vec<String>,
+}

@@ -1,0 +1,40 @@
+//! Requests and answers of the admin API, shared by the server, the console and the command line.
+//!
+//! **Invariant:** the answers of every released broker can be read. A field that was added since is an `Option` or has a
+//! default, and `#[schema(required = true)]` says that current brokers always send it. All other fields are required, so
+//! a mismatch is an error.
+//! **Invariant:** unknown fields of answers are ignored, and a value from a set that may grow is a `String` or [`Open`].
+//! The objects of an [`config::ObjectList`] are the exception: one that was read in part would be applied in part.
+//! **Invariant:** brokers refuse unknown fields in requests, so a field that was added since is sent only if it is set.
+//!
+//! Names and doc comments of the types appear in the OpenAPI document. Types that carry a secret have no `Debug`. This
+//! crate knows neither routes nor HTTP.
+
+pub mod access;
+pub mod agents;
+pub mod audit;
+pub mod change;
+pub mod cluster;
+pub mod config;
+pub mod enrolment;
+pub mod events;
+pub mod explain;
+pub mod flows;
+pub mod health;
+pub mod machines;
+pub mod people;
+pub mod portal_tokens;
+pub mod posture;
+pub mod problem;
+mod reading;
+pub mod receivers;
+pub mod record;
+pub mod requests;
+pub mod revocations;
+pub mod sessions;
+#[cfg(test)]
+mod tests;
+pub mod usage;
+
+use reading::list;
+pub use reading::{List, Open, Verbatim, named};

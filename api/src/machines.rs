@@ -1,0 +1,274 @@
+//! Devices, workloads, connectors, gateways and portals.
+
+use selvedge_domain::rows::EnrolKind;
+use serde::{Deserialize, Serialize};
+use utoipa::ToSchema;
+
+use crate::change::ChangedInfo;
+use crate::list;
+
+/// A connector, gateway, agent or portal.
+#[derive(Clone, Debug, Default, Serialize, Deserialize, ToSchema)]
+pub struct MachineView {
+    /// ID of the machine.
+    pub id: String,
+    /// Name given by its operator.
+    pub name: String,
+    /// True if it is connected to a broker that the answering broker hears from.
+    pub up: bool,
+    /// Time of enrolment: cluster time in milliseconds.
+    pub enrolled_ms: u64,
+    /// True if it was revoked.
+    pub revoked: bool,
+    /// True if held since the cluster was restored and not yet released.
+    pub held: bool,
+    /// The build that it reports: at most 64 printable ASCII characters, and empty if it reports none. Null unless it is
+    /// connected to a broker that supports version 3 of the rules.
+    pub build: Option<String>,
+    /// The IP address that it connects from, as a broker sees it; null whenever `build` is.
+    pub address: Option<String>,
+    /// When the certificate expires that it presented, which it renews long before: cluster time in milliseconds; null
+    /// whenever `build` is.
+    pub certificate_ends_ms: Option<u64>,
+}
+
+/// A device.
+#[derive(Clone, Debug, Serialize, Deserialize, ToSchema)]
+pub struct DeviceView {
+    /// ID of the device.
+    pub id: String,
+    /// Name given by its owner.
+    pub name: String,
+    /// `userName` of its owner.
+    pub user: String,
+    /// Time of enrolment: cluster time in milliseconds.
+    pub enrolled_ms: u64,
+    /// True if it was revoked.
+    pub revoked: bool,
+    /// True if an administrator has disabled it.
+    #[serde(default)]
+    #[schema(required = true)]
+    pub disabled: bool,
+    /// True if held since the cluster was restored and not yet released.
+    pub held: bool,
+    /// `userName` of whoever is logged in on it; null if nobody is.
+    pub login: Option<String>,
+    /// When the login ends: cluster time in milliseconds.
+    pub login_expires_ms: Option<u64>,
+}
+
+/// Devices.
+#[derive(Clone, Debug, Serialize, Deserialize, ToSchema)]
+pub struct DeviceList {
+    /// Devices.
+    pub devices: Vec<DeviceView>,
+}
+
+list!(DeviceList, devices, DeviceView);
+
+/// A workload.
+#[derive(Clone, Debug, Serialize, Deserialize, ToSchema)]
+pub struct WorkloadView {
+    /// ID of the workload.
+    pub id: String,
+    /// Name of the workload.
+    pub name: String,
+    /// Its site, if it is behind a gateway.
+    pub site: Option<String>,
+    /// Its addresses there.
+    #[serde(default)]
+    #[schema(required = true)]
+    pub addresses: Vec<String>,
+    /// Number of instances enrolled.
+    pub instances: u64,
+    /// Names of the join rules that lead to it.
+    #[serde(default)]
+    #[schema(required = true)]
+    pub join_rules: Vec<String>,
+    /// Number of instances that are joined by those now.
+    #[serde(default)]
+    #[schema(required = true)]
+    pub joined: usize,
+    /// True if it was revoked.
+    pub revoked: bool,
+    /// True if held since the cluster was restored and not yet released.
+    pub held: bool,
+}
+
+/// Workloads.
+#[derive(Clone, Debug, Serialize, Deserialize, ToSchema)]
+pub struct WorkloadList {
+    /// Workloads.
+    pub workloads: Vec<WorkloadView>,
+}
+
+list!(WorkloadList, workloads, WorkloadView);
+
+/// A connector.
+#[derive(Clone, Debug, Serialize, Deserialize, ToSchema)]
+pub struct ConnectorView {
+    #[allow(missing_docs, reason = "flattened, so it has no description of its own")]
+    #[serde(flatten)]
+    pub machine: MachineView,
+    /// Name of its connector group.
+    pub group: String,
+    /// True if several machines use its identity and keep replacing each other: enrol each machine on its own.
+    #[serde(default)]
+    #[schema(required = true)]
+    pub copied: bool,
+    /// True if the cluster removes it once it is gone.
+    #[serde(default)]
+    #[schema(required = true)]
+    pub ephemeral: bool,
+    /// Its state as each broker sees it.
+    pub seen: Vec<SeenView>,
+}
+
+/// State of a connector as one broker sees it.
+#[derive(Clone, Debug, Serialize, Deserialize, ToSchema)]
+pub struct SeenView {
+    /// Node ID of the broker.
+    pub broker: String,
+    /// Name of the broker.
+    pub broker_name: String,
+    /// True if it is connected.
+    pub up: bool,
+    /// Targets that do not respond.
+    pub down: Vec<String>,
+    /// Targets in `down` that the connector's own `allow` list does not contain.
+    #[serde(default)]
+    #[schema(required = true)]
+    pub not_allowed: Vec<String>,
+    /// Start of this state: cluster time in milliseconds.
+    pub since_ms: u64,
+}
+
+/// Connectors.
+#[derive(Clone, Debug, Serialize, Deserialize, ToSchema)]
+pub struct ConnectorList {
+    /// Connectors.
+    pub connectors: Vec<ConnectorView>,
+}
+
+list!(ConnectorList, connectors, ConnectorView);
+
+/// What to revoke.
+#[derive(Clone, Debug, Serialize, Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+pub struct Revoke {
+    /// `device/1-42`, `workload/billing`, `connector/1-43`, `broker/123`: an ID, or a unique name.
+    pub subject: String,
+}
+
+/// A connector and its new connector group.
+#[derive(Clone, Debug, Serialize, Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+pub struct Move {
+    /// ID of the connector, or its name if that is unique.
+    pub connector: String,
+    /// Name of the new connector group.
+    pub group: String,
+}
+
+/// A moved connector.
+#[derive(Clone, Debug, Serialize, Deserialize, ToSchema)]
+pub struct Moved {
+    /// What else the move caused: the old group may have no connectors left for its segments.
+    pub warning: Option<String>,
+    #[allow(missing_docs, reason = "flattened, so it has no description of its own")]
+    #[serde(flatten)]
+    pub changed: ChangedInfo,
+}
+
+/// What to release.
+#[derive(Clone, Debug, Serialize, Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+pub struct ReleaseAsked {
+    /// `device/1-42`, `workload/billing` or `connector/1-43`: an ID, or a unique name.
+    pub subject: Option<String>,
+    /// Instead of `subject`: release everything, including users, in the cluster with this ID (hex). Requires an owner.
+    pub cluster_id: Option<String>,
+}
+
+/// A gateway.
+#[derive(Clone, Debug, Serialize, Deserialize, ToSchema)]
+pub struct GatewayView {
+    #[allow(missing_docs, reason = "flattened, so it has no description of its own")]
+    #[serde(flatten)]
+    pub machine: MachineView,
+    /// Name of its site.
+    pub site: String,
+}
+
+/// Gateways.
+#[derive(Clone, Debug, Serialize, Deserialize, ToSchema)]
+pub struct GatewayList {
+    /// Gateways.
+    pub gateways: Vec<GatewayView>,
+}
+
+list!(GatewayList, gateways, GatewayView);
+
+/// A portal.
+#[derive(Clone, Debug, Serialize, Deserialize, ToSchema)]
+pub struct PortalView {
+    #[allow(missing_docs, reason = "flattened, so it has no description of its own")]
+    #[serde(flatten)]
+    pub machine: MachineView,
+    /// Name of its portal group.
+    pub group: String,
+    /// URL of the group's start page.
+    pub url: String,
+}
+
+/// Portals.
+#[derive(Clone, Debug, Serialize, Deserialize, ToSchema)]
+pub struct PortalList {
+    /// Portals.
+    pub portals: Vec<PortalView>,
+}
+
+list!(PortalList, portals, PortalView);
+
+/// One request for each kind, with a field that is named after the kind.
+macro_rules! deletions {
+    ($($kind:ident: $body:ident { $field:ident },)*) => {
+        $(
+            /// What to delete.
+            #[derive(Clone, Debug, Serialize, Deserialize, ToSchema)]
+            #[serde(deny_unknown_fields)]
+            pub struct $body {
+                /// Its ID, or its name if that is unique among the revoked ones.
+                pub $field: String,
+            }
+        )*
+
+        /// The request to delete a machine or workload of any kind.
+        #[derive(Clone, Debug, Serialize)]
+        #[serde(untagged)]
+        pub enum Deletion {
+            $(
+                #[doc = concat!("For the kind `", stringify!($field), "`.")]
+                $kind($body),
+            )*
+        }
+
+        impl Deletion {
+            /// Creates the request for an ID or name; `None` for kinds that cannot be deleted.
+            pub fn new(kind: EnrolKind, which: String) -> Option<Self> {
+                match kind {
+                    $(EnrolKind::$kind => Some(Self::$kind($body { $field: which })),)*
+                    _ => None,
+                }
+            }
+        }
+    };
+}
+
+deletions! {
+    Connector: Delete { connector },
+    Gateway: DeleteGateway { gateway },
+    Agent: DeleteAgent { agent },
+    Portal: DeletePortal { portal },
+    Workload: DeleteWorkload { workload },
+}

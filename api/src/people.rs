@@ -1,0 +1,177 @@
+//! Users, groups and local accounts.
+
+use serde::{Deserialize, Serialize};
+use utoipa::ToSchema;
+
+use crate::access::Role;
+use crate::change::ChangedInfo;
+use crate::list;
+
+/// A user.
+#[derive(Clone, Debug, Serialize, Deserialize, ToSchema)]
+pub struct UserView {
+    /// ID of the user.
+    pub id: String,
+    /// Name of the directory.
+    pub directory: String,
+    /// `userName` in the directory.
+    pub user_name: String,
+    /// `displayName` in the directory.
+    pub display_name: String,
+    /// `active` in the directory.
+    pub active: bool,
+    /// True if an administrator has disabled the user.
+    #[serde(default)]
+    #[schema(required = true)]
+    pub disabled: bool,
+    /// True if held since the cluster was restored. Ends when the directory pushes the user again.
+    pub held: bool,
+    /// Names of the user's groups.
+    pub groups: Vec<String>,
+    /// Number of devices that are not revoked.
+    pub devices: usize,
+    /// Number of devices on which the user is logged in.
+    #[serde(default)]
+    #[schema(required = true)]
+    pub logins: usize,
+    /// Increases when the user is disabled, deleted or revoked.
+    pub generation: u64,
+    /// For local users: `invited`, `expired` (needs a new invitation), `passkey`, `password` or `locked`.
+    pub account: Option<String>,
+    /// True if the user's account has the role `owner`.
+    #[serde(default)]
+    #[schema(required = true)]
+    pub owner: bool,
+}
+
+/// A page of users.
+#[derive(Clone, Debug, Serialize, Deserialize, ToSchema)]
+pub struct UserList {
+    /// Users, ordered by ID.
+    pub users: Vec<UserView>,
+    /// True if there are more.
+    pub more: bool,
+    /// Pass it as `after` to get the next page; null on the last page.
+    pub next: Option<String>,
+}
+
+list!(UserList, users, UserView);
+
+/// A group.
+#[derive(Clone, Debug, Serialize, Deserialize, ToSchema)]
+pub struct GroupView {
+    /// ID of the group.
+    pub id: String,
+    /// Name of the directory.
+    pub directory: String,
+    /// `displayName` in the directory.
+    pub display_name: String,
+    /// Number of members.
+    pub members: usize,
+    /// The administrator's role of its members, or `none`.
+    #[serde(default = "no_role")]
+    #[schema(required = true)]
+    pub role: String,
+}
+
+/// A page of groups.
+#[derive(Clone, Debug, Serialize, Deserialize, ToSchema)]
+pub struct GroupList {
+    /// Groups, ordered by ID.
+    pub groups: Vec<GroupView>,
+    /// True if there are more.
+    pub more: bool,
+    /// Pass it as `after` to get the next page; null on the last page.
+    pub next: Option<String>,
+}
+
+list!(GroupList, groups, GroupView);
+
+/// A group and the administrator's role of its members.
+#[derive(Clone, Debug, Serialize, Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+pub struct GroupRole {
+    /// ID of the group. A name is not accepted: whoever controls a directory can reuse one.
+    pub group: String,
+    /// `auditor`, `helpdesk`, `enroller`, `admin`, or null for none.
+    pub role: Option<Role>,
+}
+
+/// A user to invite.
+#[derive(Clone, Debug, Default, Serialize, Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+pub struct NewUser {
+    /// The name to sign in with, usually an e-mail address.
+    pub user_name: String,
+    /// The name that people know.
+    #[serde(default)]
+    pub display_name: String,
+    /// Local groups, which are created if they are missing.
+    #[serde(default)]
+    pub groups: Vec<String>,
+    /// Gives the account the role `owner`.
+    #[serde(default)]
+    pub owner: bool,
+    /// How long the invitation is valid, in seconds; three days by default.
+    pub life_s: Option<u64>,
+}
+
+/// A local user to reset.
+#[derive(Clone, Debug, Serialize, Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+pub struct UserReset {
+    /// `userName` or ID.
+    pub user: String,
+    /// Whether the account has the role `owner` from now on; unchanged if omitted.
+    pub owner: Option<bool>,
+    /// How long the invitation is valid, in seconds; three days by default.
+    pub life_s: Option<u64>,
+}
+
+/// Changes to the groups of a local user.
+#[derive(Clone, Debug, Serialize, Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+pub struct UserGroups {
+    /// `userName` or ID.
+    pub user: String,
+    /// Groups to join, which are created if they are missing.
+    #[serde(default)]
+    pub add: Vec<String>,
+    /// Groups to leave.
+    #[serde(default)]
+    pub remove: Vec<String>,
+}
+
+/// A local user.
+#[derive(Clone, Debug, Serialize, Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+pub struct WhichLocalUser {
+    /// `userName` or ID.
+    pub user: String,
+}
+
+/// A new invitation.
+#[derive(Clone, Serialize, Deserialize, ToSchema)]
+pub struct Invited {
+    /// ID of the user.
+    pub id: String,
+    /// The link at which the user chooses a passkey or a password. It is shown only once.
+    pub invitation: String,
+    /// Expiry: cluster time in milliseconds.
+    pub expires_ms: u64,
+    #[allow(missing_docs, reason = "flattened, so it has no description of its own")]
+    #[serde(flatten)]
+    pub changed: ChangedInfo,
+}
+
+/// What to disable or enable.
+#[derive(Clone, Debug, Serialize, Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+pub struct Which {
+    /// `user/ann@corp.example`, `user/1-42`, `device/laptop` or `device/1-43`: a unique name, or an ID.
+    pub subject: String,
+}
+
+fn no_role() -> String {
+    "none".to_owned()
+}

@@ -1,0 +1,152 @@
+//! The parts of saved events and audit records from which a restore learns who has lost access.
+//!
+//! These types require only what a restore needs, because a log receiver may have dropped or hashed any other field.
+
+use selvedge_domain::Id;
+use selvedge_domain::rows::EnrolKind;
+use serde::Deserialize;
+use serde_json::Value;
+
+/// A saved [`crate::events::EventLine`].
+#[derive(Debug, Deserialize)]
+pub struct SavedEvent {
+    /// Its log position.
+    pub id: Id,
+    event: String,
+    #[serde(default)]
+    row: Value,
+}
+
+impl SavedEvent {
+    /// Reads the row; `None` for kinds of events that a restore does not look at.
+    ///
+    /// **Errors** if the row does not match its kind.
+    pub fn row(&self) -> serde_json::Result<Option<SavedRow>> {
+        let enrolled = self.event.strip_suffix(".put").and_then(EnrolKind::named);
+        Ok(Some(match (self.event.as_str(), enrolled.filter(|kind| EnrolKind::WITH_ID.contains(kind))) {
+            (_, Some(kind)) => SavedRow::Enrolled(kind, EnrolledPut::deserialize(&self.row)?),
+            ("user.put", _) => SavedRow::User(UserPut::deserialize(&self.row)?),
+            ("deleted", _) => SavedRow::Deleted(Deleted::deserialize(&self.row)?),
+            ("members.changed", _) => SavedRow::Members(MembersChanged::deserialize(&self.row)?),
+            _ => return Ok(None),
+        }))
+    }
+}
+
+/// The row of an event that may take access away.
+#[derive(Debug, PartialEq, Eq)]
+pub enum SavedRow {
+    /// A device, workload or machine was written.
+    Enrolled(EnrolKind, EnrolledPut),
+    /// A user was written.
+    User(UserPut),
+    /// Something was deleted.
+    Deleted(Deleted),
+    /// The members of a group changed.
+    Members(MembersChanged),
+}
+
+/// A device, workload or machine.
+#[derive(Debug, PartialEq, Eq, Deserialize)]
+pub struct EnrolledPut {
+    /// Its ID.
+    pub id: Id,
+    /// Increases with each revocation.
+    pub generation: u64,
+    /// True if it was revoked.
+    pub revoked: bool,
+    /// True for a device that an administrator has disabled.
+    #[serde(default)]
+    pub disabled: bool,
+}
+
+/// A user.
+#[derive(Debug, PartialEq, Eq, Deserialize)]
+pub struct UserPut {
+    /// ID of the user.
+    pub id: Id,
+    /// Increases when the user's logins become void.
+    pub generation: u64,
+    /// `active` in the directory.
+    pub active: bool,
+    /// True if an administrator has disabled the user.
+    #[serde(default)]
+    pub disabled: bool,
+}
+
+/// A deleted row.
+#[derive(Debug, PartialEq, Eq, Deserialize)]
+pub struct Deleted {
+    /// Its table, such as `user`.
+    pub table: String,
+    /// Its ID; may be null, but not absent.
+    #[serde(deserialize_with = "Option::deserialize")]
+    pub id: Option<Id>,
+}
+
+/// A change of a group's members.
+#[derive(Debug, PartialEq, Eq, Deserialize)]
+pub struct MembersChanged {
+    /// ID of the group.
+    pub group: Id,
+    /// Numbers of the users who left.
+    pub removed: Vec<u32>,
+}
+
+/// A saved [`crate::record::Record`].
+#[derive(Debug, Deserialize)]
+#[serde(tag = "kind")]
+pub enum SavedRecord {
+    /// An administrator or a directory changed something, or tried to.
+    #[serde(rename = "admin.change")]
+    AdminChange(SavedChange),
+    /// Any other kind.
+    #[serde(other)]
+    Other,
+}
+
+impl SavedRecord {
+    /// Reads a record, alone or in the envelope of the API or of a log receiver; `None` if the line has none.
+    ///
+    /// **Errors** if the record does not match its kind.
+    pub fn in_line(line: &Value) -> serde_json::Result<Option<Self>> {
+        let record = line.get("record").filter(|record| record.is_object()).unwrap_or(line);
+        record["kind"].is_string().then(|| Self::deserialize(record)).transpose()
+    }
+}
+
+/// A saved [`crate::record::AdminChange`].
+#[derive(Debug, Deserialize)]
+pub struct SavedChange {
+    /// Who made it, such as `directory/1-7`.
+    pub actor: Option<String>,
+    /// Requested action, such as `revoke`.
+    pub action: String,
+    /// What it was applied to.
+    pub target: String,
+    /// `done`, or the code of the refusal.
+    pub outcome: String,
+    /// Position after the change; null if it is not in the log, but not absent.
+    #[serde(deserialize_with = "Option::deserialize")]
+    pub position: Option<Id>,
+    #[serde(default)]
+    changes: Vec<ChangedObject>,
+}
+
+impl SavedChange {
+    /// For a deletion, the ID of what was deleted.
+    pub fn deleted(&self) -> Option<Id> {
+        self.changes.first()?.old.as_ref()?.id.as_ref()?.parse().ok()
+    }
+}
+
+#[derive(Debug, Deserialize)]
+struct ChangedObject {
+    old: Option<OldValues>,
+}
+
+#[derive(Debug, Deserialize)]
+struct OldValues {
+    /// In a large change, a placeholder instead of an ID.
+    id: Option<String>,
+}
