@@ -6,6 +6,7 @@ use std::sync::atomic::Ordering;
 use std::task::Poll;
 use std::time::{Duration, Instant};
 
+use bytes::Bytes;
 use parking_lot::Mutex;
 use selvedge_broker_audit::{About, Appended, Record, SessionClose, SessionOpen, Setup};
 use selvedge_domain::path::{BetterBroker, Choice, Pair};
@@ -16,6 +17,7 @@ use selvedge_proto::control::from_broker::Message as Out;
 use selvedge_proto::control::{Leg, Open, Opened};
 use selvedge_proto::frame::SessionCode;
 use selvedge_proto::identity::{Kind, SpiffeId};
+use tokio::net::TcpStream;
 use tracing::Instrument as _;
 
 use super::move_queue::Turn;
@@ -71,11 +73,13 @@ pub(crate) enum Decision {
 /// Runs an admitted session to its end, or until it has left this broker. Steps that are soon over are boxed, so that an
 /// idle session does not keep their memory.
 pub(crate) async fn carry(edge: &Arc<Edge>, end: &Arc<End>, open: &Open, admitted: Box<Admitted>) {
-    let Admitted { entered, hop, choice, segment, about, record, begun, turn } = *admitted;
+    // The braces free the box now, instead of at the end of the session.
+    let Admitted { entered, hop, choice, segment, about, record, begun, turn } = *{ admitted };
     let session = entered.session.clone();
 
     let pairs: Vec<Pair> = choice.chosen.into_iter().chain(choice.second).collect();
     let better = choice.better_broker;
+    drop(choice);
     let phases = Phases::begin(begun);
     let about = Mutex::new(about);
     let opening = Opening {
@@ -217,7 +221,7 @@ impl Opening<'_> {
         let (edge, session) = (self.edge, self.session);
         let (mut durable, mut to_move) = match record {
             Decision::Recorded(record) => (Some(tokio::spawn(record.durable())), None),
-            Decision::ToMove(decision) => (None, Some(*decision)),
+            Decision::ToMove(decision) => (None, Some(decision)),
         };
         let mut waiting: Option<Hop> = None;
         let mut last = SessionCode::Unavailable;
@@ -255,7 +259,7 @@ impl Opening<'_> {
             self.phases.end(|setup| &mut setup.connector_us);
             if let (Some(decision), Some(resume), Some(taken)) = (to_move.take(), &session.leg.resumes, taken) {
                 session.count((taken.up_bytes, taken.down_bytes));
-                let Some(record) = moves::record(edge, &edge.ground.state(), decision, resume, taken) else {
+                let Some(record) = moves::record(edge, &edge.ground.state(), *decision, resume, taken) else {
                     return Ended::Failed(SessionCode::Stale);
                 };
                 (durable, *is_recorded) = (Some(tokio::spawn(record.durable())), true);
@@ -290,8 +294,10 @@ impl Opening<'_> {
                 waiting = Some(hop);
                 continue;
             }
-            let raw = hop.raw.clone();
-            match self.stitch(hop, connector, pair.connector).await {
+            let Hop { stream, mut raw, .. } = hop;
+            let hops = [stream, connector.stream];
+            drop(connector.raw);
+            match self.stitch(hops, &mut raw, pair.connector).await {
                 (closed, true) => return Ended::Carried(closed),
                 // The client has not been told about this connector yet, so another one can be tried.
                 (Closed { client, why, .. }, false) => {
@@ -326,9 +332,7 @@ impl Opening<'_> {
             Ok(()) => {
                 self.phases.end(|setup| &mut setup.connector_us);
                 self.phases.end(|setup| &mut setup.client_us);
-                let [client, connector] =
-                    spare.hops.map(|stream| Hop { stream, raw: Default::default(), hello_len: 0 });
-                match self.stitch(client, connector, id).await {
+                match self.stitch(spare.hops, &mut Bytes::new(), id).await {
                     (closed, true) => return Ended::Carried(closed),
                     (_, false) => SessionCode::HopTimeout,
                 }
@@ -402,23 +406,20 @@ impl Opening<'_> {
 
     /// Forwards bytes until the session ends, and checks the session whenever one of its deadlines passes. The client
     /// is told of the connector only when that connector answers, so a second choice contradicts nothing; returns
-    /// whether the client was told.
-    async fn stitch(&self, client: Hop, connector: Hop, id: Id) -> (Closed, bool) {
+    /// whether the client was told. `hello` is forwarded first, and kept for a second choice until then.
+    async fn stitch(&self, [client, connector]: [TcpStream; 2], hello: &mut Bytes, id: Id) -> (Closed, bool) {
         let (edge, session) = (self.edge, self.session);
         let mut told = false;
         session.carried.store(true, Ordering::Release);
         silence::wake_for(edge, session);
         // A proxy or load balancer answers probes for a client that is gone. Only the client's own keepalives tell.
         let is_indirect = self.end.is_behind_proxy.load(Ordering::Relaxed)
-            || client
-                .stream
-                .peer_addr()
-                .is_ok_and(|peer| peer.ip().to_canonical() != session.caller.source.to_canonical());
+            || client.peer_addr().is_ok_and(|peer| peer.ip().to_canonical() != session.caller.source.to_canonical());
         let flow = Flow {
             client_quiet_max: (is_indirect && session.leg.is_resumable()).then_some(KEEPALIVES_MISSED),
-            client: client.stream,
-            connector: connector.stream,
-            preface: client.raw,
+            client,
+            connector,
+            preface: hello.clone(),
             gate: edge.gate.clone(),
             counters: session.counters.clone(),
             cut: session.let_go.clone(),
@@ -451,6 +452,7 @@ impl Opening<'_> {
                 }
                 // Needs no waker: the counter changes only while `run` is polled, just above.
                 () = poll_fn(|_| if session.counters.answered() { Poll::Ready(()) } else { Poll::Pending }), if !told => {
+                    *hello = Bytes::new();
                     self.opened(id);
                     told = true;
                 }

@@ -134,7 +134,8 @@ fn open_files(config: &Valid<Config>, pid: Option<u32>, report: &mut Report) {
         None => (getrlimit(Resource::Nofile).maximum.unwrap_or(u64::MAX), "a broker started from here"),
     };
     let limits = config.limits;
-    let needed = FILES_BESIDES + 2 * u64::from(limits.sessions) + u64::from(limits.control_streams);
+    let pairs = u64::from(limits.sessions) + u64::from(limits.spare_hops);
+    let needed = FILES_BESIDES + 2 * pairs + u64::from(limits.control_streams);
     let message = format!("{whose} may open {limit} files; its configured limits need {needed}");
     let next = format!("raise it (systemd: `LimitNOFILE={needed}`; shell: `ulimit -n`), or lower `limits.sessions`");
     if limit < FILES_MIN {
