@@ -92,7 +92,11 @@ impl Guard {
         self.busy.fetch_add(1, Ordering::Relaxed);
         let passes = self.examine(packet);
         self.busy.fetch_sub(1, Ordering::Relaxed);
-        metrics::counter!(CONNECTIONS, "outcome" => if passes { "passed" } else { "refused" }).increment(1);
+        // With literal labels, the keys are static.
+        match passes {
+            true => metrics::counter!(CONNECTIONS, "outcome" => "passed").increment(1),
+            false => metrics::counter!(CONNECTIONS, "outcome" => "refused").increment(1),
+        }
         self.decided[0].fetch_add(1, Ordering::Relaxed);
         self.decided[1].fetch_add(begun.elapsed().as_nanos() as u64, Ordering::Relaxed);
         passes

@@ -91,9 +91,11 @@ pub(super) fn numbers<const N: usize>(pid: u32, places: [usize; N]) -> Option<[u
 fn numbers_in<const N: usize>(stat: &[u8], places: [usize; N]) -> Option<[u64; N]> {
     // The name comes second, and may contain anything.
     let rest = str::from_utf8(&stat[memchr::memrchr(b')', stat)? + 1..]).ok()?;
-    let fields: Vec<&str> = rest.split_ascii_whitespace().collect();
-    let numbers = places.iter().map(|place| fields.get(place - 3)?.parse().ok()).collect::<Option<Vec<u64>>>()?;
-    numbers.try_into().ok()
+    let mut numbers = [0; N];
+    for (number, place) in numbers.iter_mut().zip(places) {
+        *number = rest.split_ascii_whitespace().nth(place - 3)?.parse().ok()?;
+    }
+    Some(numbers)
 }
 
 /// Device and inode.

@@ -27,12 +27,16 @@ pub fn request(family: u8, protocol: u8, states: u32, id: &[u8]) -> Vec<u8> {
 }
 
 /// Identifies a socket by its addresses.
-pub fn id(source: SocketAddr, destination: SocketAddr) -> Vec<u8> {
-    let address = |address: SocketAddr| match address.ip() {
-        IpAddr::V4(v4) => [&v4.octets()[..], &[0; 12]].concat(),
-        IpAddr::V6(v6) => v6.octets().to_vec(),
-    };
-    let ports = [source, destination].map(|end| end.port().to_be_bytes()).concat();
+pub fn id(source: SocketAddr, destination: SocketAddr) -> [u8; 48] {
+    let mut id = [0; 48];
+    for (end, port_at, at) in [(source, 0, 4), (destination, 2, 20)] {
+        id[port_at..port_at + 2].copy_from_slice(&end.port().to_be_bytes());
+        match end.ip() {
+            IpAddr::V4(v4) => id[at..at + 4].copy_from_slice(&v4.octets()),
+            IpAddr::V6(v6) => id[at..at + 16].copy_from_slice(&v6.octets()),
+        }
+    }
     // On any interface, with any cookie.
-    [ports, address(source), address(destination), vec![0; 4], vec![0xff; 8]].concat()
+    id[40..].fill(0xff);
+    id
 }
