@@ -76,6 +76,12 @@ fn take(line: &Value, state: &State, beyond: &mut Beyond) -> serde_json::Result<
     }
     let record = SavedRecord::in_line(line)?;
     if let Some(SavedRecord::AdminChange(change)) = &record {
+        let needed = [("action", &change.action), ("target", &change.target), ("outcome", &change.outcome)];
+        if let Some((field, _)) = needed.iter().find(|(_, text)| text.starts_with("hash:"))
+            && change.position.is_some_and(|at| at > state.position())
+        {
+            return Err(serde::de::Error::custom(format!("`{field}` is hashed, so it may hide a revocation")));
+        }
         take_change(change, state, beyond);
     }
     Ok(record.is_some())
@@ -268,6 +274,10 @@ mod tests {
         for (line, field) in [
             (r#"{"id":"1-101","event":"device.put","row":{"id":"1-10","generation":1}}"#, "`revoked`"),
             (r#"{"kind":"admin.change","action":"revoke","target":"device/1-10","outcome":"done"}"#, "`position`"),
+            (
+                r#"{"kind":"admin.change","action":"revoke","target":"hash:0","outcome":"done","position":"1-101"}"#,
+                "`target`",
+            ),
         ] {
             assert!(matches!(merged(line), Err(Error::Damaged(_, why)) if why.contains(field)), "{line}");
         }
