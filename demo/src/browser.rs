@@ -118,9 +118,12 @@ impl Browser {
             _ => http_client::direct(self.tls.clone()),
         };
         let request = match form {
-            Some(form) => {
-                client.build()?.post(url).header(CONTENT_TYPE, "application/x-www-form-urlencoded").body(form)
-            }
+            Some(form) => client
+                .build()?
+                .post(url)
+                .header("sec-fetch-site", "same-origin")
+                .header(CONTENT_TYPE, "application/x-www-form-urlencoded")
+                .body(form),
             None => client.build()?.get(url),
         };
         let request = self.token.iter().fold(request, |request, token| request.bearer_auth(token));

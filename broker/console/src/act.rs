@@ -9,7 +9,7 @@ use selvedge_api::access::MadeBy;
 use selvedge_api::agents::Confirmation;
 use selvedge_api::cluster::Drain;
 use selvedge_api::machines::{Deletion, ReleaseAsked, Revoke};
-use selvedge_api::people::Which;
+use selvedge_api::people::{GroupRole, Which, WhichLocalUser};
 use selvedge_api::sessions::Cut;
 use selvedge_broker_web::ask::{ANSWER_TIMEOUT, Refused};
 use selvedge_domain::rows::EnrolKind;
@@ -17,6 +17,7 @@ use serde::de::IgnoredAny;
 use serde::{Deserialize, Serialize};
 
 use super::frame::stopped;
+use super::trials;
 use super::visitor::{RefusalPage as _, Visitor};
 
 /// A button.
@@ -45,7 +46,7 @@ pub(super) struct Sent {
 
 /// Does what a button says, and returns to its page.
 pub(super) async fn act(visitor: Visitor, Form(sent): Form<Sent>) -> Response {
-    let Sent { action, subject, back } = sent;
+    let Sent { action, subject, mut back } = sent;
     // Nobody can be led to another site.
     let is_page = back == "/console" || back.starts_with("/console/") || back.starts_with("/console?");
     if !is_page || !subject.chars().all(|c| !c.is_control()) {
@@ -71,7 +72,20 @@ pub(super) async fn act(visitor: Visitor, Form(sent): Form<Sent>) -> Response {
             let path = format!("/api/v1/cluster/brokers/{subject}/drain");
             change(&visitor, "POST", &path, &Drain { draining: action == "drain", deadline_ms: None }).await
         }
-        "revoke-key" if is_id(&subject) => change(&visitor, "DELETE", &format!("/api/v1/keys/{subject}"), &()).await,
+        "revoke-key" | "revoke-token" | "revoke-portal-token" if is_id(&subject) => {
+            let path = format!("/api/v1/{}s/{subject}", action.trim_start_matches("revoke-"));
+            change(&visitor, "DELETE", &path, &()).await
+        }
+        "remove-role" => {
+            change(&visitor, "POST", "/api/v1/groups/role", &GroupRole { group: subject, role: None }).await
+        }
+        "unlock" => change(&visitor, "POST", "/api/v1/users/unlock", &WhichLocalUser { user: subject }).await,
+        "delete-user" => {
+            "/console/people".clone_into(&mut back);
+            change(&visitor, "POST", "/api/v1/users/delete", &WhichLocalUser { user: subject }).await
+        }
+        "test-receiver" => return trials::receiver(&visitor, &subject).await.unwrap_or_else(Refused::page),
+        "test-directory" => return trials::directory(&visitor, &subject).await.unwrap_or_else(Refused::page),
         // Only the broker that carries a session can end it.
         "end-session" => cut(&visitor, &Cut { session: Some(subject), user: None }).await,
         "end-sessions" => cut(&visitor, &Cut { session: None, user: Some(subject) }).await,

@@ -259,7 +259,7 @@ async fn one(
     let page = Application {
         frame: Frame::new(visitor, "/console/applications", title, command).without(opened.missing),
         urls: published.filter_map(url).collect(),
-        edit: link("/console/policies/edit", &[("kind", "Segment"), ("name", &segment.name)]),
+        edit: link("/console/edit", &[("kind", "Segment"), ("existing", &segment.name)]),
         who: link("/console/applications", &[("name", &segment.name), ("who", "yes")]),
         audit: link("/console/audit", &[("application", &segment.name), ("period", "week")]),
         lately: lately.into_iter().take(PEOPLE_SHOWN).collect(),

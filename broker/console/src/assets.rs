@@ -17,6 +17,14 @@ pub(super) async fn script() -> Response {
     asset("text/javascript; charset=utf-8", SCRIPT)
 }
 
+pub(super) async fn forms() -> Response {
+    asset("text/javascript; charset=utf-8", include_str!("forms.js"))
+}
+
+pub(super) async fn tables() -> Response {
+    asset("text/javascript; charset=utf-8", include_str!("tables.js"))
+}
+
 pub(super) async fn icon() -> Response {
     asset("image/svg+xml", ICON)
 }

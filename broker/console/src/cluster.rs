@@ -23,6 +23,7 @@ const ROLES: usize = 4;
 #[template(path = "console/cluster.html")]
 struct Page {
     frame: Frame,
+    links: Vec<(String, String)>,
     rows: Vec<Row>,
     /// Version of the rules, and one that could be put into force.
     version: String,
@@ -73,6 +74,7 @@ pub(super) async fn page(State(_): State<Arc<Context>>, visitor: Visitor) -> Res
         frame: Frame::new(&visitor, "/console/cluster", title, "selvedge cluster status")
             .without(answers.missing)
             .live(),
+        links: crate::tasks::links(&visitor, &["broker"]),
         revision: told.revision,
         version,
         rows,
@@ -85,13 +87,13 @@ impl Row {
         let (lag, contact) = (broker.lag_entries.unwrap_or(0), broker.last_contact_ms.unwrap_or(0));
         let is_silent = broker.sessions.is_none();
         let (state, is_down) = if is_silent {
-            ("does not answer".to_owned(), true)
+            ("Unreachable".to_owned(), true)
         } else if broker.draining {
-            ("accepts no new sessions".to_owned(), false)
+            ("Draining".to_owned(), false)
         } else if lag > LAG_MAX {
             (format!("{lag} entries behind, heard {} ago", span(contact)), true)
         } else {
-            ("up to date".to_owned(), false)
+            ("Online".to_owned(), false)
         };
         let node = broker.node.clone();
         let act = |action, label, warning| Act {
@@ -118,9 +120,9 @@ impl Row {
                 roles => roles.join(", "),
             },
             part: match (broker.leader, broker.raft.as_str()) {
-                (true, _) => "leads",
-                (_, "voter") => "votes",
-                _ => "follows",
+                (true, _) => "Leader",
+                (_, "voter") => "Voter",
+                _ => "Learner",
             },
             sessions: broker.sessions.map(|sessions| sessions.to_string()).unwrap_or_default(),
             build: broker.build.clone().unwrap_or_default(),

@@ -7,7 +7,6 @@ use askama::Template;
 use axum::extract::State;
 use axum::http::StatusCode;
 use axum::response::Response;
-use selvedge_api::config::ObjectList;
 use selvedge_api::machines::{ConnectorList, ConnectorView, GatewayList, MachineView, PortalList};
 use selvedge_api::sessions::{SessionList, SessionView};
 use selvedge_broker_web::Context;
@@ -26,8 +25,7 @@ struct Page {
     rows: Vec<Row>,
     /// Gateways and portals, each with the headings of their first two columns.
     others: [(&'static str, &'static str, Vec<EndRow>); 2],
-    groups: Vec<String>,
-    may_enrol: bool,
+    links: Vec<(String, String)>,
 }
 
 struct Row {
@@ -59,11 +57,10 @@ pub(super) async fn page(State(context): State<Arc<Context>>, visitor: Visitor) 
     let answers = tokio::try_join!(
         ask.all::<ConnectorList>("/api/v1/connectors"),
         ask.all::<SessionList>("/api/v1/sessions"),
-        ask.own::<ObjectList>("/api/v1/objects?kind=ConnectorGroup"),
         ask.own::<GatewayList>("/api/v1/gateways"),
         ask.own::<PortalList>("/api/v1/portals")
     );
-    let (connectors, sessions, groups, gateways, portals) = match answers {
+    let (connectors, sessions, gateways, portals) = match answers {
         Ok(answers) => answers,
         Err(refused) => return refused.page(),
     };
@@ -110,14 +107,8 @@ pub(super) async fn page(State(context): State<Arc<Context>>, visitor: Visitor) 
     };
     let frame = Frame::new(&visitor, PATH, title, "selvedge connector list");
     let frame = frame.without([connectors.missing.clone(), sessions.missing.clone()].concat()).live();
-    let groups = groups.objects.iter().map(|object| object.key().name).collect();
     let end = |kind: &str, place: &str, end: &MachineView| {
-        let (state, is_down) = match [end.revoked, end.held, end.up] {
-            [true, ..] => ("is revoked", false),
-            [_, true, _] => ("is held since a restore", true),
-            [.., true] => ("is online", false),
-            _ => ("is offline", true),
-        };
+        let (state, is_down) = machine_state(end);
         let acts = if may_manage { acts(kind, end, PATH) } else { Vec::new() };
         let sessions = load.get(end.id.as_str()).copied().unwrap_or_default();
         EndRow { name: end.name.clone(), place: place.to_owned(), state, is_down, sessions, acts }
@@ -125,7 +116,18 @@ pub(super) async fn page(State(context): State<Arc<Context>>, visitor: Visitor) 
     let gateways = gateways.gateways.iter().map(|gateway| end("gateway", &gateway.site, &gateway.machine)).collect();
     let portals = portals.portals.iter().map(|portal| end("portal", &portal.group, &portal.machine)).collect();
     let others = [("Gateway", "Site", gateways), ("Portal", "Group", portals)];
-    show(StatusCode::OK, &Page { frame, rows, others, groups, may_enrol: visitor.may(Permission::Enrol) })
+    let links = crate::tasks::links(&visitor, &["connector", "gateway", "portal"]);
+    show(StatusCode::OK, &Page { frame, rows, others, links })
+}
+
+/// The state of a machine, and whether somebody should look at it.
+pub(super) fn machine_state(machine: &MachineView) -> (&'static str, bool) {
+    match [machine.revoked, machine.held, machine.up] {
+        [true, ..] => ("Revoked", false),
+        [_, true, _] => ("Held since a restore", true),
+        [.., true] => ("Online", false),
+        _ => ("Offline", true),
+    }
 }
 
 /// Certificates are renewed long before they have so little time left.

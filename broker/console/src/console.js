@@ -1,6 +1,11 @@
 // Keeps a page up to date while it is open, and copies commands.
 
-const page = document.getElementById("page");
+import "./forms.js";
+import { arrange } from "./tables.js";
+
+/** The whole page, or a part of the page whose address it has in `data-live`. */
+const page = document.querySelector("[data-live]");
+const elsewhere = page?.getAttribute("data-live");
 
 /**
  * Makes an element look like a newer version of itself. Parts that are the same, or in which somebody is typing, stay.
@@ -41,23 +46,23 @@ function merge(old, now) {
   }
 }
 
-// On a phone, the sections may not all fit.
-document.querySelector("nav [aria-current]")?.scrollIntoView({ block: "nearest", inline: "center" });
+arrange(document);
 
-if (page?.hasAttribute("data-live")) {
+if (page) {
   /** @type {EventSource | undefined} */
   let source;
   const follow = () => {
     source?.close();
     // Nobody looks at a hidden page.
     if (document.hidden) return;
-    source = new EventSource(`/console/live?page=${encodeURIComponent(location.pathname + location.search)}`);
+    source = new EventSource(`/console/live?page=${encodeURIComponent(elsewhere || location.pathname + location.search)}`);
     source.addEventListener("page", ({ data }) => {
       const next = new DOMParser().parseFromString(data, "text/html");
-      const now = next.getElementById("page");
+      arrange(next);
+      const now = next.getElementById(page.id);
       if (now) merge(page, now);
       page.removeAttribute("data-stale");
-      document.title = next.title;
+      if (!elsewhere) document.title = next.title;
     });
     const stale = () => page.setAttribute("data-stale", "");
     source.addEventListener("stale", stale);
@@ -66,8 +71,8 @@ if (page?.hasAttribute("data-live")) {
       // Browsers try again by themselves unless the broker has refused.
       if (source?.readyState === EventSource.CLOSED) setTimeout(follow, 10_000);
     });
-    // The visitor is signed out, for example.
-    source.addEventListener("over", () => location.reload());
+    // The visitor is signed out, for example. A page with a new secret cannot be loaded again.
+    source.addEventListener("over", () => (elsewhere ? stale() : location.reload()));
   };
   document.addEventListener("visibilitychange", follow);
   follow();

@@ -13,9 +13,11 @@ use selvedge_api::record::AdminChange;
 use selvedge_broker_web::Context;
 use selvedge_broker_web::ask::Refused;
 
+use super::act::Act;
 use super::attention::DAY_MS;
 use super::audit::admin_changes;
 use super::frame::{Frame, When, count, link, plain, show, span};
+use super::guides::Topic;
 use super::visitor::{RefusalPage as _, Visitor};
 
 /// How far back to look.
@@ -27,8 +29,6 @@ const REJECTED_SHOWN: usize = 5;
 #[template(path = "console/directories.html")]
 struct Page {
     frame: Frame,
-    /// There is a directory besides the local one.
-    has_pushing: bool,
     directories: Vec<Directory>,
 }
 
@@ -41,6 +41,13 @@ struct Directory {
     last: Option<When>,
     rejected: Vec<Rejected>,
     leavers: Vec<Leaver>,
+}
+
+impl Directory {
+    fn test(&self) -> Act {
+        let back = "/console/directories".to_owned();
+        Act { action: "test-directory", subject: self.name.clone(), label: "Test", warning: "", back }
+    }
 }
 
 /// An operation that was not accepted.
@@ -84,10 +91,7 @@ pub(super) async fn page(State(context): State<Arc<Context>>, visitor: Visitor) 
         Frame::new(&visitor, "/console/directories", title, "selvedge audit query --kind admin.change --since 7d")
             .without(missing)
             .live();
-    show(
-        StatusCode::OK,
-        &Page { frame, has_pushing: directories.iter().any(|directory| !directory.is_local), directories },
-    )
+    show(StatusCode::OK, &Page { frame, directories })
 }
 
 /// A directory, and the brokers that did not answer.

@@ -68,8 +68,7 @@ pub(super) async fn page(visitor: Visitor, Query(Typed { q }): Query<Typed>) -> 
             return to("/console/people", "group", &group.id);
         }
         if !policies.objects.is_empty() {
-            return Redirect::to(&link("/console/policies/edit", &[("kind", "Policy"), ("name", typed)]))
-                .into_response();
+            return Redirect::to(&link("/console/edit", &[("kind", "Policy"), ("existing", typed)])).into_response();
         }
         if let Some(workload) = workloads.workloads.iter().find(|workload| is_named(&workload.name)) {
             return to("/console/people/workload", "id", &workload.id);

@@ -11,6 +11,51 @@ use super::visitor::Visitor;
 const POLICY: &str = "default-src 'none'; style-src 'self'; script-src 'self'; connect-src 'self'; img-src 'self'; \
                       form-action 'self'; base-uri 'none'; frame-ancestors 'none'";
 
+/// A heading, and the path and name of each section under it.
+type NavigationGroup = (&'static str, &'static [(&'static str, &'static str)]);
+
+const REQUESTS: (&str, &str) = ("/console/requests", "Requests");
+const NAVIGATION: [NavigationGroup; 5] = [
+    ("", &[("/console", "Overview"), ("/console/sessions", "Sessions"), ("/console/why", "Why?"), REQUESTS]),
+    (
+        "Access",
+        &[
+            ("/console/applications", "Applications"),
+            ("/console/browser-access", "Browser access"),
+            ("/console/policies", "Policies"),
+            ("/console/discover", "Discover"),
+            ("/console/flows", "Flows"),
+        ],
+    ),
+    (
+        "Identity",
+        &[
+            ("/console/people", "People"),
+            ("/console/groups", "Groups"),
+            ("/console/devices", "Devices"),
+            ("/console/directories", "Directories"),
+        ],
+    ),
+    (
+        "Network",
+        &[
+            ("/console/connectors", "Connectors"),
+            ("/console/agents", "Agents"),
+            ("/console/sites", "Sites"),
+            ("/console/cluster", "Cluster"),
+        ],
+    ),
+    (
+        "Administration",
+        &[
+            ("/console/audit", "Audit"),
+            ("/console/receivers", "Receivers"),
+            ("/console/administrators", "Administrators"),
+            ("/console/credentials", "Tokens and keys"),
+        ],
+    ),
+];
+
 /// The parts around a page.
 pub(super) struct Frame {
     /// The page's finding, which is also its heading.
@@ -27,33 +72,20 @@ pub(super) struct Frame {
     pub is_live: bool,
     /// The visitor has a role, and with it all other pages.
     pub has_role: bool,
+    /// The visitor may change the configuration and users.
+    pub may_manage: bool,
 }
 
 impl Frame {
     pub fn new(visitor: &Visitor, section: &'static str, title: impl Into<String>, command: impl Into<String>) -> Self {
         let (title, command) = (title.into(), command.into());
         let (who, has_role) = (visitor.name.clone(), visitor.has_role);
-        Self { title, section, who, missing: Vec::new(), command, is_live: false, has_role }
+        let may_manage = visitor.may(selvedge_domain::Permission::Manage);
+        Self { may_manage, title, section, who, missing: Vec::new(), command, is_live: false, has_role }
     }
 
-    /// Path and name of each section.
-    pub fn sections(&self) -> Vec<(&'static str, &'static str)> {
-        let all = [
-            ("/console", "Overview"),
-            ("/console/sessions", "Sessions"),
-            ("/console/why", "Why?"),
-            ("/console/people", "People"),
-            ("/console/directories", "Directories"),
-            ("/console/applications", "Applications"),
-            ("/console/discover", "Discover"),
-            ("/console/flows", "Flows"),
-            ("/console/policies", "Policies"),
-            ("/console/connectors", "Connectors"),
-            ("/console/audit", "Audit"),
-            ("/console/cluster", "Cluster"),
-            ("/console/requests", "Requests"),
-        ];
-        all.into_iter().filter(|(path, _)| self.has_role || *path == "/console/requests").collect()
+    pub fn navigation(&self) -> &'static [NavigationGroup] {
+        if self.has_role { &NAVIGATION } else { &[("", &[REQUESTS])] }
     }
 
     /// Names brokers that did not answer.

@@ -5,31 +5,47 @@
 //! **Invariant:** text from elsewhere is always rendered as text: the templates escape it.
 
 mod act;
+mod administrators;
+mod agents;
 mod applications;
 mod assets;
 mod attention;
 mod audit;
 mod cluster;
 mod connectors;
+mod credentials;
+mod devices;
 mod directories;
 mod discover;
+mod editor;
 mod find;
 mod flow_map;
 mod flows;
+mod form;
 mod frame;
+mod guides;
 mod history;
+mod joining;
 mod keys;
+mod listing;
 mod live;
 mod map;
+mod map_labels;
+mod meaning;
+mod objects;
 mod overview;
 mod people;
 mod policies;
+mod receivers;
 mod requests;
 mod review;
 mod sessions;
+mod shown_once;
 mod start;
+mod tasks;
 #[cfg(test)]
 mod tests;
+mod trials;
 mod visitor;
 mod why;
 
@@ -49,15 +65,25 @@ fn routes() -> Vec<Route> {
     let mut routes = live_pages();
     routes.extend([
         route("/console/act", post(act::act)),
+        route("/console/administrators", get(administrators::page)),
         route("/console/audit/record", get(audit::record)),
+        route("/console/browser-access", get(objects::browser_access)),
         route("/console/console.js", get(assets::script)),
+        route("/console/credentials", get(credentials::page)),
+        route("/console/devices", get(devices::page)),
+        route("/console/devices/device", get(devices::one)),
         route("/console/discover/suggest", post(discover::suggest)),
+        route("/console/edit", get(editor::open).post(editor::send)),
+        route("/console/edit/preview", post(editor::preview)),
         route("/console/find", get(find::page)),
         route("/console/flows", get(flows::page)),
+        route("/console/forms.js", get(assets::forms)),
+        route("/console/groups", get(objects::groups)),
         route("/console/icon.svg", get(assets::icon)),
         route("/console/keys", post(keys::create)),
         route("/console/land.svg", get(assets::land)),
         route("/console/live", get(live::follow)),
+        route("/console/names", get(form::names::suggest)),
         route("/console/people", get(people::page)),
         route("/console/people/user", get(people::user)),
         route("/console/people/workload", get(people::workload)),
@@ -73,8 +99,10 @@ fn routes() -> Vec<Route> {
         route("/console/sign-in", get(visitor::form).post(visitor::sign_in)),
         route("/console/sign-in/organisation", get(visitor::through_provider)),
         route("/console/sign-out", post(visitor::sign_out)),
-        route("/console/start", get(start::page)),
+        route("/console/sites", get(objects::sites)),
         route("/console/style.css", get(assets::style)),
+        route("/console/tables.js", get(assets::tables)),
+        route("/console/task", get(tasks::open).post(tasks::send)),
         route("/console/why", get(why::page)),
     ]);
     routes
@@ -84,14 +112,18 @@ fn routes() -> Vec<Route> {
 fn live_pages() -> Vec<Route> {
     vec![
         route("/console", get(overview::page).layer(axum::Extension(overview::Shared::default()))),
+        route("/console/agents", get(agents::page)),
         route("/console/applications", get(applications::page)),
         route("/console/audit", get(audit::page)),
         route("/console/cluster", get(cluster::page)),
         route("/console/connectors", get(connectors::page)),
         route("/console/directories", get(directories::page)),
         route("/console/discover", get(discover::page)),
+        route("/console/joining", get(joining::part)),
+        route("/console/receivers", get(receivers::page)),
         route("/console/requests", get(requests::page)),
         route("/console/sessions", get(sessions::page)),
+        route("/console/start", get(start::page)),
     ]
 }
 

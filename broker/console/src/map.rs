@@ -12,6 +12,7 @@ use selvedge_domain::rows::Broker;
 use selvedge_domain::spec::Object;
 
 use super::frame::count;
+use super::map_labels::{Labels, Point, Rectangle, curve};
 use super::visitor::Visitor;
 
 /// Space around the outermost regions, and the least width of the section of the world that is shown.
@@ -40,15 +41,17 @@ struct Place {
     x: f64,
     y: f64,
     radius: f64,
-    /// Its name is on the left, where there is more room.
-    is_right: bool,
+    label: Rectangle,
 }
 
 impl Place {
-    /// Where its name begins or ends.
-    fn label_x(&self, letter: f64) -> f64 {
-        let away = self.radius + letter / 2.0;
-        if self.is_right { self.x - away } else { self.x + away }
+    /// How its label is aligned, and at which x: towards the place.
+    fn anchor(&self) -> (&'static str, f64) {
+        match self.label {
+            Rectangle { x, .. } if x >= self.x => ("start", x),
+            Rectangle { x, width, .. } if x + width <= self.x => ("end", x + width),
+            _ => ("middle", self.x),
+        }
     }
 }
 
@@ -56,6 +59,7 @@ impl Place {
 struct Way {
     path: String,
     width: f64,
+    points: Vec<Point>,
 }
 
 impl Map {
@@ -111,27 +115,34 @@ impl Map {
                 x,
                 y,
                 radius: 4.0 + (here as f64).sqrt().min(12.0),
-                is_right: false,
+                label: Rectangle::default(),
             });
         }
         if places.is_empty() {
             return Self::default();
         }
-        let (view, width) = section(&places);
+        let view = section(&places);
+        let width = view.width;
         let way = |((from, to), number): (&(String, String), &usize)| {
             let (a, b) = (points.get(from)?, points.get(to)?);
             let bend = a.1.min(b.1) - (a.0 - b.0).abs() / 5.0;
             let path = format!("M{:.1} {:.1}Q{:.1} {bend:.1} {:.1} {:.1}", a.0, a.1, f64::midpoint(a.0, b.0), b.0, b.1);
-            (from != to).then(|| Way { path, width: (1.0 + (*number as f64).log2()).min(5.0) * width / 800.0 })
+            let points = curve(*a, (f64::midpoint(a.0, b.0), bend), *b);
+            (from != to).then(|| Way { points, path, width: (1.0 + (*number as f64).log2()).min(5.0) * width / 800.0 })
         };
-        let ways = between.iter().filter_map(way).collect();
+        let ways: Vec<Way> = between.iter().filter_map(way).collect();
         let scale = width / 800.0;
-        let middle = places.iter().map(|place| place.x).sum::<f64>() / places.len() as f64;
+        let letter = 13.0 * scale;
+        let taken = ways.iter().flat_map(|way| way.points.iter()).chain(points.values()).copied().collect();
+        let mut labels = Labels::new(view, taken);
         for place in &mut places {
             place.radius *= scale;
-            place.is_right = place.x > middle + width / 4.0;
+            let letters = place.name.chars().count().max(place.what.len()) as f64;
+            place.label =
+                labels.place((place.x, place.y), place.radius + letter / 3.0, (letters * letter * 0.56, letter * 2.5));
         }
-        Self { view, places, ways, letter: 13.0 * scale }
+        let view = format!("{:.0} {:.0} {width:.0} {:.0}", view.x, view.y, view.height);
+        Self { view, places, ways, letter }
     }
 
     /// The map in words.
@@ -144,8 +155,8 @@ impl Map {
     }
 }
 
-/// The section of the world with all places, and its width.
-fn section(places: &[Place]) -> (String, f64) {
+/// The section of the world with all places.
+fn section(places: &[Place]) -> Rectangle {
     let span = |values: &dyn Fn(&Place) -> f64| {
         places.iter().map(values).fold((f64::MAX, f64::MIN), |(low, high), value| (low.min(value), high.max(value)))
     };
@@ -153,7 +164,7 @@ fn section(places: &[Place]) -> (String, f64) {
     let width = (right - left + 2.0 * MARGIN).max((bottom - top + MARGIN) / RATIO).max(WIDTH_MIN);
     let height = width * RATIO;
     let (x, y) = (f64::midpoint(left, right) - width / 2.0, f64::midpoint(top, bottom) - height / 2.0);
-    (format!("{x:.0} {y:.0} {width:.0} {height:.0}"), width)
+    Rectangle { x, y, width, height }
 }
 
 /// The Equal Earth projection (Šavrič, Patterson and Jenny 2018), in the units of the outline.

@@ -186,6 +186,8 @@ pub(super) struct Which {
 #[template(path = "console/person.html")]
 struct Person {
     frame: Frame,
+    /// A local user, whom the visitor may change.
+    is_editable: bool,
     /// Name, directory and groups.
     about: Vec<String>,
     /// Name of the user or workload.
@@ -207,6 +209,7 @@ struct Enrols {
 }
 
 struct Device {
+    id: String,
     name: String,
     about: String,
     acts: Vec<Act>,
@@ -263,6 +266,18 @@ pub(super) async fn user(
     if visitor.may(Permission::Manage) {
         acts.push(act("end-sessions", id.clone(), "End sessions", "The user can open new ones at once."));
     }
+    if user.account.as_deref() == Some("locked") && visitor.may(Permission::Disable) {
+        acts.push(act("unlock", id.clone(), "Unlock", ""));
+    }
+    let is_editable = user.account.is_some() && visitor.may(Permission::Manage);
+    if is_editable {
+        acts.push(act(
+            "delete-user",
+            id.clone(),
+            "Delete",
+            "For good: their sessions end, and their devices stop working.",
+        ));
+    }
     let device = |device: &DeviceView| {
         let subject = format!("device/{}", device.id);
         let mut acts = Vec::new();
@@ -284,7 +299,12 @@ pub(super) async fn user(
             device.login.as_deref().map_or("nobody is logged in".to_owned(), |who| format!("{who} is logged in"));
         let enrolled = When::new(device.enrolled_ms, now_ms);
         let state = if device.disabled { "disabled, " } else { "" };
-        Device { name: device.name.clone(), about: format!("{state}enrolled {} ago, {login}", enrolled.ago), acts }
+        Device {
+            id: device.id.clone(),
+            name: device.name.clone(),
+            about: format!("{state}enrolled {} ago, {login}", enrolled.ago),
+            acts,
+        }
     };
     let devices: Vec<Device> = devices.devices.iter().filter(|device| !device.revoked).map(device).collect();
     let query = [("user", format!("user/{id}"))];
@@ -306,6 +326,7 @@ pub(super) async fn user(
     let about = [user.display_name.clone(), format!("from {}", user.directory), groups];
     let command = format!("selvedge policy what-can {}", quoted(&name));
     let page = Person {
+        is_editable,
         frame: Frame::new(&visitor, "/console/people", title, command).without(records.missing),
         about: about.into_iter().filter(|part| !part.is_empty()).collect(),
         made,
@@ -359,6 +380,7 @@ pub(super) async fn workload(
         false => format!("{name} can use {}", count(applications.len(), "application")),
     };
     let page = Person {
+        is_editable: false,
         frame: Frame::new(&visitor, "/console/people", title, "selvedge workload list").without(records.missing),
         name: name.clone(),
         made: Vec::new(),

@@ -5,11 +5,11 @@ use axum::extract::Query;
 use axum::http::StatusCode;
 use axum::response::Response;
 use selvedge_api::config::ObjectList;
-use selvedge_domain::spec::{Object, Policy, Rule};
-use selvedge_domain::{Permission, words};
+use selvedge_domain::Permission;
+use selvedge_domain::spec::{Kind, Object, Policy};
 use serde::Deserialize;
 
-use super::frame::{Frame, count, link, show};
+use super::frame::{Frame, count, show};
 use super::visitor::{RefusalPage as _, Visitor};
 
 /// Policies in the table; the search finds the others.
@@ -35,8 +35,9 @@ struct Page {
 struct Row {
     name: String,
     link: String,
-    /// What it says, in words.
+    /// What it says, in words or in Cedar.
     says: String,
+    is_cedar: bool,
     simulated: bool,
     tests: usize,
 }
@@ -65,59 +66,14 @@ fn policies_in(answer: ObjectList) -> Vec<Policy> {
 
 impl Row {
     fn new(policy: Policy) -> Self {
+        let meaning = crate::meaning::of(&policy);
         Self {
-            link: link("/console/policies/edit", &[("kind", "Policy"), ("name", &policy.name)]),
-            says: in_words(&policy),
+            link: crate::editor::link_to(Kind::Policy, &policy.name),
+            is_cedar: meaning.is_none(),
+            says: meaning.unwrap_or(policy.cedar),
             simulated: policy.simulate,
             tests: policy.tests.len(),
             name: policy.name,
         }
-    }
-}
-
-fn in_words(policy: &Policy) -> String {
-    match (&policy.allow, &policy.deny) {
-        (Some(rule), _) if rule.is_about_talk() => talk_in_words(rule, "may"),
-        (_, Some(rule)) if rule.is_about_talk() => talk_in_words(rule, "may not"),
-        (Some(rule), _) => rule_in_words(rule, "may use"),
-        (_, Some(rule)) => rule_in_words(rule, "may not use"),
-        _ => policy.cedar.split_whitespace().collect::<Vec<_>>().join(" "),
-    }
-}
-
-fn rule_in_words(rule: &Rule, may: &str) -> String {
-    let who = [&rule.groups[..], &rule.users, &rule.workloads].concat();
-    let what = [&rule.segments[..], &rule.segment_groups].concat();
-    let all = if rule.anonymous { "Callers of open paths" } else { "Everybody" };
-    let who = if who.is_empty() { all.to_owned() } else { words::some_of(&who) };
-    let what = if what.is_empty() { "every application".to_owned() } else { words::some_of(&what) };
-    let conditions = match (rule.when.is_some(), rule.unless.is_some()) {
-        (false, false) => "",
-        (true, false) => ", on conditions",
-        (_, true) => ", with exceptions",
-    };
-    format!("{who} {may} {what}{conditions}")
-}
-
-fn talk_in_words(rule: &Rule, may: &str) -> String {
-    let or = |names: &[String], all: &str| if names.is_empty() { all.to_owned() } else { words::some_of(names) };
-    let ports: Vec<String> =
-        rule.tcp.iter().cloned().chain(rule.udp.iter().map(|port| format!("{port}/udp"))).collect();
-    let ports = if ports.is_empty() { String::new() } else { format!(" on port {}", words::some_of(&ports)) };
-    format!("{} {may} talk to {}{ports}", or(&rule.software, "Programs"), or(&rule.to, "anything"))
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn rules_are_told_in_words() {
-        let rule =
-            Rule { groups: vec!["sales".into()], segments: vec!["crm".into(), "chat".into()], ..Rule::default() };
-        assert_eq!(rule_in_words(&rule, "may use"), "sales may use crm, chat");
-        assert_eq!(rule_in_words(&Rule::default(), "may not use"), "Everybody may not use every application");
-        let rule = Rule { software: vec!["billing".into()], udp: vec!["53".into()], ..Rule::default() };
-        assert_eq!(talk_in_words(&rule, "may"), "billing may talk to anything on port 53/udp");
     }
 }

@@ -12,15 +12,17 @@ use axum::response::{IntoResponse as _, Redirect, Response};
 use selvedge_api::config::{ApplyAnswer, ApplyRequest, ObjectChange, ObjectList, SimulateRequest, Simulated};
 use selvedge_api::people::GroupList;
 use selvedge_broker_web::ask::{Ask, Refused};
+use selvedge_broker_web::login::console_page;
 use selvedge_domain::Permission;
 use selvedge_domain::document::{self, Wrong, diff};
-use selvedge_domain::spec::{Key, Object};
+use selvedge_domain::spec::{Key, Object, SecretText};
 use serde::Deserialize;
 use serde::de::IgnoredAny;
 use serde_json::{Value, json};
 
+use super::form::Values;
 use super::frame::{Frame, count, link, plain, quoted, sentence, show};
-use super::visitor::{RefusalPage as _, Visitor};
+use super::visitor::{RefusalPage as _, SIGNED_OUT, Visitor};
 
 /// How long brokers may take to try a change on their records.
 const TRIAL_TIMEOUT: Duration = Duration::from_secs(90);
@@ -91,6 +93,9 @@ pub(super) struct Draft {
     /// The revision that the objects are from, if they are restored.
     #[serde(default)]
     pub restores: String,
+    /// JSON: the values of the form that the text stands for, including new secrets, which no text has.
+    #[serde(default)]
+    pub form: String,
 }
 
 #[derive(Template)]
@@ -204,14 +209,31 @@ pub(super) async fn review(visitor: Visitor, Form(draft): Form<Draft>) -> Respon
 }
 
 /// The same for a change that was not written here, with warnings about it.
-pub(super) async fn reviewed(visitor: Visitor, mut draft: Draft, warnings: Vec<String>) -> Response {
-    let (problem, review) = match examined(&visitor.ask, &draft).await {
+pub(super) async fn reviewed(visitor: Visitor, draft: Draft, warnings: Vec<String>) -> Response {
+    let outcome = examined(&visitor.ask, &draft).await;
+    shown(&visitor, draft, warnings, outcome).await
+}
+
+/// The same for a form, which shows a refusal itself.
+pub(super) async fn of_form(visitor: &Visitor, draft: Draft, warnings: Vec<String>) -> Result<Response, Refused> {
+    let outcome = examined(&visitor.ask, &draft).await?;
+    Ok(shown(visitor, draft, warnings, Ok(outcome)).await)
+}
+
+async fn shown(
+    visitor: &Visitor,
+    mut draft: Draft,
+    warnings: Vec<String>,
+    outcome: Result<(u64, Review), Refused>,
+) -> Response {
+    let (problem, review) = match outcome {
         Ok((revision, mut review)) => {
             review.warnings.splice(0..0, warnings);
             draft.revision = revision.to_string();
             (String::new(), Some(review))
         }
-        Err(refused) if refused.status == StatusCode::UNAUTHORIZED || refused.status == StatusCode::FORBIDDEN => {
+        Err(refused) if refused.status == StatusCode::UNAUTHORIZED => (SIGNED_OUT.to_owned(), None),
+        Err(refused) if refused.status == StatusCode::FORBIDDEN && !visitor.may(Permission::Manage) => {
             return refused.page();
         }
         Err(refused) => (refused.why, None),
@@ -221,7 +243,7 @@ pub(super) async fn reviewed(visitor: Visitor, mut draft: Draft, warnings: Vec<S
         Some(review) if review.differences.is_empty() => "Nothing would change".to_owned(),
         Some(review) => review.finding(),
     };
-    let frame = Frame::new(&visitor, "/console/policies", title, "selvedge policy simulate -f FILE --since 7d");
+    let frame = Frame::new(visitor, "/console/policies", title, "selvedge policy simulate -f FILE --since 7d");
     let frame = frame.without(review.as_ref().map(|review| review.missing.clone()).unwrap_or_default());
     let names = names(&visitor.ask).await;
     let page = Page { frame, draft, may_change: true, existing: None, problem, review, names };
@@ -231,7 +253,7 @@ pub(super) async fn reviewed(visitor: Visitor, mut draft: Draft, warnings: Vec<S
 /// Makes a reviewed change.
 pub(super) async fn apply(visitor: Visitor, Form(draft): Form<Draft>) -> Response {
     if let Err(refused) = visitor.ask.own::<ObjectList>("/api/v1/objects?kind=Zone").await {
-        return refused.page();
+        return shown(&visitor, draft, Vec::new(), Err(refused)).await;
     }
     let body = match draft.request(false) {
         Ok(body) => body,
@@ -239,13 +261,20 @@ pub(super) async fn apply(visitor: Visitor, Form(draft): Form<Draft>) -> Respons
         Err(_) => return reviewed(visitor, draft, Vec::new()).await,
     };
     match visitor.ask.change::<IgnoredAny>("POST", &draft.path(), &body).await {
-        Ok(_) => Redirect::to("/console/policies/history").into_response(),
-        Err(refused) if refused.status == StatusCode::PRECONDITION_FAILED => super::frame::stopped(
-            refused.status,
-            "Somebody else changed the configuration in the meantime",
-            "Go back, and review your change again.",
-        ),
-        Err(refused) => refused.page(),
+        Ok(_) => match draft.values().one("next") {
+            "" => Redirect::to("/console/policies/history").into_response(),
+            next => Redirect::to(console_page(next)).into_response(),
+        },
+        Err(refused) if refused.status == StatusCode::PRECONDITION_FAILED => {
+            let warning =
+                "Somebody else changed the configuration in the meantime, so this was not applied. Review it again.";
+            let again = match draft.form.is_empty() {
+                true => Ok(reviewed(visitor, draft, vec![warning.to_owned()]).await),
+                false => super::editor::reviewed(visitor, draft.values(), vec![warning.to_owned()]).await,
+            };
+            (refused.status, again).into_response()
+        }
+        Err(refused) => shown(&visitor, draft, Vec::new(), Err(refused)).await,
     }
 }
 
@@ -256,19 +285,29 @@ impl Draft {
         Self { text, deletes: json!(deletes).to_string(), reason, ..Self::default() }
     }
 
+    /// Remembers the form that it comes from.
+    pub fn with_form(self, values: &Values) -> Self {
+        Self { form: json!(values).to_string(), ..self }
+    }
+
+    fn values(&self) -> Values {
+        serde_json::from_str(&self.form).unwrap_or_default()
+    }
+
     /// Where to send it.
     fn path(&self) -> String {
         let restores = [("restores", self.restores.as_str())];
         if self.restores.is_empty() { "/api/v1/apply".to_owned() } else { link("/api/v1/apply", &restores) }
     }
 
-    fn objects(&self) -> Result<Vec<Object>, String> {
+    pub fn objects(&self) -> Result<Vec<Object>, String> {
         // References lead to files and variables of this broker's machine.
         let elsewhere = |how: &str, _: &str| Err(format!("`{how}` works only in files that `selvedge apply` reads"));
         let text = self.text.replace('\u{feff}', "");
         let parsed = document::parse("", &text, &elsewhere);
         let objects = parsed.map_err(|Wrong(place, why)| format!("Line {}: {why}", place.line))?;
-        Ok(objects.into_iter().map(|(_, object)| object).collect())
+        let values = self.values();
+        Ok(objects.into_iter().map(|(_, object)| with_secrets(object, &values)).collect())
     }
 
     fn deletes(&self) -> Vec<Key> {
@@ -290,6 +329,20 @@ impl Draft {
         }
         Ok(body)
     }
+}
+
+fn with_secrets(mut object: Object, values: &Values) -> Object {
+    let secrets = match &mut object {
+        Object::Directory(directory) => directory.secrets().into(),
+        Object::Receiver(receiver) => receiver.secrets().into(),
+        _ => Vec::new(),
+    };
+    for (field, secret) in secrets {
+        if let Some(text) = values.new_secret(field) {
+            *secret = Some(SecretText::new(text.to_owned()));
+        }
+    }
+    object
 }
 
 /// The revision on which a change was tried, and what it would do.
@@ -441,7 +494,7 @@ pub(super) fn keys_in(changed: &[ObjectChange]) -> Vec<(Key, String)> {
 }
 
 /// An object as its author would write it: without what is generated.
-fn written(object: Object) -> String {
+pub(super) fn written(object: Object) -> String {
     document::yaml(&object.as_written()).unwrap_or_default()
 }
 

@@ -1,5 +1,7 @@
 //! Pages of the console as browsers get them.
 
+mod forms;
+
 use axum::http::{StatusCode, header};
 use selvedge_broker_core::testing::{OWNER, SingleBroker};
 use selvedge_broker_web::testing::{Got, Server, objects};

@@ -24,6 +24,10 @@ use serde::de::IgnoredAny;
 
 use super::frame::{show, stopped};
 
+pub(super) const SIGNED_OUT: &str = "You are signed out. Sign in in another tab, then send this again";
+/// Forms that are shown again to somebody who has been signed out, so that nothing typed is lost.
+const KEPT_FORMS: [&str; 4] = ["/console/edit", "/console/task", "/console/policies/review", "/console/policies/apply"];
+
 /// An administrator with a credential, which the admin API has yet to check.
 pub(super) struct Visitor {
     pub ask: Ask,
@@ -52,9 +56,10 @@ impl FromRequestParts<Arc<Context>> for Visitor {
         if parts.method != Method::GET && !is_own(&parts.headers) {
             return Err(foreign());
         }
-        let Some(credential) = cookie(&parts.headers, COOKIE).filter(|text| !text.is_empty()).map(str::to_owned) else {
+        let credential = cookie(&parts.headers, COOKIE).unwrap_or_default().to_owned();
+        if credential.is_empty() && !(parts.method == Method::POST && KEPT_FORMS.contains(&parts.uri.path())) {
             return Err(Redirect::to("/console/sign-in").into_response());
-        };
+        }
         let state = context.cluster.state();
         let actor = Credential::new(&credential).actor(&state);
         let name = actor.as_ref().and_then(|actor| name_of(&state, actor)).unwrap_or_default();

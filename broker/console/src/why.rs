@@ -158,11 +158,12 @@ fn matched(why: &Explanation) -> Option<&SegmentTrace> {
 fn draft(why: &Explanation, who: &str) -> Option<String> {
     let segment = matched(why).filter(|_| !why.principal.starts_with("Anonymous"))?;
     let whom = match (why.groups.first(), why.principal.starts_with("workload")) {
-        (_, true) => ("workload", who),
-        (Some(group), _) => ("group", group.as_str()),
-        _ => ("user", who),
+        (_, true) => ("rule.workloads", who),
+        (Some(group), _) => ("rule.groups", group.as_str()),
+        _ => ("rule.users", who),
     };
-    Some(link("/console/policies/edit", &[whom, ("segment", &segment.name)]))
+    let name = format!("{} may use {}", whom.1.split('@').next().unwrap_or_default(), segment.name);
+    Some(link("/console/edit", &[("kind", "Policy"), ("name", &name), whom, ("rule.segments", &segment.name)]))
 }
 
 struct Question {

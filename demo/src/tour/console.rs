@@ -1,4 +1,4 @@
-//! An administrator signs in to the console, and finds out there why somebody was denied.
+//! An administrator signs in to the console, finds out there why somebody was denied, and fills in a form.
 
 use anyhow::ensure;
 
@@ -12,13 +12,7 @@ impl Tour {
     pub(super) async fn console_shown(&mut self) -> anyhow::Result<String> {
         let refused = self.nc("denied", apps::CRM, b"").await?;
         ensure!(refused.code != Some(0), "`{DENIED}` reached an application");
-        // Not the broker that refused.
-        let web = self.world.broker(Region::Singapore).web;
-        let console = format!("https://{web}/console");
-        let mut browser = Browser::new(self.world.pin)?;
-        let provider = browser.open(&format!("{console}/sign-in/organisation")).await?;
-        let page = browser.open(&format!("{provider}&user={OPERATOR}")).await?;
-        ensure!(page == console, "signing in ended at {page}");
+        let (mut browser, console) = self.in_console().await?;
         browser.open(&format!("{console}/audit?kind=verdict%3Ddenied")).await?;
         ensure!(browser.shown().contains(DENIED), "the refusal is not shown: {}", browser.shown());
         let (host, port) = apps::CRM;
@@ -27,5 +21,36 @@ impl Tour {
             browser.shown().split("<h1>").nth(1).and_then(|rest| rest.split("</h1>").next()).unwrap_or_default();
         ensure!(heading == format!("{DENIED} cannot reach {host}:{port}"), "the console says `{heading}`");
         Ok(format!("signed in with one click in singapore; the refusal in frankfurt is explained: `{heading}`"))
+    }
+
+    pub(super) async fn form_filled_in(&mut self) -> anyhow::Result<String> {
+        const POLICY: &str =
+            "kind=Policy&name=recent+login&effect=deny&rule.groups=sales&rule.segments=chat&simulate=true";
+        let (mut browser, console) = self.in_console().await?;
+        browser.post(&format!("{console}/edit"), &format!("{POLICY}&rule.unless.login_within=lately")).await?;
+        let mistake = browser.between("<strong class=\"alarm\">", "<")?.to_owned();
+        browser.post(&format!("{console}/edit"), &format!("{POLICY}&rule.unless.login_within=12h")).await?;
+        let mut reviewed = Vec::new();
+        for name in ["text", "revision"] {
+            reviewed.push((name, browser.between(&format!("name=\"{name}\" value=\""), "\"")?.replace("&#39;", "'")));
+        }
+        let form = form_urlencoded::Serializer::new(String::new()).extend_pairs(reviewed).finish();
+        browser.post(&format!("{console}/policies/apply"), &form).await?;
+        browser.open(&format!("{console}/edit?kind=Policy&existing=recent+login")).await?;
+        let meaning = browser.between("class=\"meaning\">", "<")?;
+        ensure!(meaning.ends_with("within the last 12h."), "the form says `{meaning}`");
+        Ok(format!("marked at its field: `{mistake}`; applied and read back: `{meaning}`"))
+    }
+
+    /// Signs in, and returns the browser and the console's URL.
+    async fn in_console(&mut self) -> anyhow::Result<(Browser, String)> {
+        // Not the broker that refused.
+        let web = self.world.broker(Region::Singapore).web;
+        let console = format!("https://{web}/console");
+        let mut browser = Browser::new(self.world.pin)?;
+        let provider = browser.open(&format!("{console}/sign-in/organisation")).await?;
+        let page = browser.open(&format!("{provider}&user={OPERATOR}")).await?;
+        ensure!(page == console, "signing in ended at {page}");
+        Ok((browser, console))
     }
 }

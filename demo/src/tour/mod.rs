@@ -65,7 +65,7 @@ const TALK_LINES: usize = 64;
 const TALK_LINE_BYTES: usize = 4_000;
 
 /// The steps, in order.
-const STEPS: [&str; 37] = [
+const STEPS: [&str; 38] = [
     "transfer 64 MiB without a changed byte",
     "a denied application looks like one that does not exist",
     "a workload reaches its application in another region, and nothing else",
@@ -103,6 +103,7 @@ const STEPS: [&str; 37] = [
     "a CI job without a secret reaches its application with one line",
     "a change costs nothing for the sessions that it does not concern",
     "the next connection to an application needs no handshake",
+    "an administrator writes a policy in a form",
 ];
 
 /// The measurements of the tour.
@@ -222,6 +223,7 @@ impl Tour {
             35 => self.job().await,
             36 => self.unconcerned().await,
             37 => self.on_spare_hop().await,
+            38 => self.form_filled_in().await,
             other => bail!("step {other} does not exist"),
         }
     }

@@ -3,17 +3,16 @@
 // Takes a screenshot of every page into DIR, and fails with the first thing that does not work.
 const assert = require('node:assert/strict');
 const { mkdirSync } = require('node:fs');
-const axe = require('axe-core');
 const { chromium } = require('playwright-core');
+const { DESKTOP, flaws, look } = require('./looks');
 
 const [executablePath, url, auditorToken, dir] = process.argv.slice(2);
-const DESKTOP = { width: 1280, height: 900 };
-const PHONE = { width: 360, height: 740 };
 
 /** Every page that has a fixed address. */
 const PAGES = [
   '', '/sessions', '/why', '/people', '/directories', '/applications', '/policies', '/policies/edit', '/policies/history',
-  '/connectors', '/audit', '/cluster', '/start', '/discover', '/requests', '/flows',
+  '/connectors', '/audit', '/cluster', '/start', '/discover', '/requests', '/flows', '/browser-access', '/groups', '/devices',
+  '/agents', '/sites', '/receivers', '/administrators', '/credentials',
 ];
 /** Pages about one thing: where a link leads to them, and which link. */
 const DETAILS = {
@@ -22,32 +21,12 @@ const DETAILS = {
   workload: ['/people?find=billing', '#page a[href*="workload"]'],
   application: ['/applications', '#page tbody a'],
   policy: ['/policies', '#page tbody a'],
+  device: ['/devices', '#page a[href*="device?"]'],
   change: ['/policies/history', '#page ul a'],
   record: ['/audit?kind=verdict%3Ddenied', '#page ul a'],
 };
 
-/** What is wrong with the looks of pages; all of it is reported at the end. */
-const flaws = [];
-
-/** Notes what axe-core finds serious, and whether the page is wider than the window. */
-async function check(page, name) {
-  for (const colorScheme of ['light', 'dark']) {
-    await page.emulateMedia({ colorScheme });
-    await page.evaluate(axe.source);
-    // Only colours differ in dark mode.
-    const options = { resultTypes: ['violations'], ...(colorScheme === 'dark' && { runOnly: ['color-contrast'] }) };
-    const { violations } = await page.evaluate((given) => window.axe.run(given), options);
-    const serious = violations.filter(({ impact }) => impact === 'serious' || impact === 'critical');
-    flaws.push(...serious.map(({ id, nodes }) => `${name}, ${colorScheme}: ${id}: ${nodes[0].html}`));
-  }
-  await page.emulateMedia({ colorScheme: 'light' });
-  await page.screenshot({ path: `${dir}/${name}.png`, fullPage: true });
-  await page.setViewportSize(PHONE);
-  const width = await page.evaluate(() => document.documentElement.scrollWidth);
-  await page.screenshot({ path: `${dir}/${name}-phone.png`, fullPage: true });
-  if (width > PHONE.width) flaws.push(`${name} is ${width} pixels wide on a phone`);
-  await page.setViewportSize(DESKTOP);
-}
+const check = (page, name) => look(page, dir, name);
 
 async function open(page, path) {
   const response = await page.goto(`${url}${path}`);
@@ -141,7 +120,7 @@ async function session(page) {
   await watching.close();
 }
 
-/** Creates what enrols a device and a connector. */
+/** Creates what enrols a device, a portal and a workload. */
 async function keys(page) {
   await open(page, '/people?find=remote');
   await page.locator('#page tbody a').first().click();
@@ -149,14 +128,12 @@ async function keys(page) {
   await page.getByRole('heading', { name: 'Enrol the new device' }).waitFor();
   await check(page, 'code');
   await open(page, '/connectors');
-  await page.getByRole('button', { name: 'Show the commands' }).click();
-  await page.getByRole('heading', { name: 'Enrol the new connector' }).waitFor();
-  await page.getByText(/^sudo selvedge join connector@127.* --allow NETWORK$/).waitFor();
-  await open(page, '/connectors');
-  await page.locator('select[name="kind"]').selectOption('portal');
-  await page.getByLabel('Its site or portal group').fill('public');
-  await page.getByRole('button', { name: 'Show its line' }).click();
-  await page.getByText(/^sudo selvedge join portal@/).waitFor();
+  await page.getByRole('link', { name: 'Add a portal' }).click();
+  await page.getByLabel('Portal group').fill('public');
+  await page.getByLabel('Certificate file').fill('/etc/my portal.crt');
+  await page.getByLabel('Key file').fill('/etc/portal.key');
+  await page.getByRole('button', { name: 'Show the command' }).click();
+  await page.getByText(/^sudo selvedge join portal@.* --certificate '.etc.my portal.crt' --key .etc.portal.key$/).waitFor();
   await open(page, '/people?find=billing');
   await page.locator('#page a[href*="workload"]').click();
   await page.getByRole('button', { name: 'Create' }).click();
@@ -171,6 +148,7 @@ async function why(page) {
   assert.equal(await page.locator('h1').innerText(), 'support@demo.test cannot reach crm.internal:8080');
   await check(page, 'why-denied');
   await page.getByRole('link', { name: 'write a policy' }).click();
+  await check(page, 'policy-form');
   await page.getByRole('button', { name: 'Review change' }).click();
   await page.getByText('support@demo.test could use crm.internal:8080').waitFor();
   assert.match(await page.locator('h1').innerText(), /^1 person would get access/);
@@ -218,6 +196,61 @@ async function request(page, browser) {
   await open(other, '/requests');
   await other.getByRole('heading', { name: /approved by operator@demo.test for another .*: until tonight/ }).waitFor();
   await other.close();
+}
+
+/** Tests the demo's identity provider and receiver, and opens the guides for new ones. */
+async function integrations(page) {
+  for (const [path, vendor] of [['/directories', 'Entra ID'], ['/receivers', 'Splunk']]) {
+    await open(page, path);
+    await page.getByRole('button', { name: 'Test' }).first().click();
+    await page.getByRole('heading', { name: 'passed the test' }).waitFor();
+    await open(page, path);
+    await page.getByRole('link', { name: vendor }).first().click();
+    await page.getByRole('heading', { name: `${vendor}: what to do there` }).waitFor();
+    await check(page, `${path.slice(1)}-guide`);
+  }
+}
+
+/** Adds a receiver with a token, which is not shown again and does not follow the receiver elsewhere. */
+async function secret(page) {
+  const press = (name) => page.getByRole('button', { name }).click();
+  const token = page.getByLabel('Token or API key');
+  await open(page, '/edit?kind=Receiver&guide=Splunk&name=splunk');
+  // The broker's own listener, whose certificate no public authority has signed.
+  await page.getByLabel('Address').fill(new URL(url).host);
+  await token.fill('very secret');
+  await press('Review change');
+  await press('Apply');
+  await page.locator('tr', { hasText: 'splunk' }).getByRole('button', { name: 'Test' }).click();
+  await page.getByRole('heading', { name: 'splunk failed the test' }).waitFor();
+  await check(page, 'receivers-test');
+  await page.getByRole('link', { name: 'Change the settings' }).click();
+  assert.equal(await token.inputValue(), '(stored secret)');
+  await press('Review change');
+  await page.getByRole('heading', { name: 'Nothing would change' }).waitFor();
+  await press('Back to the form');
+  await page.getByLabel('Address').fill('127.0.0.1:1');
+  await press('Review change');
+  await token.and(page.locator('[aria-invalid]')).waitFor();
+  await press('Review deletion');
+  await press('Apply');
+  await page.waitForURL(/history$/);
+}
+
+/** Sorts and filters a list, which stays so when the page is brought up to date. */
+async function lists(page) {
+  await open(page, '/connectors');
+  const table = page.locator('table').first();
+  const names = () => table.locator('tbody tr:visible td:first-child').allInnerTexts();
+  const descending = (await names()).sort().reverse();
+  await table.getByRole('button', { name: 'Connector' }).press('Enter');
+  await page.keyboard.press('Enter');
+  await table.getByLabel('Filter').fill('Frankfurt');
+  // The next version of the page removes this.
+  await page.locator('h1').evaluate((heading) => heading.classList.add('old'));
+  await page.evaluate(() => document.dispatchEvent(new Event('visibilitychange')));
+  await page.locator('h1.old').waitFor({ state: 'detached' });
+  assert.deepEqual(await names(), descending.filter((name) => name.includes('frankfurt')));
 }
 
 async function search(page) {
@@ -277,7 +310,7 @@ async function signOut(page) {
   try {
     await signedOut(browser);
     const page = await operator(browser);
-    const steps = { everyPage, session, search, keys, why, policy, discover, request, signOut };
+    const steps = { everyPage, session, search, keys, integrations, secret, lists, why, policy, discover, request, signOut };
     for (const [name, step] of Object.entries(steps)) {
       console.log(name);
       await step(page, browser).catch(async (error) => {

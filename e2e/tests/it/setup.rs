@@ -1,5 +1,7 @@
 //! `selvedge setup` and `selvedge join`, on machines without systemd.
 
+mod first_run;
+
 use std::io::{BufRead as _, BufReader};
 use std::net::{Ipv4Addr, TcpListener};
 use std::path::{Path, PathBuf};

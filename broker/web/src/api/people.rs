@@ -38,6 +38,9 @@ pub(super) struct WhichUsers {
     group: Option<String>,
     /// Only this user: ID, `userName` or `directory/userName`.
     id: Option<String>,
+    /// Only local accounts with the role `owner`.
+    #[serde(default)]
+    owners: bool,
     /// Maximum number of rows; 1,000 by default and at most.
     limit: Option<usize>,
     /// Only rows after this ID: `next` from the previous page.
@@ -52,6 +55,9 @@ pub(super) struct Which {
     /// Only names that contain this text, ignoring case.
     #[serde(default)]
     name: String,
+    /// Only groups that have an administrator's role.
+    #[serde(default)]
+    with_role: bool,
     /// Maximum number of rows; 1,000 by default and at most.
     limit: Option<usize>,
     /// Only rows after this ID: `next` from the previous page.
@@ -91,8 +97,9 @@ pub(super) async fn users(Seen(state): Seen, Params(which): Params<WhichUsers>) 
 }
 
 fn matching(state: &selvedge_domain::State, which: WhichUsers) -> Result<UserList, Problem> {
-    let WhichUsers { name, find, group, id, limit, after } = which;
-    let which = Which { name, limit, after };
+    let WhichUsers { name, find, group, id, owners, limit, after } = which;
+    let which = Which { name, with_role: false, limit, after };
+    let is_owner = |user: &User| state.by_id::<Account>(user.id()).is_some_and(|account| account.is_owner);
     let view = |user: User| UserView {
         id: user.id().to_string(),
         directory: directory_name(state, user.directory),
@@ -104,12 +111,13 @@ fn matching(state: &selvedge_domain::State, which: WhichUsers) -> Result<UserLis
         held: state.is_held(user.id(), user.vouched_epoch),
         generation: user.generation,
         account: super::accounts::status(state, user.id()).map(str::to_owned),
-        owner: state.by_id::<Account>(user.id()).is_some_and(|account| account.is_owner),
+        owner: is_owner(&user),
         user_name: user.user_name,
         display_name: user.display_name,
     };
     let after = which.after()?;
     let rows: Box<dyn Iterator<Item = User>> = match (group, id) {
+        (None, None) if owners => Box::new(state.rows_after::<Account>(after).filter_map(|it| state.by_id(it.id?))),
         (None, None) => Box::new(state.rows_after::<User>(after)),
         (None, Some(id)) => Box::new(state.by_id::<User>(user_id(state, &id)?).into_iter()),
         (Some(_), Some(_)) => return Err(Problem::invalid("specify either `group` or `id`")),
@@ -118,7 +126,7 @@ fn matching(state: &selvedge_domain::State, which: WhichUsers) -> Result<UserLis
             Box::new(members(state, &group).into_iter().filter(move |user| Some(user.id()) > after))
         }
     };
-    let mut rows = rows.filter(|user| {
+    let mut rows = rows.filter(|user| !owners || is_owner(user)).filter(|user| {
         which.takes(&user.user_name) && [&user.user_name, &user.display_name].iter().any(|name| contains(name, &find))
     });
     let users: Vec<_> = rows.by_ref().take(which.limit()).map(view).collect();
@@ -145,7 +153,10 @@ pub(super) async fn groups(Seen(state): Seen, Params(which): Params<Which>) -> R
         role: group.role().name().to_owned(),
         display_name: group.display_name,
     };
-    let mut rows = state.rows_after::<Group>(which.after()?).filter(|group| which.takes(&group.display_name));
+    let mut rows = state
+        .rows_after::<Group>(which.after()?)
+        .filter(|group| !which.with_role || group.role() != AdminRole::Unspecified)
+        .filter(|group| which.takes(&group.display_name));
     let groups: Vec<_> = rows.by_ref().take(which.limit()).map(view).collect();
     let more = rows.next().is_some();
     Ok(Json(GroupList { more, next: next(more, groups.last().map(|group| &group.id)), groups }))

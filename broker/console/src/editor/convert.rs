@@ -1,0 +1,117 @@
+//! Converts between objects and the values of their forms.
+//!
+//! **Invariant:** an object gets a form only if that form, sent back untouched, gives the same object.
+//! **Invariant:** fields that were left blank never make a policy concern everybody or everything.
+
+use selvedge_domain::name::check_object;
+use selvedge_domain::spec::{Kind, Object, Rule};
+use serde_json::{Value, json};
+
+use super::ObjectForm;
+use crate::form::{Mistake, Values};
+
+impl ObjectForm {
+    /// `None` if the form cannot represent the object.
+    pub(super) fn values(&self, object: &Object) -> Option<Values> {
+        let mut json = json!(object)[format!("{:?}", self.kind)].take();
+        match object {
+            Object::Policy(policy) => {
+                let rule = policy.allow.as_deref().or(policy.deny.as_deref())?;
+                json["effect"] = if policy.allow.is_some() { "allow" } else { "deny" }.into();
+                json["rule"] = json!(rule);
+                json["everybody"] = is_for_everybody(rule).into();
+                json["everything"] = is_for_everything(rule).into();
+            }
+            Object::Segment(segment) => {
+                json["idle_timeout_s"] = Some(segment.idle_timeout_s).filter(|seconds| *seconds > 0).into();
+                json["absolute_timeout_s"] = Some(segment.absolute_timeout_s).filter(|seconds| *seconds > 0).into();
+            }
+            Object::Posture(profile) => json["files"] = profile.files.iter().map(|file| file.path.as_str()).collect(),
+            _ => {}
+        }
+        let values = Values::from_json(self.layout, &json);
+        (self.object(&values).ok()? == object.clone().as_written()).then_some(values)
+    }
+
+    pub(super) fn object(&self, values: &Values) -> Result<Object, Vec<Mistake>> {
+        let mut json = values.to_json(self.layout)?;
+        let blame = |error: serde_json::Error| values.blame(self.layout, &error.to_string());
+        check_object(values.one("name"))
+            .map_err(|error| Mistake::at("name", crate::frame::plain(&error.to_string())))?;
+        if self.kind == Kind::Policy {
+            let rule: Option<Rule> = serde_json::from_value(json["rule"].take()).map_err(blame)?;
+            json = policy(&rule.unwrap_or_default(), values)?;
+        }
+        serde_json::from_value(json!({ format!("{:?}", self.kind): json })).map_err(blame)
+    }
+}
+
+fn policy(rule: &Rule, values: &Values) -> Result<Value, Vec<Mistake>> {
+    let is_ticked = |key| values.one(key) == "true";
+    let mut mistakes = Vec::new();
+    if values.one("effect") == "allow" && (is_for_everybody(rule) || is_ticked("everybody")) {
+        mistakes
+            .extend(Mistake::at("rule.groups", "Name groups, users or workloads: only a denial can be for everybody"));
+    } else if is_for_everybody(rule) != is_ticked("everybody") {
+        mistakes.extend(Mistake::at("rule.groups", "Either name groups, users or workloads, or tick “Everybody”"));
+    }
+    if is_for_everything(rule) != is_ticked("everything") {
+        mistakes.extend(Mistake::at("rule.segments", "Either name applications, or tick “Every application”"));
+    }
+    if !mistakes.is_empty() {
+        return Err(mistakes);
+    }
+    Ok(json!({ "name": values.one("name"), "simulate": is_ticked("simulate"), values.one("effect"): rule }))
+}
+
+fn is_for_everybody(rule: &Rule) -> bool {
+    rule.groups.is_empty() && rule.users.is_empty() && rule.workloads.is_empty()
+}
+
+fn is_for_everything(rule: &Rule) -> bool {
+    rule.segments.is_empty() && rule.segment_groups.is_empty()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::form::filled;
+    use crate::review::Draft;
+
+    fn parsed(text: &str) -> Object {
+        Draft { text: text.to_owned(), ..Draft::default() }.objects().unwrap().remove(0)
+    }
+
+    #[test]
+    fn whatever_a_form_writes_survives_the_review_and_is_read_back() {
+        for form in &super::super::layouts::ALL {
+            for text in ["plain", "no", "true", "1.10", "8:00", "null", "---", "R&D, \"Zürich\" #1: <b> = 'x'"] {
+                let mut values = filled(form.layout, text);
+                [("name", "a"), ("everybody", ""), ("everything", "")].iter().for_each(|it| values.set(it.0, it.1));
+                let object = form.object(&values).unwrap_or_else(|why| panic!("{}: {why:?}", form.noun));
+                let draft = Draft::of(vec![object.clone()], &[], String::new()).with_form(&values);
+                assert_eq!(draft.objects(), Ok(vec![object]), "{}", draft.text);
+                assert!(form.values(&parsed(&draft.text)).is_some(), "{}", draft.text);
+            }
+        }
+    }
+
+    #[test]
+    fn an_object_that_a_form_would_simplify_gets_no_form() {
+        for text in [
+            "{kind: Policy, name: a, cedar: 'permit(principal, action, resource);'}",
+            "{kind: Policy, name: a, allow: {software: [a], to: [b]}}",
+            "{kind: Policy, name: a, allow: {anonymous: true, segments: [b]}}",
+            "{kind: Policy, name: a, allow: {groups: [a]}, tests: [{user: b, to: 'c:1', allowed: false}]}",
+            "{kind: Policy, name: a, deny: {groups: [' a']}}",
+            "{kind: Policy, name: a, deny: {when: {attributes: {'a=b': c}}}}",
+            "{kind: Policy, name: a, deny: {when: {login_level: ['a b']}}}",
+            "{kind: Posture, name: a, files: [{path: /a, sha256: ab}]}",
+            "{kind: Posture, name: a, files: [/a], help: \"two\\nlines\"}",
+            "{kind: Segment, name: a, hosts: [a.test], published_by: b}",
+        ] {
+            let object = parsed(text);
+            assert!(ObjectForm::of(object.key().kind).unwrap().values(&object).is_none(), "{text}");
+        }
+    }
+}

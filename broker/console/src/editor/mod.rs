@@ -1,0 +1,196 @@
+//! Forms for configuration objects. They change nothing themselves, and lead to the review.
+
+mod checks;
+mod convert;
+mod layouts;
+
+use askama::Template;
+use askama::filters::HtmlSafe;
+use axum::extract::{Form, Query};
+use axum::http::StatusCode;
+use axum::response::{IntoResponse as _, Redirect, Response};
+use selvedge_api::config::ObjectList;
+use selvedge_broker_web::ask::{Ask, Refused};
+use selvedge_domain::Permission;
+use selvedge_domain::name::{Pattern, is_in_zone};
+use selvedge_domain::spec::{Key, Kind, Object, Segment, Zone};
+
+pub(super) use layouts::ObjectForm;
+
+use crate::form::{Fields, Mistake, Source, Values};
+use crate::frame::{Frame, link, sentence, show, stopped};
+use crate::guides::{Guide, Instructions};
+use crate::objects::of_kind;
+use crate::review::{self, Draft};
+use crate::visitor::{RefusalPage as _, Visitor};
+
+/// Fields of new objects that are filled in if there is only one choice.
+const OBVIOUS: [(Kind, &str, Kind); 4] = [
+    (Kind::Segment, "connector_groups", Kind::ConnectorGroup),
+    (Kind::WebApplication, "portal_group", Kind::PortalGroup),
+    (Kind::Workload, "site", Kind::Site),
+    (Kind::ConnectorGroup, "region", Kind::Region),
+];
+
+#[derive(Template)]
+#[template(path = "console/editor.html")]
+struct Page {
+    frame: Frame,
+    instructions: Option<Instructions>,
+    fields: Fields,
+    preview: Preview,
+    existing: Option<Key>,
+}
+
+/// What a form stands for.
+#[derive(Default, Template)]
+#[template(path = "console/preview.html")]
+struct Preview {
+    meaning: String,
+    yaml: String,
+}
+
+impl HtmlSafe for Preview {}
+
+/// The address of an object's form.
+pub(super) fn link_to(kind: Kind, name: &str) -> String {
+    link("/console/edit", &[("kind", &format!("{kind:?}")), ("existing", name)])
+}
+
+/// Shows the form of the object `existing`, or that of a new one with the other values of the query.
+pub(super) async fn open(visitor: Visitor, Query(mut values): Query<Values>) -> Result<Response, Response> {
+    let name = values.one("existing").to_owned();
+    let kind = values.one("kind").to_owned();
+    let as_text = || Redirect::to(&link("/console/policies/edit", &[("kind", &kind), ("name", &name)])).into_response();
+    let form = form_of(&values).filter(|_| visitor.may(Permission::Manage)).ok_or_else(as_text)?;
+    let stored = stored(&visitor.ask, form.kind, &name).await.map_err(Refused::page)?;
+    if name.is_empty() {
+        Guide::preset(&mut values);
+        for (_, key, choices) in OBVIOUS.into_iter().filter(|(kind, ..)| *kind == form.kind) {
+            if let Some(only) = Source::Objects(choices).only(&visitor.ask).await {
+                values.set(key, &only);
+            }
+        }
+    } else {
+        let object = stored.ok_or_else(as_text)?;
+        values = form.values(&object).ok_or_else(as_text)?;
+        values.add("opened", &checks::fingerprint(&object));
+        values.add("kind", &kind);
+        values.add("existing", &name);
+    }
+    Ok(page(&visitor, form, &values, &[]))
+}
+
+/// Leads to the review, or shows the form again: with its mistakes, or because its author has come back from the review.
+pub(super) async fn send(visitor: Visitor, Form(values): Form<Values>) -> Result<Response, Response> {
+    reviewed(visitor, values, Vec::new()).await
+}
+
+/// The same with warnings for the review.
+pub(super) async fn reviewed(
+    visitor: Visitor,
+    values: Values,
+    mut warnings: Vec<String>,
+) -> Result<Response, Response> {
+    values.admit(&visitor).map_err(Refused::page)?;
+    let form = form_of(&values).ok_or_else(|| stopped(StatusCode::NOT_FOUND, "Not found", "There is no such form."))?;
+    let again = |mistakes: Vec<Mistake>| page(&visitor, form, &values, &mistakes);
+    let refusal = |refused: Refused| again(values.refusal(form.layout, &refused));
+    if values.one("step") == "back" {
+        return Ok(again(Vec::new()));
+    }
+    let object = form.object(&values).map_err(again)?;
+    let mut folded = object.clone();
+    folded.fold_hosts();
+    let stored = stored(&visitor.ask, form.kind, &folded.key().name).await.map_err(refusal)?;
+    warnings.extend(checks::against_stored(form, &values, stored.as_ref()).map_err(again)?);
+    if form.kind == Kind::Directory && stored.is_none() {
+        warnings.extend(checks::hand_over(&visitor.ask, values.one("name")).await.map_err(refusal)?);
+    }
+    let zones = match &object {
+        Object::Segment(segment) => missing_zones(&visitor.ask, segment, stored.as_ref()).await.map_err(refusal)?,
+        _ => Vec::new(),
+    };
+    let warning =
+        |zone| format!("{zone} becomes a zone: clients no longer ask ordinary DNS about it, or about names below it");
+    warnings.extend(zones.iter().map(warning));
+    let zones = zones.into_iter().map(|name| Object::Zone(Zone { name, ..Zone::default() }));
+    let draft = Draft::of(std::iter::once(object).chain(zones).collect(), &[], String::new());
+    if values.one("step") == "text" {
+        if let Some(key) = checks::SECRETS.into_iter().find(|key| values.new_secret(key).is_some()) {
+            return Err(again(Mistake::at(
+                key,
+                "Text cannot contain a secret. Apply this first, then continue as text",
+            )));
+        }
+        return Ok(review::reviewed(visitor, draft, warnings).await);
+    }
+    let mut carried = values.clone();
+    if carried.one("next").is_empty() {
+        carried.set("next", form.section);
+    }
+    review::of_form(&visitor, draft.with_form(&carried), warnings).await.map_err(refusal)
+}
+
+/// Says what a form stands for while somebody fills it in.
+pub(super) async fn preview(visitor: Visitor, Form(values): Form<Values>) -> Response {
+    match form_of(&values).filter(|_| visitor.may(Permission::Manage)) {
+        Some(form) => show(StatusCode::OK, &Preview::new(form, &values)),
+        None => StatusCode::FORBIDDEN.into_response(),
+    }
+}
+
+fn form_of(values: &Values) -> Option<&'static ObjectForm> {
+    ObjectForm::of(selvedge_api::named(values.one("kind")).ok()?)
+}
+
+async fn stored(ask: &Ask, kind: Kind, name: &str) -> Result<Option<Object>, Refused> {
+    let path = link("/api/v1/objects", &[("kind", &format!("{kind:?}")), ("name", name)]);
+    Ok(ask.own::<ObjectList>(&path).await?.objects.pop())
+}
+
+/// The zones without which clients would not find the hosts that are new in a segment.
+async fn missing_zones(ask: &Ask, segment: &Segment, before: Option<&Object>) -> Result<Vec<String>, Refused> {
+    let mut zones: Vec<String> = of_kind(ask, Kind::Zone).await?.iter().map(|zone| zone.key().name).collect();
+    let known = zones.len();
+    let is_new = |host: &&String| !matches!(before, Some(Object::Segment(before)) if before.hosts.contains(host));
+    for host in segment.hosts.iter().filter(is_new).filter(|_| !segment.internet) {
+        if let Ok(Pattern::Exact(name) | Pattern::Below(name)) = Pattern::parse(host)
+            && !zones.iter().any(|zone| is_in_zone(&name, zone))
+        {
+            zones.push(name);
+        }
+    }
+    Ok(zones.split_off(known))
+}
+
+fn page(visitor: &Visitor, form: &ObjectForm, values: &Values, mistakes: &[Mistake]) -> Response {
+    let name = values.one("existing");
+    let title = if name.is_empty() { format!("New {}", form.noun) } else { format!("{} {name}", sentence(form.noun)) };
+    let page = Page {
+        frame: Frame::new(visitor, form.section, title, "selvedge apply -f FILE"),
+        instructions: Guide::instructions(visitor, values),
+        fields: Fields::new(form.layout, values, mistakes),
+        preview: Preview::new(form, values),
+        existing: (!name.is_empty()).then(|| Key { kind: form.kind, name: name.to_owned() }),
+    };
+    show(StatusCode::OK, &page)
+}
+
+impl Preview {
+    fn new(form: &ObjectForm, values: &Values) -> Self {
+        let mut values = values.clone();
+        if values.one("name").is_empty() {
+            values.set("name", "NAME");
+        }
+        let Ok(object) = form.object(&values) else { return Self::default() };
+        let meaning = match &object {
+            Object::Policy(policy) if policy.simulate => {
+                format!("Only simulated: {}", crate::meaning::of(policy).unwrap_or_default())
+            }
+            Object::Policy(policy) => crate::meaning::of(policy).unwrap_or_default(),
+            _ => String::new(),
+        };
+        Self { meaning, yaml: review::written(object) }
+    }
+}

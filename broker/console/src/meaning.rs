@@ -1,0 +1,108 @@
+//! Says in one sentence what a policy means.
+
+use selvedge_domain::spec::{Action, Conditions, Policy, Rule};
+use selvedge_domain::words::some_of;
+
+/// `None` for a policy that is written in Cedar.
+pub(super) fn of(policy: &Policy) -> Option<String> {
+    let rule = policy.allow.as_deref().or(policy.deny.as_deref())?;
+    let allows = policy.allow.is_some();
+    Some(if rule.is_about_talk() { talk(rule, allows) } else { access(rule, allows) })
+}
+
+fn access(rule: &Rule, allows: bool) -> String {
+    let who = [&rule.groups[..], &rule.users, &rule.workloads].concat();
+    let who = match (or(&who, if rule.anonymous { "Callers of open paths" } else { "Everybody" }), allows) {
+        (_, false) if who.is_empty() && !rule.anonymous => "Nobody may".to_owned(),
+        (who, false) => format!("{who} may not"),
+        (who, true) => format!("{who} may"),
+    };
+    let (noun, place) =
+        if rule.action() == Action::Egress { ("destination", " on the internet") } else { ("application", "") };
+    let all = match (allows, rule.action()) {
+        (true, _) => format!("every {noun}"),
+        (_, Action::Unspecified) => "any application or the internet through a gateway".to_owned(),
+        _ => format!("any {noun}"),
+    };
+    let what = or(&[&rule.segments[..], &rule.segment_groups].concat(), &all);
+    let clause = |word: &str, given: Option<&Conditions>| {
+        given.map(conditions).filter(|text| !text.is_empty()).map(|text| format!("{word} {text}")).unwrap_or_default()
+    };
+    format!("{who} use {what}{place}{}{}", clause(" if", rule.when.as_ref()), clause(", unless", rule.unless.as_ref()))
+}
+
+fn conditions(all: &Conditions) -> String {
+    let Conditions {
+        posture,
+        login_within,
+        hours,
+        network,
+        program,
+        attributes,
+        country,
+        platform,
+        client_type,
+        approved_within,
+        login_method,
+        login_level,
+    } = all;
+    let hours = hours.as_ref().map(|hours| {
+        let days = if hours.days.is_empty() { String::new() } else { format!(" on {}", hours.days.join(", ")) };
+        format!("{} and {} in {}{days}", hours.from, hours.to, hours.zone)
+    });
+    let parts = [
+        ("their device satisfies", posture.join(" and ")),
+        ("they signed in within the last", login_within.clone()),
+        ("they signed in with", login_method.join(" or ")),
+        ("they signed in at level", login_level.join(" or ")),
+        ("an owner approved it within the last", approved_within.clone()),
+        ("they connect from", network.join(" or ")),
+        ("they are in", country.join(" or ")),
+        ("their program is", program.join(" or ")),
+        ("their device runs", platform.join(" or ")),
+        ("they connect as a", client_type.join(" or ")),
+        ("it is between", hours.unwrap_or_default()),
+    ];
+    let parts = parts.iter().filter(|(_, value)| !value.is_empty()).map(|(words, value)| format!("{words} {value}"));
+    let attributes = attributes.iter().map(|(name, accepted)| format!("their {name} is {}", accepted.any.join(" or ")));
+    parts.chain(attributes).collect::<Vec<_>>().join(", and ")
+}
+
+fn talk(rule: &Rule, allows: bool) -> String {
+    let ports: Vec<String> =
+        rule.tcp.iter().cloned().chain(rule.udp.iter().map(|port| format!("{port}/udp"))).collect();
+    let ports = if ports.is_empty() { String::new() } else { format!(" on port {}", some_of(&ports)) };
+    let may = if allows { "may" } else { "may not" };
+    format!("{} {may} talk to {}{ports}", or(&rule.software, "Programs"), or(&rule.to, "anything"))
+}
+
+fn or(names: &[String], all: &str) -> String {
+    if names.is_empty() { all.to_owned() } else { some_of(names) }
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    #[test]
+    fn rules_are_told_in_words() {
+        for (effect, rule, words) in [
+            ("allow", json!({"groups": ["sales"], "segments": ["crm", "chat"]}), "sales may use crm, chat"),
+            (
+                "deny",
+                json!({"unless": {"country": ["DE", "FR"]}}),
+                "Nobody may use any application or the internet through a gateway, unless they are in DE or FR",
+            ),
+            (
+                "allow",
+                json!({"when": {"posture": ["a", "b"], "attributes": {"team": "x"}}}),
+                "Everybody may use every application if their device satisfies a and b, and their team is x",
+            ),
+            ("allow", json!({"workloads": ["ci"], "action": "egress"}), "ci may use every destination on the internet"),
+            ("allow", json!({"software": ["billing"], "udp": [53]}), "billing may talk to anything on port 53/udp"),
+        ] {
+            let policy = serde_json::from_value(json!({ "name": "a", effect: rule })).unwrap();
+            assert_eq!(super::of(&policy).unwrap(), words);
+        }
+    }
+}

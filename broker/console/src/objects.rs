@@ -1,0 +1,93 @@
+//! Lists of the configuration objects that have no page of their own.
+
+use axum::extract::Query;
+use axum::response::Response;
+use futures::future::try_join_all;
+use selvedge_api::config::ObjectList;
+use selvedge_broker_web::ask::{Ask, Refused};
+use selvedge_domain::Permission;
+use selvedge_domain::spec::{Kind, Object};
+use selvedge_domain::words::some_of;
+
+use crate::editor::{ObjectForm, link_to};
+use crate::frame::{Frame, sentence};
+use crate::listing::{self, Row, Search, Table};
+use crate::visitor::{RefusalPage as _, Visitor};
+
+pub(super) async fn sites(visitor: Visitor, Query(search): Query<Search>) -> Response {
+    let frame = Frame::new(&visitor, "/console/sites", "Sites, regions and zones", "selvedge get");
+    page(&visitor, frame, search, &[Kind::Site, Kind::Workload, Kind::ConnectorGroup, Kind::Region, Kind::Zone]).await
+}
+
+pub(super) async fn browser_access(visitor: Visitor, Query(search): Query<Search>) -> Response {
+    let frame =
+        Frame::new(&visitor, "/console/browser-access", "Applications that need only a browser", "selvedge get");
+    page(&visitor, frame, search, &[Kind::WebApplication, Kind::PortalGroup]).await
+}
+
+pub(super) async fn groups(visitor: Visitor, Query(search): Query<Search>) -> Response {
+    let frame = Frame::new(&visitor, "/console/groups", "Groups for policies", "selvedge get");
+    page(&visitor, frame, search, &[Kind::Group, Kind::SegmentGroup]).await
+}
+
+pub(super) async fn of_kind(ask: &Ask, kind: Kind) -> Result<Vec<Object>, Refused> {
+    Ok(ask.own::<ObjectList>(&format!("/api/v1/objects?kind={kind:?}")).await?.objects)
+}
+
+pub(super) async fn table(visitor: &Visitor, kind: Kind) -> Result<Table, Refused> {
+    let noun = ObjectForm::of(kind).map_or("object", |form| form.noun);
+    let new = (format!("/console/edit?kind={kind:?}"), format!("New {noun}"));
+    let row = |object: &Object| {
+        let name = object.key().name;
+        Row { link: Some(link_to(kind, &name)), cells: [vec![name], cells(object)].concat(), ..Row::default() }
+    };
+    let (about, columns) = heading(kind);
+    Ok(Table {
+        title: format!("{}s", sentence(noun)),
+        about: about.to_owned(),
+        links: visitor.may(Permission::Manage).then_some(new).into_iter().collect(),
+        columns,
+        rows: of_kind(&visitor.ask, kind).await?.iter().map(row).collect(),
+    })
+}
+
+async fn page(visitor: &Visitor, frame: Frame, search: Search, kinds: &[Kind]) -> Response {
+    match try_join_all(kinds.iter().map(|kind| table(visitor, *kind))).await {
+        Ok(tables) => listing::page(frame, Some(search), tables),
+        Err(refused) => refused.page(),
+    }
+}
+
+fn heading(kind: Kind) -> (&'static str, &'static [&'static str]) {
+    match kind {
+        Kind::Site => ("A site is a network with gateways or agents.", &["Name", "Name servers"]),
+        Kind::Workload => ("Gateways know a workload by its address.", &["Name", "Site", "Addresses"]),
+        Kind::ConnectorGroup => ("The connectors of a group reach the same applications.", &["Name", "Region"]),
+        Kind::Region => ("", &["Name", "Latitude, longitude"]),
+        Kind::Zone => ("Clients ask brokers about the names in a zone.", &["Domain", "Other names in it"]),
+        Kind::WebApplication => ("Each gives an application a public name.", &["Name", "Application", "Public name"]),
+        Kind::PortalGroup => ("The portals of a group present the same web applications.", &["Name", "Start page"]),
+        Kind::Group => ("These are in addition to the groups of directories, under People.", &["Name", "Members"]),
+        Kind::Posture => ("Policies can require a profile.", &["Name", "Source", "Checks"]),
+        _ => ("", &["Name"]),
+    }
+}
+
+fn cells(object: &Object) -> Vec<String> {
+    match object {
+        Object::Site(site) => vec![some_of(&site.resolvers)],
+        Object::Workload(workload) => vec![workload.site.clone(), some_of(&workload.addresses)],
+        Object::ConnectorGroup(group) => vec![group.region.clone()],
+        Object::Region(region) => vec![format!("{}, {}", region.latitude, region.longitude)],
+        Object::Zone(zone) => vec![if zone.pass { "Go to ordinary DNS" } else { "Do not exist" }.to_owned()],
+        Object::WebApplication(application) => vec![application.segment.clone(), application.hostname.clone()],
+        Object::PortalGroup(group) => vec![group.origin(&group.hostname)],
+        Object::Group(group) => vec![some_of(&group.users)],
+        Object::Posture(profile) => {
+            let files = profile.files.iter().map(|it| &it.path).chain(profile.certificate.iter().map(|it| &it.path));
+            let checks: Vec<String> = profile.facts.keys().chain(files).cloned().collect();
+            vec![profile.source().to_owned(), some_of(&checks)]
+        }
+        _ => Vec::new(),
+    }
+}

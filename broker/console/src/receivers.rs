@@ -1,0 +1,67 @@
+//! Log receivers, and how delivery to each is going on all brokers.
+
+use std::collections::BTreeMap;
+
+use axum::response::Response;
+use selvedge_api::receivers::{ReceiverList, ReceiverView};
+use selvedge_broker_web::ask::Refused;
+use selvedge_domain::Permission;
+use selvedge_domain::spec::Kind;
+
+use crate::act::Act;
+use crate::frame::{Frame, count, plain};
+use crate::guides::Topic;
+use crate::listing::{self, Row, Table};
+use crate::visitor::{RefusalPage as _, Visitor};
+
+const PATH: &str = "/console/receivers";
+
+pub(super) async fn page(visitor: Visitor) -> Result<Response, Response> {
+    let answers = visitor.ask.all::<ReceiverList>("/api/v1/receivers").await.map_err(Refused::page)?;
+    let mut by_name = BTreeMap::<&str, Vec<&ReceiverView>>::new();
+    for (_, view) in answers.rows() {
+        by_name.entry(&view.name).or_default().push(view);
+    }
+    let may_manage = visitor.may(Permission::Manage);
+    let rows: Vec<Row> = by_name.values().map(|views| row(views, may_manage)).collect();
+    let is_for_records = |view: &ReceiverView| view.format.known().is_none_or(|format| !format.is_for_people());
+    let keeping = by_name.values().filter(|views| is_for_records(views[0])).count();
+    let title = match rows.iter().find(|row| row.is_alarm) {
+        Some(row) => format!("{} does not get every record", row.cells[0]),
+        None if keeping == 0 => "Audit records are kept only on the brokers".to_owned(),
+        None => format!("Audit records go to {}", count(keeping, "receiver")),
+    };
+    let columns = &["Receiver", "Address", "Protocol", "Waiting records", "State"];
+    let mut tables = vec![Table { title: "Receivers".to_owned(), columns, rows, ..Table::default() }];
+    tables.extend(may_manage.then(|| Table {
+        title: "Add a receiver".to_owned(),
+        about: "It gets every record that the brokers still have. Press Test afterwards.".to_owned(),
+        links: Topic::Receiver.vendors(),
+        ..Table::default()
+    }));
+    let frame = Frame::new(&visitor, PATH, title, "selvedge receiver list").without(answers.missing).live();
+    Ok(listing::page(frame, None, tables))
+}
+
+/// `views` has one entry for each broker, and is not empty.
+fn row(views: &[&ReceiverView], may_manage: bool) -> Row {
+    let ReceiverView { name, address, protocol, format, tls, .. } = views[0];
+    let rejected = views.iter().map(|view| view.rejected as usize).sum();
+    let failure = views.iter().find_map(|view| Some(format!("{}: {}", view.broker, plain(view.error.as_ref()?))));
+    let failure = failure.or_else(|| (rejected > 0).then(|| format!("Rejected {}", count(rejected, "record"))));
+    let usual = if views.iter().any(|view| view.connected_ms.is_some()) { "Online" } else { "Not connected" };
+    let test =
+        Act { action: "test-receiver", subject: name.clone(), label: "Test", warning: "", back: PATH.to_owned() };
+    Row {
+        link: Some(crate::editor::link_to(Kind::Receiver, name)),
+        is_alarm: failure.is_some(),
+        acts: may_manage.then_some(test).into_iter().collect(),
+        cells: vec![
+            name.clone(),
+            address.clone(),
+            format!("{protocol}, {format}{}", if *tls { "" } else { ", no TLS" }),
+            views.iter().map(|view| view.waiting).sum::<u64>().to_string(),
+            failure.unwrap_or_else(|| usual.to_owned()),
+        ],
+    }
+}

@@ -1,0 +1,203 @@
+//! Forms for changes outside the configuration, which take effect at once.
+
+mod all;
+
+use askama::Template;
+use axum::extract::{Form, Query};
+use axum::http::StatusCode;
+use axum::response::{IntoResponse as _, Redirect, Response};
+use selvedge_api::access::{DirectoryList, DirectoryMade, NewDirectory, NewToken, TokenMade};
+use selvedge_api::agents::NewMode;
+use selvedge_api::people::{GroupList, GroupRole, Invited, NewUser, UserGroups, UserReset};
+use selvedge_broker_web::ask::Refused;
+use selvedge_domain::spec::Kind;
+use serde::de::{DeserializeOwned, IgnoredAny};
+use serde::{Deserialize, Serialize};
+
+use self::all::{ALL, Task};
+use crate::form::{Fields, Mistake, Source, Values};
+use crate::frame::{Frame, link, quoted, show, span, stopped};
+use crate::guides::Guide;
+use crate::keys;
+use crate::shown_once::{Awaited, ShownOnce};
+use crate::visitor::{RefusalPage as _, Visitor};
+
+#[derive(Template)]
+#[template(path = "console/task.html")]
+struct Page {
+    frame: Frame,
+    fields: Fields,
+    button: &'static str,
+}
+
+/// Address and title of those of these tasks that the visitor may carry out.
+pub(super) fn links(visitor: &Visitor, names: &[&str]) -> Vec<(String, String)> {
+    let offered = ALL.iter().filter(|task| names.contains(&task.name) && visitor.may(task.permission));
+    offered.map(|task| (format!("/console/task?task={}", task.name), task.title.to_owned())).collect()
+}
+
+pub(super) async fn open(visitor: Visitor, Query(mut values): Query<Values>) -> Result<Response, Response> {
+    let task = task_of(&values).ok_or_else(not_found)?;
+    visitor.ask.own::<IgnoredAny>("/api/v1/devices?limit=0").await.map_err(Refused::page)?;
+    if !visitor.may(task.permission) {
+        return Err(Refused { status: StatusCode::FORBIDDEN, why: "Ask an owner.".to_owned() }.page());
+    }
+    if task.name == "connector"
+        && let Some(only) = Source::Objects(Kind::ConnectorGroup).only(&visitor.ask).await
+    {
+        values.set("target", &only);
+    }
+    Ok(Request { visitor, task, values }.form(&[]))
+}
+
+pub(super) async fn send(visitor: Visitor, Form(values): Form<Values>) -> Result<Response, Response> {
+    values.admit(&visitor).map_err(Refused::page)?;
+    let request = Request { visitor, task: task_of(&values).ok_or_else(not_found)?, values };
+    request.carry_out().await.map_err(|mistakes| request.form(&mistakes))
+}
+
+fn task_of(values: &Values) -> Option<&'static Task> {
+    ALL.iter().find(|task| task.name == values.one("task"))
+}
+
+fn not_found() -> Response {
+    stopped(StatusCode::NOT_FOUND, "Not found", "There is no such form.")
+}
+
+struct Request {
+    visitor: Visitor,
+    task: &'static Task,
+    values: Values,
+}
+
+type Outcome<T = Response> = Result<T, Vec<Mistake>>;
+
+/// Options of `selvedge join`.
+#[derive(Deserialize)]
+struct JoinOptions {
+    #[serde(default)]
+    allow: Vec<String>,
+}
+
+impl Request {
+    fn form(&self, mistakes: &[Mistake]) -> Response {
+        let fields = Fields::new(self.task.layout, &self.values, mistakes);
+        show(StatusCode::OK, &Page { frame: self.frame(self.task.title), fields, button: self.task.button })
+    }
+
+    async fn carry_out(&self) -> Outcome {
+        let shown = match self.task.name {
+            "invite" | "owner" => {
+                let user = NewUser { owner: self.task.name == "owner", ..self.parse()? };
+                self.invitation(&user.user_name, self.post("users/add", &user).await?)
+            }
+            "reset" => {
+                let reset: UserReset = self.parse()?;
+                self.invitation(&reset.user, self.post("users/reset", &reset).await?)
+            }
+            "groups" => return self.change("users/groups", &self.parse::<UserGroups>()?).await,
+            "mode" => return self.change("agents/mode", &self.parse::<NewMode>()?).await,
+            "role" => {
+                let GroupRole { group, role } = self.parse()?;
+                return self.change("groups/role", &GroupRole { group: self.group_id(&group).await?, role }).await;
+            }
+            "token" => {
+                let made: TokenMade = self.post("tokens", &self.parse::<NewToken>()?).await?;
+                ShownOnce::new(self.frame(&format!("Copy the token {}", made.name)), vec![("Token", made.token)])
+            }
+            "scim" => self.scim_token().await?,
+            kind => {
+                let options = self.join_options()?;
+                let made = keys::make(&self.visitor, kind, self.values.one("target"), Some(&options)).await;
+                made.map_err(|refused| self.mistakes(&refused))?
+            }
+        };
+        Ok(shown.page(self.values.one("next")))
+    }
+
+    fn invitation(&self, name: &str, invited: Invited) -> ShownOnce {
+        let life = span(invited.expires_ms.saturating_sub(self.visitor.ask.context.cluster.now_ms()) + 60_000);
+        let frame = self.frame(&format!("Send this link to {name} within {life}"));
+        ShownOnce::new(
+            frame,
+            vec![("There they choose a passkey or a password, and get the client", invited.invitation)],
+        )
+    }
+
+    async fn group_id(&self, name: &str) -> Outcome<String> {
+        let last = name.rsplit_once('/').map_or(name, |(_, last)| last);
+        let mut found: GroupList = self.read(&link("/api/v1/groups", &[("name", last)])).await?;
+        while let Some(after) = found.next.take() {
+            let page: GroupList = self.read(&link("/api/v1/groups", &[("name", last), ("after", &after)])).await?;
+            found.groups.extend(page.groups);
+            found.next = page.next;
+        }
+        let is_qualified = |directory: &str, own: &str| format!("{directory}/{own}").eq_ignore_ascii_case(name);
+        found
+            .groups
+            .retain(|it| it.display_name.eq_ignore_ascii_case(name) || is_qualified(&it.directory, &it.display_name));
+        match &found.groups[..] {
+            [group] => Ok(group.id.clone()),
+            [] => Err(Mistake::at("group", "No group has this name")),
+            _ => Err(Mistake::at("group", "Several directories have this group: write directory/name")),
+        }
+    }
+
+    async fn scim_token(&self) -> Outcome<ShownOnce> {
+        self.parse::<IgnoredAny>()?;
+        let name = self.values.one("name").to_owned();
+        let known: DirectoryList = self.read("/api/v1/directories").await?;
+        let same = known.directories.iter().find(|it| it.name.to_lowercase() == name.to_lowercase());
+        // The makers of early tokens are not known.
+        let may_have_token = same.is_some_and(|it| it.token_made_by.is_some() || it.users > 0 || it.issuer.is_none());
+        if may_have_token && self.values.one("replace") != "true" {
+            return Err(Mistake::at("replace", "This directory exists. Tick this, or choose another name"));
+        }
+        let made: DirectoryMade = self.post("directories", &NewDirectory { name }).await?;
+        let url = format!("{}{}", self.visitor.ask.context.login.public_url, made.scim_path);
+        let instructions = Guide::instructions(&self.visitor, &self.values);
+        let awaited = Some(Awaited { page: "/console/directories".to_owned(), id: format!("d-{}", made.name) });
+        let frame = self.frame(&format!("Connect the directory {}", made.name));
+        Ok(ShownOnce { instructions, awaited, ..ShownOnce::new(frame, vec![("Base URL", url), ("Token", made.token)]) })
+    }
+
+    fn join_options(&self) -> Outcome<String> {
+        let JoinOptions { allow } = self.parse()?;
+        let is_address = |text: &str| text.parse::<ipnet::IpNet>().is_ok() || text.parse::<std::net::IpAddr>().is_ok();
+        let has_ports =
+            |text: &str| text.rsplit_once(':').is_some_and(|(own, _)| is_address(own.trim_matches(['[', ']'])));
+        if let Some(wrong) = allow.iter().find(|network| !is_address(network) && !has_ports(network)) {
+            return Err(Mistake::at("allow", format!("“{wrong}” is not an address or a network")));
+        }
+        let single = ["interface", "certificate", "key", "host", "region"].map(|name| (name, self.values.one(name)));
+        let all = allow.iter().map(|network| ("allow", network.as_str())).chain(single);
+        Ok(all
+            .filter(|(_, value)| !value.is_empty())
+            .map(|(name, value)| format!(" --{name} {}", quoted(value)))
+            .collect())
+    }
+
+    async fn change(&self, route: &str, body: &impl Serialize) -> Outcome {
+        self.post::<IgnoredAny>(route, body).await.map(|_| Redirect::to(self.task.section).into_response())
+    }
+
+    async fn post<T: DeserializeOwned>(&self, route: &str, body: &impl Serialize) -> Outcome<T> {
+        self.visitor.ask.change("POST", &format!("/api/v1/{route}"), body).await.map_err(|it| self.mistakes(&it))
+    }
+
+    async fn read<T: DeserializeOwned>(&self, path: &str) -> Outcome<T> {
+        self.visitor.ask.own(path).await.map_err(|refused| self.mistakes(&refused))
+    }
+
+    fn parse<T: DeserializeOwned>(&self) -> Outcome<T> {
+        self.values.parse(self.task.layout)
+    }
+
+    fn mistakes(&self, refused: &Refused) -> Vec<Mistake> {
+        self.values.refusal(self.task.layout, refused)
+    }
+
+    fn frame(&self, title: &str) -> Frame {
+        Frame::new(&self.visitor, self.task.section, title, self.task.command)
+    }
+}
