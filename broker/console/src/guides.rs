@@ -3,7 +3,7 @@
 use askama::Template;
 use askama::filters::HtmlSafe;
 
-use crate::form::Values;
+use crate::form::{Mistake, Values};
 use crate::frame::link;
 use crate::visitor::Visitor;
 
@@ -54,6 +54,13 @@ impl Guide {
         for (key, text) in Self::of(values).into_iter().flat_map(|guide| guide.preset) {
             values.set(key, text);
         }
+    }
+
+    /// Refuses a preset whose words in capitals are still there: it may lead to somebody else's server.
+    pub fn check(values: &Values) -> Result<(), Vec<Mistake>> {
+        let mut preset = Self::of(values).into_iter().flat_map(|guide| guide.preset);
+        let left = preset.find(|(key, text)| text.contains(char::is_uppercase) && values.one(key) == *text);
+        left.map_or(Ok(()), |(key, _)| Err(Mistake::at(key, "Replace the words in capitals")))
     }
 
     pub fn instructions(visitor: &Visitor, values: &Values) -> Option<Instructions> {

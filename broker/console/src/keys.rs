@@ -57,7 +57,8 @@ pub(super) async fn make(
     texts.push(("The secret alone, for enrol commands", made.secret));
     let title =
         format!("Enrol the new {} within an hour", if known == EnrolKind::Workload { "instance" } else { kind });
-    let command = format!("selvedge key create --kind {kind} --target {} --life 1h", quoted(target));
+    let target = if target.is_empty() { String::new() } else { format!(" --target {}", quoted(target)) };
+    let command = format!("selvedge key create --kind {kind}{target} --life 1h");
     let section = match known {
         EnrolKind::Device | EnrolKind::Workload => "/console/people",
         EnrolKind::Agent => "/console/agents",

@@ -236,7 +236,8 @@ const CONDITIONS: &[Field] = &[
     ),
 ];
 
-const GROUP: Layout = &[section("", &[NAME, optional("users", "Members", Names(Users), "From any directory")])];
+const GROUP: Layout =
+    &[section("", &[NAME, optional("users", "Members", Names(Users), "One in each box, from any directory")])];
 
 const POSTURE: Layout = &[
     section(

@@ -100,6 +100,7 @@ pub(super) async fn reviewed(
         return Ok(again(Vec::new()));
     }
     let object = form.object(&values).map_err(again)?;
+    Guide::check(&values).map_err(again)?;
     let mut folded = object.clone();
     folded.fold_hosts();
     let stored = stored(&visitor.ask, form.kind, &folded.key().name).await.map_err(refusal)?;

@@ -47,7 +47,11 @@ pub(super) static ALL: [Task; 13] = [
         command: "selvedge user add NAME --group GROUP",
         layout: &[section(
             "",
-            &[USER_NAME, FULL_NAME, optional("groups", "Groups", Names(Groups), "New ones are created")],
+            &[
+                USER_NAME,
+                FULL_NAME,
+                optional("groups", "Groups", Names(Groups), "One in each box. New ones are created"),
+            ],
         )],
     },
     Task {
@@ -70,7 +74,7 @@ pub(super) static ALL: [Task; 13] = [
             "",
             &[
                 required("user", "User", Name(Users), ""),
-                optional("add", "Add to", Names(Groups), "New groups are created"),
+                optional("add", "Add to", Names(Groups), "One in each box. New ones are created"),
                 optional("remove", "Remove from", Names(Groups), ""),
             ],
         )],

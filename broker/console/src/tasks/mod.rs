@@ -148,6 +148,9 @@ impl Request {
         let name = self.values.one("name").to_owned();
         let known: DirectoryList = self.read("/api/v1/directories").await?;
         let same = known.directories.iter().find(|it| it.name.to_lowercase() == name.to_lowercase());
+        if same.is_none() && self.values.one("replace") == "true" {
+            return Err(Mistake::at("name", "No directory has this name, so there is no token to replace"));
+        }
         // The makers of early tokens are not known.
         let may_have_token = same.is_some_and(|it| it.token_made_by.is_some() || it.users > 0 || it.issuer.is_none());
         if may_have_token && self.values.one("replace") != "true" {
@@ -168,6 +171,9 @@ impl Request {
             |text: &str| text.rsplit_once(':').is_some_and(|(own, _)| is_address(own.trim_matches(['[', ']'])));
         if let Some(wrong) = allow.iter().find(|network| !is_address(network) && !has_ports(network)) {
             return Err(Mistake::at("allow", format!("“{wrong}” is not an address or a network")));
+        }
+        if self.task.name == "broker" && selvedge_domain::name::Host::parse(self.values.one("host")).is_err() {
+            return Err(Mistake::at("host", "Enter only a host name, without a scheme or port"));
         }
         let single = ["interface", "certificate", "key", "host", "region"].map(|name| (name, self.values.one(name)));
         let all = allow.iter().map(|network| ("allow", network.as_str())).chain(single);

@@ -78,6 +78,9 @@ async fn a_mistake_is_marked_at_its_field_and_what_was_typed_stays() {
         ("task=connector", "target=kept&allow=10.0.0.0/8", "target"),
         ("task=connector", "target=g&allow=kept", "allow"),
         ("task=scim", "name=kept", "replace"),
+        ("task=scim&next=kept", "name=kpet&replace=true", "name"),
+        ("task=broker", "host=https://a.test&region=kept", "host"),
+        ("kind=Directory&guide=Okta&name=kept", "issuer=https://YOUR-DOMAIN.okta.com&client_id=a", "issuer"),
         ("task=role", "group=kept&role=admin", "group"),
     ] {
         let path = if form.starts_with("task") { "task" } else { "edit" };
