@@ -114,7 +114,8 @@ pub(crate) fn entry_back(entry: wire::Entry) -> Result<Entry, io::Error> {
     let id = entry.id.ok_or_else(|| invalid("the entry has no ID"))?;
     let payload = match entry.payload {
         None => Payload::Blank,
-        Some(wire::entry::Payload::Normal(bytes)) => Payload::Normal(Batch(bytes)),
+        // Copied, because the log caches it, and a slice would keep the whole receive buffer alive.
+        Some(wire::entry::Payload::Normal(bytes)) => Payload::Normal(Batch(bytes.to_vec().into())),
         Some(wire::entry::Payload::Membership(change)) => Payload::Membership(membership_back(&change)?),
     };
     Ok(Entry { log_id: log_id_back(&id), payload })
@@ -163,6 +164,14 @@ pub(crate) fn rejected_back(refused: wire::Refused) -> Rejected {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_received_entry_does_not_keep_its_receive_buffer() {
+        let buffer = bytes::Bytes::from(vec![0; 1_000]);
+        let payload = Some(wire::entry::Payload::Normal(buffer.slice(..10)));
+        let _kept = entry_back(wire::Entry { id: Some(Default::default()), payload }).unwrap();
+        assert!(buffer.is_unique());
+    }
 
     #[test]
     fn a_joint_membership_survives_conversion() {
