@@ -24,6 +24,18 @@ pub struct ObjectList {
     #[serde(default)]
     #[schema(value_type = Vec<Unresolved>, required = true)]
     pub unresolved: Vec<Verbatim<Unresolved>>,
+    /// Those of the objects that a repository manages.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub managed: Vec<ManagedView>,
+}
+
+/// An object that a repository manages.
+#[derive(Clone, Debug, Serialize, Deserialize, ToSchema)]
+pub struct ManagedView {
+    /// The object.
+    pub object: Key,
+    /// Where to change it.
+    pub by: String,
 }
 
 /// Changes to the configuration, made in one transaction: all or none.
@@ -51,6 +63,10 @@ pub struct ApplyRequest {
     /// Why, for the history of the configuration: at most 500 characters.
     #[serde(default, skip_serializing_if = "String::is_empty")]
     pub reason: String,
+    /// Mark the objects as managed by a repository: its URL or other text, at most 200 characters. Empty text removes
+    /// their marks.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub managed_by: Option<String>,
 }
 
 impl ApplyRequest {

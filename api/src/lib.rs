@@ -11,6 +11,7 @@
 //! crate knows neither routes nor HTTP.
 
 pub mod access;
+pub mod activity;
 pub mod agents;
 pub mod audit;
 pub mod change;
@@ -30,6 +31,7 @@ mod reading;
 pub mod receivers;
 pub mod record;
 pub mod requests;
+pub mod review;
 pub mod revocations;
 pub mod sessions;
 #[cfg(test)]

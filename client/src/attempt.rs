@@ -332,7 +332,7 @@ mod tests {
     fn denied_and_unknown_hosts_get_the_same_error() {
         for code in [SessionCode::Refused, SessionCode::NoSuchName] {
             let Failure::Final(error) = refused(code) else { panic!("retried") };
-            let said = "no such name `crm.internal` (denial ID 5f: an administrator can look it up)";
+            let said = "no such name `crm.internal` (denial ID 5f: an administrator can look it up as 5f)";
             assert_eq!(error.to_string(), said);
             assert_eq!(error.exit_code(), 1);
         }

@@ -159,5 +159,8 @@ fn cause(code: SessionCode) -> &'static str {
 }
 
 fn denial_text(denial: &str) -> String {
-    if denial.is_empty() { String::new() } else { format!(" (denial ID {denial}: an administrator can look it up)") }
+    match selvedge_types::denial::short(denial) {
+        short if short.is_empty() => short,
+        short => format!(" (denial ID {denial}: an administrator can look it up as {short})"),
+    }
 }

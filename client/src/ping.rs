@@ -119,7 +119,10 @@ impl Client {
             }
             Err(Error::NoSuchName { denial, .. }) => note(
                 "policy",
-                Err(format!("port {port} is not available to you; an administrator can look up denial ID {denial}")),
+                Err(format!(
+                    "port {port} is not available to you; an administrator can look up denial ID {}",
+                    selvedge_types::denial::short(&denial)
+                )),
             ),
             Err(
                 error @ (Error::Posture { .. } | Error::Approval { .. } | Error::Reauthenticate | Error::StepUp { .. }),

@@ -8,6 +8,7 @@ pub mod cli;
 mod clock;
 mod control;
 mod geography;
+mod history;
 mod home;
 mod hosts;
 mod identity;
@@ -202,8 +203,13 @@ async fn demonstrate(keep: bool) -> anyhow::Result<ExitCode> {
         ("support", world::SUPPORT, Region::Virginia),
         (LAPTOP, world::ALLOWED, Region::Frankfurt),
     ];
+    let build = async {
+        let mut world = World::build(&home, &seats, &|text| say(&format!("  {text}"))).await?;
+        say("  adding a week of synthetic history to the charts");
+        history::add(&mut world).await.map(|()| world)
+    };
     let built = tokio::select! {
-        built = World::build(&home, &seats, &|text| say(&format!("  {text}"))) => built,
+        built = build => built,
         () = ended.wait() => return Ok(ExitCode::from(130)),
     };
     let mut world = match built {

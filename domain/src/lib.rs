@@ -37,5 +37,6 @@ pub use credential::{Asker, Credential};
 pub use event::{Envelope, Event};
 pub use id::Id;
 pub use permission::Permission;
+pub use selvedge_types::denial;
 pub use selvedge_types::{log_filter, name, printable, sha256};
 pub use state::{Changes, JournalRow, RowChange, State};

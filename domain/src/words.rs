@@ -95,7 +95,13 @@ pub fn sentence(record: &Value, names: &Value) -> String {
             format!("{} left {} after {after} ({}): {}", who(), target(), why("/why"), bytes())
         }
         "session.denied" => {
-            format!("{} was denied {} ({}), denial ID {}", who(), target(), why("/reason"), text("/denial"))
+            format!(
+                "{} was denied {} ({}), denial ID {}",
+                who(),
+                target(),
+                why("/reason"),
+                crate::denial::short(text("/denial"))
+            )
         }
         "session.denials" => {
             let some: Vec<String> =

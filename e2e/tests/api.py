@@ -107,6 +107,10 @@ def succeed():
     call("POST /sessions/cut", {"user": ann})
     for route in ("/disable", "/enable"):
         call(f"POST {route}", {"subject": f"user/{ann}"})
+    call("GET /activity", application="shop", period="day")
+    call("POST /totals", {"subject": "cluster", "span": {"period": "day", "from_ms": 0}})
+    for subject in ({"application": "shop"}, {"user": ann}):
+        call("POST /review", subject)
     sales = next(group["id"] for group in call("GET /groups")["groups"] if "sales" in group.values())
     eve = {"user": "eve@local.example"}
     call("POST /users/add", {"user_name": eve["user"]})

@@ -35,6 +35,11 @@ impl<K: Copy + Eq + Hash> Places<K> {
         *count += 1;
         Some(Place { all: self.0.clone(), of })
     }
+
+    /// Those who hold a place, in any order.
+    pub fn holders(&self) -> Vec<K> {
+        self.0.lock().keys().copied().collect()
+    }
 }
 
 impl<K: Copy + Eq + Hash> Drop for Place<K> {

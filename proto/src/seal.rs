@@ -14,6 +14,7 @@ use crate::tls::{self, Identity};
 
 /// Signed before the text, so that nothing else that the broker's key signs can pass as a seal.
 const PURPOSE: &[u8] = b"selvedge seal\0";
+const REVIEW_PURPOSE: &[u8] = b"selvedge access review\0";
 /// Bytes of each line's digest in [`Seal::marks`]: enough to tell which line was changed.
 pub const MARK_BYTES: usize = 2;
 
@@ -104,33 +105,70 @@ impl Signed {
     /// **Errors:** if the identity's key cannot sign.
     pub fn new(seal: &Seal, identity: &Identity, anchors: &Anchors) -> Result<Self, tls::Error> {
         let seal = serde_json::json!(seal).to_string();
-        let signature = identity.sign(&[PURPOSE, seal.as_bytes()].concat())?;
-        Ok(Self {
-            seal,
-            signer: BASE64.encode(identity.chain().first().map(|leaf| leaf.to_vec()).unwrap_or_default()),
-            authority: BASE64.encode(anchors.certificate(Role::Brokers)),
-            signature: BASE64.encode(signature),
-        })
+        let Signature { signer, authority, signature } =
+            Signature::new(&[PURPOSE, seal.as_bytes()].concat(), identity, anchors)?;
+        Ok(Self { seal, signer, authority, signature })
     }
 
     /// Verifies that a broker of the cluster signed this, and returns what it says. Also returns true if that broker wrote
     /// the stream: the end of a lost broker's stream is delivered, and signed, by another one.
     pub fn verify(&self, pin: Pin) -> Result<(Seal, bool), Error> {
+        let Self { seal: text, signer, authority, signature } = self.clone();
+        let seal: Seal = serde_json::from_str(&text).map_err(|_| Error::Malformed)?;
+        let by = Signature { signer, authority, signature }.verify(
+            &[PURPOSE, text.as_bytes()].concat(),
+            pin,
+            seal.time_ms,
+        )?;
+        let node = seal.stream.split('-').next().and_then(|node| u64::from_str_radix(node, 16).ok());
+        let is_writer = node.map(|node| node.to_string()) == Some(by);
+        Ok((seal, is_writer))
+    }
+}
+
+/// A broker's signature, with the certificates that lead from it to the pin. Each is DER in base64.
+pub struct Signature {
+    /// The broker's certificate.
+    pub signer: String,
+    /// The certificate of the authority that signed the broker's.
+    pub authority: String,
+    /// ECDSA P-256 with SHA-256.
+    pub signature: String,
+}
+
+impl Signature {
+    /// Signs an access review.
+    pub fn of_review(review: &Value, identity: &Identity, anchors: &Anchors) -> Result<Self, tls::Error> {
+        Self::new(&[REVIEW_PURPOSE, &digest(review)].concat(), identity, anchors)
+    }
+
+    /// Verifies that a broker of the cluster signed an access review, with a certificate that was valid at that time.
+    pub fn verify_review(&self, review: &Value, pin: Pin, time_ms: u64) -> Result<(), Error> {
+        self.verify(&[REVIEW_PURPOSE, &digest(review)].concat(), pin, time_ms).map(drop)
+    }
+
+    fn new(message: &[u8], identity: &Identity, anchors: &Anchors) -> Result<Self, tls::Error> {
+        Ok(Self {
+            signer: BASE64.encode(identity.chain().first().map(|leaf| leaf.to_vec()).unwrap_or_default()),
+            authority: BASE64.encode(anchors.certificate(Role::Brokers)),
+            signature: BASE64.encode(identity.sign(message)?),
+        })
+    }
+
+    /// Returns the node ID of the broker.
+    fn verify(&self, message: &[u8], pin: Pin, time_ms: u64) -> Result<String, Error> {
         let decoded = |text: &str| BASE64.decode(text).map_err(|_| Error::Malformed);
         let (authority, signer) = (decoded(&self.authority)?, decoded(&self.signer)?);
         let (authority, signer) = (CertificateDer::from(authority), CertificateDer::from(signer));
         if Pin::of(&authority)? != pin {
             return Err(Error::OtherCluster);
         }
-        let seal: Seal = serde_json::from_str(&self.seal).map_err(|_| Error::Malformed)?;
-        let peer = identity::peer_under(&signer, &authority, Kind::Broker, seal.time_ms)?;
-        let node = seal.stream.split('-').next().and_then(|node| u64::from_str_radix(node, 16).ok());
-        let is_writer = node.map(|node| node.to_string()).as_deref() == Some(peer.id.id());
+        let peer = identity::peer_under(&signer, &authority, Kind::Broker, time_ms)?;
         let (_, parsed) = X509Certificate::from_der(&signer).map_err(|_| Error::Malformed)?;
         UnparsedPublicKey::new(&ECDSA_P256_SHA256_ASN1, &parsed.public_key().subject_public_key.data)
-            .verify(&[PURPOSE, self.seal.as_bytes()].concat(), &decoded(&self.signature)?)
+            .verify(message, &decoded(&self.signature)?)
             .map_err(|_| Error::Signature)?;
-        Ok((seal, is_writer))
+        Ok(peer.id.id().to_owned())
     }
 }
 

@@ -2,6 +2,7 @@
 #![warn(missing_docs)]
 
 mod backoff;
+pub mod denial;
 pub mod limits;
 pub mod log_filter;
 pub mod name;

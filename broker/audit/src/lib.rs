@@ -14,6 +14,7 @@ mod query;
 pub mod simulation;
 #[cfg(test)]
 mod tests;
+pub mod totals;
 pub mod usage;
 pub mod witness;
 

@@ -8,6 +8,7 @@ use selvedge_proto::frame::SessionCode;
 use selvedge_storage::audit::{
     Block, Index, Journal, Reader, Record, StreamId, forget_indexes, segment_starts, streams,
 };
+use selvedge_types::denial;
 use serde_json::Value;
 
 use super::encode::{is_verdict, matches};
@@ -60,7 +61,12 @@ fn has_failed(body: &Value) -> bool {
         Some("session.denied") => &body["reason"],
         _ => return false,
     };
-    FAILURES.iter().any(|code| *why == *code.as_str())
+    why.as_str().is_some_and(is_failure)
+}
+
+/// Returns true if this reason for an end or a refusal means that the application was not reached.
+pub(crate) fn is_failure(why: &str) -> bool {
+    FAILURES.iter().any(|code| why == code.as_str())
 }
 
 /// The result of a search.
@@ -75,10 +81,15 @@ pub struct Found {
 impl Query {
     /// The words that every match contains.
     fn words(&self) -> Vec<String> {
-        let given = [&self.user, &self.application, &self.id].into_iter().flatten().map(|word| word.to_lowercase());
+        let id = self.short_id().or_else(|| self.id.clone());
+        let given = [&self.user, &self.application, &id].into_iter().flatten().map(|word| word.to_lowercase());
         let kind = self.kind.as_ref().filter(|kind| !kind.contains('*')).map(|kind| kind_word(kind));
         let failed = self.verdict.as_ref().filter(|verdict| *verdict == FAILED).map(|_| kind_word(FAILED));
         given.chain(kind).chain(failed).collect()
+    }
+
+    fn short_id(&self) -> Option<String> {
+        denial::parse_short(self.id.as_ref()?)
     }
 
     fn matches(&self, record: &Record) -> bool {
@@ -108,7 +119,7 @@ impl Query {
             })
             && is(&self.user, &USER)
             && is(&self.application, &APPLICATION)
-            && is(&self.id, &ID)
+            && self.short_id().map_or_else(|| is(&self.id, &ID), |short| short_id_in(&body) == Some(short))
     }
 
     /// Searches the journal. Blocks.
@@ -197,7 +208,11 @@ fn words(record: &Record) -> Vec<String> {
     let Ok(body) = serde_json::from_slice::<Value>(record.body()) else { return Vec::new() };
     let all = [&USER[..], &APPLICATION, &ID].concat();
     let kinds = body["kind"].as_str().into_iter().chain(has_failed(&body).then_some(FAILED));
-    texts(&body, &all).map(str::to_lowercase).chain(kinds.map(kind_word)).collect()
+    texts(&body, &all).map(str::to_lowercase).chain(kinds.map(kind_word)).chain(short_id_in(&body)).collect()
+}
+
+fn short_id_in(body: &Value) -> Option<String> {
+    body["denial"].as_str().map(denial::short)
 }
 
 /// The word for a kind of record, which no name can be.

@@ -7,9 +7,9 @@ use askama::Template;
 use axum::extract::{Query, State};
 use axum::http::StatusCode;
 use axum::response::Response;
+use selvedge_api::activity::ActivityQuery;
 use selvedge_api::audit::FoundList;
 use selvedge_api::config::ObjectList;
-use selvedge_api::explain::WhoCan;
 use selvedge_api::machines::{ConnectorList, ConnectorView};
 use selvedge_api::record::Record;
 use selvedge_api::sessions::SessionList;
@@ -17,11 +17,12 @@ use selvedge_broker_web::Context;
 use selvedge_broker_web::api::health::segment_of;
 use selvedge_domain::rows::{PortalGroup, WebApplication};
 use selvedge_domain::segment::SegmentIndex;
-use selvedge_domain::spec::{Object, Segment};
+use selvedge_domain::spec::{Key, Kind, Object, Segment};
 use selvedge_domain::{Permission, words};
 use serde::Deserialize;
 
 use super::attention::DAY_MS;
+use super::chart::Charts;
 use super::frame::{Frame, count, link, quoted, show, stopped};
 use super::visitor::{RefusalPage as _, Visitor};
 
@@ -37,9 +38,6 @@ pub(super) struct Asked {
     /// Name of a segment to show in detail.
     #[serde(default)]
     name: String,
-    /// `yes` to list everybody who may use it, which takes a while in large organisations.
-    #[serde(default)]
-    who: String,
 }
 
 #[derive(Template)]
@@ -103,7 +101,7 @@ pub(super) async fn page(
             );
         };
         let now = users.remove(segment.name.as_str()).unwrap_or_default().into_iter().map(str::to_owned).collect();
-        return one(&context, index, &visitor, segment, &connectors, now, asked.who == "yes").await;
+        return one(&context, index, &visitor, segment, &connectors, now).await;
     }
     let wanted = asked.find.trim().to_lowercase();
     let row = |segment: &Segment| {
@@ -205,9 +203,7 @@ struct Application {
     /// Who uses it now, and who did in the last seven days.
     now: Vec<String>,
     lately: Vec<String>,
-    /// Those who may use it, if asked for.
-    may: Option<String>,
-    who: String,
+    charts: Charts,
     audit: String,
 }
 
@@ -218,33 +214,22 @@ async fn one(
     segment: Segment,
     connectors: &ConnectorList,
     now: Vec<String>,
-    lists_all: bool,
 ) -> Response {
     let since = context.cluster.now_ms().saturating_sub(7 * DAY_MS).to_string();
     let query =
         [("application", segment.name.as_str()), ("kind", "session.open"), ("since_ms", &since), ("limit", "1000")];
-    let opened = visitor.ask.all::<FoundList>(&link("/api/v1/audit/search", &query)).await.unwrap_or_default();
+    let search = link("/api/v1/audit/search", &query);
+    let charts =
+        Charts::of(&visitor.ask, ActivityQuery { application: Some(segment.name.clone()), ..Default::default() });
+    let (opened, charts) = match tokio::join!(visitor.ask.all::<FoundList>(&search), charts) {
+        (opened, Ok(charts)) => (opened.unwrap_or_default(), charts),
+        (_, Err(refused)) => return refused.page(),
+    };
     let lately = opened.rows().filter_map(|(_, line)| match line.typed()? {
         Record::SessionOpen(open) => Some(open.about.party.name),
         _ => None,
     });
     let lately: BTreeSet<String> = lately.filter(|name| !now.contains(name)).collect();
-    let (host, port, transport) = sample(&segment);
-    let may = if lists_all {
-        let query = [("host", host.as_str()), ("port", &port), ("transport", transport)];
-        match visitor.ask.own::<WhoCan>(&link("/api/v1/reach/who", &query)).await {
-            Ok(answer) => {
-                let names: Vec<String> =
-                    answer.principals.iter().take(PEOPLE_SHOWN).map(|one| one.name.clone()).collect();
-                let all = answer.count;
-                let more = if all > names.len() { ", and others" } else { "" };
-                Some(format!("{} and workloads: {}{more}", count(all, "person"), names.join(", ")))
-            }
-            Err(refused) => return refused.page(),
-        }
-    } else {
-        None
-    };
     let connectors = reaching(index, &segment, connectors);
     let title = match (connectors.iter().any(|one| !one.is_down), now.len()) {
         (false, _) => format!("No connector reaches {}", segment.name),
@@ -252,20 +237,22 @@ async fn one(
         (true, 1) => format!("1 person uses {} right now", segment.name),
         (true, people) => format!("{} use {} right now", count(people, "person"), segment.name),
     };
-    let command = format!("selvedge policy who-can {}", quoted(&format!("{host}:{port}")));
+    let command = format!("selvedge audit activity --app {}", quoted(&segment.name));
+    let key = Key { kind: Kind::Segment, name: segment.name.clone() };
     let state = context.cluster.state();
     let published = state.rows::<WebApplication>().filter(|row| row.spec.segment.eq_ignore_ascii_case(&segment.name));
     let url = |row: WebApplication| Some(state.by_id::<PortalGroup>(row.group)?.spec.origin(&row.spec.hostname));
     let page = Application {
-        frame: Frame::new(visitor, "/console/applications", title, command).without(opened.missing),
+        frame: Frame::new(visitor, "/console/applications", title, command)
+            .without(opened.missing)
+            .about(visitor, Some(&key)),
         urls: published.filter_map(url).collect(),
         edit: link("/console/edit", &[("kind", "Segment"), ("existing", &segment.name)]),
-        who: link("/console/applications", &[("name", &segment.name), ("who", "yes")]),
         audit: link("/console/audit", &[("application", &segment.name), ("period", "week")]),
         lately: lately.into_iter().take(PEOPLE_SHOWN).collect(),
         connectors,
         now,
-        may,
+        charts,
         segment,
     };
     show(StatusCode::OK, &page)

@@ -219,6 +219,8 @@ struct RecordPage {
     json: String,
     /// Explains the decision, if the record is about one.
     why: Option<String>,
+    /// ID of the session that it is about.
+    session: Option<String>,
 }
 
 /// One record with all its fields.
@@ -262,6 +264,10 @@ pub(super) async fn record(visitor: Visitor, Query(Which { stream, seq }): Query
     let page = RecordPage {
         at: moment(line.time_ms),
         fields: fields.collect(),
+        session: line
+            .typed()
+            .filter(|it| !matches!(it, Record::SessionDenied(_) | Record::SessionDenials(_)))
+            .and_then(|it| it.decision_id().map(str::to_owned)),
         why: line.typed().as_ref().and_then(why),
         json: serde_json::to_string_pretty(&line).unwrap_or_default(),
         frame,

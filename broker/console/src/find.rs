@@ -40,6 +40,9 @@ pub(super) async fn page(visitor: Visitor, Query(Typed { q }): Query<Typed>) -> 
             if refused.status == StatusCode::NOT_FOUND || refused.status == StatusCode::UNPROCESSABLE_ENTITY => {}
         Err(refused) => return refused.page(),
     }
+    if let Some(short) = selvedge_domain::denial::parse_short(typed) {
+        return to("/console/why", "id", &short);
+    }
     let is_hex =
         typed.chars().all(|c| c.is_ascii_hexdigit() || c == '-') && typed.contains(|c: char| c.is_ascii_digit());
     if is_hex && typed.len() >= ID_CHARS_MIN {

@@ -16,7 +16,16 @@ type NavigationGroup = (&'static str, &'static [(&'static str, &'static str)]);
 
 const REQUESTS: (&str, &str) = ("/console/requests", "Requests");
 const NAVIGATION: [NavigationGroup; 5] = [
-    ("", &[("/console", "Overview"), ("/console/sessions", "Sessions"), ("/console/why", "Why?"), REQUESTS]),
+    (
+        "",
+        &[
+            ("/console", "Overview"),
+            ("/console/sessions", "Sessions"),
+            ("/console/activity", "Activity"),
+            ("/console/why", "Why?"),
+            REQUESTS,
+        ],
+    ),
     (
         "Access",
         &[
@@ -49,6 +58,7 @@ const NAVIGATION: [NavigationGroup; 5] = [
         "Administration",
         &[
             ("/console/audit", "Audit"),
+            ("/console/access-review", "Access review"),
             ("/console/receivers", "Receivers"),
             ("/console/administrators", "Administrators"),
             ("/console/credentials", "Tokens and keys"),
@@ -74,6 +84,8 @@ pub(super) struct Frame {
     pub has_role: bool,
     /// The visitor may change the configuration and users.
     pub may_manage: bool,
+    /// The repository that manages the object on this page.
+    pub managed_by: Option<String>,
 }
 
 impl Frame {
@@ -81,7 +93,22 @@ impl Frame {
         let (title, command) = (title.into(), command.into());
         let (who, has_role) = (visitor.name.clone(), visitor.has_role);
         let may_manage = visitor.may(selvedge_domain::Permission::Manage);
-        Self { may_manage, title, section, who, missing: Vec::new(), command, is_live: false, has_role }
+        Self {
+            may_manage,
+            title,
+            section,
+            who,
+            missing: Vec::new(),
+            command,
+            is_live: false,
+            has_role,
+            managed_by: None,
+        }
+    }
+
+    /// Says where to change the page's object, if not here.
+    pub fn about(self, visitor: &Visitor, object: Option<&selvedge_domain::spec::Key>) -> Self {
+        Self { managed_by: object.and_then(|key| visitor.ask.context.cluster.state().managed_by(key)), ..self }
     }
 
     pub fn navigation(&self) -> &'static [NavigationGroup] {

@@ -4,13 +4,16 @@
 //! that.
 //! **Invariant:** text from elsewhere is always rendered as text: the templates escape it.
 
+mod access_review;
 mod act;
+mod activity;
 mod administrators;
 mod agents;
 mod applications;
 mod assets;
 mod attention;
 mod audit;
+mod chart;
 mod cluster;
 mod connectors;
 mod credentials;
@@ -39,6 +42,7 @@ mod policies;
 mod receivers;
 mod requests;
 mod review;
+mod session_path;
 mod sessions;
 mod shown_once;
 mod start;
@@ -64,7 +68,9 @@ pub fn console() -> Console {
 fn routes() -> Vec<Route> {
     let mut routes = live_pages();
     routes.extend([
+        route("/console/access-review", get(access_review::page)),
         route("/console/act", post(act::act)),
+        route("/console/activity", get(activity::page)),
         route("/console/administrators", get(administrators::page)),
         route("/console/audit/record", get(audit::record)),
         route("/console/browser-access", get(objects::browser_access)),
@@ -96,6 +102,7 @@ fn routes() -> Vec<Route> {
         route("/console/policies/undo", post(history::undo)),
         route("/console/requests/answer", post(requests::answer)),
         route("/console/requests/new", post(requests::request)),
+        route("/console/sessions/session", get(session_path::page)),
         route("/console/sign-in", get(visitor::form).post(visitor::sign_in)),
         route("/console/sign-in/organisation", get(visitor::through_provider)),
         route("/console/sign-out", post(visitor::sign_out)),

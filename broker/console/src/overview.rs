@@ -26,6 +26,7 @@ use tokio::sync::{Mutex, OnceCell};
 
 use super::attention::{self, DAY_MS, Need};
 use super::audit::admin_changes;
+use super::chart::Charts;
 use super::frame::{Frame, When, count, link, sentence, show};
 use super::history::{Change, changes};
 use super::live::{Refresh, pause_after};
@@ -60,6 +61,7 @@ struct Common {
     directories: Vec<Pushing>,
     receivers: String,
     map: Map,
+    charts: Charts,
     /// Brokers that have not answered.
     missing: Vec<String>,
     /// Reusable enrolment keys, once a visitor who may list them has asked.
@@ -136,7 +138,7 @@ async fn common(visitor: &Visitor) -> Result<Arc<Common>, Refused> {
     let failed = search(&[("verdict", "failed"), ("since_ms", &since(attention::HOUR_MS))]);
     let done = search(&[("kind", "admin.change"), ("since_ms", &since(DAY_MS))]);
     let revisions = format!("/api/v1/revisions?limit={CHANGES_SHOWN}");
-    let (health, sessions, denied, failed, done, receivers, revisions, directories) = tokio::try_join!(
+    let (health, sessions, denied, failed, done, receivers, revisions, directories, charts) = tokio::try_join!(
         ask.all::<Health>("/api/v1/health"),
         ask.all::<SessionList>("/api/v1/sessions"),
         ask.all::<FoundList>(&denied),
@@ -145,6 +147,7 @@ async fn common(visitor: &Visitor) -> Result<Arc<Common>, Refused> {
         ask.all::<ReceiverList>("/api/v1/receivers"),
         ask.own::<RevisionList>(&revisions),
         ask.own::<DirectoryList>("/api/v1/directories"),
+        Charts::of(ask, Default::default()),
     )?;
     let mut troubles = attention::unreachable(visitor, &failed, now_ms).await;
     troubles.extend(findings(&health));
@@ -152,6 +155,7 @@ async fn common(visitor: &Visitor) -> Result<Arc<Common>, Refused> {
         sessions.rows().map(|(_, view)| view.session.principal.as_str()).collect();
     Ok(Arc::new(Common {
         troubles,
+        charts,
         mistakes: attention::mistakes(visitor, &denied, now_ms).await,
         changes: lately(changes(&revisions, now_ms), attention::done(&done), now_ms),
         sessions: count(sessions.rows().count(), "session"),

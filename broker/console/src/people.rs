@@ -7,6 +7,7 @@ use axum::extract::{Query, State};
 use axum::http::StatusCode;
 use axum::response::Response;
 use selvedge_api::access::MadeList;
+use selvedge_api::activity::ActivityQuery;
 use selvedge_api::explain::{ReachableView, WhatCan};
 use selvedge_api::machines::{DeviceList, DeviceView, WorkloadList, WorkloadView};
 use selvedge_api::people::{GroupList, GroupView, UserList, UserView};
@@ -16,6 +17,7 @@ use serde::Deserialize;
 
 use super::act::Act;
 use super::audit::{Line, lines};
+use super::chart::Charts;
 use super::frame::{Frame, When, count, link, quoted, show, stopped};
 use super::visitor::{RefusalPage as _, Visitor};
 
@@ -200,6 +202,7 @@ struct Person {
     devices: Vec<Device>,
     applications: Vec<Reachable>,
     records: Vec<Line>,
+    charts: Charts,
 }
 
 struct Enrols {
@@ -309,9 +312,10 @@ pub(super) async fn user(
     let devices: Vec<Device> = devices.devices.iter().filter(|device| !device.revoked).map(device).collect();
     let query = [("user", format!("user/{id}"))];
     let query = query.each_ref().map(|(name, value)| (*name, value.as_str()));
-    let (applications, records) =
-        match tokio::try_join!(ask.own::<WhatCan>(&reach), lines(&visitor, &query, now_ms, RECORDS_SHOWN)) {
-            Ok((applications, records)) => (reachable(&applications), records),
+    let charts = Charts::of(ask, ActivityQuery { user: Some(id.clone()), ..Default::default() });
+    let (applications, records, charts) =
+        match tokio::try_join!(ask.own::<WhatCan>(&reach), lines(&visitor, &query, now_ms, RECORDS_SHOWN), charts) {
+            Ok((applications, records, charts)) => (reachable(&applications), records, charts),
             Err(refused) => return refused.page(),
         };
     let title = match state {
@@ -340,6 +344,7 @@ pub(super) async fn user(
         applications,
         name,
         records: records.lines,
+        charts,
     };
     show(StatusCode::OK, &page)
 }
@@ -363,9 +368,10 @@ pub(super) async fn workload(
     let now_ms = context.cluster.now_ms();
     let query = [("user", format!("workload/{id}"))];
     let query = query.each_ref().map(|(name, value)| (*name, value.as_str()));
-    let (applications, records) =
-        match tokio::try_join!(ask.own::<WhatCan>(&reach), lines(&visitor, &query, now_ms, RECORDS_SHOWN)) {
-            Ok((applications, records)) => (reachable(&applications), records),
+    let charts = Charts::of(ask, ActivityQuery { workload: Some(id.clone()), ..Default::default() });
+    let (applications, records, charts) =
+        match tokio::try_join!(ask.own::<WhatCan>(&reach), lines(&visitor, &query, now_ms, RECORDS_SHOWN), charts) {
+            Ok((applications, records, charts)) => (reachable(&applications), records, charts),
             Err(refused) => return refused.page(),
         };
     let (revoked, back) = (workload.revoked, link("/console/people/workload", &[("id", &id)]));
@@ -397,6 +403,7 @@ pub(super) async fn workload(
         devices: Vec::new(),
         applications,
         records: records.lines,
+        charts,
     };
     show(StatusCode::OK, &page)
 }

@@ -28,6 +28,8 @@ struct Page {
     frame: Frame,
     find: String,
     rows: Vec<Row>,
+    /// Names of the policies that a repository manages.
+    managed: std::collections::BTreeSet<String>,
     more: usize,
     may_change: bool,
 }
@@ -43,10 +45,12 @@ struct Row {
 }
 
 pub(super) async fn page(visitor: Visitor, Query(asked): Query<Asked>) -> Response {
-    let policies = match visitor.ask.own::<ObjectList>("/api/v1/objects?kind=Policy").await {
-        Ok(answer) => policies_in(answer),
+    let answer = match visitor.ask.own::<ObjectList>("/api/v1/objects?kind=Policy").await {
+        Ok(answer) => answer,
         Err(refused) => return refused.page(),
     };
+    let managed = answer.managed.iter().map(|it| it.object.name.clone()).collect();
+    let policies = policies_in(answer);
     let all = policies.len();
     let wanted = asked.find.trim().to_lowercase();
     let mut rows: Vec<Row> = policies.into_iter().map(Row::new).collect();
@@ -56,7 +60,7 @@ pub(super) async fn page(visitor: Visitor, Query(asked): Query<Asked>) -> Respon
     let title = if all == 0 { "Nobody may use anything yet".to_owned() } else { count(all, "policy") };
     let frame = Frame::new(&visitor, "/console/policies", title, "selvedge get policies");
     let may_change = visitor.may(Permission::Manage);
-    show(StatusCode::OK, &Page { frame, find: asked.find, rows, more, may_change })
+    show(StatusCode::OK, &Page { frame, find: asked.find, rows, managed, more, may_change })
 }
 
 fn policies_in(answer: ObjectList) -> Vec<Policy> {

@@ -173,7 +173,7 @@ pub(super) async fn edit(visitor: Visitor, Query(which): Query<Which>) -> Respon
         existing = Some(object.key());
         draft.text = written(object);
     }
-    let frame = Frame::new(&visitor, "/console/policies", title, command);
+    let frame = Frame::new(&visitor, "/console/policies", title, command).about(&visitor, existing.as_ref());
     let may_change = visitor.may(Permission::Manage);
     if let Err(refused) = visitor.ask.own::<ObjectList>("/api/v1/objects?kind=Zone").await {
         return refused.page();

@@ -184,7 +184,7 @@ async fn detail(visitor: &Visitor, row: &Row, now_ms: u64, find: &str) -> Option
 }
 
 /// The phases of opening a session, in words.
-fn phases(setup: Setup) -> String {
+pub(super) fn phases(setup: Setup) -> String {
     let names = [
         (setup.decide_us, "decision"),
         (setup.connector_us, "connector"),

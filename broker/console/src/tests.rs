@@ -1,6 +1,7 @@
 //! Pages of the console as browsers get them.
 
 mod forms;
+mod reviews;
 
 use axum::http::{StatusCode, header};
 use selvedge_broker_core::testing::{OWNER, SingleBroker};

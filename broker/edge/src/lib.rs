@@ -146,6 +146,8 @@ pub struct Edge {
     strangers: strangers::Counted,
     denials: denials::Recent,
     recorded: inputs::Recorded,
+    /// Principal and segment of sessions that have left the indexes, and whose end is not recorded yet.
+    closing: selvedge_proto::places::Places<(Principal, Id)>,
     brokers: watch::Sender<Option<selvedge_proto::control::Brokers>>,
     draining: AtomicBool,
     /// Ends are told to use other brokers, because this one cannot write audit records.
@@ -212,6 +214,7 @@ impl Edge {
             reports: pace::Pace::new(posture::REPORT_INTERVAL_MIN),
             strangers: strangers::Counted::default(),
             denials: denials::Recent::default(),
+            closing: Default::default(),
             recorded: inputs::Recorded::default(),
             brokers: watch::Sender::new(None),
             draining: AtomicBool::new(false),
@@ -278,6 +281,13 @@ impl Edge {
         sessions.sort_by(|a, b| (a.started_ms, &a.session, a.paused).cmp(&(b.started_ms, &b.session, b.paused)));
         sessions.dedup_by(|a, b| a.session == b.session);
         sessions
+    }
+
+    /// Principal and segment of each session that has carried data, until its end is recorded.
+    pub fn in_use(&self) -> Vec<(Principal, Id)> {
+        let open = self.sessions().into_iter().filter(|it| it.carried || it.paused);
+        let open = open.filter_map(|it| Some((it.principal.parse().ok()?, it.segment?.parse().ok()?)));
+        open.chain(self.closing.holders()).collect()
     }
 
     /// The connector through which a principal has a session with a host at this broker.

@@ -113,6 +113,13 @@ pub struct Refused {
     pub why: String,
 }
 
+impl From<crate::Problem> for Refused {
+    fn from(problem: crate::Problem) -> Self {
+        let status = StatusCode::from_u16(problem.status).unwrap_or(StatusCode::INTERNAL_SERVER_ERROR);
+        Self { status, why: problem.detail.to_string() }
+    }
+}
+
 /// What the brokers answered.
 #[derive(Debug)]
 pub struct Answers<T> {

@@ -94,6 +94,10 @@ pub struct Context {
     pub login: login::Settings,
     /// What the cluster offers at its public name.
     pub site: Site,
+    /// Totals of the audit records.
+    pub totals: Arc<audit::totals::Totals>,
+    /// Access reviews that are computed at a time.
+    reviews: Arc<Semaphore>,
     public: Arc<server::acme::Public>,
     downloads: download::Slots,
     /// Password hashes that are computed at a time.
@@ -175,6 +179,8 @@ impl Context {
         let Parts { cluster, decider, edge, routing, audit, issuer, anchors, secrets, exporter, login, site } = parts;
         Arc::new(Self {
             public: server::acme::Public::new(cluster.clone(), &login.public_url),
+            totals: audit::totals::Totals::new(audit.clone()),
+            reviews: Arc::new(Semaphore::new(1)),
             downloads: download::Slots::default(),
             hashers: Arc::new(Semaphore::new(login::HASHERS_MAX)),
             site,

@@ -44,6 +44,9 @@ pub struct Apply {
     /// Why, for `selvedge revision list`
     #[arg(long, value_name = "TEXT", default_value_t, hide_default_value = true)]
     reason: String,
+    /// Mark the objects as managed by this repository, so that the console says where to change them; '' removes the marks
+    #[arg(long, value_name = "URL")]
+    managed_by: Option<String>,
     /// Wait until the change is `committed` by a majority or `enforced` by every broker (exits with 1 if that takes too
     /// long)
     #[arg(long, value_enum, default_value_t, hide_possible_values = true)]
@@ -185,6 +188,7 @@ pub async fn apply(args: Apply, global: &Global) -> anyhow::Result<ExitCode> {
         prune: args.prune,
         confirm_deletes: args.confirm_deletes,
         reason: args.reason,
+        managed_by: args.managed_by,
     };
     let answer = client.change(Method::POST, "/api/v1/apply", &body, args.wait).await;
     let answer = answer.map_err(|error| explained(error, &contents))?;
@@ -193,12 +197,17 @@ pub async fn apply(args: Apply, global: &Global) -> anyhow::Result<ExitCode> {
 
 /// Applies more objects than fit into one transaction.
 async fn apply_parts(client: &Client, contents: &Contents, args: &Apply) -> anyhow::Result<ExitCode> {
-    let before = all(client, &[]).await?;
+    let mut before = all(client, &[]).await?;
     if let Some(revision) = args.expect_revision.filter(|revision| *revision != before.revision) {
         anyhow::bail!("the policy revision is {}, not {revision}", before.revision);
     }
     let deletes =
         if args.prune { bulk::pruned(&before.objects, &contents.objects, args.confirm_deletes)? } else { Vec::new() };
+    if let Some(by) = &args.managed_by {
+        // An object with another mark counts as changed.
+        let marks: BTreeMap<&Key, &str> = before.managed.iter().map(|it| (&it.object, it.by.as_str())).collect();
+        before.objects.retain(|object| marks.get(&object.key()).copied().unwrap_or_default() == by);
+    }
     let parts = bulk::parts(&before.objects, &contents.objects, deletes)?;
     if parts.len() > 1 {
         anyhow::ensure!(!args.dry_run, "{}: `--dry-run` is limited to one transaction", bulk::SEVERAL);
@@ -206,7 +215,11 @@ async fn apply_parts(client: &Client, contents: &Contents, args: &Apply) -> anyh
     }
     let mut exit = ExitCode::SUCCESS;
     for part in parts {
-        let body = ApplyRequest { reason: args.reason.clone(), ..part.request(args.dry_run) };
+        let body = ApplyRequest {
+            reason: args.reason.clone(),
+            managed_by: args.managed_by.clone(),
+            ..part.request(args.dry_run)
+        };
         let answer = client.change(Method::POST, "/api/v1/apply", &body, args.wait).await;
         let answer = answer.map_err(|error| explained(error, contents))?;
         exit = tell(answer, args.dry_run, args.json)?;

@@ -49,7 +49,11 @@ pub enum Command {
     },
     /// Search the journals of every broker by user, application, verdict and time
     Query(super::query::Query),
-    /// Verify journals on disk, or what a log receiver stored; exits with 1 and reports what was damaged or changed
+    /// Show sessions, denials, failures and set-up time over a day, a week or a month
+    Activity(super::activity::Args),
+    /// Review who can reach an application, or when a leaver's last byte passed; exits with 1 if a broker's records are missing
+    Review(super::review::Args),
+    /// Verify journals on disk, what a log receiver stored, or a signed review; exits with 1 and reports what was damaged or changed
     Verify(Verify),
 }
 
@@ -63,23 +67,29 @@ pub async fn run(command: Command, global: &Global) -> anyhow::Result<ExitCode> 
             let pin = pin.map_or_else(|| global.context().map(|context| context.pin), Ok)?;
             super::lines::run(&file, pin, in_order, json)
         }
+        Command::Activity(args) => super::activity::run(&super::client(global)?, args).await,
+        Command::Review(args) => super::review::run(&super::client(global)?, args).await,
+        Command::Verify(Verify { dir: Some(file), pin, json, .. }) if file.is_file() || pin.is_some() => {
+            super::review::verify(&file, pin, global, json)
+        }
         #[cfg(feature = "broker")]
         Command::Verify(Verify { dir: Some(dir), json, .. }) => super::verify::run(dir, json).await,
-        Command::Verify(_) => anyhow::bail!("this build can only verify `--lines`"),
+        Command::Verify(_) => anyhow::bail!("this build can only verify `--lines` and signed reviews"),
     }
 }
 
 #[derive(Debug, clap::Args)]
 #[command(group = clap::ArgGroup::new("what").required(true).args(["dir", "lines"]))]
 pub struct Verify {
-    /// The `audit` directory in a broker's data directory, or a copy of it: checks every byte
+    /// The `audit` directory in a broker's data directory, or a copy of it: checks every byte. Or a signed access review
+    #[arg(value_name = "DIR|REVIEW")]
     dir: Option<PathBuf>,
     /// Records that a log receiver stored in the format `json` or `ocsf`, exported as text, JSON or CSV: checks them
     /// against the signed seals among them
     #[arg(long, value_name = "FILE")]
     lines: Option<PathBuf>,
-    /// Pin of the cluster that sent the lines (default: that of the current context)
-    #[arg(long, requires = "lines")]
+    /// Pin of the cluster that sent the lines or signed the review (default: that of the current context)
+    #[arg(long)]
     pin: Option<Pin>,
     /// Also report records that come after later ones, for a file that is in the order of arrival
     #[arg(long, requires = "lines")]

@@ -1,6 +1,7 @@
 //! One file per group of commands.
 
 pub mod account;
+mod activity;
 pub mod agent;
 pub mod app;
 pub mod apply;
@@ -46,6 +47,7 @@ mod report;
 pub mod request;
 #[cfg(feature = "broker")]
 pub mod restore;
+mod review;
 pub mod revision;
 pub mod revoke;
 mod service;

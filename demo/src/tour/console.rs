@@ -43,12 +43,16 @@ impl Tour {
     }
 
     /// Signs in, and returns the browser and the console's URL.
-    async fn in_console(&mut self) -> anyhow::Result<(Browser, String)> {
+    pub(super) async fn in_console(&mut self) -> anyhow::Result<(Browser, String)> {
         // Not the broker that refused.
         let web = self.world.broker(Region::Singapore).web;
         let console = format!("https://{web}/console");
         let mut browser = Browser::new(self.world.pin)?;
-        let provider = browser.open(&format!("{console}/sign-in/organisation")).await?;
+        let mut provider = browser.open(&format!("{console}/sign-in/organisation")).await?;
+        // Once there are local accounts, the broker asks where the account is.
+        if let Ok(directory) = browser.between("&amp;directory=", "\"").map(str::to_owned) {
+            provider = browser.open(&format!("{provider}&directory={directory}")).await?;
+        }
         let page = browser.open(&format!("{provider}&user={OPERATOR}")).await?;
         ensure!(page == console, "signing in ended at {page}");
         Ok((browser, console))

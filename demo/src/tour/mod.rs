@@ -22,6 +22,7 @@ mod posture;
 mod proxy;
 mod reach;
 mod rehearsal;
+mod review;
 mod revoke;
 mod scale;
 mod service;
@@ -65,7 +66,7 @@ const TALK_LINES: usize = 64;
 const TALK_LINE_BYTES: usize = 4_000;
 
 /// The steps, in order.
-const STEPS: [&str; 38] = [
+const STEPS: [&str; 39] = [
     "transfer 64 MiB without a changed byte",
     "a denied application looks like one that does not exist",
     "a workload reaches its application in another region, and nothing else",
@@ -104,6 +105,7 @@ const STEPS: [&str; 38] = [
     "a change costs nothing for the sessions that it does not concern",
     "the next connection to an application needs no handshake",
     "an administrator writes a policy in a form",
+    "an auditor sees a session in a chart and in a signed review, and where the policy is kept",
 ];
 
 /// The measurements of the tour.
@@ -224,6 +226,7 @@ impl Tour {
             36 => self.unconcerned().await,
             37 => self.on_spare_hop().await,
             38 => self.form_filled_in().await,
+            39 => self.reviewed().await,
             other => bail!("step {other} does not exist"),
         }
     }

@@ -266,6 +266,7 @@ impl Body {
             Self::LogIn(login) if login.local.is_some() => 3,
             Self::CreateToken(create) if !create.sources.is_empty() => 3,
             Self::LogIn(login) if !login.methods.is_empty() || !login.levels.is_empty() => 3,
+            Self::Apply(apply) if apply.managed_by.is_some() => 3,
             Self::Apply(apply) if apply.restores.is_some() || apply.puts.iter().any(ApplyPut::needs_version_3) => 3,
             Self::InitCluster(init) => init.version.max(1),
             Self::CreateEnrolKey(create)

@@ -21,6 +21,9 @@ pub struct Apply {
     /// The revision that this returns to: names mean whom they meant then. Since version 3.
     #[prost(uint64, optional, tag = "5")]
     pub restores: Option<u64>,
+    /// Marks the objects as managed there; empty text removes their marks. Since version 3.
+    #[prost(string, optional, tag = "6")]
+    pub managed_by: Option<String>,
 }
 
 /// An object to create or replace, with what the proposer prepared for it.

@@ -450,7 +450,7 @@ structs! {
     }
     RemoveBroker { node: u64 }
     DrainBroker { node: u64, draining: bool, within_ms: u64 }
-    Apply { puts: Vec<ApplyPut>, deletes: Vec<ApplyDelete>, expect_revision: Option<u64> } + { reason, restores }
+    Apply { puts: Vec<ApplyPut>, deletes: Vec<ApplyDelete>, expect_revision: Option<u64> } + { reason, restores, managed_by }
     ApplyPut { object: Always<Object>, compiled: Option<CompiledPolicy> } + { secrets }
     ApplyDelete { kind: Place<7>, name: String }
     CompiledPolicy { template: String, references: Vec<PolicyReference> }

@@ -78,6 +78,7 @@ pub(super) fn apply(draft: &mut Draft, change: &Apply) -> Result<(), Rejected> {
     site::check_placements(draft.state)?;
     portal::check_applications(draft.state)?;
     posture::check_unused(draft, deletes.iter().filter(|key| key.kind == Kind::Posture))?;
+    super::managed::mark(draft, change, &deletes)?;
     if draft.state.position() != before {
         revision::next(draft, &change.reason);
     }

@@ -35,6 +35,7 @@ mod login;
 #[cfg(test)]
 mod login_tests;
 mod maker;
+mod managed;
 mod portal;
 mod portal_token;
 mod posture;

@@ -156,6 +156,13 @@ impl PolicyIndex {
         index
     }
 
+    /// An index of other policies, for the same revision.
+    pub(super) fn with_only(&self, rows: impl Iterator<Item = rows::Policy>) -> Self {
+        let mut index = Self { revision: self.revision, is_cautious: self.is_cautious, ..Self::default() };
+        rows.for_each(|row| index.insert(row));
+        index
+    }
+
     fn insert(&mut self, row: rows::Policy) {
         if super::is_about_talk(&row) {
             self.talk.insert(row.id(), row);

@@ -23,6 +23,7 @@ mod claims;
 mod clock;
 mod compile;
 mod context;
+mod entitlement;
 mod evaluate;
 mod expected;
 mod explain;
@@ -54,6 +55,7 @@ pub use claims::group_names;
 pub(crate) use claims::{GROUPS, withdrawn};
 pub use compile::{Error, compile, expand};
 pub use context::{Approval, Attested, CLIENT_TYPES, Claimed, Context, ELSEWHERE, PLATFORMS};
+pub use entitlement::{Entitlement, Entitlements};
 pub use evaluate::{Permit, Reason, TIMED_VERDICT_MS_MAX, Verdict, decide};
 pub use expected::{Checked, TestFailure, check_denials, check_expected};
 pub use explain::{

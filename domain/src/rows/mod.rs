@@ -12,6 +12,7 @@ mod cluster;
 mod end;
 mod join_rule;
 mod login;
+mod managed;
 mod person;
 mod policy;
 mod portal;
@@ -36,6 +37,7 @@ pub use cluster::{
 pub use end::{Availability, Certificate, Connector, Device, EnrolKey, EnrolKind, Enrolment, Workload};
 pub use join_rule::{Ephemeral, JoinRule, Proof};
 pub use login::{AUTH_TIME, Browser, ClaimValues, Login, LoginCode};
+pub use managed::Managed;
 pub(crate) use person::DirectoryStanding;
 pub(crate) use person::LISTED;
 pub use person::{Bar, Directory, Group, Members, User};

@@ -152,6 +152,8 @@ tables! {
     JoinRule = 49: rows::JoinRule,
     /// Identities that have joined by them.
     Ephemeral = 50: rows::Ephemeral,
+    /// Marks of objects that a repository manages.
+    Managed = 51: rows::Managed,
 }
 
 /// A secondary index key of a row.

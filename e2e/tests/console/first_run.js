@@ -3,6 +3,7 @@
 // Prints a line for what has to happen outside the browser, and then waits for a line on standard input.
 const assert = require('node:assert/strict');
 const { once } = require('node:events');
+const { readFileSync } = require('node:fs');
 const { chromium } = require('playwright-core');
 const { PHONE, flaws, look } = require('./looks');
 
@@ -110,6 +111,24 @@ async function writePolicy() {
   await outside('reaches yes');
 }
 
+async function findUse() {
+  await menu('Applications');
+  await go('link', 'wiki');
+  await go('link', 'Day');
+  assert.match(await page.locator('h1').innerText(), /^[1-9]\d* sessions? with wiki in the last day$/);
+  assert.ok(await page.locator('figure.session rect').first().isVisible());
+  await page.getByRole('listitem').getByText('created Policy wiki from the office').waitFor();
+  await check('chart');
+  await menu('Access review');
+  await check('which-review');
+  await type('Application', 'wiki');
+  await go('button', 'Review application');
+  assert.match(await page.locator('tbody').innerText(), /^ann@example.com\s+wiki from the office conditional\s+\d+ \w+ ago\s*$/);
+  await check('access-review');
+  const [download] = await Promise.all([page.waitForEvent('download'), press(page.getByRole('link', { name: 'Download CSV' }))]);
+  assert.match(readFileSync(await download.path(), 'utf8'), /"ann@example.com",.*"conditional","wiki from the office"/);
+}
+
 async function takeAway() {
   await menu('Policies');
   await go('link', 'wiki from the office');
@@ -128,7 +147,7 @@ async function takeAway() {
   page = await browser.newPage({ viewport: PHONE });
   page.on('pageerror', (error) => flaws.push(error));
   try {
-    for (const step of [acceptInvitation, inviteUser, addConnector, addApplication, writePolicy, takeAway]) await step();
+    for (const step of [acceptInvitation, inviteUser, addConnector, addApplication, writePolicy, findUse, takeAway]) await step();
     assert.equal(flaws.join('\n'), '');
   } catch (error) {
     console.error(`${page.url()} shows:\n${await page.locator('body').innerText()}`);

@@ -12,7 +12,7 @@ const [executablePath, url, auditorToken, dir] = process.argv.slice(2);
 const PAGES = [
   '', '/sessions', '/why', '/people', '/directories', '/applications', '/policies', '/policies/edit', '/policies/history',
   '/connectors', '/audit', '/cluster', '/start', '/discover', '/requests', '/flows', '/browser-access', '/groups', '/devices',
-  '/agents', '/sites', '/receivers', '/administrators', '/credentials',
+  '/agents', '/sites', '/receivers', '/administrators', '/credentials', '/activity', '/access-review',
 ];
 /** Pages about one thing: where a link leads to them, and which link. */
 const DETAILS = {
@@ -22,6 +22,7 @@ const DETAILS = {
   application: ['/applications', '#page tbody a'],
   policy: ['/policies', '#page tbody a'],
   device: ['/devices', '#page a[href*="device?"]'],
+  connector: ['/connectors', '#page tbody a'],
   change: ['/policies/history', '#page ul a'],
   record: ['/audit?kind=verdict%3Ddenied', '#page ul a'],
 };
@@ -253,6 +254,38 @@ async function lists(page) {
   assert.deepEqual(await names(), descending.filter((name) => name.includes('frankfurt')));
 }
 
+/** Charts label the demo's made-up week, and reviews know nothing of it. */
+async function history(page) {
+  await open(page, '');
+  await page.getByText('Synthetic history').waitFor();
+  assert.ok(await page.locator('figure.session rect').count() > 50);
+  await open(page, '/access-review?application=crm');
+  await page.locator('tr', { hasText: 'leaver@demo.test' }).getByText('No record').waitFor();
+  await check(page, 'access-review-application');
+  await open(page, '/access-review?user=temp@demo.test');
+  await check(page, 'access-review-leaver');
+}
+
+/** Drains the broker of a session, whose page then draws both paths. */
+async function moves(page) {
+  await open(page, '/sessions?find=remote');
+  const newest = page.locator('tbody tr', { hasText: 'chat' }).first();
+  const broker = await newest.locator('td').nth(2).innerText();
+  await newest.getByRole('link').click();
+  await page.getByRole('link', { name: 'Path and moves' }).click();
+  await page.getByText(`Opened through`).waitFor();
+  const session = page.url();
+  await open(page, '/cluster');
+  const row = page.locator('tbody tr', { hasText: broker });
+  await row.locator('summary', { hasText: 'Drain' }).click();
+  await Promise.all([page.waitForNavigation(), row.getByRole('button', { name: 'Drain' }).click()]);
+  for (const until = Date.now() + 60_000; !await page.getByText(`Moved from ${broker}`).count(); await page.goto(session)) {
+    assert.ok(Date.now() < until, 'the session has not moved');
+  }
+  assert.ok(await page.locator('svg.path .former', { hasText: broker }).isVisible());
+  await check(page, 'session-path');
+}
+
 async function search(page) {
   for (const [typed, found] of [
     ['allowed@demo.test', /allowed@demo.test can use/], ['crm', /crm/], ['crm.internal:8080', /crm/], ['nobody at all', /^Nothing is called nobody at all/],
@@ -310,7 +343,7 @@ async function signOut(page) {
   try {
     await signedOut(browser);
     const page = await operator(browser);
-    const steps = { everyPage, session, search, keys, integrations, secret, lists, why, policy, discover, request, signOut };
+    const steps = { everyPage, session, search, keys, integrations, secret, lists, why, policy, discover, request, history, moves, signOut };
     for (const [name, step] of Object.entries(steps)) {
       console.log(name);
       await step(page, browser).catch(async (error) => {

@@ -267,7 +267,7 @@ fn every_step_of_the_tour_succeeds() {
     let pairs: Vec<(&str, &str)> = result.split(' ').map(|pair| pair.split_once('=').expect("`key=value`")).collect();
     assert!(pairs.iter().map(|(key, _)| *key).eq(RESULT_KEYS), "{result}");
     assert!(pairs.iter().all(|(_, value)| value.parse::<f64>().is_ok()), "{result}");
-    for (key, wanted) in [("steps", "38"), ("failed", "0"), ("audit_missing", "0"), ("audit_dup", "0")] {
+    for (key, wanted) in [("steps", "39"), ("failed", "0"), ("audit_missing", "0"), ("audit_dup", "0")] {
         assert!(pairs.contains(&(key, wanted)), "{result}");
     }
     if said.contains("skipped, because") {

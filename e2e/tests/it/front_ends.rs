@@ -100,8 +100,11 @@ fn a_workload_reaches_only_what_policy_allows_and_a_denial_is_explained_by_its_i
     let (out, said, code) = shop.nc(&state, "shop.internal", port);
     assert_eq!((out.as_str(), code), ("", Some(1)), "{said}");
     let (_, denial) = said.split_once("denial ID ").expect("the ID under which the denial was recorded");
-    let explained = shop.deployment.run(&["explain", "--id", &denial[..32]]);
-    assert!(String::from_utf8_lossy(&explained.stdout).contains("no_permit"));
+    let short = &denial.split_once(" up as ").expect("its short form").1[..14];
+    for id in [&denial[..32], short, &short.to_uppercase().replace('-', " ")] {
+        let explained = shop.deployment.run(&["explain", "--id", id]);
+        assert!(String::from_utf8_lossy(&explained.stdout).contains("no_permit"), "{id}");
+    }
     assert_eq!(shop.nc(&ann, "ledger.internal", ledger).2, Some(1));
     assert_eq!(shop.nc(&ann, "shop.internal", port).0, "HELLO\n");
 
@@ -329,7 +332,7 @@ fn says(shop: &Shop, child: &str, wanted: &str) {
 /// Removes the random ID of a denial.
 pub fn without_denial(answer: &str) -> String {
     let (before, after) = answer.split_once("denial ID ").expect("a denial ID");
-    format!("{before}{}", &after[32..])
+    format!("{before}{}", &after[after.find(')').expect("its end")..])
 }
 
 /// Sends a packet, and returns true if it comes back in upper case within 2 s. Skips late answers to other packets.

@@ -44,6 +44,7 @@ mod released;
 mod requests;
 mod resting;
 mod restore;
+mod reviews;
 mod routes;
 mod run;
 mod scim;

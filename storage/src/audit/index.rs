@@ -86,7 +86,9 @@ impl Index {
         words: impl Fn(&Record) -> Vec<String>,
     ) -> Result<Index, Error> {
         let path = path(dir, stream, first_seq);
-        if let Some(index) = fs::read(&path).ok().and_then(|bytes| prost::Message::decode(&bytes[..]).ok()) {
+        let stored: Option<Index> = fs::read(&path).ok().and_then(|bytes| prost::Message::decode(&bytes[..]).ok());
+        // Files from before version 3 lack some words.
+        if let Some(index) = stored.filter(|index| index.end != 0) {
             return Ok(index);
         }
         let index = Self::build(root, stream, first_seq, words)?;

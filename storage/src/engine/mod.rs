@@ -12,6 +12,8 @@ pub mod mem;
 #[cfg(feature = "rocksdb")]
 pub mod rocks;
 pub mod segments;
+#[cfg(feature = "rocksdb")]
+pub mod small;
 
 use std::{ops::ControlFlow, path::Path, sync::Arc};
 

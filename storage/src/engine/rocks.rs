@@ -202,7 +202,7 @@ fn check_processor() -> Result<(), Error> {
     Err(Error::Engine { what: "open the database", source: Arc::from(Box::from(why)) })
 }
 
-fn options() -> Options {
+pub(super) fn options() -> Options {
     let mut options = Options::default();
     options.create_if_missing(true);
     options.create_missing_column_families(true);
@@ -224,7 +224,7 @@ fn options() -> Options {
     options
 }
 
-fn scan(from: &[u8], to: Option<&[u8]>) -> ReadOptions {
+pub(super) fn scan(from: &[u8], to: Option<&[u8]>) -> ReadOptions {
     let mut options = ReadOptions::default();
     match to {
         Some(to) => options.set_iterate_upper_bound(to),
@@ -238,7 +238,7 @@ fn scan(from: &[u8], to: Option<&[u8]>) -> ReadOptions {
     options
 }
 
-fn walk(mut rows: DBRawIterator<'_>, from: &[u8], visit: &mut Visit<'_>) -> Result<(), rocksdb::Error> {
+pub(super) fn walk(mut rows: DBRawIterator<'_>, from: &[u8], visit: &mut Visit<'_>) -> Result<(), rocksdb::Error> {
     rows.seek(from);
     while let Some((key, value)) = rows.item() {
         if let ControlFlow::Break(()) = visit(key, value) {
@@ -258,7 +258,7 @@ fn last_of(mut rows: DBRawIterator<'_>) -> Result<Option<Pair>, rocksdb::Error> 
 }
 
 /// RocksDB reports a full disk, a read-only disk and a held lock only in the error text.
-fn failed(what: &'static str, path: &Path, error: rocksdb::Error) -> Error {
+pub(super) fn failed(what: &'static str, path: &Path, error: rocksdb::Error) -> Error {
     let text = error.as_ref();
     if text.contains("No space left") {
         return Error::NoSpace { path: path.to_owned() };

@@ -124,6 +124,11 @@ pub struct Exporter {
 }
 
 impl Exporter {
+    /// What this broker signs with.
+    pub fn sealer(&self) -> Option<&Sealer> {
+        self.sealer.as_ref()
+    }
+
     /// Creates an exporter of this broker's own streams; `host` is the hostname in the messages.
     pub fn new(
         cluster: Cluster,

@@ -84,5 +84,6 @@ impl Left {
             let lost = SessionLost { session, about: Some(about), stream: stream.to_string() };
             log.note(&Record::SessionLost(Box::new(lost)));
         }
+        log.shared.owes_lost.store(false, std::sync::atomic::Ordering::Release);
     }
 }

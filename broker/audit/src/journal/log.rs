@@ -1,4 +1,5 @@
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 
 use parking_lot::Mutex;
 use selvedge_storage::audit::{BODY_BYTES_MAX, Journal, StreamId, Ticket};
@@ -34,6 +35,7 @@ pub(crate) struct Shared {
     pub(super) backlog: Mutex<Backlog>,
     pub(super) retention: Mutex<retention::Settings>,
     pub(crate) changes: Mutex<Changes>,
+    pub(super) owes_lost: AtomicBool,
 }
 
 /// A record in the journal, durable once [`Appended::durable`] returns.
@@ -57,7 +59,8 @@ impl Log {
         metrics::describe();
         let Notes { gap, checked } = Notes::read(journal.root());
         let (backlog, changes) = (Mutex::new(Backlog::new(gap)), Mutex::new(Changes::new(checked)));
-        Self { shared: Arc::new(Shared { journal, now_ms, backlog, retention: Mutex::default(), changes }) }
+        let owes_lost = journal.ends().keys().any(|stream| *stream != journal.stream()).into();
+        Self { shared: Arc::new(Shared { owes_lost, journal, now_ms, backlog, retention: Mutex::default(), changes }) }
     }
 
     /// Appends the record of something that happens only once [`Appended::durable`] has returned.
@@ -117,6 +120,11 @@ impl Log {
     /// Returns true if a request must be turned away because it could not be recorded, and counts it.
     pub fn turns_away(&self) -> bool {
         self.shared.backlog.lock().gap.as_mut().map(|gap| gap.refused += 1).is_some()
+    }
+
+    /// Returns true until the sessions that earlier boots left open have been recorded as lost.
+    pub fn owes_lost_sessions(&self) -> bool {
+        self.shared.owes_lost.load(Ordering::Acquire)
     }
 
     /// The journal itself, for readers.

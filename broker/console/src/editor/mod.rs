@@ -168,12 +168,13 @@ async fn missing_zones(ask: &Ask, segment: &Segment, before: Option<&Object>) ->
 fn page(visitor: &Visitor, form: &ObjectForm, values: &Values, mistakes: &[Mistake]) -> Response {
     let name = values.one("existing");
     let title = if name.is_empty() { format!("New {}", form.noun) } else { format!("{} {name}", sentence(form.noun)) };
+    let existing = (!name.is_empty()).then(|| Key { kind: form.kind, name: name.to_owned() });
     let page = Page {
-        frame: Frame::new(visitor, form.section, title, "selvedge apply -f FILE"),
+        frame: Frame::new(visitor, form.section, title, "selvedge apply -f FILE").about(visitor, existing.as_ref()),
         instructions: Guide::instructions(visitor, values),
         fields: Fields::new(form.layout, values, mistakes),
         preview: Preview::new(form, values),
-        existing: (!name.is_empty()).then(|| Key { kind: form.kind, name: name.to_owned() }),
+        existing,
     };
     show(StatusCode::OK, &page)
 }

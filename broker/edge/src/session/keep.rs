@@ -89,6 +89,8 @@ pub(crate) async fn finish(edge: &Arc<Edge>, entered: Entered, about: About, set
     let (idle_ms, absolute_ms, _) = timeouts_ms(edge, &session);
     let ending = ending::of_resumable(edge, &session, (idle_ms, absolute_ms));
     ending.iter().for_each(|ending| ending.tell_presenter(edge, &session));
+    let _closing =
+        about.segment.parse().ok().and_then(|id| edge.closing.take((session.caller.principal, id), usize::MAX));
     // Enforcement waits until the session has left the indexes, which must not depend on the connector.
     drop(entered);
     if let Some(confirmed) = confirmed {

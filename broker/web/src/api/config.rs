@@ -8,7 +8,7 @@ use axum::http::StatusCode;
 use axum::response::{IntoResponse as _, Response};
 use selvedge_api::Verbatim;
 use selvedge_api::change::ChangedInfo;
-use selvedge_api::config::{ApplyAnswer, ApplyRequest, ObjectList, Tests, Unresolved};
+use selvedge_api::config::{ApplyAnswer, ApplyRequest, ManagedView, ObjectChange, ObjectList, Tests, Unresolved};
 use selvedge_domain::command::{Apply, ApplyDelete, ApplyPut, Body, CompiledPolicy};
 use selvedge_domain::spec::{self, Key, Kind, Object};
 use selvedge_domain::{State as Applied, mistakes, policy, prune};
@@ -59,7 +59,9 @@ fn matching(state: Arc<Applied>, which: Which) -> Result<ObjectList, Problem> {
     let mut objects = of_kind(&state, which.kind);
     let name = which.name.map(|name| name.to_lowercase());
     objects.retain(|object| name.as_ref().is_none_or(|name| *name == object.key().name.to_lowercase()));
+    let managed = |object: Key| Some(ManagedView { by: state.managed_by(&object)?, object });
     Ok(ObjectList {
+        managed: objects.iter().map(Object::key).filter_map(managed).collect(),
         revision: policy::revision(&state),
         position: state.position().to_string(),
         unresolved: unresolved_in(&state, objects.iter()).into_iter().map(Verbatim::new).collect(),
@@ -142,7 +144,7 @@ pub(super) async fn apply(
     };
     let state = context.cluster.state();
     let revision = policy::revision(&state);
-    let Remarks { unresolved, warnings } = remarks(&context, before, state, applied).await?;
+    let Remarks { unresolved, warnings } = remarks(&context, before, state, applied, &changed).await?;
     let ChangedInfo { position, enforced } = done.info(&context);
     let (tests, position) = (Tests::from(checked), Some(position));
     let answer =
@@ -158,7 +160,7 @@ async fn rehearsed(
     applied: Arc<Apply>,
 ) -> Result<ApplyAnswer, Problem> {
     let Preview { after, changed, checked, ends_sessions } = preview;
-    let Remarks { unresolved, warnings } = remarks(context, before, after.clone(), applied).await?;
+    let Remarks { unresolved, warnings } = remarks(context, before, after.clone(), applied, &changed).await?;
     Ok(ApplyAnswer {
         revision: policy::revision(&after),
         dry_run: true,
@@ -183,7 +185,9 @@ async fn remarks(
     before: Arc<Applied>,
     after: Arc<Applied>,
     applied: Arc<Apply>,
+    changed: &[ObjectChange],
 ) -> Result<Remarks, Problem> {
+    let overridden = super::managed::warnings(&before, applied.managed_by.as_deref(), changed);
     let has_countries = context.edge.as_ref().is_none_or(|edge| edge.has_countries());
     let decider = context.decider.clone();
     let task = tokio::task::spawn_blocking(move || {
@@ -198,7 +202,8 @@ async fn remarks(
         }
         Remarks {
             unresolved: with_similar(&after, found),
-            warnings: surprises(&before, &decider.indexes(&before), &after, &objects, has_countries),
+            warnings: [overridden, surprises(&before, &decider.indexes(&before), &after, &objects, has_countries)]
+                .concat(),
         }
     });
     task.await.map_err(|error| Problem::internal(&error))
@@ -223,7 +228,8 @@ fn build(state: &Applied, sealer: &Secrets, mut request: ApplyRequest) -> Result
     sealing::check_keys(state, &mut request.objects)?;
     let mut deletes = request.deletes;
     let (expect_revision, reason) = (request.expect_revision, request.reason);
-    let mut apply = Apply { expect_revision, reason, ..Apply::default() };
+    let managed_by = request.managed_by.map(super::managed::without_credentials);
+    let mut apply = Apply { expect_revision, reason, managed_by, ..Apply::default() };
     if request.prune {
         let there = prune::keys(&all(state));
         let given: Vec<Key> = request.objects.iter().map(Object::key).collect();
@@ -323,7 +329,7 @@ mod tests {
             dry_run: false,
             prune,
             confirm_deletes: true,
-            reason: String::new(),
+            ..ApplyRequest::default()
         }
     }
 

@@ -265,6 +265,7 @@ fn candidate(candidate: Candidate) -> CandidateView {
 
 /// Finds a recorded decision by the ID of its session or denial.
 async fn recorded(context: &Context, id: String) -> Result<Record, Problem> {
+    let id = selvedge_domain::denial::parse_short(&id).unwrap_or(id);
     if !ID_CHARS.contains(&id.len()) || !id.bytes().all(|b| b.is_ascii_alphanumeric() || b == b'-') {
         return Err(Problem::invalid("`denial` must be the ID that the denied caller was given, or that of a session"));
     }
@@ -492,7 +493,12 @@ fn closed_to_programs(state: &Applied, principal: Principal, endpoint: &Endpoint
 }
 
 /// The circumstances of a principal who has just logged in like `login` or, without one, in the strongest way.
-fn logged_in(context: &Context, state: &Applied, principal: Principal, login: Option<Login>) -> Circumstances {
+pub(super) fn logged_in(
+    context: &Context,
+    state: &Applied,
+    principal: Principal,
+    login: Option<Login>,
+) -> Circumstances {
     let now_ms = context.cluster.now_ms();
     let broker_region = state.broker(context.cluster.node()).map(|broker| broker.region).unwrap_or_default();
     let circumstances = Circumstances { now_ms, broker_region, auth_time_ms: Some(now_ms), ..Circumstances::default() };

@@ -3,6 +3,7 @@
 mod access;
 mod access_health;
 mod accounts;
+pub mod activity;
 mod agents;
 mod audit;
 mod brokers;
@@ -13,6 +14,7 @@ mod deleting;
 mod directories;
 mod disabling;
 mod ends;
+mod entitled;
 pub(super) mod event_json;
 mod events;
 mod explain;
@@ -21,8 +23,10 @@ mod gateways;
 pub mod health;
 mod join_rules;
 mod keys;
+mod leavers;
 mod machines;
 mod made;
+mod managed;
 mod names;
 pub(crate) mod network_health;
 mod objects;
@@ -35,6 +39,7 @@ mod preview;
 mod reach;
 mod receivers;
 mod requests;
+pub mod review;
 mod revisions;
 mod sealing;
 mod secret_keys;
@@ -43,6 +48,7 @@ mod simulate;
 mod software;
 mod surprises;
 mod talk;
+mod totals;
 mod unresolved;
 pub mod usage;
 mod web_surprises;
@@ -155,6 +161,9 @@ pub(super) fn routes() -> Vec<Described> {
         local(entry(Read, routes!(audit::tail))),
         local(entry(Read, routes!(audit::streams))),
         local(entry(Read, routes!(audit::search))),
+        local(entry(Read, routes!(totals::totals))),
+        local(entry(Read, routes!(activity::show))),
+        entry(Read, routes!(review::create)),
         local(entry(Read, routes!(receivers::list))),
         entry(Manage, routes!(receivers::test)),
         local(entry(Read, routes!(events::watch))),

@@ -48,6 +48,12 @@ pub(crate) fn findings(context: &Context) -> Vec<Finding> {
         let finding = Finding::new("audit_unwritable", broker, message, "see the runbook SE0201");
         findings.push(finding.since(Some(gap.since_ms)));
     }
+    // A full disk has its own findings.
+    if let Some(error) = context.totals.failure().filter(|_| !status.no_room && context.audit.failure().is_none()) {
+        let message = format!("broker `{broker}` cannot update its totals for charts and access reviews ({error})");
+        let next = "check its disk; if `audit-totals` in its data directory is damaged, move it away, and the journal is counted again";
+        findings.push(Finding::new("totals_failing", broker, message, next));
+    }
     // Retention may be deleting a segment just now; the next request sees the rest.
     let outlook = context.audit.outlook(&state).ok().flatten();
     let is_news = |outlook: &Outlook| outlook.consequence != Consequence::FillsDisk || !outlook.within.is_zero();

@@ -115,7 +115,7 @@ pub(super) fn published(state: &Applied) -> BTreeSet<Endpoint> {
     state.rows::<WebApplication>().filter_map(|application| application.endpoint(state).ok()).collect()
 }
 
-fn view(state: &Applied, principal: Principal) -> PrincipalView {
+pub(super) fn view(state: &Applied, principal: Principal) -> PrincipalView {
     match principal {
         Principal::User(id) => {
             let user = state.by_id::<User>(id).unwrap_or_default();

@@ -99,7 +99,7 @@ fn an_application_with_tls_must_be_trusted_and_may_end_a_response_by_closing() {
 
 /// The ID on a page that says that an application is not available.
 fn denial(page: &str) -> &str {
-    page.split("<code>").nth(1).and_then(|rest| rest.get(..32)).expect("a denial ID")
+    page.split("<code>").nth(1).and_then(|rest| rest.split('<').next()).expect("a denial ID")
 }
 
 /// An event stream over HTTP/2, a WebSocket, and an upload that is half done.

@@ -1,0 +1,243 @@
+//! Access reviews, and their form as a table.
+
+use std::collections::BTreeMap;
+
+use serde::{Deserialize, Serialize};
+use utoipa::ToSchema;
+
+/// What to review.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[serde(rename_all = "snake_case")]
+pub enum ReviewSubject {
+    /// Everybody who can reach the segment of this name.
+    Application(String),
+    /// When the user with this name or ID left, and when their last byte passed. The user may have been deleted.
+    User(String),
+}
+
+/// A review as a broker has signed it, which `selvedge audit verify` checks.
+#[derive(Clone, Debug, Serialize, Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+pub struct SignedReview {
+    /// What was signed. Spaces and the order of fields do not matter.
+    pub review: Review,
+    /// The broker's certificate: DER in base64.
+    pub signer: String,
+    /// The certificate of the authority that signed the broker's: DER in base64.
+    pub authority: String,
+    /// ECDSA P-256 with SHA-256: DER in base64.
+    pub signature: String,
+}
+
+/// An access review.
+#[derive(Clone, Debug, Serialize, Deserialize, ToSchema)]
+pub struct Review {
+    /// What was reviewed.
+    pub subject: ReviewSubject,
+    /// When: cluster time in milliseconds.
+    pub time_ms: u64,
+    /// The policy revision at that time.
+    pub revision: u64,
+    /// For each broker that answered: the time of the oldest record that counts.
+    pub records_since_ms: BTreeMap<String, u64>,
+    /// Brokers whose records are missing or not up to date.
+    pub missing: Vec<String>,
+    /// What else it may lack.
+    pub caveats: Vec<String>,
+    /// For an application: who can reach it, by name.
+    pub entitled: Vec<Entitled>,
+    /// For a user: everybody who has or had that name.
+    pub leavers: Vec<Leaver>,
+}
+
+/// Somebody who can reach an application.
+#[derive(Clone, Debug, Serialize, Deserialize, ToSchema)]
+pub struct Entitled {
+    /// `user/1-42`, `workload/1-43`.
+    pub id: String,
+    /// Their name.
+    pub name: String,
+    /// Name of a user's directory.
+    pub directory: Option<String>,
+    /// Access depends on the circumstances, or is to a part of the application only.
+    pub conditional: bool,
+    /// Policies that permit it.
+    pub policies: Vec<String>,
+    /// Policies that deny it in some circumstances.
+    pub limited_by: Vec<String>,
+    /// When they last had a session: cluster time in milliseconds.
+    pub last_used_ms: Option<u64>,
+}
+
+/// A user who may have left.
+#[derive(Clone, Debug, Serialize, Deserialize, ToSchema)]
+pub struct Leaver {
+    /// `user/1-42`.
+    pub id: String,
+    /// Their name.
+    pub name: String,
+    /// `active`, `disabled` or `deleted`.
+    pub status: String,
+    /// Since when they have not been active, if that is recorded: cluster time in milliseconds.
+    pub left_ms: Option<u64>,
+    /// No byte passed after this time: the latest of `uses`.
+    pub last_byte_ms: Option<u64>,
+    /// Oldest first.
+    pub changes: Vec<StatusChange>,
+    /// By name of the application.
+    pub uses: BTreeMap<String, LastUse>,
+}
+
+/// A directory or an administrator has disabled, enabled or deleted a user.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, ToSchema)]
+pub struct StatusChange {
+    /// Cluster time in milliseconds.
+    pub at_ms: u64,
+    /// `user/1-42`.
+    pub user: String,
+    /// The user's name at the time.
+    pub name: String,
+    /// `disabled`, `enabled` or `deleted`.
+    pub change: String,
+    /// Who did it: `directory`, `user` or `token`.
+    pub actor: String,
+    /// Their name at the time.
+    pub actor_name: String,
+}
+
+/// Somebody's latest session with an application.
+#[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, ToSchema)]
+pub struct LastUse {
+    /// When its end was recorded, or it was last known to be open: cluster time in milliseconds.
+    pub at_ms: u64,
+    /// Why it ended, as in `session.close`; `lost` if its broker crashed; `open` if no end is recorded.
+    pub end: String,
+}
+
+impl Review {
+    /// The result in one sentence.
+    pub fn finding(&self) -> String {
+        match (&self.subject, self.entitled.len()) {
+            (ReviewSubject::Application(name), 0) => format!("Nobody can reach {name}"),
+            (ReviewSubject::Application(name), all) => {
+                let used = self.entitled.iter().filter(|it| it.last_used_ms.is_some()).count();
+                format!("{all} can reach {name}, and {used} {} used it", if used == 1 { "has" } else { "have" })
+            }
+            (ReviewSubject::User(name), _) => match &self.leavers[..] {
+                [one] if self.missing.is_empty() && !self.caveats.is_empty() && one.left_ms.is_some() => {
+                    one.finding(true) + ", as far as the remaining records show"
+                }
+                [one] => one.finding(self.missing.is_empty()),
+                all => format!("{} users have had the name {name}", all.len()),
+            },
+        }
+    }
+
+    /// What a reader has to know about its completeness, in sentences.
+    pub fn notes(&self) -> Vec<String> {
+        let since: Vec<String> =
+            self.records_since_ms.iter().map(|(name, ms)| format!("{:.10} at {name}", time(*ms))).collect();
+        let made = format!(
+            "As of {}, policy revision {}. Records since {}.",
+            time(self.time_ms),
+            self.revision,
+            since.join(", ")
+        );
+        let missing = self.missing.iter().map(|name| format!("Incomplete: records of broker {name} are missing."));
+        [made].into_iter().chain(missing).chain(self.caveats.clone()).collect()
+    }
+
+    /// The headings of [`Self::rows`].
+    pub fn columns(&self) -> &'static [&'static str] {
+        match self.subject {
+            ReviewSubject::Application(_) => {
+                &["Name", "Directory", "ID", "Access", "Policies", "Limited by", "Last used"]
+            }
+            ReviewSubject::User(_) => &["Time", "Name", "ID", "Event", "Detail"],
+        }
+    }
+
+    /// The review as a table.
+    pub fn rows(&self) -> Vec<Vec<String>> {
+        let entitled = self.entitled.iter().map(|it| {
+            vec![
+                it.name.clone(),
+                it.directory.clone().unwrap_or_default(),
+                it.id.clone(),
+                if it.conditional { "conditional" } else { "always" }.to_owned(),
+                it.policies.join(", "),
+                it.limited_by.join(", "),
+                it.last_used_ms.map(time).unwrap_or_default(),
+            ]
+        });
+        let leavers = self.leavers.iter().flat_map(|it| {
+            let now = (self.time_ms, "status".to_owned(), it.status.clone());
+            let row = |(at_ms, event, detail)| vec![time(at_ms), it.name.clone(), it.id.clone(), event, detail];
+            it.events().into_iter().chain([now]).map(row)
+        });
+        entitled.chain(leavers).collect()
+    }
+
+    /// The table as CSV that spreadsheets read as UTF-8, and in which they find no formula. The first row has the notes.
+    pub fn csv(&self) -> String {
+        let cell = |text: &str| {
+            let text = text.replace(char::is_control, " ").replace('"', "\"\"");
+            let guard = if text.trim_start().starts_with(['=', '+', '-', '@']) { "'" } else { "" };
+            format!("\"{guard}{text}\"")
+        };
+        let mut notes = self.notes().join(" ");
+        let mut text = format!("\u{feff}{},Notes\r\n", self.columns().join(","));
+        let mut rows = self.rows();
+        if rows.is_empty() && self.notes().len() > 1 {
+            rows.push(vec![String::new(); self.columns().len()]);
+        }
+        for row in rows {
+            text.extend(row.iter().map(|it| cell(it) + ","));
+            text.extend([&cell(&std::mem::take(&mut notes)), "\r\n"]);
+        }
+        text
+    }
+}
+
+impl Leaver {
+    /// Time, name and detail of each change and last session, oldest first.
+    pub fn events(&self) -> Vec<(u64, String, String)> {
+        let changes =
+            self.changes.iter().map(|it| (it.at_ms, it.change.clone(), format!("by {} {}", it.actor, it.actor_name)));
+        let uses = self.uses.iter().map(|(application, it)| {
+            let (event, detail) = match it.end.as_str() {
+                "open" => ("session open", "no end is recorded".to_owned()),
+                "lost" => ("last byte", "the broker had crashed before this time".to_owned()),
+                "ended" => ("last byte", "the session ended".to_owned()),
+                why => ("last byte", format!("the session ended ({})", why.replace('_', " "))),
+            };
+            (it.at_ms, event.to_owned(), format!("{application}: {detail}"))
+        });
+        let mut events: Vec<_> = changes.chain(uses).collect();
+        events.sort();
+        events
+    }
+
+    fn finding(&self, is_complete: bool) -> String {
+        let Self { name, status, .. } = self;
+        let is_settled = is_complete && self.uses.values().all(|it| it.end != "open");
+        match (self.left_ms, self.last_byte_ms) {
+            (None, _) if status == "active" => format!("{name} is active"),
+            (None, _) => format!("{name} is {status}; no record says since when"),
+            _ if !is_settled => format!("{name} is {status}; when their last byte passed is not known"),
+            (Some(_), None) => format!("{name} is {status}, and has no recorded session"),
+            (Some(left_ms), Some(last_ms)) if last_ms <= left_ms => {
+                format!("{name} is {status}, and no byte has passed since")
+            }
+            (Some(left_ms), Some(last_ms)) => {
+                let later = jiff::SignedDuration::from_millis((last_ms - left_ms) as i64);
+                format!("{name} is {status}, and their last byte passed within {later:#}")
+            }
+        }
+    }
+}
+
+/// `2026-01-31T08:00:00.123Z`.
+pub fn time(at_ms: u64) -> String {
+    jiff::Timestamp::from_millisecond(at_ms as i64).map_or_else(|_| at_ms.to_string(), |at| format!("{at:.3}"))
+}

@@ -1,0 +1,144 @@
+//! What each kind of audit record adds to the totals.
+
+use std::collections::BTreeMap;
+
+use selvedge_api::activity::Mark;
+use selvedge_api::review::{LastUse, StatusChange};
+
+use super::{Counts, SLOT_MS};
+use crate::query::is_failure;
+use crate::{About, AdminChange, Record, SessionClose, Setup};
+
+/// The subject under which everything is counted.
+pub const CLUSTER: &str = "cluster";
+
+/// The subject of an application. Denials have only its name.
+pub fn application(name: &str) -> String {
+    format!("Segment/{}", name.to_lowercase())
+}
+
+/// Additions to the totals that are not stored yet.
+#[derive(Default)]
+pub struct Tally {
+    /// By start of the slot, and subject.
+    pub(super) counts: BTreeMap<(u64, String), Counts>,
+    /// By principal, and name of the application.
+    pub(super) uses: BTreeMap<(String, String), LastUse>,
+    pub(super) changes: Vec<StatusChange>,
+    /// Changes and incidents.
+    pub marks: Vec<Mark>,
+}
+
+impl Tally {
+    /// Counts something for the cluster, a principal, an application's name and a connector's ID. The last two may be empty.
+    pub fn count(&mut self, at_ms: u64, [principal, segment, connector]: [&str; 3], counts: &Counts) {
+        let subjects =
+            [CLUSTER.to_owned(), principal.to_owned(), application(segment), format!("connector/{connector}")];
+        for subject in subjects.into_iter().filter(|subject| !subject.ends_with('/')) {
+            self.counts.entry((at_ms - at_ms % SLOT_MS, subject)).or_default().add(counts);
+        }
+    }
+
+    pub(super) fn add(&mut self, at_ms: u64, record: &Record) {
+        let none = Counts::default();
+        match record {
+            Record::SessionOpen(open) => self.count(at_ms, subjects(&open.about), &Counts { sessions: 1, ..none }),
+            Record::SessionMove(moved) => self.used(at_ms, &moved.decision.about, "open"),
+            // The record of the broker that it has left may be later than that of its end.
+            Record::SessionTraffic(traffic) if !traffic.left => self.used(at_ms, &traffic.about, "open"),
+            Record::SessionLost(lost) => lost.about.iter().for_each(|about| self.used(at_ms, about, "lost")),
+            Record::SessionClose(close) => self.closed(at_ms, close),
+            Record::SessionDenied(denied) => {
+                let failures = u64::from(is_failure(&denied.reason));
+                let counts = Counts { denials: 1 - failures, failures, ..none };
+                self.count(at_ms, [&denied.party.principal, &denied.segment_name, ""], &counts);
+            }
+            // The second record of a series repeats the attempt of the first.
+            Record::SessionDenials(series) => {
+                let denials = series.count.saturating_sub(1).max(1);
+                self.count(at_ms, [&series.party.principal, "", ""], &Counts { denials, ..none });
+            }
+            Record::AdminChange(change) if change.outcome == "done" && !change.unchanged => {
+                self.changed(change.recovered.as_ref().map_or(at_ms, |it| it.made_ms), change);
+            }
+            Record::JournalGap(gap) => {
+                let text = "A broker could not write audit records".to_owned();
+                self.marks.push(Mark { at_ms: gap.since_ms, incident: true, text, about: Vec::new() });
+            }
+            _ => {}
+        }
+    }
+
+    fn closed(&mut self, at_ms: u64, close: &SessionClose) {
+        let Some(about) = &close.about else { return };
+        let has_failed = is_failure(&close.why);
+        if has_failed {
+            self.count(at_ms, subjects(about), &Counts { failures: 1, ..Counts::default() });
+        }
+        let Setup { decide_us, connector_us, client_us, answer_us } = close.setup;
+        if !has_failed && connector_us.or(answer_us).is_some() {
+            let took_us = [decide_us, connector_us, client_us, answer_us].into_iter().flatten().sum();
+            self.count(about.started_ms, subjects(about), &Counts::of_setup(took_us));
+        }
+        // On a spare hop, the first bytes are sent before the connector answers.
+        let may_have_arrived = close.up_bytes > 0 && matches!(close.why.as_str(), "unavailable" | "dial_timeout");
+        if !has_failed || close.down_bytes > 0 || may_have_arrived {
+            self.used(at_ms, about, &close.why);
+        }
+    }
+
+    fn used(&mut self, at_ms: u64, about: &About, end: &str) {
+        let last = self.uses.entry((about.party.principal.clone(), about.segment_name.to_lowercase())).or_default();
+        if at_ms >= last.at_ms {
+            *last = LastUse { at_ms, end: end.to_owned() };
+        }
+    }
+
+    fn changed(&mut self, at_ms: u64, record: &AdminChange) {
+        let AdminChange { actor_name, changes, target, .. } = record;
+        // Only the kinds of configuration objects begin with a capital letter.
+        let is_listed =
+            |kind: &str| kind.starts_with(char::is_uppercase) || (record.action == "apply" && kind != "cluster");
+        let objects: Vec<_> = changes.iter().filter(|it| is_listed(&it.kind)).collect();
+        if let [first, others @ ..] = &objects[..] {
+            let more = if others.is_empty() { "" } else { " and other objects" };
+            let text = format!("{actor_name} {} {} {}{more}", first.change, first.kind, first.name);
+            let about = objects.iter().map(|it| format!("{}/{}", it.kind, it.name.to_lowercase())).collect();
+            self.marks.push(Mark { at_ms, incident: false, text, about });
+        }
+        if !target.starts_with("user/") {
+            return;
+        }
+        let user = changes.iter().find(|it| it.kind == "user");
+        let change = match record.action.as_str() {
+            // A late record calls every change to a disabled user so.
+            "user.disable"
+                if record.recovered.is_some()
+                    && record.actor.starts_with("directory/")
+                    && user.and_then(|it| it.active()) == Some(true) =>
+            {
+                return;
+            }
+            "user.disable" => "disabled",
+            "user.delete" => "deleted",
+            "user.enable" => "enabled",
+            _ if user.is_some_and(|it| it.active() == Some(true) && !it.old.is_empty()) => "enabled",
+            _ => return,
+        };
+        let name = user.map_or(target, |it| &it.name).clone();
+        let text = format!("{actor_name} {change} {name}");
+        self.marks.push(Mark { at_ms, incident: false, text, about: vec![target.clone()] });
+        self.changes.push(StatusChange {
+            at_ms,
+            user: target.clone(),
+            name,
+            change: change.to_owned(),
+            actor: record.actor.split('/').take(1).collect(),
+            actor_name: actor_name.clone(),
+        });
+    }
+}
+
+fn subjects(about: &About) -> [&str; 3] {
+    [&about.party.principal, &about.segment_name, &about.connector]
+}

@@ -1,0 +1,90 @@
+use std::path::Path;
+
+use selvedge_storage::audit::{Journal, Options};
+
+use super::*;
+use crate::journal::samples;
+
+const NOW_MS: u64 = 20_000 * DAY_MS;
+
+fn boot(dir: &Path, boot: u64, now_ms: u64) -> Arc<Totals> {
+    let journal = Journal::open(&dir.join("audit"), StreamId { broker: 1, boot }, Options::default()).unwrap();
+    Totals::new(Log::new(Arc::new(journal), Arc::new(move || now_ms)))
+}
+
+fn write(totals: &Totals, kinds: &[&str]) {
+    for record in samples(NOW_MS).iter().filter(|record| kinds.contains(&record.kind())) {
+        totals.log.journal().append(NOW_MS, &record.to_json().unwrap()).unwrap().wait().unwrap();
+    }
+}
+
+fn counted(totals: &Totals) -> Arc<Store> {
+    std::iter::repeat_with(|| totals.read().unwrap()).find(|(_, is_done)| *is_done).unwrap().0
+}
+
+fn sessions(totals: &Totals, subject: &str) -> u64 {
+    counted(totals).counts(subject, NOW_MS..NOW_MS + SLOT_MS).unwrap().sessions
+}
+
+#[test]
+fn each_record_is_counted_once_across_restarts_and_totals_outlast_the_journal_until_they_expire() {
+    let dir = tempfile::tempdir().unwrap();
+    let totals = boot(dir.path(), 1, NOW_MS);
+    write(&totals, &["session.open", "session.move", "session.close"]);
+    assert_eq!(
+        [CLUSTER, "Segment/test", "connector/0-4", "user/0-1", "user/0-2"].map(|it| sessions(&totals, it)),
+        [1, 1, 1, 1, 0]
+    );
+    write(&totals, &["session.open"]);
+    drop(totals);
+    assert_eq!(sessions(&boot(dir.path(), 2, NOW_MS), CLUSTER), 2);
+    std::fs::remove_dir_all(dir.path().join("audit")).unwrap();
+    for (days, kept) in [(30, (2, 1, 1)), (32, (0, 1, 1)), (401, (0, 0, 0))] {
+        let totals = boot(dir.path(), days, NOW_MS + days * DAY_MS);
+        totals.expire().unwrap();
+        let uses = |subject| counted(&totals).uses(subject).unwrap().len();
+        assert_eq!((sessions(&totals, CLUSTER), uses("user/0-1"), uses("Segment/test")), kept, "{days}");
+    }
+}
+
+#[test]
+fn damaged_totals_are_reported_and_built_again_once_they_are_deleted() {
+    let dir = tempfile::tempdir().unwrap();
+    let totals = boot(dir.path(), 1, NOW_MS);
+    write(&totals, &["session.open"]);
+    assert_eq!(sessions(&totals, CLUSTER), 1);
+    drop(totals);
+    std::fs::write(dir.path().join(DIR).join("CURRENT"), "x").unwrap();
+    let totals = boot(dir.path(), 2, NOW_MS);
+    assert!(totals.read().is_err() && totals.failure().is_some());
+    std::fs::remove_dir_all(dir.path().join(DIR)).unwrap();
+    assert_eq!(sessions(&totals, CLUSTER), 1);
+    assert!(totals.failure().is_none());
+}
+
+#[test]
+fn a_broken_record_is_reported_as_a_gap_and_later_ones_are_counted() {
+    let dir = tempfile::tempdir().unwrap();
+    let totals = boot(dir.path(), 1, NOW_MS);
+    (0..3).for_each(|_| write(&totals, &["session.open"]));
+    let files = std::fs::read_dir(totals.log.journal().root().join(totals.log.stream().to_string())).unwrap();
+    let segment =
+        files.map(|file| file.unwrap().path()).find(|path| path.extension().is_some_and(|it| it == "seg")).unwrap();
+    drop(totals);
+    let mut bytes = std::fs::read(&segment).unwrap();
+    let middle = bytes.len() / 2;
+    bytes[middle] ^= 1;
+    std::fs::write(segment, bytes).unwrap();
+    let totals = boot(dir.path(), 2, NOW_MS);
+    write(&totals, &["session.open"]);
+    assert_eq!((sessions(&totals, CLUSTER), counted(&totals).progress().unwrap().gap_ms), (2, Some(NOW_MS)));
+}
+
+#[test]
+fn percentiles_are_within_a_tenth() {
+    let mut counts = Counts::default();
+    assert_eq!(counts.step(0).setup_p50_us, None);
+    (1..=100).for_each(|ms| counts.add(&Counts::of_setup(ms * 1_000)));
+    let step = counts.step(0);
+    assert!(step.setup_p50_us.unwrap().abs_diff(50_000) < 5_000 && step.setup_p95_us.unwrap().abs_diff(95_000) < 9_500);
+}

@@ -1,0 +1,95 @@
+//! Access reviews of applications and leavers, to read and to download.
+
+use askama::Template;
+use axum::extract::Query;
+use axum::http::{StatusCode, header};
+use axum::response::{IntoResponse as _, Response};
+use selvedge_api::config::ObjectList;
+use selvedge_api::review::{Review, ReviewSubject, time};
+use selvedge_broker_web::api::review;
+use selvedge_broker_web::ask::Refused;
+use serde::Deserialize;
+
+use crate::frame::{Frame, link, quoted, sentence, show};
+use crate::visitor::{RefusalPage as _, Visitor};
+
+const PATH: &str = "/console/access-review";
+/// Rows on the page; the files have all.
+const SHOWN_MAX: usize = 500;
+
+#[derive(Deserialize)]
+pub(super) struct Asked {
+    #[serde(default)]
+    application: String,
+    #[serde(default)]
+    user: String,
+    download: Option<Format>,
+}
+
+#[derive(Clone, Copy, Deserialize)]
+#[serde(rename_all = "snake_case")]
+enum Format {
+    Csv,
+    Signed,
+}
+
+#[derive(Template)]
+#[template(path = "console/access_review.html")]
+struct Page {
+    frame: Frame,
+    asked: Asked,
+    applications: Vec<String>,
+    problem: String,
+    review: Option<Review>,
+    pin: String,
+}
+
+impl Page {
+    fn download(&self, format: &str) -> String {
+        link(PATH, &[("application", &self.asked.application), ("user", &self.asked.user), ("download", format)])
+    }
+}
+
+pub(super) async fn page(visitor: Visitor, Query(asked): Query<Asked>) -> Result<Response, Response> {
+    let segments = visitor.ask.own::<ObjectList>("/api/v1/objects?kind=Segment").await.map_err(Refused::page)?;
+    let (subject, option) = match (asked.application.trim(), asked.user.trim()) {
+        ("", "") => (None, "--app NAME".to_owned()),
+        ("", name) => (Some(ReviewSubject::User(name.to_owned())), format!("--user {}", quoted(name))),
+        (name, _) => (Some(ReviewSubject::Application(name.to_owned())), format!("--app {}", quoted(name))),
+    };
+    let mut page = Page {
+        frame: Frame::new(&visitor, PATH, "Access review", format!("selvedge audit review {option}")),
+        applications: segments.objects.iter().map(|object| object.key().name).collect(),
+        problem: String::new(),
+        review: None,
+        pin: visitor.ask.context.anchors.pin().to_string(),
+        asked,
+    };
+    if let Some(subject) = subject {
+        match (review::of(&visitor.ask, subject).await, page.asked.download) {
+            (Ok(review), Some(format)) => return file(&visitor, review, format).await.map_err(Refused::page),
+            (Ok(review), None) => {
+                page.frame = Frame { title: review.finding(), ..page.frame }.without(review.missing.clone());
+                page.review = Some(review);
+            }
+            (Err(problem), _) => page.problem = sentence(&problem.detail),
+        }
+    }
+    Ok(show(StatusCode::OK, &page))
+}
+
+async fn file(visitor: &Visitor, review: Review, format: Format) -> Result<Response, Refused> {
+    let (ReviewSubject::Application(name) | ReviewSubject::User(name)) = &review.subject;
+    let name = name.replace(|c: char| !c.is_ascii_alphanumeric(), "-");
+    let name = format!("review-{name:.60}-{:.10}", time(review.time_ms));
+    let attached =
+        |extension: &str| [(header::CONTENT_DISPOSITION, format!("attachment; filename=\"{name}.{extension}\""))];
+    Ok(match format {
+        Format::Csv => {
+            (attached("csv"), [(header::CONTENT_TYPE, "text/csv; charset=utf-8")], review.csv()).into_response()
+        }
+        Format::Signed => {
+            (attached("json"), axum::Json(review::signed(&visitor.ask.context, review).await?)).into_response()
+        }
+    })
+}

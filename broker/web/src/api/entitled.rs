@@ -1,0 +1,75 @@
+//! The review of an application: everybody who can reach it.
+
+use std::collections::BTreeMap;
+use std::time::{Duration, Instant};
+
+use selvedge_api::explain::PrincipalView;
+use selvedge_api::review::{Entitled, LastUse, Review};
+use selvedge_domain::policy::{self, Entitlements, Principal};
+use selvedge_domain::{Id, State};
+
+use super::explain::logged_in;
+use crate::{Context, Problem};
+
+/// The command line reads answers of up to 64 MiB.
+const ENTITLED_MAX: usize = 200_000;
+/// Less than a request may take.
+const TIME_MAX: Duration = Duration::from_secs(120);
+
+/// `uses` has the last session of each principal. Blocks.
+pub(super) fn add(
+    context: &Context,
+    state: &State,
+    segment: Id,
+    uses: &BTreeMap<String, LastUse>,
+    mut review: Review,
+) -> Result<Review, Problem> {
+    let begun = Instant::now();
+    let indexes = context.decider.indexes(state);
+    let entitlements = Entitlements::new(state, &indexes.segments, &indexes.policies, segment);
+    if entitlements.is_shadowed() {
+        review.caveats.push("Narrower segments take all its hosts and ports: review those.".to_owned());
+    }
+    if let matched @ [_, _, ..] = &Vec::from_iter(entitlements.matched())[..] {
+        let names = selvedge_domain::words::some_of(matched);
+        review
+            .caveats
+            .push(format!("The segments {names} overlap. A session counts as a use of the one that permitted it."));
+    }
+    let attributes = Vec::from_iter(entitlements.attributes().iter().cloned()).join(", ");
+    if !attributes.is_empty() {
+        review.caveats.push(format!(
+            "Policies read {attributes}. What an identity provider sends only at a login is known only for users who are logged in."
+        ));
+    }
+    for principal in entitlements.candidates() {
+        if review.entitled.len() > ENTITLED_MAX || begun.elapsed() > TIME_MAX {
+            let seconds = TIME_MAX.as_secs();
+            return Err(Problem::invalid(format!(
+                "a review is limited to {ENTITLED_MAX} users and workloads, and to {seconds} s"
+            )));
+        }
+        let mut logins = Vec::new();
+        if let (Principal::User(user), false) = (principal, attributes.is_empty()) {
+            logins.extend(
+                state.logins_of(user).into_iter().map(|login| logged_in(context, state, principal, Some(login))),
+            );
+        }
+        if logins.is_empty() {
+            logins.push(policy::Context::default());
+        }
+        let Some(found) = entitlements.of(principal, &logins) else { continue };
+        let PrincipalView { id, name, directory } = super::reach::view(state, principal);
+        review.entitled.push(Entitled {
+            last_used_ms: uses.get(&id).map(|last| last.at_ms),
+            conditional: found.is_conditional,
+            policies: found.permits.into_iter().collect(),
+            limited_by: found.denies.into_iter().collect(),
+            id,
+            name,
+            directory,
+        });
+    }
+    review.entitled.sort_by_cached_key(|it| it.name.to_lowercase());
+    Ok(review)
+}

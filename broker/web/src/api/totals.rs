@@ -1,0 +1,123 @@
+//! One broker's totals of its audit records, and how to collect those of all.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::time::Duration;
+
+use axum::Json;
+use axum::extract::State;
+use selvedge_api::activity::{Mark, Period};
+use selvedge_api::review::{LastUse, StatusChange};
+use selvedge_broker_audit::totals::{Counts, Progress, application};
+use selvedge_broker_core::background;
+use selvedge_domain::rows::Broker;
+use serde::{Deserialize, Serialize};
+use utoipa::ToSchema;
+
+use crate::ask::{Answers, Ask, Refused};
+use crate::input::Input;
+use crate::{Context, Problem};
+
+/// Which totals to return.
+#[derive(Serialize, Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+pub(super) struct TotalsRequest {
+    /// `cluster`, `Segment/name` in lower case, `connector/ID`, `user/ID`, `workload/ID`, or the name of a user.
+    pub subject: String,
+    /// Return counts and marks, instead of last sessions and changes of status.
+    pub span: Option<Span>,
+}
+
+/// A period with its beginning.
+#[derive(Clone, Copy, Serialize, Deserialize, ToSchema)]
+pub(super) struct Span {
+    /// How long it is.
+    pub period: Period,
+    /// Cluster time in milliseconds, a multiple of 30 minutes.
+    pub from_ms: u64,
+}
+
+/// Totals of one broker.
+#[derive(Default, Serialize, Deserialize, ToSchema)]
+pub(super) struct TotalsView {
+    /// Every record so far has been counted.
+    pub current: bool,
+    /// Time of the oldest record that counts.
+    pub since_ms: u64,
+    /// When records were last found to be lost before they were counted.
+    pub gap_ms: Option<u64>,
+    /// One for each step.
+    pub counts: Vec<Counts>,
+    /// Changes and incidents that concern the subject.
+    pub marks: Vec<Mark>,
+    /// Last sessions: of a segment by principal, or of a principal by segment.
+    pub uses: BTreeMap<String, LastUse>,
+    /// What happened to a user.
+    pub changes: Vec<StatusChange>,
+}
+
+/// Returns the answering broker's part of `GET /activity` or `POST /review`.
+#[utoipa::path(post, path = "/api/v1/totals", tag = "audit", request_body = TotalsRequest,
+    responses((status = 200, body = TotalsView)))]
+pub(super) async fn totals(
+    State(context): State<Arc<Context>>,
+    Input(request): Input<TotalsRequest>,
+) -> Result<Json<TotalsView>, Problem> {
+    let read = background::scan(move || read(&context, &request)).await.map_err(|error| Problem::internal(&error))?;
+    // The totals of other brokers are still of use. Health has the cause.
+    Ok(Json(read.unwrap_or_default()))
+}
+
+fn read(
+    context: &Context,
+    TotalsRequest { subject, span }: &TotalsRequest,
+) -> Result<TotalsView, selvedge_storage::Error> {
+    let now_ms = context.cluster.now_ms();
+    // First, so that a session that ends meanwhile is in one or the other.
+    let open = if span.is_none() { in_use(context, subject) } else { BTreeSet::new() };
+    let is_owed = context.audit.owes_lost_sessions();
+    let (store, is_counted) = context.totals.read()?;
+    let current = is_counted && !is_owed;
+    let Progress { since_ms, gap_ms, .. } = store.progress()?;
+    let mut view = TotalsView { current, since_ms: since_ms.unwrap_or(now_ms), gap_ms, ..TotalsView::default() };
+    let Some(Span { period, from_ms }) = span else {
+        view.changes = store.status_changes(subject)?;
+        view.uses = store.uses(subject)?;
+        view.uses.extend(open.into_iter().map(|key| (key, LastUse { at_ms: now_ms, end: "open".to_owned() })));
+        return Ok(view);
+    };
+    let (steps, step_ms) = period.steps();
+    let concerns = super::activity::concerns(context, subject);
+    for step in 0..steps {
+        let span_ms = from_ms.saturating_add(step * step_ms)..from_ms.saturating_add((step + 1) * step_ms);
+        view.counts.push(store.counts(subject, span_ms.clone())?);
+        view.marks.extend(store.marks(span_ms, &concerns)?);
+    }
+    Ok(view)
+}
+
+/// The principals that have a session with a segment now, or the segments with which a principal has one.
+fn in_use(context: &Context, subject: &str) -> BTreeSet<String> {
+    let indexes = context.decider.indexes(&context.cluster.state());
+    let others = context.edge.iter().flat_map(|edge| edge.in_use()).filter_map(|(principal, segment)| {
+        let name = indexes.segments.name_of(segment).map_or_else(|| segment.to_string(), str::to_lowercase);
+        match principal.to_string() {
+            principal if principal == subject => Some(name),
+            principal => (application(&name) == subject).then_some(principal),
+        }
+    });
+    others.collect()
+}
+
+/// Asks every broker. Those that are behind, or whose build has no totals, count as missing too.
+pub(super) async fn collect(
+    ask: &Ask,
+    request: &TotalsRequest,
+    timeout: Duration,
+) -> Result<Answers<TotalsView>, Refused> {
+    let Answers { given, .. } = ask.send::<TotalsView>("POST", "/api/v1/totals", request, timeout).await?;
+    let is_missing = |name: &String| !given.iter().any(|(from, view)| from == name && view.current);
+    let state = ask.context.cluster.state();
+    let missing = state.rows::<Broker>().filter(|row| !row.removed).map(|row| row.name).filter(is_missing).collect();
+    Ok(Answers { given, missing })
+}

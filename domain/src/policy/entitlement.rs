@@ -1,0 +1,183 @@
+//! Who can reach a segment in any circumstances, for access reviews. No session is admitted by this.
+//!
+//! Policies are evaluated twice: with every condition on the circumstances (device, address, time, host, port) settled
+//! in the caller's favour, and with every one settled against them. Conditions that exclude each other are not noticed,
+//! so the result may have too many people in it.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+use serde_json::{Value, json};
+
+use super::evaluate::resource_scopes;
+use super::index::Loaded;
+use super::{Context, PolicyIndex, Principal, Reason, Request, decide, might_reach};
+use crate::id::Id;
+use crate::name::Host;
+use crate::rows::{Policy, Segment, Transport, WebApplication};
+use crate::segment::{Endpoint, Matched, SegmentIndex, parse_network};
+use crate::state::State;
+
+/// Why somebody can reach a segment.
+#[derive(Debug, Default, PartialEq, Eq)]
+pub struct Entitlement {
+    /// Names of the permits that can apply.
+    pub permits: BTreeSet<String>,
+    /// Names of the denies that apply in some circumstances.
+    pub denies: BTreeSet<String>,
+    /// Access depends on the circumstances, or is to a part of the segment only.
+    pub is_conditional: bool,
+}
+
+/// The policies about one segment.
+pub struct Entitlements<'a> {
+    state: &'a State,
+    segments: &'a SegmentIndex,
+    endpoints: Vec<Endpoint>,
+    /// At best and at worst.
+    for_users: [PolicyIndex; 2],
+    /// The same; a workload's claims differ from one instance to the next.
+    for_workloads: [PolicyIndex; 2],
+}
+
+impl<'a> Entitlements<'a> {
+    /// Prepares the policies about a segment. The indexes must be those of the state.
+    pub fn new(state: &'a State, segments: &'a SegmentIndex, policies: &PolicyIndex, segment: Id) -> Self {
+        let endpoints = endpoints(state, segments, segment);
+        let involved: Vec<Matched> = endpoints.iter().flat_map(|it| segments_of(segments, it)).flatten().collect();
+        let mut relevant = policies.about(&resource_scopes(&involved));
+        relevant.retain(|loaded| !loaded.is_simulated());
+        let [for_users, for_workloads] = [false, true].map(|for_workloads| {
+            [true, false]
+                .map(|at_best| policies.with_only(relevant.iter().map(|it| settled(it, at_best, for_workloads))))
+        });
+        Self { state, segments, endpoints, for_users, for_workloads }
+    }
+
+    /// Returns true if narrower segments took every host and port that was tried.
+    pub fn is_shadowed(&self) -> bool {
+        self.endpoints.is_empty()
+    }
+
+    /// Names of the segments under which its sessions may be recorded, including its own.
+    pub fn matched(&self) -> BTreeSet<String> {
+        self.endpoints.iter().flat_map(|it| self.segments.matched(it)).map(|it| it.name).collect()
+    }
+
+    /// The attributes of users that these policies read.
+    pub fn attributes(&self) -> &BTreeSet<String> {
+        &self.for_users[0].tags().attributes
+    }
+
+    /// Everybody whom a permit may be about.
+    pub fn candidates(&self) -> BTreeSet<Principal> {
+        self.endpoints.iter().flat_map(|it| might_reach(self.state, self.segments, &self.for_users[0], it)).collect()
+    }
+
+    /// `None` if the principal cannot reach the segment. Of each login, only the claims count.
+    pub fn of(&self, principal: Principal, logins: &[Context]) -> Option<Entitlement> {
+        let indexes = if matches!(principal, Principal::Workload(_)) { &self.for_workloads } else { &self.for_users };
+        let mut found =
+            Entitlement { is_conditional: matches!(principal, Principal::Anonymous(_)), ..Default::default() };
+        for (endpoint, login) in self.endpoints.iter().flat_map(|it| logins.iter().map(move |login| (it, login))) {
+            let context = Context { claims: login.claims.clone(), ..Context::default() };
+            let request = Request { principal, endpoint: endpoint.clone(), context };
+            let [best, worst] = indexes.each_ref().map(|index| decide(self.state, self.segments, index, &request));
+            if best.allowed {
+                found.permits.extend(best.deciding.into_iter().map(|policy| policy.name));
+            }
+            if matches!(worst.reason, Reason::Forbidden { .. }) {
+                found.denies.extend(worst.deciding.into_iter().map(|policy| policy.name));
+            }
+            found.is_conditional |= !worst.allowed;
+        }
+        (!found.permits.is_empty()).then_some(found)
+    }
+}
+
+/// One endpoint for each way in which other segments overlap this one, and those of its web applications.
+fn endpoints(state: &State, index: &SegmentIndex, segment: Id) -> Vec<Endpoint> {
+    let all: BTreeMap<Id, Segment> = state.rows::<Segment>().map(|row| (row.id(), row)).collect();
+    let is_own = |endpoint: &Endpoint| index.matched(endpoint).iter().any(|it| it.segment == segment);
+    let mut by_overlap = BTreeMap::new();
+    for host in all.values().flat_map(sample_hosts).collect::<BTreeSet<_>>() {
+        let having = index.having(&host);
+        if !having.contains(&segment) {
+            continue;
+        }
+        let ranges = having.iter().filter_map(|id| all.get(id)).flat_map(|row| &row.ports);
+        let ports: BTreeSet<_> =
+            ranges.flat_map(|it| [(it.first, it.transport), (it.last + 1, it.transport)]).collect();
+        let endpoint = |(port, transport): (u32, i32)| {
+            Some(Endpoint {
+                host: host.clone(),
+                port: port.try_into().ok()?,
+                transport: Transport::try_from(transport).ok()?,
+            })
+        };
+        for endpoint in ports.into_iter().filter_map(endpoint).filter(is_own) {
+            let overlap = segments_of(index, &endpoint).map(|list| Vec::from_iter(list.iter().map(|it| it.segment)));
+            by_overlap.entry(overlap).or_insert(endpoint);
+        }
+    }
+    let open = state.rows::<WebApplication>().filter(|row| !row.spec.open_paths.is_empty());
+    by_overlap.into_values().chain(open.filter_map(|row| row.endpoint(state).ok()).filter(is_own)).collect()
+}
+
+/// A name for each pattern; for each network, its first address and the first one after it.
+fn sample_hosts(segment: &Segment) -> Vec<Host> {
+    use std::net::IpAddr::{V4, V6};
+    let names = segment.hosts.iter().filter_map(|it| Host::parse(&it.replacen('*', "any-other-name", 1)).ok());
+    let addresses = segment.networks.iter().filter_map(|it| parse_network(it)).flat_map(|network| {
+        let after = match network.broadcast() {
+            V4(last) => V4(last.to_bits().saturating_add(1).into()),
+            V6(last) => V6(last.to_bits().saturating_add(1).into()),
+        };
+        [network.network(), after]
+    });
+    names.chain(addresses.map(Host::Address)).collect()
+}
+
+/// The segments that an endpoint matches, and the others that contain it.
+fn segments_of(index: &SegmentIndex, endpoint: &Endpoint) -> [Vec<Matched>; 2] {
+    let matched = index.matched(endpoint);
+    let covering = index.covering(endpoint, &endpoint.host, &matched);
+    [matched, covering]
+}
+
+/// A policy without conditions on the circumstances.
+fn settled(loaded: &Arc<Loaded>, at_best: bool, for_workloads: bool) -> Policy {
+    let Ok(mut template) = serde_json::from_str::<Value>(&loaded.row.template) else { return loaded.row.clone() };
+    let applies = at_best != loaded.forbids();
+    let claims_vary = for_workloads && (loaded.forbids() || loaded.body().is_ok_and(|body| !body.is_about_users));
+    for clause in template.get_mut("conditions").and_then(Value::as_array_mut).into_iter().flatten() {
+        let wanted = applies == (clause["kind"] == "when");
+        settle(&mut clause["body"], wanted, claims_vary);
+    }
+    Policy { template: template.to_string(), ..loaded.row.clone() }
+}
+
+/// Replaces the parts of a condition that can vary, so that it comes out as `wanted` if it can.
+fn settle(condition: &mut Value, wanted: bool, claims_vary: bool) {
+    if let Some(operator) = ["&&", "||"].into_iter().find(|operator| condition.get(operator).is_some()) {
+        settle(&mut condition[operator]["left"], wanted, claims_vary);
+        settle(&mut condition[operator]["right"], wanted, claims_vary);
+    } else if let Some(negated) = condition.pointer_mut("/!/arg") {
+        settle(negated, !wanted, claims_vary);
+    } else if can_vary(condition, claims_vary) {
+        *condition = json!({ "Value": wanted });
+    }
+}
+
+fn can_vary(expression: &Value, claims_vary: bool) -> bool {
+    match expression {
+        Value::Object(fields) => fields.iter().any(|(operator, operand)| match operator.as_str() {
+            "Var" => operand == "context" || operand == "resource",
+            "in" if operand["left"]["Var"] == "resource" => can_vary(&operand["right"], claims_vary),
+            "getTag" | "hasTag" if claims_vary => true,
+            _ => can_vary(operand, claims_vary),
+        }),
+        Value::Array(items) => items.iter().any(|item| can_vary(item, claims_vary)),
+        _ => false,
+    }
+}
