@@ -29,7 +29,7 @@ const ARROWS: [(&str, &[&str]); 28] = [
     ("gateway", &["client"]),
     ("portal", &["client", "acme"]),
     ("agent", &["link", "domain"]),
-    ("demo", &["storage", "proto"]),
+    ("demo", &["broker/audit", "storage", "proto"]),
     ("cli", &["broker", "connector", "gateway", "portal", "agent", "kubernetes", "chaos"]),
     ("e2e", &["proto"]),
     ("chaos", &["demo", "domain"]),

@@ -46,7 +46,10 @@ fn sessions_are_counted_once_and_a_deleted_leaver_is_reviewed() {
         shop.deployment.kill_broker(number);
         wait("an incomplete review", || {
             let ran = shop.deployment.run(&["audit", "review", "--user", ANN]);
-            ran.status.code() == Some(1) && said(&ran).contains("when their last byte passed is not known")
+            // The broker that took the directory's request has the record of it.
+            let doubt =
+                if number == 1 { "no record says since when" } else { "when their last byte passed is not known" };
+            ran.status.code() == Some(1) && said(&ran).contains(doubt) && said(&ran).contains("Incomplete")
         });
         shop.deployment.start_broker(number);
     }

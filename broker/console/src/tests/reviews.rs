@@ -36,14 +36,14 @@ async fn csv(server: &Server, application: &str) -> String {
 async fn a_review_lists_everybody_who_can_reach_an_application_in_any_circumstances() {
     let server = company().await;
     let sales = r#"principal in Group::"sales""#;
-    let office = r#"(context has source && context.source.isInRange(ip("192.0.2.0/24")))"#;
+    let office = r#"(context.observed has source && context.observed.source.isInRange(ip("192.0.2.0/24")))"#;
     let title = r#"principal is User && principal.hasTag("title") && principal.getTag("title").contains("sales")"#;
     let nobody = r#"principal == User::"gone""#;
     for (application, permit, deny, expected) in [
         ("crm", sales, nobody, "ann:always:"),
         ("crm", &format!("{sales} && {office}"), nobody, "ann:conditional:"),
         ("crm", &format!("{sales} || !{office}"), nobody, "ann:always: bob:conditional:"),
-        ("crm", &format!("{sales} && resource.port == 83"), nobody, "ann:conditional:"),
+        ("crm", &format!("{sales} && context.observed.port == 83"), nobody, "ann:conditional:"),
         ("crm", title, nobody, "ann:always:"),
         ("crm", "principal is User", sales, "bob:always:"),
         ("crm", "principal is User", title, "bob:always:"),
@@ -70,10 +70,14 @@ async fn names_stay_text_and_strangers_learn_nothing() {
     let server = company().await;
     let scim = server.directory("other").await;
     server.call("POST", "/scim/v2/Users", &scim, json!({ "userName": "=1+\"<i>\"" })).await.expect(201);
-    apply(&server, json!([{ "Policy": { "name": "<i>", "cedar": "permit(principal is User, action, resource);" } }]))
+    apply(&server, json!([{ "Policy": { "name": "all", "cedar": "permit(principal is User, action == Action::\"connect\", resource);" } }]))
         .await;
     assert!(csv(&server, "crm").await.contains("\r\n\"'=1+\"\"<i>\"\"\",\"other\","));
-    for path in ["/console/access-review?application=crm", "/console/activity", "/console/activity?user=%3Ci%3E"] {
+    for path in [
+        "/console/access-review?application=crm",
+        "/console/activity?user=%3D1%2B%22%3Ci%3E%22",
+        "/console/activity?user=%3Ci%3E",
+    ] {
         let text = see(&server, path, &format!("{COOKIE}={OWNER}")).await.text;
         assert!(text.contains("&#60;i&#62;") && !text.contains("<i>"), "{path}: {text}");
         assert_eq!(see(&server, path, &format!("{COOKIE}=svt_wrong")).await.status, StatusCode::SEE_OTHER, "{path}");
