@@ -184,8 +184,9 @@ async fn connected(client: &Client, query: &[(&str, String)]) -> anyhow::Result<
 async fn recorded(client: &Client, id: &str, then: bool) -> anyhow::Result<Verbatim<Explained>> {
     let id = id.trim().to_lowercase();
     anyhow::ensure!(
-        id.len() == ID_DIGITS && id.chars().all(|c| c.is_ascii_hexdigit()),
-        "`{id}` is not the ID of a denial or session, which has {ID_DIGITS} hexadecimal digits"
+        (id.len() == ID_DIGITS && id.chars().all(|c| c.is_ascii_hexdigit()))
+            || selvedge_domain::denial::parse_short(&id).is_some(),
+        "`{id}` is not the ID of a denial or session, which has {ID_DIGITS} hexadecimal digits, or 12 in a denial's short form"
     );
     let mut query = vec![("denial", id.clone())];
     query.extend(then.then(|| ("then", "true".to_owned())));
