@@ -192,7 +192,13 @@ pub async fn apply(args: Apply, global: &Global) -> anyhow::Result<ExitCode> {
     };
     let answer = client.change(Method::POST, "/api/v1/apply", &body, args.wait).await;
     let answer = answer.map_err(|error| explained(error, &contents))?;
-    tell(answer, args.dry_run, args.json)
+    let exit = tell(answer, args.dry_run, args.json)?;
+    match body.managed_by.as_deref().filter(|_| !args.dry_run && !args.json) {
+        Some("") => output::line("no repository manages these objects now")?,
+        Some(_) => output::line("these objects are marked as managed by the repository")?,
+        None => {}
+    }
+    Ok(exit)
 }
 
 /// Applies more objects than fit into one transaction.
@@ -292,7 +298,9 @@ pub async fn get(args: Get, global: &Global) -> anyhow::Result<ExitCode> {
     match args.output {
         Form::Json => {
             let objects = list.objects.iter().map(objects::json).collect::<Result<Vec<_>, _>>()?;
-            output::json(&json!({ "revision": list.revision, "objects": objects, "unresolved": list.unresolved }))?;
+            output::json(
+                &json!({ "revision": list.revision, "objects": objects, "unresolved": list.unresolved, "managed": list.managed }),
+            )?;
         }
         Form::Yaml => {
             let documents = list.objects.iter().map(objects::yaml).collect::<Result<Vec<_>, _>>()?;

@@ -13,6 +13,8 @@ impl Tour {
     pub(super) async fn reviewed(&mut self) -> anyhow::Result<String> {
         let applied = self.world.cli.run(["apply", "-f", "-", "--managed-by", REPOSITORY], POLICY).await?;
         ensure!(applied.code == Some(0), "{}", applied.err);
+        let listed = self.world.cli.json(&["get", "policy", "reviewed", "-o", "json"]).await?;
+        ensure!(listed["managed"][0]["by"] == REPOSITORY, "`get` does not name the repository");
         let _session = self.framing("allowed-frankfurt").await?;
         let (mut browser, console) = self.in_console().await?;
         browser.open(&format!("{console}/edit?kind=Policy&existing=reviewed")).await?;

@@ -269,7 +269,9 @@ async function history(page) {
 /** Drains the broker of a session, whose page then draws both paths. */
 async function moves(page) {
   await open(page, '/sessions?find=remote');
-  const newest = page.locator('tbody tr', { hasText: 'chat' }).first();
+  // The demo's sessions last two minutes, so this one must be in its first.
+  const newest = page.locator('tbody tr', { hasText: 'chat', has: page.getByText(/^\d+ s$/) }).first();
+  await newest.waitFor({ timeout: 120_000 });
   const broker = await newest.locator('td').nth(2).innerText();
   await newest.getByRole('link').click();
   await page.getByRole('link', { name: 'Path and moves' }).click();

@@ -66,6 +66,9 @@ pub(super) async fn open(visitor: Visitor, Query(mut values): Query<Values>) -> 
     let stored = stored(&visitor.ask, form.kind, &name).await.map_err(Refused::page)?;
     if name.is_empty() {
         Guide::preset(&mut values);
+        if form.kind == Kind::Policy && values.one("effect").is_empty() {
+            values.set("effect", "allow");
+        }
         for (_, key, choices) in OBVIOUS.into_iter().filter(|(kind, ..)| *kind == form.kind) {
             if let Some(only) = Source::Objects(choices).only(&visitor.ask).await {
                 values.set(key, &only);
