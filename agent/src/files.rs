@@ -30,7 +30,9 @@ impl Root {
     pub(super) fn file(&self, path: &Path) -> Option<File> {
         // Merely opening a device or a pipe can block or have an effect.
         let place = self.place(path).filter(|place| place.metadata().is_ok_and(|it| it.is_file()))?;
-        File::open(through(&place)).ok()
+        // Its owner can hold a lease on it, for which a blocking open would wait 45 s.
+        let flags = OFlags::RDONLY | OFlags::NONBLOCK | OFlags::CLOEXEC;
+        rustix::fs::open(through(&place), flags, Mode::empty()).ok().map(File::from)
     }
 
     /// Finds anything, without opening it.

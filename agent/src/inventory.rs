@@ -11,7 +11,10 @@ use std::time::{Duration, Instant};
 use prost::Message as _;
 use selvedge_domain::agent::{INVENTORY_BYTES_MAX, Judge, Program};
 use selvedge_domain::rows::{Inventory, Listener, Overhead, PortRange, Transport};
+use tokio::sync::watch;
 
+use super::TICK;
+use super::filter::retrying;
 use super::guard::Guard;
 use super::process::{self, TICK_NS};
 use super::sockets::Socket;
@@ -30,6 +33,33 @@ const EPHEMERAL_MEMORY: Duration = Duration::from_secs(60);
 /// How long a program counts as a client, and as modified, after it was last seen.
 const CLIENT_MEMORY: Duration = Duration::from_secs(35 * 86_400);
 const MODIFIED_MEMORY: Duration = Duration::from_secs(86_400);
+/// When the overhead is measured: soon after the start, which it then includes, and from then on at the last interval. Each
+/// measurement is a write to the cluster's log.
+const METER_INTERVALS_S: [u64; 3] = [5, 30, 600];
+
+/// Keeps the inventory up to date until the receiver is dropped. It has its own thread, so that new rules never wait
+/// for a listener's program to be hashed.
+pub(super) fn follow(guard: Arc<Guard>) -> io::Result<watch::Receiver<Inventory>> {
+    let (sender, receiver) = watch::channel(Inventory::default());
+    std::thread::Builder::new().name("inventory".to_owned()).spawn(move || {
+        let (mut stock, mut meter) = (Stock::default(), Meter::read(&guard));
+        let (mut overhead, mut measurements) = (None, 0);
+        while !sender.is_closed() {
+            if meter.at.elapsed().as_secs() >= METER_INTERVALS_S[measurements.min(2)] {
+                let earlier = std::mem::replace(&mut meter, Meter::read(&guard));
+                (overhead, measurements) = (Some(meter.since(&earlier)), measurements + 1);
+            }
+            retrying(stock.take(&guard).map(|taken| {
+                let inventory = Inventory { overhead, ..taken };
+                if *sender.borrow() != inventory {
+                    sender.send_replace(inventory);
+                }
+            }));
+            std::thread::sleep(TICK);
+        }
+    })?;
+    Ok(receiver)
+}
 
 /// Programs that have been seen in use.
 #[derive(Default)]
@@ -83,14 +113,14 @@ type Port = (u16, Transport, Option<IpAddr>);
 
 /// Takes the inventory again and again.
 #[derive(Default)]
-pub(super) struct Stock {
+struct Stock {
     listeners: BTreeMap<Port, (Arc<Program>, Instant)>,
     /// With the rules that they were chosen by.
     clients: (Vec<Program>, Arc<Judge>),
 }
 
 impl Stock {
-    pub(super) fn take(&mut self, guard: &Guard) -> io::Result<Inventory> {
+    fn take(&mut self, guard: &Guard) -> io::Result<Inventory> {
         self.find_listeners(guard)?;
         let (judge, mut sightings) = (guard.current.load().judge.clone(), guard.sightings.lock());
         if std::mem::take(&mut sightings.has_new_client) || !Arc::ptr_eq(&judge, &self.clients.1) {
@@ -167,21 +197,21 @@ pub(super) fn ephemeral_ports() -> RangeInclusive<u16> {
 }
 
 /// What the agent had used at one moment.
-pub(super) struct Meter {
-    pub(super) at: Instant,
+struct Meter {
+    at: Instant,
     cpu_ns: u64,
     decided: [u64; 2],
 }
 
 impl Meter {
-    pub(super) fn read(guard: &Guard) -> Self {
+    fn read(guard: &Guard) -> Self {
         // With the programs that it has run.
         let ticks: u64 = process::numbers(std::process::id(), [14, 15, 16, 17]).unwrap_or_default().iter().sum();
         let decided = guard.decided.each_ref().map(|counter| counter.load(Ordering::Relaxed));
         Self { at: Instant::now(), cpu_ns: ticks * TICK_NS, decided }
     }
 
-    pub(super) fn since(&self, earlier: &Self) -> Overhead {
+    fn since(&self, earlier: &Self) -> Overhead {
         let seconds = self.at.duration_since(earlier.at).as_secs_f64();
         let [decisions, took_ns] = [0, 1].map(|at| self.decided[at] - earlier.decided[at]);
         let [pages] = process::numbers(std::process::id(), [24]).unwrap_or_default();

@@ -39,7 +39,6 @@ use std::time::{Duration, SystemTime};
 
 use prost::Message as _;
 use selvedge_domain::agent::{AlertKind, Rules, SiteRules};
-use selvedge_domain::rows::{Inventory, Overhead};
 use selvedge_link::end::End;
 use selvedge_link::service::{HealthPort, Service};
 use selvedge_link::state;
@@ -47,7 +46,7 @@ use selvedge_link::stream::{Event, Link};
 use selvedge_link::streams::Links;
 use selvedge_proto::control::{RulesTaken, from_end};
 use selvedge_proto::identity::Kind;
-use tokio::sync::{mpsc, watch};
+use tokio::sync::mpsc;
 use tokio::task::block_in_place;
 use tokio::time::{MissedTickBehavior, interval, sleep, timeout};
 use tokio_util::sync::CancellationToken;
@@ -57,7 +56,6 @@ pub use config::Config;
 pub use standby::standby;
 
 use filter::{Filter, retrying};
-use inventory::{Meter, Stock};
 use role::AgentRole;
 use standby::Standby;
 use stored::Stored;
@@ -65,9 +63,6 @@ use uplink::Uplink;
 
 /// How often to look for new listeners and to report.
 const TICK: Duration = Duration::from_secs(1);
-/// When the overhead is measured: soon after the start, which it then includes, and from then on at the last interval. Each
-/// measurement is a write to the cluster's log.
-const METER_INTERVALS_S: [u64; 3] = [5, 30, 600];
 /// How long a stopping agent tries to send its last flows.
 const FLUSH_TIMEOUT: Duration = Duration::from_secs(2);
 
@@ -97,11 +92,6 @@ struct Agent {
     stored: Stored,
     /// The last rules as they were sent, without the hosts.
     rules: Rules,
-    stock: Stock,
-    meter: Meter,
-    overhead: Option<Overhead>,
-    measurements: usize,
-    inventory: watch::Sender<Inventory>,
 }
 
 /// Runs an agent until its signals end it, and then lets all connections pass. Needs a runtime with several threads.
@@ -133,12 +123,10 @@ pub async fn run(service: Service) -> Result<(), Error> {
     info!(name = end.name(), mode = ?guard.current.load().judge.mode(now_ms()), "agent started");
 
     let role = Arc::new(AgentRole { guard: guard.clone(), links: links.clone() });
-    let (inventory, taken) = watch::channel(Inventory::default());
-    let mut uplink =
-        Uplink { links, guard: guard.clone(), inventory: taken, unsent: stored.take_unsent(), failures: 0 };
-    let (meter, stock) = (Meter::read(&guard), Stock::default());
-    let agent =
-        Agent { filter, stored: stored.clone(), rules, stock, meter, overhead: None, measurements: 0, inventory };
+    let inventory = inventory::follow(guard.clone())?;
+    let mut taken = inventory.clone();
+    let mut uplink = Uplink { links, guard: guard.clone(), inventory, unsent: stored.take_unsent(), failures: 0 };
+    let agent = Agent { filter, stored: stored.clone(), rules };
     let stop = CancellationToken::new();
     let agent = tokio::spawn(agent.serve(inbox, stop.clone()));
     let reporting = async {
@@ -170,6 +158,7 @@ pub async fn run(service: Service) -> Result<(), Error> {
         () = reporting => {}
         () = reassuring => {}
         // After a panic the standby takes over.
+        _ = taken.wait_for(|_| false) => return Err(Error::Machine("the inventory has stopped".to_owned())),
         ended = agent => ended.map_err(io::Error::other)?,
     }
     standby.dismiss()?;
@@ -213,10 +202,7 @@ impl Agent {
         loop {
             tokio::select! {
                 () = stop.cancelled() => return,
-                _ = ticks.tick() => block_in_place(|| {
-                    retrying(self.filter.maintain());
-                    retrying(self.take_stock());
-                }),
+                _ = ticks.tick() => retrying(block_in_place(|| self.filter.maintain())),
                 Some((link, event)) = inbox.recv() => if let Event::Rules(part) = event {
                     let number = part.number;
                     let Some(bytes) = parts.add(&link, part) else { continue };
@@ -247,18 +233,6 @@ impl Agent {
         // They are enforced, and confirmed, even if the disk is full.
         retrying(self.stored.save_rules(&rules));
         self.filter.set_rules(rules, is_new_policy)
-    }
-
-    fn take_stock(&mut self) -> io::Result<()> {
-        if self.meter.at.elapsed().as_secs() >= METER_INTERVALS_S[self.measurements.min(2)] {
-            let earlier = std::mem::replace(&mut self.meter, Meter::read(&self.filter.guard));
-            (self.overhead, self.measurements) = (Some(self.meter.since(&earlier)), self.measurements + 1);
-        }
-        let inventory = Inventory { overhead: self.overhead, ..self.stock.take(&self.filter.guard)? };
-        if *self.inventory.borrow() != inventory {
-            self.inventory.send_replace(inventory);
-        }
-        Ok(())
     }
 }
 

@@ -70,3 +70,16 @@ fn systemd_hears_of_a_new_agent_only_once_it_has_its_rules() {
     while !systemd.recv(&mut message).map(|length| message[..length].starts_with(b"READY=1")).expect("a message") {}
     assert!(site.is_refused("new", "bash -c 'exec 3<>/dev/tcp/10.0.1.99/80'"));
 }
+
+#[test]
+fn a_script_with_a_lease_on_it_does_not_hold_up_the_agent() {
+    let test = "agent::deploys::a_script_with_a_lease_on_it_does_not_hold_up_the_agent";
+    let Some(site) = Site::start(test, "") else { return };
+    // 1024 is F_SETLEASE, and 1 a write lease.
+    let lease = "$SIG{IO} = 'IGNORE'; open $own, '<', $0; 1 until fcntl $own, 1024, 1;";
+    let connect = "use IO::Socket::INET; IO::Socket::INET->new('10.0.1.20:80') or die";
+    std::fs::write("/mnt/leased.pl", format!("{lease} {connect}")).expect("a file");
+    wait("nginx", || site.passes("app", &format!("{CLIENT} 10.0.1.20 80")));
+    let (works, output) = site.hosts.run("app", "timeout 20 perl /mnt/leased.pl");
+    assert!(works, "{output}");
+}
