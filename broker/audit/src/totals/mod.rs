@@ -33,6 +33,8 @@ pub const DIR: &str = "audit-totals";
 pub const SLOT_MS: u64 = 1_800_000;
 const DAY_MS: u64 = 86_400_000;
 const EXPIRE_INTERVAL: Duration = Duration::from_secs(6 * 3_600);
+/// Soon after the start, for brokers that never run for a whole interval.
+const FIRST_EXPIRY: Duration = Duration::from_secs(600);
 const COUNT_INTERVAL: Duration = Duration::from_secs(5);
 /// Longest time to count without storing the result, and letting others in.
 const ROUND: Duration = Duration::from_millis(500);
@@ -78,8 +80,8 @@ impl Totals {
             }
         };
         let expire = async {
-            loop {
-                tokio::time::sleep(EXPIRE_INTERVAL).await;
+            for pause in std::iter::once(FIRST_EXPIRY).chain(std::iter::repeat(EXPIRE_INTERVAL)) {
+                tokio::time::sleep(pause).await;
                 let totals = self.clone();
                 if let Ok(Err(error)) = background::handle().spawn_blocking(move || totals.expire()).await {
                     tracing::warn!(%error, "cannot delete old totals");
