@@ -14,6 +14,8 @@ use tokio_util::task::AbortOnDropHandle;
 
 /// After waiting this long for its turn, a scan starts anyway: one search can take many seconds.
 const TURN_WAIT_MAX: Duration = Duration::from_secs(1);
+/// Short, because the allocator sets memory aside for each thread until it ends.
+const THREAD_IDLE_MAX: Duration = Duration::from_millis(250);
 
 static TURN: Semaphore = Semaphore::const_new(1);
 static IS_CROWDED: AtomicBool = AtomicBool::new(false);
@@ -44,6 +46,7 @@ pub async fn scan<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) 
 
 fn start(prepare: fn()) -> io::Result<Runtime> {
     let mut builder = Builder::new_multi_thread();
+    builder.thread_keep_alive(THREAD_IDLE_MAX);
     let built = builder.worker_threads(1).thread_name("selvedge-admin").on_thread_start(prepare).enable_all().build();
     built.inspect_err(|error| tracing::warn!(%error, "cannot start background threads; their work may delay sessions"))
 }

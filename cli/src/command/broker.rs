@@ -19,6 +19,7 @@ pub struct Args {
 }
 
 pub async fn run(args: Args, global: &Global) -> anyhow::Result<ExitCode> {
+    crate::allocator::avoid_huge_pages();
     let sources = args.of.sources(global);
     let loaded = Config::read(&sources)?;
     let config = &loaded.config;

@@ -33,6 +33,7 @@ pub(super) async fn run<E: std::error::Error + Send + Sync + 'static>(
     config: &Path,
     global: &Global,
 ) -> anyhow::Result<ExitCode> {
+    crate::allocator::avoid_huge_pages();
     let telemetry = global.logs.start(LevelFilter::INFO, name)?;
     let signals = shutdown::for_service()?;
     let result = role(Service { file: config.to_owned(), signals, metrics: record_metrics()? }).await;

@@ -10,11 +10,15 @@ pub mod shutdown;
 pub mod telemetry;
 
 use std::process::ExitCode;
+use std::time::Duration;
 
 /// Exit code if the answer is no.
 pub const NO: u8 = 1;
 /// Exit code if the command failed.
 pub const FAILED: u8 = 2;
+/// How long a thread for blocking work waits for more. Such threads take turns, so with tokio's 10 s a trickle of work
+/// keeps all that a burst has started, and the allocator sets more and more memory aside for each.
+const THREAD_IDLE_MAX: Duration = Duration::from_millis(250);
 
 /// Parses the command line, runs the command, and reports its error.
 pub fn main<A: clap::Parser>(run: impl AsyncFnOnce(A) -> anyhow::Result<ExitCode>) -> ExitCode {
@@ -34,10 +38,11 @@ pub fn main<A: clap::Parser>(run: impl AsyncFnOnce(A) -> anyhow::Result<ExitCode
         }
         Err(help) => help.exit(),
     };
-    let runtime = match tokio::runtime::Builder::new_multi_thread().enable_all().build() {
-        Ok(runtime) => runtime,
-        Err(error) => return failed(report(&error.into())),
-    };
+    let runtime =
+        match tokio::runtime::Builder::new_multi_thread().thread_keep_alive(THREAD_IDLE_MAX).enable_all().build() {
+            Ok(runtime) => runtime,
+            Err(error) => return failed(report(&error.into())),
+        };
     let code = runtime.block_on(async { run(args).await.unwrap_or_else(|error| failed(report(&error))) });
     // Do not wait for a thread that is still blocked reading standard input.
     runtime.shutdown_background();

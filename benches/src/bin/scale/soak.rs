@@ -8,7 +8,7 @@ use std::time::Duration;
 use anyhow::ensure;
 use rand::distr::{Alphanumeric, SampleString as _};
 use reqwest::Method;
-use selvedge_benches::machine::{Moment, rss_bytes};
+use selvedge_benches::machine::{Moment, anonymous_bytes};
 use selvedge_e2e::Deployment;
 use serde_json::json;
 
@@ -89,7 +89,7 @@ fn sample(deployment: &Deployment) -> anyhow::Result<Sample> {
     let mut sum = Sample::default();
     for broker in 0..BROKERS {
         let pid = deployment.broker_pid(broker);
-        sum[0] += rss_bytes(pid)? >> 20;
+        sum[0] += anonymous_bytes(pid)? >> 20;
         sum[1] += std::fs::read_dir(format!("/proc/{pid}/fd"))?.count() as u64;
         sum[2] += bytes_in(&deployment.path(&deployment.brokers[broker].name)) >> 20;
     }
