@@ -3,10 +3,11 @@
 use std::io::{self, BufRead as _, BufReader, Read as _, Write as _};
 use std::net::{Shutdown, SocketAddr, TcpListener, TcpStream};
 use std::sync::{Arc, Mutex};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
-use rustix::process::Signal;
+use rustix::process::{Pid, Signal, WaitOptions, kill_process, waitpid};
 use selvedge_e2e::{http_get, wait, wait_for};
+use serde_json::Value;
 
 use crate::shop::{Shop, session};
 
@@ -73,6 +74,13 @@ impl Till {
     }
 }
 
+/// Stops a child, and waits until all of its threads have stopped.
+fn freeze(pid: u32) {
+    let pid = Pid::from_raw(pid as i32).unwrap();
+    kill_process(pid, Signal::STOP).unwrap();
+    waitpid(Some(pid), WaitOptions::UNTRACED).unwrap();
+}
+
 #[test]
 fn each_session_on_a_spare_hop_has_its_own_bytes_verdict_and_record() {
     let mut till = Till::open(Shop::prepare(1));
@@ -121,6 +129,42 @@ fn a_request_on_the_spare_hop_of_a_frozen_broker_arrives_once_through_another() 
     sent.unwrap();
     wait("the end of its spares", || till.metric(broker, KEPT) == 0);
     assert_eq!(till.times("pay"), 1);
+}
+
+#[test]
+fn a_broker_that_freezes_after_the_first_bytes_does_not_record_the_end_again() {
+    let till = Till::open(Shop::prepare(3));
+    let deployment = &till.shop.deployment;
+    till.shop.set_segment("hold_s: 2");
+    // The broker waits only 2 s for the connector, which a busy machine can miss.
+    let (broker, id, _stream) = wait_for("a forwarded request without an answer", || {
+        let broker = till.warm_up();
+        freeze(deployment.pid("connector"));
+        let (begun, mut stream) = (Instant::now(), TcpStream::connect(till.listener).unwrap());
+        stream.write_all(b"pay\n").unwrap();
+        let is_in_time = || begun.elapsed() < Duration::from_millis(1_800);
+        let lists = std::iter::from_fn(|| is_in_time().then(|| deployment.json(&["session", "list", "--json"])));
+        let mut listed = lists.flat_map(|list| list["sessions"].as_array().unwrap().clone());
+        let found = listed.find(|it| it["up_bytes"] != 0 && it["down_bytes"] == 0).filter(|_| is_in_time());
+        if found.is_some() {
+            freeze(deployment.broker_pid(broker));
+            // It would end the session while the connector still reports to that broker.
+            freeze(deployment.pid("listener"));
+        }
+        deployment.signal("connector", Signal::CONT);
+        Some((broker, found?["session"].clone(), stream))
+    });
+    // Of the brokers that answer.
+    let ends = || {
+        let lines = String::from_utf8(deployment.run(&["audit", "show", "--json"]).stdout).unwrap();
+        let records = lines.lines().map(|line| serde_json::from_str::<Value>(line).unwrap()["record"].take());
+        records.filter(|it| it["session"] == id && it["kind"] != "session.open").collect::<Vec<_>>()
+    };
+    wait("another broker's record", || ends().iter().any(|it| it["kind"] == "session.close"));
+    deployment.signal_broker(broker, Signal::CONT);
+    deployment.signal("listener", Signal::CONT);
+    let last = wait_for("the frozen broker's record", || ends().get(1).cloned());
+    assert!(last["kind"] == "session.traffic" && last["left"] == true, "{last}");
 }
 
 #[test]

@@ -141,7 +141,7 @@ pub(crate) async fn carry(edge: &Arc<Edge>, end: &Arc<End>, open: &Open, admitte
     let (about, setup) = (opening.about.into_inner(), opening.phases.setup());
     // Before its end is recorded, the session leaves the indexes and releases those who wait for the cut.
     let forwarded = open.on_spare && session.carried.load(Ordering::Acquire);
-    let entered = Some(entered).filter(|_| forwarded && !session.cut.is_cancelled());
+    let mut entered = Some(entered).filter(|_| forwarded && !session.cut.is_cancelled());
     if let Ended::Failed(code) = ended {
         tracing::Span::current().record("code", code.as_str());
         let denial = Denial::new(edge, &session.caller, open, &open.traceparent, begun).ok();
@@ -151,8 +151,8 @@ pub(crate) async fn carry(edge: &Arc<Edge>, end: &Arc<End>, open: &Open, admitte
             None => Refused::caller(code),
         };
         end.refuse(open, Refused { forwarded, ..refused });
-        if forwarded {
-            Box::pin(on_spare::recall(edge, &session, code)).await;
+        if forwarded && Box::pin(on_spare::recall(edge, &session, entered.take(), code)).await {
+            return keep::record_traffic(edge, &session, about, true);
         }
     }
     drop(entered);

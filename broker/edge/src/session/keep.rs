@@ -94,30 +94,7 @@ pub(crate) async fn finish(edge: &Arc<Edge>, entered: Entered, about: About, set
     // Enforcement waits until the session has left the indexes, which must not depend on the connector.
     drop(entered);
     if let Some(confirmed) = confirmed {
-        // Only the connector knows whether the session has moved on meanwhile, and another broker records its end.
-        let asked = async {
-            if confirmed.await.is_ok_and(|is_confirmed| is_confirmed) {
-                while ask(edge, &session).await.is_none() {
-                    sleep(LOOK_INTERVAL).await;
-                }
-            }
-        };
-        let gone = async {
-            let mut steady_since = Instant::now();
-            while session.connector().and_then(|id| edge.routing.via(id)).is_some()
-                || !lease::is_steady(edge, Instant::now())
-            {
-                steady_since = if lease::is_steady(edge, Instant::now()) { steady_since } else { Instant::now() };
-                if steady_since.elapsed() >= 2 * ABSENT_MAX {
-                    return;
-                }
-                sleep(LOOK_INTERVAL).await;
-            }
-        };
-        tokio::select! {
-            () = asked => {}
-            () = gone => {}
-        }
+        ask_after_cut(edge, &session, async { confirmed.await.unwrap_or_default() }).await;
     }
     let Some(ending) = ending.filter(|_| session.leg.fate.get() != Some(&Fate::Left)) else {
         return record_traffic(edge, &session, about, true);
@@ -136,6 +113,40 @@ pub(crate) async fn finish(edge: &Arc<Edge>, entered: Entered, about: About, set
     };
     tracing::debug!(why = ending.why, up = up_bytes, down = down_bytes, "session ended");
     edge.audit.note(&Record::SessionClose(Box::new(closed)));
+}
+
+/// Asks a connector about a session, once it has confirmed the cut: only it knows whether the session had moved on, so that
+/// another broker records its end. `None` if it is out of reach.
+pub(crate) async fn ask_after_cut(
+    edge: &Edge,
+    session: &Session,
+    is_confirmed: impl Future<Output = bool>,
+) -> Option<SessionState> {
+    let asked = async {
+        is_confirmed.await.then_some(())?;
+        loop {
+            if let Some(state) = ask(edge, session).await {
+                return Some(state);
+            }
+            sleep(LOOK_INTERVAL).await;
+        }
+    };
+    let gone = async {
+        let mut steady_since = Instant::now();
+        while session.connector().and_then(|id| edge.routing.via(id)).is_some()
+            || !lease::is_steady(edge, Instant::now())
+        {
+            steady_since = if lease::is_steady(edge, Instant::now()) { steady_since } else { Instant::now() };
+            if steady_since.elapsed() >= 2 * ABSENT_MAX {
+                return;
+            }
+            sleep(LOOK_INTERVAL).await;
+        }
+    };
+    tokio::select! {
+        state = asked => state,
+        () = gone => None,
+    }
 }
 
 /// Records what a session has transferred, and whether it has left this broker.

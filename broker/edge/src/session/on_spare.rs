@@ -11,14 +11,14 @@ use std::time::Duration;
 use futures::FutureExt as _;
 use selvedge_broker_audit::Appended;
 use selvedge_domain::rows::Segment;
-use selvedge_proto::control::{Dial, Leg};
+use selvedge_proto::control::{Dial, Leg, SessionState};
 use selvedge_proto::frame::SessionCode;
 use tokio::net::TcpStream;
 use tokio::time::timeout;
 
 use super::dial::{self, CONFIRM_TIMEOUT, READY_TIMEOUT};
 use super::keep;
-use crate::registry::sessions::Session;
+use crate::registry::sessions::{Entered, Session};
 use crate::registry::spares::Spare;
 use crate::{Edge, metrics};
 
@@ -75,12 +75,20 @@ pub(crate) async fn dial(
     if durable.clone().await && edge.ground.lease_open() { Ok(()) } else { Err(SessionCode::Stale) }
 }
 
-/// Cuts a session that has failed after its first bytes were forwarded. Until this returns, a revocation must find it.
-pub(crate) async fn recall(edge: &Arc<Edge>, session: &Arc<Session>, code: SessionCode) {
-    if let Some(confirmed) = keep::end_for_good(edge, session, code) {
-        let fence = Duration::from_millis(edge.ground.lease_told_over_ms());
-        session.cut.run_until_cancelled(timeout(fence, confirmed)).await;
-    }
+/// Cuts a session that has failed after its first bytes were forwarded. Returns true if another broker records its end.
+pub(crate) async fn recall(
+    edge: &Arc<Edge>,
+    session: &Arc<Session>,
+    entered: Option<Entered>,
+    code: SessionCode,
+) -> bool {
+    let Some(confirmed) = keep::end_for_good(edge, session, code) else { return false };
+    let is_confirmed = confirmed.map(Result::unwrap_or_default).shared();
+    let fence = Duration::from_millis(edge.ground.lease_told_over_ms());
+    session.cut.run_until_cancelled(timeout(fence, is_confirmed.clone())).await;
+    // Until here, a revocation had to find it.
+    drop(entered);
+    keep::ask_after_cut(edge, session, is_confirmed).await == Some(SessionState::Left)
 }
 
 /// Leaves every difficulty to the relay. **Cancel safety**: takes from the client only what it has passed on.
