@@ -37,8 +37,8 @@ const MODIFIED_MEMORY: Duration = Duration::from_secs(86_400);
 /// measurement is a write to the cluster's log.
 const METER_INTERVALS_S: [u64; 3] = [5, 30, 600];
 
-/// Keeps the inventory up to date until the receiver is dropped. It has its own thread, so that new rules never wait
-/// for a listener's program to be hashed.
+/// Keeps the inventory up to date until the receiver is dropped. It has its own thread, because it hashes the program
+/// of each new listener, which would delay new rules.
 pub(super) fn follow(guard: Arc<Guard>) -> io::Result<watch::Receiver<Inventory>> {
     let (sender, receiver) = watch::channel(Inventory::default());
     std::thread::Builder::new().name("inventory".to_owned()).spawn(move || {
