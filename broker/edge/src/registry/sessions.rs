@@ -37,7 +37,7 @@ pub(crate) struct Session {
     /// What its connector has resolved the name to.
     pub(crate) resolved: Mutex<Option<Resolved>>,
     /// Set if a policy denies that address.
-    pub(crate) denied_address: OnceLock<DeniedAddress>,
+    pub(crate) denied_address: OnceLock<Box<DeniedAddress>>,
     pub(crate) program: Option<String>,
     /// A copy of what its hop will begin with, until the first connector is dialled.
     pub(crate) client_hello: Mutex<Vec<u8>>,

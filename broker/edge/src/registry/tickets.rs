@@ -74,7 +74,7 @@ enum Slot {
     /// A client's unused ticket.
     Unused(StreamKey),
     /// A client's hop that came before its `Open`.
-    Came(StreamKey, Hop),
+    Came(StreamKey, Box<Hop>),
     /// The ticket is used and its hop is awaited: a client's, or a connector's for one dial.
     Awaited(oneshot::Sender<Hop>, Side),
     /// A connector's ticket for parking a hop.
@@ -206,7 +206,7 @@ impl Tickets {
         }
         if let Some(Slot::Came(_, came)) = inner.slots.remove(ticket) {
             // The receiver still exists: it is in this function.
-            let _ = given.send(came);
+            let _ = given.send(*came);
         } else {
             inner.slots.insert(ticket.clone(), Slot::Awaited(given, Side::Client));
         }
@@ -224,7 +224,7 @@ impl Tickets {
                 Claim::Unknown
             }
             Some(Slot::Unused(key)) => {
-                inner.slots.insert(ticket.clone(), Slot::Came(key, hop));
+                inner.slots.insert(ticket.clone(), Slot::Came(key, Box::new(hop)));
                 Claim::WaitsForOpen
             }
             Some(Slot::Awaited(_, Side::Connector)) if !hop.is_bare() => Claim::Unknown,

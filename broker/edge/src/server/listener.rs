@@ -142,7 +142,8 @@ impl Connection {
                 if !self.edge.knocks.admits(&secret, self.edge.ground.now_ms(), &knock) {
                     return refuse("knock");
                 }
-                self.control(hello, socket).await
+                // Boxed, so that hops and strangers do not take the memory of a handshake.
+                Box::pin(self.control(hello, socket)).await
             }
             Kind::Hop { ticket } => {
                 let Hello { raw, hello_len, .. } = hello;
@@ -151,10 +152,12 @@ impl Connection {
                     Claim::Given | Claim::Parked => {}
                     Claim::Unknown => self.edge.strangers.count(self.from.ip(), "ticket"),
                     Claim::WaitsForOpen => {
-                        let Self { edge, slot, .. } = self;
-                        drop(slot);
-                        tokio::time::sleep(OPEN_TIMEOUT).await;
-                        edge.tickets.expire(&ticket);
+                        // In a small task of its own: there is one for most sessions of the last seconds.
+                        let tickets = Arc::downgrade(&self.edge.tickets);
+                        tokio::spawn(async move {
+                            tokio::time::sleep(OPEN_TIMEOUT).await;
+                            tickets.upgrade().inspect(|tickets| tickets.expire(&ticket));
+                        });
                     }
                 }
                 None

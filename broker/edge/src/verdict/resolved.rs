@@ -28,7 +28,7 @@ impl Edge {
             address.map_or("an address that its connector is too old to report".to_owned(), |it| it.to_string());
         let detail = format!("the name resolves to {address}");
         let inputs = self.inputs_of(&state, request.principal, &request.context);
-        let _ = session.denied_address.set(DeniedAddress { verdict, detail, inputs });
+        let _ = session.denied_address.set(Box::new(DeniedAddress { verdict, detail, inputs }));
         session.cut_for(SessionCode::Refused);
         Err(SessionCode::Refused)
     }
