@@ -10,7 +10,6 @@ pub mod availability;
 mod changes;
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
@@ -28,6 +27,8 @@ use changes::{Changes, Key, Lists};
 
 /// A broker that has not been heard from for this long is considered dead.
 pub const BROKER_HEARD_MAX: Duration = Duration::from_secs(4);
+/// The interval between exchanges, and the timeout of one.
+const FIRST_REPORT_WAIT: Duration = Duration::from_secs(3);
 /// Round-trip times of a connector that differ by less than this, or by a thirtieth, are not reported again.
 const RTT_NOISE_US: u64 = 500;
 /// Maximum number of targets that one connector may report.
@@ -42,7 +43,8 @@ const RTT_SMOOTHING: u32 = 3;
 /// Soft state of one broker. Shared.
 pub struct Routing {
     node: u64,
-    fresh: AtomicBool,
+    /// Since when this broker has had its lease.
+    fresh_since: Mutex<Option<Instant>>,
     load: Mutex<Load>,
     soft: Mutex<Soft>,
     /// Notified when availability may have changed.
@@ -161,7 +163,7 @@ impl Routing {
     pub fn new(node: u64) -> std::sync::Arc<Self> {
         std::sync::Arc::new(Self {
             node,
-            fresh: AtomicBool::new(false),
+            fresh_since: Mutex::default(),
             load: Mutex::default(),
             soft: Mutex::default(),
             changed: Notify::new(),
@@ -175,8 +177,22 @@ impl Routing {
 
     /// Sets what this broker reports about itself.
     pub fn set_own(&self, fresh: bool, load: Load) {
-        self.fresh.store(fresh, Ordering::Relaxed);
         *self.load.lock() = load;
+        let mut since = self.fresh_since.lock();
+        *since = fresh.then(|| since.unwrap_or_else(Instant::now));
+    }
+
+    fn is_fresh(&self) -> bool {
+        self.fresh_since.lock().is_some()
+    }
+
+    /// Waits to hear from these brokers, if this one has only just started or been cut off: until then, their silence says
+    /// nothing about them or about what is attached to them.
+    pub async fn wait_to_hear(&self, nodes: &[u64]) {
+        let since = self.fresh_since.lock().unwrap_or_else(Instant::now);
+        while since.elapsed() < FIRST_REPORT_WAIT && !nodes.iter().all(|node| self.alive(*node)) {
+            tokio::time::sleep(Duration::from_millis(50)).await;
+        }
     }
 
     /// What a broker reports about its sessions; `None` if it has not been heard from lately.
@@ -340,7 +356,7 @@ impl Routing {
             draining,
             sessions,
             sessions_cut,
-            fresh: self.fresh.load(Ordering::Relaxed),
+            fresh: self.is_fresh(),
             nodes: soft
                 .brokers
                 .iter()
@@ -484,7 +500,7 @@ impl Routing {
         let own = broker.node == self.node;
         let heard = soft.brokers.get(&broker.node).filter(|heard| heard.alive());
         let (fresh, draining) = match heard {
-            _ if own => (self.fresh.load(Ordering::Relaxed), self.load.lock().draining),
+            _ if own => (self.is_fresh(), self.load.lock().draining),
             Some(heard) => (heard.state.fresh, heard.state.draining),
             None => (false, false),
         };
@@ -607,6 +623,9 @@ fn millis(rtt: Duration) -> f64 {
 
 #[cfg(test)]
 mod tests {
+    use std::pin::pin;
+    use std::task::{Context, Waker};
+
     use selvedge_domain::RowChange;
     use selvedge_domain::name::Host;
     use selvedge_domain::path::Fate;
@@ -619,6 +638,23 @@ mod tests {
         let connectors =
             vec![Attached { connector: connector.to_string(), stream: 1, rtt_us: 900, ..Default::default() }];
         SoftState { node, fresh: true, connectors, ..Default::default() }
+    }
+
+    #[tokio::test]
+    async fn only_a_broker_with_a_new_lease_waits_to_hear_from_others() {
+        let routing = Routing::new(1);
+        let waits =
+            |node| pin!(routing.wait_to_hear(&[1, node])).poll(&mut Context::from_waker(Waker::noop())).is_pending();
+        assert!(waits(2));
+        routing.set_own(true, Load::default());
+        routing.hear(told(2, Id::new(1, 5)), None);
+        assert!(!waits(2) && waits(3));
+        routing.wait_to_hear(&[3]).await;
+        routing.set_own(true, Load::default());
+        assert!(!waits(3), "it has had its time");
+        routing.set_own(false, Load::default());
+        routing.set_own(true, Load::default());
+        assert!(waits(3));
     }
 
     #[test]

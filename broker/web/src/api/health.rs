@@ -37,12 +37,21 @@ const LEFT_SHARE_MIN: u64 = 6;
 /// Reports what is wrong in the cluster, as far as the answering broker knows.
 #[utoipa::path(get, path = "/api/v1/health", tag = "cluster", responses((status = 200, body = Health)))]
 pub(super) async fn health(State(context): State<Arc<Context>>) -> Result<Json<Health>, Problem> {
-    let (mut of_others, unreachable) =
-        tokio::join!(own_health::of_brokers_without_web(&context), network_health::unreachable(&context));
+    let (mut of_others, unreachable, ()) = tokio::join!(
+        own_health::of_brokers_without_web(&context),
+        network_health::unreachable(&context),
+        wait_for_reports(&context)
+    );
     of_others.extend(unreachable);
     // Scans whole tables and reads the audit journal.
     let examined = selvedge_broker_core::background::scan(move || examine(&context, of_others)).await;
     Ok(Json(examined.map_err(|error| Problem::internal(&error))?))
+}
+
+async fn wait_for_reports(context: &Context) {
+    let Some(routing) = context.routing.as_ref().filter(|_| context.cluster.lease().open()) else { return };
+    let nodes = Vec::from_iter(context.cluster.state().rows::<Broker>().filter(|it| !it.removed).map(|it| it.node));
+    routing.wait_to_hear(&nodes).await;
 }
 
 fn examine(context: &Context, of_others: Vec<Finding>) -> Health {
