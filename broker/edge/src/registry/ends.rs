@@ -10,14 +10,13 @@ use std::time::{Duration, Instant};
 
 use parking_lot::{Mutex, RwLock};
 use selvedge_domain::Id;
-use selvedge_proto::control::{FromBroker, GoAway, LoginGrant, Open, OpenRefused, from_broker::Message};
+use selvedge_proto::control::{GoAway, LoginGrant, Open, OpenRefused, from_broker::Message};
 use selvedge_proto::hello::Ticket;
 use selvedge_proto::identity::{Kind, Peer, SpiffeId};
 use selvedge_proto::liveness::SILENCE_MAX;
 use selvedge_proto::relay::Machine;
 use tokio::sync::{Notify, Semaphore, mpsc};
 use tokio_util::sync::CancellationToken;
-use tonic::Status;
 
 use super::sessions::Session;
 use super::tickets::StreamKey;
@@ -100,7 +99,8 @@ pub(crate) struct End {
     /// A gateway's sessions that are over, but whose byte counts it has not reported yet.
     pub(crate) totals_due: Mutex<BTreeMap<u128, Arc<Session>>>,
     why: OnceLock<&'static str>,
-    out: mpsc::Sender<Result<FromBroker, Status>>,
+    /// Boxed, because even an empty queue keeps room for up to 64 messages.
+    out: mpsc::Sender<Box<Message>>,
 }
 
 impl End {
@@ -114,7 +114,7 @@ impl End {
         caller: Option<Caller>,
         grant: Option<LoginGrant>,
         closed: CancellationToken,
-        out: mpsc::Sender<Result<FromBroker, Status>>,
+        out: mpsc::Sender<Box<Message>>,
     ) -> Arc<Self> {
         Arc::new(Self {
             key,
@@ -186,7 +186,7 @@ impl End {
         if self.closed.is_cancelled() {
             return false;
         }
-        match self.out.try_send(Ok(FromBroker { message: Some(message) })) {
+        match self.out.try_send(Box::new(message)) {
             Ok(()) => true,
             Err(mpsc::error::TrySendError::Closed(_)) => {
                 self.close("gone");
@@ -238,7 +238,7 @@ impl End {
         if self.why.set(why).is_ok() {
             let goodbye = Message::GoAway(GoAway { reason: why.into() });
             // If the queue is full, the peer still sees the end of the stream.
-            let _ = self.out.try_send(Ok(FromBroker { message: Some(goodbye) }));
+            let _ = self.out.try_send(Box::new(goodbye));
         }
         self.closed.cancel();
     }
@@ -432,7 +432,7 @@ pub(crate) mod tests {
         seq: u64,
         number: u64,
         key: StreamKey,
-    ) -> (Arc<End>, mpsc::Receiver<Result<FromBroker, Status>>) {
+    ) -> (Arc<End>, mpsc::Receiver<Box<Message>>) {
         let subject = Id::new(1, seq);
         let peer = Peer {
             id: selvedge_proto::identity::SpiffeId::new("demo.test", kind, &subject.to_string()).unwrap(),

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use futures::stream::{BoxStream, StreamExt as _};
 use selvedge_broker_audit::clipped;
 use selvedge_domain::{Id, State};
 use selvedge_proto::control::from_broker::Message as Out;
@@ -51,7 +52,7 @@ pub(crate) struct ControlService(pub(crate) Arc<Edge>);
 
 #[tonic::async_trait]
 impl control_server::Control for ControlService {
-    type AttachStream = ReceiverStream<Result<FromBroker, Status>>;
+    type AttachStream = BoxStream<'static, Result<FromBroker, Status>>;
 
     async fn attach(&self, request: Request<Streaming<FromEnd>>) -> Result<Response<Self::AttachStream>, Status> {
         let attached = request.extensions().get::<Attached>().cloned();
@@ -61,7 +62,9 @@ impl control_server::Control for ControlService {
         let speaks_for_many = matches!(attached.peer.id.kind(), Kind::Gateway | Kind::Web);
         let (out, sent) = mpsc::channel(if speaks_for_many { GATEWAY_QUEUE_MAX } else { CONTROL_QUEUE_MAX });
         tokio::spawn(serve(self.0.clone(), attached, subject, request.into_inner(), out));
-        Ok(Response::new(ReceiverStream::new(sent)))
+        Ok(Response::new(
+            ReceiverStream::new(sent).map(|message| FromBroker { message: Some(*message) }).map(Ok).boxed(),
+        ))
     }
 }
 
@@ -70,7 +73,7 @@ async fn serve(
     attached: Attached,
     subject: Id,
     mut incoming: Streaming<FromEnd>,
-    out: mpsc::Sender<Result<FromBroker, Status>>,
+    out: mpsc::Sender<Box<Out>>,
 ) {
     let (connection, source) = (attached.connection.clone(), attached.source);
     match greet(&edge, attached, subject, &mut incoming, out).await {
@@ -91,13 +94,13 @@ async fn greet(
     attached: Attached,
     subject: Id,
     incoming: &mut Streaming<FromEnd>,
-    out: mpsc::Sender<Result<FromBroker, Status>>,
+    out: mpsc::Sender<Box<Out>>,
 ) -> Result<(Arc<End>, bool), &'static str> {
     let first = tokio::time::timeout(HELLO_TIMEOUT, incoming.message()).await.map_err(|_| "no_hello")?;
     let Ok(Some(FromEnd { message: Some(In::Hello(hello)) })) = first else { return Err("no_hello") };
     let answer = |message| {
         // If the queue has no reader, the stream has ended.
-        let _ = out.try_send(Ok(FromBroker { message: Some(message) }));
+        let _ = out.try_send(Box::new(message));
     };
     if hello.protocol_min > *PROTOCOL.end() || hello.protocol_max < *PROTOCOL.start() {
         answer(Out::Upgrade(Upgrade { protocol_min: *PROTOCOL.start(), protocol_max: *PROTOCOL.end() }));
