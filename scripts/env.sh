@@ -60,3 +60,6 @@ jobs_that_fit() {
 
 jobs="${CARGO_BUILD_JOBS:-$(jobs_that_fit)}"
 export CARGO_BUILD_JOBS="$jobs"
+
+# For the allocator of rustc, which is faster with huge pages.
+export MALLOC_CONF="${MALLOC_CONF:-thp:always,metadata_thp:always}"
