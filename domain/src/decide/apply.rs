@@ -72,9 +72,18 @@ pub(super) fn apply(draft: &mut Draft, change: &Apply) -> Result<(), Rejected> {
     publish::tidy(draft);
     publish::check_denies(draft.state)?;
     join_rule::check_all(draft.state)?;
+    // Policies cannot break a segment.
+    let checks_segments =
+        seen.iter().any(|key| key.kind != Kind::Policy) || draft.state.version() < crate::policy::CAUTIOUS_SINCE;
+    if checks_segments {
+        check_segment_references(draft.state)?;
+    }
     // Only a deletion can break the references of a policy that has not changed.
     let is_only_policies = deletes.iter().all(|key| key.kind == Kind::Policy);
-    check_references(draft, &if is_only_policies { policies_before } else { TableSnapshot::default() })?;
+    check_policy_references(draft.state, &if is_only_policies { policies_before } else { TableSnapshot::default() })?;
+    if checks_segments && let Some(conflict) = crate::segment::conflict(draft.state.rows::<rows::Segment>()) {
+        return Err(Rejected::new(RejectedCode::Conflict, conflict.to_string()));
+    }
     site::check_placements(draft.state)?;
     portal::check_applications(draft.state)?;
     posture::check_unused(draft, deletes.iter().filter(|key| key.kind == Kind::Posture))?;
@@ -397,10 +406,12 @@ fn owners(state: &State, segment: &str, names: &[String]) -> Result<Vec<Referenc
     written.iter().zip(before).map(owner).collect()
 }
 
-/// After all changes: no object refers to a deleted one, and no two segments claim the same host and port.
-fn check_references(draft: &Draft, sound_policies: &TableSnapshot) -> Result<(), Rejected> {
-    let state = &draft.state;
-    let in_use = |message: String| Rejected::new(RejectedCode::InUse, message);
+fn in_use(message: String) -> Rejected {
+    Rejected::new(RejectedCode::InUse, message)
+}
+
+/// After all changes: no segment or connector group refers to a deleted object.
+fn check_segment_references(state: &State) -> Result<(), Rejected> {
     for segment in state.rows::<rows::Segment>() {
         if segment.connector_groups.iter().any(|id| state.by_id::<rows::ConnectorGroup>(*id).is_none()) {
             return Err(in_use(format!("segment `{}` uses a connector group that is being deleted", segment.name)));
@@ -425,6 +436,11 @@ fn check_references(draft: &Draft, sound_policies: &TableSnapshot) -> Result<(),
             return Err(in_use(format!("connector group `{}` is in a region that is being deleted", group.name)));
         }
     }
+    Ok(())
+}
+
+/// After all changes: no policy refers to a deleted object.
+fn check_policy_references(state: &State, sound_policies: &TableSnapshot) -> Result<(), Rejected> {
     for policy in state.snapshot_of(Table::Policy).rows_not_in::<rows::Policy>(sound_policies) {
         for reference in &policy.references {
             let id = reference.id.unwrap_or_default();
@@ -442,8 +458,5 @@ fn check_references(draft: &Draft, sound_policies: &TableSnapshot) -> Result<(),
             }
         }
     }
-    match crate::segment::conflict(state.rows::<rows::Segment>()) {
-        Some(conflict) => Err(Rejected::new(RejectedCode::Conflict, conflict.to_string())),
-        None => Ok(()),
-    }
+    Ok(())
 }

@@ -2,7 +2,7 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, OnceLock};
 
 use cedar_policy::{ActionConstraint, Effect, Policy, PolicyId, PolicySet, PrincipalConstraint};
-use imbl::OrdMap;
+use imbl::{OrdMap, OrdSet};
 use serde::Deserialize;
 use serde_json::Value;
 
@@ -36,6 +36,8 @@ pub struct PolicyIndex {
     tags: Tags,
     /// Policies about `talk`, which only agents evaluate.
     talk: OrdMap<Id, rows::Policy>,
+    /// Policies that have tests.
+    tested: OrdSet<Id>,
 }
 
 type ByResource = BTreeMap<Scope, Vec<Arc<Loaded>>>;
@@ -113,6 +115,7 @@ pub(super) struct Loaded {
     /// For the principal and for the resource; any of them can match.
     scopes: [Vec<Scope>; 2],
     tags: Tags,
+    mentions_forbid: bool,
     body: OnceLock<Result<Body, Broken>>,
 }
 
@@ -164,6 +167,9 @@ impl PolicyIndex {
     }
 
     fn insert(&mut self, row: rows::Policy) {
+        if !row.tests.is_empty() {
+            self.tested.insert(row.id());
+        }
         if super::is_about_talk(&row) {
             self.talk.insert(row.id(), row);
             return;
@@ -181,6 +187,7 @@ impl PolicyIndex {
 
     fn remove(&mut self, id: Id) -> Option<Arc<Loaded>> {
         self.talk.remove(&id);
+        self.tested.remove(&id);
         let loaded = self.by_id.remove(&id)?;
         for principal in loaded.principals() {
             let Some(by_resource) = self.by_scope.get_mut(principal).map(Arc::make_mut) else { continue };
@@ -203,7 +210,7 @@ impl PolicyIndex {
 
     /// Returns true if any policy has tests.
     pub fn has_tests(&self) -> bool {
-        self.all().map(|loaded| &loaded.row).chain(self.about_talk()).any(|row| !row.tests.is_empty())
+        !self.tested.is_empty()
     }
 
     /// The resources of the permits that can match these principals.
@@ -331,7 +338,7 @@ impl Loaded {
         if scopes[0].len() * scopes[1].len() > ENTRIES_MAX && !super::is_about_talk(&row) {
             scopes[1] = vec![Scope::Any];
         }
-        Self { scopes, tags, row, body: OnceLock::new() }
+        Self { mentions_forbid: row.template.contains("\"forbid\""), scopes, tags, row, body: OnceLock::new() }
     }
 
     pub fn body(&self) -> Result<&Body, &Broken> {
@@ -351,7 +358,7 @@ impl Loaded {
     /// Returns true if it is a forbid.
     pub fn forbids(&self) -> bool {
         // Without loading it, where possible: most policies are permits.
-        self.row.template.contains("\"forbid\"") && self.body().is_ok_and(|body| body.effect == Effect::Forbid)
+        self.mentions_forbid && self.body().is_ok_and(|body| body.effect == Effect::Forbid)
     }
 
     pub fn policy_ref(&self) -> PolicyRef {

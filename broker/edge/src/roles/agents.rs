@@ -11,7 +11,7 @@ use selvedge_domain::agent::{
     Alert, AlertKind, RECORDS_PER_MINUTE_MAX, RULES_BYTES_MAX, RULES_BYTES_MAX_IN_ONE, Report, Rules, Side, SiteRules,
     Verdict,
 };
-use selvedge_domain::rows::{Agent, Inventory, Site};
+use selvedge_domain::rows::{Agent, Inventory, Policy, Site};
 use selvedge_domain::state::{Table, TableSnapshot};
 use selvedge_domain::{Body, Id, State, policy};
 use selvedge_proto::control::from_broker::Message as Out;
@@ -53,8 +53,9 @@ struct Compiled {
     revision: u64,
     position: Id,
     state_ms: u64,
-    /// What the rules are made of, besides the configuration.
-    tables: Arc<[TableSnapshot; 3]>,
+    /// What the rules are made of.
+    tables: Arc<[TableSnapshot; 5]>,
+    talk: Arc<[Policy]>,
     rules: Arc<SiteRules>,
 }
 
@@ -153,21 +154,30 @@ fn compiled(edge: &Edge, state: &State, site: Id) -> Compiled {
         return recent.clone();
     }
     let attached = edge.routing.attached_agents();
-    let tables = Arc::new([Table::Agent, Table::Inventory, Table::Enforcement].map(|table| state.snapshot_of(table)));
+    let tables = [Table::Agent, Table::Inventory, Table::Enforcement, Table::Site, Table::Software];
+    let tables = Arc::new(tables.map(|table| state.snapshot_of(table)));
+    let talk = match before.filter(|it| it.revision == revision) {
+        Some(before) => before.talk.clone(),
+        None => edge.decider.indexes(state).policies.about_talk().cloned().collect(),
+    };
     let is_same = |it: &&Compiled| {
-        it.revision == revision
+        (it.revision == revision || it.talk == talk)
             && it.tables.iter().zip(&*tables).all(|(then, now)| then.is_same(now))
             && it.rules.peers.iter().all(|peer| peer.up == attached.contains(&peer.id))
     };
     let rules = before.filter(is_same).map(|it| it.rules.clone()).unwrap_or_else(|| {
-        let indexes = edge.decider.indexes(state);
-        let rules = SiteRules::compile_with(state, indexes.policies.about_talk().cloned(), site, |agent| {
-            attached.contains(&agent)
-        });
+        let rules = SiteRules::compile_with(state, talk.iter().cloned(), site, |agent| attached.contains(&agent));
         before.map(|it| it.rules.clone()).filter(|before| **before == rules).unwrap_or_else(|| Arc::new(rules))
     });
-    let now =
-        Compiled { at: Instant::now(), revision, position: state.position(), state_ms: state.time_ms(), tables, rules };
+    let now = Compiled {
+        at: Instant::now(),
+        revision,
+        position: state.position(),
+        state_ms: state.time_ms(),
+        tables,
+        talk,
+        rules,
+    };
     all.insert(site, now.clone());
     now
 }

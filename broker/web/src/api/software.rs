@@ -20,13 +20,15 @@ pub(super) fn surprises(before: &State, after: &State, applied: &[&Object]) -> V
         let site = after.by_id::<Site>(agent.site).filter(|_| !agent.revoked)?.name;
         Some(Host { inventory: after.by_id(agent.id()).unwrap_or_default(), name: agent.name, site })
     };
-    let hosts: Vec<Host> = after.rows().filter_map(host).collect();
+    let hosts = std::cell::LazyCell::new(|| after.rows().filter_map(host).collect::<Vec<Host>>());
     let of = |object: &&Object| match object {
         Object::Software(software) => {
             let why = lost(before, after, &software.name, &hosts).or_else(|| futile(software, &hosts))?;
             Some(format!("software `{}` {why}", software.name))
         }
-        Object::Policy(policy) => Some(format!("policy `{}` {}", policy.name, essential(policy, &hosts)?)),
+        Object::Policy(policy) if policy.deny.is_some() => {
+            Some(format!("policy `{}` {}", policy.name, essential(policy, &hosts)?))
+        }
         _ => None,
     };
     applied.iter().filter_map(of).collect()

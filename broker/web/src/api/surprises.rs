@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use selvedge_broker_core::decision::Indexes;
 use selvedge_domain::name::is_in_zone;
-use selvedge_domain::policy::{self, PolicyIndex};
+use selvedge_domain::policy;
 use selvedge_domain::rows::{
     ConnectorGroup, Directory, Ephemeral, Group, JoinRule, PortRange, Segment, SegmentGroup, Transport, User, Zone,
 };
@@ -46,7 +46,7 @@ pub(super) fn surprises(
     let unknown = applied.iter().filter_map(|object| unknown_attribute(after, object));
     let unlimited = applied.iter().filter_map(|object| unlimited(object));
     let futile = applied.iter().filter_map(|object| wrong_action(after, object));
-    gaps(before, &indexes.policies, after, applied)
+    gaps(before, indexes, after, applied)
         .into_iter()
         .chain(taken)
         .chain(super::software::surprises(before, after, applied))
@@ -85,8 +85,8 @@ fn skipped(state: &State, object: &Object) -> Option<String> {
 }
 
 /// Ways around denies that the change opens, and those around the policies that it names.
-fn gaps(before: &State, policies: &PolicyIndex, after: &State, applied: &[&Object]) -> Vec<String> {
-    let find = |state: &State| policy::gaps(state, &SegmentIndex::build(state), &policies.rebuild(state));
+fn gaps(before: &State, indexes: &Indexes, after: &State, applied: &[&Object]) -> Vec<String> {
+    let find = |state: &State| policy::gaps(state, &indexes.segments.rebuild(state), &indexes.policies.rebuild(state));
     let mut gaps = find(after);
     if !gaps.is_empty() {
         let (known, named): (_, Vec<String>) = (find(before), of(applied, Kind::Policy).collect());
