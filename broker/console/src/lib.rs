@@ -40,6 +40,7 @@ mod overview;
 mod people;
 mod policies;
 mod receivers;
+mod recent;
 mod requests;
 mod review;
 mod session_path;

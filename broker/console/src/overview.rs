@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use askama::Template;
 use axum::Extension;
@@ -18,6 +18,7 @@ use selvedge_api::health::Health;
 use selvedge_api::receivers::ReceiverList;
 use selvedge_api::requests::{RequestList, RequestView};
 use selvedge_api::sessions::SessionList;
+use selvedge_broker_core::background;
 use selvedge_broker_web::Context;
 use selvedge_broker_web::ask::{Answers, Refused};
 use selvedge_domain::Permission;
@@ -31,12 +32,15 @@ use super::frame::{Frame, When, count, link, sentence, show};
 use super::history::{Change, changes};
 use super::live::{Refresh, pause_after};
 use super::map::Map;
+use super::recent::Recent;
 use super::visitor::{RefusalPage as _, Visitor};
 
 /// Secrets and tokens that expire earlier than this are shown.
 const EXPIRES_MS: u64 = 30 * DAY_MS;
 /// Changes of the configuration that are shown.
 const CHANGES_SHOWN: usize = 5;
+/// After this long, searches start over: names change, and nobody may be watching any more.
+const SEARCHES_LIFE: Duration = Duration::from_secs(300);
 
 #[derive(Template)]
 #[template(path = "console/overview.html")]
@@ -70,15 +74,35 @@ struct Common {
 
 /// Makes any number of open overviews cost as much as one.
 #[derive(Clone, Default)]
-pub(super) struct Shared(Arc<Mutex<Option<Arc<Common>>>>);
+pub(super) struct Shared(Arc<Mutex<Kept>>);
+
+#[derive(Default)]
+struct Kept {
+    common: Option<Arc<Common>>,
+    searches: Option<Searches>,
+}
+
+/// Denials, failed sessions, and changes.
+type Searches = [Recent; 3];
 
 impl Shared {
     async fn common(&self, visitor: &Visitor, refresh: Refresh) -> Result<Arc<Common>, Refused> {
         let mut kept = self.0.lock().await;
-        match kept.clone().filter(|common| refresh.opened <= common.begun && Instant::now() < common.until) {
-            Some(common) => Ok(common),
-            None => Ok(kept.insert(common(visitor).await?).clone()),
+        let is_current = |common: &Arc<Common>| refresh.opened <= common.begun && Instant::now() < common.until;
+        if let Some(common) = kept.common.clone().filter(is_current) {
+            return Ok(common);
         }
+        let searches = kept.searches.get_or_insert_with(|| {
+            tokio::spawn(self.clone().expire());
+            Searches::default()
+        });
+        let common = common(visitor, searches).await?;
+        Ok(kept.common.insert(common).clone())
+    }
+
+    async fn expire(self) {
+        tokio::time::sleep(SEARCHES_LIFE).await;
+        self.0.lock().await.searches = None;
     }
 }
 
@@ -111,7 +135,7 @@ pub(super) async fn page(
     }
     let common = match refresh {
         Some(Extension(refresh)) => shared.common(&visitor, refresh).await,
-        None => common(&visitor).await,
+        None => common(&visitor, &mut Searches::default()).await,
     };
     let (common, waiting) = (common.map_err(Refused::page)?, waiting(&requests));
     let needs: Vec<&Need> = common.troubles.iter().chain(&waiting).chain(&common.mistakes).collect();
@@ -128,51 +152,48 @@ pub(super) async fn page(
     Ok(show(StatusCode::OK, &Page { frame, needs, expiring, common: &common }))
 }
 
-async fn common(visitor: &Visitor) -> Result<Arc<Common>, Refused> {
+async fn common(visitor: &Visitor, [denied, failed, done]: &mut Searches) -> Result<Arc<Common>, Refused> {
     let (begun, now_ms) = (Instant::now(), visitor.ask.context.cluster.now_ms());
     let ask = &visitor.ask;
-    let since = |span_ms: u64| now_ms.saturating_sub(span_ms).to_string();
-    let search =
-        |parameters: &[(&str, &str)]| link("/api/v1/audit/search", &[parameters, &[("limit", "1000")]].concat());
-    let denied = search(&[("kind", "session.denied"), ("since_ms", &since(DAY_MS))]);
-    let failed = search(&[("verdict", "failed"), ("since_ms", &since(attention::HOUR_MS))]);
-    let done = search(&[("kind", "admin.change"), ("since_ms", &since(DAY_MS))]);
     let revisions = format!("/api/v1/revisions?limit={CHANGES_SHOWN}");
-    let (health, sessions, denied, failed, done, receivers, revisions, directories, charts) = tokio::try_join!(
+    let (health, sessions, (), (), (), receivers, revisions, directories, charts) = tokio::try_join!(
         ask.all::<Health>("/api/v1/health"),
         ask.all::<SessionList>("/api/v1/sessions"),
-        ask.all::<FoundList>(&denied),
-        ask.all::<FoundList>(&failed),
-        ask.all::<FoundList>(&done),
+        denied.update(ask, ("kind", "session.denied"), DAY_MS),
+        failed.update(ask, ("verdict", "failed"), attention::HOUR_MS),
+        done.update(ask, ("kind", "admin.change"), DAY_MS),
         ask.all::<ReceiverList>("/api/v1/receivers"),
         ask.own::<RevisionList>(&revisions),
         ask.own::<DirectoryList>("/api/v1/directories"),
         Charts::of(ask, Default::default()),
     )?;
-    let mut troubles = attention::unreachable(visitor, &failed, now_ms).await;
+    let (denied, failed, done) = (&denied.found, &failed.found, &done.found);
+    // Each broker may have viewers, and asks all others for them.
+    let askers = if background::is_crowded() { health.given.len() as u32 } else { 1 };
+    let mut troubles = attention::unreachable(visitor, failed, now_ms).await;
     troubles.extend(findings(&health));
     let people: std::collections::BTreeSet<_> =
         sessions.rows().map(|(_, view)| view.session.principal.as_str()).collect();
     Ok(Arc::new(Common {
         troubles,
         charts,
-        mistakes: attention::mistakes(visitor, &denied, now_ms).await,
-        changes: lately(changes(&revisions, now_ms), attention::done(&done), now_ms),
+        mistakes: attention::mistakes(visitor, denied, now_ms).await,
+        changes: lately(changes(&revisions, now_ms), attention::done(done), now_ms),
         sessions: count(sessions.rows().count(), "session"),
         people: count(people.len(), "user"),
-        directories: pushing(visitor, &directories, &done, now_ms).await,
+        directories: pushing(visitor, &directories, done, now_ms).await,
         receivers: delivery(&receivers),
         map: Map::new(visitor, &sessions).await,
         missing: [
             health.missing,
             sessions.missing.clone(),
-            denied.missing,
-            failed.missing,
-            done.missing,
+            denied.missing.clone(),
+            failed.missing.clone(),
+            done.missing.clone(),
             receivers.missing,
         ]
         .concat(),
-        until: Instant::now() + pause_after(begun.elapsed()),
+        until: Instant::now() + pause_after(begun.elapsed() * askers),
         begun,
         keys: OnceCell::new(),
     }))

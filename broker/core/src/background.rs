@@ -28,6 +28,11 @@ pub fn set_crowded(is_crowded: bool) {
     IS_CROWDED.store(is_crowded, Ordering::Relaxed);
 }
 
+/// Returns true if this broker has many clients.
+pub fn is_crowded() -> bool {
+    IS_CROWDED.load(Ordering::Relaxed)
+}
+
 /// Runs a future there; `None` if it has panicked. **Cancel safety**: cancels the work.
 pub async fn run<T: Send + 'static>(work: impl Future<Output = T> + Send + 'static) -> Option<T> {
     AbortOnDropHandle::new(handle().spawn(work)).await.ok()
@@ -53,6 +58,6 @@ fn start(prepare: fn()) -> io::Result<Runtime> {
 
 /// The runtime of these threads.
 pub fn handle() -> Handle {
-    let runtime = if IS_CROWDED.load(Ordering::Relaxed) { &LOW } else { &NORMAL };
+    let runtime = if is_crowded() { &LOW } else { &NORMAL };
     runtime.as_ref().map_or_else(|_| Handle::current(), |runtime| runtime.handle().clone())
 }
