@@ -169,7 +169,15 @@ impl Ask {
     ///
     /// **Errors** if this one refuses.
     pub async fn all<T: DeserializeOwned>(&self, path: &str) -> Result<Answers<T>, Refused> {
-        self.each(&self.question("GET", path, Vec::new()), ANSWER_TIMEOUT).await
+        self.all_by_name(&|_| path.to_owned()).await
+    }
+
+    /// The same, with a path that depends on the broker's name.
+    pub async fn all_by_name<T: DeserializeOwned>(
+        &self,
+        path: &(dyn Fn(&str) -> String + Sync),
+    ) -> Result<Answers<T>, Refused> {
+        self.each(&|broker| self.question("GET", &path(broker), Vec::new()), ANSWER_TIMEOUT).await
     }
 
     /// Sends a request to every broker at once.
@@ -182,14 +190,19 @@ impl Ask {
         body: &impl Serialize,
         timeout: Duration,
     ) -> Result<Answers<T>, Refused> {
-        self.each(&self.question(method, path, encoded(body)?), timeout).await
+        let question = self.question(method, path, encoded(body)?);
+        self.each(&|_| question.clone(), timeout).await
     }
 
-    async fn each<T: DeserializeOwned>(&self, question: &AskRequest, timeout: Duration) -> Result<Answers<T>, Refused> {
+    async fn each<T: DeserializeOwned>(
+        &self,
+        question: &(dyn Fn(&str) -> AskRequest + Sync),
+        timeout: Duration,
+    ) -> Result<Answers<T>, Refused> {
         let (state, own) = (self.context.cluster.state(), self.context.cluster.node());
         let brokers = state.rows::<Broker>().filter(|broker| !broker.removed);
         let answers = join_all(brokers.map(|broker| async move {
-            let question = question.clone();
+            let question = question(&broker.name);
             let answer = match broker.node == own {
                 true => read(answer(self.api.clone(), question).await),
                 false => self.other(&broker, question, timeout).await,
