@@ -61,5 +61,5 @@ jobs_that_fit() {
 jobs="${CARGO_BUILD_JOBS:-$(jobs_that_fit)}"
 export CARGO_BUILD_JOBS="$jobs"
 
-# For the allocator of rustc, which is faster with huge pages.
-export MALLOC_CONF="${MALLOC_CONF:-thp:always,metadata_thp:always}"
+# For the allocator of rustc, which is faster with huge pages, but takes more memory.
+if (($(memory_mib) >= 4096 * $(nproc))); then export MALLOC_CONF="${MALLOC_CONF:-thp:always,metadata_thp:always}"; fi
