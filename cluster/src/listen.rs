@@ -248,16 +248,7 @@ async fn shake(handshake: Handshake) -> io::Result<(Box<dyn Stream>, Caller)> {
 /// Answers calls on an authenticated connection, until this broker stops or the caller is removed.
 async fn converse(stream: Box<dyn Stream>, caller: Caller, services: Arc<Services>, stop: CancellationToken) {
     let call = |request: http::Request<Incoming>| services.call(&caller, request.map(Body::new));
-    let connection = http2::Builder::new(TokioExecutor::new())
-        .timer(TokioTimer::new())
-        .initial_stream_window_size(STREAM_WINDOW_BYTES)
-        .initial_connection_window_size(CONNECTION_WINDOW_BYTES)
-        .max_frame_size(FRAME_BYTES_MAX)
-        .max_concurrent_streams(STREAMS_PER_CONNECTION_MAX)
-        .keep_alive_interval(KEEPALIVE_INTERVAL)
-        // gRPC does not need it.
-        .auto_date_header(false)
-        .serve_connection(TokioIo::new(stream), hyper::service::service_fn(call));
+    let connection = server().serve_connection(TokioIo::new(stream), hyper::service::service_fn(call));
     tokio::pin!(connection);
     let served = tokio::select! {
         served = &mut connection => served,
@@ -268,5 +259,52 @@ async fn converse(stream: Box<dyn Stream>, caller: Caller, services: Arc<Service
     };
     if let Err(error) = served {
         tracing::debug!(%error, "a connection on the peer listener failed");
+    }
+}
+
+fn server() -> http2::Builder<TokioExecutor> {
+    let mut builder = http2::Builder::new(TokioExecutor::new());
+    builder
+        .timer(TokioTimer::new())
+        .initial_stream_window_size(STREAM_WINDOW_BYTES)
+        .initial_connection_window_size(CONNECTION_WINDOW_BYTES)
+        .max_frame_size(FRAME_BYTES_MAX)
+        .max_concurrent_streams(STREAMS_PER_CONNECTION_MAX)
+        // Otherwise 20 calls that time out while this broker is busy close the connection, and fail all others on it.
+        .max_pending_accept_reset_streams(STREAMS_PER_CONNECTION_MAX as usize)
+        .keep_alive_interval(KEEPALIVE_INTERVAL)
+        // gRPC does not need it.
+        .auto_date_header(false);
+    builder
+}
+
+#[cfg(test)]
+mod tests {
+    use tokio::io::AsyncWriteExt as _;
+
+    use super::*;
+
+    #[tokio::test]
+    async fn a_call_is_served_behind_many_that_were_cancelled_before_they_were_read() {
+        // RFC 9113: SETTINGS, HEADERS of `GET /` and RST_STREAM with CANCEL, then HEADERS of `POST /`.
+        let frame =
+            |kind, flags, stream, body: &[u8]| [&[0, 0, body.len() as u8, kind, flags, 0, 0, 0, stream], body].concat();
+        let mut sent = vec![b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n".to_vec(), frame(4, 0, 0, &[])];
+        for stream in (1..200).step_by(2) {
+            sent.extend([frame(1, 5, stream, &[0x82, 0x86, 0x84]), frame(3, 0, stream, &[0, 0, 0, 8])]);
+        }
+        sent.push(frame(1, 5, 201, &[0x83, 0x86, 0x84]));
+        let (mut caller, stream) = tokio::io::duplex(1 << 16);
+        caller.write_all(&sent.concat()).await.unwrap();
+        let served = CancellationToken::new();
+        let call = |request: http::Request<Incoming>| {
+            if request.method() == http::Method::POST {
+                served.cancel();
+            }
+            ready(Ok::<_, Infallible>(http::Response::new(Body::empty())))
+        };
+        let connection = server().serve_connection(TokioIo::new(stream), hyper::service::service_fn(call));
+        let ended = served.run_until_cancelled(connection).await;
+        assert!(ended.is_none(), "{ended:?}");
     }
 }
