@@ -7,11 +7,6 @@ use selvedge_storage::engine::Engine;
 use selvedge_storage::log::{Driver, Log};
 use tokio::sync::oneshot;
 
-/// Niceness of workers. The broker's other threads come first when the CPU is busy: while one entry is being applied,
-/// the next ones are received, synced and acknowledged.
-#[cfg(target_os = "linux")]
-const WORKER_NICE: i32 = 10;
-
 /// Where blocking work runs. A simulation has one thread and its own time, so nothing may run outside them.
 #[derive(Clone)]
 pub enum Blocking {
@@ -45,19 +40,14 @@ impl Blocking {
         self.call(work).await.map_err(abandoned)?
     }
 
-    /// Starts a thread for one kind of work.
+    /// Starts a thread for one kind of work. It keeps the usual priority: the leader does not wait for a follower to
+    /// apply, so with a lower one a busy follower would fall ever further behind, and lose its lease.
     pub(crate) fn worker(&self, name: &str) -> io::Result<Worker> {
         match self {
             Self::Threads => {
                 // Each caller waits for its job before submitting another.
                 let (jobs, queue) = mpsc::sync_channel::<Job>(1);
-                let work = move || {
-                    // On other systems this would affect the whole process. If it fails, the worker runs at normal
-                    // priority.
-                    #[cfg(target_os = "linux")]
-                    let _ = rustix::process::nice(WORKER_NICE);
-                    queue.into_iter().for_each(|job| job());
-                };
+                let work = move || queue.into_iter().for_each(|job| job());
                 std::thread::Builder::new().name(name.to_owned()).spawn(work)?;
                 Ok(Worker::Thread(jobs))
             }
@@ -122,11 +112,7 @@ mod tests {
         #[cfg(target_os = "linux")]
         {
             let nice = || rustix::process::getpriority_process(None).map_err(io::Error::from);
-            assert_eq!(
-                worker.run(nice).await.unwrap(),
-                (nice().unwrap() + WORKER_NICE).min(19),
-                "other threads come first"
-            );
+            assert_eq!(worker.run(nice).await.unwrap(), nice().unwrap(), "the lease waits for this thread");
         }
         assert!(worker.run(|| -> io::Result<()> { panic!("expected") }).await.is_err());
         assert!(worker.run(id).await.is_err(), "nothing runs after a panic");
