@@ -10,6 +10,7 @@ use parking_lot::{Mutex, RwLock};
 use selvedge_domain::State;
 use selvedge_domain::rows::Broker;
 use selvedge_proto::identity::{Kind, Peer as PeerIdentity, SpiffeId};
+use tokio::runtime::Handle;
 use tonic::service::Interceptor;
 use tonic::service::interceptor::InterceptedService;
 use tonic::transport::{Channel, Endpoint};
@@ -93,6 +94,8 @@ struct Inner {
     found: RwLock<BTreeMap<u64, String>>,
     channels: Mutex<HashMap<(u64, Purpose), PeerChannel>>,
     detours: Detours,
+    /// The one that created the dialer: in a broker, Raft's.
+    runtime: Handle,
 }
 
 impl Dialer {
@@ -113,6 +116,7 @@ impl Dialer {
                 found: RwLock::default(),
                 channels: Mutex::default(),
                 detours: Detours::default(),
+                runtime: Handle::current(),
             }),
         }
     }
@@ -141,7 +145,12 @@ impl Dialer {
         let is_bulky = matches!(purpose, Purpose::Snapshot | Purpose::Tunnel);
         let timeout = if is_bulky { KEEPALIVE_TIMEOUT_SNAPSHOT } else { KEEPALIVE_TIMEOUT };
         let target = if purpose == Purpose::Tunnel { Target::Directly(node) } else { Target::Node(node) };
-        channels.entry((node, purpose)).or_insert_with(|| self.connect_lazy(target, timeout)).clone()
+        let connect = || {
+            // A channel stays on the runtime that creates it, and Raft and the lease must not queue behind sessions.
+            let _entered = (!matches!(purpose, Purpose::Propose | Purpose::Extra)).then(|| self.inner.runtime.enter());
+            self.connect_lazy(target, timeout)
+        };
+        channels.entry((node, purpose)).or_insert_with(connect).clone()
     }
 
     /// The brokers that are reached through others.
@@ -272,4 +281,40 @@ pub fn node_of(peer: &PeerIdentity) -> Option<u64> {
     }
     let node: u64 = peer.id.id().parse().ok()?;
     (node.to_string() == peer.id.id()).then_some(node)
+}
+
+#[cfg(test)]
+mod tests {
+    use selvedge_proto::peer::ClockRequest;
+    use selvedge_proto::peer::peer_client::PeerClient;
+
+    use super::*;
+    use crate::clock::SystemClock;
+    use crate::transport::Listener;
+
+    struct Refusing;
+
+    #[tonic::async_trait]
+    impl Transport for Refusing {
+        async fn listen(&self) -> io::Result<Box<dyn Listener>> {
+            Err(io::ErrorKind::Unsupported.into())
+        }
+
+        async fn connect(&self, _: &str) -> io::Result<Link> {
+            Err(io::ErrorKind::ConnectionRefused.into())
+        }
+    }
+
+    #[test]
+    fn the_channel_for_the_lease_does_not_wait_for_the_runtime_that_first_asked_for_it() {
+        let runtime = |()| tokio::runtime::Builder::new_current_thread().enable_all().start_paused(true).build();
+        let [raft, stuck] = [(); 2].map(runtime).map(Result::unwrap);
+        let (published, _changes) = Published::new(SystemClock::shared());
+        let dialer = raft.block_on(async { Dialer::new(&[7; 16], 1, published, Arc::new(Refusing), None) });
+        dialer.learn(2, "b2:443");
+        let mut client = stuck.block_on(async { PeerClient::new(dialer.channel(2, Purpose::Control)) });
+        let answer =
+            raft.block_on(async { tokio::time::timeout(CONNECT_TIMEOUT, client.clock(ClockRequest {})).await });
+        assert_eq!(answer.expect("it has dialled").unwrap_err().code(), tonic::Code::Unavailable);
+    }
 }
