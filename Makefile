@@ -57,9 +57,9 @@ fix: ## Apply the formatter and automatic lint fixes, and update the features th
 	@scripts/cargo fmt --all
 	@scripts/cargo clippy --workspace --all-targets --fix --allow-dirty --allow-staged
 
-bench: ## Measure a broker against HAProxy
+bench: ## Measure a broker against HAProxy; ARGS="--first-byte" leaves out the bulk flows
 	@scripts/bootstrap
-	@scripts/bench bench
+	@scripts/bench bench $(ARGS)
 
 bench-agent: ## Measure suggested policies in a synthetic data centre, and what agents cost; needs root
 	@scripts/bootstrap

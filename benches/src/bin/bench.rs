@@ -12,6 +12,7 @@ use std::process::Command;
 use std::time::Instant;
 
 use anyhow::{Context as _, ensure};
+use clap::Parser;
 use selvedge_benches::machine::{cpu_per_gib, median, p99};
 use selvedge_benches::source::{Echo, Source};
 use selvedge_benches::{machine, source};
@@ -26,7 +27,16 @@ const FIRST_BYTES: usize = 200;
 /// Connections opened before the samples, so that control streams, tickets and parked hops are warm.
 const WARM_UP: usize = 20;
 
+/// Compares a broker with HAProxy; the last line is `RESULT bench ...`.
+#[derive(Parser)]
+struct Args {
+    /// Measure only the time to the first byte
+    #[arg(long)]
+    first_byte: bool,
+}
+
 fn main() -> anyhow::Result<()> {
+    let args = Args::parse();
     let bin = selvedge_benches::binary()?;
     let source = Source::start()?;
     let echo = Echo::start()?;
@@ -58,6 +68,10 @@ fn main() -> anyhow::Result<()> {
     wait("a first flow", || [bulk, plain, rival.address].iter().all(|address| flow(*address, 1 << 20).is_ok()));
 
     print_machine(&rival.version);
+    if args.first_byte {
+        println!("RESULT bench {}", first_byte(first, echo.address)?);
+        return Ok(());
+    }
     let broker = deployment.broker_pid(0);
     let connector = deployment.pid("connector");
     let (mut ours, mut theirs) = (Vec::new(), Vec::new());
@@ -81,21 +95,23 @@ fn main() -> anyhow::Result<()> {
     let ratio = median(&ours) / median(&theirs);
     println!("medians of {PAIRS}: broker {:.4}, haproxy {:.4} CPU s/GiB", median(&ours), median(&theirs));
 
-    let rival = Haproxy::start(echo.address)?;
+    let first_byte = first_byte(first, echo.address)?;
+    println!("RESULT bench cpu_ratio_haproxy={ratio:.3} resume_cpu_ratio={resume_ratio:.3} {first_byte}");
+    Ok(())
+}
+
+/// Returns the figures for the time to the first response byte.
+fn first_byte(listener: SocketAddr, echo: SocketAddr) -> anyhow::Result<String> {
+    let rival = Haproxy::start(echo)?;
     wait("haproxy", || source::first_byte_ms(rival.address).is_ok());
-    let pair = |_| anyhow::Ok((source::first_byte_ms(first)?, source::first_byte_ms(rival.address)?));
+    let pair = |_| anyhow::Ok((source::first_byte_ms(listener)?, source::first_byte_ms(rival.address)?));
     let (ours, theirs): (Vec<f64>, Vec<f64>) = (0..WARM_UP + FIRST_BYTES).map(pair).collect::<Result<_, _>>()?;
     let (first_byte_ms, rival_ms) = (median(&ours[WARM_UP..]), median(&theirs[WARM_UP..]));
     println!(
         "first response byte: median {first_byte_ms:.2} ms, p99 {:.2} ms of {FIRST_BYTES}; haproxy {rival_ms:.2} ms",
         p99(&ours[WARM_UP..])
     );
-    println!(
-        "RESULT bench cpu_ratio_haproxy={ratio:.3} resume_cpu_ratio={resume_ratio:.3} first_byte_ms={first_byte_ms:.2} \
-         first_byte_ratio_haproxy={:.1}",
-        first_byte_ms / rival_ms
-    );
-    Ok(())
+    Ok(format!("first_byte_ms={first_byte_ms:.2} first_byte_ratio_haproxy={:.2}", first_byte_ms / rival_ms))
 }
 
 fn listen(deployment: &mut Deployment, name: &str, state: &Path, target: &str, address: SocketAddr) {
