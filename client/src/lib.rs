@@ -392,6 +392,9 @@ impl Client {
 
     /// Name of the program that has a local connection open, from its end to ours.
     pub(crate) async fn program_at(&self, from: SocketAddr, to: SocketAddr) -> Option<String> {
+        if let Some(program) = self.0.programs.again(from, to) {
+            return Some(program);
+        }
         let client = self.clone();
         let find = move || client.0.programs.at(from, to);
         tokio::task::spawn_blocking(find).await.ok()?

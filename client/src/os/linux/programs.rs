@@ -3,11 +3,14 @@
 use std::io;
 use std::net::{IpAddr, SocketAddr};
 use std::sync::OnceLock;
-use std::sync::atomic::{AtomicU32, Ordering};
 
+use parking_lot::Mutex;
 use rustix::net::netlink::SOCK_DIAG;
 use selvedge_link::os::netlink::{Netlink, bytes};
 use selvedge_link::os::sock_diag::{self, BY_FAMILY, INODE_AT, IPV4, IPV6, REMOTE_PORT_AT, TCP, UID_AT};
+
+/// How many descriptors are tried, from that of a program's last connection on. It gets the lowest that is free.
+const DESCRIPTORS_GUESSED: usize = 4;
 
 /// A socket on this machine.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -25,9 +28,18 @@ impl Socket {
 
     /// Returns false for other users' processes too, which cannot be read.
     pub(super) fn is_held_by(self, process: u32) -> bool {
-        let wanted = format!("socket:[{}]", self.inode);
+        self.descriptor_in(process).is_some()
+    }
+
+    fn descriptor_in(self, process: u32) -> Option<u32> {
         let files = std::fs::read_dir(format!("/proc/{process}/fd")).into_iter().flatten().flatten();
-        files.filter_map(|file| std::fs::read_link(file.path()).ok()).any(|target| target.as_os_str() == &*wanted)
+        self.find_among(process, files.filter_map(|file| file.file_name().to_str()?.parse().ok()))
+    }
+
+    fn find_among(self, process: u32, mut descriptors: impl Iterator<Item = u32>) -> Option<u32> {
+        let wanted = format!("socket:[{}]", self.inode);
+        let target = |descriptor| std::fs::read_link(format!("/proc/{process}/fd/{descriptor}"));
+        descriptors.find(|descriptor| target(*descriptor).is_ok_and(|target| target.as_os_str() == &*wanted))
     }
 }
 
@@ -86,8 +98,8 @@ fn search_tables(network_of: Option<u32>, peer: SocketAddr, own: SocketAddr) -> 
 /// Finds the programs at the other end of local connections.
 #[derive(Default)]
 pub(crate) struct Programs {
-    /// The process found last: many connections come from the same one.
-    last: AtomicU32,
+    /// The process and descriptor found last: many connections come from the same program.
+    last: Mutex<(u32, u32)>,
     /// A process in the network namespace that connections come from, if that is not ours.
     network_of: OnceLock<u32>,
 }
@@ -103,18 +115,27 @@ impl Programs {
         self.holding(socket_of(self.network_of.get().copied(), peer, own).ok()??)
     }
 
+    /// The same without a search, which only works for the program that made the last connection.
+    pub(crate) fn again(&self, peer: SocketAddr, own: SocketAddr) -> Option<String> {
+        let socket = look_up(peer, own).filter(|_| self.network_of.get().is_none())?;
+        let (process, last) = *self.last.lock();
+        let descriptor = socket.find_among(process, (last..).take(DESCRIPTORS_GUESSED))?;
+        *self.last.lock() = (process, descriptor);
+        program(process)
+    }
+
     /// Name of the program that holds a socket; `None` if it belongs to another user or has been closed.
     fn holding(&self, socket: Socket) -> Option<String> {
-        let holds = |process: &u32| socket.is_held_by(*process);
-        let last = self.last.load(Ordering::Relaxed);
-        let process = Some(last).filter(holds).or_else(|| {
+        let holds = |process| Some((process, socket.descriptor_in(process)?));
+        let (last, _) = *self.last.lock();
+        let (process, descriptor) = holds(last).or_else(|| {
             let names = std::fs::read_dir("/proc").into_iter().flatten().flatten();
             let mut processes: Vec<u32> = names.filter_map(|name| name.file_name().to_str()?.parse().ok()).collect();
             // Most programs connect soon after they start.
             processes.sort_unstable_by(|a, b| b.cmp(a));
-            processes.into_iter().find(holds)
+            processes.into_iter().find_map(holds)
         })?;
-        self.last.store(process, Ordering::Relaxed);
+        *self.last.lock() = (process, descriptor);
         program(process)
     }
 }
@@ -160,6 +181,8 @@ pub(super) fn written(address: SocketAddr, mapped: bool) -> String {
 #[cfg(test)]
 mod tests {
     use std::net::{TcpListener, TcpStream};
+    use std::os::fd::OwnedFd;
+    use std::process::{Command, Stdio};
 
     use super::*;
 
@@ -173,6 +196,22 @@ mod tests {
         let own = std::env::current_exe().unwrap();
         assert_eq!(Programs::default().holding(socket).as_deref(), own.file_name().and_then(|name| name.to_str()));
         drop(near);
+    }
+
+    #[test]
+    fn the_last_program_is_found_without_a_search_but_only_for_its_own_connections() {
+        let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+        let own = listener.local_addr().unwrap();
+        let [ours, theirs] = [(); 2].map(|()| TcpStream::connect(own).unwrap());
+        let (our_end, their_end) = (ours.local_addr().unwrap(), theirs.local_addr().unwrap());
+        let mut cat = Command::new("cat").stdin(Stdio::piped()).stdout(OwnedFd::from(theirs)).spawn().unwrap();
+        let programs = Programs::default();
+        *programs.last.lock() = (cat.id(), 100);
+        assert_eq!(programs.again(their_end, own), None);
+        assert!(programs.at(their_end, own).is_some());
+        assert!(programs.again(their_end, own).is_some());
+        assert_eq!(programs.again(our_end, own), None);
+        cat.wait().unwrap();
     }
 
     #[test]

@@ -48,6 +48,11 @@ const OPEN_FILES_MAX: u64 = 10_240;
 pub(crate) struct Programs {}
 
 impl Programs {
+    /// There is no quicker way than [`Programs::at`].
+    pub(crate) fn again(&self, _peer: SocketAddr, _own: SocketAddr) -> Option<String> {
+        None
+    }
+
     pub(crate) fn at(&self, _peer: SocketAddr, _own: SocketAddr) -> Option<String> {
         None
     }

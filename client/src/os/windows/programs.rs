@@ -27,6 +27,11 @@ pub(crate) async fn is_same_user(peer: SocketAddr, own: SocketAddr) -> io::Resul
 pub(crate) struct Programs {}
 
 impl Programs {
+    /// There is no quicker way than [`Programs::at`].
+    pub(crate) fn again(&self, _peer: SocketAddr, _own: SocketAddr) -> Option<String> {
+        None
+    }
+
     /// Name of the program at the other end of a loopback connection, without `.exe`. Blocks.
     pub(crate) fn at(&self, peer: SocketAddr, own: SocketAddr) -> Option<String> {
         let process = open_process(process_at(peer, own).ok()??).ok()?;
