@@ -95,9 +95,13 @@ impl relay_server::Relay for RelayService {
 
     async fn exchange(&self, request: Request<SoftState>) -> Result<Response<SoftState>, Status> {
         let node = request.get_ref().node;
-        let edge = self.edge(&request, node)?;
-        edge.hear(request.into_inner(), None);
-        Ok(Response::new(edge.soft_state(node)))
+        let edge = self.edge(&request, node)?.clone();
+        // Raft's thread must not wait for the routing lock, and an answer that queued behind sessions might come too late.
+        let answer = tokio::task::spawn_blocking(move || {
+            edge.hear(request.into_inner(), None);
+            edge.soft_state(node)
+        });
+        answer.await.map(Response::new).map_err(|error| Status::internal(error.to_string()))
     }
 }
 

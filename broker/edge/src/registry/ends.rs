@@ -376,6 +376,11 @@ impl Ends {
         self.attached.read().is_empty()
     }
 
+    /// Returns false instead of waiting for the lock.
+    pub(crate) fn is_surely_empty(&self) -> bool {
+        self.attached.try_read().is_some_and(|attached| attached.is_empty())
+    }
+
     pub(crate) fn all(&self) -> Vec<Arc<End>> {
         self.attached.read().values().cloned().collect()
     }

@@ -366,6 +366,11 @@ impl Sessions {
         self.inner.lock().by_id.len()
     }
 
+    /// Returns false instead of waiting for the lock.
+    pub(crate) fn is_surely_empty(&self) -> bool {
+        self.inner.try_lock().is_some_and(|inner| inner.by_id.is_empty())
+    }
+
     /// The sessions that a change affects, each once.
     pub(crate) fn touched(&self, by: &Touched) -> Vec<Arc<Session>> {
         let inner = self.inner.lock();

@@ -55,7 +55,8 @@ impl Enforcer for Hook {
     }
 
     fn is_idle(&self) -> bool {
-        self.edge().is_none_or(|edge| edge.sessions.len() == 0 && edge.ends.is_empty())
+        // This is Raft's thread, which must not wait for a lock that the console may hold at low priority.
+        self.edge().is_none_or(|edge| edge.sessions.is_surely_empty() && edge.ends.is_surely_empty())
     }
 }
 
