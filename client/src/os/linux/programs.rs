@@ -117,7 +117,8 @@ impl Programs {
 
     /// The same without a search, which only works for the program that made the last connection.
     pub(crate) fn again(&self, peer: SocketAddr, own: SocketAddr) -> Option<String> {
-        let socket = look_up(peer, own).filter(|_| self.network_of.get().is_none())?;
+        self.network_of.get().is_none().then_some(())?;
+        let socket = look_up(peer, own)?;
         let (process, last) = *self.last.lock();
         let descriptor = socket.find_among(process, (last..).take(DESCRIPTORS_GUESSED))?;
         *self.last.lock() = (process, descriptor);
@@ -202,9 +203,13 @@ mod tests {
     fn the_last_program_is_found_without_a_search_but_only_for_its_own_connections() {
         let listener = TcpListener::bind("127.0.0.1:0").unwrap();
         let own = listener.local_addr().unwrap();
-        let [ours, theirs] = [(); 2].map(|()| TcpStream::connect(own).unwrap());
+        let [theirs, ours] = [(); 2].map(|()| TcpStream::connect(own).unwrap());
         let (our_end, their_end) = (ours.local_addr().unwrap(), theirs.local_addr().unwrap());
         let mut cat = Command::new("cat").stdin(Stdio::piped()).stdout(OwnedFd::from(theirs)).spawn().unwrap();
+        // Until it runs, it may still have our descriptors.
+        io::Write::write_all(cat.stdin.as_mut().unwrap(), b"x").unwrap();
+        let (mut far, _) = listener.accept().unwrap();
+        io::Read::read_exact(&mut far, &mut [0]).unwrap();
         let programs = Programs::default();
         *programs.last.lock() = (cat.id(), 100);
         assert_eq!(programs.again(their_end, own), None);
