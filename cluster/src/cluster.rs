@@ -56,6 +56,8 @@ const JOIN_TIMEOUT: Duration = Duration::from_secs(40);
 pub struct Cluster {
     core: Arc<Core>,
     runtime: tokio::runtime::Handle,
+    /// The runtime that started it.
+    caller: tokio::runtime::Handle,
 }
 
 impl Cluster {
@@ -99,12 +101,11 @@ impl Cluster {
         metrics::describe();
         let caller = tokio::runtime::Handle::current();
         let runtime = options.runtime.clone().unwrap_or_else(|| caller.clone());
-        let handle = runtime.clone();
-        let started = runtime.spawn(async move { start(options, log, state, room, handle).await });
-        let cluster = started.await.map_err(|_| Error::Raft("startup panicked".to_owned()))??;
+        let started = runtime.spawn(async move { start(options, log, state, room).await });
+        let core = started.await.map_err(|_| Error::Raft("startup panicked".to_owned()))??;
         // A hung disk may block Raft's only thread.
-        cluster.core.tasks.spawn_on(watchdog::watch_writes(cluster.core.clone()), &caller);
-        Ok(cluster)
+        core.tasks.spawn_on(watchdog::watch_writes(core.clone()), &caller);
+        Ok(Self { core, runtime, caller })
     }
 
     /// Makes this broker the first voter of a new cluster and writes the first command. Once, on an empty directory.
@@ -290,6 +291,8 @@ impl Cluster {
 
     /// A connection to another broker, for services that the broker registers next to this crate's.
     pub fn channel(&self, node: u64) -> PeerChannel {
+        // Otherwise it stays on the runtime of its first user, which may have a low priority.
+        let _entered = self.caller.enter();
         self.core.dialer.channel(node, Purpose::Extra)
     }
 
@@ -372,8 +375,7 @@ async fn start(
     log: Arc<dyn Engine>,
     state: Arc<dyn Engine>,
     room: Option<Arc<Room>>,
-    runtime: tokio::runtime::Handle,
-) -> Result<Cluster, Error> {
+) -> Result<Arc<Core>, Error> {
     let node = options.dir.node_id();
     let blocking = options.blocking.clone();
     let log = blocking.open_log(log).await.map_err(Error::State)??;
@@ -459,7 +461,7 @@ async fn start(
     });
     let listener = options.transport.listen().await.map_err(Error::Socket)?;
     spawn(&core, options, listener, snapshots, (applied, to_enforce), queued);
-    Ok(Cluster { core, runtime })
+    Ok(core)
 }
 
 /// Starts Raft, which reapplies what the stored state lacks. Nothing is enforced meanwhile: enforcement begins with the
