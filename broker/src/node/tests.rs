@@ -263,14 +263,14 @@ impl Brokers {
             self.clock.advance(DAY_MS);
             let now_ms = self.clock.wall_ms();
             let all_fresh = || self.running().all(|machine| machine.identity().renewal_due_ms().unwrap() > now_ms);
+            let behind = || self.running().map(Machine::cluster).find(|cluster| cluster.now_ms() + HOUR_MS < now_ms);
             let begun = Instant::now();
-            while !all_fresh() {
-                assert!(begun.elapsed() < PATIENCE, "a broker's certificate was not renewed");
+            while !all_fresh() || behind().is_some() {
+                assert!(begun.elapsed() < PATIENCE, "a certificate was not renewed, or cluster time stays behind");
                 tokio::time::sleep(Duration::from_millis(20)).await;
                 // Cluster time does not follow a step of hours that came while an entry was in flight: an owner sets
                 // it.
-                let cluster = self.running().next().unwrap().cluster();
-                if cluster.now_ms() + HOUR_MS < now_ms {
+                if let Some(cluster) = behind() {
                     let set = Body::SetTime(SetTime { time_ms: now_ms });
                     // Cluster time may have caught up meanwhile, or there is no leader yet.
                     let _ = cluster.propose(self.as_owner(), set, None).await;
