@@ -153,6 +153,11 @@ impl Dialer {
         channels.entry((node, purpose)).or_insert_with(connect).clone()
     }
 
+    /// The runtime of Raft's connections.
+    pub(crate) fn runtime(&self) -> &Handle {
+        &self.inner.runtime
+    }
+
     /// The brokers that are reached through others.
     pub(crate) fn detours(&self) -> &Detours {
         &self.inner.detours

@@ -188,7 +188,8 @@ impl Core {
         let (answered, first) = self.rounds.join();
         if first {
             let core = self.clone();
-            self.tasks.spawn(async move { core.rounds.run(|| core.ask()).await });
+            // Not on this caller's runtime: it may be busy or have a low priority, and all others would wait for it.
+            self.tasks.spawn_on(async move { core.rounds.run(|| core.ask()).await }, self.dialer.runtime());
         }
         answered.await.ok().flatten().ok_or(Error::Unavailable)
     }

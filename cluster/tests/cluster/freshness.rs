@@ -320,3 +320,18 @@ async fn long_leases(broker: &Broker) {
         .await
         .unwrap();
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_read_does_not_wait_for_the_runtime_of_an_earlier_one() {
+    let setup = Setup::new();
+    let brokers = setup.voters(1).await;
+    // Nothing ever drives it.
+    let starved = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
+    {
+        let _entered = starved.enter();
+        futures::FutureExt::now_or_never(brokers[0].cluster.linearizable(PATIENCE));
+    }
+    let read = brokers[0].cluster.linearizable(PATIENCE).await;
+    starved.shutdown_background();
+    read.unwrap();
+}
