@@ -43,7 +43,7 @@ pub(super) async fn accept(
             debug!(%error, "cannot read `Start`");
             return fail(hop, SessionCode::ProtocolError).await;
         }
-        Err(_) => return fail(hop, SessionCode::ProtocolError).await,
+        Err(_) => return fail(hop, SessionCode::HopTimeout).await,
     };
     if !is_expected(&frame) {
         return fail(hop, SessionCode::StartMismatch).await;

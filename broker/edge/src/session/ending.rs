@@ -184,6 +184,9 @@ fn code_reason(code: SessionCode) -> &'static str {
         SessionCode::HoldOver => "the session was not resumed in time",
         SessionCode::Drained => "the broker is shutting down; connect again",
         SessionCode::LeaseOver => "the broker lost contact with the cluster; connect again",
+        SessionCode::HopTimeout | SessionCode::HandshakeFailed | SessionCode::ProtocolError | SessionCode::Internal => {
+            "the connection to the connector failed; connect again"
+        }
         _ => ACCESS_ENDED,
     }
 }
@@ -213,5 +216,6 @@ mod tests {
     fn a_revoked_and_a_forbidden_session_end_with_the_same_words() {
         assert_eq!(code_reason(SessionCode::Revoked), code_reason(SessionCode::PolicyChanged));
         assert_eq!(code_reason(SessionCode::Revoked), "access ended");
+        assert_ne!(code_reason(SessionCode::HopTimeout), "access ended", "a session that was only late");
     }
 }

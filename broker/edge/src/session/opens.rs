@@ -183,8 +183,9 @@ fn client_hop(edge: &Edge, end: &End, open: &Open) -> Result<ClientHop, Refused>
         let spare = end.spares.take(open.hop).filter(|_| open.resumable && open.resume.is_none());
         return spare.map(ClientHop::Spare).ok_or_else(|| Refused::caller(SessionCode::NoSpare));
     }
-    let hop = Ticket::from_bytes(&open.ticket).and_then(|ticket| edge.tickets.expect(end.key, &ticket));
-    hop.map(ClientHop::New).ok_or_else(|| Refused::caller(SessionCode::ProtocolError))
+    let ticket = Ticket::from_bytes(&open.ticket).ok_or_else(|| Refused::caller(SessionCode::ProtocolError))?;
+    // A ticket is forgotten once its hop has waited too long for this request. Clients try again after a timeout.
+    edge.tickets.expect(end.key, &ticket).map(ClientHop::New).ok_or_else(|| Refused::caller(SessionCode::HopTimeout))
 }
 
 /// A session that policy allows.

@@ -89,7 +89,7 @@ async fn refusals_about_the_caller_are_sent_at_once() {
 
     let mut client = broker.attach(&broker.client, 3).await;
     client.open("crm.internal", 80, &Ticket::random()).await;
-    assert_eq!(client.refusal().await.code, SessionCode::ProtocolError as u32, "an unknown ticket");
+    assert_eq!(client.refusal().await.code, SessionCode::HopTimeout as u32, "an unknown or expired ticket");
     let ticket = client.ticket().await;
     client.open("crm.internal", 80, &ticket).await;
     assert_eq!(client.refusal().await.code, SessionCode::Unavailable as u32, "allowed, without a connector");
