@@ -27,7 +27,7 @@ impl TableSnapshot {
     }
 
     /// The rows that another snapshot of the same table lacks, or has with other content.
-    pub(crate) fn rows_not_in<R: Row>(&self, other: &Self) -> Vec<R> {
+    pub fn rows_not_in<R: Row>(&self, other: &Self) -> Vec<R> {
         if self.is_same(other) {
             return Vec::new();
         }

@@ -58,6 +58,7 @@ struct Soft {
     ends: BTreeMap<String, Duration>,
     machines: BTreeMap<Id, Machine>,
     changes: Changes,
+    unrecorded: availability::Unrecorded,
 }
 
 impl Soft {
@@ -225,6 +226,7 @@ impl Routing {
         };
         let mut soft = self.soft.lock();
         soft.connectors.insert(connector, here);
+        soft.unrecorded.note(connector);
         soft.changes.note(Key::Connector(connector));
         self.changed.notify_one();
     }
@@ -234,6 +236,7 @@ impl Routing {
         let mut soft = self.soft.lock();
         if soft.connectors.get(&connector).is_some_and(|here| here.stream == stream) {
             soft.connectors.remove(&connector);
+            soft.unrecorded.note(connector);
             soft.changes.note(Key::Connector(connector));
             self.changed.notify_one();
         }
@@ -278,7 +281,7 @@ impl Routing {
 
     /// Takes what a connector reports about itself. **Shape**: cut to [`TARGETS_REPORTED_MAX`].
     pub fn health(&self, connector: Id, health: &Health) {
-        let mut soft = self.soft.lock();
+        let soft = &mut *self.soft.lock();
         let Some(here) = soft.connectors.get_mut(&connector) else { return };
         let before = here.report(connector);
         here.load_permille = health.load_permille.min(1_000);
@@ -297,6 +300,7 @@ impl Routing {
         if here.down != down {
             here.down = down;
             here.health_since = Instant::now();
+            soft.unrecorded.note(connector);
             self.changed.notify_one();
         }
         if here.report(connector) != before {

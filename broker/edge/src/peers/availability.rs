@@ -5,7 +5,6 @@ use std::time::{Duration, Instant};
 
 use selvedge_broker_core::routing::{Routing, availability};
 use selvedge_domain::command::{AvailabilityChanges, Body};
-use selvedge_domain::state::{Table, TableSnapshot};
 use tokio_util::sync::CancellationToken;
 
 use crate::Ground;
@@ -17,22 +16,13 @@ const RETRY_AFTER: Duration = Duration::from_secs(1);
 /// Proposes availability changes until `stop`.
 pub(crate) async fn run(routing: Arc<Routing>, ground: Arc<dyn Ground>, stop: CancellationToken) {
     let begun = Instant::now();
-    let (mut moved, mut rows) = (begun, TableSnapshot::default());
-    // Nothing is due, or becomes due by waiting.
-    let mut is_settled = false;
     loop {
         tokio::select! {
             () = stop.cancelled() => return,
-            () = routing.changed() => moved = Instant::now(),
+            () = routing.changed() => {}
             () = tokio::time::sleep(LOOK_INTERVAL) => {}
         }
-        let before = std::mem::replace(&mut rows, ground.state().snapshot_of(Table::Availability));
-        let is_old = moved.elapsed() > availability::SETTLE;
-        if is_settled && is_old && before.is_same(&rows) {
-            continue;
-        }
         let changes = routing.transitions(&ground.state(), begun.elapsed() >= availability::SETTLE, Instant::now());
-        is_settled = is_old && changes.is_empty();
         if changes.is_empty() {
             continue;
         }
