@@ -57,6 +57,8 @@ pub(crate) type MachineVersion = (StreamKey, Option<Id>, bool, String);
 pub(crate) struct End {
     pub(crate) key: StreamKey,
     pub(crate) peer: Peer,
+    /// Its SPIFFE ID as text, which every ping needs.
+    pub(crate) presenter: String,
     pub(crate) subject: Id,
     /// The end's own number for this stream.
     pub(crate) number: u64,
@@ -118,6 +120,7 @@ impl End {
     ) -> Arc<Self> {
         Arc::new(Self {
             key,
+            presenter: peer.id.to_string(),
             peer,
             subject,
             number,

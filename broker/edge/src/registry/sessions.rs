@@ -16,6 +16,7 @@ use selvedge_domain::name::Host;
 use selvedge_domain::policy::Principal;
 use selvedge_domain::segment::{Endpoint, transport_name};
 use selvedge_proto::frame::SessionCode;
+use selvedge_proto::identity::Kind;
 use tokio::sync::{Notify, SetOnce};
 use tokio_util::sync::CancellationToken;
 
@@ -382,6 +383,16 @@ impl Sessions {
         ids.extend(by.presenters.iter().filter_map(|key| inner.by_presenter.get(key)).flatten());
         ids.extend(by.connectors.iter().filter_map(|key| inner.by_connector.get(key)).flatten());
         ids.iter().filter_map(|id| inner.by_id.get(id)).cloned().collect()
+    }
+
+    /// The sessions that a connector serves, or that any other end has opened.
+    pub(crate) fn of_end(&self, end: &super::ends::End) -> Vec<Arc<Session>> {
+        let inner = self.inner.lock();
+        let ids = match end.kind() {
+            Kind::Connector => inner.by_connector.get(&end.subject),
+            _ => inner.by_presenter.get(&end.presenter),
+        };
+        ids.into_iter().flatten().filter_map(|id| inner.by_id.get(id)).cloned().collect()
     }
 
     fn leave(&self, session: &Session) {

@@ -212,7 +212,7 @@ fn detach(edge: &Arc<Edge>, end: &Arc<End>) {
     edge.tickets.close_stream(end.key);
     match end.kind() {
         Kind::Connector => edge.routing.detach(end.subject, end.number),
-        _ => edge.routing.end_gone(&end.peer.id.to_string()),
+        _ => edge.routing.end_gone(&end.presenter),
     }
     if end.kind() == Kind::Agent {
         tokio::spawn(agents::watch_for_return(edge.clone(), end.subject));
@@ -249,7 +249,7 @@ async fn run(edge: &Arc<Edge>, end: &Arc<End>, can_rest: bool, incoming: &mut St
                     }
                     match end.kind() {
                         Kind::Connector => edge.routing.connector_answered(end.subject, rtt),
-                        _ => edge.routing.end_answered(&end.peer.id.to_string(), rtt),
+                        _ => edge.routing.end_answered(&end.presenter, rtt),
                     }
                 }
                 // Messages of a later protocol version are ignored.

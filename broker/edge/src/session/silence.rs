@@ -12,7 +12,7 @@ use selvedge_proto::liveness::{GRACE, SILENCE_MAX};
 
 use crate::Edge;
 use crate::registry::ends::End;
-use crate::registry::sessions::{Session, Touched};
+use crate::registry::sessions::Session;
 
 /// An idle resumable session notices a dead path, and moves, within this time.
 const RESTING_HOLD_MS_MIN: u64 = 30_000;
@@ -37,7 +37,7 @@ impl Watch {
             let stays = end.machine.get().is_some_and(|machine| machine.features.iter().any(|it| it == STAYS_ATTACHED));
             if end.kind() != Kind::Connector && stays {
                 // Until its next answer, so that all brokers can tell whether any of them still hears it.
-                edge.routing.end_gone(&end.peer.id.to_string());
+                edge.routing.end_gone(&end.presenter);
             }
             if end.kind() == Kind::Connector || stays {
                 tokio::spawn(cut_unless_back(edge.clone(), end.clone(), heard));
@@ -88,7 +88,7 @@ async fn cut_unless_back(edge: Arc<Edge>, end: Arc<End>, heard: Instant) {
     }
     let is_gone = end.kind() != Kind::Connector
         && super::lease::is_steady(&edge, Instant::now())
-        && !edge.routing.is_attached(&end.peer.id.to_string());
+        && !edge.routing.is_attached(&end.presenter);
     for session in sessions {
         // The machine may be silent only towards this broker, which its keeper finds out.
         match session.leg.is_resumable() && !is_gone {
@@ -100,12 +100,7 @@ async fn cut_unless_back(edge: Arc<Edge>, end: Arc<End>, heard: Instant) {
 
 /// The sessions in which an end has a hop.
 fn sessions_of(edge: &Edge, end: &End) -> Vec<Arc<Session>> {
-    let mut touched = Touched::default();
-    match end.kind() {
-        Kind::Connector => touched.connectors.insert(end.subject),
-        _ => touched.presenters.insert(end.peer.id.to_string()),
-    };
-    let mut sessions = edge.sessions.touched(&touched);
+    let mut sessions = edge.sessions.of_end(end);
     // What a gateway connects to by itself does not pass through this broker.
     sessions.retain(|session| end.kind() != Kind::Gateway || session.connector() != Some(end.subject));
     sessions
