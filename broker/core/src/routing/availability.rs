@@ -68,6 +68,8 @@ impl Routing {
             }
             true
         });
+        // Connectors that are here come first.
+        changes.sort_by_key(|change| !change.up);
         changes.truncate(AVAILABILITY_CHANGES_MAX);
         changes
     }
@@ -132,6 +134,8 @@ mod tests {
             settle();
         }
         routing.health(id, &Health { down: vec!["db.internal:5432".into()], ..Health::default() });
+        let at_once = || routing.transitions(&up, true, before).len();
+        assert_eq!([at_once(), at_once()], [1, 0], "a dead target is urgent, but only once");
         assert_eq!(proposed(&routing, &up), [(true, 1)]);
         routing.health(id, &Health::default());
         settle();
