@@ -276,7 +276,7 @@ impl End {
     /// Identifies a stream: a workload has many instances, each with its own key.
     fn slot(&self) -> Slot {
         let instance = (self.kind() == Kind::Workload).then_some(self.peer.spki_sha256);
-        (self.peer.id.to_string(), instance)
+        (self.presenter.clone(), instance)
     }
 }
 

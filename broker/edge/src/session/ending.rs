@@ -184,9 +184,13 @@ fn code_reason(code: SessionCode) -> &'static str {
         SessionCode::HoldOver => "the session was not resumed in time",
         SessionCode::Drained => "the broker is shutting down; connect again",
         SessionCode::LeaseOver => "the broker lost contact with the cluster; connect again",
-        SessionCode::HopTimeout | SessionCode::HandshakeFailed | SessionCode::ProtocolError | SessionCode::Internal => {
-            "the connection to the connector failed; connect again"
-        }
+        SessionCode::HopTimeout
+        | SessionCode::HandshakeFailed
+        | SessionCode::NoSpare
+        | SessionCode::StartMismatch
+        | SessionCode::WrongPeer
+        | SessionCode::ProtocolError
+        | SessionCode::Internal => "the session failed; connect again",
         _ => ACCESS_ENDED,
     }
 }

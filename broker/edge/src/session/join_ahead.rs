@@ -33,7 +33,7 @@ pub(crate) async fn join(edge: Arc<Edge>, end: Arc<End>, request: JoinAhead) -> 
     let dial = Dial {
         session: random_u128()?.to_be_bytes().to_vec(),
         ticket: ticket.as_bytes().to_vec(),
-        presenter: end.peer.id.to_string(),
+        presenter: end.presenter.clone(),
         hop: request.hop,
         joins_ahead: true,
         ..Dial::default()
