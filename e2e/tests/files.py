@@ -51,6 +51,7 @@ EXAMPLES = """
 {kind: Workload, name: w, site: hq, addresses: [10.0.0.0/24]}
 {kind: Software, name: s, paths: [/bin/*], users: [root], sites: [hq]}
 {kind: Software, name: s, addresses: [public]}
+{kind: JoinRule, name: j, issuer: "https://127.0.0.1:9", audience: a.test, claims: {sub: x}, connector_group: dc, life_s: 600, publish: {domain: k.test, segment_groups: [office]}}
 {kind: PortalGroup, name: other, hostname: other.example.com, port: 8443}
 {kind: WebApplication, name: w, hostname: w.example.com, portal_group: public, segment: wiki, title: W, trusted_origins: ["https://a.test"]}
 {kind: WebApplication, name: p, hostname: p.example.com, portal_group: public, segment: wiki, token_life_s: 60, open_paths: [{path: /hooks/*, from: [192.0.2.0/24], methods: [POST]}]}

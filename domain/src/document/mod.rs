@@ -239,10 +239,8 @@ fn as_meant(mut fields: Mapping) -> Mapping {
             }
         }
     }
-    for number in
-        ["latitude", "longitude", "idle_timeout_s", "absolute_timeout_s", "hold_s", "login_life_s", "max_age_s", "port"]
-    {
-        let Some(value) = fields.get_mut(number) else { continue };
+    let is_number = |name: &str| name.ends_with("_s") || matches!(name, "latitude" | "longitude" | "port");
+    for (_, value) in fields.iter_mut().filter(|(name, _)| name.as_str().is_some_and(is_number)) {
         if let Some(Value::Number(number)) = value.as_str().and_then(|text| serde_yaml_ng::from_str(text.trim()).ok()) {
             *value = Value::Number(number);
         }

@@ -12,7 +12,8 @@ use serde_json::{Map, Value, json};
 use utoipa::ToSchema as _;
 
 /// Definitions whose lists restrict something, and so must not be empty.
-const WITHOUT_EMPTY_LISTS: [&str; 5] = ["Rule", "Conditions", "Hours", "Expected", "Software"];
+const WITHOUT_EMPTY_LISTS: [&str; 8] =
+    ["Rule", "Conditions", "Hours", "Expected", "Software", "OpenPath", "IdentityHeaders", "Publishing"];
 
 /// A schema for one YAML document.
 pub fn json_schema() -> Value {
