@@ -93,3 +93,68 @@ async fn fail<T>(mut hop: TlsStream<HopSocket>, code: SessionCode) -> Result<T, 
     let _ = timeout(Duration::from_secs(1), tell).await;
     Err(code)
 }
+
+#[cfg(test)]
+mod tests {
+    use std::sync::Arc;
+
+    use selvedge_link::clock;
+    use selvedge_link::testing::Cluster;
+    use selvedge_proto::control::{Broker, Dial};
+    use selvedge_proto::frame::{Start, Transport};
+    use selvedge_proto::hello::Ticket;
+    use selvedge_proto::identity::Kind;
+    use tokio::net::TcpListener;
+    use tokio_rustls::TlsConnector;
+
+    use super::*;
+    use crate::tests::connector_of;
+
+    const CALLER: &str = "1-7";
+
+    /// Connects as `device` to a connector that expects `CALLER` for port 80, and sends a `Start` if there is a port.
+    async fn outcome(device: &str, port: Option<u16>) -> Result<(), SessionCode> {
+        let (cluster, dir) = (Cluster::new(), tempfile::tempdir().unwrap());
+        let role = connector_of(&cluster, dir.path(), "allow = ['127.0.0.0/8']");
+        let identity = |id| cluster.identity(Kind::Client, id, clock::unix_ms() + 86_400_000);
+        let dial = Dial {
+            session: 9_u128.to_be_bytes().to_vec(),
+            ticket: Ticket::random().as_bytes().to_vec(),
+            broker: Some(Broker::default()),
+            host: "crm.internal".to_owned(),
+            port: 80,
+            presenter: identity(CALLER).peer().unwrap().id.to_string(),
+            ..Dial::default()
+        };
+        let request = Request::parse(dial).unwrap();
+        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let near = TcpStream::connect(listener.local_addr().unwrap()).await.unwrap();
+        let far = Hop::New(listener.accept().await.unwrap().0);
+        let client = async {
+            let anchors = Arc::new(cluster.anchors.clone());
+            let config = tls::hop_client(&identity(device), &anchors, Vec::new(), None, &tls::system_time()).unwrap();
+            let connecting = TlsConnector::from(Arc::new(config)).connect("localhost".try_into().unwrap(), near);
+            let mut hop = connecting.await.unwrap();
+            if let Some(port) = port {
+                let (host, transport) = ("crm.internal".to_owned(), Transport::Tcp);
+                let start = Start { version: FRAME_VERSION, session: 9, transport, host, port, features: 0 };
+                write_frame(&mut hop, &Frame::Start(start)).await.unwrap();
+            }
+            hop
+        };
+        let is_expected = |frame: &Frame| matches!(frame, Frame::Start(start) if request.agrees_with(start));
+        tokio::join!(accept(&role, &request, far, is_expected), client).0.map(drop)
+    }
+
+    #[tokio::test]
+    async fn a_session_starts_only_for_the_caller_and_the_target_that_the_broker_allowed() {
+        assert_eq!(outcome(CALLER, Some(80)).await, Ok(()));
+        assert_eq!(outcome("1-8", Some(80)).await, Err(SessionCode::WrongPeer));
+        assert_eq!(outcome(CALLER, Some(22)).await, Err(SessionCode::StartMismatch));
+    }
+
+    #[tokio::test]
+    async fn a_late_start_is_a_timeout() {
+        assert_eq!(outcome(CALLER, None).await, Err(SessionCode::HopTimeout));
+    }
+}

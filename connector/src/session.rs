@@ -205,7 +205,7 @@ impl Request {
         })
     }
 
-    fn agrees_with(&self, start: &Start) -> bool {
+    pub(super) fn agrees_with(&self, start: &Start) -> bool {
         start.session == self.session
             && start.transport == self.transport
             && start.port == self.port

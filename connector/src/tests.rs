@@ -14,8 +14,12 @@ use super::*;
 const DEADLINE: Duration = Duration::from_secs(30);
 
 fn connector(dir: &Path, config: &str) -> Arc<Role> {
+    connector_of(&Cluster::new(), dir, config)
+}
+
+pub(super) fn connector_of(cluster: &Cluster, dir: &Path, config: &str) -> Arc<Role> {
     tls::install_provider();
-    let end = Cluster::new().connector(dir, &absent_broker(), clock::unix_ms() + 86_400_000);
+    let end = cluster.connector(dir, &absent_broker(), clock::unix_ms() + 86_400_000);
     let config: Config = service::config::from_toml(&format!("state = '/x'\n{config}")).unwrap();
     let (links, _) = Links::start(end.clone(), 0, None, CancellationToken::new());
     Arc::new(Role::new(config.validate().unwrap(), end, links, CancellationToken::new()).unwrap())

@@ -7,7 +7,7 @@ use selvedge_broker_audit::Record;
 use selvedge_domain::rows::EnrolKind;
 use selvedge_proto::control::from_broker::Message as FromB;
 use selvedge_proto::control::from_end::Message as FromE;
-use selvedge_proto::control::{LoginGrant, Resolve, SignedGrant};
+use selvedge_proto::control::{LoginGrant, Open, Resolve, SignedGrant};
 use selvedge_proto::frame::SessionCode;
 use selvedge_proto::grant;
 use selvedge_proto::hello::{Ticket, ticket_hello};
@@ -90,6 +90,9 @@ async fn refusals_about_the_caller_are_sent_at_once() {
     let mut client = broker.attach(&broker.client, 3).await;
     client.open("crm.internal", 80, &Ticket::random()).await;
     assert_eq!(client.refusal().await.code, SessionCode::HopTimeout as u32, "an unknown or expired ticket");
+    let open = Open { request: 1, ticket: vec![7], host: "crm.internal".into(), port: 80, ..Open::default() };
+    client.send(FromE::Open(open)).await;
+    assert_eq!(client.refusal().await.code, SessionCode::ProtocolError as u32, "a malformed ticket");
     let ticket = client.ticket().await;
     client.open("crm.internal", 80, &ticket).await;
     assert_eq!(client.refusal().await.code, SessionCode::Unavailable as u32, "allowed, without a connector");
