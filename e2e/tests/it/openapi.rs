@@ -69,6 +69,7 @@ fn every_answer_matches_the_document() {
          {{kind: Workload, name: billing, site: office, addresses: [10.0.0.7]}}
          {{kind: Software, name: web, packages: [nginx]}}
          {{kind: Posture, name: managed, source: mdm, facts: {{compliant: true}}}}
+         {{kind: JoinRule, name: jobs, issuer: 'https://127.0.0.1:9', audience: test.example, claims: {{sub: job}}, workload: jobs}}
          {{kind: PortalGroup, name: public, hostname: start.test.example}}
          {{kind: WebApplication, name: shop, hostname: shop.test.example, portal_group: public, segment: shop, token_life_s: 3600}}
          {{kind: Policy, name: guests, allow: {{users: [bob@test.example], when: {{approved_within: 8h}}}}}}",
