@@ -153,15 +153,16 @@ async function application(request, response) {
     onactivate = (event) => event.waitUntil(clients.claim());
     onmessage = (event) => event.source.postMessage("own");
     addEventListener("fetch", (event) => event.request.mode === "navigate" && event.request.method === "GET"
-      && event.respondWith(${ANSWERS[request.headers.host.split('.')[0]]}));`);
+      && event.respondWith(${ANSWERS[request.headers.host.split('.')[0]] ?? ANSWERS.files}));`);
 }
 
 /** Waits until the application works, under its own worker. */
 async function assertOwnWorker(page) {
   await page.getByText('api 200').waitFor();
   await page.evaluate(() => new Promise((resolve, reject) => {
-    navigator.serviceWorker.onmessage = () => resolve();
-    setInterval(() => navigator.serviceWorker.controller?.postMessage(''), 100);
+    const asking = setInterval(() => navigator.serviceWorker.controller?.postMessage(''), 100);
+    // Chromium does not replace a worker that is kept busy.
+    navigator.serviceWorker.onmessage = () => resolve(clearInterval(asking));
     setTimeout(() => reject(new Error('the worker is not back')), 30_000);
   }));
 }
@@ -188,7 +189,7 @@ async function assertSignsIn(page, wanted) {
   await assertRecovers(page, wanted);
 }
 
-/** The application's worker comes back at the latest when its tab is left. Leaves no update check pending. */
+/** The application's worker comes back at the latest when its tab is left. */
 async function assertRecovers(page, wanted) {
   await page.getByText('api 200').waitFor();
   assert.equal(page.url(), wanted);
@@ -202,26 +203,31 @@ async function assertRecovers(page, wanted) {
   await assertOwnWorker(page);
 }
 
-function assertWorkerIsReplaced(page) {
-  return page.evaluate(() => new Promise((resolve, reject) => {
-    navigator.serviceWorker.oncontrollerchange = () => resolve();
-    setTimeout(() => reject(new Error('the worker stays')), 30_000);
-  }));
-}
+const assertWorkerIsReplaced = (page) => page.waitForFunction(() => window.hasNewWorker);
 
-async function workers(context) {
-  createServer(application).listen(Number(argument), '127.0.0.1').unref();
-  const page = await context.newPage();
-  await page.goto(url('apps'));
-  await signIn(page);
-  for (const name of Object.keys(ANSWERS)) {
-    await page.goto(url(name), { waitUntil: 'commit' });
-    // The connector may have checked the application before it listened.
-    await page.getByText(/api 200|not responding/).waitFor();
+/** Opens an application for the first time. No worker answers that, so no update check follows. */
+async function openFirst(page, name) {
+  await page.goto(url(name), { waitUntil: 'commit' });
+  await page.getByText(/api 200|not responding/).waitFor();
+  // The connector may have checked the application before it listened.
+  if (!await page.getByText('api 200').isVisible()) {
     await page.waitForFunction(() => {
       fetch('/api').then(({ ok }) => { window.isUp = ok; });
       return window.isUp;
     }, null, { polling: 500 });
+    await page.reload();
+  }
+  await assertOwnWorker(page);
+}
+
+async function workers(context) {
+  createServer(application).listen(Number(argument), '127.0.0.1').unref();
+  await context.addInitScript(() => navigator.serviceWorker?.addEventListener('controllerchange', () => { window.hasNewWorker = true; }));
+  const page = await context.newPage();
+  await page.goto(url('apps'));
+  await signIn(page);
+  for (const name of Object.keys(ANSWERS)) {
+    await openFirst(page, name);
     await page.reload();
     await assertOwnWorker(page);
     await page.evaluate(async () => {
@@ -241,6 +247,7 @@ async function workers(context) {
 
   // Neither an open page nor a form is lost when the login ends.
   await page.locator('textarea').fill('unsaved');
+  await page.evaluate(() => { window.hasNewWorker = false; });
   const other = await context.newPage();
   await other.goto(url('chat', '/.selvedge/sign-out'));
   await other.getByRole('button', { name: 'Sign out' }).click();
@@ -251,8 +258,8 @@ async function workers(context) {
   await other.getByText('api 200').waitFor();
   assert.equal(await page.locator('textarea').inputValue(), 'unsaved');
 
-  await page.goto(url('files'), { waitUntil: 'commit' });
-  await assertRecovers(page, url('files'));
+  // A pending update check would replace the worker before the form is sent.
+  await openFirst(page, 'lab');
   await signOut(other);
   await page.locator('input').fill('late');
   await click(page, page.getByRole('button', { name: 'Send' }));

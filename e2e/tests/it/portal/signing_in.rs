@@ -331,7 +331,7 @@ fn no_service_worker_keeps_its_user_from_signing_in_or_out() {
     let test = "no_service_worker_keeps_its_user_from_signing_in_or_out";
     let Some(front) = Front::open(test) else { return };
     let [address] = free_ports();
-    for name in ["chat", "files", "code"] {
+    for name in ["chat", "files", "code", "lab"] {
         front.present(name, address.port(), "");
     }
     front.ann();
