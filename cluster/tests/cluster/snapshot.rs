@@ -156,7 +156,8 @@ async fn a_snapshot_is_sent_again_if_either_end_dies_and_so_is_the_next_one() {
     away.broker.cluster.stop().await;
     let missed = away.broker.cluster.status().last_log;
     assert_eq!(push_users(&hosts[0].broker, "people", USERS).await, USERS);
-    cut_beyond(&brokers_of(&hosts), missed).await;
+    // A snapshot from before the last user would be complete too early.
+    cut_beyond(&brokers_of(&hosts), hosts[0].broker.cluster.status().last_log).await;
 
     let (from, to) = ([0, 1].map(|host: usize| setup.place(hosts[host].broker.node)), away.broker.node);
     let made = || from.map(|from| links.connections(from, to));
