@@ -1,6 +1,7 @@
 //! Keeps up churn for a long time, and checks that brokers stop growing.
 //!
 //! Journals are given short limits, and the Raft log large entries, so that all are full within half an hour.
+//! Copies of other brokers' audit records take longer: their first file is still growing after an hour.
 
 use std::path::Path;
 use std::time::Duration;
