@@ -210,9 +210,8 @@ async fn a_snapshot_gets_through_a_link_of_256_kilobits_per_second() {
     let at = (leader_of(&brokers).await + 1) % 3;
     let (away, others) = (&brokers[at], [&brokers[(at + 1) % 3], &brokers[(at + 2) % 3]]);
     links.cut(at, away.node, true);
-    let missed = away.cluster.status().last_log;
     assert_eq!(push_users(others[0], "people", 10).await, 10);
-    cut_beyond(&others, missed).await;
+    cut_beyond(&others, others[0].cluster.status().last_log).await;
     links.slow(away.node, Duration::from_secs(2));
     links.cut(at, away.node, false);
     let has_all = || away.cluster.state().rows::<selvedge_domain::rows::User>().count() == 10;
