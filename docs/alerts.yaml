@@ -99,14 +99,14 @@ groups:
         for: 5m
         labels: {severity: ticket}
         annotations:
-          summary: "the data disk of {{ $labels.instance }} is {{ $value }} % full; at 95 % writes are refused"
+          summary: "the data disk of {{ $labels.instance }} is {{ $value }} % full; from 95 % writes may be refused"
           runbook: runbooks/SE0404.md
       - alert: SelvedgeDiskFull
         expr: selvedge_cluster_disk_used_percent >= 93
         for: 1m
         labels: {severity: page}
         annotations:
-          summary: "the data disk of {{ $labels.instance }} is {{ $value }} % full; at 95 % writes are refused"
+          summary: "the data disk of {{ $labels.instance }} is {{ $value }} % full; from 95 % writes may be refused"
           runbook: runbooks/SE0404.md
       - alert: SelvedgeDiskSlow
         expr: histogram_quantile(0.99, sum by (instance, le) (rate(selvedge_log_sync_seconds_bucket[5m]))) > 0.1

@@ -212,7 +212,7 @@ tests:
         exp_alerts:
           - exp_labels: {job: "selvedge", instance: "b1:9443", severity: "ticket"}
             exp_annotations:
-              summary: "the data disk of b1:9443 is 90 % full; at 95 % writes are refused"
+              summary: "the data disk of b1:9443 is 90 % full; from 95 % writes may be refused"
               runbook: runbooks/SE0404.md
   - name: SelvedgeDiskFull
     interval: 15s
@@ -226,7 +226,7 @@ tests:
         exp_alerts:
           - exp_labels: {job: "selvedge", instance: "b1:9443", severity: "page"}
             exp_annotations:
-              summary: "the data disk of b1:9443 is 94 % full; at 95 % writes are refused"
+              summary: "the data disk of b1:9443 is 94 % full; from 95 % writes may be refused"
               runbook: runbooks/SE0404.md
   - name: SelvedgeDiskSlow
     interval: 15s

@@ -23,11 +23,13 @@ use crate::{
     engine::{Engine, Pair, Space, View, Visit, WriteBatch},
 };
 
-/// Usage from which a disk accepts no new writes.
+/// Usage from which a disk accepts no new writes, unless it has more than [`RESERVE_BYTES_MAX`] free.
 pub const FULL_PERCENT: u64 = 95;
+/// A disk with more free space is never full: 5 % of a large disk is far more than a broker needs.
+pub const RESERVE_BYTES_MAX: u64 = 2 << 30;
 /// Size of the ballast on each disk.
 pub const BALLAST_BYTES: u64 = 256 << 20;
-/// Ballast is only created if the disk's usage stays below this.
+/// Ballast is only created if the disk's usage stays below this, or more than [`RESERVE_BYTES_MAX`] stays free.
 const BALLAST_PERCENT_MAX: u64 = 90;
 /// On a small disk, the ballast is limited to the disk's size divided by this.
 const BALLAST_PART: u64 = 20;
@@ -63,7 +65,18 @@ impl Usage {
 
     /// Returns true if new writes are refused.
     pub fn is_full(&self) -> bool {
-        self.percent >= FULL_PERCENT
+        self.percent >= FULL_PERCENT && self.free_bytes <= RESERVE_BYTES_MAX
+    }
+
+    /// Bytes that can be written before the disk counts as full.
+    pub fn usable_bytes(&self) -> u64 {
+        let reserve_bytes = (self.total_bytes / 100 * (100 - FULL_PERCENT)).min(RESERVE_BYTES_MAX);
+        self.free_bytes.saturating_sub(reserve_bytes)
+    }
+
+    /// A small disk can be full at a lower percentage than a large one.
+    fn urgency(&self) -> (bool, u64) {
+        (self.is_full(), self.percent)
     }
 }
 
@@ -105,7 +118,8 @@ impl Room {
                 continue;
             }
             let used_after = (usage.total_bytes - usage.free_bytes).saturating_add(missing);
-            if used_after * 100 >= usage.total_bytes * BALLAST_PERCENT_MAX {
+            let free_after = usage.free_bytes.saturating_sub(missing);
+            if used_after * 100 >= usage.total_bytes * BALLAST_PERCENT_MAX && free_after <= RESERVE_BYTES_MAX {
                 tracing::warn!(path = %dir.display(), percent = usage.percent, "no space for ballast on this disk");
                 continue;
             }
@@ -144,12 +158,12 @@ impl Room {
         self.dirs.iter().any(|dir| flags(dir).is_ok_and(|flags| flags.contains(StatVfsMountFlags::RDONLY)))
     }
 
-    /// The disk with the highest usage.
+    /// A disk that is full, or else the one with the highest usage.
     pub fn fullest(&self) -> Result<Usage, Error> {
         let mut fullest: Option<Usage> = None;
         for dir in &self.dirs {
             let usage = Usage::of(dir)?;
-            if fullest.as_ref().is_none_or(|most| most.percent < usage.percent) {
+            if fullest.as_ref().is_none_or(|most| most.urgency() < usage.urgency()) {
                 fullest = Some(usage);
             }
         }
@@ -309,6 +323,15 @@ mod tests {
         fs::write(dir.path().join(BALLAST_FILE), [0; 100]).expect("writes");
         Room::new(&[dir.path()], 1 << 20).expect("measures").lay_ballast().expect("creates the ballast");
         assert_eq!(fs::metadata(dir.path().join(BALLAST_FILE)).expect("exists").len(), 1 << 20);
+    }
+
+    #[test]
+    fn a_large_disk_is_full_only_with_two_gibibytes_left() {
+        let usage = |free_bytes| Usage { path: PathBuf::new(), percent: 99, free_bytes, total_bytes: 300 << 30 };
+        assert_eq!((usage(3 << 30).is_full(), usage(3 << 30).usable_bytes()), (false, 1 << 30));
+        assert_eq!((usage(2 << 30).is_full(), usage(2 << 30).usable_bytes()), (true, 0));
+        let small = Usage { percent: 97, total_bytes: 10 << 30, ..usage(300 << 20) };
+        assert!(small.urgency() > usage(3 << 30).urgency());
     }
 
     #[test]

@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 
 use rustix::fs::{Mode, OFlags};
 use rustix::process::{Resource, getrlimit};
-use selvedge_storage::room::{FULL_PERCENT, Usage};
+use selvedge_storage::room::{FULL_PERCENT, RESERVE_BYTES_MAX, Usage};
 
 use super::{Report, bytes, chain, span};
 use crate::config::{Config, Valid};
@@ -76,9 +76,13 @@ fn room(dir: &Path, report: &mut Report) {
         }
     };
     let message = format!("{} % of {} used, {} free", usage.percent, bytes(usage.total_bytes), bytes(usage.free_bytes));
-    let next = format!("free space on the disk of `{}`; at {FULL_PERCENT} % writes are refused", dir.display());
+    let next = format!(
+        "free space on the disk of `{}`; at {FULL_PERCENT} % writes are refused, unless more than {} is free",
+        dir.display(),
+        bytes(RESERVE_BYTES_MAX)
+    );
     match usage.percent {
-        FULL_PERCENT.. => report.error(CODE, "disk room", message, next),
+        _ if usage.is_full() => report.error(CODE, "disk room", message, next),
         DISK_WARN_PERCENT.. => report.warn(CODE, "disk room", message, next),
         _ => report.fine(CODE, "disk room", message),
     }

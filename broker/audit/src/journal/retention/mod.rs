@@ -12,7 +12,7 @@ use selvedge_domain::rows::Cursor;
 use selvedge_domain::{Asker, Body, State};
 use selvedge_storage::Error;
 use selvedge_storage::audit::{Journal, QUOTA_BYTES, Stored, StreamId, streams};
-use selvedge_storage::room::{FULL_PERCENT, Usage};
+use selvedge_storage::room::Usage;
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
@@ -81,8 +81,7 @@ impl Log {
 
     /// What is going to happen if the journal keeps growing as it does. Blocks.
     pub fn outlook(&self, state: &State) -> Result<Option<Outlook>, Error> {
-        let disk = Usage::of(self.journal().root())?;
-        let free_bytes = disk.free_bytes.saturating_sub(disk.total_bytes / 100 * (100 - FULL_PERCENT));
+        let free_bytes = Usage::of(self.journal().root())?.usable_bytes();
         let shelf = Shelf::of(state, self.journal())?;
         Ok(outlook::of(&shelf, self.retention(), free_bytes, SystemTime::now()))
     }
