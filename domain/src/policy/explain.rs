@@ -309,6 +309,10 @@ struct Traced {
 }
 
 impl Traced {
+    fn is_enforced_deny(&self) -> bool {
+        self.trace.effect == "forbid" && !self.trace.simulated
+    }
+
     fn permits(&self) -> bool {
         self.trace.effect == "permit" && !self.trace.simulated && self.trace.outcome == PolicyOutcome::Applies
     }
@@ -471,25 +475,33 @@ fn change(explanation: &Explanation, subject: Option<&Subject>, traced: &[Traced
             _ => format!("release `{}`", subject?.name),
         }),
         Reason::DeviceRevoked => Some("enrol the device again".into()),
-        Reason::Forbidden { policy } if !explanation.unknown.is_empty() && explanation.posture.is_empty() => {
-            Some(format!("supply what is unknown, or narrow policy `{}`", policy.name))
-        }
-        Reason::Forbidden { .. } if !explanation.posture.is_empty() && !traced.iter().any(Traced::permits) => {
-            permit_change(explanation, subject?, traced)
-        }
-        Reason::Forbidden { policy } if !explanation.posture.is_empty() => {
-            let is_it = |traced: &&Traced| traced.trace.policy == *policy;
-            repair(explanation, &traced.iter().find(is_it)?.profiles)
-                .or_else(|| Some(format!("narrow or remove policy `{}`", policy.name)))
-        }
-        Reason::Forbidden { policy } => Some(format!("narrow or remove policy `{}`", policy.name)),
         Reason::PolicyError { policy, .. } => Some(format!("correct policy `{}`", policy.name)),
-        Reason::NoPermit if subject?.kind == "Anonymous" => {
-            let segment = &explanation.segments.first()?.name;
-            Some(format!("add or widen a policy with `allow: {{anonymous: true, segments: [{segment}]}}`"))
-        }
-        Reason::NoPermit => permit_change(explanation, subject?, traced),
+        Reason::Forbidden { .. } | Reason::NoPermit => policy_changes(explanation, subject?, traced),
     }
+}
+
+/// One change for a missing permit, and one for each deny that applies: any of them alone denies the request.
+fn policy_changes(explanation: &Explanation, subject: &Subject, traced: &[Traced]) -> Option<String> {
+    let mut changes = Vec::new();
+    let lacks_permit = explanation.policies_left_out == 0 && !traced.iter().any(Traced::permits);
+    if explanation.reason == Reason::NoPermit || lacks_permit {
+        changes.extend(permit_change(explanation, subject, traced));
+    }
+    let applies = |it: &PolicyTrace| it.deciding || it.outcome == PolicyOutcome::Applies;
+    for deny in traced.iter().filter(|it| it.is_enforced_deny() && applies(&it.trace)) {
+        let name = &deny.trace.policy.name;
+        let change = repair(explanation, &deny.profiles).unwrap_or_else(|| {
+            if explanation.unknown.is_empty() || !explanation.posture.is_empty() {
+                format!("narrow or remove policy `{name}`")
+            } else {
+                format!("supply what is unknown, or narrow policy `{name}`")
+            }
+        });
+        if !changes.contains(&change) {
+            changes.push(change);
+        }
+    }
+    (!changes.is_empty()).then(|| changes.join("; also "))
 }
 
 /// What to change on the device for one of these profiles.
@@ -499,6 +511,10 @@ fn repair(explanation: &Explanation, asked: &BTreeSet<String>) -> Option<String>
 }
 
 fn permit_change(explanation: &Explanation, subject: &Subject, traced: &[Traced]) -> Option<String> {
+    if subject.kind == "Anonymous" {
+        let segment = &explanation.segments.first()?.name;
+        return Some(format!("add or widen a policy with `allow: {{anonymous: true, segments: [{segment}]}}`"));
+    }
     let permits = || traced.iter().filter(|traced| traced.trace.effect == "permit");
     let one_short = || {
         permits().filter(|traced| !traced.trace.simulated).filter_map(|traced| match &traced.unmet[..] {
@@ -506,8 +522,12 @@ fn permit_change(explanation: &Explanation, subject: &Subject, traced: &[Traced]
             _ => None,
         })
     };
+    let is_denied = |group: &str| {
+        let mut denies = traced.iter().filter(|traced| traced.is_enforced_deny());
+        denies.any(|deny| matches!(&deny.unmet[..], [(of, named, _)] if is_met_by_joining(*of, named, group)))
+    };
     let into_group = one_short().find_map(|(_, of, named, _)| {
-        let group = missing_group(of, named).filter(|_| subject.kind == "User")?;
+        let group = missing_group(of, named).filter(|group| subject.kind == "User" && !is_denied(group))?;
         Some(format!("add `{}` to group `{group}`", subject.name))
     });
     let enforce = || {
@@ -556,6 +576,22 @@ fn missing_group(of: PartOf, named: &Value) -> Option<&str> {
         _ => return None,
     };
     (entity["type"] == "Group").then(|| entity["id"].as_str())?
+}
+
+/// Returns true if a scope or condition holds for every member of a group, also as one of several alternatives.
+fn is_met_by_joining(of: PartOf, named: &Value, group: &str) -> bool {
+    fn names(expression: &Value, group: &str) -> bool {
+        let entity = &expression["Value"]["__entity"];
+        let mut elements = expression["Set"].as_array().into_iter().flatten();
+        entity["type"] == "Group" && entity["id"] == group || elements.any(|element| names(element, group))
+    }
+    fn holds(condition: &Value, group: &str) -> bool {
+        match condition.get("||") {
+            Some(either) => holds(&either["left"], group) || holds(&either["right"], group),
+            None => condition["in"]["left"]["Var"] == "principal" && names(&condition["in"]["right"], group),
+        }
+    }
+    missing_group(of, named) == Some(group) || of == PartOf::When && holds(&named["conditions"][0]["body"], group)
 }
 
 impl fmt::Display for Explanation {

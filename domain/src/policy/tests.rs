@@ -546,6 +546,22 @@ fn an_explanation_names_the_first_unmet_condition_and_the_smallest_change() {
 }
 
 #[test]
+fn an_explanation_names_every_change_that_access_needs() {
+    let deny = "forbid(principal, action, resource);";
+    let change = Company::new().policy(SALES_MAY).policy(deny).policy(deny).explain(&bob()).change.unwrap();
+    let denies = "also narrow or remove policy `p102`; also narrow or remove policy `p103`";
+    assert_eq!(change, format!("add `bob` to group `sales`; {denies}"));
+
+    for not_sales in [
+        r#"forbid(principal in Group::"sales", action, resource);"#,
+        r#"forbid(principal, action, resource) when { principal is Workload || principal in [Group::"sales"] };"#,
+    ] {
+        let change = Company::new().policy(SALES_MAY).policy(not_sales).explain(&bob()).change.unwrap();
+        assert_eq!(change, "write a policy that permits `bob` to reach segment `crm`", "{not_sales}");
+    }
+}
+
+#[test]
 fn an_explanation_splits_conditions() {
     let first_unmet = |conditions: &str| {
         let company =
