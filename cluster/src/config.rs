@@ -28,6 +28,9 @@ pub enum Preset {
     Wan,
     /// Tests and demonstrations, on machines that are slow at times.
     Test,
+    /// Like `Test`, with election timeouts that a starved machine does not reach: for tests that lose no leader.
+    #[serde(rename = "test-slow")]
+    TestSlow,
 }
 
 impl Preset {
@@ -38,6 +41,7 @@ impl Preset {
             Self::Lan => 50,
             Self::Wan => 250,
             Self::Test => 200,
+            Self::TestSlow => 1_000,
         }
     }
 
@@ -47,6 +51,7 @@ impl Preset {
             Self::Lan => (150, 300),
             Self::Wan => (600, 900),
             Self::Test => (500, 1_000),
+            Self::TestSlow => (4_000, 5_000),
         }
     }
 
@@ -55,7 +60,7 @@ impl Preset {
         match self {
             Self::Lan | Self::Wan => 4 * self.election_ms().1 + 1_500,
             // Tests cannot wait any longer for a lease to end; the price is that an election holds flows.
-            Self::Test => LEASE_MS_MIN,
+            Self::Test | Self::TestSlow => LEASE_MS_MIN,
         }
     }
 
@@ -63,7 +68,7 @@ impl Preset {
     pub fn watch_stall(self) -> Duration {
         match self {
             Self::Lan | Self::Wan => Duration::from_secs(30),
-            Self::Test => Duration::from_secs(3),
+            Self::Test | Self::TestSlow => Duration::from_secs(3),
         }
     }
 
@@ -71,7 +76,7 @@ impl Preset {
     pub(crate) fn removed_wait(self) -> Duration {
         match self {
             Self::Lan | Self::Wan => Duration::from_secs(10),
-            Self::Test => Duration::from_secs(3),
+            Self::Test | Self::TestSlow => Duration::from_secs(3),
         }
     }
 
@@ -80,7 +85,7 @@ impl Preset {
         match self {
             Self::Lan | Self::Wan => BALLAST_BYTES,
             // Many brokers share one small disk.
-            Self::Test => 1 << 20,
+            Self::Test | Self::TestSlow => 1 << 20,
         }
     }
 

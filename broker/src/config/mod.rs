@@ -594,6 +594,7 @@ impl Value for Preset {
             "lan" => Some(Self::Lan),
             "wan" => Some(Self::Wan),
             "test" => Some(Self::Test),
+            "test-slow" => Some(Self::TestSlow),
             _ => None,
         }
     }
@@ -603,6 +604,7 @@ impl Value for Preset {
             Self::Lan => "lan",
             Self::Wan => "wan",
             Self::Test => "test",
+            Self::TestSlow => "test-slow",
         })
     }
 }

@@ -364,7 +364,8 @@ impl Broker {
         let admin_api = home.roles.contains(&BrokerRole::Web).then(|| web::admin_api(context.clone()));
         let _ = admin_hook.set((context.clone(), admin_api));
         if home.roles.contains(&BrokerRole::Web) {
-            let interval = if config.preset == Preset::Test { TEST_CHECK_INTERVAL } else { login::CHECK_INTERVAL };
+            let is_test = matches!(config.preset, Preset::Test | Preset::TestSlow);
+            let interval = if is_test { TEST_CHECK_INTERVAL } else { login::CHECK_INTERVAL };
             tasks.spawn(login::recheck(context.clone(), interval, stop.clone()));
         }
         let reload =
