@@ -15,21 +15,24 @@ struct Side {
     wire: VecDeque<u8>,
 }
 
-/// A period that no window or chunk size shares.
-fn byte_at(offset: u64) -> u8 {
-    (offset % 251) as u8
+/// The stream's bytes from an offset, with a period that no window or chunk size shares.
+fn bytes_at(offset: u64, count: usize) -> Vec<u8> {
+    let period: Vec<u8> = (offset..offset + 251).map(|at| (at % 251) as u8).collect();
+    let mut bytes = period.repeat(count.div_ceil(period.len()));
+    bytes.truncate(count);
+    bytes
 }
 
 impl Side {
     fn write(&mut self, count: usize) {
-        let mut bytes: BytesMut = (self.written..).take(count.min(self.machine.room() + 1)).map(byte_at).collect();
+        let mut bytes = BytesMut::from(&bytes_at(self.written, count.min(self.machine.room() + 1))[..]);
         self.written += self.machine.write(&mut bytes) as u64;
     }
 
     fn read(&mut self, count: usize) -> bool {
         match self.machine.read(count) {
             Read::Bytes(bytes) => {
-                assert!(!self.has_seen_end && bytes.iter().copied().eq((self.read..).take(bytes.len()).map(byte_at)));
+                assert!(!self.has_seen_end && bytes[..] == bytes_at(self.read, bytes.len())[..]);
                 self.read += bytes.len() as u64;
                 return true;
             }
@@ -43,7 +46,8 @@ impl Side {
     fn transmit(&mut self) {
         while self.machine.wants_transmit() {
             let (head, payload) = self.machine.transmit().expect("it wants to");
-            self.wire.extend(head.iter().chain(&payload));
+            self.wire.extend(&head[..]);
+            self.wire.extend(&payload[..]);
         }
         assert_eq!(self.machine.transmit(), None);
     }
@@ -67,7 +71,8 @@ impl Pair {
     fn deliver(&mut self, from: usize, count: usize) {
         self.0[from].transmit();
         let wire = &mut self.0[from].wire;
-        let bytes: Vec<u8> = wire.drain(..count.min(wire.len())).collect();
+        let mut bytes = vec![0; count.min(wire.len())];
+        std::io::Read::read_exact(wire, &mut bytes).unwrap();
         self.0[1 - from].machine.receive(&bytes).expect("the peer is right");
     }
 

@@ -150,7 +150,7 @@ impl Segments {
                 // Bytes dropped before this frame were already reported at an earlier start.
                 dropped_bytes = 0;
             }
-            let left = rest.iter().rposition(|byte| *byte != 0).map_or(0, |last| last + 1);
+            let left = len_without_zeros(rest);
             if let Some(at) = (1..left).find(|at| is_behind(&rest[*at..], index.next)) {
                 let why = format!("frame {} is unreadable, but a frame {at} bytes after it is readable", index.next);
                 return Err(damaged(&path, &why));
@@ -389,6 +389,14 @@ fn frame(bytes: &[u8], number: u64) -> Option<&[u8]> {
     let changes = rest.get(..u32::from_be_bytes([l0, l1, l2, l3]) as usize)?;
     let crc = crc32c::crc32c_append(crc32c::crc32c(&found), changes);
     (crc == u32::from_be_bytes([c0, c1, c2, c3])).then_some(changes)
+}
+
+/// The length without trailing zeros. Most of a preallocated segment is zeros, so whole blocks are compared.
+fn len_without_zeros(mut bytes: &[u8]) -> usize {
+    while let Some(shorter) = bytes.strip_suffix(&[0; 1_024]) {
+        bytes = shorter;
+    }
+    bytes.iter().rposition(|byte| *byte != 0).map_or(0, |last| last + 1)
 }
 
 /// Returns true if `bytes` start with an intact frame that was written after the one with this number.

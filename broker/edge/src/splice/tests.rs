@@ -133,7 +133,11 @@ fn noise(seed: u64, len: usize) -> Vec<u8> {
         state ^= state << 17;
         state.to_le_bytes()
     };
-    (0..len / 8).flat_map(|_| next()).collect()
+    // Repeats after a prime number of words, which no buffer or pipe size shares.
+    let period: Vec<u8> = (0..16_411).flat_map(|_| next()).collect();
+    let mut bytes = period.repeat(len.div_ceil(period.len()));
+    bytes.truncate(len);
+    bytes
 }
 
 async fn both_ways(relay: Relay) -> Pipes {
