@@ -2,7 +2,7 @@
 SHELL := /bin/bash
 .SHELLFLAGS := -euo pipefail -c
 .DEFAULT_GOAL := help
-.PHONY: help demo tour test test-long test-packages test-kubernetes test-desktops chaos fuzz dist verify fix bench bench-agent bench-audit bench-client bench-cluster bench-gateway bench-policy bench-portal bench-scale bench-session
+.PHONY: help demo tour test test-system test-interop test-long test-packages test-kubernetes test-desktops chaos fuzz dist verify fix bench bench-agent bench-audit bench-client bench-cluster bench-gateway bench-policy bench-portal bench-scale bench-session
 
 help: ## List these commands
 	@sed -n 's/^\([a-z-]*\): ## \(.*\)/\1|\2/p' $(MAKEFILE_LIST) | while IFS='|' read -r name text; do printf '  make %-15s %s\n' "$$name" "$$text"; done
@@ -15,13 +15,23 @@ tour: ## The same unattended: verifies and measures every promise, and fails if 
 	@scripts/bootstrap
 	@scripts/selvedge tour
 
-test: ## All tests; reports how many ran, and how many were skipped and why
+test: ## Unit and property tests, the simulation and smoke tests; ARGS=NAME runs some
 	@scripts/bootstrap
-	@scripts/test
+	@scripts/test fast $(ARGS)
 
-test-long: ## All tests, with more seeds, rounds and kills, and an hour of churn
+test-system: ## The other tests with real processes, and the tour; needs root
 	@scripts/bootstrap
-	@scripts/test --long
+	@scripts/test system $(ARGS)
+
+test-interop: ## Tests against browsers, third-party servers and released builds; needs root
+	@scripts/bootstrap
+	@scripts/test interop $(ARGS)
+
+test-long: ## All three with more seeds, rounds and kills, and an hour of churn; needs root
+	@scripts/bootstrap
+	SELVEDGE_LONG=1 PROPTEST_RNG_SEED=$(shell date +%s) scripts/test fast
+	@SELVEDGE_LONG=1 scripts/test system
+	@SELVEDGE_LONG=1 scripts/test interop
 	@scripts/bench bench-scale --thousands 1 --soak 60
 
 chaos: ## Every fault scenario on real processes, 300 simulated seeds, and the planted bugs; needs root

@@ -3,6 +3,7 @@
 use std::path::Path;
 
 fn main() -> Result<(), Box<dyn std::error::Error>> {
+    warn_about_entropy();
     let mut files: Vec<_> = std::fs::read_dir("proto")?
         .filter_map(|entry| Some(entry.ok()?.path()))
         .filter(|path| path.extension().is_some_and(|extension| extension == "proto"))
@@ -17,4 +18,17 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
     }
     config.compile_fds(descriptors)?;
     Ok(())
+}
+
+/// Cargo cannot set a variable for one profile only, so a release build may inherit this development setting.
+fn warn_about_entropy() {
+    const VARIABLE: &str = "AWS_LC_SYS_NO_JITTER_ENTROPY";
+    println!("cargo:rerun-if-env-changed={VARIABLE}");
+    let has_value = |name, value| std::env::var(name).is_ok_and(|found| found == value);
+    if has_value("PROFILE", "release") && has_value(VARIABLE, "1") {
+        println!(
+            "cargo:warning=this release build has no CPU jitter entropy, which .cargo/local.toml turns off for \
+             development; set {VARIABLE}=0, or use `make dist`"
+        );
+    }
 }

@@ -1,6 +1,12 @@
 # Sourced by the other scripts: sets directories, the Rust toolchain and the number of build jobs.
-# Sets root, target, tools and jobs; exports CARGO_BUILD_JOBS and, if needed, CARGO_TARGET_DIR and RUSTUP_TOOLCHAIN.
+# Sets root, target, tools, cache, releases and jobs; exports CARGO_BUILD_JOBS and, if needed, CARGO_TARGET_DIR and RUSTUP_TOOLCHAIN.
 # shellcheck shell=bash
+# shellcheck disable=SC2034 # read by the scripts that source this one
+
+if [[ $(uname -s) != Linux ]]; then
+  echo "Building Selvedge needs Linux on x86-64; this is $(uname -s). Use the dev container: see CONTRIBUTING.md." >&2
+  exit 1
+fi
 
 root="$(cd "$(dirname "${BASH_SOURCE[0]}")/.." && pwd)"
 
@@ -10,11 +16,15 @@ if [[ -n ${SELVEDGE_TARGET_DIR:-} ]]; then
 fi
 target="${CARGO_TARGET_DIR:-$root/target}"
 [[ $target == /* ]] || target="$root/$target"
-# shellcheck disable=SC2034 # read by the scripts that source this one
 tools="$target/tools"
+# Shared by all clones.
+cache="${XDG_CACHE_HOME:-${HOME:-/root}/.cache}/selvedge"
+releases=(a2e68fc 3fe4da7 d7d5ee2)
+
+conda_command() { command -v micromamba || command -v mamba || command -v conda; }
 
 # rustup installs its programs here, but adds them only to the PATH of new shells.
-if ! command -v cargo >/dev/null && [[ -x ${CARGO_HOME:-${HOME:-/root}/.cargo}/bin/cargo ]]; then
+if ! command -v rustup >/dev/null && [[ -x ${CARGO_HOME:-${HOME:-/root}/.cargo}/bin/cargo ]]; then
   export PATH="${CARGO_HOME:-${HOME:-/root}/.cargo}/bin:$PATH"
 fi
 

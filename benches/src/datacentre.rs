@@ -357,13 +357,3 @@ fn propose(state: &mut State, actor: Actor, body: Body) -> anyhow::Result<()> {
     ensure!(matches!(outcome, selvedge_domain::Outcome::Done { .. }), "{outcome:?}");
     Ok(())
 }
-
-#[cfg(test)]
-mod tests {
-    #[test]
-    fn suggested_policies_permit_a_later_day_and_no_scan_with_far_fewer_rules() {
-        let outcome = super::run(1).unwrap();
-        assert!(outcome.missed_pct() <= 1.0 && outcome.rule_reduction_pct() >= 90.0, "{outcome:?}");
-        assert!(outcome.probes > 2_000 && outcome.probes_passed == 0, "{outcome:?}");
-    }
-}

@@ -8,7 +8,7 @@ use std::process::Command;
 
 /// Each crate by its folder, and the crates directly below it. It may use those and all that they may use, and no other, in
 /// tests and build scripts too.
-const ARROWS: [(&str, &[&str]); 28] = [
+const ARROWS: [(&str, &[&str]); 29] = [
     ("types", &[]),
     ("proto", &[]),
     ("acme", &["proto", "types"]),
@@ -29,9 +29,10 @@ const ARROWS: [(&str, &[&str]); 28] = [
     ("gateway", &["client"]),
     ("portal", &["client", "acme"]),
     ("agent", &["link", "domain"]),
-    ("demo", &["broker/audit", "storage", "proto"]),
+    ("demo/launcher", &[]),
+    ("demo", &["demo/launcher", "broker/audit", "storage", "proto"]),
     ("cli", &["broker", "connector", "gateway", "portal", "agent", "kubernetes", "chaos"]),
-    ("e2e", &["proto"]),
+    ("e2e", &["demo/launcher", "proto"]),
     ("chaos", &["demo", "domain"]),
     ("chaos/fuzz", &[]),
     ("chaos/simulation", &["chaos", "broker"]),

@@ -17,6 +17,7 @@ fn the_small_program_enrols_connects_and_has_the_same_exit_codes() {
             let _ = stream.write_all(b"hello\n").and_then(|()| stream.read_to_end(&mut Vec::new()));
         }
     });
+    selvedge_e2e::use_own_loopback();
     let mut deployment = Deployment::start(binary(), 1);
     deployment.user(&deployment.directory("people"), "ann@test.example");
     deployment.apply_segments(&[("shop", "shop.internal", port)]);

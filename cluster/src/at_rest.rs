@@ -81,7 +81,7 @@ pub fn look(dir: &Path) -> Result<AtRest, Error> {
     Ok(AtRest {
         applied: meta.last_applied.as_ref().map(|id| id.index),
         voters: membership.voter_ids().collect(),
-        learners: membership.learner_ids().collect(),
+        learners: membership.non_write_voter_ids().collect(),
         state: Arc::new(state),
     })
 }

@@ -25,7 +25,7 @@ use crate::core::Core;
 use crate::dial::Purpose;
 use crate::error::{Error, Fatal};
 use crate::metrics::CREDENTIALS_REFUSED_TOTAL;
-use crate::raft_types::{Membership, TypeConfig};
+use crate::raft_types::{Membership, Payload, StoredMembership, TypeConfig};
 
 /// How long a membership change is retried.
 pub const CHANGE_TIMEOUT: Duration = Duration::from_secs(30);
@@ -144,8 +144,8 @@ async fn attempt(core: &Arc<Core>, state: &State, change: &Change) -> Attempt {
     let Ok(_one_at_a_time) = core.changing.try_lock() else {
         return Attempt::Later("another membership change is in progress".to_owned());
     };
-    let membership = core.metrics().membership_config;
-    let membership = membership.membership();
+    let stored = core.metrics().membership_config;
+    let membership = stored.membership();
     if membership.get_joint_config().len() > 1 {
         return Attempt::Later("another membership change is in progress".to_owned());
     }
@@ -165,7 +165,7 @@ async fn attempt(core: &Arc<Core>, state: &State, change: &Change) -> Attempt {
             if membership.nodes().count() >= MEMBERS_MAX {
                 return Attempt::Failed(format!("a cluster has at most {MEMBERS_MAX} members"));
             }
-            commit(core, ChangeMembers::AddNodes(BTreeMap::from([(add.node, EmptyNode::new())])), true).await
+            commit(core, ChangeMembers::AddNodes(BTreeMap::from([(add.node, EmptyNode::new())]))).await
         }
         Change::Promote(node) => {
             if is_voter(*node) {
@@ -188,8 +188,7 @@ async fn attempt(core: &Arc<Core>, state: &State, change: &Change) -> Attempt {
             if !has_caught_up(core, *node) {
                 return Attempt::Later(format!("broker `{node}` has not caught up yet"));
             }
-            let voters = ChangeMembers::AddVoterIds(BTreeSet::from([*node]));
-            commit(core, voters, true).await
+            change_voters(core, &stored, membership.voter_ids().chain([*node]).collect()).await
         }
         Change::Remove(node) => {
             if membership.get_node(node).is_none() {
@@ -206,23 +205,44 @@ async fn attempt(core: &Arc<Core>, state: &State, change: &Change) -> Attempt {
                 if membership.voter_ids().count() == 1 {
                     return Attempt::Failed("the last voter cannot be removed".to_owned());
                 }
-                let voters = ChangeMembers::RemoveVoters(BTreeSet::from([*node]));
-                commit(core, voters, false).await
+                change_voters(core, &stored, membership.voter_ids().filter(|voter| voter != node).collect()).await
             } else {
                 let nodes = ChangeMembers::RemoveNodes(BTreeSet::from([*node]));
-                commit(core, nodes, false).await
+                commit(core, nodes).await
             }
         }
         Change::TransferLeader(_) => Attempt::Failed("this is not a membership change".to_owned()),
     }
 }
 
-/// Writes a change to the log. `retain` keeps former voters as learners.
-async fn commit(core: &Core, change: ChangeMembers<u64, EmptyNode>, retain: bool) -> Attempt {
+/// Changes the voters through a joint configuration. Raft would skip that step for a single voter, but the removed one
+/// of two voters, of any build, waits for it before it stops.
+async fn change_voters(core: &Core, current: &StoredMembership, voters: BTreeSet<u64>) -> Attempt {
     let Some(still_leads) = established(&core.metrics()) else {
         return Attempt::Later("the leader has committed nothing in its term yet".to_owned());
     };
-    core.raft.change_membership_if(change, retain, [still_leads]).await.map_or_else(judge, |_| Attempt::Done)
+    let unchanged = Precondition::LastMembershipLogId { last_membership_log_id: *current.log_id() };
+    let current = current.membership();
+    let nodes = current.nodes().map(|(node, _)| *node);
+    let joint = Membership::new_with_defaults(vec![current.voter_ids().collect(), voters], nodes);
+    match core.raft.append_membership(joint, Payload::Blank, [still_leads, unchanged]).await {
+        Ok(_) => leave_joint(core).await,
+        Err(error) => judge(error),
+    }
+}
+
+/// Replaces a joint configuration with its new voters.
+async fn leave_joint(core: &Core) -> Attempt {
+    // Adding no voter completes the pending change.
+    commit(core, ChangeMembers::AddVoterIds(BTreeSet::new())).await
+}
+
+/// Writes a change to the log. Former voters do not stay as learners.
+async fn commit(core: &Core, change: ChangeMembers<u64, EmptyNode>) -> Attempt {
+    let Some(still_leads) = established(&core.metrics()) else {
+        return Attempt::Later("the leader has committed nothing in its term yet".to_owned());
+    };
+    core.raft.change_membership_if(change, false, [still_leads]).await.map_or_else(judge, |_| Attempt::Done)
 }
 
 /// If this broker has committed an entry in the current term: the condition that it still leads that term.
@@ -298,9 +318,7 @@ fn counts_on(core: &Core) -> bool {
 async fn finish(core: &Core) {
     let Ok(_one_at_a_time) = core.changing.try_lock() else { return };
     tracing::info!("finishing a membership change that another leader began");
-    // Adding no voter completes the pending change.
-    let nobody = ChangeMembers::AddVoterIds(BTreeSet::new());
-    if let Attempt::Later(why) = commit(core, nobody, false).await {
+    if let Attempt::Later(why) = leave_joint(core).await {
         tracing::debug!(why, "the membership change is not finished yet");
     }
 }

@@ -12,8 +12,8 @@ use futures::{FutureExt as _, Stream, StreamExt as _, TryFutureExt as _, TryStre
 use openraft::errors::{NetworkError, RPCError, ReplicationClosed, StreamingError, Unreachable};
 use openraft::network::RPCOption;
 use openraft::raft::{
-    AppendEntriesRequest, AppendEntriesResponse, SnapshotResponse, StreamAppendError, StreamAppendResult,
-    TransferLeaderError, TransferLeaderRequest, TransferLeaderResponse, VoteRequest, VoteResponse,
+    AppendEntriesRequest, AppendError, AppendResult, SnapshotResponse, TransferLeaderError, TransferLeaderRequest,
+    TransferLeaderResponse, VoteRequest, VoteResponse,
 };
 use openraft::{EmptyNode, OptionalSend, RaftNetworkFactory, RaftNetworkV2};
 use prost::Message as _;
@@ -130,7 +130,7 @@ pub(crate) fn vote_request(rpc: &VoteRequest<TypeConfig>) -> wire::VoteRequest {
     wire::VoteRequest {
         vote: Some(convert::vote(&rpc.vote)),
         last: rpc.last_log_id.as_ref().map(convert::log_id),
-        leadership_transfer: rpc.leadership_transfer,
+        leadership_transfer: rpc.leadership_transfer_from.is_some(),
     }
 }
 
@@ -190,24 +190,30 @@ impl RaftNetworkV2<TypeConfig> for Client {
         &mut self,
         rpc: AppendEntriesRequest<TypeConfig>,
         option: RPCOption,
-    ) -> RpcResult<AppendEntriesResponse<TypeConfig>> {
+    ) -> RpcResult<AppendResult<TypeConfig>> {
         let requests = stream::iter([rpc]);
         let answer = self.stream_append(requests, option).await?.next().await;
-        answer.unwrap_or_else(|| Err(ended())).map(AppendEntriesResponse::from)
+        answer.unwrap_or_else(|| Err(ended()))
     }
 
     fn stream_append<'s, S>(
         &'s mut self,
         input: S,
         option: RPCOption,
-    ) -> BoxFuture<'s, RpcResult<BoxStream<'s, RpcResult<StreamAppendResult<TypeConfig>>>>>
+    ) -> BoxFuture<'s, RpcResult<BoxStream<'s, RpcResult<AppendResult<TypeConfig>>>>>
     where
         S: Stream<Item = AppendEntriesRequest<TypeConfig>> + Send + Unpin + 'static,
     {
-        // Raft itself limits how long a heartbeat takes.
+        // Raft itself limits how long it waits for a heartbeat.
         let timeout = option.soft_ttl().max(self.append_timeout);
         let appends = Appends::new(self, input, timeout);
-        let answers = stream::unfold(appends, |mut appends| async move { Some((appends.answer().await?, appends)) });
+        // Raft reads a stream that it has given up to its end, so a failure must be the last item.
+        let answers = stream::unfold(Some(appends), |appends| async move {
+            let mut appends = appends?;
+            let answer = appends.answer().await?;
+            let rest = answer.is_ok().then_some(appends);
+            Some((answer, rest))
+        });
         ready(Ok(answers.boxed())).boxed()
     }
 
@@ -337,7 +343,7 @@ impl<'a, S: Stream<Item = AppendEntriesRequest<TypeConfig>> + Unpin> Appends<'a,
     }
 
     /// Returns the next answer; `None` once there are no more requests and all are answered.
-    async fn answer(&mut self) -> Option<RpcResult<StreamAppendResult<TypeConfig>>> {
+    async fn answer(&mut self) -> Option<RpcResult<AppendResult<TypeConfig>>> {
         loop {
             let sends = self.requests.is_some() && self.unanswered.len() < APPENDS_UNANSWERED_MAX;
             tokio::select! {
@@ -383,10 +389,7 @@ impl<'a, S: Stream<Item = AppendEntriesRequest<TypeConfig>> + Unpin> Appends<'a,
         }
     }
 
-    fn take(
-        &mut self,
-        reply: Option<RpcResult<wire::AppendReply>>,
-    ) -> Option<RpcResult<StreamAppendResult<TypeConfig>>> {
+    fn take(&mut self, reply: Option<RpcResult<wire::AppendReply>>) -> Option<RpcResult<AppendResult<TypeConfig>>> {
         use wire::append_reply::Result as Reply;
         let reply = match (reply, self.unanswered.pop_front()) {
             (None, None) => return None,
@@ -400,13 +403,13 @@ impl<'a, S: Stream<Item = AppendEntriesRequest<TypeConfig>> + Unpin> Appends<'a,
                     Ok(Ok(upto))
                 }
                 Some(Reply::Conflict(_)) => match request.prev {
-                    Some(prev) => Ok(Err(StreamAppendError::Conflict(prev))),
+                    Some(prev) => Ok(Err(AppendError::Conflict { log_id: prev, hint: None })),
                     None => {
                         Err(malformed(&convert::invalid("a conflict reported for an append without a previous entry")))
                     }
                 },
                 Some(Reply::HigherVote(vote)) => convert::vote_back(Some(&vote))
-                    .map(|vote| Err(StreamAppendError::HigherVote(vote)))
+                    .map(|vote| Err(AppendError::HigherVote(vote)))
                     .map_err(|error| malformed(&error)),
                 None => Err(malformed(&convert::invalid("the append reply has no result"))),
             },

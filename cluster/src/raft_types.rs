@@ -59,12 +59,12 @@ pub type Vote = openraft::Vote<LeaderId>;
 /// Membership.
 pub type Membership = openraft::Membership<u64, EmptyNode>;
 /// Membership with the ID of its entry.
-pub type StoredMembership = openraft::StoredMembership<LeaderId, u64, EmptyNode>;
+pub type StoredMembership = openraft::StoredMembership<LeaderId, Membership>;
 /// Metadata of a snapshot.
-pub type SnapshotMeta = openraft::SnapshotMeta<LeaderId, u64, EmptyNode>;
+pub type SnapshotMeta = openraft::SnapshotMeta<LeaderId, Membership>;
 /// Snapshot.
-pub type Snapshot = openraft::Snapshot<LeaderId, u64, EmptyNode, crate::snapshot::SnapshotData>;
+pub type Snapshot = openraft::Snapshot<LeaderId, Membership, crate::snapshot::SnapshotData>;
 /// Payload of an entry.
-pub type Payload = openraft::EntryPayload<Batch, u64, EmptyNode>;
+pub type Payload = openraft::EntryPayload<Batch, Membership>;
 /// Entry.
 pub type Entry = openraft::Entry<LeaderId, Payload>;

@@ -243,7 +243,7 @@ impl SnapshotHead {
             term: last.term,
             index: last.index,
             voters: membership.membership().voter_ids().collect(),
-            learners: membership.membership().learner_ids().collect(),
+            learners: membership.membership().non_write_voter_ids().collect(),
             rows: head.rows,
             tables: tables.collect::<io::Result<_>>()?,
             bytes: fs::metadata(path)?.len(),

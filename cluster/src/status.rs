@@ -58,6 +58,8 @@ pub struct Member {
     pub node: u64,
     /// True for a voter, false for a learner.
     pub voter: bool,
+    /// True for a voter whose promotion is not complete: the cluster still needs a majority of the earlier voters.
+    pub promoting: bool,
     /// Index up to which its log is known to match the leader's; on the leader only.
     pub matched: Option<u64>,
     /// Entries by which it lags; on the leader only.
@@ -78,6 +80,8 @@ pub(crate) fn status(core: &Core) -> Status {
     let leads = metrics.current_leader == Some(core.node);
     let membership = metrics.membership_config.membership();
     let voters: Vec<u64> = membership.voter_ids().collect();
+    // In a joint configuration, the earlier voters come first.
+    let settled = metrics.committed_membership_config.membership().get_joint_config().first();
     let member = |node: u64| {
         let own = leads && node == core.node;
         let matched = if own {
@@ -92,6 +96,7 @@ pub(crate) fn status(core: &Core) -> Status {
         Member {
             node,
             voter: voters.contains(&node),
+            promoting: voters.contains(&node) && settled.is_some_and(|settled| !settled.contains(&node)),
             matched,
             lag_entries: matched.filter(|_| leads).map(|at| metrics.last_log_index.unwrap_or(0).saturating_sub(at)),
             last_contact_ms: if own { Some(0) } else { last_contact_ms },

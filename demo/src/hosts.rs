@@ -5,10 +5,10 @@ use std::process::Stdio;
 use std::time::Duration;
 
 use anyhow::Context as _;
+use selvedge_launcher::Process;
 use tokio::process::{Child, Command};
 
 use super::namespace::Namespace;
-use super::process::Process;
 use super::world::World;
 
 pub const SHOP: &str = "shop";
@@ -87,9 +87,7 @@ impl Hosts {
 
 async fn agent(world: &mut World, name: &str, host: &Namespace, cgroup: PathBuf) -> anyhow::Result<Process> {
     let state = world.dir().join(format!("agent-{name}"));
-    let (secret, web) = (world.secret("agent", name, "dc", 1).await?, world.brokers[0].web.to_string());
-    let enrol = ["agent", "enrol", "--web", &web, "--secret", &secret, "--name", name, "--state"];
-    world.cli.ok(&[enrol.as_slice(), &[&state.to_string_lossy()]].concat()).await?;
+    world.enrol("agent", name, "dc", &state).await?;
     let mut config = format!("state = {state:?}\ncgroup = {cgroup:?}\n\n[via]\n");
     for broker in &world.brokers {
         let address = world.ports.reserve(0).await?;
@@ -99,7 +97,8 @@ async fn agent(world: &mut World, name: &str, host: &Namespace, cgroup: PathBuf)
     let file = state.with_extension("toml");
     std::fs::write(&file, config)?;
     let arguments = [Path::new("agent"), Path::new("run"), Path::new("--config"), &file].map(Into::into);
-    let mut agent = Process::new(name, arguments.into(), world.dir().join(format!("logs/{name}.log"))).inside(host);
+    let mut agent =
+        Process::new(name, arguments.into(), world.dir().join(format!("logs/{name}.log"))).behind(host.entry());
     agent.start()?;
     Ok(agent)
 }

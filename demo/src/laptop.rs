@@ -4,9 +4,9 @@ use std::path::Path;
 use std::time::Duration;
 
 use anyhow::ensure;
+use selvedge_launcher::Process;
 
 use super::namespace::Namespace;
-use super::process::Process;
 use super::provision::client_arguments;
 use super::world::World;
 
@@ -27,7 +27,7 @@ impl Laptop {
         let seat = world.seat(LAPTOP)?;
         seat.links.iter().try_for_each(|link| namespace.lead_out(link.address(), link.address(), Duration::ZERO))?;
         let log = world.dir().join("logs/laptop.log");
-        let mut client = Process::new(LAPTOP, client_arguments(seat, "up"), log).inside(&namespace);
+        let mut client = Process::new(LAPTOP, client_arguments(seat, "up"), log).behind(namespace.entry());
         client.start()?;
         Ok(Self { namespace, client })
     }

@@ -1,10 +1,9 @@
 //! `selvedge demo` and `selvedge tour`: a complete deployment on one machine. It consists of real processes of this
 //! binary, set up with the same commands and requests that users have. Links between the processes simulate distances
-//! and partitions. `selvedge chaos` builds its deployments from the public modules.
+//! and partitions. `selvedge chaos` uses the public modules too.
 
 mod apps;
 mod browser;
-pub mod cli;
 mod clock;
 mod control;
 mod geography;
@@ -18,7 +17,6 @@ pub mod link;
 mod namespace;
 mod portal;
 mod ports;
-pub mod process;
 mod provision;
 pub mod receiver;
 mod show;
@@ -242,6 +240,7 @@ async fn demonstrate(keep: bool) -> anyhow::Result<ExitCode> {
                     answer = act(&mut world, &machines, &details, &asked.request) => answer,
                     () = ended.wait() => break,
                 };
+                let answer = answer.map(|text| text + &recovery_hint(&mut world, &asked.request));
                 // Ignored: the caller may have disconnected.
                 let _ = asked.answer.send(answer);
             }
@@ -327,6 +326,28 @@ async fn act(world: &mut World, machines: &Machines<'_>, details: &str, request:
         started?;
     }
     Ok(format!("{name}: {state}\n"))
+}
+
+/// What to tell the user after a fault: how to undo it, and which consoles still work.
+fn recovery_hint(world: &mut World, request: &Request) -> String {
+    if !["kill", "stop", "partition"].contains(&request.action.as_str()) {
+        return String::new();
+    }
+    let mut hint = format!("to undo this: selvedge demo heal {}\n", request.name);
+    if Region::named(&request.name).is_some() {
+        let cut_off = world.partitioned();
+        let mut consoles = Vec::new();
+        for broker in &mut world.brokers {
+            if broker.process.state() == "running" && !cut_off.contains(&broker.region) {
+                consoles.push(format!("https://{}/console", broker.web));
+            }
+        }
+        hint += &match &consoles[..] {
+            [one, other] => format!("the console is still at {one} and {other}\n"),
+            _ => "the cluster has lost its quorum: it needs two of its three brokers\n".to_owned(),
+        };
+    }
+    hint
 }
 
 /// Disables a user through the first broker that answers, as their directory would.

@@ -1,19 +1,14 @@
 //! A portal that presents the crm to browsers, under names that browsers resolve to this machine.
 
 use std::path::Path;
-use std::time::Duration;
 
-use anyhow::ensure;
 use rustls::pki_types::CertificateDer;
+use selvedge_launcher::Process;
 
-use super::process::Process;
-use super::provision::until;
-use super::world::{World, ready};
+use super::world::World;
 
 /// The usual port for browsers.
 const PORT: u16 = 8_443;
-/// Longest wait until it is ready.
-const START_LIMIT: Duration = Duration::from_secs(30);
 
 /// The running portal.
 pub struct Portal {
@@ -43,9 +38,7 @@ impl Portal {
         world.cli.ok(&["apply", "-f", &objects.to_string_lossy()]).await?;
 
         let state = world.dir().join("portal");
-        let (secret, web) = (world.secret("portal", "public", "public", 1).await?, world.brokers[0].web.to_string());
-        let enrol = ["portal", "enrol", "--web", &web, "--secret", &secret, "--name", "portal-1", "--state"];
-        world.cli.ok(&[enrol.as_slice(), &[&state.to_string_lossy()]].concat()).await?;
+        world.enrol("portal", "portal-1", "public", &state).await?;
         let own = rcgen::generate_simple_self_signed(["*.demo.localhost".to_owned()])?;
         let [certificate, key, file] = ["crt", "key", "toml"].map(|extension| state.with_extension(extension));
         std::fs::write(&certificate, own.cert.pem())?;
@@ -58,11 +51,7 @@ impl Portal {
         let arguments = [Path::new("portal"), Path::new("run"), Path::new("--config"), &file].map(Into::into);
         let mut process = Process::new("portal-1", arguments.into(), world.dir().join("logs/portal-1.log"));
         process.start()?;
-        until("the portal", START_LIMIT, async || {
-            ensure!(ready(health).await, "not ready: {}", process.last_words());
-            Ok(())
-        })
-        .await?;
+        process.wait_ready(health).await?;
         Ok(Self { process, certificate: own.cert.der().clone(), port: listen.port() })
     }
 

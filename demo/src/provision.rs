@@ -6,7 +6,8 @@ use std::net::SocketAddr;
 use std::path::Path;
 use std::time::Duration;
 
-use anyhow::{Context as _, bail};
+use anyhow::{bail, ensure};
+use selvedge_launcher::{Process, retry};
 use serde_json::{Value, json};
 use tokio::time::Instant;
 
@@ -14,20 +15,11 @@ use super::apps;
 use super::geography::Region;
 use super::identity;
 use super::link::Link;
-use super::process::Process;
 use super::web::Caller;
 use super::world::{BILLING, CONNECTORS, Connector, GROUPS, OPERATORS, Seat, TRUST_DOMAIN, USERS, World};
 
-/// Longest wait for the first response of an application through a session.
-const FIRST_SESSION_LIMIT: Duration = Duration::from_secs(60);
-/// Longest wait until every broker is a voter.
-const VOTERS_LIMIT: Duration = Duration::from_secs(30);
-/// Longest wait for the first administrator's token in the broker's output.
-const TOKEN_LIMIT: Duration = Duration::from_secs(10);
 /// Interval between checks while waiting.
 const LOOK_EVERY: Duration = Duration::from_millis(100);
-/// Prefix of administrator tokens.
-const TOKEN_PREFIX: &str = "svt_";
 
 /// Returns the arguments of `selvedge client COMMAND` for a seat, without those specific to the command.
 pub fn client_arguments(seat: &Seat, command: &str) -> Vec<OsString> {
@@ -48,7 +40,8 @@ impl World {
         say: &dyn Fn(&str),
     ) -> anyhow::Result<()> {
         say("starting a cluster of three brokers");
-        self.cluster().await?;
+        self.first_broker().await?;
+        self.other_brokers().await?;
         say("pushing users and groups from a directory");
         self.people().await?;
         say("enrolling clients and a workload");
@@ -63,47 +56,41 @@ impl World {
         self.first_session().await
     }
 
-    async fn cluster(&mut self) -> anyhow::Result<()> {
-        let [first, others @ ..] = Region::ALL;
-        let config = text(&self.broker(first).config);
-        let root_key = text(&self.dir().join("root.key"));
-        let init =
-            ["cluster", "init", "--config", &config, "--trust-domain", TRUST_DOMAIN, "--root-key-out", &root_key];
-        let made = self.cli.json(&[init.as_slice(), &["--json"]].concat()).await?;
-        let pin = made["pin"].as_str().context("`cluster init` returned no pin")?;
+    /// Starts a cluster of one broker.
+    async fn first_broker(&mut self) -> anyhow::Result<()> {
+        let root_key = self.dir().join("root.key");
+        let pin = self.cli.init_cluster(&self.brokers[0].config, TRUST_DOMAIN, &root_key).await?;
         self.pin = pin.parse()?;
-        self.start_broker(first).await?;
-        let log = self.broker(first).process.log().to_owned();
-        let token = until("the first administrator's token", TOKEN_LIMIT, async || {
-            find(&std::fs::read_to_string(&log)?, TOKEN_PREFIX)
-        })
-        .await?;
+        self.start_broker(self.brokers[0].region).await?;
+        let token = self.brokers[0].process.owner_token().await?;
         self.administrator = Caller::new(self.pin, token.clone())?;
-        let mut context = vec!["context", "add", "demo", "--pin", pin, "--token", &token];
-        let endpoints: Vec<String> = self.brokers.iter().map(|broker| format!("https://{}", broker.web)).collect();
-        context.extend(endpoints.iter().flat_map(|endpoint| ["--endpoint", endpoint]));
-        self.cli.ok(&context).await?;
-        for region in others {
-            let config = text(&self.broker(region).config);
-            let secret = self.secret("broker", region.name(), "", 1).await?;
-            let web = self.broker(first).web.to_string();
-            self.cli.ok(&["cluster", "join", "--config", &config, "--token", &secret, "--via", &web]).await?;
-            self.start_broker(region).await?;
+        self.cli.add_context("demo", &pin, &token, &self.brokers.each_ref().map(|broker| broker.web)).await
+    }
+
+    /// Adds the brokers of the other regions, and waits until they vote.
+    async fn other_brokers(&mut self) -> anyhow::Result<()> {
+        let web = self.brokers[0].web;
+        for broker in &self.brokers[1..] {
+            let token = self.cli.join_token("broker", broker.region.name(), "").await?;
+            self.cli.join_cluster(&broker.config, &token, web).await?;
         }
-        until("three voters", VOTERS_LIMIT, async || {
-            let status = self.cli.json(&["cluster", "status", "--json"]).await?;
-            let rows = status["brokers"].as_array().into_iter().flatten();
-            let voters = rows.filter(|row| row["raft"] == "voter").count();
-            if voters == Region::ALL.len() { Ok(()) } else { bail!("only {voters} brokers are voters") }
-        })
-        .await
+        for region in Region::ALL.into_iter().skip(1) {
+            self.start_broker(region).await?;
+            let name = region.name();
+            retry(&format!("`{name}` to become a voter"), async || {
+                let status = self.administrator.get(web, "/api/v1/cluster").await?;
+                let mut brokers = status["brokers"].as_array().into_iter().flatten();
+                ensure!(brokers.any(|row| row["name"] == name && row["raft"] == "voter"), "it is still catching up");
+                Ok(())
+            })
+            .await?;
+        }
+        Ok(())
     }
 
     /// Creates users and groups with the requests that a directory sends.
     async fn people(&mut self) -> anyhow::Result<()> {
-        let made = self.cli.json(&["directory", "create", "demo", "--json"]).await?;
-        let token = made["token"].as_str().context("`directory create` returned no token")?;
-        self.directory = Caller::new(self.pin, token.to_owned())?;
+        self.directory = Caller::new(self.pin, self.cli.create_directory("demo").await?)?;
         let web = self.brokers[0].web;
         for (user, name) in USERS {
             let body = json!({
@@ -136,29 +123,22 @@ impl World {
         std::fs::write(dir.join("client-secret"), identity::CLIENT.1)?;
         // Right after its start, the cluster has no key for the client secret yet.
         let apply = async || self.cli.ok(&["apply", "-f", &text(&dir)]).await.map(drop);
-        until("the cluster's first key", VOTERS_LIMIT, apply).await
+        retry("the cluster's first key", apply).await
     }
 
     async fn connectors(&mut self, next_link: &mut u16) -> anyhow::Result<()> {
-        let web = self.brokers[0].web.to_string();
-        for region in Region::ALL {
-            let group = region.name();
-            let here: Vec<_> = CONNECTORS.iter().filter(|(_, place, _, _)| *place == region).collect();
-            let secret = self.secret("connector", group, group, here.len()).await?;
-            for (name, _, hosts, farther_ms) in here {
-                let state = self.dir().join("connectors").join(name);
-                let enrol = ["connector", "enrol", "--web", &web, "--secret", &secret, "--name", name, "--state"];
-                self.cli.ok(&[enrol.as_slice(), &[&text(&state)]].concat()).await?;
-                let links = self.end_links(region, Duration::from_millis(*farther_ms), next_link).await?;
-                let via = self.via(&links);
-                let config = self.dir().join("connectors").join(format!("{name}.toml"));
-                std::fs::write(&config, self.connector_config(&state, name, hosts, &via))?;
-                let arguments = ["connector".into(), "run".into(), "--config".into(), config.into_os_string()].to_vec();
-                let log = self.dir().join("logs").join(format!("{name}.log"));
-                let mut process = Process::new(*name, arguments, log);
-                process.start()?;
-                self.connectors.push(Connector { name: (*name).to_owned(), region, process, links });
-            }
+        for (name, region, hosts, farther_ms) in CONNECTORS {
+            let state = self.dir().join("connectors").join(name);
+            self.enrol("connector", name, region.name(), &state).await?;
+            let links = self.end_links(region, Duration::from_millis(farther_ms), next_link).await?;
+            let via = self.via(&links);
+            let config = self.dir().join("connectors").join(format!("{name}.toml"));
+            std::fs::write(&config, self.connector_config(&state, name, hosts, &via))?;
+            let arguments = ["connector".into(), "run".into(), "--config".into(), config.into_os_string()].to_vec();
+            let log = self.dir().join("logs").join(format!("{name}.log"));
+            let mut process = Process::new(name, arguments, log);
+            process.start()?;
+            self.connectors.push(Connector { name: name.to_owned(), region, process, links });
         }
         Ok(())
     }
@@ -172,12 +152,8 @@ impl World {
         next_link: &mut u16,
     ) -> anyhow::Result<()> {
         let kind = if whose == BILLING { "workload" } else { "device" };
-        let secret = self.secret(kind, name, whose, 1).await?;
         let state = self.dir().join("clients").join(name);
-        let web = self.broker(region).web.to_string();
-        let how = if whose == BILLING { "--secret" } else { "--code" };
-        let enrol = ["client", "enrol", "--web", &web, how, &secret, "--name", name, "--state"];
-        self.cli.ok(&[enrol.as_slice(), &[&text(&state)]].concat()).await?;
+        self.enrol(kind, name, whose, &state).await?;
         let links = self.end_links(region, Duration::ZERO, next_link).await?;
         let via = self.via(&links);
         self.seats.insert(name.to_owned(), Seat { name: name.to_owned(), state, links, via });
@@ -188,7 +164,7 @@ impl World {
         let Some(seat) = self.seats.values().find(|seat| seat.name.starts_with("allowed")) else { return Ok(()) };
         let mut arguments = client_arguments(seat, "nc");
         arguments.extend([apps::CRM.0.into(), apps::CRM.1.to_string().into()]);
-        until("the first response of an application", FIRST_SESSION_LIMIT, async || {
+        retry("the first response of an application", async || {
             let ran = self.cli.run(arguments.clone(), b"GET / HTTP/1.1\r\nhost: crm.internal\r\n\r\n").await?;
             if ran.text().contains("200 OK") {
                 Ok(())
@@ -229,15 +205,10 @@ impl World {
         )
     }
 
-    /// Creates an enrolment secret.
-    pub async fn secret(&self, kind: &str, name: &str, target: &str, uses: usize) -> anyhow::Result<String> {
-        let uses = uses.to_string();
-        let mut create = vec!["key", "create", "--kind", kind, "--name", name, "--uses", &uses, "--json"];
-        if !target.is_empty() {
-            create.extend(["--target", target]);
-        }
-        let made = self.cli.json(&create).await?;
-        made["secret"].as_str().map(str::to_owned).context("`key create` returned no secret")
+    /// Enrols a machine of a kind for a user, group or site, and stores its identity in `state`.
+    pub async fn enrol(&self, kind: &str, name: &str, target: &str, state: &Path) -> anyhow::Result<()> {
+        let token = self.cli.join_token(kind, name, target).await?;
+        self.cli.enrol(kind, name, &token, self.brokers[0].web, state).await
     }
 }
 
@@ -296,13 +267,6 @@ fn directory_file(issuer: &str) -> String {
          client_secret: {{file: client-secret}}\nenrol: code\n",
         identity::CLIENT.0
     )
-}
-
-/// Finds the first word that starts with `prefix`.
-fn find(text: &str, prefix: &str) -> anyhow::Result<String> {
-    let from = text.find(prefix).with_context(|| format!("no `{prefix}...` in the output"))?;
-    let word = text[from..].split(|c: char| !(c.is_ascii_alphanumeric() || "._-=".contains(c))).next();
-    Ok(word.unwrap_or_default().to_owned())
 }
 
 /// Retries until an attempt succeeds or the time limit is reached.

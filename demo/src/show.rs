@@ -4,17 +4,19 @@ use std::fmt::Write as _;
 use std::net::SocketAddr;
 use std::path::Path;
 
+use selvedge_launcher::{Process, retry};
+
 use super::geography::Region;
 use super::hosts::{SHOP, STOCK};
 use super::laptop::LAPTOP;
 use super::portal::Portal;
-use super::process::Process;
 use super::world::World;
 use super::{Machines, apps};
 
 /// The usual ports of the clients' listeners.
 const CRM_PORT: u16 = 8_480;
 const CHAT_PORT: u16 = 8_470;
+const DENIED_PORT: u16 = 8_481;
 
 /// A local port that a client forwards to an application.
 pub struct Listener {
@@ -24,35 +26,47 @@ pub struct Listener {
     pub process: Process,
 }
 
-/// Starts a listener for `allowed` and one for `leaver`.
+/// Starts the clients of `allowed`, `leaver` and `denied`. The last reports its posture, so that a group is all that
+/// this user lacks.
 pub async fn listeners(world: &mut World) -> anyhow::Result<Vec<Listener>> {
     let mut listeners = Vec::new();
-    for (seat, target, port) in [("allowed", apps::CRM, CRM_PORT), ("leaver", apps::CHAT, CHAT_PORT)] {
+    let wanted =
+        [("allowed", apps::CRM, CRM_PORT), ("leaver", apps::CHAT, CHAT_PORT), ("denied", apps::CRM, DENIED_PORT)];
+    for (seat, target, port) in wanted {
         let address = world.ports.reserve(port).await?;
         let mut process = world.connect(seat, target, address)?;
         process.start()?;
         listeners.push(Listener { seat, target, address, process });
     }
+    for Listener { seat, address, .. } in &listeners {
+        let is_listening = async || Ok(tokio::net::TcpStream::connect(address).await?);
+        retry(&format!("the client of `{seat}`"), is_listening).await?;
+    }
     Ok(listeners)
 }
 
-/// Returns the console's address and five things to try.
+/// Returns the console's addresses and six things to try.
 pub fn banner(world: &World, listeners: &[Listener], leader: &str, keep: bool) -> String {
     let binary = shown(&std::env::current_exe().unwrap_or_else(|_| "selvedge".into()));
-    let web = world.brokers.first().map(|broker| broker.web.to_string()).unwrap_or_default();
+    // The leader comes last, because one of the commands below kills it.
+    let mut brokers = world.brokers.each_ref();
+    brokers.sort_by_key(|broker| broker.region.name() == leader);
+    let consoles =
+        brokers.map(|it| format!("  console https://{}/console   ({})\n", it.web, it.region.name())).concat();
     let crm = listeners.first().map(|listener| listener.address.to_string()).unwrap_or_default();
     let things = [
         (format!("curl http://{crm}/"), "a private application"),
         (format!("selvedge explain --user denied@demo.test --host {} --port {}", apps::CRM.0, apps::CRM.1), "why not"),
         ("selvedge demo disable leaver@demo.test".to_owned(), "their sessions end"),
         (format!("selvedge demo kill {leader} && sleep 4 && selvedge cluster status"), "lose the leader"),
+        (format!("selvedge demo heal {leader}"), "bring it back"),
         ("selvedge demo status".to_owned(), "accounts, machines, addresses"),
     ];
     let things = things.map(|(command, what)| format!("  {command:<72} # {what}\n")).concat();
     let fate = if keep { "is kept" } else { "is deleted when you press Ctrl-C" };
     format!(
-        "\nSelvedge is running: three brokers in three regions. Open the console, and sign in as `operator`:\n\n  \
-         console https://{web}/console\n\nIn another terminal, open a shell in which `selvedge` administers this demo:\n\n  \
+        "\nSelvedge is running: three brokers in three regions. Open the console on any of them, and sign in as `operator`:\n\n\
+         {consoles}\nIn another terminal, open a shell in which `selvedge` administers this demo:\n\n  \
          {binary} demo shell\n\nThen try:\n\n{things}\nAll data is in {} and {fate}.\nPress Ctrl-C to stop.",
         shown(world.dir())
     )
@@ -87,8 +101,13 @@ fn write(
     for connector in &world.connectors {
         writeln!(text, "  connector  {:<12} in {}, no open ports", connector.name, connector.region.name())?;
     }
-    if let Some(broker) = world.brokers.first() {
-        writeln!(text, "  console    https://{}/console   continue with your account, as `operator`", broker.web)?;
+    for broker in &world.brokers {
+        writeln!(
+            text,
+            "  console    https://{}/console   on {}; sign in as `operator`",
+            broker.web,
+            broker.region.name()
+        )?;
     }
     writeln!(text, "  portal     {}   the crm with only a browser, as `allowed`", portal.url(Portal::START))?;
     writeln!(

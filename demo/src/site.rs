@@ -3,10 +3,10 @@
 use std::path::Path;
 
 use anyhow::Context as _;
+use selvedge_launcher::Process;
 
 use super::geography::Region;
 use super::namespace::Namespace;
-use super::process::Process;
 use super::world::World;
 
 /// Name of the workload, and of its machine.
@@ -39,9 +39,7 @@ impl Site {
             .await?;
 
         let state = world.dir().join("gateway");
-        let (secret, web) = (world.secret("gateway", "vpc", "vpc", 1).await?, world.brokers[0].web.to_string());
-        let enrol = ["gateway", "enrol", "--web", &web, "--secret", &secret, "--name", "vpc-1", "--state"];
-        world.cli.ok(&[enrol.as_slice(), &[&state.to_string_lossy()]].concat()).await?;
+        world.enrol("gateway", "vpc-1", "vpc", &state).await?;
         let mut config = format!("state = {state:?}\ninterfaces = [\"eth0\"]\nother_names = \"refuse\"\n\n[via]\n");
         for broker in &world.brokers {
             let address = world.ports.reserve(0).await?;
@@ -51,7 +49,8 @@ impl Site {
         let file = state.with_extension("toml");
         std::fs::write(&file, config)?;
         let arguments = [Path::new("gateway"), Path::new("run"), Path::new("--config"), &file].map(Into::into);
-        let mut gateway = Process::new("vpc-1", arguments.into(), world.dir().join("logs/vpc-1.log")).inside(&machine);
+        let mut gateway =
+            Process::new("vpc-1", arguments.into(), world.dir().join("logs/vpc-1.log")).behind(machine.entry());
         gateway.start()?;
         Ok(Self { workload, gateway, _machine: machine })
     }

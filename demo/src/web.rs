@@ -35,6 +35,11 @@ impl Caller {
         answer.body["id"].as_str().map(str::to_owned).context("the response has no `id`")
     }
 
+    /// Sends a `GET` request, and returns the response's body.
+    pub async fn get(&self, web: SocketAddr, path: &str) -> anyhow::Result<Value> {
+        Ok(self.call(web, "GET", path, &Value::Null).await?.body)
+    }
+
     /// Sends `DELETE /scim/v2/{path}`.
     pub async fn delete(&self, web: SocketAddr, path: &str) -> anyhow::Result<()> {
         self.call(web, "DELETE", &format!("/scim/v2/{path}"), &Value::Null).await.map(drop)

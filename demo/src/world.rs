@@ -5,28 +5,21 @@ use std::collections::BTreeMap;
 use std::fmt::Write as _;
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
-use std::time::Duration;
 
-use anyhow::{Context as _, bail};
+use anyhow::Context as _;
+use selvedge_launcher::{BrokerConfig, Cli, Process};
 use selvedge_proto::identity::Pin;
-use tokio::time::Instant;
 
 use super::apps::{self, Apps};
-use super::cli::Cli;
 use super::geography::Region;
 use super::home::Home;
 use super::identity::Identity;
 use super::link::Link;
 use super::ports::Ports;
-use super::process::Process;
 use super::provision::client_arguments;
 use super::receiver::Receiver;
 use super::web::Caller;
 
-/// Longest wait for a broker to become ready.
-const START_LIMIT: Duration = Duration::from_secs(60);
-/// Interval between checks while waiting.
-const LOOK_EVERY: Duration = Duration::from_millis(50);
 /// Base of the usual ports; each broker adds its number, counted from 1.
 const EDGE_PORT: u16 = 7_100;
 const WEB_PORT: u16 = 7_200;
@@ -172,7 +165,7 @@ impl World {
                     let (_, [_, _, peer, _]) = addresses[to.index()];
                     (peer, link.address())
                 });
-                broker(&dir, *region, [*edge, *web, *peer, *ops], via)
+                broker(&cli, &dir, *region, [*edge, *web, *peer, *ops], via)
             })
             .collect::<anyhow::Result<Vec<_>>>()?;
         let brokers: [Broker; 3] = brokers.try_into().map_err(|_| anyhow::anyhow!("there are three regions"))?;
@@ -269,24 +262,14 @@ impl World {
         arguments.push(format!("{}:{}", target.0, target.1).into());
         arguments.extend(["--listen".into(), listen.to_string().into()]);
         let log = self.dir.join("logs").join(format!("client-{}-{}.log", seat.name, target.0));
-        Ok(Process::new(format!("client {}", seat.name), arguments, log).with_env("SELVEDGE_HOME", self.cli.home()))
+        Ok(self.cli.process(&format!("client {}", seat.name), arguments, log))
     }
 
     /// Starts a broker and waits until it is ready.
     pub async fn start_broker(&mut self, region: Region) -> anyhow::Result<()> {
         let broker = self.broker(region);
         broker.process.start()?;
-        let deadline = Instant::now() + START_LIMIT;
-        while !ready(broker.ops).await {
-            if !broker.process.is_running() {
-                bail!("broker `{}` exited: {}", region.name(), broker.process.last_words());
-            }
-            if Instant::now() > deadline {
-                bail!("broker `{}` did not become ready in time: {}", region.name(), broker.process.last_words());
-            }
-            tokio::time::sleep(LOOK_EVERY).await;
-        }
-        Ok(())
+        broker.process.wait_ready(broker.ops).await
     }
 
     /// Kills every process. The directory remains.
@@ -301,12 +284,8 @@ impl World {
     }
 }
 
-/// Returns true if `GET /readyz` answers 200.
-pub async fn ready(ops: SocketAddr) -> bool {
-    selvedge_proto::http_client::is_ready(ops, Duration::from_secs(2)).await
-}
-
 fn broker(
+    cli: &Cli,
     dir: &Path,
     region: Region,
     [edge, web, peer, ops]: [SocketAddr; 4],
@@ -314,18 +293,15 @@ fn broker(
 ) -> anyhow::Result<Broker> {
     let name = region.name();
     let data = dir.join("brokers").join(name);
-    let mut text = format!(
-        "data_dir = {:?}\nname = \"{name}\"\nregion = \"{name}\"\nhost = \"{name}.brokers.demo.test\"\npreset = \"wan\"\n\
-         edge = {{ bind = \"{edge}\" }}\nweb = {{ bind = \"{web}\" }}\npeer = {{ bind = \"{peer}\" }}\nops = {{ bind = \"{ops}\" }}\n\
-         login = {{ private_providers = true }}\n\n[peer_via]\n",
-        data.display().to_string()
-    );
+    let mut extra = "login = { private_providers = true }\n\n[peer_via]\n".to_owned();
     for (peer, link) in via {
-        writeln!(text, "\"{peer}\" = \"{link}\"")?;
+        writeln!(extra, "\"{peer}\" = \"{link}\"")?;
     }
     let config = dir.join("brokers").join(format!("{name}.toml"));
-    std::fs::write(&config, text)?;
-    let arguments = ["broker".into(), "--config".into(), config.clone().into_os_string()].to_vec();
-    let process = Process::new(name, arguments, dir.join("logs").join(format!("{name}.log")));
+    let listeners = [edge, web, peer, ops];
+    let domain = "brokers.demo.test";
+    BrokerConfig { name, region: name, domain, preset: "wan", data_dir: &data, listeners, extra: &extra }
+        .write(&config)?;
+    let process = cli.broker(name, &config, &dir.join("logs").join(format!("{name}.log")));
     Ok(Broker { region, edge, web, ops, dir: data, config, process })
 }

@@ -29,8 +29,8 @@ pub fn without_settings(command: &mut Command) -> &mut Command {
 
 fn build() -> Result<PathBuf, String> {
     let mut cargo = Command::new(env!("CARGO"));
-    // With `--workspace`, dependencies get the same features as for `cargo test`, and are not compiled a second time.
-    cargo.args(["build", "--locked", "--workspace", "--bin", "selvedge"]);
+    // Without `--package`, dependencies get the same features as for `cargo test`, and are not compiled a second time.
+    cargo.args(["build", "--locked", "--bin", "selvedge"]);
     cargo.arg("--message-format=json-render-diagnostics");
     // Cargo sets these for a test. Build scripts that watch them would run again.
     for (name, _) in std::env::vars_os() {

@@ -7,10 +7,9 @@ use crate::network::{provide, sh};
 use crate::sites;
 use crate::{Deployment, said, text, tool, wait};
 
-/// Makes `nft` and `iptables` available; returns what is missing for agents otherwise.
-pub fn tools() -> Result<[PathBuf; 2], &'static str> {
-    root().ok_or("a cgroup2 file system")?;
-    Ok([tool("nft").ok_or("nft")?, tool("iptables").ok_or("iptables")?])
+/// Returns the programs that agents need: `nft` and `iptables`.
+pub fn tools() -> [PathBuf; 2] {
+    ["nft", "iptables"].map(tool)
 }
 
 fn root() -> Option<&'static Path> {
@@ -31,7 +30,8 @@ impl Hosts {
             provide(name, text(&iptables.with_file_name(name)));
         }
         sites::internet(deployment);
-        let cgroup = root().expect("checked").join(format!("selvedge-test-{}", std::process::id()));
+        let cgroup =
+            root().expect("agents need a cgroup2 file system").join(format!("selvedge-test-{}", std::process::id()));
         std::fs::create_dir(&cgroup).expect("a cgroup");
         let script = "read -r _; echo 1 >$0/cgroup.kill
             for _ in $(seq 100); do find $0 -depth -type d -exec rmdir {} + 2>/dev/null && break; sleep 0.05; done";

@@ -16,13 +16,7 @@ pub fn request(
 ) -> (u16, serde_json::Value) {
     let url = format!("https://{web}{path}");
     let request = async {
-        let _ = rustls::crypto::aws_lc_rs::default_provider().install_default();
-        let client = reqwest::Client::builder()
-            .tls_danger_accept_invalid_certs(true)
-            .user_agent("test")
-            .timeout(DEADLINE)
-            .build()?;
-        let mut request = client.request(method.parse().expect("a method"), url).bearer_auth(token);
+        let mut request = client().request(method.parse().expect("a method"), url).bearer_auth(token);
         if let Some(body) = body {
             request = request.header("content-type", "application/scim+json").body(body.to_string());
         }
@@ -33,6 +27,13 @@ pub fn request(
     };
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().expect("a runtime");
     runtime.block_on(request).unwrap_or_else(|error| (0, serde_json::Value::String(error.to_string())))
+}
+
+/// Creates a client that accepts any certificate, and ignores this machine's proxy.
+pub(crate) fn client() -> reqwest::Client {
+    let _ = rustls::crypto::aws_lc_rs::default_provider().install_default();
+    let builder = reqwest::Client::builder().no_proxy().tls_danger_accept_invalid_certs(true);
+    builder.user_agent("test").timeout(DEADLINE).build().expect("an HTTP client")
 }
 
 /// Creates a user over SCIM, and returns its ID.
@@ -60,4 +61,15 @@ pub fn http_get(address: SocketAddr, path: &str) -> Option<String> {
     let mut answer = String::new();
     stream.read_to_string(&mut answer).ok()?;
     Some(answer)
+}
+
+/// Asserts that a stranger's connection is closed with no answer except a TLS alert.
+pub fn assert_closed(address: SocketAddr) {
+    let mut stream = TcpStream::connect(address).expect("a listener");
+    stream.set_read_timeout(Some(Duration::from_secs(20))).expect("the timeout is set");
+    let _ = stream.write_all(b"GET / HTTP/1.1\r\nHost: x\r\n\r\n");
+    let mut answer = Vec::new();
+    let ended = stream.read_to_end(&mut answer);
+    assert!(answer.len() < 64 && !answer.starts_with(b"HTTP"), "{answer:?}");
+    assert!(!ended.is_err_and(|error| error.kind() == std::io::ErrorKind::WouldBlock), "still open");
 }

@@ -22,7 +22,7 @@ pub struct Kafka {
 impl Kafka {
     /// Starts Kafka in a new directory.
     pub fn start() -> Self {
-        let (java, ports) = (tool("kafka").expect("Kafka"), free_ports().map(|address| address.port()));
+        let (java, ports) = (tool("kafka"), free_ports().map(|address| address.port()));
         let mut kafka = Self { java, dir: tempfile::tempdir().unwrap(), ports, server: None };
         kafka.format();
         kafka.restart();

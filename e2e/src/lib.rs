@@ -7,25 +7,29 @@
 //! The harness uses the product only as users do. It depends on none of its crates, so a change in them does not
 //! recompile it.
 
+pub mod alerts;
 mod binary;
 mod deployment;
 pub mod hosts;
 mod http;
 mod kafka;
+pub mod links;
 pub mod machines;
 pub mod network;
 mod ports;
 mod process;
+mod runtime;
+pub mod shop;
 pub mod sites;
 mod tools;
 mod wait;
 
 pub use binary::{binary, without_settings};
 pub use deployment::{Broker, Deployment};
-pub use http::{http_get, request, scim_group, scim_user};
+pub use http::{assert_closed, http_get, request, scim_group, scim_user};
 pub use kafka::Kafka;
-pub use ports::free_ports;
+pub use ports::{free_ports, use_own_loopback};
 pub use process::{Process, print_log_tail, said, text};
 pub use rustix::process::Signal;
-pub use tools::{fake_clock, is_long, skip, tool};
+pub use tools::{fake_clock, install_tool, is_long, released_build, tool};
 pub use wait::{DEADLINE, wait, wait_for};

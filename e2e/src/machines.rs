@@ -52,18 +52,17 @@ pub fn inside(name: &str) -> Inside {
     let this = std::env::current_exe().expect("the path of this test binary");
     let output = unshare()
         .arg(this)
-        .args(["--exact", name, "--nocapture"])
+        .args(["--exact", name, "--include-ignored", "--nocapture"])
         .env(MARK, "1")
         .env(binary::VARIABLE, binary())
         .output();
     Inside::Ran(output.expect("`unshare` worked before"))
 }
 
-/// Returns the path of `ip`: the installed program, or one unpacked by `scripts/tool`.
+/// Returns the path of `ip`.
 fn ip() -> Option<PathBuf> {
     let usual = ["/usr/sbin/ip", "/sbin/ip", "/usr/bin/ip", "/bin/ip"];
-    let there = usual.map(PathBuf::from).into_iter().find(|path| path.exists());
-    there.or_else(|| crate::tool("ip"))
+    usual.map(PathBuf::from).into_iter().find(|path| path.exists())
 }
 
 /// Runs `ip`, which must succeed.

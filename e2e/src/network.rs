@@ -5,7 +5,10 @@ use std::path::Path;
 use std::process::{Command, Stdio};
 use std::time::{Duration, Instant};
 
-use crate::{Deployment, binary, said, skip, text, wait};
+use rand::rngs::StdRng;
+use rand::{Rng as _, SeedableRng as _};
+
+use crate::{Deployment, binary, said, text, wait};
 
 /// Set inside the namespaces: a copy of `/etc`.
 const INSIDE: &str = "SELVEDGE_TEST_INSIDE";
@@ -19,11 +22,11 @@ pub fn is_inside(test: &str) -> bool {
     if enter() {
         return true;
     }
-    if !is_permitted() {
-        skip(test, "root and /dev/net/tun");
-        return false;
-    }
-    let ran = again(&["--exact", test, "--nocapture"]).env(binary::VARIABLE, binary()).output().expect("unshare");
+    assert!(is_permitted(), "this test needs root and /dev/net/tun");
+    let ran = again(&["--exact", test, "--include-ignored", "--nocapture"])
+        .env(binary::VARIABLE, binary())
+        .output()
+        .expect("unshare");
     assert!(ran.status.success() && said(&ran).contains("1 passed"), "{}", said(&ran));
     false
 }
@@ -127,14 +130,15 @@ pub fn machine() -> String {
 pub fn kill_repeatedly(deployment: &mut Deployment, state: &Path, name: &str, kills: usize) -> Vec<String> {
     let (before, up) = (machine(), ["client", "up", "--state", text(state)]);
     let mut starting = Duration::from_millis(200);
+    let mut random = StdRng::seed_from_u64(1);
     let mut round = || {
         deployment.spawn("up", &up);
-        if rand::random_ratio(1, 4) {
+        if random.random_ratio(1, 4) {
             wait("the name", || is_carried(name));
             deployment.signal("up", rustix::process::Signal::TERM);
-            std::thread::sleep(Duration::from_micros(rand::random_range(0..5_000)));
+            std::thread::sleep(Duration::from_micros(random.random_range(0..5_000)));
         } else {
-            std::thread::sleep(starting.mul_f64(rand::random_range(0.0..1.5)));
+            std::thread::sleep(starting.mul_f64(random.random_range(0.0..1.5)));
         }
         deployment.kill("up");
         let begun = Instant::now();

@@ -55,9 +55,7 @@ pub fn gateway(deployment: &Deployment, name: &str, site: &str, (inside, outside
 
 /// Enrols a gateway, connector or agent, and writes its configuration.
 pub fn enrol(deployment: &Deployment, kind: &str, name: &str, target: &str, more: &str) {
-    let (secret, state, web) =
-        (deployment.secret(kind, target), deployment.path(name), deployment.brokers[0].web.to_string());
-    deployment.ok(&[kind, "enrol", "--web", &web, "--secret", &secret, "--name", name, "--state", text(&state)]);
+    let state = deployment.enrol(kind, name, target);
     let config =
         format!("state = {state:?}\nvia = {{ b1 = \"203.0.113.1:{}\" }}\n{more}", deployment.brokers[0].edge.port());
     std::fs::write(deployment.path(&format!("{name}.toml")), config).expect("a file");

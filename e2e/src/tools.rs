@@ -1,17 +1,28 @@
-//! Programs that tests need, and tests that have to do without.
+//! Third-party programs and released builds. Tests never install them: `scripts/test` does that before they start.
 
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-/// Returns the path of a program that `scripts/tool` installs, or prints why there is none.
-pub fn tool(name: &str) -> Option<PathBuf> {
-    let script = Path::new(env!("CARGO_MANIFEST_DIR")).join("../scripts/tool");
-    let output = Command::new(script).arg(name).output().ok()?;
-    if !output.status.success() {
-        eprintln!("cannot get `{name}`: {}", String::from_utf8_lossy(&output.stderr));
-        return None;
-    }
-    String::from_utf8(output.stdout).ok()?.trim().lines().last().map(PathBuf::from)
+/// Returns the path of a program that `scripts/tool` has installed. Panics if it has not.
+pub fn tool(name: &str) -> PathBuf {
+    path_from("tool", &["--installed", name])
+}
+
+/// The same, but installs a missing program. For benchmarks.
+pub fn install_tool(name: &str) -> PathBuf {
+    path_from("tool", &[name])
+}
+
+/// Returns the binary of a released commit. Panics if `scripts/released` has none.
+pub fn released_build(commit: &str) -> PathBuf {
+    path_from("released", &["--installed", commit])
+}
+
+fn path_from(script: &str, arguments: &[&str]) -> PathBuf {
+    let script = Path::new(env!("CARGO_MANIFEST_DIR")).join("../scripts").join(script);
+    let output = Command::new(script).args(arguments).output().expect("the script runs");
+    assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
+    String::from_utf8_lossy(&output.stdout).lines().last().expect("the script prints a path").into()
 }
 
 /// Variables that set a program's wall clock as `setting` says, such as `+3d`, or as the file with that path does.
@@ -24,16 +35,6 @@ pub fn fake_clock(faketime: &Path, setting: &str) -> [(&'static str, String); 4]
         ("FAKETIME_DONT_FAKE_MONOTONIC", "1".to_owned()),
         ("DONT_FAKE_MONOTONIC", "1".to_owned()),
     ]
-}
-
-/// Reports a skipped test.
-pub fn skip(test: &str, needs: &str) {
-    use std::io::Write as _;
-    println!("SKIP {test}: needs {needs}");
-    if let Some(file) = std::env::var_os("SELVEDGE_SKIPS") {
-        let file = std::fs::File::options().append(true).create(true).open(file);
-        writeln!(file.expect("the list of skips"), "SKIP {test}: needs {needs}").expect("the list of skips is written");
-    }
 }
 
 /// Returns true if tests should run more seeds and rounds (`make test-long`).

@@ -16,10 +16,12 @@ pub fn wait(what: &str, mut is: impl FnMut() -> bool) {
 pub fn wait_for<T>(what: &str, mut find: impl FnMut() -> Option<T>) -> T {
     let begun = Instant::now();
     loop {
+        let asked = Instant::now();
         if let Some(found) = find() {
             return found;
         }
         assert!(begun.elapsed() < DEADLINE, "timed out after {DEADLINE:?} waiting for {what}");
-        std::thread::sleep(Duration::from_millis(50));
+        // A check that starts a program is expensive, and must not starve what it waits for.
+        std::thread::sleep((2 * asked.elapsed()).clamp(Duration::from_millis(50), Duration::from_millis(500)));
     }
 }

@@ -125,7 +125,10 @@ mod tests {
     #[tokio::test]
     async fn an_application_is_reached_at_its_next_address_if_the_first_is_dead() {
         let app = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
-        let closed = std::net::TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap();
+        // Bound without listening, so that no other test gets the port.
+        let unused = tokio::net::TcpSocket::new_v4().unwrap();
+        unused.bind(([127, 0, 0, 1], 0).into()).unwrap();
+        let closed = unused.local_addr().unwrap();
         let (_silent, silent) = silent();
         let addresses = [silent, closed, app.local_addr().unwrap()];
         let stream = application(&addresses, Duration::from_secs(10)).await.unwrap();

@@ -11,12 +11,12 @@ use std::path::Path;
 use std::process::Command;
 use std::time::Instant;
 
-use anyhow::{Context as _, ensure};
+use anyhow::ensure;
 use clap::Parser;
 use selvedge_benches::machine::{cpu_per_gib, median, p99};
 use selvedge_benches::source::{Echo, Source};
 use selvedge_benches::{machine, source};
-use selvedge_e2e::{Deployment, Process, free_ports, text, tool, wait};
+use selvedge_e2e::{Deployment, Process, free_ports, install_tool, text, wait};
 
 /// Payload of one flow.
 const FLOW_BYTES: u64 = 8 << 30;
@@ -148,7 +148,7 @@ struct Haproxy {
 
 impl Haproxy {
     fn start(to: SocketAddr) -> anyhow::Result<Self> {
-        let bin = tool("haproxy").context("this benchmark needs HAProxy")?;
+        let bin = install_tool("haproxy");
         let version = Command::new(&bin).arg("-v").output()?.stdout;
         let version = String::from_utf8_lossy(&version).lines().next().unwrap_or_default().to_owned();
         let [address] = free_ports();

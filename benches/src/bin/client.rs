@@ -13,7 +13,7 @@ use selvedge_benches::machine::{cpu_per_gib, median};
 use selvedge_benches::source::Source;
 use selvedge_benches::{machine, source, wireguard};
 use selvedge_e2e::sites::{self, within};
-use selvedge_e2e::{Deployment, network, text, tool, wait};
+use selvedge_e2e::{Deployment, install_tool, network, text, wait};
 
 /// Payload of one flow.
 const FLOW_BYTES: u64 = 2 << 30;
@@ -29,7 +29,7 @@ const TIMED: usize = 2_000;
 const QUESTION: &[u8] = b"\x12\x34\x01\x00\x00\x01\x00\x00\x00\x00\x00\x00\x03www\x07example\x00\x00\x01\x00\x01";
 
 fn main() -> anyhow::Result<()> {
-    let rival = tool("wireguard-go").context("cannot get wireguard-go")?;
+    let rival = install_tool("wireguard-go");
     if !network::enter() {
         ensure!(network::is_permitted(), "this benchmark needs root and /dev/net/tun");
         let status = network::again(&[]).status()?;

@@ -15,7 +15,7 @@ use selvedge_benches::source::{Echo, Source};
 use selvedge_benches::{machine, source};
 use selvedge_e2e::network::sh;
 use selvedge_e2e::sites::{PUBLIC, on, within};
-use selvedge_e2e::{Deployment, network, sites, text, tool, wait};
+use selvedge_e2e::{Deployment, install_tool, network, sites, text, wait};
 
 /// Payload of one flow.
 const FLOW_BYTES: u64 = 4 << 30;
@@ -30,8 +30,7 @@ const HELD: u64 = 10_000;
 const FAILURES: usize = 3;
 
 fn main() -> anyhow::Result<()> {
-    let [nft, haproxy] = ["nft", "haproxy"].map(|name| tool(name).with_context(|| format!("cannot get {name}")));
-    let (nft, haproxy) = (nft?, haproxy?);
+    let [nft, haproxy] = ["nft", "haproxy"].map(install_tool);
     if !network::enter() {
         ensure!(network::is_permitted(), "this benchmark needs root");
         ensure!(network::again(&[]).status()?.success(), "the benchmark failed");

@@ -7,7 +7,7 @@ use std::process::Command;
 
 use anyhow::{Context as _, ensure};
 use selvedge_benches::machine::{self, cpu_seconds, median};
-use selvedge_e2e::{Deployment, free_ports, text, tool, wait};
+use selvedge_e2e::{Deployment, free_ports, install_tool, text, wait};
 
 const PAIRS: usize = 5;
 const REQUESTS: u32 = 30_000;
@@ -23,7 +23,7 @@ struct Target {
 }
 
 fn main() -> anyhow::Result<()> {
-    let (nginx, h2load) = (tool("nginx").context("cannot get nginx")?, tool("h2load").context("cannot get h2load")?);
+    let (nginx, h2load) = (install_tool("nginx"), install_tool("h2load"));
     let limits = vec![("SELVEDGE_BROKER_LIMITS_OPENS_PER_SECOND".to_owned(), "50000".to_owned())];
     let mut deployment = Deployment::start_with(&selvedge_benches::binary()?, 1, limits);
     let [application, portal, rival] = free_ports();

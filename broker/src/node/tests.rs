@@ -58,8 +58,8 @@ impl Machine {
         // Printed when a test fails.
         let _ = tracing_subscriber::fmt().with_env_filter("info,openraft=warn").with_test_writer().try_init();
         let dir = TempDir::new().unwrap();
-        let listeners = [(); 4].map(|()| TcpListener::bind("127.0.0.1:0").unwrap());
-        let [edge, web, peer, ops] = listeners.map(|listener| listener.local_addr().unwrap());
+        selvedge_e2e::use_own_loopback();
+        let [edge, web, peer, ops] = selvedge_e2e::free_ports();
         let (config, data) = (dir.path().join("broker.toml"), dir.path().join("data"));
         let toml = format!(
             "data_dir = {:?}\nname = \"{name}\"\nregion = \"here\"\nhost = \"{name}.brokers.test\"\npreset = \"test\"\n\
@@ -83,7 +83,7 @@ impl Machine {
                 let metrics = PrometheusBuilder::new().build_recorder().handle();
                 match Broker::start_with_clock(self.configured(), metrics, self.clock.clone()).await {
                     Ok(broker) => return broker,
-                    // While the broker was down, another connection may have been given its port.
+                    // The tasks of the stopped broker may still hold its listeners.
                     Err(error) => println!("{} cannot start yet: {error}", self.name),
                 }
                 tokio::time::sleep(Duration::from_millis(100)).await;
@@ -155,7 +155,7 @@ impl Machine {
         let time: TimeSource = Arc::new(move || clock.wall_ms());
         let dial = tls::peer_client(caller, &anchors, None, NotBefore::judged(), &time).unwrap();
         let stream = tokio::net::TcpStream::connect(self.peer).await.unwrap();
-        let name = "127.0.0.1".try_into().unwrap();
+        let name = self.peer.ip().into();
         let stream = TlsConnector::from(Arc::new(dial)).connect(name, stream).await.unwrap();
         tls::peer_of(stream.get_ref().1).unwrap()
     }

@@ -36,7 +36,7 @@ const TICK_US: u64 = 1_000;
 /// Time limit for all initial brokers to become voters.
 const BEGIN_MS_MAX: u64 = 30_000;
 /// Duration of the phase with faults.
-const SAFETY_MS: u64 = 12_000;
+pub const SAFETY_MS: u64 = 12_000;
 /// Time limit for recovery after healing: an election, the time until a dead connection is given up, the full duration
 /// of a proposal that started earlier, and a lease.
 const LIVENESS_MS: u64 = 25_000;
@@ -137,6 +137,11 @@ fn rng(seed: u64, salt: u64) -> StdRng {
 
 /// Runs a seed, with a planted bug if there is one.
 pub fn run(seed: u64, bug: Bug) -> Outcome {
+    run_for(seed, bug, SAFETY_MS)
+}
+
+/// Like [`run`], but heals everything after `faults_ms`.
+pub fn run_for(seed: u64, bug: Bug, faults_ms: u64) -> Outcome {
     let _stopped = monotonic::Stopped::now();
     let mut draws = rng(seed, 0);
     let brokers = if draws.random_bool(0.3) { 5 } else { 3 };
@@ -171,7 +176,7 @@ pub fn run(seed: u64, bug: Bug) -> Outcome {
         added: 0,
         counts: Counts::default(),
     };
-    run.go();
+    run.go(faults_ms);
     run.end()
 }
 
@@ -199,14 +204,14 @@ impl Run<'_> {
         self.testbed.now_ms()
     }
 
-    fn go(&mut self) {
+    fn go(&mut self, faults_ms: u64) {
         let first = self.testbed.first() as usize;
         if !self.until("all brokers vote", BEGIN_MS_MAX, |run| run.testbed.ready(|ready| ready.voters) == first) {
             return;
         }
         self.testbed.trace(format_args!("faults start: {:?}", self.plan));
         let begin_ms = self.now_ms();
-        while self.now_ms() < begin_ms + SAFETY_MS && self.step() {
+        while self.now_ms() < begin_ms + faults_ms && self.step() {
             self.trouble(begin_ms);
         }
         self.heal();

@@ -8,9 +8,8 @@ mod provision;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use selvedge_demo::cli::Cli;
-use selvedge_demo::process::Process;
 use selvedge_demo::receiver::Receiver;
+use selvedge_launcher::{Cli, Process};
 use tokio::sync::Mutex;
 
 pub(crate) use network::{Network, Rule};

@@ -2,13 +2,13 @@
 
 use std::collections::BTreeMap;
 use std::ffi::OsString;
+use std::path::PathBuf;
 use std::time::Duration;
 
 use anyhow::{Context as _, anyhow, ensure};
 use futures::future::try_join_all;
 use reqwest::Method;
-use selvedge_demo::cli::Cli;
-use selvedge_demo::process::Process;
+use selvedge_launcher::{BrokerConfig, Cli, Process};
 use serde_json::{Value, json};
 
 use super::api::{Api, send};
@@ -48,8 +48,8 @@ impl Lab {
             let request = owner.request(Method::PUT, self.web(0), "/api/v1/cluster/settings").json(&settings);
             send(request).await.map_err(|why| anyhow!("cannot set `lease` and `hold`: {why}"))?;
         }
-        let made = self.cli.json(&["directory", "create", "chaos", "--json"]).await?;
-        let directory = self.push_users(Api::new(pin.parse()?, field(&made, "token")?)?, owner).await?;
+        let scim = Api::new(pin.parse()?, self.cli.create_directory("chaos").await?)?;
+        let directory = self.push_users(scim, owner).await?;
         let own = format!(
             "{policy}\n---\n{{kind: Receiver, name: {RECEIVER}, address: '{}', format: json}}\n---\nkind: Policy\nname: {REVOKED}\n\
              cedar: 'forbid(principal in Group::\"{REVOKED}\", action == Action::\"connect\", resource);'\n",
@@ -81,60 +81,40 @@ impl Lab {
 
     /// Returns the pin and the owner's token.
     async fn start_cluster(&self) -> anyhow::Result<(String, String)> {
-        let (config, key) = (self.configure_broker(0).await?, self.path(0, "root.key"));
-        let init =
-            ["cluster", "init", "--config", &config, "--trust-domain", "chaos.test", "--root-key-out", &key, "--json"];
-        let pin = field(&self.cli_of(0).await.json(&init).await?, "pin")?;
+        let config = self.configure_broker(0).await?;
+        let pin = self.cli_of(0).await.init_cluster(&config, "chaos.test", self.path(0, "root.key").as_ref()).await?;
         self.start_broker(0).await?;
-        let log = self.services[0].lock().await.processes[0].log().to_owned();
-        let token = async {
-            loop {
-                if let Some(token) =
-                    std::fs::read_to_string(&log)?.split_whitespace().find(|word| word.starts_with("svt_"))
-                {
-                    return anyhow::Ok(token.to_owned());
-                }
-                tokio::time::sleep(Duration::from_millis(50)).await;
-            }
-        };
-        let token = tokio::time::timeout(START_LIMIT, token).await.context("the first broker printed no token")??;
-        let endpoints = self
-            .deployment
-            .of_kind(Kind::Broker)
-            .into_iter()
-            .map(|broker| format!("--endpoint=https://{}", self.web(broker)));
-        let context = ["context", "add", "chaos", "--pin", &pin, "--token", &token].map(str::to_owned);
-        self.cli.ok(&context.into_iter().chain(endpoints).collect::<Vec<_>>()).await?;
+        let token = self.services[0].lock().await.processes[0].owner_token().await?;
+        let webs: Vec<_> = self.deployment.of_kind(Kind::Broker).into_iter().map(|broker| self.web(broker)).collect();
+        self.cli.add_context("chaos", &pin, &token, &webs).await?;
         Ok((pin, token))
     }
 
     async fn join(&self, broker: usize, through: usize) -> anyhow::Result<()> {
         let (config, machine) = (self.configure_broker(broker).await?, &self.deployment.machines[broker]);
-        let secret =
-            self.secret("broker", &machine.name, if machine.is_learner { "issuer,web,edge" } else { "" }).await?;
-        let join =
-            ["cluster", "join", "--config", &config, "--token", &secret, "--via", &self.web(through).to_string()];
-        self.cli_of(broker).await.ok(&join).await?;
+        let roles = if machine.is_learner { "issuer,web,edge" } else { "" };
+        let token = self.cli.join_token("broker", &machine.name, roles).await?;
+        self.cli_of(broker).await.join_cluster(&config, &token, self.web(through)).await?;
         self.start_broker(broker).await
     }
 
     /// Returns the path of its configuration.
-    async fn configure_broker(&self, broker: usize) -> anyhow::Result<String> {
+    async fn configure_broker(&self, broker: usize) -> anyhow::Result<PathBuf> {
         let Machine { name, region, .. } = &self.deployment.machines[broker];
-        let [edge, web, peer, ops] =
-            [port::EDGE, port::WEB, port::PEER, port::OPS].map(|port| self.network.address(broker, port));
-        let text = format!(
-            "data_dir = {}\nname = '{name}'\nregion = '{region}'\nhost = '{name}.chaos.test'\npreset = '{}'\ndrain_on_stop_s = 2\n\
-             edge.bind = '{edge}'\nweb.bind = '{web}'\npeer.bind = '{peer}'\nops.bind = '{ops}'\n[peer_via]\n{}",
-            json!(self.disks[broker].data()),
-            self.deployment.preset,
-            self.via(broker)
-        );
-        let config = self.path(broker, "broker.toml");
-        std::fs::write(&config, text)?;
-        self.services[broker].lock().await.processes =
-            vec![self.process(broker, name, &["broker", "--config", &config])];
-        Ok(config)
+        let path = PathBuf::from(self.path(broker, "broker.toml"));
+        let config = BrokerConfig {
+            name,
+            region,
+            domain: "chaos.test",
+            preset: self.deployment.preset,
+            data_dir: &self.disks[broker].data(),
+            listeners: [port::EDGE, port::WEB, port::PEER, port::OPS].map(|port| self.network.address(broker, port)),
+            extra: &format!("drain_on_stop_s = 2\n[peer_via]\n{}", self.via(broker)),
+        };
+        config.write(&path)?;
+        let process = self.cli.broker(name, &path, &self.logs.join(format!("{name}.log")));
+        self.services[broker].lock().await.processes = vec![process.behind(self.network.entry(broker))];
+        Ok(path)
     }
 
     async fn start_broker(&self, broker: usize) -> anyhow::Result<()> {
@@ -169,11 +149,10 @@ impl Lab {
     /// Enrols and starts a connector, or the two clients of a laptop.
     async fn start_end(&self, machine: usize) -> anyhow::Result<()> {
         let Machine { name, group, kind, .. } = &self.deployment.machines[machine];
-        let (cli, web, mut processes) = (self.cli_of(machine).await, self.web(0).to_string(), Vec::new());
+        let (cli, web, mut processes) = (self.cli_of(machine).await, self.web(0), Vec::new());
         if *kind == Kind::Connector {
-            let (secret, state) = (self.secret("connector", name, group).await?, self.path(machine, "state"));
-            cli.ok(&["connector", "enrol", "--web", &web, "--secret", &secret, "--name", name, "--state", &state])
-                .await?;
+            let (secret, state) = (self.cli.join_token("connector", name, group).await?, self.path(machine, "state"));
+            cli.enrol("connector", name, &secret, web, state.as_ref()).await?;
             let address = self.network.local(machine, 0).ip();
             let hosts: String =
                 self.deployment.applications.iter().map(|it| format!("'{}' = '{address}'\n", it.host)).collect();
@@ -190,9 +169,9 @@ impl Lab {
         }
         for is_leaver in [false, true].into_iter().filter(|_| *kind == Kind::Laptop) {
             let device = if is_leaver { format!("{name}.leaver") } else { name.clone() };
-            let code = self.secret("device", &device, &user_name(&self.deployment, machine, is_leaver)).await?;
+            let code = self.cli.join_token("device", &device, &user_name(&self.deployment, machine, is_leaver)).await?;
             let state = self.path(machine, &u8::from(is_leaver).to_string());
-            cli.ok(&["client", "enrol", "--web", &web, "--code", &code, "--name", &device, "--state", &state]).await?;
+            cli.enrol("device", &device, &code, web, state.as_ref()).await?;
             let listen = self.network.local(machine, port::PROXY + u16::from(is_leaver)).to_string();
             let via: Vec<String> =
                 self.network.via(machine).iter().map(|(edge, proxy)| format!("--via={edge}={proxy}")).collect();
@@ -206,22 +185,14 @@ impl Lab {
         service.start()
     }
 
-    async fn secret(&self, kind: &str, name: &str, target: &str) -> anyhow::Result<String> {
-        let target = ["--target", target].into_iter().filter(|_| !target.is_empty());
-        let create: Vec<&str> =
-            ["key", "create", "--json", "--kind", kind, "--name", name].into_iter().chain(target).collect();
-        field(&self.cli.json(&create).await?, "secret")
-    }
-
     /// The commands of the build that a machine runs.
     async fn cli_of(&self, machine: usize) -> Cli {
         self.cli.of_program(self.services[machine].lock().await.released.as_deref())
     }
 
     fn process(&self, machine: usize, name: &str, arguments: &[&str]) -> Process {
-        let process =
-            Process::new(name, arguments.iter().map(OsString::from).collect(), self.logs.join(format!("{name}.log")));
-        process.with_env("SELVEDGE_HOME", self.cli.home()).behind(self.network.entry(machine))
+        let arguments = arguments.iter().map(OsString::from).collect();
+        self.cli.process(name, arguments, self.logs.join(format!("{name}.log"))).behind(self.network.entry(machine))
     }
 
     fn via(&self, machine: usize) -> String {

@@ -8,7 +8,7 @@ use futures::StreamExt as _;
 use futures::future::ready;
 use futures::stream::{BoxStream, FuturesUnordered};
 use openraft::raft::{
-    AppendEntriesRequest, AppendEntriesResponse, TransferLeaderError, TransferLeaderRequest, VoteRequest, VoteResponse,
+    AppendEntriesRequest, AppendError, TransferLeaderError, TransferLeaderRequest, VoteRequest, VoteResponse,
 };
 use prost::Message as _;
 use selvedge_domain::rows::{Broker, BrokerRole};
@@ -109,7 +109,6 @@ impl RaftService {
         ids.clone().chain([request.prev.as_ref()]).try_for_each(|id| not_beyond(&vote, id))?;
         follow_each_other(request.prev.as_ref(), ids)?;
         fit_a_call(&request.entries)?;
-        let last = request.entries.last().map_or(request.prev, |entry| entry.id);
         let rpc = AppendEntriesRequest {
             vote,
             prev_log_id: request.prev.as_ref().map(convert::log_id_back),
@@ -118,12 +117,9 @@ impl RaftService {
         };
         use wire::append_reply::Result as Reply;
         let result = match self.core.raft.append_entries(rpc).await.map_err(stopped)? {
-            AppendEntriesResponse::Success => Reply::Held(wire::Held { upto: last }),
-            AppendEntriesResponse::PartialSuccess(upto) => {
-                Reply::Held(wire::Held { upto: upto.as_ref().map(convert::log_id) })
-            }
-            AppendEntriesResponse::Conflict => Reply::Conflict(wire::Empty {}),
-            AppendEntriesResponse::HigherVote(vote) => Reply::HigherVote(convert::vote(&vote)),
+            Ok(upto) => Reply::Held(wire::Held { upto: upto.as_ref().map(convert::log_id) }),
+            Err(AppendError::Conflict { .. }) => Reply::Conflict(wire::Empty {}),
+            Err(AppendError::HigherVote(vote)) => Reply::HigherVote(convert::vote(&vote)),
         };
         Ok(wire::AppendReply { result: Some(result) })
     }
@@ -134,7 +130,12 @@ impl RaftService {
         self.core.acquaintances.judge_candidate(request.last.as_ref())?;
         let vote = self.vote_of(&caller, request.vote.as_ref()).await?;
         let mut rpc = VoteRequest::new(vote, request.last.as_ref().map(convert::log_id_back));
-        rpc.leadership_transfer = request.leadership_transfer;
+        if request.leadership_transfer {
+            // The request does not name the leader that handed over, but its successor stands in the very next term.
+            let followed = self.core.metrics().vote;
+            let is_next_term = vote.leader_id.term.checked_sub(1) == Some(followed.leader_id.term);
+            rpc.leadership_transfer_from = is_next_term.then_some(followed);
+        }
         Ok(rpc)
     }
 }

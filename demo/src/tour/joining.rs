@@ -6,10 +6,10 @@ use anyhow::ensure;
 use aws_lc_rs::signature::{Ed25519KeyPair, KeyPair as _};
 use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
+use selvedge_launcher::Ran;
 use serde_json::json;
 
 use super::super::apps;
-use super::super::cli::Ran;
 use super::super::clock::Moment;
 use super::super::provision::until;
 use super::super::world::TRUST_DOMAIN;

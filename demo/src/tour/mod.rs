@@ -35,18 +35,17 @@ use std::process::ExitCode;
 use std::time::Duration;
 
 use anyhow::{Context as _, bail};
+use selvedge_launcher::{Process, Ran};
 use tokio::io::{AsyncBufReadExt as _, AsyncWriteExt as _, BufReader};
 use tokio::net::TcpStream;
 
 use framing::Framing;
 
 use super::apps;
-use super::cli::Ran;
 use super::clock::Moment;
 use super::geography::Region;
 use super::home::Home;
 use super::link::Link;
-use super::process::Process;
 use super::provision::{client_arguments, until};
 use super::say;
 use super::world::{ALLOWED, BILLING, DENIED, LEAVER, World};

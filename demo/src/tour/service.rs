@@ -2,24 +2,21 @@
 
 use anyhow::{Context as _, ensure};
 use rustix::process::Signal;
+use selvedge_launcher::{Process, is_ready};
 
 use super::super::clock::Moment;
 use super::super::geography::Region;
-use super::super::process::Process;
 use super::super::provision::until;
-use super::super::world::ready;
 use super::{RECOVERY_LIMIT, Tour};
 
 const NAME: &str = "spare";
 
 impl Tour {
     pub(super) async fn retired(&mut self) -> anyhow::Result<String> {
-        let secret = self.world.secret("connector", NAME, Region::Frankfurt.name(), 1).await?;
         let health = self.world.ports.reserve(0).await?;
         let (cli, dir) = (&self.world.cli, self.world.dir());
-        let state = dir.join("connectors").join(NAME).display().to_string();
-        let web = self.world.brokers[0].web.to_string();
-        cli.ok(&["connector", "enrol", "--web", &web, "--secret", &secret, "--name", NAME, "--state", &state]).await?;
+        let state = dir.join("connectors").join(NAME);
+        self.world.enrol("connector", NAME, Region::Frankfurt.name(), &state).await?;
         let config = dir.join("connectors").join(format!("{NAME}.toml"));
         let settings = format!("state = {state:?}\nhealth = \"{health}\"\n");
         std::fs::write(&config, &settings)?;
@@ -28,7 +25,7 @@ impl Tour {
 
         let started = Moment::now();
         process.start()?;
-        until("`/readyz`", RECOVERY_LIMIT, async || ready(health).await.then_some(()).context("not ready")).await?;
+        until("`/readyz`", RECOVERY_LIMIT, async || is_ready(health).await.then_some(()).context("not ready")).await?;
         let ready_ms = Moment::now().ms_since(started);
 
         std::fs::write(&config, format!("{settings}sessions_max = 100\n"))?;

@@ -1,12 +1,14 @@
 //! The brokers of a deployment: their configuration files and their processes.
 
-use std::io::{BufRead as _, BufReader};
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
-use std::process::Stdio;
+
+use rustix::process::{Pid, kill_process};
+use selvedge_launcher::{BrokerConfig, Process};
 
 use super::Deployment;
-use crate::{Process, Signal, free_ports, http_get, text, wait, wait_for};
+use crate::runtime::{block_on, launch};
+use crate::{Signal, free_ports, wait, wait_for};
 
 /// A broker: its addresses, and its process while it is running.
 pub struct Broker {
@@ -36,7 +38,7 @@ impl Broker {
 
     /// Returns true if `/readyz` returns 200.
     pub fn is_ready(&self) -> bool {
-        http_get(self.ops, "/readyz").is_some_and(|answer| answer.starts_with("HTTP/1.1 200"))
+        block_on(selvedge_launcher::is_ready(self.ops))
     }
 }
 
@@ -46,42 +48,36 @@ impl Deployment {
         let [edge, web, peer, ops] = free_ports();
         let name = format!("b{number}");
         let config = self.path(&format!("{name}.toml"));
-        let (data, preset) = (self.path(&name), &self.preset);
-        let toml = format!(
-            "data_dir = {data:?}\nname = \"{name}\"\nregion = \"here\"\nhost = \"{name}.brokers.test\"\npreset = \"{preset}\"\n\
-             edge = {{ bind = \"{edge}\" }}\nweb = {{ bind = \"{web}\" }}\npeer = {{ bind = \"{peer}\" }}\nops = {{ bind = \"{ops}\" }}\n"
-        );
-        std::fs::write(&config, toml).expect("a broker's configuration");
+        let file = BrokerConfig {
+            name: &name,
+            region: "here",
+            domain: "brokers.test",
+            preset: &self.preset,
+            data_dir: &self.path(&name),
+            listeners: [edge, web, peer, ops],
+            extra: "",
+        };
+        file.write(&config).expect("a broker's configuration");
         self.brokers.push(Broker { name, edge, web, peer, ops, config, process: None });
     }
 
     /// Joins a broker to the cluster through the first one, without starting it. Returns what `cluster join` prints.
     pub fn join_broker(&self, number: usize) -> serde_json::Value {
-        let key = self.json(&["key", "create", "--kind", "broker", "--name", "join", "--uses", "1", "--json"]);
-        let secret = key["secret"].as_str().expect("a join token");
-        let (config, via) = (text(&self.brokers[number].config), self.brokers[0].web.to_string());
-        self.json(&["cluster", "join", "--config", config, "--token", secret, "--via", &via, "--json"])
+        let token = launch(self.cli().join_token("broker", "join", ""));
+        launch(self.cli().join_cluster(&self.brokers[number].config, &token, self.brokers[0].web))
     }
 
     /// Starts the first broker for the first time, or again if that was interrupted; returns the owner's token.
     pub fn start_first(&mut self) -> String {
-        let mut process = self.launch(&self.bin, 0, Stdio::piped());
-        let mut lines = BufReader::new(process.stdout.take().expect("piped")).lines();
-        self.brokers[0].process = Some(process);
-        let token = lines
-            .by_ref()
-            .map_while(Result::ok)
-            .find_map(|line| line.split_whitespace().find(|word| word.starts_with("svt_")).map(str::to_owned))
-            .expect("the first start prints the owner's token");
-        std::thread::spawn(move || lines.for_each(drop));
-        self.wait_ready(0);
-        token
+        self.start_broker(0);
+        launch(self.running_broker(0).owner_token())
     }
 
     /// Starts or restarts a broker, and waits until it is ready.
     pub fn start_broker(&mut self, number: usize) {
         self.spawn_broker(number);
-        self.wait_ready(number);
+        let Broker { process, ops, .. } = &mut self.brokers[number];
+        launch(process.as_mut().expect("just started").wait_ready(*ops));
     }
 
     /// Starts a broker's process.
@@ -91,12 +87,18 @@ impl Deployment {
 
     /// The same, with the binary of another build.
     pub fn spawn_broker_of(&mut self, bin: &Path, number: usize) {
-        self.brokers[number].process = Some(self.launch(bin, number, Stdio::null()));
+        self.kill_broker(number);
+        let Broker { name, config, .. } = &self.brokers[number];
+        let mut process = self.cli().of_program(Some(bin)).broker(name, config, &self.log_path(name));
+        launch(async { process.start() });
+        self.brokers[number].process = Some(process);
     }
 
     /// Sends SIGKILL to a broker, if it is running.
     pub fn kill_broker(&mut self, number: usize) {
-        self.brokers[number].process = None;
+        if let Some(mut process) = self.brokers[number].process.take() {
+            launch(process.kill());
+        }
     }
 
     /// Sends SIGTERM to a broker, which then shuts down gracefully.
@@ -106,13 +108,15 @@ impl Deployment {
 
     /// Waits until a broker that was asked to stop has exited successfully.
     pub fn wait_stopped(&mut self, number: usize) {
-        let status = self.brokers[number].process.take().expect("the broker runs").wait_ended();
+        let mut process = self.brokers[number].process.take().expect("the broker runs");
+        let status = wait_for("the broker to exit", || process.exit_status());
         assert!(status.success(), "{status}");
     }
 
     /// Sends a signal to a running broker.
     pub fn signal_broker(&self, number: usize, signal: Signal) {
-        self.running_broker(number).signal(signal);
+        let pid = Pid::from_raw(self.broker_pid(number).cast_signed()).expect("a process ID");
+        kill_process(pid, signal).expect("the broker runs");
     }
 
     /// Waits until a broker's `/readyz` returns 200.
@@ -127,21 +131,12 @@ impl Deployment {
 
     /// Returns the process ID of a running broker.
     pub fn broker_pid(&self, number: usize) -> u32 {
-        self.running_broker(number).id()
+        self.running_broker(number).id().expect("the broker runs")
     }
 
-    /// Waits for a leader, and returns its number.
-    pub fn leader(&self) -> usize {
-        wait_for("a leader", || {
-            let status = self.json(&["cluster", "status", "--json"]);
-            self.brokers.iter().position(|broker| status["leader_name"] == broker.name)
-        })
-    }
-
-    fn launch(&self, bin: &Path, number: usize, stdout: Stdio) -> Process {
-        let broker = &self.brokers[number];
-        let mut command = self.command_of(bin, &["broker", "--config", text(&broker.config)]);
-        Process::spawn(command.stdout(stdout).stderr(self.append_to_log(&broker.name)))
+    /// The numbers of the brokers that have a process.
+    pub(super) fn running(&self) -> impl Iterator<Item = usize> {
+        (0..self.brokers.len()).filter(|number| self.brokers[*number].process.is_some())
     }
 
     fn running_broker(&self, number: usize) -> &Process {

@@ -1,18 +1,21 @@
 //! A small deployment of real processes, set up only with documented commands.
 
+mod api;
 mod brokers;
 mod children;
 mod objects;
 
-use std::fs::File;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Output, Stdio};
 
+use selvedge_launcher::Cli;
+use serde_json::Value;
 use tempfile::TempDir;
 
 pub use brokers::Broker;
 
-use crate::{Process, print_log_tail, text, wait};
+use crate::runtime::launch;
+use crate::{Process, print_log_tail, wait, without_settings};
 
 /// Brokers, connectors and clients in one directory. Dropping this ends them and deletes the directory.
 pub struct Deployment {
@@ -23,6 +26,8 @@ pub struct Deployment {
     /// The brokers. Methods take an index into this list as `number`.
     pub brokers: Vec<Broker>,
     children: Vec<(String, Process)>,
+    client: reqwest::Client,
+    owner_token: String,
     /// Preset for the timing of Raft.
     preset: String,
     /// Additional environment variables for every command.
@@ -30,17 +35,24 @@ pub struct Deployment {
 }
 
 impl Deployment {
-    /// Starts a cluster of `brokers` brokers, with a context for the command line.
+    /// Starts a cluster of `brokers` brokers, with a context for the command line. Its leader stays in office even on a
+    /// starved machine.
     pub fn start(bin: &Path, brokers: usize) -> Self {
         Self::start_with(bin, brokers, Vec::new())
     }
 
     /// The same, with additional environment variables for every command.
     pub fn start_with(bin: &Path, brokers: usize, env: Vec<(String, String)>) -> Self {
-        Self::start_preset(bin, brokers, "test", env)
+        // A lone broker has no rival, and would only restart more slowly.
+        Self::start_preset(bin, brokers, if brokers == 1 { "test" } else { "test-slow" }, env)
     }
 
-    /// The same, with a preset for the timing of Raft.
+    /// Starts three brokers that replace a lost leader quickly.
+    pub fn for_failover(bin: &Path) -> Self {
+        Self::start_preset(bin, 3, "test", Vec::new())
+    }
+
+    /// Starts a cluster with a preset for the timing of Raft.
     pub fn start_preset(bin: &Path, brokers: usize, preset: &str, env: Vec<(String, String)>) -> Self {
         let (mut deployment, pin) = Self::init(bin, brokers, preset, env);
         let token = deployment.start_first();
@@ -55,48 +67,34 @@ impl Deployment {
         for number in 1..=brokers {
             deployment.add_broker(number);
         }
-        let config = deployment.brokers[0].config.clone();
         let root_key = deployment.path("root.key");
-        let init = [
-            "cluster",
-            "init",
-            "--config",
-            text(&config),
-            "--trust-domain",
-            "test.example",
-            "--root-key-out",
-            text(&root_key),
-            "--json",
-        ];
-        let init = deployment.json(&init);
-        let pin = init["pin"].as_str().expect("`cluster init` prints the pin").to_owned();
+        let pin = launch(deployment.cli().init_cluster(&deployment.brokers[0].config, "test.example", &root_key));
         (deployment, pin)
     }
 
     /// Adds a context for the command line, and starts the other brokers.
     pub fn go_on(&mut self, pin: &str, token: &str) {
-        let endpoints: Vec<String> = self.brokers.iter().map(|broker| format!("https://{}", broker.web)).collect();
-        let mut add = vec!["context", "add", "test", "--pin", pin, "--token", token];
-        for endpoint in &endpoints {
-            add.extend(["--endpoint", endpoint]);
-        }
-        self.ok(&add);
+        token.clone_into(&mut self.owner_token);
+        let webs: Vec<_> = self.brokers.iter().map(|broker| broker.web).collect();
+        launch(self.cli().add_context("test", pin, token, &webs));
         for number in 1..self.brokers.len() {
             self.join_broker(number);
             self.start_broker(number);
         }
         // Brokers start to serve before they become voters.
         wait("every broker to become a voter", || {
-            let status = self.json(&["cluster", "status", "--json"]);
-            status["brokers"].as_array().is_some_and(|brokers| brokers.iter().all(|broker| broker["raft"] == "voter"))
+            let all_vote = |brokers: &Vec<Value>| brokers.iter().all(|broker| broker["raft"] == "voter");
+            self.brokers.len() == 1 || self.get("cluster")["brokers"].as_array().is_some_and(all_vote)
         });
     }
 
     /// Takes over a directory that an earlier deployment left, and starts nothing. The directory contains `NAME.toml`
-    /// for each of `brokers`, and the command line's context in `home`. Commands run in the directory.
+    /// for each of `brokers`, `owner.token`, and the command line's context in `home`. Commands run in the directory.
     pub fn open(bin: &Path, dir: TempDir, brokers: &[&str], env: Vec<(String, String)>) -> Self {
         let mut deployment = Self::empty(bin, dir, "test", env);
         deployment.runs_in_dir = true;
+        let token = std::fs::read_to_string(deployment.path("owner.token")).expect("the owner's token");
+        token.trim().clone_into(&mut deployment.owner_token);
         deployment.brokers =
             brokers.iter().map(|name| Broker::read(name, deployment.path(&format!("{name}.toml")))).collect();
         deployment
@@ -118,7 +116,7 @@ impl Deployment {
         if self.runs_in_dir {
             command.current_dir(self.dir.path());
         }
-        command.args(args).env("SELVEDGE_HOME", self.path("home")).env_remove("SELVEDGE_CONTEXT").stdin(Stdio::null());
+        without_settings(&mut command).args(args).env("SELVEDGE_HOME", self.path("home")).stdin(Stdio::null());
         command.envs(self.env.iter().map(|(name, value)| (name, value)));
         command
     }
@@ -136,7 +134,7 @@ impl Deployment {
     }
 
     /// Runs a command that must succeed and print JSON.
-    pub fn json(&self, args: &[&str]) -> serde_json::Value {
+    pub fn json(&self, args: &[&str]) -> Value {
         let text = self.ok(args);
         serde_json::from_str(&text).unwrap_or_else(|error| panic!("{args:?}: {error}: {text}"))
     }
@@ -148,18 +146,20 @@ impl Deployment {
             runs_in_dir: false,
             brokers: Vec::new(),
             children: Vec::new(),
+            client: crate::http::client(),
+            owner_token: String::new(),
             preset: preset.to_owned(),
             env,
         }
     }
 
-    fn log_path(&self, name: &str) -> PathBuf {
-        self.path(&format!("{name}.log"))
+    fn cli(&self) -> Cli {
+        let dir = self.runs_in_dir.then(|| self.dir.path().to_owned());
+        Cli::new(self.path("home")).of_program(Some(&self.bin)).with_environment(self.env.clone(), dir)
     }
 
-    /// Opens a log without losing what earlier processes wrote to it.
-    fn append_to_log(&self, name: &str) -> File {
-        File::options().create(true).append(true).open(self.log_path(name)).expect("a log file")
+    fn log_path(&self, name: &str) -> PathBuf {
+        self.path(&format!("{name}.log"))
     }
 }
 

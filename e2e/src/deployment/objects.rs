@@ -6,6 +6,7 @@ use std::path::PathBuf;
 use std::process::Output;
 
 use super::Deployment;
+use crate::runtime::launch;
 use crate::{request, scim_group, scim_user, text};
 
 impl Deployment {
@@ -21,16 +22,6 @@ impl Deployment {
     pub fn apply_lines(&self, lines: &str) {
         let applied = self.apply(&lines.trim().lines().map(str::trim).collect::<Vec<_>>().join("\n---\n"));
         assert!(applied.status.success(), "{}", crate::said(&applied));
-    }
-
-    /// Waits for an audit record of this kind that matches.
-    #[track_caller]
-    pub fn record(&self, kind: &str, is_it: impl Fn(&serde_json::Value) -> bool) -> serde_json::Value {
-        crate::wait_for(&format!("a record of kind {kind}"), || {
-            let record = |line: &str| serde_json::from_str::<serde_json::Value>(line).expect("JSON")["record"].take();
-            let lines = self.ok(&["audit", "show", "--json"]);
-            lines.lines().map(record).find(|it| it["kind"] == kind && is_it(it))
-        })
     }
 
     /// Runs a command, given as words with spaces between them, and returns what it prints.
@@ -73,10 +64,7 @@ impl Deployment {
 
     /// The same, with other addresses for the brokers in `via`.
     pub fn connector_via(&mut self, name: &str, hosts: &[&str], via: &[(&str, SocketAddr)]) {
-        let secret = self.secret("connector", "here");
-        let state = self.path(name);
-        let web = self.brokers[0].web.to_string();
-        self.ok(&["connector", "enrol", "--web", &web, "--secret", &secret, "--name", name, "--state", text(&state)]);
+        let state = self.enrol("connector", name, "here");
         let config = self.path(&format!("{name}.toml"));
         let mut toml = format!("state = {state:?}\nname = \"{name}\"\nallow = [\"127.0.0.1\"]\n[hosts]\n");
         for host in hosts {
@@ -92,15 +80,12 @@ impl Deployment {
 
     /// Creates an enrolment secret for one use.
     pub fn secret(&self, kind: &str, target: &str) -> String {
-        let key = self
-            .json(&["key", "create", "--kind", kind, "--name", "test", "--target", target, "--uses", "1", "--json"]);
-        key["secret"].as_str().expect("a secret").to_owned()
+        launch(self.cli().join_token(kind, "test", target))
     }
 
     /// Creates a directory, and returns its SCIM token.
     pub fn directory(&self, name: &str) -> String {
-        let directory = self.json(&["directory", "create", name, "--json"]);
-        directory["token"].as_str().expect("a token").to_owned()
+        launch(self.cli().create_directory(name))
     }
 
     /// Sends a request to the web listener of broker `number`, and returns the status and the JSON body.
@@ -127,10 +112,14 @@ impl Deployment {
 
     /// Enrols a user's client, and returns its state directory.
     pub fn client(&self, name: &str, user: &str) -> PathBuf {
-        let code = self.secret("device", user);
+        self.enrol("device", name, user)
+    }
+
+    /// Enrols a machine of a kind for a user, group or site, and returns its state directory.
+    pub fn enrol(&self, kind: &str, name: &str, target: &str) -> PathBuf {
+        let token = self.secret(kind, target);
         let state = self.path(name);
-        let web = self.brokers[0].web.to_string();
-        self.ok(&["client", "enrol", "--web", &web, "--code", &code, "--name", name, "--state", text(&state)]);
+        launch(self.cli().enrol(kind, name, &token, self.brokers[0].web, &state));
         state
     }
 }

@@ -3,15 +3,13 @@
 use std::io::{BufRead as _, BufReader};
 use std::process::Stdio;
 
-use selvedge_e2e::{network, said, skip, text};
+use selvedge_e2e::{network, said, text};
 
 use super::Place;
 
 #[test]
 fn three_scenarios_pass_and_leave_only_their_report() {
-    if !network::is_permitted() {
-        return skip("chaos::three_scenarios_pass_and_leave_only_their_report", "root and /dev/net/tun");
-    }
+    assert!(network::is_permitted(), "this test needs root and /dev/net/tun");
     let (place, out) = (Place::new(), tempfile::tempdir().expect("a directory"));
     let config = out.path().join("own");
     assert!(place.run(&["chaos", "init", text(&config)]).status.success());

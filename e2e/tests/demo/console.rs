@@ -3,7 +3,7 @@
 use std::path::Path;
 use std::process::Command;
 
-use selvedge_e2e::{binary, skip, tool};
+use selvedge_e2e::{binary, tool};
 
 use crate::terminal::Terminal;
 use crate::{BANNER_END, Place, after, text};
@@ -12,10 +12,9 @@ use crate::{BANNER_END, Place, after, text};
 const SHOTS: &str = concat!(env!("CARGO_TARGET_TMPDIR"), "/console");
 
 #[test]
+#[ignore = "interop"]
 fn every_page_of_the_console_works_in_a_browser() {
-    let [Some(playwright), Some(chromium)] = ["playwright-core", "chromium"].map(tool) else {
-        return skip("every_page_of_the_console_works_in_a_browser", "playwright-core and chromium");
-    };
+    let [playwright, chromium] = ["playwright-core", "chromium"].map(tool);
     let place = Place::new();
     let mut terminal = Terminal::open(&place.command(&["demo"]));
     let banner = terminal.read_until(BANNER_END).to_owned() + &text(&place.run(&["demo", "status"]));

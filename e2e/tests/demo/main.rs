@@ -1,5 +1,4 @@
-//! `selvedge demo` and `selvedge tour` as a user runs them. This is a separate test binary that runs one test at a
-//! time, because they share the demo's ports and the tour takes measurements.
+//! `selvedge demo` and `selvedge tour` as a user runs them.
 
 mod chaos;
 mod console;
@@ -9,10 +8,9 @@ use std::io::{Read as _, Write as _};
 use std::net::{SocketAddr, TcpListener, TcpStream};
 use std::os::unix::fs::PermissionsExt as _;
 use std::process::{Command, Output, Stdio};
-use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
-use selvedge_e2e::{binary, skip, tool, wait};
+use selvedge_e2e::{binary, tool, wait};
 
 use terminal::Terminal;
 
@@ -36,18 +34,14 @@ const RESULT_KEYS: [&str; 9] = [
 /// Time limit for killed processes to end.
 const GONE_WITHIN: Duration = Duration::from_secs(5);
 
-static ALONE: Mutex<()> = Mutex::new(());
-
 /// A temporary directory for the programs of one test. Its path in their environment identifies them.
 struct Place {
     dir: tempfile::TempDir,
-    _alone: MutexGuard<'static, ()>,
 }
 
 impl Place {
     fn new() -> Self {
-        let alone = ALONE.lock().unwrap_or_else(PoisonError::into_inner);
-        Self { dir: tempfile::tempdir().expect("a directory"), _alone: alone }
+        Self { dir: tempfile::tempdir().expect("a directory") }
     }
 
     /// Prepares a command of the binary. Its environment refers to another cluster, which must not have any effect.
@@ -56,7 +50,7 @@ impl Place {
         command.args(args).env("TMPDIR", self.dir.path()).stdin(Stdio::null());
         command.env("SELVEDGE_CONTEXT", "another").env("SELVEDGE_ENDPOINT", "https://192.0.2.1:1");
         command.env("SELVEDGE_TOKEN", "svt_of_another").env("SELVEDGE_STATE", "/nowhere");
-        let tools = ["nft", "iptables"].into_iter().filter_map(|name| Some(tool(name)?.parent()?.to_owned()));
+        let tools = ["nft", "iptables"].map(|name| tool(name).with_file_name(""));
         let path = std::env::var_os("PATH").unwrap_or_default();
         command.env("PATH", std::env::join_paths(std::env::split_paths(&path).chain(tools)).expect("directories"));
         command
@@ -105,7 +99,7 @@ fn the_demo_shows_what_is_running_and_ctrl_c_leaves_nothing_behind() {
     let _taken = TcpListener::bind(("127.0.0.1", USUAL_PORT));
     let mut terminal = Terminal::open(&place.command(&["demo"]));
     let banner = terminal.read_until(BANNER_END).to_owned();
-    assert_eq!(banner.matches(" # ").count(), 5, "{banner}");
+    assert_eq!(banner.matches(" # ").count(), 6, "{banner}");
     let banner = banner + &text(&place.run(&["demo", "status"]));
     for text in ["broker     frankfurt", "broker     virginia", "broker     singapore", "connector  singapore-1"] {
         assert!(banner.contains(text), "{banner}");
@@ -180,14 +174,16 @@ fn next_commands(place: &Place, banner: &str) {
     }
     let explained = place.paste(line(" explain --user "));
     assert_eq!(explained.status.code(), Some(1), "{}", String::from_utf8_lossy(&explained.stderr));
-    assert!(text(&explained).contains("denied"), "{}", text(&explained));
+    assert!(text(&explained).contains("denied: no policy permits it"), "{}", text(&explained));
+    assert!(text(&explained).contains("add `denied@demo.test` to group `sales`\n"), "{}", text(&explained));
     let status = place.paste(line(" cluster status"));
     assert!(status.status.success(), "{}", String::from_utf8_lossy(&status.stderr));
     let status = text(&status);
     assert!(["frankfurt", "virginia", "singapore"].iter().all(|name| status.contains(name)), "{status}");
-    for name in ["frankfurt", "virginia", "singapore"] {
-        assert!(place.run(&["demo", "heal", name]).status.success(), "{name}");
-    }
+    let console = after(banner, "  console ");
+    assert!(status.contains(console) && status.contains("selvedge demo heal"), "{status}");
+    assert!(place.paste(&format!("curl -fsSk {console}")).status.success(), "the first console outlives the leader");
+    assert!(place.paste(line(" demo heal ")).status.success());
 }
 
 /// Every command of the tutorial works, in order.
@@ -237,7 +233,6 @@ fn reaches_crm(banner: &str) {
 }
 
 #[test]
-#[ignore = "starts one more demo; `make test-long` runs it"]
 fn closing_the_terminal_leaves_nothing_of_the_demo_behind() {
     let place = Place::new();
     let mut terminal = Terminal::open(&place.command(&["demo"]));
@@ -270,9 +265,7 @@ fn every_step_of_the_tour_succeeds() {
     for (key, wanted) in [("steps", "39"), ("failed", "0"), ("audit_missing", "0"), ("audit_dup", "0")] {
         assert!(pairs.contains(&(key, wanted)), "{result}");
     }
-    if said.contains("skipped, because") {
-        skip("every_step_of_the_tour_succeeds", "root and network namespaces");
-    }
+    assert!(!said.contains("skipped, because"), "{said}");
     place.is_clean();
 }
 

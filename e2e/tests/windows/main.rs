@@ -1,14 +1,11 @@
 //! `selvedge-client.exe` under Wine, against real brokers.
 
-#[path = "../it/person.rs"]
+#[path = "../system/person.rs"]
 mod person;
-#[path = "../it/provider.rs"]
+#[path = "../system/provider.rs"]
 #[expect(dead_code, reason = "shared with the tests for Linux, which use more of it")]
 mod provider;
 mod rollout;
-#[path = "../it/shop.rs"]
-#[expect(dead_code, reason = "these tests need only a part of it")]
-mod shop;
 mod system_proxy;
 mod wine;
 
@@ -17,9 +14,9 @@ use std::io::{Read as _, Write as _};
 use std::net::{TcpStream, UdpSocket};
 use std::os::unix::fs::PermissionsExt as _;
 
+use selvedge_e2e::shop::{Shop, exchange, is_cut, session};
 use selvedge_e2e::{DEADLINE, Signal, free_ports, http_get, said, wait, wait_for};
 
-use shop::{Shop, exchange, is_cut, session};
 use wine::{HOME, Laptop, client, exits, feed, ok, program, relay, setting, unix_path};
 
 #[test]
@@ -91,7 +88,7 @@ fn the_proxy_serves_only_programs_of_its_user_and_knows_their_names() {
 
 #[test]
 fn a_session_survives_its_broker_but_not_the_revocation_of_its_device() {
-    let mut shop = Shop::open(3);
+    let mut shop = Shop::for_failover();
     let laptop = Laptop::enrol(&shop.deployment, "survivor");
     let address = laptop.listener(&mut shop);
     let mut live = session(address);

@@ -4,10 +4,10 @@ use std::fs;
 use std::net::SocketAddr;
 use std::process::Command;
 
+use selvedge_e2e::shop::Shop;
 use selvedge_e2e::{free_ports, http_get, said, wait, wait_for};
 
 use crate::person::Person;
-use crate::shop::Shop;
 use crate::system_proxy::{SETTING, settings};
 use crate::wine::{HOME, client, exits, feed, ok, program, relay, unix_path};
 
@@ -17,8 +17,8 @@ const INSTALLED: &str = r"C:\Program Files\Selvedge\selvedge-client.exe";
 /// One test, because a machine has one installation.
 #[test]
 fn a_user_signs_in_to_what_the_installer_has_set_up_and_its_removal_leaves_only_the_state() {
-    let (mut shop, _) = crate::provider::shop("rollout", 1, "").unwrap();
-    let mut ann = Person::start("rollout").unwrap();
+    let (mut shop, _) = crate::provider::shop(1, "");
+    let mut ann = Person::start();
     shop.deployment.connector("connector", &["shop.internal"]);
     let without_cluster = exits(in_home("none", client(&["login", "--code"])), 2);
     let contexts = shop.deployment.json(&["context", "list", "--json"]);

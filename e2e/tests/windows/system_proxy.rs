@@ -3,9 +3,9 @@
 use std::fs;
 use std::sync::Mutex;
 
+use selvedge_e2e::shop::Shop;
 use selvedge_e2e::{Signal, free_ports, wait};
 
-use crate::shop::Shop;
 use crate::wine::{HOME, Laptop, client, exits, ok, program, unix_path};
 
 const KEY: &str = r"HKCU\Software\Microsoft\Windows\CurrentVersion\Internet Settings";

@@ -5,9 +5,8 @@ use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::process::{Command, Output, Stdio};
 
+use selvedge_e2e::shop::{Shop, session};
 use selvedge_e2e::{Deployment, free_ports, said, without_settings};
-
-use crate::shop::{Shop, session};
 
 /// The profile of the user.
 pub const HOME: &str = r"C:\Users\Zoë Öz";

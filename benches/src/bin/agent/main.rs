@@ -4,11 +4,11 @@
 use std::net::{TcpListener, TcpStream};
 use std::time::{Duration, Instant};
 
-use anyhow::{Context as _, anyhow, ensure};
+use anyhow::{Context as _, ensure};
 use selvedge_benches::machine::{cpu_seconds, median, rss_bytes};
 use selvedge_benches::{datacentre, machine};
 use selvedge_e2e::hosts::Hosts;
-use selvedge_e2e::{Deployment, hosts, network, text, wait};
+use selvedge_e2e::{Deployment, network, text, wait};
 
 const SEEDS: u64 = 10;
 /// Connections a second, and for how long in each run.
@@ -25,7 +25,7 @@ fn main() -> anyhow::Result<()> {
         Some("connect") => return connect(),
         _ => {}
     }
-    let tools = hosts::tools().map_err(|missing| anyhow!("this benchmark needs {missing}"))?;
+    let tools = ["nft", "iptables"].map(selvedge_e2e::install_tool);
     if !network::enter() {
         ensure!(network::is_permitted(), "this benchmark needs root");
         ensure!(network::again(&[]).status()?.success(), "the benchmark failed");

@@ -6,9 +6,9 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::Duration;
 
-use anyhow::{Context as _, ensure};
+use anyhow::ensure;
 use selvedge_benches::machine::{Moment, cpu_seconds};
-use selvedge_e2e::{Process, free_ports, tool, wait};
+use selvedge_e2e::{Process, free_ports, install_tool, wait};
 
 use crate::sink::{Drained, Sink};
 
@@ -22,7 +22,7 @@ pub struct Program {
 
 /// Installs rsyslog under `target/tools`.
 pub fn program() -> anyhow::Result<Program> {
-    let path = tool("rsyslogd").context("this benchmark needs rsyslog")?;
+    let path = install_tool("rsyslogd");
     let version = Command::new(&path).arg("-v").output()?.stdout;
     let version = String::from_utf8_lossy(&version).split(" (").next().unwrap_or_default().replace("  ", " ");
     Ok(Program { path, version })

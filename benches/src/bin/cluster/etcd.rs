@@ -18,7 +18,7 @@ use rcgen::{
 };
 use rustls::{ClientConfig, RootCertStore};
 use rustls_pki_types::PrivateKeyDer;
-use selvedge_e2e::{Process, free_ports, text, tool};
+use selvedge_e2e::{Process, free_ports, install_tool, text};
 
 use crate::grpc::Endpoint;
 
@@ -37,7 +37,7 @@ pub struct Etcd {
 
 impl Etcd {
     pub fn start() -> anyhow::Result<Self> {
-        let bin = tool("etcd").context("this benchmark needs etcd")?;
+        let bin = install_tool("etcd");
         let version = Command::new(&bin).arg("--version").output()?.stdout;
         let version = String::from_utf8_lossy(&version).lines().take(3).collect::<Vec<_>>().join(", ");
         let dir = tempfile::tempdir()?;

@@ -8,16 +8,15 @@ mod rathole;
 
 use std::path::PathBuf;
 
-use anyhow::{Context as _, ensure};
+use anyhow::ensure;
 use selvedge_benches::machine;
-use selvedge_e2e::{Deployment, network, text, tool};
+use selvedge_e2e::{Deployment, install_tool, network, text};
 
 /// Medians are of this many samples or pairs.
 const SAMPLES: usize = 5;
 
 fn main() -> anyhow::Result<()> {
-    let get = |name| tool(name).with_context(|| format!("cannot get {name}"));
-    let (nft, rathole, wireguard) = (get("nft")?, get("rathole")?, get("wireguard-go")?);
+    let [nft, rathole, wireguard] = ["nft", "rathole", "wireguard-go"].map(install_tool);
     if !network::enter() {
         ensure!(network::is_permitted(), "this benchmark needs root and /dev/net/tun");
         ensure!(network::again(&[]).status()?.success(), "the benchmark failed");

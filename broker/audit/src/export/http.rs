@@ -175,7 +175,8 @@ mod tests {
 
     #[tokio::test]
     async fn an_error_does_not_show_the_path_which_may_contain_a_token() {
-        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        selvedge_e2e::use_own_loopback();
+        let listener = TcpListener::bind(selvedge_e2e::free_ports::<1>()[0]).await.unwrap();
         let address = listener.local_addr().unwrap().to_string();
         let dialer = Dialer::new(&Receiver::default(), None).unwrap();
         let mut http = Http::connect(&dialer, &address, None, Vec::new()).await.unwrap();

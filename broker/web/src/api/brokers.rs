@@ -42,7 +42,9 @@ pub(super) async fn show(State(context): State<Arc<Context>>, Seen(state): Seen)
         BrokerView {
             node: row.node.to_string(),
             roles: row.roles().map(BrokerRole::name).map(str::to_owned).collect(),
-            raft: member.map_or("none", |member| if member.voter { "voter" } else { "learner" }).to_owned(),
+            raft: member
+                .map_or("none", |member| if member.voter && !member.promoting { "voter" } else { "learner" })
+                .to_owned(),
             leader: status.leader == Some(row.node),
             this: status.node == row.node,
             lag_entries: member.and_then(|member| member.lag_entries),

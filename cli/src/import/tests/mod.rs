@@ -1,6 +1,7 @@
 //! Tests of the importer, and what they share: inputs on disk, and a cluster that decides with the result.
 
 mod cases;
+#[cfg_attr(not(feature = "interop"), allow(dead_code, reason = "only `make test-interop` runs these"))]
 mod opentofu;
 mod order;
 mod removal;

@@ -85,10 +85,9 @@ try(false && var.none.x, "caught")
 [true ? 1 : "a${var.none}", true ? 1 : var.none.x, true ? { a = 1 } : { b = "x" }, true ? ["b", "a"] : var.set]
 "#;
 
-#[test]
-#[ignore = "runs OpenTofu"]
+#[cfg_attr(feature = "interop", test, ignore = "interop")]
 fn written_expressions_have_the_values_that_opentofu_finds() {
-    let Some(tofu) = tofu("written_expressions_have_the_values_that_opentofu_finds") else { return };
+    let tofu = selvedge_e2e::tool("opentofu");
     let lines = |text: &str| text.trim().lines().map(str::to_owned).collect::<Vec<_>>();
     let mut written = lines(WRITTEN);
     written.push("trimspace(<<-END\n    a\n      ${1} b\n\n    c\n    END\n)".to_owned());
@@ -96,10 +95,9 @@ fn written_expressions_have_the_values_that_opentofu_finds() {
     compare(&tofu, &lines(TRAPS));
 }
 
-#[test]
-#[ignore = "runs OpenTofu"]
+#[cfg_attr(feature = "interop", test, ignore = "interop")]
 fn generated_expressions_have_the_values_that_opentofu_finds() {
-    let Some(tofu) = tofu("generated_expressions_have_the_values_that_opentofu_finds") else { return };
+    let tofu = selvedge_e2e::tool("opentofu");
     for seed in 0..4 {
         let random = &mut Random(seed);
         let all: Vec<String> = (0..5_000).map(|at| generated(random, 1 + at % 3)).collect();
@@ -108,10 +106,9 @@ fn generated_expressions_have_the_values_that_opentofu_finds() {
     }
 }
 
-#[test]
-#[ignore = "runs OpenTofu"]
+#[cfg_attr(feature = "interop", test, ignore = "interop")]
 fn variables_modules_and_instances_are_those_of_opentofus_plan() {
-    let Some(tofu) = tofu("variables_modules_and_instances_are_those_of_opentofus_plan") else { return };
+    let tofu = selvedge_e2e::tool("opentofu");
     let main = r#"
         variable "a" { default = "default" }
         variable "b" { default = "default" }
@@ -193,14 +190,6 @@ fn variables_modules_and_instances_are_those_of_opentofus_plan() {
     assert_eq!(names(&ours), names(&theirs));
     assert_eq!(ours.resources.len(), 11);
     assert!(!names(&ours).concat().contains("Unknown"), "{:#?}", names(&ours));
-}
-
-fn tofu(test: &str) -> Option<std::path::PathBuf> {
-    let tofu = selvedge_e2e::tool("opentofu");
-    if tofu.is_none() {
-        selvedge_e2e::skip(test, "opentofu");
-    }
-    tofu
 }
 
 fn plan(tofu: &Path, dir: &Path, arguments: &[&str], variables: &[(&str, &str)]) -> Json {

@@ -30,13 +30,7 @@ fn every_format_permits_what_zpa_permits() {
 
 #[test]
 fn removing_a_value_never_widens_the_result() {
-    remove_values(0..4, 17);
-}
-
-#[test]
-#[ignore = "removes every value of many tenants"]
-fn removing_any_value_of_many_tenants_never_widens_the_result() {
-    remove_values(0..8, 1);
+    if selvedge_e2e::is_long() { remove_values(0..8, 1) } else { remove_values(0..4, 17) }
 }
 
 /// Tries every `step`th removal.

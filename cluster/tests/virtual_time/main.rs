@@ -1,0 +1,12 @@
+//! The cluster on one thread in virtual time, with its network and storage engines in memory.
+
+mod brokers;
+#[path = "../common/mod.rs"]
+mod common;
+mod freshness;
+mod membership;
+#[path = "../../../chaos/simulation/src/monotonic.rs"]
+mod monotonic;
+mod network;
+mod proposals;
+mod watching;

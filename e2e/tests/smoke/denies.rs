@@ -1,0 +1,114 @@
+//! Denies that must hold, and restrictions that outlive users, through the commands that operators use.
+
+use selvedge_e2e::shop::{Shop, is_cut, session};
+use selvedge_e2e::{said, text, use_own_loopback, wait};
+use serde_json::json;
+
+#[track_caller]
+fn apply(shop: &Shop, objects: &[&str]) -> String {
+    let output = shop.deployment.apply(&objects.join("\n---\n"));
+    assert!(output.status.success(), "{}", said(&output));
+    said(&output)
+}
+
+/// A segment with the shop's port and connectors.
+fn segment(shop: &Shop, name: &str, targets: &str) -> String {
+    let own = shop.deployment.json(&["get", "segment", "shop", "-o", "json"]).to_string();
+    let (_, groups) = own.split_once("\"connector_groups\":").expect("connector groups");
+    let groups = &groups[..=groups.find(']').expect("a list")];
+    format!("{{kind: Segment, name: {name}, {targets}, tcp: ['{}'], connector_groups: {groups}}}", shop.app.port())
+}
+
+#[test]
+fn a_denied_network_applies_to_what_the_connector_resolves() {
+    use_own_loopback();
+    let mut shop = Shop::open(1);
+    let ann = shop.deployment.client("ann", "ann@test.example");
+    let mut live = session(shop.listener(&ann));
+    let deny = "{kind: Policy, name: no, deny: {groups: [sales], segments: [vault]}}";
+    apply(&shop, &[&segment(&shop, "vault", "networks: [10.0.0.0/8]"), deny]);
+    assert_eq!(shop.nc(&ann, "shop.internal", shop.app.port()).0, "HELLO\n");
+    apply(&shop, &[&segment(&shop, "vault", "networks: [127.0.0.0/8]")]);
+    assert!(is_cut(&mut live));
+    let (answer, why, code) = shop.nc(&ann, "shop.internal", shop.app.port());
+    assert_eq!((&*answer, code), ("", Some(1)), "{why}");
+    let denial = why.split(|c: char| !c.is_ascii_hexdigit()).find(|word| word.len() == 32).expect("a denial ID");
+    let record = shop.deployment.ok(&["audit", "query", "--verdict", "denied", "--json"]);
+    assert!(record.contains("the name resolves to 127.0.0.1"), "{record}");
+    for when in [&[][..], &["--then"]] {
+        let explained = said(&shop.deployment.run(&[&["explain", "--id", denial], when].concat()));
+        assert!(explained.contains("denied: policy `no` forbids it"), "{explained}");
+    }
+}
+
+#[test]
+fn apply_and_health_name_a_deny_that_can_be_passed_by_address() {
+    use_own_loopback();
+    let shop = Shop::open(1);
+    let permit = "{kind: Policy, name: lan, allow: {groups: [sales], segments: [lan]}}";
+    let deny = "{kind: Policy, name: no, deny: {users: [ann@test.example], segments: [shop]}}";
+    let advice = "add the addresses of these hosts to the `networks` of segment `shop`";
+    assert!(apply(&shop, &[&segment(&shop, "lan", "networks: [127.0.0.0/8]"), permit, deny]).contains(advice));
+    let health = || said(&shop.deployment.run(&["health"]));
+    assert!(health().contains(advice), "{}", health());
+    apply(&shop, &[&segment(&shop, "shop", "hosts: [shop.internal], networks: [127.0.0.1]")]);
+    assert!(!health().contains(advice), "{}", health());
+    let ann = shop.deployment.client("ann", "ann@test.example");
+    assert_eq!(shop.nc(&ann, "127.0.0.1", shop.app.port()).2, Some(1));
+}
+
+#[test]
+fn a_deny_on_a_program_does_not_hide_the_application_from_others() {
+    use_own_loopback();
+    let shop = Shop::open(1);
+    let ann = shop.deployment.client("ann", "ann@test.example");
+    apply(&shop, &["{kind: Policy, name: no, deny: {when: {program: [telnet]}}}"]);
+    wait("a connector", || {
+        shop.deployment.ok(&["client", "why", &shop.target(), "--state", text(&ann)]).contains("you may use it")
+    });
+    shop.deployment.ok(&["client", "ping", &shop.target(), "--state", text(&ann)]);
+}
+
+#[test]
+fn a_rollback_neither_permits_a_namesake_nor_drops_a_test_unasked() {
+    use_own_loopback();
+    let shop = Shop::prepare(1);
+    let (deployment, target) = (&shop.deployment, shop.target());
+    let revision = || deployment.json(&["revision", "list", "--json"])["revisions"][0]["revision"].to_string();
+    let allows = |user: &str| {
+        deployment
+            .run(&["explain", "--user", user, "--host", "shop.internal", "--port", &shop.app.port().to_string()])
+            .status
+            .success()
+    };
+    let leaver = deployment.user(&shop.token, "cy@test.example");
+    apply(&shop, &["{kind: Policy, name: cy, allow: {users: [cy@test.example, bob@test.example]}}"]);
+    assert!(allows("cy@test.example"));
+    let earlier = revision();
+    deployment.ok(&["delete", "policy", "cy"]);
+    assert_eq!(deployment.http(0, "DELETE", &format!("/scim/v2/Users/{leaver}"), &shop.token, None).0, 204);
+    deployment.user(&shop.token, "cy@test.example");
+    let test = format!("tests: [{{user: bob@test.example, to: '{target}', allowed: false}}]");
+    apply(&shop, &[&format!("{{kind: Policy, name: tested, allow: {{groups: [sales]}}, {test}}}")]);
+
+    let refused = deployment.run(&["revision", "rollback", &earlier]);
+    assert!(!refused.status.success() && said(&refused).contains("--drop-tests"), "{}", said(&refused));
+    deployment.ok(&["revision", "rollback", &earlier, "--drop-tests"]);
+    assert!(allows("bob@test.example") && !allows("cy@test.example"));
+}
+
+#[test]
+fn revoking_a_token_shows_what_it_made_and_how_to_revoke_that() {
+    use_own_loopback();
+    let shop = Shop::prepare(1);
+    let deployment = &shop.deployment;
+    let made = deployment.json(&["token", "create", "leaver", "--role", "admin", "--json"]);
+    let (id, token) = (made["id"].as_str().expect("an ID"), made["token"].as_str().expect("a token"));
+    let (_, directory) = deployment.http(0, "POST", "/api/v1/directories", token, Some(json!({ "name": "partner" })));
+    let scim = || deployment.http(0, "GET", "/scim/v2/Users", directory["token"].as_str().expect("a token"), None).0;
+    let told = deployment.ok(&["token", "revoke", id]);
+    assert!(told.contains("partner") && told.contains(&format!("selvedge key revoke --made-by {id}")), "{told}");
+    assert_eq!(scim(), 200);
+    deployment.ok(&["key", "revoke", "--made-by", "token/leaver"]);
+    assert_eq!(scim(), 401);
+}

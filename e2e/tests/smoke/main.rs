@@ -1,0 +1,10 @@
+//! The first tier: the main job with the real binary, without root or third-party programs.
+
+mod access;
+mod app;
+mod bad_input;
+mod commands;
+mod denies;
+mod records;
+mod reference;
+mod regions;

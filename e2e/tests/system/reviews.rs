@@ -1,0 +1,89 @@
+//! Totals and access reviews of real sessions.
+
+use selvedge_e2e::shop::{Shop, is_cut, session};
+use selvedge_e2e::{said, text, wait, wait_for};
+use serde_json::{Value, json};
+
+const ANN: &str = "ann@test.example";
+
+/// The answer, once every broker has contributed to it.
+fn audit(shop: &Shop, args: &[&str]) -> Value {
+    let run =
+        || Some(shop.deployment.run(&[&["audit"], args, &["--json"]].concat())).filter(|ran| ran.status.success());
+    serde_json::from_slice(&wait_for("all brokers' totals", run).stdout).expect("JSON")
+}
+
+#[test]
+fn sessions_are_counted_once_and_a_deleted_leaver_is_reviewed() {
+    let mut shop = Shop::for_failover();
+    let state = shop.deployment.client("ann", ANN);
+    let mut open = session(shop.listener(&state));
+    assert_eq!(shop.nc(&state, "none.internal", 1).2, Some(1));
+    let opened = shop.deployment.ok(&["audit", "query", "--kind", "session.open", "--json"]).lines().count();
+    let check_totals = |shop: &Shop| {
+        for (args, denials) in [
+            (["--period", "month"], 1),
+            (["--user", ANN], 1),
+            (["--app", "SHOP"], 0),
+            (["--connector", "connector"], 0),
+        ] {
+            let total = &audit(shop, &[&["activity"], &args[..]].concat())["total"];
+            assert_eq!([&total["sessions"], &total["denials"]], [opened, denials], "{args:?}");
+        }
+    };
+    check_totals(&shop);
+    let entitled = &audit(&shop, &["review", "--app", "shop"])["review"]["entitled"];
+    assert!(entitled[0]["name"] == ANN && entitled[0]["last_used_ms"].is_u64() && entitled[1].is_null(), "{entitled}");
+    let leavers = |shop: &Shop| audit(shop, &["review", "--user", ANN])["review"]["leavers"].take();
+    assert_eq!(leavers(&shop)[0]["uses"]["shop"]["end"], "open");
+
+    let path = format!("/scim/v2/Users/{}", shop.ann);
+    shop.patch(1, &path, json!([{ "op": "replace", "path": "active", "value": false }]));
+    assert!(is_cut(&mut open));
+    wait("the end of the session", || leavers(&shop)[0]["uses"]["shop"]["end"] == "revoked");
+    for number in [1, 2, 0] {
+        shop.deployment.kill_broker(number);
+        wait("an incomplete review", || {
+            let ran = shop.deployment.run(&["audit", "review", "--user", ANN]);
+            // The broker that took the directory's request has the record of it.
+            let doubt =
+                if number == 1 { "no record says since when" } else { "when their last byte passed is not known" };
+            ran.status.code() == Some(1) && said(&ran).contains(doubt) && said(&ran).contains("Incomplete")
+        });
+        shop.deployment.start_broker(number);
+    }
+    check_totals(&shop);
+    assert!(audit(&shop, &["activity"])["total"]["setup_p50_us"].is_u64());
+    shop.deployment.stop("connector");
+    wait("the incident", || {
+        audit(&shop, &["activity", "--app", "shop"]).to_string().contains("connector went offline")
+    });
+
+    assert_eq!(shop.deployment.http(2, "DELETE", &path, &shop.token, None).0, 204);
+    shop.deployment.user(&shop.token, ANN);
+    let both = leavers(&shop);
+    assert!(both[0]["status"] == "active" && both[0]["last_byte_ms"].is_null(), "{both}");
+    assert_eq!(audit(&shop, &["review", "--user", &format!("people/{ANN}")])["review"]["leavers"], both);
+    let left = &both[1];
+    assert_eq!([&left["name"], &left["status"], &left["changes"][0]["actor_name"]], [ANN, "deleted", "people"]);
+    assert!(left["left_ms"] == left["changes"][0]["at_ms"] && left["last_byte_ms"].is_u64(), "{left}");
+    only_an_unchanged_review_verifies(&shop);
+}
+
+fn only_an_unchanged_review_verifies(shop: &Shop) {
+    let signed = shop.deployment.ok(&["audit", "review", "--user", ANN, "-o", "signed"]);
+    let file = shop.deployment.path("review.json");
+    let windows = format!("\u{feff}{signed}").replace('\n', "\r\n").encode_utf16().flat_map(u16::to_le_bytes).collect();
+    let edited = |from, to| signed.replacen(from, to, 1).into_bytes();
+    for (bytes, code, expected) in [
+        (windows, 0, "the review is intact"),
+        (edited("deleted", "active"), 1, "the signature does not match"),
+        (edited("\"revision\"", "\"approved\": true, \"revision\""), 1, "the signature does not match"),
+        (edited("\"status\"", "\"status\": \"gone\", \"status\""), 2, "duplicate field"),
+        (Vec::new(), 2, "not a directory or a signed review"),
+    ] {
+        std::fs::write(&file, bytes).expect("a file");
+        let ran = shop.deployment.run(&["audit", "verify", text(&file)]);
+        assert!(ran.status.code() == Some(code) && said(&ran).contains(expected), "{}", said(&ran));
+    }
+}

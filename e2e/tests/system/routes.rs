@@ -1,0 +1,185 @@
+//! `client up` on a laptop whose applications are on another network: addresses, names that do not exist, aliases, firewalls.
+
+use std::net::TcpStream;
+use std::process::Command;
+
+use selvedge_e2e::network::{is_inside, provide, sh};
+use selvedge_e2e::sites::{self, PUBLIC, inside, on, within};
+use selvedge_e2e::{Deployment, binary, text, tool, wait};
+
+use crate::gateway::{DIG_ALL, udp_echo, udp_script, web_server, works};
+
+const FILES: &str = "
+{kind: Region, name: here, latitude: 50.1, longitude: 8.7}
+{kind: ConnectorGroup, name: dc, region: here}
+{kind: Zone, name: corp.test, search: true}
+{kind: Segment, name: corp, hosts: ['*.corp.test', '*.lab.test', db.privatelink.cloud.test], tcp: ['80'], connector_groups: [dc]}
+{kind: Segment, name: lan, networks: [10.0.0.0/8, 'fd00:1::/64'], tcp: ['80'], udp: ['7'], connector_groups: [dc]}
+{kind: Segment, name: secret, networks: [172.20.0.0/16], tcp: ['80'], connector_groups: [dc]}
+{kind: Policy, name: ann, allow: {users: [ann@test.example], segments: [corp, lan]}}";
+
+/// The laptop is 10.9.0.10 next to a printer, and has `search corp.test`. The data centre has 10.1.0.5 and 10.9.0.20 too.
+struct Laptop {
+    deployment: Deployment,
+}
+
+impl Laptop {
+    /// Returns none outside the namespaces.
+    fn start(test: &str) -> Option<Self> {
+        let [nft, iptables, dig, dnsmasq] = ["nft", "iptables", "dig", "dnsmasq"].map(tool);
+        is_inside(test).then_some(())?;
+        provide("nft", text(&nft));
+        provide("dig", text(&dig));
+        provide("iptables", text(&iptables.with_file_name("iptables")));
+        let mut deployment = Deployment::start(binary(), 1);
+        deployment.ok(&["user", "add", "ann@test.example"]);
+        deployment.apply_lines(FILES);
+        sites::internet(&deployment);
+        web_server("0.0.0.0:80", "internet");
+        sites::machine("printer", "10.9.0.20", &[("flat", "10.9.0.20")], "10.9.0.10");
+        sites::machine("laptop", "10.9.0.20", &[("flat", "10.9.0.10"), ("wan", "203.0.113.10")], "203.0.113.1");
+        sites::machine("dc", "127.0.0.1", &[("wan", "203.0.113.30")], "203.0.113.1");
+        sh("echo search corp.test >>/etc/netns/laptop/resolv.conf; echo options ndots:5 >>/etc/netns/laptop/resolv.conf
+            for address in 10.1.0.5 10.9.0.20 172.20.0.5 fd00:1::5; do ip -n dc address add $address dev lo; done");
+        within("printer", || web_server("0.0.0.0:80", "printer"));
+        within("dc", || (web_server("[::]:80", "dc"), udp_echo("10.1.0.5:7")));
+        let public = format!(
+            "--host-record=www.public.test,www.lab.test,db.privatelink.cloud.test,{PUBLIC} --cname=db.cloud.test,db.privatelink.cloud.test"
+        );
+        let private = "--host-record=wiki.corp.test,gpu.lab.test,db.privatelink.cloud.test,10.1.0.5";
+        for (machine, records) in [("printer", &*public), ("dc", private)] {
+            let mut server = Command::new(&dnsmasq);
+            server
+                .args(["-k", "-C", "/dev/null", "-R", "-h", "-x", "", "--local=/#/", "-u", "root"])
+                .args(records.split(' '));
+            deployment.keep(&format!("{machine}-dns"), inside(machine, &server));
+        }
+        sites::enrol(
+            &deployment,
+            "connector",
+            "c1",
+            "dc",
+            "allow = ['10.1.0.5', '10.9.0.20', '172.20.0.5', 'fd00:1::5']",
+        );
+        deployment.keep("c1", sites::command(&deployment, "connector", "c1", "dc"));
+        deployment.client("ann", "ann@test.example");
+        Some(Self { deployment })
+    }
+
+    fn up(&mut self, more: &[&str]) {
+        let (state, via) =
+            (self.deployment.path("ann"), format!("b1=203.0.113.1:{}", self.deployment.brokers[0].edge.port()));
+        let mut up = self.deployment.command(&["client", "up", "--state", text(&state), "--via", &via]);
+        // So that the client finds the file at its usual place, and not as a mount of `ip netns`.
+        sh(
+            "cp /etc/netns/laptop/resolv.conf /etc/resolv.conf 2>/dev/null || true; rm -f /etc/netns/laptop/resolv.conf",
+        );
+        self.deployment.keep("up", inside("laptop", up.args(more)));
+    }
+
+    fn says(&self, words: &str) -> String {
+        on("laptop", &format!("{} client {words}", text(binary()))).1
+    }
+
+    fn wait_for_wiki(&self) {
+        wait("the wiki", || on("laptop", "curl -sS -4 -m 2 wiki.corp.test").1.contains("dc sees"));
+    }
+}
+
+#[test]
+fn networks_are_routed_and_only_names_that_exist_are_taken() {
+    let Some(mut laptop) = Laptop::start("routes::networks_are_routed_and_only_names_that_exist_are_taken") else {
+        return;
+    };
+    let before = on("laptop", "ip route; ip -6 route").1;
+    laptop.up(&[]);
+    laptop.wait_for_wiki();
+    for (target, server) in [
+        ("10.1.0.5", "dc"),
+        ("[fd00:1::5]", "dc"),
+        ("10.9.0.20", "printer"),
+        // Programs try `www.public.test.corp.test` first.
+        ("www.public.test", "internet"),
+        ("gpu.lab.test", "dc"),
+        ("www.lab.test", "internet"),
+        ("db.cloud.test", "dc"),
+        ("wiki.", "dc"),
+    ] {
+        works("laptop", &format!("curl -sS -m 20 '{target}'"), &format!("{server} sees"));
+    }
+    works("laptop", &udp_script("10.1.0.5"), "hello");
+    assert!(!on("laptop", "ip route").1.contains("172.20."));
+    let closed = within("laptop", || TcpStream::connect("10.1.0.5:81")).expect_err("no policy permits it");
+    assert_eq!(closed.kind(), std::io::ErrorKind::ConnectionRefused);
+
+    for (words, expected) in [
+        ("ping 10.1.0.5:80", "ok    route     10.1.0.5 leads to selvedge0"),
+        ("ping 10.9.0.20:80", "FAIL  route     programs reach 10.9.0.20 without a broker"),
+        ("ping db.cloud.test", "ok    alias     `db.cloud.test` stands for `db.privatelink.cloud.test`"),
+        ("ping wiki", "stands for `wiki.corp.test`"),
+        ("ping nothing.corp.test", "does not exist"),
+        ("why nothing.corp.test", "does not exist"),
+        ("why wiki", "you may use port 80"),
+        ("ping 10.1.0.5", "ok    route"),
+        ("status", "not routed   10.9.0.0/24"),
+    ] {
+        let told = laptop.says(words);
+        assert!(told.contains(expected), "{words}: {told}");
+    }
+    let explained = laptop.deployment.says("explain --user ann@test.example --host nothing.corp.test --port 80");
+    assert!(explained.contains("but the name does not exist"), "{explained}");
+
+    // Three times the rate.
+    works("laptop", &format!("seq -f x%g.corp.test 300 | {DIG_ALL} | grep -c 'status: NXDOMAIN'"), "300");
+
+    // A neighbour cannot use the laptop as its way in, but a container can, after NAT.
+    on("laptop", "sysctl -qw net.ipv4.ip_forward=1");
+    assert!(!on("printer", "curl -sS -m 1 10.1.0.5").0);
+    sites::machine("box", "100.127.0.2", &[("docker", "172.17.0.2")], "172.17.0.1");
+    sh("ip link add laptop-2 up master docker type veth peer name docker0 netns laptop
+        ip -n laptop address add 172.17.0.1/24 dev docker0; ip -n laptop link set docker0 up
+        ip netns exec laptop iptables -t nat -A POSTROUTING -s 172.17.0.0/24 ! -o docker0 -j MASQUERADE");
+    works("box", "curl -sS -m 20 wiki.corp.test 10.1.0.5", "dc sees 10.1.0.5\ndc sees");
+    sh("ip link delete laptop-2");
+
+    // Routes follow the policy, and spare whoever is connected to the laptop.
+    sh("ip address add 172.20.0.9 dev lo");
+    within("laptop", || web_server("0.0.0.0:22", "laptop"));
+    sh("ip route add 203.0.113.10 dev wan src 172.20.0.9");
+    let _visitor = TcpStream::connect("203.0.113.10:22").expect("a connection");
+    laptop.deployment.apply_lines("{kind: Policy, name: ann, allow: {users: [ann@test.example], segments: [secret]}}");
+    wait("the other network", || on("laptop", "curl -sS -m 1 172.20.0.5").0);
+    assert!(sh("curl -sS -m 20 203.0.113.10:22").contains("laptop sees 172.20.0.9"));
+    sh("ip route del 203.0.113.10");
+    assert!(!on("laptop", "ip route get 10.1.0.5").1.contains("selvedge0"));
+    laptop.deployment.stop("up");
+    assert_eq!(on("laptop", "ip route; ip -6 route").1, before);
+}
+
+#[test]
+fn a_firewall_of_another_vpn_is_avoided_or_named() {
+    let Some(mut laptop) = Laptop::start("routes::a_firewall_of_another_vpn_is_avoided_or_named") else { return };
+    let tailscale =
+        |how: &str| works("laptop", &format!("iptables {how} INPUT -s 100.64.0.0/10 ! -i tailscale0 -j DROP"), "");
+    laptop.up(&[]);
+    laptop.wait_for_wiki();
+    tailscale("-A");
+    wait("other addresses", || laptop.says("status").contains("198.19.0.0/16"));
+    laptop.wait_for_wiki();
+    laptop.deployment.stop("up");
+    laptop.up(&["--except", "10.1.0.0/16"]);
+    laptop.wait_for_wiki();
+    assert!(laptop.says("ping 10.1.0.5:80").contains("FAIL  route"));
+    laptop.deployment.stop("up");
+
+    // A choice is kept, and public names go on working.
+    tailscale("-D");
+    laptop.up(&["--pool", "100.127.0.0/16"]);
+    laptop.wait_for_wiki();
+    tailscale("-A");
+    wait("the cause", || laptop.says("status").contains("a firewall rule drops packets"));
+    works("laptop", "curl -sS www.public.test", "internet sees");
+    assert!(laptop.says("ping wiki.corp.test").contains("FAIL  route"));
+    tailscale("-D");
+    laptop.wait_for_wiki();
+}
