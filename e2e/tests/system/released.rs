@@ -263,7 +263,9 @@ fn upgrade_version_3(older: Option<PathBuf>) {
     if let Some(older) = &older {
         replace_broker(&mut released, 2, older);
         serves(&released, [3, NEWEST, NEWEST]);
-        use_version_2(&released);
+    }
+    use_version_2(&released);
+    if let Some(older) = &older {
         downgrade_and_upgrade(&mut released, older, 3);
     }
     check(&released, 43);
