@@ -88,7 +88,12 @@ impl Deployment {
     }
 
     fn journal(&self, number: usize) -> Option<Vec<Value>> {
-        Some(self.read(number, "audit?from=1")?.lines().map(|line| parse(line)["record"].take()).collect())
+        // On a shared port, only the command line's pinned TLS reaches the web listener by its address.
+        let lines = match self.env.iter().any(|(name, _)| name == "SELVEDGE_BROKER_LISTEN") {
+            true => self.ok(&["audit", "show", "--json"]),
+            false => self.read(number, "audit?from=1")?,
+        };
+        Some(lines.lines().map(|line| parse(line)["record"].take()).collect())
     }
 
     /// Reads `/api/v1/PATH` from one broker.

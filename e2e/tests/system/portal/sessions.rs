@@ -25,7 +25,8 @@ fn peak(pid: u32) -> u64 {
 fn large_bodies_pass_in_both_directions_without_being_kept_in_memory() {
     const PIECE: usize = 1 << 16;
     let front = Front::open();
-    let bytes: usize = 5 << 30;
+    // Beyond 32 bits only in the long run, whose build is optimised.
+    let bytes: usize = if selvedge_e2e::is_long() { 5 << 30 } else { 256 << 20 };
     let (mut ann, portal) = (front.ann(), front.shop.deployment.pid("portal"));
     let before = peak(portal);
 
