@@ -29,7 +29,7 @@ test-interop: ## Tests against browsers, third-party servers and released builds
 
 test-long: ## All three with more seeds, rounds and kills, and an hour of churn; needs root
 	@scripts/bootstrap
-	SELVEDGE_LONG=1 PROPTEST_RNG_SEED=$(shell date +%s) scripts/test fast
+	SELVEDGE_LONG=1 SELVEDGE_ACCESS_S=1200 PROPTEST_RNG_SEED=$(shell date +%s) scripts/test fast
 	@SELVEDGE_LONG=1 scripts/test system
 	@SELVEDGE_LONG=1 scripts/test interop
 	@scripts/bench bench-scale --thousands 1 --soak 60

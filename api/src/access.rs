@@ -218,6 +218,8 @@ pub struct MadeView {
     pub kind: String,
     /// Its name.
     pub name: String,
+    /// When it expires: cluster time in milliseconds; null if it does not.
+    pub expires_ms: Option<u64>,
 }
 
 /// A change that concerns an administrator.
@@ -231,3 +233,21 @@ pub struct ChangedMaker {
     #[serde(flatten)]
     pub changed: ChangedInfo,
 }
+
+/// Whose logins are meant.
+#[derive(Clone, Debug, Serialize, Deserialize, IntoParams, ToSchema)]
+#[into_params(parameter_in = Query)]
+#[serde(deny_unknown_fields)]
+pub struct LoginsOf {
+    /// `userName`, `directory/userName` or ID.
+    pub user: String,
+}
+
+/// The logins, portal tokens, codes and invitations that act as a user.
+#[derive(Clone, Serialize, Deserialize, ToSchema)]
+pub struct LoginList {
+    /// The credentials.
+    pub credentials: Vec<MadeView>,
+}
+
+list!(LoginList, credentials, MadeView);

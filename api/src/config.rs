@@ -227,6 +227,9 @@ pub struct Simulated {
     pub changes: Vec<VerdictChange>,
     /// True if there are older records that were not read in time.
     pub more: bool,
+    /// Users' logins and tokens that would end, or expire earlier. Every broker lists the same.
+    #[serde(default)]
+    pub ended_credentials: Vec<String>,
 }
 
 list!(Simulated, changes, VerdictChange);

@@ -72,6 +72,14 @@ pub struct GroupView {
     #[serde(default = "no_role")]
     #[schema(required = true)]
     pub role: String,
+    /// True if it was created here, and false if a directory owns it.
+    #[serde(default)]
+    #[schema(required = true)]
+    pub created_here: bool,
+    /// Its name, as `directory/name` if another group has the same one.
+    #[serde(default)]
+    #[schema(required = true)]
+    pub unique_name: String,
 }
 
 /// A page of groups.
@@ -159,6 +167,21 @@ pub struct Invited {
     pub invitation: String,
     /// Expiry: cluster time in milliseconds.
     pub expires_ms: u64,
+    /// What else the change did or should lead to, such as creating a group.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub notes: Vec<String>,
+
+    #[allow(missing_docs, reason = "flattened, so it has no description of its own")]
+    #[serde(flatten)]
+    pub changed: ChangedInfo,
+}
+
+/// A change of a user's groups.
+#[derive(Clone, Serialize, Deserialize, ToSchema)]
+pub struct Regrouped {
+    /// What else the change did or should lead to, such as creating a group.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub notes: Vec<String>,
     #[allow(missing_docs, reason = "flattened, so it has no description of its own")]
     #[serde(flatten)]
     pub changed: ChangedInfo,

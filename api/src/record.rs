@@ -1,5 +1,6 @@
 //! Audit records, as stored (JSON) and sent.
 
+pub use selvedge_domain::audit::Change;
 use serde::{Deserialize, Serialize};
 
 use selvedge_domain::agent::{Alert, Flow};
@@ -212,6 +213,9 @@ pub struct Party {
     /// The claims of its token that say who it is, and those that the rule names.
     #[serde(default, skip_serializing_if = "std::collections::BTreeMap::is_empty")]
     pub claims: std::collections::BTreeMap<String, String>,
+    /// If `client up` has forwarded the connection for a container or another machine: the interface that it came from.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub forwarded: Option<String>,
 }
 
 /// A candidate path.
@@ -486,8 +490,8 @@ pub struct AgentAlert {
 
 /// An administrator or a directory changed something, or tried to.
 ///
-/// If the broker that made a change did not record it, a later record is made from the log, without a source or old
-/// values. Unless something was revoked, it has the names of the change's events as its action and no target.
+/// If the broker that made a change did not record it, a later record is made from the log, without a source.
+/// Unless something was revoked, it has the names of the change's events as its action and no target.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct AdminChange {
     /// `token/1-2`, `directory/1-7`, `enrolment`, `bootstrap`, `broker/123`.
@@ -516,6 +520,27 @@ pub struct AdminChange {
     /// Set if the record was written late, perhaps by another broker.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub recovered: Option<Recovered>,
+    /// A large change has several records with the same position. This is the number of this one, from 1.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub part: Option<usize>,
+    /// How many there are.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub parts: Option<usize>,
+}
+
+impl AdminChange {
+    /// Divides the record into as many as its changes need.
+    pub fn into_parts(mut self) -> Vec<Self> {
+        let parts = selvedge_domain::audit::in_parts(std::mem::take(&mut self.changes));
+        let count = Some(parts.len()).filter(|count| *count > 1);
+        let record = |(changes, number)| Self { changes, part: count.and(Some(number)), parts: count, ..self.clone() };
+        parts.into_iter().zip(1..).map(record).collect()
+    }
+
+    /// The position of the change whose records are complete with this one.
+    pub fn completes(&self) -> Option<Id> {
+        self.position.filter(|_| !self.unchanged && self.part == self.parts)
+    }
 }
 
 /// Where and when a change was made whose record was written late.
@@ -525,30 +550,6 @@ pub struct Recovered {
     pub broker_name: String,
     /// When it was committed: cluster time in milliseconds.
     pub made_ms: u64,
-}
-
-/// An object that changed. Only fields that differ are listed; secrets never are.
-#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-pub struct Change {
-    /// Kind of object, such as `Segment` or `user`.
-    pub kind: String,
-    /// Its name, or its ID if it has none.
-    pub name: String,
-    /// `created`, `changed` or `deleted`.
-    pub change: String,
-    /// Values before the change.
-    #[serde(default, skip_serializing_if = "serde_json::Map::is_empty")]
-    pub old: serde_json::Map<String, serde_json::Value>,
-    /// Values after the change.
-    #[serde(default, skip_serializing_if = "serde_json::Map::is_empty")]
-    pub new: serde_json::Map<String, serde_json::Value>,
-}
-
-impl Change {
-    /// The new value of a user's `active`, if that changed.
-    pub fn active(&self) -> Option<bool> {
-        self.new.get("active")?.as_bool()
-    }
 }
 
 /// A broker enforced a change, and how that is known.

@@ -118,6 +118,9 @@ impl Review {
     /// The result in one sentence.
     pub fn finding(&self) -> String {
         match (&self.subject, self.entitled.len()) {
+            (ReviewSubject::Application(name), 0) if !self.caveats.is_empty() => {
+                format!("Found nobody who can reach {name}, but see what the review leaves out")
+            }
             (ReviewSubject::Application(name), 0) => format!("Nobody can reach {name}"),
             (ReviewSubject::Application(name), all) => {
                 let used = self.entitled.iter().filter(|it| it.last_used_ms.is_some()).count();

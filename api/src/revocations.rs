@@ -72,6 +72,9 @@ pub struct UserPut {
     /// True if an administrator has disabled the user.
     #[serde(default)]
     pub disabled: bool,
+    /// How many of the generations are due to a sign-out.
+    #[serde(default)]
+    pub sign_outs: u64,
 }
 
 /// A deleted row.
@@ -138,15 +141,26 @@ impl SavedChange {
     pub fn deleted(&self) -> Option<Id> {
         self.changes.first()?.old.as_ref()?.id.as_ref()?.parse().ok()
     }
+
+    /// The memberships that it removed, each as group and user.
+    pub fn removed_members(&self) -> impl Iterator<Item = (Id, Id)> {
+        self.changes.iter().filter_map(|change| {
+            let group = change.old.as_ref()?.group_id.as_ref()?.parse().ok()?;
+            Some((group, change.user.as_ref()?.strip_prefix("user/")?.parse().ok()?))
+        })
+    }
 }
 
 #[derive(Debug, Deserialize)]
 struct ChangedObject {
     old: Option<OldValues>,
+    user: Option<String>,
 }
 
 #[derive(Debug, Deserialize)]
 struct OldValues {
     /// In a large change, a placeholder instead of an ID.
     id: Option<String>,
+    /// Of a membership.
+    group_id: Option<String>,
 }

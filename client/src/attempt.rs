@@ -162,6 +162,7 @@ async fn once(
         program: program.map(str::to_owned),
         source: client.source_text(),
         grant: client.2.to_vec(),
+        forwarded: client.3.clone(),
         resumable: true,
         resume: None,
     };

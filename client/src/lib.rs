@@ -112,6 +112,8 @@ pub struct Client(
     Option<IpAddr>,
     /// That browser's grant.
     Bytes,
+    /// The interface that `client up` forwards connections from.
+    Option<String>,
 );
 
 struct Inner {
@@ -252,6 +254,7 @@ impl Client {
         }
         let shutdown = CancellationToken::new();
         let source = Source::find(&options, &shutdown).await?;
+        tokio::spawn(shutdown.clone().run_until_cancelled_owned(sign_in::deliver_sign_outs(options.state_dir.clone())));
         Self::new(options, state, source, shutdown)
     }
 
@@ -297,12 +300,18 @@ impl Client {
             }),
             None,
             Bytes::new(),
+            None,
         ))
     }
 
     /// A gateway's client that speaks for the workload with this address.
     pub fn speaking_for(&self, workload: IpAddr) -> Self {
-        Self(self.0.clone(), Some(workload), Bytes::new())
+        Self(self.0.clone(), Some(workload), Bytes::new(), None)
+    }
+
+    /// A client whose sessions are recorded as forwarded from this interface, if there is one.
+    pub(crate) fn forwarding_from(&self, interface: Option<String>) -> Self {
+        Self(self.0.clone(), self.1, self.2.clone(), interface)
     }
 
     /// Address of the workload that it speaks for.

@@ -105,6 +105,8 @@ struct Opening {
     #[serde(default)]
     program: Option<String>,
     #[serde(default)]
+    forwarded: Option<String>,
+    #[serde(default)]
     resumable: bool,
 }
 
@@ -263,9 +265,10 @@ async fn open(
     resume: Option<Resume>,
     stream: &mut BufReader<Accepted>,
 ) -> io::Result<Reply> {
-    let Opening { host, port, transport, traceparent, initiator, avoid, program, resumable } = opening;
+    let Opening { host, port, transport, traceparent, initiator, avoid, program, forwarded, resumable } = opening;
     let (source, grant) = (String::new(), Vec::new());
-    let wish = Wish { host, port, transport, traceparent, initiator, program, source, grant, resumable, resume };
+    let wish =
+        Wish { host, port, transport, traceparent, initiator, program, forwarded, source, grant, resumable, resume };
     let Begun { broker, way, ticket, mut answer, .. } = match own.begin(&wish, avoid, None).await {
         Ok(begun) => begun,
         Err(error) => return Ok(Reply::Failed(error.to_string())),
@@ -352,8 +355,9 @@ impl Guest {
     }
 
     pub(super) async fn begin(mut self, wish: &Wish, avoid: Option<u64>) -> Result<Begun, Error> {
-        let Wish { host, port, transport, traceparent, initiator, program, resumable, resume, .. } = wish.clone();
-        let opening = Opening { host, port, transport, traceparent, initiator, avoid, program, resumable };
+        let Wish { host, port, transport, traceparent, initiator, program, forwarded, resumable, resume, .. } =
+            wish.clone();
+        let opening = Opening { host, port, transport, traceparent, initiator, avoid, program, forwarded, resumable };
         let question = match resume {
             Some(resume) => Question::Resume(opening, resume.encode_to_vec()),
             None => Question::Open(opening),

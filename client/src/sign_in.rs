@@ -10,6 +10,7 @@ use selvedge_link::enrol::{self, EnrolKind, Error, Settled};
 use selvedge_link::login::StepUp;
 use selvedge_link::login::{Finished, Options as SignIn, Prompt, Purpose, Server, Way, sign_in};
 use selvedge_link::state::{self, Lock, State, identity_path, prepare_dir};
+use selvedge_proto::private_file;
 use selvedge_proto::renewal::Renewal;
 use selvedge_proto::tls::{self, Identity};
 use serde_json::{Value, json};
@@ -20,6 +21,10 @@ use super::login::Login;
 
 /// How long to wait for a client that is starting or stopping on the same state directory.
 const RUNNING_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// Exists while the cluster has not been told about a sign-out.
+const PENDING_FILE: &str = "sign-out-pending";
+const PENDING_INTERVAL: Duration = Duration::from_secs(10);
 
 /// How to log in.
 #[derive(Clone, Debug)]
@@ -82,6 +87,7 @@ pub async fn login(options: Options, prompt: impl Fn(Prompt<'_>)) -> Result<Logg
         enrol::settle(answer, &key_pem, settled, &state_dir)?;
         return Ok(LoggedIn { login, is_new_device: true });
     };
+    deliver_sign_out(&state_dir).await;
     let is_logged_in = Login::of(&state_dir).is_some_and(|login| login.is_valid());
     let machine = state.name.clone();
     let server = match server {
@@ -98,20 +104,50 @@ pub async fn login(options: Options, prompt: impl Fn(Prompt<'_>)) -> Result<Logg
 
 /// Logs out whoever is logged in on this device. The device stays enrolled.
 ///
-/// **Errors**: the running client or the cluster could not be told. The other one was.
+/// **Errors**: the running client or the cluster could not be told. A client tells the cluster later.
 pub async fn logout(state_dir: &std::path::Path) -> Result<(), Error> {
     let state = State::load(state_dir)?;
-    let proof = json!({ "device": proof(state_dir)? });
     let adopted = adopt(state_dir, None).await;
+    // A full disk must not keep the cluster from being told now.
+    if let Err(error) = private_file::replace(&state_dir.join(PENDING_FILE), b"") {
+        tracing::warn!(%error, "cannot store the sign-out, so it will not be retried");
+    }
+    let told = tell_cluster(state_dir, &state).await;
+    adopted?;
+    told.map_err(|error| Error::NotTold(Box::new(error)))
+}
+
+/// Delivers any sign-out that could not reach the cluster. Never returns.
+pub(crate) async fn deliver_sign_outs(dir: PathBuf) {
+    loop {
+        deliver_sign_out(&dir).await;
+        sleep(PENDING_INTERVAL).await;
+    }
+}
+
+async fn deliver_sign_out(dir: &std::path::Path) {
+    // A newer login has replaced the old one, and must not be ended.
+    if dir.join(PENDING_FILE).exists()
+        && let Ok(state) = State::load(dir)
+        && state.grants.is_empty()
+        && let Err(error) = tell_cluster(dir, &state).await
+    {
+        tracing::debug!(%error, "cannot tell the cluster about a sign-out; retrying");
+    }
+}
+
+async fn tell_cluster(dir: &std::path::Path, state: &State) -> Result<(), Error> {
+    let proof = json!({ "device": proof(dir)? });
     let mut outcome = Ok(());
-    for server in servers(&state) {
+    for server in servers(state) {
         outcome = server.ask::<Value>("/login/v1/logout", &proof).await.map(drop);
-        if matches!(outcome, Ok(()) | Err(Error::Refused { status: 400..=499, .. })) {
+        if matches!(outcome, Ok(()) | Err(Error::Refused { status: 400..=428, .. })) {
+            // If the file stays, the cluster is only told again.
+            let _ = std::fs::remove_file(dir.join(PENDING_FILE));
             break;
         }
     }
-    adopted?;
-    outcome.map_err(|error| Error::NotTold(Box::new(error)))
+    outcome
 }
 
 /// Proves that this is the enrolled device.

@@ -67,6 +67,8 @@ pub(super) struct Wish {
     pub(super) initiator: String,
     /// The program that connects, for policies that ask about it.
     pub(super) program: Option<String>,
+    /// The interface that the connection was forwarded from.
+    pub(super) forwarded: Option<String>,
     /// Address of the workload that a gateway speaks for, or of the browser that a portal speaks for; else empty.
     pub(super) source: String,
     /// That browser's grant.
@@ -514,7 +516,8 @@ impl Own {
 fn claims(wish: &Wish) -> HashMap<String, String> {
     let os = ("os".to_owned(), std::env::consts::OS.to_owned());
     let program = wish.program.clone().map(|program| ("program".to_owned(), program));
-    std::iter::once(os).chain(program).collect()
+    let forwarded = wish.forwarded.clone().map(|interface| ("forwarded".to_owned(), interface));
+    std::iter::once(os).chain(program).chain(forwarded).collect()
 }
 
 pub(super) async fn ask(link: &Link, question: impl FnOnce(u64) -> from_end::Message) -> Result<Answer, Error> {

@@ -24,7 +24,7 @@ const TURN_TIMEOUT: Duration = Duration::from_secs(5);
 impl Client {
     /// A portal's client that speaks for the browser with this address and grant.
     pub fn for_browser(&self, address: IpAddr, grant: Bytes) -> Self {
-        Self(self.0.clone(), Some(address), grant)
+        Self(self.0.clone(), Some(address), grant, None)
     }
 
     /// Asks about the browser's grant. `reason` is for a request for approval.

@@ -24,6 +24,10 @@ pub struct Envelope {
     /// True for the last event of a command: consumers apply all events up to here at once.
     #[prost(bool, tag = "6")]
     pub last: bool,
+    /// The stored row before the event, empty if there was none, so that any broker can record the old values. Set from
+    /// rules version 4, for the objects that audit records list.
+    #[prost(bytes = "vec", optional, tag = "7")]
+    pub before: Option<Vec<u8>>,
     /// What happened.
     #[prost(
         oneof = "Event",

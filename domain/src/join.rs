@@ -16,23 +16,24 @@ pub fn token(kind: EnrolKind, addresses: &[String], secret: &str) -> String {
     format!("{}@{addresses}/{}", kind.as_str(), secret.replacen(ALONE, IN_TOKEN, 1))
 }
 
-/// What follows `join` on the new machine. Words in capitals are for the reader to replace.
-pub fn arguments(kind: EnrolKind, token: &str) -> String {
-    let options = match kind {
+/// The options of `join` that a kind of machine needs. Words in capitals are for the reader to replace.
+pub fn options(kind: EnrolKind) -> &'static str {
+    match kind {
         EnrolKind::Broker => " --host NAME",
         EnrolKind::Connector => " --allow NETWORK",
         EnrolKind::Gateway => " --interface INTERFACE",
         EnrolKind::Portal => " --certificate FILE --key FILE",
         _ => "",
-    };
-    // Shells expand the brackets of IPv6 addresses.
-    if token.contains('[') { format!("'{token}'{options}") } else { format!("{token}{options}") }
+    }
 }
 
-/// The line to run. With the URL of an install script, it installs the program first.
-pub fn command(arguments: &str, install_url: Option<&str>) -> String {
-    match install_url {
-        Some(url) => format!("curl -fsS {url} | sudo sh -s join {arguments}"),
-        None => format!("sudo selvedge join {arguments}"),
-    }
+/// The line that joins with a token. With the URL of an install script, it installs the program first.
+///
+/// `sudo` logs its arguments, and other users can read those of any process, so the token comes from the shell's own `echo`.
+pub fn command(token: &str, options: &str, install_url: Option<&str>) -> String {
+    let install = install_url.map_or_else(String::new, |url| format!("curl -fsS {url} | sudo sh && "));
+    // Shells expand the brackets of IPv6 addresses.
+    let is_plain = token.chars().all(|c| c.is_ascii_alphanumeric() || "@.:,/_-".contains(c));
+    let token = if is_plain { token.to_owned() } else { format!("'{}'", token.replace('\'', r"'\''")) };
+    format!("{install}echo {token} | sudo selvedge join -{options}")
 }

@@ -6,7 +6,9 @@
 #![warn(missing_docs)]
 #![deny(clippy::iter_over_hash_type)]
 
+pub mod affected;
 pub mod agent;
+pub mod audit;
 pub mod command;
 pub mod credential;
 pub mod decide;

@@ -55,6 +55,9 @@ pub fn sentence(record: &Value, names: &Value) -> String {
     let number = |path: &str| record.pointer(path).and_then(Value::as_u64).unwrap_or_default();
     let who = || match (text("/party/name"), text("/party/presenter_name")) {
         ("", _) => text("/party/principal").to_owned(),
+        (name, device) if record["party"]["forwarded"].is_string() => {
+            format!("{name} ({device}, forwarded from {})", text("/party/forwarded"))
+        }
         (name, "") => name.to_owned(),
         (name, device) if device == name => name.to_owned(),
         (name, device) => format!("{name} ({device})"),
@@ -178,6 +181,18 @@ fn change(record: &Value) -> String {
     }
     let one = |change: &Value| {
         let of = |name: &str| cell(change.get(name));
+        if change["kind"] == "membership" {
+            let (verb, side) =
+                if change["change"] == "created" { ("added to", "new") } else { ("removed from", "old") };
+            let role =
+                change[side]["role"].as_str().filter(|role| *role != "none").map(|role| format!(" (role {role})"));
+            return format!(
+                "{} {verb} group {}{}",
+                of("name"),
+                cell(change[side].get("group")),
+                role.unwrap_or_default()
+            );
+        }
         let fields: Vec<String> =
             change["new"].as_object().into_iter().flatten().map(|(name, _)| name.clone()).collect();
         // A record that was made from the log has all fields, not those that changed.

@@ -95,7 +95,9 @@ pub enum Error {
     #[error("the client running on this state directory: {0}; stop it and try again")]
     Running(String),
     /// The login ended only on this device.
-    #[error("logged out here, but the cluster could not be told: {0}")]
+    #[error(
+        "logged out here; the client will tell the cluster when it next runs online, because it could not be told now: {0}"
+    )]
     NotTold(#[source] Box<Self>),
     /// A certificate or key cannot be used.
     #[error("identity: {0}")]

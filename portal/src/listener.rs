@@ -13,9 +13,10 @@ use hyper::header::{self, HeaderValue};
 use hyper::server::conn::{http1 as server1, http2 as server2};
 use hyper::service::service_fn;
 use hyper::{Request, StatusCode, Version};
-use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
+use hyper_util::rt::{TokioIo, TokioTimer};
 use rustls::ServerConfig;
 use selvedge_link::places::{Place, subscriber};
+use selvedge_proto::stall::{STALL_TIMEOUT, Streams, Watched};
 use selvedge_proto::{incoming, tls};
 use socket2::{SockRef, TcpKeepalive};
 use tokio::net::TcpStream;
@@ -38,8 +39,7 @@ const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
 const IDLE_TIMEOUT: Duration = Duration::from_secs(60);
 /// If none of its requests had a valid login: how long that may take, and how long an HTTP/1.1 connection may be idle.
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(10);
-/// A browser that accepts no data for this long is gone.
-const STALL_TIMEOUT: Duration = Duration::from_secs(120);
+
 /// How long the rest of an HTTP/2 request is read after an early response, which some clients would otherwise lose.
 const DISCARD_TIMEOUT: Duration = Duration::from_secs(5);
 /// Concurrent requests on an HTTP/2 connection.
@@ -144,11 +144,12 @@ async fn http2(portal: Arc<Portal>, stream: TlsStream<TcpStream>, connection: Ar
             if let Some(mut rest) = body.filter(|rest| !rest.is_end_stream()) {
                 tokio::spawn(timeout(DISCARD_TIMEOUT, async move { while let Some(Ok(_)) = rest.frame().await {} }));
             }
-            Ok::<_, Infallible>(response)
+            Ok::<_, Infallible>(response.map(Watched::new))
         }
     });
+    let streams = Streams::default();
     let mut serving = pin!(
-        server2::Builder::new(TokioExecutor::new())
+        server2::Builder::new(streams.clone())
             .timer(TokioTimer::new())
             .max_concurrent_streams(STREAMS_MAX)
             .max_header_list_size(HEAD_BYTES_MAX as u32)
@@ -163,10 +164,15 @@ async fn http2(portal: Arc<Portal>, stream: TlsStream<TcpStream>, connection: Ar
         () = drain.cancelled() => {}
     }
     serving.as_mut().graceful_shutdown();
+    // The end of a response can wait in a buffer after its task has finished.
+    let mut last_busy = Instant::now();
     loop {
+        if !streams.is_empty() {
+            last_busy = Instant::now();
+        }
         match timeout(CLOSE_TIMEOUT, serving.as_mut()).await {
             Ok(served) => return served,
-            Err(_) if connection.has_login.load(Ordering::Relaxed) => {}
+            Err(_) if connection.has_login.load(Ordering::Relaxed) && last_busy.elapsed() < STALL_TIMEOUT => {}
             Err(_) => return Ok(()),
         }
     }

@@ -29,6 +29,7 @@ pub mod proxy_protocol;
 pub mod renewal;
 pub mod resume;
 pub mod seal;
+pub mod stall;
 pub mod text_file;
 pub mod tls;
 pub mod websocket;

@@ -5,6 +5,8 @@ use std::path::Path;
 
 use zeroize::Zeroizing;
 
+/// Size limit of tokens, keys, certificates and configuration files.
+pub const BYTES_MAX: u64 = 4 << 20;
 const MARK: char = '\u{feff}';
 
 /// Bytes are not text.
@@ -25,7 +27,21 @@ impl From<Error> for io::Error {
 
 /// Reads and [decodes](decode) a file.
 pub fn read(path: &Path) -> io::Result<String> {
-    Ok(decode(&Zeroizing::new(std::fs::read(path)?))?)
+    Ok(decode(&Zeroizing::new(read_bytes(path, BYTES_MAX)?))?)
+}
+
+/// Reads a file that a user has named, which may be a device without an end.
+pub fn read_bytes(path: &Path, bytes_max: u64) -> io::Result<Vec<u8>> {
+    let file = std::fs::File::open(path)?;
+    // A buffer that grows would leave copies of a secret behind.
+    let mut bytes = Vec::with_capacity(file.metadata()?.len().min(bytes_max) as usize + 1);
+    if file.take(bytes_max + 1).read_to_end(&mut bytes)? as u64 > bytes_max {
+        return Err(io::Error::new(
+            io::ErrorKind::FileTooLarge,
+            format!("the file is larger than {} MiB", bytes_max >> 20),
+        ));
+    }
+    Ok(bytes)
 }
 
 /// Decodes text, and removes byte order marks: concatenated files also have them in the middle. Line endings stay.
@@ -190,5 +206,11 @@ mod tests {
             assert_eq!(substituted(&bytes).unwrap(), "svt_abc");
         }
         assert!(substituted(b"\xff\xfeb\xfcro").is_err());
+    }
+
+    #[cfg(unix)]
+    #[test]
+    fn a_file_without_an_end_is_refused() {
+        assert_eq!(read(Path::new("/dev/zero")).unwrap_err().to_string(), "the file is larger than 4 MiB");
     }
 }

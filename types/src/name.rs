@@ -34,14 +34,16 @@ pub fn check_object(name: &str) -> Result<(), Error> {
     if fine { Ok(()) } else { Err(Error::Object(name.chars().take(64).collect())) }
 }
 
+/// Returns true for characters that break a line, hide text or change its direction.
+pub fn is_invisible(c: char) -> bool {
+    c.is_control()
+        || matches!(c, '\u{ad}' | '\u{61c}' | '\u{200b}' | '\u{200e}' | '\u{200f}' | '\u{feff}')
+        || matches!(c, '\u{2028}'..='\u{202e}' | '\u{2060}'..='\u{206f}' | '\u{e0000}'..='\u{e007f}')
+}
+
 /// Checks the name of a device, which is whatever its owner has called it: `Ann’s MacBook Pro (2)`. Characters that
 /// break a line, hide text or change its direction are refused.
 pub fn check_device(name: &str) -> Result<(), Error> {
-    let is_invisible = |c: char| {
-        c.is_control()
-            || matches!(c, '\u{ad}' | '\u{61c}' | '\u{200b}' | '\u{200e}' | '\u{200f}' | '\u{feff}')
-            || matches!(c, '\u{2028}'..='\u{202e}' | '\u{2060}'..='\u{206f}' | '\u{e0000}'..='\u{e007f}')
-    };
     let fine =
         (1..=NAME_CHARS_MAX).contains(&name.chars().count()) && name.trim() == name && !name.contains(is_invisible);
     if fine { Ok(()) } else { Err(Error::Device(name.chars().take(64).collect())) }

@@ -23,6 +23,8 @@ const TIME_MAX: Duration = Duration::from_secs(20);
 pub struct Query {
     /// Name or ID of a user, workload or token.
     pub user: Option<String>,
+    /// The IDs of the users who have that name now, as `user/1-42`: some records about them have only that.
+    pub user_ids: Vec<String>,
     /// Name of a segment, or a host.
     pub application: Option<String>,
     /// ID of a session, denial, trace or portal token.
@@ -82,10 +84,15 @@ impl Query {
     /// The words that every match contains.
     fn words(&self) -> Vec<String> {
         let id = self.short_id().or_else(|| self.id.clone());
-        let given = [&self.user, &self.application, &id].into_iter().flatten().map(|word| word.to_lowercase());
+        let given = [&self.application, &id].into_iter().flatten().map(|word| word.to_lowercase());
         let kind = self.kind.as_ref().filter(|kind| !kind.contains('*')).map(|kind| kind_word(kind));
         let failed = self.verdict.as_ref().filter(|verdict| *verdict == FAILED).map(|_| kind_word(FAILED));
         given.chain(kind).chain(failed).collect()
+    }
+
+    /// The words of which every match contains one, unless there are none.
+    fn user_words(&self) -> Vec<String> {
+        self.user.iter().chain(&self.user_ids).map(|word| word.to_lowercase()).collect()
     }
 
     fn short_id(&self) -> Option<String> {
@@ -117,7 +124,7 @@ impl Query {
                 FAILED => has_failed(&body),
                 verdict => is_verdict(verdict, kind),
             })
-            && is(&self.user, &USER)
+            && (self.user.is_none() || users_in(&body).any(|text| self.user_words().contains(&text.to_lowercase())))
             && is(&self.application, &APPLICATION)
             && self.short_id().map_or_else(|| is(&self.id, &ID), |short| short_id_in(&body) == Some(short))
     }
@@ -127,10 +134,12 @@ impl Query {
     /// **Errors:** if the journal cannot be read.
     pub fn run(&self, journal: &Journal) -> Result<Found, selvedge_storage::Error> {
         let (begun, wanted, mut found) = (Instant::now(), self.words(), Found::default());
+        let users = self.user_words();
         let may_match = |block: &Block| {
             block.last_ms >= self.since_ms
                 && block.first_ms <= self.until_ms
                 && wanted.iter().all(|word| block.may_have(word))
+                && (users.is_empty() || users.iter().any(|word| block.may_have(word)))
         };
         each_block(journal, may_match, |records| {
             let room = (self.limit - found.records.len()).saturating_add(1);
@@ -206,9 +215,23 @@ const ID: [&str; 5] = ["/session", "/denial", "/trace", "/hash", "/party/token"]
 /// The words of a record by which it can be found.
 fn words(record: &Record) -> Vec<String> {
     let Ok(body) = serde_json::from_slice::<Value>(record.body()) else { return Vec::new() };
-    let all = [&USER[..], &APPLICATION, &ID].concat();
+    let all = [&APPLICATION[..], &ID].concat();
     let kinds = body["kind"].as_str().into_iter().chain(has_failed(&body).then_some(FAILED));
-    texts(&body, &all).map(str::to_lowercase).chain(kinds.map(kind_word)).chain(short_id_in(&body)).collect()
+    texts(&body, &all)
+        .chain(users_in(&body))
+        .map(str::to_lowercase)
+        .chain(kinds.map(kind_word))
+        .chain(short_id_in(&body))
+        .collect()
+}
+
+/// Who acted, and the users whom a change was made to.
+fn users_in(body: &Value) -> impl Iterator<Item = &str> {
+    let changed = body["changes"].as_array().into_iter().flatten().flat_map(|change| {
+        let has_users_name = matches!(change["kind"].as_str(), Some("user" | "account" | "login" | "membership"));
+        texts(change, if has_users_name { &["/user", "/name", "/old/user_name"] } else { &["/user"] })
+    });
+    texts(body, &USER).chain(changed)
 }
 
 fn short_id_in(body: &Value) -> Option<String> {

@@ -9,7 +9,9 @@ use std::time::Duration;
 use selvedge_api::config::{Simulated, VerdictChange};
 use selvedge_domain::State;
 use selvedge_domain::agent::{self, Flow, review};
+use selvedge_domain::credential::CredentialKind;
 use selvedge_domain::policy::{Inputs, PolicyIndex, Verdict, changed_profiles};
+use selvedge_domain::rows::User;
 use selvedge_domain::segment::{Endpoint, SegmentIndex};
 use selvedge_domain::state::Table;
 use selvedge_storage::audit::Journal;
@@ -69,7 +71,8 @@ impl Simulation {
         let read = each_decision(journal, since_ms, TIME_MAX, live, |Decision { inputs, endpoint, at_ms, .. }| {
             asked.entry(inputs).or_default().entry(endpoint).or_default().push(at_ms);
         })?;
-        let mut simulated = Simulated { more: read.more, ..Simulated::default() };
+        let mut simulated =
+            Simulated { more: read.more, ended_credentials: self.ended_credentials(), ..Simulated::default() };
         self.judge_all(asked, &read.inputs, &mut simulated);
         if self.before.state.count(Table::Agent) > 0 {
             let recorded = RecordedFlows::read(journal, since_ms)?;
@@ -78,6 +81,21 @@ impl Simulation {
         }
         simulated.changes.sort_by_key(|change| Reverse(change.count));
         Ok(simulated)
+    }
+
+    fn ended_credentials(&self) -> Vec<String> {
+        let mut ended = Vec::new();
+        for kind in [CredentialKind::Login, CredentialKind::PortalToken] {
+            let [before, after] =
+                [&self.before, &self.after].map(|side| side.state.credentials(kind, None, self.now_ms));
+            let after: HashMap<_, _> = after.into_iter().map(|it| (it.id, it.expires_ms)).collect();
+            for old in before.into_iter().filter(|it| after.get(&it.id) != Some(&it.expires_ms)) {
+                let Some(user) = old.user.and_then(|id| self.before.state.by_id::<User>(id)) else { continue };
+                let effect = if after.contains_key(&old.id) { "expire earlier" } else { "end" };
+                ended.push(format!("the {} `{}` of `{}` would {effect}", old.label, old.name, user.user_name));
+            }
+        }
+        ended
     }
 
     fn judge_flows(&self, mut flows: Vec<Flow>, simulated: &mut Simulated) {

@@ -5,7 +5,7 @@ use askama::filters::HtmlSafe;
 use axum::extract::Form;
 use axum::http::StatusCode;
 use axum::response::{IntoResponse as _, Redirect, Response};
-use selvedge_api::access::MadeBy;
+use selvedge_api::access::{LoginsOf, MadeBy};
 use selvedge_api::agents::Confirmation;
 use selvedge_api::cluster::Drain;
 use selvedge_api::machines::{Deletion, ReleaseAsked, Revoke};
@@ -60,6 +60,8 @@ pub(super) async fn act(visitor: Visitor, Form(sent): Form<Sent>) -> Response {
                 .await
         }
         "revoke-made" => change(&visitor, "POST", "/api/v1/made/revoke", &MadeBy { maker: subject }).await,
+        "adopt-made" => change(&visitor, "POST", "/api/v1/made/adopt", &MadeBy { maker: subject }).await,
+        "sign-out" => change(&visitor, "POST", "/api/v1/users/sign-out", &LoginsOf { user: subject }).await,
         "confirm-mode" => change(&visitor, "POST", "/api/v1/agents/confirm", &Confirmation { subject }).await,
         "delete" => match subject.split_once('/') {
             Some((kind @ ("connector" | "gateway" | "agent" | "portal"), id)) => {

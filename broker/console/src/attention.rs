@@ -270,7 +270,7 @@ pub(super) fn done(records: &Answers<FoundList>) -> Vec<Done> {
 
 /// In words, what was done to its target.
 fn deed(record: &AdminChange) -> Option<&'static str> {
-    if record.outcome != "done" {
+    if record.outcome != "done" || record.part > Some(1) {
         return None;
     }
     let turned = |active: bool| record.changes.iter().any(|change| change.active() == Some(active));
@@ -283,6 +283,7 @@ fn deed(record: &AdminChange) -> Option<&'static str> {
         "user.disable" | "device.disable" => "disabled",
         "user.enable" | "device.enable" => "enabled",
         "revoke" => "revoked",
+        "user.sign_out" => "signed out everywhere",
         "broker.remove" => "removed",
         "broker.drain" => "drained",
         "broker.undrain" => "accepts sessions again",
@@ -297,7 +298,12 @@ fn deed(record: &AdminChange) -> Option<&'static str> {
 
 /// The last object that changed, or else the target.
 fn name_in(line: &AuditLine, record: &AdminChange) -> String {
-    let changed = record.changes.last().map(|change| change.name.clone());
+    let changed = record
+        .changes
+        .iter()
+        .find(|it| it.kind == "user")
+        .or(record.changes.iter().rfind(|it| it.kind != "secret key"))
+        .map(|change| change.name.clone());
     let target = || words::cell(Some(&words::with_names(&record.target.as_str().into(), &line.names)));
     plain(&changed.filter(|name| !name.is_empty()).unwrap_or_else(target))
 }

@@ -49,10 +49,10 @@ pub(super) async fn make(
     let addresses: Vec<String> =
         brokers.into_iter().filter(|row| row.has(BrokerRole::Web)).map(|row| row.web).collect();
     let token = join::token(known, &addresses, &made.secret);
-    let arguments = options.map_or_else(|| join::arguments(known, &token), |options| quoted(&token) + options);
-    let mut texts = vec![("Run this on that machine", join::command(&arguments, None))];
+    let options = options.unwrap_or(join::options(known));
+    let mut texts = vec![("Run this on that machine", join::command(&token, options, None))];
     if let Some(url) = made.install_url.as_deref() {
-        texts.push(("Or this, which installs Selvedge first", join::command(&arguments, Some(url))));
+        texts.push(("Or this, which installs Selvedge first", join::command(&token, options, Some(url))));
     }
     texts.push(("The secret alone, for enrol commands", made.secret));
     let title =

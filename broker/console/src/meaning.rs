@@ -45,6 +45,7 @@ fn conditions(all: &Conditions) -> String {
         approved_within,
         login_method,
         login_level,
+        forwarded,
     } = all;
     let hours = hours.as_ref().map(|hours| {
         let days = if hours.days.is_empty() { String::new() } else { format!(" on {}", hours.days.join(", ")) };
@@ -61,6 +62,7 @@ fn conditions(all: &Conditions) -> String {
         ("their program is", program.join(" or ")),
         ("their device runs", platform.join(" or ")),
         ("they connect as a", client_type.join(" or ")),
+        ("the connection is", if *forwarded { "forwarded" } else { "" }.to_owned()),
         ("it is between", hours.unwrap_or_default()),
     ];
     let parts = parts.iter().filter(|(_, value)| !value.is_empty()).map(|(words, value)| format!("{words} {value}"));

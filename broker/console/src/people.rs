@@ -6,7 +6,7 @@ use askama::Template;
 use axum::extract::{Query, State};
 use axum::http::StatusCode;
 use axum::response::Response;
-use selvedge_api::access::MadeList;
+use selvedge_api::access::{LoginList, MadeList, MadeView};
 use selvedge_api::activity::ActivityQuery;
 use selvedge_api::explain::{ReachableView, WhatCan};
 use selvedge_api::machines::{DeviceList, DeviceView, WorkloadList, WorkloadView};
@@ -18,7 +18,7 @@ use serde::Deserialize;
 use super::act::Act;
 use super::audit::{Line, lines};
 use super::chart::Charts;
-use super::frame::{Frame, When, count, link, quoted, show, stopped};
+use super::frame::{Frame, When, count, link, quoted, show, span, stopped};
 use super::visitor::{RefusalPage as _, Visitor};
 
 /// Rows of each kind; the search finds the others.
@@ -90,7 +90,7 @@ pub(super) async fn page(visitor: Visitor, Query(asked): Query<Asked>) -> Respon
         Ok(answers) => answers,
         Err(refused) => return refused.page(),
     };
-    let group = groups.groups.iter().find(|group| group.id == asked.group).map(|group| group.display_name.clone());
+    let group = groups.groups.iter().find(|group| group.id == asked.group).map(|group| group.unique_name.clone());
     let is_found = |workload: &&WorkloadView| workload.name.to_lowercase().contains(&find.to_lowercase());
     let mut page = Page {
         frame: Frame::new(&visitor, "/console/people", "", command(find, &asked.group)),
@@ -160,8 +160,8 @@ impl GroupRow {
     fn new(group: &GroupView) -> Self {
         Self {
             link: link("/console/people", &[("group", &group.id)]),
-            name: group.display_name.clone(),
-            directory: group.directory.clone(),
+            name: group.unique_name.clone(),
+            directory: if group.created_here { String::new() } else { group.directory.clone() },
             members: count(group.members, "member"),
             role: Some(group.role.clone()).filter(|role| role != "none").unwrap_or_default(),
         }
@@ -197,6 +197,8 @@ struct Person {
     acts: Vec<Act>,
     /// Credentials that the user made as an administrator.
     made: Vec<String>,
+    /// Name and description of each credential that acts as the user.
+    logins: Vec<(String, String)>,
     /// Whom a one-time code would be for.
     enrols: Option<Enrols>,
     devices: Vec<Device>,
@@ -265,9 +267,32 @@ pub(super) async fn user(
             "Revoke what they made",
             "Machines that are enrolled stay enrolled. This cannot be undone.",
         ));
+        acts.push(act(
+            "adopt-made",
+            id.clone(),
+            "Adopt what they made",
+            "You become responsible for it. They may still know its secrets.",
+        ));
+    }
+    let logins = match ask.own::<LoginList>(&link("/api/v1/users/logins", &[("user", &id)])).await {
+        Ok(list) => list.credentials.into_iter().map(|login| login_row(login, now_ms)).collect(),
+        Err(refused) => return refused.page(),
+    };
+    if visitor.may(Permission::Disable) {
+        acts.push(act(
+            "sign-out",
+            id.clone(),
+            "Sign out everywhere",
+            "Ends their logins on devices and in browsers, and their portal tokens, codes and invitations.",
+        ));
     }
     if visitor.may(Permission::Manage) {
-        acts.push(act("end-sessions", id.clone(), "End sessions", "The user can open new ones at once."));
+        acts.push(act(
+            "end-sessions",
+            id.clone(),
+            "End sessions",
+            "The user stays signed in, and can open new ones at once.",
+        ));
     }
     if user.account.as_deref() == Some("locked") && visitor.may(Permission::Disable) {
         acts.push(act("unlock", id.clone(), "Unlock", ""));
@@ -295,7 +320,7 @@ pub(super) async fn user(
                 "revoke",
                 subject,
                 "Revoke",
-                "For good: to be used again, the device must be enrolled again.",
+                "For good: to be used again, the device must be enrolled again. If it is lost, also sign the user out everywhere: its browser stays signed in.",
             ));
         }
         let login =
@@ -334,6 +359,7 @@ pub(super) async fn user(
         frame: Frame::new(&visitor, "/console/people", title, command).without(records.missing),
         about: about.into_iter().filter(|part| !part.is_empty()).collect(),
         made,
+        logins,
         acts,
         enrols: visitor.may(Permission::Enrol).then(|| Enrols {
             kind: "device",
@@ -390,6 +416,7 @@ pub(super) async fn workload(
         frame: Frame::new(&visitor, "/console/people", title, "selvedge workload list").without(records.missing),
         name: name.clone(),
         made: Vec::new(),
+        logins: Vec::new(),
         about: match workload.site.as_deref() {
             Some(site) => vec![format!("Workload at {site}"), words::some_of(&workload.addresses)],
             None => vec!["Workload".to_owned(), instances(workload)],
@@ -406,6 +433,13 @@ pub(super) async fn workload(
         charts,
     };
     show(StatusCode::OK, &page)
+}
+
+fn login_row(login: MadeView, now_ms: u64) -> (String, String) {
+    let left = login
+        .expires_ms
+        .map_or_else(String::new, |end_ms| format!(", expires in {}", span(end_ms.saturating_sub(now_ms))));
+    (login.name, login.kind + &left)
 }
 
 fn instances(workload: &WorkloadView) -> String {

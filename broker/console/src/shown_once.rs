@@ -17,6 +17,8 @@ pub(super) struct ShownOnce {
     pub instructions: Option<Instructions>,
     pub awaited: Option<Awaited>,
     pub next: String,
+    /// What else the change did.
+    pub notes: Vec<String>,
 }
 
 /// The part of a live page that tells whether the secret has been used.
@@ -27,7 +29,7 @@ pub(super) struct Awaited {
 
 impl ShownOnce {
     pub fn new(frame: Frame, texts: Vec<(&'static str, String)>) -> Self {
-        Self { next: frame.section.to_owned(), frame, texts, instructions: None, awaited: None }
+        Self { next: frame.section.to_owned(), frame, texts, instructions: None, awaited: None, notes: Vec::new() }
     }
 
     /// `next` is where to continue; the page's section if it is empty.

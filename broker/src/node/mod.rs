@@ -376,7 +376,7 @@ impl Broker {
         let web = certificates.map(serve);
         tasks.spawn(log.clone().catch_up(stop.clone()));
         tasks.spawn(retention::run(cluster.clone(), log.clone(), stop.clone()));
-        let (ops, ops_stop) = (Ops::new(cluster.clone(), metrics, reload.clone()), stop.clone());
+        let (ops, ops_stop) = (Ops::new(cluster.clone(), log.clone(), metrics, reload.clone()), stop.clone());
         tasks.spawn(async move {
             if let Err(error) = ops.serve(listeners.ops, ops_stop).await {
                 tracing::error!(%error, "the ops listener failed");
@@ -390,11 +390,7 @@ impl Broker {
             fatal = cluster.fatal() => return Err(fatal.into()),
         }
         not_before.judge();
-        tasks.spawn(stop.clone().run_until_cancelled_owned(witness::run(
-            cluster.clone(),
-            log,
-            web::without_old_values,
-        )));
+        tasks.spawn(stop.clone().run_until_cancelled_owned(witness::run(cluster.clone(), log)));
         let stop = end_with_this.disarm();
         let drain_on_stop = Duration::from_secs(config.drain_on_stop_s.into());
         let unseen = owner_token.map(|token| (token, home, config));

@@ -16,6 +16,8 @@ use metrics_exporter_prometheus::{Matcher, PrometheusBuilder, PrometheusHandle};
 use selvedge_cluster::Cluster;
 use tokio_util::sync::CancellationToken;
 
+use crate::audit::Log;
+
 pub use reload::{Change, Configured, Reload, Reloaded, SetLog};
 
 /// How often samples are aggregated, whether or not anybody reads the metrics: until then every sample is kept.
@@ -34,14 +36,15 @@ const SECONDS: [f64; 16] =
 #[derive(Clone)]
 pub struct Ops {
     cluster: Cluster,
+    audit: Log,
     metrics: PrometheusHandle,
     reload: Arc<Reload>,
 }
 
 impl Ops {
     /// Creates the listener's state for this broker.
-    pub fn new(cluster: Cluster, metrics: PrometheusHandle, reload: Arc<Reload>) -> Self {
-        Self { cluster, metrics, reload }
+    pub fn new(cluster: Cluster, audit: Log, metrics: PrometheusHandle, reload: Arc<Reload>) -> Self {
+        Self { cluster, audit, metrics, reload }
     }
 
     /// Serves until `stop`.
@@ -78,12 +81,14 @@ pub fn install_metrics() -> Result<PrometheusHandle, metrics_exporter_prometheus
     Ok(handle)
 }
 
-/// Ready: the cluster is initialised, this broker follows or leads, and it holds a freshness lease.
+/// Ready: the cluster is initialised, this broker follows or leads, holds a freshness lease, and can write audit records.
 async fn ready(State(ops): State<Arc<Ops>>) -> (StatusCode, &'static str) {
     if ops.cluster.state().cluster().is_none() {
         (StatusCode::SERVICE_UNAVAILABLE, "not initialised\n")
     } else if !ops.cluster.lease().open() {
         (StatusCode::SERVICE_UNAVAILABLE, "no freshness lease\n")
+    } else if ops.audit.failure().is_some() {
+        (StatusCode::SERVICE_UNAVAILABLE, "the audit journal cannot be written\n")
     } else {
         (StatusCode::OK, "ready\n")
     }

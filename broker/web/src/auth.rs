@@ -9,6 +9,7 @@ use axum::http::request::Parts;
 use axum::http::{HeaderMap, Method, header};
 use selvedge_broker_audit::{AdminChange, clipped};
 use selvedge_domain::rows::{AdminRole, Directory, Login, Token, User};
+use selvedge_domain::state::IndexKey;
 use selvedge_domain::{Actor, ActorKind, Asker, Credential, Id, Permission, RejectedCode, State};
 use selvedge_proto::places::{Place, prefix};
 
@@ -126,6 +127,7 @@ pub(crate) async fn admit(
     let Some(known) = look_up(context, &credential).await else {
         // Only wrong tokens count as failures; a missing token does not.
         let _ = context.limiter.take(strangers, Instant::now());
+        record_ended_token(context, &credential, format!("{method} {}", clipped(path)), source).await;
         return Err(refused(
             "credential",
             Problem::unauthenticated("the token is unknown, has expired or was revoked"),
@@ -179,6 +181,30 @@ pub(crate) async fn admit(
         _ => "a directory's token is required".to_owned(),
     };
     Err(refused("role", Problem::forbidden(needed)))
+}
+
+/// Records the use of a genuine token that was revoked, replaced or has expired: it may have been stolen.
+async fn record_ended_token(context: &Context, credential: &Credential, action: String, source: SocketAddr) {
+    let state = context.cluster.state();
+    let hash = credential.sha256();
+    let token = state.find::<Token>(IndexKey::secret(&hash)).map(|row| (format!("token/{}", row.id()), row.name));
+    let directory = || state.rows::<Directory>().find(|row| row.former_token_sha256 == hash);
+    if let Some((actor, actor_name)) =
+        token.or_else(|| directory().map(|row| (format!("directory/{}", row.id()), row.name)))
+    {
+        let outcome = "unauthenticated".to_owned();
+        context
+            .audit
+            .note_change(AdminChange {
+                actor,
+                actor_name,
+                action,
+                outcome,
+                source: source.to_string(),
+                ..AdminChange::default()
+            })
+            .await;
+    }
 }
 
 enum Known {

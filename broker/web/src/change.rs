@@ -19,7 +19,7 @@ use super::auth::Caller;
 use super::input::BodyDigest;
 use super::problem::rejected_code;
 use super::read::POSITION_HEADER;
-use super::{Context, Problem, agent_receipts, changes};
+use super::{Context, Problem, agent_receipts};
 
 /// Longest `Idempotency-Key`, in characters.
 pub(crate) const IDEMPOTENCY_KEY_CHARS_MAX: usize = 255;
@@ -308,15 +308,22 @@ impl Context {
                 _ => Vec::new(),
             },
             unchanged: result.as_ref().is_ok_and(|done| done.unchanged),
-            reason: String::new(),
-            recovered: None,
+            ..AdminChange::default()
         };
         self.audit.note_change(record).await;
     }
 
     async fn changes_of(&self, before: &State, position: Id) -> Vec<Change> {
         match self.cluster.events_of(position).await {
-            Ok(events) => changes::of(before, &events),
+            Ok(events) => {
+                let (before, after) = (before.clone(), self.cluster.state());
+                // A group can have many members.
+                let listed = tokio::task::spawn_blocking(move || {
+                    selvedge_domain::audit::changes(Some(&before), &after, &events)
+                });
+                // Fails only while the broker stops.
+                listed.await.unwrap_or_default()
+            }
             Err(error) => {
                 tracing::warn!(%position, %error, "the audit record of a change lacks old and new values");
                 Vec::new()

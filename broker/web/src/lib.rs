@@ -13,7 +13,6 @@ pub mod ask;
 mod auth;
 mod bearer;
 mod change;
-mod changes;
 mod download;
 pub mod enrol;
 mod join;
@@ -50,7 +49,6 @@ use server::{input, limit, listener, metrics, problem, router};
 pub use ask::{AdminService, Hook};
 pub use auth::Need;
 pub use bearer::{DIRECTORY_PREFIX, EnrolSecret, TOKEN_PREFIX, new_secret, sha256};
-pub use changes::without_old_values;
 pub use limit::{CALLERS_MAX, REQUESTS_PER_CALLER_MAX};
 pub use listener::{
     CONNECTIONS_MAX, CONNECTIONS_PER_PREFIX_MAX, HANDSHAKE_TIMEOUT, HEADER_TIMEOUT, STREAMS_PER_CONNECTION_MAX, Source,

@@ -41,6 +41,9 @@ impl Source<'_> {
         if self.text.len() > BYTES_MAX {
             return Err(self.mistake("", format!("the file is larger than {} KiB", BYTES_MAX >> 10)));
         }
+        if let Some((line, what)) = selvedge_domain::document::brackets(self.text) {
+            return Err(Mistake { file: self.file.to_owned(), line: line + 1, what });
+        }
         serde_yaml_ng::from_str(self.text).map_err(|error| {
             let text = error.to_string();
             let what = text.split_once(" at line ").map_or(&*text, |(what, _)| what);
@@ -126,5 +129,16 @@ impl<'de> Deserialize<'de> for Time {
             let time = Duration::from_millis(number.saturating_mul(unit_ms));
             if time > DURATION_MAX { Err(format!("`{text}` is longer than an hour")) } else { Ok(Self(time)) }
         })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn nested_brackets_are_refused_before_parsing() {
+        let mistake = Source { file: "f", text: &"[".repeat(60_000) }.parse::<Vec<u8>>().unwrap_err();
+        assert_eq!(mistake.to_string(), "f:1: more than 100 brackets are open here");
     }
 }

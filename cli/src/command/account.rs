@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use reqwest::Method;
 use selvedge_api::Verbatim;
-use selvedge_api::people::{Invited, NewUser, UserGroups, UserReset, WhichLocalUser};
+use selvedge_api::people::{Invited, NewUser, Regrouped, UserGroups, UserReset, WhichLocalUser};
 use serde::Serialize;
 
 use super::identity::Which;
@@ -39,7 +39,7 @@ pub enum Command {
         #[command(flatten)]
         invitation: Invitation,
     },
-    /// Add a local user to groups, or remove them
+    /// Add a user to groups that were created here, or remove them
     Groups {
         /// A group to join, which is created if it is missing; can be repeated
         #[arg(long, value_delimiter = ',', value_name = "GROUP", required_unless_present = "remove")]
@@ -82,7 +82,11 @@ pub async fn run(command: Command, global: &Global) -> anyhow::Result<ExitCode> 
             invite("reset", UserReset { user: name, owner, life_s }, invitation, global).await
         }
         Command::Groups { add, remove, which } => {
-            change("groups", UserGroups { user: which.name.clone(), add, remove }, "changed", which, global).await
+            let body = UserGroups { user: which.name, add, remove };
+            let answer: Verbatim<Regrouped> =
+                super::client(global)?.change(Method::POST, "/api/v1/users/groups", &body, which.wait).await?;
+            say_notes(&answer.notes);
+            super::changed(&answer.map(|answer| answer.changed), "changed", which.json)
         }
         Command::Unlock(which) => {
             change("unlock", WhichLocalUser { user: which.name.clone() }, "unlocked", which, global).await
@@ -101,6 +105,7 @@ async fn invite(
 ) -> anyhow::Result<ExitCode> {
     let path = format!("/api/v1/users/{action}");
     let answer: Verbatim<Invited> = super::client(global)?.change(Method::POST, &path, &body, Wait::Committed).await?;
+    say_notes(&answer.notes);
     if invitation.json {
         output::json(&answer)?;
     } else {
@@ -119,5 +124,9 @@ async fn change(
     global: &Global,
 ) -> anyhow::Result<ExitCode> {
     let path = format!("/api/v1/users/{action}");
-    super::changed(&super::client(global)?.change(Method::POST, &path, &body, which.wait).await?, done, which.json)
+    super::made::changed(super::client(global)?.change(Method::POST, &path, &body, which.wait).await?, done, which.json)
+}
+
+fn say_notes(notes: &[String]) {
+    notes.iter().for_each(|note| super::warn(format_args!("note: {}", output::cell(note))));
 }

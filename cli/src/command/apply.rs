@@ -127,6 +127,9 @@ pub(super) fn read(files: &Files) -> anyhow::Result<Contents> {
 /// Reports on standard error a name in a policy that does not resolve.
 fn warn_unresolved(one: &Unresolved) {
     let [policy, group, kind, name] = [&one.policy, &one.group, &one.kind, &one.name].map(output::cell);
+    let visible =
+        |c: char| if selvedge_domain::name::is_invisible(c) { c.escape_unicode().to_string() } else { c.to_string() };
+    let name: String = name.chars().map(visible).collect();
     let similar = one.similar.as_deref().map(|name| format!("; did you mean `{name}`?")).unwrap_or_default();
     match one.why.as_str() {
         "deleted" if policy.is_empty() => warn(format_args!(
@@ -412,7 +415,11 @@ pub async fn diff(args: Diff, global: &Global) -> anyhow::Result<ExitCode> {
         output::json(&answer)?;
     } else {
         warn_about(&answer);
-        show(&before.objects, objects, &changes)?;
+        // Local groups are listed only by kind.
+        let mut old =
+            all(&client, &[("kind", "Group".to_owned())]).await.map_or_else(|_| Vec::new(), |groups| groups.objects);
+        old.extend(before.objects);
+        show(&old, objects, &changes)?;
         if ended > 0 {
             let sessions = if ended == 1 { "session" } else { "sessions" };
             warn(format_args!("this would end {ended} open {sessions}: `selvedge session list` shows them"));

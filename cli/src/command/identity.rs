@@ -5,6 +5,7 @@ use std::process::ExitCode;
 use reqwest::Method;
 use selvedge_api::Verbatim;
 use selvedge_api::access::Role;
+use selvedge_api::access::{LoginList, LoginsOf, MadeView};
 use selvedge_api::machines::{DeviceList, DeviceView, WorkloadList, WorkloadView};
 use selvedge_api::people::{self, GroupList, GroupView, UserList, UserView};
 use selvedge_api::posture::PostureView;
@@ -57,6 +58,16 @@ pub enum User {
     Disable(Which),
     /// Enable a user that was disabled with `user disable`
     Enable(Which),
+    /// List where a user is signed in, with their portal tokens, codes and invitations
+    Logins {
+        /// Name or ID
+        name: String,
+        /// Print JSON
+        #[arg(long)]
+        json: bool,
+    },
+    /// Sign a user out everywhere: ends everything that `user logins` lists, and closes their sessions
+    SignOut(Which),
     #[command(flatten)]
     Local(super::account::Command),
 }
@@ -143,6 +154,12 @@ pub async fn users(command: User, global: &Global) -> anyhow::Result<ExitCode> {
     let (Filter { name, json }, group) = match command {
         User::List { filter, group } => (filter, group),
         User::Local(command) => return super::account::run(command, global).await,
+        User::Logins { name, json } => return logins(name, json, global).await,
+        User::SignOut(Which { name, wait, json }) => {
+            let body = LoginsOf { user: name };
+            let answer = super::client(global)?.change(Method::POST, "/api/v1/users/sign-out", &body, wait).await?;
+            return super::changed(&answer, "signed out", json);
+        }
         User::Disable(which) => return set("user", "disable", which, global).await,
         User::Enable(which) => return set("user", "enable", which, global).await,
     };
@@ -170,6 +187,13 @@ pub async fn users(command: User, global: &Global) -> anyhow::Result<ExitCode> {
     say_if_more(answer.more && !json)
 }
 
+async fn logins(name: String, as_json: bool, global: &Global) -> anyhow::Result<ExitCode> {
+    let answer: Verbatim<LoginList> = super::client(global)?.read("/api/v1/users/logins", &[("user", name)]).await?;
+    let row = |it: &MadeView| output::cells![it.id, it.kind, it.name, it.expires_ms.map(output::moment)];
+    output::list(&answer, &["id", "kind", "name", "valid until"], row, as_json)?;
+    Ok(ExitCode::SUCCESS)
+}
+
 pub async fn groups(command: Group, global: &Global) -> anyhow::Result<ExitCode> {
     let Filter { name, json } = match command {
         Group::List(filter) => filter,
@@ -190,7 +214,12 @@ pub async fn groups(command: Group, global: &Global) -> anyhow::Result<ExitCode>
     let query = [("name", name)];
     let answer =
         super::pages(&super::client(global)?, "/api/v1/groups", &query, |page: &GroupList| page.next.clone()).await?;
-    let row = |it: &GroupView| output::cells![it.id, it.display_name, it.directory, it.members, it.role];
+    let row = |it: &GroupView| {
+        // Earlier brokers send no unique name.
+        let name = if it.unique_name.is_empty() { &it.display_name } else { &it.unique_name };
+        let directory = if it.created_here && it.directory.is_empty() { "local" } else { &it.directory }.to_owned();
+        output::cells![it.id, *name, directory, it.members, it.role]
+    };
     output::list(&answer, &["id", "name", "directory", "members", "role"], row, json)?;
     say_if_more(answer.more && !json)
 }

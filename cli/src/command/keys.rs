@@ -288,6 +288,18 @@ pub enum Key {
         #[arg(long)]
         json: bool,
     },
+    /// Take responsibility for the tokens, join tokens and join rules of an administrator who has left
+    ///
+    /// Until then they keep working, but cannot give anybody an administrator's role. Their secrets stay the same, so
+    /// replace any that the former administrator may still know. Their open invitations and one-time codes are revoked.
+    Adopt {
+        /// `user/NAME`, `token/NAME`, or the ID of either
+        #[arg(long, value_name = "WHO")]
+        made_by: String,
+        /// Print JSON
+        #[arg(long)]
+        json: bool,
+    },
 }
 
 pub async fn key(command: Key, global: &Global) -> anyhow::Result<ExitCode> {
@@ -296,6 +308,7 @@ pub async fn key(command: Key, global: &Global) -> anyhow::Result<ExitCode> {
             anyhow::ensure!(!target.is_empty() || matches!(kind, Kind::Broker), "`--target` is required for this kind");
             create(NewKey { kind, target, name, uses, life, ephemeral }, json, global).await
         }
+        Key::Adopt { made_by, json } => made::adopt(made_by, json, global).await,
         Key::List { made_by: Some(maker), json } => made::list(&maker, json, global).await,
         Key::Revoke { made_by: Some(maker), json, .. } => made::revoke(&maker, json, global).await,
         Key::List { json, .. } => {

@@ -22,13 +22,21 @@ pub(super) async fn list(maker: &str, as_json: bool, global: &Global) -> anyhow:
 }
 
 pub(super) async fn revoke(maker: &str, as_json: bool, global: &Global) -> anyhow::Result<ExitCode> {
-    let body = MadeBy { maker: maker.to_owned() };
+    change("revoke", "revoked", maker.to_owned(), as_json, global).await
+}
+
+async fn change(action: &str, done: &str, maker: String, as_json: bool, global: &Global) -> anyhow::Result<ExitCode> {
+    let body = MadeBy { maker };
     let answer: Verbatim<ChangedMaker> =
-        super::client(global)?.change(Method::POST, "/api/v1/made/revoke", &body, Wait::Committed).await?;
+        super::client(global)?.change(Method::POST, &format!("/api/v1/made/{action}"), &body, Wait::Committed).await?;
     if !as_json {
         answer.made.iter().try_for_each(show)?;
     }
-    super::changed(&answer.map(|answer| answer.changed), "revoked", as_json)
+    super::changed(&answer.map(|answer| answer.changed), done, as_json)
+}
+
+pub(super) async fn adopt(maker: String, as_json: bool, global: &Global) -> anyhow::Result<ExitCode> {
+    change("adopt", "adopted", maker, as_json, global).await
 }
 
 /// Prints the result of disabling or revoking somebody, with what they made.
@@ -39,6 +47,7 @@ pub(super) fn changed(answer: Verbatim<ChangedMaker>, what: &str, as_json: bool)
         output::line("\nThey made these credentials, which are not revoked:")?;
         show(made)?;
         output::line(format_args!("To revoke them: selvedge key revoke --made-by {}", output::cell(&made.maker)))?;
+        output::line(format_args!("To keep them:   selvedge key adopt --made-by {}", output::cell(&made.maker)))?;
     }
     Ok(exit)
 }

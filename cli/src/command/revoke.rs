@@ -48,5 +48,10 @@ pub async fn run(args: Args, global: &Global) -> anyhow::Result<ExitCode> {
     };
     let body = Revoke { subject: format!("{kind}/{}", args.id) };
     let answer = super::client(global)?.change(Method::POST, "/api/v1/revoke", &body, args.wait).await?;
+    if matches!(args.kind, Kind::Device) && !args.json {
+        super::warn(format_args!(
+            "note: a browser on that device stays signed in; if it is lost, also run `selvedge user sign-out USER`"
+        ));
+    }
     super::changed(&answer, "revoked", args.json)
 }

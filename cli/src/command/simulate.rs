@@ -46,7 +46,11 @@ pub async fn run(
         }
     }
     total.show(as_json)?;
-    Ok(if total.changes.is_empty() { ExitCode::SUCCESS } else { ExitCode::from(NO) })
+    Ok(if total.changes.is_empty() && total.ended_credentials.is_empty() {
+        ExitCode::SUCCESS
+    } else {
+        ExitCode::from(NO)
+    })
 }
 
 /// The results of all brokers.
@@ -58,6 +62,7 @@ struct Total {
     unknown: u64,
     changes: BTreeMap<(String, String, bool), Verbatim<VerdictChange>>,
     more: bool,
+    ended_credentials: Vec<String>,
 }
 
 impl Total {
@@ -67,6 +72,9 @@ impl Total {
         self.newly_denied += answer.newly_denied;
         self.unknown += answer.unknown;
         self.more |= answer.more;
+        if self.ended_credentials.is_empty() {
+            self.ended_credentials.clone_from(&answer.ended_credentials);
+        }
         for mut change in answer.take_rows() {
             let key = (change.user.clone(), change.application.clone(), change.allowed);
             if let Some(known) = self.changes.get(&key) {
@@ -86,6 +94,7 @@ impl Total {
             return output::json(&json!({
                 "changes": changes, "more": self.more, "newly_allowed": self.newly_allowed,
                 "newly_denied": self.newly_denied, "unchanged": self.unchanged, "unknown": self.unknown,
+                "ended_credentials": self.ended_credentials,
             }));
         }
         output::line(format_args!(
@@ -101,8 +110,10 @@ impl Total {
             let headers = ["would be", "user", "application", "times", "last", "why"];
             output::table(&headers, changes.iter().take(SHOWN_MAX).map(row))?;
         }
-        if changes.len() > SHOWN_MAX {
-            output::line(format_args!("and {} more; `--json` lists them", changes.len() - SHOWN_MAX))?;
+        self.ended_credentials.iter().take(SHOWN_MAX).try_for_each(output::line)?;
+        let hidden = changes.len().saturating_sub(SHOWN_MAX) + self.ended_credentials.len().saturating_sub(SHOWN_MAX);
+        if hidden > 0 {
+            output::line(format_args!("and {hidden} more; `--json` lists them"))?;
         }
         if self.unknown > 0 {
             warn(format_args!("{} cannot be evaluated: what they were based on is no longer recorded", self.unknown));

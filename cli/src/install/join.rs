@@ -23,8 +23,8 @@ const SECRET_PART_CHARS: usize = 43;
 const EXAMPLES: &str = "\
 Examples:
   sudo selvedge join access.example.com
-  sudo selvedge join connector@access.example.com:443/svj1.… --allow 10.20.0.0/16
-  sudo selvedge join broker@access.example.com:443/svj1.… --host iad-1.example.com --region virginia";
+  echo connector@access.example.com:443/svj1.… | sudo selvedge join - --allow 10.20.0.0/16
+  echo broker@access.example.com:443/svj1.… | sudo selvedge join - --host iad-1.example.com --region virginia";
 
 #[derive(Debug, clap::Args)]
 #[command(after_help = EXAMPLES)]

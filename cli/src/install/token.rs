@@ -52,7 +52,7 @@ impl JoinToken {
 
     /// The line to run on the new machine; with the URL of an install script, it installs the program first.
     pub fn command(&self, install_url: Option<&str>) -> String {
-        join::command(&join::arguments(self.enrol_kind(), &self.reveal()), install_url)
+        join::command(&self.reveal(), join::options(self.enrol_kind()), install_url)
     }
 
     fn enrol_kind(&self) -> EnrolKind {
@@ -105,7 +105,7 @@ mod tests {
         let endpoints = ["https://a.example".to_owned(), "https://[fd00::1]:8443".to_owned()];
         let token = JoinToken::new(Kind::Agent, &endpoints, &secret()).unwrap();
         let text = format!("agent@a.example:443,[fd00::1]:8443/{}", secret().replace("sv1", "svj1"));
-        assert_eq!(token.command(None), format!("sudo selvedge join '{text}'"));
+        assert_eq!(token.command(None), format!("echo '{text}' | sudo selvedge join -"));
         assert_eq!(JoinToken::parse(&format!(" {text}\r\n")).unwrap().reveal(), text);
     }
 

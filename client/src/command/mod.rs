@@ -103,6 +103,16 @@ pub enum Command {
         /// With systemd-resolved: get all DNS questions, so that public aliases (CNAME) of private names work
         #[arg(long)]
         all_names: bool,
+        /// Linux: give this machine's access to whoever it forwards for from these interfaces, separated by commas. `local`
+        /// stands for those of containers and virtual machines, and `none` for none
+        #[arg(
+            long,
+            value_name = "INTERFACES",
+            value_delimiter = ',',
+            default_value = "local",
+            env = "SELVEDGE_FORWARD_FROM"
+        )]
+        forward_from: Vec<String>,
         /// Reach applications directly on a network that meets all of these conditions: dns=ADDRESS, gateway=ADDRESS,
         /// network=CIDR, separated by commas; may be repeated for other networks
         #[arg(long, value_name = "CONDITIONS")]
@@ -339,11 +349,11 @@ async fn act(command: Command, context: Option<&str>) -> anyhow::Result<ExitCode
             result?;
             Ok(ExitCode::SUCCESS)
         }
-        Command::Up { pool, except, all_names, trusted, seat } => {
+        Command::Up { pool, except, all_names, forward_from, trusted, seat } => {
             let stop = signals::with_grace(Duration::ZERO)?;
             let options = options(seat)?;
             let account = Account::new(options.clone(), Some(Client::start(options).await?));
-            let options = up::Options { pool, except, all_names, trusted };
+            let options = up::Options { pool, except, all_names, forward_from, trusted };
             let result = up::up(&account, options, None, stop.accepting, report).await;
             account.stop().await;
             result?;

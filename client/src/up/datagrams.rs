@@ -10,11 +10,13 @@ use selvedge_proto::frame::Transport;
 use tokio::net::UdpSocket;
 use tracing::debug;
 
+use super::forwarded::Admitted;
 use super::{CONNECTIONS_MAX, Flow, MTU, Shared};
 use crate::udp::{self, Datagrams, Inbox, Post, carry};
 
 /// The address that programs send to. What is passed on has a socket for each sender, so the sender's address follows.
-type Key = (SocketAddr, Option<SocketAddr>);
+/// Last is the interface of forwarded packets, which have sessions of their own.
+type Key = (SocketAddr, Option<SocketAddr>, Option<String>);
 
 /// The sessions, and the sockets that pass packets on.
 #[derive(Clone, Default)]
@@ -23,8 +25,9 @@ pub(super) struct Sessions(Arc<Mutex<HashMap<Key, Post>>>);
 impl Sessions {
     /// Passes a packet to its session, and opens that if there is none. Drops the packet if too many are waiting.
     pub(super) fn pass(&self, shared: &Arc<Shared>, (from, to): Flow, payload: &[u8]) {
+        let Some(Admitted { forwarded_from }) = shared.admit_packet((from, to)) else { return };
         let mut sessions = self.0.lock();
-        let open = |sender| sessions.get(&(to, sender)).filter(|session| !session.is_closed());
+        let open = |sender| sessions.get(&(to, sender, forwarded_from.clone())).filter(|session| !session.is_closed());
         if let Some(session) = open(None).or_else(|| open(Some(from))) {
             return session.deliver(from, payload);
         }
@@ -34,12 +37,12 @@ impl Sessions {
         }
         let (post, packets) = udp::inbox();
         post.deliver(from, payload);
-        sessions.insert((to, host.is_none().then_some(from)), post);
+        sessions.insert((to, host.is_none().then_some(from), forwarded_from.clone()), post);
         let (own, sessions) = (shared.clone(), self.clone());
         shared.spawn(async move {
             let port = Port { shared: &own, own: to, packets };
             match host {
-                Some(host) => serve(port, &host).await,
+                Some(host) => serve(port, &host, forwarded_from).await,
                 None => drop(pass_on(port, from).await.inspect_err(|error| debug!(%error, %to, "flow ended"))),
             }
             sessions.0.lock().retain(|_, session| !session.is_closed());
@@ -52,10 +55,10 @@ impl Sessions {
     }
 }
 
-async fn serve(port: Port<'_>, host: &str) {
+async fn serve(port: Port<'_>, host: &str, forwarded_from: Option<String>) {
     let shared = port.shared;
     let target = format!("{host}:{}/udp", port.own.port());
-    match shared.client.open(host, port.own.port(), Transport::Udp).await {
+    match shared.client.forwarding_from(forwarded_from).open(host, port.own.port(), Transport::Udp).await {
         Ok(mut tunnel) => {
             if let Err(error) = carry(&port, &mut tunnel).await {
                 debug!(%error, target, "session ended");

@@ -6,6 +6,9 @@ use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use ipnet::{IpNet, Ipv4Net};
 use selvedge_types::name::is_in_zone;
 
+use super::forwarded::Interface;
+use crate::Transport;
+
 /// A machine's configuration. All functions block.
 ///
 /// **Invariant:** whenever the process ends, [`Machine::restore`] of the next one undoes every change.
@@ -40,6 +43,11 @@ pub(crate) trait Machine: Default + Send + 'static {
 
     /// The addresses from which connections to this machine are open.
     fn visitors() -> Vec<IpAddr>;
+
+    /// Where a connection to the device has come from, if the system has forwarded it under this machine's address. Quick.
+    fn forwarded_from(_: Transport, _from: SocketAddr, _to: SocketAddr) -> Option<Interface> {
+        None
+    }
 
     /// Makes exactly these networks lead to the device, besides those of its addresses. The routes end with the device.
     fn route(&mut self, networks: &[IpNet]) -> io::Result<()>;

@@ -11,6 +11,7 @@
 mod asking;
 mod control;
 mod datagrams;
+pub(crate) mod forwarded;
 mod keeper;
 pub(crate) mod machine;
 pub(crate) mod namespace;
@@ -80,6 +81,8 @@ pub struct Options {
     pub except: Vec<IpNet>,
     /// Get all DNS questions, even where the machine could send only those about private names.
     pub all_names: bool,
+    /// Interfaces whose forwarded connections are accepted; `local` stands for containers and virtual machines.
+    pub forward_from: Vec<String>,
     /// Networks on which applications are reached directly.
     pub trusted: Vec<Trusted>,
 }
@@ -98,6 +101,7 @@ struct Shared {
     /// The network that the machine is on.
     network: Arc<ArcSwap<Network>>,
     setup: ArcSwap<Setup>,
+    forwarding: forwarded::Forwarding,
     report: Reporter,
     /// Set if the device is in the namespace of a command.
     command: Option<namespace::Command>,
@@ -172,6 +176,7 @@ async fn set_up(
         setup: ArcSwap::default(),
         report,
         command: None,
+        forwarding: forwarded::Forwarding::new(options.forward_from.clone()),
     });
     host.shared.store(Some(shared.clone()));
     let (stop, restored) = (shutdown.child_token(), CancellationToken::new());
@@ -229,6 +234,7 @@ impl Shared {
             };
             let flow = (packet.from, packet.to);
             match packet.protocol {
+                Protocol::Udp(_) if self.is_name_server(packet.to) && self.admit_packet(flow).is_none() => {}
                 Protocol::Udp(payload) if self.is_name_server(packet.to) => {
                     let Ok(place) = questions.clone().try_acquire_owned() else {
                         // A burst of questions must not look like a firewall.

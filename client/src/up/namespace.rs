@@ -65,6 +65,7 @@ impl Namespace {
         let unread = access.connections.token();
         let reporting = access.clone();
         let shared = Arc::new(Shared {
+            forwarding: Default::default(),
             client: access.client.clone(),
             device,
             pool: ArcSwap::from_pointee(pool),

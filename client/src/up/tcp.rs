@@ -27,7 +27,7 @@ pub(super) async fn serve(
     packets: mpsc::Receiver<Vec<u8>>,
 ) -> std::io::Result<()> {
     let (from, to) = flow;
-    if shared.is_name_server(to) {
+    if shared.is_name_server(to) && shared.admit(crate::Transport::Tcp, flow).is_some() {
         let ((ours, theirs), broken) = (pipe::pair(), CancellationToken::new());
         let driven = Connection::new(to, first).drive(&shared.device, packets, ours, &broken);
         return tokio::select! {
@@ -74,6 +74,7 @@ pub(super) async fn serve(
 
 /// Connects to what an address stands for, and names that; none if the program is to be refused.
 async fn open(shared: &Shared, (from, to): Flow) -> Option<(Tunnel, String)> {
+    let client = shared.client.forwarding_from(shared.admit(crate::Transport::Tcp, (from, to))?.forwarded_from);
     let name = shared.pool.load_full().names.find(&shared.client, to.ip()).await;
     let Some(host) = name.ok().flatten().or_else(|| shared.routed_host(to.ip())) else {
         shared.passes_on(to.ip()).then_some(())?;
@@ -82,7 +83,7 @@ async fn open(shared: &Shared, (from, to): Flow) -> Option<(Tunnel, String)> {
     };
     let target = format!("{host}:{}", to.port());
     let program = shared.client.program_at(from, to).await;
-    match shared.client.open_for(program.as_deref(), &host, to.port()).await {
+    match client.open_for(program.as_deref(), &host, to.port()).await {
         Ok(tunnel) => Some((tunnel, target)),
         Err(error) => {
             shared.report_failure(target, error);

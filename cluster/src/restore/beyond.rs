@@ -47,10 +47,10 @@ fn between(earlier: &State, later: &State) -> Beyond {
         if !old.disabled && new.as_ref().is_some_and(|new| new.disabled && new.active) {
             beyond.barred.push(Disabled::User(old.id()));
         } else if earlier.by_id::<Account>(old.id()).is_some()
-            && new.as_ref().is_some_and(|new| new.active && new.generation > old.generation)
+            && new.as_ref().is_some_and(|new| new.active && new.revocations() > old.revocations())
         {
             beyond.reset.push(old.id());
-        } else if old.active && new.as_ref().is_none_or(|new| !new.active || new.generation > old.generation) {
+        } else if old.active && new.as_ref().is_none_or(|new| !new.active || new.revocations() > old.revocations()) {
             beyond.disabled.push(old.id());
         }
         for group in earlier.groups_of(&old) {

@@ -31,6 +31,14 @@ pub struct RevokeMade {
     pub maker: Id,
 }
 
+/// See [`Body::AdoptMade`].
+#[derive(Clone, Copy, PartialEq, Eq, prost::Message)]
+pub struct AdoptMade {
+    /// The token or user who created the credentials.
+    #[prost(message, required, tag = "1")]
+    pub maker: Id,
+}
+
 /// See [`Body::RevokeToken`].
 #[derive(Clone, PartialEq, prost::Message)]
 pub struct RevokeToken {

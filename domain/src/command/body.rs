@@ -219,6 +219,12 @@ pub enum Body {
     /// Replaces the segments that a join rule publishes.
     #[prost(message, tag = "83")]
     Publish(Publish),
+    /// Ends every login, portal token, code and invitation of a user.
+    #[prost(message, tag = "84")]
+    SignOutUser(SignOutUser),
+    /// Makes the actor responsible for the automation that another administrator created.
+    #[prost(message, tag = "85")]
+    AdoptMade(AdoptMade),
     /// Renames an administrator token.
     #[cfg(feature = "next")]
     #[prost(message, tag = "1000")]
@@ -245,7 +251,13 @@ impl Body {
     pub fn since_version(&self) -> u32 {
         match self {
             #[cfg(feature = "next")]
-            Self::RenameToken(_) => 4,
+            Self::RenameToken(_) => 5,
+            Self::SignOutUser(_)
+            | Self::AdoptMade(_)
+            | Self::LogOut(LogOut { refused: true, .. })
+            | Self::LogOutBrowser(LogOut { refused: true, .. })
+            | Self::Publish(Publish { expect_revision: Some(_), .. }) => 4,
+            Self::Apply(apply) if apply.puts.iter().any(ApplyPut::needs_version_4) => 4,
             Self::DeleteRevoked(_)
             | Self::RevokeMade(_)
             | Self::AddUser(_)

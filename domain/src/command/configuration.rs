@@ -46,6 +46,11 @@ impl ApplyPut {
         Self { object: Some(object), compiled, secrets: Vec::new() }
     }
 
+    /// Returns true if it has a condition that rules version 4 added.
+    pub(super) fn needs_version_4(&self) -> bool {
+        self.compiled.as_ref().is_some_and(|compiled| compiled.template.contains(r#""attr":"forwarded""#))
+    }
+
     /// Returns true if it has a field or condition that rules version 3 added.
     pub(super) fn needs_version_3(&self) -> bool {
         match &self.object {

@@ -48,6 +48,9 @@ pub struct Publish {
     /// All services that are to be published.
     #[prost(message, repeated, tag = "3")]
     pub services: Vec<Service>,
+    /// The policy revision whose tests the services have passed. Since version 4.
+    #[prost(uint64, optional, tag = "4")]
+    pub expect_revision: Option<u64>,
 }
 
 /// A service to publish.

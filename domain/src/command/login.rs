@@ -90,6 +90,17 @@ pub struct LogOut {
     /// Login.
     #[prost(message, required, tag = "1")]
     pub login: Id,
+    /// The identity provider has refused the login, so what else acts as its user ends too. Since version 4.
+    #[prost(bool, tag = "2")]
+    pub refused: bool,
+}
+
+/// See [`Body::SignOutUser`].
+#[derive(Clone, Copy, PartialEq, Eq, prost::Message)]
+pub struct SignOutUser {
+    /// User.
+    #[prost(message, required, tag = "1")]
+    pub user: Id,
 }
 
 /// Logins that their identity providers have confirmed.

@@ -197,7 +197,7 @@ fn samples_of_version_2() -> Vec<Body> {
         log_in(LogInOn::Api(vec![1; 32])),
         log_in(LogInOn::Own(vec![2; 32])),
         log_in(LogInOn::Portal(Browser { group: id(23), key: vec![3; 32], code_sha256: vec![4; 32] })),
-        Body::LogOut(LogOut { login: id(24) }),
+        Body::LogOut(LogOut { login: id(24), refused: false }),
         Body::ConfirmLogins(ConfirmLogins {
             logins: vec![ConfirmedLogin { login: id(24), refresh_token: Some(sealed(1)), name: text("sid") }],
         }),
@@ -231,7 +231,7 @@ fn samples_of_version_2() -> Vec<Body> {
         Body::SetMode(SetMode { target: id(21), mode: 3, trial_ms: 300_000 }),
         Body::ConfirmMode(ConfirmMode { target: id(21) }),
         Body::PublishSigningKey(PublishSigningKey { portal: id(22), key: vec![4; 65] }),
-        Body::LogOutBrowser(LogOut { login: id(24) }),
+        Body::LogOutBrowser(LogOut { login: id(24), refused: false }),
     ]);
     // The first command is always stored in the layout of the version that it names.
     if let Body::InitCluster(init) = &mut samples[0] {

@@ -15,7 +15,7 @@ pub(super) fn create_token(draft: &mut Draft, create: &CreateToken) -> Result<()
     draft.need(Permission::Own)?;
     check_name(name)?;
     #[cfg(feature = "next")]
-    let name = &if draft.state.version() >= 4 { name.to_ascii_lowercase() } else { name.to_owned() };
+    let name = &if draft.state.version() >= 5 { name.to_ascii_lowercase() } else { name.to_owned() };
     let role = AdminRole::try_from(*role).ok().filter(|role| *role != AdminRole::Unspecified);
     // Brokers of version 1 do not know the later ones.
     let role = role.filter(|role| draft.state.version() >= 2 || (*role as i32) <= AdminRole::Owner as i32);
@@ -91,6 +91,7 @@ pub(super) fn put_directory(draft: &mut Draft, put: &PutDirectory) -> Result<(),
         name: name.to_owned(),
         token_sha256: token_sha256.clone(),
         generation,
+        former_token_sha256: old.as_ref().map_or_else(Vec::new, |old| maker::former_token(draft.state, old)),
         is_local: old.as_ref().is_some_and(|directory| directory.is_local),
         login: old.and_then(|directory| directory.login),
         token_maker: maker::actor(draft),

@@ -4,6 +4,7 @@
 //! **Invariant:** a lock-out never blocks a passkey.
 
 use crate::command::{AcceptInvitation, AccountUse, LocalUser, Rejected, RejectedCode, SealedField, UseAccount};
+use crate::credential::CredentialKind;
 use crate::event::Event;
 use crate::id::Id;
 use crate::limits::{LOCK_OUT_MS, LOCK_OUT_MS_MAX, PASSWORD_ATTEMPTS};
@@ -11,7 +12,7 @@ use crate::permission::Permission;
 use crate::rows::{Account, Directory, User};
 use crate::state::{IndexKey, State, Table};
 
-use super::{Draft, invalid, login, maker, secret};
+use super::{Draft, invalid, leaver, login, maker, secret};
 
 /// Longest public key of a passkey.
 const PUBLIC_KEY_BYTES_MAX: usize = 2_048;
@@ -103,11 +104,17 @@ impl State {
             return Err(void("this invitation has expired"));
         }
         let needed = if account.is_owner { Permission::Own } else { Permission::Manage };
-        if !invitation.maker.is_some_and(|maker| maker::still_may(self, &maker, needed)) {
+        let is_by_leaver = self.has_version_4()
+            && leaver::has_role(self, user.id())
+            && self.departed_maker(CredentialKind::Invitation, invitation.maker.clone()).is_some();
+        if is_by_leaver || !invitation.maker.is_some_and(|maker| maker::still_may(self, &maker, needed)) {
             return Err(void("this invitation is void, because whoever made it no longer may"));
         }
         if !user.is_enabled() {
             return Err(void("this invitation is for a user who is disabled"));
+        }
+        if self.has_version_4() && invitation.generation != user.generation {
+            return Err(void("this invitation is void, because its user was disabled since: ask for a new one"));
         }
         Ok((user, account))
     }

@@ -1,13 +1,13 @@
 use crate::command::{
-    AcceptInvitation, AccountUse, Actor, AddUser, ApplyPut, Body, ChangeUser, Disabled, GroupChanges, GroupFields,
-    Invite, LocalUser, LogIn, LogInOn, OrderCertificate, OrderStep, Outcome, PutDirectory, RejectedCode, RevokeMade,
-    SetGroupRole, UseAccount, UserChange, UserFields,
+    AcceptInvitation, AccountUse, Actor, AddUser, Apply, ApplyDelete, ApplyPut, Body, ChangeUser, CreateToken, Disable,
+    Disabled, GroupChanges, GroupFields, Invite, LocalUser, LogIn, LogInOn, OrderCertificate, OrderStep, Outcome,
+    PutDirectory, RejectedCode, RevokeMade, RevokeToken, SetGroupRole, UseAccount, UserChange, UserFields,
 };
 use crate::decide::{BeginEpoch, Beyond};
 use crate::id::Id;
 use crate::limits::{LOCK_OUT_MS, PASSWORD_ATTEMPTS};
 use crate::permission::Permission;
-use crate::rows::{Account, AdminRole, Login, Passkey, Token, User};
+use crate::rows::{Account, AdminRole, EnrolKind, Login, Passkey, Token, User};
 use crate::state::Table;
 use crate::testing::{self, Replica};
 use crate::{sha256, spec};
@@ -234,4 +234,70 @@ fn one_broker_at_a_time_orders_a_certificate() {
     assert!(matches!(refused, Outcome::Refused(why) if why.code == RejectedCode::Conflict));
     replica.now_ms += HOUR_MS + 1_000;
     assert!(matches!(replica.apply(2, Actor::BROKER, reserve()), Outcome::Done { .. }));
+}
+
+#[test]
+fn a_disabled_owners_token_enables_them_only_if_no_other_owner_could() {
+    for has_other in [true, false] {
+        let mut replica = Replica::new();
+        let olga = member(&mut replica, "olga", &[], true);
+        let login = log_in(&mut replica, olga);
+        let create = CreateToken {
+            name: "own".into(),
+            role: AdminRole::Owner as i32,
+            secret_sha256: vec![77; 32],
+            ..Default::default()
+        };
+        let token = Actor::token(replica.done(login, Body::CreateToken(create))[0], 1);
+        let (_, admin) = administrator(&mut replica);
+        if !has_other {
+            replica.done(token.clone(), Body::RevokeToken(RevokeToken { id: replica.owner().id.unwrap() }));
+        }
+        let disable = |disabled| Body::Disable(Disable { subject: Some(Disabled::User(olga.id)), disabled });
+        replica.done(admin, disable(true));
+        replica.propose(token, disable(false));
+        assert_eq!(replica.state.by_id::<User>(olga.id).unwrap().disabled, has_other);
+    }
+}
+
+#[test]
+fn a_former_owners_key_enrols_no_broker() {
+    let mut replica = Replica::new();
+    let olga = member(&mut replica, "olga", &[], true);
+    let login = log_in(&mut replica, olga);
+    replica.done(login, testing::key(EnrolKind::Broker, "", 1));
+    replica.done(replica.owner(), change(olga, UserChange::Delete(())));
+    assert_eq!(replica.refused(replica.enrolment(), testing::enrol(EnrolKind::Broker, 1)), RejectedCode::KeyVoid);
+}
+
+#[test]
+fn an_edit_of_a_group_does_not_undo_a_removal_that_came_after_its_review() {
+    let mut replica = Replica::new();
+    let eve = member(&mut replica, "eve", &["admins"], false);
+    let expect_revision = replica.state.cluster().map(|cluster| cluster.policy_revision);
+    let edit = Apply {
+        puts: testing::objects("{kind: Group, name: admins, users: [eve]}"),
+        expect_revision,
+        ..Default::default()
+    };
+    replica.done(
+        replica.owner(),
+        change(eve, UserChange::Groups(GroupChanges { add: Vec::new(), remove: vec!["admins".into()] })),
+    );
+    assert_eq!(replica.refused(replica.owner(), Body::Apply(edit)), RejectedCode::VersionMismatch);
+}
+
+#[test]
+fn a_rollback_restores_a_list_whose_name_a_local_group_has_taken() {
+    let mut replica = Replica::new();
+    replica.user("bob");
+    let puts = testing::objects("{kind: Group, name: temps, users: [bob]}");
+    replica.done(replica.owner(), testing::apply(puts.clone()));
+    let restores = replica.state.cluster().map(|cluster| cluster.policy_revision);
+    let deletes = vec![ApplyDelete { kind: spec::Kind::Group as i32, name: "temps".into() }];
+    replica.done(replica.owner(), Body::Apply(Apply { deletes, ..Default::default() }));
+    member(&mut replica, "carl", &["temps"], false);
+    replica.done(replica.owner(), Body::Apply(Apply { puts, restores, ..Default::default() }));
+    let members = replica.state.members_of(&replica.state.group_named("temps").unwrap());
+    assert_eq!(Vec::from_iter(members.into_iter().map(|user| user.user_name)), ["bob"]);
 }

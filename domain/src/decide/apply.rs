@@ -14,8 +14,8 @@ use crate::state::{IndexKey, State, Table, TableSnapshot};
 
 use super::rollback::Rollback;
 use super::{
-    Draft, agent, check_name, directory, invalid, join_rule, not_found, portal, posture, publish, reference, revision,
-    secret, site, user_list,
+    Draft, agent, check_name, directory, invalid, join_rule, lifetime, local_group, not_found, portal, posture,
+    publish, reference, revision, secret, site, user_list,
 };
 
 pub(super) fn apply(draft: &mut Draft, change: &Apply) -> Result<(), Rejected> {
@@ -64,10 +64,21 @@ pub(super) fn apply(draft: &mut Draft, change: &Apply) -> Result<(), Rejected> {
         delete(draft, key)?;
     }
     puts.sort_by_key(|(object, _)| rank(object.key().kind));
+    if rollback.is_some() && draft.state.has_version_4() {
+        puts.iter().for_each(|(object, _)| publish::hand_back(draft, object));
+    }
     for (object, one) in puts.into_iter().filter(|(object, _)| !object.is_published()) {
         check_secrets_stay(draft, object, &one.secrets)?;
         put(draft, object, one.compiled.as_ref(), rollback.as_ref())?;
         secret::put_fields(draft, table_of(object.key().kind), &one.secrets)?;
+    }
+    if draft.state.has_version_4() && draft.state.position() != before {
+        if seen.iter().any(|key| key.kind == Kind::Segment) {
+            publish::displace(draft);
+        }
+        if seen.iter().any(|key| matches!(key.kind, Kind::Directory | Kind::PortalGroup)) {
+            lifetime::shorten_logins(draft);
+        }
     }
     publish::tidy(draft);
     publish::check_denies(draft.state)?;
@@ -204,6 +215,14 @@ fn put(
     rollback: Option<&Rollback>,
 ) -> Result<(), Rejected> {
     let name = object.key().name;
+    if let Object::Group(new) = object
+        && let Some(old) = draft.state.local_group(&name)
+    {
+        return match rollback {
+            Some(rollback) => local_group::roll_back(draft, old, new, rollback),
+            None => local_group::put(draft, old, new),
+        };
+    }
     check_name(&name)?;
     match object {
         Object::Region(region) => {
@@ -238,7 +257,9 @@ fn put(
             put_row(draft, &name, row, Event::SegmentGroupPut, rows::SegmentGroup::id);
         }
         Object::Segment(segment) => {
-            publish::check_is_not_published(draft.state, &name)?;
+            if !draft.state.has_version_4() {
+                publish::check_is_not_published(draft.state, &name)?;
+            }
             let row = segment_row(draft, segment)?;
             let row = |id| rows::Segment { id: Some(id), ..row };
             put_row(draft, &name, row, Event::SegmentPut, rows::Segment::id);

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use crate::event::Event;
 use crate::id::Id;
 use crate::policy::{GROUPS, withdrawn};
-use crate::rows::{Group, Login, User};
+use crate::rows::{Login, User};
 
 use super::Draft;
 
@@ -19,7 +19,7 @@ pub(super) fn user_changed(draft: &mut Draft, before: &User, after: &User) {
 
 /// After a directory has deleted a group: the same for `groups`, if that was its last one.
 pub(super) fn group_deleted(draft: &mut Draft, directory: Id) {
-    if draft.state.count_of::<Group>(directory) == 0 {
+    if draft.state.first_pushed_group(directory).is_none() {
         forget(draft, logins_in(draft, directory), &[GROUPS.to_owned()]);
     }
 }
@@ -56,6 +56,8 @@ fn forget(draft: &mut Draft, logins: Vec<Login>, names: &[String]) {
         let count = login.claims.len();
         login.claims.retain(|claim, _| !names.iter().any(|name| name.eq_ignore_ascii_case(claim)));
         if login.claims.len() < count {
+            // The provider is the source of groups again, and its current answer is unknown.
+            login.unasked.extend(names.iter().filter(|name| *name == GROUPS && draft.state.has_version_4()).cloned());
             draft.emit(Event::LoginPut(login));
         }
     }

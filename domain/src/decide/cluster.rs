@@ -8,13 +8,13 @@ use crate::limits::{
     CLIENT_IDLE_MS_MAX, CLIENTS_PER_BROKER_MAX, DRAIN_MS_MAX, JOURNAL_KEEP_MS_MIN, LEASE_MS_MAX, LEASE_MS_MIN, Limit,
 };
 use crate::permission::Permission;
-use crate::policy::CAUTIOUS_SINCE;
+
 use crate::rows::{AdminRole, Broker, BrokerRole, Client, Cluster, Token};
 use crate::state::Table;
 
 use super::{
-    Draft, VERSION, VERSION_FIRST, check_name, check_sha256, forbidden, forget_all, invalid, not_found, reference,
-    revision, secret,
+    Draft, VERSION, VERSION_FIRST, check_name, check_sha256, forbidden, forget_all, invalid, leaver, lifetime,
+    not_found, secret, upgrade,
 };
 
 pub(super) fn init(draft: &mut Draft, init: &InitCluster) -> Result<(), Rejected> {
@@ -57,19 +57,15 @@ pub(super) fn init(draft: &mut Draft, init: &InitCluster) -> Result<(), Rejected
 
 pub(super) fn raise_min_version(draft: &mut Draft, version: u32) -> Result<(), Rejected> {
     draft.need(Permission::Own)?;
-    let mut cluster = draft.state.cluster().unwrap_or_default();
+    let cluster = draft.state.cluster().unwrap_or_default();
     // A build never decides a version newer than it supports: it stops before that, because the others may support it.
     if version < cluster.version || version > VERSION {
         return Err(invalid(format!("the version must be between {} and {VERSION}", cluster.version)));
     }
     if version != cluster.version {
-        let before = std::mem::replace(&mut cluster.version, version);
-        draft.emit(Event::ClusterPut(cluster));
-        if before < 2 {
-            reference::mend(draft);
-        }
-        if before < CAUTIOUS_SINCE && version >= CAUTIOUS_SINCE {
-            revision::raised(draft, before);
+        upgrade::raise(draft, cluster, version);
+        if draft.state.has_version_4() {
+            leaver::check_has_owner(draft.state)?;
         }
     }
     Ok(())
@@ -213,6 +209,9 @@ pub(super) fn set_limit(draft: &mut Draft, set: &SetLimit) -> Result<(), Rejecte
     if cluster.limit(limit) != value {
         cluster.limits.insert(limit as u32, value);
         draft.emit(Event::ClusterPut(cluster));
+        if limit == Limit::KeyLifeMs && draft.state.has_version_4() {
+            lifetime::shorten_keys(draft);
+        }
     }
     Ok(())
 }

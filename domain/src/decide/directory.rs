@@ -1,6 +1,7 @@
 //! How the users of a directory sign in.
 
 use crate::command::{Rejected, RejectedCode};
+use crate::credential::CredentialKind;
 use crate::event::{Deleted, Event};
 use crate::id::Id;
 use crate::name::Host;
@@ -8,7 +9,7 @@ use crate::rows::{AdminRole, Bar, Directory, Group, User};
 use crate::spec;
 use crate::state::{IndexKey, Shared, Table};
 
-use super::{Draft, account, claims, invalid, login, not_found};
+use super::{Draft, account, claims, invalid, leaver, login, not_found, sign_out};
 
 /// Longest lifetime of a login, in seconds: a quarter.
 const LOGIN_LIFE_S_MAX: u32 = 90 * 24 * 3_600;
@@ -41,6 +42,8 @@ pub(super) fn put(draft: &mut Draft, settings: &spec::Directory) -> Result<(), R
     }
     if is_local && before.is_none() {
         account::hand_over(draft);
+        // The provider would never be asked about users who only use a token.
+        sign_out::provider_removed(draft, id, &[CredentialKind::PortalToken])?;
     }
     let before = before.unwrap_or_default();
     if draft.is_cautious() && before.claims != settings.claims {
@@ -57,7 +60,7 @@ pub(super) fn put(draft: &mut Draft, settings: &spec::Directory) -> Result<(), R
         // Logins that another identity provider has confirmed end with its settings.
         let is_moved = |old: &spec::Directory| row.login.as_ref().is_some_and(|new| new.issuer != old.issuer);
         if old.as_ref().and_then(|old| old.login.as_deref()).is_some_and(is_moved) {
-            end_logins(draft, &row);
+            end_logins(draft, &row)?;
         }
         draft.emit(Event::DirectoryPut(row));
     }
@@ -71,7 +74,7 @@ pub(super) fn delete(draft: &mut Draft, name: &str) -> Result<(), Rejected> {
     let row = row.ok_or_else(|| not_found("Directory", name))?;
     let id = row.id();
     need_owner_if_it_has_roles(draft, id, || format!("deleting the identity provider of directory `{name}`"))?;
-    end_logins(draft, &row);
+    end_logins(draft, &row)?;
     let is_used = !row.token_sha256.is_empty()
         || draft.state.count_of::<User>(id) > 0
         || draft.state.count_of::<Group>(id) > 0
@@ -90,21 +93,26 @@ pub(super) fn need_owner_if_it_has_roles(
     directory: Id,
     what: impl Fn() -> String,
 ) -> Result<(), Rejected> {
+    let need_owner = |which: &str| {
+        draft.need_role(AdminRole::Owner, || format!("{}, {which},", what()))?;
+        leaver::need_maker(draft, "change a directory that can have administrators")
+    };
     let has_role = |group: Group| group.role() != AdminRole::Unspecified;
     if draft.is_cautious() && draft.state.rows_of::<Group>(directory, 0).any(has_role) {
-        draft.need_role(AdminRole::Owner, || format!("{}, whose groups have roles,", what()))?;
+        need_owner("whose groups have roles")?;
     }
     if draft.state.by_id::<Directory>(directory).is_some_and(|row| row.is_local) {
-        draft.need_role(AdminRole::Owner, || format!("{}, the local one,", what()))?;
+        need_owner("the local one")?;
     }
     Ok(())
 }
 
-fn end_logins(draft: &mut Draft, directory: &Directory) {
+fn end_logins(draft: &mut Draft, directory: &Directory) -> Result<(), Rejected> {
     claims::logins_in(draft, directory.id())
         .iter()
         .filter(|row| !row.is_by_code() && !row.is_local())
         .for_each(|row| login::end(draft, row));
+    sign_out::provider_removed(draft, directory.id(), &CredentialKind::ALL)
 }
 
 fn check(settings: &spec::Directory) -> Result<(), Rejected> {

@@ -1,6 +1,7 @@
 //! Enrolment: secrets with a limited number of uses, the identities they enrol, and their certificates.
 
 use crate::command::{ActorKind, CertificateIssued, CreateEnrolKey, Enrol, Rejected, RejectedCode, Subject};
+use crate::credential::CredentialKind;
 use crate::enrolled::Home;
 use crate::event::Event;
 use crate::id::Id;
@@ -156,6 +157,16 @@ pub(super) fn enrol(draft: &mut Draft, enrol: &Enrol) -> Result<(), Rejected> {
         }
         draft.ids.extend(before.made);
         return Ok(());
+    }
+    // A broker can do as much as an owner's token.
+    if key.kind() == EnrolKind::Broker
+        && draft.state.has_version_4()
+        && draft.state.departed_maker(CredentialKind::AdminToken, key.maker.clone()).is_some()
+    {
+        return Err(Rejected::new(
+            RejectedCode::KeyVoid,
+            "the enrolment secret was created by a former owner: create a new one",
+        ));
     }
     if key.uses >= key.uses_max {
         return Err(Rejected::new(

@@ -170,7 +170,11 @@ fn apply_beyond(draft: &mut Draft, beyond: &Beyond) {
         bar::set(draft, *subject, true);
     }
     for (group, users) in &beyond.left {
-        if let Some(row) = draft.state.by_id::<Group>(*group) {
+        if let Some(mut row) = draft.state.by_id::<Group>(*group) {
+            // The next change of a list would add them again.
+            if row.users.extract_if(.., |listed| listed.id.is_some_and(|id| users.contains(&id))).count() > 0 {
+                draft.emit(Event::GroupPut(row.clone()));
+            }
             let users = users.iter().filter_map(|id| draft.state.by_id::<User>(*id));
             let mut removed: Vec<u32> =
                 users.filter(|user| user.groups.contains(&row.number)).map(|user| user.number).collect();

@@ -52,7 +52,10 @@ impl Ends for Login {
 
 impl Ends for PortalToken {
     fn is_over(&self, state: &State, now_ms: u64) -> bool {
-        self.has_ended(state, now_ms)
+        match state.has_version_4() {
+            true => self.expires_ms.max(self.created_ms).saturating_add(ENDED_MS) <= now_ms,
+            false => self.has_ended(state, now_ms),
+        }
     }
 }
 

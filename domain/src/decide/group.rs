@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use crate::command::{ChangeGroup, GroupFields, Rejected, RejectedCode};
+use crate::command::{ActorKind, ChangeGroup, GroupFields, Rejected, RejectedCode};
 use crate::event::{Deleted, Event, MembersChanged};
 use crate::id::Id;
 use crate::limits::{MEMBERS_CHANGE_MAX, NAME_CHARS_MAX, SCIM_BYTES_MAX};
@@ -35,6 +35,7 @@ pub(super) fn create_in(draft: &mut Draft, directory: Id, fields: &GroupFields) 
         version: 1,
         role: AdminRole::Unspecified as i32,
         users: Vec::new(),
+        is_local: draft.actor.kind != ActorKind::Directory && draft.state.has_version_4(),
     }));
     draft.ids.push(id);
     if !members.is_empty() {
@@ -60,10 +61,20 @@ pub(super) fn change_in(draft: &mut Draft, directory: Id, change: &ChangeGroup) 
         check_display_name(draft, directory, name, Some(change.id))?;
     }
     check_external_id(change.external_id.as_deref().unwrap_or_default())?;
-    let (added, removed) = members_after(draft, directory, group.number, change)?;
+    let (mut added, removed) = members_after(draft, directory, group.number, change)?;
+    if draft.departed_maker.is_some()
+        && group.role() != AdminRole::Unspecified
+        && !removed.is_empty()
+        && draft.actor.kind == ActorKind::Directory
+    {
+        // Refusing the whole change would leave the role with those who are to lose it.
+        added.clear();
+    }
     let mut changed = Group {
         display_name: change.display_name.clone().unwrap_or_else(|| group.display_name.clone()),
         external_id: change.external_id.clone().unwrap_or_else(|| group.external_id.clone()),
+        // A directory that writes to a group takes it over.
+        is_local: group.is_local && draft.actor.kind != ActorKind::Directory,
         ..group.clone()
     };
     if changed == group && added.is_empty() && removed.is_empty() {
@@ -113,7 +124,7 @@ pub(super) fn delete(draft: &mut Draft, id: Id, version: Option<u64>) -> Result<
     let name = group.display_name;
     draft.emit(Event::Deleted(Deleted { table: Table::Group as u32, id: Some(id), name: name.clone() }));
     reference::deleted(draft, "Group", id, Some(directory), &name);
-    if draft.is_cautious() {
+    if draft.is_cautious() && !group.is_local {
         claims::group_deleted(draft, directory);
     }
     Ok(())

@@ -46,6 +46,9 @@ pub(super) fn put(draft: &mut Draft, written: &spec::JoinRule) -> Result<(), Rej
                 }
             }
             publish::follow(draft, &old, Some(&rule));
+            if draft.state.has_version_4() {
+                super::lifetime::shorten_joined(draft, &rule);
+            }
         }
     }
     draft.ids.push(id);

@@ -67,7 +67,7 @@ fn seen(connector: Id, up: bool) -> Body {
 fn publish(replica: &Replica, services: &[(&str, u32)]) -> Body {
     let service = |(name, port): &(&str, u32)| Service { name: (*name).to_owned(), tcp: vec![*port], udp: Vec::new() };
     let services = services.iter().map(service).collect();
-    Body::Publish(Publish { rule: rule(replica).id(), proof: proof("shop"), services })
+    Body::Publish(Publish { expect_revision: None, rule: rule(replica).id(), proof: proof("shop"), services })
 }
 
 fn published(replica: &Replica) -> Vec<String> {
@@ -217,13 +217,11 @@ fn a_publisher_gets_only_free_names_below_its_domain() {
 }
 
 #[test]
-fn administrators_cannot_change_a_published_segment_but_can_apply_their_export() {
+fn administrators_cannot_delete_a_published_segment_but_can_apply_their_export() {
     let mut replica = with_rule(PUBLISHING);
     replica.done(Actor::BROKER, publish(&replica, &[("web", 80)]));
     let exported = replica.state.find::<Segment>(IndexKey::name("web.k.test")).unwrap().spec(&replica.state);
-    for body in [apply(vec![segment("web.k.test", "other.test", "22")]), delete(Kind::Segment, "web.k.test")] {
-        assert_eq!(replica.refused(replica.owner(), body), RejectedCode::Conflict);
-    }
+    assert_eq!(replica.refused(replica.owner(), delete(Kind::Segment, "web.k.test")), RejectedCode::Conflict);
     replica.done(Actor::BROKER, publish(&replica, &[]));
     replica.done(replica.owner(), apply(vec![put(Object::Segment(exported))]));
     assert_eq!(replica.state.count(Table::Segment), 0);
@@ -313,10 +311,52 @@ fn no_wildcard_can_take_over_a_withdrawn_name_from_a_deny_on_its_group() {
 fn no_wildcard_within_the_domain_can_take_a_published_name_from_a_deny_on_its_group() {
     let mut replica = with_rule(PUBLISHING);
     let services = vec![Service { name: "db.shop".into(), tcp: vec![80], udp: Vec::new() }];
-    replica.done(Actor::BROKER, Body::Publish(Publish { rule: rule(&replica).id(), proof: proof("shop"), services }));
+    replica.done(
+        Actor::BROKER,
+        Body::Publish(Publish { expect_revision: None, rule: rule(&replica).id(), proof: proof("shop"), services }),
+    );
     replica
         .done(replica.owner(), apply(objects("kind: Policy\nname: p\ndeny: {workloads: [w], segment_groups: [apps]}")));
     let wildcard = |host| apply(vec![segment("all", host, "80")]);
     assert_eq!(replica.refused(replica.owner(), wildcard("*.shop.k.test")), RejectedCode::Invalid);
     replica.done(replica.owner(), wildcard("*.mail.k.test"));
+}
+
+#[test]
+fn a_service_that_would_break_a_test_is_refused_and_the_others_are_published() {
+    let mut replica = with_rule(PUBLISHING);
+    replica.user("ann");
+    let policy = "{kind: Policy, name: p, allow: {users: [ann], segment_groups: [apps]}, \
+    tests: [{user: ann, to: 'db.k.test:5432', allowed: false}]}";
+    replica.done(replica.owner(), apply(objects(policy)));
+    let mut tested = |services: &[(&str, u32)]| {
+        let Body::Publish(mut wanted) = publish(&replica, services) else { unreachable!() };
+        let refused = crate::policy::keep_tests(
+            &replica.state,
+            &rule(&replica),
+            &mut wanted,
+            crate::testing::NODE,
+            replica.now_ms,
+        );
+        replica.done(Actor::BROKER, Body::Publish(wanted));
+        assert_eq!(crate::policy::check_expected(&replica.state, replica.now_ms).met, 1);
+        [Vec::from_iter(refused.into_keys()).join(" "), published(&replica).join(" ")]
+    };
+    assert_eq!(tested(&[("db", 5_432), ("web", 80)]), ["db", "web.k.test"]);
+    assert_eq!(tested(&[("db", 80)]), ["", "db.k.test"]);
+    assert_eq!(tested(&[("db", 5_432)]), ["db", "db.k.test"], "it keeps its earlier ports");
+}
+
+#[test]
+fn an_administrators_segment_displaces_a_published_one_and_can_be_denied() {
+    for (name, host) in [("db.k.test", "db.k.test"), ("own", "db.k.test"), ("own", "'*.k.test'")] {
+        let mut replica = with_rule(PUBLISHING);
+        replica.done(Actor::BROKER, publish(&replica, &[("db", 80)]));
+        let segment = format!("{{kind: Segment, name: {name}, hosts: [{host}], tcp: ['80'], connector_groups: [g]}}");
+        let deny = format!("{{kind: Policy, name: p, deny: {{segments: [{name}]}}}}");
+        replica.done(replica.owner(), apply([objects(&segment), objects(&deny)].concat()));
+        assert_eq!(published(&replica), [""; 0]);
+        replica.done(Actor::BROKER, publish(&replica, &[("db", 80)]));
+        assert_eq!(published(&replica), [""; 0]);
+    }
 }

@@ -2,17 +2,15 @@
 //!
 //! **Invariant:** inviting, resetting, regrouping or deleting a user needs every permission that the user has or would get.
 
-use crate::command::{
-    AddUser, ChangeGroup, ChangeUser, GroupChanges, GroupFields, Invite, Rejected, RejectedCode, UserChange, UserFields,
-};
+use crate::command::{AddUser, ChangeUser, GroupChanges, Invite, Rejected, RejectedCode, UserChange, UserFields};
 use crate::event::Event;
 use crate::id::Id;
-use crate::limits::{CODE_DAYS_MAX, GROUP_CHANGES_MAX};
+use crate::limits::CODE_DAYS_MAX;
 use crate::permission::Permission;
-use crate::rows::{Account, AdminRole, Directory, Group, Invitation, User};
-use crate::state::{IndexKey, State, Unnamed};
+use crate::rows::{Account, AdminRole, Directory, Invitation, User};
+use crate::state::{IndexKey, State};
 
-use super::{Draft, check_sha256, group, invalid, maker, not_found, user};
+use super::{Draft, check_sha256, invalid, local_group, maker, not_found, user};
 
 const NAME: &str = "local";
 
@@ -33,8 +31,8 @@ pub(super) fn add(draft: &mut Draft, add: &AddUser) -> Result<(), Rejected> {
         return Err(conflict(format!("another directory has the user `{}`: choose another name", add.user_name)));
     }
     let user = user::insert(draft, directory.id(), &fields)?;
-    regroup(draft, &directory, user.id(), &GroupChanges { add: add.groups.clone(), remove: Vec::new() })?;
-    invite(draft, &directory, user.id(), &add.invite)?;
+    local_group::regroup(draft, &user, &GroupChanges { add: add.groups.clone(), remove: Vec::new() })?;
+    invite(draft, &directory, user.id(), user.generation, &add.invite)?;
     draft.ids = vec![user.id()];
     Ok(())
 }
@@ -44,6 +42,12 @@ pub(super) fn change(draft: &mut Draft, ChangeUser { user, change }: &ChangeUser
     draft.need(if matches!(change, UserChange::Unlock(())) { Permission::Disable } else { Permission::Manage })?;
     let user = draft.state.by_id::<User>(*user).ok_or_else(|| not_found("user", user))?;
     let directory = draft.state.local_directory().filter(|local| local.id == user.directory);
+    if let UserChange::Groups(changes) = change
+        && directory.is_none()
+        && draft.state.has_version_4()
+    {
+        return local_group::regroup(draft, &user, changes);
+    }
     let directory = directory.ok_or_else(|| {
         conflict(format!("`{}` is not a user of the local directory: change them in their own", user.user_name))
     })?;
@@ -58,12 +62,12 @@ pub(super) fn change(draft: &mut Draft, ChangeUser { user, change }: &ChangeUser
                     user.user_name
                 )));
             }
-            invite(draft, &directory, user.id(), new)?;
+            invite(draft, &directory, user.id(), user.generation + 1, new)?;
             // After a restore, this vouches for the user.
             let vouched_epoch = draft.state.position().epoch;
             draft.emit(Event::UserPut(User { generation: user.generation + 1, vouched_epoch, ..user }));
         }
-        UserChange::Groups(changes) => regroup(draft, &directory, user.id(), changes)?,
+        UserChange::Groups(changes) => local_group::regroup(draft, &user, changes)?,
         UserChange::Unlock(()) => {
             if let Some(account) = draft.state.by_id::<Account>(user.id()).filter(|account| account.attempts > 0) {
                 draft.emit(Event::AccountPut(Account { attempts: 0, locked_until_ms: 0, ..account }));
@@ -75,7 +79,7 @@ pub(super) fn change(draft: &mut Draft, ChangeUser { user, change }: &ChangeUser
 }
 
 /// The local directory, which is created for its first user.
-fn directory(draft: &mut Draft) -> Directory {
+pub(super) fn directory(draft: &mut Draft) -> Directory {
     if let Some(directory) = draft.state.local_directory() {
         return directory;
     }
@@ -92,7 +96,13 @@ fn directory(draft: &mut Draft) -> Directory {
 }
 
 /// Replaces the user's credentials with an invitation.
-fn invite(draft: &mut Draft, directory: &Directory, user: Id, invite: &Invite) -> Result<(), Rejected> {
+fn invite(
+    draft: &mut Draft,
+    directory: &Directory,
+    user: Id,
+    generation: u64,
+    invite: &Invite,
+) -> Result<(), Rejected> {
     check_sha256(&invite.secret_sha256)?;
     if draft.state.find::<Account>(IndexKey::secret(&invite.secret_sha256)).is_some() {
         return Err(conflict("the secret is already in use".to_owned()));
@@ -116,54 +126,14 @@ fn invite(draft: &mut Draft, directory: &Directory, user: Id, invite: &Invite) -
         secret_sha256: invite.secret_sha256.clone(),
         expires_ms: draft.now_ms() + invite.life_ms,
         maker: maker::actor(draft),
+        generation: if draft.state.has_version_4() { generation } else { 0 },
     };
     let account = Account { id: Some(user), is_owner, invitation: Some(invitation), ..Account::default() };
     draft.emit(Event::AccountPut(account));
     Ok(())
 }
 
-fn regroup(draft: &mut Draft, directory: &Directory, user: Id, changes: &GroupChanges) -> Result<(), Rejected> {
-    if changes.add.len() + changes.remove.len() > GROUP_CHANGES_MAX {
-        return Err(Rejected::new(RejectedCode::Limit, format!("at most {GROUP_CHANGES_MAX} groups at once")));
-    }
-    let prefix = format!("{}/", directory.name);
-    let added = changes.add.iter().map(|name| (name, true));
-    for (written, joins) in added.chain(changes.remove.iter().map(|name| (name, false))) {
-        let name = written.strip_prefix(&prefix).unwrap_or(written);
-        match draft.state.find::<Group>(IndexKey::scoped(directory.id(), name)) {
-            Some(row) => {
-                if joins {
-                    draft.need_role(row.role(), || format!("adding a member to `{name}`"))?;
-                }
-                let (add, remove) = if joins { (vec![user], Vec::new()) } else { (Vec::new(), vec![user]) };
-                group::change_in(
-                    draft,
-                    directory.id(),
-                    &ChangeGroup { id: row.id(), add, remove, ..Default::default() },
-                )?;
-            }
-            None if !joins => return Err(not_found("local group", name)),
-            None if name.is_empty() || name.trim() != name || name.contains('/') => {
-                return Err(invalid(
-                    "a local group's name must not be empty, contain `/`, or begin or end with a space",
-                ));
-            }
-            // Policies that have this name mean the other group.
-            None if name == written && draft.state.group_named(name).err() != Some(Unnamed::Unknown) => {
-                return Err(conflict(format!(
-                    "the group `{name}` is not a local one: add the user where it is defined, or write `{prefix}{name}` for a new group"
-                )));
-            }
-            None => {
-                let fields = GroupFields { display_name: name.to_owned(), members: vec![user], ..Default::default() };
-                group::create_in(draft, directory.id(), &fields)?;
-            }
-        }
-    }
-    Ok(())
-}
-
-fn conflict(message: String) -> Rejected {
+pub(super) fn conflict(message: String) -> Rejected {
     Rejected::new(RejectedCode::Conflict, message)
 }
 

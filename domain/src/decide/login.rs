@@ -3,8 +3,8 @@
 //! Brokers that serve `web` have verified the user; here it is decided whether the user and the device may.
 
 use crate::command::{
-    AnswerLoginCode, AskLoginCode, ConfirmLogins, LogIn, LogInOn, NewDevice, Rejected, RejectedCode, SealedField,
-    SetGroupRole, UserFields,
+    AnswerLoginCode, AskLoginCode, ConfirmLogins, LogIn, LogInOn, LogOut, NewDevice, Rejected, RejectedCode,
+    SealedField, SetGroupRole, UserFields,
 };
 use crate::event::{Deleted, Event};
 use crate::id::Id;
@@ -19,7 +19,10 @@ use crate::rows::{
 use crate::spec::{self, Codes, Enrolling, UserAttribute};
 use crate::state::{IndexKey, Shared, State, Table};
 
-use super::{Draft, check_device_name, check_secret, check_sha256, enrol, invalid, not_found, secret, user};
+use super::{
+    Draft, check_device_name, check_secret, check_sha256, enrol, invalid, local_group, not_found, secret, sign_out,
+    user,
+};
 
 /// Name of a login's only secret field.
 pub const REFRESH_TOKEN: &str = "refresh_token";
@@ -230,11 +233,11 @@ fn enrol_device(draft: &mut Draft, user: &User, settings: &spec::Directory, new:
     Ok(id)
 }
 
-pub(super) fn log_out(draft: &mut Draft, id: Id) -> Result<(), Rejected> {
+pub(super) fn log_out(draft: &mut Draft, log_out: &LogOut) -> Result<(), Rejected> {
     draft.need_broker()?;
-    let login = draft.state.by_id::<Login>(id).ok_or_else(|| not_found("login", id))?;
+    let login = draft.state.by_id::<Login>(log_out.login).ok_or_else(|| not_found("login", log_out.login))?;
     end(draft, &login);
-    Ok(())
+    login.user.filter(|_| log_out.refused).map_or(Ok(()), |user| sign_out::refused(draft, user))
 }
 
 pub(super) fn log_out_browser(draft: &mut Draft, id: Id) -> Result<(), Rejected> {
@@ -308,7 +311,13 @@ pub(super) fn set_group_role(draft: &mut Draft, set: &SetGroupRole) -> Result<()
             "the role `owner` cannot be given to a group: whoever controls the directory would own the cluster",
         ));
     }
-    let group = draft.state.by_id::<Group>(set.group).ok_or_else(|| not_found("group", set.group))?;
+    let mut group = draft.state.by_id::<Group>(set.group).ok_or_else(|| not_found("group", set.group))?;
+    if group.directory.is_none() && draft.state.has_version_4() {
+        if role == AdminRole::Unspecified {
+            return Ok(());
+        }
+        group = local_group::into_local(draft, group)?;
+    }
     if group.directory.is_none() {
         return Err(invalid("only groups of a directory can have a role: whoever may edit this one could join it"));
     }

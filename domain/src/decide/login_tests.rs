@@ -85,7 +85,7 @@ fn two_users_take_turns_on_one_device() {
     assert_ne!(bob.id, first.id);
     assert!(replica.state.by_id::<Login>(first.id()).is_none(), "one user at a time");
     assert_eq!(replica.state.count(Table::Device), 1);
-    replica.done(Actor::BROKER, Body::LogOut(LogOut { login: bob.id() }));
+    replica.done(Actor::BROKER, Body::LogOut(LogOut { login: bob.id(), refused: false }));
     assert!(replica.state.login_on(device).is_none());
 }
 
@@ -224,7 +224,7 @@ fn a_login_by_code_ends_like_any_other() {
     let device = *replica.done(replica.enrolment(), enrol(EnrolKind::Device, 1)).last().unwrap();
     let login = replica.state.login_on(device).unwrap();
     assert_eq!((login.user, login.method.as_str()), (Some(ann), "code"));
-    replica.done(Actor::BROKER, Body::LogOut(LogOut { login: login.id() }));
+    replica.done(Actor::BROKER, Body::LogOut(LogOut { login: login.id(), refused: false }));
     replica.done(replica.enrolment(), enrol(EnrolKind::Device, 1));
     assert!(replica.state.login_on(device).is_none(), "repeating the enrolment does not log in again");
 }

@@ -1,32 +1,9 @@
-//! Who made a token or an enrolment secret, and revoking what somebody made.
+//! Who created a credential, and revoking or adopting what an administrator created.
 
-use crate::command::{Rejected, RejectedCode};
-use crate::event::Event;
-use crate::id::Id;
-use crate::permission::Permission;
-use crate::rows::{
-    Account, AdminRole, Directory, EnrolKey, EnrolKind, Invitation, JoinRule, Maker, PortalToken, Token, User,
-};
-use crate::state::State;
-
-use super::Draft;
-
-/// The credentials that somebody made and that can still be used.
-#[derive(Clone, Debug, Default, PartialEq)]
-pub struct Made {
-    /// Administrator tokens.
-    pub tokens: Vec<Token>,
-    /// Enrolment secrets.
-    pub keys: Vec<EnrolKey>,
-    /// Directories, for their SCIM tokens.
-    pub directories: Vec<Directory>,
-    /// Accounts, for their invitations.
-    pub invited: Vec<Account>,
-    /// Tokens of workloads for web applications.
-    pub portal_tokens: Vec<PortalToken>,
-    /// Join rules that they were the last to change.
-    pub join_rules: Vec<JoinRule>,
-}
+use super::{Draft, access, join_rule, leaver, login, not_found, portal_token, revision};
+use crate::credential::{CredentialKind, Issued};
+use crate::rows::{Account, AdminRole, Directory, EnrolKey, EnrolKind, JoinRule, Maker, PortalToken, Row, Token, User};
+use crate::{Event, Id, Permission, Rejected, RejectedCode, State};
 
 /// The actor as the maker of a credential; none under rules that do not record it.
 pub(super) fn actor(draft: &Draft) -> Option<Maker> {
@@ -36,49 +13,117 @@ pub(super) fn actor(draft: &Draft) -> Option<Maker> {
     let is_owner =
         token.as_ref().map_or_else(|| draft.need(Permission::Own).is_ok(), |token| token.role() == AdminRole::Owner);
     let name = token.map(|token| token.name).or_else(|| Some(draft.state.by_id::<User>(id)?.user_name))?;
-    Some(Maker { id, name: format!("{kind}/{name}"), is_owner })
+    Some(Maker { id, name: format!("{kind}/{name}"), is_owner: is_owner && draft.departed_maker.is_none() })
 }
 
 pub(super) fn revoke_made(draft: &mut Draft, maker: Id) -> Result<(), Rejected> {
     draft.need(Permission::Enrol)?;
-    let Made { tokens, keys, directories, invited, portal_tokens, join_rules } =
-        draft.state.made_by(maker, draft.author().1, draft.now_ms());
-    if !tokens.is_empty() || keys.iter().any(|key| key.kind() == EnrolKind::Broker) {
-        draft.need_role(AdminRole::Owner, || "revoking tokens".to_owned())?;
+    let made = draft.state.made_by(maker, draft.author().1, draft.now_ms());
+    made.iter().try_for_each(|credential| need_role_for(draft, credential, "revoking"))?;
+    let (rules, mut others): (Vec<_>, Vec<_>) = made.into_iter().partition(|it| it.kind == CredentialKind::JoinRule);
+    if !rules.is_empty() {
+        rules.iter().try_for_each(|rule| revoke(draft, rule))?;
+        revision::next(draft, "join rules revoked with their maker");
     }
-    if !directories.is_empty() {
-        draft.need_role(AdminRole::Admin, || "revoking SCIM tokens".to_owned())?;
+    // Every build must emit the events in the same order.
+    others.sort_by_key(|it| match it.kind {
+        CredentialKind::Invitation => (0, it.id),
+        CredentialKind::AdminToken => (1, it.id),
+        CredentialKind::PortalToken => (2, it.id),
+        CredentialKind::JoinToken | CredentialKind::Code => (3, it.id),
+        _ => (4, it.id),
+    });
+    others.iter().try_for_each(|credential| revoke(draft, credential))
+}
+
+pub(super) fn adopt_made(draft: &mut Draft, maker: Id) -> Result<(), Rejected> {
+    draft.need(Permission::Enrol)?;
+    leaver::need_maker(draft, "adopt credentials")?;
+    let adopter = actor(draft);
+    if draft.state.makers(adopter.clone()).skip(1).any(|own| own.id == maker) {
+        let message = "a token cannot adopt itself: sign in, or use a token that somebody else created";
+        return Err(Rejected::new(RejectedCode::Forbidden, message));
     }
-    if !join_rules.is_empty() {
-        draft.need_role(AdminRole::Admin, || "deleting join rules".to_owned())?;
-        join_rules.iter().try_for_each(|rule| super::join_rule::delete(draft, &rule.spec.name))?;
-        super::revision::next(draft, "join rules revoked with their maker");
-    }
-    for account in invited {
-        draft.need_role(if account.is_owner { AdminRole::Owner } else { AdminRole::Admin }, || {
-            "revoking invitations".to_owned()
-        })?;
-        draft.emit(Event::AccountPut(Account { invitation: None, ..account }));
-    }
-    for token in tokens {
-        super::access::revoke_token(draft, token.id())?;
-    }
-    for token in portal_tokens {
-        super::portal_token::end(draft, &token);
-    }
-    for key in keys {
-        draft.emit(Event::EnrolKeyPut(EnrolKey { revoked: true, ..key }));
-    }
-    for directory in directories {
-        let generation = directory.generation + 1;
-        draft.emit(Event::DirectoryPut(Directory {
-            token_sha256: Vec::new(),
-            generation,
-            token_maker: None,
-            ..directory
-        }));
+    for credential in draft.state.made_by(maker, None, draft.now_ms()) {
+        let maker = adopter.clone();
+        let event = match credential.kind {
+            CredentialKind::AdminToken => Event::TokenPut(Token { maker, ..row(draft, &credential)? }),
+            CredentialKind::ScimToken => {
+                let directory: Directory = row(draft, &credential)?;
+                // Whoever created the token may still know it, so adoption does not qualify it for groups with roles.
+                let was_owners = directory.token_maker.as_ref().is_some_and(|old| old.is_owner);
+                super::directory::need_owner_if_it_has_roles(draft, directory.id(), || {
+                    format!("adopting the SCIM token of directory `{}`", directory.name)
+                })?;
+                let token_maker = maker.map(|new| Maker { is_owner: new.is_owner && was_owners, ..new });
+                Event::DirectoryPut(Directory { token_maker, ..directory })
+            }
+            CredentialKind::JoinToken => Event::EnrolKeyPut(EnrolKey { maker, ..row(draft, &credential)? }),
+            CredentialKind::PortalToken => Event::PortalTokenPut(PortalToken { maker, ..row(draft, &credential)? }),
+            CredentialKind::JoinRule => Event::JoinRulePut(JoinRule { maker, ..row(draft, &credential)? }),
+            // These act as a user. One that is void would work again once the token that created it is adopted.
+            CredentialKind::Code | CredentialKind::Invitation | CredentialKind::Login => {
+                need_role_for(draft, &credential, "revoking")?;
+                revoke(draft, &credential)?;
+                continue;
+            }
+        };
+        need_role_for(draft, &credential, "adopting")?;
+        draft.emit(event);
     }
     Ok(())
+}
+
+/// Revokes a credential of any kind. The caller has checked the actor's permissions.
+pub(super) fn revoke(draft: &mut Draft, credential: &Issued) -> Result<(), Rejected> {
+    match credential.kind {
+        CredentialKind::AdminToken => access::revoke_token(draft, credential.id)?,
+        CredentialKind::ScimToken => {
+            let old: Directory = row(draft, credential)?;
+            draft.emit(Event::DirectoryPut(Directory {
+                former_token_sha256: former_token(draft.state, &old),
+                token_sha256: Vec::new(),
+                generation: old.generation + 1,
+                token_maker: None,
+                ..old
+            }));
+        }
+        CredentialKind::JoinToken | CredentialKind::Code => {
+            draft.emit(Event::EnrolKeyPut(EnrolKey { revoked: true, ..row(draft, credential)? }))
+        }
+        CredentialKind::Invitation => {
+            draft.emit(Event::AccountPut(Account { invitation: None, ..row(draft, credential)? }))
+        }
+        CredentialKind::Login => login::end(draft, &row(draft, credential)?),
+        CredentialKind::PortalToken => portal_token::end(draft, &row(draft, credential)?),
+        CredentialKind::JoinRule => join_rule::delete(draft, &credential.name)?,
+    }
+    Ok(())
+}
+
+/// The hash that a directory keeps when its SCIM token is replaced or revoked.
+pub(super) fn former_token(state: &State, old: &Directory) -> Vec<u8> {
+    let is_kept = state.has_version_4() && !old.token_sha256.is_empty();
+    if is_kept { &old.token_sha256 } else { &old.former_token_sha256 }.clone()
+}
+
+fn need_role_for(draft: &Draft, credential: &Issued, action: &str) -> Result<(), Rejected> {
+    let role = match credential.kind {
+        CredentialKind::AdminToken => AdminRole::Owner,
+        CredentialKind::JoinToken if row::<EnrolKey>(draft, credential)?.kind() == EnrolKind::Broker => {
+            AdminRole::Owner
+        }
+        CredentialKind::Invitation if row::<Account>(draft, credential)?.is_owner => AdminRole::Owner,
+        CredentialKind::ScimToken | CredentialKind::Invitation | CredentialKind::JoinRule | CredentialKind::Login => {
+            AdminRole::Admin
+        }
+        CredentialKind::JoinToken | CredentialKind::Code | CredentialKind::PortalToken => AdminRole::Enroller,
+    };
+    draft.need_role(role, || format!("{action} {}s", credential.label))
+}
+
+fn row<R: Row>(draft: &Draft, credential: &Issued) -> Result<R, Rejected> {
+    draft.state.by_id(credential.id).ok_or_else(|| not_found(&credential.label, credential.id))
 }
 
 /// A one-time code acts as its user, so it is void once its maker could not make another.
@@ -97,31 +142,4 @@ pub(super) fn check_code(state: &State, key: &EnrolKey) -> Result<(), Rejected> 
 pub(super) fn still_may(state: &State, maker: &Maker, permission: Permission) -> bool {
     let may = |user: User| user.is_enabled() && state.roles_of(&user).any(|role| role.permits(permission));
     state.by_id::<Token>(maker.id).is_some_and(|token| state.is_valid(&token)) || state.by_id(maker.id).is_some_and(may)
-}
-
-impl State {
-    /// What a token or user made, and what those tokens made in turn. Leaves out the token of whoever is `asking`, and
-    /// what that made: it may be the successor.
-    pub fn made_by(&self, maker: Id, asking: Option<Id>, now_ms: u64) -> Made {
-        let (mut makers, mut made) = (vec![maker], Made::default());
-        let is_theirs =
-            |makers: &[Id], maker: &Option<Maker>| maker.as_ref().is_some_and(|maker| makers.contains(&maker.id));
-        // In order of creation, so that each comes after its maker.
-        for token in self.rows::<Token>().filter(|token| token.id != asking) {
-            if is_theirs(&makers, &token.maker) {
-                makers.push(token.id());
-                made.tokens.extend(self.is_valid(&token).then_some(token));
-            }
-        }
-        let is_usable = |key: &EnrolKey| !key.revoked && key.expires_ms > now_ms && key.uses < key.uses_max;
-        made.keys = self.rows::<EnrolKey>().filter(|key| is_theirs(&makers, &key.maker) && is_usable(key)).collect();
-        let has_token = |row: &Directory| is_theirs(&makers, &row.token_maker) && !row.token_sha256.is_empty();
-        made.directories = self.rows::<Directory>().filter(has_token).collect();
-        let is_open = |invitation: &Invitation| invitation.expires_ms > now_ms && is_theirs(&makers, &invitation.maker);
-        made.invited = self.rows::<Account>().filter(|row| row.invitation.as_ref().is_some_and(is_open)).collect();
-        let is_live = |token: &PortalToken| is_theirs(&makers, &token.maker) && !token.has_ended(self, now_ms);
-        made.portal_tokens = self.rows().filter(is_live).collect();
-        made.join_rules = self.rows::<JoinRule>().filter(|rule| is_theirs(&makers, &rule.maker)).collect();
-        made
-    }
 }

@@ -30,12 +30,18 @@ mod group;
 mod join_rule;
 #[cfg(test)]
 mod join_tests;
+mod leaver;
+mod lifetime;
 mod local;
+mod local_group;
 mod login;
 #[cfg(test)]
 mod login_tests;
 mod maker;
 mod managed;
+#[cfg(test)]
+mod namesake_tests;
+mod namesakes;
 mod portal;
 mod portal_token;
 mod posture;
@@ -56,9 +62,11 @@ mod role_tests;
 mod rollback;
 mod secret;
 mod session;
+mod sign_out;
 mod site;
 #[cfg(test)]
 pub(crate) mod tests;
+mod upgrade;
 mod user;
 mod user_list;
 mod web_application;
@@ -81,13 +89,13 @@ use crate::state::{Changes, IndexKey, JournalRow, Meta, RowChange, State, Table}
 pub(crate) use epoch::begin_epoch;
 pub use epoch::{BeginEpoch, Beyond};
 pub use login::REFRESH_TOKEN;
-pub use maker::Made;
+
 pub use publish::Publication;
 pub(crate) use remember::Memory;
 use remember::forget_all;
 
 /// The newest rules version that this build supports.
-pub const VERSION: u32 = if cfg!(feature = "next") { 4 } else { 3 };
+pub const VERSION: u32 = if cfg!(feature = "next") { 5 } else { 4 };
 /// The rules version of clusters whose first command does not specify one.
 const VERSION_FIRST: u32 = 1;
 
@@ -104,6 +112,8 @@ pub(crate) struct Draft<'a> {
     begun: Begun,
     /// Read for its limits on first use: no command reads a limit after changing one.
     limits: OnceCell<rows::Cluster>,
+    /// Set if the actor is a token, and the administrator who created it has left.
+    departed_maker: Option<rows::Maker>,
 }
 
 /// What to restore if the command is rejected.
@@ -132,7 +142,7 @@ impl<'a> Draft<'a> {
             counters: state.meta.counters(),
         };
         let (ids, limits) = (Vec::new(), OnceCell::new());
-        Self { time_ms: state.meta.time_ms, state, ids, proposer, actor, changes, begun, limits }
+        Self { time_ms: state.meta.time_ms, state, ids, proposer, actor, changes, begun, limits, departed_maker: None }
     }
 
     /// Rolls back everything that the command changed, except that cluster time has advanced.
@@ -182,7 +192,13 @@ impl<'a> Draft<'a> {
         let id = self.next_id();
         // Read before the event, which may delete the login.
         let (actor, actor_id) = self.author();
+        let first_change = self.changes.before.len();
         self.evolve(&event);
+        // A deletion removes the rows that depend on the object first.
+        let mut replaced = self.changes.before[first_change..].iter();
+        let own = if matches!(event, Event::Deleted(_)) { replaced.next_back() } else { replaced.next() };
+        let own = own.filter(|_| self.state.has_version_4() && crate::audit::is_listed(&event, actor));
+        let before = own.map(|row| row.as_deref().map_or_else(Vec::new, <[u8]>::to_vec));
         self.state.meta.position = Some(id);
         self.changes.events.push(Envelope {
             id: Some(id),
@@ -191,6 +207,7 @@ impl<'a> Draft<'a> {
             actor: actor.to_owned(),
             actor_id,
             last: false,
+            before,
             event: Some(event),
         });
     }
@@ -523,8 +540,12 @@ pub(crate) fn decide(draft: &mut Draft, command: &Command) -> Result<(), Rejecte
     {
         draft.need_broker_role(role)?;
     }
-    match &command.body {
-        Body::InitCluster(_) | Body::Misnamed(()) => unreachable!("returned above"),
+    leaver::guarded(draft, &command.body, dispatch)
+}
+
+fn dispatch(draft: &mut Draft, body: &Body) -> Result<(), Rejected> {
+    match body {
+        Body::InitCluster(_) | Body::Misnamed(()) => unreachable!("handled by `decide`"),
         Body::RaiseMinVersion(raise) => cluster::raise_min_version(draft, raise.version),
         Body::Tick(()) => Ok(()),
         Body::RegisterClient(client) => cluster::register_client(draft, client.boot),
@@ -563,7 +584,9 @@ pub(crate) fn decide(draft: &mut Draft, command: &Command) -> Result<(), Rejecte
         Body::ShareSecretKey(share) => secret::share_key(draft, share),
         Body::ResealSecrets(reseal) => secret::reseal(draft, &reseal.secrets),
         Body::LogIn(log_in) => login::log_in(draft, log_in),
-        Body::LogOut(log_out) => login::log_out(draft, log_out.login),
+        Body::LogOut(log_out) => login::log_out(draft, log_out),
+        Body::SignOutUser(sign_out) => sign_out::everywhere(draft, sign_out.user),
+        Body::AdoptMade(adopt) => maker::adopt_made(draft, adopt.maker),
         Body::ConfirmLogins(confirm) => login::confirm(draft, confirm),
         Body::AskLoginCode(ask) => login::ask_code(draft, ask),
         Body::AnswerLoginCode(answer) => login::answer_code(draft, answer),

@@ -173,7 +173,7 @@ mod tests {
         };
         assert_eq!(numbers(&replica), Vec::from_iter(2..BROWSER_LOGINS_MAX + 2));
         let login = replica.state.find::<Login>(IndexKey::name("2")).unwrap().id();
-        replica.done(Actor::BROKER, Body::LogOutBrowser(LogOut { login }));
+        replica.done(Actor::BROKER, Body::LogOutBrowser(LogOut { login, refused: false }));
         assert_eq!(numbers(&replica), Vec::from_iter((3..BROWSER_LOGINS_MAX + 2).step_by(2)));
     }
 

@@ -8,7 +8,7 @@ use crate::id::Id;
 use crate::limits::PORTAL_TOKENS_MAX;
 use crate::permission::Permission;
 use crate::rows::{Login, PortalToken, User, WebApplication, Workload};
-use crate::state::{IndexKey, Table};
+use crate::state::{IndexKey, Shared, Table};
 
 use super::{Draft, check_name, check_sha256, enrol, forbidden, invalid, maker, not_found, reference, site};
 
@@ -37,6 +37,9 @@ pub(super) fn create(draft: &mut Draft, create: &CreatePortalToken) -> Result<()
         let message = format!("a user or workload can have at most {PORTAL_TOKENS_MAX} tokens: revoke one first");
         return Err(Rejected::new(RejectedCode::Limit, message));
     }
+    if draft.state.has_version_4() {
+        forget_oldest_ended(draft, owner);
+    }
     let id = draft.next_id();
     draft.emit(Event::PortalTokenPut(PortalToken {
         id: Some(id),
@@ -49,9 +52,19 @@ pub(super) fn create(draft: &mut Draft, create: &CreatePortalToken) -> Result<()
         created_ms: draft.now_ms(),
         expires_ms: draft.now_ms() + life_s * 1_000,
         maker: maker::actor(draft),
+        revoked: false,
     }));
     draft.ids.push(id);
     Ok(())
+}
+
+/// Bounds the rows that are kept for an owner who creates and revokes tokens in a loop.
+fn forget_oldest_ended(draft: &mut Draft, owner: Id) {
+    let mut ended: Vec<PortalToken> = draft.state.sharing(&Shared::Owner(owner));
+    ended.retain(|token| token.has_ended(draft.state, draft.now_ms()));
+    for token in ended.iter().rev().skip(PORTAL_TOKENS_MAX) {
+        draft.delete_quiet(Table::PortalToken, token.id().key().to_vec());
+    }
 }
 
 fn life_s(application: &WebApplication, wanted_s: u64) -> Result<u64, Rejected> {
@@ -94,7 +107,7 @@ pub(super) fn revoke(draft: &mut Draft, revoke: &RevokePortalToken) -> Result<()
     if user.is_none() {
         draft.need(Permission::Enrol)?;
     }
-    let token = draft.state.by_id::<PortalToken>(revoke.id);
+    let token = draft.state.by_id::<PortalToken>(revoke.id).filter(|token| !token.revoked);
     let token = token.filter(|token| user.is_none_or(|(user, _)| user.id() == token.owner));
     end(draft, &token.ok_or_else(|| not_found("token", revoke.id))?);
     Ok(())
@@ -115,6 +128,9 @@ pub(super) fn shorten(draft: &mut Draft, application: Id, life_s: u32) {
 pub(super) fn end(draft: &mut Draft, token: &PortalToken) {
     let name = token.principal().to_string();
     draft.emit(Event::Deleted(Deleted { table: Table::PortalToken as u32, id: token.id, name }));
+    if draft.state.has_version_4() {
+        draft.put_quiet(&PortalToken { revoked: true, ..token.clone() });
+    }
 }
 
 #[cfg(test)]
@@ -164,7 +180,7 @@ mod tests {
         assert_eq!(valid(&replica), PORTAL_TOKENS_MAX);
         let maker = replica.owner().id.unwrap();
         replica.done(replica.owner(), Body::RevokeMade(RevokeMade { maker }));
-        assert_eq!(replica.state.count(Table::PortalToken), 0);
+        assert_eq!(valid(&replica), 0);
     }
 
     #[test]
@@ -178,7 +194,13 @@ mod tests {
             configure(&mut replica, lower_s);
             configure(&mut replica, 3_600);
             assert_eq!(valid(&replica), 0);
-            assert!(replica.state.over(replica.now_ms).iter().any(|row| row.table == Table::PortalToken as u32));
+            assert!(
+                replica
+                    .state
+                    .over(replica.now_ms + 90 * 86_400_000)
+                    .iter()
+                    .any(|row| row.table == Table::PortalToken as u32)
+            );
         }
     }
 }

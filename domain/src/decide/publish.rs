@@ -13,6 +13,7 @@ use crate::limits::{Limit, NAME_CHARS_MAX, PUBLISHED_MAX};
 use crate::name::{Host, is_in_zone};
 use crate::policy::admits;
 use crate::rows::{JoinRule, Policy, PortRange, Segment, Transport, WebApplication};
+use crate::spec::Object;
 use crate::state::{IndexKey, Shared, State, Table};
 
 use super::{Draft, ephemeral, invalid, revision};
@@ -51,9 +52,7 @@ impl State {
             let message = format!("a join rule can publish at most {PUBLISHED_MAX} services");
             return Err(Rejected::new(RejectedCode::Limit, message));
         }
-        let written = self.rows::<Segment>().filter(|row| row.published_by.is_empty());
-        let taken: BTreeSet<String> =
-            written.flat_map(|row| row.hosts.into_iter().chain([row.name.to_lowercase()])).collect();
+        let taken = taken_names(self);
         let ports_max = self.cluster().unwrap_or_default().limit(Limit::SegmentPorts);
         let mut before: BTreeMap<String, Segment> =
             self.published_by(rule).into_iter().map(|row| (row.name.clone(), row)).collect();
@@ -73,6 +72,12 @@ impl State {
         publication.withdrawn = before.into_values().collect();
         Ok(publication)
     }
+}
+
+/// The names and hosts of administrators' segments.
+fn taken_names(state: &State) -> BTreeSet<String> {
+    let written = state.rows::<Segment>().filter(|row| row.published_by.is_empty());
+    written.flat_map(|row| row.hosts.into_iter().chain([row.name.to_lowercase()])).collect()
 }
 
 fn check_host(host: &str, domain: &str, taken: &BTreeSet<String>) -> Result<(), String> {
@@ -115,6 +120,7 @@ fn segment(rule: &JoinRule, host: String, ports: Vec<PortRange>) -> Segment {
 
 pub(super) fn publish(draft: &mut Draft, publish: &Publish) -> Result<(), Rejected> {
     let rule = ephemeral::admitting(draft, publish.rule, &publish.proof)?;
+    super::check_version(publish.expect_revision, crate::policy::revision(draft.state))?;
     let publication = draft.state.publication(&rule, &publish.services)?;
     if publication.is_in_force() {
         return Ok(());
@@ -138,6 +144,29 @@ pub(super) fn follow(draft: &mut Draft, old: &JoinRule, new: Option<&JoinRule>) 
             Some(changed) => draft.emit(Event::SegmentPut(changed)),
             None => withdraw(draft, row),
         }
+    }
+}
+
+/// Withdraws the published segments whose hosts an administrator's segment has now. Wildcards are left to [`check_denies`].
+pub(super) fn displace(draft: &mut Draft) {
+    for rule in Vec::from_iter(draft.state.rows::<JoinRule>()) {
+        let taken = taken_names(draft.state);
+        for row in draft.state.published_by(&rule) {
+            if taken.contains(&row.name) {
+                withdraw(draft, row);
+            }
+        }
+    }
+}
+
+/// In a rollback: frees the name of a segment that was published then, and that an administrator has taken over since.
+pub(super) fn hand_back(draft: &mut Draft, then: &Object) {
+    if let Object::Segment(then) = then
+        && !then.published_by.is_empty()
+        && let Some(row) =
+            draft.state.find::<Segment>(IndexKey::name(&then.name)).filter(|row| row.published_by.is_empty())
+    {
+        withdraw(draft, Segment { published_by: then.published_by.clone(), ..row });
     }
 }
 
@@ -168,8 +197,13 @@ pub(super) fn check_denies(state: &State) -> Result<(), Rejected> {
         if let Some(policy) = denying(state, segment.id()) {
             return Err(invalid(format!(
                 "policy `{policy}` denies by the published segment `{}`, which can be withdrawn: write a Segment with that \
-                 host, and name that",
-                segment.name
+                 name and host in the same change, which takes its place{}",
+                segment.name,
+                if state.has_version_4() {
+                    ""
+                } else {
+                    " once `selvedge cluster raise-version` has finalised the upgrade"
+                }
             )));
         }
     }

@@ -6,7 +6,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use crate::command::{CompiledPolicy, PolicyReference, Rejected, RejectedCode};
+use crate::command::{ActorKind, CompiledPolicy, PolicyReference, Rejected, RejectedCode};
 use crate::event::Event;
 use crate::id::Id;
 use crate::limits::{Limit, POLICY_BYTES_MAX, POLICY_TESTS_MAX};
@@ -15,7 +15,7 @@ use crate::rows::{self, Directory, Policy, Reference};
 use crate::spec;
 use crate::state::{IndexKey, Shared, State, Table, Unnamed};
 
-use super::{Draft, invalid, revision, user_list};
+use super::{Draft, invalid, namesakes, revision, user_list};
 
 /// First rules version in which policies may refer to objects that do not exist.
 const WAITING_SINCE: u32 = 2;
@@ -46,7 +46,9 @@ pub(super) fn put_policy(
         _ => matched(draft.state, known, &compiled.references),
     };
     let mut references = Vec::new();
-    for (at, (PolicyReference { kind, name: written }, before)) in compiled.references.iter().zip(before).enumerate() {
+    for (at, (PolicyReference { kind, name: written }, before)) in
+        compiled.references.iter().zip(before.clone()).enumerate()
+    {
         let reference = match draft.state.version() {
             ..WAITING_SINCE => resolve(draft.state, kind, written).map(|id| bound(kind, written, id)),
             _ => refer(draft.state, before, kind, written, || excludes(&compiled.template, at)),
@@ -61,7 +63,7 @@ pub(super) fn put_policy(
         })?);
     }
     let mode = if policy.simulate { rows::PolicyMode::Simulate } else { rows::PolicyMode::Enforce };
-    let row = Policy {
+    let mut row = Policy {
         id: Some(old.as_ref().map_or(draft.next_id(), Policy::id)),
         name: name.clone(),
         source: policy.cedar.clone(),
@@ -72,6 +74,15 @@ pub(super) fn put_policy(
         deny: policy.deny.clone(),
         tests: policy.tests.clone(),
     };
+    if draft.state.has_version_4() {
+        // These differ from `before` in a rollback.
+        let current = matched(draft.state, old.as_ref().map_or(&[], |old| &old.references), &compiled.references);
+        for ((reference, before), current) in row.references.iter_mut().zip(before).zip(current) {
+            namesakes::inherit(reference, before);
+            namesakes::inherit(reference, current);
+        }
+        namesakes::begin(draft.state, &mut row);
+    }
     draft.ids.push(row.id());
     let says_the_same = |old: &Policy| match draft.state.version() {
         ..WAITING_SINCE => *old == row,
@@ -120,7 +131,7 @@ pub(super) fn refer(
     before: Option<&Reference>,
     kind: &str,
     written: &str,
-    excludes: impl FnOnce() -> bool,
+    excludes: impl Fn() -> bool,
 ) -> Result<Reference, Unnamed> {
     let kept = |before: &Reference| {
         let last_name = if before.awaited() == written { String::new() } else { before.awaited().to_owned() };
@@ -144,6 +155,7 @@ pub(super) fn refer(
             let is_other = |own: &&Reference| directory_of(state, own) != directory_of(state, &found);
             Ok(own.filter(is_other).map_or(found, kept))
         }
+        Err(Unnamed::Ambiguous) if own.is_none() && state.has_version_4() && excludes() => Ok(waiting(kind, written)),
         Err(Unnamed::Ambiguous) => own.map(kept).ok_or(Unnamed::Ambiguous),
         // Directories push these in their own time; other kinds are in the same files as the policy.
         Err(Unnamed::Unknown) if ["User", "Group", "Workload"].contains(&kind) => {
@@ -157,7 +169,12 @@ pub(super) fn refer(
 fn is_same(state: &State, old: &Policy, new: &Policy) -> bool {
     let same_object = |(old, new): (&Reference, &Reference)| {
         let awaited = |reference: &Reference| (reference.directory, reference.awaited().to_lowercase());
-        old.id == new.id && (is_there(state, old) || awaited(old) == awaited(new))
+        // Another spelling of a denied name would cover other namesakes.
+        let denies_same = !new.denies || old.name == new.name || name_now(state, old) == new.name;
+        denies_same
+            && old.namesakes == new.namesakes
+            && old.id == new.id
+            && (is_there(state, old) || awaited(old) == awaited(new))
     };
     let is_short = |policy: &Policy| policy.allow.is_some() || policy.deny.is_some();
     is_short(old) == is_short(new)
@@ -193,6 +210,7 @@ pub(super) fn bereft(draft: &Draft, kind: &str, id: Id, directory: Option<Id>, n
                 reference.id = None;
             }
         }
+        namesakes::update(draft.state, policy);
     }
     policies
 }
@@ -214,18 +232,29 @@ pub(super) fn names_of(state: &State, directory: Option<Id>, name: &str) -> Vec<
     [Some(name.to_owned()), within].into_iter().flatten().collect()
 }
 
-/// Policies that wait for a name which now exists, bound to it.
+/// Policies that wait for a name which now exists, or deny it, as they have to be from now on.
 pub(super) fn awaiting(draft: &Draft, kind: &str, directory: Option<Id>, name: &str) -> Vec<Policy> {
     if draft.state.version() < WAITING_SINCE {
         return Vec::new();
     }
-    let mut policies: Vec<Policy> = Vec::new();
-    for name in names_of(draft.state, directory, name) {
+    let mut policies = namesakes::denying(draft.state, kind, name);
+    // A group that is created here replaces a deleted one, however either is stored.
+    let is_created_here = kind == "Group" && draft.state.has_version_4() && draft.actor.kind != ActorKind::Directory;
+    let local = is_created_here.then(|| draft.state.local_directory()?.id).flatten();
+    for name in names_of(draft.state, directory.or(local), name) {
         policies.extend(draft.state.sharing::<Policy>(&Shared::awaited(kind, &name)));
     }
     policies.sort_by_key(Policy::id);
     policies.dedup_by_key(|policy| policy.id());
-    policies.retain_mut(|policy| bind(draft.state, policy));
+    for reference in policies.iter_mut().flat_map(|policy| &mut policy.references).filter(|_| local.is_some()) {
+        let waits = reference.kind == kind
+            && reference.id.is_none()
+            && IndexKey::name(reference.awaited()) == IndexKey::name(name);
+        if waits && [local, Some(Id::default())].contains(&reference.directory) {
+            reference.directory = directory.or(Some(Id::default()));
+        }
+    }
+    policies.retain_mut(|policy| bind(draft.state, policy) | namesakes::update(draft.state, policy));
     policies
 }
 
@@ -235,7 +264,7 @@ fn bind(state: &State, policy: &mut Policy) -> bool {
     let mut is_changed = false;
     for (at, reference) in references.iter_mut().enumerate().filter(|(_, reference)| reference.id.is_none()) {
         if let Some(id) = found(state, reference, || excludes(template, at)) {
-            *reference = bound(&reference.kind, &reference.name, id);
+            *reference = Reference { id: Some(id), directory: None, last_name: String::new(), ..reference.clone() };
             is_changed = true;
         }
     }

@@ -271,3 +271,13 @@ fn cluster_time_can_only_be_set_forward_and_only_by_an_owner() {
     assert_eq!(replica.refused(owner, Body::SetTime(SetTime { time_ms: now_ms })), RejectedCode::Invalid);
     assert_eq!(replica.state.time_ms(), to_ms, "an entry with an earlier timestamp does not set it back");
 }
+
+#[test]
+fn a_user_who_left_a_list_after_the_state_was_saved_is_no_longer_listed() {
+    let Peopled { mut replica, ann, .. } = peopled();
+    let list = crate::testing::objects("{kind: Group, name: temps, users: [ann]}");
+    let temps = replica.done(replica.owner(), crate::testing::apply(list))[0];
+    let beyond = Beyond { left: vec![(temps, vec![ann])], ..Default::default() };
+    replica.begin(&BeginEpoch { beyond, ..begin(true) });
+    assert_eq!(replica.state.by_id::<rows::Group>(temps).unwrap().users, []);
+}

@@ -95,13 +95,6 @@ fn named(table: Table, row: &[u8]) -> Option<(Id, String)> {
 }
 
 impl State {
-    /// This state as it would decide about access after its rules were raised to the newest version.
-    pub fn under_newest_rules(&self) -> Self {
-        let (mut state, cluster) = (self.clone(), self.cluster().unwrap_or_default());
-        state.put(&rows::Cluster { version: super::VERSION, policy_revision: cluster.policy_revision + 1, ..cluster });
-        state
-    }
-
     /// This state with the configuration of an earlier revision. Users, groups and devices remain as they are now. None
     /// if the revision is not kept.
     pub fn at_revision(&self, number: u64) -> Option<Self> {

@@ -5,6 +5,7 @@ use std::collections::BTreeSet;
 use proptest::prelude::*;
 
 use crate::command::*;
+use crate::credential::CredentialKind::{AdminToken, Code, JoinToken, ScimToken};
 use crate::id::Id;
 use crate::rows::{AdminRole, BrokerRole, DeviceFacts, Directory, EnrolKey, EnrolKind, Token, User};
 use crate::state::IndexKey;
@@ -202,7 +203,8 @@ fn what_somebody_made_is_listed_and_revoked_together() {
     let maker = leaver.id.unwrap();
     let counts = |company: &Company| {
         let made = company.replica.state.made_by(maker, successor.id, company.replica.now_ms);
-        (made.tokens.len(), made.directories.len(), made.keys.len())
+        let count = |kinds: &[_]| made.iter().filter(|it| kinds.contains(&it.kind)).count();
+        (count(&[AdminToken]), count(&[ScimToken]), count(&[JoinToken, Code]))
     };
     assert_eq!(counts(&company), (1, 1, 1));
     let enroller = company.token(AdminRole::Enroller, &[]);

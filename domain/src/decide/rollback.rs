@@ -39,6 +39,11 @@ impl Rollback {
         Some(references)
     }
 
+    /// Returns true if this very group was a list then.
+    pub fn has_list(&self, group: &Group) -> bool {
+        self.then.find::<Group>(IndexKey::name(&group.display_name)).is_some_and(|list| list.id == group.id)
+    }
+
     /// The users of a list; none if it did not exist then.
     pub fn list(&self, now: &State, name: &str) -> Option<Vec<Reference>> {
         self.references(now, name, |group: Group| group.users)

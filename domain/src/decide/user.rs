@@ -40,6 +40,7 @@ pub(super) fn insert(draft: &mut Draft, directory: Id, fields: &UserFields) -> R
         vouched_epoch: 0,
         disabled: false,
         disabled_by: 0,
+        sign_outs: 0,
     };
     bar::inherit(draft.state, &mut user);
     draft.emit(Event::UserPut(user.clone()));

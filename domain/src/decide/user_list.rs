@@ -27,7 +27,9 @@ pub(super) fn put(draft: &mut Draft, group: &spec::Group, restored: Option<Vec<R
     }
     let old = draft.state.find::<Group>(IndexKey::name(name));
     let pushed = |directory: &Directory| draft.state.is_taken::<Group>(IndexKey::scoped(directory.id(), name), None);
+    // A rollback may bring back the twin of a directory's group.
     if old.is_none()
+        && !(restored.is_some() && draft.state.has_version_4())
         && let Some(directory) = draft.state.rows::<Directory>().find(pushed)
     {
         let message = format!("group `{name}`: directory `{}` already has a group of this name", directory.name);
@@ -49,8 +51,7 @@ pub(super) fn put(draft: &mut Draft, group: &spec::Group, restored: Option<Vec<R
     if old.as_ref() == Some(&row) {
         return Ok(());
     }
-    draft.emit(Event::GroupPut(Group { modified_ms: now_ms, version: row.version + 1, ..row.clone() }));
-    update_members(draft, &row);
+    store(draft, &row);
     if old.is_none() {
         let waiting = reference::awaiting(draft, "Group", None, name);
         waiting.into_iter().for_each(|policy| draft.emit(Event::PolicyPut(policy)));
@@ -58,12 +59,23 @@ pub(super) fn put(draft: &mut Draft, group: &spec::Group, restored: Option<Vec<R
     Ok(())
 }
 
-/// Deletes a group. Policies that name it wait for a new one.
+/// Writes a list that has changed, and its members.
+pub(super) fn store(draft: &mut Draft, list: &Group) {
+    draft.emit(Event::GroupPut(Group { modified_ms: draft.now_ms(), version: list.version + 1, ..list.clone() }));
+    update_members(draft, list);
+}
+
+/// Deletes a group that was created here. Policies that name it wait for a new one.
 pub(super) fn delete(draft: &mut Draft, name: &str) -> Result<(), Rejected> {
-    let group = draft.state.find::<Group>(IndexKey::name(name)).ok_or_else(|| not_found("Group", name))?;
+    let group = draft
+        .state
+        .find::<Group>(IndexKey::name(name))
+        .or_else(|| draft.state.local_group(name))
+        .ok_or_else(|| not_found("Group", name))?;
+    draft.need_role(group.role(), || format!("deleting the group `{name}`"))?;
     let (id, name) = (group.id(), group.display_name);
     draft.emit(Event::Deleted(Deleted { table: Table::Group as u32, id: Some(id), name: name.clone() }));
-    let bereft = reference::bereft(draft, "Group", id, Some(Id::default()), &name);
+    let bereft = reference::bereft(draft, "Group", id, group.directory.or(Some(Id::default())), &name);
     bereft.into_iter().for_each(|policy| draft.emit(Event::PolicyPut(policy)));
     Ok(())
 }

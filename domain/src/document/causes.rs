@@ -21,8 +21,8 @@ const ENTITIES: [&str; 6] = ["&quot;", "&nbsp;", "&amp;", "&lt;", "&gt;", "&#39;
 /// A line of a document, counted from 0, and what is wrong with it.
 pub(super) type Cause = (usize, String);
 
-/// Finds the line with too many open brackets.
-pub(super) fn brackets(text: &str) -> Option<Cause> {
+/// Finds the line with too many open brackets, counted from 0, and says so. Call this before parsing YAML.
+pub fn brackets(text: &str) -> Option<(usize, String)> {
     let mut open = 0_usize;
     for (line, text) in text.lines().enumerate() {
         for c in text.bytes() {

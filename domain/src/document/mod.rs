@@ -12,6 +12,7 @@ mod secrets;
 use std::borrow::Cow;
 use std::fmt;
 
+pub use causes::brackets;
 use serde::de::DeserializeOwned;
 use serde_yaml_ng::{Mapping, Value};
 

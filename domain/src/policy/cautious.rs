@@ -6,16 +6,18 @@
 //!
 //! - attributes match in any case;
 //! - a segment covers everything within its hosts and networks, even what a narrower one serves;
-//! - a list of users covers the namesakes of its deleted members.
+//! - a list of users covers the namesakes of its deleted members;
+//! - a user or group covers its namesakes.
 //!
 //! **Invariant:** if the rewritten policies allow a request, the written ones allow it, whatever the unknown facts are.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use serde_json::{Value, json};
 
 use super::fact::{PATHS, attribute_path};
 use super::template::context_path;
+use crate::Id;
 
 /// The attribute of the context that has the names of the unknown facts.
 pub(super) const UNKNOWN: &str = "unknown";
@@ -26,18 +28,22 @@ pub(super) const WIDER: &str = "wider";
 /// Each `if` or comparison of conditions within another doubles the size of the rewritten policy.
 const NESTED_MAX: usize = 6;
 
+/// The namesakes of the users and groups in a policy, by their entity IDs.
+pub(super) type Namesakes = BTreeMap<String, Vec<Id>>;
+
 /// Rewrites a policy in Cedar's JSON form. `forbids` is true if it takes access away where it applies.
-pub(super) fn rewrite(policy: &Value, forbids: bool) -> Value {
+pub(super) fn rewrite(policy: &Value, forbids: bool, namesakes: &Namesakes) -> Value {
     let mut policy = policy.clone();
     let mut clauses = Vec::new();
     if forbids {
         // A scope cannot be widened, but a condition can.
-        let moved = ["principal", "resource"].into_iter().filter_map(|variable| take_scope(&mut policy, variable));
+        let moved =
+            ["principal", "resource"].into_iter().filter_map(|variable| take_scope(&mut policy, variable, namesakes));
         clauses.extend(moved.map(|body| json!({ "kind": "when", "body": body })));
     }
     clauses.extend(policy["conditions"].as_array().into_iter().flatten().cloned());
     for clause in &mut clauses {
-        clause["body"] = condition(&clause["body"], forbids != (clause["kind"] == "unless"));
+        clause["body"] = condition(&clause["body"], forbids != (clause["kind"] == "unless"), namesakes);
     }
     policy["conditions"] = clauses.into();
     policy
@@ -72,31 +78,37 @@ pub(super) fn folded(value: &str) -> String {
 }
 
 /// Removes `in` from a scope, and returns it as a condition.
-fn take_scope(policy: &mut Value, variable: &str) -> Option<Value> {
+fn take_scope(policy: &mut Value, variable: &str, namesakes: &Namesakes) -> Option<Value> {
     let scope = &mut policy[variable];
+    let is_user_with_namesakes = scope["entity"]["type"] == "User"
+        && scope["entity"]["id"].as_str().is_some_and(|id| namesakes.contains_key(id));
     let entity = match scope["op"].as_str()? {
-        "in" => std::mem::replace(scope, json!({ "op": "All" }))["entity"].take(),
+        op if op == "in" || is_user_with_namesakes => std::mem::replace(scope, json!({ "op": "All" }))["entity"].take(),
         "is" => scope.as_object_mut()?.remove("in")?["entity"].take(),
         _ => return None,
     };
     Some(json!({ "in": { "left": { "Var": variable }, "right": { "Value": { "__entity": entity } } } }))
 }
 
-fn condition(expression: &Value, takes_away: bool) -> Value {
+fn condition(expression: &Value, takes_away: bool, namesakes: &Namesakes) -> Value {
     let Some((operator, operands)) = expression.as_object().and_then(|fields| fields.iter().next()) else {
         return expression.clone();
     };
-    let inner = |name: &str| condition(&operands[name], takes_away);
+    let inner = |name: &str| condition(&operands[name], takes_away, namesakes);
     match operator.as_str() {
         "&&" | "||" => json!({ operator: { "left": inner("left"), "right": inner("right") } }),
-        "!" => json!({ "!": { "arg": condition(&operands["arg"], !takes_away) } }),
-        "!=" => json!({ "!": { "arg": condition(&json!({ "==": operands }), !takes_away) } }),
-        "==" if operands["right"]["Value"].is_boolean() => compared(&operands["left"], &operands["right"], takes_away),
-        "==" if operands["left"]["Value"].is_boolean() => compared(&operands["right"], &operands["left"], takes_away),
+        "!" => json!({ "!": { "arg": condition(&operands["arg"], !takes_away, namesakes) } }),
+        "!=" => json!({ "!": { "arg": condition(&json!({ "==": operands }), !takes_away, namesakes) } }),
+        "==" if operands["right"]["Value"].is_boolean() => {
+            compared(&operands["left"], &operands["right"], takes_away, namesakes)
+        }
+        "==" if operands["left"]["Value"].is_boolean() => {
+            compared(&operands["right"], &operands["left"], takes_away, namesakes)
+        }
         "==" if [&operands["left"], &operands["right"]].into_iter().any(is_condition) && is_shallow(operands) => {
             let otherwise = json!({ "!": { "arg": operands["right"] } });
             let choice = json!({ "if": operands["left"], "then": operands["right"], "else": otherwise });
-            condition(&json!({ "if-then-else": choice }), takes_away)
+            condition(&json!({ "if-then-else": choice }), takes_away, namesakes)
         }
         "if-then-else" if is_shallow(&operands["if"]) => {
             let both = |left: &Value, right: &str| json!({ "&&": { "left": left, "right": operands[right] } });
@@ -104,6 +116,7 @@ fn condition(expression: &Value, takes_away: bool) -> Value {
             condition(
                 &json!({ "||": { "left": both(&operands["if"], "then"), "right": both(&otherwise, "else") } }),
                 takes_away,
+                namesakes,
             )
         }
         "if-then-else" => {
@@ -117,9 +130,38 @@ fn condition(expression: &Value, takes_away: bool) -> Value {
         }
         _ => {
             let widened = takes_away.then(|| widened(operator, operands)).flatten();
-            guarded(expression, widened.unwrap_or_else(|| expression.clone()), takes_away)
+            let widened = widened.unwrap_or_else(|| expression.clone());
+            guarded(expression, if takes_away { or_namesakes(widened, namesakes) } else { widened }, takes_away)
         }
     }
+}
+
+/// A condition that is also met with namesakes in place of the users and groups in it.
+fn or_namesakes(expression: Value, namesakes: &Namesakes) -> Value {
+    fn substitute(value: &mut Value, namesakes: &Namesakes, round: usize) {
+        if let Some(Value::String(id)) = value.pointer_mut("/__entity/id")
+            && let Some(namesake) = namesakes.get(id).and_then(|ids| ids.get(round))
+        {
+            *id = namesake.to_string();
+        }
+        match value {
+            Value::Object(fields) => fields.values_mut().for_each(|field| substitute(field, namesakes, round)),
+            Value::Array(items) => items.iter_mut().for_each(|item| substitute(item, namesakes, round)),
+            _ => {}
+        }
+    }
+    let mut variants = Vec::new();
+    for round in 0..namesakes.values().map(Vec::len).max().unwrap_or(0) {
+        let mut variant = expression.clone();
+        substitute(&mut variant, namesakes, round);
+        variants.extend((variant != expression).then_some(variant));
+    }
+    if variants.is_empty() {
+        return expression;
+    }
+    variants.push(expression);
+    // A set, because a chain of `||` would nest deeper with each namesake.
+    json!({ "contains": { "left": { "Set": variants }, "right": { "Value": true } } })
 }
 
 fn is_condition(expression: &Value) -> bool {
@@ -139,11 +181,11 @@ fn is_shallow(expression: &Value) -> bool {
 }
 
 /// A condition that is compared with `true` or `false`.
-fn compared(expression: &Value, literal: &Value, takes_away: bool) -> Value {
+fn compared(expression: &Value, literal: &Value, takes_away: bool, namesakes: &Namesakes) -> Value {
     if literal["Value"] == true {
-        condition(expression, takes_away)
+        condition(expression, takes_away, namesakes)
     } else {
-        json!({ "!": { "arg": condition(expression, !takes_away) } })
+        json!({ "!": { "arg": condition(expression, !takes_away, namesakes) } })
     }
 }
 

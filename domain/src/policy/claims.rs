@@ -6,7 +6,8 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use serde_json::Value;
 
-use crate::rows::{Directory, Group, Login, User};
+use super::{Context, Fact};
+use crate::rows::{Directory, Login, User};
 use crate::state::{State, Unnamed};
 
 /// The claim that has names or IDs of groups.
@@ -18,9 +19,10 @@ const ENTERPRISE: &str = "urn:ietf:params:scim:schemas:extension:enterprise:2.0:
 pub(super) fn of(
     state: &State,
     user: &User,
-    claims: &BTreeMap<String, Vec<String>>,
+    context: &Context,
     wanted: Option<&BTreeSet<String>>,
 ) -> BTreeMap<String, Vec<String>> {
+    let claims = &context.claims;
     let attributes: Value = serde_json::from_str(&user.attributes).unwrap_or_default();
     let own = ["userName", "displayName", "externalId", GROUPS].map(str::to_owned);
     let all = pushed_names(&attributes).chain(claims.keys()).cloned().chain(own);
@@ -29,7 +31,7 @@ pub(super) fn of(
     let names: BTreeSet<String> = all.filter(is_wanted).chain(wanted.into_iter().flatten().cloned()).collect();
     let value = |name: String| {
         let values = match (name.as_str(), claims.get(&name)) {
-            (GROUPS, claim) => groups(state, user).or_else(|| claim.cloned())?,
+            (name, _) if name == GROUPS || (is_groups(name) && state.has_version_4()) => groups(state, user, context)?,
             (name, None) => pushed(user, &attributes, name)?,
             (name, Some(claim)) => {
                 let is_cautious = state.version() >= super::CAUTIOUS_SINCE;
@@ -64,7 +66,7 @@ pub fn group_names(state: &State, user: &User, login: Option<&Login>) -> Option<
     let mut names: Vec<String> = state.groups_of(user).map(|group| group.display_name).collect();
     let directory = user.directory.unwrap_or_default();
     let provider = state.by_id::<Directory>(directory).and_then(|directory| directory.login);
-    if state.count_of::<Group>(directory) == 0 && provider.is_some_and(|it| it.claims.contains_key(GROUPS)) {
+    if state.first_pushed_group(directory).is_none() && provider.is_some_and(|it| it.claims.contains_key(GROUPS)) {
         let login = login.filter(|login| !login.omitted.iter().chain(&login.unasked).any(|name| name == GROUPS))?;
         let claimed = login.claims.get(GROUPS).into_iter().flat_map(|claim| &claim.values);
         // A provider must not put anybody into a group that administrators or another directory keep.
@@ -73,13 +75,32 @@ pub fn group_names(state: &State, user: &User, login: Option<&Login>) -> Option<
     Some(names)
 }
 
-/// Names and IDs of a user's groups, unless the directory pushes no groups at all.
-fn groups(state: &State, user: &User) -> Option<Vec<String>> {
-    if state.count_of::<Group>(user.directory.unwrap_or_default()) == 0 {
+/// The attribute `groups`: names and IDs of the user's groups and, unless the directory pushes any, the provider's claim. None
+/// if it is absent or unknown.
+pub(super) fn groups(state: &State, user: &User, context: &Context) -> Option<Vec<String>> {
+    let own =
+        state.groups_of(user).flat_map(|group| [group.display_name, group.external_id]).filter(|name| !name.is_empty());
+    // Only the user of a policy's test has no directory.
+    let are_all = match user.directory {
+        Some(directory) => state.first_pushed_group(directory).is_some(),
+        None => state.has_version_4() || state.count_of::<crate::rows::Group>(crate::Id::default()) > 0,
+    };
+    if are_all {
+        return Some(own.collect());
+    }
+    if !state.has_version_4() {
+        return context.claims.get(GROUPS).cloned();
+    }
+    if context.unknown.iter().any(|fact| matches!(fact, Fact::Attribute(name) if is_groups(name))) {
         return None;
     }
-    let names = state.groups_of(user).flat_map(|group| [group.display_name, group.external_id]);
-    Some(names.filter(|name| !name.is_empty()).collect())
+    let claim = context.claims.iter().find(|(name, _)| is_groups(name)).map(|(_, values)| values);
+    let names: Vec<String> = own.chain(claim.into_iter().flatten().cloned()).collect();
+    (claim.is_some() || !names.is_empty()).then_some(names)
+}
+
+fn is_groups(name: &str) -> bool {
+    name.eq_ignore_ascii_case(GROUPS)
 }
 
 /// The values of an attribute that the directory has pushed.
@@ -110,7 +131,7 @@ mod tests {
     use super::*;
     use crate::RowChange;
     use crate::id::Id;
-    use crate::rows::Row;
+    use crate::rows::{Group, Row};
     use crate::state::Meta;
 
     #[test]
@@ -145,7 +166,10 @@ mod tests {
             ("country", vec!["DE"]),
         ];
         let owned = |values: Vec<&str>| values.into_iter().map(str::to_owned).collect::<Vec<_>>();
-        let claims = claims.map(|(name, values)| (name.to_owned(), owned(values))).into();
+        let claims = Context {
+            claims: claims.map(|(name, values)| (name.to_owned(), owned(values))).into(),
+            ..Context::default()
+        };
         let corrected = of(&state, &user, &claims, None);
         assert_eq!(corrected["groups"], ["Sales", "id-sales"]);
         assert_eq!((&corrected["department"], &corrected["roles"]), (&owned(vec!["East"]), &owned(vec!["a"])));

@@ -58,6 +58,9 @@ pub struct Context {
     /// Facts that are unknown, not absent.
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     pub unknown: BTreeSet<Fact>,
+    /// The client says that the connection comes from a container, a virtual machine or another machine.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub forwarded: bool,
 }
 
 /// An approval of a user's request for access to a segment.
@@ -181,13 +184,14 @@ impl Context {
             auth_levels,
             resolved,
             unknown,
+            forwarded,
         } = self;
         (auth_time_ms, device, source) == (&later.auth_time_ms, &later.device, &later.source)
             && (broker_region, country, client_type) == (&later.broker_region, &later.country, &later.client_type)
             && (attested, posture, claimed) == (&later.attested, &later.posture, &later.claimed)
             && (claims, omitted, approvals) == (&later.claims, &later.omitted, &later.approvals)
             && (auth_methods, auth_levels) == (&later.auth_methods, &later.auth_levels)
-            && (resolved, unknown) == (&later.resolved, &later.unknown)
+            && (resolved, unknown, forwarded) == (&later.resolved, &later.unknown, &later.forwarded)
     }
 
     /// End of the current hour, in milliseconds since the Unix epoch.
@@ -211,6 +215,7 @@ impl Context {
             ("posture".to_owned(), texts(&self.posture)),
             (POSSIBLE_POSTURE.to_owned(), texts(self.posture.iter().chain(self.unknown_profiles()))),
             (UNKNOWN.to_owned(), texts(unknown)),
+            ("forwarded".to_owned(), RestrictedExpression::new_bool(self.forwarded)),
             ("auth_methods".to_owned(), texts(&self.auth_methods)),
             ("auth_levels".to_owned(), texts(&self.auth_levels)),
         ];

@@ -11,7 +11,7 @@ use serde_json::{Value, json};
 
 use super::evaluate::resource_scopes;
 use super::index::Loaded;
-use super::{Context, PolicyIndex, Principal, Reason, Request, decide, might_reach};
+use super::{Context, Fact, PolicyIndex, Principal, Reason, Request, decide, might_reach};
 use crate::id::Id;
 use crate::name::Host;
 use crate::rows::{Policy, Segment, Transport, WebApplication};
@@ -81,8 +81,13 @@ impl<'a> Entitlements<'a> {
             Entitlement { is_conditional: matches!(principal, Principal::Anonymous(_)), ..Default::default() };
         for (endpoint, login) in self.endpoints.iter().flat_map(|it| logins.iter().map(move |login| (it, login))) {
             let context = Context { claims: login.claims.clone(), ..Context::default() };
-            let request = Request { principal, endpoint: endpoint.clone(), context };
-            let [best, worst] = indexes.each_ref().map(|index| decide(self.state, self.segments, index, &request));
+            let mut request = Request { principal, endpoint: endpoint.clone(), context };
+            let best = decide(self.state, self.segments, &indexes[0], &request);
+            request
+                .context
+                .unknown
+                .extend(login.unknown.iter().filter(|fact| matches!(fact, Fact::Attribute(_))).cloned());
+            let worst = decide(self.state, self.segments, &indexes[1], &request);
             if best.allowed {
                 found.permits.extend(best.deciding.into_iter().map(|policy| policy.name));
             }

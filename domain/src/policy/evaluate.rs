@@ -333,7 +333,7 @@ impl Subject {
         if self.kind == "Workload" {
             self.tags.clone_from(&context.claims);
         } else if let Some(user) = (self.kind == "User").then(|| state.by_id::<rows::User>(self.id)).flatten() {
-            self.tags = claims::of(state, &user, &context.claims, wanted);
+            self.tags = claims::of(state, &user, context, wanted);
         }
         self
     }
@@ -558,7 +558,9 @@ impl<'a> Asked<'a> {
     fn entities_for(&self, matched: &[Matched], policies: Option<&[&Arc<Loaded>]>) -> Result<Entities, Reason> {
         let failed = |message: String| Reason::Unanswerable { message };
         let any = |needs: &dyn Fn(&Loaded) -> bool| policies.is_none_or(|all| all.iter().any(|loaded| needs(loaded)));
-        let is_named = |group: &&Id| any(&|loaded| loaded.row.references.iter().any(|it| it.id == Some(**group)));
+        let is_named = |group: &&Id| {
+            any(&|loaded| loaded.row.references.iter().any(|it| it.id == Some(**group) || it.namesakes.contains(group)))
+        };
         let subject = &self.subject;
         let groups: HashSet<EntityUid> =
             subject.groups.iter().filter(is_named).map(|&group| uid("Group", group)).collect();

@@ -6,10 +6,11 @@ use crate::name::Host;
 use crate::rows::{self, Transport, Workload};
 use crate::segment::{Endpoint, SegmentIndex};
 use crate::spec::Expected;
+use crate::state::Table;
 use crate::state::{IndexKey, State};
 
 /// Results of the expectations in a state.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq)]
 pub struct Checked {
     /// Number of those that are met.
     pub met: usize,
@@ -20,12 +21,16 @@ pub struct Checked {
 }
 
 /// An expectation that is not met.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq)]
 pub struct TestFailure {
     /// The policy and its test.
     pub test: String,
     /// The actual verdict, or what is wrong with the test.
     pub why: String,
+    /// Name of the policy.
+    pub policy: String,
+    /// The test as it was written.
+    pub expected: Expected,
 }
 
 impl std::fmt::Display for TestFailure {
@@ -73,7 +78,7 @@ fn check_tests_of(state: &State, tested: impl Iterator<Item = rows::Policy>, now
                 Ok((false, why)) => format!("expects access, but it is denied: {why}"),
                 Err(Problem::Wrong(why)) => format!("is not valid: {why}"),
             };
-            checked.unmet.push(TestFailure { test, why });
+            checked.unmet.push(TestFailure { test, why, policy: policy.name.clone(), expected: expected.clone() });
         }
     }
     checked
@@ -131,22 +136,49 @@ fn verdict(
     if let Some(segment) = segments.matched(&endpoint).first().filter(|_| expected.approved) {
         context = context.with_approval(segment.segment);
     }
-    let mut state = state.clone();
-    let principal = match (expected.user.as_str(), &expected.groups[..], expected.workload.as_str()) {
+    let mut outcome = (false, String::new());
+    for (state, principal) in subjects(state, expected)? {
+        let request = Request { principal, endpoint: endpoint.clone(), context: context.clone() };
+        let verdict = decide(&state, segments, policies, &request);
+        outcome = outcome.max((verdict.allowed, verdict.reason.to_string()));
+    }
+    Ok(outcome)
+}
+
+/// Whom a test is about, each with a state that has them. A test of a denial is also about namesakes in other directories.
+fn subjects(state: &State, expected: &Expected) -> Result<Vec<(State, Principal)>, Problem> {
+    let named = |table, name: &str, only: Option<Id>| match state.all_named(table, name) {
+        all if all.len() > 1 && !expected.allowed && state.has_version_4() => all,
+        _ => Vec::from_iter(only),
+    };
+    match (expected.user.as_str(), &expected.groups[..], expected.workload.as_str()) {
         (name, [], "") if !name.is_empty() => {
-            let user = state.user_named(name).ok().filter(rows::User::is_enabled);
-            Principal::User(user.ok_or_else(|| Problem::Unclear("the user does not exist or is disabled".into()))?.id())
+            let mut users = named(Table::User, name, state.user_named(name).ok().and_then(|user| user.id));
+            users.retain(|id| state.by_id::<rows::User>(*id).is_some_and(|user| user.is_enabled()));
+            if users.is_empty() {
+                return Err(Problem::Unclear("the user does not exist or is disabled".into()));
+            }
+            Ok(users.into_iter().map(|id| (state.clone(), Principal::User(id))).collect())
         }
-        ("", [_, ..], "") => Principal::User(member(&mut state, &expected.groups)?),
+        ("", names @ [_, ..], "") => {
+            let mut groups = Vec::new();
+            for name in names {
+                let ids = named(Table::Group, name, state.group_named(name).ok().and_then(|group| group.id));
+                if ids.is_empty() {
+                    return Err(Problem::Unclear(format!("group `{name}` does not exist")));
+                }
+                groups.push(ids);
+            }
+            let most = groups.iter().map(Vec::len).max().unwrap_or(0);
+            Ok((0..most).map(|nth| member(state, groups.iter().map(|ids| ids[nth % ids.len()]))).collect())
+        }
         ("", [], name) if !name.is_empty() => {
             let workload = state.find::<Workload>(IndexKey::name(name)).filter(|workload| !workload.revoked);
             let workload = workload.ok_or_else(|| Problem::Unclear("the workload does not exist".into()))?;
-            Principal::Workload(workload.id())
+            Ok(vec![(state.clone(), Principal::Workload(workload.id()))])
         }
-        _ => return Err(wrong("name a `user`, some `groups` or a `workload`")),
-    };
-    let verdict = decide(&state, segments, policies, &Request { principal, endpoint, context });
-    Ok((verdict.allowed, verdict.reason.to_string()))
+        _ => Err(Problem::Wrong("name a `user`, some `groups` or a `workload`".to_owned())),
+    }
 }
 
 fn verdict_on_talk(state: &State, policies: &TalkPolicies, expected: &Expected) -> Result<(bool, String), Problem> {
@@ -165,12 +197,9 @@ fn verdict_on_talk(state: &State, policies: &TalkPolicies, expected: &Expected) 
 }
 
 /// Adds somebody to the state who is in these groups and no other.
-fn member(state: &mut State, groups: &[String]) -> Result<Id, Problem> {
-    let mut numbers = Vec::new();
-    for name in groups {
-        let group = state.group_named(name).map_err(|_| Problem::Unclear(format!("group `{name}` does not exist")))?;
-        numbers.push(group.number);
-    }
+fn member(state: &State, groups: impl Iterator<Item = Id>) -> (State, Principal) {
+    let mut state = state.clone();
+    let mut numbers: Vec<u32> = groups.filter_map(|id| Some(state.by_id::<rows::Group>(id)?.number)).collect();
     numbers.sort_unstable();
     let (id, vouched_epoch) = (Id::new(0, 1), state.position().epoch);
     let user = rows::User {
@@ -182,10 +211,10 @@ fn member(state: &mut State, groups: &[String]) -> Result<Id, Problem> {
         ..rows::User::default()
     };
     state.put(&user);
-    Ok(id)
+    (state, Principal::User(id))
 }
 
-fn endpoint(text: &str) -> Option<Endpoint> {
+pub(super) fn endpoint(text: &str) -> Option<Endpoint> {
     let (host, port, transport) = split(text)?;
     Some(Endpoint { host: Host::parse(host.trim_matches(['[', ']'])).ok()?, port, transport })
 }

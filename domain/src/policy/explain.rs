@@ -10,7 +10,7 @@ use super::cautious::granting;
 use super::cautious::{facts_in, rewrite};
 use super::evaluate::{Asked, Outcome, Subject, resource_scopes};
 use super::fact::attribute_path;
-use super::index::{Loaded, bound, id_text};
+use super::index::{Loaded, bound, id_text, namesakes};
 use super::names::name_now;
 use super::template::{Part, PartOf, Tags, parts, profiles_in};
 use super::{PolicyIndex, PolicyRef, Principal, Reason, Request, Verdict, decide};
@@ -234,7 +234,7 @@ fn describe(principal: Principal, found: Option<&Subject>) -> String {
 }
 
 fn group_name(state: &State, id: Id) -> Option<String> {
-    state.by_id::<rows::Group>(id).map(|group| group.display_name)
+    state.by_id::<rows::Group>(id).map(|group| state.unique_name(&group))
 }
 
 fn segment_traces(segments: &SegmentIndex, request: &Request, verdict: &Verdict) -> Vec<SegmentTrace> {
@@ -392,7 +392,11 @@ fn unmet_parts(
     let by_name = parts(&bound(&loaded.row, |reference| name_now(state, reference)).ok()?);
     let mut unmet = Vec::new();
     for (part, named) in by_id.into_iter().zip(by_name) {
-        let part_alone = if asked.is_cautious { rewrite(&part.alone, loaded.forbids()) } else { part.alone };
+        let part_alone = if asked.is_cautious {
+            rewrite(&part.alone, loaded.forbids(), &namesakes(&loaded.row))
+        } else {
+            part.alone
+        };
         let error = match asked.ask_alone(&alone(part_alone)?, entities) {
             Outcome::Satisfied => continue,
             Outcome::Unsatisfied => None,

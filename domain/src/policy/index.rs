@@ -318,6 +318,13 @@ impl Loaded {
                 *scopes = among(&row, variable).unwrap_or_else(|| vec![Scope::Any]);
             }
         }
+        for reference in row.references.iter().filter(|reference| !reference.namesakes.is_empty()) {
+            let is_in_scope =
+                |kind: &&'static str| scopes[0].contains(&Scope::Entity(reference.id.unwrap_or_default(), kind));
+            if let Some(kind) = known(&reference.kind).filter(is_in_scope) {
+                scopes[0].extend(reference.namesakes.iter().map(|id| Scope::Entity(*id, kind)));
+            }
+        }
         let mut tags = Tags {
             now: row.template.contains("\"now\""),
             approvals: row.template.contains("\"approval_age\""),
@@ -382,8 +389,8 @@ impl Body {
         let is_about_users = !tags.attributes.is_empty() && !names_workloads.contains(&true);
         let parse = |json| Policy::from_json(Some(PolicyId::new(row.id().to_string())), json).map_err(|e| form(&e));
         let set = |policy| PolicySet::from_policies([policy]).map_err(|e| form(&e));
-        let rewritten =
-            Some(cautious::rewrite(&json, json["effect"] == "forbid")).filter(|rewritten| *rewritten != json);
+        let rewritten = Some(cautious::rewrite(&json, json["effect"] == "forbid", &namesakes(row)))
+            .filter(|rewritten| *rewritten != json);
         let reads = rewritten.iter().map(Reads::of).fold(Reads::of(&json), Reads::max);
         let cautious = rewritten.map(|rewritten| set(parse(rewritten)?)).transpose()?;
         let is_unconditional = is_unconditional(&json);
@@ -447,7 +454,16 @@ fn alternatives(row: &rows::Policy, variable: &str, condition: &Value) -> Option
 
 /// The ID that a reference is bound to. One that waits for its object gets an ID that no object has.
 pub(super) fn id_text(reference: &rows::Reference) -> String {
-    reference.id.unwrap_or_default().to_string()
+    let unbound = || Id::new(0, reference.namesakes.first().map_or(0, |id| id.seq));
+    reference.id.unwrap_or_else(unbound).to_string()
+}
+
+pub(super) fn namesakes(row: &rows::Policy) -> cautious::Namesakes {
+    let mut all = cautious::Namesakes::new();
+    for reference in row.references.iter().filter(|reference| !reference.namesakes.is_empty()) {
+        all.entry(id_text(reference)).or_default().extend(&reference.namesakes);
+    }
+    all
 }
 
 /// The stored form of a policy, with each `$n` replaced.

@@ -62,6 +62,10 @@ fn object(state: &State, reference: &Reference) -> Option<(Option<Id>, String)> 
 /// The current name of a reference: as written, while that still resolves to the same object, and with its directory
 /// where the name alone does not.
 pub fn name_now(state: &State, reference: &Reference) -> String {
+    // A qualified or newer name would not mean the namesakes.
+    if !reference.namesakes.is_empty() {
+        return reference.name.clone();
+    }
     let leads_to = |name: &str| resolve(state, &reference.kind, name);
     let (directory, name, is_right) = match object(state, reference) {
         Some(_) if leads_to(&reference.name) == reference.id.ok_or(Unnamed::Unknown) => return reference.name.clone(),
@@ -130,7 +134,7 @@ fn unescaped(kind: &str, literal: &str) -> Option<String> {
 
 /// References of a policy whose objects do not exist.
 pub fn unresolved<'a>(state: &'a State, policy: &'a Policy) -> impl Iterator<Item = &'a Reference> {
-    policy.references.iter().filter(|reference| !is_there(state, reference))
+    policy.references.iter().filter(|reference| !is_there(state, reference) && reference.namesakes.is_empty())
 }
 
 /// Posture profiles that a policy asks for.
@@ -146,8 +150,10 @@ pub fn profiles(policy: &Policy) -> BTreeSet<String> {
 
 /// References to users by a former name that somebody else has now.
 pub fn mistaken<'a>(state: &'a State, policy: &'a Policy) -> impl Iterator<Item = &'a Reference> {
-    let leads_elsewhere =
-        |reference: &&Reference| resolve(state, "User", &reference.name).is_ok_and(|id| Some(id) != reference.id);
+    let leads_elsewhere = |reference: &&Reference| {
+        resolve(state, "User", &reference.name)
+            .is_ok_and(|id| Some(id) != reference.id && !reference.namesakes.contains(&id))
+    };
     let people = policy.references.iter().filter(|reference| reference.kind == "User" && is_there(state, reference));
     people.filter(leads_elsewhere)
 }

@@ -92,7 +92,7 @@ fn permitted<'a>(segments: &SegmentIndex, policies: &'a PolicyIndex, endpoint: &
     permits.flat_map(|loaded| loaded.principals()).collect()
 }
 
-pub(super) fn members(state: &State, group: Id) -> impl Iterator<Item = Id> {
+pub(crate) fn members(state: &State, group: Id) -> impl Iterator<Item = Id> {
     let number = state.by_id::<Group>(group).map(|group| group.number.to_be_bytes());
     let chunks = number.into_iter().flat_map(|number| state.rows_under::<Members>(&number).collect::<Vec<_>>());
     let numbers = chunks.flat_map(|chunk| chunk.users);

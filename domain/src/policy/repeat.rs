@@ -6,7 +6,7 @@ use serde::{Deserialize, Serialize};
 
 use super::evaluate::{Subject, judged, judged_twice, permitted};
 use super::explain::explained;
-use super::{Context, Explanation, Fact, Permit, PolicyIndex, Principal, Reason, Request, Verdict};
+use super::{Context, Explanation, Fact, Permit, PolicyIndex, Principal, Reason, Request, Verdict, claims};
 use crate::id::Id;
 use crate::rows::{self, Group, User};
 use crate::segment::{Endpoint, SegmentIndex};
@@ -122,11 +122,19 @@ impl Inputs {
         // Records from before rules version 3 do not list what was unknown.
         let mut inputs = Self { context: self.context.clone().with_unreported(), ..self.clone() };
         if let Some(subject) = &mut inputs.principal {
-            let is_pushed = |group: &Id| state.by_id::<Group>(*group).is_some_and(|group| group.directory.is_some());
-            subject.groups.retain(is_pushed);
+            let local = state.local_directory().and_then(|local| local.id);
+            let is_own = |group: &Group| group.directory.is_none() || group.directory == local;
+            subject.groups.retain(|id| state.by_id::<Group>(*id).is_some_and(|group| !is_own(&group)));
             let user = state.by_id::<User>(subject.id);
-            let own = user.iter().flat_map(|user| state.groups_of(user)).filter(|group| group.directory.is_none());
+            let own = user.iter().flat_map(|user| state.groups_of(user)).filter(is_own);
             subject.groups.extend(own.map(|group| group.id()));
+            let pushes = |directory: Id| Some(directory) != local && state.first_pushed_group(directory).is_some();
+            if let Some(user) = user.as_ref().filter(|user| !user.directory.is_some_and(pushes)) {
+                subject.tags.remove(claims::GROUPS);
+                subject.tags.extend(
+                    claims::groups(state, user, &inputs.context).map(|names| (claims::GROUPS.to_owned(), names)),
+                );
+            }
             subject.former_groups =
                 user.map(|user| state.lists_of_namesakes(&user, &subject.groups)).unwrap_or_default();
         }

@@ -174,6 +174,7 @@ fn all_of(conditions: &Conditions, takes_away: bool) -> Result<Vec<String>, Stri
         let platforms = set(&one_of("platform", &conditions.platform, &PLATFORMS)?);
         all.push(format!("context has claimed.platform && {platforms}.contains(context.claimed.platform)"));
     }
+    all.extend(conditions.forwarded.then(|| "context.forwarded".to_owned()));
     if !conditions.client_type.is_empty() {
         let types = set(&one_of("client_type", &conditions.client_type, &CLIENT_TYPES)?);
         all.push(format!("context.observed has client_type && {types}.contains(context.observed.client_type)"));

@@ -55,6 +55,9 @@ pub struct Invitation {
     /// Who made it.
     #[prost(message, optional, tag = "3")]
     pub maker: Option<Maker>,
+    /// The user's generation; a later one voids it. 0 before rules version 4.
+    #[prost(uint64, tag = "4")]
+    pub generation: u64,
 }
 
 /// A WebAuthn credential.

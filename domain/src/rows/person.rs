@@ -29,6 +29,9 @@ pub struct Directory {
     /// The local directory, whose users administrators invite. There is at most one.
     #[prost(bool, tag = "7")]
     pub is_local: bool,
+    /// SHA-256 of the SCIM token that was last replaced or revoked, so that its use can be recorded. Since version 4.
+    #[prost(bytes = "vec", tag = "8")]
+    pub former_token_sha256: Vec<u8>,
 }
 
 /// The part of a [`Directory`] that each of its commands needs, decoded without the rest.
@@ -99,6 +102,9 @@ pub struct User {
     /// For a disabled administrator: the role of whoever disabled them. Enabling them needs its permissions.
     #[prost(enumeration = "AdminRole", tag = "16")]
     pub disabled_by: i32,
+    /// How often `generation` was raised only to sign the user out everywhere.
+    #[prost(uint64, tag = "17")]
+    pub sign_outs: u64,
 }
 
 impl User {
@@ -110,6 +116,11 @@ impl User {
     /// Returns true unless the directory or an administrator has disabled the user.
     pub fn is_enabled(&self) -> bool {
         self.active && !self.disabled
+    }
+
+    /// Like `generation`, without sign-outs: a restore ends every login anyway, and must not take one for a disabling.
+    pub fn revocations(&self) -> u64 {
+        self.generation.saturating_sub(self.sign_outs)
     }
 }
 
@@ -192,6 +203,16 @@ pub struct Group {
     /// The users whom administrators have listed.
     #[prost(message, repeated, tag = "10")]
     pub users: Vec<Reference>,
+    /// A group of the local directory that an administrator created, and that was never pushed. Since version 4.
+    #[prost(bool, tag = "11")]
+    pub is_local: bool,
+}
+
+impl Group {
+    /// Returns true if a directory owns it, and false if it was created here.
+    pub fn is_pushed(&self) -> bool {
+        self.directory.is_some() && !self.is_local
+    }
 }
 /// In the index, the kind of a name that a list has bound to a user.
 pub(crate) const LISTED: &str = "Listed";
@@ -200,6 +221,7 @@ by_id!(Group, Table::Group, |r| {
     let directory = r.directory.unwrap_or_default();
     let mut keys =
         vec![IndexKey::scoped(directory, &r.display_name), IndexKey::Number(r.number), IndexKey::Listed(directory)];
+    keys.extend(r.is_pushed().then(|| IndexKey::Shared(Shared::Owner(directory), r.id())));
     let awaited = r.users.iter().filter(|user| user.id.is_none());
     keys.extend(awaited.map(|user| IndexKey::Shared(Shared::awaited(&user.kind, user.awaited()), r.id())));
     let bound = r.users.iter().filter(|user| user.id.is_some());

@@ -54,6 +54,9 @@ by_id!(Policy, Table::Policy, |r| {
             None => Shared::awaited(&reference.kind, reference.awaited()),
         };
         keys.push(IndexKey::Shared(shared, r.id()));
+        let denied = reference.denies.then(|| Shared::awaited(&reference.kind, &reference.name));
+        let namesakes = reference.namesakes.iter().copied().map(Shared::Named);
+        keys.extend(namesakes.chain(denied).map(|shared| IndexKey::Shared(shared, r.id())));
     }
     keys
 });
@@ -76,6 +79,12 @@ pub struct Reference {
     /// Name of the object when it was deleted; empty if that is the name as written.
     #[prost(string, tag = "5")]
     pub last_name: String,
+    /// It names a user or group, and can take access away. Since version 4.
+    #[prost(bool, tag = "6")]
+    pub denies: bool,
+    /// The other users or groups that have had the name since it was written. They lose access too, but gain none.
+    #[prost(message, repeated, tag = "7")]
+    pub namesakes: Vec<Id>,
 }
 
 impl Reference {

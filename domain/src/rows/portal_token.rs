@@ -5,7 +5,7 @@ use crate::id::Id;
 use crate::policy::Principal;
 use crate::state::{IndexKey, Shared, State, Table};
 
-/// Lets a program act as a user or workload at one web application. Revoking it deletes it.
+/// Lets a program act as a user or workload at one web application.
 #[derive(Clone, PartialEq, prost::Message)]
 pub struct PortalToken {
     /// ID.
@@ -38,6 +38,9 @@ pub struct PortalToken {
     /// The administrator who made it; none if its user did.
     #[prost(message, optional, tag = "10")]
     pub maker: Option<Maker>,
+    /// The row is only kept so that further use of the token can be recorded. Since version 4.
+    #[prost(bool, tag = "11")]
+    pub revoked: bool,
 }
 by_id!(PortalToken, Table::PortalToken, |r| vec![IndexKey::Shared(Shared::Owner(r.owner), r.id())]);
 
@@ -53,7 +56,8 @@ impl PortalToken {
             true => state.by_id::<Workload>(self.owner).filter(|row| !row.revoked).map(|row| row.generation),
             false => state.by_id::<User>(self.owner).filter(User::is_enabled).map(|row| row.generation),
         };
-        generation != Some(self.generation)
+        self.revoked
+            || generation != Some(self.generation)
             || self.id().epoch != state.position().epoch
             || state.by_id::<WebApplication>(self.application).is_none()
     }

@@ -146,6 +146,10 @@ pub struct Conditions {
     #[serde(default, deserialize_with = "some", skip_serializing_if = "is_default")]
     #[prost(string, repeated, tag = "12")]
     pub login_level: Vec<String>,
+    /// `client up` forwards the connection for a container, a virtual machine or another machine.
+    #[serde(default, skip_serializing_if = "is_default", deserialize_with = "only_true")]
+    #[prost(bool, tag = "13")]
+    pub forwarded: bool,
 }
 
 /// Hours of the day in a time zone.
@@ -250,6 +254,12 @@ pub(super) fn some<'de, D: Deserializer<'de>, T: Deserialize<'de>>(deserializer:
 fn duration<'de, D: Deserializer<'de>>(deserializer: D) -> Result<String, D::Error> {
     let text = Some(String::deserialize(deserializer)?).filter(|text| !text.is_empty());
     text.ok_or_else(|| D::Error::custom("the time is empty: write one such as `12h`, or leave the field out"))
+}
+
+/// Refuses `false`, which would drop the condition instead of negating it.
+fn only_true<'de, D: Deserializer<'de>>(deserializer: D) -> Result<bool, D::Error> {
+    let wrong = || D::Error::custom("`forwarded` can only be `true`: for the opposite, swap `when` and `unless`");
+    bool::deserialize(deserializer)?.then_some(true).ok_or_else(wrong)
 }
 
 /// Ports are text, because of ranges, but are mostly written as numbers.

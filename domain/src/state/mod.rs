@@ -513,6 +513,12 @@ impl State {
         self.stored(Table::Cluster, &[]).map_or(0, |row| decoded::<rows::ClusterVersion>(row).version)
     }
 
+    /// Returns true from rules version 4, in which denies cover namesakes, groups have an origin, and credentials end
+    /// with their identity provider.
+    pub fn has_version_4(&self) -> bool {
+        self.version() >= 4
+    }
+
     /// The cluster's own row; none if it is not initialised.
     pub fn cluster(&self) -> Option<rows::Cluster> {
         self.row(&[])

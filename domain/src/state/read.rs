@@ -1,7 +1,7 @@
 //! Queries that several modules need.
 
 use crate::id::Id;
-use crate::rows::{Broker, BrokerStanding, Connector, Device, Directory, DirectoryStanding, Group, User};
+use crate::rows::{Broker, BrokerStanding, Connector, Device, Directory, DirectoryStanding, Group, Members, User};
 
 use super::{IndexKey, Place, Shared, State, Table};
 
@@ -22,7 +22,40 @@ impl State {
 
     /// The group with this `displayName`, or `directory/displayName`.
     pub fn group_named(&self, name: &str) -> Result<Group, Unnamed> {
-        self.in_directories(name, |directory, name| self.find(IndexKey::scoped(directory, name)))
+        self.in_directories(name, |directory, name| self.find(IndexKey::scoped(directory, name))).or_else(|error| {
+            // `local/NAME` is any group that was created here.
+            self.find(IndexKey::name(self.without_local_prefix(name))).filter(|_| self.has_version_4()).ok_or(error)
+        })
+    }
+
+    /// The users or groups that have exactly this name, in any directory or none.
+    pub fn all_named(&self, table: Table, name: &str) -> Vec<Id> {
+        let directories = self.tables[Table::Directory as usize].keys().filter_map(|key| Id::from_key(key.as_bytes()));
+        directories
+            .chain([Id::default()])
+            .filter_map(|directory| self.find_id(table, &IndexKey::scoped(directory, name)))
+            .collect()
+    }
+
+    /// A group's name, as `directory/name` if another group has the same one.
+    pub fn unique_name(&self, group: &Group) -> String {
+        let directory = group.directory.filter(|_| self.all_named(Table::Group, &group.display_name).len() > 1);
+        match directory.and_then(|id| self.by_id::<Directory>(id)) {
+            Some(directory) => format!("{}/{}", directory.name, group.display_name),
+            None => group.display_name.clone(),
+        }
+    }
+
+    /// The oldest group that a directory has pushed. If there is one, the provider's claim `groups` does not count.
+    pub(crate) fn first_pushed_group(&self, directory: Id) -> Option<Id> {
+        self.ids_sharing(Table::Group, &Shared::Owner(directory)).next()
+    }
+
+    /// The members of a group, ordered by ID.
+    pub fn members_of(&self, group: &Group) -> Vec<User> {
+        let key = group.number.to_be_bytes();
+        let numbers = self.rows_under::<Members>(&key).flat_map(|chunk| chunk.users);
+        numbers.filter_map(|number| self.find(IndexKey::Number(number))).collect()
     }
 
     /// Groups that a user is in; numbers of deleted groups are skipped.

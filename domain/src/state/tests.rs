@@ -336,7 +336,7 @@ impl StoredReplica {
                 };
                 (Actor::BROKER, Body::LogIn(log_in))
             }
-            31 => (Actor::BROKER, Body::LogOut(LogOut { login: self.some(c, rows::Login::id) })),
+            31 => (Actor::BROKER, Body::LogOut(LogOut { login: self.some(c, rows::Login::id), refused: false })),
             32 => {
                 let (group, role) = (self.some(c, rows::Group::id), (d % 6) as i32);
                 (owner, Body::SetGroupRole(SetGroupRole { group, role }))

@@ -134,7 +134,7 @@ async function keys(page) {
   await page.getByLabel('Certificate file').fill('/etc/my portal.crt');
   await page.getByLabel('Key file').fill('/etc/portal.key');
   await page.getByRole('button', { name: 'Show the command' }).click();
-  await page.getByText(/^sudo selvedge join portal@.* --certificate '.etc.my portal.crt' --key .etc.portal.key$/).waitFor();
+  await page.getByText(/^echo portal@.* \| sudo selvedge join - --certificate '.etc.my portal.crt' --key .etc.portal.key$/).waitFor();
   await open(page, '/people?find=billing');
   await page.locator('#page a[href*="workload"]').click();
   await page.getByRole('button', { name: 'Create' }).click();

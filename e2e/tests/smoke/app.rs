@@ -29,7 +29,10 @@ fn one_command_makes_an_application_available_to_a_group_and_overwrites_nothing(
 
     let (is_done, told) = add("Wiki.example.com:22,443 --allow engineering");
     assert!(
-        is_done && told.contains("Zone `wiki.example.com` created") && told.contains("sudo selvedge join connector@"),
+        is_done
+            && told.contains("Zone `wiki.example.com` created")
+            && told.contains("echo connector@")
+            && told.contains("| sudo selvedge join - --allow"),
         "{told}"
     );
     assert!(

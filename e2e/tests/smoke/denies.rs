@@ -112,3 +112,32 @@ fn revoking_a_token_shows_what_it_made_and_how_to_revoke_that() {
     deployment.ok(&["key", "revoke", "--made-by", "token/leaver"]);
     assert_eq!(scim(), 401);
 }
+
+#[test]
+fn signing_out_everywhere_cuts_sessions_and_an_offline_sign_out_is_delivered_later() {
+    use_own_loopback();
+    let mut shop = Shop::open(1);
+    let lost = shop.deployment.client("lost", "ann@test.example");
+    let mut live = session(shop.listener(&lost));
+    shop.deployment.ok(&["user", "sign-out", "ann@test.example"]);
+    assert!(is_cut(&mut live));
+
+    let spare = shop.deployment.client("spare", "ann@test.example");
+    shop.deployment.kill_broker(0);
+    assert!(!shop.deployment.run(&["client", "logout", "--state", text(&spare)]).status.success());
+    shop.deployment.start_broker(0);
+    let is_listed = |shop: &Shop| shop.deployment.ok(&["user", "logins", "ann@test.example"]).contains("spare");
+    assert!(is_listed(&shop));
+    shop.deployment
+        .spawn("spare", &["client", "connect", "shop.internal:80", "--listen", "127.0.0.1:0", "--state", text(&spare)]);
+    wait("the sign-out", || !is_listed(&shop));
+}
+
+#[test]
+fn a_user_who_was_renamed_while_being_disabled_is_reviewed_under_the_old_name() {
+    use_own_loopback();
+    let shop = Shop::prepare(1);
+    let change = json!([{ "op": "replace", "value": { "active": false, "userName": "0f3a-ann" } }]);
+    shop.patch(0, &format!("/scim/v2/Users/{}", shop.ann), change);
+    wait("the review", || shop.deployment.says("audit review --user ann@test.example").contains("0f3a-ann"));
+}

@@ -83,12 +83,14 @@ fn a_broker_with_a_full_disk_sends_its_users_elsewhere_and_its_changes_reach_the
     let last = lake.first("admin.change", &users[19]);
     assert_eq!((&last["action"], &last["recovered"]["broker_name"]), (&"user.create".into(), &"b3".into()), "{last}");
     assert_eq!(findings(deployment), ["audit_unwritable"]);
+    assert!(!deployment.brokers[2].is_ready());
     exchange(address).expect("another broker takes the session");
 
     sh(&format!("rm {audit}/filler"));
     assert_eq!(lake.first("journal.gap", "no space left")["lost"], 0);
     lake.first("session.close", &listed);
     wait("health", || findings(deployment).is_empty());
+    deployment.wait_ready(2);
     assert!(deployment.ok(&["audit", "verify", audit]).contains("but the journal has gaps"));
     assert!(users.iter().all(|user| lake.all("admin.change", user).len() == 1), "a change has two records");
     sh(&format!("umount --lazy {audit}"));

@@ -29,7 +29,7 @@ const VERSION_2: Release = Release { commit: "3fe4da7", then_s: 1_798_266_900 };
 /// 2026-12-31 09:20.
 const VERSION_3: Release = Release { commit: "d7d5ee2", then_s: 1_798_708_800 };
 /// The newest version of the rules that this build supports.
-const NEWEST: u64 = 3;
+const NEWEST: u64 = 4;
 /// The sealed secrets of versions 2 and 3, by the variables from which their files read them.
 const SECRETS: [(&str, &str); 2] =
     [("RECEIVER_TOKEN", "receiver-token-of-the-fixture"), ("OIDC_SECRET", "oidc-secret-of-the-fixture")];
@@ -265,10 +265,24 @@ fn upgrade_version_3(older: Option<PathBuf>) {
         serves(&released, [3, NEWEST, NEWEST]);
     }
     use_version_2(&released);
+    // Version 4 decides these differently, and a broker whose state diverges stops.
+    let deny = "{kind: Policy, name: twins, deny: {groups: [twins]}}";
+    assert!(released.apply(deny).status.success());
+    released.ok(&["user", "groups", lou, "--add", "twins"]);
+    let ann = released.json(&["user", "list", "--name", "ann@compat.test", "--json"])["users"][0]["id"].take();
+    scim(&released, "POST", "Groups", json!({ "displayName": "twins", "members": [{ "value": ann }] }), 201);
     if let Some(older) = &older {
         downgrade_and_upgrade(&mut released, older, 3);
     }
     check(&released, 43);
+
+    wait("the client under the old rules", || visits(&released, "ann") == "hello\n");
+    let simulated = released.says("policy simulate --raise-version");
+    assert!(simulated.contains("policy `twins` forbids it"), "{simulated}");
+    released.ok(&["cluster", "raise-version"]);
+    wait("the deny", || visits(&released, "ann").contains("no such name"));
+    released.ok(&["delete", "policy", "twins"]);
+    wait("the client to connect again", || visits(&released, "ann") == "hello\n");
 }
 
 /// Takes the first two brokers back to the build that the third runs, and then all of them to this one.

@@ -1,7 +1,8 @@
 //! `client up` on a laptop whose applications are on another network: addresses, names that do not exist, aliases, firewalls.
 
-use std::net::TcpStream;
+use std::net::{TcpStream, UdpSocket};
 use std::process::Command;
+use std::time::Duration;
 
 use selvedge_e2e::network::{is_inside, provide, sh};
 use selvedge_e2e::sites::{self, PUBLIC, inside, on, within};
@@ -154,6 +155,45 @@ fn networks_are_routed_and_only_names_that_exist_are_taken() {
     assert!(!on("laptop", "ip route get 10.1.0.5").1.contains("selvedge0"));
     laptop.deployment.stop("up");
     assert_eq!(on("laptop", "ip route; ip -6 route").1, before);
+}
+
+#[test]
+fn guests_of_a_hotspot_are_refused_and_containers_are_recorded() {
+    let Some(mut laptop) = Laptop::start("routes::guests_of_a_hotspot_are_refused_and_containers_are_recorded") else {
+        return;
+    };
+    for (machine, interface, network) in [("box", "docker0", "172.17.0"), ("guest", "wlan0", "172.18.0")] {
+        sites::machine(machine, "100.127.0.2", &[(machine, &format!("{network}.2"))], &format!("{network}.1"));
+        sh(&format!(
+            "ip link add to-{machine} up master {machine} type veth peer name {interface} netns laptop
+            ip -n laptop address add {network}.1/24 dev {interface}; ip -n laptop link set {interface} up
+            ip netns exec laptop iptables -t nat -A POSTROUTING -s {network}.0/24 -j MASQUERADE"
+        ));
+    }
+    on("laptop", "sysctl -qw net.ipv4.ip_forward=1");
+    let over_tcp = |machine| on(machine, "curl -sS -4 -m 20 wiki.corp.test").1.contains("dc sees");
+    let over_udp = |machine| {
+        let socket = within(machine, || UdpSocket::bind("0.0.0.0:0")).expect("a socket");
+        socket.set_read_timeout(Some(Duration::from_secs(1))).expect("a timeout");
+        socket.send_to(b"hello", "10.1.0.5:7").and_then(|_| socket.recv(&mut [0; 64])).is_ok()
+    };
+    laptop.up(&[]);
+    laptop.wait_for_wiki();
+    // The owner's UDP session is open, and must not carry anybody else's packets.
+    wait("UDP", || over_udp("laptop") && over_udp("box"));
+    assert_eq!([over_tcp("box"), over_tcp("guest"), over_udp("guest")], [true, false, false]);
+    for transport in ["tcp", "udp"] {
+        laptop
+            .deployment
+            .record("session.open", |it| it["party"]["forwarded"] == "docker0" && it["transport"] == transport);
+    }
+
+    laptop.deployment.stop("up");
+    laptop.up(&["--forward-from", "wlan0"]);
+    laptop.wait_for_wiki();
+    assert_eq!([over_tcp("box"), over_tcp("guest")], [false, true]);
+    laptop.deployment.apply_lines("{kind: Policy, name: no-sharing, deny: {when: {forwarded: true}}}");
+    assert_eq!([over_tcp("laptop"), over_tcp("guest")], [true, false]);
 }
 
 #[test]

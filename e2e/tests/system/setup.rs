@@ -153,7 +153,7 @@ fn follow_the_page(site: &mut Site, browser: &Browser) {
         if line == INSTALL || line.contains("selvedge_") {
             continue;
         }
-        let line = line.replace(&format!("{INSTALL} -s"), "selvedge").replace("sudo ", "");
+        let line = line.replace(&format!("{INSTALL} && "), "").replace("sudo ", "");
         if line == "selvedge join access.example.com" {
             browser.sign_in(site, &line, "passkey", ANN);
             site.leave_running("laptop", "selvedge client up --state /var/lib/selvedge-client");

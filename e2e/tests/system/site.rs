@@ -96,8 +96,7 @@ impl Site {
 
     /// Runs a line of the page as an operator would, inserting printed values where the page says so.
     pub fn carry_out(&mut self, machine: &str, line: &str) {
-        let line =
-            line.trim_start_matches("sudo ").replace(" PIN ", &format!(" {} ", self.pin)).replace("TOKEN", &self.token);
+        let line = line.replace("sudo ", "").replace(" PIN ", &format!(" {} ", self.pin)).replace("TOKEN", &self.token);
         if ["selvedge broker ", "selvedge connector run "].iter().any(|program| line.starts_with(program)) {
             return self.leave_running(machine, &line);
         }
@@ -145,7 +144,7 @@ impl Site {
         if let Some(secret) = after("secret ") {
             self.secret = secret;
         }
-        if let Some(command) = after("on that machine, run: sudo selvedge join ") {
+        if let Some(command) = after("on that machine, run: echo ") {
             self.token = command.split(' ').next().expect("a token").to_owned();
         }
         if let Some(link) = said.lines().find(|line| line.contains("/login/invitation")) {

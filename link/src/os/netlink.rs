@@ -23,13 +23,13 @@ pub const BUFFER_BYTES: usize = 8_192;
 pub struct Netlink(OwnedFd);
 
 impl Netlink {
-    /// Opens a socket that blocks.
-    pub fn open(protocol: Protocol) -> io::Result<Self> {
+    /// Opens a socket that blocks. `None` is the protocol for routes.
+    pub fn open(protocol: impl Into<Option<Protocol>>) -> io::Result<Self> {
         Ok(Self(rustix::net::socket_with(
             AddressFamily::NETLINK,
             SocketType::RAW,
             SocketFlags::CLOEXEC,
-            Some(protocol),
+            protocol.into(),
         )?))
     }
 

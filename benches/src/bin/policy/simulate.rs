@@ -87,6 +87,7 @@ fn record(organisation: &Organisation, journal: &Journal) -> anyhow::Result<()> 
 fn open(number: u64, about: u64, inputs: &str) -> anyhow::Result<SessionOpen> {
     let host = Host::parse(&host(about)).ok().context("host")?;
     let party = Party {
+        forwarded: None,
         site: String::new(),
         address: String::new(),
         initiator: Initiator::Person,

@@ -200,7 +200,7 @@ fn change_in(record: &[u8]) -> Option<Id> {
     const KIND: &[u8] = br#""kind":"admin.change""#;
     record.windows(KIND.len()).take(KIND_WITHIN_BYTES).find(|window| *window == KIND)?;
     match serde_json::from_slice(StoredRecord::parse(record.to_vec()).ok()?.body()).ok()? {
-        Record::AdminChange(change) if !change.unchanged => change.position,
+        Record::AdminChange(change) => change.completes(),
         _ => None,
     }
 }

@@ -276,7 +276,14 @@ fn side(changes: &[Value], side: &str) -> Value {
         [change] => change[side].clone(),
         _ => {
             let key = |change: &Value| format!("{}/{}", text(&change["kind"]), text(&change["name"]));
-            changes.iter().map(|change| (key(change), change[side].clone())).collect()
+            let mut fields = Map::new();
+            for (index, change) in changes.iter().enumerate() {
+                // A user can have several memberships.
+                let key =
+                    if fields.contains_key(&key(change)) { format!("{} ({index})", key(change)) } else { key(change) };
+                fields.insert(key, change[side].clone());
+            }
+            fields.into()
         }
     };
     if fields.as_object().is_some_and(Map::is_empty) { Value::Null } else { fields }

@@ -293,7 +293,13 @@ fn admin<'a>(fields: &mut Fields<'a>) -> Meaning<'a> {
         (_, "") => (API, UNKNOWN),
         _ => (API, (99, action)),
     };
-    let changed = fields.record.pointer("/changes/0/name").and_then(text);
+    let changed = fields.record["changes"].as_array().into_iter().flatten().find_map(|change| {
+        match (class, change["kind"].as_str()?) {
+            (ACCOUNT_CHANGE, "user" | "account" | "membership") | (GROUP, "group") => text(&change["name"]),
+            (GROUP, "membership") => text(&change["new"]["group"]).or(text(&change["old"]["group"])),
+            _ => None,
+        }
+    });
     let mut attributes = match class {
         // Whoever logs in or out does so themselves; an enrolment is for its target.
         AUTHENTICATION if action.starts_with("log") => json!({

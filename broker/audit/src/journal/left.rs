@@ -67,7 +67,7 @@ impl Left {
                 }
                 Ok(Record::SessionClose(record)) => drop(open.remove(&record.session)),
                 Ok(Record::SessionLost(record)) => drop(self.lost.insert((record.session, record.stream))),
-                Ok(Record::AdminChange(record)) => self.recorded.extend(record.position.filter(|_| !record.unchanged)),
+                Ok(Record::AdminChange(record)) => self.recorded.extend(record.completes()),
                 _ => {}
             }
         }

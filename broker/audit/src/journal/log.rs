@@ -86,25 +86,36 @@ impl Log {
     /// Records a change or an attempt, and waits until that is durable or has failed. In the second case, the record is
     /// written later: by any broker if the change is in the cluster's log, otherwise by this one.
     pub async fn note_change(&self, change: AdminChange) {
-        let position = change.position.filter(|_| !change.unchanged);
-        let record = Record::AdminChange(change);
-        let Some(body) = body_of(&record) else { return };
-        let written = match self.try_append(&record, &body) {
-            Ok(ticket) => ticket.durable().await,
-            Err(error) => Err(error),
-        };
-        if let Err(error) = &written {
-            self.shared.backlog.lock().failed(error, self.now_ms());
-        }
+        let position = change.completes();
+        let records: Vec<Record> = change.into_parts().into_iter().map(Record::AdminChange).collect();
+        let written = self.append_all(&records).await;
+        let mut bodies = records.iter().filter_map(body_of);
         match (position, written) {
             (Some(position), Ok(())) => self.shared.changes.lock().written(position),
+            // Too large to hand to another broker, which records it from the log instead.
+            (Some(_), Err(_)) if records.len() > 1 => {}
             (Some(position), Err(_)) => {
-                let left = self.shared.changes.lock().unwritten(position, body);
+                let left = bodies.next().and_then(|body| self.shared.changes.lock().unwritten(position, body));
                 self.write_later(left);
             }
             (None, Ok(())) => {}
-            (None, Err(_)) => self.write_later([body]),
+            (None, Err(_)) => self.write_later(bodies),
         }
+    }
+
+    /// Appends the records of one change, a few at a time so that they leave room for others, and waits until they are durable.
+    pub(crate) async fn append_all(&self, records: &[Record]) -> Result<(), selvedge_storage::Error> {
+        const AT_ONCE: usize = 32;
+        let written = async {
+            for some in records.chunks(AT_ONCE) {
+                let tickets = some.iter().filter_map(|record| Some(self.try_append(record, &body_of(record)?)));
+                for ticket in tickets.collect::<Vec<_>>() {
+                    ticket?.durable().await?;
+                }
+            }
+            Ok(())
+        };
+        written.await.inspect_err(|error| _ = self.shared.backlog.lock().failed(error, self.now_ms()))
     }
 
     /// Keeps records that the journal has refused.

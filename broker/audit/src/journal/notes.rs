@@ -2,8 +2,10 @@
 //! needs no new space.
 
 use std::fs::OpenOptions;
+use std::io::ErrorKind;
 use std::os::unix::fs::{FileExt as _, OpenOptionsExt as _};
 use std::path::{Path, PathBuf};
+use std::time::UNIX_EPOCH;
 
 use selvedge_domain::Id;
 use serde::{Deserialize, Serialize};
@@ -39,16 +41,33 @@ impl Checked {
 }
 
 impl Notes {
-    /// Reads the notes of a journal. Without them, some changes may be recorded twice.
+    /// Reads the notes of a journal. Without them, some changes may be recorded twice. Damaged notes count as a gap, because
+    /// they may have described one.
     pub(crate) fn read(journal: &Path) -> Self {
-        std::fs::read(path(journal)).ok().and_then(|text| serde_json::from_slice(&text).ok()).unwrap_or_default()
+        let path = path(journal);
+        let error = match std::fs::read(&path) {
+            Err(error) if error.kind() == ErrorKind::NotFound => return Self::default(),
+            // A crash between creating and writing the file leaves it empty.
+            Ok(text) if text.is_empty() => return Self::default(),
+            Ok(text) => match serde_json::from_slice(&text) {
+                Ok(notes) => return notes,
+                Err(error) => error.to_string(),
+            },
+            Err(error) => error.to_string(),
+        };
+        let modified =
+            path.metadata().and_then(|file| file.modified()).ok().and_then(|at| at.duration_since(UNIX_EPOCH).ok());
+        let since_ms = modified.map_or(0, |since| since.as_millis() as u64);
+        let error = format!("`{FILE}` is damaged ({error}), so it is unknown whether records were lost");
+        Self { gap: Some(JournalGap { since_ms, until_ms: 0, lost: 0, refused: 0, error }), checked: None }
     }
 
     pub(super) fn write(&self, journal: &Path) -> std::io::Result<()> {
         let mut text = serde_json::to_vec(self)?;
         text.resize(FILE_BYTES, b' ');
         let file = OpenOptions::new().write(true).create(true).truncate(false).mode(0o600).open(path(journal))?;
-        file.write_all_at(&text, 0)
+        file.write_all_at(&text, 0)?;
+        file.set_len(FILE_BYTES as u64)
     }
 }
 
@@ -59,4 +78,20 @@ pub fn open_gap(journal: &Path) -> Option<JournalGap> {
 
 fn path(journal: &Path) -> PathBuf {
     journal.with_file_name(FILE)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn damaged_notes_are_reported_as_a_gap_until_they_are_rewritten() {
+        let dir = tempfile::tempdir().unwrap();
+        let journal = dir.path().join("audit");
+        assert!(open_gap(&journal).is_none());
+        std::fs::write(path(&journal), "{\"gap\": {".repeat(1_000)).unwrap();
+        assert!(open_gap(&journal).unwrap().error.contains("`audit-notes.json` is damaged"));
+        Notes::default().write(&journal).unwrap();
+        assert!(open_gap(&journal).is_none());
+    }
 }

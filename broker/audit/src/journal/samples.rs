@@ -14,6 +14,7 @@ use super::{
 pub fn samples(now_ms: u64) -> Vec<Record> {
     let text = |text: &str| text.to_owned();
     let party = Party {
+        forwarded: Some(text("docker0")),
         initiator: Initiator::Person,
         principal: text("user/0-1"),
         name: text("test@selvedge.invalid"),
@@ -48,9 +49,15 @@ pub fn samples(now_ms: u64) -> Vec<Record> {
     };
     let (session, position, stream) = ("0".repeat(32), Id::new(0, 1), format!("{:016x}-{:016x}", 0, 0));
     let change = |old, new| match (old, new) {
-        (serde_json::Value::Object(old), serde_json::Value::Object(new)) => {
-            Change { kind: text("Segment"), name: text("test"), change: text("changed"), old, new }
-        }
+        (serde_json::Value::Object(old), serde_json::Value::Object(new)) => Change {
+            kind: text("Segment"),
+            name: text("test"),
+            id: text("0-2"),
+            user: text("user/0-1"),
+            change: text("changed"),
+            old,
+            new,
+        },
         _ => unreachable!("both are objects"),
     };
     let program = Program {

@@ -72,6 +72,9 @@ impl Store {
                 rows.extend([key, format!("use\n{}\n{principal}", application(&name))].map(|key| (key, json!(last))));
             }
         }
+        for it in &tally.former_names {
+            rows.extend([(at(&format!("status\n{}", it.name.to_lowercase()), it.at_ms) + &it.change, json!(it))]);
+        }
         for it in &tally.changes {
             let key = |user: &str| at(&format!("status\n{}", user.to_lowercase()), it.at_ms) + &it.change;
             rows.extend([&it.user, &it.name].map(|user| (key(user), json!(it))));

@@ -25,6 +25,8 @@ pub struct Tally {
     /// By principal, and name of the application.
     pub(super) uses: BTreeMap<(String, String), LastUse>,
     pub(super) changes: Vec<StatusChange>,
+    /// Found only by the name, so that a review can find its user.
+    pub(super) former_names: Vec<StatusChange>,
     /// Changes and incidents.
     pub marks: Vec<Mark>,
 }
@@ -100,7 +102,9 @@ impl Tally {
         let is_listed =
             |kind: &str| kind.starts_with(char::is_uppercase) || (record.action == "apply" && kind != "cluster");
         let objects: Vec<_> = changes.iter().filter(|it| is_listed(&it.kind)).collect();
-        if let [first, others @ ..] = &objects[..] {
+        if let [first, others @ ..] = &objects[..]
+            && record.part.is_none_or(|part| part == 1)
+        {
             let more = if others.is_empty() { "" } else { " and other objects" };
             let text = format!("{actor_name} {} {} {}{more}", first.change, first.kind, first.name);
             let about = objects.iter().map(|it| format!("{}/{}", it.kind, it.name.to_lowercase())).collect();
@@ -110,12 +114,26 @@ impl Tally {
             return;
         }
         let user = changes.iter().find(|it| it.kind == "user");
+        if record.part.is_some() && user.is_none() {
+            return;
+        }
+        let status = |name: &str, change: &str| StatusChange {
+            at_ms,
+            user: target.clone(),
+            name: name.to_owned(),
+            change: change.to_owned(),
+            actor: record.actor.split('/').take(1).collect(),
+            actor_name: actor_name.clone(),
+        };
+        // Directories often rename a user whom they disable.
+        let former_name = user.filter(|it| it.change == "changed").and_then(|it| it.old.get("user_name")?.as_str());
+        self.former_names.extend(former_name.map(|name| status(name, "renamed")));
         let change = match record.action.as_str() {
             // A late record calls every change to a disabled user so.
             "user.disable"
                 if record.recovered.is_some()
                     && record.actor.starts_with("directory/")
-                    && user.and_then(|it| it.active()) == Some(true) =>
+                    && user.and_then(|it| it.active()) != Some(false) =>
             {
                 return;
             }
@@ -128,14 +146,7 @@ impl Tally {
         let name = user.map_or(target, |it| &it.name).clone();
         let text = format!("{actor_name} {change} {name}");
         self.marks.push(Mark { at_ms, incident: false, text, about: vec![target.clone()] });
-        self.changes.push(StatusChange {
-            at_ms,
-            user: target.clone(),
-            name,
-            change: change.to_owned(),
-            actor: record.actor.split('/').take(1).collect(),
-            actor_name: actor_name.clone(),
-        });
+        self.changes.push(status(&name, change));
     }
 }
 

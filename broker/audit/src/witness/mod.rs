@@ -23,7 +23,7 @@ use tokio::time::Instant;
 use tonic::{Code, Status};
 
 use crate::journal::{Checked, Left};
-use crate::{AdminChange, Change, Log, Record, Recovered, metrics};
+use crate::{AdminChange, Log, Record, Recovered, metrics};
 pub(crate) use changes::Changes;
 
 const INTERVAL: Duration = Duration::from_secs(1);
@@ -38,12 +38,9 @@ const PENDING_MAX: usize = 20_000;
 /// Records that are written at a time.
 const WRITES_MAX: usize = 1_000;
 
-/// Lists the objects that a command changed.
-pub type Describe = fn(&[Envelope]) -> Vec<Change>;
-
 /// Writes the records that earlier boots owe, then follows the log without end. Call this once this boot is registered
 /// in the cluster's log.
-pub async fn run(cluster: Cluster, log: Log, describe: Describe) {
+pub async fn run(cluster: Cluster, log: Log) {
     let (started, started_ms) = (cluster.state().position(), cluster.now_ms());
     let noted = log.shared.changes.lock().checked.filter(|checked| checked.upto.epoch == started.epoch);
     let noted = noted.filter(|checked| checked.upto <= started);
@@ -58,16 +55,8 @@ pub async fn run(cluster: Cluster, log: Log, describe: Describe) {
             (Checked { after: started, upto: started, time_ms: started_ms }, first_since(&cluster, left.since_ms).await)
         }
     };
-    let mut witness = Witness {
-        cluster,
-        log,
-        describe,
-        started,
-        checked,
-        next_seq,
-        read_ms: checked.time_ms,
-        pending: BTreeMap::new(),
-    };
+    let mut witness =
+        Witness { cluster, log, started, checked, next_seq, read_ms: checked.time_ms, pending: BTreeMap::new() };
     loop {
         if let Err(error) = witness.read().await {
             tracing::debug!(%error, "cannot read recent changes; retrying");
@@ -92,7 +81,7 @@ async fn first_since(cluster: &Cluster, time_ms: u64) -> u64 {
 struct Witness {
     cluster: Cluster,
     log: Log,
-    describe: Describe,
+
     /// The log's position when this broker started.
     started: Id,
     checked: Checked,
@@ -148,9 +137,7 @@ impl Witness {
         let Some(&Envelope { proposer, time_ms, .. }) = command.first() else { return };
         self.read_ms = time_ms;
         let is_own = proposer == self.cluster.node();
-        if (is_own || position > self.checked.after)
-            && record::of(command, &self.cluster.state(), |_| Vec::new()).is_some()
-        {
+        if (is_own || position > self.checked.after) && record::of(command, &self.cluster.state()).is_some() {
             let due = Instant::now() + if is_own && position <= self.started { Duration::ZERO } else { GRACE };
             self.pending.insert(position.seq, Pending { first_seq, proposer, time_ms, due, original: None });
         }
@@ -228,7 +215,10 @@ impl Witness {
         let change = match pending.original.clone() {
             Some(original) => original,
             None => match self.cluster.events_of(position).await {
-                Ok(command) => record::of(&command, &state, self.describe)?,
+                Ok(command) => AdminChange {
+                    changes: selvedge_domain::audit::changes(None, &state, &command),
+                    ..record::of(&command, &state)?
+                },
                 Err(error) => {
                     tracing::warn!(%position, %error, "a change may have no audit record");
                     return Some(position.seq);
@@ -238,7 +228,8 @@ impl Witness {
         let broker_name = state.row::<Broker>(&pending.proposer.to_be_bytes()).map(|row| row.name).unwrap_or_default();
         let recovered = Some(Recovered { broker_name, made_ms: pending.time_ms });
         let change = AdminChange { position: Some(position), recovered, ..change };
-        self.log.append_durable(&Record::AdminChange(change)).await.ok()?;
+        let records: Vec<Record> = change.into_parts().into_iter().map(Record::AdminChange).collect();
+        self.log.append_all(&records).await.ok()?;
         tracing::info!(%position, "recorded a change that had no audit record");
         ::metrics::counter!(metrics::RECOVERED).increment(1);
         self.log.shared.changes.lock().written(position);

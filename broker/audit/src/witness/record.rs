@@ -7,11 +7,10 @@ use selvedge_domain::event::{Envelope, Event};
 use selvedge_domain::rows::{Directory, EnrolKey, Token, User};
 use selvedge_domain::state::Table;
 
-use super::Describe;
 use crate::AdminChange;
 
 /// Describes a command, unless it is a broker's own business.
-pub(super) fn of(command: &[Envelope], state: &State, describe: Describe) -> Option<AdminChange> {
+pub(super) fn of(command: &[Envelope], state: &State) -> Option<AdminChange> {
     let first = command.first()?;
     let login = command.iter().find_map(|envelope| match &envelope.event {
         Some(Event::LoginPut(login)) if login.id == envelope.id => login.user,
@@ -38,7 +37,7 @@ pub(super) fn of(command: &[Envelope], state: &State, describe: Describe) -> Opt
         target,
         outcome: "done".to_owned(),
         position: command.last()?.id,
-        changes: describe(command),
+
         ..AdminChange::default()
     })
 }

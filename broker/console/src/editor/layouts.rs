@@ -217,6 +217,7 @@ const CONDITIONS: &[Field] = &[
         Choices(&[("client", "Client"), ("browser", "Browser"), ("workload", "Workload")]),
         "",
     ),
+    optional("forwarded", "Forwarded", Flag, "From a container, a virtual machine or another machine"),
     required("hours.from", "From", Text, "Time of day, such as 8:00"),
     required("hours.to", "Until", Text, "Such as 18:00"),
     required("hours.zone", "Time zone", Name(TimeZones), "Such as Europe/Berlin"),

@@ -65,7 +65,7 @@ pub(super) static ALL: [Task; 13] = [
     },
     Task {
         name: "groups",
-        title: "Change a local user's groups",
+        title: "Change a user's groups",
         button: "Change groups",
         section: "/console/people",
         permission: Manage,

@@ -8,7 +8,7 @@ use axum::http::StatusCode;
 use axum::response::{IntoResponse as _, Redirect, Response};
 use selvedge_api::access::{DirectoryList, DirectoryMade, NewDirectory, NewToken, TokenMade};
 use selvedge_api::agents::NewMode;
-use selvedge_api::people::{GroupList, GroupRole, Invited, NewUser, UserGroups, UserReset};
+use selvedge_api::people::{GroupList, GroupRole, Invited, NewUser, Regrouped, UserGroups, UserReset};
 use selvedge_broker_web::ask::Refused;
 use selvedge_domain::spec::Kind;
 use serde::de::{DeserializeOwned, IgnoredAny};
@@ -95,7 +95,13 @@ impl Request {
                 let reset: UserReset = self.parse()?;
                 self.invitation(&reset.user, self.post("users/reset", &reset).await?)
             }
-            "groups" => return self.change("users/groups", &self.parse::<UserGroups>()?).await,
+            "groups" => {
+                let Regrouped { notes, .. } = self.post("users/groups", &self.parse::<UserGroups>()?).await?;
+                if notes.is_empty() {
+                    return Ok(Redirect::to(self.task.section).into_response());
+                }
+                ShownOnce { notes, ..ShownOnce::new(self.frame("The groups are changed"), Vec::new()) }
+            }
             "mode" => return self.change("agents/mode", &self.parse::<NewMode>()?).await,
             "role" => {
                 let GroupRole { group, role } = self.parse()?;
@@ -118,10 +124,8 @@ impl Request {
     fn invitation(&self, name: &str, invited: Invited) -> ShownOnce {
         let life = span(invited.expires_ms.saturating_sub(self.visitor.ask.context.cluster.now_ms()) + 60_000);
         let frame = self.frame(&format!("Send this link to {name} within {life}"));
-        ShownOnce::new(
-            frame,
-            vec![("There they choose a passkey or a password, and get the client", invited.invitation)],
-        )
+        let texts = vec![("There they choose a passkey or a password, and get the client", invited.invitation)];
+        ShownOnce { notes: invited.notes, ..ShownOnce::new(frame, texts) }
     }
 
     async fn group_id(&self, name: &str) -> Outcome<String> {

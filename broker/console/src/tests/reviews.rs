@@ -60,7 +60,9 @@ async fn a_review_lists_everybody_who_can_reach_an_application_in_any_circumstan
         apply(&server, json!([policy("permit", "permit", permit), policy("deny", "forbid", deny)])).await;
         let text = csv(&server, application).await.replace('"', "");
         let rows = text.lines().skip(1).map(|line| line.split(',').collect::<Vec<_>>());
-        let found: Vec<_> = rows.map(|cells| [cells[0], cells[3], cells[5]].join(":")).collect();
+        // A review of nobody still has a row for its notes.
+        let found: Vec<_> =
+            rows.filter(|cells| !cells[0].is_empty()).map(|cells| [cells[0], cells[3], cells[5]].join(":")).collect();
         assert_eq!(found.join(" "), expected, "{permit} / {deny}");
     }
 }

@@ -18,7 +18,8 @@ impl Countries {
     ///
     /// **Errors** if the file cannot be read, is not such a database, or has no countries.
     pub fn open(path: Option<&Path>) -> io::Result<Self> {
-        path.map_or(Ok(Self(None)), |path| Self::parse(std::fs::read(path)?))
+        const BYTES_MAX: u64 = 512 << 20;
+        path.map_or(Ok(Self(None)), |path| Self::parse(selvedge_proto::text_file::read_bytes(path, BYTES_MAX)?))
     }
 
     fn parse(bytes: Vec<u8>) -> io::Result<Self> {

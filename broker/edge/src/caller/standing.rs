@@ -247,6 +247,9 @@ pub(crate) struct Caller {
     pub(crate) behind: Option<Behind>,
     /// Set if the presenter is a portal.
     pub(crate) visiting: Option<Visiting>,
+    /// The interface from which the client says that it has forwarded the connection.
+    #[serde(default)]
+    pub(crate) forwarded: Option<String>,
 }
 
 /// Where a workload behind a gateway is.
@@ -281,6 +284,7 @@ impl Caller {
             platform: None,
             behind,
             visiting: None,
+            forwarded: None,
         })
     }
 
@@ -360,6 +364,7 @@ impl Caller {
             claimed: Some(Claimed { program, platform: self.platform.clone() })
                 .filter(|claimed| *claimed != Claimed::default()),
             claims: self.joined(state).map(Ephemeral::claims).unwrap_or_default(),
+            forwarded: self.forwarded.is_some(),
             ..Context::default()
         };
         if self.token().is_some() {
@@ -399,6 +404,7 @@ impl Caller {
             join_rule: joined.as_ref().map(|(rule, _)| rule.spec.name.clone()).unwrap_or_default(),
             initiator: if self.behind.is_some() { Initiator::Gateway } else { initiator },
             site: site.unwrap_or_default(),
+            forwarded: self.forwarded.clone(),
             address: address.unwrap_or_default(),
             principal: self.principal.to_string(),
             name: name.unwrap_or_default(),

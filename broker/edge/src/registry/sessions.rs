@@ -452,6 +452,7 @@ pub(crate) mod tests {
         let device = Id::new(1, device);
         let caller = Caller {
             behind: None,
+            forwarded: None,
             visiting: None,
             peer: Peer {
                 id: SpiffeId::new("demo.test", Kind::Client, &device.to_string()).unwrap(),

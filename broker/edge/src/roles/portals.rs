@@ -63,6 +63,7 @@ impl Edge {
             country: self.countries.load().of(source),
             platform: None,
             behind: None,
+            forwarded: None,
             visiting: Some(visiting),
         })
     }
@@ -159,10 +160,12 @@ async fn visited(edge: &Edge, end: &End, visit: &Visit) -> Result<VisitAnswer, S
         _ if !is_at_start => return Err(INVALID),
         VisitPurpose::List => list(edge, &state, &caller, visiting.group, &mut answer),
         VisitPurpose::SignOut => {
-            edge.ground.propose(Body::LogOutBrowser(LogOut { login: login.id() })).await.map_err(|error| {
-                tracing::warn!(%error, "cannot end a login at a portal");
-                SessionCode::Busy
-            })?;
+            edge.ground.propose(Body::LogOutBrowser(LogOut { login: login.id(), refused: false })).await.map_err(
+                |error| {
+                    tracing::warn!(%error, "cannot end a login at a portal");
+                    SessionCode::Busy
+                },
+            )?;
             record(edge, &caller, "logout", "portal".to_owned());
         }
         VisitPurpose::ListTokens | VisitPurpose::CreateToken | VisitPurpose::RevokeToken => {

@@ -6,11 +6,11 @@ use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use selvedge_cluster::{Confirmation, Enforcer};
+use selvedge_domain::affected::Affected;
 use selvedge_domain::command::Subject;
-use selvedge_domain::event::{Deleted, Envelope, Event};
-use selvedge_domain::policy::{Edits, Principal};
-use selvedge_domain::rows::{Connector, Gateway, User};
-use selvedge_domain::state::{IndexKey, Table};
+use selvedge_domain::event::{Envelope, Event};
+use selvedge_domain::policy::Principal;
+use selvedge_domain::rows::{Connector, Gateway};
 use selvedge_domain::{Id, State};
 use selvedge_proto::clock::boot_ms;
 use selvedge_proto::frame::SessionCode;
@@ -71,18 +71,29 @@ impl Edge {
         state: &Arc<State>,
         events: impl IntoIterator<Item = &'a Envelope>,
     ) -> Confirmation {
-        let Found { mut touched, ends, edits, .. } = Found::in_events(state, self.anchors.trust_domain(), events);
-        if !edits.is_empty() && !touched.all {
+        let is_ignored = |envelope: &Envelope| {
+            matches!(envelope.event, Some(Event::MembersChanged(_)))
+                && selvedge_cluster::planted::is("group-change-cuts-nothing")
+        };
+        let mut affected = Affected::by(state, events.into_iter().filter(|envelope| !is_ignored(envelope)));
+        if affected.needs_indexes() {
             let indexes = self.decider.indexes(state);
-            match edits.audience(state, &indexes.segments, &indexes.policies) {
-                Some(audience) => {
-                    self.wake_machines(state, &audience.connector_groups);
-                    touched.principals.extend(audience.principals);
-                }
-                None => touched.all = true,
+            affected.complete(state, &indexes.segments, &indexes.policies);
+        }
+        if let Some(groups) = &affected.connector_groups {
+            self.wake_machines(state, groups);
+        }
+        let Affected { all, principals, identities, certificates, revokes, .. } = affected;
+        let mut touched = Touched { all, principals, presenters: certificates, connectors: BTreeSet::new() };
+        for identity in identities {
+            if let Subject::Connector(id) = identity {
+                touched.connectors.insert(id);
+            } else if let Some(kind) = standing::certificate_kind(identity.kind()) {
+                let id = SpiffeId::new(self.anchors.trust_domain(), kind, &identity.id_text());
+                touched.presenters.extend(id.map(|id| id.to_string()));
             }
         }
-        self.enforce_touched(state, &touched, ends)
+        self.enforce_touched(state, &touched, revokes)
     }
 
     fn enforce_touched(self: &Arc<Self>, state: &Arc<State>, touched: &Touched, ends: bool) -> Confirmation {
@@ -228,223 +239,3 @@ impl Edge {
 
 /// Interval between attempts to tell a connector of a cut.
 const CUT_RETRY: Duration = Duration::from_millis(200);
-
-/// What a set of events affects.
-struct Found<'a> {
-    state: &'a State,
-    trust_domain: &'a str,
-    touched: Touched,
-    /// Whether control streams must be checked.
-    ends: bool,
-    edits: Edits,
-}
-
-impl<'a> Found<'a> {
-    fn in_events<'e>(state: &'a State, trust_domain: &'a str, events: impl IntoIterator<Item = &'e Envelope>) -> Self {
-        let mut found = Self { state, trust_domain, touched: Touched::default(), ends: false, edits: Edits::default() };
-        for envelope in events {
-            match &envelope.event {
-                // Nobody has a session with a new identity yet.
-                Some(Event::EphemeralPut(identity)) if identity.id == envelope.id => {}
-                Some(event) if found.edits.take(state, event) => {}
-                Some(event) => found.take(event),
-                None => {}
-            }
-        }
-        found
-    }
-
-    fn take(&mut self, event: &Event) {
-        match event {
-            Event::PolicyPut(_)
-            | Event::SegmentPut(_)
-            | Event::SegmentGroupPut(_)
-            | Event::ZonePut(_)
-            | Event::ConnectorGroupPut(_)
-            | Event::PosturePut(_)
-            | Event::SitePut(_)
-            | Event::PlacementPut(_)
-            | Event::PortalGroupPut(_)
-            | Event::WebApplicationPut(_)
-            | Event::ClusterPut(_) => self.touched.all = true,
-            Event::UserPut(user) => self.user(user.id()),
-            Event::MembersChanged(_) if selvedge_cluster::planted::is("group-change-cuts-nothing") => {}
-            Event::MembersChanged(changed) => {
-                let numbers = changed.added.iter().chain(&changed.removed);
-                let users: Vec<Id> = numbers
-                    .filter_map(|n| self.state.find::<User>(IndexKey::Number(*n)))
-                    .map(|user| user.id())
-                    .collect();
-                users.into_iter().for_each(|id| self.user(id));
-            }
-            Event::DevicePut(device) => self.presenter(Kind::Client, device.id()),
-            Event::WorkloadPut(workload) => {
-                self.touched.principals.insert(Principal::Workload(workload.id()));
-                self.presenter(Kind::Workload, workload.id());
-            }
-            Event::EphemeralPut(identity) => {
-                if let Some(Subject::Workload(id)) = identity.subject {
-                    self.touched.principals.insert(Principal::Workload(id));
-                }
-            }
-            Event::GatewayPut(gateway) => self.presenter(Kind::Gateway, gateway.id()),
-            Event::PortalPut(portal) => self.presenter(Kind::Web, portal.id()),
-            Event::AgentPut(agent) => self.presenter(Kind::Agent, agent.id()),
-            Event::ConnectorPut(connector) => {
-                self.ends = true;
-                self.touched.connectors.insert(connector.id());
-            }
-            Event::CertificatePut(certificate) => {
-                // A new certificate revokes nothing.
-                if certificate.revoked {
-                    self.ends = true;
-                    self.touched.presenters.insert(certificate.subject.clone());
-                }
-            }
-            Event::LoginPut(login) if login.browser.is_some() => self.user(login.user.unwrap_or_default()),
-            Event::LoginPut(login) => self.on_device(login.device),
-            Event::AccessRequestPut(request) => self.user(request.user.unwrap_or_default()),
-            Event::DeviceFactsPut(facts) => self.on_device(Some(facts.device)),
-            Event::Deleted(deleted) => self.deleted(deleted),
-            // Logins, certificates and verdicts may have expired with the new time, and identities ended with a narrower rule.
-            Event::TimeSet(_) | Event::JoinRulePut(_) => (self.touched.all, self.ends) = (true, true),
-            // The removed broker must lose all its sessions; on the others, re-evaluating changes nothing.
-            Event::BrokerPut(broker) if broker.removed => self.touched.all = true,
-            Event::BrokerPut(_)
-            | Event::RegionPut(_)
-            | Event::ReceiverPut(_)
-            | Event::TokenPut(_)
-            | Event::DirectoryPut(_)
-            | Event::AccountPut(_)
-            | Event::WebCertificatePut(_)
-            | Event::PortalTokenPut(_)
-            | Event::GroupPut(_)
-            | Event::EnrolKeyPut(_)
-            | Event::Enrolled(_)
-            | Event::AvailabilityPut(_)
-            | Event::ClientPut(_)
-            | Event::JournalCompacted(_)
-            | Event::EpochBegan(_)
-            | Event::SecretKeyPut(_)
-            | Event::SecretKeyGone(_)
-            | Event::AddressPut(_)
-            | Event::SoftwarePut(_)
-            | Event::EnforcementPut(_)
-            | Event::SecretPut(_) => {}
-        }
-    }
-
-    fn deleted(&mut self, deleted: &Deleted) {
-        let table = u8::try_from(deleted.table).ok().and_then(Table::from_number);
-        let id = deleted.id.unwrap_or_default();
-        match table {
-            Some(Table::User) => self.user(id),
-            Some(Table::Login) => match deleted.name.parse() {
-                Ok(Principal::User(user)) => self.user(user),
-                _ => self.on_device(deleted.name.parse().ok()),
-            },
-            Some(Table::JoinRule) => (self.touched.all, self.ends) = (true, true),
-            Some(Table::PortalToken | Table::Ephemeral) => {
-                self.touched.principals.extend(deleted.name.parse::<Principal>())
-            }
-            Some(Table::Device) => self.presenter(Kind::Client, id),
-            Some(Table::Gateway) => self.presenter(Kind::Gateway, id),
-            Some(Table::Agent) => self.presenter(Kind::Agent, id),
-            Some(Table::Portal) => self.presenter(Kind::Web, id),
-            Some(Table::Workload) => {
-                self.touched.principals.insert(Principal::Workload(id));
-                self.presenter(Kind::Workload, id);
-            }
-            Some(Table::Connector) => {
-                self.ends = true;
-                self.touched.connectors.insert(id);
-            }
-            Some(
-                Table::Region
-                | Table::Receiver
-                | Table::Token
-                | Table::Directory
-                | Table::EnrolKey
-                | Table::Enrolment
-                | Table::Availability
-                | Table::Client
-                | Table::Idempotency
-                | Table::Cursor
-                | Table::LoginCode
-                | Table::Bar
-                | Table::Account
-                | Table::WebCertificate
-                | Table::DeviceFacts
-                | Table::AccessRequest,
-            ) => {}
-            // A group's members, the policy set, or a table that this version does not know.
-            _ => self.touched.all = true,
-        }
-    }
-
-    /// A login on a device began or ended, or its facts changed; the device itself is as valid as before.
-    fn on_device(&mut self, device: Option<Id>) {
-        let id = device.and_then(|id| SpiffeId::new(self.trust_domain, Kind::Client, &id.to_string()).ok());
-        self.touched.presenters.extend(id.map(|id| id.to_string()));
-    }
-
-    fn user(&mut self, id: Id) {
-        self.touched.principals.insert(Principal::User(id));
-    }
-
-    fn presenter(&mut self, kind: Kind, id: Id) {
-        self.ends = true;
-        if let Ok(id) = SpiffeId::new(self.trust_domain, kind, &id.to_string()) {
-            self.touched.presenters.insert(id.to_string());
-        }
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use std::collections::BTreeSet;
-
-    use selvedge_domain::event::MembersChanged;
-    use selvedge_domain::rows;
-
-    use super::*;
-
-    fn touched(event: Event) -> (Touched, bool) {
-        let envelope = Envelope { event: Some(event), ..Envelope::default() };
-        let state = State::default();
-        let found = Found::in_events(&state, "demo.test", &[envelope]);
-        (found.touched, found.ends)
-    }
-
-    #[test]
-    fn a_change_of_a_zone_or_the_cluster_affects_every_session() {
-        assert!(touched(Event::ZonePut(rows::Zone::default())).0.all);
-        assert!(touched(Event::ClusterPut(rows::Cluster::default())).0.all);
-        let deleted = |table: Table| touched(Event::Deleted(Deleted { table: table as u32, ..Deleted::default() }));
-        assert!(deleted(Table::Zone).0.all && deleted(Table::Group).0.all);
-    }
-
-    #[test]
-    fn a_user_change_affects_their_sessions_and_a_device_change_also_its_stream() {
-        let id = Some(Id::new(1, 7));
-        let (user, ends) = touched(Event::UserPut(rows::User { id, ..Default::default() }));
-        assert_eq!(user.principals, BTreeSet::from([Principal::User(Id::new(1, 7))]));
-        assert!(!user.all && !ends);
-        let (device, ends) = touched(Event::DevicePut(rows::Device { id, ..Default::default() }));
-        assert_eq!(device.presenters, BTreeSet::from(["spiffe://demo.test/client/1-7".to_owned()]));
-        assert!(ends);
-    }
-
-    #[test]
-    fn new_permissions_and_soft_state_affect_no_session() {
-        for event in [
-            Event::CertificatePut(rows::Certificate::default()),
-            Event::AvailabilityPut(rows::Availability::default()),
-            Event::Enrolled(rows::Enrolment::default()),
-            Event::MembersChanged(MembersChanged::default()),
-        ] {
-            let (touched, ends) = touched(event);
-            assert!(touched.is_nothing() && !ends);
-        }
-    }
-}

@@ -57,6 +57,8 @@ pub(crate) fn open(edge: &Arc<Edge>, end: &Arc<End>, mut open: Open) {
         Kind::Web => edge.visitor(end, &open.source, &open.grant),
         _ => edge.caller(end, &open.source).ok_or(SessionCode::Reauthenticate),
     };
+    let forwarded = open.claimed.get("forwarded").map(|interface| interface.chars().take(PROGRAM_CHARS_MAX).collect());
+    let caller = caller.map(|caller| Caller { forwarded, ..caller });
     let permit = match within_limits(edge, end, caller.as_ref().ok(), &open, begun) {
         Ok(permit) => permit,
         Err(refused) => return busy(edge, end, &open, refused),

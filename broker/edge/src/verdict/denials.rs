@@ -97,6 +97,7 @@ mod tests {
 
     fn begin() -> Denials {
         let party = Party {
+            forwarded: None,
             site: String::new(),
             address: String::new(),
             initiator: Initiator::Person,

@@ -100,7 +100,8 @@ fn take_row(row: SavedRow, state: &State, beyond: &mut Beyond) {
             }
         }
         SavedRow::User(user) => {
-            let is_void = state.by_id::<User>(user.id).is_some_and(|old| user.generation > old.generation);
+            let revocations = user.generation.saturating_sub(user.sign_outs);
+            let is_void = state.by_id::<User>(user.id).is_some_and(|old| revocations > old.revocations());
             if user.active && user.disabled {
                 beyond.barred.push(Disabled::User(user.id));
             } else if user.active && state.by_id::<Account>(user.id).is_some() {
@@ -131,6 +132,7 @@ fn take_change(change: &SavedChange, state: &State, beyond: &mut Beyond) {
     if change.outcome != "done" || change.position.is_none_or(|at| at <= state.position()) {
         return;
     }
+    beyond.left.extend(change.removed_members().map(|(group, user)| (group, vec![user])));
     let by_directory = change.actor.as_ref().is_some_and(|actor| actor.starts_with("directory/"));
     match (change.action.as_str(), change.target.split_once('/')) {
         ("revoke", Some((kind, which))) => revoke(kind, which, state, beyond),
@@ -288,5 +290,17 @@ mod tests {
         for lines in ["", "\n\n", "kind: Region\n", "{\"a\": 1}\n", "{\"id\":\"1-1\"\n"] {
             assert!(matches!(merged(lines), Err(Error::Damaged(..))), "{lines:?}");
         }
+    }
+
+    #[test]
+    fn a_sign_out_disables_nobody_and_a_recorded_removal_from_a_group_counts() {
+        let beyond = merged(
+            r#"{"id":"1-101","event":"user.put","row":{"id":"1-14","active":true,"generation":2,"sign_outs":1}}
+{"kind":"admin.change","action":"user.groups","target":"user/1-15","outcome":"done","position":"1-102","changes":[{"user":"user/1-15","old":{"group_id":"1-13"}},{"user":"user/1-14","new":{"group_id":"1-13"}}]}
+"#,
+        )
+        .expect("events and records");
+        assert_eq!(beyond.disabled, []);
+        assert_eq!(beyond.left, [(Id::new(1, 13), vec![Id::new(1, 15)])]);
     }
 }

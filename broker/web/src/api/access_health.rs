@@ -6,7 +6,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use selvedge_api::health::Finding;
 use selvedge_cluster::Status;
 use selvedge_domain::policy::{self, CAUTIOUS_SINCE, GapKind, Principal};
-use selvedge_domain::rows::{Agent, Connector, Directory, EnrolKey, Login, PortalToken, Site, User};
+use selvedge_domain::rows::{Agent, Connector, Directory, Group, Login, Maker, Site};
+use selvedge_domain::state::Table;
 use selvedge_domain::{Id, State};
 use selvedge_proto::feature::{DIALLED_ADDRESS, RULES_IN_PARTS};
 
@@ -31,9 +32,13 @@ pub(super) fn findings(context: &Context, state: &State, status: &Status) -> Vec
         policy::gaps(state, &indexes.segments, &indexes.policies).into_iter().map(gap).collect();
     findings.extend(machines(context, state, &policy::denies_of_networks(state, &indexes.policies)));
     findings.extend(leavers(state, status.now_ms));
+    findings.extend(twins(state));
+    if indexes.policies.has_tests() {
+        findings.extend(failing_tests(state, status.now_ms));
+    }
     findings.extend(unconfirmed(state, status.now_ms));
     let supported = status.members.iter().map(|member| member.version).min().flatten();
-    if state.version() < CAUTIOUS_SINCE && supported >= Some(CAUTIOUS_SINCE) {
+    if supported > Some(state.version()) {
         findings.extend(ended_by_raising(context, state));
     }
     findings
@@ -67,26 +72,53 @@ fn machines(context: &Context, state: &State, denies: &[String]) -> Vec<Finding>
     findings
 }
 
-/// Users who have left, and whose keys or SCIM tokens still work.
+/// Administrators who have left, and whose automation still works.
 fn leavers(state: &State, now_ms: u64) -> Vec<Finding> {
-    let makers =
-        state.rows::<EnrolKey>().map(|key| key.maker).chain(state.rows::<Directory>().map(|row| row.token_maker));
-    let makers = makers.chain(state.rows::<PortalToken>().map(|token| token.maker));
-    let makers: BTreeMap<Id, String> = makers.flatten().map(|maker| (maker.id, maker.name)).collect();
-    let finding = |(id, name): (Id, String)| {
-        let has_left = name.starts_with("user/") && !state.by_id::<User>(id).is_some_and(|user| user.is_enabled());
-        let made = has_left.then(|| state.made_by(id, None, now_ms))?;
-        let count =
-            Some(made.keys.len() + made.directories.len() + made.portal_tokens.len()).filter(|count| *count > 0)?;
-        let message = format!(
-            "`{name}` is disabled or deleted, and made enrolment secrets, SCIM tokens or portal tokens that are not revoked ({count})"
-        );
+    let mut counts: BTreeMap<Id, (String, usize)> = BTreeMap::new();
+    for credential in state.credentials_with_makers(now_ms) {
+        // Their own codes and invitations are void, but not those of their tokens.
+        let is_void = |departed: &Maker| credential.user.is_some() && credential.maker.as_ref() == Some(departed);
+        if let Some(maker) = state.departed_maker(credential.kind, credential.maker.clone()).filter(|it| !is_void(it)) {
+            counts.entry(maker.id).or_insert((maker.name, 0)).1 += 1;
+        }
+    }
+    let finding = |(id, (name, count)): (Id, (String, usize))| {
+        let message =
+            format!("`{name}` has left or lost their role, but credentials that they created still work ({count})");
         let next = format!(
-            "see them with `selvedge key list --made-by {id}`, and revoke them with `selvedge key revoke --made-by {id}`"
+            "see them with `selvedge key list --made-by {id}`, then run `key revoke` or `key adopt` with the same option"
         );
-        Some(Finding::new("leaver_made_credentials", name, message, next))
+        Finding::new("leaver_made_credentials", name, message, next)
     };
-    makers.into_iter().filter_map(finding).collect()
+    counts.into_iter().map(finding).collect()
+}
+
+/// Groups that were created here, and have the name of another group.
+fn twins(state: &State) -> Vec<Finding> {
+    let places = state.local_directory().map(|local| local.id()).into_iter().chain([Id::default()]);
+    let own = places.flat_map(|place| state.rows_of::<Group>(place, 0));
+    let names: BTreeSet<String> = own.map(|group| group.display_name.to_lowercase()).collect();
+    let finding = |name: String| {
+        let ids = Some(state.all_named(Table::Group, &name)).filter(|ids| ids.len() > 1)?;
+        let groups: Vec<String> = ids.into_iter().filter_map(|id| Some(state.unique_name(&state.by_id(id)?))).collect();
+        let policies = if state.has_version_4() { "a permit" } else { "a permit or deny" };
+        let message = format!(
+            "the groups {} have the same name, and {policies} for it means only one of them",
+            some_of(&groups, "groups")
+        );
+        let next = "add all members to one of them (to a directory's group, in the directory), then delete the other with `selvedge delete Group NAME`";
+        Some(Finding::new("groups_with_same_name", name, message, next))
+    };
+    names.into_iter().filter_map(finding).collect()
+}
+
+/// Tests that expect a denial and fail, for instance since a user has joined a group.
+fn failing_tests(state: &State, now_ms: u64) -> Vec<Finding> {
+    let failures = policy::check_denials(state, state, now_ms).unmet.into_iter();
+    let next = "find the permit with `selvedge explain`, then change the policies or the test";
+    failures
+        .map(|failure| Finding::new("policy_test_fails", failure.policy.clone(), failure.to_string(), next))
+        .collect()
 }
 
 /// Directories whose providers have not confirmed logins for a while.

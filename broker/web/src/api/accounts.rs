@@ -6,7 +6,7 @@ use axum::extract::State;
 use axum::http::StatusCode;
 use axum::response::Response;
 use selvedge_api::change::ChangedInfo;
-use selvedge_api::people::{Invited, NewUser, UserGroups, UserReset, WhichLocalUser};
+use selvedge_api::people::{Invited, NewUser, Regrouped, UserGroups, UserReset, WhichLocalUser};
 use selvedge_domain::command::{AddUser, Body, ChangeUser, GroupChanges, Invite, UserChange};
 use selvedge_domain::rows::{Account, User};
 use selvedge_domain::state::IndexKey;
@@ -15,6 +15,7 @@ use unicode_normalization::UnicodeNormalization as _;
 
 use super::access::shown_before;
 use super::explain::user_id;
+use super::group_names::{self, tidied};
 use super::no_randomness;
 use crate::auth::Caller;
 use crate::change::{Changed, Wanted};
@@ -34,10 +35,11 @@ pub(super) async fn add(
     Input(new): Input<NewUser>,
 ) -> Result<Response, Problem> {
     let (secret, invite) = invitation(new.life_s, Some(new.owner))?;
-    let (user_name, groups) = (new.user_name.nfc().collect::<String>(), composed(&new.groups));
+    let (user_name, groups) = (new.user_name.nfc().collect::<String>(), tidied(&new.groups));
+    let notes = group_names::check(&*context.newest().await?, &groups, &[])?;
     let target = format!("user:{user_name}");
     let body = Body::AddUser(AddUser { user_name, display_name: new.display_name, groups, invite });
-    invited(&context, &context.change(&caller, &wanted, "user.add", &target, body).await?, &secret)
+    invited(&context, &context.change(&caller, &wanted, "user.add", &target, body).await?, &secret, notes)
 }
 
 /// Voids the passkey or password of a local user, ends their logins, and returns a new invitation.
@@ -50,22 +52,23 @@ pub(super) async fn reset(
     Input(reset): Input<UserReset>,
 ) -> Result<Response, Problem> {
     let (secret, invite) = invitation(reset.life_s, reset.owner)?;
-    let changed = change(&context, &caller, &wanted, &reset.user, UserChange::Reset(invite)).await?;
-    invited(&context, &changed, &secret)
+    let (_, changed) = change(&context, &caller, &wanted, &reset.user, UserChange::Reset(invite)).await?;
+    invited(&context, &changed, &secret, Vec::new())
 }
 
-/// Changes the groups of a local user.
+/// Changes the groups of a user, of those that were created here.
 #[utoipa::path(post, operation_id = "regroup_user", path = "/api/v1/users/groups", tag = "identity", request_body = UserGroups,
-    responses((status = 200, body = ChangedInfo), (status = 404, body = Problem), (status = 409, body = Problem)))]
+    responses((status = 200, body = Regrouped), (status = 404, body = Problem), (status = 409, body = Problem)))]
 pub(super) async fn regroup(
     State(context): State<Arc<Context>>,
     caller: Caller,
     wanted: Wanted,
     Input(groups): Input<UserGroups>,
 ) -> Result<Response, Problem> {
-    let changes = UserChange::Groups(GroupChanges { add: composed(&groups.add), remove: composed(&groups.remove) });
-    let changed = change(&context, &caller, &wanted, &groups.user, changes).await?;
-    Ok(changed.answer(StatusCode::OK, changed.info(&context)))
+    let changes = GroupChanges { add: tidied(&groups.add), remove: tidied(&groups.remove) };
+    let notes = group_names::check(&*context.newest().await?, &changes.add, &changes.remove)?;
+    let (_, changed) = change(&context, &caller, &wanted, &groups.user, UserChange::Groups(changes)).await?;
+    Ok(changed.answer(StatusCode::OK, Regrouped { notes, changed: changed.info(&context) }))
 }
 
 /// Ends the lock-out of a local user.
@@ -77,11 +80,11 @@ pub(super) async fn unlock(
     wanted: Wanted,
     Input(which): Input<WhichLocalUser>,
 ) -> Result<Response, Problem> {
-    let changed = change(&context, &caller, &wanted, &which.user, UserChange::Unlock(())).await?;
+    let (_, changed) = change(&context, &caller, &wanted, &which.user, UserChange::Unlock(())).await?;
     Ok(changed.answer(StatusCode::OK, changed.info(&context)))
 }
 
-/// Deletes a local user, which ends their sessions.
+/// Deletes a local user, which ends their sessions. The response also has `made`, as from `GET /api/v1/made`.
 #[utoipa::path(post, operation_id = "delete_user", path = "/api/v1/users/delete", tag = "identity", request_body = WhichLocalUser,
     responses((status = 200, body = ChangedInfo), (status = 404, body = Problem)))]
 pub(super) async fn delete(
@@ -90,8 +93,8 @@ pub(super) async fn delete(
     wanted: Wanted,
     Input(which): Input<WhichLocalUser>,
 ) -> Result<Response, Problem> {
-    let changed = change(&context, &caller, &wanted, &which.user, UserChange::Delete(())).await?;
-    Ok(changed.answer(StatusCode::OK, changed.info(&context)))
+    let (user, changed) = change(&context, &caller, &wanted, &which.user, UserChange::Delete(())).await?;
+    Ok(changed.answer(StatusCode::OK, super::made::changed_maker(&context, &caller, user, changed.info(&context))))
 }
 
 /// The state of a user's account, for lists; none if they have none.
@@ -112,7 +115,7 @@ async fn change(
     wanted: &Wanted,
     name: &str,
     change: UserChange,
-) -> Result<Changed, Problem> {
+) -> Result<(Id, Changed), Problem> {
     let state = context.newest().await?;
     let local = state.local_directory().and_then(|local| state.find::<User>(IndexKey::scoped(local.id(), name)));
     let user = local.map_or_else(|| user_id(&state, name), |user| Ok(user.id()))?;
@@ -123,12 +126,7 @@ async fn change(
         UserChange::Delete(()) => "user.delete",
     };
     let body = Body::ChangeUser(ChangeUser { user, change: Some(change) });
-    context.change(caller, wanted, action, &format!("user/{user}"), body).await
-}
-
-/// Terminals of different systems compose accents differently.
-fn composed(names: &[String]) -> Vec<String> {
-    names.iter().map(|name| name.nfc().collect()).collect()
+    Ok((user, context.change(caller, wanted, action, &format!("user/{user}"), body).await?))
 }
 
 fn invitation(life_s: Option<u64>, is_owner: Option<bool>) -> Result<(String, Invite), Problem> {
@@ -138,13 +136,14 @@ fn invitation(life_s: Option<u64>, is_owner: Option<bool>) -> Result<(String, In
     Ok((secret, invite))
 }
 
-fn invited(context: &Context, changed: &Changed, secret: &str) -> Result<Response, Problem> {
+fn invited(context: &Context, changed: &Changed, secret: &str, notes: Vec<String>) -> Result<Response, Problem> {
     let account = changed.state(context)?.find::<Account>(IndexKey::secret(&sha256(secret)));
     let (id, invitation) = account.and_then(|it| Some((it.id(), it.invitation?))).ok_or_else(shown_before)?;
     let invited = Invited {
         id: id.to_string(),
         invitation: format!("{}/login/invitation?code={secret}", context.login.public_url),
         expires_ms: invitation.expires_ms,
+        notes,
         changed: changed.info(context),
     };
     Ok(changed.answer(StatusCode::CREATED, invited))

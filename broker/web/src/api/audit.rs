@@ -176,7 +176,17 @@ pub(super) async fn search(
         Outcome::Denied => "denied".to_owned(),
         Outcome::Failed => FAILED.to_owned(),
     });
+    let state = context.cluster.state();
+    let named = |name: &String| {
+        let name = crate::spelling::composed(name);
+        [
+            state.all_named(selvedge_domain::state::Table::User, &name),
+            Vec::from_iter(super::explain::user_id(&state, &name)),
+        ]
+        .concat()
+    };
     let query = selvedge_broker_audit::Query {
+        user_ids: search.user.iter().flat_map(named).map(|id| format!("user/{id}")).collect(),
         user: search.user,
         application: search.application,
         id: search.id,
@@ -188,7 +198,6 @@ pub(super) async fn search(
     };
     let listed = selvedge_broker_core::background::scan(move || {
         let found = query.run(context.audit.journal()).map_err(|error| Problem::internal(&error))?;
-        let state = context.cluster.state();
         let records = found.records.iter().map(|record| with_names(&state, line(record, false))).collect();
         Ok(Json(FoundList { records, more: found.more }))
     });

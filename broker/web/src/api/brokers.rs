@@ -9,13 +9,13 @@ use axum::http::StatusCode;
 use axum::response::{IntoResponse as _, Response};
 use selvedge_api::change::ChangedInfo;
 use selvedge_api::cluster::{BrokerView, ClusterView, Drain, NewLimit, NewTime, Settings, Transfer, Version};
+use selvedge_domain::audit::json::limits;
 use selvedge_domain::command::{
     Body, DrainBroker, KeepJournal, PutBroker, PutSettings, RaiseMinVersion, RemoveBroker, SetLimit, SetTime,
 };
 use selvedge_domain::limits::DRAIN_MS_DEFAULT;
 use selvedge_domain::rows::{Broker, BrokerRole};
 
-use super::event_json::limits;
 use super::node_of;
 use crate::auth::Caller;
 use crate::change::Wanted;

@@ -58,7 +58,11 @@ fn matching(state: Arc<Applied>, which: Which) -> Result<ObjectList, Problem> {
     };
     let mut objects = of_kind(&state, which.kind);
     let name = which.name.map(|name| name.to_lowercase());
-    objects.retain(|object| name.as_ref().is_none_or(|name| *name == object.key().name.to_lowercase()));
+    let is_named = |key: Key, wanted: &str| {
+        let bare = if key.kind == Kind::Group { state.without_local_prefix(&key.name) } else { &key.name };
+        [key.name.as_str(), bare].iter().any(|name| name.to_lowercase() == wanted)
+    };
+    objects.retain(|object| name.as_ref().is_none_or(|name| is_named(object.key(), name)));
     let managed = |object: Key| Some(ManagedView { by: state.managed_by(&object)?, object });
     Ok(ObjectList {
         managed: objects.iter().map(Object::key).filter_map(managed).collect(),
@@ -188,6 +192,7 @@ async fn remarks(
     changed: &[ObjectChange],
 ) -> Result<Remarks, Problem> {
     let overridden = super::managed::warnings(&before, applied.managed_by.as_deref(), changed);
+    let lifted = super::group_names::lifted_denies(&before, changed);
     let has_countries = context.edge.as_ref().is_none_or(|edge| edge.has_countries());
     let decider = context.decider.clone();
     let task = tokio::task::spawn_blocking(move || {
@@ -202,8 +207,12 @@ async fn remarks(
         }
         Remarks {
             unresolved: with_similar(&after, found),
-            warnings: [overridden, surprises(&before, &decider.indexes(&before), &after, &objects, has_countries)]
-                .concat(),
+            warnings: [
+                overridden,
+                lifted,
+                surprises(&before, &decider.indexes(&before), &after, &objects, has_countries),
+            ]
+            .concat(),
         }
     });
     task.await.map_err(|error| Problem::internal(&error))

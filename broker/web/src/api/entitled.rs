@@ -36,6 +36,11 @@ pub(super) fn add(
             .caveats
             .push(format!("The segments {names} overlap. A session counts as a use of the one that permitted it."));
     }
+    let routes = state.by_id(segment).map(|row| policy::other_routes(state, &indexes.policies, &row));
+    if let Some(routes) = routes.filter(|routes| !routes.is_empty()) {
+        let names = super::some_of(&routes, "applications");
+        review.caveats.push(format!("Leaves out who can reach its servers by another name or address. Review these too, which have the same ports: {names}."));
+    }
     let attributes = Vec::from_iter(entitlements.attributes().iter().cloned()).join(", ");
     if !attributes.is_empty() {
         review.caveats.push(format!(

@@ -9,18 +9,17 @@ use axum::http::header;
 use axum::response::{IntoResponse as _, Response};
 use bytes::Bytes;
 use futures::StreamExt as _;
-use selvedge_api::events::Bookmark;
+use selvedge_api::events::{Bookmark, EventLine};
 use selvedge_api::problem::{Resume, StreamEnd};
 use selvedge_cluster::{Error, Frame};
-use selvedge_domain::Id;
-use selvedge_domain::Permission;
+use selvedge_domain::{Envelope, Event, Id, Permission, audit};
 use serde::{Deserialize, Serialize};
-use serde_json::json;
+use serde_json::{Value, json};
 use tokio::sync::{mpsc, oneshot};
 use tokio_stream::wrappers::ReceiverStream;
 use utoipa::IntoParams;
 
-use super::{event_json, names};
+use super::names;
 use crate::auth::Caller;
 use crate::input::Params;
 use crate::read::Seen;
@@ -90,7 +89,7 @@ pub(super) async fn watch(
                     }
                     let state = context.cluster.state();
                     for event in &events {
-                        let mut line = event_json::envelope(event);
+                        let mut line = line_of(event);
                         line.names = names::of(&state, &json!(line));
                         if !sender.send(line).await {
                             return Some(end(&Error::Slow { resume }.into(), Some(resume)));
@@ -217,4 +216,72 @@ where
     let last = futures::stream::once(was_last).filter_map(|line| std::future::ready(line.ok()));
     let body = Body::from_stream(ReceiverStream::new(receiver).chain(last).map(Ok::<_, std::convert::Infallible>));
     Ok(([(header::CONTENT_TYPE, "application/x-ndjson")], body).into_response())
+}
+
+/// An event with its ID, time, proposer and actor.
+fn line_of(envelope: &Envelope) -> EventLine {
+    let event = envelope.event.as_ref();
+    EventLine {
+        id: envelope.id,
+        time_ms: envelope.time_ms,
+        proposer: envelope.proposer.to_string(),
+        actor: match envelope.actor_id {
+            Some(actor) => format!("{}/{actor}", envelope.actor),
+            None => envelope.actor.clone(),
+        },
+        last: envelope.last,
+        event: event.map_or("unknown", Event::name).to_owned(),
+        row: event.map_or(Value::Null, audit::json::row),
+        names: Value::Null,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use selvedge_api::revocations as saved;
+    use selvedge_domain::state::Table;
+    use selvedge_domain::{event, rows};
+
+    use super::*;
+
+    #[test]
+    fn a_restore_reads_every_event_that_takes_access_away() {
+        let id = Some(Id::new(1, 7));
+        let read = |event| {
+            let line = json!(line_of(&Envelope { id, event: Some(event), ..Default::default() }));
+            serde_json::from_value::<saved::SavedEvent>(line).unwrap().row().unwrap().unwrap()
+        };
+        for event in [
+            Event::WorkloadPut(rows::Workload { id, revoked: true, ..Default::default() }),
+            Event::ConnectorPut(rows::Connector { id, revoked: true, ..Default::default() }),
+            Event::GatewayPut(rows::Gateway { id, revoked: true, ..Default::default() }),
+            Event::AgentPut(rows::Agent { id, revoked: true, ..Default::default() }),
+            Event::PortalPut(rows::Portal { id, revoked: true, ..Default::default() }),
+        ] {
+            assert!(matches!(read(event), saved::SavedRow::Enrolled(_, row) if row.revoked));
+        }
+        let device = Event::DevicePut(rows::Device { id, disabled: true, ..Default::default() });
+        assert!(matches!(read(device), saved::SavedRow::Enrolled(_, row) if row.disabled));
+        let user = Event::UserPut(rows::User { id, disabled: true, ..Default::default() });
+        assert!(matches!(read(user), saved::SavedRow::User(row) if row.disabled));
+        let deleted = Event::Deleted(event::Deleted { id, table: Table::User as u32, ..Default::default() });
+        assert!(matches!(read(deleted), saved::SavedRow::Deleted(row) if row.table == "user" && row.id == id));
+        let left = Event::MembersChanged(event::MembersChanged { group: id, removed: vec![2], ..Default::default() });
+        assert!(matches!(read(left), saved::SavedRow::Members(row) if row.removed == [2]));
+    }
+
+    #[test]
+    fn hashes_of_secrets_are_not_shown() {
+        let secret = vec![0xab; 32];
+        let events = [
+            Event::TokenPut(rows::Token { secret_sha256: secret.clone(), ..Default::default() }),
+            Event::DirectoryPut(rows::Directory { token_sha256: secret.clone(), ..Default::default() }),
+            Event::EnrolKeyPut(rows::EnrolKey { secret_sha256: secret.clone(), ..Default::default() }),
+            Event::ClusterPut(rows::Cluster { knock_secret: secret, ..Default::default() }),
+        ];
+        for event in events {
+            let text = json!(line_of(&Envelope { event: Some(event), ..Default::default() })).to_string();
+            assert!(text.contains("***") && !text.contains("abab") && !text.contains("171"), "{text}");
+        }
+    }
 }

@@ -430,23 +430,33 @@ pub(super) fn circumstances(
 
 /// `circumstances` for a caller who comes from where `seen` came, with the same program, to the same address.
 fn arriving_like(seen: Circumstances, mut circumstances: Circumstances) -> Circumstances {
-    let Circumstances { source, country, claimed, resolved, unknown, client_type, claims, .. } = seen;
+    let Circumstances { source, country, claimed, resolved, forwarded, unknown, client_type, claims, .. } = seen;
     if client_type == "workload" {
         circumstances.claims = claims;
     }
     let is_arrival = |fact: &Fact| matches!(fact, Fact::Program | Fact::Platform | Fact::Country | Fact::Address);
     circumstances.unknown.retain(|fact| !is_arrival(fact));
     circumstances.unknown.extend(unknown.into_iter().filter(is_arrival));
-    Circumstances { source, country, claimed, resolved, ..circumstances }
+    Circumstances { source, country, claimed, resolved, forwarded, ..circumstances }
 }
 
 /// The circumstances of a user at a portal, with the claims of their last login there; `None` for other principals.
 pub(super) fn in_browser(context: &Context, state: &Applied, principal: Principal) -> Option<Circumstances> {
-    let Principal::User(user) = principal else { return None };
-    let login = state.logins_of(user).into_iter().rfind(|login| login.browser.is_some());
-    let (country, client_type) = (Some(policy::ELSEWHERE.to_owned()), "browser".to_owned());
-    let circumstances = Circumstances { country, client_type, ..logged_in(context, state, principal, login) };
-    Some(circumstances.with_device(state, None).with_unreported())
+    in_each_browser(context, state, principal).pop()
+}
+
+/// The same for each of the user's logins at portals, whose claims may differ; without any, for a new one.
+pub(super) fn in_each_browser(context: &Context, state: &Applied, principal: Principal) -> Vec<Circumstances> {
+    let Principal::User(user) = principal else { return Vec::new() };
+    let mut logins: Vec<_> =
+        state.logins_of(user).into_iter().filter(|login| login.browser.is_some()).map(Some).collect();
+    logins.resize(logins.len().max(1), None);
+    let with = |login| {
+        let (country, client_type) = (Some(policy::ELSEWHERE.to_owned()), "browser".to_owned());
+        let circumstances = Circumstances { country, client_type, ..logged_in(context, state, principal, login) };
+        circumstances.with_device(state, None).with_unreported()
+    };
+    logins.into_iter().map(with).collect()
 }
 
 /// The circumstances of a program at a portal. An anonymous one comes from a network of an open path: if possible, one that

@@ -36,6 +36,8 @@ pub(super) async fn add(ask: &Ask, state: &State, name: &str, review: &mut Revie
     }
     for id in ids.into_iter().rev().take(NAMESAKES_MAX) {
         let user = state.by_id::<User>(id);
+        let created = state.made_by(id, None, state.time_ms()).into_iter().filter(|it| it.user.is_none()).count();
+        review.caveats.extend((created > 0).then(|| format!("Leaves out the use of credentials that they created, which still work ({created}): see `selvedge key list --made-by {id}`.")));
         let id = format!("user/{id}");
         let Recorded { uses, changes } = recorded(ask, id.clone(), review).await?;
         let (status, name) = match user {

@@ -1,4 +1,4 @@
-//! The credentials that an administrator made: listing them, and revoking them together.
+//! The credentials that an administrator made: listing them, and revoking or adopting them together.
 
 use std::sync::Arc;
 
@@ -9,8 +9,9 @@ use axum::response::Response;
 use selvedge_api::access::{ChangedMaker, MadeBy, MadeList, MadeView};
 use selvedge_api::change::ChangedInfo;
 use selvedge_broker_audit::clipped;
-use selvedge_domain::command::{Body, RevokeMade};
-use selvedge_domain::rows::{Directory, EnrolKey, PortalToken, Token, User};
+use selvedge_domain::command::{AdoptMade, Body, RevokeMade};
+use selvedge_domain::credential::{CredentialKind, Issued};
+use selvedge_domain::rows::{EnrolKey, Token};
 use selvedge_domain::state::IndexKey;
 use selvedge_domain::{Id, Permission, State as Applied};
 
@@ -54,31 +55,43 @@ pub(super) async fn revoke(
     Ok(changed.answer(StatusCode::OK, ChangedMaker { made: Some(made), changed: changed.info(&context) }))
 }
 
+/// Makes the caller responsible for the tokens, join tokens and join rules that an administrator created. This lifts the
+/// limits on those of an administrator who has left. Their secrets stay the same. Open invitations and codes are revoked.
+#[utoipa::path(post, operation_id = "adopt_made", path = "/api/v1/made/adopt", tag = "access", request_body = MadeBy,
+    responses((status = 200, body = ChangedMaker), (status = 404, body = Problem), (status = 409, body = Problem)))]
+pub(super) async fn adopt(
+    State(context): State<Arc<Context>>,
+    caller: Caller,
+    wanted: Wanted,
+    Input(which): Input<MadeBy>,
+) -> Result<Response, Problem> {
+    let state = context.newest().await?;
+    let maker = find(&state, &which.maker)?;
+    let automation = state.made_by(maker, None, context.cluster.now_ms()).into_iter().filter(|it| it.user.is_none());
+    let made = MadeList { maker: maker.to_string(), credentials: automation.map(view).collect() };
+    let changed =
+        context.change(&caller, &wanted, "made.adopt", &which.maker, Body::AdoptMade(AdoptMade { maker })).await?;
+    Ok(changed.answer(StatusCode::OK, ChangedMaker { made: Some(made), changed: changed.info(&context) }))
+}
+
+pub(super) fn view(credential: Issued) -> MadeView {
+    let Issued { id, label, name, expires_ms, .. } = credential;
+    MadeView { id: id.to_string(), kind: label, name, expires_ms }
+}
+
 fn made(context: &Context, state: &Applied, caller: &Caller, maker: Id) -> MadeList {
-    let made = state.made_by(maker, Some(caller.id), context.cluster.now_ms());
-    let view = |id: Id, kind: String, name: String| MadeView { id: id.to_string(), kind, name };
-    let tokens = made.tokens.into_iter().filter(|_| state.need(&caller.actor, Permission::Own).is_ok());
-    let tokens = tokens.map(|token| view(token.id(), format!("{} token", token.role().name()), token.name));
-    let directories = made.directories.into_iter().map(|row| view(row.id(), "SCIM token".to_owned(), row.name));
-    let keys = made.keys.into_iter().map(|key| view(key.id(), format!("{} key", key.kind().as_str()), key.name));
-    let invited = made.invited.into_iter().filter_map(|account| state.by_id::<User>(account.id()));
-    let invited = invited.map(|user| view(user.id(), "invitation".to_owned(), user.user_name));
-    let portal_tokens =
-        made.portal_tokens.into_iter().map(|token| view(token.id(), "portal token".to_owned(), token.name));
-    let rules = made.join_rules.into_iter().map(|rule| view(rule.id(), "join rule".to_owned(), rule.spec.name));
-    let credentials = tokens.chain(directories).chain(keys).chain(invited).chain(portal_tokens).chain(rules).collect();
-    MadeList { maker: maker.to_string(), credentials }
+    let mut made = state.made_by(maker, Some(caller.id), context.cluster.now_ms());
+    made.retain(|it| it.kind != CredentialKind::AdminToken || state.need(&caller.actor, Permission::Own).is_ok());
+    MadeList { maker: maker.to_string(), credentials: made.into_iter().map(view).collect() }
 }
 
 /// Finds a maker. The name on a credential comes first: its maker may be gone, and a namesake be there.
 fn find(state: &Applied, maker: &str) -> Result<Id, Problem> {
     let (kind, name) = maker.split_once('/').unwrap_or(("", maker));
-    let makers =
-        state.rows::<EnrolKey>().map(|key| key.maker).chain(state.rows::<Directory>().map(|row| row.token_maker));
-    let makers = makers.chain(state.rows::<PortalToken>().map(|token| token.maker));
-    let makers = makers.chain(state.rows::<selvedge_domain::rows::JoinRule>().map(|rule| rule.maker));
+    // Includes expired credentials, whose maker is found with an empty list.
+    let makers = state.credentials_with_makers(0).into_iter().flat_map(|it| state.makers(it.maker));
     let mut named: Vec<Id> =
-        makers.flatten().filter(|known| known.name.eq_ignore_ascii_case(maker)).map(|known| known.id).collect();
+        makers.filter(|known| known.name.eq_ignore_ascii_case(maker)).map(|known| known.id).collect();
     named.sort();
     named.dedup();
     if named.len() > 1 {
@@ -90,7 +103,11 @@ fn find(state: &Applied, maker: &str) -> Result<Id, Problem> {
         "token" => state.find::<Token>(IndexKey::name(name)).map(|token| token.id()),
         _ => None,
     };
-    let found = named.pop().or_else(existing).or_else(|| name.parse().ok());
+    let of_revoked = || {
+        let makers = state.rows::<Token>().map(|row| row.maker).chain(state.rows::<EnrolKey>().map(|row| row.maker));
+        makers.flatten().find(|known| known.name.eq_ignore_ascii_case(maker)).map(|known| known.id)
+    };
+    let found = named.pop().or_else(existing).or_else(of_revoked).or_else(|| name.parse().ok());
     found.ok_or_else(|| {
         Problem::not_found(format!("`{}` not found: write `user/NAME`, `token/NAME` or an ID", clipped(maker)))
     })

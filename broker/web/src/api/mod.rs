@@ -15,15 +15,16 @@ mod directories;
 mod disabling;
 mod ends;
 mod entitled;
-pub(super) mod event_json;
 mod events;
 mod explain;
 pub mod flows;
 mod gateways;
+mod group_names;
 pub mod health;
 mod join_rules;
 mod keys;
 mod leavers;
+mod logins;
 mod machines;
 mod made;
 mod managed;
@@ -118,6 +119,9 @@ pub(super) fn routes() -> Vec<Described> {
         entry(Own, routes!(people::set_role)),
         entry(ListKeys, routes!(made::list)),
         entry(Enrol, routes!(made::revoke)),
+        entry(Enrol, routes!(made::adopt)),
+        entry(Read, routes!(logins::list)),
+        entry(Disable, routes!(logins::sign_out)),
         entry(Disable, routes!(disabling::disable)),
         entry(Disable, routes!(disabling::enable)),
         entry(Read, routes!(ends::devices)),

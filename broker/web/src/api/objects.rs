@@ -31,7 +31,7 @@ pub(super) fn changed_by(events: Vec<Envelope>) -> Vec<ObjectChange> {
             Event::PortalGroupPut(row) => (Kind::PortalGroup, row.spec.name, row.id),
             Event::WebApplicationPut(row) => (Kind::WebApplication, row.spec.name, row.id),
             Event::PosturePut(row) => (Kind::Posture, row.profile.name, row.id),
-            Event::GroupPut(row) if row.directory.is_none() => (Kind::Group, row.display_name, row.id),
+            Event::GroupPut(row) if !row.is_pushed() => (Kind::Group, row.display_name, row.id),
             Event::Deleted(gone) => {
                 return Some(ObjectChange::new(kind_of_table(gone.table)?, gone.name, "deleted"));
             }
@@ -117,6 +117,19 @@ pub(super) fn of_kind(state: &State, kind: Option<Kind>) -> Vec<Object> {
         let users = row.users.iter().map(|user| policy::name_now(state, user)).collect();
         Object::Group(spec::Group { name: row.display_name, users })
     }));
+    // Only when asked for by kind: pruning and rollbacks work on the full list, and must leave these alone.
+    if let Some(local) = state.local_directory().filter(|_| kind == Some(Kind::Group)) {
+        objects.extend(state.rows_of::<rows::Group>(local.id(), 0).filter(|row| row.is_local).map(|row| {
+            let name = |user: rows::User| match state.user_named(&user.user_name) {
+                Ok(_) => user.user_name,
+                Err(_) => format!("{}/{}", local.name, user.user_name),
+            };
+            Object::Group(spec::Group {
+                name: state.unique_name(&row),
+                users: state.members_of(&row).into_iter().map(name).collect(),
+            })
+        }));
+    }
     let site = |row: rows::Site| Object::Site(spec::Site { name: row.name, resolvers: row.resolvers });
     objects.extend(state.rows::<rows::Site>().map(site));
     objects.extend(state.rows::<rows::Placement>().map(|row| Object::Workload(row.spec(state))));

@@ -11,7 +11,7 @@ use selvedge_api::people::{GroupList, GroupRole, GroupView, UserList, UserView};
 use selvedge_domain::Id;
 use selvedge_domain::command::{Body, SetGroupRole};
 use selvedge_domain::rows::{Account, AdminRole, Directory, Group, Members, User};
-use selvedge_domain::state::IndexKey;
+
 use serde::Deserialize;
 use utoipa::IntoParams;
 
@@ -103,7 +103,7 @@ fn matching(state: &selvedge_domain::State, which: WhichUsers) -> Result<UserLis
     let view = |user: User| UserView {
         id: user.id().to_string(),
         directory: directory_name(state, user.directory),
-        groups: state.groups_of(&user).map(|group| group.display_name).collect(),
+        groups: state.groups_of(&user).map(|group| state.unique_name(&group)).collect(),
         logins: state.logins_of(user.id()).iter().filter(|login| state.user_in(login).is_some()).count(),
         devices: state.devices_of(user.id()).filter(|device| !device.revoked).count(),
         active: user.active,
@@ -123,7 +123,7 @@ fn matching(state: &selvedge_domain::State, which: WhichUsers) -> Result<UserLis
         (Some(_), Some(_)) => return Err(Problem::invalid("specify either `group` or `id`")),
         (Some(id), None) => {
             let group = state.by_id::<Group>(id_of(&id)?).ok_or_else(|| Problem::not_found("group not found"))?;
-            Box::new(members(state, &group).into_iter().filter(move |user| Some(user.id()) > after))
+            Box::new(state.members_of(&group).into_iter().filter(move |user| Some(user.id()) > after))
         }
     };
     let mut rows = rows.filter(|user| !owners || is_owner(user)).filter(|user| {
@@ -134,15 +134,6 @@ fn matching(state: &selvedge_domain::State, which: WhichUsers) -> Result<UserLis
     Ok(UserList { more, next: next(more, users.last().map(|user| &user.id)), users })
 }
 
-/// The members of a group, ordered by ID.
-fn members(state: &selvedge_domain::State, group: &Group) -> Vec<User> {
-    let key = group.number.to_be_bytes();
-    let numbers = state.rows_under::<Members>(&key).flat_map(|chunk| chunk.users);
-    let mut users: Vec<User> = numbers.filter_map(|number| state.find(IndexKey::Number(number))).collect();
-    users.sort_unstable_by_key(User::id);
-    users
-}
-
 /// Lists groups of users.
 #[utoipa::path(get, path = "/api/v1/groups", tag = "identity", params(Which), responses((status = 200, body = GroupList)))]
 pub(super) async fn groups(Seen(state): Seen, Params(which): Params<Which>) -> Result<Json<GroupList>, Problem> {
@@ -151,6 +142,8 @@ pub(super) async fn groups(Seen(state): Seen, Params(which): Params<Which>) -> R
         directory: directory_name(&state, group.directory),
         members: state.rows_under::<Members>(&group.number.to_be_bytes()).map(|chunk| chunk.users.len()).sum(),
         role: group.role().name().to_owned(),
+        created_here: !group.is_pushed(),
+        unique_name: state.unique_name(&group),
         display_name: group.display_name,
     };
     let mut rows = state

@@ -62,7 +62,9 @@ pub(super) fn is_tested(policies: &policy::PolicyIndex, change: &Apply) -> bool 
 /// not prevent changes.
 fn check_tests(before: &State, now_ms: u64, after: &Checked) -> Result<(), Problem> {
     let before = if after.unmet.is_empty() { Vec::new() } else { policy::check_expected(before, now_ms).unmet };
-    let is_new = |failure: &&TestFailure| before.iter().all(|before| before.test != failure.test);
+    let is_new = |failure: &&TestFailure| {
+        before.iter().all(|before| (&before.policy, &before.expected) != (&failure.policy, &failure.expected))
+    };
     let broken: Vec<String> = after.unmet.iter().filter(is_new).map(ToString::to_string).collect();
     if broken.is_empty() {
         return Ok(());

@@ -17,7 +17,7 @@ use serde::Deserialize;
 use utoipa::IntoParams;
 
 use super::ROWS_MAX;
-use super::explain::{Asked, behind_portal, circumstances, endpoint, in_browser, of_program, principal};
+use super::explain::{Asked, behind_portal, circumstances, endpoint, in_each_browser, of_program, principal};
 use crate::input::Params;
 use crate::read::Seen;
 use crate::{Context, Problem};
@@ -56,7 +56,7 @@ pub(super) async fn who_can(
         let mut answer = WhoCan { count: 0, principals: Vec::new() };
         for principal in policy::might_reach(&state, &indexes.segments, &indexes.policies, &endpoint) {
             let reaches = |circumstances| context.decider.decide(&state, principal, &endpoint, &circumstances).allowed;
-            let browser = is_published.then(|| in_browser(&context, &state, principal)).flatten();
+            let browser = if is_published { in_each_browser(&context, &state, principal) } else { Vec::new() };
             let program = as_program(&context, &state, principal, &endpoint);
             if on_each_device(&context, &state, principal)?.into_iter().chain(browser).chain(program).any(reaches) {
                 answer.count += 1;
@@ -156,7 +156,7 @@ pub(super) async fn what_can(
 ) -> Result<Json<WhatCan>, Problem> {
     let Whose { user, workload, device } = whose;
     let principal = principal(&state, &Asked { user, workload, ..Asked::default() })?;
-    let browser = in_browser(&context, &state, principal).filter(|_| device.is_none());
+    let browser = if device.is_none() { in_each_browser(&context, &state, principal) } else { Vec::new() };
     let each = match device {
         Some(device) => vec![circumstances(&context, &state, principal, Some(&device))?],
         None => on_each_device(&context, &state, principal)?,

@@ -134,7 +134,7 @@ fn exists(state: &State, kind: Kind, name: &str) -> bool {
     }
 }
 
-fn names(state: &State, kind: &str) -> Vec<String> {
+pub(super) fn names(state: &State, kind: &str) -> Vec<String> {
     match kind {
         "User" if state.count(Table::User) > COMPARED_MAX => Vec::new(),
         "User" => state.rows::<rows::User>().map(|row| row.user_name).collect(),

@@ -1,7 +1,7 @@
 #!/bin/sh
 # Installs Selvedge from this cluster's packages. On Linux, arguments are passed on to `selvedge` afterwards:
 #
-#   curl -fsS @URL@/download/install.sh | sudo sh -s join TOKEN
+#   curl -fsS @URL@/download/install.sh | sudo sh -s join access.example.com
 #
 # On a Mac, they are those of the archive's install.sh: [--service] [CLUSTER [PIN]].
 set -eu

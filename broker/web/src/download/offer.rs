@@ -50,7 +50,10 @@ impl Cluster {
     /// The line that signs a user in on Linux, and installs the program first if `uses_script` is set.
     pub(super) fn linux_command(&self, uses_script: bool) -> String {
         let arguments = format!("{}{}", self.host, self.pin_after(" --pin "));
-        selvedge_domain::join::command(&arguments, uses_script.then_some(&self.script_url))
+        match uses_script {
+            true => format!("curl -fsS {} | sudo sh -s join {arguments}", self.script_url),
+            false => format!("sudo selvedge join {arguments}"),
+        }
     }
 
     /// Returns true if the script has a package for the system, and `curl` can be expected to trust its URL.

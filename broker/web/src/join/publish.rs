@@ -6,6 +6,7 @@ use std::sync::Arc;
 use axum::Json;
 use axum::extract::{Extension, State};
 use selvedge_domain::command::{Publish, Service};
+use selvedge_domain::policy;
 use selvedge_domain::{Asker, Body};
 use selvedge_proto::join::{self, PublishRequest, Published};
 
@@ -33,13 +34,24 @@ async fn replace(context: &Context, request: PublishRequest, source: SocketAddr)
     let service = |join::Service { name, tcp, udp }| Service { name, tcp: numbers(tcp), udp: numbers(udp) };
     let services: Vec<Service> = request.services.into_iter().map(service).collect();
     let before = context.newest().await?;
-    let (state, own, wanted) = (before.clone(), rule.clone(), services.clone());
+    let (state, own, cluster) = (before.clone(), rule.clone(), context.cluster.clone());
+    let decider = context.decider.clone();
+    let mut publish = Publish { rule: rule.id(), proof, services, expect_revision: None };
     // Reads all segments.
-    let publication = tokio::task::spawn_blocking(move || state.publication(&own, &wanted)).await;
-    let publication = publication.map_err(|error| Problem::internal(&error))??;
+    let prepared = tokio::task::spawn_blocking(move || {
+        let mut publication = state.publication(&own, &publish.services)?;
+        if !publication.is_in_force() && decider.indexes(&state).policies.has_tests() {
+            let breaking = policy::keep_tests(&state, &own, &mut publish, cluster.node(), cluster.now_ms());
+            publish.expect_revision = state.has_version_4().then(|| policy::revision(&state));
+            publication = state.publication(&own, &publish.services)?;
+            publication.refused.extend(breaking);
+        }
+        Ok::<_, Problem>((publish, publication))
+    });
+    let (publish, publication) = prepared.await.map_err(|error| Problem::internal(&error))??;
     let domain = rule.spec.publish.as_ref().map(|publish| publish.domain.clone()).unwrap_or_default();
     if !publication.is_in_force() {
-        let body = Body::Publish(Publish { rule: rule.id(), proof, services });
+        let body = Body::Publish(publish);
         let result = context.propose_checked(Asker::BROKER, body, None).await;
         let by = By { actor: &super::actor(&rule), name: &rule.spec.name, source: &source.to_string() };
         context.record(by, "publish", &domain, &before, &result).await;

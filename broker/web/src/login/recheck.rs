@@ -189,7 +189,13 @@ async fn check(context: &Context, state: &State, login: &Login) -> Result<Option
 async fn end(context: &Context, state: &State, login: &Login, user: &User, why: &str) {
     ::metrics::counter!(LOGINS_TOTAL, "outcome" => "ended").increment(1);
     tracing::info!(user = user.user_name, why, "the identity provider no longer confirms a login; ending it");
-    let result = context.propose_checked(Asker::BROKER, Body::LogOut(LogOut { login: login.id() }), None).await;
+    let result = context
+        .propose_checked(
+            Asker::BROKER,
+            Body::LogOut(LogOut { login: login.id(), refused: state.has_version_4() }),
+            None,
+        )
+        .await;
     let target = super::terminal::target_of(login);
     let actor = format!("user/{}", user.id());
     context

@@ -468,7 +468,8 @@ pub async fn end_login_with(context: &Context, secret: &str, source: Source) -> 
 }
 
 async fn end_login(context: &Context, state: &Applied, login: &Login, source: Option<Source>) -> Result<(), Problem> {
-    let result = context.propose_checked(Asker::BROKER, Body::LogOut(LogOut { login: login.id() }), None).await;
+    let result =
+        context.propose_checked(Asker::BROKER, Body::LogOut(LogOut { login: login.id(), refused: false }), None).await;
     let user = login.user.unwrap_or_default();
     let name = state.by_id::<User>(user).unwrap_or_default().user_name;
     let source = source.map(|Source(source)| source.to_string()).unwrap_or_default();

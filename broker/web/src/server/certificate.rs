@@ -13,6 +13,7 @@ use parking_lot::Mutex;
 use rustls::ServerConfig;
 use rustls_pki_types::CertificateDer;
 use selvedge_broker_core::issuer::{self, Issuer};
+use selvedge_proto::text_file;
 use selvedge_proto::tls::{self, Identity, Renewable, TimeSource};
 
 use super::acme::{Public, Resolver};
@@ -215,6 +216,7 @@ fn load(files: Option<Files>, signer: Option<&Signer>, own: &Renewable, tls12: b
 
 /// Identifies the contents of the files: copies and archives keep the time of the old ones.
 fn digest_of(files: &Files) -> Option<Digest> {
-    let contents = [std::fs::read(&files.certificate).ok()?, std::fs::read(&files.key).ok()?].concat();
+    let read = |path| text_file::read_bytes(path, text_file::BYTES_MAX).ok();
+    let contents = [read(&files.certificate)?, read(&files.key)?].concat();
     Some(digest(&SHA256, &contents))
 }

@@ -8,9 +8,10 @@ use std::time::Duration;
 use axum::Router;
 use axum::http::{HeaderValue, header};
 use hyper::server::conn::{http1, http2};
-use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
+use hyper_util::rt::{TokioIo, TokioTimer};
 use selvedge_proto::incoming::Incoming;
 use selvedge_proto::places::{Places, prefix};
+use selvedge_proto::stall::{self, Streams, Watched};
 use tokio::net::TcpStream;
 use tokio::sync::{Semaphore, watch};
 use tokio_rustls::TlsAcceptor;
@@ -176,8 +177,9 @@ async fn connection(
         let (body, rest) = Lent::new(body);
         let answer = router.clone().oneshot(axum::extract::Request::from_parts(parts, axum::body::Body::new(body)));
         async move {
+            stall::request_began();
             if let Some(accepted) = tunnel {
-                return Ok(accepted);
+                return Ok(accepted.map(Watched::new));
             }
             let mut answer = answer.await;
             if is_http2 {
@@ -188,44 +190,53 @@ async fn connection(
                 // The client may wait for permission to send the rest, or send it and take it for the next request.
                 answer.headers_mut().insert(header::CONNECTION, HeaderValue::from_static("close"));
             }
-            answer
+            answer.map(|answer| answer.map(Watched::new))
         }
     });
     let ended = if is_http2 {
-        let serving = http2::Builder::new(TokioExecutor::new())
+        let streams = Streams::default();
+        let serving = http2::Builder::new(streams.clone())
             .timer(TokioTimer::new())
             .max_concurrent_streams(STREAMS_PER_CONNECTION_MAX)
             .max_header_list_size(HEADER_BYTES_MAX as u32)
             .keep_alive_interval(KEEP_ALIVE_INTERVAL)
             .serve_connection(TokioIo::new(stream), service);
-        until_idle(serving, http2::Connection::graceful_shutdown, last, stop).await
+        until_idle(serving, http2::Connection::graceful_shutdown, streams.finished(), last, stop).await
     } else {
         let serving = http1::Builder::new()
             .timer(TokioTimer::new())
             .header_read_timeout(HEADER_TIMEOUT)
             .max_buf_size(HEADER_BYTES_MAX)
             .serve_connection(TokioIo::new(stream), service);
-        until_idle(serving.with_upgrades(), http1::UpgradeableConnection::graceful_shutdown, last, stop).await
+        let finish = http1::UpgradeableConnection::graceful_shutdown;
+        stall::unless_stalled(until_idle(serving.with_upgrades(), finish, std::future::pending(), last, stop))
+            .await
+            .flatten()
     };
-    if let Err(error) = ended {
+    if let Some(Err(error)) = ended {
         tracing::debug!(%error, "web connection failed");
     }
 }
 
-/// Serves a connection, and has it `finish` once no request has come for a while, or at `stop`.
+/// Serves a connection, and has it `finish` once no request has come for a while, or at `stop`. From then on,
+/// it is dropped when it is `overdue`.
 async fn until_idle<C: Future>(
     serving: C,
     finish: fn(Pin<&mut C>),
+    overdue: impl Future<Output = ()>,
     mut requests: watch::Receiver<()>,
     stop: &CancellationToken,
-) -> C::Output {
+) -> Option<C::Output> {
     let mut serving = pin!(serving);
     let idle = async { while let Ok(Ok(())) = tokio::time::timeout(IDLE_TIMEOUT, requests.changed()).await {} };
     tokio::select! {
-        ended = serving.as_mut() => ended,
+        ended = serving.as_mut() => Some(ended),
         _ = stop.run_until_cancelled(idle) => {
             finish(serving.as_mut());
-            serving.await
+            tokio::select! {
+                ended = serving => Some(ended),
+                () = overdue => None,
+            }
         }
     }
 }

@@ -2,6 +2,7 @@
 
 mod directory;
 mod follow;
+mod groups;
 mod history;
 mod listener;
 mod names;

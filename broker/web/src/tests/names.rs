@@ -225,13 +225,19 @@ async fn a_forbid_follows_a_renamed_user_and_applies_to_the_successor_of_a_delet
     assert!(!home.admits("ann").await);
 
     home.policy("f", "forbid", "== User::\"bob\"", "").await;
+    home.policy("g", "permit", "== User::\"bob\"", "").await;
     home.rename(&format!("Users/{bob}"), "userName", "robert").await;
     home.user("bob").await;
-    assert!(!home.admits("robert").await && home.admits("bob").await, "the forbid stays with the renamed user");
+    assert!(
+        !home.admits("robert").await && !home.admits("bob").await,
+        "the forbid covers the renamed user and the namesake"
+    );
     let said = home.policy("f", "forbid", "== User::\"bob\"", "").await;
+    assert_eq!((&said["changed"], &said["unresolved"]), (&json!([]), &json!([])));
+    let said = home.policy("g", "permit", "== User::\"bob\"", "").await;
     assert_eq!(
         (&said["changed"], &said["unresolved"]),
-        (&json!([]), &json!([{ "policy": "f", "kind": "User", "name": "bob", "why": "renamed" }]))
+        (&json!([]), &json!([{ "policy": "g", "kind": "User", "name": "bob", "why": "renamed" }]))
     );
     let both = " when { principal == User::\"bob\" || principal == User::\"robert\" }";
     assert_eq!(home.policy("f", "forbid", "", both).await["unresolved"], json!([]));

@@ -85,3 +85,41 @@ async fn disabling_an_administrator_lists_what_they_made_and_health_reports_it_u
     server.call("POST", "/api/v1/made/revoke", OWNER, json!({ "maker": "user/boss" })).await.expect(200);
     assert!(!is_reported().await);
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn adopting_what_a_leaver_made_ends_the_finding_and_keeps_it_working() {
+    let server = Server::new().await;
+    sign_in(&server).await;
+    let made = server.call("POST", "/api/v1/directories", BOSS, json!({ "name": "partner" })).await.expect(201);
+    server.call("POST", "/api/v1/disable", OWNER, json!({ "subject": "user/boss" })).await.expect(200);
+    server.call("POST", "/api/v1/made/adopt", OWNER, json!({ "maker": "user/boss" })).await.expect(200);
+    assert!(!server.call("GET", "/api/v1/health", OWNER, None).await.text.contains("leaver_made_credentials"));
+    server.call("GET", "/scim/v2/Users", made["token"].as_str().unwrap(), None).await.expect(200);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn signing_out_everywhere_ends_the_listed_logins() {
+    let server = Server::new().await;
+    sign_in(&server).await;
+    let logins = async || {
+        server.call("GET", "/api/v1/users/logins?user=boss", OWNER, None).await.expect(200)["credentials"].take()
+    };
+    assert_eq!(logins().await[0]["kind"], "broker login");
+    server.call("POST", "/api/v1/users/sign-out", OWNER, json!({ "user": "boss" })).await.expect(200);
+    assert_eq!(logins().await, json!([]));
+    server.call("GET", "/api/v1/users", BOSS, None).await.expect(401);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_use_of_a_revoked_or_replaced_token_is_recorded() {
+    let server = Server::new().await;
+    let made = server.call("POST", "/api/v1/tokens", OWNER, json!({ "name": "ci", "role": "admin" })).await.expect(201);
+    server.call("DELETE", &format!("/api/v1/tokens/{}", made["id"].as_str().unwrap()), OWNER, None).await.expect(200);
+    let replaced = server.directory("corp").await;
+    server.directory("corp").await;
+    server.call("GET", "/api/v1/users", made["token"].as_str().unwrap(), None).await.expect(401);
+    server.call("GET", "/scim/v2/Users", &replaced, None).await.expect(401);
+    server.call("GET", "/api/v1/users", "svt_guessed", None).await.expect(401);
+    let refused = server.records().into_iter().filter(|record| record["outcome"] == "unauthenticated");
+    assert_eq!(Vec::from_iter(refused.map(|mut record| record["actor_name"].take())), ["ci", "corp"]);
+}

@@ -27,6 +27,9 @@ pub fn json(source: &str) -> Outcome {
 }
 
 pub fn yaml(source: &str) -> Outcome {
+    if let Some((_, why)) = selvedge_domain::document::brackets(source) {
+        return unsure(format!("`yamldecode` failed: {why}"));
+    }
     match serde_yaml_ng::from_str(source) {
         Ok(Yaml::Null) => unsure("the YAML document is empty"),
         Ok(_) if source.contains("!!") => unsure("YAML tags are not supported"),

@@ -47,6 +47,7 @@ pub(super) fn of_fields() -> Vec<(&'static str, Value)> {
         ("Conditions.login_within Conditions.approved_within", text(" *0*[1-9][0-9]* *[smhd]")),
         ("Conditions.country[]", text("[A-Za-z]{2}")),
         ("Conditions.platform[]", one_of(&PLATFORMS)),
+        ("Conditions.forwarded", json!({ "const": true })),
         ("Conditions.client_type[]", one_of(&CLIENT_TYPES)),
         (
             "Conditions.attributes Posture.facts JoinRule.claims Expected.claims",
@@ -123,7 +124,7 @@ pub(super) fn of_definitions() -> Vec<(&'static str, Value)> {
     let with = |field: &str, rule: Value| json!({ "properties": { field: rule } });
     let of_programs = "packages paths sha256 units containers users parents hosts";
     let conditions = "posture login_within hours network program attributes country platform client_type \
-                      approved_within login_method login_level";
+                      approved_within login_method login_level forwarded";
     let flag = json!({ "enum": [true, false, "true", "false"] });
     let flags = CLIENT_FLAGS.map(|name| with(name, json!({ "anyOf": [flag, { "type": "array", "items": flag }] })));
     let word = "^(>=.*|[^*,| ]+)$";

@@ -10,6 +10,8 @@ use ipnet::{IpNet, Ipv4Net};
 use selvedge_link::os::resolv_conf::{self, PATH};
 
 use super::resolved::{self, Links, STUB};
+use crate::Transport;
+use crate::up::forwarded::Interface;
 use crate::up::machine::{Domains, Machine, Network, Upstream};
 
 /// How often systemd-resolved is asked about its settings while nothing else changes.
@@ -101,6 +103,10 @@ impl Machine for Linux {
         let is_loop = |server: &SocketAddr| server.ip() == own || (self.resolved.is_some() && *server == STUB);
         upstreams.iter_mut().for_each(|upstream| upstream.servers.retain(|server| !is_loop(server)));
         Network { upstreams, gateways: gateways(), addresses: super::routes::addresses(Self::DEVICE) }
+    }
+
+    fn forwarded_from(transport: Transport, from: SocketAddr, to: SocketAddr) -> Option<Interface> {
+        super::forwarded::interface_of(transport, from, to)
     }
 
     fn visitors() -> Vec<IpAddr> {

@@ -1,5 +1,6 @@
 //! Linux.
 
+mod forwarded;
 pub(super) mod launcher;
 pub(super) mod machine;
 mod posture;

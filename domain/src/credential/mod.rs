@@ -3,6 +3,10 @@
 //! **Invariant:** a secret is never in a command, an event or a row; it travels beside the command, from the broker
 //! that received the request to the leader.
 
+mod list;
+
+pub use list::{CredentialKind, Issued};
+
 use crate::command::Actor;
 use crate::rows::{EnrolKey, Login, Token};
 use crate::sha256;

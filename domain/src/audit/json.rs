@@ -2,36 +2,22 @@
 
 use std::collections::BTreeMap;
 
-use selvedge_api::events::EventLine;
-use selvedge_domain::Id;
-use selvedge_domain::event::{Envelope, Event};
-use selvedge_domain::limits::Limit;
-use selvedge_domain::rows::{self, BrokerRole, PolicyMode, Transport};
-use selvedge_domain::state::Table;
 use serde_json::{Value, json};
+
+use crate::Id;
+use crate::event::Event;
+use crate::limits::Limit;
+use crate::rows::{self, BrokerRole, PolicyMode, Transport};
+use crate::state::Table;
 
 const HIDDEN: &str = "***";
 
-/// An event with its ID, time, proposer and actor.
-pub(super) fn envelope(envelope: &Envelope) -> EventLine {
-    let event = envelope.event.as_ref();
-    EventLine {
-        id: envelope.id,
-        time_ms: envelope.time_ms,
-        proposer: envelope.proposer.to_string(),
-        actor: match envelope.actor_id {
-            Some(actor) => format!("{}/{actor}", envelope.actor),
-            None => envelope.actor.clone(),
-        },
-        last: envelope.last,
-        event: event.map_or("unknown", Event::name).to_owned(),
-        row: event.map_or(Value::Null, row),
-        names: Value::Null,
-    }
-}
-
 fn id(id: Option<Id>) -> Value {
     id.map_or(Value::Null, |id| Value::String(id.to_string()))
+}
+
+fn maker(maker: &Option<rows::Maker>) -> Option<&str> {
+    maker.as_ref().map(|maker| maker.name.as_str())
 }
 
 fn ids(ids: &[Id]) -> Vec<String> {
@@ -39,11 +25,12 @@ fn ids(ids: &[Id]) -> Vec<String> {
 }
 
 /// Current value of each limit of the installation.
-pub(super) fn limits(cluster: &rows::Cluster) -> BTreeMap<String, u64> {
+pub fn limits(cluster: &rows::Cluster) -> BTreeMap<String, u64> {
     Limit::ALL.into_iter().map(|limit| (limit.name().to_owned(), cluster.limit(limit))).collect()
 }
 
-pub(crate) fn row(event: &Event) -> Value {
+/// The row that an event wrote, or the key of the row that it deleted.
+pub fn row(event: &Event) -> Value {
     match event {
         Event::ClusterPut(r) => json!({
             "cluster_id": hex::encode(&r.cluster_id), "trust_domain": r.trust_domain, "version": r.version,
@@ -70,13 +57,15 @@ pub(crate) fn row(event: &Event) -> Value {
             "inclusive": r.inclusive, "connector_groups": ids(&r.connector_groups), "groups": ids(&r.groups),
             "idle_ms": r.idle_ms, "absolute_ms": r.absolute_ms, "health_checks": r.health_checks(),
             "hold_ms": r.hold_ms(), "regions": r.regions, "preferred_regions": r.preferred_regions,
+            "owners": r.owners.iter().map(|owner| &owner.name).collect::<Vec<_>>(), "published_by": r.published_by,
         }),
         Event::PolicyPut(r) => json!({
             "id": id(r.id), "name": r.name, "cedar": r.source,
             "references": r.references.iter().map(|reference| json!({
                 "kind": reference.kind, "id": id(reference.id), "name": reference.name,
+                "namesakes": ids(&reference.namesakes),
             })).collect::<Vec<_>>(),
-            "mode": if r.mode() == PolicyMode::Simulate { "simulate" } else { "enforce" },
+            "mode": if r.mode() == PolicyMode::Simulate { "simulate" } else { "enforce" }, "tests": r.tests,
         }),
         Event::ReceiverPut(r) => {
             let mut fields = serde_json::to_value(r.spec()).unwrap_or_default();
@@ -88,26 +77,29 @@ pub(crate) fn row(event: &Event) -> Value {
             "id": id(r.id), "name": r.name, "role": r.role().name(),
             "generation": r.generation, "revoked": r.revoked, "expires_ms": r.expires_ms, "secret_sha256": HIDDEN,
             "sources": r.sources, "used_sources": r.used_sources,
+            "made_by": maker(&r.maker),
         }),
         Event::DirectoryPut(r) => json!({
             "id": id(r.id), "name": r.name, "generation": r.generation, "token_sha256": HIDDEN, "login": r.login,
+            "token_made_by": maker(&r.token_maker),
         }),
         Event::UserPut(r) => json!({
             "id": id(r.id), "number": r.number, "directory": id(r.directory), "user_name": r.user_name,
             "external_id": r.external_id, "display_name": r.display_name, "active": r.active, "groups": r.groups,
             "generation": r.generation, "version": r.version, "created_ms": r.created_ms, "modified_ms": r.modified_ms,
-            "vouched_epoch": r.vouched_epoch, "disabled": r.disabled,
+            "vouched_epoch": r.vouched_epoch, "disabled": r.disabled, "sign_outs": r.sign_outs,
         }),
         Event::GroupPut(r) => json!({
             "id": id(r.id), "number": r.number, "directory": id(r.directory), "display_name": r.display_name,
             "external_id": r.external_id, "version": r.version, "created_ms": r.created_ms, "modified_ms": r.modified_ms,
-            "role": r.role().name(), "users": r.users.iter().map(|user| &user.name).collect::<Vec<_>>(),
+            "role": r.role().name(), "pushed": r.is_pushed(), "users": r.users.iter().map(|user| &user.name).collect::<Vec<_>>(),
         }),
         Event::MembersChanged(r) => json!({ "group": id(r.group), "added": r.added, "removed": r.removed }),
         Event::EnrolKeyPut(r) => json!({
             "id": id(r.id), "kind": r.kind().as_str(),
             "name": r.name, "target": id(r.target), "uses": r.uses, "uses_max": r.uses_max,
             "expires_ms": r.expires_ms, "revoked": r.revoked, "secret_sha256": HIDDEN,
+            "made_by": maker(&r.maker),
         }),
         Event::Enrolled(r) => json!({
             "key": id(r.key), "key_sha256": hex::encode(&r.key_sha256), "made": id(r.made),
@@ -162,7 +154,11 @@ pub(crate) fn row(event: &Event) -> Value {
             "vouched_epoch": r.vouched_epoch,
         }),
         Event::SoftwarePut(r) => with_id(json!(r.spec), id(r.id)),
-        Event::JoinRulePut(r) => with_id(json!(r.spec), id(r.id)),
+        Event::JoinRulePut(r) => {
+            let mut fields = with_id(json!(r.spec), id(r.id));
+            fields["made_by"] = maker(&r.maker).into();
+            fields
+        }
         Event::EphemeralPut(r) => json!({
             "id": id(r.id), "name": r.name, "rule": r.rule.to_string(), "subject": r.subject.map(|it| it.to_string()),
             "key_sha256": hex::encode(&r.key_sha256), "joined_ms": r.joined_ms, "expires_ms": r.expires_ms,
@@ -178,18 +174,19 @@ pub(crate) fn row(event: &Event) -> Value {
         Event::AccountPut(r) => json!({
             "id": id(r.id), "owner": r.is_owner, "invited_until_ms": r.invitation.as_ref().map(|it| it.expires_ms),
             "passkey": r.passkey.is_some(), "attempts": r.attempts, "locked_until_ms": r.locked_until_ms,
+            "password": r.has_password,
         }),
         Event::WebCertificatePut(r) => json!({
             "id": id(r.id), "name": r.name, "authority": r.authority, "broker": r.broker.to_string(), "error": r.error,
         }),
         Event::PortalTokenPut(r) => json!({
             "id": id(r.id), "name": r.name, "application": r.application.to_string(), "principal": r.principal().to_string(),
-            "created_ms": r.created_ms, "expires_ms": r.expires_ms, "secret_sha256": HIDDEN,
+            "created_ms": r.created_ms, "expires_ms": r.expires_ms, "secret_sha256": HIDDEN, "made_by": maker(&r.maker),
         }),
         Event::EnforcementPut(r) => {
             json!({ "id": id(r.id), "mode": r.mode(), "until_ms": r.until_ms, "before": r.before() })
         }
-        Event::PosturePut(r) => json!({ "id": id(r.id), "profile": r.profile }),
+        Event::PosturePut(r) => json!({ "id": id(r.id), "name": r.profile.name, "profile": r.profile }),
         Event::DeviceFactsPut(r) => json!({
             "device": id(Some(r.device)), "source": r.source, "at_ms": r.at_ms, "facts": r.facts,
         }),
@@ -252,54 +249,5 @@ fn table(number: u32) -> &'static str {
         Some(Table::Ephemeral) => "ephemeral",
         Some(Table::Workload) => "workload",
         _ => "other",
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use selvedge_api::revocations as saved;
-    use selvedge_domain::event;
-
-    use super::*;
-
-    #[test]
-    fn a_restore_reads_every_event_that_takes_access_away() {
-        let id = Some(Id::new(1, 7));
-        let read = |event| {
-            let line = json!(envelope(&Envelope { id, event: Some(event), ..Default::default() }));
-            serde_json::from_value::<saved::SavedEvent>(line).unwrap().row().unwrap().unwrap()
-        };
-        for event in [
-            Event::WorkloadPut(rows::Workload { id, revoked: true, ..Default::default() }),
-            Event::ConnectorPut(rows::Connector { id, revoked: true, ..Default::default() }),
-            Event::GatewayPut(rows::Gateway { id, revoked: true, ..Default::default() }),
-            Event::AgentPut(rows::Agent { id, revoked: true, ..Default::default() }),
-            Event::PortalPut(rows::Portal { id, revoked: true, ..Default::default() }),
-        ] {
-            assert!(matches!(read(event), saved::SavedRow::Enrolled(_, row) if row.revoked));
-        }
-        let device = Event::DevicePut(rows::Device { id, disabled: true, ..Default::default() });
-        assert!(matches!(read(device), saved::SavedRow::Enrolled(_, row) if row.disabled));
-        let user = Event::UserPut(rows::User { id, disabled: true, ..Default::default() });
-        assert!(matches!(read(user), saved::SavedRow::User(row) if row.disabled));
-        let deleted = Event::Deleted(event::Deleted { id, table: Table::User as u32, ..Default::default() });
-        assert!(matches!(read(deleted), saved::SavedRow::Deleted(row) if row.table == "user" && row.id == id));
-        let left = Event::MembersChanged(event::MembersChanged { group: id, removed: vec![2], ..Default::default() });
-        assert!(matches!(read(left), saved::SavedRow::Members(row) if row.removed == [2]));
-    }
-
-    #[test]
-    fn hashes_of_secrets_are_not_shown() {
-        let secret = vec![0xab; 32];
-        let events = [
-            Event::TokenPut(rows::Token { secret_sha256: secret.clone(), ..Default::default() }),
-            Event::DirectoryPut(rows::Directory { token_sha256: secret.clone(), ..Default::default() }),
-            Event::EnrolKeyPut(rows::EnrolKey { secret_sha256: secret.clone(), ..Default::default() }),
-            Event::ClusterPut(rows::Cluster { knock_secret: secret, ..Default::default() }),
-        ];
-        for event in events {
-            let text = json!(envelope(&Envelope { event: Some(event), ..Default::default() })).to_string();
-            assert!(text.contains(HIDDEN) && !text.contains("abab") && !text.contains("171"), "{text}");
-        }
     }
 }

@@ -1,0 +1,78 @@
+//! Checks the names of the groups that a user is added to, since a mistyped name creates a group.
+
+use selvedge_api::config::ObjectChange;
+use selvedge_broker_audit::clipped;
+use selvedge_domain::State;
+use selvedge_domain::limits::GROUP_CHANGES_MAX;
+use selvedge_domain::rows::{Group, Policy, Reference};
+use selvedge_domain::spec::{Key, Kind};
+
+use super::unresolved;
+use crate::{Problem, spelling};
+
+/// Names as they are stored: without the spaces of `a, b`, and composed, which terminals do differently.
+pub(super) fn tidied(names: &[String]) -> Vec<String> {
+    names.iter().map(|name| spelling::composed(name.trim()).into_owned()).collect()
+}
+
+/// Returns what the administrator should know once the user has joined and left these groups.
+///
+/// **Errors** if a new group would have a name that is probably a mistake.
+pub(super) fn check(state: &State, joined: &[String], left: &[String]) -> Result<Vec<String>, Problem> {
+    let mut notes = Vec::new();
+    for (index, name) in joined.iter().chain(left).enumerate().take(GROUP_CHANGES_MAX) {
+        match state.editable_groups(name).first() {
+            Some(group) => notes.extend(overwritten(state, group)),
+            None if index < joined.len() => notes.push(created(state, state.without_local_prefix(name))?),
+            None => {}
+        }
+    }
+    notes.dedup();
+    Ok(notes)
+}
+
+/// Warns about deleted groups whose members a policy has denied.
+pub(super) fn lifted_denies(before: &State, changed: &[ObjectChange]) -> Vec<String> {
+    let deleted = changed
+        .iter()
+        .filter(|it| it.change == "deleted")
+        .filter_map(ObjectChange::key)
+        .filter(|key| key.kind == Kind::Group);
+    let warning = |key: Key| {
+        let group = before.editable_groups(&key.name).pop().filter(|group| !before.members_of(group).is_empty())?;
+        let denies = |it: &Reference| it.denies && (it.id == group.id || it.namesakes.contains(&group.id()));
+        let policy = before.rows::<Policy>().find(|policy| policy.references.iter().any(denies))?;
+        Some(format!("without the group `{}`, policy `{}` no longer denies its members", key.name, policy.name))
+    };
+    deleted.filter_map(warning).collect()
+}
+
+fn created(state: &State, name: &str) -> Result<String, Problem> {
+    let name = clipped(name);
+    if let Some(hidden) = name.chars().find(|c| is_invisible(*c)) {
+        let code = u32::from(hidden);
+        return Err(Problem::invalid(format!(
+            "the group name `{name}` has the invisible character U+{code:04X}: type the name instead of pasting it"
+        )));
+    }
+    if name.contains([',', ';']) {
+        return Err(Problem::invalid(format!("`{name}` looks like several groups: name each on its own")));
+    }
+    let similar = unresolved::similar(&name, &unresolved::names(state, "Group"));
+    Ok(match similar {
+        Some(other) => format!(
+            "created the group `{name}`, although `{other}` exists; `selvedge delete Group NAME` deletes a group"
+        ),
+        None => format!("created the group `{name}`"),
+    })
+}
+
+fn overwritten(state: &State, group: &Group) -> Option<String> {
+    let name = group.display_name.clone();
+    let repository = state.managed_by(&Key { kind: Kind::Group, name: name.clone() })?;
+    Some(format!("the group `{name}` is managed by {repository}: change it there too, or the next `apply` undoes this"))
+}
+
+fn is_invisible(c: char) -> bool {
+    selvedge_domain::name::is_invisible(c) || (c.is_whitespace() && c != ' ') || matches!(c, '\u{200c}' | '\u{200d}')
+}

@@ -1,0 +1,46 @@
+//! Where a user is signed in, and signing them out everywhere.
+
+use std::sync::Arc;
+
+use axum::Json;
+use axum::extract::State;
+use axum::http::StatusCode;
+use axum::response::Response;
+use selvedge_api::access::{LoginList, LoginsOf};
+use selvedge_api::change::ChangedInfo;
+use selvedge_domain::Body;
+use selvedge_domain::command::SignOutUser;
+
+use super::explain::user_id;
+use crate::auth::Caller;
+use crate::change::Wanted;
+use crate::input::{Input, Params};
+use crate::read::Seen;
+use crate::{Context, Problem};
+
+/// Lists the logins, portal tokens, codes and invitations that act as a user.
+#[utoipa::path(get, operation_id = "list_logins", path = "/api/v1/users/logins", tag = "identity", params(LoginsOf),
+    responses((status = 200, body = LoginList), (status = 404, body = Problem), (status = 422, body = Problem)))]
+pub(super) async fn list(
+    State(context): State<Arc<Context>>,
+    Seen(state): Seen,
+    Params(which): Params<LoginsOf>,
+) -> Result<Json<LoginList>, Problem> {
+    let credentials = state.credentials_of(user_id(&state, &which.user)?, context.cluster.now_ms());
+    Ok(Json(LoginList { credentials: credentials.into_iter().map(super::made::view).collect() }))
+}
+
+/// Ends the logins, portal tokens, codes and invitations of a user, and so all their sessions. The user can sign in again.
+#[utoipa::path(post, operation_id = "sign_out_user", path = "/api/v1/users/sign-out", tag = "identity", request_body = LoginsOf,
+    responses((status = 200, body = ChangedInfo), (status = 404, body = Problem), (status = 409, body = Problem)))]
+pub(super) async fn sign_out(
+    State(context): State<Arc<Context>>,
+    caller: Caller,
+    wanted: Wanted,
+    Input(which): Input<LoginsOf>,
+) -> Result<Response, Problem> {
+    let user = user_id(&*context.newest().await?, &which.user)?;
+    let body = Body::SignOutUser(SignOutUser { user });
+    let changed = context.change(&caller, &wanted, "user.sign_out", &format!("user/{user}"), body).await?;
+    Ok(changed.answer(StatusCode::OK, changed.info(&context)))
+}

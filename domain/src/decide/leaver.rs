@@ -1,0 +1,124 @@
+//! Limits the tokens of administrators who have left.
+//!
+//! **Invariant:** such a token keeps working until it is revoked or adopted, but gives nobody an administrator's role. This is
+//! checked on the events of every command, so that no new command can forget it.
+
+use super::Draft;
+use crate::command::{Disable, Disabled};
+use crate::credential::CredentialKind;
+use crate::rows::{Account, AdminRole, EnrolKind, Group, Maker, Token, User};
+use crate::state::{Table, decoded};
+use crate::{ActorKind, Body, Envelope, Event, Id, Rejected, RejectedCode, State};
+
+/// The maker of a directory's token, decoded without the rest of the row.
+#[derive(Clone, PartialEq, prost::Message)]
+struct TokenMaker {
+    #[prost(message, optional, tag = "6")]
+    maker: Option<Maker>,
+}
+
+/// Decides a command within these limits.
+pub(super) fn guarded(
+    draft: &mut Draft,
+    body: &Body,
+    decide: fn(&mut Draft, &Body) -> Result<(), Rejected>,
+) -> Result<(), Rejected> {
+    if !draft.state.has_version_4() {
+        return decide(draft, body);
+    }
+    draft.departed_maker = departed_maker(draft).filter(|maker| !enables_only_owner(draft.state, body, maker));
+    // Disabling is never refused: it is the response to a stolen account.
+    let must_keep_owner =
+        matches!(body, Body::ChangeUser(_) | Body::RevokeToken(_) | Body::RevokeMade(_)) && has_owner(draft.state);
+    decide(draft, body)?;
+    let events = &draft.changes.events[draft.begun.events..];
+    if draft.departed_maker.is_some() && events.iter().any(|envelope| gives_role(draft.state, envelope)) {
+        need_maker(draft, "give anybody an administrator's role or add brokers")?;
+    }
+    if must_keep_owner { check_has_owner(draft.state) } else { Ok(()) }
+}
+
+/// Rejects a token whose maker has left.
+pub(super) fn need_maker(draft: &Draft, action: &str) -> Result<(), Rejected> {
+    let Some(Maker { id, name, .. }) = &draft.departed_maker else { return Ok(()) };
+    let message = format!(
+        "this token cannot {action}, because it was created by `{name}`, who has left or lost their role: \
+         an owner can adopt it with `selvedge key adopt --made-by {id}`"
+    );
+    Err(Rejected::new(RejectedCode::Forbidden, message))
+}
+
+/// Rejects a state in which nobody could adopt a token or appoint an administrator.
+pub(super) fn check_has_owner(state: &State) -> Result<(), Rejected> {
+    let message = "the only owners left would be tokens of former administrators: \
+        first invite another owner with `selvedge user add NAME --owner`, and have them accept";
+    if has_owner(state) { Ok(()) } else { Err(Rejected::new(RejectedCode::Conflict, message)) }
+}
+
+pub(super) fn has_role(state: &State, user: Id) -> bool {
+    state.by_id::<User>(user).is_some_and(|user| state.roles_of(&user).any(|role| role != AdminRole::Unspecified))
+}
+
+fn departed_maker(draft: &Draft) -> Option<Maker> {
+    let id = draft.actor.id?;
+    match draft.actor.kind {
+        ActorKind::Token => {
+            draft.state.departed_maker(CredentialKind::AdminToken, draft.state.by_id::<Token>(id)?.maker)
+        }
+        ActorKind::Directory => {
+            let TokenMaker { maker } = decoded(draft.state.stored(Table::Directory, &id.key())?);
+            draft.state.departed_maker(CredentialKind::ScimToken, maker)
+        }
+        _ => None,
+    }
+}
+
+/// Nobody else could enable them, so any helpdesk could otherwise leave the cluster without an owner for good.
+fn enables_only_owner(state: &State, body: &Body, maker: &Maker) -> bool {
+    matches!(body, Body::Disable(Disable { subject: Some(Disabled::User(id)), disabled: false, .. }) if *id == maker.id)
+        && !has_owner(state)
+}
+
+fn gives_role(state: &State, envelope: &Envelope) -> bool {
+    let before = envelope.before.as_deref().unwrap_or(&[]);
+    match &envelope.event {
+        Some(Event::TokenPut(_)) => before.is_empty(),
+        Some(Event::EnrolKeyPut(key)) if before.is_empty() => {
+            key.kind() == EnrolKind::Broker || key.target.is_some_and(|user| has_role(state, user))
+        }
+        Some(Event::AccountPut(account)) => {
+            account.invitation.is_some()
+                && account.invitation != decoded::<Account>(before).invitation
+                && has_role(state, account.id())
+        }
+        Some(Event::GroupPut(group)) => {
+            group.role() != AdminRole::Unspecified && group.role != decoded::<Group>(before).role
+        }
+        Some(Event::MembersChanged(change)) if !change.added.is_empty() => change
+            .group
+            .and_then(|id| state.by_id::<Group>(id))
+            .is_some_and(|group| group.role() != AdminRole::Unspecified),
+        Some(Event::UserPut(user)) if user.is_enabled() => {
+            // With another name or ID, somebody else signs in as this user.
+            let old = decoded::<User>(before);
+            let is_same =
+                old.is_enabled() && (&old.user_name, &old.external_id) == (&user.user_name, &user.external_id);
+            !is_same && has_role(state, user.id())
+        }
+        _ => false,
+    }
+}
+
+fn has_owner(state: &State) -> bool {
+    let is_unlimited = |token: Token| {
+        token.role() == AdminRole::Owner
+            && state.is_valid(&token)
+            && state.departed_maker(CredentialKind::AdminToken, token.maker).is_none()
+    };
+    let can_sign_in = |account: Account| {
+        account.is_owner
+            && (account.has_password || account.passkey.is_some())
+            && state.by_id::<User>(account.id()).is_some_and(|user| user.is_enabled())
+    };
+    state.rows().any(is_unlimited) || state.rows().any(can_sign_in)
+}

@@ -1,0 +1,174 @@
+//! Sequences that have violated a property before.
+
+use selvedge_domain::rows::AdminRole::{Admin, Owner};
+use selvedge_domain::spec::Kind::Directory;
+
+use crate::steps::Object::*;
+use crate::steps::Place::*;
+use crate::steps::Step::{self, *};
+use crate::steps::Target::*;
+use crate::world::World;
+
+/// Counting the refused steps keeps a case from passing because nothing happened.
+#[track_caller]
+fn holds(refused: usize, steps: &[Step]) {
+    let world = World::after(steps);
+    assert!(world.violations.is_empty(), "{:?}", world.violations);
+    assert_eq!(world.refused.len(), refused, "refused: {:?}", world.refused);
+}
+
+#[test]
+fn a_local_group_does_not_replace_the_providers_claim() {
+    holds(
+        0,
+        &[
+            AddUser("bob", "", false),
+            Apply(Provider("local", "one", true, 3_600)),
+            Apply(Deny("one", Claim("temps"))),
+            SignIn("local/ann", Laptop, "temps"),
+            Regroup("local/bob", "sales", true),
+        ],
+    );
+}
+
+#[test]
+fn a_deny_covers_a_group_that_is_pushed_after_a_local_namesake() {
+    holds(
+        0,
+        &[
+            Apply(Deny("one", Group("temps"))),
+            AddUser("ann", "temps", false),
+            PushUser("demo/bob"),
+            PushGroup("demo/temps", true),
+            RenameGroup("demo/temps", "sales"),
+        ],
+    );
+}
+
+#[test]
+fn a_deny_covers_users_who_are_invited_into_a_group_from_a_file() {
+    holds(
+        0,
+        &[
+            Apply(List("Temps", "nobody")),
+            Apply(Deny("one", Group("Temps"))),
+            AddUser("ann", "local/Temps", false),
+            AddUser("bob", "Temps", false),
+        ],
+    );
+}
+
+#[test]
+fn a_deny_covers_a_user_of_the_same_name_in_another_directory() {
+    holds(0, &[AddUser("bob", "", false), Apply(Deny("one", User("bob"))), PushUser("demo/bob")]);
+}
+
+#[test]
+fn a_deleted_owners_token_cannot_invite_an_owner() {
+    holds(
+        1,
+        &[
+            AddUser("ann", "", true),
+            Accept(0),
+            SignIn("local/ann", Console, ""),
+            ActAs(0),
+            NewToken(Owner),
+            ActAsFirstToken,
+            DeleteLocalUser("local/ann"),
+            ActAs(0),
+            AddUser("bob", "", false),
+            AddUser("ann", "", true),
+        ],
+    );
+}
+
+#[test]
+fn portal_tokens_end_with_the_provider() {
+    holds(
+        0,
+        &[
+            Apply(Provider("demo", "one", false, 3_600)),
+            SignIn("demo/ann", Portal, ""),
+            NewPortalToken(0),
+            Delete(Directory, "demo"),
+        ],
+    );
+}
+
+#[test]
+fn portal_tokens_end_when_the_provider_refuses_a_login() {
+    holds(
+        0,
+        &[
+            Apply(Provider("demo", "one", false, 3_600)),
+            SignIn("demo/ann", Portal, ""),
+            NewPortalToken(0),
+            ProviderRefuses(0),
+        ],
+    );
+}
+
+#[test]
+fn records_show_who_became_an_administrator_and_who_no_longer_is_one() {
+    holds(
+        0,
+        &[
+            AddUser("ann", "sales", false),
+            Role("sales", Admin),
+            AddUser("bob", "", false),
+            Regroup("local/bob", "sales", true),
+            Regroup("local/bob", "sales", false),
+        ],
+    );
+}
+
+#[test]
+fn enabling_a_user_does_not_revive_an_invitation() {
+    holds(0, &[AddUser("ann", "", true), Disable("local/ann", true), Disable("local/ann", false)]);
+}
+
+#[test]
+fn a_shorter_lifetime_applies_to_existing_logins() {
+    holds(
+        0,
+        &[
+            Apply(Provider("demo", "one", false, 3_600)),
+            SignIn("demo/ann", Laptop, ""),
+            Apply(Provider("demo", "one", false, 300)),
+            Apply(Provider("demo", "one", false, 3_600)),
+            Wait(301),
+        ],
+    );
+}
+
+#[test]
+fn renaming_a_group_has_its_members_sessions_judged_again() {
+    holds(
+        0,
+        &[
+            PushUser("demo/ann"),
+            PushGroup("demo/sales", true),
+            Apply(Deny("one", Claim("temps"))),
+            RenameGroup("demo/sales", "temps"),
+        ],
+    );
+}
+
+#[test]
+fn adopting_a_leavers_token_does_not_revive_its_invitation() {
+    holds(
+        0,
+        &[
+            AddUser("ann", "", true),
+            Accept(0),
+            SignIn("local/ann", Console, ""),
+            ActAs(0),
+            NewToken(Owner),
+            ActAs(0),
+            AddUser("bob", "", true),
+            ActAsFirstToken,
+            DeleteLocalUser("local/ann"),
+            Adopt(0),
+        ],
+    );
+}

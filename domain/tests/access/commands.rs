@@ -1,0 +1,40 @@
+//! Every kind of command. A new kind does not compile until it is listed here, and then fails until a step sends it.
+
+use selvedge_domain::Body;
+
+macro_rules! commands {
+    (about_access: $($access:ident)*; others: $($other:ident)*;) => {
+        /// Each of these must be accepted at least once.
+        pub const ABOUT_ACCESS: &[&str] = &[$(stringify!($access)),*];
+        /// These are sent with default fields.
+        pub const OTHERS: &[&str] = &[$(stringify!($other)),*];
+
+        pub fn name(body: &Body) -> &'static str {
+            match body {
+                $(Body::$access(_) => stringify!($access),)*
+                $(Body::$other(_) => stringify!($other),)*
+                #[cfg(feature = "next")]
+                Body::RenameToken(_) => unreachable!("no release has this command"),
+            }
+        }
+
+        pub fn others() -> Vec<Body> {
+            vec![$(Body::$other(Default::default())),*]
+        }
+    };
+}
+
+commands! {
+    about_access:
+        Tick SetTime SetLimit Forget Apply Publish
+        CreateUser ReplaceUser DeleteUser CreateGroup ChangeGroup DeleteGroup SetGroupRole
+        AddUser ChangeUser AcceptInvitation Disable
+        CreateToken RevokeToken PutDirectory CreateEnrolKey RevokeEnrolKey Enrol Revoke DeleteRevoked RevokeMade
+        LogIn LogOut LogOutBrowser CreatePortalToken RevokePortalToken Join Leave RemoveEnded
+        ReportFacts RequestAccess AnswerAccess SignOutUser AdoptMade RaiseMinVersion;
+    others:
+        Misnamed InitCluster RegisterClient PutBroker RemoveBroker DrainBroker PutSettings Release
+        Availability MoveCursors CompactJournal KeepJournal PutSealingKey AddSecretKey ShareSecretKey ResealSecrets
+        CertificateIssued MoveConnector DeleteConnector AssignAddress ReportInventory SetMode ConfirmMode CutSessions
+        ConfirmLogins AskLoginCode AnswerLoginCode UseAccount OrderCertificate PublishSigningKey ShareChallenge;
+}

@@ -1,0 +1,500 @@
+//! A cluster's state next to the model: turns each step into commands, and tells the model what was accepted.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Mutex;
+
+use selvedge_domain::command::*;
+use selvedge_domain::credential::CredentialKind;
+use selvedge_domain::decide::VERSION;
+use selvedge_domain::limits::Limit;
+use selvedge_domain::rows::{self, ClaimValues, EnrolKind, Proof};
+use selvedge_domain::spec::{Key, Kind};
+use selvedge_domain::state::IndexKey;
+use selvedge_domain::testing::{self, NODE, Replica};
+use selvedge_domain::{Id, State, policy, sha256};
+
+use crate::checks::{Checks, Property, works};
+use crate::commands;
+use crate::model::{Credential, Model, Objects, directory_name};
+use crate::steps::{CONFIGURATION, Name, Object, Place, Step};
+
+const HOUR_MS: u64 = 3_600_000;
+
+pub struct World {
+    pub replica: Replica,
+    pub model: Model,
+    /// The first violation of each property.
+    pub violations: BTreeMap<Property, String>,
+    pub sent: BTreeSet<&'static str>,
+    pub accepted: BTreeSet<&'static str>,
+    /// Steps that were refused, or were about something that does not exist.
+    pub refused: Vec<Step>,
+    checks: Checks,
+    /// The index of the credential that administrators' commands are sent with.
+    acting: Option<usize>,
+    /// Who sent the last command.
+    sender: Actor,
+    /// The secret of any credential that the current step creates.
+    secret: Vec<u8>,
+    revisions: Vec<(u64, Objects)>,
+}
+
+impl World {
+    pub fn after(steps: &[Step]) -> Self {
+        let is_released = steps.iter().any(|step| matches!(step, Step::Finalise));
+        let mut replica = Replica::of_version(if is_released { 3 } else { VERSION });
+        replica.done(replica.owner(), testing::apply(compiled(CONFIGURATION.to_owned())));
+        let mut world = Self {
+            checks: Checks::default(),
+            replica,
+            model: Model::default(),
+            violations: BTreeMap::new(),
+            sent: BTreeSet::new(),
+            accepted: BTreeSet::new(),
+            refused: Vec::new(),
+            acting: None,
+            sender: Actor::BROKER,
+            secret: Vec::new(),
+            revisions: Vec::new(),
+        };
+        let objects = [
+            Object::PortalLoginLife(3_600),
+            Object::PortalTokenLife(3_600),
+            Object::JoinRule(3_600),
+            Object::Posture(true),
+        ];
+        world.apply(&objects, Vec::new(), None).unwrap();
+        steps.iter().for_each(|step| world.step(*step));
+        world
+    }
+
+    pub fn state(&self) -> &State {
+        &self.replica.state
+    }
+
+    fn step(&mut self, step: Step) {
+        let before = self.state().clone();
+        self.replica.changes = Default::default();
+        self.secret = sha256(&[&self.secret]).to_vec();
+        let known = self.model.credentials.clone();
+        if self.take(step).is_none() {
+            self.refused.push(step);
+        }
+        if before.meta() == self.state().meta() {
+            return;
+        }
+        self.model.observe(&before, &self.replica.state);
+        let sender = known.iter().find(|it| it.actor.as_ref() == Some(&self.sender));
+        let created = &self.model.credentials[known.len()..];
+        for (property, message) in self.checks.after(&before, &self.replica, &self.model, sender, created) {
+            if self.state().version() == VERSION || property.holds_in_released_rules() {
+                self.violations.entry(property).or_insert_with(|| format!("after {step:?}, {message}"));
+            }
+        }
+    }
+
+    fn take(&mut self, step: Step) -> Option<()> {
+        let state = self.state().clone();
+        let user = |name: &str| state.user_named(name).ok().map(|user| user.id());
+        let group = |name: &str| state.group_named(name).ok().map(|group| group.id());
+        let bare = |name: Name| name.split_once('/').unwrap().1;
+        let directory = |name: Name| name.split_once('/').unwrap().0;
+        let secret_sha256 = self.secret.clone();
+        let invite =
+            |is_owner| Invite { secret_sha256: secret_sha256.clone(), life_ms: HOUR_MS, is_owner: Some(is_owner) };
+        let change =
+            |name: Name, change| Some(Body::ChangeUser(ChangeUser { user: user(name)?, change: Some(change) }));
+        let rule = |name: &str| state.find::<rows::JoinRule>(IndexKey::name(name)).map(|rule| rule.id());
+        let device = |number: usize| state.rows::<rows::Device>().map(|it| it.id()).take(number + 1).last();
+        match step {
+            Step::PushUser(name) => _ = self.scim(directory(name), Body::CreateUser(testing::user(bare(name))))?,
+            Step::ReplaceUser(name, new, active) => {
+                let fields = UserFields { active, ..testing::user(new) };
+                self.scim(directory(name), Body::ReplaceUser(ReplaceUser { id: user(name)?, version: None, fields }))?;
+            }
+            Step::DeletePushedUser(name) => {
+                self.scim(directory(name), Body::DeleteUser(DeleteUser { id: user(name)?, version: None }))?;
+            }
+            Step::PushGroup(name, is_full) => {
+                let members = state.rows::<rows::User>().map(|user| user.id()).filter(|_| is_full).collect();
+                let fields = GroupFields { display_name: bare(name).into(), members, ..Default::default() };
+                let id = self.scim(directory(name), Body::CreateGroup(fields))?;
+                self.model.pushed.insert(id);
+            }
+            Step::RenameGroup(name, new) => {
+                let change = ChangeGroup { id: group(name)?, display_name: Some(new.into()), ..Default::default() };
+                self.scim(directory(name), Body::ChangeGroup(change))?;
+                self.model.pushed.extend(group(name));
+            }
+            Step::PushMember(name, member, joins) => {
+                let member = vec![user(&format!("{}/{member}", directory(name)))?];
+                let (add, remove) = if joins { (member, Vec::new()) } else { (Vec::new(), member) };
+                let change = ChangeGroup { id: group(name)?, add, remove, ..Default::default() };
+                self.scim(directory(name), Body::ChangeGroup(change))?;
+                self.model.pushed.extend(group(name));
+            }
+            Step::DeletePushedGroup(name) => {
+                self.scim(directory(name), Body::DeleteGroup(DeleteGroup { id: group(name)?, version: None }))?;
+            }
+            Step::AddUser(name, group, is_owner) => {
+                let groups = group.split_whitespace().map(str::to_owned).collect();
+                let add = AddUser { user_name: name.into(), groups, invite: invite(is_owner), ..Default::default() };
+                let id = self.admin(Body::AddUser(add))?;
+                self.issued(CredentialKind::Invitation, id, Some(id));
+            }
+            Step::Regroup(name, group, joins) => {
+                let (add, remove) =
+                    if joins { (vec![group.into()], Vec::new()) } else { (Vec::new(), vec![group.into()]) };
+                self.admin(change(name, UserChange::Groups(GroupChanges { add, remove }))?)?;
+            }
+            Step::Reset(name, is_owner) => {
+                self.admin(change(name, UserChange::Reset(invite(is_owner)))?)?;
+                self.model.void(|it| it.user == user(name));
+                self.issued(CredentialKind::Invitation, user(name)?, user(name));
+            }
+            Step::DeleteLocalUser(name) => _ = self.admin(change(name, UserChange::Delete(()))?)?,
+            Step::Accept(number) => {
+                let secret = self.pick(number, |it| it.kind == CredentialKind::Invitation)?.secret;
+                let passkey = Some(rows::Passkey::default());
+                let accept = AcceptInvitation { secret_sha256: secret.clone(), passkey, ..Default::default() };
+                self.broker(Body::AcceptInvitation(accept))?;
+                self.model.void(|it| it.secret == secret);
+            }
+            Step::Disable(name, disabled) => {
+                self.admin(Body::Disable(Disable { subject: Some(Disabled::User(user(name)?)), disabled }))?;
+            }
+            Step::Role(name, role) => {
+                self.admin(Body::SetGroupRole(SetGroupRole { group: group(name)?, role: role as i32 }))?;
+            }
+            Step::Apply(object) => self.apply(&[object], Vec::new(), None)?,
+            Step::Delete(kind, name) => self.apply(&[], vec![(kind, name.to_owned())], None)?,
+            Step::Rollback(number) => {
+                let (revision, then) = self.revisions.iter().nth_back(number + 1)?.clone();
+                let deletes = self.model.objects.keys().filter(|key| !then.contains_key(key)).cloned().collect();
+                self.apply(&Vec::from_iter(then.into_values()), deletes, Some(revision))?;
+            }
+            Step::Publish(has_service) => {
+                let service = has_service.then(|| Service { name: "db".into(), tcp: vec![443], udp: Vec::new() });
+                let services = service.into_iter().collect();
+                self.broker(Body::Publish(Publish {
+                    rule: rule("k8s")?,
+                    proof: proof(),
+                    services,
+                    ..Default::default()
+                }))?;
+            }
+            Step::SignIn(name, place, claim) => self.sign_in(directory(name), bare(name), place, claim)?,
+            Step::LogOut(number) => self.revoke(self.pick(number, |it| it.kind == CredentialKind::Login)?)?,
+            Step::ProviderRefuses(number) => {
+                let login = self.pick(number, |it| it.place.is_some() && !it.is_local_login)?;
+                self.broker(Body::LogOut(LogOut { login: login.id, refused: true }))?;
+                self.model
+                    .void(|it| it.user == login.user && !it.is_local_login && it.kind != CredentialKind::Invitation);
+            }
+            Step::ActAs(number) => {
+                let id = self.pick(number, |it| it.actor.is_some() && it.kind != CredentialKind::ScimToken)?.id;
+                self.acting = self.model.credentials.iter().position(|it| it.id == id);
+            }
+            Step::ActAsFirstToken => self.acting = None,
+            Step::NewToken(role) => {
+                let name = format!("token-{}", state.position());
+                let create = CreateToken { name, role: role as i32, secret_sha256, ..Default::default() };
+                let id = self.admin(Body::CreateToken(create))?;
+                self.issued(CredentialKind::AdminToken, id, None).actor = Some(Actor::token(id, 1));
+            }
+            Step::NewScimToken(name) => {
+                let id =
+                    self.admin(Body::PutDirectory(PutDirectory { name: name.into(), token_sha256: secret_sha256 }))?;
+                self.model.void(|it| it.id == id);
+                self.issued(CredentialKind::ScimToken, id, None).actor = self.scim_actor(name);
+            }
+            Step::NewKey(kind, target) => {
+                let Body::CreateEnrolKey(key) = testing::key(kind, target, 3) else { unreachable!() };
+                let id = self.admin(Body::CreateEnrolKey(CreateEnrolKey { secret_sha256, life_ms: HOUR_MS, ..key }))?;
+                let kind = if kind == EnrolKind::Device { CredentialKind::Code } else { CredentialKind::JoinToken };
+                self.issued(kind, id, user(target));
+            }
+            Step::NewPortalToken(number) => {
+                let login = self.pick(number, |it| it.place == Some(Place::Portal))?;
+                let id = self.broker(portal_token(Some(login.id), secret_sha256))?;
+                self.issued(CredentialKind::PortalToken, id, login.user).claim = login.claim;
+            }
+            Step::NewWorkloadToken => {
+                let id = self.admin(portal_token(None, secret_sha256))?;
+                self.issued(CredentialKind::PortalToken, id, None);
+            }
+            Step::Enrol(number) => {
+                let key =
+                    self.pick(number, |it| matches!(it.kind, CredentialKind::Code | CredentialKind::JoinToken))?;
+                let device = self.send(Actor::enrolment(key.id), enrolment(&state, &key, secret_sha256)?)?;
+                if let Some(login) = self.state().login_on(device) {
+                    self.issued(CredentialKind::Login, login.id(), key.user);
+                }
+            }
+            Step::Join => {
+                let id = self.broker(joining(rule("ci")?, secret_sha256))?;
+                self.model.joined.insert(id, u64::MAX);
+            }
+            Step::Leave => {
+                let id = *self.model.joined.keys().last()?;
+                self.broker(Body::Leave(Leave { id }))?;
+                self.model.joined.insert(id, 0);
+            }
+            Step::Revoke(number) => self.revoke(self.pick(number, |_| true)?)?,
+            Step::RevokeMade(number) => {
+                let maker = self.pick(number, |it| !it.makers.is_empty())?.makers[0];
+                self.admin(Body::RevokeMade(RevokeMade { maker }))?;
+                // The sender may be the successor, so it is spared together with what it created.
+                let spared = self.sender.id.filter(|sender| *sender != maker).unwrap_or_default();
+                let is_spared = |it: &Credential| it.id == spared || it.makers.contains(&spared);
+                self.model.void(|it| it.makers.contains(&maker) && !is_spared(it));
+            }
+            Step::Adopt(number) => {
+                let maker = *self.pick(number, |it| !it.makers.is_empty())?.makers.last()?;
+                self.admin(Body::AdoptMade(AdoptMade { maker }))?;
+                self.model.void(|it| it.makers.contains(&maker) && it.user.is_some());
+                let (makers, responsible) = self.makers();
+                for it in self.model.credentials.iter_mut().filter(|it| it.makers.contains(&maker)) {
+                    it.makers = if it.user.is_none() { makers.clone() } else { Vec::new() };
+                    it.responsible = responsible;
+                }
+            }
+            Step::SignOut(name) => {
+                self.admin(Body::SignOutUser(SignOutUser { user: user(name)? }))?;
+                self.model.void(|it| it.user == user(name));
+            }
+            Step::Finalise => {
+                (state.version() < VERSION).then_some(())?;
+                self.admin(Body::RaiseMinVersion(RaiseMinVersion { version: VERSION }))?;
+                self.model.upgraded(&self.replica.state);
+            }
+            Step::RevokeDevice(number) => {
+                self.admin(Body::Revoke(Revoke { subject: Some(Subject::Device(device(number)?)) }))?;
+            }
+            Step::RevokeWorkload(deletes) => {
+                let workload = Subject::Workload(state.find::<rows::Workload>(IndexKey::name("bot"))?.id());
+                self.admin(Body::Revoke(Revoke { subject: Some(workload) }))?;
+                self.model.void(|it| it.kind == CredentialKind::PortalToken && it.user.is_none());
+                if deletes {
+                    self.admin(Body::delete(workload))?;
+                }
+            }
+            Step::Report(number, value) => {
+                let facts = [("compliant".to_owned(), value.to_string())].into();
+                let report =
+                    rows::DeviceFacts { device: device(number)?, source: "mdm".into(), facts, ..Default::default() };
+                self.admin(Body::ReportFacts(report))?;
+            }
+            Step::Approve(name, approved) => {
+                let segment = state.find::<rows::Segment>(IndexKey::name("hr"))?.id();
+                let request =
+                    RequestAccess { user: user(name)?, segment, target: "hr.test:443".into(), ..Default::default() };
+                let request = self.broker(Body::RequestAccess(request))?;
+                self.admin(Body::AnswerAccess(AnswerAccess { request, approved, ..Default::default() }))?;
+            }
+            Step::LimitKeyLife(life_s) => {
+                let value = u64::from(life_s) * 1_000;
+                self.admin(Body::SetLimit(SetLimit { limit: Limit::KeyLifeMs as i32, value }))?;
+                let is_key = |it: &&mut Credential| matches!(it.kind, CredentialKind::Code | CredentialKind::JoinToken);
+                for key in self.model.credentials.iter_mut().filter(is_key) {
+                    key.end_ms = key.end_ms.min(state.time_ms() + value);
+                }
+            }
+            Step::Wait(seconds) => {
+                self.replica.now_ms += u64::from(seconds) * 1_000;
+                self.broker(Body::Tick(()))?;
+                self.broker(Body::Forget(Forget { rows: state.over(state.time_ms()) }))?;
+                self.broker(Body::RemoveEnded(RemoveEnded { ids: state.ended_identities(state.time_ms()) }))?;
+            }
+            Step::SetTime(seconds) => {
+                self.admin(Body::SetTime(SetTime { time_ms: state.time_ms() + u64::from(seconds) * 1_000 }))?;
+                self.replica.now_ms = self.state().time_ms();
+            }
+            Step::OtherCommands => {
+                for body in commands::others() {
+                    self.broker(body.clone()).or_else(|| self.admin(body));
+                }
+            }
+        }
+        Some(())
+    }
+
+    fn apply(&mut self, objects: &[Object], deletes: Vec<(Kind, String)>, restores: Option<u64>) -> Option<()> {
+        let rule = |world: &Self| world.state().find::<rows::JoinRule>(IndexKey::name("ci"));
+        let rule_before = rule(self);
+        self.admin(Body::Apply(Apply {
+            puts: objects.iter().flat_map(|object| compiled(object.yaml())).collect(),
+            deletes: deletes.iter().map(|(kind, name)| Key { kind: *kind, name: name.clone() }.into()).collect(),
+            restores,
+            ..Default::default()
+        }))?;
+        deletes.iter().for_each(|(kind, name)| self.model.deleted(*kind, name));
+        objects.iter().for_each(|object| self.model.applied(*object, self.replica.now_ms));
+        self.revisions.push((policy::revision(self.state()), self.model.objects.clone()));
+        // A join rule belongs to whoever changed it last.
+        if let Some(rule) = rule(self).filter(|rule| Some(rule) != rule_before.as_ref()) {
+            self.model.credentials.iter_mut().filter(|it| it.id == rule.id()).for_each(|it| it.makers.clear());
+            self.issued(CredentialKind::JoinRule, rule.id(), None);
+        }
+        Some(())
+    }
+
+    /// Signs in at the directory's provider, or with an account if there is none.
+    fn sign_in(&mut self, directory: Name, name: Name, place: Place, claim: Name) -> Option<()> {
+        let state = self.state().clone();
+        let secret = self.secret.clone();
+        let provider = self.model.provider(directory);
+        let claim = provider.and_then(|(_, has_claim)| has_claim.then_some(claim));
+        let account = state.user_named(&format!("{directory}/{name}")).ok().filter(|_| provider.is_none());
+        let on = match place {
+            Place::Laptop => {
+                LogInOn::NewDevice(NewDevice { name: "laptop".into(), key_sha256: secret, by_code: false })
+            }
+            Place::Console => LogInOn::Api(secret),
+            Place::Portal => {
+                let group = state.rows::<rows::PortalGroup>().next()?.id();
+                LogInOn::Portal(rows::Browser { group, key: secret.clone(), code_sha256: secret })
+            }
+        };
+        let id = self.broker(Body::LogIn(LogIn {
+            directory: state.find::<rows::Directory>(IndexKey::name(directory))?.id(),
+            subject: name.into(),
+            fields: Some(testing::user(name)),
+            login_ms: state.time_ms(),
+            method: if account.is_some() { "local" } else { "oidc" }.into(),
+            name: format!("login-{}", state.position()),
+            on: Some(on),
+            claims: claim
+                .iter()
+                .map(|it| ("groups".to_owned(), ClaimValues { values: vec![it.to_string()] }))
+                .collect(),
+            local: account.map(|user| LocalUser { id: user.id(), generation: user.generation }),
+            ..Default::default()
+        }))?;
+        let login = self.issued(CredentialKind::Login, id, self.state().by_id::<rows::Login>(id)?.user);
+        login.place = Some(place);
+        login.claim = claim;
+        login.is_local_login = provider.is_none();
+        login.actor = (place == Place::Console).then_some(Actor::login(id));
+        Some(())
+    }
+
+    fn revoke(&mut self, credential: Credential) -> Option<()> {
+        let Credential { id, kind, place, .. } = credential;
+        let log_out = LogOut { login: id, ..Default::default() };
+        match kind {
+            CredentialKind::AdminToken => _ = self.admin(Body::RevokeToken(RevokeToken { id }))?,
+            CredentialKind::JoinToken | CredentialKind::Code => {
+                _ = self.admin(Body::RevokeEnrolKey(RevokeEnrolKey { id }))?
+            }
+            CredentialKind::Login if place == Some(Place::Portal) => _ = self.broker(Body::LogOutBrowser(log_out))?,
+            CredentialKind::Login => _ = self.broker(Body::LogOut(log_out))?,
+            CredentialKind::PortalToken => {
+                _ = self.admin(Body::RevokePortalToken(RevokePortalToken { id, login: None }))?
+            }
+            CredentialKind::JoinRule => {
+                self.apply(&[], vec![(Kind::JoinRule, "ci".to_owned())], None)?;
+                self.model.joined.values_mut().for_each(|end_ms| *end_ms = 0);
+            }
+            // These are replaced instead.
+            CredentialKind::ScimToken | CredentialKind::Invitation => return None,
+        }
+        self.model.void(|it| it.id == id);
+        Some(())
+    }
+
+    /// Tells the model about a credential that the last command created.
+    fn issued(&mut self, kind: CredentialKind, id: Id, user: Option<Id>) -> &mut Credential {
+        let (makers, responsible) = self.makers();
+        let directory = user.and_then(|user| self.state().by_id::<rows::User>(user)?.directory);
+        self.model.credentials.push_mut(Credential {
+            kind,
+            id,
+            secret: self.secret.clone(),
+            actor: None,
+            user,
+            directory: directory_name(&self.replica.state, directory),
+            makers,
+            responsible,
+            place: None,
+            is_local_login: false,
+            claim: None,
+            created_ms: self.replica.now_ms,
+            end_ms: u64::MAX,
+        })
+    }
+
+    /// The sender of the last command with those who created it, and the user among them.
+    fn makers(&self) -> (Vec<Id>, Option<Id>) {
+        match self.model.credentials.iter().find(|it| it.actor.as_ref() == Some(&self.sender)) {
+            Some(Credential { user: Some(user), .. }) => (vec![*user], Some(*user)),
+            Some(token) => ([&[token.id], &token.makers[..]].concat(), token.responsible),
+            None => (Vec::new(), None),
+        }
+    }
+
+    fn pick(&self, number: usize, fits: impl Fn(&Credential) -> bool) -> Option<Credential> {
+        let fitting = self.model.credentials.iter().rev().filter(|it| fits(it) && works(self.state(), it));
+        fitting.take(number + 1).last().cloned()
+    }
+
+    fn admin(&mut self, body: Body) -> Option<Id> {
+        let acting = self.acting.map(|index| &self.model.credentials[index]).filter(|it| works(self.state(), it));
+        self.send(acting.and_then(|it| it.actor.clone()).unwrap_or_else(|| self.replica.owner()), body)
+    }
+
+    fn scim(&mut self, directory: Name, body: Body) -> Option<Id> {
+        self.send(self.scim_actor(directory)?, body)
+    }
+
+    fn scim_actor(&self, directory: Name) -> Option<Actor> {
+        let row = self.state().find::<rows::Directory>(IndexKey::name(directory))?;
+        (!row.token_sha256.is_empty()).then(|| Actor::directory(row.id(), row.generation))
+    }
+
+    fn broker(&mut self, body: Body) -> Option<Id> {
+        self.send(Actor::BROKER, body)
+    }
+
+    /// Returns the last ID that the command created, or `None` if it was refused.
+    fn send(&mut self, actor: Actor, body: Body) -> Option<Id> {
+        let name = commands::name(&body);
+        self.sent.insert(name);
+        self.sender = actor.clone();
+        let Outcome::Done { ids, .. } = self.replica.apply(NODE, actor, body) else { return None };
+        self.accepted.insert(name);
+        Some(ids.last().copied().unwrap_or_default())
+    }
+}
+
+pub fn enrolment(state: &State, key: &Credential, key_sha256: Vec<u8>) -> Option<Body> {
+    let kind = state.by_id::<rows::EnrolKey>(key.id)?.kind;
+    let node = 1_000 + state.position().seq;
+    Some(Body::Enrol(Enrol { secret_sha256: key.secret.clone(), kind, key_sha256, name: "machine".into(), node }))
+}
+
+pub fn joining(rule: Id, key_sha256: Vec<u8>) -> Body {
+    Body::Join(Join { rule, proof: proof(), key_sha256, name: "job".into() })
+}
+
+pub fn proof() -> Proof {
+    let claims = [("sub".to_owned(), ClaimValues { values: vec!["job".into()] })].into();
+    Proof { issuer: "https://ci.test".into(), audience: "us".into(), key: String::new(), claims }
+}
+
+fn portal_token(login: Option<Id>, secret_sha256: Vec<u8>) -> Body {
+    Body::CreatePortalToken(CreatePortalToken {
+        application: "crm".into(),
+        login,
+        workload: "bot".into(),
+        name: "script".into(),
+        life_s: 0,
+        secret_sha256,
+    })
+}
+
+/// Compiling a policy takes longer than a step.
+fn compiled(yaml: String) -> Vec<ApplyPut> {
+    static COMPILED: Mutex<BTreeMap<String, Vec<ApplyPut>>> = Mutex::new(BTreeMap::new());
+    COMPILED.lock().unwrap().entry(yaml).or_insert_with_key(|yaml| testing::objects(yaml)).clone()
+}
