@@ -120,7 +120,7 @@ fn a_users_token_opens_one_application_never_reaches_it_and_ends_with_the_user()
     rest(events);
     assert_eq!(front.with_token(&token).status, 401);
     wait("the record of a revoked token", || {
-        deployment.says(&format!("audit query --kind session.deny --id {}", id_of(&token))).contains("revoked")
+        deployment.says(&format!("audit query --kind session.denied --json --id {}", id_of(&token))).contains("revoked")
     });
 
     let misplaced = front.token_of(&mut ann, "chat.portal.test");
