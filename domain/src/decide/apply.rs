@@ -74,7 +74,7 @@ pub(super) fn apply(draft: &mut Draft, change: &Apply) -> Result<(), Rejected> {
     }
     if draft.state.has_version_4() && draft.state.position() != before {
         if seen.iter().any(|key| key.kind == Kind::Segment) {
-            publish::displace(draft);
+            publish::displace(draft)?;
         }
         if seen.iter().any(|key| matches!(key.kind, Kind::Directory | Kind::PortalGroup)) {
             lifetime::shorten_logins(draft);

@@ -147,16 +147,20 @@ pub(super) fn follow(draft: &mut Draft, old: &JoinRule, new: Option<&JoinRule>) 
     }
 }
 
-/// Withdraws the published segments whose hosts an administrator's segment has now. Wildcards are left to [`check_denies`].
-pub(super) fn displace(draft: &mut Draft) {
+/// Withdraws the published segments whose hosts an administrator's segment has now.
+pub(super) fn displace(draft: &mut Draft) -> Result<(), Rejected> {
+    // Afterwards, nothing would show that a wildcard has taken a name out of a denied segment group.
+    check_denies(draft.state)?;
     for rule in Vec::from_iter(draft.state.rows::<JoinRule>()) {
+        let Some(publishing) = &rule.spec.publish else { continue };
         let taken = taken_names(draft.state);
         for row in draft.state.published_by(&rule) {
-            if taken.contains(&row.name) {
+            if check_host(&row.name, &publishing.domain, &taken).is_err() {
                 withdraw(draft, row);
             }
         }
     }
+    Ok(())
 }
 
 /// In a rollback: frees the name of a segment that was published then, and that an administrator has taken over since.
