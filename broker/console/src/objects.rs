@@ -26,7 +26,7 @@ pub(super) async fn browser_access(visitor: Visitor, Query(search): Query<Search
 }
 
 pub(super) async fn groups(visitor: Visitor, Query(search): Query<Search>) -> Response {
-    let frame = Frame::new(&visitor, "/console/groups", "Groups for policies", "selvedge get");
+    let frame = Frame::new(&visitor, "/console/groups", "Groups for policies", "selvedge get Group");
     page(&visitor, frame, search, &[Kind::Group, Kind::SegmentGroup]).await
 }
 
@@ -67,7 +67,7 @@ fn heading(kind: Kind) -> (&'static str, &'static [&'static str]) {
         Kind::Zone => ("Clients ask brokers about the names in a zone.", &["Domain", "Other names in it"]),
         Kind::WebApplication => ("Each gives an application a public name.", &["Name", "Application", "Public name"]),
         Kind::PortalGroup => ("The portals of a group present the same web applications.", &["Name", "Start page"]),
-        Kind::Group => ("Groups that were created here. Those of directories are under People.", &["Name", "Members"]),
+        Kind::Group => ("Groups from your directories are under People.", &["Name", "Members"]),
         Kind::Posture => ("Policies can require a profile.", &["Name", "Source", "Checks"]),
         _ => ("", &["Name"]),
     }

@@ -58,11 +58,14 @@ fn matching(state: Arc<Applied>, which: Which) -> Result<ObjectList, Problem> {
     };
     let mut objects = of_kind(&state, which.kind);
     let name = which.name.map(|name| name.to_lowercase());
-    let is_named = |key: Key, wanted: &str| {
-        let bare = if key.kind == Kind::Group { state.without_local_prefix(&key.name) } else { &key.name };
-        [key.name.as_str(), bare].iter().any(|name| name.to_lowercase() == wanted)
-    };
-    objects.retain(|object| name.as_ref().is_none_or(|name| is_named(object.key(), name)));
+    if let Some(name) = name {
+        // A local group with a twin is listed as `local/NAME`.
+        let has_exact = objects.iter().any(|object| object.key().name.to_lowercase() == name);
+        objects.retain(|object| match object {
+            Object::Group(group) if !has_exact => state.without_local_prefix(&group.name).to_lowercase() == name,
+            _ => object.key().name.to_lowercase() == name,
+        });
+    }
     let managed = |object: Key| Some(ManagedView { by: state.managed_by(&object)?, object });
     Ok(ObjectList {
         managed: objects.iter().map(Object::key).filter_map(managed).collect(),
