@@ -63,7 +63,7 @@ async function acceptInvitation() {
 async function inviteUser() {
   await go('link', 'Invite a user');
   await type('User name', 'ann@example.com');
-  await type('Groups', 'Sales, EMEA');
+  await type('Groups', 'Sales EMEA');
   await check('invite');
   await go('button', 'Invite');
   await outside(`accept ${await page.locator('pre').innerText()}`);
@@ -101,7 +101,7 @@ async function writePolicy() {
   await type('Groups', await page.locator('[id="s-rule.groups"] option').getAttribute('value'));
   await press(page.getByText('Conditions:'));
   await type('Source networks', '198.51.100.0/24');
-  await page.getByText('Sales, EMEA may use wiki if they connect from 198.51.100.0/24.').waitFor();
+  await page.getByText('Sales EMEA may use wiki if they connect from 198.51.100.0/24.').waitFor();
   await go('button', 'Review change');
   await go('button', 'Back to the form');
   await check('policy');
