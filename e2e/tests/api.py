@@ -115,7 +115,8 @@ def succeed():
     eve = {"user": "eve@local.example"}
     call("POST /users/add", {"user_name": eve["user"]})
     call("POST /users/groups", {**eve, "add": ["staff"]})
-    for route in ("/users/reset", "/users/unlock", "/users/delete"):
+    call("GET /users/logins", **eve)
+    for route in ("/users/sign-out", "/users/reset", "/users/unlock", "/users/delete"):
         call(f"POST {route}", eve)
     call("POST /groups/role", {"group": sales, "role": "auditor"})
     call("POST /directories", {"name": "more"})
@@ -126,6 +127,7 @@ def succeed():
     call("DELETE /portal-tokens/{id}", path={"id": token["id"]})
     call("DELETE /keys/{id}", path={"id": key["id"]})
     other = call("POST /tokens", {"name": "more", "role": "admin"})
+    call("POST /made/adopt", {"maker": "token/more"})
     call("POST /made/revoke", {"maker": "token/more"})
     call("DELETE /tokens/{id}", path={"id": other["id"]})
     call("POST /connectors/move", {"connector": "connector", "group": "there"})
