@@ -176,7 +176,7 @@ async fn a_removed_broker_cuts_every_session_before_it_reports_the_removal_as_en
     assert_eq!(broker.why_ended().await, "drained");
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[tokio::test]
 async fn removing_this_broker_during_an_open_leaves_no_session() {
     let broker = start_broker().await;
     let dialed = with_connector(&broker, Manner::echoes()).await;
@@ -260,7 +260,7 @@ type Change = fn(&TestGround, &Actor);
 const CHANGES: [Change; 2] =
     [|ground, owner| drop(apply(ground, owner, ONLY_HR)), |ground, owner| drop(move_elsewhere(ground, owner))];
 
-#[tokio::test(flavor = "multi_thread")]
+#[tokio::test]
 async fn a_change_right_after_the_verdict_is_seen_before_the_dial() {
     for change in CHANGES {
         let broker = start_broker().await;

@@ -78,6 +78,7 @@ impl TestGround {
     }
 
     /// Calls this after each read of the state, until it returns true: for a change that follows a read immediately.
+    /// The test must run on one thread, or a background task can make the change while the reader goes ahead.
     pub(super) fn after_state(&self, call: impl FnMut(&TestGround) -> bool + Send + 'static) {
         *self.after_state.lock() = Some(Box::new(call));
     }
