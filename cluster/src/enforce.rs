@@ -294,6 +294,17 @@ impl Reports {
         self.nodes.get(&node).map(|reported| reported.enforced)
     }
 
+    /// Returns true if a majority of `voters` has our journal as of `at`. The hash is chained, so a later match counts.
+    fn confirms(&self, own: u64, voters: &[u64], at: &HashesAt, ours: impl Fn(u64) -> Option<HashesAt>) -> bool {
+        let is_same = |theirs: &HashesAt| {
+            theirs.journal == at.journal
+                || (theirs.index > at.index && ours(theirs.index).is_some_and(|ours| ours.journal == theirs.journal))
+        };
+        let agrees =
+            |voter: u64| voter == own || self.nodes.get(&voter).is_some_and(|it| it.hashes.iter().any(is_same));
+        voters.iter().filter(|voter| agrees(**voter)).count() > voters.len() / 2
+    }
+
     /// Returns `at` if a majority of `voters` agrees on hashes there that differ from ours.
     pub(crate) fn differs(
         &self,
@@ -335,6 +346,22 @@ pub(crate) fn take_report(core: &Arc<Core>, node: u64, report: wire::ReportReque
     core.reported.send_modify(|count| *count += 1);
     if let Some(index) = differs {
         core.fail_after_transfer(Fatal::StateDiffers { index });
+    }
+}
+
+/// Waits until a majority of the voters has reported the journal that this broker has now; false after `wait`.
+pub(crate) async fn confirm_history(core: &Core, wait: Duration) -> bool {
+    let Some(at) = core.published.last_hashes() else { return false };
+    let deadline = Instant::now() + wait;
+    let mut reported = core.reported.subscribe();
+    loop {
+        let voters = core.voters();
+        if core.reports.lock().confirms(core.node, &voters, &at, |index| core.published.hashes_at(index)) {
+            return true;
+        }
+        if !matches!(tokio::time::timeout_at(deadline, reported.changed()).await, Ok(Ok(()))) {
+            return false;
+        }
     }
 }
 
@@ -468,5 +495,19 @@ mod tests {
             reports.take(node, wire::ReportRequest { journal_hash: vec![node as u8], ..report(9, 1) }, 0, ours);
         }
         assert_eq!(reports.differs(1, &[1, 2, 3], 9, ours), None, "their journals also differ from each other");
+    }
+
+    #[test]
+    fn a_history_is_confirmed_only_by_a_majority_of_voters() {
+        let ours = |index: u64| Some(HashesAt { index, state: [1; 32], journal: vec![index as u8] });
+        let at = ours(7).unwrap();
+        assert!(Reports::default().confirms(1, &[1], &at, ours));
+        for (node, index, hash, confirms) in
+            [(2, 7, 7, true), (2, 8, 8, true), (2, 6, 6, false), (2, 7, 0, false), (2, 8, 0, false), (4, 7, 7, false)]
+        {
+            let mut reports = Reports::default();
+            reports.take(node, wire::ReportRequest { journal_hash: vec![hash], ..report(index, 1) }, 0, ours);
+            assert_eq!(reports.confirms(1, &[1, 2, 3], &at, ours), confirms, "node {node}, index {index}, hash {hash}");
+        }
     }
 }

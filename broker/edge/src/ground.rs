@@ -36,6 +36,9 @@ pub trait Ground: Send + Sync + 'static {
     /// The journal's chained hash after an applied event; `None` if this broker cannot tell.
     async fn journal_hash(&self, seq: u64) -> Option<Vec<u8>>;
 
+    /// Returns true once a majority of the voters has all events applied here before the call; false after a timeout.
+    async fn confirm_history(&self) -> bool;
+
     /// Publishes each state as it is applied.
     fn subscribe(&self) -> watch::Receiver<Arc<State>>;
 
@@ -94,6 +97,10 @@ impl Ground for Cluster {
             tracing::warn!(%error, seq, "cannot compare a checkpoint with the event journal");
             None
         })
+    }
+
+    async fn confirm_history(&self) -> bool {
+        Cluster::confirm_history(self, READ_TIMEOUT).await
     }
 
     fn subscribe(&self) -> watch::Receiver<Arc<State>> {

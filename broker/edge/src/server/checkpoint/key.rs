@@ -13,11 +13,13 @@ use selvedge_proto::control::{Checkpoint, SignedCheckpoint};
 use selvedge_proto::private_file;
 use tokio_util::sync::CancellationToken;
 
-use crate::Edge;
+use super::is_voter;
+use crate::{Edge, Ground};
 
 const FILE_NAME: &str = "checkpoint.key";
 const SEED_BYTES: usize = 32;
 const PUBLISH_INTERVAL: Duration = Duration::from_millis(500);
+const SIGN_INTERVAL: Duration = Duration::from_millis(50);
 
 pub(crate) struct Key(Ed25519KeyPair);
 
@@ -43,6 +45,14 @@ impl Key {
         Body::PutCheckpointKey(PutCheckpointKey { public_key: self.0.public_key().as_ref().to_vec() })
     }
 
+    /// Signs an applied state if this broker is a voter and a majority has the same history.
+    pub(crate) async fn sign_confirmed(&self, ground: &dyn Ground, state: &State) -> Option<SignedCheckpoint> {
+        if !is_voter(state, ground.node()) || !ground.confirm_history().await {
+            return None;
+        }
+        self.sign(state, ground.node())
+    }
+
     /// Signs the history of an applied, and therefore committed, state. `None` until the key is published.
     pub(crate) fn sign(&self, state: &State, node: u64) -> Option<SignedCheckpoint> {
         if !self.is_published(state, node) {
@@ -61,26 +71,42 @@ impl Key {
     }
 }
 
-/// Decodes a checkpoint, if a broker that is a member in this state has signed it.
-pub(super) fn verify(state: &State, signed: &SignedCheckpoint) -> Option<Checkpoint> {
+/// Decodes a checkpoint, if a broker that is a voter in this state has signed it.
+pub(crate) fn verify(state: &State, signed: &SignedCheckpoint) -> Option<Checkpoint> {
     let checkpoint = Checkpoint::decode(&*signed.checkpoint).ok()?;
     let public_key = state.broker(checkpoint.node).filter(|broker| !broker.checkpoint_key.is_empty())?.checkpoint_key;
     UnparsedPublicKey::new(&ED25519, public_key).verify(&signed.checkpoint, &signed.signature).ok()?;
-    Some(checkpoint)
+    is_voter(state, checkpoint.node).then_some(checkpoint)
 }
 
 impl Edge {
-    /// Loads or creates the checkpoint key in `dir`, and publishes it as soon as the cluster version allows.
+    /// Loads or creates the checkpoint key in `dir`, publishes it once the cluster version allows, and signs with it.
     pub async fn enable_checkpoints(self: Arc<Self>, dir: PathBuf, stop: CancellationToken) {
         let loaded = tokio::task::spawn_blocking(move || Key::load_or_create(&dir)).await;
         let key = match loaded.unwrap_or_else(|error| Err(io::Error::other(error))) {
-            Ok(key) => self.checkpoint_key.get_or_init(|| key),
+            Ok(key) => key,
             Err(error) => {
                 tracing::error!(%error, file = FILE_NAME, "cannot sign checkpoints, so a rollback may go undetected");
                 return;
             }
         };
-        stop.run_until_cancelled(self.publish_checkpoint_key(key)).await;
+        stop.run_until_cancelled(self.sign_checkpoints(&key)).await;
+    }
+
+    async fn sign_checkpoints(&self, key: &Key) {
+        self.publish_checkpoint_key(key).await;
+        let mut states = self.ground.subscribe();
+        let mut signed_upto = None;
+        loop {
+            let is_due =
+                |state: &Arc<State>| signed_upto != Some(state.position()) && is_voter(state, self.ground.node());
+            let Ok(state) = states.wait_for(is_due).await.map(|state| Arc::clone(&state)) else { return };
+            if let Some(signed) = key.sign_confirmed(&*self.ground, &state).await {
+                signed_upto = Some(state.position());
+                self.checkpoint.send_replace(Some((state.position(), signed)));
+            }
+            tokio::time::sleep(SIGN_INTERVAL).await;
+        }
     }
 
     async fn publish_checkpoint_key(&self, key: &Key) {

@@ -1,7 +1,9 @@
 //! Checkpoints: signed hashes of the committed history. Ends keep the newest and show it, which exposes a rollback.
 //!
-//! **Invariant:** a checkpoint proves a rollback only if it is of this epoch, a current member signed it, and after a
+//! **Invariant:** a checkpoint proves a rollback only if it is of this epoch, a current voter signed it, and after a
 //! linearizable read it is ahead of the log or differs at a retained position.
+//! **Invariant:** only a voter whose history a majority confirms signs a checkpoint or reports a rollback, so a diverged
+//! broker can do neither. Like Raft, this trusts voters not to lie.
 //!
 //! Each broker signs with a key of its own, not with the CA's, which removed issuers and old backups still have. So it
 //! does not matter who shows a checkpoint.
@@ -13,7 +15,8 @@ use prost::Message as _;
 use selvedge_broker_audit::AdminChange;
 use selvedge_domain::command::ReportRollback;
 use selvedge_domain::rolled_back::{CAUSE, CURE};
-use selvedge_domain::{Body, State};
+use selvedge_domain::rows::BrokerRole;
+use selvedge_domain::{Body, Id, State};
 use selvedge_proto::control::{Checkpoint, SignedCheckpoint};
 
 use super::stream::Attached;
@@ -21,9 +24,13 @@ use crate::caller::standing::Unfit;
 use crate::{Edge, Ground};
 
 pub(crate) use feed::Feed;
-pub(crate) use key::Key;
+#[cfg(test)]
+pub(crate) use key::{Key, verify};
 
-/// Why a stream is closed if this broker lacks a checkpoint's history and cannot ask a quorum.
+/// The last checkpoint that this broker has signed, and its position.
+pub(crate) type Newest = Option<(Id, SignedCheckpoint)>;
+
+/// Why a stream is closed if this broker lacks a checkpoint's history and cannot prove that the cluster does too.
 const BEHIND: &str = "behind";
 
 /// Checks the checkpoint that an end has shown, and commits a rollback that it proves.
@@ -60,7 +67,15 @@ pub(crate) async fn find_lost(ground: &dyn Ground, shown: &[u8]) -> Result<Optio
     }
     // This broker may only be lagging.
     let current = ground.current_state().await.ok_or(BEHIND)?;
-    Ok(missing_from(ground, &current, &signed).await)
+    let Some(lost) = missing_from(ground, &current, &signed).await else { return Ok(None) };
+    if !is_voter(&current, ground.node()) || !ground.confirm_history().await {
+        return Err(BEHIND);
+    }
+    Ok(Some(lost))
+}
+
+fn is_voter(state: &State, node: u64) -> bool {
+    state.broker(node).is_some_and(|broker| broker.has(BrokerRole::Voter))
 }
 
 /// Returns the checkpoint if it is authentic, and certainly not part of a state's history.
