@@ -1,6 +1,6 @@
 //! The data directory: holds the node's identity, and ensures that only one process uses it.
 //!
-//! **Shape:** `node.id` (text: node ID, cluster ID), `boot` (a counter), `original` (text: creation times of this file
+//! **Shape:** `node.id` (text: node ID, cluster ID), `boot` (a number), `original` (text: creation times of this file
 //! and of `log/`, which no copy of them shares), `LOCK`, and the directories `log/`, `state/` and `audit/`.
 
 use std::{
@@ -44,22 +44,19 @@ pub struct DataDir {
 }
 
 impl DataDir {
-    /// Opens or creates a data directory, and increments the boot counter.
+    /// Opens or creates a data directory, with a new boot number.
     ///
     /// A new directory gets a random node ID, which is never reused.
     /// **Errors:** [`Error::Locked`] if another process uses it; [`Error::IdentityMissing`] if it holds data without an
     /// identity.
     pub fn open(path: &Path) -> Result<DataDir, Error> {
-        DataDir::open_as(path, || rand::random_range(1..=u64::MAX))
+        DataDir::open_locked(path, lock_finished(path)?, || rand::random_range(1..=u64::MAX), unique_after)
     }
 
-    /// Like [`DataDir::open`], with another source for a new directory's node ID, which must not be 0. For simulations.
+    /// Like [`DataDir::open`], with another source for a new directory's node ID, which must not be 0. For simulations:
+    /// boot numbers are consecutive.
     pub fn open_as(path: &Path, new_node_id: impl FnOnce() -> u64) -> Result<DataDir, Error> {
-        make_private(path)?;
-        if DataDir::is_unfinished(path) {
-            return Err(Error::Unfinished { path: path.to_owned() });
-        }
-        DataDir::open_locked(path, lock(path)?, new_node_id)
+        DataDir::open_locked(path, lock_finished(path)?, new_node_id, |boot| boot.checked_add(1))
     }
 
     /// Creates a new data directory to be filled before calling [`DataDir::finish`]; until then it cannot be opened.
@@ -90,7 +87,7 @@ impl DataDir {
             let removed = if left.is_dir() { fs::remove_dir_all(&left) } else { fs::remove_file(&left) };
             removed.map_err(Error::io("remove", &left))?;
         }
-        DataDir::open_locked(path, lock, || rand::random_range(1..=u64::MAX))
+        DataDir::open_locked(path, lock, || rand::random_range(1..=u64::MAX), unique_after)
     }
 
     /// Returns true if a [`DataDir::make`] of this directory was interrupted or is in progress.
@@ -105,7 +102,12 @@ impl DataDir {
         sync_dir(&self.path)
     }
 
-    fn open_locked(path: &Path, lock: File, new_node_id: impl FnOnce() -> u64) -> Result<DataDir, Error> {
+    fn open_locked(
+        path: &Path,
+        lock: File,
+        new_node_id: impl FnOnce() -> u64,
+        boot_after: fn(u64) -> Option<u64>,
+    ) -> Result<DataDir, Error> {
         // Free space before anything is written: the disk may be full.
         removal::finish(&path.join(LOG_DIR));
         removal::finish(&path.join(STATE_DIR).join(Space::Journal.name()));
@@ -127,7 +129,7 @@ impl DataDir {
             }
         };
         let copied = is_copy(path)?;
-        let boot = open_with(path, || next_boot(path, copied))?;
+        let boot = open_with(path, || next_boot(path, boot_after))?;
         let cluster_id = Mutex::new(cluster_id);
         let dir = DataDir { path: path.to_owned(), node_id, boot, cluster_id, copied, _lock: lock };
         if !copied {
@@ -243,20 +245,31 @@ pub(crate) fn lock(path: &Path) -> Result<File, Error> {
     Ok(file)
 }
 
-/// The original of a `copied` directory may have been booted more often since, so the counter jumps to the current time
-/// to avoid reusing a boot number.
-fn next_boot(path: &Path, copied: bool) -> Result<u64, Error> {
+fn lock_finished(path: &Path) -> Result<File, Error> {
+    make_private(path)?;
+    if DataDir::is_unfinished(path) {
+        return Err(Error::Unfinished { path: path.to_owned() });
+    }
+    lock(path)
+}
+
+/// A reverted disk has forgotten its later boots, and cannot be recognised. So that their audit stream IDs are not
+/// reused, the next boot number is the time in microseconds, or a random step if the clock is behind.
+fn unique_after(boot: u64) -> Option<u64> {
+    let now_us = SystemTime::UNIX_EPOCH.elapsed().ok().and_then(|since| u64::try_from(since.as_micros()).ok());
+    now_us.filter(|now_us| *now_us > boot).or_else(|| boot.checked_add(rand::random_range(1..=1_u64 << 30)))
+}
+
+fn next_boot(path: &Path, boot_after: fn(u64) -> Option<u64>) -> Result<u64, Error> {
     let boot = match read_small(&path.join(BOOT_FILE))? {
         None => 1,
         Some(text) => text
             .trim()
             .parse::<u64>()
             .ok()
-            .and_then(|boot| boot.checked_add(1))
+            .and_then(boot_after)
             .ok_or_else(|| Error::MetaDamaged { what: BOOT_FILE, why: "not a number".to_owned() })?,
     };
-    let since_1970 = SystemTime::now().duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default();
-    let boot = if copied { boot.max(since_1970.as_secs()) } else { boot };
     replace(path, BOOT_FILE, &format!("{boot}\n"))?;
     Ok(boot)
 }
@@ -395,7 +408,8 @@ mod tests {
         first.join_cluster(7).expect("joins");
         drop(first);
         let second = open(&path).expect("opens again");
-        assert_eq!((second.node_id(), second.boot(), second.cluster_id()), (node_id, 2, Some(7)));
+        assert_eq!((second.node_id(), second.cluster_id()), (node_id, Some(7)));
+        assert!(second.boot() > boot);
         second.join_cluster(7).expect("the same cluster");
         assert!(matches!(second.join_cluster(8), Err(Error::OtherCluster { .. })));
     }
@@ -514,6 +528,19 @@ mod tests {
             changed[at] ^= 1;
             fs::write(&file, &changed).expect("writes");
             assert!(open(&path).is_err(), "byte {at}");
+        }
+    }
+
+    #[test]
+    fn a_reverted_disk_does_not_reuse_a_boot_number_even_if_the_clock_is_behind() {
+        let (_holder, path) = holder();
+        drop(open(&path).expect("opens"));
+        for saved in [1, u64::MAX / 2] {
+            let [lost, next] = [(); 2].map(|()| {
+                fs::write(path.join(BOOT_FILE), saved.to_string()).expect("writes");
+                open(&path).expect("opens").boot()
+            });
+            assert!(next > saved && next != lost);
         }
     }
 }
