@@ -2,11 +2,13 @@
 
 use crate::command::{ActorKind, Body, Command, Rejected, RejectedCode};
 use crate::event::Event;
+use crate::id::Id;
 use crate::rolled_back::{CAUSE, CURE};
-use crate::rows::{Broker, BrokerRole, Cluster};
+use crate::rows::{Broker, BrokerRole, Certificate, Cluster, EnrolKind, Group, LostIds, User};
 use crate::state::State;
 
-use super::{Draft, invalid, not_found};
+use super::forget::ENDED_MS;
+use super::{Draft, invalid, not_found, readmission};
 
 /// Bytes of an Ed25519 public key.
 const KEY_BYTES: usize = 32;
@@ -33,6 +35,28 @@ pub(super) fn report_rollback(draft: &mut Draft, signer: u64) -> Result<(), Reje
     Ok(())
 }
 
+/// Lets machines of the lost history ask for readmission. The histories forked at an unknown point, so any ID of the
+/// epoch up to `last` may be theirs, unless the surviving history gave it to an identity.
+pub(super) fn mark_reused_ids_lost(draft: &mut Draft, last: Id) {
+    let mut known: Vec<Id> = draft.state.rows::<User>().map(|user| user.id()).collect();
+    known.extend(draft.state.rows::<Group>().map(|group| group.id()));
+    for kind in EnrolKind::WITH_ID {
+        known.extend(draft.state.all_enrolled(kind).map(|row| row.id));
+    }
+    // A deleted machine has left only its certificates, until they are forgotten.
+    known
+        .extend(draft.state.rows::<Certificate>().filter_map(|row| row.subject.rsplit('/').next()?.parse::<Id>().ok()));
+    let not_after_ms_min = draft.now_ms().saturating_sub(ENDED_MS) + 1;
+    draft.put_quiet(&LostIds {
+        start: Id::new(last.epoch, 1),
+        end: Id::new(last.epoch, last.seq + 1),
+        not_after_ms_min,
+    });
+    for id in known {
+        readmission::mark_known(draft, id);
+    }
+}
+
 /// After a rollback, refuses all but the brokers' own upkeep: a change by a revoked credential would outlast the recovery.
 pub(super) fn check_not_rolled_back(state: &State, command: &Command) -> Result<(), Rejected> {
     let is_for_caller = matches!(
@@ -57,7 +81,7 @@ pub(super) fn check_not_rolled_back(state: &State, command: &Command) -> Result<
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::command::{Actor, PutBroker, Release, ReportRollback};
+    use crate::command::{Actor, CertificateIssued, PutBroker, Release, ReportRollback, Subject};
     use crate::decide::{BeginEpoch, Beyond};
     use crate::testing::{CLUSTER_ID, NODE, Replica, broker_fields, user};
 
@@ -93,5 +117,32 @@ mod tests {
         replica.state.begin_epoch(replica.now_ms, &begin, &mut replica.changes).expect("the epoch begins");
         assert_eq!(replica.state.rolled_back_ms(), None);
         assert!(replica.state.is_held(ann, 0));
+    }
+
+    #[test]
+    fn a_machine_of_the_lost_history_can_be_readmitted_although_its_position_was_reused() {
+        let mut replica = Replica::new();
+        let ann = replica.user("ann");
+        let [lost, deleted] = [1, 2].map(|seq| Id::new(ann.epoch, seq));
+        let subject = format!("spiffe://test/connector/{deleted}");
+        replica.state.put(&Certificate { serial: "aa".to_owned(), subject, ..Certificate::default() });
+        let begin = BeginEpoch {
+            cluster_id: CLUSTER_ID,
+            epoch: 2,
+            broker: broker_fields(NODE + 1),
+            owner_sha256: [10; 32],
+            holds: true,
+            beyond: Beyond { rolled_back: true, ..Beyond::default() },
+            sealing_key: Vec::new(),
+        };
+        replica.state.begin_epoch(replica.now_ms, &begin, &mut replica.changes).expect("the epoch begins");
+        let can_readmit = |id: Id, not_after_ms: u64| {
+            let of = Some(Subject::Connector(id));
+            replica.state.can_readmit(&CertificateIssued { of, not_after_ms, ..CertificateIssued::default() })
+        };
+        assert!(can_readmit(lost, replica.now_ms));
+        assert!(!can_readmit(lost, 0), "it may have been deleted long ago");
+        assert!(!can_readmit(deleted, replica.now_ms));
+        assert!(!can_readmit(ann, replica.now_ms));
     }
 }
