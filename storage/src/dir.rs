@@ -4,6 +4,7 @@
 //! and of `log/`, which no copy of them shares), `LOCK`, and the directories `log/`, `state/` and `audit/`.
 
 use std::{
+    ffi::OsString,
     fs::{self, DirBuilder, File, Metadata, OpenOptions, Permissions},
     io::{self, Read, Write},
     os::unix::fs::{DirBuilderExt, OpenOptionsExt, PermissionsExt},
@@ -44,6 +45,9 @@ pub struct DataDir {
 }
 
 impl DataDir {
+    /// Starts the name of a subdirectory with the data of an earlier epoch, which is never touched.
+    pub const SET_ASIDE_PREFIX: &str = "rolled-back-";
+
     /// Opens or creates a data directory, with a new boot number.
     ///
     /// A new directory gets a random node ID, which is never reused.
@@ -64,17 +68,7 @@ impl DataDir {
     ///
     /// **Errors:** [`Error::NotEmpty`] if the directory contains anything else; [`Error::Locked`].
     pub fn make(path: &Path) -> Result<DataDir, Error> {
-        let there = |path: &Path| match fs::read_dir(path) {
-            Ok(entries) => {
-                let names = entries.map(|entry| entry.map(|entry| entry.file_name())).collect::<Result<Vec<_>, _>>();
-                // Present if the directory is a mount point.
-                Ok(names?.into_iter().filter(|name| name != "lost+found").collect())
-            }
-            Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(Vec::new()),
-            Err(error) => Err(error),
-        };
-        let there = |path: &Path| there(path).map_err(Error::io("read", path));
-        let names = there(path)?;
+        let names = DataDir::contents(path)?;
         if !names.is_empty() && !names.iter().any(|name| name == UNFINISHED_FILE) {
             return Err(Error::NotEmpty { path: path.to_owned() });
         }
@@ -82,12 +76,24 @@ impl DataDir {
         // Written before the lock file, so that an interrupted attempt is recognised as unfinished.
         replace(path, UNFINISHED_FILE, "")?;
         let lock = lock(path)?;
-        for name in there(path)?.iter().filter(|name| *name != UNFINISHED_FILE && *name != LOCK_FILE) {
+        for name in DataDir::contents(path)?.iter().filter(|name| *name != UNFINISHED_FILE && *name != LOCK_FILE) {
             let left = path.join(name);
             let removed = if left.is_dir() { fs::remove_dir_all(&left) } else { fs::remove_file(&left) };
             removed.map_err(Error::io("remove", &left))?;
         }
         DataDir::open_locked(path, lock, || rand::random_range(1..=u64::MAX), unique_after)
+    }
+
+    /// Lists a data directory, without data that was set aside and a mount point's `lost+found`. Empty if it is missing.
+    pub fn contents(path: &Path) -> Result<Vec<OsString>, Error> {
+        let names: io::Result<Vec<OsString>> = match fs::read_dir(path) {
+            Ok(entries) => entries.map(|entry| entry.map(|entry| entry.file_name())).collect(),
+            Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(Vec::new()),
+            Err(error) => Err(error),
+        };
+        let mut names = names.map_err(Error::io("read", path))?;
+        names.retain(|name| name != "lost+found" && !name.to_string_lossy().starts_with(DataDir::SET_ASIDE_PREFIX));
+        Ok(names)
     }
 
     /// Returns true if a [`DataDir::make`] of this directory was interrupted or is in progress.

@@ -28,10 +28,14 @@ impl SetAside {
         if let Some(pid) = inspect::holder(data_dir) {
             bail!("`{shown}` is in use by process {pid}; stop that broker first (SE0116)");
         }
-        let suffix = format!("rolled-back-{}", (selvedge_proto::tls::system_time())());
+        let suffix = format!("{}{}", DataDir::SET_ASIDE_PREFIX, (selvedge_proto::tls::system_time())());
         node::pin(config)?.with_context(|| format!("`{shown}` is not a broker's data directory (SE0150)"))?;
-        let dir = data_dir.with_extension(suffix);
-        fs::rename(data_dir, &dir).with_context(|| format!("cannot move `{shown}` to `{}` (SE0150)", dir.display()))?;
+        let mut dir = data_dir.with_extension(&suffix);
+        if fs::rename(data_dir, &dir).is_err() {
+            // A mount point cannot be renamed, and its parent may be read-only.
+            dir = data_dir.join(suffix);
+            move_contents(data_dir, &dir)?;
+        }
         Ok(Self { dir, was_running })
     }
 
@@ -46,19 +50,61 @@ impl SetAside {
 
     /// Moves the directory back after a failure, unless the next epoch has begun.
     pub fn undo(&self, config: &Valid) -> anyhow::Result<()> {
-        if DataDir::is_unfinished(&config.data_dir) {
-            fs::remove_dir_all(&config.data_dir)?;
-        }
-        if !config.data_dir.exists() {
-            fs::rename(&self.dir, &config.data_dir)
-                .with_context(|| format!("cannot move `{}` back (SE0150)", self.dir.display()))?;
-        }
-        Ok(())
+        move_back(&self.dir, &config.data_dir)
+            .with_context(|| format!("cannot move `{}` back (SE0150)", self.dir.display()))
     }
 
     /// Says where the directory is, and starts the service if it was running.
     pub async fn finish(&self, config: &Valid) -> anyhow::Result<()> {
         crate::output::line(format_args!("kept      {}, with earlier keys and audit records", self.dir.display()))?;
         if self.was_running { super::broker::start(config).await } else { Ok(()) }
+    }
+}
+
+fn move_back(dir: &Path, data_dir: &Path) -> anyhow::Result<()> {
+    if DataDir::is_unfinished(data_dir) {
+        for name in DataDir::contents(data_dir)? {
+            let path = data_dir.join(name);
+            let removed = if path.is_dir() { fs::remove_dir_all(&path) } else { fs::remove_file(&path) };
+            removed?;
+        }
+    }
+    if !DataDir::contents(data_dir)?.is_empty() {
+        return Ok(());
+    }
+    if dir.starts_with(data_dir) {
+        move_contents(dir, data_dir)?;
+        return Ok(fs::remove_dir(dir)?);
+    }
+    if data_dir.exists() {
+        fs::remove_dir(data_dir)?;
+    }
+    Ok(fs::rename(dir, data_dir)?)
+}
+
+fn move_contents(from: &Path, to: &Path) -> anyhow::Result<()> {
+    let failed = || format!("cannot move the contents of `{}` to `{}` (SE0150)", from.display(), to.display());
+    fs::create_dir_all(to).with_context(failed)?;
+    for name in DataDir::contents(from)? {
+        fs::rename(from.join(&name), to.join(&name)).with_context(failed)?;
+    }
+    fs::File::open(to).and_then(|dir| dir.sync_all()).with_context(failed)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn data_set_aside_within_a_mount_point_survives_a_failed_recovery() {
+        let mount = tempfile::tempdir().unwrap();
+        let data_dir = mount.path();
+        let dir = data_dir.join("rolled-back-1");
+        fs::write(data_dir.join("node.id"), "old").unwrap();
+        move_contents(data_dir, &dir).unwrap();
+        drop(DataDir::make(data_dir).unwrap());
+        move_back(&dir, data_dir).unwrap();
+        assert_eq!(fs::read_to_string(data_dir.join("node.id")).unwrap(), "old");
+        assert_eq!(fs::read_dir(data_dir).unwrap().count(), 1);
     }
 }

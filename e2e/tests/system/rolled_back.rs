@@ -67,10 +67,13 @@ fn one_command_turns_a_rollback_into_a_quarantine_with_a_new_owner_token() {
     let [config, missing] = ["b1.toml", "missing"].map(|name| deployment.path(name));
     let recover = ["cluster", "recover", "--rolled-back", "--config", text(&config), "--json"];
     assert!(String::from_utf8_lossy(&deployment.run(&recover).stderr).contains("SE0116"));
+    let totals = deployment.path("b1").join("audit-totals/CURRENT");
+    wait("the totals", || totals.exists());
     deployment.kill_broker(0);
     assert!(!deployment.run(&[&recover[..], &["--revocations", text(&missing)]].concat()).status.success());
     let begun = deployment.json(&recover);
     assert_eq!(begun["held"], true);
+    assert!(totals.exists(), "the totals are carried over");
 
     let token = begun["token"].as_str().expect("a token").to_owned();
     deployment.start_broker(0);
