@@ -20,8 +20,6 @@ use crate::run::{Run, say, until};
 const CURE_LIMIT: Duration = Duration::from_secs(600);
 /// Time limit for connectors to return, which retry after up to a minute.
 const RETURN_LIMIT: Duration = Duration::from_secs(150);
-/// Time for connectors to get a checkpoint.
-const CHECKPOINT_PAUSE: Duration = Duration::from_secs(3);
 /// Time for leavers to try a cluster whose connectors have returned.
 const PROBE_TIME: Duration = Duration::from_secs(10);
 /// More than cluster time may step, and less than a sign-in lasts.
@@ -63,7 +61,12 @@ async fn roll_back(run: &Run, lasts: Duration) -> anyhow::Result<String> {
     let saved = position(run).await?;
     lab.snapshot_disks().await?;
     revoke_leavers(run).await;
-    sleep(CHECKPOINT_PAUSE).await;
+    let revoked = position(run).await?;
+    let has_checkpoints = until(RETURN_LIMIT, async || {
+        lab.deployment.of_kind(Kind::Connector).into_iter().all(|connector| lab.checkpoint(connector) >= Some(revoked))
+    })
+    .await;
+    ensure!(has_checkpoints, "a connector got no checkpoint of the revocations");
     lab.revert_disks().await?;
     let is_reported = until(RETURN_LIMIT, async || {
         lab.cli.run(["health", "--json"], b"").await.is_ok_and(|ran| ran.text().contains(CURE))

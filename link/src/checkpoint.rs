@@ -2,6 +2,7 @@
 //!
 //! It has a file of its own, which earlier builds ignore.
 
+use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
@@ -22,10 +23,13 @@ pub(crate) struct Store {
 }
 
 impl Store {
-    /// A missing or unreadable file means that this end has nothing to show.
+    /// A damaged file does not stop this end: the next checkpoint replaces it.
     pub(crate) fn open(dir: &Path) -> Arc<Self> {
         let path = dir.join(FILE_NAME);
-        let newest = std::fs::read(&path).ok().filter(|bytes| bytes.len() <= BYTES_MAX).unwrap_or_default();
+        let newest = read(&path).unwrap_or_else(|error| {
+            tracing::warn!(%error, path = %path.display(), "cannot read the checkpoint; waiting for a new one");
+            Vec::new()
+        });
         Arc::new(Self { path, newest: Mutex::new(newest), writing: Mutex::new(()) })
     }
 
@@ -55,6 +59,16 @@ impl Store {
     }
 }
 
+/// Empty if there is no file.
+fn read(path: &Path) -> io::Result<Vec<u8>> {
+    match std::fs::read(path) {
+        Ok(bytes) if bytes.len() <= BYTES_MAX && position(&bytes).is_some_and(|(epoch, _)| epoch > 0) => Ok(bytes),
+        Ok(_) => Err(io::Error::new(io::ErrorKind::InvalidData, "the file is damaged")),
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(Vec::new()),
+        Err(error) => Err(error),
+    }
+}
+
 fn position(bytes: &[u8]) -> Option<(u32, u64)> {
     let signed = SignedCheckpoint::decode(bytes).ok()?;
     let checkpoint = Checkpoint::decode(&*signed.checkpoint).ok()?;
@@ -79,5 +93,16 @@ mod tests {
         assert_eq!(position(&store.newest()), Some((1, 9)));
         store.keep(&at(7), &store.newest());
         assert_eq!(position(&store.newest()), Some((1, 7)));
+    }
+
+    #[test]
+    fn a_damaged_file_is_an_error_and_a_missing_one_is_not() {
+        let dir = tempfile::tempdir().unwrap();
+        let path = dir.path().join(FILE_NAME);
+        assert!(read(&path).unwrap().is_empty());
+        for length in [0, 9, BYTES_MAX + 1] {
+            std::fs::write(&path, vec![0xff_u8; length]).unwrap();
+            assert_eq!(read(&path).unwrap_err().kind(), io::ErrorKind::InvalidData);
+        }
     }
 }

@@ -2,7 +2,9 @@
 
 use anyhow::Context as _;
 use futures::future::try_join_all;
+use prost::Message as _;
 use selvedge_domain::Id;
+use selvedge_proto::control::{Checkpoint, SignedCheckpoint};
 use serde::Deserialize;
 
 use super::{Directory, Lab};
@@ -51,6 +53,14 @@ impl Lab {
             broker.lock().await.processes[0].cont()?;
         }
         copied.map(drop)
+    }
+
+    /// The position of a connector's checkpoint, once it has saved one.
+    pub(crate) fn checkpoint(&self, connector: usize) -> Option<Id> {
+        let bytes = std::fs::read(self.path(connector, "state/checkpoint")).ok()?;
+        let signed = SignedCheckpoint::decode(&*bytes).ok()?;
+        let checkpoint = Checkpoint::decode(&*signed.checkpoint).ok()?;
+        Some(Id::new(checkpoint.epoch, checkpoint.seq))
     }
 
     /// Restarts all brokers on the snapshots of their disks.
