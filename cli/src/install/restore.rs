@@ -9,7 +9,7 @@ use anyhow::{Context as _, ensure};
 use selvedge_api::enrolment::Site;
 use selvedge_broker::config::{Config, Sources, Valid};
 use selvedge_broker::node::{self, RestoreFrom, RestoreOptions};
-use selvedge_broker::web::backup::{CONFIG, Unpacked};
+use selvedge_broker::web::backup::{CONFIG, Storage, Unpacked};
 use selvedge_proto::{private_file, text_file};
 use selvedge_storage::DataDir;
 
@@ -55,6 +55,10 @@ pub(super) async fn restore(
         );
         config
     };
+    // Files that were copied here by hand may belong to another user.
+    let named = config.backup_source(&service.config()).files;
+    let existing: Vec<&Path> = named.iter().map(PathBuf::as_path).filter(|path| path.exists()).collect();
+    service.check(&existing)?;
     let written = output::moment(backup.manifest.time_ms);
     let options = RestoreOptions { from: RestoreFrom::Backup(backup), issuer: None, revocations };
     let target = config.clone();
@@ -64,6 +68,12 @@ pub(super) async fn restore(
     save_context(&config, pin, &restored.owner_token)?;
     files.keep();
     output::line(format_args!("restored the backup of {written}; the cluster's fingerprint is still {pin}"))?;
+    if let Some(Storage::Directory(dir)) = &config.backup.to {
+        warn(output::clean(&format!(
+            "note: backups go to `{}`, but mounts and systemd overrides are not restored: see `selvedge help SE0140`",
+            dir.display()
+        )));
+    }
     broker::start(&config).await?;
 
     let mut invitation = None;
@@ -95,7 +105,8 @@ fn configure(service: &Service, backup: &Unpacked) -> anyhow::Result<()> {
     for (entry, original) in backup.manifest.files.iter().filter(|(_, original)| !original.exists()) {
         ensure!(!entry.contains('/'), "the backup names an invalid file");
         // The broker that wrote the backup was not root, so it does not choose where root writes.
-        let path = format!("{CONFIG_DIR}/restored-{entry}");
+        // The time keeps the name apart from those of an earlier restore, which the configuration may still use.
+        let path = format!("{CONFIG_DIR}/restored-{}-{entry}", backup.manifest.time_ms);
         let bytes = fs::read(backup.dir.join(entry))?;
         private_file::replace(Path::new(&path), &bytes).with_context(|| format!("cannot write `{path}`"))?;
         if let Some(user) = &user {
