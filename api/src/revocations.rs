@@ -2,8 +2,9 @@
 //!
 //! These types require only what a restore needs, because a log receiver may have dropped or hashed any other field.
 
-use selvedge_domain::Id;
+use selvedge_domain::audit::lost;
 use selvedge_domain::rows::EnrolKind;
+use selvedge_domain::{Id, State};
 use serde::Deserialize;
 use serde_json::Value;
 
@@ -18,6 +19,11 @@ pub struct SavedEvent {
 }
 
 impl SavedEvent {
+    /// Describes what an administrator has to repeat after restoring an earlier state.
+    pub fn lost(&self, state: &State) -> Vec<String> {
+        lost::of_event(state, &self.event, &self.row)
+    }
+
     /// Reads the row; `None` for kinds of events that a restore does not look at.
     ///
     /// **Errors** if the row does not match its kind.

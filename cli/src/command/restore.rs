@@ -184,7 +184,7 @@ async fn begin(
             "from": restored.begun.from.to_string(), "position": restored.begun.position.to_string(),
             "epoch": restored.begun.position.epoch, "held": restored.holds, "survivors": restored.survivors,
             "revoked_beyond": beyond.revoked.len(), "disabled_beyond": beyond.disabled.len() + beyond.barred.len() + beyond.reset.len(),
-            "token": token, "token_file": file,
+            "token": token, "token_file": file, "changes_to_repeat": changes_to_repeat(&restored),
         }))?;
         return Ok(ExitCode::SUCCESS);
     }
@@ -194,6 +194,24 @@ async fn begin(
         super::warn(format_args!("warning: {}", output::chain(&error)));
     }
     show(&restored, of, token)
+}
+
+/// The later changes that may have taken access away and were not replayed, oldest first.
+pub fn changes_to_repeat(restored: &Restored) -> Vec<String> {
+    restored.beyond.lost.iter().map(|(_, text)| text.clone()).collect()
+}
+
+pub fn show_changes_to_repeat(restored: &Restored) -> anyhow::Result<()> {
+    if !restored.beyond.lost.is_empty() {
+        output::line(
+            "\nThese later changes may have taken access away, and are listed only once. Repeat them before you release \
+             anyone, or let a directory push users:",
+        )?;
+    }
+    for (_, text) in &restored.beyond.lost {
+        output::line(format_args!("  {}", output::clean(text)))?;
+    }
+    Ok(())
 }
 
 fn show(restored: &Restored, of: &OfBroker, token: Option<&str>) -> anyhow::Result<ExitCode> {
@@ -223,6 +241,7 @@ fn show(restored: &Restored, of: &OfBroker, token: Option<&str>) -> anyhow::Resu
         }
         false => "access    unchanged: a majority of the voters survived, so no acknowledged write is lost",
     })?;
+    show_changes_to_repeat(restored)?;
     if let Some(token) = token {
         output::line(format_args!(
             "\nAll previous tokens, codes and sign-ins are revoked. Token of the new owner (shown only once):\n\n  {token}\n"

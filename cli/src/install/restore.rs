@@ -21,6 +21,7 @@ use super::setup::save_context;
 use super::welcome::invite_owner;
 use crate::command::backup::recovery::unpack;
 use crate::command::keys::Kind;
+use crate::command::restore::{changes_to_repeat, show_changes_to_repeat};
 use crate::command::warn;
 use crate::output;
 
@@ -68,6 +69,8 @@ pub(super) async fn restore(
     save_context(&config, pin, &restored.owner_token)?;
     files.keep();
     output::line(format_args!("restored the backup of {written}; the cluster's fingerprint is still {pin}"))?;
+    show_changes_to_repeat(&restored)?;
+    output::result("changes_to_repeat", changes_to_repeat(&restored));
     if let Some(Storage::Directory(dir)) = &config.backup.to {
         warn(output::clean(&format!(
             "note: backups go to `{}`, but mounts and systemd overrides are not restored: see `selvedge help SE0140`",
@@ -124,7 +127,7 @@ fn say_what_is_next(config: &Valid, cluster_id: &str, sign_in: &str, recovery_ke
     output::line(format_args!(
         "\nEarlier tokens and sign-ins are revoked, and every user and machine is quarantined. Next:\n\
          1. Set up the owner's account again:\n{sign_in}\n\
-         2. At {}/console, disable or revoke everyone who lost access after the backup.\n\
+         2. At {}/console, repeat every change since the backup that took access away: users, machines, groups and policies.\n\
          3. Let the others back in:\nsudo selvedge cluster release --everything {cluster_id}\n\
          4. If the lost server also ran a connector:\nsudo selvedge setup {} --connector NETWORK\n\
          5. Remove {} from this machine, and run `sudo selvedge health`.",

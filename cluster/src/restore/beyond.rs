@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 
+use selvedge_domain::audit::lost;
 use selvedge_domain::command::{Disabled, Subject};
 use selvedge_domain::decide::Beyond;
 use selvedge_domain::rows::{Account, Certificate, Device, EnrolKind, Group, User};
@@ -62,6 +63,7 @@ fn between(earlier: &State, later: &State) -> Beyond {
         }
     }
     beyond.left = left.into_iter().collect();
+    beyond.lost = lost::between(earlier, later).into_iter().map(|text| (later.position(), text)).collect();
     if earlier.rolled_back_ms().is_some() {
         // The two histories may have given one ID to different machines.
         return beyond;

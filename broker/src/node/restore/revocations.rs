@@ -7,6 +7,7 @@ use std::path::Path;
 
 use selvedge_api::revocations::{Deleted, SavedChange, SavedEvent, SavedRecord, SavedRow};
 use selvedge_cluster::restore::in_directory;
+use selvedge_domain::audit::{Change, lost};
 use selvedge_domain::command::{Disabled, Subject};
 use selvedge_domain::decide::Beyond;
 use selvedge_domain::rows::{Account, EnrolKind, Group, User};
@@ -30,6 +31,7 @@ pub(super) fn merge(path: &Path, state: &State, beyond: &mut Beyond) -> Result<(
         beyond.barred.extend(found.barred);
         beyond.reset.extend(found.reset);
         beyond.left.extend(found.left);
+        beyond.lost.extend(found.lost);
         beyond.certificates.extend(found.certificates);
         return Ok(());
     }
@@ -67,10 +69,11 @@ pub(super) fn merge(path: &Path, state: &State, beyond: &mut Beyond) -> Result<(
 /// the line is neither.
 fn take(line: &Value, state: &State, beyond: &mut Beyond) -> serde_json::Result<bool> {
     if let Ok(event) = SavedEvent::deserialize(line) {
-        if event.id > state.complete_upto()
-            && let Some(row) = event.row()?
-        {
-            take_row(row, state, beyond);
+        if event.id > state.complete_upto() {
+            beyond.lost.extend(event.lost(state).into_iter().map(|text| (event.id, text)));
+            if let Some(row) = event.row()? {
+                take_row(row, state, beyond);
+            }
         }
         return Ok(true);
     }
@@ -82,7 +85,10 @@ fn take(line: &Value, state: &State, beyond: &mut Beyond) -> serde_json::Result<
         {
             return Err(serde::de::Error::custom(format!("`{field}` is hashed, so it may hide a revocation")));
         }
-        take_change(change, state, beyond);
+        if let Some(position) = change.position.filter(|at| change.outcome == "done" && *at > state.complete_upto()) {
+            take_change(change, state, beyond);
+            beyond.lost.extend(lost_changes(line, change, state).into_iter().map(|text| (position, text)));
+        }
     }
     Ok(record.is_some())
 }
@@ -129,9 +135,6 @@ fn take_row(row: SavedRow, state: &State, beyond: &mut Beyond) {
 }
 
 fn take_change(change: &SavedChange, state: &State, beyond: &mut Beyond) {
-    if change.outcome != "done" || change.position.is_none_or(|at| at <= state.complete_upto()) {
-        return;
-    }
     beyond.left.extend(change.removed_members().map(|(group, user)| (group, vec![user])));
     let by_directory = change.actor.as_ref().is_some_and(|actor| actor.starts_with("directory/"));
     match (change.action.as_str(), change.target.split_once('/')) {
@@ -155,6 +158,17 @@ fn take_change(change: &SavedChange, state: &State, beyond: &mut Beyond) {
             beyond.revoked.extend(EnrolKind::named(kind).zip(deleted).and_then(|(kind, id)| kind.subject(id)));
         }
         _ => {}
+    }
+}
+
+/// Describes what an administrator has to repeat of a recorded change.
+fn lost_changes(line: &Value, change: &SavedChange, state: &State) -> Vec<String> {
+    let record = line.get("record").filter(|record| record.is_object()).unwrap_or(line);
+    match Vec::<Change>::deserialize(&record["changes"]) {
+        Ok(changes) => changes.into_iter().filter_map(|change| lost::of_change(state, change)).collect(),
+        Err(_) if record["unchanged"] == true => Vec::new(),
+        // An earlier build wrote the record, or a log receiver dropped fields.
+        Err(_) => vec![format!("`{}` of `{}`; the record has no details", change.action, change.target)],
     }
 }
 
@@ -274,6 +288,30 @@ mod tests {
         )
         .expect("events and records");
         assert_eq!(beyond.revoked, [Subject::Gateway(Id::new(1, 20)), Subject::Connector(Id::new(1, 22))]);
+    }
+
+    #[test]
+    fn changes_that_are_not_replayed_are_listed_in_the_order_of_the_log() {
+        let beyond = merged(
+            r#"{"kind":"admin.change","action":"apply","target":"rules","outcome":"done","position":"1-106"}
+{"id":"1-99","event":"policy.put","row":{"id":"1-99","name":"saved"}}
+{"id":"1-101","event":"members.changed","row":{"group":"1-13","added":[1,77],"removed":[]}}
+{"id":"1-102","event":"policy.put","row":{"id":"1-102","name":"deny"}}
+{"id":"1-103","event":"deleted","row":{"table":"policy","id":"1-30","name":"permit"}}
+{"id":"1-104","event":"user.put","row":{"id":"1-14","user_name":"ann","active":true,"generation":1}}
+{"kind":"admin.change","action":"apply","target":"","outcome":"done","position":"1-105","changes":[{"kind":"Segment","name":"wiki","id":"1-31","change":"changed","old":{"hosts":["a","b"]},"new":{"hosts":["a"]}}]}
+"#,
+        )
+        .expect("events and records");
+        let lost: Vec<&str> = beyond.lost.iter().map(|(_, text)| text.as_str()).collect();
+        let expected = [
+            "user `ann` joined the group `sales`",
+            r#"Policy `deny` (1-102) was set to {"id":"1-102","name":"deny"}"#,
+            "Policy `permit` (1-30) was deleted",
+            r#"Segment `wiki` (1-31) was set from {"hosts":["a","b"]} to {"hosts":["a"]}"#,
+            "`apply` of `rules`; the record has no details",
+        ];
+        assert_eq!(lost, expected);
     }
 
     #[test]

@@ -1,0 +1,152 @@
+//! Describes the changes that a restore loses and that may have taken access away, for an administrator to repeat.
+//!
+//! A restore does not replay them: each can also grant access, and the records may lack the change that undid it.
+
+use std::collections::BTreeSet;
+
+use serde::Deserialize as _;
+use serde_json::{Map, Value};
+
+use super::{Change, fields, put_of};
+use crate::rows::{Group, User};
+use crate::state::{IndexKey, Table};
+use crate::{Id, State};
+
+/// The tables that decide access, their kinds in audit records, and the fields that matter; all, if none is named.
+const KINDS: [(Table, &str, &[&str]); 16] = [
+    (Table::Policy, "Policy", &[]),
+    (Table::Segment, "Segment", &[]),
+    (Table::SegmentGroup, "SegmentGroup", &[]),
+    (Table::ConnectorGroup, "ConnectorGroup", &[]),
+    (Table::Posture, "Posture", &[]),
+    (Table::Site, "Site", &[]),
+    (Table::Placement, "Workload", &[]),
+    (Table::Software, "Software", &[]),
+    (Table::Enforcement, "mode", &[]),
+    (Table::PortalGroup, "PortalGroup", &[]),
+    (Table::WebApplication, "WebApplication", &[]),
+    (Table::AccessRequest, "access request", &[]),
+    (Table::Directory, "directory", &["login"]),
+    (Table::Group, "group", &["display_name", "external_id", "users"]),
+    (Table::User, "user", &["user_name", "attributes"]),
+    (Table::Connector, "connector", &["group"]),
+];
+
+/// Describes the differences between the restored state and a later one.
+pub fn between(state: &State, later: &State) -> Vec<String> {
+    let mut keys = BTreeSet::new();
+    for row in state.all_rows().chain(later.all_rows()) {
+        keys.extend(KINDS.iter().position(|(table, ..)| *table as u8 == row.table).map(|at| (at, row.key)));
+    }
+    let mut lost = Vec::new();
+    for (at, key) in keys {
+        let (table, kind, _) = KINDS[at];
+        if state.stored(table, &key) != later.stored(table, &key) {
+            lost.extend(of_change(state, difference(kind, stored(state, table, &key), stored(later, table, &key))));
+        }
+    }
+    for old in state.rows::<User>() {
+        let Some(new) = later.by_id::<User>(old.id()) else { continue };
+        let before: Vec<Id> = state.groups_of(&old).map(|group| group.id()).collect();
+        for group in later.groups_of(&new).filter(|group| !before.contains(&group.id())) {
+            lost.push(membership(&old.user_name, "joined", &later.unique_name(&group)));
+        }
+    }
+    lost
+}
+
+/// Describes a later event, given its name and its row as JSON.
+pub fn of_event(state: &State, event: &str, row: &Value) -> Vec<String> {
+    if event != "members.changed" {
+        return of_row(state, event, row).into_iter().collect();
+    }
+    let id = row["group"].as_str().unwrap_or("unknown");
+    let group = id.parse::<Id>().ok().and_then(|id| state.by_id::<Group>(id));
+    let group = group.map_or_else(|| id.to_owned(), |group| state.unique_name(&group));
+    let mut lost = Vec::new();
+    // Removals too, so that nobody repeats an addition that was undone.
+    for (field, verb) in [("added", "joined"), ("removed", "left")] {
+        let numbers = row[field].as_array().into_iter().flatten().filter_map(|number| u32::deserialize(number).ok());
+        let users = numbers.filter_map(|number| state.find::<User>(IndexKey::Number(number)));
+        lost.extend(users.map(|user| membership(&user.user_name, verb, &group)));
+    }
+    lost
+}
+
+/// Describes a change from a later audit record, unless it cannot affect access in the restored state.
+pub fn of_change(state: &State, change: Change) -> Option<String> {
+    let Change { kind, name, id, change, mut old, mut new, .. } = change;
+    let is_deleted = change == "deleted";
+    if kind == "membership" {
+        let (verb, values) = if is_deleted { ("left", &old) } else { ("joined", &new) };
+        let group = values.get("group").or(values.get("group_id")).and_then(Value::as_str);
+        return Some(membership(&name, verb, group.unwrap_or("unknown")));
+    }
+    let (table, _, wanted) = KINDS.into_iter().find(|(_, known, _)| *known == kind)?;
+    let is_new = id.parse::<Id>().is_ok_and(|id| state.stored(table, &id.key()).is_none());
+    if matches!(table, Table::User | Table::Connector | Table::AccessRequest) && (is_new || is_deleted) {
+        return None;
+    }
+    if is_deleted {
+        return Some(format!("{kind} `{name}` ({id}) was deleted"));
+    }
+    for values in [&mut old, &mut new] {
+        values.retain(|field, _| wanted.is_empty() || wanted.contains(&field.as_str()));
+    }
+    if old.is_empty() && new.is_empty() {
+        return None;
+    }
+    let from = if old.is_empty() { String::new() } else { format!(" from {}", Value::Object(old)) };
+    Some(format!("{kind} `{name}` ({id}) was set{from} to {}", Value::Object(new)))
+}
+
+fn of_row(state: &State, event: &str, row: &Value) -> Option<String> {
+    let name = if event == "deleted" { row["table"].as_str()? } else { event.strip_suffix(".put")? };
+    let (table, kind, wanted) = KINDS.into_iter().find(|(table, ..)| table.name() == name)?;
+    let values = row.as_object()?.clone();
+    if event == "deleted" {
+        return of_change(state, difference(kind, values, Map::new()));
+    }
+    let id: Id = row["id"].as_str()?.parse().ok()?;
+    // The whole object, because an event that equals the state may undo an earlier one.
+    let mut old = if wanted.is_empty() { Map::new() } else { stored(state, table, &id.key()) };
+    old.retain(|field, _| values.contains_key(field));
+    of_change(state, difference(kind, old, values))
+}
+
+fn stored(state: &State, table: Table, key: &[u8]) -> Map<String, Value> {
+    state.stored(table, key).and_then(|row| put_of(table, row)).as_ref().map_or_else(Map::new, fields)
+}
+
+fn difference(kind: &str, old: Map<String, Value>, new: Map<String, Value>) -> Change {
+    let text = |field: &str| old.get(field).or(new.get(field)).and_then(Value::as_str).map(str::to_owned);
+    let id = text("id").unwrap_or_default();
+    let name = ["name", "user_name", "display_name", "target"].into_iter().find_map(text).unwrap_or_else(|| id.clone());
+    let verb = if new.is_empty() { "deleted" } else { "changed" };
+    let mut change = Change { kind: kind.to_owned(), name, id, user: String::new(), change: verb.to_owned(), old, new };
+    change.keep_differences();
+    change
+}
+
+fn membership(user: &str, verb: &str, group: &str) -> String {
+    format!("user `{user}` {verb} the group `{group}`")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::testing::{Replica, apply, objects};
+
+    #[test]
+    fn a_later_state_shows_new_members_and_deleted_objects() {
+        let mut replica = Replica::new();
+        replica.user("ann");
+        let earlier = replica.state.clone();
+        replica.user("bob");
+        assert!(between(&earlier, &replica.state).is_empty(), "the restored state does not admit a later user");
+        replica.done(replica.owner(), apply(objects("{kind: Group, name: denied, users: [ann]}")));
+        assert!(between(&earlier, &replica.state).contains(&"user `ann` joined the group `denied`".to_owned()));
+        let reverse = between(&replica.state, &earlier);
+        assert!(reverse.iter().any(|line| line.starts_with("group `denied`") && line.ends_with("was deleted")));
+    }
+}
