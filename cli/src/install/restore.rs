@@ -7,9 +7,11 @@ use std::process::ExitCode;
 
 use anyhow::{Context as _, ensure};
 use selvedge_api::enrolment::Site;
+use selvedge_api::machines::ConnectorList;
 use selvedge_broker::config::{Config, Sources, Valid};
 use selvedge_broker::node::{self, RestoreFrom, RestoreOptions};
 use selvedge_broker::web::backup::{CONFIG, Storage, Unpacked};
+use selvedge_domain::Id;
 use selvedge_proto::{private_file, text_file};
 use selvedge_storage::DataDir;
 
@@ -19,10 +21,12 @@ use super::join::{Certificate, Place};
 use super::service::{Service, has_systemd, run};
 use super::setup::save_context;
 use super::welcome::invite_owner;
+use crate::api::Client;
+use crate::command::app::create::DEFAULT_GROUP;
 use crate::command::backup::recovery::unpack;
 use crate::command::keys::Kind;
 use crate::command::restore::{changes_to_repeat, show_changes_to_repeat};
-use crate::command::warn;
+use crate::command::{machine, warn};
 use crate::output;
 
 const CONFIG_DIR: &str = "/etc/selvedge";
@@ -92,6 +96,24 @@ pub(super) async fn restore(
     let sign_in = invitation.unwrap_or_else(|| format!("sudo selvedge user reset {owner} --owner"));
     say_what_is_next(&config, &restored.cluster_id, &sign_in, recovery_key)?;
     Ok(ExitCode::SUCCESS)
+}
+
+/// After this server's connector has enrolled, deletes the entry that it had before a restore: its only namesake, if that
+/// is offline, in the same group and from an earlier epoch.
+pub(super) async fn remove_lost_connector(client: &Client, name: &str) -> anyhow::Result<()> {
+    let list: ConnectorList = client.read("/api/v1/connectors", &[]).await?;
+    let mut named = Vec::new();
+    for row in list.connectors.into_iter().filter(|row| row.machine.name == name && !row.machine.revoked) {
+        named.push((row.machine.id.parse::<Id>().ok().context("the broker sent an invalid ID")?, row));
+    }
+    named.sort_by_key(|(id, _)| *id);
+    match named.as_slice() {
+        [] | [_] => Ok(()),
+        [(old, row), (new, _)] if old.epoch < new.epoch && !row.machine.up && row.group == DEFAULT_GROUP => {
+            machine::remove(Kind::Connector, old.to_string(), client).await
+        }
+        _ => anyhow::bail!("several connectors are named `{name}`"),
+    }
 }
 
 /// Writes the configuration and the files that it names. They stay after a failure, so that the operator can adapt them

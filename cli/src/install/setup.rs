@@ -12,12 +12,14 @@ use selvedge_api::enrolment::{KeyKind, KeyMade, NewKey, Site};
 use selvedge_broker::config::Valid;
 use selvedge_broker::node::{self, InitOptions};
 use selvedge_broker::web::backup::RecoveryKey;
+use selvedge_client::command::host_name;
 use selvedge_link::state::State;
 use selvedge_proto::identity::Pin;
 use serde_json::json;
 
 use super::files::Files;
 use super::join::{self, Certificate, Place};
+use super::restore::remove_lost_connector;
 use super::service::{READY_TIMEOUT, Service, has_systemd, program};
 use super::welcome::{invite_owner, say_about_certificate, say_what_is_next};
 use super::{JoinToken, broker, checks};
@@ -25,6 +27,7 @@ use crate::api::{self, Client, Wait};
 use crate::command::app::create::{DEFAULT_GROUP, create_defaults};
 use crate::command::keys::Kind;
 use crate::command::member::save_root_key;
+use crate::command::warn;
 use crate::context::{Context, Contexts, Token};
 use crate::output;
 
@@ -138,7 +141,14 @@ pub async fn setup(args: Setup) -> anyhow::Result<ExitCode> {
         None
     };
     if !args.connector.is_empty() && State::load(&Service::of(Kind::Connector).state()).is_err() {
-        join::enrol(&mut files, &connector_token(&config, pin).await?, args.place.name).await?;
+        let name = args.place.name.map_or_else(host_name, Ok)?;
+        join::enrol(&mut files, &connector_token(&config, pin).await?, Some(name.clone())).await?;
+        if let Err(error) = remove_lost_connector(&owner(pin)?, &name).await {
+            warn(format_args!(
+                "warning: {}; `selvedge connector delete ID --force` removes an old entry",
+                output::chain(&error)
+            ));
+        }
     }
     let invitation = if first.is_some() || has_systemd() { invite_owner(pin, &args.owner).await? } else { None };
     if let Some(first) = first {
