@@ -3,7 +3,6 @@
 use std::io;
 
 use crate::command::runbook;
-#[cfg(feature = "broker")]
 use crate::install::BROKER_CONFIG;
 use crate::output;
 
@@ -14,6 +13,10 @@ pub fn add(error: anyhow::Error) -> anyhow::Error {
     let hint = match runbook::code_in(&message) {
         _ if is_denied => "run the command with `sudo`; for a service, `chown` its files to its user".to_owned(),
         Some(code) => format!("`selvedge help {code}` says what to do"),
+        None if is_unreachable(&error) && std::path::Path::new(BROKER_CONFIG).exists() => {
+            "check `systemctl status selvedge-broker`; if this server was renamed, `sudo selvedge cluster recover-owner` \
+             saves a context with its new name".to_owned()
+        }
         None => return error,
     };
     error.context(output::Hinted(format!("{message}\nhint: {hint}")))
@@ -36,6 +39,10 @@ pub fn check_access(path: &std::path::Path) -> anyhow::Result<()> {
 
 pub fn is_root() -> bool {
     rustix::process::geteuid().is_root()
+}
+
+fn is_unreachable(error: &anyhow::Error) -> bool {
+    matches!(error.downcast_ref::<crate::api::Error>(), Some(crate::api::Error::Unreachable(_)))
 }
 
 fn needs_root(error: &io::Error) -> bool {

@@ -137,6 +137,7 @@ pub async fn setup(args: Setup) -> anyhow::Result<ExitCode> {
         create_defaults(&owner(pin)?).await?;
         Some(first)
     } else {
+        add_endpoint(&config, pin)?;
         broker::start(&config).await?;
         None
     };
@@ -231,10 +232,31 @@ pub(super) fn save_context(config: &Valid, pin: Pin, token: &str) -> anyhow::Res
     output::line(format_args!("saved the owner's token in the context `{name}`"))
 }
 
+/// Makes this cluster's contexts try the broker's present name first, in case the server was renamed.
+fn add_endpoint(config: &Valid, pin: Pin) -> anyhow::Result<()> {
+    let endpoint = endpoint(config)?;
+    let mut stored = Contexts::load()?;
+    let mut has_changed = false;
+    for context in stored.contexts.values_mut().filter(|it| it.pin == pin && !it.endpoints.contains(&endpoint)) {
+        context.endpoints.insert(0, endpoint.clone());
+        has_changed = true;
+    }
+    if has_changed {
+        stored.store()?;
+    }
+    Ok(())
+}
+
 /// A client for this cluster, whichever context is the current one.
 pub(super) fn owner(pin: Pin) -> anyhow::Result<Client> {
-    let context = Contexts::load()?.contexts.into_values().find(|context| context.pin == pin);
-    Ok(Client::new(&context.context("there is no context for this cluster: run `selvedge context create`")?, None)?)
+    let stored = Contexts::load()?;
+    // A context under an earlier name may have a revoked token.
+    let current = stored.current.as_ref().and_then(|name| stored.contexts.get(name));
+    let context = current.into_iter().chain(stored.contexts.values()).find(|context| context.pin == pin);
+    Ok(Client::new(
+        context.context("there is no context for this cluster: run `sudo selvedge cluster recover-owner`")?,
+        None,
+    )?)
 }
 
 async fn connector_token(config: &Valid, pin: Pin) -> anyhow::Result<JoinToken> {

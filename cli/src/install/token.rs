@@ -96,18 +96,21 @@ impl JoinToken {
     }
 }
 
-/// A context's endpoints, with the cluster's own in place of DNS names that the cluster does not use.
+/// A context's endpoints, with the cluster's own ahead of DNS names that it does not advertise. Such a name may be a
+/// former one, or that of a load balancer, and then the only one that a new machine can reach.
 fn current(saved: &[String], advertised: &[String]) -> Vec<String> {
     let name = |url: &str| Url::parse(url).ok().and_then(|url| url.domain().map(str::to_owned));
     let names: Vec<String> = advertised.iter().filter_map(|url| name(url)).collect();
-    let mut endpoints = saved.to_vec();
-    endpoints.retain(|url| names.is_empty() || name(url).is_none_or(|name| names.contains(&name)));
-    if endpoints.len() < saved.len() {
+    let (mut endpoints, aliases): (Vec<String>, Vec<String>) =
+        saved.iter().cloned().partition(|url| names.is_empty() || name(url).is_none_or(|name| names.contains(&name)));
+    if !aliases.is_empty() {
         for url in advertised {
             if endpoints.iter().all(|other| address(other).ok() != address(url).ok()) {
                 endpoints.push(url.clone());
             }
         }
+        endpoints.truncate(ADDRESSES_MAX.saturating_sub(aliases.len()).max(1));
+        endpoints.extend(aliases);
     }
     endpoints
 }
@@ -139,7 +142,9 @@ mod tests {
     fn a_token_carries_the_current_name_of_a_renamed_server() {
         let advertised = ["https://new.example:443".to_owned(), "https://new.example".to_owned()];
         let old = ["https://old.example".to_owned()];
-        assert_eq!(current(&old, &advertised), ["https://new.example:443"]);
+        assert_eq!(current(&old, &advertised), ["https://new.example:443", "https://old.example"]);
+        let many: Vec<String> = (0..ADDRESSES_MAX).map(|number| format!("https://b{number}.example")).collect();
+        assert_eq!(current(&old, &many)[ADDRESSES_MAX - 1], old[0], "it may be a load balancer's name");
         assert_eq!(current(&old, &[]), old, "an earlier build advertises nothing");
         for kept in ["https://new.example:8443", "https://192.0.2.1"] {
             assert_eq!(current(&[kept.to_owned()], &advertised), [kept]);
