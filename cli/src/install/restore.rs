@@ -110,7 +110,7 @@ pub(super) async fn remove_lost_connector(client: &Client, name: &str) -> anyhow
     match named.as_slice() {
         [] | [_] => Ok(()),
         [(old, row), (new, _)] if old.epoch < new.epoch && !row.machine.up && row.group == DEFAULT_GROUP => {
-            machine::remove(Kind::Connector, old.to_string(), client).await
+            machine::remove(Kind::Connector, old.to_string(), client.clone()).await
         }
         _ => anyhow::bail!("several connectors are named `{name}`"),
     }
