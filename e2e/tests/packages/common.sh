@@ -1,7 +1,7 @@
 # Shared by the tests of packages, which scripts/test-packages starts in namespaces of their own.
 # shellcheck shell=bash
 set -euo pipefail
-export PATH="$TOOLS/ip:$TOOLS/nft:$PATH"
+export PATH="$TOOLS/nft:$PATH"
 unset http_proxy https_proxy all_proxy HTTP_PROXY HTTPS_PROXY ALL_PROXY SSL_CERT_FILE SSL_CERT_DIR CURL_CA_BUNDLE
 mount -t tmpfs run /run
 mount -t tmpfs cgroups /sys/fs/cgroup
