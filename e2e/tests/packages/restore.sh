@@ -9,8 +9,11 @@ start_network
 start_authority
 for name in access iad-1; do
   boot $name
+  echo '127.0.1.1 server' >>$name/root/etc/hosts
   install "$PROGRAM" $name/root/usr/local/bin/selvedge
-  on $name 'sudo hostname server'
+  # A debug build links RocksDB dynamically.
+  ldd "$PROGRAM" | awk '$3 ~ /rocksdb/ { print $3 }' | xargs -r cp -t $name/root/usr/local/lib
+  on $name 'sudo ldconfig && sudo hostname server'
 done
 setup='sudo selvedge setup access.example.com --connector 10.20.0.0/16'
 expect 'got the certificate' on access "$setup"
