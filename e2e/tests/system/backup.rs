@@ -91,7 +91,7 @@ fn setup_restores_a_lost_server_from_one_file() {
         site.carry_out("new", &restore);
         wait("the restored users", || site.said("new", "selvedge user list").1.contains("ann@example.com"));
         site.carry_out("new", "selvedge user reset owner --owner");
-        wait("a scheduled backup", || site.said("new", "selvedge backup list --json").1.contains("Z.backup"));
+        wait("a scheduled backup", || site.said("new", "selvedge backup list --json").1.contains(".backup"));
         assert!(site.said("new", &restore).1.contains("has a broker already"));
     });
 }

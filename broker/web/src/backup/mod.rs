@@ -4,7 +4,7 @@
 //! that a cluster can be backed up at any cluster version.
 //!
 //! **Invariant:** a broker cannot read its backups.
-//! **Invariant:** a backup is deleted only after a newer one has been stored.
+//! **Invariant:** a backup is deleted only by the node that wrote it, after it has stored a newer one.
 
 mod archive;
 mod contents;
@@ -148,7 +148,9 @@ impl Source {
 /// Enables backups if this broker is to write them, and returns the task that writes them when they are due.
 pub fn schedule(context: Arc<Context>, source: Source, stop: CancellationToken) -> impl Future<Output = ()> {
     if source.settings.enabled && context.issuer.is_some() {
-        context.backups.get_or_init(|| Arc::new(Backups::new(source, context.anchors.cluster_id())));
+        context
+            .backups
+            .get_or_init(|| Arc::new(Backups::new(source, context.anchors.cluster_id(), context.cluster.node())));
     }
     async move {
         if let Some(backups) = context.backups.get().cloned() {
@@ -162,16 +164,26 @@ pub(crate) struct Backups {
     source: Source,
     /// Begins each file's name, so that brokers and clusters can share the storage.
     prefix: String,
+    /// Ends each name with the node ID. A restore changes it, so a rehearsal never deletes the original's backups.
+    suffix: String,
     started: Instant,
     known: Mutex<Known>,
     writing: tokio::sync::Mutex<()>,
 }
 
 impl Backups {
-    fn new(source: Source, cluster_id: [u8; 16]) -> Self {
+    fn new(source: Source, cluster_id: [u8; 16], node: u64) -> Self {
         let broker = source.broker.replace(|c: char| !c.is_ascii_alphanumeric() && !"-.".contains(c), "_");
         let prefix = format!("selvedge-{}-{broker}-", hex::encode(&cluster_id[..4]));
-        Self { source, prefix, started: Instant::now(), known: Mutex::default(), writing: tokio::sync::Mutex::new(()) }
+        let suffix = format!("-{node}{EXTENSION}");
+        Self {
+            source,
+            prefix,
+            suffix,
+            started: Instant::now(),
+            known: Mutex::default(),
+            writing: tokio::sync::Mutex::new(()),
+        }
     }
 
     pub(crate) fn key(&self) -> Option<PublicKey> {
@@ -268,7 +280,7 @@ impl Backups {
         let path = packed.map_err(Error::file("prepare a backup in", &staging))?;
 
         let storage = self.source.storage();
-        let partial = format!("{}partial", self.prefix);
+        let partial = format!("{}new{}.partial", self.prefix, self.suffix);
         let stored = storage.put(&path, &self.name(time_ms), &partial).await;
         let file = self.file(time_ms, stored.map_err(Error::access("write to", storage.to_string()))?);
         self.known.lock().files.push(file.clone());
@@ -294,11 +306,11 @@ impl Backups {
     /// Without colons, which `scp` and Windows shares take for something else.
     fn name(&self, time_ms: u64) -> String {
         let time = Timestamp::from_millisecond(time_ms as i64).unwrap_or(Timestamp::MAX);
-        format!("{}{time:.3}{EXTENSION}", self.prefix).replace(':', "_")
+        format!("{}{time:.3}{}", self.prefix, self.suffix).replace(':', "_")
     }
 
     fn time_in(&self, name: &str) -> Option<u64> {
-        let text = name.strip_prefix(self.prefix.as_str())?.strip_suffix(EXTENSION)?;
+        let text = name.strip_prefix(self.prefix.as_str())?.strip_suffix(self.suffix.as_str())?;
         let time: Timestamp = text.replace('_', ":").parse().ok()?;
         u64::try_from(time.as_millisecond()).ok().filter(|time_ms| self.name(*time_ms) == name)
     }

@@ -42,7 +42,7 @@ fn backups(broker: &str) -> Backups {
         config: "broker.toml".into(),
         files: Vec::new(),
     };
-    Backups::new(source, [1; 16])
+    Backups::new(source, [1; 16], 7)
 }
 
 #[test]
@@ -76,6 +76,9 @@ fn a_broker_recognises_only_its_own_files() {
     let own = backups("fra");
     assert_eq!(own.time_in(&own.name(NOW_MS + 10)), Some(NOW_MS + 10));
     assert_eq!(own.time_in(&backups("fra-1").name(NOW_MS)), None);
+    let restored = Backups::new(backups("fra").source, [1; 16], 17);
+    assert_eq!(restored.time_in(&own.name(NOW_MS)), None);
+    assert_eq!(own.time_in(&restored.name(NOW_MS)), None);
 }
 
 #[tokio::test]
