@@ -60,7 +60,9 @@ fn failures_are_named_and_leave_the_last_backup_usable() {
     let config = deployment.path("b1.toml");
     let elsewhere = format!("data_dir={}", text(&deployment.path("restored")));
     let from = ["cluster", "restore", "--from", file, "--recovery-key", text(&key)];
-    let restored = deployment.ok(&[&from[..], &["--config", text(&config), "--set", elsewhere.as_str()][..]].concat());
+    let output = deployment.run(&[&from[..], &["--config", text(&config), "--set", elsewhere.as_str()][..]].concat());
+    let restored = said(&output);
+    assert!(output.status.success() && restored.contains("backup init --rotate"), "{restored}");
     assert!(restored.contains(verified["pin"].as_str().expect("a fingerprint")), "{restored}");
 }
 

@@ -73,7 +73,7 @@ pub(super) async fn init(args: Init, global: &Global) -> anyhow::Result<ExitCode
 }
 
 pub(super) fn verify(args: &Verify) -> anyhow::Result<ExitCode> {
-    let (_dir, backup) = unpack(&args.file, &args.recovery_key)?;
+    let (_dir, backup) = decrypt(&args.file, &args.recovery_key)?;
     let head = SnapshotHead::read(&backup.dir.join(SNAPSHOT)).with_context(|| unusable(&args.file))?;
     let issuer = Issuer::open(&backup.dir, &backup.seal()).with_context(|| unusable(&args.file))?;
     let manifest = &backup.manifest;
@@ -96,8 +96,19 @@ pub(super) fn verify(args: &Verify) -> anyhow::Result<ExitCode> {
     Ok(ExitCode::SUCCESS)
 }
 
-/// Decrypts a backup into a temporary directory, and names what it lacks.
+/// Decrypts a backup for a restore, which also brings back its recovery key.
 pub fn unpack(file: &Path, recovery_key: &Path) -> anyhow::Result<(TempDir, Unpacked)> {
+    let unpacked = decrypt(file, recovery_key)?;
+    warn(format_args!(
+        "note: new backups will be encrypted to `{}`; if you have replaced that recovery key since this backup, run \
+         `selvedge backup init --rotate` as soon as the broker runs",
+        recovery_key.display()
+    ));
+    Ok(unpacked)
+}
+
+/// Decrypts a backup into a temporary directory, and names what it lacks.
+fn decrypt(file: &Path, recovery_key: &Path) -> anyhow::Result<(TempDir, Unpacked)> {
     use std::os::unix::fs::PermissionsExt as _;
     let dir = tempfile::Builder::new().permissions(std::fs::Permissions::from_mode(0o700)).tempdir();
     let dir = dir.context("cannot create a temporary directory; `TMPDIR` names another place")?;
