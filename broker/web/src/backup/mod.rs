@@ -269,7 +269,6 @@ impl Backups {
             return Err(Error::NoRoom(self.source.data_dir.clone()));
         }
         let time_ms = context.cluster.now_ms();
-        let retention_ms = context.cluster.retention_ms().min(time_ms);
         save_state(&context, &staging).await.map_err(Error::file("save the state in", &staging))?;
         let this = self.clone();
         let packed = tokio::task::spawn_blocking(move || contents::pack(&context, &this, &key, time_ms)).await;
@@ -282,7 +281,7 @@ impl Backups {
         let file = self.file(time_ms, stored.map_err(Error::access("write to", storage.to_string()))?);
         self.known.lock().files.push(file.clone());
         let times_ms = times_of(&earlier);
-        for old_ms in retention::expired(&times_ms, retention_ms, self.interval_ms(), self.source.settings.keep) {
+        for old_ms in retention::expired(&times_ms, time_ms, self.interval_ms(), self.source.settings.keep) {
             if let Err(error) = storage.delete(&self.name(*old_ms)).await {
                 tracing::warn!(%error, "cannot delete an expired backup");
                 break;

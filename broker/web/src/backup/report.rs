@@ -8,8 +8,9 @@ use selvedge_domain::words::duration;
 
 use super::Source;
 
-/// Until a broker has run this long, a step that remains to be set up is a note, not a finding.
-const SETUP_GRACE: Duration = Duration::from_secs(86_400);
+/// Until a broker has run this long, a step that remains to be set up is a note, not a finding. Shorter than a
+/// working day, because some servers are switched off every night.
+const SETUP_GRACE: Duration = Duration::from_secs(4 * 3_600);
 const MINUTE_MS: u64 = 60_000;
 
 /// What a broker knows about its backups without asking the storage.

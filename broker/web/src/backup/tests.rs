@@ -93,14 +93,14 @@ async fn a_failed_copy_leaves_the_last_backup_and_no_partial_file() {
 }
 
 #[test]
-fn unfinished_setup_becomes_a_finding_after_a_day_and_a_failure_at_once() {
+fn unfinished_setup_becomes_a_finding_within_a_working_day_and_a_failure_at_once() {
     let own = backups("fra");
     let kind = |known: &Known, has_key: bool, now_ms: u64, uptime: Duration| {
         known.report(&own.source, has_key, now_ms, uptime).finding.map_or_else(String::new, |finding| finding.kind)
     };
     let mut known = Known { files: vec![own.file(NOW_MS, 1)], is_on_own_disk: true, failure: None };
     assert_eq!(kind(&known, false, NOW_MS, Duration::ZERO), "");
-    assert_eq!(kind(&known, false, NOW_MS, DAY), "backup_no_key");
+    assert_eq!(kind(&known, false, NOW_MS, DAY / 3), "backup_no_key");
     assert_eq!(kind(&known, true, NOW_MS, Duration::ZERO), "");
     assert_eq!(kind(&known, true, NOW_MS, DAY), "backup_local");
     assert_eq!(kind(&known, true, NOW_MS + 3 * 86_400_000, DAY), "backup_overdue");
