@@ -7,7 +7,7 @@ use std::sync::Arc;
 use std::time::Duration;
 use std::{fmt, io};
 
-use object_store::aws::{AmazonS3, AmazonS3Builder};
+use object_store::aws::{AmazonS3, AmazonS3Builder, Checksum};
 use object_store::buffered::BufWriter;
 use object_store::path::Path as Key;
 use object_store::{ObjectStore as _, ObjectStoreExt as _, RetryConfig};
@@ -149,6 +149,8 @@ impl Bucket {
                 retry_timeout: RETRY_TIMEOUT,
                 ..RetryConfig::default()
             })
+            // Buckets with Object Lock require one.
+            .with_checksum_algorithm(Checksum::SHA256)
             // Not every compatible service has it.
             .with_disable_bulk_delete(true)
             .build()
