@@ -54,6 +54,15 @@ fn failures_are_named_and_leave_the_last_backup_usable() {
     use_bucket(&mut deployment, closed);
     deployment.wait_for_finding("backup_failing");
     refused(&deployment, &["backup", "create"], "s3://backups/selvedge");
+    for actor in ["broker/", "token/"] {
+        deployment.record("admin.change", |record| {
+            let is_by_actor = record["actor"].as_str().is_some_and(|it| it.starts_with(actor));
+            is_by_actor && record["action"] == "backup.create" && record["outcome"] == "failed"
+        });
+    }
+    // The broker gets as far as the version only if it skips the backup.
+    let skipped = said(&deployment.run(&["cluster", "finalise", "99", "--no-backup"]));
+    assert!(skipped.contains("(invalid)") && !skipped.contains("SE0140"), "{skipped}");
 
     let verified = deployment.json(&["backup", "verify", file, "--recovery-key", text(&key), "--json"]);
     assert_eq!(verified["missing"], serde_json::json!([]));

@@ -7,7 +7,7 @@ use axum::extract::State;
 use selvedge_api::backups::{BackupFile, BackupList, BackupStatus, NewBackup, NewRecoveryKey};
 
 use crate::auth::Caller;
-use crate::backup::{Backups, Error, PublicKey};
+use crate::backup::{Backups, CREATE_ACTION, Error, PublicKey};
 use crate::input::Input;
 use crate::{Context, Problem};
 
@@ -34,10 +34,7 @@ pub(super) async fn create(
     caller: Caller,
     Input(_request): Input<NewBackup>,
 ) -> Result<Json<BackupFile>, Problem> {
-    let backups = enabled(&context)?;
-    let file = backups.create(context.clone()).await.map_err(failed)?;
-    context.record_direct(&caller, "backup.create", &file.location, "done").await;
-    Ok(Json(file))
+    create_audited(&context, &caller).await.map(Json)
 }
 
 /// Sets the public recovery key that the responding broker encrypts its backups to.
@@ -65,6 +62,27 @@ pub(super) async fn set_key(
         Ok::<_, Problem>(Json(status_of(&context)))
     });
     task.await.map_err(|error| Problem::internal(&error))?
+}
+
+/// Writes a backup of the current cluster version, if this broker has a recovery key.
+pub(super) async fn before_finalising(context: &Arc<Context>, caller: &Caller) -> Result<(), Problem> {
+    if context.backups.get().is_none_or(|backups| backups.key().is_none()) {
+        return Ok(());
+    }
+    create_audited(context, caller).await.map(drop).map_err(|problem| {
+        let cure = "correct the cause, or add `?backup=false`";
+        Problem::conflict(format!("not finalised, because the backup failed: {}; {cure}", problem.detail))
+    })
+}
+
+async fn create_audited(context: &Arc<Context>, caller: &Caller) -> Result<BackupFile, Problem> {
+    let backups = enabled(context)?;
+    let written = backups.clone().create(context.clone()).await;
+    match &written {
+        Ok(file) => context.record_direct(caller, CREATE_ACTION, &file.location, "done").await,
+        Err(_) => context.record_direct(caller, CREATE_ACTION, &backups.location(), "failed").await,
+    }
+    written.map_err(failed)
 }
 
 fn status_of(context: &Context) -> BackupStatus {

@@ -15,11 +15,13 @@ use selvedge_domain::command::{
 };
 use selvedge_domain::limits::DRAIN_MS_DEFAULT;
 use selvedge_domain::rows::{Broker, BrokerRole};
+use serde::Deserialize;
+use utoipa::IntoParams;
 
 use super::node_of;
 use crate::auth::Caller;
 use crate::change::Wanted;
-use crate::input::Input;
+use crate::input::{Input, Params};
 use crate::read::Seen;
 use crate::{Context, Problem};
 
@@ -133,15 +135,26 @@ pub(super) async fn set_limit(
     Ok(changed.answer(StatusCode::OK, changed.info(&context)))
 }
 
+#[derive(Deserialize, IntoParams)]
+#[into_params(parameter_in = Query)]
+pub(super) struct FinaliseParams {
+    /// Whether the responding broker first writes a backup, if it has a recovery key (default: true).
+    backup: Option<bool>,
+}
+
 /// Finalises an upgrade by setting the cluster version. This is permanent: older builds no longer start.
-#[utoipa::path(put, path = "/api/v1/cluster/version", tag = "cluster", request_body = Version,
+#[utoipa::path(put, path = "/api/v1/cluster/version", tag = "cluster", params(FinaliseParams), request_body = Version,
     responses((status = 200, body = ChangedInfo), (status = 409, body = Problem), (status = 422, body = Problem)))]
 pub(super) async fn raise_version(
     State(context): State<Arc<Context>>,
     caller: Caller,
     wanted: Wanted,
+    Params(params): Params<FinaliseParams>,
     Input(Version { version }): Input<Version>,
 ) -> Result<Response, Problem> {
+    if params.backup.unwrap_or(true) && version > context.cluster.state().version() {
+        super::backups::before_finalising(&context, &caller).await?;
+    }
     let body = Body::RaiseMinVersion(RaiseMinVersion { version });
     let changed = context.change(&caller, &wanted, "cluster.raise_version", "cluster", body).await?;
     Ok(changed.answer(StatusCode::OK, changed.info(&context)))

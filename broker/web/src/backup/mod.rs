@@ -23,6 +23,7 @@ use std::time::{Duration, Instant};
 use jiff::Timestamp;
 use parking_lot::Mutex;
 use selvedge_api::backups::BackupFile;
+use selvedge_broker_audit::{AdminChange, clipped};
 use selvedge_broker_core::background;
 use selvedge_broker_core::issuer::Seal;
 use selvedge_domain::rolled_back;
@@ -37,6 +38,8 @@ pub use storage::{Bucket, Storage};
 use crate::Context;
 use report::{Known, Report};
 
+/// The action in the audit record of a backup.
+pub(crate) const CREATE_ACTION: &str = "backup.create";
 const LEASE_POLL: Duration = Duration::from_secs(5);
 /// How often a broker checks whether a backup is due, and retries one that failed.
 const CHECK_INTERVAL: Duration = Duration::from_secs(600);
@@ -191,6 +194,10 @@ impl Backups {
         key.store(&self.source.node_dir).map_err(Error::file("write to", &self.source.node_dir))
     }
 
+    pub(crate) fn location(&self) -> String {
+        self.source.storage().to_string()
+    }
+
     pub(crate) fn report(&self, now_ms: u64) -> Report {
         let has_key = self.key().is_some();
         self.known.lock().report(&self.source, has_key, now_ms, self.started.elapsed())
@@ -237,16 +244,20 @@ impl Backups {
     }
 
     async fn run(self: Arc<Self>, context: Arc<Context>) {
+        let mut was_failing = false;
         loop {
             tokio::time::sleep(LEASE_POLL).await;
             // Backups of a stale state would displace better ones.
             if !context.cluster.lease().open() {
                 continue;
             }
-            if self.key().is_some() && self.is_due(&context).await {
-                // Logged, and reported by `health`.
-                let _ = self.clone().create(context.clone()).await;
+            let is_due = self.key().is_some() && self.is_due(&context).await;
+            // The cause is logged, and reported by `health`.
+            let is_failing = is_due && self.clone().create(context.clone()).await.is_err();
+            if is_failing && !was_failing {
+                self.audit_failure(&context).await;
             }
+            was_failing = is_failing;
             tokio::time::sleep(CHECK_INTERVAL).await;
         }
     }
@@ -256,6 +267,18 @@ impl Backups {
         let Ok(files) = self.list().await else { return true };
         let has_failed = self.known.lock().failure.is_some();
         has_failed || retention::is_due(&times_of(&files), context.cluster.now_ms(), self.interval_ms())
+    }
+
+    async fn audit_failure(&self, context: &Context) {
+        let record = AdminChange {
+            actor: format!("broker/{}", context.cluster.node()),
+            actor_name: self.source.broker.clone(),
+            action: CREATE_ACTION.to_owned(),
+            target: clipped(&self.location()),
+            outcome: "failed".to_owned(),
+            ..AdminChange::default()
+        };
+        context.audit.note_change(record).await;
     }
 
     async fn write(self: &Arc<Self>, context: Arc<Context>, key: PublicKey) -> Result<BackupFile, Error> {
