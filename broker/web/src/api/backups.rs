@@ -5,6 +5,7 @@ use std::sync::Arc;
 use axum::Json;
 use axum::extract::State;
 use selvedge_api::backups::{BackupFile, BackupList, BackupStatus, NewBackup, NewRecoveryKey};
+use selvedge_domain::rows::{Broker, BrokerRole};
 
 use crate::auth::Caller;
 use crate::backup::{Backups, CREATE_ACTION, Error, PublicKey};
@@ -62,6 +63,15 @@ pub(super) async fn set_key(
         Ok::<_, Problem>(Json(status_of(&context)))
     });
     task.await.map_err(|error| Problem::internal(&error))?
+}
+
+/// Reports that no broker with the roles for backups is left.
+pub(super) fn no_writer(state: &selvedge_domain::State) -> Option<String> {
+    let has_writer =
+        state.rows::<Broker>().any(|row| !row.removed && row.has(BrokerRole::Issuer) && row.has(BrokerRole::Web));
+    let note =
+        "no broker can write backups: add one with the roles `issuer` and `web`, then run `selvedge backup init`";
+    (!has_writer).then(|| note.to_owned())
 }
 
 /// Writes a backup of the current cluster version, if this broker has a recovery key.

@@ -126,6 +126,9 @@ impl Brokers {
                     Ok(file) => files.push(file),
                     Err(error) => self.fail(&status.broker, error),
                 }
+            } else {
+                let broker = output::cell(&status.broker);
+                warn(format_args!("warning: broker `{broker}` has no recovery key: run `selvedge backup init`"));
             }
         }
         files
