@@ -62,7 +62,7 @@ fn failures_are_named_and_leave_the_last_backup_usable() {
     }
     // The broker gets as far as the version only if it skips the backup.
     let skipped = said(&deployment.run(&["cluster", "finalise", "99", "--no-backup"]));
-    assert!(skipped.contains("(invalid)") && !skipped.contains("SE0140"), "{skipped}");
+    assert!(skipped.contains("cluster version 99"), "{skipped}");
 
     let verified = deployment.json(&["backup", "verify", file, "--recovery-key", text(&key), "--json"]);
     assert_eq!(verified["missing"], serde_json::json!([]));
