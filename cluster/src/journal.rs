@@ -122,24 +122,46 @@ pub(crate) async fn keep(core: Arc<Core>) {
 fn too_old(store: &StateStore, now_ms: u64, keep_ms: u64) -> Result<Option<u64>, Error> {
     let bounds = store.journal_bounds()?;
     let oldest = bounds.compacted + 1;
+    let time_of = |seq| written_by_ms(seq, bounds.last, now_ms, |seq| Ok(event(store, seq)?.time_ms));
     // The last event always stays.
-    if oldest >= bounds.last || event(store, oldest)?.time_ms.saturating_add(keep_ms + keep_ms / KEEP_SLACK) >= now_ms {
+    if oldest >= bounds.last || time_of(oldest)?.saturating_add(keep_ms + keep_ms / KEEP_SLACK) >= now_ms {
         return Ok(None);
     }
-    let mut upto = first_since(store, now_ms.saturating_sub(keep_ms))? - 1;
+    let mut upto = search(oldest, bounds.last, now_ms.saturating_sub(keep_ms), time_of)? - 1;
     while upto > bounds.compacted && !event(store, upto)?.last {
         upto -= 1;
     }
     Ok((upto > bounds.compacted).then_some(upto))
 }
 
+/// Returns an event's time. One that a rewind has left in the future is at least as old as any event after it.
+fn written_by_ms(seq: u64, last: u64, now_ms: u64, time_of: impl Fn(u64) -> Result<u64, Error>) -> Result<u64, Error> {
+    let mut probe = seq;
+    loop {
+        let time_ms = time_of(probe)?;
+        if time_ms <= now_ms || probe >= last {
+            return Ok(time_ms);
+        }
+        // Doubles the distance, because there may be many such events.
+        probe = last.min(probe + (probe - seq).max(1));
+    }
+}
+
 /// Returns the first event here at or after a time, or the last one if all are older.
 pub(crate) fn first_since(store: &StateStore, time_ms: u64) -> Result<u64, Error> {
     let bounds = store.journal_bounds()?;
-    let (mut low, mut high) = (bounds.compacted + 1, bounds.last);
+    search(bounds.compacted + 1, bounds.last, time_ms, |seq| Ok(event(store, seq)?.time_ms))
+}
+
+fn search(
+    mut low: u64,
+    mut high: u64,
+    time_ms: u64,
+    time_of: impl Fn(u64) -> Result<u64, Error>,
+) -> Result<u64, Error> {
     while low < high {
         let middle = low.midpoint(high);
-        if event(store, middle)?.time_ms < time_ms { low = middle + 1 } else { high = middle }
+        if time_of(middle)? < time_ms { low = middle + 1 } else { high = middle }
     }
     Ok(low)
 }
@@ -342,4 +364,17 @@ async fn fetch(core: &Arc<Core>, node: u64, upto_seq: u64) -> Result<u64, Error>
         move || store.lower_journal(upto_seq, to_seq, &first.hash_before, &marks).map_err(std::io::Error::other);
     let lowered = core.blocking.run(lower).await.map_err(Error::State)?;
     Ok(if lowered { upto_seq - to_seq } else { 0 })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn events_dated_in_the_future_age_with_those_after_them() {
+        let times_ms: [u64; 8] = [900, 901, 902, 903, 10, 11, 904, 90];
+        let time_of = |seq| written_by_ms(seq, 7, 100, |seq| Ok(times_ms[usize::try_from(seq).unwrap()]));
+        assert_eq!(time_of(0).unwrap(), 10);
+        assert_eq!(search(0, 7, 50, time_of).unwrap(), 6);
+    }
 }

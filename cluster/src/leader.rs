@@ -139,6 +139,12 @@ pub(crate) async fn batch(core: Arc<Core>, mut queue: mpsc::Receiver<Pending>) {
         let batch;
         (batch, held) = gather(first, &mut queue);
         ::metrics::gauge!(QUEUE_COMMANDS).set(queue.len() as f64);
+        // A new leader may have yet to apply its predecessor's rewind, and would bring the wrong time back.
+        let is_ahead = core.published.now_ms() > core.clock.wall_ms().saturating_add(CLOCK_OFFSET_MS_MAX);
+        if is_ahead && Box::pin(core.linearizable(VERIFY_WAIT)).await.is_err() {
+            answer_all(batch.into_iter().map(|pending| pending.answer).collect(), || Answer::NotLeader(None));
+            continue;
+        }
         let Some(time_ms) = stamp(&core) else {
             hand_over(&core).await;
             for pending in batch {

@@ -17,4 +17,7 @@ pub struct RewindTime {
     /// New cluster time, in milliseconds since the Unix epoch.
     #[prost(uint64, tag = "2")]
     pub to_ms: u64,
+    /// Time of the last entry that the proposer had applied. If the state's is earlier, another rewind came first.
+    #[prost(uint64, tag = "3")]
+    pub seen_ms: u64,
 }

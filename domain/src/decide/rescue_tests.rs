@@ -26,7 +26,7 @@ fn only_a_voter_recovers_an_owner_or_rewinds_time() {
     let mut replica = Replica::new();
     let roles = vec![BrokerRole::Issuer as i32, BrokerRole::Web as i32, BrokerRole::Edge as i32];
     replica.done(replica.owner(), Body::PutBroker(PutBroker { name: "learner".into(), roles, ..broker_fields(8) }));
-    for body in [recover(), Body::RewindTime(RewindTime { from_ms: 0, to_ms: 5 })] {
+    for body in [recover(), Body::RewindTime(RewindTime { from_ms: 0, to_ms: 5, seen_ms: 0 })] {
         assert_eq!(body.since_version(), 4);
         for actor in [Actor::BROKER, Actor::BOOTSTRAP] {
             let outcome = replica.apply(8, actor, body.clone());
@@ -54,7 +54,10 @@ fn no_token_gains_lifetime_when_time_goes_back() {
     replica.now_ms += 40 * DAY_MS;
     let future = replica.done(replica.owner(), token(43, DAY_MS))[0];
     let from_ms = replica.now_ms + 1_000;
-    replica.done(Actor::BROKER, Body::RewindTime(RewindTime { from_ms, to_ms }));
+    let rewind = Body::RewindTime(RewindTime { from_ms, to_ms, seen_ms: replica.now_ms });
+    replica.done(Actor::BROKER, rewind.clone());
+    replica.now_ms = to_ms;
+    assert_eq!(replica.refused(Actor::BROKER, rewind), RejectedCode::Invalid, "a simultaneous request");
     assert_eq!(replica.state.time_ms(), to_ms);
     let row = |id| replica.state.by_id::<Token>(id).unwrap();
     assert!(!replica.state.is_valid(&row(expired)));

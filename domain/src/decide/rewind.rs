@@ -20,6 +20,10 @@ const EXCHANGE_MS: u64 = (7 + 30) * 86_400_000;
 
 pub(super) fn rewind(draft: &mut Draft, rewind: &RewindTime) -> Result<(), Rejected> {
     draft.need_broker()?;
+    // A second shift would expire every credential.
+    if draft.now_ms() < rewind.seen_ms {
+        return Err(invalid("another request has already taken cluster time back"));
+    }
     let from_ms = draft.now_ms().max(rewind.from_ms);
     let to_ms = rewind.to_ms;
     if !(1..from_ms).contains(&to_ms) {

@@ -77,7 +77,7 @@ impl Server {
     }
 
     async fn rewind_time(&self, uid: u32) -> Result<u64, String> {
-        self.newest().await?;
+        let seen_ms = self.newest().await?.time_ms();
         let from_ms = self.cluster.now_ms();
         let to_ms = self.cluster.wall_ms();
         let Some(Skew::Ahead(by_ms)) = Skew::of(from_ms, to_ms) else { return Ok(0) };
@@ -88,7 +88,7 @@ impl Server {
             let by = rounded((created_ms - to_ms) / 1_000);
             return Err(format!("this machine's clock is {by} before the cluster was set up: correct the clock"));
         }
-        self.propose(uid, "cluster.rewind-time", Body::RewindTime(RewindTime { from_ms, to_ms })).await?;
+        self.propose(uid, "cluster.rewind-time", Body::RewindTime(RewindTime { from_ms, to_ms, seen_ms })).await?;
         Ok(by_ms)
     }
 
