@@ -33,6 +33,11 @@ impl SignedClock {
         self.0.load(Ordering::Acquire) > unix_ms()
     }
 
+    /// How far the wall clock is at least behind the signed time, if by more than a minute.
+    pub fn behind_ms(&self) -> Option<u64> {
+        self.0.load(Ordering::Acquire).checked_sub(unix_ms()).filter(|&by_ms| by_ms > 60_000)
+    }
+
     /// Returns this clock as a [`TimeSource`].
     pub fn source(&self) -> TimeSource {
         let clock = self.clone();

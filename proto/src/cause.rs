@@ -141,7 +141,8 @@ fn received_alert(alert: AlertDescription) -> String {
     use AlertDescription as Alert;
     let what = match alert {
         Alert::CertificateExpired => {
-            "rejected this machine's certificate as expired or not yet valid: check the clocks"
+            "rejected this machine's certificate as expired or not yet valid by the peer's clock: \
+             compare `date -u` on both machines"
         }
         Alert::UnknownCA => "does not trust the certificate authority (CA) of this machine's certificate",
         Alert::CertificateRevoked => "rejected this machine's certificate as revoked",

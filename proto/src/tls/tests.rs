@@ -372,13 +372,13 @@ async fn a_rejected_server_certificate_is_explained() {
         builder.with_safe_default_protocol_versions().unwrap().with_root_certificates(roots).with_no_client_auth()
     };
     let (early_ms, late_ms) = (NOW_MS - DAY_MS - DAY_MS / 12, NOW_MS + 4 * DAY_MS);
-    let early = "the server's certificate is not valid for another 2 h: check the clocks";
+    let early = "the server's certificate is not valid yet: this machine's clock is at least 3 h behind";
     let late = "the server's certificate expired 3 days ago";
     for (client, expected) in [
         (pinned(pin, early_ms), early),
         (pinned(Pin::of(&web.chain()[0]).unwrap(), early_ms), early),
         (member(early_ms), early),
-        (trusting(Role::Brokers, early_ms), early),
+        (trusting(Role::Brokers, early_ms), "the server's certificate is not valid for another 2 h"),
         (pinned(pin, late_ms), late),
         (member(late_ms), late),
         (trusting(Role::Brokers, late_ms), late),

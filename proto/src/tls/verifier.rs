@@ -250,7 +250,9 @@ fn reject_server(error: Error) -> rustls::Error {
     let text = match &error {
         Error::NotYetValid { wait_s } => {
             let by = crate::cause::rounded(wait_s + crate::identity::BACKDATE_MS / 1_000);
-            format!("the server's {error}; this machine's is at least {by} behind the cluster's. {CURE}")
+            format!(
+                "the server's certificate is not valid yet: this machine's clock is at least {by} behind the cluster's. {CURE}"
+            )
         }
         Error::Expired { .. } => {
             format!("the server's {error}; this machine's may be at least that far ahead of the cluster's. {CURE}")

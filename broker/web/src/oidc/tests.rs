@@ -122,6 +122,9 @@ fn a_token_for_another_login_client_or_provider_is_refused() {
         assert!(check(&one.sign(HEADER, &wrong), &both).is_err(), "{wrong}");
     }
     let good = claims(|_| {});
+    let old = claims(|it| (it["iat"], it["exp"]) = ((now_s() - 7_200).into(), (now_s() - 6_900).into()));
+    let error = check(&one.sign(HEADER, &old), &both).unwrap_err().to_string();
+    assert!(error.contains("2 h ahead of the identity provider's"), "{error}");
     let unnamed = r#"{"alg":"ES256"}"#;
     assert!(check(&one.sign(unnamed, &good), &both).is_err(), "two keys, and none is named");
     assert!(check(&one.sign(unnamed, &good), &keys(&[&one])).is_ok());

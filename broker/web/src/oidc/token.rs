@@ -43,6 +43,13 @@ pub(crate) enum Invalid {
     Other(String),
 }
 
+/// An ID token comes straight from the provider, so its time of issue shows the provider's clock.
+fn clocks_differ(issued_s: u64, now_s: u64) -> Invalid {
+    let by = selvedge_proto::cause::rounded(issued_s.abs_diff(now_s));
+    let direction = if now_s > issued_s { "ahead of" } else { "behind" };
+    invalid(format!("this broker's clock is {by} {direction} the identity provider's (`iat`): check both clocks"))
+}
+
 /// The library prints only the names of its error variants.
 fn rejected(error: jsonwebtoken::errors::Error) -> Invalid {
     match error.into_kind() {
@@ -224,11 +231,19 @@ pub(super) fn verify(token: &str, keys: &JwkSet, expected: &Expected<'_>, now_s:
     validation.set_required_spec_claims(&["exp", "iss", "aud", "sub"]);
     validation.validate_nbf = true;
     let key = DecodingKey::from_jwk(key).map_err(rejected)?;
-    let claims: Claims = decode(token, &key, &validation).map_err(rejected)?.claims;
+    let claims: Claims = match decode::<Claims>(token, &key, &validation) {
+        Ok(data) => data.claims,
+        Err(error) if matches!(error.kind(), ErrorKind::ExpiredSignature | ErrorKind::ImmatureSignature) => {
+            let issued_s =
+                signed(token, keys)?.0.seconds("iat").filter(|at_s| at_s.abs_diff(now_s) > validation.leeway);
+            return Err(issued_s.map_or_else(|| rejected(error), |issued_s| clocks_differ(issued_s, now_s)));
+        }
+        Err(error) => return Err(rejected(error)),
+    };
 
     let issued_s = claims.seconds("iat").ok_or_else(|| invalid("`iat` is missing"))?;
     if issued_s.abs_diff(now_s) > AGE_S_MAX {
-        return Err(invalid("`iat` is too far from the time of this broker; check both clocks"));
+        return Err(clocks_differ(issued_s, now_s));
     }
     if claims.text("sub").is_none_or(str::is_empty) {
         return Err(invalid("`sub` is empty"));

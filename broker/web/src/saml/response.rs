@@ -278,11 +278,17 @@ impl Reading<'_> {
     }
 
     fn check_period(&self, element: NodeId, now_ms: u64) -> Result<(), Error> {
-        if self.time(element, "NotBefore")?.is_some_and(|from_ms| now_ms + SKEW_MS < from_ms) {
-            return invalid("it is not valid yet: check the clocks");
+        if let Some(from_ms) = self.time(element, "NotBefore")?.filter(|&from_ms| now_ms + SKEW_MS < from_ms) {
+            let by = selvedge_proto::cause::rounded((from_ms - now_ms) / 1_000);
+            return invalid(format!(
+                "it is not valid yet: cluster time is at least {by} behind the identity provider's clock"
+            ));
         }
-        if self.time(element, "NotOnOrAfter")?.is_some_and(|end_ms| now_ms >= end_ms + SKEW_MS) {
-            return invalid("it has expired");
+        if let Some(end_ms) = self.time(element, "NotOnOrAfter")?.filter(|&end_ms| now_ms >= end_ms + SKEW_MS) {
+            let by = selvedge_proto::cause::rounded((now_ms - end_ms) / 1_000);
+            return invalid(format!(
+                "it has expired, or cluster time is at least {by} ahead of the identity provider's clock"
+            ));
         }
         Ok(())
     }

@@ -247,7 +247,7 @@ fn a_response_counts_only_for_its_own_login() {
         ("another sign-in", Expected { request: "_r2", ..expected() }),
         ("it is from", Expected { issuer: "https://other.test", ..expected() }),
         ("expired", Expected { now_ms: expected().now_ms + 9 * minute, ..expected() }),
-        ("check the clocks", Expected { now_ms: expected().now_ms - 4 * minute, ..expected() }),
+        ("min behind the identity provider's clock", Expected { now_ms: expected().now_ms - 4 * minute, ..expected() }),
     ] {
         let error = read_as(&text, &wrong).unwrap_err().to_string();
         assert!(error.contains(why), "{why}: {error}");
