@@ -1,6 +1,7 @@
 //! A start far ahead of the last entry: after a long outage, or with a wrong clock. The two look the same, so the broker
 //! waits briefly for a time service, then serves, and postpones deletions.
 
+use std::io;
 use std::path::Path;
 use std::time::Duration;
 
@@ -40,7 +41,13 @@ impl Leap {
             tokio::time::sleep(Duration::from_secs(1)).await;
         }
         let path = dir.join(FILE);
-        let earlier = Self::read(&path).unwrap_or_default();
+        let earlier = Self::read(&path).unwrap_or_else(|error| {
+            tracing::warn!(code = Skew::CODE, %error, path = %path.display(), "cannot read the clock's last leap; postponing deletions for a week");
+            // The skipped time is unknown, so assume the most.
+            let longest = Self { from_ms: 0, to_ms: last_ms.min(clock.wall_ms()) };
+            longest.write(&path);
+            longest
+        });
         if !is_ahead() {
             return earlier;
         }
@@ -50,9 +57,7 @@ impl Leap {
             "this machine's clock is {} ahead of the last log entry; unless the broker was down that long, correct it",
             rounded(leap.to_ms.saturating_sub(last_ms) / 1_000)
         );
-        if let Err(error) = std::fs::write(&path, format!("{} {}", leap.from_ms, leap.to_ms)) {
-            tracing::warn!(%error, "cannot record the clock's leap; deletions are postponed only until the next start");
-        }
+        leap.write(&path);
         leap
     }
 
@@ -64,10 +69,21 @@ impl Leap {
         now_ms.saturating_sub(skipped_ms)
     }
 
-    fn read(path: &Path) -> Option<Self> {
-        let text = std::fs::read_to_string(path).ok()?;
-        let (from, to) = text.split_once(' ')?;
-        Some(Self { from_ms: from.parse().ok()?, to_ms: to.parse().ok()? })
+    fn write(self, path: &Path) {
+        if let Err(error) = std::fs::write(path, format!("{} {}", self.from_ms, self.to_ms)) {
+            tracing::warn!(%error, "cannot record the clock's leap; deletions are postponed only until the next start");
+        }
+    }
+
+    fn read(path: &Path) -> io::Result<Self> {
+        let text = match std::fs::read_to_string(path) {
+            Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(Self::default()),
+            text => text?,
+        };
+        match text.split_once(' ').map(|(from, to)| (from.parse::<u64>(), to.parse::<u64>())) {
+            Some((Ok(from_ms), Ok(to_ms))) if from_ms <= to_ms => Ok(Self { from_ms, to_ms }),
+            _ => Err(io::Error::other("the file is damaged")),
+        }
     }
 }
 
@@ -102,6 +118,19 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let clock = WrongUntil(Instant::now() + Duration::from_secs(15));
         assert_eq!(Leap::at_start(dir.path(), &clock, Preset::default(), LAST_MS).await, Leap::default());
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_damaged_file_postpones_deletions_for_a_week() {
+        let dir = tempfile::tempdir().unwrap();
+        let clock = WrongUntil(Instant::now() + Duration::from_secs(60));
+        for damaged in ["", "1000000 34", "x y"] {
+            std::fs::write(dir.path().join(FILE), damaged).unwrap();
+            let leap = Leap::at_start(dir.path(), &clock, Preset::default(), AHEAD_MS).await;
+            assert_eq!(leap.retention_ms(AHEAD_MS), 0);
+            assert_eq!(leap.retention_ms(AHEAD_MS + POSTPONE_MS), AHEAD_MS + POSTPONE_MS);
+            assert_eq!(Leap::read(&dir.path().join(FILE)).unwrap(), leap);
+        }
     }
 
     #[tokio::test(start_paused = true)]

@@ -24,6 +24,21 @@ const ERROR_PAUSE: Duration = Duration::from_millis(500);
 /// How far time may go back beyond the creation of the CA: enough for a setup in the wrong time zone.
 const BEFORE_SETUP_MS_MAX: u64 = 86_400_000;
 
+/// Why a request is refused.
+#[derive(Debug, thiserror::Error)]
+enum Error {
+    #[error("the user `{0}` is disabled: choose another name with `--owner`")]
+    UserDisabled(String),
+    #[error("this machine's clock is {} before the cluster was set up: correct the clock", rounded(*.by_s))]
+    BeforeSetup { by_s: u64 },
+    #[error("this needs a majority of the voters ({0}): run `sudo selvedge doctor`")]
+    NoMajority(#[source] selvedge_cluster::Error),
+    #[error("cannot read the CA's certificate: {0}")]
+    Authority(#[from] selvedge_proto::identity::Error),
+    #[error(transparent)]
+    Propose(#[from] ProposeError),
+}
+
 /// The broker's side of the local socket. Errors are sent to the caller as text.
 pub(crate) struct Server {
     pub cluster: Cluster,
@@ -51,20 +66,21 @@ impl Server {
     async fn answer(&self, listener: &Listener) -> io::Result<()> {
         let (mut stream, uid) = listener.accept().await?;
         let request: Request = socket::receive(&mut stream, REQUEST_TIMEOUT).await?;
+        let text = |error: Error| error.to_string();
         match request {
             Request::RecoverOwner { user_name } => {
-                socket::send(&mut stream, &self.recover_owner(uid, &user_name).await).await
+                socket::send(&mut stream, &self.recover_owner(uid, &user_name).await.map_err(text)).await
             }
-            Request::RewindTime => socket::send(&mut stream, &self.rewind_time(uid).await).await,
+            Request::RewindTime => socket::send(&mut stream, &self.rewind_time(uid).await.map_err(text)).await,
         }
     }
 
-    async fn recover_owner(&self, uid: u32, user_name: &str) -> Result<Recovered, String> {
+    async fn recover_owner(&self, uid: u32, user_name: &str) -> Result<Recovered, Error> {
         let state = self.newest().await?;
         let user =
             state.local_directory().and_then(|local| state.find::<User>(IndexKey::scoped(local.id(), user_name)));
         if user.as_ref().is_some_and(|user| !user.is_enabled()) {
-            return Err(format!("the user `{user_name}` is disabled: choose another name with `--owner`"));
+            return Err(Error::UserDisabled(user_name.to_owned()));
         }
         let token = new_owner_token();
         let body = Body::RecoverOwner(RecoverOwner { secret_sha256: sha256(token.as_bytes()).to_vec() });
@@ -76,28 +92,25 @@ impl Server {
         Ok(Recovered { token, endpoints, user: user.map(|user| user.id().to_string()) })
     }
 
-    async fn rewind_time(&self, uid: u32) -> Result<u64, String> {
+    async fn rewind_time(&self, uid: u32) -> Result<u64, Error> {
         let seen_ms = self.newest().await?.time_ms();
         let from_ms = self.cluster.now_ms();
         let to_ms = self.cluster.wall_ms();
         let Some(Skew::Ahead(by_ms)) = Skew::of(from_ms, to_ms) else { return Ok(0) };
         // A rewind to a clock that was reset would expire every certificate once that clock is corrected.
-        let validity = leaf_validity_ms(self.anchors.certificate(Role::Brokers));
-        let (created_ms, _) = validity.map_err(|error| error.to_string())?;
+        let (created_ms, _) = leaf_validity_ms(self.anchors.certificate(Role::Brokers))?;
         if created_ms.saturating_sub(to_ms) > BEFORE_SETUP_MS_MAX {
-            let by = rounded((created_ms - to_ms) / 1_000);
-            return Err(format!("this machine's clock is {by} before the cluster was set up: correct the clock"));
+            return Err(Error::BeforeSetup { by_s: (created_ms - to_ms) / 1_000 });
         }
         self.propose(uid, "cluster.rewind-time", Body::RewindTime(RewindTime { from_ms, to_ms, seen_ms })).await?;
         Ok(by_ms)
     }
 
-    async fn newest(&self) -> Result<Arc<State>, String> {
-        let state = self.cluster.linearizable(FRESH_WAIT).await;
-        state.map_err(|error| format!("this needs a majority of the voters ({error}): run `sudo selvedge doctor`"))
+    async fn newest(&self) -> Result<Arc<State>, Error> {
+        self.cluster.linearizable(FRESH_WAIT).await.map_err(Error::NoMajority)
     }
 
-    async fn propose(&self, uid: u32, action: &str, body: Body) -> Result<(), String> {
+    async fn propose(&self, uid: u32, action: &str, body: Body) -> Result<(), Error> {
         let before = self.cluster.state();
         let result = self.cluster.propose(Asker::BROKER, body, None).await;
         let outcome = match &result {
@@ -123,6 +136,6 @@ impl Server {
             record.changes = selvedge_domain::audit::changes(Some(&*before), &self.cluster.state(), &events);
         }
         self.audit.note_change(record).await;
-        result.map(drop).map_err(|error| error.to_string())
+        result.map(drop).map_err(Error::Propose)
     }
 }
