@@ -1,7 +1,8 @@
 use crate::command::{
     AcceptInvitation, AccountUse, Actor, AddUser, Apply, ApplyDelete, ApplyPut, Body, ChangeUser, CreateToken, Disable,
     Disabled, GroupChanges, GroupFields, Invite, LocalUser, LogIn, LogInOn, OrderCertificate, OrderStep, Outcome,
-    PutDirectory, RejectedCode, RevokeMade, RevokeToken, SetGroupRole, UseAccount, UserChange, UserFields,
+    PutDirectory, RecoverOwner, RejectedCode, RevokeMade, RevokeToken, SetGroupRole, UseAccount, UserChange,
+    UserFields,
 };
 use crate::decide::{BeginEpoch, Beyond};
 use crate::id::Id;
@@ -302,4 +303,25 @@ fn a_rollback_restores_a_list_whose_name_a_local_group_has_taken() {
     replica.done(replica.owner(), Body::Apply(Apply { puts, restores, ..Default::default() }));
     let members = replica.state.members_of(&replica.state.group_named("temps").unwrap());
     assert_eq!(Vec::from_iter(members.into_iter().map(|user| user.user_name)), ["bob"]);
+}
+
+#[test]
+fn a_voter_recovers_an_owner_after_the_last_one_was_offboarded() {
+    let mut replica = Replica::new();
+    let olga = member(&mut replica, "olga", &[], true);
+    let own = log_in(&mut replica, olga);
+    let token = CreateToken {
+        name: "left".into(),
+        role: AdminRole::Owner as i32,
+        secret_sha256: vec![41; 32],
+        ..CreateToken::default()
+    };
+    let left = Actor::token(replica.done(own.clone(), Body::CreateToken(token))[0], 1);
+    let first = replica.owner().id.unwrap();
+    replica.done(own.clone(), Body::RevokeToken(RevokeToken { id: first }));
+    replica.done(own.clone(), Body::Disable(Disable { subject: Some(Disabled::User(olga.id)), disabled: true }));
+    let id = replica.done(Actor::BROKER, Body::RecoverOwner(RecoverOwner { secret_sha256: vec![40; 32] }))[0];
+    assert!(replica.state.need_current_owner(&Actor::token(id, 1), "invite an owner").is_ok());
+    assert!(replica.state.need_current_owner(&left, "invite an owner").is_err());
+    assert!(replica.state.need(&own, Permission::Read).is_err());
 }

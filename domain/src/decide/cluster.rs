@@ -77,7 +77,13 @@ pub(super) fn recover_owner(draft: &mut Draft, secret_sha256: &[u8]) -> Result<(
 }
 
 pub(super) fn raise_min_version(draft: &mut Draft, version: u32) -> Result<(), Rejected> {
-    draft.need(Permission::Own)?;
+    // Root on a voter needs version 4 to recover an owner. No older build decides a command that asks for it.
+    let is_rescue = version == 4 && draft.actor.kind == ActorKind::Broker;
+    if is_rescue {
+        draft.need_broker_role(BrokerRole::Voter)?;
+    } else {
+        draft.need(Permission::Own)?;
+    }
     let cluster = draft.state.cluster().unwrap_or_default();
     // A build never decides a version newer than it supports: it stops before that, because the others may support it.
     if version < cluster.version || version > VERSION {
@@ -85,7 +91,7 @@ pub(super) fn raise_min_version(draft: &mut Draft, version: u32) -> Result<(), R
     }
     if version != cluster.version {
         upgrade::raise(draft, cluster, version);
-        if draft.state.has_version_4() {
+        if draft.state.has_version_4() && !is_rescue {
             leaver::check_has_owner(draft.state)?;
         }
     }

@@ -1,6 +1,6 @@
 //! Recovering an owner, and taking time back.
 
-use crate::command::{CreateToken, PutBroker, RecoverOwner, RewindTime};
+use crate::command::{CreateToken, PutBroker, RaiseMinVersion, RecoverOwner, RevokeToken, RewindTime};
 use crate::rows::{AdminRole, BrokerRole, Token};
 use crate::testing::{Replica, broker_fields};
 use crate::{Actor, Body, Outcome, RejectedCode};
@@ -26,6 +26,8 @@ fn only_a_voter_recovers_an_owner_or_rewinds_time() {
     let mut replica = Replica::new();
     let roles = vec![BrokerRole::Issuer as i32, BrokerRole::Web as i32, BrokerRole::Edge as i32];
     replica.done(replica.owner(), Body::PutBroker(PutBroker { name: "learner".into(), roles, ..broker_fields(8) }));
+    let raise = Body::RaiseMinVersion(RaiseMinVersion { version: 4 });
+    assert!(matches!(replica.apply(8, Actor::BROKER, raise), Outcome::Refused(_)));
     for body in [recover(), Body::RewindTime(RewindTime { from_ms: 0, to_ms: 5, seen_ms: 0 })] {
         assert_eq!(body.since_version(), 4);
         for actor in [Actor::BROKER, Actor::BOOTSTRAP] {
@@ -63,4 +65,20 @@ fn no_token_gains_lifetime_when_time_goes_back() {
     assert!(!replica.state.is_valid(&row(expired)));
     assert_eq!(row(endless).expires_ms, 0);
     assert_eq!(row(future).expires_ms, to_ms + DAY_MS - 1_000);
+}
+
+#[test]
+fn a_voter_finalises_and_recovers_a_cluster_whose_last_token_has_expired() {
+    let raise = |version| Body::RaiseMinVersion(RaiseMinVersion { version });
+    let mut replica = Replica::of_version(3);
+    let last = Actor::token(replica.done(replica.owner(), token(41, DAY_MS))[0], 1);
+    let first = replica.owner().id.unwrap();
+    replica.done(last.clone(), Body::RevokeToken(RevokeToken { id: first }));
+    replica.now_ms += 2 * DAY_MS;
+    assert_eq!(replica.refused(Actor::BROKER, raise(3)), RejectedCode::Forbidden);
+    replica.done(Actor::BROKER, raise(4));
+    let id = replica.done(Actor::BROKER, recover())[0];
+    replica.done(Actor::token(id, 1), token(42, 0));
+    // The last owner's token outlives its expiry only until there is another.
+    assert_eq!(replica.refused(last, token(43, 0)), RejectedCode::Unauthenticated);
 }

@@ -6,8 +6,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use selvedge_cluster::{Cluster, ProposeError, Skew};
-use selvedge_domain::command::{RecoverOwner, RewindTime};
-use selvedge_domain::rows::{Broker, User};
+use selvedge_domain::command::{RaiseMinVersion, RecoverOwner, RewindTime};
+use selvedge_domain::rows::{Broker, BrokerRole, User};
 use selvedge_domain::state::IndexKey;
 use selvedge_domain::{Asker, Body, State};
 use selvedge_proto::cause::rounded;
@@ -23,6 +23,8 @@ const FRESH_WAIT: Duration = Duration::from_secs(10);
 const ERROR_PAUSE: Duration = Duration::from_millis(500);
 /// How far time may go back beyond the creation of the CA: enough for a setup in the wrong time zone.
 const BEFORE_SETUP_MS_MAX: u64 = 86_400_000;
+/// The cluster version that introduced these requests.
+const SINCE_VERSION: u32 = 4;
 
 /// Why a request is refused.
 #[derive(Debug, thiserror::Error)]
@@ -35,6 +37,13 @@ enum Error {
     NoMajority(#[source] selvedge_cluster::Error),
     #[error("cannot read the CA's certificate: {0}")]
     Authority(#[from] selvedge_proto::identity::Error),
+    #[error(
+        "this requires cluster version 4: upgrade all brokers, then repeat the command with `--finalise`, \
+         after which older releases no longer start"
+    )]
+    NotFinalised,
+    #[error("run `--finalise` on a voter that has the `web` role")]
+    NotWeb,
     #[error(transparent)]
     Propose(#[from] ProposeError),
 }
@@ -68,11 +77,24 @@ impl Server {
         let request: Request = socket::receive(&mut stream, REQUEST_TIMEOUT).await?;
         let text = |error: Error| error.to_string();
         match request {
+            Request::Finalise => socket::send(&mut stream, &self.finalise(uid).await.map_err(text)).await,
             Request::RecoverOwner { user_name } => {
                 socket::send(&mut stream, &self.recover_owner(uid, &user_name).await.map_err(text)).await
             }
             Request::RewindTime => socket::send(&mut stream, &self.rewind_time(uid).await.map_err(text)).await,
         }
+    }
+
+    async fn finalise(&self, uid: u32) -> Result<(), Error> {
+        let state = self.newest().await?;
+        if state.version() >= SINCE_VERSION {
+            return Ok(());
+        }
+        if !state.broker(self.cluster.node()).is_some_and(|own| own.has(BrokerRole::Web)) {
+            return Err(Error::NotWeb);
+        }
+        let body = Body::RaiseMinVersion(RaiseMinVersion { version: SINCE_VERSION });
+        self.propose(uid, "cluster.raise_version", body).await
     }
 
     async fn recover_owner(&self, uid: u32, user_name: &str) -> Result<Recovered, Error> {
@@ -112,6 +134,9 @@ impl Server {
 
     async fn propose(&self, uid: u32, action: &str, body: Body) -> Result<(), Error> {
         let before = self.cluster.state();
+        if body.since_version() > before.version() {
+            return Err(Error::NotFinalised);
+        }
         let result = self.cluster.propose(Asker::BROKER, body, None).await;
         let outcome = match &result {
             Ok(_) => "done",
