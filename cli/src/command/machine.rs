@@ -5,15 +5,17 @@ use std::time::Duration;
 
 use anyhow::{Context as _, bail};
 use reqwest::Method;
-use selvedge_api::agents::AgentView;
+use selvedge_api::Open;
+use selvedge_api::agents::{AgentList, AgentView};
 use selvedge_api::enrolment::KeyKind;
 use selvedge_api::machines::{ConnectorView, Deletion, GatewayView, MachineView, PortalView, Revoke};
+use selvedge_domain::rows::Mode;
 use selvedge_domain::spec;
 use serde::de::IgnoredAny;
 
 use super::keys::{self, Kind, NewKey};
 use super::{object, revoke};
-use crate::api::Wait;
+use crate::api::{Client, Wait};
 use crate::args::Global;
 use crate::lookup::{self, Named};
 use crate::{duration, output};
@@ -86,12 +88,36 @@ async fn id_of(kind: Kind, name: &str, global: &Global) -> anyhow::Result<String
 async fn remove(kind: Kind, id: String, global: &Global) -> anyhow::Result<()> {
     let client = super::client(global)?;
     let noun = kind.name();
+    let enforcing = if kind == Kind::Agent { enforcing_agent(&client, &id).await? } else { None };
     let body = Revoke { subject: format!("{noun}/{id}") };
     client.change::<IgnoredAny>(Method::POST, "/api/v1/revoke", &body, Wait::Committed).await?;
+    if let Some(AgentView { machine: MachineView { name, .. }, site, .. }) = enforcing {
+        if enforcing_agent(&client, &id).await?.is_some() {
+            super::warn(format_args!(
+                "revoked the old agent ({id}); the next agent named `{name}` at site `{site}` replaces it and keeps `enforce`"
+            ));
+            return Ok(());
+        }
+        super::warn(format_args!(
+            "warning: `enforce` is not kept, because it was unconfirmed or the cluster version is below 4: once the new \
+             agent has joined, run `selvedge agent mode enforce --host {name}`"
+        ));
+    }
     let body = Deletion::new(KeyKind::from(kind).into(), id.clone());
     client.change::<IgnoredAny>(Method::POST, &format!("/api/v1/{noun}s/delete"), &body, Wait::Committed).await?;
     super::warn(format_args!("revoked and deleted the old {noun} ({id})"));
     Ok(())
+}
+
+/// The agent with this ID, if its own mode is `enforce`.
+async fn enforcing_agent(client: &Client, id: &str) -> anyhow::Result<Option<AgentView>> {
+    let list: AgentList = client.read("/api/v1/agents", &[]).await?;
+    let AgentList { agents, modes } = list;
+    let agent = agents.into_iter().find(|agent| agent.machine.id == id && agent.mode == Open::Known(Mode::Enforce));
+    Ok(agent.filter(|agent| {
+        let subject = format!("host/{}", agent.machine.name);
+        modes.iter().any(|own| own.subject == subject && own.mode == agent.mode)
+    }))
 }
 
 /// The only connector group, portal group or site that a machine could join.

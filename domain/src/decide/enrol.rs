@@ -15,7 +15,7 @@ use crate::state::{IndexKey, Table};
 
 use super::{
     Draft, check_device_name, check_name, check_secret, check_sha256, forbidden, invalid, login, maker, not_found,
-    reference, site,
+    reference, retire, site,
 };
 
 pub(super) fn create_key(draft: &mut Draft, create: &CreateEnrolKey) -> Result<(), Rejected> {
@@ -188,6 +188,9 @@ pub(super) fn enrol(draft: &mut Draft, enrol: &Enrol) -> Result<(), Rejected> {
     key.uses += 1;
     draft.emit(Event::EnrolKeyPut(key.clone()));
     let made = make(draft, &key, name, enrol)?;
+    if let Some(agent) = made.and_then(|id| draft.state.by_id::<Agent>(id)) {
+        retire::inherit_enforcement(draft, &agent);
+    }
     let at_ms = draft.now_ms();
     draft.emit(Event::Enrolled(Enrolment {
         key: key.id,

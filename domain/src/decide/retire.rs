@@ -1,9 +1,10 @@
-//! Removes a machine or device at its own request.
+//! Removes a machine or device at its own request, and passes an agent's enforcement to its replacement.
 
 use crate::command::{Rejected, RejectedCode, Retire, Subject};
 use crate::event::{Deleted, Event};
+use crate::id::Id;
 use crate::rows::{Agent, Certificate, Device, Enforcement, Login, Mode};
-use crate::state::Shared;
+use crate::state::{Shared, State, Table};
 
 use super::{Draft, access, forbidden, invalid, login};
 
@@ -35,6 +36,25 @@ pub(super) fn retire(draft: &mut Draft, retire: &Retire) -> Result<(), Rejected>
     Ok(())
 }
 
+/// Gives a new agent the lasting enforcement of the previous agent with its name and site. A revoked predecessor was
+/// kept only for this, and is deleted.
+pub(super) fn inherit_enforcement(draft: &mut Draft, new: &Agent) {
+    let agents = draft.state.sharing::<Agent>(&Shared::Owner(new.site));
+    let old = agents.into_iter().filter(|old| old.name == new.name && old.id != new.id).max_by_key(|old| old.id());
+    let Some(old) = old else { return };
+    let Some(own) = lasting_enforcement(draft.state, old.id()) else { return };
+    draft.emit(Event::EnforcementPut(Enforcement { id: new.id, ..own }));
+    if old.revoked {
+        draft.emit(Event::Deleted(Deleted { table: Table::Agent as u32, id: old.id, name: old.name }));
+    }
+}
+
+/// An agent's own confirmed mode `enforce`, which outlasts its revocation from cluster version 4.
+pub(super) fn lasting_enforcement(state: &State, agent: Id) -> Option<Enforcement> {
+    let own = state.by_id::<Enforcement>(agent).filter(|_| state.has_version_4());
+    own.filter(|row| row.mode() == Mode::Enforce && row.until_ms == 0)
+}
+
 /// Passes an agent's own mode `enforce` to the agent that replaces it: only an administrator ends enforcement.
 fn keep_enforcing(draft: &mut Draft, old: &Agent) -> Result<(), Rejected> {
     let own = draft.state.by_id::<Enforcement>(old.id()).filter(|row| row.at(draft.now_ms()) == Mode::Enforce);
@@ -54,9 +74,24 @@ fn keep_enforcing(draft: &mut Draft, old: &Agent) -> Result<(), Rejected> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::command::{Actor, Body, SetMode};
+    use crate::command::{Actor, Body, ConfirmMode, Revoke, SetMode};
     use crate::rows::EnrolKind;
     use crate::testing::{Replica, apply, enrol, key, objects};
+
+    #[test]
+    fn the_replacement_of_a_revoked_agent_enforces_from_the_start() {
+        let mut replica = Replica::new();
+        replica.done(replica.owner(), apply(objects("{kind: Site, name: dc}")));
+        replica.done(replica.owner(), key(EnrolKind::Agent, "dc", 2));
+        let old = replica.done(replica.enrolment(), enrol(EnrolKind::Agent, 1))[0];
+        let enforce = SetMode { target: old, mode: Mode::Enforce as i32, trial_ms: 300_000 };
+        replica.done(replica.owner(), Body::SetMode(enforce));
+        replica.done(replica.owner(), Body::ConfirmMode(ConfirmMode { target: old }));
+        replica.done(replica.owner(), Body::Revoke(Revoke { subject: Some(Subject::Agent(old)) }));
+        let new = replica.done(replica.enrolment(), enrol(EnrolKind::Agent, 2))[0];
+        assert_eq!(replica.state.by_id::<Enforcement>(new).unwrap().at(u64::MAX), Mode::Enforce);
+        assert_eq!([Table::Agent, Table::Enforcement].map(|table| replica.state.count(table)), [1, 1]);
+    }
 
     #[test]
     fn neither_leaving_nor_joining_again_ends_enforcement() {
