@@ -9,6 +9,7 @@ use selvedge_link::end::stored_brokers;
 use selvedge_link::enrol::{self, EnrolKind, Error, Settled};
 use selvedge_link::login::StepUp;
 use selvedge_link::login::{Finished, Options as SignIn, Prompt, Purpose, Server, Way, sign_in};
+use selvedge_link::retire::Retirement;
 use selvedge_link::state::{self, Lock, State, identity_path, prepare_dir};
 use selvedge_proto::private_file;
 use selvedge_proto::renewal::Renewal;
@@ -84,7 +85,12 @@ pub async fn login(options: Options, prompt: impl Fn(Prompt<'_>)) -> Result<Logg
         let answer = login.enrolled.take().ok_or_else(|| Error::Answer("the device identity is missing".to_owned()))?;
         let pin = pin.unwrap_or_else(|| answer.anchors.pin());
         let settled = Settled { web, pin, kind: EnrolKind::Device, name, secret_sha256: String::new() };
-        enrol::settle(answer, &key_pem, settled, &state_dir)?;
+        // Without its old key, a device cannot remove its old entry.
+        let former = Retirement::sign(&state_dir).ok();
+        let state = enrol::settle(answer, &key_pem, settled, &state_dir)?;
+        if let Some(former) = former {
+            former.replace_device(&state).await;
+        }
         return Ok(LoggedIn { login, is_new_device: true });
     };
     deliver_sign_out(&state_dir).await;

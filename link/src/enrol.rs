@@ -17,7 +17,7 @@ use rustls_pki_types::{CertificateDer, PrivateKeyDer};
 use selvedge_proto::cause;
 use selvedge_proto::control::{Brokers, KnockKeys, SignedGrant};
 use selvedge_proto::identity::{self, Anchors, Kind, Pin, SpiffeId};
-use selvedge_proto::lineage::RETURN_PATH;
+use selvedge_proto::lineage::{QUARANTINED, RETURN_PATH};
 use selvedge_proto::renewal::{self, KnownBrokers, Renewal, Renewed};
 use selvedge_proto::tls::{self, Identity, TimeSource};
 use selvedge_proto::{broker_list, https};
@@ -26,6 +26,7 @@ use serde::{Deserialize, Serialize};
 use zeroize::Zeroizing;
 
 use crate::clock::SignedClock;
+use crate::retire::Retirement;
 use crate::state::{self, Lock, STATE_VERSION, SignedBrokers, State, identity_path, prepare_dir, write_private};
 use crate::{clock, lineage, trust};
 
@@ -247,10 +248,16 @@ pub struct Options {
 /// **Durability**: identity and state are synced before it returns.
 pub async fn enrol(options: Options) -> Result<State, Error> {
     let replaces = options.kind == EnrolKind::Device;
-    enrol_with(options, replaces).await
+    // Without its old key, a device cannot remove its old entry.
+    let former = Retirement::sign(&options.state_dir).ok();
+    let state = enrol_with(options, replaces).await?;
+    if let Some(former) = former {
+        former.replace_device(&state).await;
+    }
+    Ok(state)
 }
 
-/// Like [`enrol`], but a new secret also replaces a valid identity of the same kind.
+/// Like [`enrol`], but a new secret also replaces a valid identity of the same kind. The caller retires the old one.
 pub async fn replace(options: Options) -> Result<State, Error> {
     enrol_with(options, true).await
 }
@@ -345,7 +352,7 @@ async fn was_removed(state: &State, dir: &Path) -> bool {
 
 /// Returns false if the identity enrolled in a directory is known to be expired, revoked or unreadable.
 ///
-/// **Errors** if an administrator has disabled the device: enrolling it again would undo that.
+/// **Errors** if the device is disabled or quarantined: enrolling it again would undo that.
 pub async fn is_valid(state: &State, dir: &Path) -> Result<bool, Error> {
     let Ok(identity) = Identity::load(&identity_path(dir)) else { return Ok(false) };
     if identity.validity_ms().is_ok_and(|(_, end_ms)| end_ms <= clock::unix_ms()) {
@@ -353,6 +360,11 @@ pub async fn is_valid(state: &State, dir: &Path) -> Result<bool, Error> {
     }
     match brokers(&state.web, &state.anchors, &identity, dir, &SignedClock::default()).await {
         Err(Error::Refused { code, .. }) if code == "disabled" => Err(Error::Disabled),
+        Err(Error::Refused { status, code, detail })
+            if code == QUARANTINED && state.kind == EnrolKind::Device.as_str() =>
+        {
+            Err(Error::Refused { status, code, detail })
+        }
         Err(Error::Refused { status: 401 | 403, .. }) => Ok(false),
         _ => Ok(true),
     }

@@ -6,7 +6,7 @@ use selvedge_proto::lineage::{Claim, RETIRE, RETIRE_PATH};
 use selvedge_proto::tls::Identity;
 
 use crate::end::stored_brokers;
-use crate::enrol::Error;
+use crate::enrol::{EnrolKind, Error};
 use crate::lineage;
 use crate::login::Server;
 use crate::state::{State, identity_path};
@@ -23,6 +23,20 @@ impl Retirement {
     pub fn sign(dir: &Path) -> Result<Self, Error> {
         let state = State::load(dir)?;
         Ok(Self { state, claim: lineage::claim(dir, &Identity::load(&identity_path(dir))?, RETIRE)? })
+    }
+
+    /// Removes a device's entry after it has enrolled again as `new`, which works even if this fails.
+    pub async fn replace_device(self, new: &State) {
+        let old = &self.state;
+        let are_devices = [old, new].iter().all(|state| state.kind == EnrolKind::Device.as_str());
+        if are_devices
+            && old.anchors.pin() == new.anchors.pin()
+            && old.id != new.id
+            && let Err(error) = self.send(&new.web).await
+        {
+            let cure = format!("selvedge device delete {} --force", old.id);
+            tracing::warn!(%error, "this device's former entry is still listed: an administrator can run `{cure}`");
+        }
     }
 
     /// Sends it to the web listener `first`, or else to those that the identity knew.

@@ -107,5 +107,10 @@ fn waiting(state: &State, subject: Subject, peer: &Peer) -> Problem {
         subject.kind().as_str(),
         request_id(&peer.spki_sha256)
     );
+    // Unless its entry is quarantined, a device need not wait: its user can sign in again.
+    let is_held = state.enrolled(subject).is_some_and(|row| state.is_held(row.id, row.vouched_epoch));
+    if matches!(subject, Subject::Device(_)) && !is_held {
+        return Problem::forbidden(detail);
+    }
     Problem { code: QUARANTINED, ..Problem::forbidden(detail) }
 }
