@@ -3,6 +3,8 @@
 //! **Invariant:** an administrator readmits one key, never a name. Nothing that is known to be revoked, deleted or
 //! disabled is readmitted.
 
+use std::net::IpAddr;
+
 use crate::command::{CertificateIssued, Readmit, Rejected, RejectedCode, RequestReadmission, Subject};
 use crate::enrolled::Enrolled;
 use crate::event::Event;
@@ -14,7 +16,11 @@ use crate::state::{IndexKey, State, Table};
 use super::{Draft, access, check_name, check_sha256, enrol, invalid, not_found, reference};
 
 /// Most requests in the state: a leaked CA key can make any number.
-const REQUESTS_MAX: usize = 20_000;
+const REQUESTS_MAX: usize = 30_000;
+/// Requests that any network can use up. The rest are reserved for networks with few requests.
+const UNRESERVED_MAX: usize = 20_000;
+/// A network with this many requests gets none of the reserved ones.
+const NETWORK_REQUESTS_MAX: usize = 10;
 
 impl State {
     /// The requests that an administrator can answer.
@@ -44,13 +50,34 @@ pub(super) fn request(draft: &mut Draft, request: &RequestReadmission) -> Result
     draft.need_broker()?;
     check_sha256(&request.certificate.key_sha256)?;
     check_can_readmit(draft.state, &request.certificate)?;
+    let earlier = draft.state.row::<Readmission>(&request.certificate.key_sha256);
+    if earlier.is_none_or(|row| network(&row.request.address) != network(&request.address)) {
+        let addresses = draft.state.rows::<Readmission>().map(|row| row.request.address);
+        check_room(draft.state.count(Table::Readmission), addresses, &request.address)?;
+    }
     let asked_ms = draft.now_ms();
     draft.put_quiet(&Readmission { request: request.clone(), asked_ms, rejected: false });
-    if draft.state.count(Table::Readmission) > REQUESTS_MAX {
-        let message = format!("limit reached: at most {REQUESTS_MAX} requests for readmission");
-        return Err(Rejected::new(RejectedCode::Limit, message));
-    }
     Ok(())
+}
+
+/// Checks that a request from `address` fits beside `count` others, which came from `addresses`.
+fn check_room(count: usize, addresses: impl Iterator<Item = String>, address: &str) -> Result<(), Rejected> {
+    let own = network(address);
+    let mut neighbours = addresses.filter(|other| network(other) == own);
+    if count < UNRESERVED_MAX || (count < REQUESTS_MAX && neighbours.nth(NETWORK_REQUESTS_MAX - 1).is_none()) {
+        return Ok(());
+    }
+    let message = "too many requests for readmission: an administrator must answer those from this network with \
+         `selvedge cluster readmit`, or create a new join token for this machine";
+    Err(Rejected::new(RejectedCode::Limit, message))
+}
+
+/// The /24 or /48 prefix of an address.
+fn network(address: &str) -> Option<Vec<u8>> {
+    Some(match address.parse::<IpAddr>().ok()? {
+        IpAddr::V4(v4) => v4.octets()[..3].to_vec(),
+        IpAddr::V6(v6) => v6.octets()[..6].to_vec(),
+    })
 }
 
 pub(super) fn readmit(draft: &mut Draft, readmit: &Readmit) -> Result<(), Rejected> {
@@ -209,6 +236,17 @@ mod tests {
             assert!(!replica.state.is_held(id, replica.state.enrolled(subject).unwrap().vouched_epoch));
             assert!(replica.state.readmissions().is_empty());
         }
+    }
+
+    #[test]
+    fn one_network_cannot_use_up_the_requests_of_others() {
+        let fits = |count: usize, address: &str| {
+            check_room(count, (0..count).map(|n| format!("2001:db8:1:{n:x}::1")), address).is_ok()
+        };
+        assert!(fits(UNRESERVED_MAX - 1, "2001:db8:1::2"));
+        assert!(!fits(UNRESERVED_MAX, "2001:db8:1::2"));
+        assert!(fits(UNRESERVED_MAX, "2001:db8:2::2") && fits(UNRESERVED_MAX, "192.0.2.1"));
+        assert!(!fits(REQUESTS_MAX, "192.0.2.1"));
     }
 
     #[test]
