@@ -1,6 +1,7 @@
 //! `renewals.json`: the chain of renewals by which a restored cluster recognises this machine.
 
 use std::path::Path;
+use std::{fs, io};
 
 use selvedge_proto::lineage::{Claim, RENEWALS_MAX, endorse};
 use selvedge_proto::renewal::Renewal;
@@ -29,7 +30,37 @@ pub(crate) fn claim(dir: &Path, own: &Identity, purpose: &[u8]) -> Result<Claim,
     Ok(Claim { request: Renewal::new(own, purpose.to_vec())?, name, renewals: load(dir) })
 }
 
-/// Without a readable file, an administrator has to readmit the machine after a restore.
+/// An unreadable file must not stop a renewal: the certificate would expire.
 fn load(dir: &Path) -> Vec<Renewal> {
-    std::fs::read(dir.join(FILE)).ok().and_then(|bytes| serde_json::from_slice(&bytes).ok()).unwrap_or_default()
+    let path = dir.join(FILE);
+    read(&path).unwrap_or_else(|error| {
+        tracing::warn!(
+            path = %path.display(),
+            %error,
+            "cannot read the renewal history, which starts again at the next renewal; if the cluster is restored from \
+             an older backup, an administrator must run `selvedge cluster readmit`"
+        );
+        Vec::new()
+    })
+}
+
+fn read(path: &Path) -> io::Result<Vec<Renewal>> {
+    match fs::read(path) {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(Vec::new()),
+        bytes => Ok(serde_json::from_slice(&bytes?)?),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_damaged_history_is_told_apart_from_a_missing_one() {
+        let temp = tempfile::tempdir().unwrap();
+        let path = temp.path().join(FILE);
+        assert!(read(&path).unwrap().is_empty());
+        fs::write(&path, "[{").unwrap();
+        assert!(read(&path).is_err());
+    }
 }

@@ -3,13 +3,12 @@
 use std::path::Path;
 
 use selvedge_proto::lineage::{Claim, RETIRE, RETIRE_PATH};
-use selvedge_proto::tls::Identity;
 
 use crate::end::stored_brokers;
 use crate::enrol::{EnrolKind, Error};
 use crate::lineage;
 use crate::login::Server;
-use crate::state::{State, identity_path};
+use crate::state::{State, load_identity};
 
 /// A signed request to remove an identity. It can be sent after the key has been replaced.
 pub struct Retirement {
@@ -22,7 +21,7 @@ impl Retirement {
     /// Signs the request for the identity in a state directory.
     pub fn sign(dir: &Path) -> Result<Self, Error> {
         let state = State::load(dir)?;
-        Ok(Self { state, claim: lineage::claim(dir, &Identity::load(&identity_path(dir))?, RETIRE)? })
+        Ok(Self { state, claim: lineage::claim(dir, &load_identity(dir)?, RETIRE)? })
     }
 
     /// Removes a device's entry after it has enrolled again as `new`, which works even if this fails.

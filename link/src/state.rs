@@ -54,6 +54,19 @@ pub enum Error {
         /// The reason.
         reason: String,
     },
+    /// The file is empty, truncated or otherwise corrupt.
+    #[error(
+        "file `{path}` is damaged ({reason}): restore it from a backup, or delete `{state}` and enrol again with \
+         `selvedge join` or by signing in"
+    )]
+    Damaged {
+        /// Path of the file.
+        path: String,
+        /// What is wrong with it.
+        reason: String,
+        /// Path of `state.json`, without which the directory can be enrolled again.
+        state: String,
+    },
     /// Another process is using the directory.
     #[error("another process uses `{0}`: stop it first")]
     InUse(String),
@@ -130,13 +143,16 @@ impl State {
             other => other.map_err(|source| file_error(&path, source))?,
         };
         let malformed = |reason: String| Error::Malformed { path: path.display().to_string(), reason };
-        let mut text = String::new();
-        file.take(STATE_BYTES_MAX + 1).read_to_string(&mut text).map_err(|source| file_error(&path, source))?;
-        if text.len() as u64 > STATE_BYTES_MAX {
+        let mut bytes = Vec::new();
+        file.take(STATE_BYTES_MAX + 1).read_to_end(&mut bytes).map_err(|source| file_error(&path, source))?;
+        if bytes.len() as u64 > STATE_BYTES_MAX {
             return Err(malformed(format!("longer than {STATE_BYTES_MAX} bytes")));
         }
-        let state: Self = serde_json::from_str(&text).map_err(|error| {
-            malformed(format!("unexpected content at line {}, column {}", error.line(), error.column()))
+        let state: Self = serde_json::from_slice(&bytes).map_err(|error| {
+            let found = if error.is_eof() { "end" } else { "content" };
+            let reason = format!("unexpected {found} at line {}, column {}", error.line(), error.column());
+            // Valid JSON with other fields may be a newer build's, and should not be deleted.
+            if error.is_data() { malformed(reason) } else { damaged(&path, reason) }
         })?;
         if state.version != STATE_VERSION {
             return Err(malformed(format!("version {} is not supported by this build", state.version)));
@@ -169,6 +185,15 @@ impl State {
 /// Path of an end's certificate chain and key.
 pub fn identity_path(dir: &Path) -> PathBuf {
     dir.join(IDENTITY_FILE)
+}
+
+/// Reads an end's certificate chain and key.
+pub(crate) fn load_identity(dir: &Path) -> Result<Identity, Error> {
+    let path = identity_path(dir);
+    Identity::load(&path).map_err(|error| match error {
+        tls::Error::Pem(_) | tls::Error::Tls(_) => damaged(&path, error.to_string()),
+        other => Error::Identity(other),
+    })
 }
 
 /// Path of the file that the running end has locked.
@@ -223,7 +248,7 @@ impl Store {
     pub(crate) fn open(dir: &Path) -> Result<(Self, Identity), Error> {
         prepare_dir(dir)?;
         let state = State::load(dir)?;
-        let identity = Identity::load(&identity_path(dir))?;
+        let identity = load_identity(dir)?;
         Ok((Self { dir: dir.to_owned(), state: Mutex::new(state) }, identity))
     }
 
@@ -249,6 +274,11 @@ fn remove(path: &Path) -> Result<(), Error> {
         Err(error) if error.kind() != io::ErrorKind::NotFound => Err(file_error(path, error)),
         _ => Ok(()),
     }
+}
+
+fn damaged(path: &Path, reason: String) -> Error {
+    let state = path.with_file_name(STATE_FILE).display().to_string();
+    Error::Damaged { path: path.display().to_string(), reason, state }
 }
 
 fn file_error(path: &Path, source: io::Error) -> Error {
@@ -278,6 +308,20 @@ mod tests {
         assert!(matches!(State::load(temp.path()), Err(Error::NotEnrolled(_))));
         fs::write(temp.path().join(STATE_FILE), "{}").unwrap();
         assert!(matches!(State::load(temp.path()), Err(Error::Malformed { .. })));
+    }
+
+    #[test]
+    fn an_empty_or_truncated_file_is_named_with_the_cure() {
+        let temp = tempfile::tempdir().unwrap();
+        let dir = temp.path();
+        for (state, identity) in [("", ""), ("{\"version\": 1, \"ki", "-----BEGIN CERTIFICATE-----\nMIIB")] {
+            write_private(&dir.join(STATE_FILE), state.as_bytes()).unwrap();
+            write_private(&identity_path(dir), identity.as_bytes()).unwrap();
+            for (file, error) in [(STATE_FILE, State::load(dir).err()), (IDENTITY_FILE, load_identity(dir).err())] {
+                let said = error.unwrap().to_string();
+                assert!(said.contains(&format!("{file}` is damaged")) && said.contains("selvedge join"), "{said}");
+            }
+        }
     }
 
     #[test]
