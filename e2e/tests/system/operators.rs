@@ -99,6 +99,7 @@ fn the_doctor_diagnoses_running_stopped_and_isolated_brokers() {
     deployment.kill_broker(0);
     found = doctor(&deployment, "b1").1;
     assert!(report(&deployment, "b1")["running"].is_null());
+    assert!(found.iter().any(|finding| finding.code == "SE0420" && finding.level == "warning"), "{found:#?}");
     assert_eq!(unexpected(&found, &["error"]), [""; 0]);
     for check in ["edge listener", "web listener", "peer listener", "ops listener"] {
         let listener = found.iter().find(|finding| finding.check == check).expect("a listener");

@@ -9,6 +9,7 @@ mod cluster;
 mod machine;
 mod network;
 mod node;
+mod process;
 
 use std::fmt;
 
@@ -123,6 +124,9 @@ async fn of_config(config: &Valid<Config>, report: &mut Report) {
     };
     report.running = node.running;
     report.node = Some(node.id.to_string());
+    if node.running.is_none() {
+        process::stopped(&config.data_dir, config.preset.ballast_bytes() > 0, report);
+    }
     let stored = cluster::stored(config, &node, report).await;
     node::web_without_files(config, &node, stored.as_ref(), report);
     network::listeners(config, &node, report).await;
