@@ -1,13 +1,14 @@
 //! `selvedge cluster doctor`
 
+use std::path::Path;
 use std::process::ExitCode;
 
-use selvedge_broker::ops::doctor::{self, Level};
+use selvedge_broker::ops::doctor::{self, Level, Report};
 use serde_json::json;
 
 use super::config::OfBroker;
 use crate::args::Global;
-use crate::{FAILED, NO, output};
+use crate::{FAILED, NO, install, output};
 
 #[derive(Debug, clap::Args)]
 pub struct Args {
@@ -22,8 +23,7 @@ pub struct Args {
 }
 
 pub async fn run(args: Args, global: &Global) -> anyhow::Result<ExitCode> {
-    args.of.check_access(global)?;
-    let report = doctor::examine(&args.of.sources(global)).await;
+    let report = examine(&args.of, global).await?;
     let (warnings, errors) = (report.count(Level::Warning), report.count(Level::Error));
     if args.json {
         let mut value = json!(report);
@@ -49,4 +49,22 @@ pub async fn run(args: Args, global: &Global) -> anyhow::Result<ExitCode> {
         Level::Warning => ExitCode::from(NO),
         Level::Error => ExitCode::from(FAILED),
     })
+}
+
+/// Examines every role that is installed here, or only the broker if its configuration is in another place.
+async fn examine(of: &OfBroker, global: &Global) -> anyhow::Result<Report> {
+    let is_installed = of.config == Path::new(install::BROKER_CONFIG);
+    let services = if is_installed { install::machine_services() } else { Vec::new() };
+    let has_broker = || install::installed().iter().any(|(role, _)| *role == "broker");
+    let mut report = if services.is_empty() || has_broker() {
+        of.check_access(global)?;
+        let uid = if is_installed { install::broker_uid() } else { None };
+        doctor::examine(&of.sources(global), uid).await
+    } else {
+        Report::default()
+    };
+    for service in services {
+        service.examine(&mut report);
+    }
+    Ok(report)
 }

@@ -181,6 +181,16 @@ impl Service {
         Ok(Some(user).filter(|user| !user.is_empty()))
     }
 
+    /// The ID of the user that systemd runs the service as; `None` if the unit or the user does not exist.
+    #[cfg(feature = "broker")]
+    fn uid(&self) -> Option<u32> {
+        if !has_systemd() || !self.has_unit() {
+            return None;
+        }
+        let user = run(&["systemctl", "show", "--property=User", "--value", &self.name()]).ok()?;
+        if user.is_empty() { Some(0) } else { run(&["id", "-u", &user]).ok()?.parse().ok() }
+    }
+
     fn name(&self) -> String {
         format!("selvedge-{}.service", self.role)
     }
@@ -204,6 +214,25 @@ pub fn installed() -> Vec<(&'static str, &'static str)> {
         false => "installed",
     };
     services.iter().filter(|it| it.config().exists() || it.state().exists()).map(|it| (it.role, state(it))).collect()
+}
+
+/// The ID of the user that systemd runs the broker as.
+#[cfg(feature = "broker")]
+pub fn broker_uid() -> Option<u32> {
+    Service::of(Kind::Broker).uid()
+}
+
+/// The connector, gateway, agent and portal of this machine, if they are set up.
+#[cfg(feature = "broker")]
+pub fn machine_services() -> Vec<selvedge_broker::ops::doctor::Service> {
+    let services = [Kind::Connector, Kind::Gateway, Kind::Agent, Kind::Portal].map(Service::of);
+    let describe = |service: &Service| selvedge_broker::ops::doctor::Service {
+        role: service.role,
+        state: service.state(),
+        uid: service.uid(),
+        is_stopped: has_systemd() && !service.is_active() && run(&["systemctl", "is-enabled", &service.name()]).is_ok(),
+    };
+    services.iter().filter(|it| it.config().exists() && it.state().exists()).map(describe).collect()
 }
 
 /// As `sd_booted`.

@@ -10,11 +10,13 @@ mod machine;
 mod network;
 mod node;
 mod process;
+mod service;
 
 use std::fmt;
 
 use serde::Serialize;
 
+pub use self::service::Service;
 use crate::config::{self, Config, Sources, Valid};
 
 /// How severe a finding is.
@@ -100,8 +102,8 @@ impl Report {
     }
 }
 
-/// Runs every check.
-pub async fn examine(sources: &Sources) -> Report {
+/// Runs every check. `uid` is the user that the broker's service runs as, if known.
+pub async fn examine(sources: &Sources, uid: Option<u32>) -> Report {
     let mut report = Report::default();
     let config = match Config::read(sources) {
         Ok(loaded) => loaded.config,
@@ -113,7 +115,11 @@ pub async fn examine(sources: &Sources) -> Report {
         }
     };
     report.fine(config::Error::CODE, "configuration", format!("{} is valid", sources.file.display()));
-    of_config(&config, &mut report).await;
+    service::owners("broker", &config.data_dir, uid, &mut report);
+    // The other checks would mistake files that they cannot open for damage.
+    if report.worst() < Level::Error || rustix::process::geteuid().is_root() {
+        of_config(&config, &mut report).await;
+    }
     report
 }
 
