@@ -24,7 +24,9 @@ use selvedge_domain::{Id, State as Applied};
 
 use super::ends::reports;
 use super::unresolved::unresolved;
-use super::{access_health, agents, builds, certificate, gateways, network_health, own_health, portals, some_of};
+use super::{
+    access_health, agents, builds, certificate, gateways, identity_health, network_health, own_health, portals, some_of,
+};
 use crate::{Context, Problem};
 
 /// A member that lags by more entries than this needs attention.
@@ -71,6 +73,7 @@ fn examine(context: &Context, of_others: Vec<Finding>) -> Health {
         return Health { healthy: false, broker, findings: vec![finding], notes: Vec::new() };
     }
     let mut findings = members(&state, &status, context.routing.as_deref());
+    findings.extend(identity_health::quarantined(&state));
     findings.extend(versions(&state, &status));
     findings.extend(super::readmissions::finding(&state));
     findings.extend(fleet.groups());
@@ -129,7 +132,12 @@ fn gateways(context: &Context, state: &Applied) -> Vec<Finding> {
     };
     // Only brokers with an edge hear which gateways are attached.
     let is_offline = |row: &Gateway| context.routing.is_some() && !row.revoked && !gateways::is_up(context, row);
-    state.rows::<Gateway>().filter(is_offline).map(finding).collect()
+    state
+        .rows::<Gateway>()
+        .filter(|row| !state.is_held(row.id(), row.vouched_epoch))
+        .filter(is_offline)
+        .map(finding)
+        .collect()
 }
 
 fn portals(context: &Context, state: &Applied) -> Vec<Finding> {
@@ -144,7 +152,9 @@ fn portals(context: &Context, state: &Applied) -> Vec<Finding> {
         // An ephemeral one that is gone has been replaced, unless no other is up.
         let has_one_up = own.iter().any(|row| portals::is_up(context, row));
         let is_replaced = |row: &Portal| has_one_up && state.ephemeral(&row.key_sha256).is_some();
-        let is_missed = |row: &&Portal| !portals::is_up(context, row) && !is_replaced(row);
+        let is_missed = |row: &&Portal| {
+            !portals::is_up(context, row) && !is_replaced(row) && !state.is_held(row.id(), row.vouched_epoch)
+        };
         for Portal { name, .. } in own.iter().filter(|_| context.routing.is_some()).filter(is_missed) {
             let next = "start it and check its log; if it was decommissioned, run `selvedge revoke portal`";
             findings.push(Finding::new(
@@ -162,7 +172,7 @@ fn agents(context: &Context, state: &Applied) -> Vec<Finding> {
     let (AgentList { agents, modes }, mut findings) = (agents::listed(context, state), Vec::new());
     for AgentView { machine, modified, .. } in agents.into_iter().filter(|agent| !agent.machine.revoked) {
         let (name, up) = (machine.name, machine.up);
-        if !up && context.routing.is_some() {
+        if !up && !machine.held && context.routing.is_some() {
             let next = "start it and check its log; if the host was decommissioned, run `selvedge revoke agent`";
             findings.push(Finding::new("agent_offline", &name, format!("agent `{name}` is offline"), next));
         }
@@ -220,6 +230,8 @@ struct Fleet<'a> {
 struct Member {
     row: Connector,
     is_online: bool,
+    /// Quarantine keeps it offline, and has its own finding.
+    is_quarantined: bool,
     down: BTreeSet<String>,
     /// When its last report changed.
     since_ms: Option<u64>,
@@ -236,6 +248,7 @@ impl<'a> Fleet<'a> {
             };
             Member {
                 is_online: !live.is_empty(),
+                is_quarantined: state.is_held(row.id(), row.vouched_epoch),
                 since_ms: live.iter().map(|report| report.since_ms).max().or_else(left_ms),
                 down: live.into_iter().flat_map(|report| report.down).collect(),
                 row,
@@ -276,15 +289,15 @@ impl<'a> Fleet<'a> {
                     "enrol a connector with a join token from `selvedge key create --kind connector --target {name}`"
                 );
                 findings.push(Finding::new("connector_group_down", name, message, next));
-            } else if members.iter().all(|one| !one.is_online) {
+            } else if members.iter().all(|one| !one.is_online && !one.is_quarantined) {
                 let connectors = some_of(&names, "connectors");
                 let message = format!("no connector of group `{name}` is online ({connectors}); it serves {served}");
                 let since_ms = members.iter().map(|one| one.since_ms).collect::<Option<Vec<_>>>();
                 let finding = Finding::new("connector_group_down", name, message, START_CONNECTOR);
                 findings.push(finding.since(since_ms.and_then(|since_ms| since_ms.into_iter().max())));
             } else {
-                findings
-                    .extend(members.iter().filter(|one| !one.is_online && !one.row.ephemeral).map(|one| one.offline()));
+                let missed = members.iter().filter(|one| !one.is_online && !one.is_quarantined && !one.row.ephemeral);
+                findings.extend(missed.map(|one| one.offline()));
             }
         }
         for one in members.into_values().flatten() {
