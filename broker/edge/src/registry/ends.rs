@@ -9,6 +9,7 @@ use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant};
 
 use parking_lot::{Mutex, RwLock};
+use selvedge_broker_core::routing::COPIED_FOR;
 use selvedge_domain::Id;
 use selvedge_proto::control::{GoAway, LoginGrant, Open, OpenRefused, from_broker::Message};
 use selvedge_proto::hello::Ticket;
@@ -51,7 +52,7 @@ pub(crate) struct Delivery {
     pub(crate) is_reduced: bool,
 }
 
-pub(crate) type MachineVersion = (StreamKey, Option<Id>, bool, String);
+pub(crate) type MachineVersion = (StreamKey, Option<Id>, bool, String, bool);
 
 /// An attached end.
 pub(crate) struct End {
@@ -164,14 +165,17 @@ impl End {
 
     /// What administrators are shown about it now.
     pub(crate) fn as_machine(&self) -> Option<Machine> {
-        let (_, enforced, rules_too_large, trouble) = self.machine_version();
-        Some(Machine { trouble, rules: enforced.map(told::position), rules_too_large, ..self.machine.get()?.clone() })
+        let (_, enforced, rules_too_large, trouble, copied) = self.machine_version();
+        let rules = enforced.map(told::position);
+        Some(Machine { trouble, copied, rules, rules_too_large, ..self.machine.get()?.clone() })
     }
 
     /// Differs whenever [`End::as_machine`] does, and is much cheaper.
     pub(crate) fn machine_version(&self) -> MachineVersion {
         let rules = self.rules.lock();
-        (self.key, rules.enforced, rules.is_too_large, self.trouble.lock().clone())
+        // A stream that lasts shows that the other machine is gone.
+        let copied = self.is_copied() && self.since.elapsed() < COPIED_FOR;
+        (self.key, rules.enforced, rules.is_too_large, self.trouble.lock().clone(), copied)
     }
 
     pub(crate) fn speaks_for_many(&self) -> bool {
@@ -459,7 +463,8 @@ pub(crate) mod tests {
         let attach = |number, process| {
             let (end, _sent) = end_of(Kind::Connector, 5, number, process);
             assert_eq!(ends.attach(&end, Limits::default()), Ok(()));
-            end.is_copied()
+            end.machine.set(Machine::default()).unwrap();
+            end.as_machine().unwrap().copied
         };
         assert!(!attach(1, 1) && !attach(2, 1), "a process reconnects");
         assert!(!attach(3, 2), "it was restarted");

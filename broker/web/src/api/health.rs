@@ -74,6 +74,7 @@ fn examine(context: &Context, of_others: Vec<Finding>) -> Health {
     }
     let mut findings = members(&state, &status, context.routing.as_deref());
     findings.extend(identity_health::quarantined(&state));
+    findings.extend(identity_health::cloned(context, &state));
     findings.extend(versions(&state, &status));
     findings.extend(super::readmissions::finding(&state));
     findings.extend(fleet.groups());

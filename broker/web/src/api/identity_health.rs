@@ -1,9 +1,11 @@
 //! Health findings about identities: those that a restore has quarantined, and those that several machines share.
 
 use selvedge_api::health::Finding;
-use selvedge_domain::State;
 use selvedge_domain::enrolled::Enrolled;
 use selvedge_domain::rows::{EnrolKind, User};
+use selvedge_domain::{Id, State};
+
+use crate::Context;
 
 /// Counts the users and machines that wait for their release after a restore.
 pub(super) fn quarantined(state: &State) -> Option<Finding> {
@@ -23,4 +25,23 @@ pub(super) fn quarantined(state: &State) -> Option<Finding> {
         hex::encode(&cluster.cluster_id)
     );
     (!counts.is_empty()).then(|| Finding::new("identities_quarantined", "cluster", message, next))
+}
+
+/// Connectors, gateways, agents and portals whose identity is in use on several machines.
+pub(super) fn cloned(context: &Context, state: &State) -> Vec<Finding> {
+    let finding = |id: Id| {
+        let row = EnrolKind::MACHINES.into_iter().find_map(|kind| state.enrolled(kind.subject(id)?))?;
+        let (kind, name) = (row.subject.kind().as_str(), row.name);
+        let message =
+            format!("{kind} `{name}` was cloned: several machines use its identity and disconnect each other");
+        let next = format!(
+            "stop the clone, or run `sudo selvedge join` on it with a new join token, and this clears in a few \
+             minutes; if you know of no clone, run `selvedge revoke {kind} {id}`"
+        );
+        Some(Finding::new("machine_cloned", format!("{name} ({id})"), message, next))
+    };
+    // Older brokers report only cloned connectors, and only to routing.
+    let is_connector_cloned = |id: Id| context.routing.as_ref().is_some_and(|routing| routing.is_copied(id));
+    let machines = context.edge.iter().flat_map(|edge| edge.machines());
+    machines.filter(|(id, it)| it.copied || is_connector_cloned(*id)).filter_map(|(id, _)| finding(id)).collect()
 }
