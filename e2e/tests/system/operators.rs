@@ -193,6 +193,10 @@ fn the_doctor_reports_deliberate_damage() {
     assert_eq!(errors(&deployment), only("SE0302"));
     std::fs::write(&config, &right).expect("the file is written");
 
+    let renamed = deployment.run(&["cluster", "doctor", "--config", text(&config), "--set", "host=new.test"]);
+    let renamed = String::from_utf8(renamed.stdout).expect("valid UTF-8");
+    assert!(renamed.contains("gets the name `new.test`") && !renamed.contains("SE0401"), "{renamed}");
+
     let human = deployment.run(&["cluster", "doctor", "--config", text(&config), "--quiet"]);
     let said = String::from_utf8(human.stdout).expect("valid UTF-8");
     assert!(said.contains("warning  issuers") && said.contains("SE0409: add a second broker"), "{said}");

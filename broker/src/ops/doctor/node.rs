@@ -145,10 +145,13 @@ fn certificate(config: &Valid<Config>, home: &Home, node: u64, now_ms: u64, repo
     }
     let names = names(&identity);
     if !names.iter().any(|name| covers(name, &config.host)) {
-        let message = format!("valid for `{}`, but `host` is `{}`", names.join("`, `"), config.host);
-        let next = "restore the previous `host`, or wait: the certificate is renewed with the new name after a third \
-            of its lifetime";
-        report.warn(CERTIFICATE, "certificate", message, next);
+        // Machines verify a broker by its SPIFFE ID, so the old name is harmless.
+        let message = format!(
+            "issued for `{}`; it keeps working, and gets the name `{}` at its next renewal",
+            names.join("`, `"),
+            config.host
+        );
+        report.note(CERTIFICATE, "certificate", message);
     }
     let lifetime_ms = end_ms.saturating_sub(begin_ms);
     if now_ms >= end_ms {
