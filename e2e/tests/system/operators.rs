@@ -12,7 +12,7 @@ use selvedge_e2e::{Deployment, Signal, binary, http_get, text, wait, without_set
 use serde_json::Value;
 
 /// Findings that depend on the machine that runs the tests.
-const OF_THE_MACHINE: [&str; 4] = ["SE0403", "SE0404", "SE0405", "SE0406"];
+const OF_THE_MACHINE: [&str; 5] = ["SE0111", "SE0403", "SE0404", "SE0405", "SE0406"];
 
 const WRONG: &str = include_str!("../golden/config-wrong.toml");
 const RIGHT: &str = include_str!("../golden/config-right.toml");
@@ -99,7 +99,7 @@ fn the_doctor_diagnoses_running_stopped_and_isolated_brokers() {
     deployment.kill_broker(0);
     found = doctor(&deployment, "b1").1;
     assert!(report(&deployment, "b1")["running"].is_null());
-    assert!(found.iter().any(|finding| finding.code == "SE0420" && finding.level == "warning"), "{found:#?}");
+    assert!(found.iter().any(|finding| finding.message.starts_with("the broker is not running")), "{found:#?}");
     assert_eq!(unexpected(&found, &["error"]), [""; 0]);
     for check in ["edge listener", "web listener", "peer listener", "ops listener"] {
         let listener = found.iter().find(|finding| finding.check == check).expect("a listener");

@@ -131,7 +131,7 @@ async fn of_config(config: &Valid<Config>, report: &mut Report) {
     report.running = node.running;
     report.node = Some(node.id.to_string());
     if node.running.is_none() {
-        process::stopped(&config.data_dir, config.preset.ballast_bytes() > 0, report);
+        process::stopped(&config.data_dir, node.boot, report);
     }
     let stored = cluster::stored(config, &node, report).await;
     node::web_without_files(config, &node, stored.as_ref(), report);

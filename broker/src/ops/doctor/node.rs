@@ -31,6 +31,7 @@ const ISSUER: &str = "SE0409";
 /// What the other checks need to know about the broker.
 pub(super) struct Node {
     pub(super) id: u64,
+    pub(super) boot: u64,
     pub(super) home: Home,
     pub(super) identity: Option<Arc<Identity>>,
     pub(super) running: Option<u32>,
@@ -98,7 +99,7 @@ pub(super) fn examine(config: &Valid<Config>, report: &mut Report) -> Option<Nod
     let sealing_key = SealingKey::load(&config.node_dir(), &config.issuer_seal());
     let sealing_key =
         sealing_key.map(drop).map_err(|error| format!("cannot use this broker's sealing key: {}", describe(&error)));
-    Some(Node { id: found.node_id, home, identity, running, is_issuer, sealing_key })
+    Some(Node { id: found.node_id, boot: found.boot, home, identity, running, is_issuer, sealing_key })
 }
 
 fn certificate(config: &Valid<Config>, home: &Home, node: u64, now_ms: u64, report: &mut Report) -> Option<Identity> {

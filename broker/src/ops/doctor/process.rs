@@ -8,11 +8,12 @@ use selvedge_storage::room::BALLAST_FILE;
 use super::Report;
 
 /// A broker that runs out of space deletes its ballast and exits, so its disk no longer looks full afterwards.
-pub(super) fn stopped(dir: &Path, keeps_ballast: bool, report: &mut Report) {
+pub(super) fn stopped(dir: &Path, boot: u64, report: &mut Report) {
     const START: &str =
         "run `sudo systemctl start selvedge-broker`; `journalctl -u selvedge-broker` shows why it stopped";
-    let has_run = std::fs::read_dir(inspect::audit(dir)).is_ok_and(|mut streams| streams.next().is_some());
-    if has_run && keeps_ballast && !dir.join(BALLAST_FILE).exists() {
+    // A restore writes an audit record in the first boot, but no ballast.
+    let has_run = boot > 1 && std::fs::read_dir(inspect::audit(dir)).is_ok_and(|mut streams| streams.next().is_some());
+    if has_run && !dir.join(BALLAST_FILE).exists() {
         let message = "the broker is not running, probably because its disk filled up: its `ballast` file is gone";
         let next = format!("free up space on the disk of `{}`, outside that directory, then {START}", dir.display());
         report.error("SE0111", "service", message, next);
@@ -28,16 +29,16 @@ mod tests {
     #[test]
     fn a_full_disk_is_blamed_only_if_the_broker_has_lost_its_ballast() {
         let dir = tempfile::tempdir().unwrap();
-        let code = |keeps_ballast| {
+        let code = |boot| {
             let mut report = Report::default();
-            stopped(dir.path(), keeps_ballast, &mut report);
+            stopped(dir.path(), boot, &mut report);
             report.findings[0].code
         };
-        assert_eq!(code(true), "SE0420", "it has never run");
+        assert_eq!(code(2), "SE0420", "it has never run");
         std::fs::create_dir_all(inspect::audit(dir.path()).join("stream")).unwrap();
-        assert_eq!(code(true), "SE0111");
-        assert_eq!(code(false), "SE0420");
+        assert_eq!(code(2), "SE0111");
+        assert_eq!(code(1), "SE0420", "it has just been restored");
         std::fs::write(dir.path().join(BALLAST_FILE), [0]).unwrap();
-        assert_eq!(code(true), "SE0420");
+        assert_eq!(code(2), "SE0420");
     }
 }
