@@ -210,6 +210,9 @@ pub struct Status {
     pub search: Vec<String>,
     /// When the certificate expires, in milliseconds of Unix time.
     pub certificate_expires_ms: u64,
+    /// How far this machine's clock is at least behind cluster time, if it is known to be.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub clock_behind_ms: Option<u64>,
     /// The user's login; `None` for workloads.
     #[serde(default)]
     pub login: Option<Login>,
@@ -706,6 +709,10 @@ impl fmt::Display for Status {
         writeln!(f, "id           {}", self.id)?;
         let left_ms = self.certificate_expires_ms.saturating_sub(clock::unix_ms());
         writeln!(f, "certificate  expires in {} h", left_ms / 3_600_000)?;
+        if let Some(behind_ms) = self.clock_behind_ms {
+            let by = selvedge_proto::cause::rounded(behind_ms / 1_000);
+            writeln!(f, "clock        at least {by} behind cluster time: check this machine's date and time")?;
+        }
         if let Some(login) = &self.login {
             writeln!(f, "login        {login}")?;
         }

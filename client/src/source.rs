@@ -450,6 +450,7 @@ impl Own {
             search: zones.as_ref().map(|zones| zones.search.clone()).unwrap_or_default(),
             names: zones.map(|zones| zones.names).unwrap_or_default(),
             certificate_expires_ms: expires_ms,
+            clock_behind_ms: self.end.clock.behind_ms(),
             login: Login::of(self.end.dir()).map(|login| login.updated(self.end.login.borrow().as_ref())),
             facts: self.end.posture.borrow().as_ref().map(|told| told.posture.facts.clone().into_iter().collect()),
             last_error: self.links.last_error(),

@@ -236,6 +236,11 @@ impl Cluster {
         enforce::everywhere(&self.core, position, wait).await
     }
 
+    /// Returns true if, within `wait`, a majority of the voters reports all events applied here before the call.
+    pub async fn confirm_history(&self, wait: Duration) -> bool {
+        enforce::confirm_history(&self.core, wait).await
+    }
+
     /// Returns the journal's chained hash after an applied event; `None` if this broker lacks the events before it.
     ///
     /// **Errors**: [`Error::State`] if the journal cannot be read.

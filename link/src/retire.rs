@@ -31,6 +31,8 @@ impl Retirement {
         if are_devices
             && old.anchors.pin() == new.anchors.pin()
             && old.id != new.id
+            // Under another name it may be a clone, whose original still uses the entry.
+            && old.name == new.name
             && let Err(error) = self.send(&new.web).await
         {
             let cure = format!("selvedge device delete {} --force", old.id);

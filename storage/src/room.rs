@@ -33,7 +33,8 @@ pub const BALLAST_BYTES: u64 = 256 << 20;
 const BALLAST_PERCENT_MAX: u64 = 90;
 /// On a small disk, the ballast is limited to the disk's size divided by this.
 const BALLAST_PART: u64 = 20;
-const BALLAST_FILE: &str = "ballast";
+/// Name of the ballast file in a data directory.
+pub const BALLAST_FILE: &str = "ballast";
 static ZEROS: [u8; 1 << 16] = [0; 1 << 16];
 
 /// Usage of a disk.

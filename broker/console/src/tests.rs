@@ -117,6 +117,33 @@ async fn other_sites_and_other_roles_cannot_change_anything_through_the_console(
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn an_administrator_readmits_a_machine_with_its_button() {
+    use selvedge_domain::command::{CertificateIssued, RequestReadmission, Subject};
+    use selvedge_domain::rows::{Certificate, Workload};
+    use selvedge_domain::{Asker, Body};
+
+    let server = server().await;
+    let cluster = &server.context.cluster;
+    server.key(json!({ "kind": "workload", "name": "billing", "target": "billing" })).await;
+    let of = cluster.state().rows::<Workload>().next().map(|row| Subject::Workload(row.id()));
+    let certificate = CertificateIssued { serial: "7".to_owned(), key_sha256: vec![7; 32], of, ..Default::default() };
+    let request = RequestReadmission { certificate, ..Default::default() };
+    cluster.propose(Asker::BROKER, Body::RequestReadmission(request), None).await.unwrap();
+
+    let button = r#"value="readmit"><input type="hidden" name="subject" value="0707070707070707">"#;
+    let form = "action=readmit&subject=0707070707070707&back=/console/connectors";
+    let auditor = server.token("auditor").await;
+    for (token, is_allowed) in [(auditor.as_str(), false), (OWNER, true)] {
+        let cookie = format!("__Host-selvedge-console={token}");
+        let page = see(&server, "/console/connectors", &cookie).await.text;
+        assert_eq!(page.contains(button), is_allowed, "{page}");
+        let got = send(&server, "POST", "/console/act", &cookie, form, "same-origin").await;
+        assert_eq!(got.status == StatusCode::SEE_OTHER, is_allowed, "{}", got.text);
+        assert_eq!(cluster.state().row::<Certificate>(b"7").is_some(), is_allowed);
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn a_button_leads_back_only_to_the_console() {
     let server = server().await;
     let signed_in = send(&server, "POST", "/console/sign-in", "", &format!("token={OWNER}"), "same-origin").await;

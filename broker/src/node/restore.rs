@@ -86,7 +86,7 @@ pub fn restore(config: &Valid, options: &Options) -> Result<Restored, Error> {
     if anchors.cluster_id() != cluster_id {
         return Err(Error::OtherIssuer(hex::encode(anchors.cluster_id()), hex::encode(cluster_id)));
     }
-    let mut beyond = Beyond::default();
+    let mut beyond = Beyond { rolled_back: matches!(options.from, From::RolledBack(_)), ..Beyond::default() };
     let rolled_back = matches!(options.from, From::RolledBack(_)).then(|| source.state().assuming_rollback());
     for path in &options.revocations {
         revocations::merge(path, rolled_back.as_ref().unwrap_or(source.state()), &mut beyond)?;
@@ -120,6 +120,10 @@ pub fn restore(config: &Valid, options: &Options) -> Result<Restored, Error> {
     if let From::Backup(backup) = &options.from {
         import_totals(&dir, &backup.dir.join(TOTALS))?;
     }
+    if let From::RolledBack(old) = &options.from {
+        let from = old.join(totals::DIR);
+        copy_totals(&from, &dir.path().join(totals::DIR)).map_err(|source| Error::file(&from, source))?;
+    }
     if let Some(key) = recovery_key(options, &survivors) {
         key.store(&config.node_dir()).map_err(|source| Error::file(&config.node_dir(), source))?;
     }
@@ -150,6 +154,20 @@ fn import_totals(dir: &DataDir, from: &Path) -> Result<(), Error> {
     let to = dir.audit_path().with_file_name(totals::DIR);
     let store = totals::Store::open(&to)?;
     File::open(from).and_then(|file| store.import(BufReader::new(file))).map_err(|source| Error::file(&to, source))
+}
+
+/// Copies the files of a stopped broker's totals: opening them would write to the source.
+fn copy_totals(from: &Path, to: &Path) -> std::io::Result<()> {
+    if !from.try_exists()? {
+        return Ok(());
+    }
+    std::fs::create_dir(to)?;
+    for entry in std::fs::read_dir(from)? {
+        let name = entry?.file_name();
+        std::fs::copy(from.join(&name), to.join(&name))?;
+        File::open(to.join(name))?.sync_all()?;
+    }
+    File::open(to)?.sync_all()
 }
 
 /// The public recovery key of an earlier broker, so that backups continue.

@@ -164,7 +164,9 @@ fn unproven(error: Error) -> Problem {
 /// Returns true if the time for renewal is over. A readmission moves the expiry in the certificate's row.
 pub(super) fn is_too_late(state: &Applied, peer: &Peer, now_ms: u64) -> bool {
     let recorded_ms = state.row::<Certificate>(peer.serial.as_bytes()).map_or(0, |row| row.not_after_ms);
-    now_ms > peer.not_after_ms.max(recorded_ms).saturating_add(LATE_MS_MAX)
+    // A rewind shortens the row. If it was a mistake, a readmission must be able to undo that.
+    let is_cut_short = (1..peer.not_after_ms).contains(&recorded_ms) && recorded_ms <= now_ms;
+    is_cut_short || now_ms > peer.not_after_ms.max(recorded_ms).saturating_add(LATE_MS_MAX)
 }
 
 /// Returns the certificate's subject if it may get a new certificate.

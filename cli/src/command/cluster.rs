@@ -304,7 +304,10 @@ pub async fn run(command: Command, global: &Global) -> anyhow::Result<ExitCode> 
                 super::backup::before_finalising(&client).await?;
             }
             let body = Version { version };
-            let answer = client.change(Method::PUT, "/api/v1/cluster/version", &body, Wait::Committed).await?;
+            // The backups are already written, or not wanted.
+            let query = [("backup", "false".to_owned())];
+            let answer =
+                client.change_with(Method::PUT, "/api/v1/cluster/version", &query, &body, Wait::Committed).await?;
             super::changed(&answer, &format!("upgraded to cluster version {version}"), json)
         }
         Command::Limit { limit: Some(limit), value, json } => {

@@ -69,7 +69,9 @@ pub async fn create(kind: Kind, args: Create, global: &Global) -> anyhow::Result
     let key = NewKey { kind, target, name, uses, life, ephemeral: false };
     let code = keys::create(key, machine.as_deref(), json, global).await?;
     if let Some(id) = replaced {
-        remove(kind, id, global).await.context("the join token is valid, but the old machine was not deleted")?;
+        remove(kind, id, super::client(global)?)
+            .await
+            .context("the join token is valid, but the old machine was not deleted")?;
     }
     Ok(code)
 }
@@ -85,8 +87,8 @@ async fn id_of(kind: Kind, name: &str, global: &Global) -> anyhow::Result<String
     }
 }
 
-async fn remove(kind: Kind, id: String, global: &Global) -> anyhow::Result<()> {
-    let client = super::client(global)?;
+/// Revokes and deletes a machine that another one replaces.
+pub async fn remove(kind: Kind, id: String, client: Client) -> anyhow::Result<()> {
     let noun = kind.name();
     let enforcing = if kind == Kind::Agent { enforcing_agent(&client, &id).await? } else { None };
     let body = Revoke { subject: format!("{noun}/{id}") };

@@ -38,7 +38,7 @@ pub mod keys;
 pub mod kubernetes;
 pub mod lines;
 pub mod login;
-mod machine;
+pub mod machine;
 pub mod made;
 #[cfg(feature = "broker")]
 pub mod member;

@@ -26,6 +26,8 @@ pub use join::{Join, join};
 pub use leave::{Leave, leave, retire_replaced};
 pub use service::installed;
 #[cfg(feature = "broker")]
+pub use service::{broker_uid, machine_services};
+#[cfg(feature = "broker")]
 pub use set_aside::SetAside;
 #[cfg(feature = "broker")]
 pub use setup::{Setup, setup};

@@ -64,10 +64,6 @@ fn between(earlier: &State, later: &State) -> Beyond {
     }
     beyond.left = left.into_iter().collect();
     beyond.lost = lost::between(earlier, later).into_iter().map(|text| (later.position(), text)).collect();
-    if earlier.rolled_back_ms().is_some() {
-        // The two histories may have given one ID to different machines.
-        return beyond;
-    }
     let unknown = |row: &Certificate| earlier.row::<Certificate>(row.serial.as_bytes()).is_none();
     beyond.certificates = later.rows::<Certificate>().filter(unknown).collect();
     // Identities that enrolled in between could otherwise be readmitted. A deleted one has left only certificates.
@@ -81,6 +77,10 @@ fn between(earlier: &State, later: &State) -> Beyond {
             }
             Some(_) => {}
         }
+    }
+    if earlier.rolled_back_ms().is_some() {
+        // The two histories may have given one ID to different machines.
+        beyond.certificates.clear();
     }
     beyond
 }

@@ -3,6 +3,7 @@
 //! **Invariant:** replaying the changes in the order of the log gives the memberships and roles of the state.
 
 pub mod json;
+pub mod lost;
 #[cfg(test)]
 mod tests;
 

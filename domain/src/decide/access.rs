@@ -138,7 +138,8 @@ pub(super) fn void(draft: &mut Draft, subject: Subject) -> Result<(), Rejected> 
     update(draft, Enrolled { revoked: true, generation: old.generation + 1, ..old })?;
     if let Subject::Agent(id) = subject {
         for table in [Table::Inventory, Table::Enforcement] {
-            if draft.state.stored(table, &id.key()).is_some() {
+            let is_kept = table == Table::Enforcement && super::retire::lasting_enforcement(draft.state, id).is_some();
+            if !is_kept && draft.state.stored(table, &id.key()).is_some() {
                 draft.delete_quiet(table, id.key().to_vec());
             }
         }

@@ -4,7 +4,7 @@ use crate::command::{ActorKind, Body, Command, Rejected, RejectedCode};
 use crate::event::Event;
 use crate::id::Id;
 use crate::rolled_back::{CAUSE, CURE};
-use crate::rows::{Broker, BrokerRole, Certificate, Cluster, EnrolKind, Group, LostIds, User};
+use crate::rows::{Broker, Certificate, Cluster, EnrolKind, Group, LostIds, User};
 use crate::state::State;
 
 use super::forget::ENDED_MS;
@@ -26,7 +26,6 @@ pub(super) fn put_key(draft: &mut Draft, public_key: &[u8]) -> Result<(), Reject
 
 pub(super) fn report_rollback(draft: &mut Draft, signer: u64) -> Result<(), Rejected> {
     draft.need_broker()?;
-    draft.need_broker_role(BrokerRole::Voter)?;
     // The signer may have been removed since the proposer verified the checkpoint.
     draft.state.broker(signer).ok_or_else(|| not_found("broker", signer))?;
     let cluster = draft.state.cluster().unwrap_or_default();
@@ -81,7 +80,7 @@ pub(super) fn check_not_rolled_back(state: &State, command: &Command) -> Result<
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::command::{Actor, CertificateIssued, PutBroker, Release, ReportRollback, Subject};
+    use crate::command::{Actor, CertificateIssued, Release, ReportRollback, Subject};
     use crate::decide::{BeginEpoch, Beyond};
     use crate::testing::{CLUSTER_ID, NODE, Replica, broker_fields, user};
 
@@ -93,9 +92,6 @@ mod tests {
         let report = |signer| Body::ReportRollback(ReportRollback { signer });
         assert_eq!(replica.refused(replica.owner(), report(NODE)), RejectedCode::Forbidden);
         assert_eq!(replica.refused(Actor::BROKER, report(NODE + 1)), RejectedCode::NotFound);
-        let learner = PutBroker { roles: vec![BrokerRole::Edge as i32], ..broker_fields(NODE + 2) };
-        replica.done(replica.owner(), Body::PutBroker(learner));
-        assert!(matches!(replica.apply(NODE + 2, Actor::BROKER, report(NODE)), crate::Outcome::Refused(_)));
         replica.done(Actor::BROKER, report(NODE));
         assert_eq!(replica.state.rolled_back_ms(), Some(replica.now_ms));
         assert!(replica.state.complete_upto() < ann);

@@ -38,6 +38,8 @@ pub struct BeginEpoch {
 /// Changes that removed access after a state was saved. Identities that the state lacks can never be readmitted.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct Beyond {
+    /// The state was rolled back, even if no machine has proved it.
+    pub rolled_back: bool,
     /// Revoked devices, workloads and machines.
     pub revoked: Vec<Subject>,
     /// Users that their directory disabled or deleted.
@@ -50,6 +52,8 @@ pub struct Beyond {
     pub left: Vec<(Id, Vec<Id>)>,
     /// Certificates issued to identities that are not held, so that they need not enrol again.
     pub certificates: Vec<Certificate>,
+    /// Descriptions of the changes that are not replayed, each with its position: see [`crate::audit::lost`].
+    pub lost: std::collections::BTreeSet<(Id, String)>,
 }
 
 pub(crate) fn begin_epoch(draft: &mut Draft, begin: &BeginEpoch) -> Result<(), Rejected> {
@@ -63,7 +67,8 @@ pub(crate) fn begin_epoch(draft: &mut Draft, begin: &BeginEpoch) -> Result<(), R
     if draft.state.row::<Broker>(&begin.broker.node.to_be_bytes()).is_some() {
         return Err(Rejected::new(RejectedCode::Conflict, "this node ID was already used"));
     }
-    let holds = std::mem::take(&mut row.rolled_back_ms) != 0 || begin.holds;
+    let rolled_back = std::mem::take(&mut row.rolled_back_ms) != 0 || begin.beyond.rolled_back;
+    let holds = rolled_back || begin.holds;
     draft.enter_epoch(epoch);
     draft.compact_journal(after.seq);
     draft.emit(Event::EpochBegan(EpochBegan { after: Some(after), holds }));
@@ -76,7 +81,14 @@ pub(crate) fn begin_epoch(draft: &mut Draft, begin: &BeginEpoch) -> Result<(), R
     let earlier = secret::node_with(draft.state, &begin.sealing_key);
     forget_brokers(draft);
     if begin.holds && draft.state.has_version_4() {
-        draft.put_quiet(&LostIds { start: Id::new(after.epoch, after.seq + 1), end: Id::new(epoch, 0) });
+        draft.put_quiet(&LostIds {
+            start: Id::new(after.epoch, after.seq + 1),
+            end: Id::new(epoch, 0),
+            not_after_ms_min: 0,
+        });
+        if rolled_back {
+            super::checkpoint::mark_reused_ids_lost(draft, after);
+        }
     }
     apply_beyond(draft, &begin.beyond);
     cluster::put_broker(draft, &begin.broker)?;

@@ -12,7 +12,7 @@ use super::Draft;
 
 /// How long certificates and enrolment secrets are kept after they expire, in milliseconds: a day longer than an
 /// expired certificate can be renewed.
-const ENDED_MS: u64 = 31 * 24 * 3_600_000;
+pub(super) const ENDED_MS: u64 = 31 * 24 * 3_600_000;
 /// How long a request for readmission is kept after its machine has stopped asking, in milliseconds.
 const READMISSION_MS: u64 = 3 * 24 * 3_600_000;
 

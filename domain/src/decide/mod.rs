@@ -370,6 +370,9 @@ impl<'a> Draft<'a> {
             }
         }
         self.delete_secrets(table, id);
+        if table == Table::Agent && self.state.stored(Table::Enforcement, &id.key()).is_some() {
+            self.delete(Table::Enforcement, id.key().to_vec());
+        }
         if table == Table::Receiver {
             self.delete_cursors(|cursor| cursor.receiver == Some(id));
         }

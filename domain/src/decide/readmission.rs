@@ -34,7 +34,9 @@ impl State {
         let Some(subject) = certificate.of else { return false };
         let is_valid = match self.enrolled(subject) {
             Some(row) => !row.revoked && self.by_id::<Device>(row.id).is_none_or(|device| !device.disabled),
-            None => subject.id().is_some_and(|id| lost_range(self, id).is_some()),
+            None => subject.id().is_some_and(|id| {
+                lost_range(self, id).is_some_and(|range| certificate.not_after_ms >= range.not_after_ms_min)
+            }),
         };
         // A forged certificate must not take over the row of another with the same serial number.
         let is_same = |it: &Certificate| it.subject == certificate.subject && it.key_sha256 == certificate.key_sha256;
@@ -111,10 +113,10 @@ pub(super) fn readmit(draft: &mut Draft, readmit: &Readmit) -> Result<(), Reject
 
 /// Takes an ID out of the lost ones, so that no machine can claim it.
 pub(super) fn mark_known(draft: &mut Draft, id: Id) {
-    if let Some(LostIds { start, end }) = lost_range(draft.state, id) {
+    if let Some(range) = lost_range(draft.state, id) {
         let next = id.seq.checked_add(1).map_or(Id::new(id.epoch + 1, 0), |seq| Id::new(id.epoch, seq));
-        draft.put_quiet(&LostIds { start, end: id });
-        draft.put_quiet(&LostIds { start: next, end });
+        draft.put_quiet(&LostIds { end: id, ..range });
+        draft.put_quiet(&LostIds { start: next, ..range });
     }
 }
 

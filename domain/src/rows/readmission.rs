@@ -39,6 +39,9 @@ pub struct LostIds {
     /// The first ID after the range.
     #[prost(message, required, tag = "2")]
     pub end: Id,
+    /// A certificate that expired before this time cannot claim an ID: its machine may have been deleted and forgotten.
+    #[prost(uint64, tag = "3")]
+    pub not_after_ms_min: u64,
 }
 
 impl Row for LostIds {

@@ -21,7 +21,7 @@ expect 'got the certificate' on access "$setup"
 cp acme.crt access/root/etc/selvedge/acme.crt
 sed -i '/^\[acme\]/a ca = "/etc/selvedge/acme.crt"' access/root/etc/selvedge/broker.toml
 on access 'sudo systemctl restart selvedge-broker'
-eventually Z.backup on access 'sudo selvedge backup create'
+eventually Z- on access 'sudo selvedge backup create'
 backups=(access/root/var/lib/selvedge/backups/*.backup)
 cp "${backups[-1]}" iad-1/root/home/admin/last.backup
 cp access/root/etc/selvedge/recovery.key iad-1/root/home/admin/
@@ -34,7 +34,7 @@ done
 expect /login/invitation on iad-1 'umask 077 && sudo selvedge setup --restore last.backup --recovery-key recovery.key'
 on iad-1 "$(grep '^sudo selvedge cluster release' <<<"$said")"
 expect selvedge-broker on iad-1 'stat -c %U /etc/selvedge/restored-*'
-eventually Z.backup on iad-1 'sudo selvedge backup create'
+eventually Z- on iad-1 'sudo selvedge backup create'
 eventually 'Connect this machine' on iad-1 'curl -sS --max-time 5 https://access.example.com/download'
 expect /login/invitation on iad-1 'sudo selvedge cluster recover-owner'
 echo "ok   a restored server serves, writes backups and answers on its local socket"

@@ -193,6 +193,12 @@ fn an_exhausted_code_and_an_unknown_user_are_rejected_with_the_reason() {
         ])
     };
     assert!(enrol("first").status.success());
+    let again = shop.deployment.secret("device", "ann@test.example");
+    let dir = shop.deployment.path("first");
+    shop.deployment.ok(&["client", "enrol", "--web", &web, "--code", &again, "--name", "first", "--state", text(&dir)]);
+    let listed = shop.deployment.json(&["device", "list", "--json"]);
+    let named = listed["devices"].as_array().expect("a list").iter().filter(|device| device["name"] == "first");
+    assert_eq!(named.count(), 1, "a new code replaces the entry: {listed}");
     let second = enrol("second");
     assert!(!second.status.success());
     let said = String::from_utf8_lossy(&second.stderr).to_lowercase();
@@ -263,6 +269,7 @@ fn a_user_and_a_revoked_connector_can_enrol_again_in_the_same_state_directory() 
     wait("the copy to be noticed", || shop.deployment.get("connectors")["connectors"][0]["copied"] == true);
     let log = text_of(&shop.deployment.path("connector.log"));
     assert!(log.contains("another machine uses the same identity: enrol each machine separately"), "{log}");
+    shop.deployment.wait_until_it_says("health", "connector `connector` was cloned");
     shop.deployment.kill("copy");
 
     shop.deployment.kill("connector");

@@ -125,6 +125,8 @@ fn restoring_a_backup_readmits_nobody_who_was_revoked_after_it() {
         assert_eq!((&row["held"], &row["up"], &row["revoked"]), (&json!(true), &json!(false), &json!(false)), "{row}");
     }
     assert_eq!(row(&shop.deployment, "device", "name", "ann")["held"], true);
+    let login = shop.deployment.run(&["client", "login", "--code", "--state", text(&shop.deployment.path("ann"))]);
+    assert!(String::from_utf8_lossy(&login.stderr).contains("selvedge cluster release"), "{login:?}");
     let port = target.to_string();
     let explain = ["explain", "--user", "ann@test.example", "--host", "shop.internal", "--port", &port, "--json"];
     let why: Value = serde_json::from_slice(&shop.deployment.run(&explain).stdout).expect("JSON");
@@ -157,6 +159,8 @@ fn restoring_a_backup_readmits_nobody_who_was_revoked_after_it() {
     assert!(begun["revoked_beyond"].as_u64() >= Some(1) && begun["disabled_beyond"].as_u64() >= Some(1), "{begun}");
     shop.deployment.start_broker(0);
     let cluster = begun["cluster_id"].as_str().expect("an id").to_owned();
+    shop.deployment.wait_until_it_says("health", &format!("selvedge cluster release --everything {cluster}"));
+    assert!(!shop.deployment.says("health").contains("revoke connector"), "quarantined connectors are not at fault");
     refused(&release(&shop.deployment, "--everything", &"0".repeat(32)), "the cluster ID does not match");
     assert!(release(&shop.deployment, "--everything", &cluster).status.success());
     let stolen = row(&shop.deployment, "connector", "name", "stolen");

@@ -33,8 +33,8 @@ const FIRST_REPORT_WAIT: Duration = Duration::from_secs(3);
 const RTT_NOISE_US: u64 = 500;
 /// Maximum number of targets that one connector may report.
 pub const TARGETS_REPORTED_MAX: usize = DOWN_TARGETS_MAX;
-/// How long a connector counts as copied after two machines took turns; ends come back within a minute.
-const COPIED_FOR: Duration = Duration::from_secs(180);
+/// How long an identity counts as copied after two machines took turns; ends come back within a minute.
+pub const COPIED_FOR: Duration = Duration::from_secs(180);
 /// Maximum size of a target in bytes: a DNS name and a port.
 const TARGET_BYTES_MAX: usize = 260;
 /// The weight of a new sample in a smoothed RTT: 1 / 2^3.

@@ -69,6 +69,9 @@ pub(crate) async fn keep_list(edge: Arc<Edge>, stop: CancellationToken) {
     let Some(issuer) = edge.issuer.clone() else { return };
     let mut states = edge.ground.subscribe();
     let mut last_ms = 0;
+    // Outside the loop, which every tick of the cluster wakes.
+    let mut refresh = tokio::time::interval_at(tokio::time::Instant::now() + LIST_INTERVAL, LIST_INTERVAL);
+    refresh.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
     let mut signed: Option<Vec<Broker>> = None;
     loop {
         let state = states.borrow_and_update().clone();
@@ -92,7 +95,7 @@ pub(crate) async fn keep_list(edge: Arc<Edge>, stop: CancellationToken) {
         drop(state);
         tokio::select! {
             () = stop.cancelled() => return,
-            () = tokio::time::sleep(LIST_INTERVAL) => signed = None,
+            _ = refresh.tick() => signed = None,
             changed = states.changed() => {
                 if changed.is_err() {
                     return;

@@ -4,15 +4,14 @@ use std::sync::atomic::Ordering;
 
 use prost::Message as _;
 use selvedge_broker_core::testing::SingleBroker;
-use selvedge_domain::command::{CompactJournal, PutBroker, RegisterClient, RemoveBroker, Revoke, Subject};
-use selvedge_domain::rows::BrokerRole;
+use selvedge_domain::command::{CompactJournal, RegisterClient, RemoveBroker, Revoke, Subject};
 use selvedge_domain::testing::{self, Replica};
 use selvedge_domain::{Actor, Body, Changes, Outcome, State};
 use selvedge_proto::control::{Hello, SignedCheckpoint};
 
 use super::fixture::*;
 use crate::Ground;
-use crate::server::checkpoint::{Key, find_lost, verify};
+use crate::server::checkpoint::{Key, find_lost};
 
 fn new_key() -> Key {
     Key::load_or_create(tempfile::tempdir().unwrap().path()).unwrap()
@@ -79,22 +78,6 @@ async fn a_diverged_broker_neither_signs_nor_reports() {
     ground.diverged.store(true, Ordering::SeqCst);
     assert!(key.sign_confirmed(ground, &ground.state()).await.is_none());
     assert_eq!(find_lost(ground, &of_majority).await, Err("behind"));
-}
-
-#[test]
-fn the_signature_of_a_learner_does_not_count() {
-    for role in [BrokerRole::Voter, BrokerRole::Web] {
-        let mut replica = Replica::new();
-        let key = new_key();
-        let fields = PutBroker {
-            roles: [BrokerRole::Edge, role].map(|role| role as i32).into(),
-            ..testing::broker_fields(NODE + 1)
-        };
-        replica.done(replica.owner(), Body::PutBroker(fields));
-        assert!(matches!(replica.apply(NODE + 1, Actor::BROKER, key.publication()), Outcome::Done { .. }));
-        let signed = key.sign(&replica.state, NODE + 1).unwrap();
-        assert_eq!(verify(&replica.state, &signed).is_some(), role == BrokerRole::Voter);
-    }
 }
 
 #[tokio::test]

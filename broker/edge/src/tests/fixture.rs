@@ -52,6 +52,7 @@ pub(super) struct TestGround {
     changes: parking_lot::Mutex<()>,
     after_state: parking_lot::Mutex<Option<AfterState>>,
     pub(super) lease: AtomicBool,
+    pub(super) diverged: AtomicBool,
     pub(super) lease_left_ms: AtomicU64,
     /// How often the lease has begun.
     pub(super) renewed: watch::Sender<u64>,
@@ -107,6 +108,9 @@ impl Ground for TestGround {
     }
     async fn current_state(&self) -> Option<Arc<State>> {
         self.lease_open().then(|| self.state())
+    }
+    async fn confirm_history(&self) -> bool {
+        !self.diverged.load(Ordering::SeqCst)
     }
     async fn journal_hash(&self, _seq: u64) -> Option<Vec<u8>> {
         None
@@ -228,6 +232,7 @@ pub(super) async fn start_broker() -> TestBroker {
         states: watch::Sender::new(Arc::new(replica.state)),
         changes: parking_lot::Mutex::new(()),
         after_state: parking_lot::Mutex::new(None),
+        diverged: AtomicBool::new(false),
         lease: AtomicBool::new(true),
         lease_left_ms: AtomicU64::new(5_000),
         renewed: watch::Sender::new(0),

@@ -91,6 +91,7 @@ fn examine(context: &Context, of_others: Vec<Finding>) -> Health {
     findings.extend(own_health::findings(context));
     let (of_networks, mut notes) = network_health::examine(context, &state);
     findings.extend(of_networks);
+    notes.extend(super::backups::no_writer(&state));
     if let Some(report) = context.backups.get().map(|backups| backups.report(status.now_ms)) {
         match report.finding {
             Some(finding) => findings.push(finding),

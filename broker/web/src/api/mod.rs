@@ -22,6 +22,7 @@ pub mod flows;
 mod gateways;
 mod group_names;
 pub mod health;
+mod identity_health;
 mod join_rules;
 mod keys;
 mod leavers;

@@ -13,7 +13,6 @@ use selvedge_proto::control::{Checkpoint, SignedCheckpoint};
 use selvedge_proto::private_file;
 use tokio_util::sync::CancellationToken;
 
-use super::is_voter;
 use crate::{Edge, Ground};
 
 const FILE_NAME: &str = "checkpoint.key";
@@ -45,9 +44,9 @@ impl Key {
         Body::PutCheckpointKey(PutCheckpointKey { public_key: self.0.public_key().as_ref().to_vec() })
     }
 
-    /// Signs an applied state if this broker is a voter and a majority has the same history.
+    /// Signs an applied state if a majority of the voters has the same history.
     pub(crate) async fn sign_confirmed(&self, ground: &dyn Ground, state: &State) -> Option<SignedCheckpoint> {
-        if !is_voter(state, ground.node()) || !ground.confirm_history().await {
+        if !ground.confirm_history().await {
             return None;
         }
         self.sign(state, ground.node())
@@ -71,12 +70,12 @@ impl Key {
     }
 }
 
-/// Decodes a checkpoint, if a broker that is a voter in this state has signed it.
-pub(crate) fn verify(state: &State, signed: &SignedCheckpoint) -> Option<Checkpoint> {
+/// Decodes a checkpoint, if a broker that is a member in this state has signed it.
+pub(super) fn verify(state: &State, signed: &SignedCheckpoint) -> Option<Checkpoint> {
     let checkpoint = Checkpoint::decode(&*signed.checkpoint).ok()?;
     let public_key = state.broker(checkpoint.node).filter(|broker| !broker.checkpoint_key.is_empty())?.checkpoint_key;
     UnparsedPublicKey::new(&ED25519, public_key).verify(&signed.checkpoint, &signed.signature).ok()?;
-    is_voter(state, checkpoint.node).then_some(checkpoint)
+    Some(checkpoint)
 }
 
 impl Edge {
@@ -98,8 +97,7 @@ impl Edge {
         let mut states = self.ground.subscribe();
         let mut signed_upto = None;
         loop {
-            let is_due =
-                |state: &Arc<State>| signed_upto != Some(state.position()) && is_voter(state, self.ground.node());
+            let is_due = |state: &Arc<State>| signed_upto != Some(state.position());
             let Ok(state) = states.wait_for(is_due).await.map(|state| Arc::clone(&state)) else { return };
             if let Some(signed) = key.sign_confirmed(&*self.ground, &state).await {
                 signed_upto = Some(state.position());

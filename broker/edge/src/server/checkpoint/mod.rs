@@ -1,9 +1,9 @@
 //! Checkpoints: signed hashes of the committed history. Ends keep the newest and show it, which exposes a rollback.
 //!
-//! **Invariant:** a checkpoint proves a rollback only if it is of this epoch, a current voter signed it, and after a
+//! **Invariant:** a checkpoint proves a rollback only if it is of this epoch, a current member signed it, and after a
 //! linearizable read it is ahead of the log or differs at a retained position.
-//! **Invariant:** only a voter whose history a majority confirms signs a checkpoint or reports a rollback, so a diverged
-//! broker can do neither. Like Raft, this trusts voters not to lie.
+//! **Invariant:** only a broker whose history a majority confirms signs a checkpoint or reports a rollback, so a diverged
+//! broker can do neither. This trusts brokers not to lie.
 //!
 //! Each broker signs with a key of its own, not with the CA's, which removed issuers and old backups still have. So it
 //! does not matter who shows a checkpoint.
@@ -15,7 +15,6 @@ use prost::Message as _;
 use selvedge_broker_audit::AdminChange;
 use selvedge_domain::command::ReportRollback;
 use selvedge_domain::rolled_back::{CAUSE, CURE};
-use selvedge_domain::rows::BrokerRole;
 use selvedge_domain::{Body, Id, State};
 use selvedge_proto::control::{Checkpoint, SignedCheckpoint};
 
@@ -25,7 +24,7 @@ use crate::{Edge, Ground};
 
 pub(crate) use feed::Feed;
 #[cfg(test)]
-pub(crate) use key::{Key, verify};
+pub(crate) use key::Key;
 
 /// The last checkpoint that this broker has signed, and its position.
 pub(crate) type Newest = Option<(Id, SignedCheckpoint)>;
@@ -68,14 +67,10 @@ pub(crate) async fn find_lost(ground: &dyn Ground, shown: &[u8]) -> Result<Optio
     // This broker may only be lagging.
     let current = ground.current_state().await.ok_or(BEHIND)?;
     let Some(lost) = missing_from(ground, &current, &signed).await else { return Ok(None) };
-    if !is_voter(&current, ground.node()) || !ground.confirm_history().await {
+    if !ground.confirm_history().await {
         return Err(BEHIND);
     }
     Ok(Some(lost))
-}
-
-fn is_voter(state: &State, node: u64) -> bool {
-    state.broker(node).is_some_and(|broker| broker.has(BrokerRole::Voter))
 }
 
 /// Returns the checkpoint if it is authentic, and certainly not part of a state's history.
