@@ -8,7 +8,7 @@ use std::process::Command;
 
 /// Each crate by its folder, and the crates directly below it. It may use those and all that they may use, and no other, in
 /// tests and build scripts too.
-const ARROWS: [(&str, &[&str]); 29] = [
+const ARROWS: [(&str, &[&str]); 30] = [
     ("types", &[]),
     ("proto", &[]),
     ("acme", &["proto", "types"]),
@@ -25,18 +25,19 @@ const ARROWS: [(&str, &[&str]); 29] = [
     ("link", &["proto", "types"]),
     ("connector", &["link"]),
     ("kubernetes", &["link"]),
-    ("client", &["connector"]),
-    ("gateway", &["client"]),
-    ("portal", &["client", "acme"]),
+    ("session", &["link"]),
+    ("client", &["session", "connector"]),
+    ("gateway", &["session"]),
+    ("portal", &["session", "acme"]),
     ("agent", &["link", "domain"]),
     ("demo/launcher", &[]),
     ("demo", &["demo/launcher", "broker/audit", "storage", "proto"]),
-    ("cli", &["broker", "connector", "gateway", "portal", "agent", "kubernetes", "chaos"]),
+    ("cli", &["broker", "client", "gateway", "portal", "agent", "kubernetes", "chaos"]),
     ("e2e", &["demo/launcher", "proto"]),
     ("chaos", &["demo", "domain"]),
     ("chaos/fuzz", &[]),
     ("chaos/simulation", &["chaos", "broker"]),
-    ("benches", &["broker", "client", "connector", "e2e"]),
+    ("benches", &["broker", "session", "connector", "e2e"]),
     (".config/workspace-hack", &[]),
 ];
 

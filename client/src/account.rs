@@ -15,6 +15,7 @@ use tokio::time::{Instant, sleep};
 use tokio_rustls::rustls;
 use tokio_util::sync::CancellationToken;
 
+use crate::platform::PLATFORM;
 use crate::refusals::Refusal;
 use crate::{Client, Error, Options, SignInOptions, Status, os};
 
@@ -90,7 +91,7 @@ impl Account {
         front: impl AsyncFn(&Client, CancellationToken) -> Result<(), Error>,
     ) -> Result<(), Error> {
         while let Some(client) = stop.run_until_cancelled(self.enrolled()).await {
-            let ending = client.0.shutdown.child_token();
+            let ending = client.stop_token();
             let mut serving = std::pin::pin!(front(&client, ending.clone()));
             if let Some(outcome) = stop.run_until_cancelled(&mut serving).await {
                 outcome?;
@@ -170,7 +171,7 @@ impl Account {
                 return client;
             }
             let turn = self.turn.lock().await;
-            match Client::start(self.options.clone()).await {
+            match Client::start(self.options.clone(), PLATFORM).await {
                 Ok(client) => (*self.client.lock(), *self.failure.lock()) = (Some(client), None),
                 Err(error) => {
                     if !matches!(error, Error::State(state::Error::NotEnrolled(_))) {

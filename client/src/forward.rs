@@ -19,6 +19,7 @@ use hyper::upgrade::OnUpgrade;
 use hyper::{Method, Request, Response, StatusCode, Uri, Version};
 use hyper_util::rt::{TokioIo, TokioTimer};
 use parking_lot::Mutex;
+use selvedge_link::hop_by_hop::strip;
 use selvedge_proto::cause;
 use tokio::io::AsyncWriteExt as _;
 use tokio::net::TcpStream;
@@ -31,19 +32,6 @@ use super::{Client, Error, Tunnel, pac};
 use crate::run::{Caller, NextProxy};
 
 type Body = Either<Full<Bytes>, Incoming>;
-
-/// Headers about one connection, which a proxy does not pass on (RFC 9110, section 7.6.1), besides those that
-/// `Connection` names.
-const HOP_BY_HOP: [HeaderName; 8] = [
-    header::CONNECTION,
-    HeaderName::from_static("proxy-connection"),
-    HeaderName::from_static("keep-alive"),
-    header::PROXY_AUTHENTICATE,
-    header::PROXY_AUTHORIZATION,
-    header::TE,
-    header::TRANSFER_ENCODING,
-    header::UPGRADE,
-];
 
 /// A program's connection to the proxy.
 struct Served<'a, R> {
@@ -328,23 +316,6 @@ fn addressed<B>(mut request: Request<B>, next: Option<&NextProxy>) -> Request<B>
         None => request.headers_mut().remove(header::PROXY_AUTHORIZATION),
     };
     request
-}
-
-/// Removes the headers about one connection. The length of a body in chunks is not trusted: hyper sets it again.
-pub fn strip(headers: &mut HeaderMap) {
-    let named: Vec<HeaderName> = headers
-        .get_all(header::CONNECTION)
-        .iter()
-        .filter_map(|value| value.to_str().ok())
-        .flat_map(|value| value.split(','))
-        .filter_map(|name| name.trim().parse().ok())
-        .collect();
-    if headers.contains_key(header::TRANSFER_ENCODING) {
-        headers.remove(header::CONTENT_LENGTH);
-    }
-    for name in named.iter().chain(&HOP_BY_HOP) {
-        headers.remove(name);
-    }
 }
 
 /// Returns true if a request names this machine as its host, or no host at all.

@@ -16,7 +16,7 @@ use tokio_util::sync::CancellationToken;
 use tracing::debug;
 
 use super::{Client, Error, Tunnel, tunnel};
-use crate::os;
+use crate::{os, platform};
 
 /// Concurrent connections per front end; further ones are reset.
 pub const CONNECTIONS_MAX: usize = 4_096;
@@ -79,7 +79,8 @@ pub async fn connect(
         let shared = shared.clone();
         tokio::spawn(async move {
             let (client, host, report) = &*shared;
-            match client.open_accepted(&stream, host, port).await {
+            let program = program_of(&stream).await;
+            match client.open_accepted(program.as_deref(), &stream, host, port).await {
                 Ok(tunnel) => carry(client, stream, tunnel, format!("{host}:{port}"), report).await,
                 Err(error) => {
                     dial::reset_on_close(&stream);
@@ -149,8 +150,8 @@ pub async fn nc(client: &Client, host: &str, port: u16, hangup: CancellationToke
 }
 
 /// Name of the program that opened a local connection.
-pub(super) async fn program_of(client: &Client, stream: &TcpStream) -> Option<String> {
-    client.program_at(stream.peer_addr().ok()?, stream.local_addr().ok()?).await
+pub(super) async fn program_of(stream: &TcpStream) -> Option<String> {
+    platform::program_at(stream.peer_addr().ok()?, stream.local_addr().ok()?).await
 }
 
 /// Where to listen: on loopback, which only processes on this machine can reach.

@@ -82,7 +82,7 @@ pub(crate) async fn serve(
     shutdown: &CancellationToken,
     report: &(impl Fn(Report) + Sync),
 ) {
-    let program = program_of(client, &stream).await;
+    let program = program_of(&stream).await;
     let mut first = [0];
     match timeout(REQUEST_TIMEOUT, stream.peek(&mut first)).await {
         Ok(Ok(1)) if first[0] == SOCKS5 => {}

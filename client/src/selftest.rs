@@ -101,8 +101,8 @@ fn state(dir: &Path) -> anyhow::Result<String> {
 }
 
 async fn socket(dir: &Path) -> anyhow::Result<String> {
-    let mut listener = os::local::Listener::bind(dir)?;
-    let (mut near, far) = tokio::try_join!(os::local::connect(dir), listener.accept())?;
+    let mut listener = selvedge_session::os::local::Listener::bind(dir)?;
+    let (mut near, far) = tokio::try_join!(selvedge_session::os::local::connect(dir), listener.accept())?;
     let mut far = far.context("your own process was misidentified as another user's")?;
     near.write_u8(1).await?;
     far.read_u8().await?;

@@ -2,9 +2,9 @@
 
 use std::path::{Path, PathBuf};
 
-const CRATES: [&str; 5] = ["types", "proto", "link", "connector", "client"];
+const CRATES: [&str; 6] = ["types", "proto", "link", "connector", "session", "client"];
 
-const FOLDERS: [&str; 3] = ["proto/src/os", "link/src/os", "client/src/os"];
+const FOLDERS: [&str; 4] = ["proto/src/os", "link/src/os", "session/src/os", "client/src/os"];
 
 const SIGNS: [&str; 25] = [
     "target_os",

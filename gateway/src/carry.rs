@@ -2,10 +2,10 @@
 
 use std::net::SocketAddr;
 
-use selvedge_client::egress::{Permit, Way};
-use selvedge_client::{Error, Tunnel};
 use selvedge_proto::control::NameCheck;
 use selvedge_proto::frame::{SessionCode, Transport};
+use selvedge_session::egress::{Permit, Way};
+use selvedge_session::{Error, Tunnel};
 use tracing::{debug, info};
 
 use super::Gateway;

@@ -6,11 +6,11 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use ipnet::Ipv4Net;
-use selvedge_client::dns::parse_pool;
 use selvedge_link::allow::Allow;
 use selvedge_link::dial::Via;
 use selvedge_link::dns::upstream;
 use selvedge_link::service::config;
+use selvedge_session::dns::parse_pool;
 use serde::Deserialize;
 
 use super::Error;

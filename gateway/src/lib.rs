@@ -28,11 +28,11 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use parking_lot::Mutex;
-use selvedge_client::dns::Names;
-use selvedge_client::{self as client, Client};
 use selvedge_link::enrol::EnrolKind;
 use selvedge_link::places::Places;
 use selvedge_link::service::{self, Service};
+use selvedge_session::Client;
+use selvedge_session::dns::Names;
 use tokio::sync::watch;
 use tokio::task::{JoinSet, spawn_blocking};
 use tokio::time::sleep;
@@ -63,7 +63,7 @@ pub enum Error {
     Health(#[from] service::ListenError),
     /// The identity cannot be used.
     #[error(transparent)]
-    Client(#[from] client::Error),
+    Client(#[from] selvedge_session::Error),
     /// The machine cannot be set up.
     #[error("{0}")]
     Machine(String),
@@ -99,7 +99,7 @@ pub async fn run(service: Service) -> Result<(), Error> {
     let mut captures = vec![open(Ipv4Addr::LOCALHOST.into())?];
     // Fails if the machine has no IPv6.
     captures.extend(open(Ipv6Addr::LOCALHOST.into()).ok());
-    let options = client::Options { state_dir: config.state.clone(), via: config.via.clone() };
+    let options = selvedge_session::Options { state_dir: config.state.clone(), via: config.via.clone() };
     let client = Client::start_as(EnrolKind::Gateway, options).await?;
     let health = service::listen(Some(config.health)).await?;
     let handshakes = Handshakes::open().inspect_err(|error| {

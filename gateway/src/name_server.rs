@@ -6,9 +6,9 @@ use std::time::Duration;
 
 use hickory_proto::op::{Message, ResponseCode};
 use hickory_proto::rr::RecordType;
-use selvedge_client::dns::{self, Question};
-use selvedge_client::{Client, Error};
 use selvedge_link::dns::upstream;
+use selvedge_session::dns::{self, Question};
+use selvedge_session::{Client, Error};
 use selvedge_types::name::is_private;
 use tokio::net::{TcpListener, UdpSocket};
 use tracing::debug;

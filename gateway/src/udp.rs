@@ -7,10 +7,10 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
-use selvedge_client::udp::{self, Datagrams, Inbox, Post};
 use selvedge_link::copy::Ended;
 use selvedge_link::udp::pump;
 use selvedge_proto::frame::{DATAGRAM_BYTES_MAX, Transport};
+use selvedge_session::udp::{self, Datagrams, Inbox, Post};
 use tokio::net::UdpSocket;
 use tokio::task::JoinSet;
 use tracing::debug;

@@ -13,6 +13,7 @@ pub mod dial;
 pub mod dns;
 pub mod end;
 pub mod enrol;
+pub mod hop_by_hop;
 pub mod hop_socket;
 pub mod join;
 mod lineage;

@@ -3,7 +3,7 @@
 use std::net::IpAddr;
 
 use hyper::header::{self, HeaderMap, HeaderName};
-use selvedge_client::forward::strip;
+use selvedge_link::hop_by_hop::strip;
 use selvedge_proto::control::WebApplication;
 
 use super::site::Site;

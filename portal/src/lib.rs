@@ -48,11 +48,11 @@ use std::time::Duration;
 use arc_swap::{ArcSwap, ArcSwapOption};
 use bytes::Bytes;
 use http_body_util::{Either, Full};
-use selvedge_client::{self as client, Client};
 use selvedge_link::enrol::EnrolKind;
 use selvedge_link::places::Places;
 use selvedge_link::service::{self, Service};
 use selvedge_proto::incoming::Incoming;
+use selvedge_session::Client;
 use tokio::net::TcpListener;
 use tokio::task::JoinSet;
 use tokio::time::timeout;
@@ -98,7 +98,7 @@ pub enum Error {
     Health(#[from] service::ListenError),
     /// The identity cannot be used.
     #[error(transparent)]
-    Client(#[from] client::Error),
+    Client(#[from] selvedge_session::Error),
     /// The key for identity headers cannot be read or stored.
     #[error("cannot use the signing key `{path}`: {source}")]
     SigningKey {
@@ -158,7 +158,7 @@ async fn serve(service: &Service, config: Config) -> Result<(), Error> {
         None => None,
     };
     let health = service::listen(Some(config.health)).await?;
-    let options = client::Options { state_dir: config.state.clone(), via: config.via.clone() };
+    let options = selvedge_session::Options { state_dir: config.state.clone(), via: config.via.clone() };
     let client = Client::start_as(EnrolKind::Portal, options).await?;
     let portal = Arc::new(Portal {
         site: ArcSwapOption::empty(),
@@ -201,7 +201,9 @@ async fn serve(service: &Service, config: Config) -> Result<(), Error> {
 
 async fn listen(address: SocketAddr, config: &Config) -> Result<Incoming, Error> {
     let incoming = TcpListener::bind(address).await.and_then(|listener| Incoming::own(listener.into_std()?));
-    Ok(incoming.map_err(|source| client::Error::Listen { address, source })?.behind(&config.proxy_protocol_from))
+    Ok(incoming
+        .map_err(|source| selvedge_session::Error::Listen { address, source })?
+        .behind(&config.proxy_protocol_from))
 }
 
 impl Portal {

@@ -9,8 +9,8 @@ use hyper::body::Incoming;
 use hyper::header::{self, HeaderValue};
 use hyper::http::request::Parts;
 use hyper::{Method, StatusCode, Version};
-use selvedge_client::Client;
 use selvedge_proto::{PAGE_STYLE, jwks};
+use selvedge_session::Client;
 
 use super::cookies::Cookies;
 use super::pages::{self, Problem, SCRIPT};

@@ -5,8 +5,8 @@ use std::pin::Pin;
 use std::task::{Context, Poll};
 use std::time::Duration;
 
-use selvedge_client::Tunnel;
-use selvedge_client::tunnel::is_broken;
+use selvedge_session::Tunnel;
+use selvedge_session::tunnel::is_broken;
 use tokio::io::{AsyncRead, AsyncWrite, AsyncWriteExt as _, ReadBuf};
 use tokio::time::timeout;
 use tokio_rustls::client::TlsStream;

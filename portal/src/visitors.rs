@@ -9,8 +9,8 @@ use std::time::Duration;
 use bytes::Bytes;
 use hyper::HeaderMap;
 use parking_lot::Mutex;
-use selvedge_client::Error;
 use selvedge_proto::control::VisitPurpose;
+use selvedge_session::Error;
 use tokio::time::{Instant, sleep};
 
 use super::pool::Pool;

@@ -26,6 +26,7 @@ use tracing::level_filters::LevelFilter;
 
 use crate::account::{Account, managed_server};
 pub use crate::os::SystemCommand;
+use crate::platform::PLATFORM;
 use crate::terminal::context::{self, Contexts};
 use crate::terminal::{duration, output, prompt, telemetry};
 use crate::{self as client, Client, Listen, Options, Report, os, up};
@@ -371,7 +372,7 @@ async fn act(command: Command, context: Option<&str>) -> anyhow::Result<ExitCode
         Command::Up { pool, except, all_names, forward_from, trusted, seat } => {
             let stop = signals::with_grace(Duration::ZERO)?;
             let options = options(Seat { state: Some(enrolled_state_dir(seat.state)?), ..seat })?;
-            let account = Account::new(options.clone(), Some(Client::start(options).await?));
+            let account = Account::new(options.clone(), Some(Client::start(options, PLATFORM).await?));
             let options = up::Options { pool, except, all_names, forward_from, trusted };
             let result = up::up(&account, options, None, stop.accepting, report).await;
             account.stop().await;
@@ -429,7 +430,7 @@ async fn act(command: Command, context: Option<&str>) -> anyhow::Result<ExitCode
 }
 
 async fn start(seat: Seat) -> anyhow::Result<Client> {
-    Ok(Client::start(options(seat)?).await?)
+    Ok(Client::start(options(seat)?, PLATFORM).await?)
 }
 
 fn options(seat: Seat) -> anyhow::Result<Options> {

@@ -50,7 +50,7 @@ pub(crate) fn start_quietly(program: &str, argument: &str) -> io::Result<()> {
 
 pub(crate) use family::relay::Relay;
 pub(crate) use family::signals::Signals;
-pub(crate) use family::{ADMINISTRATOR, ELEVATE, detach, local, machine_socket};
+pub(crate) use family::{ADMINISTRATOR, ELEVATE, detach, machine_socket};
 pub use product::SystemCommand;
 pub(crate) use product::launcher::{HAS_NAMESPACES, Launcher, supervise_if_asked};
 pub(crate) use product::{

@@ -28,6 +28,7 @@ pub(crate) use proxy::Caller;
 pub(crate) use public::NextProxy;
 
 use crate::os::{self, Launcher, Relay};
+use crate::platform::PROGRAMS;
 use crate::up::namespace::{Layout, Namespace};
 use crate::{Client, Error};
 use messages::say;
@@ -87,7 +88,7 @@ pub(crate) async fn run(client: &Client, options: Options, signals: &mut Relay) 
 
 async fn prepare(client: &Client, options: &Options) -> anyhow::Result<Prepared> {
     let known = wait_for_access(client, options.wait).await.context("the command was not started")?;
-    let (launcher, namespace) = launcher(client, options).await?;
+    let (launcher, namespace) = launcher(options).await?;
     let mut tasks = JoinSet::new();
     let access = Access::start(client.clone(), launcher, &known, options.except.clone(), &mut tasks).await;
     let inherited = |name: &str| std::env::var(name).ok();
@@ -126,11 +127,11 @@ async fn wait_for_access(client: &Client, within: Duration) -> anyhow::Result<Zo
     }
 }
 
-async fn launcher(client: &Client, options: &Options) -> anyhow::Result<(Launcher, Option<Namespace>)> {
+async fn launcher(options: &Options) -> anyhow::Result<(Launcher, Option<Namespace>)> {
     if options.mode == Mode::Namespace || (options.mode == Mode::Auto && os::HAS_NAMESPACES) {
         let isolated = async {
             let layout = Layout::choose()?;
-            let (launcher, device, has_ipv6) = Launcher::isolated(&options.command, layout, &client.0.programs).await?;
+            let (launcher, device, has_ipv6) = Launcher::isolated(&options.command, layout, &PROGRAMS).await?;
             anyhow::Ok((launcher, Some(Namespace { layout, device, has_ipv6 })))
         };
         match isolated.await {

@@ -16,7 +16,7 @@ use tokio_util::sync::CancellationToken;
 use tracing::debug;
 
 use super::Access;
-use crate::front::{ACCEPT_PAUSE, CONNECTIONS_MAX, carry};
+use crate::front::{ACCEPT_PAUSE, CONNECTIONS_MAX, carry, program_of};
 use crate::{Error, Report, Tunnel, os};
 
 /// How often to look for new services on the machine's localhost.
@@ -98,7 +98,8 @@ async fn serve_forwarded(
         return access.report(Report::Trouble(problem));
     }
     let target = format!("{host}:{port}");
-    match access.client.open_accepted(&stream, &host, port).await {
+    let program = program_of(&stream).await;
+    match access.client.open_accepted(program.as_deref(), &stream, &host, port).await {
         Ok(tunnel) => {
             carry(&access.client, stream, tunnel.telling(sent), target, &|report| access.report(report)).await;
         }

@@ -1,8 +1,15 @@
 //! Log filters name modules. This keeps those that were written for released builds working.
 
 /// The crates of everything that dials out, which released builds logged as `selvedge_connector`.
-pub(super) const ENDS: [&str; 6] =
-    ["selvedge_link", "selvedge_connector", "selvedge_client", "selvedge_gateway", "selvedge_portal", "selvedge_agent"];
+pub(super) const ENDS: [&str; 7] = [
+    "selvedge_link",
+    "selvedge_connector",
+    "selvedge_session",
+    "selvedge_client",
+    "selvedge_gateway",
+    "selvedge_portal",
+    "selvedge_agent",
+];
 
 /// A module in released builds, and where its code is. Every entry that fits applies.
 const MOVED: &[(&str, &str)] = &[
@@ -23,10 +30,12 @@ const MOVED: &[(&str, &str)] = &[
     ("selvedge_connector::link", "selvedge_link"),
     ("selvedge_connector::connector", "selvedge_connector"),
     ("selvedge_connector::client", "selvedge_client"),
+    ("selvedge_connector::client", "selvedge_session"),
+    ("selvedge_client", "selvedge_session"),
     ("selvedge_connector::gateway", "selvedge_gateway"),
     ("selvedge_connector::portal", "selvedge_portal"),
     ("selvedge_connector::agent", "selvedge_agent"),
-    ("selvedge_connector::dns", "selvedge_client::dns"),
+    ("selvedge_connector::dns", "selvedge_session::dns"),
     ("selvedge_connector::os", "selvedge_client::os"),
     ("selvedge_connector::up", "selvedge_client::up"),
 ];
@@ -75,6 +84,8 @@ mod tests {
             ("selvedge_broker::edge::ground=debug", "selvedge_broker_edge::ground"),
             ("selvedge_broker::web::scim=debug", "selvedge_broker_web::scim::user"),
             ("selvedge_broker::web=debug", "selvedge_broker_console::live"),
+            ("selvedge_client=debug", "selvedge_session::moves"),
+            ("selvedge_connector::client::attempt=debug", "selvedge_session::attempt"),
             ("selvedge_connector=debug", "selvedge_gateway::tcp"),
             ("selvedge_connector::link::stream", "selvedge_link::stream"),
         ] {

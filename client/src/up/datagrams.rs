@@ -7,12 +7,12 @@ use std::sync::Arc;
 
 use parking_lot::Mutex;
 use selvedge_proto::frame::Transport;
+use selvedge_session::udp::{self, Datagrams, Inbox, Post, carry};
 use tokio::net::UdpSocket;
 use tracing::debug;
 
 use super::forwarded::Admitted;
 use super::{CONNECTIONS_MAX, Flow, MTU, Shared};
-use crate::udp::{self, Datagrams, Inbox, Post, carry};
 
 /// The address that programs send to. What is passed on has a socket for each sender, so the sender's address follows.
 /// Last is the interface of forwarded packets, which have sessions of their own.

@@ -51,13 +51,13 @@ pub use trusted::Trusted;
 
 use crate::account::Account;
 use crate::dns::Question;
-pub use crate::dns::parse_pool;
 use crate::os::ThisMachine;
-pub use crate::setup::Setup;
 use crate::{Client, Error, Report};
 use machine::{Machine as _, Network};
 use packet::{Packet, Protocol};
 use pool::{PROBE, Pool};
+pub use selvedge_session::Setup;
+pub use selvedge_session::dns::parse_pool;
 
 /// Largest packet. No packet leaves the machine, so large ones cost nothing and carry more.
 const MTU: u16 = ThisMachine::MTU;

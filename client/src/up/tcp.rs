@@ -82,7 +82,7 @@ async fn open(shared: &Shared, (from, to): Flow) -> Option<(Tunnel, String)> {
         return Some((Tunnel::direct(connected.ok()?), to.to_string()));
     };
     let target = format!("{host}:{}", to.port());
-    let program = shared.client.program_at(from, to).await;
+    let program = crate::platform::program_at(from, to).await;
     match client.open_for(program.as_deref(), &host, to.port()).await {
         Ok(tunnel) => Some((tunnel, target)),
         Err(error) => {

@@ -56,6 +56,7 @@ fn every_error_code_has_a_runbook_and_every_runbook_is_referenced() {
         "broker",
         "link",
         "connector",
+        "session",
         "client",
         "gateway",
         "portal",

@@ -1,6 +1,5 @@
 //! What Linux and macOS share.
 
-pub(crate) mod local;
 pub(crate) mod machine_socket;
 pub(super) mod relay;
 pub(super) mod signals;

@@ -6,11 +6,10 @@ use std::os::windows::io::{AsRawHandle as _, FromRawHandle as _, IntoRawHandle a
 
 use selvedge_proto::os::windows::check;
 use selvedge_proto::os::windows::security::{self, Descriptor, PIPE_CALLER, Sid};
+use selvedge_session::os::local;
 use tokio::net::windows::named_pipe::{NamedPipeClient, NamedPipeServer};
 use windows_sys::Win32::System::Pipes::GetNamedPipeServerProcessId;
 use windows_sys::Win32::System::Threading::{OpenProcess, PROCESS_TERMINATE, TerminateProcess};
-
-use super::local;
 
 /// Only administrators can create a pipe with this prefix.
 const NAME: &str = r"\\.\pipe\ProtectedPrefix\Administrators\Selvedge\client-up";

@@ -1,7 +1,6 @@
 //! Windows. This has run only under Wine so far.
 #![expect(unsafe_code, reason = "most of the system's interfaces have no safe wrapper")]
 
-pub(crate) mod local;
 pub(crate) mod machine_socket;
 mod posture;
 mod programs;

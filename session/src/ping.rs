@@ -25,7 +25,8 @@ pub struct Step {
 }
 
 impl Step {
-    pub(crate) fn new(step: &str, outcome: Result<String, String>) -> Self {
+    /// A step that has passed or failed, with the details.
+    pub fn new(step: &str, outcome: Result<String, String>) -> Self {
         Self { step: step.to_owned(), ok: outcome.is_ok(), detail: outcome.unwrap_or_else(|reason| reason) }
     }
 }

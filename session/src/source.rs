@@ -32,7 +32,7 @@ use super::login::Login;
 use super::refusals::Refusals;
 use super::spares::{HopName, Spares};
 use super::turns::Turns;
-use super::{Client, Error, Plea, Resolved, Status, posture};
+use super::{Client, Error, Platform, Plea, Resolved, Status, posture};
 
 /// How long an attempt waits for a control stream.
 const ATTACH_TIMEOUT: Duration = Duration::from_secs(5);
@@ -153,6 +153,7 @@ impl Waiting {
 /// This process's own control streams.
 pub(super) struct Own {
     pub(super) end: Arc<End>,
+    pub(super) platform: Platform,
     pub(super) links: Arc<Links>,
     pub(super) endings: Endings,
     pub(super) cuts: Cuts,
@@ -179,8 +180,8 @@ impl Own {
     }
 
     /// Attaches in the background and serves other processes that use this state directory.
-    pub(super) fn start(end: Arc<End>, shutdown: &CancellationToken) -> Arc<Self> {
-        let own = Self::start_bare(end, shutdown);
+    pub(super) fn start(end: Arc<End>, platform: Platform, shutdown: &CancellationToken) -> Arc<Self> {
+        let own = Self::start_bare(end, platform, shutdown);
         if matches!(own.end.spiffe.kind(), Kind::Client | Kind::Workload)
             && let Some(socket) = Socket::bind(own.end.dir())
         {
@@ -192,12 +193,13 @@ impl Own {
         own
     }
 
-    pub(super) fn start_bare(end: Arc<End>, shutdown: &CancellationToken) -> Arc<Self> {
+    pub(super) fn start_bare(end: Arc<End>, platform: Platform, shutdown: &CancellationToken) -> Arc<Self> {
         let running = shutdown.child_token();
         let (events, mut happened) = mpsc::channel(EVENTS_QUEUED);
         let (links, supervisor) = Links::start(end.clone(), TICKETS, Some(events), running.clone());
         let own = Arc::new(Self {
             end,
+            platform,
             links,
             endings: Endings::default(),
             cuts: Cuts::default(),
@@ -451,7 +453,8 @@ impl Own {
             names: zones.map(|zones| zones.names).unwrap_or_default(),
             certificate_expires_ms: expires_ms,
             clock_behind_ms: self.end.clock.behind_ms(),
-            login: Login::of(self.end.dir()).map(|login| login.updated(self.end.login.borrow().as_ref())),
+            login: Login::of(self.end.dir(), self.platform)
+                .map(|login| login.updated(self.end.login.borrow().as_ref())),
             facts: self.end.posture.borrow().as_ref().map(|told| told.posture.facts.clone().into_iter().collect()),
             last_error: self.links.last_error(),
             is_expelled: self.links.is_expelled(),

@@ -94,7 +94,7 @@ pub async fn login(options: Options, prompt: impl Fn(Prompt<'_>)) -> Result<Logg
         return Ok(LoggedIn { login, is_new_device: true });
     };
     deliver_sign_out(&state_dir).await;
-    let is_logged_in = Login::of(&state_dir).is_some_and(|login| login.is_valid());
+    let is_logged_in = Login::of(&state_dir, crate::Platform::default()).is_some_and(|login| login.is_valid());
     let machine = state.name.clone();
     let server = match server {
         Some(server) => server,

@@ -11,16 +11,17 @@ use tokio::net::{UnixListener, UnixStream};
 const FILE: &str = "client.sock";
 
 /// A connection to the running client.
-pub(crate) type Stream = UnixStream;
+pub type Stream = UnixStream;
 /// The running client's end of it.
-pub(crate) type Accepted = UnixStream;
+pub type Accepted = UnixStream;
 
 /// Connects to the client that runs on a state directory.
-pub(crate) async fn connect(dir: &Path) -> io::Result<Stream> {
+pub async fn connect(dir: &Path) -> io::Result<Stream> {
     UnixStream::connect(dir.join(FILE)).await
 }
 
-pub(crate) struct Listener {
+/// Accepts connections from other processes of the same user.
+pub struct Listener {
     path: PathBuf,
     socket: UnixListener,
     inode: u64,
@@ -28,7 +29,7 @@ pub(crate) struct Listener {
 
 impl Listener {
     /// Replaces the socket of an earlier client.
-    pub(crate) fn bind(dir: &Path) -> io::Result<Self> {
+    pub fn bind(dir: &Path) -> io::Result<Self> {
         let path = dir.join(FILE);
         match fs::remove_file(&path) {
             Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),
@@ -40,7 +41,7 @@ impl Listener {
     }
 
     /// Waits for a connection; `None` if it was from another user.
-    pub(crate) async fn accept(&mut self) -> io::Result<Option<Accepted>> {
+    pub async fn accept(&mut self) -> io::Result<Option<Accepted>> {
         let (stream, _) = self.socket.accept().await?;
         let is_same_user = stream.peer_cred().is_ok_and(|peer| peer.uid() == rustix::process::geteuid().as_raw());
         Ok(is_same_user.then_some(stream))
@@ -51,7 +52,8 @@ impl Listener {
         fs::metadata(&self.path).is_ok_and(|metadata| metadata.ino() == self.inode)
     }
 
-    pub(crate) fn close(self) {
+    /// Stops listening, and removes the file from the state directory.
+    pub fn close(self) {
         // If this fails, the next client replaces the file.
         if self.is_current() {
             let _ = fs::remove_file(&self.path);

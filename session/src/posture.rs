@@ -19,7 +19,6 @@ use tokio_util::sync::CancellationToken;
 use tracing::{debug, info};
 
 use super::source::Own;
-use crate::os;
 
 /// How often the device looks for changes.
 const CHECK_INTERVAL: Duration = Duration::from_secs(10);
@@ -67,7 +66,7 @@ struct Hashed {
 
 impl Reporter {
     async fn check(&mut self, own: &Own, told: &Told) {
-        let mut facts: posture::Facts = os::facts().await.into_iter().collect();
+        let mut facts: posture::Facts = (own.platform.facts)().await.into_iter().collect();
         if !told.posture.wants_serial {
             facts.remove("serial");
         }

@@ -475,9 +475,7 @@ fn odd() -> Error {
 }
 
 /// Reads one line of JSON.
-pub(crate) async fn read<T: for<'de> Deserialize<'de>>(
-    stream: &mut BufReader<impl AsyncRead + Unpin>,
-) -> io::Result<T> {
+pub async fn read<T: for<'de> Deserialize<'de>>(stream: &mut BufReader<impl AsyncRead + Unpin>) -> io::Result<T> {
     let mut line = Vec::new();
     stream.take(LINE_BYTES_MAX).read_until(b'\n', &mut line).await?;
     if line.last() != Some(&b'\n') {
@@ -487,7 +485,7 @@ pub(crate) async fn read<T: for<'de> Deserialize<'de>>(
 }
 
 /// Writes one line of JSON.
-pub(crate) async fn write<T: Serialize>(stream: &mut (impl AsyncWrite + Unpin), value: &T) -> io::Result<()> {
+pub async fn write<T: Serialize>(stream: &mut (impl AsyncWrite + Unpin), value: &T) -> io::Result<()> {
     let mut line = serde_json::to_vec(value)?;
     line.push(b'\n');
     stream.write_all(&line).await?;

@@ -34,19 +34,19 @@ impl Tunnel {
     }
 
     /// An ordinary connection in the place of a session, for the targets of `run` that are not private.
-    pub(crate) fn direct(stream: TcpStream) -> Self {
+    pub fn direct(stream: TcpStream) -> Self {
         // Fails only if the connection is gone, which its first read reports.
         let _ = stream.set_nodelay(true);
         Self::new(stream, 0)
     }
 
     /// Cancels `sent` when a shutdown has completed, unless the connector may still have bytes for a slow application.
-    pub(crate) fn telling(self, sent: CancellationToken) -> Self {
+    pub fn telling(self, sent: CancellationToken) -> Self {
         Self { sent: Some(sent), ..self }
     }
 
     /// Returns true if no broker knows about it.
-    pub(crate) fn is_direct(&self) -> bool {
+    pub fn is_direct(&self) -> bool {
         self.session == 0
     }
 

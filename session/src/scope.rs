@@ -9,7 +9,7 @@ const OTHERS_INTERNAL: [&str; 6] =
 
 /// Who answers for a name.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Scope {
+pub enum Scope {
     /// The machine's other name servers.
     Public,
     /// Brokers.
@@ -20,7 +20,7 @@ pub(crate) enum Scope {
 
 impl Scope {
     /// `is_shared` says that the names are those of a whole site, so the one who asks may be unable to reach them.
-    pub(crate) fn of(name: &str, known: &Zones, is_shared: bool) -> Self {
+    pub fn of(name: &str, known: &Zones, is_shared: bool) -> Self {
         let zone = known.zones.iter().filter(|zone| is_in_zone(name, zone)).max_by_key(|zone| zone.len());
         match zone {
             Some(zone) if known.pass.contains(zone) => Self::Pass,

@@ -13,14 +13,15 @@ const KEPT_MAX: usize = 20;
 
 /// A session or a name that was refused.
 #[derive(Clone, Debug, Hash, Serialize, Deserialize)]
-pub(crate) struct Refusal {
+pub struct Refusal {
     /// `host:port`, or only the host if its name did not resolve.
-    pub(crate) target: String,
-    pub(crate) reason: String,
+    pub target: String,
+    /// The message for the user.
+    pub reason: String,
     /// In milliseconds of Unix time.
-    pub(crate) at_ms: u64,
+    pub at_ms: u64,
     /// If a new login would help: the options of `client login` for it.
-    pub(crate) login: Option<String>,
+    pub login: Option<String>,
 }
 
 /// The last refusal for each target, the latest first.
@@ -62,7 +63,7 @@ impl Refusals {
 }
 
 /// Formats `HOST[:PORT]`.
-pub(crate) fn target(host: &str, port: Option<u16>) -> String {
+pub fn target(host: &str, port: Option<u16>) -> String {
     match port {
         Some(port) if host.contains(':') => format!("[{host}]:{port}"),
         Some(port) => format!("{host}:{port}"),
@@ -71,7 +72,7 @@ pub(crate) fn target(host: &str, port: Option<u16>) -> String {
 }
 
 /// What the `client login` command in a broker's message asks for.
-pub(crate) fn step_up(command: &str) -> StepUp {
+pub fn step_up(command: &str) -> StepUp {
     let words: Vec<&str> = command.split([' ', '`']).collect();
     let values = |flag: &str| words.windows(2).filter(|pair| pair[0] == flag).map(|pair| pair[1].to_owned()).collect();
     StepUp { methods: values("--method"), levels: values("--level") }

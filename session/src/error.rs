@@ -120,7 +120,7 @@ pub enum Error {
 
 impl Error {
     /// The name is not valid, or a resolver found nothing: no denial is recorded.
-    pub(super) fn no_such_name(host: &str) -> Self {
+    pub fn no_such_name(host: &str) -> Self {
         Self::NoSuchName { host: host.to_owned(), denial: String::new() }
     }
 

@@ -24,12 +24,12 @@ const BUSY_TIMEOUT: Duration = Duration::from_secs(5);
 const BUSY_PAUSE: Duration = Duration::from_millis(5);
 
 /// A connection to the running client.
-pub(crate) type Stream = NamedPipeClient;
+pub type Stream = NamedPipeClient;
 /// The running client's end of it.
-pub(crate) type Accepted = NamedPipeServer;
+pub type Accepted = NamedPipeServer;
 
 /// Connects to the client that runs on a state directory.
-pub(crate) async fn connect(dir: &Path) -> io::Result<Stream> {
+pub async fn connect(dir: &Path) -> io::Result<Stream> {
     let name = format!("{PREFIX}{}", fs::read_to_string(dir.join(FILE))?);
     let pipe = unless_busy(|| ClientOptions::new().open(&name)).await?;
     // After a client was killed, anybody can create a pipe with its name, but not in another user's name.
@@ -40,7 +40,7 @@ pub(crate) async fn connect(dir: &Path) -> io::Result<Stream> {
 }
 
 /// Opens a pipe, and again while it is busy.
-pub(super) async fn unless_busy<T>(open: impl Fn() -> io::Result<T>) -> io::Result<T> {
+pub async fn unless_busy<T>(open: impl Fn() -> io::Result<T>) -> io::Result<T> {
     let deadline = Instant::now() + BUSY_TIMEOUT;
     let is_busy = |error: &io::Error| error.raw_os_error() == Some(ERROR_PIPE_BUSY.cast_signed());
     loop {
@@ -53,14 +53,15 @@ pub(super) async fn unless_busy<T>(open: impl Fn() -> io::Result<T>) -> io::Resu
 }
 
 /// The process at the other end of a pipe.
-pub(super) fn caller(pipe: &NamedPipeServer) -> io::Result<u32> {
+pub fn caller(pipe: &NamedPipeServer) -> io::Result<u32> {
     let mut process = 0;
     // SAFETY: the pipe is open, and the call writes one integer.
     check(unsafe { GetNamedPipeClientProcessId(pipe.as_raw_handle(), &raw mut process) })?;
     Ok(process)
 }
 
-pub(crate) struct Listener {
+/// Accepts connections from other processes of the same user.
+pub struct Listener {
     path: PathBuf,
     /// The random part of the pipe's name.
     id: String,
@@ -71,7 +72,7 @@ pub(crate) struct Listener {
 
 impl Listener {
     /// Replaces the pipe of an earlier client.
-    pub(crate) fn bind(dir: &Path) -> io::Result<Self> {
+    pub fn bind(dir: &Path) -> io::Result<Self> {
         let (path, user) = (dir.join(FILE), Sid::own()?);
         let id = format!("{:032x}", rand::random::<u128>());
         let next = instance(&format!("{PREFIX}{id}"), &Descriptor::private(&user)?, true)?;
@@ -80,7 +81,7 @@ impl Listener {
     }
 
     /// Waits for a connection; `None` if it was from another user.
-    pub(crate) async fn accept(&mut self) -> io::Result<Option<Accepted>> {
+    pub async fn accept(&mut self) -> io::Result<Option<Accepted>> {
         let connected = self.next.connect().await;
         let next = instance(&format!("{PREFIX}{}", self.id), &Descriptor::private(&self.user)?, false)?;
         let pipe = std::mem::replace(&mut self.next, next);
@@ -93,13 +94,15 @@ impl Listener {
         true
     }
 
-    pub(crate) fn close(self) {
+    /// Stops listening, and removes the file from the state directory.
+    pub fn close(self) {
         // If this fails, the next client replaces the file.
         let _ = fs::remove_file(&self.path);
     }
 }
 
-pub(super) fn instance(name: &str, descriptor: &Descriptor, is_first: bool) -> io::Result<NamedPipeServer> {
+/// Creates the instance of a pipe that its next caller gets.
+pub fn instance(name: &str, descriptor: &Descriptor, is_first: bool) -> io::Result<NamedPipeServer> {
     let mut attributes = descriptor.attributes();
     let mut options = ServerOptions::new();
     options.first_pipe_instance(is_first).reject_remote_clients(true);

@@ -129,7 +129,7 @@ impl<'a> Question<'a> {
     }
 
     /// Returns true if it asks for an IPv4 or IPv6 address.
-    pub(crate) fn is_for_address(&self) -> bool {
+    pub fn is_for_address(&self) -> bool {
         self.kind.is_ip_addr()
     }
 
@@ -139,7 +139,7 @@ impl<'a> Question<'a> {
     }
 
     /// The answer for a name that has only this address.
-    pub(crate) fn only(&self, address: std::net::Ipv4Addr) -> Vec<u8> {
+    pub fn only(&self, address: std::net::Ipv4Addr) -> Vec<u8> {
         let records = (self.kind == RecordType::A).then(|| RData::A(address.into()));
         self.response(ResponseCode::NoError, records.into_iter().collect())
     }
@@ -235,7 +235,7 @@ impl<'a> Question<'a> {
 }
 
 /// The names that an answer's CNAME records lead to, in order.
-pub(crate) fn aliases(answer: &Message) -> Vec<String> {
+pub fn aliases(answer: &Message) -> Vec<String> {
     let target = |record: &Record| match &record.data {
         RData::CNAME(target) => Some(target.0.to_ascii().trim_end_matches('.').to_lowercase()),
         _ => None,

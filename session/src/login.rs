@@ -1,3 +1,5 @@
+//! The user's sign-in, as stored in a state directory.
+
 use std::fmt;
 use std::path::Path;
 
@@ -10,7 +12,7 @@ use selvedge_link::state::State;
 use selvedge_proto::control::{LoginGrant, LoginStatus, SignedGrant};
 use serde::{Deserialize, Serialize};
 
-use crate::os;
+use crate::Platform;
 
 /// A user's login on this device.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -29,16 +31,11 @@ pub struct Login {
 
 impl Login {
     /// Reads the login from a state directory; `None` for workloads, which need none.
-    pub(super) fn of(dir: &Path) -> Option<Self> {
+    pub(super) fn of(dir: &Path, platform: Platform) -> Option<Self> {
         let state = State::load(dir).ok().filter(|state| state.kind == EnrolKind::Device.as_str())?;
         let grant = latest_grant(&state);
-        let again = match &grant {
-            Some(grant) if grant.method == "code" => {
-                format!("{} enrol --web {} --state {} --code CODE", os::PROGRAM, state.web, os::argument(dir))
-            }
-            _ if dir == os::service_state() => os::service_login(&state.web),
-            _ => format!("{} login --state {}", os::PROGRAM, os::argument(dir)),
-        };
+        let needs_code = grant.as_ref().is_some_and(|grant| grant.method == "code");
+        let again = (platform.sign_in_command)(dir, &state.web, needs_code);
         let expires_ms = grant.map_or(0, |grant| grant.expires_ms);
         Some(Self { user: String::new(), directory: String::new(), expires_ms, again })
     }
@@ -50,13 +47,13 @@ impl Login {
     }
 
     /// Returns true if it has not expired.
-    pub(super) fn is_valid(&self) -> bool {
+    pub fn is_valid(&self) -> bool {
         self.expires_ms > clock::unix_ms()
     }
 }
 
 /// The ID of the user whose login is in a state directory, even if it has expired.
-pub(crate) fn user_in(dir: &Path) -> Option<String> {
+pub fn user_in(dir: &Path) -> Option<String> {
     Some(latest_grant(&State::load(dir).ok()?)?.user)
 }
 

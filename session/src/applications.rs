@@ -9,23 +9,29 @@ use crate::{Client, Error, Source};
 
 /// The list, as a broker has sent it.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
-pub(crate) struct Applications {
-    pub(crate) entries: Vec<Application>,
+pub struct Applications {
+    /// The applications.
+    pub entries: Vec<Application>,
     /// There may be more.
-    pub(crate) is_partial: bool,
+    pub is_partial: bool,
 }
 
 /// Like [`CatalogueEntry`].
 #[derive(Clone, Debug, Serialize, Deserialize)]
-pub(crate) struct Application {
-    pub(crate) name: String,
-    pub(crate) host: String,
-    pub(crate) ports: Vec<String>,
-    pub(crate) lacks: String,
+pub struct Application {
+    /// The application's name.
+    pub name: String,
+    /// Its host name, wildcard or network.
+    pub host: String,
+    /// Its ports and port ranges.
+    pub ports: Vec<String>,
+    /// What the user still needs for access; empty if nothing.
+    pub lacks: String,
 }
 
 impl Client {
-    pub(crate) async fn applications(&self) -> Result<Applications, Error> {
+    /// Lists the applications that the user may use.
+    pub async fn applications(&self) -> Result<Applications, Error> {
         match self.source().await? {
             Source::Own(own) => own.applications().await,
             Source::Guest => self.guest().await?.applications().await,

@@ -1,0 +1,170 @@
+//! A client's state, as shown to its user.
+
+use std::collections::BTreeMap;
+use std::fmt;
+use std::sync::Arc;
+
+use selvedge_link::clock;
+use selvedge_link::streams::LinkStatus;
+use selvedge_proto::control::Zones;
+use serde::{Deserialize, Serialize};
+
+use crate::local::Guest;
+use crate::source::Own;
+use crate::{Client, Error, Login, Setup, Source, refusals};
+
+/// A client's state, as shown to its user.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub struct Status {
+    /// The SPIFFE ID in its certificate.
+    pub id: String,
+    /// The brokers it is attached to.
+    pub brokers: Vec<LinkStatus>,
+    /// The private zones; `None` until a broker has sent them.
+    pub zones: Option<Vec<String>>,
+    /// Those of the zones that are set to `pass`.
+    #[serde(default)]
+    pub pass: Vec<String>,
+    /// Names that the user may currently reach, outside the zones or in those that are set to `pass`.
+    pub names: Vec<String>,
+    /// The same for wildcards, without `*.`.
+    #[serde(default)]
+    pub wildcards: Vec<String>,
+    /// Networks that the user may currently reach.
+    #[serde(default)]
+    pub networks: Vec<String>,
+    /// Those of the zones in which names without a dot are looked for.
+    #[serde(default)]
+    pub search: Vec<String>,
+    /// When the certificate expires, in milliseconds of Unix time.
+    pub certificate_expires_ms: u64,
+    /// How far this machine's clock is at least behind cluster time, if it is known to be.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub clock_behind_ms: Option<u64>,
+    /// The user's login; `None` for workloads.
+    #[serde(default)]
+    pub login: Option<Login>,
+    /// What this device has reported about itself; `None` until a broker has confirmed it.
+    #[serde(default)]
+    pub facts: Option<BTreeMap<String, String>>,
+    /// Why the last attempt to attach failed.
+    pub last_error: Option<String>,
+    /// Brokers can be reached, but this device was revoked, disabled or put on hold.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_expelled: bool,
+    /// Brokers refuse this device until it is enrolled again.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub must_enrol: bool,
+    /// What `client up` has set up; `None` unless it runs with this identity.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub machine: Option<Setup>,
+}
+
+impl Status {
+    /// What a broker has said about names; none until one has.
+    pub fn known(self) -> Option<Zones> {
+        let Self { zones, names, pass, wildcards, networks, search, .. } = self;
+        Some(Zones { zones: zones?, names, pass, wildcards, networks, search })
+    }
+
+    /// Fills in what was known earlier, if no broker has said anything yet.
+    fn or_zones(self, earlier: Option<Zones>) -> Self {
+        match earlier.filter(|_| self.zones.is_none()) {
+            Some(Zones { zones, names, pass, wildcards, networks, search }) => {
+                Self { zones: Some(zones), names, pass, wildcards, networks, search, ..self }
+            }
+            None => self,
+        }
+    }
+}
+
+impl Client {
+    /// Returns the client's current state.
+    pub async fn status(&self) -> Result<Status, Error> {
+        let by_own = |own: Arc<Own>| async move {
+            if !own.links.usable().is_empty() {
+                own.told().await;
+            }
+            Ok(own.status())
+        };
+        self.ask(by_own, |guest| self.borrowed_status(guest)).await
+    }
+
+    /// The same without waiting for what a broker has yet to send.
+    pub async fn status_now(&self) -> Result<Status, Error> {
+        self.ask(|own| async move { Ok(own.status()) }, |guest| self.borrowed_status(guest)).await
+    }
+
+    async fn borrowed_status(&self, guest: Guest) -> Result<Status, Error> {
+        let status = guest.status().await?;
+        let mut borrowed = self.0.borrowed_zones.lock();
+        *borrowed = status.clone().known().or(borrowed.take());
+        Ok(status.or_zones(borrowed.clone()))
+    }
+
+    /// What brokers have refused lately.
+    pub async fn refusals(&self) -> Result<Vec<refusals::Refusal>, Error> {
+        match self.source().await? {
+            Source::Own(own) => Ok(own.refusals.all()),
+            Source::Guest => self.guest().await?.refusals().await,
+        }
+    }
+
+    /// Returns the current state, with the private zones if they arrive in time.
+    pub async fn zones(&self) -> Result<Status, Error> {
+        if let Source::Own(own) = self.source().await? {
+            own.told().await;
+        }
+        self.status().await
+    }
+}
+
+impl fmt::Display for Status {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        writeln!(f, "id           {}", self.id)?;
+        let left_ms = self.certificate_expires_ms.saturating_sub(clock::unix_ms());
+        writeln!(f, "certificate  expires in {} h", left_ms / 3_600_000)?;
+        if let Some(behind_ms) = self.clock_behind_ms {
+            let by = selvedge_proto::cause::rounded(behind_ms / 1_000);
+            writeln!(f, "clock        at least {by} behind cluster time: check this machine's date and time")?;
+        }
+        if let Some(login) = &self.login {
+            writeln!(f, "login        {login}")?;
+        }
+        if let Some(facts) = self.facts.as_ref().filter(|facts| !facts.is_empty()) {
+            let facts: Vec<_> = facts.iter().map(|(name, value)| format!("{name}: {value}")).collect();
+            writeln!(f, "device       {}", facts.join(", "))?;
+        }
+        match &self.zones {
+            Some(zones) => writeln!(f, "zones        {}", zones.join(" "))?,
+            None => writeln!(f, "zones        not received yet")?,
+        }
+        if !self.pass.is_empty() {
+            writeln!(f, "pass         {} (inaccessible names fall back to system DNS)", self.pass.join(" "))?;
+        }
+        if !self.names.is_empty() {
+            writeln!(f, "names        {}", self.names.join(" "))?;
+        }
+        let wildcards: Vec<String> = self.wildcards.iter().map(|domain| format!("*.{domain}")).collect();
+        for (label, list) in [("wildcards", &wildcards), ("networks", &self.networks), ("search", &self.search)] {
+            if !list.is_empty() {
+                writeln!(f, "{label:<12} {}", list.join(" "))?;
+            }
+        }
+        for broker in &self.brokers {
+            let rtt_ms = broker.rtt_us as f64 / 1_000.0;
+            let state = if broker.usable { "connected" } else { "draining" };
+            let way = if broker.way.is_empty() { String::new() } else { format!(", {}", broker.way) };
+            writeln!(
+                f,
+                "broker       {} ({}) {} {state}, {rtt_ms:.1} ms{way}",
+                broker.name, broker.region, broker.edge
+            )?;
+        }
+        if self.brokers.is_empty() {
+            let reason = self.last_error.as_deref().unwrap_or("not connected yet");
+            writeln!(f, "broker       none: {reason}")?;
+        }
+        self.machine.iter().try_for_each(|setup| setup.fmt(f))
+    }
+}
