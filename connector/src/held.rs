@@ -4,7 +4,7 @@
 //! the same login and the secret of its TLS session.
 
 use std::pin::pin;
-use std::sync::atomic::Ordering;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
@@ -27,13 +27,12 @@ use tokio_rustls::server::TlsStream;
 use tokio_util::sync::CancellationToken;
 use tracing::debug;
 
+use super::custody::Custody;
 use super::session::{App, Request};
 use super::{Role, reports};
 
 /// How long the last frames may take to leave, and the application to take the last bytes of a client that has given up.
 const FLUSH_TIMEOUT: Duration = Duration::from_secs(3);
-/// Hops that may be on their way to one session at a time.
-const OFFERS_MAX: usize = 8;
 
 /// What other tasks know about a resumable session.
 pub(super) struct Held {
@@ -44,7 +43,8 @@ pub(super) struct Held {
     /// The ID of the spare that it has begun on.
     spare: Option<u64>,
     begun: OnceLock<Begun>,
-    pub(super) now: Mutex<Now>,
+    pub(super) custody: Mutex<Custody>,
+    pub(super) is_hop_kept: AtomicBool,
     timeouts: watch::Sender<Timeouts>,
 }
 
@@ -52,21 +52,6 @@ struct Begun {
     secret_sha256: [u8; 32],
     address: String,
     arrivals: mpsc::Sender<Arrival>,
-}
-
-pub(super) struct Now {
-    /// The last leg that has had a hop, and its broker.
-    pub(super) leg: Leg,
-    broker: u64,
-    /// The broker that lists the session.
-    pub(super) keeper: u64,
-    is_paused: bool,
-    /// Legs whose hops are on their way.
-    offers: Vec<u64>,
-    cut: Option<SessionCode>,
-    /// The broker that has cut the current leg, and so records the end.
-    pub(super) cut_by: Option<u64>,
-    pub(super) is_hop_kept: bool,
 }
 
 #[derive(Clone, Copy)]
@@ -101,7 +86,7 @@ pub(super) struct Offer(Arc<Held>, u64);
 
 impl Drop for Offer {
     fn drop(&mut self) {
-        self.0.now.lock().offers.retain(|leg| *leg != self.1);
+        self.0.custody.lock().withdraw(self.1);
     }
 }
 
@@ -109,19 +94,19 @@ impl Held {
     pub(super) fn new(request: &Request, leg: Leg) -> Arc<Self> {
         let (broker, timeouts) = (request.broker, watch::Sender::new(Timeouts { idle_ms: 0, hold_ms: leg.hold_ms }));
         let same = same(request, &leg);
-        let now = Now {
-            leg,
-            broker,
-            keeper: broker,
-            is_paused: false,
-            offers: Vec::new(),
-            cut: None,
-            cut_by: None,
-            is_hop_kept: false,
-        };
+        let custody = Mutex::new(Custody::new(leg, broker));
         let (session, counts) = (request.session, Counts::default());
         let spare = request.on_spare.then_some(request.hop);
-        Arc::new(Self { session, counts, same, spare, begun: OnceLock::new(), now: Mutex::new(now), timeouts })
+        Arc::new(Self {
+            session,
+            counts,
+            same,
+            spare,
+            begun: OnceLock::new(),
+            custody,
+            is_hop_kept: false.into(),
+            timeouts,
+        })
     }
 
     /// Lets later hops come.
@@ -134,12 +119,8 @@ impl Held {
     /// Expects a hop for another leg, if that belongs to this session.
     pub(super) fn offer(self: &Arc<Self>, request: &Request, leg: &Leg) -> Option<Offer> {
         self.begun.get().filter(|_| same(request, leg) == self.same)?;
-        let offers = &mut self.now.lock().offers;
-        if offers.len() >= OFFERS_MAX {
-            return None;
-        }
-        offers.push(leg.id);
-        Some(Offer(self.clone(), leg.id))
+        let is_taken = self.custody.lock().offer(leg.id);
+        is_taken.then(|| Offer(self.clone(), leg.id))
     }
 
     /// Compares hashes, so that the time reveals nothing.
@@ -164,7 +145,7 @@ impl Held {
     pub(super) fn taken(&self) -> LegTaken {
         let (up_bytes, down_bytes) =
             (self.counts.back.load(Ordering::Relaxed), self.counts.forth.load(Ordering::Relaxed));
-        LegTaken { from: self.now.lock().broker, up_bytes, down_bytes }
+        LegTaken { from: self.custody.lock().broker, up_bytes, down_bytes }
     }
 
     pub(super) fn report(&self, leg: u64, state: SessionState) -> SessionReport {
@@ -175,30 +156,23 @@ impl Held {
 
     /// Answers a broker, and takes the timeouts if that is the keeper.
     pub(super) fn check(&self, check: &CheckSession) -> SessionState {
-        let now = self.now.lock();
-        if (check.node, check.leg) != (now.keeper, now.leg.id) {
-            return if now.offers.contains(&check.leg) { SessionState::Carried } else { SessionState::Left };
+        let custody = self.custody.lock();
+        if custody.is_from_keeper(check) {
+            self.timeouts.send_replace(Timeouts { idle_ms: check.idle_ms, hold_ms: check.hold_ms });
         }
-        self.timeouts.send_replace(Timeouts { idle_ms: check.idle_ms, hold_ms: check.hold_ms });
-        if now.is_paused { SessionState::Paused } else { SessionState::Carried }
+        custody.check(check)
     }
 
-    /// Returns true if a cut ends the session. A verdict about an earlier leg does not: the current one has its own.
+    /// Returns true if a cut ends the session.
     pub(super) fn takes(&self, cut: &Cut) -> bool {
-        let (mut now, code) = (self.now.lock(), SessionCode::from_wire(cut.code as i32));
-        let is_current = cut.leg == now.leg.id || cut.leg == 0;
-        let ends = is_current || now.offers.contains(&cut.leg) || code == SessionCode::ClosedByAdmin;
-        if ends && now.cut.is_none() {
-            (now.cut, now.cut_by) = (Some(code), (is_current && cut.node != 0).then_some(cut.node));
-        }
-        ends
+        self.custody.lock().takes(cut)
     }
 
     /// Returns true, and notes why it is about to be cut, if it has begun on this spare.
     pub(super) fn gives_up(&self, presenter: &SpiffeId, spare: u64) -> bool {
         let is_meant = self.spare == Some(spare) && self.same.0 == *presenter;
         if is_meant {
-            self.now.lock().cut.get_or_insert(SessionCode::PeerGone);
+            self.custody.lock().cut_for(SessionCode::PeerGone);
         }
         is_meant
     }
@@ -236,7 +210,7 @@ pub(super) async fn run(
     let mut hops = pin!(hops(role, held, &carrier, first, arrivals, &finished));
     let is_cut = async || {
         cut.cancelled().await;
-        held.now.lock().cut.unwrap_or(SessionCode::Revoked)
+        held.custody.lock().cut_code().unwrap_or(SessionCode::Revoked)
     };
     let code = tokio::select! {
         biased;
@@ -251,7 +225,7 @@ pub(super) async fn run(
         }
     };
     stream.reset(code);
-    if !held.now.lock().is_paused {
+    if !held.custody.lock().is_paused() {
         let _ = timeout(FLUSH_TIMEOUT, cut.run_until_cancelled(finished.run_until_cancelled(hops))).await;
     }
     code
@@ -269,12 +243,8 @@ async fn hops(
     loop {
         let Arrival { leg, broker, idle_ms, mut hop, hop_id, ticket, fence } = next;
         held.timeouts.send_replace(Timeouts { idle_ms, hold_ms: leg.hold_ms });
-        let (before, keeper) = {
-            let mut now = held.now.lock();
-            (now.broker, now.is_paused) = (broker, false);
-            (std::mem::replace(&mut now.leg, leg).id, std::mem::replace(&mut now.keeper, broker))
-        };
-        if before != held.now.lock().leg.id {
+        let left = held.custody.lock().arrive(leg, broker);
+        if let Some((keeper, before)) = left {
             reports::tell(role, keeper, held.report(before, SessionState::Left));
         }
         carrier.set_gate(Gate::Fenced(fence.shared()));
@@ -299,7 +269,7 @@ async fn hops(
                     dial::close_in_order(hop.get_ref().0.tcp());
                     if is_released {
                         role.spares.keep(held.same.0.clone(), hop_id, ticket, hop);
-                        held.now.lock().is_hop_kept = true;
+                        held.is_hop_kept.store(true, Ordering::Relaxed);
                     } else {
                         drop(hop);
                     }
@@ -313,7 +283,7 @@ async fn hops(
         debug!(%error, "session paused");
         carrier.set_gate(Gate::Closed);
         drop((hop, fence));
-        held.now.lock().is_paused = true;
+        held.custody.lock().pause();
         let (_counted, paused_ms) = ((Paused::count(), role.end.paused.enter()), clock::boot_ms());
         next = tokio::select! {
             Some(arrival) = arrivals.recv() => arrival,

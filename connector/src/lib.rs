@@ -4,6 +4,7 @@
 //! connects to; no application byte passes while the lease of the broker that splices the session is expired.
 
 mod config;
+pub mod custody;
 mod handshake;
 mod health;
 mod held;

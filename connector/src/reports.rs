@@ -1,9 +1,8 @@
 //! Tells brokers what has become of resumable sessions.
-//!
-//! **Invariant:** one broker is told that a session has ended, and every other that it has left. So its end has one record.
 
 use std::collections::{HashMap, VecDeque};
 use std::convert::Infallible;
+use std::sync::atomic::Ordering;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
@@ -13,6 +12,7 @@ use selvedge_proto::control::{CheckSession, SessionReport, SessionState, from_en
 use selvedge_proto::frame::SessionCode;
 use tokio::time::{sleep, timeout};
 
+use super::custody::Recorder;
 use super::held::Held;
 use super::{Role, session_id};
 
@@ -32,11 +32,7 @@ pub(super) struct Endings(Mutex<(HashMap<u128, Ending>, VecDeque<u128>)>);
 
 #[derive(Clone, Copy)]
 struct Ending {
-    /// The broker that records it.
-    recorder: u64,
-    /// That broker has asked.
-    is_told: bool,
-    leg: u64,
+    recorder: Recorder,
     code: SessionCode,
     up_bytes: u64,
     down_bytes: u64,
@@ -47,28 +43,26 @@ pub(super) struct Last {
     session: u128,
     report: SessionReport,
     keeper: u64,
-    cut_by: Option<u64>,
+    recorder: Recorder,
     voucher: Vec<u8>,
 }
 
 impl Endings {
     pub(super) fn add(&self, held: &Held, code: SessionCode) -> Last {
-        let (leg, voucher, keeper, cut_by, hop_kept) = {
-            let now = held.now.lock();
-            (now.leg.id, now.leg.voucher.clone(), now.keeper, now.cut_by, now.is_hop_kept)
+        let (recorder, voucher, keeper) = {
+            let custody = held.custody.lock();
+            (custody.end(), custody.leg.voucher.clone(), custody.keeper)
         };
-        let report = SessionReport { code: code as u32, hop_kept, ..held.report(leg, SessionState::Ended) };
+        let hop_kept = held.is_hop_kept.load(Ordering::Relaxed);
+        let report = SessionReport { code: code as u32, hop_kept, ..held.report(recorder.leg, SessionState::Ended) };
         let (up_bytes, down_bytes) = (report.up_bytes, report.down_bytes);
         let (endings, order) = &mut *self.0.lock();
-        endings.insert(
-            held.session,
-            Ending { recorder: cut_by.unwrap_or(keeper), is_told: false, leg, code, up_bytes, down_bytes },
-        );
+        endings.insert(held.session, Ending { recorder, code, up_bytes, down_bytes });
         order.push_back(held.session);
         if order.len() > ENDINGS_MAX {
             order.pop_front().and_then(|oldest| endings.remove(&oldest));
         }
-        Last { session: held.session, report, keeper, cut_by, voucher }
+        Last { session: held.session, report, keeper, recorder, voucher }
     }
 }
 
@@ -80,10 +74,8 @@ pub(super) async fn answer(role: Arc<Role>, link: Arc<Link>, check: CheckSession
         None => {
             let unknown = SessionReport { session: check.session, leg: check.leg, ..SessionReport::default() };
             match role.endings.0.lock().0.get_mut(&session) {
-                Some(&mut Ending { recorder, ref mut is_told, leg, code, up_bytes, down_bytes }) => {
-                    let records = (recorder, leg) == (check.node, check.leg);
-                    *is_told |= records;
-                    let state = if records { SessionState::Ended } else { SessionState::Left };
+                Some(&mut Ending { ref mut recorder, code, up_bytes, down_bytes }) => {
+                    let state = recorder.check(&check);
                     SessionReport { state: state.into(), code: code as u32, up_bytes, down_bytes, ..unknown }
                 }
                 None => unknown,
@@ -104,19 +96,18 @@ pub(super) fn tell(role: &Role, node: u64, report: SessionReport) {
 pub(super) async fn stay_listed(role: &Role, held: &Held) -> Infallible {
     let mut told = Weak::new();
     loop {
-        let keeper = held.now.lock().keeper;
+        let keeper = held.custody.lock().keeper;
         let own = role.links.to(keeper).filter(|link| link.resumes);
         let answering = own.clone().filter(|link| link.is_usable() && !link.is_in_doubt());
         let link = answering.or_else(|| other_keeper(role)).or(own);
         if let Some(link) = link.filter(|link| !Weak::ptr_eq(&told, &Arc::downgrade(link))) {
             told = Arc::downgrade(&link);
-            let (leg, voucher) = {
-                let mut now = held.now.lock();
-                now.keeper = link.broker.node;
-                (now.leg.id, now.leg.voucher.clone())
+            let (left, leg, voucher) = {
+                let mut custody = held.custody.lock();
+                (custody.entrust(link.broker.node), custody.leg.id, custody.leg.voucher.clone())
             };
             send(&link, SessionReport { voucher, ..held.report(leg, SessionState::Paused) }).await;
-            if link.broker.node != keeper {
+            if let Some(keeper) = left {
                 tell(role, keeper, held.report(leg, SessionState::Left));
             }
         }
@@ -125,10 +116,9 @@ pub(super) async fn stay_listed(role: &Role, held: &Held) -> Infallible {
 }
 
 /// Has the end of a session recorded.
-pub(super) async fn tell_end(role: &Role, Last { session, report, keeper, cut_by, voucher }: Last) {
-    // A broker that cuts a session asks afterwards.
-    if let Some(recorder) = cut_by {
-        if recorder != keeper {
+pub(super) async fn tell_end(role: &Role, Last { session, report, keeper, recorder, voucher }: Last) {
+    if recorder.will_ask {
+        if recorder.node != keeper {
             tell(role, keeper, SessionReport { state: SessionState::Left.into(), ..report });
         }
         return;
@@ -147,15 +137,9 @@ pub(super) async fn tell_end(role: &Role, Last { session, report, keeper, cut_by
         }
     };
     let Ok(link) = link else { return };
-    let is_untold = role
-        .endings
-        .0
-        .lock()
-        .0
-        .get_mut(&session)
-        .filter(|ending| !ending.is_told)
-        .map(|ending| ending.recorder = link.broker.node);
-    if is_untold.is_some() {
+    let is_untold =
+        role.endings.0.lock().0.get_mut(&session).is_some_and(|ending| ending.recorder.replace(link.broker.node));
+    if is_untold {
         send(&link, SessionReport { voucher, ..report }).await;
     }
 }
