@@ -1,4 +1,8 @@
-//! `selvedge-client` against a real broker and connector.
+//! `selvedge-client`, and the session library's example, against a real broker and connector.
+
+#[path = "../../session/examples/request.rs"]
+#[allow(dead_code, reason = "its `main` only parses arguments")]
+mod example;
 
 use std::io::{Read as _, Write as _};
 use std::net::TcpListener;
@@ -36,4 +40,9 @@ fn the_small_program_enrols_connects_and_has_the_same_exit_codes() {
     wait("a session", || run(&["nc", "shop.internal", &port.to_string()]).stdout == b"hello\n");
     assert_eq!(run(&["nc", "other.internal", "80"]).status.code(), Some(1));
     assert_eq!(run(&["why", "not a host"]).status.code(), Some(2));
+
+    let mut response = Vec::new();
+    let local = tokio::io::join(tokio::io::empty(), &mut response);
+    tokio::runtime::Runtime::new().unwrap().block_on(example::request(state, "shop.internal", port, local)).unwrap();
+    assert_eq!(response, b"hello\n");
 }

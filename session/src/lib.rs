@@ -1,5 +1,8 @@
 //! Opens sessions with applications, and keeps them alive. Clients, gateways and portals are built on it.
 //!
+//! [`Client::start`] attaches to the brokers, and [`Client::open`] returns a [`Tunnel`], which is an ordinary stream.
+//! `examples/request.rs` is a complete program.
+//!
 //! Invariants: application bytes leave only inside a TLS session whose other end is the connector named by the broker;
 //! a denied target looks the same as one that does not exist.
 
