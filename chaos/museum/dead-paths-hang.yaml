@@ -1,5 +1,5 @@
 # judge: hangs
-about: "A broker waits for ever for a connector that hangs."
+about: "A broker waits for ever for a connector whose process has died."
 faults:
-  - freeze: connector
+  - kill: connector
     for: 14s

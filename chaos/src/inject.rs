@@ -75,6 +75,8 @@ async fn record(
     from: Machines,
     fault: impl Future<Output = anyhow::Result<String>>,
 ) {
+    // A connector's restart is over in less than a second.
+    let is_brief = action == Action::Restart && hit.is_subset(&run.lab.deployment.of_kind(Kind::Connector));
     let injected = Injected {
         action,
         hit,
@@ -90,7 +92,7 @@ async fn record(
         faults.len() - 1
     };
     let revoke = async {
-        sleep(Duration::from_secs(1)).await;
+        sleep(if is_brief { Duration::ZERO } else { Duration::from_secs(1) }).await;
         // A disaster chooses its own moment.
         if !action.is_disaster() {
             run.revoke.send_replace(());
@@ -247,7 +249,8 @@ async fn restart(lab: &Lab, machine: usize, action: Action) -> anyhow::Result<St
     {
         let mut service = service.lock().await;
         service.is_wanted = false;
-        service.processes[0].signal(Signal::TERM)?;
+        let signal = if service.hands_over() { Signal::USR2 } else { Signal::TERM };
+        service.processes[0].signal(signal)?;
     }
     let ended = async {
         while service.lock().await.processes[0].is_running() {

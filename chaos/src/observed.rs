@@ -21,6 +21,8 @@ pub(crate) struct Observed {
 
     pub(crate) faults: Vec<Injected>,
     pub(crate) sessions: Vec<Session>,
+    /// Why transfers over ssh broke off or returned other bytes.
+    pub(crate) failed_transfers: Vec<String>,
     pub(crate) requests: Vec<Request>,
     pub(crate) revocations: Vec<Revocation>,
     /// SCIM changes and reads, with the journal that the brokers had at the end.

@@ -16,8 +16,8 @@ use tokio_util::task::TaskTracker;
 
 use crate::inject::{inject, lacks};
 use crate::judge;
-use crate::lab::{Directory, Lab, user_name};
-use crate::load::{self, watch};
+use crate::lab::{Directory, Lab, OpenSsh, user_name};
+use crate::load::{self, transfer, watch};
 use crate::observed::Observed;
 use crate::plan::{self, Application, Deployment, Fault, Kind, Roles, Scenario};
 use crate::report::Outcome;
@@ -37,6 +37,8 @@ const LOOK_INTERVAL: Duration = Duration::from_millis(250);
 pub(crate) struct Run {
     pub(crate) lab: Lab,
     pub(crate) directory: Directory,
+    /// Set if the scenario has `ssh`.
+    pub(crate) openssh: Option<OpenSsh>,
     pub(crate) observed: Mutex<Observed>,
     /// Ends the load.
     pub(crate) stop: CancellationToken,
@@ -60,7 +62,7 @@ pub(crate) fn say(text: &str) {
 pub(crate) async fn run(job: Job, dir: &Path) -> anyhow::Result<Outcome> {
     let deployment = Deployment::parse("chaos.yaml", &job.deployment)?;
     let scenario = Scenario::parse(&job.name, &job.scenario, &deployment)?;
-    let outcome = match carry_out(&job, &scenario, deployment, dir).await {
+    let outcome = match carry_out(&job, &scenario, scenario.deployment(&deployment), dir).await {
         Ok(run) => {
             let outcome = Outcome::of(&job, &scenario, &run.lab.deployment, &run.observed.lock());
             for service in &run.lab.services {
@@ -92,6 +94,7 @@ async fn carry_out(job: &Job, scenario: &Scenario, deployment: Deployment, dir: 
     if let Some((key, what)) = faults.iter().find_map(|fault| Some((fault.action.key(), lacks(&lab, fault.action)?))) {
         bail!("`{key}` needs {what}");
     }
+    let openssh = if scenario.ssh { Some(OpenSsh::prepare(dir.join(".ssh"), &job.logs).await?) } else { None };
     say("starting the deployment");
     let directory = lab.provision(&job.policy).await.context("cannot start the deployment")?;
     let origin_unix_ms = SystemTime::now().duration_since(UNIX_EPOCH)?.as_millis() as u64;
@@ -105,13 +108,17 @@ async fn carry_out(job: &Job, scenario: &Scenario, deployment: Deployment, dir: 
         origin: Instant::now(),
         lab,
         directory,
+        openssh,
     });
     load::start(&run)?;
     run.warm_up().await?;
-    run.inject_all(&faults, rng).await;
-    say("waiting for recovery");
-    let recovery = run.until_working(run.now_ms()).await;
-    run.observed.lock().recovery = Some(recovery);
+    let injecting = Box::pin(async {
+        run.inject_all(&faults, rng).await;
+        say("waiting for recovery");
+        let recovery = run.until_working(run.now_ms()).await;
+        run.observed.lock().recovery = Some(recovery);
+    });
+    transfer::during(&run, injecting).await?;
     run.wind_down().await?;
     Ok(run)
 }

@@ -26,7 +26,7 @@ fn name(deployment: &Deployment, session: &Session, side: Side) -> String {
 }
 
 pub(super) fn frames(deployment: &Deployment, observed: &Observed) -> Vec<String> {
-    let mut found = Vec::new();
+    let mut found = observed.failed_transfers.clone();
     for (session, side) in observed.sessions.iter().flat_map(|session| SIDES.map(|side| (session, side))) {
         let (end, name) = (session.end(side), name(deployment, session, side));
         found.extend(end.disorder.map(|(expected, number)| format!("{name} got frame {number} instead of {expected}")));
@@ -77,9 +77,10 @@ pub(super) fn hangs(deployment: &Deployment, observed: &Observed) -> Vec<String>
 /// Until when a silence has a reason: its beginning, if it has none.
 fn excused_until_ms(observed: &Observed, session: &Session, side: Side, (begin_ms, end_ms): (u64, u64)) -> u64 {
     let during = || observed.faults.iter().filter(|fault| fault.overlap_ms(begin_ms, end_ms) > 0);
-    // A session cannot outlive its connector, and healthy brokers must find that out.
+    // Healthy brokers must notice that a connector's process has ended. A silent one may still have its sessions.
     let loses_connector = |fault: &Injected| {
-        !fault.action.is_of_links() && session.connector.is_some_and(|connector| fault.hit.contains(&connector))
+        matches!(fault.action, Action::Kill | Action::Restart | Action::Upgrade)
+            && session.connector.is_some_and(|connector| fault.hit.contains(&connector))
     };
     if side == Side::Laptop && during().all(loses_connector) {
         return begin_ms;

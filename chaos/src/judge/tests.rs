@@ -33,7 +33,7 @@ fn objecting(reset_ms: u64, action: Action, change: impl FnOnce(&mut Observed)) 
 }
 
 #[test]
-fn a_session_may_wait_for_a_path_but_not_for_its_connector() {
+fn a_session_may_wait_for_a_path_or_a_silent_connector_but_not_for_a_dead_one() {
     assert!(objecting(50_000, Action::Freeze, |_| ()).is_empty());
     assert_eq!(objecting(50_001, Action::Freeze, |_| ()), ["hangs"]);
     let at_laptop = |observed: &mut Observed| {
@@ -43,8 +43,12 @@ fn a_session_may_wait_for_a_path_but_not_for_its_connector() {
         let record = AuditRecord { kind: "export.gap".to_owned(), ..AuditRecord::default() };
         observed.received.push(Received { stream: String::new(), seq: 1, hash: String::new(), record });
     };
-    assert!(objecting(20_000, Action::Freeze, at_laptop).is_empty());
-    assert_eq!(objecting(20_001, Action::Freeze, at_laptop), ["hangs"]);
+    for silent in [Action::Freeze, Action::PowerOff] {
+        assert!(objecting(50_000, silent, at_laptop).is_empty());
+        assert_eq!(objecting(50_001, silent, at_laptop), ["hangs"]);
+    }
+    assert!(objecting(20_000, Action::Kill, at_laptop).is_empty());
+    assert_eq!(objecting(20_001, Action::Kill, at_laptop), ["hangs"]);
 }
 
 #[test]
@@ -52,6 +56,7 @@ fn each_judge_objects_to_what_it_is_for() {
     let only = |change: &dyn Fn(&mut Observed)| objecting(11_000, Action::Kill, change);
     assert_eq!(only(&|it| it.sessions[0].at_application.receive(2, 10_010)), ["frames"]);
     assert_eq!(only(&|it| it.sessions[0].at_application.ending = Some((11_000, Ending::Closed))), ["frames"]);
+    assert_eq!(only(&|it| it.failed_transfers.push(String::new())), ["frames"]);
     assert_eq!(only(&|it| it.states[1].2 = "other".to_owned()), ["state"]);
     assert_eq!(only(&|it| drop(it.journals.insert("stream".to_owned(), [1].into()))), ["audit"]);
     assert_eq!(only(&|it| it.exits.push((0, 1, String::new()))), ["recovery"]);

@@ -2,12 +2,15 @@
 
 pub(crate) mod api;
 mod clock;
+mod descriptor_store;
 mod disk;
 mod network;
+mod openssh;
 mod provision;
 mod recovery;
 
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 use std::time::Duration;
 
 use selvedge_demo::receiver::Receiver;
@@ -16,11 +19,13 @@ use tokio::sync::Mutex;
 
 pub(crate) use clock::libfaketime;
 pub(crate) use network::{Network, Rule};
+pub(crate) use openssh::OpenSsh;
 pub(crate) use provision::{Directory, RECEIVER, user_name};
 pub(crate) use recovery::Epoch;
 
 use crate::plan::{Deployment, Kind, Machines};
 use crate::sandbox::{Isolation, Job};
+use descriptor_store::DescriptorStore;
 use disk::Disk;
 
 /// The ports, which are the same on every machine.
@@ -56,14 +61,17 @@ pub(crate) struct Service {
     pub(crate) is_wanted: bool,
     /// The earlier build that they run.
     pub(crate) released: Option<PathBuf>,
+    /// Only connectors have one.
+    store: Option<Arc<DescriptorStore>>,
 }
 
 impl Service {
     pub(crate) fn start(&mut self) -> anyhow::Result<()> {
         self.is_wanted = true;
+        let mut stored = self.store.as_deref().map(DescriptorStore::take).transpose()?.flatten();
         self.processes.iter_mut().try_for_each(|process| {
             process.set_program(self.released.as_deref());
-            process.start()
+            process.start_with(stored.take())
         })
     }
 
@@ -73,6 +81,11 @@ impl Service {
             process.kill().await?;
         }
         Ok(())
+    }
+
+    /// Returns true if a restart passes its sessions on. Earlier builds die of the signal for that.
+    pub(crate) fn hands_over(&self) -> bool {
+        self.store.is_some() && self.released.is_none()
     }
 }
 

@@ -12,7 +12,7 @@ use selvedge_launcher::{BrokerConfig, Cli, Process};
 use serde_json::{Value, json};
 
 use super::api::{Api, send};
-use super::{Lab, port};
+use super::{DescriptorStore, Lab, port};
 use crate::plan::{Deployment, Kind, Machine};
 
 /// The name of the log receiver.
@@ -169,7 +169,11 @@ impl Lab {
             );
             let config = self.path(machine, "connector.toml");
             std::fs::write(&config, text)?;
-            processes.push(self.process(machine, name, &["connector", "run", "--config", &config]));
+            let notify = self.path(machine, "notify");
+            let store = DescriptorStore::start(&notify).with_context(|| format!("cannot listen on `{notify}`"))?;
+            self.services[machine].lock().await.store = Some(store);
+            let process = self.process(machine, name, &["connector", "run", "--config", &config]);
+            processes.push(process.with_env("NOTIFY_SOCKET", notify));
         }
         for is_leaver in [false, true].into_iter().filter(|_| *kind == Kind::Laptop) {
             let device = if is_leaver { format!("{name}.leaver") } else { name.clone() };

@@ -69,7 +69,7 @@ pub(super) async fn revoke_repeatedly(run: Arc<Run>, laptop: usize) {
         if orders.borrow_and_update().has_changed() {
             let index = revoke(&run, laptop, is_open(&session)).await;
             let enforced_ms = run.now_ms();
-            while is_open(&session)
+            while (is_open(&session) || is_open_at_application(&run, laptop))
                 && run.now_ms() < run.observed.lock().healed_ms().max(enforced_ms).saturating_add(CATCH_UP_MS)
             {
                 sleep(PAUSE).await;
@@ -85,6 +85,13 @@ pub(super) async fn revoke_repeatedly(run: Arc<Run>, laptop: usize) {
             session = sessions::open(&run, laptop, true, 0).await;
         }
     }
+}
+
+/// A connector that is cut off still has the leaver's last session, and must not forward what reaches it later.
+fn is_open_at_application(run: &Run, laptop: usize) -> bool {
+    let observed = run.observed.lock();
+    let last = observed.sessions.iter().rfind(|it| it.is_leaver && it.laptop == laptop && it.connector.is_some());
+    last.is_some_and(|session| session.at_application.ending.is_none())
 }
 
 /// Asks all brokers with the same idempotency key, until one reports the change as enforced. Returns its index.

@@ -2,6 +2,7 @@
 
 pub(crate) mod directory;
 mod sessions;
+pub(crate) mod transfer;
 pub(crate) mod watch;
 
 use std::sync::Arc;

@@ -1,6 +1,6 @@
 //! Sessions from laptops to applications, both ends of which are here.
 //!
-//! **Shape:** a session begins with its index, or [`SHORT`]. Then each end sends frames: a number and the time.
+//! **Shape:** a session begins with [`SHORT`], [`SSH`] or its index. After an index, each end sends frames: a number and the time.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -15,9 +15,10 @@ use super::timed;
 use crate::lab::port;
 use crate::observed::{Asked, Ending, Failure, Session, Side};
 use crate::plan::{Application, Kind};
-use crate::run::Run;
+use crate::run::{Run, say};
 
 const SHORT: u64 = u64::MAX;
+pub(super) const SSH: u64 = u64::MAX - 1;
 const FRAME_INTERVAL: Duration = Duration::from_millis(10);
 const REDIAL_PAUSE: Duration = Duration::from_millis(300);
 /// Longer than a client tries to open a session, and than a broker without a lease holds one by default.
@@ -43,6 +44,9 @@ async fn serve(run: Arc<Run>, connector: usize, mut stream: TcpStream) -> Option
     let index = stream.read_u64().await.ok()?;
     if index == SHORT {
         return stream.write_u64(SHORT).await.ok();
+    }
+    if index == SSH {
+        return run.openssh.as_ref()?.serve(stream).await.inspect_err(|error| say(&format!("{error:#}"))).ok();
     }
     run.observed.lock().sessions.get_mut(index as usize)?.connector = Some(connector);
     exchange(&run, index as usize, Side::Application, stream).await;
@@ -94,7 +98,7 @@ pub(super) async fn open(
 }
 
 /// Connects through a client's SOCKS proxy (RFC 1928).
-async fn dial(run: &Run, laptop: usize, is_leaver: bool, application: usize) -> anyhow::Result<TcpStream> {
+pub(super) async fn dial(run: &Run, laptop: usize, is_leaver: bool, application: usize) -> anyhow::Result<TcpStream> {
     let (network, Application { host, port }) = (&run.lab.network, &run.lab.deployment.applications[application]);
     let mut stream = network.socket(laptop)?.connect(network.local(laptop, port::PROXY + u16::from(is_leaver))).await?;
     stream.write_all(&[5, 1, 0]).await?;

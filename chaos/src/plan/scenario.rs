@@ -21,6 +21,12 @@ pub struct Scenario {
     pub about: String,
     /// The machines that start with an earlier build.
     pub(crate) released: Option<Target>,
+    /// Leaves out all brokers but the first.
+    #[serde(default)]
+    single_broker: bool,
+    /// Each laptop runs a transfer over ssh, which must survive.
+    #[serde(default)]
+    pub(crate) ssh: bool,
     pub(crate) faults: Vec<Fault>,
     #[serde(default)]
     pub(crate) expect: Expect,
@@ -153,7 +159,7 @@ impl Scenario {
         if !(1..=FAULTS_MAX).contains(&scenario.faults.len()) {
             return Err(source.mistake("faults", format!("`faults` needs 1 to {FAULTS_MAX} entries")));
         }
-        scenario.check(deployment).map_err(|(word, what)| source.mistake(&word, what))?;
+        scenario.check(&scenario.deployment(deployment)).map_err(|(word, what)| source.mistake(&word, what))?;
         Ok(scenario)
     }
 
@@ -164,11 +170,23 @@ impl Scenario {
 
     /// Names a program that it needs and this machine lacks.
     pub fn missing_program(&self) -> Option<&'static str> {
+        if self.ssh && crate::lab::OpenSsh::find().is_none() {
+            return Some("OpenSSH: install `ssh`, `ssh-keygen` and `sshd`, or set `SSHD` to the server's path");
+        }
         let shifts_clocks = self.faults.iter().any(|fault| {
             matches!(fault.action, Action::Disaster(Disaster::ClockAhead | Disaster::Restore { is_renewed: true }))
         });
         (shifts_clocks && crate::lab::libfaketime().is_none())
             .then_some("libfaketime: install it, or set `LIBFAKETIME` to the path of `libfaketimeMT.so.1`")
+    }
+
+    /// The part of a deployment that it runs on.
+    pub(crate) fn deployment(&self, whole: &Deployment) -> Deployment {
+        let mut deployment = whole.clone();
+        if self.single_broker {
+            deployment.machines.drain(1..whole.of_kind(Kind::Broker).len());
+        }
+        deployment
     }
 
     /// **Errors** a word near the mistake, and what is wrong.

@@ -46,6 +46,15 @@ fn a_deployment_needs_every_round_trip_and_unique_names() {
 }
 
 #[test]
+fn a_scenario_with_a_single_broker_cannot_name_another() {
+    let parse = |name: &str| {
+        Scenario::parse("own.yaml", &format!("single_broker: true\nfaults: [{{kill: {name}}}]"), &deployment())
+    };
+    assert_eq!(parse("fra-1").unwrap().deployment(&deployment()).of_kind(Kind::Broker).len(), 1);
+    assert!(parse("fra-c1").is_ok() && parse("iad-1").is_err() && parse("follower").is_err());
+}
+
+#[test]
 fn the_seed_decides_the_random_faults() {
     let scenario = Scenario::parse("own.yaml", "faults: [{random: 10}]", &deployment()).unwrap();
     let chosen = |seed| expand(&scenario.faults, &deployment(), true, &mut rand::rngs::StdRng::seed_from_u64(seed));

@@ -1,12 +1,16 @@
 //! Child processes that cannot outlive the thread that starts them.
 
 use std::ffi::{OsStr, OsString};
+use std::os::fd::OwnedFd;
 use std::path::{Path, PathBuf};
 use std::process::{ExitStatus, Stdio};
 
 use anyhow::{Context as _, bail};
 use rustix::process::{Pid, Signal};
 use tokio::process::{Child, Command};
+
+/// Runs its arguments with standard input as descriptor 3, as in sd_listen_fds(3).
+const WITH_DESCRIPTOR: &str = r#"exec 3<&0 </dev/null; export LISTEN_PID=$$ LISTEN_FDS=1; exec "$@""#;
 
 /// A process that can be killed, stopped and restarted with the same arguments.
 pub struct Process {
@@ -70,14 +74,23 @@ impl Process {
 
     /// Starts the process if it is not running.
     pub fn start(&mut self) -> anyhow::Result<()> {
+        self.start_with(None)
+    }
+
+    /// The same with a descriptor that its predecessor has stored, passed as systemd does.
+    pub fn start_with(&mut self, stored: Option<OwnedFd>) -> anyhow::Result<()> {
         if self.is_running() {
             return Ok(());
         }
         let append = |path| std::fs::OpenOptions::new().create(true).append(true).open(path);
-        let mut command = command(&self.entry, self.program.as_deref(), &self.arguments);
+        let mut entry = self.entry.clone();
+        if stored.is_some() {
+            entry.extend(["sh", "-c", WITH_DESCRIPTOR, "sh"].map(OsString::from));
+        }
+        let mut command = command(&entry, self.program.as_deref(), &self.arguments);
         command
             .envs(self.env.iter().map(|(name, value)| (name, value)))
-            .stdin(Stdio::null())
+            .stdin(stored.map_or_else(Stdio::null, Stdio::from))
             .stdout(append(&self.output)?)
             .stderr(append(&self.log)?);
         if let Some(dir) = &self.dir {

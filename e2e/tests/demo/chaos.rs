@@ -1,9 +1,10 @@
 //! `selvedge chaos` as a pipeline runs it.
 
 use std::io::{BufRead as _, BufReader};
+use std::path::{Path, PathBuf};
 use std::process::Stdio;
 
-use selvedge_e2e::{network, said, text};
+use selvedge_e2e::{network, said, text, tool};
 
 use super::Place;
 
@@ -11,13 +12,7 @@ use super::Place;
 fn three_scenarios_pass_and_leave_only_their_report() {
     assert!(network::is_permitted(), "this test needs root and /dev/net/tun");
     let (place, out) = (Place::new(), tempfile::tempdir().expect("a directory"));
-    let config = out.path().join("own");
-    assert!(place.run(&["chaos", "init", text(&config)]).status.success());
-    // With one laptop and one application, a run needs less than one core.
-    let all = std::fs::read_to_string(config.join("chaos.yaml")).expect("a file").replace(", wiki.internal:8080", "");
-    let small: Vec<&str> =
-        all.lines().filter(|line| !line.contains("iad-laptop") && !line.contains("sin-laptop")).collect();
-    std::fs::write(config.join("chaos.yaml"), small.join("\n")).expect("a file");
+    let config = small_deployment(&place, out.path());
     let mut command =
         place.command(&["chaos", "run", "--jobs", "2", "--config", text(&config), "--out", text(out.path())]);
     // Longer than the ten seconds for which a session on a dead path may wait.
@@ -34,9 +29,29 @@ fn three_scenarios_pass_and_leave_only_their_report() {
     assert_eq!(read("junit.xml").matches("<testsuite ").count(), 3);
     let report: serde_json::Value = serde_json::from_str(&read("report.json")).expect("JSON");
     for run in report["runs"].as_array().expect("runs") {
-        assert_eq!(run["sessions_cut"].as_u64() > Some(0), run["scenario"] == "frozen", "{report}");
+        assert_eq!(run["sessions_cut"], 0, "{report}");
     }
     place.is_clean();
+}
+
+#[test]
+#[ignore = "interop"]
+fn ssh_survives_outages_and_restarts_of_connectors_with_three_brokers() {
+    ssh_survives(&["connectors-offline", "connectors-restarted"]);
+}
+
+#[test]
+#[ignore = "interop"]
+fn ssh_survives_outages_and_restarts_of_connectors_with_one_broker() {
+    ssh_survives(&["single-broker-offline", "single-broker-site-cut", "single-broker-handover"]);
+}
+
+#[test]
+fn a_scenario_with_ssh_says_what_to_install() {
+    let (place, out) = (Place::new(), tempfile::tempdir().expect("a directory"));
+    let mut command = place.command(&["chaos", "run", "connectors-offline", "--out", text(out.path())]);
+    let ran = command.env("SSHD", out.path().join("missing")).output().expect("the binary runs");
+    assert!(ran.status.code() == Some(2) && said(&ran).contains("needs OpenSSH"), "{}", said(&ran));
 }
 
 #[test]
@@ -54,4 +69,26 @@ fn a_killed_run_leaves_nothing_behind() {
         run.kill().and_then(|()| run.wait()).expect("it was running");
         place.is_clean();
     }
+}
+
+fn ssh_survives(scenarios: &[&str]) {
+    let (place, out) = (Place::new(), tempfile::tempdir().expect("a directory"));
+    let config = small_deployment(&place, out.path());
+    let mut command =
+        place.command(&["chaos", "run", "--jobs", "2", "--config", text(&config), "--out", text(out.path())]);
+    let ran = command.args(scenarios).env("SSHD", tool("sshd")).output().expect("the binary runs");
+    assert!(ran.status.success(), "{}", said(&ran));
+    assert_eq!(said(&ran).matches("with the right checksum").count(), scenarios.len(), "{}", said(&ran));
+    place.is_clean();
+}
+
+fn small_deployment(place: &Place, out: &Path) -> PathBuf {
+    let config = out.join("own");
+    assert!(place.run(&["chaos", "init", text(&config)]).status.success());
+    // With one laptop and one application, a run needs less than one core.
+    let all = std::fs::read_to_string(config.join("chaos.yaml")).expect("a file").replace(", wiki.internal:8080", "");
+    let small: Vec<&str> =
+        all.lines().filter(|line| !line.contains("iad-laptop") && !line.contains("sin-laptop")).collect();
+    std::fs::write(config.join("chaos.yaml"), small.join("\n")).expect("a file");
+    config
 }

@@ -1,0 +1,7 @@
+about: All connectors lose their network for 10 s, during ssh transfers.
+ssh: true
+faults:
+  - cut: connectors
+    for: 10s
+expect:
+  sessions_pause: 20s

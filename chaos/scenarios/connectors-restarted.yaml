@@ -1,0 +1,7 @@
+about: Connectors restart and hand their sessions over, during ssh transfers.
+ssh: true
+faults:
+  - restart: connectors
+expect:
+  sessions_pause: 2s
+  new_sessions_pause: 3s
