@@ -1,6 +1,6 @@
 //! What all control streams of one process share: its identity, its trust anchors and the list of brokers.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::path::Path;
 use std::sync::Arc;
@@ -188,6 +188,11 @@ impl End {
     /// The fence that limits how long this end may read what a broker forwards.
     pub fn fence(&self, node: u64) -> Arc<Fence> {
         self.fences.lock().entry(node).or_default().clone()
+    }
+
+    /// The brokers that carry sessions.
+    pub(crate) fn brokers_in_use(&self) -> BTreeSet<u64> {
+        self.fences.lock().iter().filter(|(_, fence)| fence.sessions() > 0).map(|(node, _)| *node).collect()
     }
 
     /// Closes the fence of a broker that was removed: nothing more is read from it.

@@ -44,6 +44,7 @@ use crate::end::{End, Fence, PROTOCOL, Told};
 use crate::pulse::{Beat, Pulse};
 use crate::rejection::Rejection;
 use crate::roaming::Route;
+use crate::selection::{self, Failure};
 use crate::{clock, trust};
 
 /// Capacity of a stream's send queue; when it is full, senders wait or get [`Error::Busy`].
@@ -118,15 +119,19 @@ pub enum Error {
 }
 
 impl Error {
-    /// Returns true if nothing came back from the broker's machine, not even a refusal.
-    pub(crate) fn is_silence(&self) -> bool {
+    /// What this means for the next attempt.
+    pub(crate) fn failure(&self) -> Failure {
+        use io::ErrorKind::{ConnectionRefused, ConnectionReset, HostUnreachable, NetworkUnreachable, TimedOut};
         match self {
-            Self::Silent => true,
-            Self::Connect(error) => matches!(
-                error.kind(),
-                io::ErrorKind::TimedOut | io::ErrorKind::HostUnreachable | io::ErrorKind::NetworkUnreachable
-            ),
-            _ => false,
+            Self::Connect(error) => match error.kind() {
+                TimedOut | HostUnreachable | NetworkUnreachable => Failure::Unreachable,
+                ConnectionRefused | ConnectionReset => Failure::Refused,
+                _ => Failure::Offline,
+            },
+            Self::Handshake(_) => Failure::Refused,
+            Self::Silent => Failure::Silent,
+            Self::Rejected { .. } => Failure::Rejected,
+            _ => Failure::Closed,
         }
     }
 }
@@ -339,57 +344,58 @@ impl Link {
         let mut told_trouble = String::new();
         loop {
             let message = tokio::select! {
-                () = self.closed.cancelled() => return Ok(()),
-                () = self.needed(end), if !self.rest().is_zero() => {
-                    pulse.wake(Instant::now());
-                    let soon = tick.deadline().min((Instant::now() + TICK).into());
-                    tick.as_mut().reset(soon);
-                    if !is_connector {
-                        end.woken.notify_one();
-                    }
-                    continue;
-                }
-                () = &mut tick => {
-                    let now = Instant::now();
-                    tick.as_mut().reset((now + TICK).into());
-                    let text = end.trouble.lock().clone();
-                    if text != told_trouble && self.try_send(from_end::Message::Trouble(Trouble { text: text.clone() })).is_ok() {
-                        told_trouble = text;
-                    }
-                    // A broker without tickets to give does not answer: ask again.
-                    self.tickets_asked.store(0, Ordering::Release);
-                    self.ask_for_tickets();
-                    if self.fence.sessions() == 0 {
-                        // Nobody asks about the lease now, and the next session must not flee from an old answer.
-                        self.is_lease_ending.store(false, Ordering::Relaxed);
-                    }
-                    let lacks_tickets = !is_connector && self.tickets_wanted > 0 && self.tickets.lock().is_empty();
-                    let may_rest = self.is_resting() && !lacks_tickets && end.paused.sessions() == 0;
-                    let rest = if may_rest { self.rest() } else { Duration::ZERO };
-                    let lease_left = Duration::from_millis(self.fence.until_ms().saturating_sub(clock::boot_ms()));
-                    let nonce = match pulse.tick(now, rest, (is_connector && self.fence.sessions() > 0).then_some(lease_left)) {
-                        Beat::Rest(left) => {
-                            tick.as_mut().reset((now + left).into());
-                            continue;
-                        }
-                        Beat::Ping(nonce) => nonce,
-                        // A broker with many streams may only be overloaded, and new handshakes would keep it so.
-                        Beat::Silent(silence) if silence < self.rest() => {
-                            self.is_in_doubt.store(true, Ordering::Relaxed);
-                            continue;
-                        }
-                        Beat::Silent(_) => return Err(Error::Silent),
-                    };
-                    self.send_if_room(from_end::Message::Ping(Ping { nonce, ..Ping::default() }))?;
-                    if self.fence.sessions() > 0 {
-                        lease_asks.truncate(LEASE_ASKS_MAX);
-                        lease_asks.push_front((nonce, clock::boot_ms()));
-                        self.send_if_room(from_end::Message::LeaseAsk(LeaseAsk { nonce }))?;
-                    }
-                    continue;
-                }
-                message = inbound.messages.message() => message?.ok_or(Error::Closed)?,
-            };
+                            () = self.closed.cancelled() => return Ok(()),
+                            () = self.needed(end), if !self.rest().is_zero() => {
+                                pulse.wake(Instant::now());
+                                let soon = tick.deadline().min((Instant::now() + TICK).into());
+                                tick.as_mut().reset(soon);
+                                if !is_connector {
+                                    end.woken.notify_one();
+                                }
+                                continue;
+                            }
+                            () = &mut tick => {
+                                let now = Instant::now();
+                                tick.as_mut().reset((now + TICK).into());
+                                let text = end.trouble.lock().clone();
+                                if text != told_trouble && self.try_send(from_end::Message::Trouble(Trouble { text: text.clone() })).is_ok() {
+                                    told_trouble = text;
+                                }
+                                // A broker without tickets to give does not answer: ask again.
+                                self.tickets_asked.store(0, Ordering::Release);
+                                self.ask_for_tickets();
+                                if self.fence.sessions() == 0 {
+                                    // Nobody asks about the lease now, and the next session must not flee from an old answer.
+                                    self.is_lease_ending.store(false, Ordering::Relaxed);
+                                }
+                                let lacks_tickets = !is_connector && self.tickets_wanted > 0 && self.tickets.lock().is_empty();
+                                let may_rest = self.is_resting() && !lacks_tickets && end.paused.sessions() == 0;
+                                let rest = if may_rest { self.rest() } else { Duration::ZERO };
+                                let lease_left = Duration::from_millis(self.fence.until_ms().saturating_sub(clock::boot_ms()));
+                                let nonce = match pulse.tick(now, rest, (is_connector && self.fence.sessions() > 0).then_some(lease_left)) {
+                                    Beat::Rest(left) => {
+                                        tick.as_mut().reset((now + left).into());
+                                        continue;
+                                    }
+                                    Beat::Ping(nonce) => nonce,
+                                    // A broker with many streams may only be overloaded, and new handshakes would keep it so.
+                                    Beat::Silent(silence) if silence < self.rest() => {
+                                        self.is_in_doubt.store(true, Ordering::Relaxed);
+            end.woken.notify_one();
+                                        continue;
+                                    }
+                                    Beat::Silent(_) => return Err(Error::Silent),
+                                };
+                                self.send_if_room(from_end::Message::Ping(Ping { nonce, ..Ping::default() }))?;
+                                if self.fence.sessions() > 0 {
+                                    lease_asks.truncate(LEASE_ASKS_MAX);
+                                    lease_asks.push_front((nonce, clock::boot_ms()));
+                                    self.send_if_room(from_end::Message::LeaseAsk(LeaseAsk { nonce }))?;
+                                }
+                                continue;
+                            }
+                            message = inbound.messages.message() => message?.ok_or(Error::Closed)?,
+                        };
             pulse.hear(Instant::now());
             self.is_in_doubt.store(false, Ordering::Relaxed);
             let Some(message) = message.message else { continue };
@@ -673,6 +679,22 @@ impl Link {
     /// The smoothed round-trip time.
     pub fn rtt_us(&self) -> u64 {
         self.rtt_us.load(Ordering::Relaxed)
+    }
+
+    /// What broker selection needs to know about this stream.
+    pub fn view(&self) -> selection::Stream {
+        selection::Stream {
+            node: self.broker.node,
+            rtt: Duration::from_micros(self.rtt_us()),
+            rest: self.rest(),
+            started_ms: self.started_ms,
+            resumes: self.resumes,
+            is_closed: self.closed.is_cancelled(),
+            is_draining: self.is_draining(),
+            is_in_doubt: self.is_in_doubt(),
+            is_lease_ending: self.is_lease_ending(),
+            has_pending: self.has_pending(),
+        }
     }
 
     fn measured(&self, sample: Duration) {
