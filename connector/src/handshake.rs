@@ -9,6 +9,7 @@ use selvedge_proto::tls;
 use tokio::net::TcpStream;
 use tokio::time::timeout;
 use tokio_rustls::server::TlsStream;
+use tokio_util::sync::CancellationToken;
 use tracing::debug;
 
 use super::Role;
@@ -30,23 +31,19 @@ pub(super) async fn accept(
     hop: Hop,
     is_expected: impl FnOnce(&Frame) -> bool,
 ) -> Result<TlsStream<HopSocket>, SessionCode> {
-    let mut hop = match hop {
-        Hop::New(hop) => {
-            Box::pin(secure(role, HopSocket::new(hop, request.client_hello.clone()), &request.presenter)).await?
-        }
-        Hop::Spare(hop) => *hop,
-    };
-    let frame = match timeout(START_TIMEOUT, read_frame(&mut hop)).await {
-        Ok(Ok(frame @ (Frame::Start(_) | Frame::Resume { .. }))) => frame,
-        Ok(Ok(_)) => return fail(hop, SessionCode::ProtocolError).await,
-        Ok(Err(error)) => {
-            debug!(%error, "cannot read `Start`");
-            return fail(hop, SessionCode::ProtocolError).await;
-        }
-        Err(_) => return fail(hop, SessionCode::HopTimeout).await,
-    };
+    let unstarted = &role.spares.unstarted;
+    let id = request.session as u64;
+    let is_first_leg = request.leg.as_ref().is_some_and(|leg| !leg.resumes);
+    let barred = if is_first_leg { unstarted.note(&request.presenter, id) } else { CancellationToken::new() };
+    let (mut hop, frame) = barred
+        .run_until_cancelled(Box::pin(first_frame(role, request, hop)))
+        .await
+        .ok_or(SessionCode::HopTimeout)??;
     if !is_expected(&frame) {
         return fail(hop, SessionCode::StartMismatch).await;
+    }
+    if is_first_leg && !unstarted.start(&request.presenter, id) {
+        return fail(hop, SessionCode::HopTimeout).await;
     }
     if request.on_spare && !role.spares.claim(&request.presenter, request.hop) {
         return fail(hop, SessionCode::NoSpare).await;
@@ -54,8 +51,28 @@ pub(super) async fn accept(
     let version = if let Frame::Start(start) = frame { FRAME_VERSION.min(start.version) } else { FRAME_VERSION };
     let started =
         Started { version, session: request.session, features: if request.leg.is_some() { RESUMABLE } else { 0 } };
-    write_frame(&mut hop, &Frame::Started(started)).await.map_err(|_| SessionCode::PeerGone)?;
-    Ok(hop)
+    let is_written = write_frame(&mut hop, &Frame::Started(started)).await.is_ok();
+    // A session that counts as started must be there when its client resumes it.
+    if is_written || is_first_leg { Ok(hop) } else { Err(SessionCode::PeerGone) }
+}
+
+async fn first_frame(role: &Role, request: &Request, hop: Hop) -> Result<(TlsStream<HopSocket>, Frame), SessionCode> {
+    let mut hop = match hop {
+        Hop::New(hop) => {
+            Box::pin(secure(role, HopSocket::new(hop, request.client_hello.clone()), &request.presenter)).await?
+        }
+        Hop::Spare(hop) => *hop,
+    };
+    let code = match timeout(START_TIMEOUT, read_frame(&mut hop)).await {
+        Ok(Ok(frame @ (Frame::Start(_) | Frame::Resume { .. }))) => return Ok((hop, frame)),
+        Ok(Ok(_)) => SessionCode::ProtocolError,
+        Ok(Err(error)) => {
+            debug!(%error, "cannot read `Start`");
+            SessionCode::ProtocolError
+        }
+        Err(_) => SessionCode::HopTimeout,
+    };
+    fail(hop, code).await
 }
 
 /// Completes TLS with this caller and no other.

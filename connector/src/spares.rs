@@ -18,6 +18,7 @@ use selvedge_proto::identity::SpiffeId;
 use selvedge_proto::liveness::SPARE_LIFE;
 use tokio_rustls::server::TlsStream;
 
+use super::unstarted::Unstarted;
 use super::{Role, handshake};
 
 /// Includes closed ones that are remembered.
@@ -25,9 +26,13 @@ const SPARES_MAX: usize = 1_024;
 /// Long enough for a caller whose broker has hung to ask through another one.
 const LIFE: Duration = SPARE_LIFE.saturating_add(Duration::from_secs(30));
 
-/// The oldest comes first.
 #[derive(Default)]
-pub(super) struct Spares(Mutex<VecDeque<Spare>>);
+pub(super) struct Spares {
+    /// The oldest comes first.
+    idle: Mutex<VecDeque<Spare>>,
+    /// Also has the spares that have expired or were given up.
+    pub(super) unstarted: Unstarted,
+}
 
 struct Spare {
     id: u64,
@@ -40,37 +45,43 @@ struct Spare {
 
 impl Spares {
     pub(super) fn has_room(&self) -> bool {
-        let mut spares = self.0.lock();
-        while spares.pop_front_if(|oldest| oldest.since.elapsed() >= LIFE).is_some() {}
+        let mut spares = self.idle.lock();
+        while let Some(expired) = spares.pop_front_if(|oldest| oldest.since.elapsed() >= LIFE) {
+            self.unstarted.note(&expired.presenter, expired.id);
+        }
         if spares.len() >= SPARES_MAX
             && let Some(closed) = spares.iter().position(|spare| !spare.hop.is_open())
+            && let Some(closed) = spares.remove(closed)
         {
-            spares.remove(closed);
+            self.unstarted.note(&closed.presenter, closed.id);
         }
         spares.len() < SPARES_MAX
     }
 
     pub(super) fn keep(&self, presenter: SpiffeId, id: u64, ticket: Ticket, hop: TlsStream<HopSocket>) {
         let hop = IdleHop::new(hop, |hop| hop.get_ref().0.tcp(), LIFE);
-        self.0.lock().push_back(Spare { id, presenter, ticket, since: Instant::now(), hop });
+        self.idle.lock().push_back(Spare { id, presenter, ticket, since: Instant::now(), hop });
     }
 
     /// Takes a hop for a `Dial`. Before the session starts, it must also [`Spares::claim`] it.
     pub(super) fn take(&self, presenter: &SpiffeId, ticket: &Ticket) -> Option<TlsStream<HopSocket>> {
-        self.0.lock().iter().rfind(|it| (&it.ticket, &it.presenter) == (ticket, presenter))?.hop.take()
+        self.idle.lock().iter().rfind(|it| (&it.ticket, &it.presenter) == (ticket, presenter))?.hop.take()
     }
 
     /// Returns true only once for each spare.
     pub(super) fn claim(&self, presenter: &SpiffeId, id: u64) -> bool {
-        let mut spares = self.0.lock();
+        let mut spares = self.idle.lock();
         let at = spares.iter().rposition(|it| (it.id, &it.presenter) == (id, presenter));
         at.and_then(|at| spares.remove(at)).is_some()
     }
 }
 
-/// A caller gives up a spare on which it has had no answer. Returns true if no session has started there; one that has is ended.
+/// A caller gives up a session that has had no response. Returns true if it has not started; one that has on a spare is ended.
 pub(super) fn give_up(role: &Role, presenter: &SpiffeId, id: u64) -> bool {
     if role.spares.claim(presenter, id) {
+        role.spares.unstarted.note(presenter, id);
+    }
+    if role.spares.unstarted.bar(presenter, id) {
         return true;
     }
     let sessions = role.sessions.lock();

@@ -2,6 +2,7 @@
 //! completes the end-to-end handshake with the connector that the broker names.
 
 use std::io;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use selvedge_link::hop_socket::HopSocket;
@@ -10,6 +11,7 @@ use selvedge_proto::control::{OpenRefused, Opened};
 use selvedge_proto::frame::{FRAME_VERSION, Frame, RESUMABLE, SessionCode, Start, Transport, write_frame};
 use selvedge_proto::identity::Kind;
 use selvedge_proto::tls;
+use selvedge_types::Backoff;
 use selvedge_types::name::Host;
 
 use tokio::net::TcpStream;
@@ -26,7 +28,11 @@ use super::{Client, Error, Tunnel, moves, on_spare};
 /// Time limit for one broker, which tries two connectors for 2 s each.
 pub(super) const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(6);
 /// Maximum number of brokers tried for one session.
-pub(super) const ATTEMPTS_MAX: usize = 3;
+const ATTEMPTS_MAX: usize = 3;
+/// How long a connection that was already accepted keeps trying after its path has failed: its program cannot try again.
+const OUTAGE_TIMEOUT: Duration = Duration::from_secs(20);
+/// Between attempts during such an outage.
+pub(super) const RETRY: Backoff = Backoff::new(Duration::from_millis(100), Duration::from_secs(2));
 /// Further attempts, at any broker, for a request that another client has passed on: that client may have ended meanwhile.
 const HANDOVERS_MAX: usize = 3;
 /// How long to keep trying while the broker is busy: programs open many connections at once.
@@ -60,9 +66,11 @@ pub(super) async fn open(
     if port == 0 {
         return Err(no_such_name());
     }
-    let outcome =
-        retried(client, lane(client, &name, port), |avoid| once(client, &name, port, transport, program, local, avoid))
-            .await;
+    let patience = if local.is_some() { OUTAGE_TIMEOUT } else { Duration::ZERO };
+    let outcome = outlasting(patience, client, lane(client, &name, port), |avoid| {
+        once(client, &name, port, transport, program, local, avoid)
+    })
+    .await;
     let code = match &outcome {
         Ok(_) => "opened",
         Err(Error::NoSuchName { .. }) => "no_such_name",
@@ -73,6 +81,65 @@ pub(super) async fn open(
         ::metrics::counter!(metrics::SESSIONS_ENDED, "code" => code).increment(1);
     }
     outcome
+}
+
+/// The first hop of a resumable session.
+pub(super) struct First {
+    pub(super) opened: Opened,
+    pub(super) secret: [u8; 32],
+    pub(super) node: u64,
+    pub(super) hop: Hop,
+}
+
+/// Opens a session in the place of one that never started. Waits for `Started`, so that this one needs no replacement.
+pub(super) async fn open_again(client: &Client, wish: &Wish) -> Result<First, Error> {
+    outlasting(OUTAGE_TIMEOUT, client, lane(client, &wish.host, wish.port), |avoid| once_again(client, wish, avoid))
+        .await
+}
+
+async fn once_again(client: &Client, wish: &Wish, avoid: Option<u64>) -> Result<First, Failure> {
+    let Joined { node, session, opened, mut hop, .. } = attempt(client, wish, avoid).await?;
+    let failed =
+        || Failure::Retry(node, Error::Session { host: wish.host.clone(), code: SessionCode::HandshakeFailed });
+    let secret = resume::secret(hop.get_ref().1).filter(|_| opened.hold_ms > 0).ok_or_else(failed)?;
+    write_frame(&mut hop, &Frame::Start(start_of(wish, session, RESUMABLE))).await.map_err(|_| failed())?;
+    let mut hop = Hop::new(hop, session, client.contact(node));
+    timeout(ATTEMPT_TIMEOUT, hop.started()).await.ok().and_then(Result::ok).ok_or_else(failed)?;
+    Ok(First { opened, secret, node, hop })
+}
+
+/// Like [`retried`], but once an attempt was interrupted, waits for up to `patience` for broker and connector to return.
+async fn outlasting<T, F: Future<Output = Result<T, Failure>>>(
+    patience: Duration,
+    client: &Client,
+    lane: Option<String>,
+    once: impl Fn(Option<u64>) -> F,
+) -> Result<T, Error> {
+    let deadline = Instant::now() + patience;
+    let was_interrupted = AtomicBool::new(false);
+    let mut retry = RETRY;
+    loop {
+        match retried(client, lane.clone(), |avoid| noting_outage(Box::pin(once(avoid)), &was_interrupted)).await {
+            Err(error) if was_interrupted.load(Ordering::Relaxed) && is_outage(&error) && Instant::now() < deadline => {
+            }
+            outcome => return outcome,
+        }
+        sleep(retry.fail_with_jitter(rand::random())).await;
+    }
+}
+
+async fn noting_outage<T>(attempt: impl Future<Output = Result<T, Failure>>, seen: &AtomicBool) -> Result<T, Failure> {
+    let outcome = attempt.await;
+    seen.fetch_or(matches!(&outcome, Err(Failure::Retry(_, error)) if is_outage(error)), Ordering::Relaxed);
+    outcome
+}
+
+fn is_outage(error: &Error) -> bool {
+    use SessionCode::{DialTimeout, HandshakeFailed, HopTimeout, PeerGone};
+    match error {
+        Error::Session { code, .. } => matches!(code, DialTimeout | HandshakeFailed | HopTimeout | PeerGone),
+        _ => matches!(error, Error::Detached(_) | Error::TimedOut(_) | Error::Unavailable(_)),
+    }
 }
 
 /// With whom a request for a session takes turns.
@@ -168,12 +235,11 @@ async fn once(
     };
     let opening = async {
         if avoid.is_none()
-            && let Some(outcome) = on_spare::open(client, &wish, transport, local).await
+            && let Some(outcome) = on_spare::open(client, &wish, local).await
         {
             return outcome;
         }
-        Box::pin(async { start(client, &wish, transport, attempt(client, &wish, avoid).await?, local.is_some()).await })
-            .await
+        Box::pin(async { start(client, &wish, attempt(client, &wish, avoid).await?, local.is_some()).await }).await
     };
     opening.instrument(span).await
 }
@@ -266,21 +332,15 @@ async fn join(client: &Client, wish: &Wish, begun: Begun) -> Result<Joined, Fail
 }
 
 /// Sends `Start` on a session's first hop.
-async fn start(
-    client: &Client,
-    wish: &Wish,
-    transport: Transport,
-    joined: Joined,
-    joins_ahead: bool,
-) -> Result<Tunnel, Failure> {
+async fn start(client: &Client, wish: &Wish, joined: Joined, joins_ahead: bool) -> Result<Tunnel, Failure> {
     let Joined { node, session, opened, mut hop, name } = joined;
     tracing::Span::current().record("session", tracing::field::display(format_args!("{session:032x}")));
     let secret = resume::secret(hop.get_ref().1).filter(|_| opened.hold_ms > 0);
     let features = if secret.is_some() { RESUMABLE } else { 0 };
-    let start = start_of(wish, transport, session, features);
+    let start = start_of(wish, session, features);
     if let Err(error) = write_frame(&mut hop, &Frame::Start(start)).await {
         debug!(%error, "cannot send `Start`");
-        return Err(Failure::Final(Error::Session { host: wish.host.clone(), code: SessionCode::PeerGone }));
+        return Err(Failure::Retry(node, Error::Session { host: wish.host.clone(), code: SessionCode::PeerGone }));
     }
     let mut hop = Hop::new(hop, session, client.contact(node));
     let Some(secret) = secret else { return Ok(Tunnel::new(hop, session)) };
@@ -291,7 +351,8 @@ async fn start(
     Ok(Tunnel::new(moves::begin(client, wish.clone(), &opened, secret, node, hop, &[]), session))
 }
 
-pub(super) fn start_of(wish: &Wish, transport: Transport, session: u128, features: u64) -> Start {
+pub(super) fn start_of(wish: &Wish, session: u128, features: u64) -> Start {
+    let transport = if wish.transport == on_wire(Transport::Udp) { Transport::Udp } else { Transport::Tcp };
     Start { version: FRAME_VERSION, session, transport, host: wish.host.clone(), port: wish.port, features }
 }
 
@@ -303,6 +364,8 @@ pub(super) fn refusal(host: &str, node: u64, refused: &OpenRefused) -> Failure {
         SessionCode::Refused | SessionCode::NoSuchName => {
             Failure::Final(Error::NoSuchName { host, denial: refused.denial.clone() })
         }
+        // Without a denial, the broker had a connector, and lost it while the session opened.
+        SessionCode::Unavailable if refused.denial.is_empty() => Failure::Retry(node, Error::Unavailable(host)),
         SessionCode::Unavailable => Failure::Final(Error::Unavailable(host)),
         SessionCode::Reauthenticate if !refused.remedy.is_empty() => {
             Failure::Final(Error::StepUp { host, command: refused.remedy.clone() })
@@ -316,6 +379,7 @@ pub(super) fn refusal(host: &str, node: u64, refused: &OpenRefused) -> Failure {
         | SessionCode::BrokerDraining
         | SessionCode::HopTimeout
         | SessionCode::DialTimeout
+        | SessionCode::PeerGone
         | SessionCode::HandshakeFailed => Failure::Retry(node, Error::Session { host, code }),
         code => Failure::Final(Error::Session { host, code }),
     }

@@ -2,6 +2,8 @@
 
 use std::io;
 use std::pin::Pin;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::task::{Context, Poll, ready};
 
 use parking_lot::Mutex;
@@ -28,7 +30,10 @@ pub(super) struct Hop {
     pub(super) session: u128,
     /// Set if it may become a spare.
     pub(super) name: Option<HopName>,
+    /// Set if it was a spare before this session.
+    pub(super) spare_id: Option<u64>,
     opening: Opening,
+    start_watch: Option<Arc<AtomicBool>>,
     wrote_end: bool,
     read_end: bool,
 }
@@ -47,6 +52,8 @@ impl Hop {
             dying: None,
             session,
             name: None,
+            spare_id: None,
+            start_watch: None,
             opening: Opening::Started,
             wrote_end: false,
             read_end: false,
@@ -76,6 +83,18 @@ impl Hop {
         selvedge_link::resume::secret(self.hop.get_ref().1)
     }
 
+    /// Returns a flag that is set once the connector's `Started` has been read.
+    pub(super) fn watch_start(&mut self) -> Arc<AtomicBool> {
+        let is_started = matches!(self.opening, Opening::Started);
+        self.start_watch.insert(Arc::new(AtomicBool::new(is_started))).clone()
+    }
+
+    /// Makes reads and writes fail from now on.
+    pub(super) fn sever(&self) {
+        // Fails only if the socket is already gone.
+        let _ = socket2::SockRef::from(self.tcp()).shutdown(std::net::Shutdown::Both);
+    }
+
     /// Waits for the connector's first frame.
     pub(super) async fn started(&mut self) -> io::Result<()> {
         std::future::poll_fn(|cx| {
@@ -95,8 +114,8 @@ impl Hop {
             None => io::ErrorKind::TimedOut.into(),
         };
         self.dying = None;
-        // Wakes a task that waits for the other direction. Fails only if the socket is already gone.
-        let _ = socket2::SockRef::from(self.hop.get_ref().0.tcp()).shutdown(std::net::Shutdown::Both);
+        // Wakes a task that waits for the other direction.
+        self.sever();
         Poll::Ready(Err(error))
     }
 
@@ -129,6 +148,9 @@ impl Hop {
             _ => Err(invalid("the connector's first frame is not `Started` for this session")),
         };
         self.opening = Opening::Started;
+        if let Some(watch) = self.start_watch.take() {
+            watch.store(outcome.is_ok(), Ordering::Relaxed);
+        }
         Poll::Ready(outcome)
     }
 }

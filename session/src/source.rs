@@ -6,12 +6,13 @@ use std::time::Duration;
 
 use parking_lot::Mutex;
 use selvedge_link::contact::Contact;
-use selvedge_link::end::End;
+use selvedge_link::end::{End, Fenced};
+use selvedge_link::selection;
 use selvedge_link::stream::{Answer, Event, Link};
 use selvedge_link::streams::Links;
 use selvedge_proto::control::{
-    Broker, Cut, Forward, HopFailed, MoveReason, Open, OpenRefused, Opened, Query, QueryAnswer, RecordType, Resolve,
-    Resume, Why, from_end,
+    Broker, Cut, Forward, HopFailed, Open, OpenRefused, Opened, Query, QueryAnswer, RecordType, Resolve, Resume, Why,
+    from_end,
 };
 use selvedge_proto::frame::SessionCode;
 use selvedge_proto::hello::Ticket;
@@ -19,7 +20,7 @@ use selvedge_proto::identity::Kind;
 use selvedge_proto::outbound::Way;
 use tokio::sync::{mpsc, oneshot};
 use tokio::task::JoinHandle;
-use tokio::time::{Instant, sleep, timeout};
+use tokio::time::{Instant, sleep, timeout, timeout_at};
 use tokio_util::sync::CancellationToken;
 use tracing::debug;
 
@@ -38,6 +39,10 @@ use super::{Client, Error, Platform, Plea, Resolved, Status, posture};
 const ATTACH_TIMEOUT: Duration = Duration::from_secs(5);
 /// How long it waits for a stream to a broker in the segment's regions.
 const ELSEWHERE_TIMEOUT: Duration = Duration::from_secs(2);
+/// How long a repeated attempt waits for another broker, before it uses the same one again.
+const OTHER_BROKER_TIMEOUT: Duration = Duration::from_secs(2);
+/// Pause before an attempt is repeated at the only broker.
+const SAME_BROKER_PAUSE: Duration = Duration::from_millis(100);
 /// How long an attempt to resume a session waits for a control stream; it is repeated.
 const RESUME_TIMEOUT: Duration = Duration::from_secs(2);
 /// How long an attempt waits for a ticket.
@@ -94,7 +99,14 @@ pub(super) struct Begun {
 
 /// The pending answer to a session request.
 pub(super) enum Waiting {
-    Own { own: Arc<Own>, link: Arc<Link>, answer: oneshot::Receiver<Answer>, target: (String, u16) },
+    Own {
+        own: Arc<Own>,
+        link: Arc<Link>,
+        answer: oneshot::Receiver<Answer>,
+        target: (String, u16),
+        /// Set while a session tries to resume at a silent broker.
+        _paused: Option<Fenced>,
+    },
     Guest(Guest),
 }
 
@@ -109,7 +121,7 @@ pub(super) enum Verdict {
 impl Waiting {
     pub(super) async fn verdict(&mut self) -> Verdict {
         match self {
-            Self::Own { own, link, answer, target } => match answer.await {
+            Self::Own { own, link, answer, target, .. } => match answer.await {
                 Ok(Answer::Opened(opened)) => {
                     own.refusals.forget(&target.0, target.1);
                     if let Some(better) = &opened.better {
@@ -321,7 +333,8 @@ impl Own {
             })
             .map_err(|error| Error::Detached(error.to_string()))?;
         let target = (wish.host.clone(), wish.port);
-        Ok(Waiting::Own { own: self.clone(), link: link.clone(), answer, target })
+        let _paused = (wish.resume.is_some() && link.is_in_doubt()).then(|| self.end.paused.enter());
+        Ok(Waiting::Own { own: self.clone(), link: link.clone(), answer, target, _paused })
     }
 
     /// Without a port, asks about every port that the user may use. `plea` requests the approval that access lacks.
@@ -419,9 +432,7 @@ impl Own {
     ) -> Result<Answer, Error> {
         let link = self.link(host, port, None).await?;
         match ask(&link, &question).await {
-            Err(_) if link.closing().is_cancelled() => {
-                ask(&*self.link(host, port, Some(link.broker.node)).await?, question).await
-            }
+            Err(_) if link.closing().is_cancelled() => ask(&*self.link(host, port, None).await?, question).await,
             outcome => outcome,
         }
     }
@@ -476,7 +487,14 @@ impl Own {
             self.links.demand(link.broker.node);
             return Ok(link);
         }
-        timeout(ATTACH_TIMEOUT, self.links.any(avoid)).await.map_err(|_| self.detached())
+        let deadline = Instant::now() + ATTACH_TIMEOUT;
+        if avoid.is_some() {
+            let wait = if self.end.brokers().brokers.len() > 1 { OTHER_BROKER_TIMEOUT } else { SAME_BROKER_PAUSE };
+            if let Ok(other) = timeout(wait, self.links.any(avoid)).await {
+                return Ok(other);
+            }
+        }
+        timeout_at(deadline, self.links.any(None)).await.map_err(|_| self.detached())
     }
 
     /// The stream on which to resume a session. That to `avoid` comes last.
@@ -486,20 +504,12 @@ impl Own {
             self.endings.put(u128::from_be_bytes(session), "access ended".to_owned());
             return Err(self.detached());
         }
-        let reason = resume.reason();
         let remembered = self.better.lock().get(&(wish.host.clone(), wish.port)).copied();
-        let draining = self.links.to(resume.from).filter(|_| reason == MoveReason::BrokerDraining);
-        let pick = |usable: Vec<Arc<Link>>| {
-            let leaves =
-                matches!(reason, MoveReason::BrokerDraining | MoveReason::LeaseEnding | MoveReason::BetterPath);
-            let able = usable.into_iter().filter(|link| link.resumes && !(leaves && link.broker.node == resume.from));
-            able.min_by_key(|link| {
-                // In a rolling upgrade, a broker that was started after the draining one has had its turn.
-                let may_be_next = draining.as_ref().is_some_and(|draining| link.started_ms <= draining.started_ms);
-                let is_best = reason != MoveReason::BetterPath && Some(link.broker.node) == remembered;
-                (Some(link.broker.node) == avoid, link.is_in_doubt(), link.is_lease_ending(), may_be_next, !is_best)
-            })
+        let pick = |_: Vec<Arc<Link>>| {
+            let streams: Vec<_> = self.links.all().iter().map(|link| link.view()).collect();
+            self.links.to(selection::to_resume(&streams, resume, remembered, avoid)?)
         };
+        let _paused = self.links.usable().is_empty().then(|| self.end.paused.enter());
         timeout(RESUME_TIMEOUT, self.links.pick(pick)).await.map_err(|_| self.detached())
     }
 

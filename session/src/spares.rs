@@ -5,6 +5,7 @@ use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use parking_lot::Mutex;
+use selvedge_link::clock::boot_ms;
 use selvedge_link::dial;
 use selvedge_link::resume::{Carrier, Release};
 use selvedge_link::spare::IdleHop;
@@ -32,7 +33,7 @@ pub(super) struct Spares {
     /// The oldest comes first.
     idle: Mutex<VecDeque<Spare>>,
     /// Hops about which their broker's `Spare` is expected.
-    expected: Mutex<HashMap<u64, oneshot::Sender<u128>>>,
+    expected: Mutex<HashMap<u64, oneshot::Sender<Confirmed>>>,
     /// One hop at a time is joined in advance.
     joining: tokio::sync::Mutex<()>,
 }
@@ -45,6 +46,13 @@ pub(super) struct Spare {
     pub(super) connector: String,
     pub(super) hop: IdleHop<Hop>,
     last: Wish,
+    confirmed: Confirmed,
+}
+
+/// What a broker has said about a spare, and when on the boot clock.
+struct Confirmed {
+    told: control::Spare,
+    at_ms: u64,
 }
 
 /// The ID of a hop, and the control stream on which it is known.
@@ -61,6 +69,18 @@ impl HopName {
 }
 
 impl Spare {
+    /// The `Opened` to expect for a session that starts now. With released brokers, `started_ms` is 0.
+    pub(super) fn expected(&self, default_hold_ms: impl FnOnce() -> u64) -> Opened {
+        let Confirmed { told, at_ms } = &self.confirmed;
+        Opened {
+            session: told.session.clone(),
+            connector: self.connector.clone(),
+            hold_ms: if told.hold_ms == 0 { default_hold_ms() } else { told.hold_ms },
+            started_ms: if told.time_ms == 0 { 0 } else { told.time_ms.saturating_add(boot_ms() - at_ms) },
+            ..Opened::default()
+        }
+    }
+
     fn suits(&self, wish: &Wish) -> bool {
         let Wish { port, transport, host, source, grant, .. } = &self.last;
         (port, transport, host, source, grant) == (&wish.port, &wish.transport, &wish.host, &wish.source, &wish.grant)
@@ -83,13 +103,13 @@ impl Spares {
 
     /// Takes a broker's word that it keeps a hop.
     pub(super) fn confirm(&self, spare: control::Spare) {
-        if let Some((waiting, session)) = self.expected.lock().remove(&spare.hop).zip(spare.session.try_into().ok()) {
+        if let Some(waiting) = self.expected.lock().remove(&spare.hop) {
             // It may have timed out.
-            let _ = waiting.send(u128::from_be_bytes(session));
+            let _ = waiting.send(Confirmed { told: spare, at_ms: boot_ms() });
         }
     }
 
-    fn expect(&self, id: u64) -> oneshot::Receiver<u128> {
+    fn expect(&self, id: u64) -> oneshot::Receiver<Confirmed> {
         let (waiting, confirmed) = oneshot::channel();
         let mut expected = self.expected.lock();
         if expected.len() == expected.capacity() {
@@ -99,15 +119,25 @@ impl Spares {
         confirmed
     }
 
-    async fn keep(&self, name: HopName, last: &Wish, connector: &str, hop: Hop, confirmed: oneshot::Receiver<u128>) {
+    async fn keep(
+        &self,
+        name: HopName,
+        last: &Wish,
+        connector: &str,
+        hop: Hop,
+        confirmed: oneshot::Receiver<Confirmed>,
+    ) {
         let hop = IdleHop::new(hop.between_sessions(), Hop::tcp, SPARE_LIFE);
-        let Ok(Ok(session)) = timeout(KEEP_TIMEOUT, confirmed).await else { return };
+        let Ok(Ok(confirmed)) = timeout(KEEP_TIMEOUT, confirmed).await else { return };
+        let Ok(session) = <[u8; 16]>::try_from(confirmed.told.session.as_slice()).map(u128::from_be_bytes) else {
+            return;
+        };
         let mut idle = self.idle.lock();
         while idle.pop_front_if(|oldest| !oldest.hop.is_open()).is_some() {}
         if idle.len() >= SPARES_MAX {
             idle.pop_front();
         }
-        idle.push_back(Spare { name, session, connector: connector.to_owned(), hop, last: last.clone() });
+        idle.push_back(Spare { name, session, connector: connector.to_owned(), hop, last: last.clone(), confirmed });
     }
 }
 

@@ -14,14 +14,19 @@ const KEPT: &str = "selvedge_edge_spare_hops ";
 const USED: &str = "selvedge_edge_spare_hops_used_total ";
 
 /// A shop whose application notes every line.
-struct Till {
+pub(crate) struct Till {
     shop: Shop,
     listener: SocketAddr,
     lines: Arc<Mutex<Vec<String>>>,
 }
 
 impl Till {
-    fn open(mut shop: Shop) -> Self {
+    fn open(shop: Shop) -> Self {
+        Self::open_via(shop, &[], &[])
+    }
+
+    /// The same, with other addresses for the brokers.
+    pub(crate) fn open_via(mut shop: Shop, client: &[(&str, SocketAddr)], connector: &[(&str, SocketAddr)]) -> Self {
         let (server, lines) = (TcpListener::bind("127.0.0.1:0").unwrap(), Arc::<Mutex<Vec<String>>>::default());
         shop.app = server.local_addr().unwrap();
         shop.set_segment("");
@@ -37,8 +42,8 @@ impl Till {
                 });
             }
         });
-        shop.deployment.connector("connector", &["shop.internal"]);
-        let listener = shop.listener(&shop.deployment.client("ann", "ann@test.example"));
+        shop.deployment.connector_via("connector", &["shop.internal"], connector);
+        let listener = shop.listener_via("listener", &shop.deployment.client("ann", "ann@test.example"), client);
         Self { shop, listener, lines }
     }
 
@@ -48,7 +53,7 @@ impl Till {
     }
 
     /// Returns the broker through which the last session has used a spare.
-    fn warm_up(&self) -> usize {
+    pub(crate) fn warm_up(&self) -> usize {
         let brokers = 0..self.shop.deployment.brokers.len();
         wait_for("a session on a spare hop", || {
             let before: Vec<u64> = brokers.clone().map(|broker| self.metric(broker, USED)).collect();
@@ -58,7 +63,7 @@ impl Till {
     }
 
     /// One whole session.
-    fn send(&self, line: &str) -> io::Result<()> {
+    pub(crate) fn send(&self, line: &str) -> io::Result<()> {
         let mut stream = TcpStream::connect(self.listener)?;
         stream.set_read_timeout(Some(Duration::from_secs(60)))?;
         stream.write_all(format!("{line}\n").as_bytes())?;
@@ -68,7 +73,7 @@ impl Till {
         if answer.trim_end() == line.to_uppercase() { Ok(()) } else { Err(io::Error::other("another answer")) }
     }
 
-    fn times(&self, line: &str) -> usize {
+    pub(crate) fn times(&self, line: &str) -> usize {
         self.lines.lock().unwrap().iter().filter(|noted| *noted == line).count()
     }
 }
@@ -169,6 +174,7 @@ fn a_broker_that_freezes_after_the_first_bytes_does_not_record_the_end_again() {
 #[test]
 fn a_request_that_a_frozen_connector_may_have_is_not_sent_to_another() {
     let mut till = Till::open(Shop::prepare(1));
+    till.shop.set_segment("hold_s: 2");
     // It keeps later sessions at the first connector.
     let _held = session(till.listener);
     till.shop.deployment.connector("second", &["shop.internal"]);

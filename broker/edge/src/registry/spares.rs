@@ -127,6 +127,11 @@ impl Edge {
         }
         spares.push_back((spare.into(), AbortOnDropHandle::new(tokio::spawn(expiry))));
         drop(spares);
-        end.send(Out::Spare(control::Spare { hop: id, session: session.to_be_bytes().to_vec() }));
+        end.send(Out::Spare(control::Spare {
+            hop: id,
+            session: session.to_be_bytes().to_vec(),
+            time_ms: self.ground.now_ms(),
+            hold_ms: like.leg.hold_ms.load(Ordering::Relaxed),
+        }));
     }
 }

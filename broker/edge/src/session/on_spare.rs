@@ -11,7 +11,7 @@ use std::time::Duration;
 use futures::FutureExt as _;
 use selvedge_broker_audit::Appended;
 use selvedge_domain::rows::Segment;
-use selvedge_proto::control::{Dial, Leg, SessionState};
+use selvedge_proto::control::{Dial, Leg, Open, SessionState};
 use selvedge_proto::frame::SessionCode;
 use tokio::net::TcpStream;
 use tokio::time::timeout;
@@ -24,6 +24,24 @@ use crate::{Edge, metrics};
 
 /// More than this waits for the connector's answer.
 const EARLY_BYTES_MAX: usize = 20 << 10;
+/// How far the start that a caller proposes may be behind this broker's time. A correct one is behind by a round trip.
+const START_BEHIND_MS_MAX: u64 = 2_000;
+/// How far it may be ahead, because clocks drift.
+const START_AHEAD_MS_MAX: u64 = 100;
+
+/// When a new session starts; `None` if its caller proposes an implausible time, and must use a new hop.
+pub(crate) fn started_ms(open: &Open, now_ms: u64) -> Option<u64> {
+    if !open.on_spare || open.started_ms == 0 {
+        return Some(now_ms);
+    }
+    let plausible = now_ms.saturating_sub(START_BEHIND_MS_MAX)..=now_ms + START_AHEAD_MS_MAX;
+    plausible.contains(&open.started_ms).then_some(open.started_ms)
+}
+
+/// Returns true if a session that has failed to open may have started at its connector, and its caller can resume it.
+pub(crate) fn may_resume(open: &Open, session: &Session) -> bool {
+    open.on_spare && open.started_ms != 0 && session.carried.load(Ordering::Acquire) && !session.cut.is_cancelled()
+}
 
 /// Returns once the application is connected and the record is durable. After an error, `carried` says whether the application
 /// may have received anything.
@@ -104,4 +122,16 @@ async fn forward(edge: &Edge, session: &Session, [client, connector]: &[TcpStrea
         total += client.try_read(&mut buffer[..count]).ok()?;
     }
     Some(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_caller_can_propose_only_a_start_close_to_the_brokers_time() {
+        let start = |on_spare, at_ms| started_ms(&Open { on_spare, started_ms: at_ms, ..Open::default() }, 10_000);
+        assert_eq!([0, 7_999, 9_900, 10_101].map(|at_ms| start(true, at_ms)), [Some(10_000), None, Some(9_900), None]);
+        assert_eq!(start(false, 9_900), Some(10_000));
+    }
 }
