@@ -36,7 +36,7 @@ const ARROWS: [(&str, &[&str]); 30] = [
     ("e2e", &["demo/launcher", "proto"]),
     ("chaos", &["demo", "domain"]),
     ("chaos/fuzz", &[]),
-    ("chaos/simulation", &["chaos", "broker"]),
+    ("chaos/simulation", &["chaos", "broker", "session", "connector"]),
     ("benches", &["broker", "session", "connector", "e2e"]),
     (".config/workspace-hack", &[]),
 ];

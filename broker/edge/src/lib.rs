@@ -59,7 +59,7 @@ use peers::{availability, exchange};
 use registry::{ends, owed, sessions, tickets};
 use roles::{agents, posture};
 use server::{control, listener, strangers};
-use session::{checks, dial, drain, keep, lease};
+use session::{checks, closed, dial, drain, lease};
 use verdict::{denials, inputs};
 
 pub use caller::countries::Countries;
@@ -73,6 +73,7 @@ pub use server::listener::{HANDSHAKES_MAX, PENDING_MAX, PENDING_PER_PREFIX_MAX, 
 pub use server::{knock, push};
 pub use session::dial::{CONFIRM_TIMEOUT, READY_TIMEOUT};
 pub use session::enforce::Hook;
+pub use session::keeper;
 
 /// How long after the start it takes to learn what the other brokers know.
 const WARMING: Duration = Duration::from_secs(3);
@@ -131,7 +132,7 @@ pub struct Edge {
     spare_count: Arc<std::sync::atomic::AtomicU32>,
     dials: dial::Dials,
     checks: checks::Checks,
-    unconfirmed: keep::Unconfirmed,
+    closed: closed::Closed,
     queries: query::Queries,
     existing: names::exists::Known,
     candidates: names::reachable::Candidates,
@@ -201,7 +202,7 @@ impl Edge {
             spare_count: Arc::default(),
             dials: dial::Dials::default(),
             checks: checks::Checks::default(),
-            unconfirmed: keep::Unconfirmed::default(),
+            closed: closed::Closed::default(),
             queries: query::Queries::default(),
             existing: names::exists::Known::default(),
             candidates: names::reachable::Candidates::default(),

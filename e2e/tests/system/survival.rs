@@ -23,7 +23,7 @@ pub fn only_session(deployment: &Deployment, is_paused: bool) -> (Value, usize) 
 }
 
 /// The records of a session in all journals, once it has ended.
-fn story(deployment: &Deployment, id: &Value) -> Vec<Value> {
+pub fn story(deployment: &Deployment, id: &Value) -> Vec<Value> {
     wait_for("the end of the session", || {
         let found = deployment.ok(&["audit", "query", "--id", id.as_str().expect("an ID"), "--json"]);
         let mut lines: Vec<Value> = found.lines().map(|line| serde_json::from_str(line).expect("JSON")).collect();
@@ -33,7 +33,7 @@ fn story(deployment: &Deployment, id: &Value) -> Vec<Value> {
     })
 }
 
-fn fields<'a>(story: &'a [Value], kind: &str, field: &str) -> Vec<&'a Value> {
+pub fn fields<'a>(story: &'a [Value], kind: &str, field: &str) -> Vec<&'a Value> {
     story.iter().filter(|record| record["kind"] == kind).map(|record| &record[field]).collect()
 }
 

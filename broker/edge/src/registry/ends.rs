@@ -99,6 +99,10 @@ pub(crate) struct End {
     pub(crate) trouble: Mutex<String>,
     /// It says that it does not connect directly.
     pub(crate) is_behind_proxy: std::sync::atomic::AtomicBool,
+    /// No proxy or load balancer could close its stream, and it has announced no hand-over.
+    pub(crate) close_means_exit: std::sync::atomic::AtomicBool,
+    /// When the first ping that it has not answered is due.
+    pub(crate) ping_due: Mutex<Instant>,
     /// A gateway's sessions that are over, but whose byte counts it has not reported yet.
     pub(crate) totals_due: Mutex<BTreeMap<u128, Arc<Session>>>,
     why: OnceLock<&'static str>,
@@ -148,6 +152,8 @@ impl End {
             forwards: Buckets::default(),
             trouble: Mutex::default(),
             is_behind_proxy: false.into(),
+            close_means_exit: false.into(),
+            ping_due: Instant::now().into(),
             totals_due: Mutex::default(),
             why: OnceLock::new(),
             out,

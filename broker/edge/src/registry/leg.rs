@@ -20,6 +20,10 @@ pub(crate) struct Leg {
     /// The region of the broker that has admitted it, if that is not this one.
     pub(crate) region: Option<String>,
     is_paused: AtomicBool,
+    /// When its connector's process last seemed to exit, on the boot clock.
+    pub(crate) connector_closed_ms: Mutex<Option<u64>>,
+    /// The same for its gateway or portal.
+    pub(crate) presenter_closed_ms: Mutex<Option<u64>>,
     /// The payload that the connector last reported, and what this broker had forwarded by then.
     counted: Mutex<(Bytes, Bytes)>,
 

@@ -158,6 +158,10 @@ async fn greet(
         out.clone(),
     );
     end.is_behind_proxy.store(!hello.way.is_empty(), std::sync::atomic::Ordering::Relaxed);
+    // Released builds do not report their port.
+    let has_own_port = hello.local_port == 0 || hello.local_port == u32::from(attached.source.port());
+    let is_direct = attached.is_direct && hello.way.is_empty() && has_own_port;
+    end.close_means_exit.store(is_direct, std::sync::atomic::Ordering::Relaxed);
     if !matches!(kind, Kind::Client | Kind::Workload) {
         // Set only here, once.
         let _ = end.machine.set(Machine {
@@ -232,6 +236,7 @@ fn own_hello(edge: &Edge, state: &State, stream: u64) -> Hello {
 fn detach(edge: &Arc<Edge>, end: &Arc<End>) {
     end.closed.cancel();
     edge.ends.detach(end);
+    silence::note_exit(edge, end);
     silence::probe(edge, end);
     edge.tickets.close_stream(end.key);
     match end.kind() {
@@ -267,6 +272,7 @@ async fn run(edge: &Arc<Edge>, end: &Arc<End>, can_rest: bool, incoming: &mut St
                         continue;
                     };
                     let Some(rtt) = pings.pong(now, pong.nonce) else { continue };
+                    *end.ping_due.lock() = pings.due();
                     ping_due.as_mut().reset(pings.due().into());
                     if pings.is_resting() {
                         *end.rests_until.lock() = pings.due();
@@ -348,6 +354,7 @@ fn take(edge: &Arc<Edge>, end: &Arc<End>, message: In) {
             end.send(Out::Pong(Pong { nonce }));
         }
         In::Pong(_) => {}
+        In::HandingOver(_) => end.close_means_exit.store(false, std::sync::atomic::Ordering::Relaxed),
         In::LeaseAsk(ask) => {
             // Only connectors owe confirmations; any other end is told the whole lease.
             let left_ms = edge.lease_left_for(end.subject);

@@ -167,6 +167,9 @@ impl Connection {
 
     async fn control(self, hello: Hello, socket: TcpStream) -> Option<EdgeStream> {
         let Self { edge, lane, from, slot } = self;
+        let is_direct = socket
+            .peer_addr()
+            .is_ok_and(|peer| (peer.ip().to_canonical(), peer.port()) == (from.ip().to_canonical(), from.port()));
         let replayed = Replayed::new(Bytes::from(hello.raw), socket);
         let config = edge.tls.borrow().clone();
         let handshake = async {
@@ -192,7 +195,8 @@ impl Connection {
             );
         }
         let (connection, asked) = (CancellationToken::new(), CancellationToken::new());
-        let attached = Attached { peer, subject, source: from, connection: connection.clone(), asked: asked.clone() };
+        let attached =
+            Attached { peer, subject, source: from, is_direct, connection: connection.clone(), asked: asked.clone() };
         // A connection that never gets its control stream must not take up a place.
         tokio::spawn(async move {
             if tokio::time::timeout(HELLO_TIMEOUT, asked.cancelled()).await.is_err() {

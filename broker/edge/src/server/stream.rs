@@ -77,6 +77,8 @@ pub(crate) struct Attached {
     /// Its ID, or why it is refused: all that a refused end can do is ask for its control stream and be told.
     pub(crate) subject: Result<Id, Unfit>,
     pub(crate) source: SocketAddr,
+    /// The socket is connected to `source`, and not to a load balancer that has named it.
+    pub(crate) is_direct: bool,
     /// Cancel this to close the connection.
     pub(crate) connection: CancellationToken,
     /// Cancelled when the peer asks for its control stream.

@@ -123,7 +123,7 @@ pub(crate) async fn carry(edge: &Arc<Edge>, end: &Arc<End>, open: &Open, admitte
             if is_recorded {
                 keep::record_traffic(edge, &session, opening.about.into_inner(), true);
             }
-            return end.refuse(open, Refused::caller(moves::refusal(edge, &session, code, begun)));
+            return end.refuse(open, Refused::caller(moves::refusal(code)));
         }
         _ => {}
     }

@@ -1,26 +1,26 @@
 //! Keeps a resumable session that has no hop here: lists it, judges it and cuts it, until its connector says that it has ended or
-//! has left.
+//! has left. [`super::keeper`] decides; this module does the I/O.
 //!
 //! **Invariant:** a cut is repeated until the connector confirms it, so the session cannot be resumed afterwards.
 
-use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
-use parking_lot::Mutex;
 use selvedge_broker_audit::{About, Record, SessionClose, SessionTraffic, Setup};
 use selvedge_domain::Id;
 use selvedge_domain::name::Host;
 use selvedge_domain::rows::Transport;
 use selvedge_domain::segment::Endpoint;
+use selvedge_proto::clock::boot_ms;
 use selvedge_proto::control::{SessionReport, SessionState};
 use selvedge_proto::frame::SessionCode;
-use selvedge_proto::identity::Kind;
 use tokio::task::JoinHandle;
 use tokio::time::{sleep, timeout};
 
 use super::checks::{apply, ask, connector_of, timeouts_ms};
+use super::closed::{self, Cutting};
+use super::keeper::{Closing, HOLD_LAG_MS, Keeper, LOOK_MS, Presence, Step, View};
 use super::voucher::Voucher;
 use super::{dial, ending, lease};
 use crate::registry::ends::End;
@@ -28,14 +28,7 @@ use crate::registry::leg::{Fate, Leg};
 use crate::registry::sessions::{Entered, Resolved, Session};
 use crate::{Edge, metrics};
 
-/// Most sessions whose hop closes have ended, which their connector is about to say.
-const REPORT_WAIT: Duration = Duration::from_millis(250);
-const LOOK_INTERVAL: Duration = Duration::from_millis(500);
-/// A connector, gateway or portal that is absent for this long is gone.
-const ABSENT_MAX: Duration = Duration::from_secs(4);
-/// The legs whose cut their connectors have not confirmed yet, or only just: reports about them may still be on their way.
-#[derive(Default)]
-pub(crate) struct Unconfirmed(Mutex<BTreeSet<(u128, u64)>>);
+const LOOK_INTERVAL: Duration = Duration::from_millis(LOOK_MS);
 
 /// Takes a connector's report.
 pub(crate) fn take(edge: &Arc<Edge>, connector: &End, report: SessionReport) {
@@ -45,7 +38,7 @@ pub(crate) fn take(edge: &Arc<Edge>, connector: &End, report: SessionReport) {
     let known = edge.sessions.find_leg(id, report.leg);
     match known.filter(|session| session.connector() == Some(connector.subject)) {
         Some(session) if session.leg.fate.get() != Some(&Fate::Left) => apply(&session, &report),
-        leaving if !report.voucher.is_empty() && !edge.unconfirmed.0.lock().contains(&(id, report.leg)) => {
+        leaving if !report.voucher.is_empty() => {
             let (edge, connector) = (edge.clone(), connector.subject);
             tokio::spawn(async move {
                 if let Some(leaving) = leaving {
@@ -60,6 +53,9 @@ pub(crate) fn take(edge: &Arc<Edge>, connector: &End, report: SessionReport) {
 
 /// Becomes the keeper of a session that another broker has admitted.
 async fn adopt(edge: &Arc<Edge>, connector: Id, id: u128, report: SessionReport) -> Option<()> {
+    if edge.closed.is_cutting(id, Some(report.leg)) {
+        return None;
+    }
     let voucher = Voucher::open(report.voucher.clone(), &edge.ground.state(), (id, report.leg, connector));
     let Voucher { caller, about, program, traceparent, hold_ms, region } = voucher?;
     let transport = if about.transport == "udp" { Transport::Udp } else { Transport::Tcp };
@@ -73,6 +69,12 @@ async fn adopt(edge: &Arc<Edge>, connector: Id, id: u128, report: SessionReport)
     // It exists already, so no limit can refuse it; it counts against those of new ones.
     let limits = crate::Limits { sessions: u32::MAX, sessions_per_principal: u32::MAX, ..edge.limits() };
     let entered = edge.sessions.enter_at(&session, limits, Some(connector))?;
+    if closed::is_recorded(edge, id) {
+        if !session.leg.fate.initialized() {
+            drop(end_for_good(edge, &session, SessionCode::NotHeld));
+        }
+        return None;
+    }
     if !session.leg.fate.initialized() {
         edge.judge_again(&session, &edge.ground.state(), false);
     }
@@ -85,16 +87,27 @@ pub(crate) async fn finish(edge: &Arc<Edge>, entered: Entered, about: About, set
     let session = entered.session.clone();
     keep(edge, &session).await;
     let cut = session.cut_code().filter(|code| *code != SessionCode::Drained && !session.leg.fate.initialized());
+    let _cutting = cut.map(|_| Cutting::new(edge, &session));
     let confirmed = cut.and_then(|code| end_for_good(edge, &session, code));
     let (idle_ms, absolute_ms, _) = timeouts_ms(edge, &session);
     let ending = ending::of_resumable(edge, &session, (idle_ms, absolute_ms));
     ending.iter().for_each(|ending| ending.tell_presenter(edge, &session));
     let _closing =
         about.segment.parse().ok().and_then(|id| edge.closing.take((session.caller.principal, id), usize::MAX));
+    if ending.is_some() && confirmed.is_none() {
+        edge.closed.add(session.id);
+    }
     // Enforcement waits until the session has left the indexes, which must not depend on the connector.
     drop(entered);
     if let Some(confirmed) = confirmed {
         ask_after_cut(edge, &session, async { confirmed.await.unwrap_or_default() }).await;
+        match session.leg.fate.get() {
+            Some(Fate::Left) => {}
+            Some(_) => edge.closed.add(session.id),
+            None if lease::is_steady(edge, Instant::now()) => closed::write_tombstone(edge, session.id).await,
+            // This broker is isolated, and the session may be doing well elsewhere.
+            None => {}
+        }
     }
     let Some(ending) = ending.filter(|_| session.leg.fate.get() != Some(&Fate::Left)) else {
         return record_traffic(edge, &session, about, true);
@@ -132,14 +145,8 @@ pub(crate) async fn ask_after_cut(
         }
     };
     let gone = async {
-        let mut steady_since = Instant::now();
-        while session.connector().and_then(|id| edge.routing.via(id)).is_some()
-            || !lease::is_steady(edge, Instant::now())
-        {
-            steady_since = if lease::is_steady(edge, Instant::now()) { steady_since } else { Instant::now() };
-            if steady_since.elapsed() >= 2 * ABSENT_MAX {
-                return;
-            }
+        let mut closing = Closing::new(boot_ms());
+        while !closing.is_overdue(&view(edge, session)) {
             sleep(LOOK_INTERVAL).await;
         }
     };
@@ -159,60 +166,69 @@ pub(crate) fn record_traffic(edge: &Edge, session: &Session, about: About, left:
 
 /// Returns when the session was cut, or its fate is known.
 async fn keep(edge: &Edge, session: &Session) {
-    let decided = async || session.cut.run_until_cancelled(session.leg.fate.wait()).await;
-    if timeout(REPORT_WAIT, decided()).await.is_ok() {
-        return;
-    }
-    session.leg.pause();
-    let _counted = metrics::Paused::count();
-    let (mut asked, mut connector_seen, mut presenter_seen) = (None, Instant::now(), Instant::now());
-    let (presenter, is_machine) =
-        (session.caller.peer.id.to_string(), matches!(session.caller.peer.id.kind(), Kind::Gateway | Kind::Web));
-    loop {
+    let mut keeper = Keeper::new(boot_ms());
+    let mut counted = None;
+    while !session.cut.is_cancelled() && !session.leg.fate.initialized() {
         // An end says that the session has never begun, which must then be so.
         if let Some(code) = session.reported() {
             return session.cut_for(if code == SessionCode::Drained { SessionCode::ProtocolError } else { code });
         }
-        let timeouts @ (_, absolute_ms, hold_ms) = timeouts_ms(edge, session);
+        let (_, absolute_ms, _) = timeouts_ms(edge, session);
         if absolute_ms > 0 && session.started.elapsed() >= Duration::from_millis(absolute_ms) {
             session.cut_for(SessionCode::Expired);
         } else if session.good_until_ms.load(Ordering::Relaxed) <= edge.ground.now_ms() {
             edge.judge_again(session, &edge.ground.state(), true);
         }
-        if !is_machine || edge.routing.is_attached(&presenter) {
-            presenter_seen = Instant::now();
-        } else if presenter_seen.elapsed() >= ABSENT_MAX && lease::is_steady(edge, Instant::now()) {
-            session.cut_for(SessionCode::PeerGone);
-        }
-        let (here, is_steady) =
-            (connector_of(edge, session).map(|end| end.key), lease::is_steady(edge, Instant::now()));
-        let is_reached = here.is_some() || session.connector().and_then(|id| edge.routing.via(id)).is_some();
-        // On its own stream, the connector reports every change by itself.
-        let is_known = here.is_some() && asked == Some((here, timeouts));
-        let state = if is_known {
-            Some(SessionState::Paused)
-        } else {
-            session.cut.run_until_cancelled(ask(edge, session)).await.flatten()
+        let view = view(edge, session);
+        let step = keeper.look(&view);
+        let looking = async {
+            let mut state = None;
+            match step {
+                Step::Wait => {}
+                Step::Ask => state = ask(edge, session).await,
+                Step::Cut(code) => return session.cut_for(code),
+                Step::Leave => _ = session.leg.fate.set(Fate::Left),
+            }
+            if let Some(state) = state {
+                keeper.answered(&view, state);
+            }
+            // Most sessions whose hop closes have ended, and are never shown as paused.
+            if !session.leg.fate.initialized() {
+                session.leg.pause();
+                counted.get_or_insert_with(metrics::Paused::count);
+            }
+            sleep(LOOK_INTERVAL).await;
         };
-        if let Some(state) = state {
-            (asked, connector_seen) = ((state == SessionState::Paused).then_some((here, timeouts)), Instant::now());
-        } else if !is_reached && is_steady && connector_seen.elapsed() >= ABSENT_MAX {
-            session.cut_for(SessionCode::NotHeld);
-        } else if connector_seen.elapsed() >= Duration::from_millis(hold_ms) + 4 * ABSENT_MAX {
-            // Whatever this broker cannot see, it is not the keeper any more.
-            _ = session.leg.fate.set(Fate::Left);
-        }
-        if timeout(LOOK_INTERVAL, decided()).await.is_ok() {
-            return;
+        tokio::select! {
+            biased;
+            () = session.cut.cancelled() => {}
+            _ = session.leg.fate.wait() => {}
+            () = looking => {}
         }
     }
+}
+
+fn view(edge: &Edge, session: &Session) -> View {
+    let (idle_ms, _, hold_ms) = timeouts_ms(edge, session);
+    let presenter = &session.caller.peer.id;
+    let connector = Presence {
+        is_attached: session.connector().and_then(|id| edge.routing.via(id)).is_some(),
+        closed_ms: *session.leg.connector_closed_ms.lock(),
+    };
+    let presenter = Presence {
+        is_attached: edge.routing.is_attached(&presenter.to_string()) || !edge.ends.of(presenter).is_empty(),
+        closed_ms: *session.leg.presenter_closed_ms.lock(),
+    };
+    let stream = connector_of(edge, session).map(|end| end.key);
+    let is_steady = lease::is_steady(edge, Instant::now());
+    View { now_ms: boot_ms(), is_steady, stream, connector, presenter, idle_ms, hold_ms }
 }
 
 /// Tells a session's connector of a cut, in the background, until it confirms. The task returns whether it has.
 pub(crate) fn end_for_good(edge: &Arc<Edge>, session: &Arc<Session>, code: SessionCode) -> Option<JoinHandle<bool>> {
     let connector = session.connector()?;
     let (edge, session) = (edge.clone(), session.clone());
-    edge.unconfirmed.0.lock().insert((session.id, session.leg.id));
+    let cutting = Cutting::new(&edge, &session);
     Some(tokio::spawn(async move {
         let confirmed = async {
             let begun = Instant::now();
@@ -221,15 +237,11 @@ pub(crate) fn end_for_good(edge: &Arc<Edge>, session: &Arc<Session>, code: Sessi
             }
         };
         let hold = Duration::from_millis(session.leg.hold_ms.load(Ordering::Relaxed));
-        let is_confirmed = timeout(hold + 4 * ABSENT_MAX, confirmed).await.is_ok();
+        let is_confirmed = timeout(hold + Duration::from_millis(HOLD_LAG_MS), confirmed).await.is_ok();
         if !is_confirmed {
             metrics::cut_unconfirmed();
         }
-        let key = (session.id, session.leg.id);
-        tokio::spawn(async move {
-            sleep(ABSENT_MAX).await;
-            edge.unconfirmed.0.lock().remove(&key);
-        });
+        drop(cutting);
         is_confirmed
     }))
 }

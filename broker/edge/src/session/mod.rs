@@ -2,6 +2,7 @@
 
 pub(crate) mod carry;
 pub(crate) mod checks;
+pub(crate) mod closed;
 pub(crate) mod dial;
 pub(crate) mod drain;
 pub(crate) mod egress;
@@ -9,6 +10,7 @@ pub(crate) mod ending;
 pub(crate) mod enforce;
 pub(crate) mod join_ahead;
 pub(crate) mod keep;
+pub mod keeper;
 pub(crate) mod lease;
 pub(crate) mod move_queue;
 pub(crate) mod moves;

@@ -3,8 +3,6 @@
 //! **Invariant:** a move is a whole new decision. What the client claims about the session counts only once its connector has
 //! agreed, and is recorded only then.
 
-use std::time::Instant;
-
 use selvedge_broker_audit::{Appended, Record, SessionMove, SessionOpen};
 use selvedge_domain::path::{Choice, Pair};
 use selvedge_domain::rows::Segment;
@@ -13,10 +11,19 @@ use selvedge_proto::control::{LegTaken, MoveReason, Resume};
 use selvedge_proto::frame::SessionCode;
 use selvedge_proto::identity::SpiffeId;
 
-use super::{checks, lease};
+use super::{closed, dial, lease};
 use crate::Edge;
-use crate::registry::sessions::Session;
 use crate::told::Refused;
+
+/// Refuses to resume a session that is over, whatever policy says by now.
+pub(crate) fn check_open(edge: &Edge, resume: Option<&Resume>) -> Result<(), Refused> {
+    match resume.and_then(|resume| dial::session_id(&resume.session)) {
+        Some(id) if closed::is_recorded(edge, id) => Err(Refused::caller(SessionCode::NotHeld)),
+        // The cut may turn out to concern an earlier leg.
+        Some(id) if edge.closed.is_cutting(id, None) => Err(Refused::elsewhere()),
+        _ => Ok(()),
+    }
+}
 
 /// The path on which a session continues through this broker.
 pub(crate) fn path(edge: &Edge, resume: &Resume, segment: &Segment, choice: &Choice) -> Result<Pair, Refused> {
@@ -36,20 +43,14 @@ pub(crate) fn path(edge: &Edge, resume: &Resume, segment: &Segment, choice: &Cho
         MoveReason::BrokerDraining | MoveReason::LeaseEnding => !lease::is_ending(edge),
         _ => true,
     };
-    if is_worth_it { Ok(pair) } else { Err(Refused::elsewhere()) }
+    if is_worth_it && edge.routing.via(connector).is_some() { Ok(pair) } else { Err(Refused::elsewhere()) }
 }
 
-/// What a client is told if a move has failed. It gives up if brokers keep saying `Unavailable`.
-pub(crate) fn refusal(edge: &Edge, session: &Session, code: SessionCode, begun: Instant) -> SessionCode {
+/// What a client is told if a move has failed. Only the keeper decides that a connector is gone, and released clients give up
+/// if brokers keep saying `Unavailable`.
+pub(crate) fn refusal(code: SessionCode) -> SessionCode {
     match code {
-        SessionCode::Unavailable | SessionCode::DialTimeout | SessionCode::AppTimeout => {
-            // One that is heard is merely slow.
-            if lease::is_steady(edge, begun) && checks::connector_of(edge, session).is_none() {
-                SessionCode::Unavailable
-            } else {
-                SessionCode::Stale
-            }
-        }
+        SessionCode::Unavailable | SessionCode::DialTimeout | SessionCode::AppTimeout => SessionCode::Stale,
         code => code,
     }
 }

@@ -1,10 +1,11 @@
-//! Ends the sessions of an end that has vanished or hangs, so that their other side does not wait for it.
+//! Notices an end that has vanished or hangs: its resumable sessions pause, and the others end.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use selvedge_cluster::planted;
+use selvedge_proto::clock::boot_ms;
 use selvedge_proto::feature::STAYS_ATTACHED;
 use selvedge_proto::frame::SessionCode;
 use selvedge_proto::identity::Kind;
@@ -16,6 +17,8 @@ use crate::registry::sessions::Session;
 
 /// An idle resumable session notices a dead path, and moves, within this time.
 const RESTING_HOLD_MS_MIN: u64 = 30_000;
+/// An end that has stopped hearing this broker closes its stream too, but no sooner than a second after it has missed a ping.
+const PONG_LATE: Duration = Duration::from_millis(800);
 
 /// Acts once each time that an end's control stream falls silent.
 #[derive(Default)]
@@ -76,6 +79,22 @@ pub(crate) fn probe(edge: &Edge, end: &End) {
     sessions_of(edge, end).iter().for_each(|session| session.doubt.notify_one());
 }
 
+/// Tells the keepers of a machine's sessions if its stream has ended as it does when a process exits.
+pub(crate) fn note_exit(edge: &Edge, end: &End) {
+    let was_healthy = Instant::now() < *end.ping_due.lock() + PONG_LATE;
+    if !was_healthy || !end.close_means_exit.load(Ordering::Relaxed) || !matches!(end.why_closed(), "gone" | "failed") {
+        return;
+    }
+    for session in sessions_of(edge, end) {
+        match end.kind() {
+            Kind::Connector => *session.leg.connector_closed_ms.lock() = Some(boot_ms()),
+            Kind::Gateway | Kind::Web => *session.leg.presenter_closed_ms.lock() = Some(boot_ms()),
+            // Clients share their streams with other processes, whose sessions go on.
+            _ => return,
+        }
+    }
+}
+
 /// The kernel of a machine whose process hangs still answers probes.
 async fn cut_unless_back(edge: Arc<Edge>, end: Arc<End>, heard: Instant) {
     tokio::time::sleep(GRACE).await;
@@ -84,14 +103,11 @@ async fn cut_unless_back(edge: Arc<Edge>, end: Arc<End>, heard: Instant) {
     }
     let sessions = sessions_of(&edge, &end);
     if !sessions.is_empty() {
-        tracing::info!(end = %end.peer.id, sessions = sessions.len(), "closing an unresponsive machine's sessions");
+        tracing::info!(end = %end.peer.id, sessions = sessions.len(), "pausing or closing an unresponsive machine's sessions");
     }
-    let is_gone = end.kind() != Kind::Connector
-        && super::lease::is_steady(&edge, Instant::now())
-        && !edge.routing.is_attached(&end.presenter);
     for session in sessions {
-        // The machine may be silent only towards this broker, which its keeper finds out.
-        match session.leg.is_resumable() && !is_gone {
+        // A silent machine may still have its sockets.
+        match session.leg.is_resumable() {
             true => session.let_go.cancel(),
             false => session.cut_for(SessionCode::PeerGone),
         }
