@@ -61,8 +61,8 @@ impl Pool {
         let mut turn = std::pin::pin!(self.opening.acquire());
         loop {
             let returned = self.returned.notified();
-            while let Some((sender, _)) = self.idle.lock().pop_if(|(_, since)| since.elapsed() < idle_max) {
-                if !sender.is_closed() {
+            while let Some((sender, since)) = self.idle.lock().pop_if(|(_, since)| since.elapsed() < idle_max) {
+                if !sender.is_closed() && !way.client.has_stalled_since(since) {
                     return Ok((sender, true));
                 }
             }
@@ -77,6 +77,7 @@ impl Pool {
     /// The HTTP/2 connection, and true if it has been used before.
     pub(super) async fn http2(&self, way: &Way<'_>) -> Result<(http2::SendRequest<Body>, Share, bool), Problem> {
         let mut kept = timeout(OPEN_TIMEOUT + TLS_TIMEOUT, self.http2.lock()).await.map_err(|_| Problem::NoResponse)?;
+        kept.take_if(|(.., since)| way.client.has_stalled_since(*since));
         let has_room = |share: &Share| Arc::strong_count(&share.0) <= STREAMS_MAX;
         let (sender, share, is_used) =
             match kept.take().filter(|(sender, share, _)| !sender.is_closed() && has_room(share)) {

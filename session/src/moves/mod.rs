@@ -13,7 +13,7 @@ use selvedge_link::resume::{self, Carrier, Gate, Over, Stream};
 use selvedge_link::seldom::seldom;
 use selvedge_proto::control::{MoveReason, Opened, Resume};
 use selvedge_proto::frame::{Frame, SessionCode, write_frame};
-use tokio::time::{sleep, timeout};
+use tokio::time::{Instant, sleep, timeout};
 use tokio_util::sync::CancellationToken;
 use tracing::debug;
 
@@ -69,18 +69,20 @@ pub(super) fn begin(
     stream.begin_with(sent_early);
     let id = hop.session;
     let mut session = Session { client: client.clone(), wish, id, resume: resume_of(opened), secret, carrier };
-    let mut reopen = Reopen::new(opened, &mut hop);
+    let mut reopen = Some(Reopen::new(opened, &mut hop));
     let mut leg = Leg { hop, node, hold_ms: opened.hold_ms };
     client.0.carriers.spawn(async move {
         while let Err(reason) = session.run(leg).await {
-            let reopened = Box::pin(reopen.run(&session.client, &session.wish)).await;
-            let Some(First { opened, secret, node, mut hop }) = reopened else {
+            let reopened = match reopen.take() {
+                Some(reopen) => Box::pin(reopen.run(&session.client, &session.wish)).await,
+                None => None,
+            };
+            let Some(First { opened, secret, node, hop }) = reopened else {
                 return Box::pin(session.fail(id, reason)).await;
             };
             session.id = hop.session;
             session.resume = resume_of(&opened);
             session.secret = secret;
-            reopen = Reopen::new(&opened, &mut hop);
             leg = Leg { hop, node, hold_ms: opened.hold_ms };
         }
     });
@@ -90,6 +92,14 @@ pub(super) fn begin(
 fn resume_of(opened: &Opened) -> Resume {
     let (session, connector) = (opened.session.clone(), opened.connector.clone());
     Resume { session, connector, started_ms: opened.started_ms, ..Resume::default() }
+}
+
+impl Client {
+    /// Returns true if any session has lost its path since this time, and found no other at once. A pool should then prefer a new
+    /// session to an idle one, which may be waiting for its connector.
+    pub fn has_stalled_since(&self, since: Instant) -> bool {
+        self.0.last_stall.lock().is_some_and(|at| at >= since)
+    }
 }
 
 impl Session {
@@ -136,6 +146,7 @@ impl Session {
         let mut attempt = None;
         let mut watcher = Some(self.watch(false));
         let mut is_paused = false;
+        let mut is_first_attempt = false;
         let mut refusal = String::new();
         loop {
             let contact = *contacts.borrow_and_update();
@@ -156,6 +167,7 @@ impl Session {
             };
             if is_paused != mover.is_paused() || !is_paused && watcher.is_none() {
                 is_paused = mover.is_paused();
+                is_first_attempt = is_paused;
                 watcher = Some(self.watch(is_paused));
             }
             let wait = Duration::from_millis(until_ms.map_or(0, |until_ms| until_ms.saturating_sub(now_ms)));
@@ -177,7 +189,12 @@ impl Session {
                     debug!(from = node, to = leg.node, "session moved");
                     return Ok(*leg);
                 }
-                Event::Failed(at) => mover.failed(at, rand::random(), boot_ms()),
+                Event::Failed(at) => {
+                    mover.failed(at, rand::random(), boot_ms());
+                    if std::mem::take(&mut is_first_attempt) {
+                        *self.client.0.last_stall.lock() = Some(Instant::now());
+                    }
+                }
                 Event::Refused(reason) => {
                     mover.refused(boot_ms());
                     refusal = reason;

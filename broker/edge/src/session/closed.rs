@@ -8,7 +8,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use parking_lot::Mutex;
-use selvedge_domain::command::{Body, CutSessions};
+use selvedge_domain::Body;
+use selvedge_domain::command::CutSessions;
 use selvedge_domain::rows::CutSession;
 use tokio::time::{sleep, timeout};
 

@@ -63,7 +63,7 @@ impl Broker {
         let back_ms = self.back_ms.max(net.connector_back_ms);
         if now_ms >= back_ms {
             self.heard_ms = now_ms;
-            if self.stream.is_none() && now_ms >= back_ms + net.rng.random_range(0..200) {
+            if self.stream.is_none() && now_ms >= back_ms + net.rng.random_range(0..200_u64) {
                 self.stream = Some(Stream { id: now_ms, ..Stream::default() });
             }
         } else if self.stream.take_if(|_| now_ms >= self.heard_ms + SILENCE_MS).is_some()

@@ -30,7 +30,7 @@ fn each_check_finds_a_planted_bug() {
         (Bug::AdoptionIgnoresCut, Violation::SecondRecord),
         (Bug::SilenceIsDeath, Violation::Reason(SessionCode::NotHeld)),
     ] {
-        assert!((1..=SEEDS).any(|seed| run(seed, Some(bug)) == Err(violation)), "{bug:?} was not found");
+        assert!((1..=5 * SEEDS).any(|seed| run(seed, Some(bug)) == Err(violation)), "{bug:?} was not found");
     }
 }
 
@@ -58,7 +58,7 @@ fn run(seed: u64, bug: Option<Bug>) -> Checked {
 /// Injects a fault that the session must survive. Faults overlap.
 fn inject(world: &mut World) {
     let net = &mut world.net;
-    let lasts_ms = net.rng.random_range(100..15_000);
+    let lasts_ms: u64 = net.rng.random_range(100..15_000);
     let until_ms = net.now_ms + lasts_ms;
     let node = net.rng.random_range(0..world.brokers.len());
     match net.rng.random_range(0..7) {

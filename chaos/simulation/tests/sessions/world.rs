@@ -194,7 +194,7 @@ impl Program {
         let Some(hop) = net.hops.get_mut(&leg).filter(|_| is_online) else { return Ok(()) };
         let wire = &mut hop.wires[1 - self.side];
         // Often a part of a frame stays in flight.
-        let count = wire.len().saturating_sub(net.rng.random_range(0..8) * usize::from(!net.is_finishing));
+        let count = wire.len().saturating_sub(net.rng.random_range(0..8_usize) * usize::from(!net.is_finishing));
         if count > 0 {
             self.heard_ms = net.now_ms;
             self.machine.receive(&wire.drain(..count).collect::<Vec<_>>()).map_err(|_| Violation::Bytes)?;
