@@ -3,8 +3,10 @@
 //! **Invariants:** without a hop, nothing reaches the application; a hop is taken only from the caller of the first one, with
 //! the same login and the secret of its TLS session.
 
+mod snapshot;
+
 use std::pin::pin;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
@@ -12,9 +14,9 @@ use parking_lot::Mutex;
 use selvedge_link::copy::{Counts, Ended, Limits, lease_over};
 use selvedge_link::end::Fenced;
 use selvedge_link::hop_socket::HopSocket;
-use selvedge_link::resume::{self, Carrier, Gate, Over, Release};
+use selvedge_link::resume::{Carrier, Gate, Over, Release, Stream};
 use selvedge_link::seldom::seldom;
-use selvedge_link::{clock, contact, dial, metrics};
+use selvedge_link::{clock, contact, dial, metrics, udp};
 use selvedge_proto::control::{CheckSession, Cut, Leg, LegTaken, SessionReport, SessionState};
 use selvedge_proto::frame::{SessionCode, Transport};
 use selvedge_proto::hello::Ticket;
@@ -27,9 +29,12 @@ use tokio_rustls::server::TlsStream;
 use tokio_util::sync::CancellationToken;
 use tracing::debug;
 
+pub(super) use snapshot::Snapshot;
+
+use super::app::App;
 use super::custody::Custody;
-use super::session::{App, Request};
-use super::{Role, reports};
+use super::session::Request;
+use super::{Entry, Role, reports};
 
 /// How long the last frames may take to leave, and the application to take the last bytes of a client that has given up.
 const FLUSH_TIMEOUT: Duration = Duration::from_secs(3);
@@ -45,7 +50,17 @@ pub(super) struct Held {
     begun: OnceLock<Begun>,
     pub(super) custody: Mutex<Custody>,
     pub(super) is_hop_kept: AtomicBool,
+    /// When it last lost its hop, on the boot clock.
+    paused_ms: AtomicU64,
     timeouts: watch::Sender<Timeouts>,
+}
+
+/// What only a session's own task has.
+pub(super) struct Live {
+    pub(super) app: App,
+    pub(super) stream: Stream,
+    pub(super) carrier: Carrier,
+    pub(super) arrivals: mpsc::Receiver<Arrival>,
 }
 
 struct Begun {
@@ -105,6 +120,7 @@ impl Held {
             begun: OnceLock::new(),
             custody,
             is_hop_kept: false.into(),
+            paused_ms: 0.into(),
             timeouts,
         })
     }
@@ -114,6 +130,10 @@ impl Held {
         let (arrivals, arrived) = mpsc::channel(1);
         self.begun.get_or_init(|| Begun { secret_sha256: sha256(secret), address, arrivals });
         arrived
+    }
+
+    pub(super) fn has_begun(&self) -> bool {
+        self.begun.get().is_some()
     }
 
     /// Expects a hop for another leg, if that belongs to this session.
@@ -178,7 +198,7 @@ impl Held {
     }
 
     /// Returns when `limit_ms` of the current timeouts has passed since `since_ms`; never if there is no limit.
-    async fn passed(&self, limit_ms: fn(Timeouts) -> Option<u64>, since_ms: impl Fn() -> u64) {
+    async fn passed(&self, limit_ms: impl Fn(Timeouts) -> Option<u64>, since_ms: impl Fn() -> u64) {
         let mut timeouts = self.timeouts.subscribe();
         loop {
             let limit_ms = limit_ms(*timeouts.borrow_and_update()).unwrap_or(u64::MAX);
@@ -194,41 +214,52 @@ fn same(request: &Request, leg: &Leg) -> (SpiffeId, Host, u16, Transport, Vec<u8
     (request.presenter.clone(), request.host.clone(), request.port, request.transport, leg.binding.clone())
 }
 
-/// Runs a session to its end, and returns why it ended: `Unspecified` if cleanly.
-pub(super) async fn run(
-    role: &Role,
-    held: &Held,
-    cut: &CancellationToken,
-    app: App,
-    first: Arrival,
-    arrivals: mpsc::Receiver<Arrival>,
-) -> SessionCode {
-    let (mut stream, carrier) = resume::pair(Gate::Closed);
+/// Runs a session to its end, and returns why it ended: `Unspecified` if cleanly, `None` if the next process continues it.
+/// Without a first hop, it begins paused.
+pub(super) async fn run(role: &Role, entry: &Entry, held: &Held, live: Live, first: Option<Arrival>) -> Option<SessionCode> {
+    let Live { mut app, mut stream, carrier, arrivals } = live;
+    let is_udp = matches!(app, App::Udp(_));
     // UDP has an idle timeout even if the segment has none.
-    let idle = (matches!(app, App::Udp(_)) && first.idle_ms > 0).then_some(Duration::from_secs(u32::MAX.into()));
+    let idle_ms = move |timeouts: Timeouts| match timeouts.idle_ms {
+        0 => is_udp.then_some(udp::IDLE_DEFAULT.as_millis() as u64),
+        idle_ms => Some(idle_ms),
+    };
+    let limits = Limits { idle: is_udp.then_some(Duration::from_secs(u32::MAX.into())), ..Limits::default() };
+    let attached = CancellationToken::new();
     let finished = CancellationToken::new();
-    let mut hops = pin!(hops(role, held, &carrier, first, arrivals, &finished));
-    let is_cut = async || {
-        cut.cancelled().await;
-        held.custody.lock().cut_code().unwrap_or(SessionCode::Revoked)
+    let mut hops = pin!(hops(role, held, &carrier, first, arrivals, &attached, &finished));
+    let pump = async {
+        // Even bytes that the previous process has buffered wait until a broker has admitted the session again.
+        attached.cancelled().await;
+        app.pump(&mut stream, &held.counts, limits).await
     };
     let code = tokio::select! {
         biased;
-        code = is_cut() => return code,
-        code = &mut hops => return code,
-        () = seldom(held.passed(|it| (it.idle_ms > 0).then_some(it.idle_ms), || carrier.used_ms())) => SessionCode::Expired,
-        ended = app.pump(&mut stream, &held.counts, Limits { idle, ..Limits::default() }) => {
+        () = entry.cut.cancelled() => {
+            // Only a handover interrupts a session without a reason.
+            let code = held.custody.lock().cut_code();
+            return code.or_else(|| role.successor.pass_session(entry, held, app, &carrier).err());
+        }
+        code = &mut hops => return Some(code),
+        () = seldom(held.passed(idle_ms, || carrier.used_ms())) => SessionCode::Expired,
+        ended = pump => {
             if !matches!(ended, Ended::Clean) {
                 debug!(%ended, "resetting both sides");
             }
-            ended.code()
+            if matches!(ended, Ended::Second(_)) { caller_gone(&carrier) } else { ended.code() }
         }
     };
+    drop(app);
     stream.reset(code);
     if !held.custody.lock().is_paused() {
-        let _ = timeout(FLUSH_TIMEOUT, cut.run_until_cancelled(finished.run_until_cancelled(hops))).await;
+        let _ = timeout(FLUSH_TIMEOUT, entry.cut.run_until_cancelled(finished.run_until_cancelled(hops))).await;
     }
-    code
+    Some(code)
+}
+
+/// Why the caller has given up. It cannot put any other reason into the record than that it is stopping.
+fn caller_gone(carrier: &Carrier) -> SessionCode {
+    carrier.peer_reset().filter(|code| *code == SessionCode::Drained).unwrap_or(SessionCode::PeerGone)
 }
 
 /// Carries the session over one hop after the other. Returns if there will be no further one.
@@ -236,18 +267,25 @@ async fn hops(
     role: &Role,
     held: &Held,
     carrier: &Carrier,
-    mut next: Arrival,
+    mut next: Option<Arrival>,
     mut arrivals: mpsc::Receiver<Arrival>,
+    attached: &CancellationToken,
     finished: &CancellationToken,
 ) -> SessionCode {
     loop {
-        let Arrival { leg, broker, idle_ms, mut hop, hop_id, ticket, fence } = next;
+        if next.is_none() {
+            next = pause(role, held, &mut arrivals).await;
+        }
+        let Some(Arrival { leg, broker, idle_ms, mut hop, hop_id, ticket, fence }) = next.take() else {
+            return SessionCode::HoldOver;
+        };
         held.timeouts.send_replace(Timeouts { idle_ms, hold_ms: leg.hold_ms });
         let left = held.custody.lock().arrive(leg, broker);
         if let Some((keeper, before)) = left {
             reports::tell(role, keeper, held.report(before, SessionState::Left));
         }
         carrier.set_gate(Gate::Fenced(fence.shared()));
+        attached.cancel();
         let dead = contact::dead(role.links.contact(broker), raw_socket(hop.get_ref().0.tcp()));
         let carried = async {
             let over = carrier.carry(&mut hop).await;
@@ -259,7 +297,7 @@ async fn hops(
             biased;
             () = lease_over(Some((&fence, role.hold()))) => return SessionCode::LeaseOver,
             Some(arrival) = arrivals.recv() => {
-                next = arrival;
+                next = Some(arrival);
                 continue;
             }
             (over, is_released) = carried => match over {
@@ -275,7 +313,7 @@ async fn hops(
                     }
                     finished.cancel();
                     sleep(FLUSH_TIMEOUT).await;
-                    return SessionCode::PeerGone;
+                    return caller_gone(carrier);
                 }
             },
             error = seldom(dead) => error,
@@ -284,12 +322,17 @@ async fn hops(
         carrier.set_gate(Gate::Closed);
         drop((hop, fence));
         held.custody.lock().pause();
-        let (_counted, paused_ms) = ((Paused::count(), role.end.paused.enter()), clock::boot_ms());
-        next = tokio::select! {
-            Some(arrival) = arrivals.recv() => arrival,
-            () = held.passed(|it| Some(it.hold_ms), || paused_ms) => return SessionCode::HoldOver,
-            never = reports::stay_listed(role, held) => match never {},
-        };
+        held.paused_ms.store(clock::boot_ms(), Ordering::Relaxed);
+    }
+}
+
+/// Waits for the next hop; `None` once the hold time is over.
+async fn pause(role: &Role, held: &Held, arrivals: &mut mpsc::Receiver<Arrival>) -> Option<Arrival> {
+    let _counted = (Paused::count(), role.end.paused.enter());
+    tokio::select! {
+        Some(arrival) = arrivals.recv() => Some(arrival),
+        () = held.passed(|it| Some(it.hold_ms), || held.paused_ms.load(Ordering::Relaxed)) => None,
+        never = reports::stay_listed(role, held) => match never {},
     }
 }
 

@@ -3,8 +3,10 @@
 //! Invariants: it listens only on a health port, if it is given one; it connects only where its own allow list permits, judged by the address that it
 //! connects to; no application byte passes while the lease of the broker that splices the session is expired.
 
+mod app;
 mod config;
 pub mod custody;
+mod handover;
 mod handshake;
 mod health;
 mod held;
@@ -13,6 +15,7 @@ mod query;
 mod reports;
 mod role;
 mod session;
+mod shutdown;
 mod spares;
 #[cfg(test)]
 mod tests;
@@ -20,6 +23,7 @@ mod tests;
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::io;
 use std::net::{IpAddr, SocketAddr};
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
@@ -27,11 +31,12 @@ use arc_swap::ArcSwap;
 use parking_lot::Mutex;
 use selvedge_link::end::End;
 use selvedge_link::enrol::{self, EnrolKind};
-use selvedge_link::service::{self, Service};
+use selvedge_link::os::descriptor_store;
+use selvedge_link::service::{self, Handover, Service, Signals};
 use selvedge_link::stream::{Event, Link};
 use selvedge_link::streams::Links;
 use selvedge_link::worker::on_worker;
-use selvedge_link::{dial, metrics, state};
+use selvedge_link::{dial, metrics, state, udp};
 use selvedge_proto::control::{CutDone, DialAnswer, from_end};
 use selvedge_proto::frame::SessionCode;
 use selvedge_proto::identity::Kind;
@@ -45,6 +50,7 @@ use tokio::task::JoinSet;
 use tokio::time::timeout;
 use tokio_rustls::TlsAcceptor;
 use tokio_util::sync::CancellationToken;
+use tokio_util::task::TaskTracker;
 use tracing::{debug, info, warn};
 
 pub use config::{Config, PARKED_HOPS_MAX, SESSIONS_MAX, Valid};
@@ -80,6 +86,9 @@ pub enum Error {
     /// Its ephemeral identity has ended.
     #[error(transparent)]
     Replaced(#[from] service::Replaced),
+    /// The signal for restarts cannot be received.
+    #[error("cannot install a signal handler: {0}")]
+    Signal(#[source] io::Error),
     /// TLS setup failed.
     #[error(transparent)]
     Tls(#[from] tls::Error),
@@ -90,12 +99,16 @@ pub enum Error {
 /// **Errors**: only for problems found before it starts; after that it retries indefinitely, unless its ephemeral
 /// identity has ended.
 pub async fn run(service: Service) -> Result<(), Error> {
+    descriptor_store::follow_restarts(service.signals.clone()).map_err(Error::Signal)?;
+    // Taken first, so that a start that fails resets the sessions instead of leaving their applications waiting.
+    let inherited = descriptor_store::take().transpose();
     let config = Config::load(&service.file)?.validate()?;
     let (join, dir) = (config.join.clone(), config.state.clone());
-    service::while_joined(join.as_ref(), EnrolKind::Connector, &dir, &service.signals, serve(&service, config)).await
+    let serving = serve(&service, config, inherited);
+    service::while_joined(join.as_ref(), EnrolKind::Connector, &dir, &service.signals, serving).await
 }
 
-async fn serve(service: &Service, config: Valid) -> Result<(), Error> {
+async fn serve(service: &Service, config: Valid, inherited: Option<io::Result<Handover>>) -> Result<(), Error> {
     let end = End::open(&config.state, config.via.clone())?;
     if end.spiffe.kind() != Kind::Connector {
         return Err(Error::NotAConnector(config.state.display().to_string()));
@@ -105,20 +118,28 @@ async fn serve(service: &Service, config: Valid) -> Result<(), Error> {
     // The control streams outlive the sessions, which depend on them.
     let over = CancellationToken::new();
     let (links, supervisor) = Links::start(end.clone(), config.parked_hops, Some(events), over.clone());
-    let role = Arc::new(Role::new(config, end, links, service.signals.drain.clone())?);
+    let role = Arc::new(Role::new(config, end, links, &service.signals)?);
     info!(name = role.name(), id = %role.end.spiffe, "connector started");
     role.find_brokers().await;
+    if let Some(Err(error)) = inherited.map(|inherited| handover::take_over(&role, inherited?)) {
+        warn!(%error, "cannot take sessions over from the previous process: resetting them");
+    }
     let checks = tokio::spawn(health::run(role.clone(), over.clone()));
+    let life = async {
+        role.end.replaced.run_until_cancelled(service.run(&role, health)).await;
+        let is_restart = role.restart.is_cancelled() && !service.signals.stop.is_cancelled();
+        role.wind_down(is_restart).await;
+        over.cancel();
+        // Both tasks end on `over`.
+        let _ = tokio::join!(checks, supervisor);
+        if is_restart && let Err(error) = descriptor_store::put(&handover::collect(&role).await) {
+            warn!(%error, "cannot hand sessions over: resetting them");
+        }
+    };
     tokio::select! {
         () = on_worker(role.clone().serve(inbox)) => {}
-        () = async {
-            role.end.replaced.run_until_cancelled(service.run(&role, health)).await;
-            role.cut_all().await;
-        } => {}
+        () = life => {}
     }
-    over.cancel();
-    // Both tasks end on `over`.
-    let _ = tokio::join!(checks, supervisor);
     info!("connector stopped");
     if role.end.replaced.is_cancelled() { Err(service::Replaced.into()) } else { Ok(()) }
 }
@@ -132,6 +153,23 @@ struct Entry {
     address: Arc<OnceLock<SocketAddr>>,
     /// Set if it can outlive its hop.
     held: Option<Arc<held::Held>>,
+    /// Why it was cut.
+    code: Arc<OnceLock<SessionCode>>,
+}
+
+impl Entry {
+    /// Ends the session. The first reason counts.
+    fn cut_for(&self, code: SessionCode) {
+        self.code.get_or_init(|| code);
+        if let Some(held) = &self.held {
+            held.custody.lock().cut_for(code);
+        }
+        self.cut.cancel();
+    }
+
+    fn cut_code(&self) -> SessionCode {
+        self.code.get().copied().unwrap_or(SessionCode::PeerGone)
+    }
 }
 
 /// State shared by all sessions of a connector.
@@ -142,8 +180,16 @@ struct Role {
     parked: Parked,
     spares: spares::Spares,
     health: Health,
-    /// Cancelled once no new sessions are accepted.
+    closed_ports: udp::ClosedPorts,
+    /// Cancelled once brokers should prefer other connectors.
     drain: CancellationToken,
+    /// Cancelled if the drain ends in a handover.
+    restart: CancellationToken,
+    /// The drain is over, and no new sessions are accepted.
+    is_closing: AtomicBool,
+    /// Counts the ended sessions whose reports have not been sent.
+    reporting: TaskTracker,
+    successor: handover::Successor,
     /// The brokers' IP addresses, by advertised address.
     brokers: ArcSwap<BTreeMap<String, Vec<IpAddr>>>,
     sessions: Mutex<HashMap<u128, Entry>>,
@@ -152,7 +198,7 @@ struct Role {
 }
 
 impl Role {
-    fn new(config: Valid, end: Arc<End>, links: Arc<Links>, drain: CancellationToken) -> Result<Self, tls::Error> {
+    fn new(config: Valid, end: Arc<End>, links: Arc<Links>, signals: &Signals) -> Result<Self, tls::Error> {
         let identity = end.identity.load_full();
         let acceptor = acceptor(&identity, &end)?;
         Ok(Self {
@@ -166,7 +212,12 @@ impl Role {
             config: ArcSwap::from_pointee(config),
             end,
             links,
-            drain,
+            closed_ports: udp::ClosedPorts::default(),
+            drain: signals.drain.clone(),
+            restart: signals.restart.clone(),
+            is_closing: AtomicBool::new(false),
+            reporting: TaskTracker::new(),
+            successor: handover::Successor::default(),
         })
     }
 
@@ -177,7 +228,8 @@ impl Role {
                 Some(_) = tasks.join_next() => continue,
                 event = inbox.recv() => match event {
                     Some(event) => event,
-                    None => return,
+                    // Returning would abort the sessions before they are handed over.
+None => std::future::pending().await,
                 },
             };
             match event {
@@ -194,11 +246,12 @@ impl Role {
                     let is_full = self.sessions.lock().len() >= self.config.load().sessions_max;
                     if is_full {
                         warn!("session refused: `sessions_max` reached");
-                    } else if !self.drain.is_cancelled() {
+                    } else if !self.is_closing.load(Ordering::Acquire) {
                         tasks.spawn(session::run(self.clone(), link, *dial));
                         continue;
                     }
-                    let code = if is_full { SessionCode::Busy } else { SessionCode::ConnectorDraining };
+                    // Callers retry after either, and then reach the next process or another connector.
+let code = if dial.on_spare && !is_full { SessionCode::NoSpare } else { SessionCode::Busy };
                     let refusal = DialAnswer { session: dial.session, code: code as u32, ..DialAnswer::default() };
                     // If the outbox is full or the stream has ended, the broker's deadline has the same effect.
                     let _ = link.try_send(from_end::Message::DialAnswer(refusal));
@@ -211,7 +264,7 @@ impl Role {
                     let done = from_end::Message::CutDone(CutDone { session: cut.session });
                     tasks.spawn(async move {
                         if let Some(entry) = entry {
-                            entry.cut.cancel();
+                            entry.cut_for(code);
                             if timeout(CUT_TIMEOUT, entry.done.cancelled()).await.is_err() {
                                 return warn!("timed out waiting for a terminated session to close");
                             }
@@ -341,30 +394,14 @@ impl Role {
         entry.done.cancel();
     }
 
-    async fn cut_all(&self) {
-        for entry in self.entries() {
-            entry.cut.cancel();
+    /// Cuts the sessions that the allow list no longer permits.
+    fn cut_disallowed(&self) {
+        let mut entries = self.entries();
+        entries.retain(|entry| entry.address.get().is_some_and(|address| !self.is_allowed(*address)));
+        entries.iter().for_each(|entry| entry.cut_for(SessionCode::NotAllowed));
+        if !entries.is_empty() {
+            info!(sessions = entries.len(), "terminated the sessions that `allow` no longer permits");
         }
-        // Sessions that are still open end with the process.
-        let _ = timeout(CUT_TIMEOUT, self.emptied()).await;
-    }
-
-    async fn emptied(&self) {
-        loop {
-            let entries = self.entries();
-            if entries.is_empty() {
-                return;
-            }
-            for entry in entries {
-                entry.done.cancelled().await;
-            }
-        }
-    }
-
-    /// Cuts the sessions that the allow list no longer permits, and returns how many there were.
-    fn cut_disallowed(&self) -> usize {
-        let is_disallowed = |entry: &Entry| entry.address.get().is_some_and(|address| !self.is_allowed(*address));
-        self.entries().iter().filter(|entry| is_disallowed(entry)).map(|entry| entry.cut.cancel()).count()
     }
 
     fn entries(&self) -> Vec<Entry> {

@@ -31,10 +31,7 @@ impl service::Role for Role {
         fixed.keep("via", &mut new.via, &old.via);
         fixed.keep("parked_hops", &mut new.parked_hops, &old.parked_hops);
         self.config.store(Arc::new(new));
-        let sessions = self.cut_disallowed();
-        if sessions > 0 {
-            info!(sessions, "terminated the sessions that `allow` no longer permits");
-        }
+        self.cut_disallowed();
         self.health.again();
         Ok(fixed.0)
     }
@@ -42,11 +39,12 @@ impl service::Role for Role {
     fn begin_drain(&self) -> Duration {
         // Tells the brokers.
         self.health.changed();
-        info!("draining: accepting no new sessions");
+        info!("draining: new sessions go to other connectors, if there are any");
         self.config.load().drain
     }
 
     fn open(&self) -> usize {
-        self.sessions.lock().len()
+        let is_restart = self.restart.is_cancelled();
+        self.sessions.lock().values().filter(|entry| !is_restart || entry.held.is_none()).count()
     }
 }

@@ -1,15 +1,15 @@
 //! One session at the connector: opens the application and the hop at the same time, answers the end-to-end handshake
 //! on the hop, and moves bytes until the session ends.
 
-use std::net::{IpAddr, SocketAddr};
+use std::net::IpAddr;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
-use selvedge_link::copy::{self, Counts, Ended, Limits, Side};
+use selvedge_link::copy::{Counts, Ended, Limits};
 use selvedge_link::end::Fenced;
 use selvedge_link::stream::Link;
-use selvedge_link::udp;
+use selvedge_link::udp::Flows;
 use selvedge_link::{clock, contact, dial, metrics, resume, trace};
 use selvedge_proto::control::{Dial, DialAnswer, HopFailed, Leg, LegTaken, SessionEnded, from_end};
 use selvedge_proto::frame::{Frame, RESUMABLE, SessionCode, Start, Transport};
@@ -17,12 +17,12 @@ use selvedge_proto::hello::Ticket;
 use selvedge_proto::identity::SpiffeId;
 use selvedge_proto::os::raw_socket;
 use selvedge_types::name::Host;
-use tokio::net::TcpStream;
 use tokio::time::timeout;
 use tracing::{Instrument as _, debug, debug_span, info_span, warn};
 
+use super::app::App;
 use super::handshake::{Hop, accept};
-use super::held::{self, Arrival, Held};
+use super::held::{self, Arrival, Held, Live};
 use super::{Entry, Role, parked, reports, session_id, spares};
 
 /// Longest time for opening the application and the hop, whatever deadline the broker sets.
@@ -65,28 +65,52 @@ async fn serve(
     let counts = entry.held.as_ref().map_or(&own_counts, |held| &held.counts);
     // `join` closes everything the session holds before `leave` reports it as done.
     let outcome = join(&role, &link, &request, &entry, counts).await;
-    let last = entry.held.as_ref().zip(outcome.ended()).map(|(held, code)| role.endings.add(held, code));
-    role.leave(request.session, &entry);
-    let (up, down) = (counts.back.load(Ordering::Relaxed), counts.forth.load(Ordering::Relaxed));
-    ::metrics::counter!(metrics::BYTES, "direction" => "up").increment(up);
-    ::metrics::counter!(metrics::BYTES, "direction" => "down").increment(down);
-    let code = outcome.code();
-    ::metrics::counter!(metrics::SESSIONS_ENDED, "code" => code.as_str()).increment(1);
-    debug!(%code, up, down, "session ended");
-    if let Some(last) = last {
-        return reports::tell_end(&role, last).await;
+    if let (Outcome::Held(code), Some(held)) = (&outcome, &entry.held) {
+        return finish(&role, &entry, held, *code).await;
     }
+    let _reporting = role.reporting.token();
+    role.leave(request.session, &entry);
+    let (up_bytes, down_bytes) = count_end(counts, outcome.code().unwrap_or_else(|| entry.cut_code()));
     let told = match outcome {
         Outcome::Ended(code) => {
-            let code = code as u32;
-            from_end::Message::SessionEnded(SessionEnded { session, code, up_bytes: up, down_bytes: down })
+            from_end::Message::SessionEnded(SessionEnded { session, code: code as u32, up_bytes, down_bytes })
         }
         Outcome::NotJoined(code) => from_end::Message::HopFailed(HopFailed { session, code: code as u32 }),
-        Outcome::NotReady(_) | Outcome::Cut => return,
+        Outcome::NotReady(_) | Outcome::Cut | Outcome::Held(_) => return,
     };
     let link = role.links.to(request.broker).unwrap_or(link);
     // Fails only if the stream has ended.
     let _ = link.send(told).await;
+}
+
+/// Has the end of a resumable session recorded. `code` is the result of [`held::run`].
+pub(super) async fn finish(role: &Role, entry: &Entry, held: &Held, code: Option<SessionCode>) {
+    let Some(code) = code else { return entry.done.cancel() };
+    let is_recorded = held.custody.lock().end().will_ask;
+    if role.successor.reports.is_cancelled() && !is_recorded {
+        // It stays entered, so that brokers learn of its end only from the next process.
+        role.successor.pass_ending(held, code);
+        return entry.done.cancel();
+    }
+    let _reporting = role.reporting.token();
+    let last = role.endings.add(held, code);
+    role.leave(held.session, entry);
+    count_end(&held.counts, code);
+    tokio::select! {
+        biased;
+        () = reports::tell_end(role, last) => {}
+        () = role.successor.reports.cancelled() => role.successor.pass_ending(held, code),
+    }
+}
+
+/// Updates the metrics, and returns the bytes up and down.
+fn count_end(counts: &Counts, code: SessionCode) -> (u64, u64) {
+    let (up, down) = (counts.back.load(Ordering::Relaxed), counts.forth.load(Ordering::Relaxed));
+    ::metrics::counter!(metrics::BYTES, "direction" => "up").increment(up);
+    ::metrics::counter!(metrics::BYTES, "direction" => "down").increment(down);
+    ::metrics::counter!(metrics::SESSIONS_ENDED, "code" => code.as_str()).increment(1);
+    debug!(%code, up, down, "session ended");
+    (up, down)
 }
 
 /// Counts a leg for its broker's fence, and keeps a stream to that broker.
@@ -137,17 +161,16 @@ enum Outcome {
     Cut,
     /// Ran and ended; `Unspecified` means cleanly.
     Ended(SessionCode),
+    /// Ran as a resumable session, with this result of [`held::run`].
+    Held(Option<SessionCode>),
 }
 
 impl Outcome {
-    fn ended(&self) -> Option<SessionCode> {
-        if let Self::Ended(code) = self { Some(*code) } else { None }
-    }
-
-    fn code(&self) -> SessionCode {
+    fn code(&self) -> Option<SessionCode> {
         match self {
-            Self::NotReady(code) | Self::NotJoined(code) | Self::Ended(code) => *code,
-            Self::Cut => SessionCode::Revoked,
+            Self::NotReady(code) | Self::NotJoined(code) | Self::Ended(code) => Some(*code),
+            Self::Held(code) => *code,
+            Self::Cut => None,
         }
     }
 }
@@ -214,34 +237,6 @@ impl Request {
     }
 }
 
-/// The application's side of a session.
-pub(super) enum App {
-    Tcp(TcpStream),
-    Udp(SocketAddr),
-}
-
-impl App {
-    /// Moves bytes until the session ends. Unless it ends cleanly, the application's connection is reset.
-    pub(super) async fn pump(self, far: &mut impl Side, counts: &Counts, limits: Limits<'_>) -> Ended {
-        let mut app = match self {
-            Self::Tcp(app) => app,
-            Self::Udp(address) => return udp::pump(address, far, counts, limits).await,
-        };
-        let ended = copy::pump(&mut app, far, counts, limits).await;
-        if matches!(ended, Ended::Clean) {
-            dial::close_in_order(&app);
-        }
-        ended
-    }
-
-    fn address(&self) -> Result<SocketAddr, SessionCode> {
-        match self {
-            Self::Tcp(stream) => stream.peer_addr().map_err(|_| SessionCode::AppUnreachable),
-            Self::Udp(address) => Ok(*address),
-        }
-    }
-}
-
 async fn join(role: &Role, link: &Link, request: &Request, entry: &Entry, counts: &Counts) -> Outcome {
     let fence = enter_fence(role, request);
     let ready = tokio::select! {
@@ -251,18 +246,18 @@ async fn join(role: &Role, link: &Link, request: &Request, entry: &Entry, counts
     let session = request.session.to_be_bytes().to_vec();
     let ready = ready.and_then(|ready| {
         // Stored before the allow list is read again: a reload either finds the address, or is noticed here.
-        let address = ready.0.address()?;
+        let address = ready.0.address().map_err(|_| SessionCode::AppUnreachable)?;
         let _ = entry.address.set(address);
         if role.is_allowed(address) { Ok(ready) } else { Err(SessionCode::NotAllowed) }
     });
-    let (app, hop, app_rtt_us) = match ready {
+    let (mut app, hop, app_rtt_us) = match ready {
         Ok(ready) => ready,
         Err(code) => {
             refuse(link, session, code).await;
             return Outcome::NotReady(code);
         }
     };
-    if let App::Tcp(app) = &app {
+    if let App::Tcp(app, _) = &app {
         // Until the session has ended cleanly, closing the socket resets it.
         dial::reset_on_close(app);
     }
@@ -284,7 +279,9 @@ async fn join(role: &Role, link: &Link, request: &Request, entry: &Entry, counts
         let Some(secret) = resume::secret(hop.get_ref().1) else { return Outcome::NotJoined(SessionCode::Internal) };
         let arrivals = held.begin(&secret, address);
         let first = Arrival::new(request, leg, hop, fence);
-        return Outcome::Ended(held::run(role, held, &entry.cut, app, first, arrivals).await);
+        let (stream, carrier) = resume::pair(resume::Gate::Closed);
+        let live = Live { app, stream, carrier, arrivals };
+        return Outcome::Held(held::run(role, entry, held, live, Some(first)).await);
     }
     let limits = Limits { cut: Some(&entry.cut), fence: Some((&fence, role.hold())), idle: request.idle };
     let dead = contact::dead(role.links.contact(request.broker), raw_socket(hop.get_ref().0.tcp()));
@@ -298,7 +295,7 @@ async fn join(role: &Role, link: &Link, request: &Request, entry: &Entry, counts
     }
     debug!(%ended, "resetting both sides");
     dial::reset_on_close(hop.get_ref().0.tcp());
-    Outcome::Ended(ended.code())
+    Outcome::Ended(if matches!(ended, Ended::Cut) { entry.cut_code() } else { ended.code() })
 }
 
 /// Checks the allow list, then opens the application and the hop at the same time.
@@ -311,7 +308,8 @@ async fn open(role: &Role, request: &Request) -> Result<(App, Hop, u64), Session
     }
     let app = async {
         if request.transport == Transport::Udp {
-            return Ok((App::Udp(addresses[0]), 0));
+            let flows = Flows::choose(&addresses, &role.closed_ports).ok_or(SessionCode::AppUnreachable)?;
+return Ok((App::Udp(flows.into()), 0));
         }
         role.health.accessed(&request.host, request.port);
         let began = Instant::now();
@@ -322,7 +320,7 @@ async fn open(role: &Role, request: &Request) -> Result<(App, Hop, u64), Session
             .await
             .map_err(|error| dial::application_code(&error))?;
         let rtt_us = u64::try_from(began.elapsed().as_micros()).unwrap_or(u64::MAX).max(1);
-        Ok((App::Tcp(stream), rtt_us))
+        Ok((App::Tcp(stream, Default::default()), rtt_us))
     };
     let hop = hop(role, request).instrument(debug_span!(
         "connector.dial",

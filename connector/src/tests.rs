@@ -22,7 +22,7 @@ pub(super) fn connector_of(cluster: &Cluster, dir: &Path, config: &str) -> Arc<R
     let end = cluster.connector(dir, &absent_broker(), clock::unix_ms() + 86_400_000);
     let config: Config = service::config::from_toml(&format!("state = '/x'\n{config}")).unwrap();
     let (links, _) = Links::start(end.clone(), 0, None, CancellationToken::new());
-    Arc::new(Role::new(config.validate().unwrap(), end, links, CancellationToken::new()).unwrap())
+    Arc::new(Role::new(config.validate().unwrap(), end, links, &Signals::default()).unwrap())
 }
 
 async fn wait(what: &str, is: impl Fn() -> bool) {
@@ -74,6 +74,7 @@ async fn a_reload_cuts_what_is_no_longer_allowed_and_a_wrong_file_changes_nothin
     assert_eq!((role.name().as_str(), needs_restart), ("new", vec!["state"]));
     assert_ne!(role.config.load().state.to_str(), Some("/elsewhere"));
     assert_eq!(sessions.each_ref().map(|entry| entry.cut.is_cancelled()), [true, false]);
+    assert_eq!(sessions[0].cut_code(), SessionCode::NotAllowed);
 
     assert!(load("state = '/x'\nname = 'wrong'\nallow = ['nonsense']").unwrap_err().contains("nonsense"));
     assert_eq!(role.name(), "new");
@@ -86,9 +87,10 @@ async fn a_connector_that_stops_waits_until_its_cut_sessions_have_closed() {
     let role = connector(dir.path(), "");
     let session = role.enter(1, None).unwrap();
     assert_eq!(role.open(), 1);
-    let mut cutting = std::pin::pin!(role.cut_all());
+    let mut cutting = std::pin::pin!(role.wind_down(false));
     let mut is_over = || cutting.as_mut().poll(&mut Context::from_waker(Waker::noop())).is_ready();
     assert!(!is_over() && session.cut.is_cancelled());
+    assert_eq!(session.cut_code(), SessionCode::ConnectorDraining);
     role.leave(1, &session);
     assert!(is_over());
 }

@@ -127,9 +127,15 @@ impl<R: AsyncRead + Unpin, W: AsyncWrite + Unpin> Side for tokio::io::Join<R, W>
 ///
 /// **Cancel safety**: dropping the future loses bytes that were read but not yet written.
 pub async fn pump(first: &mut impl Side, second: &mut impl Side, counts: &Counts, limits: Limits<'_>) -> Ended {
+    pump_with(&mut Default::default(), first, second, counts, limits).await
+}
+
+/// Like [`pump`], with the state of both directions, forth and back, outside the future.
+///
+/// **Cancel safety**: another call with the same `directions` loses nothing.
+pub async fn pump_with(directions: &mut [Direction; 2], first: &mut impl Side, second: &mut impl Side, counts: &Counts, limits: Limits<'_>) -> Ended {
     let Limits { cut, fence, idle } = limits;
-    let mut forth = Direction::default();
-    let mut back = Direction::default();
+    let [forth, back] = directions;
     let open = || fence.is_none_or(|(fence, _)| fence.is_open(clock::boot_ms()));
     let moving = poll_fn(|cx| {
         let forth_done = match forth.poll(cx, first, second, &counts.forth, &open) {
@@ -199,8 +205,22 @@ enum Failed {
     Write(io::Error),
 }
 
+/// A [`Direction`], for another process to continue. Builds of different versions exchange it.
+#[derive(Clone, PartialEq, prost::Message)]
+pub struct Snapshot {
+    #[prost(bytes = "vec", tag = "1")]
+    buffer: Vec<u8>,
+    #[prost(bool, tag = "2")]
+    ended: bool,
+    #[prost(bool, tag = "3")]
+    failed: bool,
+    #[prost(bool, tag = "4")]
+    done: bool,
+}
+
+/// The bytes, the end or the error that one direction has read and not yet passed on.
 #[derive(Default)]
-struct Direction {
+pub struct Direction {
     buffer: BytesMut,
     ended: bool,
     failed: Option<io::Error>,
@@ -210,6 +230,17 @@ struct Direction {
 }
 
 impl Direction {
+    /// Continues where a snapshot was taken.
+    pub fn restore(Snapshot { buffer, ended, failed, done }: Snapshot) -> Self {
+        let failed = failed.then(|| io::ErrorKind::ConnectionReset.into());
+        Self { buffer: buffer.as_slice().into(), ended, failed, done, ..Self::default() }
+    }
+
+    /// The state for [`Direction::restore`].
+    pub fn snapshot(&self) -> Snapshot {
+        Snapshot { buffer: self.buffer.to_vec(), ended: self.ended, failed: self.failed.is_some(), done: self.done }
+    }
+
     fn poll(
         &mut self,
         cx: &mut Context<'_>,
@@ -296,6 +327,26 @@ mod tests {
         assert!(matches!(pumping.await.unwrap(), Ended::Clean));
         assert_eq!(counts.forth.load(Ordering::Relaxed), 8);
         assert_eq!(counts.back.load(Ordering::Relaxed), 300_000);
+    }
+
+    #[tokio::test]
+    async fn buffered_bytes_and_a_half_close_survive_a_snapshot() {
+        let (mut near, mut a) = duplex(1024);
+        let (mut far, mut b) = duplex(3);
+        near.write_all(b"question").await.unwrap();
+        near.shutdown().await.unwrap();
+        let counts = Counts::default();
+        let mut directions = <[Direction; 2]>::default();
+        let stalled = pump_with(&mut directions, &mut a, &mut b, &counts, Limits::default());
+        assert!(futures::FutureExt::now_or_never(stalled).is_none());
+        assert_eq!(counts.forth.load(Ordering::Relaxed), 3);
+
+        let mut directions = directions.map(|it| Direction::restore(it.snapshot()));
+        far.shutdown().await.unwrap();
+        let mut question = String::new();
+        let pumping = pump_with(&mut directions, &mut a, &mut b, &counts, Limits::default());
+        assert!(matches!(tokio::join!(pumping, far.read_to_string(&mut question)), (Ended::Clean, Ok(_))));
+        assert_eq!(question, "question");
     }
 
     #[tokio::test]

@@ -189,6 +189,9 @@ Resources:
                 ExecReload=/bin/kill -HUP $MAINPID
                 # Keep this above drain_ms.
                 TimeoutStopSec=30
+                # A restart hands open sessions to the next process.
+                RestartKillSignal=SIGUSR2
+                FileDescriptorStoreMax=1
                 Restart=always
                 RestartSec=1
                 User=selvedge

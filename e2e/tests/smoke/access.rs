@@ -140,8 +140,8 @@ fn a_connector_reloads_its_file_on_sighup_and_lets_sessions_finish_on_sigterm() 
 
     let mut live = session(address);
     signal(Signal::TERM);
-    logged("accepting no new sessions");
-    assert!(exchange(address).is_err());
+    logged("new sessions go to other connectors");
+    assert!(exchange(address).is_ok(), "there is no other connector");
     live.write_all(b"still here\n").expect("the session continues");
     live.read_exact(&mut answer).expect("an answer");
     assert_eq!(&answer, b"STILL HERE\n");

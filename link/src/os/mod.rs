@@ -1,5 +1,7 @@
 //! Facts that only the operating system can supply, one file per system.
 
+#[cfg_attr(not(target_os = "linux"), path = "no_descriptor_store.rs")]
+pub mod descriptor_store;
 #[cfg(target_os = "linux")]
 mod linux;
 #[cfg(target_os = "macos")]

@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use bytes::{Buf as _, Bytes};
 use selvedge_proto::frame::SessionCode;
-use selvedge_proto::resume::{BATCH_BYTES, Violation, release_frame};
+use selvedge_proto::resume::{BATCH_BYTES, Snapshot, Violation, release_frame};
 use tokio::io::{AsyncBufRead, AsyncBufReadExt as _, AsyncWrite, AsyncWriteExt as _};
 use tokio::time::{Instant, sleep, timeout};
 
@@ -90,6 +90,16 @@ impl Carrier {
         state.wake_carrier();
     }
 
+    /// The state for [`super::restore`]; `None` if either end has given up. Neither half may be used afterwards.
+    pub fn snapshot(&self) -> Option<Snapshot> {
+        self.0.state.lock().machine.snapshot()
+    }
+
+    /// Why the other end has given up.
+    pub fn peer_reset(&self) -> Option<SessionCode> {
+        self.0.state.lock().machine.peer_reset()
+    }
+
     /// When payload last moved, on the boot clock.
     pub fn used_ms(&self) -> u64 {
         self.0.state.lock().used_ms
@@ -103,7 +113,9 @@ impl Carrier {
     /// Carries the session over a hop. Must not be called twice for one hop, nor for two at a time.
     pub async fn carry<H: AsyncBufRead + AsyncWrite + Unpin>(&self, hop: &mut H) -> Over {
         self.0.state.lock().machine.attach();
-        let (mut outgoing, mut tick, mut progress) = (Outgoing::default(), pin!(sleep(TICK)), 0);
+        let (mut outgoing, mut tick) = (Outgoing::default(), pin!(sleep(TICK)));
+        // A new hop alone must not restart the idle timeout.
+        let mut progress = self.0.state.lock().machine.progress();
         let moving = poll_fn(|cx| {
             let state = &mut *self.0.state.lock();
             if let Poll::Ready(over) = poll_receive(cx, hop, state) {

@@ -8,7 +8,7 @@ use std::sync::{Arc, LazyLock};
 use std::task::Waker;
 
 use parking_lot::Mutex;
-use selvedge_proto::resume::{BATCH_BYTES, Budget, Machine};
+use selvedge_proto::resume::{BATCH_BYTES, Budget, Machine, Snapshot};
 use tokio::sync::Notify;
 
 pub use carrier::{Carrier, Over, Release};
@@ -36,8 +36,17 @@ pub enum Gate {
 
 /// Creates both halves of a session.
 pub fn pair(gate: Gate) -> (Stream, Carrier) {
+    halves(Machine::new(&BUDGET), gate, boot_ms())
+}
+
+/// Continues a session of another process, with its gate closed. `None` if the snapshot is unusable.
+pub fn restore(snapshot: Snapshot, used_ms: u64) -> Option<(Stream, Carrier)> {
+    Some(halves(Machine::restore(snapshot, &BUDGET)?, Gate::Closed, used_ms))
+}
+
+fn halves(machine: Machine, gate: Gate, used_ms: u64) -> (Stream, Carrier) {
     let state = State {
-        machine: Machine::new(&BUDGET),
+        machine,
         gate,
         failure: None,
         reader: None,
@@ -45,7 +54,7 @@ pub fn pair(gate: Gate) -> (Stream, Carrier) {
         carrier: None,
         is_ticking: false,
         heard_ms: boot_ms(),
-        used_ms: boot_ms(),
+        used_ms,
     };
     let shared = Arc::new(Shared { state: Mutex::new(state), stirred: Notify::new() });
     (Stream::new(shared.clone()), Carrier::new(shared))

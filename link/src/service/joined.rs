@@ -26,8 +26,8 @@ pub async fn while_joined<E: From<Error>>(
     };
     joined?;
     let ended = role.await;
-    // After a failure, the next start takes the identity over.
-    if signals.drain.is_cancelled() {
+    // After a failure or for a restart, the next start takes the identity over.
+    if signals.drain.is_cancelled() && !signals.restart.is_cancelled() {
         join::leave(dir).await;
     }
     ended

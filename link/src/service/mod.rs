@@ -76,6 +76,17 @@ pub struct Signals {
     pub drain: CancellationToken,
     /// Cancel this to end at once.
     pub stop: CancellationToken,
+    /// Cancel this before `drain` if another process follows at once, and can take a [`Handover`].
+    pub restart: CancellationToken,
+}
+
+/// What a service passes to its next process.
+#[derive(Default)]
+pub struct Handover {
+    /// In a format of the role's own.
+    pub state: Vec<u8>,
+    /// Their order is kept.
+    pub sockets: Vec<socket2::Socket>,
 }
 
 /// What a service gets from its process.

@@ -35,6 +35,14 @@ impl Window {
         Self { budget: budget.clone(), bytes: WINDOW_BYTES_MIN }
     }
 
+    /// A window of exactly this size, which the peer already relies on.
+    pub(super) fn restore(budget: &Budget, bytes: u64) -> Option<Self> {
+        let bytes = u32::try_from(bytes).ok().filter(|bytes| *bytes <= WINDOW_BYTES_MAX)?;
+        let taken = bytes.checked_sub(WINDOW_BYTES_MIN)?;
+        budget.0.fetch_update(Ordering::Relaxed, Ordering::Relaxed, |left| left.checked_sub(taken)).ok()?;
+        Some(Self { budget: budget.clone(), bytes })
+    }
+
     pub(super) fn bytes(&self) -> u64 {
         self.bytes.into()
     }

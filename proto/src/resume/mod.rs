@@ -11,6 +11,7 @@ mod budget;
 mod head;
 mod receiver;
 mod sender;
+mod snapshot;
 #[cfg(test)]
 mod tests;
 
@@ -22,6 +23,7 @@ pub use head::HEAD_BYTES;
 use head::{Data, Head};
 use receiver::Receiver;
 use sender::Sender;
+pub use snapshot::Snapshot;
 
 /// The window that every direction has, whatever is left of the [`Budget`].
 pub const WINDOW_BYTES_MIN: u32 = 128 << 10;
@@ -91,6 +93,19 @@ impl Machine {
             peer_reset: None,
             is_released: false,
         }
+    }
+
+    /// Continues a stream; [`Machine::attach`] comes next. `None` if the snapshot is inconsistent or exceeds the budget.
+    pub fn restore(snapshot: Snapshot, budget: &Budget) -> Option<Self> {
+        let sender = Sender::restore(snapshot.sent, budget)?;
+        let receiver = Receiver::restore(&snapshot.received, budget)?;
+        Some(Self { sender, receiver, ..Self::new(budget) })
+    }
+
+    /// The state for [`Machine::restore`]; `None` if either side has given up.
+    pub fn snapshot(&self) -> Option<Snapshot> {
+        let is_alive = self.own_reset.is_none() && self.peer_reset.is_none();
+        is_alive.then(|| Snapshot { sent: self.sender.snapshot(), received: self.receiver.snapshot() })
     }
 
     /// How many bytes [`Machine::write`] takes now.

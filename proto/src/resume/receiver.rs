@@ -6,6 +6,7 @@ use bytes::BytesMut;
 
 use super::budget::{Budget, Window};
 use super::head::{Ack, Data, Head};
+use super::snapshot::Received;
 use super::{BATCH_BYTES, CHUNK_BYTES_MAX, Read, Violation};
 
 pub(super) struct Receiver {
@@ -47,6 +48,17 @@ impl Receiver {
             has_news: false,
             has_starved: false,
         }
+    }
+
+    pub(super) fn restore(received: &Received, budget: &Budget) -> Option<Self> {
+        let &Received { read, is_at_end, window, round } = received;
+        let window = Window::restore(budget, window)?;
+        let round = round.try_into().ok()?;
+        Some(Self { received: read, read, told: read, has_end: is_at_end, is_at_end, window, round, ..Self::new(budget) })
+    }
+
+    pub(super) fn snapshot(&self) -> Received {
+        Received { read: self.read, is_at_end: self.is_at_end, window: self.window.bytes(), round: self.round.into() }
     }
 
     pub(super) fn received(&self) -> u64 {

@@ -6,6 +6,7 @@ use bytes::{Buf as _, Bytes, BytesMut};
 
 use super::budget::{Budget, Window};
 use super::head::{Ack, Data, Head};
+use super::snapshot::Sent;
 use super::{BATCH_BYTES, CHUNK_BYTES_MAX, Violation, WINDOW_BYTES_MIN};
 
 /// Writes that are kept. Each costs memory, however short it is.
@@ -51,6 +52,37 @@ impl Sender {
             is_closed: false,
             is_end_sent: false,
             written_at_tick: 0,
+        }
+    }
+
+    pub(super) fn restore(sent: Sent, budget: &Budget) -> Option<Self> {
+        let Sent { written, acknowledged, offered, is_closed, .. } = sent;
+        let mut chunks = VecDeque::new();
+        let mut offset = written;
+        for bytes in sent.chunks.into_iter().rev() {
+            offset = offset.checked_sub(bytes.len() as u64).filter(|_| bytes.len() <= CHUNK_BYTES_MAX)?;
+            // The window may be full, so the newest chunk asks for an acknowledgement.
+            let is_last = chunks.is_empty();
+            chunks.push_front(Chunk { offset, bytes, is_last });
+        }
+        let end = written.checked_add(is_closed.into())?;
+        if !(offset..=end).contains(&acknowledged) || acknowledged.checked_add(sent.window)? < written {
+            return None;
+        }
+        let window = Window::restore(budget, sent.window)?;
+        let round = sent.round.try_into().ok()?;
+        Some(Self { chunks, written, acknowledged, window, offered, round, is_closed, ..Self::new(budget) })
+    }
+
+    pub(super) fn snapshot(&self) -> Sent {
+        Sent {
+            chunks: self.chunks.iter().map(|chunk| chunk.bytes.clone()).collect(),
+            written: self.written,
+            acknowledged: self.acknowledged,
+            window: self.window.bytes(),
+            offered: self.offered,
+            round: self.round.into(),
+            is_closed: self.is_closed,
         }
     }
 

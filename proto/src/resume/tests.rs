@@ -1,6 +1,7 @@
 use std::collections::VecDeque;
 
 use proptest::prelude::*;
+use prost::Message as _;
 
 use super::*;
 
@@ -84,6 +85,20 @@ impl Pair {
         }
     }
 
+    fn replace_hop(&mut self) {
+        for side in &mut self.0 {
+            side.wire.clear();
+            side.machine.attach();
+        }
+    }
+
+    fn restart(&mut self, at: usize) {
+        let machine = &mut self.0[at].machine;
+        let bytes = std::mem::replace(machine, Machine::new(&self.1)).snapshot().unwrap().encode_to_vec();
+        *machine = Machine::restore(Snapshot::decode(&bytes[..]).unwrap(), &self.1).unwrap();
+        self.replace_hop();
+    }
+
     fn settle(&mut self) {
         for _ in 0..4 {
             self.exchange();
@@ -115,6 +130,8 @@ enum Step {
     Ping,
     /// Whatever is on its way is lost.
     Break,
+    /// The same, and one side continues from its snapshot.
+    Restart,
 }
 
 fn steps() -> impl Strategy<Value = Vec<(usize, Step)>> {
@@ -129,6 +146,7 @@ fn steps() -> impl Strategy<Value = Vec<(usize, Step)>> {
         15 => Just(Step::Tick),
         2 => Just(Step::Ping),
         8 => Just(Step::Break),
+        6 => Just(Step::Restart),
     ];
     prop::collection::vec((0..2_usize, step), 0..120)
 }
@@ -147,10 +165,8 @@ proptest! {
                 Step::Close => pair.0[at].machine.close(),
                 Step::Tick => _ = pair.0[at].machine.tick(),
                 Step::Ping => pair.0[at].machine.ping(),
-                Step::Break => pair.0.iter_mut().for_each(|side| {
-                    side.wire.clear();
-                    side.machine.attach();
-                }),
+                Step::Break => pair.replace_hop(),
+                Step::Restart => pair.restart(at),
             }
             for (reader, writer) in [(&pair.0[0], &pair.0[1]), (&pair.0[1], &pair.0[0])] {
                 prop_assert!(reader.read <= writer.written && (!reader.has_seen_end || reader.read == writer.written));
@@ -201,6 +217,26 @@ fn a_reset_comes_after_what_was_written() {
     pair.deliver(0, usize::MAX);
     assert!(pair.0[1].read(10));
     assert_eq!(pair.0[1].machine.read(10), Read::Reset(SessionCode::AppReset));
+}
+
+#[test]
+fn an_inconsistent_snapshot_is_refused_and_a_reset_stream_has_none() {
+    let mut pair = Pair::new();
+    pair.0[0].write(10);
+    let changes: [fn(&mut Snapshot); 5] = [
+        |it| it.sent.chunks.clear(),
+        |it| it.sent.written = 9,
+        |it| it.sent.acknowledged = 11,
+        |it| it.sent.window = 10,
+        |it| it.received.window = WINDOW_BYTES_MAX.into(),
+    ];
+    for change in changes {
+        let mut snapshot = pair.0[0].machine.snapshot().unwrap();
+        change(&mut snapshot);
+        assert!(Machine::restore(snapshot, &pair.1).is_none());
+    }
+    pair.0[0].machine.reset(SessionCode::AppReset);
+    assert!(pair.0[0].machine.snapshot().is_none());
 }
 
 #[test]

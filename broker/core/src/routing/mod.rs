@@ -8,6 +8,7 @@
 
 pub mod availability;
 mod changes;
+mod returning;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
@@ -37,6 +38,8 @@ pub const TARGETS_REPORTED_MAX: usize = DOWN_TARGETS_MAX;
 pub const COPIED_FOR: Duration = Duration::from_secs(180);
 /// Maximum size of a target in bytes: a DNS name and a port.
 const TARGET_BYTES_MAX: usize = 260;
+/// Why a draining connector is not chosen.
+const STOPPING: &str = "stopping";
 /// The weight of a new sample in a smoothed RTT: 1 / 2^3.
 const RTT_SMOOTHING: u32 = 3;
 
@@ -54,6 +57,8 @@ pub struct Routing {
 #[derive(Default)]
 struct Soft {
     connectors: BTreeMap<Id, Here>,
+    /// When connectors left this broker or another, if that was recently.
+    left: BTreeMap<Id, Instant>,
     brokers: BTreeMap<u64, Heard>,
     ends: BTreeMap<String, Duration>,
     machines: BTreeMap<Id, Machine>,
@@ -85,7 +90,7 @@ struct Here {
     down: BTreeSet<String>,
     /// Those of them that the connector's own configuration does not allow.
     not_allowed: BTreeSet<String>,
-    /// It is stopping, and accepts no new sessions.
+    /// It is stopping, and gets new sessions only if no other connector can take them.
     draining: bool,
     /// When another machine with the same identity was last found to be running.
     copied: Option<Instant>,
@@ -236,6 +241,7 @@ impl Routing {
         let mut soft = self.soft.lock();
         if soft.connectors.get(&connector).is_some_and(|here| here.stream == stream) {
             soft.connectors.remove(&connector);
+            soft.note_left([connector]);
             soft.unrecorded.note(connector);
             soft.changes.note(Key::Connector(connector));
             self.changed.notify_one();
@@ -347,6 +353,8 @@ impl Routing {
             (before, None) => before,
         };
         let mut lists = soft.brokers.remove(&state.node).map(|heard| heard.lists).unwrap_or_default();
+        let gone = state.connectors_gone.iter().filter_map(|id| id.parse::<Id>().ok());
+        soft.note_left(gone.filter(|id| lists.connectors.contains_key(id)));
         lists.take(&mut state);
         soft.brokers.insert(state.node, Heard { at: Instant::now(), rtt, state, lists });
     }
@@ -426,9 +434,9 @@ impl Routing {
         brokers.into_iter().map(|(node, _)| Via::Broker(*node)).collect()
     }
 
-    /// Returns true if a connector of these groups could take a session now.
+    /// Returns true if a connector of these groups could take a session now, or is expected back in a moment.
     pub fn any_healthy(&self, state: &State, groups: &[Id]) -> bool {
-        !self.healthy(state, groups, 1).is_empty()
+        !self.healthy(state, groups, 1).is_empty() || self.any_returning(state, groups)
     }
 
     /// Up to `count` connectors of these groups that could take a session now; those attached to this broker come first.
@@ -436,10 +444,13 @@ impl Routing {
         let rows = BTreeSet::from_iter(groups).into_iter().flat_map(|group| state.connectors_of(*group));
         let members: BTreeSet<Id> = rows.filter(|row| !row.revoked).map(|row| row.id()).collect();
         let soft = self.soft.lock();
-        let is_here = |id: &&Id| soft.connectors.get(id).is_some_and(|here| !here.draining);
-        let is_there = |id: &&Id| soft.elsewhere().filter_map(|lists| lists.connectors.get(id)).any(|it| !it.draining);
-        let there = members.iter().filter(|id| !is_here(id) && is_there(id));
-        members.iter().filter(is_here).chain(there).take(count).copied().collect()
+        let find = |draining: bool| -> Vec<Id> {
+            let is_here = |id: &&Id| soft.connectors.get(id).is_some_and(|here| here.draining == draining);
+            let is_there = |id: &&Id| soft.elsewhere().filter_map(|lists| lists.connectors.get(id)).any(|it| it.draining == draining);
+            let there = members.iter().filter(|id| !is_here(id) && is_there(id));
+            members.iter().filter(is_here).chain(there).take(count).copied().collect()
+        };
+        Some(find(false)).filter(|staying| !staying.is_empty()).unwrap_or_else(|| find(true))
     }
 
     /// Weighs every path of a session to `endpoint` in `segment`.
@@ -497,6 +508,7 @@ impl Routing {
             question.brokers_outside = question.brokers.iter().filter_map(of_broker).collect();
             question.connectors_outside = question.connectors.iter().filter_map(of_connector).collect();
         }
+        fall_back_on_stopping(&mut question);
         question
     }
 
@@ -576,13 +588,22 @@ impl Routing {
     }
 }
 
+/// Lets draining connectors take a session that no other can take.
+fn fall_back_on_stopping(question: &mut path::Question) {
+    let is_able = |it: &path::Connector| it.unhealthy.is_none() && question.connectors_outside.get(&it.id) != Some(&Outside::Allowed);
+    if !question.connectors.iter().any(is_able) {
+        for connector in &mut question.connectors {
+            connector.unhealthy.take_if(|why| why.as_str() == STOPPING);
+        }
+    }
+}
+
 /// Why a connector cannot take a session for a target, as far as its own reports say.
 fn problem(draining: bool, is_down: bool, is_refused: bool) -> Option<&'static str> {
-    match (draining, is_down) {
-        (true, _) => Some("stopping"),
-        (false, true) if is_refused => Some("target not allowed by the connector's `allow` list"),
-        (false, true) => Some("target is not responding"),
-        (false, false) => None,
+    match is_down {
+        true if is_refused => Some("target not allowed by the connector's `allow` list"),
+        true => Some("target is not responding"),
+        false => draining.then_some(STOPPING),
     }
 }
 
@@ -703,10 +724,32 @@ mod tests {
         assert_eq!(fate(Transport::Udp, 53), Fate::Chosen.to_string());
         assert_eq!(routing.not_allowed(connector, 1), ["dns.internal:54"]);
         assert_eq!(routing.tell(2).connectors[0].not_allowed, [1]);
+    }
 
-        routing.health(connector, &Health { draining: true, ..Health::default() });
-        assert!(fate(Transport::Udp, 53).contains("stopping"));
+    #[test]
+    fn a_draining_connector_is_the_last_resort_and_one_that_has_just_left_is_expected_back() {
+        let [group, old, new] = [3, 4, 5].map(|seq| Id::new(1, seq));
+        let segment = rows::Segment { id: Some(Id::new(1, 2)), connector_groups: vec![group], ..Default::default() };
+        let row = |id: Id| stored(&rows::Connector { id: Some(id), name: format!("c{id}"), group: Some(group), ..Default::default() });
+        let own = rows::Broker { node: 1, ..Default::default() };
+        let state = State::load(Meta::default(), [stored(&segment), row(old), row(new), stored(&own)]).unwrap();
+        let routing = Routing::new(1);
+        routing.set_own(true, Load::default());
+        let endpoint = Endpoint { host: Host::parse("db.internal").unwrap(), port: 80, transport: Transport::Tcp };
+        let serving = || {
+            let choice = routing.candidates(&state, segment.id(), &endpoint, Asker::default());
+            (choice.chosen.map(|pair| pair.connector), routing.healthy(&state, &[group], 2))
+        };
         assert!(!routing.any_healthy(&state, &[group]));
+        routing.attach(old, 1);
+        routing.health(old, &Health { draining: true, ..Health::default() });
+        assert_eq!(serving(), (Some(old), vec![old]));
+        routing.attach(new, 1);
+        assert_eq!(serving(), (Some(new), vec![new]));
+        routing.detach(old, 1);
+        routing.detach(new, 1);
+        assert_eq!(serving(), (None, Vec::new()));
+        assert!(routing.any_healthy(&state, &[group]), "names keep resolving");
     }
 
     fn stored<R: Row>(row: &R) -> RowChange {

@@ -85,8 +85,20 @@ pub(crate) async fn ask_here(edge: &Edge, end: &End, dial: Dial) -> Result<DialA
     edge.dials.answers.lock().insert(key, waiting);
     let _pending = Pending(&edge.dials, key);
     let asked = end.send(Out::Dial(dial));
-    let answer = if asked { timeout(READY_TIMEOUT, answer).await.ok().and_then(Result::ok) } else { None };
+    let answer = timeout(READY_TIMEOUT, async {
+        tokio::select! {
+            biased;
+            answer = answer => answer.ok(),
+            () = end.closed.cancelled() => None,
+        }
+    });
+    let answer = if asked { answer.await.ok().flatten() } else { None };
     answer.ok_or(SessionCode::DialTimeout)
+}
+
+/// The refusal for a connector that is not attached here. Callers retry after `Busy`.
+pub(crate) fn absent(edge: &Edge, connector: Id) -> SessionCode {
+    if edge.routing.is_returning(connector) { SessionCode::Busy } else { SessionCode::Unavailable }
 }
 
 /// Forgets a dial when it is dropped.
@@ -140,7 +152,7 @@ async fn try_dial(
     if edge.judge_again(session, &state, false) {
         return Err(session.cut_code().unwrap_or(SessionCode::Revoked));
     }
-    let ways = Some(edge.routing.ways(connector)).filter(|ways| !ways.is_empty()).ok_or(SessionCode::Unavailable)?;
+    let ways = Some(edge.routing.ways(connector)).filter(|ways| !ways.is_empty()).ok_or_else(|| absent(edge, connector))?;
     let here = edge.ends.connector(connector);
     // A hop that is parked here can be used whichever broker forwards the dial.
     let parked = here.as_ref().and_then(|end| {
@@ -285,7 +297,7 @@ async fn ask(
 ) -> Result<DialAnswer, SessionCode> {
     match via {
         Via::Here => {
-            let end = edge.ends.connector(connector).ok_or(SessionCode::Unavailable)?;
+            let end = edge.ends.connector(connector).ok_or_else(|| absent(edge, connector))?;
             ask_here(edge, &end, dial).await
         }
         Via::Broker(node) => {

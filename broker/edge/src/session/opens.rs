@@ -45,6 +45,8 @@ const CANDIDATES_RECORDED_MAX: usize = 32;
 const PROGRAM_CHARS_MAX: usize = 128;
 /// A longer ClientHello is not sent ahead: it would hold up other users' dials on the connector's stream.
 const CLIENT_HELLO_BYTES_MAX: usize = 4 << 10;
+/// When a caller should ask again while the only connector may be restarting.
+const RETURN_RETRY_MS: u64 = 100;
 /// The recorded reason when no connector is available.
 const REASON_UNAVAILABLE: &str = "unavailable";
 /// The recorded reason when a portal asks for something other than the application that the grant names.
@@ -156,6 +158,9 @@ async fn admit(
         takes_sessions(edge)?;
         if edge.is_warming(&state) {
             return Err(Refused::caller(SessionCode::Stale));
+        }
+        if edge.routing.any_returning(&state, &segment.connector_groups) {
+            return Err(Refused { retry_after_ms: RETURN_RETRY_MS, ..Refused::busy() });
         }
         return Err(denial.unavailable(&state, &verdict).await);
     };
