@@ -82,7 +82,13 @@ pub(super) struct Successor {
 
 impl Successor {
     /// **Errors** why the session ends instead.
-    pub(super) fn pass_session(&self, entry: &Entry, held: &Held, app: App, carrier: &Carrier) -> Result<(), SessionCode> {
+    pub(super) fn pass_session(
+        &self,
+        entry: &Entry,
+        held: &Held,
+        app: App,
+        carrier: &Carrier,
+    ) -> Result<(), SessionCode> {
         let stream = carrier.snapshot().ok_or(SessionCode::PeerGone)?;
         let (app, sockets) = app.into_snapshot().map_err(|error| {
             warn!(%error, "cannot hand a session over: resetting it");

@@ -216,7 +216,13 @@ fn same(request: &Request, leg: &Leg) -> (SpiffeId, Host, u16, Transport, Vec<u8
 
 /// Runs a session to its end, and returns why it ended: `Unspecified` if cleanly, `None` if the next process continues it.
 /// Without a first hop, it begins paused.
-pub(super) async fn run(role: &Role, entry: &Entry, held: &Held, live: Live, first: Option<Arrival>) -> Option<SessionCode> {
+pub(super) async fn run(
+    role: &Role,
+    entry: &Entry,
+    held: &Held,
+    live: Live,
+    first: Option<Arrival>,
+) -> Option<SessionCode> {
     let Live { mut app, mut stream, carrier, arrivals } = live;
     let is_udp = matches!(app, App::Udp(_));
     // UDP has an idle timeout even if the segment has none.
@@ -295,7 +301,13 @@ async fn hops(
         };
         let error = tokio::select! {
             biased;
-            () = lease_over(Some((&fence, role.hold()))) => return SessionCode::LeaseOver,
+            () = lease_over(Some((&fence, role.hold()))) => {
+                // A broker that is out of reach is not known to have lost its lease.
+                if role.links.to(broker).is_some_and(|link| !link.is_in_doubt()) {
+                    return SessionCode::LeaseOver;
+                }
+                std::io::ErrorKind::TimedOut.into()
+            }
             Some(arrival) = arrivals.recv() => {
                 next = Some(arrival);
                 continue;

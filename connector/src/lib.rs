@@ -225,13 +225,13 @@ impl Role {
         let mut tasks = JoinSet::new();
         loop {
             let (link, event) = tokio::select! {
-                Some(_) = tasks.join_next() => continue,
-                event = inbox.recv() => match event {
-                    Some(event) => event,
-                    // Returning would abort the sessions before they are handed over.
-None => std::future::pending().await,
-                },
-            };
+                            Some(_) = tasks.join_next() => continue,
+                            event = inbox.recv() => match event {
+                                Some(event) => event,
+                                // Returning would abort the sessions before they are handed over.
+            None => std::future::pending().await,
+                            },
+                        };
             match event {
                 Event::Dial(dial) if dial.leg.as_ref().is_some_and(|leg| leg.resumes) => {
                     tasks.spawn(session::run(self.clone(), link, *dial));
@@ -251,7 +251,7 @@ None => std::future::pending().await,
                         continue;
                     }
                     // Callers retry after either, and then reach the next process or another connector.
-let code = if dial.on_spare && !is_full { SessionCode::NoSpare } else { SessionCode::Busy };
+                    let code = if dial.on_spare && !is_full { SessionCode::NoSpare } else { SessionCode::Busy };
                     let refusal = DialAnswer { session: dial.session, code: code as u32, ..DialAnswer::default() };
                     // If the outbox is full or the stream has ended, the broker's deadline has the same effect.
                     let _ = link.try_send(from_end::Message::DialAnswer(refusal));

@@ -309,7 +309,7 @@ async fn open(role: &Role, request: &Request) -> Result<(App, Hop, u64), Session
     let app = async {
         if request.transport == Transport::Udp {
             let flows = Flows::choose(&addresses, &role.closed_ports).ok_or(SessionCode::AppUnreachable)?;
-return Ok((App::Udp(flows.into()), 0));
+            return Ok((App::Udp(flows.into()), 0));
         }
         role.health.accessed(&request.host, request.port);
         let began = Instant::now();

@@ -4,6 +4,7 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use selvedge_link::flush::flush;
+use selvedge_proto::control::{HandingOver, from_end};
 use selvedge_proto::frame::SessionCode;
 use tokio::time::{Instant, sleep, timeout};
 use tracing::debug;
@@ -24,6 +25,11 @@ impl Role {
             entries
         };
         if is_restart {
+            for link in self.links.all() {
+                if let Err(error) = link.try_send(from_end::Message::HandingOver(HandingOver {})) {
+                    debug!(broker = link.broker.name, %error, "cannot announce the restart");
+                }
+            }
             let deadline = Instant::now() + OPENING_TIMEOUT;
             while ending().iter().any(|entry| entry.held.is_some()) && Instant::now() < deadline {
                 sleep(OPENING_POLL).await;

@@ -45,6 +45,8 @@ pub enum Ended {
     Second(io::Error),
     /// The session was cut.
     Cut,
+    /// The allow list no longer permits the destination.
+    Disallowed,
     /// The fence stayed closed for longer than the hold.
     LeaseOver,
     /// No bytes moved for too long.
@@ -59,6 +61,7 @@ impl Ended {
             Self::First(_) => SessionCode::AppReset,
             Self::Second(_) => SessionCode::PeerGone,
             Self::Cut => SessionCode::Revoked,
+            Self::Disallowed => SessionCode::NotAllowed,
             Self::LeaseOver => SessionCode::LeaseOver,
             Self::Idle => SessionCode::Expired,
         }
@@ -72,6 +75,7 @@ impl fmt::Display for Ended {
             Self::First(error) => write!(f, "first side: {error}"),
             Self::Second(error) => write!(f, "second side: {error}"),
             Self::Cut => f.write_str("cut"),
+            Self::Disallowed => f.write_str("no longer allowed"),
             Self::LeaseOver => f.write_str("lease expired"),
             Self::Idle => f.write_str("idle"),
         }
@@ -133,7 +137,13 @@ pub async fn pump(first: &mut impl Side, second: &mut impl Side, counts: &Counts
 /// Like [`pump`], with the state of both directions, forth and back, outside the future.
 ///
 /// **Cancel safety**: another call with the same `directions` loses nothing.
-pub async fn pump_with(directions: &mut [Direction; 2], first: &mut impl Side, second: &mut impl Side, counts: &Counts, limits: Limits<'_>) -> Ended {
+pub async fn pump_with(
+    directions: &mut [Direction; 2],
+    first: &mut impl Side,
+    second: &mut impl Side,
+    counts: &Counts,
+    limits: Limits<'_>,
+) -> Ended {
     let Limits { cut, fence, idle } = limits;
     let [forth, back] = directions;
     let open = || fence.is_none_or(|(fence, _)| fence.is_open(clock::boot_ms()));

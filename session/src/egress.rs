@@ -3,16 +3,18 @@
 use std::collections::HashMap;
 use std::net::SocketAddr;
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use parking_lot::Mutex;
 use selvedge_link::clock;
 use selvedge_link::copy::{Counts, Limits};
 use selvedge_link::end::Fenced;
+use selvedge_link::flush::flush;
 use selvedge_link::stream::{Answer, Link};
 use selvedge_proto::control::{CutDone, Direct, Egress, Forward, NameCheck, SessionEnded, egress_answer, from_end};
 use selvedge_proto::frame::{SessionCode, Transport};
+use selvedge_proto::identity::Kind;
 use tokio::time::{sleep, timeout};
 use tokio_util::sync::CancellationToken;
 
@@ -53,6 +55,31 @@ impl Client {
         let forward = Forward { source: self.source_text(), name: name.to_owned(), ..Forward::default() };
         let link = self.own().ok().and_then(|own| own.links.usable().into_iter().next());
         link.is_some_and(|link| link.try_send(from_end::Message::Forward(forward)).is_ok())
+    }
+
+    /// The recorded reason of the sessions that [`Client::stop`] ends.
+    pub(crate) fn stop_code(&self) -> SessionCode {
+        if matches!(self.0.spiffe.kind(), Kind::Gateway | Kind::Web) {
+            SessionCode::Drained
+        } else {
+            SessionCode::PeerGone
+        }
+    }
+
+    /// Ends a stopping gateway's direct sessions, while their brokers can still be told.
+    pub async fn end_direct(&self) {
+        let Ok(own) = self.own() else { return };
+        own.cuts.is_stopping.store(true, Ordering::Release);
+        let entries: Vec<Entry> = own.cuts.entries.lock().values().cloned().collect();
+        entries.iter().for_each(|entry| entry.cut.cancel());
+        let ended = async {
+            for entry in entries {
+                entry.done.cancelled().await;
+            }
+        };
+        // Brokers end the rest when the control streams close.
+        let _ = timeout(CUT_TIMEOUT, ended).await;
+        flush(own.links.all()).await;
     }
 
     /// Tells the brokers why this machine cannot do its work, or that it can.
@@ -118,7 +145,7 @@ pub struct Permit {
 
 impl Permit {
     fn new(own: &Arc<Own>, link: Arc<Link>, Direct { session, lease_left_ms, idle_ms }: Direct) -> Self {
-        let entry = own.cuts.0.lock().entry(session.clone()).or_default().clone();
+        let entry = own.cuts.entries.lock().entry(session.clone()).or_default().clone();
         let (watched, Entry { cut, done }) = (orphaned(own.clone(), link.clone()), entry.clone());
         tokio::spawn(done.run_until_cancelled_owned(async move {
             watched.await;
@@ -140,8 +167,12 @@ impl Permit {
 
 impl Drop for Permit {
     fn drop(&mut self) {
-        self.own.cuts.0.lock().remove(&self.session);
-        self.entry.done.cancel();
+        self.own.cuts.entries.lock().remove(&self.session);
+        // Only after the report is queued.
+        let _done = self.entry.done.clone().drop_guard();
+        if self.entry.cut.is_cancelled() && self.own.cuts.is_stopping.load(Ordering::Acquire) {
+            self.code = SessionCode::Drained;
+        }
         let ended = SessionEnded {
             session: std::mem::take(&mut self.session),
             code: self.code as u32,
@@ -149,6 +180,9 @@ impl Drop for Permit {
             down_bytes: self.counts.forth.load(Ordering::Relaxed),
         };
         let (links, node) = (self.own.links.clone(), self.link.broker.node);
+        if links.to(node).is_some_and(|link| link.try_send(from_end::Message::SessionEnded(ended.clone())).is_ok()) {
+            return;
+        }
         // Fails only if there is no stream, and the broker has ended the session itself.
         tokio::spawn(timeout(REPORT_TIMEOUT, async move {
             let link = links.pick(|_| links.to(node).filter(|link| !link.closing().is_cancelled())).await;
@@ -177,20 +211,23 @@ struct Entry {
 
 /// The sessions that leave from this gateway.
 #[derive(Default)]
-pub(super) struct Cuts(Mutex<HashMap<Vec<u8>, Entry>>);
+pub(super) struct Cuts {
+    entries: Mutex<HashMap<Vec<u8>, Entry>>,
+    is_stopping: AtomicBool,
+}
 
 impl Cuts {
     /// Cuts a session, and confirms once nothing more is forwarded.
     pub(super) async fn cut(&self, link: &Link, session: Vec<u8>) {
         let over = || Entry { cut: CancellationToken::new(), done: cancelled() };
-        let entry = self.0.lock().entry(session.clone()).or_insert_with(over).clone();
+        let entry = self.entries.lock().entry(session.clone()).or_insert_with(over).clone();
         entry.cut.cancel();
         if timeout(CUT_TIMEOUT, entry.done.cancelled()).await.is_ok() {
             // If the stream has ended, the broker waits for the lease to expire instead.
             let _ = link.send(from_end::Message::CutDone(CutDone { session: session.clone() })).await;
         }
         sleep(CUT_KEPT).await;
-        self.0.lock().remove(&session);
+        self.entries.lock().remove(&session);
     }
 }
 

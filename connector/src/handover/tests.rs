@@ -51,7 +51,9 @@ async fn a_session_passes_through_a_process_unchanged_and_is_reset_if_nobody_tak
 
 #[tokio::test]
 async fn the_original_deadline_and_the_new_allow_list_apply_and_an_unreported_end_is_passed_on() {
-    for (age_ms, allow, code) in [(60_000, "127.0.0.1", SessionCode::HoldOver), (0, "10.0.0.1", SessionCode::NotAllowed)] {
+    for (age_ms, allow, code) in
+        [(60_000, "127.0.0.1", SessionCode::HoldOver), (0, "10.0.0.1", SessionCode::NotAllowed)]
+    {
         let (handover, app) = handover(clock::boot_ms().saturating_sub(age_ms)).await;
         let (role, _dir) = connector(allow);
         take_over(&role, handover).unwrap();

@@ -66,7 +66,8 @@ impl Held {
         custody.entrust(snapshot.keeper);
         custody.pause();
         let (arrivals, arrived) = mpsc::channel(1);
-        let begun = Begun { secret_sha256: snapshot.secret_sha256.try_into().ok()?, address: snapshot.address, arrivals };
+        let begun =
+            Begun { secret_sha256: snapshot.secret_sha256.try_into().ok()?, address: snapshot.address, arrivals };
         let held = Self {
             session: session_id(&snapshot.session)?,
             counts: Counts { forth: snapshot.down_bytes.into(), back: snapshot.up_bytes.into() },

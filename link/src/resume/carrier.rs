@@ -82,8 +82,9 @@ impl Carrier {
 
     /// Like [`Carrier::fail`], but tells the other end, if there is a hop.
     pub fn reset(&self, code: SessionCode) {
-        self.fail(&code);
         let mut state = self.0.state.lock();
+        state.failure.get_or_insert_with(|| code.to_string());
+        state.wake_program();
         if !state.machine.is_complete() {
             state.machine.reset(code);
         }

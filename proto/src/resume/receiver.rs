@@ -54,7 +54,16 @@ impl Receiver {
         let &Received { read, is_at_end, window, round } = received;
         let window = Window::restore(budget, window)?;
         let round = round.try_into().ok()?;
-        Some(Self { received: read, read, told: read, has_end: is_at_end, is_at_end, window, round, ..Self::new(budget) })
+        Some(Self {
+            received: read,
+            read,
+            told: read,
+            has_end: is_at_end,
+            is_at_end,
+            window,
+            round,
+            ..Self::new(budget)
+        })
     }
 
     pub(super) fn snapshot(&self) -> Received {

@@ -446,7 +446,9 @@ impl Routing {
         let soft = self.soft.lock();
         let find = |draining: bool| -> Vec<Id> {
             let is_here = |id: &&Id| soft.connectors.get(id).is_some_and(|here| here.draining == draining);
-            let is_there = |id: &&Id| soft.elsewhere().filter_map(|lists| lists.connectors.get(id)).any(|it| it.draining == draining);
+            let is_there = |id: &&Id| {
+                soft.elsewhere().filter_map(|lists| lists.connectors.get(id)).any(|it| it.draining == draining)
+            };
             let there = members.iter().filter(|id| !is_here(id) && is_there(id));
             members.iter().filter(is_here).chain(there).take(count).copied().collect()
         };
@@ -590,7 +592,9 @@ impl Routing {
 
 /// Lets draining connectors take a session that no other can take.
 fn fall_back_on_stopping(question: &mut path::Question) {
-    let is_able = |it: &path::Connector| it.unhealthy.is_none() && question.connectors_outside.get(&it.id) != Some(&Outside::Allowed);
+    let is_able = |it: &path::Connector| {
+        it.unhealthy.is_none() && question.connectors_outside.get(&it.id) != Some(&Outside::Allowed)
+    };
     if !question.connectors.iter().any(is_able) {
         for connector in &mut question.connectors {
             connector.unhealthy.take_if(|why| why.as_str() == STOPPING);
@@ -730,7 +734,9 @@ mod tests {
     fn a_draining_connector_is_the_last_resort_and_one_that_has_just_left_is_expected_back() {
         let [group, old, new] = [3, 4, 5].map(|seq| Id::new(1, seq));
         let segment = rows::Segment { id: Some(Id::new(1, 2)), connector_groups: vec![group], ..Default::default() };
-        let row = |id: Id| stored(&rows::Connector { id: Some(id), name: format!("c{id}"), group: Some(group), ..Default::default() });
+        let row = |id: Id| {
+            stored(&rows::Connector { id: Some(id), name: format!("c{id}"), group: Some(group), ..Default::default() })
+        };
         let own = rows::Broker { node: 1, ..Default::default() };
         let state = State::load(Meta::default(), [stored(&segment), row(old), row(new), stored(&own)]).unwrap();
         let routing = Routing::new(1);

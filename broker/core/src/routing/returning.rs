@@ -14,17 +14,23 @@ impl Routing {
     /// Returns true if a connector has just left a broker, and is not attached to this one.
     pub fn is_returning(&self, connector: Id) -> bool {
         let soft = self.soft.lock();
-        !soft.connectors.contains_key(&connector) && soft.left.get(&connector).is_some_and(|at| at.elapsed() < RETURN_WITHIN)
+        !soft.connectors.contains_key(&connector)
+            && soft.left.get(&connector).is_some_and(|at| at.elapsed() < RETURN_WITHIN)
     }
 
     /// The same for any connector of these groups.
     pub fn any_returning(&self, state: &State, groups: &[Id]) -> bool {
-        groups.iter().flat_map(|group| state.connectors_of(*group)).any(|row| !row.revoked && self.is_returning(row.id()))
+        groups
+            .iter()
+            .flat_map(|group| state.connectors_of(*group))
+            .any(|row| !row.revoked && self.is_returning(row.id()))
     }
 
     /// Waits while all connectors that these groups have are returning. Other brokers may still list them.
     pub async fn await_return(&self, state: &State, groups: &[Id]) {
-        while self.any_returning(state, groups) && self.healthy(state, groups, usize::MAX).into_iter().all(|id| self.is_returning(id)) {
+        while self.any_returning(state, groups)
+            && self.healthy(state, groups, usize::MAX).into_iter().all(|id| self.is_returning(id))
+        {
             tokio::time::sleep(POLL).await;
         }
     }

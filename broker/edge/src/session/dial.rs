@@ -152,7 +152,8 @@ async fn try_dial(
     if edge.judge_again(session, &state, false) {
         return Err(session.cut_code().unwrap_or(SessionCode::Revoked));
     }
-    let ways = Some(edge.routing.ways(connector)).filter(|ways| !ways.is_empty()).ok_or_else(|| absent(edge, connector))?;
+    let ways =
+        Some(edge.routing.ways(connector)).filter(|ways| !ways.is_empty()).ok_or_else(|| absent(edge, connector))?;
     let here = edge.ends.connector(connector);
     // A hop that is parked here can be used whichever broker forwards the dial.
     let parked = here.as_ref().and_then(|end| {
