@@ -10,8 +10,9 @@ use rustls_pki_types::ServerName;
 use selvedge_proto::http2::Collected;
 use selvedge_proto::identity::Peer as PeerIdentity;
 use selvedge_proto::incoming::Incoming;
+use selvedge_proto::outbound::race;
 use selvedge_proto::places::Places;
-use selvedge_proto::tls;
+use selvedge_proto::{congestion, tls};
 use tokio::io::{AsyncRead, AsyncWrite, BufReader, BufWriter};
 use tokio::net::TcpStream;
 use tokio_rustls::{TlsAcceptor, TlsConnector};
@@ -145,7 +146,8 @@ async fn connect(client: &Arc<rustls::ClientConfig>, address: &str) -> io::Resul
 }
 
 async fn open(address: &str) -> io::Result<TcpStream> {
-    let tcp = TcpStream::connect(address).await?;
+    let tcp = race::connect(address, None).await?;
+    congestion::request_bbr(&tcp);
     tcp.set_nodelay(true)?;
     Ok(tcp)
 }

@@ -5,11 +5,9 @@ use std::io;
 use std::net::SocketAddr;
 use std::time::Duration;
 
-use futures::StreamExt as _;
-use futures::stream::FuturesUnordered;
 use selvedge_proto::control::Broker;
 use selvedge_proto::frame::SessionCode;
-use selvedge_proto::outbound::{Target, Way};
+use selvedge_proto::outbound::{Target, Way, race};
 use selvedge_proto::websocket::Listener;
 use socket2::{SockRef, TcpKeepalive};
 use tokio::net::TcpStream;
@@ -20,8 +18,6 @@ pub const CONNECT_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// Maximum number of addresses to try for one application.
 pub const ADDRESSES_MAX: usize = 8;
-/// How long to wait for one address before the next one is tried as well.
-const ATTEMPT_DELAY: Duration = Duration::from_millis(250);
 
 const KEEPALIVE_IDLE: Duration = Duration::from_secs(30);
 const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(10);
@@ -47,10 +43,8 @@ pub fn target<'a>(via: &'a Via, broker: &'a Broker) -> Target<'a> {
 }
 
 /// Opens a TCP connection to an application, at the first of its addresses that accepts.
-///
-/// **Source** RFC 8305, section 5.
 pub async fn application(addresses: &[SocketAddr], within: Duration) -> io::Result<TcpStream> {
-    let stream = timeout(within, first(addresses, ATTEMPT_DELAY))
+    let stream = timeout(within, race::connect_to_any(addresses))
         .await
         .map_err(|_| io::Error::new(io::ErrorKind::TimedOut, "connection to the application timed out"))??;
     prepare(&stream)?;
@@ -64,27 +58,6 @@ pub fn application_code(error: &io::Error) -> SessionCode {
         io::ErrorKind::TimedOut => SessionCode::AppTimeout,
         _ => SessionCode::AppUnreachable,
     }
-}
-
-/// Tries the next address when an attempt has failed, or after `delay`; earlier attempts continue meanwhile.
-async fn first(addresses: &[SocketAddr], delay: Duration) -> io::Result<TcpStream> {
-    let mut attempts = FuturesUnordered::new();
-    let mut error = io::Error::from(io::ErrorKind::AddrNotAvailable);
-    for address in addresses {
-        attempts.push(TcpStream::connect(*address));
-        match timeout(delay, attempts.next()).await {
-            Ok(Some(Ok(stream))) => return Ok(stream),
-            Ok(Some(Err(failed))) => error = failed,
-            Ok(None) | Err(_) => {}
-        }
-    }
-    while let Some(attempt) = attempts.next().await {
-        match attempt {
-            Ok(stream) => return Ok(stream),
-            Err(failed) => error = failed,
-        }
-    }
-    Err(error)
 }
 
 /// Sets no-delay and keepalives (after 30 s, every 10 s, 3 probes). There is no limit on unacknowledged data: it would
@@ -135,6 +108,25 @@ mod tests {
         assert_eq!(stream.peer_addr().unwrap(), addresses[2]);
         let refused = application(&[closed], Duration::from_secs(10)).await.unwrap_err();
         assert_eq!(refused.kind(), io::ErrorKind::ConnectionRefused);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn the_next_attempt_starts_after_a_failure_or_a_delay_and_earlier_ones_continue() {
+        async fn attempt((after_ms, outcome): (u64, Result<u8, u8>)) -> Result<u8, u8> {
+            tokio::time::sleep(Duration::from_millis(after_ms)).await;
+            outcome
+        }
+        for (attempts, outcome, took_ms) in [
+            ([(200, Ok(1)), (10, Ok(2))], Ok(1), 200),
+            ([(20, Err(1)), (10, Ok(2))], Ok(2), 30),
+            ([(900, Ok(1)), (10, Ok(2))], Ok(2), 260),
+            ([(900, Ok(1)), (10, Err(2))], Ok(1), 900),
+            ([(900, Err(1)), (10, Err(2))], Err(vec![2, 1]), 900),
+        ] {
+            let begun = tokio::time::Instant::now();
+            assert_eq!(race::first(Vec::from(attempts.map(attempt))).await, outcome);
+            assert!(begun.elapsed().as_millis().abs_diff(took_ms) < 5, "{attempts:?}");
+        }
     }
 
     #[test]

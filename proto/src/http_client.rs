@@ -13,6 +13,10 @@ use crate::tls;
 
 pub(crate) const USER_AGENT: &str = concat!("selvedge/", env!("CARGO_PKG_VERSION"));
 
+/// reqwest races IPv6 against IPv4, but tries the addresses of one family in turn, and divides this time among them.
+/// Without a limit, one silent address would use up the whole request.
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(15);
+
 /// Why a response's body could not be read.
 #[derive(Debug, thiserror::Error)]
 pub enum BodyError {
@@ -31,7 +35,11 @@ pub fn direct(tls: ClientConfig) -> ClientBuilder {
 
 /// Prepares a client that uses the proxies that the environment names.
 pub fn through_proxies(tls: ClientConfig) -> ClientBuilder {
-    Client::builder().tls_backend_preconfigured(tls).redirect(redirect::Policy::none()).user_agent(USER_AGENT)
+    Client::builder()
+        .tls_backend_preconfigured(tls)
+        .redirect(redirect::Policy::none())
+        .user_agent(USER_AGENT)
+        .connect_timeout(CONNECT_TIMEOUT)
 }
 
 /// Prepares a direct client for `http://` URLs only: it trusts no certificate.

@@ -12,7 +12,7 @@ use ipnet::IpNet;
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::{Semaphore, mpsc};
 
-use crate::proxy_protocol;
+use crate::{congestion, proxy_protocol};
 
 /// Counter: connections of load balancers that were closed before their PROXY header was read, by `reason`.
 pub const PROXY_HEADERS_REFUSED_TOTAL: &str = "selvedge_proxy_headers_refused_total";
@@ -78,6 +78,7 @@ impl Incoming {
                 accepted = own => accepted?,
                 Some((stream, from)) = self.handed.recv() => return Ok((TcpStream::from_std(stream)?, from)),
             };
+            congestion::request_bbr(&stream);
             if !self.balancers.iter().any(|network| network.contains(&from.ip().to_canonical())) {
                 return Ok((stream, from));
             }

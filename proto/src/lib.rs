@@ -8,6 +8,7 @@ pub mod browser_grant;
 pub mod cause;
 pub mod clock;
 pub mod codec;
+pub mod congestion;
 pub mod feature;
 pub mod frame;
 pub mod grant;

@@ -1,4 +1,4 @@
-//! Linux: clocks, and probes of TCP connections.
+//! Linux: clocks, and the probes and congestion control of TCP connections.
 
 use std::io;
 use std::os::fd::{BorrowedFd, RawFd};
@@ -43,6 +43,16 @@ pub async fn is_unreachable(socket: RawFd) -> bool {
 /// The time since a TCP connection last received data.
 pub fn quiet_for(socket: RawFd) -> Option<Duration> {
     info(socket).map(|info| Duration::from_millis(info.tcpi_last_data_recv.into()))
+}
+
+/// Switches a connection to BBR congestion control.
+pub fn use_bbr(stream: &tokio::net::TcpStream) -> io::Result<()> {
+    socket2::SockRef::from(stream).set_tcp_congestion(b"bbr")
+}
+
+/// The names in the kernel's list of `available` or `allowed` congestion controls, separated by spaces.
+pub fn congestion_controls(list: &str) -> Option<String> {
+    std::fs::read_to_string(format!("/proc/sys/net/ipv4/tcp_{list}_congestion_control")).ok()
 }
 
 #[expect(unsafe_code, reason = "the socket is borrowed elsewhere")]

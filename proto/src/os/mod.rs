@@ -22,4 +22,4 @@ pub use clocks::{awake, since_boot};
 pub use files::{
     Exposure, RawSocket, create_private_dir, create_private_file, exposure, open_lock_file, raw_socket, sync_dir,
 };
-pub use probes::{is_unreachable, quiet_for};
+pub use probes::{congestion_controls, is_unreachable, quiet_for, use_bbr};

@@ -9,6 +9,16 @@ pub async fn is_unreachable(_socket: RawSocket) -> bool {
     false
 }
 
+/// Does nothing: a program cannot choose BBR here.
+pub fn use_bbr(_stream: &tokio::net::TcpStream) -> std::io::Result<()> {
+    Ok(())
+}
+
+/// The names in a list of congestion controls: unknown.
+pub fn congestion_controls(_list: &str) -> Option<String> {
+    None
+}
+
 /// The time since a TCP connection last received data: unknown.
 pub fn quiet_for(_socket: RawSocket) -> Option<Duration> {
     None

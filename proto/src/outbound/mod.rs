@@ -4,9 +4,10 @@
 //! **Invariant:** every way carries the same bytes, so whom the caller's TLS trusts does not depend on it.
 
 mod proxy;
+pub mod race;
 
 use std::collections::BTreeMap;
-use std::net::SocketAddr;
+use std::net::{IpAddr, SocketAddr};
 use std::pin::pin;
 use std::time::{Duration, Instant};
 use std::{fmt, io};
@@ -20,6 +21,7 @@ use tokio::time::timeout;
 pub use proxy::{Proxy, VARIABLES};
 
 use crate::cause::describe;
+use crate::congestion;
 use crate::websocket::{self, Listener};
 
 /// How long a direct attempt has before the proxy is tried as well.
@@ -38,6 +40,8 @@ pub struct Way {
     pub proxy: Option<Proxy>,
     /// Its bytes travel in a WebSocket to the broker's web listener.
     pub websocket: bool,
+    /// The address of the proxy or target that answered last time. It is tried first, if the name still has it.
+    pub preferred: Option<IpAddr>,
 }
 
 /// Where to connect to.
@@ -79,9 +83,9 @@ struct BothFailed {
 }
 
 impl Way {
-    /// Returns true for the default.
+    /// Returns true if it needs neither a proxy nor a WebSocket.
     pub fn is_direct(&self) -> bool {
-        *self == Self::default()
+        self.proxy.is_none() && !self.websocket
     }
 
     /// Opens a connection. Also returns the first machine on the way.
@@ -90,10 +94,11 @@ impl Way {
         let open = async {
             let address = behind.map_or(target.address, |(web, _)| web);
             let stream = match &self.proxy {
-                Some(proxy) => proxy.connect(address).await?,
-                None => TcpStream::connect(address).await?,
+                Some(proxy) => proxy.connect(address, self.preferred).await?,
+                None => race::connect(address, self.preferred).await?,
             };
             stream.set_nodelay(true)?;
+            congestion::request_bbr(&stream);
             let next = stream.peer_addr()?;
             match behind {
                 Some((web, listener)) => Ok((Box::pin(websocket::open(stream, web, listener)).await?, next)),
@@ -111,7 +116,14 @@ impl Way {
         handshake: &impl Fn(TcpStream) -> F,
     ) -> Result<Connected<T>, Failure> {
         let (stream, next) = self.open(target).await.map_err(Failure::Connect)?;
-        Ok(Connected { stream: handshake(stream).await.map_err(Failure::Handshake)?, way: self.clone(), next })
+        let stream = handshake(stream).await.map_err(|error| {
+            if error.kind() == io::ErrorKind::TimedOut {
+                // A path that loses large packets would otherwise win every race.
+                race::demote(next);
+            }
+            Failure::Handshake(error)
+        })?;
+        Ok(Connected { stream, way: Self { preferred: Some(next.ip()), ..self.clone() }, next })
     }
 }
 
@@ -144,7 +156,7 @@ pub async fn connect<T, F: Future<Output = io::Result<T>>>(
     target: Target<'_>,
     handshake: &impl Fn(TcpStream) -> F,
 ) -> Result<Connected<T>, Failure> {
-    let (direct, wrapped) = (Way::default(), Way { proxy: None, websocket: true });
+    let (direct, wrapped) = (Way::default(), Way { websocket: true, ..Way::default() });
     let without_proxy = async {
         let failure = match direct.attempt(target, handshake).await {
             Err(failure) if failure.may_be_inspection() && target.behind.is_some() => failure,
@@ -209,7 +221,8 @@ async fn through<T, F: Future<Output = io::Result<T>>>(
     target: Target<'_>,
     handshake: &impl Fn(TcpStream) -> F,
 ) -> Result<Connected<T>, Failure> {
-    let [plain, wrapped] = [false, true].map(|websocket| Way { proxy: Some(proxy.clone()), websocket });
+    let [plain, wrapped] =
+        [false, true].map(|websocket| Way { proxy: Some(proxy.clone()), websocket, preferred: None });
     let first = match plain.attempt(target, handshake).await {
         Err(failure) if target.behind.is_some() => failure.into_error(),
         outcome => return outcome,

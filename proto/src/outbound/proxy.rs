@@ -57,13 +57,13 @@ impl Proxy {
         }))
     }
 
-    /// Opens a connection to `host:port`.
-    pub(super) async fn connect(&self, to: &str) -> io::Result<TcpStream> {
+    /// Opens a connection to `host:port`. `preferred` is the address of the proxy to try first.
+    pub(super) async fn connect(&self, to: &str, preferred: Option<IpAddr>) -> io::Result<TcpStream> {
         if self.scheme != "http" {
             let why = format!("`{}://` proxies are not supported; use an `http://` one", self.scheme);
             return Err(io::Error::new(io::ErrorKind::Unsupported, why));
         }
-        let mut stream = TcpStream::connect(&self.address).await?;
+        let mut stream = super::race::connect(&self.address, preferred).await?;
         let authorization = self.authorization.as_ref().map(|value| format!("Proxy-Authorization: {value}\r\n"));
         let request = format!("CONNECT {to} HTTP/1.1\r\nHost: {to}\r\n{}\r\n", authorization.unwrap_or_default());
         stream.write_all(request.as_bytes()).await?;

@@ -18,6 +18,8 @@ use super::address::may_connect;
 
 /// Time limit for a whole request.
 const TIMEOUT: Duration = Duration::from_secs(5);
+/// Addresses that are tried. Those of one family share [`TIMEOUT`].
+const ADDRESSES_MAX: usize = 4;
 /// Longest pause that a provider can ask for: its blocked users stay signed in meanwhile.
 const RETRY_AFTER_MAX: Duration = Duration::from_secs(3_600);
 /// Largest answer accepted, in bytes.
@@ -137,6 +139,7 @@ pub(super) fn unexpected_json(url: &str, error: &serde_json::Error) -> Error {
 fn build(client: reqwest::ClientBuilder) -> Result<Client, Error> {
     // A provider may close an idle connection just as it is used again, and a code can be redeemed only once.
     client
+        .connect_timeout(TIMEOUT)
         .timeout(TIMEOUT)
         .pool_max_idle_per_host(0)
         .build()
@@ -212,7 +215,7 @@ impl Resolve for Guarded {
                 let why = "resolves only to addresses that brokers may not connect to; see `login.private_providers`";
                 return Err(format!("`{}` {why}", name.as_str()).into());
             }
-            Ok(Box::new(found.into_iter()) as Addrs)
+            Ok(Box::new(outbound::race::interleave(found).into_iter().take(ADDRESSES_MAX)) as Addrs)
         })
     }
 }
