@@ -1,4 +1,4 @@
-//! Checks the machine: space on the data disk and its speed, open files, the clock.
+//! Checks the machine: space on the data disk and its speed, open files, the clock, congestion control.
 
 use std::fs::File;
 use std::io::Write as _;
@@ -8,6 +8,7 @@ use std::time::{Duration, Instant};
 use rustix::fs::{Mode, OFlags};
 use rustix::process::{Resource, getrlimit};
 use selvedge_proto::cause::describe;
+use selvedge_proto::congestion::MissingBbr;
 use selvedge_storage::room::{FULL_PERCENT, RESERVE_BYTES_MAX, Usage};
 
 use super::{Report, bytes, span};
@@ -41,6 +42,17 @@ pub(super) fn examine(config: &Valid<Config>, pid: Option<u32>, offsets_ms: &[i6
         speed(&config.data_dir, report);
     }
     open_files(config, pid, report);
+    congestion_control(report);
+}
+
+/// Warns once, however many roles this machine has.
+pub(super) fn congestion_control(report: &mut Report) {
+    const CODE: &str = "SE0423";
+    if let Some(missing) = MissingBbr::find()
+        && report.findings.iter().all(|finding| finding.code != CODE)
+    {
+        report.warn(CODE, "congestion", missing.to_string(), missing.remedy());
+    }
 }
 
 fn clock(offsets_ms: &[i64], report: &mut Report) {

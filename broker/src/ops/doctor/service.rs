@@ -30,6 +30,10 @@ impl Service {
             report.warn("SE0420", "service", format!("the {role} is not running"), next);
         }
         owners(role, &self.state, self.uid, report);
+        // An agent carries no sessions.
+        if role != "agent" {
+            super::machine::congestion_control(report);
+        }
     }
 }
 
