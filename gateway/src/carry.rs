@@ -22,21 +22,11 @@ pub(super) enum Far {
 impl Gateway {
     /// Asks a broker; none if the connection is denied or cannot be carried. `name` is the server name, or empty.
     pub(super) async fn far(&self, flow: Flow, transport: Transport, name: &str) -> Option<Far> {
-        let far = self.ask(flow, transport, name).await;
-        let (from, to) = (flow.from.ip(), flow.to);
-        let outcome = match &far {
-            Ok(Far::Session(_)) => "session",
-            Ok(Far::Direct(..)) => "direct",
-            Err(error) if error.exit_code() == 1 => {
-                debug!(%from, %to, %error, "connection denied");
-                "denied"
-            }
-            Err(error) => {
-                info!(%from, %to, reason = error.without_names(), "cannot forward a connection");
-                "failed"
-            }
+        let far = match self.ask(flow, transport, name).await {
+            Ok((way, flow)) => self.follow(way, flow, transport).await,
+            Err(error) => Err(error),
         };
-        metrics::counter!(GATEWAY_CONNECTIONS, "outcome" => outcome).increment(1);
+        count(flow, far.as_ref().map(|far| matches!(far, Far::Direct(..))));
         far.ok()
     }
 
@@ -46,19 +36,17 @@ impl Gateway {
         let _ = self.config.subscribe().wait_for(|config| !config.allows(to)).await;
     }
 
-    async fn ask(&self, Flow { from, mut to }: Flow, transport: Transport, name: &str) -> Result<Far, Error> {
+    /// Also returns the flow that was decided, which may lead to another of the name's addresses.
+    pub(super) async fn ask(&self, flow: Flow, transport: Transport, name: &str) -> Result<(Way, Flow), Error> {
+        let Flow { from, mut to } = flow;
         let client = self.client.speaking_for(from.ip());
-        let port = to.port();
-        let open = async |host: &str| Ok(Far::Session(client.open(host, port, transport).await?.into()));
         if self.names.is_made_up(to.ip()) {
             // An address without a name is asked for too, so that the attempt is recorded.
             let name = self.names.find(&client, to.ip()).await?;
-            return open(&name.unwrap_or_else(|| to.ip().to_string())).await;
+            return Ok((Way::Session(name.unwrap_or_else(|| to.ip().to_string())), flow));
         }
         let known = if self.seen.has(name, to.ip()) { NameCheck::Matches } else { NameCheck::Unchecked };
-        // On these ports, one address serves many sites, and every client says which one it wants.
-        let is_nameless = name.is_empty() && !matches!(port, 80 | 443);
-        let resolved = if is_nameless { self.seen.names(to.ip(), from.ip()) } else { Vec::new() };
+        let resolved = if name.is_empty() { self.resolved_names(flow) } else { Vec::new() };
         let mut way = client.egress(to, transport, name, known, resolved).await?;
         if matches!(way, Way::CheckName) {
             // The workload may have asked another name server, and been given another of the name's addresses.
@@ -67,15 +55,50 @@ impl Gateway {
             let check = if address.is_some() { NameCheck::Matches } else { NameCheck::Differs };
             way = client.egress(to, transport, name, check, Vec::new()).await?;
         }
-        let failed = |code| Error::Session { host: to.ip().to_string(), code };
+        Ok((way, Flow { from, to }))
+    }
+
+    /// The names that a connection without a server name may be meant for.
+    pub(super) fn resolved_names(&self, Flow { from, to }: Flow) -> Vec<String> {
+        // On these ports, one address serves many sites, and every client says which one it wants.
+        if matches!(to.port(), 80 | 443) { Vec::new() } else { self.seen.names(to.ip(), from.ip()) }
+    }
+
+    /// Opens the session, or checks a permit against `allow`.
+    pub(super) async fn follow(&self, way: Way, Flow { from, to }: Flow, transport: Transport) -> Result<Far, Error> {
         match way {
-            Way::Session(host) => open(&host).await,
+            Way::Session(host) => {
+                let client = self.client.speaking_for(from.ip());
+                Ok(Far::Session(client.open(&host, to.port(), transport).await?.into()))
+            }
             Way::Direct(permit) if self.config().allows(to) => Ok(Far::Direct(permit, to)),
             Way::Direct(mut permit) => {
                 permit.code = SessionCode::NotAllowed;
-                Err(failed(permit.code))
+                Err(failure(to, permit.code))
             }
-            Way::CheckName => Err(failed(SessionCode::ProtocolError)),
+            Way::CheckName => Err(failure(to, SessionCode::ProtocolError)),
         }
     }
+}
+
+/// Counts a connection by its outcome, and logs a failure.
+pub(super) fn count(flow: Flow, is_direct: Result<bool, &Error>) {
+    let (from, to) = (flow.from.ip(), flow.to);
+    let outcome = match is_direct {
+        Ok(false) => "session",
+        Ok(true) => "direct",
+        Err(error) if error.exit_code() == 1 => {
+            debug!(%from, %to, %error, "connection denied");
+            "denied"
+        }
+        Err(error) => {
+            info!(%from, %to, reason = error.without_names(), "cannot forward a connection");
+            "failed"
+        }
+    };
+    metrics::counter!(GATEWAY_CONNECTIONS, "outcome" => outcome).increment(1);
+}
+
+pub(super) fn failure(to: SocketAddr, code: SessionCode) -> Error {
+    Error::Session { host: to.ip().to_string(), code }
 }

@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 
 use hickory_proto::op::Message;
 use parking_lot::Mutex;
-use selvedge_link::os;
+use selvedge_link::{dial, os};
 
 /// How long an address counts as a name's after a name server has said so. Programs keep addresses longer than they may.
 const SEEN_FOR: Duration = Duration::from_secs(600);
@@ -23,6 +23,8 @@ const SERVERS_FOR: Duration = Duration::from_secs(5);
 pub(super) struct Seen {
     /// The latest last.
     answers: Mutex<HashMap<IpAddr, Vec<Answer>>>,
+    /// The addresses in the latest answers about each name, one answer for each family.
+    addresses: Mutex<HashMap<String, Vec<IpAddr>>>,
     /// Whether a workload may ask about a name, and until when that is known.
     questions: Mutex<HashMap<(IpAddr, String), (bool, Instant)>>,
     servers: Mutex<Option<(Vec<SocketAddr>, Instant)>>,
@@ -38,11 +40,26 @@ struct Answer {
 impl Seen {
     /// Notes the addresses in an answer about a name.
     pub(super) fn note(&self, name: &str, asker: Option<IpAddr>, answer: &Message) {
+        let found: Vec<IpAddr> = answer.answers.iter().filter_map(|record| record.data.ip_addr()).collect();
+        self.note_addresses(name, asker, &found);
+    }
+
+    fn note_addresses(&self, name: &str, asker: Option<IpAddr>, found: &[IpAddr]) {
+        let Some(first) = found.first() else { return };
+        let mut addresses = self.addresses.lock();
+        if addresses.len() >= KEPT_MAX {
+            addresses.clear();
+        }
+        let latest = addresses.entry(name.to_owned()).or_default();
+        latest.retain(|address| address.is_ipv4() != first.is_ipv4());
+        latest.extend(found.iter().filter(|address| address.is_ipv4() == first.is_ipv4()).take(dial::ADDRESSES_MAX));
+        drop(addresses);
+
         let mut answers = self.answers.lock();
         if answers.len() >= KEPT_MAX {
             answers.clear();
         }
-        for address in answer.answers.iter().filter_map(|record| record.data.ip_addr()) {
+        for &address in found {
             let known = answers.entry(address).or_default();
             known.retain(|known| (&*known.name, known.asker) != (name, asker));
             known.drain(..known.len().saturating_sub(ANSWERS_MAX - 1));
@@ -54,6 +71,14 @@ impl Seen {
     pub(super) fn has(&self, name: &str, address: IpAddr) -> bool {
         let is_it = |answer: &Answer| answer.name == name && answer.at.elapsed() < SEEN_FOR;
         self.answers.lock().get(&address).is_some_and(|answers| answers.iter().any(is_it))
+    }
+
+    /// The other addresses that all of these names have; none unless they all have `dialled` too.
+    pub(super) fn alternatives(&self, names: &[String], dialled: IpAddr) -> Vec<IpAddr> {
+        let is_shared = |address: IpAddr| names.iter().all(|name| self.has(name, address));
+        let name = names.first().filter(|_| is_shared(dialled));
+        let latest = name.and_then(|name| self.addresses.lock().get(name).cloned());
+        latest.into_iter().flatten().filter(|address| *address != dialled && is_shared(*address)).collect()
     }
 
     /// The names for which an address was given lately. Those that this workload has asked for itself come first; it may also have
@@ -95,5 +120,26 @@ impl Seen {
         let mut known = self.servers.lock();
         known.take_if(|(_, at)| at.elapsed() > SERVERS_FOR);
         known.get_or_insert_with(|| (os::name_servers(), Instant::now())).0.clone()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_alternative_belongs_to_every_name_that_the_workload_may_mean() {
+        let [a, b, c, six]: [IpAddr; 4] =
+            ["192.0.2.1", "192.0.2.2", "192.0.2.3", "2001:db8::1"].map(|text| text.parse().unwrap());
+        let names = ["one.example", "two.example"].map(String::from);
+        let seen = Seen::default();
+        seen.note_addresses(&names[0], None, &[a, b]);
+        seen.note_addresses(&names[0], None, &[six]);
+        seen.note_addresses(&names[1], None, &[a, b, c]);
+        assert_eq!(seen.alternatives(&names[..1], a), [b, six]);
+        assert_eq!(seen.alternatives(&names, a), [b]);
+        assert!(seen.alternatives(&names[..1], c).is_empty());
+        seen.note_addresses(&names[0], None, &[c]);
+        assert_eq!(seen.alternatives(&names[..1], a), [six, c]);
     }
 }

@@ -8,7 +8,6 @@ use std::time::Duration;
 use parking_lot::Mutex;
 use selvedge_link::copy::{self, Counts, Ended, Limits};
 use selvedge_link::dial;
-use selvedge_proto::frame::Transport;
 use selvedge_types::name::is_private;
 use tokio::io::AsyncReadExt as _;
 use tokio::net::{TcpListener, TcpStream};
@@ -16,13 +15,11 @@ use tokio::sync::oneshot;
 use tokio::task::JoinSet;
 use tokio::time::timeout;
 
-use super::carry::Far;
+use super::fallback::Server;
 use super::handshake::{Handshakes, Syn};
 use super::sockets::{self, Flow};
 use super::{Gateway, server_name};
 
-/// Time limit for connecting to a server on the internet.
-const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
 /// Time limit for a workload to complete its handshake once the application has answered.
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
 
@@ -81,7 +78,7 @@ pub(super) async fn serve_held(gateway: Arc<Gateway>, handshakes: Arc<Handshakes
 async fn carry_held(gateway: &Gateway, handshakes: &Handshakes, syn: Syn) -> Option<()> {
     let flow = syn.flow;
     let joining = async {
-        let Some(far) = gateway.far(flow, Transport::Tcp, "").await else {
+        let Some(far) = gateway.server(flow, "").await else {
             handshakes.refuse(&syn);
             return None;
         };
@@ -102,32 +99,22 @@ async fn carry_accepted(gateway: &Gateway, mut stream: TcpStream, flow: Flow) ->
         true => Default::default(),
         false => server_name::read(&mut stream, flow.to.port()).await,
     };
-    let far = Box::pin(gateway.far(flow, Transport::Tcp, &name)).await?;
+    let far = Box::pin(gateway.server(flow, &name)).await?;
     carry(gateway, stream, first, far).await
 }
 
 /// `first` has been read from the workload already.
-async fn carry(gateway: &Gateway, mut stream: TcpStream, first: Vec<u8>, far: Far) -> Option<()> {
+async fn carry(gateway: &Gateway, mut stream: TcpStream, first: Vec<u8>, far: Server) -> Option<()> {
     dial::prepare(&stream).ok()?;
     let (reader, writer) = stream.split();
     let mut workload = tokio::io::join(first.as_slice().chain(reader), writer);
     let ended = match far {
-        Far::Session(mut tunnel) => {
+        Server::Session(mut tunnel) => {
             copy::pump(&mut *tunnel, &mut workload, &Counts::default(), Limits::default()).await
         }
-        Far::Direct(mut permit, to) => {
-            let (limits, address) = (permit.limits(), [to]);
-            let connected = limits.cut?.run_until_cancelled(dial::application(&address, CONNECT_TIMEOUT)).await?;
-            let mut server = match connected {
-                Ok(server) => server,
-                Err(error) => {
-                    permit.code = dial::application_code(&error);
-                    return None;
-                }
-            };
-            dial::reset_on_close(&server);
+        Server::Direct(mut permit, to, mut server) => {
             let ended = tokio::select! {
-                ended = copy::pump(&mut server, &mut workload, &permit.counts, limits) => ended,
+                ended = copy::pump(&mut server, &mut workload, &permit.counts, permit.limits()) => ended,
                 () = gateway.disallowed(to) => Ended::Cut,
             };
             if matches!(ended, Ended::Clean) {
