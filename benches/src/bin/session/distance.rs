@@ -2,7 +2,7 @@
 
 use std::io::{Read as _, Write as _};
 use std::net::{Ipv4Addr, SocketAddr, TcpStream};
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::thread::sleep;
 use std::time::{Duration, Instant};
@@ -24,51 +24,93 @@ const APPLICATION: (&str, &str) = ("dc", "203.0.113.11");
 const DELAY_MS: u32 = 25;
 /// Time for a client to attach, and for the last session's hops to be replaced.
 const SETTLE: Duration = Duration::from_secs(1);
-const FLOW_TIME: Duration = Duration::from_secs(5);
+const FLOW_TIME: Duration = Duration::from_secs(10);
 
-/// Returns the round trips to the first answer in a client's first session, and in a later one.
-pub fn measure(wireguard: &Path) -> anyhow::Result<[f64; 2]> {
-    let conditions = Arc::new(Conditions::default());
-    for (name, address) in [USER, APPLICATION] {
-        line::machine(name, address, &conditions)?;
-    }
-    let echo = within(APPLICATION.0, || Echo::start_at(Ipv4Addr::UNSPECIFIED))?.address.port();
-    let bulk = within(APPLICATION.0, || Source::start_at(Ipv4Addr::UNSPECIFIED))?.address.port();
-    let (mut deployment, state) = set_up(&[("echo", "app.internal", echo), ("bulk", "app.internal", bulk)])?;
-    start_connector(&mut deployment);
+/// Returns the round trips to the first answer in a client's first session and in a later one, and [`loss_ratio`].
+pub fn measure(wireguard: &Path) -> anyhow::Result<[f64; 3]> {
+    let mut network = Network::start()?;
     let _tunnel = wireguard::start(wireguard, [USER, APPLICATION])?;
-    let rivals = [APPLICATION.1.parse()?, wireguard::INSIDE[1]];
+    sh(&format!("ip -n {} route add {} dev wg1 congctl cubic", APPLICATION.0, wireguard::INSIDE[0]));
+    let [cold, warm] = network.round_trips()?;
+    network.downloads(0, true)?;
+    Ok([cold, warm, network.downloads(1, true)?])
+}
 
-    let mut first_bytes = |delay_ms| {
-        conditions.set(delay_ms, 0);
-        medians(|| {
-            let own = start_client(&mut deployment, &state, echo);
-            let first = within(USER.0, || first_byte_ms(own))?;
-            sleep(SETTLE);
-            let [later, plain, tunnelled] =
-                within(USER.0, || [own, (rivals[0], echo).into(), (rivals[1], echo).into()].map(first_byte_ms));
-            deployment.kill("client");
-            Ok([first, later?, plain?, tunnelled?])
-        })
-    };
-    let (near, far) = (first_bytes(0)?, first_bytes(DELAY_MS)?);
-    let [cold, warm, plain, tunnelled] = std::array::from_fn(|at| (far[at] - near[at]) / f64::from(4 * DELAY_MS));
-    println!(
-        "round trips to the first answer: {cold:.2}, then {warm:.2}; plain TCP {plain:.2}, wireguard-go {tunnelled:.2}"
-    );
+/// The rate of a download with 1 % loss, divided by that of plain TCP with CUBIC.
+pub fn loss_ratio() -> anyhow::Result<f64> {
+    Network::start()?.downloads(1, false)
+}
 
-    let own = start_client(&mut deployment, &state, bulk);
-    for loss_pct in [0, 1] {
-        // Half of it on each line.
-        conditions.set(DELAY_MS, loss_pct * 5);
-        let [ours, plain, tunnelled] = within(USER.0, || {
-            medians(|| {
-                Ok([mib_per_s(own)?, mib_per_s((rivals[0], bulk).into())?, mib_per_s((rivals[1], bulk).into())?])
-            })
-        })?;
-        println!("MiB/s with {loss_pct} % loss: {ours:.2}; plain TCP {plain:.2}, wireguard-go {tunnelled:.2}");
+struct Network {
+    conditions: Arc<Conditions>,
+    deployment: Deployment,
+    /// The client's state directory.
+    state: PathBuf,
+    echo_port: u16,
+    bulk_port: u16,
+}
+
+impl Network {
+    fn start() -> anyhow::Result<Self> {
+        let conditions = Arc::new(Conditions::default());
+        for (name, address) in [USER, APPLICATION] {
+            line::machine(name, address, &conditions)?;
+        }
+        let echo = within(APPLICATION.0, || Echo::start_at(Ipv4Addr::UNSPECIFIED))?.address.port();
+        let bulk = within(APPLICATION.0, || Source::start_at(Ipv4Addr::UNSPECIFIED))?.address.port();
+        let (mut deployment, state) =
+            set_up(&selvedge_benches::binary()?, &[("echo", "app.internal", echo), ("bulk", "app.internal", bulk)])?;
+        start_connector(&mut deployment);
+        Ok(Self { conditions, deployment, state, echo_port: echo, bulk_port: bulk })
     }
-    Ok([cold, warm])
+
+    fn round_trips(&mut self) -> anyhow::Result<[f64; 2]> {
+        let echo = self.echo_port;
+        let rivals: [Ipv4Addr; 2] = [APPLICATION.1.parse()?, wireguard::INSIDE[1]];
+
+        let mut first_bytes = |delay_ms| {
+            self.conditions.set(delay_ms, 0);
+            medians(|| {
+                let own = start_client(&mut self.deployment, &self.state, echo);
+                let first = within(USER.0, || first_byte_ms(own))?;
+                sleep(SETTLE);
+                let [later, plain, tunnelled] =
+                    within(USER.0, || [own, (rivals[0], echo).into(), (rivals[1], echo).into()].map(first_byte_ms));
+                self.deployment.kill("client");
+                Ok([first, later?, plain?, tunnelled?])
+            })
+        };
+        let (near, far) = (first_bytes(0)?, first_bytes(DELAY_MS)?);
+        let [cold, warm, plain, tunnelled] = std::array::from_fn(|at| (far[at] - near[at]) / f64::from(4 * DELAY_MS));
+        println!(
+            "round trips to the first answer: {cold:.2}, then {warm:.2}; plain TCP {plain:.2}, wireguard-go {tunnelled:.2}"
+        );
+        Ok([cold, warm])
+    }
+
+    /// Prints the rates, and returns ours divided by that of plain TCP with CUBIC.
+    fn downloads(&mut self, loss_pct: u32, has_wireguard: bool) -> anyhow::Result<f64> {
+        // Half of it on each line.
+        self.conditions.set(DELAY_MS, loss_pct * 5);
+        let own = start_client(&mut self.deployment, &self.state, self.bulk_port);
+        wait("the connector", || !self.deployment.attachments().is_empty());
+        let plain = SocketAddr::new(APPLICATION.1.parse()?, self.bulk_port);
+        let download = |source: SocketAddr, default: &str| {
+            sh(&format!("ip -n {0} route replace default dev to-{0} congctl {default}", APPLICATION.0));
+            within(USER.0, || mib_per_s(source))
+        };
+        // BBR is not last, so that the connector's next hop starts with CUBIC.
+        let [ours, bbr, cubic] =
+            medians(|| Ok([download(own, "cubic")?, download(plain, "bbr")?, download(plain, "cubic")?]))?;
+        println!("MiB/s with {loss_pct} % loss: {ours:.2}; plain TCP {cubic:.2}, with BBR {bbr:.2}");
+        if has_wireguard {
+            let inside = SocketAddr::from((wireguard::INSIDE[1], self.bulk_port));
+            let [tunnelled] = medians(|| Ok([download(inside, "cubic")?]))?;
+            println!("MiB/s with {loss_pct} % loss: wireguard-go {tunnelled:.2}");
+        }
+        self.deployment.kill("client");
+        Ok(ours / cubic)
+    }
 }
 
 fn start_connector(deployment: &mut Deployment) {

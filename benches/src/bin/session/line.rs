@@ -27,14 +27,17 @@ impl Conditions {
 }
 
 /// Adds a machine whose only line leads to this process's network.
+///
+/// Routes make CUBIC the default in both directions, which a socket can override once it is connected. The sysctl of a
+/// namespace accepts only what the host allows.
 pub fn machine(name: &str, address: &str, conditions: &Arc<Conditions>) -> std::io::Result<()> {
     sh(&format!("ip netns add {name}"));
     let device = || DeviceBuilder::new().name(format!("to-{name}")).mtu(MTU).build_sync().map(Arc::new);
     let (near, far) = (device()?, within(name, device)?);
     sh(&format!(
-        "ip link set dev to-{name} up txqueuelen 10000; ip route add {address} dev to-{name}
+        "ip link set dev to-{name} up txqueuelen 10000; ip route add {address} dev to-{name} congctl cubic
          ip -n {name} link set lo up; ip -n {name} link set dev to-{name} up txqueuelen 10000
-         ip -n {name} address add {address} dev to-{name}; ip -n {name} route add default dev to-{name}"
+         ip -n {name} address add {address} dev to-{name}; ip -n {name} route add default dev to-{name} congctl cubic"
     ));
     carry(near.clone(), far.clone(), conditions.clone());
     carry(far, near, conditions.clone());
