@@ -1,21 +1,28 @@
-//! A local UDP port for one application.
+//! UDP to one application: each program has a session, because policies may tell programs apart.
 
-use std::time::Duration;
+use std::collections::HashMap;
+use std::io;
+use std::net::SocketAddr;
+use std::time::{Duration, Instant};
 
-use selvedge_proto::frame::Transport;
-use selvedge_session::udp::carry;
+use futures::StreamExt as _;
+use futures::stream::FuturesUnordered;
+use selvedge_link::udp::{IDLE_DEFAULT, is_about_earlier_packet};
+use selvedge_session::udp::{self, Inbox, Port, Post};
 use tokio::net::UdpSocket;
-use tokio::time::sleep;
 use tokio_util::sync::CancellationToken;
 use tracing::debug;
 
+use crate::platform::PROGRAMS;
 use crate::{Client, Error, Report};
 
-/// Pause between a failed session and the next attempt.
-const RETRY_PAUSE: Duration = Duration::from_secs(1);
+/// After a pause this long, a source port may belong to another program.
+const RECHECK_AFTER: Duration = Duration::from_secs(1);
+/// Senders whose programs are remembered; beyond that, all are looked up again.
+const SENDERS_MAX: usize = 4_096;
 
-/// Listens on a loopback address and forwards packets to `host:port` in one session. The session opens with the first
-/// packet and, after it has ended, again with the next one. Runs until `shutdown`.
+/// Listens on a loopback address and forwards packets to `host:port`. A program's session opens with its first packet and,
+/// after it has ended, again with the next one. Runs until `shutdown`.
 pub async fn connect_udp(
     client: &Client,
     host: &str,
@@ -25,39 +32,117 @@ pub async fn connect_udp(
     report: impl Fn(Report) + Send + Sync + 'static,
 ) -> Result<(), Error> {
     let sockets = listen.bind(UdpSocket::bind, UdpSocket::local_addr, &report).await?;
-    let sessions = async |socket: &UdpSocket| {
+    let target = Target { client, host, port, is_forwarded: false, report: &report };
+    let mut forwards = FuturesUnordered::new();
+    for socket in &sockets {
+        forwards.push(forward(&target, socket));
+    }
+    tokio::select! {
+        () = shutdown.cancelled() => Ok(()),
+        Some(error) = forwards.next() => Err(error.into()),
+    }
+}
+
+/// Serves a local port until it fails.
+async fn forward(target: &Target<'_>, socket: &UdpSocket) -> io::Error {
+    let (post, mut inbox) = udp::inbox();
+    let receiving = async {
+        let mut packet = vec![0; usize::from(u16::MAX)];
         loop {
-            if let Err(error) = socket.peek_from(&mut [0]).await {
-                debug!(%error, "cannot read from the local port");
-            }
-            match client.open(host, port, Transport::Udp).await {
-                Ok(tunnel) => {
-                    let session = tunnel.session();
-                    if let Err(error) = carry(socket, tunnel).await {
-                        debug!(%error, "session aborted");
-                        let reason = client.ending(session).await;
-                        report(Report::Ended { target: format!("{host}:{port}"), reason });
-                        sleep(RETRY_PAUSE).await;
-                    }
-                }
-                Err(error) => {
-                    report(Report::Failed { target: format!("{host}:{port}"), error });
-                    sleep(RETRY_PAUSE).await;
-                    forget(socket);
-                }
+            match socket.recv_from(&mut packet).await {
+                Ok((length, from)) => post.deliver(from, packet[..length].to_vec()),
+                Err(error) if is_about_earlier_packet(&error) => {}
+                Err(error) => return error,
             }
         }
     };
+    let serving = async {
+        loop {
+            target.serve(socket, &mut inbox).await;
+        }
+    };
     tokio::select! {
-        () = shutdown.cancelled() => {}
-        _ = futures::future::join_all(sockets.iter().map(sessions)) => {}
+        error = receiving => error,
+        never = serving => never,
     }
-    Ok(())
 }
 
-/// Discards the queued packets: their destination could not be reached.
-fn forget(socket: &UdpSocket) {
-    // On Windows, a packet that does not fit is an error.
-    let mut packet = vec![0; usize::from(u16::MAX)];
-    while socket.try_recv_from(&mut packet).is_ok() {}
+/// An application that programs send to.
+pub(crate) struct Target<'a> {
+    pub(crate) client: &'a Client,
+    pub(crate) host: &'a str,
+    pub(crate) port: u16,
+    /// The senders are on other machines, so their programs are unknown.
+    pub(crate) is_forwarded: bool,
+    pub(crate) report: &'a (dyn Fn(Report) + Send + Sync),
+}
+
+impl Target<'_> {
+    /// Passes each packet to its program's session. Returns when the last session has ended.
+    pub(crate) async fn serve(&self, local: &impl Port, inbox: &mut Inbox) {
+        let mut senders = Senders::default();
+        let mut posts = HashMap::<Option<String>, Post>::new();
+        let mut sessions = FuturesUnordered::new();
+        loop {
+            let packet = tokio::select! {
+                packet = inbox.receive() => packet,
+                Some(()) = sessions.next() => {
+                    if sessions.is_empty() && inbox.is_empty() {
+                        return;
+                    }
+                    continue;
+                }
+            };
+            let Some((from, payload)) = packet else { break };
+            let program = if self.is_forwarded { None } else { senders.program(from).await };
+            posts.retain(|_, post| !post.is_closed());
+            let post = posts.entry(program).or_insert_with_key(|program| {
+                let (post, packets) = udp::inbox();
+                sessions.push(self.session(program.clone(), local, packets));
+                post
+            });
+            post.deliver(from, payload);
+        }
+        drop(posts);
+        while sessions.next().await.is_some() {}
+    }
+
+    async fn session(&self, program: Option<String>, local: &impl Port, inbox: Inbox) {
+        let target = format!("{}:{}", self.host, self.port);
+        let mut tunnel = match self.client.open_udp(program.as_deref(), self.host, self.port).await {
+            Ok(tunnel) => tunnel,
+            Err(error) => {
+                (self.report)(Report::Failed { target, error });
+                return udp::refuse(local, inbox).await;
+            }
+        };
+        let Err(error) = udp::carry(local, inbox, &mut tunnel).await else { return tunnel.close().await };
+        debug!(%error, "session aborted");
+        let session = tunnel.session();
+        drop(tunnel);
+        let reason = self.client.ending(session).await;
+        (self.report)(Report::Ended { target, reason });
+    }
+}
+
+/// The program of each sender, and when it last sent.
+#[derive(Default)]
+struct Senders(HashMap<SocketAddr, (Option<String>, Instant)>);
+
+impl Senders {
+    async fn program(&mut self, from: SocketAddr) -> Option<String> {
+        let program = match self.0.remove(&from).filter(|(_, at)| at.elapsed() < IDLE_DEFAULT) {
+            Some((program, at)) if at.elapsed() < RECHECK_AFTER => program,
+            earlier => {
+                let found = tokio::task::spawn_blocking(move || PROGRAMS.sending_from(from)).await.ok().flatten();
+                // A program's last packet may outlive its socket.
+                found.or(earlier.and_then(|(program, _)| program))
+            }
+        };
+        if self.0.len() >= SENDERS_MAX {
+            self.0.clear();
+        }
+        self.0.insert(from, (program.clone(), Instant::now()));
+        program
+    }
 }

@@ -1,6 +1,7 @@
 //! The text of the gateway's nftables table.
 
 use super::Config;
+use super::icmp::ECHO_GROUP;
 use super::passage::PROBE_DEVICES;
 use super::rules::MARK;
 use super::sockets::Ports;
@@ -41,6 +42,12 @@ pub(super) fn table(config: &Config, sockets: &Sockets) -> String {
     let private = "ip daddr { 10.0.0.0/8, 100.64.0.0/10, 172.16.0.0/12, 192.168.0.0/16 }";
     let held = [&format!("ip daddr {pool}"), private, "ip6 daddr fc00::/7"].map(hold).concat();
     let held = if sockets.holds { &held } else { "" };
+    let echoes = |action: String| {
+        let rules = ["icmp", "icmpv6"].map(|protocol| format!("{protocol} type echo-request {action}\n"));
+        if sockets.holds { rules.concat() } else { String::new() }
+    };
+    let pings = echoes(format!("meta mark set {MARK} accept"));
+    let held_pings = echoes(format!("log group {ECHO_GROUP} drop"));
     let count = |name: &str| {
         format!(
             "meta mark != {MARK} return\niifname != {interfaces} return\n{SYN} counter name {name}\nudp dport 53 counter name {name}"
@@ -59,7 +66,7 @@ pub(super) fn table(config: &Config, sockets: &Sockets) -> String {
                 fib daddr type {{ broadcast, multicast }} return
                 {questions}
                 fib daddr type local return
-                {connections}
+                {connections}{pings}
                 icmp type destination-unreachable meta mark set {MARK} accept
                 icmpv6 type {{ destination-unreachable, packet-too-big }} meta mark set {MARK} accept
             }}
@@ -73,7 +80,7 @@ pub(super) fn table(config: &Config, sockets: &Sockets) -> String {
                 {passed}
                 tcp dport 53 fib daddr type local return
                 tcp dport 53 ip daddr {name_server} return
-                {held}
+                {held}{held_pings}
             }}
             chain forward {{
                 type filter hook forward priority filter

@@ -5,12 +5,11 @@ use std::collections::HashMap;
 use std::io;
 use std::net::SocketAddr;
 use std::sync::Arc;
-use std::time::Duration;
 
 use selvedge_link::copy::Ended;
-use selvedge_link::udp::pump;
-use selvedge_proto::frame::{DATAGRAM_BYTES_MAX, Transport};
-use selvedge_session::udp::{self, Datagrams, Inbox, Post};
+use selvedge_proto::frame::Transport;
+use selvedge_session::ip::icmp::port_unreachable;
+use selvedge_session::udp::{self, Inbox, Port, Post};
 use tokio::net::UdpSocket;
 use tokio::task::JoinSet;
 use tracing::debug;
@@ -19,13 +18,10 @@ use super::Gateway;
 use super::carry::Far;
 use super::sockets::{self, Flow};
 
-/// After a denial, further packets are dropped for this long without asking again.
-const DENIED_FOR: Duration = Duration::from_secs(1);
-
 /// Carries packets, for as long as it is polled.
 pub(super) async fn serve(gateway: Arc<Gateway>, socket: UdpSocket) {
     let (mut posts, mut sessions) = (HashMap::<(SocketAddr, SocketAddr), Post>::new(), JoinSet::new());
-    let mut buffer = vec![0; DATAGRAM_BYTES_MAX];
+    let mut buffer = vec![0; usize::from(u16::MAX)];
     loop {
         let (length, flow) = sockets::receive(&socket, &mut buffer).await;
         while let Some(ended) = sessions.try_join_next() {
@@ -36,7 +32,10 @@ pub(super) async fn serve(gateway: Arc<Gateway>, socket: UdpSocket) {
         let port = if gateway.names.is_made_up(flow.to.ip()) { 0 } else { flow.from.port() };
         let key = (SocketAddr::new(flow.from.ip(), port), flow.to);
         if posts.get(&key).is_none_or(Post::is_closed) {
-            let Some(place) = gateway.connections.take(flow.from.ip()) else { continue };
+            let Some(place) = gateway.connections.take(flow.from.ip()) else {
+                gateway.icmp.send(port_unreachable(flow.from, flow.to), flow.from.ip());
+                continue;
+            };
             let ((post, inbox), gateway) = (udp::inbox(), gateway.clone());
             posts.insert(key, post);
             sessions.spawn(async move {
@@ -47,43 +46,39 @@ pub(super) async fn serve(gateway: Arc<Gateway>, socket: UdpSocket) {
                 key
             });
         }
-        posts[&key].deliver(flow.from, &buffer[..length]);
+        posts[&key].deliver(flow.from, buffer[..length].to_vec());
     }
 }
 
 async fn carry(gateway: &Gateway, flow: Flow, inbox: Inbox) -> io::Result<()> {
-    let Some(far) = gateway.far(flow, Transport::Udp, "").await else {
-        tokio::time::sleep(DENIED_FOR).await;
-        return Ok(());
-    };
-    let port = Port { inbox, answers: sockets::answering_from(flow.to)? };
+    let far = gateway.far(flow, Transport::Udp, "").await;
+    let port = Destination { gateway, address: flow.to, answers: sockets::answering_from(flow.to)? };
     match far {
-        Far::Session(tunnel) => udp::carry(&port, tunnel).await,
-        // Both halves of a session, joined in memory.
-        Far::Direct(mut permit, to) => {
-            let (near, mut far) = tokio::io::duplex(4 * DATAGRAM_BYTES_MAX);
+        None => udp::refuse(&port, inbox).await,
+        Some(Far::Session(tunnel)) => udp::carry(&port, inbox, tunnel).await?,
+        Some(Far::Direct(mut permit, to)) => {
             permit.code = tokio::select! {
-                carried = udp::carry(&port, near) => return carried,
-                ended = pump(to, &mut far, &permit.counts, permit.limits()) => ended.code(),
+                ended = udp::carry_direct(&port, inbox, to, &permit.counts, permit.limits()) => ended.code(),
                 () = gateway.disallowed(to) => Ended::Cut.code(),
             };
-            Ok(())
         }
     }
+    Ok(())
 }
 
 /// The address that a workload sends to.
-struct Port {
-    inbox: Inbox,
+struct Destination<'a> {
+    gateway: &'a Gateway,
+    address: SocketAddr,
     answers: UdpSocket,
 }
 
-impl Datagrams for Port {
-    async fn receive(&self, buffer: &mut [u8]) -> io::Result<(usize, SocketAddr)> {
-        self.inbox.receive(buffer).await
-    }
-
+impl Port for Destination<'_> {
     async fn send(&self, payload: &[u8], to: SocketAddr) -> io::Result<()> {
         self.answers.send_to(payload, to).await.map(drop)
+    }
+
+    async fn refuse(&self, sender: SocketAddr) {
+        self.gateway.icmp.send(port_unreachable(sender, self.address), sender.ip());
     }
 }

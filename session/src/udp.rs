@@ -1,64 +1,92 @@
-//! Carries UDP packets in a session: all senders share it, and each local address is a flow of its own.
+//! Carries UDP packets in a session, in which each local address is a flow of its own.
+//!
+//! This side has no idle timeout: the connector knows the application's, and ends the session.
 
 use std::collections::BTreeMap;
 use std::io;
 use std::net::SocketAddr;
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use bytes::Bytes;
 use futures::{SinkExt as _, StreamExt as _};
 use parking_lot::Mutex;
-use selvedge_proto::frame::{DATAGRAM_BYTES_MAX, Datagram, DatagramCodec};
-use tokio::io::{AsyncRead, AsyncWrite};
+use selvedge_link::copy::{Counts, Ended, Limits};
+use selvedge_link::udp::{FLOWS_MAX, QUEUE_BYTES_MAX, QUEUE_OVERHEAD_BYTES, REFUSED};
+use selvedge_proto::frame::{DATAGRAM_BYTES_MAX, Datagram, DatagramCodec, Transport};
+use tokio::io::{AsyncRead, AsyncWrite, AsyncWriteExt as _};
 use tokio::net::UdpSocket;
-use tokio::sync::mpsc;
-use tokio::time::timeout;
+use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc};
 use tokio_util::codec::{FramedRead, FramedWrite};
 use tracing::debug;
 
-/// Local addresses served by one front end; a new one replaces the one that has been idle longest.
-pub const FLOWS_MAX: usize = 256;
-/// Packets that wait in an [`Inbox`].
-const QUEUED_MAX: usize = 64;
-/// An [`Inbox`] without packets ends its session after this time.
-const IDLE: Duration = Duration::from_secs(120);
+use crate::{Client, Error, Tunnel, attempt};
 
-/// Where packets of programs come from and go to.
-pub trait Datagrams: Sync {
-    /// Returns the length and the sender of the next packet.
-    fn receive(&self, buffer: &mut [u8]) -> impl Future<Output = io::Result<(usize, SocketAddr)>> + Send;
+/// How long packets are refused before a broker is asked again.
+const REFUSED_FOR: Duration = Duration::from_secs(1);
 
-    /// Delivers a packet.
-    fn send(&self, payload: &[u8], to: SocketAddr) -> impl Future<Output = io::Result<()>> + Send;
+impl Client {
+    /// Opens one UDP session for a program, whose name policies may ask for.
+    pub async fn open_udp(&self, program: Option<&str>, host: &str, port: u16) -> Result<Tunnel, Error> {
+        attempt::open(self, host, port, Transport::Udp, program, None).await
+    }
 }
 
+/// The local address that programs send to.
+pub trait Port: Sync {
+    /// Delivers a reply.
+    fn send(&self, payload: &[u8], to: SocketAddr) -> impl Future<Output = io::Result<()>> + Send;
+
+    /// Tells a sender that the port is closed.
+    fn refuse(&self, sender: SocketAddr) -> impl Future<Output = ()> + Send;
+}
+
+impl Port for UdpSocket {
+    async fn send(&self, payload: &[u8], to: SocketAddr) -> io::Result<()> {
+        self.send_to(payload, to).await.map(drop)
+    }
+
+    /// An ordinary socket cannot send ICMP errors.
+    async fn refuse(&self, sender: SocketAddr) {
+        debug!(%sender, "datagram refused");
+    }
+}
+
+/// The sender, the payload, and its share of the queue's bytes.
+type Queued = (SocketAddr, Vec<u8>, OwnedSemaphorePermit);
+
 /// Packets of programs that wait for their session.
-pub struct Inbox(tokio::sync::Mutex<mpsc::Receiver<(SocketAddr, Vec<u8>)>>);
+pub struct Inbox(mpsc::Receiver<Queued>);
 
 /// Fills an [`Inbox`].
-pub struct Post(mpsc::Sender<(SocketAddr, Vec<u8>)>);
+pub struct Post(mpsc::Sender<Queued>, Arc<Semaphore>);
 
 /// Creates a bounded queue for the packets of one session.
 pub fn inbox() -> (Post, Inbox) {
-    let (sender, receiver) = mpsc::channel(QUEUED_MAX);
-    (Post(sender), Inbox(receiver.into()))
+    let (sender, receiver) = mpsc::channel(QUEUE_BYTES_MAX / QUEUE_OVERHEAD_BYTES);
+    (Post(sender, Arc::new(Semaphore::new(QUEUE_BYTES_MAX))), Inbox(receiver))
 }
 
 impl Inbox {
-    /// Like [`Datagrams::receive`]; fails if programs have sent nothing for a long time.
-    pub async fn receive(&self, buffer: &mut [u8]) -> io::Result<(usize, SocketAddr)> {
-        let mut packets = self.0.lock().await;
-        let (from, payload) = timeout(IDLE, packets.recv()).await?.ok_or(io::ErrorKind::UnexpectedEof)?;
-        let length = payload.len().min(buffer.len());
-        buffer[..length].copy_from_slice(&payload[..length]);
-        Ok((length, from))
+    /// Returns the next packet and its sender; none once the [`Post`] is gone. **Cancel safety:** safe.
+    pub async fn receive(&mut self) -> Option<(SocketAddr, Vec<u8>)> {
+        self.0.recv().await.map(|(from, payload, _)| (from, payload))
+    }
+
+    /// Returns true if no packet is waiting.
+    pub fn is_empty(&self) -> bool {
+        self.0.is_empty()
     }
 }
 
 impl Post {
-    /// Drops the packet if too many are waiting, as a network would.
-    pub fn deliver(&self, from: SocketAddr, payload: &[u8]) {
-        let _ = self.0.try_send((from, payload.to_vec()));
+    /// Drops the packet if it is too large or too many are waiting, as a network would.
+    pub fn deliver(&self, from: SocketAddr, payload: Vec<u8>) {
+        if payload.len() <= DATAGRAM_BYTES_MAX
+            && let Ok(room) = self.1.clone().try_acquire_many_owned((payload.len() + QUEUE_OVERHEAD_BYTES) as u32)
+        {
+            // Fails only if the session has ended.
+            let _ = self.0.try_send((from, payload, room));
+        }
     }
 
     /// Returns true if the session has ended.
@@ -67,46 +95,26 @@ impl Post {
     }
 }
 
-impl Datagrams for UdpSocket {
-    async fn receive(&self, buffer: &mut [u8]) -> io::Result<(usize, SocketAddr)> {
-        loop {
-            match self.recv_from(buffer).await {
-                Err(error) if selvedge_link::udp::is_about_earlier_packet(&error) => {}
-                received => return received,
-            }
-        }
-    }
-
-    async fn send(&self, payload: &[u8], to: SocketAddr) -> io::Result<()> {
-        self.send_to(payload, to).await.map(drop)
-    }
-}
-
-/// Moves packets until the session ends. Both directions run at once: each end reads while it writes, so neither blocks
-/// forever.
-pub async fn carry<S: AsyncRead + AsyncWrite>(socket: &impl Datagrams, tunnel: S) -> io::Result<()> {
+/// Moves packets until the session or the inbox ends. Both directions run at once: each end reads while it writes, so neither
+/// blocks forever.
+pub async fn carry<S: AsyncRead + AsyncWrite>(port: &impl Port, mut inbox: Inbox, tunnel: S) -> io::Result<()> {
     let (reader, writer) = tokio::io::split(tunnel);
     let (mut reader, mut writer) = (FramedRead::new(reader, DatagramCodec), FramedWrite::new(writer, DatagramCodec));
     let flows = Mutex::new(Flows::default());
     let sending = async {
-        let mut packet = vec![0; DATAGRAM_BYTES_MAX + 1];
-        loop {
-            let (len, from) = socket.receive(&mut packet).await?;
-            if len > DATAGRAM_BYTES_MAX {
-                continue;
-            }
+        while let Some((from, payload)) = inbox.receive().await {
             let flow = flows.lock().of(from, Instant::now());
-            let payload = Bytes::copy_from_slice(&packet[..len]);
-            writer.send(Datagram { flow, payload }).await.map_err(io::Error::other)?;
+            writer.send(Datagram { flow, payload: payload.into() }).await.map_err(io::Error::other)?;
         }
+        Ok(())
     };
     let receiving = async {
         while let Some(packet) = reader.next().await {
             let Datagram { flow, payload } = packet.map_err(io::Error::other)?;
-            let to = flows.lock().address(flow, Instant::now());
-            if let Some(to) = to
-                && let Err(error) = socket.send(&payload, to).await
-            {
+            let Some(to) = flows.lock().address(flow & !REFUSED, Instant::now()) else { continue };
+            if flow & REFUSED != 0 {
+                port.refuse(to).await;
+            } else if let Err(error) = port.send(&payload, to).await {
                 debug!(%error, "cannot deliver a packet");
             }
         }
@@ -115,6 +123,39 @@ pub async fn carry<S: AsyncRead + AsyncWrite>(socket: &impl Datagrams, tunnel: S
     tokio::select! {
         ended = sending => ended,
         ended = receiving => ended,
+    }
+}
+
+/// The same with sockets on this machine in the place of a connector.
+pub async fn carry_direct(
+    port: &impl Port,
+    inbox: Inbox,
+    to: SocketAddr,
+    counts: &Counts,
+    limits: Limits<'_>,
+) -> Ended {
+    let (mut near, mut far) = tokio::io::duplex(DATAGRAM_BYTES_MAX);
+    let mut sockets = selvedge_link::udp::Flows::new(to);
+    let carrying = async {
+        carry(port, inbox, &mut near).await?;
+        near.shutdown().await
+    };
+    tokio::select! {
+        Err(error) = carrying => Ended::Second(error),
+        ended = sockets.pump(&mut far, counts, limits) => ended,
+    }
+}
+
+/// Answers as a closed port does, for a moment.
+pub async fn refuse(port: &impl Port, mut inbox: Inbox) {
+    let refusing = async {
+        while let Some((from, _)) = inbox.receive().await {
+            port.refuse(from).await;
+        }
+    };
+    tokio::select! {
+        () = refusing => {}
+        () = tokio::time::sleep(REFUSED_FOR) => {}
     }
 }
 
@@ -139,7 +180,7 @@ impl Flows {
             self.by_address.remove(&whose);
         }
         let number = self.next;
-        self.next = self.next.wrapping_add(1);
+        self.next = (self.next + 1) % REFUSED;
         self.by_address.insert(address, number);
         self.by_number.insert(number, (address, now));
         number
@@ -156,6 +197,37 @@ impl Flows {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    /// Collects replies, and `None` for refusals.
+    impl Port for mpsc::Sender<Option<Vec<u8>>> {
+        async fn send(&self, payload: &[u8], _: SocketAddr) -> io::Result<()> {
+            self.try_send(Some(payload.to_vec())).map_err(io::Error::other)
+        }
+
+        async fn refuse(&self, _: SocketAddr) {
+            self.try_send(None).unwrap();
+        }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_burst_waits_for_its_session_and_replies_arrive_an_hour_later() {
+        let (post, inbox) = inbox();
+        for _ in 0..500 {
+            post.deliver(([127, 0, 0, 1], 1_000).into(), vec![0; 1_400]);
+        }
+        let (port, mut replies) = mpsc::channel::<Option<Vec<u8>>>(1);
+        let (near, far) = tokio::io::duplex(1_024);
+        tokio::spawn(async move { carry(&port, inbox, near).await });
+        let mut connector = tokio_util::codec::Framed::new(far, DatagramCodec);
+        for _ in 0..500 {
+            assert_eq!(connector.next().await.unwrap().unwrap().flow, 0);
+        }
+        tokio::time::sleep(Duration::from_secs(3_600)).await;
+        for (flow, expected) in [(0, Some(Vec::new())), (REFUSED, None)] {
+            connector.send(Datagram { flow, payload: bytes::Bytes::new() }).await.unwrap();
+            assert_eq!(replies.recv().await, Some(expected));
+        }
+    }
 
     #[test]
     fn a_new_flow_replaces_the_one_that_has_been_idle_longest() {

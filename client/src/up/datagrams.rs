@@ -1,18 +1,20 @@
-//! UDP: all packets to one application share a session, and each sender is a flow of its own.
+//! UDP: sorts packets by their destination, and delivers replies and refusals.
 
 use std::collections::HashMap;
 use std::io;
-use std::net::SocketAddr;
+use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 
 use parking_lot::Mutex;
-use selvedge_proto::frame::Transport;
-use selvedge_session::udp::{self, Datagrams, Inbox, Post, carry};
-use tokio::net::UdpSocket;
+use selvedge_link::copy::{Counts, Limits};
+use selvedge_session::ip::{fragments, icmp};
+use selvedge_session::udp::{self, Inbox, Port, Post};
 use tracing::debug;
 
 use super::forwarded::Admitted;
-use super::{CONNECTIONS_MAX, Flow, MTU, Shared};
+use super::{CONNECTIONS_MAX, Flow, MTU, Shared, packet};
+use crate::Report;
+use crate::udp::Target;
 
 /// The address that programs send to. What is passed on has a socket for each sender, so the sender's address follows.
 /// Last is the interface of forwarded packets, which have sessions of their own.
@@ -24,84 +26,99 @@ pub(super) struct Sessions(Arc<Mutex<HashMap<Key, Post>>>);
 
 impl Sessions {
     /// Passes a packet to its session, and opens that if there is none. Drops the packet if too many are waiting.
-    pub(super) fn pass(&self, shared: &Arc<Shared>, (from, to): Flow, payload: &[u8]) {
-        let Some(Admitted { forwarded_from }) = shared.admit_packet((from, to)) else { return };
-        let mut sessions = self.0.lock();
-        let open = |sender| sessions.get(&(to, sender, forwarded_from.clone())).filter(|session| !session.is_closed());
-        if let Some(session) = open(None).or_else(|| open(Some(from))) {
-            return session.deliver(from, payload);
+    pub(super) async fn pass(&self, shared: &Arc<Shared>, (from, to): Flow, payload: &[u8]) {
+        if !to.ip().is_multicast() && self.queue(shared, (from, to), payload).is_none() {
+            shared.send_packet(icmp::port_unreachable(from, to), false).await;
         }
-        let host = shared.pool.load().names.name(to.ip()).or_else(|| shared.routed_host(to.ip()));
-        if sessions.len() >= CONNECTIONS_MAX || (host.is_none() && !shared.passes_on(to.ip())) {
-            return;
-        }
-        let (post, packets) = udp::inbox();
-        post.deliver(from, payload);
-        sessions.insert((to, host.is_none().then_some(from), forwarded_from.clone()), post);
-        let (own, sessions) = (shared.clone(), self.clone());
-        shared.spawn(async move {
-            let port = Port { shared: &own, own: to, packets };
-            match host {
-                Some(host) => serve(port, &host, forwarded_from).await,
-                None => drop(pass_on(port, from).await.inspect_err(|error| debug!(%error, %to, "flow ended"))),
-            }
-            sessions.0.lock().retain(|_, session| !session.is_closed());
-        });
     }
 
     /// Ends all sessions, once they have sent the packets that are waiting.
     pub(super) fn close(&self) {
         self.0.lock().clear();
     }
-}
 
-async fn serve(port: Port<'_>, host: &str, forwarded_from: Option<String>) {
-    let shared = port.shared;
-    let target = format!("{host}:{}/udp", port.own.port());
-    match shared.client.forwarding_from(forwarded_from).open(host, port.own.port(), Transport::Udp).await {
-        Ok(mut tunnel) => {
-            if let Err(error) = carry(&port, &mut tunnel).await {
-                debug!(%error, target, "session ended");
-            }
-            if shared.has_ended() {
-                tunnel.close().await;
-            }
+    /// `None` if the packet is refused.
+    fn queue(&self, shared: &Arc<Shared>, (from, to): Flow, payload: &[u8]) -> Option<()> {
+        let Admitted { forwarded_from } = shared.admit_packet((from, to))?;
+        let mut sessions = self.0.lock();
+        let open = |sender| sessions.get(&(to, sender, forwarded_from.clone())).filter(|session| !session.is_closed());
+        if let Some(session) = open(None).or_else(|| open(Some(from))) {
+            session.deliver(from, payload.to_vec());
+            return Some(());
         }
-        Err(error) => shared.report_failure(target, error),
-    }
-}
-
-/// Exchanges one sender's packets with the real owner of the address.
-async fn pass_on(port: Port<'_>, sender: SocketAddr) -> io::Result<()> {
-    let any: SocketAddr = if port.own.is_ipv4() { ([0; 4], 0).into() } else { ([0_u16; 8], 0).into() };
-    let socket = UdpSocket::bind(any).await?;
-    socket.connect(port.own).await?;
-    let mut sent = vec![0; usize::from(MTU)];
-    let mut received = vec![0; usize::from(MTU)];
-    loop {
-        tokio::select! {
-                   packet = port.receive(&mut sent) => {
-        socket.send(&sent[..packet?.0]).await?;
+        if sessions.len() >= CONNECTIONS_MAX {
+            return None;
         }
-                   length = socket.recv(&mut received) => port.send(&received[..length?], sender).await?,
-               }
+        let is_passed_on = shared.passes_on(to.ip()) && shared.routed_host(to.ip()).is_none();
+        let (post, inbox) = udp::inbox();
+        post.deliver(from, payload.to_vec());
+        sessions.insert((to, is_passed_on.then_some(from), forwarded_from.clone()), post);
+        let destination = Destination { shared: shared.clone(), address: to, forwarded_from };
+        let sessions = self.clone();
+        shared.spawn(async move {
+            if is_passed_on {
+                let ended = udp::carry_direct(&destination, inbox, to, &Counts::default(), Limits::default()).await;
+                debug!(%ended, %to, "flow ended");
+            } else {
+                destination.serve(inbox).await;
+            }
+            sessions.0.lock().retain(|_, session| !session.is_closed());
+        });
+        Some(())
     }
 }
 
-/// The address that stands for an application.
-struct Port<'a> {
-    shared: &'a Shared,
-    own: SocketAddr,
-    packets: Inbox,
+/// An address that programs send to.
+struct Destination {
+    shared: Arc<Shared>,
+    address: SocketAddr,
+    forwarded_from: Option<String>,
 }
 
-impl Datagrams for Port<'_> {
-    async fn receive(&self, buffer: &mut [u8]) -> io::Result<(usize, SocketAddr)> {
-        self.packets.receive(buffer).await
+impl Destination {
+    async fn serve(&self, mut inbox: Inbox) {
+        let shared = &self.shared;
+        let Some(host) = shared.host_at(self.address.ip()).await else { return udp::refuse(self, inbox).await };
+        let report = |report: Report| match report {
+            Report::Failed { target, error } => shared.report_failure(format!("{target}/udp"), error),
+            // Nearly all of a machine's UDP sessions end by their idle timeout, long after their programs.
+            Report::Ended { target, reason } if shared.command.is_none() => debug!(reason, target, "session ended"),
+            report => (shared.report)(report),
+        };
+        let client = shared.client.forwarding_from(self.forwarded_from.clone());
+        let is_forwarded = self.forwarded_from.is_some();
+        let target = Target { client: &client, host: &host, port: self.address.port(), is_forwarded, report: &report };
+        target.serve(self, &mut inbox).await;
     }
+}
 
+impl Port for Destination {
     async fn send(&self, payload: &[u8], to: SocketAddr) -> io::Result<()> {
-        self.shared.send_datagram(self.own, to, payload).await;
+        let packet = packet::datagram(self.address, to, payload).ok_or(io::ErrorKind::InvalidInput)?;
+        self.shared.send_packet(packet, self.forwarded_from.is_some()).await;
         Ok(())
+    }
+
+    async fn refuse(&self, sender: SocketAddr) {
+        self.shared.send_packet(icmp::port_unreachable(sender, self.address), false).await;
+    }
+}
+
+impl Shared {
+    /// The private host that an address stands for, even if a program has kept it since before this process began.
+    pub(super) async fn host_at(&self, address: IpAddr) -> Option<String> {
+        let pool = self.pool.load_full();
+        let name = pool.names.find(&self.client, address).await;
+        // Opening a session then reports why no broker answers.
+        name.unwrap_or_else(|_| pool.names.name(address)).or_else(|| self.routed_host(address))
+    }
+
+    /// Delivers a packet to a program. One that the machine forwards has to fit a link of unknown size.
+    pub(super) async fn send_packet(&self, packet: Vec<u8>, is_forwarded: bool) {
+        for fragment in fragments::split(packet, if is_forwarded { fragments::MTU_MIN } else { usize::from(MTU) }) {
+            if let Err(error) = self.device.send(&fragment).await {
+                debug!(%error, "cannot deliver a packet");
+            }
+        }
     }
 }

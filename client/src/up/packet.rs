@@ -2,8 +2,9 @@
 
 use std::net::SocketAddr;
 
+use selvedge_session::ip::Header;
 use smoltcp::phy::ChecksumCapabilities;
-use smoltcp::wire::{IpAddress, IpProtocol, IpRepr, IpVersion, Ipv4Packet, Ipv6Packet, TcpPacket, UdpPacket, UdpRepr};
+use smoltcp::wire::{IpAddress, IpProtocol, IpRepr, TcpPacket, UdpPacket, UdpRepr};
 
 /// Hops that a packet may take; it takes one.
 const HOPS: u8 = 64;
@@ -26,24 +27,11 @@ pub(super) enum Protocol<'a> {
 }
 
 impl<'a> Packet<'a> {
-    /// Parses a packet; none if it is malformed, or neither UDP nor unicast TCP or ICMP.
+    /// Parses a reassembled packet; none if it is malformed, or neither UDP nor unicast TCP or ICMP.
     pub(super) fn parse(bytes: &'a [u8]) -> Option<Self> {
-        let (from, to, protocol, payload): (IpAddress, IpAddress, _, _) =
-            match IpVersion::of_packet(bytes.get(..1)?).ok()? {
-                IpVersion::Ipv4 => {
-                    let packet = Ipv4Packet::new_checked(bytes).ok()?;
-                    // The device is large enough for every packet, so nothing is fragmented.
-                    let is_whole = !packet.more_frags() && packet.frag_offset() == 0;
-                    let (from, to) = (packet.src_addr().into(), packet.dst_addr().into());
-                    is_whole.then_some((from, to, packet.next_header(), packet.payload()))?
-                }
-                IpVersion::Ipv6 => {
-                    let packet = Ipv6Packet::new_checked(bytes).ok()?;
-                    (packet.src_addr().into(), packet.dst_addr().into(), packet.next_header(), packet.payload())
-                }
-            };
+        let (Header { from, to, protocol }, payload) = Header::parse(bytes)?;
         // A stack cannot have such an address.
-        if protocol != IpProtocol::Udp && !to.is_unicast() {
+        if protocol != IpProtocol::Udp && !IpAddress::from(to).is_unicast() {
             return None;
         }
         let (ports, protocol) = match protocol {
@@ -59,8 +47,7 @@ impl<'a> Packet<'a> {
             IpProtocol::Icmp | IpProtocol::Icmpv6 => ((0, 0), Protocol::Echo),
             _ => return None,
         };
-        let at = |address: IpAddress, port| SocketAddr::new(address.into(), port);
-        Some(Self { from: at(from, ports.0), to: at(to, ports.1), protocol })
+        Some(Self { from: SocketAddr::new(from, ports.0), to: SocketAddr::new(to, ports.1), protocol })
     }
 }
 

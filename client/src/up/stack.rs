@@ -23,7 +23,7 @@ const WINDOW_BYTES: usize = 512 << 10;
 /// Longest sleep of an idle connection.
 const IDLE: Duration = Duration::from_secs(60);
 
-/// Answers a packet as a machine without open ports does: with a reset, or with an echo.
+/// Answers a packet as a machine without open ports does: with a reset.
 pub(super) async fn answer(device: &AsyncDevice, packet: Vec<u8>, to: SocketAddr) -> std::io::Result<()> {
     let mut connection = Connection::new(to, packet);
     connection.sockets = SocketSet::new(Vec::new());
