@@ -74,6 +74,9 @@ impl Gateway {
         if let Some(answer) = question.answer(&client, &self.names, |_| has_ipv6).await {
             return Some(answer);
         }
+        if let Some(answer) = question.answer_routed(&client, |address| client.is_in_networks(address)).await {
+            return Some(answer);
+        }
         match if question.is_query() { self.may_forward(&client, from, &question.name).await } else { Ok(false) } {
             Ok(true) => {}
             Ok(false) => return Some(question.refusal(ResponseCode::Refused)),

@@ -4,11 +4,11 @@ use hickory_proto::rr::rdata::{PTR, SRV, TXT};
 use hickory_proto::rr::{self, Name, RData};
 use selvedge_proto::control::{Record, RecordType};
 
-/// The type on control streams; none for types that connectors do not look up.
+/// The type on control streams; none for types whose queries are not passed to connectors as they are.
 pub fn kind(kind: rr::RecordType) -> Option<RecordType> {
     RecordType::try_from(i32::from(u16::from(kind)))
         .ok()
-        .filter(|kind| !matches!(kind, RecordType::Unspecified | RecordType::A))
+        .filter(|kind| matches!(kind, RecordType::Srv | RecordType::Txt | RecordType::Ptr))
 }
 
 /// A record for a control stream.
@@ -37,8 +37,8 @@ pub fn data(kind: RecordType, record: &Record) -> Option<RData> {
         RecordType::Srv => {
             RData::SRV(SRV::new(short(record.priority)?, short(record.weight)?, short(record.port)?, target()?))
         }
-        RecordType::Ptr => RData::PTR(PTR(target()?)),
+        RecordType::Ptr | RecordType::Reverse => RData::PTR(PTR(target()?)),
         RecordType::Txt => RData::TXT(TXT::try_new(record.text.iter().cloned()).ok()?),
-        RecordType::Unspecified | RecordType::A => return None,
+        RecordType::Unspecified | RecordType::A | RecordType::Cname => return None,
     })
 }

@@ -1,14 +1,17 @@
 //! DNS for programs: answers about private names, and the means to pass other questions on.
 //!
 //! **Invariant:** a question about a private name is passed on only if its zone is set to `pass`.
+//!
+//! **Invariant:** an alias has an address of its own, so connections to it get its policy and ports, not its target's.
 
 mod names;
+mod reverse;
 
 use std::net::{IpAddr, Ipv6Addr};
 use std::time::Duration;
 
 use hickory_proto::op::{Edns, Message, OpCode, ResponseCode};
-use hickory_proto::rr::rdata::{A, AAAA, CNAME, PTR};
+use hickory_proto::rr::rdata::{A, AAAA, CNAME};
 use hickory_proto::rr::{Name, RData, Record, RecordType};
 use selvedge_link::dns::{IDLE, read, records, upstream};
 use selvedge_proto::control::QueryOutcome;
@@ -20,6 +23,7 @@ use tracing::debug;
 use crate::{Client, Error, Scope};
 pub use names::Names;
 pub use names::parse_pool;
+pub use reverse::reverse_zones;
 
 /// How long programs may keep an answer, in seconds. Access can end at any time.
 const TTL_S: u32 = 5;
@@ -167,8 +171,7 @@ impl<'a> Question<'a> {
             Err(Error::NoSuchName { .. } | Error::NotPrivate(_)) => None,
             found => found?,
         };
-        let alias = Name::from_ascii(format!("{name}.")).ok().map(|target| RData::CNAME(CNAME(target)));
-        Ok(alias
+        Ok(cname(name)
             .zip(found)
             .map(|(alias, records)| self.response(ResponseCode::NoError, [vec![alias], records].concat())))
     }
@@ -201,15 +204,10 @@ impl<'a> Question<'a> {
                 IpAddr::V6(address) => RData::AAAA(AAAA(address)),
             }
         };
-        Ok(Some(address.map(data).into_iter().collect()))
-    }
-
-    /// The name that one of our addresses stands for. Kerberos derives the names of services from it.
-    async fn pointer(&self, client: &Client, names: &Names, address: IpAddr) -> Result<Found, Error> {
-        let Some(name) = names.find(client, address).await? else { return Ok(None) };
-        names.look_up(client, &name, false).await?;
-        let target = Name::from_ascii(format!("{name}.")).ok().filter(|_| self.kind == RecordType::PTR);
-        Ok(Some(target.map(|target| RData::PTR(PTR(target))).into_iter().collect()))
+        // A resolver that gets a chain without an address would ask for the target's.
+        let links = if address.is_some() { ALIASES_MAX } else { usize::from(self.kind == RecordType::CNAME) };
+        let chain = found.chain.iter().take(links).filter_map(|target| cname(target));
+        Ok(Some(chain.chain(address.map(data)).collect()))
     }
 
     fn response(&self, code: ResponseCode, records: Vec<RData>) -> Vec<u8> {
@@ -220,9 +218,11 @@ impl<'a> Question<'a> {
         message.metadata.recursion_available = true;
         message.queries.clone_from(&asked.queries);
         let mut owner = asked.queries[0].name().clone();
+        // The address after a CNAME may be the alias's, which no cache must keep as the target's.
+        let ttl_s = if matches!(records.first(), Some(RData::CNAME(_))) { 0 } else { TTL_S };
         for data in records {
             let next = if let RData::CNAME(target) = &data { target.0.clone() } else { owner.clone() };
-            message.answers.push(Record::from_rdata(std::mem::replace(&mut owner, next), TTL_S, data));
+            message.answers.push(Record::from_rdata(std::mem::replace(&mut owner, next), ttl_s, data));
         }
         if asked.edns.is_some() {
             message.edns.insert(Edns::new()).set_max_payload(DATAGRAM_BYTES_MAX);
@@ -246,6 +246,14 @@ pub fn aliases(answer: &Message) -> Vec<String> {
 /// Reads the next question from a stream; none if it ends, or stays silent.
 pub async fn next_question(stream: &mut (impl AsyncRead + Unpin)) -> Option<Vec<u8>> {
     timeout(IDLE, read(stream)).await.ok()?.ok()
+}
+
+fn cname(target: &str) -> Option<RData> {
+    absolute(target).map(|target| RData::CNAME(CNAME(target)))
+}
+
+fn absolute(name: &str) -> Option<Name> {
+    Name::from_ascii(format!("{name}.")).ok()
 }
 
 #[cfg(test)]

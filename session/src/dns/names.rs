@@ -39,15 +39,17 @@ impl Names {
         let is_usable =
             |(found, at): &(Resolved, Instant)| at.elapsed() < REUSED_FOR && (found.number.is_some() || !wants_number);
         let asked = (client.workload(), name.to_owned());
-        if let Some((found, _)) = self.recent.lock().get(&asked).copied().filter(is_usable) {
+        if let Some((found, _)) = self.recent.lock().get(&asked).cloned().filter(is_usable) {
             return Ok(found);
         }
+        // A client that runs in another process tells the CNAME chain only together with the number.
+        let wants_number = wants_number || client.own().is_err();
         let found = client.lookup(name, wants_number).await?;
         let mut recent = self.recent.lock();
         if recent.len() >= KEPT_MAX {
             recent.clear();
         }
-        recent.insert(asked, (found, Instant::now()));
+        recent.insert(asked, (found.clone(), Instant::now()));
         Ok(found)
     }
 

@@ -38,6 +38,7 @@ impl Edge {
             return Some(true);
         }
         let state = self.ground.state();
+        self.routing.await_return(&state, groups).await;
         let connectors = |group: &Id| (*group, self.routing.healthy(&state, &[*group], CONNECTORS_MAX));
         let served =
             groups.iter().collect::<BTreeSet<_>>().into_iter().map(connectors).filter(|(_, all)| !all.is_empty());

@@ -1,5 +1,7 @@
 //! Which private names exist for a caller, and their records.
 
+pub(crate) mod cache;
+mod canonical;
 pub(crate) mod catalogue;
 pub(crate) mod exists;
 pub(crate) mod forward;

@@ -20,7 +20,7 @@ use selvedge_proto::relay::QueryRequest;
 use tokio::sync::oneshot;
 use tokio::time::timeout;
 
-use super::resolve;
+use super::{canonical, resolve};
 use crate::caller::standing::Caller;
 use crate::limits::REFUSAL_FLOOR;
 use crate::registry::ends::End;
@@ -91,30 +91,25 @@ pub(crate) async fn answer(edge: Arc<Edge>, end: Arc<End>, ask: Query) {
 }
 
 /// `None` if the name does not exist for the caller.
-async fn look_up(edge: &Edge, caller: Option<Caller>, ask: &Query) -> Option<QueryAnswer> {
+async fn look_up(edge: &Arc<Edge>, caller: Option<Caller>, ask: &Query) -> Option<QueryAnswer> {
     let Host::Name(name) = Host::parse(&ask.name).ok()? else { return None };
-    if ask.r#type() == RecordType::A {
+    if matches!(ask.r#type(), RecordType::A | RecordType::Cname) {
         return None;
     }
     let caller = &edge.asker(caller?, subjects(&name));
-    let connectors = {
+    if ask.r#type() == RecordType::Reverse {
+        return canonical::reverse(edge, caller, Host::Name(name)).await;
+    }
+    let groups = {
         let state = valid_state(edge, caller)?;
         let groups = |host: Host| -> Vec<Id> {
             let reach = resolve::reach(edge, &state, caller, &host);
             reach.allowed.into_iter().flat_map(|(_, segment)| segment.connector_groups).collect()
         };
-        let groups = subjects(&name).map(groups).find(|groups| !groups.is_empty())?;
-        edge.routing.healthy(&state, &groups, CONNECTORS_MAX)
+        subjects(&name).map(groups).find(|groups| !groups.is_empty())?
     };
-    let mut answer = None;
-    for connector in connectors {
-        let query = Query { name: name.clone(), r#type: ask.r#type, ..Query::default() };
-        let answered = answer.insert(ask_connector(edge, connector, query).await.unwrap_or_default());
-        if answered.outcome() != QueryOutcome::Failed {
-            break;
-        }
-    }
-    let mut answer = QueryAnswer { busy: false, ..answer? };
+    let query = Query { name: name.clone(), r#type: ask.r#type, ..Query::default() };
+    let mut answer = QueryAnswer { busy: false, ..ask_groups(edge, &groups, query).await? };
     let state = valid_state(edge, caller)?;
     answer.records.truncate(if ask.r#type() == RecordType::Ptr { POINTERS_MAX } else { RECORDS_MAX });
     answer.records.retain(|record| is_visible(edge, &state, caller, ask, record));
@@ -128,7 +123,7 @@ async fn look_up(edge: &Edge, caller: Option<Caller>, ask: &Query) -> Option<Que
     Some(answer)
 }
 
-fn valid_state(edge: &Edge, caller: &Caller) -> Option<Arc<State>> {
+pub(super) fn valid_state(edge: &Edge, caller: &Caller) -> Option<Arc<State>> {
     let state = edge.ground.state();
     (edge.ground.lease_open() && caller.check(&state, edge.ground.now_ms()).is_ok()).then_some(state)
 }
@@ -156,6 +151,20 @@ fn is_visible(edge: &Edge, state: &State, caller: &Caller, ask: &Query, record: 
     }
 }
 
+/// Asks connectors of these groups until one succeeds; none if there is no connector.
+pub(super) async fn ask_groups(edge: &Edge, groups: &[Id], query: Query) -> Option<QueryAnswer> {
+    edge.routing.await_return(&edge.ground.state(), groups).await;
+    let connectors = edge.routing.healthy(&edge.ground.state(), groups, CONNECTORS_MAX);
+    let mut answer = None;
+    for connector in connectors {
+        let answered = answer.insert(ask_connector(edge, connector, query.clone()).await.unwrap_or_default());
+        if answered.outcome() != QueryOutcome::Failed {
+            break;
+        }
+    }
+    answer
+}
+
 pub(super) async fn ask_connector(edge: &Edge, connector: Id, query: Query) -> Option<QueryAnswer> {
     match edge.routing.via(connector)? {
         Via::Here => ask_here(edge, connector, query).await,
@@ -172,7 +181,12 @@ pub(super) async fn ask_connector(edge: &Edge, connector: Id, query: Query) -> O
 pub(crate) async fn ask_here(edge: &Edge, connector: Id, query: Query) -> Option<QueryAnswer> {
     let end = edge.ends.connector(connector)?;
     // Anybody can make up names under a wildcard. That must leave room for records, without which nobody logs in to a domain.
-    let waiting_max = if query.r#type() == RecordType::A { WAITING_MAX * 3 / 4 } else { WAITING_MAX };
+    let waiting_max = match query.r#type() {
+        RecordType::A => WAITING_MAX * 3 / 4,
+        // Lookups succeed without these, so they give way first.
+        RecordType::Cname | RecordType::Reverse => WAITING_MAX / 4,
+        _ => WAITING_MAX,
+    };
     let (request, answer) = edge.queries.expect(connector, waiting_max)?;
     end.send(Out::Query(Query { request, ..query })).then_some(())?;
     timeout(ANSWER_TIMEOUT, answer).await.ok()?.ok()

@@ -78,9 +78,7 @@ pub(crate) fn of(edge: &Edge, end: &End, state: &State) -> (Reachable, u64) {
         usable.take(NAMES_TOLD_MAX).map(|at| listing.entries[at].0.clone()).collect()
     };
     let [names, wildcards, networks] = &*edge.candidates.of(state, &indexes.segments);
-    // A gateway gets whatever its site routes to it.
-    let networks = if is_gateway { Vec::new() } else { usable(networks) };
-    (Reachable { names: usable(names), wildcards: usable(wildcards), networks }, good_until_ms)
+    (Reachable { names: usable(names), wildcards: usable(wildcards), networks: usable(networks) }, good_until_ms)
 }
 
 impl Candidates {

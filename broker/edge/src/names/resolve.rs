@@ -18,6 +18,7 @@ use selvedge_domain::{Body, Id, State};
 use selvedge_proto::control::from_broker::Message as Out;
 use selvedge_proto::control::{Open, Resolve, ResolveAnswer, Why, WhyAnswer};
 
+use super::canonical;
 use crate::caller::standing::Caller;
 use crate::limits::REFUSAL_FLOOR;
 use crate::registry::ends::End;
@@ -46,14 +47,20 @@ pub(crate) async fn resolve(edge: Arc<Edge>, end: Arc<End>, ask: Resolve) {
     await_report(&edge, &end, Host::parse(&host).ok().filter(|_| is_within)).await;
     let mut answer = ResolveAnswer { request: ask.request, busy: !is_within, ..ResolveAnswer::default() };
     let mut found = caller.and_then(|caller| Some((address(&edge, &caller, &host, ask.wants_number)?, caller)));
+    let mut pending = None;
     // A name that has a number has existed, and a connection to it finds out more.
     if let (Some(((.., groups), _)), Ok(host), 0) = (&found, Host::parse(&host), ask.number) {
+        pending = Some((canonical::start_chain(&edge, &host, groups), host.clone()));
         let exists = edge.exists(&host, groups).await;
         answer.busy = exists.is_none();
         found = found.filter(|_| exists == Some(true));
     }
     if let Some(((address, port, _), caller)) = found {
         let number = if ask.wants_number { number(&edge, &caller, &host).await } else { None };
+        if let Some((pending, alias)) = pending {
+            let chain = pending.names().await;
+            answer.chain = canonical::visible_chain(&edge, &caller, &alias, chain);
+        }
         let host = if ask.number == 0 { String::new() } else { host };
         answer = ResolveAnswer { address, number: number.map_or(0, |number| number + 1), port, host, ..answer };
     } else {
