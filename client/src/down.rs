@@ -12,8 +12,8 @@ use selvedge_link::state::State;
 use tokio::task::spawn_blocking;
 use tokio::time::{Instant, sleep, timeout};
 
-use crate::os::{self, ELEVATE, PROGRAM, ThisMachine, machine_socket};
-use crate::up::machine::Machine as _;
+use crate::Profile;
+use crate::os::{self, ELEVATE, PROGRAM, machine_socket};
 use crate::up::{self, Running};
 
 /// Time limit for the client to exit.
@@ -22,21 +22,23 @@ const STOP_TIMEOUT: Duration = Duration::from_secs(30);
 const STATUS_TIMEOUT: Duration = Duration::from_secs(2);
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
-/// Stops this machine's `client up`, in the foreground or as a service, and restores DNS settings and routes. Returns
-/// the line to print. A machine runs at most one, so `state_dir` only serves to say how to start it again.
+/// Stops a profile's `client up`, in the foreground or as a service, and restores DNS settings and routes. Returns
+/// the line to print. A profile has at most one, so `state_dir` only serves to say how to start it again.
 ///
 /// **Errors**: if the caller may not stop it, or it does not stop in time.
-pub async fn down(state_dir: &Path) -> anyhow::Result<String> {
+pub async fn down(profile: &Profile, state_dir: &Path) -> anyhow::Result<String> {
+    up::machine_of(profile)?;
+    let stopping = profile.clone();
     // First, because the service manager would restart a process that merely exits.
-    let service = spawn_blocking(os::stop_service).await??;
-    let foreground = stop_process(state_dir).await?;
+    let service = spawn_blocking(move || os::stop_service(&stopping)).await??;
+    let foreground = stop_process(profile, state_dir).await?;
     let restart = service.map(|command| {
-        let at_boot = if os::has_service() { " (the service also starts at boot)" } else { "" };
+        let at_boot = if profile.is_default() && os::has_service() { " (the service also starts at boot)" } else { "" };
         format!("{command}{at_boot}")
     });
     let restart = restart.or(foreground);
     let deadline = Instant::now() + STOP_TIMEOUT;
-    while ThisMachine::has_device() || machine_socket::connect().await.is_ok() {
+    while profile.has_device() || machine_socket::connect(profile).await.is_ok() {
         ensure!(restart.is_some(), "`client up` is running, but cannot be reached: stop it where it was started");
         ensure!(
             Instant::now() < deadline,
@@ -45,18 +47,18 @@ pub async fn down(state_dir: &Path) -> anyhow::Result<String> {
         sleep(POLL_INTERVAL).await;
     }
     // A client that was killed has left its DNS settings behind.
-    let restored = spawn_blocking(up::restore).await?;
+    let restored = up::restore(profile).await;
     restored.with_context(|| format!("cannot restore the DNS settings (if permission is denied, {ELEVATE})"))?;
     Ok(match restart {
         Some(command) => format!("disconnected without signing out; to reconnect, run {command}"),
-        None => "`client up` is not running".to_owned(),
+        None => format!("`client up{}` is not running{}", profile.flag(), profile.hint()),
     })
 }
 
 /// Tells the process behind the machine's socket to stop. Returns how to start it again; `None` if there is none.
-async fn stop_process(state_dir: &Path) -> anyhow::Result<Option<String>> {
-    let running = timeout(STATUS_TIMEOUT, Running::find()).await.ok().flatten();
-    let Ok(connection) = machine_socket::connect().await else { return Ok(None) };
+async fn stop_process(profile: &Profile, state_dir: &Path) -> anyhow::Result<Option<String>> {
+    let running = timeout(STATUS_TIMEOUT, Running::of(profile)).await.ok().flatten();
+    let Ok(connection) = machine_socket::connect(profile).await else { return Ok(None) };
     match machine_socket::terminate_server(&connection) {
         Err(error) if error.kind() == ErrorKind::PermissionDenied => {
             bail!("no permission to stop `client up`: {ELEVATE}")
@@ -69,5 +71,5 @@ async fn stop_process(state_dir: &Path) -> anyhow::Result<Option<String>> {
         }
         _ => String::new(),
     };
-    Ok(Some(format!("`{PROGRAM} up{state}` as {}", os::ADMINISTRATOR)))
+    Ok(Some(format!("`{PROGRAM} up{}{state}` as {}", profile.flag(), os::ADMINISTRATOR)))
 }

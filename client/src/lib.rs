@@ -10,6 +10,7 @@ mod os;
 mod pac;
 mod page;
 mod platform;
+mod profile;
 mod proxy;
 mod run;
 mod selftest;
@@ -18,6 +19,7 @@ mod udp;
 pub mod up;
 
 pub use front::{Listen, Report, connect, nc};
+pub use profile::{InvalidProfile, Profile};
 pub use proxy::proxy;
 pub use selvedge_session::{Client, Error, Options, Plea, SignInOptions, Status, Step, Tunnel, login, logout};
 pub use udp::connect_udp;

@@ -25,18 +25,21 @@ pub enum Subject {
 impl Subject {
     /// `client up` if it runs with the chosen identity, or if the user has none; else the user's own client.
     pub async fn find(seat: Seat) -> anyhow::Result<Self> {
-        let own = State::load(&state_dir(seat.state.clone())?);
+        let own = State::load(&state_dir(seat.state.clone(), &seat.profile.name)?);
         let is_meant = |running: &Running| match &own {
             Ok(own) => own.spiffe.to_string() == running.status.id,
             Err(state::Error::NotEnrolled(_)) => seat.state.is_none(),
             Err(_) => false,
         };
-        match Running::find().await.filter(is_meant) {
+        match Running::of(&seat.profile.name).await.filter(is_meant) {
             Some(running) => Ok(Self::Machine(Box::new(running))),
             None if seat.state.is_none() && matches!(own, Err(state::Error::NotEnrolled(_))) => {
                 let program = crate::os::PROGRAM;
-                let advice =
-                    format!("`client up` is not running (if no name resolves, start it or run `{program} restore`)");
+                let flag = seat.profile.name.flag();
+                let hint = seat.profile.name.hint();
+                let advice = format!(
+                    "`client up{flag}` is not running (if no name resolves, start it or run `{program} restore`){hint}"
+                );
                 start(seat).await.map(Self::Own).context(advice)
             }
             None => start(seat).await.map(Self::Own),
@@ -81,8 +84,10 @@ impl Subject {
 
 /// The status of the user's client or the machine's; `None` if there is neither.
 pub async fn current_status(seat: Seat) -> anyhow::Result<Option<Status>> {
-    if seat.state.is_none() && matches!(State::load(&state_dir(None)?), Err(state::Error::NotEnrolled(_))) {
-        return Ok(Running::find().await.map(|running| running.status));
+    if seat.state.is_none()
+        && matches!(State::load(&state_dir(None, &seat.profile.name)?), Err(state::Error::NotEnrolled(_)))
+    {
+        return Ok(Running::of(&seat.profile.name).await.map(|running| running.status));
     }
     let client = Subject::find(seat).await?;
     let status = client.status().await;
@@ -91,6 +96,7 @@ pub async fn current_status(seat: Seat) -> anyhow::Result<Option<Status>> {
 }
 
 pub async fn applications(seat: Seat, as_json: bool) -> anyhow::Result<ExitCode> {
+    let profile = seat.profile.name.clone();
     let subject = Subject::find(seat).await?;
     let list = match &subject {
         Subject::Own(client) => {
@@ -100,7 +106,7 @@ pub async fn applications(seat: Seat, as_json: bool) -> anyhow::Result<ExitCode>
             }
             .await
         }
-        Subject::Machine(_) => up::ThroughSocket.applications().await,
+        Subject::Machine(_) => up::ThroughSocket(&profile).applications().await,
     };
     subject.stop().await;
     let list = list?;
@@ -123,7 +129,8 @@ pub async fn applications(seat: Seat, as_json: bool) -> anyhow::Result<ExitCode>
 
 /// Requests approval, and exits with 1 unless the broker has created a request.
 pub async fn request(target: &str, reason: String, life: Duration, seat: Seat) -> anyhow::Result<ExitCode> {
-    let has_client = state_dir(seat.state.clone())?.exists() || Running::find().await.is_some();
+    let has_client =
+        state_dir(seat.state.clone(), &seat.profile.name)?.exists() || Running::of(&seat.profile.name).await.is_some();
     anyhow::ensure!(has_client, "only users can request access: sign in with `selvedge client login URL`");
     let reply = why(target, Some(reason), life, seat).await?;
     output::line(reply.trim_end())?;

@@ -29,7 +29,7 @@ pub use crate::os::SystemCommand;
 use crate::platform::PLATFORM;
 use crate::terminal::context::{self, Contexts};
 use crate::terminal::{duration, output, prompt, telemetry};
-use crate::{self as client, Client, Listen, Options, Report, os, up};
+use crate::{self as client, Client, Listen, Options, Profile, Report, os, up};
 pub use diagnosis::{current_status, request};
 pub use run::Args as Run;
 
@@ -155,7 +155,21 @@ pub enum Command {
         json: bool,
     },
     #[command(about = os::RESTORE_HELP)]
-    Restore,
+    Restore {
+        #[command(flatten)]
+        profile: ProfileFlag,
+    },
+    /// Reach a network's sign-in page (captive portal) at an address that `client up` routes
+    ///
+    /// Needed only if the page was not detected. For ten minutes, or until a broker is connected, new connections to its
+    /// port and to ports 80 and 443 go to the local network.
+    Bypass {
+        /// The sign-in page, as your browser shows it
+        #[arg(value_name = "URL")]
+        target: String,
+        #[command(flatten)]
+        profile: ProfileFlag,
+    },
     /// Try to reach an application step by step, and show which step fails; exits with 1 if one does
     #[command(after_help = ASKS_UP)]
     Ping {
@@ -219,9 +233,19 @@ pub struct Seat {
     /// State directory of the client, as given to `enrol` (default: `client` in ~/.config/selvedge or $SELVEDGE_HOME)
     #[arg(long, env = "SELVEDGE_STATE", value_name = "DIR")]
     pub state: Option<PathBuf>,
+    #[command(flatten)]
+    profile: ProfileFlag,
     /// Dial ADDR instead of the advertised address of BROKER (its name, node ID or HOST:PORT); may be repeated
     #[arg(long, value_name = "BROKER=ADDR", value_parser = via)]
     via: Vec<(String, String)>,
+}
+
+// A doc comment would become the help text of commands that have no other.
+#[derive(Debug, clap::Args)]
+pub struct ProfileFlag {
+    /// Profile to use, one for each organisation; its state directory is `client-NAME` instead of `client`
+    #[arg(id = "profile", long = "profile", value_name = "NAME", default_value = "default")]
+    name: Profile,
 }
 
 const ASKS_UP: &str = "Uses the running `client up`, unless you have enrolled your own client or pass --state.";
@@ -266,6 +290,8 @@ pub struct StateDir {
     /// State directory of the client (default: `client` in ~/.config/selvedge or $SELVEDGE_HOME)
     #[arg(long, env = "SELVEDGE_STATE", value_name = "DIR")]
     state: Option<PathBuf>,
+    #[command(flatten)]
+    profile: ProfileFlag,
 }
 
 #[derive(Debug, clap::Args)]
@@ -289,6 +315,8 @@ pub struct Enrol {
     /// $SELVEDGE_HOME)
     #[arg(long, env = "SELVEDGE_STATE", value_name = "DIR")]
     state: Option<PathBuf>,
+    #[command(flatten)]
+    profile: ProfileFlag,
     /// Print JSON
     #[arg(long)]
     json: bool,
@@ -316,7 +344,7 @@ async fn act(command: Command, context: Option<&str>) -> anyhow::Result<ExitCode
         Command::Enrol(args) => enrol(args, false).await,
         Command::Login(args) => login(args, context).await,
         Command::Logout { seat } => {
-            let dir = enrolled_state_dir(seat.state)?;
+            let dir = enrolled_state_dir(seat.state, &seat.profile.name)?;
             client::logout(&dir).await?;
             output::line("signed out")?;
             Ok(ExitCode::SUCCESS)
@@ -370,17 +398,19 @@ async fn act(command: Command, context: Option<&str>) -> anyhow::Result<ExitCode
             Ok(ExitCode::SUCCESS)
         }
         Command::Up { pool, except, all_names, forward_from, trusted, seat } => {
+            let profile = seat.profile.name.clone();
+            up::machine_of(&profile)?;
             let stop = signals::with_grace(Duration::ZERO)?;
-            let options = options(Seat { state: Some(enrolled_state_dir(seat.state)?), ..seat })?;
+            let options = options(Seat { state: Some(enrolled_state_dir(seat.state, &seat.profile.name)?), ..seat })?;
             let account = Account::new(options.clone(), Some(Client::start(options, PLATFORM).await?));
-            let options = up::Options { pool, except, all_names, forward_from, trusted };
+            let options = up::Options { profile, pool, except, all_names, forward_from, trusted };
             let result = up::up(&account, options, None, stop.accepting, report).await;
             account.stop().await;
             result?;
             Ok(ExitCode::SUCCESS)
         }
         Command::Down { seat } => {
-            output::line(crate::down::down(&state_dir(seat.state)?).await?)?;
+            output::line(crate::down::down(&seat.profile.name, &state_dir(seat.state, &seat.profile.name)?).await?)?;
             Ok(ExitCode::SUCCESS)
         }
         Command::Run(args) => run::run(args).await,
@@ -392,8 +422,14 @@ async fn act(command: Command, context: Option<&str>) -> anyhow::Result<ExitCode
             }
             Ok(if steps.have_passed() { ExitCode::SUCCESS } else { ExitCode::from(crate::terminal::NO) })
         }
-        Command::Restore => {
-            output::line(os::restore()?)?;
+        Command::Bypass { target, profile } => {
+            let (host, port) = host_and_port(&target)?;
+            up::ThroughSocket(&profile.name).bypass(host, port).await?;
+            output::line("the page is reached directly for ten minutes, or until a broker is connected")?;
+            Ok(ExitCode::SUCCESS)
+        }
+        Command::Restore { profile } => {
+            output::line(os::restore(&profile.name).await?)?;
             Ok(ExitCode::SUCCESS)
         }
         Command::Apps { seat, json } => diagnosis::applications(seat, json).await,
@@ -435,21 +471,28 @@ async fn start(seat: Seat) -> anyhow::Result<Client> {
 
 fn options(seat: Seat) -> anyhow::Result<Options> {
     let via: BTreeMap<String, String> = seat.via.into_iter().collect();
-    Ok(Options { state_dir: state_dir(seat.state)?, via })
+    Ok(Options { state_dir: state_dir(seat.state, &seat.profile.name)?, via })
 }
 
-fn state_dir(given: Option<PathBuf>) -> anyhow::Result<PathBuf> {
+fn state_dir(given: Option<PathBuf>, profile: &Profile) -> anyhow::Result<PathBuf> {
     match given {
         Some(dir) => Ok(dir),
-        None => Ok(context::home()?.join("client")),
+        None => Ok(context::home()?.join(profile.qualify("client"))),
     }
 }
 
 /// Like [`state_dir`], but falls back to the installed service's directory if the user has no client of their own.
-fn enrolled_state_dir(given: Option<PathBuf>) -> anyhow::Result<PathBuf> {
+fn enrolled_state_dir(given: Option<PathBuf>, profile: &Profile) -> anyhow::Result<PathBuf> {
     let is_default = given.is_none();
-    let own = state_dir(given)?;
-    Ok(if is_default && !own.exists() && os::service_state().exists() { os::service_state() } else { own })
+    let own = state_dir(given, profile)?;
+    let service = service_state(profile);
+    Ok(if is_default && !own.exists() && service.exists() { service } else { own })
+}
+
+fn service_state(profile: &Profile) -> PathBuf {
+    let mut dir = os::service_state();
+    dir.as_mut_os_string().push(profile.qualify(""));
+    dir
 }
 
 pub(crate) fn report(report: Report) {
@@ -479,9 +522,14 @@ pub(crate) fn describe(report: Report) -> String {
 }
 
 async fn login(args: Login, context: Option<&str>) -> anyhow::Result<ExitCode> {
+    let profile = &args.seat.profile.name;
     // Without a URL, root signs the installed service in again.
-    let may_be_service = args.server.is_none() && State::load(&os::service_state()).is_ok();
-    let state_dir = if may_be_service { enrolled_state_dir(args.seat.state) } else { state_dir(args.seat.state) }?;
+    let may_be_service = args.server.is_none() && State::load(&service_state(profile)).is_ok();
+    let state_dir = if may_be_service {
+        enrolled_state_dir(args.seat.state, profile)
+    } else {
+        state_dir(args.seat.state, profile)
+    }?;
     let server = args.server.map(|text| Server::parse(&text, args.pin)).transpose()?;
     let name = args.name.map_or_else(host_name, Ok)?;
     let by_code = args.code || !(args.browser || prompt::has_browser());
@@ -491,6 +539,8 @@ async fn login(args: Login, context: Option<&str>) -> anyhow::Result<ExitCode> {
     let mut result = client::login(options.clone(), prompt::sign_in).await;
     if matches!(result, Err(enrol::Error::NoCluster)) {
         options.server = match Contexts::load()?.server(context)? {
+            // The current context and the machine's settings are those of another organisation.
+            _ if context.is_none() && !profile.is_default() => None,
             None if context.is_none() => managed_server().context("the cluster in this machine's settings")?,
             server => server,
         };
@@ -519,7 +569,7 @@ pub fn host_name() -> anyhow::Result<String> {
 pub async fn enrol(args: Enrol, workload: bool) -> anyhow::Result<ExitCode> {
     // A secret comes first: the rule may be from the environment.
     if let Some(settings) = args.join.settings().filter(|_| args.code.is_none() && args.secret.is_none()) {
-        let dir = state_dir(args.state)?;
+        let dir = state_dir(args.state, &args.profile.name)?;
         say_enrolled(&joining::as_workload(&settings, args.name, &dir, joining::PATIENCE).await?, &dir, args.json)?;
         return Ok(ExitCode::SUCCESS);
     }
@@ -530,7 +580,7 @@ pub async fn enrol(args: Enrol, workload: bool) -> anyhow::Result<ExitCode> {
     let secret = args.code.or(args.secret).context("`--code` or `--secret` is required")?;
     let secret = prompt::secret(&secret)?.to_string();
     let name = args.name.map_or_else(host_name, Ok)?;
-    let dir = state_dir(args.state)?;
+    let dir = state_dir(args.state, &args.profile.name)?;
     let options =
         enrol::Options { web: args.web.context("`--web` is required")?, secret, kind, name, state_dir: dir.clone() };
     let state = enrol::enrol(options).await?;

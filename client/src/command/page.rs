@@ -47,6 +47,7 @@ pub(super) async fn run(args: Args, context: Option<&str>) -> anyhow::Result<()>
         return Err(crate::Error::NotLoopback(proxy.address).into());
     }
     let is_named = args.seat.state.is_some();
+    let profile = args.seat.profile.name.clone();
     let options = options(args.seat)?;
     let dir = options.state_dir.clone();
     prepare_dir(&dir)?;
@@ -64,12 +65,14 @@ pub(super) async fn run(args: Args, context: Option<&str>) -> anyhow::Result<()>
     }
     let stop = signals::with_grace(Duration::ZERO)?.accepting;
     let cluster = match Contexts::load()?.server(context)? {
+        _ if context.is_none() && !profile.is_default() => None,
         None => managed_server().context("the cluster in this machine's settings")?,
         server => server,
     };
-    let sets_system = os::HAS_SYSTEM_PROXY && !args.no_system_proxy;
+    // The system has only one proxy setting.
+    let sets_system = os::HAS_SYSTEM_PROXY && profile.is_default() && !args.no_system_proxy;
     let settings =
-        Settings { cluster, proxy: args.proxy, sets_system, may_be_machine: !is_named, is_shown: !args.quiet };
+        Settings { profile, cluster, proxy: args.proxy, sets_system, may_be_machine: !is_named, is_shown: !args.quiet };
     let (page, listener) = Page::bind(Account::new(options, None), settings, stop).await?;
     private_file::replace(&dir.join(URL), page.url().as_bytes())?;
     show(&page.url(), args.quiet)?;

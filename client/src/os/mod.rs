@@ -54,8 +54,8 @@ pub(crate) use family::{ADMINISTRATOR, ELEVATE, detach, machine_socket};
 pub use product::SystemCommand;
 pub(crate) use product::launcher::{HAS_NAMESPACES, Launcher, supervise_if_asked};
 pub(crate) use product::{
-    HAS_SYSTEM_PROXY, PROGRAM, RESTORE_HELP, SystemProxy, argument, localhost_services, own_network, restore,
-    service_login, service_state, stop_service,
+    HAS_SYSTEM_PROXY, PROGRAM, RESTORE_HELP, SECOND_PROFILE_COMMAND, SystemProxy, argument, localhost_services,
+    own_network, restore, service_login, service_state, stop_service,
 };
 
 pub(crate) use system::{

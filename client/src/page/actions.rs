@@ -15,7 +15,7 @@ use super::server::{Fields, Response, response};
 use super::views::{self, Check, Home};
 use crate::account::{Overview, sign_in_problem};
 use crate::command::diagnosis::{self, Subject};
-use crate::up::{Running, ThroughSocket};
+use crate::up::{Running, ThroughSocket, is_offline};
 use crate::{Plea, refusals};
 
 const HOUR_MS: u64 = 3_600_000;
@@ -54,8 +54,11 @@ impl Page {
     fn digest(&self, overview: &Overview) -> String {
         let mut hasher = DefaultHasher::new();
         let status = overview.status.as_ref().map(|status| {
-            let machine = status.machine.as_ref().map(|setup| (&setup.resolver, &setup.problem, setup.trusted));
-            (status.brokers.is_empty(), status.login.as_ref().map(|login| (&login.user, login.expires_ms)), machine)
+            let machine = status
+                .machine
+                .as_ref()
+                .map(|setup| (&setup.resolver, &setup.problem, setup.trusted, &setup.bypassed, &setup.overlaps));
+            (is_offline(status), status.login.as_ref().map(|login| (&login.user, login.expires_ms)), machine)
         });
         let refused: BTreeSet<_> = overview.refusals.iter().map(|refusal| &refusal.target).collect();
         let rights = (overview.needs_login(), overview.may_act, overview.may_sign_in);
@@ -65,9 +68,9 @@ impl Page {
 
     async fn home(&self) -> anyhow::Result<Response> {
         let (overview, is_machine) = self.overview().await;
-        let is_attached = overview.status.as_ref().is_some_and(|status| !status.brokers.is_empty());
+        let is_attached = overview.status.as_ref().is_some_and(|status| !is_offline(status));
         let applications = match is_attached && overview.may_act && !overview.needs_login() {
-            true if is_machine => Some(ThroughSocket.applications().await),
+            true if is_machine => Some(ThroughSocket(&self.settings.profile).applications().await),
             true => Some(self.account.client()?.applications().await),
             false => None,
         };
@@ -77,7 +80,9 @@ impl Page {
 
     async fn subject(&self) -> anyhow::Result<Subject> {
         Ok(match self.overview().await {
-            (_, true) => Subject::Machine(Box::new(Running::find().await.context("not signed in on this machine")?)),
+            (_, true) => Subject::Machine(Box::new(
+                Running::of(&self.settings.profile).await.context("not signed in on this machine")?,
+            )),
             (_, false) => Subject::Own(self.account.client()?),
         })
     }
@@ -106,7 +111,7 @@ impl Page {
     async fn sign_in(&self, form: &Fields) -> anyhow::Result<Response> {
         let step_up = field(form, "step_up");
         let url = match self.overview().await {
-            (_, true) => ThroughSocket.begin_sign_in(step_up).await?,
+            (_, true) => ThroughSocket(&self.settings.profile).begin_sign_in(step_up).await?,
             (overview, false) => {
                 let server = if overview.has_cluster {
                     // An enrolled device knows its own.
@@ -125,7 +130,7 @@ impl Page {
     async fn sign_out(&self) -> anyhow::Result<Response> {
         self.is_told.store(true, Ordering::Relaxed);
         let signed_out = match self.overview().await {
-            (_, true) => ThroughSocket.sign_out().await,
+            (_, true) => ThroughSocket(&self.settings.profile).sign_out().await,
             (_, false) => self.account.sign_out().await,
         };
         self.is_told.store(true, Ordering::Relaxed);

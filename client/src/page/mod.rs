@@ -24,7 +24,7 @@ use crate::account::{Account, Overview};
 use crate::command::{self, system_proxy};
 use crate::terminal::{output, prompt};
 use crate::up::ThroughSocket;
-use crate::{Client, Error, Listen, Report, os};
+use crate::{Client, Error, Listen, Profile, Report, os};
 
 const PROXY_PORT: u16 = 1080;
 /// How often to look whether the user has to sign in.
@@ -38,6 +38,7 @@ const NO_ANSWER: &str =
     "this machine's Selvedge service is stopped or not responding: start the service, or restart the machine";
 
 pub(crate) struct Settings {
+    pub(crate) profile: Profile,
     /// Where a new device enrols; `None` to ask the user.
     pub(crate) cluster: Option<Server>,
     pub(crate) proxy: Option<Listen>,
@@ -146,7 +147,9 @@ impl Page {
         if self.settings.may_be_machine && !is_enrolled {
             // While the service restarts, nobody should be led to enrol a second device.
             let silent = || Overview { failure: Some(NO_ANSWER.to_owned()), has_cluster: true, ..Overview::default() };
-            if let Some(machine) = ThroughSocket.overview().await.or_else(|| os::has_service().then(silent)) {
+            let profile = &self.settings.profile;
+            let has_service = || profile.is_default() && os::has_service();
+            if let Some(machine) = ThroughSocket(profile).overview().await.or_else(|| has_service().then(silent)) {
                 return (machine, true);
             }
         }

@@ -9,6 +9,7 @@ use super::server::{Response, response};
 use crate::account::Overview;
 use crate::applications::{Application, Applications};
 use crate::terminal::output;
+use crate::up::is_offline;
 use crate::{Error, Status, Step};
 
 const HTML: &str = "text/html; charset=utf-8";
@@ -81,7 +82,7 @@ impl Home {
         digest: String,
     ) -> Self {
         let (status, needs_login) = (overview.status.as_ref(), overview.needs_login());
-        let is_attached = status.is_some_and(|status| !status.brokers.is_empty());
+        let is_attached = status.is_some_and(|status| !is_offline(status));
         let heading = match (needs_login, is_attached) {
             (true, _) if overview.may_sign_in => "Sign in",
             (false, true) => "Connected",
@@ -132,6 +133,7 @@ impl Home {
 fn facts(status: &Status, proxy: &Proxy) -> Vec<(&'static str, String)> {
     let reach = match (&status.machine, proxy.address, &proxy.pac) {
         (Some(setup), ..) if setup.trusted => "directly, on this trusted network".to_owned(),
+        _ if is_offline(status) => "not available until a broker is connected".to_owned(),
         (Some(setup), ..) if setup.resolver.is_some() => "in every program".to_owned(),
         (None, Some(address), _) if proxy.is_system => {
             format!("in programs that follow the system's proxy setting; others can use {address}")
@@ -147,8 +149,13 @@ fn facts(status: &Status, proxy: &Proxy) -> Vec<(&'static str, String)> {
     let login = status.login.as_ref().map(|login| span(login.expires_ms.saturating_sub(clock::unix_ms()) / 60_000));
     let device = status.facts.iter().flatten().map(|(name, value)| format!("{}: {value}", name.replace('_', " ")));
     let device = Some(device.collect::<Vec<_>>().join(", ")).filter(|text| !text.is_empty());
+    let setup = status.machine.clone().unwrap_or_default();
+    let listed = |all: Vec<String>| (!all.is_empty()).then(|| all.join("; ").replace('`', ""));
     let all = [
         ("Private access", Some(reach)),
+        ("Profile", setup.profile),
+        ("Overlaps", listed(setup.overlaps)),
+        ("Network sign-in page, reached directly", listed(setup.bypassed.iter().map(ToString::to_string).collect())),
         ("Broker", broker),
         ("Sign-in expires in", login),
         ("Device posture", device),

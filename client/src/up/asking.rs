@@ -7,35 +7,42 @@ use tokio::io::BufReader;
 use tokio::net::lookup_host;
 use tokio::time::timeout;
 
+use super::claims::Claims;
 use super::control::{Question, Reply, TIMEOUT};
 use crate::account::Overview;
 use crate::applications::Applications;
 use crate::local::{read, write};
-use crate::{Error, Plea, Status, Step, os};
+use crate::{Error, Plea, Profile, Status, Step, os};
 
 /// The `client up` that runs on this machine.
 pub struct Running {
     /// Its state when it was found.
     pub status: Status,
+    profile: Profile,
 }
 
 impl Running {
-    /// Finds it; none if it does not run.
+    /// Finds that of the default profile; none if it does not run.
     pub async fn find() -> Option<Self> {
-        match ask(&Question::Status).await {
-            Ok(Reply::Status(status)) => Some(Self { status: *status }),
+        Self::of(&Profile::default()).await
+    }
+
+    /// Finds that of a profile; none if it does not run.
+    pub async fn of(profile: &Profile) -> Option<Self> {
+        match ask(profile, &Question::Status).await {
+            Ok(Reply::Status(status)) => Some(Self { status: *status, profile: profile.clone() }),
             _ => None,
         }
     }
 
     /// Like [`crate::Client::why`].
     pub async fn why(&self, host: &str, port: Option<u16>, plea: Option<Plea>) -> Result<String, Error> {
-        ThroughSocket.why(host, port, plea).await
+        ThroughSocket(&self.profile).why(host, port, plea).await
     }
 
     /// Like [`crate::Client::ping`], and also tries what this user's programs do with the name.
     pub async fn ping(&self, host: &str, port: Option<u16>) -> Result<Vec<Step>, Error> {
-        let Reply::Steps(mut steps) = ask(&Question::Ping { host: host.to_owned(), port }).await? else {
+        let Reply::Steps(mut steps) = ask(&self.profile, &Question::Ping { host: host.to_owned(), port }).await? else {
             return Err(odd());
         };
         if steps.iter().all(|step| step.ok) && host.parse::<IpAddr>().is_err() {
@@ -66,26 +73,26 @@ impl Running {
 }
 
 /// The account of `client up`, which need not be enrolled.
-pub(crate) struct ThroughSocket;
+pub(crate) struct ThroughSocket<'a>(pub(crate) &'a Profile);
 
-impl ThroughSocket {
+impl ThroughSocket<'_> {
     /// `None` if it does not run.
     pub(crate) async fn overview(&self) -> Option<Overview> {
-        match ask(&Question::Overview).await {
+        match ask(self.0, &Question::Overview).await {
             Ok(Reply::Overview(overview)) => Some(*overview),
             _ => None,
         }
     }
 
     pub(crate) async fn applications(&self) -> Result<Applications, Error> {
-        match ask(&Question::Applications).await? {
+        match ask(self.0, &Question::Applications).await? {
             Reply::Applications(list) => Ok(list),
             _ => Err(odd()),
         }
     }
 
     pub(crate) async fn why(&self, host: &str, port: Option<u16>, plea: Option<Plea>) -> Result<String, Error> {
-        match ask(&Question::Why { host: host.to_owned(), port, plea }).await? {
+        match ask(self.0, &Question::Why { host: host.to_owned(), port, plea }).await? {
             Reply::Why(text) => Ok(text),
             _ => Err(odd()),
         }
@@ -93,20 +100,31 @@ impl ThroughSocket {
 
     /// Returns the URL for the user's browser. `step_up` has options of `client login`.
     pub(crate) async fn begin_sign_in(&self, step_up: &str) -> Result<String, Error> {
-        match ask(&Question::SignIn { step_up: step_up.to_owned() }).await? {
+        match ask(self.0, &Question::SignIn { step_up: step_up.to_owned() }).await? {
             Reply::Open(url) => Ok(url),
             _ => Err(odd()),
         }
     }
 
+    pub(super) async fn claims(&self) -> Result<Claims, Error> {
+        match ask(self.0, &Question::Claims).await? {
+            Reply::Claims(claims) => Ok(*claims),
+            _ => Err(odd()),
+        }
+    }
+
+    pub(crate) async fn bypass(&self, host: String, port: Option<u16>) -> Result<(), Error> {
+        ask(self.0, &Question::Bypass { host, port }).await.map(drop)
+    }
+
     pub(crate) async fn sign_out(&self) -> Result<(), Error> {
-        ask(&Question::SignOut).await.map(drop)
+        ask(self.0, &Question::SignOut).await.map(drop)
     }
 }
 
-async fn ask(question: &Question) -> Result<Reply, Error> {
+async fn ask(profile: &Profile, question: &Question) -> Result<Reply, Error> {
     let exchange = async {
-        let mut stream = BufReader::new(os::machine_socket::connect().await?);
+        let mut stream = BufReader::new(os::machine_socket::connect(profile).await?);
         write(&mut stream, question).await?;
         read(&mut stream).await
     };

@@ -20,13 +20,14 @@ use tokio::io::BufReader;
 use tokio::time::{sleep, timeout};
 use tracing::{debug, warn};
 
+use super::claims::Claims;
 use super::machine::source_for;
 use super::{Cluster, Reporter, Setup, Shared, operator};
 use crate::account::{Account, Overview};
 use crate::applications::Applications;
 use crate::local::{read, write};
 use crate::os::machine_socket::{self, Listener};
-use crate::{Error, Plea, Report, Scope, Status, Step, dns, os, refusals};
+use crate::{Error, Plea, Profile, Report, Scope, Status, Step, dns, os, refusals};
 
 /// Questions of one user at a time; further ones are turned away.
 const QUESTIONS_PER_USER_MAX: usize = 16;
@@ -43,6 +44,8 @@ pub(super) enum Question {
     Applications,
     SignIn { step_up: String },
     SignOut,
+    Claims,
+    Bypass { host: String, port: Option<u16> },
 }
 
 #[derive(Serialize, Deserialize)]
@@ -55,6 +58,7 @@ pub(super) enum Reply {
     Applications(Applications),
     /// The URL at which to sign in.
     Open(String),
+    Claims(Box<Claims>),
     Done,
     Failed(String),
 }
@@ -71,8 +75,8 @@ pub(super) struct Host {
 }
 
 /// Answers questions, for as long as it is polled.
-pub(super) async fn serve(host: Arc<Host>, report: Reporter) {
-    let mut listener = match Listener::bind() {
+pub(super) async fn serve(host: Arc<Host>, profile: Profile, report: Reporter) {
+    let mut listener = match Listener::bind(&profile) {
         Ok(listener) => listener,
         Err(error) => {
             return report(Report::Trouble(format!(
@@ -141,6 +145,16 @@ impl Host {
                 };
                 self.account.client()?.why(&alias.unwrap_or(host), port, plea).await.map(Reply::Why)
             }
+            Question::Claims if !may_act => refused("list the applications of"),
+            Question::Claims => {
+                let claims = self.shared.load_full().and_then(|it| it.claims.load_full().0.get(&it.profile).cloned());
+                Ok(Reply::Claims(Box::new(claims.unwrap_or_default())))
+            }
+            Question::Bypass { .. } if !may_act => refused("bypass"),
+            Question::Bypass { host, port } => match self.shared.load_full() {
+                Some(shared) => shared.bypass(&host, port).await.map(|()| Reply::Done),
+                None => Err(Error::Machine("this client routes nothing yet".to_owned())),
+            },
             Question::Ping { host, port } => self.ping(&host, port).await.map(Reply::Steps),
         }
     }
@@ -150,6 +164,7 @@ impl Host {
             Some(shared) => Setup::clone(&shared.setup.load()),
             None => Setup { problem: self.problem.lock().clone(), ..Setup::default() },
         };
+        let machine = Setup { offline: super::is_offline(&status), ..machine };
         // Facts about the device can be about files that this user cannot see.
         Status { facts: status.facts.filter(|_| is_owner), machine: Some(machine), ..status }
     }
@@ -195,7 +210,7 @@ impl Host {
         if steps.iter().all(|step| step.ok) {
             let no_device =
                 || Err(self.problem.lock().clone().unwrap_or_else(|| "there is no network device yet".to_owned()));
-            steps.push(Step::new("route", shared.map_or_else(no_device, |shared| route(&shared, host.parse().ok()))));
+            steps.push(Step::new("route", shared.map_or_else(no_device, |shared| route(&shared, host))));
         }
         Ok(steps)
     }
@@ -213,9 +228,12 @@ async fn private_alias(shared: &Shared, host: &str) -> Option<String> {
 }
 
 /// Where packets to an address go, or those to private names.
-fn route(shared: &Shared, address: Option<IpAddr>) -> Result<String, String> {
+fn route(shared: &Shared, host: &str) -> Result<String, String> {
     let setup = shared.setup.load();
-    let Some(address) = address else {
+    let Ok(address) = host.parse::<IpAddr>() else {
+        if shared.peer_for(&[host.to_ascii_lowercase()]).is_some() {
+            return Err(format!("`{host}` goes to another profile: `status` lists the overlaps"));
+        }
         return setup.problem.clone().map_or_else(|| Ok(format!("{} is routed to {}", setup.pool, setup.device)), Err);
     };
     let is_elsewhere = |from: IpAddr| from.is_ipv4() && from != shared.pool.load().own;
@@ -223,7 +241,8 @@ fn route(shared: &Shared, address: Option<IpAddr>) -> Result<String, String> {
         None if setup.trusted => Ok(format!("{address} is reached directly on this trusted network")),
         None => Err(format!(
             "traffic to {address} bypasses Selvedge: the address is on this machine's own network, is its DNS server, \
-             router, proxy or broker, or is excluded; use `{} connect`, or give the application a host name",
+             router, proxy or broker, is excluded, or goes to another profile; use `{} connect`, or give the \
+             application a host name",
             os::PROGRAM
         )),
         Some(_) if source_for(address).is_none_or(is_elsewhere) => {

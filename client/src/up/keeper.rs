@@ -1,5 +1,6 @@
 //! Keeps the machine set up while its network, its name servers and the private zones change.
 
+use std::collections::BTreeSet;
 use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Duration;
@@ -10,7 +11,9 @@ use tokio::task::spawn_blocking;
 use tokio::time::{Instant, sleep};
 use tokio_util::sync::CancellationToken;
 
+use super::claims::{Claims, Table};
 use super::machine::{Domains, Machine};
+use super::peers::{Hosts, Peers};
 use super::pool::Pool;
 use super::routes::{Lifelines, Routes};
 use super::{OWN_V6, Options, Setup, Shared};
@@ -18,7 +21,7 @@ use crate::{Error, Report, Status};
 
 /// How often to look at the machine. A new `resolv.conf` sends private names to other name servers for up to twice as long.
 const INTERVAL: Duration = Duration::from_millis(250);
-/// How long to wait for the first broker before telling the user why nothing happens.
+/// How long to wait for a broker before telling the user why nothing happens.
 const QUIET_FOR: Duration = Duration::from_secs(5);
 
 /// How often to try whether packets reach our name server.
@@ -29,8 +32,11 @@ const PROBE_INTERVAL: Duration = Duration::from_secs(2);
 struct Wanted {
     /// `None` until the zones are known. Until then, programs keep asking others: we would only pass everything on to them.
     domains: Option<Domains>,
-    networks: Vec<IpNet>,
+    /// What this profile claims whenever it works.
+    claims: Claims,
+    /// The brokers and proxies of all profiles.
     lifelines: Vec<IpAddr>,
+    is_offline: bool,
     /// Why packets do not reach our name server.
     obstacle: Option<String>,
 }
@@ -44,6 +50,18 @@ struct Keeper<M> {
     /// Who had a connection to this machine when the networks last changed.
     visitors: Vec<IpAddr>,
     has_address_v6: bool,
+    peers: Peers,
+    /// What the other profiles were last told.
+    published: Claims,
+    share: Share,
+}
+
+/// What the other profiles leave to this one, and the claims that it was computed from.
+#[derive(Default)]
+struct Share {
+    table: Table,
+    networks: Vec<IpNet>,
+    overlaps: Vec<String>,
 }
 
 /// Follows changes until `stop`, and then restores the machine.
@@ -62,26 +80,44 @@ pub(super) async fn keep<M: Machine>(
         routes: Routes::default(),
         visitors: Vec::new(),
         has_address_v6: false,
+        peers: Peers::default(),
+        published: Claims::default(),
+        share: Share::default(),
     };
     let mut tell_at = Some(Instant::now() + QUIET_FOR);
     let mut probe_at = Instant::now();
     let mut lifelines = Lifelines::default();
+    let mut hosts = Hosts::default();
     let mut has_worked = false;
     let outcome = loop {
         let learning = async {
             let (status, wanted) = (shared.client.status().await.ok(), &mut keeper.wanted);
+            keeper.peers.refresh(&shared.profile).await;
+            // Before the other profiles' brokers are resolved, whose names may be in our zones.
+            shared.claims.store(Arc::new(keeper.peers.table(&shared.profile, &keeper.published)));
+            wanted.is_offline = status.as_ref().is_none_or(super::is_offline);
             if let Some(status) = status.as_ref().filter(|status| status.zones.is_some()) {
                 if probe_at <= Instant::now() {
                     wanted.obstacle = shared.probe::<M>(&keeper.options, wanted.obstacle.is_some()).await?;
                     probe_at = Instant::now() + PROBE_INTERVAL;
                 }
                 wanted.domains = Some(shared.domains(status, keeper.options.all_names));
-                wanted.networks = status.networks.iter().filter_map(|text| text.parse().ok()).collect();
+                if !keeper.peers.is_empty() && !wanted.is_offline {
+                    hosts.refresh(&shared.client).await;
+                }
+                wanted.claims = shared.claims_of(status, &hosts, &keeper.options);
             }
-            if !wanted.networks.is_empty() {
-                wanted.lifelines = lifelines.refresh(shared.client.lifelines()).await;
+            wanted.claims.lifelines = shared.client.lifelines();
+            if !wanted.claims.networks.is_empty() {
+                let all = shared.lifelines_with(&wanted.claims);
+                wanted.lifelines = lifelines.refresh(all).await;
             }
-            if wanted.domains.is_none() && tell_at.take_if(|at| *at <= Instant::now()).is_some() {
+            if wanted.domains.is_some() && !wanted.is_offline {
+                let has_told = tell_at.replace(Instant::now() + QUIET_FOR).is_none();
+                if has_told && shared.setup.load().resolver.is_some() {
+                    (shared.report)(Report::Up);
+                }
+            } else if tell_at.take_if(|at| *at <= Instant::now()).is_some() {
                 let reason = status.and_then(|status| status.last_error).unwrap_or_else(|| "timed out".to_owned());
                 (shared.report)(Report::Waiting(reason));
             }
@@ -93,15 +129,22 @@ pub(super) async fn keep<M: Machine>(
         }
         let looking = shared.clone();
         let look = move || (keeper.set_up(&looking), keeper);
-        let setup;
+        let mut setup: Setup;
         (setup, keeper) = spawn_blocking(look).await.map_err(|error| Error::Machine(cause::describe(&error)))?;
         if let (Some(problem), None, false) = (&setup.problem, &setup.resolver, has_worked) {
             break Err(Error::Machine(problem.clone()));
+        }
+        if !has_worked && !keeper.peers.all_defer_to(&shared.profile) {
+            setup.resolver = None;
         }
         has_worked |= setup.resolver.is_some() || setup.trusted;
         shared.announce(setup);
         stop.run_until_cancelled(sleep(if keeper.wanted.domains.is_some() { INTERVAL } else { INTERVAL / 5 })).await;
     };
+    shared.claims.store(Arc::new(keeper.peers.table(&shared.profile, &Claims::default())));
+    keeper.peers.hand_over(&shared.profile).await;
+    // The others may be stopping too, so whatever they have not taken over is restored.
+    keeper.machine.share_with(Vec::new());
     let restored = spawn_blocking(move || keeper.machine.restore()).await.map_err(std::io::Error::other).flatten();
     outcome.and(restored.map_err(|error| Error::Machine(cause::describe(&error))))
 }
@@ -111,21 +154,28 @@ impl<M: Machine> Keeper<M> {
         let pool = shared.pool.load();
         let network = self.machine.network(pool.server);
         let trusted = self.options.trusted.iter().any(|one| one.is(&network, pool.own.into()));
-        let permitted = if trusted { &[] } else { &self.wanted.networks[..] };
+        let conflict = self.peers.conflict();
+        self.claim(shared, !trusted && conflict.is_none());
+        let permitted = &self.share.networks[..];
         // Whoever is logged in here from one of these networks could not undo the new routes.
         if permitted != self.routes.permitted() {
             self.visitors = M::visitors();
         }
         let needed = [&self.wanted.lifelines[..], &self.visitors].concat();
         self.routes.update(permitted, &network, &needed, &[&self.options.except[..], &[pool.network.into()]].concat());
+        let unreachable = self.wanted.is_offline.then(|| self.wanted.lifelines.clone());
         let mut setup = Setup {
-            device: M::DEVICE.to_owned(),
+            device: shared.profile.device(),
             pool: pool.network.to_string(),
             name_servers: network.servers().map(|server| server.ip()).collect(),
             trusted,
             not_routed: self.routes.left_out.iter().map(ToString::to_string).collect(),
-            problem: self.wanted.obstacle.clone().filter(|_| !trusted),
+            problem: conflict.or(self.wanted.obstacle.clone()).filter(|_| !trusted),
             resolver: None,
+            profile: shared.profile.name().map(str::to_owned),
+            overlaps: self.share.overlaps.clone(),
+            offline: self.wanted.is_offline,
+            bypassed: shared.captive.bypass.lock().update(unreachable, Instant::now()),
         };
         shared.network.store(Arc::new(network));
         let routed = self.route(shared);
@@ -137,7 +187,28 @@ impl<M: Machine> Keeper<M> {
             None => self.machine.restore(),
         };
         setup.problem = redirected.and(routed).err().map(|error| cause::describe(&error)).or(setup.problem);
+        // Only now, because the other profiles take it as confirmation that the machine is set up accordingly.
+        shared.claims.store(Arc::new(self.share.table.clone()));
         setup
+    }
+
+    /// Decides what to tell the other profiles, and what they leave to this one.
+    fn claim(&mut self, shared: &Shared, is_active: bool) {
+        let Wanted { claims, obstacle, .. } = &self.wanted;
+        let known = shared.claims.load();
+        let serving = known.0.iter().filter(|(profile, it)| **profile != shared.profile && it.server.is_some());
+        self.published = Claims {
+            server: claims.server.filter(|_| is_active && obstacle.is_none()),
+            networks: if is_active { claims.networks.clone() } else { Vec::new() },
+            defers_to: serving.map(|(profile, _)| profile.clone()).collect(),
+            ..claims.clone()
+        };
+        let table = self.peers.table(&shared.profile, &self.published);
+        if table != self.share.table {
+            self.share =
+                Share { networks: table.networks(&shared.profile), overlaps: table.overlaps(&shared.profile), table };
+        }
+        self.machine.share_with(self.peers.servers());
     }
 
     fn route(&mut self, shared: &Shared) -> std::io::Result<()> {
@@ -155,26 +226,68 @@ impl<M: Machine> Keeper<M> {
 impl Shared {
     /// Finds out whether packets reach our name server. If that is news, tries other addresses.
     async fn probe<M: Machine>(&self, options: &Options, is_known: bool) -> Result<Option<String>, Error> {
-        let Some(obstacle) = self.pool.load_full().obstacle().await else { return Ok(None) };
-        if !is_known && self.change_pool(&Pool::candidates::<M>(options.pool).unwrap_or_default(), &obstacle).await? {
+        let obstacle = match self.pool_conflict() {
+            None => self.pool.load_full().obstacle().await,
+            conflict => conflict,
+        };
+        let Some(obstacle) = obstacle else { return Ok(None) };
+        if !is_known
+            && self
+                .change_pool(&Pool::candidates::<M>(&self.profile, options.pool).unwrap_or_default(), &obstacle)
+                .await?
+        {
             return Ok(None);
         }
         Ok(Some(format!(
             "{obstacle}; add an exception for the interface `{}`, or choose other addresses with `--pool`",
-            M::DEVICE
+            self.profile.device()
         )))
     }
 
-    fn domains(&self, status: &Status, all_names: bool) -> Domains {
+    /// Profiles that start at the same moment can choose the same pool. The first in order keeps it.
+    fn pool_conflict(&self) -> Option<String> {
+        let pool = self.pool.load();
+        let table = self.claims.load();
+        let (other, _) = table.0.iter().find(|(other, it)| **other < self.profile && it.server == Some(pool.server))?;
+        Some(format!("profile `{other}` uses {}", pool.network))
+    }
+
+    fn claims_of(&self, status: &Status, hosts: &Hosts, options: &Options) -> Claims {
+        let wildcards = status.wildcards.iter().map(|domain| format!("*.{domain}"));
+        let hosts: BTreeSet<String> = status.names.iter().chain(&hosts.all).cloned().chain(wildcards).collect();
+        Claims {
+            server: Some(self.pool.load().server),
+            zones: self.zones(status),
+            hosts: hosts.into_iter().collect(),
+            search: status.search.clone(),
+            networks: status.networks.clone(),
+            except: options.except.iter().map(ToString::to_string).collect(),
+            ..Claims::default()
+        }
+    }
+
+    /// `host:port` of the brokers and proxies of all profiles.
+    fn lifelines_with(&self, own: &Claims) -> Vec<String> {
+        let table = self.claims.load();
+        let others = table.0.iter().filter(|(profile, _)| **profile != self.profile).map(|(_, claims)| claims);
+        others.chain([own]).flat_map(|claims| claims.lifelines.clone()).collect()
+    }
+
+    /// The private zones, and the reverse zones of our addresses.
+    fn zones(&self, status: &Status) -> Vec<String> {
         let [first, second, ..] = self.pool.load().own.octets();
-        let mut all: Vec<String> =
-            all_names.then(String::new).into_iter().chain(status.zones.iter().flatten().cloned()).collect();
+        let mut all: Vec<String> = status.zones.iter().flatten().cloned().collect();
         all.push(format!("{second}.{first}.in-addr.arpa"));
         if let Some(network) = *self.network_v6.lock() {
             let digits: Vec<String> =
                 hex::encode(&network.addr().octets()[..6]).chars().rev().map(String::from).collect();
             all.push(format!("{}.ip6.arpa", digits.join(".")));
         }
+        all
+    }
+
+    fn domains(&self, status: &Status, all_names: bool) -> Domains {
+        let mut all: Vec<String> = all_names.then(String::new).into_iter().chain(self.zones(status)).collect();
         all.extend(status.wildcards.iter().chain(&status.names).cloned());
         // Azure's public `db.database.windows.net` is an alias of `db.privatelink.database.windows.net`.
         let public: Vec<String> =
@@ -186,6 +299,14 @@ impl Shared {
     /// Tells the user what has changed.
     fn announce(&self, now: Setup) {
         let before = self.setup.swap(Arc::new(now.clone()));
+        for overlap in now.overlaps.iter().filter(|overlap| !before.overlaps.contains(overlap)) {
+            (self.report)(Report::Trouble(overlap.clone()));
+        }
+        for page in now.bypassed.iter().filter(|page| !before.bypassed.contains(page)) {
+            (self.report)(Report::Trouble(format!(
+                "until a broker is connected, connections to {page} go to this network's sign-in page"
+            )));
+        }
         match now.problem {
             Some(problem) if before.problem.as_ref() != Some(&problem) => (self.report)(Report::Trouble(problem)),
             None if now.trusted && !before.trusted => (self.report)(Report::Direct),

@@ -7,29 +7,34 @@ use ipnet::{IpNet, Ipv4Net};
 use selvedge_types::name::is_in_zone;
 
 use super::forwarded::Interface;
-use crate::Transport;
+use crate::{Profile, Transport};
 
 /// A machine's configuration. All functions block.
 ///
 /// **Invariant:** whenever the process ends, [`Machine::restore`] of the next one undoes every change.
 pub(crate) trait Machine: Default + Send + 'static {
-    /// Name of the TUN device.
+    /// Name of the default profile's TUN device.
     const DEVICE: &str;
     /// Largest packet that the device takes.
     const MTU: u16;
     /// How long a new address of the device may take to become usable.
     const SETTLE: std::time::Duration;
 
+    /// The part of the machine that belongs to a profile.
+    ///
+    /// **Errors:** if this system has only the default profile.
+    fn of(profile: &Profile) -> io::Result<Self>;
+
     /// Creates the device, which exists until it is dropped.
-    fn create_device() -> io::Result<tun_rs::AsyncDevice> {
-        tun_rs::DeviceBuilder::new().name(Self::DEVICE).mtu(Self::MTU).build_async()
+    fn create_device(name: &str) -> io::Result<tun_rs::AsyncDevice> {
+        tun_rs::DeviceBuilder::new().name(name).mtu(Self::MTU).build_async()
     }
 
-    /// Returns true if the device exists.
-    fn has_device() -> bool;
+    /// The names of network devices, including those of all running profiles. Quick.
+    fn devices() -> Vec<String>;
 
     /// A route of another device that takes addresses from `pool`, in words for the user.
-    fn overlap(pool: Ipv4Net) -> Option<String>;
+    fn overlap(device: &str, pool: Ipv4Net) -> Option<String>;
 
     /// The machine's network configuration as files for a support request, by name.
     fn describe() -> Vec<(&'static str, String)>;
@@ -40,6 +45,15 @@ pub(crate) trait Machine: Default + Send + 'static {
     /// Makes programs ask `own`, at least about `domains`, and says how. Called again and again, because other software
     /// changes the same settings.
     fn redirect(&mut self, own: Ipv4Addr, domains: &Domains) -> io::Result<&'static str>;
+
+    /// Notes the DNS servers of other profiles. Each answers for all profiles, so while there is one, `redirect` and
+    /// `restore` leave the settings that profiles share to it.
+    fn share_with(&mut self, _servers: Vec<Ipv4Addr>) {}
+
+    /// Makes a socket use the interface with this address, despite our routes. Quick.
+    fn bind_to_interface(socket: &tokio::net::TcpSocket, address: IpAddr) -> io::Result<()> {
+        socket.bind((address, 0).into())
+    }
 
     /// The addresses from which connections to this machine are open.
     fn visitors() -> Vec<IpAddr>;

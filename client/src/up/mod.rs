@@ -9,6 +9,8 @@
 //! **Invariant:** packets and names of others are left alone, and the machine's configuration is restored.
 
 mod asking;
+mod captive;
+mod claims;
 mod control;
 mod datagrams;
 pub(crate) mod forwarded;
@@ -17,6 +19,7 @@ pub(crate) mod machine;
 pub(crate) mod namespace;
 mod operator;
 mod packet;
+mod peers;
 mod pipe;
 mod pool;
 pub(crate) mod routes;
@@ -52,9 +55,10 @@ pub use trusted::Trusted;
 use crate::account::Account;
 use crate::dns::Question;
 use crate::os::ThisMachine;
-use crate::{Client, Error, Report};
+use crate::{Client, Error, Profile, Report};
 use machine::{Machine as _, Network};
 use packet::{Packet, Protocol};
+use peers::Peers;
 use pool::{PROBE, Pool};
 pub use selvedge_session::Setup;
 pub use selvedge_session::dns::parse_pool;
@@ -76,6 +80,8 @@ const OWN_V6: Ipv6Addr = Ipv6Addr::new(0xfd73, 0x656c, 0x7665, 0, 0, 0, 0, 1);
 /// How to set up the machine.
 #[derive(Clone, Debug, Default)]
 pub struct Options {
+    /// Keeps this client apart from those of other organisations.
+    pub profile: Profile,
     /// Addresses for private names, from [`parse_pool`]; none to take whichever work.
     pub pool: Option<Ipv4Net>,
     /// Networks that are never routed.
@@ -103,6 +109,10 @@ struct Shared {
     network: Arc<ArcSwap<Network>>,
     setup: ArcSwap<Setup>,
     forwarding: forwarded::Forwarding,
+    profile: Profile,
+    /// What this profile and the others on the machine claim.
+    claims: ArcSwap<claims::Table>,
+    captive: captive::Captive,
     report: Reporter,
     /// Set if the device is in the namespace of a command.
     command: Option<namespace::Command>,
@@ -122,12 +132,19 @@ pub(crate) async fn up(
     shutdown: CancellationToken,
     report: impl Fn(Report) + Send + Sync + 'static,
 ) -> Result<(), Error> {
-    if ThisMachine::has_device() {
-        return Err(device_error(ErrorKind::ResourceBusy.into()));
+    if options.profile.has_device() {
+        return Err(Error::Machine(format!(
+            "`client up{}` is already running on this machine; for another organisation, run `{program} login URL \
+             --profile NAME` and `{program} {} --profile NAME`",
+            options.profile.flag(),
+            crate::os::SECOND_PROFILE_COMMAND,
+            program = crate::os::PROGRAM
+        )));
     }
     let (is_service, report): (_, Reporter) = (cluster.is_some(), Arc::new(report));
     let host = Arc::new(control::Host::new(account.clone(), cluster));
-    let _control = AbortOnDropHandle::new(tokio::spawn(control::serve(host.clone(), report.clone())));
+    let _control =
+        AbortOnDropHandle::new(tokio::spawn(control::serve(host.clone(), options.profile.clone(), report.clone())));
     let front = async |client: &Client, stop: CancellationToken| loop {
         let outcome = set_up(client, &host, options.clone(), stop.clone(), report.clone()).await;
         host.shared.store(None);
@@ -161,12 +178,11 @@ async fn set_up(
     shutdown: CancellationToken,
     report: Reporter,
 ) -> Result<(), Error> {
-    // Only one process can have the device, so from here on nobody else changes the machine.
-    let device = ThisMachine::create_device().map_err(device_error)?;
+    // Only one process can have the device, so from here on nobody else changes this profile's settings.
+    let device = ThisMachine::create_device(&options.profile.device()).map_err(device_error)?;
     // First of all: what a killed process has left keeps us from finding the brokers by name.
-    let mut machine = ThisMachine::default();
-    machine.restore().map_err(|error| Error::Machine(error.to_string()))?;
-    let pool = Pool::on(&device, Pool::candidates::<ThisMachine>(options.pool)?[0])?;
+    let machine = restored_machine(&options.profile).await?;
+    let pool = Pool::on(&device, Pool::candidates::<ThisMachine>(&options.profile, options.pool)?[0])?;
     let shared = Arc::new(Shared {
         client: client.clone(),
         device,
@@ -177,6 +193,9 @@ async fn set_up(
         setup: ArcSwap::default(),
         report,
         command: None,
+        profile: options.profile.clone(),
+        claims: ArcSwap::default(),
+        captive: captive::Captive::default(),
         forwarding: forwarded::Forwarding::new(options.forward_from.clone()),
     });
     host.shared.store(Some(shared.clone()));
@@ -198,13 +217,31 @@ async fn set_up(
 /// Restores the machine's configuration after `client up` was killed. Does nothing if nothing is left of it.
 ///
 /// **Errors:** if `client up` is running, or the machine does not permit it.
-pub fn restore() -> Result<(), Error> {
-    if ThisMachine::has_device() {
-        return Err(Error::Machine(
-            "`client up` is running: stop it with `client down`, which also restores the DNS settings".to_owned(),
-        ));
+pub async fn restore(profile: &Profile) -> Result<(), Error> {
+    if profile.has_device() {
+        return Err(Error::Machine(format!(
+            "`client up` is running: stop it with `client down{}`, which also restores the DNS settings",
+            profile.flag()
+        )));
     }
-    ThisMachine::default().restore().map_err(|error| Error::Machine(error.to_string()))
+    restored_machine(profile).await.map(drop)
+}
+
+async fn restored_machine(profile: &Profile) -> Result<ThisMachine, Error> {
+    let mut machine = machine_of(profile)?;
+    machine.share_with(Peers::find(profile).await.servers());
+    machine.restore().map_err(|error| Error::Machine(error.to_string()))?;
+    Ok(machine)
+}
+
+/// **Errors:** if this system cannot run `client up` for the profile.
+pub(crate) fn machine_of(profile: &Profile) -> Result<ThisMachine, Error> {
+    ThisMachine::of(profile).map_err(|error| Error::Machine(error.to_string()))
+}
+
+/// Returns true if no broker can be asked for a session.
+pub(crate) fn is_offline(status: &crate::Status) -> bool {
+    !status.brokers.iter().any(|broker| broker.usable)
 }
 
 /// The machine's network configuration as files for a support request, by name. Blocks.
@@ -294,6 +331,13 @@ impl Shared {
         if question.name == PROBE.0 {
             return Some(question.refusal(PROBE.1));
         }
+        if self.has_peers() && self.claims.load().is_lifeline(&question.name) {
+            let public = self.network.load().servers_for(&question.name);
+            return Some(question.forward(&public).await);
+        }
+        if let Some(server) = self.peer_for(std::slice::from_ref(&question.name)) {
+            return Some(question.forward(&[server]).await);
+        }
         let (pool, leads_here) = (self.pool.load_full(), |address| self.leads_here(address));
         if let Some(answer) = question.answer(&self.client, &pool.names, leads_here).await {
             self.explain(&question, &answer);
@@ -302,7 +346,22 @@ impl Shared {
         let servers = self.network.load().servers_for(&question.name);
         let answer = question.forward(&servers).await;
         let Ok(message) = Message::from_vec(&answer) else { return Some(answer) };
+        // The profile of a private name has the last word, or two profiles could pass a query back and forth.
+        if let Some(server) = self.peer_for(&[vec![question.name.clone()], crate::dns::aliases(&message)].concat()) {
+            return Some(question.forward(&[server]).await);
+        }
         Some(question.follow_alias(&message, &self.client, &pool.names, leads_here).await.unwrap_or(answer))
+    }
+
+    fn has_peers(&self) -> bool {
+        self.claims.load().0.len() > 1
+    }
+
+    /// The DNS server of another profile, if the first private one of these names belongs to it.
+    fn peer_for(&self, names: &[String]) -> Option<SocketAddr> {
+        let table = self.has_peers().then(|| self.claims.load_full())?;
+        let (owner, server) = names.iter().find_map(|name| table.owner(name))?;
+        (*owner != self.profile).then(|| (server, selvedge_link::dns::PORT).into())
     }
 
     fn is_name_server(&self, to: SocketAddr) -> bool {
@@ -336,7 +395,9 @@ impl Shared {
             // Every address leads here already.
             return command.has_ipv6 && *known.get_or_insert(network) == network;
         }
-        if known.is_none() {
+        // Profiles of one cluster have the same IPv6 addresses, so only the first uses them.
+        let is_taken = || crate::os::own_network().addresses.iter().any(|own| own.trunc() == IpNet::V6(network));
+        if known.is_none() && !(self.has_peers() && is_taken()) {
             match self.device.add_address_v6(first_of(network), network.prefix_len()) {
                 Ok(()) => *known = Some(network),
                 Err(error) => debug!(%error, "cannot use IPv6"),

@@ -18,7 +18,7 @@ use super::{OWN_V6, Shared};
 use crate::dns::Question;
 use crate::os::{self, ThisMachine};
 use crate::run::Access;
-use crate::{Error, Report};
+use crate::{Error, Profile, Report};
 
 /// The addresses in a namespace.
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]
@@ -49,7 +49,7 @@ impl Layout {
         let taken = os::own_network().addresses;
         let is_free =
             |pool: &Ipv4Net| !taken.iter().any(|own| matches!(own.addr(), IpAddr::V4(v4) if pool.contains(&v4)));
-        let network = Pool::candidates::<ThisMachine>(None).into_iter().flatten().find(is_free);
+        let network = Pool::candidates::<ThisMachine>(&Profile::default(), None).into_iter().flatten().find(is_free);
         let network = network.ok_or_else(|| Error::Machine("all addresses for private names are in use".to_owned()))?;
         let pool = Pool::new(network);
         Ok(Self { own: pool.own, prefix_len: network.prefix_len(), own_v6: OWN_V6, name_server: pool.server })
@@ -66,6 +66,9 @@ impl Namespace {
         let reporting = access.clone();
         let shared = Arc::new(Shared {
             forwarding: Default::default(),
+            profile: Profile::default(),
+            claims: ArcSwap::default(),
+            captive: Default::default(),
             client: access.client.clone(),
             device,
             pool: ArcSwap::from_pointee(pool),

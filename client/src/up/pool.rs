@@ -14,7 +14,7 @@ use tokio::time::timeout;
 use super::Shared;
 use super::machine::{Machine, source_for};
 use crate::dns::Names;
-use crate::{Error, Report};
+use crate::{Error, Profile, Report};
 
 /// Tried in this order, unless the user has chosen one.
 const USUAL: [Ipv4Net; 3] = [
@@ -45,10 +45,11 @@ impl Pool {
     /// The pools that no other network of the machine uses, the preferred one first.
     ///
     /// **Errors:** if there is none.
-    pub(super) fn candidates<M: Machine>(chosen: Option<Ipv4Net>) -> Result<Vec<Ipv4Net>, Error> {
-        let all = chosen.map_or(USUAL.to_vec(), |pool| vec![pool]);
-        let free: Vec<Ipv4Net> = all.iter().copied().filter(|pool| M::overlap(*pool).is_none()).collect();
-        match M::overlap(all[0]).filter(|_| free.is_empty()) {
+    pub(super) fn candidates<M: Machine>(profile: &Profile, chosen: Option<Ipv4Net>) -> Result<Vec<Ipv4Net>, Error> {
+        let device = profile.device();
+        let all = chosen.map_or_else(|| usual(profile), |pool| vec![pool]);
+        let free: Vec<Ipv4Net> = all.iter().copied().filter(|pool| M::overlap(&device, *pool).is_none()).collect();
+        match M::overlap(&device, all[0]).filter(|_| free.is_empty()) {
             Some(route) => {
                 Err(Error::Machine(format!("{} is in use ({route}): choose other addresses with `--pool`", all[0])))
             }
@@ -92,6 +93,16 @@ impl Pool {
         };
         Some(format!("a firewall rule drops packets to or from {network} ({example})"))
     }
+}
+
+/// A named profile leaves the default pools alone, and prefers one that follows from its name: an address that a program
+/// remembers must not lead to another organisation after a restart.
+fn usual(profile: &Profile) -> Vec<Ipv4Net> {
+    let Some(name) = profile.name() else { return USUAL.to_vec() };
+    let hash = name.bytes().fold(0_u8, |hash, byte| hash.wrapping_mul(31).wrapping_add(byte));
+    let own = |step: u8| (100, 101 + (hash % 26 + step) % 26);
+    let all = [own(0), own(1), (198, 18), (172, 28), (172, 27), own(2), own(3)];
+    all.map(|(first, second)| Ipv4Net::new_assert(Ipv4Addr::new(first, second, 0, 0), 16)).to_vec()
 }
 
 impl Shared {

@@ -75,6 +75,9 @@ pub(super) async fn serve(
 /// Connects to what an address stands for, and names that; none if the program is to be refused.
 async fn open(shared: &Shared, (from, to): Flow) -> Option<(Tunnel, String)> {
     let client = shared.client.forwarding_from(shared.admit(crate::Transport::Tcp, (from, to))?.forwarded_from);
+    if let Some(page) = shared.sign_in_page((from, to)).await {
+        return Some((Tunnel::direct(page), to.to_string()));
+    }
     let name = shared.pool.load_full().names.find(&shared.client, to.ip()).await;
     let Some(host) = name.ok().flatten().or_else(|| shared.routed_host(to.ip())) else {
         shared.passes_on(to.ip()).then_some(())?;
@@ -84,7 +87,10 @@ async fn open(shared: &Shared, (from, to): Flow) -> Option<(Tunnel, String)> {
     let target = format!("{host}:{}", to.port());
     let program = crate::platform::program_at(from, to).await;
     match client.open_for(program.as_deref(), &host, to.port()).await {
-        Ok(tunnel) => Some((tunnel, target)),
+        Ok(tunnel) => {
+            shared.captive.bypass.lock().note_application(to);
+            Some((tunnel, target))
+        }
         Err(error) => {
             shared.report_failure(target, error);
             None

@@ -15,6 +15,7 @@ use super::machine::{Domains, Machine as _, source_for};
 use super::packet::{self, Packet, Protocol};
 use super::pool::{PROBE, Pool};
 use super::{MTU, device_error};
+use crate::Profile;
 use crate::dns::Question;
 use crate::os::ThisMachine;
 use crate::selftest::Steps;
@@ -36,8 +37,10 @@ pub(crate) fn network() -> Result<String, String> {
 
 /// Tries the device, a route and the resolver, and restores the machine, also after `stop`.
 pub(crate) async fn run(steps: &mut Steps, stop: &CancellationToken) {
+    let profile = Profile::default();
+    let is_running = profile.has_device() || !profile.others().is_empty();
     let created =
-        if ThisMachine::has_device() { Err(ErrorKind::ResourceBusy.into()) } else { ThisMachine::create_device() };
+        if is_running { Err(ErrorKind::ResourceBusy.into()) } else { ThisMachine::create_device(ThisMachine::DEVICE) };
     let device = match created {
         Ok(device) => device,
         Err(error)
@@ -47,7 +50,7 @@ pub(crate) async fn run(steps: &mut Steps, stop: &CancellationToken) {
         }
         Err(error) => return steps.note("device", Err(device_error(error).to_string())),
     };
-    let pool = match Pool::candidates::<ThisMachine>(None).and_then(|free| Pool::on(&device, free[0])) {
+    let pool = match Pool::candidates::<ThisMachine>(&profile, None).and_then(|free| Pool::on(&device, free[0])) {
         Ok(pool) => pool,
         Err(error) => return steps.note("device", Err(error.to_string())),
     };

@@ -109,6 +109,7 @@ fn systemd_resolved_sends_only_private_names_here_and_another_vpn_keeps_its_own(
     shop.deployment.stop("up");
     wait("the machine to be as before", || machine() == before);
     assert_eq!(kill_repeatedly(&mut shop.deployment, &client, "shop.internal", kills()), [] as [String; 0]);
+    crate::profiles::side_by_side();
 }
 
 #[test]

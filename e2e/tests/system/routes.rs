@@ -1,6 +1,7 @@
 //! `client up` on a laptop whose applications are on another network: addresses, names that do not exist, aliases, firewalls.
 
-use std::net::{TcpStream, UdpSocket};
+use std::io::{Read as _, Write as _};
+use std::net::{TcpListener, TcpStream, UdpSocket};
 use std::process::Command;
 use std::time::Duration;
 
@@ -207,6 +208,45 @@ fn guests_of_a_hotspot_are_refused_and_containers_are_recorded() {
     assert_eq!([over_tcp("box"), over_tcp("guest")], [false, true]);
     laptop.deployment.apply_lines("{kind: Policy, name: no-sharing, deny: {when: {forwarded: true}}}");
     assert_eq!([over_tcp("laptop"), over_tcp("guest")], [true, false]);
+}
+
+#[test]
+fn a_captive_portal_is_reached_but_gets_nothing_else() {
+    let Some(mut laptop) = Laptop::start("routes::a_captive_portal_is_reached_but_gets_nothing_else") else { return };
+    laptop.up(&[]);
+    laptop.wait_for_wiki();
+    let mut open = within("laptop", || TcpStream::connect("10.1.0.5:80")).expect("a session");
+    open.set_read_timeout(Some(selvedge_e2e::DEADLINE)).expect("a timeout");
+    assert!(laptop.says("bypass 10.7.0.2").contains("a broker is connected"));
+
+    // The hotel has the application's address too, blocks the broker, and redirects browsers.
+    let redirects = TcpListener::bind("203.0.113.1:81").expect("a free port");
+    std::thread::spawn(move || {
+        for mut stream in redirects.incoming().flatten() {
+            assert!(stream.read(&mut [0; 512]).expect("a request") > 0);
+            stream.write_all(b"HTTP/1.0 302 Found\r\nLocation: http://10.7.0.1/login\r\n\r\n").expect("it is open");
+        }
+    });
+    works("laptop", "sysctl -qw net.ipv4.conf.all.rp_filter=2", "");
+    let block = format!("INPUT -s 203.0.113.10 -p tcp --dport {} -j DROP", laptop.deployment.brokers[0].edge.port());
+    sh(&format!(
+        "for address in 10.1.0.5 10.7.0.1 10.7.0.2; do ip address add $address dev lo; done; iptables -A {block}
+         nft add rule ip brokers edge ip daddr 203.0.113.1 tcp dport 80 dnat to 203.0.113.1:81"
+    ));
+    let is_local = |address: &str| on("laptop", &format!("curl -sS -m 1 {address}")).1.contains("internet sees");
+    wait("the outage", || laptop.says("status").contains("do not work: no broker is connected"));
+    open.write_all(b"GET / HTTP/1.1\r\n\r\n").expect("it is paused");
+    wait("the sign-in page", || is_local("10.7.0.1") && laptop.says("status").contains("bypassed     10.7.0.1:80"));
+    assert!(!is_local("10.1.0.5") && !is_local("10.7.0.2"));
+    assert!(laptop.says("bypass http://10.7.0.2/").contains("reached directly"));
+    wait("the page that the user names", || is_local("10.7.0.2"));
+
+    sh(&format!("iptables -D {block}"));
+    let mut response = [0; 512];
+    let length = open.read(&mut response).expect("the session continues");
+    assert!(String::from_utf8_lossy(&response[..length]).contains("dc sees"));
+    wait("the end of the bypass", || !laptop.says("status").contains("bypassed"));
+    assert!(!is_local("10.7.0.1"));
 }
 
 #[test]

@@ -62,6 +62,16 @@ pub fn is_redirected(text: &[u8], own: Ipv4Addr) -> bool {
     edited(&split(text).0, own) == text
 }
 
+/// The name server that an edit has added, even if other software has added more since.
+pub fn added_server(text: &[u8]) -> Option<Ipv4Addr> {
+    str::from_utf8(split(text).1).ok()?.split_whitespace().next_back()?.parse().ok()
+}
+
+/// Returns true if [`restore`] would change the file.
+pub fn is_edited(text: &[u8]) -> bool {
+    split(text).0 != text
+}
+
 /// Makes programs ask only `own`.
 pub fn redirect(path: &Path, own: Ipv4Addr) -> io::Result<()> {
     let written = match open(path) {
@@ -82,8 +92,7 @@ pub fn redirect(path: &Path, own: Ipv4Addr) -> io::Result<()> {
 
 /// Undoes the edit, if the file has it.
 pub fn restore(path: &Path) -> io::Result<()> {
-    let text = read(path);
-    if split(&text).0 == text {
+    if !is_edited(&read(path)) {
         return Ok(());
     }
     let written = open(path).and_then(|(file, text)| {
@@ -161,6 +170,7 @@ mod tests {
             let active: Vec<_> = text.split(|byte| *byte == b'\n').filter(|line| line.starts_with(KEYWORD)).collect();
             assert_eq!(active, [b"nameserver 100.127.0.2"]);
             assert!(is_redirected(&text, OWN) && !is_redirected(original, OWN));
+            assert_eq!((added_server(&text), added_server(original)), (Some(OWN), None));
             let before = if original.is_empty() { "127.0.0.1:53" } else { "192.0.2.1:53" };
             assert_eq!(servers(&text), [before.parse().unwrap()]);
             restore(&path).unwrap();

@@ -10,6 +10,7 @@ use getifaddrs::Interface;
 use ipnet::{IpNet, Ipv4Net};
 use route_manager::{Route, RouteManager};
 
+use crate::Profile;
 use crate::os::pure::resolver_plan;
 use crate::os::system::{self, resolver};
 use crate::up::machine::{Domains, Machine, Network, Upstream};
@@ -38,15 +39,21 @@ impl Machine for Desktop {
     // Windows first checks that no other machine has the address.
     const SETTLE: Duration = Duration::from_secs(5);
 
-    fn create_device() -> io::Result<tun_rs::AsyncDevice> {
-        system::with_driver(tun_rs::DeviceBuilder::new())?.name(Self::DEVICE).mtu(Self::MTU).build_async()
+    fn of(profile: &Profile) -> io::Result<Self> {
+        let reason =
+            "on this system, only the default profile can run `up`: use `proxy`, `connect` or `run` for others";
+        if profile.is_default() { Ok(Self::default()) } else { Err(io::Error::new(io::ErrorKind::Unsupported, reason)) }
     }
 
-    fn has_device() -> bool {
-        own_index().is_some()
+    fn create_device(name: &str) -> io::Result<tun_rs::AsyncDevice> {
+        system::with_driver(tun_rs::DeviceBuilder::new())?.name(name).mtu(Self::MTU).build_async()
     }
 
-    fn overlap(pool: Ipv4Net) -> Option<String> {
+    fn devices() -> Vec<String> {
+        own_index().map(|_| Self::DEVICE.to_owned()).into_iter().collect()
+    }
+
+    fn overlap(_device: &str, pool: Ipv4Net) -> Option<String> {
         let own = own_index();
         let others = routes().into_iter().filter(|route| own.is_none() || route.if_index() != own);
         others

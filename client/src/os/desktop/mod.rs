@@ -13,13 +13,15 @@ use std::process::ExitCode;
 pub(crate) use launcher::{localhost_services, own_network};
 pub(crate) use system_proxy::SystemProxy;
 
+use crate::Profile;
 use crate::terminal::telemetry;
-use crate::up::machine::Machine as _;
 
 /// What users type before a command of the client.
 pub(crate) const PROGRAM: &str = "selvedge-client";
 /// What `restore` does.
 pub(crate) const RESTORE_HELP: &str = "Restore proxy and DNS settings after a crash or power loss";
+/// Only the default profile can run `up`.
+pub(crate) const SECOND_PROFILE_COMMAND: &str = "proxy";
 /// `proxy --system` works.
 pub(crate) const HAS_SYSTEM_PROXY: bool = true;
 
@@ -67,11 +69,11 @@ pub(super) struct Job {
 }
 
 /// Undoes what a client that was killed has left, and says so.
-pub(crate) fn restore() -> anyhow::Result<&'static str> {
+pub(crate) async fn restore(profile: &Profile) -> anyhow::Result<&'static str> {
     system_proxy::restore()?;
     // A running one restores the machine itself.
-    if !machine::Desktop::has_device() {
-        crate::up::restore()?;
+    if !profile.has_device() {
+        crate::up::restore(profile).await?;
     }
     Ok("proxy and DNS settings are restored")
 }
@@ -87,6 +89,6 @@ pub(crate) fn service_state() -> PathBuf {
 }
 
 /// Stops the client's service. Returns how to start it again; `None` if it was not running. Blocks.
-pub(crate) fn stop_service() -> anyhow::Result<Option<String>> {
+pub(crate) fn stop_service(_profile: &Profile) -> anyhow::Result<Option<String>> {
     super::system::service::stop(service::ROLE)
 }

@@ -49,8 +49,8 @@ impl Cluster {
 impl Command {
     pub(super) async fn run(self, logs: &telemetry::Flags) -> anyhow::Result<()> {
         match self {
-            Self::Install(cluster) => install(&cluster),
-            Self::Uninstall if uninstall()? => output::line("removed the service"),
+            Self::Install(cluster) => install(&cluster).await,
+            Self::Uninstall if uninstall().await? => output::line("removed the service"),
             Self::Uninstall => output::line("the service is not installed"),
             Self::Serve(cluster) => service::serve(ROLE, &state_dir().join(LOG), serve(cluster, logs)).await,
         }
@@ -61,10 +61,10 @@ pub(super) fn state_dir() -> PathBuf {
     service::machine_dir().join(ROLE)
 }
 
-fn install(cluster: &Cluster) -> anyhow::Result<()> {
+async fn install(cluster: &Cluster) -> anyhow::Result<()> {
     ensure!(cluster.server()?.is_some(), "no cluster is configured on this machine: use `--cluster`");
     service::check_program()?;
-    uninstall()?;
+    uninstall().await?;
     let (state, log) = (state_dir(), state_dir().join(LOG));
     selvedge_proto::os::create_private_dir(&state).with_context(|| format!("cannot create `{}`", state.display()))?;
     let mut arguments = vec!["service".to_owned(), "serve".to_owned()];
@@ -79,12 +79,12 @@ fn install(cluster: &Cluster) -> anyhow::Result<()> {
 }
 
 /// Returns false if there was none.
-fn uninstall() -> anyhow::Result<bool> {
+async fn uninstall() -> anyhow::Result<bool> {
     let is_installed = service::is_installed(ROLE)?;
     if is_installed {
         service::uninstall(ROLE)?;
         // In case it was killed. Fails while it is still ending, and then restores the machine itself.
-        let _ = up::restore();
+        let _ = up::restore(&crate::Profile::default()).await;
     }
     Ok(is_installed)
 }

@@ -1,5 +1,6 @@
 //! Linux for `client up`: systemd-resolved where it runs, and `/etc/resolv.conf` unless that only leads to it.
 
+use std::fs::File;
 use std::io;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::path::Path;
@@ -11,9 +12,9 @@ use selvedge_link::os::netlink::Netlink;
 use selvedge_link::os::resolv_conf::{self, PATH};
 
 use super::resolved::{self, Links, STUB};
-use crate::Transport;
 use crate::up::forwarded::Interface;
 use crate::up::machine::{Domains, Machine, Network, Upstream};
+use crate::{Profile, Transport};
 
 /// How often systemd-resolved is asked about its settings while nothing else changes.
 const RESOLVED_INTERVAL: Duration = Duration::from_secs(10);
@@ -21,6 +22,8 @@ const RESOLVED_INTERVAL: Duration = Duration::from_secs(10);
 const ROUTES_INTERVAL: Duration = Duration::from_secs(2);
 /// Changes with the name servers of systemd-resolved.
 const RESOLVED_SERVERS: &str = "/run/systemd/resolve/resolv.conf";
+/// Held while a profile edits `resolv.conf`. Not that file itself, which any user could lock.
+const EDIT_LOCK: &str = "/run/selvedge-client.lock";
 /// Commands whose output helps to find out why a name does not work.
 const DESCRIPTIONS: [(&str, &[&str]); 9] = [
     ("system.txt", &["uname", "-a"]),
@@ -37,6 +40,9 @@ const DESCRIPTIONS: [(&str, &[&str]); 9] = [
 /// This machine.
 #[derive(Default)]
 pub(crate) struct Linux {
+    profile: Profile,
+    /// The DNS servers of other profiles.
+    peers: Vec<Ipv4Addr>,
     /// `resolv.conf` at the last look.
     file: Vec<u8>,
     /// It differed from the look before, so other software may still be writing it.
@@ -64,6 +70,24 @@ impl Linux {
     fn uses_stub(&self) -> bool {
         self.resolved.is_some() && resolv_conf::servers(&self.file).first() == Some(&STUB)
     }
+
+    /// The pools of the other running profiles.
+    fn other_pools(&self) -> Vec<IpNet> {
+        let is_other = |device: &str| Profile::of_device(device).is_some_and(|other| other != self.profile);
+        super::routes::interfaces().into_iter().filter(|(device, _)| is_other(device)).map(|(_, pool)| pool).collect()
+    }
+
+    /// Undoes the edit of `resolv.conf`, unless another running profile has made it.
+    fn restore_file(&self) -> io::Result<()> {
+        if !resolv_conf::is_edited(&resolv_conf::read(Path::new(PATH))) {
+            return Ok(());
+        }
+        let _lock = lock_edits();
+        match resolv_conf::added_server(&resolv_conf::read(Path::new(PATH))) {
+            Some(server) if self.other_pools().iter().any(|pool| pool.contains(&IpAddr::V4(server))) => Ok(()),
+            _ => resolv_conf::restore(Path::new(PATH)),
+        }
+    }
 }
 
 impl Machine for Linux {
@@ -71,12 +95,16 @@ impl Machine for Linux {
     const MTU: u16 = 65_000;
     const SETTLE: Duration = Duration::ZERO;
 
-    fn has_device() -> bool {
-        text("/proc/net/dev").lines().any(|line| line.trim_start().split(':').next() == Some(Self::DEVICE))
+    fn of(profile: &Profile) -> io::Result<Self> {
+        Ok(Self { profile: profile.clone(), ..Self::default() })
     }
 
-    fn overlap(pool: Ipv4Net) -> Option<String> {
-        let found = routes().into_iter().find(|route| route.device != Self::DEVICE && pool.contains(&route.to))?;
+    fn devices() -> Vec<String> {
+        text("/proc/net/dev").lines().filter_map(|line| Some(line.split_once(':')?.0.trim().to_owned())).collect()
+    }
+
+    fn overlap(device: &str, pool: Ipv4Net) -> Option<String> {
+        let found = routes().into_iter().find(|route| route.device != device && pool.contains(&route.to))?;
         Some(format!("{} on `{}`", found.to, found.device))
     }
 
@@ -96,20 +124,35 @@ impl Machine for Linux {
             let signs = [RESOLVED_SERVERS, "/proc/net/route"].map(|path| resolv_conf::read(Path::new(path)));
             let is_current = |seen: &Seen| seen.signs == signs && seen.at.elapsed() < RESOLVED_INTERVAL;
             let known = self.resolved.take().filter(is_current);
-            known.unwrap_or_else(|| Seen { links: resolved::links(Self::DEVICE), at: Instant::now(), signs })
+            known.unwrap_or_else(|| Seen { links: resolved::links(&self.profile.device()), at: Instant::now(), signs })
         });
         let mut upstreams = match &self.resolved {
             Some(seen) if self.uses_stub() => seen.links.as_ref().map(|links| links.others.clone()).unwrap_or_default(),
             _ => vec![Upstream { servers: resolv_conf::servers(&self.file), domains: Vec::new(), is_default: true }],
         };
+        let pools = self.other_pools();
         // These would pass questions back to us.
-        let is_loop = |server: &SocketAddr| server.ip() == own || (self.resolved.is_some() && *server == STUB);
+        let is_loop = |server: &SocketAddr| {
+            server.ip() == own
+                || pools.iter().any(|pool| pool.contains(&server.ip()))
+                || (self.resolved.is_some() && *server == STUB)
+        };
         upstreams.iter_mut().for_each(|upstream| upstream.servers.retain(|server| !is_loop(server)));
-        Network { upstreams, gateways: gateways(), addresses: super::routes::addresses(Self::DEVICE) }
+        Network { upstreams, gateways: gateways(), addresses: super::routes::addresses(&self.profile.device()) }
     }
 
     fn forwarded_from(transport: Transport, from: SocketAddr, to: SocketAddr) -> Option<Interface> {
         super::forwarded::interface_of(transport, from, to)
+    }
+
+    fn share_with(&mut self, servers: Vec<Ipv4Addr>) {
+        self.peers = servers;
+    }
+
+    fn bind_to_interface(socket: &tokio::net::TcpSocket, address: IpAddr) -> io::Result<()> {
+        let found = super::routes::interfaces().into_iter().find(|(_, own)| own.addr() == address);
+        let (device, _) = found.ok_or(io::ErrorKind::AddrNotAvailable)?;
+        socket.bind_device(Some(device.as_bytes()))
     }
 
     fn visitors() -> Vec<IpAddr> {
@@ -118,16 +161,18 @@ impl Machine for Linux {
 
     fn route(&mut self, networks: &[IpNet]) -> io::Result<()> {
         if self.source_filter.is_none() && super::forwarded::can_translate() {
-            self.source_filter = Some(super::reverse_path::filter(Self::DEVICE).inspect_err(|error| {
-                tracing::warn!(%error, "cannot filter forged source addresses: on a router, set `rp_filter` to 1");
-            }));
+            let table = self.profile.qualify("selvedge-client");
+            self.source_filter =
+                Some(super::reverse_path::filter(&table, &self.profile.device()).inspect_err(|error| {
+                    tracing::warn!(%error, "cannot filter forged source addresses: on a router, set `rp_filter` to 1");
+                }));
         }
         let is_current = match &self.routed {
             Some((set, at)) => set == networks && (set.is_empty() || at.elapsed() < ROUTES_INTERVAL),
             None => networks.is_empty(),
         };
         if !is_current {
-            super::routes::set(Self::DEVICE, networks)?;
+            super::routes::set(&self.profile.device(), networks)?;
             self.routed = Some((networks.to_vec(), Instant::now()));
         }
         Ok(())
@@ -140,27 +185,33 @@ impl Machine for Linux {
             let wanted = resolved::fitting(&domains.all);
             links.own.domains.sort();
             if links.own.domains != wanted || links.own.servers.is_empty() || self.search != domains.search {
-                resolved::redirect(Self::DEVICE, own, &wanted, &domains.search)?;
+                resolved::redirect(&self.profile.device(), own, &wanted, &domains.search)?;
                 self.search.clone_from(&domains.search);
                 links.own = Upstream { servers: vec![(own, STUB.port()).into()], domains: wanted, is_default: false };
             }
         }
         if uses_stub {
-            return resolv_conf::restore(Path::new(PATH)).map(|()| "systemd-resolved");
+            return self.restore_file().map(|()| "systemd-resolved");
         }
-        if !self.is_changing && !resolv_conf::is_redirected(&self.file, own) {
+        let is_redirected =
+            self.peers.iter().chain([&own]).any(|server| resolv_conf::is_redirected(&self.file, *server));
+        if !self.is_changing && !is_redirected {
+            let _lock = lock_edits();
             resolv_conf::redirect(Path::new(PATH), own)?;
         }
         Ok(if self.resolved.is_some() { "systemd-resolved and /etc/resolv.conf" } else { PATH })
     }
 
     fn restore(&mut self) -> io::Result<()> {
-        resolv_conf::restore(Path::new(PATH))?;
+        // Otherwise another profile takes the file over, and its names never go to the network's DNS servers.
+        if self.peers.is_empty() {
+            self.restore_file()?;
+        }
         self.file = resolv_conf::read(Path::new(PATH));
         if let Some(Seen { links: Ok(links), .. }) = &mut self.resolved
             && !links.own.servers.is_empty()
         {
-            resolved::revert(Self::DEVICE)?;
+            resolved::revert(&self.profile.device())?;
             links.own = Upstream::default();
         }
         Ok(())
@@ -173,6 +224,12 @@ pub(crate) fn own_network() -> Network {
     let servers = if file.is_empty() && resolved::is_running() { vec![STUB] } else { resolv_conf::servers(&file) };
     let upstreams = vec![Upstream { servers, domains: Vec::new(), is_default: true }];
     Network { upstreams, gateways: gateways(), addresses: super::routes::addresses("") }
+}
+
+/// Waits for other profiles to finish their edits. In a container with a read-only `/run`, edits go ahead without it.
+fn lock_edits() -> Option<File> {
+    let locked = selvedge_proto::os::open_lock_file(Path::new(EDIT_LOCK)).and_then(|file| file.lock().map(|()| file));
+    locked.inspect_err(|error| tracing::debug!(%error, "cannot lock `{EDIT_LOCK}`")).ok()
 }
 
 /// An IPv4 route in the main table.

@@ -24,12 +24,15 @@ pub(crate) use machine::own_network;
 pub(crate) use programs::{Programs, is_same_user, parent_program};
 pub(crate) use routes::localhost_services;
 
+use crate::Profile;
 use crate::terminal::telemetry;
 
 /// What users type before a command of the client.
 pub(crate) const PROGRAM: &str = "selvedge client";
 /// What `restore` does.
 pub(crate) const RESTORE_HELP: &str = "Restore this machine's DNS settings after `client up` was killed (as root)";
+/// The command that connects a second profile.
+pub(crate) const SECOND_PROFILE_COMMAND: &str = "up";
 /// `proxy --system` does not work: each desktop has a setting of its own.
 pub(crate) const HAS_SYSTEM_PROXY: bool = false;
 
@@ -71,8 +74,8 @@ impl SystemProxy {
 }
 
 /// Undoes what a client that was killed has left, and says so.
-pub(crate) fn restore() -> anyhow::Result<&'static str> {
-    crate::up::restore()?;
+pub(crate) async fn restore(profile: &Profile) -> anyhow::Result<&'static str> {
+    crate::up::restore(profile).await?;
     Ok("DNS settings are restored")
 }
 
@@ -97,13 +100,13 @@ pub(crate) fn service_login(web: &str) -> String {
 }
 
 /// Stops the client's service. Returns how to start it again; `None` if it was not running. Blocks.
-pub(crate) fn stop_service() -> anyhow::Result<Option<String>> {
-    const UNIT: &str = "selvedge-client";
+pub(crate) fn stop_service(profile: &Profile) -> anyhow::Result<Option<String>> {
+    let unit = profile.qualify("selvedge-client");
     if !Path::new("/run/systemd/system").exists() {
         return Ok(None);
     }
     let systemctl = |verb: &str| {
-        Command::new("systemctl").args(["--no-ask-password", verb, UNIT]).output().context("cannot run `systemctl`")
+        Command::new("systemctl").args(["--no-ask-password", verb, &unit]).output().context("cannot run `systemctl`")
     };
     // Not by exit code: a unit that is about to be restarted does not count as active.
     let state = systemctl("is-active")?.stdout;
@@ -112,10 +115,10 @@ pub(crate) fn stop_service() -> anyhow::Result<Option<String>> {
     }
     let stopped = systemctl("stop")?;
     if !stopped.status.success() {
-        anyhow::ensure!(rustix::process::geteuid().is_root(), "no permission to stop `{UNIT}`: {}", super::ELEVATE);
-        anyhow::bail!("cannot stop `{UNIT}`: {}", String::from_utf8_lossy(&stopped.stderr).trim());
+        anyhow::ensure!(rustix::process::geteuid().is_root(), "no permission to stop `{unit}`: {}", super::ELEVATE);
+        anyhow::bail!("cannot stop `{unit}`: {}", String::from_utf8_lossy(&stopped.stderr).trim());
     }
-    Ok(Some(format!("`sudo systemctl start {UNIT}`")))
+    Ok(Some(format!("`sudo systemctl start {unit}`")))
 }
 
 /// The directory of this user's settings.

@@ -34,14 +34,14 @@ const DROP: u32 = 0;
 /// `nft flush ruleset`, and the kernel removes it when the socket closes.
 ///
 /// **Errors** without nftables, or before Linux 5.12.
-pub(super) fn filter(device: &str) -> io::Result<Netlink> {
+pub(super) fn filter(table: &str, device: &str) -> io::Result<Netlink> {
     let rule = [
         route_matches(BY_SOURCE_AND_INTERFACE, INTERFACE_INDEX, &[0; 4]),
         route_matches(BY_DESTINATION, INTERFACE_NAME, &[device.as_bytes(), &[0]].concat()),
         expression("immediate", &[number(1, VERDICT_REGISTER), nested(2, &[nested(2, &[number(1, DROP)])])]),
     ];
     let create = |kind, flags, attributes: &[Vec<u8>]| {
-        let body = [vec![FAMILY_INET, 0, 0, 0], text(1, "selvedge-client"), attributes.concat()];
+        let body = [vec![FAMILY_INET, 0, 0, 0], text(1, table), attributes.concat()];
         message(kind, CREATE | flags, &body.concat())
     };
     let batch = [

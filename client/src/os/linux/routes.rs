@@ -10,6 +10,8 @@ use nix::sys::socket::SockaddrStorage;
 use route_manager::{Route, RouteManager};
 use selvedge_proto::cause;
 
+use crate::Profile;
+
 /// Tells our routes from those that the kernel adds. An equal route of another VPN wins unless its metric is higher.
 const METRIC: u32 = 94;
 
@@ -18,21 +20,29 @@ const LISTENING: &str = "0A";
 
 /// The addresses of all devices but one, with their networks.
 pub(super) fn addresses(except: &str) -> Vec<IpNet> {
+    interfaces().into_iter().filter(|(device, _)| device != except).map(|(_, address)| address).collect()
+}
+
+/// Each address of the machine with its network, after the name of its device.
+pub(super) fn interfaces() -> Vec<(String, IpNet)> {
     let ip = |any: SockaddrStorage| {
         any.as_sockaddr_in().map(|v4| IpAddr::from(v4.ip())).or_else(|| Some(any.as_sockaddr_in6()?.ip().into()))
     };
-    let others = nix::ifaddrs::getifaddrs().into_iter().flatten().filter(|one| one.interface_name != except);
-    others.filter_map(|one| IpNet::with_netmask(ip(one.address?)?, ip(one.netmask?)?).ok()).collect()
+    let all = nix::ifaddrs::getifaddrs().into_iter().flatten();
+    all.filter_map(|one| Some((one.interface_name, IpNet::with_netmask(ip(one.address?)?, ip(one.netmask?)?).ok()?)))
+        .collect()
 }
 
 /// Adds the routes that are missing, and deletes those that are no longer wanted.
 pub(super) fn set(device: &str, wanted: &[IpNet]) -> io::Result<()> {
     let (mut manager, index) = (RouteManager::new()?, nix::net::if_::if_nametoindex(device)?);
+    // While a network passes from one profile to another, both have a route, and the kernel refuses equal ones.
+    let metric = if Profile::of_device(device).is_some_and(|it| !it.is_default()) { METRIC + index } else { METRIC };
     let own =
-        manager.list()?.into_iter().filter(|route| (route.if_index(), route.metric()) == (Some(index), Some(METRIC)));
+        manager.list()?.into_iter().filter(|route| (route.if_index(), route.metric()) == (Some(index), Some(metric)));
     let there: BTreeSet<IpNet> = own.filter_map(|route| IpNet::new(route.destination(), route.prefix()).ok()).collect();
     let wanted: BTreeSet<IpNet> = wanted.iter().copied().collect();
-    let route = |to: &IpNet| Route::new(to.addr(), to.prefix_len()).with_if_index(index).with_metric(METRIC);
+    let route = |to: &IpNet| Route::new(to.addr(), to.prefix_len()).with_if_index(index).with_metric(metric);
     let mut outcome = Ok(());
     // New ones first, so that no packet takes another way in between.
     for (to, is_new) in

@@ -6,6 +6,7 @@ use std::{fs, io};
 use rustix::process::{Pid, Signal, geteuid, kill_process};
 use tokio::net::{UnixListener, UnixStream};
 
+use crate::Profile;
 use crate::os::system::MACHINE_SOCKET;
 
 /// The ID of this process's user, in the form of [`Listener::accept`].
@@ -13,8 +14,8 @@ pub(crate) fn own_user() -> io::Result<String> {
     Ok(geteuid().as_raw().to_string())
 }
 
-pub(crate) async fn connect() -> io::Result<UnixStream> {
-    let stream = UnixStream::connect(MACHINE_SOCKET).await?;
+pub(crate) async fn connect(profile: &Profile) -> io::Result<UnixStream> {
+    let stream = UnixStream::connect(profile.qualify(MACHINE_SOCKET)).await?;
     // Any user may be able to listen on this socket while the client does not run.
     if ![0, geteuid().as_raw()].contains(&stream.peer_cred()?.uid()) {
         return Err(io::ErrorKind::PermissionDenied.into());
@@ -37,15 +38,16 @@ pub(crate) fn terminate_server(stream: &UnixStream) -> io::Result<()> {
 pub(crate) struct Listener(UnixListener);
 
 impl Listener {
-    pub(crate) fn bind() -> io::Result<Self> {
-        let is_file = MACHINE_SOCKET.starts_with('/');
-        if is_file && std::os::unix::net::UnixStream::connect(MACHINE_SOCKET).is_err() {
+    pub(crate) fn bind(profile: &Profile) -> io::Result<Self> {
+        let path = profile.qualify(MACHINE_SOCKET);
+        let is_file = path.starts_with('/');
+        if is_file && std::os::unix::net::UnixStream::connect(&path).is_err() {
             // That of an earlier process, if there was one.
-            let _ = fs::remove_file(MACHINE_SOCKET);
+            let _ = fs::remove_file(&path);
         }
-        let listener = UnixListener::bind(MACHINE_SOCKET)?;
+        let listener = UnixListener::bind(&path)?;
         if is_file {
-            fs::set_permissions(MACHINE_SOCKET, fs::Permissions::from_mode(0o666))?;
+            fs::set_permissions(&path, fs::Permissions::from_mode(0o666))?;
         }
         Ok(Self(listener))
     }

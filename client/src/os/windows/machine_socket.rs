@@ -11,6 +11,8 @@ use tokio::net::windows::named_pipe::{NamedPipeClient, NamedPipeServer};
 use windows_sys::Win32::System::Pipes::GetNamedPipeServerProcessId;
 use windows_sys::Win32::System::Threading::{OpenProcess, PROCESS_TERMINATE, TerminateProcess};
 
+use crate::Profile;
+
 /// Only administrators can create a pipe with this prefix.
 const NAME: &str = r"\\.\pipe\ProtectedPrefix\Administrators\Selvedge\client-up";
 /// `FILE_FLAG_OVERLAPPED`, which tokio needs.
@@ -23,14 +25,14 @@ pub(crate) fn own_user() -> io::Result<String> {
     Ok(Sid::own()?.to_string())
 }
 
-pub(crate) async fn connect() -> io::Result<NamedPipeClient> {
+pub(crate) async fn connect(profile: &Profile) -> io::Result<NamedPipeClient> {
     // Tokio's own options ask for the right to create instances too.
     let open = || {
         std::fs::File::options()
             .access_mode(PIPE_CALLER)
             .custom_flags(OVERLAPPED)
             .security_qos_flags(IDENTIFICATION)
-            .open(NAME)
+            .open(profile.qualify(NAME))
     };
     let pipe = local::unless_busy(open).await?;
     // SAFETY: the handle is that of a pipe, for overlapped use, and nothing else owns it.
@@ -58,7 +60,8 @@ pub(crate) fn terminate_server(pipe: &NamedPipeClient) -> io::Result<()> {
 pub(crate) struct Listener(NamedPipeServer);
 
 impl Listener {
-    pub(crate) fn bind() -> io::Result<Self> {
+    /// Only the default profile runs `up` on this system.
+    pub(crate) fn bind(_profile: &Profile) -> io::Result<Self> {
         local::instance(NAME, &Descriptor::public_pipe()?, true).map(Self)
     }
 

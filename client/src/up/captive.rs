@@ -1,0 +1,232 @@
+//! Captive portals: a network's sign-in page at an address that is routed to the device.
+//!
+//! **Invariant:** routes do not change, so paused sessions are unaffected. A new TCP connection goes to the local network
+//! only while no broker is connected, only to a page that the network redirects to or the user names, and never unreported.
+//! **Invariant:** a network cannot name an application that this process has reached through a broker.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::io;
+use std::net::{IpAddr, SocketAddr};
+use std::time::Duration;
+
+use futures::future::join_all;
+use hickory_proto::rr::{RData, RecordType};
+use parking_lot::Mutex;
+use selvedge_link::dns::upstream;
+use selvedge_types::target::host_and_port;
+use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
+use tokio::net::{TcpSocket, TcpStream};
+use tokio::time::{Instant, timeout};
+use tracing::debug;
+
+use super::machine::{Machine as _, Network, source_for};
+use super::{Flow, Shared};
+use crate::os::{self, ThisMachine};
+use crate::{Error, Report};
+
+const WEB_PORTS: [u16; 2] = [80, 443];
+/// How long a sign-in page stays reachable, unless a broker is connected earlier.
+const BYPASS_FOR: Duration = Duration::from_secs(10 * 60);
+/// Pairs of address and port that a network can have bypassed at a time.
+const DETECTED_MAX: usize = 8;
+/// Applications that are remembered. Beyond that, only the user can name a sign-in page.
+const APPLICATIONS_MAX: usize = 65_536;
+/// Has an address only if the network answers every DNS query with its sign-in page.
+const UNKNOWN_NAME: &str = "captive-portal.selvedge.invalid";
+const DETECT_INTERVAL: Duration = Duration::from_secs(3);
+const DETECT_TIMEOUT: Duration = Duration::from_millis(1_500);
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
+const RESPONSE_BYTES_MAX: u64 = 16 << 10;
+
+#[derive(Default)]
+pub(super) struct Captive {
+    pub(super) bypass: Mutex<Bypass>,
+    /// When the network was last tested. Connections wait here for a test that is under way.
+    detected: tokio::sync::Mutex<Option<Instant>>,
+}
+
+/// Decides which connections go to the local network.
+#[derive(Default)]
+pub(super) struct Bypass {
+    /// The addresses of the brokers, while none is connected.
+    unreachable: Option<Vec<IpAddr>>,
+    pages: BTreeMap<SocketAddr, Instant>,
+    applications: BTreeSet<SocketAddr>,
+}
+
+impl Bypass {
+    /// Forgets the pages that are no longer needed, and returns the rest.
+    pub(super) fn update(&mut self, unreachable: Option<Vec<IpAddr>>, now: Instant) -> Vec<SocketAddr> {
+        self.pages.retain(|_, until| unreachable.is_some() && now < *until);
+        self.unreachable = unreachable;
+        self.pages.keys().copied().collect()
+    }
+
+    pub(super) fn note_application(&mut self, target: SocketAddr) {
+        if self.applications.len() < APPLICATIONS_MAX {
+            self.applications.insert(target);
+        }
+    }
+
+    fn add_detected(&mut self, page: SocketAddr, now: Instant) {
+        if self.may_detect(page) {
+            self.pages.insert(page, now + BYPASS_FOR);
+        }
+    }
+
+    fn may_detect(&self, page: SocketAddr) -> bool {
+        let is_application = self.applications.contains(&page) || self.applications.len() >= APPLICATIONS_MAX;
+        self.unreachable.is_some() && !is_application && self.pages.len() < DETECTED_MAX && !self.has(page)
+    }
+
+    fn has(&self, page: SocketAddr) -> bool {
+        self.pages.contains_key(&page)
+    }
+}
+
+impl Shared {
+    /// Connects through the local network, if the connection is for its sign-in page.
+    pub(super) async fn sign_in_page(&self, (from, to): Flow) -> Option<TcpStream> {
+        let brokers = self.captive.bypass.lock().unreachable.clone()?;
+        self.routed_host(to.ip())?;
+        let network = self.network.load_full();
+        let may_detect = self.captive.bypass.lock().may_detect(to);
+        if may_detect {
+            self.detect(&network, &brokers).await;
+        }
+        self.captive.bypass.lock().has(to).then_some(())?;
+        let sources = network.gateways.iter().chain(&brokers).copied().filter_map(source_for);
+        let source = sources.min_by_key(|source| source.is_ipv4() != to.is_ipv4())?;
+        // Our own connection would come back here if the system ignored the choice of interface.
+        (source != from.ip()).then_some(())?;
+        let failed = |error: &io::Error| {
+            (self.report)(Report::Trouble(format!("cannot reach the sign-in page at {to}: {error}")));
+        };
+        connect_from(source, to).await.inspect_err(failed).ok()
+    }
+
+    /// Makes the sign-in page that the user names reachable.
+    pub(super) async fn bypass(&self, host: &str, port: Option<u16>) -> Result<(), Error> {
+        let mut pages = pages_at(&self.network.load_full(), host, port).await;
+        pages.retain(|page| self.routed_host(page.ip()).is_some());
+        let mut bypass = self.captive.bypass.lock();
+        if bypass.unreachable.is_none() {
+            return Err(Error::Machine(format!(
+                "a broker is connected, so this network needs no sign-in; to exclude an address, use `{} up --except`",
+                os::PROGRAM
+            )));
+        }
+        if pages.is_empty() {
+            return Err(Error::Machine(format!("`{host}` has no address that this client routes")));
+        }
+        bypass.pages.extend(pages.into_iter().map(|page| (page, Instant::now() + BYPASS_FOR)));
+        Ok(())
+    }
+
+    /// Finds out where the network sends browsers. Involves no third party: the requests are addressed to the brokers.
+    async fn detect(&self, network: &Network, brokers: &[IpAddr]) {
+        let mut detected = self.captive.detected.lock().await;
+        if detected.is_some_and(|at| at.elapsed() < DETECT_INTERVAL) {
+            return;
+        }
+        let mut requests = Vec::new();
+        for broker in BTreeSet::from_iter(brokers.iter().copied()) {
+            requests.push(redirected_pages(network, broker));
+        }
+        let (by_http, by_dns) = tokio::join!(join_all(requests), pages_at(network, UNKNOWN_NAME, None));
+        for page in by_http.into_iter().flatten().chain(by_dns).filter(|page| self.routed_host(page.ip()).is_some()) {
+            self.captive.bypass.lock().add_detected(page, Instant::now());
+        }
+        *detected = Some(Instant::now());
+    }
+}
+
+async fn connect_from(source: IpAddr, to: SocketAddr) -> io::Result<TcpStream> {
+    let socket = if to.is_ipv4() { TcpSocket::new_v4() } else { TcpSocket::new_v6() }?;
+    ThisMachine::bind_to_interface(&socket, source)?;
+    timeout(CONNECT_TIMEOUT, socket.connect(to)).await?
+}
+
+async fn redirected_pages(network: &Network, broker: IpAddr) -> Vec<SocketAddr> {
+    let to = SocketAddr::new(broker, WEB_PORTS[0]);
+    let mut response = Vec::new();
+    let exchange = async {
+        let mut stream = TcpStream::connect(to).await?;
+        let request = format!("GET / HTTP/1.0\r\nHost: {to}\r\n\r\n");
+        stream.write_all(request.as_bytes()).await?;
+        stream.take(RESPONSE_BYTES_MAX).read_to_end(&mut response).await
+    };
+    // What has arrived counts, even if the connection is then reset or left open.
+    let outcome = timeout(DETECT_TIMEOUT, exchange).await;
+    debug!(?outcome, %to, "looked for a captive portal");
+    match redirect_target(&response) {
+        Some((host, port)) => pages_at(network, &host, port).await,
+        None => Vec::new(),
+    }
+}
+
+/// Where an HTTP response sends a browser: by `Location`, or by a refresh as in RFC 6585, section 6.
+fn redirect_target(response: &[u8]) -> Option<(String, Option<u16>)> {
+    let text = String::from_utf8_lossy(response).to_ascii_lowercase();
+    let (_, rest) = text.split_once("\nlocation:").or_else(|| text.split_once("refresh")?.1.split_once("url="))?;
+    let url = rest.split(|c: char| c.is_whitespace() || "\"'>".contains(c)).find(|word| !word.is_empty())?;
+    host_and_port(url).ok().filter(|_| url.starts_with("http://") || url.starts_with("https://"))
+}
+
+/// The addresses of a host on the local network, each with `port` and the usual ports of the web.
+async fn pages_at(network: &Network, host: &str, port: Option<u16>) -> Vec<SocketAddr> {
+    let addresses = match host.parse::<IpAddr>() {
+        Ok(address) => vec![address],
+        Err(_) => {
+            let (v4, v6) =
+                tokio::join!(resolve(network, host, RecordType::A), resolve(network, host, RecordType::AAAA));
+            [v4, v6].concat()
+        }
+    };
+    let pages = |address: IpAddr| port.into_iter().chain(WEB_PORTS).map(move |port| SocketAddr::new(address, port));
+    addresses.into_iter().flat_map(pages).collect()
+}
+
+async fn resolve(network: &Network, name: &str, kind: RecordType) -> Vec<IpAddr> {
+    let servers = network.servers_for(name);
+    let Ok(Some(response)) = timeout(DETECT_TIMEOUT, upstream::look_up(&servers, name, kind)).await else {
+        return Vec::new();
+    };
+    response.answers.iter().map(|record| &record.data).filter_map(RData::ip_addr).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_a_redirect_names_a_sign_in_page() {
+        for (response, expected) in [
+            ("HTTP/1.1 302 Found\r\nLocation: http://10.0.0.1:8880/?url=http://a\r\n\r\n", Some(("10.0.0.1", 8880))),
+            (
+                "HTTP/1.1 511 \r\n\r\n<meta http-equiv=refresh content=\"0; URL='https://a.test'\">",
+                Some(("a.test", 443)),
+            ),
+            ("HTTP/1.1 302 Found\r\nLocation: login\r\n\r\n", None),
+            ("HTTP/1.1 200 OK\r\n\r\n<a href=\"http://10.0.0.1/\">", None),
+        ] {
+            let expected = expected.map(|(host, port)| (host.to_owned(), Some(port)));
+            assert_eq!(redirect_target(response.as_bytes()), expected, "{response}");
+        }
+    }
+
+    #[test]
+    fn a_network_gets_few_pages_no_application_and_nothing_after_the_outage() {
+        let page = |last: u8| SocketAddr::from(([10, 0, 0, last], 80));
+        let now = Instant::now();
+        let mut bypass = Bypass::default();
+        bypass.note_application(page(0));
+        bypass.add_detected(page(1), now);
+        assert!(bypass.update(Some(Vec::new()), now).is_empty());
+        (0..100).for_each(|last| bypass.add_detected(page(last), now));
+        assert_eq!(bypass.update(Some(Vec::new()), now), (1..).take(DETECTED_MAX).map(page).collect::<Vec<_>>());
+        assert!(bypass.update(Some(Vec::new()), now + BYPASS_FOR).is_empty());
+        bypass.add_detected(page(1), now);
+        assert!(bypass.has(page(1)) && bypass.update(None, now).is_empty());
+    }
+}
