@@ -48,6 +48,9 @@ pub enum Record {
     /// A gateway forwarded a workload's DNS query to other DNS servers.
     #[serde(rename = "name.forwarded")]
     NameForwarded(NameUnknown),
+    /// A caller was allowed to ping a host.
+    #[serde(rename = "host.pinged")]
+    HostPinged(NameUnknown),
     /// Connections that an agent let pass.
     #[serde(rename = "flow.passed")]
     FlowPassed(Box<AgentFlow>),
@@ -81,7 +84,7 @@ pub enum Record {
 }
 
 /// All kinds of records, and `seal`, which only receivers get.
-pub const KINDS: [&str; 20] = [
+pub const KINDS: [&str; 21] = [
     "session.open",
     "session.move",
     "session.traffic",
@@ -91,6 +94,7 @@ pub const KINDS: [&str; 20] = [
     "session.lost",
     "name.unknown",
     "name.forwarded",
+    "host.pinged",
     "flow.passed",
     "flow.denied",
     "agent.alert",
@@ -117,6 +121,7 @@ impl Record {
             Self::SessionLost(_) => "session.lost",
             Self::NameUnknown(_) => "name.unknown",
             Self::NameForwarded(_) => "name.forwarded",
+            Self::HostPinged(_) => "host.pinged",
             Self::FlowPassed(_) => "flow.passed",
             Self::FlowDenied(_) => "flow.denied",
             Self::AgentAlert(_) => "agent.alert",

@@ -6,6 +6,7 @@
 mod app;
 mod config;
 pub mod custody;
+mod echo;
 mod handover;
 mod handshake;
 mod health;
@@ -19,6 +20,7 @@ mod shutdown;
 mod spares;
 #[cfg(test)]
 mod tests;
+mod unstarted;
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::io;
@@ -273,6 +275,9 @@ impl Role {
                         let _ = link.send(done).await;
                     });
                 }
+                Event::Query(query) if query.echo.is_some() => {
+                    tasks.spawn(echo::answer(self.clone(), link, query));
+                }
                 Event::Query(query) => {
                     tasks.spawn(query::answer(self.clone(), link, query));
                 }
@@ -303,7 +308,8 @@ impl Role {
             Host::Name(name) => self.config.load().real_name(name),
         };
         match timeout(RESOLVE_TIMEOUT, lookup_host((name, port))).await {
-            Ok(Ok(addresses)) => Ok(addresses.collect()),
+            // Interleaved, so that both families are among the few that get tried.
+            Ok(Ok(addresses)) => Ok(selvedge_proto::outbound::race::interleave(addresses)),
             Ok(Err(_)) => Err(SessionCode::AppUnreachable),
             Err(_) => Err(SessionCode::AppTimeout),
         }

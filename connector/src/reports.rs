@@ -72,7 +72,7 @@ pub(super) async fn answer(role: Arc<Role>, link: Arc<Link>, check: CheckSession
     let report = match role.entry(session).and_then(|entry| entry.held) {
         Some(held) => held.report(check.leg, held.check(&check)),
         None => {
-            let unknown = SessionReport { session: check.session, leg: check.leg, ..SessionReport::default() };
+            let unknown = SessionReport { session: check.session.clone(), leg: check.leg, ..SessionReport::default() };
             match role.endings.0.lock().0.get_mut(&session) {
                 Some(&mut Ending { ref mut recorder, code, up_bytes, down_bytes }) => {
                     let state = recorder.check(&check);

@@ -138,6 +138,10 @@ async fn continue_session(role: &Role, link: &Link, request: &Request, leg: &Leg
         Ok::<_, SessionCode>((held, offer, fence, hop))
     };
     let ready = ready.await;
+    if matches!(ready, Err(SessionCode::NotHeld)) {
+        // Its `Start` may still be on its way, but the caller now takes the session for lost.
+        role.spares.unstarted.bar(&request.presenter, request.session as u64);
+    }
     let answer = match &ready {
         Ok((held, ..)) => DialAnswer { address: held.address(), taken: Some(held.taken()), ..answer },
         Err(code) => DialAnswer { code: *code as u32, ..answer },

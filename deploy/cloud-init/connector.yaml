@@ -113,6 +113,8 @@ write_files:
       runuser -u selvedge -- /usr/local/bin/selvedge connector enrol --web "$BROKER_WEB" \
         --secret - --name "$name" --state /var/lib/selvedge-connector
       systemctl daemon-reload
+      echo tcp_bbr | install -Dm 644 /dev/stdin /etc/modules-load.d/selvedge.conf
+      modprobe tcp_bbr || echo "cannot load BBR congestion control (SE0423)" >&2
       systemctl enable --now --no-block selvedge-connector.service
 
 runcmd:

@@ -7,6 +7,8 @@ if [ -e /usr/local/bin/selvedge ] || grep -qs '^ExecStart=/usr/local/' /etc/syst
     "selvedge-*.service in /etc/systemd/system and /usr/local/lib/systemd/system, then run 'systemctl reenable' and 'restart' for each service." >&2
 fi
 if [ -d /run/systemd/system ]; then
+  grep -qsw bbr /proc/sys/net/ipv4/tcp_available_congestion_control || modprobe -b tcp_bbr ||
+    echo "cannot load BBR congestion control: see 'selvedge help SE0423'" >&2
   systemctl daemon-reload
   for role in broker connector gateway portal agent client; do
     systemctl try-restart "selvedge-$role.service" || echo "selvedge-$role did not restart: see its journal" >&2

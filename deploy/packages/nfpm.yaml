@@ -12,6 +12,7 @@ description: |
 contents:
   - { src: usr/bin/selvedge, dst: /usr/bin/selvedge }
   - { src: usr/lib/systemd/system/*, dst: /usr/lib/systemd/system/ }
+  - { src: usr/lib/modules-load.d/*, dst: /usr/lib/modules-load.d/ }
   - { src: usr/lib/sysusers.d/*, dst: /usr/lib/sysusers.d/ }
   - { src: usr/share/man/man1/*, dst: /usr/share/man/man1/ }
   - { src: usr/share/bash-completion/completions/*, dst: /usr/share/bash-completion/completions/ }

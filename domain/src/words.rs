@@ -114,6 +114,7 @@ pub fn sentence(record: &Value, names: &Value) -> String {
         }
         "session.lost" => format!("{} used {}; the end of the session was not recorded", who(), target()),
         "name.unknown" => format!("{} looked up {}, which matches no application", who(), text("/host")),
+        "host.pinged" => format!("{} pinged {}", who(), text("/host")),
         "name.forwarded" => format!("{} looked up {}", who(), text("/host")),
         "flow.passed" | "flow.denied" => flow(record),
         "agent.alert" => format!("agent {}: {}", text("/agent_name"), text("/message")),

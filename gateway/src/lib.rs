@@ -8,9 +8,12 @@
 
 mod carry;
 mod config;
+mod fallback;
 mod handshake;
+mod icmp;
 mod metric_names;
 mod name_server;
+mod packet_log;
 mod pair;
 mod passage;
 mod role;
@@ -84,6 +87,7 @@ struct Gateway {
     connections: Places,
     questions: Places,
     held: tcp::Held,
+    icmp: icmp::Sender,
     /// Why the packets of workloads do not get here.
     obstacle: Mutex<Option<String>>,
     /// Cancelled once the site should use the other gateway.
@@ -126,6 +130,7 @@ pub async fn run(service: Service) -> Result<(), Error> {
             name_server::QUESTIONS_PER_ADDRESS_MAX,
         ),
         held: tcp::Held::default(),
+        icmp: icmp::Sender::open(),
         obstacle: Mutex::new(Some("checking the firewall".to_owned())),
         drain: service.signals.drain.clone(),
         client,
@@ -140,6 +145,7 @@ pub async fn run(service: Service) -> Result<(), Error> {
         tasks.spawn(name_server::serve_datagrams(gateway.clone(), questions.udp));
     }
     if let Ok(handshakes) = handshakes {
+        tasks.spawn(icmp::serve(gateway.clone()));
         tasks.spawn(tcp::serve_held(gateway.clone(), Arc::new(handshakes)));
     }
     tasks.spawn(pair::watch(gateway.clone()));
@@ -147,8 +153,10 @@ pub async fn run(service: Service) -> Result<(), Error> {
         () = gateway.keep(&rules) => {}
         () = service.run(&gateway, health) => {}
     }
-    tasks.shutdown().await;
+    // Before the tasks drop their sessions, so that the records say why these end.
+    gateway.client.end_direct().await;
     gateway.client.stop().await;
+    tasks.shutdown().await;
     spawn_blocking(move || rules.remove()).await.map_err(io::Error::other)??;
     info!("gateway stopped");
     Ok(())

@@ -115,7 +115,7 @@ async fn carry(gateway: &Gateway, mut stream: TcpStream, first: Vec<u8>, far: Se
         Server::Direct(mut permit, to, mut server) => {
             let ended = tokio::select! {
                 ended = copy::pump(&mut server, &mut workload, &permit.counts, permit.limits()) => ended,
-                () = gateway.disallowed(to) => Ended::Cut,
+                () = gateway.disallowed(to) => Ended::Disallowed,
             };
             if matches!(ended, Ended::Clean) {
                 dial::close_in_order(&server);

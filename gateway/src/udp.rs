@@ -59,7 +59,7 @@ async fn carry(gateway: &Gateway, flow: Flow, inbox: Inbox) -> io::Result<()> {
         Some(Far::Direct(mut permit, to)) => {
             permit.code = tokio::select! {
                 ended = udp::carry_direct(&port, inbox, to, &permit.counts, permit.limits()) => ended.code(),
-                () = gateway.disallowed(to) => Ended::Cut.code(),
+                () = gateway.disallowed(to) => Ended::Disallowed.code(),
             };
         }
     }

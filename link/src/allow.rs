@@ -130,6 +130,12 @@ impl Allow {
         self.rules.iter().any(|rule| rule.matches(target.ip().to_canonical(), target.port()))
     }
 
+    /// An address with one port of each rule that has it.
+    pub fn targets_at(&self, address: IpAddr) -> impl Iterator<Item = SocketAddr> {
+        let rules = self.rules.iter().filter(move |rule| rule.network.contains(&address.to_canonical()));
+        rules.map(move |rule| SocketAddr::new(address, *rule.ports.start()))
+    }
+
     /// Checks whether `target` may be connected to; `brokers` are the addresses of all brokers.
     pub fn check(&self, target: SocketAddr, brokers: &BTreeSet<IpAddr>) -> Result<(), Refusal> {
         let address = target.ip().to_canonical();

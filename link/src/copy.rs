@@ -58,6 +58,7 @@ impl Ended {
     pub fn code(&self) -> SessionCode {
         match self {
             Self::Clean => SessionCode::Unspecified,
+            Self::First(error) if error.kind() == io::ErrorKind::ConnectionRefused => SessionCode::AppRefused,
             Self::First(_) => SessionCode::AppReset,
             Self::Second(_) => SessionCode::PeerGone,
             Self::Cut => SessionCode::Revoked,

@@ -231,6 +231,7 @@ impl End {
             name: self.name(),
             platform: std::env::consts::OS.to_owned(),
             uptime_ms: 0,
+            local_port: 0,
             checkpoint: self.checkpoints.newest(),
             way: String::new(),
         }

@@ -199,7 +199,7 @@ pub enum Answer {
 }
 
 /// What stands for a private name.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Resolved {
     /// Address, made up by the brokers.
     pub address: IpAddr,
@@ -207,12 +207,15 @@ pub struct Resolved {
     pub number: Option<u32>,
     /// The first TCP port that the caller may use.
     pub port: Option<u16>,
+    /// The targets of its CNAME chain that the caller may see; the canonical name is last.
+    #[serde(default)]
+    pub chain: Vec<String>,
 }
 
 impl Resolved {
     /// An address about which nothing else is known.
     pub fn at(address: IpAddr) -> Self {
-        Self { address, number: None, port: None }
+        Self { address, number: None, port: None, chain: Vec::new() }
     }
 }
 
@@ -270,7 +273,8 @@ impl Link {
         let route = Route::to(next);
         let (outbox, messages) = mpsc::channel(OUTBOX);
         let way = if way.is_direct() { String::new() } else { way.to_string() };
-        let hello = Hello { way: way.clone(), ..end.hello() };
+        let local_port = stream.get_ref().0.local_addr().map_err(Error::Handshake)?.port().into();
+        let hello = Hello { way: way.clone(), local_port, ..end.hello() };
         let shown_checkpoint = hello.checkpoint.clone();
         let hello = FromEnd { message: Some(from_end::Message::Hello(hello)) };
         outbox.try_send(hello).map_err(|_| Error::Closed)?;
@@ -412,6 +416,9 @@ impl Link {
                         self.try_send(from_end::Message::Pong(Pong { nonce }))?;
                     }
                 }
+                from_broker::Message::Pong(Pong { nonce }) if nonce & crate::flush::REQUEST != 0 => {
+                    self.answer(nonce ^ crate::flush::REQUEST, Answer::Stored(true));
+                }
                 from_broker::Message::Pong(Pong { nonce }) => {
                     pulse.pong(Instant::now(), nonce).into_iter().for_each(|rtt| self.measured(rtt));
                 }
@@ -468,7 +475,8 @@ impl Link {
             Message::ResolveAnswer(resolved) => {
                 let number = resolved.number.checked_sub(1);
                 let port = u16::try_from(resolved.port).ok().filter(|port| *port != 0);
-                let found = address(&resolved.address).map(|address| Resolved { address, number, port });
+                let chain = resolved.chain;
+                let found = address(&resolved.address).map(|address| Resolved { address, number, port, chain });
                 self.answer(resolved.request, Answer::Resolved(found));
             }
             Message::Query(query) => self.tell(events, Event::Query(query)).await,

@@ -193,8 +193,9 @@ async fn serve(service: &Service, config: Config) -> Result<(), Error> {
         () = portal.client.replaced() => Err(service::Replaced.into()),
         () = service.run(&portal, health) => Ok(()),
     };
-    tasks.shutdown().await;
+    // Before the tasks drop their sessions, so that the records say why these end.
     portal.client.stop().await;
+    tasks.shutdown().await;
     info!("portal stopped");
     outcome
 }

@@ -107,7 +107,7 @@ pub enum SessionCode {
     PeerGone = 24,
     /// An internal error; see the log of the component that reported it.
     Internal = 25,
-    /// The session was still open at the drain deadline of its broker, or the broker was removed.
+    /// The session was still open at the drain deadline of its broker, gateway or portal, or the broker was removed.
     Drained = 26,
     /// The application reset its connection.
     AppReset = 27,

@@ -10,11 +10,13 @@ pub mod applications;
 mod attempt;
 mod contacts;
 pub mod dns;
+mod echo;
 pub mod egress;
 mod endings;
 mod error;
 mod handshake;
 mod hop;
+pub mod ip;
 pub mod local;
 pub mod login;
 mod moves;
@@ -25,6 +27,7 @@ mod ping;
 mod platform;
 mod posture;
 pub mod refusals;
+mod reopen;
 mod scope;
 mod setup;
 mod sign_in;
@@ -61,8 +64,10 @@ use tokio_rustls::TlsConnector;
 use tokio_util::sync::CancellationToken;
 use tracing::debug;
 
+pub use echo::EchoOutcome;
 pub use error::Error;
 pub use login::Login;
+pub use moves::mover;
 pub use ping::Step;
 pub use platform::Platform;
 pub use scope::Scope;
@@ -117,6 +122,8 @@ struct Inner {
     contacts: contacts::Contacts,
     /// Why this process has given up resuming sessions.
     given_up: endings::Endings,
+    /// See [`Client::has_stalled_since`].
+    last_stall: parking_lot::Mutex<Option<tokio::time::Instant>>,
     finding: tokio::sync::Mutex<()>,
     /// The zones that another client last reported. After taking over, they apply until a broker sends its own.
     borrowed_zones: Mutex<Option<Zones>>,
@@ -226,6 +233,7 @@ impl Client {
                 hop,
                 contacts: contacts::Contacts::default(),
                 given_up: endings::Endings::default(),
+                last_stall: None.into(),
                 finding,
                 borrowed_zones: Mutex::default(),
                 platform,

@@ -72,6 +72,11 @@ enum Question {
     ResolveNumbered {
         name: String,
     },
+    /// Does this host answer a ping? Earlier clients do not understand it.
+    Echo {
+        host: String,
+        forwarded: Option<String>,
+    },
     /// Which DNS records of this type does the name have?
     Query {
         name: String,
@@ -144,6 +149,7 @@ enum Reply {
     Why(String),
     Resolved(Option<IpAddr>),
     ResolvedNumbered(Option<Resolved>),
+    Echo(crate::EchoOutcome),
     /// An encoded `QueryAnswer`.
     Records(Vec<u8>),
     Status(Box<Status>),
@@ -244,6 +250,10 @@ async fn answer(own: &Arc<Own>, places: &Semaphore, stream: Accepted) -> io::Res
         },
         Question::ResolveNumbered { name } => match own.resolve(&name, true, String::new()).await {
             Ok(resolved) => Reply::ResolvedNumbered(resolved),
+            Err(error) => Reply::Failed(error.to_string()),
+        },
+        Question::Echo { host, forwarded } => match own.echo(&host, String::new(), forwarded).await {
+            Ok(outcome) => Reply::Echo(outcome),
             Err(error) => Reply::Failed(error.to_string()),
         },
         Question::Query { name, kind } => {
@@ -388,6 +398,14 @@ impl Guest {
         match self.ask(&question).await? {
             Reply::Resolved(address) => Ok(address.map(Resolved::at)),
             Reply::ResolvedNumbered(resolved) => Ok(resolved),
+            Reply::Failed(reason) => Err(Error::Local(reason)),
+            _ => Err(odd()),
+        }
+    }
+
+    pub(super) async fn echo(mut self, host: &str, forwarded: Option<String>) -> Result<crate::EchoOutcome, Error> {
+        match self.ask(&Question::Echo { host: host.to_owned(), forwarded }).await? {
+            Reply::Echo(outcome) => Ok(outcome),
             Reply::Failed(reason) => Err(Error::Local(reason)),
             _ => Err(odd()),
         }

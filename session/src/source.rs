@@ -390,7 +390,7 @@ impl Own {
 
     /// DNS records of a name, as far as this user may see them.
     pub(super) async fn query(&self, name: &str, kind: RecordType, source: String) -> Result<QueryAnswer, Error> {
-        let query = Query { request: 0, name: name.to_owned(), r#type: kind.into(), source };
+        let query = Query { request: 0, name: name.to_owned(), r#type: kind.into(), source, ..Query::default() };
         let question = |request| from_end::Message::Query(Query { request, ..query.clone() });
         match self.ask_patiently(name, &query.source, question).await? {
             Answer::Records(answer) => Ok(answer),

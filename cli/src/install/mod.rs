@@ -3,6 +3,7 @@
 //! **Invariant:** both can be run again after any failure. They never change a configuration file that exists, and remove
 //! only what the same run created and the cluster cannot know of.
 
+mod bbr;
 #[cfg(feature = "broker")]
 mod broker;
 #[cfg(feature = "broker")]

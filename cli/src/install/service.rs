@@ -95,6 +95,9 @@ impl Service {
             write_public(&Path::new(UNIT_DIRS[0]).join(&name), &self.unit.replace(USUAL_PROGRAM, &program()?))?;
         }
         keep_proxy()?;
+        if self.role != "agent" {
+            super::bbr::load()?;
+        }
         run(&["systemctl", "daemon-reload"])?;
         run(&["systemctl", "enable", &name])?;
         if !self.is_active() {

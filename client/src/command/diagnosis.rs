@@ -158,6 +158,9 @@ pub async fn ping(target: &str, seat: Seat, json: bool) -> anyhow::Result<ExitCo
         output::json(&serde_json::json!({ "steps": steps }))?;
     } else {
         output::print(&lines(&steps))?;
+        if let Some(missing) = selvedge_proto::congestion::MissingBbr::find() {
+            output::line(format_args!("note  {missing}: {}", missing.remedy()))?;
+        }
     }
     Ok(if steps.iter().all(|step| step.ok) { ExitCode::SUCCESS } else { ExitCode::from(NO) })
 }
@@ -165,6 +168,9 @@ pub async fn ping(target: &str, seat: Seat, json: bool) -> anyhow::Result<ExitCo
 /// The files of the archive. They are made of what commands print; no file of the state directory is copied.
 pub async fn files(subject: Result<&Subject, String>, targets: &[String]) -> Vec<(&'static str, String)> {
     let mut files = tokio::task::spawn_blocking(up::describe).await.unwrap_or_default();
+    if let Some(missing) = selvedge_proto::congestion::MissingBbr::find() {
+        files.push(("congestion.txt", format!("{missing} (SE0423): {}\n", missing.remedy())));
+    }
     files.push(("version.txt", format!("selvedge {}\n", env!("CARGO_PKG_VERSION"))));
     match subject {
         Ok(subject) => {

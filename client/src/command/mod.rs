@@ -69,7 +69,7 @@ pub enum Command {
         /// After SIGTERM, how long open sessions may take to finish
         #[arg(long, value_name = "DURATION", default_value = "30s", value_parser = duration::parse)]
         grace: Duration,
-        /// Forward UDP packets instead of TCP connections; all senders share one session
+        /// Forward UDP packets instead of TCP connections; each program has one session
         #[arg(long)]
         udp: bool,
         #[command(flatten)]
@@ -546,7 +546,7 @@ async fn login(args: Login, context: Option<&str>) -> anyhow::Result<ExitCode> {
         };
         result = client::login(options, prompt::sign_in).await;
     }
-    let client::LoggedIn { login, is_new_device } = result?;
+    let selvedge_session::LoggedIn { login, is_new_device } = result?;
     if args.json {
         output::json(&json!({
             "user": login.user_name, "directory": login.directory, "expires_ms": login.expires_ms,

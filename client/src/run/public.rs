@@ -48,7 +48,7 @@ pub(super) async fn connect_directly(host: &str, port: u16) -> io::Result<TcpStr
 
 async fn open(address: &str, proxy: Option<Proxy>) -> io::Result<TcpStream> {
     let target = Target { address, behind: None, within: CONNECT_TIMEOUT };
-    Ok(Way { proxy, websocket: false }.open(target).await?.0)
+    Ok(Way { proxy, ..Way::default() }.open(target).await?.0)
 }
 
 fn address(host: &str, port: u16) -> String {

@@ -223,8 +223,13 @@ async fn private_alias(shared: &Shared, host: &str) -> Option<String> {
         return None;
     }
     let answer = upstream::look_up(&[shared.pool.load().name_server()], &name, RecordType::A).await?;
-    let target = dns::aliases(&answer).pop()?;
-    (shared.client.scope(&target).await != Scope::Public).then_some(target)
+    // Policy applies to the first private name, not to its canonical name.
+    for target in dns::aliases(&answer) {
+        if shared.client.scope(&target).await != Scope::Public {
+            return Some(target);
+        }
+    }
+    None
 }
 
 /// Where packets to an address go, or those to private names.

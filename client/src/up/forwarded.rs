@@ -60,6 +60,7 @@ impl Shared {
     }
 
     /// Returns `None` for a connection from an interface that is not allowed.
+    /// A ping is given as a flow from its identifier to port 0, which no session can have.
     pub(super) fn admit(&self, transport: Transport, (from, to): Flow) -> Option<Admitted> {
         // The namespace of a command has no other interface.
         let interface = self.command.is_none().then(|| ThisMachine::forwarded_from(transport, from, to)).flatten();

@@ -293,6 +293,7 @@ impl Shared {
         let public: Vec<String> =
             all.iter().filter_map(|name| Some(name.split_once("privatelink.")?.1.to_owned())).collect();
         all.extend(public);
+        all.extend(selvedge_session::dns::reverse_zones(&self.routed.load()));
         Domains { all, search: status.search.clone() }
     }
 

@@ -13,6 +13,7 @@ mod captive;
 mod claims;
 mod control;
 mod datagrams;
+mod echoes;
 pub(crate) mod forwarded;
 mod keeper;
 pub(crate) mod machine;
@@ -40,6 +41,7 @@ use ipnet::{IpNet, Ipv4Net, Ipv6Net};
 use parking_lot::Mutex;
 use selvedge_link::worker::on_worker;
 use selvedge_proto::cause;
+use selvedge_session::ip::fragments::Reassembly;
 use tokio::sync::{Semaphore, mpsc};
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::AbortOnDropHandle;
@@ -258,6 +260,8 @@ impl Shared {
         let connections = Arc::<Mutex<HashMap<Flow, mpsc::Sender<Vec<u8>>>>>::default();
         let (places, datagrams) = (Arc::new(Semaphore::new(CONNECTIONS_MAX)), datagrams::Sessions::default());
         let questions = Arc::new(Semaphore::new(QUESTIONS_MAX));
+        let mut echoes = echoes::Echoes::default();
+        let mut reassembly = Reassembly::default();
         let mut buffer = vec![0; usize::from(MTU)];
         loop {
             let length = tokio::select! {
@@ -269,7 +273,8 @@ impl Shared {
                     continue;
                 }
             };
-            let Some(packet) = Packet::parse(&buffer[..length]).filter(|packet| self.is_own(packet.from.ip())) else {
+            let Some(bytes) = reassembly.take(&buffer[..length]) else { continue };
+            let Some(packet) = Packet::parse(&bytes).filter(|packet| self.is_own(packet.from.ip())) else {
                 continue;
             };
             let flow = (packet.from, packet.to);
@@ -292,19 +297,17 @@ impl Shared {
                         drop(place);
                     });
                 }
-                // An answer for a real address would claim that its machine is up.
-                Protocol::Echo if self.pool.load().names.name(packet.to.ip()).is_none() => {}
-                Protocol::Echo => stack::answer(&self.device, buffer[..length].to_vec(), flow.1).await?,
+                Protocol::Echo => echoes.pass(self, &bytes),
                 Protocol::Udp(_) if unread.is_none() && self.has_ended() => {}
-                Protocol::Udp(payload) => datagrams.pass(self, flow, payload),
+                Protocol::Udp(payload) => datagrams.pass(self, flow, payload).await,
                 Protocol::Tcp { is_first } => {
                     let known = connections.lock().get(&flow).cloned();
                     if let Some(connection) = known {
                         // If it is full, the kernel sends the packet again.
-                        let _ = connection.try_send(buffer[..length].to_vec());
+                        let _ = connection.try_send(bytes.to_vec());
                         continue;
                     }
-                    let first = buffer[..length].to_vec();
+                    let first = bytes.to_vec();
                     let Some(place) = places.clone().try_acquire_owned().ok().filter(|_| is_first && !self.has_ended())
                     else {
                         stack::answer(&self.device, first, flow.1).await?;
@@ -343,6 +346,9 @@ impl Shared {
             self.explain(&question, &answer);
             return Some(answer);
         }
+        if let Some(answer) = question.answer_routed(&self.client, |to| self.routed_host(to).is_some()).await {
+            return Some(answer);
+        }
         let servers = self.network.load().servers_for(&question.name);
         let answer = question.forward(&servers).await;
         let Ok(message) = Message::from_vec(&answer) else { return Some(answer) };
@@ -378,12 +384,8 @@ impl Shared {
     }
 
     async fn send_datagram(&self, from: SocketAddr, to: SocketAddr, payload: &[u8]) {
-        let sent = match packet::datagram(from, to, payload) {
-            Some(packet) => self.device.send(&packet).await.map(drop),
-            None => Ok(()),
-        };
-        if let Err(error) = sent {
-            debug!(%error, "cannot deliver a packet");
+        if let Some(packet) = packet::datagram(from, to, payload) {
+            self.send_packet(packet, false).await;
         }
     }
 

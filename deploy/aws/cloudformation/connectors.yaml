@@ -277,6 +277,8 @@ Resources:
                   sleep 10
                 done
                 systemctl daemon-reload
+                echo tcp_bbr | install -Dm 644 /dev/stdin /etc/modules-load.d/selvedge.conf
+                modprobe tcp_bbr || echo "cannot load BBR congestion control (SE0423)" >&2
                 systemctl enable --now --no-block selvedge-enrol.timer selvedge-connector.service
               - AllowList: !Join ['", "', !Ref Allow]
 

@@ -206,14 +206,17 @@ impl Carrier {
         }
     }
 
+    /// Asks for a sign of life.
+    pub fn ping(&self) {
+        let mut state = self.0.state.lock();
+        state.machine.ping();
+        state.wake_carrier();
+    }
+
     /// Asks for a sign of life, and returns after `patience` whether there was one.
     pub async fn answers(&self, patience: Duration) -> bool {
         let asked_ms = boot_ms();
-        {
-            let mut state = self.0.state.lock();
-            state.machine.ping();
-            state.wake_carrier();
-        }
+        self.ping();
         sleep(patience).await;
         self.heard_ms() >= asked_ms
     }

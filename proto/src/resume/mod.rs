@@ -52,11 +52,6 @@ pub enum Read {
     Reset(SessionCode),
 }
 
-/// The frame that gives up a stream at once, without what it has not delivered yet.
-pub fn reset_frame(code: SessionCode) -> [u8; HEAD_BYTES] {
-    Head::Reset(code).encode()
-}
-
 /// The frame that frees a hop for another stream.
 pub fn release_frame() -> [u8; HEAD_BYTES] {
     Head::Release.encode()

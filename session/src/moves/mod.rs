@@ -110,7 +110,7 @@ impl Session {
             let Leg { mut hop, node, hold_ms } = leg;
             let stopping = async {
                 shutdown.cancelled().await;
-                self.carrier.reset(SessionCode::PeerGone);
+                self.carrier.reset(self.client.stop_code());
                 std::future::pending().await
             };
             let broken = CancellationToken::new();

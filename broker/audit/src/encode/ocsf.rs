@@ -54,7 +54,9 @@ pub(super) fn event(of: &Entry<'_>, host: &str, record: &Value) -> Value {
     let kind = fields.text("/kind").unwrap_or_default();
     let Meaning { class, activity, status, control, reason, mut attributes } = match kind {
         "session.open" | "session.move" | "session.traffic" | "session.close" | "session.lost" | "session.denied"
-        | "session.denials" | "name.unknown" | "name.forwarded" | "edge.strangers" => network(of, kind, &mut fields),
+        | "session.denials" | "name.unknown" | "name.forwarded" | "host.pinged" | "edge.strangers" => {
+            network(of, kind, &mut fields)
+        }
         "flow.passed" | "flow.denied" => flow(&mut fields),
         "agent.alert" => alert(of, &mut fields),
         "admin.change" => admin(&mut fields),
@@ -211,7 +213,7 @@ fn network<'a>(of: &Entry<'_>, kind: &str, fields: &mut Fields<'a>) -> Meaning<'
 fn access(kind: &str, reason: &str) -> (Code<'static>, Code<'static>, Control) {
     match (kind, reason) {
         ("session.open", _) => (OPEN, SUCCESS, ALLOWED),
-        ("session.move" | "session.traffic" | "name.forwarded", _) => (TRAFFIC, SUCCESS, ALLOWED),
+        ("session.move" | "session.traffic" | "name.forwarded" | "host.pinged", _) => (TRAFFIC, SUCCESS, ALLOWED),
         ("session.lost", _) | ("session.close", "") => (CLOSE, UNKNOWN, ALLOWED),
         ("session.close", "ended") => (CLOSE, SUCCESS, ALLOWED),
         ("session.close", "app_refused") => (REFUSE, FAILURE, ALLOWED),

@@ -9,13 +9,14 @@ use crate::journal::KINDS;
 /// Kinds that are sent only to receivers that name them: they serve this cluster's own analyses.
 const INTERNAL: [&str; 1] = ["decision.inputs"];
 /// Kinds about someone who got what they asked for, and about someone who did not.
-const ALLOWED: [&str; 7] = [
+const ALLOWED: [&str; 8] = [
     "session.open",
     "session.move",
     "session.traffic",
     "session.close",
     "session.lost",
     "name.forwarded",
+    "host.pinged",
     "flow.passed",
 ];
 const DENIED: [&str; 5] = ["session.denied", "session.denials", "name.unknown", "edge.strangers", "flow.denied"];

@@ -168,6 +168,7 @@ pub fn samples(now_ms: u64) -> Vec<Record> {
         })),
         Record::SessionLost(Box::new(SessionLost { session, about: Some(about), stream: stream.clone() })),
         Record::NameUnknown(NameUnknown { party: party.clone(), host: text("unknown.selvedge.invalid") }),
+        Record::HostPinged(NameUnknown { party: party.clone(), host: text("pinged.selvedge.invalid") }),
         Record::NameForwarded(NameUnknown { party, host: text("public.selvedge.invalid") }),
         Record::FlowPassed(flow(Verdict::Allowed)),
         Record::FlowDenied(flow(Verdict::Denied)),

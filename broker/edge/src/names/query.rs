@@ -39,6 +39,9 @@ const RECORDS_MAX: usize = 64;
 /// PTR records in one answer; each costs a decision per port range.
 const POINTERS_MAX: usize = 4;
 
+/// Pings are numbered from here and counted apart, so that waiting for dead hosts cannot crowd out DNS queries.
+pub(crate) const FIRST_PING: u64 = 1 << 63;
+
 /// Unanswered queries, by connector and number.
 #[derive(Default)]
 pub(crate) struct Queries {
@@ -47,6 +50,10 @@ pub(crate) struct Queries {
 }
 
 impl Queries {
+    pub(crate) fn for_pings() -> Self {
+        Self { next: FIRST_PING.into(), ..Self::default() }
+    }
+
     /// Delivers an answer. It counts only if it comes from the connector that was asked.
     pub(crate) fn answered(&self, connector: Id, answer: QueryAnswer) {
         if let Some(waiting) = self.waiting.lock().remove(&(connector, answer.request)) {
@@ -182,12 +189,14 @@ pub(crate) async fn ask_here(edge: &Edge, connector: Id, query: Query) -> Option
     let end = edge.ends.connector(connector)?;
     // Anybody can make up names under a wildcard. That must leave room for records, without which nobody logs in to a domain.
     let waiting_max = match query.r#type() {
+        _ if query.echo.is_some() => WAITING_MAX / 2,
         RecordType::A => WAITING_MAX * 3 / 4,
         // Lookups succeed without these, so they give way first.
         RecordType::Cname | RecordType::Reverse => WAITING_MAX / 4,
         _ => WAITING_MAX,
     };
-    let (request, answer) = edge.queries.expect(connector, waiting_max)?;
+    let queries = if query.echo.is_some() { &edge.pings } else { &edge.queries };
+    let (request, answer) = queries.expect(connector, waiting_max)?;
     end.send(Out::Query(Query { request, ..query })).then_some(())?;
     timeout(ANSWER_TIMEOUT, answer).await.ok()?.ok()
 }

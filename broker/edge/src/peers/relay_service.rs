@@ -114,7 +114,7 @@ async fn relayed(edge: &Edge, request: DialRequest) -> Result<DialReply, Session
     }
     let connector: Id = request.connector.parse().map_err(|_| SessionCode::ProtocolError)?;
     allowed(edge, connector, &request.principal, &request.context, &asked)?;
-    let end = edge.ends.connector(connector).ok_or(SessionCode::Unavailable)?;
+    let end = edge.ends.connector(connector).ok_or_else(|| dial::absent(edge, connector))?;
     let answer = dial::ask_here(edge, &end, asked).await?;
     Ok(DialReply { code: answer.code, app_rtt_us: answer.app_rtt_us, address: answer.address, taken: answer.taken })
 }

@@ -93,6 +93,7 @@ pub(crate) struct End {
     pub(crate) joins: Buckets,
     pub(crate) resolves: Buckets,
     pub(crate) forwards: Buckets,
+    pub(crate) pings: Buckets,
     /// Held while its list of applications is waited for, or made.
     pub(crate) listing: tokio::sync::Mutex<()>,
     /// Why a machine says that it cannot do its work; empty if it can.
@@ -150,6 +151,7 @@ impl End {
             resolves: Buckets::default(),
             listing: tokio::sync::Mutex::default(),
             forwards: Buckets::default(),
+            pings: Buckets::default(),
             trouble: Mutex::default(),
             is_behind_proxy: false.into(),
             close_means_exit: false.into(),

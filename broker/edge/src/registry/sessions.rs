@@ -351,6 +351,19 @@ impl Sessions {
         self.inner.lock().by_id.get(&(id, leg)).cloned()
     }
 
+    /// The real address that a caller's newest session with a host has reached.
+    pub(crate) fn address_in_use(&self, caller: &Caller, host: &Host) -> Option<std::net::IpAddr> {
+        let inner = self.inner.lock();
+        let machine = |caller: &Caller| (caller.device, caller.behind.and_then(|behind| behind.address));
+        let keys = inner.by_principal.get(&caller.principal)?.iter().take(IN_USE_SEARCHED_MAX);
+        let own = keys.filter_map(|key| inner.by_id.get(key)).filter(|it| machine(&it.caller) == machine(caller));
+        let reached = own.filter(|it| it.endpoint.host == *host).filter_map(|it| match *it.resolved.lock() {
+            Some(Resolved::Address(address)) => Some((it.started_ms, address)),
+            _ => None,
+        });
+        reached.max().map(|(_, address)| address)
+    }
+
     /// The connector through which a principal has a session with a host.
     pub(crate) fn connector_in_use(&self, principal: Principal, host: &Host) -> Option<Id> {
         let inner = self.inner.lock();

@@ -26,7 +26,7 @@ use super::stream::Attached;
 use super::{checkpoint, push};
 use crate::caller::standing::{self, Caller, Login, Unfit};
 use crate::limits::HELLO_TIMEOUT;
-use crate::names::{forward, query, resolve};
+use crate::names::{echo, forward, query, resolve};
 use crate::pings::{self, Pings};
 use crate::registry::ends::{CONTROL_QUEUE_MAX, End, GATEWAY_QUEUE_MAX, Refused};
 use crate::roles::{agents, portal_settings, portals, posture};
@@ -369,8 +369,14 @@ fn take(edge: &Arc<Edge>, end: &Arc<End>, message: In) {
         In::Resolve(ask) if is_caller => {
             tokio::spawn(resolve::resolve(edge.clone(), end.clone(), ask));
         }
+        In::Query(ask) if is_caller && ask.echo.is_some() => {
+            tokio::spawn(echo::answer(edge.clone(), end.clone(), ask));
+        }
         In::Query(ask) if is_caller => {
             tokio::spawn(query::answer(edge.clone(), end.clone(), ask));
+        }
+        In::QueryAnswer(answer) if is_connector && answer.request >= query::FIRST_PING => {
+            edge.pings.answered(end.subject, answer);
         }
         In::QueryAnswer(answer) if is_connector => edge.queries.answered(end.subject, answer),
         In::Open(open) if is_caller || is_portal => opens::open(edge, end, open),

@@ -112,6 +112,11 @@ pub(crate) async fn carry(edge: &Arc<Edge>, end: &Arc<End>, open: &Open, admitte
             let setup = opening.phases.setup();
             return Box::pin(keep::finish(edge, entered, opening.about.into_inner(), setup)).await;
         }
+        Ended::Failed(_) if on_spare::may_resume(open, &session) => {
+            end.refuse(open, Refused { forwarded: true, ..Refused::caller(SessionCode::NoSpare) });
+            let setup = opening.phases.setup();
+            return Box::pin(keep::finish(edge, entered, opening.about.into_inner(), setup)).await;
+        }
         Ended::Failed(code) if session.leg.resumes.is_some() => {
             // Only a caller whom the connector has recognised can lose the session here.
             let ends = |code: &SessionCode| {

@@ -111,7 +111,9 @@ pub(crate) fn of_resumable(edge: &Edge, session: &Session, limits_ms: (u64, u64)
         }
         (_, Some(Fate::Ended(SessionCode::Unspecified))) => Ending::expected(Why::Ended.as_str()),
         (_, Some(Fate::Ended(SessionCode::PeerGone))) => Ending::expected(Why::ClientFailed.as_str()),
-        (_, Some(Fate::Ended(SessionCode::Expired))) if limits_ms.0 > 0 => {
+        (_, Some(Fate::Ended(SessionCode::Expired)))
+            if limits_ms.0 > 0 || session.endpoint.transport == selvedge_domain::rows::Transport::Udp =>
+        {
             Ending::for_code(SessionCode::Expired, idle_reason(limits_ms.0))
         }
         (_, Some(Fate::Ended(code))) => Ending::for_code(*code, code_reason(*code)),
@@ -171,6 +173,9 @@ fn cut_reason(edge: &Edge, session: &Session, code: SessionCode, (idle_ms, absol
 }
 
 fn idle_reason(idle_ms: u64) -> String {
+    if idle_ms == 0 {
+        return "idle for 2 minutes (the default idle timeout of UDP)".to_owned();
+    }
     format!("idle for {} (the application's idle timeout)", in_words(idle_ms))
 }
 
@@ -178,8 +183,11 @@ const ACCESS_ENDED: &str = "access ended";
 
 fn code_reason(code: SessionCode) -> &'static str {
     match code {
+        SessionCode::AppRefused => "the application's port is closed",
         SessionCode::AppReset => "the application reset the connection",
         SessionCode::PeerGone => "the application's connector is not responding",
+        SessionCode::ConnectorDraining => "the application's connector was stopped; connect again",
+        SessionCode::NotAllowed => "the connector's `allow` list no longer permits the application",
         SessionCode::ClosedByAdmin => "closed by an administrator",
         SessionCode::HoldOver => "the session was not resumed within the reconnect grace period",
         SessionCode::Drained => "the broker is shutting down; connect again",

@@ -135,6 +135,7 @@ async fn admit(
     let turn = if open.resume.is_some() { move_queue::enter(edge, end).await? } else { None };
     takes_sessions(edge)?;
     let caller = caller.map_err(Refused::caller)?;
+    moves::check_open(edge, open.resume.as_ref())?;
     let is_refused =
         |caller: &Caller| endpoint_of(open).is_some_and(|it| edge.decide(&edge.ground.state(), caller, &it).is_err());
     await_report(edge, end, is_refused).await;
@@ -216,7 +217,7 @@ pub(crate) async fn judge(denial: &Denial<'_>, traceparent: String, id: Option<u
             let id = dial::session_id(&resume.session).ok_or(Refused::caller(SessionCode::ProtocolError))?;
             new(id, resume.started_ms).continued(Leg::new(random as u64 | 2, Some(resume.clone())), now_ms)
         }
-        None => new(random, now_ms),
+        None => new(random, super::on_spare::started_ms(open, now_ms).ok_or(Refused::caller(SessionCode::NoSpare))?),
     });
     tracing::Span::current().record("session", session.name());
     let Some(entered) = edge.sessions.enter(&session, edge.limits()) else {

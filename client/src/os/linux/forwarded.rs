@@ -58,8 +58,13 @@ fn original_source(transport: Transport, from: SocketAddr, to: SocketAddr) -> io
     let (family, source) = if from.is_ipv4() { (IPV4, 1) } else { (IPV6, 3) };
     let protocol = if transport == Transport::Udp { UDP } else { TCP };
     let addresses = [attribute(source, &octets(to.ip())), attribute(source + 1, &octets(from.ip()))];
-    let ports =
-        [attribute(1, &[protocol]), attribute(2, &to.port().to_be_bytes()), attribute(3, &from.port().to_be_bytes())];
+    let port = from.port().to_be_bytes();
+    let ports = match (to.port(), from.is_ipv4()) {
+        // For a ping: the protocol, and the identifier, type and code of its reply.
+        (0, true) => vec![attribute(1, &[1]), attribute(4, &port), attribute(5, &[0]), attribute(6, &[0])],
+        (0, false) => vec![attribute(1, &[58]), attribute(7, &port), attribute(8, &[129]), attribute(9, &[0])],
+        _ => vec![attribute(1, &[protocol]), attribute(2, &to.port().to_be_bytes()), attribute(3, &port)],
+    };
     let tuple =
         [attribute(TUPLE_ADDRESSES | NESTED, &addresses.concat()), attribute(TUPLE_PORTS | NESTED, &ports.concat())];
     let request = [vec![family, 0, 0, 0], attribute(TUPLE_REPLY | NESTED, &tuple.concat())].concat();

@@ -125,6 +125,24 @@ impl Programs {
         program(process)
     }
 
+    /// Name of the program that sends UDP from an address; `None` if several could. Blocks.
+    pub(crate) fn sending_from(&self, peer: SocketAddr) -> Option<String> {
+        let process = self.network_of.get().map_or_else(|| "self".to_owned(), u32::to_string);
+        let any = |address: IpAddr| written(SocketAddr::new(address, peer.port()), false);
+        let bound = [written(peer, false), written(peer, true), any([0_u8; 4].into()), any([0_u8; 16].into())];
+        let socket_in = |line: &str| {
+            let mut columns = line.split_ascii_whitespace();
+            columns.nth(1).filter(|local| bound.iter().any(|it| it.eq_ignore_ascii_case(local)))?;
+            Some(Socket { uid: columns.nth(5)?.parse().ok()?, inode: columns.nth(1)?.parse().ok()? })
+        };
+        // Without IPv6, the second table is missing.
+        let tables = ["udp", "udp6"].map(|table| std::fs::read_to_string(format!("/proc/{process}/net/{table}")));
+        let sockets = tables.iter().flatten().flat_map(|table| table.lines()).filter_map(socket_in);
+        let mut programs = sockets.map(|socket| self.holding(socket));
+        let first = programs.next()??;
+        programs.all(|other| other.as_ref() == Some(&first)).then_some(first)
+    }
+
     /// Name of the program that holds a socket; `None` if it belongs to another user or has been closed.
     fn holding(&self, socket: Socket) -> Option<String> {
         let holds = |process| Some((process, socket.descriptor_in(process)?));

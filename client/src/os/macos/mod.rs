@@ -48,6 +48,11 @@ const OPEN_FILES_MAX: u64 = 10_240;
 pub(crate) struct Programs {}
 
 impl Programs {
+    /// Name of the program that sends UDP from an address: unknown.
+    pub(crate) fn sending_from(&self, _peer: SocketAddr) -> Option<String> {
+        None
+    }
+
     /// There is no quicker way than [`Programs::at`].
     pub(crate) fn again(&self, _peer: SocketAddr, _own: SocketAddr) -> Option<String> {
         None

@@ -1,5 +1,6 @@
 //! Gateways: two VPCs with the same addresses, a data centre and the internet, in namespaces of the test's own.
 
+mod fallback;
 mod networks;
 
 use std::io::{BufRead as _, BufReader, Read, Write};
