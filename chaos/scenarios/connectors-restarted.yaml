@@ -1,5 +1,6 @@
 about: Connectors restart and hand their sessions over, during ssh transfers.
 ssh: true
+disable_users: true
 faults:
   - restart: connectors
 expect:

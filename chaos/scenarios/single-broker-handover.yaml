@@ -1,6 +1,7 @@
 about: With a single broker, connectors restart and hand their sessions over, during ssh transfers.
 single_broker: true
 ssh: true
+disable_users: true
 faults:
   - restart: connectors
 expect:

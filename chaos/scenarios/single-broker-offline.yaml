@@ -1,6 +1,7 @@
 about: The only broker is unreachable for 12 s, during ssh transfers.
 single_broker: true
 ssh: true
+disable_users: true
 faults:
   - cut: brokers
     from: [connectors, laptops] # The operator can still revoke access.

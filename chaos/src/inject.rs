@@ -40,7 +40,16 @@ pub(crate) fn lacks(lab: &Lab, action: Action) -> Option<&'static str> {
 /// Returns when the fault has been healed.
 pub(crate) async fn inject(run: &Run, action: Action, hit: Machines, from: Machines, lasts: Duration) {
     if matches!(action, Action::Restart | Action::Upgrade) {
-        for machine in hit {
+        // Connectors with a leaver's session go first, so that its revocation meets their handover.
+        let mut order = Vec::from_iter(hit);
+        order.sort_by_cached_key(|machine| {
+            let observed = run.observed.lock();
+            !observed
+                .sessions
+                .iter()
+                .any(|it| it.is_leaver && it.connector == Some(*machine) && it.at_laptop.ending.is_none())
+        });
+        for machine in order {
             let _alone = run.faulty[machine].lock().await;
             record(run, action, [machine].into(), Machines::new(), restart(&run.lab, machine, action)).await;
             sleep(RESTART_PAUSE).await;

@@ -45,6 +45,8 @@ pub(crate) struct Run {
     pub(crate) tasks: TaskTracker,
     /// Tells the load to revoke its leavers.
     pub(crate) revoke: tokio::sync::watch::Sender<()>,
+    /// Leavers are revoked by disabling them.
+    pub(crate) disables_users: bool,
     /// Locked while a machine has a fault.
     pub(crate) faulty: Vec<tokio::sync::Mutex<()>>,
     /// For the brokers' `ops` listeners.
@@ -105,6 +107,7 @@ async fn carry_out(job: &Job, scenario: &Scenario, deployment: Deployment, dir: 
         stop: CancellationToken::new(),
         tasks: TaskTracker::new(),
         revoke: tokio::sync::watch::Sender::new(()),
+        disables_users: scenario.disable_users,
         origin: Instant::now(),
         lab,
         directory,

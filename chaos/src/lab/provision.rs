@@ -193,6 +193,17 @@ impl Lab {
         service.start()
     }
 
+    /// Restarts a leaver's client with a new one-time code: disabling a user ends their sign-ins.
+    pub(crate) async fn sign_leaver_in(&self, laptop: usize) -> anyhow::Result<()> {
+        let device = format!("{}.leaver-{}", self.deployment.name(laptop), rand::random::<u32>());
+        let code = self.cli.join_token("device", &device, &user_name(&self.deployment, laptop, true)).await?;
+        let cli = self.cli_of(laptop).await;
+        let mut service = self.services[laptop].lock().await;
+        service.processes[1].kill().await?;
+        let enrolled = cli.enrol("device", &device, &code, self.web(0), self.path(laptop, "1").as_ref()).await;
+        service.start().and(enrolled)
+    }
+
     /// The commands of the build that a machine runs.
     async fn cli_of(&self, machine: usize) -> Cli {
         self.cli.of_program(self.services[machine].lock().await.released.as_deref())

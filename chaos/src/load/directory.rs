@@ -5,14 +5,14 @@ use std::time::Duration;
 
 use futures::future::select_ok;
 use reqwest::Method;
-use serde_json::json;
+use serde_json::{Value, json};
 use tokio::time::sleep;
 
 use super::{sessions, timed};
 use crate::check::Attempt;
 use crate::lab::api::send;
 use crate::observed::{Asked, Revocation};
-use crate::run::Run;
+use crate::run::{Run, say};
 
 const PAUSE: Duration = Duration::from_millis(200);
 /// How long a revocation stays in force after the last fault if its session does not end: a broker that was cut off catches
@@ -74,6 +74,10 @@ pub(super) async fn revoke_repeatedly(run: Arc<Run>, laptop: usize) {
             {
                 sleep(PAUSE).await;
             }
+            // Signing in again restarts the client, which must first have had its chance to resume.
+            while run.disables_users && is_open(&session) {
+                sleep(PAUSE).await;
+            }
             if !is_open(&session) {
                 // It must be refused; otherwise its frames show that.
                 session = sessions::open(&run, laptop, true, 0).await;
@@ -81,6 +85,12 @@ pub(super) async fn revoke_repeatedly(run: Arc<Run>, laptop: usize) {
             }
             run.observed.lock().revocations[index].is_in_force = false;
             restore(&run, laptop).await;
+            while run.disables_users
+                && let Err(error) = run.lab.sign_leaver_in(laptop).await
+            {
+                say(&format!("cannot sign a re-enabled user in; retrying: {error:#}"));
+                sleep(10 * PAUSE).await;
+            }
         } else if !is_open(&session) {
             session = sessions::open(&run, laptop, true, 0).await;
         }
@@ -96,11 +106,15 @@ fn is_open_at_application(run: &Run, laptop: usize) -> bool {
 
 /// Asks all brokers with the same idempotency key, until one reports the change as enforced. Returns its index.
 pub(crate) async fn revoke(run: &Run, laptop: usize, had_session: bool) -> usize {
-    let (asked_ms, group) = (run.now_ms(), format!("Groups/{}", run.directory.revoked));
-    let operation = json!({ "op": "add", "path": "members", "value": [{ "value": run.directory.leavers[&laptop] }] });
+    let asked_ms = run.now_ms();
+    let (resource, operation) = access_change(run, laptop, false);
     let ask = |broker| {
-        let request =
-            run.directory.scim.patch(run.lab.web(broker), &group, &operation, &format!("revoke-{laptop}-{asked_ms}"));
+        let request = run.directory.scim.patch(
+            run.lab.web(broker),
+            &resource,
+            &operation,
+            &format!("revoke-{laptop}-{asked_ms}"),
+        );
         Box::pin(async {
             send(request.header("prefer", "enforced, wait=25")).await.ok().filter(|answer| answer.is_enforced).ok_or(())
         })
@@ -123,15 +137,28 @@ pub(crate) async fn revoke(run: &Run, laptop: usize, had_session: bool) -> usize
 }
 
 pub(crate) async fn restore(run: &Run, laptop: usize) {
-    let (key, group) = (format!("restore-{laptop}-{}", run.now_ms()), format!("Groups/{}", run.directory.revoked));
-    let operation =
-        json!({ "op": "remove", "path": format!("members[value eq \"{}\"]", run.directory.leavers[&laptop]) });
+    let key = format!("restore-{laptop}-{}", run.now_ms());
+    let (resource, operation) = access_change(run, laptop, true);
     for broker in (0..run.lab.disks.len()).cycle() {
         if run.lab.is_ready(broker).await
-            && send(run.directory.scim.patch(run.lab.web(broker), &group, &operation, &key)).await.is_ok()
+            && send(run.directory.scim.patch(run.lab.web(broker), &resource, &operation, &key)).await.is_ok()
         {
             return;
         }
         sleep(PAUSE).await;
     }
+}
+
+/// The SCIM resource and operation that give a leaver access, or take it away.
+fn access_change(run: &Run, laptop: usize, has_access: bool) -> (String, Value) {
+    let leaver = &run.directory.leavers[&laptop];
+    if run.disables_users {
+        return (format!("Users/{leaver}"), json!({ "op": "replace", "path": "active", "value": has_access }));
+    }
+    let operation = if has_access {
+        json!({ "op": "remove", "path": format!("members[value eq \"{leaver}\"]") })
+    } else {
+        json!({ "op": "add", "path": "members", "value": [{ "value": leaver }] })
+    };
+    (format!("Groups/{}", run.directory.revoked), operation)
 }

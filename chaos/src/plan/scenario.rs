@@ -27,6 +27,9 @@ pub struct Scenario {
     /// Each laptop runs a transfer over ssh, which must survive.
     #[serde(default)]
     pub(crate) ssh: bool,
+    /// Leavers are disabled in the directory, instead of being added to a denied group.
+    #[serde(default)]
+    pub(crate) disable_users: bool,
     pub(crate) faults: Vec<Fault>,
     #[serde(default)]
     pub(crate) expect: Expect,
@@ -213,6 +216,9 @@ impl Scenario {
             }
             if action.is_disaster() && (self.faults.len() > 1 || self.needs_released()) {
                 return wrong(format!("`{}` cannot be combined with other faults or `released`", action.key()));
+            }
+            if action.is_disaster() && self.disable_users {
+                return wrong(format!("`{}` cannot be combined with `disable_users`", action.key()));
             }
             let (kinds, in_words) = action.hits();
             if hit.iter().any(|machine| !kinds.contains(&deployment.machines[*machine].kind)) {

@@ -123,7 +123,8 @@ impl Cli {
 
     /// Runs a command that must succeed, and returns its output.
     pub async fn ok<A: AsRef<str>>(&self, arguments: &[A]) -> anyhow::Result<String> {
-        let ran = self.run(arguments.iter().map(AsRef::as_ref), b"").await?;
+        let words: Vec<OsString> = arguments.iter().map(|word| word.as_ref().into()).collect();
+        let ran = self.run(words, b"").await?;
         if ran.code != Some(0) {
             let shown = arguments.iter().map(AsRef::as_ref).collect::<Vec<_>>().join(" ");
             bail!("`selvedge {shown}` failed: {}{}", ran.err.trim_end(), ran.text().trim_end());
