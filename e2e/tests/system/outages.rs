@@ -38,11 +38,30 @@ fn a_load_balancer_that_closes_connections_ends_sessions_only_after_the_hold_tim
     let (mut shop, line) = behind_a_balancer();
     shop.set_segment("hold_s: 9");
     let ann = shop.deployment.client("ann", "ann@test.example");
-    let mut live = session(shop.listener(&ann));
+    let address = shop.listener_via("listener", &ann, &[("b1", line.address)]);
+    let mut live = session(address);
     let (listed, _) = only_session(&shop.deployment, false);
     line.unplug();
     assert_eq!(fields(&story(&shop.deployment, &listed["session"]), "session.close", "why"), ["hold_over"]);
     assert!(is_cut(&mut live));
+
+    // The connector reports the end when it is back, to a broker that has forgotten the session.
+    shop.deployment.kill_broker(0);
+    shop.deployment.start_broker(0);
+    line.plug_in();
+    talk(&mut session(address));
+    assert_eq!(fields(&story(&shop.deployment, &listed["session"]), "session.close", "why"), ["hold_over"]);
+}
+
+#[test]
+fn a_connector_that_is_killed_behind_a_load_balancer_resets_its_sessions() {
+    let (mut shop, line) = behind_a_balancer();
+    let ann = shop.deployment.client("ann", "ann@test.example");
+    let mut live = session(shop.listener_via("listener", &ann, &[("b1", line.address)]));
+    let (listed, _) = only_session(&shop.deployment, false);
+    shop.deployment.kill("connector");
+    assert!(is_cut(&mut live));
+    assert_eq!(fields(&story(&shop.deployment, &listed["session"]), "session.close", "why"), ["connector_failed"]);
 }
 
 #[test]

@@ -100,8 +100,10 @@ pub(crate) struct End {
     pub(crate) trouble: Mutex<String>,
     /// It says that it does not connect directly.
     pub(crate) is_behind_proxy: std::sync::atomic::AtomicBool,
-    /// No proxy or load balancer could close its stream, and it has announced no hand-over.
+    /// It uses no outbound proxy, and has announced no hand-over.
     pub(crate) close_means_exit: std::sync::atomic::AtomicBool,
+    /// Set if its connection is known to end at its own kernel. Only that of a gateway or portal can be upgraded.
+    pub(crate) direct_socket: OnceLock<std::sync::Weak<socket2::Socket>>,
     /// When the first ping that it has not answered is due.
     pub(crate) ping_due: Mutex<Instant>,
     /// A gateway's sessions that are over, but whose byte counts it has not reported yet.
@@ -155,6 +157,7 @@ impl End {
             trouble: Mutex::default(),
             is_behind_proxy: false.into(),
             close_means_exit: false.into(),
+            direct_socket: OnceLock::new(),
             ping_due: Instant::now().into(),
             totals_due: Mutex::default(),
             why: OnceLock::new(),
@@ -394,6 +397,10 @@ impl Ends {
     /// Returns false instead of waiting for the lock.
     pub(crate) fn is_surely_empty(&self) -> bool {
         self.attached.try_read().is_some_and(|attached| attached.is_empty())
+    }
+
+    pub(crate) fn any(&self, is_it: impl Fn(&End) -> bool) -> bool {
+        self.attached.read().values().any(|end| is_it(end))
     }
 
     pub(crate) fn all(&self) -> Vec<Arc<End>> {

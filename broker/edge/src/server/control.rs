@@ -160,8 +160,10 @@ async fn greet(
     end.is_behind_proxy.store(!hello.way.is_empty(), std::sync::atomic::Ordering::Relaxed);
     // Released builds do not report their port.
     let has_own_port = hello.local_port == 0 || hello.local_port == u32::from(attached.source.port());
-    let is_direct = attached.is_direct && hello.way.is_empty() && has_own_port;
-    end.close_means_exit.store(is_direct, std::sync::atomic::Ordering::Relaxed);
+    if attached.is_direct && hello.way.is_empty() && has_own_port {
+        end.direct_socket.get_or_init(|| attached.socket.as_ref().map(Arc::downgrade).unwrap_or_default());
+    }
+    end.close_means_exit.store(hello.way.is_empty(), std::sync::atomic::Ordering::Relaxed);
     if !matches!(kind, Kind::Client | Kind::Workload) {
         // Set only here, once.
         let _ = end.machine.set(Machine {

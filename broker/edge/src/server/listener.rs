@@ -13,6 +13,7 @@ use bytes::Bytes;
 use parking_lot::Mutex;
 use selvedge_proto::control::control_server::ControlServer;
 use selvedge_proto::hello::{self, Hello, Kind};
+use selvedge_proto::identity;
 use selvedge_proto::incoming::Incoming;
 use selvedge_proto::places::{Place, Places, prefix};
 use selvedge_proto::tls;
@@ -194,9 +195,19 @@ impl Connection {
                 "refused a connection from a machine"
             );
         }
+        // Without a free descriptor, a hang counts as an outage.
+        let has_standby = matches!(peer.id.kind(), identity::Kind::Gateway | identity::Kind::Web);
+        let socket = has_standby.then(|| stream.get_ref().0.duplicate()).and_then(Result::ok).map(Arc::new);
         let (connection, asked) = (CancellationToken::new(), CancellationToken::new());
-        let attached =
-            Attached { peer, subject, source: from, is_direct, connection: connection.clone(), asked: asked.clone() };
+        let attached = Attached {
+            peer,
+            subject,
+            source: from,
+            is_direct,
+            socket,
+            connection: connection.clone(),
+            asked: asked.clone(),
+        };
         // A connection that never gets its control stream must not take up a place.
         tokio::spawn(async move {
             if tokio::time::timeout(HELLO_TIMEOUT, asked.cancelled()).await.is_err() {

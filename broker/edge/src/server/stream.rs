@@ -26,6 +26,10 @@ impl Replayed {
     pub(crate) fn new(first: Bytes, socket: TcpStream) -> Self {
         Self { first, socket }
     }
+
+    pub(crate) fn duplicate(&self) -> io::Result<socket2::Socket> {
+        socket2::SockRef::from(&self.socket).try_clone()
+    }
 }
 
 impl AsyncRead for Replayed {
@@ -79,6 +83,8 @@ pub(crate) struct Attached {
     pub(crate) source: SocketAddr,
     /// The socket is connected to `source`, and not to a load balancer that has named it.
     pub(crate) is_direct: bool,
+    /// A duplicate of a gateway's or portal's socket, for its TCP statistics.
+    pub(crate) socket: Option<std::sync::Arc<socket2::Socket>>,
     /// Cancel this to close the connection.
     pub(crate) connection: CancellationToken,
     /// Cancelled when the peer asks for its control stream.

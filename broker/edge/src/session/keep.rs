@@ -94,6 +94,8 @@ pub(crate) async fn finish(edge: &Arc<Edge>, entered: Entered, about: About, set
     ending.iter().for_each(|ending| ending.tell_presenter(edge, &session));
     let _closing =
         about.segment.parse().ok().and_then(|id| edge.closing.take((session.caller.principal, id), usize::MAX));
+    // A broker that has missed a move keeps an earlier leg of the same session.
+    let ending = ending.filter(|_| !closed::is_recorded(edge, session.id));
     if ending.is_some() && confirmed.is_none() {
         edge.closed.add(session.id);
     }

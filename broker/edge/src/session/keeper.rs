@@ -40,7 +40,7 @@ pub struct View {
 pub struct Presence {
     /// It has a control stream to some broker.
     pub is_attached: bool,
-    /// When its own kernel last closed a healthy control stream without notice.
+    /// When it last closed a healthy control stream without notice.
     pub closed_ms: Option<u64>,
 }
 

@@ -1,9 +1,11 @@
-//! Notices an end that has vanished or hangs: its resumable sessions pause, and the others end.
+//! Tells a machine that has exited or hangs, whose sessions end, from one that has lost its network, whose sessions pause.
 
+use std::os::fd::AsRawFd as _;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
+use selvedge_broker_core::os::since_last_ack;
 use selvedge_cluster::planted;
 use selvedge_proto::clock::boot_ms;
 use selvedge_proto::feature::STAYS_ATTACHED;
@@ -19,6 +21,10 @@ use crate::registry::sessions::Session;
 const RESTING_HOLD_MS_MIN: u64 = 30_000;
 /// An end that has stopped hearing this broker closes its stream too, but no sooner than a second after it has missed a ping.
 const PONG_LATE: Duration = Duration::from_millis(800);
+/// A reachable kernel acknowledges a ping at least this often.
+const ACK_AGE_MAX: Duration = Duration::from_millis(2_800);
+/// How often that is checked during [`GRACE`].
+const ACK_SAMPLES: u32 = 9;
 
 /// Acts once each time that an end's control stream falls silent.
 #[derive(Default)]
@@ -80,24 +86,55 @@ pub(crate) fn probe(edge: &Edge, end: &End) {
 }
 
 /// Tells the keepers of a machine's sessions if its stream has ended as it does when a process exits.
-pub(crate) fn note_exit(edge: &Edge, end: &End) {
+pub(crate) fn note_exit(edge: &Arc<Edge>, end: &End) {
     let was_healthy = Instant::now() < *end.ping_due.lock() + PONG_LATE;
     if !was_healthy || !end.close_means_exit.load(Ordering::Relaxed) || !matches!(end.why_closed(), "gone" | "failed") {
         return;
     }
-    for session in sessions_of(edge, end) {
-        match end.kind() {
-            Kind::Connector => *session.leg.connector_closed_ms.lock() = Some(boot_ms()),
-            Kind::Gateway | Kind::Web => *session.leg.presenter_closed_ms.lock() = Some(boot_ms()),
-            // Clients share their streams with other processes, whose sessions go on.
-            _ => return,
-        }
+    // Clients share their streams with other processes, whose sessions go on.
+    let kind = end.kind();
+    if !matches!(kind, Kind::Connector | Kind::Gateway | Kind::Web) {
+        return;
     }
+    let edge = edge.clone();
+    let sessions = sessions_of(&edge, end);
+    let is_direct = end.direct_socket.get().is_some();
+    let (closed, closed_ms) = (Instant::now(), boot_ms());
+    tokio::spawn(async move {
+        if !is_direct && !has_witness(&edge, closed).await {
+            return;
+        }
+        for session in sessions {
+            let leg = &session.leg;
+            let noted = if kind == Kind::Connector { &leg.connector_closed_ms } else { &leg.presenter_closed_ms };
+            let mut noted = noted.lock();
+            *noted = Some(closed_ms).max(*noted);
+        }
+    });
+}
+
+/// Returns true if another stream has outlived this moment, so that it was not a load balancer that failed.
+async fn has_witness(edge: &Edge, at: Instant) -> bool {
+    // By then, a stream that has failed without a reset is silent.
+    tokio::time::sleep(SILENCE_MAX + PONG_LATE).await;
+    edge.ends.any(|other| other.since < at && !other.closed.is_cancelled() && Instant::now() < other.silent_at())
+}
+
+/// Waits for [`GRACE`]. Returns true if the machine's own kernel has acknowledged pings all that time.
+async fn kernel_answers(end: &End) -> bool {
+    let mut answers = true;
+    let mut samples = tokio::time::interval(GRACE / ACK_SAMPLES);
+    for _ in 0..=ACK_SAMPLES {
+        samples.tick().await;
+        let socket = end.direct_socket.get().and_then(std::sync::Weak::upgrade);
+        answers &= socket.is_some_and(|socket| since_last_ack(socket.as_raw_fd()).is_ok_and(|age| age < ACK_AGE_MAX));
+    }
+    answers
 }
 
 /// The kernel of a machine whose process hangs still answers probes.
 async fn cut_unless_back(edge: Arc<Edge>, end: Arc<End>, heard: Instant) {
-    tokio::time::sleep(GRACE).await;
+    let is_reachable = kernel_answers(&end).await;
     if *edge.ends.current(&end).as_ref().unwrap_or(&end).heard.lock() > heard || planted::is("dead-paths-hang") {
         return;
     }
@@ -105,9 +142,12 @@ async fn cut_unless_back(edge: Arc<Edge>, end: Arc<End>, heard: Instant) {
     if !sessions.is_empty() {
         tracing::info!(end = %end.peer.id, sessions = sessions.len(), "pausing or closing an unresponsive machine's sessions");
     }
+    // A standby takes the place of a gateway or portal that hangs.
+    let hangs =
+        is_reachable && super::lease::is_steady(&edge, Instant::now()) && !edge.routing.is_attached(&end.presenter);
     for session in sessions {
         // A silent machine may still have its sockets.
-        match session.leg.is_resumable() {
+        match session.leg.is_resumable() && !hangs {
             true => session.let_go.cancel(),
             false => session.cut_for(SessionCode::PeerGone),
         }

@@ -274,7 +274,9 @@ fn workloads_reach_what_policy_permits_and_nothing_else() {
     let _open = connection(&format!("{crm}:8080"), "crm.internal");
     sites.deployment.signal("a2", Signal::STOP);
     wait("the first one again", || on("a", "curl -sS -m 1 crm.internal:8080").0);
-    wait("its session to pause", || sites.deployment.sessions().iter().any(|session| session["paused"] == true));
+    sites
+        .deployment
+        .record("session.close", |record| record["party"]["presenter_name"] == "a2" && record["why"] == "peer_gone");
     sites.deployment.signal("a2", Signal::CONT);
 
     // A revoked gateway speaks for nobody.
