@@ -115,14 +115,18 @@ impl Custody {
 }
 
 /// The broker that records the end of a session.
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Copy, PartialEq, prost::Message)]
 pub struct Recorder {
     /// Its node ID.
+    #[prost(uint64, tag = "1")]
     pub node: u64,
     /// The session's last leg.
+    #[prost(uint64, tag = "2")]
     pub leg: u64,
     /// It has cut the session and asks afterwards, so it needs no report.
+    #[prost(bool, tag = "3")]
     pub will_ask: bool,
+    #[prost(bool, tag = "4")]
     is_told: bool,
 }
 

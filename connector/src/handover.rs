@@ -21,7 +21,8 @@ use tracing::{info, warn};
 
 use super::app::{self, App};
 use super::held::{self, Held, Live};
-use super::{Entry, Role, session};
+use super::reports::Ending;
+use super::{Entry, Role, session, session_id};
 
 /// Raise this for any change, also to the nested snapshots, that another build would misread.
 const VERSION: u32 = 1;
@@ -48,6 +49,28 @@ struct State {
     connector: String,
     #[prost(message, repeated, tag = "3")]
     sessions: Vec<Session>,
+    #[prost(message, repeated, tag = "4")]
+    ended: Vec<Ended>,
+    #[prost(message, repeated, tag = "5")]
+    unstarted: Vec<Unstarted>,
+}
+
+/// For brokers that have missed the report of a session's end.
+#[derive(Clone, PartialEq, prost::Message)]
+struct Ended {
+    #[prost(bytes = "vec", tag = "1")]
+    session: Vec<u8>,
+    #[prost(message, required, tag = "2")]
+    ending: Ending,
+}
+
+/// A session or spare hop whose caller may send its first bytes again.
+#[derive(Clone, PartialEq, prost::Message)]
+struct Unstarted {
+    #[prost(fixed64, tag = "1")]
+    id: u64,
+    #[prost(string, tag = "2")]
+    presenter: String,
 }
 
 #[derive(Clone, PartialEq, prost::Message)]
@@ -122,13 +145,22 @@ pub(super) async fn collect(role: &Role) -> Handover {
     role.await_ends(entries).await;
     let (sessions, sockets) = std::mem::take(&mut *role.successor.passed.lock());
     info!(sessions = sessions.len(), "handing sessions over");
-    let state = State { version: VERSION, connector: role.end.spiffe.to_string(), sessions };
+    let ended = role.endings.all().into_iter();
+    let unstarted = role.spares.close_all().into_iter();
+    let state = State {
+        version: VERSION,
+        connector: role.end.spiffe.to_string(),
+        sessions,
+        ended: ended.map(|(session, ending)| Ended { session: session.to_be_bytes().to_vec(), ending }).collect(),
+        unstarted: unstarted.map(|(id, presenter)| Unstarted { id, presenter: presenter.to_string() }).collect(),
+    };
     Handover { state: state.encode_to_vec(), sockets }
 }
 
 /// Continues the previous process's sessions. Must come before any broker is answered.
 pub(super) fn take_over(role: &Arc<Role>, Handover { state, sockets }: Handover) -> Result<(), Error> {
-    let State { version, connector, sessions } = State::decode(&state[..]).map_err(|_| Error::Malformed)?;
+    let State { version, connector, sessions, ended, unstarted } =
+        State::decode(&state[..]).map_err(|_| Error::Malformed)?;
     if version != VERSION {
         return Err(Error::Version(version));
     }
@@ -137,6 +169,13 @@ pub(super) fn take_over(role: &Arc<Role>, Handover { state, sockets }: Handover)
     }
     if sessions.iter().map(|session| session.sockets as usize).sum::<usize>() != sockets.len() {
         return Err(Error::Malformed);
+    }
+    for Ended { session, ending } in ended {
+        role.endings.remember(session_id(&session).ok_or(Error::Malformed)?, ending);
+    }
+    for Unstarted { id, presenter } in unstarted {
+        // Barred, since its caller may have been told already that it will never start.
+        role.spares.unstarted.note(&presenter.parse().map_err(|_| Error::Malformed)?, id).cancel();
     }
     info!(sessions = sessions.len(), "taking sessions over");
     let mut sockets = sockets.into_iter();

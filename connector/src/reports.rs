@@ -30,11 +30,17 @@ const RECORDER_TIMEOUT: Duration = Duration::from_secs(3_600);
 #[derive(Default)]
 pub(super) struct Endings(Mutex<(HashMap<u128, Ending>, VecDeque<u128>)>);
 
-#[derive(Clone, Copy)]
-struct Ending {
+/// Part of a handover.
+#[derive(Clone, Copy, PartialEq, prost::Message)]
+pub(super) struct Ending {
+    #[prost(message, required, tag = "1")]
     recorder: Recorder,
-    code: SessionCode,
+    /// A [`SessionCode`].
+    #[prost(uint32, tag = "2")]
+    code: u32,
+    #[prost(uint64, tag = "3")]
     up_bytes: u64,
+    #[prost(uint64, tag = "4")]
     down_bytes: u64,
 }
 
@@ -56,13 +62,26 @@ impl Endings {
         let hop_kept = held.is_hop_kept.load(Ordering::Relaxed);
         let report = SessionReport { code: code as u32, hop_kept, ..held.report(recorder.leg, SessionState::Ended) };
         let (up_bytes, down_bytes) = (report.up_bytes, report.down_bytes);
+        self.remember(held.session, Ending { recorder, code: code as u32, up_bytes, down_bytes });
+        Last { session: held.session, report, keeper, recorder, voucher }
+    }
+
+    /// The first ending of a session counts: a broker may have had it from the previous process.
+    pub(super) fn remember(&self, session: u128, ending: Ending) {
         let (endings, order) = &mut *self.0.lock();
-        endings.insert(held.session, Ending { recorder, code, up_bytes, down_bytes });
-        order.push_back(held.session);
+        endings.entry(session).or_insert_with(|| {
+            order.push_back(session);
+            ending
+        });
         if order.len() > ENDINGS_MAX {
             order.pop_front().and_then(|oldest| endings.remove(&oldest));
         }
-        Last { session: held.session, report, keeper, recorder, voucher }
+    }
+
+    /// The oldest comes first.
+    pub(super) fn all(&self) -> Vec<(u128, Ending)> {
+        let (endings, order) = &*self.0.lock();
+        order.iter().filter_map(|session| Some((*session, *endings.get(session)?))).collect()
     }
 }
 
@@ -76,7 +95,7 @@ pub(super) async fn answer(role: Arc<Role>, link: Arc<Link>, check: CheckSession
             match role.endings.0.lock().0.get_mut(&session) {
                 Some(&mut Ending { ref mut recorder, code, up_bytes, down_bytes }) => {
                     let state = recorder.check(&check);
-                    SessionReport { state: state.into(), code: code as u32, up_bytes, down_bytes, ..unknown }
+                    SessionReport { state: state.into(), code, up_bytes, down_bytes, ..unknown }
                 }
                 None => unknown,
             }

@@ -86,20 +86,15 @@ async fn serve(
 /// Has the end of a resumable session recorded. `code` is the result of [`held::run`].
 pub(super) async fn finish(role: &Role, entry: &Entry, held: &Held, code: Option<SessionCode>) {
     let Some(code) = code else { return entry.done.cancel() };
-    let is_recorded = held.custody.lock().end().will_ask;
-    if role.successor.reports.is_cancelled() && !is_recorded {
-        // It stays entered, so that brokers learn of its end only from the next process.
-        role.successor.pass_ending(held, code);
-        return entry.done.cancel();
-    }
     let _reporting = role.reporting.token();
     let last = role.endings.add(held, code);
     role.leave(held.session, entry);
     count_end(&held.counts, code);
+    let needs_report = !held.custody.lock().end().will_ask;
     tokio::select! {
         biased;
+        () = role.successor.reports.cancelled(), if needs_report => role.successor.pass_ending(held, code),
         () = reports::tell_end(role, last) => {}
-        () = role.successor.reports.cancelled() => role.successor.pass_ending(held, code),
     }
 }
 

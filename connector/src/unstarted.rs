@@ -47,6 +47,12 @@ impl Unstarted {
         })
     }
 
+    /// Forgets all sessions, so that none can start, and returns those that are known not to have started.
+    pub(super) fn take_all(&self) -> Vec<(u64, SpiffeId)> {
+        let entries = std::mem::take(&mut *self.0.lock());
+        entries.into_iter().filter(|(_, entry)| entry.is_unstarted).map(|(key, _)| key).collect()
+    }
+
     fn with_entry<T>(&self, presenter: &SpiffeId, id: u64, change: impl FnOnce(&mut Entry) -> T) -> T {
         let mut entries = self.0.lock();
         if entries.len() >= ENTRIES_MAX {

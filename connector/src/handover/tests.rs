@@ -65,6 +65,20 @@ async fn the_original_deadline_and_the_new_allow_list_apply_and_an_unreported_en
 }
 
 #[tokio::test]
+async fn the_next_process_knows_which_sessions_have_ended_or_never_started() {
+    let [(old, _old_dir), (new, _new_dir)] = ["127.0.0.1"; 2].map(connector);
+    let (held, _) = Held::restore(held::Snapshot::example(0)).unwrap();
+    old.endings.add(&held, SessionCode::AppReset);
+    let caller = "spiffe://td/client/1-2".parse().unwrap();
+    old.spares.unstarted.note(&caller, 5);
+    old.spares.unstarted.bar(&caller, 6);
+    take_over(&new, collect(&old).await).unwrap();
+    assert_eq!(new.endings.all(), old.endings.all());
+    assert!(!old.spares.unstarted.start(&caller, 5) && !new.spares.unstarted.start(&caller, 5));
+    assert_eq!([5, 6].map(|id| crate::spares::give_up(&new, &caller, id)), [true, false]);
+}
+
+#[tokio::test]
 async fn unreadable_state_resets_the_sessions() {
     let changes: [fn(&mut State); 4] = [
         |state| state.version += 1,
