@@ -45,13 +45,13 @@ pub(super) fn examine(config: &Valid<Config>, pid: Option<u32>, offsets_ms: &[i6
     congestion_control(report);
 }
 
-/// Warns once, however many roles this machine has.
+/// Adds one note, however many roles this machine has.
 pub(super) fn congestion_control(report: &mut Report) {
     const CODE: &str = "SE0423";
     if let Some(missing) = MissingBbr::find()
         && report.findings.iter().all(|finding| finding.code != CODE)
     {
-        report.warn(CODE, "congestion", missing.to_string(), missing.remedy());
+        report.note(CODE, "congestion", format!("{missing} ({CODE}): {}", missing.remedy()));
     }
 }
 
