@@ -102,6 +102,7 @@ impl Ping<'_> {
             edge.audit.append_durable(&record).await.ok()?;
             edge.pinged.note(self.key(true));
         }
+        edge.routing.await_return(&edge.ground.state(), &segment.connector_groups).await;
         let connectors = edge.routing.healthy(&edge.ground.state(), &segment.connector_groups, CONNECTORS_MAX);
         let mut outcome = None;
         for connector in connectors {
