@@ -60,7 +60,7 @@ impl Profile {
         ThisMachine::devices().contains(&self.device())
     }
 
-    /// This profile's name for a directory, socket, table or service that the default profile calls `base`.
+    /// This profile's name for a directory, socket or table that the default profile calls `base`.
     pub(crate) fn qualify(&self, base: &str) -> String {
         self.name().map_or_else(|| base.to_owned(), |name| format!("{base}-{name}"))
     }
@@ -92,6 +92,13 @@ impl fmt::Display for Profile {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn the_service_of_a_profile_differs_only_in_its_names() {
+        let template = include_str!("../../deploy/systemd/selvedge-client@.service");
+        let plain = template.replace(" (profile %i)", "").replace(" --profile %i", "").replace("-%i", "");
+        assert_eq!(plain, include_str!("../../deploy/systemd/selvedge-client.service"));
+    }
 
     #[test]
     fn a_name_is_safe_in_paths_and_identifies_one_device() {

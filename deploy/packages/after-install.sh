@@ -10,7 +10,7 @@ if [ -d /run/systemd/system ]; then
   grep -qsw bbr /proc/sys/net/ipv4/tcp_available_congestion_control || modprobe -b tcp_bbr ||
     echo "cannot load BBR congestion control: see 'selvedge help SE0423'" >&2
   systemctl daemon-reload
-  for role in broker connector gateway portal agent client; do
+  for role in broker connector gateway portal agent client 'client@*'; do
     systemctl try-restart "selvedge-$role.service" || echo "selvedge-$role did not restart: see its journal" >&2
   done
 fi

@@ -1,7 +1,7 @@
 //! Captive portals: a network's sign-in page at an address that is routed to the device.
 //!
-//! **Invariant:** routes do not change, so paused sessions are unaffected. A new TCP connection goes to the local network
-//! only while no broker is connected, only to a page that the network redirects to or the user names, and never unreported.
+//! **Invariant:** paused sessions keep their routes. Traffic goes to the local network only while no broker is connected,
+//! only to a page that the network redirects to or the user names, and never unreported.
 //! **Invariant:** a network cannot name an application that this process has reached through a broker.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -66,6 +66,14 @@ impl Bypass {
         if self.applications.len() < APPLICATIONS_MAX {
             self.applications.insert(target);
         }
+    }
+
+    /// The IPv4 addresses of pages whose routes can be removed, because no session has used them.
+    pub(super) fn unused_addresses(&self) -> Vec<IpAddr> {
+        let is_unused = |address: &IpAddr| {
+            self.applications.len() < APPLICATIONS_MAX && self.applications.iter().all(|used| used.ip() != *address)
+        };
+        self.pages.keys().map(SocketAddr::ip).filter(IpAddr::is_ipv4).filter(is_unused).collect()
     }
 
     fn add_detected(&mut self, page: SocketAddr, now: Instant) {
@@ -227,6 +235,8 @@ mod tests {
         assert_eq!(bypass.update(Some(Vec::new()), now), (1..).take(DETECTED_MAX).map(page).collect::<Vec<_>>());
         assert!(bypass.update(Some(Vec::new()), now + BYPASS_FOR).is_empty());
         bypass.add_detected(page(1), now);
+        bypass.add_detected(SocketAddr::new(page(0).ip(), 443), now);
+        assert_eq!(bypass.unused_addresses(), [page(1).ip()]);
         assert!(bypass.has(page(1)) && bypass.update(None, now).is_empty());
     }
 }

@@ -161,9 +161,13 @@ impl<M: Machine> Keeper<M> {
         if permitted != self.routes.permitted() {
             self.visitors = M::visitors();
         }
-        let needed = [&self.wanted.lifelines[..], &self.visitors].concat();
-        self.routes.update(permitted, &network, &needed, &[&self.options.except[..], &[pool.network.into()]].concat());
         let unreachable = self.wanted.is_offline.then(|| self.wanted.lifelines.clone());
+        let bypassed = shared.captive.bypass.lock().update(unreachable, Instant::now());
+        let mut needed = [&self.wanted.lifelines[..], &self.visitors].concat();
+        if !bypassed.is_empty() && M::has_strict_reverse_path() {
+            needed.extend(shared.captive.bypass.lock().unused_addresses());
+        }
+        self.routes.update(permitted, &network, &needed, &[&self.options.except[..], &[pool.network.into()]].concat());
         let mut setup = Setup {
             device: shared.profile.device(),
             pool: pool.network.to_string(),
@@ -175,7 +179,7 @@ impl<M: Machine> Keeper<M> {
             profile: shared.profile.name().map(str::to_owned),
             overlaps: self.share.overlaps.clone(),
             offline: self.wanted.is_offline,
-            bypassed: shared.captive.bypass.lock().update(unreachable, Instant::now()),
+            bypassed,
         };
         shared.network.store(Arc::new(network));
         let routed = self.route(shared);

@@ -55,6 +55,11 @@ pub(crate) trait Machine: Default + Send + 'static {
         socket.bind((address, 0).into())
     }
 
+    /// Returns true if the system drops IPv4 replies to such a socket, because their source is routed to our device.
+    fn has_strict_reverse_path() -> bool {
+        false
+    }
+
     /// The addresses from which connections to this machine are open.
     fn visitors() -> Vec<IpAddr>;
 

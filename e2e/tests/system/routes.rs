@@ -238,6 +238,7 @@ fn a_captive_portal_is_reached_but_gets_nothing_else() {
     open.write_all(b"GET / HTTP/1.1\r\n\r\n").expect("it is paused");
     wait("the sign-in page", || is_local("10.7.0.1") && laptop.says("status").contains("bypassed     10.7.0.1:80"));
     assert!(!is_local("10.1.0.5") && !is_local("10.7.0.2"));
+    works("laptop", "sysctl -qw net.ipv4.conf.all.rp_filter=1 net.ipv4.conf.eth1.rp_filter=1", "");
     assert!(laptop.says("bypass http://10.7.0.2/").contains("reached directly"));
     wait("the page that the user names", || is_local("10.7.0.2"));
 
@@ -246,7 +247,7 @@ fn a_captive_portal_is_reached_but_gets_nothing_else() {
     let length = open.read(&mut response).expect("the session continues");
     assert!(String::from_utf8_lossy(&response[..length]).contains("dc sees"));
     wait("the end of the bypass", || !laptop.says("status").contains("bypassed"));
-    assert!(!is_local("10.7.0.1"));
+    assert!(!is_local("10.7.0.1") && !is_local("10.7.0.2"));
 }
 
 #[test]

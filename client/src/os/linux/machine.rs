@@ -155,6 +155,12 @@ impl Machine for Linux {
         socket.bind_device(Some(device.as_bytes()))
     }
 
+    fn has_strict_reverse_path() -> bool {
+        let mode = |device: &str| text(&format!("/proc/sys/net/ipv4/conf/{device}/rp_filter"));
+        // The higher of the two settings applies.
+        routes().iter().any(|route| route.to.prefix_len() == 0 && mode("all").max(mode(&route.device)).trim() == "1")
+    }
+
     fn visitors() -> Vec<IpAddr> {
         super::routes::visitors()
     }

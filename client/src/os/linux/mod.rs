@@ -101,7 +101,7 @@ pub(crate) fn service_login(web: &str) -> String {
 
 /// Stops the client's service. Returns how to start it again; `None` if it was not running. Blocks.
 pub(crate) fn stop_service(profile: &Profile) -> anyhow::Result<Option<String>> {
-    let unit = profile.qualify("selvedge-client");
+    let unit = profile.name().map_or_else(|| "selvedge-client".to_owned(), |name| format!("selvedge-client@{name}"));
     if !Path::new("/run/systemd/system").exists() {
         return Ok(None);
     }
