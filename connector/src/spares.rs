@@ -68,6 +68,13 @@ impl Spares {
         self.idle.lock().iter().rfind(|it| (&it.ticket, &it.presenter) == (ticket, presenter))?.hop.take()
     }
 
+    /// Closes all spares, and returns them along with the other sessions that can now never start.
+    pub(super) fn close_all(&self) -> Vec<(u64, SpiffeId)> {
+        let mut all = self.unstarted.take_all();
+        all.extend(self.idle.lock().drain(..).map(|spare| (spare.id, spare.presenter)));
+        all
+    }
+
     /// Returns true only once for each spare.
     pub(super) fn claim(&self, presenter: &SpiffeId, id: u64) -> bool {
         let mut spares = self.idle.lock();

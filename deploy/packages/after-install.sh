@@ -1,6 +1,21 @@
 #!/bin/sh
 # Starts nothing. After an upgrade, restarts the services that are running.
 set -eu
+
+# A connector from before handovers does not catch SIGUSR2, the unit's restart signal, and would die without draining.
+dies_of_restart() {
+  pid="$(systemctl show --property=MainPID --value "$1")"
+  grep -qs '^SigCgt:.*[0-7]..$' "/proc/$pid/status"
+}
+
+restart() {
+  if [ "$1" = selvedge-connector.service ] && dies_of_restart "$1"; then
+    systemctl stop "$1" && systemctl start "$1"
+  else
+    systemctl try-restart "$1"
+  fi
+}
+
 if command -v systemd-sysusers >/dev/null; then systemd-sysusers selvedge.conf; fi
 if [ -e /usr/local/bin/selvedge ] || grep -qs '^ExecStart=/usr/local/' /etc/systemd/system/selvedge-*.service; then
   echo "WARNING: an earlier installation takes precedence over this package. Remove /usr/local/bin/selvedge and the files" \
@@ -11,6 +26,6 @@ if [ -d /run/systemd/system ]; then
     echo "cannot load BBR congestion control: see 'selvedge help SE0423'" >&2
   systemctl daemon-reload
   for role in broker connector gateway portal agent client 'client@*'; do
-    systemctl try-restart "selvedge-$role.service" || echo "selvedge-$role did not restart: see its journal" >&2
+    restart "selvedge-$role.service" || echo "selvedge-$role did not restart: see its journal" >&2
   done
 fi

@@ -83,6 +83,10 @@ impl Bypass {
     }
 
     fn may_detect(&self, page: SocketAddr) -> bool {
+        // Only the usual ports of portals, or a hostile network could ask for connections to a database or directory.
+        if !matches!(page.port(), 80 | 443 | 1_000..=1_003 | 2_050 | 3_990 | 8_000..=8_999) {
+            return false;
+        }
         let is_application = self.applications.contains(&page) || self.applications.len() >= APPLICATIONS_MAX;
         self.unreachable.is_some() && !is_application && self.pages.len() < DETECTED_MAX && !self.has(page)
     }
@@ -231,6 +235,7 @@ mod tests {
         bypass.note_application(page(0));
         bypass.add_detected(page(1), now);
         assert!(bypass.update(Some(Vec::new()), now).is_empty());
+        assert!(!bypass.may_detect(SocketAddr::new(page(1).ip(), 5_432)));
         (0..100).for_each(|last| bypass.add_detected(page(last), now));
         assert_eq!(bypass.update(Some(Vec::new()), now), (1..).take(DETECTED_MAX).map(page).collect::<Vec<_>>());
         assert!(bypass.update(Some(Vec::new()), now + BYPASS_FOR).is_empty());

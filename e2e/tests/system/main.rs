@@ -17,6 +17,7 @@ mod enrolled;
 mod front_ends;
 mod gateway;
 mod gitea;
+mod handover;
 mod installation;
 mod joining;
 mod journal;

@@ -12,7 +12,7 @@ use selvedge_e2e::{Deployment, Signal, binary, http_get, text, wait, without_set
 use serde_json::Value;
 
 /// Findings that depend on the machine that runs the tests.
-const OF_THE_MACHINE: [&str; 6] = ["SE0111", "SE0403", "SE0404", "SE0405", "SE0406", "SE0423"];
+const OF_THE_MACHINE: [&str; 5] = ["SE0111", "SE0403", "SE0404", "SE0405", "SE0406"];
 
 const WRONG: &str = include_str!("../golden/config-wrong.toml");
 const RIGHT: &str = include_str!("../golden/config-right.toml");

@@ -72,7 +72,7 @@ pub(super) fn begin(
     let mut reopen = Some(Reopen::new(opened, &mut hop));
     let mut leg = Leg { hop, node, hold_ms: opened.hold_ms };
     client.0.carriers.spawn(async move {
-        while let Err(reason) = session.run(leg).await {
+        while let Err(reason) = session.run(leg, &mut reopen).await {
             let reopened = match reopen.take() {
                 Some(reopen) => Box::pin(reopen.run(&session.client, &session.wish)).await,
                 None => None,
@@ -104,7 +104,8 @@ impl Client {
 
 impl Session {
     /// **Errors** why the session cannot go on, in words for the user.
-    async fn run(&self, mut leg: Leg) -> Result<(), String> {
+    /// `reopen` is cleared by the first move, which proves that the session has started.
+    async fn run(&self, mut leg: Leg, reopen: &mut Option<Reopen>) -> Result<(), String> {
         let shutdown = &self.client.0.shutdown;
         loop {
             let Leg { mut hop, node, hold_ms } = leg;
@@ -127,6 +128,7 @@ impl Session {
                 },
                 next = seldom(&mut leaving) => {
                     leg = next?;
+                    *reopen = None;
                     continue;
                 }
                 () = stopping => return Ok(()),
@@ -135,6 +137,7 @@ impl Session {
             debug!(%error, node, "hop broken");
             broken.cancel();
             leg = shutdown.run_until_cancelled(leaving).await.ok_or("the client has stopped")??;
+            *reopen = None;
         }
     }
 
