@@ -246,10 +246,10 @@ def check_commands(binary, where, text):
     for command in commands:
         path = []
         for word in command.split():
-            section = re.search(r"^Commands:\n(.*?)\n\n", help_text(binary, *path), re.M | re.S)
-            if not section or word.startswith("-"):
+            if word.startswith("-") or (path and "\nCommands:\n" not in help_text(binary, *path)):
                 break
-            if word not in re.findall(r"^  (\S+)", section[1], re.M):
+            # Asks the binary, because help omits older spellings that still work.
+            if not help_text(binary, *path, word):
                 expect(False, where, f"`selvedge {' '.join([*path, word])}` is not a command")
                 command = ""
                 break
