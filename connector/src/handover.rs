@@ -7,7 +7,9 @@
 #[cfg(test)]
 mod tests;
 
+use std::collections::BTreeMap;
 use std::io;
+use std::net::IpAddr;
 use std::sync::Arc;
 
 use parking_lot::Mutex;
@@ -53,6 +55,17 @@ struct State {
     ended: Vec<Ended>,
     #[prost(message, repeated, tag = "5")]
     unstarted: Vec<Unstarted>,
+    #[prost(message, repeated, tag = "6")]
+    brokers: Vec<Broker>,
+}
+
+/// The IP addresses that the allow list protects for one advertised address.
+#[derive(Clone, PartialEq, prost::Message)]
+struct Broker {
+    #[prost(string, tag = "1")]
+    advertised: String,
+    #[prost(string, repeated, tag = "2")]
+    addresses: Vec<String>,
 }
 
 /// For brokers that have missed the report of a session's end.
@@ -147,10 +160,16 @@ pub(super) async fn collect(role: &Role) -> Handover {
     info!(sessions = sessions.len(), "handing sessions over");
     let ended = role.endings.all().into_iter();
     let unstarted = role.spares.close_all().into_iter();
+    let known = role.brokers.load_full();
+    let brokers = known.iter().map(|(advertised, addresses)| Broker {
+        advertised: advertised.clone(),
+        addresses: addresses.iter().map(ToString::to_string).collect(),
+    });
     let state = State {
         version: VERSION,
         connector: role.end.spiffe.to_string(),
         sessions,
+        brokers: brokers.collect(),
         ended: ended.map(|(session, ending)| Ended { session: session.to_be_bytes().to_vec(), ending }).collect(),
         unstarted: unstarted.map(|(id, presenter)| Unstarted { id, presenter: presenter.to_string() }).collect(),
     };
@@ -159,7 +178,7 @@ pub(super) async fn collect(role: &Role) -> Handover {
 
 /// Continues the previous process's sessions. Must come before any broker is answered.
 pub(super) fn take_over(role: &Arc<Role>, Handover { state, sockets }: Handover) -> Result<(), Error> {
-    let State { version, connector, sessions, ended, unstarted } =
+    let State { version, connector, sessions, ended, unstarted, brokers } =
         State::decode(&state[..]).map_err(|_| Error::Malformed)?;
     if version != VERSION {
         return Err(Error::Version(version));
@@ -170,6 +189,12 @@ pub(super) fn take_over(role: &Arc<Role>, Handover { state, sockets }: Handover)
     if sessions.iter().map(|session| session.sockets as usize).sum::<usize>() != sockets.len() {
         return Err(Error::Malformed);
     }
+    let mut known = BTreeMap::new();
+    for Broker { advertised, addresses } in brokers {
+        let addresses: Result<Vec<IpAddr>, _> = addresses.iter().map(|address| address.parse()).collect();
+        known.insert(advertised, addresses.map_err(|_| Error::Malformed)?);
+    }
+    role.brokers.store(Arc::new(known));
     for Ended { session, ending } in ended {
         role.endings.remember(session_id(&session).ok_or(Error::Malformed)?, ending);
     }

@@ -122,9 +122,13 @@ async fn serve(service: &Service, config: Valid, inherited: Option<io::Result<Ha
     let (links, supervisor) = Links::start(end.clone(), config.parked_hops, Some(events), over.clone());
     let role = Arc::new(Role::new(config, end, links, &service.signals)?);
     info!(name = role.name(), id = %role.end.spiffe, "connector started");
-    role.find_brokers().await;
     if let Some(Err(error)) = inherited.map(|inherited| handover::take_over(&role, inherited?)) {
         warn!(%error, "cannot take sessions over from the previous process: resetting them");
+    }
+    // A handover brings these addresses, so that paused sessions need not wait for DNS. The health checks refresh them.
+    if !role.knows_brokers() {
+        role.find_brokers().await;
+        role.cut_disallowed();
     }
     let checks = tokio::spawn(health::run(role.clone(), over.clone()));
     let life = async {
@@ -345,6 +349,12 @@ impl Role {
         let brokers: BTreeSet<IpAddr> = self.brokers.load().values().flatten().copied().collect();
         let checked = self.config.load().allow.check(address, &brokers);
         checked.inspect_err(|refusal| debug!(%address, %refusal, "refused by the allow list")).is_ok()
+    }
+
+    /// Returns true if every listed broker has been looked up.
+    fn knows_brokers(&self) -> bool {
+        let known = self.brokers.load();
+        self.end.brokers().brokers.iter().all(|it| known.contains_key(&it.edge) && known.contains_key(&it.web))
     }
 
     /// Resolves the brokers' addresses, so that the allow list can protect them.

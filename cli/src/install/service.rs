@@ -94,6 +94,7 @@ impl Service {
         if !self.has_unit() {
             write_public(&Path::new(UNIT_DIRS[0]).join(&name), &self.unit.replace(USUAL_PROGRAM, &program()?))?;
         }
+        self.add_handover()?;
         keep_proxy()?;
         if self.role != "agent" {
             super::bbr::load()?;
@@ -137,6 +138,28 @@ impl Service {
             "this machine belongs to another cluster. To leave that, run `systemctl stop {name}` and remove `{}`",
             state.display()
         )
+    }
+
+    /// Gives a connector's unit from an earlier build the settings for handovers, as a drop-in.
+    fn add_handover(&self) -> anyhow::Result<()> {
+        let Some(signal) = self.setting("RestartKillSignal") else { return Ok(()) };
+        let name = self.name();
+        let unit = std::fs::read_to_string(Path::new(UNIT_DIRS[0]).join(&name));
+        let program = program()?;
+        if !unit.is_ok_and(|unit| unit.contains(&format!("\nExecStart={program} ")) && !unit.contains("KillSignal=")) {
+            return Ok(());
+        }
+        // The signal would kill a process of an earlier build without a drain.
+        let pid = run(&["systemctl", "show", "--property=MainPID", "--value", &name])?;
+        if pid != "0" && !std::fs::read_link(format!("/proc/{pid}/exe")).is_ok_and(|it| it == Path::new(&program)) {
+            return output::line(format_args!(
+                "{name} runs an earlier build: restart it and repeat this command, so that later restarts keep sessions"
+            ));
+        }
+        let dir = Path::new(UNIT_DIRS[0]).join(format!("{name}.d"));
+        std::fs::create_dir_all(&dir).with_context(|| format!("cannot create `{}`", dir.display()))?;
+        let settings = format!("[Service]\nNotifyAccess=main\nRestartKillSignal={signal}\nFileDescriptorStoreMax=1\n");
+        write_public(&dir.join("handover.conf"), &settings)
     }
 
     /// The service's last words, as an error.

@@ -79,6 +79,16 @@ async fn the_next_process_knows_which_sessions_have_ended_or_never_started() {
 }
 
 #[tokio::test]
+async fn the_next_process_protects_the_brokers_addresses_without_a_lookup() {
+    let [(old, _old_dir), (new, _new_dir)] = ["127.0.0.1"; 2].map(connector);
+    old.find_brokers().await;
+    assert!(!new.knows_brokers());
+    take_over(&new, collect(&old).await).unwrap();
+    assert!(new.knows_brokers());
+    assert_eq!(new.brokers.load_full(), old.brokers.load_full());
+}
+
+#[tokio::test]
 async fn unreadable_state_resets_the_sessions() {
     let changes: [fn(&mut State); 4] = [
         |state| state.version += 1,

@@ -54,7 +54,12 @@ cat >access/root/home/admin/build.yaml <<'END'
 {kind: Policy, name: build, allow: {workloads: [ci], segments: [build]}}
 END
 on access 'sudo selvedge workload create ci && sudo selvedge apply -f build.yaml' >/dev/null
+# The kernel's default, which some distributions change.
+ip netns exec office sh -c 'echo 1 0 >/proc/sys/net/ipv4/ping_group_range'
 enrol office connector office '--allow 198.51.100.1'
+group="$(on office 'id -g selvedge')"
+expect "$group"$'\t'"$group" on office 'cat /proc/sys/net/ipv4/ping_group_range'
+echo "ok   the unit lets only the connector's group open ping sockets"
 enrol laptop workload ci
 eventually STREAM on laptop 'getent ahostsv4 build.internal'
 address=${said%% *}

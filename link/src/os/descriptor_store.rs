@@ -19,10 +19,10 @@ use rustix::net::{
     RecvAncillaryBuffer, RecvAncillaryMessage, RecvFlags, ReturnFlags, SendAncillaryBuffer, SendAncillaryMessage,
     SendFlags, recvmsg, sendmsg,
 };
-use sd_notify::NotifyState;
 use socket2::{SockRef, Socket};
 use tokio::signal::unix::{SignalKind, signal};
 
+use super::systemd;
 use crate::service::{Handover, Signals};
 
 /// Descriptors in one message: the kernel's `SCM_MAX_FD`.
@@ -46,8 +46,7 @@ pub fn follow_restarts(signals: Signals) -> io::Result<()> {
 
 /// Leaves a handover for the next process. Blocks while systemd's queue is full.
 pub fn put(handover: &Handover) -> io::Result<()> {
-    let systemd = UnixDatagram::unbound()?;
-    systemd.connect(std::env::var_os("NOTIFY_SOCKET").ok_or(io::ErrorKind::NotConnected)?)?;
+    let systemd = systemd::connect()?.ok_or(io::ErrorKind::NotConnected)?;
     let queue = pack(handover)?;
     send(&systemd, b"FDSTORE=1\nFDNAME=sessions\n", &[queue.as_fd()])
 }
@@ -62,7 +61,7 @@ pub fn take() -> io::Result<Option<Handover>> {
     let Some(queue) = sd_notify::listen_fds()?.next() else { return Ok(None) };
     // SAFETY: `listen_fds` has checked that it is open and was passed to this process, and `IS_TAKEN` allows one owner.
     let queue = unsafe { OwnedFd::from_raw_fd(queue) };
-    sd_notify::notify(&[NotifyState::Custom("FDSTOREREMOVE=1"), NotifyState::Custom("FDNAME=sessions")])?;
+    systemd::send("FDSTOREREMOVE=1\nFDNAME=sessions\n")?;
     unpack(queue.as_fd())
 }
 

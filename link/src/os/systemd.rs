@@ -2,6 +2,9 @@
 //!
 //! **Source** sd_notify(3).
 
+use std::io;
+use std::os::linux::net::SocketAddrExt as _;
+use std::os::unix::net::{SocketAddr, UnixDatagram};
 use std::time::Duration;
 
 use sd_notify::NotifyState;
@@ -40,13 +43,29 @@ pub(crate) fn stopping() {
     notify(NotifyState::Stopping);
 }
 
+/// Connects to `NOTIFY_SOCKET`, if that is set. The crate `sd_notify` would take an abstract address (`@name`) for a path.
+pub(super) fn connect() -> io::Result<Option<UnixDatagram>> {
+    let Some(name) = std::env::var_os("NOTIFY_SOCKET") else { return Ok(None) };
+    let address = match name.as_encoded_bytes() {
+        [b'@', name @ ..] => SocketAddr::from_abstract_name(name)?,
+        _ => SocketAddr::from_pathname(&name)?,
+    };
+    let socket = UnixDatagram::unbound()?;
+    socket.connect_addr(&address)?;
+    Ok(Some(socket))
+}
+
+pub(super) fn send(lines: &str) -> io::Result<()> {
+    connect()?.map_or(Ok(()), |socket| socket.send(lines.as_bytes()).map(drop))
+}
+
 /// One line: the reason may come from a broker, and a second line would be a command to systemd.
 fn status(trouble: Option<&str>) -> String {
     trouble.map_or_else(|| "ready".to_owned(), |why| format!("not ready: {}", why.replace(char::is_control, " ")))
 }
 
 fn notify(state: NotifyState<'_>) {
-    if let Err(error) = sd_notify::notify(&[state]) {
+    if let Err(error) = send(&format!("{state}\n")) {
         warn!(%error, "cannot notify systemd");
     }
 }
