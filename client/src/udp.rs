@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 
 use futures::StreamExt as _;
 use futures::stream::FuturesUnordered;
-use selvedge_link::udp::{IDLE_DEFAULT, is_about_earlier_packet};
+use selvedge_link::udp::is_about_earlier_packet;
 use selvedge_session::udp::{self, Inbox, Port, Post};
 use tokio::net::UdpSocket;
 use tokio_util::sync::CancellationToken;
@@ -16,7 +16,7 @@ use tracing::debug;
 use crate::platform::PROGRAMS;
 use crate::{Client, Error, Report};
 
-/// After a pause this long, a source port may belong to another program.
+/// How long a sender's program is trusted: its port may pass to another.
 const RECHECK_AFTER: Duration = Duration::from_secs(1);
 /// Senders whose programs are remembered; beyond that, all are looked up again.
 const SENDERS_MAX: usize = 4_096;
@@ -94,7 +94,8 @@ impl Target<'_> {
                 }
             };
             let Some((from, payload)) = packet else { break };
-            let program = if self.is_forwarded { None } else { senders.program(from).await };
+            let program =
+                if self.is_forwarded { None } else { senders.program(from, Instant::now(), look_up(from)).await };
             posts.retain(|_, post| !post.is_closed());
             let post = posts.entry(program).or_insert_with_key(|program| {
                 let (post, packets) = udp::inbox();
@@ -125,24 +126,53 @@ impl Target<'_> {
     }
 }
 
-/// The program of each sender, and when it last sent.
+/// The program of each sender, and when that was looked up.
 #[derive(Default)]
 struct Senders(HashMap<SocketAddr, (Option<String>, Instant)>);
 
 impl Senders {
-    async fn program(&mut self, from: SocketAddr) -> Option<String> {
-        let program = match self.0.remove(&from).filter(|(_, at)| at.elapsed() < IDLE_DEFAULT) {
-            Some((program, at)) if at.elapsed() < RECHECK_AFTER => program,
-            earlier => {
-                let found = tokio::task::spawn_blocking(move || PROGRAMS.sending_from(from)).await.ok().flatten();
-                // A program's last packet may outlive its socket.
-                found.or(earlier.and_then(|(program, _)| program))
-            }
-        };
+    async fn program(
+        &mut self,
+        from: SocketAddr,
+        now: Instant,
+        lookup: impl Future<Output = Option<String>>,
+    ) -> Option<String> {
+        if let Some((program, _)) = self.0.get(&from).filter(|(_, at)| now < *at + RECHECK_AFTER) {
+            return program.clone();
+        }
+        let program = lookup.await;
         if self.0.len() >= SENDERS_MAX {
             self.0.clear();
         }
-        self.0.insert(from, (program.clone(), Instant::now()));
+        self.0.insert(from, (program.clone(), now));
         program
+    }
+}
+
+async fn look_up(from: SocketAddr) -> Option<String> {
+    // The kernel's table can skip a socket while others are being closed.
+    let find = move || PROGRAMS.sending_from(from).or_else(|| PROGRAMS.sending_from(from));
+    tokio::task::spawn_blocking(find).await.ok()?
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test]
+    async fn a_port_keeps_its_program_for_a_second_however_busy_it_is() {
+        let mut senders = Senders::default();
+        let from = SocketAddr::from(([127, 0, 0, 1], 1_000));
+        let begun = Instant::now();
+        for (at_ms, owner, expected) in [
+            (0, Some("dig"), Some("dig")),
+            (900, Some("nc"), Some("dig")),
+            (1_000, Some("nc"), Some("nc")),
+            (2_000, None, None),
+        ] {
+            let lookup = std::future::ready(owner.map(str::to_owned));
+            let program = senders.program(from, begun + Duration::from_millis(at_ms), lookup).await;
+            assert_eq!(program.as_deref(), expected, "after {at_ms} ms");
+        }
     }
 }

@@ -5,17 +5,16 @@
 use std::collections::BTreeMap;
 use std::io;
 use std::net::SocketAddr;
-use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use futures::{SinkExt as _, StreamExt as _};
 use parking_lot::Mutex;
 use selvedge_link::copy::{Counts, Ended, Limits};
-use selvedge_link::udp::{FLOWS_MAX, QUEUE_BYTES_MAX, QUEUE_OVERHEAD_BYTES, REFUSED};
+use selvedge_link::udp::{FLOWS_MAX, Quota, REFUSED, Reservation};
 use selvedge_proto::frame::{DATAGRAM_BYTES_MAX, Datagram, DatagramCodec, Transport};
 use tokio::io::{AsyncRead, AsyncWrite, AsyncWriteExt as _};
 use tokio::net::UdpSocket;
-use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc};
+use tokio::sync::mpsc;
 use tokio_util::codec::{FramedRead, FramedWrite};
 use tracing::debug;
 
@@ -52,18 +51,18 @@ impl Port for UdpSocket {
 }
 
 /// The sender, the payload, and its share of the queue's bytes.
-type Queued = (SocketAddr, Vec<u8>, OwnedSemaphorePermit);
+type Queued = (SocketAddr, Vec<u8>, Reservation);
 
 /// Packets of programs that wait for their session.
 pub struct Inbox(mpsc::Receiver<Queued>);
 
 /// Fills an [`Inbox`].
-pub struct Post(mpsc::Sender<Queued>, Arc<Semaphore>);
+pub struct Post(mpsc::Sender<Queued>, Quota);
 
 /// Creates a bounded queue for the packets of one session.
 pub fn inbox() -> (Post, Inbox) {
-    let (sender, receiver) = mpsc::channel(QUEUE_BYTES_MAX / QUEUE_OVERHEAD_BYTES);
-    (Post(sender, Arc::new(Semaphore::new(QUEUE_BYTES_MAX))), Inbox(receiver))
+    let (sender, receiver) = mpsc::channel(Quota::DATAGRAMS_MAX);
+    (Post(sender, Quota::default()), Inbox(receiver))
 }
 
 impl Inbox {
@@ -82,7 +81,7 @@ impl Post {
     /// Drops the packet if it is too large or too many are waiting, as a network would.
     pub fn deliver(&self, from: SocketAddr, payload: Vec<u8>) {
         if payload.len() <= DATAGRAM_BYTES_MAX
-            && let Ok(room) = self.1.clone().try_acquire_many_owned((payload.len() + QUEUE_OVERHEAD_BYTES) as u32)
+            && let Some(room) = self.1.reserve(payload.len())
         {
             // Fails only if the session has ended.
             let _ = self.0.try_send((from, payload, room));

@@ -4,6 +4,7 @@
 //! passes while the fence is closed.
 
 mod closed_ports;
+mod quota;
 mod saved;
 #[cfg(test)]
 mod tests;
@@ -30,6 +31,7 @@ use tokio_util::io::poll_read_buf;
 use tracing::debug;
 
 pub use closed_ports::ClosedPorts;
+pub use quota::{Quota, Reservation};
 
 use crate::clock;
 use crate::copy::{Counts, Ended, Limits, lease_over};
@@ -40,10 +42,6 @@ pub const FLOWS_MAX: usize = 256;
 pub const IDLE_DEFAULT: Duration = Duration::from_secs(120);
 /// Set in the flow number of an empty reply: that flow has met a closed port. Released clients ignore it as an unknown flow.
 pub const REFUSED: u32 = 1 << 31;
-/// Capacity of a queue of datagrams; further ones are dropped, as a network would.
-pub const QUEUE_BYTES_MAX: usize = 1 << 20;
-/// What a queued datagram counts beyond its payload.
-pub const QUEUE_OVERHEAD_BYTES: usize = 64;
 /// Room for one read from the stream.
 const READ_BYTES: usize = 8 << 10;
 
@@ -58,8 +56,8 @@ pub struct Flows {
     undecoded: BytesMut,
     /// For the stream: the rest of a frame, and the replies after it.
     unwritten: BytesMut,
-    replies: VecDeque<Datagram>,
-    replies_bytes: usize,
+    replies: VecDeque<(Datagram, Reservation)>,
+    quota: Quota,
     used: Instant,
 }
 
@@ -84,7 +82,7 @@ impl Flows {
             undecoded: BytesMut::new(),
             unwritten: BytesMut::new(),
             replies: VecDeque::new(),
-            replies_bytes: 0,
+            quota: Quota::default(),
             used: Instant::now(),
         }
     }
@@ -216,11 +214,10 @@ impl Flows {
         counts: &Counts,
     ) -> Poll<io::Result<()>> {
         if self.unwritten.is_empty() {
-            let Some(reply) = self.replies.pop_front() else {
+            let Some((reply, _)) = self.replies.pop_front() else {
                 ready!(Pin::new(hop).poll_flush(cx))?;
                 return Poll::Pending;
             };
-            self.replies_bytes -= reply.payload.len() + QUEUE_OVERHEAD_BYTES;
             counts.forth.fetch_add(reply.payload.len() as u64, Ordering::Relaxed);
             DatagramCodec.encode(reply, &mut self.unwritten).map_err(io::Error::other)?;
         }
@@ -259,10 +256,8 @@ impl Flows {
     }
 
     fn queue(&mut self, reply: Datagram) {
-        let bytes = self.replies_bytes + reply.payload.len() + QUEUE_OVERHEAD_BYTES;
-        if bytes <= QUEUE_BYTES_MAX {
-            self.replies_bytes = bytes;
-            self.replies.push_back(reply);
+        if let Some(room) = self.quota.reserve(reply.payload.len()) {
+            self.replies.push_back((reply, room));
         }
     }
 }

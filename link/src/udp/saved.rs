@@ -53,7 +53,7 @@ impl Flows {
             flows: self.flows.keys().copied().collect(),
             undecoded: [frames(&self.unsent)?, self.undecoded.to_vec()].concat(),
             unwritten: self.unwritten.to_vec(),
-            replies: frames(&self.replies)?,
+            replies: frames(self.replies.iter().map(|(reply, _)| reply))?,
         };
         let sockets = self.flows.values().map(|flow| SockRef::from(&*flow.socket).try_clone().map(UdpSocket::from));
         Ok((saved.encode_to_vec(), sockets.collect::<io::Result<_>>()?))
