@@ -74,17 +74,32 @@ pub(super) struct Host {
     pub(super) problem: Mutex<Option<String>>,
 }
 
-/// Answers questions, for as long as it is polled.
-pub(super) async fn serve(host: Arc<Host>, profile: Profile, report: Reporter) {
-    let mut listener = match Listener::bind(&profile) {
-        Ok(listener) => listener,
-        Err(error) => {
-            return report(Report::Trouble(format!(
-                "cannot open the control socket, so `status` and `down` cannot find this client: {}",
-                cause::describe(&error)
+/// Opens a profile's socket. Only the default profile may run without it, and only alone: profiles that cannot read each
+/// other's claims would send private names to the wrong DNS servers, and any user can take a socket's name first.
+pub(super) async fn listen(profile: &Profile, report: &Reporter) -> Result<Option<Listener>, Error> {
+    const CURE: &str = "stop any other program that has it (`ss -xap | grep selvedge-client-up`)";
+    let default = Profile::default();
+    if !profile.is_default() && default.has_device() && machine_socket::connect(&default).await.is_err() {
+        return Err(Error::Machine(format!(
+            "cannot reach the control socket of profile `default`: {CURE}, and restart that profile"
+        )));
+    }
+    match Listener::bind(profile).map_err(|error| cause::describe(&error)) {
+        Ok(listener) => Ok(Some(listener)),
+        Err(reason) if profile.is_default() && profile.others().is_empty() => {
+            report(Report::Trouble(format!(
+                "cannot open the control socket, so `status` and `down` cannot find this client: {reason}"
             )));
+            Ok(None)
         }
-    };
+        Err(reason) => {
+            Err(Error::Machine(format!("cannot open the control socket of profile `{profile}`: {reason}; {CURE}")))
+        }
+    }
+}
+
+/// Answers questions, for as long as it is polled.
+pub(super) async fn serve(host: Arc<Host>, mut listener: Listener) {
     let asking = Arc::new(Mutex::new(BTreeMap::<String, usize>::new()));
     loop {
         let Ok((user, stream)) = listener.accept().await else {

@@ -145,8 +145,9 @@ pub(crate) async fn up(
     }
     let (is_service, report): (_, Reporter) = (cluster.is_some(), Arc::new(report));
     let host = Arc::new(control::Host::new(account.clone(), cluster));
+    let listener = control::listen(&options.profile, &report).await?;
     let _control =
-        AbortOnDropHandle::new(tokio::spawn(control::serve(host.clone(), options.profile.clone(), report.clone())));
+        listener.map(|listener| AbortOnDropHandle::new(tokio::spawn(control::serve(host.clone(), listener))));
     let front = async |client: &Client, stop: CancellationToken| loop {
         let outcome = set_up(client, &host, options.clone(), stop.clone(), report.clone()).await;
         host.shared.store(None);

@@ -1,6 +1,8 @@
 //! Two organisations' `client up` on one machine.
 
 use std::net::{IpAddr, SocketAddr};
+use std::os::linux::net::SocketAddrExt as _;
+use std::os::unix::net::{self as unix, UnixListener};
 
 use selvedge_e2e::network::{addresses, internet, is_inside, machine, sh};
 use selvedge_e2e::shop::{Shop, exchange, session, talk};
@@ -33,6 +35,10 @@ pub fn side_by_side() {
     wait_until_reached("first.internal.", ports[0]);
     let refused = laptop.says(&format!("client up --state {}", text(&laptop.path("home/client-acme"))));
     assert!(refused.contains("--profile NAME"), "{refused}");
+    let socket = unix::SocketAddr::from_abstract_name("selvedge-client-up-acme").expect("a short name");
+    let taken = UnixListener::bind_addr(&socket).expect("a free name");
+    assert!(laptop.says(&up.join(" ")).contains("cannot open the control socket of profile `acme`"));
+    drop(taken);
     laptop.spawn("second", &[&up[..], &["--via", &via]].concat());
     wait("the broker's public address", || is_public("broker.internal."));
     laptop.stop("second");
