@@ -129,6 +129,8 @@ struct Inner {
     borrowed_zones: Mutex<Option<Zones>>,
     platform: Platform,
     turns: Turns,
+    /// For attempts to resume sessions, which may wait for a silent connector and must not delay new sessions.
+    moves: Turns,
     /// For a portal's questions about grants, which anybody can cause.
     visits: Turns,
     /// The tasks that carry resumable sessions.
@@ -238,6 +240,7 @@ impl Client {
                 borrowed_zones: Mutex::default(),
                 platform,
                 turns,
+                moves: Turns::default(),
                 visits: Turns::default(),
                 carriers: tokio_util::task::TaskTracker::new(),
                 shutdown,
@@ -345,6 +348,7 @@ impl Client {
     /// Waits until it is known why a session has ended; `None` if this process cannot find out.
     async fn told_ending(&self, session: u128) -> Option<String> {
         let by_broker = async {
+            let session = self.0.given_up.current_id(session);
             match self.source().await.ok()? {
                 Source::Own(own) => Some(own.endings.of(session).await),
                 Source::Guest => self.guest().await.ok()?.ending(session).await.ok(),

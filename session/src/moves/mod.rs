@@ -80,6 +80,7 @@ pub(super) fn begin(
             let Some(First { opened, secret, node, hop }) = reopened else {
                 return Box::pin(session.fail(id, reason)).await;
             };
+            session.client.0.given_up.replace(id, hop.session);
             session.id = hop.session;
             session.resume = resume_of(&opened);
             session.secret = secret;
@@ -223,7 +224,7 @@ impl Session {
     async fn ask(&self, from: u64, reason: MoveReason, avoid: Option<u64>) -> Event {
         let resume = Resume { reason: reason.into(), from, ..self.resume.clone() };
         let wish = Wish { resume: Some(resume), ..self.wish.clone() };
-        let _turn = self.client.0.turns.take(attempt::lane(&self.client, &wish.host, wish.port)).await;
+        let _turn = self.client.0.moves.take(attempt::lane(&self.client, &wish.host, wish.port)).await;
         match attempt::attempt(&self.client, &wish, avoid).await {
             Ok(joined) => Event::Joined(Box::new(joined)),
             Err(Failure::Retry(node, _)) => Event::Failed(Some(node)),
