@@ -35,7 +35,7 @@ write_files:
       # If no group may open ping sockets, allow ours. CAP_NET_RAW would also permit sniffing and spoofing.
       ExecStartPre=-+/bin/sh -ec 'cd /proc/sys/net/ipv4; if grep -qx 1.0 ping_group_range; then id -g selvedge | sed "s/.*/& &/" >ping_group_range; fi'
       ExecStart=/usr/local/bin/selvedge connector run --config /etc/selvedge/connector.toml
-      ExecReload=/bin/kill -HUP $MAINPID
+      ExecReload=/bin/sh -c 'kill -HUP $MAINPID'
       # Keep this above drain_ms.
       TimeoutStopSec=30
       # A restart hands open sessions to the next process.

@@ -341,7 +341,7 @@ Resources:
                     # For HTTPS_PROXY and NO_PROXY.
                     EnvironmentFile=-/etc/selvedge/environment
                     ExecStart=/usr/local/bin/selvedge gateway run --config /etc/selvedge/gateway.toml
-                    ExecReload=/bin/kill -HUP $MAINPID
+                    ExecReload=/bin/sh -c 'kill -HUP $MAINPID'
                     # After a crash, the capture rules would send packets to a listener that is gone.
                     ExecStopPost=/usr/local/bin/selvedge gateway restore
                     # SIGTERM goes to the gateway only, so that a running nft, ip or take_over command can finish.

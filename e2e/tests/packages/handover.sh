@@ -31,7 +31,8 @@ enrol() {
 start_network
 start_authority
 for name in access office laptop; do
-  boot $name
+  # As on a real machine, root may change the settings of its own network.
+  SYSTEMD_NSPAWN_API_VFS_WRITABLE=network boot $name
   install_version $name 1
 done
 
