@@ -33,6 +33,9 @@ pub struct Setup {
     /// No broker is connected.
     #[serde(default)]
     pub offline: bool,
+    /// The sign-in has ended, or brokers refuse this device.
+    #[serde(default)]
+    pub unauthorised: bool,
     /// The local network's sign-in pages, which are reached directly although their addresses are routed.
     #[serde(default)]
     pub bypassed: Vec<SocketAddr>,
@@ -42,6 +45,9 @@ impl fmt::Display for Setup {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let state = match (&self.resolver, self.trusted) {
             (_, true) => "on a trusted network: applications are reached directly".to_owned(),
+            _ if self.unauthorised => {
+                "private names and networks do not work: not signed in, or access was revoked".to_owned()
+            }
             (Some(_), _) if self.offline => "private names and networks do not work: no broker is connected".to_owned(),
             (Some(how), _) => format!("private names work in every program, through {how}"),
             (None, _) => "private names do not work yet".to_owned(),

@@ -82,7 +82,7 @@ impl Table {
     /// What a profile and another one both claim, and which of them gets it, in words for the user.
     pub(super) fn overlaps(&self, own: &Profile) -> Vec<String> {
         let line = |what: &str, other: &Profile, winner: &Profile| {
-            format!("{what} is also in profile `{other}`, and goes to `{winner}`")
+            format!("{what} overlaps with profile `{other}`, and goes to `{winner}`")
         };
         let mut lines = BTreeSet::new();
         let Some(ours) = self.0.get(own) else { return Vec::new() };
@@ -205,8 +205,8 @@ mod tests {
             }
         }
         let told = table.overlaps(&profile("b")).join("\n");
-        assert!(told.contains("`wiki.internal` is also in profile `default`, and goes to `default`"), "{told}");
-        assert!(told.contains("10.0.1.0/24 is also in profile `default`, and goes to `b`"), "{told}");
+        assert!(told.contains("`wiki.internal` overlaps with profile `default`, and goes to `default`"), "{told}");
+        assert!(told.contains("10.0.1.0/24 overlaps with profile `default`, and goes to `b`"), "{told}");
     }
 
     #[test]

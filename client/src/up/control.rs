@@ -179,7 +179,9 @@ impl Host {
             Some(shared) => Setup::clone(&shared.setup.load()),
             None => Setup { problem: self.problem.lock().clone(), ..Setup::default() },
         };
-        let machine = Setup { offline: super::is_offline(&status), ..machine };
+        let unauthorised =
+            status.is_expelled || status.must_enrol || status.login.as_ref().is_some_and(|login| !login.is_valid());
+        let machine = Setup { offline: super::is_offline(&status), unauthorised, ..machine };
         // Facts about the device can be about files that this user cannot see.
         Status { facts: status.facts.filter(|_| is_owner), machine: Some(machine), ..status }
     }

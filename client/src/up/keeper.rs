@@ -180,6 +180,7 @@ impl<M: Machine> Keeper<M> {
             overlaps: self.share.overlaps.clone(),
             offline: self.wanted.is_offline,
             bypassed,
+            ..Setup::default()
         };
         shared.network.store(Arc::new(network));
         let routed = self.route(shared);

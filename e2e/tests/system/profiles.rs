@@ -46,8 +46,8 @@ pub fn side_by_side() {
     laptop.spawn("second", &up);
     let mut open = session(wait_until_reached("second.internal.", ports[1]));
     wait_until_reached("shop.internal.", ports[0]);
-    laptop.wait_until_it_says("client status", "10.2.0.0/16 is also in profile `acme`, and goes to `acme`");
-    laptop.wait_until_it_says("client status --profile acme", "`shop.internal` is also in profile `default`");
+    laptop.wait_until_it_says("client status", "10.2.0.0/16 overlaps with profile `acme`, and goes to `acme`");
+    laptop.wait_until_it_says("client status --profile acme", "`shop.internal` overlaps with profile `default`");
     assert!(sh("ip route get 10.2.0.1").contains("sv-acme") && sh("ip route get 10.3.0.1").contains("selvedge0"));
     assert!(is_public("www.example."));
 
@@ -60,6 +60,8 @@ pub fn side_by_side() {
 
     assert!(laptop.ok(&["client", "down", "--profile", "acme"]).contains("up --profile acme"));
     wait_until_reached("first.internal.", ports[0]);
+    laptop.ok(&["client", "logout"]);
+    laptop.wait_until_it_says("client status", "do not work: not signed in");
     laptop.stop("first");
     wait("the machine to be as before", || machine() == before);
 }
