@@ -95,7 +95,7 @@ impl Way {
             let address = behind.map_or(target.address, |(web, _)| web);
             let stream = match &self.proxy {
                 Some(proxy) => proxy.connect(address, self.preferred).await?,
-                None => race::connect(address, self.preferred).await?,
+                None => Box::pin(race::connect(address, self.preferred)).await?,
             };
             stream.set_nodelay(true)?;
             congestion::request_bbr(&stream);

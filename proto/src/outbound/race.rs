@@ -9,8 +9,8 @@ use std::io;
 use std::net::{IpAddr, SocketAddr};
 use std::time::{Duration, Instant};
 
-use futures::StreamExt as _;
 use futures::stream::FuturesUnordered;
+use futures::{FutureExt as _, StreamExt as _};
 use parking_lot::Mutex;
 use tokio::net::{TcpStream, lookup_host};
 use tokio::time::timeout;
@@ -28,7 +28,8 @@ static HISTORY: Mutex<History> = Mutex::new(History(BTreeMap::new()));
 pub async fn connect(address: &str, preferred: Option<IpAddr>) -> io::Result<TcpStream> {
     let mut addresses: Vec<SocketAddr> = lookup_host(address).await?.collect();
     addresses.sort_by_key(|address| Some(address.ip()) != preferred);
-    connect_to_any(&addresses).await
+    // Boxed, to keep the futures of callers within the compiler's nesting limit.
+    connect_to_any(&addresses).boxed().await
 }
 
 /// Connects to one of these addresses. The caller sets the time limit.
