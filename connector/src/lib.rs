@@ -231,13 +231,13 @@ impl Role {
         let mut tasks = JoinSet::new();
         loop {
             let (link, event) = tokio::select! {
-                            Some(_) = tasks.join_next() => continue,
-                            event = inbox.recv() => match event {
-                                Some(event) => event,
-                                // Returning would abort the sessions before they are handed over.
-            None => std::future::pending().await,
-                            },
-                        };
+                Some(_) = tasks.join_next() => continue,
+                event = inbox.recv() => match event {
+                    Some(event) => event,
+                    // Returning would abort the sessions before they are handed over.
+                    None => std::future::pending().await,
+                },
+            };
             match event {
                 Event::Dial(dial) if dial.leg.as_ref().is_some_and(|leg| leg.resumes) => {
                     tasks.spawn(session::run(self.clone(), link, *dial));

@@ -45,6 +45,7 @@ impl Gateway {
         let names = match &way {
             // The connector resolves the name, and races its addresses.
             Way::Session(host) if matches!(Host::parse(host), Ok(Host::Name(_))) => Vec::new(),
+            Way::Direct(_) if !self.config().allows(flow.to) => Vec::new(),
             _ if is_private(flow.to.ip()) => Vec::new(),
             _ if server_name.is_empty() => self.resolved_names(flow),
             _ => vec![server_name.to_owned()],

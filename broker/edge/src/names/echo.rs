@@ -12,7 +12,7 @@ use selvedge_broker_audit::{NameUnknown, Record, clipped};
 use selvedge_domain::Id;
 use selvedge_domain::name::Host;
 use selvedge_domain::policy::Principal;
-use selvedge_domain::rows::{Segment, Transport};
+use selvedge_domain::rows::{ConnectorGroup, Segment, Transport};
 use selvedge_domain::segment::Endpoint;
 use selvedge_proto::control::from_broker::Message as Out;
 use selvedge_proto::control::{Echo, Open, Query, QueryAnswer, QueryOutcome};
@@ -96,14 +96,19 @@ impl Ping<'_> {
     async fn send(&self) -> Option<QueryOutcome> {
         let edge = self.edge;
         let segment = self.authorise(None).await?;
+        let mut groups = segment.connector_groups.clone();
+        groups.retain(|id| {
+            let group = edge.ground.state().by_id::<ConnectorGroup>(*id);
+            group.is_some_and(|group| segment.admits(&group.region))
+        });
         if edge.pinged.is_due(&self.key(true)) {
             let party = self.caller.party(&edge.ground.state());
             let record = Record::HostPinged(NameUnknown { party, host: self.host.to_string() });
             edge.audit.append_durable(&record).await.ok()?;
             edge.pinged.note(self.key(true));
         }
-        edge.routing.await_return(&edge.ground.state(), &segment.connector_groups).await;
-        let connectors = edge.routing.healthy(&edge.ground.state(), &segment.connector_groups, CONNECTORS_MAX);
+        edge.routing.await_return(&edge.ground.state(), &groups).await;
+        let connectors = edge.routing.healthy(&edge.ground.state(), &groups, CONNECTORS_MAX);
         let mut outcome = None;
         for connector in connectors {
             let query = Query { name: self.host.to_string(), echo: Some(Echo::default()), ..Query::default() };
