@@ -2,22 +2,24 @@
 //!
 //! **Invariant:** paused sessions keep their routes. Traffic goes to the local network only while no broker is connected,
 //! only to a page that the network redirects to or the user names, and never unreported.
-//! **Invariant:** a network cannot name an application that this process has reached through a broker.
+//! **Invariant:** a network cannot name an application that this device has reached through a broker.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::net::{IpAddr, SocketAddr};
+use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use futures::future::join_all;
 use hickory_proto::rr::{RData, RecordType};
 use parking_lot::Mutex;
 use selvedge_link::dns::upstream;
+use selvedge_proto::private_file;
 use selvedge_types::target::host_and_port;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::{TcpSocket, TcpStream};
 use tokio::time::{Instant, timeout};
-use tracing::debug;
+use tracing::{debug, warn};
 
 use super::machine::{Machine as _, Network, source_for};
 use super::{Flow, Shared};
@@ -31,6 +33,8 @@ const BYPASS_FOR: Duration = Duration::from_secs(10 * 60);
 const DETECTED_MAX: usize = 8;
 /// Applications that are remembered. Beyond that, only the user can name a sign-in page.
 const APPLICATIONS_MAX: usize = 65_536;
+/// In the state directory, because a browser's cookies outlive this process.
+const APPLICATIONS_FILE: &str = "used-addresses.json";
 /// Has an address only if the network answers every DNS query with its sign-in page.
 const UNKNOWN_NAME: &str = "captive-portal.selvedge.invalid";
 const DETECT_INTERVAL: Duration = Duration::from_secs(3);
@@ -43,6 +47,35 @@ pub(super) struct Captive {
     pub(super) bypass: Mutex<Bypass>,
     /// When the network was last tested. Connections wait here for a test that is under way.
     detected: tokio::sync::Mutex<Option<Instant>>,
+    file: PathBuf,
+}
+
+impl Captive {
+    pub(super) fn load(state_dir: &Path) -> Self {
+        let (file, mut bypass) = (state_dir.join(APPLICATIONS_FILE), Bypass::default());
+        match std::fs::read(&file).and_then(|bytes| Ok(serde_json::from_slice(&bytes)?)) {
+            Ok(applications) => bypass.applications = applications,
+            Err(error) if error.kind() == io::ErrorKind::NotFound => {}
+            Err(error) => {
+                warn!(%error, file = %file.display(), "captive portals are not detected until this file is deleted");
+                bypass.is_file_unreadable = true;
+            }
+        }
+        Self { bypass: Mutex::new(bypass), detected: Default::default(), file }
+    }
+
+    /// Saves the applications if there are new ones. Blocks.
+    pub(super) fn save(&self) {
+        let mut bypass = self.bypass.lock();
+        if !std::mem::take(&mut bypass.has_unsaved) {
+            return;
+        }
+        let json = serde_json::to_vec(&bypass.applications);
+        drop(bypass);
+        if let Err(error) = json.map_err(io::Error::from).and_then(|json| private_file::replace(&self.file, &json)) {
+            warn!(%error, file = %self.file.display(), "cannot save the addresses of applications");
+        }
+    }
 }
 
 /// Decides which connections go to the local network.
@@ -51,7 +84,10 @@ pub(super) struct Bypass {
     /// The addresses of the brokers, while none is connected.
     unreachable: Option<Vec<IpAddr>>,
     pages: BTreeMap<SocketAddr, Instant>,
-    applications: BTreeSet<SocketAddr>,
+    /// Without ports, because a browser sends a host's cookies to all of them.
+    applications: BTreeSet<IpAddr>,
+    has_unsaved: bool,
+    is_file_unreadable: bool,
 }
 
 impl Bypass {
@@ -62,17 +98,19 @@ impl Bypass {
         self.pages.keys().copied().collect()
     }
 
-    pub(super) fn note_application(&mut self, target: SocketAddr) {
-        if self.applications.len() < APPLICATIONS_MAX {
-            self.applications.insert(target);
+    fn knows_all_applications(&self) -> bool {
+        !self.is_file_unreadable && self.applications.len() < APPLICATIONS_MAX
+    }
+
+    fn note_application(&mut self, target: SocketAddr) {
+        if self.knows_all_applications() {
+            self.has_unsaved |= self.applications.insert(target.ip());
         }
     }
 
     /// The IPv4 addresses of pages whose routes can be removed, because no session has used them.
     pub(super) fn unused_addresses(&self) -> Vec<IpAddr> {
-        let is_unused = |address: &IpAddr| {
-            self.applications.len() < APPLICATIONS_MAX && self.applications.iter().all(|used| used.ip() != *address)
-        };
+        let is_unused = |address: &IpAddr| self.knows_all_applications() && !self.applications.contains(address);
         self.pages.keys().map(SocketAddr::ip).filter(IpAddr::is_ipv4).filter(is_unused).collect()
     }
 
@@ -84,10 +122,10 @@ impl Bypass {
 
     fn may_detect(&self, page: SocketAddr) -> bool {
         // Only the usual ports of portals, or a hostile network could ask for connections to a database or directory.
-        if !matches!(page.port(), 80 | 443 | 1_000..=1_003 | 2_050 | 3_990 | 8_000..=8_999) {
+        if !is_portal_port(page.port()) {
             return false;
         }
-        let is_application = self.applications.contains(&page) || self.applications.len() >= APPLICATIONS_MAX;
+        let is_application = self.applications.contains(&page.ip()) || !self.knows_all_applications();
         self.unreachable.is_some() && !is_application && self.pages.len() < DETECTED_MAX && !self.has(page)
     }
 
@@ -96,7 +134,18 @@ impl Bypass {
     }
 }
 
+fn is_portal_port(port: u16) -> bool {
+    matches!(port, 80 | 443 | 1_000..=1_003 | 2_050 | 3_990 | 8_000..=8_999)
+}
+
 impl Shared {
+    /// Keeps networks from naming the target of a session as their sign-in page.
+    pub(super) fn note_application(&self, target: SocketAddr) {
+        if self.routed_host(target.ip()).is_some() {
+            self.captive.bypass.lock().note_application(target);
+        }
+    }
+
     /// Connects through the local network, if the connection is for its sign-in page.
     pub(super) async fn sign_in_page(&self, (from, to): Flow) -> Option<TcpStream> {
         let brokers = self.captive.bypass.lock().unreachable.clone()?;
@@ -225,6 +274,22 @@ mod tests {
             let expected = expected.map(|(host, port)| (host.to_owned(), Some(port)));
             assert_eq!(redirect_target(response.as_bytes()), expected, "{response}");
         }
+    }
+
+    #[test]
+    fn no_port_of_an_application_is_detected_after_a_restart() {
+        let dir = tempfile::tempdir().unwrap();
+        let may_detect = |page: &str| {
+            let mut bypass = Captive::load(dir.path()).bypass.into_inner();
+            bypass.update(Some(Vec::new()), Instant::now());
+            bypass.may_detect(page.parse().unwrap())
+        };
+        let captive = Captive::load(dir.path());
+        captive.bypass.lock().note_application("10.0.0.5:80".parse().unwrap());
+        captive.save();
+        assert_eq!(["10.0.0.5:80", "10.0.0.5:8080", "10.0.0.1:80"].map(may_detect), [false, false, true]);
+        std::fs::write(dir.path().join(APPLICATIONS_FILE), "[").unwrap();
+        assert!(!may_detect("10.0.0.1:80"));
     }
 
     #[test]

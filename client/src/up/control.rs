@@ -65,7 +65,7 @@ pub(super) enum Reply {
 
 /// What callers ask about.
 pub(super) struct Host {
-    account: Arc<Account>,
+    pub(super) account: Arc<Account>,
     /// Makes this a service to which any user may sign in while nobody is signed in.
     cluster: Option<Cluster>,
     /// `None` while there is no device.

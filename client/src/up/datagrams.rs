@@ -80,7 +80,7 @@ impl Destination {
         let shared = &self.shared;
         let Some(host) = shared.host_at(self.address.ip()).await else { return udp::refuse(self, inbox).await };
         if !shared.setup.load().offline {
-            shared.captive.bypass.lock().note_application(self.address);
+            shared.note_application(self.address);
         }
         let report = |report: Report| match report {
             Report::Failed { target, error } => shared.report_failure(format!("{target}/udp"), error),

@@ -143,6 +143,7 @@ pub(super) async fn keep<M: Machine>(
     };
     shared.claims.store(Arc::new(keeper.peers.table(&shared.profile, &Claims::default())));
     keeper.peers.hand_over(&shared.profile).await;
+    shared.captive.save();
     // The others may be stopping too, so whatever they have not taken over is restored.
     keeper.machine.share_with(Vec::new());
     let restored = spawn_blocking(move || keeper.machine.restore()).await.map_err(std::io::Error::other).flatten();
@@ -161,6 +162,7 @@ impl<M: Machine> Keeper<M> {
         if permitted != self.routes.permitted() {
             self.visitors = M::visitors();
         }
+        shared.captive.save();
         let unreachable = self.wanted.is_offline.then(|| self.wanted.lifelines.clone());
         let bypassed = shared.captive.bypass.lock().update(unreachable, Instant::now());
         let mut needed = [&self.wanted.lifelines[..], &self.visitors].concat();

@@ -198,7 +198,7 @@ async fn set_up(
         command: None,
         profile: options.profile.clone(),
         claims: ArcSwap::default(),
-        captive: captive::Captive::default(),
+        captive: captive::Captive::load(host.account.dir()),
         forwarding: forwarded::Forwarding::new(options.forward_from.clone()),
     });
     host.shared.store(Some(shared.clone()));

@@ -88,7 +88,7 @@ async fn open(shared: &Shared, (from, to): Flow) -> Option<(Tunnel, String)> {
     let program = crate::platform::program_at(from, to).await;
     match client.open_for(program.as_deref(), &host, to.port()).await {
         Ok(tunnel) => {
-            shared.captive.bypass.lock().note_application(to);
+            shared.note_application(to);
             Some((tunnel, target))
         }
         Err(error) => {
