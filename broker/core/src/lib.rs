@@ -5,6 +5,7 @@ pub mod background;
 pub mod decision;
 pub mod issuer;
 pub mod os;
+pub mod overload;
 pub mod routing;
 pub mod secrets;
 #[doc(hidden)]

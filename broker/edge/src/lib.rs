@@ -39,6 +39,7 @@ use selvedge_api::sessions::SessionInfo;
 use selvedge_broker_audit::Log;
 use selvedge_broker_core::decision::Decider;
 use selvedge_broker_core::issuer::Issuer;
+use selvedge_broker_core::overload::Overload;
 use selvedge_broker_core::routing::{Load, Routing};
 use selvedge_domain::name::Host;
 use selvedge_domain::policy::Principal;
@@ -123,6 +124,7 @@ pub struct Edge {
     decider: Arc<Decider>,
     routing: Arc<Routing>,
     relay: Relay,
+    overload: Arc<Overload>,
     gate: Arc<ground::LeaseGate>,
     runtime: tokio::runtime::Handle,
     ends: ends::Ends,
@@ -197,6 +199,7 @@ impl Edge {
             decider,
             routing,
             relay,
+            overload: Arc::default(),
             runtime: tokio::runtime::Handle::current(),
             ends: ends::Ends::default(),
             agents: agents::Agents::default(),
@@ -254,6 +257,7 @@ impl Edge {
     /// Starts what also runs on a broker whose edge listener is off: exchange with the other brokers, availability, the
     /// lease.
     pub fn background(self: &Arc<Self>, stop: &CancellationToken) {
+        tokio::spawn(stop.clone().run_until_cancelled_owned(self.clone().probe_load()));
         tokio::spawn(exchange::run(self.clone(), stop.clone()));
         tokio::spawn(availability::run(self.routing.clone(), self.ground.clone(), stop.clone()));
         tokio::spawn(push::keep_list(self.clone(), stop.clone()));
@@ -261,6 +265,16 @@ impl Edge {
         tokio::spawn(drain::follow(self.clone(), stop.clone()));
         tokio::spawn(strangers::report(self.clone(), stop.clone()));
         tokio::spawn(denials::report(self.clone(), stop.clone()));
+    }
+
+    /// The admission control of this broker, which all its listeners share.
+    pub fn overload(&self) -> &Arc<Overload> {
+        &self.overload
+    }
+
+    async fn probe_load(self: Arc<Self>) {
+        let journal = self.audit.journal();
+        self.overload.probe(|| journal.head().0.saturating_sub(journal.durable_seq())).await;
     }
 
     /// Updates what this broker reports about itself, which path selection uses.

@@ -1,5 +1,6 @@
 //! Parts of messages to ends that several modules use.
 
+use selvedge_broker_core::overload::Shed;
 use selvedge_domain::state::IndexKey;
 use selvedge_domain::{Id, State, rows};
 use selvedge_proto::control::{Broker, Position};
@@ -29,6 +30,10 @@ impl Refused {
     /// This broker cannot admit anyone now. Every build of the client then tries another one.
     pub(super) fn elsewhere() -> Self {
         Self::caller(SessionCode::Stale)
+    }
+
+    pub(super) fn overloaded(shed: Shed) -> Self {
+        Self { retry_after_ms: shed.retry_after.as_millis() as u64, ..Self::busy() }
     }
 
     pub(super) fn busy() -> Self {

@@ -6,6 +6,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use selvedge_broker_core::overload::Work;
 use selvedge_domain::name::{Host, Pattern};
 use selvedge_domain::rows::{PortRange, Segment, Transport};
 use selvedge_domain::segment::parse_network;
@@ -42,7 +43,7 @@ async fn list(edge: &Arc<Edge>, end: &End) -> Result<Catalogue, &'static str> {
     const BUSY: &str = "too many requests: try again in a moment";
     // One list at a time, so that lists never take more than one core.
     static TURN: Semaphore = Semaphore::const_new(1);
-    if !is_within_limit(edge, end, None, Instant::now()) {
+    if !is_within_limit(edge, end, None, Instant::now()) || edge.overload.admit(Work::List, end.subject).is_err() {
         return Err(BUSY);
     }
     first_report::await_report(edge, end, |_| true).await;

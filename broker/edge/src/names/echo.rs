@@ -63,10 +63,12 @@ impl Recorded {
 pub(crate) async fn answer(edge: Arc<Edge>, end: Arc<End>, ask: Query) {
     let begun = Instant::now();
     let caller = edge.caller(&end, &ask.source);
-    let busy = end.pings.take(edge.account(caller.as_ref()), begun, PINGS_PER_SECOND_MAX).is_err();
+    let mut busy = end.pings.take(edge.account(caller.as_ref()), begun, PINGS_PER_SECOND_MAX).is_err();
     let mut outcome = QueryOutcome::NoSuchName;
     if busy {
         metrics::limited("pings");
+    } else if !edge.admits_lookup(caller.as_ref()) {
+        busy = true;
     } else if let Some((caller, host)) = caller.zip(Host::parse(&ask.name).ok()) {
         await_report(&edge, &end, Some(host.clone())).await;
         let forwarded = ask.echo.map(|echo| clipped(&echo.forwarded)).filter(|name| !name.is_empty());

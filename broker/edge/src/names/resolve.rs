@@ -9,6 +9,7 @@ use std::sync::Arc;
 use std::time::Instant;
 
 use aws_lc_rs::digest;
+use selvedge_broker_core::overload::Work;
 use selvedge_domain::command::AssignAddress;
 use selvedge_domain::name::Host;
 use selvedge_domain::rows::{Address, PortRange, Segment, Transport};
@@ -42,7 +43,7 @@ pub(crate) async fn resolve(edge: Arc<Edge>, end: Arc<End>, ask: Resolve) {
     let caller = edge.caller(&end, &ask.source);
     let numbered = |number| edge.ground.state().find::<Address>(IndexKey::Number(number)).map(|row| row.name);
     let host = ask.number.checked_sub(1).map_or(Some(ask.host), numbered).unwrap_or_default();
-    let is_within = is_within_limit(&edge, &end, caller.as_ref(), begun);
+    let is_within = is_within_limit(&edge, &end, caller.as_ref(), begun) && edge.admits_lookup(caller.as_ref());
     let caller = caller.filter(|_| is_within).map(|caller| edge.asker(caller, Host::parse(&host)));
     await_report(&edge, &end, Host::parse(&host).ok().filter(|_| is_within)).await;
     let mut answer = ResolveAnswer { request: ask.request, busy: !is_within, ..ResolveAnswer::default() };
@@ -85,6 +86,11 @@ pub(crate) fn is_within_limit(edge: &Edge, end: &End, caller: Option<&Caller>, n
 }
 
 impl Edge {
+    /// Returns false if a lookup is shed because of load.
+    pub(super) fn admits_lookup(&self, caller: Option<&Caller>) -> bool {
+        self.overload.admit(Work::Lookup, caller.map(Caller::counted_as)).is_ok()
+    }
+
     /// How often a caller may ask about names.
     pub(super) fn resolves_per_second(&self, caller: Option<&Caller>) -> u32 {
         let is_resolver = caller
@@ -247,7 +253,7 @@ pub(crate) async fn explain(edge: Arc<Edge>, end: Arc<End>, ask: Why) {
         return super::catalogue::answer(edge, end, ask.request).await;
     }
     let begun = Instant::now();
-    let text = if is_within_limit(&edge, &end, None, begun) {
+    let text = if is_within_limit(&edge, &end, None, begun) && edge.admits_lookup(end.caller.as_ref()) {
         // Some of the host's ports may be open already.
         first_report::await_report(&edge, &end, |_| true).await;
         match requested(&edge, &end, &ask).await {

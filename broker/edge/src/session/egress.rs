@@ -22,8 +22,8 @@ use selvedge_proto::control::{Direct, Egress, EgressAnswer, NameCheck, Open};
 use selvedge_proto::feature::KEEPS_DIRECT;
 use selvedge_proto::frame::SessionCode;
 
-use super::dial;
 use super::opens::{self, Denial, Judged};
+use super::{admission, dial};
 use crate::caller::standing::Caller;
 use crate::registry::ends::End;
 use crate::registry::sessions::{Entered, Session, next_look};
@@ -55,19 +55,20 @@ pub(crate) fn ask(edge: &Arc<Edge>, end: &Arc<End>, ask: Egress) {
     let (host, source) = (destination(edge, &ask), ask.source.clone());
     let open = Open { request: ask.request, host, port: ask.port, transport: ask.transport, source, ..Open::default() };
 
-    let permit = match opens::within_limits(edge, end, caller.as_ref(), &open, begun) {
-        Ok(permit) => permit,
+    let in_flight = match admission::within_limits(edge, end, caller.as_ref(), &open, begun) {
+        Ok(in_flight) => in_flight,
         Err(refused) => return end.refuse(&open, refused),
     };
     let (edge, end) = (edge.clone(), end.clone());
     tokio::spawn(async move {
         let decided = async {
+            let _permit = in_flight.enter(&edge, &end).await?;
             let caller = caller.ok_or_else(|| Refused::caller(SessionCode::ProtocolError))?;
-            let denial = Denial::new(&edge, &caller, &open, &trace::accept(""), begun)?;
+            let denial = Denial::new(&edge, &caller, &open, &trace::accept(""), Instant::now())?;
             decide(&edge, &end, &ask, denial).await
         };
         let decided = decided.await;
-        drop(permit);
+        drop(in_flight);
         match decided {
             Ok((way, leaving)) => {
                 end.send(Out::EgressAnswer(EgressAnswer { request: ask.request, way: Some(way) }));

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 use std::time::Instant;
 
+use selvedge_broker_core::overload::Work;
 use selvedge_proto::control::{Dial, JoinAhead};
 use selvedge_proto::hello::Ticket;
 use tokio::sync::Notify;
@@ -26,6 +27,7 @@ pub(crate) async fn join(edge: Arc<Edge>, end: Arc<End>, request: JoinAhead) -> 
     let session = session?;
     let is_live = session.caller.peer == end.peer && session.setup.get().is_some() && session.leg.is_resumable();
     (is_live && edge.has_room_for_spare() && opens::takes_sessions(&edge).is_ok()).then_some(())?;
+    edge.overload.admit(Work::Spare, end.subject).ok()?;
     end.joins.take(edge.account(Some(&session.caller)), begun, edge.limits().opens_per_second).ok()?;
     let connector = edge.ends.connector(session.connector()?)?;
     let (ticket, parked) = edge.tickets.take_parked(connector.key)?;

@@ -1,5 +1,6 @@
 //! The life of a session, from its `Open` to its end.
 
+pub(crate) mod admission;
 pub(crate) mod carry;
 pub(crate) mod checks;
 pub(crate) mod closed;

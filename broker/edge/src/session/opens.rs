@@ -21,11 +21,10 @@ use selvedge_proto::control::Open;
 use selvedge_proto::frame::SessionCode;
 use selvedge_proto::hello::Ticket;
 use selvedge_proto::identity::Kind;
-use tokio::sync::OwnedSemaphorePermit;
 use tracing::Instrument as _;
 
 use super::carry::{self, Admitted, ClientHop, Decision, set_connector};
-use super::{dial, move_queue, moves};
+use super::{admission, dial, move_queue, moves};
 use crate::caller::standing::Caller;
 use crate::limits::REFUSAL_FLOOR;
 use crate::registry::ends::End;
@@ -61,9 +60,18 @@ pub(crate) fn open(edge: &Arc<Edge>, end: &Arc<End>, mut open: Open) {
     };
     let forwarded = open.claimed.get("forwarded").map(|interface| interface.chars().take(PROGRAM_CHARS_MAX).collect());
     let caller = caller.map(|caller| Caller { forwarded, ..caller });
-    let permit = match within_limits(edge, end, caller.as_ref().ok(), &open, begun) {
-        Ok(permit) => permit,
+    let in_flight = match admission::within_limits(edge, end, caller.as_ref().ok(), &open, begun) {
+        Ok(in_flight) => in_flight,
         Err(refused) => return busy(edge, end, &open, refused),
+    };
+    let withheld = admission::withhold_ticket(edge, end, &open);
+    let hop = match client_hop(edge, end, &open) {
+        Ok(hop) => hop,
+        Err(refused) => {
+            drop(withheld);
+            edge.refill_tickets(end);
+            return end.refuse(&open, refused);
+        }
     };
     let (edge, end) = (edge.clone(), end.clone());
     let span = tracing::info_span!("session", session = tracing::field::Empty, code = tracing::field::Empty);
@@ -71,15 +79,28 @@ pub(crate) fn open(edge: &Arc<Edge>, end: &Arc<End>, mut open: Open) {
     trace::follow(&span, &traceparent);
     let client_hello = Some(std::mem::take(&mut open.client_hello)).filter(|it| it.len() <= CLIENT_HELLO_BYTES_MAX);
     let attempt = async move {
+        let permit = match in_flight.enter(&edge, &end).await {
+            Ok(permit) => permit,
+            Err(refused) => {
+                // This refusal may be the first of an overload.
+                let withheld = withheld.or_else(|| admission::withhold_ticket(&edge, &end, &open));
+                tracing::Span::current().record("code", refused.code.as_str());
+                end.refuse(&open, refused);
+                tokio::spawn(admission::discard(edge, end, hop, withheld));
+                return;
+            }
+        };
+        drop(withheld);
         // Boxed, so that a session does not keep this memory for as long as it lasts.
-        let admitted = Box::pin(admit(&edge, &end, caller, &open, traceparent, begun)).await;
+        let admitted = Box::pin(admit(&edge, &end, caller, &open, hop, traceparent, begun)).await;
         // The `Open` is decided; its session no longer counts as in flight.
-        drop(permit);
+        drop(in_flight);
         // A ticket was used: mint a replacement, so that the client keeps its number of unused ones.
         edge.refill_tickets(&end);
         match admitted {
             Ok(admitted) => {
                 *admitted.entered.session.client_hello.lock() = client_hello.unwrap_or_default();
+                *admitted.entered.session.permit.lock() = Some(permit);
                 carry::carry(&edge, &end, &open, admitted).await;
             }
             Err(refused) => {
@@ -89,30 +110,6 @@ pub(crate) fn open(edge: &Arc<Edge>, end: &Arc<End>, mut open: Open) {
         }
     };
     tokio::spawn(attempt.instrument(span));
-}
-
-/// Counts a request against the limits of its end and its caller, until the permit is dropped.
-pub(crate) fn within_limits(
-    edge: &Edge,
-    end: &End,
-    caller: Option<&Caller>,
-    open: &Open,
-    now: Instant,
-) -> Result<OwnedSemaphorePermit, Refused> {
-    let permit = end.in_flight.clone().try_acquire_owned().map_err(|_| {
-        metrics::limited("opens_in_flight");
-        Refused::busy()
-    })?;
-    let (buckets, rate) = match (&open.resume, edge.limits()) {
-        // All sessions of a caller may have to move at once.
-        (Some(_), limits) => (&end.moves, limits.opens_per_second.max(limits.sessions_per_principal)),
-        (None, limits) => (&end.opens, limits.opens_per_second),
-    };
-    buckets.take(edge.account(caller), now, rate).map_err(|wait| {
-        metrics::limited("opens");
-        Refused { retry_after_ms: (wait.as_millis() as u64).max(1), ..Refused::busy() }
-    })?;
-    Ok(permit)
 }
 
 /// Refuses an `Open` that may be repeated later. Replaces its ticket, because the hop that carries it may be on its way.
@@ -127,10 +124,12 @@ async fn admit(
     end: &Arc<End>,
     caller: Result<Caller, SessionCode>,
     open: &Open,
+    hop: ClientHop,
     traceparent: String,
     begun: Instant,
 ) -> Result<Box<Admitted>, Refused> {
-    let hop = client_hop(edge, end, open)?;
+    // Time in the queue must not use up the delay that hides how long policy took.
+    let dequeued = Instant::now();
     let spare = if let ClientHop::Spare(spare) = &hop { Some(&**spare) } else { None };
     let turn = if open.resume.is_some() { move_queue::enter(edge, end).await? } else { None };
     takes_sessions(edge)?;
@@ -139,7 +138,7 @@ async fn admit(
     let is_refused =
         |caller: &Caller| endpoint_of(open).is_some_and(|it| edge.decide(&edge.ground.state(), caller, &it).is_err());
     await_report(edge, end, is_refused).await;
-    let denial = Denial::new(edge, &caller, open, &traceparent, begun)?;
+    let denial = Denial::new(edge, &caller, open, &traceparent, dequeued)?;
     let Judged { entered, state, verdict, segment } = judge(&denial, traceparent, spare.map(|it| it.session)).await?;
     let session = entered.session.clone();
     let presenter = caller.peer.id.to_string();
@@ -498,7 +497,12 @@ impl Edge {
     /// Replaces the tickets that a caller has used.
     pub(crate) fn refill_tickets(&self, end: &End) {
         let tickets = &self.tickets;
-        end.send_tickets(if end.speaks_for_many() { tickets.mint_for_gateway(end.key) } else { tickets.mint(end.key) });
+        let window = end.ticket_window.available_permits();
+        end.send_tickets(if end.speaks_for_many() {
+            tickets.mint_for_gateway(end.key)
+        } else {
+            tickets.mint_up_to(end.key, window)
+        });
     }
 
     /// Records that a caller asked for a name that no segment has, unless that happens all the time.

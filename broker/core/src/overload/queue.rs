@@ -1,0 +1,126 @@
+//! Sessions that wait for admission: which is next, and which have waited too long.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use super::usage::Usage;
+use super::work::Work;
+
+/// Maximum number of waiting sessions, and of waiting moves; beyond it the oldest is shed.
+const WAITING_MAX: usize = 4_096;
+/// Clients give an attempt up after 6 s, and a dial may take 2 s.
+const WAIT_MAX: Duration = Duration::from_secs(4);
+/// The same while the queue is shedding.
+const LIGHT_WAIT_MAX: Duration = Duration::from_millis(500);
+const HEAVY_WAIT_MAX: Duration = Duration::from_millis(25);
+/// A backlog is longer than this. A gateway or portal asks for as many sessions at a time, and paces itself.
+const BACKLOG_LEN: usize = 128;
+/// Its oldest session has also waited this long.
+const BACKLOG_WAIT: Duration = Duration::from_millis(300);
+/// Shedding begins once a backlog has lasted this long, if sessions still arrive.
+const BACKLOG_MAX: Duration = Duration::from_millis(1_500);
+/// Shedding outlasts the last refusal by this long, so that retries build no new backlog.
+const SHEDDING_HOLD: Duration = Duration::from_secs(5);
+/// Number of sessions among which the lightest caller is looked for.
+const CANDIDATES_MAX: usize = 128;
+/// New sessions get one in this many turns while moves wait: any caller can claim to be moving.
+const SESSION_TURN: u64 = 5;
+
+#[derive(Clone, Copy)]
+struct Waiter {
+    caller: u64,
+    since: Duration,
+}
+
+/// Requests are keyed by IDs, which grow in the order of arrival.
+#[derive(Default)]
+pub(super) struct Queue {
+    sessions: BTreeMap<u64, Waiter>,
+    moves: BTreeMap<u64, Waiter>,
+    pub(super) usage: Usage,
+    /// Requests that were shed, and have not been told yet.
+    pub(super) shed: Vec<u64>,
+    turn: u64,
+    backlog_since: Option<Duration>,
+    shedding_until: Duration,
+}
+
+impl Queue {
+    pub(super) fn push(&mut self, id: u64, work: Work, caller: u64, now: Duration) {
+        let waiting = if work == Work::Move { &mut self.moves } else { &mut self.sessions };
+        waiting.insert(id, Waiter { caller, since: now });
+        if waiting.len() > WAITING_MAX {
+            self.shed.extend(waiting.pop_first().map(|(id, _)| id));
+        }
+    }
+
+    pub(super) fn remove(&mut self, id: u64) {
+        self.sessions.remove(&id);
+        self.moves.remove(&id);
+    }
+
+    /// Takes the request to admit next.
+    pub(super) fn pop(&mut self, now: Duration) -> Option<u64> {
+        if self.is_empty() {
+            return None;
+        }
+        self.turn += 1;
+        if (self.sessions.is_empty() || !self.turn.is_multiple_of(SESSION_TURN))
+            && let Some((id, _)) = self.moves.pop_first()
+        {
+            return Some(id);
+        }
+        let id = if self.backlog_since.is_some() || self.is_shedding(now) {
+            // Not all will be served, and the newest can still be served quickly.
+            self.lightest(self.sessions.iter().rev())
+        } else if self.turn.is_multiple_of(2) {
+            self.lightest(self.sessions.iter())
+        } else {
+            // All will be served, so heavy callers must advance too.
+            self.sessions.keys().next().copied()
+        }?;
+        self.usage.add(self.sessions.remove(&id)?.caller);
+        Some(id)
+    }
+
+    /// Sheds the requests that have waited too long.
+    pub(super) fn expire(&mut self, now: Duration) {
+        let waited = |waiter: &Waiter| now.saturating_sub(waiter.since);
+        let longest = self.sessions.values().next().map_or(Duration::ZERO, waited);
+        let has_backlog = self.sessions.len() > BACKLOG_LEN && longest > BACKLOG_WAIT;
+        self.backlog_since = has_backlog.then(|| self.backlog_since.unwrap_or(now));
+        let has_arrivals = self.sessions.values().next_back().is_some_and(|newest| waited(newest) < BACKLOG_WAIT);
+        let is_shedding =
+            self.is_shedding(now) || (has_arrivals && (self.backlog_age(now) > BACKLOG_MAX || longest > WAIT_MAX));
+
+        let wait_max = |waiter: &Waiter| match is_shedding {
+            true if self.usage.is_heavy(waiter.caller) => HEAVY_WAIT_MAX,
+            true => LIGHT_WAIT_MAX,
+            false => WAIT_MAX,
+        };
+        self.shed.extend(self.sessions.extract_if(.., |_, it| waited(it) > wait_max(it)).map(|(id, _)| id));
+        self.shed.extend(self.moves.extract_if(.., |_, it| waited(it) > WAIT_MAX).map(|(id, _)| id));
+        if is_shedding && !self.shed.is_empty() {
+            self.shedding_until = now + SHEDDING_HOLD;
+        }
+    }
+
+    pub(super) fn is_empty(&self) -> bool {
+        self.sessions.is_empty() && self.moves.is_empty()
+    }
+
+    pub(super) fn is_shedding(&self, now: Duration) -> bool {
+        now < self.shedding_until
+    }
+
+    /// How long there has been a backlog; zero if there is none.
+    pub(super) fn backlog_age(&self, now: Duration) -> Duration {
+        self.backlog_since.map_or(Duration::ZERO, |since| now.saturating_sub(since))
+    }
+
+    /// The first session of the lightest caller.
+    fn lightest<'a>(&self, sessions: impl Iterator<Item = (&'a u64, &'a Waiter)>) -> Option<u64> {
+        let candidates = sessions.take(CANDIDATES_MAX).map(|(id, waiter)| (*id, self.usage.of(waiter.caller)));
+        candidates.min_by(|a, b| a.1.total_cmp(&b.1)).map(|(id, _)| id)
+    }
+}
