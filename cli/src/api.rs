@@ -17,6 +17,7 @@ use tokio::time::{Instant, sleep};
 
 use crate::context::{Context, Token};
 use crate::seen::Seen;
+use crate::throttle::Throttle;
 
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(3);
 const READ_TIMEOUT: Duration = Duration::from_secs(20);
@@ -204,34 +205,39 @@ impl Client {
         query: Query<'_>,
         limit: Option<Duration>,
     ) -> Result<(String, Response), Error> {
-        let mut tried = Vec::new();
-        for endpoint in &self.endpoints {
-            let mut url = endpoint.clone();
-            url.set_path(path);
-            if !query.is_empty() {
-                url.query_pairs_mut().extend_pairs(query);
+        let mut throttle = Throttle::new();
+        loop {
+            let mut tried = Vec::new();
+            for endpoint in &self.endpoints {
+                let mut url = endpoint.clone();
+                url.set_path(path);
+                if !query.is_empty() {
+                    url.query_pairs_mut().extend_pairs(query);
+                }
+                let mut request = self.request(Method::GET, url);
+                if let Some(position) = self.seen.position() {
+                    request = request.header(POSITION_HEADER, position.to_string());
+                }
+                if let Some(mode) = self.read.and_then(|read| clap::ValueEnum::to_possible_value(&read)) {
+                    request = request.header(READ_HEADER, mode.get_name());
+                }
+                if let Some(limit) = limit {
+                    request = request.timeout(limit);
+                }
+                match throttle.send(request).await {
+                    Ok(response) if response.status().is_success() => return Ok((shown(endpoint), response)),
+                    Ok(response) => match refusal(response).await {
+                        // Another broker may be able to handle the request.
+                        Error::Refused { status: 429 | 500.., detail, .. } => tried.push((shown(endpoint), detail)),
+                        refused => return Err(refused),
+                    },
+                    Err(error) => tried.push((shown(endpoint), cause(&error))),
+                }
             }
-            let mut request = self.request(Method::GET, url);
-            if let Some(position) = self.seen.position() {
-                request = request.header(POSITION_HEADER, position.to_string());
-            }
-            if let Some(mode) = self.read.and_then(|read| clap::ValueEnum::to_possible_value(&read)) {
-                request = request.header(READ_HEADER, mode.get_name());
-            }
-            if let Some(limit) = limit {
-                request = request.timeout(limit);
-            }
-            match request.send().await {
-                Ok(response) if response.status().is_success() => return Ok((shown(endpoint), response)),
-                Ok(response) => match refusal(response).await {
-                    // Another broker may be able to handle the request.
-                    Error::Refused { status: 429 | 500.., detail, .. } => tried.push((shown(endpoint), detail)),
-                    refused => return Err(refused),
-                },
-                Err(error) => tried.push((shown(endpoint), cause(&error))),
+            if !throttle.wait().await {
+                return Err(Error::Unreachable(tried));
             }
         }
-        Err(Error::Unreachable(tried))
     }
 
     /// Sends a change and returns the body of the response. In both directions, `()` stands for no body.
@@ -260,6 +266,7 @@ impl Client {
         let key = uuid::Uuid::now_v7().to_string();
         let deadline = Instant::now() + CHANGE_DEADLINE;
         let mut unknown = false;
+        let mut throttle = Throttle::new();
         loop {
             let (mut tried, mut reached) = (Vec::new(), false);
             for endpoint in &self.endpoints {
@@ -268,7 +275,7 @@ impl Client {
                 if !query.is_empty() {
                     url.query_pairs_mut().extend_pairs(query);
                 }
-                match self.change_at(endpoint, &method, url, body, wait, &key).await {
+                match self.change_at(endpoint, &method, url, body, wait, &key, &mut throttle).await {
                     Attempt::Answered(answer) => {
                         let answer = serde_json::from_value(answer?);
                         return answer.map_err(|error| Error::Answer(shown(endpoint), error.to_string()));
@@ -284,10 +291,11 @@ impl Client {
                     Attempt::NotReached(why) => tried.push((shown(endpoint), format!("cannot connect: {why}"))),
                 }
             }
-            if !(reached || unknown) || Instant::now() + PAUSE > deadline {
+            let pause = throttle.take_wait().unwrap_or(PAUSE);
+            if !(reached || unknown) || Instant::now() + pause > deadline {
                 return Err(if unknown { Error::Unknown(tried) } else { Error::Unreachable(tried) });
             }
-            sleep(PAUSE).await;
+            sleep(pause).await;
         }
     }
 
@@ -297,8 +305,15 @@ impl Client {
         for endpoint in &self.endpoints {
             let mut url = endpoint.clone();
             url.set_path(path);
-            let request = self.request(Method::POST, url).timeout(QUESTION_TIMEOUT).json(body);
-            match request.send().await {
+            let mut throttle = Throttle::new();
+            let sent = loop {
+                let request = self.request(Method::POST, url.clone()).timeout(QUESTION_TIMEOUT).json(body);
+                let sent = throttle.send(request).await;
+                if !throttle.wait().await {
+                    break sent;
+                }
+            };
+            match sent {
                 Ok(response) if response.status().is_success() => {
                     let wrong = |why| Error::Answer(shown(endpoint), why);
                     let bytes = whole(response).await.map_err(wrong)?;
@@ -319,6 +334,7 @@ impl Client {
         body: &Value,
         wait: Wait,
         key: &str,
+        throttle: &mut Throttle,
     ) -> Attempt {
         let mut request = self.request(method.clone(), url).header("idempotency-key", key).timeout(CHANGE_TIMEOUT);
         if !body.is_null() {
@@ -328,7 +344,7 @@ impl Client {
             let prefer = format!("enforced, wait={}", ENFORCED_WAIT.as_secs());
             request = request.header("prefer", prefer).timeout(CHANGE_TIMEOUT + ENFORCED_WAIT);
         }
-        let response = match request.send().await {
+        let response = match throttle.send(request).await {
             Ok(response) => response,
             Err(error) if error.is_connect() => return Attempt::NotReached(cause(&error)),
             Err(error) => return Attempt::Unknown(cause(&error)),

@@ -16,6 +16,7 @@ mod lookup;
 mod objects;
 mod output;
 mod seen;
+mod throttle;
 
 use std::process::ExitCode;
 

@@ -28,13 +28,15 @@ use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 use tokio::net::TcpListener;
 use tokio::sync::{mpsc, oneshot};
-use tokio::time::{sleep, timeout};
+use tokio::time::{Instant, sleep, timeout};
 use tokio_util::task::{AbortOnDropHandle, TaskTracker};
 
 use crate::enrol::{Answer, Error, refusal};
 
 /// How long the browser gets to show how the login ended.
 const FAREWELL: Duration = Duration::from_secs(2);
+/// How long to retry a request that a broker sheds or rate limits.
+const RETRY_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// A cluster's web listener.
 #[derive(Clone, Debug)]
@@ -76,12 +78,20 @@ impl Server {
         self.pin
     }
 
-    /// Posts JSON to a path and parses the answer.
+    /// Posts JSON to a path and parses the answer. Retries for a while if the broker asks for that.
     pub async fn ask<A: DeserializeOwned>(&self, path: &str, body: &Value) -> Result<A, Error> {
         let body = body.to_string();
-        let (status, bytes) = match self.pin {
-            Some(pin) => https::post(&self.web, pin, &tls::system_time(), path, &body).await?,
-            None => https::post_trusting(&self.web, trusted()?, path, &body).await?,
+        let begun = Instant::now();
+        let (status, bytes) = loop {
+            let (status, bytes) = match self.pin {
+                Some(pin) => https::post(&self.web, pin, &tls::system_time(), path, &body).await?,
+                None => https::post_trusting(&self.web, trusted()?, path, &body).await?,
+            };
+            match retry_after(status, &bytes).filter(|wait| begun.elapsed() + *wait < RETRY_TIMEOUT) {
+                // Callers who were refused together must not return together.
+                Some(wait) => sleep(wait.mul_f64(1.0 + ::rand::random::<f64>())).await,
+                None => break (status, bytes),
+            }
         };
         match status {
             204 => serde_json::from_str("null"),
@@ -90,6 +100,19 @@ impl Server {
         }
         .map_err(Error::invalid_json)
     }
+}
+
+/// The wait that a 429 response asks for. Brokers repeat `Retry-After` in the body.
+fn retry_after(status: u16, body: &[u8]) -> Option<Duration> {
+    #[derive(Deserialize)]
+    struct Problem {
+        retry_after_s: u32,
+    }
+    if status != 429 {
+        return None;
+    }
+    let problem: Problem = serde_json::from_slice(body).ok()?;
+    Some(Duration::from_secs(problem.retry_after_s.max(1).into()))
 }
 
 /// TLS that trusts the certification authorities of this machine.
