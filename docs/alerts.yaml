@@ -83,6 +83,13 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} refuses writes because the queue is full"
           runbook: runbooks/SE0418.md
+      - alert: SelvedgeOverloaded
+        expr: max_over_time(selvedge_overload_level[1m]) >= 2
+        for: 3m
+        labels: {severity: page}
+        annotations:
+          summary: "{{ $labels.instance }} is overloaded and sheds requests"
+          runbook: runbooks/SE0424.md
       - alert: SelvedgeClockOff
         expr: abs(selvedge_cluster_time_skew_seconds) > 5
         for: 1m

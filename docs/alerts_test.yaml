@@ -186,6 +186,20 @@ tests:
             exp_annotations:
               summary: "b1:9443 refuses writes because the queue is full"
               runbook: runbooks/SE0418.md
+  - name: SelvedgeOverloaded
+    interval: 15s
+    input_series:
+      - series: 'selvedge_overload_level{job="selvedge",instance="b1:9443"}'
+        values: 2 1x20 2x30
+    alert_rule_test:
+      - {alertname: SelvedgeOverloaded, eval_time: 4m, exp_alerts: []}
+      - alertname: SelvedgeOverloaded
+        eval_time: 10m
+        exp_alerts:
+          - exp_labels: {job: "selvedge", instance: "b1:9443", severity: "page"}
+            exp_annotations:
+              summary: "b1:9443 is overloaded and sheds requests"
+              runbook: runbooks/SE0424.md
   - name: SelvedgeClockOff
     interval: 15s
     input_series:

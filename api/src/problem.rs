@@ -20,6 +20,9 @@ pub struct Problem {
     /// `unknown` if the change may have been applied, or may still be.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub outcome: Option<String>,
+    /// Seconds to wait before retrying, as in the `Retry-After` header.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub retry_after_s: Option<u64>,
 }
 
 /// The last line of a stream that cannot continue.

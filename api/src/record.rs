@@ -75,6 +75,9 @@ pub enum Record {
     /// A count of attempts without a proven identity.
     #[serde(rename = "edge.strangers")]
     Strangers(Strangers),
+    /// A count of the requests that an overloaded broker has shed.
+    #[serde(rename = "broker.overload")]
+    BrokerOverload(BrokerOverload),
     /// Records that a log receiver will never get.
     #[serde(rename = "export.gap")]
     ExportGap(ExportGap),
@@ -84,7 +87,7 @@ pub enum Record {
 }
 
 /// All kinds of records, and `seal`, which only receivers get.
-pub const KINDS: [&str; 21] = [
+pub const KINDS: [&str; 22] = [
     "session.open",
     "session.move",
     "session.traffic",
@@ -103,6 +106,7 @@ pub const KINDS: [&str; 21] = [
     "enforce.receipt",
     "access.requested",
     "edge.strangers",
+    "broker.overload",
     "export.gap",
     "journal.gap",
     "seal",
@@ -130,6 +134,7 @@ impl Record {
             Self::EnforceReceipt(_) => "enforce.receipt",
             Self::AccessRequested(_) => "access.requested",
             Self::Strangers(_) => "edge.strangers",
+            Self::BrokerOverload(_) => "broker.overload",
             Self::ExportGap(_) => "export.gap",
             Self::JournalGap(_) => "journal.gap",
         }
@@ -618,6 +623,17 @@ pub struct Strangers {
     pub reason: String,
     /// Attempts since the previous such record.
     pub count: u64,
+}
+
+/// Requests that an overloaded broker has shed. They have no records of their own.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct BrokerOverload {
+    /// Start of the period: cluster time in milliseconds.
+    pub since_ms: u64,
+    /// Requests shed since then.
+    pub count: u64,
+    /// The same by kind of work: `session`, `handshake`, `scim`, ...
+    pub shed: std::collections::BTreeMap<String, u64>,
 }
 
 /// Records that a log receiver will never get.

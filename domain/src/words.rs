@@ -129,6 +129,7 @@ pub fn sentence(record: &Value, names: &Value) -> String {
         "edge.strangers" => {
             format!("{} connections from {} were closed ({})", number("/count"), text("/prefix"), text("/reason"))
         }
+        "broker.overload" => format!("the broker was overloaded and shed {} requests", number("/count")),
         "journal.gap" => {
             let (lost, refused) = (number("/lost"), number("/refused"));
             let lasted = duration(number("/until_ms").saturating_sub(number("/since_ms")));

@@ -386,6 +386,7 @@ impl Broker {
         let reload =
             Arc::new(Reload::new(sources, set_log, loaded.shown, edge.clone(), log.clone(), certificates.clone()));
         tasks.spawn(context.totals.clone().run(cluster.clone(), config.name.clone(), stop.clone()));
+        tasks.spawn(web::record_overload(context.clone(), stop.clone()));
         let serve =
             |certificates| web::Web::serve(context, selvedge_broker_console::console(), listeners.web, certificates);
         let web = certificates.map(serve);

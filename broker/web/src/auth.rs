@@ -88,7 +88,8 @@ impl FromRequestParts<Arc<Context>> for Caller {
     }
 }
 
-/// Admits a request to a route, or returns the reason for refusing it.
+/// Admits a request to a route, or returns the reason for refusing it. An essential request, which is never shed, may
+/// also draw on a reserve beyond its caller's limits.
 pub(crate) async fn admit(
     context: &Context,
     need: Need,
@@ -96,6 +97,7 @@ pub(crate) async fn admit(
     source: SocketAddr,
     method: &Method,
     path: &str,
+    is_essential: bool,
 ) -> Result<Option<Caller>, Problem> {
     if need == Need::Nothing {
         return Ok(None);
@@ -130,14 +132,16 @@ pub(crate) async fn admit(
         record_ended_token(context, &credential, format!("{method} {}", clipped(path)), source).await;
         return Err(refused("credential", invalid_credential(&context.cluster.state(), &credential)));
     };
-    let who = match &known {
-        Known::Token(token) => Who::Token(token.id()),
-        Known::Login(login) => Who::Token(login.0.id()),
-        Known::Directory(directory) => Who::Directory(directory.id()),
+    let (id, who) = match &known {
+        Known::Token(token) => (token.id(), Who::Token(token.id())),
+        Known::Login(login) => (login.0.id(), Who::Token(login.0.id())),
+        Known::Directory(directory) => (directory.id(), Who::Directory(directory.id())),
     };
-    context.limiter.take(who, Instant::now()).map_err(rate)?;
-    let place = context.callers.take(who, REQUESTS_PER_CALLER_MAX);
-    let place = place.ok_or_else(|| refused("own_requests", Problem::too_many(BUSY_RETRY_AFTER_S)))?;
+    let place = match take_place(context, who) {
+        Err(_) if is_essential => take_place(context, Who::Reserve(id)),
+        taken => taken,
+    };
+    let place = place.map_err(|(reason, retry_after_s)| refused(reason, Problem::too_many(retry_after_s)))?;
     let caller = known.caller(credential, source, Arc::new(place));
     let fits = match need {
         Need::Nothing => true,
@@ -178,6 +182,12 @@ pub(crate) async fn admit(
         _ => "a directory's SCIM token is required".to_owned(),
     };
     Err(refused("role", Problem::forbidden(needed)))
+}
+
+/// Applies a caller's limits. **Errors**: the limit that was reached, and the seconds to wait.
+fn take_place(context: &Context, who: Who) -> Result<Place<Who>, (&'static str, u64)> {
+    context.limiter.take(who, Instant::now()).map_err(|retry_after_s| ("rate", retry_after_s))?;
+    context.callers.take(who, REQUESTS_PER_CALLER_MAX).ok_or(("own_requests", BUSY_RETRY_AFTER_S))
 }
 
 /// Tells the holder of a rejected credential what happened to it, and how to get a new one.

@@ -123,7 +123,12 @@ pub(super) fn limit_login(context: &Context, request: &Request) -> Result<Socket
     limit_as(Who::Logins, context, request)
 }
 
-fn limit_as(who: fn(std::net::IpAddr) -> Who, context: &Context, request: &Request) -> Result<SocketAddr, Problem> {
+/// The same for any limit per address prefix.
+pub(super) fn limit_as(
+    who: fn(std::net::IpAddr) -> Who,
+    context: &Context,
+    request: &Request,
+) -> Result<SocketAddr, Problem> {
     let source = request.extensions().get::<Source>().map(|source| source.0);
     let source = source.ok_or_else(|| Problem::malformed("the caller's address is unknown"))?;
     take(context, who(prefix(source.ip())))?;

@@ -20,6 +20,7 @@ mod join;
 pub mod login;
 pub mod oidc;
 pub mod openapi;
+mod overload;
 mod read;
 mod renew;
 mod retire;
@@ -38,6 +39,7 @@ use std::sync::{Arc, OnceLock};
 use selvedge_broker_audit as audit;
 use selvedge_broker_core::decision::Decider;
 use selvedge_broker_core::issuer::Issuer;
+use selvedge_broker_core::overload::Overload;
 use selvedge_broker_core::routing::Routing;
 use selvedge_broker_core::secrets::Secrets;
 use selvedge_broker_core::workers::Workers;
@@ -57,6 +59,7 @@ pub use listener::{
     CONNECTIONS_MAX, CONNECTIONS_PER_PREFIX_MAX, HANDSHAKE_TIMEOUT, HEADER_TIMEOUT, STREAMS_PER_CONNECTION_MAX, Source,
     Web,
 };
+pub use overload::record_overload;
 pub use problem::Problem;
 pub use read::READ_WAIT;
 pub use router::{
@@ -104,6 +107,8 @@ pub struct Context {
     /// Password hashes that are computed at a time.
     hashers: Arc<Semaphore>,
     limiter: limit::Limiter,
+    overload: Arc<Overload>,
+    shed: parking_lot::Mutex<overload::Summary>,
     /// In-flight requests per credential.
     callers: Places<limit::Who>,
     followers: Arc<Semaphore>,
@@ -186,6 +191,8 @@ impl Context {
             reviews: Arc::new(Semaphore::new(1)),
             downloads: download::Slots::default(),
             hashers: Arc::new(Semaphore::new(login::HASHERS_MAX)),
+            overload: edge.as_ref().map_or_else(Arc::default, |edge| edge.overload().clone()),
+            shed: parking_lot::Mutex::default(),
             site,
             cluster,
             decider,

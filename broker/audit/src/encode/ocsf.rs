@@ -66,12 +66,20 @@ pub(super) fn event(of: &Entry<'_>, host: &str, record: &Value) -> Value {
             let attributes = json!({ "log_name": of.stream, "log_provider": PRODUCT });
             Meaning { status: FAILURE, ..logged(EVENT_LOG, (7, "Stop"), attributes) }
         }
+        "broker.overload" => {
+            let attributes = json!({
+                "count": fields.number("/count", i64::MAX),
+                "start_time": fields.number("/since_ms", i64::MAX),
+                "end_time": of.time_ms,
+            });
+            Meaning { status: FAILURE, ..logged(BASE_EVENT, (99, kind), attributes) }
+        }
         "seal" => logged(EVENT_LOG, (99, "Seal"), json!({ "log_name": of.stream, "log_provider": PRODUCT })),
         "" => logged(BASE_EVENT, UNKNOWN, json!({})),
         _ => logged(BASE_EVENT, (99, kind), json!({})),
     };
     let severity = match kind {
-        "session.denials" | "export.gap" | "journal.gap" | "agent.alert" => (3, "Medium"),
+        "session.denials" | "export.gap" | "journal.gap" | "agent.alert" | "broker.overload" => (3, "Medium"),
         _ if control == ALLOWED || control == LOGGED => (1, "Informational"),
         _ => (2, "Low"),
     };

@@ -55,7 +55,8 @@ impl Selection {
 
     /// Returns true if every record is wanted that a receiver without a filter gets.
     pub(super) fn takes_all(&self) -> bool {
-        let is_optional = |kind: &str| INTERNAL.contains(&kind) || kind == "seal";
+        // A filter that lists every kind of an earlier build stays complete.
+        let is_optional = |kind: &str| INTERNAL.contains(&kind) || kind == "seal" || kind == "broker.overload";
         !self.reads_fields() && KINDS.iter().all(|kind| is_optional(kind) || self.takes_kind(kind))
     }
 

@@ -11,6 +11,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use parking_lot::Mutex;
+use selvedge_broker_core::overload::Work;
 use selvedge_proto::control::control_server::ControlServer;
 use selvedge_proto::hello::{self, Hello, Kind};
 use selvedge_proto::identity;
@@ -24,6 +25,7 @@ use tokio_stream::wrappers::ReceiverStream;
 use tokio_util::sync::CancellationToken;
 
 use super::control::ControlService;
+use super::shed_handshakes::ShedHandshakes;
 use super::stream::{Attached, EdgeStream, Replayed};
 use crate::caller::standing::{self, Unfit};
 use crate::limits::{HELLO_TIMEOUT, OPEN_TIMEOUT};
@@ -35,6 +37,8 @@ use crate::{Edge, metrics};
 pub const SHOW_TIMEOUT: Duration = Duration::from_secs(3);
 /// Timeout of a handshake.
 pub const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(5);
+/// Machines give up on a handshake after this long, so one that has waited longer is not begun.
+const HANDSHAKE_WAIT_MAX: Duration = Duration::from_secs(3);
 /// Maximum number of connections that have presented nothing yet; further ones are closed.
 pub const PENDING_MAX: usize = 4_096;
 /// The same for one /24 or /48; further ones are closed.
@@ -77,7 +81,7 @@ async fn accept(
     stop: CancellationToken,
 ) {
     let pending = Pending::default();
-    let lane = Arc::new(Lane::default());
+    let lanes = Arc::new(Lanes::default());
     loop {
         let (socket, from) = tokio::select! {
             () = stop.cancelled() => return,
@@ -95,7 +99,7 @@ async fn accept(
             edge.strangers.count(from.ip(), "too_many");
             continue;
         };
-        let connection = Connection { edge: edge.clone(), lane: lane.clone(), from, slot };
+        let connection = Connection { edge: edge.clone(), lanes: lanes.clone(), from, slot };
         let (accepted, stop) = (accepted.clone(), stop.clone());
         tokio::spawn(async move {
             tokio::select! {
@@ -114,7 +118,7 @@ async fn accept(
 /// A connection that has presented nothing yet.
 struct Connection {
     edge: Arc<Edge>,
-    lane: Arc<Lane>,
+    lanes: Arc<Lanes>,
     from: SocketAddr,
     slot: Slot,
 }
@@ -143,6 +147,15 @@ impl Connection {
                 if !self.edge.knocks.admits(&secret, self.edge.ground.now_ms(), &knock) {
                     return refuse("knock");
                 }
+                if !has_priority(&hello)
+                    && self.edge.overload().admit(Work::Handshake, self.from.ip().to_canonical()).is_err()
+                    && !self.lanes.shed.wait_for_turn().await
+                {
+                    // Hops and connectors from the same prefix need the place.
+                    drop((self.slot, hello));
+                    self.lanes.shed.ignore(socket).await;
+                    return None;
+                }
                 // Boxed, so that hops and strangers do not take the memory of a handshake.
                 Box::pin(self.control(hello, socket)).await
             }
@@ -167,14 +180,15 @@ impl Connection {
     }
 
     async fn control(self, hello: Hello, socket: TcpStream) -> Option<EdgeStream> {
-        let Self { edge, lane, from, slot } = self;
+        let Self { edge, lanes, from, slot } = self;
+        let lane = if has_priority(&hello) { &lanes.priority } else { &lanes.ordinary };
         let is_direct = socket
             .peer_addr()
             .is_ok_and(|peer| (peer.ip().to_canonical(), peer.port()) == (from.ip().to_canonical(), from.port()));
         let replayed = Replayed::new(Bytes::from(hello.raw), socket);
         let config = edge.tls.borrow().clone();
         let handshake = async {
-            let _permits = lane.enter(from.ip()).await;
+            let _permits = tokio::time::timeout(HANDSHAKE_WAIT_MAX, lane.enter(from.ip())).await.ok()?;
             TlsAcceptor::from(config).accept(replayed).await.ok()
         };
         let Ok(Some(stream)) = tokio::time::timeout(HANDSHAKE_TIMEOUT, handshake).await else {
@@ -218,6 +232,11 @@ impl Connection {
     }
 }
 
+/// Returns true if the caller claims to serve many users. A false claim gains only a handshake.
+fn has_priority(hello: &Hello) -> bool {
+    hello.alpn.iter().any(|entry| entry == hello::ALPN_PRIORITY)
+}
+
 /// Checks an end against the state; a very recent enrolment may still be on its way here.
 async fn fit(edge: &Edge, peer: &selvedge_proto::identity::Peer) -> Result<selvedge_domain::Id, Unfit> {
     let mut states = edge.ground.subscribe();
@@ -232,6 +251,14 @@ async fn fit(edge: &Edge, peer: &selvedge_proto::identity::Peer) -> Result<selve
             checked => return checked,
         }
     }
+}
+
+/// Where handshakes wait. Connectors, gateways and portals do not queue behind clients.
+#[derive(Default)]
+struct Lanes {
+    priority: Lane,
+    ordinary: Lane,
+    shed: ShedHandshakes,
 }
 
 /// Limits concurrent handshakes; further ones wait in line.

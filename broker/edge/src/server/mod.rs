@@ -7,5 +7,6 @@ pub mod knock;
 pub(crate) mod listener;
 pub mod push;
 pub(crate) mod reached;
+mod shed_handshakes;
 pub(crate) mod strangers;
 pub(crate) mod stream;

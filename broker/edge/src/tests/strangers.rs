@@ -2,11 +2,12 @@
 
 use std::sync::Arc;
 
+use selvedge_broker_core::overload::{Level, Work};
 use selvedge_domain::command::{Revoke, Subject};
 use selvedge_domain::{Body, Id};
 use selvedge_proto::control::Hello;
 use selvedge_proto::control::from_broker::Message as FromB;
-use selvedge_proto::hello::{ALPN_CONTROL, ALPN_HOP, Ticket, ticket_hello};
+use selvedge_proto::hello::{ALPN_CONTROL, ALPN_HOP, ALPN_PRIORITY, Ticket, ticket_hello};
 use selvedge_proto::identity::Kind;
 use selvedge_proto::tls;
 use tokio::net::TcpStream;
@@ -37,6 +38,16 @@ async fn a_stranger_gets_silence() {
         "a knock under another key"
     );
     assert!(broker.edge.sessions().is_empty());
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn connectors_of_any_build_reach_an_overloaded_broker() {
+    let broker = start_broker().await;
+    broker.edge.overload().force(Level::Overloaded);
+    let with_priority = client_hello(vec![ALPN_CONTROL.to_vec(), broker.knock(), ALPN_PRIORITY.to_vec()]);
+    assert!(!broker.shows(&with_priority).await.is_empty());
+    broker.attach(&broker.connector, 1).await;
+    assert_eq!(broker.edge.overload().shed_totals()[&Work::Handshake], 1, "only the one without priority");
 }
 
 fn client_hello(alpn: Vec<Vec<u8>>) -> Vec<u8> {

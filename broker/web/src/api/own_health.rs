@@ -62,6 +62,7 @@ pub(crate) fn findings(context: &Context) -> Vec<Finding> {
     let outlook = context.audit.outlook(&state).ok().flatten();
     let is_news = |outlook: &Outlook| outlook.consequence != Consequence::FillsDisk || !outlook.within.is_zero();
     findings.extend(outlook.filter(is_news).map(|outlook| filling(outlook, broker)));
+    findings.extend(context.shed.lock().finding(broker));
     if let Some(stuck) = context.workers.stuck_for() {
         let stuck_ms = stuck.as_secs() * 1_000;
         let message = format!("a thread of broker `{broker}` has been busy with one task for {}", duration(stuck_ms));

@@ -192,7 +192,9 @@ pub(crate) async fn as_page(response: Response, is_console: bool) -> Response {
             ("This page cannot be reloaded", "It was the result of submitting a form.")
         }
         (StatusCode::NOT_FOUND, why) => ("Page not found", why.unwrap_or("Check the address.")),
-        (_, Some(why)) if status.is_server_error() => ("Try again in a few seconds", why),
+        (_, Some(why)) if status.is_server_error() || status == StatusCode::TOO_MANY_REQUESTS => {
+            ("Try again in a few seconds", why)
+        }
         (_, why) => ("Request failed", why.unwrap_or("The address or the form is incomplete.")),
     };
     let link = if is_console { Link { label: "Open the console", url: "/console".to_owned() } } else { anywhere() };

@@ -12,6 +12,7 @@ use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use http::StatusCode;
 use selvedge_broker_core::issuer::Csr;
+use selvedge_broker_core::overload::Work;
 use selvedge_broker_core::secrets::Field;
 use selvedge_domain::command::{AskLoginCode, LogIn, LogInOn, LogOut, NewDevice, Subject, UserFields};
 use selvedge_domain::policy::CAUTIOUS_SINCE;
@@ -98,6 +99,10 @@ async fn begin(State(context): State<Arc<Context>>, request: axum::extract::Requ
     }
     if begin.port.is_none() && begin.purpose == Purpose::Admin {
         return Err(Problem::invalid("administrators sign in with a browser on the same machine, not with a code"));
+    }
+    // An administrator may be signing in to revoke something.
+    if begin.purpose == Purpose::Client {
+        crate::overload::admit(&context, Work::SignIn, source.ip().to_canonical())?;
     }
     let mut request = Request {
         purpose: begin.purpose,
@@ -441,7 +446,7 @@ struct End {
 /// Ends a login. Succeeds if it has already ended.
 async fn log_out(State(context): State<Arc<Context>>, request: axum::extract::Request) -> Result<StatusCode, Problem> {
     let source: Option<Source> = request.extensions().get().copied();
-    enrol::limit_login(&context, &request)?;
+    enrol::limit_as(crate::limit::Who::Logouts, &context, &request)?;
     let Input(end) = <Input<End> as axum::extract::FromRequest<_>>::from_request(request, &context).await?;
     let state = context.newest().await?;
     let login = match (end.device, end.token) {

@@ -60,6 +60,8 @@ impl From<Problem> for Error {
             "invalid" | "limit" => (400, Some("invalidValue")),
             "malformed" => (400, Some("invalidSyntax")),
             "conflict" => (409, Some("uniqueness")),
+            // Directories take 429 as a request to slow down, and 503 as a failure.
+            "busy" => (429, None),
             _ => (problem.status, None),
         };
         let detail = match problem.outcome {

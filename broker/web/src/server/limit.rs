@@ -20,12 +20,18 @@ pub(crate) enum Who {
     Token(Id),
     /// A directory.
     Directory(Id),
+    /// Requests that may take access away, of a token or directory that has used up its own limit.
+    Reserve(Id),
+    /// Requests of an administrator that are served even during overload.
+    Interactive(Id),
     /// Failed authentications from an address prefix.
     Failures(IpAddr),
     /// Enrolments from an address prefix.
     Enrolments(IpAddr),
     /// Steps of logins from an address prefix, which may be a whole office. They store nothing for strangers.
     Logins(IpAddr),
+    /// Sign-outs from an address prefix, which its sign-ins must not crowd out.
+    Logouts(IpAddr),
     /// Renewals of an end's certificate: each adds a row that every broker keeps in memory for weeks.
     Renewals(Id),
     /// Sign-ins of a local user that do not count against their address prefix. Each is a row for ten minutes.
@@ -47,10 +53,12 @@ impl Who {
             Self::Token(_) => (100.0, 400.0),
             Self::Directory(_) => (200.0, 5_000.0),
             Self::Failures(_) | Self::FailedJoins(_) => (2.0, 60.0),
+            Self::Reserve(_) => (20.0, 200.0),
+            Self::Interactive(_) => (1.0, 30.0),
             Self::Joins(_) => (200.0, 2_000.0),
             Self::Ephemeral(_) => (1.0, 10.0),
             Self::Publications(_) => (0.5, 20.0),
-            Self::Logins(_) => (100.0, 2_000.0),
+            Self::Logins(_) | Self::Logouts(_) => (100.0, 2_000.0),
             Self::Enrolments(_) => (5.0, 120.0),
             Self::Renewals(_) | Self::SignIns(_) => (1.0 / 600.0, 5.0),
         }

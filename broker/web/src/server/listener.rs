@@ -9,6 +9,7 @@ use axum::Router;
 use axum::http::{HeaderValue, header};
 use hyper::server::conn::{http1, http2};
 use hyper_util::rt::{TokioIo, TokioTimer};
+use selvedge_broker_core::overload::Overload;
 use selvedge_proto::incoming::Incoming;
 use selvedge_proto::places::{Places, prefix};
 use selvedge_proto::stall::{self, Streams, Watched};
@@ -24,6 +25,7 @@ use super::certificate::{CHECK_INTERVAL, Certificates};
 use super::drain::Lent;
 use super::metrics::{CONNECTIONS, CONNECTIONS_REFUSED_TOTAL};
 use super::tunnel::Tunnels;
+use crate::overload::pace_handshake;
 use crate::{Context, router};
 
 /// Concurrent connections.
@@ -68,6 +70,7 @@ impl Web {
         tasks.spawn(stop.clone().run_until_cancelled_owned(acme::keep(context.clone())));
         let server = Server {
             public: context.public.clone(),
+            overload: context.overload.clone(),
             tunnels: context.site.websocket.then(|| Tunnels::new(context.edge.clone(), listener.handover())),
             router: router::router(context, console),
             certificates,
@@ -97,6 +100,7 @@ impl Web {
 
 struct Server {
     public: Arc<acme::Public>,
+    overload: Arc<Overload>,
     tunnels: Option<Tunnels>,
     router: Router,
     certificates: Arc<Certificates>,
@@ -138,8 +142,10 @@ impl Server {
         };
         let acceptor = TlsAcceptor::from(self.certificates.with(self.public.clone()));
         let (router, tunnels, stop) = (self.router.clone(), self.tunnels.clone(), self.stop.clone());
+        let overload = self.overload.clone();
         self.tasks.spawn(async move {
             let _held = (permit, place, Open::new());
+            pace_handshake(&overload, source.ip()).await;
             tokio::select! {
                 () = connection(stream, source, acceptor, router, tunnels, &stop) => {}
                 // Endless streams (`follow`) would otherwise keep the connection open.

@@ -2,6 +2,8 @@
 //!
 //! **Source** RFC 9457.
 
+use std::time::Duration;
+
 use axum::Json;
 use axum::http::{HeaderValue, StatusCode, header};
 use axum::response::{IntoResponse, Response};
@@ -77,6 +79,13 @@ impl Problem {
             retry_after_s: Some(retry_after_s),
             ..Self::new(StatusCode::TOO_MANY_REQUESTS, "too_many", "too many requests", detail)
         }
+    }
+
+    /// 429 for a shed request. Unlike 503, it makes directories retry, and load balancers keep the broker.
+    pub fn overloaded(retry_after: Duration) -> Self {
+        let retry_after_s = retry_after.as_secs_f64().ceil() as u64;
+        let detail = format!("the broker is overloaded; retry in {retry_after_s} s");
+        Self { code: "overloaded", title: "broker overloaded", detail, ..Self::too_many(retry_after_s) }
     }
 
     /// 503.
@@ -237,6 +246,7 @@ impl IntoResponse for Problem {
             detail: self.detail,
             status: self.status,
             outcome: self.outcome.map(str::to_owned),
+            retry_after_s,
         };
         let mut response = (status, Json(body)).into_response();
         let headers = response.headers_mut();

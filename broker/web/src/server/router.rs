@@ -9,6 +9,7 @@ use axum::middleware::{Next, from_fn_with_state};
 use axum::response::{IntoResponse, Response};
 use axum::routing::MethodRouter;
 use axum::{Extension, Router};
+use selvedge_broker_core::overload::Work;
 use selvedge_cluster::Mode;
 use tower::ServiceExt as _;
 
@@ -18,7 +19,7 @@ use super::metrics::{REQUEST_SECONDS, REQUESTS_REFUSED_TOTAL, REQUESTS_TOTAL};
 use super::rejection;
 use crate::auth::{self, Need};
 use crate::read::Reading;
-use crate::{Context, Problem, api, ask, download, enrol, login, renew, scim};
+use crate::{Context, Problem, api, ask, download, enrol, login, overload, renew, scim};
 
 /// Largest enrolment request body, in bytes.
 pub const ENROL_BODY_BYTES_MAX: usize = 64 * 1024;
@@ -61,8 +62,20 @@ pub struct Console {
 #[derive(Clone)]
 pub struct LivePages(pub Router);
 
+/// Where the requests to a router come from.
+#[derive(Clone, Copy)]
+enum Origin {
+    /// The web listener.
+    Listener,
+    /// The refresh of an open console page.
+    Refresh,
+    /// A request that this or another broker has already admitted.
+    Admitted,
+}
+
 #[derive(Clone)]
 struct Guard {
+    origin: Origin,
     context: Arc<Context>,
     need: Need,
     read: Option<Mode>,
@@ -74,7 +87,7 @@ struct Guard {
 pub(crate) fn router(context: Arc<Context>, console: Console) -> Router {
     let api = ask::Api(admin_api(context.clone()));
     let live = vec![(console.live, ENROL_BODY_BYTES_MAX, Problem::into_response as Shape)];
-    let pages = LivePages(serve(context.clone(), live).layer(Extension(api.clone())));
+    let pages = LivePages(serve(context.clone(), Origin::Refresh, live).layer(Extension(api.clone())));
     let surfaces = vec![
         api_surface(),
         (scim::routes(), SCIM_BODY_BYTES_MAX, scim::problem),
@@ -86,12 +99,12 @@ pub(crate) fn router(context: Arc<Context>, console: Console) -> Router {
         (download::routes(), ENROL_BODY_BYTES_MAX, Problem::into_response),
         (console.routes, ENROL_BODY_BYTES_MAX, Problem::into_response),
     ];
-    serve(context, surfaces).layer(Extension(api)).layer(Extension(pages))
+    serve(context, Origin::Listener, surfaces).layer(Extension(api)).layer(Extension(pages))
 }
 
 /// Builds a router with the administrators' API only, for the consoles of this and other brokers.
 pub fn admin_api(context: Arc<Context>) -> Router {
-    serve(context, vec![api_surface()])
+    serve(context, Origin::Admitted, vec![api_surface()])
 }
 
 /// Routes with the size limit of their bodies, and the format of their errors.
@@ -101,12 +114,12 @@ fn api_surface() -> Surface {
     (api::routes().into_iter().map(|route| route.route).collect(), ADMIN_BODY_BYTES_MAX, Problem::into_response)
 }
 
-fn serve(context: Arc<Context>, surfaces: Vec<Surface>) -> Router {
+fn serve(context: Arc<Context>, origin: Origin, surfaces: Vec<Surface>) -> Router {
     let mut router = Router::new();
     for (routes, limit_bytes, shape) in surfaces {
         for route in routes {
             let (need, read) = (route.need, route.read);
-            let guard = Guard { context: context.clone(), need, read, limit: BodyLimit(limit_bytes), shape };
+            let guard = Guard { origin, context: context.clone(), need, read, limit: BodyLimit(limit_bytes), shape };
             router = router.route(&route.path, route.handlers.route_layer(from_fn_with_state(guard, admit)));
         }
     }
@@ -157,8 +170,20 @@ async fn admit(State(guard): State<Guard>, mut request: Request, next: Next) -> 
         return (guard.shape)(Problem::unauthenticated("the caller's address is unknown"));
     };
     let (method, path) = (request.method().clone(), request.uri().path().to_owned());
-    match auth::admit(&guard.context, guard.need, request.headers(), source, &method, &path).await {
+    let work = overload::classify(&method, request.uri());
+    match auth::admit(&guard.context, guard.need, request.headers(), source, &method, &path, work.is_none()).await {
         Ok(caller) => {
+            let shed_as = match guard.origin {
+                Origin::Listener => work,
+                Origin::Refresh => Some(Work::Scan),
+                Origin::Admitted => None,
+            };
+            if let Some(work) = shed_as
+                && let Err(problem) =
+                    overload::admit_request(&guard.context, work, caller.as_ref(), request.headers(), source.ip())
+            {
+                return (guard.shape)(problem);
+            }
             if let Some(caller) = caller {
                 request.extensions_mut().insert(caller);
             }

@@ -6,6 +6,7 @@ mod groups;
 mod history;
 mod listener;
 mod names;
+mod overload;
 mod read;
 mod readmission;
 mod renew;

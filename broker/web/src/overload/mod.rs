@@ -1,0 +1,68 @@
+//! Load shedding at the web listener, and what operators see of a broker's overload.
+//!
+//! **Invariant:** a request that may take access away is never shed, nor is the connection that it may arrive on.
+//! **Invariant:** a request is shed before it has any effect. The requests that it makes in turn are not shed, so that no
+//! page or report silently lacks a part.
+
+mod classify;
+mod summary;
+
+use std::hash::Hash;
+use std::net::IpAddr;
+use std::time::{Duration, Instant};
+
+use axum::http::HeaderMap;
+use selvedge_broker_core::overload::{Overload, Work};
+use selvedge_domain::Credential;
+
+use crate::auth::Caller;
+use crate::limit::Who;
+use crate::login::console_cookie::COOKIE;
+use crate::login::cookie;
+use crate::metrics::REQUESTS_REFUSED_TOTAL;
+use crate::{Context, Problem, REQUESTS_MAX};
+
+pub(crate) use classify::classify;
+pub(crate) use summary::Summary;
+pub use summary::record_overload;
+
+/// How long a shed handshake waits. It slows down callers who reconnect in a loop, and a revocation can afford it.
+const HANDSHAKE_DELAY: Duration = Duration::from_millis(200);
+/// Concurrent requests that sheddable ones leave free.
+const REQUESTS_RESERVED: usize = REQUESTS_MAX / 8;
+
+/// Delays a handshake instead of refusing it: only the request can show whether it is a revocation.
+pub(crate) async fn pace_handshake(overload: &Overload, source: IpAddr) {
+    if overload.admit(Work::Handshake, source.to_canonical()).is_err() {
+        tokio::time::sleep(HANDSHAKE_DELAY).await;
+    }
+}
+
+/// Admits or sheds a request. Callers are told apart by their credential, or else by their address.
+pub(crate) fn admit_request(
+    context: &Context,
+    work: Work,
+    caller: Option<&Caller>,
+    headers: &HeaderMap,
+    source: IpAddr,
+) -> Result<(), Problem> {
+    let credential = match caller {
+        Some(caller) => caller.actor.id,
+        None => cookie(headers, COOKIE).and_then(|secret| Credential::new(secret).actor(&context.cluster.state())?.id),
+    };
+    match credential {
+        // An administrator has to find a device or session before revoking it.
+        Some(id) if work == Work::Api && context.limiter.take(Who::Interactive(id), Instant::now()).is_ok() => Ok(()),
+        Some(id) => admit(context, work, id),
+        None => admit(context, work, source.to_canonical()),
+    }
+}
+
+/// Admits or sheds one caller's work.
+pub(crate) fn admit(context: &Context, work: Work, caller: impl Hash) -> Result<(), Problem> {
+    if context.requests.available_permits() < REQUESTS_RESERVED {
+        ::metrics::counter!(REQUESTS_REFUSED_TOTAL, "reason" => "busy").increment(1);
+        return Err(Problem::unavailable("busy", "too many concurrent requests"));
+    }
+    context.overload.admit(work, caller).map_err(|shed| Problem::overloaded(shed.retry_after))
+}
