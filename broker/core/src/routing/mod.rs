@@ -8,6 +8,8 @@
 
 pub mod availability;
 mod changes;
+mod overloaded;
+mod paths;
 mod returning;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -15,10 +17,7 @@ use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
 use selvedge_domain::limits::DOWN_TARGETS_MAX;
-use selvedge_domain::path::{self, Affinity, Choice, Outside, Place};
 use selvedge_domain::policy::Principal;
-use selvedge_domain::rows::{self, Availability, Transport};
-use selvedge_domain::segment::Endpoint;
 use selvedge_domain::{Id, State};
 use selvedge_proto::control::{Health, TargetRtt};
 use selvedge_proto::relay::{Attached, Machine, NodeRtt, SoftState};
@@ -38,8 +37,6 @@ pub const TARGETS_REPORTED_MAX: usize = DOWN_TARGETS_MAX;
 pub const COPIED_FOR: Duration = Duration::from_secs(180);
 /// Maximum size of a target in bytes: a DNS name and a port.
 const TARGET_BYTES_MAX: usize = 260;
-/// Why a draining connector is not chosen.
-const STOPPING: &str = "stopping";
 /// The weight of a new sample in a smoothed RTT: 1 / 2^3.
 const RTT_SMOOTHING: u32 = 3;
 
@@ -49,9 +46,13 @@ pub struct Routing {
     /// Since when this broker has had its lease.
     fresh_since: Mutex<Option<Instant>>,
     load: Mutex<Load>,
+    /// When this broker was last overloaded.
+    overloaded_at: Mutex<Option<Instant>>,
     soft: Mutex<Soft>,
     /// Notified when availability may have changed.
     changed: Notify,
+    /// Wakes all waiters when a connector attaches, or another broker reports.
+    reported: Notify,
 }
 
 #[derive(Default)]
@@ -171,8 +172,10 @@ impl Routing {
             node,
             fresh_since: Mutex::default(),
             load: Mutex::default(),
+            overloaded_at: Mutex::default(),
             soft: Mutex::default(),
             changed: Notify::new(),
+            reported: Notify::new(),
         })
     }
 
@@ -231,6 +234,7 @@ impl Routing {
         };
         let mut soft = self.soft.lock();
         soft.connectors.insert(connector, here);
+        self.reported.notify_waiters();
         soft.unrecorded.note(connector);
         soft.changes.note(Key::Connector(connector));
         self.changed.notify_one();
@@ -357,17 +361,20 @@ impl Routing {
         soft.note_left(gone.filter(|id| lists.connectors.contains_key(id)));
         lists.take(&mut state);
         soft.brokers.insert(state.node, Heard { at: Instant::now(), rtt, state, lists });
+        self.reported.notify_waiters();
     }
 
     /// What this broker reports to another.
     pub fn tell(&self, node: u64) -> SoftState {
         let Load { draining, sessions, sessions_cut } = *self.load.lock();
+        let overloaded = self.is_overloaded(self.node);
         let soft = self.soft.lock();
         SoftState {
             node: self.node,
             draining,
             sessions,
             sessions_cut,
+            overloaded,
             fresh: self.is_fresh(),
             nodes: soft
                 .brokers
@@ -418,8 +425,8 @@ impl Routing {
         self.ways(connector).into_iter().next()
     }
 
-    /// How to reach a connector: through this broker, or else through live ones, the nearest first. Those that drain or
-    /// have just fallen silent come last.
+    /// How to reach a connector: through this broker, or else through live ones, the nearest first. Those that drain,
+    /// are overloaded or have just fallen silent come last.
     pub fn ways(&self, connector: Id) -> Vec<Via> {
         let soft = self.soft.lock();
         if soft.connectors.contains_key(&connector) {
@@ -429,7 +436,12 @@ impl Routing {
         let mut brokers: Vec<_> = soft.brokers.iter().filter(|(_, heard)| has_it(heard)).collect();
         brokers.sort_by_key(|(_, heard)| {
             let is_late = heard.at.elapsed() > BROKER_HEARD_MAX / 2;
-            (is_late || !heard.state.fresh, heard.state.draining, heard.rtt.unwrap_or(Duration::MAX))
+            (
+                is_late || !heard.state.fresh,
+                heard.state.draining,
+                heard.state.overloaded,
+                heard.rtt.unwrap_or(Duration::MAX),
+            )
         });
         brokers.into_iter().map(|(node, _)| Via::Broker(*node)).collect()
     }
@@ -454,171 +466,11 @@ impl Routing {
         };
         Some(find(false)).filter(|staying| !staying.is_empty()).unwrap_or_else(|| find(true))
     }
-
-    /// Weighs every path of a session to `endpoint` in `segment`.
-    pub fn candidates(&self, state: &State, segment: Id, endpoint: &Endpoint, asker: Asker<'_>) -> Choice {
-        path::choose(&self.question(state, segment, endpoint, asker))
-    }
-
-    /// The same at the broker that a client ends up asking: the nearest one that it is attached to, or a better one that
-    /// this names. Also returns that broker; this one if the client is attached nowhere.
-    pub fn usual(&self, state: &State, segment: Id, endpoint: &Endpoint, asker: Asker<'_>) -> (u64, Choice) {
-        let mut question = self.question(state, segment, endpoint, asker);
-        let attached =
-            question.brokers.iter().filter(|it| !it.draining).filter_map(|it| Some((it.client_rtt_ms?, it.node)));
-        if let Some((_, nearest)) = attached.min_by(|one, other| one.0.total_cmp(&other.0)) {
-            question.at = nearest;
-            question.at = path::choose(&question).better_broker.map_or(nearest, |better| better.node);
-        }
-        (question.at, path::choose(&question))
-    }
-
-    fn question(&self, state: &State, segment: Id, endpoint: &Endpoint, asker: Asker<'_>) -> path::Question {
-        let (segment, end) = (state.by_id::<rows::Segment>(segment).unwrap_or_default(), asker.end);
-        let groups = segment.connector_groups.iter().copied();
-        let soft = self.soft.lock();
-        let brokers: Vec<path::Broker> = state
-            .rows::<rows::Broker>()
-            .filter(|broker| !broker.removed && (broker.node == self.node || !broker.edge.is_empty()))
-            .filter_map(|broker| self.broker(&soft, state, broker, end))
-            .collect();
-        let target = match endpoint.transport {
-            Transport::Tcp => format!("{}:{}", endpoint.host, endpoint.port),
-            // Connectors check only TCP: no result applies.
-            Transport::Udp => String::new(),
-        };
-        let connectors: Vec<path::Connector> = BTreeSet::from_iter(groups)
-            .into_iter()
-            .flat_map(|group| state.connectors_of(group))
-            .filter(|connector| !connector.revoked)
-            .map(|connector| self.connector(&soft, state, connector, &target))
-            .collect();
-        drop(soft);
-        let affinity = asker.principal.map(|principal| {
-            let hash = selvedge_domain::sha256(&[format!("{principal} {}", endpoint.host).as_bytes()]);
-            Affinity { key: hash.first_chunk().copied().map_or(0, u64::from_be_bytes), in_use: asker.in_use }
-        });
-        let mut question = path::Question { at: self.node, brokers, connectors, affinity, ..path::Question::default() };
-        if !segment.regions.is_empty() || !segment.preferred_regions.is_empty() {
-            let outside = |region: String| match segment.admits(&region) {
-                true => (!segment.prefers(&region)).then_some(Outside::Preferred),
-                false => Some(Outside::Allowed),
-            };
-            let of_broker = |it: &path::Broker| Some((it.node, outside(state.broker(it.node)?.region)?));
-            let of_connector =
-                |it: &path::Connector| Some((it.id, outside(state.by_id::<rows::ConnectorGroup>(it.group)?.region)?));
-            question.brokers_outside = question.brokers.iter().filter_map(of_broker).collect();
-            question.connectors_outside = question.connectors.iter().filter_map(of_connector).collect();
-        }
-        fall_back_on_stopping(&mut question);
-        question
-    }
-
-    fn broker(&self, soft: &Soft, state: &State, broker: rows::Broker, end: Option<&str>) -> Option<path::Broker> {
-        let own = broker.node == self.node;
-        let heard = soft.brokers.get(&broker.node).filter(|heard| heard.alive());
-        let (fresh, draining) = match heard {
-            _ if own => (self.is_fresh(), self.load.lock().draining),
-            Some(heard) => (heard.state.fresh, heard.state.draining),
-            None => (false, false),
-        };
-        let client_rtt_ms = end.and_then(|end| {
-            if own {
-                return soft.ends.get(end).map(|rtt| millis(*rtt));
-            }
-            Some(*heard?.lists.ends.get(end)? as f64 / 1_000.0)
-        });
-        Some(path::Broker {
-            node: broker.node,
-            name: broker.name,
-            place: place_of(state, &broker.region),
-            draining: draining || broker.draining,
-            fresh,
-            client_rtt_ms,
-        })
-    }
-
-    fn connector(&self, soft: &Soft, state: &State, connector: rows::Connector, target: &str) -> path::Connector {
-        let (id, group) = (connector.id(), connector.group.unwrap_or_default());
-        let region = state.by_id::<rows::ConnectorGroup>(group).map(|group| group.region).unwrap_or_default();
-        let mut found = path::Connector {
-            id,
-            name: connector.name,
-            group,
-            place: place_of(state, &region),
-            unhealthy: None,
-            links: Vec::new(),
-            app_rtt_ms: None,
-            load: 0.0,
-        };
-        let mut problems = Vec::new();
-        let mut take = |link: path::Link, load: u32, problem: Option<&'static str>, rtt: Option<&TargetRtt>| {
-            found.links.push(link);
-            found.load = found.load.max(f64::from(load) / 1_000.0);
-            found.app_rtt_ms = found.app_rtt_ms.or(rtt.map(|rtt| rtt.rtt_us as f64 / 1_000.0));
-            problems.push(problem);
-        };
-        let of_target = |rtts: &'_ [TargetRtt]| {
-            rtts.iter().position(|rtt| {
-                target.rsplit_once(':').is_some_and(|(host, port)| host == rtt.host && port == rtt.port.to_string())
-            })
-        };
-        if let Some(here) = soft.connectors.get(&id) {
-            let heard_age_ms = here.heard.elapsed().as_millis() as u64;
-            let link = path::Link { broker: self.node, heard_age_ms, rtt_ms: here.rtt.map(millis) };
-            let rtt = of_target(&here.app_rtts).map(|at| &here.app_rtts[at]);
-            let problem = problem(here.draining, here.down.contains(target), here.not_allowed.contains(target));
-            take(link, here.load_permille, problem, rtt);
-        }
-        for (node, heard) in soft.brokers.iter().filter(|(_, heard)| heard.alive()) {
-            let Some(there) = heard.lists.connectors.get(&id) else { continue };
-            let heard_age_ms = heard.at.elapsed().as_millis() as u64;
-            let rtt_ms = (there.rtt_us > 0).then_some(there.rtt_us as f64 / 1_000.0);
-            let rtt = of_target(&there.rtts).map(|at| &there.rtts[at]);
-            let is_refused = chosen(&there.down, &there.not_allowed).any(|down| down == target);
-            let problem = problem(there.draining, there.down.iter().any(|down| down == target), is_refused);
-            take(path::Link { broker: *node, heard_age_ms, rtt_ms }, there.load_permille, problem, rtt);
-        }
-        found.unhealthy = if found.links.is_empty() {
-            let was = state.rows_under::<Availability>(&id.key()).any(|row| row.up);
-            Some(if was { "its broker is not responding" } else { "not connected" }.into())
-        } else {
-            // One broker that knows of no problem is enough: the others have not heard yet.
-            problems.into_iter().collect::<Option<Vec<_>>>().and_then(|all| all.first().map(|&problem| problem.into()))
-        };
-        found
-    }
-}
-
-/// Lets draining connectors take a session that no other can take.
-fn fall_back_on_stopping(question: &mut path::Question) {
-    let is_able = |it: &path::Connector| {
-        it.unhealthy.is_none() && question.connectors_outside.get(&it.id) != Some(&Outside::Allowed)
-    };
-    if !question.connectors.iter().any(is_able) {
-        for connector in &mut question.connectors {
-            connector.unhealthy.take_if(|why| why.as_str() == STOPPING);
-        }
-    }
-}
-
-/// Why a connector cannot take a session for a target, as far as its own reports say.
-fn problem(draining: bool, is_down: bool, is_refused: bool) -> Option<&'static str> {
-    match is_down {
-        true if is_refused => Some("target not allowed by the connector's `allow` list"),
-        true => Some("target is not responding"),
-        false => draining.then_some(STOPPING),
-    }
 }
 
 /// The targets at these indices; invalid ones are skipped.
 fn chosen<'a>(targets: &'a [String], indices: &'a [u32]) -> impl Iterator<Item = &'a String> {
     indices.iter().filter_map(|at| targets.get(usize::try_from(*at).ok()?))
-}
-
-fn place_of(state: &State, region: &str) -> Option<Place> {
-    let region = state.find::<rows::Region>(selvedge_domain::state::IndexKey::name(region))?;
-    Some(Place { latitude: region.latitude, longitude: region.longitude })
 }
 
 fn smoothed(before: Option<Duration>, sample: Duration) -> Duration {
@@ -646,10 +498,6 @@ fn micros(rtt: Duration) -> u64 {
     u64::try_from(rtt.as_micros()).unwrap_or(u64::MAX).max(1)
 }
 
-fn millis(rtt: Duration) -> f64 {
-    rtt.as_secs_f64() * 1_000.0
-}
-
 #[cfg(test)]
 mod tests {
     use std::pin::pin;
@@ -658,7 +506,8 @@ mod tests {
     use selvedge_domain::RowChange;
     use selvedge_domain::name::Host;
     use selvedge_domain::path::Fate;
-    use selvedge_domain::rows::Row;
+    use selvedge_domain::rows::{self, Row, Transport};
+    use selvedge_domain::segment::Endpoint;
     use selvedge_domain::state::Meta;
 
     use super::*;

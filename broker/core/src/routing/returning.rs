@@ -8,7 +8,6 @@ use super::{Routing, Soft};
 
 /// Shorter than the time for which clients retry a request that is refused as `busy`.
 const RETURN_WITHIN: Duration = Duration::from_secs(3);
-const POLL: Duration = Duration::from_millis(50);
 
 impl Routing {
     /// Returns true if a connector has just left a broker, and is not attached to this one.
@@ -28,10 +27,19 @@ impl Routing {
 
     /// Waits while all connectors that these groups have are returning. Other brokers may still list them.
     pub async fn await_return(&self, state: &State, groups: &[Id]) {
-        while self.any_returning(state, groups)
-            && self.healthy(state, groups, usize::MAX).into_iter().all(|id| self.is_returning(id))
-        {
-            tokio::time::sleep(POLL).await;
+        loop {
+            let reported = self.reported.notified();
+            let now = Instant::now();
+            if !self.any_returning(state, groups)
+                || self.healthy(state, groups, usize::MAX).into_iter().any(|id| !self.is_returning(id))
+            {
+                return;
+            }
+            let expiry = self.soft.lock().left.values().map(|at| *at + RETURN_WITHIN).filter(|at| *at > now).min();
+            tokio::select! {
+                () = reported => {}
+                () = tokio::time::sleep(expiry.unwrap_or(now) - now) => {}
+            }
         }
     }
 }

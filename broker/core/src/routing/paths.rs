@@ -1,0 +1,181 @@
+//! Turns what is known about brokers and connectors into the input of path selection.
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use selvedge_domain::path::{self, Affinity, Choice, Outside, Place};
+use selvedge_domain::rows::{self, Availability, Transport};
+use selvedge_domain::segment::Endpoint;
+use selvedge_domain::{Id, State};
+use selvedge_proto::control::TargetRtt;
+
+use super::{Asker, Routing, Soft, chosen};
+
+/// Why a draining connector is not chosen.
+const STOPPING: &str = "stopping";
+
+impl Routing {
+    /// Weighs every path of a session to `endpoint` in `segment`.
+    pub fn candidates(&self, state: &State, segment: Id, endpoint: &Endpoint, asker: Asker<'_>) -> Choice {
+        self.choose(&self.question(state, segment, endpoint, asker))
+    }
+
+    /// The same at the broker that a client ends up asking: the nearest one that it is attached to, or a better one that
+    /// this names. Also returns that broker; this one if the client is attached nowhere.
+    pub fn usual(&self, state: &State, segment: Id, endpoint: &Endpoint, asker: Asker<'_>) -> (u64, Choice) {
+        let mut question = self.question(state, segment, endpoint, asker);
+        let attached =
+            question.brokers.iter().filter(|it| !it.draining).filter_map(|it| Some((it.client_rtt_ms?, it.node)));
+        if let Some((_, nearest)) = attached.min_by(|one, other| one.0.total_cmp(&other.0)) {
+            question.at = nearest;
+            question.at = self.choose(&question).better_broker.map_or(nearest, |better| better.node);
+        }
+        (question.at, self.choose(&question))
+    }
+
+    fn question(&self, state: &State, segment: Id, endpoint: &Endpoint, asker: Asker<'_>) -> path::Question {
+        let (segment, end) = (state.by_id::<rows::Segment>(segment).unwrap_or_default(), asker.end);
+        let groups = segment.connector_groups.iter().copied();
+        let soft = self.soft.lock();
+        let brokers: Vec<path::Broker> = state
+            .rows::<rows::Broker>()
+            .filter(|broker| !broker.removed && (broker.node == self.node || !broker.edge.is_empty()))
+            .filter_map(|broker| self.broker(&soft, state, broker, end))
+            .collect();
+        let target = match endpoint.transport {
+            Transport::Tcp => format!("{}:{}", endpoint.host, endpoint.port),
+            // Connectors check only TCP: no result applies.
+            Transport::Udp => String::new(),
+        };
+        let connectors: Vec<path::Connector> = BTreeSet::from_iter(groups)
+            .into_iter()
+            .flat_map(|group| state.connectors_of(group))
+            .filter(|connector| !connector.revoked)
+            .map(|connector| self.connector(&soft, state, connector, &target))
+            .collect();
+        drop(soft);
+        let affinity = asker.principal.map(|principal| {
+            let hash = selvedge_domain::sha256(&[format!("{principal} {}", endpoint.host).as_bytes()]);
+            Affinity { key: hash.first_chunk().copied().map_or(0, u64::from_be_bytes), in_use: asker.in_use }
+        });
+        let mut question = path::Question { at: self.node, brokers, connectors, affinity, ..path::Question::default() };
+        if !segment.regions.is_empty() || !segment.preferred_regions.is_empty() {
+            let outside = |region: String| match segment.admits(&region) {
+                true => (!segment.prefers(&region)).then_some(Outside::Preferred),
+                false => Some(Outside::Allowed),
+            };
+            let of_broker = |it: &path::Broker| Some((it.node, outside(state.broker(it.node)?.region)?));
+            let of_connector =
+                |it: &path::Connector| Some((it.id, outside(state.by_id::<rows::ConnectorGroup>(it.group)?.region)?));
+            question.brokers_outside = question.brokers.iter().filter_map(of_broker).collect();
+            question.connectors_outside = question.connectors.iter().filter_map(of_connector).collect();
+        }
+        fall_back_on_stopping(&mut question);
+        question
+    }
+
+    fn broker(&self, soft: &Soft, state: &State, broker: rows::Broker, end: Option<&str>) -> Option<path::Broker> {
+        let own = broker.node == self.node;
+        let heard = soft.brokers.get(&broker.node).filter(|heard| heard.alive());
+        let (fresh, draining) = match heard {
+            _ if own => (self.is_fresh(), self.load.lock().draining),
+            Some(heard) => (heard.state.fresh, heard.state.draining),
+            None => (false, false),
+        };
+        let client_rtt_ms = end.and_then(|end| {
+            if own {
+                return soft.ends.get(end).map(|rtt| millis(*rtt));
+            }
+            Some(*heard?.lists.ends.get(end)? as f64 / 1_000.0)
+        });
+        Some(path::Broker {
+            node: broker.node,
+            name: broker.name,
+            place: place_of(state, &broker.region),
+            draining: draining || broker.draining,
+            fresh,
+            client_rtt_ms,
+        })
+    }
+
+    fn connector(&self, soft: &Soft, state: &State, connector: rows::Connector, target: &str) -> path::Connector {
+        let (id, group) = (connector.id(), connector.group.unwrap_or_default());
+        let region = state.by_id::<rows::ConnectorGroup>(group).map(|group| group.region).unwrap_or_default();
+        let mut found = path::Connector {
+            id,
+            name: connector.name,
+            group,
+            place: place_of(state, &region),
+            unhealthy: None,
+            links: Vec::new(),
+            app_rtt_ms: None,
+            load: 0.0,
+        };
+        let mut problems = Vec::new();
+        let mut take = |link: path::Link, load: u32, problem: Option<&'static str>, rtt: Option<&TargetRtt>| {
+            found.links.push(link);
+            found.load = found.load.max(f64::from(load) / 1_000.0);
+            found.app_rtt_ms = found.app_rtt_ms.or(rtt.map(|rtt| rtt.rtt_us as f64 / 1_000.0));
+            problems.push(problem);
+        };
+        let of_target = |rtts: &'_ [TargetRtt]| {
+            rtts.iter().position(|rtt| {
+                target.rsplit_once(':').is_some_and(|(host, port)| host == rtt.host && port == rtt.port.to_string())
+            })
+        };
+        if let Some(here) = soft.connectors.get(&id) {
+            let heard_age_ms = here.heard.elapsed().as_millis() as u64;
+            let link = path::Link { broker: self.node, heard_age_ms, rtt_ms: here.rtt.map(millis) };
+            let rtt = of_target(&here.app_rtts).map(|at| &here.app_rtts[at]);
+            let problem = problem(here.draining, here.down.contains(target), here.not_allowed.contains(target));
+            take(link, here.load_permille, problem, rtt);
+        }
+        for (node, heard) in soft.brokers.iter().filter(|(_, heard)| heard.alive()) {
+            let Some(there) = heard.lists.connectors.get(&id) else { continue };
+            let heard_age_ms = heard.at.elapsed().as_millis() as u64;
+            let rtt_ms = (there.rtt_us > 0).then_some(there.rtt_us as f64 / 1_000.0);
+            let rtt = of_target(&there.rtts).map(|at| &there.rtts[at]);
+            let is_refused = chosen(&there.down, &there.not_allowed).any(|down| down == target);
+            let problem = problem(there.draining, there.down.iter().any(|down| down == target), is_refused);
+            take(path::Link { broker: *node, heard_age_ms, rtt_ms }, there.load_permille, problem, rtt);
+        }
+        found.unhealthy = if found.links.is_empty() {
+            let was = state.rows_under::<Availability>(&id.key()).any(|row| row.up);
+            Some(if was { "its broker is not responding" } else { "not connected" }.into())
+        } else {
+            // One broker that knows of no problem is enough: the others have not heard yet.
+            problems.into_iter().collect::<Option<Vec<_>>>().and_then(|all| all.first().map(|&problem| problem.into()))
+        };
+        found
+    }
+}
+
+/// Lets draining connectors take a session that no other can take.
+fn fall_back_on_stopping(question: &mut path::Question) {
+    let is_able = |it: &path::Connector| {
+        it.unhealthy.is_none() && question.connectors_outside.get(&it.id) != Some(&Outside::Allowed)
+    };
+    if !question.connectors.iter().any(is_able) {
+        for connector in &mut question.connectors {
+            connector.unhealthy.take_if(|why| why.as_str() == STOPPING);
+        }
+    }
+}
+
+/// Why a connector cannot take a session for a target, as far as its own reports say.
+fn problem(draining: bool, is_down: bool, is_refused: bool) -> Option<&'static str> {
+    match is_down {
+        true if is_refused => Some("target not allowed by the connector's `allow` list"),
+        true => Some("target is not responding"),
+        false => draining.then_some(STOPPING),
+    }
+}
+
+fn place_of(state: &State, region: &str) -> Option<Place> {
+    let region = state.find::<rows::Region>(selvedge_domain::state::IndexKey::name(region))?;
+    Some(Place { latitude: region.latitude, longitude: region.longitude })
+}
+
+fn millis(rtt: Duration) -> f64 {
+    rtt.as_secs_f64() * 1_000.0
+}
