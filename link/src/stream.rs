@@ -413,7 +413,7 @@ impl Link {
                         self.measured(Duration::from_micros(rtt_us.into()));
                     }
                     if nonce != 0 || rest_ms == 0 {
-                        self.try_send(from_end::Message::Pong(Pong { nonce }))?;
+                        self.send_if_room(from_end::Message::Pong(Pong { nonce }))?;
                     }
                 }
                 from_broker::Message::Pong(Pong { nonce }) if nonce & crate::flush::REQUEST != 0 => {
@@ -429,7 +429,11 @@ impl Link {
                         self.fence.extend(asked_ms.saturating_add(left.left_ms.min(LEASE_MS_MAX)));
                     }
                 }
-                other => self.take(end, other, events).await?,
+                other => {
+                    self.take(end, other, events).await?;
+                    // Time spent waiting for room in this machine's own queues is not the broker's silence.
+                    pulse.hear(Instant::now());
+                }
             }
         }
     }

@@ -57,6 +57,8 @@ const WAKE_AT_REST: Duration = Duration::from_secs(30);
 const WAKE_WITH_SESSIONS: Duration = Duration::from_secs(1);
 /// Among many ends, a lost spare stream is replaced within this many rests.
 const DEFERRED_RESTS: u32 = 8;
+/// Among many ends, an idle one that has lost its last stream reconnects within this share of a rest.
+const RECONNECT_SPREAD: f64 = 0.125;
 
 /// What to do about the broker with this node ID.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -92,6 +94,8 @@ pub struct Selector {
     woke_ms: u64,
     /// Until then, an end among many others makes do with the streams that it has.
     deferred_until: Instant,
+    /// Until then, an idle end among many others stays without any stream.
+    reconnect_at: Instant,
     /// When a stream was last opened.
     opened: Instant,
     /// How many streams were usable at the last step.
@@ -112,6 +116,7 @@ impl Selector {
             lost: Some((now + LOST_AT_START, LOST_RETRY)),
             woke_ms: 0,
             deferred_until: now,
+            reconnect_at: now,
             opened: now,
             usable: 0,
             rest: Duration::ZERO,
@@ -126,7 +131,7 @@ impl Selector {
         let has_spare = view.usable().any(|it| !it.rest.is_zero() && !it.is_lease_ending);
         // An agent has no sessions that a nearer broker would speed up.
         let has_enough = (self.kind == Kind::Agent && self.usable >= STREAMS) || (has_spare && self.defers(view, now));
-        if !has_enough {
+        if !has_enough && !self.delays_reconnect(view, now) {
             let candidates = self.candidates(view);
             self.measure(&candidates, now);
             self.keep_nearest(view, &candidates, now);
@@ -165,6 +170,8 @@ impl Selector {
             known.rtt = Some(rtt);
             known.measured_at = Some(now);
             known.retry_at = None;
+        } else if lasted.is_some() && !known.rest.is_zero() {
+            self.reconnect_at = now + known.rest.mul_f64(self.random.random_range(0.0..RECONNECT_SPREAD));
         }
     }
 
@@ -362,6 +369,12 @@ impl Selector {
     /// A connector cannot know whether somebody waits for its next stream.
     fn defers(&self, view: &View, now: Instant) -> bool {
         now < self.deferred_until && !view.has_waiters && self.kind != Kind::Connector
+    }
+
+    /// When a region fails, machines that somebody waits for reach the remaining brokers first.
+    fn delays_reconnect(&self, view: &View, now: Instant) -> bool {
+        let serves_others = !matches!(self.kind, Kind::Client | Kind::Workload | Kind::Agent);
+        now < self.reconnect_at && self.usable == 0 && !serves_others && !view.has_waiters && !view.has_stranded()
     }
 
     /// Number of brokers that are being probed.

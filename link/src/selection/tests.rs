@@ -226,6 +226,23 @@ fn retries_stay_rare_if_nothing_waits_or_the_broker_is_overloaded_or_rejects_the
 }
 
 #[test]
+fn idle_clients_spread_their_reconnections_after_losing_a_region() {
+    let back_within = |time: Duration, has_waiters: bool| {
+        let is_back = |seed: &u64| {
+            let mut world = World::new(2 * seed, 3, REST_MAX);
+            world.view.has_waiters = has_waiters;
+            world.faults = [1, 2].map(|node| (node, (Failure::Refused, world.now))).into();
+            world.run(time);
+            world.attached() == [3]
+        };
+        (0..SEEDS).filter(is_back).count() as u64
+    };
+    assert!((1..SEEDS * 2 / 3).contains(&back_within(SECOND, false)));
+    assert_eq!(back_within(5 * SECOND, false), SEEDS);
+    assert_eq!(back_within(SECOND, true), SEEDS);
+}
+
+#[test]
 fn a_stream_is_reopened_without_a_wait_or_a_probe() {
     let mut world = World::new(1, 1, Duration::ZERO);
     world.selector.reopens(&world.view.streams[0]);
