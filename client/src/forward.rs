@@ -268,7 +268,10 @@ impl<R: Fn(Report) + Sync> Served<'_, R> {
             Error::TimedOut(_) => StatusCode::GATEWAY_TIMEOUT,
             _ => StatusCode::SERVICE_UNAVAILABLE,
         };
-        let response = refused(status, &error.to_string());
+        let mut response = refused(status, &error.to_string());
+        if let Some(seconds) = error.retry_after_s() {
+            response.headers_mut().insert(header::RETRY_AFTER, HeaderValue::from(seconds));
+        }
         (self.report)(Report::Failed { target: format!("{host}:{port}"), error });
         response
     }

@@ -10,6 +10,7 @@ use selvedge_link::{dial, metrics, resume, trace};
 use selvedge_proto::control::{OpenRefused, Opened};
 use selvedge_proto::frame::{FRAME_VERSION, Frame, RESUMABLE, SessionCode, Start, Transport, write_frame};
 use selvedge_proto::identity::Kind;
+use selvedge_proto::liveness::SILENCE_MAX;
 use selvedge_proto::tls;
 use selvedge_types::Backoff;
 use selvedge_types::name::Host;
@@ -21,6 +22,7 @@ use tracing::{Instrument as _, debug, debug_span, info_span};
 
 use super::handshake::Handshake;
 use super::hop::Hop;
+use super::overload::RetryBudget;
 use super::source::{Begun, Verdict, Wish};
 use super::spares::{self, HopName};
 use super::{Client, Error, Tunnel, moves, on_spare};
@@ -41,7 +43,7 @@ const BUSY_TIMEOUT: Duration = Duration::from_secs(5);
 const BUSY_WAIT: Duration = Duration::from_millis(50);
 /// How long to wait for this device's first report about itself, on which the answer may depend.
 const REPORT_TIMEOUT: Duration = Duration::from_secs(3);
-/// Time left for the broker's answer once the hop is open or has failed.
+/// Time left for the broker's answer once the hop has failed. An open hop shows that the broker is only slow.
 const ANSWER_GRACE: Duration = Duration::from_secs(1);
 
 /// How an attempt failed.
@@ -75,6 +77,7 @@ pub(super) async fn open(
         Ok(_) => "opened",
         Err(Error::NoSuchName { .. }) => "no_such_name",
         Err(Error::Session { code, .. }) => code.as_str(),
+        Err(Error::Overloaded { .. }) => SessionCode::Busy.as_str(),
         Err(_) => "failed",
     };
     if outcome.is_err() {
@@ -138,8 +141,18 @@ fn is_outage(error: &Error) -> bool {
     use SessionCode::{DialTimeout, HandshakeFailed, HopTimeout, PeerGone};
     match error {
         Error::Session { code, .. } => matches!(code, DialTimeout | HandshakeFailed | HopTimeout | PeerGone),
-        _ => matches!(error, Error::Detached(_) | Error::TimedOut(_) | Error::Unavailable(_)),
+        _ => {
+            matches!(error, Error::Detached(_) | Error::TimedOut(_) | Error::Unavailable(_) | Error::Overloaded { .. })
+        }
     }
+}
+
+/// Returns true for failures that load can cause, and that retries would then make worse.
+fn is_timeout(error: &Error) -> bool {
+    matches!(
+        error,
+        Error::TimedOut(_) | Error::Session { code: SessionCode::DialTimeout | SessionCode::HopTimeout, .. }
+    )
 }
 
 /// With whom a request for a session takes turns.
@@ -148,6 +161,8 @@ pub(super) fn lane(client: &Client, host: &str, port: u16) -> Option<String> {
 }
 
 /// Repeats a request while brokers are busy, and at another broker if one fails. `once` gets the broker to avoid.
+///
+/// Retries after overload or a timeout come out of the caller's budget, except for the first failover.
 pub(super) async fn retried<T, F: Future<Output = Result<T, Failure>>>(
     client: &Client,
     lane: Option<String>,
@@ -157,18 +172,27 @@ pub(super) async fn retried<T, F: Future<Output = Result<T, Failure>>>(
     let began = Instant::now();
     let mut refusal = None;
     let mut handovers = 0;
+    let caller = client.caller();
+    let may_retry = || client.0.budgets.with(caller, RetryBudget::withdraw);
     loop {
         left -= 1;
         let reports = client.first_report();
+        let place = client.0.turns.enter(lane.as_deref(), caller).await;
         let turn = client.0.turns.take(lane.clone()).await;
         let is_guest = client.own().is_err();
         let outcome = once(avoid).await;
-        drop(turn);
+        drop((turn, place));
         match outcome {
             Err(Failure::Final(Error::Busy { retry_after_ms })) if began.elapsed() < BUSY_TIMEOUT => {
-                // Spread, because a program that opens hundreds of connections at once is told the same for each.
-                let wait = Duration::from_millis(retry_after_ms).max(BUSY_WAIT);
-                sleep(wait.mul_f64(rand::random_range(1.0..2.0))).await;
+                sleep(jittered(retry_after_ms)).await;
+                left += 1;
+            }
+            Err(Failure::Final(Error::Overloaded { retry_after_ms })) => {
+                let wait = jittered(retry_after_ms);
+                if began.elapsed() + wait > BUSY_TIMEOUT || !may_retry() {
+                    break Err(Error::Overloaded { retry_after_ms });
+                }
+                sleep(wait).await;
                 left += 1;
             }
             Err(Failure::Final(error @ Error::Posture { .. })) => {
@@ -184,7 +208,7 @@ pub(super) async fn retried<T, F: Future<Output = Result<T, Failure>>>(
                 handovers += 1;
                 left += 1;
             }
-            Err(Failure::Retry(node, error)) if left > 0 => {
+            Err(Failure::Retry(node, error)) if left > 0 && (avoid.is_none() || !is_timeout(&error) || may_retry()) => {
                 debug!(node, %error, "trying another broker");
                 avoid = Some(node);
                 refusal = matches!(error, Error::Session { .. }).then_some(error);
@@ -194,9 +218,17 @@ pub(super) async fn retried<T, F: Future<Output = Result<T, Failure>>>(
                 break Err(refusal.unwrap_or(error));
             }
             Err(Failure::Final(error) | Failure::Retry(_, error)) => break Err(error),
-            Ok(done) => break Ok(done),
+            Ok(done) => {
+                client.0.budgets.with(caller, RetryBudget::deposit);
+                break Ok(done);
+            }
         }
     }
+}
+
+/// Spreads retries, because a program that opens hundreds of connections at once is told the same for each.
+fn jittered(retry_after_ms: u64) -> Duration {
+    Duration::from_millis(retry_after_ms).max(BUSY_WAIT).mul_f64(rand::random_range(1.0..2.0))
 }
 
 /// The number of a transport on control streams.
@@ -216,6 +248,7 @@ async fn once(
     local: Option<&TcpStream>,
     avoid: Option<u64>,
 ) -> Result<Tunnel, Failure> {
+    let began = std::time::Instant::now();
     let span = info_span!("session.attempt", traceparent = tracing::field::Empty, session = tracing::field::Empty);
     let traceparent = trace::traceparent(&span);
     span.record("traceparent", &traceparent);
@@ -241,7 +274,9 @@ async fn once(
         }
         Box::pin(async { start(client, &wish, attempt(client, &wish, avoid).await?, local.is_some()).await }).await
     };
-    opening.instrument(span).await
+    let mut tunnel = opening.instrument(span).await?;
+    tunnel.attempt_began = began;
+    Ok(tunnel)
 }
 
 /// A hop at whose other end is the connector that the broker has named.
@@ -289,7 +324,7 @@ async fn join(client: &Client, wish: &Wish, begun: Begun) -> Result<Joined, Fail
                 Verdict::Opened(opened) => Met::Opened(opened, hop.await),
                 other => Met::Not(other),
             },
-            outcome = &mut hop => match timeout(ANSWER_GRACE, verdict).await {
+            outcome = &mut hop => match timeout(if outcome.is_ok() { SILENCE_MAX } else { ANSWER_GRACE }, verdict).await {
                 Ok(Verdict::Opened(opened)) => Met::Opened(opened, outcome),
                 Ok(other) => Met::Not(other),
                 Err(_) => Met::Not(Verdict::Lost),
@@ -310,6 +345,9 @@ async fn join(client: &Client, wish: &Wish, begun: Begun) -> Result<Joined, Fail
             if wish.resume.is_some() && refused.code == SessionCode::Unavailable as u32 =>
         {
             return Err(Failure::Retry(node, Error::Unavailable(wish.host.clone())));
+        }
+        Met::Not(Verdict::Refused(refused)) if wish.resume.is_some() && refused.overloaded => {
+            return Err(Failure::Retry(node, Error::Overloaded { retry_after_ms: refused.retry_after_ms }));
         }
         Met::Not(Verdict::Refused(refused)) => return Err(refusal(&wish.host, node, &refused)),
         Met::Not(_) => {
@@ -374,6 +412,9 @@ pub(super) fn refusal(host: &str, node: u64, refused: &OpenRefused) -> Failure {
         SessionCode::Posture => Failure::Final(Error::Posture { host, remedy: refused.remedy.clone() }),
         SessionCode::Approval => Failure::Final(Error::Approval { host, remedy: refused.remedy.clone() }),
         SessionCode::Upgrade => Failure::Final(Error::Upgrade),
+        SessionCode::Busy if refused.overloaded => {
+            Failure::Final(Error::Overloaded { retry_after_ms: refused.retry_after_ms })
+        }
         SessionCode::Busy => Failure::Final(Error::Busy { retry_after_ms: refused.retry_after_ms }),
         SessionCode::Stale
         | SessionCode::BrokerDraining

@@ -19,6 +19,7 @@ use tokio::time::{sleep, timeout};
 use tokio_util::sync::CancellationToken;
 
 use super::attempt::{self, Failure};
+use super::overload::Throttle;
 use super::source::{self, Own};
 use super::{Client, Error};
 
@@ -111,11 +112,18 @@ impl Client {
         };
         let host = if name.is_empty() { &ask.address } else { name };
         let (own, ask) = (&own, &ask);
+        let caller = self.caller();
         attempt::retried(self, self.lane(), move |avoid| async move {
-            let link = own.link(host, to.port(), avoid).await.map_err(Failure::Final)?;
+            let link = own.link_to_open(caller, host, to.port(), avoid).await.map_err(Failure::Final)?;
             let node = link.broker.node;
             let question = |request| from_end::Message::Egress(Egress { request, ..ask.clone() });
-            match source::ask(&link, question).await.map_err(|error| Failure::Retry(node, error))? {
+            own.throttles.with((caller, node), Throttle::sent);
+            let mut answer = source::ask(&link, question).await.map_err(|error| Failure::Retry(node, error))?;
+            match &mut answer {
+                Answer::Refused(refused) => own.heed_overload(caller, node, refused),
+                _ => own.throttles.with((caller, node), Throttle::admitted),
+            }
+            match answer {
                 Answer::Egress(egress_answer::Way::CheckName(_)) => Ok(Way::CheckName),
                 Answer::Egress(egress_answer::Way::Session(host)) => Ok(Way::Session(host)),
                 Answer::Egress(egress_answer::Way::Direct(direct)) => {

@@ -58,6 +58,12 @@ pub enum Error {
         /// When to try again.
         retry_after_ms: u64,
     },
+    /// A broker has refused this request, or the caller's previous ones, for load.
+    #[error("the broker is overloaded: try again in a few seconds, and tell your administrator if it keeps happening")]
+    Overloaded {
+        /// When to try again.
+        retry_after_ms: u64,
+    },
     /// No control stream is connected.
     #[error("cannot reach a broker: {0}")]
     Detached(String),
@@ -132,6 +138,12 @@ impl Error {
             Self::TimedOut(_) => "timed out".to_owned(),
             other => other.to_string(),
         }
+    }
+
+    /// The value for a `Retry-After` header, if the request was refused because of a limit or load.
+    pub fn retry_after_s(&self) -> Option<u64> {
+        let (Self::Busy { retry_after_ms } | Self::Overloaded { retry_after_ms }) = self else { return None };
+        Some(retry_after_ms.div_ceil(1_000).max(1))
     }
 
     /// Returns 1 if access is denied or the name does not exist, 2 for everything else.

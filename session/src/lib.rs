@@ -23,6 +23,7 @@ mod moves;
 mod names;
 mod on_spare;
 pub mod os;
+mod overload;
 mod ping;
 mod platform;
 mod posture;
@@ -77,6 +78,7 @@ pub use status::Status;
 pub use tunnel::Tunnel;
 
 use local::{Guest, Running};
+use overload::{Caller, Recent, RetryBudget};
 pub use selvedge_link::stream::Resolved;
 use source::Own;
 use turns::Turns;
@@ -129,6 +131,7 @@ struct Inner {
     borrowed_zones: Mutex<Option<Zones>>,
     platform: Platform,
     turns: Turns,
+    budgets: Recent<Caller, RetryBudget>,
     /// For attempts to resume sessions, which may wait for a silent connector and must not delay new sessions.
     moves: Turns,
     /// For a portal's questions about grants, which anybody can cause.
@@ -240,6 +243,7 @@ impl Client {
                 borrowed_zones: Mutex::default(),
                 platform,
                 turns,
+                budgets: Recent::new(RetryBudget::new),
                 moves: Turns::default(),
                 visits: Turns::default(),
                 carriers: tokio_util::task::TaskTracker::new(),
@@ -280,6 +284,10 @@ impl Client {
     /// With whom it takes turns, if it speaks for somebody else.
     fn lane(&self) -> Option<String> {
         self.1.map(|address| address.to_string())
+    }
+
+    fn caller(&self) -> Caller {
+        Caller::new(&self.source_text(), &self.2)
     }
 
     fn source_text(&self) -> String {

@@ -113,6 +113,9 @@ struct Opening {
     forwarded: Option<String>,
     #[serde(default)]
     resumable: bool,
+    /// The guest understands [`Reply::Overloaded`].
+    #[serde(default)]
+    backs_off: bool,
 }
 
 #[derive(Serialize, Deserialize)]
@@ -144,6 +147,12 @@ enum Reply {
         retry_after_ms: u64,
         #[serde(default)]
         remedy: String,
+        #[serde(default)]
+        overloaded: bool,
+    },
+    /// No broker was asked.
+    Overloaded {
+        retry_after_ms: u64,
     },
     Lost,
     Why(String),
@@ -275,12 +284,14 @@ async fn open(
     resume: Option<Resume>,
     stream: &mut BufReader<Accepted>,
 ) -> io::Result<Reply> {
-    let Opening { host, port, transport, traceparent, initiator, avoid, program, forwarded, resumable } = opening;
+    let Opening { host, port, transport, traceparent, initiator, avoid, program, forwarded, resumable, backs_off } =
+        opening;
     let (source, grant) = (String::new(), Vec::new());
     let wish =
         Wish { host, port, transport, traceparent, initiator, program, forwarded, source, grant, resumable, resume };
     let Begun { broker, way, ticket, mut answer, .. } = match own.begin(&wish, avoid, None).await {
         Ok(begun) => begun,
+        Err(Error::Overloaded { retry_after_ms }) if backs_off => return Ok(Reply::Overloaded { retry_after_ms }),
         Err(error) => return Ok(Reply::Failed(error.to_string())),
     };
     let Broker { node, name, host, edge, web, .. } = broker;
@@ -289,8 +300,8 @@ async fn open(
         Verdict::Opened(Opened { session, connector, hold_ms, started_ms, .. }) => {
             Reply::Opened { session: hex::encode(session), connector, hold_ms, started_ms }
         }
-        Verdict::Refused(OpenRefused { code, denial, retry_after_ms, remedy, .. }) => {
-            Reply::Refused { code, denial, retry_after_ms, remedy }
+        Verdict::Refused(OpenRefused { code, denial, retry_after_ms, remedy, overloaded, .. }) => {
+            Reply::Refused { code, denial, retry_after_ms, remedy, overloaded }
         }
         Verdict::Lost => Reply::Lost,
     })
@@ -367,7 +378,18 @@ impl Guest {
     pub(super) async fn begin(mut self, wish: &Wish, avoid: Option<u64>) -> Result<Begun, Error> {
         let Wish { host, port, transport, traceparent, initiator, program, forwarded, resumable, resume, .. } =
             wish.clone();
-        let opening = Opening { host, port, transport, traceparent, initiator, avoid, program, forwarded, resumable };
+        let opening = Opening {
+            host,
+            port,
+            transport,
+            traceparent,
+            initiator,
+            avoid,
+            program,
+            forwarded,
+            resumable,
+            backs_off: true,
+        };
         let question = match resume {
             Some(resume) => Question::Resume(opening, resume.encode_to_vec()),
             None => Question::Open(opening),
@@ -378,6 +400,7 @@ impl Guest {
                 let broker = Broker { node, name, host, edge, web, ..Broker::default() };
                 Ok(Begun { broker, way, ticket, handshake: None, name: None, answer: Waiting::Guest(self) })
             }
+            Reply::Overloaded { retry_after_ms } => Err(Error::Overloaded { retry_after_ms }),
             Reply::Failed(reason) => Err(Error::Local(reason)),
             _ => Err(odd()),
         }
@@ -468,9 +491,14 @@ impl Guest {
                 let session = hex::decode(session).unwrap_or_default();
                 Verdict::Opened(Opened { session, connector, hold_ms, started_ms, ..Opened::default() })
             }
-            Ok(Reply::Refused { code, denial, retry_after_ms, remedy }) => {
-                Verdict::Refused(OpenRefused { code, denial, retry_after_ms, remedy, ..OpenRefused::default() })
-            }
+            Ok(Reply::Refused { code, denial, retry_after_ms, remedy, overloaded }) => Verdict::Refused(OpenRefused {
+                code,
+                denial,
+                retry_after_ms,
+                remedy,
+                overloaded,
+                ..OpenRefused::default()
+            }),
             _ => Verdict::Lost,
         }
     }

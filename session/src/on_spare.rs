@@ -26,8 +26,8 @@ const EARLY_BYTES_MAX: usize = 16 << 10;
 /// `None` if a new hop is needed. `local` is the program's connection, if that has been accepted already.
 pub(super) async fn open(client: &Client, wish: &Wish, local: Option<&TcpStream>) -> Option<Result<Tunnel, Failure>> {
     let own = client.own().ok()?;
+    let link = own.link_to_open(wish.caller(), &wish.host, wish.port, None).now_or_never()?.ok()?;
     let spare = own.spares.take(wish)?;
-    let link = own.link(&wish.host, wish.port, None).now_or_never()?.ok()?;
     (Weak::ptr_eq(&spare.name.link, &Arc::downgrade(&link)) && !link.is_in_doubt()).then_some(())?;
     let node = link.broker.node;
     let mut hop = spare.hop.take()?.for_session(spare.session, client.contact(node));

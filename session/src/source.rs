@@ -18,6 +18,7 @@ use selvedge_proto::frame::SessionCode;
 use selvedge_proto::hello::Ticket;
 use selvedge_proto::identity::Kind;
 use selvedge_proto::outbound::Way;
+use selvedge_types::Backoff;
 use tokio::sync::{mpsc, oneshot};
 use tokio::task::JoinHandle;
 use tokio::time::{Instant, sleep, timeout, timeout_at};
@@ -30,6 +31,7 @@ use super::endings::Endings;
 use super::handshake::Handshake;
 use super::local::{self, Guest, Socket};
 use super::login::Login;
+use super::overload::{Caller, Recent, Throttle};
 use super::refusals::Refusals;
 use super::spares::{HopName, Spares};
 use super::turns::Turns;
@@ -53,8 +55,10 @@ const ZONES_TIMEOUT: Duration = Duration::from_secs(3);
 const ASK_TIMEOUT: Duration = Duration::from_secs(5);
 /// How long it is repeated while the broker is busy; shorter than programs wait for a name server.
 const BUSY_TIMEOUT: Duration = Duration::from_millis(4_500);
-/// Shortest pause before it is repeated.
-const BUSY_WAIT: Duration = Duration::from_millis(100);
+/// The pauses before it is repeated.
+const BUSY_RETRY: Backoff = Backoff::new(Duration::from_millis(200), Duration::from_millis(600));
+/// After this many busy responses, brokers are asked in turn.
+const BUSY_AT_BEST_MAX: usize = 3;
 /// Unused tickets to keep for each stream.
 const TICKETS: usize = 16;
 /// Capacity of the queue of control stream events.
@@ -84,6 +88,12 @@ pub(super) struct Wish {
     pub(super) resume: Option<Resume>,
 }
 
+impl Wish {
+    pub(super) fn caller(&self) -> Caller {
+        Caller::new(&self.source, &self.grant)
+    }
+}
+
 /// A requested session: where to open its hop, and the pending answer.
 pub(super) struct Begun {
     pub(super) broker: Broker,
@@ -104,6 +114,8 @@ pub(super) enum Waiting {
         link: Arc<Link>,
         answer: oneshot::Receiver<Answer>,
         target: (String, u16),
+        /// `None` for a move, which is not throttled.
+        caller: Option<Caller>,
         /// Set while a session tries to resume at a silent broker.
         _paused: Option<Fenced>,
     },
@@ -121,15 +133,21 @@ pub(super) enum Verdict {
 impl Waiting {
     pub(super) async fn verdict(&mut self) -> Verdict {
         match self {
-            Self::Own { own, link, answer, target, .. } => match answer.await {
+            Self::Own { own, link, answer, target, caller, .. } => match answer.await {
                 Ok(Answer::Opened(opened)) => {
+                    if let Some(caller) = *caller {
+                        own.throttles.with((caller, link.broker.node), Throttle::admitted);
+                    }
                     own.refusals.forget(&target.0, target.1);
                     if let Some(better) = &opened.better {
                         own.remember(target.clone(), better.node);
                     }
                     Verdict::Opened(*opened)
                 }
-                Ok(Answer::Refused(refused)) => {
+                Ok(Answer::Refused(mut refused)) => {
+                    if let Some(caller) = *caller {
+                        own.heed_overload(caller, link.broker.node, &mut refused);
+                    }
                     if refused.code == SessionCode::BrokerDraining as u32 {
                         // A draining broker tells every end, but this answer may arrive first.
                         link.leave();
@@ -171,6 +189,8 @@ pub(super) struct Own {
     pub(super) cuts: Cuts,
     pub(super) refusals: Refusals,
     pub(super) spares: Spares,
+    /// By caller and broker.
+    pub(super) throttles: Recent<(Caller, u64), Throttle>,
     /// Questions about names wait for their turn: a burst of answers would overflow the control stream.
     questions: Turns,
     running: CancellationToken,
@@ -217,6 +237,7 @@ impl Own {
             cuts: Cuts::default(),
             refusals: Refusals::default(),
             spares: Spares::default(),
+            throttles: Recent::new(Throttle::new),
             questions: Turns::default(),
             running,
             better: Mutex::new(BTreeMap::new()),
@@ -272,11 +293,12 @@ impl Own {
         if let Some(resume) = &wish.resume {
             return self.begin_on(&self.link_to_resume(wish, resume, avoid).await?, wish, opener).await;
         }
-        let link = self.link(&wish.host, wish.port, avoid).await?;
+        let link = self.link_to_open(wish.caller(), &wish.host, wish.port, avoid).await?;
         match self.begin_on(&link, wish, opener).await {
+            Err(error @ Error::Overloaded { .. }) if self.links.usable().len() < 2 => Err(error),
             Err(error) if avoid.is_none() => {
                 debug!(broker = link.broker.name, %error, "cannot request the session here; trying another broker");
-                let other = self.link(&wish.host, wish.port, Some(link.broker.node)).await?;
+                let other = self.link_to_open(wish.caller(), &wish.host, wish.port, Some(link.broker.node)).await?;
                 self.begin_on(&other, wish, opener).await
             }
             outcome => outcome,
@@ -289,10 +311,7 @@ impl Own {
         wish: &Wish,
         opener: Option<&Client>,
     ) -> Result<Begun, Error> {
-        let ticket = timeout(TICKET_TIMEOUT, link.ticket())
-            .await
-            .map_err(|_| Error::Detached("timed out waiting for a ticket".to_owned()))?
-            .map_err(|error| Error::Detached(error.to_string()))?;
+        let ticket = self.ticket(link, wish).await?;
         let handshake = opener.map(|client| Handshake::begin(client, &link.broker, &ticket)).transpose()?;
         let name = (opener.is_some() && wish.resume.is_none()).then(|| HopName::new(link));
         let open = Open {
@@ -310,6 +329,18 @@ impl Own {
             name,
             answer,
         })
+    }
+
+    /// An overloaded broker replaces tickets late. Only moves wait for those.
+    async fn ticket(&self, link: &Link, wish: &Wish) -> Result<Ticket, Error> {
+        let overload = || self.recent_overload(wish.caller(), link.broker.node).filter(|_| wish.resume.is_none());
+        if let Some(error) = overload() {
+            return link.take_ticket().ok_or(error);
+        }
+        timeout(TICKET_TIMEOUT, link.ticket())
+            .await
+            .map_err(|_| overload().unwrap_or_else(|| Error::Detached("timed out waiting for a ticket".to_owned())))?
+            .map_err(|error| Error::Detached(error.to_string()))
     }
 
     /// Sends `Open`. What concerns the hop is taken from `hop`.
@@ -333,8 +364,12 @@ impl Own {
             })
             .map_err(|error| Error::Detached(error.to_string()))?;
         let target = (wish.host.clone(), wish.port);
+        let caller = wish.resume.is_none().then(|| wish.caller());
+        if let Some(caller) = caller {
+            self.throttles.with((caller, link.broker.node), Throttle::sent);
+        }
         let _paused = (wish.resume.is_some() && link.is_in_doubt()).then(|| self.end.paused.enter());
-        Ok(Waiting::Own { own: self.clone(), link: link.clone(), answer, target, _paused })
+        Ok(Waiting::Own { own: self.clone(), link: link.clone(), answer, target, caller, _paused })
     }
 
     /// Without a port, asks about every port that the user may use. `plea` requests the approval that access lacks.
@@ -405,7 +440,7 @@ impl Own {
         Ok(matches!(self.ask_patiently(name, &forward.source, question).await?, Answer::Permitted(true)))
     }
 
-    /// Asks about a name, and again for as long as that exceeds the caller's rate.
+    /// Asks about a name, and again for as long as brokers are busy.
     async fn ask_patiently(
         &self,
         name: &str,
@@ -414,13 +449,26 @@ impl Own {
     ) -> Result<Answer, Error> {
         let begun = Instant::now();
         let turn = timeout(BUSY_TIMEOUT, self.questions.take(Some(source.to_owned()))).await;
+        let mut retry = BUSY_RETRY;
+        let mut refusals = 0;
         while turn.is_ok() && begun.elapsed() < BUSY_TIMEOUT {
-            match self.ask_any(name, 0, &question).await? {
-                Answer::Busy => sleep(BUSY_WAIT.mul_f64(rand::random_range(1.0..2.0))).await,
-                answer => return Ok(answer),
+            let answer = match self.link_after(refusals) {
+                Some(link) => ask(&link, &question).await?,
+                None => self.ask_any(name, 0, &question).await?,
+            };
+            if !matches!(answer, Answer::Busy) {
+                return Ok(answer);
             }
+            refusals += 1;
+            sleep(retry.fail_with_jitter(rand::random()).min(BUSY_TIMEOUT.saturating_sub(begun.elapsed()))).await;
         }
         Err(Error::Detached("too many DNS queries, or the connectors' DNS servers are not responding".to_owned()))
+    }
+
+    /// The stream to ask after so many busy responses; `None` for the best.
+    fn link_after(&self, refusals: usize) -> Option<Arc<Link>> {
+        let turn = refusals.checked_sub(BUSY_AT_BEST_MAX)? + 1;
+        self.links.usable().into_iter().filter(|link| !link.is_in_doubt()).cycle().nth(turn)
     }
 
     /// Asks on the best stream, and again on another if that one ends before the answer.

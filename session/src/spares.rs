@@ -158,7 +158,8 @@ pub(super) fn join_ahead(client: &Client, wish: &Wish, opened: &Opened, hop: &Ho
     let Some((own, link)) = client.own().ok().zip(hop.name.as_ref().and_then(|name| name.link.upgrade())) else {
         return;
     };
-    if !own.spares.idle.lock().iter().any(|spare| spare.suits(wish)) {
+    let is_calm = own.recent_overload(wish.caller(), link.broker.node).is_none();
+    if is_calm && !own.spares.idle.lock().iter().any(|spare| spare.suits(wish)) {
         let (client, wish, opened) = (client.clone(), wish.clone(), opened.clone());
         tokio::spawn(async move {
             let Ok(_only) = own.spares.joining.try_lock() else { return };

@@ -3,7 +3,7 @@
 use std::io;
 use std::pin::Pin;
 use std::task::{Context, Poll, ready};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use bytes::BytesMut;
 use selvedge_link::copy::Side;
@@ -26,11 +26,12 @@ pub struct Tunnel {
     /// Cancelled once this side is closed, and a reset can no longer keep the application from reading everything.
     sent: Option<CancellationToken>,
     written_bytes: usize,
+    pub(super) attempt_began: Instant,
 }
 
 impl Tunnel {
     pub(super) fn new(bytes: impl Side + Send + Sync + 'static, session: u128) -> Self {
-        Self { bytes: Box::new(bytes), session, sent: None, written_bytes: 0 }
+        Self { bytes: Box::new(bytes), session, sent: None, written_bytes: 0, attempt_began: Instant::now() }
     }
 
     /// An ordinary connection in the place of a session, for the targets of `run` that are not private.
@@ -53,6 +54,11 @@ impl Tunnel {
     /// The session's ID.
     pub fn session(&self) -> u128 {
         self.session
+    }
+
+    /// When the successful attempt to open it began, after any refusals and waits.
+    pub fn attempt_began(&self) -> Instant {
+        self.attempt_began
     }
 
     /// Ends the session in order: closes this side, then waits a moment for the application to close the other.

@@ -6,6 +6,8 @@ use std::sync::{Arc, Weak};
 use parking_lot::Mutex;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
+use crate::overload::Caller;
+
 /// Requests that are made at a time.
 const ALL_MAX: usize = 128;
 /// The same for one lane: a source address at a gateway, or an application at a portal. Applications may be slow to answer.
@@ -31,6 +33,12 @@ impl Turns {
         Some([own, self.all.clone().acquire_owned().await.ok()?])
     }
 
+    /// Waits until a caller has less than a lane's worth of requests in it, so that others never queue behind its backlog.
+    pub(super) async fn enter(&self, lane: Option<&str>, caller: Caller) -> Option<OwnedSemaphorePermit> {
+        let own = self.of(format!("{} {}", lane?, caller.0));
+        own.acquire_owned().await.ok()
+    }
+
     fn of(&self, lane: String) -> Arc<Semaphore> {
         let mut each = self.each.lock();
         each.get(&lane).and_then(Weak::upgrade).unwrap_or_else(|| {
@@ -49,6 +57,15 @@ mod tests {
     use futures::FutureExt as _;
 
     use super::*;
+
+    #[test]
+    fn a_backlog_of_one_browser_waits_outside_the_lane() {
+        let turns = Turns::default();
+        let enter = |caller| turns.enter(Some("wiki:80"), Caller(caller)).now_or_never();
+        let held: Vec<_> = (0..ALL_MAX).filter_map(|_| enter(1)).collect();
+        assert_eq!(held.len(), EACH_MAX);
+        assert!(enter(2).is_some());
+    }
 
     #[test]
     fn one_workload_cannot_hold_every_turn() {

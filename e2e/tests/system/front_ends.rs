@@ -227,6 +227,27 @@ fn connections_opened_all_at_once_wait_for_a_busy_broker() {
 }
 
 #[test]
+fn a_proxy_says_when_to_retry_if_the_broker_is_full() {
+    let mut shop = Shop::open(1);
+    let ann = shop.deployment.client("ann", "ann@test.example");
+    for limit in ["SELVEDGE_BROKER_LIMITS_SESSIONS", "SELVEDGE_BROKER_LIMITS_SESSIONS_PER_PRINCIPAL"] {
+        shop.deployment.env.push((limit.to_owned(), "1".to_owned()));
+    }
+    shop.deployment.kill_broker(0);
+    shop.deployment.start_broker(0);
+    let address = proxy(&mut shop, "proxy", &ann);
+    let target = shop.target();
+    let mut held = Vec::new();
+    wait("a session", || {
+        let (stream, answer) = http(address, &target);
+        held.push(stream);
+        answer.starts_with("HTTP/1.1 200 ")
+    });
+    let answer = http(address, &target).1.to_lowercase();
+    assert!(answer.starts_with("http/1.1 503 ") && answer.contains("retry-after: 1\r\n"), "{answer}");
+}
+
+#[test]
 fn udp_packets_reach_an_application_and_each_sender_gets_its_own_answers() {
     let mut shop = Shop::prepare(1);
     let echo = UdpSocket::bind((Ipv4Addr::LOCALHOST, 0)).expect("a free port");

@@ -1,0 +1,71 @@
+//! Sends new sessions past an overloaded broker. Only the excess goes elsewhere, so callers do not move as a herd.
+
+use std::hash::BuildHasher as _;
+use std::sync::Arc;
+use std::time::Duration;
+
+use selvedge_link::stream::Link;
+use selvedge_proto::control::OpenRefused;
+
+use super::{Caller, HASHER, Throttle};
+use crate::Error;
+use crate::source::Own;
+
+/// Overload adds no control stream beyond this number: handshakes are load too.
+const STREAMS_MAX: usize = 3;
+
+impl Own {
+    /// The best stream on which this caller may request a new session now.
+    pub(crate) async fn link_to_open(
+        &self,
+        caller: Caller,
+        host: &str,
+        port: u16,
+        avoid: Option<u64>,
+    ) -> Result<Arc<Link>, Error> {
+        let best = self.link(host, port, avoid).await?;
+        match self.throttles.with((caller, best.broker.node), Throttle::wait) {
+            None => Ok(best),
+            Some(wait) => self.unthrottled_link(caller, avoid).ok_or_else(|| overloaded(wait)),
+        }
+    }
+
+    /// The error for a caller whom this broker has recently refused for load.
+    pub(crate) fn recent_overload(&self, caller: Caller, node: u64) -> Option<Error> {
+        self.throttles.with((caller, node), |throttle, now| throttle.remaining(now)).map(overloaded)
+    }
+
+    /// Throttles a caller who was refused for load. Clears the refusal's wait if another broker can be asked at once.
+    pub(crate) fn heed_overload(&self, caller: Caller, node: u64, refused: &mut OpenRefused) {
+        if !refused.overloaded {
+            return;
+        }
+        let retry_after = Duration::from_millis(refused.retry_after_ms);
+        self.throttles.with((caller, node), |throttle, now| throttle.refused(now, retry_after));
+        if self.unthrottled_link(caller, Some(node)).is_some() {
+            refused.retry_after_ms = 0;
+        } else if self.links.all().len() < STREAMS_MAX {
+            self.attach_to_another();
+        }
+    }
+
+    fn unthrottled_link(&self, caller: Caller, avoid: Option<u64>) -> Option<Arc<Link>> {
+        self.links.usable().into_iter().find(|link| {
+            let node = link.broker.node;
+            Some(node) != avoid && !link.is_in_doubt() && self.throttles.with((caller, node), Throttle::wait).is_none()
+        })
+    }
+
+    /// Each process has its own order of brokers, which spreads the excess over all of them.
+    fn attach_to_another(&self) {
+        let list = self.end.brokers();
+        let others = list.brokers.iter().filter(|broker| !broker.draining && self.links.to(broker.node).is_none());
+        if let Some(broker) = others.min_by_key(|broker| HASHER.hash_one(broker.node)) {
+            self.links.demand(broker.node);
+        }
+    }
+}
+
+fn overloaded(wait: Duration) -> Error {
+    Error::Overloaded { retry_after_ms: wait.as_millis() as u64 }
+}
