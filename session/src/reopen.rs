@@ -60,7 +60,7 @@ pub(super) async fn give_up(client: &Client, wish: &Wish, connector: &str, id: u
     loop {
         avoid = match attempt::attempt(client, &wish, avoid).await {
             Err(Failure::Retry(node, _)) => Some(node),
-            Err(Failure::Final(Error::Detached(_) | Error::Busy { .. })) => None,
+            Err(Failure::Final(Error::Detached(_) | Error::Busy { .. } | Error::Overloaded { .. })) => None,
             other => return matches!(other, Err(Failure::Final(Error::Session { code: SessionCode::NoSpare, .. }))),
         };
         sleep(retry.fail_with_jitter(rand::random())).await;

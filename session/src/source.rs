@@ -295,7 +295,7 @@ impl Own {
         }
         let link = self.link_to_open(wish.caller(), &wish.host, wish.port, avoid).await?;
         match self.begin_on(&link, wish, opener).await {
-            Err(error @ Error::Overloaded { .. }) if self.links.usable().len() < 2 => Err(error),
+            Err(error @ Error::Overloaded { retry_after_ms: 1.. }) if self.links.usable().len() < 2 => Err(error),
             Err(error) if avoid.is_none() => {
                 debug!(broker = link.broker.name, %error, "cannot request the session here; trying another broker");
                 let other = self.link_to_open(wish.caller(), &wish.host, wish.port, Some(link.broker.node)).await?;
@@ -337,9 +337,14 @@ impl Own {
         if let Some(error) = overload() {
             return link.take_ticket().ok_or(error);
         }
+        let timed_out = || match link.view() {
+            // Its tickets are held by requests that wait in the broker's queue.
+            stream if stream.has_pending && !stream.is_in_doubt => Error::Overloaded { retry_after_ms: 0 },
+            _ => Error::Detached("timed out waiting for a ticket".to_owned()),
+        };
         timeout(TICKET_TIMEOUT, link.ticket())
             .await
-            .map_err(|_| overload().unwrap_or_else(|| Error::Detached("timed out waiting for a ticket".to_owned())))?
+            .map_err(|_| overload().unwrap_or_else(timed_out))?
             .map_err(|error| Error::Detached(error.to_string()))
     }
 

@@ -67,5 +67,5 @@ impl Own {
 }
 
 fn overloaded(wait: Duration) -> Error {
-    Error::Overloaded { retry_after_ms: wait.as_millis() as u64 }
+    Error::Overloaded { retry_after_ms: (wait.as_millis() as u64).max(1) }
 }
