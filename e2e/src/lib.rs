@@ -31,5 +31,6 @@ pub use kafka::Kafka;
 pub use ports::{free_ports, use_own_loopback};
 pub use process::{Process, print_log_tail, said, text};
 pub use rustix::process::Signal;
+pub use selvedge_launcher::{CpuCap, cpu_seconds, metric_sum};
 pub use tools::{fake_clock, install_tool, is_long, released_build, tool};
 pub use wait::{DEADLINE, wait, wait_for};

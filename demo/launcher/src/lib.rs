@@ -5,11 +5,15 @@
 
 mod broker;
 mod cli;
+mod cpu_cap;
 mod enrol;
 mod process;
+mod usage;
 mod wait;
 
 pub use broker::{BrokerConfig, is_ready};
 pub use cli::{Cli, Ran};
+pub use cpu_cap::CpuCap;
 pub use process::Process;
+pub use usage::{cpu_seconds, metric_sum};
 pub use wait::retry;
