@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use anyhow::Context as _;
+pub use selvedge_e2e::cpu_seconds;
 
 /// A moment on a clock that keeps running while the machine is suspended.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -25,17 +26,6 @@ impl Moment {
     }
 }
 
-/// CPU time of all threads of a process: utime + stime.
-pub fn cpu_seconds(pid: u32) -> anyhow::Result<f64> {
-    let stat = std::fs::read_to_string(format!("/proc/{pid}/stat"))?;
-    let fields: Vec<&str> = stat.rsplit_once(')').context("stat")?.1.split_whitespace().collect();
-    let ticks: u64 = fields[11].parse::<u64>()? + fields[12].parse::<u64>()?;
-    // SAFETY: sysconf has no preconditions.
-    #[expect(unsafe_code, reason = "only libc reports the tick rate")]
-    let per_second = unsafe { libc::sysconf(libc::_SC_CLK_TCK) };
-    Ok(ticks as f64 / per_second as f64)
-}
-
 /// The CPU seconds per GiB that each of some processes spends while `flow` moves so many bytes.
 pub fn cpu_per_gib(pids: &[u32], bytes: u64, flow: impl FnOnce() -> anyhow::Result<()>) -> anyhow::Result<Vec<f64>> {
     let before = pids.iter().map(|pid| cpu_seconds(*pid)).collect::<anyhow::Result<Vec<_>>>()?;
@@ -52,6 +42,13 @@ pub fn rss_bytes(pid: u32) -> anyhow::Result<u64> {
 /// The same without mapped files, whose pages the kernel drops at will.
 pub fn anonymous_bytes(pid: u32) -> anyhow::Result<u64> {
     status_bytes(pid, "RssAnon:")
+}
+
+/// The most resident memory that a process has had since the last call.
+pub fn take_peak_rss_bytes(pid: u32) -> anyhow::Result<u64> {
+    let bytes = status_bytes(pid, "VmHWM:")?;
+    std::fs::write(format!("/proc/{pid}/clear_refs"), "5")?;
+    Ok(bytes)
 }
 
 fn status_bytes(pid: u32, key: &'static str) -> anyhow::Result<u64> {

@@ -13,16 +13,20 @@ const ATTEMPTS_MAX: usize = 300;
 /// A caller with a credential and a source address.
 #[derive(Clone)]
 pub struct Api {
+    /// Its connections.
     pub http: reqwest::Client,
+    /// Its bearer token.
     pub token: String,
     webs: Vec<SocketAddr>,
 }
 
 impl Api {
+    /// A caller at 127.0.0.1.
     pub fn new(deployment: &Deployment, token: String) -> anyhow::Result<Self> {
         Ok(Self { http: http(0)?, token, webs: deployment.brokers.iter().map(|broker| broker.web).collect() })
     }
 
+    /// Another caller on the same connections.
     pub fn with_token(&self, token: String) -> Self {
         Self { token, ..self.clone() }
     }
@@ -37,15 +41,17 @@ impl Api {
         self.webs[broker % self.webs.len()]
     }
 
+    /// Sends a `POST` with [`Api::send`].
     pub async fn post(&self, broker: usize, path: &str, body: Value) -> anyhow::Result<Value> {
         self.send(broker, Method::POST, path, body).await
     }
 
+    /// Applies objects at the first broker.
     pub async fn apply(&self, objects: &[Value]) -> anyhow::Result<()> {
         self.post(0, "/api/v1/apply", json!({ "objects": objects })).await.map(drop)
     }
 
-    /// Sends a request, and again while it is rate limited.
+    /// Sends a request, and again while it is rate limited or shed.
     pub async fn send(&self, broker: usize, method: Method, path: &str, body: Value) -> anyhow::Result<Value> {
         for _ in 0..ATTEMPTS_MAX {
             let request = self.http.request(method.clone(), format!("https://{}{path}", self.web(broker)));
@@ -67,6 +73,7 @@ pub fn address_in(network: usize) -> IpAddr {
     [127, (network >> 8) as u8, network as u8, 1].into()
 }
 
+/// Returns a string field of a response.
 pub fn text(answer: &Value, field: &str) -> anyhow::Result<String> {
     answer[field].as_str().map(str::to_owned).with_context(|| format!("an answer lacks `{field}`"))
 }

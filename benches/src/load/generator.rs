@@ -1,4 +1,4 @@
-//! A process with many ends. It takes one order per line, and answers each with a list of numbers.
+//! A process with many ends. It takes one order per line, and answers each with a list.
 
 use std::ops::Range;
 use std::path::{Path, PathBuf};
@@ -19,12 +19,14 @@ use selvedge_proto::control::{HostReport, RulesTaken, from_end, host_report};
 use selvedge_proto::frame::Transport;
 use selvedge_session::{Client, Options, Tunnel};
 use serde::{Deserialize, Serialize};
+use serde_json::{Value, json};
 use tokio::io::{AsyncBufReadExt as _, AsyncReadExt as _, AsyncWriteExt as _, BufReader};
 use tokio::task::JoinHandle;
 use tokio::time::{Instant, sleep, sleep_until, timeout};
 
-use crate::organisation::Size;
-use crate::trouble;
+use super::offer::{self, Stage};
+use super::organisation::Size;
+use super::trouble;
 
 /// What has not worked by then has failed, and counts with this time.
 pub const PATIENCE: Duration = Duration::from_secs(120);
@@ -34,25 +36,34 @@ const IN_FLIGHT: usize = 4;
 /// The first line: what to run.
 #[derive(Clone, Serialize, Deserialize)]
 pub struct Share {
+    /// The whole organisation.
     pub size: Size,
+    /// Holds the ends' state directories.
     pub states: PathBuf,
+    /// The application's port.
     pub port: u16,
     /// The process with the first connector also runs the agents.
     pub connectors: Range<usize>,
+    /// The numbers of its clients.
     pub clients: Range<usize>,
 }
 
 /// Clients are counted from the first of the process.
 #[derive(Serialize, Deserialize)]
+#[expect(missing_docs, reason = "each order describes its fields")]
 pub enum Order {
     /// Opens sessions, and leaves them idle.
     Hold { clients: Range<usize>, each: usize },
     /// Opens sessions at random times. Answers with the milliseconds from each planned start to the first answered byte.
     Open { clients: Range<usize>, count: usize, within: Duration },
+    /// Opens sessions of random clients, and answers with an [`offer::Offered`] for each.
+    Offer(Vec<Stage>),
     /// Answers how many of the idle sessions no longer work.
     Lost,
     /// Starts sending frames.
     Send { client: usize },
+    /// The same on the oldest idle session. Answers when its first frame came back, or nothing if it no longer works.
+    SendOnHeld { client: usize },
     /// Fails if the last of those sessions has ended.
     StillSending,
     /// Answers, for each of those sessions, when its last frame came back, in milliseconds since boot.
@@ -77,6 +88,7 @@ struct Generator {
     marked: Vec<(usize, bool)>,
 }
 
+/// Milliseconds since boot, which all processes agree on.
 pub fn now_ms() -> f64 {
     selvedge_proto::clock::since_boot().as_secs_f64() * 1e3
 }
@@ -94,13 +106,13 @@ pub async fn serve() -> anyhow::Result<()> {
     let mut generator = Generator { share, clients, held: Vec::new(), senders: Vec::new(), marked: Vec::new() };
     println!("[]");
     while let Some(line) = lines.next_line().await? {
-        println!("{}", serde_json::to_string(&generator.obey(serde_json::from_str(&line)?).await?)?);
+        println!("{}", generator.obey(serde_json::from_str(&line)?).await?);
     }
     Ok(())
 }
 
 impl Generator {
-    async fn obey(&mut self, order: Order) -> anyhow::Result<Vec<f64>> {
+    async fn obey(&mut self, order: Order) -> anyhow::Result<Value> {
         match order {
             Order::Hold { clients, each } => {
                 let opening = stream::iter(clients.flat_map(|at| vec![at; each])).map(|at| self.insist(at));
@@ -110,7 +122,11 @@ impl Generator {
             Order::Open { clients, count, within } => {
                 let begun = Instant::now();
                 let one = |_| self.time(rand::random_range(clients.clone()), begun + within.mul_f64(rand::random()));
-                return Ok(join_all((0..count).map(one)).await);
+                return Ok(join_all((0..count).map(one)).await.into());
+            }
+            Order::Offer(stages) => {
+                let sessions = offer::run(&stages, || self.open(rand::random_range(0..self.clients.len()))).await?;
+                return Ok(serde_json::to_value(sessions)?);
             }
             Order::Lost => {
                 let mut lost = 0.0;
@@ -118,7 +134,7 @@ impl Generator {
                     let answered = timeout(PATIENCE, exchange(tunnel, self.share.clients.start)).await;
                     lost += f64::from(!matches!(answered, Ok(Ok(()))));
                 }
-                return Ok(vec![lost]);
+                return Ok(json!([lost]));
             }
             Order::StillSending => {
                 ensure!(self.senders.last().is_some_and(|it| !it.is_finished()), "a session has ended too early");
@@ -127,9 +143,17 @@ impl Generator {
                 let tunnel = self.insist(client).await?;
                 self.senders.push(tokio::spawn(send_frames(tunnel, self.share.clients.start + client)));
             }
+            Order::SendOnHeld { client } => {
+                let n = self.share.clients.start + client;
+                let mut tunnel = self.held.remove(0);
+                if matches!(timeout(PATIENCE, exchange(&mut tunnel, n)).await, Ok(Ok(()))) {
+                    self.senders.push(tokio::spawn(send_frames(tunnel, n)));
+                    return Ok(json!([now_ms()]));
+                }
+            }
             Order::LastFrames => {
                 let ended = timeout(PATIENCE, try_join_all(self.senders.drain(..))).await;
-                return Ok(ended.context("a disabled user's session goes on")??);
+                return Ok(ended.context("a disabled user's session goes on")??.into());
             }
             Order::Mark { clients, broker } => {
                 for at in clients {
@@ -144,22 +168,27 @@ impl Generator {
                 released(&self.share.states.join(format!("device{}", self.share.clients.start + client))).await?;
                 self.clients.insert(client, start_client(&self.share, self.share.clients.start + client).await?);
             }
-            Order::TimedOut => return Ok(vec![trouble::timed_out().into()]),
+            Order::TimedOut => return Ok(json!([trouble::timed_out()])),
             Order::Recover { spare } => {
                 let recovering =
                     stream::iter(self.marked.iter().filter(|it| it.1 == spare)).map(|(at, _)| self.recover(*at));
-                return recovering.buffer_unordered(IN_FLIGHT).try_collect().await;
+                return Ok(recovering.buffer_unordered(IN_FLIGHT).try_collect::<Vec<f64>>().await?.into());
             }
         }
-        Ok(Vec::new())
+        Ok(json!([]))
     }
 
     /// Opens a session, and waits for the application's first answer.
-    async fn open(&self, at: usize) -> anyhow::Result<Tunnel> {
+    fn open(&self, at: usize) -> impl Future<Output = anyhow::Result<Tunnel>> + use<> {
         let n = self.share.clients.start + at;
-        let mut tunnel = self.clients[at].open(&self.share.size.host(n), self.share.port, Transport::Tcp).await?;
-        timeout(PATIENCE, exchange(&mut tunnel, n)).await??;
-        Ok(tunnel)
+        let client = self.clients[at].clone();
+        let host = self.share.size.host(n);
+        let port = self.share.port;
+        async move {
+            let mut tunnel = client.open(&host, port, Transport::Tcp).await?;
+            timeout(PATIENCE, exchange(&mut tunnel, n)).await??;
+            Ok(tunnel)
+        }
     }
 
     async fn time(&self, at: usize, planned: Instant) -> f64 {

@@ -16,8 +16,10 @@ use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 use tempfile::TempDir;
 
-use crate::api::{Api, text};
+use super::api::{Api, text};
 
+/// Administrators of an organisation.
+pub const ADMINS: usize = 20;
 /// A single directory would take minutes, at the rate that brokers allow it.
 const DIRECTORIES: usize = 10;
 const MEMBERSHIPS: usize = 3;
@@ -26,18 +28,25 @@ const CONNECTORS_PER_GROUP: usize = 4;
 const ENDS_PER_NETWORK: usize = 200;
 const IN_FLIGHT: usize = 96;
 
+/// How many objects of each kind an organisation has.
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]
 pub struct Size {
+    /// Spread over ten directories.
     pub users: usize,
+    /// Each lets one group reach one segment.
     pub policies: usize,
     /// There are as many groups.
     pub segments: usize,
+    /// One for each of the first users.
     pub clients: usize,
+    /// In groups of four.
     pub connectors: usize,
+    /// All at one site.
     pub agents: usize,
 }
 
 impl Size {
+    /// The proportions for so many thousand clients.
     pub fn new(thousands: usize) -> Self {
         let clients = 1_000 * thousands;
         let (segments, connectors, agents) = (clients / 10, clients / 10, clients / 50);
@@ -60,7 +69,9 @@ impl Size {
     }
 }
 
+/// An organisation that exists in a cluster.
 pub struct Organisation {
+    /// What it consists of.
     pub size: Size,
     /// Administrators, each with a token of their own.
     pub admins: Vec<Api>,
@@ -74,7 +85,7 @@ impl Organisation {
     /// `port` is that of every application.
     pub async fn create(deployment: &Deployment, api: &Api, size: Size, port: u16) -> anyhow::Result<Self> {
         let directories = (0..DIRECTORIES).map(|n| api.with_token(deployment.directory(&format!("d{n}")))).collect();
-        let admins = each(crate::disturb::VIEWERS, async |n| {
+        let admins = each(ADMINS, async |n| {
             let made = api.post(0, "/api/v1/tokens", json!({ "name": format!("admin{n}"), "role": "admin" })).await?;
             Ok(api.with_token(text(&made, "token")?))
         });
@@ -97,6 +108,7 @@ impl Organisation {
         Ok(this)
     }
 
+    /// The directory that holds every end's state directory.
     pub fn states(&self) -> PathBuf {
         self.states.path().to_owned()
     }
@@ -138,10 +150,12 @@ impl Organisation {
     }
 }
 
+/// The name of the user with this number.
 pub fn user_name(n: usize) -> String {
     format!("u{n}@corp.test")
 }
 
+/// A segment with one TCP port, for [`Api::apply`].
 pub fn segment(name: &str, host: &str, port: u16, connector_group: &str) -> Value {
     let (tcp, groups) = ([port.to_string()], [connector_group]);
     json!({ "Segment": { "name": name, "hosts": [host], "tcp": tcp, "connector_groups": groups } })
