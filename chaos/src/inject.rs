@@ -7,15 +7,16 @@ use std::time::Duration;
 use anyhow::{Context as _, bail, ensure};
 use futures::future::try_join_all;
 use rustix::process::Signal;
+use selvedge_launcher::CpuCap;
 use tokio::time::{sleep, timeout};
 
-use crate::disaster;
 use crate::lab::{Lab, Rule, port};
 use crate::load::watch;
 use crate::observed::Injected;
 use crate::plan::{Action, Kind, Machines};
 use crate::report::describe;
 use crate::run::{Run, say};
+use crate::{disaster, overload};
 
 /// Time limit for a process to stop, and for a broker to become ready again.
 const RESTART_LIMIT: Duration = Duration::from_secs(40);
@@ -33,6 +34,7 @@ pub(crate) fn lacks(lab: &Lab, action: Action) -> Option<&'static str> {
         Action::FillDisk | Action::StallDisk if !lab.disks.iter().all(|disk| disk.is_real()) => {
             Some("root, loop devices and `mkfs.ext4`")
         }
+        Action::Overload if !CpuCap::is_available() => Some(CpuCap::NEEDS),
         _ => None,
     }
 }
@@ -102,8 +104,8 @@ async fn record(
     };
     let revoke = async {
         sleep(if is_brief { Duration::ZERO } else { Duration::from_secs(1) }).await;
-        // A disaster chooses its own moment.
-        if !action.is_disaster() {
+        // Disasters and overloads choose their own moment.
+        if !action.is_disaster() && action != Action::Overload {
             run.revoke.send_replace(());
         }
     };
@@ -195,6 +197,7 @@ async fn on_machine(run: &Run, action: Action, machine: usize, lasts: Duration) 
             ensure!(status.contains("(stopped)"), "the process was not stopped");
             "the kernel reported the process as stopped".to_owned()
         }
+        (Action::Overload, _) => Box::pin(overload::inject(run, machine, lasts)).await?,
         (Action::Move, _) => {
             let address = lab.network.move_away(machine)?;
             sleep(lasts).await;

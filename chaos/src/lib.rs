@@ -14,6 +14,7 @@ mod judge;
 mod lab;
 mod load;
 mod observed;
+mod overload;
 pub mod plan;
 pub mod report;
 mod run;

@@ -16,7 +16,11 @@ use tokio_util::sync::CancellationToken;
 use crate::report::Outcome;
 
 /// Runs its arguments, with `$0` as a private file system. Processes cannot end while their disk is frozen.
+/// The janitors of CPU limits must remove their cgroups before the namespaces end.
 const IN_NAMESPACES: &str = r#"mount -t tmpfs -o mode=700 chaos "$0" && "$@"; status=$?
+for cgroup in /sys/fs/cgroup/"${0##*/}"-* /sys/fs/cgroup/cpu/"${0##*/}"-*; do
+  for _ in $(seq 100); do [ -d "$cgroup" ] && sleep 0.05; done
+done
 if mountpoint -q "$0"; then
   for disk in "$0"/*/disk; do mountpoint -q "$disk" && fsfreeze --unfreeze "$disk"; done 2>/dev/null
   umount --lazy "$0"

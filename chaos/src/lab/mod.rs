@@ -13,6 +13,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
+use anyhow::Context as _;
 use selvedge_demo::receiver::Receiver;
 use selvedge_launcher::{Cli, Process};
 use tokio::sync::Mutex;
@@ -20,7 +21,7 @@ use tokio::sync::Mutex;
 pub(crate) use clock::libfaketime;
 pub(crate) use network::{Network, Rule};
 pub(crate) use openssh::OpenSsh;
-pub(crate) use provision::{Directory, RECEIVER, user_name};
+pub(crate) use provision::{Directory, GREEDY_CLIENTS, RECEIVER, user_name};
 pub(crate) use recovery::Epoch;
 
 use crate::plan::{Deployment, Kind, Machines};
@@ -35,7 +36,7 @@ pub(crate) mod port {
     pub(crate) const PEER: u16 = 17_300;
     pub(crate) const OPS: u16 = 17_400;
     pub(crate) const RECEIVER: u16 = 17_600;
-    /// The SOCKS proxy of a laptop's user; that of its leaver is the next.
+    /// The SOCKS proxy of a laptop's user; those of its leaver and of any greedy clients follow.
     pub(crate) const PROXY: u16 = 17_700;
 }
 
@@ -116,6 +117,11 @@ impl Lab {
 
     pub(crate) fn web(&self, broker: usize) -> std::net::SocketAddr {
         self.network.address(broker, port::WEB)
+    }
+
+    /// Begins with the name of the run's directory, by which the sandbox finds it.
+    pub(crate) fn cgroup_name(&self, machine: usize) -> anyhow::Result<String> {
+        Ok(format!("{}-{machine}", self.dir.file_name().context("the run's directory has no name")?.display()))
     }
 
     pub(crate) async fn is_ready(&self, broker: usize) -> bool {

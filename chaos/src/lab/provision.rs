@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::ffi::OsString;
+use std::ops::Range;
 use std::path::PathBuf;
 use std::time::Duration;
 
@@ -17,6 +18,9 @@ use crate::plan::{Deployment, Kind, Machine};
 
 /// The name of the log receiver.
 pub(crate) const RECEIVER: &str = "chaos-siem";
+/// The numbers of the greedy user's clients on a laptop. Each asks for only a few sessions at a time.
+pub(crate) const GREEDY_CLIENTS: Range<u16> = 2..16;
+const GREEDY: &str = "greedy@chaos.test";
 /// Its members are denied everything.
 const REVOKED: &str = "chaos-revoked";
 /// Users whose display names the load changes and reads.
@@ -143,6 +147,8 @@ impl Lab {
             members.extend([json!({ "value": own }), json!({ "value": leaver })]);
             leavers.insert(laptop, leaver);
         }
+        let greedy = user(GREEDY.to_owned()).await?;
+        members.push(json!({ "value": greedy }));
         for group in &self.deployment.groups {
             create("Groups", json!({ "displayName": group, "members": members })).await?;
         }
@@ -177,20 +183,46 @@ impl Lab {
         }
         for is_leaver in [false, true].into_iter().filter(|_| *kind == Kind::Laptop) {
             let device = if is_leaver { format!("{name}.leaver") } else { name.clone() };
-            let code = self.cli.join_token("device", &device, &user_name(&self.deployment, machine, is_leaver)).await?;
-            let state = self.path(machine, &u8::from(is_leaver).to_string());
-            cli.enrol("device", &device, &code, web, state.as_ref()).await?;
-            let listen = self.network.local(machine, port::PROXY + u16::from(is_leaver)).to_string();
-            let via: Vec<String> =
-                self.network.via(machine).iter().map(|(edge, proxy)| format!("--via={edge}={proxy}")).collect();
-            let arguments = ["client", "proxy", "--state", &state, "--listen", &listen]
-                .into_iter()
-                .chain(via.iter().map(String::as_str));
-            processes.push(self.process(machine, &device, &arguments.collect::<Vec<_>>()));
+            let user = user_name(&self.deployment, machine, is_leaver);
+            processes.push(self.enrol_client(&cli, machine, is_leaver.into(), &device, &user).await?);
         }
         let mut service = self.services[machine].lock().await;
         service.processes = processes;
         service.start()
+    }
+
+    /// Starts the greedy user's clients on a laptop, unless they run already.
+    pub(crate) async fn start_greedy_clients(&self, laptop: usize) -> anyhow::Result<()> {
+        let cli = self.cli_of(laptop).await;
+        let mut service = self.services[laptop].lock().await;
+        for number in service.processes.len() as u16..GREEDY_CLIENTS.end {
+            let device = format!("{}.greedy-{number}", self.deployment.name(laptop));
+            let process = self.enrol_client(&cli, laptop, number, &device, GREEDY).await?;
+            service.processes.push(process);
+            service.start()?;
+        }
+        Ok(())
+    }
+
+    /// Returns the process of a laptop's client with this number, which is not started yet.
+    async fn enrol_client(
+        &self,
+        cli: &Cli,
+        machine: usize,
+        number: u16,
+        device: &str,
+        user: &str,
+    ) -> anyhow::Result<Process> {
+        let code = self.cli.join_token("device", device, user).await?;
+        let state = self.path(machine, &number.to_string());
+        cli.enrol("device", device, &code, self.web(0), state.as_ref()).await?;
+        let listen = self.network.local(machine, port::PROXY + number).to_string();
+        let via: Vec<String> =
+            self.network.via(machine).iter().map(|(edge, proxy)| format!("--via={edge}={proxy}")).collect();
+        let arguments = ["client", "proxy", "--state", &state, "--listen", &listen]
+            .into_iter()
+            .chain(via.iter().map(String::as_str));
+        Ok(self.process(machine, device, &arguments.collect::<Vec<_>>()))
     }
 
     /// Restarts a leaver's client with a new one-time code: disabling a user ends their sign-ins.

@@ -1,7 +1,7 @@
 //! What users, a directory and an operator do during a run.
 
 pub(crate) mod directory;
-mod sessions;
+pub(crate) mod sessions;
 pub(crate) mod transfer;
 pub(crate) mod watch;
 

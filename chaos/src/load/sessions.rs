@@ -54,17 +54,19 @@ async fn serve(run: Arc<Run>, connector: usize, mut stream: TcpStream) -> Option
 }
 
 /// One question and its answer, in a session of their own.
-pub(super) async fn short(run: Arc<Run>, laptop: usize, application: usize) {
+pub(crate) async fn ask(run: &Run, laptop: usize, client: u16, application: usize) -> Result<(), Failure> {
     let ask = async {
-        let mut stream = dial(&run, laptop, false, application).await?;
+        let mut stream = dial(run, laptop, client, application).await?;
         stream.write_u64(SHORT).await?;
         ensure!(stream.read_u64().await? == SHORT, "unexpected response");
         Ok(())
     };
-    let ask = async {
-        timeout(SHORT_TIMEOUT, ask).await.map_err(|_| Failure::Hung)?.map_err(|error| Failure::Error(error.to_string()))
-    };
-    timed(&run, Asked::Session(laptop, application), ask).await;
+    timeout(SHORT_TIMEOUT, ask).await.map_err(|_| Failure::Hung)?.map_err(|error| Failure::Error(error.to_string()))
+}
+
+/// The same, recorded for the judges.
+pub(super) async fn short(run: Arc<Run>, laptop: usize, application: usize) {
+    timed(&run, Asked::Session(laptop, application), ask(&run, laptop, 0, application)).await;
 }
 
 /// Like a user of ssh: waits for ever, and connects again when the session breaks.
@@ -86,7 +88,7 @@ pub(super) async fn open(
     application: usize,
 ) -> Option<tokio::task::JoinHandle<()>> {
     let dialled_ms = run.now_ms();
-    let mut stream = dial(run, laptop, is_leaver, application).await.ok()?;
+    let mut stream = dial(run, laptop, is_leaver.into(), application).await.ok()?;
     let index = {
         let sessions = &mut run.observed.lock().sessions;
         sessions.push(Session { laptop, application, is_leaver, dialled_ms, ..Session::default() });
@@ -98,9 +100,9 @@ pub(super) async fn open(
 }
 
 /// Connects through a client's SOCKS proxy (RFC 1928).
-pub(super) async fn dial(run: &Run, laptop: usize, is_leaver: bool, application: usize) -> anyhow::Result<TcpStream> {
+pub(super) async fn dial(run: &Run, laptop: usize, client: u16, application: usize) -> anyhow::Result<TcpStream> {
     let (network, Application { host, port }) = (&run.lab.network, &run.lab.deployment.applications[application]);
-    let mut stream = network.socket(laptop)?.connect(network.local(laptop, port::PROXY + u16::from(is_leaver))).await?;
+    let mut stream = network.socket(laptop)?.connect(network.local(laptop, port::PROXY + client)).await?;
     stream.write_all(&[5, 1, 0]).await?;
     stream.read_exact(&mut [0; 2]).await?;
     stream.write_all(&[&[5, 1, 0, 3, host.len() as u8], host.as_bytes(), &port.to_be_bytes()].concat()).await?;

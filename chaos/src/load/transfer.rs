@@ -59,7 +59,7 @@ struct Transfer {
 impl Transfer {
     /// Returns when the first byte has come back.
     async fn open(run: &Run, openssh: &OpenSsh, laptop: usize, application: usize) -> anyhow::Result<Self> {
-        let mut session = sessions::dial(run, laptop, false, application).await?;
+        let mut session = sessions::dial(run, laptop, 0, application).await?;
         session.write_u64(sessions::SSH).await?;
         // ssh has no SOCKS client, and a ProxyCommand could outlive a run that is killed.
         let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).await?;

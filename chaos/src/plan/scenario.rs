@@ -71,6 +71,7 @@ pub(crate) enum Action {
     Corrupt(Damaged),
     FillDisk,
     StallDisk,
+    Overload,
     Move,
     /// Drops packets in both directions; with a time, by turns for that long and not for that long.
     Cut(Option<Duration>),
@@ -120,6 +121,7 @@ impl Action {
             Self::Corrupt(_) => "corrupt",
             Self::FillDisk => "fill_disk",
             Self::StallDisk => "stall_disk",
+            Self::Overload => "overload",
             Self::Move => "move",
             Self::Cut(_) => "cut",
             Self::Block => "block",
@@ -147,7 +149,9 @@ impl Action {
         match self {
             Self::Kill | Self::PowerOff => (&[Broker, Connector, Receiver], "brokers, connectors and the receiver"),
             Self::Freeze | Self::Restart | Self::Upgrade => (&[Broker, Connector], "brokers and connectors"),
-            Self::Destroy | Self::Corrupt(_) | Self::FillDisk | Self::StallDisk => (&[Broker], "brokers"),
+            Self::Destroy | Self::Corrupt(_) | Self::FillDisk | Self::StallDisk | Self::Overload => {
+                (&[Broker], "brokers")
+            }
             Self::Move => (&[Laptop], "laptops"),
             _ => (&[Broker, Connector, Laptop, Receiver], "some of the machines: `others` belongs after `from`"),
         }
@@ -259,6 +263,7 @@ struct Written {
     corrupt: Option<Target>,
     fill_disk: Option<Target>,
     stall_disk: Option<Target>,
+    overload: Option<Target>,
     r#move: Option<Target>,
     cut: Option<Target>,
     block: Option<Target>,
@@ -311,6 +316,7 @@ impl TryFrom<Written> for Fault {
             (Action::Corrupt(it.file.unwrap_or(Damaged::Log)), it.corrupt),
             (Action::FillDisk, it.fill_disk),
             (Action::StallDisk, it.stall_disk),
+            (Action::Overload, it.overload),
             (Action::Move, it.r#move),
             (Action::Cut(it.every.map(|every| every.0)), it.cut),
             (Action::Block, it.block),

@@ -47,6 +47,19 @@ fn ssh_survives_outages_and_restarts_of_connectors_with_one_broker() {
 }
 
 #[test]
+#[ignore = "interop"]
+fn overloaded_brokers_keep_their_sessions() {
+    let place = Place::new();
+    let out = tempfile::tempdir().expect("a directory");
+    let config = small_deployment(&place, out.path());
+    let mut command =
+        place.command(&["chaos", "run", "--jobs", "1", "--config", text(&config), "--out", text(out.path())]);
+    let ran = command.args(["broker-overloaded", "single-broker-overloaded"]).output().expect("the binary runs");
+    assert!(ran.status.success(), "{}", said(&ran));
+    place.is_clean();
+}
+
+#[test]
 fn a_scenario_with_ssh_says_what_to_install() {
     let (place, out) = (Place::new(), tempfile::tempdir().expect("a directory"));
     let mut command = place.command(&["chaos", "run", "connectors-offline", "--out", text(out.path())]);
