@@ -101,12 +101,21 @@ impl Deployment {
         self.read(number, path).as_deref().map(parse)
     }
 
+    /// Requests `/api/v1/PATH` from one broker, and returns the response's `Retry-After`, if any.
+    pub fn retry_after_s(&self, number: usize, path: &str) -> Option<u64> {
+        let response = block_on(async { self.request(number, path).send().await }).ok()?;
+        response.headers().get("retry-after")?.to_str().ok()?.parse().ok()
+    }
+
     fn read(&self, number: usize, path: &str) -> Option<String> {
+        block_on(async { self.request(number, path).send().await?.error_for_status()?.text().await }).ok()
+    }
+
+    fn request(&self, number: usize, path: &str) -> reqwest::RequestBuilder {
         let from_environment = self.env.iter().find(|(name, _)| name == "SELVEDGE_TOKEN");
         let token = from_environment.map_or(&self.owner_token, |(_, token)| token);
         let url = format!("https://{}/api/v1/{path}", self.brokers[number].web);
-        let request = self.client.get(url).bearer_auth(token).timeout(TIMEOUT);
-        block_on(async { request.send().await?.error_for_status()?.text().await }).ok()
+        self.client.get(url).bearer_auth(token).timeout(TIMEOUT)
     }
 }
 
