@@ -22,6 +22,10 @@ const WRITE_BUFFER_BYTES: usize = 32 << 20;
 const WAL_BYTES_MAX: u64 = 256 << 20;
 /// Number of RocksDB's own info log files to keep.
 const INFO_LOG_FILES: usize = 4;
+/// Size at which the next info log is started. By default, only a restart does that.
+const INFO_LOG_BYTES: usize = 1 << 20;
+/// Size at which the manifest, which grows with every flush and compaction, is rewritten. The default is 1 GiB.
+const MANIFEST_BYTES: usize = 1 << 20;
 /// Unsynced writes are flushed to disk in chunks of this size.
 pub(super) const WRITE_OUT_BYTES: u64 = 256 << 10;
 /// Threads for flushes and compactions.
@@ -216,6 +220,8 @@ pub(super) fn options() -> Options {
     options.set_allow_concurrent_memtable_write(false);
     options.set_max_open_files(OPEN_FILES_MAX);
     options.set_keep_log_file_num(INFO_LOG_FILES);
+    options.set_max_log_file_size(INFO_LOG_BYTES);
+    options.set_max_manifest_file_size(MANIFEST_BYTES);
     options.set_log_level(LogLevel::Warn);
     options.set_compression_type(DBCompressionType::Lz4);
     // Otherwise the next sync of the log waits until all of this data is on disk.
@@ -273,4 +279,24 @@ pub(super) fn failed(what: &'static str, path: &Path, error: rocksdb::Error) -> 
         return Error::EngineDamaged { path: path.to_owned(), source: Arc::new(error) };
     }
     Error::Engine { what, source: Arc::new(error) }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_database_whose_contents_do_not_grow_stays_small() {
+        let dir = tempfile::tempdir().unwrap();
+        let db = Database::new(DB::open(&options(), dir.path()).unwrap());
+        // The manifest records the first and last key of every table that is written.
+        let key = vec![7_u8; MANIFEST_BYTES / 32];
+        for round in 0..40_u8 {
+            db.put(&key, [round]).unwrap();
+            db.compact_range(None::<&[u8]>, None::<&[u8]>);
+        }
+        let files = std::fs::read_dir(dir.path()).unwrap();
+        let bytes: u64 = files.filter_map(|file| file.unwrap().metadata().ok()).map(|file| file.len()).sum();
+        assert!(bytes < 2 * MANIFEST_BYTES as u64, "{bytes}");
+    }
 }
