@@ -181,12 +181,14 @@ pub fn each_block(
 
 /// Indexes the segments that are no longer written, so that searches do not have to, and forgets deleted ones. Blocks.
 pub fn index_all(journal: &Journal) -> Result<(), selvedge_storage::Error> {
+    // First, because indexing fails on a full disk, or if retention deletes a segment meanwhile.
+    let forgotten = forget_indexes(&dir(journal.root()), journal.root());
     for stream in streams(journal.root())? {
         for segment in segment_starts(journal.root(), stream)? {
             index(journal, stream, segment)?;
         }
     }
-    forget_indexes(&dir(journal.root()), journal.root())
+    forgotten
 }
 
 fn index(journal: &Journal, stream: StreamId, segment: u64) -> Result<Index, selvedge_storage::Error> {

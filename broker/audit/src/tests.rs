@@ -384,3 +384,20 @@ async fn delivery_skips_damaged_segments_of_earlier_streams_and_continues() {
     stop.cancel();
     exporter.await.unwrap();
 }
+
+#[test]
+fn indexes_of_deleted_segments_are_removed_even_if_indexing_fails() {
+    let dir = TempDir::new().unwrap();
+    let journal = two_boots(&dir.path().join("audit"), small());
+    crate::index_all(&journal).unwrap();
+    let indexes = |stream: StreamId| dir.path().join("audit-index").join(stream.to_string());
+    for segment in stored::Stored::of(journal.root(), EARLIER).unwrap() {
+        journal.delete(&segment).unwrap();
+    }
+    let unwritable = std::fs::read_dir(indexes(OWN)).unwrap().next().unwrap().unwrap().path();
+    std::fs::remove_file(&unwritable).unwrap();
+    std::fs::create_dir(&unwritable).unwrap();
+    assert!(indexes(EARLIER).exists());
+    assert!(crate::index_all(&journal).is_err());
+    assert!(!indexes(EARLIER).exists());
+}

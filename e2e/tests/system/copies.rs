@@ -1,12 +1,13 @@
-//! Audit records of a broker that is lost for good.
+//! Copies of audit records, which are kept in case their broker is lost for good.
 
 use std::collections::BTreeSet;
+use std::path::PathBuf;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use selvedge_e2e::shop::Stop;
-use selvedge_e2e::{Deployment, binary, scim_user, text, wait};
+use selvedge_e2e::{Deployment, binary, scim_user, text, wait, wait_for};
 use serde_json::Value;
 
 use crate::syslog::ids;
@@ -76,5 +77,27 @@ fn the_records_of_a_lost_broker_are_delivered_by_another_one_and_the_missing_end
         let report: Value = serde_json::from_slice(&verified.stdout).expect("JSON");
         assert_eq!(report["problems"], serde_json::json!([]));
         report["unsealed"] == 0 && report["sealed_by_others"].as_u64() > Some(0)
+    });
+}
+
+#[test]
+fn copies_that_no_receiver_needs_are_deleted_before_they_reach_the_audit_quota() {
+    let env = [("AUDIT_MAX_SIZE", "1MiB"), ("LOST_AFTER_S", "3")];
+    let env = env.map(|(name, value)| (format!("SELVEDGE_BROKER_{name}"), value.to_owned()));
+    let deployment = Deployment::start_with(binary(), 2, env.into());
+    let token = deployment.directory("people");
+    let entries = |dir: PathBuf| std::fs::read_dir(dir).into_iter().flatten().flatten().map(|entry| entry.path());
+    let mut users = 0..;
+    let mut add_user = || {
+        let name = format!("user{}@test.example", users.next().expect("a number"));
+        scim_user(deployment.brokers[0].web, &token, &name);
+    };
+    let first = wait_for("a copy", || {
+        add_user();
+        entries(deployment.path("b2/audit-copies")).flat_map(entries).min()
+    });
+    wait("its first segment to be deleted", || {
+        add_user();
+        !first.exists()
     });
 }

@@ -6,10 +6,13 @@ use std::{
     io::Write as _,
     os::unix::fs::OpenOptionsExt as _,
     path::{Path, PathBuf},
+    time::{Duration, Instant},
 };
 
 use super::{
-    Record, SEGMENT_BYTES, StreamId, record,
+    Options, Record, StreamId,
+    journal::QUOTA_SEGMENTS,
+    record,
     recover::{Head, recover},
     segment::{Segment, segments},
 };
@@ -24,7 +27,21 @@ pub struct Copy {
     stream: StreamId,
     /// The last record; its number is 0 if there is none.
     head: Head,
-    open: Option<(File, u64)>,
+    open: Option<Open>,
+}
+
+/// The segment that is being written.
+struct Open {
+    file: File,
+    size: u64,
+    since: Instant,
+}
+
+impl Open {
+    fn is_due(&self, options: Options) -> bool {
+        self.size >= options.segment_bytes.min(options.quota_bytes / QUOTA_SEGMENTS)
+            || self.since.elapsed() >= Duration::from_millis(options.segment_age_ms)
+    }
 }
 
 impl Copy {
@@ -42,10 +59,11 @@ impl Copy {
     }
 
     /// Stores records durably. Skips those that are here already; the first new one may leave a gap, because its broker
-    /// may have been copied elsewhere in the meantime.
+    /// may have been copied elsewhere in the meantime. Seals segments like a journal with these `options`, because only
+    /// sealed ones can be deleted.
     ///
     /// **Errors:** [`Error::AuditBroken`] if a record does not belong to the stream, or does not follow the one before.
-    pub fn append(&mut self, records: Vec<Vec<u8>>) -> Result<(), Error> {
+    pub fn append(&mut self, records: Vec<Vec<u8>>, options: Options) -> Result<(), Error> {
         let mut records: VecDeque<Record> = records
             .into_iter()
             .map(|bytes| Record::parse(bytes).map_err(|why| self.broken(why)))
@@ -63,13 +81,14 @@ impl Copy {
             record::frame_of(&mut bytes, record);
             head = Head { seq: record.seq, hash: record.hash };
         }
-        if !continues || self.open.as_ref().is_none_or(|(_, size)| *size > SEGMENT_BYTES) {
+        if !continues || self.open.as_ref().is_none_or(|open| open.is_due(options)) {
             let segment = Segment::new(&self.dir, first_seq);
             let file = OpenOptions::new().append(true).create(true).mode(0o600).open(&segment.path);
-            self.open = Some((file.map_err(Error::io("create", &segment.path))?, 0));
+            let file = file.map_err(Error::io("create", &segment.path))?;
+            self.open = Some(Open { file, size: 0, since: Instant::now() });
             sync_dir(&self.dir)?;
         }
-        if let Some((file, size)) = &mut self.open {
+        if let Some(Open { file, size, .. }) = &mut self.open {
             let written = file.write_all(&bytes).and_then(|()| file.sync_data());
             if let Err(error) = written {
                 // The next attempt may append to this file. If this fails too, opening the copy again repairs it.
@@ -111,7 +130,7 @@ pub fn delete_copied_before(root: &Path, stream: StreamId, needed_from: u64, is_
 
 #[cfg(test)]
 mod tests {
-    use super::super::{Journal, Options, Reader, verify_stream};
+    use super::super::{Journal, Reader, verify_stream};
     use super::*;
 
     const STREAM: StreamId = StreamId { broker: 7, boot: 1 };
@@ -130,24 +149,40 @@ mod tests {
     fn a_copy_verifies_like_the_original_and_continues_after_a_crash() {
         let (dir, records) = (tempfile::tempdir().unwrap(), records(9));
         let mut copy = Copy::open(dir.path(), STREAM).unwrap();
-        copy.append(records[..5].to_vec()).unwrap();
+        copy.append(records[..5].to_vec(), Options::default()).unwrap();
         drop(copy);
         let mut copy = Copy::open(dir.path(), STREAM).unwrap();
         assert_eq!(copy.next_seq(), 6);
-        copy.append(records[3..].to_vec()).unwrap();
+        copy.append(records[3..].to_vec(), Options::default()).unwrap();
         let report = verify_stream(dir.path(), STREAM).unwrap();
         assert_eq!((report.first_seq, report.records), (1, 9));
-        assert!(copy.append(vec![records[1].clone()]).is_ok(), "known records are skipped");
+        assert!(copy.append(vec![records[1].clone()], Options::default()).is_ok(), "known records are skipped");
         let foreign = StreamId { broker: 8, boot: 1 };
-        assert!(Copy::open(dir.path(), foreign).unwrap().append(records.clone()).is_err());
+        assert!(Copy::open(dir.path(), foreign).unwrap().append(records.clone(), Options::default()).is_err());
+    }
+
+    #[test]
+    fn delivered_records_are_deleted_under_a_small_quota_and_from_a_slow_stream() {
+        let small = Options { quota_bytes: 1_000, ..Options::default() };
+        let slow = Options { segment_age_ms: 0, ..Options::default() };
+        for options in [small, slow] {
+            let dir = tempfile::tempdir().unwrap();
+            let mut copy = Copy::open(dir.path(), STREAM).unwrap();
+            for record in records(9) {
+                copy.append(vec![record], options).unwrap();
+            }
+            delete_copied_before(dir.path(), STREAM, 8, false).unwrap();
+            let report = verify_stream(dir.path(), STREAM).unwrap();
+            assert_eq!((report.first_seq, report.records), (8, 2), "{options:?}");
+        }
     }
 
     #[test]
     fn a_copy_may_begin_late_and_is_deleted_once_delivered() {
         let (dir, records) = (tempfile::tempdir().unwrap(), records(9));
         let mut copy = Copy::open(dir.path(), STREAM).unwrap();
-        copy.append(records[2..4].to_vec()).unwrap();
-        copy.append(records[6..].to_vec()).unwrap();
+        copy.append(records[2..4].to_vec(), Options::default()).unwrap();
+        copy.append(records[6..].to_vec(), Options::default()).unwrap();
         let error = Reader::open(dir.path(), STREAM, 1).err().unwrap();
         assert!(matches!(error, Error::AuditGone { first: 3, .. }), "{error}");
         assert!(delete_copied_before(dir.path(), STREAM, 7, false).unwrap() > 0);

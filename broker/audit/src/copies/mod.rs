@@ -16,7 +16,7 @@ use selvedge_proto::relay::copies_server::{self, CopiesServer};
 use selvedge_proto::relay::{
     HeldReply, HeldRequest, HeldStream, RecordedReply, RecordedRequest, StoreReply, StoreRequest,
 };
-use selvedge_storage::audit::{Copy, Record as StoredRecord, Stored, StreamId, delete_copied_before, streams};
+use selvedge_storage::audit::{Copy, Options, Record as StoredRecord, Stored, StreamId, delete_copied_before, streams};
 use serde::{Deserialize, Serialize};
 use tonic::{Request, Response, Status};
 
@@ -137,10 +137,10 @@ impl Copies {
         }
     }
 
-    fn store(&self, stream: StreamId, records: Vec<Vec<u8>>) -> Result<u64, selvedge_storage::Error> {
+    fn store(&self, stream: StreamId, records: Vec<Vec<u8>>, quota_bytes: u64) -> Result<u64, selvedge_storage::Error> {
         let mut open = self.open.lock();
         let copy = self.copy(&mut open, stream)?;
-        copy.append(records)?;
+        copy.append(records, Options { quota_bytes, ..Options::default() })?;
         Ok(copy.next_seq())
     }
 
@@ -213,7 +213,7 @@ impl copies_server::Copies for CopiesService {
         let stream = StreamId { broker: caller, boot };
         let store = move || {
             let changes: Vec<Id> = records.iter().filter_map(|record| change_in(record)).collect();
-            let next_seq = copies.store(stream, records)?;
+            let next_seq = copies.store(stream, records, log.journal().quota_bytes())?;
             log.shared.changes.lock().safe(changes);
             if complete {
                 copies.complete(stream);
