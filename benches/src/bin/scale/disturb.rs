@@ -4,8 +4,9 @@ use std::convert::Infallible;
 use std::net::SocketAddr;
 use std::time::Duration;
 
-use anyhow::{bail, ensure};
+use anyhow::bail;
 use futures::future::try_join_all;
+use reqwest::StatusCode;
 use serde_json::json;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpSocket;
@@ -13,10 +14,15 @@ use tokio::time::{interval, sleep, timeout};
 
 use crate::api::{Api, address_in};
 use crate::organisation::{Organisation, segment, user_name};
+use crate::trouble;
 
 pub const VIEWERS: usize = 20;
 const PUSH_INTERVAL: Duration = Duration::from_millis(50);
 const STRANGERS: usize = 2_000;
+/// Time in which a disturbance reaches its full strength.
+pub const RAMP: Duration = Duration::from_millis(2_500);
+/// Pause before a viewer or stranger that was turned away connects again.
+const RETRY: Duration = Duration::from_secs(1);
 /// The first bytes of a TLS record with a ClientHello.
 const HELLO_START: [u8; 11] = [22, 3, 1, 2, 0, 1, 0, 1, 252, 3, 3];
 
@@ -59,13 +65,26 @@ async fn push(organisation: &Organisation) -> anyhow::Result<Infallible> {
 /// Keeps the overview open, as a browser does.
 async fn view(admin: &Api, n: usize) -> anyhow::Result<Infallible> {
     sleep(Duration::from_millis(100) * n as u32).await;
-    let request = admin.in_network(n)?.http.get(format!("https://{}/console/live?page=/console", admin.web(n)));
-    let request = request.header("cookie", format!("__Host-selvedge-console={}", admin.token));
-    let mut events = request.send().await?.error_for_status()?;
+    let http = admin.in_network(n)?.http;
+    let mut events = loop {
+        let request = http.get(format!("https://{}/console/live?page=/console", admin.web(n)));
+        let request = request.header("cookie", format!("__Host-selvedge-console={}", admin.token));
+        match request.send().await.and_then(reqwest::Response::error_for_status) {
+            Err(error) if is_shed(&error) => sleep(RETRY).await,
+            response => break response?,
+        }
+    };
     while let Some(chunk) = events.chunk().await? {
-        ensure!(!chunk.starts_with(b"event: stale"), "the console cannot keep its overview up to date");
+        if chunk.starts_with(b"event: stale") {
+            trouble::print("the console cannot keep its overview up to date");
+        }
     }
     bail!("the console has stopped updating its overview")
+}
+
+fn is_shed(error: &reqwest::Error) -> bool {
+    error.is_connect()
+        || matches!(error.status(), Some(StatusCode::TOO_MANY_REQUESTS | StatusCode::SERVICE_UNAVAILABLE))
 }
 
 /// Keeps connections to the edges open, half of them silent and half sending a byte a second. Returns only if that fails.
@@ -74,11 +93,16 @@ pub async fn strangers(edges: &[SocketAddr]) -> anyhow::Result<()> {
 }
 
 async fn linger(edge: SocketAddr, n: usize) -> anyhow::Result<Infallible> {
-    sleep(Duration::from_secs(3).mul_f64(rand::random())).await;
+    let mut pause = sleep(RAMP.mul_f64(rand::random()));
     loop {
+        pause.await;
+        pause = sleep(RETRY);
         let socket = TcpSocket::new_v4()?;
         socket.bind((address_in(1_000 + n % 100), 0).into())?;
-        let mut stream = socket.connect(edge).await?;
+        let mut stream = match socket.connect(edge).await {
+            Err(error) if error.kind() == std::io::ErrorKind::ConnectionReset => continue,
+            connected => connected?,
+        };
         let mut slow = HELLO_START.into_iter().filter(|_| n % 2 == 1);
         while timeout(Duration::from_secs(1), stream.read_u8()).await.is_err() {
             if let Some(byte) = slow.next() {

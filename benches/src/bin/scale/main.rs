@@ -3,6 +3,7 @@
 
 mod api;
 mod crowd;
+mod disk;
 mod disturb;
 mod generator;
 mod measure;
@@ -32,7 +33,7 @@ struct Args {
     /// Thousands of clients; users, policies, connectors and agents grow with them
     #[arg(long, default_value_t = 10, value_parser = clap::value_parser!(u8).range(1..=10))]
     thousands: u8,
-    /// Length of each timed phase
+    /// Length of each timed phase, over all of its rounds
     #[arg(long, default_value_t = 30, value_parser = clap::value_parser!(u64).range(5..=3_600))]
     seconds: u64,
     /// Instead, keep up churn for this many minutes, and fail if memory, descriptors or disk grow

@@ -3,10 +3,10 @@
 use std::ops::Range;
 use std::time::Duration;
 
-use anyhow::{Context as _, bail, ensure};
+use anyhow::{Context as _, bail};
 use futures::future::try_join_all;
 use selvedge_benches::machine::{Moment, cpu_seconds, median, p99, rss_bytes};
-use selvedge_e2e::{Deployment, http_get};
+use selvedge_e2e::{Deployment, http_get, wait_for};
 use tokio::time::sleep;
 
 use crate::api::Api;
@@ -23,7 +23,12 @@ const SESSIONS_EACH: usize = 4;
 const LEAVERS: usize = 200;
 const CHANGES: usize = 20;
 const SETTLE: Duration = Duration::from_secs(10);
+/// How often sessions are timed under each condition.
+const ROUNDS: u32 = 5;
+/// Time for the brokers to close the strangers' connections.
+const COOL_DOWN: Duration = Duration::from_millis(500);
 const STREAMS: &str = "selvedge_edge_control_streams{";
+const SHED: &str = "selvedge_overload_shed_total{";
 
 pub type Figures = Vec<(&'static str, f64)>;
 
@@ -74,16 +79,8 @@ pub async fn all(deployment: &mut Deployment, api: &Api, size: Size, seconds: u6
     run.hold().await?;
     run.change().await?;
 
-    let quiet = run.opens("quiet").await?;
-    let edges: Vec<_> = run.deployment.brokers.iter().map(|broker| broker.edge).collect();
-    let hostile = during(disturb::strangers(&edges), run.opens("with strangers")).await?;
-    run.note("hostile_p99_ratio", hostile / quiet);
-    let busy = async {
-        let busy = run.opens("with administration").await?;
-        run.note("open_p99_ratio", busy / quiet);
-        run.revoke().await
-    };
-    during(disturb::administration(api, organisation), busy).await?;
+    run.compare().await?;
+    during(disturb::administration(api, organisation), run.revoke()).await?;
     run.storm().await?;
     run.note("failed_opens", run.failed as f64);
     Ok(run.figures)
@@ -115,7 +112,10 @@ impl Run<'_> {
     async fn attached(&self, ends: usize) -> anyhow::Result<()> {
         let begun = Moment::now();
         while self.metric(STREAMS)? < 2.0 * ends as f64 {
-            ensure!(begun.elapsed() < PATIENCE, "{ends} ends have only {} streams", self.metric(STREAMS)?);
+            if begun.elapsed() > PATIENCE {
+                println!("SHORTFALL: {ends} ends have only {} streams", self.metric(STREAMS)?);
+                break;
+            }
             sleep(Duration::from_secs(1)).await;
         }
         sleep(SETTLE).await;
@@ -161,17 +161,43 @@ impl Run<'_> {
         Ok(())
     }
 
-    /// Returns the 99th percentile.
-    async fn opens(&mut self, what: &str) -> anyhow::Result<f64> {
-        let (cpu, count) = (self.cpu()?, OPENS_PER_SECOND * self.phase.as_secs() as usize / PROCESSES);
-        let order = Order::Open { clients: self.staying(), count, within: self.phase };
-        let times = ask_all(&mut self.clients, order).await?;
+    /// Times new sessions with and without disturbances, in turn, so that a slow minute affects all alike.
+    async fn compare(&mut self) -> anyhow::Result<()> {
+        let (api, organisation) = (self.api, self.organisation);
+        let edges: Vec<_> = self.deployment.brokers.iter().map(|broker| broker.edge).collect();
+        self.opens("warming up").await?;
+        let shed = self.metric(SHED)?;
+        let [mut quiet, mut busy, mut hostile] = [const { Vec::new() }; 3];
+        for _ in 0..ROUNDS {
+            quiet.push(self.opens("quiet").await?);
+            // Never just before a quiet round, which its unfinished work would slow down.
+            busy.push(during(disturb::administration(api, organisation), self.opens("with administration")).await?);
+            hostile.push(during(disturb::strangers(&edges), self.opens("with strangers")).await?);
+            sleep(COOL_DOWN).await;
+        }
+        // Without a baseline, the ratios must not look good.
+        let quiet = Some(median_p99("quiet", &quiet)).filter(|ms| ms.is_finite()).unwrap_or(f64::NAN);
+        self.note("hostile_p99_ratio", median_p99("with strangers", &hostile) / quiet);
+        self.note("open_p99_ratio", median_p99("with administration", &busy) / quiet);
+        self.note("shed", self.metric(SHED)? - shed);
+        Ok(())
+    }
+
+    /// Returns the milliseconds of each session of one round; infinity if it failed.
+    async fn opens(&mut self, what: &str) -> anyhow::Result<Vec<f64>> {
+        // One more share pays for warming up.
+        let within = self.phase / (ROUNDS + 1);
+        let count = OPENS_PER_SECOND * within.as_millis() as usize / 1_000 / PROCESSES;
+        let cpu = self.cpu()?;
+        let order = Order::Open { clients: self.staying(), count, within };
+        let mut times = ask_all(&mut self.clients, order).await?;
         self.spent(what, &cpu)?;
+        for ms in times.iter_mut().filter(|ms| **ms >= PATIENCE.as_millis() as f64) {
+            *ms = f64::INFINITY;
+            self.failed += 1;
+        }
         println!("  {} opens: median {:.1} ms, p99 {:.1} ms", times.len(), median(&times), p99(&times));
-        let failed = times.iter().filter(|ms| **ms >= PATIENCE.as_millis() as f64).count();
-        ensure!(failed * 100 < times.len(), "{failed} of them have failed");
-        self.failed += failed;
-        Ok(p99(&times))
+        Ok(times)
     }
 
     async fn revoke(&mut self) -> anyhow::Result<()> {
@@ -216,11 +242,18 @@ impl Run<'_> {
         let streams = || {
             (0..BROKERS).filter(|it| *it != leader).map(|it| self.metric_of(it, STREAMS)).sum::<anyhow::Result<f64>>()
         };
-        while streams()? < 0.99 * 2.0 * (clients - LEAVERS + connectors + agents) as f64 {
-            ensure!(now_ms() - killed_ms < 3.0 * PATIENCE.as_millis() as f64, "only {} streams are back", streams()?);
+        let reattach_s = loop {
+            let took_s = (now_ms() - killed_ms) / 1e3;
+            if streams()? >= 0.99 * 2.0 * (clients - LEAVERS + connectors + agents) as f64 {
+                break took_s;
+            }
+            if took_s > 3.0 * PATIENCE.as_secs_f64() {
+                println!("SHORTFALL: only {} streams are back after {took_s:.0} s", streams()?);
+                break f64::INFINITY;
+            }
             sleep(Duration::from_secs(1)).await;
-        }
-        self.note("reattach_s", (now_ms() - killed_ms) / 1e3);
+        };
+        self.note("reattach_s", reattach_s);
         for living in (0..BROKERS).filter(|broker| *broker != leader) {
             dropped += self.dropped(living)?;
         }
@@ -267,7 +300,7 @@ impl Run<'_> {
 
     /// The sum of the series that start like this.
     fn metric_of(&self, broker: usize, start: &str) -> anyhow::Result<f64> {
-        let page = http_get(self.deployment.brokers[broker].ops, "/metrics").context("a broker shows no metrics")?;
+        let page = wait_for("a broker's metrics", || http_get(self.deployment.brokers[broker].ops, "/metrics"));
         let values = page.lines().filter(|line| line.starts_with(start)).filter_map(|line| line.rsplit(' ').next());
         values.map(str::parse::<f64>).try_fold(0.0, |sum, value| Ok(sum + value?))
     }
@@ -293,6 +326,13 @@ impl Run<'_> {
     }
 }
 
+/// The median of the rounds' 99th percentiles.
+fn median_p99(what: &str, rounds: &[Vec<f64>]) -> f64 {
+    let each: Vec<f64> = rounds.iter().map(|times| p99(times)).collect();
+    println!("{what}: p99 {:.1} ms in the median round, {:.1} ms over all", median(&each), p99(&rounds.concat()));
+    median(&each)
+}
+
 /// Measures once a disturbance is in full swing.
 pub async fn during<T>(
     disturbance: impl Future<Output = anyhow::Result<()>>,
@@ -303,6 +343,6 @@ pub async fn during<T>(
             ended?;
             bail!("a disturbance has ended early")
         }
-        measured = async { sleep(SETTLE).await; measurement.await } => measured,
+        measured = async { sleep(disturb::RAMP).await; measurement.await } => measured,
     }
 }

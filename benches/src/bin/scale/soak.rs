@@ -1,9 +1,7 @@
 //! Keeps up churn for a long time, and checks that brokers stop growing.
 //!
 //! Journals are given short limits, and the Raft log large entries, so that all are full within half an hour.
-//! Copies of other brokers' audit records take longer: their first file is still growing after an hour.
 
-use std::path::Path;
 use std::time::Duration;
 
 use anyhow::ensure;
@@ -15,6 +13,7 @@ use serde_json::json;
 
 use crate::api::Api;
 use crate::crowd::{Application, Process};
+use crate::disk::{AUDIT_MIB, Usage};
 use crate::generator::{Order, PATIENCE, Share};
 use crate::measure::{Figures, during};
 use crate::organisation::{Organisation, Size};
@@ -30,7 +29,7 @@ type Sample = [u64; 3];
 
 /// The brokers' environment.
 pub fn settings() -> Vec<(String, String)> {
-    vec![("SELVEDGE_BROKER_AUDIT_MAX_SIZE".to_owned(), "8MiB".to_owned())]
+    vec![("SELVEDGE_BROKER_AUDIT_MAX_SIZE".to_owned(), format!("{AUDIT_MIB}MiB"))]
 }
 
 pub async fn run(deployment: &Deployment, api: &Api, size: Size, minutes: u64) -> anyhow::Result<Figures> {
@@ -46,17 +45,20 @@ pub async fn run(deployment: &Deployment, api: &Api, size: Size, minutes: u64) -
         let begun = Moment::now();
         for minute in 1..=minutes {
             let mut peak = Sample::default();
+            let mut disk_peaks = Usage::default();
             while begun.elapsed().as_secs() < minute * 60 {
                 let open =
                     Order::Open { clients: 0..size.clients, count: OPENS_PER_SECOND, within: Duration::from_secs(1) };
                 times.extend(clients.ask(&open).await?);
                 clients.ask(&Order::Restart { client: rand::random_range(0..size.clients) }).await?;
                 // Often, because the log's size is a sawtooth.
-                let now = sample(deployment)?;
+                let now = sample(deployment, &mut disk_peaks)?;
                 peak = std::array::from_fn(|at| peak[at].max(now[at]));
             }
             let [memory, descriptors, disk] = peak;
             println!("minute {minute}: {memory} MiB of memory, {descriptors} descriptors, {disk} MiB on disk");
+            println!("  most MiB at one broker: {disk_peaks}");
+            disk_peaks.check(size, minute)?;
             samples.push(peak);
         }
         Ok(())
@@ -86,21 +88,15 @@ async fn fill_log(organisation: &Organisation) -> anyhow::Result<()> {
     }
 }
 
-fn sample(deployment: &Deployment) -> anyhow::Result<Sample> {
+fn sample(deployment: &Deployment, disk_peaks: &mut Usage) -> anyhow::Result<Sample> {
     let mut sum = Sample::default();
     for broker in 0..BROKERS {
         let pid = deployment.broker_pid(broker);
         sum[0] += anonymous_bytes(pid)? >> 20;
         sum[1] += std::fs::read_dir(format!("/proc/{pid}/fd"))?.count() as u64;
-        sum[2] += bytes_in(&deployment.path(&deployment.brokers[broker].name)) >> 20;
+        let usage = Usage::of(&deployment.path(&deployment.brokers[broker].name))?;
+        sum[2] += usage.bytes() >> 20;
+        disk_peaks.raise_to(usage);
     }
     Ok(sum)
-}
-
-/// Files that are deleted meanwhile count as empty.
-fn bytes_in(path: &Path) -> u64 {
-    match std::fs::read_dir(path) {
-        Ok(entries) => entries.flatten().map(|entry| bytes_in(&entry.path())).sum(),
-        Err(_) => path.metadata().map_or(0, |file| file.len()),
-    }
 }
