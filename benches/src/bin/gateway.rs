@@ -15,7 +15,7 @@ use selvedge_benches::source::{Echo, Source};
 use selvedge_benches::{machine, source};
 use selvedge_e2e::network::sh;
 use selvedge_e2e::sites::{PUBLIC, on, within};
-use selvedge_e2e::{Deployment, install_tool, network, sites, text, wait};
+use selvedge_e2e::{Deployment, http_get, install_tool, network, sites, text, wait};
 
 /// Payload of one flow.
 const FLOW_BYTES: u64 = 4 << 30;
@@ -69,6 +69,9 @@ fn main() -> anyhow::Result<()> {
     println!("to the internet, without encryption: {:.2} of haproxy's CPU", direct / theirs);
 
     let connects = within("host", || connects_per_s(echo))?;
+    wait("the broker to stop shedding load", || {
+        http_get(deployment.brokers[0].ops, "/metrics").is_some_and(|page| page.contains("selvedge_overload_level 0"))
+    });
     // The gateway needs two files for each.
     let wanted = HELD.min(files.map_or(HELD, |files| files.saturating_sub(200) / 2));
     let (before, mut held) = (rss_bytes(deployment.pid("g1"))?, Vec::new());

@@ -11,7 +11,7 @@ use std::time::Duration;
 use anyhow::ensure;
 use selvedge_benches::machine;
 use selvedge_benches::machine::median;
-use selvedge_e2e::{Deployment, free_ports, wait};
+use selvedge_e2e::{Deployment, free_ports, wait, wait_for};
 
 use load::Load;
 use rsyslog::Rsyslog;
@@ -63,8 +63,11 @@ fn main() -> anyhow::Result<()> {
         received.extend(own.lines);
     }
     let sink = Sink::open(address)?;
+    // A broker refuses to scan its journal until it has recovered from the load.
+    let shown =
+        wait_for("the journal", || Some(deployment.run(&["audit", "show", "--json"])).filter(|it| it.status.success()));
     let journal: Vec<Kept> =
-        deployment.ok(&["audit", "show", "--json"]).lines().map(serde_json::from_str).collect::<Result<_, _>>()?;
+        String::from_utf8(shown.stdout)?.lines().map(serde_json::from_str).collect::<Result<_, _>>()?;
     wait("the last records", || sink.is_quiet());
     received.extend(sink.close());
     let received = ids(received.iter().map(String::as_str));
