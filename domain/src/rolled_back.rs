@@ -3,7 +3,6 @@
 //! **Invariant:** only a new epoch ends this condition, because any credential may have been revoked in the lost history.
 
 use crate::rows::Cluster;
-use crate::state::{Table, decoded};
 use crate::{Id, State};
 
 /// The cause, for errors and findings.
@@ -12,18 +11,10 @@ pub const CAUSE: &str =
 /// The cure, for errors and findings.
 pub const CURE: &str = "run `selvedge cluster recover --rolled-back` as root on one broker, after stopping any others";
 
-/// One field of the cluster's row, decoded without the rest because each session needs it.
-#[derive(Clone, PartialEq, prost::Message)]
-struct RolledBack {
-    #[prost(uint64, tag = "19")]
-    rolled_back_ms: u64,
-}
-
 impl State {
     /// When a rollback was detected, if one was. **Units**: cluster time in milliseconds.
     pub fn rolled_back_ms(&self) -> Option<u64> {
-        let row = self.stored(Table::Cluster, &[])?;
-        Some(decoded::<RolledBack>(row).rolled_back_ms).filter(|time_ms| *time_ms != 0)
+        Some(self.standing.rolled_back_ms).filter(|time_ms| *time_ms != 0)
     }
 
     /// A copy that counts as rolled back even if no machine has proved it. Only for reading: no event leads to it.

@@ -306,7 +306,13 @@ fn fields(event: &Event) -> Map<String, Value> {
 }
 
 fn drop_common(old: &mut Map<String, Value>, new: &mut Map<String, Value>) {
-    let common: Vec<String> = old.keys().filter(|field| old.get(*field) == new.get(*field)).cloned().collect();
-    old.retain(|field, _| !common.contains(field));
+    let mut common = Vec::new();
+    for (field, value) in std::mem::take(old) {
+        if new.get(&field) == Some(&value) {
+            common.push(field);
+        } else {
+            old.insert(field, value);
+        }
+    }
     new.retain(|field, _| !common.contains(field));
 }

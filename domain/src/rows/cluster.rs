@@ -71,10 +71,13 @@ impl Cluster {
 
 /// The part of the [`Cluster`] that each command needs, decoded without the rest.
 #[derive(Clone, PartialEq, prost::Message)]
-pub(crate) struct ClusterVersion {
+pub(crate) struct ClusterStanding {
     /// Rules version in force.
     #[prost(uint32, tag = "4")]
     pub(crate) version: u32,
+    /// When a rollback was detected, or 0.
+    #[prost(uint64, tag = "19")]
+    pub(crate) rolled_back_ms: u64,
 }
 
 impl Row for Cluster {

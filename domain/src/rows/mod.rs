@@ -31,7 +31,7 @@ pub use address::Address;
 pub use admin::{AdminRole, Cursor, Maker, Receiver, Token};
 pub use agent::{Agent, Enforcement, Inventory, Listener, Mode, Overhead, Software};
 pub use approval::{AccessRequest, Answer};
-pub(crate) use cluster::ClusterVersion;
+pub(crate) use cluster::ClusterStanding;
 pub use cluster::{
     Broker, BrokerRole, BrokerStanding, Client, ClientOutcomes, Cluster, Idempotency, KeptOutcome, Region,
 };

@@ -89,8 +89,21 @@ impl fmt::Debug for Key {
 
 /// The position of an index key: the table, and a number or 120 bits of a SHA-256, which no two names or secrets share.
 /// For keys that rows can share, 56 bits are from the hash, and the rest identifies the row.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Place([u8; 16]);
+
+impl PartialOrd for Place {
+    fn partial_cmp(&self, other: &Self) -> Option<Ordering> {
+        Some(self.cmp(other))
+    }
+}
+
+impl Ord for Place {
+    /// The order of the bytes, without a call to `memcmp`.
+    fn cmp(&self, other: &Self) -> Ordering {
+        u128::from_be_bytes(self.0).cmp(&u128::from_be_bytes(other.0))
+    }
+}
 
 impl Place {
     pub(super) fn of(table: Table, key: &IndexKey) -> Self {
@@ -129,8 +142,10 @@ impl Place {
 
     /// First and last possible position of rows that share a key.
     pub(super) fn shared(table: Table, shared: &Shared) -> (Self, Self) {
-        let place = |seq| Self::of(table, &IndexKey::Shared(shared.clone(), Id::new(0, seq)));
-        (place(0), place(u64::MAX))
+        let first = Self::of(table, &IndexKey::Shared(shared.clone(), Id::new(0, 0)));
+        let mut last = first;
+        last.0[8..].fill(u8::MAX);
+        (first, last)
     }
 }
 

@@ -107,6 +107,8 @@ pub struct State {
     lists: OrdMap<(Place, Block), u32>,
     hash: StateHash,
     known: Known,
+    /// Derived from the cluster's row, because each command and session reads it several times.
+    pub(crate) standing: rows::ClusterStanding,
     pub(crate) meta: Meta,
 }
 
@@ -115,7 +117,8 @@ impl Default for State {
         // The standard library has no default for long arrays.
         let tables = std::array::from_fn(|_| OrdMap::default());
         let (index, lists, hash) = (OrdMap::default(), OrdMap::default(), StateHash::default());
-        Self { tables, index, lists, hash, known: Known::default(), meta: Meta::default() }
+        let standing = rows::ClusterStanding::default();
+        Self { tables, index, lists, hash, known: Known::default(), standing, meta: Meta::default() }
     }
 }
 
@@ -152,6 +155,7 @@ impl State {
                 state.tables[table as usize].insert(row.key.as_slice().into(), value);
             }
         }
+        state.derive_standing();
         state.hash = if state.meta.state_hash.is_empty() {
             state.rows_hash()
         } else {
@@ -400,7 +404,10 @@ impl State {
 
     /// Returns true if both have the same rows and indexes.
     pub(crate) fn is_same(&self, other: &Self) -> bool {
-        self.tables == other.tables && self.index == other.index && self.lists == other.lists
+        self.tables == other.tables
+            && self.index == other.index
+            && self.lists == other.lists
+            && self.standing == other.standing
     }
 
     /// Writes a row; also returns its previous value.
@@ -447,7 +454,14 @@ impl State {
         if let Some(old) = &old {
             self.hash.remove_hash(self.known.take(table as u8, key, old));
         }
+        if table == Table::Cluster {
+            self.derive_standing();
+        }
         old
+    }
+
+    fn derive_standing(&mut self) {
+        self.standing = self.stored(Table::Cluster, &[]).map(|row| decoded(row)).unwrap_or_default();
     }
 
     /// Updates the index entries of a row.
@@ -510,7 +524,7 @@ impl State {
 
     /// Rules version in force; 0 if the cluster is not initialised.
     pub fn version(&self) -> u32 {
-        self.stored(Table::Cluster, &[]).map_or(0, |row| decoded::<rows::ClusterVersion>(row).version)
+        self.standing.version
     }
 
     /// Returns true from rules version 4, in which denies cover namesakes, groups have an origin, and credentials end
