@@ -254,7 +254,15 @@ impl Cluster {
     ///
     /// **Errors**: [`Error::Compacted`] if the journal no longer holds them.
     pub async fn events_of(&self, position: Id) -> Result<Vec<Envelope>, Error> {
-        events::of_command(&self.core, position).await
+        let mut reader = crate::commands::Reader::new(self.core.store.clone());
+        self.core.blocking.run(move || Ok(reader.command(position.seq))).await.map_err(Error::State)?
+    }
+
+    /// [`Cluster::events_of`] for many commands, each with its own result. Fastest in the order of the log.
+    pub async fn events_of_each(&self, positions: Vec<Id>) -> Result<Vec<Result<Vec<Envelope>, Error>>, Error> {
+        let mut reader = crate::commands::Reader::new(self.core.store.clone());
+        let read = move || Ok(positions.iter().map(|position| reader.command(position.seq)).collect());
+        self.core.blocking.run(read).await.map_err(Error::State)
     }
 
     /// Returns the position of the first event at or after a time (cluster time, milliseconds), or of the last event if

@@ -19,8 +19,8 @@ use crate::metrics::{WATCHERS, WATCHERS_CUT_TOTAL};
 
 /// Bytes of events in one frame; a single larger event gets a frame of its own.
 pub const FRAME_BYTES_MAX: usize = 1 << 20;
-/// Bytes read from the journal at a time.
-const READ_BYTES: usize = 4 << 20;
+/// Bytes read from the journal at a time. All of them are decoded, even if the watcher wants only the first few.
+const READ_BYTES: usize = 256 << 10;
 /// Frames queued for a watcher. While the queue is full, the journal is read no further, and a watcher that takes none
 /// for [`crate::Preset::watch_stall`] is disconnected and told where to resume.
 pub const WATCH_QUEUE_FRAMES: usize = 4;
@@ -48,24 +48,6 @@ pub enum Frame {
     },
 }
 
-/// Returns the events of the command that ends at a position.
-pub(crate) async fn of_command(core: &Core, position: Id) -> Result<Vec<Envelope>, Error> {
-    let store = core.store.clone();
-    let read = move || {
-        let mut events = VecDeque::new();
-        for seq in (1..=position.seq).rev() {
-            let row = store.journal(seq, 0).map_err(gone)?.into_iter().next().filter(|row| row.seq == seq);
-            let event = row.and_then(|row| Envelope::decode(&*row.bytes).ok()).ok_or(Error::Journal { seq })?;
-            if event.last && seq != position.seq {
-                break;
-            }
-            events.push_front(event);
-        }
-        Ok(events.into())
-    };
-    core.blocking.run(move || Ok(read())).await.map_err(Error::State)?
-}
-
 /// Returns the position of the first event at or after a time, or of the last event if all are older.
 pub(crate) async fn first_since(core: &Arc<Core>, time_ms: u64) -> Result<Id, Error> {
     let forgotten = core.published.state().meta().journal_compacted;
@@ -79,13 +61,6 @@ pub(crate) async fn first_since(core: &Arc<Core>, time_ms: u64) -> Result<Id, Er
         return Err(Error::Elsewhere { upto: bounds.compacted, brokers });
     }
     Ok(Id::new(core.published.state().position().epoch, seq))
-}
-
-fn gone(error: selvedge_storage::Error) -> Error {
-    match error {
-        selvedge_storage::Error::Compacted { upto } => Error::Compacted { upto },
-        other => Error::Storage(other),
-    }
 }
 
 /// Streams events from a position on, then live ones without end, through a bounded queue. Epoch 0 stands for this

@@ -13,6 +13,7 @@ pub mod at_rest;
 mod blocking;
 mod clock;
 mod cluster;
+mod commands;
 mod config;
 mod convert;
 mod core;

@@ -139,6 +139,27 @@ fn a_large_command_comes_in_frames_that_fit_with_no_bookmark_between_them() {
             }
         }
         assert!(parts >= 4, "{parts} frames");
+        let end = broker.cluster.state().position();
+        assert_eq!(broker.cluster.events_of(end).await.unwrap().len() as u64, end.seq - before.seq);
+    });
+}
+
+#[test]
+fn commands_that_are_read_together_are_complete_even_next_to_a_compacted_one() {
+    simulate(async {
+        let broker = Setup::new().first().await;
+        let mut ends = Vec::new();
+        for count in [1, 2, 3, 100, 101] {
+            ends.push(broker.cluster.propose(broker.owner(), zones(count), None).await.unwrap().position);
+        }
+        let compact = Body::CompactJournal(CompactJournal { upto_seq: ends[0].seq });
+        broker.cluster.propose(Asker::BROKER, compact, None).await.unwrap();
+        let commands = broker.cluster.events_of_each(ends.clone()).await.unwrap();
+        assert!(matches!(commands[0], Err(Error::Compacted { .. })));
+        for (command, ends) in commands[2..].iter().zip(ends[1..].windows(2)) {
+            let seqs: Vec<u64> = command.as_ref().unwrap().iter().map(|event| event.id.unwrap().seq).collect();
+            assert_eq!(seqs, Vec::from_iter(ends[0].seq + 1..=ends[1].seq));
+        }
     });
 }
 

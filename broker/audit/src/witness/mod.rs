@@ -150,8 +150,8 @@ impl Witness {
         }
         let (own, epoch) = (self.cluster.node(), self.started.epoch);
         let request = RecordedRequest { epoch, seqs: self.pending.keys().copied().collect() };
-        let state = self.cluster.state();
-        let nodes: BTreeSet<u64> = state.rows::<Broker>().filter(|row| !row.removed).map(|row| row.node).collect();
+        let nodes: BTreeSet<u64> =
+            self.cluster.state().rows::<Broker>().filter(|row| !row.removed).map(|row| row.node).collect();
         let asked = Instant::now();
         let replies = join_all(nodes.iter().map(|node| self.ask(*node, request.clone()))).await;
         let mut turn = Duration::ZERO;
@@ -169,9 +169,10 @@ impl Witness {
         if self.log.failure().is_none() && !selvedge_cluster::planted::is("changes-without-witness") {
             let awaits_copy = |seq: u64| self.log.shared.changes.lock().awaits_copy(Id::new(epoch, seq));
             let due = self.pending.iter().filter(|(seq, pending)| pending.due + turn <= asked && !awaits_copy(**seq));
-            let written =
-                join_all(due.take(WRITES_MAX).map(|(seq, pending)| self.write(Id::new(epoch, *seq), pending))).await;
-            written.into_iter().flatten().for_each(|seq| drop(self.pending.remove(&seq)));
+            let positions = due.take(WRITES_MAX).map(|(seq, _)| Id::new(epoch, *seq)).collect();
+            if let Err(error) = self.write_all(positions).await {
+                tracing::debug!(%error, "cannot read the changes that have no audit record; retrying");
+            }
         } else {
             self.restart_turns(asked);
         }
@@ -209,31 +210,55 @@ impl Witness {
         }
     }
 
-    /// Records a change, which then waits for a copy like any other. Returns its number if it can never be recorded.
-    async fn write(&self, position: Id, pending: &Pending) -> Option<u64> {
+    /// Records pending changes, and gives up on those that can never be recorded.
+    async fn write_all(&mut self, positions: Vec<Id>) -> Result<(), Error> {
+        let Some(&first) = positions.first() else { return Ok(()) };
+        let commands = self.cluster.events_of_each(positions.clone()).await?;
+        let writes =
+            positions.clone().into_iter().zip(commands).map(|(position, command)| self.write(position, command));
+        let results = join_all(writes).await;
+        let mut changes = 0;
+        for (position, result) in positions.into_iter().zip(results) {
+            match result {
+                Ok(is_written) => changes += u64::from(is_written),
+                Err(error) => {
+                    tracing::warn!(%position, %error, "a change may have no audit record");
+                    self.pending.remove(&position.seq);
+                }
+            }
+        }
+        if changes > 0 {
+            tracing::info!(changes, %first, "recorded changes that had no audit record");
+            ::metrics::counter!(metrics::RECOVERED).increment(changes);
+        }
+        Ok(())
+    }
+
+    /// Records a pending change, which then waits for a copy like any other. Returns false if it must be retried.
+    async fn write(&self, position: Id, command: Result<Vec<Envelope>, Error>) -> Result<bool, Error> {
+        // Sessions share this thread.
+        tokio::task::coop::consume_budget().await;
+        let pending = &self.pending[&position.seq];
         let state = self.cluster.state();
         let change = match pending.original.clone() {
             Some(original) => original,
-            None => match self.cluster.events_of(position).await {
-                Ok(command) => AdminChange {
-                    changes: selvedge_domain::audit::changes(None, &state, &command),
-                    ..record::of(&command, &state)?
-                },
-                Err(error) => {
-                    tracing::warn!(%position, %error, "a change may have no audit record");
-                    return Some(position.seq);
-                }
-            },
+            None => {
+                let command = command?;
+                let Some(change) = record::of(&command, &state) else { return Ok(false) };
+                AdminChange { changes: selvedge_domain::audit::changes(None, &state, &command), ..change }
+            }
         };
         let broker_name = state.row::<Broker>(&pending.proposer.to_be_bytes()).map(|row| row.name).unwrap_or_default();
         let recovered = Some(Recovered { broker_name, made_ms: pending.time_ms });
         let change = AdminChange { position: Some(position), recovered, ..change };
         let records: Vec<Record> = change.into_parts().into_iter().map(Record::AdminChange).collect();
-        self.log.append_all(&records).await.ok()?;
-        tracing::info!(%position, "recorded a change that had no audit record");
-        ::metrics::counter!(metrics::RECOVERED).increment(1);
-        self.log.shared.changes.lock().written(position);
-        None
+        // Whoever holds an old state has to free everything that has changed since.
+        drop(state);
+        let is_written = self.log.append_all(&records).await.is_ok();
+        if is_written {
+            self.log.shared.changes.lock().written(position);
+        }
+        Ok(is_written)
     }
 
     /// Notes up to where every change has a record.
