@@ -25,6 +25,8 @@ const STREAM_RATIO_GOAL: f64 = 5.0;
 
 pub struct Plan {
     pub pairs: usize,
+    /// Skips everything that `commit_ratio` does not need.
+    pub writes_only: bool,
     pub wide: Load,
     pub narrow: Load,
     pub reads: Load,
@@ -82,6 +84,9 @@ pub fn run(bin: &Path, runtime: &Runtime, plan: &Plan, findings: &mut Findings) 
         println!("pair {pair} of {}", plan.pairs);
         unary.add(&runtime.block_on(side.unary(plan.wide))?);
         puts.add(&runtime.block_on(side.puts(plan.wide, false))?);
+        if plan.writes_only {
+            continue;
+        }
         stream.add(&runtime.block_on(side.stream(plan.wide))?);
         unary_narrow.add(&runtime.block_on(side.unary(plan.narrow))?);
         puts_narrow.add(&runtime.block_on(side.puts(plan.narrow, false))?);
@@ -94,7 +99,15 @@ pub fn run(bin: &Path, runtime: &Runtime, plan: &Plan, findings: &mut Findings) 
     let hints = side.client.hints.load(Ordering::Relaxed);
 
     let ratio = |ours: &Figures, theirs: &Figures| median(&ours.per_second) / median(&theirs.per_second);
-    let (commit_ratio, stream_ratio) = (ratio(&unary, &puts), ratio(&stream, &puts));
+    let commit_ratio = ratio(&unary, &puts);
+    findings.key("commit_ratio", commit_ratio, 2);
+    findings.must(commit_ratio >= COMMIT_RATIO_MIN, || {
+        format!("commit_ratio is {commit_ratio:.2}, expected at least {COMMIT_RATIO_MIN}")
+    });
+    if plan.writes_only {
+        return Ok(());
+    }
+    let stream_ratio = ratio(&stream, &puts);
     println!(
         "medians of {}: commands/s {:.0} single, {:.0} on a stream, puts/s {:.0}; p99 {:.1}, {:.1} and {:.1} ms; {hints} redirects to another leader",
         plan.pairs,
@@ -133,13 +146,9 @@ pub fn run(bin: &Path, runtime: &Runtime, plan: &Plan, findings: &mut Findings) 
         median(&reads.per_second),
         median(&ranges.per_second)
     );
-    findings.key("commit_ratio", commit_ratio, 2);
     findings.key("commit_stream_ratio", stream_ratio, 2);
     findings.key("commit_p99_ratio", median(&unary.p99_ms) / median(&puts.p99_ms), 2);
     findings.key("read_ratio", ratio(&reads, &ranges), 2);
-    findings.must(commit_ratio >= COMMIT_RATIO_MIN, || {
-        format!("commit_ratio is {commit_ratio:.2}, expected at least {COMMIT_RATIO_MIN}")
-    });
     findings.must(stream_ratio >= STREAM_RATIO_GOAL, || {
         format!("commit_stream_ratio is {stream_ratio:.2}, below the goal of {STREAM_RATIO_GOAL}")
     });
@@ -291,6 +300,7 @@ impl Side<'_> {
 
     /// Checks that all brokers return the same data for every hundredth user.
     async fn same_everywhere(&self) -> anyhow::Result<()> {
+        let _alone = self.turn(Turn::Ours).await?;
         for id in self.users.ids.iter().step_by(100) {
             let first = self.client.read(0, *id).await?;
             for broker in 1..BROKERS {

@@ -36,6 +36,9 @@ struct Args {
     /// Run only these parts; the RESULT line then has only their keys
     #[arg(long, value_enum, value_delimiter = ',')]
     only: Vec<Part>,
+    /// Measure only `commit_ratio` in the commits part, as for profiling
+    #[arg(long)]
+    writes_only: bool,
     /// Number of paired runs; medians are compared
     #[arg(long, env = "BENCH_PAIRS", default_value_t = 5)]
     pairs: usize,
@@ -124,6 +127,7 @@ fn measure(args: &Args) -> anyhow::Result<ExitCode> {
         let (warm_up, seconds) = (args.warm_up, args.seconds);
         let plan = commits::Plan {
             pairs: args.pairs,
+            writes_only: args.writes_only,
             wide: window(256, warm_up, seconds),
             narrow: window(64, warm_up.div_ceil(2), seconds.div_ceil(3)),
             reads: window(256, warm_up.div_ceil(2), seconds.div_ceil(3)),
