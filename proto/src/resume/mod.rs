@@ -33,6 +33,8 @@ pub const WINDOW_BYTES_MAX: u32 = 8 << 20;
 pub const BATCH_BYTES: usize = 256 << 10;
 /// Longest payload of a frame.
 const CHUNK_BYTES_MAX: usize = 64 << 10;
+/// This much is acknowledged along with outgoing data, which saves a packet later and frees the peer's copy.
+const PIGGYBACK_BYTES_MIN: u64 = 4 << 10;
 
 /// The peer has broken the protocol.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
@@ -204,7 +206,8 @@ impl Machine {
     /// The head and the payload of the next frame for the hop.
     pub fn transmit(&mut self) -> Option<([u8; HEAD_BYTES], Bytes)> {
         let wants_answer = std::mem::take(&mut self.is_ping_due);
-        if wants_answer || self.receiver.is_ack_due() {
+        let can_piggyback = self.sender.wants_transmit() && self.receiver.unacknowledged_bytes() >= PIGGYBACK_BYTES_MIN;
+        if wants_answer || can_piggyback || self.receiver.is_ack_due() {
             return Some((self.receiver.ack(wants_answer).encode(), Bytes::new()));
         }
         if let Some((head, payload)) = self.sender.transmit() {

@@ -114,9 +114,13 @@ impl Receiver {
         !self.chunks.is_empty()
     }
 
+    pub(super) fn unacknowledged_bytes(&self) -> u64 {
+        self.read - self.told
+    }
+
     pub(super) fn is_ack_due(&self) -> bool {
         self.is_answer_due
-            || self.read - self.told >= self.window.bytes() / 4
+            || self.unacknowledged_bytes() >= self.window.bytes() / 4
             || self.awaited.is_some_and(|offset| offset <= self.read)
     }
 

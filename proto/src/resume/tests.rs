@@ -210,6 +210,17 @@ fn a_side_whose_program_does_not_read_still_answers_and_sends() {
 }
 
 #[test]
+fn requests_and_responses_carry_the_acknowledgements() {
+    let mut pair = Pair::new();
+    for from in [0, 1].repeat(200) {
+        pair.0[from].write(1_000);
+        pair.deliver(from, usize::MAX);
+        assert!(pair.0[1 - from].read(usize::MAX));
+        assert!(!pair.0[1 - from].machine.wants_transmit());
+    }
+}
+
+#[test]
 fn a_reset_comes_after_what_was_written() {
     let mut pair = Pair::new();
     pair.0[0].write(3);
