@@ -2,7 +2,7 @@
 
 use std::net::IpAddr;
 
-use hyper::header::{self, HeaderMap, HeaderName};
+use hyper::header::{self, HeaderMap, HeaderName, HeaderValue};
 use selvedge_link::hop_by_hop::strip;
 use selvedge_proto::control::WebApplication;
 
@@ -42,6 +42,10 @@ const TRUSTED: [&str; 25] = [
 const WITHHELD: [&str; 7] =
     ["host", "content-length", "transfer-encoding", "expect", "trailer", "http2-settings", "proxy"];
 
+const FORWARDED_HOST: HeaderName = HeaderName::from_static("x-forwarded-host");
+const FORWARDED_PROTO: HeaderName = HeaderName::from_static("x-forwarded-proto");
+const FORWARDED_FOR: HeaderName = HeaderName::from_static("x-forwarded-for");
+
 /// Who a request is from, and where it goes.
 pub(super) struct Passage<'a> {
     pub(super) site: &'a Site,
@@ -58,15 +62,15 @@ impl Passage<'_> {
         if self.application.private_host_header {
             self.make_private(headers);
         }
+        let host = if self.application.private_host_header { self.private_authority() } else { public.clone() };
         let own = [
-            ("host", if self.application.private_host_header { self.private_authority() } else { public.clone() }),
-            ("x-forwarded-host", public),
-            ("x-forwarded-proto", "https".to_owned()),
-            ("x-forwarded-for", self.source.to_string()),
+            (header::HOST, HeaderValue::try_from(host)),
+            (FORWARDED_HOST, HeaderValue::try_from(public)),
+            (FORWARDED_PROTO, Ok(HeaderValue::from_static("https"))),
+            (FORWARDED_FOR, HeaderValue::try_from(self.source.to_string())),
         ];
-        headers.extend(
-            own.into_iter().filter_map(|(name, text)| Some((HeaderName::from_static(name), text.try_into().ok()?))),
-        );
+        headers.reserve(own.len() + identity.len());
+        headers.extend(own.into_iter().filter_map(|(name, value)| Some((name, value.ok()?))));
         headers.extend(identity.clone());
     }
 
@@ -128,14 +132,19 @@ pub(super) fn accepts_trailers(headers: &HeaderMap) -> bool {
 /// Removes what a browser may not tell an application.
 fn withhold(headers: &mut HeaderMap, identity_names: &[String]) {
     strip(headers);
-    remove(headers, |name| WITHHELD.contains(&name) || TRUSTED.iter().any(|start| name.starts_with(start)));
-    remove(headers, |name| identity_names.iter().any(|own| own == name));
+    remove(headers, |name| {
+        WITHHELD.contains(&name)
+            || TRUSTED.iter().any(|start| name.starts_with(start))
+            || identity_names.iter().any(|own| own == name)
+    });
 }
 
 /// Removes headers by their name as CGI sees it, where `_` and `.` are the same as `-`.
 fn remove(headers: &mut HeaderMap, is_unwanted: impl Fn(&str) -> bool) {
-    let plain = |name: &HeaderName| name.as_str().replace(|c: char| !c.is_ascii_alphanumeric(), "-");
-    let unwanted: Vec<HeaderName> = headers.keys().filter(|name| is_unwanted(&plain(name))).cloned().collect();
+    let is_odd = |c: char| !c.is_ascii_alphanumeric() && c != '-';
+    let is_match =
+        |name: &str| if name.contains(is_odd) { is_unwanted(&name.replace(is_odd, "-")) } else { is_unwanted(name) };
+    let unwanted: Vec<HeaderName> = headers.keys().filter(|name| is_match(name.as_str())).cloned().collect();
     for name in unwanted {
         headers.remove(name);
     }
@@ -143,7 +152,6 @@ fn remove(headers: &mut HeaderMap, is_unwanted: impl Fn(&str) -> bool) {
 
 #[cfg(test)]
 mod tests {
-    use hyper::header::HeaderValue;
     use selvedge_proto::control::PortalSettings;
 
     use super::*;

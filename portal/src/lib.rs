@@ -8,6 +8,7 @@
 //! **Invariant:** nothing about a login is stored here, so any portal of a group can serve any request.
 
 mod acme;
+mod batch;
 mod certificates;
 mod challenges;
 mod config;
@@ -17,6 +18,7 @@ mod dns_hook;
 mod headers;
 mod http1;
 mod identity;
+mod idle;
 mod listener;
 mod locations;
 mod mend;

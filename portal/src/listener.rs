@@ -1,6 +1,7 @@
 //! The public listener: connections, TLS, HTTP/1.1 and HTTP/2.
 
 use std::convert::Infallible;
+use std::io;
 use std::net::IpAddr;
 use std::pin::pin;
 use std::sync::Arc;
@@ -14,19 +15,20 @@ use hyper::server::conn::{http1 as server1, http2 as server2};
 use hyper::service::service_fn;
 use hyper::{Request, StatusCode, Version};
 use hyper_util::rt::{TokioIo, TokioTimer};
+use parking_lot::Mutex;
 use rustls::ServerConfig;
 use selvedge_link::places::{Place, subscriber};
 use selvedge_proto::stall::{STALL_TIMEOUT, Streams, Watched};
 use selvedge_proto::{incoming, tls};
 use socket2::{SockRef, TcpKeepalive};
 use tokio::net::TcpStream;
-use tokio::sync::watch;
-use tokio::time::{Instant, sleep, timeout};
+use tokio::time::{Instant, sleep, sleep_until, timeout};
 use tokio_rustls::TlsAcceptor;
 use tokio_rustls::server::TlsStream;
 use tracing::debug;
 
 use super::Portal;
+use super::batch::{self, Batched};
 use super::certificates::CHALLENGE_ALPN;
 use super::http1::Checked;
 use super::route::{self, Connection};
@@ -43,7 +45,7 @@ const CLOSE_TIMEOUT: Duration = Duration::from_secs(10);
 /// How long the rest of an HTTP/2 request is read after an early response, which some clients would otherwise lose.
 const DISCARD_TIMEOUT: Duration = Duration::from_secs(5);
 /// Concurrent requests on an HTTP/2 connection.
-const STREAMS_MAX: u32 = 128;
+pub(super) const STREAMS_MAX: u32 = 128;
 /// Bytes of uploads that can wait in memory, for one request and for one connection.
 const WINDOW_BYTES: (u32, u32) = (1 << 20, 3 << 20);
 
@@ -86,8 +88,13 @@ async fn connection(portal: Arc<Portal>, acceptor: TlsAcceptor, stream: TcpStrea
     let connection = Arc::new(Connection { source, has_login: AtomicBool::new(false) });
     let served = match stream.get_ref().1.alpn_protocol() {
         Some(CHALLENGE_ALPN) => Ok(()),
-        Some(b"h2") => http2(portal, stream, connection).await,
-        _ => http1(portal, stream, connection, place).await,
+        Some(b"h2") => {
+            let (stream, flusher) = batch::wrap(stream);
+            let streams = Streams::default();
+            let serving = pin!(http2(portal, stream, connection, &streams));
+            flusher.drive(serving, || !streams.is_empty()).await.and_then(|served| served.map_err(io::Error::other))
+        }
+        _ => http1(portal, stream, connection, place).await.map_err(io::Error::other),
     };
     if let Err(error) = served {
         debug!(%error, "connection of a browser failed");
@@ -129,15 +136,23 @@ async fn http1(
     Ok(())
 }
 
-async fn http2(portal: Arc<Portal>, stream: TlsStream<TcpStream>, connection: Arc<Connection>) -> hyper::Result<()> {
-    let ((asked, mut last), drain) = (watch::channel(()), portal.drain.clone());
+async fn http2(
+    portal: Arc<Portal>,
+    stream: Batched<TlsStream<TcpStream>>,
+    connection: Arc<Connection>,
+    streams: &Streams,
+) -> hyper::Result<()> {
+    let drain = portal.drain.clone();
+    let last_request = Arc::new(Mutex::new(Instant::now()));
+    let requested = last_request.clone();
     let own = connection.clone();
     let service = service_fn(move |request: Request<Incoming>| {
         if own.has_login.load(Ordering::Relaxed) {
-            asked.send_replace(());
+            *requested.lock() = Instant::now();
         }
         let (portal, connection) = (portal.clone(), own.clone());
-        async move {
+        // Boxed, because it is moved several times on its way into a task.
+        Box::pin(async move {
             let (head, body) = request.into_parts();
             let mut body = Some(body);
             let response = route::respond(&portal, &connection, head, &mut body).await;
@@ -145,9 +160,8 @@ async fn http2(portal: Arc<Portal>, stream: TlsStream<TcpStream>, connection: Ar
                 tokio::spawn(timeout(DISCARD_TIMEOUT, async move { while let Some(Ok(_)) = rest.frame().await {} }));
             }
             Ok::<_, Infallible>(response.map(Watched::new))
-        }
+        })
     });
-    let streams = Streams::default();
     let mut serving = pin!(
         server2::Builder::new(streams.clone())
             .timer(TokioTimer::new())
@@ -157,7 +171,12 @@ async fn http2(portal: Arc<Portal>, stream: TlsStream<TcpStream>, connection: Ar
             .initial_connection_window_size(WINDOW_BYTES.1)
             .serve_connection(TokioIo::new(stream), service)
     );
-    let idle = async { while let Ok(Ok(())) = timeout(IDLE_TIMEOUT, last.changed()).await {} };
+    let idle_at = || *last_request.lock() + IDLE_TIMEOUT;
+    let idle = async {
+        while Instant::now() < idle_at() {
+            sleep_until(idle_at()).await;
+        }
+    };
     tokio::select! {
         served = serving.as_mut() => return served,
         () = idle => {}

@@ -15,6 +15,8 @@ use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 
 /// Bytes of a response's head, as in Chromium.
 pub(super) const HEAD_BYTES_MAX: usize = 256 * 1024;
+/// Room that is reserved for a mended head.
+const HEAD_BYTES_USUAL: usize = 512;
 /// Header lines of a response.
 pub(super) const HEADERS_MAX: usize = 2_000;
 /// Stray bytes before the status line, such as a byte order mark.
@@ -260,11 +262,14 @@ impl Head {
             (_, Some(length)) => (Expected::Anything, written(&header::CONTENT_LENGTH, length)),
             (_, None) => (Expected::Anything, Vec::new()),
         };
-        let mut head = format!("HTTP/1.{} {} ", u8::from(!self.is_version_1_0), self.status).into_bytes();
-        head.extend([&self.reason[..], b"\r\n", &framing].concat());
+        let mut head = Vec::<u8>::with_capacity(HEAD_BYTES_USUAL);
+        head.extend(if self.is_version_1_0 { b"HTTP/1.0 " } else { b"HTTP/1.1 " });
+        for part in [self.status.to_string().as_bytes(), b" ", &self.reason, b"\r\n", &framing] {
+            head.extend_from_slice(part);
+        }
         for (name, value) in &self.fields {
             if name != header::CONTENT_LENGTH && name != header::TRANSFER_ENCODING {
-                head.extend(written(name, value));
+                line_parts(name, value).into_iter().for_each(|part| head.extend_from_slice(part));
             }
         }
         // The application may see the end of this response elsewhere, so the connection is not used again.
@@ -294,7 +299,11 @@ fn printable(text: &[u8]) -> Vec<u8> {
 }
 
 fn written(name: &HeaderName, value: &[u8]) -> Vec<u8> {
-    [name.as_str().as_bytes(), b": ", value.trim_ascii(), b"\r\n"].concat()
+    line_parts(name, value).concat()
+}
+
+fn line_parts<'a>(name: &'a HeaderName, value: &'a [u8]) -> [&'a [u8]; 4] {
+    [name.as_str().as_bytes(), b": ", value.trim_ascii(), b"\r\n"]
 }
 
 fn chunk_size(line: &[u8]) -> Option<usize> {

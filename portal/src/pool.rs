@@ -1,4 +1,6 @@
 //! The connections of one caller to one application.
+//!
+//! The futures that open connections are boxed: they are large, and would be copied with every request.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -9,13 +11,12 @@ use tokio::sync::{Notify, Semaphore};
 use tokio::time::{Instant, timeout};
 
 use super::Body;
+use super::idle::Idle;
 use super::pages::Problem;
 use super::upstream::{OPEN_TIMEOUT, Opened, Purpose, TLS_TIMEOUT, Way};
 
 /// How long a connection is kept after its last request. HTTP/2 streams that are open by then go on.
 pub(super) const IDLE_MAX: Duration = Duration::from_secs(30);
-/// Idle HTTP/1.1 connections.
-const KEPT_MAX: usize = 64;
 /// Connections that are opened at a time. A page with many images then reuses them instead of opening more.
 const OPENING_MAX: usize = 6;
 
@@ -27,11 +28,13 @@ pub(super) const STREAMS_MAX: usize = 64;
 pub(super) struct Share(Arc<()>);
 
 pub(super) struct Pool {
-    idle: Mutex<Vec<(http1::SendRequest<Body>, Instant)>>,
+    idle: Mutex<Idle<http1::SendRequest<Body>>>,
     returned: Notify,
     opening: Semaphore,
-    /// Locked while it is opened, so that concurrent requests wait for the same connection.
-    http2: tokio::sync::Mutex<Option<(http2::SendRequest<Body>, Share, Instant)>>,
+    /// Each with the time of its last request. Another is opened only when all are full.
+    http2: Mutex<Vec<(http2::SendRequest<Body>, Share, Instant)>>,
+    /// Makes concurrent requests wait for the same new connection.
+    opening_http2: tokio::sync::Mutex<()>,
 }
 
 impl Default for Pool {
@@ -40,7 +43,8 @@ impl Default for Pool {
             idle: Mutex::default(),
             returned: Notify::new(),
             opening: Semaphore::new(OPENING_MAX),
-            http2: tokio::sync::Mutex::default(),
+            http2: Mutex::default(),
+            opening_http2: tokio::sync::Mutex::default(),
         }
     }
 }
@@ -49,7 +53,7 @@ impl Pool {
     /// Opens a new HTTP/1.1 connection.
     pub(super) async fn open(&self, way: &Way<'_>, purpose: Purpose) -> Result<Opened, Problem> {
         let _turn = self.opening.acquire().await;
-        way.open_http1(purpose).await
+        Box::pin(way.open_http1(purpose)).await
     }
 
     /// Any HTTP/1.1 connection that has not been idle for longer than `idle_max`, and true if it has been used before.
@@ -59,60 +63,95 @@ impl Pool {
         idle_max: Duration,
     ) -> Result<(http1::SendRequest<Body>, bool), Problem> {
         let mut turn = std::pin::pin!(self.opening.acquire());
-        loop {
+        let _turn = loop {
             let returned = self.returned.notified();
-            while let Some((sender, since)) = self.idle.lock().pop_if(|(_, since)| since.elapsed() < idle_max) {
-                if !sender.is_closed() && !way.client.has_stalled_since(since) {
+            while let Some((sender, since)) = self.idle.lock().take(idle_max) {
+                if is_usable(way, &sender, since) {
                     return Ok((sender, true));
                 }
             }
             tokio::select! {
                 biased;
                 () = returned => {}
-                _turn = &mut turn => return Ok((way.open_http1(Purpose::ShortRequests).await?.sender, false)),
+                turn = &mut turn => break turn,
             }
+        };
+        let opened = Box::pin(way.open_http1(Purpose::ShortRequests)).await?;
+        // Otherwise every pause between two POSTs would leave another idle session.
+        self.idle.lock().drop_oldest(idle_max);
+        Ok((opened.sender, false))
+    }
+
+    /// Succeeds if the caller has a session with the application, or can open one.
+    pub(super) async fn check_access(&self, way: &Way<'_>) -> Result<(), Problem> {
+        if way.application.http2 {
+            return self.http2(way).await.map(drop);
         }
+        // Taking a connection and returning it would make it look recently used.
+        if !self.idle.lock().any(|sender, since| is_usable(way, sender, since)) {
+            self.put(self.open(way, Purpose::ShortRequests).await?.sender);
+        }
+        Ok(())
     }
 
-    /// The HTTP/2 connection, and true if it has been used before.
+    /// An HTTP/2 connection with room for a request, and true if it has been used before.
     pub(super) async fn http2(&self, way: &Way<'_>) -> Result<(http2::SendRequest<Body>, Share, bool), Problem> {
-        let mut kept = timeout(OPEN_TIMEOUT + TLS_TIMEOUT, self.http2.lock()).await.map_err(|_| Problem::NoResponse)?;
-        kept.take_if(|(.., since)| way.client.has_stalled_since(*since));
-        let has_room = |share: &Share| Arc::strong_count(&share.0) <= STREAMS_MAX;
-        let (sender, share, is_used) =
-            match kept.take().filter(|(sender, share, _)| !sender.is_closed() && has_room(share)) {
-                Some((sender, share, _)) => (sender, share, true),
-                None => (way.open_http2().await?, Share::default(), false),
-            };
-        *kept = Some((sender.clone(), share.clone(), Instant::now()));
-        Ok((sender, share, is_used))
+        let turn = timeout(OPEN_TIMEOUT + TLS_TIMEOUT, self.opening_http2.lock());
+        let _turn = turn.await.map_err(|_| Problem::NoResponse)?;
+        if let Some((sender, share)) = self.share_http2(way) {
+            return Ok((sender, share, true));
+        }
+        let sender = Box::pin(way.open_http2()).await?;
+        let share = Share::default();
+        self.http2.lock().push((sender.clone(), share.clone(), Instant::now()));
+        Ok((sender, share, false))
     }
 
-    /// Gives an HTTP/2 connection no more requests. Those that it has go on.
+    /// Gives an HTTP/2 connection no more requests, nor the others to its server. Requests in progress go on.
     pub(super) fn retire(&self, share: &Share) {
-        if let Ok(mut kept) = self.http2.try_lock() {
-            kept.take_if(|(_, own, _)| Arc::ptr_eq(&own.0, &share.0));
+        let mut kept = self.http2.lock();
+        if kept.iter().any(|(_, own, _)| Arc::ptr_eq(&own.0, &share.0)) {
+            kept.clear();
         }
     }
 
     /// Takes a connection back once its response has been read to the end.
-    pub(super) fn keep(self: Arc<Self>, mut sender: http1::SendRequest<Body>) {
+    pub(super) fn keep(self: &Arc<Self>, mut sender: http1::SendRequest<Body>) {
+        if sender.is_ready() {
+            return self.put(sender);
+        }
+        let pool = self.clone();
         tokio::spawn(async move {
             if sender.ready().await.is_ok() {
-                let mut idle = self.idle.lock();
-                if idle.len() < KEPT_MAX {
-                    idle.push((sender, Instant::now()));
-                    self.returned.notify_one();
-                }
+                pool.put(sender);
             }
         });
     }
 
     /// Drops the connections that have ended or been idle for too long.
     pub(super) fn tidy(&self) {
-        self.idle.lock().retain(|(sender, since)| !sender.is_closed() && since.elapsed() < IDLE_MAX);
-        if let Ok(mut kept) = self.http2.try_lock() {
-            kept.take_if(|(.., since)| since.elapsed() >= IDLE_MAX);
-        }
+        self.idle.lock().retain(|sender, since| !sender.is_closed() && since.elapsed() < IDLE_MAX);
+        self.http2.lock().retain(|(.., since)| since.elapsed() < IDLE_MAX);
     }
+
+    fn put(&self, sender: http1::SendRequest<Body>) {
+        self.idle.lock().put(sender);
+        self.returned.notify_one();
+    }
+
+    fn share_http2(&self, way: &Way<'_>) -> Option<(http2::SendRequest<Body>, Share)> {
+        let mut kept = self.http2.lock();
+        // The others may be about to fail for the same reason, and a request is repeated only once.
+        if kept.iter().any(|(sender, _, since)| sender.is_closed() || way.client.has_stalled_since(*since)) {
+            kept.clear();
+        }
+        let (sender, share, since) =
+            kept.iter_mut().find(|(_, share, _)| Arc::strong_count(&share.0) <= STREAMS_MAX)?;
+        *since = Instant::now();
+        Some((sender.clone(), share.clone()))
+    }
+}
+
+fn is_usable(way: &Way<'_>, sender: &http1::SendRequest<Body>, idle_since: Instant) -> bool {
+    !sender.is_closed() && !way.client.has_stalled_since(idle_since)
 }

@@ -57,18 +57,12 @@ pub(super) async fn forward(asked: &mut Asked<'_>, body: &mut Option<Incoming>) 
     let client = asked.client(credential.grant().clone());
     // A user can sign a grant for any name, so nothing about an application shows before a broker has admitted them.
     let Some(application) = asked.site.application(&asked.hostname) else {
-        return Err(client
-            .open(&asked.hostname, 443, Transport::Tcp)
-            .await
-            .map_or_else(Problem::from, |_| Problem::Busy));
+        let opened = Box::pin(client.open(&asked.hostname, 443, Transport::Tcp)).await;
+        return Err(opened.map_or_else(Problem::from, |_| Problem::Busy));
     };
     let way = Way { portal: asked.portal, client, application, is_anonymous };
     if !application.raw_paths && target::is_raw(asked.head.uri.path()) {
-        if application.http2 {
-            known.pool.http2(&way).await?;
-        } else {
-            known.pool.clone().keep(known.pool.any(&way, IDLE_MAX).await?.0);
-        }
+        known.pool.check_access(&way).await?;
         return Err(Problem::RawPath);
     }
     let passage = Passage { site: &asked.site, application, source: asked.connection.source };
@@ -95,7 +89,7 @@ pub(super) async fn forward(asked: &mut Asked<'_>, body: &mut Option<Incoming>) 
             if headers::accepts_trailers(&asked.head.headers) {
                 request.headers_mut().insert(header::TE, HeaderValue::from_static("trailers"));
             }
-            (multiplexed(&way, &known, request, upload).await?, false)
+            (Box::pin(multiplexed(&way, &known, request, upload)).await?, false)
         }
         None if takes_no_body => (repeatable(&way, &known, &request).await?, false),
         None if application.keep_alive && is_short && !is_anonymous => {
@@ -183,7 +177,7 @@ async fn repeatable(way: &Way<'_>, known: &Known, request: &Request<()>) -> Resu
     let answer = answer.map_err(|error| way.failed(&error))?;
     // Anonymous callers at one address share a pool, and some schemes authenticate the connection.
     if !(way.is_anonymous && request.headers().contains_key(header::AUTHORIZATION)) {
-        known.pool.clone().keep(sender);
+        known.pool.keep(sender);
     }
     Ok(answer)
 }
@@ -214,7 +208,7 @@ async fn kept_alive(
     };
     // Even good servers have left bodies unread when they refused or redirected a request.
     if answer.status().is_success() {
-        known.pool.clone().keep(sender);
+        known.pool.keep(sender);
     }
     Ok(answer)
 }

@@ -96,12 +96,16 @@ async fn answer(asked: &mut Asked<'_>, body: &mut Option<Incoming>) -> Result<(O
     if let Some(allowed) = asked.preflight() {
         return Ok((Outcome::Page, allowed));
     }
+    if asked.hostname != asked.site.hostname() && !asked.head.uri.path().starts_with(target::OWN) {
+        return Ok((Outcome::Forwarded, proxy::forward(asked, body).await?));
+    }
+    // Boxed, so that forwarded requests do not carry this large future.
+    Ok((Outcome::Page, Box::pin(own_page(asked, body)).await?))
+}
+
+async fn own_page(asked: &mut Asked<'_>, body: &mut Option<Incoming>) -> Result<Response, Problem> {
     let (path, is_start) = (asked.head.uri.path(), asked.hostname == asked.site.hostname());
-    let own = match path.strip_prefix(target::OWN) {
-        Some(own) => own,
-        None if is_start => path,
-        None => return Ok((Outcome::Forwarded, proxy::forward(asked, body).await?)),
-    };
+    let own = path.strip_prefix(target::OWN).unwrap_or(path);
     let method = if asked.head.method == Method::HEAD { "GET" } else { asked.head.method.as_str() };
     let response = match (method, own, is_start) {
         ("GET", "style.css", _) => pages::file("text/css; charset=utf-8", PAGE_STYLE),
@@ -131,7 +135,7 @@ async fn answer(asked: &mut Asked<'_>, body: &mut Option<Incoming>) -> Result<(O
         ("POST", "request", false) => pages::request(asked, body).await?,
         _ => return Err(Problem::NotFound),
     };
-    Ok((Outcome::Page, response))
+    Ok(response)
 }
 
 impl<'a> Asked<'a> {
@@ -207,12 +211,14 @@ impl<'a> Asked<'a> {
         if target::takes_no_body(&self.head.method) && !self.wants_websocket() {
             return true;
         }
-        let trusted = self.site.application(&self.hostname).into_iter().flat_map(|own| own.trusted_origins.clone());
-        let mut trusted = trusted.chain([self.site.origin(&self.hostname)]);
+        let mut trusted = self.site.application(&self.hostname).into_iter().flat_map(|own| &own.trusted_origins);
         match (self.header("sec-fetch-site"), self.header("origin")) {
             // Without either header, it is not from a browser.
             (Some(b"same-origin" | b"none"), _) | (None, None) => true,
-            (_, origin) => trusted.any(|own| origin == Some(own.as_bytes())),
+            (_, None) => false,
+            (_, Some(origin)) => {
+                origin == self.site.origin(&self.hostname).as_bytes() || trusted.any(|own| origin == own.as_bytes())
+            }
         }
     }
 }

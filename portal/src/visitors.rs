@@ -55,7 +55,7 @@ impl Visitors {
         if let Some(known) = self.0.lock().get(&key).filter(is_current) {
             return Ok(known.clone());
         }
-        let visitor = asked.client(grant.clone()).visit(VisitPurpose::Identify, "").await?.visitor;
+        let visitor = Box::pin(asked.client(grant.clone()).visit(VisitPurpose::Identify, "")).await?.visitor;
         let visitor = visitor.ok_or(Error::Reauthenticate)?;
         let login = asked.cookies.grant.as_ref().map_or("", |grant| &grant.says.login);
         let identity = asked.portal.signer.headers(&asked.site, &asked.hostname, login, &visitor);

@@ -37,7 +37,8 @@ impl Streams {
 
 impl<F: Future<Output = ()> + Send + 'static> hyper::rt::Executor<F> for Streams {
     fn execute(&self, stream: F) {
-        self.0.spawn(unless_stalled(stream));
+        // Unboxed, the task would hold several copies of this large future.
+        self.0.spawn(unless_stalled(Box::pin(stream)));
     }
 }
 

@@ -1,5 +1,6 @@
 //! Applications that speak HTTP/2, as gRPC uses it.
 
+use std::collections::{BTreeSet, VecDeque};
 use std::convert::Infallible;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
@@ -216,5 +217,33 @@ fn a_stream_outlasts_every_limit_on_idle_connections() {
         let silence = timeout(Duration::from_secs(90), call.1.frame()).await;
         assert!(silence.is_err(), "the stream has ended: {silence:?}");
         assert_echoes(&mut call).await;
+    });
+}
+
+#[test]
+#[ignore = "interop"]
+fn a_connection_that_was_full_is_used_again() {
+    let front = Front::open();
+    let runtime = Runtime::new().expect("a runtime");
+    let mut ann = front.ann();
+    let port = serve(&runtime, None, Seen::default());
+    front.present("app", port, SETTINGS);
+    let token = front.token_of(&mut ann, APP);
+    runtime.block_on(async {
+        let caller = Caller::connect(&front, &token).await;
+        let mut calls = VecDeque::new();
+        let mut peers = BTreeSet::new();
+        // More concurrent calls than one connection carries.
+        for _ in 0..200 {
+            let call = caller.call("/echo").await;
+            peers.insert(call.1.headers()["peer"].as_bytes().to_vec());
+            calls.push_back(call);
+            if calls.len() > 70 {
+                let (request, mut response) = calls.pop_front().expect("a call");
+                drop(request);
+                while let Some(Ok(_)) = next(&mut response).await {}
+            }
+        }
+        assert_eq!(peers.len(), 2);
     });
 }
