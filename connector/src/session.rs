@@ -8,6 +8,7 @@ use std::time::{Duration, Instant};
 
 use selvedge_link::copy::{Counts, Ended, Limits};
 use selvedge_link::end::Fenced;
+use selvedge_link::seldom::seldom;
 use selvedge_link::stream::Link;
 use selvedge_link::udp::Flows;
 use selvedge_link::{clock, contact, dial, metrics, resume, trace};
@@ -280,7 +281,7 @@ async fn join(role: &Role, link: &Link, request: &Request, entry: &Entry, counts
         let first = Arrival::new(request, leg, hop, fence);
         let (stream, carrier) = resume::pair(resume::Gate::Closed);
         let live = Live { app, stream, carrier, arrivals };
-        return Outcome::Held(held::run(role, entry, held, live, Some(first)).await);
+        return Outcome::Held(seldom(held::run(role, entry, held, live, Some(first))).await);
     }
     let limits = Limits { cut: Some(&entry.cut), fence: Some((&fence, role.hold())), idle: request.idle };
     let dead = contact::dead(role.links.contact(request.broker), raw_socket(hop.get_ref().0.tcp()));

@@ -27,7 +27,6 @@ mod rejection;
 pub mod resume;
 pub mod retire;
 mod roaming;
-pub mod seldom;
 pub mod selection;
 pub mod service;
 pub mod spare;
@@ -41,3 +40,5 @@ mod trust;
 pub mod udp;
 pub mod ways;
 pub mod worker;
+
+pub use selvedge_proto::seldom;

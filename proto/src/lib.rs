@@ -32,6 +32,7 @@ pub mod proxy_protocol;
 pub mod renewal;
 pub mod resume;
 pub mod seal;
+pub mod seldom;
 pub mod stall;
 pub mod text_file;
 pub mod tls;

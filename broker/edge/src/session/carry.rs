@@ -7,6 +7,7 @@ use std::task::Poll;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
+use futures::FutureExt as _;
 use parking_lot::Mutex;
 use selvedge_broker_audit::{About, Appended, Record, SessionClose, SessionOpen, Setup};
 use selvedge_domain::path::{BetterBroker, Choice, Pair};
@@ -17,6 +18,7 @@ use selvedge_proto::control::from_broker::Message as Out;
 use selvedge_proto::control::{Leg, Open, Opened};
 use selvedge_proto::frame::SessionCode;
 use selvedge_proto::identity::{Kind, SpiffeId};
+use selvedge_proto::seldom::seldom;
 use tokio::net::TcpStream;
 use tracing::Instrument as _;
 
@@ -432,19 +434,10 @@ impl Opening<'_> {
             release: session.release.clone(),
             answer_within: Some(dial::READY_TIMEOUT),
         };
-        let carried_ms = boot_ms();
         let run = edge.relay.run(flow);
         tokio::pin!(run);
-        let mut traffic = tokio::time::interval_at(tokio::time::Instant::now() + TRAFFIC_INTERVAL, TRAFFIC_INTERVAL);
-        let mut recorded = (0, 0);
-        let mut informing = std::pin::pin!(self.inform_connector());
+        let mut watching = std::pin::pin!(seldom(self.watch_deadlines()));
         loop {
-            let quiet =
-                Duration::from_millis(boot_ms().saturating_sub(session.counters.active_at_ms().max(carried_ms)));
-            let verdict_left_ms = session.good_until_ms.load(Ordering::Relaxed).saturating_sub(edge.ground.now_ms());
-            let age = session.started.elapsed();
-            let (idle_ms, absolute_ms) = self.own_timeouts_ms();
-            let look = next_look(age, quiet, idle_ms, absolute_ms, verdict_left_ms);
             tokio::select! {
                 biased;
                 closed = &mut run => {
@@ -461,6 +454,29 @@ impl Opening<'_> {
                     self.opened(id);
                     told = true;
                 }
+                never = &mut watching => match never {},
+            }
+        }
+    }
+
+    /// Checks the session whenever one of its deadlines passes, and records its traffic.
+    async fn watch_deadlines(&self) -> std::convert::Infallible {
+        let (edge, session) = (self.edge, self.session);
+        let carried_ms = boot_ms();
+        let mut traffic = tokio::time::interval_at(tokio::time::Instant::now() + TRAFFIC_INTERVAL, TRAFFIC_INTERVAL);
+        let mut recorded = (0, 0);
+        let mut informing = std::pin::pin!(self.inform_connector());
+        // Admission has left a notification, which would only repeat the first round.
+        session.good_until_moved.notified().now_or_never();
+        loop {
+            let quiet =
+                Duration::from_millis(boot_ms().saturating_sub(session.counters.active_at_ms().max(carried_ms)));
+            let verdict_left_ms = session.good_until_ms.load(Ordering::Relaxed).saturating_sub(edge.ground.now_ms());
+            let age = session.started.elapsed();
+            let (idle_ms, absolute_ms) = self.own_timeouts_ms();
+            let look = next_look(age, quiet, idle_ms, absolute_ms, verdict_left_ms);
+            tokio::select! {
+                biased;
                 () = session.good_until_moved.notified() => {}
                 _ = traffic.tick(), if !session.leg.is_resumable() => self.record_traffic(session.bytes(), &mut recorded),
                 never = &mut informing => match never {},

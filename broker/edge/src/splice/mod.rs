@@ -23,6 +23,7 @@ use bytes::Bytes;
 use selvedge_broker_core::os::{since_last_ack, unsent_bytes};
 use selvedge_proto::clock::boot_ms;
 use selvedge_proto::liveness::{is_unreachable, quiet_for};
+use selvedge_proto::seldom::seldom;
 use socket2::{SockRef, TcpKeepalive};
 use tokio::net::TcpStream;
 use tokio::sync::Notify;
@@ -222,6 +223,21 @@ impl Relay {
             let ends = [&client, &connector];
             let up = Direction::up(ends, preface, &shared, &self.up);
             let down = Direction::down(ends, &shared, &self.down);
+            let watchers = async {
+                tokio::select! {
+                    biased;
+                    () = release.notified() => {
+                        is_released = true;
+                        (Why::Ended, None)
+                    }
+                    () = no_answer(answer_within, &shared) => (Why::NoAnswer, None),
+                    () = quiet(&client, client_quiet_max) => (Why::ClientFailed, Some(io::Error::from(io::ErrorKind::TimedOut))),
+                    side = silent([(&client, Side::Client), (&connector, Side::Connector)], &doubt) => {
+                        let why = if side == Side::Client { Why::ClientFailed } else { Why::ConnectorFailed };
+                        (why, Some(io::ErrorKind::TimedOut.into()))
+                    }
+                }
+            };
             tokio::select! {
                 biased;
                 () = cut.cancelled() => (Why::Cut, None),
@@ -230,16 +246,7 @@ impl Relay {
                     Err(Fault { side: Side::Client, error }) => (Why::ClientFailed, Some(error)),
                     Err(Fault { side: Side::Connector, error }) => (Why::ConnectorFailed, Some(error)),
                 },
-                () = release.notified() => {
-                    is_released = true;
-                    (Why::Ended, None)
-                }
-                () = no_answer(answer_within, &shared) => (Why::NoAnswer, None),
-                () = quiet(&client, client_quiet_max) => (Why::ClientFailed, Some(io::ErrorKind::TimedOut.into())),
-                side = silent([(&client, Side::Client), (&connector, Side::Connector)], &doubt) => {
-                    let why = if side == Side::Client { Why::ClientFailed } else { Why::ConnectorFailed };
-                    (why, Some(io::ErrorKind::TimedOut.into()))
-                }
+                ended = seldom(watchers) => ended,
             }
         };
         let spoke = shared.client_spoke.load(Ordering::Relaxed) || counters.answered();
