@@ -35,6 +35,8 @@ use crate::{
 /// Delay before retrying to repair a segment after a failed write.
 const REPAIR_PAUSE: Duration = Duration::from_secs(1);
 const UNHURRIED_WAIT: Duration = Duration::from_millis(2);
+/// While several callers wait at once, syncs begin at least this far apart, so that more records share the CPU time of each.
+const CONCURRENT_SYNC_INTERVAL: Duration = Duration::from_millis(2);
 
 /// A segment takes at most one part in this many of the quota, so that little is deleted at a time.
 const QUOTA_SEGMENTS: u64 = 32;
@@ -112,8 +114,8 @@ struct Inner {
     waiting: Vec<oneshot::Sender<Result<(), Error>>>,
     failed: Option<Error>,
     closing: bool,
-    /// Somebody waits for one of the pending records.
-    is_awaited: bool,
+    /// How many of the pending records somebody waits for.
+    awaited: usize,
 }
 
 impl Journal {
@@ -151,7 +153,7 @@ impl Journal {
             waiting: Vec::new(),
             failed: None,
             closing: false,
-            is_awaited: false,
+            awaited: 0,
         };
         let shared = Arc::new(Shared {
             root: root.to_owned(),
@@ -408,10 +410,13 @@ impl Shared {
         inner.head = Head { seq, hash };
         let (tell, done) = oneshot::channel();
         inner.waiting.push(tell);
-        inner.is_awaited |= is_awaited;
+        inner.awaited += usize::from(is_awaited);
+        let wakes_writer = inner.waiting.len() == 1 || is_awaited && inner.awaited == 1;
         metrics::gauge!(AUDIT_QUEUE_BYTES).set(inner.pending.len() as f64);
         drop(inner);
-        self.work.notify_one();
+        if wakes_writer {
+            self.work.notify_one();
+        }
         Ok(Ticket { seq, hash, done })
     }
 }
@@ -435,6 +440,7 @@ struct Open {
 struct Batch {
     bytes: Vec<u8>,
     first_seq: u64,
+    awaited: usize,
     head: Head,
     waiting: Vec<oneshot::Sender<Result<(), Error>>>,
 }
@@ -446,6 +452,8 @@ impl Writer {
             let result = self.write(&batch);
             metrics::histogram!(AUDIT_SYNC_SECONDS).record(begun.elapsed());
             metrics::histogram!(AUDIT_BATCH_RECORDS).record(batch.waiting.len() as f64);
+            // Read before anybody is answered, so that a lone caller's next record is never delayed.
+            let is_concurrent = batch.awaited > 0 && batch.awaited + self.shared.inner.lock().awaited > 1;
             match result {
                 Ok(()) => {
                     self.durable = batch.head;
@@ -458,6 +466,9 @@ impl Writer {
                 }
                 Err(error) => self.fail(error, batch.waiting),
             }
+            if is_concurrent {
+                std::thread::sleep(CONCURRENT_SYNC_INTERVAL.saturating_sub(begun.elapsed()));
+            }
         }
     }
 
@@ -467,12 +478,12 @@ impl Writer {
         let mut inner = shared.inner.lock();
         loop {
             if !inner.pending.is_empty() {
-                shared.work.wait_while_for(&mut inner, |inner| !inner.is_awaited && !inner.closing, UNHURRIED_WAIT);
-                inner.is_awaited = false;
+                shared.work.wait_while_for(&mut inner, |inner| inner.awaited == 0 && !inner.closing, UNHURRIED_WAIT);
                 metrics::gauge!(AUDIT_QUEUE_BYTES).set(0.0);
                 return Some(Batch {
                     bytes: std::mem::take(&mut inner.pending),
                     first_seq: inner.pending_first_seq,
+                    awaited: std::mem::take(&mut inner.awaited),
                     head: inner.head,
                     waiting: std::mem::take(&mut inner.waiting),
                 });
@@ -540,6 +551,7 @@ impl Writer {
             let mut inner = self.shared.inner.lock();
             inner.head = self.durable;
             inner.pending.clear();
+            inner.awaited = 0;
             waiting.append(&mut inner.waiting);
             inner.failed = Some(error.clone());
         }
