@@ -46,7 +46,7 @@ pub enum Release {
 /// How a hop has ended.
 #[derive(Debug)]
 pub enum Over {
-    /// With its session. Call [`Carrier::finish`] next.
+    /// With its session. Call [`Carrier::finish`] next, which sends the last acknowledgement.
     Finished,
     /// The session can go on over another hop.
     Broken(io::Error),
@@ -124,6 +124,9 @@ impl Carrier {
                 let is_said = state.machine.is_complete() || state.machine.peer_reset().is_some();
                 return Poll::Ready(if is_said { Over::Finished } else { over });
             }
+            if state.machine.is_complete() && outgoing.0.is_empty() {
+                return Poll::Ready(Over::Finished);
+            }
             if std::mem::replace(&mut progress, state.machine.progress()) != progress {
                 let now_ms = boot_ms();
                 if std::mem::replace(&mut state.used_ms, now_ms) + REST_MS <= now_ms {
@@ -159,9 +162,9 @@ impl Carrier {
 
     /// Returns true if both ends have released the hop for another session. Otherwise closes it in order.
     pub async fn finish<H: AsyncBufRead + AsyncWrite + Unpin>(&self, hop: &mut H, release: Release) -> bool {
-        let may_keep = release != Release::Never && self.0.state.lock().machine.is_complete();
+        let is_complete = self.0.state.lock().machine.is_complete();
         let finishing = async {
-            if may_keep && self.release(hop, release).await.is_some() {
+            if is_complete && self.release(hop, release).await.is_some() {
                 return Ok(true);
             }
             // Closing a socket with unread bytes would reset it, and the last frame might never arrive.
@@ -172,12 +175,20 @@ impl Carrier {
     }
 
     async fn release<H: AsyncBufRead + AsyncWrite + Unpin>(&self, hop: &mut H, release: Release) -> Option<()> {
-        if release == Release::Accept {
-            self.released(hop).await?;
-        }
-        hop.write_all(&release_frame()).await.ok()?;
+        // The last acknowledgement and the offer share a packet. A complete session has no payload left.
+        let due = std::iter::from_fn(|| self.0.state.lock().machine.transmit()).map(|(head, _)| head);
+        let last: Vec<u8> = due.chain((release == Release::Offer).then(release_frame)).flatten().collect();
+        hop.write_all(&last).await.ok()?;
         hop.flush().await.ok()?;
-        self.released(hop).await
+        if release == Release::Never {
+            return None;
+        }
+        self.released(hop).await?;
+        if release == Release::Accept {
+            hop.write_all(&release_frame()).await.ok()?;
+            hop.flush().await.ok()?;
+        }
+        Some(())
     }
 
     /// Waits for the other end's release.
