@@ -17,7 +17,7 @@ use selvedge_proto::control::{
     Broker, BrokerList, Brokers, Hello, KnockKeys, LoginStatus, PortalSettings, Position, Posture, Zones,
 };
 use selvedge_proto::feature;
-use selvedge_proto::hello::KnockKey;
+use selvedge_proto::hello::{ALPN_PRIORITY, KnockKey};
 use selvedge_proto::identity::{Anchors, Kind, SpiffeId};
 use selvedge_proto::lineage::QUARANTINED;
 use selvedge_proto::outbound::{Connected, Failure};
@@ -240,7 +240,10 @@ impl End {
     /// Opens a TLS connection for a control stream; also returns the round-trip time of the handshake.
     pub async fn connect(&self, broker: &Broker) -> Result<Connected<(TlsStream<TcpStream>, Duration)>, Error> {
         let expected = SpiffeId::new(self.anchors.trust_domain(), Kind::Broker, &broker.node.to_string())?;
-        let alpn = vec![tls::CONTROL_ALPN.to_vec(), self.knock.load().knock()];
+        let mut alpn = vec![tls::CONTROL_ALPN.to_vec(), self.knock.load().knock()];
+        if matches!(self.spiffe.kind(), Kind::Connector | Kind::Gateway | Kind::Web) {
+            alpn.push(ALPN_PRIORITY.to_vec());
+        }
         let identity = self.identity.load();
         let config = tls::edge_client(&**identity, &self.anchors, alpn, Some(expected), &self.clock.source())?;
         let server = server_name(broker)?;

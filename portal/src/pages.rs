@@ -145,7 +145,11 @@ impl Problem {
                 (StatusCode::SERVICE_UNAVAILABLE, "The portal is not available right now", text)
             }
         };
-        html(status, &notice)
+        let mut response = html(status, &notice);
+        if matches!(self, Self::Busy) {
+            response.headers_mut().insert(header::RETRY_AFTER, HeaderValue::from_static("2"));
+        }
+        response
     }
 }
 

@@ -19,6 +19,8 @@ use super::upstream::{OPEN_TIMEOUT, Opened, Purpose, TLS_TIMEOUT, Way};
 pub(super) const IDLE_MAX: Duration = Duration::from_secs(30);
 /// Connections that are opened at a time. A page with many images then reuses them instead of opening more.
 const OPENING_MAX: usize = 6;
+/// The same for requests that cannot reuse a connection, and so gain nothing by waiting.
+const OPENING_SINGLE_USE_MAX: usize = 32;
 
 /// Requests on one HTTP/2 connection. Many servers allow 100, and more would wait without an answer.
 pub(super) const STREAMS_MAX: usize = 64;
@@ -31,6 +33,7 @@ pub(super) struct Pool {
     idle: Mutex<Idle<http1::SendRequest<Body>>>,
     returned: Notify,
     opening: Semaphore,
+    opening_single_use: Semaphore,
     /// Each with the time of its last request. Another is opened only when all are full.
     http2: Mutex<Vec<(http2::SendRequest<Body>, Share, Instant)>>,
     /// Makes concurrent requests wait for the same new connection.
@@ -43,6 +46,7 @@ impl Default for Pool {
             idle: Mutex::default(),
             returned: Notify::new(),
             opening: Semaphore::new(OPENING_MAX),
+            opening_single_use: Semaphore::new(OPENING_SINGLE_USE_MAX),
             http2: Mutex::default(),
             opening_http2: tokio::sync::Mutex::default(),
         }
@@ -52,7 +56,8 @@ impl Default for Pool {
 impl Pool {
     /// Opens a new HTTP/1.1 connection.
     pub(super) async fn open(&self, way: &Way<'_>, purpose: Purpose) -> Result<Opened, Problem> {
-        let _turn = self.opening.acquire().await;
+        let turns = if purpose == Purpose::OneRequest { &self.opening_single_use } else { &self.opening };
+        let _turn = turns.acquire().await;
         Box::pin(way.open_http1(purpose)).await
     }
 

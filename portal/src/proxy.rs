@@ -280,7 +280,7 @@ impl From<Error> for Problem {
             Error::Reauthenticate | Error::StepUp { .. } => Self::SignIn,
             Error::NoSuchName { denial, .. } => Self::NotAvailable { denial },
             Error::Approval { remedy, .. } => Self::Unapproved { note: remedy },
-            Error::Busy { .. } | Error::Detached(_) | Error::Upgrade | Error::Machine(_) => {
+            Error::Busy { .. } | Error::Overloaded { .. } | Error::Detached(_) | Error::Upgrade | Error::Machine(_) => {
                 debug!(%error, "cannot serve a request");
                 Self::Busy
             }

@@ -26,6 +26,8 @@ pub const HELLO_ALPN_ENTRIES_MAX: usize = 16;
 
 /// ALPN entry of a control stream: gRPC over HTTP/2 follows.
 pub const ALPN_CONTROL: &[u8] = b"selvedge-control/1";
+/// Extra ALPN entry of connectors, gateways and portals: an overloaded broker does not shed their handshakes.
+pub const ALPN_PRIORITY: &[u8] = b"selvedge-priority/1";
 /// ALPN entry of a hop: one session's bytes follow.
 pub const ALPN_HOP: &[u8] = b"selvedge-hop/1";
 

@@ -39,7 +39,7 @@ use selvedge_api::sessions::SessionInfo;
 use selvedge_broker_audit::Log;
 use selvedge_broker_core::decision::Decider;
 use selvedge_broker_core::issuer::Issuer;
-use selvedge_broker_core::overload::Overload;
+use selvedge_broker_core::overload::{Level, Overload};
 use selvedge_broker_core::routing::{Load, Routing};
 use selvedge_domain::name::Host;
 use selvedge_domain::policy::Principal;
@@ -279,6 +279,9 @@ impl Edge {
 
     /// Updates what this broker reports about itself, which path selection uses.
     fn say_own(&self) {
+        if self.overload.level() == Level::Overloaded {
+            self.routing.note_overloaded();
+        }
         let load = Load {
             draining: self.sends_away(),
             sessions: self.session_count() as u64,

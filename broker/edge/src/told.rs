@@ -20,11 +20,21 @@ pub(super) struct Refused {
     pub(super) elsewhere: u64,
     /// What was sent on a spare hop may have reached the application.
     pub(super) forwarded: bool,
+    /// The whole broker is overloaded.
+    pub(super) overloaded: bool,
 }
 
 impl Refused {
     pub(super) fn caller(code: SessionCode) -> Self {
-        Self { code, denial: String::new(), retry_after_ms: 0, remedy: String::new(), elsewhere: 0, forwarded: false }
+        Self {
+            code,
+            denial: String::new(),
+            retry_after_ms: 0,
+            remedy: String::new(),
+            elsewhere: 0,
+            forwarded: false,
+            overloaded: false,
+        }
     }
 
     /// This broker cannot admit anyone now. Every build of the client then tries another one.
@@ -33,7 +43,7 @@ impl Refused {
     }
 
     pub(super) fn overloaded(shed: Shed) -> Self {
-        Self { retry_after_ms: shed.retry_after.as_millis() as u64, ..Self::busy() }
+        Self { overloaded: true, retry_after_ms: shed.retry_after.as_millis() as u64, ..Self::busy() }
     }
 
     pub(super) fn busy() -> Self {

@@ -38,11 +38,12 @@ const SUFFIXES: [&str; 24] = [
     "_watchers",
 ];
 /// Gauges without a unit.
-const BARE: [&str; 5] = [
+const BARE: [&str; 6] = [
     "selvedge_audit_unwritable",
     "selvedge_cluster_peer_detours",
     "selvedge_cluster_term",
     "selvedge_edge_tickets",
+    "selvedge_overload_level",
     "selvedge_secret_keys_missing",
 ];
 

@@ -32,6 +32,7 @@ mod openapi;
 mod opening;
 mod operators;
 mod outages;
+mod overload;
 mod page;
 mod paths;
 mod person;

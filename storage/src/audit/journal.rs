@@ -39,7 +39,7 @@ const UNHURRIED_WAIT: Duration = Duration::from_millis(2);
 const CONCURRENT_SYNC_INTERVAL: Duration = Duration::from_millis(2);
 
 /// A segment takes at most one part in this many of the quota, so that little is deleted at a time.
-const QUOTA_SEGMENTS: u64 = 32;
+pub(super) const QUOTA_SEGMENTS: u64 = 32;
 
 /// Limits of a journal.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

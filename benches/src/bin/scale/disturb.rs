@@ -16,7 +16,6 @@ use crate::api::{Api, address_in};
 use crate::organisation::{Organisation, segment, user_name};
 use crate::trouble;
 
-pub const VIEWERS: usize = 20;
 const PUSH_INTERVAL: Duration = Duration::from_millis(50);
 const STRANGERS: usize = 2_000;
 /// Time in which a disturbance reaches its full strength.

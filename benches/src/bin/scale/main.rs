@@ -1,23 +1,17 @@
 //! Measures three brokers that serve a large organisation. The load comes from further processes of this program, which
 //! run the product's own client and connector thousands of times, each with a certificate of its own.
 
-mod api;
-mod crowd;
 mod disk;
 mod disturb;
-mod generator;
 mod measure;
-mod organisation;
 mod soak;
-mod trouble;
 
 use std::path::PathBuf;
 
-use anyhow::ensure;
 use clap::Parser;
-use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
+use selvedge_benches::load::{self, api, crowd, generator, organisation, trouble};
 use selvedge_benches::machine;
-use selvedge_e2e::{Deployment, network};
+use selvedge_e2e::Deployment;
 
 use api::Api;
 use organisation::Size;
@@ -48,21 +42,8 @@ struct Args {
 
 fn main() -> anyhow::Result<()> {
     let args = Args::parse();
-    let maximum = getrlimit(Resource::Nofile).maximum;
-    setrlimit(Resource::Nofile, Rlimit { current: maximum, maximum })?;
-    selvedge_proto::tls::install_provider();
-    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().max_blocking_threads(4).build()?;
-    if args.generator {
-        return runtime.block_on(generator::serve());
-    }
-    let has_own_network = network::enter();
-    if !has_own_network && network::is_permitted() {
-        ensure!(network::again(&[]).args(std::env::args_os().skip(1)).status()?.success(), "the benchmark failed");
-        return Ok(());
-    }
     let size = Size::new(args.thousands.into());
-    let files = 2 * size.clients as u64;
-    ensure!(maximum.is_none_or(|limit| limit >= files), "this needs a hard limit of {files} open files");
+    let Some(runtime) = load::prepare(args.generator, 2 * size.clients as u64)? else { return Ok(()) };
     println!("machine: {}; selvedge {}\n{size:?}", machine::description(), env!("CARGO_PKG_VERSION"));
 
     let bin = args.bin.map_or_else(selvedge_benches::binary, Ok)?;
@@ -70,10 +51,6 @@ fn main() -> anyhow::Result<()> {
         Deployment::init(&bin, BROKERS, "wan", args.soak.map_or_else(Vec::new, |_| soak::settings()));
     let token = deployment.start_first();
     deployment.go_on(&pin, &token);
-    if has_own_network {
-        // All ends share one address. With the usual range, the kernel spends seconds searching for free ports.
-        std::fs::write("/proc/sys/net/ipv4/ip_local_port_range", "1024 65535")?;
-    }
     let api = Api::new(&deployment, token)?;
     let (name, figures) = match args.soak {
         Some(minutes) => ("soak", runtime.block_on(soak::run(&deployment, &api, size, minutes))?),

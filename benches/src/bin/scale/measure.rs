@@ -6,7 +6,7 @@ use std::time::Duration;
 use anyhow::{Context as _, bail};
 use futures::future::try_join_all;
 use selvedge_benches::machine::{Moment, cpu_seconds, median, p99, rss_bytes};
-use selvedge_e2e::{Deployment, http_get, wait_for};
+use selvedge_e2e::{Deployment, http_get, metric_sum, wait_for};
 use tokio::time::sleep;
 
 use crate::api::Api;
@@ -301,8 +301,7 @@ impl Run<'_> {
     /// The sum of the series that start like this.
     fn metric_of(&self, broker: usize, start: &str) -> anyhow::Result<f64> {
         let page = wait_for("a broker's metrics", || http_get(self.deployment.brokers[broker].ops, "/metrics"));
-        let values = page.lines().filter(|line| line.starts_with(start)).filter_map(|line| line.rsplit(' ').next());
-        values.map(str::parse::<f64>).try_fold(0.0, |sum, value| Ok(sum + value?))
+        metric_sum(&page, start)
     }
 
     fn rss_kib(&self) -> anyhow::Result<f64> {

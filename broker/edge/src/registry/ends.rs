@@ -20,7 +20,7 @@ use tokio::sync::{Notify, Semaphore, mpsc};
 use tokio_util::sync::CancellationToken;
 
 use super::sessions::Session;
-use super::tickets::StreamKey;
+use super::tickets::{StreamKey, TICKETS_PER_STREAM_MAX};
 use crate::caller::standing::Caller;
 use crate::limits::Limits;
 use crate::{metrics, told};
@@ -87,6 +87,10 @@ pub(crate) struct End {
     pub(crate) rules: Mutex<Delivery>,
     pub(crate) in_flight: Arc<Semaphore>,
     pub(crate) moving: Arc<Semaphore>,
+    /// One permit for each unused ticket that a client may have. An overloaded broker withholds some.
+    pub(crate) ticket_window: Arc<Semaphore>,
+    /// Held while the next withheld ticket waits for its return.
+    pub(crate) ticket_return: tokio::sync::Mutex<()>,
     pub(crate) spares: super::spares::Spares,
     pub(crate) opens: Buckets,
     pub(crate) moves: Buckets,
@@ -146,6 +150,8 @@ impl End {
             rules: Mutex::default(),
             in_flight: Arc::new(Semaphore::new(OPENS_IN_FLIGHT_MAX)),
             moving: Arc::new(Semaphore::new(MOVING_MAX)),
+            ticket_window: Arc::new(Semaphore::new(TICKETS_PER_STREAM_MAX)),
+            ticket_return: tokio::sync::Mutex::default(),
             spares: Default::default(),
             opens: Buckets::default(),
             moves: Buckets::default(),
@@ -237,7 +243,7 @@ impl End {
 
     /// Refuses an `Open` of this end.
     pub(crate) fn refuse(&self, open: &Open, refused: told::Refused) {
-        let told::Refused { code, denial, retry_after_ms, remedy, elsewhere, forwarded } = refused;
+        let told::Refused { code, denial, retry_after_ms, remedy, elsewhere, forwarded, overloaded } = refused;
         metrics::open(code.as_str());
         let refused = OpenRefused {
             request: open.request,
@@ -246,6 +252,7 @@ impl End {
             retry_after_ms,
             remedy,
             elsewhere,
+            overloaded,
             forwarded,
         };
         self.send(Message::OpenRefused(refused));

@@ -42,6 +42,8 @@ pub(crate) struct Session {
     pub(crate) program: Option<String>,
     /// A copy of what its hop will begin with, until the first connector is dialled.
     pub(crate) client_hello: Mutex<Vec<u8>>,
+    /// Counts it against the broker's limit until its connector has answered.
+    pub(crate) permit: Mutex<Option<selvedge_broker_core::overload::Permit>>,
     /// The ticket of its connector's hop.
     pub(crate) ticket: Mutex<Option<selvedge_proto::hello::Ticket>>,
     pub(crate) started: Instant,
@@ -116,6 +118,7 @@ impl Session {
             endpoint,
             program,
             client_hello: Mutex::default(),
+            permit: Mutex::default(),
             ticket: Mutex::default(),
             started: Instant::now(),
             started_ms,

@@ -149,9 +149,14 @@ impl Tickets {
         inner.count();
     }
 
-    /// Mints tickets for a client's stream, up to [`TICKETS_PER_STREAM_MAX`] unused ones.
+    #[cfg(test)]
     pub(crate) fn mint(&self, key: StreamKey) -> Vec<Ticket> {
-        self.fill(key, TICKETS_PER_STREAM_MAX, Slot::Unused)
+        self.mint_up_to(key, TICKETS_PER_STREAM_MAX)
+    }
+
+    /// Mints tickets for a client's stream, until it has this many unused ones.
+    pub(crate) fn mint_up_to(&self, key: StreamKey, unused: usize) -> Vec<Ticket> {
+        self.fill(key, unused, Slot::Unused)
     }
 
     /// The same for a gateway or portal.

@@ -105,6 +105,7 @@ pub(crate) async fn carry(edge: &Arc<Edge>, end: &Arc<End>, open: &Open, admitte
         }
     };
     opening.turn.lock().take();
+    session.permit.lock().take();
     match ended {
         Ended::Carried(closed) if session.leg.is_resumable() => {
             let ticket = session.ticket.lock().take();
@@ -389,6 +390,7 @@ impl Opening<'_> {
 
     /// Tells the client which connector it is connected to.
     fn opened(&self, connector: Id) {
+        self.session.permit.lock().take();
         let Ok(connector) = SpiffeId::new(self.edge.anchors.trust_domain(), Kind::Connector, &connector.to_string())
         else {
             return;

@@ -36,6 +36,7 @@ pub(crate) fn path(edge: &Edge, resume: &Resume, segment: &Segment, choice: &Cho
     }
     // The hop of these still works.
     let is_worth_it = match resume.reason() {
+        MoveReason::BetterPath if edge.routing.is_overloaded(pair.broker) => false,
         MoveReason::BetterPath => {
             let costs = choice.cost_of(pair).zip(choice.cost_of(Pair { broker: resume.from, connector }));
             costs.is_some_and(|(here, there)| here.is_much_better_than(there)) && !lease::is_ending(edge)

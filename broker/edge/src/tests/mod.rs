@@ -1,5 +1,6 @@
 //! The edge on a real listener, by subject.
 
+mod admission;
 mod approval;
 mod carry;
 mod changes;
