@@ -28,8 +28,6 @@ pub(super) const DELAY_STALLED: Duration = Duration::from_millis(500);
 const DELAY_SLOW: Duration = Duration::from_millis(100);
 const SLOW_MAX: Duration = Duration::from_secs(2);
 const SLOW_REQUESTS_MIN: u64 = 200;
-/// It is also busy once sessions have had a backlog for this long.
-const BACKLOG_BUSY: Duration = Duration::from_secs(1);
 /// A level outlasts its cause by this long.
 const LEVEL_HOLD: Duration = Duration::from_secs(2);
 /// Budgets outlast the last delayed round of a busy broker by this long.
@@ -150,7 +148,7 @@ impl Controller {
         let is_slow = self
             .slow_since
             .is_some_and(|(since, requests)| time >= since + SLOW_MAX && self.requests >= requests + SLOW_REQUESTS_MIN);
-        if is_slow || self.queue.backlog_age(time) > BACKLOG_BUSY {
+        if is_slow || self.queue.is_busy(time) {
             self.busy_until = time + LEVEL_HOLD;
         }
         if delay > DELAY_TARGET && self.level() != Level::Normal {

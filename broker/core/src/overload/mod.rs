@@ -109,6 +109,7 @@ impl Overload {
             gauge!(LEVEL).set(f64::from(self.level() as u8));
             gauge!(DELAY).set(self.delay());
             while !self.needs_round() {
+                backlog_since = None;
                 self.round_needed.notified().await;
             }
             let due = Instant::now() + PROBE_PAUSE;

@@ -19,6 +19,15 @@ const BACKLOG_LEN: usize = 128;
 const BACKLOG_WAIT: Duration = Duration::from_millis(300);
 /// Shedding begins once a backlog has lasted this long, if sessions still arrive.
 const BACKLOG_MAX: Duration = Duration::from_millis(1_500);
+/// A backlog makes the broker busy after this long.
+const BACKLOG_BUSY: Duration = Duration::from_secs(1);
+/// A gateway or portal keeps its backlog to itself, so a queue of any length counts if it stands: its oldest session has
+/// always waited this long.
+const STANDING_WAIT: Duration = Duration::from_millis(50);
+/// A standing queue makes the broker busy after this long.
+const STANDING_BUSY: Duration = Duration::from_secs(5);
+/// After this long it starts shedding, if waits are those of a backlog.
+const STANDING_MAX: Duration = Duration::from_secs(10);
 /// Shedding outlasts the last refusal by this long, so that retries build no new backlog.
 const SHEDDING_HOLD: Duration = Duration::from_secs(5);
 /// Number of sessions among which the lightest caller is looked for.
@@ -42,6 +51,7 @@ pub(super) struct Queue {
     pub(super) shed: Vec<u64>,
     turn: u64,
     backlog_since: Option<Duration>,
+    standing_since: Option<Duration>,
     shedding_until: Duration,
 }
 
@@ -90,8 +100,11 @@ impl Queue {
         let has_backlog = self.sessions.len() > BACKLOG_LEN && longest > BACKLOG_WAIT;
         self.backlog_since = has_backlog.then(|| self.backlog_since.unwrap_or(now));
         let has_arrivals = self.sessions.values().next_back().is_some_and(|newest| waited(newest) < BACKLOG_WAIT);
-        let is_shedding =
-            self.is_shedding(now) || (has_arrivals && (self.backlog_age(now) > BACKLOG_MAX || longest > WAIT_MAX));
+        self.standing_since = (longest > STANDING_WAIT).then(|| self.standing_since.unwrap_or(now));
+        let is_overloaded = longest > WAIT_MAX
+            || has_lasted(self.backlog_since, BACKLOG_MAX, now)
+            || (longest > BACKLOG_WAIT && has_lasted(self.standing_since, STANDING_MAX, now));
+        let is_shedding = self.is_shedding(now) || (has_arrivals && is_overloaded);
 
         let wait_max = |waiter: &Waiter| match is_shedding {
             true if self.usage.is_heavy(waiter.caller) => HEAVY_WAIT_MAX,
@@ -113,9 +126,8 @@ impl Queue {
         now < self.shedding_until
     }
 
-    /// How long there has been a backlog; zero if there is none.
-    pub(super) fn backlog_age(&self, now: Duration) -> Duration {
-        self.backlog_since.map_or(Duration::ZERO, |since| now.saturating_sub(since))
+    pub(super) fn is_busy(&self, now: Duration) -> bool {
+        has_lasted(self.backlog_since, BACKLOG_BUSY, now) || has_lasted(self.standing_since, STANDING_BUSY, now)
     }
 
     /// The first session of the lightest caller.
@@ -123,4 +135,8 @@ impl Queue {
         let candidates = sessions.take(CANDIDATES_MAX).map(|(id, waiter)| (*id, self.usage.of(waiter.caller)));
         candidates.min_by(|a, b| a.1.total_cmp(&b.1)).map(|(id, _)| id)
     }
+}
+
+fn has_lasted(since: Option<Duration>, time: Duration, now: Duration) -> bool {
+    since.is_some_and(|since| now > since + time)
 }

@@ -7,9 +7,7 @@ pub enum Work {
     Spare,
     /// A user's list of applications.
     List,
-    /// A report that its sender repeats.
-    Report,
-    /// A scan of tables or journals.
+    /// A report, or another scan of tables or journals.
     Scan,
     /// A DNS query or ping.
     Lookup,
@@ -33,7 +31,6 @@ impl Work {
         match self {
             Self::Spare => "spare",
             Self::List => "list",
-            Self::Report => "report",
             Self::Scan => "scan",
             Self::Lookup => "lookup",
             Self::Handshake => "handshake",

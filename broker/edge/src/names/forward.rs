@@ -30,7 +30,8 @@ pub(crate) async fn answer(edge: Arc<Edge>, end: Arc<End>, ask: Forward) {
     let mut permitted = false;
     if busy {
         metrics::limited("resolves");
-    } else if !edge.admits_lookup(caller.as_ref()) {
+    } else if ask.if_permitted && !edge.admits_lookup(caller.as_ref()) {
+        // Other queries are forwarded anyway: shedding them would only lose their records.
         busy = true;
     } else if let Some(caller) = caller {
         permitted = !ask.if_permitted || is_permitted(&edge, &edge.ground.state(), &caller, &ask.name);

@@ -7,7 +7,6 @@ use std::time::{Duration, Instant};
 use parking_lot::Mutex;
 use prost::Message as _;
 use selvedge_broker_audit::{AgentAlert, AgentFlow, Record};
-use selvedge_broker_core::overload::Work;
 use selvedge_domain::agent::{
     Alert, AlertKind, RECORDS_PER_MINUTE_MAX, RULES_BYTES_MAX, RULES_BYTES_MAX_IN_ONE, Report, Rules, Side, SiteRules,
     Verdict,
@@ -186,8 +185,6 @@ fn compiled(edge: &Edge, state: &State, site: Id) -> Compiled {
 /// Stores a report, and tells the agent whether that worked.
 pub(crate) async fn take(edge: Arc<Edge>, end: Arc<End>, HostReport { request, content }: HostReport) {
     let stored = match content {
-        // The agent repeats it, at another broker if it has one.
-        _ if edge.overload.admit(Work::Report, end.subject).is_err() => Err("overloaded".to_owned()),
         Some(Content::Inventory(bytes)) => take_inventory(&edge, &end, &bytes).await,
         Some(Content::Records(bytes)) => take_records(&edge, &end, &bytes).await,
         None => Err("unknown content".to_owned()),

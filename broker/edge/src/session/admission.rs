@@ -50,6 +50,10 @@ pub(crate) fn within_limits(
     };
     buckets.take(edge.account(caller), now, rate).map_err(|wait| {
         metrics::limited("opens");
+        // Otherwise the caller would be back within milliseconds, with another hop.
+        if work == Work::Session && edge.overload.level() == Level::Overloaded {
+            return Refused { overloaded: true, ..Refused::busy() };
+        }
         Refused { retry_after_ms: (wait.as_millis() as u64).max(1), ..Refused::busy() }
     })?;
     Ok(InFlight { _place: place, work, caller: caller.map(Caller::counted_as) })

@@ -68,3 +68,17 @@ async fn sessions_that_are_never_answered_do_not_use_up_the_limit() {
     let _dialed = with_connector(&broker, Manner::echoes()).await;
     open_echo(&broker, &mut broker.attach(&broker.client, 1).await).await;
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn unanswered_dials_do_not_count_against_their_stream() {
+    let broker = start_broker().await;
+    let mut connector = broker.attach(&broker.connector, 1).await;
+    wait_for(|| broker.edge.routing.via(broker.connector.id).is_some()).await;
+    let mut client = broker.attach(&broker.client, 1).await;
+    for _ in 0..3 * TICKETS_PER_STREAM_MAX {
+        let ticket = client.ticket().await;
+        client.open("crm.internal", 80, &ticket).await;
+        connector.until(|message| matches!(message, FromB::Dial(_)).then_some(())).await;
+        assert!(!broker.edge.ends.any(|end| end.in_flight.available_permits() < crate::OPENS_IN_FLIGHT_MAX));
+    }
+}

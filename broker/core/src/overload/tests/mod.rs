@@ -63,7 +63,7 @@ fn a_flood_of_api_requests_leaves_room_for_other_callers_and_for_sessions() {
 
 #[test]
 fn a_silent_application_or_a_distant_connector_is_not_overload() {
-    for remote in [300 * MS, 2 * SECOND] {
+    for remote in [300 * MS, 10 * SECOND] {
         let mut model = Model::new(1_000);
         model.offer(Work::Session, 0..10, 100, 0..10 * SECOND);
         model.remote = remote;
@@ -86,5 +86,28 @@ fn a_burst_or_a_freeze_refuses_nothing() {
         model.run();
         assert!(model.requests.iter().all(|it| it.took.is_some()), "{burst}");
         assert_eq!(model.level_max, Level::Normal, "{burst}");
+    }
+}
+
+#[test]
+fn overload_is_recognised_from_any_number_of_callers() {
+    for callers in [1, 3, 10_000] {
+        let mut model = Model::new(240);
+        model.offer(Work::Session, 0..callers, 600, 0..3 * SECOND);
+        model.run();
+        assert_eq!(model.level_max, Level::Overloaded, "{callers}");
+    }
+}
+
+#[test]
+fn a_gateway_that_keeps_its_backlog_to_itself_is_recognised_by_its_waits() {
+    for (capacity, at_a_time, level) in
+        [(240, 96, Level::Overloaded), (160, 32, Level::Busy), (1_000, 32, Level::Normal)]
+    {
+        let mut model = Model::new(capacity);
+        model.closed_loop_until = 15 * SECOND;
+        model.offer(Work::Session, 0..1, at_a_time, 0..SECOND);
+        model.run();
+        assert_eq!(model.level_max, level, "{at_a_time} at capacity {capacity}");
     }
 }

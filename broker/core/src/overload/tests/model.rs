@@ -42,6 +42,8 @@ pub(super) struct Model {
     quota: u64,
     /// Applies to the requests that are offered next.
     pub(super) remote: u64,
+    /// Until then, each request that is served is followed by another.
+    pub(super) closed_loop_until: u64,
     pub(super) frozen: Range<u64>,
     pub(super) requests: Vec<Request>,
     pub(super) level_max: Level,
@@ -137,6 +139,11 @@ impl Model {
                 let request = &mut self.requests[request];
                 request.took = Some(now - request.due);
                 controller.leave(request.id);
+                let next = Request { due: now, took: None, ..*request };
+                if now < self.closed_loop_until {
+                    self.schedule(now, Task::Read(self.requests.len()));
+                    self.requests.push(next);
+                }
                 STEP
             }
             Task::Serve { request, step } => {
