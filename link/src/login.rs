@@ -404,6 +404,14 @@ mod tests {
     use super::*;
 
     #[test]
+    fn only_a_429_that_names_a_wait_is_retried() {
+        assert_eq!(retry_after(429, br#"{"code":"overloaded","retry_after_s":2}"#), Some(Duration::from_secs(2)));
+        assert_eq!(retry_after(429, br#"{"retry_after_s":0}"#), Some(Duration::from_secs(1)));
+        assert_eq!(retry_after(429, br#"{"code":"too_many"}"#), None);
+        assert_eq!(retry_after(503, br#"{"retry_after_s":2}"#), None);
+    }
+
+    #[test]
     fn a_server_is_named_by_url_or_by_address() {
         for (text, web) in [
             ("https://login.example.com", "login.example.com:443"),
