@@ -41,6 +41,8 @@ const HANDOVERS_MAX: usize = 3;
 const BUSY_TIMEOUT: Duration = Duration::from_secs(5);
 /// Shortest wait before asking a busy broker again.
 const BUSY_WAIT: Duration = Duration::from_millis(50);
+/// The same once the retry budget is spent. Rate limits save up for a second, so a burst still gets through.
+const UNBUDGETED_WAIT_MS: u64 = 500;
 /// How long to wait for this device's first report about itself, on which the answer may depend.
 const REPORT_TIMEOUT: Duration = Duration::from_secs(3);
 /// Time left for the broker's answer once the hop has failed. An open hop shows that the broker is only slow.
@@ -69,7 +71,7 @@ pub(super) async fn open(
         return Err(no_such_name());
     }
     let patience = if local.is_some() { OUTAGE_TIMEOUT } else { Duration::ZERO };
-    let outcome = outlasting(patience, client, lane(client, &name, port), |avoid| {
+    let outcome = outlasting(patience, client, (name.as_str(), port), |avoid| {
         once(client, &name, port, transport, program, local, avoid)
     })
     .await;
@@ -96,8 +98,7 @@ pub(super) struct First {
 
 /// Opens a session in the place of one that never started. Waits for `Started`, so that this one needs no replacement.
 pub(super) async fn open_again(client: &Client, wish: &Wish) -> Result<First, Error> {
-    outlasting(OUTAGE_TIMEOUT, client, lane(client, &wish.host, wish.port), |avoid| once_again(client, wish, avoid))
-        .await
+    outlasting(OUTAGE_TIMEOUT, client, (wish.host.as_str(), wish.port), |avoid| once_again(client, wish, avoid)).await
 }
 
 async fn once_again(client: &Client, wish: &Wish, avoid: Option<u64>) -> Result<First, Failure> {
@@ -115,14 +116,14 @@ async fn once_again(client: &Client, wish: &Wish, avoid: Option<u64>) -> Result<
 async fn outlasting<T, F: Future<Output = Result<T, Failure>>>(
     patience: Duration,
     client: &Client,
-    lane: Option<String>,
+    target: (&str, u16),
     once: impl Fn(Option<u64>) -> F,
 ) -> Result<T, Error> {
     let deadline = Instant::now() + patience;
     let was_interrupted = AtomicBool::new(false);
     let mut retry = RETRY;
     loop {
-        match retried(client, lane.clone(), |avoid| noting_outage(Box::pin(once(avoid)), &was_interrupted)).await {
+        match retried(client, target, |avoid| noting_outage(Box::pin(once(avoid)), &was_interrupted)).await {
             Err(error) if was_interrupted.load(Ordering::Relaxed) && is_outage(&error) && Instant::now() < deadline => {
             }
             outcome => return outcome,
@@ -165,7 +166,7 @@ pub(super) fn lane(client: &Client, host: &str, port: u16) -> Option<String> {
 /// Retries after overload or a timeout come out of the caller's budget, except for the first failover.
 pub(super) async fn retried<T, F: Future<Output = Result<T, Failure>>>(
     client: &Client,
-    lane: Option<String>,
+    target: (&str, u16),
     once: impl Fn(Option<u64>) -> F,
 ) -> Result<T, Error> {
     let (mut avoid, mut left) = (None, ATTEMPTS_MAX);
@@ -173,18 +174,20 @@ pub(super) async fn retried<T, F: Future<Output = Result<T, Failure>>>(
     let mut refusal = None;
     let mut handovers = 0;
     let caller = client.caller();
+    let lane = lane(client, target.0, target.1);
     let may_retry = || client.0.budgets.with(caller, RetryBudget::withdraw);
     loop {
         left -= 1;
         let reports = client.first_report();
-        let place = client.0.turns.enter(lane.as_deref(), caller).await;
+        let place = client.0.turns.enter(lane.as_deref(), caller, target).await;
         let turn = client.0.turns.take(lane.clone()).await;
         let is_guest = client.own().is_err();
         let outcome = once(avoid).await;
         drop((turn, place));
         match outcome {
             Err(Failure::Final(Error::Busy { retry_after_ms })) if began.elapsed() < BUSY_TIMEOUT => {
-                sleep(jittered(retry_after_ms)).await;
+                let wait_ms = if may_retry() { retry_after_ms } else { retry_after_ms.max(UNBUDGETED_WAIT_MS) };
+                sleep(jittered(wait_ms)).await;
                 left += 1;
             }
             Err(Failure::Final(Error::Overloaded { retry_after_ms })) => {

@@ -110,10 +110,10 @@ impl Client {
             check: check.into(),
             resolved,
         };
-        let host = if name.is_empty() { &ask.address } else { name };
+        let host: &str = if name.is_empty() { &ask.address } else { name };
         let (own, ask) = (&own, &ask);
         let caller = self.caller();
-        attempt::retried(self, self.lane(), move |avoid| async move {
+        attempt::retried(self, (host, to.port()), move |avoid| async move {
             let link = own.link_to_open(caller, host, to.port(), avoid).await.map_err(Failure::Final)?;
             let node = link.broker.node;
             let question = |request| from_end::Message::Egress(Egress { request, ..ask.clone() });

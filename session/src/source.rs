@@ -19,7 +19,7 @@ use selvedge_proto::hello::Ticket;
 use selvedge_proto::identity::Kind;
 use selvedge_proto::outbound::Way;
 use selvedge_types::Backoff;
-use tokio::sync::{mpsc, oneshot};
+use tokio::sync::{Notify, mpsc, oneshot};
 use tokio::task::JoinHandle;
 use tokio::time::{Instant, sleep, timeout, timeout_at};
 use tokio_util::sync::CancellationToken;
@@ -191,6 +191,8 @@ pub(super) struct Own {
     pub(super) spares: Spares,
     /// By caller and broker.
     pub(super) throttles: Recent<(Caller, u64), Throttle>,
+    /// Wakes all waiters when a broker refuses a request for load.
+    pub(super) shed: Notify,
     /// Questions about names wait for their turn: a burst of answers would overflow the control stream.
     questions: Turns,
     running: CancellationToken,
@@ -238,6 +240,7 @@ impl Own {
             refusals: Refusals::default(),
             spares: Spares::default(),
             throttles: Recent::new(Throttle::new),
+            shed: Notify::new(),
             questions: Turns::default(),
             running,
             better: Mutex::new(BTreeMap::new()),
@@ -333,19 +336,16 @@ impl Own {
 
     /// An overloaded broker replaces tickets late. Only moves wait for those.
     async fn ticket(&self, link: &Link, wish: &Wish) -> Result<Ticket, Error> {
-        let overload = || self.recent_overload(wish.caller(), link.broker.node).filter(|_| wish.resume.is_none());
-        if let Some(error) = overload() {
-            return link.take_ticket().ok_or(error);
+        tokio::select! {
+            biased;
+            ticket = link.ticket() => ticket.map_err(|error| Error::Detached(error.to_string())),
+            error = self.await_overload(wish.caller(), link.broker.node), if wish.resume.is_none() => Err(error),
+            () = sleep(TICKET_TIMEOUT) => Err(match link.view() {
+                // Its tickets are held by requests that wait in the broker's queue.
+                stream if stream.has_pending && !stream.is_in_doubt => Error::Overloaded { retry_after_ms: 0 },
+                _ => Error::Detached("timed out waiting for a ticket".to_owned()),
+            }),
         }
-        let timed_out = || match link.view() {
-            // Its tickets are held by requests that wait in the broker's queue.
-            stream if stream.has_pending && !stream.is_in_doubt => Error::Overloaded { retry_after_ms: 0 },
-            _ => Error::Detached("timed out waiting for a ticket".to_owned()),
-        };
-        timeout(TICKET_TIMEOUT, link.ticket())
-            .await
-            .map_err(|_| overload().unwrap_or_else(timed_out))?
-            .map_err(|error| Error::Detached(error.to_string()))
     }
 
     /// Sends `Open`. What concerns the hop is taken from `hop`.

@@ -12,6 +12,8 @@ use crate::overload::Caller;
 const ALL_MAX: usize = 128;
 /// The same for one lane: a source address at a gateway, or an application at a portal. Applications may be slow to answer.
 const EACH_MAX: usize = 32;
+/// The same for one application over all lanes, so that a silent one leaves turns for the others.
+const TARGET_MAX: usize = ALL_MAX - EACH_MAX;
 /// Beyond this many lanes, those without a request are forgotten.
 const KEPT_MAX: usize = 1_024;
 
@@ -29,23 +31,30 @@ impl Default for Turns {
 impl Turns {
     /// Waits for a turn in a lane, which lasts until the result is dropped. Without a lane, nothing waits.
     pub(super) async fn take(&self, lane: Option<String>) -> Option<[OwnedSemaphorePermit; 2]> {
-        let own = self.of(lane?).acquire_owned().await.ok()?;
+        let own = self.of(lane?, EACH_MAX).acquire_owned().await.ok()?;
         Some([own, self.all.clone().acquire_owned().await.ok()?])
     }
 
     /// Waits until a caller has less than a lane's worth of requests in it, so that others never queue behind its backlog.
-    pub(super) async fn enter(&self, lane: Option<&str>, caller: Caller) -> Option<OwnedSemaphorePermit> {
-        let own = self.of(format!("{} {}", lane?, caller.0));
-        own.acquire_owned().await.ok()
+    /// Then waits for the target's share of all turns.
+    pub(super) async fn enter(
+        &self,
+        lane: Option<&str>,
+        caller: Caller,
+        target: (&str, u16),
+    ) -> Option<[OwnedSemaphorePermit; 2]> {
+        let own = self.of(format!("{} {}", lane?, caller.0), EACH_MAX);
+        let shared = self.of(format!("to {} {}", target.0, target.1), TARGET_MAX);
+        Some([own.acquire_owned().await.ok()?, shared.acquire_owned().await.ok()?])
     }
 
-    fn of(&self, lane: String) -> Arc<Semaphore> {
+    fn of(&self, lane: String, turns: usize) -> Arc<Semaphore> {
         let mut each = self.each.lock();
         each.get(&lane).and_then(Weak::upgrade).unwrap_or_else(|| {
             if each.len() >= KEPT_MAX {
                 each.retain(|_, own| own.strong_count() > 0);
             }
-            let own = Arc::new(Semaphore::new(EACH_MAX));
+            let own = Arc::new(Semaphore::new(turns));
             each.insert(lane, Arc::downgrade(&own));
             own
         })
@@ -61,10 +70,19 @@ mod tests {
     #[test]
     fn a_backlog_of_one_browser_waits_outside_the_lane() {
         let turns = Turns::default();
-        let enter = |caller| turns.enter(Some("wiki:80"), Caller(caller)).now_or_never();
+        let enter = |caller| turns.enter(Some("wiki:80"), Caller(caller), ("wiki", 80)).now_or_never();
         let held: Vec<_> = (0..ALL_MAX).filter_map(|_| enter(1)).collect();
         assert_eq!(held.len(), EACH_MAX);
         assert!(enter(2).is_some());
+    }
+
+    #[test]
+    fn a_silent_application_cannot_hold_every_turn() {
+        let turns = Turns::default();
+        let enter = |caller, host| turns.enter(Some("lane"), Caller(caller), (host, 80)).now_or_never();
+        let held: Vec<_> = (0..1_000).filter_map(|caller| enter(caller, "silent")).collect();
+        assert_eq!(held.len(), TARGET_MAX);
+        assert!(enter(0, "wiki").is_some());
     }
 
     #[test]

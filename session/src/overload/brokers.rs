@@ -35,6 +35,17 @@ impl Own {
         self.throttles.with((caller, node), |throttle, now| throttle.remaining(now)).map(overloaded)
     }
 
+    /// Waits until there is such an error.
+    pub(crate) async fn await_overload(&self, caller: Caller, node: u64) -> Error {
+        loop {
+            let shed = self.shed.notified();
+            if let Some(error) = self.recent_overload(caller, node) {
+                return error;
+            }
+            shed.await;
+        }
+    }
+
     /// Throttles a caller who was refused for load. Clears the refusal's wait if another broker can be asked at once.
     pub(crate) fn heed_overload(&self, caller: Caller, node: u64, refused: &mut OpenRefused) {
         if !refused.overloaded {
@@ -42,6 +53,7 @@ impl Own {
         }
         let retry_after = Duration::from_millis(refused.retry_after_ms);
         self.throttles.with((caller, node), |throttle, now| throttle.refused(now, retry_after));
+        self.shed.notify_waiters();
         if self.unthrottled_link(caller, Some(node)).is_some() {
             refused.retry_after_ms = 0;
         } else if self.links.all().len() < STREAMS_MAX {
