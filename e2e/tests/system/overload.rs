@@ -38,7 +38,7 @@ fn an_overloaded_broker_sheds_greedy_users_and_keeps_serving_and_revoking() {
     wait("shed sessions", || metric("selvedge_overload_shed_total{work=\"session\"") > Some(0.0));
     assert!(!cap.throttled().unwrap().is_zero());
 
-    assert!(wait_for("a shed request", || deployment.retry_after_s(0, "totals")) >= 1);
+    assert!(wait_for("a shed request", || deployment.retry_after_s(0, "activity")) >= 1);
     exchange(ann).expect("a quiet user gets a session");
     talk(&mut staying);
     talk(&mut leaving);

@@ -21,7 +21,8 @@ const FIRST_RATE: f64 = 8.0;
 const RATE_MIN: f64 = 10.0;
 /// The search ends when a rate that is higher by at most this factor has failed.
 const PRECISION: f64 = 1.05;
-const PROBE_S: u32 = 6;
+/// A queue of one second hides a rate that is too high by one part in this many.
+const PROBE_S: u32 = 10;
 const WARM_UP_S: u32 = 2;
 const WARM_UPS_MAX: usize = 15;
 /// Length of each stage before and after the overload.
