@@ -47,7 +47,7 @@ impl Load {
         let stop = Arc::new(AtomicBool::new(false));
         let mut tasks = tokio::task::JoinSet::new();
         for (token, users) in &self.directories {
-            let client = reqwest::Client::builder().tls_danger_accept_invalid_certs(true).no_proxy().build()?;
+            let client = reqwest::Client::builder().tls_danger_accept_invalid_certs(true).build()?;
             for id in users {
                 let request = client
                     .patch(format!("https://{}/scim/v2/Users/{id}", self.web))
@@ -79,15 +79,11 @@ async fn change(
             "Operations": [{ "op": "replace", "path": "displayName", "value": format!("Change {number}") }],
         });
         let request = request.try_clone().expect("a request without a stream").body(body.to_string());
-        // A busy broker refuses requests, and closes new connections.
-        let status = match request.send().await {
-            Ok(response) if !matches!(response.status().as_u16(), 429 | 503) => response.status(),
-            Err(error) if !error.is_connect() => return Err(error.into()),
-            _ => {
-                tokio::time::sleep(Duration::from_millis(50)).await;
-                continue;
-            }
-        };
+        let status = request.send().await?.status();
+        if status.as_u16() == 429 {
+            tokio::time::sleep(Duration::from_millis(50)).await;
+            continue;
+        }
         ensure!(status.is_success(), "a change was answered with {status}");
         changes.fetch_add(1, Ordering::Relaxed);
     }

@@ -82,8 +82,7 @@ async fn view(admin: &Api, n: usize) -> anyhow::Result<Infallible> {
 }
 
 fn is_shed(error: &reqwest::Error) -> bool {
-    error.is_connect()
-        || matches!(error.status(), Some(StatusCode::TOO_MANY_REQUESTS | StatusCode::SERVICE_UNAVAILABLE))
+    matches!(error.status(), Some(StatusCode::TOO_MANY_REQUESTS | StatusCode::SERVICE_UNAVAILABLE))
 }
 
 /// Keeps connections to the edges open, half of them silent and half sending a byte a second. Returns only if that fails.
