@@ -53,16 +53,10 @@ impl Api {
 
     /// Sends a request, and again while it is rate limited or shed.
     pub async fn send(&self, broker: usize, method: Method, path: &str, body: Value) -> anyhow::Result<Value> {
-        for attempt in 1..=ATTEMPTS_MAX {
+        for _ in 0..ATTEMPTS_MAX {
             let request = self.http.request(method.clone(), format!("https://{}{path}", self.web(broker)));
             let request = request.bearer_auth(&self.token).header("content-type", "application/json");
-            let answer = match request.body(body.to_string()).send().await {
-                Err(error) if error.is_connect() && attempt < ATTEMPTS_MAX => {
-                    tokio::time::sleep(Duration::from_millis(200)).await;
-                    continue;
-                }
-                answer => answer?,
-            };
+            let answer = request.body(body.to_string()).send().await?;
             match (answer.status(), answer.text().await?) {
                 (StatusCode::TOO_MANY_REQUESTS | StatusCode::SERVICE_UNAVAILABLE, _) => {
                     tokio::time::sleep(Duration::from_millis(200)).await

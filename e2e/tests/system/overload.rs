@@ -47,6 +47,8 @@ fn an_overloaded_broker_sheds_greedy_users_and_keeps_serving_and_revoking() {
     deployment.wait_for_finding("broker_overloaded");
 
     drop(load);
+    // Searches are shed for a few more seconds, so the CLI has to retry.
+    deployment.ok(&["audit", "query", "--limit", "1"]);
     wait("recovery", || metric("selvedge_overload_level") == Some(0.0));
     exchange(greedy[0]).expect("the greedy user is served again");
     talk(&mut staying);

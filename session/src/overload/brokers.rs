@@ -32,7 +32,7 @@ impl Own {
 
     /// The error for a caller whom this broker has recently refused for load.
     pub(crate) fn recent_overload(&self, caller: Caller, node: u64) -> Option<Error> {
-        self.throttles.with((caller, node), |throttle, now| throttle.remaining(now)).map(overloaded)
+        self.throttles.with((caller, node), |throttle, now| throttle.ticket_wait(now)).map(overloaded)
     }
 
     /// Waits until there is such an error.

@@ -13,6 +13,8 @@ const BURST_MIN: f64 = 2.0;
 const BURST_S: f64 = 0.2;
 /// Longest time for which one refusal throttles, whatever the broker asks for.
 const RETRY_AFTER_MAX: Duration = Duration::from_secs(30);
+/// A broker may withhold tickets for this long after a refusal.
+const REFUSAL_MEMORY: Duration = Duration::from_secs(4);
 
 pub(crate) struct Throttle {
     /// Admitted requests, decaying with a time constant of one second. What decays becomes credit.
@@ -20,11 +22,12 @@ pub(crate) struct Throttle {
     credit: f64,
     updated: Instant,
     active_until: Instant,
+    refused_at: Option<Instant>,
 }
 
 impl Throttle {
     pub(crate) fn new(now: Instant) -> Self {
-        Self { admitted_per_s: 0.0, credit: 0.0, updated: now, active_until: now }
+        Self { admitted_per_s: 0.0, credit: 0.0, updated: now, active_until: now, refused_at: None }
     }
 
     /// How long a request should wait; `None` if it may be sent now.
@@ -48,12 +51,19 @@ impl Throttle {
         if self.remaining(now).is_none() {
             self.credit = 0.0;
         }
+        self.refused_at = Some(now);
         self.active_until = self.active_until.max(now + retry_after.min(RETRY_AFTER_MAX));
     }
 
     /// How much longer requests are throttled, unless another is refused.
     pub(crate) fn remaining(&self, now: Instant) -> Option<Duration> {
         (now < self.active_until).then(|| self.active_until - now)
+    }
+
+    /// How long to wait for a ticket, if the broker has refused a request recently.
+    pub(crate) fn ticket_wait(&self, now: Instant) -> Option<Duration> {
+        let is_recent = self.refused_at.is_some_and(|at| now < at + REFUSAL_MEMORY);
+        self.remaining(now).or(is_recent.then_some(Duration::from_millis(500)))
     }
 
     fn advance(&mut self, now: Instant) {
