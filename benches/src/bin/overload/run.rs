@@ -17,7 +17,7 @@ use crate::users::{SIZE, Users};
 use crate::{Args, BROKERS};
 
 /// The first rate that is tried, for each per cent of a core.
-const FIRST_RATE: f64 = 8.0;
+const FIRST_RATE: f64 = 4.0;
 const RATE_MIN: f64 = 10.0;
 /// The search ends when a rate that is higher by at most this factor has failed.
 const PRECISION: f64 = 1.05;
