@@ -94,6 +94,8 @@ impl Preset {
         openraft::Config {
             cluster_name: cluster.to_owned(),
             heartbeat_interval: self.heartbeat_ms(),
+            // An append that was just answered replaces a periodic heartbeat. Reads still send their own.
+            heartbeat_min_interval: Some(self.heartbeat_ms() / 2),
             election_timeout_min,
             election_timeout_max,
             install_snapshot_timeout: 10 * 60_000,

@@ -157,6 +157,10 @@ fn judge(enforcer: &dyn Enforcer, batch: &[ToEnforce]) -> Confirmation {
 
 /// Shortest interval between reports to one broker; the first after a pause is sent at once.
 const REPORT_INTERVAL_MIN: Duration = Duration::from_millis(50);
+/// The interval during a bulk load, which would otherwise keep every pair of brokers reporting at the highest rate.
+const REPORT_INTERVAL_BULK: Duration = Duration::from_millis(250);
+/// More events than this within the shortest interval are a bulk load.
+const BULK_EVENTS: u64 = 50;
 /// Longest interval, so that a lost report does no harm.
 const REPORT_INTERVAL_MAX: Duration = Duration::from_secs(1);
 /// How soon a new member receives reports.
@@ -213,7 +217,11 @@ async fn report_to(core: Arc<Core>, node: u64, stop: tokio_util::sync::Cancellat
                 tracing::debug!(node, %status, "report not delivered");
             },
         }
+        let seq = confirmed.borrow().seq;
         tokio::time::sleep(REPORT_INTERVAL_MIN).await;
+        if confirmed.borrow().seq > seq + BULK_EVENTS {
+            stop.run_until_cancelled(tokio::time::sleep(REPORT_INTERVAL_BULK - REPORT_INTERVAL_MIN)).await;
+        }
         tokio::select! {
             () = stop.cancelled() => return,
             _ = confirmed.changed() => {}

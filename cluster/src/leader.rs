@@ -101,6 +101,16 @@ pub(crate) enum Answer {
     Unknown,
 }
 
+/// Where a queued command's answer will arrive, or why it was not queued.
+pub(crate) type Admitted = Result<oneshot::Receiver<Answer>, Answer>;
+
+pub(crate) async fn answer_to(admitted: Admitted) -> Answer {
+    match admitted {
+        Ok(answered) => answered.await.unwrap_or(Answer::Unknown),
+        Err(answer) => answer,
+    }
+}
+
 /// Puts commands into entries, in order.
 pub(crate) async fn batch(core: Arc<Core>, mut queue: mpsc::Receiver<Pending>) {
     let flights = Arc::new(Semaphore::new(ENTRIES_IN_FLIGHT_MAX));
@@ -232,41 +242,51 @@ impl Core {
         credential: Option<&Credential>,
         bytes: Bytes,
     ) -> Answer {
+        answer_to(self.admit(command, credential, bytes).await).await
+    }
+
+    /// [`Core::enqueue`] without waiting for the entry.
+    pub(crate) async fn admit(
+        self: &Arc<Self>,
+        command: &Command,
+        credential: Option<&Credential>,
+        bytes: Bytes,
+    ) -> Admitted {
         if !self.leads() {
-            return Answer::NotLeader(self.leader().filter(|leader| *leader != self.node));
+            return Err(Answer::NotLeader(self.leader().filter(|leader| *leader != self.node)));
         }
         if self.stalled.load(Ordering::Relaxed) {
-            return Answer::Busy;
+            return Err(Answer::Busy);
         }
         if self.no_room.load(Ordering::Relaxed) {
-            return Answer::NoRoom;
+            return Err(Answer::NoRoom);
         }
         match self.verify(&command.actor, credential).await {
             Ok(true) => {}
             Ok(false) => {
                 ::metrics::counter!(CREDENTIALS_REFUSED_TOTAL).increment(1);
                 let message = "the credential is unknown, revoked, or belongs to someone else";
-                return Answer::Outcome(Outcome::Refused(Rejected::new(RejectedCode::Unauthenticated, message)));
+                return Err(Answer::Outcome(Outcome::Refused(Rejected::new(RejectedCode::Unauthenticated, message))));
             }
-            Err(answer) => return answer,
+            Err(answer) => return Err(answer),
         }
         match self.held_back(command, layout_since(&bytes)).await {
             Ok(None) => {}
-            Ok(Some(rejected)) => return Answer::Outcome(Outcome::Refused(rejected)),
-            Err(NoLongerLeader) => return Answer::NotLeader(None),
+            Ok(Some(rejected)) => return Err(Answer::Outcome(Outcome::Refused(rejected))),
+            Err(NoLongerLeader) => return Err(Answer::NotLeader(None)),
         }
         if let Some(answer) = refuse_rescue(self, command) {
-            return answer;
+            return Err(answer);
         }
         let Some(place) = self.shares.take(command.proposer, bytes.len()) else {
             ::metrics::counter!(QUEUE_REFUSED_TOTAL).increment(1);
-            return Answer::Busy;
+            return Err(Answer::Busy);
         };
         let (answer, answered) = oneshot::channel();
         let alone = matches!(command.body, Body::RaiseMinVersion(_) | Body::RewindTime(_));
         match self.queue.try_send(Pending { alone, command: bytes, answer, _place: place }) {
-            Ok(()) => answered.await.unwrap_or(Answer::Unknown),
-            Err(_) => Answer::Busy,
+            Ok(()) => Ok(answered),
+            Err(_) => Err(Answer::Busy),
         }
     }
 }

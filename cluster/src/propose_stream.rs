@@ -20,7 +20,7 @@ use tonic::{Request, Status, Streaming};
 use crate::convert;
 use crate::core::Core;
 use crate::dial::Purpose;
-use crate::leader::{Answer, BUSY_RETRY_AFTER_MS};
+use crate::leader::{Admitted, Answer, BUSY_RETRY_AFTER_MS, answer_to};
 use crate::listen::Caller;
 
 /// Unanswered proposals on one stream; further ones are not read from it.
@@ -43,6 +43,12 @@ impl Core {
         caller: u64,
         request: wire::ProposeRequest,
     ) -> Result<Answer, Status> {
+        // Boxed, so that the many waiting proposals keep neither a decoded command nor the space for one.
+        let admitted = Box::pin(self.admit_proposal(caller, request)).await?;
+        Ok(answer_to(admitted).await)
+    }
+
+    async fn admit_proposal(self: &Arc<Self>, caller: u64, request: wire::ProposeRequest) -> Result<Admitted, Status> {
         let wire::ProposeRequest { command: bytes, credential } = request;
         if bytes.len() > COMMAND_BYTES_MAX {
             return Err(Status::invalid_argument("the command is too large"));
@@ -58,7 +64,7 @@ impl Core {
             ));
         }
         let credential = (!credential.is_empty()).then(|| Credential::new(credential));
-        Ok(self.enqueue(&command, credential.as_ref(), bytes).await)
+        Ok(self.admit(&command, credential.as_ref(), bytes).await)
     }
 }
 

@@ -101,7 +101,7 @@ struct Pending {
     /// When the first broker's turn begins.
     due: Instant,
     /// The record that its broker could not write.
-    original: Option<AdminChange>,
+    original: Option<Box<AdminChange>>,
 }
 
 impl Witness {
@@ -205,7 +205,7 @@ impl Witness {
                 && let Ok(Record::AdminChange(original)) = serde_json::from_slice(&unwritten.record)
             {
                 pending.due = pending.due.min(asked);
-                pending.original = Some(original);
+                pending.original = Some(Box::new(original));
             }
         }
     }
@@ -241,7 +241,7 @@ impl Witness {
         let pending = &self.pending[&position.seq];
         let state = self.cluster.state();
         let change = match pending.original.clone() {
-            Some(original) => original,
+            Some(original) => *original,
             None => {
                 let command = command?;
                 let Some(change) = record::of(&command, &state) else { return Ok(false) };

@@ -73,10 +73,10 @@ async fn a_diverged_broker_neither_signs_nor_reports() {
     let ground = &*broker.ground;
     let key = new_key();
     ground.apply(Actor::BROKER, key.publication());
-    assert!(key.sign_confirmed(ground, &ground.state()).await.is_some());
+    assert!(key.sign_confirmed(ground, ground.state()).await.is_some());
     let of_majority = checkpoint_after(ground, &key, NODE, change(100));
     ground.diverged.store(true, Ordering::SeqCst);
-    assert!(key.sign_confirmed(ground, &ground.state()).await.is_none());
+    assert!(key.sign_confirmed(ground, ground.state()).await.is_none());
     assert_eq!(find_lost(ground, &of_majority).await, Err("behind"));
 }
 

@@ -45,11 +45,11 @@ impl Key {
     }
 
     /// Signs an applied state if a majority of the voters has the same history.
-    pub(crate) async fn sign_confirmed(&self, ground: &dyn Ground, state: &State) -> Option<SignedCheckpoint> {
-        if !ground.confirm_history().await {
-            return None;
-        }
-        self.sign(state, ground.node())
+    pub(crate) async fn sign_confirmed(&self, ground: &dyn Ground, state: Arc<State>) -> Option<SignedCheckpoint> {
+        let signed = self.sign(&state, ground.node())?;
+        // Whoever holds an old state has to free everything that has changed since.
+        drop(state);
+        ground.confirm_history().await.then_some(signed)
     }
 
     /// Signs the history of an applied, and therefore committed, state. `None` until the key is published.
@@ -99,9 +99,10 @@ impl Edge {
         loop {
             let is_due = |state: &Arc<State>| signed_upto != Some(state.position());
             let Ok(state) = states.wait_for(is_due).await.map(|state| Arc::clone(&state)) else { return };
-            if let Some(signed) = key.sign_confirmed(&*self.ground, &state).await {
-                signed_upto = Some(state.position());
-                self.checkpoint.send_replace(Some((state.position(), signed)));
+            let position = state.position();
+            if let Some(signed) = key.sign_confirmed(&*self.ground, state).await {
+                signed_upto = Some(position);
+                self.checkpoint.send_replace(Some((position, signed)));
             }
             tokio::time::sleep(SIGN_INTERVAL).await;
         }
