@@ -17,6 +17,8 @@ use crate::load::{Load, Sample, answered, closed_loop, spread};
 
 /// Number of keys in etcd, and of users in the brokers.
 const KEYS: usize = 10_000;
+/// Keys that are created concurrently.
+const SEEDED_AT_ONCE: usize = 100;
 /// Time for paused servers to resume, as they may have to elect a leader first.
 const AWAKE_AFTER: Duration = Duration::from_secs(3);
 /// Minimum for single commands, then the goal for commands on a stream; both relative to etcd's puts.
@@ -69,8 +71,9 @@ pub fn run(bin: &Path, runtime: &Runtime, plan: &Plan, findings: &mut Findings) 
         let users = Arc::new(Users::make(&client, KEYS).await?);
         let rival = Arc::new(theirs.client()?);
         rival.ready().await?;
-        for key in 0..KEYS {
-            rival.put(key, brokers::name(key).into_bytes(), brokers::value(0).into_bytes()).await?;
+        for keys in Vec::from_iter(0..KEYS).chunks(SEEDED_AT_ONCE) {
+            let put = |key| rival.put(key, brokers::name(key).into_bytes(), brokers::value(0).into_bytes());
+            futures::future::try_join_all(keys.iter().copied().map(put)).await?;
         }
         Ok::<_, anyhow::Error>((client, users, rival))
     })?;

@@ -100,6 +100,8 @@ fn main() -> ExitCode {
     if !args.inner {
         return supervise::run();
     }
+    // Without a subscriber, the HTTP/2 library prepares each of its spans for the `log` crate.
+    tracing_subscriber::fmt().with_max_level(tracing_subscriber::filter::LevelFilter::OFF).init();
     selvedge_proto::tls::install_provider();
     match measure(&args) {
         Ok(code) => code,
