@@ -4,7 +4,7 @@ use hyper::header::{self, HeaderMap, HeaderName};
 
 /// Headers about one connection, which a proxy does not pass on (RFC 9110, section 7.6.1), besides those that
 /// `Connection` names.
-const HOP_BY_HOP: [HeaderName; 8] = [
+static HOP_BY_HOP: [HeaderName; 8] = [
     header::CONNECTION,
     HeaderName::from_static("proxy-connection"),
     HeaderName::from_static("keep-alive"),
@@ -17,6 +17,9 @@ const HOP_BY_HOP: [HeaderName; 8] = [
 
 /// Removes the headers about one connection. The length of a body in chunks is not trusted: hyper sets it again.
 pub fn strip(headers: &mut HeaderMap) {
+    if !headers.keys().any(|name| HOP_BY_HOP.contains(name)) {
+        return;
+    }
     let named: Vec<HeaderName> = headers
         .get_all(header::CONNECTION)
         .iter()

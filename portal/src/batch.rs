@@ -12,7 +12,9 @@ use std::task::{Context, Poll, ready};
 
 use bytes::BytesMut;
 use parking_lot::Mutex;
+use selvedge_proto::seldom::seldom;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
+use tokio::task::yield_now;
 use tokio_util::io::poll_write_buf;
 
 /// One TLS record. The full frames of a download are larger, and are not copied.
@@ -44,16 +46,23 @@ impl<S: AsyncWrite + Unpin> Flusher<S> {
     ) -> io::Result<F::Output> {
         let mut connection = pin!(connection);
         let mut has_yielded = false;
+        let mut turn: Option<Pin<Box<dyn Future<Output = ()> + Send>>> = None;
         poll_fn(|cx| {
-            if let Poll::Ready(output) = connection.as_mut().poll(cx) {
-                return Poll::Ready(Ok(output));
+            loop {
+                if turn.is_none() {
+                    if let Poll::Ready(output) = connection.as_mut().poll(cx) {
+                        return Poll::Ready(Ok(output));
+                    }
+                    if has_yielded || self.0.lock().unsent.is_empty() || !expects_more() {
+                        break;
+                    }
+                }
+                // Without `seldom`, the next response would end the wait by waking this task.
+                ready!(turn.get_or_insert_with(|| Box::pin(seldom(yield_now()))).as_mut().poll(cx));
+                turn = None;
+                has_yielded = true;
             }
             let mut buffered = self.0.lock();
-            if !has_yielded && !buffered.unsent.is_empty() && expects_more() {
-                has_yielded = true;
-                cx.waker().wake_by_ref();
-                return Poll::Pending;
-            }
             ready!(buffered.poll_send(cx))?;
             buffered.unsent = BytesMut::new();
             has_yielded = false;
@@ -128,8 +137,8 @@ mod tests {
 
     use super::*;
 
-    #[test]
-    fn a_batch_waits_for_one_turn_at_most_and_only_if_more_is_expected() {
+    #[tokio::test]
+    async fn a_batch_waits_for_one_turn_at_most_and_only_if_more_is_expected() {
         for (expects_more, sent_bytes) in [(false, [1, 2, 3, 4]), (true, [0, 2, 2, 4])] {
             let (mut batched, flusher) = wrap(Vec::<u8>::new());
             let shared = flusher.0.clone();
@@ -142,6 +151,7 @@ mod tests {
             for expected in sent_bytes {
                 assert!(driving.as_mut().poll(&mut Context::from_waker(Waker::noop())).is_pending());
                 assert_eq!(shared.lock().stream.len(), expected);
+                yield_now().await;
             }
             assert_eq!(shared.lock().unsent.capacity(), 0);
         }

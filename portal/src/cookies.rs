@@ -178,6 +178,9 @@ fn is_ours(cookie: &[u8]) -> bool {
 
 /// Leaves a request with the application's own cookies, in one header as HTTP/1.1 requires.
 pub(super) fn for_application(headers: &mut HeaderMap) {
+    if !headers.contains_key(header::COOKIE) {
+        return;
+    }
     let own = all(headers).filter(|cookie| !is_ours(cookie)).collect::<Vec<_>>().join(&b"; "[..]);
     headers.remove(header::COOKIE);
     headers.extend(HeaderValue::try_from(own).ok().filter(|own| !own.is_empty()).map(|own| (header::COOKIE, own)));

@@ -71,7 +71,10 @@ impl Passage<'_> {
         ];
         headers.reserve(own.len() + identity.len());
         headers.extend(own.into_iter().filter_map(|(name, value)| Some((name, value.ok()?))));
-        headers.extend(identity.clone());
+        // Each name has one value.
+        for (name, value) in identity {
+            headers.insert(name, value.clone());
+        }
     }
 
     /// Turns an application's headers into those for the browser.

@@ -17,6 +17,7 @@ use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 pub(super) const HEAD_BYTES_MAX: usize = 256 * 1024;
 /// Room that is reserved for a mended head.
 const HEAD_BYTES_USUAL: usize = 512;
+const HEADERS_USUAL: usize = 16;
 /// Header lines of a response.
 pub(super) const HEADERS_MAX: usize = 2_000;
 /// Stray bytes before the status line, such as a byte order mark.
@@ -227,7 +228,13 @@ impl Head {
         let (digits, reason) = rest.split_at(rest.iter().take_while(|byte| byte.is_ascii_digit()).count());
         let status = str::from_utf8(digits).ok()?.parse::<u16>().ok().filter(|status| (100..1_000).contains(status))?;
         let is_version_1_0 = version < &b"1.1"[..];
-        Some(Self { is_version_1_0, status, reason: printable(reason), fields: Vec::new(), can_continue: false })
+        Some(Self {
+            is_version_1_0,
+            status,
+            reason: printable(reason),
+            fields: Vec::with_capacity(HEADERS_USUAL),
+            can_continue: false,
+        })
     }
 
     /// Ignores a line that is not a header.

@@ -2,6 +2,7 @@
 //!
 //! **Invariant:** no application receives a token, in any header.
 
+use std::borrow::Cow;
 use std::net::IpAddr;
 
 use base64::Engine as _;
@@ -34,7 +35,7 @@ impl Credential {
     /// A token comes first, then a login. `None` if the request has neither, and is not for an open path.
     pub(super) fn of(asked: &Asked<'_>) -> Result<Option<Self>, Problem> {
         let target = asked.head.uri.path_and_query().map_or("", |target| target.as_str());
-        if Token::find(&Vec::from_iter(percent_decode_str(target))).is_some() {
+        if Token::find(&Cow::<[u8]>::from(percent_decode_str(target))).is_some() {
             return Err(Problem::Rejected("send the token in the `Authorization` header, because URLs are logged"));
         }
         let own = ProgramCredential { hostname: asked.hostname.clone(), ..ProgramCredential::default() };
@@ -68,7 +69,7 @@ impl Credential {
         let is_override =
             |name: &HeaderName| METHOD_OVERRIDES.contains(&name.as_str().replace(['_', '.'], "-").as_str());
         let is_withheld = |(name, value): &(&HeaderName, &HeaderValue)| {
-            token_in(value).is_some() || (matches!(self, Self::OpenPath(_)) && is_override(name))
+            contains_token(value) || (matches!(self, Self::OpenPath(_)) && is_override(name))
         };
         let withheld: Vec<HeaderName> = headers.iter().filter(is_withheld).map(|(name, _)| name.clone()).collect();
         for name in withheld {
@@ -83,20 +84,28 @@ fn is_open(open: &OpenPath, method: &str, path: &str, source: IpAddr) -> bool {
         && open.from.iter().any(|network| network.parse::<IpNet>().is_ok_and(|network| network.contains(&source)))
 }
 
-/// The token in a header: under any scheme, or as the name or password of `Basic`.
 fn token_in(value: &HeaderValue) -> Option<String> {
+    map_token(value, |token| token.reveal())
+}
+
+fn contains_token(value: &HeaderValue) -> bool {
+    map_token(value, |_| ()).is_some()
+}
+
+/// Reads the token in a header: under any scheme, or as the name or password of `Basic`.
+fn map_token<T>(value: &HeaderValue, read: impl Fn(Token<'_>) -> T) -> Option<T> {
     let value = value.as_bytes();
     let basic = || {
         let (_, encoded) = value.split_at_checked(6).filter(|(scheme, _)| scheme.eq_ignore_ascii_case(b"basic "))?;
         let encoded = encoded.trim_ascii().split(|byte| *byte == b'=').next()?;
-        Some(Token::find(&STANDARD_NO_PAD.decode(encoded).ok()?)?.reveal())
+        Token::find(&STANDARD_NO_PAD.decode(encoded).ok()?).map(&read)
     };
-    Token::find(value).map(|token| token.reveal()).or_else(basic)
+    Token::find(value).map(&read).or_else(basic)
 }
 
 /// Returns true if a request has a token, which no redirect to a login would mend.
 pub(super) fn has_token(headers: &HeaderMap) -> bool {
-    CARRIERS.iter().flat_map(|name| headers.get_all(*name)).any(|value| token_in(value).is_some())
+    CARRIERS.iter().flat_map(|name| headers.get_all(*name)).any(contains_token)
 }
 
 /// Makes `git` and others send the credentials that they have. A browser would show a dialog, which is of no use.

@@ -84,7 +84,7 @@ pub(super) async fn forward(asked: &mut Asked<'_>, body: &mut Option<Incoming>) 
         }))
     };
     let (mut response, joined) = match upgrade {
-        Some(upgrade) => websocket(&way, &known, request, upgrade).await?,
+        Some(upgrade) => Box::pin(websocket(&way, &known, request, upgrade)).await?,
         None if application.http2 => {
             if headers::accepts_trailers(&asked.head.headers) {
                 request.headers_mut().insert(header::TE, HeaderValue::from_static("trailers"));
@@ -95,7 +95,7 @@ pub(super) async fn forward(asked: &mut Asked<'_>, body: &mut Option<Incoming>) 
         None if application.keep_alive && is_short && !is_anonymous => {
             (kept_alive(&way, &known, request, upload).await?, false)
         }
-        None => (once(&way, &known, request, upload).await?, false),
+        None => (Box::pin(once(&way, &known, request, upload)).await?, false),
     };
     way.succeeded();
     asked.connection.has_login.store(true, Ordering::Relaxed);

@@ -49,15 +49,16 @@ pub(super) enum Outcome {
 
 impl Outcome {
     pub(super) fn count(self) {
-        let outcome = match self {
-            Self::Forwarded => "forwarded",
-            Self::Page => "page",
-            Self::SignIn => "sign_in",
-            Self::Denied => "denied",
-            Self::Rejected => "rejected",
-            Self::Failed => "failed",
+        // Literal labels are neither allocated nor hashed for each request.
+        let counter = match self {
+            Self::Forwarded => metrics::counter!(PORTAL_REQUESTS, "outcome" => "forwarded"),
+            Self::Page => metrics::counter!(PORTAL_REQUESTS, "outcome" => "page"),
+            Self::SignIn => metrics::counter!(PORTAL_REQUESTS, "outcome" => "sign_in"),
+            Self::Denied => metrics::counter!(PORTAL_REQUESTS, "outcome" => "denied"),
+            Self::Rejected => metrics::counter!(PORTAL_REQUESTS, "outcome" => "rejected"),
+            Self::Failed => metrics::counter!(PORTAL_REQUESTS, "outcome" => "failed"),
         };
-        metrics::counter!(PORTAL_REQUESTS, "outcome" => outcome).increment(1);
+        counter.increment(1);
     }
 }
 

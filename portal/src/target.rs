@@ -94,6 +94,5 @@ fn check_path(path: &str) -> Result<(), Why> {
 
 /// Returns true for a path that only applications with `raw_paths` get.
 pub(super) fn is_raw(path: &str) -> bool {
-    let lower = path.to_ascii_lowercase();
-    ["//", ";", "%2f", "%5c"].iter().any(|part| lower.contains(part))
+    ["//", ";", "%2f", "%2F", "%5c", "%5C"].iter().any(|part| path.contains(part))
 }
