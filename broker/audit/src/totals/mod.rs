@@ -25,7 +25,7 @@ pub use counts::Counts;
 pub use store::{Progress, Store};
 pub use tally::{CLUSTER, Tally, application};
 
-use crate::{Log, Record};
+use crate::Log;
 
 /// Their directory, next to the journal.
 pub const DIR: &str = "audit-totals";
@@ -177,12 +177,11 @@ impl Counter {
             };
             let resume_at = match reader.read_next() {
                 Ok(Some(stored)) => {
-                    let record = serde_json::from_slice::<Record>(stored.body()).ok();
+                    let has_lost = tally.add_stored(stored.time_ms, stored.body());
                     let is_skipped = stored.seq > *next && since_ms.is_some();
-                    if is_skipped || matches!(&record, Some(Record::JournalGap(gap)) if gap.lost > 0) {
+                    if is_skipped || has_lost {
                         *gap_ms = Some(stored.time_ms);
                     }
-                    record.inspect(|record| tally.add(stored.time_ms, record));
                     since_ms.get_or_insert(stored.time_ms);
                     *next = stored.seq + 1;
                     if Instant::now() > until {

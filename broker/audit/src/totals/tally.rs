@@ -41,10 +41,30 @@ impl Tally {
         }
     }
 
+    /// Adds a record as the journal has it, unless it is unreadable. Returns true if it reports lost records.
+    pub(super) fn add_stored(&mut self, at_ms: u64, body: &[u8]) -> bool {
+        // The two most common kinds are parsed directly: for a `Record`, serde first copies every field into a tree.
+        // The kind follows `schema_version`.
+        let kind = body.split(|byte| *byte == b',').nth(1).unwrap_or_default();
+        if kind == br#""kind":"session.open""#
+            && let Ok(about) = serde_json::from_slice::<About>(body)
+        {
+            self.opened(at_ms, &about);
+        } else if kind == br#""kind":"session.close""#
+            && let Ok(close) = serde_json::from_slice::<SessionClose>(body)
+        {
+            self.closed(at_ms, &close);
+        } else if let Ok(record) = serde_json::from_slice::<Record>(body) {
+            self.add(at_ms, &record);
+            return matches!(&record, Record::JournalGap(gap) if gap.lost > 0);
+        }
+        false
+    }
+
     pub(super) fn add(&mut self, at_ms: u64, record: &Record) {
         let none = Counts::default();
         match record {
-            Record::SessionOpen(open) => self.count(at_ms, subjects(&open.about), &Counts { sessions: 1, ..none }),
+            Record::SessionOpen(open) => self.opened(at_ms, &open.about),
             Record::SessionMove(moved) => self.used(at_ms, &moved.decision.about, "open"),
             // The record of the broker that it has left may be later than that of its end.
             Record::SessionTraffic(traffic) if !traffic.left => self.used(at_ms, &traffic.about, "open"),
@@ -69,6 +89,10 @@ impl Tally {
             }
             _ => {}
         }
+    }
+
+    fn opened(&mut self, at_ms: u64, about: &About) {
+        self.count(at_ms, subjects(about), &Counts { sessions: 1, ..Counts::default() });
     }
 
     fn closed(&mut self, at_ms: u64, close: &SessionClose) {

@@ -263,6 +263,15 @@ pub(crate) struct Caller {
     pub(crate) forwarded: Option<String>,
 }
 
+/// Identifies a principal together with its sign-in, token or address behind a gateway.
+#[derive(PartialEq, Eq)]
+pub(crate) struct CallerKey {
+    principal: Principal,
+    login: Option<(Option<Id>, u64, u32)>,
+    behind: Option<Option<IpAddr>>,
+    token: Option<Id>,
+}
+
 /// Where a workload behind a gateway is.
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]
 pub(crate) struct Behind {
@@ -329,9 +338,18 @@ impl Caller {
 
     /// A hash of what must stay the same for a session that began at this time to be resumed.
     pub(crate) fn binding(&self, started_ms: u64) -> Vec<u8> {
-        let login = self.login.as_ref().map(|login| (login.id, login.generation, login.epoch));
-        let same = (self.principal, login, self.behind.map(|behind| behind.address), self.token(), started_ms);
+        let CallerKey { principal, login, behind, token } = self.key();
+        let same = (principal, login, behind, token, started_ms);
         selvedge_domain::sha256(&[serde_json::json!(same).to_string().as_bytes()]).to_vec()
+    }
+
+    pub(crate) fn key(&self) -> CallerKey {
+        CallerKey {
+            principal: self.principal,
+            login: self.login.as_ref().map(|login| (login.id, login.generation, login.epoch)),
+            behind: self.behind.map(|behind| behind.address),
+            token: self.token(),
+        }
     }
 
     /// No verdict about this caller is valid for longer.

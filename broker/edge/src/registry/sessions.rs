@@ -62,8 +62,8 @@ pub(crate) struct Session {
     pub(crate) over: CancellationToken,
     /// When the verdict expires, in milliseconds of cluster time.
     pub(crate) good_until_ms: AtomicU64,
-    /// Position of the newest state that the session was evaluated against.
-    judged_at: Mutex<Id>,
+    /// Positions of the oldest and the newest state in which the session was allowed.
+    judged_at: Mutex<Option<(Id, Id)>>,
     /// Notified when `good_until_ms` may have changed.
     pub(crate) good_until_moved: Notify,
     /// True if the first byte may have been forwarded.
@@ -168,13 +168,20 @@ impl Session {
     /// verdict's.
     pub(crate) fn is_good(&self, until_ms: u64, position: Id) {
         let mut judged_at = self.judged_at.lock();
-        if position >= *judged_at {
-            *judged_at = position;
+        let (oldest, newest) = judged_at.get_or_insert((position, position));
+        *oldest = position.min(*oldest);
+        if position >= *newest {
+            *newest = position;
             self.good_until_ms.store(until_ms, Ordering::Relaxed);
         }
         drop(judged_at);
         // Notified even if the value is unchanged: cluster time may have moved closer to it.
         self.good_until_moved.notify_one();
+    }
+
+    /// Returns true if every verdict so far is from the state at this position, and has not expired.
+    pub(crate) fn has_current_verdict(&self, position: Id, now_ms: u64) -> bool {
+        *self.judged_at.lock() == Some((position, position)) && now_ms < self.good_until_ms.load(Ordering::Relaxed)
     }
 
     /// 32 hexadecimal digits.

@@ -19,6 +19,7 @@ use tokio_util::task::AbortOnDropHandle;
 
 use super::ends::End;
 use super::sessions::Session;
+use crate::caller::standing::CallerKey;
 use crate::{Edge, metrics, random_u128};
 
 /// Spares of a client or workload. A further one replaces the oldest.
@@ -40,8 +41,7 @@ pub(crate) struct Spare {
     /// When TLS began.
     pub(crate) joined: Instant,
     connector: Id,
-    /// Stands for the principal and the login.
-    binding: Vec<u8>,
+    caller: CallerKey,
 }
 
 impl Spare {
@@ -52,7 +52,7 @@ impl Spare {
             Err(error) => error.kind() == std::io::ErrorKind::WouldBlock,
         };
         session.connector() == Some(self.connector)
-            && session.caller.binding(0) == self.binding
+            && session.caller.key() == self.caller
             && self.hops.iter().all(is_open)
     }
 }
@@ -111,7 +111,7 @@ impl Edge {
             return;
         }
         let spare =
-            Spare { id, ticket, session, hops, joined, connector: connector.subject, binding: like.caller.binding(0) };
+            Spare { id, ticket, session, hops, joined, connector: connector.subject, caller: like.caller.key() };
         let (owner, counted) = (end.clone(), Counted::new(&self.spare_count));
         let expiry = async move {
             tokio::select! {

@@ -310,7 +310,7 @@ impl Opening<'_> {
                 // The client has not been told about this connector yet, so another one can be tried.
                 (Closed { client, why, .. }, false) => {
                     tracing::info!(
-                        connector = %pair.connector, why = why.as_str(),
+                        session = session.name(), connector = %pair.connector, why = why.as_str(),
                         "a connector failed before its first byte"
                     );
                     last = match why {

@@ -96,12 +96,11 @@ impl Edge {
     /// Time left until the drain deadline in the log; `None` if the log has no drain for this broker. A removed broker
     /// has no time left.
     pub fn drain_left(&self) -> Option<Duration> {
-        let state = self.ground.state();
-        if self.is_removed(&state) {
+        let own = self.ground.state().row::<Broker>(&self.ground.node().to_be_bytes())?;
+        if own.removed {
             return Some(Duration::ZERO);
         }
-        let own = state.broker(self.ground.node()).filter(|broker| broker.draining)?;
-        Some(Duration::from_millis(own.drain_until_ms.saturating_sub(self.ground.now_ms())))
+        own.draining.then(|| Duration::from_millis(own.drain_until_ms.saturating_sub(self.ground.now_ms())))
     }
 
     /// Tells an end that has just attached, if this broker is draining.

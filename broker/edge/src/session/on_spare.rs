@@ -55,7 +55,7 @@ pub(crate) async fn dial(
 ) -> Result<(), SessionCode> {
     let is_any_address = edge.admit_any_address(session);
     let state = edge.ground.state();
-    if edge.judge_again(session, &state, false) {
+    if edge.judge_before_dial(session, &state) {
         return Err(SessionCode::Refused);
     }
     let end = session.connector().and_then(|id| edge.ends.connector(id)).ok_or(SessionCode::Unavailable)?;

@@ -3,13 +3,13 @@
 //! Invariants: the gate is checked before each read and each forward; a direction that waits for its source holds
 //! neither pipe nor buffer; a turn is bounded, so it never keeps the other direction or a cut waiting.
 
+use std::cell::RefCell;
 use std::io;
 use std::net::Shutdown;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use bytes::{Buf, Bytes};
-use rustix::buffer::spare_capacity;
 use rustix::io::ioctl_fionread;
 use socket2::SockRef;
 use tokio::io::Interest;
@@ -159,9 +159,9 @@ impl<'a> Direction<'a> {
         let taken = match &mut self.load {
             Load::Pipe(pipe) => self.from.try_io(Interest::READABLE, || pipe.fill(self.from))?,
             load => {
-                let mut buffer = Vec::with_capacity(COPY_BYTES);
-                let taken = read_once(self.from, &mut buffer)?;
-                *load = Load::Bytes(buffer.into());
+                let bytes = read_once(self.from)?;
+                let taken = bytes.len();
+                *load = Load::Bytes(bytes);
                 taken
             }
         };
@@ -225,12 +225,19 @@ impl<'a> Direction<'a> {
 }
 
 /// Like `try_read_buf`, but a short read counts as having emptied the socket, which saves the call that would find that out.
-fn read_once(stream: &TcpStream, buffer: &mut Vec<u8>) -> io::Result<usize> {
-    let read = stream.try_io(Interest::READABLE, || match rustix::io::read(stream, spare_capacity(buffer))? {
-        1..COPY_BYTES => Err(io::ErrorKind::WouldBlock.into()),
-        count => Ok(count),
+fn read_once(stream: &TcpStream) -> io::Result<Bytes> {
+    thread_local! {
+        /// Stays in the processor's cache, unlike a new buffer for each read.
+        static BUFFER: RefCell<Vec<u8>> = RefCell::new(vec![0; COPY_BYTES]);
+    }
+    let mut bytes = Bytes::new();
+    let read = stream.try_io(Interest::READABLE, || {
+        bytes = BUFFER.with_borrow_mut(|buffer| {
+            rustix::io::read(stream, &mut buffer[..]).map(|count| Bytes::copy_from_slice(&buffer[..count]))
+        })?;
+        if (1..COPY_BYTES).contains(&bytes.len()) { Err(io::ErrorKind::WouldBlock.into()) } else { Ok(()) }
     });
-    if buffer.is_empty() { read } else { Ok(buffer.len()) }
+    if bytes.is_empty() { read.map(|()| bytes) } else { Ok(bytes) }
 }
 
 /// Waits until a socket that is no longer read fails.

@@ -157,10 +157,19 @@ impl Edge {
         asks.then(|| (context.with_approval(segment), segment))
     }
 
+    /// Like [`Edge::judge_again`], once a connector is chosen. If nothing else has changed, checks only that connector.
+    pub(crate) fn judge_before_dial(&self, session: &Session, state: &State) -> bool {
+        let is_allowed = session.has_current_verdict(state.position(), self.ground.now_ms())
+            && session.dialled.get().is_none()
+            && self.resolved_request(session, state, &self.decider.indexes(state)).is_none()
+            && carrier(session, session.segment(), state, &self.region).is_ok();
+        !is_allowed && self.judge_again(session, state, false)
+    }
+
     /// Re-evaluates a session, and cuts it if it is refused. Returns true if it was cut.
     pub(crate) fn judge_again(&self, session: &Session, state: &State, because_of_time: bool) -> bool {
         let code = match self.judge(session, state) {
-            Ok(verdict) => match carrier(session, &verdict, state, &self.region) {
+            Ok(verdict) => match carrier(session, verdict.segment, state, &self.region) {
                 Ok(()) => {
                     verdict.segment.into_iter().for_each(|segment| session.set_segment(segment));
                     session.leg.judged.notify_one();
@@ -213,7 +222,10 @@ impl Edge {
                 && session.caller.is_presented(after, &session.endpoint)
                 && (session.caller.token().is_none() || session.caller.check(after, now_ms).is_ok());
             let is_denied = self.decide_resolved(session, after, &decider.indexes(after)).is_some_and(|it| !it.allowed);
-            !verdict.allowed || is_denied || !is_in_place || carrier(session, &verdict, after, &self.region).is_err()
+            !verdict.allowed
+                || is_denied
+                || !is_in_place
+                || carrier(session, verdict.segment, after, &self.region).is_err()
         };
         self.sessions
             .all()
@@ -226,13 +238,13 @@ impl Edge {
 }
 
 /// Checks that a session's connector serves the segment of its verdict, which may be a narrower one than before.
-fn carrier(session: &Session, verdict: &Verdict, state: &State, region: &str) -> Result<(), SessionCode> {
+fn carrier(session: &Session, segment: Option<Id>, state: &State, region: &str) -> Result<(), SessionCode> {
     let Some(connector) = session.connector() else {
         // One is being chosen for the segment from before.
-        let is_same = session.segment().is_none_or(|before| verdict.segment == Some(before));
+        let is_same = session.segment().is_none_or(|before| segment == Some(before));
         return if is_same { Ok(()) } else { Err(SessionCode::PolicyChanged) };
     };
-    let segment = verdict.segment.and_then(|id| state.by_id::<Segment>(id));
+    let segment = segment.and_then(|id| state.by_id::<Segment>(id));
     let is_served = if state.by_id::<Gateway>(connector).is_some() {
         segment.is_some_and(|segment| segment.connector_groups.is_empty())
     } else {

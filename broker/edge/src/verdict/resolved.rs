@@ -50,7 +50,7 @@ impl Edge {
         Some(policy::decide(state, &indexes.segments, &indexes.policies, &request))
     }
 
-    fn resolved_request(&self, session: &Session, state: &State, indexes: &Indexes) -> Option<Request> {
+    pub(super) fn resolved_request(&self, session: &Session, state: &State, indexes: &Indexes) -> Option<Request> {
         let resolved = *session.resolved.lock();
         self.request_for(session, resolved, state, indexes)
     }
