@@ -55,7 +55,7 @@ impl App {
     pub(super) async fn pump(&mut self, far: &mut impl Side, counts: &Counts, limits: Limits<'_>) -> Ended {
         let (stream, directions) = match self {
             Self::Tcp(stream, directions) => (stream, directions),
-            Self::Udp(flows) => return flows.pump(far, counts, limits).await,
+            Self::Udp(flows) => return Box::pin(flows.pump(far, counts, limits)).await,
         };
         let ended = copy::pump_with(directions, stream, far, counts, limits).await;
         if matches!(ended, Ended::Clean) {

@@ -19,9 +19,12 @@ use super::session::Request;
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(5);
 const START_TIMEOUT: Duration = Duration::from_secs(3);
 
+/// A hop after its handshake. Boxed, because it is moved through many futures.
+pub(super) type Secured = Box<TlsStream<HopSocket>>;
+
 pub(super) enum Hop {
     New(TcpStream),
-    Spare(Box<TlsStream<HopSocket>>),
+    Spare(Secured),
 }
 
 /// Completes the end-to-end handshake, and answers the client's frame with `Started`.
@@ -30,7 +33,7 @@ pub(super) async fn accept(
     request: &Request,
     hop: Hop,
     is_expected: impl FnOnce(&Frame) -> bool,
-) -> Result<TlsStream<HopSocket>, SessionCode> {
+) -> Result<Secured, SessionCode> {
     let unstarted = &role.spares.unstarted;
     let id = request.session as u64;
     let is_first_leg = request.leg.as_ref().is_some_and(|leg| !leg.resumes);
@@ -56,12 +59,12 @@ pub(super) async fn accept(
     if is_written || is_first_leg { Ok(hop) } else { Err(SessionCode::PeerGone) }
 }
 
-async fn first_frame(role: &Role, request: &Request, hop: Hop) -> Result<(TlsStream<HopSocket>, Frame), SessionCode> {
+async fn first_frame(role: &Role, request: &Request, hop: Hop) -> Result<(Secured, Frame), SessionCode> {
     let mut hop = match hop {
         Hop::New(hop) => {
             Box::pin(secure(role, HopSocket::new(hop, request.client_hello.clone()), &request.presenter)).await?
         }
-        Hop::Spare(hop) => *hop,
+        Hop::Spare(hop) => hop,
     };
     let code = match timeout(START_TIMEOUT, read_frame(&mut hop)).await {
         Ok(Ok(frame @ (Frame::Start(_) | Frame::Resume { .. }))) => return Ok((hop, frame)),
@@ -76,11 +79,7 @@ async fn first_frame(role: &Role, request: &Request, hop: Hop) -> Result<(TlsStr
 }
 
 /// Completes TLS with this caller and no other.
-pub(super) async fn secure(
-    role: &Role,
-    hop: HopSocket,
-    presenter: &SpiffeId,
-) -> Result<TlsStream<HopSocket>, SessionCode> {
+pub(super) async fn secure(role: &Role, hop: HopSocket, presenter: &SpiffeId) -> Result<Secured, SessionCode> {
     let acceptor = role.acceptor().map_err(|error| {
         tracing::warn!(%error, "cannot use this connector's certificate");
         SessionCode::Internal
@@ -92,6 +91,7 @@ pub(super) async fn secure(
             debug!(%error, "end-to-end handshake failed");
             SessionCode::HandshakeFailed
         })?;
+    let hop = Box::new(hop);
     let peer = tls::peer_of(hop.get_ref().1).map_err(|_| SessionCode::HandshakeFailed)?;
     if peer.id != *presenter {
         return fail(hop, SessionCode::WrongPeer).await;
@@ -100,7 +100,7 @@ pub(super) async fn secure(
 }
 
 /// Sends `code` to the client if it is still connected, and returns it as the error.
-async fn fail<T>(mut hop: TlsStream<HopSocket>, code: SessionCode) -> Result<T, SessionCode> {
+async fn fail<T>(mut hop: Secured, code: SessionCode) -> Result<T, SessionCode> {
     use tokio::io::AsyncWriteExt as _;
     let tell = async {
         write_frame(&mut hop, &Frame::Failed { code }).await.ok()?;

@@ -13,7 +13,6 @@ use std::time::Duration;
 use parking_lot::Mutex;
 use selvedge_link::copy::{Counts, Ended, Limits, lease_over};
 use selvedge_link::end::Fenced;
-use selvedge_link::hop_socket::HopSocket;
 use selvedge_link::resume::{Carrier, Gate, Over, Release, Stream};
 use selvedge_link::seldom::seldom;
 use selvedge_link::{clock, contact, dial, metrics, udp};
@@ -25,7 +24,6 @@ use selvedge_proto::os::raw_socket;
 use selvedge_types::name::Host;
 use tokio::sync::{mpsc, watch};
 use tokio::time::{sleep, timeout};
-use tokio_rustls::server::TlsStream;
 use tokio_util::sync::CancellationToken;
 use tracing::debug;
 
@@ -33,6 +31,7 @@ pub(super) use snapshot::Snapshot;
 
 use super::app::App;
 use super::custody::Custody;
+use super::handshake::Secured;
 use super::session::Request;
 use super::{Entry, Role, reports};
 
@@ -81,14 +80,14 @@ pub(super) struct Arrival {
     leg: Leg,
     broker: u64,
     idle_ms: u64,
-    hop: TlsStream<HopSocket>,
+    hop: Secured,
     hop_id: u64,
     ticket: Ticket,
     fence: Fenced,
 }
 
 impl Arrival {
-    pub(super) fn new(request: &Request, leg: Leg, hop: TlsStream<HopSocket>, fence: Fenced) -> Self {
+    pub(super) fn new(request: &Request, leg: Leg, hop: Secured, fence: Fenced) -> Self {
         // Until the session has ended on this hop, closing the socket resets it.
         dial::reset_on_close(hop.get_ref().0.tcp());
         let idle_ms = request.idle.unwrap_or_default().as_millis() as u64;
@@ -280,7 +279,7 @@ async fn hops(
 ) -> SessionCode {
     loop {
         if next.is_none() {
-            next = pause(role, held, &mut arrivals).await;
+            next = Box::pin(pause(role, held, &mut arrivals)).await;
         }
         let Some(Arrival { leg, broker, idle_ms, mut hop, hop_id, ticket, fence }) = next.take() else {
             return SessionCode::HoldOver;

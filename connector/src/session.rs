@@ -19,7 +19,7 @@ use selvedge_proto::identity::SpiffeId;
 use selvedge_proto::os::raw_socket;
 use selvedge_types::name::Host;
 use tokio::time::timeout;
-use tracing::{Instrument as _, debug, debug_span, info_span, warn};
+use tracing::{Instrument as _, debug, debug_span, warn};
 
 use super::app::App;
 use super::handshake::{Hop, accept};
@@ -33,7 +33,7 @@ const LISTED_WAIT: Duration = Duration::from_millis(400);
 
 /// Serves one `Dial` until its session has ended. The session is entered at once, so that a `Cut` right behind finds it.
 pub(super) fn run(role: Arc<Role>, link: Arc<Link>, dial: Dial) -> impl Future<Output = ()> {
-    let span = info_span!("connector.session", session = %hex::encode(&dial.session), principal = dial.principal, traceparent = dial.traceparent);
+    let span = debug_span!("connector.session", session = %hex::encode(&dial.session), principal = dial.principal, traceparent = dial.traceparent);
     trace::follow(&span, &dial.traceparent);
     let session = dial.session.clone();
     let request = Request::parse(dial);
@@ -57,7 +57,7 @@ async fn serve(
         }
     };
     if let Some(leg) = request.leg.as_ref().filter(|leg| leg.resumes) {
-        return continue_session(&role, &link, &request, leg).await;
+        return Box::pin(continue_session(&role, &link, &request, leg)).await;
     }
     let Some(entry) = entry else {
         return refuse(&link, session, SessionCode::ProtocolError).await;
@@ -276,7 +276,7 @@ async fn join(role: &Role, link: &Link, request: &Request, entry: &Entry, counts
         Err(code) => return Outcome::NotJoined(code),
     };
     if let Some((held, leg)) = entry.held.as_ref().zip(request.leg.clone()) {
-        let Some(secret) = resume::secret(hop.get_ref().1) else { return Outcome::NotJoined(SessionCode::Internal) };
+        let Some(secret) = resume::secret(hop.get_ref()) else { return Outcome::NotJoined(SessionCode::Internal) };
         let arrivals = held.begin(&secret, address);
         let first = Arrival::new(request, leg, hop, fence);
         let (stream, carrier) = resume::pair(resume::Gate::Closed);
@@ -287,7 +287,7 @@ async fn join(role: &Role, link: &Link, request: &Request, entry: &Entry, counts
     let dead = contact::dead(role.links.contact(request.broker), raw_socket(hop.get_ref().0.tcp()));
     let ended = tokio::select! {
         biased;
-        ended = app.pump(&mut hop, counts, limits) => ended,
+        ended = Box::pin(app.pump(&mut *hop, counts, limits)) => ended,
         error = dead => Ended::Second(error),
     };
     if matches!(ended, Ended::Clean) {
@@ -334,7 +334,7 @@ async fn open(role: &Role, request: &Request) -> Result<(App, Hop, u64), Session
 async fn hop(role: &Role, request: &Request) -> Result<Hop, SessionCode> {
     if request.on_spare {
         let spare = role.spares.take(&request.presenter, &request.ticket);
-        return spare.map(|hop| Hop::Spare(hop.into())).ok_or(SessionCode::NoSpare);
+        return spare.map(Hop::Spare).ok_or(SessionCode::NoSpare);
     }
     if request.is_parked {
         return role.parked.take(request.broker, &request.ticket).map(Hop::New).ok_or(SessionCode::HopTimeout);
@@ -343,7 +343,7 @@ async fn hop(role: &Role, request: &Request) -> Result<Hop, SessionCode> {
         warn!(broker = request.broker, "session refused: its broker is not in the signed list");
         SessionCode::HopTimeout
     })?;
-    parked::open(&role.end, &broker, &request.ticket).await.map(Hop::New).map_err(|error| {
+    Box::pin(parked::open(&role.end, &broker, &request.ticket)).await.map(Hop::New).map_err(|error| {
         debug!(%error, "cannot open the hop");
         SessionCode::HopTimeout
     })

@@ -16,8 +16,8 @@ use selvedge_proto::frame::SessionCode;
 use selvedge_proto::hello::Ticket;
 use selvedge_proto::identity::SpiffeId;
 use selvedge_proto::liveness::SPARE_LIFE;
-use tokio_rustls::server::TlsStream;
 
+use super::handshake::Secured;
 use super::unstarted::Unstarted;
 use super::{Role, handshake};
 
@@ -40,7 +40,7 @@ struct Spare {
     /// The ticket that it was opened with.
     ticket: Ticket,
     since: Instant,
-    hop: IdleHop<TlsStream<HopSocket>>,
+    hop: IdleHop<Secured>,
 }
 
 impl Spares {
@@ -58,13 +58,13 @@ impl Spares {
         spares.len() < SPARES_MAX
     }
 
-    pub(super) fn keep(&self, presenter: SpiffeId, id: u64, ticket: Ticket, hop: TlsStream<HopSocket>) {
+    pub(super) fn keep(&self, presenter: SpiffeId, id: u64, ticket: Ticket, hop: Secured) {
         let hop = IdleHop::new(hop, |hop| hop.get_ref().0.tcp(), LIFE);
         self.idle.lock().push_back(Spare { id, presenter, ticket, since: Instant::now(), hop });
     }
 
     /// Takes a hop for a `Dial`. Before the session starts, it must also [`Spares::claim`] it.
-    pub(super) fn take(&self, presenter: &SpiffeId, ticket: &Ticket) -> Option<TlsStream<HopSocket>> {
+    pub(super) fn take(&self, presenter: &SpiffeId, ticket: &Ticket) -> Option<Secured> {
         self.idle.lock().iter().rfind(|it| (&it.ticket, &it.presenter) == (ticket, presenter))?.hop.take()
     }
 

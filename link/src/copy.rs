@@ -98,6 +98,9 @@ pub struct Limits<'a> {
 pub trait Side: AsyncRead + AsyncWrite + Unpin {
     /// Puts what is available into an empty buffer. Returns something if the bytes have ended, or reading has failed.
     fn fill(&mut self, cx: &mut Context<'_>, buffer: &mut BytesMut) -> Option<io::Result<()>> {
+        if !self.may_be_readable(cx) {
+            return None;
+        }
         buffer.reserve(BUFFER_BYTES);
         while buffer.len() < buffer.capacity() {
             match poll_read_buf(Pin::new(&mut *self), cx, buffer) {
@@ -107,6 +110,11 @@ pub trait Side: AsyncRead + AsyncWrite + Unpin {
             }
         }
         None
+    }
+
+    /// Returns false, and arranges a wake-up, if reading would certainly wait. That saves allocating a buffer.
+    fn may_be_readable(&self, _: &mut Context<'_>) -> bool {
+        true
     }
 
     /// How much a busy direction should read for this side at once.
@@ -123,7 +131,12 @@ pub trait Side: AsyncRead + AsyncWrite + Unpin {
     }
 }
 
-impl Side for tokio::net::TcpStream {}
+impl Side for tokio::net::TcpStream {
+    fn may_be_readable(&self, cx: &mut Context<'_>) -> bool {
+        self.poll_read_ready(cx).is_ready()
+    }
+}
+
 impl Side for tokio::io::DuplexStream {}
 impl Side for tokio_rustls::server::TlsStream<crate::hop_socket::HopSocket> {}
 impl<R: AsyncRead + Unpin, W: AsyncWrite + Unpin> Side for tokio::io::Join<R, W> {}

@@ -44,7 +44,13 @@ pub fn target<'a>(via: &'a Via, broker: &'a Broker) -> Target<'a> {
 
 /// Opens a TCP connection to an application, at the first of its addresses that accepts.
 pub async fn application(addresses: &[SocketAddr], within: Duration) -> io::Result<TcpStream> {
-    let stream = timeout(within, race::connect_to_any(addresses))
+    let connecting = async {
+        match addresses {
+            [only] => TcpStream::connect(*only).await,
+            _ => Box::pin(race::connect_to_any(addresses)).await,
+        }
+    };
+    let stream = timeout(within, connecting)
         .await
         .map_err(|_| io::Error::new(io::ErrorKind::TimedOut, "connection to the application timed out"))??;
     prepare(&stream)?;

@@ -4,6 +4,7 @@
 
 use std::io::{self, IoSlice};
 use std::pin::Pin;
+use std::sync::OnceLock;
 use std::task::{Context, Poll, ready};
 
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
@@ -24,6 +25,8 @@ pub struct HopSocket {
     to_skip: usize,
     /// The last read has probably left something in the socket.
     is_busy: bool,
+    /// Caches [`crate::resume::secret`] for the later sessions of a spare.
+    pub(crate) secret: OnceLock<Option<[u8; 32]>>,
 }
 
 impl HopSocket {

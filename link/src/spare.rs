@@ -13,14 +13,14 @@ use tokio_util::task::AbortOnDropHandle;
 
 /// Holds a hop until it is taken, the broker closes it, or its time is over.
 pub struct IdleHop<T> {
-    hop: Arc<Mutex<Option<Box<T>>>>,
+    hop: Arc<Mutex<Option<T>>>,
     _watch: AbortOnDropHandle<()>,
 }
 
 impl<T: Send + 'static> IdleHop<T> {
     /// `socket` finds the hop's connection.
     pub fn new(hop: T, socket: fn(&T) -> &TcpStream, life: Duration) -> Self {
-        let hop = Arc::new(Mutex::new(Some(Box::new(hop))));
+        let hop = Arc::new(Mutex::new(Some(hop)));
         let watched = hop.clone();
         let watch = tokio::spawn(async move {
             let peek = poll_fn(|cx| match &*watched.lock() {
@@ -41,7 +41,7 @@ impl<T: Send + 'static> IdleHop<T> {
 
     /// Takes the hop, if it is still there.
     pub fn take(&self) -> Option<T> {
-        self.hop.lock().take().map(|hop| *hop)
+        self.hop.lock().take()
     }
 
     /// Returns true if [`IdleHop::take`] would return the hop.

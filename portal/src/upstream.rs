@@ -70,12 +70,14 @@ impl Way<'_> {
             .handshake(TokioIo::new(stream));
         let (sender, connection) = handshake.await.map_err(|error| self.failed(&error))?;
         let (hand_over, rest) = oneshot::channel();
+        // Boxed, like the handshake in `connect`, to keep large state out of futures that are copied.
+        let serving = Box::pin(connection.without_shutdown());
         tokio::spawn(async move {
-            match connection.without_shutdown().await {
+            match serving.await {
                 Ok(parts) => {
                     let (stream, unread) = parts.io.into_inner().into_parts();
                     if let Err((stream, _)) = hand_over.send((stream, [&parts.read_buf[..], &unread].concat())) {
-                        stream.close().await;
+                        Box::pin(stream.close()).await;
                     }
                 }
                 Err(error) => debug!(%error, "connection to an application failed"),
@@ -150,7 +152,7 @@ impl Way<'_> {
         let name = ServerName::try_from(host.clone()).map_err(|error| self.report(Cause::Unknown, &error))?;
         let protocol: &[u8] = if wants_http2 { b"h2" } else { b"http/1.1" };
         let verifier = Verifier::new(self.portal.trust.load_full(), self.application);
-        let handshake = verifier.clone().connector(protocol).connect(name, tunnel);
+        let handshake = Box::pin(verifier.clone().connector(protocol).connect(name, tunnel));
         let secured = timeout(TLS_TIMEOUT, handshake).await.map_err(io::Error::from).flatten().map_err(|error| {
             let presented = verifier.presented().map(|leaf| &leaf[..]);
             self.report(diagnosis::of_handshake(&error, self.application, presented, wants_http2), &error)

@@ -24,7 +24,8 @@ use super::spares::HopName;
 ///
 /// The connector's `Started` is read together with the first bytes, so that the first request need not wait for it.
 pub(super) struct Hop {
-    hop: TlsStream<HopSocket>,
+    /// Boxed, because a hop is moved through many futures.
+    hop: Box<TlsStream<HopSocket>>,
     /// Completes when the hop is dead; `None` after that. The mutex only makes the hop `Sync`.
     dying: Option<Mutex<Pin<Box<dyn Future<Output = io::Error> + Send>>>>,
     pub(super) session: u128,
@@ -48,7 +49,7 @@ enum Opening {
 impl Hop {
     pub(super) fn new(hop: TlsStream<HopSocket>, session: u128, contact: watch::Receiver<Contact>) -> Self {
         let new = Self {
-            hop,
+            hop: Box::new(hop),
             dying: None,
             session,
             name: None,
@@ -80,7 +81,7 @@ impl Hop {
 
     /// Proves on a later hop that a session has begun on this one.
     pub(super) fn secret(&self) -> Option<[u8; 32]> {
-        selvedge_link::resume::secret(self.hop.get_ref().1)
+        selvedge_link::resume::secret(self.hop.get_ref())
     }
 
     /// Returns a flag that is set once the connector's `Started` has been read.

@@ -4,6 +4,7 @@
 mod carrier;
 mod stream;
 
+use std::ops::Deref;
 use std::sync::{Arc, LazyLock};
 use std::task::Waker;
 
@@ -16,6 +17,7 @@ pub use stream::Stream;
 
 use crate::clock::boot_ms;
 use crate::end::Fence;
+use crate::hop_socket::HopSocket;
 
 /// What TLS may buffer on a hop. With less than a whole batch, the rest of each would be a packet of its own, and wake the broker.
 pub const TLS_BUFFER_BYTES: usize = BATCH_BYTES + (1 << 10);
@@ -63,8 +65,8 @@ fn halves(machine: Machine, gate: Gate, used_ms: u64) -> (Stream, Carrier) {
 /// What only the two ends of a session's first hop know.
 ///
 /// **Source** RFC 8446, section 7.5.
-pub fn secret<T>(first: &rustls::ConnectionCommon<T>) -> Option<[u8; 32]> {
-    first.export_keying_material([0; 32], b"EXPORTER-selvedge-resume", None).ok()
+pub fn secret<T>((socket, tls): (&HopSocket, &impl Deref<Target = rustls::ConnectionCommon<T>>)) -> Option<[u8; 32]> {
+    *socket.secret.get_or_init(|| tls.export_keying_material([0; 32], b"EXPORTER-selvedge-resume", None).ok())
 }
 
 struct Shared {
