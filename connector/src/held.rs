@@ -232,7 +232,7 @@ pub(super) async fn run(
     let limits = Limits { idle: is_udp.then_some(Duration::from_secs(u32::MAX.into())), ..Limits::default() };
     let attached = CancellationToken::new();
     let finished = CancellationToken::new();
-    let mut hops = pin!(hops(role, held, &carrier, first, arrivals, &attached, &finished));
+    let mut hops = pin!(seldom(hops(role, held, &carrier, first, arrivals, &attached, &finished)));
     let pump = async {
         // Even bytes that the previous process has buffered wait until a broker has admitted the session again.
         attached.cancelled().await;

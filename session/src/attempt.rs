@@ -18,7 +18,7 @@ use selvedge_types::name::Host;
 use tokio::net::TcpStream;
 use tokio::time::{Instant, sleep, timeout};
 use tokio_rustls::client::TlsStream;
-use tracing::{Instrument as _, debug, debug_span, info_span};
+use tracing::{Instrument as _, debug, debug_span};
 
 use super::handshake::Handshake;
 use super::hop::Hop;
@@ -105,7 +105,7 @@ async fn once_again(client: &Client, wish: &Wish, avoid: Option<u64>) -> Result<
     let Joined { node, session, opened, mut hop, .. } = attempt(client, wish, avoid).await?;
     let failed =
         || Failure::Retry(node, Error::Session { host: wish.host.clone(), code: SessionCode::HandshakeFailed });
-    let secret = resume::secret(hop.get_ref().1).filter(|_| opened.hold_ms > 0).ok_or_else(failed)?;
+    let secret = resume::secret(hop.get_ref()).filter(|_| opened.hold_ms > 0).ok_or_else(failed)?;
     write_frame(&mut hop, &Frame::Start(start_of(wish, session, RESUMABLE))).await.map_err(|_| failed())?;
     let mut hop = Hop::new(hop, session, client.contact(node));
     timeout(ATTEMPT_TIMEOUT, hop.started()).await.ok().and_then(Result::ok).ok_or_else(failed)?;
@@ -252,7 +252,7 @@ async fn once(
     avoid: Option<u64>,
 ) -> Result<Tunnel, Failure> {
     let began = std::time::Instant::now();
-    let span = info_span!("session.attempt", traceparent = tracing::field::Empty, session = tracing::field::Empty);
+    let span = debug_span!("session.attempt", traceparent = tracing::field::Empty, session = tracing::field::Empty);
     let traceparent = trace::traceparent(&span);
     span.record("traceparent", &traceparent);
     let initiator = if client.0.spiffe.kind() == Kind::Client { "person" } else { client.0.spiffe.kind().as_str() };
@@ -376,7 +376,7 @@ async fn join(client: &Client, wish: &Wish, begun: Begun) -> Result<Joined, Fail
 async fn start(client: &Client, wish: &Wish, joined: Joined, joins_ahead: bool) -> Result<Tunnel, Failure> {
     let Joined { node, session, opened, mut hop, name } = joined;
     tracing::Span::current().record("session", tracing::field::display(format_args!("{session:032x}")));
-    let secret = resume::secret(hop.get_ref().1).filter(|_| opened.hold_ms > 0);
+    let secret = resume::secret(hop.get_ref()).filter(|_| opened.hold_ms > 0);
     let features = if secret.is_some() { RESUMABLE } else { 0 };
     let start = start_of(wish, session, features);
     if let Err(error) = write_frame(&mut hop, &Frame::Start(start)).await {

@@ -66,7 +66,7 @@ impl Tunnel {
         let closing = async {
             let (mut reader, mut writer) = tokio::io::split(&mut self);
             let reading = async {
-                let mut rest = [0; 4 * 1024];
+                let mut rest = [0; 512];
                 while reader.read(&mut rest).await? > 0 {}
                 Ok(())
             };

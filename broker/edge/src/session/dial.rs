@@ -125,7 +125,7 @@ pub(crate) async fn dial(
         Ok(_) => metrics::dial("ready"),
         Err(code) => {
             metrics::dial(code.as_str());
-            tracing::info!(%connector, %code, "connector did not accept a session");
+            tracing::info!(session = session.name(), %connector, %code, "connector did not accept a session");
             if *code == SessionCode::DialTimeout {
                 // A ping tells whether it hangs.
                 edge.ends.connector(connector).inspect(|end| end.wake.notify_one());
@@ -149,7 +149,7 @@ async fn try_dial(
     let state = edge.ground.state();
     // Segment and connector have been in the indexes since the first verdict: an earlier change is in this state, a
     // later one finds the session.
-    if edge.judge_again(session, &state, false) {
+    if edge.judge_before_dial(session, &state) {
         return Err(session.cut_code().unwrap_or(SessionCode::Revoked));
     }
     let ways =
@@ -314,7 +314,12 @@ async fn ask(
             };
             let reply = timeout(READY_TIMEOUT, relay.dial(request)).await.map_err(|_| SessionCode::DialTimeout)?;
             let reply = reply.map_err(|status| {
-                tracing::info!(node, reason = status.message(), "broker did not forward the connection request");
+                tracing::info!(
+                    session = session.name(),
+                    node,
+                    reason = status.message(),
+                    "broker did not forward the connection request"
+                );
                 SessionCode::Unavailable
             })?;
             let reply = reply.into_inner();

@@ -74,7 +74,7 @@ pub(crate) fn open(edge: &Arc<Edge>, end: &Arc<End>, mut open: Open) {
         }
     };
     let (edge, end) = (edge.clone(), end.clone());
-    let span = tracing::info_span!("session", session = tracing::field::Empty, code = tracing::field::Empty);
+    let span = tracing::debug_span!("session", session = tracing::field::Empty, code = tracing::field::Empty);
     let traceparent = trace::accept(&open.traceparent);
     trace::follow(&span, &traceparent);
     let client_hello = Some(std::mem::take(&mut open.client_hello)).filter(|it| it.len() <= CLIENT_HELLO_BYTES_MAX);
