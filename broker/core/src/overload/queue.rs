@@ -32,8 +32,10 @@ const STANDING_MAX: Duration = Duration::from_secs(10);
 const SHEDDING_HOLD: Duration = Duration::from_secs(5);
 /// Number of sessions among which the lightest caller is looked for.
 const CANDIDATES_MAX: usize = 128;
-/// New sessions get one in this many turns while moves wait: any caller can claim to be moving.
-const SESSION_TURN: u64 = 5;
+/// A move goes first until its caller has had this multiple of another's admissions: anybody can claim to be moving.
+const MOVE_WEIGHT: f64 = 4.0;
+/// A paused session then tries another broker.
+const MOVE_WAIT_MAX: Duration = Duration::from_secs(1);
 
 #[derive(Clone, Copy)]
 struct Waiter {
@@ -75,21 +77,22 @@ impl Queue {
             return None;
         }
         self.turn += 1;
-        if (self.sessions.is_empty() || !self.turn.is_multiple_of(SESSION_TURN))
-            && let Some((id, _)) = self.moves.pop_first()
-        {
-            return Some(id);
-        }
-        let id = if self.backlog_since.is_some() || self.is_shedding(now) {
+        let session = if self.backlog_since.is_some() || self.is_shedding(now) {
             // Not all will be served, and the newest can still be served quickly.
             self.lightest(self.sessions.iter().rev())
         } else if self.turn.is_multiple_of(2) {
             self.lightest(self.sessions.iter())
         } else {
             // All will be served, so heavy callers must advance too.
-            self.sessions.keys().next().copied()
-        }?;
-        self.usage.add(self.sessions.remove(&id)?.caller);
+            self.lightest(self.sessions.iter().take(1))
+        };
+        // From both ends, so that one caller's backlog hides nobody.
+        let oldest = self.moves.iter().take(CANDIDATES_MAX / 2);
+        let moving = self.lightest(oldest.chain(self.moves.iter().rev()));
+        let moving = moving.filter(|(_, usage)| session.is_none_or(|(_, other)| *usage <= MOVE_WEIGHT * (other + 1.0)));
+        let (id, _) = moving.or(session)?;
+        let waiter = self.moves.remove(&id).or_else(|| self.sessions.remove(&id))?;
+        self.usage.add(waiter.caller);
         Some(id)
     }
 
@@ -112,7 +115,7 @@ impl Queue {
             false => WAIT_MAX,
         };
         self.shed.extend(self.sessions.extract_if(.., |_, it| waited(it) > wait_max(it)).map(|(id, _)| id));
-        self.shed.extend(self.moves.extract_if(.., |_, it| waited(it) > WAIT_MAX).map(|(id, _)| id));
+        self.shed.extend(self.moves.extract_if(.., |_, it| waited(it) > MOVE_WAIT_MAX).map(|(id, _)| id));
         if is_shedding && !self.shed.is_empty() {
             self.shedding_until = now + SHEDDING_HOLD;
         }
@@ -130,13 +133,30 @@ impl Queue {
         has_lasted(self.backlog_since, BACKLOG_BUSY, now) || has_lasted(self.standing_since, STANDING_BUSY, now)
     }
 
-    /// The first session of the lightest caller.
-    fn lightest<'a>(&self, sessions: impl Iterator<Item = (&'a u64, &'a Waiter)>) -> Option<u64> {
+    /// The first session of the lightest caller, and that caller's usage.
+    fn lightest<'a>(&self, sessions: impl Iterator<Item = (&'a u64, &'a Waiter)>) -> Option<(u64, f64)> {
         let candidates = sessions.take(CANDIDATES_MAX).map(|(id, waiter)| (*id, self.usage.of(waiter.caller)));
-        candidates.min_by(|a, b| a.1.total_cmp(&b.1)).map(|(id, _)| id)
+        candidates.min_by(|a, b| a.1.total_cmp(&b.1))
     }
 }
 
 fn has_lasted(since: Option<Duration>, time: Duration, now: Duration) -> bool {
     since.is_some_and(|since| now > since + time)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_flood_of_moves_holds_up_neither_other_moves_nor_new_sessions() {
+        let mut queue = Queue::default();
+        let now = Duration::ZERO;
+        (0..256).for_each(|id| queue.push(id, Work::Move, 0, now));
+        queue.push(300, Work::Move, 1, now);
+        (400..420).for_each(|id| queue.push(id, Work::Session, id, now));
+        let order: Vec<u64> = (0..26).filter_map(|_| queue.pop(now)).collect();
+        assert_eq!(order[..6], [0, 300, 1, 2, 3, 4]);
+        assert_eq!(order[6..], Vec::from_iter(400..420));
+    }
 }

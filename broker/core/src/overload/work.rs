@@ -9,7 +9,7 @@ pub enum Work {
     List,
     /// A report, or another scan of tables or journals.
     Scan,
-    /// A DNS query or ping.
+    /// A ping, or a request to explain a denial.
     Lookup,
     /// A TLS handshake.
     Handshake,

@@ -25,14 +25,11 @@ const REASON_NOT_PERMITTED: &str = "name_not_permitted";
 
 pub(crate) async fn answer(edge: Arc<Edge>, end: Arc<End>, ask: Forward) {
     let (begun, caller) = (Instant::now(), edge.caller(&end, &ask.source));
-    let mut busy =
+    let busy =
         end.forwards.take(edge.account(caller.as_ref()), begun, edge.resolves_per_second(caller.as_ref())).is_err();
     let mut permitted = false;
     if busy {
         metrics::limited("resolves");
-    } else if ask.if_permitted && !edge.admits_lookup(caller.as_ref()) {
-        // Other queries are forwarded anyway: shedding them would only lose their records.
-        busy = true;
     } else if let Some(caller) = caller {
         permitted = !ask.if_permitted || is_permitted(&edge, &edge.ground.state(), &caller, &ask.name);
         if permitted {

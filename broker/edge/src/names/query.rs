@@ -79,8 +79,7 @@ impl Queries {
 pub(crate) async fn answer(edge: Arc<Edge>, end: Arc<End>, ask: Query) {
     let begun = Instant::now();
     let caller = edge.caller(&end, &ask.source);
-    let answer = if resolve::is_within_limit(&edge, &end, caller.as_ref(), begun) && edge.admits_lookup(caller.as_ref())
-    {
+    let answer = if resolve::is_within_limit(&edge, &end, caller.as_ref(), begun) {
         let no_such_name = QueryAnswer { outcome: QueryOutcome::NoSuchName.into(), ..QueryAnswer::default() };
         resolve::await_report(&edge, &end, subjects(&ask.name)).await;
         look_up(&edge, caller, &ask).await.unwrap_or(no_such_name)

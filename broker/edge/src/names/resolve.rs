@@ -43,7 +43,7 @@ pub(crate) async fn resolve(edge: Arc<Edge>, end: Arc<End>, ask: Resolve) {
     let caller = edge.caller(&end, &ask.source);
     let numbered = |number| edge.ground.state().find::<Address>(IndexKey::Number(number)).map(|row| row.name);
     let host = ask.number.checked_sub(1).map_or(Some(ask.host), numbered).unwrap_or_default();
-    let is_within = is_within_limit(&edge, &end, caller.as_ref(), begun) && edge.admits_lookup(caller.as_ref());
+    let is_within = is_within_limit(&edge, &end, caller.as_ref(), begun);
     let caller = caller.filter(|_| is_within).map(|caller| edge.asker(caller, Host::parse(&host)));
     await_report(&edge, &end, Host::parse(&host).ok().filter(|_| is_within)).await;
     let mut answer = ResolveAnswer { request: ask.request, busy: !is_within, ..ResolveAnswer::default() };
@@ -86,7 +86,7 @@ pub(crate) fn is_within_limit(edge: &Edge, end: &End, caller: Option<&Caller>, n
 }
 
 impl Edge {
-    /// Returns false if a lookup is shed because of load.
+    /// Returns false if a ping or a `why` is shed. DNS queries never are: released clients would then ask public DNS.
     pub(super) fn admits_lookup(&self, caller: Option<&Caller>) -> bool {
         self.overload.admit(Work::Lookup, caller.map(Caller::counted_as)).is_ok()
     }

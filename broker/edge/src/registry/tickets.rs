@@ -112,6 +112,8 @@ pub(crate) struct Awaited {
     tickets: Arc<Tickets>,
     ticket: Ticket,
     hop: oneshot::Receiver<Hop>,
+    /// The hop, if [`Awaited::has_ended`] has received it.
+    came: Option<Box<Hop>>,
 }
 
 impl Awaited {
@@ -119,7 +121,21 @@ impl Awaited {
     ///
     /// **Cancel safety**: a hop that has already come is lost; drop the whole value then.
     pub(crate) async fn hop(&mut self) -> Option<Hop> {
-        (&mut self.hop).await.ok()
+        match self.came.take() {
+            Some(came) => Some(*came),
+            None => (&mut self.hop).await.ok(),
+        }
+    }
+
+    /// Returns true if the hop has come and was closed, or can no longer come. Do not wait for it then.
+    pub(crate) fn has_ended(&mut self) -> bool {
+        if self.came.is_none() {
+            match self.hop.try_recv() {
+                Ok(came) => self.came = Some(Box::new(came)),
+                Err(error) => return error == oneshot::error::TryRecvError::Closed,
+            }
+        }
+        self.came.as_deref().is_some_and(Hop::has_ended)
     }
 }
 
@@ -195,7 +211,7 @@ impl Tickets {
         let mut inner = self.inner.lock();
         inner.slots.insert(ticket.clone(), Slot::Awaited(given, Side::Connector));
         inner.count();
-        (ticket.clone(), Awaited { tickets: self.clone(), ticket, hop })
+        (ticket.clone(), Awaited { tickets: self.clone(), ticket, hop, came: None })
     }
 
     /// Uses a ticket of this stream for an `Open`; `None` if it is unknown, used, or belongs to another stream.
@@ -216,7 +232,7 @@ impl Tickets {
             inner.slots.insert(ticket.clone(), Slot::Awaited(given, Side::Client));
         }
         inner.count();
-        Some(Awaited { tickets: self.clone(), ticket: ticket.clone(), hop })
+        Some(Awaited { tickets: self.clone(), ticket: ticket.clone(), hop, came: None })
     }
 
     /// Handles a hop that presents a ticket.

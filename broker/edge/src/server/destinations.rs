@@ -3,11 +3,9 @@
 //! A change can concern thousands of ends. They take turns, and none is computed on a thread that carries sessions.
 
 use std::sync::Arc;
-use std::time::Duration;
 
 use futures::future::BoxFuture;
 use selvedge_broker_core::background;
-use selvedge_broker_core::overload::Level;
 use selvedge_domain::name::Pattern;
 use selvedge_domain::policy::Principal;
 use selvedge_domain::posture::Standing;
@@ -25,8 +23,6 @@ use crate::registry::ends::End;
 
 /// Maximum number of targets that one connector is told to check.
 const TARGETS_TOLD_MAX: usize = 1_000;
-/// The pause between two updates of clients' names at a busy broker. Access does not depend on them.
-const BUSY_PAUSE: Duration = Duration::from_millis(100);
 
 /// Ends that have just attached do not wait behind those that are only being updated, nor clients behind machines.
 #[derive(Default)]
@@ -93,9 +89,6 @@ impl Destinations {
         self.next = Some(Box::pin(async move {
             let [clients, machines] = if is_first { &edge.turns.first } else { &edge.turns.later };
             let _turn = if end.machine.get().is_some() { machines } else { clients }.lock().await;
-            if !is_first && end.machine.get().is_none() {
-                edge.overload.pause_at(Level::Busy, BUSY_PAUSE).await;
-            }
             let edge = edge.clone();
             let runtime = if is_first { edge.runtime.clone() } else { background::handle() };
             runtime.spawn_blocking(move || determine(&edge, &end)).await.ok()

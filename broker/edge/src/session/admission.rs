@@ -12,7 +12,7 @@ use selvedge_proto::control::Open;
 use tokio::sync::OwnedSemaphorePermit;
 
 use super::carry::ClientHop;
-use super::dial;
+use super::{dial, opens};
 use crate::caller::standing::Caller;
 use crate::registry::ends::End;
 use crate::told::Refused;
@@ -22,6 +22,8 @@ use crate::{Edge, metrics};
 const TICKET_RETURN_INTERVAL: Duration = Duration::from_millis(500);
 /// How long the hop of a shed request is still expected, so that it is not recorded as a stranger.
 const LATE_HOP_TIMEOUT: Duration = Duration::from_secs(1);
+/// A request that has waited this long is checked for whether its caller has given up.
+const LONG_WAIT: Duration = Duration::from_millis(250);
 
 /// A request that counts against its stream until it is dropped.
 pub(crate) struct InFlight {
@@ -62,6 +64,8 @@ pub(crate) fn within_limits(
 impl InFlight {
     /// Waits for a permit from the broker's limit, unless the stream ends first.
     pub(crate) async fn enter(&self, edge: &Edge, end: &End) -> Result<Permit, Refused> {
+        // A request that must go to another broker should not wait here first.
+        opens::takes_sessions(edge)?;
         let entered = end.closed.run_until_cancelled(edge.overload.enter(self.work, self.caller)).await;
         let entered = entered.ok_or_else(Refused::elsewhere)?;
         if entered.is_err() {
@@ -70,6 +74,12 @@ impl InFlight {
         }
         entered.map_err(Refused::overloaded)
     }
+}
+
+/// Returns true if a caller has closed its new hop while its request was queued. A spare is checked before it is used.
+pub(crate) fn is_abandoned(hop: &mut ClientHop, waited: Duration) -> bool {
+    let ClientHop::New(awaited) = hop else { return false };
+    waited >= LONG_WAIT && awaited.has_ended()
 }
 
 /// While the broker is overloaded, keeps a request's ticket from being replaced until the result is dropped.

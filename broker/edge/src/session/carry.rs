@@ -37,6 +37,8 @@ use crate::{Edge, metrics, told};
 
 /// The client of a resumable session sends something at least twice within this time.
 const KEEPALIVES_MISSED: Duration = Duration::from_secs(45);
+/// When to ask again if the connector or its broker is busy. Each attempt costs a decision and two records.
+const BUSY_PATH_RETRY_MS: u64 = 250;
 /// How often to record what a long session has transferred.
 const TRAFFIC_INTERVAL: Duration = Duration::from_secs(15 * 60);
 
@@ -57,6 +59,8 @@ pub(crate) struct Admitted {
     pub(crate) about: About,
     pub(crate) record: Decision,
     pub(crate) begun: Instant,
+    /// When it left the queue of admission control.
+    pub(crate) dequeued: Instant,
     pub(crate) turn: Option<Turn>,
 }
 
@@ -76,7 +80,7 @@ pub(crate) enum Decision {
 /// idle session does not keep their memory.
 pub(crate) async fn carry(edge: &Arc<Edge>, end: &Arc<End>, open: &Open, admitted: Box<Admitted>) {
     // The braces free the box now, instead of at the end of the session.
-    let Admitted { entered, hop, choice, segment, about, record, begun, turn } = *{ admitted };
+    let Admitted { entered, hop, choice, segment, about, record, begun, dequeued, turn } = *{ admitted };
     let session = entered.session.clone();
 
     let pairs: Vec<Pair> = choice.chosen.into_iter().chain(choice.second).collect();
@@ -92,6 +96,7 @@ pub(crate) async fn carry(edge: &Arc<Edge>, end: &Arc<End>, open: &Open, admitte
         segment: &segment,
         better,
         begun,
+        dequeued,
         about,
         phases,
         turn: Mutex::new(turn),
@@ -152,10 +157,11 @@ pub(crate) async fn carry(edge: &Arc<Edge>, end: &Arc<End>, open: &Open, admitte
     let mut entered = Some(entered).filter(|_| forwarded && !session.cut.is_cancelled());
     if let Ended::Failed(code) = ended {
         tracing::Span::current().record("code", code.as_str());
-        let denial = Denial::new(edge, &session.caller, open, &open.traceparent, begun).ok();
+        let denial = Denial::new(edge, &session.caller, open, &open.traceparent, dequeued).ok();
         let refused = match denial.zip(session.denied_address.get()) {
             Some((denial, denied)) => Box::pin(denial.by_address(&edge.ground.state(), denied)).await,
             None if open.on_spare && may_help_to_retry(code, pairs.len() > 1) => Refused::caller(SessionCode::NoSpare),
+            None if code == SessionCode::Busy => Refused { retry_after_ms: BUSY_PATH_RETRY_MS, ..Refused::busy() },
             None => Refused::caller(code),
         };
         end.refuse(open, Refused { forwarded, ..refused });
@@ -218,6 +224,7 @@ struct Opening<'a> {
     segment: &'a Segment,
     better: Option<BetterBroker>,
     begun: Instant,
+    dequeued: Instant,
     /// For records.
     about: Mutex<About>,
     phases: Phases,
@@ -273,7 +280,7 @@ impl Opening<'_> {
                 (durable, *is_recorded) = (Some(tokio::spawn(record.durable())), true);
             }
             if waiting.is_none() {
-                let left = OPEN_TIMEOUT.saturating_sub(self.begun.elapsed());
+                let left = OPEN_TIMEOUT.saturating_sub(self.dequeued.elapsed());
                 waiting = tokio::time::timeout(left, client.hop()).await.ok().flatten();
             }
             let Some(hop) = waiting.take() else {

@@ -174,16 +174,7 @@ async fn try_dial(
     let hold_ms = leg.as_ref().map_or(0, |leg| leg.hold_ms);
     let hop_id = if here.is_some() && session.leg.resumes.is_none() && edge.has_room_for_spare() { hop_id } else { 0 };
     let dial = Dial { leg, hop: hop_id, ..message(edge, &state, session, segment, connector, &ticket, hop.is_some()) };
-    let answer = async {
-        // A broker that has just died is still listed.
-        for via in ways {
-            match ask(edge, &state, session, via, connector, dial.clone()).await {
-                Err(SessionCode::Unavailable) => {}
-                answer => return answer,
-            }
-        }
-        Err(SessionCode::Unavailable)
-    };
+    let answer = first_answer(ways, |via| ask(edge, &state, session, via, connector, dial.clone()));
     let mut taken = None;
     tokio::pin!(answer);
 
@@ -223,6 +214,23 @@ async fn try_dial(
             }
         }
     }
+}
+
+/// Tries the ways to a connector in turn: a broker that has just died is still listed, and another may be overloaded.
+async fn first_answer<F: Future<Output = Result<DialAnswer, SessionCode>>>(
+    ways: Vec<Via>,
+    ask: impl Fn(Via) -> F,
+) -> Result<DialAnswer, SessionCode> {
+    let mut failure = SessionCode::Unavailable;
+    for via in ways {
+        let is_relayed = matches!(via, Via::Broker(_));
+        match ask(via).await {
+            Err(SessionCode::Unavailable) => {}
+            Ok(answer) if is_relayed && answer.code == SessionCode::Busy as u32 => failure = SessionCode::Busy,
+            answer => return answer,
+        }
+    }
+    Err(failure)
 }
 
 async fn hop_of(awaited: &mut Option<Awaited>) -> Option<Hop> {
@@ -394,5 +402,20 @@ pub(crate) async fn cut_here(edge: &Edge, connector: Id, message: Cut) -> bool {
 pub(super) async fn wait_for_room(end: &End) {
     while !end.has_room() && !end.closed.is_cancelled() {
         tokio::time::sleep(ROOM_PAUSE).await;
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test]
+    async fn a_dial_goes_around_a_busy_relay() {
+        let ask = |via: Via| {
+            let code = if matches!(via, Via::Broker(1)) { SessionCode::Busy as u32 } else { 0 };
+            std::future::ready(Ok(DialAnswer { code, ..DialAnswer::default() }))
+        };
+        assert_eq!(first_answer(vec![Via::Broker(1), Via::Broker(2)], ask).await.unwrap().code, 0);
+        assert_eq!(first_answer(vec![Via::Broker(1)], ask).await.err(), Some(SessionCode::Busy));
     }
 }

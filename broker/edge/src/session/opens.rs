@@ -83,7 +83,8 @@ pub(crate) fn open(edge: &Arc<Edge>, end: &Arc<End>, mut open: Open) {
             Ok(permit) => permit,
             Err(refused) => {
                 // This refusal may be the first of an overload.
-                let withheld = withheld.or_else(|| admission::withhold_ticket(&edge, &end, &open));
+                let withheld =
+                    withheld.or_else(|| admission::withhold_ticket(&edge, &end, &open)).filter(|_| refused.overloaded);
                 tracing::Span::current().record("code", refused.code.as_str());
                 end.refuse(&open, refused);
                 tokio::spawn(admission::discard(edge, end, hop, withheld));
@@ -124,12 +125,15 @@ async fn admit(
     end: &Arc<End>,
     caller: Result<Caller, SessionCode>,
     open: &Open,
-    hop: ClientHop,
+    mut hop: ClientHop,
     traceparent: String,
     begun: Instant,
 ) -> Result<Box<Admitted>, Refused> {
     // Time in the queue must not use up the delay that hides how long policy took.
     let dequeued = Instant::now();
+    if admission::is_abandoned(&mut hop, dequeued - begun) {
+        return Err(Refused::caller(SessionCode::PeerGone));
+    }
     let spare = if let ClientHop::Spare(spare) = &hop { Some(&**spare) } else { None };
     let turn = if open.resume.is_some() { move_queue::enter(edge, end).await? } else { None };
     takes_sessions(edge)?;
@@ -181,7 +185,7 @@ async fn admit(
         None => Decision::Recorded(record_open(edge, &session, &state, &verdict, &about, &choice)?),
     };
     choice.candidates = Vec::new();
-    Ok(Box::new(Admitted { entered, hop, choice, segment, about, record, begun, turn }))
+    Ok(Box::new(Admitted { entered, hop, choice, segment, about, record, begun, dequeued, turn }))
 }
 
 /// Uses up the ticket or the spare that a request names.

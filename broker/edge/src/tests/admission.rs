@@ -6,6 +6,7 @@ use selvedge_proto::control::Resolve;
 use selvedge_proto::control::from_broker::Message as FromB;
 use selvedge_proto::control::from_end::Message as FromE;
 use selvedge_proto::frame::SessionCode;
+use selvedge_proto::hello::ticket_hello;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::time::{Duration, Instant, timeout};
 
@@ -13,7 +14,7 @@ use super::fixture::*;
 use crate::TICKETS_PER_STREAM_MAX;
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_refusal_for_load_is_the_same_for_every_target_and_spares_open_sessions() {
+async fn a_refusal_for_load_is_the_same_for_every_target_and_spares_dns_and_open_sessions() {
     let broker = start_broker().await;
     let dialed = with_connector(&broker, Manner::echoes()).await;
     let mut client = broker.attach(&broker.client, 1).await;
@@ -25,7 +26,7 @@ async fn a_refusal_for_load_is_the_same_for_every_target_and_spares_open_session
         client.open(host, 80, &ticket).await;
         refusals.push(client.refusal().await);
         client.send(FromE::Resolve(Resolve { request: 5, host: host.into(), ..Resolve::default() })).await;
-        client.until(|message| matches!(message, FromB::ResolveAnswer(answer) if answer.busy).then_some(())).await;
+        client.until(|message| matches!(message, FromB::ResolveAnswer(answer) if !answer.busy).then_some(())).await;
     }
     assert!(refusals.iter().all(|refusal| *refusal == refusals[0]), "{refusals:?}");
     assert_eq!((refusals[0].code, refusals[0].retry_after_ms), (SessionCode::Busy as u32, 1_000));
@@ -81,4 +82,26 @@ async fn unanswered_dials_do_not_count_against_their_stream() {
         connector.until(|message| matches!(message, FromB::Dial(_)).then_some(())).await;
         assert!(!broker.edge.ends.any(|end| end.in_flight.available_permits() < crate::OPENS_IN_FLIGHT_MAX));
     }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_broker_without_a_lease_redirects_before_it_queues() {
+    let broker = start_broker().await;
+    let mut client = broker.attach(&broker.client, 1).await;
+    let ticket = client.ticket().await;
+    broker.edge.overload.force(Level::Overloaded);
+    broker.ground.lease.store(false, std::sync::atomic::Ordering::SeqCst);
+    client.open("crm.internal", 80, &ticket).await;
+    assert_eq!(client.refusal().await.code, SessionCode::Stale as u32);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_hop_that_closes_while_its_request_waits_is_noticed() {
+    let broker = start_broker().await;
+    let (ticket, mut awaited) = broker.edge.tickets.mint_dial();
+    let mut hop = tokio::net::TcpStream::connect(broker.at).await.unwrap();
+    hop.write_all(&ticket_hello("b1.demo.test", &ticket)).await.unwrap();
+    assert!(!awaited.has_ended());
+    drop(hop);
+    wait_for(|| awaited.has_ended()).await;
 }
