@@ -4,10 +4,11 @@ use std::hash::BuildHasher as _;
 use std::sync::Arc;
 use std::time::Duration;
 
+use selvedge_link::selection::Stream;
 use selvedge_link::stream::Link;
 use selvedge_proto::control::OpenRefused;
 
-use super::{Caller, HASHER, Throttle};
+use super::{Caller, HASHER, Recent, Throttle};
 use crate::Error;
 use crate::source::Own;
 
@@ -62,10 +63,8 @@ impl Own {
     }
 
     fn unthrottled_link(&self, caller: Caller, avoid: Option<u64>) -> Option<Arc<Link>> {
-        self.links.usable().into_iter().find(|link| {
-            let node = link.broker.node;
-            Some(node) != avoid && !link.is_in_doubt() && self.throttles.with((caller, node), Throttle::wait).is_none()
-        })
+        let streams: Vec<Stream> = self.links.usable().iter().map(|link| link.view()).collect();
+        self.links.to(first_unthrottled(&self.throttles, caller, &streams, avoid)?)
     }
 
     /// Each process has its own order of brokers, which spreads the excess over all of them.
@@ -78,6 +77,35 @@ impl Own {
     }
 }
 
+fn first_unthrottled(
+    throttles: &Recent<(Caller, u64), Throttle>,
+    caller: Caller,
+    streams: &[Stream],
+    avoid: Option<u64>,
+) -> Option<u64> {
+    let mut nodes = streams.iter().filter(|it| Some(it.node) != avoid && !it.is_in_doubt).map(|it| it.node);
+    nodes.find(|node| throttles.with((caller, *node), Throttle::wait).is_none())
+}
+
 fn overloaded(wait: Duration) -> Error {
     Error::Overloaded { retry_after_ms: (wait.as_millis() as u64).max(1) }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_second_broker_takes_what_the_first_sheds() {
+        let throttles: Recent<(Caller, u64), Throttle> = Recent::new(Throttle::new);
+        let streams = [1, 2, 3].map(|node| Stream { node, is_in_doubt: node == 3, ..Stream::default() });
+        let [greedy, quiet] = [1, 2].map(Caller);
+        let choose = |caller| first_unthrottled(&throttles, caller, &streams, None);
+        let shed = |node| throttles.with((greedy, node), |throttle, now| throttle.refused(now, Duration::MAX));
+        assert_eq!(choose(greedy), Some(1));
+        shed(1);
+        assert_eq!((choose(greedy), choose(quiet)), (Some(2), Some(1)));
+        shed(2);
+        assert_eq!(choose(greedy), None, "the third broker is silent");
+    }
 }
