@@ -64,6 +64,9 @@ pub enum Error {
         /// When to try again.
         retry_after_ms: u64,
     },
+    /// Brokers are reachable, but have not said whether a name is private. It must not be treated as public.
+    #[error("too many DNS queries, the broker is overloaded, or the connectors' DNS servers are not responding")]
+    LookupBusy,
     /// No control stream is connected.
     #[error("cannot reach a broker: {0}")]
     Detached(String),

@@ -167,6 +167,7 @@ enum Reply {
     Ending(String),
     Contact(Contact),
     Adopted,
+    LookupBusy,
     Failed(String),
 }
 
@@ -255,10 +256,12 @@ async fn answer(own: &Arc<Own>, places: &Semaphore, stream: Accepted) -> io::Res
         },
         Question::Resolve { name } => match own.resolve(&name, false, String::new()).await {
             Ok(resolved) => Reply::Resolved(resolved.map(|resolved| resolved.address)),
+            Err(Error::LookupBusy) => Reply::LookupBusy,
             Err(error) => Reply::Failed(error.to_string()),
         },
         Question::ResolveNumbered { name } => match own.resolve(&name, true, String::new()).await {
             Ok(resolved) => Reply::ResolvedNumbered(resolved),
+            Err(Error::LookupBusy) => Reply::LookupBusy,
             Err(error) => Reply::Failed(error.to_string()),
         },
         Question::Echo { host, forwarded } => match own.echo(&host, String::new(), forwarded).await {
@@ -268,6 +271,7 @@ async fn answer(own: &Arc<Own>, places: &Semaphore, stream: Accepted) -> io::Res
         Question::Query { name, kind } => {
             match own.query(&name, kind.try_into().unwrap_or_default(), String::new()).await {
                 Ok(answer) => Reply::Records(answer.encode_to_vec()),
+                Err(Error::LookupBusy) => Reply::LookupBusy,
                 Err(error) => Reply::Failed(error.to_string()),
             }
         }
@@ -419,6 +423,7 @@ impl Guest {
         let name = name.to_owned();
         let question = if wants_number { Question::ResolveNumbered { name } } else { Question::Resolve { name } };
         match self.ask(&question).await? {
+            Reply::LookupBusy => Err(Error::LookupBusy),
             Reply::Resolved(address) => Ok(address.map(Resolved::at)),
             Reply::ResolvedNumbered(resolved) => Ok(resolved),
             Reply::Failed(reason) => Err(Error::Local(reason)),
@@ -436,6 +441,7 @@ impl Guest {
 
     pub(super) async fn query(mut self, name: &str, kind: RecordType) -> Result<QueryAnswer, Error> {
         match self.ask(&Question::Query { name: name.to_owned(), kind: kind.into() }).await? {
+            Reply::LookupBusy => Err(Error::LookupBusy),
             Reply::Records(bytes) => QueryAnswer::decode(&*bytes).map_err(|_| odd()),
             Reply::Failed(reason) => Err(Error::Local(reason)),
             _ => Err(odd()),

@@ -458,7 +458,10 @@ impl Own {
         let mut refusals = 0;
         while turn.is_ok() && begun.elapsed() < BUSY_TIMEOUT {
             let answer = match self.link_after(refusals) {
-                Some(link) => ask(&link, &question).await?,
+                Some(link) => ask(&link, &question).await.unwrap_or_else(|error| {
+                    debug!(%error, "no response from another broker");
+                    Answer::Busy
+                }),
                 None => self.ask_any(name, 0, &question).await?,
             };
             if !matches!(answer, Answer::Busy) {
@@ -467,7 +470,7 @@ impl Own {
             refusals += 1;
             sleep(retry.fail_with_jitter(rand::random()).min(BUSY_TIMEOUT.saturating_sub(begun.elapsed()))).await;
         }
-        Err(Error::Detached("too many DNS queries, or the connectors' DNS servers are not responding".to_owned()))
+        Err(Error::LookupBusy)
     }
 
     /// The stream to ask after so many busy responses; `None` for the best.

@@ -91,7 +91,8 @@ impl<'a> Question<'a> {
         };
         match found {
             Ok(Some(records)) => Some(self.response(ResponseCode::NoError, records)),
-            _ if scope == Scope::Pass => None,
+            Ok(None) if scope == Scope::Pass => None,
+            Err(error) if may_fall_back(&scope, &error) => None,
             Ok(None) => Some(self.refusal(ResponseCode::NXDomain)),
             Err(_) => Some(self.refusal(ResponseCode::ServFail)),
         }
@@ -114,7 +115,7 @@ impl<'a> Question<'a> {
                 Ok(None) => {}
                 Ok(answer) => return answer,
                 // The public address would lead around the brokers.
-                Err(_) if scope == Scope::Private => return Some(self.refusal(ResponseCode::ServFail)),
+                Err(error) if !may_fall_back(&scope, &error) => return Some(self.refusal(ResponseCode::ServFail)),
                 Err(_) => {}
             }
         }
@@ -151,8 +152,12 @@ impl<'a> Question<'a> {
     /// Looks for a name without a dot in the zones that are set to `search`.
     async fn search(&self, client: &Client, names: &Names, leads_here: impl Fn(Ipv6Addr) -> bool) -> Option<Vec<u8>> {
         for zone in client.search_zones().await.iter().filter(|_| !["", "localhost"].contains(&&*self.name)) {
-            if let Ok(Some(answer)) = self.find_as(&format!("{}.{zone}", self.name), client, names, &leads_here).await {
-                return Some(answer);
+            match self.find_as(&format!("{}.{zone}", self.name), client, names, &leads_here).await {
+                Ok(Some(answer)) => return Some(answer),
+                Err(error) if !may_fall_back(&Scope::Pass, &error) => {
+                    return Some(self.refusal(ResponseCode::ServFail));
+                }
+                _ => {}
             }
         }
         None
@@ -248,6 +253,11 @@ pub async fn next_question(stream: &mut (impl AsyncRead + Unpin)) -> Option<Vec<
     timeout(IDLE, read(stream)).await.ok()?.ok()
 }
 
+/// Returns true if other DNS servers may be asked after a failed lookup. Load must not make a private name public.
+fn may_fall_back(scope: &Scope, error: &Error) -> bool {
+    *scope == Scope::Pass && !matches!(error, Error::LookupBusy)
+}
+
 fn cname(target: &str) -> Option<RData> {
     absolute(target).map(|target| RData::CNAME(CNAME(target)))
 }
@@ -259,6 +269,14 @@ fn absolute(name: &str) -> Option<Name> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_pass_zone_falls_back_without_a_broker_but_not_with_a_busy_one() {
+        let offline = Error::Detached(String::new());
+        assert!(may_fall_back(&Scope::Pass, &offline));
+        assert!(!may_fall_back(&Scope::Pass, &Error::LookupBusy));
+        assert!(!may_fall_back(&Scope::Private, &offline));
+    }
 
     #[test]
     fn fuzz_dns_questions() {
