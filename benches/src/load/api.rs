@@ -18,12 +18,18 @@ pub struct Api {
     /// Its bearer token.
     pub token: String,
     webs: Vec<SocketAddr>,
+    retries: bool,
 }
 
 impl Api {
     /// A caller at 127.0.0.1.
     pub fn new(deployment: &Deployment, token: String) -> anyhow::Result<Self> {
-        Ok(Self { http: http(0)?, token, webs: deployment.brokers.iter().map(|broker| broker.web).collect() })
+        Ok(Self {
+            http: http(0)?,
+            token,
+            retries: true,
+            webs: deployment.brokers.iter().map(|broker| broker.web).collect(),
+        })
     }
 
     /// Another caller on the same connections.
@@ -34,6 +40,11 @@ impl Api {
     /// The same caller, with connections of its own from another network.
     pub fn in_network(&self, network: usize) -> anyhow::Result<Self> {
         Ok(Self { http: http(network)?, ..self.clone() })
+    }
+
+    /// The same caller, for whom a rate-limited or shed request is an error.
+    pub fn without_retries(&self) -> Self {
+        Self { retries: false, ..self.clone() }
     }
 
     /// Any number stands for one of the brokers.
@@ -58,7 +69,7 @@ impl Api {
             let request = request.bearer_auth(&self.token).header("content-type", "application/json");
             let answer = request.body(body.to_string()).send().await?;
             match (answer.status(), answer.text().await?) {
-                (StatusCode::TOO_MANY_REQUESTS | StatusCode::SERVICE_UNAVAILABLE, _) => {
+                (StatusCode::TOO_MANY_REQUESTS | StatusCode::SERVICE_UNAVAILABLE, _) if self.retries => {
                     tokio::time::sleep(Duration::from_millis(200)).await
                 }
                 (StatusCode::NO_CONTENT, _) => return Ok(Value::Null),

@@ -113,6 +113,11 @@ impl Organisation {
         self.states.path().to_owned()
     }
 
+    /// Makes [`Organisation::patch`] fail if it is rate limited or shed.
+    pub fn without_retries(self) -> Self {
+        Self { directories: self.directories.iter().map(Api::without_retries).collect(), ..self }
+    }
+
     /// Has a user's directory replace one attribute.
     pub async fn patch(&self, broker: usize, user: usize, attribute: &str, value: Value) -> anyhow::Result<()> {
         let operations = [json!({ "op": "replace", "path": attribute, "value": value })];

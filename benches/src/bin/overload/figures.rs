@@ -25,6 +25,11 @@ impl<'a> Window<'a> {
         100.0 * self.with(Outcome::Answered).count() as f64 / self.0.len() as f64
     }
 
+    /// Sessions that were neither answered nor refused.
+    pub fn failed(&self) -> usize {
+        self.with(Outcome::Failed).count()
+    }
+
     /// Of the attempts that led to an answer, including the load generator's lag.
     pub fn admitted_p99_ms(&self) -> f64 {
         p99(&self

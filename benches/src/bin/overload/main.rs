@@ -4,6 +4,7 @@
 
 mod figures;
 mod run;
+mod search;
 mod trace;
 mod users;
 
@@ -34,7 +35,7 @@ struct Args {
     #[arg(long, default_value_t = 60, value_parser = value_parser!(u32).range(5..=600))]
     seconds: u32,
     /// The broker's CPU limit, in per cent of one core
-    #[arg(long, default_value_t = 25, value_parser = value_parser!(u32).range(5..=400))]
+    #[arg(long, default_value_t = 50, value_parser = value_parser!(u32).range(5..=400))]
     cpu_pct: u32,
     /// The period in which the kernel enforces that limit
     #[arg(long, default_value_t = 20, value_parser = value_parser!(u64).range(1..=1_000))]

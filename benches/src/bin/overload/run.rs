@@ -8,10 +8,10 @@ use selvedge_benches::load::crowd::Application;
 use selvedge_benches::load::generator::now_ms;
 use selvedge_benches::load::offer::{Offered, Stage};
 use selvedge_benches::load::organisation::Organisation;
-use selvedge_benches::machine::p99;
 use selvedge_e2e::{CpuCap, Deployment, http_get, metric_sum, wait};
 
 use crate::figures::{Window, goodput, recover_s};
+use crate::search::Search;
 use crate::trace::{Sampler, Trace};
 use crate::users::{SIZE, Users};
 use crate::{Args, BROKERS};
@@ -19,8 +19,6 @@ use crate::{Args, BROKERS};
 /// The first rate that is tried, for each per cent of a core.
 const FIRST_RATE: f64 = 4.0;
 const RATE_MIN: f64 = 10.0;
-/// The search ends when a rate that is higher by at most this factor has failed.
-const PRECISION: f64 = 1.05;
 /// A queue of one second hides a rate that is too high by one part in this many.
 const PROBE_S: u32 = 10;
 const WARM_UP_S: u32 = 2;
@@ -50,7 +48,7 @@ pub async fn all(deployment: &mut Deployment, api: &Api, args: &Args) -> anyhow:
         deployment.ok(&["cluster", "drain", &deployment.brokers[other].name, "--detach", "--wait", "enforced"]);
     }
     let application = Application::start().await?;
-    let organisation = Organisation::create(deployment, api, SIZE, application.port).await?;
+    let organisation = Organisation::create(deployment, api, SIZE, application.port).await?.without_retries();
     let users = || Users::start(&organisation, &application, args.even);
     let capacity = match args.capacity {
         Some(capacity) => f64::from(capacity),
@@ -92,12 +90,10 @@ impl<'a> Run<'a> {
         Ok(Self { args, users, sampler, cap })
     }
 
-    /// Doubles or halves the rate until the capacity is enclosed, then bisects.
     async fn find_capacity(mut self) -> anyhow::Result<f64> {
-        let mut passed: f64 = 0.0;
-        let mut failed = f64::INFINITY;
-        let mut rate = FIRST_RATE * f64::from(self.args.cpu_pct);
-        while failed > PRECISION * passed {
+        let mut search = Search::default();
+        let mut next = Some(FIRST_RATE * f64::from(self.args.cpu_pct));
+        while let Some(rate) = next {
             ensure!(rate >= RATE_MIN, "the broker does not keep up with any load: raise `--cpu-pct`");
             self.warm_up(rate / 4.0).await?;
             let stages = schedule([(rate, PROBE_S)]);
@@ -105,17 +101,12 @@ impl<'a> Run<'a> {
                 tokio::try_join!(self.users.callers.offer(&stages), self.sampler.during(&stages))?;
             sessions.extend(quiet);
             self.report(&stages, &sessions, &trace);
-            if Window::of(&sessions, &stages[0].during_ms).keeps_up() {
-                passed = rate;
-            } else {
-                failed = rate;
-            }
-            rate = (passed * failed).sqrt().clamp(rate / 2.0, rate * 2.0);
+            next = search.after(rate, Window::of(&sessions, &stages[0].during_ms).keeps_up());
         }
         for process in self.users.processes() {
             process.stop().await?;
         }
-        Ok(passed.round())
+        Ok(search.passed.round())
     }
 
     /// Offers a low rate until the broker keeps up with it, so that earlier load does not affect what follows.
@@ -142,7 +133,7 @@ impl<'a> Run<'a> {
         let ((mut sessions, quiet), trace, revocations) = tokio::try_join!(
             self.users.callers.offer(&stages),
             self.sampler.during(&stages),
-            self.users.leavers.revoke(organisation, broker + 1, overload),
+            self.users.leavers.revoke(organisation, broker, overload),
         )?;
         let window = Window::of(&quiet, &overload.during_ms);
         println!("quiet users in overload: {window}");
@@ -150,15 +141,24 @@ impl<'a> Run<'a> {
         sessions.extend(quiet);
         self.report(&stages, &sessions, &trace);
         let [calm, overloaded] = [half, overload].map(|stage| Window::of(&sessions, &stage.during_ms));
+        let opens = |label: &str| trace.rate(overload, &format!("selvedge_edge_opens_total{{{label}"));
+        let reached = opens("")?;
+        let failed = reached - opens("outcome=\"opened\"")? - opens("outcome=\"busy\"")?;
         Ok(vec![
             ("capacity_per_s", capacity),
             ("goodput_ratio", goodput(&sessions, overload) / capacity),
             ("admitted_p99_ratio", overloaded.admitted_p99_ms() / calm.admitted_p99_ms()),
             ("quiet_ok_pct", quiet_ok_pct),
-            ("revoke_p99_ms", p99(&revocations)),
+            ("revoke_p99_ms", revocations.cut_p99_ms),
+            ("scim_p99_ms", revocations.response_p99_ms),
             ("recover_s", recover_s(&sessions, recovery)),
             ("rss_ratio", trace.usage(overload).peak_mib / trace.usage(full).peak_mib),
             ("answered_p99_ms", overloaded.answered_p99_ms()),
+            ("answered_p99_ratio", overloaded.answered_p99_ms() / calm.answered_p99_ms()),
+            ("half_load_p99_ms", calm.admitted_p99_ms()),
+            ("failed_opens", overloaded.failed() as f64),
+            ("failed_attempts", (failed * overload.seconds()).abs().round()),
+            ("reached_ratio", reached / capacity),
             ("generator_lag_p99_ms", overloaded.lag_p99_ms()),
         ])
     }

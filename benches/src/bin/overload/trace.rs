@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use selvedge_benches::load::offer::{Offered, Stage, sleep_until_ms};
 use selvedge_benches::machine::{cpu_seconds, take_peak_rss_bytes};
+use selvedge_e2e::metric_sum;
 
 use crate::figures::Window;
 
@@ -76,8 +77,16 @@ impl Sampler {
 impl Trace {
     /// The stage must be one of those that were sampled.
     pub fn usage(&self, stage: &Stage) -> Usage {
-        let at = |ms: f64| ((ms - self.0[0].at_ms) / 1e3).round() as usize;
-        Usage::over(&self.0[at(stage.during_ms.start)..=at(stage.during_ms.end)])
+        Usage::over(self.samples(stage))
+    }
+
+    /// Increase per second of the counters that begin with `prefix`; not a number without two scrapes in the stage.
+    pub fn rate(&self, stage: &Stage, prefix: &str) -> anyhow::Result<f64> {
+        let mut pages = self.samples(stage).iter().filter_map(|it| Some((it.at_ms, it.metrics.as_deref()?)));
+        let (Some((first_ms, first)), Some((last_ms, last))) = (pages.next(), pages.next_back()) else {
+            return Ok(f64::NAN);
+        };
+        Ok(1e3 * (metric_sum(last, prefix)? - metric_sum(first, prefix)?) / (last_ms - first_ms))
     }
 
     /// Prints each second: the sessions that were due in it, gauges, and the increases of counters.
@@ -95,6 +104,11 @@ impl Trace {
             }
             println!("{}", if pair[1].metrics.is_some() { "" } else { " no metrics" });
         }
+    }
+
+    fn samples(&self, stage: &Stage) -> &[Sample] {
+        let at = |ms: f64| ((ms - self.0[0].at_ms) / 1e3).round() as usize;
+        &self.0[at(stage.during_ms.start)..=at(stage.during_ms.end)]
     }
 }
 

@@ -43,6 +43,13 @@ pub struct Leavers {
     lost: f64,
 }
 
+pub struct Revocations {
+    /// From a SCIM request to its response.
+    pub response_p99_ms: f64,
+    /// From that response to the user's last frame.
+    pub cut_p99_ms: f64,
+}
+
 impl Users {
     pub async fn start(organisation: &Organisation, application: &Application, is_even: bool) -> anyhow::Result<Self> {
         let share = Share {
@@ -85,14 +92,13 @@ impl Callers {
 }
 
 impl Leavers {
-    /// Disables one user after another at `broker`, for as long as a stage lasts. Returns the milliseconds from each
-    /// SCIM response to the user's last frame; infinity if the request failed.
+    /// Disables one user after another for as long as a stage lasts, by turns at `broker` and at a follower.
     pub async fn revoke(
         &mut self,
         organisation: &Organisation,
         broker: usize,
         stage: &Stage,
-    ) -> anyhow::Result<Vec<f64>> {
+    ) -> anyhow::Result<Revocations> {
         let mut answered = Vec::new();
         let mut responses = Vec::new();
         for (client, user) in LEAVERS.enumerate() {
@@ -106,21 +112,20 @@ impl Leavers {
             }
             tokio::time::sleep(SENDING).await;
             let asked_ms = now_ms();
-            let response = organisation.patch(broker, user, "active", false.into()).await;
+            organisation
+                .patch(broker + client % 2, user, "active", false.into())
+                .await
+                .context("a revocation has failed")?;
             responses.push(now_ms() - asked_ms);
-            answered.push((user, response.is_ok().then(now_ms)));
-            if let Err(error) = response {
-                println!("a revocation has failed: {error:#}");
-                organisation.patch(broker + 1, user, "active", false.into()).await?;
-            }
+            answered.push((user, now_ms()));
         }
-        println!("{} revocations; p99 of their SCIM responses {:.0} ms", responses.len(), p99(&responses));
+        println!("{} revocations", responses.len());
         let mut times = Vec::new();
         for ((user, answered_ms), last_ms) in answered.into_iter().zip(self.process.ask(&Order::LastFrames).await?) {
             let last_ms = self.application.last_ms(user).context("the application has seen no frame")?.max(last_ms);
-            times.push(answered_ms.map_or(f64::INFINITY, |ms| (last_ms - ms).max(0.0)));
+            times.push((last_ms - answered_ms).max(0.0));
         }
-        Ok(times)
+        Ok(Revocations { response_p99_ms: p99(&responses), cut_p99_ms: p99(&times) })
     }
 }
 
