@@ -301,29 +301,32 @@ impl Client {
 
     /// Sends a question that needs a body and may take a while to answer. It changes nothing.
     pub async fn ask<T: DeserializeOwned>(&self, path: &str, body: &impl Serialize) -> Result<T, Error> {
-        let mut tried = Vec::new();
-        for endpoint in &self.endpoints {
-            let mut url = endpoint.clone();
-            url.set_path(path);
-            let mut throttle = Throttle::new();
-            let sent = loop {
-                let request = self.request(Method::POST, url.clone()).timeout(QUESTION_TIMEOUT).json(body);
-                let sent = throttle.send(request).await;
-                if !throttle.wait().await {
-                    break sent;
+        let mut throttle = Throttle::new();
+        let mut shed = None;
+        loop {
+            let mut tried = Vec::new();
+            for endpoint in &self.endpoints {
+                let mut url = endpoint.clone();
+                url.set_path(path);
+                let request = self.request(Method::POST, url).timeout(QUESTION_TIMEOUT).json(body);
+                match throttle.send(request).await {
+                    Ok(response) if response.status().is_success() => {
+                        let wrong = |why| Error::Answer(shown(endpoint), why);
+                        let bytes = whole(response).await.map_err(wrong)?;
+                        return serde_json::from_slice(&bytes).map_err(|error| wrong(error.to_string()));
+                    }
+                    Ok(response) => match refusal(response).await {
+                        refused @ Error::Refused { status: 429, .. } => shed = Some(refused),
+                        refused => return Err(refused),
+                    },
+                    Err(error) => tried.push((shown(endpoint), cause(&error))),
                 }
-            };
-            match sent {
-                Ok(response) if response.status().is_success() => {
-                    let wrong = |why| Error::Answer(shown(endpoint), why);
-                    let bytes = whole(response).await.map_err(wrong)?;
-                    return serde_json::from_slice(&bytes).map_err(|error| wrong(error.to_string()));
-                }
-                Ok(response) => return Err(refusal(response).await),
-                Err(error) => tried.push((shown(endpoint), cause(&error))),
+            }
+            if !throttle.wait().await {
+                // Callers may skip an unreachable broker, but must not skip an overloaded one.
+                return Err(shed.unwrap_or(Error::Unreachable(tried)));
             }
         }
-        Err(Error::Unreachable(tried))
     }
 
     async fn change_at(
@@ -467,7 +470,40 @@ impl Lines {
 
 #[cfg(test)]
 mod tests {
+    use std::io::{BufRead as _, BufReader, Write as _};
+
     use super::*;
+
+    #[tokio::test]
+    async fn a_shed_question_goes_to_the_next_broker_and_is_refused_if_all_shed_it() {
+        assert_eq!(ask_brokers(&[429, 200]).await.unwrap(), 7);
+        assert!(matches!(ask_brokers(&[429, 429]).await, Err(Error::Refused { status: 429, .. })));
+    }
+
+    async fn ask_brokers(statuses: &[u16]) -> Result<u8, Error> {
+        tls::install_provider();
+        let http = reqwest::Client::builder().no_proxy().build().unwrap();
+        let client = Client {
+            direct: http.clone(),
+            http,
+            endpoints: statuses.iter().copied().map(respond_once).collect(),
+            token: Token::new("svt_test"),
+            read: None,
+            seen: Seen::of([0; 32].into()),
+        };
+        client.ask("/", &serde_json::json!({})).await
+    }
+
+    fn respond_once(status: u16) -> Url {
+        let listener = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
+        let url = format!("http://{}", listener.local_addr().unwrap());
+        std::thread::spawn(move || {
+            let (mut socket, _) = listener.accept().unwrap();
+            BufReader::new(&socket).skip_until(b'}').unwrap();
+            write!(socket, "HTTP/1.1 {status} X\r\nretry-after: 600\r\ncontent-length: 1\r\n\r\n7").unwrap();
+        });
+        url.parse().unwrap()
+    }
 
     #[test]
     fn an_endpoint_is_an_https_url_with_nothing_after_the_port() {
