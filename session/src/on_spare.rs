@@ -1,23 +1,25 @@
 //! An attempt to open a session on a spare hop: `Open`, `Start` and the program's first bytes leave together.
 //!
 //! **Invariant:** those bytes are sent in another session only if broker or connector has said that they were not delivered.
+//! **Invariant:** if the caller gives up, the connector is told: it would take the closed hop for an outage, and hold the session.
 
 use std::io;
-use std::pin::pin;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use futures::FutureExt as _;
+use futures::future::BoxFuture;
 use selvedge_proto::control::{Open, Opened};
 use selvedge_proto::frame::{Frame, RESUMABLE, SessionCode};
 use selvedge_proto::resume::first_frame;
 use tokio::io::AsyncWriteExt as _;
 use tokio::net::TcpStream;
+use tokio::runtime::Handle;
 use tokio::time::timeout;
 
 use super::attempt::{self, ATTEMPT_TIMEOUT, Failure};
 use super::hop::Hop;
-use super::source::{Verdict, Waiting, Wish};
+use super::source::{Verdict, Wish};
 use super::{Client, Error, Tunnel, moves, reopen, spares};
 
 /// Most of a program's bytes that are sent before the verdict.
@@ -36,10 +38,13 @@ pub(super) async fn open(client: &Client, wish: &Wish, local: Option<&TcpStream>
     let expected = spare.expected(|| own.end.hold_ms());
     let started_ms = if local.is_some() { expected.started_ms } else { 0 };
     let open = Open { hop: spare.name.id, on_spare: true, sends_early: local.is_some(), started_ms, ..Open::default() };
-    let answer = own.request(&link, wish, open).ok()?;
+    let mut answer = own.request(&link, wish, open).ok()?;
     hop.spare_id = Some(spare.name.id);
     let mut early = Vec::new();
-    let verdict = timeout(ATTEMPT_TIMEOUT, exchange(&mut hop, &start, answer, local, &mut early)).await;
+    let mut guard = AbandonOnDrop { client, wish, expected: &expected, spare_id: spare.name.id, verdict: None };
+    let verdict = guard.verdict.insert(async move { answer.verdict().await }.boxed());
+    let verdict = timeout(ATTEMPT_TIMEOUT, exchange(&mut hop, &start, verdict, local, &mut early)).await;
+    guard.disarm();
     let outcome = match verdict.unwrap_or(Verdict::Lost) {
         Verdict::Opened(opened) => Ok(opened),
         Verdict::Refused(refused) if refused.code == SessionCode::NoSpare as u32 => Err((None, refused.forwarded)),
@@ -69,13 +74,44 @@ pub(super) async fn open(client: &Client, wish: &Wish, local: Option<&TcpStream>
             return failure.map(Err);
         }
     };
-    // Until now, they were only peeked at.
+    // From here on, dropping the stream resets the session.
+    let stream = moves::begin(client, wish.clone(), &opened, secret, node, hop, &early);
+    // Until now, the early bytes were only peeked at.
     if local.is_some_and(|local| !early.is_empty() && local.try_read(&mut early).ok() != Some(early.len())) {
         return Some(Err(Failure::Final(io::Error::from(io::ErrorKind::ConnectionReset).into())));
     }
     tracing::Span::current().record("session", tracing::field::display(format_args!("{:032x}", spare.session)));
-    let stream = moves::begin(client, wish.clone(), &opened, secret, node, hop, &early);
     Some(Ok(Tunnel::new(stream, spare.session)))
+}
+
+/// Ends the session of an attempt that is cancelled before its verdict.
+struct AbandonOnDrop<'a> {
+    client: &'a Client,
+    wish: &'a Wish,
+    expected: &'a Opened,
+    spare_id: u64,
+    verdict: Option<BoxFuture<'static, Verdict>>,
+}
+
+impl AbandonOnDrop<'_> {
+    fn disarm(mut self) {
+        self.verdict = None;
+    }
+}
+
+impl Drop for AbandonOnDrop<'_> {
+    fn drop(&mut self) {
+        let Some(verdict) = self.verdict.take() else { return };
+        let Ok(runtime) = Handle::try_current() else { return };
+        let abandoning = abandon(self.client.clone(), self.wish.clone(), self.expected.clone(), self.spare_id);
+        runtime.spawn(async move {
+            // Telling the connector takes a new hop, which an overloaded broker is spared if nothing has started.
+            match timeout(ATTEMPT_TIMEOUT, verdict).await {
+                Ok(Verdict::Refused(refused)) if !refused.forwarded => {}
+                _ => abandoning.await,
+            }
+        });
+    }
 }
 
 /// Keeps the connector from holding a session that nobody will resume.
@@ -88,17 +124,16 @@ async fn abandon(client: Client, wish: Wish, expected: Opened, spare_id: u64) {
 async fn exchange(
     hop: &mut Hop,
     start: &[u8],
-    mut answer: Waiting,
+    verdict: &mut BoxFuture<'static, Verdict>,
     local: Option<&TcpStream>,
     early: &mut Vec<u8>,
 ) -> Verdict {
-    let mut verdict = pin!(answer.verdict());
     *early = peek(local).now_or_never().flatten().unwrap_or_default();
     send(hop, start, early).await;
     loop {
         tokio::select! {
             biased;
-            verdict = &mut verdict => return verdict,
+            verdict = &mut *verdict => return verdict,
             Some(bytes) = peek(local), if early.is_empty() => {
                 *early = bytes;
                 send(hop, &[], early).await;
