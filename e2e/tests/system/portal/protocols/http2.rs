@@ -78,6 +78,11 @@ async fn respond(
             tokio::spawn(async move {
                 while let Some(frame) = body.frame().await {
                     let Ok(mut frame) = frame else { return note("cancelled".to_owned()) };
+                    // A request can end with an empty frame. Its echo would not end the response, and h2 takes more
+                    // than 100 such frames on a connection for a flood.
+                    if frame.data_ref().is_some_and(Bytes::is_empty) {
+                        continue;
+                    }
                     if let Some(trailers) = frame.trailers_mut() {
                         note(format!("trailers {trailers:?}"));
                         for name in ["grpc-status", "set-cookie", "x-selvedge-identity"] {
@@ -241,7 +246,9 @@ fn a_connection_that_was_full_is_used_again() {
             if calls.len() > 70 {
                 let (request, mut response) = calls.pop_front().expect("a call");
                 drop(request);
-                while let Some(Ok(_)) = next(&mut response).await {}
+                while let Some(frame) = next(&mut response).await {
+                    frame.expect("the call ends in order");
+                }
             }
         }
         assert_eq!(peers.len(), 2);
