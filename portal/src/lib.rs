@@ -8,6 +8,7 @@
 //! **Invariant:** nothing about a login is stored here, so any portal of a group can serve any request.
 
 mod acme;
+mod backlog;
 mod batch;
 mod certificates;
 mod challenges;

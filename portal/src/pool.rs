@@ -2,18 +2,21 @@
 //!
 //! The futures that open connections are boxed: they are large, and would be copied with every request.
 
+use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
+use http_body_util::Either;
 use hyper::client::conn::{http1, http2};
 use parking_lot::Mutex;
 use tokio::sync::{Notify, Semaphore};
-use tokio::time::{Instant, timeout};
+use tokio::time::Instant;
 
 use super::Body;
+use super::backlog::Backlog;
 use super::idle::Idle;
 use super::pages::Problem;
-use super::upstream::{OPEN_TIMEOUT, Opened, Purpose, TLS_TIMEOUT, Way};
+use super::upstream::{Opened, Purpose, Way};
 
 /// How long a connection is kept after its last request. HTTP/2 streams that are open by then go on.
 pub(super) const IDLE_MAX: Duration = Duration::from_secs(30);
@@ -32,6 +35,7 @@ pub(super) struct Share(Arc<()>);
 pub(super) struct Pool {
     idle: Mutex<Idle<http1::SendRequest<Body>>>,
     returned: Notify,
+    backlog: Backlog,
     opening: Semaphore,
     opening_single_use: Semaphore,
     /// Each with the time of its last request. Another is opened only when all are full.
@@ -45,6 +49,7 @@ impl Default for Pool {
         Self {
             idle: Mutex::default(),
             returned: Notify::new(),
+            backlog: Backlog::default(),
             opening: Semaphore::new(OPENING_MAX),
             opening_single_use: Semaphore::new(OPENING_SINGLE_USE_MAX),
             http2: Mutex::default(),
@@ -57,7 +62,7 @@ impl Pool {
     /// Opens a new HTTP/1.1 connection.
     pub(super) async fn open(&self, way: &Way<'_>, purpose: Purpose) -> Result<Opened, Problem> {
         let turns = if purpose == Purpose::OneRequest { &self.opening_single_use } else { &self.opening };
-        let _turn = turns.acquire().await;
+        let _turn = self.backlog.wait(turns.acquire(), || way.client.is_shed()).await?;
         Box::pin(way.open_http1(purpose)).await
     }
 
@@ -67,19 +72,25 @@ impl Pool {
         way: &Way<'_>,
         idle_max: Duration,
     ) -> Result<(http1::SendRequest<Body>, bool), Problem> {
-        let mut turn = std::pin::pin!(self.opening.acquire());
-        let _turn = loop {
-            let returned = self.returned.notified();
-            while let Some((sender, since)) = self.idle.lock().take(idle_max) {
-                if is_usable(way, &sender, since) {
-                    return Ok((sender, true));
+        let idle_or_turn = pin!(async {
+            let mut turn = pin!(self.opening.acquire());
+            loop {
+                let returned = self.returned.notified();
+                while let Some((sender, since)) = self.idle.lock().take(idle_max) {
+                    if is_usable(way, &sender, since) {
+                        return Either::Left(sender);
+                    }
+                }
+                tokio::select! {
+                    biased;
+                    () = returned => {}
+                    turn = &mut turn => return Either::Right(turn),
                 }
             }
-            tokio::select! {
-                biased;
-                () = returned => {}
-                turn = &mut turn => break turn,
-            }
+        });
+        let _turn = match self.backlog.wait(idle_or_turn, || way.client.is_shed()).await? {
+            Either::Left(sender) => return Ok((sender, true)),
+            Either::Right(turn) => turn,
         };
         let opened = Box::pin(way.open_http1(Purpose::ShortRequests)).await?;
         // Otherwise every pause between two POSTs would leave another idle session.
@@ -101,8 +112,7 @@ impl Pool {
 
     /// An HTTP/2 connection with room for a request, and true if it has been used before.
     pub(super) async fn http2(&self, way: &Way<'_>) -> Result<(http2::SendRequest<Body>, Share, bool), Problem> {
-        let turn = timeout(OPEN_TIMEOUT + TLS_TIMEOUT, self.opening_http2.lock());
-        let _turn = turn.await.map_err(|_| Problem::NoResponse)?;
+        let _turn = self.backlog.wait(self.opening_http2.lock(), || way.client.is_shed()).await?;
         if let Some((sender, share)) = self.share_http2(way) {
             return Ok((sender, share, true));
         }

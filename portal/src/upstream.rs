@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::error::Error as StdError;
 use std::io;
+use std::pin::pin;
 use std::time::Duration;
 
 use hyper::client::conn::{http1, http2};
@@ -16,6 +17,7 @@ use tokio::sync::oneshot;
 use tokio::time::timeout;
 use tracing::{debug, info, warn};
 
+use super::backlog::Backlog;
 use super::diagnosis::{self, Cause};
 use super::mend::{self, Mended};
 use super::pages::Problem;
@@ -24,9 +26,9 @@ use super::trust::Verifier;
 use super::{Body, Portal};
 
 /// Time limit for opening a session.
-pub(super) const OPEN_TIMEOUT: Duration = Duration::from_secs(20);
+const OPEN_TIMEOUT: Duration = Duration::from_secs(20);
 /// Time limit for an application's side of a TLS handshake.
-pub(super) const TLS_TIMEOUT: Duration = Duration::from_secs(10);
+const TLS_TIMEOUT: Duration = Duration::from_secs(10);
 /// Bytes of an HTTP/2 response that can wait in memory.
 const STREAM_WINDOW_BYTES: u32 = 512 << 10;
 /// The same for a connection. It is large so that responses which a browser does not read hold up no others.
@@ -143,8 +145,10 @@ impl Way<'_> {
 
     async fn connect(&self, wants_http2: bool) -> Result<Stream, Problem> {
         let WebApplication { host, port, tls, hostname, .. } = self.application;
-        let tunnel =
-            timeout(OPEN_TIMEOUT, self.client.open(host, u16::try_from(*port).unwrap_or(0), Transport::Tcp)).await;
+        let port = u16::try_from(*port).unwrap_or(0);
+        let opening = pin!(timeout(OPEN_TIMEOUT, self.client.open(host, port, Transport::Tcp)));
+        // It has left its caller's queue, but can still wait behind other callers.
+        let tunnel = Backlog::default().wait(opening, || self.client.is_shed()).await?;
         let tunnel = tunnel.map_err(|_| Error::TimedOut(hostname.clone()))??;
         if !*tls {
             return Ok(Stream::Plain(tunnel.into()));

@@ -69,6 +69,13 @@ impl Client {
         asking.await.map_err(|_| busy())
     }
 
+    /// Returns true if every attached broker has recently refused this browser a session because of overload.
+    pub fn is_shed(&self) -> bool {
+        let Ok(own) = self.own() else { return false };
+        let links = own.links.usable();
+        !links.is_empty() && links.iter().all(|link| own.recent_overload(self.caller(), link.broker.node).is_some())
+    }
+
     /// The portal's settings, as they change.
     pub fn portal_settings(&self) -> Result<watch::Receiver<Option<PortalSettings>>, Error> {
         Ok(self.own()?.end.portal_settings.subscribe())
