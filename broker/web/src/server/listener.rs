@@ -23,15 +23,18 @@ use tower::ServiceExt as _;
 use super::acme;
 use super::certificate::{CHECK_INTERVAL, Certificates};
 use super::drain::Lent;
+use super::eviction::{Connection, Connections};
 use super::metrics::{CONNECTIONS, CONNECTIONS_REFUSED_TOTAL};
 use super::tunnel::Tunnels;
 use crate::overload::pace_handshake;
 use crate::{Context, router};
 
-/// Concurrent connections.
+/// Concurrent connections; each further one evicts another.
 pub const CONNECTIONS_MAX: usize = 2_048;
-/// Concurrent connections per address prefix (/24, /48).
+/// The same per address prefix (/24, /48).
 pub const CONNECTIONS_PER_PREFIX_MAX: usize = 512;
+/// Room above both limits for evicted connections that are still finishing. Beyond it, new ones are refused.
+const EVICTED_MAX: usize = 512;
 /// Time limit for a TLS handshake.
 pub const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
 /// Time limit for receiving a request's headers.
@@ -74,8 +77,9 @@ impl Web {
             tunnels: context.site.websocket.then(|| Tunnels::new(context.edge.clone(), listener.handover())),
             router: router::router(context, console),
             certificates,
-            connections: Arc::new(Semaphore::new(CONNECTIONS_MAX)),
+            connections: Arc::new(Semaphore::new(CONNECTIONS_MAX + EVICTED_MAX)),
             prefixes: Places::default(),
+            evictable: Connections::default(),
             stop: stop.clone(),
             tasks: tasks.clone(),
         };
@@ -106,6 +110,7 @@ struct Server {
     certificates: Arc<Certificates>,
     connections: Arc<Semaphore>,
     prefixes: Places<IpAddr>,
+    evictable: Connections,
     stop: CancellationToken,
     tasks: TaskTracker,
 }
@@ -137,17 +142,19 @@ impl Server {
         let Ok(permit) = self.connections.clone().try_acquire_owned() else {
             return refused("cap");
         };
-        let Some(place) = self.prefixes.take(prefix(source.ip()), CONNECTIONS_PER_PREFIX_MAX) else {
+        let Some(place) = self.prefixes.take(prefix(source.ip()), CONNECTIONS_PER_PREFIX_MAX + EVICTED_MAX) else {
             return refused("prefix_cap");
         };
         let acceptor = TlsAcceptor::from(self.certificates.with(self.public.clone()));
         let (router, tunnels, stop) = (self.router.clone(), self.tunnels.clone(), self.stop.clone());
         let overload = self.overload.clone();
+        let entry = Arc::new(self.evictable.add(source.ip()));
         self.tasks.spawn(async move {
             let _held = (permit, place, Open::new());
             pace_handshake(&overload, source.ip()).await;
             tokio::select! {
-                () = connection(stream, source, acceptor, router, tunnels, &stop) => {}
+                () = connection(stream, source, acceptor, router, tunnels, &entry, &stop) => {}
+                () = entry.must_close() => {}
                 // Endless streams (`follow`) would otherwise keep the connection open.
                 () = async { stop.cancelled().await; tokio::time::sleep(STOP_TIMEOUT).await } => {}
             }
@@ -161,6 +168,7 @@ async fn connection(
     acceptor: TlsAcceptor,
     router: Router,
     tunnels: Option<Tunnels>,
+    entry: &Arc<Connection>,
     stop: &CancellationToken,
 ) {
     let _ = stream.set_nodelay(true);
@@ -175,8 +183,10 @@ async fn connection(
     }
     let (asked, last) = watch::channel(());
     let is_http2 = stream.get_ref().1.alpn_protocol() == Some(b"h2");
+    let tracked = entry.clone();
     let service = hyper::service::service_fn(move |mut request: hyper::Request<hyper::body::Incoming>| {
         asked.send_replace(());
+        let running = tracked.begin_request();
         request.extensions_mut().insert(Source(source));
         let tunnel = tunnels.as_ref().filter(|_| !is_http2).and_then(|tunnels| tunnels.accept(&mut request, source));
         let (parts, body) = request.into_parts();
@@ -196,7 +206,7 @@ async fn connection(
                 // The client may wait for permission to send the rest, or send it and take it for the next request.
                 answer.headers_mut().insert(header::CONNECTION, HeaderValue::from_static("close"));
             }
-            answer.map(|answer| answer.map(Watched::new))
+            answer.map(|answer| answer.map(|body| Watched::new(running.until_sent(body))))
         }
     });
     let ended = if is_http2 {
@@ -207,7 +217,7 @@ async fn connection(
             .max_header_list_size(HEADER_BYTES_MAX as u32)
             .keep_alive_interval(KEEP_ALIVE_INTERVAL)
             .serve_connection(TokioIo::new(stream), service);
-        until_idle(serving, http2::Connection::graceful_shutdown, streams.finished(), last, stop).await
+        until_idle(serving, http2::Connection::graceful_shutdown, streams.finished(), last, entry, stop).await
     } else {
         let serving = http1::Builder::new()
             .timer(TokioTimer::new())
@@ -215,7 +225,7 @@ async fn connection(
             .max_buf_size(HEADER_BYTES_MAX)
             .serve_connection(TokioIo::new(stream), service);
         let finish = http1::UpgradeableConnection::graceful_shutdown;
-        stall::unless_stalled(until_idle(serving.with_upgrades(), finish, std::future::pending(), last, stop))
+        stall::unless_stalled(until_idle(serving.with_upgrades(), finish, std::future::pending(), last, entry, stop))
             .await
             .flatten()
     };
@@ -224,26 +234,27 @@ async fn connection(
     }
 }
 
-/// Serves a connection, and has it `finish` once no request has come for a while, or at `stop`. From then on,
-/// it is dropped when it is `overdue`.
+/// Serves a connection, and has it `finish` once no request has come for a while, on eviction, or at `stop`.
+/// From then on, it is dropped when it is `overdue`.
 async fn until_idle<C: Future>(
     serving: C,
     finish: fn(Pin<&mut C>),
     overdue: impl Future<Output = ()>,
     mut requests: watch::Receiver<()>,
+    entry: &Connection,
     stop: &CancellationToken,
 ) -> Option<C::Output> {
     let mut serving = pin!(serving);
     let idle = async { while let Ok(Ok(())) = tokio::time::timeout(IDLE_TIMEOUT, requests.changed()).await {} };
     tokio::select! {
-        ended = serving.as_mut() => Some(ended),
-        _ = stop.run_until_cancelled(idle) => {
-            finish(serving.as_mut());
-            tokio::select! {
-                ended = serving => Some(ended),
-                () = overdue => None,
-            }
-        }
+        ended = serving.as_mut() => return Some(ended),
+        _ = stop.run_until_cancelled(idle) => {}
+        () = entry.must_finish() => {}
+    }
+    finish(serving.as_mut());
+    tokio::select! {
+        ended = serving => Some(ended),
+        () = overdue => None,
     }
 }
 

@@ -6,7 +6,7 @@ pub const REQUESTS_TOTAL: &str = "selvedge_web_requests_total";
 pub const REQUEST_SECONDS: &str = "selvedge_web_request_seconds";
 /// Open connections.
 pub const CONNECTIONS: &str = "selvedge_web_connections";
-/// Connections refused or abandoned, by reason (`cap`, `prefix_cap`, `handshake`, `timeout`).
+/// Connections refused or abandoned, by reason (`cap`, `prefix_cap`, `evicted`, `handshake`, `timeout`).
 pub const CONNECTIONS_REFUSED_TOTAL: &str = "selvedge_web_connections_refused_total";
 /// Requests refused before reaching a handler, by reason (`rate`, `own_requests`, `busy`, `body`, `address`,
 /// `credential`, `role`, `stale`).

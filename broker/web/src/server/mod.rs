@@ -4,6 +4,7 @@
 pub(crate) mod acme;
 pub(super) mod certificate;
 mod drain;
+mod eviction;
 pub(super) mod input;
 pub(super) mod limit;
 pub(super) mod listener;

@@ -16,6 +16,8 @@ use selvedge_proto::websocket::{self, Listener};
 /// WebSockets at a time, and from one address prefix. An office behind a proxy has one for each client and session.
 const OPEN_MAX: usize = 10_000;
 const OPEN_PER_PREFIX_MAX: usize = 4_096;
+/// Room above both limits for the web listener, so that sessions cannot crowd out sign-ins and sign-outs.
+const WEB_RESERVE: usize = 1_024;
 
 /// The listeners that WebSockets lead to.
 #[derive(Clone)]
@@ -33,13 +35,13 @@ impl Tunnels {
 
     /// Accepts a request for such a WebSocket; none for any other request.
     pub(super) fn accept<B>(&self, request: &mut hyper::Request<B>, source: SocketAddr) -> Option<Response<Body>> {
-        let listener = match Listener::at(request.uri().path())? {
-            Listener::Edge => self.edge.as_ref()?.handover()?,
-            Listener::Web => self.web.clone(),
+        let (listener, reserve) = match Listener::at(request.uri().path())? {
+            Listener::Edge => (self.edge.as_ref()?.handover()?, 0),
+            Listener::Web => (self.web.clone(), WEB_RESERVE),
         };
         let (response, upgrade) = (websocket::acceptance(request.headers())?, hyper::upgrade::on(request));
-        let places = self.open.take(Some(prefix(source.ip())), OPEN_PER_PREFIX_MAX).zip(self.open.take(None, OPEN_MAX));
-        let Some(places) = places else {
+        let of_prefix = self.open.take(Some(prefix(source.ip())), OPEN_PER_PREFIX_MAX + reserve);
+        let Some(places) = of_prefix.zip(self.open.take(None, OPEN_MAX + reserve)) else {
             super::listener::refused("websockets");
             return Some(StatusCode::SERVICE_UNAVAILABLE.into_response());
         };
