@@ -17,7 +17,7 @@ use tokio::time::{Instant, sleep};
 
 use crate::context::{Context, Token};
 use crate::seen::Seen;
-use crate::throttle::Throttle;
+use crate::throttle::{Throttle, announce_retry};
 
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(3);
 const READ_TIMEOUT: Duration = Duration::from_secs(20);
@@ -291,9 +291,13 @@ impl Client {
                     Attempt::NotReached(why) => tried.push((shown(endpoint), format!("cannot connect: {why}"))),
                 }
             }
-            let pause = throttle.take_wait().unwrap_or(PAUSE);
+            let retry_after = throttle.take_wait();
+            let pause = retry_after.unwrap_or(PAUSE);
             if !(reached || unknown) || Instant::now() + pause > deadline {
                 return Err(if unknown { Error::Unknown(tried) } else { Error::Unreachable(tried) });
+            }
+            if retry_after.is_some() {
+                announce_retry();
             }
             sleep(pause).await;
         }

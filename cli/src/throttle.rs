@@ -1,5 +1,6 @@
 //! Honours the `Retry-After` of brokers that shed or rate limit a request.
 
+use std::sync::Once;
 use std::time::Duration;
 
 use reqwest::header::RETRY_AFTER;
@@ -39,9 +40,16 @@ impl Throttle {
     /// Waits as asked. Returns false at once if no broker has asked for a retry, or it would be too late.
     pub(crate) async fn wait(&mut self) -> bool {
         let Some(wait) = self.take_wait().filter(|wait| Instant::now() + *wait < self.deadline) else { return false };
+        announce_retry();
         sleep(wait).await;
         true
     }
+}
+
+/// Tells the user why the command is waiting: once, however many requests it makes.
+pub(crate) fn announce_retry() {
+    static ANNOUNCED: Once = Once::new();
+    ANNOUNCED.call_once(|| crate::command::warn("note: the broker is overloaded or rate limiting requests; retrying"));
 }
 
 #[cfg(test)]

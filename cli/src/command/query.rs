@@ -75,7 +75,7 @@ pub async fn run(client: &Client, query: Query) -> anyhow::Result<ExitCode> {
     }
     if !query.json {
         match (records.is_empty(), more) {
-            (true, _) => output::line("no records found")?,
+            (true, _) if silent.is_empty() => output::line("no records found")?,
             (_, true) => output::line("... and older ones: narrow the search, or raise `--limit`")?,
             _ => {}
         }
