@@ -634,6 +634,25 @@ pub struct BrokerOverload {
     pub count: u64,
     /// The same by kind of work: `session`, `handshake`, `scim`, ...
     pub shed: std::collections::BTreeMap<String, u64>,
+    /// The few callers with the most shed requests, in descending order.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub callers: Vec<ShedCaller>,
+}
+
+/// A caller whose requests were shed.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ShedCaller {
+    /// `user/1-42`, `workload/1-43`, `token/1-2`, `directory/1-7`, ...
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub principal: Option<String>,
+    /// The principal's name at the time.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub name: Option<String>,
+    /// IP address of a caller that has not authenticated.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub source: Option<String>,
+    /// At least this many of its requests were shed.
+    pub count: u64,
 }
 
 /// Records that a log receiver will never get.

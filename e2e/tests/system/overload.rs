@@ -1,6 +1,6 @@
 //! A broker with little CPU, and a user who asks it for more sessions than it can open.
 
-use std::net::SocketAddr;
+use std::net::{SocketAddr, TcpStream};
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
@@ -54,6 +54,19 @@ fn an_overloaded_broker_sheds_greedy_users_and_keeps_serving_and_revoking() {
     talk(&mut staying);
     drop(cap);
     deployment.record("broker.overload", |record| record["shed"]["session"].as_u64() > Some(0));
+    deployment.record("broker.overload", |record| record["callers"][0]["name"] == "greedy@test.example");
+    assert_eq!(deployment.log_of(0).matches("is shedding requests").count(), 1);
+}
+
+#[test]
+fn idle_connections_from_an_administrators_address_do_not_block_a_revocation() {
+    let shop = Shop::open(1);
+    let deployment = &shop.deployment;
+    let broker = &deployment.brokers[0];
+    let metric = |prefix: &str| metric_sum(&http_get(broker.ops, "/metrics")?, prefix).ok();
+    let _idle: Vec<TcpStream> = (0..600).map(|_| TcpStream::connect(broker.web).unwrap()).collect();
+    deployment.ok(&["user", "disable", "ann@test.example"]);
+    assert!(metric("selvedge_web_connections_refused_total{reason=\"evicted\"") > Some(0.0));
 }
 
 /// Opens sessions until the result is dropped.

@@ -11,6 +11,12 @@ use crate::journal::samples;
 const NEEDED: [&str; 1] = ["kind"];
 /// Fields whose content depends on the record.
 const OPEN: [&str; 5] = ["old", "new", "inputs", "candidates", "claims"];
+/// Fields of `callers`, each with the fields that identify a caller in the same way in other records.
+const CALLER_FIELDS: [(&str, [&str; 3]); 3] = [
+    ("principal", ["party", "party.principal", "actor"]),
+    ("name", ["party", "party.name", "actor_name"]),
+    ("source", ["party", "party.source", "source"]),
+];
 /// Bytes of a hash that are kept.
 const HASH_BYTES: usize = 16;
 
@@ -40,7 +46,7 @@ impl Redaction {
                     false => Err(Error(format!("`{name}`: no record has a field `{field}`"))),
                 }
             };
-            fields.iter().map(path).collect::<Result<Vec<_>, _>>()
+            fields.iter().map(path).collect::<Result<Vec<_>, _>>().map(with_callers)
         };
         let key = hmac::Key::new(hmac::HMAC_SHA256, key);
         Ok(Self { drop: paths("drop", &receiver.drop)?, hash: paths("hash", &receiver.hash)?, key })
@@ -75,6 +81,18 @@ impl Redaction {
         let tag = hmac::sign(&self.key, text.as_bytes());
         *value = format!("hash:{}", hex::encode(&tag.as_ref()[..HASH_BYTES])).into();
     }
+}
+
+/// Extends paths to `callers`, so that a receiver does not learn there what is hidden from it elsewhere.
+fn with_callers(mut paths: Vec<Vec<String>>) -> Vec<Vec<String>> {
+    for (field, equivalents) in CALLER_FIELDS {
+        let implied = vec!["callers".to_owned(), field.to_owned()];
+        let is_hidden = paths.iter().any(|path| equivalents.contains(&path.join(".").as_str()));
+        if is_hidden && !paths.iter().any(|path| implied.starts_with(path)) {
+            paths.push(implied);
+        }
+    }
+    paths
 }
 
 /// Returns true if a path leads to a field of a record.
@@ -119,6 +137,7 @@ mod tests {
         let record = json!({
             "kind": "session.open", "party": { "name": "ann", "source": "203.0.113.7:1" },
             "candidates": [{ "broker": 1, "cost_ms": 2 }], "policies": ["sales"],
+            "callers": [{ "name": "ann", "source": "203.0.113.7", "count": 2 }],
         });
         let with = |key: &[u8]| {
             let mut record = record.clone();
@@ -130,6 +149,7 @@ mod tests {
         assert_eq!(redacted["candidates"], json!([{ "cost_ms": 2 }]));
         let name = redacted["party"]["name"].as_str().unwrap();
         assert!(name.starts_with("hash:") && name.len() == 5 + 2 * HASH_BYTES, "{name}");
+        assert_eq!(redacted["callers"], json!([{ "name": name, "count": 2 }]));
         assert!(redacted["policies"][0].as_str().unwrap().starts_with("hash:"));
         assert_eq!(redacted, with(b"key"));
         assert_ne!(redacted, with(b"another"));

@@ -1,6 +1,6 @@
 //! One record of each kind, to try out receivers with.
 
-use selvedge_api::record::BrokerOverload;
+use selvedge_api::record::{BrokerOverload, ShedCaller};
 use selvedge_domain::Id;
 use selvedge_domain::agent::{self, Alert, AlertKind, Flow, Program, Protocol, Side, Verdict};
 use serde_json::json;
@@ -204,7 +204,17 @@ pub fn samples(now_ms: u64) -> Vec<Record> {
             link: text("https://selvedge.invalid/console/requests"),
         })),
         Record::Strangers(Strangers { prefix: text("192.0.2.0/24"), reason: text("no_knock"), count: 1 }),
-        Record::BrokerOverload(BrokerOverload { since_ms: now_ms, count: 1, shed: [(text("session"), 1)].into() }),
+        Record::BrokerOverload(BrokerOverload {
+            since_ms: now_ms,
+            count: 1,
+            shed: [(text("session"), 1)].into(),
+            callers: vec![ShedCaller {
+                principal: Some(text("user/0-1")),
+                name: Some(text("test")),
+                source: Some(text("192.0.2.1")),
+                count: 1,
+            }],
+        }),
         Record::ExportGap(ExportGap {
             receiver: text("0-6"),
             receiver_name: text("test"),

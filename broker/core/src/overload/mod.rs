@@ -5,6 +5,7 @@
 //!
 //! **Invariant:** this module never learns the target of a request, so a refusal for load reveals nothing about it.
 
+mod callers;
 mod controller;
 mod queue;
 #[cfg(test)]
@@ -13,7 +14,7 @@ mod usage;
 mod work;
 
 use std::collections::BTreeMap;
-use std::hash::{BuildHasher as _, Hash, RandomState};
+use std::hash::{BuildHasher as _, RandomState};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -21,6 +22,8 @@ use metrics::{counter, describe_counter, describe_gauge, gauge};
 use parking_lot::Mutex;
 use tokio::sync::{Notify, oneshot, watch};
 
+pub use callers::Caller;
+use callers::MostShed;
 use controller::{Controller, DELAY_STALLED, Outcome, PROBE_PASSES, PROBE_PAUSE};
 pub use work::{Level, Work};
 
@@ -52,6 +55,7 @@ struct Inner {
     controller: Controller,
     waiting: BTreeMap<u64, oneshot::Sender<Outcome>>,
     shed: BTreeMap<Work, u64>,
+    most_shed: MostShed,
     delay: Duration,
     forced: Level,
 }
@@ -63,6 +67,7 @@ impl Default for Overload {
             controller: Controller::new(cores, Instant::now()),
             waiting: BTreeMap::new(),
             shed: BTreeMap::new(),
+            most_shed: MostShed::default(),
             delay: Duration::ZERO,
             forced: Level::Normal,
         };
@@ -77,26 +82,28 @@ impl Default for Overload {
 
 impl Overload {
     /// Decides a request at once. `caller` is whom it counts against.
-    pub fn admit(&self, work: Work, caller: impl Hash) -> Result<(), Shed> {
-        let caller = self.hasher.hash_one(caller);
-        let is_admitted = self.update(|inner| !inner.is_forced_to_shed(work) && inner.controller.admit(work, caller));
-        if is_admitted { Ok(()) } else { Err(self.count_shed(work)) }
+    pub fn admit(&self, work: Work, caller: impl Into<Caller>) -> Result<(), Shed> {
+        let caller: Caller = caller.into();
+        let key = self.hasher.hash_one(caller);
+        let is_admitted = self.update(|inner| !inner.is_forced_to_shed(work) && inner.controller.admit(work, key));
+        if is_admitted { Ok(()) } else { Err(self.count_shed(work, caller)) }
     }
 
     /// Waits until a session or a move may be opened. **Cancel safety**: leaves the queue.
-    pub async fn enter(self: &Arc<Self>, work: Work, caller: impl Hash) -> Result<Permit, Shed> {
-        let caller = self.hasher.hash_one(caller);
+    pub async fn enter(self: &Arc<Self>, work: Work, caller: impl Into<Caller>) -> Result<Permit, Shed> {
+        let caller: Caller = caller.into();
+        let key = self.hasher.hash_one(caller);
         let (decided, outcome) = oneshot::channel();
         let id = self.update(|inner| {
             if inner.is_forced_to_shed(work) {
                 return None;
             }
-            let id = inner.controller.enter(work, caller, Instant::now());
+            let id = inner.controller.enter(work, key, Instant::now());
             inner.waiting.insert(id, decided);
             Some(id)
         });
-        let permit = Permit { overload: self.clone(), id: id.ok_or_else(|| self.count_shed(work))? };
-        if matches!(outcome.await, Ok(Outcome::Admitted)) { Ok(permit) } else { Err(self.count_shed(work)) }
+        let permit = Permit { overload: self.clone(), id: id.ok_or_else(|| self.count_shed(work, caller))? };
+        if matches!(outcome.await, Ok(Outcome::Admitted)) { Ok(permit) } else { Err(self.count_shed(work, caller)) }
     }
 
     /// Measures queueing delay, and never returns. Must run on the runtime that opens sessions.
@@ -158,6 +165,11 @@ impl Overload {
         self.inner.lock().shed.clone()
     }
 
+    /// The few callers with the most refused requests since the last call, in descending order.
+    pub fn take_most_shed(&self) -> Vec<(Caller, u64)> {
+        self.inner.lock().most_shed.take()
+    }
+
     /// For tests: refuses all work that this level may refuse, except moves.
     #[doc(hidden)]
     pub fn force(&self, level: Level) {
@@ -188,8 +200,14 @@ impl Overload {
         self.inner.lock().controller.needs_round()
     }
 
-    fn count_shed(&self, work: Work) -> Shed {
-        *self.inner.lock().shed.entry(work).or_default() += 1;
+    fn count_shed(&self, work: Work, caller: Caller) -> Shed {
+        let mut inner = self.inner.lock();
+        *inner.shed.entry(work).or_default() += 1;
+        // Machines ask for spare hops and lists by themselves.
+        if work >= Work::Scan {
+            inner.most_shed.add(caller);
+        }
+        drop(inner);
         counter!(SHED, "work" => work.as_str()).increment(1);
         Shed { retry_after: RETRY_AFTER }
     }

@@ -10,7 +10,7 @@ use selvedge_broker_core::overload::Work;
 use selvedge_cluster::Caller;
 use selvedge_domain::Id;
 use selvedge_domain::name::Host;
-use selvedge_domain::policy::Context;
+use selvedge_domain::policy::{Context, Principal};
 use selvedge_domain::rows::{Connector, Segment, Transport};
 use selvedge_domain::segment::Endpoint;
 use selvedge_proto::control::{Dial, QueryAnswer, SessionReport};
@@ -112,7 +112,8 @@ async fn relayed(edge: &Edge, request: DialRequest) -> Result<DialReply, Session
     let position = request.position.map(|p| Id::new(p.epoch, p.seq)).ok_or(SessionCode::ProtocolError)?;
     // Decided at once: the other broker has queued it already, and may know another way to the connector.
     if asked.leg.as_ref().is_none_or(|leg| !leg.resumes) {
-        edge.overload.admit(Work::Session, &request.principal).map_err(|_| SessionCode::Busy)?;
+        let caller = request.principal.parse::<Principal>().ok();
+        edge.overload.admit(Work::Session, caller).map_err(|_| SessionCode::Busy)?;
     }
     if !ground::applied(&*edge.ground, position, POSITION_WAIT).await || !edge.ground.lease_open() {
         return Err(SessionCode::Stale);

@@ -5,6 +5,7 @@ use std::time::{Duration, Instant};
 
 use futures::stream::{BoxStream, StreamExt as _};
 use selvedge_broker_audit::clipped;
+use selvedge_broker_core::overload::Level;
 use selvedge_domain::{Id, State};
 use selvedge_proto::control::from_broker::Message as Out;
 use selvedge_proto::control::from_end::Message as In;
@@ -459,7 +460,17 @@ fn hop_failed(edge: &Edge, end: &End, failed: &wire::HopFailed) {
         _ => session.caller.peer.id == end.peer.id,
     };
     if party {
-        tracing::info!(session = session.name(), by = %end.peer.id, %code, "data connection failed");
+        let by = &end.peer.id;
+        match code {
+            // Callers give up on a slow broker, which logs its overload once.
+            SessionCode::HandshakeFailed if edge.overload.level() > Level::Normal => {
+                tracing::debug!(session = session.name(), %by, "handshake abandoned during overload");
+            }
+            SessionCode::HandshakeFailed if end.kind() == Kind::Connector => {
+                tracing::info!(session = session.name(), %by, "the client left or failed its handshake");
+            }
+            _ => tracing::info!(session = session.name(), %by, %code, "data connection failed"),
+        }
         session.report(code);
     }
 }

@@ -1,7 +1,7 @@
 //! What an overloaded edge refuses, and what it keeps doing.
 
 use selvedge_broker_audit::Record;
-use selvedge_broker_core::overload::{Level, Work};
+use selvedge_broker_core::overload::{Caller, Level, Work};
 use selvedge_proto::control::Resolve;
 use selvedge_proto::control::from_broker::Message as FromB;
 use selvedge_proto::control::from_end::Message as FromE;
@@ -31,6 +31,7 @@ async fn a_refusal_for_load_is_the_same_for_every_target_and_spares_dns_and_open
     assert!(refusals.iter().all(|refusal| *refusal == refusals[0]), "{refusals:?}");
     assert_eq!((refusals[0].code, refusals[0].retry_after_ms), (SessionCode::Busy as u32, 1_000));
     assert_eq!(broker.edge.overload.shed_totals()[&Work::Session], 3);
+    assert!(matches!(broker.edge.overload.take_most_shed()[..], [(Caller::Principal(_), 3)]));
     assert_eq!(*dialed.borrow(), 1);
     assert!(!broker.records().iter().any(|record| matches!(record, Record::SessionDenied(_))));
     hop.write_u8(7).await.unwrap();
@@ -63,7 +64,7 @@ async fn sessions_that_are_never_answered_do_not_use_up_the_limit() {
     let broker = start_broker().await;
     let mut unanswered = Vec::new();
     for _ in 0..500 {
-        let permit = timeout(Duration::from_secs(30), broker.edge.overload.enter(Work::Session, "ann")).await;
+        let permit = timeout(Duration::from_secs(30), broker.edge.overload.enter(Work::Session, Caller::Unknown)).await;
         unanswered.push(permit.unwrap().unwrap());
     }
     let _dialed = with_connector(&broker, Manner::echoes()).await;

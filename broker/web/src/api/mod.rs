@@ -30,7 +30,7 @@ mod logins;
 mod machines;
 mod made;
 mod managed;
-mod names;
+pub(crate) mod names;
 pub(crate) mod network_health;
 mod objects;
 pub(crate) mod own_health;

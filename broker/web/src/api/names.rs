@@ -13,7 +13,7 @@ const BROKERS: [&str; 3] = ["broker", "node", "proposer"];
 const NO_REFERENCES: [&str; 3] = ["id", "position", "stream"];
 
 /// The current name of the object with this ID.
-pub(super) fn name_of(state: &State, id: Id) -> Option<String> {
+pub(crate) fn name_of(state: &State, id: Id) -> Option<String> {
     None.or_else(|| state.by_id::<User>(id).map(|row| row.user_name))
         .or_else(|| {
             EnrolKind::WITH_ID.into_iter().find_map(|kind| state.enrolled(kind.subject(id)?)).map(|row| row.name)

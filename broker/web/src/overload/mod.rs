@@ -7,12 +7,11 @@
 mod classify;
 mod summary;
 
-use std::hash::Hash;
 use std::net::IpAddr;
 use std::time::{Duration, Instant};
 
 use axum::http::HeaderMap;
-use selvedge_broker_core::overload::{Overload, Work};
+use selvedge_broker_core::overload::{self, Overload, Work};
 use selvedge_domain::Credential;
 
 use crate::auth::Caller;
@@ -59,7 +58,7 @@ pub(crate) fn admit_request(
 }
 
 /// Admits or sheds one caller's work.
-pub(crate) fn admit(context: &Context, work: Work, caller: impl Hash) -> Result<(), Problem> {
+pub(crate) fn admit(context: &Context, work: Work, caller: impl Into<overload::Caller>) -> Result<(), Problem> {
     if context.requests.available_permits() < REQUESTS_RESERVED {
         ::metrics::counter!(REQUESTS_REFUSED_TOTAL, "reason" => "busy").increment(1);
         return Err(Problem::unavailable("busy", "too many concurrent requests"));

@@ -1,15 +1,19 @@
-//! Turns the counts of shed requests into audit records and a health finding.
+//! Turns the counts of shed requests into audit records, log lines and a health finding.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
 use selvedge_api::health::Finding;
-use selvedge_api::record::{BrokerOverload, Record};
-use selvedge_broker_core::overload::Work;
+use selvedge_api::record::{BrokerOverload, Record, ShedCaller};
+use selvedge_broker_core::overload::{Caller, Work};
+use selvedge_domain::State;
+use selvedge_domain::policy::Principal;
+use selvedge_domain::rows::{Directory, Login, Token};
 use tokio_util::sync::CancellationToken;
 
 use crate::Context;
+use crate::api::names::name_of;
 
 const TICK: Duration = Duration::from_secs(1);
 /// A record covers this many ticks.
@@ -24,13 +28,34 @@ pub async fn record_overload(context: Arc<Context>, stop: CancellationToken) {
     loop {
         let is_last = stop.run_until_cancelled(tokio::time::sleep(TICK)).await.is_none();
         let due = context.shed.lock().tick(context.overload.shed_totals(), context.cluster.now_ms(), is_last);
-        if let Some(record) = due {
+        if let Some(mut record) = due {
+            let state = context.cluster.state();
+            let callers = context.overload.take_most_shed().into_iter();
+            record.callers = callers.filter_map(|(caller, count)| describe(&state, caller, count)).collect();
             context.audit.note(&Record::BrokerOverload(record));
         }
         if is_last {
             return;
         }
     }
+}
+
+/// Names a caller, unless it is unknown or its credential is gone.
+fn describe(state: &State, caller: Caller, count: u64) -> Option<ShedCaller> {
+    let (principal, id) = match caller {
+        Caller::Principal(principal) => (principal.to_string(), principal.id()),
+        Caller::Credential(id) if state.by_id::<Token>(id).is_some() => (format!("token/{id}"), id),
+        Caller::Credential(id) if state.by_id::<Directory>(id).is_some() => (format!("directory/{id}"), id),
+        Caller::Credential(id) => {
+            let user = state.user_in(&state.by_id::<Login>(id)?)?.id();
+            (Principal::User(user).to_string(), user)
+        }
+        Caller::Address(address) => {
+            return Some(ShedCaller { source: Some(address.to_string()), count, ..Default::default() });
+        }
+        Caller::Unknown => return None,
+    };
+    Some(ShedCaller { principal: Some(principal), name: name_of(state, id), source: None, count })
 }
 
 /// What was shed recently.
@@ -82,10 +107,17 @@ impl Summary {
             episode.count += noticeable;
             episode.shedding_ticks += 1;
             episode.calm_ticks = 0;
+            if episode.shedding_ticks == FINDING_TICKS_MIN {
+                tracing::warn!("the broker is overloaded and is shedding requests; see the runbook SE0424");
+            }
         } else if let Some(episode) = &mut self.episode {
             episode.calm_ticks += 1;
         }
-        self.episode.take_if(|episode| episode.calm_ticks >= CALM_TICKS);
+        if let Some(ended) = self.episode.take_if(|episode| episode.calm_ticks >= CALM_TICKS)
+            && ended.shedding_ticks >= FINDING_TICKS_MIN
+        {
+            tracing::info!(shed = ended.count, "the broker is no longer overloaded");
+        }
         self.unrecorded.as_mut()?.1 += 1;
         self.unrecorded.take_if(|(_, ticks)| is_last || *ticks >= RECORD_TICKS).map(|(record, _)| record)
     }

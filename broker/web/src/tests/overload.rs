@@ -31,6 +31,8 @@ async fn an_overloaded_broker_sheds_new_users_records_that_and_still_offboards()
     server.directory("other").await;
     let record = server.records().into_iter().find(|record| record["kind"] == "broker.overload").unwrap();
     assert_eq!(record["shed"], json!({ "scim": 1 }));
+    assert_eq!(record["callers"][0]["name"], "corp");
+    assert!(selvedge_domain::words::sentence(&record, &json!(null)).ends_with("top callers: corp (1)"));
 }
 
 #[tokio::test(flavor = "multi_thread")]
