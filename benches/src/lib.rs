@@ -6,9 +6,17 @@ pub mod machine;
 pub mod source;
 pub mod wireguard;
 
+use std::num::NonZeroUsize;
 use std::path::PathBuf;
 
-use anyhow::ensure;
+use anyhow::{Context as _, ensure};
+
+/// The number of paired runs whose medians are compared: `BENCH_PAIRS`, or five.
+pub fn pairs() -> anyhow::Result<usize> {
+    let Some(text) = std::env::var_os("BENCH_PAIRS") else { return Ok(5) };
+    let pairs = text.to_string_lossy().parse::<NonZeroUsize>().context("`BENCH_PAIRS` must be a positive number")?;
+    Ok(pairs.get())
+}
 
 /// Returns the path of the binary that was built together with this benchmark.
 pub fn binary() -> anyhow::Result<PathBuf> {

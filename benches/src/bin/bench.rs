@@ -20,8 +20,6 @@ use selvedge_e2e::{Deployment, Process, free_ports, install_tool, text, wait};
 
 /// Payload of one flow.
 const FLOW_BYTES: u64 = 8 << 30;
-/// Number of paired runs; medians are compared.
-const PAIRS: usize = 5;
 /// Number of samples of the time to the first response byte.
 const FIRST_BYTES: usize = 200;
 /// Connections opened before the samples, so that control streams, tickets and parked hops are warm.
@@ -38,6 +36,7 @@ struct Args {
 fn main() -> anyhow::Result<()> {
     let args = Args::parse();
     let bin = selvedge_benches::binary()?;
+    let pairs = selvedge_benches::pairs()?;
     let source = Source::start()?;
     let echo = Echo::start()?;
     // First bytes are sampled faster than a user may open sessions.
@@ -76,7 +75,7 @@ fn main() -> anyhow::Result<()> {
     let connector = deployment.pid("connector");
     let (mut ours, mut theirs) = (Vec::new(), Vec::new());
     let (mut resumable_ends, mut plain_ends) = (Vec::new(), Vec::new());
-    for pair in 1..=PAIRS {
+    for pair in 1..=pairs {
         let ([own, client, far], own_s) = measured([broker, deployment.pid("bulk-listener"), connector], bulk)?;
         let ([other], other_s) = measured([rival.process.id()], rival.address)?;
         let ([plain_own, plain_client, plain_far], plain_s) =
@@ -93,7 +92,7 @@ fn main() -> anyhow::Result<()> {
     }
     let resume_ratio = median(&resumable_ends) / median(&plain_ends);
     let ratio = median(&ours) / median(&theirs);
-    println!("medians of {PAIRS}: broker {:.4}, haproxy {:.4} CPU s/GiB", median(&ours), median(&theirs));
+    println!("medians of {pairs}: broker {:.4}, haproxy {:.4} CPU s/GiB", median(&ours), median(&theirs));
 
     let first_byte = first_byte(first, echo.address)?;
     println!("RESULT bench cpu_ratio_haproxy={ratio:.3} resume_cpu_ratio={resume_ratio:.3} {first_byte}");

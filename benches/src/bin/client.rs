@@ -17,8 +17,6 @@ use selvedge_e2e::{Deployment, install_tool, network, text, wait};
 
 /// Payload of one flow.
 const FLOW_BYTES: u64 = 2 << 30;
-/// Number of paired runs; medians are compared.
-const PAIRS: usize = 5;
 /// Programs that ask name servers at the same time, and for how long.
 const ASKING: usize = 16;
 const ASK_FOR: Duration = Duration::from_secs(2);
@@ -57,7 +55,7 @@ fn main() -> anyhow::Result<()> {
     wait("a first flow", || flow(named, 1 << 20).is_ok());
 
     let (mut flows, mut questions) = (Vec::new(), Vec::new());
-    for pair in 1..=PAIRS {
+    for pair in 1..=selvedge_benches::pairs()? {
         let (ours, direct) = (flow(named, FLOW_BYTES)?, flow(source.address, FLOW_BYTES)?);
         let (asked, asked_directly) = (ask("100.127.0.2:53")?, ask("127.0.0.1:53")?);
         println!(
@@ -95,7 +93,7 @@ fn against_wireguard(deployment: &Deployment, named: SocketAddr, rival: &Path) -
     };
     let pids = [std::process::id(), deployment.pid("up"), deployment.broker_pid(0), deployment.pid("connector")];
     let mut ratios = Vec::new();
-    for pair in 1..=PAIRS {
+    for pair in 1..=selvedge_benches::pairs()? {
         let ours = both_ways(&pids, named)?;
         let theirs = within("near", || both_ways(&[std::process::id(), near.id(), far.id()], tunnelled))?;
         println!("pair {pair}, CPU s/GiB: load, client, broker, connector {ours:.2?}; load, wireguard-go {theirs:.2?}");

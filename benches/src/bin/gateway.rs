@@ -19,8 +19,6 @@ use selvedge_e2e::{Deployment, http_get, install_tool, network, sites, text, wai
 
 /// Payload of one flow.
 const FLOW_BYTES: u64 = 4 << 30;
-/// Number of paired runs; medians are compared.
-const PAIRS: usize = 5;
 /// Workloads that connect at the same time, and for how long.
 const CONNECTING: usize = 64;
 const CONNECT_FOR: Duration = Duration::from_secs(5);
@@ -56,7 +54,7 @@ fn main() -> anyhow::Result<()> {
     }
 
     let mut costs = [const { Vec::new() }; 3];
-    for pair in 1..=PAIRS {
+    for pair in 1..=selvedge_benches::pairs()? {
         for (costs, (process, to)) in costs.iter_mut().zip([("g1", bulk), ("g1", outside), ("haproxy", rival)]) {
             let before = cpu_seconds(deployment.pid(process))?;
             within("host", || flow(to, FLOW_BYTES))?;

@@ -17,13 +17,12 @@ use load::Load;
 use rsyslog::Rsyslog;
 use sink::Sink;
 
-/// Number of paired runs; medians are compared.
-const PAIRS: usize = 5;
 /// How long records accumulate before each run.
 const AWAY: Duration = Duration::from_secs(15);
 
 fn main() -> anyhow::Result<()> {
     let bin = selvedge_benches::binary()?;
+    let pairs = selvedge_benches::pairs()?;
     let rsyslogd = rsyslog::program()?;
     println!("machine: {}; selvedge {}; {}", machine::description(), env!("CARGO_PKG_VERSION"), rsyslogd.version);
     let deployment = Deployment::start(&bin, 1);
@@ -34,7 +33,7 @@ fn main() -> anyhow::Result<()> {
     let load = Load::new(&deployment)?;
     let mut received = Vec::new();
     let (mut ours, mut theirs) = (Vec::new(), Vec::new());
-    for pair in 1..=PAIRS {
+    for pair in 1..=pairs {
         load.run(|| std::thread::sleep(AWAY))?;
         let own = Sink::open(address)?.drained(broker)?;
         let other = Rsyslog::start(&rsyslogd)?.drained(&own.lines)?;
@@ -46,10 +45,10 @@ fn main() -> anyhow::Result<()> {
         received.extend(own.lines);
     }
     let ratio = median(&ours) / median(&theirs);
-    println!("medians of {PAIRS}: broker {:.0}, rsyslog {:.0} lines per CPU second", median(&ours), median(&theirs));
+    println!("medians of {pairs}: broker {:.0}, rsyslog {:.0} lines per CPU second", median(&ours), median(&theirs));
 
     let mut drain = Vec::new();
-    for run in 1..=PAIRS {
+    for run in 1..=pairs {
         let (arrival, own) = load.run(|| {
             let before = load.changes();
             std::thread::sleep(AWAY);

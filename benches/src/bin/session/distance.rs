@@ -16,7 +16,7 @@ use selvedge_e2e::sites::{self, within};
 use selvedge_e2e::{Deployment, free_ports, text, wait};
 
 use crate::line::{self, Conditions};
-use crate::{SAMPLES, set_up};
+use crate::set_up;
 
 const USER: (&str, &str) = ("user", "203.0.113.10");
 const APPLICATION: (&str, &str) = ("dc", "203.0.113.11");
@@ -150,6 +150,6 @@ fn mib_per_s(source: SocketAddr) -> anyhow::Result<f64> {
 }
 
 fn medians<const N: usize>(mut sample: impl FnMut() -> anyhow::Result<[f64; N]>) -> anyhow::Result<[f64; N]> {
-    let samples = (0..SAMPLES).map(|_| sample()).collect::<anyhow::Result<Vec<_>>>()?;
+    let samples = (0..selvedge_benches::pairs()?).map(|_| sample()).collect::<anyhow::Result<Vec<_>>>()?;
     Ok(std::array::from_fn(|at| median(&samples.iter().map(|sample| sample[at]).collect::<Vec<_>>())))
 }

@@ -13,9 +13,6 @@ use clap::Parser;
 use selvedge_benches::machine;
 use selvedge_e2e::{Deployment, install_tool, network, text};
 
-/// Medians are of this many samples or pairs.
-const SAMPLES: usize = 5;
-
 /// Measures sessions; the last line is `RESULT session ...`.
 #[derive(Parser)]
 struct Args {
@@ -39,7 +36,7 @@ fn main() -> anyhow::Result<()> {
     network::provide("nft", text(&nft));
     println!("machine: {}; selvedge {}", machine::description(), env!("CARGO_PKG_VERSION"));
     network::sh("ip route replace local 127.0.0.1 dev lo table local congctl cubic");
-    println!("default congestion control: cubic; medians of {SAMPLES}");
+    println!("default congestion control: cubic; medians of {}", selvedge_benches::pairs()?);
     let Some([rathole, wireguard]) = rivals else {
         let (name, ratio) = match args.cpu_against {
             Some(other) => ("cpu_ratio_build", rathole::cpu_ratio_to_build(&other.canonicalize()?)?),

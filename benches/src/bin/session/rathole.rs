@@ -9,7 +9,7 @@ use selvedge_benches::source::{self, Source};
 use selvedge_e2e::network::sh;
 use selvedge_e2e::{Deployment, free_ports, text, wait};
 
-use crate::{SAMPLES, set_up};
+use crate::set_up;
 
 const FLOW_BYTES: u64 = 4 << 30;
 /// Small enough for unoptimised builds.
@@ -25,7 +25,7 @@ pub fn cpu_ratio(program: &Path) -> anyhow::Result<f64> {
     let our_pids = pids(&deployment);
     let their_pids = ["rathole-server", "rathole-client"].map(|name| deployment.pid(name));
     let mut ratios = Vec::new();
-    for pair in 1..=SAMPLES {
+    for pair in 1..=selvedge_benches::pairs()? {
         let ours = cpu_per_gib(&our_pids, FLOW_BYTES, || flow(own, FLOW_BYTES))?;
         let theirs = cpu_per_gib(&their_pids, FLOW_BYTES, || flow(rival, FLOW_BYTES))?;
         println!("pair {pair}, CPU s/GiB: client, broker, connector {ours:.2?}; rathole {theirs:.2?}");
@@ -43,7 +43,7 @@ pub fn cpu_ratio_to_build(other: &Path) -> anyhow::Result<f64> {
         cpu_per_gib(&pids(deployment), BUILD_FLOW_BYTES, || flow(*to, BUILD_FLOW_BYTES))
     };
     let mut ratios = Vec::new();
-    for pair in 1..=SAMPLES {
+    for pair in 1..=selvedge_benches::pairs()? {
         let ours = cpu(&builds[0])?;
         let theirs = cpu(&builds[1])?;
         println!("pair {pair}, CPU s/GiB: client, broker, connector {ours:.2?}; the other build {theirs:.2?}");
