@@ -22,6 +22,8 @@ const RATE_MIN: f64 = 10.0;
 /// A queue of one second hides a rate that is too high by one part in this many.
 const PROBE_S: u32 = 10;
 const WARM_UP_S: u32 = 2;
+/// After a failed probe: a broker keeps its short waits for 5 s after its last refusal, which would fail the next one.
+const COOL_DOWN_S: u32 = 6;
 const WARM_UPS_MAX: usize = 15;
 /// Length of each stage before and after the overload.
 const STAGE_S: u32 = 10;
@@ -93,15 +95,17 @@ impl<'a> Run<'a> {
     async fn find_capacity(mut self) -> anyhow::Result<f64> {
         let mut search = Search::default();
         let mut next = Some(FIRST_RATE * f64::from(self.args.cpu_pct));
+        let mut has_passed = true;
         while let Some(rate) = next {
             ensure!(rate >= RATE_MIN, "the broker does not keep up with any load: raise `--cpu-pct`");
-            self.warm_up(rate / 4.0).await?;
+            self.warm_up(rate / 4.0, if has_passed { WARM_UP_S } else { COOL_DOWN_S }).await?;
             let stages = schedule([(rate, PROBE_S)]);
             let ((mut sessions, quiet), trace) =
                 tokio::try_join!(self.users.callers.offer(&stages), self.sampler.during(&stages))?;
             sessions.extend(quiet);
             self.report(&stages, &sessions, &trace);
-            next = search.after(rate, Window::of(&sessions, &stages[0].during_ms).keeps_up());
+            has_passed = Window::of(&sessions, &stages[0].during_ms).keeps_up();
+            next = search.after(rate, has_passed);
         }
         for process in self.users.processes() {
             process.stop().await?;
@@ -110,9 +114,9 @@ impl<'a> Run<'a> {
     }
 
     /// Offers a low rate until the broker keeps up with it, so that earlier load does not affect what follows.
-    async fn warm_up(&mut self, rate: f64) -> anyhow::Result<()> {
+    async fn warm_up(&mut self, rate: f64, seconds: u32) -> anyhow::Result<()> {
         for _ in 0..WARM_UPS_MAX {
-            let stages = schedule([(rate, WARM_UP_S)]);
+            let stages = schedule([(rate, seconds)]);
             let (mut sessions, quiet) = self.users.callers.offer(&stages).await?;
             sessions.extend(quiet);
             let window = Window::of(&sessions, &stages[0].during_ms);
@@ -126,7 +130,7 @@ impl<'a> Run<'a> {
 
     async fn overload(&mut self, capacity: f64, organisation: &Organisation, broker: usize) -> anyhow::Result<Figures> {
         println!("capacity: {capacity} sessions per second");
-        self.warm_up(capacity / 2.0).await?;
+        self.warm_up(capacity / 2.0, WARM_UP_S).await?;
         let loads = [(0.5, STAGE_S), (1.0, STAGE_S), (3.0, self.args.seconds), (0.5, STAGE_S)];
         let stages = schedule(loads.map(|(factor, seconds)| (factor * capacity, seconds)));
         let [half, full, overload, recovery] = &stages;
