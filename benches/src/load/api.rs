@@ -62,7 +62,7 @@ impl Api {
         self.post(0, "/api/v1/apply", json!({ "objects": objects })).await.map(drop)
     }
 
-    /// Sends a request, and again while it is rate limited or shed.
+    /// Sends a request, and again while it is rate limited, is shed or times out.
     pub async fn send(&self, broker: usize, method: Method, path: &str, body: Value) -> anyhow::Result<Value> {
         for _ in 0..ATTEMPTS_MAX {
             let request = self.http.request(method.clone(), format!("https://{}{path}", self.web(broker)));
@@ -72,12 +72,15 @@ impl Api {
                 (StatusCode::TOO_MANY_REQUESTS | StatusCode::SERVICE_UNAVAILABLE, _) if self.retries => {
                     tokio::time::sleep(Duration::from_millis(200)).await
                 }
+                (StatusCode::GATEWAY_TIMEOUT, _) if self.retries => {
+                    println!("WARNING: {method} {path} has timed out; retrying");
+                }
                 (StatusCode::NO_CONTENT, _) => return Ok(Value::Null),
                 (status, text) if status.is_success() => return Ok(serde_json::from_str(&text)?),
                 (status, text) => bail!("{method} {path}: {status}: {text}"),
             }
         }
-        bail!("{method} {path} is still rate limited")
+        bail!("{method} {path} has failed {ATTEMPTS_MAX} times")
     }
 }
 

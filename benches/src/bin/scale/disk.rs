@@ -6,8 +6,6 @@ use std::collections::BTreeMap;
 use std::fmt;
 use std::path::Path;
 
-use anyhow::ensure;
-
 use crate::organisation::Size;
 
 /// The brokers' `audit.max_size`.
@@ -45,13 +43,10 @@ impl Usage {
         self.0.values().sum()
     }
 
-    /// Fails if a part exceeds its bound.
-    pub fn check(&self, size: Size, minutes: u64) -> anyhow::Result<()> {
-        for (part, bytes) in &self.0 {
-            let bound_mib = bound_mib(part, size, minutes);
-            ensure!(*bytes <= bound_mib << 20, "`{part}` has grown beyond {bound_mib} MiB: {self}");
-        }
-        Ok(())
+    /// The parts that exceed their bounds, each with its bound in MiB.
+    pub fn exceeded(&self, size: Size, minutes: u64) -> Vec<(&str, u64)> {
+        let bounds = self.0.keys().map(|part| (part.as_str(), bound_mib(part, size, minutes)));
+        bounds.filter(|(part, mib)| self.0[*part] > *mib << 20).collect()
     }
 }
 

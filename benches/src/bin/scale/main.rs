@@ -30,6 +30,9 @@ struct Args {
     /// Length of each timed phase, over all of its rounds
     #[arg(long, default_value_t = 30, value_parser = clap::value_parser!(u64).range(5..=3_600))]
     seconds: u64,
+    /// Do not wait until standby streams to the killed leader are replaced, which takes minutes
+    #[arg(long)]
+    skip_reattach: bool,
     /// Instead, keep up churn for this many minutes, and fail if memory, descriptors or disk grow
     #[arg(long, value_name = "MINUTES", value_parser = clap::value_parser!(u64).range(3..=10_080))]
     soak: Option<u64>,
@@ -46,7 +49,7 @@ fn main() -> anyhow::Result<()> {
     let Some(runtime) = load::prepare(args.generator, 2 * size.clients as u64)? else { return Ok(()) };
     println!("machine: {}; selvedge {}\n{size:?}", machine::description(), env!("CARGO_PKG_VERSION"));
 
-    let bin = args.bin.map_or_else(selvedge_benches::binary, Ok)?;
+    let bin = args.bin.clone().map_or_else(selvedge_benches::binary, Ok)?;
     let (mut deployment, pin) =
         Deployment::init(&bin, BROKERS, "wan", args.soak.map_or_else(Vec::new, |_| soak::settings()));
     let token = deployment.start_first();
@@ -54,7 +57,7 @@ fn main() -> anyhow::Result<()> {
     let api = Api::new(&deployment, token)?;
     let (name, figures) = match args.soak {
         Some(minutes) => ("soak", runtime.block_on(soak::run(&deployment, &api, size, minutes))?),
-        None => ("scale", runtime.block_on(measure::all(&mut deployment, &api, size, args.seconds))?),
+        None => ("scale", runtime.block_on(measure::all(&mut deployment, &api, size, &args))?),
     };
     let figures: Vec<String> = figures.iter().map(|(key, value)| format!("{key}={value}")).collect();
     println!("RESULT {name} {}", figures.join(" "));

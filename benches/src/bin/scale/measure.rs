@@ -13,7 +13,7 @@ use crate::api::Api;
 use crate::crowd::{Application, Process, ask_all};
 use crate::generator::{Order, PATIENCE, Share, now_ms};
 use crate::organisation::{Organisation, Size};
-use crate::{BROKERS, disturb};
+use crate::{Args, BROKERS, disturb};
 
 /// Processes with clients, and as many with connectors.
 const PROCESSES: usize = 4;
@@ -43,6 +43,7 @@ struct Run<'a> {
     figures: Figures,
     /// Timed sessions that could not be opened.
     failed: usize,
+    killed: Option<usize>,
 }
 
 /// CPU seconds of each broker, and of all load generators, up to a moment.
@@ -52,7 +53,7 @@ struct Cpu {
     at: Moment,
 }
 
-pub async fn all(deployment: &mut Deployment, api: &Api, size: Size, seconds: u64) -> anyhow::Result<Figures> {
+pub async fn all(deployment: &mut Deployment, api: &Api, size: Size, args: &Args) -> anyhow::Result<Figures> {
     let (begun, application) = (Moment::now(), Application::start().await?);
     let organisation = &Organisation::create(deployment, api, size, application.port).await?;
     println!("created and enrolled in {:.0?}", begun.elapsed());
@@ -62,7 +63,7 @@ pub async fn all(deployment: &mut Deployment, api: &Api, size: Size, seconds: u6
     for n in 0..PROCESSES {
         machines.push(Process::start(Share { connectors: n * each..(n + 1) * each, ..share.clone() }).await?);
     }
-    let phase = Duration::from_secs(seconds);
+    let phase = Duration::from_secs(args.seconds);
     let mut run = Run {
         deployment,
         api,
@@ -73,20 +74,27 @@ pub async fn all(deployment: &mut Deployment, api: &Api, size: Size, seconds: u6
         clients: Vec::new(),
         figures: Vec::new(),
         failed: 0,
+        killed: None,
     };
-    run.attach(share).await?;
-    run.idle().await?;
-    run.hold().await?;
-    run.change().await?;
-
-    run.compare().await?;
-    during(disturb::administration(api, organisation), run.revoke()).await?;
-    run.storm().await?;
+    let outcome = run.phases(share, args).await;
+    // These matter most if a phase has failed.
     run.note("failed_opens", run.failed as f64);
-    Ok(run.figures)
+    run.count_lost_leases()?;
+    outcome.map(|()| run.figures)
 }
 
 impl Run<'_> {
+    async fn phases(&mut self, share: Share, args: &Args) -> anyhow::Result<()> {
+        self.attach(share).await?;
+        self.idle().await?;
+        self.hold().await?;
+        self.change().await?;
+        self.compare().await?;
+        let (api, organisation) = (self.api, self.organisation);
+        during(disturb::administration(api, organisation), self.revoke()).await?;
+        self.storm(args).await
+    }
+
     async fn attach(&mut self, share: Share) -> anyhow::Result<()> {
         let Size { clients, connectors, agents, .. } = share.size;
         let each = self.each();
@@ -224,12 +232,13 @@ impl Run<'_> {
     }
 
     /// Kills the leader, and counts what the whole run has lost.
-    async fn storm(&mut self) -> anyhow::Result<()> {
+    async fn storm(&mut self, args: &Args) -> anyhow::Result<()> {
         let leader = self.deployment.leader();
         let order = Order::Mark { clients: self.staying(), broker: self.deployment.brokers[leader].name.clone() };
         ask_all(&mut self.clients, order).await?;
         let (mut dropped, killed_ms) = (self.dropped(leader)?, now_ms());
         self.deployment.kill_broker(leader);
+        self.killed = Some(leader);
         let mut times = Vec::new();
         for (key, spare) in [("storm_s", false), ("storm_with_spares_s", true)] {
             times.extend(ask_all(&mut self.clients, Order::Recover { spare }).await?);
@@ -238,6 +247,20 @@ impl Run<'_> {
         }
         let lost = ask_all(&mut self.clients, Order::Lost).await?;
         self.note("sessions_lost", lost.iter().sum());
+        if !args.skip_reattach {
+            self.reattach(leader, killed_ms).await?;
+        }
+        for living in (0..BROKERS).filter(|broker| *broker != leader) {
+            dropped += self.dropped(living)?;
+        }
+        let timed_out =
+            [ask_all(&mut self.clients, Order::TimedOut).await?, ask_all(&mut self.machines, Order::TimedOut).await?];
+        self.note("dropped", dropped + timed_out.concat().iter().sum::<f64>());
+        Ok(())
+    }
+
+    /// Waits until the ends have replaced their streams to the killed leader.
+    async fn reattach(&mut self, leader: usize, killed_ms: f64) -> anyhow::Result<()> {
         let Size { clients, connectors, agents, .. } = self.organisation.size;
         let streams = || {
             (0..BROKERS).filter(|it| *it != leader).map(|it| self.metric_of(it, STREAMS)).sum::<anyhow::Result<f64>>()
@@ -254,18 +277,17 @@ impl Run<'_> {
             sleep(Duration::from_secs(1)).await;
         };
         self.note("reattach_s", reattach_s);
-        for living in (0..BROKERS).filter(|broker| *broker != leader) {
-            dropped += self.dropped(living)?;
-        }
-        let timed_out =
-            [ask_all(&mut self.clients, Order::TimedOut).await?, ask_all(&mut self.machines, Order::TimedOut).await?];
-        self.note("dropped", dropped + timed_out.concat().iter().sum::<f64>());
+        Ok(())
+    }
+
+    fn count_lost_leases(&mut self) -> anyhow::Result<()> {
         // A broker starts without a lease.
         let lost = |log: String| {
             Some(log.split_once("freshness lease regained")?.1.matches("freshness lease regained").count())
         };
         let lost: Option<usize> = (0..BROKERS).map(|broker| lost(self.deployment.log_of(broker))).sum();
-        let still = self.deployment.brokers.iter().filter(|broker| !broker.is_ready()).count() - 1;
+        let still =
+            (0..BROKERS).filter(|it| Some(*it) != self.killed && !self.deployment.brokers[*it].is_ready()).count();
         self.note("lease_lost", (lost.context("a broker's log does not mention its lease")? + still) as f64);
         Ok(())
     }

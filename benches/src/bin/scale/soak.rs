@@ -22,6 +22,8 @@ use crate::{BROKERS, disturb};
 const OPENS_PER_SECOND: usize = 10;
 /// By how much the peak of the last third may exceed the earlier peak.
 const GROWTH_PCT_MAX: f64 = 5.0;
+/// In a shorter run, the Raft log is still filling up when the last third begins.
+const GROWTH_MINUTES_MIN: u64 = 45;
 const KEYS: [&str; 3] = ["memory_growth_pct", "descriptors_growth_pct", "disk_growth_pct"];
 
 /// Memory in MiB, descriptors, and disk in MiB, of all brokers together.
@@ -41,6 +43,7 @@ pub async fn run(deployment: &Deployment, api: &Api, size: Size, minutes: u64) -
     let mut clients = Process::start(Share { clients: 0..size.clients, ..share }).await?;
     let mut samples = Vec::new();
     let mut times = Vec::new();
+    let mut is_bounded = true;
     let churn = async {
         let begun = Moment::now();
         for minute in 1..=minutes {
@@ -58,7 +61,10 @@ pub async fn run(deployment: &Deployment, api: &Api, size: Size, minutes: u64) -
             let [memory, descriptors, disk] = peak;
             println!("minute {minute}: {memory} MiB of memory, {descriptors} descriptors, {disk} MiB on disk");
             println!("  most MiB at one broker: {disk_peaks}");
-            disk_peaks.check(size, minute)?;
+            for (part, bound_mib) in disk_peaks.exceeded(size, minute) {
+                println!("SHORTFALL: `{part}` has grown beyond {bound_mib} MiB");
+                is_bounded = false;
+            }
             samples.push(peak);
         }
         Ok(())
@@ -68,6 +74,11 @@ pub async fn run(deployment: &Deployment, api: &Api, size: Size, minutes: u64) -
     let failed = times.iter().filter(|ms| **ms >= PATIENCE.as_millis() as f64).count();
     let mut figures = vec![("sessions", times.len() as f64), ("failed_opens", failed as f64)];
     ensure!(failed * 1_000 < times.len(), "too many sessions have failed: {figures:?}");
+    ensure!(is_bounded, "a directory has exceeded its bound: {figures:?}");
+    if minutes < GROWTH_MINUTES_MIN {
+        println!("growth was not measured: that needs {GROWTH_MINUTES_MIN} minutes");
+        return Ok(figures);
+    }
     let (earlier, last) = samples.split_at(samples.len() * 2 / 3);
     for (at, key) in KEYS.into_iter().enumerate() {
         let peak = |samples: &[Sample]| samples.iter().map(|sample| sample[at] as f64).fold(0.0, f64::max);
