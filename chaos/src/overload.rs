@@ -30,6 +30,13 @@ const IN_FLIGHT_MAX: usize = 256;
 /// A broker is saturated if it runs out of CPU time in this share of a step's periods.
 const SATURATED: f64 = 0.9;
 
+/// A saturated broker may still keep up, so the flood then grows by a quarter until the broker reacts. The steps are
+/// limited because clients may have moved to another broker instead.
+const SLOW_STEPS_MAX: u32 = 6;
+const SLOW_STEP: Duration = Duration::from_secs(2);
+const SHED: &str = "selvedge_overload_shed_total{work=\"session\"";
+const LEVEL: &str = "selvedge_overload_level";
+
 /// Returns the proof that the broker was overloaded.
 pub(crate) async fn inject(run: &Run, broker: usize, lasts: Duration) -> anyhow::Result<String> {
     let deployment = &run.lab.deployment;
@@ -37,7 +44,7 @@ pub(crate) async fn inject(run: &Run, broker: usize, lasts: Duration) -> anyhow:
     let laptop = deployment.of_kind(Kind::Laptop).into_iter().min_by_key(is_far).context("there is no laptop")?;
     run.lab.start_greedy_clients(laptop).await?;
     let pid = run.lab.services[broker].lock().await.processes[0].id().context("the process has exited")?;
-    let shed_before = shed(run, broker).await?;
+    let shed_before = metric(run, broker, SHED).await?;
     let used_s = cpu_seconds(pid)?;
     sleep(BASELINE).await;
     let cores = (HEADROOM * (cpu_seconds(pid)? - used_s) / BASELINE.as_secs_f64()).max(CORES_MIN);
@@ -51,8 +58,20 @@ pub(crate) async fn inject(run: &Run, broker: usize, lasts: Duration) -> anyhow:
             let throttled = cap.throttled()?;
             sleep(STEP).await;
             is_overloaded = cap.throttled()? - throttled >= STEP.mul_f64(SATURATED)
-                || shed(run, broker).await.is_ok_and(|count| count > shed_before);
+                || metric(run, broker, SHED).await.is_ok_and(|count| count > shed_before);
             rate.send_modify(|rate| *rate = RATE_MAX.min(2 * *rate));
+        }
+        for _ in 0..SLOW_STEPS_MAX {
+            // Leaves time for the revocation.
+            if Instant::now() + 3 * SLOW_STEP > end {
+                break;
+            }
+            sleep(SLOW_STEP).await;
+            let keeps_up = metric(run, broker, LEVEL).await.is_ok_and(|level| level < 1.0);
+            if !keeps_up {
+                break;
+            }
+            rate.send_modify(|rate| *rate = RATE_MAX.min(*rate + *rate / 4));
         }
         run.revoke.send_replace(());
         sleep_until(end).await;
@@ -64,7 +83,7 @@ pub(crate) async fn inject(run: &Run, broker: usize, lasts: Duration) -> anyhow:
     };
     drop(cap);
     ensure!(!throttled.is_zero(), "the kernel did not throttle the broker");
-    let count = shed(run, broker).await? - shed_before;
+    let count = metric(run, broker, SHED).await? - shed_before;
     let rate = *rate.borrow();
     Ok(format!(
         "with {cores:.2} cores and up to {rate} new sessions per second, it was throttled during {throttled:.1?}, and \
@@ -83,8 +102,8 @@ async fn flood(run: &Run, laptop: usize, rate: &watch::Sender<u32>) {
     ticks.for_each_concurrent(IN_FLIGHT_MAX, open).await;
 }
 
-async fn shed(run: &Run, broker: usize) -> anyhow::Result<f64> {
+async fn metric(run: &Run, broker: usize, prefix: &str) -> anyhow::Result<f64> {
     let url = format!("http://{}/metrics", run.lab.network.address(broker, port::OPS));
     let page = run.plain.get(url).timeout(5 * STEP).send().await?.text().await?;
-    metric_sum(&page, "selvedge_overload_shed_total{work=\"session\"")
+    metric_sum(&page, prefix)
 }
