@@ -127,7 +127,7 @@ impl Account {
             let _turn = account.turn.lock().await;
             *account.failure.lock() = None;
             let prompt = |prompt: Prompt<'_>| {
-                let (Prompt::Open { url, .. } | Prompt::Enter { url, .. }) = prompt;
+                let (Prompt::Open { url, .. } | Prompt::Enter { url, .. }) = prompt else { return };
                 // Fails if the caller is gone, and the sign-in then times out.
                 let _ = urls.try_send(url.to_owned());
             };

@@ -129,7 +129,16 @@ pub fn sentence(record: &Value, names: &Value) -> String {
         "edge.strangers" => {
             format!("{} connections from {} were closed ({})", number("/count"), text("/prefix"), text("/reason"))
         }
-        "broker.overload" => format!("the broker was overloaded and shed {} requests", number("/count")),
+        "broker.overload" => {
+            let describe = |caller: &Value| {
+                let name = ["name", "principal", "source"].into_iter().find_map(|field| caller[field].as_str())?;
+                Some(format!("{name} ({})", caller["count"]))
+            };
+            let callers: Vec<String> =
+                record["callers"].as_array().into_iter().flatten().filter_map(describe).collect();
+            let label = if callers.is_empty() { "" } else { "; top callers: " };
+            format!("the broker was overloaded and shed {} requests{label}{}", number("/count"), callers.join(", "))
+        }
         "journal.gap" => {
             let (lost, refused) = (number("/lost"), number("/refused"));
             let lasted = duration(number("/until_ms").saturating_sub(number("/since_ms")));

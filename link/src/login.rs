@@ -80,6 +80,17 @@ impl Server {
 
     /// Posts JSON to a path and parses the answer. Retries for a while if the broker asks for that.
     pub async fn ask<A: DeserializeOwned>(&self, path: &str, body: &Value) -> Result<A, Error> {
+        self.ask_announcing(path, body, || ()).await
+    }
+
+    /// The same, and calls `announce` before the first wait.
+    async fn ask_announcing<A: DeserializeOwned>(
+        &self,
+        path: &str,
+        body: &Value,
+        announce: impl FnOnce(),
+    ) -> Result<A, Error> {
+        let mut announce = Some(announce);
         let body = body.to_string();
         let begun = Instant::now();
         let (status, bytes) = loop {
@@ -88,8 +99,13 @@ impl Server {
                 None => https::post_trusting(&self.web, trusted()?, path, &body).await?,
             };
             match retry_after(status, &bytes).filter(|wait| begun.elapsed() + *wait < RETRY_TIMEOUT) {
-                // Callers who were refused together must not return together.
-                Some(wait) => sleep(wait.mul_f64(1.0 + ::rand::random::<f64>())).await,
+                Some(wait) => {
+                    if let Some(announce) = announce.take() {
+                        announce();
+                    }
+                    // Callers who were refused together must not return together.
+                    sleep(wait.mul_f64(1.0 + ::rand::random::<f64>())).await;
+                }
                 None => break (status, bytes),
             }
         };
@@ -147,6 +163,8 @@ pub enum Way {
 /// What the user has to do.
 #[derive(Debug)]
 pub enum Prompt<'a> {
+    /// Wait: the broker has asked for a retry.
+    Wait,
     /// Open a URL in a browser on this machine.
     Open {
         /// The URL.
@@ -273,7 +291,7 @@ pub async fn sign_in(options: Options, prompt: impl Fn(Prompt<'_>)) -> Result<Si
         begin["methods"] = step_up.methods.into();
         begin["levels"] = step_up.levels.into();
     }
-    let begun: Begun = server.ask("/login/v1/begin", &begin).await?;
+    let begun: Begun = server.ask_announcing("/login/v1/begin", &begin, || prompt(Prompt::Wait)).await?;
     let within = Duration::from_secs(begun.expires_in_s);
     if let Some(listener) = listener {
         let (results, mut came) = mpsc::channel(1);

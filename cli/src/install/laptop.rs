@@ -71,7 +71,9 @@ async fn log_in(options: SignInOptions) -> anyhow::Result<Finished> {
 
 /// Opens no browser: it would run as root.
 fn show(prompt: Prompt<'_>) {
-    let (Prompt::Open { url, .. } | Prompt::Enter { url, .. }) = prompt;
+    let (Prompt::Open { url, .. } | Prompt::Enter { url, .. }) = prompt else {
+        return crate::throttle::announce_retry();
+    };
     warn(format_args!("Open this link in a browser on this machine, and sign in:\n\n  {url}\n"));
     warn("Without a browser here, ask an administrator for the line that `selvedge code create` prints.");
 }

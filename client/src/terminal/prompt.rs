@@ -30,6 +30,7 @@ pub fn secret(argument: &str) -> anyhow::Result<Zeroizing<String>> {
 pub fn sign_in(prompt: Prompt<'_>) {
     use std::io::Write as _;
     let text = match prompt {
+        Prompt::Wait => "note: the broker is overloaded or rate limiting requests; retrying".to_owned(),
         Prompt::Open { url, port } => {
             open(url);
             let elsewhere = match has_browser() {

@@ -12,6 +12,7 @@ use tokio::task::JoinSet;
 
 use crate::Findings;
 use crate::brokers::{Attempt, BROKERS, Brokers, Client, Users};
+use crate::load;
 
 /// How often the write is retried, at the running brokers in turn.
 const RETRY_EVERY: Duration = Duration::from_millis(20);
@@ -47,7 +48,7 @@ pub fn run(
     runtime.block_on(async {
         for (kill, id) in users.ids.iter().enumerate() {
             for broker in 0..BROKERS {
-                let user = client.read(broker, *id).await?;
+                let user = load::answered(|| client.read(broker, *id)).await?;
                 ensure!(user.version == 2, "the write after kill {kill} was applied {} times", user.version - 1);
             }
         }

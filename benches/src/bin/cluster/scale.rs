@@ -16,6 +16,7 @@ use tokio::task::JoinSet;
 
 use crate::Findings;
 use crate::brokers::{Asker, BROKERS, Brokers, Client, OUTSTANDING_MAX};
+use crate::load::answered;
 use crate::scim::{self, Groups};
 
 /// Number of groups, segments and connectors for a million users.
@@ -28,10 +29,10 @@ const MEMBERS_PER_COMMAND: usize = 5_000;
 const MEMBERS_UNDER_WAY_MAX: usize = 15_000;
 /// Segments per `apply`.
 const SEGMENTS_PER_APPLY: usize = 5_000;
-/// Memory has settled if it changes by less than this within [`SETTLED_AFTER`].
+/// Memory has settled if it changes by less than this, or than 1 %, within [`SETTLED_AFTER`].
 const SETTLED_BYTES: u64 = 2 << 20;
 const SETTLED_AFTER: Duration = Duration::from_secs(10);
-const SETTLED_WITHIN: Duration = Duration::from_secs(180);
+const SETTLED_WITHIN: Duration = Duration::from_secs(60);
 const RESTART_LIMIT: Duration = Duration::from_secs(600);
 /// Number of users compared on every broker.
 const COMPARED: usize = 200;
@@ -53,12 +54,15 @@ pub fn run(bin: &Path, runtime: &Runtime, users: usize, seed: u64, findings: &mu
     let client = Arc::new(runtime.block_on(ours.client())?);
     let empty = settled_memory(&ours)?;
     let begun = Moment::now();
-    let ids = Arc::new(runtime.block_on(load_users(&client, users, seed))?);
-    runtime.block_on(load_groups(&client, &groups, &ids))?;
+    // First, because the command line gives up on brokers that are still catching up with a bulk load.
     apply_segments(&ours, part(SEGMENTS))?;
     enrol_connectors(&ours, runtime, &client, part(CONNECTORS))?;
+    let ids = Arc::new(runtime.block_on(load_users(&client, users, seed))?);
+    runtime.block_on(load_groups(&client, &groups, &ids))?;
     println!("  loaded in {:.0} s; CPU s of the brokers {:.0?}", begun.elapsed().as_secs_f64(), cpu(&ours)?);
 
+    // Linearizable reads wait until every broker has caught up, which is not part of a snapshot's time.
+    runtime.block_on(compare(&client, &ids[..1], seed))?;
     let snapshot = save_snapshot(&ours);
     let loaded = settled_memory(&ours)?;
     let follower = (ours.deployment.leader() + 1) % BROKERS;
@@ -260,8 +264,11 @@ fn settled_memory(ours: &Brokers) -> anyhow::Result<Vec<u64>> {
     loop {
         std::thread::sleep(SETTLED_AFTER);
         let now = read()?;
-        let settled = before.iter().zip(&now).all(|(before, now)| before.abs_diff(*now) < SETTLED_BYTES);
+        let settled = before.iter().zip(&now).all(|(old, new)| old.abs_diff(*new) < SETTLED_BYTES.max(*new / 100));
         if settled || begun.elapsed() > SETTLED_WITHIN {
+            if !settled {
+                println!("  WARNING: memory has not settled: {before:?} bytes, then {now:?}");
+            }
             return Ok(now);
         }
         before = now;
@@ -278,7 +285,7 @@ async fn compare(client: &Arc<Client>, ids: &[Id], seed: u64) -> anyhow::Result<
     for (number, id) in ids.iter().enumerate().step_by(step) {
         let wanted = scim::user(seed, number);
         for broker in 0..BROKERS {
-            let user = client.read(broker, *id).await?;
+            let user = answered(|| client.read(broker, *id)).await?;
             ensure!(
                 user.user_name == wanted.user_name && user.attributes == wanted.attributes && !user.groups.is_empty(),
                 "b{} has different data for user {number}",

@@ -15,7 +15,7 @@ use futures::StreamExt as _;
 use futures::future::join_all;
 use selvedge_cluster::{Cluster, Error, Frame};
 use selvedge_domain::Id;
-use selvedge_domain::event::Envelope;
+use selvedge_domain::event::{Envelope, Event};
 use selvedge_domain::rows::Broker;
 use selvedge_proto::relay::copies_client::CopiesClient;
 use selvedge_proto::relay::{RecordedReply, RecordedRequest};
@@ -37,6 +37,8 @@ const PENDING_MAX: usize = 20_000;
 
 /// Records that are written at a time.
 const WRITES_MAX: usize = 1_000;
+/// No further record is added once they list this many objects, each of which takes about 1 KiB of memory.
+const OBJECTS_MAX: usize = 10_000;
 
 /// Writes the records that earlier boots owe, then follows the log without end. Call this once this boot is registered
 /// in the cluster's log.
@@ -78,6 +80,13 @@ async fn first_since(cluster: &Cluster, time_ms: u64) -> u64 {
     }
 }
 
+fn objects_in(envelope: &Envelope) -> usize {
+    match &envelope.event {
+        Some(Event::MembersChanged(members)) => members.added.len() + members.removed.len(),
+        _ => 1,
+    }
+}
+
 struct Witness {
     cluster: Cluster,
     log: Log,
@@ -96,6 +105,8 @@ struct Witness {
 struct Pending {
     /// The number of its first event.
     first_seq: u64,
+    /// About how many objects its record lists.
+    objects: usize,
     proposer: u64,
     time_ms: u64,
     /// When the first broker's turn begins.
@@ -139,7 +150,8 @@ impl Witness {
         let is_own = proposer == self.cluster.node();
         if (is_own || position > self.checked.after) && record::of(command, &self.cluster.state()).is_some() {
             let due = Instant::now() + if is_own && position <= self.started { Duration::ZERO } else { GRACE };
-            self.pending.insert(position.seq, Pending { first_seq, proposer, time_ms, due, original: None });
+            let objects = command.iter().map(objects_in).sum();
+            self.pending.insert(position.seq, Pending { first_seq, objects, proposer, time_ms, due, original: None });
         }
     }
 
@@ -169,6 +181,12 @@ impl Witness {
         if self.log.failure().is_none() && !selvedge_cluster::planted::is("changes-without-witness") {
             let awaits_copy = |seq: u64| self.log.shared.changes.lock().awaits_copy(Id::new(epoch, seq));
             let due = self.pending.iter().filter(|(seq, pending)| pending.due + turn <= asked && !awaits_copy(**seq));
+            let mut objects = 0;
+            let due = due.take_while(|(_, pending)| {
+                let has_room = objects < OBJECTS_MAX;
+                objects += pending.objects;
+                has_room
+            });
             let positions = due.take(WRITES_MAX).map(|(seq, _)| Id::new(epoch, *seq)).collect();
             if let Err(error) = self.write_all(positions).await {
                 tracing::debug!(%error, "cannot read the changes that have no audit record; retrying");
