@@ -238,10 +238,13 @@ async fn answer(own: &Arc<Own>, places: &Semaphore, stream: Accepted) -> io::Res
     if let Question::Contact { node } = question {
         return report_contact(own, node, &mut stream).await;
     }
+    if matches!(question, Question::Status) {
+        // Guests decide by it which names are private, so it must not queue behind requests to a slow broker.
+        return write(&mut stream, &Reply::Status(Box::new(own.status()))).await;
+    }
     let Ok(_place) = places.acquire().await else { return Ok(()) };
     let reply = match question {
-        Question::Ending { .. } | Question::Contact { .. } => return Ok(()),
-        Question::Status => Reply::Status(Box::new(own.status())),
+        Question::Ending { .. } | Question::Contact { .. } | Question::Status => return Ok(()),
         Question::Refusals => Reply::Refusals(own.refusals.all()),
         Question::Applications => {
             own.applications().await.map_or_else(|error| Reply::Failed(error.to_string()), Reply::Applications)

@@ -2,6 +2,7 @@
 
 use std::net::IpAddr;
 use std::sync::Arc;
+use std::time::Duration;
 
 use selvedge_link::end::stored_brokers;
 use selvedge_link::state::State;
@@ -43,6 +44,16 @@ impl Client {
         self.ask(by_own, |guest| guest.query(name, kind)).await
     }
 
+    /// Returns true if a name in a `pass` zone counts as public after this failed lookup: a broker has said that it does
+    /// not exist, or no broker is attached. A slow broker or connector must not make a private name public.
+    pub async fn may_fall_back(&self, error: &Error) -> bool {
+        match error {
+            Error::NoSuchName { .. } | Error::NotPrivate(_) => true,
+            Error::LookupBusy => false,
+            _ => self.ready(Duration::ZERO).await.is_err(),
+        }
+    }
+
     /// The name whose IPv4 address has this number, if it exists for the caller.
     pub(crate) async fn numbered(&self, number: u32) -> Result<Option<String>, Error> {
         let _turn = self.0.turns.take(self.lane()).await;
@@ -81,7 +92,8 @@ impl Client {
                 own.end.zones.borrow().as_ref().map(|known| Scope::of(name, known, self.1.is_some()))
             }
             Ok(Source::Guest) => {
-                self.status().await.ok().and_then(Status::known).map(|known| Scope::of(name, &known, false))
+                let current = self.status().await.ok().and_then(Status::known);
+                current.or_else(|| self.0.borrowed_zones.lock().clone()).map(|known| Scope::of(name, &known, false))
             }
             Err(_) => None,
         };

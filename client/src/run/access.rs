@@ -17,7 +17,7 @@ use super::messages::Messages;
 use crate::os::{self, Launcher};
 use crate::up::machine::Network;
 use crate::up::routes::{Lifelines, Routes};
-use crate::{Client, Error, Report, Scope, Status};
+use crate::{Client, Report, Scope, Status};
 
 /// How often to look for changes of the permitted networks and of the machine's own.
 const REFRESH_INTERVAL: Duration = Duration::from_secs(1);
@@ -102,9 +102,9 @@ impl Access {
             Scope::Public => self.client.search_zones().await.iter().map(|zone| format!("{name}.{zone}")).collect(),
         };
         for candidate in candidates {
-            // A busy broker must not turn a private name into a direct connection.
-            if matches!(self.client.resolve(&candidate).await, Ok(_) | Err(Error::LookupBusy)) {
-                return Some(candidate);
+            match self.client.resolve(&candidate).await {
+                Err(error) if self.client.may_fall_back(&error).await => {}
+                _ => return Some(candidate),
             }
         }
         None

@@ -39,6 +39,9 @@ fn directory(at: &str, port: u16) {
         let mut question = [0; 512];
         while let Ok((length, from)) = socket.recv_from(&mut question) {
             let answer = directory_answer(&question[..length], port);
+            if ["slow.corp.test.", "9.0.20.172.in-addr.arpa."].contains(&answer.queries[0].name().to_ascii().as_str()) {
+                continue;
+            }
             let whole = answer.to_vec().ok().filter(|bytes| bytes.len() <= 512);
             socket.send_to(&whole.unwrap_or(answer.truncate().to_vec().expect("a message")), from).expect("sent");
         }
@@ -73,7 +76,10 @@ fn records_come_from_a_connector_and_reveal_no_name_that_is_denied() {
     let files = "kind: Zone\nname: 10.in-addr.arpa\n---\nkind: Zone\nname: corp.test\npass: true\n---\n\
         kind: Policy\nname: ad\nallow: {groups: [sales], segments: [ad]}\n"
         .to_owned()
-        + &segment("ad", "hosts: [\"*.ad.internal\", moved.corp.test]\nnetworks: [10.1.0.0/16]")
+        + &segment(
+            "ad",
+            "hosts: [\"*.ad.internal\", moved.corp.test, slow.corp.test]\nnetworks: [10.1.0.0/16, 172.20.0.0/16]",
+        )
         + &segment("secret", "hosts: [secret.internal, denied.corp.test]");
     let applied = shop.deployment.apply(&files);
     assert!(applied.status.success(), "{}", said(&applied));
@@ -112,10 +118,17 @@ fn records_come_from_a_connector_and_reveal_no_name_that_is_denied() {
     }
     assert!(sh("dig TXT dc1.ad.internal").contains("status: NOERROR"));
 
+    // While a broker is attached, a lookup that times out is not passed on.
+    let fails = |question: &str| sh(&format!("dig {question}")).contains("status: SERVFAIL");
+    assert!(!fails("-x 172.20.0.8"), "an address without a name falls back");
+    assert!(fails("-x 172.20.0.9"));
+    assert!(fails("TXT slow.corp.test"));
+
     // Without a broker, a zone that is set to `pass` still works, and no other private name is passed on.
     shop.deployment.kill_broker(0);
     wait("the previous name server", || sh("dig +short moved.corp.test") == "127.0.0.9\n");
-    assert!(sh("dig dc1.ad.internal").contains("status: SERVFAIL"));
+    assert!(fails("dc1.ad.internal"));
+    assert!(!fails("-x 172.20.0.9"));
 }
 
 #[test]

@@ -92,7 +92,7 @@ impl<'a> Question<'a> {
         match found {
             Ok(Some(records)) => Some(self.response(ResponseCode::NoError, records)),
             Ok(None) if scope == Scope::Pass => None,
-            Err(error) if may_fall_back(&scope, &error) => None,
+            Err(error) if scope == Scope::Pass && client.may_fall_back(&error).await => None,
             Ok(None) => Some(self.refusal(ResponseCode::NXDomain)),
             Err(_) => Some(self.refusal(ResponseCode::ServFail)),
         }
@@ -115,7 +115,9 @@ impl<'a> Question<'a> {
                 Ok(None) => {}
                 Ok(answer) => return answer,
                 // The public address would lead around the brokers.
-                Err(error) if !may_fall_back(&scope, &error) => return Some(self.refusal(ResponseCode::ServFail)),
+                Err(error) if scope != Scope::Pass || !client.may_fall_back(&error).await => {
+                    return Some(self.refusal(ResponseCode::ServFail));
+                }
                 Err(_) => {}
             }
         }
@@ -154,7 +156,7 @@ impl<'a> Question<'a> {
         for zone in client.search_zones().await.iter().filter(|_| !["", "localhost"].contains(&&*self.name)) {
             match self.find_as(&format!("{}.{zone}", self.name), client, names, &leads_here).await {
                 Ok(Some(answer)) => return Some(answer),
-                Err(error) if !may_fall_back(&Scope::Pass, &error) => {
+                Err(error) if !client.may_fall_back(&error).await => {
                     return Some(self.refusal(ResponseCode::ServFail));
                 }
                 _ => {}
@@ -253,11 +255,6 @@ pub async fn next_question(stream: &mut (impl AsyncRead + Unpin)) -> Option<Vec<
     timeout(IDLE, read(stream)).await.ok()?.ok()
 }
 
-/// Returns true if other DNS servers may be asked after a failed lookup. Load must not make a private name public.
-fn may_fall_back(scope: &Scope, error: &Error) -> bool {
-    *scope == Scope::Pass && !matches!(error, Error::LookupBusy)
-}
-
 fn cname(target: &str) -> Option<RData> {
     absolute(target).map(|target| RData::CNAME(CNAME(target)))
 }
@@ -269,14 +266,6 @@ fn absolute(name: &str) -> Option<Name> {
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn a_pass_zone_falls_back_without_a_broker_but_not_with_a_busy_one() {
-        let offline = Error::Detached(String::new());
-        assert!(may_fall_back(&Scope::Pass, &offline));
-        assert!(!may_fall_back(&Scope::Pass, &Error::LookupBusy));
-        assert!(!may_fall_back(&Scope::Private, &offline));
-    }
 
     #[test]
     fn fuzz_dns_questions() {

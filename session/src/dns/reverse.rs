@@ -17,19 +17,22 @@ use tracing::debug;
 use super::{Found, Names, Question, absolute};
 use crate::{Client, Error, Scope};
 
-/// How long to wait for the private network's names. Leaves time for a fallback before programs give up.
+/// How long to wait for the private network's names. Leaves time for another response before programs give up.
 const TIMEOUT: Duration = Duration::from_millis(1_500);
 
 impl Question<'_> {
     /// Answers a reverse lookup outside the zones, if the address is routed to a private network and has a name there that
-    /// the user may reach.
+    /// the user may reach. Responds with SERVFAIL if an attached broker cannot tell in time.
     pub async fn answer_routed(&self, client: &Client, is_routed: impl Fn(IpAddr) -> bool) -> Option<Vec<u8>> {
         let is_ours = self.is_query() && self.kind == RecordType::PTR && reversed(&self.name).is_some_and(is_routed);
         if !is_ours || client.scope(&self.name).await != Scope::Public {
             return None;
         }
-        let records = pointers(client, &self.name, control::RecordType::Ptr).await?;
-        Some(self.response(ResponseCode::NoError, records))
+        match pointers(client, &self.name, control::RecordType::Ptr).await {
+            Ok(records) => Some(self.response(ResponseCode::NoError, records?)),
+            Err(error) if client.may_fall_back(&error).await => None,
+            Err(_) => Some(self.refusal(ResponseCode::ServFail)),
+        }
     }
 
     /// The names of a made-up address: those of the real one, or else the canonical form of the name that it stands for.
@@ -41,7 +44,10 @@ impl Question<'_> {
         if self.kind != RecordType::PTR {
             return Ok(Some(Vec::new()));
         }
-        Ok(real.or_else(|| absolute(chain.last().unwrap_or(&name)).map(|target| vec![RData::PTR(PTR(target))])))
+        Ok(real
+            .ok()
+            .flatten()
+            .or_else(|| absolute(chain.last().unwrap_or(&name)).map(|target| vec![RData::PTR(PTR(target))])))
     }
 }
 
@@ -65,13 +71,16 @@ pub fn reverse_zones(networks: &[IpNet]) -> BTreeSet<String> {
     networks.iter().map(zone).collect()
 }
 
-/// At least one PTR record; none if there is no such record, or no response in time.
-async fn pointers(client: &Client, name: &str, kind: control::RecordType) -> Found {
+/// At least one PTR record; none if there is no such record.
+async fn pointers(client: &Client, name: &str, kind: control::RecordType) -> Result<Found, Error> {
     let answer = timeout(TIMEOUT, client.query(name, kind)).await;
     let answer = answer.unwrap_or_else(|_| Err(Error::Unavailable(name.to_owned())));
-    let answer = answer.inspect_err(|error| debug!(%error, name, "no reverse name")).ok()?;
+    let answer = answer.inspect_err(|error| debug!(%error, name, "no reverse name"))?;
+    if answer.outcome() == control::QueryOutcome::Failed {
+        return Err(Error::Unavailable(name.to_owned()));
+    }
     let found: Vec<RData> = answer.records.iter().filter_map(|record| records::data(kind, record)).collect();
-    (!found.is_empty()).then_some(found)
+    Ok((!found.is_empty()).then_some(found))
 }
 
 #[cfg(test)]
