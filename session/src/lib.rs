@@ -372,10 +372,18 @@ impl Client {
     /// Explains the decision about a target, as far as policy discloses it. Without a port, about every port that the
     /// user may use at this host. With a `plea`, also requests the approval that access lacks.
     pub async fn why(&self, host: &str, port: Option<u16>, plea: Option<Plea>) -> Result<String, Error> {
-        let text = self.explanation(host, port, plea).await?;
+        let mut text = self.explanation(host, port, plea).await?;
         let passed = self.passed_on(host).await;
-        let is_passed = !passed.is_empty() && self.lookup(host, false).await.is_err();
-        Ok(if is_passed { text + passed } else { text })
+        if !passed.is_empty()
+            && let Err(error) = self.lookup(host, false).await
+            && self.may_fall_back(&error).await
+        {
+            text.push_str(passed);
+        }
+        Ok(match self.status_now().await?.overload_notice() {
+            Some(notice) => format!("{text}\n{notice}"),
+            None => text,
+        })
     }
 
     /// What to add to the news that a name does not resolve.

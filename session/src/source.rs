@@ -512,6 +512,7 @@ impl Own {
         Status {
             id: self.end.spiffe.to_string(),
             brokers: self.links.status(),
+            overloaded: self.overloaded_brokers(),
             zones: zones.as_ref().map(|zones| zones.zones.clone()),
             pass: zones.as_ref().map(|zones| zones.pass.clone()).unwrap_or_default(),
             wildcards: zones.as_ref().map(|zones| zones.wildcards.clone()).unwrap_or_default(),

@@ -20,6 +20,9 @@ pub struct Status {
     pub id: String,
     /// The brokers it is attached to.
     pub brokers: Vec<LinkStatus>,
+    /// Names of those that have refused it a session for load within the last minute.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub overloaded: Vec<String>,
     /// The private zones; `None` until a broker has sent them.
     pub zones: Option<Vec<String>>,
     /// Those of the zones that are set to `pass`.
@@ -65,6 +68,13 @@ impl Status {
     pub fn known(self) -> Option<Zones> {
         let Self { zones, names, pass, wildcards, networks, search, .. } = self;
         Some(Zones { zones: zones?, names, pass, wildcards, networks, search })
+    }
+
+    /// What to tell the user if brokers have recently refused sessions for load.
+    pub(crate) fn overload_notice(&self) -> Option<String> {
+        let advice = "tell your administrator if it keeps happening";
+        let brokers = (!self.overloaded.is_empty()).then(|| self.overloaded.join(", "))?;
+        Some(format!("overloaded brokers ({brokers}) refused new sessions in the last minute: {advice}"))
     }
 
     /// Fills in what was known earlier, if no broker has said anything yet.
@@ -164,6 +174,9 @@ impl fmt::Display for Status {
         if self.brokers.is_empty() {
             let reason = self.last_error.as_deref().unwrap_or("not connected yet");
             writeln!(f, "broker       none: {reason}")?;
+        }
+        if let Some(notice) = self.overload_notice() {
+            writeln!(f, "load         {notice}")?;
         }
         self.machine.iter().try_for_each(|setup| setup.fmt(f))
     }

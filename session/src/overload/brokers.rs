@@ -14,6 +14,8 @@ use crate::source::Own;
 
 /// Overload adds no control stream beyond this number: handshakes are load too.
 const STREAMS_MAX: usize = 3;
+/// How long the status shows a refusal: users look only after a connection has failed.
+const SHOWN_FOR: Duration = Duration::from_secs(60);
 
 impl Own {
     /// The best stream on which this caller may request a new session now.
@@ -60,6 +62,19 @@ impl Own {
         } else if self.links.all().len() < STREAMS_MAX {
             self.attach_to_another();
         }
+    }
+
+    /// Names of the attached brokers that have recently refused this client's own sessions for load.
+    pub(crate) fn overloaded_brokers(&self) -> Vec<String> {
+        let caller = Caller::new("", &[]);
+        let has_refused =
+            |node| self.throttles.with((caller, node), |throttle, now| throttle.was_refused_within(SHOWN_FOR, now));
+        self.links
+            .all()
+            .iter()
+            .filter(|link| has_refused(link.broker.node))
+            .map(|link| link.broker.name.clone())
+            .collect()
     }
 
     fn unthrottled_link(&self, caller: Caller, avoid: Option<u64>) -> Option<Arc<Link>> {

@@ -62,8 +62,12 @@ impl Throttle {
 
     /// How long to wait for a ticket, if the broker has refused a request recently.
     pub(crate) fn ticket_wait(&self, now: Instant) -> Option<Duration> {
-        let is_recent = self.refused_at.is_some_and(|at| now < at + REFUSAL_MEMORY);
+        let is_recent = self.was_refused_within(REFUSAL_MEMORY, now);
         self.remaining(now).or(is_recent.then_some(Duration::from_millis(500)))
+    }
+
+    pub(crate) fn was_refused_within(&self, period: Duration, now: Instant) -> bool {
+        self.refused_at.is_some_and(|at| now < at + period)
     }
 
     fn advance(&mut self, now: Instant) {

@@ -30,6 +30,12 @@ const WORK_MAX: Duration = Duration::from_secs(1);
 /// How long a question waits for its turn.
 const TURN_TIMEOUT: Duration = Duration::from_secs(3);
 
+/// What users read if they exceed their own rate limit.
+pub(super) const RATE_LIMITED: &str = "too many requests: try again in a moment";
+/// What they read if the broker has no capacity for their request.
+pub(super) const OVERLOADED: &str =
+    "the broker is overloaded: try again in a few seconds, and tell your administrator if it keeps happening";
+
 /// Answers a `Why` that asks for the list.
 pub(super) async fn answer(edge: Arc<Edge>, end: Arc<End>, request: u64) {
     let answer = match list(&edge, &end).await {
@@ -40,11 +46,13 @@ pub(super) async fn answer(edge: Arc<Edge>, end: Arc<End>, request: u64) {
 }
 
 async fn list(edge: &Arc<Edge>, end: &End) -> Result<Catalogue, &'static str> {
-    const BUSY: &str = "too many requests: try again in a moment";
     // One list at a time, so that lists never take more than one core.
     static TURN: Semaphore = Semaphore::const_new(1);
-    if !is_within_limit(edge, end, None, Instant::now()) || edge.overload.admit(Work::List, end.subject).is_err() {
-        return Err(BUSY);
+    if !is_within_limit(edge, end, None, Instant::now()) {
+        return Err(RATE_LIMITED);
+    }
+    if edge.overload.admit(Work::List, end.subject).is_err() {
+        return Err(OVERLOADED);
     }
     first_report::await_report(edge, end, |_| true).await;
     let is_valid =
@@ -55,12 +63,14 @@ async fn list(edge: &Arc<Edge>, end: &End) -> Result<Catalogue, &'static str> {
     }
     // An end has one place in the queue, however often it asks.
     let turns = async { (end.listing.lock().await, TURN.acquire().await) };
-    let (edge, Ok((_own, Ok(turn)))) = (edge.clone(), timeout(TURN_TIMEOUT, turns).await) else { return Err(BUSY) };
+    let (edge, Ok((_own, Ok(turn)))) = (edge.clone(), timeout(TURN_TIMEOUT, turns).await) else {
+        return Err(OVERLOADED);
+    };
     let work = move || {
         let _turn = turn;
         of(&edge, &caller)
     };
-    tokio::task::spawn_blocking(work).await.map_err(|_| BUSY)
+    tokio::task::spawn_blocking(work).await.map_err(|_| "the broker failed to list applications: try again")
 }
 
 fn of(edge: &Edge, caller: &Caller) -> Catalogue {

@@ -253,7 +253,9 @@ pub(crate) async fn explain(edge: Arc<Edge>, end: Arc<End>, ask: Why) {
         return super::catalogue::answer(edge, end, ask.request).await;
     }
     let begun = Instant::now();
-    let text = if is_within_limit(&edge, &end, None, begun) && edge.admits_lookup(end.caller.as_ref()) {
+    let text = if !is_within_limit(&edge, &end, None, begun) {
+        super::catalogue::RATE_LIMITED.into()
+    } else if edge.admits_lookup(end.caller.as_ref()) {
         // Some of the host's ports may be open already.
         first_report::await_report(&edge, &end, |_| true).await;
         match requested(&edge, &end, &ask).await {
@@ -262,7 +264,7 @@ pub(crate) async fn explain(edge: Arc<Edge>, end: Arc<End>, ask: Why) {
             None => why(&edge, &end, &ask),
         }
     } else {
-        "too many requests: try again in a moment".into()
+        super::catalogue::OVERLOADED.into()
     };
     tokio::time::sleep_until((begun + REFUSAL_FLOOR).into()).await;
     end.send(Out::WhyAnswer(WhyAnswer { request: ask.request, text, catalogue: None }));
