@@ -79,8 +79,7 @@ pub async fn connect(
         let shared = shared.clone();
         tokio::spawn(async move {
             let (client, host, report) = &*shared;
-            let program = program_of(&stream).await;
-            match client.open_accepted(program.as_deref(), &stream, host, port).await {
+            match open_accepted(client, &stream, host, port).await {
                 Ok(tunnel) => carry(client, stream, tunnel, format!("{host}:{port}"), report).await,
                 Err(error) => {
                     dial::reset_on_close(&stream);
@@ -147,6 +146,13 @@ pub async fn nc(client: &Client, host: &str, port: u16, hangup: CancellationToke
         Err(error) if error.kind() == io::ErrorKind::BrokenPipe => Ok(()),
         outcome => Ok(outcome?),
     }
+}
+
+/// Opens the session for a connection to a forwarded port.
+pub(super) async fn open_accepted(client: &Client, stream: &TcpStream, host: &str, port: u16) -> Result<Tunnel, Error> {
+    client.check_overload()?;
+    let program = program_of(stream).await;
+    client.open_accepted(program.as_deref(), stream, host, port).await
 }
 
 /// Name of the program that opened a local connection.

@@ -5,6 +5,7 @@ use std::path::Path;
 use std::sync::LazyLock;
 
 use selvedge_session::Platform;
+use tokio::sync::Semaphore;
 
 use crate::os;
 
@@ -13,11 +14,15 @@ pub(crate) const PLATFORM: Platform = Platform { facts: || Box::pin(os::facts())
 /// Shared by all front ends of this process, because it caches the last program found.
 pub(crate) static PROGRAMS: LazyLock<os::Programs> = LazyLock::new(os::Programs::default);
 
+/// Searches are bound by the CPU: a thread for each connection of a burst would starve the rest of the client.
+static SEARCHES: Semaphore = Semaphore::const_new(4);
+
 /// Name of the program that has a local connection open, from its end to ours.
 pub(crate) async fn program_at(from: SocketAddr, to: SocketAddr) -> Option<String> {
     if let Some(program) = PROGRAMS.again(from, to) {
         return Some(program);
     }
+    let _turn = SEARCHES.acquire().await.ok()?;
     tokio::task::spawn_blocking(move || PROGRAMS.at(from, to)).await.ok()?
 }
 

@@ -71,7 +71,7 @@ pub(super) async fn open(
         return Err(no_such_name());
     }
     let patience = if local.is_some() { OUTAGE_TIMEOUT } else { Duration::ZERO };
-    let outcome = outlasting(patience, client, (name.as_str(), port), |avoid| {
+    let outcome = outlasting(patience, is_outage, client, (name.as_str(), port), |avoid| {
         once(client, &name, port, transport, program, local, avoid)
     })
     .await;
@@ -98,7 +98,12 @@ pub(super) struct First {
 
 /// Opens a session in the place of one that never started. Waits for `Started`, so that this one needs no replacement.
 pub(super) async fn open_again(client: &Client, wish: &Wish) -> Result<First, Error> {
-    outlasting(OUTAGE_TIMEOUT, client, (wish.host.as_str(), wish.port), |avoid| once_again(client, wish, avoid)).await
+    // To its program this session is open already, so it also outlasts overload.
+    let is_transient = |error: &Error| is_outage(error) || matches!(error, Error::Overloaded { .. });
+    outlasting(OUTAGE_TIMEOUT, is_transient, client, (wish.host.as_str(), wish.port), |avoid| {
+        once_again(client, wish, avoid)
+    })
+    .await
 }
 
 async fn once_again(client: &Client, wish: &Wish, avoid: Option<u64>) -> Result<First, Failure> {
@@ -115,6 +120,7 @@ async fn once_again(client: &Client, wish: &Wish, avoid: Option<u64>) -> Result<
 /// Like [`retried`], but once an attempt was interrupted, waits for up to `patience` for broker and connector to return.
 async fn outlasting<T, F: Future<Output = Result<T, Failure>>>(
     patience: Duration,
+    is_transient: fn(&Error) -> bool,
     client: &Client,
     target: (&str, u16),
     once: impl Fn(Option<u64>) -> F,
@@ -124,8 +130,8 @@ async fn outlasting<T, F: Future<Output = Result<T, Failure>>>(
     let mut retry = RETRY;
     loop {
         match retried(client, target, |avoid| noting_outage(Box::pin(once(avoid)), &was_interrupted)).await {
-            Err(error) if was_interrupted.load(Ordering::Relaxed) && is_outage(&error) && Instant::now() < deadline => {
-            }
+            Err(error)
+                if was_interrupted.load(Ordering::Relaxed) && is_transient(&error) && Instant::now() < deadline => {}
             outcome => return outcome,
         }
         sleep(retry.fail_with_jitter(rand::random())).await;
@@ -143,7 +149,7 @@ fn is_outage(error: &Error) -> bool {
     match error {
         Error::Session { code, .. } => matches!(code, DialTimeout | HandshakeFailed | HopTimeout | PeerGone),
         _ => {
-            matches!(error, Error::Detached(_) | Error::TimedOut(_) | Error::Unavailable(_) | Error::Overloaded { .. })
+            matches!(error, Error::Detached(_) | Error::TimedOut(_) | Error::Unavailable(_))
         }
     }
 }

@@ -16,7 +16,7 @@ use tokio_util::sync::CancellationToken;
 use tracing::debug;
 
 use super::Access;
-use crate::front::{ACCEPT_PAUSE, CONNECTIONS_MAX, carry, program_of};
+use crate::front::{ACCEPT_PAUSE, CONNECTIONS_MAX, carry, open_accepted};
 use crate::{Error, Report, Tunnel, os};
 
 /// How often to look for new services on the machine's localhost.
@@ -98,8 +98,7 @@ async fn serve_forwarded(
         return access.report(Report::Trouble(problem));
     }
     let target = format!("{host}:{port}");
-    let program = program_of(&stream).await;
-    match access.client.open_accepted(program.as_deref(), &stream, &host, port).await {
+    match open_accepted(&access.client, &stream, &host, port).await {
         Ok(tunnel) => {
             carry(&access.client, stream, tunnel.telling(sent), target, &|report| access.report(report)).await;
         }

@@ -85,6 +85,10 @@ async fn open(shared: &Shared, (from, to): Flow) -> Option<(Tunnel, String)> {
         return Some((Tunnel::direct(connected.ok()?), to.to_string()));
     };
     let target = format!("{host}:{}", to.port());
+    if let Err(error) = client.check_overload() {
+        shared.report_failure(target, error);
+        return None;
+    }
     let program = crate::platform::program_at(from, to).await;
     match client.open_for(program.as_deref(), &host, to.port()).await {
         Ok(tunnel) => {

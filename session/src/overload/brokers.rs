@@ -4,18 +4,35 @@ use std::hash::BuildHasher as _;
 use std::sync::Arc;
 use std::time::Duration;
 
+use selvedge_link::metrics::SESSIONS_ENDED;
 use selvedge_link::selection::Stream;
 use selvedge_link::stream::Link;
 use selvedge_proto::control::OpenRefused;
+use selvedge_proto::frame::SessionCode;
 
-use super::{Caller, HASHER, Recent, Throttle};
-use crate::Error;
+use super::{Caller, HASHER, Recent, RetryBudget, Throttle};
 use crate::source::Own;
+use crate::{Client, Error};
 
 /// Overload adds no control stream beyond this number: handshakes are load too.
 const STREAMS_MAX: usize = 3;
 /// How long the status shows a refusal: users look only after a connection has failed.
 const SHOWN_FOR: Duration = Duration::from_secs(60);
+
+impl Client {
+    /// Refuses a new session that would be neither sent to a broker nor retried, before a front end spends work on it.
+    pub fn check_overload(&self) -> Result<(), Error> {
+        let caller = self.caller();
+        if self.0.budgets.with(caller, RetryBudget::is_spent)
+            && let Ok(own) = self.own()
+            && let Some(wait) = own.shortest_wait(caller)
+        {
+            metrics::counter!(SESSIONS_ENDED, "code" => SessionCode::Busy.as_str()).increment(1);
+            return Err(overloaded(wait));
+        }
+        Ok(())
+    }
+}
 
 impl Own {
     /// The best stream on which this caller may request a new session now.
@@ -75,6 +92,11 @@ impl Own {
             .filter(|link| has_refused(link.broker.node))
             .map(|link| link.broker.name.clone())
             .collect()
+    }
+
+    /// `None` unless the caller is throttled at every usable broker.
+    fn shortest_wait(&self, caller: Caller) -> Option<Duration> {
+        self.links.usable().iter().map(|link| self.throttles.with((caller, link.broker.node), Throttle::wait)).min()?
     }
 
     fn unthrottled_link(&self, caller: Caller, avoid: Option<u64>) -> Option<Arc<Link>> {

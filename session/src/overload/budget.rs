@@ -27,12 +27,16 @@ impl RetryBudget {
 
     /// Pays for one retry. Returns false if the budget is spent.
     pub(crate) fn withdraw(&mut self, now: Instant) -> bool {
-        self.advance(now);
-        let is_covered = self.balance >= 1.0;
+        let is_covered = !self.is_spent(now);
         if is_covered {
             self.balance -= 1.0;
         }
         is_covered
+    }
+
+    pub(crate) fn is_spent(&mut self, now: Instant) -> bool {
+        self.advance(now);
+        self.balance < 1.0
     }
 
     fn advance(&mut self, now: Instant) {

@@ -1,5 +1,6 @@
 //! Linux.
 
+mod descriptors;
 mod forwarded;
 pub(super) mod launcher;
 pub(super) mod machine;

@@ -9,6 +9,8 @@ use rustix::net::netlink::SOCK_DIAG;
 use selvedge_link::os::netlink::{Netlink, bytes};
 use selvedge_link::os::sock_diag::{self, BY_FAMILY, INODE_AT, IPV4, IPV6, REMOTE_PORT_AT, TCP, UID_AT};
 
+use super::descriptors::{self, Hints, socket_inode};
+
 /// How many descriptors are tried, from that of a program's last connection on. It gets the lowest that is free.
 const DESCRIPTORS_GUESSED: usize = 4;
 
@@ -32,14 +34,11 @@ impl Socket {
     }
 
     fn descriptor_in(self, process: u32) -> Option<u32> {
-        let files = std::fs::read_dir(format!("/proc/{process}/fd")).into_iter().flatten().flatten();
-        self.find_among(process, files.filter_map(|file| file.file_name().to_str()?.parse().ok()))
+        self.find_among(process, descriptors::all(process))
     }
 
     fn find_among(self, process: u32, mut descriptors: impl Iterator<Item = u32>) -> Option<u32> {
-        let wanted = format!("socket:[{}]", self.inode);
-        let target = |descriptor| std::fs::read_link(format!("/proc/{process}/fd/{descriptor}"));
-        descriptors.find(|descriptor| target(*descriptor).is_ok_and(|target| target.as_os_str() == &*wanted))
+        descriptors.find(|descriptor| socket_inode(process, *descriptor) == Some(self.inode))
     }
 }
 
@@ -48,9 +47,9 @@ pub(crate) async fn is_same_user(peer: SocketAddr, own: SocketAddr) -> io::Resul
     Ok(socket_of(None, peer, own)?.is_some_and(|socket| socket.belongs_to(rustix::process::geteuid().as_raw())))
 }
 
-/// The socket from `peer` to `own` in the network of a process, unless it has been closed.
-pub(super) fn open_socket(network_of: u32, peer: SocketAddr, own: SocketAddr) -> Option<Socket> {
-    socket_of(Some(network_of), peer, own).ok()?.filter(|socket| socket.inode != 0)
+/// The socket from `peer` to `own` in the network of this process or another, unless it has been closed.
+pub(super) fn open_socket(network_of: Option<u32>, peer: SocketAddr, own: SocketAddr) -> Option<Socket> {
+    socket_of(network_of, peer, own).ok()?.filter(|socket| socket.inode != 0)
 }
 
 /// The other end of a loopback connection, in the network of this process or another.
@@ -100,6 +99,8 @@ fn search_tables(network_of: Option<u32>, peer: SocketAddr, own: SocketAddr) -> 
 pub(crate) struct Programs {
     /// The process and descriptor found last: many connections come from the same program.
     last: Mutex<(u32, u32)>,
+    /// For that process. Locked during a scan, so that concurrent searches share it.
+    hints: Mutex<Hints>,
     /// A process in the network namespace that connections come from, if that is not ours.
     network_of: OnceLock<u32>,
 }
@@ -145,9 +146,14 @@ impl Programs {
 
     /// Name of the program that holds a socket; `None` if it belongs to another user or has been closed.
     fn holding(&self, socket: Socket) -> Option<String> {
+        if socket.inode == 0 {
+            // Its program has closed it, so a search would read every descriptor on the machine in vain.
+            return None;
+        }
         let holds = |process| Some((process, socket.descriptor_in(process)?));
         let (last, _) = *self.last.lock();
-        let (process, descriptor) = holds(last).or_else(|| {
+        let in_last = self.hints.lock().find(last, socket.inode);
+        let (process, descriptor) = in_last.map(|descriptor| (last, descriptor)).or_else(|| {
             let names = std::fs::read_dir("/proc").into_iter().flatten().flatten();
             let mut processes: Vec<u32> = names.filter_map(|name| name.file_name().to_str()?.parse().ok()).collect();
             // Most programs connect soon after they start.

@@ -110,14 +110,14 @@ impl Launcher {
     /// Returns true if a process still holds its end of a connection in the command's network.
     pub(crate) async fn is_open(&self, from: SocketAddr, to: SocketAddr) -> bool {
         let id = self.id;
-        spawn_blocking(move || programs::open_socket(id, from, to).is_some()).await.unwrap_or(false)
+        spawn_blocking(move || programs::open_socket(Some(id), from, to).is_some()).await.unwrap_or(false)
     }
 
-    /// Returns true if the command or one of its descendants holds the other end of a loopback connection.
+    /// Returns true if the command or one of its descendants holds the other end of a connection in our own network.
     pub(crate) async fn is_from_command(&self, from: SocketAddr, to: SocketAddr) -> bool {
         let id = self.id;
         let find = move || {
-            let socket = programs::open_socket(id, from, to);
+            let socket = programs::open_socket(None, from, to);
             socket.is_some_and(|socket| processes::descendants(id).into_iter().any(|one| socket.is_held_by(one)))
         };
         spawn_blocking(find).await.unwrap_or(false)
