@@ -12,6 +12,8 @@ use crate::overload::Caller;
 const ALL_MAX: usize = 128;
 /// The same for one lane: a source address at a gateway, or an application at a portal. Applications may be slow to answer.
 const EACH_MAX: usize = 32;
+/// The same for one caller and application, so that a silent application leaves a workload turns for its others.
+const CALLER_TARGET_MAX: usize = 24;
 /// The same for one application over all lanes, so that a silent one leaves turns for the others.
 const TARGET_MAX: usize = ALL_MAX - EACH_MAX;
 /// Beyond this many lanes, those without a request are forgotten.
@@ -35,7 +37,7 @@ impl Turns {
         Some([own, self.all.clone().acquire_owned().await.ok()?])
     }
 
-    /// Waits until a caller has less than a lane's worth of requests in it, so that others never queue behind its backlog.
+    /// Keeps a caller's backlog for one target outside the lane, so that other callers and targets never queue behind it.
     /// Then waits for the target's share of all turns.
     pub(super) async fn enter(
         &self,
@@ -43,7 +45,7 @@ impl Turns {
         caller: Caller,
         target: (&str, u16),
     ) -> Option<[OwnedSemaphorePermit; 2]> {
-        let own = self.of(format!("{} {}", lane?, caller.0), EACH_MAX);
+        let own = self.of(format!("{} {} {} {}", lane?, caller.0, target.0, target.1), CALLER_TARGET_MAX);
         let shared = self.of(format!("to {} {}", target.0, target.1), TARGET_MAX);
         Some([own.acquire_owned().await.ok()?, shared.acquire_owned().await.ok()?])
     }
@@ -72,8 +74,19 @@ mod tests {
         let turns = Turns::default();
         let enter = |caller| turns.enter(Some("wiki:80"), Caller(caller), ("wiki", 80)).now_or_never();
         let held: Vec<_> = (0..ALL_MAX).filter_map(|_| enter(1)).collect();
-        assert_eq!(held.len(), EACH_MAX);
+        assert_eq!(held.len(), CALLER_TARGET_MAX);
         assert!(enter(2).is_some());
+    }
+
+    #[test]
+    fn a_silent_application_leaves_a_workload_turns_for_its_others() {
+        let turns = Turns::default();
+        let request = |host| {
+            let place = turns.enter(Some("10.0.0.1"), Caller(1), (host, 80)).now_or_never()?;
+            Some((place, turns.take(Some("10.0.0.1".to_owned())).now_or_never()?))
+        };
+        let _held: Vec<_> = (0..ALL_MAX).filter_map(|_| request("silent")).collect();
+        assert!(request("wiki").is_some());
     }
 
     #[test]
