@@ -10,8 +10,10 @@ const RECENT_MAX: usize = 16;
 /// Where earlier searches have found sockets.
 #[derive(Default)]
 pub(super) struct Hints {
-    /// The last scan, by inode. It serves all connections that were waiting at the time.
-    scanned: HashMap<u64, u32>,
+    /// The inode that each descriptor had when a scan last passed it.
+    scanned: HashMap<u32, u64>,
+    /// Where the last scan stopped. The next continues there, so one lap serves a whole backlog of connections.
+    cursor: u32,
     /// Latest first. A program whose connections are short, or refused, reuses their descriptors.
     recent: VecDeque<u32>,
 }
@@ -19,18 +21,26 @@ pub(super) struct Hints {
 impl Hints {
     /// The descriptor under which a process holds a socket. Blocks.
     pub(super) fn find(&mut self, process: u32, inode: u64) -> Option<u32> {
-        let mut likely = self.scanned.get(&inode).into_iter().chain(&self.recent).copied();
-        let found = match likely.find(|descriptor| socket_inode(process, *descriptor) == Some(inode)) {
-            Some(found) => found,
-            None => {
-                self.scanned = all(process).filter_map(|it| Some((socket_inode(process, it)?, it))).collect();
-                *self.scanned.get(&inode)?
-            }
-        };
+        let passed = self.scanned.iter().find_map(|(descriptor, seen)| (*seen == inode).then_some(*descriptor));
+        let likely = passed.iter().chain(&self.recent).copied().find(|it| socket_inode(process, *it) == Some(inode));
+        let found = likely.or_else(|| self.scan(process, inode))?;
         self.recent.retain(|earlier| *earlier != found);
         self.recent.push_front(found);
         self.recent.truncate(RECENT_MAX);
         Some(found)
+    }
+
+    fn scan(&mut self, process: u32, inode: u64) -> Option<u32> {
+        let (before, after): (Vec<u32>, Vec<u32>) = all(process).partition(|descriptor| *descriptor <= self.cursor);
+        for descriptor in after.into_iter().chain(before) {
+            let Some(seen) = socket_inode(process, descriptor) else { continue };
+            self.scanned.insert(descriptor, seen);
+            if seen == inode {
+                self.cursor = descriptor;
+                return Some(descriptor);
+            }
+        }
+        None
     }
 }
 
@@ -60,11 +70,12 @@ mod tests {
         let descriptor = |socket: &UnixDatagram| u32::try_from(socket.as_raw_fd()).unwrap();
         let inode = |socket: &UnixDatagram| socket_inode(process, descriptor(socket)).unwrap();
         let mut hints = Hints::default();
-        let [first, second] = [open(), open()];
-        assert_eq!(hints.find(process, inode(&first)), Some(descriptor(&first)));
-        let later = open();
+        let mut sockets = [open(), open()];
+        sockets.sort_by_key(descriptor);
+        let [first, second] = sockets;
         assert_eq!(hints.find(process, inode(&second)), Some(descriptor(&second)));
-        assert!(!hints.scanned.contains_key(&inode(&later)), "scanned again");
+        assert_eq!(hints.find(process, inode(&first)), Some(descriptor(&first)));
+        assert_eq!(hints.cursor, descriptor(&second), "scanned again");
         let closed = inode(&second);
         drop(second);
         assert_eq!(hints.find(process, closed), None);
