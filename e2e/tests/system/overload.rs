@@ -1,5 +1,7 @@
 //! A broker with little CPU, and a user who asks it for more sessions than it can open.
 
+mod spill;
+
 use std::net::{SocketAddr, TcpStream};
 use std::sync::Arc;
 use std::sync::atomic::Ordering;

@@ -19,6 +19,7 @@ use selvedge_proto::relay::Machine;
 use tokio::sync::{Notify, Semaphore, mpsc};
 use tokio_util::sync::CancellationToken;
 
+use super::outbox::Outbox;
 use super::sessions::Session;
 use super::tickets::{StreamKey, TICKETS_PER_STREAM_MAX};
 use crate::caller::standing::Caller;
@@ -113,8 +114,7 @@ pub(crate) struct End {
     /// A gateway's sessions that are over, but whose byte counts it has not reported yet.
     pub(crate) totals_due: Mutex<BTreeMap<u128, Arc<Session>>>,
     why: OnceLock<&'static str>,
-    /// Boxed, because even an empty queue keeps room for up to 64 messages.
-    out: mpsc::Sender<Box<Message>>,
+    out: Outbox,
 }
 
 impl End {
@@ -128,7 +128,7 @@ impl End {
         caller: Option<Caller>,
         grant: Option<LoginGrant>,
         closed: CancellationToken,
-        out: mpsc::Sender<Box<Message>>,
+        out: Outbox,
     ) -> Arc<Self> {
         Arc::new(Self {
             key,
@@ -226,12 +226,17 @@ impl End {
 
     /// Returns true if the queue can take a message of which there may be thousands at once.
     pub(crate) fn has_room(&self) -> bool {
-        self.out.capacity() > self.out.max_capacity() / 2
+        self.out.has_room()
+    }
+
+    /// Waits for such room, or until the stream ends. A full queue would close it, and other sessions need it too.
+    pub(crate) async fn wait_for_room(&self) {
+        self.closed.run_until_cancelled(self.out.wait_for_room()).await;
     }
 
     /// Returns true if messages still wait for the connection to take them.
     pub(crate) fn has_queued(&self) -> bool {
-        self.out.capacity() < self.out.max_capacity()
+        self.out.has_queued()
     }
 
     pub(crate) fn send_tickets(&self, tickets: Vec<Ticket>) {
@@ -476,6 +481,7 @@ pub(crate) mod tests {
             not_after_ms: u64::MAX,
         };
         let (out, sent) = mpsc::channel(CONTROL_QUEUE_MAX);
+        let out = Outbox::new(out);
         (End::new(key, peer, subject, number, vec![key as u8], None, None, CancellationToken::new(), out), sent)
     }
 

@@ -2,6 +2,7 @@
 
 pub(crate) mod ends;
 pub(crate) mod leg;
+pub(crate) mod outbox;
 pub(crate) mod owed;
 pub(crate) mod sessions;
 pub(crate) mod spares;

@@ -18,8 +18,6 @@ use selvedge_proto::feature::{
 use selvedge_proto::frame::SessionCode;
 use selvedge_proto::identity::Kind;
 use selvedge_proto::relay::Machine;
-use tokio::sync::mpsc;
-use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Request, Response, Status, Streaming};
 
 use super::destinations::Destinations;
@@ -30,6 +28,7 @@ use crate::limits::HELLO_TIMEOUT;
 use crate::names::{echo, forward, query, resolve};
 use crate::pings::{self, Pings};
 use crate::registry::ends::{CONTROL_QUEUE_MAX, End, GATEWAY_QUEUE_MAX, Refused};
+use crate::registry::outbox::Outbox;
 use crate::roles::{agents, portal_settings, portals, posture};
 use crate::session::{dial, egress, keep, lease, opens, silence};
 use crate::{Edge, metrics, told};
@@ -68,11 +67,9 @@ impl control_server::Control for ControlService {
         };
         attached.asked.cancel();
         let speaks_for_many = matches!(attached.peer.id.kind(), Kind::Gateway | Kind::Web);
-        let (out, sent) = mpsc::channel(if speaks_for_many { GATEWAY_QUEUE_MAX } else { CONTROL_QUEUE_MAX });
+        let (out, sent) = Outbox::channel(if speaks_for_many { GATEWAY_QUEUE_MAX } else { CONTROL_QUEUE_MAX });
         tokio::spawn(serve(self.0.clone(), attached, subject, request.into_inner(), out));
-        Ok(Response::new(
-            ReceiverStream::new(sent).map(|message| FromBroker { message: Some(*message) }).map(Ok).boxed(),
-        ))
+        Ok(Response::new(sent.map(|message| FromBroker { message: Some(*message) }).map(Ok).boxed()))
     }
 }
 
@@ -92,13 +89,7 @@ async fn first_hello(incoming: &mut Streaming<FromEnd>) -> Option<Hello> {
     }
 }
 
-async fn serve(
-    edge: Arc<Edge>,
-    attached: Attached,
-    subject: Id,
-    mut incoming: Streaming<FromEnd>,
-    out: mpsc::Sender<Box<Out>>,
-) {
+async fn serve(edge: Arc<Edge>, attached: Attached, subject: Id, mut incoming: Streaming<FromEnd>, out: Outbox) {
     let (connection, source) = (attached.connection.clone(), attached.source);
     match greet(&edge, attached, subject, &mut incoming, out).await {
         Ok((end, can_rest)) => {
@@ -118,7 +109,7 @@ async fn greet(
     attached: Attached,
     subject: Id,
     incoming: &mut Streaming<FromEnd>,
-    out: mpsc::Sender<Box<Out>>,
+    out: Outbox,
 ) -> Result<(Arc<End>, bool), &'static str> {
     let hello = first_hello(incoming).await.ok_or("no_hello")?;
     let answer = |message| {

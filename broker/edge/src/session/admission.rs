@@ -12,7 +12,7 @@ use selvedge_proto::control::Open;
 use tokio::sync::OwnedSemaphorePermit;
 
 use super::carry::ClientHop;
-use super::{dial, opens};
+use super::opens;
 use crate::caller::standing::Caller;
 use crate::registry::ends::End;
 use crate::told::Refused;
@@ -70,7 +70,7 @@ impl InFlight {
         let entered = entered.ok_or_else(Refused::elsewhere)?;
         if entered.is_err() {
             // A whole backlog is shed at once.
-            dial::wait_for_room(end).await;
+            end.wait_for_room().await;
         }
         entered.map_err(Refused::overloaded)
     }
@@ -101,7 +101,7 @@ pub(crate) async fn discard(edge: Arc<Edge>, end: Arc<End>, hop: ClientHop, with
             let _turn = end.ticket_return.lock().await;
             edge.overload.pause_at(Level::Overloaded, TICKET_RETURN_INTERVAL).await;
         }
-        dial::wait_for_room(&end).await;
+        end.wait_for_room().await;
         edge.refill_tickets(&end);
     };
     tokio::join!(close, replace);

@@ -31,8 +31,6 @@ pub const READY_TIMEOUT: Duration = Duration::from_secs(2);
 const APPLICATION_TIMEOUT: Duration = Duration::from_millis(1_700);
 /// A connector that has not confirmed a cut within this time is told again, or left to the reset of its hop.
 pub const CUT_TIMEOUT: Duration = Duration::from_secs(2);
-/// How often to look for room in the queue of a control stream.
-const ROOM_PAUSE: Duration = Duration::from_millis(20);
 
 /// Reads a session ID from 16 bytes.
 pub(crate) fn session_id(bytes: &[u8]) -> Option<u128> {
@@ -384,7 +382,7 @@ pub(crate) async fn cut_here(edge: &Edge, connector: Id, message: Cut) -> bool {
     let (waiting, done) = oneshot::channel();
     edge.dials.cuts.lock().entry((session, connector)).or_default().push(waiting);
     let confirmed = async {
-        wait_for_room(&end).await;
+        end.wait_for_room().await;
         end.send(Out::Cut(message)) && done.await.is_ok()
     };
     let confirmed = timeout(CUT_TIMEOUT, confirmed).await.unwrap_or(false);
@@ -396,13 +394,6 @@ pub(crate) async fn cut_here(edge: &Edge, connector: Id, message: Cut) -> bool {
         }
     }
     confirmed
-}
-
-/// Waits until a control stream can take a message. A full queue would close it, and other sessions need it too.
-pub(super) async fn wait_for_room(end: &End) {
-    while !end.has_room() && !end.closed.is_cancelled() {
-        tokio::time::sleep(ROOM_PAUSE).await;
-    }
 }
 
 #[cfg(test)]
