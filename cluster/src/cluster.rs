@@ -281,6 +281,12 @@ impl Cluster {
         events::watch(self.core.clone(), from)
     }
 
+    /// [`Cluster::events`] without a task and a queue in between, for readers within this broker. They do not count as
+    /// watchers, and are never disconnected for being slow.
+    pub fn events_unqueued(&self, from: Id) -> impl Stream<Item = Result<Frame, Error>> + Send + 'static {
+        events::frames(self.core.clone(), from)
+    }
+
     /// Writes the state applied on this broker to a new file, durably. The file gets its name only when it is complete.
     ///
     /// **Errors**: [`Error::State`]; an existing file is left alone.

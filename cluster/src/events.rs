@@ -140,7 +140,8 @@ struct Cursor {
     ended: bool,
 }
 
-fn frames(core: Arc<Core>, from: Id) -> impl Stream<Item = Result<Frame, Error>> + Send + 'static {
+/// Streams events as the caller asks for them.
+pub(crate) fn frames(core: Arc<Core>, from: Id) -> impl Stream<Item = Result<Frame, Error>> + Send + 'static {
     let cursor = Cursor {
         states: core.published.subscribe(),
         core,
@@ -172,7 +173,7 @@ impl Cursor {
         loop {
             let state = self.states.borrow_and_update().clone();
             let position = state.position();
-            if state.cluster().is_some() && *self.epoch.get_or_insert(position.epoch) != position.epoch {
+            if state.is_initialised() && *self.epoch.get_or_insert(position.epoch) != position.epoch {
                 return Err(Error::Reset { position });
             }
             if let Some(frame) = self.ready.pop_front() {

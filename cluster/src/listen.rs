@@ -144,12 +144,13 @@ impl Services {
         if claimed != 0 && epoch != 0 && claimed != epoch {
             return refused("epoch", "the call is for another epoch");
         }
-        if caller.is_removed(&state) {
+        let standing = state.broker_standing(caller.node);
+        if standing.as_ref().is_some_and(|broker| broker.removed) {
             return refused("removed", REMOVED);
         }
         // An epoch's number is when it began, in seconds. A broker that joined after the state this epoch was begun
         // from has no row, so nothing would show that it was removed.
-        if state.broker_standing(caller.node).is_none() && caller.identity.issued_ms < u64::from(epoch) * 1_000 {
+        if standing.is_none() && caller.identity.issued_ms < u64::from(epoch) * 1_000 {
             return refused("epoch", "the certificate is from an earlier epoch");
         }
         Ok(())

@@ -122,9 +122,11 @@ impl Witness {
         if self.next_seq > end.seq {
             return Ok(());
         }
-        let mut frames = pin!(self.cluster.events(Id::new(end.epoch, self.next_seq)));
+        let mut frames = pin!(self.cluster.events_unqueued(Id::new(end.epoch, self.next_seq)));
         let mut command = Vec::new();
         while self.next_seq <= end.seq && self.pending.len() < PENDING_MAX {
+            // Sessions share this thread.
+            tokio::task::coop::consume_budget().await;
             match frames.next().await {
                 Some(Ok(Frame::Events { position, events, last })) => {
                     command.extend(events);
