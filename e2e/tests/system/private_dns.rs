@@ -118,8 +118,9 @@ fn records_come_from_a_connector_and_reveal_no_name_that_is_denied() {
     }
     assert!(sh("dig TXT dc1.ad.internal").contains("status: NOERROR"));
 
-    // While a broker is attached, a lookup that times out is not passed on.
-    let fails = |question: &str| sh(&format!("dig {question}")).contains("status: SERVFAIL");
+    // While a broker is attached, a lookup that times out is not passed on. The broker gives up after 2 s, as
+    // would dig with this network's resolv.conf.
+    let fails = |question: &str| sh(&format!("dig +time=5 {question}")).contains("status: SERVFAIL");
     assert!(!fails("-x 172.20.0.8"), "an address without a name falls back");
     assert!(fails("-x 172.20.0.9"));
     assert!(fails("TXT slow.corp.test"));
