@@ -5,6 +5,7 @@
 //! write those that nobody has. When in doubt a change is recorded twice, with the same position.
 
 mod changes;
+mod gap;
 mod record;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -59,8 +60,14 @@ pub async fn run(cluster: Cluster, log: Log) {
     };
     let mut witness =
         Witness { cluster, log, started, checked, next_seq, read_ms: checked.time_ms, pending: BTreeMap::new() };
+    let mut gap = gap::Gap::default();
     loop {
-        if let Err(error) = witness.read().await {
+        let error = witness.read().await.err();
+        if let Some(upto) = gap.lost_upto(error.as_ref()) {
+            tracing::warn!(upto, "no reachable broker has some older events; their changes may have no audit record");
+            witness.leave_to_others(Id::new(started.epoch, upto));
+            witness.next_seq = upto + 1;
+        } else if let Some(error) = error {
             tracing::debug!(%error, "cannot read recent changes; retrying");
         }
         witness.settle().await;
@@ -70,11 +77,18 @@ pub async fn run(cluster: Cluster, log: Log) {
 }
 
 async fn first_since(cluster: &Cluster, time_ms: u64) -> u64 {
+    let mut gap = gap::Gap::default();
     loop {
         match cluster.first_event_since(time_ms).await {
             Ok(position) => return position.seq,
-            // Older events may still be on their way from another broker.
-            Err(error) => tracing::debug!(%error, "cannot find earlier changes; retrying"),
+            Err(error) => {
+                if let Some(upto) = gap.lost_upto(Some(&error)) {
+                    tracing::warn!(upto, "no reachable broker has the oldest events; checking only later changes");
+                    return upto + 1;
+                }
+                // Older events may still be on their way from another broker.
+                tracing::debug!(%error, "cannot find earlier changes; retrying");
+            }
         }
         tokio::time::sleep(5 * INTERVAL).await;
     }
@@ -198,6 +212,11 @@ impl Witness {
         }
     }
 
+    /// Stops vouching for changes up to a position, so that a broker that can read them still records them.
+    fn leave_to_others(&mut self, upto: Id) {
+        self.checked.after = self.checked.after.max(upto);
+    }
+
     fn restart_turns(&mut self, now: Instant) {
         self.pending.values_mut().for_each(|pending| pending.due = pending.due.max(now));
     }
@@ -244,6 +263,7 @@ impl Witness {
                 Err(error) => {
                     tracing::warn!(%position, %error, "a change may have no audit record");
                     self.pending.remove(&position.seq);
+                    self.leave_to_others(position);
                 }
             }
         }
