@@ -6,8 +6,13 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 
-/// Requests earned by each admitted one. The excess discovers free capacity.
-const PER_ADMITTED: f64 = 1.25;
+/// Requests earned by each admitted one. The excess is small because a refusal closes a hop, which must be replaced.
+const PER_ADMITTED: f64 = 1.05;
+/// After the wait that the broker has asked for, a heavy caller looks for free capacity for this long.
+const RAMP: Duration = Duration::from_secs(2);
+const RAMP_PER_ADMITTED: f64 = 1.5;
+/// A caller with fewer admitted requests per second is not limited then.
+const RAMP_RATE_MIN: f64 = 5.0;
 /// Unused credit is limited to this many requests, plus those admitted in [`BURST_S`].
 const BURST_MIN: f64 = 2.0;
 const BURST_S: f64 = 0.2;
@@ -23,17 +28,19 @@ pub(crate) struct Throttle {
     updated: Instant,
     active_until: Instant,
     refused_at: Option<Instant>,
+    /// At the last refusal.
+    was_heavy: bool,
 }
 
 impl Throttle {
     pub(crate) fn new(now: Instant) -> Self {
-        Self { admitted_per_s: 0.0, credit: 0.0, updated: now, active_until: now, refused_at: None }
+        Self { admitted_per_s: 0.0, credit: 0.0, updated: now, active_until: now, refused_at: None, was_heavy: false }
     }
 
     /// How long a request should wait; `None` if it may be sent now.
     pub(crate) fn wait(&mut self, now: Instant) -> Option<Duration> {
         self.advance(now);
-        self.remaining(now).filter(|_| self.credit < 1.0)
+        self.limited_for(now).filter(|_| self.credit < 1.0)
     }
 
     pub(crate) fn sent(&mut self, now: Instant) {
@@ -52,10 +59,11 @@ impl Throttle {
             self.credit = 0.0;
         }
         self.refused_at = Some(now);
+        self.was_heavy = self.admitted_per_s >= RAMP_RATE_MIN;
         self.active_until = self.active_until.max(now + retry_after.min(RETRY_AFTER_MAX));
     }
 
-    /// How much longer requests are throttled, unless another is refused.
+    /// What is left of the wait that the broker has asked for.
     pub(crate) fn remaining(&self, now: Instant) -> Option<Duration> {
         (now < self.active_until).then(|| self.active_until - now)
     }
@@ -70,10 +78,16 @@ impl Throttle {
         self.refused_at.is_some_and(|at| now < at + period)
     }
 
+    fn limited_for(&self, now: Instant) -> Option<Duration> {
+        let is_ramping = self.was_heavy && self.admitted_per_s >= RAMP_RATE_MIN && now < self.active_until + RAMP;
+        self.remaining(now).or(is_ramping.then(|| Duration::from_secs_f64(BURST_S)))
+    }
+
     fn advance(&mut self, now: Instant) {
+        let per_admitted = if now < self.active_until { PER_ADMITTED } else { RAMP_PER_ADMITTED };
         let decayed = self.admitted_per_s * (1.0 - (-(now - self.updated).as_secs_f64()).exp());
         self.admitted_per_s -= decayed;
-        self.credit = (self.credit + decayed * PER_ADMITTED).min(BURST_MIN + self.admitted_per_s * BURST_S);
+        self.credit = (self.credit + decayed * per_admitted).min(BURST_MIN + self.admitted_per_s * BURST_S);
         self.updated = now;
     }
 }
@@ -114,7 +128,7 @@ mod tests {
     fn an_overloaded_broker_stays_fully_used_and_refuses_little() {
         let seconds = offer(&[1_000, 300, 300, 300, 300, 300, 300, 300]);
         assert_eq!(seconds[0], (1_000, 1_000));
-        assert!(seconds[5..].iter().all(|(sent, admitted)| *sent < 400 && *admitted > 290), "{seconds:?}");
+        assert!(seconds[5..].iter().all(|(sent, admitted)| *sent < 330 && *admitted > 290), "{seconds:?}");
     }
 
     #[test]
@@ -123,8 +137,14 @@ mod tests {
     }
 
     #[test]
-    fn throttling_ends_one_retry_after_past_the_last_refusal() {
-        assert_eq!(offer(&[100, 100, 100, 1_000, 1_000])[4], (1_000, 1_000));
+    fn a_heavy_caller_speeds_up_gradually_and_a_light_one_at_once() {
+        let seconds = offer(&[1_000, 100, 100, 100, 100, 100, 100, 1_000, 1_000, 1_000, 1_000]);
+        assert!(matches!(seconds[8..], [(150..250, _), (250..600, _), (1_000, _)]), "{seconds:?}");
+        assert_eq!(offer(&[0, 1_000])[1], (1_000, 1_000));
+    }
+
+    #[test]
+    fn one_refusal_throttles_for_a_limited_time() {
         let now = Instant::now();
         let mut throttle = Throttle::new(now);
         throttle.refused(now, Duration::MAX);
