@@ -65,7 +65,9 @@ pub enum Error {
         retry_after_ms: u64,
     },
     /// Brokers are reachable, but have not said whether a name is private. It must not be treated as public.
-    #[error("too many DNS queries, the broker is overloaded, or the connectors' DNS servers are not responding")]
+    #[error(
+        "too many DNS queries, the broker is overloaded or has no quorum, or the connectors' DNS servers are not responding"
+    )]
     LookupBusy,
     /// No control stream is connected.
     #[error("cannot reach a broker: {0}")]

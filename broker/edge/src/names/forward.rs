@@ -25,11 +25,13 @@ const REASON_NOT_PERMITTED: &str = "name_not_permitted";
 
 pub(crate) async fn answer(edge: Arc<Edge>, end: Arc<End>, ask: Forward) {
     let (begun, caller) = (Instant::now(), edge.caller(&end, &ask.source));
-    let busy =
+    let mut busy =
         end.forwards.take(edge.account(caller.as_ref()), begun, edge.resolves_per_second(caller.as_ref())).is_err();
     let mut permitted = false;
     if busy {
         metrics::limited("resolves");
+    } else if ask.if_permitted && !edge.ground.lease_open() {
+        busy = true;
     } else if let Some(caller) = caller {
         permitted = !ask.if_permitted || is_permitted(&edge, &edge.ground.state(), &caller, &ask.name);
         if permitted {
@@ -49,7 +51,7 @@ pub(crate) async fn answer(edge: Arc<Edge>, end: Arc<End>, ask: Forward) {
 
 /// Returns true if the caller may reach some port of a name. A site's resolver may if any workload does.
 fn is_permitted(edge: &Edge, state: &State, caller: &Caller, name: &str) -> bool {
-    let (Ok(host), true) = (Host::parse(name), edge.ground.lease_open()) else { return false };
+    let Ok(host) = Host::parse(name) else { return false };
     let indexes = edge.decider.indexes(state);
     let at = |port, transport| Endpoint { host: host.clone(), port, transport };
     let considered = indexes.segments.considered(&at(443, Transport::Tcp));

@@ -79,12 +79,16 @@ impl Queries {
 pub(crate) async fn answer(edge: Arc<Edge>, end: Arc<End>, ask: Query) {
     let begun = Instant::now();
     let caller = edge.caller(&end, &ask.source);
+    let busy = QueryAnswer { busy: true, ..QueryAnswer::default() };
     let answer = if resolve::is_within_limit(&edge, &end, caller.as_ref(), begun) {
         let no_such_name = QueryAnswer { outcome: QueryOutcome::NoSuchName.into(), ..QueryAnswer::default() };
         resolve::await_report(&edge, &end, subjects(&ask.name)).await;
-        look_up(&edge, caller, &ask).await.unwrap_or(no_such_name)
+        look_up(&edge, caller.clone(), &ask).await.unwrap_or_else(|| {
+            let caller = caller.map(|caller| edge.asker(caller, subjects(&ask.name)));
+            if resolve::needs_lease(&edge, caller.as_ref(), subjects(&ask.name)) { busy } else { no_such_name }
+        })
     } else {
-        QueryAnswer { busy: true, ..QueryAnswer::default() }
+        busy
     };
     metrics::query(match answer.outcome() {
         QueryOutcome::Found => "found",

@@ -47,7 +47,8 @@ pub(crate) async fn resolve(edge: Arc<Edge>, end: Arc<End>, ask: Resolve) {
     let caller = caller.filter(|_| is_within).map(|caller| edge.asker(caller, Host::parse(&host)));
     await_report(&edge, &end, Host::parse(&host).ok().filter(|_| is_within)).await;
     let mut answer = ResolveAnswer { request: ask.request, busy: !is_within, ..ResolveAnswer::default() };
-    let mut found = caller.and_then(|caller| Some((address(&edge, &caller, &host, ask.wants_number)?, caller)));
+    let mut found = caller.as_ref().and_then(|caller| Some((address(&edge, caller, &host, ask.wants_number)?, caller)));
+    answer.busy |= found.is_none() && needs_lease(&edge, caller.as_ref(), Host::parse(&host));
     let mut pending = None;
     // A name that has a number has existed, and a connection to it finds out more.
     if let (Some(((.., groups), _)), Ok(host), 0) = (&found, Host::parse(&host), ask.number) {
@@ -57,10 +58,10 @@ pub(crate) async fn resolve(edge: Arc<Edge>, end: Arc<End>, ask: Resolve) {
         found = found.filter(|_| exists == Some(true));
     }
     if let Some(((address, port, _), caller)) = found {
-        let number = if ask.wants_number { number(&edge, &caller, &host).await } else { None };
+        let number = if ask.wants_number { number(&edge, caller, &host).await } else { None };
         if let Some((pending, alias)) = pending {
             let chain = pending.names().await;
-            answer.chain = canonical::visible_chain(&edge, &caller, &alias, chain);
+            answer.chain = canonical::visible_chain(&edge, caller, &alias, chain);
         }
         let host = if ask.number == 0 { String::new() } else { host };
         answer = ResolveAnswer { address, number: number.map_or(0, |number| number + 1), port, host, ..answer };
@@ -69,6 +70,17 @@ pub(crate) async fn resolve(edge: Arc<Edge>, end: Arc<End>, ask: Resolve) {
     }
     metrics::resolve(if answer.address.is_empty() { "no_such_name" } else { "found" });
     end.send(Out::ResolveAnswer(answer));
+}
+
+/// Returns true if this broker has no lease, and its state lets the caller reach one of these hosts.
+///
+/// "No such name" would then send a private name to public DNS, while `busy` sends it to another broker. Other names keep
+/// their response, so that the public ones of a `pass` zone survive a loss of quorum.
+pub(super) fn needs_lease(edge: &Edge, caller: Option<&Caller>, hosts: impl IntoIterator<Item = Host>) -> bool {
+    let Some(caller) = caller.filter(|_| !edge.ground.lease_open()) else { return false };
+    let state = edge.ground.state();
+    caller.check(&state, edge.ground.now_ms()).is_ok()
+        && hosts.into_iter().any(|host| reach(edge, &state, caller, &host).segments().next().is_some())
 }
 
 /// Before a device that has just attached is told that it reaches none of these hosts, waits for its posture.

@@ -2,9 +2,9 @@
 
 use selvedge_broker_audit::Record;
 use selvedge_broker_core::overload::{Caller, Level, Work};
-use selvedge_proto::control::Resolve;
 use selvedge_proto::control::from_broker::Message as FromB;
 use selvedge_proto::control::from_end::Message as FromE;
+use selvedge_proto::control::{Query, RecordType, Resolve};
 use selvedge_proto::frame::SessionCode;
 use selvedge_proto::hello::ticket_hello;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
@@ -105,4 +105,25 @@ async fn a_hop_that_closes_while_its_request_waits_is_noticed() {
     assert!(!awaited.has_ended());
     drop(hop);
     wait_for(|| awaited.has_ended()).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn without_a_lease_only_the_names_that_a_caller_may_reach_are_left_to_another_broker() {
+    let broker = start_broker().await;
+    let _dialed = with_connector(&broker, Manner::echoes()).await;
+    let mut client = broker.attach(&broker.client, 1).await;
+    broker.ground.lease.store(false, std::sync::atomic::Ordering::SeqCst);
+    for (host, is_allowed) in [("crm.internal", true), ("hr.internal", false), ("nowhere.internal", false)] {
+        let query = Query { request: 6, name: host.into(), r#type: RecordType::Txt.into(), ..Query::default() };
+        let resolve = Resolve { request: 5, host: host.into(), ..Resolve::default() };
+        for question in [FromE::Resolve(resolve), FromE::Query(query)] {
+            client.send(question).await;
+            let answer = client.until(|message| match message {
+                FromB::ResolveAnswer(answer) => Some((answer.busy, answer.address.len())),
+                FromB::QueryAnswer(answer) => Some((answer.busy, answer.records.len())),
+                _ => None,
+            });
+            assert_eq!(answer.await, (is_allowed, 0), "{host}");
+        }
+    }
 }
