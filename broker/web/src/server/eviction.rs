@@ -1,6 +1,7 @@
 //! Makes room for new connections, so that callers who keep theirs open cannot lock out a revocation.
 //!
-//! **Invariant:** an evicted connection finishes its running requests, and a new one has time for its first.
+//! **Invariant:** an evicted connection finishes its running requests, and a new one has time for its first, unless
+//! [`FINISHING_MAX`] newer ones are doing the same.
 
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
@@ -19,8 +20,10 @@ use super::listener::{CONNECTIONS_MAX, CONNECTIONS_PER_PREFIX_MAX, refused};
 
 /// A connection is idle after this long without a request: time for a handshake, or to send the end of a response.
 const IDLE_AFTER: Duration = Duration::from_secs(2);
+/// Evicted connections that may finish their requests; each further one aborts the oldest.
+pub(super) const FINISHING_MAX: usize = 256;
 
-/// The connections that have not been evicted.
+/// A listener's connections.
 #[derive(Clone, Default)]
 pub(super) struct Connections(Arc<Mutex<Table>>);
 
@@ -28,6 +31,8 @@ pub(super) struct Connections(Arc<Mutex<Table>>);
 struct Table {
     by_prefix: BTreeMap<IpAddr, BTreeMap<u64, watch::Sender<Activity>>>,
     len: usize,
+    /// Evicted connections, which `by_prefix` and `len` leave out.
+    finishing: BTreeMap<u64, watch::Sender<Activity>>,
     last_id: u64,
 }
 
@@ -38,6 +43,7 @@ struct Activity {
     at: Instant,
     is_used: bool,
     is_evicted: bool,
+    is_aborted: bool,
 }
 
 impl Connections {
@@ -46,11 +52,11 @@ impl Connections {
         let prefix = prefix(source);
         let now = Instant::now();
         let mut table = self.0.lock();
-        if let Some(evicted) = table.next_to_evict(prefix, now).and_then(|(prefix, id)| table.remove(prefix, id)) {
-            evicted.send_modify(|activity| activity.is_evicted = true);
-            refused("evicted");
+        if let Some((prefix, id)) = table.next_to_evict(prefix, now) {
+            table.evict(prefix, id);
         }
-        let activity = watch::Sender::new(Activity { running: 0, at: now, is_used: false, is_evicted: false });
+        let activity =
+            watch::Sender::new(Activity { running: 0, at: now, is_used: false, is_evicted: false, is_aborted: false });
         table.len += 1;
         table.last_id += 1;
         let id = table.last_id;
@@ -60,6 +66,18 @@ impl Connections {
 }
 
 impl Table {
+    fn evict(&mut self, prefix: IpAddr, id: u64) {
+        let Some(evicted) = self.remove(prefix, id) else { return };
+        evicted.send_modify(|activity| activity.is_evicted = true);
+        refused("evicted");
+        if self.finishing.len() >= FINISHING_MAX
+            && let Some((_, oldest)) = self.finishing.pop_first()
+        {
+            oldest.send_modify(|activity| activity.is_aborted = true);
+        }
+        self.finishing.insert(id, evicted);
+    }
+
     fn remove(&mut self, prefix: IpAddr, id: u64) -> Option<watch::Sender<Activity>> {
         let connections = self.by_prefix.get_mut(&prefix)?;
         let removed = connections.remove(&id)?;
@@ -113,8 +131,15 @@ impl Connection {
         self.wait_for(|activity| activity.is_evicted && activity.is_used).await;
     }
 
-    /// Waits until the connection is evicted and idle.
+    /// Waits until the connection is aborted, or evicted and idle.
     pub(super) async fn must_close(&self) {
+        tokio::select! {
+            _ = self.wait_for(|activity| activity.is_aborted) => {}
+            () = self.evicted_and_idle() => {}
+        }
+    }
+
+    async fn evicted_and_idle(&self) {
         loop {
             let idle_at = self.wait_for(|activity| activity.is_evicted && activity.running == 0).await.at + IDLE_AFTER;
             if idle_at <= Instant::now() {
@@ -131,7 +156,9 @@ impl Connection {
 
 impl Drop for Connection {
     fn drop(&mut self) {
-        self.all.0.lock().remove(self.prefix, self.id);
+        let mut table = self.all.0.lock();
+        table.remove(self.prefix, self.id);
+        table.finishing.remove(&self.id);
     }
 }
 
@@ -191,6 +218,24 @@ mod tests {
         drop((office, others));
         let table = all.0.lock();
         assert_eq!((table.len, table.by_prefix.len()), (1, 1));
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn requests_that_never_end_do_not_use_up_the_room_for_new_connections() {
+        let all = Connections::default();
+        let mut open = Vec::new();
+        for _ in 0..2 * CONNECTIONS_PER_PREFIX_MAX {
+            let connection = all.add(OFFICE.into());
+            open.push((connection.begin_request(), connection));
+        }
+        let stays = |(_, connection): &(Running, Connection)| {
+            tokio::task::unconstrained(connection.must_close()).now_or_never().is_none()
+        };
+        assert!(!stays(&open[0]));
+        open.retain(stays);
+        assert_eq!(open.len(), CONNECTIONS_PER_PREFIX_MAX + FINISHING_MAX);
+        drop(open);
+        assert!(all.0.lock().finishing.is_empty());
     }
 
     #[tokio::test(start_paused = true)]

@@ -23,7 +23,7 @@ use tower::ServiceExt as _;
 use super::acme;
 use super::certificate::{CHECK_INTERVAL, Certificates};
 use super::drain::Lent;
-use super::eviction::{Connection, Connections};
+use super::eviction::{Connection, Connections, FINISHING_MAX};
 use super::metrics::{CONNECTIONS, CONNECTIONS_REFUSED_TOTAL};
 use super::tunnel::Tunnels;
 use crate::overload::pace_handshake;
@@ -33,8 +33,8 @@ use crate::{Context, router};
 pub const CONNECTIONS_MAX: usize = 2_048;
 /// The same per address prefix (/24, /48).
 pub const CONNECTIONS_PER_PREFIX_MAX: usize = 512;
-/// Room above both limits for evicted connections that are still finishing. Beyond it, new ones are refused.
-const EVICTED_MAX: usize = 512;
+/// Room above both limits for evicted connections that are still finishing or closing. Beyond it, new ones are refused.
+const EVICTED_MAX: usize = 2 * FINISHING_MAX;
 /// Time limit for a TLS handshake.
 pub const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
 /// Time limit for receiving a request's headers.
@@ -151,9 +151,12 @@ impl Server {
         let entry = Arc::new(self.evictable.add(source.ip()));
         self.tasks.spawn(async move {
             let _held = (permit, place, Open::new());
-            pace_handshake(&overload, source.ip()).await;
+            let serving = async {
+                pace_handshake(&overload, source.ip()).await;
+                connection(stream, source, acceptor, router, tunnels, &entry, &stop).await;
+            };
             tokio::select! {
-                () = connection(stream, source, acceptor, router, tunnels, &entry, &stop) => {}
+                () = serving => {}
                 () = entry.must_close() => {}
                 // Endless streams (`follow`) would otherwise keep the connection open.
                 () = async { stop.cancelled().await; tokio::time::sleep(STOP_TIMEOUT).await } => {}
