@@ -143,6 +143,7 @@ impl Affected {
             Event::BrokerPut(_)
             | Event::RegionPut(_)
             | Event::ReceiverPut(_)
+            | Event::ChannelPut(_)
             | Event::TokenPut(_)
             | Event::DirectoryPut(_)
             | Event::AccountPut(_)
@@ -187,6 +188,7 @@ impl Affected {
             Some(
                 Table::Region
                 | Table::Receiver
+                | Table::Channel
                 | Table::Token
                 | Table::Directory
                 | Table::EnrolKey

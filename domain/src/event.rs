@@ -31,7 +31,7 @@ pub struct Envelope {
     /// What happened.
     #[prost(
         oneof = "Event",
-        tags = "16, 17, 18, 19, 20, 21, 22, 23, 24, 25, 26, 27, 28, 29, 30, 31, 32, 33, 34, 35, 36, 37, 38, 39, 40, 41, 42, 43, 44, 45, 46, 47, 48, 49, 50, 51, 52, 53, 54, 55, 56, 57, 58, 59, 60, 61, 62, 63"
+        tags = "16, 17, 18, 19, 20, 21, 22, 23, 24, 25, 26, 27, 28, 29, 30, 31, 32, 33, 34, 35, 36, 37, 38, 39, 40, 41, 42, 43, 44, 45, 46, 47, 48, 49, 50, 51, 52, 53, 54, 55, 56, 57, 58, 59, 60, 61, 62, 63, 64"
     )]
     pub event: Option<Event>,
 }
@@ -190,6 +190,9 @@ pub enum Event {
     /// An identity that has joined by a rule.
     #[prost(message, tag = "63")]
     EphemeralPut(rows::Ephemeral),
+    /// A notification channel.
+    #[prost(message, tag = "64")]
+    ChannelPut(rows::Channel),
 }
 
 /// An object was deleted.
@@ -313,6 +316,7 @@ impl Event {
             Self::PortalTokenPut(_) => "portal_token.put",
             Self::JoinRulePut(_) => "join_rule.put",
             Self::EphemeralPut(_) => "ephemeral.put",
+            Self::ChannelPut(_) => "channel.put",
         }
     }
 }

@@ -3,6 +3,7 @@
 //! Objects refer to each other by name, not ID; names are resolved when they are applied. Commands carry these messages
 //! unchanged, so field numbers are permanent.
 
+mod channel;
 mod directory;
 mod join_rule;
 mod portal;
@@ -19,6 +20,7 @@ use utoipa::ToSchema;
 
 use crate::name::Pattern;
 
+pub use channel::{Channel, ChannelType, MailTls};
 pub use directory::{Codes, Directory, Enrolling, LOGIN_LIFE_S_DEFAULT, UserAttribute};
 pub use join_rule::{JoinRule, Publishing};
 pub use portal::{IdentityHeaders, OpenPath, PortalGroup, WebApplication};
@@ -80,6 +82,9 @@ pub enum Object {
     // 16 and 17 are the other fields of `ApplyPut`.
     #[prost(message, boxed, tag = "18")]
     JoinRule(Box<JoinRule>),
+    /// A notification channel.
+    #[prost(message, boxed, tag = "19")]
+    Channel(Box<Channel>),
 }
 
 impl Object {
@@ -113,6 +118,7 @@ impl Object {
             Self::PortalGroup(o) => (Kind::PortalGroup, &o.name),
             Self::WebApplication(o) => (Kind::WebApplication, &o.name),
             Self::JoinRule(o) => (Kind::JoinRule, &o.name),
+            Self::Channel(o) => (Kind::Channel, &o.name),
         };
         Key { kind, name: name.clone() }
     }
@@ -181,6 +187,8 @@ pub enum Kind {
     WebApplication = 15,
     /// A join rule.
     JoinRule = 16,
+    /// A notification channel.
+    Channel = 17,
 }
 
 /// Identifies an object.

@@ -1,9 +1,10 @@
-//! Has every broker try a receiver or an identity provider, and shows what went wrong.
+//! Has every broker try a receiver, a channel or an identity provider, and shows what went wrong.
 
 use std::time::Duration;
 
 use axum::response::Response;
 use selvedge_api::access::{TestDirectory, TestedDirectory};
+use selvedge_api::channels::{TestChannel, TestedChannel};
 use selvedge_api::receivers::{TestRequest, Tested};
 use selvedge_broker_web::ask::{Answers, Refused};
 use selvedge_domain::spec::Kind;
@@ -21,6 +22,14 @@ pub(super) async fn receiver(visitor: &Visitor, name: &str) -> Result<Response, 
     let frame = Frame::new(visitor, "/console/receivers", name, format!("selvedge receiver test {}", quoted(name)));
     let about = "Each broker sends a test record of every kind.".to_owned();
     Ok(page(frame, Kind::Receiver, about, answers, |tested| tested.error))
+}
+
+pub(super) async fn channel(visitor: &Visitor, name: &str) -> Result<Response, Refused> {
+    let request = TestChannel { name: name.to_owned() };
+    let answers = visitor.ask.send::<TestedChannel>("POST", "/api/v1/channels/test", &request, TIMEOUT).await?;
+    let frame = Frame::new(visitor, crate::channels::PATH, name, format!("selvedge channel test {}", quoted(name)));
+    let about = "Each broker sends a test message. Mail goes to the alert recipients, or else to the sender.";
+    Ok(page(frame, Kind::Channel, about.to_owned(), answers, |tested| tested.error))
 }
 
 pub(super) async fn directory(visitor: &Visitor, name: &str) -> Result<Response, Refused> {

@@ -71,7 +71,7 @@ enum Form {
 #[derive(Debug, clap::Args)]
 pub struct Get {
     /// App (or Segment), Policy, Group, Region, Zone, ConnectorGroup, SegmentGroup, Receiver, Directory, Posture, Site,
-    /// Workload, JoinRule, Software, PortalGroup or WebApplication (default: all)
+    /// Workload, Channel, JoinRule, Software, PortalGroup or WebApplication (default: all)
     #[arg(value_parser = kind)]
     kind: Option<Kind>,
     /// Name of one object of that kind
@@ -105,7 +105,7 @@ pub struct Diff {
 #[derive(Debug, clap::Args)]
 pub struct Delete {
     /// App (or Segment), Policy, Group, Region, Zone, ConnectorGroup, SegmentGroup, Receiver, Directory, Posture, Site,
-    /// Workload, JoinRule, Software, PortalGroup or WebApplication
+    /// Workload, Channel, JoinRule, Software, PortalGroup or WebApplication
     #[arg(value_parser = kind)]
     pub kind: Kind,
     #[command(flatten)]
@@ -279,6 +279,15 @@ fn changes(answer: &ApplyAnswer) -> Vec<(Key, String)> {
 }
 
 pub(super) async fn all(client: &Client, query: &[(&str, String)]) -> anyhow::Result<ObjectList> {
+    if query.iter().all(|(name, _)| *name != "kind") {
+        let mut with_new_kinds = query.to_vec();
+        with_new_kinds.push(("all_kinds", true.to_string()));
+        match client.read("/api/v1/objects", &with_new_kinds).await {
+            // Older brokers know neither the parameter nor those kinds.
+            Err(Error::Refused { status: 400 | 422, .. }) => {}
+            answer => return Ok(answer?),
+        }
+    }
     Ok(client.read("/api/v1/objects", query).await?)
 }
 
@@ -356,6 +365,8 @@ fn summary(object: &Object) -> String {
             format!("{}{protocol}{}", receiver.address, if receiver.uses_tls() { " over TLS" } else { "" })
         }
         Object::Directory(directory) => format!("signs in at {}", directory.issuer),
+        Object::Channel(channel) if channel.is_mail() => format!("mail through {}", channel.server),
+        Object::Channel(channel) => output::cell(&channel.channel_type()),
         Object::JoinRule(rule) => {
             let (kind, name) = rule.target().map(|(kind, name)| (kind.as_str(), name)).unwrap_or_default();
             format!("{} joins as {kind} of {name}", rule.issuer)

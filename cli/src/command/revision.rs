@@ -15,7 +15,7 @@ use crate::{NO, output};
 
 /// Kinds that a rollback leaves alone: they have secrets, of which no earlier versions are kept, or would bring back
 /// trust that was withdrawn.
-const KEPT: [Kind; 3] = [Kind::Receiver, Kind::Directory, Kind::JoinRule];
+const KEPT: [Kind; 4] = [Kind::Receiver, Kind::Channel, Kind::Directory, Kind::JoinRule];
 
 #[derive(Debug, clap::Subcommand)]
 pub enum Revision {
@@ -40,7 +40,7 @@ pub enum Revision {
         /// The later revision; by default the current one
         to: Option<u64>,
     },
-    /// Restore the configuration of an earlier revision, except receivers, directories and join rules
+    /// Restore the configuration of an earlier revision, except receivers, channels, directories and join rules
     Rollback {
         /// The earlier revision
         to: u64,

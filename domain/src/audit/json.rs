@@ -155,6 +155,7 @@ pub fn row(event: &Event) -> Value {
             "vouched_epoch": r.vouched_epoch,
         }),
         Event::SoftwarePut(r) => with_id(json!(r.spec), id(r.id)),
+        Event::ChannelPut(r) => with_id(json!(r.spec), id(r.id)),
         Event::JoinRulePut(r) => {
             let mut fields = with_id(json!(r.spec), id(r.id));
             fields["made_by"] = maker(&r.maker).into();
@@ -229,6 +230,7 @@ fn table(number: u32) -> &'static str {
         Some(Table::Segment) => "segment",
         Some(Table::Policy) => "policy",
         Some(Table::Receiver) => "receiver",
+        Some(Table::Channel) => "channel",
         Some(Table::User) => "user",
         Some(Table::Group) => "group",
         Some(Table::Directory) => "directory",

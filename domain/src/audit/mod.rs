@@ -185,6 +185,7 @@ listed! {
     PortalGroup PortalGroupPut "PortalGroup", WebApplication WebApplicationPut "WebApplication",
     Account AccountPut "account", PortalToken PortalTokenPut "portal token", JoinRule JoinRulePut "JoinRule",
     Ephemeral EphemeralPut "ephemeral identity",
+    Channel ChannelPut "Channel",
     Posture PosturePut "Posture",
     DeviceFacts DeviceFactsPut "device facts",
     AccessRequest AccessRequestPut "access request",

@@ -30,7 +30,7 @@ pub struct Apply {
 #[derive(Clone, PartialEq, prost::Message)]
 pub struct ApplyPut {
     /// The object.
-    #[prost(oneof = "spec::Object", tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 18")]
+    #[prost(oneof = "spec::Object", tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 18, 19")]
     pub object: Option<spec::Object>,
     /// Compiled form of a policy; none for other objects.
     #[prost(message, optional, tag = "16")]
@@ -46,8 +46,11 @@ impl ApplyPut {
         Self { object: Some(object), compiled, secrets: Vec::new() }
     }
 
-    /// Returns true if it has a protocol or condition that rules version 4 added.
+    /// Returns true if it has a kind, protocol or condition that rules version 4 added.
     pub(super) fn needs_version_4(&self) -> bool {
+        if matches!(&self.object, Some(spec::Object::Channel(_))) {
+            return true;
+        }
         if matches!(&self.object, Some(spec::Object::Receiver(it)) if it.protocol == spec::Protocol::S3 as i32) {
             return true;
         }

@@ -14,8 +14,8 @@ use crate::state::{IndexKey, State, Table, TableSnapshot};
 
 use super::rollback::Rollback;
 use super::{
-    Draft, agent, check_name, directory, invalid, join_rule, lifetime, local_group, not_found, portal, posture,
-    publish, reference, revision, secret, site, user_list,
+    Draft, agent, channel, check_name, directory, invalid, join_rule, lifetime, local_group, not_found, portal,
+    posture, publish, reference, revision, secret, site, user_list,
 };
 
 pub(super) fn apply(draft: &mut Draft, change: &Apply) -> Result<(), Rejected> {
@@ -107,7 +107,7 @@ pub(super) fn apply(draft: &mut Draft, change: &Apply) -> Result<(), Rejected> {
 
 fn rank(kind: Kind) -> u8 {
     match kind {
-        Kind::Region => 0,
+        Kind::Region | Kind::Channel => 0,
         Kind::Zone | Kind::Receiver | Kind::Directory | Kind::Posture | Kind::Site | Kind::PortalGroup => 1,
         Kind::ConnectorGroup | Kind::Workload | Kind::Software => 2,
         Kind::SegmentGroup | Kind::Group => 3,
@@ -134,6 +134,7 @@ fn table_of(kind: Kind) -> Table {
         Kind::PortalGroup => Table::PortalGroup,
         Kind::WebApplication => Table::WebApplication,
         Kind::JoinRule => Table::JoinRule,
+        Kind::Channel => Table::Channel,
     }
 }
 
@@ -151,6 +152,7 @@ fn delete(draft: &mut Draft, key: &spec::Key) -> Result<(), Rejected> {
         }
         Kind::Policy => state.find::<rows::Policy>(name).map(|row| row.id()),
         Kind::Receiver => state.find::<rows::Receiver>(name).map(|row| row.id()),
+        Kind::Channel => state.find::<rows::Channel>(name).map(|row| row.id()),
         Kind::Posture => state.find::<rows::Posture>(name).map(|row| row.id()),
         Kind::Site => state.find::<rows::Site>(name).map(|row| row.id()),
         Kind::Workload => state.find::<rows::Placement>(name).map(|row| row.id()),
@@ -296,6 +298,7 @@ fn put(
         Object::PortalGroup(group) => portal::put_group(draft, group)?,
         Object::WebApplication(application) => portal::put_application(draft, application)?,
         Object::JoinRule(rule) => join_rule::put(draft, rule)?,
+        Object::Channel(written) => channel::put(draft, written)?,
     }
     Ok(())
 }
@@ -311,6 +314,10 @@ fn check_secrets_stay(draft: &Draft, new: &Object, entered: &[SealedField]) -> R
         Object::Directory(new) => {
             let Some(old) = draft.state.find::<rows::Directory>(name) else { return Ok(()) };
             (old.id(), old.login.is_some_and(|old| new.leads_elsewhere(&old)), "identity provider changes")
+        }
+        Object::Channel(new) if new.secret_field().is_some() => {
+            let Some(old) = draft.state.find::<rows::Channel>(name) else { return Ok(()) };
+            (old.id(), new.leads_elsewhere(&old.spec), "server or TLS settings change")
         }
         _ => return Ok(()),
     };

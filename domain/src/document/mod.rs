@@ -20,7 +20,7 @@ use crate::spec::{Kind, Object};
 pub use places::{known_region, known_region_names};
 
 /// Every kind that `kind:` accepts.
-pub const KINDS: [Kind; 16] = [
+pub const KINDS: [Kind; 17] = [
     Kind::Region,
     Kind::Zone,
     Kind::ConnectorGroup,
@@ -37,6 +37,7 @@ pub const KINDS: [Kind; 16] = [
     Kind::PortalGroup,
     Kind::WebApplication,
     Kind::JoinRule,
+    Kind::Channel,
 ];
 
 /// What has its own `list` command, and is sometimes mistaken for a kind.
@@ -156,6 +157,7 @@ impl Document<'_> {
             Kind::Site => Object::Site(self.fields(kind, kind_line, fields)?),
             Kind::Workload => Object::Workload(self.fields(kind, kind_line, fields)?),
             Kind::Software => Object::Software(Box::new(self.fields(kind, kind_line, fields)?)),
+            Kind::Channel => Object::Channel(Box::new(self.fields(kind, kind_line, fields)?)),
             Kind::JoinRule => Object::JoinRule(Box::new(self.fields(kind, kind_line, fields)?)),
             Kind::PortalGroup => Object::PortalGroup(self.fields(kind, kind_line, fields)?),
             Kind::WebApplication => Object::WebApplication(Box::new(self.fields(kind, kind_line, fields)?)),
@@ -267,6 +269,7 @@ pub fn yaml(object: &Object) -> Result<String, serde_yaml_ng::Error> {
         Object::Site(object) => serde_yaml_ng::to_value(object),
         Object::Workload(object) => serde_yaml_ng::to_value(object),
         Object::Software(object) => serde_yaml_ng::to_value(object),
+        Object::Channel(object) => serde_yaml_ng::to_value(object),
         Object::JoinRule(object) => serde_yaml_ng::to_value(object),
         Object::PortalGroup(object) => serde_yaml_ng::to_value(object),
         Object::WebApplication(object) => serde_yaml_ng::to_value(object),

@@ -12,6 +12,7 @@ fn names(kind: Kind) -> &'static [&'static str] {
     match kind {
         Kind::Receiver => &["token", "password", "tls_key"],
         Kind::Directory => &["client_secret"],
+        Kind::Channel => &["url", "password"],
         _ => &[],
     }
 }
@@ -90,6 +91,7 @@ pub(super) fn conceal(object: &mut Object) {
     };
     match object {
         Object::Receiver(receiver) => receiver.secrets().into_iter().for_each(|(_, secret)| conceal(secret)),
+        Object::Channel(channel) => channel.secrets().into_iter().for_each(|(_, secret)| conceal(secret)),
         Object::Directory(directory) => directory.secrets().into_iter().for_each(|(_, secret)| conceal(secret)),
         _ => {}
     }

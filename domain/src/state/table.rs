@@ -158,6 +158,8 @@ tables! {
     Readmission = 52: rows::Readmission,
     /// Ranges of IDs that restores have lost.
     LostIds = 53: rows::LostIds,
+    /// Notification channels.
+    Channel = 54: rows::Channel,
 }
 
 /// A secondary index key of a row.

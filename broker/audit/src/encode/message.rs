@@ -9,6 +9,7 @@ use selvedge_storage::audit::Record as Stored;
 use serde_json::{Value, json};
 
 use super::Entry;
+use crate::chat::{self, Link, without_links};
 
 const HOUR_MS: u64 = 3_600_000;
 
@@ -30,30 +31,10 @@ pub(super) fn text(format: Format, entry: &Entry<'_>, record: &Value) -> Option<
     let title = format!("{who} requests access to {target} for {hours} h");
     let mut said = vec![title.clone()];
     said.extend((!reason.trim().is_empty()).then(|| format!("Reason: {reason}")));
+    let answer = Link { label: "Approve or deny", url: link.clone() };
     let body = match format {
-        Format::Slack => {
-            let answer = format!("<{link}|Approve or deny>");
-            let section = |text: Value| json!({ "type": "section", "text": text });
-            let plain = |text: &String| section(json!({ "type": "plain_text", "text": slack(text), "emoji": false }));
-            let blocks = said.iter().map(plain).chain([section(json!({ "type": "mrkdwn", "text": answer }))]);
-            // For notifications, and for products that take Slack's webhooks but not its blocks. These read Markdown.
-            let lines: Vec<String> = said.iter().map(|text| without_links(&slack(text))).collect();
-            let text = format!("{}\n{answer}", lines.join("\n> "));
-            json!({ "text": text, "blocks": blocks.collect::<Value>() })
-        }
-        Format::Teams => json!({
-            "type": "message",
-            "attachments": [{
-                "contentType": "application/vnd.microsoft.card.adaptive",
-                "content": {
-                    "$schema": "http://adaptivecards.io/schemas/adaptive-card.json",
-                    "type": "AdaptiveCard",
-                    "version": "1.4",
-                    "body": said.iter().zip(["Bolder", "Default"]).map(teams).collect::<Value>(),
-                    "actions": [{ "type": "Action.OpenUrl", "title": "Approve or deny", "url": link }],
-                },
-            }],
-        }),
+        Format::Slack => chat::slack(&said, Some(&answer)),
+        Format::Teams => chat::teams(&said, Some(&answer)),
         Format::ServiceNow => json!({
             "short_description": service_now(&title),
             "description": format!("Approve or deny: {link}\n\n{}", service_now(&said.join("\n"))),
@@ -63,22 +44,6 @@ pub(super) fn text(format: Format, entry: &Entry<'_>, record: &Value) -> Option<
         _ => return None,
     };
     Some(body.to_string())
-}
-
-/// Escapes what Slack would take as markup.
-fn slack(text: &str) -> String {
-    text.replace('&', "&amp;").replace('<', "&lt;").replace('>', "&gt;")
-}
-
-/// Breaks what Markdown, or a program that looks for URLs, would turn into a link.
-fn without_links(text: &str) -> String {
-    text.replace("](", "] (").replace("://", ": //")
-}
-
-/// Unlike a `TextBlock`, a `TextRun` is not read as Markdown. Both expand `{{DATE(..)}}`.
-fn teams((text, weight): (&String, &str)) -> Value {
-    let text = text.replace("{{", "{ {");
-    json!({ "type": "RichTextBlock", "inlines": [{ "type": "TextRun", "weight": weight, "text": text }] })
 }
 
 /// Journal fields and e-mails, to which descriptions are often copied, show what follows `[code]` as HTML, and URLs as links.

@@ -7,7 +7,7 @@ use selvedge_domain::spec::Object;
 use super::ObjectForm;
 use crate::form::{Mistake, Values};
 
-pub(super) const SECRETS: [&str; 3] = ["client_secret", "token", "password"];
+pub(super) const SECRETS: [&str; 4] = ["client_secret", "token", "password", "url"];
 
 /// Tells versions of an object apart.
 pub(super) fn fingerprint(object: &Object) -> String {
@@ -30,6 +30,9 @@ pub(super) fn against_stored(
     let unchanged = stored.filter(|object| fingerprint(object) == values.one("opened"));
     let before = unchanged.and_then(|object| form.values(object)).ok_or_else(|| Mistake::at("", stale))?;
     let secrets = || SECRETS.into_iter().filter(|key| !before.one(key).is_empty());
+    if values.one("type") == "mail" && values.one("user").is_empty() {
+        return Ok(secrets().map(|key| format!("The stored {key} will be deleted")).collect());
+    }
     // The admin API keeps a secret that is left out.
     if let Some(key) = secrets().find(|key| values.one(key).is_empty()) {
         return Err(Mistake::at(

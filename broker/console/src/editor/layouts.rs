@@ -16,7 +16,7 @@ pub(crate) struct ObjectForm {
     pub(super) layout: Layout,
 }
 
-pub(super) const ALL: [ObjectForm; 14] = [
+pub(super) const ALL: [ObjectForm; 15] = [
     form(Kind::Segment, "application", "/console/applications", SEGMENT),
     form(Kind::SegmentGroup, "application group", "/console/groups", &[section("", &[NAME])]),
     form(Kind::WebApplication, "web application", "/console/browser-access", WEB_APPLICATION),
@@ -31,7 +31,11 @@ pub(super) const ALL: [ObjectForm; 14] = [
     form(Kind::Zone, "DNS zone", "/console/sites", ZONE),
     form(Kind::Directory, "identity provider", "/console/directories", DIRECTORY),
     form(Kind::Receiver, "receiver", "/console/receivers", RECEIVER),
+    form(Kind::Channel, "channel", crate::channels::PATH, CHANNEL),
 ];
+
+/// A channel of the type `mail` has little in common with the others.
+pub(super) const MAIL_SERVER: ObjectForm = form(Kind::Channel, "mail server", crate::channels::PATH, MAIL_CHANNEL);
 
 const fn form(kind: Kind, noun: &'static str, section: &'static str, layout: Layout) -> ObjectForm {
     ObjectForm { kind, noun, section, layout }
@@ -396,6 +400,63 @@ const DIRECTORY: Layout = &[
         ],
     ),
 ];
+
+const CHANNEL: Layout = &[
+    section(
+        "",
+        &[
+            NAME,
+            required(
+                "type",
+                "Type",
+                Choice(&[
+                    ("slack", "Slack (incoming webhook)"),
+                    ("teams", "Microsoft Teams (workflow)"),
+                    ("webhook", "Webhook (JSON)"),
+                    ("heartbeat", "Heartbeat (outside monitor)"),
+                ]),
+                "",
+            ),
+            required("url", "URL", Secret, "Paste the whole URL from that service. It is stored encrypted"),
+        ],
+    ),
+    folded("Advanced", "", &[CHANNEL_CA]),
+];
+
+const MAIL_CHANNEL: Layout = &[
+    section(
+        "",
+        &[
+            NAME,
+            required("type", "Type", Choice(&[("mail", "Mail (SMTP)")]), ""),
+            required("server", "SMTP server", Text, "For example, smtp.example.com:587"),
+            optional(
+                "tls",
+                "Encryption",
+                Choice(&[
+                    ("", "TLS, chosen by port"),
+                    ("starttls", "STARTTLS"),
+                    ("implicit", "Implicit TLS"),
+                    ("none", "None"),
+                ]),
+                "",
+            ),
+            optional("user", "User", Text, "Leave empty if the server needs no authentication"),
+            optional("password", "Password", Secret, ""),
+            required("from", "Sender", Text, "For example, IT <it@example.com>"),
+            optional(
+                "to",
+                "Alert recipients",
+                Words,
+                "They also get access requests for applications without owners. If empty, no alerts are mailed",
+            ),
+        ],
+    ),
+    folded("Advanced", "", &[CHANNEL_CA]),
+];
+
+const CHANNEL_CA: Field =
+    optional("tls_ca", "Certificate authority (CA)", Lines, "In PEM format. Needed if the server uses a private CA");
 
 const RECEIVER: Layout = &[
     section(

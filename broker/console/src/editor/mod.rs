@@ -62,7 +62,7 @@ pub(super) async fn open(visitor: Visitor, Query(mut values): Query<Values>) -> 
     let name = values.one("existing").to_owned();
     let kind = values.one("kind").to_owned();
     let as_text = || Redirect::to(&link("/console/policies/edit", &[("kind", &kind), ("name", &name)])).into_response();
-    let form = form_of(&values).filter(|_| visitor.may(Permission::Manage)).ok_or_else(as_text)?;
+    let mut form = form_of(&values).filter(|_| visitor.may(Permission::Manage)).ok_or_else(as_text)?;
     let stored = stored(&visitor.ask, form.kind, &name).await.map_err(Refused::page)?;
     if name.is_empty() {
         Guide::preset(&mut values);
@@ -76,6 +76,9 @@ pub(super) async fn open(visitor: Visitor, Query(mut values): Query<Values>) -> 
         }
     } else {
         let object = stored.ok_or_else(as_text)?;
+        if matches!(&object, Object::Channel(channel) if channel.is_mail()) {
+            form = &layouts::MAIL_SERVER;
+        }
         values = form.values(&object).ok_or_else(as_text)?;
         values.add("opened", &checks::fingerprint(&object));
         values.add("kind", &kind);
@@ -145,7 +148,12 @@ pub(super) async fn preview(visitor: Visitor, Form(values): Form<Values>) -> Res
 }
 
 fn form_of(values: &Values) -> Option<&'static ObjectForm> {
-    ObjectForm::of(selvedge_api::named(values.one("kind")).ok()?)
+    let kind: Kind = selvedge_api::named(values.one("kind")).ok()?;
+    if kind == Kind::Channel && values.one("type") == "mail" {
+        Some(&layouts::MAIL_SERVER)
+    } else {
+        ObjectForm::of(kind)
+    }
 }
 
 async fn stored(ask: &Ask, kind: Kind, name: &str) -> Result<Option<Object>, Refused> {

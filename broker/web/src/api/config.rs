@@ -21,7 +21,7 @@ use super::objects::{all, changed_by, of_kind};
 use super::preview::{self, Preview};
 use super::surprises::surprises;
 use super::unresolved::{misspelt, unresolved, unresolved_in, with_similar};
-use super::{directories, receivers, revisions, sealing};
+use super::{channels, directories, receivers, revisions, sealing};
 use crate::auth::Caller;
 use crate::change::Wanted;
 use crate::input::{Input, Params};
@@ -40,6 +40,9 @@ pub(super) struct Which {
     name: Option<String>,
     /// As they were at this policy revision.
     revision: Option<u64>,
+    /// Without `kind`: also list the kinds that were added after cluster version 3, which older programs cannot read.
+    #[serde(default)]
+    all_kinds: bool,
 }
 
 /// Lists configuration objects, in the format that `apply` accepts.
@@ -57,6 +60,9 @@ fn matching(state: Arc<Applied>, which: Which) -> Result<ObjectList, Problem> {
         None => state,
     };
     let mut objects = of_kind(&state, which.kind);
+    if which.kind.is_none() && !which.all_kinds {
+        objects.retain(|object| object.key().kind <= Kind::JoinRule);
+    }
     let name = which.name.map(|name| name.to_lowercase());
     if let Some(name) = name {
         // A local group with a twin is listed as `local/NAME`.
@@ -268,6 +274,9 @@ fn build(state: &Applied, sealer: &Secrets, mut request: ApplyRequest) -> Result
             }
             Some(Object::Directory(directory)) => {
                 directories::prepare(state, sealer, directory).map(|sealed| put.secrets = sealed)
+            }
+            Some(Object::Channel(channel)) => {
+                channels::prepare(state, sealer, channel).map(|sealed| put.secrets = sealed)
             }
             Some(Object::JoinRule(rule)) => {
                 issuer_keys::check(rule).map_err(|why| format!("join rule `{}`: {why}", rule.name))

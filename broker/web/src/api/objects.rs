@@ -6,7 +6,7 @@ use selvedge_domain::spec::{self, Kind, Object};
 use selvedge_domain::state::Table;
 use selvedge_domain::{Envelope, Event, Id, State, policy};
 
-use super::{directories, receivers};
+use super::{channels, directories, receivers};
 use crate::spelling;
 
 /// The objects changed by the events of one command.
@@ -27,6 +27,7 @@ pub(super) fn changed_by(events: Vec<Envelope>) -> Vec<ObjectChange> {
             Event::SitePut(row) => (Kind::Site, row.name, row.id),
             Event::PlacementPut(row) => (Kind::Workload, row.name, row.id),
             Event::SoftwarePut(row) => (Kind::Software, row.spec.name, row.id),
+            Event::ChannelPut(row) => (Kind::Channel, row.spec.name, row.id),
             Event::JoinRulePut(row) => (Kind::JoinRule, row.spec.name, row.id),
             Event::PortalGroupPut(row) => (Kind::PortalGroup, row.spec.name, row.id),
             Event::WebApplicationPut(row) => (Kind::WebApplication, row.spec.name, row.id),
@@ -59,6 +60,7 @@ pub(super) fn kind_of_table(number: u32) -> Option<Kind> {
         Table::Software => Some(Kind::Software),
         Table::PortalGroup => Some(Kind::PortalGroup),
         Table::WebApplication => Some(Kind::WebApplication),
+        Table::Channel => Some(Kind::Channel),
         Table::JoinRule => Some(Kind::JoinRule),
         Table::Posture => Some(Kind::Posture),
         Table::Group => Some(Kind::Group),
@@ -137,6 +139,7 @@ pub(super) fn of_kind(state: &State, kind: Option<Kind>) -> Vec<Object> {
     objects.extend(state.rows::<rows::PortalGroup>().map(|row| Object::PortalGroup(row.spec)));
     objects.extend(state.rows::<rows::WebApplication>().map(|row| Object::WebApplication(row.spec.into())));
     objects.extend(state.rows::<rows::JoinRule>().map(|row| Object::JoinRule(row.spec.into())));
+    objects.extend(state.rows::<rows::Channel>().map(|row| Object::Channel(channels::shown(state, &row).into())));
     objects.retain(|object| kind.is_none_or(|kind| kind == object.key().kind));
     objects.sort_by_cached_key(Object::key);
     objects

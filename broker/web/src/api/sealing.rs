@@ -66,6 +66,9 @@ pub(super) fn check_keys(state: &State, objects: &mut [Object]) -> Result<(), Pr
             Object::Receiver(receiver) => {
                 (SecretScope::Brokers, receiver.secrets().into_iter().any(|(_, secret)| is_entered(secret)))
             }
+            Object::Channel(channel) => {
+                (SecretScope::Brokers, channel.secrets().into_iter().any(|(_, secret)| is_entered(secret)))
+            }
             Object::Directory(directory) => {
                 (SecretScope::Web, directory.secrets().into_iter().any(|(_, secret)| is_entered(secret)))
             }

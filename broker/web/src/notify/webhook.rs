@@ -1,0 +1,65 @@
+//! Channels that are a URL: Slack, Teams, webhooks and heartbeats.
+
+use reqwest::Url;
+use rustls::{ClientConfig, RootCertStore};
+use selvedge_broker_audit::chat;
+use selvedge_broker_core::authorities;
+use selvedge_domain::spec::{Channel, ChannelType};
+use selvedge_proto::{cause, http_client, outbound};
+
+use super::destination::is_loopback;
+use super::{Error, Message};
+
+pub(crate) struct Webhook {
+    channel_type: ChannelType,
+    url: Url,
+    /// `host:port`.
+    address: String,
+    /// None for `http://`.
+    roots: Option<RootCertStore>,
+}
+
+impl Webhook {
+    pub(super) fn new(channel: &Channel, url: &str) -> Result<Self, Error> {
+        let invalid = || Error::setting("url", "must be a whole URL that starts with https://");
+        let url = Url::parse(url.trim()).map_err(|_| invalid())?;
+        let (host, port) = url.host_str().zip(url.port_or_known_default()).ok_or_else(invalid)?;
+        let roots = match url.scheme() {
+            "https" => Some(authorities::roots(&channel.tls_ca).map_err(|why| Error::setting("tls_ca", why))?),
+            "http" if is_loopback(host) => None,
+            _ => return Err(invalid()),
+        };
+        let address = format!("{host}:{port}");
+        Ok(Self { channel_type: channel.channel_type(), url, address, roots })
+    }
+
+    /// Follows no redirect, and does not read the response's body: it may come from any server that a broker can reach.
+    pub(super) async fn send(self, message: &Message) -> Result<(), Error> {
+        let Self { channel_type, url, address, roots } = self;
+        let proxy = outbound::proxy_for(&address).await.map_err(|error| Error::Send(cause::describe(&error)))?;
+        let client = match roots {
+            Some(roots) => {
+                let tls = ClientConfig::builder().with_root_certificates(roots).with_no_client_auth();
+                match proxy {
+                    Some(proxy) => proxy.apply(http_client::direct(tls)).map_err(failure)?,
+                    None => http_client::direct(tls),
+                }
+            }
+            None => http_client::plain(),
+        };
+        let client = client.http1_only().build().map_err(failure)?;
+        let link = message.link.as_ref();
+        let request = match channel_type {
+            ChannelType::Heartbeat => client.get(url),
+            ChannelType::Slack => client.post(url).json(&chat::slack(&message.as_chat_lines(), link)),
+            ChannelType::Teams => client.post(url).json(&chat::teams(&message.as_chat_lines(), link)),
+            ChannelType::Webhook | ChannelType::Mail => client.post(url).json(&message.as_json()),
+        };
+        let status = request.send().await.map_err(failure)?.status();
+        if status.is_success() { Ok(()) } else { Err(Error::Status(status)) }
+    }
+}
+
+fn failure(error: reqwest::Error) -> Error {
+    Error::Send(http_client::cause(&error))
+}
