@@ -98,6 +98,30 @@ groups:
           summary: "the clock of {{ $labels.instance }} differs from cluster time by {{ $value }} s"
           runbook: runbooks/SE0403.md
 
+  - name: selvedge-availability
+    rules:
+      - alert: SelvedgeConnectorGroupDown
+        expr: max by (job, kind) (selvedge_unavailable{kind="connector_group"}) > 0
+        for: 1m
+        labels: {severity: page}
+        annotations:
+          summary: "connector groups without a connector online: {{ $value }}"
+          runbook: runbooks/SE0425.md
+      - alert: SelvedgeMachineOffline
+        expr: max by (job, kind) (selvedge_unavailable{kind=~"connector|gateway|portal|agent"}) > 0
+        for: 1m
+        labels: {severity: ticket}
+        annotations:
+          summary: "{{ $labels.kind }}s offline: {{ $value }}"
+          runbook: runbooks/SE0425.md
+      - alert: SelvedgeApplicationUnreachable
+        expr: max by (job, kind) (selvedge_unavailable{kind="application"}) > 0
+        for: 1m
+        labels: {severity: ticket}
+        annotations:
+          summary: "applications that no connector reaches: {{ $value }}"
+          runbook: runbooks/SE0425.md
+
   - name: selvedge-disk
     rules:
       - alert: SelvedgeDiskFills

@@ -463,3 +463,51 @@ tests:
             exp_annotations:
               summary: "identities are still quarantined after a restore"
               runbook: runbooks/SE0421.md
+  - name: SelvedgeConnectorGroupDown
+    interval: 15s
+    input_series:
+      - series: 'selvedge_unavailable{job="selvedge",instance="b1:9443",kind="connector_group"}'
+        values: 0x4 2x20
+      - series: 'selvedge_unavailable{job="selvedge",instance="b2:9443",kind="connector_group"}'
+        values: 0x4 2x20
+    alert_rule_test:
+      - {alertname: SelvedgeConnectorGroupDown, eval_time: 2m, exp_alerts: []}
+      - alertname: SelvedgeConnectorGroupDown
+        eval_time: 3m
+        exp_alerts:
+          - exp_labels: {job: "selvedge", kind: "connector_group", severity: "page"}
+            exp_annotations:
+              summary: "connector groups without a connector online: 2"
+              runbook: runbooks/SE0425.md
+  - name: SelvedgeMachineOffline
+    interval: 15s
+    input_series:
+      - series: 'selvedge_unavailable{job="selvedge",instance="b1:9443",kind="connector"}'
+        values: 0x4 2x20
+      - series: 'selvedge_unavailable{job="selvedge",instance="b2:9443",kind="connector"}'
+        values: 0x4 2x20
+    alert_rule_test:
+      - {alertname: SelvedgeMachineOffline, eval_time: 2m, exp_alerts: []}
+      - alertname: SelvedgeMachineOffline
+        eval_time: 3m
+        exp_alerts:
+          - exp_labels: {job: "selvedge", kind: "connector", severity: "ticket"}
+            exp_annotations:
+              summary: "connectors offline: 2"
+              runbook: runbooks/SE0425.md
+  - name: SelvedgeApplicationUnreachable
+    interval: 15s
+    input_series:
+      - series: 'selvedge_unavailable{job="selvedge",instance="b1:9443",kind="application"}'
+        values: 0x4 2x20
+      - series: 'selvedge_unavailable{job="selvedge",instance="b2:9443",kind="application"}'
+        values: 0x4 2x20
+    alert_rule_test:
+      - {alertname: SelvedgeApplicationUnreachable, eval_time: 2m, exp_alerts: []}
+      - alertname: SelvedgeApplicationUnreachable
+        eval_time: 3m
+        exp_alerts:
+          - exp_labels: {job: "selvedge", kind: "application", severity: "ticket"}
+            exp_annotations:
+              summary: "applications that no connector reaches: 2"
+              runbook: runbooks/SE0425.md

@@ -78,6 +78,9 @@ pub enum Record {
     /// A count of the requests that an overloaded broker has shed.
     #[serde(rename = "broker.overload")]
     BrokerOverload(BrokerOverload),
+    /// Something went down, or its outage ended.
+    #[serde(rename = "availability.change")]
+    AvailabilityChange(AvailabilityChange),
     /// Records that a log receiver will never get.
     #[serde(rename = "export.gap")]
     ExportGap(ExportGap),
@@ -87,7 +90,7 @@ pub enum Record {
 }
 
 /// All kinds of records, and `seal`, which only receivers get.
-pub const KINDS: [&str; 22] = [
+pub const KINDS: [&str; 23] = [
     "session.open",
     "session.move",
     "session.traffic",
@@ -107,6 +110,7 @@ pub const KINDS: [&str; 22] = [
     "access.requested",
     "edge.strangers",
     "broker.overload",
+    "availability.change",
     "export.gap",
     "journal.gap",
     "seal",
@@ -135,6 +139,7 @@ impl Record {
             Self::AccessRequested(_) => "access.requested",
             Self::Strangers(_) => "edge.strangers",
             Self::BrokerOverload(_) => "broker.overload",
+            Self::AvailabilityChange(_) => "availability.change",
             Self::ExportGap(_) => "export.gap",
             Self::JournalGap(_) => "journal.gap",
         }
@@ -653,6 +658,21 @@ pub struct ShedCaller {
     pub source: Option<String>,
     /// At least this many of its requests were shed.
     pub count: u64,
+}
+
+/// Something went down, or its outage ended. Only the leader writes these.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct AvailabilityChange {
+    /// `connector`, `connector_group`, `gateway`, `portal`, `agent`, `broker` or `application`.
+    pub object: String,
+    /// Its ID; for a broker, the node ID.
+    pub object_id: String,
+    /// Its name when it went down.
+    pub object_name: String,
+    /// `down`, `up`, or `removed` if it was taken out of service while down.
+    pub status: String,
+    /// When the outage was first noticed: cluster time in milliseconds.
+    pub since_ms: Option<u64>,
 }
 
 /// Records that a log receiver will never get.

@@ -23,7 +23,7 @@ use tonic::Status;
 use tower::ServiceExt as _;
 
 use crate::Context;
-use crate::api::own_health;
+use crate::api::health;
 use crate::listener::Source;
 
 /// How long another broker may take: a page is shown without those that take longer.
@@ -67,11 +67,8 @@ impl admin_server::Admin for AdminService {
     async fn findings(&self, request: tonic::Request<FindingsRequest>) -> Result<tonic::Response<AskReply>, Status> {
         Caller::of(&request)?;
         let (context, _) = self.0.get().cloned().ok_or_else(|| Status::unavailable("this broker is starting"))?;
-        let unreachable = crate::api::network_health::unreachable(&context).await;
-        let all =
-            move || serde_json::json!(Vec::from_iter(own_health::findings(&context).into_iter().chain(unreachable)));
-        let found = tokio::task::spawn_blocking(all).await;
-        let body = found.map_err(|error| Status::internal(error.to_string()))?.to_string().into_bytes();
+        let found = health::of_this_broker(context).await.map_err(|error| Status::internal(error.to_string()))?;
+        let body = serde_json::json!(found).to_string().into_bytes();
         Ok(tonic::Response::new(AskReply { status: StatusCode::OK.as_u16().into(), body }))
     }
 }

@@ -74,12 +74,19 @@ pub(super) fn event(of: &Entry<'_>, host: &str, record: &Value) -> Value {
             });
             Meaning { status: FAILURE, ..logged(BASE_EVENT, (99, kind), attributes) }
         }
+        "availability.change" => {
+            let reason = fields.text("/status");
+            let status = if reason == Some("down") { FAILURE } else { SUCCESS };
+            let attributes = json!({ "start_time": fields.number("/since_ms", i64::MAX) });
+            Meaning { status, reason, ..logged(BASE_EVENT, (99, kind), attributes) }
+        }
         "seal" => logged(EVENT_LOG, (99, "Seal"), json!({ "log_name": of.stream, "log_provider": PRODUCT })),
         "" => logged(BASE_EVENT, UNKNOWN, json!({})),
         _ => logged(BASE_EVENT, (99, kind), json!({})),
     };
     let severity = match kind {
         "session.denials" | "export.gap" | "journal.gap" | "agent.alert" | "broker.overload" => (3, "Medium"),
+        "availability.change" if status == FAILURE => (3, "Medium"),
         _ if control == ALLOWED || control == LOGGED => (1, "Informational"),
         _ => (2, "Low"),
     };

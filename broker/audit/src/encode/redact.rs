@@ -11,11 +11,13 @@ use crate::journal::samples;
 const NEEDED: [&str; 1] = ["kind"];
 /// Fields whose content depends on the record.
 const OPEN: [&str; 5] = ["old", "new", "inputs", "candidates", "claims"];
-/// Fields of `callers`, each with the fields that identify a caller in the same way in other records.
-const CALLER_FIELDS: [(&str, [&str; 3]); 3] = [
-    ("principal", ["party", "party.principal", "actor"]),
-    ("name", ["party", "party.name", "actor_name"]),
-    ("source", ["party", "party.source", "source"]),
+/// Fields, each with those that identify the same thing in the same way in other records.
+const EQUIVALENTS: [(&str, [&str; 3]); 5] = [
+    ("callers.principal", ["party", "party.principal", "actor"]),
+    ("callers.name", ["party", "party.name", "actor_name"]),
+    ("callers.source", ["party", "party.source", "source"]),
+    ("object_id", ["connector", "agent", "segment"]),
+    ("object_name", ["connector_name", "agent_name", "segment_name"]),
 ];
 /// Bytes of a hash that are kept.
 const HASH_BYTES: usize = 16;
@@ -46,7 +48,7 @@ impl Redaction {
                     false => Err(Error(format!("`{name}`: no record has a field `{field}`"))),
                 }
             };
-            fields.iter().map(path).collect::<Result<Vec<_>, _>>().map(with_callers)
+            fields.iter().map(path).collect::<Result<Vec<_>, _>>().map(with_equivalents)
         };
         let key = hmac::Key::new(hmac::HMAC_SHA256, key);
         Ok(Self { drop: paths("drop", &receiver.drop)?, hash: paths("hash", &receiver.hash)?, key })
@@ -83,10 +85,10 @@ impl Redaction {
     }
 }
 
-/// Extends paths to `callers`, so that a receiver does not learn there what is hidden from it elsewhere.
-fn with_callers(mut paths: Vec<Vec<String>>) -> Vec<Vec<String>> {
-    for (field, equivalents) in CALLER_FIELDS {
-        let implied = vec!["callers".to_owned(), field.to_owned()];
+/// Extends paths to equivalent fields, so that a receiver does not learn there what is hidden from it elsewhere.
+fn with_equivalents(mut paths: Vec<Vec<String>>) -> Vec<Vec<String>> {
+    for (field, equivalents) in EQUIVALENTS {
+        let implied: Vec<String> = field.split('.').map(str::to_owned).collect();
         let is_hidden = paths.iter().any(|path| equivalents.contains(&path.join(".").as_str()));
         if is_hidden && !paths.iter().any(|path| implied.starts_with(path)) {
             paths.push(implied);
@@ -126,6 +128,14 @@ mod tests {
     use serde_json::json;
 
     use super::*;
+
+    #[test]
+    fn a_hidden_name_is_also_hidden_in_availability_records() {
+        let receiver = Receiver { drop: vec!["segment_name".to_owned()], ..Receiver::default() };
+        let mut record = json!({ "object_name": "payroll", "status": "down" });
+        Redaction::new(&receiver, b"").unwrap().apply(&mut record);
+        assert_eq!(record, json!({ "status": "down" }));
+    }
 
     #[test]
     fn fields_are_left_out_or_replaced_by_a_hash_that_depends_on_the_key() {

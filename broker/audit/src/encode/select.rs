@@ -56,7 +56,8 @@ impl Selection {
     /// Returns true if every record is wanted that a receiver without a filter gets.
     pub(super) fn takes_all(&self) -> bool {
         // A filter that lists every kind of an earlier build stays complete.
-        let is_optional = |kind: &str| INTERNAL.contains(&kind) || kind == "seal" || kind == "broker.overload";
+        let is_optional =
+            |kind: &str| INTERNAL.contains(&kind) || matches!(kind, "seal" | "broker.overload" | "availability.change");
         !self.reads_fields() && KINDS.iter().all(|kind| is_optional(kind) || self.takes_kind(kind))
     }
 

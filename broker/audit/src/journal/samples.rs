@@ -1,6 +1,6 @@
 //! One record of each kind, to try out receivers with.
 
-use selvedge_api::record::{BrokerOverload, ShedCaller};
+use selvedge_api::record::{AvailabilityChange, BrokerOverload, ShedCaller};
 use selvedge_domain::Id;
 use selvedge_domain::agent::{self, Alert, AlertKind, Flow, Program, Protocol, Side, Verdict};
 use serde_json::json;
@@ -214,6 +214,13 @@ pub fn samples(now_ms: u64) -> Vec<Record> {
                 source: Some(text("192.0.2.1")),
                 count: 1,
             }],
+        }),
+        Record::AvailabilityChange(AvailabilityChange {
+            object: text("connector"),
+            object_id: text("0-4"),
+            object_name: text("test"),
+            status: text("up"),
+            since_ms: Some(now_ms),
         }),
         Record::ExportGap(ExportGap {
             receiver: text("0-6"),

@@ -3,6 +3,8 @@
 //! Some of it only one broker knows: the leader how far members lag, each broker whether log receivers accept its own
 //! records. For the whole picture, ask every broker, and drop findings that have the same `kind` and `subject`.
 
+mod outages;
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
@@ -16,11 +18,12 @@ use selvedge_broker_core::routing::Routing;
 use selvedge_cluster::Status;
 use selvedge_domain::name::Host;
 use selvedge_domain::rows::{
-    Availability, Broker, Certificate, Connector, ConnectorGroup, Gateway, Portal, PortalGroup, Receiver, Segment,
-    Transport,
+    Availability, Broker, BrokerRole, Certificate, Connector, ConnectorGroup, Gateway, Portal, PortalGroup, Receiver,
+    Segment, Transport,
 };
 use selvedge_domain::segment::{Endpoint, Matched, SegmentIndex};
 use selvedge_domain::{Id, State as Applied};
+use tokio::task::JoinError;
 
 use super::ends::reports;
 use super::unresolved::unresolved;
@@ -28,6 +31,7 @@ use super::{
     access_health, agents, builds, certificate, gateways, identity_health, network_health, own_health, portals, some_of,
 };
 use crate::{Context, Problem};
+pub(crate) use outages::{Outage, Outages};
 
 /// A member that lags by more entries than this needs attention.
 const LAG_ENTRIES_MAX: u64 = 10_000;
@@ -59,47 +63,81 @@ async fn wait_for_reports(context: &Context) {
 fn examine(context: &Context, of_others: Vec<Finding>) -> Health {
     let (state, status) = (context.cluster.state(), context.cluster.status());
     let broker = state.broker(status.node).map(|broker| broker.name).unwrap_or_default();
-    if let Some(since_ms) = state.rolled_back_ms() {
-        use selvedge_domain::rolled_back::{CAUSE, CURE};
-        // Every machine is offline for this one reason.
-        let finding = Finding::new("cluster_rolled_back", "cluster", CAUSE, CURE).since(Some(since_ms));
+    // Either every machine is offline for one reason, or what this broker knows about them is out of date.
+    if let Some(finding) = rolled_back(&state).or_else(|| cut_off(context, &broker)) {
         return Health { healthy: false, broker, findings: vec![finding], notes: Vec::new() };
     }
-    let fleet = Fleet::new(&state, context.routing.as_deref());
-    if !context.cluster.lease().open() {
-        // What it knows about the others is out of date.
-        let message = format!("broker `{broker}` has lost contact with the cluster and admits no sessions");
-        let finding = Finding::new("broker_cut_off", &broker, message, "check its network and the other brokers");
-        return Health { healthy: false, broker, findings: vec![finding], notes: Vec::new() };
-    }
-    let mut findings = members(&state, &status, context.routing.as_deref());
-    findings.extend(identity_health::quarantined(&state));
-    findings.extend(identity_health::cloned(context, &state));
-    findings.extend(versions(&state, &status));
-    findings.extend(super::readmissions::finding(&state));
-    findings.extend(fleet.groups());
-    findings.extend(fleet.applications(&context.decider.indexes(&state).segments));
-    findings.extend(gateways(context, &state));
-    findings.extend(agents(context, &state));
-    findings.extend(portals(context, &state));
-    findings.extend(super::join_rules::findings(context, &state));
-    findings.extend(certificates(&state, &fleet, context.anchors.trust_domain(), status.now_ms));
-    findings.extend(certificate::findings(context, &broker, status.now_ms));
-    findings.extend(builds::findings(context, &state, &status));
-    findings.extend(policies(&state));
-    findings.extend(access_health::findings(context, &state, &status));
+    let (mut findings, mut notes) = of_cluster(context, &state, &status);
     findings.extend(own_health::findings(context));
-    let (of_networks, mut notes) = network_health::examine(context, &state);
-    findings.extend(of_networks);
-    notes.extend(super::backups::no_writer(&state));
-    if let Some(report) = context.backups.get().map(|backups| backups.report(status.now_ms)) {
-        match report.finding {
-            Some(finding) => findings.push(finding),
-            None => notes.push(report.summary),
-        }
-    }
+    let (of_web, note) = of_web_role(context, &state, &broker);
+    findings.extend(of_web);
+    notes.extend(note);
     findings.extend(of_others);
     Health { healthy: findings.is_empty(), broker, findings, notes }
+}
+
+/// The findings that other brokers can learn only by asking this one.
+pub(crate) async fn of_this_broker(context: Arc<Context>) -> Result<Vec<Finding>, JoinError> {
+    let unreachable = network_health::unreachable(&context).await;
+    let collect = move || {
+        let state = context.cluster.state();
+        let mut findings = own_health::findings(&context);
+        findings.extend(unreachable);
+        if let Some(own) = state.broker(context.cluster.node()) {
+            findings.extend(cut_off(&context, &own.name));
+            if own.has(BrokerRole::Web) {
+                findings.extend(of_web_role(&context, &state, &own.name).0);
+            }
+        }
+        findings
+    };
+    tokio::task::spawn_blocking(collect).await
+}
+
+pub(crate) fn rolled_back(state: &Applied) -> Option<Finding> {
+    use selvedge_domain::rolled_back::{CAUSE, CURE};
+    state.rolled_back_ms().map(|ms| Finding::new("cluster_rolled_back", "cluster", CAUSE, CURE).since(Some(ms)))
+}
+
+fn cut_off(context: &Context, broker: &str) -> Option<Finding> {
+    (!context.cluster.lease().open()).then(|| {
+        let message = format!("broker `{broker}` has lost contact with the cluster and admits no sessions");
+        Finding::new("broker_cut_off", broker, message, "check its network and the other brokers")
+    })
+}
+
+/// The findings and notes for which a leader needs to ask no other broker.
+pub(crate) fn of_cluster(context: &Context, state: &Applied, status: &Status) -> (Vec<Finding>, Vec<String>) {
+    let fleet = Fleet::new(state, context.routing.as_deref());
+    let mut findings = members(state, status, context.routing.as_deref());
+    findings.extend(identity_health::quarantined(state));
+    findings.extend(identity_health::cloned(context, state));
+    findings.extend(versions(state, status));
+    findings.extend(super::readmissions::finding(state));
+    findings.extend(fleet.groups());
+    findings.extend(fleet.applications(&context.decider.indexes(state).segments));
+    findings.extend(gateways(context, state));
+    findings.extend(agents(context, state));
+    findings.extend(portals(context, state));
+    findings.extend(certificates(state, &fleet, context.anchors.trust_domain(), status.now_ms));
+    findings.extend(builds::findings(context, state, status));
+    findings.extend(policies(state));
+    findings.extend(access_health::findings(context, state, status));
+    let (of_networks, mut notes) = network_health::examine(context, state);
+    findings.extend(of_networks);
+    notes.extend(super::backups::no_writer(state));
+    (findings, notes)
+}
+
+/// The findings about this broker's work in the role `web`, and a note on its last backup.
+fn of_web_role(context: &Context, state: &Applied, broker: &str) -> (Vec<Finding>, Option<String>) {
+    let now_ms = context.cluster.now_ms();
+    let mut findings = super::join_rules::findings(context, state);
+    findings.extend(certificate::findings(context, broker, now_ms));
+    let Some(report) = context.backups.get().map(|backups| backups.report(now_ms)) else { return (findings, None) };
+    let note = report.finding.is_none().then_some(report.summary);
+    findings.extend(report.finding);
+    (findings, note)
 }
 
 fn members(state: &Applied, status: &Status, routing: Option<&Routing>) -> Vec<Finding> {
@@ -151,13 +189,8 @@ fn portals(context: &Context, state: &Applied) -> Vec<Finding> {
             let next = "create a join token with `selvedge key create --kind portal`, then run `selvedge portal enrol`";
             findings.push(Finding::new("portal_group_empty", group_name, message, next));
         }
-        // An ephemeral one that is gone has been replaced, unless no other is up.
-        let has_one_up = own.iter().any(|row| portals::is_up(context, row));
-        let is_replaced = |row: &Portal| has_one_up && state.ephemeral(&row.key_sha256).is_some();
-        let is_missed = |row: &&Portal| {
-            !portals::is_up(context, row) && !is_replaced(row) && !state.is_held(row.id(), row.vouched_epoch)
-        };
-        for Portal { name, .. } in own.iter().filter(|_| context.routing.is_some()).filter(is_missed) {
+        let is_missed = |row: &&Portal| context.routing.is_some() && !state.is_held(row.id(), row.vouched_epoch);
+        for Portal { name, .. } in offline_portals(context, state, group.id()).iter().filter(is_missed) {
             let next = "start it and check its log; if it was decommissioned, run `selvedge revoke portal`";
             findings.push(Finding::new(
                 "portal_offline",
@@ -168,6 +201,14 @@ fn portals(context: &Context, state: &Applied) -> Vec<Finding> {
         }
     }
     findings
+}
+
+fn offline_portals(context: &Context, state: &Applied, group: Id) -> Vec<Portal> {
+    let (up, mut offline): (Vec<Portal>, Vec<Portal>) =
+        state.portals_of(group).into_iter().partition(|row| portals::is_up(context, row));
+    // An ephemeral one that is gone has been replaced, unless no other is up.
+    offline.retain(|row| up.is_empty() || state.ephemeral(&row.key_sha256).is_none());
+    offline
 }
 
 fn agents(context: &Context, state: &Applied) -> Vec<Finding> {
@@ -226,8 +267,10 @@ fn versions(state: &Applied, status: &Status) -> Vec<Finding> {
 struct Fleet<'a> {
     state: &'a Applied,
     connectors: Vec<Member>,
-    segments: Vec<Segment>,
 }
+
+/// By name and ID of a segment: the targets that no connector reaches, and since when.
+type Unreached = BTreeMap<(String, Id), (Vec<String>, Option<u64>)>;
 
 struct Member {
     row: Connector,
@@ -257,7 +300,7 @@ impl<'a> Fleet<'a> {
             }
         };
         let connectors = state.rows::<Connector>().filter(|row| !row.revoked).map(member).collect();
-        Self { state, connectors, segments: state.rows().collect() }
+        Self { state, connectors }
     }
 
     /// Groups without a connector online or without a segment, and single connectors that are offline.
@@ -265,7 +308,7 @@ impl<'a> Fleet<'a> {
         let mut members: BTreeMap<Option<Id>, Vec<&Member>> = BTreeMap::new();
         self.connectors.iter().for_each(|one| members.entry(one.row.group).or_default().push(one));
         let mut serves: BTreeMap<Id, Vec<String>> = BTreeMap::new();
-        for segment in &self.segments {
+        for segment in self.state.rows::<Segment>() {
             for group in &segment.connector_groups {
                 serves.entry(*group).or_default().push(segment.name.clone());
             }
@@ -282,6 +325,7 @@ impl<'a> Fleet<'a> {
                          `selvedge connector move`";
                     findings.push(Finding::new("connector_group_unused", name, message, next));
                 }
+                findings.extend(members.iter().filter_map(|one| one.offline()));
                 continue;
             };
             let served = some_of(served, "applications");
@@ -298,8 +342,7 @@ impl<'a> Fleet<'a> {
                 let finding = Finding::new("connector_group_down", name, message, START_CONNECTOR);
                 findings.push(finding.since(since_ms.and_then(|since_ms| since_ms.into_iter().max())));
             } else {
-                let missed = members.iter().filter(|one| !one.is_online && !one.is_quarantined && !one.row.ephemeral);
-                findings.extend(missed.map(|one| one.offline()));
+                findings.extend(members.iter().filter_map(|one| one.offline()));
             }
         }
         for one in members.into_values().flatten() {
@@ -307,42 +350,51 @@ impl<'a> Fleet<'a> {
             let message = format!("connector `{name}` is in no connector group, so it serves no application");
             let next = format!("assign a group with `selvedge connector move {name} --group GROUP`");
             findings.push(Finding::new("connector_without_group", name, message, next));
+            findings.extend(one.offline());
         }
         findings
     }
 
     /// Segments with targets that no connector online reaches.
     fn applications(&self, index: &SegmentIndex) -> Vec<Finding> {
+        let mut findings = Vec::new();
+        for ((name, _), (targets, since_ms)) in self.unreached(index) {
+            let message = format!("no connector reaches {} of application `{name}`", some_of(&targets, "targets"));
+            let next = "make sure that the application is running, and that a connector's `allow` includes its address";
+            findings.push(Finding::new("application_unreachable", name, message, next).since(since_ms));
+        }
+        findings
+    }
+
+    fn unreached(&self, index: &SegmentIndex) -> Unreached {
         let online = || self.connectors.iter().filter(|one| one.is_online);
-        let mut unreached: BTreeMap<String, (Vec<String>, Option<u64>)> = BTreeMap::new();
+        let mut unreached = Unreached::new();
         let targets: BTreeSet<&String> = online().flat_map(|one| &one.down).collect();
         for target in targets {
-            let Some(Matched { name, connector_groups, .. }) = segment_of(index, target) else { continue };
+            let Some(Matched { segment, name, connector_groups, .. }) = segment_of(index, target) else { continue };
             let able = || online().filter(|one| one.row.group.is_some_and(|group| connector_groups.contains(&group)));
             if able().next().is_some() && able().all(|one| one.down.contains(target)) {
-                let (targets, since_ms) = unreached.entry(name).or_default();
+                let (targets, since_ms) = unreached.entry((name, segment)).or_default();
                 targets.push(target.clone());
                 *since_ms = able().map(|one| one.since_ms).max().flatten().max(*since_ms);
             }
         }
-        let finding = |(name, (targets, since_ms)): (String, (Vec<String>, Option<u64>))| {
-            let message = format!("no connector reaches {} of application `{name}`", some_of(&targets, "targets"));
-            let next = "make sure that the application is running, and that a connector's `allow` includes its address";
-            Finding::new("application_unreachable", name, message, next).since(since_ms)
-        };
-        unreached.into_iter().map(finding).collect()
+        unreached
     }
 }
 
 const START_CONNECTOR: &str = "start it and check its log; if it was decommissioned, run `selvedge revoke connector`";
 
 impl Member {
-    fn offline(&self) -> Finding {
+    fn offline(&self) -> Option<Finding> {
+        if self.is_online || self.is_quarantined || self.row.ephemeral {
+            return None;
+        }
         let name = &self.row.name;
         let message = format!("connector `{name}` is offline");
         // Names need not be unique.
         let subject = format!("{name} ({})", self.row.id());
-        Finding::new("connector_offline", subject, message, START_CONNECTOR).since(self.since_ms)
+        Some(Finding::new("connector_offline", subject, message, START_CONNECTOR).since(self.since_ms))
     }
 }
 
