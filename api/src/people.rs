@@ -42,6 +42,33 @@ pub struct UserView {
     #[serde(default)]
     #[schema(required = true)]
     pub owner: bool,
+    /// True if the user is enabled, and has yet to accept an invitation.
+    #[serde(default)]
+    #[schema(required = true)]
+    pub pending: bool,
+}
+
+impl UserView {
+    /// Why the user has no access at all, if that is so.
+    pub fn blocked(&self) -> Option<&'static str> {
+        if self.disabled {
+            Some("disabled by an administrator")
+        } else if !self.active {
+            Some("disabled by the directory")
+        } else {
+            self.held.then_some("quarantined after a restore")
+        }
+    }
+
+    /// The user's status in a few words.
+    pub fn status(&self) -> &'static str {
+        self.blocked().unwrap_or(match self.account.as_deref() {
+            Some("invited") => "invited",
+            Some("locked") => "locked",
+            _ if self.pending => "invitation expired",
+            _ => "active",
+        })
+    }
 }
 
 /// A page of users.
@@ -122,6 +149,9 @@ pub struct NewUser {
     pub owner: bool,
     /// How long the invitation is valid, in seconds; three days by default.
     pub life_s: Option<u64>,
+    /// Send no mail, even if a mail server is configured.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub no_mail: bool,
 }
 
 /// A local user to reset.
@@ -134,6 +164,9 @@ pub struct UserReset {
     pub owner: Option<bool>,
     /// How long the invitation is valid, in seconds; three days by default.
     pub life_s: Option<u64>,
+    /// Send no mail, even if a mail server is configured.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub no_mail: bool,
 }
 
 /// Changes to the groups of a local user.
@@ -165,6 +198,8 @@ pub struct Invited {
     pub id: String,
     /// The link at which the user chooses a passkey or a password. It is shown only once.
     pub invitation: String,
+    /// The address to which the link is also mailed.
+    pub mail_to: Option<String>,
     /// Expiry: cluster time in milliseconds.
     pub expires_ms: u64,
     /// Side effects and next steps, such as a group that was created.

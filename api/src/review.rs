@@ -184,11 +184,6 @@ impl Review {
 
     /// The table as CSV that spreadsheets read as UTF-8, and in which they find no formula. The first row has the notes.
     pub fn csv(&self) -> String {
-        let cell = |text: &str| {
-            let text = text.replace(char::is_control, " ").replace('"', "\"\"");
-            let guard = if text.trim_start().starts_with(['=', '+', '-', '@']) { "'" } else { "" };
-            format!("\"{guard}{text}\"")
-        };
         let mut notes = self.notes().join(" ");
         let mut text = format!("\u{feff}{},Notes\r\n", self.columns().join(","));
         let mut rows = self.rows();
@@ -196,8 +191,7 @@ impl Review {
             rows.push(vec![String::new(); self.columns().len()]);
         }
         for row in rows {
-            text.extend(row.iter().map(|it| cell(it) + ","));
-            text.extend([&cell(&std::mem::take(&mut notes)), "\r\n"]);
+            text += &crate::csv::line(row.into_iter().chain([std::mem::take(&mut notes)]));
         }
         text
     }

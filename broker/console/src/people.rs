@@ -4,14 +4,17 @@ use std::sync::Arc;
 
 use askama::Template;
 use axum::extract::State;
-use axum::http::StatusCode;
-use axum::response::Response;
+use axum::http::{StatusCode, header};
+use axum::response::{IntoResponse as _, Response};
 use selvedge_api::access::{LoginList, MadeList, MadeView};
 use selvedge_api::activity::ActivityQuery;
 use selvedge_api::explain::{ReachableView, WhatCan};
 use selvedge_api::machines::{DeviceList, DeviceView, WorkloadList, WorkloadView};
 use selvedge_api::people::{GroupList, GroupView, UserList, UserView};
+use selvedge_api::user_export::UserFilter;
 use selvedge_broker_web::Context;
+use selvedge_broker_web::api::user_export;
+use selvedge_broker_web::ask::Refused;
 use selvedge_domain::{Permission, words};
 use serde::Deserialize;
 
@@ -22,7 +25,7 @@ use super::frame::{Frame, When, count, link, quoted, show, span, stopped};
 use super::input::Query;
 use super::visitor::{RefusalPage as _, Visitor};
 
-/// Rows of each kind; the search finds the others.
+/// Rows of each kind on a page.
 const SHOWN_MAX: usize = 50;
 const RECORDS_SHOWN: usize = 10;
 
@@ -34,6 +37,23 @@ pub(super) struct Asked {
     /// ID of a group whose members to show.
     #[serde(default)]
     group: String,
+    /// Only users who have not accepted their invitation.
+    #[serde(default)]
+    pending: bool,
+    /// ID of the last user on the previous page.
+    #[serde(default)]
+    after: String,
+}
+
+impl Asked {
+    /// A path with this filter and further parameters.
+    fn link(&self, path: &str, more: &[(&str, &str)]) -> String {
+        let pending = if self.pending { "true" } else { "" };
+        let mut query = vec![("find", self.find.trim()), ("group", self.group.as_str()), ("pending", pending)];
+        query.extend_from_slice(more);
+        query.retain(|(_, value)| !value.is_empty());
+        link(path, &query)
+    }
 }
 
 #[derive(Template)]
@@ -43,7 +63,10 @@ struct Page {
     find: String,
     group: String,
     users: Vec<UserRow>,
-    more_users: bool,
+    pending: bool,
+    next_page: Option<String>,
+    export: String,
+    more_groups: bool,
     groups: Vec<GroupRow>,
     workloads: Vec<WorkloadRow>,
     /// Devices with a name like this, and whose they are.
@@ -56,6 +79,7 @@ struct UserRow {
     display_name: String,
     groups: String,
     state: &'static str,
+    is_blocked: bool,
 }
 
 struct GroupRow {
@@ -75,9 +99,7 @@ struct WorkloadRow {
 
 pub(super) async fn page(visitor: Visitor, Query(asked): Query<Asked>) -> Response {
     let (find, limit) = (asked.find.trim(), SHOWN_MAX.to_string());
-    let mut which = vec![("find", find), ("limit", &limit)];
-    which.extend((!asked.group.is_empty()).then_some(("group", asked.group.as_str())));
-    let users = link("/api/v1/users", &which);
+    let users = asked.link("/api/v1/users", &[("limit", &limit), ("after", &asked.after)]);
     let groups = link("/api/v1/groups", &[("name", find), ("limit", &limit)]);
     let ask = &visitor.ask;
     let devices = link("/api/v1/devices", &[("name", find), ("limit", if find.is_empty() { "0" } else { &limit })]);
@@ -94,9 +116,12 @@ pub(super) async fn page(visitor: Visitor, Query(asked): Query<Asked>) -> Respon
     let group = groups.groups.iter().find(|group| group.id == asked.group).map(|group| group.unique_name.clone());
     let is_found = |workload: &&WorkloadView| workload.name.to_lowercase().contains(&find.to_lowercase());
     let mut page = Page {
-        frame: Frame::new(&visitor, "/console/people", "", command(find, &asked.group)),
+        frame: Frame::new(&visitor, "/console/people", "", command(&asked)),
         users: users.users.iter().map(UserRow::new).collect(),
-        more_users: users.more,
+        pending: asked.pending,
+        next_page: users.next.as_deref().map(|after| asked.link("/console/people", &[("after", after)])),
+        export: asked.link("/console/people/export", &[]),
+        more_groups: groups.more,
         groups: groups.groups.iter().map(GroupRow::new).collect(),
         workloads: workloads.workloads.iter().filter(is_found).take(SHOWN_MAX).map(WorkloadRow::new).collect(),
         devices: devices.devices.iter().map(device_row).collect(),
@@ -104,8 +129,15 @@ pub(super) async fn page(visitor: Visitor, Query(asked): Query<Asked>) -> Respon
         find: asked.find,
     };
     let found = count(page.users.len(), "user");
-    let found = if page.more_users { format!("More than {found}") } else { found };
-    page.frame.title = if !asked.group.is_empty() {
+    let found = if users.more || !asked.after.is_empty() { format!("More than {found}") } else { found };
+    if page.frame.may_manage && asked.pending && !page.users.is_empty() {
+        page.frame = page.frame.action("/console/people/invite?resend=all", "Resend all invitations");
+    } else if page.frame.may_manage {
+        page.frame = page.frame.action("/console/task?task=invite", "Invite a user");
+    }
+    page.frame.title = if asked.pending {
+        format!("{found} yet to accept an invitation")
+    } else if !asked.group.is_empty() {
         format!("{found} in {}", group.unwrap_or_else(|| "this group".to_owned()))
     } else if page.find.is_empty() {
         "Users, groups and workloads".to_owned()
@@ -121,28 +153,27 @@ pub(super) async fn page(visitor: Visitor, Query(asked): Query<Asked>) -> Respon
     show(StatusCode::OK, &page)
 }
 
-fn command(find: &str, group: &str) -> String {
+/// The users that the page's filter matches, as a file.
+pub(super) async fn export(visitor: Visitor, Query(asked): Query<Asked>) -> Result<Response, Response> {
+    let group = Some(asked.group).filter(|id| !id.is_empty());
+    let filter = UserFilter { find: asked.find.trim().to_owned(), group, pending: asked.pending };
+    let export = user_export::of(&visitor.ask, filter).await.map_err(|problem| Refused::from(problem).page())?;
+    let csv = tokio::task::spawn_blocking(move || export.csv()).await;
+    let csv = csv.map_err(|error| stopped(StatusCode::INTERNAL_SERVER_ERROR, "Export failed", &error.to_string()))?;
+    let name = (header::CONTENT_DISPOSITION, "attachment; filename=\"users.csv\"");
+    Ok(([name, (header::CONTENT_TYPE, "text/csv; charset=utf-8")], csv).into_response())
+}
+
+fn command(asked: &Asked) -> String {
     let option =
         |name: &str, value: &str| if value.is_empty() { String::new() } else { format!(" --{name} {}", quoted(value)) };
-    format!("selvedge user list{}{}", option("name", find), option("group", group))
+    let pending = if asked.pending { " --pending" } else { "" };
+    format!("selvedge user list{}{}{pending}", option("name", asked.find.trim()), option("group", &asked.group))
 }
 
 fn device_row(device: &DeviceView) -> (String, String, String) {
     let user = device.user.clone();
     (device.name.clone(), link("/console/people", &[("find", &user)]), user)
-}
-
-/// Why a user cannot work; empty if they can.
-fn state_of(user: &UserView) -> &'static str {
-    if user.disabled {
-        "disabled by an administrator"
-    } else if !user.active {
-        "disabled by the directory"
-    } else if user.held {
-        "quarantined after a restore"
-    } else {
-        ""
-    }
 }
 
 impl UserRow {
@@ -152,7 +183,8 @@ impl UserRow {
             name: user.user_name.clone(),
             display_name: user.display_name.clone(),
             groups: words::some_of(&user.groups),
-            state: state_of(user),
+            state: user.status(),
+            is_blocked: user.blocked().is_some(),
         }
     }
 }
@@ -191,6 +223,7 @@ struct Person {
     frame: Frame,
     /// A local user, whom the visitor may change.
     is_editable: bool,
+    is_pending: bool,
     /// Name, directory and groups.
     about: Vec<String>,
     /// Name of the user or workload.
@@ -243,7 +276,7 @@ pub(super) async fn user(
     let Some(user) = users.users.first() else {
         return stopped(StatusCode::NOT_FOUND, "User not found", "The user may have been deleted from the directory.");
     };
-    let (name, state, now_ms) = (user.user_name.clone(), state_of(user), context.cluster.now_ms());
+    let (name, state, now_ms) = (user.user_name.clone(), user.blocked().unwrap_or_default(), context.cluster.now_ms());
     let back = link("/console/people/user", &[("id", &id)]);
     let act = |action, subject: String, label, warning| Act { action, subject, label, warning, back: back.clone() };
     let mut acts = Vec::new();
@@ -259,8 +292,11 @@ pub(super) async fn user(
         });
     }
     let made = ask.own::<MadeList>(&link("/api/v1/made", &[("maker", &id)])).await;
-    let made: Vec<String> =
-        made.iter().flat_map(|made| &made.credentials).map(|one| format!("{} ({})", one.name, one.kind)).collect();
+    let all_made = made.map(|list| list.credentials).unwrap_or_default();
+    // An import creates thousands of invitations, which must not hide the tokens.
+    let (invitations, others): (Vec<_>, Vec<_>) = all_made.iter().partition(|one| one.kind == "invitation");
+    let mut made: Vec<String> = others.iter().map(|one| format!("{} ({})", one.name, one.kind)).collect();
+    made.extend((!invitations.is_empty()).then(|| count(invitations.len(), "invitation")));
     if !made.is_empty() && visitor.may(Permission::Enrol) {
         acts.push(act(
             "revoke-made",
@@ -350,6 +386,7 @@ pub(super) async fn user(
             Err(refused) => return refused.page(),
         };
     let title = match state {
+        "" if user.pending && user.logins == 0 => format!("{name} has not accepted their invitation"),
         "" if user.logins == 0 => {
             format!("{name} can use {} after signing in", count(applications.len(), "application"))
         }
@@ -361,9 +398,16 @@ pub(super) async fn user(
         if groups.is_empty() { "not in any group".to_owned() } else { format!("member of {}", groups.join(", ")) };
     let about = [user.display_name.clone(), format!("from {}", user.directory), groups];
     let command = format!("selvedge policy what-can {}", quoted(&name));
+    let mut frame = Frame::new(&visitor, "/console/people", title, command).without(records.missing);
+    if frame.may_manage && user.pending {
+        frame = frame.action(link("/console/people/invite", &[("resend", &id)]), "Resend invitation");
+    } else if frame.may_manage {
+        frame = frame.action(link("/console/task", &[("task", "groups"), ("user", &name)]), "Change groups");
+    }
     let page = Person {
         is_editable,
-        frame: Frame::new(&visitor, "/console/people", title, command).without(records.missing),
+        is_pending: user.pending,
+        frame,
         about: about.into_iter().filter(|part| !part.is_empty()).collect(),
         made,
         logins,
@@ -420,6 +464,7 @@ pub(super) async fn workload(
     };
     let page = Person {
         is_editable: false,
+        is_pending: false,
         frame: Frame::new(&visitor, "/console/people", title, "selvedge workload list").without(records.missing),
         name: name.clone(),
         made: Vec::new(),

@@ -5,21 +5,24 @@ use std::time::Duration;
 
 use reqwest::Method;
 use selvedge_api::Verbatim;
+use selvedge_api::invitations::is_list;
 use selvedge_api::people::{Invited, NewUser, Regrouped, UserGroups, UserReset, WhichLocalUser};
 use serde::Serialize;
 
 use super::identity::Which;
+use super::invitations::{self, Delivery};
 use crate::api::Wait;
 use crate::args::Global;
 use crate::{duration, output};
 
 #[derive(Debug, clap::Subcommand)]
 pub enum Command {
-    /// Invite a local user: prints a link where they choose a passkey or password
+    /// Invite local users with a link, mailed if possible, where they choose a passkey or password
     #[command(alias = "invite")]
     Create {
-        /// User name; use the e-mail address, so that the account can move to SSO later
-        name: String,
+        /// User name; use the e-mail address, so that the account can move to SSO later. Several addresses are invited as by `user import`
+        #[arg(required = true)]
+        name: Vec<String>,
         /// A group, which is created if it is missing; may be repeated
         #[arg(long, alias = "groups", value_delimiter = ',')]
         group: Vec<String>,
@@ -64,6 +67,9 @@ pub struct Invitation {
     /// How long the invitation is valid; at most 30 days
     #[arg(long, value_parser = duration::parse, default_value = "3d")]
     life: Duration,
+    /// Send no mail, even if a mail server is configured
+    #[arg(long)]
+    no_mail: bool,
     /// Print JSON
     #[arg(long)]
     json: bool,
@@ -72,14 +78,21 @@ pub struct Invitation {
 pub async fn run(command: Command, global: &Global) -> anyhow::Result<ExitCode> {
     match command {
         Command::Create { name, group, display_name, invitation } => {
-            let life_s = Some(invitation.life.as_secs());
-            let body = NewUser { user_name: name, display_name, groups: group, owner: invitation.owner, life_s };
+            let Invitation { owner, life, no_mail, json } = invitation;
+            let user_name = name.join(" ");
+            if name.len() > 1 || is_list(&user_name) {
+                anyhow::ensure!(!owner && display_name.is_empty(), "`--owner` and `--display-name` need a single user");
+                let delivery = Delivery { dry_run: false, links: None, no_mail, life, json };
+                return invitations::import(user_name, group, delivery, global).await;
+            }
+            let body = NewUser { user_name, display_name, groups: group, owner, life_s: Some(life.as_secs()), no_mail };
             invite("add", body, invitation, global).await
         }
         Command::Reset { name, no_owner, invitation } => {
             let owner = (invitation.owner || no_owner).then_some(invitation.owner);
             let life_s = Some(invitation.life.as_secs());
-            invite("reset", UserReset { user: name, owner, life_s }, invitation, global).await
+            invite("reset", UserReset { user: name, owner, life_s, no_mail: invitation.no_mail }, invitation, global)
+                .await
         }
         Command::Groups { add, remove, which } => {
             let body = UserGroups { user: which.name, add, remove };
@@ -110,7 +123,11 @@ async fn invite(
         output::json(&answer)?;
     } else {
         let until = output::moment(answer.expires_ms);
-        output::line(format_args!("Send them this link. It works once, until {until}, and is not shown again:"))?;
+        let what = match &answer.mail_to {
+            Some(address) => format!("This link is being mailed to {}", output::cell(address)),
+            None => "Send them this link".to_owned(),
+        };
+        output::line(format_args!("{what}. It works once, until {until}, and is not shown again:"))?;
         output::line(output::cell(&answer.invitation))?;
     }
     Ok(ExitCode::SUCCESS)

@@ -69,7 +69,7 @@ pub async fn recover_owner(args: RecoverOwner, global: &Global) -> anyhow::Resul
     let saved = format!("saved a new owner's token in the context `{name}`");
     let invited = match recovered.user {
         Some(user) => {
-            let body = UserReset { user, owner: Some(true), life_s: None };
+            let body = UserReset { user, owner: Some(true), life_s: None, no_mail: false };
             client.change(Method::POST, "/api/v1/users/reset", &body, Wait::Committed).await
         }
         None => {

@@ -6,26 +6,25 @@ use reqwest::Method;
 use selvedge_api::Verbatim;
 use selvedge_api::access::{LoginList, LoginsOf, MadeView};
 use selvedge_api::people::{UserList, UserView};
+use selvedge_api::user_export::{UserExport, UserFilter};
 
 use super::identity::{Filter, Which, say_if_more, set};
 use crate::args::Global;
 use crate::lookup::{self, Show};
-use crate::output;
+use crate::{NO, output};
 
 #[derive(Debug, clap::Subcommand)]
 pub enum Command {
     /// List users
-    List {
-        #[command(flatten)]
-        filter: Filter,
-        /// Only members of this group
-        #[arg(long)]
-        group: Option<String>,
-    },
+    List(Selection),
+    /// Print users as CSV, with their last activity; exits with 1 if a broker's records are missing
+    Export(Selection),
     /// Show a user's state and groups
     Show(Show),
     #[command(flatten)]
     Local(super::account::Command),
+    #[command(flatten)]
+    Invitations(super::invitations::Command),
     /// Disable a user and close their sessions, even if their directory lists them as active
     #[command(aliases = ["suspend", "lock"])]
     Disable(Which),
@@ -38,9 +37,23 @@ pub enum Command {
     SignOut(Which),
 }
 
+#[derive(Debug, clap::Args)]
+pub struct Selection {
+    #[command(flatten)]
+    filter: Filter,
+    /// Only members of this group
+    #[arg(long)]
+    group: Option<String>,
+    /// Only users who have not accepted their invitation
+    #[arg(long, alias = "invited")]
+    pending: bool,
+}
+
 pub async fn run(command: Command, global: &Global) -> anyhow::Result<ExitCode> {
     match command {
-        Command::List { filter, group } => list(filter, group, global).await,
+        Command::List(selection) => list(selection, global).await,
+        Command::Export(selection) => export(selection, global).await,
+        Command::Invitations(command) => super::invitations::run(command, global).await,
         Command::Show(Show { name, json }) => {
             output::details(&lookup::user(&super::client(global)?, &name).await?, json)?;
             Ok(ExitCode::SUCCESS)
@@ -57,9 +70,11 @@ pub async fn run(command: Command, global: &Global) -> anyhow::Result<ExitCode> 
     }
 }
 
-async fn list(Filter { name, json }: Filter, group: Option<String>, global: &Global) -> anyhow::Result<ExitCode> {
+async fn list(selection: Selection, global: &Global) -> anyhow::Result<ExitCode> {
+    let Selection { filter: Filter { name, json }, group, pending } = selection;
     let client = super::client(global)?;
     let mut query = vec![("name", name)];
+    query.extend(pending.then(|| ("pending", "true".to_owned())));
     if let Some(group) = group {
         query.push(("group", lookup::group(&client, &group).await?.id.clone()));
     }
@@ -94,6 +109,23 @@ async fn list(Filter { name, json }: Filter, group: Option<String>, global: &Glo
     };
     output::list(&answer, &headers, row, json)?;
     say_if_more(answer.more && !json)
+}
+
+async fn export(Selection { filter, group, pending }: Selection, global: &Global) -> anyhow::Result<ExitCode> {
+    let client = super::client(global)?;
+    let mut body = UserFilter { find: filter.name, group: None, pending };
+    if let Some(group) = group {
+        body.group = Some(lookup::group(&client, &group).await?.id.clone());
+    }
+    let answer: Verbatim<UserExport> = client.ask("/api/v1/users/export", &body).await?;
+    if filter.json {
+        output::json(&answer)?;
+    } else {
+        output::print(&answer.csv())?;
+    }
+    let Some(warning) = answer.warning() else { return Ok(ExitCode::SUCCESS) };
+    super::warn(output::clean(&warning));
+    Ok(ExitCode::from(NO))
 }
 
 async fn logins(name: String, as_json: bool, global: &Global) -> anyhow::Result<ExitCode> {

@@ -49,7 +49,7 @@ pub(super) async fn invite_owner(pin: Pin, name: &str) -> anyhow::Result<Option<
             if !user.owner {
                 warn(format_args!("note: resetting the account of `{name}`, and making it an owner"));
             }
-            let body = UserReset { user: user.id.clone(), owner: Some(true), life_s: None };
+            let body = UserReset { user: user.id.clone(), owner: Some(true), life_s: None, no_mail: false };
             client.change(Method::POST, "/api/v1/users/reset", &body, Wait::Committed).await
         }
         None => {

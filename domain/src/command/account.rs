@@ -20,6 +20,28 @@ pub struct AddUser {
     pub invite: Invite,
 }
 
+/// See [`Body::InviteUsers`].
+#[derive(Clone, PartialEq, prost::Message)]
+pub struct InviteUsers {
+    /// Users to create.
+    #[prost(message, repeated, tag = "1")]
+    pub new: Vec<AddUser>,
+    /// Users who have not accepted.
+    #[prost(message, repeated, tag = "2")]
+    pub resent: Vec<Resend>,
+}
+
+/// Replaces the invitation of a user who has not accepted.
+#[derive(Clone, PartialEq, prost::Message)]
+pub struct Resend {
+    /// User.
+    #[prost(message, required, tag = "1")]
+    pub user: Id,
+    /// The new invitation.
+    #[prost(message, required, tag = "2")]
+    pub invite: Invite,
+}
+
 /// A new invitation.
 #[derive(Clone, PartialEq, Eq, prost::Message)]
 pub struct Invite {

@@ -16,25 +16,30 @@ const NAME: &str = "local";
 
 pub(super) fn add(draft: &mut Draft, add: &AddUser) -> Result<(), Rejected> {
     draft.need(Permission::Manage)?;
-    if add.user_name.trim() != add.user_name || add.user_name.contains('/') {
-        return Err(invalid("a user's name must not contain `/`, or begin or end with a space"));
-    }
     let directory = directory(draft);
-    let fields = UserFields {
-        user_name: add.user_name.clone(),
-        display_name: add.display_name.clone(),
-        active: true,
-        attributes: "{}".to_owned(),
-        ..UserFields::default()
-    };
-    if draft.state.user_named(&add.user_name).is_ok_and(|other| other.directory != directory.id) {
-        return Err(conflict(format!("another directory has the user `{}`: choose another name", add.user_name)));
-    }
+    let fields = fields(draft.state, &directory, add)?;
     let user = user::insert(draft, directory.id(), &fields)?;
     local_group::regroup(draft, &user, &GroupChanges { add: add.groups.clone(), remove: Vec::new() })?;
     invite(draft, &directory, user.id(), user.generation, &add.invite)?;
     draft.ids = vec![user.id()];
     Ok(())
+}
+
+/// Checks the name of a new local user, and returns the fields to store.
+pub(super) fn fields(state: &State, directory: &Directory, add: &AddUser) -> Result<UserFields, Rejected> {
+    if add.user_name.trim() != add.user_name || add.user_name.contains('/') {
+        return Err(invalid("a user's name must not contain `/`, or begin or end with a space"));
+    }
+    if state.user_named(&add.user_name).is_ok_and(|other| other.directory != directory.id) {
+        return Err(conflict(format!("another directory has the user `{}`: choose another name", add.user_name)));
+    }
+    Ok(UserFields {
+        user_name: add.user_name.clone(),
+        display_name: add.display_name.clone(),
+        active: true,
+        attributes: "{}".to_owned(),
+        ..UserFields::default()
+    })
 }
 
 pub(super) fn change(draft: &mut Draft, ChangeUser { user, change }: &ChangeUser) -> Result<(), Rejected> {
@@ -97,7 +102,7 @@ pub(super) fn directory(draft: &mut Draft) -> Directory {
 }
 
 /// Replaces the user's credentials with an invitation.
-fn invite(
+pub(super) fn invite(
     draft: &mut Draft,
     directory: &Directory,
     user: Id,

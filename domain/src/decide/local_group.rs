@@ -4,6 +4,8 @@
 //! belongs to the local directory, and only it can have a role, so that neither a rollback nor another directory decides who
 //! is an administrator. A group moves from one to the other when it has to, and keeps its ID.
 
+use std::collections::BTreeSet;
+
 use super::local::{self, conflict};
 use super::rollback::Rollback;
 use super::{Draft, check_name, group, invalid, not_found, revision, user_list};
@@ -32,6 +34,30 @@ pub(super) fn regroup(draft: &mut Draft, user: &User, changes: &GroupChanges) ->
         groups.into_iter().try_for_each(|group| set_member(draft, group, user, false))?;
     }
     Ok(())
+}
+
+/// Adds new local users to a group, which is created if it is missing. The caller begins the next revision.
+pub(super) fn add_new_users(draft: &mut Draft, written: &str, users: &[&User]) -> Result<(), Rejected> {
+    let Some((first, others)) = users.split_first() else { return Ok(()) };
+    let Some(mut group) = draft.state.editable_groups(written).into_iter().next() else {
+        create(draft, written, first)?;
+        return add_new_users(draft, written, others);
+    };
+    if let Some(directory) = group.directory {
+        draft.need_role(group.role(), || format!("adding a member to `{}`", group.display_name))?;
+        let add = users.iter().map(|user| user.id()).collect();
+        return group::change_in(draft, directory, &ChangeGroup { id: group.id(), add, ..Default::default() });
+    }
+    // Each takes the place of a deleted user of the same name.
+    let names: BTreeSet<String> = users.iter().map(|user| user.user_name.to_ascii_lowercase()).collect();
+    group.users.retain(|it| {
+        it.directory != first.directory
+            || !names.contains(&it.awaited().to_ascii_lowercase())
+            || crate::policy::is_there(draft.state, it)
+    });
+    let mut members: BTreeSet<_> = group.users.iter().map(|it| it.id).collect();
+    group.users.extend(users.iter().copied().filter(|user| members.insert(user.id)).map(listed));
+    store_list(draft, &group)
 }
 
 /// Applies a `kind: Group` that has the name of a local group.
@@ -125,12 +151,17 @@ fn set_member(draft: &mut Draft, group: Group, user: &User, joins: bool) -> Resu
     };
     list.users.retain(|listed| listed.id != user.id && !is_predecessor(listed));
     list.users.extend(joins.then(|| listed(user)));
+    store_list(draft, &list)?;
+    revision::next(draft, &format!("changed the groups of `{}`", user.user_name));
+    Ok(())
+}
+
+fn store_list(draft: &mut Draft, list: &Group) -> Result<(), Rejected> {
     if list.users.len() > LISTED_USERS_MAX {
         let message = format!("group `{}` can have at most {LISTED_USERS_MAX} users", list.display_name);
         return Err(Rejected::new(RejectedCode::Limit, message));
     }
-    user_list::store(draft, &list);
-    revision::next(draft, &format!("changed the groups of `{}`", user.user_name));
+    user_list::store(draft, list);
     Ok(())
 }
 

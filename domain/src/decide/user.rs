@@ -18,6 +18,13 @@ pub(super) fn create(draft: &mut Draft, fields: &UserFields) -> Result<(), Rejec
 
 /// Creates a user in a directory.
 pub(super) fn insert(draft: &mut Draft, directory: Id, fields: &UserFields) -> Result<User, Rejected> {
+    let user = insert_unbound(draft, directory, fields)?;
+    reference::appeared(draft, "User", Some(directory), &fields.user_name);
+    Ok(user)
+}
+
+/// Creates a user. The caller must then bind the policies and groups that name them, with [`reference::appeared`].
+pub(super) fn insert_unbound(draft: &mut Draft, directory: Id, fields: &UserFields) -> Result<User, Rejected> {
     check(draft, directory, fields, None)?;
     let id = draft.next_id();
     let number = draft.state.meta.user_number_next;
@@ -44,7 +51,6 @@ pub(super) fn insert(draft: &mut Draft, directory: Id, fields: &UserFields) -> R
     };
     bar::inherit(draft.state, &mut user);
     draft.emit(Event::UserPut(user.clone()));
-    reference::appeared(draft, "User", Some(directory), &fields.user_name);
     Ok(user)
 }
 

@@ -8,6 +8,7 @@
 //! | `counts`, slot, subject | [`Counts`] |
 //! | `change` or `incident`, time, text | [`Mark`] |
 //! | `use`, principal, application; and `use`, application's subject, principal | [`LastUse`] |
+//! | `login`, principal | the time of the last sign-in |
 //! | `status`, user's ID or name, time, change | [`StatusChange`] |
 
 use std::collections::BTreeMap;
@@ -72,6 +73,11 @@ impl Store {
             if last.at_ms >= self.read::<LastUse>(&key)?.at_ms {
                 rows.extend([key, format!("use\n{}\n{principal}", application(&name))].map(|key| (key, json!(last))));
             }
+        }
+        for (principal, at_ms) in tally.sign_ins {
+            let key = format!("login\n{principal}");
+            let at_ms = at_ms.max(self.read::<Dated>(&key)?.at_ms);
+            rows.push((key, json!({ "at_ms": at_ms })));
         }
         for it in &tally.former_names {
             rows.extend([(at(&format!("status\n{}", it.name.to_lowercase()), it.at_ms) + &it.change, json!(it))]);
@@ -141,15 +147,29 @@ impl Store {
         self.under(&format!("use\n{subject}"), |_| true)
     }
 
+    /// The time of each user's last sign-in or session, by principal.
+    pub fn last_activity(&self) -> Result<BTreeMap<String, u64>, Error> {
+        let mut users = BTreeMap::<String, u64>::new();
+        for kind in ["use", "login"] {
+            self.each(format!("{kind}\nuser/")..format!("{kind}\nuser0"), |key, row: Dated| {
+                let principal = String::from_utf8_lossy(key).split('\n').skip(1).take(1).collect();
+                let last_ms = users.entry(principal).or_default();
+                *last_ms = row.at_ms.max(*last_ms);
+                true
+            })?;
+        }
+        Ok(users)
+    }
+
     /// What happened to the users with this name or ID.
     pub fn status_changes(&self, user: &str) -> Result<Vec<StatusChange>, Error> {
         Ok(self.under(&format!("status\n{}", user.to_lowercase()), |_| true)?.into_values().collect())
     }
 
-    /// The keys of last sessions and changes of status that are no longer kept.
+    /// The keys of last sessions, sign-ins and changes of status that are no longer kept.
     pub(super) fn old_keys(&self, now_ms: u64) -> Result<Vec<String>, Error> {
         let mut keys = Vec::new();
-        for kind in ["use", "status"] {
+        for kind in ["use", "login", "status"] {
             let old = self.under(kind, |row: &Dated| row.at_ms + USES_KEPT_MS < now_ms)?;
             keys.extend(old.into_keys().map(|rest| format!("{kind}\n{rest}")));
         }

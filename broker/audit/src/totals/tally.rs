@@ -24,6 +24,8 @@ pub struct Tally {
     pub(super) counts: BTreeMap<(u64, String), Counts>,
     /// By principal, and name of the application.
     pub(super) uses: BTreeMap<(String, String), LastUse>,
+    /// The time of the last sign-in, by principal.
+    pub(super) sign_ins: BTreeMap<String, u64>,
     pub(super) changes: Vec<StatusChange>,
     /// Found only by the name, so that a review can find its user.
     pub(super) former_names: Vec<StatusChange>,
@@ -122,6 +124,10 @@ impl Tally {
 
     fn changed(&mut self, at_ms: u64, record: &AdminChange) {
         let AdminChange { actor_name, changes, target, .. } = record;
+        if record.action == "login" {
+            let last_ms = self.sign_ins.entry(record.actor.clone()).or_default();
+            *last_ms = at_ms.max(*last_ms);
+        }
         // Only the kinds of configuration objects begin with a capital letter.
         let is_listed =
             |kind: &str| kind.starts_with(char::is_uppercase) || (record.action == "apply" && kind != "cluster");

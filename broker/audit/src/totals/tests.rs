@@ -48,6 +48,19 @@ fn each_record_is_counted_once_across_restarts_and_totals_outlast_the_journal_un
 }
 
 #[test]
+fn the_last_activity_is_a_session_or_a_successful_sign_in() {
+    let dir = tempfile::tempdir().unwrap();
+    let totals = boot(dir.path(), 1, NOW_MS);
+    write(&totals, &["session.close"]);
+    for (actor, outcome) in [("user/0-2", "done"), ("user/0-3", "wrong_password")] {
+        let [actor, action, outcome] = [actor, "login", outcome].map(str::to_owned);
+        let record = crate::Record::AdminChange(crate::AdminChange { actor, action, outcome, ..Default::default() });
+        totals.log.journal().append(NOW_MS, &record.to_json().unwrap()).unwrap().wait().unwrap();
+    }
+    assert_eq!(Vec::from_iter(counted(&totals).last_activity().unwrap().into_keys()), ["user/0-1", "user/0-2"]);
+}
+
+#[test]
 fn damaged_totals_are_reported_and_built_again_once_they_are_deleted() {
     let dir = tempfile::tempdir().unwrap();
     let totals = boot(dir.path(), 1, NOW_MS);

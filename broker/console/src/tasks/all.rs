@@ -48,7 +48,7 @@ pub(super) static ALL: [Task; 13] = [
         layout: &[section(
             "",
             &[
-                USER_NAME,
+                required("user_name", "User name", Text, "An email address, or several separated by commas"),
                 FULL_NAME,
                 optional("groups", "Groups", Names(Groups), "One group per box. Missing groups are created"),
             ],

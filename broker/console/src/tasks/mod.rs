@@ -7,6 +7,7 @@ use axum::http::StatusCode;
 use axum::response::{IntoResponse as _, Redirect, Response};
 use selvedge_api::access::{DirectoryList, DirectoryMade, NewDirectory, NewToken, TokenMade};
 use selvedge_api::agents::NewMode;
+use selvedge_api::invitations::is_list;
 use selvedge_api::people::{GroupList, GroupRole, Invited, NewUser, Regrouped, UserGroups, UserReset};
 use selvedge_broker_web::ask::Refused;
 use selvedge_domain::spec::Kind;
@@ -18,6 +19,7 @@ use crate::form::{Fields, Mistake, Source, Values};
 use crate::frame::{Frame, link, quoted, show, span, stopped};
 use crate::guides::Guide;
 use crate::input::{Form, Query};
+use crate::invitations::{self, Entered};
 use crate::keys;
 use crate::shown_once::{Awaited, ShownOnce};
 use crate::visitor::{RefusalPage as _, Visitor};
@@ -89,6 +91,12 @@ impl Request {
 
     async fn carry_out(&self) -> Outcome {
         let shown = match self.task.name {
+            "invite" if is_list(self.values.one("user_name")) => {
+                let NewUser { user_name: list, groups, .. } = self.parse()?;
+                let next = self.values.one("next").to_owned();
+                let entered = Entered { list, groups: groups.join(", "), next, ..Entered::default() };
+                return Ok(invitations::page(&self.visitor, entered).await);
+            }
             "invite" | "owner" => {
                 let user = NewUser { owner: self.task.name == "owner", ..self.parse()? };
                 self.invitation(&user.user_name, self.post("users/add", &user).await?)
@@ -125,8 +133,11 @@ impl Request {
 
     fn invitation(&self, name: &str, invited: Invited) -> ShownOnce {
         let life = span(invited.expires_ms.saturating_sub(self.visitor.ask.context.cluster.now_ms()) + 60_000);
-        let frame = self.frame(&format!("Send this link to {name} within {life}"));
-        let texts = vec![("Invitation link to set a passkey or password and download the client", invited.invitation)];
+        let frame = self.frame(&match &invited.mail_to {
+            Some(address) => format!("This link is being mailed to {address}, and is valid for {life}"),
+            None => format!("Send this link to {name} within {life}"),
+        });
+        let texts = vec![("Invitation link to set a passkey or password", invited.invitation)];
         ShownOnce { notes: invited.notes, ..ShownOnce::new(frame, texts) }
     }
 

@@ -6,6 +6,7 @@ use axum::extract::State;
 use axum::http::StatusCode;
 use axum::response::Response;
 use selvedge_api::change::ChangedInfo;
+use selvedge_api::invitations::{Invitee, is_list};
 use selvedge_api::people::{Invited, NewUser, Regrouped, UserGroups, UserReset, WhichLocalUser};
 use selvedge_domain::command::{AddUser, Body, ChangeUser, GroupChanges, Invite, UserChange};
 use selvedge_domain::rows::{Account, User};
@@ -16,6 +17,7 @@ use unicode_normalization::UnicodeNormalization as _;
 use super::access::shown_before;
 use super::explain::user_id;
 use super::group_names::{self, tidied};
+use super::invitations::mail;
 use super::no_randomness;
 use crate::auth::Caller;
 use crate::change::{Changed, Wanted};
@@ -34,12 +36,15 @@ pub(super) async fn add(
     wanted: Wanted,
     Input(new): Input<NewUser>,
 ) -> Result<Response, Problem> {
+    if is_list(&new.user_name) {
+        return Err(Problem::invalid("the name looks like a list: give one address, or use `selvedge user import`"));
+    }
     let (secret, invite) = invitation(new.life_s, Some(new.owner))?;
     let (user_name, groups) = (new.user_name.nfc().collect::<String>(), tidied(&new.groups));
     let notes = group_names::check(&*context.newest().await?, &groups, &[])?;
     let target = format!("user:{user_name}");
     let body = Body::AddUser(AddUser { user_name, display_name: new.display_name, groups, invite });
-    invited(&context, &context.change(&caller, &wanted, "user.add", &target, body).await?, &secret, notes)
+    invited(&context, &context.change(&caller, &wanted, "user.add", &target, body).await?, secret, notes, new.no_mail)
 }
 
 /// Resets the passkey or password of a local user, signs them out, and returns a new invitation.
@@ -53,7 +58,7 @@ pub(super) async fn reset(
 ) -> Result<Response, Problem> {
     let (secret, invite) = invitation(reset.life_s, reset.owner)?;
     let (_, changed) = change(&context, &caller, &wanted, &reset.user, UserChange::Reset(invite)).await?;
-    invited(&context, &changed, &secret, Vec::new())
+    invited(&context, &changed, secret, Vec::new(), reset.no_mail)
 }
 
 /// Changes a user's membership of local groups.
@@ -102,7 +107,7 @@ pub(super) fn status(state: &Applied, user: Id) -> Option<&'static str> {
     let account = state.by_id::<Account>(user)?;
     Some(match account.invitation {
         Some(invitation) if state.invited(&invitation.secret_sha256, state.time_ms()).is_ok() => "invited",
-        _ if account.passkey.is_some() => "passkey",
+        _ if !account.passkeys.is_empty() => "passkey",
         _ if !account.has_password => "expired",
         _ if account.locked_until_ms > state.time_ms() => "locked",
         _ => "password",
@@ -116,9 +121,7 @@ async fn change(
     name: &str,
     change: UserChange,
 ) -> Result<(Id, Changed), Problem> {
-    let state = context.newest().await?;
-    let local = state.local_directory().and_then(|local| state.find::<User>(IndexKey::scoped(local.id(), name)));
-    let user = local.map_or_else(|| user_id(&state, name), |user| Ok(user.id()))?;
+    let user = local_user_id(&*context.newest().await?, name)?;
     let action = match change {
         UserChange::Reset(_) => "user.reset",
         UserChange::Groups(_) => "user.groups",
@@ -129,22 +132,46 @@ async fn change(
     Ok((user, context.change(caller, wanted, action, &format!("user/{user}"), body).await?))
 }
 
-fn invitation(life_s: Option<u64>, is_owner: Option<bool>) -> Result<(String, Invite), Problem> {
+/// Finds a user by name or ID, and prefers a local user to namesakes.
+pub(super) fn local_user_id(state: &Applied, name: &str) -> Result<Id, Problem> {
+    let local = state.local_directory().and_then(|local| state.find::<User>(IndexKey::scoped(local.id(), name)));
+    local.map_or_else(|| user_id(state, name), |user| Ok(user.id()))
+}
+
+/// A new secret, and what the log stores of it.
+pub(super) fn invitation(life_s: Option<u64>, is_owner: Option<bool>) -> Result<(String, Invite), Problem> {
     let secret = new_secret(INVITATION_PREFIX).ok_or_else(no_randomness)?;
     let life_ms = life_s.unwrap_or(LIFE_S_DEFAULT).saturating_mul(1_000);
     let invite = Invite { secret_sha256: sha256(&secret).to_vec(), life_ms, is_owner };
     Ok((secret, invite))
 }
 
-fn invited(context: &Context, changed: &Changed, secret: &str, notes: Vec<String>) -> Result<Response, Problem> {
-    let account = changed.state(context)?.find::<Account>(IndexKey::secret(&sha256(secret)));
-    let (id, invitation) = account.and_then(|it| Some((it.id(), it.invitation?))).ok_or_else(shown_before)?;
-    let invited = Invited {
-        id: id.to_string(),
-        invitation: format!("{}/login/invitation?code={secret}", context.login.public_url),
-        expires_ms: invitation.expires_ms,
-        notes,
-        changed: changed.info(context),
-    };
+pub(super) fn invitation_link(context: &Context, secret: &str) -> String {
+    format!("{}/login/invitation?code={secret}", context.login.public_url)
+}
+
+/// The user and expiry of the first of these invitations that is stored. None is if the request was a retry.
+pub(super) fn stored_invitation(state: &Applied, secrets: &[String]) -> Result<(User, u64), Problem> {
+    let account = secrets.iter().find_map(|secret| state.find::<Account>(IndexKey::secret(&sha256(secret))));
+    account.and_then(|it| Some((state.by_id::<User>(it.id())?, it.invitation?.expires_ms))).ok_or_else(shown_before)
+}
+
+fn invited(
+    context: &Context,
+    changed: &Changed,
+    secret: String,
+    mut notes: Vec<String>,
+    no_mail: bool,
+) -> Result<Response, Problem> {
+    let state = changed.state(context)?;
+    let invitation = invitation_link(context, &secret);
+    let (user, expires_ms) = stored_invitation(&state, &[secret])?;
+    let id = user.id().to_string();
+    let mail_to = mail::recipient(&state, &user).filter(|_| !no_mail);
+    let mut invitee =
+        Invitee { user_name: user.user_name, mail_to, invitation: Some(invitation.clone()), ..Invitee::default() };
+    notes.extend(mail::send(context, std::slice::from_mut(&mut invitee), expires_ms));
+    let invited =
+        Invited { id, invitation, mail_to: invitee.mail_to, expires_ms, notes, changed: changed.info(context) };
     Ok(changed.answer(StatusCode::CREATED, invited))
 }

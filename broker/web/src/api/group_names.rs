@@ -4,7 +4,7 @@ use selvedge_api::config::ObjectChange;
 use selvedge_broker_audit::clipped;
 use selvedge_domain::State;
 use selvedge_domain::limits::GROUP_CHANGES_MAX;
-use selvedge_domain::rows::{Group, Policy, Reference};
+use selvedge_domain::rows::{AdminRole, Group, Policy, Reference};
 use selvedge_domain::spec::{Key, Kind};
 
 use super::unresolved;
@@ -47,8 +47,22 @@ pub(super) fn lifted_denies(before: &State, changed: &[ObjectChange]) -> Vec<Str
     deleted.filter_map(warning).collect()
 }
 
-fn created(state: &State, name: &str) -> Result<String, Problem> {
-    let name = clipped(name);
+/// Like [`check`], for one group of an import. The note suits the preview as well as the result.
+pub(super) fn check_imported(state: &State, name: &str, finds_typos: bool) -> Result<Option<String>, Problem> {
+    if let Some(group) = state.editable_groups(name).first() {
+        let has_role = group.role() != AdminRole::Unspecified;
+        let role = has_role.then(|| format!("members of `{name}` get the role `{}`", group.role().name()));
+        return Ok(role.or_else(|| overwritten(state, group)));
+    }
+    check_new(name)?;
+    let known = if finds_typos { unresolved::names(state, "Group") } else { Vec::new() };
+    Ok(Some(match unresolved::similar(name, &known) {
+        Some(other) => format!("new group: `{name}`, although `{other}` exists"),
+        None => format!("new group: `{name}`"),
+    }))
+}
+
+fn check_new(name: &str) -> Result<(), Problem> {
     if let Some(hidden) = name.chars().find(|c| is_invisible(*c)) {
         let code = u32::from(hidden);
         return Err(Problem::invalid(format!(
@@ -58,6 +72,12 @@ fn created(state: &State, name: &str) -> Result<String, Problem> {
     if name.contains([',', ';']) {
         return Err(Problem::invalid(format!("`{name}` looks like several groups: name each on its own")));
     }
+    Ok(())
+}
+
+fn created(state: &State, name: &str) -> Result<String, Problem> {
+    let name = clipped(name);
+    check_new(&name)?;
     let similar = unresolved::similar(&name, &unresolved::names(state, "Group"));
     Ok(match similar {
         Some(other) => format!(

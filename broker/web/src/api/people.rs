@@ -8,10 +8,11 @@ use axum::http::StatusCode;
 use axum::response::Response;
 use selvedge_api::change::ChangedInfo;
 use selvedge_api::people::{GroupList, GroupRole, GroupView, UserList, UserView};
+use selvedge_api::user_export::UserFilter;
 use selvedge_domain::Id;
 use selvedge_domain::command::{Body, SetGroupRole};
 use selvedge_domain::rows::{Account, AdminRole, Directory, Group, Members, User};
-
+use selvedge_domain::state::IndexKey;
 use serde::Deserialize;
 use utoipa::IntoParams;
 
@@ -41,6 +42,9 @@ pub(super) struct WhichUsers {
     /// Only local accounts with the role `owner`.
     #[serde(default)]
     owners: bool,
+    /// Only users who have not accepted their invitation.
+    #[serde(default)]
+    pending: bool,
     /// Maximum number of rows; 1,000 by default and at most.
     limit: Option<usize>,
     /// Only rows after this ID: `next` from the previous page.
@@ -97,13 +101,53 @@ pub(super) async fn users(Seen(state): Seen, Params(which): Params<WhichUsers>) 
 }
 
 fn matching(state: &selvedge_domain::State, which: WhichUsers) -> Result<UserList, Problem> {
-    let WhichUsers { name, find, group, id, owners, limit, after } = which;
+    let WhichUsers { name, find, group, id, owners, pending, limit, after } = which;
     let which = Which { name, with_role: false, limit, after };
-    let is_owner = |user: &User| state.by_id::<Account>(user.id()).is_some_and(|account| account.is_owner);
-    let view = |user: User| UserView {
+    let filter = UserFilter { find, group, pending };
+    let after = which.after()?;
+    let passes = |user: &User| is_match(state, &filter, user);
+    let rows: Box<dyn Iterator<Item = User>> = match (&filter.group, id) {
+        (Some(_), Some(_)) => return Err(Problem::invalid("specify either `group` or `id`")),
+        (None, Some(id)) => Box::new(state.by_id::<User>(user_id(state, &id)?).into_iter().filter(passes)),
+        (None, None) if owners => {
+            let accounts = state.rows_after::<Account>(after).filter(|it| it.is_owner);
+            Box::new(accounts.filter_map(|it| state.by_id::<User>(it.id?)).filter(passes))
+        }
+        (_, None) => Box::new(filtered(state, &filter, after)?),
+    };
+    let mut rows = rows.filter(|user| (!owners || is_owner(state, user)) && which.takes(&user.user_name));
+    let users: Vec<_> = rows.by_ref().take(which.limit()).map(|user| view(state, user)).collect();
+    let more = rows.next().is_some();
+    Ok(UserList { more, next: next(more, users.last().map(|user| &user.id)), users })
+}
+
+/// The matching users after an ID, in order. Users are read only as they are needed: a group may contain everybody.
+pub(super) fn filtered<'a>(
+    state: &'a selvedge_domain::State,
+    filter: &'a UserFilter,
+    after: Option<Id>,
+) -> Result<impl Iterator<Item = User> + 'a, Problem> {
+    let rows: Box<dyn Iterator<Item = User> + 'a> = match &filter.group {
+        None => Box::new(state.rows_after::<User>(after)),
+        Some(id) => {
+            let group = state.by_id::<Group>(id_of(id)?).ok_or_else(|| Problem::not_found("group not found"))?;
+            // Numbers are in the same order as IDs.
+            let first = state.rows_after::<User>(after).next().map_or(u32::MAX, |user| user.number);
+            let key = group.number.to_be_bytes();
+            let mut numbers: Vec<u32> = state.rows_under::<Members>(&key).flat_map(|chunk| chunk.users).collect();
+            numbers.retain(|number| *number >= first);
+            Box::new(numbers.into_iter().filter_map(move |number| state.find::<User>(IndexKey::Number(number))))
+        }
+    };
+    Ok(rows.filter(move |user| is_match(state, filter, user)))
+}
+
+pub(super) fn view(state: &selvedge_domain::State, user: User) -> UserView {
+    let groups = state.groups_of(&user).map(|group| state.unique_name(&group)).collect();
+    UserView {
         id: user.id().to_string(),
         directory: directory_name(state, user.directory),
-        groups: state.groups_of(&user).map(|group| state.unique_name(&group)).collect(),
+        groups,
         logins: state.logins_of(user.id()).iter().filter(|login| state.user_in(login).is_some()).count(),
         devices: state.devices_of(user.id()).filter(|device| !device.revoked).count(),
         active: user.active,
@@ -111,27 +155,20 @@ fn matching(state: &selvedge_domain::State, which: WhichUsers) -> Result<UserLis
         held: state.is_held(user.id(), user.vouched_epoch),
         generation: user.generation,
         account: super::accounts::status(state, user.id()).map(str::to_owned),
-        owner: is_owner(&user),
+        owner: is_owner(state, &user),
+        pending: state.is_pending(&user),
         user_name: user.user_name,
         display_name: user.display_name,
-    };
-    let after = which.after()?;
-    let rows: Box<dyn Iterator<Item = User>> = match (group, id) {
-        (None, None) if owners => Box::new(state.rows_after::<Account>(after).filter_map(|it| state.by_id(it.id?))),
-        (None, None) => Box::new(state.rows_after::<User>(after)),
-        (None, Some(id)) => Box::new(state.by_id::<User>(user_id(state, &id)?).into_iter()),
-        (Some(_), Some(_)) => return Err(Problem::invalid("specify either `group` or `id`")),
-        (Some(id), None) => {
-            let group = state.by_id::<Group>(id_of(&id)?).ok_or_else(|| Problem::not_found("group not found"))?;
-            Box::new(state.members_of(&group).into_iter().filter(move |user| Some(user.id()) > after))
-        }
-    };
-    let mut rows = rows.filter(|user| !owners || is_owner(user)).filter(|user| {
-        which.takes(&user.user_name) && [&user.user_name, &user.display_name].iter().any(|name| contains(name, &find))
-    });
-    let users: Vec<_> = rows.by_ref().take(which.limit()).map(view).collect();
-    let more = rows.next().is_some();
-    Ok(UserList { more, next: next(more, users.last().map(|user| &user.id)), users })
+    }
+}
+
+fn is_match(state: &selvedge_domain::State, filter: &UserFilter, user: &User) -> bool {
+    [&user.user_name, &user.display_name].iter().any(|name| contains(name, &filter.find))
+        && (!filter.pending || state.is_pending(user))
+}
+
+fn is_owner(state: &selvedge_domain::State, user: &User) -> bool {
+    state.by_id::<Account>(user.id()).is_some_and(|account| account.is_owner)
 }
 
 /// Lists groups of users.

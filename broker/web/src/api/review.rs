@@ -95,7 +95,7 @@ pub async fn signed(context: &Context, review: Review) -> Result<SignedReview, P
 
 /// Asks every broker, and notes in the review what the answers lack.
 pub(super) async fn recorded(ask: &Ask, subject: String, review: &mut Review) -> Result<Recorded, Problem> {
-    let answers = collect(ask, &TotalsRequest { subject, span: None }, ANSWER_TIMEOUT).await?;
+    let answers = collect(ask, &TotalsRequest { subject, span: None, last_activity: false }, ANSWER_TIMEOUT).await?;
     review.missing.extend(answers.missing);
     let mut all = Recorded::default();
     for (broker, view) in answers.given {

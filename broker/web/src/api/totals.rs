@@ -26,6 +26,9 @@ pub(super) struct TotalsRequest {
     pub subject: String,
     /// Return counts and marks, instead of last sessions and changes of status.
     pub span: Option<Span>,
+    /// Return the last activity of every user instead.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub last_activity: bool,
 }
 
 /// A period with its beginning.
@@ -54,6 +57,9 @@ pub(super) struct TotalsView {
     pub uses: BTreeMap<String, LastUse>,
     /// What happened to a user.
     pub changes: Vec<StatusChange>,
+    /// The last sign-in or session, by principal.
+    #[serde(default)]
+    pub last_activity_ms: BTreeMap<String, u64>,
 }
 
 /// Returns the responding broker's part of `GET /activity` or `POST /review`.
@@ -70,16 +76,27 @@ pub(super) async fn totals(
 
 fn read(
     context: &Context,
-    TotalsRequest { subject, span }: &TotalsRequest,
+    TotalsRequest { subject, span, last_activity }: &TotalsRequest,
 ) -> Result<TotalsView, selvedge_storage::Error> {
     let now_ms = context.cluster.now_ms();
     // First, so that a session that ends meanwhile is in one or the other.
-    let open = if span.is_none() { in_use(context, subject) } else { BTreeSet::new() };
+    let open = match span {
+        _ if *last_activity => {
+            context.edge.iter().flat_map(|edge| edge.in_use()).map(|(who, _)| who.to_string()).collect()
+        }
+        None => in_use(context, subject),
+        Some(_) => BTreeSet::new(),
+    };
     let is_owed = context.audit.owes_lost_sessions();
     let (store, is_counted) = context.totals.read()?;
     let current = is_counted && !is_owed;
     let Progress { since_ms, gap_ms, .. } = store.progress()?;
     let mut view = TotalsView { current, since_ms: since_ms.unwrap_or(now_ms), gap_ms, ..TotalsView::default() };
+    if *last_activity {
+        view.last_activity_ms = store.last_activity()?;
+        view.last_activity_ms.extend(open.into_iter().map(|principal| (principal, now_ms)));
+        return Ok(view);
+    }
     let Some(Span { period, from_ms }) = span else {
         view.changes = store.status_changes(subject)?;
         view.uses = store.uses(subject)?;

@@ -114,7 +114,8 @@ fn continues(line: &str) -> bool {
         && serde_json::from_str::<IgnoredAny>(line).is_err_and(|error| error.is_eof())
 }
 
-fn text(bytes: &[u8]) -> Cow<'_, str> {
+/// Decodes UTF-8, or else Windows-1252.
+pub(crate) fn text(bytes: &[u8]) -> Cow<'_, str> {
     let windows = |byte: &u8| match byte {
         0x80..=0x9f => WINDOWS_1252.chars().nth(usize::from(byte - 0x80)).unwrap_or(char::REPLACEMENT_CHARACTER),
         _ => char::from(*byte),

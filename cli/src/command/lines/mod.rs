@@ -4,7 +4,7 @@
 //! does not matter.
 
 mod copies;
-mod export;
+pub(super) mod export;
 mod record;
 mod search;
 #[cfg(test)]

@@ -1,0 +1,104 @@
+//! Invites many users at once: `list` reads the input, `plan` checks it against the state, and `mail` sends the links.
+//!
+//! **Invariant:** a request is one log command, so it is never half applied.
+//! **Invariant:** each link is either queued for mail or returned.
+
+mod list;
+pub(super) mod mail;
+mod plan;
+#[cfg(test)]
+mod tests;
+
+use std::sync::Arc;
+
+use axum::Json;
+use axum::extract::State;
+use axum::http::StatusCode;
+use axum::response::{IntoResponse as _, Response};
+use selvedge_api::invitations::{Invitations, UserImport, UserResend};
+use selvedge_broker_core::background;
+use selvedge_domain::Body;
+
+use self::plan::{Plan, Planner};
+use super::accounts::{invitation_link, stored_invitation};
+use crate::auth::Caller;
+use crate::change::Wanted;
+use crate::input::Input;
+use crate::{Context, Problem};
+
+/// Creates and invites up to 10,000 local users: all of them, or none if a row is bad. Existing users are skipped.
+#[utoipa::path(post, operation_id = "import_users", path = "/api/v1/users/import", tag = "identity", request_body = UserImport,
+    responses((status = 200, body = Invitations), (status = 409, body = Problem), (status = 422, body = Problem)))]
+pub(super) async fn import(
+    State(context): State<Arc<Context>>,
+    caller: Caller,
+    wanted: Wanted,
+    Input(request): Input<UserImport>,
+) -> Result<Response, Problem> {
+    run(context, caller, wanted, "user.import", request.dry_run, move |planner| planner.import(&request)).await
+}
+
+/// Replaces the invitations of users who have not accepted.
+#[utoipa::path(post, operation_id = "resend_invitations", path = "/api/v1/users/resend", tag = "identity", request_body = UserResend,
+    responses((status = 200, body = Invitations), (status = 404, body = Problem), (status = 409, body = Problem)))]
+pub(super) async fn resend(
+    State(context): State<Arc<Context>>,
+    caller: Caller,
+    wanted: Wanted,
+    Input(request): Input<UserResend>,
+) -> Result<Response, Problem> {
+    run(context, caller, wanted, "user.resend", request.dry_run, move |planner| planner.resend(&request)).await
+}
+
+async fn run(
+    context: Arc<Context>,
+    caller: Caller,
+    wanted: Wanted,
+    action: &'static str,
+    is_dry_run: bool,
+    make_plan: impl FnOnce(&Planner) -> Result<Plan, Problem> + Send + 'static,
+) -> Result<Response, Problem> {
+    let state = context.newest().await?;
+    let planner =
+        Planner { state, actor: caller.actor.clone(), node: context.cluster.node(), now_ms: context.cluster.now_ms() };
+    let planned = background::scan(move || -> Result<Plan, Problem> {
+        let plan = make_plan(&planner)?;
+        if is_dry_run && plan.answer.problems.is_empty() {
+            planner.check(plan.command.clone())?;
+        }
+        Ok(plan)
+    });
+    let plan = planned.await.map_err(|error| Problem::internal(&error))??;
+    if let Some(first) = plan.answer.problems.first().filter(|_| !is_dry_run) {
+        context.record_direct(&caller, action, "users", "invalid").await;
+        return Err(Problem::invalid(format!("nobody was invited: {first}; a preview lists every bad row")));
+    }
+    if is_dry_run || plan.secrets.is_empty() {
+        return Ok(Json(plan.answer).into_response());
+    }
+    // The mail must be sent even if the caller disconnects.
+    tokio::spawn(commit(context, caller, wanted, action, plan)).await.map_err(|error| Problem::internal(&error))?
+}
+
+async fn commit(
+    context: Arc<Context>,
+    caller: Caller,
+    wanted: Wanted,
+    action: &'static str,
+    Plan { command, secrets, mut answer }: Plan,
+) -> Result<Response, Problem> {
+    let target = if secrets.len() == 1 { "1 user".to_owned() } else { format!("{} users", secrets.len()) };
+    let changed = context.change(&caller, &wanted, action, &target, Body::InviteUsers(command)).await?;
+    let delivered = tokio::task::spawn_blocking(move || -> Result<Response, Problem> {
+        let (_, expires_ms) = stored_invitation(&*changed.state(&context)?, &secrets)?;
+        answer.expires_ms = Some(expires_ms);
+        answer.position = Some(changed.done.position);
+        for (user, secret) in answer.users.iter_mut().zip(&secrets) {
+            user.invitation = Some(invitation_link(&context, secret));
+        }
+        answer.notes.extend(mail::send(&context, &mut answer.users, expires_ms));
+        answer.users.iter_mut().filter(|user| user.mail_to.is_some()).for_each(|user| user.invitation = None);
+        Ok(changed.answer(StatusCode::OK, answer))
+    });
+    delivered.await.map_err(|error| Problem::internal(&error))?
+}

@@ -1,0 +1,147 @@
+//! Turns a request into a log command and its preview.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+use selvedge_api::invitations::{Invitations, Invitee, UserImport, UserResend};
+use selvedge_domain::command::{AddUser, InviteUsers, Resend};
+use selvedge_domain::limits::{INVITATIONS_MAX, INVITED_GROUPS_MAX};
+use selvedge_domain::rows::{Account, User};
+use selvedge_domain::state::Table;
+use selvedge_domain::{Actor, Body, Command, Id, Permission, Rejected, State};
+
+use super::list::{self, Person};
+use super::mail;
+use crate::api::accounts::{invitation, local_user_id};
+use crate::api::group_names;
+use crate::{Problem, spelling};
+
+/// New groups that are compared with every existing one, to find typos.
+const COMPARED_GROUPS_MAX: usize = 100;
+
+#[derive(Default)]
+pub(super) struct Plan {
+    pub command: InviteUsers,
+    /// One for each of the answer's users.
+    pub secrets: Vec<String>,
+    pub answer: Invitations,
+}
+
+pub(super) struct Planner {
+    pub state: Arc<State>,
+    pub actor: Actor,
+    pub node: u64,
+    pub now_ms: u64,
+}
+
+impl Planner {
+    pub fn import(&self, request: &UserImport) -> Result<Plan, Problem> {
+        let list = list::read(&request.list, &request.groups).map_err(|error| Problem::invalid(error.to_string()))?;
+        let mut plan = Plan::default();
+        plan.answer.notes = list.notes;
+        let mut seen: BTreeMap<String, (usize, Person)> = BTreeMap::new();
+        let mut groups = BTreeSet::new();
+        for (line, person) in list.rows {
+            let person = match person {
+                Ok(person) => person,
+                Err(error) => {
+                    plan.answer.problems.push(format!("line {line}: {error}"));
+                    continue;
+                }
+            };
+            let about = format!("line {line}: `{}`", person.user_name);
+            if let Some((first, other)) = seen.get(&person.user_name.to_lowercase()) {
+                if (&other.display_name, &other.groups) == (&person.display_name, &person.groups) {
+                    plan.answer.skipped.push(format!("{about} is also on line {first}"));
+                } else {
+                    plan.answer.problems.push(format!("{about} is also on line {first}, with other details: keep one"));
+                }
+                continue;
+            }
+            seen.insert(person.user_name.to_lowercase(), (line, person.clone()));
+            if spelling::forms(&person.user_name).any(|name| !self.state.all_named(Table::User, &name).is_empty()) {
+                plan.answer.skipped.push(format!("{about} already exists, and keeps their groups and invitation"));
+                continue;
+            }
+            let (secret, invite) = invitation(request.life_s, Some(false))?;
+            let Person { user_name, display_name, groups: own } = person;
+            let user = User { user_name: user_name.clone(), display_name: display_name.clone(), ..User::default() };
+            let add = AddUser { user_name, display_name, groups: Vec::new(), invite };
+            if plan.secrets.is_empty() {
+                // What prevents every import must not be blamed on a row.
+                self.check(InviteUsers { new: vec![add.clone()], resent: Vec::new() })?;
+            }
+            for group in &own {
+                // The command is rejected anyway if there are more.
+                if groups.len() <= INVITED_GROUPS_MAX && groups.insert(group.to_lowercase()) {
+                    match self.check_group(&add, group, plan.answer.notes.len() < COMPARED_GROUPS_MAX) {
+                        Ok(note) => plan.answer.notes.extend(note),
+                        Err(problem) => plan.answer.problems.push(format!("{about}: {}", problem.detail)),
+                    }
+                }
+            }
+            plan.answer.users.push(self.invitee(user, own.clone(), request.no_mail));
+            plan.command.new.push(AddUser { groups: own, ..add });
+            plan.secrets.push(secret);
+        }
+        Ok(plan)
+    }
+
+    pub fn resend(&self, request: &UserResend) -> Result<Plan, Problem> {
+        if request.all != request.users.is_empty() {
+            return Err(Problem::invalid("specify either `users` or `all`"));
+        }
+        let state = &*self.state;
+        let mut plan = Plan::default();
+        let named: BTreeSet<Id> =
+            request.users.iter().map(|name| local_user_id(state, name)).collect::<Result<_, _>>()?;
+        let ids = if request.all { self.pending(&mut plan.answer) } else { Vec::from_iter(named) };
+        for id in ids {
+            let user = state.by_id::<User>(id).ok_or_else(|| Problem::not_found(format!("user `{id}` not found")))?;
+            let (secret, invite) = invitation(request.life_s, None)?;
+            let groups = state.groups_of(&user).map(|group| group.display_name).collect();
+            plan.answer.users.push(self.invitee(user, groups, request.no_mail));
+            plan.command.resent.push(Resend { user: id, invite });
+            plan.secrets.push(secret);
+        }
+        Ok(plan)
+    }
+
+    /// **Errors** if the log would reject the command.
+    pub fn check(&self, command: InviteUsers) -> Result<(), Rejected> {
+        self.state.check(self.now_ms, &Command::new(self.actor.clone(), self.node, None, Body::InviteUsers(command)))
+    }
+
+    fn check_group(&self, member: &AddUser, group: &str, finds_typos: bool) -> Result<Option<String>, Problem> {
+        let member = AddUser { groups: vec![group.to_owned()], ..member.clone() };
+        self.check(InviteUsers { new: vec![member], resent: Vec::new() })?;
+        group_names::check_imported(&self.state, group, finds_typos)
+    }
+
+    /// Those whose invitations expire first, so that repeated requests reach everybody.
+    fn pending(&self, answer: &mut Invitations) -> Vec<Id> {
+        let state = &*self.state;
+        let mut found = Vec::new();
+        for account in state.rows::<Account>() {
+            let Some(user) = state.by_id::<User>(account.id()).filter(|user| state.is_pending(user)) else { continue };
+            if let Err(rejected) = state.check_resend(&user) {
+                answer.skipped.push(rejected.message);
+            } else if account.is_owner && state.need(&self.actor, Permission::Own).is_err() {
+                answer.skipped.push(format!("`{}` can be invited only by another owner", user.user_name));
+            } else {
+                found.push((account.invitation.map(|it| it.expires_ms), user.id()));
+            }
+        }
+        if found.len() > INVITATIONS_MAX {
+            let rest = found.len() - INVITATIONS_MAX;
+            answer.notes.push(format!("at most {INVITATIONS_MAX} at once: resend again for the other {rest}"));
+        }
+        found.sort_unstable();
+        found.into_iter().take(INVITATIONS_MAX).map(|(_, id)| id).collect()
+    }
+
+    fn invitee(&self, user: User, groups: Vec<String>, no_mail: bool) -> Invitee {
+        let mail_to = mail::recipient(&self.state, &user).filter(|_| !no_mail);
+        Invitee { user_name: user.user_name, display_name: user.display_name, groups, mail_to, invitation: None }
+    }
+}

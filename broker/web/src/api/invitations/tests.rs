@@ -1,0 +1,74 @@
+use serde_json::{Value, json};
+
+use super::list;
+use crate::testing::{OWNER, Server};
+
+fn read(text: &str) -> String {
+    let rows = list::read(text, &[]).unwrap().rows.into_iter().map(|(line, row)| match row {
+        Ok(it) => format!("{}|{}|{}", it.user_name, it.display_name, it.groups.join("+")),
+        Err(error) => format!("{line}: {error}"),
+    });
+    rows.collect::<Vec<_>>().join(" ")
+}
+
+async fn post(server: &Server, token: &str, route: &str, body: Value, status: u16) -> Value {
+    server.call("POST", &format!("/api/v1/users/{route}"), token, body).await.expect(status)
+}
+
+#[test]
+fn lists_are_read_as_mail_programs_and_spreadsheets_write_them() {
+    for (text, expected) in [
+        ("a@x.test, b@x.test;\r\n\r\nc@x.test mailto:d@x.test", "a@x.test|| b@x.test|| c@x.test|| d@x.test||"),
+        ("\"Lee, Ann\" <a@x.test>, Bob <b@x.test>", "a@x.test|Lee, Ann| b@x.test|Bob|"),
+        ("Lee, Ann <a@x.test>; b@x.test", "a@x.test|Lee, Ann| b@x.test||"),
+        ("\u{feff}sep=;\r\nStaff;;\r\nE-Mail;Name;Groups\r\n;;\r\na@x.test;Zoe\u{308};a, b\r\n", "a@x.test|Zoë|a+b"),
+        ("First name\tSurname\tLogin\tEmail\tGroup 1\tGroup 2\rAnn\tLee\tal\ta@x.test\ta\tb", "a@x.test|Ann Lee|a+b"),
+        ("User name\nann\nUser name\nbob", "ann|| bob||"),
+    ] {
+        assert_eq!(read(text), expected);
+    }
+}
+
+#[test]
+fn a_bad_row_is_named_by_its_line() {
+    for (text, expected) in [
+        ("a@x.test\nb.x.test", "2: `b.x.test` is not an email address; a table needs"),
+        ("a@x.test Bob <b@x.test>", "1: `a@x.test Bob"),
+        ("Title\nEmail\na@x.test\n\nb@x..test", "5: `b@x..test` is not"),
+        ("Email,Name\n,Ann", "2: the email address or user name is missing"),
+        ("Email,Name\na@x.test,Lee, Ann", "2: more cells"),
+        ("Email,Remark\na@x.test,\"new\nb@x.test,", "2: a quotation mark"),
+        ("a\u{200b}@x.test", "1: `a@x.test` must not contain"),
+    ] {
+        assert!(read(text).contains(expected), "{}", read(text));
+    }
+    assert!(matches!(list::read(&"a@x.test ".repeat(10_001), &[]), Err(list::Error::TooManyUsers)));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_bad_row_prevents_the_import_and_a_repeated_import_changes_nothing() {
+    let server = Server::new().await;
+    post(&server, OWNER, "add", json!({ "user_name": "a@x.test, b@x.test" }), 422).await;
+    let good = "Email,Groups\na@x.test,sales\nb@x.test,Sales\nA@x.test,sales\n";
+    let bad = format!("{good}c@x.test,x/y\nb@x.test,other");
+    let preview = post(&server, OWNER, "import", json!({ "list": bad, "dry_run": true }), 200).await;
+    let lines: Vec<_> = preview["problems"].as_array().unwrap().iter().map(|it| &it.as_str().unwrap()[..6]).collect();
+    assert_eq!(lines, ["line 5", "line 6"]);
+    post(&server, OWNER, "import", json!({ "list": bad }), 422).await;
+    post(&server, OWNER, "import", json!({ "list": good, "dry_run": true }), 200).await;
+    let done = post(&server, OWNER, "import", json!({ "list": good }), 200).await;
+    assert!(done["users"][1]["invitation"].is_string() && done["users"][2].is_null(), "{done}");
+    assert_eq!(post(&server, OWNER, "import", json!({ "list": good }), 200).await["users"], json!([]));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn resending_leaves_out_disabled_users_and_gives_no_admin_an_owners_link() {
+    let server = Server::new().await;
+    let admin = server.token("admin").await;
+    post(&server, OWNER, "add", json!({ "user_name": "olga", "owner": true }), 201).await;
+    post(&server, &admin, "import", json!({ "list": "a@x.test b@x.test" }), 200).await;
+    server.call("POST", "/api/v1/disable", OWNER, json!({ "subject": "user/a@x.test" })).await.expect(200);
+    post(&server, &admin, "resend", json!({ "users": ["olga"] }), 403).await;
+    let done = post(&server, &admin, "resend", json!({ "all": true }), 200).await;
+    assert!(done["users"][0]["user_name"] == "b@x.test" && done["users"][1].is_null(), "{done}");
+}
