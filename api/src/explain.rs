@@ -7,7 +7,7 @@ use serde_json::{Value, json};
 use utoipa::ToSchema;
 
 use crate::audit::AuditLine;
-use crate::list;
+use crate::{Open, list};
 
 /// An explained verdict.
 #[derive(Clone, Debug, Serialize, Deserialize, ToSchema)]
@@ -29,6 +29,130 @@ pub struct Explained {
     pub logged_in: bool,
     /// Why access would fail although policy allows it, if known.
     pub obstacle: Option<String>,
+    /// The steps of a connection, in order. With `then` or `policy_only`, only identity, application and policy.
+    #[serde(default)]
+    #[schema(required = true)]
+    pub steps: Vec<AccessStep>,
+}
+
+/// One step on the way from a caller to an application.
+#[derive(Clone, Debug, Serialize, Deserialize, ToSchema)]
+pub struct AccessStep {
+    /// Which step this is.
+    #[schema(value_type = StepKind)]
+    pub kind: Open<StepKind>,
+    /// Whether a connection would pass it now.
+    #[schema(value_type = StepStatus)]
+    pub status: Open<StepStatus>,
+    /// Human-readable result.
+    pub text: String,
+    /// Further human-readable lines.
+    pub details: Vec<String>,
+    /// What to do about a failure. For a denial, see the explanation's `change`.
+    pub next: Option<String>,
+}
+
+/// What a step checks.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[serde(rename_all = "snake_case")]
+pub enum StepKind {
+    /// The user or workload.
+    Identity,
+    /// The user's sign-in on their device or at the portal.
+    SignIn,
+    /// A program's portal token.
+    Token,
+    /// The client's connection to a broker.
+    Client,
+    /// The portals of a web application.
+    Portal,
+    /// The gateways of a workload's site.
+    Gateway,
+    /// The application that matches the host and port.
+    Application,
+    /// The policy verdict.
+    Policy,
+    /// Brokers and connectors.
+    Path,
+    /// The application's server.
+    Server,
+}
+
+/// The result of a step.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[serde(rename_all = "snake_case")]
+pub enum StepStatus {
+    /// A connection would pass.
+    Ok,
+    /// A connection would stop here.
+    Failed,
+    /// The step cannot be verified.
+    Unknown,
+}
+
+impl StepKind {
+    /// The name shown to administrators.
+    pub fn label(self) -> &'static str {
+        match self {
+            Self::Identity => "Identity",
+            Self::SignIn => "Sign-in",
+            Self::Token => "Token",
+            Self::Client => "Client",
+            Self::Portal => "Portal",
+            Self::Gateway => "Gateway",
+            Self::Application => "Application",
+            Self::Policy => "Policy",
+            Self::Path => "Path",
+            Self::Server => "Server",
+        }
+    }
+}
+
+impl AccessStep {
+    /// A step that a connection would pass.
+    pub fn ok(kind: StepKind, text: impl Into<String>) -> Self {
+        Self { kind: kind.into(), status: StepStatus::Ok.into(), text: text.into(), details: Vec::new(), next: None }
+    }
+
+    /// A step at which a connection would stop.
+    pub fn failed(kind: StepKind, text: impl Into<String>) -> Self {
+        Self { status: StepStatus::Failed.into(), ..Self::ok(kind, text) }
+    }
+
+    /// A step that cannot be verified.
+    pub fn unknown(kind: StepKind, text: impl Into<String>) -> Self {
+        Self { status: StepStatus::Unknown.into(), ..Self::ok(kind, text) }
+    }
+
+    /// Sets the further lines.
+    pub fn with_details(self, details: impl IntoIterator<Item = String>) -> Self {
+        Self { details: details.into_iter().collect(), ..self }
+    }
+
+    /// Sets the remedy.
+    pub fn with_next(self, next: impl Into<String>) -> Self {
+        Self { next: Some(next.into()), ..self }
+    }
+
+    /// Returns true if the step is of this kind.
+    pub fn is(&self, kind: StepKind) -> bool {
+        self.kind.known() == Some(&kind)
+    }
+
+    /// Returns true if a connection would pass.
+    pub fn has_passed(&self) -> bool {
+        self.status.known() == Some(&StepStatus::Ok)
+    }
+
+    /// Returns true if a connection would stop here.
+    pub fn has_failed(&self) -> bool {
+        self.status.known() == Some(&StepStatus::Failed)
+    }
+
+    /// The name shown to administrators, also for a kind that only newer brokers know.
+    pub fn label(&self) -> String {
+        self.kind.known().map_or_else(|| self.kind.to_string(), |kind| kind.label().to_owned())
+    }
 }
 
 /// For what earlier brokers do not say.

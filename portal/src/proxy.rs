@@ -16,7 +16,7 @@ use hyper::upgrade::OnUpgrade;
 use hyper::{Method, Request, StatusCode, Uri, Version};
 use hyper_util::rt::TokioIo;
 use selvedge_link::places::subscriber;
-use selvedge_proto::frame::Transport;
+use selvedge_proto::frame::{SessionCode, Transport};
 use selvedge_session::Error;
 use tokio::io::{AsyncWriteExt as _, copy_bidirectional};
 use tokio::sync::oneshot;
@@ -280,7 +280,14 @@ impl From<Error> for Problem {
             Error::Reauthenticate | Error::StepUp { .. } => Self::SignIn,
             Error::NoSuchName { denial, .. } => Self::NotAvailable { denial },
             Error::Approval { remedy, .. } => Self::Unapproved { note: remedy },
-            Error::Busy { .. } | Error::Overloaded { .. } | Error::Detached(_) | Error::Upgrade | Error::Machine(_) => {
+            Error::Busy { .. }
+            | Error::Overloaded { .. }
+            | Error::Detached(_)
+            | Error::Upgrade
+            | Error::Machine(_)
+            | Error::Session {
+                code: SessionCode::Stale | SessionCode::LeaseOver | SessionCode::BrokerDraining, ..
+            } => {
                 debug!(%error, "cannot serve a request");
                 Self::Busy
             }

@@ -161,7 +161,10 @@ fn reaching(index: &SegmentIndex, segment: &Segment, connectors: &ConnectorList)
             is_down: !is_up || !down.is_empty(),
         }
     };
-    connectors.connectors.iter().filter(serves).map(view).collect()
+    // An ephemeral connector that is gone has been replaced, unless no other is online.
+    let has_one_up = connectors.connectors.iter().filter(serves).any(|connector| connector.machine.up);
+    let is_expected = |connector: &&ConnectorView| connector.machine.up || !connector.ephemeral || !has_one_up;
+    connectors.connectors.iter().filter(serves).filter(is_expected).map(view).collect()
 }
 
 /// Returns true if a target (`host:port`) belongs to a segment.
@@ -231,7 +234,8 @@ async fn one(
     });
     let lately: BTreeSet<String> = lately.filter(|name| !now.contains(name)).collect();
     let connectors = reaching(index, &segment, connectors);
-    let title = match (connectors.iter().any(|one| !one.is_down), now.len()) {
+    let has_path = segment.connector_groups.is_empty() || connectors.iter().any(|one| !one.is_down);
+    let title = match (has_path, now.len()) {
         (false, _) => format!("No connector can reach {}", segment.name),
         (true, 0) => format!("{} has no active users", segment.name),
         (true, 1) => format!("{} has 1 active user", segment.name),
@@ -245,6 +249,7 @@ async fn one(
     let page = Application {
         frame: Frame::new(visitor, "/console/applications", title, command)
             .without(opened.missing)
+            .live()
             .about(visitor, Some(&key)),
         urls: published.filter_map(url).collect(),
         edit: link("/console/edit", &[("kind", "Segment"), ("existing", &segment.name)]),

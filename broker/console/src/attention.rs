@@ -7,11 +7,15 @@ use selvedge_api::audit::{AuditLine, FoundList};
 use selvedge_api::explain::Explained;
 use selvedge_api::record::{About, AdminChange, Denied, Initiator, Party, Record};
 use selvedge_broker_web::ask::Answers;
-use selvedge_domain::rows::{Broker, User};
+use selvedge_domain::name::Host;
+use selvedge_domain::policy::Reason;
+use selvedge_domain::rows::{Broker, Transport, User};
+use selvedge_domain::segment::Endpoint;
 use selvedge_domain::words;
 
 use super::audit::admin_changes;
 use super::frame::{When, count, link, plain, sentence};
+use super::outages::{Failure, Outage};
 use super::visitor::Visitor;
 
 pub(super) const HOUR_MS: u64 = 3_600_000;
@@ -26,6 +30,8 @@ const PEOPLE_COMPARED: usize = 10;
 /// So many refusals of one person look like a mistake.
 const ATTEMPTS_OF_ONE: usize = 3;
 const DONE_SHOWN: usize = 5;
+/// Failures for which the audit log is searched for a later success, most people first.
+const SEARCHES_MAX: usize = 10;
 
 /// Something that somebody should look at.
 pub(super) struct Need {
@@ -65,6 +71,28 @@ impl Attempt {
         }
     }
 
+    fn failure<'a>(&'a self, region: &'a str) -> Option<Failure<'a>> {
+        let transport = if self.transport == "udp" { Transport::Udp } else { Transport::Tcp };
+        let endpoint = Endpoint { host: Host::parse(&self.host).ok()?, port: self.port, transport };
+        Some(Failure { endpoint, region, reason: &self.reason, at_ms: self.at_ms })
+    }
+
+    /// Returns true if the same caller has since been admitted to the same host and port.
+    async fn was_admitted_later(&self, visitor: &Visitor) -> bool {
+        let since = self.at_ms.to_string();
+        let query = [
+            ("user", self.party.principal.as_str()),
+            ("application", &self.host),
+            ("kind", "session.open"),
+            ("since_ms", &since),
+        ];
+        let Ok(found) = visitor.ask.all::<FoundList>(&link("/api/v1/audit/search", &query)).await else { return false };
+        found.rows().any(|(_, line)| {
+            line.time_ms > self.at_ms
+                && matches!(line.typed(), Some(Record::SessionOpen(open)) if open.about.port == self.port)
+        })
+    }
+
     fn application(&self) -> String {
         let udp = if self.transport == "udp" { "/udp" } else { "" };
         format!("{}:{}{udp}", self.host, self.port)
@@ -94,36 +122,52 @@ impl Attempts {
     }
 }
 
-/// Applications that policy allows, and that people could not reach in the last hour, by the region of their broker.
+/// Applications that people could not reach in the last hour and that have not recovered, by the region of their broker.
 pub(super) async fn unreachable(visitor: &Visitor, failed: &Answers<FoundList>, now_ms: u64) -> Vec<Need> {
-    let groups = by_region(visitor, failed);
-    if groups.is_empty() {
+    let mut groups = Vec::from_iter(by_region(visitor, failed));
+    groups.sort_by_key(|(_, attempts)| std::cmp::Reverse(attempts.people.len()));
+    let mut ongoing = Vec::new();
+    let mut searches = Vec::new();
+    for ((application, region), attempts) in &groups {
+        let Some(failure) = attempts.last().and_then(|last| last.failure(region)) else { continue };
+        match failure.outage(&visitor.ask, now_ms) {
+            Outage::Over => {}
+            Outage::Ongoing(why) => ongoing.push((application, region, attempts, sentence(&why))),
+            Outage::Unverified => {
+                let may_search = searches.len() < SEARCHES_MAX;
+                searches.push(async move {
+                    let is_over = may_search && failure.is_followed_by_success(&visitor.ask, now_ms).await;
+                    let why = format!("Last error: {}", failure.reason.replace('_', " "));
+                    (!is_over).then_some((application, region, attempts, why))
+                });
+            }
+        }
+    }
+    ongoing.extend(join_all(searches).await.into_iter().flatten());
+    if ongoing.is_empty() {
         return Vec::new();
     }
     let usual = usual(visitor, now_ms).await;
-    let mut needs: Vec<(usize, Need)> = Vec::new();
-    for ((application, region), attempts) in &groups {
+    let mut needs = Vec::new();
+    for (application, region, attempts, why) in ongoing {
         let before = usual.get(&(application.clone(), region.clone())).copied().unwrap_or_default();
         let usually = match before.div_ceil(DAYS_COMPARED) {
             0 => "none at this hour in the last week".to_owned(),
             often => format!("usually {often} at this hour"),
         };
-        let session = attempts.last().filter(|last| last.denial.is_none());
-        let why = session.map_or("no connector is available".to_owned(), |last| last.reason.replace('_', " "));
         let need = Need {
             title: format!("{application} is unreachable from {region}"),
             detail: format!(
-                "{} had {} in the last hour ({usually}). Last error: {why}.",
+                "{} had {} in the last hour ({usually}). {why}.",
                 attempts.who(),
                 count(attempts.lines.len(), "failed attempt")
             ),
             link: link("/console/applications", &[("find", application.rsplit_once(':').map_or("", |(host, _)| host))]),
             action: "View connectors",
         };
-        needs.push((attempts.people.len(), need));
+        needs.push(need);
     }
-    needs.sort_by_key(|(people, _)| std::cmp::Reverse(*people));
-    needs.into_iter().map(|(_, need)| need).collect()
+    needs
 }
 
 /// Attempts by application and the region of the broker that recorded them.
@@ -182,10 +226,13 @@ pub(super) async fn mistakes(visitor: &Visitor, denied: &Answers<FoundList>, now
 
 async fn mistake(visitor: &Visitor, attempts: &Attempts, now_ms: u64, is_all: bool) -> Option<Need> {
     let last = attempts.last()?;
-    // One attempt of each person.
+    // The latest attempt of each person.
     let mut by_person = BTreeMap::new();
     for attempt in &attempts.lines {
-        by_person.entry(attempt.party.principal.as_str()).or_insert(attempt);
+        let latest = by_person.entry(attempt.party.principal.as_str()).or_insert(attempt);
+        if latest.at_ms < attempt.at_ms {
+            *latest = attempt;
+        }
     }
     let port = last.port.to_string();
     let asked = by_person.into_iter().take(PEOPLE_COMPARED).filter_map(|(principal, record)| {
@@ -196,8 +243,13 @@ async fn mistake(visitor: &Visitor, attempts: &Attempts, now_ms: u64, is_all: bo
             (true, false) if principal.0 == "user" => question.push(("browser", "true")),
             _ => {}
         }
+        question.push(("policy_only", "true"));
         let path = link("/api/v1/explain", &question);
-        Some(async move { Some((record, visitor.ask.own::<Explained>(&path).await.ok()?)) })
+        Some(async move {
+            let answer = visitor.ask.own::<Explained>(&path).await.ok()?;
+            let is_over = may_depend_on_circumstances(&answer) && record.was_admitted_later(visitor).await;
+            (!is_over).then_some((record, answer))
+        })
     });
     let answers = join_all(asked).await;
     // Whoever can reach it by now, or only has to log in, needs nobody's help.
@@ -234,6 +286,13 @@ async fn mistake(visitor: &Visitor, attempts: &Attempts, now_ms: u64, is_all: bo
         link: link("/console/why", &[("id", record.denial.as_deref()?)]),
         action: "Review",
     })
+}
+
+/// Returns true if a real connection may be allowed despite this denial: it has an address and a program.
+fn may_depend_on_circumstances(answer: &Explained) -> bool {
+    let why = &answer.explanation;
+    let mut unmet = why.policies.iter().filter_map(|policy| policy.unmet.as_ref());
+    !why.allowed && (matches!(why.reason, Reason::Forbidden { .. }) || unmet.any(|it| it.text.contains("context")))
 }
 
 /// What somebody did, other than changing the configuration.

@@ -247,6 +247,8 @@ fn place_of(kind: &str) -> String {
         "agent" => "flows",
         "application" => "applications",
         "policy" => "policies",
+        "receiver" => "receivers",
+        "channel" => "notifications",
         _ => "cluster",
     };
     format!("/console/{page}")

@@ -8,18 +8,20 @@ use axum::http::StatusCode;
 use axum::response::Response;
 use selvedge_api::audit::AuditLine;
 use selvedge_api::config::ObjectList;
-use selvedge_api::explain::Explained;
+use selvedge_api::explain::{AccessStep, Explained, StepKind};
 use selvedge_api::record::Record;
 use selvedge_broker_web::Context;
+use selvedge_broker_web::api::steps::of_verdict;
 use selvedge_broker_web::ask::Refused;
 use selvedge_domain::Permission;
-use selvedge_domain::policy::{Explanation, PolicyOutcome, PolicyTrace, Reason, SegmentTrace};
+use selvedge_domain::policy::{Explanation, Reason, SegmentTrace};
+use selvedge_domain::rows::WebApplication;
 use selvedge_domain::segment::Fate;
 use serde::Deserialize;
 
 use super::applications::{sample, segments_in};
 use super::audit::{Line, lines};
-use super::frame::{Frame, link, quoted, sentence, show};
+use super::frame::{Frame, link, plain, quoted, sentence, show};
 use super::input::Query;
 use super::target::Target;
 use super::visitor::{RefusalPage as _, Visitor};
@@ -53,6 +55,8 @@ struct Page {
 
 struct Found {
     steps: Vec<Step>,
+    /// What to do about the failed steps, apart from a denial.
+    remedies: Vec<String>,
     /// The smallest change that would reverse a denial.
     change: Option<String>,
     /// Link to a policy that would allow it, ready to be reviewed.
@@ -66,11 +70,11 @@ struct Found {
     records: Vec<Line>,
 }
 
-/// A step of the decision.
+/// A step of a connection.
 struct Step {
-    name: &'static str,
-    /// `stop` where access was denied.
+    name: String,
     class: &'static str,
+    status: &'static str,
     text: String,
     details: Vec<String>,
 }
@@ -99,10 +103,16 @@ pub(super) async fn page(
         && let Ok(answer) = answer(&visitor, &path).await
     {
         found = Ok(answer);
+        frame.command = frame.command.replacen("--user", "--workload", 1);
     }
     let answer = match found {
         Ok(answer) => answer,
-        Err(refused) if refused.status == StatusCode::UNAUTHORIZED || refused.status == StatusCode::FORBIDDEN => {
+        Err(refused)
+            if matches!(
+                refused.status,
+                StatusCode::UNAUTHORIZED | StatusCode::FORBIDDEN | StatusCode::SERVICE_UNAVAILABLE
+            ) =>
+        {
             return refused.page();
         }
         Err(refused) => {
@@ -114,34 +124,18 @@ pub(super) async fn page(
     };
     let why = answer.explanation;
     let who = why.principal.split_once(' ').map_or(why.principal.as_str(), |(_, name)| name);
-    let is_logged_in = answer.logged_in;
-    frame.title = match (why.allowed, is_logged_in) {
-        _ if matches!(why.reason, Reason::PrincipalInactive) => format!("{who} cannot reach {}:{}", why.host, why.port),
-        (true, false) => format!("{who} must sign in to reach {}:{}", why.host, why.port),
-        (true, _) => format!("{who} can reach {}:{}", why.host, why.port),
-        _ => format!("{who} cannot reach {}:{}", why.host, why.port),
-    };
+    // Brokers of earlier releases send no steps.
+    let steps = if answer.steps.is_empty() { of_verdict(&why) } else { answer.steps };
+    frame.title = format!("{who} {} {}:{}", conclusion(&steps), why.host, why.port);
     let recorded = match answer.recorded.as_ref().and_then(AuditLine::typed) {
         Some(Record::SessionDenied(record)) => format!("Denied at the time: {}.", record.reason.replace('_', " ")),
         Some(_) => "Allowed at the time.".to_owned(),
         None => String::new(),
     };
     let query = [("user", who), ("application", &why.host), ("kind", "session.*")];
-    let mut steps = steps(&why);
-    if !is_logged_in && !matches!(why.reason, Reason::PrincipalInactive) {
-        let text = "Not signed in on any device".to_owned();
-        steps.insert(
-            1,
-            Step {
-                name: "Sign-in",
-                class: "stop",
-                text,
-                details: vec!["The results below apply once the user signs in".to_owned()],
-            },
-        );
-    }
     let found = Found {
-        steps,
+        remedies: steps.iter().filter_map(|step| step.next.as_deref()).map(sentence).collect(),
+        steps: steps.iter().map(Step::of).collect(),
         recorded,
         records: lines(&visitor, &query, context.cluster.now_ms(), RECORDS_SHOWN).await.unwrap_or_default().lines,
         policy: (why.reason == Reason::NoPermit && visitor.may(Permission::Manage)).then(|| draft(&why, who)).flatten(),
@@ -159,7 +153,7 @@ fn matched(why: &Explanation) -> Option<&SegmentTrace> {
 /// The editor with a policy for the user's first group, or for the user alone.
 fn draft(why: &Explanation, who: &str) -> Option<String> {
     let segment = matched(why).filter(|_| !why.principal.starts_with("Anonymous"))?;
-    let whom = match (why.groups.first(), why.principal.starts_with("workload")) {
+    let whom = match (why.groups.first(), why.principal.starts_with("Workload")) {
         (_, true) => ("rule.workloads", who),
         (Some(group), _) => ("rule.groups", group.as_str()),
         _ => ("rule.users", who),
@@ -215,6 +209,10 @@ async fn endpoint(visitor: &Visitor, typed: &str) -> Result<(String, String, &'s
         return Ok(sample(segment));
     }
     let Some(segment) = segments.iter().find(|it| it.hosts.iter().any(|own| own.eq_ignore_ascii_case(&host))) else {
+        let state = visitor.ask.context.cluster.state();
+        if state.rows::<WebApplication>().any(|row| row.spec.hostname.eq_ignore_ascii_case(&host)) {
+            return Ok((host, "443".to_owned(), "tcp"));
+        }
         return Err("No matching application. Enter an application name, host:port or URL.".to_owned());
     };
     let (_, port, transport) = sample(segment);
@@ -236,40 +234,29 @@ async fn answer(visitor: &Visitor, path: &str) -> Result<Explained, Refused> {
     }
 }
 
-fn steps(why: &Explanation) -> Vec<Step> {
-    let groups = if why.groups.is_empty() {
-        "Not in any group".to_owned()
+/// The verb of the heading. Promises a connection only if the server is known to respond.
+fn conclusion(steps: &[AccessStep]) -> &'static str {
+    if steps.iter().any(|step| step.has_failed() && !step.is(StepKind::SignIn)) {
+        "cannot reach"
+    } else if steps.iter().any(AccessStep::has_failed) {
+        "must sign in to reach"
+    } else if steps.iter().any(|step| step.is(StepKind::Server))
+        && steps.iter().all(|step| step.has_passed() || step.is(StepKind::Client))
+    {
+        "can reach"
     } else {
-        format!("Member of {}", why.groups.join(", "))
-    };
-    let who = Step { name: "Identity", class: "", text: why.principal.clone(), details: vec![groups] };
-    let matched: Vec<&str> = why
-        .segments
-        .iter()
-        .filter(|segment| segment.fate == Fate::Matched)
-        .map(|segment| segment.name.as_str())
-        .collect();
-    if matched.is_empty() {
-        let details =
-            why.segments.iter().map(|segment| format!("{} does not include this port", segment.name)).collect();
-        return vec![who, Step { name: "Application", class: "stop", text: sentence(&why.message), details }];
+        "is allowed to reach"
     }
-    let application = Step { name: "Application", class: "", text: matched.join(", "), details: Vec::new() };
-    let class = if why.allowed { "" } else { "stop" };
-    let unknown = why.unknown.iter().map(|fact| format!("Unknown value (fails closed): {fact}"));
-    let details = why.policies.iter().map(in_words).chain(unknown).collect();
-    vec![who, application, Step { name: "Policies", class, text: sentence(&why.message), details }]
 }
 
-fn in_words(policy: &PolicyTrace) -> String {
-    let name = &policy.policy.name;
-    match (policy.outcome, &policy.unmet) {
-        (PolicyOutcome::Applies, _) if policy.effect == "permit" => format!("{name} allows access"),
-        (PolicyOutcome::Applies, _) => format!("{name} denies access"),
-        (_, Some(unmet)) if ["when", "unless"].contains(&unmet.part.as_str()) => {
-            format!("{name} does not apply: {} {}", unmet.part, unmet.text)
-        }
-        (_, Some(unmet)) => format!("{name} does not apply: it requires {}", unmet.text),
-        (_, None) => format!("{name} does not apply"),
+impl Step {
+    fn of(step: &AccessStep) -> Self {
+        let (class, status) = match (step.has_passed(), step.has_failed()) {
+            (true, _) => ("passed", "Passed"),
+            (_, true) => ("stop", "Failed"),
+            _ => ("", "Unknown"),
+        };
+        let details = step.details.iter().map(|detail| plain(detail)).collect();
+        Self { name: step.label(), class, status, text: sentence(&step.text), details }
     }
 }

@@ -4,10 +4,10 @@ use std::process::ExitCode;
 
 use selvedge_api::Verbatim;
 use selvedge_api::audit::AuditLine;
-use selvedge_api::explain::{CandidateView, Explained, PathView, TalkExplained};
+use selvedge_api::explain::{AccessStep, CandidateView, Explained, PathView, TalkExplained};
 use selvedge_api::machines::DeviceView;
 use selvedge_api::record::Record;
-use selvedge_domain::policy::{Explanation, PolicyOutcome};
+use selvedge_domain::policy::PolicyOutcome;
 use selvedge_domain::segment::Fate;
 
 use super::app::target;
@@ -83,7 +83,7 @@ Examples:
   selvedge explain --id DENIAL
   selvedge explain --id SESSION --then
 
-Exits with 0 if access is allowed, and 1 if it is denied.";
+Exits with 0 if policy allows access, even if another step fails, and 1 if it is denied.";
 
 /// Explain why access is allowed or denied; exits with 0 if allowed, 1 if denied, 2 on errors.
 #[derive(Debug, clap::Args)]
@@ -139,15 +139,9 @@ pub async fn explain(args: Explain, global: &Global) -> anyhow::Result<ExitCode>
         if let Some(recorded) = &explained.recorded {
             say_recorded(recorded, args.then)?;
         }
-        say(&explained.explanation)?;
+        say(&explained)?;
         if explained.explanation.allowed && args.id.is_none() && !explained.connected {
             output::line("this assumes a new sign-in; their address, country and platform were not checked")?;
-        }
-        if explained.explanation.allowed && !explained.logged_in {
-            output::line("but the user is not signed in on any device")?;
-        }
-        if let Some(obstacle) = &explained.obstacle {
-            output::line(output::clean(&format!("but {obstacle}")))?;
         }
     }
     Ok(if explained.explanation.allowed { ExitCode::SUCCESS } else { ExitCode::from(NO) })
@@ -235,10 +229,28 @@ fn say_recorded(recorded: &AuditLine, then: bool) -> anyhow::Result<()> {
     ))
 }
 
-fn say(why: &Explanation) -> anyhow::Result<()> {
+/// The verdict, what stands in the way although policy allows access, and each step.
+fn summary(explained: &Explained) -> String {
+    let Explained { explanation: why, steps, .. } = explained;
+    let mut lines = vec![format!("{}: {}", if why.allowed { "allowed" } else { "denied" }, why.message)];
+    if why.allowed && !explained.logged_in {
+        lines.push("but the user is not signed in on any device".to_owned());
+    } else if why.allowed && explained.obstacle.is_none() && steps.iter().any(AccessStep::has_failed) {
+        lines.push("but the user must sign in first".to_owned());
+    }
+    lines.extend(explained.obstacle.iter().map(|obstacle| format!("but {obstacle}")));
+    lines.extend((!steps.is_empty()).then(String::new));
+    for step in steps {
+        lines.push(format!("{:<9}{:<13}{}", step.status, step.label().to_lowercase(), step.text));
+        lines.extend(step.next.iter().map(|next| format!("{:22}next: {next}", "")));
+    }
+    lines.iter().map(|line| output::clean(line)).collect::<Vec<_>>().join("\n")
+}
+
+fn say(explained: &Explained) -> anyhow::Result<()> {
+    let why = &explained.explanation;
     let names = |names: &[String]| if names.is_empty() { "none".to_owned() } else { names.join(", ") };
-    let verdict = if why.allowed { "allowed" } else { "denied" };
-    let mut text = format!("{verdict}: {}\n\n", output::clean(&why.message));
+    let mut text = format!("{}\n\n", summary(explained));
     let mut put = |name: &str, value: &str| {
         // Conditions of policies may have several lines. Indented, none can pass for an entry of its own.
         text.push_str(&format!("{name:<12}{}\n", value.replace('\n', "\n              ")));

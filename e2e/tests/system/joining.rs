@@ -215,6 +215,7 @@ fn keys_are_fetched_again_when_the_issuer_has_new_ones_and_kept_while_it_is_down
     assert!(joining.listed()["problem"].as_str().unwrap().contains("cannot get the issuer's keys"));
     assert!(deployment.says("health").contains("join rule `ci` may refuse valid tokens"));
     issuer.server.resume();
+    wait("the finding to clear", || !deployment.says("health").contains("join rule `ci`"));
     assert!(joining.enrol("first", &issuer.token(json!({}))).status.success());
     *issuer.key.lock().unwrap() = Key::new("second");
     let mut attempts = 0;

@@ -182,6 +182,8 @@ fn records_in_ocsf_are_valid_and_rejected_ones_are_set_aside() {
     let health = shop.deployment.run(&["health"]);
     let health = String::from_utf8_lossy(&health.stdout).into_owned();
     assert!(health.contains("log receiver `lake` rejected 1 records of broker `b1`"), "{health}");
+    std::fs::remove_file(&file).expect("the file exists");
+    assert!(!shop.deployment.says("health").contains("`lake` rejected"));
 
     let events = || -> Vec<Value> {
         let lines = lines.lock().expect("not poisoned");

@@ -211,6 +211,11 @@ impl Exporter {
         journal.ends().into_iter().filter_map(oldest).map(|record| record.time_ms).min()
     }
 
+    /// Returns true until an operator deletes the file with the records that a receiver rejected. Blocks.
+    pub fn keeps_rejected(&self, receiver: &str) -> bool {
+        rejected::file(self.log.journal().root(), receiver).exists()
+    }
+
     /// What this broker knows about the delivery to a receiver.
     pub fn delivered(&self, receiver: Id) -> Delivered {
         self.deliveries.of(receiver)

@@ -33,6 +33,12 @@ impl Routing {
         (question.at, self.choose(&question))
     }
 
+    /// The fastest successful health check of `endpoint` by a connector of `segment`; `None` if there is none.
+    pub fn app_rtt_ms(&self, state: &State, segment: Id, endpoint: &Endpoint) -> Option<f64> {
+        let connectors = self.question(state, segment, endpoint, Asker::default()).connectors;
+        connectors.into_iter().filter_map(|connector| connector.app_rtt_ms).min_by(f64::total_cmp)
+    }
+
     fn question(&self, state: &State, segment: Id, endpoint: &Endpoint, asker: Asker<'_>) -> path::Question {
         let (segment, end) = (state.by_id::<rows::Segment>(segment).unwrap_or_default(), asker.end);
         let groups = segment.connector_groups.iter().copied();

@@ -6,15 +6,14 @@ use axum::Json;
 use axum::extract::State;
 use axum::http::StatusCode;
 use selvedge_api::audit::AuditLine;
-use selvedge_api::explain::{BetterView, CandidateView, Explained, PairView, PathView};
+use selvedge_api::explain::{AccessStep, BetterView, CandidateView, Explained, PairView, PathView, StepKind};
 use selvedge_api::record::{self, Initiator, Party};
 use selvedge_broker_audit::{Decision, inputs_of};
 use selvedge_domain::name::Host;
 use selvedge_domain::path::{BetterBroker, Candidate, Pair};
 use selvedge_domain::policy::{self, Context as Circumstances, Explanation, Fact, Inputs, PolicyIndex, Principal};
-use selvedge_domain::rows::Login;
-use selvedge_domain::rows::{Connector, Device, Transport, User, WebApplication, Workload};
-use selvedge_domain::segment::{Endpoint, SegmentIndex};
+use selvedge_domain::rows::{Broker, Connector, Device, Login, Segment, Transport, User, WebApplication, Workload};
+use selvedge_domain::segment::{Endpoint, Fate, SegmentIndex};
 use selvedge_domain::state::{IndexKey, Unnamed};
 use selvedge_domain::{Id, State as Applied};
 use selvedge_storage::audit::Record;
@@ -22,7 +21,9 @@ use serde::Deserialize;
 use utoipa::IntoParams;
 
 use super::reach::{on_each_device, published};
+use super::steps::{CallerSteps, LastConnection, PathSteps, of_verdict};
 use super::{audit, id_of, revisions};
+use crate::auth::Caller;
 use crate::input::Params;
 use crate::read::Seen;
 use crate::spelling::known;
@@ -57,6 +58,9 @@ pub(super) struct Asked {
     /// With `denial`: repeat the decision with the policies and circumstances of that time, instead of today's.
     #[serde(default)]
     pub then: bool,
+    /// Evaluate only policy, without checking the sign-in, path and server.
+    #[serde(default)]
+    pub policy_only: bool,
     /// Host to reach.
     pub host: Option<String>,
     /// Port to reach.
@@ -65,7 +69,7 @@ pub(super) struct Asked {
     pub transport: Option<String>,
 }
 
-/// Explains a verdict: the application, each policy with its first unmet condition, and the deciding policy.
+/// Explains access: each step from sign-in to the application's server, and each policy with its first unmet condition.
 #[utoipa::path(get, path = "/api/v1/explain", tag = "policy", params(Asked),
     responses((status = 200, body = Explained), (status = 404, body = Problem), (status = 410, body = Problem),
         (status = 422, body = Problem)))]
@@ -73,7 +77,9 @@ pub(super) async fn explain(
     State(context): State<Arc<Context>>,
     Seen(state): Seen,
     Params(asked): Params<Asked>,
+    caller: Caller,
 ) -> Result<Json<Explained>, Problem> {
+    let policy_only = asked.policy_only;
     let (asked, recorded, then) = match asked.denial {
         None if asked.then => return Err(Problem::invalid("`then` requires `denial`")),
         None => (asked, None, None),
@@ -83,6 +89,7 @@ pub(super) async fn explain(
             if asked.then {
                 let explanation = repeated(&context, state, &record).await?;
                 return Ok(Json(Explained {
+                    steps: of_verdict(&explanation),
                     explanation,
                     recorded: Some(line),
                     connected: true,
@@ -124,10 +131,11 @@ pub(super) async fn explain(
     let token = attempt.as_ref().map(|attempt| attempt.party.token.as_str()).filter(|token| !token.is_empty());
     let closed = token.and_then(|id| unusable_token(&context, &state, id, &endpoint));
     let closed = closed.or_else(|| closed_to_programs(&state, principal, &endpoint, asked.token));
-    let obstacle = closed.or(obstacle(&context, &state, &endpoint).await);
-    let decider = context.decider.clone();
-    let explained =
-        tokio::task::spawn_blocking(move || decider.explain(&state, principal, &endpoint, &circumstances)).await;
+    let explained = {
+        let (decider, state) = (context.decider.clone(), state.clone());
+        let (endpoint, circumstances) = (endpoint.clone(), circumstances.clone());
+        tokio::task::spawn_blocking(move || decider.explain(&state, principal, &endpoint, &circumstances)).await
+    };
     let mut explanation = explained.map_err(|error| Problem::internal(&error))?;
     if let (policy::Reason::PrincipalInactive, Some(name)) = (&explanation.reason, disabled) {
         explanation.change = Some(format!("enable `{name}`: an administrator has disabled this user"));
@@ -136,8 +144,26 @@ pub(super) async fn explain(
         explanation.change =
             Some(format!("if the name is right, add a `WebApplication` for `{}`", asked.host.unwrap_or_default()));
     }
-    let obstacle = obstacle.filter(|_| explanation.allowed);
-    Ok(Json(Explained { explanation, recorded, connected, logged_in, obstacle }))
+    let mut steps = of_verdict(&explanation);
+    if !policy_only {
+        steps.extend(path_steps(&context, &caller, &state, &explanation, &endpoint).await?);
+    }
+    // Signing in does not help a caller who is disabled or revoked.
+    if !policy_only && steps.first().is_some_and(AccessStep::has_passed) {
+        let of_caller = CallerSteps {
+            context: &context,
+            state: &state,
+            principal,
+            endpoint: &endpoint,
+            circumstances: &circumstances,
+            is_allowed: explanation.allowed,
+            has_token: asked.token,
+        };
+        steps.splice(1..1, of_caller.steps(closed));
+    }
+    let failed = steps.iter().find(|step| step.has_failed() && !step.is(StepKind::SignIn));
+    let obstacle = failed.filter(|_| explanation.allowed).map(|step| step.text.clone());
+    Ok(Json(Explained { explanation, recorded, connected, logged_in, obstacle, steps }))
 }
 
 fn claims_of(lines: &str, principal: Principal) -> Result<std::collections::BTreeMap<String, Vec<String>>, Problem> {
@@ -151,12 +177,39 @@ fn claims_of(lines: &str, principal: Principal) -> Result<std::collections::BTre
     Ok(claims)
 }
 
-async fn obstacle(context: &Context, state: &Arc<Applied>, endpoint: &Endpoint) -> Option<String> {
-    let segment = context.decider.indexes(state).segments.matched(endpoint).into_iter().next()?;
-    let exists =
-        context.edge.as_ref().filter(|_| !segment.internet)?.exists(&endpoint.host, &segment.connector_groups).await?;
-    (!exists)
-        .then(|| format!("the name does not exist: the connectors of application `{}` cannot resolve it", segment.name))
+/// The path and the server, also for a denied caller; nothing if no application matches.
+async fn path_steps(
+    context: &Arc<Context>,
+    caller: &Caller,
+    state: &Applied,
+    why: &Explanation,
+    endpoint: &Endpoint,
+) -> Result<Vec<AccessStep>, Problem> {
+    let serving = why
+        .segments
+        .iter()
+        .find(|it| it.fate == Fate::Matched && why.segment.as_ref().is_none_or(|name| *name == it.name));
+    let Some(segment) = serving.and_then(|it| state.by_id::<Segment>(it.id)) else { return Ok(Vec::new()) };
+    if let Some(routing) = &context.routing {
+        let nodes = Vec::from_iter(state.rows::<Broker>().filter(|it| !it.removed).map(|it| it.node));
+        routing.wait_to_hear(&nodes).await;
+    }
+    let PathSteps { path: route, mut server } = PathSteps::of(state, context.routing.as_deref(), &segment, endpoint);
+    if route.has_failed() || server.has_failed() || server.has_passed() {
+        return Ok(vec![route, server]);
+    }
+    if let Some(edge) = &context.edge
+        && !segment.internet
+        && edge.exists(&endpoint.host, &segment.connector_groups).await == Some(false)
+    {
+        let text =
+            format!("the name does not exist: the connectors of application `{}` cannot resolve it", segment.name);
+        server =
+            AccessStep::failed(StepKind::Server, text).with_next("check the name, and the connectors' DNS servers");
+    } else if let Some(last) = LastConnection::find(context, caller, endpoint).await? {
+        server = last.step(context.cluster.now_ms());
+    }
+    Ok(vec![route, server])
 }
 
 /// A question about an application's public host name is about a browser at its private one.
@@ -209,7 +262,7 @@ pub(super) async fn path(
         broker_name: broker_name(better.node),
         saves_ms: better.saves_ms,
     };
-    let row = segment.and_then(|id| state.by_id::<selvedge_domain::rows::Segment>(id));
+    let row = segment.and_then(|id| state.by_id::<Segment>(id));
     Ok(Json(PathView {
         direct: row.as_ref().is_some_and(|row| row.connector_groups.is_empty()),
         allowed: verdict.allowed,
@@ -248,7 +301,9 @@ fn at_best(
     }
     let mut each = on_each_device(context, state, principal)?;
     let is_allowed = |one: &Circumstances| context.decider.decide(state, principal, endpoint, one).allowed;
-    let place = each.iter().position(is_allowed).unwrap_or_default();
+    let login_ms = |one: &Circumstances| Some(state.login_on(one.device?)?.login_ms);
+    let allowed = each.iter().enumerate().filter(|(_, one)| is_allowed(one));
+    let place = allowed.max_by_key(|(_, one)| (one.source.is_some(), login_ms(one))).map_or(0, |(place, _)| place);
     Ok(each.swap_remove(place))
 }
 

@@ -29,8 +29,10 @@ pub(super) struct Fetched(Mutex<BTreeMap<(String, String), Arc<Issuer>>>);
 #[derive(Default)]
 struct Issuer {
     keys: Mutex<Option<(Arc<JwkSet>, Instant)>>,
-    /// When the last attempt ended, and why it failed. Locked during an attempt.
-    attempt: tokio::sync::Mutex<Option<(Instant, Option<String>)>>,
+    /// When the last attempt ended. Locked during an attempt.
+    attempt: tokio::sync::Mutex<Option<Instant>>,
+    /// Why the last attempt failed.
+    failure: Mutex<Option<String>>,
 }
 
 impl Issuer {
@@ -59,25 +61,33 @@ pub(crate) async fn of(providers: &Providers, rule: &JoinRule, is_lacking: bool)
         return Ok(keys);
     }
     let mut attempt = issuer.attempt.lock().await;
-    if attempt.as_ref().is_none_or(|(at, _)| at.elapsed() >= PAUSE) {
+    if attempt.is_none_or(|at| at.elapsed() >= PAUSE) {
         let fetched =
             fetch(providers, rule).await.map(|keys| *issuer.keys.lock() = Some((keys.into(), Instant::now())));
-        let failure = fetched.err().map(|error| match error {
+        *issuer.failure.lock() = fetched.err().map(|error| match error {
             Error::Unreachable(why) => why,
             other => other.to_string(),
         });
-        *attempt = Some((Instant::now(), failure));
+        *attempt = Some(Instant::now());
     }
-    match (issuer.keys_younger_than(USABLE_FOR), attempt.as_ref().and_then(|(_, failure)| failure.clone())) {
+    let failure = issuer.failure.lock().clone();
+    match (issuer.keys_younger_than(USABLE_FOR), failure) {
         (Some(keys), failure) if failure.is_none() || !is_lacking => Ok(keys),
         (_, failure) => Err(failure.unwrap_or_default()),
     }
 }
 
-/// Why the last attempt to fetch a rule's keys failed, if it did.
-pub(crate) fn failure(providers: &Providers, rule: &JoinRule) -> Option<String> {
+/// Why the last attempt to fetch a rule's keys failed, if it did. Also retries in the background, so that the failure
+/// clears even if nobody joins through this broker.
+pub(crate) fn failure(providers: &Arc<Providers>, rule: &JoinRule) -> Option<String> {
     let issuer = providers.issuers.0.lock().get(&(rule.issuer.clone(), rule.ca.clone())).cloned();
-    issuer.filter(|_| rule.keys.is_empty())?.attempt.try_lock().ok()?.as_ref()?.1.clone()
+    let issuer = issuer.filter(|_| rule.keys.is_empty())?;
+    let failure = issuer.failure.lock().clone()?;
+    if issuer.attempt.try_lock().is_ok() {
+        let (providers, rule) = (providers.clone(), rule.clone());
+        tokio::spawn(async move { of(&providers, &rule, true).await });
+    }
+    Some(failure)
 }
 
 async fn fetch(providers: &Providers, rule: &JoinRule) -> Result<JwkSet, Error> {

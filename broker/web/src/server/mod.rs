@@ -9,6 +9,7 @@ pub(super) mod input;
 pub(super) mod limit;
 pub(super) mod listener;
 pub(super) mod metrics;
+mod no_quorum;
 pub(super) mod problem;
 pub(super) mod rejection;
 pub(super) mod router;

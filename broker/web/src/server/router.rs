@@ -16,7 +16,7 @@ use tower::ServiceExt as _;
 use super::input::{BodyDigest, BodyLimit};
 use super::listener::Source;
 use super::metrics::{REQUEST_SECONDS, REQUESTS_REFUSED_TOTAL, REQUESTS_TOTAL};
-use super::rejection;
+use super::{no_quorum, rejection};
 use crate::auth::{self, Need};
 use crate::read::Reading;
 use crate::{Context, Problem, api, ask, download, enrol, login, overload, renew, scim};
@@ -219,6 +219,7 @@ async fn every_request(State(context): State<Arc<Context>>, request: Request, ne
     let accepts_pages =
         request.headers().get(header::ACCEPT).is_some_and(|kinds| kinds.as_bytes().starts_with(b"text/html"));
     let is_for_programs = ["api", "scim", "enrol"].contains(&surface) || request.uri().path().starts_with("/login/v1/");
+    let (method, uri) = (request.method().clone(), request.uri().clone());
     let mut response = if context.cluster.state().cluster().is_none() {
         shape(Problem::unavailable(
             "not_initialised",
@@ -242,6 +243,7 @@ async fn every_request(State(context): State<Arc<Context>>, request: Request, ne
     if accepts_pages && !is_for_programs {
         response = login::as_page(response, surface == "console").await;
     }
+    response = no_quorum::explain(&context, &method, &uri, response).await;
     let headers = response.headers_mut();
     headers.entry(header::CACHE_CONTROL).or_insert(HeaderValue::from_static("no-store"));
     headers.insert(header::X_CONTENT_TYPE_OPTIONS, HeaderValue::from_static("nosniff"));
