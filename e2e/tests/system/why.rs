@@ -2,7 +2,7 @@
 
 use std::process::Command;
 
-use selvedge_e2e::shop::Shop;
+use selvedge_e2e::shop::{Shop, upper_case_server};
 use selvedge_e2e::{Deployment, binary, said, text, wait};
 
 const EXPLAIN: &str = "explain --user ann@test.example shop";
@@ -41,7 +41,7 @@ impl Pages {
     }
 }
 
-fn restart_connector(deployment: &mut Deployment) {
+fn start_connector(deployment: &mut Deployment) {
     let config = deployment.path("connector.toml");
     deployment.spawn("connector", &["connector", "run", "--config", text(&config)]);
 }
@@ -64,7 +64,7 @@ fn a_dead_connector_is_explained_and_its_alarm_clears_without_another_attempt() 
         pages.get("/console").contains("is unreachable from here")
     });
 
-    restart_connector(&mut shop.deployment);
+    start_connector(&mut shop.deployment);
     pages.wait_for(WHY, "ann@test.example can reach");
     pages.wait_for_no_alarm();
 }
@@ -112,4 +112,28 @@ fn pages_without_a_quorum_say_so_and_link_to_the_other_brokers() {
     }
     deployment.start_broker(1);
     wait("the notice to go", || !pages.get("/console/people").contains("no quorum"));
+}
+
+#[test]
+#[ignore = "interop"]
+fn an_administrator_follows_two_outages_in_a_browser() {
+    let mut deployment = Deployment::for_failover(binary());
+    let port = upper_case_server().port().to_string();
+    deployment.user(&deployment.directory("people"), "ann@test.example");
+    deployment.ok(&["app", "create", "shop", &format!("shop.internal:{port}"), "--user", "ann@test.example"]);
+    let ann = deployment.client("ann", "ann@test.example");
+    let state = deployment.enrol("connector", "connector", "default");
+    let config = format!("state = {state:?}\nallow = ['127.0.0.1']\n[hosts]\n'shop.internal' = '127.0.0.1'\n");
+    std::fs::write(deployment.path("connector.toml"), config).expect("a connector's configuration");
+    let script = deployment.browser_script("why.js", &[]);
+    script.run(|request: &str| {
+        match request {
+            "connect" => drop(deployment.run(&["client", "nc", "shop.internal", &port, "--state", text(&ann)])),
+            "start connector" => start_connector(&mut deployment),
+            "lose quorum" => (1..3).for_each(|number| deployment.kill_broker(number)),
+            "restore quorum" => deployment.start_broker(1),
+            _ => panic!("unknown request: {request}"),
+        }
+        String::new()
+    });
 }
