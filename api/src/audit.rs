@@ -50,6 +50,9 @@ pub struct FoundList {
     pub records: Vec<AuditLine>,
     /// True if older records may match, too.
     pub more: bool,
+    /// With `more`: the value of `before` that continues the search at the same broker. Older brokers omit it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub next: Option<String>,
 }
 
 list!(FoundList, records, AuditLine);

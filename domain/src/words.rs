@@ -1,5 +1,9 @@
 //! JSON of the API in words: values, lists, and audit records as sentences.
 
+mod change;
+mod fields;
+
+pub use fields::{field, label};
 pub use selvedge_types::target::{InvalidTarget, host_and_port};
 use serde_json::Value;
 
@@ -118,7 +122,8 @@ pub fn sentence(record: &Value, names: &Value) -> String {
         "name.forwarded" => format!("{} looked up {}", who(), text("/host")),
         "flow.passed" | "flow.denied" => flow(record),
         "agent.alert" => format!("agent {}: {}", text("/agent_name"), text("/message")),
-        "admin.change" => change(record),
+        "admin.change" => change::sentence(record, names),
+        "decision.inputs" => "the broker recorded the attributes and groups behind a decision".to_owned(),
         "enforce.receipt" => {
             let broker = cell(with_names(&record["broker"], names).as_str().map(Value::from).as_ref());
             format!("broker {broker} enforced change {}", text("/position"))
@@ -156,7 +161,7 @@ pub fn sentence(record: &Value, names: &Value) -> String {
         kind => {
             let mut fields = record.as_object().cloned().unwrap_or_default();
             fields.retain(|name, _| name != "kind" && name != "schema_version");
-            format!("{kind} {}", with_names(&Value::Object(fields), names))
+            format!("{} ({})", label(kind), field(kind, &with_names(&Value::Object(fields), names)))
         }
     }
 }
@@ -179,57 +184,6 @@ fn flow(record: &Value) -> String {
         cell(record.get("side")),
         times.unwrap_or_default()
     )
-}
-
-fn change(record: &Value) -> String {
-    let text = |name: &str| record[name].as_str().unwrap_or_default();
-    let actor = if text("actor_name").is_empty() { text("actor") } else { text("actor_name") };
-    let outcome = if text("outcome") == "done" { String::new() } else { format!(": {}", text("outcome")) };
-    let subject = text("target").replacen('/', " ", 1);
-    match (text("action"), record["changes"][0]["new"]["mode"].as_str()) {
-        ("mode.put", Some(mode)) => return format!("{actor} set {subject} to {mode}"),
-        ("mode.put", None) => return format!("{actor} set the mode of {subject}{outcome}"),
-        ("mode.confirm", _) => return format!("{actor} confirmed enforcement for {subject}{outcome}"),
-        _ => {}
-    }
-    let one = |change: &Value| {
-        let of = |name: &str| cell(change.get(name));
-        if change["kind"] == "membership" {
-            let (verb, side) =
-                if change["change"] == "created" { ("added to", "new") } else { ("removed from", "old") };
-            let role =
-                change[side]["role"].as_str().filter(|role| *role != "none").map(|role| format!(" (role {role})"));
-            return format!(
-                "{} {verb} group {}{}",
-                of("name"),
-                cell(change[side].get("group")),
-                role.unwrap_or_default()
-            );
-        }
-        let fields: Vec<String> =
-            change["new"].as_object().into_iter().flatten().map(|(name, _)| name.clone()).collect();
-        // A record that was made from the log has all fields, not those that changed.
-        let is_exact = record["recovered"].is_null() || !change["old"].is_null();
-        let fields = if of("change") == "changed" && is_exact && !fields.is_empty() {
-            format!(" ({})", fields.join(", "))
-        } else {
-            String::new()
-        };
-        format!("{} {} {}{fields}", of("kind"), of("name"), of("change"))
-    };
-    let joined = record["changes"].as_array().into_iter().flatten().find(|it| it["new"]["claims"]["sub"].is_string());
-    if let Some(joined) = joined.filter(|_| text("action") == "join") {
-        let (who, name) = (cell(joined["new"]["claims"].get("sub")), cell(joined.get("name")));
-        return format!("{who} ({name}) joined by rule {actor}");
-    }
-    if text("action") == "join" && !text("reason").is_empty() {
-        let who = if text("target").is_empty() { "a token" } else { text("target") };
-        return format!("rule {actor} refused {who}{outcome} ({})", cell(record.get("reason")));
-    }
-    let changes: Vec<String> = record["changes"].as_array().into_iter().flatten().map(one).collect();
-    let what = if changes.is_empty() { text("target").to_owned() } else { changes.join("; ") };
-    let reason = if text("reason").is_empty() { String::new() } else { format!(" ({})", cell(record.get("reason"))) };
-    format!("{actor} {} {what}{outcome}{reason}", text("action")).replace("  ", " ")
 }
 
 /// Formats a number of bytes.
@@ -269,13 +223,13 @@ mod tests {
             "ann@corp.example (laptop) disconnected from crm.internal:443 after 2 min (ended): 512 B up, 1.2 MB down"
         );
         let change = json!({ "kind": "admin.change", "actor_name": "okta", "action": "user.disable", "target": "user/1-2",
-            "outcome": "done", "changes": [{ "kind": "user", "name": "ann", "change": "changed", "new": { "active": false } }] });
-        assert_eq!(say(&change), "okta user.disable user ann changed (active)");
+            "outcome": "done", "changes": [{ "kind": "user", "id": "1-2", "name": "ann", "change": "changed", "new": { "active": false } }] });
+        assert_eq!(say(&change), "okta disabled ann");
         let mut join = json!({ "kind": "admin.change", "actor_name": "ci", "action": "join", "outcome": "done",
             "changes": [{ "name": "runner", "new": { "claims": { "sub": "repo:acme/shop" } } }] });
         assert_eq!(say(&join), "repo:acme/shop (runner) joined by rule ci");
         (join["changes"], join["outcome"], join["reason"]) = (json!([]), "expired".into(), "5 s ago".into());
         assert_eq!(say(&join), "rule ci refused a token: expired (5 s ago)");
-        assert_eq!(say(&json!({ "kind": "novel", "a": 1 })), "novel {\"a\":1}");
+        assert_eq!(say(&json!({ "kind": "novel.kind", "took_ms": 2_000 })), "novel kind (took: 2 s)");
     }
 }

@@ -37,6 +37,8 @@ pub struct Query {
     pub since_ms: u64,
     /// Latest time.
     pub until_ms: u64,
+    /// Continues an earlier search from its [`Found::next`].
+    pub before: Option<(StreamId, u64)>,
     /// Most records to return.
     pub limit: usize,
 }
@@ -78,6 +80,8 @@ pub struct Found {
     pub records: Vec<Record>,
     /// True if there may be more: the limit was reached, or the time was up.
     pub more: bool,
+    /// With `more`: the stream and sequence number of the oldest record that the search has covered.
+    pub next: Option<(StreamId, u64)>,
 }
 
 impl Query {
@@ -141,13 +145,20 @@ impl Query {
                 && wanted.iter().all(|word| block.may_have(word))
                 && (users.is_empty() || users.iter().any(|word| block.may_have(word)))
         };
-        each_block(journal, may_match, |records| {
+        let place = |record: &Record| (record.stream, record.seq);
+        let mut covered = self.before;
+        each_block_before(journal, self.before, may_match, |records| {
+            covered = records.first().map(place).or(covered);
             let room = (self.limit - found.records.len()).saturating_add(1);
             found.records.extend(records.into_iter().rev().filter(|record| self.matches(record)).take(room));
             found.more = found.records.len() > self.limit || begun.elapsed() > TIME_MAX;
             if found.more { ControlFlow::Break(()) } else { ControlFlow::Continue(()) }
         })?;
-        found.records.truncate(self.limit);
+        if found.records.len() > self.limit {
+            found.records.truncate(self.limit);
+            covered = found.records.last().map(place);
+        }
+        found.next = covered.filter(|_| found.more);
         Ok(found)
     }
 }
@@ -158,18 +169,32 @@ impl Query {
 pub fn each_block(
     journal: &Journal,
     is_wanted: impl Fn(&Block) -> bool,
+    take: impl FnMut(Vec<Record>) -> ControlFlow<()>,
+) -> Result<(), selvedge_storage::Error> {
+    each_block_before(journal, None, is_wanted, take)
+}
+
+fn each_block_before(
+    journal: &Journal,
+    before: Option<(StreamId, u64)>,
+    is_wanted: impl Fn(&Block) -> bool,
     mut take: impl FnMut(Vec<Record>) -> ControlFlow<()>,
 ) -> Result<(), selvedge_storage::Error> {
     let root = journal.root();
     let mut all = streams(root)?;
-    all.sort_by_key(|stream| (std::cmp::Reverse(*stream == journal.stream()), std::cmp::Reverse(stream.boot)));
+    let rank = |stream: &StreamId| (*stream != journal.stream(), std::cmp::Reverse(stream.boot), stream.broker);
+    all.sort_by_key(rank);
+    all.retain(|stream| before.is_none_or(|(first, _)| rank(stream) >= rank(&first)));
     for stream in all {
-        for segment in segment_starts(root, stream)?.into_iter().rev() {
+        let end_seq = before.filter(|(first, _)| *first == stream).map_or(u64::MAX, |(_, seq)| seq);
+        for segment in segment_starts(root, stream)?.into_iter().rev().filter(|first_seq| *first_seq < end_seq) {
             let index = index(journal, stream, segment)?;
-            for block in index.blocks.iter().rev().filter(|block| is_wanted(block)) {
+            for block in index.blocks.iter().rev().filter(|block| block.first_seq < end_seq && is_wanted(block)) {
                 let mut reader = Reader::at(root, stream, segment, block)?;
                 // What follows a broken record cannot be read.
-                let records = (0..block.records).map_while(|_| reader.read_next().ok().flatten()).collect();
+                let records = (0..block.records.min(end_seq - block.first_seq))
+                    .map_while(|_| reader.read_next().ok().flatten())
+                    .collect();
                 if take(records).is_break() {
                     return Ok(());
                 }

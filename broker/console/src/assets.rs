@@ -25,6 +25,10 @@ pub(super) async fn tables() -> Response {
     asset("text/javascript; charset=utf-8", include_str!("tables.js"))
 }
 
+pub(super) async fn times() -> Response {
+    asset("text/javascript; charset=utf-8", include_str!("times.js"))
+}
+
 pub(super) async fn icon() -> Response {
     asset("image/svg+xml", ICON)
 }

@@ -1,5 +1,8 @@
 //! Audit records of all brokers: searched, followed, and opened.
 
+pub(super) mod export;
+mod filter;
+
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
@@ -8,64 +11,34 @@ use axum::extract::State;
 use axum::http::StatusCode;
 use axum::response::Response;
 use selvedge_api::audit::{AuditLine, FoundList};
-use selvedge_api::record::{AdminChange, Record};
+use selvedge_api::record::{AdminChange, Change, Record};
 use selvedge_api::{Open, Verbatim};
 use selvedge_broker_web::Context;
 use selvedge_broker_web::ask::{Answers, Refused};
 use selvedge_domain::words;
 use serde::Deserialize;
+use serde_json::Value;
 
+use self::filter::{Filter, KINDS, PERIODS};
 use super::act::is_id;
-use super::attention::HOUR_MS;
-use super::frame::{Frame, When, count, link, moment, quoted, sentence, show, stopped};
+use super::frame::{Frame, When, count, link, moment, sentence, show, stopped};
 use super::input::Query;
-use super::target::Target;
 use super::visitor::{RefusalPage as _, Visitor};
 
+const PATH: &str = "/console/audit";
 const SHOWN_MAX: usize = 200;
 /// Records that each broker looks up. Repeated refusals are shown as one.
 const READ_MAX: &str = "1000";
-
-/// Periods that can be searched: how the console and the command line call them, and their length.
-const PERIODS: [(&str, &str, u64); 4] = [
-    ("hour", "1h", HOUR_MS),
-    ("day", "1d", 24 * HOUR_MS),
-    ("week", "7d", 168 * HOUR_MS),
-    ("month", "30d", 720 * HOUR_MS),
-];
-/// Kinds of records to choose from: parameters of the search, and what they are called.
-const KINDS: [(&str, &str); 6] = [
-    ("", "All events"),
-    ("verdict=denied", "Denials"),
-    ("verdict=failed", "Failed connections"),
-    ("kind=session.open", "Sessions opened"),
-    ("kind=session.close", "Sessions closed"),
-    ("kind=admin.change", "Admin changes"),
-];
-
-#[derive(Deserialize)]
-pub(super) struct Asked {
-    /// Name of a user, workload or token.
-    #[serde(default)]
-    user: String,
-    /// Name of a segment, or a host.
-    #[serde(default)]
-    application: String,
-    /// One of [`KINDS`].
-    #[serde(default)]
-    kind: String,
-    /// One of [`PERIODS`].
-    #[serde(default)]
-    period: String,
-}
 
 #[derive(Template)]
 #[template(path = "console/audit.html")]
 struct Page {
     frame: Frame,
-    asked: Asked,
+    asked: Filter,
+    problem: &'static str,
     records: Vec<Line>,
-    more: bool,
+    /// Link to the next page.
+    older: Option<String>,
 }
 
 /// A record in one line.
@@ -75,8 +48,10 @@ pub(super) struct Line {
     pub link: String,
     /// Explains its decision, if it is about one.
     pub why: Option<String>,
-    is_refusal: bool,
-    /// What refusals have in common that are shown as one.
+    pub is_refusal: bool,
+    /// Show the exact time instead of the age.
+    pub shows_date: bool,
+    /// What records have in common that are shown as one: repeated refusals, or the parts of a change.
     gist: Option<String>,
     /// How often the same happened before, as far as it was looked up.
     pub earlier: usize,
@@ -87,7 +62,8 @@ pub(super) struct Line {
 #[derive(Default)]
 pub(super) struct Lines {
     pub lines: Vec<Line>,
-    pub more: bool,
+    /// If more records may match: the latest time that any of them can have.
+    pub older_ms: Option<u64>,
     /// Brokers that did not answer.
     pub missing: Vec<String>,
 }
@@ -114,9 +90,11 @@ pub(super) async fn lines(
             }
         }
     }
-    let more = lines.len() > shown_max || found.given.iter().any(|(_, answer)| answer.more);
+    let unfinished = found.given.iter().filter(|(_, answer)| answer.more);
+    let unread = unfinished.map(|(_, answer)| answer.records.last().map_or(0, |line| line.time_ms));
+    let older_ms = unread.chain(lines.get(shown_max).map(|line| line.at_ms)).max();
     lines.truncate(shown_max);
-    Ok(Lines { lines, more, missing: found.missing })
+    Ok(Lines { lines, older_ms, missing: found.missing })
 }
 
 /// The changes among the records that a search found.
@@ -141,9 +119,10 @@ impl Line {
             Some(Record::SessionDenied(it)) => {
                 Some(format!("{} {:?}:{} {}", it.party.presenter, it.host, it.port, it.reason))
             }
+            Some(Record::AdminChange(it)) => it.parts.and(it.position).map(|position| position.to_string()),
             _ => None,
         };
-        let is_refusal = gist.is_some();
+        let is_refusal = matches!(typed, Some(Record::SessionDenied(_)));
         let (stream, seq) = (line.stream.clone(), line.seq.to_string());
         Self {
             gist,
@@ -152,6 +131,7 @@ impl Line {
             link: link("/console/audit/record", &[("stream", &stream), ("seq", &seq)]),
             why: typed.as_ref().and_then(why),
             is_refusal,
+            shows_date: false,
             earlier: 0,
             at_ms: line.time_ms,
         }
@@ -167,42 +147,54 @@ fn why(record: &Record) -> Option<String> {
 pub(super) async fn page(
     State(context): State<Arc<Context>>,
     visitor: Visitor,
-    Query(mut asked): Query<Asked>,
+    Query(asked): Query<Filter>,
 ) -> Response {
-    let (period, since, span_ms) = PERIODS.into_iter().find(|(name, ..)| *name == asked.period).unwrap_or(PERIODS[1]);
-    period.clone_into(&mut asked.period);
     let now_ms = context.cluster.now_ms();
-    let since_ms = now_ms.saturating_sub(span_ms).to_string();
-    let mut query = vec![("since_ms", since_ms.as_str())];
-    let mut command = format!("selvedge audit query --since {since}");
-    let kind = KINDS.into_iter().find(|(parameters, _)| *parameters == asked.kind);
-    let kind = kind.and_then(|(parameters, _)| parameters.split_once('='));
-    // Records have the port in a field of its own.
-    let target = Target::in_search(&asked.application);
-    let application = target.as_ref().map_or(asked.application.trim(), |target| target.host.as_str());
-    let given = [("user", asked.user.trim()), ("application", application)];
-    for (name, value) in given.into_iter().chain(kind).filter(|(_, value)| !value.is_empty()) {
-        query.push((name, value));
-        let option = if name == "application" { "app" } else { name };
-        command.push_str(&format!(" --{option} {}", quoted(value)));
-    }
-    let found = match lines(&visitor, &query, now_ms, SHOWN_MAX).await {
+    let search = match asked.search(now_ms) {
+        Ok(search) => search,
+        Err(error) => {
+            // The navigation shows which features are in use, so even this page needs a valid credential.
+            if let Err(refused) = visitor.ask.own::<serde::de::IgnoredAny>("/api/v1/audit/streams").await {
+                return refused.page();
+            }
+            let frame = Frame::new(&visitor, PATH, "Invalid date range", "selvedge audit query");
+            let page = Page { frame, asked, problem: error.advice(), records: Vec::new(), older: None };
+            return show(StatusCode::BAD_REQUEST, &page);
+        }
+    };
+    let mut found = match lines(&visitor, &search.query(), now_ms, SHOWN_MAX).await {
         Ok(found) => found,
         Err(refused) => return refused.page(),
     };
     let refusals: usize = found.lines.iter().filter(|line| line.is_refusal).map(|line| 1 + line.earlier).sum();
     let records: usize = found.lines.iter().map(|line| 1 + line.earlier).sum();
-    let more = if found.more { "More than " } else { "" };
+    let more = if found.older_ms.is_some() { "More than " } else { "" };
+    let range = asked.range_in_words();
     let title = match (records, refusals) {
-        (0, _) => "No matching audit records".to_owned(),
-        (records, refusals) if records == refusals => {
-            format!("{more}{} in the last {period}", count(refusals, "denial"))
-        }
-        (_, 0) => format!("{more}{} in the last {period}", count(records, "record")),
-        _ => format!("{more}{} in the last {period}, with {}", count(records, "record"), count(refusals, "denial")),
+        (0, _) if found.older_ms.is_some() => "The search timed out".to_owned(),
+        (0, _) => format!("No matching audit records {range}"),
+        _ if asked.until_ms.is_some() => format!("Older records {range}"),
+        (records, refusals) if records == refusals => format!("{more}{} {range}", count(refusals, "denial")),
+        (_, 0) => format!("{more}{} {range}", count(records, "record")),
+        _ => format!("{more}{} {range}, with {}", count(records, "record"), count(refusals, "denial")),
     };
-    let frame = Frame::new(&visitor, "/console/audit", title, command).without(found.missing).live();
-    show(StatusCode::OK, &Page { frame, asked, records: found.lines, more: found.more })
+    // Moves on even if a whole page of records has the same time.
+    let latest_ms = asked.until_ms.map_or(u64::MAX, |ms| ms.saturating_sub(1));
+    let older =
+        found.older_ms.filter(|ms| *ms > 0).map(|ms| format!("{}&until_ms={}", asked.link(PATH), ms.min(latest_ms)));
+    let problem = if found.older_ms == Some(0) {
+        "Not all records were searched. Choose fewer days, or export them."
+    } else {
+        ""
+    };
+    for line in &mut found.lines {
+        line.shows_date = asked.has_dates();
+    }
+    let frame = Frame::new(&visitor, PATH, title, search.command)
+        .without(found.missing)
+        .action(asked.link("/console/audit/export"), "Export CSV");
+    let frame = if asked.to.is_empty() && asked.until_ms.is_none() { frame.live() } else { frame };
+    show(StatusCode::OK, &Page { frame, asked, problem, records: found.lines, older })
 }
 
 #[derive(Deserialize)]
@@ -218,6 +210,8 @@ struct RecordPage {
     at: String,
     /// Names and values.
     fields: Vec<(String, String)>,
+    /// Each changed object, with the names and values of its fields.
+    changes: Vec<(String, Vec<(String, String)>)>,
     json: String,
     /// Explains the decision, if the record is about one.
     why: Option<String>,
@@ -248,24 +242,27 @@ pub(super) async fn record(visitor: Visitor, Query(Which { stream, seq }): Query
         );
     };
     let record = &line.record;
-    let fields = record.as_object().into_iter().flatten().filter(|(name, _)| *name != "schema_version");
-    let fields = fields.map(|(name, value)| {
-        let value = words::with_names(value, &line.names);
-        let parts = value
-            .as_object()
-            .map(|parts| parts.iter().map(|(name, part)| format!("{name} {}", words::cell(Some(part)))));
-        let value = parts.map_or_else(|| words::cell(Some(&value)), |parts| parts.collect::<Vec<_>>().join(", "));
-        (sentence(&name.replace('_', " ")), value)
-    });
+    let changes = match line.typed() {
+        Some(Record::AdminChange(it)) => it.changes.iter().map(|change| differences(change, &line.names)).collect(),
+        _ => Vec::new(),
+    };
+    let named = words::with_names(record, &line.names);
+    let fields = named
+        .as_object()
+        .into_iter()
+        .flatten()
+        .filter(|(name, _)| !matches!(name.as_str(), "schema_version" | "changes"));
+    let fields = fields.map(|(name, value)| (sentence(&words::label(name)), words::field(name, value)));
     let frame = Frame::new(
         &visitor,
-        "/console/audit",
+        PATH,
         words::sentence(record, &line.names),
         format!("selvedge audit show --stream {stream} --from {seq} | head -n 1"),
     );
     let page = RecordPage {
         at: moment(line.time_ms),
         fields: fields.collect(),
+        changes,
         session: line
             .typed()
             .filter(|it| !matches!(it, Record::SessionDenied(_) | Record::SessionDenials(_)))
@@ -275,4 +272,17 @@ pub(super) async fn record(visitor: Visitor, Query(Which { stream, seq }): Query
         frame,
     };
     show(StatusCode::OK, &page)
+}
+
+/// A heading for a changed object, and each field's old and new value.
+fn differences(change: &Change, names: &Value) -> (String, Vec<(String, String)>) {
+    let removed = change.old.keys().filter(|name| !change.new.contains_key(*name));
+    let fields = change.new.keys().chain(removed).filter(|name| name.as_str() != "id").map(|name| {
+        let cleared = (change.change == "changed").then_some(&Value::Null);
+        let sides = [change.old.get(name), change.new.get(name).or(cleared)];
+        let values: Vec<String> =
+            sides.into_iter().flatten().map(|value| words::field(name, &words::with_names(value, names))).collect();
+        (sentence(&words::label(name)), values.join(" → "))
+    });
+    (format!("{} {} {}", sentence(&words::label(&change.kind)), change.name, change.change), fields.collect())
 }

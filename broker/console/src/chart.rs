@@ -13,6 +13,7 @@ const BAR_PX: f64 = 56.0;
 /// So that one denial among thousands can be seen.
 const BAR_PX_MIN: f64 = 1.5;
 const HOUR_MS: u64 = 3_600_000;
+const ZONE_OFFSET_MS_MAX: u64 = 14 * HOUR_MS;
 
 /// Four charts over the same period.
 #[derive(Template)]
@@ -42,6 +43,14 @@ struct Bar {
     /// Height of a paler bar behind it.
     behind: f64,
     title: String,
+}
+
+struct Tick {
+    x: f64,
+    is_outside: bool,
+    /// Date and time without a zone.
+    civil_time: String,
+    label: String,
 }
 
 /// The changes, or the incidents, of one step.
@@ -112,20 +121,32 @@ impl Charts {
         80.0 / self.activity.steps.len() as f64
     }
 
-    fn x(&self, at_ms: u64) -> f64 {
-        let Activity { total, steps, step_ms, .. } = &self.activity;
-        100.0 * at_ms.saturating_sub(total.from_ms) as f64 / (steps.len() as u64 * step_ms) as f64
+    fn span_ms(&self) -> u64 {
+        self.activity.steps.len() as u64 * self.activity.step_ms
     }
 
-    /// Places and labels on the time axis. There is no room for a label at the very end.
-    fn ticks(&self) -> Vec<(f64, String)> {
+    fn x(&self, at_ms: u64) -> f64 {
+        100.0 * (at_ms as f64 - self.activity.total.from_ms as f64) / self.span_ms() as f64
+    }
+
+    /// The ticks of the time axis in UTC, and those that `times.js` may move into view in other zones.
+    fn ticks(&self) -> Vec<Tick> {
         let (every_ms, format) = match self.query.period {
             Period::Day => (4 * HOUR_MS, "%H:%M"),
             Period::Week => (24 * HOUR_MS, "%a"),
             Period::Month => (120 * HOUR_MS, "%-d %b"),
         };
-        let times = self.activity.steps.iter().map(|step| step.from_ms).filter(|at_ms| at_ms % every_ms == 0);
-        times.map(|at_ms| (self.x(at_ms), formatted(at_ms, format))).filter(|(x, _)| *x < 92.0).collect()
+        let from_ms = self.activity.total.from_ms;
+        let first = from_ms.saturating_sub(ZONE_OFFSET_MS_MAX).div_ceil(every_ms);
+        let last = (from_ms + self.span_ms() + ZONE_OFFSET_MS_MAX) / every_ms;
+        let tick = |at_ms: u64| Tick {
+            x: self.x(at_ms),
+            // There is no room for a label at the very end.
+            is_outside: !(0.0..92.0).contains(&self.x(at_ms)),
+            civil_time: formatted(at_ms, "%Y-%m-%dT%H:%M"),
+            label: formatted(at_ms, format),
+        };
+        (first..=last).map(|number| tick(number * every_ms)).collect()
     }
 
     fn pins(&self) -> Vec<Pin> {
@@ -139,9 +160,9 @@ impl Charts {
     }
 }
 
-/// `Mon 5 Jan, 08:30`, in UTC.
+/// `2026-01-05T08:30Z`, which `times.js` shows in the viewer's time zone.
 pub(super) fn minute(at_ms: &u64) -> String {
-    formatted(*at_ms, "%a %-d %b, %H:%M")
+    formatted(*at_ms, "%Y-%m-%dT%H:%MZ")
 }
 
 fn formatted(at_ms: u64, format: &str) -> String {

@@ -24,7 +24,6 @@ const ROLES: usize = 4;
 #[template(path = "console/cluster.html")]
 struct Page {
     frame: Frame,
-    links: Vec<(String, String)>,
     rows: Vec<Row>,
     /// Version of the rules, and one that could be put into force.
     version: String,
@@ -79,8 +78,8 @@ pub(super) async fn page(State(_): State<Arc<Context>>, visitor: Visitor) -> Res
     let page = Page {
         frame: Frame::new(&visitor, "/console/cluster", title, "selvedge cluster status")
             .without(answers.missing)
+            .promote(&mut crate::tasks::links(&visitor, &["broker"]))
             .live(),
-        links: crate::tasks::links(&visitor, &["broker"]),
         revision: told.revision,
         backups: backups.iter().filter_map(|(_, status)| status.summary.as_deref()).map(sentence).collect(),
         version,

@@ -121,7 +121,8 @@ pub(super) async fn page(State(context): State<Arc<Context>>, visitor: Visitor) 
     let gateways = gateways.gateways.iter().map(|gateway| end("gateway", &gateway.site, &gateway.machine)).collect();
     let portals = portals.portals.iter().map(|portal| end("portal", &portal.group, &portal.machine)).collect();
     let others = [("Gateway", "Site", gateways), ("Portal", "Group", portals)];
-    let links = crate::tasks::links(&visitor, &["connector", "gateway", "portal"]);
+    let mut links = crate::tasks::links(&visitor, &["connector", "gateway", "portal"]);
+    let frame = frame.promote(&mut links);
     let with_button = |request: ReadmissionView| {
         let act = Act {
             action: "readmit",

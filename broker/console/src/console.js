@@ -2,6 +2,7 @@
 
 import "./forms.js";
 import { arrange } from "./tables.js";
+import { localise } from "./times.js";
 
 /** The whole page, or a part of the page whose address it has in `data-live`. */
 const page = document.querySelector("[data-live]");
@@ -46,6 +47,7 @@ function merge(old, now) {
   }
 }
 
+localise(document);
 arrange(document);
 
 if (page) {
@@ -58,6 +60,7 @@ if (page) {
     source = new EventSource(`/console/live?page=${encodeURIComponent(elsewhere || location.pathname + location.search)}`);
     source.addEventListener("page", ({ data }) => {
       const next = new DOMParser().parseFromString(data, "text/html");
+      localise(next);
       arrange(next);
       const now = next.getElementById(page.id);
       if (now) merge(page, now);

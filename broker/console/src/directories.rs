@@ -89,6 +89,7 @@ pub(super) async fn page(State(context): State<Arc<Context>>, visitor: Visitor) 
     };
     let frame =
         Frame::new(&visitor, "/console/directories", title, "selvedge audit query --kind admin.change --since 7d")
+            .managing_action("/console/edit?kind=Directory&guide=OpenID+Connect", "Add an identity provider")
             .without(missing)
             .live();
     show(StatusCode::OK, &Page { frame, directories })

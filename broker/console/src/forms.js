@@ -1,5 +1,7 @@
 // Lets lists grow, suggests names, and keeps a form's preview up to date.
 
+import { localise } from "./times.js";
+
 const PAUSE_MS = 150;
 
 /**
@@ -52,6 +54,7 @@ function preview(form) {
     const response = await fetch(url, { method: "POST", body, signal, redirect: "error" });
     if (!response.ok) return;
     shown.replaceChildren(...new DOMParser().parseFromString(await response.text(), "text/html").body.childNodes);
+    localise(document);
     shown.removeAttribute("aria-busy");
   });
 }

@@ -5,66 +5,12 @@ use askama::filters::HtmlSafe;
 use axum::http::{HeaderValue, StatusCode, header};
 use axum::response::{Html, IntoResponse as _, Response};
 
+use super::navigation::Navigation;
 use super::visitor::Visitor;
 
 /// Nothing from elsewhere, and no frames around the pages.
 const POLICY: &str = "default-src 'none'; style-src 'self'; script-src 'self'; connect-src 'self'; img-src 'self'; \
                       form-action 'self'; base-uri 'none'; frame-ancestors 'none'";
-
-/// A heading, and the path and name of each section under it.
-type NavigationGroup = (&'static str, &'static [(&'static str, &'static str)]);
-
-const REQUESTS: (&str, &str) = ("/console/requests", "Requests");
-const NAVIGATION: [NavigationGroup; 5] = [
-    (
-        "",
-        &[
-            ("/console", "Overview"),
-            ("/console/sessions", "Sessions"),
-            ("/console/activity", "Activity"),
-            ("/console/why", "Why?"),
-            REQUESTS,
-        ],
-    ),
-    (
-        "Access",
-        &[
-            ("/console/applications", "Applications"),
-            ("/console/browser-access", "Browser access"),
-            ("/console/policies", "Policies"),
-            ("/console/discover", "Discover"),
-            ("/console/flows", "Flows"),
-        ],
-    ),
-    (
-        "Identity",
-        &[
-            ("/console/people", "Users"),
-            ("/console/groups", "Groups"),
-            ("/console/devices", "Devices"),
-            ("/console/directories", "Directories"),
-        ],
-    ),
-    (
-        "Network",
-        &[
-            ("/console/connectors", "Connectors"),
-            ("/console/agents", "Agents"),
-            ("/console/sites", "Sites"),
-            ("/console/cluster", "Cluster"),
-        ],
-    ),
-    (
-        "Administration",
-        &[
-            ("/console/audit", "Audit log"),
-            ("/console/access-review", "Access review"),
-            ("/console/receivers", "Receivers"),
-            ("/console/administrators", "Administrators"),
-            ("/console/credentials", "Tokens"),
-        ],
-    ),
-];
 
 /// The parts around a page.
 pub(super) struct Frame {
@@ -86,6 +32,11 @@ pub(super) struct Frame {
     pub may_manage: bool,
     /// The repository that manages the object on this page.
     pub managed_by: Option<String>,
+    /// The visitor is a user, and so has an account page.
+    pub is_person: bool,
+    /// Address and label of the button beside the heading.
+    pub main_action: Option<(String, String)>,
+    pub navigation: Navigation,
 }
 
 impl Frame {
@@ -93,6 +44,11 @@ impl Frame {
         let (title, command) = (title.into(), command.into());
         let (who, has_role) = (visitor.name.clone(), visitor.has_role);
         let may_manage = visitor.may(selvedge_domain::Permission::Manage);
+        let navigation = if has_role {
+            Navigation::for_administrator(&visitor.ask.context.cluster.state())
+        } else {
+            Navigation::without_role()
+        };
         Self {
             may_manage,
             title,
@@ -103,6 +59,9 @@ impl Frame {
             is_live: false,
             has_role,
             managed_by: None,
+            is_person: visitor.is_person,
+            main_action: None,
+            navigation,
         }
     }
 
@@ -111,8 +70,22 @@ impl Frame {
         Self { managed_by: object.and_then(|key| visitor.ask.context.cluster.state().managed_by(key)), ..self }
     }
 
-    pub fn navigation(&self) -> &'static [NavigationGroup] {
-        if self.has_role { &NAVIGATION } else { &[("", &[REQUESTS])] }
+    /// Sets the page's main action.
+    pub fn action(self, link: impl Into<String>, label: impl Into<String>) -> Self {
+        Self { main_action: Some((link.into(), label.into())), ..self }
+    }
+
+    /// The same, only for visitors who may change the configuration.
+    pub fn managing_action(self, link: impl Into<String>, label: &str) -> Self {
+        if self.may_manage { self.action(link, label) } else { self }
+    }
+
+    /// Makes the first of these links the main action, unless the page has one.
+    pub fn promote(self, links: &mut Vec<(String, String)>) -> Self {
+        if self.main_action.is_some() || links.is_empty() {
+            return self;
+        }
+        Self { main_action: Some(links.remove(0)), ..self }
     }
 
     /// Names brokers that did not answer.
@@ -156,7 +129,7 @@ pub(super) fn stopped(status: StatusCode, heading: &str, why: &str) -> Response 
 
 /// A time, as the console shows it.
 #[derive(Clone, Template)]
-#[template(source = r#"<time title="{{ exact }}">{{ ago }} ago</time>"#, ext = "html")]
+#[template(source = r#"<time datetime="{{ exact }}" title="{{ exact }}">{{ ago }} ago</time>"#, ext = "html")]
 pub(super) struct When {
     /// `12 min`.
     pub ago: String,
@@ -183,7 +156,7 @@ pub(super) fn span(ms: u64) -> String {
     }
 }
 
-/// `2026-01-31T08:00:00Z`.
+/// `2026-01-31T08:00:00Z`, which `times.js` shows in the viewer's time zone.
 pub(super) fn moment(at_ms: u64) -> String {
     let at = i64::try_from(at_ms).ok().and_then(|ms| jiff::Timestamp::from_millisecond(ms).ok()).unwrap_or_default();
     format!("{at:.0}")

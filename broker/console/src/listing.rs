@@ -58,11 +58,15 @@ impl Table {
     }
 }
 
-/// Shows the rows that contain what was searched for.
-pub(super) fn page(frame: Frame, search: Option<Search>, mut tables: Vec<Table>) -> Response {
+/// Shows the rows that contain what was searched for. The first link that creates something is the main action.
+pub(super) fn page(mut frame: Frame, search: Option<Search>, mut tables: Vec<Table>) -> Response {
     let find = search.map(|search| search.find);
     let wanted = find.as_deref().unwrap_or_default().trim().to_lowercase();
     for table in &mut tables {
+        let verb = table.links.first().and_then(|(_, label)| label.split(' ').next());
+        if matches!(verb, Some("New" | "Add" | "Create" | "Invite")) {
+            frame = frame.promote(&mut table.links);
+        }
         table.rows.retain(|row| row.cells.iter().any(|cell| cell.to_lowercase().contains(&wanted)));
     }
     show(StatusCode::OK, &Page { frame, find, tables })

@@ -58,7 +58,8 @@ pub(super) async fn page(visitor: Visitor, Query(asked): Query<Asked>) -> Respon
     let more = rows.len().saturating_sub(SHOWN_MAX);
     rows.truncate(SHOWN_MAX);
     let title = if all == 0 { "No policies yet".to_owned() } else { count(all, "policy") };
-    let frame = Frame::new(&visitor, "/console/policies", title, "selvedge policy list");
+    let frame = Frame::new(&visitor, "/console/policies", title, "selvedge policy list")
+        .managing_action("/console/edit?kind=Policy", "New policy");
     let may_change = visitor.may(Permission::Manage);
     show(StatusCode::OK, &Page { frame, find: asked.find, rows, managed, more, may_change })
 }

@@ -34,12 +34,15 @@ pub(super) async fn page(visitor: Visitor) -> Result<Response, Response> {
     let columns = &["Receiver", "Address", "Protocol", "Queued records", "Status"];
     let mut tables = vec![Table { title: "Receivers".to_owned(), columns, rows, ..Table::default() }];
     tables.extend(may_manage.then(|| Table {
-        title: "Add a receiver".to_owned(),
+        title: "Setup guides".to_owned(),
         about: "Stream all retained audit records to a SIEM. After saving, select Test.".to_owned(),
         links: Topic::Receiver.vendors(),
         ..Table::default()
     }));
-    let frame = Frame::new(&visitor, PATH, title, "selvedge receiver list").without(answers.missing).live();
+    let frame = Frame::new(&visitor, PATH, title, "selvedge receiver list")
+        .managing_action("/console/edit?kind=Receiver", "Add a receiver")
+        .without(answers.missing)
+        .live();
     Ok(listing::page(frame, None, tables))
 }
 

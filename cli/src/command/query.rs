@@ -4,10 +4,13 @@ use std::process::ExitCode;
 
 use selvedge_api::Verbatim;
 use selvedge_api::audit::FoundList;
+use selvedge_api::audit_export::{Export, PAGE_RECORDS};
 
 use super::audit::{order, say};
 use crate::api::Client;
 use crate::{duration, output};
+
+const RECORDS_DEFAULT: usize = 100;
 
 #[derive(Debug, clap::Args)]
 pub struct Query {
@@ -32,16 +35,20 @@ pub struct Query {
     /// End of the search, in the same form; now if omitted
     #[arg(long, value_name = "WHEN", value_parser = duration::parse_past)]
     until: Option<u64>,
-    /// Maximum number of records, at most 1,000
-    #[arg(long, short = 'n', default_value_t = 100)]
-    limit: usize,
+    /// Maximum number of records: 100 by default and at most 1,000, but unlimited for `csv`
+    #[arg(long, short = 'n')]
+    limit: Option<usize>,
+    /// Output format: `text`, `json`, or `csv` to export all matching records, newest first
+    #[arg(short, long, alias = "format", value_name = "FORMAT")]
+    #[arg(value_parser = ["text", "table", "json", "csv"], hide_possible_values = true)]
+    output: Option<String>,
     /// Print one JSON object per line
-    #[arg(long)]
+    #[arg(long, default_value_if("output", "json", "true"))]
     json: bool,
 }
 
 pub async fn run(client: &Client, query: Query) -> anyhow::Result<ExitCode> {
-    let mut parameters = vec![("since_ms", query.since.to_string()), ("limit", query.limit.to_string())];
+    let mut parameters = vec![("since_ms", query.since.to_string())];
     parameters.extend(query.until.map(|until| ("until_ms", until.to_string())));
     let given = [
         ("user", query.user),
@@ -52,6 +59,12 @@ pub async fn run(client: &Client, query: Query) -> anyhow::Result<ExitCode> {
     ];
     parameters.extend(given.into_iter().filter_map(|(name, value)| Some((name, value?))));
     let brokers = client.brokers().await?;
+    if query.output.as_deref() == Some("csv") {
+        anyhow::ensure!(!query.json, "`--json` cannot be combined with `-o csv`");
+        return export(&brokers, &parameters, query.limit.unwrap_or(usize::MAX)).await;
+    }
+    let limit = query.limit.unwrap_or(RECORDS_DEFAULT);
+    parameters.push(("limit", limit.to_string()));
     let search = |one: Client| {
         let parameters = &parameters;
         async move { (one.name(), one.read::<Verbatim<FoundList>>("/api/v1/audit/search", parameters).await) }
@@ -67,8 +80,8 @@ pub async fn run(client: &Client, query: Query) -> anyhow::Result<ExitCode> {
         }
     }
     records.sort_by_cached_key(|record| std::cmp::Reverse(order(record)));
-    more |= records.len() > query.limit;
-    records.truncate(query.limit);
+    more |= records.len() > limit;
+    records.truncate(limit);
     // Oldest first, as in every log.
     for record in records.iter().rev() {
         say(record, query.json)?;
@@ -81,5 +94,19 @@ pub async fn run(client: &Client, query: Query) -> anyhow::Result<ExitCode> {
         }
     }
     anyhow::ensure!(silent.is_empty(), "incomplete: these brokers did not respond\n{}", silent.join("\n"));
+    Ok(ExitCode::SUCCESS)
+}
+
+async fn export(brokers: &[Client], filter: &[(&'static str, String)], records_max: usize) -> anyhow::Result<ExitCode> {
+    let mut export = Export::new(brokers.iter().map(Client::name), records_max);
+    output::print(&Export::header())?;
+    while let Some((index, before)) = export.wanted() {
+        let mut parameters = filter.to_vec();
+        parameters.push(("limit", PAGE_RECORDS.to_string()));
+        parameters.extend(before.map(|before| ("before", before)));
+        let page = brokers[index].read::<FoundList>("/api/v1/audit/search", &parameters).await;
+        output::print(&export.accept(index, page.map_err(|error| output::chain(&error.into()))))?;
+    }
+    anyhow::ensure!(export.gaps().is_empty(), "the export is incomplete\n  {}", export.gaps().join("\n  "));
     Ok(ExitCode::SUCCESS)
 }

@@ -2,6 +2,7 @@
 
 mod api;
 mod brokers;
+mod browser;
 mod children;
 mod objects;
 
@@ -13,6 +14,7 @@ use serde_json::Value;
 use tempfile::TempDir;
 
 pub use brokers::Broker;
+pub use browser::BrowserScript;
 
 use crate::runtime::launch;
 use crate::{Process, print_log_tail, wait, without_settings};

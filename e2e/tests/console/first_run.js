@@ -44,6 +44,7 @@ async function type(label, text) {
 
 async function menu(name) {
   await press(page.getByRole('button', { name: 'Menu' }));
+  if (!await page.getByRole('link', { name, exact: true }).isVisible()) await press(page.locator('nav summary'));
   await page.screenshot({ path: `${dir}/first-menu-phone.png` });
   await go('link', name);
 }

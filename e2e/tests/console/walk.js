@@ -12,7 +12,7 @@ const [executablePath, url, auditorToken, dir] = process.argv.slice(2);
 const PAGES = [
   '', '/sessions', '/why', '/people', '/directories', '/applications', '/policies', '/policies/edit', '/policies/history',
   '/connectors', '/audit', '/cluster', '/start', '/discover', '/requests', '/flows', '/browser-access', '/groups', '/devices',
-  '/agents', '/sites', '/receivers', '/administrators', '/credentials', '/activity', '/access-review',
+  '/agents', '/sites', '/receivers', '/administrators', '/credentials', '/activity', '/access-review', '/notifications', '/organisation',
 ];
 /** Pages about one thing: where a link leads to them, and which link. */
 const DETAILS = {

@@ -148,6 +148,8 @@ pub(super) struct SearchParams {
     since_ms: Option<u64>,
     /// Latest time: cluster time in milliseconds.
     until_ms: Option<u64>,
+    /// Continues a search: the `next` of this broker's previous response.
+    before: Option<String>,
     /// Maximum number of records; 100 by default, at most 1,000.
     limit: Option<usize>,
 }
@@ -194,14 +196,21 @@ pub(super) async fn search(
         verdict,
         since_ms: search.since_ms.unwrap_or_default(),
         until_ms: search.until_ms.unwrap_or(u64::MAX),
+        before: search.before.as_deref().map(cursor).transpose()?,
         limit: search.limit.unwrap_or(100).min(super::ROWS_MAX),
     };
     let listed = selvedge_broker_core::background::scan(move || {
         let found = query.run(context.audit.journal()).map_err(|error| Problem::internal(&error))?;
         let records = found.records.iter().map(|record| with_names(&state, line(record, false))).collect();
-        Ok(Json(FoundList { records, more: found.more }))
+        let next = found.next.map(|(stream, seq)| format!("{stream}/{seq}"));
+        Ok(Json(FoundList { records, more: found.more, next }))
     });
     listed.await.map_err(|error| Problem::internal(&error))?
+}
+
+fn cursor(text: &str) -> Result<(StreamId, u64), Problem> {
+    let parsed = text.split_once('/').and_then(|(stream, seq)| stream.parse().ok().zip(seq.parse().ok()));
+    parsed.ok_or_else(|| Problem::invalid("`before` must be the `next` of an earlier search"))
 }
 
 /// Lists the audit streams on this broker's disk.

@@ -1,0 +1,122 @@
+//! The console's sections. Those of features that the cluster does not use are folded away.
+
+use selvedge_domain::State;
+use selvedge_domain::rows::Directory;
+use selvedge_domain::state::Table;
+
+/// A section's path and name.
+type Link = (&'static str, &'static str);
+/// The same, and when it is in view.
+type Section = (&'static str, &'static str, Shown);
+
+#[derive(Clone, Copy)]
+enum Shown {
+    Always,
+    /// Once this table has a row.
+    With(Table),
+    If(fn(&State) -> bool),
+    /// For occasional tasks.
+    Folded,
+}
+
+const GROUPS: &[(&str, &[Section])] = &[
+    (
+        "",
+        &[
+            ("/console", "Overview", Shown::Always),
+            ("/console/sessions", "Sessions", Shown::With(Table::Segment)),
+            ("/console/activity", "Activity", Shown::With(Table::Segment)),
+            ("/console/why", "Why?", Shown::With(Table::Segment)),
+            ("/console/requests", "Requests", Shown::With(Table::AccessRequest)),
+        ],
+    ),
+    (
+        "Access",
+        &[
+            ("/console/applications", "Applications", Shown::Always),
+            ("/console/browser-access", "Browser access", Shown::With(Table::PortalGroup)),
+            ("/console/policies", "Policies", Shown::Always),
+            ("/console/discover", "Discover", Shown::Folded),
+            ("/console/flows", "Flows", Shown::With(Table::Agent)),
+        ],
+    ),
+    (
+        "Identity",
+        &[
+            ("/console/people", "Users", Shown::Always),
+            (
+                "/console/groups",
+                "Groups",
+                Shown::If(|state| state.count(Table::Group) + state.count(Table::SegmentGroup) > 0),
+            ),
+            (
+                "/console/devices",
+                "Devices",
+                Shown::If(|state| state.count(Table::Device) + state.count(Table::Posture) > 0),
+            ),
+            ("/console/directories", "Directories", Shown::If(has_provider)),
+        ],
+    ),
+    (
+        "Network",
+        &[
+            ("/console/connectors", "Connectors", Shown::Always),
+            ("/console/agents", "Agents", Shown::With(Table::Agent)),
+            ("/console/sites", "Sites", Shown::With(Table::Site)),
+            ("/console/cluster", "Cluster", Shown::If(|state| state.count(Table::Broker) > 1)),
+        ],
+    ),
+    (
+        "Administration",
+        &[
+            ("/console/audit", "Audit log", Shown::Always),
+            ("/console/notifications", "Notifications", Shown::Always),
+            ("/console/access-review", "Access review", Shown::Folded),
+            ("/console/receivers", "Receivers", Shown::With(Table::Receiver)),
+            ("/console/administrators", "Administrators", Shown::Folded),
+            // Every cluster starts with the owner's token.
+            ("/console/credentials", "Tokens", Shown::If(|state| state.count(Table::Token) > 1)),
+            ("/console/organisation", "Organisation", Shown::Folded),
+        ],
+    ),
+];
+
+#[derive(Default)]
+pub(super) struct Navigation {
+    /// Headings, with the sections in view.
+    pub groups: Vec<(&'static str, Vec<Link>)>,
+    pub folded: Vec<Link>,
+}
+
+impl Navigation {
+    pub fn for_administrator(state: &State) -> Self {
+        let mut navigation = Self::default();
+        for &(heading, sections) in GROUPS {
+            let mut links = Vec::new();
+            for &(path, name, shown) in sections {
+                let is_shown = match shown {
+                    Shown::Always => true,
+                    Shown::With(table) => state.count(table) > 0,
+                    Shown::If(is_used) => is_used(state),
+                    Shown::Folded => false,
+                };
+                let list = if is_shown { &mut links } else { &mut navigation.folded };
+                list.push((path, name));
+            }
+            navigation.groups.push((heading, links));
+        }
+        navigation
+    }
+
+    pub fn without_role() -> Self {
+        Self { groups: vec![("", vec![("/console/requests", "Requests")])], folded: Vec::new() }
+    }
+
+    pub fn is_folded(&self, section: &str) -> bool {
+        self.folded.iter().any(|(path, _)| *path == section)
+    }
+}
+
+fn has_provider(state: &State) -> bool {
+    state.rows::<Directory>().any(|directory| !directory.is_local || directory.login.is_some())
+}

@@ -1,0 +1,265 @@
+//! `admin.change` records as sentences. Unknown actions are described by the objects that they changed.
+
+use serde_json::Value;
+
+use super::{cell, field, label};
+
+/// Longer values are left to the full record.
+const VALUE_BYTES_MAX: usize = 60;
+
+/// Actions whose changes, if they have any, say more than their phrase.
+const TOLD_BY_CHANGES: &[&str] = &[
+    "apply",
+    "cluster.settings",
+    "connector.move",
+    "directory.put",
+    "group.patch",
+    "group.replace",
+    "group.role",
+    "made.revoke",
+    "portal_token.create",
+    "publish",
+    "user.groups",
+    "user.patch",
+    "user.replace",
+];
+
+pub(super) fn sentence(record: &Value, names: &Value) -> String {
+    let text = |name: &str| record[name].as_str().unwrap_or_default();
+    let changes = record["changes"].as_array().map(Vec::as_slice).unwrap_or_default();
+    let actor = match text("actor_name") {
+        "" => subject(text("actor"), changes, names),
+        name => name.to_owned(),
+    };
+    let action = text("action");
+    // An apply has a list of targets.
+    let target = if action == "apply" { text("target").to_owned() } else { subject(text("target"), changes, names) };
+    let reason = if text("reason").is_empty() { String::new() } else { format!(" ({})", text("reason")) };
+    let known = phrase(action, text("target"));
+    let deed = match known {
+        Some(phrase) => phrase.replace("{}", &target),
+        None if action.contains(" /") => format!("call {action}"),
+        None if target.is_empty() => format!("perform \"{}\"", label(action)),
+        None => format!("perform \"{}\" on {target}", label(action)),
+    };
+    match text("outcome") {
+        "done" => {}
+        outcome if action == "join" && !reason.is_empty() => {
+            let who = if target.is_empty() { "a token" } else { text("target") };
+            return format!("rule {actor} refused {who}: {}{reason}", label(outcome));
+        }
+        "unknown" => return format!("{actor} tried to {deed}: the outcome is unknown"),
+        outcome => return format!("{actor} tried to {deed}: {}{reason}", label(outcome)),
+    }
+    if let Some(told) = irregular(action, &actor, &target, changes) {
+        return told;
+    }
+    // A record that was made from the log may have all fields, not only those that changed.
+    let describe = |change: &Value| clause(change, record["recovered"].is_null() || !change["old"].is_null(), names);
+    let clauses: Vec<String> = if !changes.is_empty() && (known.is_none() || TOLD_BY_CHANGES.contains(&action)) {
+        changes.iter().map(describe).collect()
+    } else {
+        // Memberships can confer a role, so they are named even as a side effect. An import has too many.
+        let memberships = changes.iter().filter(|change| change["kind"] == "membership" && action != "user.import");
+        std::iter::once(past(&deed)).chain(memberships.map(describe)).collect()
+    };
+    let unchanged = if record["unchanged"] == true { ", which changed nothing" } else { "" };
+    format!("{actor} {}{unchanged}{reason}", clauses.join("; "))
+}
+
+/// What an action does, starting with a verb in the infinitive. `{}` stands for the target.
+fn phrase(action: &str, target: &str) -> Option<&'static str> {
+    Some(match action {
+        "access.answer" => "answer {}",
+        "access.approve" => "approve {}",
+        "access.refuse" => "deny {}",
+        "apply" => "apply {}",
+        "backup.create" => "create a backup at {}",
+        "backup.key" => "set the backup recovery key to {}",
+        "broker.drain" => "drain {}",
+        "broker.leave" => "remove {} from Raft",
+        "broker.promote" => "promote {} to voter",
+        "broker.remove" => "remove {}",
+        "broker.role" => "assign the voter role to {}",
+        "broker.undrain" => "return {} to service",
+        "cluster.limit" => "change the limit {}",
+        "cluster.raise_version" => "finalise the upgrade",
+        "cluster.recover" => "recover the cluster as {}",
+        "cluster.recover-owner" => "create a recovery token with the owner role",
+        "cluster.restore" => "restore the cluster as {}",
+        "cluster.rewind-time" => "set cluster time back",
+        "cluster.rolled_back" => "report that the cluster was rolled back before {}",
+        "cluster.secret_key" => "rotate the secret key of scope {}",
+        "cluster.settings" => "change the cluster settings",
+        "cluster.transfer" if target == "broker/" => "move the leadership to another broker",
+        "cluster.transfer" => "move the leadership to {}",
+        "connector.move" => "move {} to another group",
+        "device.posture" => "report the posture of {}",
+        "directory.put" => "configure directory {}",
+        "enrol" | "join" => "enrol {}",
+        "group.create" => "create group {}",
+        "group.role" => "change the role of {}",
+        "key.create" => "create a join token for {}",
+        "leave" => "leave the cluster",
+        "login" => match target {
+            "" => "sign in",
+            "api" => "sign in to the console or CLI",
+            "portal" => "sign in to a portal",
+            "password" => "sign in with a password",
+            _ => "sign in on {}",
+        },
+        "logout" => match target {
+            "api" => "sign out of the console or CLI",
+            "portal" => "sign out of a portal",
+            _ => "sign out on {}",
+        },
+        "made.adopt" => "adopt the credentials created by {}",
+        "made.revoke" => "revoke the credentials created by {}",
+        "mode.confirm" => "confirm enforcement for {}",
+        "mode.put" => "set the mode of {}",
+        "passkey.add" => "add a passkey",
+        "passkey.remove" => "remove a passkey",
+        "publish" => "publish applications under {}",
+        "readmit" => "readmit {}",
+        "readmit.reject" => "refuse to readmit {}",
+        "readmit.request" => "request readmission",
+        "release" => "release {} from quarantine",
+        "renew" => "renew its certificate",
+        "session.cut" if target.starts_with("user/") => "terminate the sessions of {}",
+        "session.cut" => "terminate {}",
+        "token.create" => "create token {}",
+        "user.accept" => "accept their invitation",
+        "user.add" | "user.import" => "invite {}",
+        "user.create" => "create user {}",
+        "user.groups" => "change the groups of {}",
+        "user.resend" => "resend invitations to {}",
+        "user.reset" => "reset the account of {}",
+        "user.sign_out" => "sign {} out everywhere",
+        "user.unlock" => "unlock the account of {}",
+        _ if action.contains(' ') => return None,
+        _ => match action.rsplit('.').next()? {
+            "create" => "create {}",
+            "delete" => "delete {}",
+            "disable" => "disable {}",
+            "enable" => "enable {}",
+            "patch" | "replace" => "update {}",
+            "revoke" => "revoke {}",
+            "test" => "test {}",
+            _ => return None,
+        },
+    })
+}
+
+/// Successful actions that do not read as actor and phrase.
+fn irregular(action: &str, actor: &str, target: &str, changes: &[Value]) -> Option<String> {
+    Some(match action {
+        "enrol" => format!("{target} enrolled with join token {actor}"),
+        "join" => {
+            let joined = changes.iter().find(|change| change["new"]["claims"]["sub"].is_string())?;
+            let who = cell(joined["new"]["claims"].get("sub"));
+            format!("{who} ({}) joined by rule {actor}", cell(joined.get("name")))
+        }
+        "logout.refused" => format!("{actor} was signed out because their identity provider refused them"),
+        "mode.put" => format!("{actor} set {target} to {}", changes.first()?["new"]["mode"].as_str()?),
+        _ => return None,
+    })
+}
+
+fn past(phrase: &str) -> String {
+    let (verb, rest) = phrase.split_once(' ').unwrap_or((phrase, ""));
+    let verb = match verb {
+        "set" | "reset" => verb.to_owned(),
+        "leave" => "left".to_owned(),
+        "resend" => "resent".to_owned(),
+        "enrol" => "enrolled".to_owned(),
+        "readmit" => "readmitted".to_owned(),
+        "apply" | "deny" => verb.replace('y', "ied"),
+        _ => format!("{}ed", verb.trim_end_matches('e')),
+    };
+    format!("{verb} {rest}")
+}
+
+/// Names `device/1-42`, `device:laptop` or a SPIFFE ID, preferably as it was called at the time.
+fn subject(reference: &str, changes: &[Value], names: &Value) -> String {
+    let path = reference.strip_prefix("spiffe://").and_then(|rest| rest.split_once('/')).map(|(_, path)| path);
+    let Some((kind, id)) = path.unwrap_or(reference).split_once(['/', ':']) else { return reference.to_owned() };
+    if kind.is_empty() || id.starts_with('/') || !kind.chars().all(|c| c.is_ascii_alphabetic() || c == '_') {
+        return reference.to_owned();
+    }
+    let about = changes.iter().filter(|change| change["id"] == id && change["kind"] != "secret");
+    let recorded = about.filter_map(|change| change["name"].as_str()).find(|name| *name != id);
+    match (kind, recorded.or(names[id].as_str())) {
+        ("user", Some(name)) => name.to_owned(),
+        ("user", None) if reference.starts_with("user:") => id.to_owned(),
+        ("request", Some(user)) => format!("the access request of {user}"),
+        (_, name) => format!("{} {}", noun(kind), name.unwrap_or(id)),
+    }
+}
+
+fn noun(kind: &str) -> String {
+    match kind {
+        "account" => "the account of".to_owned(),
+        "key" | "enrolment" => "join token".to_owned(),
+        "login" => "a sign-in of".to_owned(),
+        "request" => "access request".to_owned(),
+        _ => label(kind),
+    }
+}
+
+/// One changed object: `changed group Ops (role: admin)`.
+fn clause(change: &Value, has_only_differences: bool, names: &Value) -> String {
+    let text = |name: &str| change[name].as_str().unwrap_or_default();
+    if text("kind") == "membership" && text("change") != "changed" {
+        let (verb, direction, side) =
+            if text("change") == "created" { ("added", "to", "new") } else { ("removed", "from", "old") };
+        let role = change[side]["role"].as_str().filter(|role| *role != "none").map(|role| format!(" (role {role})"));
+        let group = cell(change[side].get("group"));
+        return format!("{verb} {} {direction} group {group}{}", text("name"), role.unwrap_or_default());
+    }
+    let object = format!("{} {} {}", text("change"), noun(text("kind")), text("name")).trim_end().to_owned();
+    let new = super::with_names(&change["new"], names);
+    let mut fields = Vec::new();
+    for (name, value) in new.as_object().into_iter().flatten().filter(|(name, _)| name.as_str() != "generation") {
+        let value = field(name, value);
+        let is_short = (1..=VALUE_BYTES_MAX).contains(&value.len());
+        fields.push(if is_short { format!("{}: {value}", label(name)) } else { label(name) });
+    }
+    if text("change") == "changed" && text("kind") != "secret" && has_only_differences && !fields.is_empty() {
+        format!("{object} ({})", fields.join(", "))
+    } else {
+        object
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    #[test]
+    fn changes_and_attempts_read_as_sentences_without_codes() {
+        let account = json!([{ "kind": "account", "id": "1-18", "name": "bob", "change": "changed",
+            "new": { "invited_until_ms": 1_769_846_400_000_u64 } }]);
+        let member = json!([{ "kind": "membership", "name": "bob", "change": "created",
+            "new": { "group": "Ops", "role": "admin" } }]);
+        let group = json!([{ "kind": "SegmentGroup", "name": "web", "change": "created" }]);
+        let none = json!([]);
+        for (action, target, outcome, changes, expected) in [
+            ("user.accept", "user/1-18", "done", &account, "accepted their invitation"),
+            ("user.reset", "user/1-18", "done", &account, "reset the account of bob"),
+            ("user.add", "user:bob", "done", &member, "invited bob; added bob to group Ops (role admin)"),
+            ("apply", "SegmentGroup/web", "done", &group, "created application group web"),
+            ("revoke", "device/1-7", "done", &none, "revoked device laptop"),
+            ("revoke", "device/1-8", "not_found", &none, "tried to revoke device 1-8: not found"),
+            ("login", "password", "wrong_code", &none, "tried to sign in with a password: wrong code"),
+            ("backup.create", "s3://a/b", "done", &none, "created a backup at s3://a/b"),
+            ("POST /api/v1/apply", "", "forbidden", &none, "tried to call POST /api/v1/apply: forbidden"),
+            ("novel", "", "done", &account, "changed the account of bob (invited until: 2026-01-31T08:00:00Z)"),
+            ("device.wipe", "device/1-7", "done", &none, "performed \"device wipe\" on device laptop"),
+        ] {
+            let record = json!({ "actor_name": "ann", "action": action, "target": target, "outcome": outcome, "changes": changes });
+            assert_eq!(sentence(&record, &json!({ "1-7": "laptop" })), format!("ann {expected}"));
+        }
+    }
+}
