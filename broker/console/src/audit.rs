@@ -153,10 +153,6 @@ pub(super) async fn page(
     let search = match asked.search(now_ms) {
         Ok(search) => search,
         Err(error) => {
-            // The navigation shows which features are in use, so even this page needs a valid credential.
-            if let Err(refused) = visitor.ask.own::<serde::de::IgnoredAny>("/api/v1/audit/streams").await {
-                return refused.page();
-            }
             let frame = Frame::new(&visitor, PATH, "Invalid date range", "selvedge audit query");
             let page = Page { frame, asked, problem: error.advice(), records: Vec::new(), older: None };
             return show(StatusCode::BAD_REQUEST, &page);

@@ -44,11 +44,9 @@ impl Frame {
         let (title, command) = (title.into(), command.into());
         let (who, has_role) = (visitor.name.clone(), visitor.has_role);
         let may_manage = visitor.may(selvedge_domain::Permission::Manage);
-        let navigation = if has_role {
-            Navigation::for_administrator(&visitor.ask.context.cluster.state())
-        } else {
-            Navigation::without_role()
-        };
+        let state = visitor.may(selvedge_domain::Permission::Read).then(|| visitor.ask.context.cluster.state());
+        let navigation =
+            if has_role { Navigation::for_administrator(state.as_deref()) } else { Navigation::without_role() };
         Self {
             may_manage,
             title,

@@ -89,15 +89,16 @@ pub(super) struct Navigation {
 }
 
 impl Navigation {
-    pub fn for_administrator(state: &State) -> Self {
+    /// `state` is `None` for a visitor who must not learn which features are in use.
+    pub fn for_administrator(state: Option<&State>) -> Self {
         let mut navigation = Self::default();
         for &(heading, sections) in GROUPS {
             let mut links = Vec::new();
             for &(path, name, shown) in sections {
                 let is_shown = match shown {
                     Shown::Always => true,
-                    Shown::With(table) => state.count(table) > 0,
-                    Shown::If(is_used) => is_used(state),
+                    Shown::With(table) => state.is_some_and(|state| state.count(table) > 0),
+                    Shown::If(is_used) => state.is_some_and(is_used),
                     Shown::Folded => false,
                 };
                 let list = if is_shown { &mut links } else { &mut navigation.folded };
