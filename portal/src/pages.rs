@@ -171,6 +171,8 @@ struct Start<'a> {
     user: String,
     tiles: Vec<Tile<'a>>,
     has_tokens: bool,
+    /// The brokers' origin, which serves the account page.
+    cluster_url: Option<&'a str>,
 }
 
 struct Tile<'a> {
@@ -201,7 +203,8 @@ pub(super) async fn start(asked: &Asked<'_>) -> Result<Response, Problem> {
     let has_tokens =
         answer.allowed.iter().any(|name| asked.site.application(name).is_some_and(|own| own.token_life_s > 0));
     let user = answer.visitor.unwrap_or_default().user_name;
-    Ok(html(StatusCode::OK, &Start { heading: "Your applications", user, tiles, has_tokens }))
+    let cluster_url = asked.site.login_url().split_once("/login/portal").map(|(origin, _)| origin);
+    Ok(html(StatusCode::OK, &Start { heading: "Your applications", user, tiles, has_tokens, cluster_url }))
 }
 
 /// Reads a form of our own.

@@ -29,6 +29,19 @@ pub(super) async fn groups(visitor: Visitor, Query(search): Query<Search>) -> Re
     page(&visitor, frame, search, &[Kind::Group, Kind::SegmentGroup]).await
 }
 
+pub(super) async fn organisation(visitor: Visitor) -> Result<Response, Response> {
+    let mut table = table(&visitor, Kind::Organisation).await.map_err(Refused::page)?;
+    table.title = "Name, logo and help contact".to_owned();
+    table.links.clear();
+    let mut frame = Frame::new(&visitor, "/console/organisation", "Organisation", "selvedge organisation show");
+    if visitor.may(Permission::Manage) {
+        let form = table.rows.first().and_then(|row| row.link.clone());
+        frame = frame
+            .action(form.as_deref().unwrap_or("/console/edit?kind=Organisation&name=default"), "Edit organisation");
+    }
+    Ok(listing::page(frame, None, vec![table]))
+}
+
 pub(super) async fn of_kind(ask: &Ask, kind: Kind) -> Result<Vec<Object>, Refused> {
     Ok(ask.own::<ObjectList>(&format!("/api/v1/objects?kind={kind:?}")).await?.objects)
 }
@@ -64,6 +77,9 @@ fn heading(kind: Kind) -> (&'static str, &'static [&'static str]) {
         Kind::ConnectorGroup => {
             ("Connectors in a group serve the same applications, for high availability.", &["Name", "Region"])
         }
+        Kind::Organisation => {
+            ("Users see these when they sign in.", &["Name in files", "Logo", "Help contact", "Organisation name"])
+        }
         Kind::Region => ("", &["Name", "Latitude, longitude"]),
         Kind::Zone => ("Clients send DNS queries for these domains to brokers.", &["Domain", "Inaccessible names"]),
         Kind::WebApplication => (
@@ -79,6 +95,9 @@ fn heading(kind: Kind) -> (&'static str, &'static [&'static str]) {
 
 fn cells(object: &Object) -> Vec<String> {
     match object {
+        Object::Organisation(own) => {
+            vec![if own.logo.is_empty() { "No" } else { "Yes" }.to_owned(), own.help.clone(), own.title().to_owned()]
+        }
         Object::Site(site) => vec![some_of(&site.resolvers)],
         Object::Workload(workload) => vec![workload.site.clone(), some_of(&workload.addresses)],
         Object::ConnectorGroup(group) => vec![group.region.clone()],

@@ -4,9 +4,12 @@ mod files;
 mod schema;
 
 use std::collections::BTreeMap;
+use std::io::Read as _;
 use std::path::{Path, PathBuf};
 
+use anyhow::Context as _;
 use selvedge_domain::document::{KINDS, Place, Wrong, parse};
+use selvedge_domain::logo::{LOGO_BYTES_MAX, Logo};
 use selvedge_domain::spec::{Key, Kind, Object};
 use selvedge_proto::text_file;
 
@@ -107,6 +110,14 @@ pub fn standard_input(left: &mut u64) -> Result<String, Error> {
     files::text(Path::new("-"), std::io::stdin().lock(), left).map(|file| file.text)
 }
 
+/// Reads a logo, and returns it as a `data:` URL.
+pub fn image(path: &Path) -> anyhow::Result<String> {
+    let mut bytes = Vec::new();
+    let read = std::fs::File::open(path).and_then(|file| file.take(LOGO_BYTES_MAX as u64 + 1).read_to_end(&mut bytes));
+    read.with_context(|| format!("cannot read `{}`", path.display()))?;
+    Ok(Logo::new(bytes).with_context(|| format!("cannot use `{}`", path.display()))?.to_url())
+}
+
 /// The text to which `{env: NAME}` or `{file: PATH}` refers. Paths are relative to the configuration file.
 fn elsewhere(file: &str, how: &str, which: &str) -> Result<String, String> {
     if how == "env" {
@@ -114,6 +125,9 @@ fn elsewhere(file: &str, how: &str, which: &str) -> Result<String, String> {
         return value?.map_err(|_| format!("the environment variable `{which}` is not UTF-8"));
     }
     let path = Path::new(file).parent().unwrap_or(Path::new("")).join(which);
+    if how == "image" {
+        return image(&path).map_err(|error| format!("{error:#}"));
+    }
     text_file::read(&path).map_err(|error| format!("cannot read `{}`: {error}", path.display()))
 }
 

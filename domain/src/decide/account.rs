@@ -14,24 +14,22 @@ use crate::state::{IndexKey, State, Table};
 
 use super::{Draft, invalid, leaver, login, maker, secret};
 
-/// Longest public key of a passkey.
-const PUBLIC_KEY_BYTES_MAX: usize = 2_048;
-
 pub(super) fn accept(draft: &mut Draft, accept: &AcceptInvitation) -> Result<(), Rejected> {
     draft.need_broker()?;
     let (user, account) = draft.state.invited(&accept.secret_sha256, draft.now_ms())?;
-    let is_too_long = accept.passkey.as_ref().is_some_and(|key| key.public_key.len() > PUBLIC_KEY_BYTES_MAX);
+    let is_too_long = accept.passkey.as_ref().is_some_and(super::passkey::is_too_long);
     if accept.passkey.is_some() == accept.password.is_some() || is_too_long {
         return Err(invalid("an account needs either a passkey or a password"));
     }
-    let (passkey, has_password, otp_step) = (accept.passkey.clone(), accept.password.is_some(), accept.otp_step);
-    draft.emit(Event::AccountPut(Account { invitation: None, passkey, has_password, otp_step, ..account }));
+    let passkeys = accept.passkey.iter().cloned().collect();
+    let (has_password, otp_step) = (accept.password.is_some(), accept.otp_step);
+    draft.emit(Event::AccountPut(Account { invitation: None, passkeys, has_password, otp_step, ..account }));
     draft.ids.push(user.id());
     let sealed = accept.password.clone().map(|value| SealedField { field: Account::PASSWORD.to_owned(), value });
     secret::put_fields(draft, Table::Account, sealed.as_slice())
 }
 
-pub(super) fn record_use(draft: &mut Draft, UseAccount { user, how }: &UseAccount) -> Result<(), Rejected> {
+pub(super) fn record_use(draft: &mut Draft, UseAccount { user, how, passkey }: &UseAccount) -> Result<(), Rejected> {
     draft.need_broker()?;
     let (_, mut account) = draft.state.local_user(*user)?;
     match how.ok_or_else(|| invalid("nothing to record"))? {
@@ -52,7 +50,8 @@ pub(super) fn record_use(draft: &mut Draft, UseAccount { user, how }: &UseAccoun
             account = Account { otp_step: step, attempts: 0, locked_until_ms: 0, ..account };
         }
         AccountUse::Passkey(counter) => {
-            let passkey = account.passkey.as_mut().ok_or_else(|| denied("the account has no passkey"))?;
+            let passkey =
+                account.passkeys.get_mut(*passkey as usize).ok_or_else(|| denied("the account has no passkey"))?;
             if passkey.counter != 0 && counter <= passkey.counter {
                 return Err(denied("the passkey's signature counter decreased, so it may have been cloned"));
             }

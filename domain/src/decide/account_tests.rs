@@ -1,12 +1,12 @@
 use crate::command::{
-    AcceptInvitation, AccountUse, Actor, AddUser, Apply, ApplyDelete, ApplyPut, Body, ChangeUser, CreateToken, Disable,
-    Disabled, GroupChanges, GroupFields, Invite, LocalUser, LogIn, LogInOn, OrderCertificate, OrderStep, Outcome,
-    PutDirectory, RecoverOwner, RejectedCode, RevokeMade, RevokeToken, SetGroupRole, UseAccount, UserChange,
-    UserFields,
+    AcceptInvitation, AccountUse, Actor, AddUser, Apply, ApplyDelete, ApplyPut, Body, ChangePasskeys, ChangeUser,
+    CreateToken, Disable, Disabled, GroupChanges, GroupFields, Invite, LocalUser, LogIn, LogInOn, OrderCertificate,
+    OrderStep, Outcome, PasskeyChange, PutDirectory, RecoverOwner, RejectedCode, RevokeMade, RevokeToken, SetGroupRole,
+    UseAccount, UserChange, UserFields,
 };
 use crate::decide::{BeginEpoch, Beyond};
 use crate::id::Id;
-use crate::limits::{LOCK_OUT_MS, PASSWORD_ATTEMPTS};
+use crate::limits::{FRESH_LOGIN_MS, LOCK_OUT_MS, PASSKEYS_MAX, PASSWORD_ATTEMPTS};
 use crate::permission::Permission;
 use crate::rows::{Account, AdminRole, EnrolKind, Login, Passkey, Token, User};
 use crate::state::Table;
@@ -35,7 +35,7 @@ fn change(user: LocalUser, change: UserChange) -> Body {
 }
 
 fn used(user: LocalUser, how: AccountUse) -> Body {
-    Body::UseAccount(UseAccount { user, how: Some(how) })
+    Body::UseAccount(UseAccount { user, how: Some(how), passkey: 0 })
 }
 
 fn member(replica: &mut Replica, name: &str, groups: &[&str], is_owner: bool) -> LocalUser {
@@ -116,7 +116,7 @@ fn a_reset_voids_the_credential_its_logins_and_those_under_way() {
     let before = log_in(&mut replica, olga);
     replica.done(replica.owner(), change(olga, UserChange::Reset(invite("again", None))));
     assert!(replica.state.need(&before, Permission::Read).is_err());
-    assert_eq!(replica.state.by_id::<Account>(olga.id).unwrap().passkey, None);
+    assert_eq!(replica.state.by_id::<Account>(olga.id).unwrap().passkeys.len(), 0);
     replica.done(Actor::BROKER, accept("again"));
     assert_eq!(replica.refused(Actor::BROKER, Body::LogIn(login(&replica, Some(olga)))), RejectedCode::Forbidden);
     let after = log_in(&mut replica, LocalUser { generation: 2, ..olga });
@@ -172,7 +172,7 @@ fn an_identity_provider_takes_over_users_and_groups_but_not_the_owners_role() {
     let before = log_in(&mut replica, ann).id.unwrap();
     replica.done(replica.owner(), testing::apply(vec![put]));
     assert_eq!(replica.state.by_id::<Login>(before), None);
-    assert_eq!(replica.state.by_id::<Account>(ann.id).unwrap().passkey, None);
+    assert_eq!(replica.state.by_id::<Account>(ann.id).unwrap().passkeys.len(), 0);
     assert_eq!(replica.refused(Actor::BROKER, Body::LogIn(login(&replica, Some(ann)))), RejectedCode::Forbidden);
     let at_provider = |replica: &Replica, subject: &str, address: &str| {
         let fields = Some(UserFields { user_name: address.to_owned(), ..UserFields::default() });
@@ -211,7 +211,7 @@ fn a_restore_brings_back_no_credential_that_was_replaced_and_no_user_who_was_del
     replica.state.begin_epoch(replica.now_ms, &begin, &mut replica.changes).unwrap();
     let accounts = [kept, reset, barred, deleted].map(|user| replica.state.by_id::<Account>(user.id).unwrap());
     assert_eq!(
-        accounts.map(|row| (row.is_owner, row.passkey.is_some())),
+        accounts.map(|row| (row.is_owner, !row.passkeys.is_empty())),
         [(false, true), (false, false), (false, false), (false, false)]
     );
     let owner = replica.state.rows::<Token>().find(|token| !token.revoked).unwrap();
@@ -324,4 +324,47 @@ fn a_voter_recovers_an_owner_after_the_last_one_was_offboarded() {
     assert!(replica.state.need_current_owner(&Actor::token(id, 1), "invite an owner").is_ok());
     assert!(replica.state.need_current_owner(&left, "invite an owner").is_err());
     assert!(replica.state.need(&own, Permission::Read).is_err());
+}
+
+fn add_passkey(key: u8) -> Body {
+    let passkey = Passkey { public_key: vec![key], name: "Ann’s phone".to_owned(), ..Passkey::default() };
+    Body::ChangePasskeys(ChangePasskeys { change: Some(PasskeyChange::Add(passkey)) })
+}
+
+#[test]
+fn only_a_fresh_sign_in_adds_passkeys_and_each_has_its_own_counter() {
+    let mut replica = Replica::new();
+    let ann = member(&mut replica, "ann", &[], false);
+    let old = log_in(&mut replica, ann);
+    replica.now_ms += FRESH_LOGIN_MS;
+    replica.done(Actor::BROKER, used(ann, AccountUse::Passkey(9)));
+    for actor in [old, replica.owner(), Actor::BROKER] {
+        assert_eq!(replica.refused(actor, add_passkey(1)), RejectedCode::Forbidden);
+    }
+    assert!(!Login { method: "oidc".to_owned(), ..Login::default() }.is_fresh_and_local(0));
+    let fresh = log_in(&mut replica, ann);
+    for key in 1..PASSKEYS_MAX as u8 {
+        replica.done(fresh.clone(), add_passkey(key));
+    }
+    assert_eq!(replica.refused(fresh.clone(), add_passkey(1)), RejectedCode::Conflict);
+    assert_eq!(replica.refused(fresh, add_passkey(99)), RejectedCode::Limit);
+    let second = Body::UseAccount(UseAccount { user: ann, how: Some(AccountUse::Passkey(1)), passkey: 1 });
+    assert_eq!(second.since_version(), 4);
+    replica.done(Actor::BROKER, second);
+    assert_eq!(Account { has_password: true, ..Account::default() }.methods(true), ["mfa"]);
+}
+
+#[test]
+fn removing_a_passkey_ends_every_sign_in_and_the_last_one_stays() {
+    let mut replica = Replica::new();
+    let ann = member(&mut replica, "ann", &[], false);
+    let actor = log_in(&mut replica, ann);
+    let remove = || Body::ChangePasskeys(ChangePasskeys { change: Some(PasskeyChange::Remove(Vec::new())) });
+    assert_eq!(replica.refused(actor.clone(), remove()), RejectedCode::Invalid);
+    replica.done(actor.clone(), add_passkey(1));
+    replica.done(actor, remove());
+    assert!(replica.state.logins_of(ann.id).is_empty());
+    let begun_before = Body::LogIn(login(&replica, Some(ann)));
+    assert_eq!(replica.refused(Actor::BROKER, begun_before), RejectedCode::Forbidden);
+    assert_eq!(replica.state.by_id::<User>(ann.id).unwrap().revocations(), 2, "a restore must notice");
 }

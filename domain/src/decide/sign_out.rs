@@ -11,11 +11,16 @@ use crate::{Event, Id, Permission, Rejected, State};
 pub(super) fn everywhere(draft: &mut Draft, id: Id) -> Result<(), Rejected> {
     draft.need(Permission::Disable)?;
     let user = draft.state.by_id::<User>(id).ok_or_else(|| not_found("user", id))?;
-    let mut credentials = draft.state.credentials_of(id, draft.now_ms());
+    next_generation(draft, User { sign_outs: user.sign_outs + 1, ..user })
+}
+
+/// Stores the user with a new generation, and revokes their credentials.
+pub(super) fn next_generation(draft: &mut Draft, user: User) -> Result<(), Rejected> {
+    let mut credentials = draft.state.credentials_of(user.id(), draft.now_ms());
     // Events name the actor through its login, so that ends last.
     credentials.sort_by_key(|it| Some(it.id) == draft.actor.id);
     // Also voids the grants of the first release, which have no rows.
-    draft.emit(Event::UserPut(User { generation: user.generation + 1, sign_outs: user.sign_outs + 1, ..user }));
+    draft.emit(Event::UserPut(User { generation: user.generation + 1, ..user }));
     credentials.iter().try_for_each(|credential| maker::revoke(draft, credential))
 }
 

@@ -17,6 +17,7 @@ enum Sign {
 /// Merges the lines of `old` and `new`, prefixed with ` `, `-` or `+`; in long texts, omits unchanged lines far from any
 /// change.
 pub fn lines(old: &str, new: &str) -> String {
+    let [old, new] = [old, new].map(crate::logo::abridged);
     let (old, new): (Vec<&str>, Vec<&str>) = (old.lines().collect(), new.lines().collect());
     let marked = mark(&old, &new);
     let changed = |at: usize| marked.get(at).is_some_and(|(sign, _)| *sign != Sign::Same);

@@ -16,9 +16,9 @@ pub struct Account {
     /// Set until the user has chosen a passkey or a password.
     #[prost(message, optional, tag = "3")]
     pub invitation: Option<Invitation>,
-    /// The user's passkey.
-    #[prost(message, optional, tag = "4")]
-    pub passkey: Option<Passkey>,
+    /// The user's passkeys, oldest first. Their indexes stay the same within a generation of the user.
+    #[prost(message, repeated, tag = "4")]
+    pub passkeys: Vec<Passkey>,
     /// Attempts with a password since the last successful one.
     #[prost(uint32, tag = "5")]
     pub attempts: u32,
@@ -41,6 +41,16 @@ by_id!(Account, Table::Account, |r| {
 impl Account {
     /// Name of its only secret field.
     pub const PASSWORD: &'static str = "password";
+
+    /// The methods (`amr`) of a sign-in. Whoever phishes a password can add a passkey, so the passkeys of an account with a
+    /// password do not count as the method `passkey`.
+    pub fn methods(&self, by_passkey: bool) -> &'static [&'static str] {
+        match (by_passkey, self.has_password) {
+            (true, false) => &["mfa", "passkey"],
+            (true, true) => &["mfa"],
+            (false, _) => &["mfa", "otp", "pwd"],
+        }
+    }
 }
 
 /// A link with which a user chooses a passkey or a password, once.
@@ -72,4 +82,22 @@ pub struct Passkey {
     /// The authenticator's signature counter; always 0 for passkeys that are synchronised.
     #[prost(uint32, tag = "3")]
     pub counter: u32,
+    /// Credential ID; empty before rules version 4.
+    #[prost(bytes = "vec", tag = "4")]
+    pub credential_id: Vec<u8>,
+    /// The user's name for it; empty for the passkey of an invitation.
+    #[prost(string, tag = "5")]
+    pub name: String,
+}
+
+impl Passkey {
+    /// Its name in pages and audit records.
+    pub fn label(&self) -> &str {
+        if self.name.is_empty() { "First passkey" } else { &self.name }
+    }
+
+    /// Returns true if it has a field that rules version 4 added.
+    pub(crate) fn has_details(&self) -> bool {
+        !self.credential_id.is_empty() || !self.name.is_empty()
+    }
 }

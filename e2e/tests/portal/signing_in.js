@@ -121,6 +121,12 @@ async function local(context) {
   await invitation.goto(argument);
   const seed = await invitation.locator('#seed').innerText();
   await send(invitation, seed, 0);
+  // The invitation leads to an application without a second sign-in.
+  const granted = invitation.waitForResponse((response) => response.url().includes('/.selvedge/granted'));
+  await invitation.getByRole('link', { name: 'app', exact: true }).click();
+  await granted;
+  await invitation.close();
+  await context.clearCookies();
   const tabs = await restore(context, TABS);
   for (const { page } of tabs) await page.locator('summary').waitFor();
   const { page } = tabs[7];

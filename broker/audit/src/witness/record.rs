@@ -71,6 +71,12 @@ fn deed(command: &[Envelope]) -> (String, String) {
         Event::AccountPut(row) if row.invitation.is_some() && command[0].event.as_ref() == Some(event) => {
             Some(("user.reset", format!("user/{}", row.id())))
         }
+        // Only a removal changes a user's own account and then raises their generation.
+        Event::UserPut(row)
+            if command[0].actor_id == row.id && matches!(command[0].event, Some(Event::AccountPut(_))) =>
+        {
+            Some(("passkey.remove", format!("user/{}", row.id())))
+        }
         event => event.enrolled().filter(|row| row.revoked).map(|row| ("revoke", row.subject.to_string())),
     });
     if let Some((action, target)) = revoked {

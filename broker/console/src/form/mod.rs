@@ -37,6 +37,8 @@ pub(super) enum Input {
     Lines,
     /// Never shown once it is stored.
     Secret,
+    /// A file, which the browser turns into a `data:` URL.
+    Image,
     Whole,
     Decimal,
     Flag,
@@ -85,7 +87,7 @@ pub(super) fn filled(layout: Layout, text: &str) -> Values {
     let mut values = Values::default();
     for (key, field) in fields(layout) {
         let typed = match field.input {
-            Input::Text | Input::Secret | Input::Name(_) => vec![text.to_owned()],
+            Input::Text | Input::Image | Input::Secret | Input::Name(_) => vec![text.to_owned()],
             Input::Lines => vec![format!("{text}\n  {text}\n")],
             Input::Whole => vec!["7".to_owned()],
             Input::Decimal => vec!["-1.5".to_owned()],

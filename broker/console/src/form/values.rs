@@ -183,7 +183,9 @@ impl Field {
             }
             Input::Secret if text == STORED => json!({ "sealed": true }),
             Input::Secret if text.contains(STORED) => return Err("Clear this field before you enter a new secret"),
-            Input::Text | Input::Lines | Input::Secret | Input::Choice(_) | Input::Name(_) => text.into(),
+            Input::Text | Input::Image | Input::Lines | Input::Secret | Input::Choice(_) | Input::Name(_) => {
+                text.into()
+            }
             Input::Whole => text.parse::<u32>().map_err(|_| "Enter a whole number, such as 3600")?.into(),
             Input::Decimal => {
                 text.parse::<f64>().ok().filter(|it| it.is_finite()).ok_or("Enter a number, such as 50.1")?.into()

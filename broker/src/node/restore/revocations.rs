@@ -147,7 +147,7 @@ fn take_change(change: &SavedChange, state: &State, beyond: &mut Beyond) {
         ("user.disable", Some(("user", which))) if !by_directory => {
             beyond.barred.extend(which.parse::<Id>().ok().map(Disabled::User));
         }
-        ("user.reset", Some(("user", which))) => beyond.reset.extend(which.parse::<Id>().ok()),
+        ("user.reset" | "passkey.remove", Some(("user", which))) => beyond.reset.extend(which.parse::<Id>().ok()),
         ("device.disable", Some(("device", which))) => {
             beyond.barred.extend(which.parse::<Id>().ok().map(Disabled::Device));
         }

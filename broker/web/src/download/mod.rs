@@ -41,6 +41,14 @@ const STALL_TIMEOUT: Duration = Duration::from_secs(30);
 /// Time limit for a download.
 const DOWNLOAD_TIMEOUT: Duration = Duration::from_secs(15 * 60);
 
+/// How to get the client on a device.
+pub(crate) enum ClientSetup {
+    /// Phones and tablets have no client.
+    Unsupported,
+    Download,
+    Command(String),
+}
+
 pub(crate) struct Slots {
     all: Arc<Semaphore>,
     by_prefix: Places<IpAddr>,
@@ -71,10 +79,16 @@ impl Context {
         cluster.script_installs(System::Linux, &packages).then_some(cluster.script_url)
     }
 
-    /// The line with which a user signs in on a Linux laptop.
-    pub(crate) async fn laptop_command(&self) -> String {
-        let uses_script = self.install_url().await.is_some();
-        self.offered_cluster().linux_command(uses_script)
+    /// How a visitor gets the client on the device that they are using.
+    pub(crate) async fn client_setup(&self, headers: &HeaderMap) -> ClientSetup {
+        match offer::system_of(user_agent(headers)) {
+            None => ClientSetup::Unsupported,
+            Some(System::Windows | System::Macos) => ClientSetup::Download,
+            Some(System::Linux) => {
+                let uses_script = self.install_url().await.is_some();
+                ClientSetup::Command(self.offered_cluster().linux_command(uses_script))
+            }
+        }
     }
 
     fn offered_cluster(&self) -> Cluster {
@@ -87,10 +101,13 @@ impl Context {
 }
 
 async fn page(State(context): State<Arc<Context>>, headers: HeaderMap) -> Response {
-    let user_agent = headers.get(header::USER_AGENT).and_then(|value| value.to_str().ok()).unwrap_or("");
     let packages = folder::newest(&context.site.packages).await;
-    let page = Page::new(user_agent, &context.offered_cluster(), &packages);
+    let page = Page::new(user_agent(&headers), &context.offered_cluster(), &packages);
     ([(header::VARY, "User-Agent")], render(StatusCode::OK, "Connect this machine", &page)).into_response()
+}
+
+fn user_agent(headers: &HeaderMap) -> &str {
+    headers.get(header::USER_AGENT).and_then(|value| value.to_str().ok()).unwrap_or("")
 }
 
 async fn script(State(context): State<Arc<Context>>) -> Response {

@@ -89,7 +89,7 @@ impl Offer {
 }
 
 /// Returns `None` for phones and tablets, and Linux for programs that name no system, such as `curl`.
-fn system_of(user_agent: &str) -> Option<System> {
+pub(super) fn system_of(user_agent: &str) -> Option<System> {
     // Phones first: they also name Linux or Mac OS X.
     if ["Android", "iPhone", "iPad", "Mobile"].iter().any(|word| user_agent.contains(word)) {
         None

@@ -27,7 +27,7 @@ use super::sealed::{from_text, open, seal, to_text};
 use super::terminal::{console, no_randomness};
 use super::{
     Confirmation, Failed, LOGIN_MS, Purpose, Request, Strength, Verified, Visit, local, openid, portal, saml, tabs,
-    visits,
+    visits, way_back,
 };
 use crate::auth::Need;
 use crate::enrol::take;
@@ -61,13 +61,18 @@ pub(super) fn routes() -> Vec<Route> {
         route("/login/code", get(enter_code)),
         route("/login/confirm", post(confirm)),
         route("/login/done", get(done)),
+        route("/login/logo", get(super::branding::logo)),
         route("/login/style.css", get(style)),
         route("/login/submit.js", get(async || ([(header::CONTENT_TYPE, "text/javascript")], SUBMIT_SCRIPT))),
     ]
 }
 
 async fn style() -> Response {
-    ([(header::CONTENT_TYPE, "text/css; charset=utf-8")], selvedge_proto::PAGE_STYLE).into_response()
+    (
+        [(header::CONTENT_TYPE, "text/css; charset=utf-8")],
+        [selvedge_proto::PAGE_STYLE, include_str!("style.css")].concat(),
+    )
+        .into_response()
 }
 
 #[derive(Template)]
@@ -108,6 +113,9 @@ async fn begin(State(context): State<Arc<Context>>, headers: HeaderMap, uri: Uri
             "Sign-in does not work inside another site.",
         )
         .into_response();
+    }
+    if let Some(response) = local::after_invitation(&context, &headers, &request).await {
+        return response;
     }
     let response = find_directory(&context, &headers, &asked, request.clone()).await;
     visits::tidy(&context, &headers, restart::remember(response, &request))
@@ -272,7 +280,12 @@ pub(super) async fn leave(
     let away = match settings.is_saml() {
         true => saml::start(context, directory, settings, &visit).await,
         false => {
-            let url = context.login.providers.start(settings, &openid::start(context, settings, &visit)).await;
+            let state = match way_back::to_state(context, &visit) {
+                Ok(state) => state,
+                Err(problem) => return stopped(context, &visit.request, problem.into()),
+            };
+            let start = oidc::Start { state: &state, ..openid::start(context, settings, &visit) };
+            let url = context.login.providers.start(settings, &start).await;
             url.map(|url| Redirect::to(&url).into_response())
                 .map_err(|error| Stop::at_provider(&directory.name, &error))
         }
@@ -284,9 +297,10 @@ pub(super) async fn leave(
 /// The identity provider has sent the browser back.
 async fn callback(State(context): State<Arc<Context>>, headers: HeaderMap, back: Asked<Callback>) -> Response {
     let Ok(Query(back)) = back else { return outdated() };
-    let found = visits::all(&context, &headers).into_iter().find(|visit| visit.state == back.state);
+    let (state, destination) = way_back::from_state(&context, &back.state);
+    let found = visits::all(&context, &headers).into_iter().find(|visit| visit.state == state);
     // Someone else's login, one that has ended already, or a link from elsewhere.
-    let Some(visit) = found else { return outdated() };
+    let Some(visit) = found else { return way_back::page(&context, &destination) };
     let response = match visit.has_expired(&context) {
         true => restart::renewed(&context, &visit.request),
         false => openid::returned(&context, &visit, back)

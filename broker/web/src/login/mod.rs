@@ -8,6 +8,9 @@
 //! the terminal, so any broker can continue what another began.
 //! **Invariant:** a result is useless without the verifier, which only the terminal that began has.
 
+mod account;
+mod applications;
+mod branding;
 mod browser;
 mod claims;
 pub mod console_cookie;
@@ -25,6 +28,7 @@ mod strength;
 mod tabs;
 mod terminal;
 mod visits;
+mod way_back;
 
 use std::net::IpAddr;
 use std::sync::Arc;
@@ -96,7 +100,7 @@ pub fn console_page(wanted: &str) -> &str {
 
 /// Pages for browsers.
 pub(super) fn pages() -> Vec<Route> {
-    browser::routes().into_iter().chain(local::routes()).collect()
+    browser::routes().into_iter().chain(local::routes()).chain(account::routes()).collect()
 }
 
 /// Requests of terminals.
@@ -135,7 +139,7 @@ struct Request {
     /// It is for the console in the browser itself, not for a terminal.
     #[serde(default)]
     console: bool,
-    /// The page of the console to go to afterwards.
+    /// The account page, or the page of the console, to go to afterwards.
     #[serde(default)]
     page: String,
     /// Set if it is for a portal.

@@ -3,25 +3,54 @@
 use askama::Template;
 use axum::http::{HeaderValue, StatusCode, header};
 use axum::response::{Html, IntoResponse as _, Response};
+use selvedge_domain::rows::Branding;
+
+use super::branding::help_url;
 
 /// Nothing from elsewhere, and no frames around the pages.
-const POLICY: &str = "default-src 'none'; style-src 'self'; script-src 'self'; connect-src 'self'; base-uri 'none'; frame-ancestors 'none'";
+const POLICY: &str = "default-src 'none'; style-src 'self'; script-src 'self'; connect-src 'self'; img-src 'self'; base-uri 'none'; frame-ancestors 'none'";
 
 #[derive(Template)]
 #[template(path = "layout.html")]
 struct Layout<'a> {
-    heading: &'a str,
-    /// HTML from another template.
-    content: String,
+    content: &'a Content,
+    branding: &'a Branding,
+    help_url: Option<String>,
+}
+
+/// What a page has inside its layout. The response carries it until [`branded`].
+#[derive(Clone)]
+struct Content {
+    heading: String,
+    html: String,
+}
+
+impl Content {
+    fn in_layout(&self, branding: &Branding) -> askama::Result<String> {
+        Layout { content: self, branding, help_url: help_url(&branding.help) }.render()
+    }
+}
+
+/// Gives a page from [`render`] the organisation's name, logo and help contact. Leaves other responses alone.
+pub(crate) fn branded(context: &crate::Context, mut response: Response) -> Response {
+    let Some(content) = response.extensions_mut().remove::<Content>() else { return response };
+    let Some(branding) = context.cluster.state().organisation() else { return response };
+    response.headers_mut().remove(header::CONTENT_LENGTH);
+    match content.in_layout(&branding) {
+        Ok(html) => response.map(|_| axum::body::Body::from(html)),
+        Err(error) => crate::Problem::internal(&error).into_response(),
+    }
 }
 
 /// A page with a heading and a template's content.
 pub(crate) fn render(status: StatusCode, heading: &str, content: &impl Template) -> Response {
-    let html = match content.render().and_then(|content| Layout { heading, content }.render()) {
-        Ok(html) => html,
+    let plain = Branding { name: "Selvedge".to_owned(), ..Branding::default() };
+    let content = content.render().map(|html| Content { heading: heading.to_owned(), html });
+    let (html, content) = match content.and_then(|content| Ok((content.in_layout(&plain)?, content))) {
+        Ok(rendered) => rendered,
         Err(error) => return crate::Problem::internal(&error).into_response(),
     };
-    let mut response = (status, Html(html)).into_response();
+    let mut response = (status, axum::Extension(content), Html(html)).into_response();
     let headers = response.headers_mut();
     headers.insert(header::CONTENT_SECURITY_POLICY, HeaderValue::from_static(POLICY));
     headers.insert(header::REFERRER_POLICY, HeaderValue::from_static("no-referrer"));
@@ -35,13 +64,13 @@ pub(super) const SUBMIT_SCRIPT: &str = "document.forms[0].submit();\n";
 #[template(path = "posting.html")]
 struct PostingPage<'a> {
     url: &'a str,
-    field: &'a str,
-    value: &'a str,
+    request: &'a str,
+    relay_state: &'a str,
 }
 
-/// A page that posts a form with one field to an identity provider.
-pub(super) fn posting(url: &str, field: &str, value: &str) -> Response {
-    render(StatusCode::OK, "Continue to your identity provider", &PostingPage { url, field, value })
+/// A page that posts a SAML request to an identity provider.
+pub(super) fn posting(url: &str, request: &str, relay_state: &str) -> Response {
+    render(StatusCode::OK, "Continue to your identity provider", &PostingPage { url, request, relay_state })
 }
 
 /// A way on from a page.

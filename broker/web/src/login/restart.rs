@@ -20,7 +20,7 @@ use super::sealed::to_text;
 use super::{Request, portal};
 use crate::Context;
 
-/// Says what the browser's last login was for: the ID of a portal group, or one of the next two.
+/// Says what the browser's last login was for: the ID of a portal group, the account page, or one of the next two.
 const LAST: &str = "__Host-selvedge-last";
 const CONSOLE: &str = "console";
 const TERMINAL: &str = "terminal";
@@ -39,6 +39,7 @@ const EXPIRED: &str = "This link has expired";
 pub(super) fn remember(response: Response, request: &Request) -> Response {
     let last = match &request.portal {
         Some(portal) => portal.group.to_string(),
+        None if request.page == super::account::PATH => request.page.clone(),
         None if request.console => CONSOLE.to_owned(),
         None => TERMINAL.to_owned(),
     };
@@ -70,13 +71,22 @@ pub(super) fn as_somebody_else(context: &Context, request: &Request) -> Option<L
 
 /// The page of the console that a login is for.
 pub(super) fn console_url(context: &Context, request: &Request) -> String {
-    format!("{}{}", context.login.public_url, super::console_page(&request.page))
+    format!("{}{}", context.login.public_url, own_page(&request.page))
+}
+
+/// The account page or a page of the console, whatever is asked for.
+pub(super) fn own_page(wanted: &str) -> &str {
+    if wanted == super::account::PATH { wanted } else { super::console_page(wanted) }
 }
 
 /// For a step that belongs to no login of this browser.
 pub(super) fn outdated() -> Response {
+    outdated_with(anywhere())
+}
+
+pub(super) fn outdated_with(link: Link) -> Response {
     let why = "The link is too old, has already been used, or was opened in a different browser.";
-    problem(StatusCode::GONE, EXPIRED, why, &[anywhere()])
+    problem(StatusCode::GONE, EXPIRED, why, &[link])
 }
 
 /// For a login that has taken too long.
@@ -99,6 +109,7 @@ pub(super) async fn again(State(context): State<Arc<Context>>, headers: HeaderMa
     let last = cookie(&headers, LAST).unwrap_or_default();
     match last.parse().ok().and_then(|id| context.cluster.state().by_id::<PortalGroup>(id)) {
         Some(group) => Redirect::to(&start_page(&group)).into_response(),
+        None if last == super::account::PATH => Redirect::to(last).into_response(),
         None if last == CONSOLE => Redirect::to("/console").into_response(),
         None => choices_page(&context, last == TERMINAL),
     }
@@ -165,6 +176,11 @@ fn destination(context: &Context, target: &str) -> String {
     let Some(group) = nearest.or(groups.first().filter(|_| groups.len() == 1)) else {
         return "/login/choices".to_owned();
     };
+    through_portal(group, target)
+}
+
+/// Leads to `target` if that is one of the user's applications, and to the start page otherwise.
+pub(super) fn through_portal(group: &PortalGroup, target: &str) -> String {
     let target: String = form_urlencoded::byte_serialize(target.as_bytes()).collect();
     match target.len() {
         1..=TARGET_BYTES_MAX => format!("{}.selvedge/open?url={target}", start_page(group)),

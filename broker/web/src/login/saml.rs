@@ -18,7 +18,7 @@ use super::browser::{Stop, domain_of, proceed, stopped};
 use super::page::posting;
 use super::restart::{outdated, renewed};
 use super::sealed::seal;
-use super::{ForPolicies, Strength, Verified, Visit, client_secret, visits};
+use super::{ForPolicies, Strength, Verified, Visit, client_secret, visits, way_back};
 use crate::oidc::Said;
 use crate::saml::{Binding, Expected, Start, own_metadata};
 use crate::{Context, Problem, sha256};
@@ -56,7 +56,9 @@ pub(super) async fn start(
     let key = client_secret(context, directory)?;
     let id = request_id(visit);
     let levels = visit.request.step_up.levels_to_ask(settings);
+    let relay_state = way_back::relay_state(&visit.request);
     let start = Start {
+        relay_state: &relay_state,
         id: &id,
         recipient: &visit.redirect_uri,
         anew: visit.request.anew,
@@ -71,7 +73,7 @@ pub(super) async fn start(
         .map_err(|error| Stop::at_provider(&directory.name, &error))?
     {
         Binding::Redirect(url) => Ok(Redirect::to(&url).into_response()),
-        Binding::Post { url, request } => Ok(posting(&url, "SAMLRequest", &request)),
+        Binding::Post { url, request } => Ok(posting(&url, &request, &relay_state)),
     }
 }
 
@@ -109,6 +111,8 @@ pub(super) async fn metadata(
 pub(super) struct Posted {
     #[serde(rename = "SAMLResponse", default)]
     response: String,
+    #[serde(rename = "RelayState", default)]
+    relay_state: String,
 }
 
 /// The identity provider has sent the browser back.
@@ -126,7 +130,9 @@ pub(super) async fn respond(
     let waiting = own.iter().find(|visit| !visit.has_expired(&context));
     let visit = match (own.iter().find(|visit| xml.contains(&request_id(visit))), waiting) {
         (Some(named), _) => named,
-        _ if xml.contains("InResponseTo=\"_") || xml.contains("InResponseTo='_") => return outdated(),
+        _ if xml.contains("InResponseTo=\"_") || xml.contains("InResponseTo='_") => {
+            return way_back::page(&context, &posted.relay_state);
+        }
         // Some providers name no request when they refuse.
         (None, Some(waiting)) if !xml.contains("status:Success") => waiting,
         // If this provider never names the request, starting another login would go round in circles.

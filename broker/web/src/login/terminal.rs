@@ -472,7 +472,12 @@ pub async fn end_login_with(context: &Context, secret: &str, source: Source) -> 
     }
 }
 
-async fn end_login(context: &Context, state: &Applied, login: &Login, source: Option<Source>) -> Result<(), Problem> {
+pub(super) async fn end_login(
+    context: &Context,
+    state: &Applied,
+    login: &Login,
+    source: Option<Source>,
+) -> Result<(), Problem> {
     let result =
         context.propose_checked(Asker::BROKER, Body::LogOut(LogOut { login: login.id(), refused: false }), None).await;
     let user = login.user.unwrap_or_default();

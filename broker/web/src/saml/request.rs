@@ -24,6 +24,8 @@ pub(crate) struct Start<'a> {
     pub id: &'a str,
     /// Where the provider sends the browser afterwards.
     pub recipient: &'a str,
+    /// What the provider sends back with its response, or empty.
+    pub relay_state: &'a str,
     /// Ask for the password even if the provider remembers the user.
     pub anew: bool,
     /// Classes of authentication context to ask for.
@@ -49,6 +51,9 @@ impl Start<'_> {
         let deflated = deflated.map_err(|error| Error::Settings(error.to_string()))?;
         // What is signed is the query exactly as it is sent.
         let mut query = parameter("SAMLRequest", &STANDARD.encode(deflated));
+        if !self.relay_state.is_empty() {
+            query = format!("{query}&{}", parameter("RelayState", self.relay_state));
+        }
         if let Some(key) = self.key {
             let key = SigningKey::parse(key)?;
             query = format!("{query}&{}", parameter("SigAlg", key.algorithm()));

@@ -358,7 +358,14 @@ async fn a_provider_without_the_redirect_binding_gets_a_signed_form_with_the_lev
         ..Default::default()
     };
     let levels = ["urn:gold".to_owned()];
-    let start = Start { id: "_r1", recipient: RECIPIENT, anew: true, levels: &levels, key: Some(&IDP.key_pem) };
+    let start = Start {
+        id: "_r1",
+        recipient: RECIPIENT,
+        anew: true,
+        relay_state: "",
+        levels: &levels,
+        key: Some(&IDP.key_pem),
+    };
     let Ok(Binding::Post { url, request }) = Providers::new(false).start(&settings, &start).await else {
         panic!("no form")
     };

@@ -119,8 +119,8 @@ fn refer_elsewhere(definitions: &mut Value) {
         "description": "Where the secret is: `{file: PATH}` or `{env: NAME}`. `{sealed: true}` keeps the stored one.",
         "anyOf": [env, file, only("sealed", "boolean")],
     });
-    for name in ["keys", "ca"] {
-        let field = &mut definitions["JoinRule"]["properties"][name];
+    for (kind, name) in [("JoinRule", "keys"), ("JoinRule", "ca"), ("Organisation", "logo")] {
+        let field = &mut definitions[kind]["properties"][name];
         *field = json!({ "description": field["description"], "anyOf": [{ "type": ["string", "null"] }, env, file] });
     }
     definitions["Directory"]["properties"]["saml_metadata"] = json!({

@@ -162,9 +162,14 @@ fn every_step_that_fails_leads_on_and_only_to_our_own_pages() {
     let before = logins(&front);
     let gone = ann.open(&visited(&ann, "/login/callback?code"));
     assert!(gone.status == 410 && !gone.text.contains("terminal"), "{gone:?}");
-    assert_eq!(ann.open(&link(&gone, "Start again")).url, start);
+    assert_eq!(ann.open(&link(&gone, "Start again")).url, wanted);
     let own_request = ann.visited.iter().rfind(|url| url.contains("/login?request=")).expect("a step").clone();
     assert_eq!((ann.open(&own_request).url, logins(&front)), (wanted.clone(), before));
+
+    // A browser that has none of the cookies.
+    let mut other = Visitor::new("ann");
+    let gone = other.open(&visited(&ann, "/login/callback?code"));
+    assert_eq!((gone.status, other.open(&link(&gone, "Start again")).url), (410, wanted.clone()));
 
     // The browser is restarted while its tab is at the provider; another one keeps no cookies at all.
     let mut restarted = Visitor::new("ann");
@@ -234,7 +239,8 @@ fn every_step_that_fails_leads_on_and_only_to_our_own_pages() {
     let refusal = "<Response xmlns='urn:oasis:names:tc:SAML:2.0:protocol'><Status><StatusCode Value='a:RequestDenied'/></Status></Response>";
     let refused = post(&mut ann, refusal);
     assert!(refused.text.contains("RequestDenied") && link(&refused, "Sign in again").starts_with(&start));
-    assert_eq!(Visitor::new("bob").finish(Page { text: answer.text.clone(), ..form }).status, 410);
+    let gone = Visitor::new("bob").finish(Page { text: answer.text.clone(), ..form });
+    assert_eq!((gone.status, Visitor::new("ann").open(&link(&gone, "Start again")).url), (410, front.url(APP, "/a")));
     assert_eq!(ann.finish(answer).url, wanted);
 
     // A tile at the provider: whoever it names, the user is the one who then signs in.

@@ -105,7 +105,11 @@ impl Visitor {
             let prompt = if page.text.contains(r#"value="consent""#) { "consent" } else { "login" };
             Some(self.form(&page.url, format!("prompt={prompt}&login=id-{}&password=secret", self.user)))
         } else if let Some(response) = page.between(r#"name="SAMLResponse" value=""#, "\"") {
-            Some(self.form(page.between("action=\"", "\"")?, format!("SAMLResponse={}", response.replace('+', "%2B"))))
+            let relay_state = page.between(r#"name="RelayState" value=""#, "\"").unwrap_or_default();
+            Some(self.form(
+                page.between("action=\"", "\"")?,
+                format!("RelayState={relay_state}&SAMLResponse={}", response.replace('+', "%2B")),
+            ))
         } else {
             let is_form = page.url.contains("/sso?") && page.text.contains(r#"name="login""#);
             is_form.then(|| self.navigation(&format!("{}&login=id-{}", page.url, self.user)))

@@ -11,7 +11,9 @@ use axum::response::Response;
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use selvedge_domain::command::AcceptInvitation;
-use selvedge_domain::rows::{AdminRole, User};
+use selvedge_domain::limits::FRESH_LOGIN_MS;
+use selvedge_domain::rows::{AdminRole, Login, User};
+use selvedge_domain::state::IndexKey;
 use selvedge_domain::{Asker, Body};
 use selvedge_proto::places::prefix;
 use serde::{Deserialize, Serialize};
@@ -24,11 +26,13 @@ use crate::change::By;
 use crate::enrol::take;
 use crate::limit::Who;
 use crate::listener::Source;
-use crate::login::browser::{Asked, Stop, console_request};
+use crate::login::applications::Applications;
+use crate::login::browser::{Asked, Stop, console_request, proceed, stopped};
 use crate::login::console_cookie::with_cookie;
 use crate::login::page::render;
 use crate::login::sealed::{Step, from_text, to_text};
 use crate::login::terminal::{console, no_randomness};
+use crate::login::{Request, Verified, cookie, cookies};
 use crate::{Context, sha256};
 
 /// What the page carries until the user has chosen.
@@ -61,7 +65,18 @@ struct Page<'a> {
 #[template(path = "invited.html")]
 struct Done {
     is_administrator: bool,
-    command: String,
+    applications: Applications,
+}
+
+/// Spares a new user a second sign-in at their first web application; their one-time password is already used up.
+const COOKIE: &str = "__Host-selvedge-invited";
+
+/// The hash of the secret of the sign-in that accepting has made.
+#[derive(Serialize, Deserialize)]
+struct Accepted([u8; 32]);
+
+impl Step for Accepted {
+    const NAME: &'static str = "accepted invitation";
 }
 
 #[derive(Deserialize)]
@@ -94,7 +109,12 @@ pub(super) async fn accept(
     let again = |problem: &str| form(&context, &user, &choosing, problem);
     if !entered.passkey.is_empty() {
         match Answer::parse(&entered.passkey).and_then(|answer| answer.created(entered.expected(&context))) {
-            Ok(passkey) => accept.passkey = Some(passkey),
+            Ok(mut passkey) => {
+                if !context.cluster.state().has_version_4() {
+                    passkey.credential_id.clear();
+                }
+                accept.passkey = Some(passkey);
+            }
             Err(error) => return again(&format!("Passkey registration failed: {error}.")),
         }
     } else if !(CHARS_MIN..=CHARS_MAX).contains(&entered.password.chars().count()) {
@@ -111,11 +131,17 @@ pub(super) async fn accept(
         );
     }
     // The account must get its audit record even if the browser disconnects.
-    let task = tokio::spawn(create(context, source, user, accept));
+    let task = tokio::spawn(create(context, source, headers, user, accept));
     task.await.map_err(|error| crate::Problem::internal(&error))?
 }
 
-async fn create(context: Arc<Context>, source: Source, user: User, accept: AcceptInvitation) -> Result<Response, Stop> {
+async fn create(
+    context: Arc<Context>,
+    source: Source,
+    headers: HeaderMap,
+    user: User,
+    accept: AcceptInvitation,
+) -> Result<Response, Stop> {
     let (before, by_passkey) = (context.cluster.state(), accept.passkey.is_some());
     let result = context.propose_checked(Asker::BROKER, Body::AcceptInvitation(accept), None).await;
     let actor = format!("user/{}", user.id());
@@ -126,16 +152,35 @@ async fn create(context: Arc<Context>, source: Source, user: User, accept: Accep
         problem => problem.into(),
     })?;
     let is_administrator = before.roles_of(&user).any(|role| role != AdminRole::Unspecified);
-    let done = Done { is_administrator, command: context.laptop_command().await };
-    let page = render(StatusCode::OK, "Your account is ready", &done);
-    if !is_administrator {
-        return Ok(page);
-    }
-    // If this fails, the console asks them to sign in.
-    match console(&context, verified(&context, console_request(&context, source.0.ip()), &user, by_passkey)).await {
-        Ok(credential) => Ok(with_cookie(page, &credential)),
-        Err(_) => Ok(page),
-    }
+    // The account exists even if this fails, and the next page then asks the user to sign in.
+    let request = console_request(&context, source.0.ip());
+    let credential = console(&context, verified(&context, request, &user, by_passkey)).await.ok();
+    let login =
+        credential.as_ref().and_then(|secret| context.cluster.state().find::<Login>(IndexKey::secret(&sha256(secret))));
+    let applications = Applications::of(&context, login, source, &headers).await?;
+    let page = render(StatusCode::OK, "Your account is ready", &Done { is_administrator, applications });
+    let Some(credential) = credential else { return Ok(page) };
+    let accepted = to_text(&context, &Accepted(sha256(&credential)))?;
+    Ok(cookies::set(with_cookie(page, &credential), COOKIE, &accepted, FRESH_LOGIN_MS))
+}
+
+/// Signs a browser in at a portal if it has just accepted an invitation, with the time and methods of that sign-in.
+pub(in crate::login) async fn after_invitation(
+    context: &Context,
+    headers: &HeaderMap,
+    request: &Request,
+) -> Option<Response> {
+    let sealed = cookie(headers, COOKIE).filter(|_| request.portal.is_some() && !request.anew)?;
+    let Accepted(secret_sha256) = from_text(context, sealed)?;
+    let state = context.newest().await.ok()?;
+    let login = state.find::<Login>(IndexKey::secret(&secret_sha256))?;
+    let user = state.user_in(&login).filter(|_| login.is_fresh_and_local(context.cluster.now_ms()))?;
+    take(context, Who::SignIns(user.id())).ok()?;
+    let by_passkey = login.methods.iter().any(|method| method == "passkey");
+    let verified = Verified { login_ms: login.login_ms, ..verified(context, request.clone(), &user, by_passkey) };
+    let directory = state.local_directory()?;
+    let response = proceed(context, &directory, verified).await.unwrap_or_else(|stop| stopped(context, request, stop));
+    Some(cookies::delete(response, COOKIE))
 }
 
 async fn invited(context: &Context, Source(source): Source, secret_sha256: &[u8]) -> Result<User, Stop> {
@@ -146,7 +191,9 @@ async fn invited(context: &Context, Source(source): Source, secret_sha256: &[u8]
 }
 
 fn unusable(why: &str) -> Stop {
-    let why = format!("Ask your administrator for a new invitation: {why}.");
+    let why = format!(
+        "If you already have an account, start again to sign in. Otherwise, ask your administrator for a new invitation: {why}."
+    );
     Stop::new(StatusCode::GONE, "This invitation is not valid", why)
 }
 

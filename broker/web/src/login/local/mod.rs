@@ -3,8 +3,10 @@
 //! **Invariant:** to somebody without the credentials, an unknown name, a wrong password, a wrong code and a locked account
 //! look the same.
 
+mod attestation;
 mod invitation;
 mod otp;
+pub(super) mod own_passkeys;
 mod passkey;
 mod password;
 mod sign_in;
@@ -21,6 +23,7 @@ use super::{ForPolicies, Purpose, Request, Strength, Verified};
 use crate::auth::Need;
 use crate::router::Route;
 use crate::{Context, sha256};
+pub(super) use invitation::after_invitation;
 pub use password::HASHERS_MAX;
 pub(super) use sign_in::form as sign_in_form;
 
@@ -81,7 +84,8 @@ fn local_user(user: &User) -> LocalUser {
 }
 
 fn verified(context: &Context, request: Request, user: &User, by_passkey: bool) -> Verified {
-    let methods: &[&str] = if by_passkey { &["mfa", "passkey"] } else { &["mfa", "otp", "pwd"] };
+    let account = context.cluster.state().by_id::<Account>(user.id());
+    let methods = account.map_or(&[][..], |account| account.methods(by_passkey));
     let now_ms = context.cluster.now_ms();
     Verified {
         request,

@@ -1,32 +1,41 @@
 // Makes a passkey, or signs with one, and sends the result with the page's form. Passwords work without this script.
 (() => {
   const form = /** @type {HTMLFormElement} */ (document.querySelector('form[data-passkey]'));
-  const problem = /** @type {HTMLElement} */ (document.querySelector('.problem'));
+  const problem = /** @type {HTMLElement} */ (document.querySelector('.problem[role=alert]'));
   const offerPassword = () => document.querySelector('details')?.setAttribute('open', '');
   if (!window.PublicKeyCredential) return offerPassword();
 
   /** @param {ArrayBuffer | null} bytes */
   const encoded = (bytes) => btoa(String.fromCharCode(...new Uint8Array(bytes ?? new ArrayBuffer(0))));
-  const challenge = Uint8Array.from(atob(form.dataset.challenge ?? ''), (c) => c.charCodeAt(0));
+  /** @param {string} text */
+  const decoded = (text) => Uint8Array.from(atob(text), (c) => c.charCodeAt(0));
+  const challenge = decoded(form.dataset.challenge ?? '');
 
   async function create() {
     const name = form.dataset.name ?? '';
     const credential = await navigator.credentials.create({
       publicKey: {
         challenge,
-        rp: { name: 'Selvedge' },
+        rp: { name: document.querySelector('.name')?.textContent || 'Selvedge' },
+        excludeCredentials: (form.dataset.exclude ?? '').split(' ').filter(Boolean).map((id) => ({ type: 'public-key', id: decoded(id) })),
         user: { id: new TextEncoder().encode(form.dataset.user), name, displayName: name },
         pubKeyCredParams: [-7, -8, -257].map((alg) => ({ type: 'public-key', alg })),
         authenticatorSelection: { residentKey: 'required', requireResidentKey: true, userVerification: 'required' },
       },
     });
     const response = /** @type {AuthenticatorAttestationResponse} */ (/** @type {PublicKeyCredential} */ (credential).response);
-    return {
-      client_data: encoded(response.clientDataJSON),
-      authenticator_data: encoded(response.getAuthenticatorData()),
-      public_key: encoded(response.getPublicKey()),
-      algorithm: response.getPublicKeyAlgorithm(),
-    };
+    const result = { client_data: encoded(response.clientDataJSON), attestation_object: encoded(response.attestationObject) };
+    try {
+      // During an upgrade, the form may reach an earlier broker, which reads only these.
+      return {
+        ...result,
+        authenticator_data: encoded(response.getAuthenticatorData()),
+        public_key: encoded(response.getPublicKey()),
+        algorithm: response.getPublicKeyAlgorithm() | 0,
+      };
+    } catch {
+      return result;
+    }
   }
 
   async function get() {
@@ -48,7 +57,9 @@
       /** @type {HTMLInputElement} */ (form.elements.namedItem('passkey')).value = JSON.stringify(result);
       form.submit();
     } catch (error) {
-      problem.textContent = `Passkey error: ${error instanceof Error ? error.message : error}`;
+      problem.textContent = error instanceof Error && error.name === 'InvalidStateError'
+        ? 'This device already has a passkey for your account. Use another device or a security key.'
+        : `Passkey error: ${error instanceof Error ? error.message : error}`;
       problem.hidden = false;
       offerPassword();
     }

@@ -11,6 +11,8 @@ use selvedge_domain::rows::Passkey;
 use selvedge_proto::identity::sha256;
 use serde::{Deserialize, Deserializer};
 
+use super::attestation;
+
 /// Flags of the authenticator: the user was present, and verified.
 const PRESENT_AND_VERIFIED: u8 = 0b101;
 
@@ -37,6 +39,9 @@ pub(super) struct Answer {
     client_data: Vec<u8>,
     #[serde(deserialize_with = "base64")]
     authenticator_data: Vec<u8>,
+    #[serde(deserialize_with = "base64")]
+    attestation_object: Vec<u8>,
+    /// The script of earlier brokers sends this and the algorithm instead of the attestation object.
     #[serde(deserialize_with = "base64")]
     public_key: Vec<u8>,
     algorithm: i32,
@@ -69,22 +74,36 @@ impl Answer {
     }
 
     /// The passkey that was just made.
-    pub fn created(self, expected: Expected<'_>) -> Result<Passkey, Error> {
-        let counter = self.check("webauthn.create", expected)?;
-        let passkey = Passkey { public_key: self.public_key, algorithm: self.algorithm, counter };
-        key_of(&passkey).map(|_| passkey)
+    pub fn created(mut self, expected: Expected<'_>) -> Result<Passkey, Error> {
+        let passkey = if self.attestation_object.is_empty() {
+            key_of(self.algorithm, &self.public_key)?;
+            Passkey { public_key: self.public_key.clone(), algorithm: self.algorithm, ..Passkey::default() }
+        } else {
+            self.authenticator_data = attestation::authenticator_data(&self.attestation_object)?;
+            attestation::credential(&self.authenticator_data)?
+        };
+        Ok(Passkey { counter: self.check("webauthn.create", expected)?, ..passkey })
     }
 
-    /// The user whom the passkey claims to be.
+    /// The user whom the passkey claims to be. The handle of an added passkey may have a suffix.
     pub fn user(&self) -> Option<Id> {
-        std::str::from_utf8(&self.user).ok()?.parse().ok()
+        std::str::from_utf8(&self.user).ok()?.split(' ').next()?.parse().ok()
+    }
+
+    /// The index of the passkey that has signed, and the authenticator's counter.
+    pub fn signer(&self, passkeys: &[Passkey], expected: Expected<'_>) -> Result<(u32, u32), Error> {
+        let mut outcomes =
+            (0_u32..).zip(passkeys).map(|(index, key)| self.signed_by(key, expected).map(|counter| (index, counter)));
+        outcomes.find(|outcome| *outcome != Err(Error::Unknown)).unwrap_or(Err(Error::Unknown))
     }
 
     /// Verifies the signature, and returns the authenticator's counter.
-    pub fn signed_by(&self, passkey: &Passkey, expected: Expected<'_>) -> Result<u32, Error> {
+    fn signed_by(&self, passkey: &Passkey, expected: Expected<'_>) -> Result<u32, Error> {
         let signed = [&self.authenticator_data[..], &sha256(&self.client_data)].concat();
         // First, so that nobody without the key learns whether the account exists.
-        key_of(passkey)?.verify_sig(&signed, &self.signature).map_err(|_| Error::Unknown)?;
+        key_of(passkey.algorithm, &passkey.public_key)?
+            .verify_sig(&signed, &self.signature)
+            .map_err(|_| Error::Unknown)?;
         self.check("webauthn.get", expected)
     }
 
@@ -108,14 +127,14 @@ impl Answer {
     }
 }
 
-fn key_of(passkey: &Passkey) -> Result<ParsedPublicKey, Error> {
-    let algorithm: &'static dyn VerificationAlgorithm = match passkey.algorithm {
+pub(super) fn key_of(algorithm: i32, public_key: &[u8]) -> Result<ParsedPublicKey, Error> {
+    let algorithm: &'static dyn VerificationAlgorithm = match algorithm {
         -7 => &signature::ECDSA_P256_SHA256_ASN1,
         -8 => &signature::ED25519,
         -257 => &signature::RSA_PKCS1_2048_8192_SHA256,
         _ => return Err(Error::Algorithm),
     };
-    ParsedPublicKey::new(algorithm, &passkey.public_key).map_err(|_| Error::Algorithm)
+    ParsedPublicKey::new(algorithm, public_key).map_err(|_| Error::Algorithm)
 }
 
 fn base64<'de, D: Deserializer<'de>>(from: D) -> Result<Vec<u8>, D::Error> {
@@ -147,7 +166,7 @@ mod tests {
             [(-7, &rcgen::PKCS_ECDSA_P256_SHA256), (-8, &rcgen::PKCS_ED25519), (-257, &rcgen::PKCS_RSA_SHA256)]
         {
             let [key, other] = [(); 2].map(|()| KeyPair::generate_for(kind).unwrap());
-            let passkey = Passkey { public_key: key.subject_public_key_info(), algorithm, counter: 0 };
+            let passkey = Passkey { public_key: key.subject_public_key_info(), algorithm, ..Passkey::default() };
             let same = || ("more", json!(1));
             for (answer, outcome) in [
                 (answer(&key, "access.example", 5, same()), Ok(258)),

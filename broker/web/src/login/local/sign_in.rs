@@ -147,13 +147,13 @@ pub(super) async fn submit(
 
 async fn with_passkey(context: &Context, request: &Request, entered: &Entered) -> Result<User, Refusal> {
     let (answer, state) = (Answer::parse(&entered.passkey)?, context.newest().await?);
-    let found = answer.user().and_then(|id| Some((state.by_id::<User>(id)?, state.by_id::<Account>(id)?.passkey?)));
-    let (user, passkey) = found.ok_or(passkey::Error::Unknown)?;
-    let counter = answer.signed_by(&passkey, entered.expected(context))?;
+    let found = answer.user().and_then(|id| Some((state.by_id::<User>(id)?, state.by_id::<Account>(id)?.passkeys)));
+    let (user, passkeys) = found.ok_or(passkey::Error::Unknown)?;
+    let (index, counter) = answer.signer(&passkeys, entered.expected(context))?;
     // Remembered like the code of a login, for longer than the page is valid.
     let once = AskLoginCode { code_sha256: sha256(&entered.state).to_vec(), request: seal(context, request)? };
     context.propose_checked(Asker::BROKER, Body::AskLoginCode(once), None).await?;
-    record_use(context, &user, AccountUse::Passkey(counter)).await?;
+    record_use(context, &user, AccountUse::Passkey(counter), index).await?;
     Ok(user)
 }
 
@@ -164,12 +164,12 @@ async fn with_password(context: &Context, source: Source, entered: &Entered) -> 
     let find = |name: &str| state.find::<User>(IndexKey::scoped(directory, name));
     let user = find(&spelling::known(entered.user.trim(), |name| find(name).is_some())).ok_or_else(unknown)?;
     let stored = Stored::of(context, user.id())?.ok_or_else(unknown)?;
-    record_use(context, &user, AccountUse::Attempt(())).await?;
+    record_use(context, &user, AccountUse::Attempt(()), 0).await?;
     let is_right = stored.has(context, &entered.password).await?;
     let outcome = match stored.seed.step_of(&entered.code, context.cluster.now_ms()) {
         _ if !is_right => "wrong_password",
         None => "wrong_code",
-        Some(step) => match record_use(context, &user, AccountUse::Password(step)).await {
+        Some(step) => match record_use(context, &user, AccountUse::Password(step), 0).await {
             Err(Refusal::Denied(_)) => "used_code",
             recorded => return recorded.map(|()| user),
         },
@@ -187,8 +187,8 @@ async fn with_password(context: &Context, source: Source, entered: &Entered) -> 
     Err(Refusal::Denied(outcome.to_owned()))
 }
 
-async fn record_use(context: &Context, user: &User, how: AccountUse) -> Result<(), Refusal> {
-    let body = Body::UseAccount(UseAccount { user: local_user(user), how: Some(how) });
+async fn record_use(context: &Context, user: &User, how: AccountUse, passkey: u32) -> Result<(), Refusal> {
+    let body = Body::UseAccount(UseAccount { user: local_user(user), how: Some(how), passkey });
     Ok(context.propose_checked(Asker::BROKER, body, None).await.map(drop)?)
 }
 

@@ -1,0 +1,37 @@
+//! The organisation that runs the cluster.
+
+use super::{Row, by_id};
+use crate::id::Id;
+use crate::spec;
+use crate::state::{IndexKey, State, Table};
+
+/// The only row of its table, if there is one.
+#[derive(Clone, PartialEq, prost::Message)]
+pub struct Organisation {
+    /// ID.
+    #[prost(message, optional, tag = "1")]
+    pub id: Option<Id>,
+    /// As it was written.
+    #[prost(message, required, tag = "2")]
+    pub spec: spec::Organisation,
+}
+by_id!(Organisation, Table::Organisation, |r| vec![IndexKey::name(&r.spec.name)]);
+
+/// What pages and messages show of the organisation. The texts are not escaped.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Branding {
+    /// The name that users see.
+    pub name: String,
+    /// Help contact, or empty.
+    pub help: String,
+    /// A `data:` URL, or empty.
+    pub logo: String,
+}
+
+impl State {
+    /// The organisation's branding, if an administrator has set it.
+    pub fn organisation(&self) -> Option<Branding> {
+        let spec = self.rows::<Organisation>().next()?.spec;
+        Some(Branding { name: spec.title().to_owned(), help: spec.help, logo: spec.logo })
+    }
+}

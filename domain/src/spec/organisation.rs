@@ -1,0 +1,34 @@
+//! The organisation's name, logo and help contact.
+
+use serde::{Deserialize, Serialize};
+use utoipa::ToSchema;
+
+use super::is_default;
+
+/// What users see of the organisation on sign-in pages and in invitations. A cluster has at most one.
+#[derive(Clone, PartialEq, Serialize, Deserialize, ToSchema, prost::Message)]
+#[serde(deny_unknown_fields)]
+pub struct Organisation {
+    /// Name in files and commands.
+    #[prost(string, tag = "1")]
+    pub name: String,
+    /// The name that users see; `name` by default.
+    #[serde(default, skip_serializing_if = "is_default")]
+    #[prost(string, tag = "2")]
+    pub display_name: String,
+    /// Help contact: an e-mail address, an `https` URL or a line of text.
+    #[serde(default, skip_serializing_if = "is_default")]
+    #[prost(string, tag = "3")]
+    pub help: String,
+    /// A PNG, JPEG, WebP or SVG image of at most 64 KiB, as a base64 `data:` URL. In files, also `{file: PATH}`.
+    #[serde(default, skip_serializing_if = "is_default")]
+    #[prost(string, tag = "4")]
+    pub logo: String,
+}
+
+impl Organisation {
+    /// The name that users see.
+    pub fn title(&self) -> &str {
+        if self.display_name.is_empty() { &self.name } else { &self.display_name }
+    }
+}
