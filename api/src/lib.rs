@@ -14,15 +14,19 @@ pub mod access;
 pub mod activity;
 pub mod agents;
 pub mod audit;
+pub mod audit_export;
 pub mod backups;
 pub mod change;
+pub mod channels;
 pub mod cluster;
 pub mod config;
+pub mod csv;
 pub mod enrolment;
 pub mod events;
 pub mod explain;
 pub mod flows;
 pub mod health;
+pub mod invitations;
 pub mod machines;
 pub mod people;
 pub mod portal_tokens;
@@ -38,6 +42,7 @@ pub mod sessions;
 #[cfg(test)]
 mod tests;
 pub mod usage;
+pub mod user_export;
 
 use reading::list;
 pub use reading::{List, Open, Verbatim, named};

@@ -8,9 +8,9 @@ use selvedge_proto::identity::Pin;
 
 use crate::api::Read;
 use crate::command::{
-    agent, app, apply, audit, backup, broker, cluster, connector, context, device, directory, discover, events,
-    explain, flows, gateway, group, health, import, join_rule, keys, kubernetes, login, policy, portal, receiver,
-    request, revision, revoke, session, status, suggest, user, workload,
+    agent, app, apply, audit, backup, broker, channel, cluster, connector, context, device, directory, discover,
+    events, explain, flows, gateway, group, health, import, join_rule, keys, kubernetes, login, policy, portal,
+    receiver, request, revision, revoke, session, status, suggest, user, workload,
 };
 #[cfg(feature = "broker")]
 use crate::command::{chaos, config};
@@ -173,6 +173,9 @@ pub enum Command {
     /// Manage rules that enrol pods and CI jobs without a secret
     #[command(subcommand, alias = "join-rules")]
     JoinRule(join_rule::Command),
+    /// Set the name, logo and help contact that users see
+    #[command(subcommand, aliases = ["organization", "org"])]
+    Organisation(crate::command::organisation::Command),
     /// Publish Services or form a cluster, from inside a pod
     #[command(subcommand)]
     Kubernetes(kubernetes::Command),
@@ -245,6 +248,9 @@ pub enum Command {
     /// Manage SIEM destinations for the audit log
     #[command(subcommand, alias = "receivers")]
     Receiver(receiver::Command),
+    /// Manage mail, chat and webhook notifications
+    #[command(subcommand, aliases = ["channels", "notifications"])]
+    Channel(channel::Command),
     /// List or close active sessions
     #[command(subcommand, alias = "sessions")]
     Session(session::Command),

@@ -20,6 +20,7 @@ contents:
   - { src: usr/share/zsh/site-functions/*, dst: /usr/share/zsh/site-functions/, packager: rpm }
   - { src: usr/share/zsh/site-functions/*, dst: /usr/share/zsh/vendor-completions/, packager: deb }
   - { src: usr/share/doc/selvedge, dst: /usr/share/doc/selvedge, type: tree }
+  - { src: usr/share/selvedge, dst: /usr/share/selvedge, type: tree }
   - { dst: /srv/selvedge, type: dir }
 scripts:
   postinstall: after-install.sh

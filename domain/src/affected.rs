@@ -141,6 +141,7 @@ impl Affected {
             // The removed broker must lose all its sessions; on the others, re-evaluating changes nothing.
             Event::BrokerPut(broker) if broker.removed => self.all = true,
             Event::BrokerPut(_)
+            | Event::OrganisationPut(_)
             | Event::RegionPut(_)
             | Event::ReceiverPut(_)
             | Event::ChannelPut(_)

@@ -31,7 +31,7 @@ pub struct Envelope {
     /// What happened.
     #[prost(
         oneof = "Event",
-        tags = "16, 17, 18, 19, 20, 21, 22, 23, 24, 25, 26, 27, 28, 29, 30, 31, 32, 33, 34, 35, 36, 37, 38, 39, 40, 41, 42, 43, 44, 45, 46, 47, 48, 49, 50, 51, 52, 53, 54, 55, 56, 57, 58, 59, 60, 61, 62, 63, 64"
+        tags = "16, 17, 18, 19, 20, 21, 22, 23, 24, 25, 26, 27, 28, 29, 30, 31, 32, 33, 34, 35, 36, 37, 38, 39, 40, 41, 42, 43, 44, 45, 46, 47, 48, 49, 50, 51, 52, 53, 54, 55, 56, 57, 58, 59, 60, 61, 62, 63, 64, 70"
     )]
     pub event: Option<Event>,
 }
@@ -169,6 +169,9 @@ pub enum Event {
     /// A portal group.
     #[prost(message, tag = "56")]
     PortalGroupPut(rows::PortalGroup),
+    /// The organisation was set or changed.
+    #[prost(message, tag = "70")]
+    OrganisationPut(rows::Organisation),
     /// A web application.
     #[prost(message, tag = "57")]
     WebApplicationPut(rows::WebApplication),
@@ -308,6 +311,7 @@ impl Event {
             Self::SoftwarePut(_) => "software.put",
             Self::AgentPut(_) => "agent.put",
             Self::EnforcementPut(_) => "enforcement.put",
+            Self::OrganisationPut(_) => "organisation.put",
             Self::PortalGroupPut(_) => "portal_group.put",
             Self::WebApplicationPut(_) => "web_application.put",
             Self::PortalPut(_) => "portal.put",

@@ -18,6 +18,7 @@ pub mod event;
 pub mod id;
 pub mod join;
 pub mod limits;
+pub mod logo;
 pub mod mistakes;
 pub mod path;
 pub mod permission;

@@ -64,6 +64,8 @@ impl Limit {
     }
 }
 
+/// Notification channels in the cluster.
+pub const CHANNELS_MAX: usize = 16;
 /// Bytes of one join rule, with its keys.
 pub const JOIN_RULE_BYTES_MAX: usize = 32 * 1024;
 /// How long an ephemeral identity lasts without a fresh token, unless its rule says otherwise.
@@ -138,12 +140,20 @@ pub const CODE_LOGIN_MS: u64 = 7 * 24 * 3_600_000;
 pub const CODE_USES_MAX: u32 = 10;
 /// Lifetime of a one-time code that an `enroller` makes, in days.
 pub const CODE_DAYS_MAX: u64 = 30;
+/// Passkeys of one account.
+pub const PASSKEYS_MAX: usize = 10;
+/// How long after signing in a user may add or remove passkeys, in milliseconds.
+pub const FRESH_LOGIN_MS: u64 = 10 * 60_000;
 /// Failed attempts with a password after which an account is locked.
 pub const PASSWORD_ATTEMPTS: u32 = 5;
 /// The first lock-out, in milliseconds. Each further one lasts twice as long.
 pub const LOCK_OUT_MS: u64 = 15 * 60_000;
 /// The longest lock-out, in milliseconds.
 pub const LOCK_OUT_MS_MAX: u64 = 24 * 3_600_000;
+/// Users that one command invites.
+pub const INVITATIONS_MAX: usize = 10_000;
+/// Different groups that those users join.
+pub const INVITED_GROUPS_MAX: usize = 1_000;
 /// Groups that one command changes for a local user.
 pub const GROUP_CHANGES_MAX: usize = 100;
 /// Sources that one `reporter` token can report for.
@@ -154,6 +164,10 @@ pub const ADMIN_LOGIN_MS_MAX: u64 = 12 * 3_600_000;
 pub const LOGIN_CODE_MS: u64 = 600_000;
 /// Logins with a code that can be waiting at once.
 pub const LOGIN_CODES_MAX: usize = 20_000;
+/// Open alerts of all destinations together. The leader keeps further ones in memory.
+pub const OPEN_ALERTS_MAX: usize = 100_000;
+/// Bytes of one open alert.
+pub const OPEN_ALERT_BYTES_MAX: usize = 8 * 1024;
 /// Bytes of one sealed secret.
 pub const SECRET_BYTES_MAX: usize = 64 * 1024;
 /// Secret fields of one object.

@@ -6,6 +6,7 @@
 mod channel;
 mod directory;
 mod join_rule;
+mod organisation;
 mod portal;
 mod posture;
 mod receiver;
@@ -23,6 +24,7 @@ use crate::name::Pattern;
 pub use channel::{Channel, ChannelType, MailTls};
 pub use directory::{Codes, Directory, Enrolling, LOGIN_LIFE_S_DEFAULT, UserAttribute};
 pub use join_rule::{JoinRule, Publishing};
+pub use organisation::Organisation;
 pub use portal::{IdentityHeaders, OpenPath, PortalGroup, WebApplication};
 pub use posture::{Accepted, CLIENT, Posture, RequiredCertificate, RequiredFile};
 pub use receiver::{Filter, Format, Framing, Hec, HecKind, Lss, Protocol, Receiver, Sasl, SecretText};
@@ -75,6 +77,9 @@ pub enum Object {
     /// A portal group.
     #[prost(message, tag = "14")]
     PortalGroup(PortalGroup),
+    /// The organisation's name, logo and help contact.
+    #[prost(message, tag = "20")]
+    Organisation(Organisation),
     /// A web application.
     #[prost(message, boxed, tag = "15")]
     WebApplication(Box<WebApplication>),
@@ -115,6 +120,7 @@ impl Object {
             Self::Site(o) => (Kind::Site, &o.name),
             Self::Workload(o) => (Kind::Workload, &o.name),
             Self::Software(o) => (Kind::Software, &o.name),
+            Self::Organisation(o) => (Kind::Organisation, &o.name),
             Self::PortalGroup(o) => (Kind::PortalGroup, &o.name),
             Self::WebApplication(o) => (Kind::WebApplication, &o.name),
             Self::JoinRule(o) => (Kind::JoinRule, &o.name),
@@ -189,6 +195,8 @@ pub enum Kind {
     JoinRule = 16,
     /// A notification channel.
     Channel = 17,
+    /// The organisation's name, logo and help contact.
+    Organisation = 18,
 }
 
 /// Identifies an object.

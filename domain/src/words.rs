@@ -144,6 +144,14 @@ pub fn sentence(record: &Value, names: &Value) -> String {
             let label = if callers.is_empty() { "" } else { "; top callers: " };
             format!("the broker was overloaded and shed {} requests{label}{}", number("/count"), callers.join(", "))
         }
+        "availability.change" => {
+            let change = match text("/status") {
+                "down" => "went down",
+                "up" => "is up again",
+                _ => "was taken out of service while down",
+            };
+            format!("{} {} {change}", text("/object").replace('_', " "), text("/object_name"))
+        }
         "journal.gap" => {
             let (lost, refused) = (number("/lost"), number("/refused"));
             let lasted = duration(number("/until_ms").saturating_sub(number("/since_ms")));

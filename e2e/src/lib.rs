@@ -25,7 +25,7 @@ mod tools;
 mod wait;
 
 pub use binary::{binary, without_settings};
-pub use deployment::{Broker, Deployment};
+pub use deployment::{Broker, BrowserScript, Deployment};
 pub use http::{assert_closed, http_get, request, scim_group, scim_user};
 pub use kafka::Kafka;
 pub use ports::{free_ports, use_own_loopback};

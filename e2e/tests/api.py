@@ -103,6 +103,8 @@ def succeed():
     call("POST /devices/{id}/posture", {"source": "mdm", "facts": {"compliant": True}}, device)
     call("GET /devices/{id}/posture", path=device)
     call("POST /requests/answer", {"request": call("GET /requests")["requests"][0]["id"], "approved": True})
+    call("POST /channels/test", {"name": "chat"})
+    call("GET /channels")
     call("POST /receivers/test", {"name": "siem"})
     call("POST /agents/mode", {"subject": "site/office", "mode": "simulate"})
     call("POST /sessions/cut", {"user": ann})
@@ -117,6 +119,9 @@ def succeed():
     call("POST /users/add", {"user_name": eve["user"]})
     call("POST /users/groups", {**eve, "add": ["staff"]})
     call("GET /users/logins", **eve)
+    call("POST /users/import", {"list": "fay@local.example"})
+    call("POST /users/resend", {"all": True})
+    call("POST /users/export", {})
     for route in ("/users/sign-out", "/users/reset", "/users/unlock", "/users/delete"):
         call(f"POST {route}", eve)
     call("POST /groups/role", {"group": sales, "role": "auditor"})

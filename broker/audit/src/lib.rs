@@ -3,6 +3,7 @@
 //! **Invariant:** a session's open record is durable before its first byte is forwarded, and a refusal's record before
 //! the refusal is sent. If the journal cannot take the record, the session is not admitted.
 
+pub mod chat;
 pub mod copies;
 mod decisions;
 mod encode;

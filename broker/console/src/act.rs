@@ -91,6 +91,7 @@ pub(super) async fn act(visitor: Visitor, Form(sent): Form<Sent>) -> Response {
             change(&visitor, "POST", "/api/v1/users/delete", &WhichLocalUser { user: subject }).await
         }
         "test-receiver" => return trials::receiver(&visitor, &subject).await.unwrap_or_else(Refused::page),
+        "test-channel" => return trials::channel(&visitor, &subject).await.unwrap_or_else(Refused::page),
         "test-directory" => return trials::directory(&visitor, &subject).await.unwrap_or_else(Refused::page),
         // Only the broker that carries a session can end it.
         "end-session" => cut(&visitor, &Cut { session: Some(subject), user: None }).await,

@@ -18,7 +18,7 @@ use selvedge_broker_web::api::health::segment_of;
 use selvedge_domain::rows::{PortalGroup, WebApplication};
 use selvedge_domain::segment::SegmentIndex;
 use selvedge_domain::spec::{Key, Kind, Object, Segment};
-use selvedge_domain::{Permission, words};
+use selvedge_domain::words;
 use serde::Deserialize;
 
 use super::attention::DAY_MS;
@@ -49,7 +49,6 @@ struct Page {
     find: String,
     rows: Vec<Row>,
     more: usize,
-    may_change: bool,
 }
 
 struct Row {
@@ -128,9 +127,11 @@ pub(super) async fn page(
     };
     let more = rows.len().saturating_sub(SHOWN_MAX);
     rows.truncate(SHOWN_MAX);
-    let frame =
-        Frame::new(&visitor, "/console/applications", title, "selvedge app list").without(sessions.missing).live();
-    show(StatusCode::OK, &Page { frame, find: asked.find, rows, more, may_change: visitor.may(Permission::Manage) })
+    let frame = Frame::new(&visitor, "/console/applications", title, "selvedge app list")
+        .managing_action("/console/edit?kind=Segment", "New application")
+        .without(sessions.missing)
+        .live();
+    show(StatusCode::OK, &Page { frame, find: asked.find, rows, more })
 }
 
 pub(super) fn segments_in(answer: ObjectList) -> Vec<Segment> {
@@ -248,6 +249,10 @@ async fn one(
     let url = |row: WebApplication| Some(state.by_id::<PortalGroup>(row.group)?.spec.origin(&row.spec.hostname));
     let page = Application {
         frame: Frame::new(visitor, "/console/applications", title, command)
+            .managing_action(
+                link("/console/edit", &[("kind", "Policy"), ("rule.segments", &segment.name)]),
+                "Grant access",
+            )
             .without(opened.missing)
             .live()
             .about(visitor, Some(&key)),

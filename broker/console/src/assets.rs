@@ -29,6 +29,10 @@ pub(super) async fn times() -> Response {
     asset("text/javascript; charset=utf-8", include_str!("times.js"))
 }
 
+pub(super) async fn invitations() -> Response {
+    asset("text/javascript; charset=utf-8", include_str!("invitations.js"))
+}
+
 pub(super) async fn icon() -> Response {
     asset("image/svg+xml", ICON)
 }

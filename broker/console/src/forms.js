@@ -59,6 +59,29 @@ function preview(form) {
   });
 }
 
+/**
+ * Puts a chosen image into the checkbox after it, which carries it through the review as text.
+ * @param {Event} event
+ */
+function readImage({ target }) {
+  if (!(target instanceof HTMLInputElement) || !target.dataset.image) return;
+  const file = target.files?.[0];
+  const box = target.nextElementSibling?.querySelector("input");
+  target.setCustomValidity(file && file.size > Number(target.dataset.image) ? "This image is too large. Choose a smaller one." : "");
+  if (!file || !box || !target.reportValidity()) return;
+  target.setCustomValidity("The image has not been read. Choose it again.");
+  const reader = new FileReader();
+  reader.onload = () => {
+    target.setCustomValidity("");
+    Object.assign(box, { value: reader.result, checked: true });
+    box.parentElement?.removeAttribute("hidden");
+    box.dispatchEvent(new Event("input", { bubbles: true }));
+  };
+  reader.readAsDataURL(file);
+}
+
+document.addEventListener("change", readImage);
+
 const form = document.querySelector("form.fields");
 if (form instanceof HTMLFormElement) {
   form.addEventListener("focusin", suggest);

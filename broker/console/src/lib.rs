@@ -13,6 +13,7 @@ mod applications;
 mod assets;
 mod attention;
 mod audit;
+mod channels;
 mod chart;
 mod cluster;
 mod connectors;
@@ -29,6 +30,7 @@ mod frame;
 mod guides;
 mod history;
 mod input;
+mod invitations;
 mod joining;
 mod keys;
 mod listing;
@@ -36,7 +38,9 @@ mod live;
 mod map;
 mod map_labels;
 mod meaning;
+mod navigation;
 mod objects;
+mod outages;
 mod overview;
 mod people;
 mod policies;
@@ -58,6 +62,7 @@ mod why;
 
 use std::sync::Arc;
 
+use axum::extract::DefaultBodyLimit;
 use axum::middleware::from_fn;
 use axum::routing::{MethodRouter, get, post};
 use selvedge_broker_web::{Console, Context, Need, Route};
@@ -75,6 +80,7 @@ fn routes() -> Vec<Route> {
         route("/console/act", post(act::act)),
         route("/console/activity", get(activity::page)),
         route("/console/administrators", get(administrators::page)),
+        route("/console/audit/export", get(audit::export::download)),
         route("/console/audit/record", get(audit::record)),
         route("/console/browser-access", get(objects::browser_access)),
         route("/console/console.js", get(assets::script)),
@@ -89,11 +95,20 @@ fn routes() -> Vec<Route> {
         route("/console/forms.js", get(assets::forms)),
         route("/console/groups", get(objects::groups)),
         route("/console/icon.svg", get(assets::icon)),
+        route("/console/invitations.js", get(assets::invitations)),
         route("/console/keys", post(keys::create)),
         route("/console/land.svg", get(assets::land)),
         route("/console/live", get(live::follow)),
+        route("/console/organisation", get(objects::organisation)),
         route("/console/names", get(form::names::suggest)),
         route("/console/people", get(people::page)),
+        route("/console/people/export", get(people::export)),
+        route(
+            "/console/people/invite",
+            get(invitations::open)
+                .post(invitations::send)
+                .layer(DefaultBodyLimit::max(selvedge_broker_web::ADMIN_BODY_BYTES_MAX)),
+        ),
         route("/console/people/user", get(people::user)),
         route("/console/people/workload", get(people::workload)),
         route("/console/policies", get(policies::page)),
@@ -113,6 +128,7 @@ fn routes() -> Vec<Route> {
         route("/console/style.css", get(assets::style)),
         route("/console/tables.js", get(assets::tables)),
         route("/console/task", get(tasks::open).post(tasks::send)),
+        route("/console/times.js", get(assets::times)),
         route("/console/why", get(why::page)),
     ]);
     routes
@@ -131,6 +147,7 @@ fn live_pages() -> Vec<Route> {
         route("/console/discover", get(discover::page)),
         route("/console/joining", get(joining::part)),
         route("/console/receivers", get(receivers::page)),
+        route(channels::PATH, get(channels::page)),
         route("/console/requests", get(requests::page)),
         route("/console/sessions", get(sessions::page)),
         route("/console/start", get(start::page)),

@@ -144,6 +144,8 @@ impl Viewer {
         };
         match response.status() {
             StatusCode::OK => {}
+            // The browser then loads the page that explains a lost quorum, which reloads itself until that is over.
+            _ if response.headers().contains_key(header::REFRESH) => return Rendered::Refused,
             StatusCode::TOO_MANY_REQUESTS => return Rendered::Failed,
             // The visitor is signed out, or no such page can be kept up to date.
             status if status.is_redirection() || status.is_client_error() => return Rendered::Refused,

@@ -64,7 +64,7 @@ mod tests {
         let mut times = (since_ms..=last_ms).rev().filter(|ms| ms % 10 == 0);
         let records = times.by_ref().take(RECORDS_MAX).map(|ms| serde_json::from_value(line(ms)).unwrap()).collect();
         Answers {
-            given: vec![("b1".into(), FoundList { records, more: times.next().is_some() })],
+            given: vec![("b1".into(), FoundList { records, more: times.next().is_some(), next: None })],
             missing: vec!["b2".into()],
         }
     }

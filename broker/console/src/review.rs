@@ -335,6 +335,7 @@ fn with_secrets(mut object: Object, values: &Values) -> Object {
     let secrets = match &mut object {
         Object::Directory(directory) => directory.secrets().into(),
         Object::Receiver(receiver) => receiver.secrets().into(),
+        Object::Channel(channel) => channel.secrets().into(),
         _ => Vec::new(),
     };
     for (field, secret) in secrets {

@@ -1,5 +1,6 @@
 //! Pages of the console as browsers get them.
 
+mod audit_log;
 mod forms;
 mod input;
 mod reviews;

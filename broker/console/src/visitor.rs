@@ -134,6 +134,7 @@ impl RefusalPage for Refused {
 #[derive(Template)]
 #[template(path = "console/sign_in.html")]
 struct SignIn<'a> {
+    branding: Option<selvedge_domain::rows::Branding>,
     problem: &'a str,
     /// The page to go to afterwards.
     next: &'a str,
@@ -159,12 +160,19 @@ pub(super) async fn with_way_back(request: Request, next: Next) -> Response {
     response
 }
 
-pub(super) async fn form(headers: HeaderMap, Query(Wanted { next }): Query<Wanted>) -> Response {
+pub(super) async fn form(
+    State(context): State<Arc<Context>>,
+    headers: HeaderMap,
+    Query(Wanted { next }): Query<Wanted>,
+) -> Response {
     // The visitor has signed in in another tab. If that does not hold any more, the page deletes the cookie.
     if !next.is_empty() && cookie(&headers, COOKIE).is_some_and(|text| !text.is_empty()) {
         return Redirect::to(console_page(&next)).into_response();
     }
-    show(StatusCode::OK, &SignIn { problem: "", next: console_page(&next) })
+    show(
+        StatusCode::OK,
+        &SignIn { branding: context.cluster.state().organisation(), problem: "", next: console_page(&next) },
+    )
 }
 
 #[derive(Deserialize)]
@@ -190,7 +198,10 @@ pub(super) async fn sign_in(
     let next = console_page(&entered.next);
     match ask.own::<IgnoredAny>("/api/v1/cluster").await {
         Ok(_) => with_cookie(Redirect::to(next).into_response(), &credential),
-        Err(refused) => show(refused.status, &SignIn { problem: &refused.why, next }),
+        Err(refused) => show(
+            refused.status,
+            &SignIn { branding: ask.context.cluster.state().organisation(), problem: &refused.why, next },
+        ),
     }
 }
 

@@ -377,8 +377,11 @@ impl Broker {
         });
         let admin_api = home.roles.contains(&BrokerRole::Web).then(|| web::admin_api(context.clone()));
         let _ = admin_hook.set((context.clone(), admin_api));
+        let is_test = matches!(config.preset, Preset::Test | Preset::TestSlow);
+        let alerts = web::alerts::watch(context.clone(), config.node_dir(), is_test);
+        tasks.spawn(stop.clone().run_until_cancelled_owned(alerts));
+        tasks.spawn(stop.clone().run_until_cancelled_owned(web::alerts::record_availability(context.clone())));
         if home.roles.contains(&BrokerRole::Web) {
-            let is_test = matches!(config.preset, Preset::Test | Preset::TestSlow);
             let interval = if is_test { TEST_CHECK_INTERVAL } else { login::CHECK_INTERVAL };
             tasks.spawn(web::backup::schedule(context.clone(), config.backup_source(&sources.file), stop.clone()));
             tasks.spawn(login::recheck(context.clone(), interval, stop.clone()));
@@ -386,6 +389,7 @@ impl Broker {
         let reload =
             Arc::new(Reload::new(sources, set_log, loaded.shown, edge.clone(), log.clone(), certificates.clone()));
         tasks.spawn(context.totals.clone().run(cluster.clone(), config.name.clone(), stop.clone()));
+        tasks.spawn(web::notify::run(context.clone(), stop.clone()));
         tasks.spawn(web::record_overload(context.clone(), stop.clone()));
         let serve =
             |certificates| web::Web::serve(context, selvedge_broker_console::console(), listeners.web, certificates);

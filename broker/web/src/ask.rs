@@ -152,6 +152,19 @@ impl Ask {
         read(answer(self.api.clone(), self.question("GET", path, Vec::new())).await)
     }
 
+    /// Asks one broker, which may be this one.
+    pub async fn broker<T: DeserializeOwned>(
+        &self,
+        broker: &Broker,
+        path: &str,
+        timeout: Duration,
+    ) -> Result<T, Refused> {
+        if broker.node == self.context.cluster.node() {
+            return self.own(path).await;
+        }
+        self.other(broker, self.question("GET", path, Vec::new()), timeout).await
+    }
+
     /// Has this broker change something.
     pub async fn change<T: DeserializeOwned>(
         &self,

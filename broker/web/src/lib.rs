@@ -8,6 +8,7 @@
 //! Sessions and paths belong to the edge; the meaning of commands belongs to `selvedge_domain`.
 
 mod agent_receipts;
+pub mod alerts;
 pub mod api;
 pub mod ask;
 mod auth;
@@ -18,6 +19,7 @@ mod download;
 pub mod enrol;
 mod join;
 pub mod login;
+pub mod notify;
 pub mod oidc;
 pub mod openapi;
 mod overload;
@@ -116,6 +118,7 @@ pub struct Context {
     pub viewers: Arc<Semaphore>,
     requests: Arc<Semaphore>,
     ignored: scim::Ignored,
+    notifier: notify::Notifier,
     workers: Arc<Workers>,
     /// Set if this broker writes backups.
     backups: OnceLock<Arc<backup::Backups>>,
@@ -212,6 +215,7 @@ impl Context {
             viewers: Arc::new(Semaphore::new(VIEWERS_MAX)),
             requests: Arc::new(Semaphore::new(REQUESTS_MAX)),
             ignored: scim::Ignored::default(),
+            notifier: notify::Notifier::default(),
             certificates: OnceLock::new(),
         })
     }

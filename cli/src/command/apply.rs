@@ -71,7 +71,7 @@ enum Form {
 #[derive(Debug, clap::Args)]
 pub struct Get {
     /// App (or Segment), Policy, Group, Region, Zone, ConnectorGroup, SegmentGroup, Receiver, Directory, Posture, Site,
-    /// Workload, Channel, JoinRule, Software, PortalGroup or WebApplication (default: all)
+    /// Workload, Channel, JoinRule, Software, Organisation, PortalGroup or WebApplication (default: all)
     #[arg(value_parser = kind)]
     kind: Option<Kind>,
     /// Name of one object of that kind
@@ -105,7 +105,7 @@ pub struct Diff {
 #[derive(Debug, clap::Args)]
 pub struct Delete {
     /// App (or Segment), Policy, Group, Region, Zone, ConnectorGroup, SegmentGroup, Receiver, Directory, Posture, Site,
-    /// Workload, Channel, JoinRule, Software, PortalGroup or WebApplication
+    /// Workload, Channel, JoinRule, Software, Organisation, PortalGroup or WebApplication
     #[arg(value_parser = kind)]
     pub kind: Kind,
     #[command(flatten)]
@@ -379,6 +379,7 @@ fn summary(object: &Object) -> String {
             let facts = fields.as_object().into_iter().flatten().filter(|(field, _)| *field != "name");
             facts.map(|(field, values)| format!("{field} {}", output::cell(values))).collect::<Vec<_>>().join("; ")
         }
+        Object::Organisation(organisation) => organisation.title().to_owned(),
         Object::PortalGroup(group) => group.origin(&group.hostname),
         Object::WebApplication(web) => format!("{} to {}, at {}", web.hostname, web.segment, web.portal_group),
         Object::Group(group) => output::some_of(&group.users),

@@ -196,7 +196,7 @@ fn read_deployment(dir: Option<&Path>) -> anyhow::Result<(String, Deployment, St
     for mut object in objects::read(&[dir.join(&deployment.policy)], true).context("`policy` in chaos.yaml")?.objects {
         match &mut object {
             // They name real servers.
-            Object::Receiver(_) | Object::Directory(_) => continue,
+            Object::Receiver(_) | Object::Channel(_) | Object::Directory(_) => continue,
             // They name users that the run does not have.
             Object::Policy(policy) => policy.tests.clear(),
             // Connectors would look their names up.

@@ -11,6 +11,7 @@ pub mod broker;
 #[cfg(feature = "broker")]
 mod broker_run;
 pub mod bulk;
+pub mod channel;
 #[cfg(feature = "broker")]
 pub mod chaos;
 pub mod cluster;
@@ -33,6 +34,7 @@ pub mod group;
 pub mod health;
 pub mod identity;
 pub mod import;
+pub mod invitations;
 pub mod join_rule;
 pub mod keys;
 pub mod kubernetes;
@@ -43,6 +45,7 @@ pub mod made;
 #[cfg(feature = "broker")]
 pub mod member;
 mod object;
+pub mod organisation;
 pub mod policy;
 mod policy_rules;
 pub mod portal;
@@ -163,11 +166,13 @@ pub async fn run(args: Args) -> anyhow::Result<ExitCode> {
         Command::Token(command) => keys::token(command, &global).await,
         Command::Directory(command) => directory::run(command, &global).await,
         Command::Key(command) => keys::key(command, &global).await,
+        Command::Organisation(command) => organisation::run(command, &global).await,
         Command::JoinRule(command) => join_rule::run(command, &global).await,
         Command::Code(command) => keys::code(command, &global).await,
         Command::User(command) => user::run(command, &global).await,
         Command::Group(command) => group::run(command, &global).await,
         Command::Device(command) => device::run(command, &global).await,
+        Command::Channel(command) => channel::run(command, &global).await,
         Command::Receiver(command) => receiver::run(command, &global).await,
         Command::Session(command) => session::run(command, &global).await,
         Command::Revoke(args) => revoke::run(args.kind, args.which, &global).await,

@@ -14,8 +14,8 @@ use crate::command::runbook;
 const GROUPS: [(&str, &str); 7] = [
     ("GET STARTED", "setup join leave login logout status whoami"),
     ("APPLICATIONS AND ACCESS", "app policy explain request session client run"),
-    ("USERS AND DEVICES", "user group device directory code token"),
-    ("MONITORING AND AUDIT", "health audit receiver events path discover flows"),
+    ("USERS AND DEVICES", "user group device directory code token organisation"),
+    ("MONITORING AND AUDIT", "health channel audit receiver events path discover flows"),
     (
         "INFRASTRUCTURE",
         "connector broker cluster backup config gateway agent portal workload key join-rule kubernetes revoke",

@@ -166,6 +166,10 @@ pub fn row(event: &Event) -> Value {
             "key_sha256": hex::encode(&r.key_sha256), "joined_ms": r.joined_ms, "expires_ms": r.expires_ms,
             "claims": r.proof.claims.iter().map(|(name, claim)| (name, claim.values.join(","))).collect::<BTreeMap<_, _>>(),
         }),
+        Event::OrganisationPut(r) => json!({
+            "id": id(r.id), "name": r.spec.name, "display_name": r.spec.display_name, "help": r.spec.help,
+            "logo": crate::logo::summary(&r.spec.logo),
+        }),
         Event::PortalGroupPut(r) => with_id(json!(r.spec), id(r.id)),
         Event::WebApplicationPut(r) => with_id(json!(r.spec), id(r.id)),
         Event::PortalPut(r) => json!({
@@ -175,8 +179,8 @@ pub fn row(event: &Event) -> Value {
         }),
         Event::AccountPut(r) => json!({
             "id": id(r.id), "owner": r.is_owner, "invited_until_ms": r.invitation.as_ref().map(|it| it.expires_ms),
-            "passkey": r.passkey.is_some(), "attempts": r.attempts, "locked_until_ms": r.locked_until_ms,
-            "password": r.has_password,
+            "passkey": !r.passkeys.is_empty(), "attempts": r.attempts, "locked_until_ms": r.locked_until_ms,
+            "password": r.has_password, "passkeys": r.passkeys.iter().map(rows::Passkey::label).collect::<Vec<_>>(),
         }),
         Event::WebCertificatePut(r) => json!({
             "id": id(r.id), "name": r.name, "authority": r.authority, "broker": r.broker.to_string(), "error": r.error,
@@ -240,6 +244,7 @@ fn table(number: u32) -> &'static str {
         Some(Table::Site) => "site",
         Some(Table::Placement) => "placement",
         Some(Table::Software) => "software",
+        Some(Table::Organisation) => "organisation",
         Some(Table::PortalGroup) => "portal_group",
         Some(Table::WebApplication) => "web_application",
         Some(Table::Posture) => "posture",

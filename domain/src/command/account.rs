@@ -132,6 +132,28 @@ pub struct UseAccount {
     /// What happens.
     #[prost(oneof = "AccountUse", tags = "2, 3, 4")]
     pub how: Option<AccountUse>,
+    /// Index of the passkey that has signed.
+    #[prost(uint32, tag = "5")]
+    pub passkey: u32,
+}
+
+/// See [`Body::ChangePasskeys`].
+#[derive(Clone, PartialEq, prost::Message)]
+pub struct ChangePasskeys {
+    /// What to change.
+    #[prost(oneof = "PasskeyChange", tags = "1, 2")]
+    pub change: Option<PasskeyChange>,
+}
+
+/// What users do to their own passkeys.
+#[derive(Clone, PartialEq, prost::Oneof)]
+pub enum PasskeyChange {
+    /// Adds a passkey whose registration the proposer has checked.
+    #[prost(message, tag = "1")]
+    Add(Passkey),
+    /// Removes the passkey with this public key, and signs the user out everywhere.
+    #[prost(bytes = "vec", tag = "2")]
+    Remove(Vec<u8>),
 }
 
 /// A step of signing in that every broker must know of.

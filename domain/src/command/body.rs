@@ -182,6 +182,9 @@ pub enum Body {
     /// Creates a user in the local directory, with an invitation.
     #[prost(message, tag = "71")]
     AddUser(AddUser),
+    /// Creates many such users, or replaces their invitations: all or nothing.
+    #[prost(message, tag = "101")]
+    InviteUsers(InviteUsers),
     /// Changes or deletes a user of the local directory.
     #[prost(message, tag = "72")]
     ChangeUser(ChangeUser),
@@ -246,6 +249,12 @@ pub enum Body {
     /// Takes cluster time back, for root on the proposing voter.
     #[prost(message, tag = "90")]
     RewindTime(RewindTime),
+    /// Records which problems a destination has been told about. Changes only the state: no journal row.
+    #[prost(message, tag = "100")]
+    RecordAlerts(RecordAlerts),
+    /// Adds or removes a passkey of the user who is signed in.
+    #[prost(message, tag = "110")]
+    ChangePasskeys(ChangePasskeys),
     /// Renames an administrator token.
     #[cfg(feature = "next")]
     #[prost(message, tag = "1000")]
@@ -275,18 +284,29 @@ impl Body {
             Self::RenameToken(_) => 5,
             Self::SignOutUser(_)
             | Self::AdoptMade(_)
+            | Self::InviteUsers(_)
             | Self::RecoverOwner(_)
             | Self::RewindTime(_)
             | Self::PutCheckpointKey(_)
             | Self::ReportRollback(_)
             | Self::RequestReadmission(_)
             | Self::Readmit(_)
+            | Self::RecordAlerts(_)
             | Self::Retire(_)
             | Self::DeleteRevoked(DeleteRevoked { subject: Some(Subject::Device(_)) })
             | Self::LogOut(LogOut { refused: true, .. })
             | Self::LogOutBrowser(LogOut { refused: true, .. })
             | Self::Publish(Publish { expect_revision: Some(_), .. }) => 4,
             Self::Apply(apply) if apply.puts.iter().any(ApplyPut::needs_version_4) => 4,
+            Self::Apply(apply) if apply.deletes.iter().any(|delete| delete.kind == Kind::Channel as i32) => 4,
+            Self::Apply(apply)
+                if apply.puts.iter().any(|put| matches!(put.object, Some(crate::spec::Object::Organisation(_)))) =>
+            {
+                4
+            }
+            Self::Apply(apply) if apply.deletes.iter().any(|delete| delete.kind == Kind::Organisation as i32) => 4,
+            Self::ChangePasskeys(_) | Self::UseAccount(UseAccount { passkey: 1.., .. }) => 4,
+            Self::AcceptInvitation(AcceptInvitation { passkey: Some(key), .. }) if key.has_details() => 4,
             Self::DeleteRevoked(_)
             | Self::RevokeMade(_)
             | Self::AddUser(_)
@@ -332,7 +352,7 @@ impl Body {
             | Self::RevokePortalToken(RevokePortalToken { login: Some(_), .. }) => Some(BrokerRole::Edge),
             Self::RecoverOwner(_) | Self::RewindTime(_) => Some(BrokerRole::Voter),
             // Proposed by the leader.
-            Self::CompactJournal(_) => Some(BrokerRole::Voter),
+            Self::CompactJournal(_) | Self::RecordAlerts(_) => Some(BrokerRole::Voter),
             // Proposed by brokers on their own behalf.
             Self::InitCluster(_)
             | Self::Tick(())

@@ -30,7 +30,7 @@ pub struct Apply {
 #[derive(Clone, PartialEq, prost::Message)]
 pub struct ApplyPut {
     /// The object.
-    #[prost(oneof = "spec::Object", tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 18, 19")]
+    #[prost(oneof = "spec::Object", tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 18, 19, 20")]
     pub object: Option<spec::Object>,
     /// Compiled form of a policy; none for other objects.
     #[prost(message, optional, tag = "16")]

@@ -107,7 +107,7 @@ pub(super) fn apply(draft: &mut Draft, change: &Apply) -> Result<(), Rejected> {
 
 fn rank(kind: Kind) -> u8 {
     match kind {
-        Kind::Region | Kind::Channel => 0,
+        Kind::Region | Kind::Organisation | Kind::Channel => 0,
         Kind::Zone | Kind::Receiver | Kind::Directory | Kind::Posture | Kind::Site | Kind::PortalGroup => 1,
         Kind::ConnectorGroup | Kind::Workload | Kind::Software => 2,
         Kind::SegmentGroup | Kind::Group => 3,
@@ -131,6 +131,7 @@ fn table_of(kind: Kind) -> Table {
         Kind::Site => Table::Site,
         Kind::Workload => Table::Placement,
         Kind::Software => Table::Software,
+        Kind::Organisation => Table::Organisation,
         Kind::PortalGroup => Table::PortalGroup,
         Kind::WebApplication => Table::WebApplication,
         Kind::JoinRule => Table::JoinRule,
@@ -157,6 +158,7 @@ fn delete(draft: &mut Draft, key: &spec::Key) -> Result<(), Rejected> {
         Kind::Site => state.find::<rows::Site>(name).map(|row| row.id()),
         Kind::Workload => state.find::<rows::Placement>(name).map(|row| row.id()),
         Kind::Software => state.find::<rows::Software>(name).map(|row| row.id()),
+        Kind::Organisation => state.find::<rows::Organisation>(name).map(|row| row.id()),
         Kind::PortalGroup => state.find::<rows::PortalGroup>(name).map(|row| row.id()),
         Kind::WebApplication => state.find::<rows::WebApplication>(name).map(|row| row.id()),
         Kind::Directory => return directory::delete(draft, &key.name),
@@ -295,6 +297,7 @@ fn put(
         Object::Site(site) => site::put_site(draft, site)?,
         Object::Workload(workload) => site::put_workload(draft, workload)?,
         Object::Software(software) => agent::put_software(draft, software)?,
+        Object::Organisation(organisation) => super::organisation::put(draft, organisation)?,
         Object::PortalGroup(group) => portal::put_group(draft, group)?,
         Object::WebApplication(application) => portal::put_application(draft, application)?,
         Object::JoinRule(rule) => join_rule::put(draft, rule)?,

@@ -131,7 +131,7 @@ fn has_owner(state: &State) -> bool {
     };
     let can_sign_in = |account: Account| {
         account.is_owner
-            && (account.has_password || account.passkey.is_some())
+            && (account.has_password || !account.passkeys.is_empty())
             && state.by_id::<User>(account.id()).is_some_and(|user| user.is_enabled())
     };
     state.rows().any(is_unlimited) || state.rows().any(can_sign_in)

@@ -10,10 +10,12 @@ mod account;
 mod account_tests;
 mod address;
 mod agent;
+mod alert;
 mod apply;
 mod approval;
 mod availability;
 mod bar;
+mod channel;
 mod checkpoint;
 mod claims;
 mod cluster;
@@ -28,6 +30,7 @@ mod ephemeral;
 mod epoch;
 mod forget;
 mod group;
+mod invitations;
 mod join_rule;
 #[cfg(test)]
 mod join_tests;
@@ -43,6 +46,8 @@ mod managed;
 #[cfg(test)]
 mod namesake_tests;
 mod namesakes;
+mod organisation;
+mod passkey;
 mod portal;
 mod portal_token;
 mod posture;
@@ -328,6 +333,7 @@ impl<'a> Draft<'a> {
             Event::SoftwarePut(row) => self.put(row),
             Event::AgentPut(row) => self.put(row),
             Event::EnforcementPut(row) => self.put(row),
+            Event::OrganisationPut(row) => self.put(row),
             Event::PortalGroupPut(row) => self.put(row),
             Event::WebApplicationPut(row) => self.put(row),
             Event::PortalPut(row) => self.put(row),
@@ -340,6 +346,12 @@ impl<'a> Draft<'a> {
             Event::WebCertificatePut(row) => self.put(row),
             Event::PortalTokenPut(row) => self.put(row),
             Event::JoinRulePut(row) => self.put(row),
+            Event::ChannelPut(row) => {
+                self.put(row);
+                if row.spec.secret_field().is_none() {
+                    self.delete_secrets(Table::Channel, row.id());
+                }
+            }
             Event::EphemeralPut(row) => self.put(row),
             Event::JournalCompacted(_) | Event::EpochBegan(_) | Event::TimeSet(_) => {}
             Event::Deleted(gone) => self.evolve_deleted(gone),
@@ -372,6 +384,9 @@ impl<'a> Draft<'a> {
         self.delete_secrets(table, id);
         if table == Table::Agent && self.state.stored(Table::Enforcement, &id.key()).is_some() {
             self.delete(Table::Enforcement, id.key().to_vec());
+        }
+        if table == Table::Channel {
+            alert::forget_channel(self, id);
         }
         if table == Table::Receiver {
             self.delete_cursors(|cursor| cursor.receiver == Some(id));
@@ -609,9 +624,12 @@ fn dispatch(draft: &mut Draft, body: &Body) -> Result<(), Rejected> {
         Body::Disable(disable) => bar::disable(draft, disable),
         Body::RevokeMade(revoke) => maker::revoke_made(draft, revoke.maker),
         Body::AddUser(add) => local::add(draft, add),
+        Body::InviteUsers(users) => invitations::invite(draft, users),
         Body::ChangeUser(change) => local::change(draft, change),
         Body::AcceptInvitation(accept) => account::accept(draft, accept),
+        Body::RecordAlerts(alerts) => alert::record(draft, alerts),
         Body::CutSessions(cut) => session::cut(draft, cut),
+        Body::ChangePasskeys(change) => passkey::change(draft, change),
         Body::UseAccount(used) => account::record_use(draft, used),
         Body::OrderCertificate(order) => web_certificate::order(draft, order),
         Body::ReportFacts(report) => posture::report(draft, report),

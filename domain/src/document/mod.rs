@@ -20,7 +20,7 @@ use crate::spec::{Kind, Object};
 pub use places::{known_region, known_region_names};
 
 /// Every kind that `kind:` accepts.
-pub const KINDS: [Kind; 17] = [
+pub const KINDS: [Kind; 18] = [
     Kind::Region,
     Kind::Zone,
     Kind::ConnectorGroup,
@@ -38,6 +38,7 @@ pub const KINDS: [Kind; 17] = [
     Kind::WebApplication,
     Kind::JoinRule,
     Kind::Channel,
+    Kind::Organisation,
 ];
 
 /// What has its own `list` command, and is sometimes mistaken for a kind.
@@ -45,7 +46,7 @@ const LISTED: [&str; 10] =
     ["user", "device", "workload", "connector", "gateway", "agent", "portal", "session", "token", "key"];
 
 /// Returns the text to which `{env: NAME}` or `{file: PATH}` refers, given `env` or `file` and what follows it, or why
-/// there is none.
+/// there is none. A file that is asked for as `image` is returned as a `data:` URL.
 pub type Elsewhere<'a> = &'a dyn Fn(&str, &str) -> Result<String, String>;
 
 /// A document is not a valid object.
@@ -159,6 +160,7 @@ impl Document<'_> {
             Kind::Software => Object::Software(Box::new(self.fields(kind, kind_line, fields)?)),
             Kind::Channel => Object::Channel(Box::new(self.fields(kind, kind_line, fields)?)),
             Kind::JoinRule => Object::JoinRule(Box::new(self.fields(kind, kind_line, fields)?)),
+            Kind::Organisation => Object::Organisation(self.fields(kind, kind_line, fields)?),
             Kind::PortalGroup => Object::PortalGroup(self.fields(kind, kind_line, fields)?),
             Kind::WebApplication => Object::WebApplication(Box::new(self.fields(kind, kind_line, fields)?)),
         };
@@ -271,6 +273,7 @@ pub fn yaml(object: &Object) -> Result<String, serde_yaml_ng::Error> {
         Object::Software(object) => serde_yaml_ng::to_value(object),
         Object::Channel(object) => serde_yaml_ng::to_value(object),
         Object::JoinRule(object) => serde_yaml_ng::to_value(object),
+        Object::Organisation(object) => serde_yaml_ng::to_value(object),
         Object::PortalGroup(object) => serde_yaml_ng::to_value(object),
         Object::WebApplication(object) => serde_yaml_ng::to_value(object),
     }?;

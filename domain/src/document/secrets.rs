@@ -21,6 +21,7 @@ fn names(kind: Kind) -> &'static [&'static str] {
 fn texts(kind: Kind) -> &'static [&'static str] {
     match kind {
         Kind::Directory => &["saml_metadata"],
+        Kind::Organisation => &["logo"],
         Kind::JoinRule => &["keys", "ca"],
         _ => &[],
     }
@@ -66,8 +67,12 @@ fn value_of(name: &str, elsewhere: Elsewhere<'_>, written: &Value) -> Result<Val
     let one = written.as_mapping().filter(|source| source.len() == 1).and_then(|source| source.iter().next());
     let source = one.and_then(|(source, value)| Some((source.as_str()?, value)));
     let text = match source {
+        _ if name == "logo" && !matches!(source, Some(("env" | "file", Value::String(_)))) => {
+            return Err("`logo` must be `{file: PATH}` or a data URL".to_owned());
+        }
         Some(("sealed", _)) => return Ok(written.clone()),
         Some((how @ ("env" | "file"), Value::String(which))) => {
+            let how = if (name, how) == ("logo", "file") { "image" } else { how };
             elsewhere(how, which).map_err(|why| format!("`{name}`: {why}"))?
         }
         _ => {

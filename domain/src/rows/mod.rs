@@ -7,12 +7,15 @@ mod account;
 mod address;
 mod admin;
 mod agent;
+mod alert;
 mod approval;
+mod channel;
 mod cluster;
 mod end;
 mod join_rule;
 mod login;
 mod managed;
+mod organisation;
 mod person;
 mod policy;
 mod portal;
@@ -30,7 +33,9 @@ pub use account::{Account, Invitation, Passkey};
 pub use address::Address;
 pub use admin::{AdminRole, Cursor, Maker, Receiver, Token};
 pub use agent::{Agent, Enforcement, Inventory, Listener, Mode, Overhead, Software};
+pub use alert::OpenAlert;
 pub use approval::{AccessRequest, Answer};
+pub use channel::Channel;
 pub(crate) use cluster::ClusterStanding;
 pub use cluster::{
     Broker, BrokerRole, BrokerStanding, Client, ClientOutcomes, Cluster, Idempotency, KeptOutcome, Region,
@@ -39,6 +44,7 @@ pub use end::{Availability, Certificate, Connector, Device, EnrolKey, EnrolKind,
 pub use join_rule::{Ephemeral, JoinRule, Proof};
 pub use login::{AUTH_TIME, Browser, ClaimValues, Login, LoginCode};
 pub use managed::Managed;
+pub use organisation::{Branding, Organisation};
 pub(crate) use person::DirectoryStanding;
 pub(crate) use person::LISTED;
 pub use person::{Bar, Directory, Group, Members, User};

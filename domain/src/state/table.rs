@@ -160,6 +160,10 @@ tables! {
     LostIds = 53: rows::LostIds,
     /// Notification channels.
     Channel = 54: rows::Channel,
+    /// Problems that have been reported.
+    OpenAlert = 55: rows::OpenAlert,
+    /// The organisation.
+    Organisation = 56: rows::Organisation,
 }
 
 /// A secondary index key of a row.

@@ -27,7 +27,7 @@ macro_rules! commands {
 commands! {
     about_access:
         Tick SetTime SetLimit Forget Apply Publish
-        CreateUser ReplaceUser DeleteUser CreateGroup ChangeGroup DeleteGroup SetGroupRole
+        CreateUser ReplaceUser DeleteUser CreateGroup ChangeGroup DeleteGroup SetGroupRole InviteUsers
         AddUser ChangeUser AcceptInvitation Disable
         CreateToken RevokeToken PutDirectory CreateEnrolKey RevokeEnrolKey Enrol Revoke DeleteRevoked RevokeMade
         LogIn LogOut LogOutBrowser CreatePortalToken RevokePortalToken Join Leave RemoveEnded
@@ -37,6 +37,6 @@ commands! {
         Availability MoveCursors CompactJournal KeepJournal PutSealingKey AddSecretKey ShareSecretKey ResealSecrets
         RequestReadmission Readmit Retire
         CertificateIssued MoveConnector DeleteConnector AssignAddress ReportInventory SetMode ConfirmMode CutSessions
-        PutCheckpointKey ReportRollback
-        ConfirmLogins AskLoginCode AnswerLoginCode UseAccount OrderCertificate PublishSigningKey ShareChallenge;
+        PutCheckpointKey ReportRollback RecordAlerts
+        ConfirmLogins AskLoginCode AnswerLoginCode ChangePasskeys UseAccount OrderCertificate PublishSigningKey ShareChallenge;
 }

@@ -31,6 +31,9 @@ pub enum Step {
     DeletePushedGroup(Name),
     /// The user, a group or nothing, and whether the user is an owner.
     AddUser(Name, Name, bool),
+    /// The user, and a group.
+    Import(Name, Name),
+    Resend(Name),
     /// The user, the group, and whether the user joins.
     Regroup(Name, Name, bool),
     /// The user, and whether the user is an owner afterwards.
@@ -167,6 +170,8 @@ fn one_of_each(random: &mut StdRng) -> Vec<Step> {
         AddUser(bare_user, any!(["", written_group]), !mostly),
         Regroup(user, written_group, mostly),
         Regroup(user, bare_group, true),
+        Import(bare_user, written_group),
+        Resend(user),
         Reset(user, mostly),
         DeleteLocalUser(user),
         Accept(number),

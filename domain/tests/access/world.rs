@@ -142,6 +142,19 @@ impl World {
                 let id = self.admin(Body::AddUser(add))?;
                 self.issued(CredentialKind::Invitation, id, Some(id));
             }
+            Step::Import(name, group) => {
+                let groups = vec![group.into()];
+                let add = AddUser { user_name: name.into(), groups, invite: invite(false), ..Default::default() };
+                self.admin(Body::InviteUsers(InviteUsers { new: vec![add], resent: Vec::new() }))?;
+                let id = self.state().find::<rows::Account>(IndexKey::secret(&self.secret))?.id();
+                self.issued(CredentialKind::Invitation, id, Some(id));
+            }
+            Step::Resend(name) => {
+                let resend = Resend { user: user(name)?, invite: Invite { is_owner: None, ..invite(false) } };
+                self.admin(Body::InviteUsers(InviteUsers { new: Vec::new(), resent: vec![resend] }))?;
+                self.model.void(|it| it.user == user(name) && it.kind == CredentialKind::Invitation);
+                self.issued(CredentialKind::Invitation, user(name)?, user(name));
+            }
             Step::Regroup(name, group, joins) => {
                 let (add, remove) =
                     if joins { (vec![group.into()], Vec::new()) } else { (Vec::new(), vec![group.into()]) };

@@ -81,7 +81,7 @@ fn a_session_ends_when_its_user_is_disabled_or_leaves_the_group_or_a_policy_forb
     wait("the session to end", || shop.deployment.run(&["session", "cut", id]).status.code() == Some(2));
     shop.deployment.record("session.close", |record| record["why"] == "closed_by_admin");
     let audit = shop.deployment.ok(&["audit", "show"]);
-    let cut = audit.lines().find(|line| line.contains("session.cut")).expect("a record");
+    let cut = audit.lines().find(|line| line.contains("terminated session")).expect("a record");
     assert!(cut.contains(id) && cut.contains(" owner "), "{cut}");
     let left = audit.lines().find(|line| line.contains("(closed_by_admin)")).expect("the end of the session");
     assert!(left.contains(" ann@test.example (ann) disconnected from shop.internal:"), "{left}");

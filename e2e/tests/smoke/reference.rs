@@ -38,13 +38,14 @@ const SUFFIXES: [&str; 24] = [
     "_watchers",
 ];
 /// Gauges without a unit.
-const BARE: [&str; 6] = [
+const BARE: [&str; 7] = [
     "selvedge_audit_unwritable",
     "selvedge_cluster_peer_detours",
     "selvedge_cluster_term",
     "selvedge_edge_tickets",
     "selvedge_overload_level",
     "selvedge_secret_keys_missing",
+    "selvedge_unavailable",
 ];
 
 #[test]

@@ -174,7 +174,7 @@ fn users_sign_in_take_turns_on_a_device_and_lose_access_when_they_log_out_or_are
     identity.control("disable/id-ann");
     assert!(is_cut(&mut live));
     let audit = shop.deployment.ok(&["audit", "show"]);
-    assert!(audit.contains("logout.refused"), "{audit}");
+    assert!(audit.contains("their identity provider refused them"), "{audit}");
 }
 
 #[test]
@@ -272,7 +272,7 @@ fn administrators_sign_in_with_the_role_of_their_group() {
     let refused = run(&["delete", "policy", "sales-shop"]);
     assert!(String::from_utf8_lossy(&refused.stderr).contains("requires one of the roles admin, owner"));
     let audit = shop.deployment.ok(&["audit", "show"]);
-    let change = audit.lines().find(|line| line.contains("user.disable")).expect("a record");
+    let change = audit.lines().find(|line| line.contains(" disabled ")).expect("a record");
     assert!(change.contains("ann@test.example"), "{change}");
     shop.deployment.ok(&["group", "role", &shop.group, "none"]);
     assert!(!run(&["user", "list"]).status.success(), "the role is gone at once");

@@ -63,6 +63,8 @@ fn every_answer_matches_the_document() {
     let python = tool("schemathesis");
     let mut shop = Shop::open(1);
     let siem = WebServer::start(|_| (200, String::new()));
+    std::fs::write(shop.deployment.path("url"), format!("http://{}/", siem.address)).expect("a file");
+    shop.deployment.apply_lines("{kind: Channel, name: chat, type: slack, url: {file: url}}");
     shop.deployment.apply_lines(&format!(
         "{{kind: Receiver, name: siem, address: '{}', protocol: https, format: json}}
          {{kind: ConnectorGroup, name: there, region: here}}

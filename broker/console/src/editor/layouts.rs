@@ -16,10 +16,11 @@ pub(crate) struct ObjectForm {
     pub(super) layout: Layout,
 }
 
-pub(super) const ALL: [ObjectForm; 15] = [
+pub(super) const ALL: [ObjectForm; 16] = [
     form(Kind::Segment, "application", "/console/applications", SEGMENT),
     form(Kind::SegmentGroup, "application group", "/console/groups", &[section("", &[NAME])]),
     form(Kind::WebApplication, "web application", "/console/browser-access", WEB_APPLICATION),
+    form(Kind::Organisation, "organisation", "/console/organisation", ORGANISATION),
     form(Kind::PortalGroup, "portal group", "/console/browser-access", PORTAL_GROUP),
     form(Kind::Policy, "policy", "/console/policies", POLICY),
     form(Kind::Group, "group", "/console/groups", GROUP),
@@ -48,6 +49,16 @@ impl ObjectForm {
 }
 
 const NAME: Field = required("name", "Name", Text, "");
+
+const ORGANISATION: Layout = &[section(
+    "",
+    &[
+        optional("display_name", "Organisation name", Text, "Shown on sign-in pages and in invitations"),
+        optional("help", "Help contact", Text, "An e-mail address, an https URL or a line of text"),
+        optional("logo", "Logo", crate::form::Input::Image, "PNG, JPEG, WebP or SVG, at most 64 KiB"),
+        required("name", "Name in files", Text, ""),
+    ],
+)];
 
 const SEGMENT: Layout = &[
     section(

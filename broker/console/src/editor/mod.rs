@@ -204,6 +204,6 @@ impl Preview {
             Object::Policy(policy) => crate::meaning::of(policy).unwrap_or_default(),
             _ => String::new(),
         };
-        Self { meaning, yaml: review::written(object) }
+        Self { meaning, yaml: selvedge_domain::logo::abridged(&review::written(object)) }
     }
 }

@@ -464,7 +464,7 @@ pub(super) fn receivers(state: &Applied, exporter: &Exporter, broker: &str, now_
             let finding = Finding::new("receiver_behind", format!("{name} from {broker}"), message, next);
             findings.push(finding.since(Some(since_ms)));
         }
-        if delivered.rejected > 0 {
+        if delivered.rejected > 0 && exporter.keeps_rejected(name) {
             let message = format!("log receiver `{name}` rejected {} records of broker `{broker}`", delivered.rejected);
             let next = "see the runbook SE0203: the records are in a file on that broker";
             findings.push(Finding::new("receiver_rejects", format!("{name} from {broker}"), message, next));

@@ -10,6 +10,7 @@ mod backups;
 mod brokers;
 mod builds;
 mod certificate;
+mod channels;
 mod config;
 mod deleting;
 mod directories;
@@ -23,6 +24,7 @@ mod gateways;
 mod group_names;
 pub mod health;
 mod identity_health;
+mod invitations;
 mod join_rules;
 mod keys;
 mod leavers;
@@ -50,11 +52,13 @@ mod secret_keys;
 mod sessions;
 mod simulate;
 mod software;
+pub mod steps;
 mod surprises;
 mod talk;
 mod totals;
 mod unresolved;
 pub mod usage;
+pub mod user_export;
 mod web_surprises;
 mod whoami;
 
@@ -120,6 +124,9 @@ pub(super) fn routes() -> Vec<Described> {
         entry(Enrol, routes!(keys::revoke)),
         entry(Read, routes!(people::users)),
         entry(Manage, routes!(accounts::add)),
+        entry(Manage, routes!(invitations::import)),
+        entry(Manage, routes!(invitations::resend)),
+        entry(Read, routes!(user_export::export)),
         entry(Manage, routes!(accounts::reset)),
         entry(Manage, routes!(accounts::regroup)),
         entry(Disable, routes!(accounts::unlock)),
@@ -182,6 +189,8 @@ pub(super) fn routes() -> Vec<Described> {
         entry(Read, routes!(review::create)),
         local(entry(Read, routes!(receivers::list))),
         entry(Manage, routes!(receivers::test)),
+        local(entry(Read, routes!(channels::list))),
+        entry(Manage, routes!(channels::test)),
         local(entry(Read, routes!(events::watch))),
     ]
 }

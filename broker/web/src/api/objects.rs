@@ -29,6 +29,7 @@ pub(super) fn changed_by(events: Vec<Envelope>) -> Vec<ObjectChange> {
             Event::SoftwarePut(row) => (Kind::Software, row.spec.name, row.id),
             Event::ChannelPut(row) => (Kind::Channel, row.spec.name, row.id),
             Event::JoinRulePut(row) => (Kind::JoinRule, row.spec.name, row.id),
+            Event::OrganisationPut(row) => (Kind::Organisation, row.spec.name, row.id),
             Event::PortalGroupPut(row) => (Kind::PortalGroup, row.spec.name, row.id),
             Event::WebApplicationPut(row) => (Kind::WebApplication, row.spec.name, row.id),
             Event::PosturePut(row) => (Kind::Posture, row.profile.name, row.id),
@@ -58,6 +59,7 @@ pub(super) fn kind_of_table(number: u32) -> Option<Kind> {
         Table::Site => Some(Kind::Site),
         Table::Placement => Some(Kind::Workload),
         Table::Software => Some(Kind::Software),
+        Table::Organisation => Some(Kind::Organisation),
         Table::PortalGroup => Some(Kind::PortalGroup),
         Table::WebApplication => Some(Kind::WebApplication),
         Table::Channel => Some(Kind::Channel),
@@ -136,6 +138,7 @@ pub(super) fn of_kind(state: &State, kind: Option<Kind>) -> Vec<Object> {
     objects.extend(state.rows::<rows::Site>().map(site));
     objects.extend(state.rows::<rows::Placement>().map(|row| Object::Workload(row.spec(state))));
     objects.extend(state.rows::<rows::Software>().map(|row| Object::Software(row.spec.into())));
+    objects.extend(state.rows::<rows::Organisation>().map(|row| Object::Organisation(row.spec)));
     objects.extend(state.rows::<rows::PortalGroup>().map(|row| Object::PortalGroup(row.spec)));
     objects.extend(state.rows::<rows::WebApplication>().map(|row| Object::WebApplication(row.spec.into())));
     objects.extend(state.rows::<rows::JoinRule>().map(|row| Object::JoinRule(row.spec.into())));

@@ -28,9 +28,12 @@ pub(crate) fn classify(method: &Method, uri: &Uri) -> Option<Work> {
 fn api(route: &str, is_read: bool) -> Option<Work> {
     match route {
         "health" | "cluster" => None,
+        "users/export" | "users/import" => Some(Work::Scan),
         "activity" | "audit/search" | "discover" | "flows" | "flows/recorded" | "policies/usage" | "reach/what"
         | "reach/who" | "review" | "simulate" | "suggest" | "totals" | "usage" => Some(Work::Scan),
-        "directories/test" | "keys" | "portal-tokens" | "receivers/test" | "requests" | "tokens" => Some(Work::Api),
+        "channels/test" | "directories/test" | "keys" | "portal-tokens" | "receivers/test" | "requests" | "tokens" => {
+            Some(Work::Api)
+        }
         _ => is_read.then_some(Work::Api),
     }
 }
@@ -48,8 +51,11 @@ fn is_sheddable_scim(route: &str, is_read: bool, query: &str) -> bool {
 
 fn console(page: &str, is_read: bool) -> Option<Work> {
     match page {
-        "/access-review" | "/activity" | "/audit" | "/discover" | "/discover/suggest" | "/flows" => Some(Work::Scan),
+        "/access-review" | "/activity" | "/audit" | "/audit/export" | "/discover" | "/discover/suggest" | "/flows" => {
+            Some(Work::Scan)
+        }
         "/live" | "/sign-in" | "/sign-in/organisation" => None,
+        "/people/export" | "/people/invite" => Some(Work::Scan),
         asset if asset.contains('.') => None,
         _ => is_read.then_some(Work::Api),
     }

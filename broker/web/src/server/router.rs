@@ -243,7 +243,10 @@ async fn every_request(State(context): State<Arc<Context>>, request: Request, ne
     if accepts_pages && !is_for_programs {
         response = login::as_page(response, surface == "console").await;
     }
+    response = login::page::branded(&context, response);
     response = no_quorum::explain(&context, &method, &uri, response).await;
+    // That may have replaced the page.
+    response = login::page::branded(&context, response);
     let headers = response.headers_mut();
     headers.entry(header::CACHE_CONTROL).or_insert(HeaderValue::from_static("no-store"));
     headers.insert(header::X_CONTENT_TYPE_OPTIONS, HeaderValue::from_static("nosniff"));

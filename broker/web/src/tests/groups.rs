@@ -25,7 +25,7 @@ async fn a_group_from_a_file_takes_invited_users_and_a_role_and_records_name_bot
     let record = get(&server, "audit/search?user=bob").await["records"][0]["record"].take();
     assert_eq!(
         selvedge_domain::words::sentence(&record, &Value::Null),
-        "owner user.groups bob removed from group Ops (role admin)"
+        "owner removed bob from group Ops (role admin)"
     );
 }
 

@@ -319,6 +319,7 @@ async fn a_group_that_loses_its_last_connector_causes_a_warning_and_is_reported(
     let warning = "connector group `dc` has no connectors left, but serves `crm`";
     assert_eq!(moved["warning"], warning);
     assert_eq!(findings().await[..2], ["connector_group_down dc", "connector_group_unused spare"]);
+    assert!(findings().await[2].starts_with("connector_offline dc-1"));
     let back = server.call("POST", "/api/v1/connectors/move", OWNER, to("dc")).await.expect(200);
     assert_eq!(back["warning"], Value::Null);
 

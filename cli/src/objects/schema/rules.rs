@@ -156,6 +156,7 @@ pub(super) fn of_definitions() -> Vec<(&'static str, Value)> {
         ("Rule", needs(is("action", &["egress"]), not(has("groups users")))),
         ("Rule", needs(has_block("unless"), with("unless", has(conditions)))),
         ("Expected", json!({ "oneOf": subjects })),
+        ("Channel", needs(is("type", &["mail"]), both("server", "from"))),
         ("Receiver", needs(has_block("hec"), is("protocol", &["hec"]))),
         ("Receiver", needs(has_block("lss"), is("format", &["lss"]))),
         ("Receiver", needs(is("format", &["slack", "teams", "servicenow"]), is("protocol", &["https"]))),

@@ -220,7 +220,8 @@ fn a_denied_application_looks_like_one_that_does_not_exist_and_policies_apply_as
     assert!(!bob.open(&front.url(START, "/")).text.contains(APP));
     let explained = String::from_utf8(front.shop.deployment.run(&["explain", "--id", &denied.1]).stdout).expect("text");
     assert!(explained.contains("bob@test.example") && explained.contains("app.internal"), "{explained}");
-    front.shop.deployment.ok(&["explain", "--user", "ann@test.example", "--host", APP, "--port", "443"]);
+    let steps = front.shop.deployment.ok(&["explain", "--user", "ann@test.example", "--host", APP, "--port", "443"]);
+    assert!(steps.contains("signed in at the portal") && steps.contains("portal `portal` is online"), "{steps}");
     let explained =
         String::from_utf8(front.shop.deployment.run(&["explain", "--id", &unknown.1]).stdout).expect("text");
     assert!(explained.contains("add a `WebApplication` for `nothing.portal.test`"), "{explained}");
