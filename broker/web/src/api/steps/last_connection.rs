@@ -2,6 +2,7 @@
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
+use std::time::Duration;
 
 use selvedge_api::audit::{AuditLine, FoundList};
 use selvedge_api::explain::{AccessStep, StepKind};
@@ -12,6 +13,7 @@ use selvedge_domain::rows::Transport;
 use selvedge_domain::segment::{Endpoint, transport_name};
 use selvedge_domain::words::duration;
 use selvedge_proto::frame::SessionCode;
+use tokio::time::timeout;
 
 use super::path::{CHECK_SERVER, WIDEN_ALLOW};
 use crate::ask::Ask;
@@ -25,6 +27,8 @@ const SEARCHED_MS: u64 = 3_600_000;
 const CONNECTED_AFTER_MS: u64 = 5_000;
 /// Records read from each broker.
 const RECORDS_MAX: usize = 200;
+/// Shorter than a console waits for another broker's explanation: the verdict must not depend on this search.
+const SEARCH_TIMEOUT: Duration = Duration::from_secs(3);
 const KINDS: &str = "session.*";
 
 /// Returns true if a session that closed for this reason failed between the connector and the server.
@@ -100,9 +104,20 @@ impl LastConnection {
         // Only other brokers are asked, which needs no router.
         let ask = Ask { context: context.clone(), api: axum::Router::new(), credential, source: caller.source };
         let path = Self::search_path(endpoint, since_ms);
-        let (own, others) = tokio::join!(background::scan(move || query.run(&journal)), ask.others::<FoundList>(&path));
-        let own = own.map_err(|error| Problem::internal(&error))?.map_err(|error| Problem::internal(&error))?;
-        let own = Vec::from_iter(own.records.iter().map(|record| crate::api::audit::line(record, false)));
+        let (own, others) = tokio::join!(
+            timeout(SEARCH_TIMEOUT, background::scan(move || query.run(&journal))),
+            timeout(SEARCH_TIMEOUT, ask.others::<FoundList>(&path))
+        );
+        let own = match own.ok().transpose().map_err(|error| Problem::internal(&error))? {
+            Some(Ok(found)) => found.records,
+            Some(Err(error)) => {
+                tracing::warn!(%error, "cannot search the audit log for an application's last connection");
+                Vec::new()
+            }
+            None => Vec::new(),
+        };
+        let own = Vec::from_iter(own.iter().map(|record| crate::api::audit::line(record, false)));
+        let others = others.unwrap_or_default();
         Ok(Self::among(own.iter().chain(others.iter().flat_map(|list| &list.records)), endpoint, now_ms))
     }
 
