@@ -160,7 +160,7 @@ impl Connection {
         if !reply.has_code(START_MAIL_INPUT) {
             return Err(Error::Send(format!("unexpected reply {} to DATA", reply.code())));
         }
-        self.smtp.message(&mail).await.map_err(|error| refusal(everybody.clone(), error))?;
+        self.smtp.message(&mail).await.map_err(|error| without_urls(refusal(everybody.clone(), error)))?;
         self.is_in_transaction = false;
         Ok(refusals)
     }
@@ -213,6 +213,15 @@ fn refusal(to: String, error: SmtpError) -> Error {
         Some(_) => Error::Deferred { to, reply: describe(&error) },
         None => failure(error),
     }
+}
+
+/// A content filter may quote an invitation's link, and auditors and alert channels see the reply.
+fn without_urls(mut error: Error) -> Error {
+    if let Error::Rejected { reply, .. } | Error::Deferred { reply, .. } | Error::Send(reply) = &mut error {
+        let words: Vec<&str> = reply.split(' ').map(|word| if word.contains('/') { "[URL]" } else { word }).collect();
+        *reply = words.join(" ");
+    }
+    error
 }
 
 fn failure(error: SmtpError) -> Error {
