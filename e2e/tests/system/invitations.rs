@@ -29,7 +29,7 @@ fn ten_thousand_rows_are_imported_whole_and_their_links_are_saved() {
 }
 
 #[test]
-fn invitations_are_mailed_and_resent_except_to_owners() {
+fn invitations_are_mailed_and_resent_except_to_administrators() {
     let deployment = Deployment::start(binary(), 1);
     let server = MailServer::start();
     assert!(deployment.apply(&server.channel_yaml()).status.success());
@@ -43,6 +43,11 @@ fn invitations_are_mailed_and_resent_except_to_owners() {
     assert!(deployment.ok(&["user", "resend", "--all"]).contains("olga@example.com https://"));
     wait("the second mail", || server.mails().iter().filter(|mail| mail.to.contains("b@example.com")).count() == 2);
     assert!(deployment.ok(&["user", "resend", "a@example.com", "--no-mail"]).contains("code=svi_"));
+    deployment.ok(&["user", "groups", "a@example.com", "--add", "admins"]);
+    deployment.ok(&["group", "role", "admins", "admin"]);
+    assert!(deployment.json(&["user", "reset", "a@example.com", "--json"])["mail_to"].is_null());
+    let imported = deployment.json(&["user", "create", "d@example.com e@example.com", "--group", "admins", "--json"]);
+    assert!(imported["users"][0]["invitation"].is_string(), "{imported}");
 }
 
 #[test]

@@ -167,7 +167,7 @@ fn invited(
     let invitation = invitation_link(context, &secret);
     let (user, expires_ms) = stored_invitation(&state, &[secret])?;
     let id = user.id().to_string();
-    let mail_to = mail::recipient(&state, &user).filter(|_| !no_mail);
+    let mail_to = mail::recipient(&state, &user, &[]).filter(|_| !no_mail);
     let mut invitee =
         Invitee { user_name: user.user_name, mail_to, invitation: Some(invitation.clone()), ..Invitee::default() };
     notes.extend(mail::send(context, std::slice::from_mut(&mut invitee), expires_ms));

@@ -3,16 +3,17 @@
 use selvedge_api::invitations::Invitee;
 use selvedge_api::review::time;
 use selvedge_domain::State;
-use selvedge_domain::rows::{Account, User};
+use selvedge_domain::rows::{AdminRole, User};
 
 use crate::Context;
 use crate::notify::{self, Address, Link, Message};
 
-/// Where a user's invitation is mailed. An owner's never is: a directory can change the address, and an `admin` the mail
-/// server, and neither may become an owner that way.
-pub(crate) fn recipient(state: &State, user: &User) -> Option<String> {
-    let is_owner = state.by_id::<Account>(user.id()).is_some_and(|account| account.is_owner);
-    if is_owner || !notify::has_mail(state) {
+/// Where the invitation of a user who is joining `groups` is mailed. An administrator's never is: a directory can change
+/// the address, and an `admin` or a former administrator's token the mail server, and none may gain a role that way.
+pub(crate) fn recipient(state: &State, user: &User, groups: &[String]) -> Option<String> {
+    let joined = groups.iter().flat_map(|name| state.editable_groups(name)).map(|group| group.role());
+    let has_role = state.roles_of(user).chain(joined).any(|role| role != AdminRole::Unspecified);
+    if has_role || !notify::has_mail(state) {
         return None;
     }
     notify::address_of(user).map(|address| address.to_string())

@@ -141,7 +141,7 @@ impl Planner {
     }
 
     fn invitee(&self, user: User, groups: Vec<String>, no_mail: bool) -> Invitee {
-        let mail_to = mail::recipient(&self.state, &user).filter(|_| !no_mail);
+        let mail_to = mail::recipient(&self.state, &user, &groups).filter(|_| !no_mail);
         Invitee { user_name: user.user_name, display_name: user.display_name, groups, mail_to, invitation: None }
     }
 }
