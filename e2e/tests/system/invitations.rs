@@ -64,3 +64,14 @@ fn an_export_has_the_last_activity_on_any_broker() {
     wait("the session", || last_ms(&shop, "ann") > signed_in_ms);
     assert_eq!(last_ms(&shop, "bob"), None);
 }
+
+#[test]
+#[ignore = "interop"]
+fn users_are_imported_invited_and_exported_in_a_browser() {
+    let deployment = Deployment::start(binary(), 1);
+    let server = MailServer::start();
+    deployment.browser_script("invitations.js", &[]).run(|request: &str| match request.strip_prefix("read ") {
+        Some(to) => server.wait_for(to, "code=svi_").body.replace(['\r', '\n'], " "),
+        None => deployment.apply(&server.channel_yaml()).status.success().to_string(),
+    });
+}
