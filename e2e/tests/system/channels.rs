@@ -116,7 +116,7 @@ fn an_access_request_waits_for_a_dead_mail_server_and_reaches_each_owner_once() 
     assert!(mail.body.contains("Reason: Zürich Bcc: x@") && mail.body.contains("/console/requests"), "{mail:?}");
     deployment.wait_for_finding("mail to unknown@test.example was rejected: 550");
 
-    deployment.ok(&["request", "approve", "ann@test.example"]);
+    deployment.ok(&["request", "approve", "ann@test.example", "--for", "1h"]);
     server.wait_for("ann@test.example", "approved your access");
     assert_eq!(server.mails().iter().filter(|mail| mail.to.ends_with("@test.example")).count(), 2);
     assert_test(deployment, "mail", 0, "accepted");
