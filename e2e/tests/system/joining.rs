@@ -316,7 +316,9 @@ fn after_many_joins_have_expired_the_state_has_as_many_rows_as_before() {
         let described = deployment.ok(&["cluster", "snapshot", "inspect", text(&file)]);
         described.lines().skip_while(|line| !line.to_lowercase().starts_with("table")).collect::<Vec<_>>().join("\n")
     };
-    let before = wait_for("the rule to be stored", || Some(tables()).filter(|tables| tables.contains("join_rule")));
+    // The connector group is empty, which is recorded as an outage.
+    let is_settled = |tables: &String| tables.contains("join_rule") && tables.contains("open_alert");
+    let before = wait_for("the rule and the outage to be stored", || Some(tables()).filter(is_settled));
     std::thread::scope(|scope| {
         for _ in 0..4 {
             scope.spawn(|| {
