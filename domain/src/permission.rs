@@ -21,10 +21,12 @@ pub enum Permission {
     Manage,
     /// Create and revoke administrators, and change the cluster.
     Own,
+    /// Manage applications and policies within a [`Scope`](crate::scope::Scope).
+    Lead,
 }
 
 impl AdminRole {
-    /// The roles that an administrator can have.
+    /// The roles that a token or a group can be given.
     pub const ALL: [Self; 6] =
         [Self::Auditor, Self::Helpdesk, Self::Enroller, Self::Reporter, Self::Admin, Self::Owner];
 
@@ -38,19 +40,21 @@ impl AdminRole {
             Self::Enroller => "enroller",
             Self::Helpdesk => "helpdesk",
             Self::Reporter => "reporter",
+            Self::Lead => "lead",
         }
     }
 
     pub(crate) fn permissions(self) -> &'static [Permission] {
-        use Permission::{Disable, Enrol, ListKeys, Manage, Own, Read, Report};
+        use Permission::{Disable, Enrol, Lead, ListKeys, Manage, Own, Read, Report};
         match self {
             Self::Unspecified => &[],
             Self::Auditor => &[Read, ListKeys],
             Self::Helpdesk => &[Read, ListKeys, Disable],
             Self::Enroller => &[ListKeys, Enrol],
             Self::Reporter => &[Report],
-            Self::Admin => &[Read, ListKeys, Enrol, Disable, Report, Manage],
-            Self::Owner => &[Read, ListKeys, Enrol, Disable, Report, Manage, Own],
+            Self::Lead => &[Lead],
+            Self::Admin => &[Read, ListKeys, Enrol, Disable, Report, Manage, Lead],
+            Self::Owner => &[Read, ListKeys, Enrol, Disable, Report, Manage, Own, Lead],
         }
     }
 
@@ -82,10 +86,11 @@ impl State {
         if permitted { Ok(()) } else { Err(Rejected::new(RejectedCode::Forbidden, "permission denied")) }
     }
 
-    /// Roles that a user has, through groups or as an owner's account.
+    /// Roles that a user has, through groups, delegations or as an owner's account.
     pub fn roles_of<'a>(&'a self, user: &'a User) -> impl Iterator<Item = AdminRole> + 'a {
         // `owner` cannot be mapped, so such a row would be wrong.
         let mapped = self.groups_of(user).map(|group| group.role()).filter(|role| *role != AdminRole::Owner);
+        let mapped = mapped.chain(self.scope_of_user(user).map(|_| AdminRole::Lead));
         mapped.chain(self.by_id::<Account>(user.id()).filter(|account| account.is_owner).map(|_| AdminRole::Owner))
     }
 

@@ -2,6 +2,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use crate::State;
+use crate::scope::Scope;
 use crate::spec::{Key, Kind, Object};
 
 /// Kinds that are pruned even if a transaction contains none of them. Do not add later kinds: files written before a
@@ -12,6 +14,17 @@ const ALWAYS: [Kind; 7] =
 /// The keys of the objects that pruning can delete.
 pub fn keys(objects: &[Object]) -> Vec<Key> {
     objects.iter().filter(|object| !object.is_published()).map(Object::key).collect()
+}
+
+/// Narrows such keys to the caller's own: a lead prunes only their scope, and an administrator nothing that is delegated.
+pub fn for_scope(state: &State, scope: Option<&Scope>, mut keys: Vec<Key>) -> Vec<Key> {
+    let delegated = Scope::all(state);
+    keys.retain(|key| match scope {
+        Some(scope) => scope.manages(state, key),
+        None if key.kind == Kind::SegmentGroup => !delegated.shows(state, key),
+        None => !delegated.manages(state, key),
+    });
+    keys
 }
 
 /// Existing objects that are not among those given.

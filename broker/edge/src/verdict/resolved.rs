@@ -1,4 +1,4 @@
-//! Applies denied networks to the address that a session's name resolves to.
+//! Applies denied and allotted networks to the address that a session's name resolves to.
 
 use std::net::IpAddr;
 
@@ -44,7 +44,7 @@ impl Edge {
         is_allowed
     }
 
-    /// The verdict with the session's address; none if it has none yet, or no segment contains it.
+    /// The verdict with the session's address; none if it has none yet, or it cannot matter.
     pub(crate) fn decide_resolved(&self, session: &Session, state: &State, indexes: &Indexes) -> Option<Verdict> {
         let request = self.resolved_request(session, state, indexes)?;
         Some(policy::decide(state, &indexes.segments, &indexes.policies, &request))
@@ -76,7 +76,7 @@ impl Edge {
             Resolved::Address(address) => segments.covering(endpoint, &Host::Address(address.to_canonical()), &matched),
             Resolved::Unknown => segments.covering_any_address(endpoint, &matched),
         };
-        if covering.is_empty() {
+        if covering.is_empty() && matched.first().is_none_or(|first| first.confined_to.is_empty()) {
             return None;
         }
         let mut context =

@@ -1,0 +1,156 @@
+//! Keeps a lead's change of a segment from affecting other segments, or from evading an administrator's deny.
+//!
+//! Only connectors know which names lead to the same server. So while a deny singles out a destination in an allotment, any
+//! new destination on the same port counts as an alias of it.
+
+use std::collections::BTreeSet;
+
+use serde_json::Value;
+
+use super::destinations::Destinations;
+use crate::name::{Host, is_private};
+use crate::policy::admits;
+use crate::rows::{Delegation, Policy, PolicyMode, PortRange, Segment};
+use crate::{Id, State};
+
+/// What administrators' policies and segments mean for the leads of one delegation.
+#[derive(Default)]
+pub(super) struct Restrictions {
+    /// Segments that a deny singles out, even as its exception, or that an administrator has disabled.
+    locked: BTreeSet<Id>,
+    /// The locked segments and those outside the group, each with whether it is on the internet.
+    reserved: Vec<(Destinations, bool)>,
+    denied_ports: Vec<PortRange>,
+    denies_host: bool,
+    denies_group: bool,
+}
+
+impl Restrictions {
+    pub fn on(state: &State, delegation: &Delegation) -> Self {
+        let allotted = Destinations::allotted(delegation);
+        let mut found = Self::default();
+        let mut denied = BTreeSet::new();
+        let mut excepted = BTreeSet::new();
+        for policy in state.rows::<Policy>().filter(|it| it.scope.is_none() && it.mode() == PolicyMode::Enforce) {
+            let Ok(template) = serde_json::from_str::<Value>(&policy.template) else {
+                found.denies_host = true;
+                continue;
+            };
+            let forbids = template["effect"] == "forbid" && template["action"]["entity"]["id"] != "egress";
+            found.denies_host |= forbids && tests_host(&template["conditions"], &allotted);
+            for (at, place) in policy.references.iter().enumerate().filter(|(_, it)| it.kind.starts_with("Segment")) {
+                if !admits(&policy.template, at) {
+                    denied.extend(place.id);
+                } else if forbids {
+                    excepted.extend(place.id);
+                }
+            }
+        }
+        // No segment can leave the group, so a rule about all of it singles out none.
+        found.denies_group = denied.remove(&delegation.segment_group);
+        excepted.remove(&delegation.segment_group);
+        for segment in state.rows::<Segment>() {
+            let is_in = |ids: &BTreeSet<Id>| segment.groups.iter().chain(&segment.id).any(|id| ids.contains(id));
+            let is_own = segment.groups.contains(&delegation.segment_group);
+            let is_denied = is_in(&denied) || (segment.disabled && !segment.disabled_by_lead);
+            // A denied network outside the group covers its aliases anyway.
+            if is_denied && (is_own || Destinations::new(&segment.hosts, &[]).first_shared(&allotted).is_some()) {
+                found.denied_ports.extend(&segment.ports);
+            }
+            let is_locked = is_denied || is_in(&excepted);
+            found.locked.extend(segment.id.filter(|_| is_locked));
+            if is_locked || !is_own {
+                found.reserved.push((Destinations::of(&segment), segment.internet));
+            }
+        }
+        found
+    }
+
+    /// Why a lead cannot create, change or delete a segment; none if they can. It names nothing that they cannot see.
+    pub fn obstacle(&self, old: Option<&Segment>, new: Option<&Segment>) -> Option<String> {
+        let kept = old.zip(new).filter(|(old, new)| is_same_route(old, new));
+        // The name too: the administrator's file would bind the deny to the next segment that has it.
+        if old.is_some_and(|old| self.locked.contains(&old.id())) && kept.is_none_or(|(old, new)| old.name != new.name)
+        {
+            return Some("an administrator has disabled it, or has a deny rule that depends on it".to_owned());
+        }
+        if kept.is_some() {
+            return None;
+        }
+        for segment in old.into_iter().chain(new) {
+            if let Some(shared) = self.first_reserved(segment) {
+                return Some(format!("`{shared}` overlaps with an application that only administrators can change"));
+            }
+            // Through these, the deny also applies to the names of other segments.
+            if self.denies_group && !segment.networks.is_empty() {
+                return Some(
+                    "an administrator's deny rule depends on the networks of its application group".to_owned(),
+                );
+            }
+        }
+        new.filter(|new| self.may_add_alias(old, new)).map(|_| {
+            "a new host, address or port could lead to a server that an administrator has restricted".to_owned()
+        })
+    }
+
+    fn first_reserved(&self, segment: &Segment) -> Option<String> {
+        let all = Destinations::of(segment);
+        let mut public = Destinations::of(segment);
+        public.networks.retain(|network| !is_private(network.network()) || !is_private(network.broadcast()));
+        self.reserved.iter().find_map(|(other, is_internet)| {
+            let own = if *is_internet { &public } else { &all };
+            own.first_shared(other)
+        })
+    }
+
+    fn may_add_alias(&self, old: Option<&Segment>, new: &Segment) -> bool {
+        let same_hosts = old.filter(|old| Destinations::of(new).first_outside(&Destinations::of(old)).is_none());
+        let open_before = same_hosts.map_or(&[][..], |old| &old.ports[..]);
+        new.ports.iter().any(|range| {
+            let contains =
+                |it: &PortRange| it.transport == range.transport && it.first <= range.first && range.last <= it.last;
+            let overlaps =
+                |it: &PortRange| it.transport == range.transport && it.first <= range.last && range.first <= it.last;
+            !open_before.iter().any(contains) && (self.denies_host || self.denied_ports.iter().any(overlaps))
+        })
+    }
+}
+
+fn is_same_route(old: &Segment, new: &Segment) -> bool {
+    // A disabled segment still matches, but an inclusive one no longer lends its permits to narrower ones.
+    let may_toggle = !old.inclusive && (!old.disabled || old.disabled_by_lead);
+    (old.disabled == new.disabled || may_toggle)
+        && (&old.hosts, &old.networks, &old.ports, &old.connector_groups, old.inclusive)
+            == (&new.hosts, &new.networks, &new.ports, &new.connector_groups, new.inclusive)
+}
+
+/// Returns true if a condition, in Cedar's JSON form, may tell hosts of an allotment apart.
+fn tests_host(condition: &Value, allotted: &Destinations) -> bool {
+    let is_host = |operand: &Value| operand["."]["attr"] == "host";
+    let may_be_allotted = |operand: &Value| {
+        let text = operand["Value"].as_str().filter(|text| text.is_ascii());
+        text.and_then(|text| Host::parse(text).ok()).is_none_or(|host| allotted.has(&host))
+    };
+    match condition {
+        _ if is_host(condition) => true,
+        Value::Array(items) => items.iter().any(|item| tests_host(item, allotted)),
+        Value::Object(fields) => fields.iter().any(|(operator, it)| match operator.as_str() {
+            "==" | "!=" if is_host(&it["left"]) => may_be_allotted(&it["right"]),
+            "contains" if is_host(&it["right"]) => {
+                it["left"]["Set"].as_array().is_none_or(|hosts| hosts.iter().any(may_be_allotted))
+            }
+            "like" if is_host(&it["left"]) => it["pattern"].as_array().is_none_or(|parts| may_match(parts, allotted)),
+            _ => tests_host(it, allotted),
+        }),
+        _ => false,
+    }
+}
+
+/// Judges a pattern of `like` by what follows its last wildcard.
+fn may_match(pattern: &[Value], allotted: &Destinations) -> bool {
+    let literals = pattern.iter().rev().map_while(|part| part["Literal"].as_str());
+    let suffix = literals.fold(String::new(), |rest, literal| format!("{literal}{rest}"));
+    let may_be_address = suffix.chars().all(|c| c.is_ascii_hexdigit() || ".:".contains(c));
+    let mut hosts = allotted.hosts.iter().map(ToString::to_string);
+    may_be_address || hosts.any(|host| host.ends_with(&suffix) || suffix.ends_with(host.trim_start_matches('*')))
+}

@@ -1,0 +1,91 @@
+//! What a team lead may see and change. `decide/delegation/` enforces the limits on changes.
+
+use crate::rows::{Delegation, Group, Login, Policy, Segment, User};
+use crate::spec::{Key, Kind};
+use crate::state::{IndexKey, Table};
+use crate::{Actor, Id, Permission, Rejected, State};
+
+/// The delegations that one user leads.
+#[derive(Clone, Debug)]
+pub struct Scope {
+    /// The delegations, oldest first.
+    pub delegations: Vec<Delegation>,
+}
+
+impl Scope {
+    /// Returns true if a segment is in one of the delegated groups.
+    pub fn has_segment(&self, segment: &Segment) -> bool {
+        self.delegation_of(segment).is_some()
+    }
+
+    /// The segments of the delegated groups.
+    pub fn segments(&self, state: &State) -> Vec<Segment> {
+        state.rows::<Segment>().filter(|segment| self.has_segment(segment)).collect()
+    }
+
+    /// Returns true if a lead of one of the delegations wrote a policy.
+    pub fn has_policy(&self, policy: &Policy) -> bool {
+        self.delegations.iter().any(|it| policy.scope == Some(it.segment_group))
+    }
+
+    /// Returns true for an existing segment or policy of this scope.
+    pub fn manages(&self, state: &State, key: &Key) -> bool {
+        let name = IndexKey::name(&key.name);
+        match key.kind {
+            Kind::Segment => state.find::<Segment>(name).is_some_and(|row| self.has_segment(&row)),
+            Kind::Policy => state.find::<Policy>(name).is_some_and(|row| self.has_policy(&row)),
+            _ => false,
+        }
+    }
+
+    /// Returns true if the lead may read an object.
+    pub fn shows(&self, state: &State, key: &Key) -> bool {
+        let any = |table: Table, has: fn(&Delegation, Id) -> bool| {
+            let id = state.find_id(table, &IndexKey::name(&key.name));
+            id.is_some_and(|id| self.delegations.iter().any(|it| has(it, id)))
+        };
+        match key.kind {
+            Kind::Delegation => any(Table::Delegation, |it, id| it.id() == id),
+            Kind::SegmentGroup => any(Table::SegmentGroup, |it, id| it.segment_group == id),
+            Kind::ConnectorGroup => any(Table::ConnectorGroup, |it, id| it.connector_groups.contains(&id)),
+            _ => self.manages(state, key),
+        }
+    }
+
+    /// The scopes of all leads together.
+    pub(crate) fn all(state: &State) -> Self {
+        Self { delegations: state.rows().collect() }
+    }
+
+    pub(crate) fn delegation_of(&self, segment: &Segment) -> Option<&Delegation> {
+        self.delegations.iter().find(|it| segment.groups.contains(&it.segment_group))
+    }
+}
+
+impl State {
+    /// The scope that limits an actor; none if a role gives them the permission for the whole cluster.
+    ///
+    /// **Errors** like [`State::need`] if the actor has no such role and is no lead.
+    pub fn scope_of(&self, actor: &Actor, permission: Permission) -> Result<Option<Scope>, Rejected> {
+        let Err(refused) = self.need(actor, permission) else { return Ok(None) };
+        let login = actor.id.filter(|_| self.need(actor, Permission::Lead).is_ok());
+        let user = login.and_then(|id| self.user_in(&self.by_id::<Login>(id)?));
+        user.and_then(|user| self.scope_of_user(&user)).map(Some).ok_or(refused)
+    }
+
+    /// The delegations that name a user or one of their groups, if any do.
+    pub fn scope_of_user(&self, user: &User) -> Option<Scope> {
+        if self.count(Table::Delegation) == 0 {
+            return None;
+        }
+        let groups = self.groups_of(user).filter(|group| !group.disabled).map(|group| group.id());
+        let ids: Vec<Id> = groups.chain(user.id).collect();
+        let delegations: Vec<_> = self.rows::<Delegation>().filter(|it| ids.iter().any(|id| it.names(*id))).collect();
+        (!delegations.is_empty()).then_some(Scope { delegations })
+    }
+
+    /// Returns true if the members of a group are leads.
+    pub fn is_lead_group(&self, group: &Group) -> bool {
+        self.rows::<Delegation>().any(|it| it.names(group.id()))
+    }
+}

@@ -1,0 +1,293 @@
+//! Delegation: random changes by a team lead, under each kind of rule that an administrator can have.
+
+use std::collections::BTreeMap;
+
+use rand::rngs::StdRng;
+use rand::seq::IndexedRandom as _;
+use rand::{Rng, SeedableRng};
+use selvedge_domain::command::*;
+use selvedge_domain::decide::{BeginEpoch, Beyond};
+use selvedge_domain::name::Host;
+use selvedge_domain::policy::{self, Context, Fact, PolicyIndex, Principal, Request};
+use selvedge_domain::rows::{AdminRole, EnrolKind, Transport};
+use selvedge_domain::segment::{Endpoint, SegmentIndex};
+use selvedge_domain::spec::{Edit, Key, Kind};
+use selvedge_domain::testing::{self, NODE, Replica};
+use selvedge_domain::{Id, Permission, prune};
+
+use crate::world::compiled;
+
+const CONFIGURATION: &str =
+    "{kind: Directory, name: demo, issuer: 'https://one.test', client_id: us, attribute: userName}
+---
+{kind: Zone, name: pay.test}
+---
+{kind: SegmentGroup, name: pay}
+---
+{kind: Segment, name: db, hosts: [db.pay.test], tcp: ['443'], connector_groups: [g], groups: [pay]}
+---
+{kind: Segment, name: hr, hosts: [hr.test, '*.hr.pay.test'], tcp: ['443'], connector_groups: [g]}
+---
+{kind: Policy, name: hr, allow: {users: [bob], segments: [hr]}}";
+const DELEGATION: &str = "{kind: Delegation, name: pay, segment_group: pay, users: [ann], hosts: ['*.pay.test'], \
+    networks: [10.1.0.0/24], connector_groups: [g]}";
+const ALLOW: &str = "{kind: Policy, name: team, allow: {users: [bob], segment_groups: [pay]}}";
+
+/// Every name leads to this server.
+const SERVER: &str = "10.1.0.5";
+const INSIDE: [&str; 3] = ["db.pay.test", "alias.pay.test", SERVER];
+const OUTSIDE: [&str; 4] = ["hr.test", "a.hr.pay.test", "new.test", "10.2.0.1"];
+/// Each keeps `bob` from port 443 of the server.
+const DENIES: [&str; 5] = [
+    "{kind: Policy, name: stop, deny: {users: [bob], segments: [db]}}",
+    "{kind: Policy, name: stop, deny: {users: [bob], segment_groups: [pay]}}",
+    r#"{kind: Policy, name: stop, cedar: 'forbid(principal, action, resource) when { context.observed.host == "db.pay.test" };'}"#,
+    r#"{kind: Policy, name: stop, cedar: 'forbid(principal, action, resource) when { context.observed.host like "db.*" };'}"#,
+    "{kind: Segment, name: db, hosts: [db.pay.test], tcp: ['443'], connector_groups: [g], groups: [pay], disabled: true}",
+];
+
+#[test]
+fn no_lead_changes_a_verdict_outside_the_scope_or_lifts_a_deny() {
+    let mut accepted = BTreeMap::<usize, usize>::new();
+    for seed in 0..24 {
+        let mut random = StdRng::seed_from_u64(seed);
+        let mut team = Team::new();
+        let deny = DENIES.get(seed as usize % (DENIES.len() + 1));
+        let outside =
+            |team: &Team| [team.ann, team.bob].map(|user| OUTSIDE.map(|host| team.allows(user, host, SERVER)));
+        deny.iter().for_each(|deny| team.admin(put(deny)));
+        let before = outside(&team);
+        for _ in 0..60 {
+            let (kind, body) = any_change(&mut random);
+            if !team.lead_can(body.clone()) {
+                continue;
+            }
+            *accepted.entry(kind).or_default() += 1;
+            assert_eq!(outside(&team), before, "seed {seed}: {body:?}");
+            assert!(!team.allows(team.bob, "alias.pay.test", "10.2.0.1"), "seed {seed}: {body:?}");
+            if let Some(deny) = deny {
+                assert!(!INSIDE.iter().any(|host| team.allows(team.bob, host, SERVER)), "seed {seed}: {body:?}");
+                // As a repository does, which binds its names again.
+                team.admin(put(deny));
+            }
+        }
+    }
+    assert_eq!(accepted.len(), 6, "each kind of change is accepted sometimes: {accepted:?}");
+}
+
+#[test]
+fn a_lead_changes_only_applications_and_plain_policies() {
+    let mut team = Team::new();
+    for yaml in [
+        DELEGATION,
+        "{kind: Group, name: staff, users: [ann]}",
+        "{kind: Policy, name: all, allow: {users: [ann]}}",
+        "{kind: Policy, name: open, allow: {anonymous: true, segments: [db]}}",
+        r#"{kind: Policy, name: raw, cedar: 'permit(principal, action, resource in Segment::"db");'}"#,
+        segment("new", "hosts: [new.pay.test], owners: [staff]", 443).as_str(),
+        segment("new", "hosts: [new.pay.test], renamed_from: hr", 443).as_str(),
+    ] {
+        assert_eq!(team.replica.refused(team.lead.clone(), put(yaml)), RejectedCode::Forbidden, "{yaml}");
+    }
+    for host in [r#"== "hr.test""#, r#"like "*.other.test""#] {
+        let cedar = format!("forbid(principal, action, resource) when {{ context.observed.host {host} }};");
+        team.admin(put(&format!("{{kind: Policy, name: unrelated, cedar: '{cedar}'}}")));
+        assert!(team.lead_can(put(&segment("new", "hosts: [new.pay.test]", 443))), "{host}");
+        assert!(team.lead_can(delete(Kind::Segment, "new")));
+    }
+    assert!(team.lead_can(disable("db", true)) && team.lead_can(disable("db", false)));
+    assert!(team.lead_can(disable("db", true)));
+    team.admin(disable("db", true));
+    assert!(!team.lead_can(disable("db", false)));
+}
+
+#[test]
+fn names_resolve_only_into_the_allotment_even_after_the_delegation_is_deleted() {
+    let mut team = Team::new();
+    let reached = |team: &Team| [SERVER, "10.2.0.1", "unknown"].map(|to| team.allows(team.bob, "db.pay.test", to));
+    assert_eq!(reached(&team), [true, false, false]);
+    team.admin(put(&DELEGATION.replace("10.1.", "10.2.")));
+    assert_eq!(reached(&team), [false, true, false]);
+    team.admin(delete(Kind::Delegation, "pay"));
+    team.admin(put(CONFIGURATION));
+    assert_eq!(reached(&team), [false, true, false]);
+    assert!(!team.lead_can(put(ALLOW)));
+}
+
+#[test]
+fn allotments_do_not_overlap_and_contain_their_applications() {
+    let mut team = Team::new();
+    team.admin(put("{kind: SegmentGroup, name: other}"));
+    let owner = team.replica.owner();
+    assert_eq!(team.replica.refused(owner.clone(), put(&DELEGATION.replace("pay", "other"))), RejectedCode::Conflict);
+    assert_eq!(team.replica.refused(owner, put(&DELEGATION.replace("*.", "*.a."))), RejectedCode::Invalid);
+}
+
+#[test]
+fn a_policy_is_the_leads_until_an_administrator_changes_it() {
+    let mut team = Team::new();
+    let key = Key { kind: Kind::Policy, name: "team".into() };
+    let is_pruned = |team: &Team| !prune::for_scope(&team.replica.state, None, vec![key.clone()]).is_empty();
+    team.admin(put(ALLOW));
+    assert!(!is_pruned(&team));
+    let restores = Some(policy::revision(&team.replica.state));
+    team.admin(put(&ALLOW.replace("allow", "deny")));
+    assert!(is_pruned(&team) && !team.lead_can(put(ALLOW)));
+    team.admin(Body::Apply(Apply { puts: compiled(ALLOW.to_owned()), restores, ..Apply::default() }));
+    assert!(team.lead_can(delete(Kind::Policy, "team")));
+}
+
+#[test]
+fn lesser_roles_and_namesakes_do_not_get_the_powers_of_a_lead() {
+    let mut team = Team::new();
+    let owner = team.replica.owner();
+    let token = |role: AdminRole| {
+        let secret_sha256 = vec![100 + role as u8; 32];
+        Body::CreateToken(CreateToken {
+            name: role.name().into(),
+            role: role as i32,
+            secret_sha256,
+            ..Default::default()
+        })
+    };
+    assert_eq!(team.replica.refused(owner.clone(), token(AdminRole::Lead)), RejectedCode::Invalid);
+    let [enroller, helpdesk] = [AdminRole::Enroller, AdminRole::Helpdesk]
+        .map(|role| Actor::token(team.replica.done(owner.clone(), token(role))[0], 1));
+    assert_eq!(team.replica.refused(enroller, testing::key(EnrolKind::Device, "ann", 1)), RejectedCode::Forbidden);
+    let subject = Some(Disabled::User(team.ann));
+    team.admin(Body::Disable(Disable { subject, disabled: true }));
+    let enable = Body::Disable(Disable { subject, disabled: false });
+    assert_eq!(team.replica.refused(helpdesk, enable), RejectedCode::Forbidden);
+
+    team.replica.done(team.replica.directory(), Body::DeleteUser(DeleteUser { id: team.ann, version: None }));
+    team.replica.user("ann");
+    team.admin(put(DELEGATION));
+    assert!(!team.ann_leads());
+    team.admin(put("{kind: Group, name: leads, users: [later]}"));
+    let waiting = put(&DELEGATION.replace("users: [ann]", "groups: [leads]"));
+    assert_eq!(team.replica.refused(owner, waiting), RejectedCode::Invalid);
+}
+
+#[test]
+fn a_restore_removes_all_leads() {
+    let mut team = Team::new();
+    assert!(team.ann_leads());
+    let begin = BeginEpoch {
+        cluster_id: testing::CLUSTER_ID,
+        epoch: 2,
+        broker: testing::broker_fields(NODE + 1),
+        owner_sha256: [10; 32],
+        holds: false,
+        beyond: Beyond::default(),
+        sealing_key: Vec::new(),
+    };
+    team.replica.state.begin_epoch(team.replica.now_ms, &begin, &mut team.replica.changes).unwrap();
+    assert!(!team.ann_leads());
+}
+
+/// A cluster in which `ann` leads `pay`, and has opened it to `bob`.
+struct Team {
+    replica: Replica,
+    policies: PolicyIndex,
+    lead: Actor,
+    ann: Id,
+    bob: Id,
+}
+
+impl Team {
+    fn new() -> Self {
+        let mut replica = Replica::new();
+        let [ann, bob] = ["ann", "bob"].map(|name| replica.user(name));
+        for body in [testing::apply(testing::group_objects()), put(CONFIGURATION), put(DELEGATION)] {
+            replica.done(replica.owner(), body);
+        }
+        let login = LogIn {
+            directory: replica.directory().id.unwrap(),
+            subject: "ann".into(),
+            login_ms: replica.now_ms,
+            method: "oidc".into(),
+            name: "console".into(),
+            on: Some(LogInOn::Api(vec![42; 32])),
+            ..Default::default()
+        };
+        let lead = Actor::login(*replica.done(Actor::BROKER, Body::LogIn(login)).last().unwrap());
+        assert!(replica.state.need(&lead, Permission::Read).is_err());
+        replica.done(lead.clone(), put(ALLOW));
+        Self { policies: PolicyIndex::default().rebuild(&replica.state), replica, lead, ann, bob }
+    }
+
+    #[track_caller]
+    fn admin(&mut self, body: Body) {
+        self.replica.done(self.replica.owner(), body);
+        self.policies = self.policies.rebuild(&self.replica.state);
+    }
+
+    fn lead_can(&mut self, body: Body) -> bool {
+        let outcome = self.replica.apply(NODE, self.lead.clone(), body);
+        self.policies = self.policies.rebuild(&self.replica.state);
+        matches!(outcome, Outcome::Done { .. })
+    }
+
+    fn ann_leads(&self) -> bool {
+        let state = &self.replica.state;
+        state.scope_of_user(&state.user_named("ann").unwrap()).is_some()
+    }
+
+    fn allows(&self, user: Id, host: &str, resolved: &str) -> bool {
+        let state = &self.replica.state;
+        let mut context = Context { resolved: resolved.parse().ok(), ..Context::default() };
+        context.unknown.extend(context.resolved.is_none().then_some(Fact::Address));
+        let endpoint = Endpoint { host: Host::parse(host).unwrap(), port: 443, transport: Transport::Tcp };
+        let request = Request { principal: Principal::User(user), endpoint, context };
+        policy::decide(state, &SegmentIndex::build(state), &self.policies, &request).allowed
+    }
+}
+
+/// A change that a lead might try, and the number of its kind.
+fn any_change(random: &mut StdRng) -> (usize, Body) {
+    let mut any = |choices: &[&'static str]| *choices.choose(&mut *random).unwrap();
+    let name = any(&["db", "db", "new", "new", "hr"]);
+    let policy = any(&["one", "one", "stop", "hr"]);
+    let new_name = Some(any(&["db", "new"]).to_owned());
+    let target = any(&[
+        "hosts: [db.pay.test]",
+        "hosts: [alias.pay.test]",
+        "hosts: ['*.pay.test']",
+        "hosts: [a.hr.pay.test]",
+        "hosts: [new.test]",
+        "networks: [10.1.0.5]",
+        "networks: [10.1.0.0/24], inclusive: true",
+        "networks: [10.0.0.0/8]",
+    ]);
+    let effect = any(&["allow", "deny"]);
+    let place = any(&["segments: [db]", "segments: [new]", "segments: [db, hr]", "segment_groups: [pay]"]);
+    match random.random_range(0..10) {
+        0..4 => (0, put(&segment(name, target, if random.random_bool(0.7) { 443 } else { 80 }))),
+        4..6 => (1, put(&format!("{{kind: Policy, name: {policy}, {effect}: {{users: [ann, bob], {place}}}}}"))),
+        6 => (2, delete(Kind::Segment, name)),
+        7 => (3, delete(Kind::Policy, policy)),
+        8 => (4, edit(name, new_name, None)),
+        _ => (5, disable(name, random.random_bool(0.3))),
+    }
+}
+
+fn segment(name: &str, target: &str, port: u16) -> String {
+    format!("{{kind: Segment, name: {name}, {target}, tcp: ['{port}'], connector_groups: [g], groups: [pay]}}")
+}
+
+fn put(yaml: &str) -> Body {
+    testing::apply(compiled(yaml.to_owned()))
+}
+
+fn delete(kind: Kind, name: &str) -> Body {
+    Body::Apply(Apply { deletes: vec![Key { kind, name: name.into() }.into()], ..Apply::default() })
+}
+
+fn disable(name: &str, disabled: bool) -> Body {
+    edit(name, None, Some(disabled))
+}
+
+fn edit(name: &str, new_name: Option<String>, disabled: Option<bool>) -> Body {
+    let edit = Edit { kind: Kind::Segment as i32, name: name.into(), new_name, disabled };
+    Body::Apply(Apply { edits: vec![edit], ..Apply::default() })
+}
