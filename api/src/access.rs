@@ -263,6 +263,9 @@ pub struct CallerView {
     pub kind: String,
     /// Administrator roles; empty for an ordinary user.
     pub roles: Vec<String>,
+    /// For a team lead: the application groups to which their changes are limited.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub scopes: Vec<String>,
     /// When the sign-in or token expires, if it does.
     pub expires_ms: Option<u64>,
     /// Trust domain of the cluster.

@@ -9,6 +9,7 @@ use axum::http::request::Parts;
 use axum::http::{HeaderMap, Method, header};
 use selvedge_broker_audit::{AdminChange, clipped};
 use selvedge_domain::rows::{AdminRole, Directory, Login, Token, User};
+use selvedge_domain::scope::Scope;
 use selvedge_domain::state::IndexKey;
 use selvedge_domain::{Actor, ActorKind, Asker, Credential, Id, Permission, RejectedCode, State};
 use selvedge_proto::places::{Place, prefix};
@@ -37,6 +38,10 @@ pub enum Need {
     /// Like [`Need::Permission`], but also served by a broker that has lost contact with the cluster, to help diagnose
     /// it.
     PermissionWhenCutOff(Permission),
+    /// Like [`Need::Permission`], or the login of a team lead: the handler limits its response to the lead's scope.
+    PermissionOrLead(Permission),
+    /// Like [`Need::PermissionOrLead`], but also served by a broker that has lost contact with the cluster.
+    PermissionOrLeadWhenCutOff(Permission),
     /// A directory's token.
     Directory,
     /// An administrator's token, or the login of any user: the handler decides what the caller may see and do.
@@ -56,6 +61,8 @@ pub(crate) struct Caller {
     pub id: Id,
     /// The directory, if the caller is one.
     pub directory: Option<Id>,
+    /// The caller's delegations, if this route admitted them only as a team lead.
+    pub scope: Option<Scope>,
     /// Source address.
     pub source: SocketAddr,
     /// The caller's slot for an open request. Held until all work on the request has ended, even if the caller
@@ -121,7 +128,8 @@ pub(crate) async fn admit(
         context.limiter.peek(strangers, Instant::now()).map_err(rate)?;
     }
     // Until its first lease after a start, this broker's state may be older than what it served before.
-    let may_be_old = matches!(need, Need::PermissionWhenCutOff(_)) && context.cluster.lease().end_ms() > 0;
+    let may_be_old = matches!(need, Need::PermissionWhenCutOff(_) | Need::PermissionOrLeadWhenCutOff(_))
+        && context.cluster.lease().end_ms() > 0;
     if !may_be_old && !fresh(context).await {
         let detail = "this broker has lost contact with the cluster and may miss revocations; try another broker";
         return Err(refused("stale", Problem::unavailable("stale", detail)));
@@ -142,7 +150,7 @@ pub(crate) async fn admit(
         taken => taken,
     };
     let place = place.map_err(|(reason, retry_after_s)| refused(reason, Problem::too_many(retry_after_s)))?;
-    let caller = known.caller(credential, source, Arc::new(place));
+    let mut caller = known.caller(credential, source, Arc::new(place));
     let fits = match need {
         Need::Nothing => true,
         Need::Permission(needed) | Need::PermissionWhenCutOff(needed) => {
@@ -155,6 +163,19 @@ pub(crate) async fn admit(
                     ));
                 }
                 permitted => permitted.is_ok(),
+            }
+        }
+        Need::PermissionOrLead(needed) | Need::PermissionOrLeadWhenCutOff(needed) => {
+            let state = context.cluster.state();
+            match state.scope_of(&caller.actor, needed) {
+                Ok(scope) => {
+                    caller.scope = scope;
+                    true
+                }
+                Err(gone) if gone.code == RejectedCode::Unauthenticated => {
+                    return Err(refused("credential", invalid_credential(&state, &caller.credential)));
+                }
+                Err(_) => false,
             }
         }
         Need::Directory => caller.directory.is_some(),
@@ -174,7 +195,10 @@ pub(crate) async fn admit(
     };
     context.audit.note_change(record).await;
     let needed = match need {
-        Need::Permission(needed) | Need::PermissionWhenCutOff(needed) => {
+        Need::Permission(needed)
+        | Need::PermissionWhenCutOff(needed)
+        | Need::PermissionOrLead(needed)
+        | Need::PermissionOrLeadWhenCutOff(needed) => {
             let roles = AdminRole::ALL.into_iter().filter(|role| role.permits(needed)).map(AdminRole::name);
             format!("this requires one of the roles {}", roles.collect::<Vec<_>>().join(", "))
         }
@@ -258,7 +282,7 @@ impl Known {
                 (Actor::directory(id, directory.generation), id, directory.name, Some(id))
             }
         };
-        Caller { actor, credential, name, id, directory, source, _place: place }
+        Caller { actor, credential, name, id, directory, scope: None, source, _place: place }
     }
 }
 

@@ -33,7 +33,8 @@ struct ClusterStatus {
     connectors: Option<usize>,
     connectors_online: Option<usize>,
     applications: Option<usize>,
-    problems: Vec<String>,
+    /// Missing for a team lead.
+    problems: Option<Vec<String>>,
 }
 
 /// Prints what is known even if one part fails, since that is when people ask.
@@ -103,7 +104,13 @@ async fn cluster_status(client: &Client) -> anyhow::Result<ClusterStatus> {
         object::list(client, Kind::Segment)
     );
     let view = view?;
-    let (findings, _) = health?;
+    let problems = match health {
+        Ok((findings, _)) => Some(findings.iter().map(|finding| finding.message.clone()).collect()),
+        Err(error) => match super::delegation::led_groups(client).await {
+            Ok(groups) if !groups.is_empty() => None,
+            _ => return Err(error),
+        },
+    };
     let connectors = connectors.ok().map(|list| list.connectors);
     Ok(ClusterStatus {
         name: view.trust_domain.clone(),
@@ -113,16 +120,17 @@ async fn cluster_status(client: &Client) -> anyhow::Result<ClusterStatus> {
         connectors: connectors.as_ref().map(|rows| rows.iter().filter(|row| !row.machine.revoked).count()),
         connectors_online: connectors.map(|rows| rows.iter().filter(|row| row.machine.up).count()),
         applications: applications.ok().map(|list| list.objects.len()),
-        problems: findings.iter().map(|finding| finding.message.clone()).collect(),
+        problems,
     })
 }
 
 impl ClusterStatus {
     fn text(&self) -> String {
-        let health = match &self.problems[..] {
-            [] => "healthy".to_owned(),
-            [only] => format!("{only}; see `selvedge health`"),
-            several => format!("{} problems; see `selvedge health`", several.len()),
+        let health = match self.problems.as_deref() {
+            None => "not shown to team leads".to_owned(),
+            Some([]) => "healthy".to_owned(),
+            Some([only]) => format!("{only}; see `selvedge health`"),
+            Some(several) => format!("{} problems; see `selvedge health`", several.len()),
         };
         let lines = [
             ("cluster", format!("{} at {}", self.name, self.endpoint)),

@@ -8,14 +8,15 @@ use axum::http::StatusCode;
 use axum::response::Response;
 use selvedge_api::audit::{AuditLine, FoundList, StreamList, StreamView};
 use selvedge_api::problem::{Resume, StreamEnd};
-use selvedge_broker_audit::{Decision, FAILED};
+use selvedge_broker_audit::{Decision, FAILED, RecordFilter};
+use selvedge_domain::policy;
 use selvedge_storage::audit::{Record, StreamId};
 use serde::Deserialize;
 use serde_json::Value;
 use utoipa::{IntoParams, ToSchema};
 
-use super::events::lines;
-use super::names;
+use super::events::{ended, lines};
+use super::{leads, names};
 use crate::auth::Caller;
 use crate::input::Params;
 use crate::{Context, Problem};
@@ -54,6 +55,7 @@ pub(super) async fn tail(
     Params(tail): Params<Tail>,
 ) -> Result<Response, Problem> {
     const LAST: u64 = 100;
+    leads::refuse(caller.scope.as_ref(), tail.raw, "read the raw audit log")?;
     let journal = context.audit.journal().clone();
     let own = journal.stream();
     let stream: StreamId = match &tail.stream {
@@ -63,9 +65,18 @@ pub(super) async fn tail(
         }
     };
     let last = journal.durable_seq();
-    let limit = tail.limit.or(tail.from.is_none().then_some(LAST));
+    let state = context.cluster.state();
+    let mut revision = policy::revision(&state);
+    let mut filter = leads::record_filter(&state, &caller);
+    let mut limit = tail.limit.or(tail.from.is_none().then_some(LAST));
     let from = match tail.from {
         Some(from) => from.max(1),
+        None if stream == own && filter.is_some() => {
+            let first = first_of_last(&context, filter.clone(), last, limit.unwrap_or(LAST)).await?;
+            // The limit counts hidden records too.
+            limit = Some(last + 1 - first);
+            first
+        }
         // Another stream must be read to find its end, so start at its beginning.
         None if stream == own => (last + 1).saturating_sub(limit.unwrap_or(LAST)).max(1),
         None => 1,
@@ -73,8 +84,9 @@ pub(super) async fn tail(
     let opened = blocking(move || journal.reader_of_kept(stream, from)).await?;
     let mut reader = opened.map_err(|error| Problem::not_found(error.to_string()))?;
     let mut left = if tail.follow && tail.limit.is_none() { u64::MAX } else { limit.unwrap_or(u64::MAX) };
-    let cluster = context.cluster.clone();
+    let owned = (context.clone(), caller.clone());
     lines(&context, &caller, move |sender| async move {
+        let (context, caller) = owned;
         while left > 0 {
             let count = usize::try_from(left).unwrap_or(usize::MAX).min(BATCH_RECORDS_MAX);
             let read = blocking(move || {
@@ -90,9 +102,19 @@ pub(super) async fn tail(
                 }
             };
             left -= records.len() as u64;
-            let (end, state) = (records.is_empty(), cluster.state());
+            let (end, state) = (records.is_empty(), context.cluster.state());
+            if filter.is_some() {
+                if let Some(end) = ended(&context, &caller) {
+                    return Some(end);
+                }
+                if revision != policy::revision(&state) {
+                    revision = policy::revision(&state);
+                    filter = leads::record_filter(&state, &caller);
+                }
+            }
             for record in records {
-                if !sender.send(with_names(&state, line(&record, tail.raw))).await {
+                let Some(line) = shown(&state, filter.as_ref(), line(&record, tail.raw)) else { continue };
+                if !sender.send(line).await {
                     let resume = Some(Resume::Record(record.seq).into());
                     let error = "the client read too slowly".to_owned();
                     return Some(StreamEnd { error, code: "slow".to_owned(), resume });
@@ -104,6 +126,18 @@ pub(super) async fn tail(
         }
         None
     })
+}
+
+/// Where a lead's last `count` records begin in the current stream, which ends at `last`.
+async fn first_of_last(context: &Context, filter: Option<RecordFilter>, last: u64, count: u64) -> Result<u64, Problem> {
+    let journal = context.audit.journal().clone();
+    let own = journal.stream();
+    let limit = usize::try_from(count).unwrap_or(usize::MAX).min(super::ROWS_MAX);
+    let before = Some((own, last + 1));
+    let recent = selvedge_broker_audit::Query { filter, before, limit, until_ms: u64::MAX, ..Default::default() };
+    let scanned = selvedge_broker_core::background::scan(move || recent.run(&journal)).await;
+    let found = scanned.map_err(|error| Problem::internal(&error))?.map_err(|error| Problem::internal(&error))?;
+    Ok(found.records.iter().rfind(|record| record.stream == own).map_or(last + 1, |record| record.seq))
 }
 
 pub(super) fn line(record: &Record, raw: bool) -> AuditLine {
@@ -120,8 +154,12 @@ pub(super) fn line(record: &Record, raw: bool) -> AuditLine {
     }
 }
 
-fn with_names(state: &selvedge_domain::State, line: AuditLine) -> AuditLine {
-    AuditLine { names: names::of(state, &line.record), ..line }
+/// What the caller may read of a record, with the names of the objects in that part.
+fn shown(state: &selvedge_domain::State, filter: Option<&RecordFilter>, mut line: AuditLine) -> Option<AuditLine> {
+    if let Some(filter) = filter {
+        line.record = filter.visible(line.record)?;
+    }
+    Some(AuditLine { names: names::of(state, &line.record), ..line })
 }
 
 fn body(record: &Record) -> Value {
@@ -171,6 +209,7 @@ pub(super) enum Outcome {
     responses((status = 200, body = FoundList)))]
 pub(super) async fn search(
     State(context): State<Arc<Context>>,
+    caller: Caller,
     Params(search): Params<SearchParams>,
 ) -> Result<Json<FoundList>, Problem> {
     let verdict = search.verdict.map(|verdict| match verdict {
@@ -189,6 +228,7 @@ pub(super) async fn search(
     };
     let query = selvedge_broker_audit::Query {
         user_ids: search.user.iter().flat_map(named).map(|id| format!("user/{id}")).collect(),
+        filter: leads::record_filter(&state, &caller),
         user: search.user,
         application: search.application,
         id: search.id,
@@ -201,7 +241,11 @@ pub(super) async fn search(
     };
     let listed = selvedge_broker_core::background::scan(move || {
         let found = query.run(context.audit.journal()).map_err(|error| Problem::internal(&error))?;
-        let records = found.records.iter().map(|record| with_names(&state, line(record, false))).collect();
+        let records = found
+            .records
+            .iter()
+            .filter_map(|record| shown(&state, query.filter.as_ref(), line(record, false)))
+            .collect();
         let next = found.next.map(|(stream, seq)| format!("{stream}/{seq}"));
         Ok(Json(FoundList { records, more: found.more, next }))
     });
@@ -233,10 +277,11 @@ pub(super) async fn streams(State(context): State<Arc<Context>>) -> Result<Json<
 }
 
 /// Finds the audit record of a decision by the ID of its session or denial.
-pub(super) async fn decision(context: &Context, id: String) -> Result<Option<Record>, Problem> {
+pub(super) async fn decision(context: &Context, caller: &Caller, id: String) -> Result<Option<Record>, Problem> {
     const RECORDS_MAX: usize = 100;
     let kind = Some("session.*".to_owned());
     let query = selvedge_broker_audit::Query {
+        filter: leads::record_filter(&context.cluster.state(), caller),
         id: Some(id),
         kind,
         until_ms: u64::MAX,

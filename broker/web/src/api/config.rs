@@ -1,5 +1,6 @@
 //! Configuration objects: zones, segments, groups, policies, receivers.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use axum::Json;
@@ -10,6 +11,7 @@ use selvedge_api::Verbatim;
 use selvedge_api::change::ChangedInfo;
 use selvedge_api::config::{ApplyAnswer, ApplyRequest, ManagedView, ObjectChange, ObjectList, Tests, Unresolved};
 use selvedge_domain::command::{Apply, ApplyDelete, ApplyPut, Body, CompiledPolicy};
+use selvedge_domain::scope::Scope;
 use selvedge_domain::spec::{self, Key, Kind, Object};
 use selvedge_domain::{State as Applied, mistakes, policy, prune};
 use serde::Deserialize;
@@ -21,7 +23,7 @@ use super::objects::{all, changed_by, of_kind};
 use super::preview::{self, Preview};
 use super::surprises::surprises;
 use super::unresolved::{misspelt, unresolved, unresolved_in, with_similar};
-use super::{channels, directories, receivers, revisions, sealing};
+use super::{channels, directories, leads, receivers, revisions, sealing};
 use crate::auth::Caller;
 use crate::change::Wanted;
 use crate::input::{Input, Params};
@@ -48,13 +50,18 @@ pub(super) struct Which {
 /// Lists configuration objects, in the format that `apply` accepts.
 #[utoipa::path(get, operation_id = "list_objects", path = "/api/v1/objects", tag = "configuration", params(Which),
     responses((status = 200, body = ObjectList), (status = 404, body = Problem)))]
-pub(super) async fn list(Seen(state): Seen, Params(which): Params<Which>) -> Result<Json<ObjectList>, Problem> {
+pub(super) async fn list(
+    Seen(state): Seen,
+    caller: Caller,
+    Params(which): Params<Which>,
+) -> Result<Json<ObjectList>, Problem> {
     // Reads whole tables, and earlier revisions one by one.
-    let listed = tokio::task::spawn_blocking(move || matching(state, which)).await;
+    let listed = tokio::task::spawn_blocking(move || matching(state, caller.scope.as_ref(), which)).await;
     listed.map_err(|error| Problem::internal(&error))?.map(Json)
 }
 
-fn matching(state: Arc<Applied>, which: Which) -> Result<ObjectList, Problem> {
+fn matching(state: Arc<Applied>, scope: Option<&Scope>, which: Which) -> Result<ObjectList, Problem> {
+    leads::refuse(scope, which.revision.is_some(), "read earlier revisions")?;
     let state = match which.revision {
         Some(number) => Arc::new(revisions::at(&state, number)?),
         None => state,
@@ -62,6 +69,11 @@ fn matching(state: Arc<Applied>, which: Which) -> Result<ObjectList, Problem> {
     let mut objects = of_kind(&state, which.kind);
     if which.kind.is_none() && !which.all_kinds {
         objects.retain(|object| object.key().kind <= Kind::JoinRule);
+    }
+    if let Some(scope) = scope {
+        // The full list has only what the lead can apply again.
+        let is_listed = if which.kind.is_some() { Scope::shows } else { Scope::manages };
+        objects.retain(|object| is_listed(scope, &state, &object.key()));
     }
     let name = which.name.map(|name| name.to_lowercase());
     if let Some(name) = name {
@@ -73,7 +85,10 @@ fn matching(state: Arc<Applied>, which: Which) -> Result<ObjectList, Problem> {
         });
     }
     let managed = |object: Key| Some(ManagedView { by: state.managed_by(&object)?, object });
+    let keys = prune::keys(&objects);
+    let prunable = BTreeSet::from_iter(prune::for_scope(&state, scope, keys.clone()));
     Ok(ObjectList {
+        delegated: keys.into_iter().filter(|key| !prunable.contains(key)).collect(),
         managed: objects.iter().map(Object::key).filter_map(managed).collect(),
         revision: policy::revision(&state),
         position: state.position().to_string(),
@@ -110,7 +125,8 @@ pub(super) async fn apply(
 ) -> Result<Response, Problem> {
     let dry_run = request.dry_run;
     let restores = rollback.restores.filter(|_| context.cluster.state().version() >= policy::CAUTIOUS_SINCE);
-    let applied = Arc::new(Apply { restores, ..prepare(&context, request, rollback.restores.is_some()).await? });
+    let applied =
+        Arc::new(Apply { restores, ..prepare(&context, &caller, request, rollback.restores.is_some()).await? });
     let mut attempt = 0;
     let (before, checked, done) = loop {
         let mut before = context.cluster.state();
@@ -127,7 +143,7 @@ pub(super) async fn apply(
         if dry_run || is_tested {
             match Preview::of(&context, &caller, before.clone(), command.clone(), dry_run).await {
                 Ok(preview) if dry_run => {
-                    return Ok(Json(rehearsed(&context, before, preview, applied).await?).into_response());
+                    return Ok(Json(rehearsed(&context, &caller, before, preview, applied).await?).into_response());
                 }
                 Ok(preview) => checked = preview.checked,
                 // A retry of a change that was made: the log knows its outcome.
@@ -142,7 +158,7 @@ pub(super) async fn apply(
             done => break (before, checked, done?),
         }
     };
-    let changed = if done.done.unchanged {
+    let mut changed = if done.done.unchanged {
         Vec::new()
     } else {
         let position = done.done.position;
@@ -157,7 +173,8 @@ pub(super) async fn apply(
     };
     let state = context.cluster.state();
     let revision = policy::revision(&state);
-    let Remarks { unresolved, warnings } = remarks(&context, before, state, applied, &changed).await?;
+    leads::limit_changes(caller.scope.as_ref(), &state, &mut changed);
+    let Remarks { unresolved, warnings } = remarks(&context, &caller, before, state, applied, &changed).await?;
     let ChangedInfo { position, enforced } = done.info(&context);
     let (tests, position) = (Tests::from(checked), Some(position));
     let answer =
@@ -168,12 +185,13 @@ pub(super) async fn apply(
 /// The answer to a dry run.
 async fn rehearsed(
     context: &Arc<Context>,
+    caller: &Caller,
     before: Arc<Applied>,
     preview: Preview,
     applied: Arc<Apply>,
 ) -> Result<ApplyAnswer, Problem> {
     let Preview { after, changed, checked, ends_sessions } = preview;
-    let Remarks { unresolved, warnings } = remarks(context, before, after.clone(), applied, &changed).await?;
+    let Remarks { unresolved, warnings } = remarks(context, caller, before, after.clone(), applied, &changed).await?;
     Ok(ApplyAnswer {
         revision: policy::revision(&after),
         dry_run: true,
@@ -195,6 +213,7 @@ struct Remarks {
 
 async fn remarks(
     context: &Arc<Context>,
+    caller: &Caller,
     before: Arc<Applied>,
     after: Arc<Applied>,
     applied: Arc<Apply>,
@@ -204,6 +223,7 @@ async fn remarks(
     let lifted = super::group_names::lifted_denies(&before, changed);
     let has_countries = context.edge.as_ref().is_none_or(|edge| edge.has_countries());
     let decider = context.decider.clone();
+    let scope = caller.scope.clone();
     let task = tokio::task::spawn_blocking(move || {
         let objects: Vec<&Object> = applied.puts.iter().filter_map(|put| put.object.as_ref()).collect();
         let mut found = unresolved_in(&after, objects.iter().copied());
@@ -213,6 +233,12 @@ async fn remarks(
             found.extend(unresolved(&after).into_iter().filter(|one| !known.contains(one)));
             found.sort();
             found.dedup();
+        }
+        if let Some(scope) = scope {
+            found.retain(|one| scope.manages(&after, &Key { kind: Kind::Policy, name: one.policy.clone() }));
+            // Leads can list groups but not users, and the other warnings can name any application or policy.
+            let (groups, others): (Vec<_>, Vec<_>) = found.into_iter().partition(|one| one.kind == "Group");
+            return Remarks { unresolved: [with_similar(&after, groups), others].concat(), warnings: overridden };
         }
         Remarks {
             unresolved: with_similar(&after, found),
@@ -229,18 +255,30 @@ async fn remarks(
 
 /// Turns a request into a command. Policies are compiled here, by this broker's engine; the log carries the result.
 /// A rollback may bring back values that were accepted at the time.
-pub(super) async fn prepare(context: &Context, request: ApplyRequest, is_rollback: bool) -> Result<Apply, Problem> {
+pub(super) async fn prepare(
+    context: &Context,
+    caller: &Caller,
+    request: ApplyRequest,
+    is_rollback: bool,
+) -> Result<Apply, Problem> {
+    leads::check_change(context, caller, &request, is_rollback).await?;
+    let scope = caller.scope.clone();
     // That takes a while.
     let (state, sealer) = (context.cluster.state(), context.secrets.clone());
     let built = tokio::task::spawn_blocking(move || {
-        let apply = build(&state, &sealer, request)?;
+        let apply = build(&state, &sealer, scope.as_ref(), request)?;
         let wrong: Vec<String> = apply.puts.iter().filter(|_| !is_rollback).filter_map(mistakes::of).collect();
         if wrong.is_empty() { Ok(apply) } else { Err(Problem::invalid(wrong.join("\n"))) }
     });
     built.await.map_err(|error| Problem::internal(&error))?
 }
 
-fn build(state: &Applied, sealer: &Secrets, mut request: ApplyRequest) -> Result<Apply, Problem> {
+fn build(
+    state: &Applied,
+    sealer: &Secrets,
+    scope: Option<&Scope>,
+    mut request: ApplyRequest,
+) -> Result<Apply, Problem> {
     // Host names are folded here and never in the log: other builds may have different Unicode tables.
     request.objects.iter_mut().for_each(Object::fold_hosts);
     sealing::check_keys(state, &mut request.objects)?;
@@ -249,7 +287,7 @@ fn build(state: &Applied, sealer: &Secrets, mut request: ApplyRequest) -> Result
     let managed_by = request.managed_by.map(super::managed::without_credentials);
     let mut apply = Apply { expect_revision, reason, managed_by, ..Apply::default() };
     if request.prune {
-        let there = prune::keys(&all(state));
+        let there = prune::for_scope(state, scope, prune::keys(&all(state)));
         let given: Vec<Key> = request.objects.iter().map(Object::key).collect();
         let missing = prune::missing(&there, &given);
         if let Some(doubt) = prune::doubt(&there, &missing).filter(|_| !request.dry_run && !request.confirm_deletes) {
@@ -291,7 +329,10 @@ fn build(state: &Applied, sealer: &Secrets, mut request: ApplyRequest) -> Result
         wrong.extend(prepared.err());
         apply.puts.push(put);
     }
-    wrong.extend(misspelt(state, &apply.puts));
+    // Corrections would name other teams' objects.
+    if scope.is_none() {
+        wrong.extend(misspelt(state, &apply.puts));
+    }
     if wrong.is_empty() { Ok(apply) } else { Err(Problem::invalid(wrong.join("\n"))) }
 }
 
@@ -358,7 +399,7 @@ mod tests {
     fn applied_objects_read_back_and_applying_them_again_changes_nothing() {
         let (mut state, actor) = new_cluster();
         let command = |state: &Applied, request| {
-            let body = Body::Apply(build(state, &Secrets::new(1, None), request).unwrap());
+            let body = Body::Apply(build(state, &Secrets::new(1, None), None, request).unwrap());
             Command::new(actor.clone(), NODE, None, body)
         };
         let first = command(&state, request(objects(), false));
@@ -391,8 +432,8 @@ mod tests {
                 ..Default::default()
             })
         };
-        let problem =
-            build(&state, &Secrets::new(1, None), request(vec![policy("one"), policy("two")], false)).unwrap_err();
+        let problem = build(&state, &Secrets::new(1, None), None, request(vec![policy("one"), policy("two")], false))
+            .unwrap_err();
         assert_eq!(problem.status, 422);
         assert!(problem.detail.contains("`one`") && problem.detail.contains("`two`"), "{}", problem.detail);
     }

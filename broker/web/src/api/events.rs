@@ -136,11 +136,19 @@ fn end(problem: &Problem, resume: Option<Id>) -> StreamEnd {
 }
 
 /// The last line for a client whose credential is no longer valid; none while it is.
-fn ended(context: &Context, caller: &Caller) -> Option<StreamEnd> {
+pub(super) fn ended(context: &Context, caller: &Caller) -> Option<StreamEnd> {
     let state = context.cluster.state();
     let void = caller.credential.actor(&state).as_ref() != Some(&caller.actor);
-    if !void && state.need(&caller.actor, Permission::Read).is_err() {
-        return Some(end(&Problem::forbidden("your role no longer permits reading this stream"), None));
+    let may_read = match state.scope_of(&caller.actor, Permission::Read) {
+        Ok(None) => true,
+        // A stream is filtered by the scope that it began with.
+        Ok(Some(now)) => {
+            caller.scope.as_ref().is_some_and(|then| then.delegations.iter().all(|it| now.delegations.contains(it)))
+        }
+        Err(_) => false,
+    };
+    if !void && !may_read {
+        return Some(end(&Problem::forbidden("your role or delegation no longer permits reading this stream"), None));
     }
     void.then(|| end(&crate::auth::invalid_credential(&state, &caller.credential), None))
 }

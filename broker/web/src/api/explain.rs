@@ -22,7 +22,7 @@ use utoipa::IntoParams;
 
 use super::reach::{on_each_device, published};
 use super::steps::{CallerSteps, LastConnection, PathSteps, of_verdict};
-use super::{audit, id_of, revisions};
+use super::{audit, id_of, leads, revisions};
 use crate::auth::Caller;
 use crate::input::Params;
 use crate::read::Seen;
@@ -79,12 +79,13 @@ pub(super) async fn explain(
     Params(asked): Params<Asked>,
     caller: Caller,
 ) -> Result<Json<Explained>, Problem> {
+    leads::refuse(caller.scope.as_ref(), asked.then, "repeat a decision with earlier policies")?;
     let policy_only = asked.policy_only;
     let (asked, recorded, then) = match asked.denial {
         None if asked.then => return Err(Problem::invalid("`then` requires `denial`")),
         None => (asked, None, None),
         Some(id) => {
-            let record = recorded(&context, id).await?;
+            let record = recorded(&context, &caller, id).await?;
             let line = audit::line(&record, false);
             if asked.then {
                 let explanation = repeated(&context, state, &record).await?;
@@ -104,6 +105,7 @@ pub(super) async fn explain(
     };
     let asked = behind_portal(&state, asked);
     let (principal, endpoint) = (principal(&state, &asked)?, endpoint(&asked)?);
+    leads::check_endpoint(&context, &state, &caller, &endpoint)?;
     let is_unpublished = (asked.browser || asked.token) && !published(&state).contains(&endpoint);
     if is_unpublished && recorded.is_none() {
         return Err(Problem::not_found(
@@ -137,6 +139,9 @@ pub(super) async fn explain(
         tokio::task::spawn_blocking(move || decider.explain(&state, principal, &endpoint, &circumstances)).await
     };
     let mut explanation = explained.map_err(|error| Problem::internal(&error))?;
+    if let Some(scope) = &caller.scope {
+        leads::limit_explanation(&state, scope, &mut explanation);
+    }
     if let (policy::Reason::PrincipalInactive, Some(name)) = (&explanation.reason, disabled) {
         explanation.change = Some(format!("enable `{name}`: an administrator has disabled this user"));
     }
@@ -321,12 +326,12 @@ fn candidate(candidate: Candidate) -> CandidateView {
 }
 
 /// Finds a recorded decision by the ID of its session or denial.
-async fn recorded(context: &Context, id: String) -> Result<Record, Problem> {
+async fn recorded(context: &Context, caller: &Caller, id: String) -> Result<Record, Problem> {
     let id = selvedge_domain::denial::parse_short(&id).unwrap_or(id);
     if !ID_CHARS.contains(&id.len()) || !id.bytes().all(|b| b.is_ascii_alphanumeric() || b == b'-') {
         return Err(Problem::invalid("`denial` must be a denial ID or a session ID"));
     }
-    let record = audit::decision(context, id).await?;
+    let record = audit::decision(context, caller, id).await?;
     record.ok_or_else(|| Problem::not_found("not found in this broker's audit log; try another broker"))
 }
 

@@ -27,6 +27,7 @@ mod identity_health;
 mod invitations;
 mod join_rules;
 mod keys;
+pub(crate) mod leads;
 mod leavers;
 mod logins;
 mod machines;
@@ -90,8 +91,8 @@ pub(super) struct Described {
 pub(super) fn routes() -> Vec<Described> {
     use Permission::{Disable, Enrol, ListKeys, Manage, Own, Read, Report};
     vec![
-        local(entry(Read, routes!(openapi))),
-        cut_off(local(entry(Read, routes!(brokers::show)))),
+        for_leads(local(entry(Read, routes!(openapi)))),
+        for_leads(cut_off(local(entry(Read, routes!(brokers::show))))),
         cut_off(local(entry(Read, routes!(health::health)))),
         local(entry(Read, routes!(certificate::show))),
         entry(Own, routes!(brokers::settings)),
@@ -108,8 +109,8 @@ pub(super) fn routes() -> Vec<Described> {
         entry(Own, routes!(backups::set_key)),
         entry(Read, routes!(secret_keys::list)),
         entry(Own, routes!(secret_keys::rotate)),
-        entry(Read, routes!(config::list)),
-        entry(Manage, routes!(config::apply)),
+        for_leads(entry(Read, routes!(config::list))),
+        for_leads(entry(Manage, routes!(config::apply))),
         entry(Read, routes!(revisions::list)),
         for_anybody(entry(Read, routes!(whoami::whoami))),
         entry(Own, routes!(access::list_tokens)),
@@ -131,7 +132,7 @@ pub(super) fn routes() -> Vec<Described> {
         entry(Manage, routes!(accounts::regroup)),
         entry(Disable, routes!(accounts::unlock)),
         entry(Manage, routes!(accounts::delete)),
-        entry(Read, routes!(people::groups)),
+        for_leads(entry(Read, routes!(people::groups))),
         entry(Own, routes!(people::set_role)),
         entry(ListKeys, routes!(made::list)),
         entry(Enrol, routes!(made::revoke)),
@@ -165,7 +166,7 @@ pub(super) fn routes() -> Vec<Described> {
         entry(Manage, routes!(ends::release)),
         entry(Read, routes!(readmissions::list_readmissions)),
         entry(Manage, routes!(readmissions::readmit)),
-        entry(Read, routes!(explain::explain)),
+        for_leads(entry(Read, routes!(explain::explain))),
         entry(Read, routes!(talk::explain)),
         for_anybody(entry(Read, routes!(requests::list, requests::create))),
         for_anybody(entry(Read, routes!(requests::answer))),
@@ -176,14 +177,14 @@ pub(super) fn routes() -> Vec<Described> {
         local(entry(Read, routes!(usage::of_policies))),
         local(entry(Read, routes!(flows::recorded))),
         local(entry(Read, routes!(flows::list))),
-        entry(Read, routes!(reach::who_can)),
+        for_leads(entry(Read, routes!(reach::who_can))),
         entry(Read, routes!(reach::what_can)),
         local(entry(Read, routes!(explain::path))),
-        local(entry(Read, routes!(sessions::sessions))),
-        entry(Manage, routes!(sessions::cut_sessions)),
-        local(entry(Read, routes!(audit::tail))),
-        local(entry(Read, routes!(audit::streams))),
-        local(entry(Read, routes!(audit::search))),
+        for_leads(local(entry(Read, routes!(sessions::sessions)))),
+        for_leads(entry(Manage, routes!(sessions::cut_sessions))),
+        for_leads(local(entry(Read, routes!(audit::tail)))),
+        for_leads(local(entry(Read, routes!(audit::streams)))),
+        for_leads(local(entry(Read, routes!(audit::search)))),
         local(entry(Read, routes!(totals::totals))),
         local(entry(Read, routes!(activity::show))),
         entry(Read, routes!(review::create)),
@@ -214,6 +215,16 @@ fn local(mut described: Described) -> Described {
 /// Also serves users who have no role.
 fn for_anybody(mut described: Described) -> Described {
     described.route.need = Need::Anybody;
+    described
+}
+
+/// Also serves team leads. The handler must limit what it reads and does to `Caller::scope`.
+fn for_leads(mut described: Described) -> Described {
+    described.route.need = match described.route.need {
+        Need::Permission(permission) => Need::PermissionOrLead(permission),
+        Need::PermissionWhenCutOff(permission) => Need::PermissionOrLeadWhenCutOff(permission),
+        other => other,
+    };
     described
 }
 

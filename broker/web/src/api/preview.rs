@@ -9,6 +9,7 @@ use selvedge_domain::policy::{Checked, TestFailure};
 use selvedge_domain::spec::Object;
 use selvedge_domain::{Changes, Command, Outcome, State, policy};
 
+use super::leads;
 use super::objects::changed_by;
 use crate::auth::Caller;
 use crate::{Context, Problem};
@@ -41,11 +42,22 @@ impl Preview {
     ) -> Result<Self, Problem> {
         let command = Command::new(caller.actor.clone(), context.cluster.node(), None, Body::Apply(change));
         let (now_ms, edge) = (context.cluster.now_ms(), context.edge.clone().filter(|_| counts_sessions));
+        let scope = caller.scope.clone();
         let previewed = tokio::task::spawn_blocking(move || {
-            let (after, changed) = after(&before, now_ms, &command)?;
+            let (after, mut changed) = after(&before, now_ms, &command)?;
+            leads::limit_changes(scope.as_ref(), &after, &mut changed);
             let checked = policy::check_expected(&after, now_ms);
-            check_tests(&before, now_ms, &checked)?;
-            let ends_sessions = edge.map_or(0, |edge| edge.would_end(&after).len());
+            // Only administrators write tests, which may be about any application.
+            let checked = match (check_tests(&before, now_ms, &checked), &scope) {
+                (tested, None) => tested.map(|()| checked)?,
+                (Ok(()), Some(_)) => Checked::default(),
+                (Err(problem), Some(_)) => {
+                    let detail = "the change would break a test in an administrator's policy: ask an administrator";
+                    return Err(Problem { detail: detail.to_owned(), ..problem });
+                }
+            };
+            let ended = edge.iter().flat_map(|edge| edge.would_end(&after));
+            let ends_sessions = ended.filter(|it| leads::has_session(&before, scope.as_ref(), it)).count();
             Ok(Self { after: Arc::new(after), changed, checked, ends_sessions })
         });
         previewed.await.map_err(|error| Problem::internal(&error))?

@@ -18,6 +18,7 @@ use utoipa::IntoParams;
 
 use super::ROWS_MAX;
 use super::explain::{Asked, behind_portal, circumstances, endpoint, in_each_browser, of_program, principal};
+use crate::auth::Caller;
 use crate::input::Params;
 use crate::read::Seen;
 use crate::{Context, Problem};
@@ -42,12 +43,14 @@ pub(super) struct Application {
 pub(super) async fn who_can(
     State(context): State<Arc<Context>>,
     Seen(state): Seen,
+    caller: Caller,
     Params(application): Params<Application>,
 ) -> Result<Json<WhoCan>, Problem> {
     let Application { host, port, transport } = application;
     let endpoint =
         endpoint(&behind_portal(&state, Asked { host: Some(host), port: Some(port), transport, ..Asked::default() }))?;
     let task = tokio::task::spawn_blocking(move || {
+        super::leads::check_endpoint(&context, &state, &caller, &endpoint)?;
         let indexes = context.decider.indexes(&state);
         if indexes.segments.matched(&endpoint).is_empty() {
             return Err(Problem::not_found("no application matches this host and port"));

@@ -10,6 +10,7 @@ use selvedge_domain::command::CutSessions;
 use selvedge_domain::{Asker, Body, State as Applied};
 
 use super::explain::user_id;
+use super::leads::has_session;
 use super::names::{id_in, name_of};
 use crate::auth::Caller;
 use crate::input::Input;
@@ -34,8 +35,10 @@ fn view(state: &Applied, session: SessionInfo) -> SessionView {
 
 /// Lists the sessions that this broker is relaying.
 #[utoipa::path(get, path = "/api/v1/sessions", tag = "sessions", responses((status = 200, body = SessionList)))]
-pub(super) async fn sessions(State(context): State<Arc<Context>>) -> Json<SessionList> {
-    let sessions = context.edge.as_ref().map(|edge| edge.sessions()).unwrap_or_default();
+pub(super) async fn sessions(State(context): State<Arc<Context>>, caller: Caller) -> Json<SessionList> {
+    let state = context.cluster.state();
+    let mut sessions = context.edge.as_ref().map(|edge| edge.sessions()).unwrap_or_default();
+    sessions.retain(|session| has_session(&state, caller.scope.as_ref(), session));
     Json(list(&context, sessions))
 }
 
@@ -59,8 +62,11 @@ pub(super) async fn cut_sessions(
         Cut { session: None, user: Some(user) } => format!("user/{}", user_id(&context.cluster.state(), &user)?),
         _ => return Err(Problem::invalid("specify either `session` or `user`")),
     };
-    let is_meant =
-        |session: &SessionInfo| session.principal == target || format!("session/{}", session.session) == target;
+    let state = context.cluster.state();
+    let is_meant = |session: &SessionInfo| {
+        (session.principal == target || format!("session/{}", session.session) == target)
+            && has_session(&state, caller.scope.as_ref(), session)
+    };
     let sessions = context.edge.as_ref().map(|edge| edge.cut(is_meant)).unwrap_or_default();
     if !sessions.is_empty() {
         context.record_direct(&caller, "session.cut", &target, "done").await;

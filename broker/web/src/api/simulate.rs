@@ -26,7 +26,7 @@ pub(super) async fn simulate(
     Input(request): Input<SimulateRequest>,
 ) -> Result<Json<Simulated>, Problem> {
     let before = context.newest().await?;
-    let change = prepare(&context, request.change.rehearsal(), false).await?;
+    let change = prepare(&context, &caller, request.change.rehearsal(), false).await?;
     let command = Command::new(caller.actor.clone(), context.cluster.node(), None, Body::Apply(change));
     let (now_ms, journal, live) = (context.cluster.now_ms(), context.audit.journal().clone(), context.live_sessions());
     let task = tokio::task::spawn_blocking(move || {

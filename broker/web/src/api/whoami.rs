@@ -2,7 +2,8 @@
 
 use axum::Json;
 use selvedge_api::access::CallerView;
-use selvedge_domain::rows::{AdminRole, Login, Token};
+use selvedge_domain::Permission;
+use selvedge_domain::rows::{AdminRole, Login, SegmentGroup, Token};
 
 use crate::Problem;
 use crate::auth::Caller;
@@ -22,11 +23,20 @@ pub(super) async fn whoami(Seen(state): Seen, caller: Caller) -> Result<Json<Cal
     };
     let (kind, roles, expires_ms) =
         as_token().or_else(as_user).ok_or_else(|| Problem::unauthenticated("the token has expired or was revoked"))?;
+    // An error means that the caller may change nothing.
+    let led =
+        state.scope_of(&caller.actor, Permission::Manage).ok().flatten().into_iter().flat_map(|it| it.delegations);
     Ok(Json(CallerView {
         id: caller.id.to_string(),
         name: caller.name,
         kind: kind.to_owned(),
-        roles: AdminRole::ALL.iter().filter(|role| roles.contains(role)).map(|it| it.name().to_owned()).collect(),
+        roles: AdminRole::ALL
+            .iter()
+            .chain(&[AdminRole::Lead])
+            .filter(|role| roles.contains(role))
+            .map(|it| it.name().to_owned())
+            .collect(),
+        scopes: led.filter_map(|it| state.by_id::<SegmentGroup>(it.segment_group)).map(|row| row.name).collect(),
         expires_ms: Some(expires_ms).filter(|ms| *ms > 0),
         cluster: state.cluster().map(|row| row.trust_domain).unwrap_or_default(),
     }))

@@ -18,7 +18,7 @@ use selvedge_domain::words::host_and_port;
 
 use crate::api::{Client, Wait};
 use crate::args::Global;
-use crate::command::{self, apply, keys, object, warn};
+use crate::command::{self, apply, delegation, keys, object, warn};
 use crate::install::JoinToken;
 use crate::output;
 
@@ -51,6 +51,9 @@ pub struct Create {
     /// Connector group that reaches it; may be repeated (default: the only one)
     #[arg(long, aliases = ["connector", "connector-group"], value_name = "GROUP")]
     connectors: Vec<String>,
+    /// Application group to put it in (default for a team lead: their only one)
+    #[arg(long, value_name = "GROUP")]
+    app_group: Option<String>,
     /// The ports are UDP ports
     #[arg(long)]
     udp: bool,
@@ -82,9 +85,12 @@ pub async fn run(args: Create, global: &Global) -> anyhow::Result<ExitCode> {
             "application `{wider}` covers `{host}`, and a more specific one would override its access: change the configuration with `selvedge get` and `apply`"
         );
     }
+    let led = delegation::of_caller(&client, args.app_group.as_deref()).await?;
     let mut connectors = args.connectors.clone();
     if connectors.is_empty() {
-        connectors = names(&existing.objects, Kind::ConnectorGroup);
+        connectors = led
+            .as_ref()
+            .map_or_else(|| names(&existing.objects, Kind::ConnectorGroup), |it| it.connector_groups.clone());
         ensure!(
             connectors.len() <= 1,
             "there are several connector groups: add `--connectors` with one of {}",
@@ -96,12 +102,14 @@ pub async fn run(args: Create, global: &Global) -> anyhow::Result<ExitCode> {
         connectors.push(DEFAULT_GROUP.to_owned());
     }
     let mut segment = Segment { name: name.clone(), connector_groups: connectors.clone(), ..Segment::default() };
+    segment.groups.extend(led.as_ref().map(|it| &it.segment_group).or(args.app_group.as_ref()).cloned());
     let listed = if args.udp { &mut segment.udp } else { &mut segment.tcp };
     listed.extend(ports);
     let listed = if matches!(host, Host::Name(_)) { &mut segment.hosts } else { &mut segment.networks };
     listed.push(host.to_string());
     // Only the name itself: a zone takes every name below it away from public DNS.
     if let Host::Name(host) = &host
+        && led.is_none()
         && !names(&existing.objects, Kind::Zone).iter().any(|zone| is_in_zone(host, zone))
     {
         warn(format_args!(
@@ -135,7 +143,7 @@ pub async fn run(args: Create, global: &Global) -> anyhow::Result<ExitCode> {
     if !has_policy {
         warn(format_args!("note: to give access, run `selvedge policy create NAME --app {name} --allow GROUP`"));
     }
-    if let ([group], false) = (&connectors[..], args.dry_run || args.json) {
+    if let ([group], false) = (&connectors[..], args.dry_run || args.json || led.is_some()) {
         offer_connector(&client, group, global).await?;
     }
     Ok(exit)
@@ -192,7 +200,7 @@ fn wider_segment<'a>(objects: &'a [Object], host: &Host) -> Option<&'a str> {
     })
 }
 
-fn names(objects: &[Object], kind: Kind) -> Vec<String> {
+pub fn names(objects: &[Object], kind: Kind) -> Vec<String> {
     objects.iter().map(Object::key).filter(|key| key.kind == kind).map(|key| key.name).collect()
 }
 
