@@ -4,10 +4,14 @@ use axum::response::Response;
 use selvedge_api::people::{GroupList, UserList};
 use selvedge_broker_web::ask::Refused;
 use selvedge_domain::Permission;
+use selvedge_domain::spec::{Kind, Object};
+use selvedge_domain::words::some_of;
 
 use crate::act::Act;
+use crate::editor::link_to;
 use crate::frame::{Frame, count, link, sentence};
 use crate::listing::{self, Row, Table};
+use crate::objects::of_kind;
 use crate::tasks;
 use crate::visitor::{RefusalPage as _, Visitor};
 
@@ -17,9 +21,10 @@ pub(super) async fn page(visitor: Visitor) -> Result<Response, Response> {
     let ask = &visitor.ask;
     let answers = tokio::try_join!(
         ask.own::<UserList>("/api/v1/users?owners=true"),
-        ask.own::<GroupList>("/api/v1/groups?with_role=true")
+        ask.own::<GroupList>("/api/v1/groups?with_role=true"),
+        of_kind(ask, Kind::Delegation)
     );
-    let (owners, groups) = answers.map_err(Refused::page)?;
+    let (owners, groups, delegations) = answers.map_err(Refused::page)?;
     let title =
         format!("{} and {} with a role", count(owners.users.len(), "owner"), count(groups.groups.len(), "group"));
     let owners = owners.users.into_iter().map(|user| Row {
@@ -54,6 +59,32 @@ pub(super) async fn page(visitor: Visitor) -> Result<Response, Response> {
             columns: &["Group", "Directory", "Members", "Role"],
             rows: groups.collect(),
         },
+        leads(&visitor, delegations),
     ];
     Ok(listing::page(Frame::new(&visitor, PATH, title, "selvedge group list"), None, tables))
+}
+
+fn leads(visitor: &Visitor, delegations: Vec<Object>) -> Table {
+    let row = |object| {
+        let Object::Delegation(delegation) = object else { return None };
+        let leads = [delegation.users, delegation.groups].concat();
+        Some(Row {
+            link: Some(link_to(Kind::Delegation, &delegation.name)),
+            cells: vec![
+                delegation.name,
+                delegation.segment_group,
+                some_of(&[delegation.hosts, delegation.networks].concat()),
+                if leads.is_empty() { "Nobody".to_owned() } else { some_of(&leads) },
+            ],
+            ..Row::default()
+        })
+    };
+    let new = ("/console/edit?kind=Delegation".to_owned(), "Delegate applications".to_owned());
+    Table {
+        title: "Team leads".to_owned(),
+        about: "Team leads manage the applications of one application group, and who may use them.".to_owned(),
+        links: visitor.may(Permission::Manage).then_some(new).into_iter().collect(),
+        columns: &["Delegation", "Application group", "Hosts and networks", "Leads"],
+        rows: delegations.into_iter().filter_map(row).collect(),
+    }
 }

@@ -5,7 +5,7 @@ use axum::response::{IntoResponse as _, Redirect, Response};
 use selvedge_api::config::ObjectList;
 use selvedge_api::machines::{ConnectorList, WorkloadList};
 use selvedge_api::people::{GroupList, UserList};
-use selvedge_domain::spec::Segment;
+use selvedge_domain::spec::{Key, Kind, Segment};
 use serde::Deserialize;
 
 use super::applications::segments_in;
@@ -30,16 +30,18 @@ pub(super) async fn page(visitor: Visitor, Query(Typed { q }): Query<Typed>) -> 
         return Redirect::to("/console").into_response();
     }
     let ask = &visitor.ask;
-    match ask.own::<UserList>(&link("/api/v1/users", &[("id", typed)])).await {
-        Ok(users) => {
-            if let Some(user) = users.users.first() {
-                return to("/console/people/user", "id", &user.id);
+    if !visitor.is_only_lead {
+        match ask.own::<UserList>(&link("/api/v1/users", &[("id", typed)])).await {
+            Ok(users) => {
+                if let Some(user) = users.users.first() {
+                    return to("/console/people/user", "id", &user.id);
+                }
             }
+            // Not found, or in several directories.
+            Err(refused)
+                if refused.status == StatusCode::NOT_FOUND || refused.status == StatusCode::UNPROCESSABLE_ENTITY => {}
+            Err(refused) => return refused.page(),
         }
-        // Not found, or in several directories.
-        Err(refused)
-            if refused.status == StatusCode::NOT_FOUND || refused.status == StatusCode::UNPROCESSABLE_ENTITY => {}
-        Err(refused) => return refused.page(),
     }
     if let Some(short) = selvedge_domain::denial::parse_short(typed) {
         return to("/console/why", "id", &short);
@@ -54,13 +56,21 @@ pub(super) async fn page(visitor: Visitor, Query(Typed { q }): Query<Typed>) -> 
         Err(refused) => return refused.page(),
     };
     let target = Target::in_search(typed);
-    if let Some(name) = target.as_ref().and_then(|target| target.application(&ask.context)) {
+    let matched = target.as_ref().and_then(|target| target.application(&ask.context));
+    if let Some(name) = matched.filter(|name| segments.objects.iter().any(|object| object.key().name == *name)) {
         return to("/console/applications", "name", &name);
     }
     let host = target.map_or_else(|| typed.to_lowercase(), |target| target.host);
     let is_it = |segment: &Segment| segment.name.eq_ignore_ascii_case(typed) || segment.hosts.contains(&host);
     if let Some(segment) = segments_in(segments).into_iter().find(is_it) {
         return to("/console/applications", "name", &segment.name);
+    }
+    if visitor.is_only_lead {
+        let key = Key { kind: Kind::Policy, name: typed.to_owned() };
+        if visitor.manages(&key) {
+            return Redirect::to(&crate::editor::link_to(key.kind, typed)).into_response();
+        }
+        return to("/console/audit", "user", typed);
     }
     let (groups, policies) =
         (link("/api/v1/groups", &[("name", typed)]), link("/api/v1/objects", &[("kind", "Policy"), ("name", typed)]));

@@ -26,7 +26,7 @@ pub(super) struct Frame {
     pub command: String,
     /// The page is kept up to date while it is open.
     pub is_live: bool,
-    /// The visitor has a role, and with it all other pages.
+    /// The visitor has a role, or leads a team.
     pub has_role: bool,
     /// The visitor may change the configuration and users.
     pub may_manage: bool,
@@ -44,9 +44,8 @@ impl Frame {
         let (title, command) = (title.into(), command.into());
         let (who, has_role) = (visitor.name.clone(), visitor.has_role);
         let may_manage = visitor.may(selvedge_domain::Permission::Manage);
-        let state = visitor.may(selvedge_domain::Permission::Read).then(|| visitor.ask.context.cluster.state());
-        let navigation =
-            if has_role { Navigation::for_administrator(state.as_deref()) } else { Navigation::without_role() };
+        let section =
+            if visitor.is_only_lead && section == "/console/applications" { crate::team::PATH } else { section };
         Self {
             may_manage,
             title,
@@ -59,12 +58,14 @@ impl Frame {
             managed_by: None,
             is_person: visitor.is_person,
             main_action: None,
-            navigation,
+            navigation: Navigation::of(visitor),
         }
     }
 
     /// Says where to change the page's object, if not here.
     pub fn about(self, visitor: &Visitor, object: Option<&selvedge_domain::spec::Key>) -> Self {
+        // The name may come from a form, unchecked by the admin API.
+        let object = object.filter(|key| visitor.may(selvedge_domain::Permission::Read) || visitor.manages(key));
         Self { managed_by: object.and_then(|key| visitor.ask.context.cluster.state().managed_by(key)), ..self }
     }
 

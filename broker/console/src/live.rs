@@ -46,7 +46,8 @@ pub(super) async fn follow(
     Query(asked): Query<Asked>,
 ) -> Response {
     // Strangers must not use up the places.
-    if !visitor.may(Permission::Read) || !context.admits_administrators_from(source.0.ip()) {
+    let may_read = visitor.may(Permission::Read) || visitor.is_only_lead;
+    if !may_read || !context.admits_administrators_from(source.0.ip()) {
         return StatusCode::FORBIDDEN.into_response();
     }
     let Ok(place) = context.viewers.clone().try_acquire_owned() else {

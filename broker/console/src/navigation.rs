@@ -1,8 +1,10 @@
 //! The console's sections. Those of features that the cluster does not use are folded away.
 
-use selvedge_domain::State;
 use selvedge_domain::rows::Directory;
 use selvedge_domain::state::Table;
+use selvedge_domain::{Permission, State};
+
+use crate::visitor::Visitor;
 
 /// A section's path and name.
 type Link = (&'static str, &'static str);
@@ -73,13 +75,15 @@ const GROUPS: &[(&str, &[Section])] = &[
             ("/console/notifications", "Notifications", Shown::Always),
             ("/console/access-review", "Access review", Shown::Folded),
             ("/console/receivers", "Receivers", Shown::With(Table::Receiver)),
-            ("/console/administrators", "Administrators", Shown::Folded),
+            ("/console/administrators", "Administrators", Shown::With(Table::Delegation)),
             // Every cluster starts with the owner's token.
             ("/console/credentials", "Tokens", Shown::If(|state| state.count(Table::Token) > 1)),
             ("/console/organisation", "Organisation", Shown::Folded),
         ],
     ),
 ];
+
+const TEAM: Link = (crate::team::PATH, "Your applications");
 
 #[derive(Default)]
 pub(super) struct Navigation {
@@ -89,8 +93,30 @@ pub(super) struct Navigation {
 }
 
 impl Navigation {
+    pub fn of(visitor: &Visitor) -> Self {
+        if !visitor.has_role {
+            return Self::flat(vec![("/console/requests", "Requests")]);
+        }
+        if visitor.is_only_lead {
+            return Self::flat(vec![
+                TEAM,
+                ("/console/policies", "Policies"),
+                ("/console/sessions", "Sessions"),
+                ("/console/why", "Why?"),
+                ("/console/audit", "Audit log"),
+                ("/console/requests", "Requests"),
+            ]);
+        }
+        let state = visitor.may(Permission::Read).then(|| visitor.ask.context.cluster.state());
+        let mut navigation = Self::for_administrator(state.as_deref());
+        if visitor.scope.is_some() {
+            navigation.groups[0].1.push(TEAM);
+        }
+        navigation
+    }
+
     /// `state` is `None` for a visitor who must not learn which features are in use.
-    pub fn for_administrator(state: Option<&State>) -> Self {
+    fn for_administrator(state: Option<&State>) -> Self {
         let mut navigation = Self::default();
         for &(heading, sections) in GROUPS {
             let mut links = Vec::new();
@@ -109,8 +135,8 @@ impl Navigation {
         navigation
     }
 
-    pub fn without_role() -> Self {
-        Self { groups: vec![("", vec![("/console/requests", "Requests")])], folded: Vec::new() }
+    fn flat(links: Vec<Link>) -> Self {
+        Self { groups: vec![("", links)], folded: Vec::new() }
     }
 
     pub fn is_folded(&self, section: &str) -> bool {

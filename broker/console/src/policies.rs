@@ -32,6 +32,7 @@ struct Page {
     managed: std::collections::BTreeSet<String>,
     more: usize,
     may_change: bool,
+    is_only_lead: bool,
 }
 
 struct Row {
@@ -58,10 +59,13 @@ pub(super) async fn page(visitor: Visitor, Query(asked): Query<Asked>) -> Respon
     let more = rows.len().saturating_sub(SHOWN_MAX);
     rows.truncate(SHOWN_MAX);
     let title = if all == 0 { "No policies yet".to_owned() } else { count(all, "policy") };
-    let frame = Frame::new(&visitor, "/console/policies", title, "selvedge policy list")
-        .managing_action("/console/edit?kind=Policy", "New policy");
-    let may_change = visitor.may(Permission::Manage);
-    show(StatusCode::OK, &Page { frame, find: asked.find, rows, managed, more, may_change })
+    let frame = Frame::new(&visitor, "/console/policies", title, "selvedge policy list");
+    let may_change = visitor.may(Permission::Lead);
+    let frame = if may_change { frame.action("/console/edit?kind=Policy", "New policy") } else { frame };
+    show(
+        StatusCode::OK,
+        &Page { frame, find: asked.find, rows, managed, more, may_change, is_only_lead: visitor.is_only_lead },
+    )
 }
 
 fn policies_in(answer: ObjectList) -> Vec<Policy> {

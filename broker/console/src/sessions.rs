@@ -11,7 +11,7 @@ use selvedge_api::audit::FoundList;
 use selvedge_api::record::{Candidate, Record, Setup};
 use selvedge_api::sessions::{SessionList, SessionView};
 use selvedge_broker_web::Context;
-use selvedge_domain::Permission;
+use selvedge_domain::spec::{Key, Kind};
 use serde::Deserialize;
 
 use super::act::Act;
@@ -160,7 +160,8 @@ async fn detail(visitor: &Visitor, row: &Row, now_ms: u64, find: &str) -> Option
         cost: format!("{:.0} ms", candidate.cost_ms),
         lost: candidate.lost.clone(),
     };
-    let may_end = visitor.may(Permission::Manage);
+    let may_end =
+        visitor.is_only_lead || visitor.manages(&Key { kind: Kind::Segment, name: record.about.segment_name.clone() });
     let back = link("/console/sessions", &[("find", find)]);
     let mut paths: Vec<Path> = record.candidates.iter().map(path).collect();
     // The chosen one first, then by cost.

@@ -18,12 +18,15 @@ use selvedge_broker_web::ask::{Api, Ask, Refused};
 use selvedge_broker_web::login::console_cookie::{COOKIE, with_cookie};
 use selvedge_broker_web::login::{console_page, cookie, end_login_with, for_console};
 use selvedge_domain::rows::{AdminRole, Login, Token};
+use selvedge_domain::scope::Scope;
+use selvedge_domain::spec::{Delegation, Key};
 use selvedge_domain::{Actor, ActorKind, Credential, Permission, State as Applied};
 use serde::Deserialize;
 use serde::de::IgnoredAny;
 
 use super::frame::{show, stopped};
 use super::input::{Form, Query};
+use super::lead;
 
 pub(super) const SIGNED_OUT: &str = "You are signed out. Sign in from another tab, then submit this form again";
 /// Forms that are shown again to somebody who has been signed out, so that nothing typed is lost.
@@ -38,6 +41,10 @@ pub(super) struct Visitor {
     pub is_person: bool,
     /// Users without a role have one page: their requests for access.
     pub has_role: bool,
+    /// The delegations that limit the visitor's changes, unless a role lets them change everything.
+    pub scope: Option<Scope>,
+    /// No role lets the visitor read beyond `scope`.
+    pub is_only_lead: bool,
     actor: Option<Actor>,
 }
 
@@ -47,6 +54,20 @@ impl Visitor {
     pub fn may(&self, permission: Permission) -> bool {
         let state = self.ask.context.cluster.state();
         self.actor.as_ref().is_some_and(|actor| state.need(actor, permission).is_ok())
+    }
+
+    /// Returns true if the visitor may change this existing object.
+    pub fn manages(&self, key: &Key) -> bool {
+        match &self.scope {
+            Some(scope) => scope.manages(&self.ask.context.cluster.state(), key),
+            None => self.may(Permission::Manage),
+        }
+    }
+
+    /// The delegations of `scope`, with names in place of IDs.
+    pub fn delegations(&self) -> Vec<Delegation> {
+        let state = self.ask.context.cluster.state();
+        self.scope.iter().flat_map(|scope| &scope.delegations).map(|row| row.spec(&state)).collect()
     }
 }
 
@@ -61,16 +82,28 @@ impl FromRequestParts<Arc<Context>> for Visitor {
         if credential.is_empty() && !(parts.method == Method::POST && KEPT_FORMS.contains(&parts.uri.path())) {
             return Err(Redirect::to("/console/sign-in").into_response());
         }
+        let ask = asker(parts, context, credential).await?;
+        // A lead's new login may not have reached this broker yet. Asking the API makes the broker catch up, so that the
+        // lead cannot pass here as a stranger and then be accepted there.
+        let is_unknown = Credential::new(&ask.credential).actor(&context.cluster.state()).is_none();
+        if is_unknown && parts.method == Method::GET && !lead::PAGES.contains(&parts.uri.path()) {
+            ask.own::<IgnoredAny>("/api/v1/whoami").await.map_err(Refused::page)?;
+        }
         let state = context.cluster.state();
-        let actor = Credential::new(&credential).actor(&state);
+        let actor = Credential::new(&ask.credential).actor(&state);
         let name = actor.as_ref().and_then(|actor| name_of(&state, actor)).unwrap_or_default();
         let is_person = actor.as_ref().is_some_and(|actor| actor.kind == ActorKind::Login);
         let has_role = actor.as_ref().is_none_or(|actor| has_role(&state, actor));
         if !has_role && parts.method == Method::GET && parts.uri.path() != "/console/requests" {
             return Err(Redirect::to("/console/requests").into_response());
         }
-        let ask = asker(parts, context, credential).await?;
-        Ok(Self { ask, name, is_person, has_role, actor })
+        let scope_for = |permission| state.scope_of(actor.as_ref()?, permission).ok()?;
+        let scope = scope_for(Permission::Manage);
+        let is_only_lead = scope_for(Permission::Read).is_some();
+        if is_only_lead && let Some(response) = lead::instead_of(&parts.uri) {
+            return Err(response);
+        }
+        Ok(Self { ask, name, is_person, has_role, scope, is_only_lead, actor })
     }
 }
 

@@ -13,10 +13,10 @@ use selvedge_api::record::Record;
 use selvedge_broker_web::Context;
 use selvedge_broker_web::api::steps::of_verdict;
 use selvedge_broker_web::ask::Refused;
-use selvedge_domain::Permission;
 use selvedge_domain::policy::{Explanation, Reason, SegmentTrace};
 use selvedge_domain::rows::WebApplication;
 use selvedge_domain::segment::Fate;
+use selvedge_domain::spec::{Key, Kind};
 use serde::Deserialize;
 
 use super::applications::{sample, segments_in};
@@ -108,10 +108,8 @@ pub(super) async fn page(
     let answer = match found {
         Ok(answer) => answer,
         Err(refused)
-            if matches!(
-                refused.status,
-                StatusCode::UNAUTHORIZED | StatusCode::FORBIDDEN | StatusCode::SERVICE_UNAVAILABLE
-            ) =>
+            if matches!(refused.status, StatusCode::UNAUTHORIZED | StatusCode::SERVICE_UNAVAILABLE)
+                || (refused.status == StatusCode::FORBIDDEN && !visitor.is_only_lead) =>
         {
             return refused.page();
         }
@@ -133,12 +131,14 @@ pub(super) async fn page(
         None => String::new(),
     };
     let query = [("user", who), ("application", &why.host), ("kind", "session.*")];
+    let may_grant =
+        matched(&why).is_some_and(|it| visitor.manages(&Key { kind: Kind::Segment, name: it.name.clone() }));
     let found = Found {
         remedies: steps.iter().filter_map(|step| step.next.as_deref()).map(sentence).collect(),
         steps: steps.iter().map(Step::of).collect(),
         recorded,
         records: lines(&visitor, &query, context.cluster.now_ms(), RECORDS_SHOWN).await.unwrap_or_default().lines,
-        policy: (why.reason == Reason::NoPermit && visitor.may(Permission::Manage)).then(|| draft(&why, who)).flatten(),
+        policy: (why.reason == Reason::NoPermit && may_grant).then(|| draft(&why, who)).flatten(),
         who: link("/console/find", &[("q", who)]),
         application: matched(&why).map(|segment| link("/console/applications", &[("name", &segment.name)])),
         change: why.change.map(|change| sentence(&change)),
@@ -210,7 +210,11 @@ async fn endpoint(visitor: &Visitor, typed: &str) -> Result<(String, String, &'s
     }
     let Some(segment) = segments.iter().find(|it| it.hosts.iter().any(|own| own.eq_ignore_ascii_case(&host))) else {
         let state = visitor.ask.context.cluster.state();
-        if state.rows::<WebApplication>().any(|row| row.spec.hostname.eq_ignore_ascii_case(&host)) {
+        let is_visible = |name: &str| segments.iter().any(|segment| segment.name.eq_ignore_ascii_case(name));
+        if state
+            .rows::<WebApplication>()
+            .any(|row| row.spec.hostname.eq_ignore_ascii_case(&host) && is_visible(&row.spec.segment))
+        {
             return Ok((host, "443".to_owned(), "tcp"));
         }
         return Err("No matching application. Enter an application name, host:port or URL.".to_owned());

@@ -12,7 +12,7 @@ use selvedge_api::config::ObjectList;
 use selvedge_broker_web::ask::{Ask, Refused};
 use selvedge_domain::Permission;
 use selvedge_domain::name::{Pattern, is_in_zone};
-use selvedge_domain::spec::{Key, Kind, Object, Segment, Zone};
+use selvedge_domain::spec::{Delegation, Key, Kind, Object, SegmentGroup, Zone};
 
 pub(super) use layouts::ObjectForm;
 
@@ -25,7 +25,8 @@ use crate::review::{self, Draft};
 use crate::visitor::{RefusalPage as _, Visitor};
 
 /// Fields of new objects that are filled in if there is only one choice.
-const OBVIOUS: [(Kind, &str, Kind); 4] = [
+const OBVIOUS: [(Kind, &str, Kind); 5] = [
+    (Kind::Delegation, "connector_groups", Kind::ConnectorGroup),
     (Kind::Segment, "connector_groups", Kind::ConnectorGroup),
     (Kind::WebApplication, "portal_group", Kind::PortalGroup),
     (Kind::Workload, "site", Kind::Site),
@@ -37,6 +38,8 @@ const OBVIOUS: [(Kind, &str, Kind); 4] = [
 struct Page {
     frame: Frame,
     instructions: Option<Instructions>,
+    /// The limits of a team lead's application.
+    allotment: Option<String>,
     fields: Fields,
     preview: Preview,
     existing: Option<Key>,
@@ -62,7 +65,7 @@ pub(super) async fn open(visitor: Visitor, Query(mut values): Query<Values>) -> 
     let name = values.one("existing").to_owned();
     let kind = values.one("kind").to_owned();
     let as_text = || Redirect::to(&link("/console/policies/edit", &[("kind", &kind), ("name", &name)])).into_response();
-    let mut form = form_of(&values).filter(|_| visitor.may(Permission::Manage)).ok_or_else(as_text)?;
+    let mut form = form_of(&visitor, &values).filter(|_| visitor.may(Permission::Lead)).ok_or_else(as_text)?;
     let stored = stored(&visitor.ask, form.kind, &name).await.map_err(Refused::page)?;
     if name.is_empty() {
         Guide::preset(&mut values);
@@ -74,8 +77,14 @@ pub(super) async fn open(visitor: Visitor, Query(mut values): Query<Values>) -> 
                 values.set(key, &only);
             }
         }
+        if let Some(delegation) = delegation_of(&visitor, form, &values) {
+            values.set("groups", &delegation.segment_group);
+            if let [only] = &delegation.connector_groups[..] {
+                values.set("connector_groups", only);
+            }
+        }
     } else {
-        let object = stored.ok_or_else(as_text)?;
+        let object = stored.filter(|object| visitor.manages(&object.key())).ok_or_else(as_text)?;
         if matches!(&object, Object::Channel(channel) if channel.is_mail()) {
             form = &layouts::MAIL_SERVER;
         }
@@ -99,7 +108,7 @@ pub(super) async fn reviewed(
     mut warnings: Vec<String>,
 ) -> Result<Response, Response> {
     values.admit(&visitor).map_err(Refused::page)?;
-    let form = form_of(&values)
+    let form = form_of(&visitor, &values)
         .ok_or_else(|| stopped(StatusCode::NOT_FOUND, "Not found", "This form does not exist. Check the URL."))?;
     let again = |mistakes: Vec<Mistake>| page(&visitor, form, &values, &mistakes);
     let refusal = |refused: Refused| again(values.refusal(form.layout, &refused));
@@ -115,14 +124,12 @@ pub(super) async fn reviewed(
     if form.kind == Kind::Directory && stored.is_none() {
         warnings.extend(checks::hand_over(&visitor.ask, values.one("name")).await.map_err(refusal)?);
     }
-    let zones = match &object {
-        Object::Segment(segment) => missing_zones(&visitor.ask, segment, stored.as_ref()).await.map_err(refusal)?,
-        _ => Vec::new(),
-    };
+    let zones = missing_zones(&visitor, &object, stored.as_ref()).await.map_err(refusal)?;
+    let group = missing_group(&visitor.ask, &object).await.map_err(refusal)?;
     let warning = |zone| format!("{zone} becomes a DNS zone: clients stop using system DNS for it and its subdomains");
     warnings.extend(zones.iter().map(warning));
     let zones = zones.into_iter().map(|name| Object::Zone(Zone { name, ..Zone::default() }));
-    let draft = Draft::of(std::iter::once(object).chain(zones).collect(), &[], String::new());
+    let draft = Draft::of(std::iter::once(object).chain(group).chain(zones).collect(), &[], String::new());
     if values.one("step") == "text" {
         if let Some(key) = checks::SECRETS.into_iter().find(|key| values.new_secret(key).is_some()) {
             return Err(again(Mistake::at(
@@ -141,19 +148,28 @@ pub(super) async fn reviewed(
 
 /// Says what a form stands for while somebody fills it in.
 pub(super) async fn preview(visitor: Visitor, Form(values): Form<Values>) -> Response {
-    match form_of(&values).filter(|_| visitor.may(Permission::Manage)) {
+    match form_of(&visitor, &values).filter(|_| visitor.may(Permission::Lead)) {
         Some(form) => show(StatusCode::OK, &Preview::new(form, &values)),
         None => StatusCode::FORBIDDEN.into_response(),
     }
 }
 
-fn form_of(values: &Values) -> Option<&'static ObjectForm> {
+fn form_of(visitor: &Visitor, values: &Values) -> Option<&'static ObjectForm> {
     let kind: Kind = selvedge_api::named(values.one("kind")).ok()?;
-    if kind == Kind::Channel && values.one("type") == "mail" {
+    if visitor.scope.is_some() && !matches!(kind, Kind::Segment | Kind::Policy) {
+        None
+    } else if kind == Kind::Channel && values.one("type") == "mail" {
         Some(&layouts::MAIL_SERVER)
     } else {
         ObjectForm::of(kind)
     }
+}
+
+/// The delegation that limits a team lead's application: that of its group, or else their first.
+fn delegation_of(visitor: &Visitor, form: &ObjectForm, values: &Values) -> Option<Delegation> {
+    let all = visitor.delegations();
+    let chosen = all.iter().find(|it| values.all("groups").contains(&it.segment_group.as_str()));
+    chosen.or(all.first()).filter(|_| form.kind == Kind::Segment).cloned()
 }
 
 async fn stored(ask: &Ask, kind: Kind, name: &str) -> Result<Option<Object>, Refused> {
@@ -161,12 +177,24 @@ async fn stored(ask: &Ask, kind: Kind, name: &str) -> Result<Option<Object>, Ref
     Ok(ask.own::<ObjectList>(&path).await?.objects.pop())
 }
 
-/// The zones without which clients would not find the hosts that are new in a segment.
-async fn missing_zones(ask: &Ask, segment: &Segment, before: Option<&Object>) -> Result<Vec<String>, Refused> {
-    let mut zones: Vec<String> = of_kind(ask, Kind::Zone).await?.iter().map(|zone| zone.key().name).collect();
+/// The application group of a delegation, if it has yet to be created.
+async fn missing_group(ask: &Ask, object: &Object) -> Result<Option<Object>, Refused> {
+    let Object::Delegation(Delegation { segment_group: name, .. }) = object else { return Ok(None) };
+    let is_missing = stored(ask, Kind::SegmentGroup, name).await?.is_none();
+    Ok(is_missing.then(|| Object::SegmentGroup(SegmentGroup { name: name.clone(), ..SegmentGroup::default() })))
+}
+
+/// The zones without which clients would not find an object's new hosts. A team lead's come with their delegation.
+async fn missing_zones(visitor: &Visitor, object: &Object, before: Option<&Object>) -> Result<Vec<String>, Refused> {
+    let hosts = match object {
+        Object::Segment(segment) if !segment.internet && visitor.scope.is_none() => &segment.hosts,
+        Object::Delegation(delegation) => &delegation.hosts,
+        _ => return Ok(Vec::new()),
+    };
+    let mut zones: Vec<String> = of_kind(&visitor.ask, Kind::Zone).await?.iter().map(|zone| zone.key().name).collect();
     let known = zones.len();
     let is_new = |host: &&String| !matches!(before, Some(Object::Segment(before)) if before.hosts.contains(host));
-    for host in segment.hosts.iter().filter(is_new).filter(|_| !segment.internet) {
+    for host in hosts.iter().filter(is_new) {
         if let Ok(Pattern::Exact(name) | Pattern::Below(name)) = Pattern::parse(host)
             && !zones.iter().any(|zone| is_in_zone(&name, zone))
         {
@@ -180,10 +208,12 @@ fn page(visitor: &Visitor, form: &ObjectForm, values: &Values, mistakes: &[Mista
     let name = values.one("existing");
     let title = if name.is_empty() { format!("New {}", form.noun) } else { format!("{} {name}", sentence(form.noun)) };
     let existing = (!name.is_empty()).then(|| Key { kind: form.kind, name: name.to_owned() });
+    let fields = Fields::new(form.layout, values, mistakes);
     let page = Page {
         frame: Frame::new(visitor, form.section, title, "selvedge apply -f FILE").about(visitor, existing.as_ref()),
         instructions: Guide::instructions(visitor, values),
-        fields: Fields::new(form.layout, values, mistakes),
+        allotment: delegation_of(visitor, form, values).as_ref().map(crate::team::allotment),
+        fields: if visitor.scope.is_some() { fields.only(crate::lead::has_field) } else { fields },
         preview: Preview::new(form, values),
         existing,
     };

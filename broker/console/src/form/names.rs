@@ -48,6 +48,10 @@ pub(crate) struct Search {
 }
 
 pub(crate) async fn suggest(visitor: Visitor, Query(search): Query<Search>) -> Result<Json<Vec<String>>, StatusCode> {
+    // The admin API would refuse, and record that for every keystroke.
+    if visitor.is_only_lead && !search.source.is_open_to_leads() {
+        return Ok(Json(Vec::new()));
+    }
     search.source.find(&visitor.ask, search.typed.trim()).await.map(Json).map_err(|refused| refused.status)
 }
 
@@ -59,6 +63,13 @@ impl Source {
     /// The only name that there is.
     pub async fn only(self, ask: &Ask) -> Option<String> {
         self.find(ask, "").await.ok().filter(|names| names.len() == 1)?.pop()
+    }
+
+    fn is_open_to_leads(self) -> bool {
+        matches!(
+            self,
+            Self::Groups | Self::TimeZones | Self::Objects(Kind::Segment | Kind::SegmentGroup | Kind::ConnectorGroup)
+        )
     }
 
     async fn find(self, ask: &Ask, typed: &str) -> Result<Vec<String>, Refused> {

@@ -12,7 +12,7 @@ const CARRIED: [&str; 6] = ["kind", "existing", "opened", "guide", "task", "next
 #[derive(Template)]
 #[template(path = "console/fields.html")]
 pub(crate) struct Fields {
-    carried: Vec<(&'static str, String)>,
+    carried: Vec<(String, String)>,
     /// Key of the field, and what is wrong.
     mistakes: Vec<(String, String)>,
     parts: Vec<Part>,
@@ -48,10 +48,23 @@ impl Fields {
             None => (String::new(), why.clone()),
         };
         Self {
-            carried: CARRIED.map(|key| (key, values.one(key).to_owned())).into(),
+            carried: CARRIED.map(|key| (key.to_owned(), values.one(key).to_owned())).into(),
             mistakes: mistakes.iter().map(summary).collect(),
             parts: layout.iter().map(part).collect(),
         }
+    }
+
+    /// Hides all other fields. Their values travel with the form unchanged.
+    pub fn only(mut self, is_shown: fn(&str) -> bool) -> Self {
+        for part in &mut self.parts {
+            for hidden in part.controls.iter().filter(|control| !is_shown(&control.key)) {
+                self.carried.extend(hidden.texts.iter().map(|text| (hidden.key.clone(), text.clone())));
+            }
+            part.controls.retain(|control| is_shown(&control.key));
+        }
+        self.parts.retain(|part| !part.controls.is_empty());
+        self.mistakes.iter_mut().filter(|(key, _)| !is_shown(key)).for_each(|(key, _)| key.clear());
+        self
     }
 }
 
