@@ -3,7 +3,7 @@
 //! **Invariant:** only an administrator lifts a bar: not a directory that deletes and pushes the user again.
 //! **Invariant:** nobody enables an administrator who outranks them, or whom somebody who outranks them has disabled.
 
-use crate::command::{Disable, Disabled, Rejected};
+use crate::command::{ActorKind, Disable, Disabled, Rejected};
 use crate::event::{Deleted, Event};
 use crate::id::Id;
 use crate::permission::Permission;
@@ -63,16 +63,20 @@ fn disable_user(draft: &mut Draft, id: Id) -> Result<(), Rejected> {
 
 fn enable_user(draft: &mut Draft, id: Id) -> Result<(), Rejected> {
     let user = draft.state.by_id::<User>(id);
-    let bars = match &user {
+    let mut bars = match &user {
         Some(user) => draft.state.bars_on(user),
         None => vec![draft.state.by_id::<Bar>(id).ok_or_else(|| not_found("user", id))?],
     };
+    bars.retain(|bar| !bar.is_only_date);
     let mut roles: Vec<AdminRole> = bars.iter().map(Bar::disabled_by).collect();
     let user = user.filter(|user| user.disabled);
     roles.extend(user.iter().flat_map(|user| draft.state.roles_of(user).chain([user.disabled_by()])));
     roles.into_iter().try_for_each(|role| draft.need_role(role, || "enabling this administrator".to_owned()))?;
     for bar in bars {
-        draft.emit(Event::Deleted(Deleted { table: Table::Bar as u32, id: bar.id, name: bar.user_name }));
+        draft.emit(Event::Deleted(Deleted { table: Table::Bar as u32, id: bar.id, name: bar.user_name.clone() }));
+        if bar.expires_ms != 0 {
+            draft.put_quiet(&Bar { is_only_date: true, disabled_by: 0, ..bar });
+        }
     }
     if let Some(user) = user {
         // Under earlier rules, approvals outlasted the disabling.
@@ -92,32 +96,59 @@ fn highest(roles: impl IntoIterator<Item = AdminRole>) -> AdminRole {
 
 /// Keeps the bar of a user whom the directory deletes.
 pub(super) fn keep(draft: &mut Draft, user: &User) {
-    if !user.disabled || !draft.is_cautious() {
+    // An administrator who deletes a user could also remove the date.
+    let expires_ms = if draft.actor.kind == ActorKind::Directory { user.expires_ms } else { 0 };
+    let is_only_date = !user.disabled;
+    if (is_only_date && expires_ms == 0) || !draft.is_cautious() {
         return;
     }
     let is_same = |bar: &Bar| {
         (&bar.user_name, &bar.external_id, bar.disabled_by) == (&user.user_name, &user.external_id, user.disabled_by)
+            && (bar.expires_ms, bar.is_only_date) == (expires_ms, is_only_date)
     };
     if !draft.state.bars_on(user).iter().any(is_same) {
         let User { id, directory, user_name, external_id, disabled_by, .. } = user.clone();
-        draft.put_quiet(&Bar { id, directory: directory.unwrap_or_default(), user_name, external_id, disabled_by });
+        draft.put_quiet(&Bar {
+            id,
+            directory: directory.unwrap_or_default(),
+            user_name,
+            external_id,
+            disabled_by,
+            expires_ms,
+            is_only_date,
+        });
     }
 }
 
-/// Disables a user who comes with the name or `externalId` of one who was deleted while disabled.
+/// Disables a user who comes with the name or `externalId` of one who was deleted while disabled, and passes on end dates.
 pub(super) fn inherit(state: &State, user: &mut User) {
     let bars = state.bars_on(user);
-    if !bars.is_empty() {
+    let dates = bars.iter().map(|bar| bar.expires_ms).chain([user.expires_ms]);
+    user.expires_ms = dates.filter(|date| *date != 0).min().unwrap_or(0);
+    if bars.iter().any(|bar| !bar.is_only_date) {
         user.generation += u64::from(!user.disabled);
         user.disabled = true;
         user.disabled_by = highest(bars.iter().map(Bar::disabled_by).chain([user.disabled_by()])) as i32;
     }
 }
 
+/// Drops the end dates that a user has inherited, once an administrator has set another.
+pub(super) fn forget_end_dates(draft: &mut Draft, user: &User) {
+    for bar in draft.state.bars_on(user) {
+        if bar.is_only_date {
+            draft.delete_quiet(Table::Bar, bar.id().key().to_vec());
+        } else {
+            draft.put_quiet(&Bar { expires_ms: 0, ..bar });
+        }
+    }
+}
+
 impl State {
     /// The bar on a deleted user of this `userName`, or `directory/userName`.
     pub fn bar_named(&self, name: &str) -> Option<Bar> {
-        let named = |name: &str| self.sharing::<Bar>(&Shared::awaited("User", name)).into_iter();
+        let named = |name: &str| {
+            self.sharing::<Bar>(&Shared::awaited("User", name)).into_iter().filter(|bar| !bar.is_only_date)
+        };
         let within = name.split_once('/').and_then(|(directory, name)| {
             let directory = self.find::<Directory>(IndexKey::name(directory))?.id();
             named(name).find(|bar| bar.directory == directory)

@@ -16,6 +16,7 @@ use super::index::{Body, KINDS, Loaded, Scope};
 use super::template::Tags;
 use super::{Context, Fact, PolicyIndex, PolicyRef, Principal, Request};
 use super::{claims, clock};
+use crate::end_date::has_passed;
 use crate::id::Id;
 use crate::name::Host;
 use crate::rows;
@@ -85,7 +86,7 @@ pub enum Reason {
     },
     /// The principal does not exist, or was deleted.
     PrincipalUnknown,
-    /// The user was disabled by their directory or an administrator.
+    /// The user was disabled by their directory or an administrator, or has expired.
     PrincipalInactive,
     /// The workload or device is revoked.
     PrincipalRevoked,
@@ -282,6 +283,12 @@ pub(super) struct Subject {
     /// The attributes of a person, or the claims that a workload has joined with.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub tags: BTreeMap<String, Vec<String>>,
+    /// Name of a user's directory, in lower case.
+    #[serde(default, skip_serializing_if = "String::is_empty")]
+    pub directory: String,
+    /// The next end date of the user or one of their memberships.
+    #[serde(skip)]
+    pub until_ms: Option<u64>,
 }
 
 fn kind<'de, D: Deserializer<'de>>(deserializer: D) -> Result<&'static str, D::Error> {
@@ -293,18 +300,36 @@ fn kind<'de, D: Deserializer<'de>>(deserializer: D) -> Result<&'static str, D::E
 impl Subject {
     /// Finds the principal, with the reason if it is barred from access.
     pub fn find(state: &State, principal: Principal) -> Option<(Self, Option<Reason>)> {
-        let subject =
-            |kind, id, name, groups| Self { kind, id, name, groups, former_groups: Vec::new(), tags: BTreeMap::new() };
+        Self::find_at(state, principal, state.time_ms())
+    }
+
+    /// The same, with the end dates that have passed by this time.
+    pub fn find_at(state: &State, principal: Principal, now_ms: u64) -> Option<(Self, Option<Reason>)> {
+        let subject = |kind, id, name, groups| Self {
+            kind,
+            id,
+            name,
+            groups,
+            former_groups: Vec::new(),
+            tags: BTreeMap::new(),
+            directory: String::new(),
+            until_ms: None,
+        };
         let held = |id, vouched_epoch| state.is_held(id, vouched_epoch).then_some(Reason::Restored);
         match principal {
             Principal::User(id) => {
-                let user: rows::User = state.by_id(id)?;
+                let user = state.by_id::<rows::User>(id)?.at(now_ms);
+                let until_ms = user.end_dates(state).min();
+                let directory = directory_name(state, &user);
                 let group_of = |number: &u32| state.find_id(Table::Group, &IndexKey::Number(*number));
                 let groups: Vec<Id> = user.groups.iter().filter_map(group_of).collect();
                 let former_groups = state.lists_of_namesakes(&user, &groups);
                 let barred =
                     (!user.is_enabled()).then_some(Reason::PrincipalInactive).or_else(|| held(id, user.vouched_epoch));
-                Some((Self { former_groups, ..subject("User", id, user.user_name, groups) }, barred))
+                Some((
+                    Self { former_groups, directory, until_ms, ..subject("User", id, user.user_name, groups) },
+                    barred,
+                ))
             }
             Principal::Workload(id) => {
                 let workload: rows::Workload = state.by_id(id)?;
@@ -333,14 +358,14 @@ impl Subject {
         if self.kind == "Workload" {
             self.tags.clone_from(&context.claims);
         } else if let Some(user) = (self.kind == "User").then(|| state.by_id::<rows::User>(self.id)).flatten() {
-            self.tags = claims::of(state, &user, context, wanted);
+            self.tags = claims::of(state, &user.at(context.now_ms), context, wanted);
         }
         self
     }
 
     /// Finds the principal, unless it is barred from access, or its device is.
     pub fn standing(state: &State, principal: Principal, context: &Context) -> Result<Self, Reason> {
-        let (subject, barred) = Self::find(state, principal).ok_or(Reason::PrincipalUnknown)?;
+        let (subject, barred) = Self::find_at(state, principal, context.now_ms).ok_or(Reason::PrincipalUnknown)?;
         if let Some(reason) = barred {
             return Err(reason);
         }
@@ -380,6 +405,11 @@ impl Subject {
             }
         }
     }
+}
+
+/// Empty for the user of a policy's test, who has no directory.
+pub(super) fn directory_name(state: &State, user: &rows::User) -> String {
+    user.directory.and_then(|id| state.directory_label(id)).map_or_else(String::new, |it| it.name.to_lowercase())
 }
 
 pub(super) fn resource_scopes(matched: &[Matched]) -> Vec<Scope> {
@@ -484,8 +514,11 @@ impl<'a> Asked<'a> {
             let (with_simulated, _) = conclude(outcomes.iter());
             verdict.simulated_differs = Some((with_simulated == Reason::Allowed) != verdict.allowed);
         }
-        verdict.good_until_ms =
-            enforced().map(|(loaded, _)| good_until_ms(loaded, self.context)).min().unwrap_or(u64::MAX);
+        verdict.good_until_ms = enforced()
+            .map(|(loaded, _)| good_until_ms(loaded, self.context))
+            .chain(self.subject.until_ms)
+            .min()
+            .unwrap_or(u64::MAX);
         if verdict.allowed {
             verdict.segment = self.reached(&verdict.matched, &deciding);
         }
@@ -509,6 +542,7 @@ impl<'a> Asked<'a> {
 
     pub fn ask(&self, loaded: &Loaded, entities: &Entities) -> Outcome {
         match loaded.body() {
+            _ if self.has_expired(loaded) => Outcome::Unsatisfied,
             Ok(body) if !self.counts(body) => Outcome::Unsatisfied,
             Ok(body) => {
                 let alone = body.cautious.as_ref().filter(|_| self.is_cautious).unwrap_or(&body.alone);
@@ -516,6 +550,10 @@ impl<'a> Asked<'a> {
             }
             Err(broken) => Outcome::Failed(broken.to_string()),
         }
+    }
+
+    pub fn has_expired(&self, loaded: &Loaded) -> bool {
+        has_passed(loaded.row.expires_ms, self.context.now_ms)
     }
 
     /// Returns false for permits that must not open the internet (those for any action, and all of them for people), and
@@ -565,9 +603,11 @@ impl<'a> Asked<'a> {
         let groups: HashSet<EntityUid> =
             subject.groups.iter().filter(is_named).map(|&group| uid("Group", group)).collect();
         let name = ("name".to_owned(), RestrictedExpression::new_string(subject.name.clone()));
+        let directory = (subject.kind == "User")
+            .then(|| ("directory".to_owned(), RestrictedExpression::new_string(subject.directory.clone())));
         let tags = subject.tags.iter().map(|(name, values)| (name.clone(), texts(values)));
         let mut entities = vec![
-            Entity::new_with_tags(uid(subject.kind, subject.id), [name], groups, tags)
+            Entity::new_with_tags(uid(subject.kind, subject.id), directory.into_iter().chain([name]), groups, tags)
                 .map_err(|error| failed(error.to_string()))?,
         ];
         let segments = matched.iter().map(|segment| uid("Segment", segment.segment)).collect();
@@ -642,9 +682,9 @@ pub(super) fn conclude<'a>(
 
 /// The earliest moment at which the passing of time alone could change a policy's result.
 fn good_until_ms(loaded: &Loaded, context: &Context) -> u64 {
-    let Ok(body) = loaded.body() else { return u64::MAX };
+    let mut until_ms = if loaded.row.expires_ms > context.now_ms { loaded.row.expires_ms } else { u64::MAX };
+    let Ok(body) = loaded.body() else { return until_ms };
     let times = &body.times;
-    let mut until_ms = u64::MAX;
     if times.hour {
         until_ms = until_ms.min(context.hour_end_ms());
     }

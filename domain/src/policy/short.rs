@@ -22,7 +22,7 @@ pub(super) fn cedar(rule: &Rule, allows: bool) -> Result<String, String> {
         );
     }
     let people = [("Group", &rule.groups), ("User", &rule.users), ("Workload", &rule.workloads)];
-    let names_nobody = people.iter().all(|(_, names)| names.is_empty());
+    let names_nobody = people.iter().all(|(_, names)| names.is_empty()) && rule.directories.is_empty();
     if rule.anonymous && (!names_nobody || rule.action() == Action::Egress) {
         return Err("`anonymous` needs a policy of its own, without `groups`, `users`, `workloads` or `egress`".into());
     }
@@ -30,19 +30,18 @@ pub(super) fn cedar(rule: &Rule, allows: bool) -> Result<String, String> {
         return Err("`anonymous` needs `segments` or `segment_groups`".into());
     }
     if allows && names_nobody && !rule.anonymous {
-        return Err(
-            "`allow` needs `groups`, `users` or `workloads`; to allow everybody, write the policy in Cedar".into()
-        );
+        return Err("`allow` needs `groups`, `users` or `workloads`, or `directories` for all their users".into());
     }
     let places = [("Segment", &rule.segments), ("SegmentGroup", &rule.segment_groups)];
     let (principal, whom) = match rule.anonymous {
         true => ("principal is Anonymous".to_owned(), None),
-        false => scope("principal", &people),
+        false if rule.directories.is_empty() => scope("principal", &people),
+        false => with_directories(&rule.directories, scope("principal", &people)),
     };
     let (resource, place) = scope("resource", &places);
     let effect = if allows { "permit" } else { "forbid" };
     let action = match (rule.action(), allows) {
-        (Action::Egress, _) if !rule.groups.is_empty() || !rule.users.is_empty() => {
+        (Action::Egress, _) if !rule.groups.is_empty() || !rule.users.is_empty() || !rule.directories.is_empty() => {
             return Err("`action: egress` is for `workloads`, not for users or groups".into());
         }
         (Action::Egress, _) => "action == Action::\"egress\"",
@@ -119,6 +118,16 @@ fn scope(variable: &str, named: &[(&str, &Vec<String>)]) -> (String, Option<Stri
             let any: Vec<String> = several.iter().map(one).collect();
             (variable.to_owned(), Some(any_of(&any)))
         }
+    }
+}
+
+/// Widens the scope and condition for the named principals to all users of some directories.
+fn with_directories(directories: &[String], (scope, condition): (String, Option<String>)) -> (String, Option<String>) {
+    let names: Vec<String> = directories.iter().map(|name| name.to_lowercase()).collect();
+    let within = format!("{}.contains(principal.directory)", set(&names));
+    match condition.unwrap_or(scope).as_str() {
+        "principal" => ("principal is User".to_owned(), Some(within)),
+        named => ("principal".to_owned(), Some(format!("({named} || (principal is User && {within}))"))),
     }
 }
 

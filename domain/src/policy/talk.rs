@@ -11,6 +11,7 @@ use serde_json::Value;
 use super::evaluate::{Outcome, conclude, named, outcome, uid};
 use super::index::{Loaded, Scope};
 use super::{PolicyRef, Reason};
+use crate::end_date::{given, has_passed};
 use crate::id::Id;
 use crate::rows::{self, Transport};
 use crate::segment::transport_name;
@@ -63,6 +64,16 @@ impl TalkPolicies {
 
     /// Decides about a connection between processes that match this software. Denies by default.
     pub fn decide(&self, from: &[Id], to: &[Id], transport: Transport, port: u16) -> Talk {
+        self.decide_at(from, to, transport, port, 0)
+    }
+
+    /// The end dates of the policies.
+    pub fn end_dates(&self) -> impl Iterator<Item = u64> {
+        self.0.iter().filter_map(|loaded| given(loaded.row.expires_ms))
+    }
+
+    /// Decides without the permits that have ended by this time. Only the log lifts a deny: a host's clock may be wrong.
+    pub fn decide_at(&self, from: &[Id], to: &[Id], transport: Transport, port: u16, now_ms: u64) -> Talk {
         let fits = |scopes: &[Scope], software: &[Id]| {
             scopes.iter().any(|scope| !matches!(scope, Scope::Entity(id, _) if !software.contains(id)))
         };
@@ -71,6 +82,9 @@ impl TalkPolicies {
         let mut outcomes = Vec::new();
         for loaded in self.0.iter().filter(|loaded| fits(loaded.resources(), to)) {
             let result = match (loaded.body(), &asked) {
+                _ if loaded.row.expired || (has_passed(loaded.row.expires_ms, now_ms) && !loaded.forbids()) => {
+                    Outcome::Unsatisfied
+                }
                 _ if !fits(loaded.principals(), from) => Outcome::Unsatisfied,
                 (Ok(body), Some((request, entities))) => outcome(request, &body.alone, entities),
                 (Err(broken), _) => Outcome::Failed(broken.to_string()),
