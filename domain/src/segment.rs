@@ -67,6 +67,8 @@ pub struct Matched {
     pub connector_groups: Vec<Id>,
     /// It is on the internet, so the action is `egress`.
     pub internet: bool,
+    /// An administrator has disabled it.
+    pub disabled: bool,
 }
 
 /// A segment that has the host, and whether it matched.
@@ -126,6 +128,7 @@ struct Entry {
     groups: Vec<Id>,
     connector_groups: Vec<Id>,
     internet: bool,
+    disabled: bool,
 }
 
 impl Entry {
@@ -137,6 +140,7 @@ impl Entry {
             groups: self.groups.clone(),
             connector_groups: self.connector_groups.clone(),
             internet: self.internet,
+            disabled: self.disabled,
         }
     }
 
@@ -171,6 +175,7 @@ impl Lookup {
             groups: segment.groups,
             connector_groups: segment.connector_groups,
             internet: segment.internet,
+            disabled: segment.disabled,
         });
     }
 }

@@ -25,6 +25,8 @@ use super::attention::DAY_MS;
 use super::chart::Charts;
 use super::frame::{Frame, count, link, quoted, show, stopped};
 use super::input::Query;
+use super::lifecycle::Links;
+use super::related_policies::RelatedPolicies;
 use super::target::Target;
 use super::visitor::{RefusalPage as _, Visitor};
 
@@ -122,6 +124,7 @@ pub(super) async fn page(
     let down = rows.iter().filter(|row| row.is_down).count();
     let title = match (rows.len(), down) {
         (0, _) => "No applications".to_owned(),
+        (all, 0) if segments.iter().any(Segment::disabled) => count(all, "application"),
         (all, 0) => format!("{}, all reachable", count(all, "application")),
         (_, down) => format!("{} with connectivity problems", count(down, "application")),
     };
@@ -136,7 +139,7 @@ pub(super) async fn page(
 
 pub(super) fn segments_in(answer: ObjectList) -> Vec<Segment> {
     let segment = |object| if let Object::Segment(segment) = object { Some(segment) } else { None };
-    answer.objects.into_iter().filter_map(segment).collect()
+    answer.with_disabled().objects.into_iter().filter_map(segment).collect()
 }
 
 /// The connectors that serve a segment, and what they report about it.
@@ -176,6 +179,7 @@ fn concerns(index: &SegmentIndex, segment: &Segment, target: &str) -> bool {
 fn summary(segment: &Segment, connectors: &[Reaches]) -> (String, bool) {
     let down = connectors.iter().filter(|one| one.is_down).count();
     match (connectors.len(), down) {
+        _ if segment.disabled() => ("disabled".to_owned(), false),
         (0, _) if segment.connector_groups.is_empty() => ("direct from the gateway".to_owned(), false),
         (0, _) => ("no connector".to_owned(), true),
         (all, 0) => (count(all, "connector"), false),
@@ -201,12 +205,15 @@ struct Application {
     frame: Frame,
     segment: Segment,
     edit: String,
+    links: Option<Links>,
+    policies: RelatedPolicies,
     /// Where browsers reach it through portals.
     urls: Vec<String>,
     connectors: Vec<Reaches>,
     /// Who uses it now, and who did in the last seven days.
     now: Vec<String>,
     lately: Vec<String>,
+    more_now: usize,
     charts: Charts,
     audit: String,
 }
@@ -229,6 +236,10 @@ async fn one(
         (opened, Ok(charts)) => (opened.unwrap_or_default(), charts),
         (_, Err(refused)) => return refused.page(),
     };
+    let policies = match RelatedPolicies::of_application(&visitor.ask, &segment.name).await {
+        Ok(policies) => policies,
+        Err(refused) => return refused.page(),
+    };
     let lately = opened.rows().filter_map(|(_, line)| match line.typed()? {
         Record::SessionOpen(open) => Some(open.about.party.name),
         _ => None,
@@ -237,6 +248,7 @@ async fn one(
     let connectors = reaching(index, &segment, connectors);
     let has_path = segment.connector_groups.is_empty() || connectors.iter().any(|one| !one.is_down);
     let title = match (has_path, now.len()) {
+        _ if segment.disabled() => format!("{} is disabled", segment.name),
         (false, _) => format!("No connector can reach {}", segment.name),
         (true, 0) => format!("{} has no active users", segment.name),
         (true, 1) => format!("{} has 1 active user", segment.name),
@@ -261,7 +273,10 @@ async fn one(
         audit: link("/console/audit", &[("application", &segment.name), ("period", "week")]),
         lately: lately.into_iter().take(PEOPLE_SHOWN).collect(),
         connectors,
-        now,
+        more_now: now.len().saturating_sub(PEOPLE_SHOWN),
+        now: now.into_iter().take(PEOPLE_SHOWN).collect(),
+        links: Links::new(&key, Some(segment.disabled())).filter(|_| segment.published_by.is_empty()),
+        policies,
         charts,
         segment,
     };

@@ -10,10 +10,10 @@ use selvedge_api::config::{ObjectChange, RevisionList, RevisionView};
 use selvedge_broker_web::Context;
 use selvedge_broker_web::ask::{Ask, Refused};
 use selvedge_domain::Permission;
-use selvedge_domain::spec::{Key, Object};
+use selvedge_domain::spec::{Edit, Key, Object};
 use serde::Deserialize;
 
-use super::frame::{Frame, When, count, link, show, stopped};
+use super::frame::{Frame, When, count, link, plain, show, stopped};
 use super::input::{Form, Query};
 use super::review::{Difference, Draft, keys_in, objects_at, reviewed, with_key};
 use super::visitor::{RefusalPage as _, Visitor};
@@ -39,7 +39,7 @@ pub(super) fn changes(revisions: &RevisionList, now_ms: u64) -> Vec<Change> {
 }
 
 fn change(row: &RevisionView, now_ms: u64) -> Change {
-    let one = |object: &ObjectChange| format!("{} {} {}", object.kind, object.name, object.change);
+    let one = |object: &ObjectChange| plain(&object.in_words(""));
     let objects: Vec<String> = row.changed.iter().map(one).collect();
     let what = match &objects[..] {
         [] => "Policy references updated".to_owned(),
@@ -115,7 +115,7 @@ pub(super) async fn one(State(context): State<Arc<Context>>, visitor: Visitor, Q
     let change = change(&row, context.cluster.now_ms());
     let left_out = changed.len().saturating_sub(COMPARED_MAX);
     let differences = changed.into_iter().take(COMPARED_MAX);
-    let differences = differences.map(|one| Difference::new(&one.key, &one.change, one.before, one.after)).collect();
+    let differences = differences.map(|one| Difference::new(&one.change, one.before, one.after)).collect();
     let (from, to) = (which.revision.saturating_sub(1), which.revision);
     let title = format!("{} changed {}", change.who, count(row.changed.len(), "object"));
     let frame = Frame::new(&visitor, "/console/policies", title, format!("selvedge revision diff {from} {to}"));
@@ -144,19 +144,46 @@ pub(super) async fn undo(visitor: Visitor, Form(which): Form<Which>) -> Response
         .filter(|one| with_key(&now, &one.key) != one.after)
         .map(|one| format!("{:?} {} was changed again later. That change is also undone.", one.key.kind, one.key.name));
     let later: Vec<String> = later.collect();
-    let created: Vec<Key> = changed.iter().filter(|one| one.before.is_none()).map(|one| one.key.clone()).collect();
-    let objects: Vec<Object> = changed.into_iter().filter_map(|one| one.before).collect();
+    let created: Vec<Key> = changed
+        .iter()
+        .filter(|one| one.before.is_none() && ["created", "changed"].contains(&one.change.change.as_str()))
+        .map(|one| one.key.clone())
+        .collect();
+    let mut edits = Vec::new();
+    let objects: Vec<Object> = changed.into_iter().filter_map(|one| one.undone(&mut edits)).collect();
     let reason = format!("Undo revision {}", row.revision);
     let restores = which.revision.saturating_sub(1).to_string();
-    reviewed(visitor, Draft { restores, ..Draft::of(objects, &created, reason) }, later).await
+    reviewed(visitor, Draft { restores, ..Draft::of(objects, &created, reason).with_edits(&edits) }, later).await
 }
 
 /// An object that a revision changed.
 struct Changed {
     key: Key,
-    change: String,
+    change: ObjectChange,
     before: Option<Object>,
     after: Option<Object>,
+}
+
+impl Changed {
+    /// The object to apply again. A group whose members stay gets an edit instead: it may be too large to apply.
+    fn undone(self, edits: &mut Vec<Edit>) -> Option<Object> {
+        let mut before = self.before?;
+        let Some(after) = self.after else { return Some(before) };
+        let disabled = (before.disabled() != after.disabled()).then_some(before.disabled().is_some());
+        if let (Object::Group(old), Object::Group(new)) = (&before, &after)
+            && (&old.users, &old.expires) == (&new.users, &new.expires)
+            && old != new
+        {
+            let new_name = (old.name != new.name).then(|| old.name.clone());
+            edits.push(Edit { kind: self.key.kind as i32, name: new.name.clone(), new_name, disabled });
+            return None;
+        }
+        before.set_disabled(disabled);
+        if self.change.former_name.is_some() {
+            before.set_renamed_from(self.key.name);
+        }
+        Some(before)
+    }
 }
 
 async fn found(ask: &Ask, revision: u64) -> Result<(RevisionView, Vec<Changed>), Refused> {
@@ -168,16 +195,20 @@ async fn found(ask: &Ask, revision: u64) -> Result<(RevisionView, Vec<Changed>),
         why: "revision not found: it may no longer be retained".to_owned(),
     };
     let row = row.ok_or_else(missing)?;
-    let changed = keys_in(&row.changed);
-    let keys: Vec<Key> = changed.iter().map(|(key, _)| key.clone()).collect();
+    let keys = keys_in(&row.changed);
     let before = objects_at(ask, &keys, Some(revision.saturating_sub(1))).await?;
     let after = objects_at(ask, &keys, Some(revision)).await?;
-    let object = |(key, change): (Key, String)| Changed {
-        before: with_key(&before, &key),
-        after: with_key(&after, &key),
-        change,
-        key,
+    let object = |change: &ObjectChange| {
+        let key = change.key()?;
+        let former = change.former_key().unwrap_or_else(|| key.clone());
+        // With a rename, one name can mean two objects.
+        Some(Changed {
+            before: with_key(&before, &former).filter(|_| change.change != "created"),
+            after: with_key(&after, &key).filter(|_| change.change != "deleted"),
+            change: change.clone(),
+            key,
+        })
     };
-    let objects = changed.into_iter().map(object).collect();
+    let objects = row.changed.iter().filter_map(object).collect();
     Ok((row, objects))
 }

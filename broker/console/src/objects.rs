@@ -25,8 +25,12 @@ pub(super) async fn browser_access(visitor: Visitor, Query(search): Query<Search
 }
 
 pub(super) async fn groups(visitor: Visitor, Query(search): Query<Search>) -> Response {
-    let frame = Frame::new(&visitor, "/console/groups", "User and application groups", "selvedge get Group");
-    page(&visitor, frame, search, &[Kind::Group, Kind::SegmentGroup]).await
+    let frame = Frame::new(&visitor, "/console/groups", "User and application groups", "selvedge group list");
+    let tables = tokio::try_join!(crate::group::table(&visitor, &search.find), table(&visitor, Kind::SegmentGroup));
+    match tables {
+        Ok((users, applications)) => listing::page(frame, Some(search), vec![users, applications]),
+        Err(refused) => refused.page(),
+    }
 }
 
 pub(super) async fn organisation(visitor: Visitor) -> Result<Response, Response> {
@@ -87,7 +91,6 @@ fn heading(kind: Kind) -> (&'static str, &'static [&'static str]) {
             &["Name", "Application", "Public host name"],
         ),
         Kind::PortalGroup => ("Portals in a group serve the same web applications.", &["Name", "Start page"]),
-        Kind::Group => ("Groups synced from a directory are listed under Users.", &["Name", "Members"]),
         Kind::Posture => ("Policies can require devices to pass a posture profile.", &["Name", "Source", "Checks"]),
         _ => ("", &["Name"]),
     }
@@ -105,7 +108,6 @@ fn cells(object: &Object) -> Vec<String> {
         Object::Zone(zone) => vec![if zone.pass { "Fall back to system DNS" } else { "Do not resolve" }.to_owned()],
         Object::WebApplication(application) => vec![application.segment.clone(), application.hostname.clone()],
         Object::PortalGroup(group) => vec![group.origin(&group.hostname)],
-        Object::Group(group) => vec![some_of(&group.users)],
         Object::Posture(profile) => {
             let files = profile.files.iter().map(|it| &it.path).chain(profile.certificate.iter().map(|it| &it.path));
             let checks: Vec<String> = profile.facts.keys().chain(files).cloned().collect();

@@ -14,7 +14,7 @@ use selvedge_broker_web::ask::{Ask, Refused};
 use selvedge_broker_web::login::console_page;
 use selvedge_domain::Permission;
 use selvedge_domain::document::{self, Wrong, diff};
-use selvedge_domain::spec::{Key, Object, SecretText};
+use selvedge_domain::spec::{Edit, Key, Object, SecretText};
 use serde::Deserialize;
 use serde::de::IgnoredAny;
 use serde_json::{Value, json};
@@ -96,6 +96,15 @@ pub(super) struct Draft {
     /// JSON: the values of the form that the text stands for, including new secrets, which no text has.
     #[serde(default)]
     pub form: String,
+    /// JSON: the objects to rename, disable or enable.
+    #[serde(default)]
+    pub edits: String,
+    /// The page to return to, for a change that has neither a form nor a text of its author's.
+    #[serde(default)]
+    pub next: String,
+    /// The revision from which the objects were derived. On top of another, they would undo somebody's change.
+    #[serde(default)]
+    pub planned_at: String,
 }
 
 #[derive(Template)]
@@ -140,8 +149,7 @@ struct Review {
 
 /// How an object changes.
 pub(super) struct Difference {
-    pub name: String,
-    pub change: String,
+    pub heading: String,
     /// Each line, with its class.
     pub lines: Vec<(&'static str, String)>,
 }
@@ -261,6 +269,7 @@ pub(super) async fn apply(visitor: Visitor, Form(draft): Form<Draft>) -> Respons
         Err(_) => return reviewed(visitor, draft, Vec::new()).await,
     };
     match visitor.ask.change::<IgnoredAny>("POST", &draft.path(), &body).await {
+        Ok(_) if !draft.next.is_empty() => Redirect::to(draft.next_page()).into_response(),
         Ok(_) => match draft.values().one("next") {
             "" => Redirect::to("/console/policies/history").into_response(),
             next => Redirect::to(console_page(next)).into_response(),
@@ -288,6 +297,14 @@ impl Draft {
     /// Remembers the form that it comes from.
     pub fn with_form(self, values: &Values) -> Self {
         Self { form: json!(values).to_string(), ..self }
+    }
+
+    pub fn with_edits(self, edits: &[Edit]) -> Self {
+        Self { edits: json!(edits).to_string(), ..self }
+    }
+
+    fn next_page(&self) -> &str {
+        console_page(&self.next)
     }
 
     fn values(&self) -> Values {
@@ -323,6 +340,9 @@ impl Draft {
             reason: self.reason.trim().to_owned(),
             ..ApplyRequest::default()
         };
+        if !self.edits.is_empty() {
+            body.edits = serde_json::from_str(&self.edits).map_err(|error| format!("invalid edits: {error}"))?;
+        }
         if !dry_run {
             let revision: u64 = self.revision.parse().map_err(|_| "this change has not been reviewed".to_owned())?;
             body.expect_revision = Some(revision);
@@ -351,6 +371,9 @@ async fn examined(ask: &Ask, draft: &Draft) -> Result<(u64, Review), Refused> {
     // Checks the credential, before any work is done for the visitor.
     let now = ask.own::<ObjectList>("/api/v1/objects?kind=Zone").await?;
     let invalid = |why| Refused { status: StatusCode::UNPROCESSABLE_ENTITY, why };
+    if !draft.planned_at.is_empty() && draft.planned_at != now.revision.to_string() {
+        return Err(invalid("Someone else changed the configuration. Nothing was deleted: start again.".to_owned()));
+    }
     let objects = draft.objects().map_err(invalid)?;
     let change = draft.request(true).map_err(invalid)?;
     let rehearsed = ask.send::<ApplyAnswer>("POST", &draft.path(), &change, TRIAL_TIMEOUT).await?;
@@ -358,13 +381,22 @@ async fn examined(ask: &Ask, draft: &Draft) -> Result<(u64, Review), Refused> {
     let Some(own) = rehearsed.own().filter(|own| !own.changed.is_empty()) else {
         return Ok((now.revision, review));
     };
-    let changed = keys_in(&own.changed);
-    let keys: Vec<Key> = changed.iter().map(|(key, _)| key.clone()).collect();
-    let before = objects_at(ask, &keys, None).await?;
-    let compared = changed.iter().take(COMPARED_MAX);
-    review.differences = compared
-        .map(|(key, change)| Difference::new(key, change, with_key(&before, key), with_key(&objects, key)))
-        .collect();
+    let changed = &own.changed;
+    let mut before = objects_at(ask, &keys_in(changed), None).await?;
+    // Omitting the field changes nothing.
+    before.iter_mut().for_each(|object| object.set_disabled(None));
+    let difference = |one: &ObjectChange| {
+        let key = one.key()?;
+        let renamed = changed.iter().filter(|it| it.key() == one.key()).find_map(ObjectChange::former_key);
+        let texts = match (one.change.as_str(), with_key(&objects, &key)) {
+            ("deleted", _) => (with_key(&before, &key), None),
+            ("created", after) => (None, after),
+            ("changed", Some(after)) => (with_key(&before, &renamed.unwrap_or(key)), Some(after)),
+            _ => (None, None),
+        };
+        Some(Difference::new(one, texts.0, texts.1))
+    };
+    review.differences = changed.iter().take(COMPARED_MAX).filter_map(difference).collect();
     review.left_out = changed.len().saturating_sub(COMPARED_MAX);
     review.warnings = own.warnings.iter().map(|warning| sentence(warning)).collect();
     review.warnings.extend(own.unresolved.iter().map(|one| {
@@ -458,7 +490,7 @@ impl Review {
 }
 
 impl Difference {
-    pub fn new(key: &Key, change: &str, before: Option<Object>, after: Option<Object>) -> Self {
+    pub fn new(change: &ObjectChange, before: Option<Object>, after: Option<Object>) -> Self {
         let text = |object: Option<Object>| object.map(written).unwrap_or_default();
         let marked = |line: &str| match line.chars().next() {
             Some('+') => ("new", line.to_owned()),
@@ -466,7 +498,7 @@ impl Difference {
             _ => ("", line.to_owned()),
         };
         let lines = diff::lines(&text(before), &text(after)).lines().map(marked).collect();
-        Self { name: format!("{:?} {}", key.kind, key.name), change: change.to_owned(), lines }
+        Self { heading: plain(&change.in_words("")), lines }
     }
 }
 
@@ -481,7 +513,7 @@ pub(super) async fn objects_at(ask: &Ask, keys: &[Key], revision: Option<u64>) -
         let kind = format!("{kind:?}");
         let mut parameters = vec![("kind", kind.as_str())];
         parameters.extend(revision.as_ref().map(|number| ("revision", number.as_str())));
-        objects.extend(ask.own::<ObjectList>(&link("/api/v1/objects", &parameters)).await?.objects);
+        objects.extend(ask.own::<ObjectList>(&link("/api/v1/objects", &parameters)).await?.with_disabled().objects);
     }
     objects.retain(|object| keys.iter().any(|key| same(key, &object.key())));
     Ok(objects)
@@ -492,9 +524,9 @@ pub(super) fn with_key(objects: &[Object], key: &Key) -> Option<Object> {
     objects.iter().find(|object| same(&object.key(), key)).cloned()
 }
 
-/// The keys of changed objects.
-pub(super) fn keys_in(changed: &[ObjectChange]) -> Vec<(Key, String)> {
-    changed.iter().filter_map(|one| Some((one.key()?, one.change.clone()))).collect()
+/// The keys of changed objects, before and after.
+pub(super) fn keys_in(changed: &[ObjectChange]) -> Vec<Key> {
+    changed.iter().flat_map(|one| [one.key(), one.former_key()]).flatten().collect()
 }
 
 /// An object as its author would write it: without what is generated.

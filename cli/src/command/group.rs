@@ -10,7 +10,7 @@ use selvedge_domain::name::is_invisible;
 use selvedge_domain::spec::{Group, Kind, Object};
 
 use super::identity::{Filter, Which, say_if_more};
-use super::{account, object};
+use super::{account, lifecycle, object};
 use crate::api::{Client, Wait};
 use crate::args::Global;
 use crate::lookup::{self, Show};
@@ -33,8 +33,14 @@ pub enum Command {
         #[command(flatten)]
         change: object::Change,
     },
+    /// Rename a local group; policies follow, and sessions stay open
+    Rename(lifecycle::Rename),
+    /// Stop a local group from granting access; deny rules still apply
+    Disable(lifecycle::Disable),
+    /// Enable a disabled group
+    Enable(lifecycle::Disable),
     /// Delete a local group
-    Delete(object::Delete),
+    Delete(lifecycle::Delete),
     /// Add a user to a local group
     #[command(alias = "add-user")]
     AddMember(Member),
@@ -91,8 +97,11 @@ pub async fn run(command: Command, global: &Global) -> anyhow::Result<ExitCode> 
             ensure!(lookup::groups(&client, &name).await?.is_empty(), "group `{name}` already exists");
             object::create(&client, Object::Group(Group { name, users: user }), change).await
         }
+        Command::Rename(args) => args.run(Kind::Group, global).await,
+        Command::Disable(args) => args.run(Kind::Group, true, global).await,
+        Command::Enable(args) => args.run(Kind::Group, false, global).await,
         Command::Delete(mut args) => {
-            args.name = local_name(&client, &args.name).await?;
+            args.object.name = local_name(&client, &args.object.name).await?;
             args.run(Kind::Group, global).await
         }
         Command::AddMember(Member { group, user }) => {
@@ -125,9 +134,10 @@ async fn list(client: &Client, Filter { name, json }: Filter) -> anyhow::Result<
         // Earlier brokers send no unique name.
         let name = if it.unique_name.is_empty() { &it.display_name } else { &it.unique_name };
         let directory = if it.created_here && it.directory.is_empty() { "local" } else { &it.directory }.to_owned();
-        output::cells![it.id, *name, directory, it.members, it.role]
+        let status = if it.disabled { "disabled" } else { "enabled" }.to_owned();
+        output::cells![it.id, *name, directory, it.members, it.role, status]
     };
-    output::list(&answer, &["id", "name", "directory", "members", "role"], row, json)?;
+    output::list(&answer, &["id", "name", "directory", "members", "role", "status"], row, json)?;
     say_if_more(answer.more && !json)
 }
 

@@ -92,6 +92,7 @@ pub async fn run(command: Revision, global: &Global) -> anyhow::Result<ExitCode>
             let (mut revision, now) = restored(all(&client, &[]).await?);
             let (_, then) = restored(all(&client, &at(Some(to))).await?);
             let parts = bulk::parts(&now, &then, gone(&now, &then))?;
+            let has_disabled = now.iter().any(|object| object.disabled().is_some());
             if parts.len() > 1 {
                 anyhow::ensure!(!dry_run, "{}: `--dry-run` is limited to one transaction", bulk::SEVERAL);
                 warn(format_args!("{}: applying them in {} transactions", bulk::SEVERAL, parts.len()));
@@ -100,6 +101,10 @@ pub async fn run(command: Revision, global: &Global) -> anyhow::Result<ExitCode>
             for part in parts {
                 let mut body = part.request(dry_run);
                 body.expect_revision = Some(revision);
+                // Without the field, an object would stay disabled.
+                for object in body.objects.iter_mut().filter(|object| has_disabled && object.disabled().is_none()) {
+                    object.set_disabled(Some(false));
+                }
                 body.reason = reason.clone().unwrap_or_else(|| format!("rollback to revision {to}"));
                 let query = [("restores", to.to_string()), ("drop_tests", drop_tests.to_string())];
                 let answer: Verbatim<ApplyAnswer> =
@@ -138,9 +143,14 @@ fn gone(before: &[Object], after: &[Object]) -> Vec<Key> {
 /// The first few objects of a change.
 fn summary(changed: &[ObjectChange]) -> String {
     let one = |change: &ObjectChange| {
+        if let Some(former) = &change.former_name {
+            return format!("{} {former} -> {}", change.kind, change.name);
+        }
         let sign = match change.change.as_str() {
             "created" => "+",
             "deleted" => "-",
+            "disabled" => "disabled ",
+            "enabled" => "enabled ",
             _ => "",
         };
         format!("{sign}{} {}", change.kind, change.name)

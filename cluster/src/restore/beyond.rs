@@ -7,6 +7,7 @@ use selvedge_domain::audit::lost;
 use selvedge_domain::command::{Disabled, Subject};
 use selvedge_domain::decide::Beyond;
 use selvedge_domain::rows::{Account, Certificate, Device, EnrolKind, Group, User};
+use selvedge_domain::state::Table;
 use selvedge_domain::{Id, State};
 use selvedge_storage::inspect;
 
@@ -61,6 +62,10 @@ fn between(earlier: &State, later: &State) -> Beyond {
                 left.entry(group.id()).or_default().push(old.id());
             }
         }
+    }
+    for table in [Table::Group, Table::Segment] {
+        let known = earlier.disabled_in(table);
+        beyond.disabled_objects.extend(later.disabled_in(table).into_iter().filter(|id| !known.contains(id)));
     }
     beyond.left = left.into_iter().collect();
     beyond.lost = lost::between(earlier, later).into_iter().map(|text| (later.position(), text)).collect();

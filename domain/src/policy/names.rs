@@ -125,6 +125,15 @@ pub fn rule_now(state: &State, policy: &Policy, rule: &Rule, is_same: impl Fn(&s
     }
 }
 
+/// The names of one kind in the text of a policy.
+pub(crate) fn names_in(text: &str, kind: &str) -> Vec<String> {
+    let name = |(_, at): (&str, Range<usize>)| match &text[at] {
+        literal if literal.contains('\\') => unescaped(kind, literal),
+        literal => Some(literal.trim_matches('"').to_owned()),
+    };
+    literals(text).into_iter().filter(|(own, _)| *own == kind).filter_map(name).collect()
+}
+
 /// The name that a quoted string in a policy stands for.
 fn unescaped(kind: &str, literal: &str) -> Option<String> {
     let policy = format!("permit(principal == {kind}::{literal}, action, resource);");

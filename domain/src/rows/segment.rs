@@ -99,11 +99,21 @@ pub struct Segment {
     /// Names of the regions whose brokers and connectors come first.
     #[prost(string, repeated, tag = "16")]
     pub preferred_regions: Vec<String>,
+    /// Earlier names, the latest first. Since version 4.
+    #[prost(string, repeated, tag = "20")]
+    pub former_names: Vec<String>,
+    /// It still matches its hosts, and denies every connection. Since version 4.
+    #[prost(bool, tag = "21")]
+    pub disabled: bool,
     /// Name of the join rule that publishes it; empty if an administrator wrote it.
     #[prost(string, tag = "17")]
     pub published_by: String,
 }
-by_id!(Segment, Table::Segment, |r| vec![IndexKey::name(&r.name)]);
+by_id!(Segment, Table::Segment, |r| {
+    let mut keys = vec![IndexKey::name(&r.name)];
+    keys.extend(super::transition::disabled_keys(r.id(), r.disabled, &r.former_names));
+    keys
+});
 
 impl Segment {
     /// Returns true if it is no longer published, and is kept only because something names it.
@@ -155,6 +165,9 @@ impl Segment {
             regions: self.regions.clone(),
             preferred_regions: self.preferred_regions.clone(),
             published_by: self.published_by.clone(),
+            renamed_from: String::new(),
+            // Released programs refuse this field.
+            disabled: None,
         }
     }
 }

@@ -29,6 +29,7 @@ pub(super) fn merge(path: &Path, state: &State, beyond: &mut Beyond) -> Result<(
         beyond.revoked.extend(found.revoked);
         beyond.disabled.extend(found.disabled);
         beyond.barred.extend(found.barred);
+        beyond.disabled_objects.extend(found.disabled_objects);
         beyond.reset.extend(found.reset);
         beyond.left.extend(found.left);
         beyond.lost.extend(found.lost);
@@ -71,6 +72,7 @@ fn take(line: &Value, state: &State, beyond: &mut Beyond) -> serde_json::Result<
     if let Ok(event) = SavedEvent::deserialize(line) {
         if event.id > state.complete_upto() {
             beyond.lost.extend(event.lost(state).into_iter().map(|text| (event.id, text)));
+            beyond.disabled_objects.extend(event.disabled_object());
             if let Some(row) = event.row()? {
                 take_row(row, state, beyond);
             }
@@ -87,6 +89,7 @@ fn take(line: &Value, state: &State, beyond: &mut Beyond) -> serde_json::Result<
         }
         if let Some(position) = change.position.filter(|at| change.outcome == "done" && *at > state.complete_upto()) {
             take_change(change, state, beyond);
+            beyond.disabled_objects.extend(selvedge_api::revocations::disabled_objects(line));
             beyond.lost.extend(lost_changes(line, change, state).into_iter().map(|text| (position, text)));
         }
     }
@@ -276,6 +279,17 @@ mod tests {
         assert_eq!(beyond.revoked, subjects, "everything with the same name is revoked");
         assert_eq!(beyond.disabled, [Id::new(1, 14), Id::new(1, 15)]);
         assert_eq!(beyond.barred, [Disabled::Device(Id::new(1, 10)), Disabled::User(Id::new(1, 15))]);
+    }
+
+    #[test]
+    fn disabled_groups_and_applications_are_found_in_events_and_records() {
+        let beyond = merged(
+            r#"{"id":"1-101","event":"group.put","row":{"id":"1-13","disabled":true}}
+{"id":"1-102","event":"segment.put","row":{"id":"1-20","disabled":false}}
+{"kind":"admin.change","action":"apply","target":"Segment/a","outcome":"done","position":"1-103","changes":[{"kind":"Segment","id":"1-21","new":{"disabled":true}}]}
+"#,
+        );
+        assert_eq!(beyond.expect("events and records").disabled_objects, [Id::new(1, 13), Id::new(1, 21)]);
     }
 
     #[test]

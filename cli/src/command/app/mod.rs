@@ -6,11 +6,11 @@ pub mod target;
 
 use std::process::ExitCode;
 
-use selvedge_domain::spec::{Object, Policy, Segment};
+use selvedge_domain::spec::{Kind, Object, Policy, Segment};
 use serde::Serialize;
 use serde_json::json;
 
-use super::{apply, policy_rules};
+use super::{apply, lifecycle, policy_rules};
 use crate::args::Global;
 use crate::lookup::{Show, is_same};
 use crate::output;
@@ -32,6 +32,12 @@ pub enum Command {
     /// group if they are missing. Overwrites nothing, and refuses a host that a wildcard or network already covers. If
     /// you keep the configuration in files, add the output of `get -o yaml` to them before the next `apply --prune`.
     Create(create::Create),
+    /// Rename an application; policies follow, and sessions stay open
+    Rename(lifecycle::Rename),
+    /// Deny all connections to an application, and end its sessions
+    Disable(lifecycle::Disable),
+    /// Enable a disabled application
+    Enable(lifecycle::Disable),
     /// Delete an application, with the allow policies and DNS zone that serve only it
     Delete(delete::Delete),
 }
@@ -52,16 +58,20 @@ pub async fn run(command: Command, global: &Global) -> anyhow::Result<ExitCode> 
         Command::List { json: false } => output::table(&COLUMNS, segments(&all().await?).map(row))?,
         Command::Show(Show { name, json }) => show(&all().await?, &name, json)?,
         Command::Create(args) => return create::run(args, global).await,
+        Command::Rename(args) => return args.run(Kind::Segment, global).await,
+        Command::Disable(args) => return args.run(Kind::Segment, true, global).await,
+        Command::Enable(args) => return args.run(Kind::Segment, false, global).await,
         Command::Delete(args) => return delete::run(args, global).await,
     }
     Ok(ExitCode::SUCCESS)
 }
 
-const COLUMNS: [&str; 5] = ["name", "hosts", "tcp", "udp", "connector groups"];
+const COLUMNS: [&str; 6] = ["name", "hosts", "tcp", "udp", "connector groups", "status"];
 
 fn row(app: &Segment) -> Vec<String> {
     let hosts = output::some_of(&[&app.hosts[..], &app.networks].concat());
-    output::cells![app.name, hosts, app.tcp, app.udp, app.connector_groups]
+    let status = if app.disabled == Some(true) { "disabled" } else { "enabled" }.to_owned();
+    output::cells![app.name, hosts, app.tcp, app.udp, app.connector_groups, status]
 }
 
 fn show(objects: &[Object], name: &str, as_json: bool) -> anyhow::Result<()> {

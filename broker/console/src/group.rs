@@ -1,0 +1,159 @@
+//! Groups of users: their list, and each one's members and policies.
+
+use askama::Template;
+use axum::http::StatusCode;
+use axum::response::{IntoResponse as _, Redirect, Response};
+use selvedge_api::people::{GroupList, GroupView, UserGroups, UserList, UserView};
+use selvedge_broker_web::ask::{Ask, Refused};
+use selvedge_domain::Permission;
+use selvedge_domain::spec::{Key, Kind};
+use serde::Deserialize;
+use serde::de::IgnoredAny;
+
+use crate::frame::{Frame, count, link, moment, quoted, sentence, show};
+use crate::input::{Form, Query};
+use crate::lifecycle::Links;
+use crate::listing::{Row, Table};
+use crate::related_policies::RelatedPolicies;
+use crate::visitor::{RefusalPage as _, Visitor};
+
+pub(super) const PATH: &str = "/console/groups/group";
+const MEMBERS_SHOWN: &str = "50";
+
+#[derive(Deserialize)]
+pub(super) struct Request {
+    /// The group's unique name.
+    name: String,
+    /// Part of a member's name.
+    #[serde(default)]
+    find: String,
+    /// ID of the last member on the previous page.
+    after: Option<String>,
+    /// Name of a user to add.
+    #[serde(default)]
+    add: String,
+    /// ID of a member to remove.
+    remove: Option<String>,
+}
+
+#[derive(Template)]
+#[template(path = "console/group.html")]
+struct Page {
+    frame: Frame,
+    group: GroupView,
+    request: Request,
+    may_edit: bool,
+    links: Option<Links>,
+    problem: String,
+    members: Vec<Member>,
+    next_page: Option<String>,
+    policies: RelatedPolicies,
+}
+
+struct Member {
+    id: String,
+    name: String,
+    /// When the membership ends.
+    end: Option<String>,
+    end_form: String,
+}
+
+pub(super) fn link_to(unique_name: &str) -> String {
+    link(PATH, &[("name", unique_name)])
+}
+
+/// The groups whose names contain a text.
+pub(super) async fn table(visitor: &Visitor, find: &str) -> Result<Table, Refused> {
+    let list: GroupList = visitor.ask.own(&link("/api/v1/groups", &[("name", find.trim())])).await?;
+    let row = |group: GroupView| Row {
+        link: Some(link_to(&group.unique_name)),
+        is_alarm: group.disabled,
+        cells: vec![
+            group.unique_name,
+            if group.created_here { "Created here".to_owned() } else { group.directory },
+            format!("{}{}", group.members, if group.disabled { " (disabled)" } else { "" }),
+        ],
+        ..Row::default()
+    };
+    let new = ("/console/edit?kind=Group".to_owned(), "New group".to_owned());
+    Ok(Table {
+        title: "Groups".to_owned(),
+        links: visitor.may(Permission::Manage).then_some(new).into_iter().collect(),
+        columns: &["Name", "Source", "Members"],
+        rows: list.groups.into_iter().map(row).collect(),
+        ..Table::default()
+    })
+}
+
+pub(super) async fn open(visitor: Visitor, Query(request): Query<Request>) -> Result<Response, Response> {
+    page(&visitor, request, String::new()).await.map_err(Refused::page)
+}
+
+/// Adds or removes a member.
+pub(super) async fn send(visitor: Visitor, Form(request): Form<Request>) -> Result<Response, Response> {
+    // Adding a member to a group that is gone would create it.
+    let groups = vec![find(&visitor.ask, &request.name).await.map_err(Refused::page)?.unique_name];
+    let change = match &request.remove {
+        Some(user) => UserGroups { user: user.clone(), add: Vec::new(), remove: groups },
+        None => UserGroups { user: request.add.trim().to_owned(), add: groups, remove: Vec::new() },
+    };
+    match visitor.ask.change::<IgnoredAny>("POST", "/api/v1/users/groups", &change).await {
+        Ok(_) => Ok(Redirect::to(&link_to(&request.name)).into_response()),
+        Err(refused) => page(&visitor, request, sentence(&refused.why)).await.map_err(Refused::page),
+    }
+}
+
+async fn page(visitor: &Visitor, request: Request, problem: String) -> Result<Response, Refused> {
+    let group = find(&visitor.ask, &request.name).await?;
+    let name = group.unique_name.as_str();
+    let mut query = vec![("group", group.id.as_str()), ("find", request.find.trim()), ("limit", MEMBERS_SHOWN)];
+    query.extend(request.after.as_deref().map(|after| ("after", after)));
+    let users: UserList = visitor.ask.own(&link("/api/v1/users", &query)).await?;
+    let policies = RelatedPolicies::of_group(&visitor.ask, &group.id).await?;
+    let member = |user: &UserView| {
+        let qualified = format!("{}/{}", user.directory, user.user_name);
+        Member {
+            id: user.id.clone(),
+            name: user.user_name.clone(),
+            end: user.membership_ends.get(name).map(|end_ms| moment(*end_ms)),
+            end_form: link("/console/task", &[("task", "end-date"), ("user", &qualified), ("group", name)]),
+        }
+    };
+    let title = match group.disabled {
+        true => format!("{name} is disabled"),
+        false => format!("{name} has {}", count(group.members, "member")),
+    };
+    let key = Key { kind: Kind::Group, name: name.to_owned() };
+    let frame = Frame::new(visitor, "/console/groups", title, format!("selvedge group show {}", quoted(name)))
+        .managing_action(link("/console/edit", &[("kind", "Policy"), ("rule.groups", name)]), "Grant access")
+        .about(visitor, Some(&key));
+    let next_page = |after: &str| link(PATH, &[("name", name), ("find", &request.find), ("after", after)]);
+    let page = Page {
+        may_edit: frame.may_manage && group.created_here,
+        links: Links::new(&key, Some(group.disabled)),
+        members: users.users.iter().map(member).collect(),
+        next_page: users.next.as_deref().map(next_page),
+        frame,
+        problem,
+        policies,
+        group,
+        request,
+    };
+    Ok(show(StatusCode::OK, &page))
+}
+
+async fn find(ask: &Ask, unique_name: &str) -> Result<GroupView, Refused> {
+    let bare = unique_name.split_once('/').map_or(unique_name, |(_, bare)| bare);
+    let mut path = link("/api/v1/groups", &[("name", bare)]);
+    loop {
+        let list: GroupList = ask.own(&path).await?;
+        if let Some(group) = list.groups.into_iter().find(|it| it.unique_name.eq_ignore_ascii_case(unique_name)) {
+            return Ok(group);
+        }
+        let Some(after) = list.next else {
+            let why = "group not found: it may have been renamed or deleted".to_owned();
+            return Err(Refused { status: StatusCode::NOT_FOUND, why });
+        };
+        path = link("/api/v1/groups", &[("name", bare), ("after", &after)]);
+    }
+}

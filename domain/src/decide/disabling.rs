@@ -1,0 +1,107 @@
+//! Disables and enables groups and applications.
+//!
+//! **Invariant:** only an explicit `disabled: false` enables an object, so that older files and programs cannot.
+//! **Invariant:** a disabled group has no administrator's role.
+
+use super::local::conflict;
+use super::rename::{own_group, own_segment};
+use super::{Draft, invalid, leaver, revision};
+use crate::command::Apply;
+use crate::rows::{AdminRole, DISABLED, Group, Segment};
+use crate::spec::{Key, Kind};
+use crate::state::{Shared, Table};
+use crate::{Event, Id, Rejected, State};
+
+/// Rejects a file from before a disabled object was renamed: it would create an enabled copy.
+pub(super) fn check_no_copies(state: &State, change: &Apply) -> Result<(), Rejected> {
+    let objects = change.puts.iter().filter_map(|put| put.object.as_ref());
+    let unstated = objects.filter(|it| it.disabled().is_none() && it.renamed_from().is_none() && !it.is_published());
+    for key in unstated.map(|object| object.key()).filter(|_| change.restores.is_none()) {
+        let former = Shared::awaited(DISABLED, &key.name);
+        let renamed = match key.kind {
+            Kind::Segment => state.sharing::<Segment>(&former).pop().map(|row| row.name),
+            Kind::Group => state.sharing::<Group>(&former).pop().map(|row| row.display_name),
+            _ => None,
+        };
+        if let Some(name) = renamed.filter(|_| !key.name.is_empty() && state.id_of(&key).is_none()) {
+            return Err(conflict(format!(
+                "`{}` was renamed to `{name}`, which is disabled: use that name, or add `disabled: false` to create \
+                 another object",
+                key.name
+            )));
+        }
+    }
+    Ok(())
+}
+
+/// Disables and enables the objects of a transaction, once they exist. `then` is the state that a rollback returns to.
+pub(super) fn all(draft: &mut Draft, change: &Apply, then: Option<&State>) -> Result<(), Rejected> {
+    for object in change.puts.iter().filter_map(|put| put.object.as_ref()).filter(|object| !object.is_published()) {
+        let key = object.key();
+        let was_disabled = then.is_some_and(|then| then.is_disabled(&key));
+        if let Some(disabled) = object.disabled().or(was_disabled.then_some(true)) {
+            set(draft, &key, disabled)?;
+        }
+    }
+    for edit in &change.edits {
+        if let Some(disabled) = edit.disabled {
+            let name = edit.new_name.as_ref().unwrap_or(&edit.name).clone();
+            set(draft, &Key { kind: edit.kind(), name }, disabled)?;
+        }
+    }
+    Ok(())
+}
+
+/// In a restore: disables what was disabled after the state was saved.
+pub(super) fn repeat(draft: &mut Draft, ids: &[Id]) {
+    let before = draft.state.position();
+    ids.iter().for_each(|id| store(draft, *id, true));
+    if draft.state.position() != before {
+        revision::next(draft, "disabled after the backup was made");
+    }
+}
+
+fn set(draft: &mut Draft, key: &Key, disabled: bool) -> Result<(), Rejected> {
+    let name = &key.name;
+    let id = match key.kind {
+        Kind::Segment => own_segment(draft.state, name)?.id(),
+        Kind::Group => {
+            // A directory may have taken it over while it was disabled.
+            let group = draft.state.editable_groups(name).pop().filter(|group| group.disabled);
+            let group = group.map_or_else(|| own_group(draft.state, name), Ok)?;
+            if disabled && group.role() != AdminRole::Unspecified {
+                return Err(conflict(format!("the group `{name}` has an administrator's role: remove the role first")));
+            }
+            if group.disabled && !disabled && draft.state.is_lead_group(&group) {
+                leaver::need_maker(draft, "enable a group of team leads")?;
+            }
+            group.id()
+        }
+        _ => return Err(invalid("only groups and applications can be disabled")),
+    };
+    store(draft, id, disabled);
+    Ok(())
+}
+
+fn store(draft: &mut Draft, id: Id, disabled: bool) {
+    if let Some(row) = draft.state.by_id::<Segment>(id).filter(|row| row.disabled != disabled) {
+        // Only a restore finds a publisher here, from whom an administrator has taken the application over since.
+        draft.emit(Event::SegmentPut(Segment { disabled, published_by: String::new(), ..row }));
+    }
+    if let Some(row) = draft.state.by_id::<Group>(id).filter(|row| row.disabled != disabled) {
+        draft.emit(Event::GroupPut(Group { disabled, version: row.version + 1, modified_ms: draft.now_ms(), ..row }));
+    }
+}
+
+impl State {
+    /// Returns true for a group or application that is disabled.
+    pub fn is_disabled(&self, key: &Key) -> bool {
+        let table = if key.kind == Kind::Group { Table::Group } else { Table::Segment };
+        self.id_of(key).is_some_and(|id| self.disabled_in(table).contains(&id))
+    }
+
+    /// The disabled groups or applications, found without decoding a row.
+    pub fn disabled_in(&self, table: Table) -> Vec<Id> {
+        self.ids_sharing(table, &Shared::awaited(DISABLED, "")).collect()
+    }
+}
