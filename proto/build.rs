@@ -16,6 +16,8 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
     for field in ["Batch.commands", "Entry.normal", "ProposeRequest.command"] {
         config = config.bytes(format!(".selvedge.peer.v1.{field}"));
     }
+    // A client's status includes it.
+    config = config.type_attribute(".selvedge.control.v1.Branding", "#[derive(serde::Serialize, serde::Deserialize)]");
     config.compile_fds(descriptors)?;
     Ok(())
 }

@@ -55,6 +55,16 @@ pub struct DeviceView {
     pub login: Option<String>,
     /// When the sign-in ends: cluster time in milliseconds.
     pub login_expires_ms: Option<u64>,
+    /// ID of its owner; null if the user was deleted.
+    pub user_id: Option<String>,
+    /// Operating system and version, as the device reports them; null if unknown.
+    pub system: Option<String>,
+    /// Version of the client, as the device reports it; null if unknown.
+    pub client_version: Option<String>,
+    /// The first serial number that the device reported; null if unknown.
+    pub serial: Option<String>,
+    /// When a broker last heard from it, to about an hour: cluster time in milliseconds; null if unknown.
+    pub last_seen_ms: Option<u64>,
 }
 
 /// Devices.

@@ -8,6 +8,7 @@ use parking_lot::Mutex;
 use selvedge_link::login::{Prompt, Server, StepUp, Way};
 use selvedge_link::{enrol, state};
 use selvedge_proto::cause::{describe, tls_error};
+use selvedge_proto::control::Branding;
 use selvedge_proto::https;
 use serde::{Deserialize, Serialize};
 use tokio::sync::mpsc;
@@ -51,6 +52,11 @@ pub(crate) struct Overview {
 }
 
 impl Overview {
+    /// Empty until a broker has sent it.
+    pub(crate) fn branding(&self) -> Branding {
+        self.status.as_ref().and_then(|status| status.organisation.clone()).unwrap_or_default()
+    }
+
     /// Returns true if nothing works until a user signs in.
     pub(crate) fn needs_login(&self) -> bool {
         let Some(status) = &self.status else { return true };

@@ -14,7 +14,7 @@ use parking_lot::Mutex;
 use rustls_pki_types::ServerName;
 use selvedge_proto::broker_list::{self, order};
 use selvedge_proto::control::{
-    Broker, BrokerList, Brokers, Hello, KnockKeys, LoginStatus, PortalSettings, Position, Posture, Zones,
+    Branding, Broker, BrokerList, Brokers, Hello, KnockKeys, LoginStatus, PortalSettings, Position, Posture, Zones,
 };
 use selvedge_proto::feature;
 use selvedge_proto::hello::{ALPN_PRIORITY, KnockKey};
@@ -85,6 +85,8 @@ pub struct End {
     pub zones: watch::Sender<Option<Zones>>,
     /// What a portal presents; `None` until a broker has said so.
     pub portal_settings: watch::Sender<Option<PortalSettings>>,
+    /// The organisation; empty until a broker has sent it.
+    pub branding: watch::Sender<Branding>,
     /// Who is logged in, as brokers see it; `None` until one has said so.
     pub login: watch::Sender<Option<LoginStatus>>,
     /// What the cluster knows about this device; `None` until a broker has said so.
@@ -146,6 +148,7 @@ impl End {
             trouble: Mutex::default(),
             zones: watch::Sender::new(None),
             portal_settings: watch::Sender::new(None),
+            branding: watch::Sender::new(Branding::default()),
             login: watch::Sender::new(None),
             posture: watch::Sender::new(None),
             reported: watch::Sender::new(false),

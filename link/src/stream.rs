@@ -501,6 +501,7 @@ impl Link {
             Message::Brokers(brokers) => end.take_brokers(&brokers),
             Message::Checkpoint(signed) => end.checkpoints.keep(&signed, &self.shown_checkpoint),
             Message::KnockKeys(keys) => end.take_knock_keys(&keys),
+            Message::Branding(branding) => drop(end.branding.send_replace(branding)),
             Message::LoginStatus(status) => drop(end.login.send_replace(Some(status))),
             Message::Posture(posture) => drop(end.posture.send_replace(Some(Told::new(self.broker.node, posture)))),
             Message::Zones(zones) => drop(end.zones.send_replace(Some(zones))),

@@ -8,15 +8,16 @@ use http_body_util::{BodyExt as _, Either, Full, Limited};
 use hyper::StatusCode;
 use hyper::body::Incoming;
 use hyper::header::{self, HeaderValue};
-use selvedge_proto::control::VisitPurpose;
+use selvedge_proto::control::{Branding, VisitPurpose};
 use tokio::time::timeout;
 
 use super::Response;
 use super::route::{Asked, Outcome, field};
 use super::sign_in::{retry_url, visit};
+use super::site::Site;
 
 /// Nothing from elsewhere, and no frames of other sites around the pages.
-const POLICY: &str = "default-src 'none'; style-src 'self'; script-src 'self'; connect-src 'self'; base-uri 'none'; frame-ancestors 'self'";
+const POLICY: &str = "default-src 'none'; style-src 'self'; script-src 'self'; connect-src 'self'; img-src data:; base-uri 'none'; frame-ancestors 'self'";
 pub(super) const SCRIPT: &str = "text/javascript; charset=utf-8";
 /// Size of a form of our own, and the time limit for sending it.
 const FORM_BYTES_MAX: usize = 8 * 1024;
@@ -51,9 +52,10 @@ pub(super) enum Problem {
     Busy,
 }
 
-#[derive(Template, Default)]
+#[derive(Template)]
 #[template(path = "portal/notice.html")]
 struct Notice<'a> {
+    branding: &'a Branding,
     heading: &'a str,
     text: &'a str,
     denial: &'a str,
@@ -64,6 +66,7 @@ struct Notice<'a> {
 #[derive(Template)]
 #[template(path = "portal/approval.html")]
 struct Approval<'a> {
+    branding: &'a Branding,
     heading: &'a str,
     note: String,
     start: String,
@@ -81,20 +84,23 @@ impl Problem {
     }
 
     pub(super) fn page(&self, asked: Option<&Asked<'_>>) -> Response {
-        self.page_with(asked.map(|asked| asked.site.start()), asked.map_or_else(|| "/".to_owned(), retry_url))
+        self.page_with(asked.map(|asked| &*asked.site), asked.map_or_else(|| "/".to_owned(), retry_url))
     }
 
-    /// `start` is the start page, if it is known. At `retry`, signing in begins again.
-    pub(super) fn page_with(&self, start: Option<String>, retry: String) -> Response {
+    /// `site` is `None` until the portal is ready. At `retry`, signing in begins again.
+    pub(super) fn page_with(&self, site: Option<&Site>, retry: String) -> Response {
+        let plain = Branding::default();
+        let branding = site.map_or(&plain, |site| &site.branding);
+        let start = site.map(Site::start);
         let link = start.clone().map_or(("Start again", "/".to_owned()), |url| ("Your applications", url));
-        let mut notice = Notice { link: Some(link), ..Notice::default() };
+        let mut notice = Notice { branding, heading: "", text: "", denial: "", link: Some(link) };
         let rejected;
         let status;
         (status, notice.heading, notice.text) = match self {
             Self::SignIn => return unauthorized(),
             Self::Unapproved { note } => {
                 let (heading, note, start) = ("Approval required", sentence(note), start.unwrap_or_default());
-                return html(StatusCode::FORBIDDEN, &Approval { heading, note, start });
+                return html(StatusCode::FORBIDDEN, &Approval { branding, heading, note, start });
             }
             Self::NotAvailable { denial } => {
                 notice.denial = denial;
@@ -167,6 +173,7 @@ pub(super) fn sentence(text: &str) -> String {
 #[derive(Template)]
 #[template(path = "portal/start.html")]
 struct Start<'a> {
+    branding: &'a Branding,
     heading: &'a str,
     user: String,
     tiles: Vec<Tile<'a>>,
@@ -204,7 +211,10 @@ pub(super) async fn start(asked: &Asked<'_>) -> Result<Response, Problem> {
         answer.allowed.iter().any(|name| asked.site.application(name).is_some_and(|own| own.token_life_s > 0));
     let user = answer.visitor.unwrap_or_default().user_name;
     let cluster_url = asked.site.login_url().split_once("/login/portal").map(|(origin, _)| origin);
-    Ok(html(StatusCode::OK, &Start { heading: "Your applications", user, tiles, has_tokens, cluster_url }))
+    Ok(html(
+        StatusCode::OK,
+        &Start { branding: &asked.site.branding, heading: "Your applications", user, tiles, has_tokens, cluster_url },
+    ))
 }
 
 /// Reads a form of our own.
@@ -222,24 +232,32 @@ pub(super) async fn request(asked: &Asked<'_>, body: &mut Option<Incoming>) -> R
         return Ok(redirect("/"));
     }
     let (text, link) = (sentence(&answer.outcome.replace('`', "")), Some(("Open the application", "/".to_owned())));
-    Ok(html(StatusCode::OK, &Notice { heading: "Access request", text: &text, link, ..Notice::default() }))
+    Ok(html(
+        StatusCode::OK,
+        &Notice { branding: &asked.site.branding, heading: "Access request", text: &text, link, denial: "" },
+    ))
 }
 
 #[derive(Template)]
 #[template(path = "portal/resend.html")]
 struct Resend<'a> {
+    branding: &'a Branding,
     heading: &'a str,
     old: &'a str,
 }
 
 /// The response to a form whose login has ended. The browser keeps the form with this page, and reloading sends it again.
-pub(super) fn resend(old: &str) -> Response {
-    html(StatusCode::UNAUTHORIZED, &Resend { heading: "Sign in again to send your form", old })
+pub(super) fn resend(site: &Site, old: &str) -> Response {
+    html(
+        StatusCode::UNAUTHORIZED,
+        &Resend { branding: &site.branding, heading: "Sign in again to send your form", old },
+    )
 }
 
 #[derive(Template)]
 #[template(path = "portal/leave.html")]
 struct Leave<'a> {
+    branding: &'a Branding,
     heading: &'a str,
     url: &'a str,
     short: &'a str,
@@ -249,24 +267,26 @@ struct Leave<'a> {
 
 /// Like a redirect to `url`, followed by the encoded `path` and the page's fragment. If those have more than `room` bytes,
 /// the tab keeps them for [`back`]. Without scripts, `short` takes their place.
-pub(super) fn leave(url: &str, short: &str, path: &str, room: usize) -> Response {
-    html(StatusCode::UNAUTHORIZED, &Leave { heading: "Signing in", url, short, path, room })
+pub(super) fn leave(site: &Site, url: &str, short: &str, path: &str, room: usize) -> Response {
+    html(StatusCode::UNAUTHORIZED, &Leave { branding: &site.branding, heading: "Signing in", url, short, path, room })
 }
 
 #[derive(Template)]
 #[template(path = "portal/back.html")]
 struct Back<'a> {
+    branding: &'a Branding,
     heading: &'a str,
 }
 
 /// Leads to the URL that the tab has kept.
-pub(super) fn back() -> Response {
-    html(StatusCode::OK, &Back { heading: "Signing in" })
+pub(super) fn back(site: &Site) -> Response {
+    html(StatusCode::OK, &Back { branding: &site.branding, heading: "Signing in" })
 }
 
 #[derive(Template)]
 #[template(path = "portal/wait.html")]
 struct Wait<'a> {
+    branding: &'a Branding,
     heading: &'a str,
     url: &'a str,
     here: &'a str,
@@ -275,8 +295,8 @@ struct Wait<'a> {
 
 /// Like a redirect to `url`, once the user looks at the tab. Until then, it returns to `here` as soon as another tab has a
 /// login other than `old`.
-pub(super) fn wait(url: &str, here: &str, old: &str) -> Response {
-    html(StatusCode::UNAUTHORIZED, &Wait { heading: "Signing in", url, here, old })
+pub(super) fn wait(site: &Site, url: &str, here: &str, old: &str) -> Response {
+    html(StatusCode::UNAUTHORIZED, &Wait { branding: &site.branding, heading: "Signing in", url, here, old })
 }
 
 /// Takes the place of an application's service worker, which could otherwise keep every page of ours from the user.
@@ -286,26 +306,27 @@ pub(super) fn stand_in_worker() -> Response {
     response
 }
 
-pub(super) fn done() -> Response {
+pub(super) fn done(site: &Site) -> Response {
     let text = "Close this tab and go back to your form.";
     let link = Some(("Open the application", "/".to_owned()));
-    html(StatusCode::OK, &Notice { heading: "You are signed in", text, link, ..Notice::default() })
+    html(StatusCode::OK, &Notice { branding: &site.branding, heading: "You are signed in", text, link, denial: "" })
 }
 
 #[derive(Template)]
 #[template(path = "portal/sign_out.html")]
 struct SignOut<'a> {
+    branding: &'a Branding,
     heading: &'a str,
 }
 
-pub(super) fn sign_out() -> Response {
-    html(StatusCode::OK, &SignOut { heading: "Sign out of all applications?" })
+pub(super) fn sign_out(site: &Site) -> Response {
+    html(StatusCode::OK, &SignOut { branding: &site.branding, heading: "Sign out of all applications?" })
 }
 
-pub(super) fn signed_out() -> Response {
+pub(super) fn signed_out(site: &Site) -> Response {
     let text = "On a shared computer, also close the browser: you may still be signed in to your identity provider.";
     let link = Some(("Sign in again", "/".to_owned()));
-    html(StatusCode::OK, &Notice { heading: "You are signed out", text, link, ..Notice::default() })
+    html(StatusCode::OK, &Notice { branding: &site.branding, heading: "You are signed out", text, link, denial: "" })
 }
 
 /// For scripts and programs, which cannot follow a login.

@@ -9,7 +9,7 @@ use hyper::body::Incoming;
 use hyper::header::{self, HeaderValue};
 use hyper::http::request::Parts;
 use hyper::{Method, StatusCode, Version};
-use selvedge_proto::{PAGE_STYLE, jwks};
+use selvedge_proto::jwks;
 use selvedge_session::Client;
 
 use super::cookies::Cookies;
@@ -70,9 +70,7 @@ pub(super) async fn respond(
     body: &mut Option<Incoming>,
 ) -> Response {
     let (outcome, mut response) = match Asked::new(portal, connection, head) {
-        Err(problem) => {
-            (problem.outcome(), problem.page_with(portal.ready_site().map(|site| site.start()), "/".to_owned()))
-        }
+        Err(problem) => (problem.outcome(), problem.page_with(portal.ready_site().as_deref(), "/".to_owned())),
         Ok(mut asked) => match answer(&mut asked, body).await {
             Ok(answered) => answered,
             Err(problem @ (Problem::SignIn | Problem::Unapproved { .. } | Problem::NotAvailable { .. }))
@@ -109,7 +107,7 @@ async fn own_page(asked: &mut Asked<'_>, body: &mut Option<Incoming>) -> Result<
     let own = path.strip_prefix(target::OWN).unwrap_or(path);
     let method = if asked.head.method == Method::HEAD { "GET" } else { asked.head.method.as_str() };
     let response = match (method, own, is_start) {
-        ("GET", "style.css", _) => pages::file("text/css; charset=utf-8", PAGE_STYLE),
+        ("GET", "style.css", _) => pages::file("text/css; charset=utf-8", asked.site.style.clone()),
         ("GET", "resend.js", _) => pages::file(SCRIPT, include_str!("resend.js")),
         ("GET", "leave.js", _) => pages::file(SCRIPT, include_str!("leave.js")),
         ("GET", "back.js", _) => pages::file(SCRIPT, include_str!("back.js")),
@@ -124,13 +122,13 @@ async fn own_page(asked: &mut Asked<'_>, body: &mut Option<Incoming>) -> Result<
         ("POST", "tokens", true) => tokens::create(asked, body).await?,
         ("POST", "revoke-token", true) => tokens::revoke(asked, body).await?,
         ("GET", "tokens", false) => pages::redirect(&format!("{}{}tokens", asked.site.start(), target::OWN)),
-        ("GET", "sign-out", true) => pages::sign_out(),
+        ("GET", "sign-out", true) => pages::sign_out(&asked.site),
         ("POST", "sign-out", true) => sign_in::sign_out(asked).await?,
         ("GET", "sign-out", false) => pages::redirect(&format!("{}{}sign-out", asked.site.start(), target::OWN)),
         ("GET", "sign-in", false) => sign_in::begin(asked, &format!("{}done", target::OWN))?,
         ("GET", "granted", false) => sign_in::granted(asked)?,
-        ("GET", "done", false) => pages::done(),
-        ("GET", "back", false) => pages::back(),
+        ("GET", "done", false) => pages::done(&asked.site),
+        ("GET", "back", false) => pages::back(&asked.site),
         ("GET", _, false) if own.starts_with("back/") => sign_in::unpark(asked, &own["back/".len()..])?,
         ("GET", "status", _) => sign_in::status(asked).await?,
         ("POST", "request", false) => pages::request(asked, body).await?,

@@ -52,7 +52,7 @@ pub(super) fn required(asked: &Asked<'_>) -> Response {
         };
         log_in(asked, next, None)
     } else if has_form {
-        Ok(pages::resend(login_id(asked)))
+        Ok(pages::resend(&asked.site, login_id(asked)))
     } else {
         begin(asked, asked.head.uri.path_and_query().map_or("/", |path| path.as_str()))
     };
@@ -69,7 +69,7 @@ pub(super) fn begin(asked: &Asked<'_>, path: &str) -> Result<Response, Problem> 
     let fits = |path: &&str| encoded(path).len() <= TO_BYTES_MAX;
     let short = [path, path.split('?').next().unwrap_or_default()].into_iter().find(fits).unwrap_or("/");
     let response = if asked.runs_scripts() {
-        pages::leave(&authorize, &encoded(short), path, TO_BYTES_MAX)
+        pages::leave(&asked.site, &authorize, &encoded(short), path, TO_BYTES_MAX)
     } else if short == path || path.len() > cookies::PARKED_BYTES_MAX || asked.header("sec-fetch-dest").is_some() {
         // Frames that refresh themselves would fill the browser with cookies.
         pages::redirect(&format!("{authorize}{}", encoded(short)))
@@ -143,7 +143,7 @@ fn log_in(asked: &Asked<'_>, next: &str, anew: Option<StepUp>) -> Result<Respons
     let url = format!("{}&{query}", asked.site.login_url());
     let follows_another_tab = !asked.cookies.attempts.is_empty() && asked.parameter(BEGAN) != attempt.id;
     if follows_another_tab && asked.head.method == Method::GET && asked.runs_scripts() {
-        return Ok(pages::wait(&url, here(asked), login_id(asked)));
+        return Ok(pages::wait(&asked.site, &url, here(asked), login_id(asked)));
     }
     Ok(with_attempt(asked, pages::redirect(&url), &attempt))
 }
@@ -251,7 +251,7 @@ pub(super) async fn status(asked: &Asked<'_>) -> Result<Response, Problem> {
 
 pub(super) async fn sign_out(asked: &Asked<'_>) -> Result<Response, Problem> {
     let mut response = match visit(asked, VisitPurpose::SignOut, "").await {
-        Ok(_) | Err(Problem::SignIn) => pages::signed_out(),
+        Ok(_) | Err(Problem::SignIn) => pages::signed_out(&asked.site),
         Err(problem) => return Err(problem),
     };
     cookies::sign_out(response.headers_mut());

@@ -2,18 +2,25 @@
 
 use std::collections::BTreeMap;
 
-use selvedge_proto::control::{Challenge, PortalSettings, Position, WebApplication};
+use bytes::Bytes;
+use selvedge_proto::branding::page_style;
+use selvedge_proto::control::{Branding, Challenge, PortalSettings, Position, WebApplication};
 
 /// The start page and the applications of a portal group.
 pub(super) struct Site {
     settings: PortalSettings,
     by_hostname: BTreeMap<String, WebApplication>,
+    pub(super) branding: Branding,
+    /// The style sheet of the portal's own pages, with the logo.
+    pub(super) style: Bytes,
 }
 
 impl From<PortalSettings> for Site {
     fn from(mut settings: PortalSettings) -> Self {
         let applications = std::mem::take(&mut settings.applications).into_iter();
-        Self { by_hostname: applications.map(|one| (one.hostname.clone(), one)).collect(), settings }
+        let branding = settings.branding.take().unwrap_or_default();
+        let style = page_style(&std::mem::take(&mut settings.logo)).into();
+        Self { by_hostname: applications.map(|one| (one.hostname.clone(), one)).collect(), settings, branding, style }
     }
 }
 

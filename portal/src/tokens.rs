@@ -4,7 +4,7 @@ use askama::Template;
 use hyper::StatusCode;
 use hyper::body::Incoming;
 use selvedge_link::clock::unix_ms;
-use selvedge_proto::control::{TokenInfo, TokenRequest, VisitAnswer, VisitPurpose};
+use selvedge_proto::control::{Branding, TokenInfo, TokenRequest, VisitAnswer, VisitPurpose};
 use selvedge_proto::program::{Token, new_secret, secret_sha256};
 
 use super::Response;
@@ -20,6 +20,7 @@ const LIFE_DEFAULT_S: u64 = 30 * DAY_S;
 #[derive(Template)]
 #[template(path = "portal/tokens.html")]
 struct Page<'a> {
+    branding: &'a Branding,
     heading: &'a str,
     problem: String,
     /// A token that was just created, and the URL of its application.
@@ -82,6 +83,7 @@ fn page(asked: &Asked<'_>, answer: &VisitAnswer, new: Option<(String, String)>) 
     };
     let label = |title: &str, life_s: u32| format!("{title} (at most {})", span(life_s.into()));
     let page = Page {
+        branding: &asked.site.branding,
         heading: "Access tokens",
         problem: pages::sentence(&answer.outcome.replace('`', "")),
         new,

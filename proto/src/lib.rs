@@ -3,6 +3,7 @@
 //! Wire messages become validated domain types in this crate; stored types are in `selvedge_domain`.
 #![warn(missing_docs)]
 
+pub mod branding;
 pub mod broker_list;
 pub mod browser_grant;
 pub mod cause;

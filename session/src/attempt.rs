@@ -82,10 +82,12 @@ pub(super) async fn open(
         Err(Error::Overloaded { .. }) => SessionCode::Busy.as_str(),
         Err(_) => "failed",
     };
-    if outcome.is_err() {
-        ::metrics::counter!(metrics::SESSIONS_ENDED, "code" => code).increment(1);
-    }
-    outcome
+    let error = match outcome {
+        Ok(tunnel) => return Ok(tunnel),
+        Err(error) => error,
+    };
+    ::metrics::counter!(metrics::SESSIONS_ENDED, "code" => code).increment(1);
+    Err(Box::pin(client.with_help(error)).await)
 }
 
 /// The first hop of a resumable session.
@@ -409,7 +411,7 @@ pub(super) fn refusal(host: &str, node: u64, refused: &OpenRefused) -> Failure {
     let host = host.to_owned();
     match code {
         SessionCode::Refused | SessionCode::NoSuchName => {
-            Failure::Final(Error::NoSuchName { host, denial: refused.denial.clone() })
+            Failure::Final(Error::NoSuchName { host, denial: refused.denial.clone(), help: None })
         }
         // Without a denial, the broker had a connector, and lost it while the session opened.
         SessionCode::Unavailable if refused.denial.is_empty() => Failure::Retry(node, Error::Unavailable(host)),
@@ -418,7 +420,7 @@ pub(super) fn refusal(host: &str, node: u64, refused: &OpenRefused) -> Failure {
             Failure::Final(Error::StepUp { host, command: refused.remedy.clone() })
         }
         SessionCode::Reauthenticate => Failure::Final(Error::Reauthenticate),
-        SessionCode::Posture => Failure::Final(Error::Posture { host, remedy: refused.remedy.clone() }),
+        SessionCode::Posture => Failure::Final(Error::Posture { host, remedy: refused.remedy.clone(), help: None }),
         SessionCode::Approval => Failure::Final(Error::Approval { host, remedy: refused.remedy.clone() }),
         SessionCode::Upgrade => Failure::Final(Error::Upgrade),
         SessionCode::Busy if refused.overloaded => {

@@ -9,12 +9,14 @@ use selvedge_proto::frame::SessionCode;
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
     /// Denied, unknown or not a valid name: one answer for all of them.
-    #[error("no such name `{host}`{}", denial_text(.denial))]
+    #[error("no such name `{host}`{}{}", denial_text(.denial), help_text(.help.as_deref()))]
     NoSuchName {
         /// The requested host.
         host: String,
         /// The ID under which the refusal is recorded; empty if no broker was asked.
         denial: String,
+        /// The organisation's help contact.
+        help: Option<String>,
     },
     /// Outside the private zones, so brokers are not asked about it.
     #[error("`{0}` is not in any private zone: connect to it directly")]
@@ -34,12 +36,14 @@ pub enum Error {
         command: String,
     },
     /// A policy requires something of the device that it does not have.
-    #[error("this device fails a posture check for `{host}`: {remedy}")]
+    #[error("this device fails a posture check for `{host}`: {remedy}{}", help_text(.help.as_deref()))]
     Posture {
         /// The requested host.
         host: String,
         /// What to change.
         remedy: String,
+        /// The organisation's help contact.
+        help: Option<String>,
     },
     /// An owner of the application has to approve access first.
     #[error("an owner of `{host}` has to approve access first: {remedy}")]
@@ -132,7 +136,7 @@ pub enum Error {
 impl Error {
     /// The name is not valid, or a resolver found nothing: no denial is recorded.
     pub fn no_such_name(host: &str) -> Self {
-        Self::NoSuchName { host: host.to_owned(), denial: String::new() }
+        Self::NoSuchName { host: host.to_owned(), denial: String::new(), help: None }
     }
 
     /// The message for logs, which must not have the names of applications.
@@ -177,6 +181,10 @@ fn session_failure(code: SessionCode) -> &'static str {
         SessionCode::PolicyChanged => "policy no longer allows this session",
         code => code.as_str(),
     }
+}
+
+pub(crate) fn help_text(help: Option<&str>) -> String {
+    help.map_or_else(String::new, |contact| format!("; for help: {contact}"))
 }
 
 fn denial_text(denial: &str) -> String {

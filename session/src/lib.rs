@@ -8,6 +8,7 @@
 
 pub mod applications;
 mod attempt;
+mod branding;
 mod contacts;
 pub mod dns;
 mod echo;

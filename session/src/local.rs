@@ -85,6 +85,7 @@ enum Question {
     Status,
     Applications,
     Refusals,
+    Logo,
     /// Use this login grant (base64) from now on; none logs out.
     Adopt {
         grant: Option<String>,
@@ -164,6 +165,7 @@ enum Reply {
     Status(Box<Status>),
     Applications(Applications),
     Refusals(Vec<Refusal>),
+    Logo(String),
     Ending(String),
     Contact(Contact),
     Adopted,
@@ -245,6 +247,7 @@ async fn answer(own: &Arc<Own>, places: &Semaphore, stream: Accepted) -> io::Res
     let Ok(_place) = places.acquire().await else { return Ok(()) };
     let reply = match question {
         Question::Ending { .. } | Question::Contact { .. } | Question::Status => return Ok(()),
+        Question::Logo => own.logo().await.map_or_else(|error| Reply::Failed(error.to_string()), Reply::Logo),
         Question::Refusals => Reply::Refusals(own.refusals.all()),
         Question::Applications => {
             own.applications().await.map_or_else(|error| Reply::Failed(error.to_string()), Reply::Applications)
@@ -462,6 +465,14 @@ impl Guest {
     pub(super) async fn applications(mut self) -> Result<Applications, Error> {
         match self.ask(&Question::Applications).await? {
             Reply::Applications(list) => Ok(list),
+            Reply::Failed(reason) => Err(Error::Machine(reason)),
+            _ => Err(odd()),
+        }
+    }
+
+    pub(super) async fn logo(mut self) -> Result<String, Error> {
+        match self.ask(&Question::Logo).await? {
+            Reply::Logo(url) => Ok(url),
             Reply::Failed(reason) => Err(Error::Machine(reason)),
             _ => Err(odd()),
         }

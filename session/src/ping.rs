@@ -118,11 +118,12 @@ impl Client {
                 note("policy", Ok(why))?;
                 note("session", Ok(format!("port {port} accepted a connection after {took_ms:.1} ms")))
             }
-            Err(Error::NoSuchName { denial, .. }) => note(
+            Err(Error::NoSuchName { denial, help, .. }) => note(
                 "policy",
                 Err(format!(
-                    "port {port} is not available to you; an administrator can look up denial ID {}",
-                    selvedge_types::denial::short(&denial)
+                    "port {port} is not available to you; an administrator can look up denial ID {}{}",
+                    selvedge_types::denial::short(&denial),
+                    crate::error::help_text(help.as_deref())
                 )),
             ),
             Err(

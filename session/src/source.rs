@@ -528,6 +528,7 @@ impl Own {
             is_expelled: self.links.is_expelled(),
             must_enrol: self.links.must_enrol(),
             machine: None,
+            organisation: self.branding(),
         }
     }
 

@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use selvedge_link::clock;
 use selvedge_link::streams::LinkStatus;
-use selvedge_proto::control::Zones;
+use selvedge_proto::control::{Branding, Zones};
 use serde::{Deserialize, Serialize};
 
 use crate::local::Guest;
@@ -61,6 +61,9 @@ pub struct Status {
     /// What `client up` has set up; `None` unless it runs with this identity.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub machine: Option<Setup>,
+    /// The organisation; `None` if the cluster has none, or no broker has sent it yet.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub organisation: Option<Branding>,
 }
 
 impl Status {
@@ -144,6 +147,12 @@ impl fmt::Display for Status {
         if let Some(facts) = self.facts.as_ref().filter(|facts| !facts.is_empty()) {
             let facts: Vec<_> = facts.iter().map(|(name, value)| format!("{name}: {value}")).collect();
             writeln!(f, "device       {}", facts.join(", "))?;
+        }
+        if let Some(organisation) = &self.organisation {
+            writeln!(f, "organisation {}", organisation.name)?;
+            if !organisation.help.is_empty() {
+                writeln!(f, "help         {}", organisation.help)?;
+            }
         }
         match &self.zones {
             Some(zones) => writeln!(f, "zones        {}", zones.join(" "))?,

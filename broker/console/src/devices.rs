@@ -1,28 +1,34 @@
-//! Devices, and the posture profiles that they satisfy.
+//! Devices, their details, and the posture profiles that they satisfy.
 
+use askama::Template;
+use axum::http::StatusCode;
 use axum::response::Response;
 use futures::{StreamExt as _, TryStreamExt as _, stream};
 use selvedge_api::machines::{DeviceList, DeviceView};
 use selvedge_api::posture::PostureView;
 use selvedge_broker_web::ask::{Ask, Refused};
+use selvedge_domain::Permission;
+use selvedge_domain::device::is_recent;
 use selvedge_domain::spec::Kind;
 use selvedge_domain::words::some_of;
 use serde::Deserialize;
 
-use crate::frame::{Frame, count, link, plain, quoted, span};
+use crate::act::Act;
+use crate::frame::{Frame, count, link, moment, plain, quoted, show, span, stopped};
 use crate::input::Query;
 use crate::listing::{self, Row, Search, Table};
 use crate::objects;
 use crate::visitor::{RefusalPage as _, Visitor};
 
 const PATH: &str = "/console/devices";
+const DEVICE_PATH: &str = "/console/devices/device";
 /// Each takes a request of its own.
 const SHOWN_MAX: usize = 100;
 const REQUESTS_AT_ONCE: usize = 25;
 
 pub(super) async fn page(visitor: Visitor, Query(search): Query<Search>) -> Result<Response, Response> {
     let ask = &visitor.ask;
-    let path = link("/api/v1/devices", &[("name", search.find.trim()), ("limit", &(SHOWN_MAX + 1).to_string())]);
+    let path = link("/api/v1/devices", &[("find", search.find.trim()), ("limit", &(SHOWN_MAX + 1).to_string())]);
     let mut devices = ask.own::<DeviceList>(&path).await.map_err(Refused::page)?.devices;
     let has_more = devices.len() > SHOWN_MAX;
     devices.truncate(SHOWN_MAX);
@@ -32,8 +38,18 @@ pub(super) async fn page(visitor: Visitor, Query(search): Query<Search>) -> Resu
     let title = format!("{}{}", if has_more { "More than " } else { "" }, count(rows.len(), "device"));
     let devices = Table {
         title: "Devices".to_owned(),
-        about: if has_more { "More devices exist. Search to narrow the list." } else { "" }.to_owned(),
-        columns: &["Device", "User", "Status", "Posture passed", "Posture failed"],
+        about: if has_more { "More devices exist. Search by name or serial number." } else { "" }.to_owned(),
+        columns: &[
+            "Device",
+            "User",
+            "Status",
+            "System",
+            "Client",
+            "Serial number",
+            "Last seen",
+            "Posture passed",
+            "Posture failed",
+        ],
         rows,
         ..Table::default()
     };
@@ -45,44 +61,109 @@ pub(super) struct Which {
     id: selvedge_domain::Id,
 }
 
+#[derive(Template)]
+#[template(path = "console/device.html")]
+struct Page {
+    frame: Frame,
+    device: DeviceView,
+    acts: Vec<Act>,
+    details: Vec<(&'static str, String)>,
+    sections: Vec<Section>,
+}
+
+struct Section {
+    title: String,
+    fields: Vec<(String, String)>,
+    is_alarm: bool,
+}
+
 /// What is known about one device.
 pub(super) async fn one(visitor: Visitor, Query(Which { id }): Query<Which>) -> Result<Response, Response> {
-    let view = posture(&visitor.ask, &id.to_string()).await.map_err(Refused::page)?;
-    let all = view.satisfied.len() + view.unsatisfied.len();
-    let title = format!("{} passes {} of {}", view.name, view.satisfied.len(), count(all, "posture profile"));
-    let lacking = view.unsatisfied.into_iter().map(|it| (vec![it.profile, plain(&it.lacks.join("; "))], true));
-    let rows = lacking.chain(view.satisfied.into_iter().map(|name| (vec![name, "Passed".to_owned()], false)));
-    let rows = rows.map(|(cells, is_alarm)| Row { cells, is_alarm, ..Row::default() }).collect();
-    let mut tables =
-        vec![Table { title: "Posture checks".to_owned(), columns: &["Profile", "Result"], rows, ..Table::default() }];
+    let id = id.to_string();
+    let path = link("/api/v1/devices", &[("id", &id)]);
+    let (mut list, view) =
+        tokio::try_join!(visitor.ask.own::<DeviceList>(&path), posture(&visitor.ask, &id)).map_err(Refused::page)?;
+    let Some(device) = list.devices.pop() else {
+        return Err(stopped(StatusCode::NOT_FOUND, "Device not found", "It has been deleted."));
+    };
     let now_ms = visitor.ask.context.cluster.now_ms();
-    tables.extend(view.reports.into_iter().map(|report| Table {
+    let reported = |value: &Option<String>| value.as_deref().unwrap_or("Not reported").to_owned();
+    let details = vec![
+        ("System", reported(&device.system)),
+        ("Client version", reported(&device.client_version)),
+        ("Serial number", reported(&device.serial)),
+        ("Last seen", device.last_seen_ms.map_or_else(|| "Unknown".to_owned(), moment)),
+        ("Enrolled", moment(device.enrolled_ms)),
+    ];
+    let title = format!("{} is {}", device.name, status(&device).to_lowercase());
+    let page = Page {
+        frame: Frame::new(&visitor, PATH, title, format!("selvedge device show {}", quoted(&id))),
+        acts: acts(&visitor, &device, &link(DEVICE_PATH, &[("id", &id)])),
+        sections: if device.revoked { Vec::new() } else { posture_sections(view, now_ms) },
+        details,
+        device,
+    };
+    Ok(show(StatusCode::OK, &page))
+}
+
+/// The buttons for a device, which return to the page `back`.
+pub(super) fn acts(visitor: &Visitor, device: &DeviceView, back: &str) -> Vec<Act> {
+    let subject = format!("device/{}", device.id);
+    let act = |action, label, warning| Act { action, subject: subject.clone(), label, warning, back: back.to_owned() };
+    let mut acts = Vec::new();
+    if !device.revoked && visitor.may(Permission::Disable) {
+        acts.push(match device.disabled {
+            true => act("enable", "Enable", ""),
+            false => act("disable", "Disable", "Terminates the device's sessions and blocks it until re-enabled."),
+        });
+    }
+    if !device.revoked && visitor.may(Permission::Manage) {
+        let warning = "This cannot be undone: the device must be enrolled again. If it is lost, also sign the user out \
+            everywhere, because its browser stays signed in.";
+        acts.push(act("revoke", "Revoke", warning));
+    }
+    acts
+}
+
+fn posture_sections(view: PostureView, now_ms: u64) -> Vec<Section> {
+    let failed = view.unsatisfied.into_iter().map(|it| (it.profile, plain(&it.lacks.join("; "))));
+    let passed = view.satisfied.into_iter().map(|profile| (profile, "Passed".to_owned()));
+    let checks = [
+        Section { title: "Failed posture checks".to_owned(), fields: failed.collect(), is_alarm: true },
+        Section { title: "Passed posture checks".to_owned(), fields: passed.collect(), is_alarm: false },
+    ];
+    let reports = view.reports.into_iter().map(|report| Section {
         title: format!("Reported by {}, {} ago", report.source, span(now_ms.saturating_sub(report.at_ms))),
-        columns: &["Fact", "Value"],
-        rows:
-            report.facts.into_iter().map(|(name, value)| Row { cells: vec![name, value], ..Row::default() }).collect(),
-        ..Table::default()
-    }));
-    let frame = Frame::new(&visitor, PATH, title, format!("selvedge device posture {}", quoted(&view.device)));
-    Ok(listing::page(frame, None, tables))
+        fields: report.facts.into_iter().collect(),
+        is_alarm: false,
+    });
+    checks.into_iter().chain(reports).filter(|section| !section.fields.is_empty()).collect()
 }
 
 async fn row(ask: &Ask, device: DeviceView) -> Result<Row, Refused> {
-    let state = match [device.revoked, device.held, device.disabled, device.login.is_some()] {
+    let view = if device.revoked { None } else { Some(posture(ask, &device.id).await?) };
+    let lacking: Vec<String> = view.iter().flat_map(|it| &it.unsatisfied).map(|it| it.profile.clone()).collect();
+    let satisfied = view.map(|it| some_of(&it.satisfied)).unwrap_or_default();
+    let now_ms = ask.context.cluster.now_ms();
+    let last_seen = device.last_seen_ms.map(|at_ms| match is_recent(at_ms, now_ms) {
+        true => "Within the last hour".to_owned(),
+        false => format!("{} ago", span(now_ms.saturating_sub(at_ms))),
+    });
+    let status = status(&device).to_owned();
+    let mut cells = vec![device.name, device.user, status];
+    cells.extend([device.system, device.client_version, device.serial, last_seen].map(Option::unwrap_or_default));
+    cells.extend([satisfied, some_of(&lacking)]);
+    Ok(Row { link: Some(link(DEVICE_PATH, &[("id", &device.id)])), cells, ..Row::default() })
+}
+
+fn status(device: &DeviceView) -> &'static str {
+    match [device.revoked, device.held, device.disabled, device.login.is_some()] {
         [true, ..] => "Revoked",
         [_, true, ..] => "Quarantined after a restore",
         [.., true, _] => "Disabled",
         [.., true] => "Signed in",
         _ => "Signed out",
-    };
-    let view = if device.revoked { None } else { Some(posture(ask, &device.id).await?) };
-    let lacking: Vec<String> = view.iter().flat_map(|it| &it.unsatisfied).map(|it| it.profile.clone()).collect();
-    let satisfied = view.map(|it| some_of(&it.satisfied)).unwrap_or_default();
-    Ok(Row {
-        link: (!device.revoked).then(|| link("/console/devices/device", &[("id", &device.id)])),
-        cells: vec![device.name, device.user, state.to_owned(), satisfied, some_of(&lacking)],
-        ..Row::default()
-    })
+    }
 }
 
 async fn posture(ask: &Ask, id: &str) -> Result<PostureView, Refused> {

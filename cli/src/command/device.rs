@@ -62,8 +62,26 @@ pub async fn run(command: Command, global: &Global) -> anyhow::Result<ExitCode> 
 async fn list(user: Option<String>, as_json: bool, global: &Global) -> anyhow::Result<ExitCode> {
     let query = Vec::from_iter(user.map(|user| ("user", user)));
     let answer: Verbatim<DeviceList> = super::client(global)?.read("/api/v1/devices", &query).await?;
-    let row = |it: &DeviceView| output::cells![it.id, it.name, it.user, it.login, it.revoked, it.disabled, it.held];
-    output::list(&answer, &["id", "name", "user", "signed in", "revoked", "disabled", "quarantined"], row, as_json)?;
+    let row = |it: &DeviceView| {
+        let last_seen = it.last_seen_ms.map(|ms| output::moment(ms / 1_000 * 1_000));
+        let mut cells = output::cells![it.id, it.name, it.user, it.login, it.revoked, it.disabled, it.held];
+        cells.extend(output::cells![it.system, it.client_version, it.serial, last_seen]);
+        cells
+    };
+    let headers = [
+        "id",
+        "name",
+        "user",
+        "signed in",
+        "revoked",
+        "disabled",
+        "quarantined",
+        "system",
+        "client",
+        "serial",
+        "last seen",
+    ];
+    output::list(&answer, &headers, row, as_json)?;
     Ok(ExitCode::SUCCESS)
 }
 

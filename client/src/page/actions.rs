@@ -28,12 +28,12 @@ impl Page {
             "check" => self.check(field(query, "target")).await,
             "selvedge-diag.tar.gz" => self.archive().await,
             "digest" => Ok(response(StatusCode::OK, "text/plain", self.digest(&self.overview().await.0))),
-            "common.css" => fixed("text/css; charset=utf-8", selvedge_proto::PAGE_STYLE),
+            "common.css" => Ok(response(StatusCode::OK, "text/css; charset=utf-8", self.style().await)),
             "page.css" => fixed("text/css; charset=utf-8", include_str!("page.css")),
             "page.js" => fixed("text/javascript; charset=utf-8", include_str!("page.js")),
-            _ => Ok(views::message(StatusCode::NOT_FOUND, "Page not found", "")),
+            _ => Ok(views::message(self.branding().await, StatusCode::NOT_FOUND, "Page not found", "")),
         };
-        shown.unwrap_or_else(|error| views::failure(&error))
+        self.or_failure(shown).await
     }
 
     pub(super) async fn act(&self, path: &str, form: &Fields) -> Response {
@@ -42,12 +42,20 @@ impl Page {
             "sign-out" => self.sign_out().await,
             "request" => self.request(form).await,
             "quit" => {
+                let farewell = views::farewell(self.branding().await);
                 self.stop.cancel();
-                Ok(views::farewell())
+                Ok(farewell)
             }
-            _ => Ok(views::message(StatusCode::NOT_FOUND, "Page not found", "")),
+            _ => Ok(views::message(self.branding().await, StatusCode::NOT_FOUND, "Page not found", "")),
         };
-        done.unwrap_or_else(|error| views::failure(&error))
+        self.or_failure(done).await
+    }
+
+    async fn or_failure(&self, outcome: anyhow::Result<Response>) -> Response {
+        match outcome {
+            Ok(response) => response,
+            Err(error) => views::failure(self.branding().await, &error),
+        }
     }
 
     /// Changes whenever the first page should be loaded again.
@@ -63,6 +71,8 @@ impl Page {
         let refused: BTreeSet<_> = overview.refusals.iter().map(|refusal| &refusal.target).collect();
         let rights = (overview.needs_login(), overview.may_act, overview.may_sign_in);
         (status, rights, refused, &overview.failure, &*self.proxy.lock()).hash(&mut hasher);
+        let branding = overview.branding();
+        (branding.name, branding.help, branding.logo_id).hash(&mut hasher);
         format!("{:x}", hasher.finish())
     }
 
@@ -92,7 +102,7 @@ impl Page {
         let (subject, target) = (self.subject().await?, refusals::target(&host, port));
         let (why, steps) = tokio::join!(subject.why(&host, port, None), subject.ping(&target));
         let why = why.unwrap_or_else(|error| error.to_string());
-        views::render(StatusCode::OK, &Check::new(target, port.is_some(), &why, steps?))
+        views::render(StatusCode::OK, &Check::new(self.branding().await, target, port.is_some(), &why, steps?))
     }
 
     async fn archive(&self) -> anyhow::Result<Response> {
@@ -136,9 +146,12 @@ impl Page {
         self.is_told.store(true, Ordering::Relaxed);
         match signed_out {
             Ok(()) => redirect("./"),
-            Err(error) if self.overview().await.0.needs_login() => {
-                Ok(views::message(StatusCode::OK, "Signed out on this device", &error.to_string()))
-            }
+            Err(error) if self.overview().await.0.needs_login() => Ok(views::message(
+                self.branding().await,
+                StatusCode::OK,
+                "Signed out on this device",
+                &error.to_string(),
+            )),
             Err(error) => Err(error.into()),
         }
     }
@@ -150,7 +163,7 @@ impl Page {
         let hours: u16 = field(form, "hours").parse().ok().context("the duration must be a whole number of hours")?;
         let plea = Plea { reason: field(form, "reason").to_owned(), life_ms: u64::from(hours) * HOUR_MS };
         let answer = self.subject().await?.why(&host, port, Some(plea)).await?;
-        Ok(views::message(StatusCode::OK, "Access request", &answer))
+        Ok(views::message(self.branding().await, StatusCode::OK, "Access request", &answer))
     }
 }
 

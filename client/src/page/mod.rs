@@ -4,6 +4,7 @@
 //! the URL, and cannot post from its origin. There is no cookie, because other ports of this machine would get it.
 
 mod actions;
+mod branding;
 mod server;
 mod views;
 
@@ -57,6 +58,7 @@ pub(crate) struct Page {
     /// The first segment of every path.
     secret: String,
     proxy: Arc<Mutex<Proxy>>,
+    logo: tokio::sync::Mutex<branding::CachedLogo>,
     /// The user knows that a sign-in is needed.
     is_told: AtomicBool,
     stop: CancellationToken,
@@ -82,7 +84,11 @@ impl Page {
         let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).await?;
         let (address, secret) = (listener.local_addr()?, format!("{:032x}", rand::random::<u128>()));
         let is_told = AtomicBool::new(settings.is_shown);
-        Ok((Arc::new(Self { account, settings, address, secret, proxy: Arc::default(), is_told, stop }), listener))
+        let logo = tokio::sync::Mutex::default();
+        Ok((
+            Arc::new(Self { account, settings, address, secret, proxy: Arc::default(), logo, is_told, stop }),
+            listener,
+        ))
     }
 
     pub(crate) fn url(&self) -> String {

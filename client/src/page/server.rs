@@ -28,7 +28,7 @@ const FAREWELL: Duration = Duration::from_millis(500);
 const HEADERS: [(&str, &str); 6] = [
     (
         "content-security-policy",
-        "default-src 'none'; style-src 'self'; script-src 'self'; connect-src 'self'; base-uri 'none'; frame-ancestors 'none'",
+        "default-src 'none'; style-src 'self'; script-src 'self'; connect-src 'self'; img-src data:; base-uri 'none'; frame-ancestors 'none'",
     ),
     // With `no-referrer`, browsers would not say from which origin a form comes.
     ("referrer-policy", "same-origin"),

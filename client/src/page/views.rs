@@ -3,6 +3,7 @@
 use askama::Template;
 use hyper::StatusCode;
 use selvedge_link::clock;
+use selvedge_proto::control::Branding;
 
 use super::Proxy;
 use super::server::{Response, response};
@@ -17,6 +18,7 @@ const HTML: &str = "text/html; charset=utf-8";
 #[derive(Template)]
 #[template(path = "home.html")]
 pub(super) struct Home {
+    branding: Branding,
     heading: &'static str,
     digest: String,
     overview: Overview,
@@ -54,6 +56,7 @@ struct Refused {
 #[derive(Template)]
 #[template(path = "check.html")]
 pub(super) struct Check {
+    branding: Branding,
     target: String,
     why: String,
     steps: Vec<Step>,
@@ -66,6 +69,7 @@ pub(super) struct Check {
 #[derive(Template)]
 #[template(path = "message.html")]
 struct Message<'a> {
+    branding: Branding,
     heading: &'a str,
     text: String,
     is_problem: bool,
@@ -114,6 +118,7 @@ impl Home {
             login: refusal.login.clone(),
         });
         Self {
+            branding: overview.branding(),
             heading,
             digest,
             needs_login,
@@ -193,14 +198,14 @@ impl Tile {
 }
 
 impl Check {
-    pub(super) fn new(target: String, has_port: bool, why: &str, mut steps: Vec<Step>) -> Self {
+    pub(super) fn new(branding: Branding, target: String, has_port: bool, why: &str, mut steps: Vec<Step>) -> Self {
         let login = why.contains("selvedge client login").then(|| why.to_owned());
         let may_request = why.contains("--request REASON");
         for step in &mut steps {
             // Not as a sentence: most begin with the name of a broker, a user or a host.
             step.detail = without_commands(&step.detail).replace('`', "");
         }
-        Self { target, why: sentence(&without_commands(why)), steps, may_request, has_port, login }
+        Self { branding, target, why: sentence(&without_commands(why)), steps, may_request, has_port, login }
     }
 }
 
@@ -234,19 +239,19 @@ pub(super) fn render(status: StatusCode, view: &impl Template) -> anyhow::Result
     Ok(response(status, HTML, view.render()?))
 }
 
-pub(super) fn message(status: StatusCode, heading: &str, text: &str) -> Response {
-    let view = Message { heading, text: sentence(text), is_problem: !status.is_success(), is_last: false };
+pub(super) fn message(branding: Branding, status: StatusCode, heading: &str, text: &str) -> Response {
+    let view = Message { branding, heading, text: sentence(text), is_problem: !status.is_success(), is_last: false };
     response(status, HTML, view.render().unwrap_or_default())
 }
 
-pub(super) fn failure(error: &anyhow::Error) -> Response {
-    message(StatusCode::BAD_REQUEST, "Something went wrong", &output::chain(error))
+pub(super) fn failure(branding: Branding, error: &anyhow::Error) -> Response {
+    message(branding, StatusCode::BAD_REQUEST, "Something went wrong", &output::chain(error))
 }
 
 /// Needs no further request.
-pub(super) fn farewell() -> Response {
+pub(super) fn farewell(branding: Branding) -> Response {
     let text = "Start Selvedge again when you need it. You can close this window.".to_owned();
-    let view = Message { heading: "Selvedge has quit", text, is_problem: false, is_last: true };
+    let view = Message { branding, heading: "Selvedge has quit", text, is_problem: false, is_last: true };
     response(StatusCode::OK, HTML, view.render().unwrap_or_default())
 }
 

@@ -84,6 +84,13 @@ impl ThroughSocket<'_> {
         }
     }
 
+    pub(crate) async fn logo(&self) -> Result<String, Error> {
+        match ask(self.0, &Question::Logo).await? {
+            Reply::Logo(url) => Ok(url),
+            _ => Err(odd()),
+        }
+    }
+
     pub(crate) async fn applications(&self) -> Result<Applications, Error> {
         match ask(self.0, &Question::Applications).await? {
             Reply::Applications(list) => Ok(list),

@@ -42,6 +42,7 @@ pub(super) enum Question {
     Ping { host: String, port: Option<u16> },
     Overview,
     Applications,
+    Logo,
     SignIn { step_up: String },
     SignOut,
     Claims,
@@ -56,6 +57,7 @@ pub(super) enum Reply {
     Steps(Vec<Step>),
     Overview(Box<Overview>),
     Applications(Applications),
+    Logo(String),
     /// The URL at which to sign in.
     Open(String),
     Claims(Box<Claims>),
@@ -144,6 +146,7 @@ impl Host {
                 Ok(Reply::Status(Box::new(self.shown(self.account.client()?.status().await?, is_owner))))
             }
             Question::Overview => Ok(Reply::Overview(Box::new(self.overview(is_owner, may_act).await))),
+            Question::Logo => self.account.client()?.logo().await.map(Reply::Logo),
             Question::Applications if !may_act => refused("list the applications of"),
             Question::Applications => self.account.client()?.applications().await.map(Reply::Applications),
             Question::SignIn { .. } if user.is_empty() || !self.overview(is_owner, may_act).await.may_sign_in => {

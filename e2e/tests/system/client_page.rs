@@ -13,6 +13,9 @@ use selvedge_e2e::{DEADLINE, binary, free_ports, said, text, wait, wait_for};
 use crate::person::Person;
 
 const SHOTS: &str = concat!(env!("CARGO_TARGET_TMPDIR"), "/client-page");
+pub(crate) const ORGANISATION: &str = "{kind: Organisation, name: acme, display_name: <Acme>, help: it@test.example, \
+    logo: 'data:image/svg+xml;base64,\
+    PHN2ZyB4bWxucz0naHR0cDovL3d3dy53My5vcmcvMjAwMC9zdmcnIHZpZXdCb3g9Jy0xIC0xIDIgMic+PGNpcmNsZSByPScxJy8+PC9zdmc+'}";
 
 #[test]
 #[ignore = "interop"]
@@ -20,6 +23,7 @@ fn a_user_with_only_a_browser_signs_in_asks_for_access_and_comes_back_after_a_re
     let (mut shop, _) = crate::provider::shop(1, "");
     let mut ann = Person::start();
     let port = shop.app.port();
+    shop.deployment.apply_lines(ORGANISATION);
     shop.deployment.connector("connector", &["shop.internal", "ledger.internal"]);
     shop.deployment.apply_segments(&[
         ("ledger", "ledger.internal", port),
@@ -96,6 +100,25 @@ fn a_user_with_only_a_browser_signs_in_asks_for_access_and_comes_back_after_a_re
     ann.does(&["click", "Quit"]);
     ann.does(&["see", "Selvedge has quit"]);
     wait("the page to end", || !home.join("client/page.url").exists());
+}
+
+#[test]
+fn the_page_and_denials_follow_the_organisations_branding() {
+    let mut shop = Shop::prepare(1);
+    let state = shop.deployment.client("ann", "ann@test.example");
+    shop.deployment.spawn("page", &["client", "page", "--quiet", "--proxy", "0", "--state", text(&state)]);
+    let url = url_in(&state);
+    let (address, secret) = parts(&url);
+    let get = |path: &str| http(address, &format!("GET /{secret}{path}"), &[&format!("Host: {address}")]);
+    shop.deployment.apply_lines(ORGANISATION);
+    wait("the logo", || get("common.css").contains("data:image/svg"));
+    for page in ["", "check?target=none.internal:80", "missing"].map(get) {
+        assert!(page.contains("&#60;Acme&#62;") && page.contains("mailto:it@test.example"), "{page}");
+    }
+    let (_, denial, _) = shop.nc(&state, "none.internal", 80);
+    assert!(denial.contains("; for help: it@test.example"), "{denial}");
+    shop.deployment.ok(&["organisation", "delete"]);
+    wait("the plain page", || !get("").contains("Acme") && !get("common.css").contains("data:image"));
 }
 
 #[test]

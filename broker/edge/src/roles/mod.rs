@@ -1,8 +1,10 @@
 //! What only one kind of end needs: agents, portals, gateways at their sites, and devices with their posture.
 
 pub(crate) mod agents;
+pub(crate) mod branding;
 pub(crate) mod portal_settings;
 pub(crate) mod portal_tokens;
 pub(crate) mod portals;
 pub(crate) mod posture;
+pub(crate) mod sightings;
 pub(crate) mod sites;

@@ -6,6 +6,7 @@ use std::time::{Duration, Instant};
 use futures::stream::{BoxStream, StreamExt as _};
 use selvedge_broker_audit::clipped;
 use selvedge_broker_core::overload::Level;
+use selvedge_domain::rows::Sighting;
 use selvedge_domain::{Id, State};
 use selvedge_proto::control::from_broker::Message as Out;
 use selvedge_proto::control::from_end::Message as In;
@@ -29,7 +30,8 @@ use crate::names::{echo, forward, query, resolve};
 use crate::pings::{self, Pings};
 use crate::registry::ends::{CONTROL_QUEUE_MAX, End, GATEWAY_QUEUE_MAX, Refused};
 use crate::registry::outbox::Outbox;
-use crate::roles::{agents, portal_settings, portals, posture};
+use crate::roles::sightings::Presence;
+use crate::roles::{agents, branding, portal_settings, portals, posture};
 use crate::session::{dial, egress, keep, lease, opens, silence};
 use crate::{Edge, metrics, told};
 
@@ -92,9 +94,9 @@ async fn first_hello(incoming: &mut Streaming<FromEnd>) -> Option<Hello> {
 async fn serve(edge: Arc<Edge>, attached: Attached, subject: Id, mut incoming: Streaming<FromEnd>, out: Outbox) {
     let (connection, source) = (attached.connection.clone(), attached.source);
     match greet(&edge, attached, subject, &mut incoming, out).await {
-        Ok((end, can_rest)) => {
+        Ok((end, can_rest, presence)) => {
             tracing::debug!(end = %end.peer.id, %source, stream = end.number, "control stream attached");
-            run(&edge, &end, can_rest, &mut incoming).await;
+            run(&edge, &end, can_rest, presence, &mut incoming).await;
             detach(&edge, &end);
         }
         Err(why) => metrics::control_closed(why),
@@ -103,14 +105,15 @@ async fn serve(edge: Arc<Edge>, attached: Attached, subject: Id, mut incoming: S
     connection.cancel();
 }
 
-/// Exchanges hellos, attaches the end, and tells it what it needs. Also returns whether the end can rest.
+/// Exchanges hellos, attaches the end, and tells it what it needs. Also returns whether the end can rest, and
+/// a client's presence.
 async fn greet(
     edge: &Arc<Edge>,
     attached: Attached,
     subject: Id,
     incoming: &mut Streaming<FromEnd>,
     out: Outbox,
-) -> Result<(Arc<End>, bool), &'static str> {
+) -> Result<(Arc<End>, bool, Option<Presence>), &'static str> {
     let hello = first_hello(incoming).await.ok_or("no_hello")?;
     let answer = |message| {
         // If the queue has no reader, the stream has ended.
@@ -199,7 +202,10 @@ async fn greet(
     } else if kind != Kind::Agent {
         edge.refill_tickets(&end);
     }
-    Ok((end, hello.features.iter().any(|it| it == RESTS)))
+    let claimed = |text: &str| printable(text, Sighting::TEXT_BYTES_MAX);
+    let presence =
+        (kind == Kind::Client).then(|| Presence::new(edge, subject, claimed(&hello.platform), claimed(&hello.build)));
+    Ok((end, hello.features.iter().any(|it| it == RESTS), presence))
 }
 
 /// Makes a reported build safe to show in a terminal, and small enough to send to every broker each second.
@@ -244,7 +250,13 @@ fn detach(edge: &Arc<Edge>, end: &Arc<End>) {
     tracing::debug!(end = %end.peer.id, stream = end.number, why = end.why_closed(), "control stream ended");
 }
 
-async fn run(edge: &Arc<Edge>, end: &Arc<End>, can_rest: bool, incoming: &mut Streaming<FromEnd>) {
+async fn run(
+    edge: &Arc<Edge>,
+    end: &Arc<End>,
+    can_rest: bool,
+    mut presence: Option<Presence>,
+    incoming: &mut Streaming<FromEnd>,
+) {
     let mut lists = edge.brokers.subscribe();
     lists.mark_changed();
     end.stale.notify_one();
@@ -261,6 +273,9 @@ async fn run(edge: &Arc<Edge>, end: &Arc<End>, can_rest: bool, incoming: &mut St
                 Ok(Some(FromEnd { message: Some(message) })) => {
                     let now = Instant::now();
                     *end.heard.lock() = now;
+                    if let Some(presence) = &mut presence {
+                        presence.heard(edge, now);
+                    }
                     let In::Pong(pong) = message else {
                         take(edge, end, message);
                         continue;
@@ -385,6 +400,7 @@ fn take(edge: &Arc<Edge>, end: &Arc<End>, message: In) {
         In::Why(ask) if is_caller => {
             tokio::spawn(resolve::explain(edge.clone(), end.clone(), ask));
         }
+        In::LogoWanted(ask) if end.kind() == Kind::Client => branding::send_logo(edge, end, ask.request),
         In::Posture(signed) if end.kind() == Kind::Client => posture::take(edge, end, signed),
         In::HostReport(report) if end.kind() == Kind::Agent => {
             tokio::spawn(agents::take(edge.clone(), end.clone(), report));
@@ -430,6 +446,7 @@ fn take(edge: &Arc<Edge>, end: &Arc<End>, message: In) {
         | In::Egress(_)
         | In::Forward(_)
         | In::Why(_)
+        | In::LogoWanted(_)
         | In::TicketsWanted(_)
         | In::HostReport(_)
         | In::RulesTaken(_)

@@ -17,7 +17,7 @@ use tokio_util::sync::CancellationToken;
 
 use super::knock;
 use crate::registry::ends::End;
-use crate::roles::{agents, portal_settings, posture};
+use crate::roles::{agents, branding, portal_settings, posture};
 use crate::{Edge, told};
 
 /// How often a list is signed again, so that ends see that it is current.
@@ -111,6 +111,7 @@ pub(crate) async fn keep_list(edge: Arc<Edge>, stop: CancellationToken) {
 pub(crate) struct Told {
     keys: Option<(Vec<u8>, u64)>,
     login: Option<LoginStatus>,
+    organisation: Option<TableSnapshot>,
     /// The posture profiles, and the number and time of the device's last report.
     posture: Option<(TableSnapshot, (u64, u64))>,
     rules: Option<Arc<SiteRules>>,
@@ -126,6 +127,19 @@ impl Told {
         if !key.0.is_empty() && self.keys.as_ref() != Some(&key) {
             end.send(Out::KnockKeys(KnockKeys { keys: knock::keys_at(&key.0, now_ms) }));
             self.keys = Some(key);
+        }
+    }
+
+    /// Tells a client about the organisation, if that has changed.
+    fn refresh_branding(&mut self, edge: &Edge, end: &End) {
+        if end.kind() != Kind::Client {
+            return;
+        }
+        let state = edge.ground.state();
+        let current = state.snapshot_of(Table::Organisation);
+        if !self.organisation.as_ref().is_some_and(|told| told.is_same(&current)) {
+            self.organisation = Some(current);
+            end.send(Out::Branding(branding::told(&state)));
         }
     }
 
@@ -174,6 +188,7 @@ impl Told {
     /// Sends whatever has changed.
     pub(crate) fn refresh(&mut self, edge: &Edge, end: &End) {
         self.refresh_keys(edge, end);
+        self.refresh_branding(edge, end);
         self.refresh_login(edge, end);
         self.refresh_posture(edge, end);
         self.refresh_rules(edge, end);

@@ -41,6 +41,10 @@ pub(super) struct WhoseDevices {
     /// Only names that contain this text, ignoring case.
     #[serde(default)]
     name: String,
+    /// Only devices whose name or serial number contains this text, ignoring case.
+    find: Option<String>,
+    /// Only the device with this ID.
+    id: Option<String>,
     /// Maximum number of devices; all if omitted.
     limit: Option<usize>,
 }
@@ -50,17 +54,31 @@ pub(super) struct WhoseDevices {
     responses((status = 200, body = DeviceList), (status = 404, body = Problem)))]
 pub(super) async fn devices(
     Seen(state): Seen,
-    Params(WhoseDevices { user, name, limit }): Params<WhoseDevices>,
+    Params(query): Params<WhoseDevices>,
 ) -> Result<Json<DeviceList>, Problem> {
+    let listing = tokio::task::spawn_blocking(move || list_devices(&state, query));
+    listing.await.map_err(|error| Problem::internal(&error))?.map(Json)
+}
+
+/// Slow: may scan all devices.
+fn list_devices(state: &Applied, query: WhoseDevices) -> Result<DeviceList, Problem> {
+    let WhoseDevices { user, name, find, id, limit } = query;
     let view = |device: Device| {
         let login = state.login_on(device.id());
         let user = login.as_ref().and_then(|login| state.user_in(login));
+        let owner = device.user.and_then(|id| state.by_id::<User>(id));
+        let details = state.device_details(device.id());
         DeviceView {
+            system: details.system,
+            client_version: details.client_version,
+            serial: details.serial,
+            last_seen_ms: details.last_seen_ms,
+            user_id: owner.as_ref().map(|user| user.id().to_string()),
             login_expires_ms: login.filter(|_| user.is_some()).map(|login| login.expires_ms),
             login: user.map(|user| user.user_name),
             id: device.id().to_string(),
             held: !device.revoked && state.is_held(device.id(), device.vouched_epoch),
-            user: device.user.and_then(|id| state.by_id::<User>(id)).map(|user| user.user_name).unwrap_or_default(),
+            user: owner.map(|user| user.user_name).unwrap_or_default(),
             name: device.name,
             enrolled_ms: device.enrolled_ms,
             revoked: device.revoked,
@@ -68,13 +86,24 @@ pub(super) async fn devices(
         }
     };
     let wanted = name.to_lowercase();
-    let is_wanted = |device: &Device| wanted.is_empty() || device.name.to_lowercase().contains(&wanted);
-    let limit = limit.unwrap_or(usize::MAX);
-    let devices = match user {
-        None => state.rows::<Device>().filter(is_wanted).take(limit).map(view).collect(),
-        Some(name) => state.devices_of(user_id(&state, &name)?).filter(is_wanted).take(limit).map(view).collect(),
+    let find = find.filter(|text| !text.is_empty()).map(|text| text.to_lowercase());
+    let id = id.as_deref().map(super::id_of).transpose()?;
+    let is_wanted = |device: &Device| {
+        let name = device.name.to_lowercase();
+        let has_serial = |text: &str| {
+            state.device_details(device.id()).serial.is_some_and(|serial| serial.to_lowercase().contains(text))
+        };
+        id.is_none_or(|id| id == device.id())
+            && name.contains(&wanted)
+            && find.as_deref().is_none_or(|text| name.contains(text) || has_serial(text))
     };
-    Ok(Json(DeviceList { devices }))
+    let limit = limit.unwrap_or(usize::MAX);
+    let devices = match (user, id) {
+        (Some(name), _) => state.devices_of(user_id(state, &name)?).filter(is_wanted).take(limit).map(view).collect(),
+        (None, Some(id)) => state.by_id::<Device>(id).into_iter().filter(is_wanted).take(limit).map(view).collect(),
+        (None, None) => state.rows::<Device>().filter(is_wanted).take(limit).map(view).collect(),
+    };
+    Ok(DeviceList { devices })
 }
 
 /// Lists workloads.

@@ -4,8 +4,7 @@ use askama::Template;
 use axum::http::{HeaderValue, StatusCode, header};
 use axum::response::{Html, IntoResponse as _, Response};
 use selvedge_domain::rows::Branding;
-
-use super::branding::help_url;
+use selvedge_proto::branding::help_url;
 
 /// Nothing from elsewhere, and no frames around the pages.
 const POLICY: &str = "default-src 'none'; style-src 'self'; script-src 'self'; connect-src 'self'; img-src 'self'; base-uri 'none'; frame-ancestors 'none'";

@@ -11,6 +11,7 @@ use serde_json::json;
 use super::bad_input::identity;
 use super::visitor::{Tls, Visitor, read_until, rest};
 use super::{APP, Front, START};
+use crate::client_page::ORGANISATION;
 
 /// The most memory that a process has used, in bytes.
 fn peak(pid: u32) -> u64 {
@@ -94,6 +95,18 @@ fn an_application_with_tls_must_be_trusted_and_may_end_a_response_by_closing() {
     front.start("portal", &format!("application_ca = {certificate:?}\n{files}"));
     let whole = rest(ann.raw(&front, "GET / HTTP/1.1\r\nHOST\r\nCOOKIE\r\nConnection: close\r\n\r\n"));
     assert!(whole.ends_with("all of it\r\n0\r\n\r\n"), "{whole}");
+}
+
+#[test]
+fn the_portals_own_pages_follow_the_organisations_branding() {
+    let front = Front::open();
+    let mut ann = front.ann();
+    front.apply(ORGANISATION);
+    wait("the logo", || ann.get(&front.url(APP, "/.selvedge/style.css")).text.contains("data:image/svg"));
+    for (hostname, path) in [(START, "/"), (START, "/missing"), ("nothing.portal.test", "/")] {
+        let page = ann.open(&front.url(hostname, path)).text;
+        assert!(page.contains("&#60;Acme&#62;") && page.contains("mailto:it@test.example"), "{page}");
+    }
 }
 
 /// The ID on a page that says that an application is not available.
