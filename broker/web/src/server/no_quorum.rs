@@ -2,17 +2,22 @@
 //!
 //! **Invariant:** only a console page that failed to load is replaced. Every other page keeps its status, cookies and
 //! content, which may be a filled-in form or the outcome of a change.
+//! **Invariant:** strangers see only the cluster's public URL, and no broker's name or address.
 
 use std::time::Duration;
 
 use askama::Template;
 use axum::body::{Body, to_bytes};
+use axum::extract::Request;
 use axum::http::{HeaderValue, Method, StatusCode, Uri, header};
 use axum::response::{IntoResponse as _, Response};
 use selvedge_domain::rows::{Broker, BrokerRole};
+use selvedge_domain::{ActorKind, Credential};
 
+use crate::login::console_cookie::COOKIE;
+use crate::login::cookie;
 use crate::login::page::render;
-use crate::{Context, Problem};
+use crate::{Context, Problem, Source};
 
 /// How long a majority may take to confirm that it is still there.
 const CONFIRM_WAIT: Duration = Duration::from_secs(2);
@@ -23,15 +28,43 @@ const PAGE_BYTES_MAX: usize = 64 << 20;
 #[derive(Template)]
 #[template(path = "no_quorum.html")]
 struct Notice {
-    broker: String,
+    /// `None` for strangers.
+    broker: Option<String>,
     is_only_broker: bool,
-    /// Name and URL of each other `web` broker.
+    /// Name and URL of each other `web` broker; for strangers, the public URL that all brokers share.
     others: Vec<(String, String)>,
     is_whole_page: bool,
 }
 
+/// Who has asked for a page.
+pub(super) struct Viewer {
+    credential: Option<Credential>,
+    source: Option<Source>,
+}
+
+impl Viewer {
+    pub(super) fn of(request: &Request) -> Self {
+        let credential = cookie(request.headers(), COOKIE).map(Credential::new);
+        Self { credential, source: request.extensions().get::<Source>().copied() }
+    }
+
+    /// Returns true if they are signed in as far as this broker knows, or in a network that `web.admin_from` names.
+    fn is_known(&self, context: &Context) -> bool {
+        let is_inside = !context.login.admin_from.is_empty()
+            && self.source.is_some_and(|source| context.admits_administrators_from(source.0.ip()));
+        let actor = self.credential.as_ref().and_then(|it| it.actor(&context.cluster.state()));
+        is_inside || actor.is_some_and(|actor| matches!(actor.kind, ActorKind::Login | ActorKind::Token))
+    }
+}
+
 /// Adds the notice to an HTML response if this broker has no quorum.
-pub(super) async fn explain(context: &Context, method: &Method, uri: &Uri, response: Response) -> Response {
+pub(super) async fn explain(
+    context: &Context,
+    viewer: &Viewer,
+    method: &Method,
+    uri: &Uri,
+    response: Response,
+) -> Response {
     let is_page =
         response.headers().get(header::CONTENT_TYPE).is_some_and(|kind| kind.as_bytes().starts_with(b"text/html"));
     let has_failed = matches!(response.status(), StatusCode::SERVICE_UNAVAILABLE | StatusCode::GATEWAY_TIMEOUT);
@@ -39,7 +72,9 @@ pub(super) async fn explain(context: &Context, method: &Method, uri: &Uri, respo
         return response;
     }
     let is_whole_page = has_failed && method == Method::GET && uri.path().starts_with("/console");
-    let Some(notice) = Notice::new(context, page_elsewhere(method, uri), is_whole_page) else { return response };
+    let Some(notice) = Notice::new(context, viewer, page_elsewhere(method, uri), is_whole_page) else {
+        return response;
+    };
     if is_whole_page {
         let mut page = render(StatusCode::SERVICE_UNAVAILABLE, "This broker has no quorum", &notice);
         for name in [header::REFRESH, header::RETRY_AFTER] {
@@ -71,15 +106,20 @@ fn page_elsewhere<'a>(method: &Method, uri: &'a Uri) -> &'a str {
 
 impl Notice {
     /// `None` if this broker has not joined a cluster.
-    fn new(context: &Context, page: &str, is_whole_page: bool) -> Option<Self> {
+    fn new(context: &Context, viewer: &Viewer, page: &str, is_whole_page: bool) -> Option<Self> {
         let state = context.cluster.state();
         let own = state.broker(context.cluster.node())?;
         let others: Vec<Broker> = state.rows::<Broker>().filter(|row| !row.removed && row.node != own.node).collect();
         let is_only_broker = others.is_empty();
+        if !viewer.is_known(context) {
+            let url = &context.login.public_url;
+            let shared = (!is_only_broker).then(|| (url.clone(), format!("{url}{page}")));
+            return Some(Self { broker: None, is_only_broker, others: Vec::from_iter(shared), is_whole_page });
+        }
         let with_pages =
             others.into_iter().filter(|row| row.has(BrokerRole::Web) && !row.web.is_empty() && row.web != own.web);
         let others = with_pages.map(|row| (row.name, format!("https://{}{page}", row.web))).collect();
-        Some(Self { broker: own.name, is_only_broker, others, is_whole_page })
+        Some(Self { broker: Some(own.name), is_only_broker, others, is_whole_page })
     }
 
     async fn add_to(&self, page: Response) -> Result<Response, Problem> {
