@@ -9,7 +9,7 @@ use crate::event::Event;
 use crate::id::Id;
 use crate::limits::{LOCK_OUT_MS, LOCK_OUT_MS_MAX, PASSWORD_ATTEMPTS};
 use crate::permission::Permission;
-use crate::rows::{Account, Directory, User};
+use crate::rows::{Account, Directory, MailStatus, User};
 use crate::state::{IndexKey, State, Table};
 
 use super::{Draft, invalid, leaver, login, maker, secret};
@@ -64,8 +64,8 @@ pub(super) fn record_use(draft: &mut Draft, UseAccount { user, how, passkey }: &
 
 /// Deletes a user's passkey, password and invitation, and ends the logins that were made with them.
 pub(super) fn void(draft: &mut Draft, user: Id) {
-    if let Some(Account { id, is_owner, .. }) = draft.state.by_id(user) {
-        draft.emit(Event::AccountPut(Account { id, is_owner, ..Account::default() }));
+    if let Some(Account { id, is_owner, invited_as, .. }) = draft.state.by_id(user) {
+        draft.emit(Event::AccountPut(Account { id, is_owner, invited_as, ..Account::default() }));
         draft.state.logins_of(user).iter().filter(|row| row.is_local()).for_each(|row| login::end(draft, row));
     }
 }
@@ -101,6 +101,9 @@ impl State {
             found.ok_or_else(|| void("this invitation was used or replaced, or the link is incomplete"))?;
         if invitation.expires_ms <= now_ms {
             return Err(void("this invitation has expired"));
+        }
+        if invitation.mail() != MailStatus::NotMailed && leaver::has_role(self, user.id()) {
+            return Err(void("this invitation was sent by mail, and its user has since become an administrator"));
         }
         let needed = if account.is_owner { Permission::Own } else { Permission::Manage };
         let is_by_leaver = self.has_version_4()

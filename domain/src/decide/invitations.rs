@@ -28,9 +28,7 @@ fn add_all(draft: &mut Draft, directory: &Directory, new: &[AddUser]) -> Result<
     let mut users = Vec::new();
     for add in new {
         let fields = local::fields(draft.state, directory, add)?;
-        let user = user::insert_unbound(draft, directory.id(), &fields)?;
-        local::invite(draft, directory, user.id(), user.generation, &add.invite)?;
-        users.push(user);
+        users.push(user::insert_unbound(draft, directory.id(), &fields)?);
     }
     let mut members: BTreeMap<&str, Vec<&User>> = BTreeMap::new();
     for (user, add) in users.iter().zip(new) {
@@ -41,6 +39,10 @@ fn add_all(draft: &mut Draft, directory: &Directory, new: &[AddUser]) -> Result<
     at_most(members.len(), INVITED_GROUPS_MAX, "groups")?;
     for (group, users) in &members {
         local_group::add_new_users(draft, group, users)?;
+    }
+    // After the groups, whose roles decide whether a link may be mailed.
+    for (user, add) in users.iter().zip(new) {
+        local::invite(draft, directory, user.id(), user.generation, &add.invite)?;
     }
     if !members.is_empty() {
         revision::next(draft, "added imported users to their groups");
@@ -96,7 +98,7 @@ mod tests {
     use crate::{Actor, Body, sha256, spec};
 
     fn secret(text: &str) -> Invite {
-        Invite { secret_sha256: sha256(&[text.as_bytes()]).to_vec(), life_ms: 60_000, is_owner: None }
+        Invite { secret_sha256: sha256(&[text.as_bytes()]).to_vec(), life_ms: 60_000, ..Invite::default() }
     }
 
     fn import(names: &[String], groups: &[&str]) -> Body {

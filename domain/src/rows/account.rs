@@ -31,6 +31,10 @@ pub struct Account {
     /// True if the user has a password; its secret is deleted otherwise.
     #[prost(bool, tag = "8")]
     pub has_password: bool,
+    /// The user name at the first invitation, which no directory can change. Empty if a directory had already changed the
+    /// user, and before rules version 4.
+    #[prost(string, tag = "9")]
+    pub invited_as: String,
 }
 
 by_id!(Account, Table::Account, |r| {
@@ -68,6 +72,26 @@ pub struct Invitation {
     /// The user's generation; a later one voids it. 0 before rules version 4.
     #[prost(uint64, tag = "4")]
     pub generation: u64,
+    /// How far its mail has got.
+    #[prost(enumeration = "MailStatus", tag = "5")]
+    pub mail: i32,
+    /// When its mail was queued; 0 without mail.
+    #[prost(uint64, tag = "6")]
+    pub queued_ms: u64,
+}
+
+/// The delivery of an invitation by mail.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, prost::Enumeration)]
+#[repr(i32)]
+pub enum MailStatus {
+    /// The administrator passes the link on.
+    NotMailed = 0,
+    /// The mail waits in a broker's memory, or was lost there.
+    Unsent = 1,
+    /// The mail server has accepted it.
+    Sent = 2,
+    /// The mail server has rejected it, or the queue was full.
+    Undeliverable = 3,
 }
 
 /// A WebAuthn credential.

@@ -39,7 +39,7 @@ fn invitations_are_mailed_and_resent_except_to_administrators() {
     for to in ["a@example.com", "b@example.com", "c@example.com"] {
         server.wait_for(to, "code=svi_");
     }
-    assert_eq!(deployment.ok(&["user", "list", "--pending"]).matches("invited").count(), 4);
+    wait("the receipts", || deployment.ok(&["user", "list", "--pending"]).matches("invited").count() == 4);
     assert!(deployment.ok(&["user", "resend", "--all"]).contains("olga@example.com https://"));
     wait("the second mail", || server.mails().iter().filter(|mail| mail.to.contains("b@example.com")).count() == 2);
     assert!(deployment.ok(&["user", "resend", "a@example.com", "--no-mail"]).contains("code=svi_"));
@@ -48,6 +48,26 @@ fn invitations_are_mailed_and_resent_except_to_administrators() {
     assert!(deployment.json(&["user", "reset", "a@example.com", "--json"])["mail_to"].is_null());
     let imported = deployment.json(&["user", "create", "d@example.com e@example.com", "--group", "admins", "--json"]);
     assert!(imported["users"][0]["invitation"].is_string(), "{imported}");
+}
+
+#[test]
+fn mail_that_a_restart_loses_can_be_resent_and_a_bad_recipient_is_no_finding() {
+    let mut deployment = Deployment::start(binary(), 1);
+    let server = MailServer::start();
+    deployment.apply_lines(&server.channel_yaml());
+    server.stop();
+    deployment.ok(&["user", "create", "a@example.com, unknown@example.com"]);
+    deployment.kill_broker(0);
+    server.restart();
+    deployment.start_broker(0);
+    deployment.wait_until_it_says("user list --pending", "unsent");
+    deployment.ok(&["user", "resend", "--unsent"]);
+    server.wait_for("a@example.com", "code=svi_");
+    for status in ["invited", "undeliverable"] {
+        deployment.wait_until_it_says("user list --pending", status);
+    }
+    deployment.wait_until_it_says("channel list --json", "mail to unknown@example.com was rejected: 550");
+    assert!(!deployment.get("health").to_string().contains("channel_"));
 }
 
 #[test]

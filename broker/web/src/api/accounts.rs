@@ -9,7 +9,7 @@ use selvedge_api::change::ChangedInfo;
 use selvedge_api::invitations::{Invitee, is_list};
 use selvedge_api::people::{Invited, NewUser, Regrouped, UserGroups, UserReset, WhichLocalUser};
 use selvedge_domain::command::{AddUser, Body, ChangeUser, GroupChanges, Invite, UserChange};
-use selvedge_domain::rows::{Account, User};
+use selvedge_domain::rows::{Account, MailStatus, User};
 use selvedge_domain::state::IndexKey;
 use selvedge_domain::{Id, State as Applied};
 use unicode_normalization::UnicodeNormalization as _;
@@ -39,12 +39,14 @@ pub(super) async fn add(
     if is_list(&new.user_name) {
         return Err(Problem::invalid("the name looks like a list: give one address, or use `selvedge user import`"));
     }
-    let (secret, invite) = invitation(new.life_s, Some(new.owner))?;
+    let (secret, mut invite) = invitation(new.life_s, Some(new.owner))?;
     let (user_name, groups) = (new.user_name.nfc().collect::<String>(), tidied(&new.groups));
     let notes = group_names::check(&*context.newest().await?, &groups, &[])?;
+    let user = User { user_name: user_name.clone(), ..User::default() };
+    invite.by_mail = !new.no_mail && mail::recipient(&context.cluster.state(), &user, &groups).is_some();
     let target = format!("user:{user_name}");
     let body = Body::AddUser(AddUser { user_name, display_name: new.display_name, groups, invite });
-    invited(&context, &context.change(&caller, &wanted, "user.add", &target, body).await?, secret, notes, new.no_mail)
+    invited(&context, &context.change(&caller, &wanted, "user.add", &target, body).await?, secret, notes)
 }
 
 /// Resets the passkey or password of a local user, signs them out, and returns a new invitation.
@@ -56,9 +58,12 @@ pub(super) async fn reset(
     wanted: Wanted,
     Input(reset): Input<UserReset>,
 ) -> Result<Response, Problem> {
-    let (secret, invite) = invitation(reset.life_s, reset.owner)?;
+    let (secret, mut invite) = invitation(reset.life_s, reset.owner)?;
+    let state = context.newest().await?;
+    let user = state.by_id::<User>(local_user_id(&state, &reset.user)?);
+    invite.by_mail = !reset.no_mail && user.is_some_and(|user| mail::recipient(&state, &user, &[]).is_some());
     let (_, changed) = change(&context, &caller, &wanted, &reset.user, UserChange::Reset(invite)).await?;
-    invited(&context, &changed, secret, Vec::new(), reset.no_mail)
+    invited(&context, &changed, secret, Vec::new())
 }
 
 /// Changes a user's membership of local groups.
@@ -106,7 +111,13 @@ pub(super) async fn delete(
 pub(super) fn status(state: &Applied, user: Id) -> Option<&'static str> {
     let account = state.by_id::<Account>(user)?;
     Some(match account.invitation {
-        Some(invitation) if state.invited(&invitation.secret_sha256, state.time_ms()).is_ok() => "invited",
+        Some(invitation) if state.invited(&invitation.secret_sha256, state.time_ms()).is_ok() => {
+            match invitation.mail() {
+                MailStatus::NotMailed | MailStatus::Sent => "invited",
+                MailStatus::Unsent => "unsent",
+                MailStatus::Undeliverable => "undeliverable",
+            }
+        }
         _ if !account.passkeys.is_empty() => "passkey",
         _ if !account.has_password => "expired",
         _ if account.locked_until_ms > state.time_ms() => "locked",
@@ -142,7 +153,7 @@ pub(super) fn local_user_id(state: &Applied, name: &str) -> Result<Id, Problem> 
 pub(super) fn invitation(life_s: Option<u64>, is_owner: Option<bool>) -> Result<(String, Invite), Problem> {
     let secret = new_secret(INVITATION_PREFIX).ok_or_else(no_randomness)?;
     let life_ms = life_s.unwrap_or(LIFE_S_DEFAULT).saturating_mul(1_000);
-    let invite = Invite { secret_sha256: sha256(&secret).to_vec(), life_ms, is_owner };
+    let invite = Invite { secret_sha256: sha256(&secret).to_vec(), life_ms, is_owner, by_mail: false };
     Ok((secret, invite))
 }
 
@@ -156,21 +167,14 @@ pub(super) fn stored_invitation(state: &Applied, secrets: &[String]) -> Result<(
     account.and_then(|it| Some((state.by_id::<User>(it.id())?, it.invitation?.expires_ms))).ok_or_else(shown_before)
 }
 
-fn invited(
-    context: &Context,
-    changed: &Changed,
-    secret: String,
-    mut notes: Vec<String>,
-    no_mail: bool,
-) -> Result<Response, Problem> {
+fn invited(context: &Context, changed: &Changed, secret: String, mut notes: Vec<String>) -> Result<Response, Problem> {
     let state = changed.state(context)?;
     let invitation = invitation_link(context, &secret);
-    let (user, expires_ms) = stored_invitation(&state, &[secret])?;
+    let secrets = [secret];
+    let (user, expires_ms) = stored_invitation(&state, &secrets)?;
     let id = user.id().to_string();
-    let mail_to = mail::recipient(&state, &user, &[]).filter(|_| !no_mail);
-    let mut invitee =
-        Invitee { user_name: user.user_name, mail_to, invitation: Some(invitation.clone()), ..Invitee::default() };
-    notes.extend(mail::send(context, std::slice::from_mut(&mut invitee), expires_ms));
+    let mut invitee = Invitee { user_name: user.user_name, invitation: Some(invitation.clone()), ..Invitee::default() };
+    notes.extend(mail::send(context, &state, std::slice::from_mut(&mut invitee), &secrets, expires_ms));
     let invited =
         Invited { id, invitation, mail_to: invitee.mail_to, expires_ms, notes, changed: changed.info(context) };
     Ok(changed.answer(StatusCode::CREATED, invited))

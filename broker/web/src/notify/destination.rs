@@ -102,6 +102,7 @@ mod tests {
         for (field, value, secret, expected) in [
             ("server", json!("mail.test"), None, "`server` must be"),
             ("server", json!("smtp://mail.test:25"), None, "`server` must be"),
+            ("server", json!("169.254.169.254:25"), None, "`server` has a link-local"),
             ("from", json!(""), None, "`from` must be"),
             ("from", json!("it@a.test\r\nBcc: x@b.test"), None, "`from` must be"),
             ("to", json!(["a@a.test; b@a.test"]), None, "`to` has"),
@@ -115,6 +116,16 @@ mod tests {
             channel[field] = value;
             let said = mistake(channel, secret);
             assert!(said.starts_with(expected), "{field}: {said}");
+        }
+    }
+
+    #[test]
+    fn a_url_with_a_forbidden_address_is_rejected_however_it_is_written() {
+        for kind in ["slack", "teams", "webhook", "heartbeat"] {
+            for host in ["169.254.169.254", "0xa9fea9fe", "[::ffff:169.254.169.254]", "[fd00:ec2::254]", "0.0.0.0"] {
+                let said = mistake(json!({ "name": "c", "type": kind }), Some(&format!("https://{host}/")));
+                assert!(said.starts_with("`url` has a link-local"), "{kind} {host}: {said}");
+            }
         }
     }
 

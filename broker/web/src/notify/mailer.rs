@@ -25,7 +25,8 @@ pub(crate) fn has_mail(state: &State) -> bool {
     state.rows::<Channel>().any(|row| row.spec.is_mail())
 }
 
-/// A user's primary or first SCIM address, or else their user name if that is an address.
+/// A user's primary or first SCIM address, or else their user name if that is an address. Not for secrets: their
+/// directory can change it.
 pub(crate) fn address_of(user: &User) -> Option<Address> {
     // Empty for a user without attributes.
     let attributes: Value = serde_json::from_str(&user.attributes).unwrap_or_default();
@@ -38,8 +39,11 @@ pub(crate) fn address_of(user: &User) -> Option<Address> {
 pub(crate) fn mail(context: &Context, mails: Vec<(Address, Message)>) -> Result<(), QueueError> {
     let settings = mail_settings(context).ok_or(QueueError::NoMailServer)?;
     let count = mails.len();
-    with_queue(context, |queue| queue.push(mails, Instant::now()))
-        .inspect_err(|error| status::note_dropped(context, &settings, count, &Error::Queue(*error)))?;
+    let invitations: Vec<_> = mails.iter().filter_map(|(_, message)| message.invitation).collect();
+    with_queue(context, |queue| queue.push(mails, Instant::now())).inspect_err(|error| {
+        status::note_dropped(context, &settings, count, &Error::Queue(*error));
+        context.notifier.receipts.undeliverable(&invitations);
+    })?;
     context.notifier.mail_queued.notify_one();
     Ok(())
 }
@@ -100,21 +104,32 @@ async fn wait_for_mail(context: &Context) {
 async fn deliver(context: &Context, settings: &Settings, backoff: &mut Backoff) -> Result<(), Error> {
     let server = open(context, settings)?;
     let mut connection = in_time(server.sign_in(&context.login.public_url)).await?;
-    for _ in 0..MAILS_PER_CONNECTION_MAX {
+    let mut attempts = 0;
+    while attempts < MAILS_PER_CONNECTION_MAX {
         let Some(mail) = with_queue(context, |queue| queue.pop(Instant::now())) else { break };
+        let invitation = mail.message.invitation;
+        // It may have been replaced, or its user given a role, while it waited.
+        if invitation.is_some_and(|hash| context.cluster.state().invited(&hash, context.cluster.now_ms()).is_err()) {
+            continue;
+        }
+        attempts += 1;
         let outcome = in_time(connection.send(std::slice::from_ref(&mail.to), &mail.message)).await;
         match outcome {
             Ok(_) => {
                 backoff.reset();
+                context.notifier.receipts.sent(invitation.as_slice());
                 status::note_sent(context, settings);
             }
-            Err(error @ Error::Rejected { .. }) => status::note_dropped(context, settings, 1, &error),
+            Err(error @ Error::Rejected { .. }) => {
+                context.notifier.receipts.undeliverable(invitation.as_slice());
+                status::note_refused(context, settings, &error);
+            }
             Err(error) => {
                 with_queue(context, |queue| queue.defer(mail, Instant::now()));
                 if !error.is_about_one_mail() {
                     return Err(error);
                 }
-                status::note_failure(context, settings, &error);
+                status::note_refused(context, settings, &error);
             }
         }
     }

@@ -28,6 +28,8 @@ pub(crate) struct Message {
     pub link: Option<Link>,
     /// For programs: only the type `webhook` gets them.
     pub details: Value,
+    /// SHA-256 of the secret of the invitation that it carries, whose delivery is recorded.
+    pub invitation: Option<[u8; 32]>,
 }
 
 impl Message {

@@ -1,7 +1,7 @@
 //! Sends notifications to channels: mail, Slack, Teams, webhooks and heartbeat URLs.
 //!
 //! It works on every broker, also without the role `web`, a lease or a quorum. Alerts are retried by their caller. Mail
-//! to users waits in memory, because invitations contain secrets.
+//! to users waits in memory, because invitations contain secrets; the log records which of those were sent.
 //!
 //! **Invariant:** only a test waits for a channel on behalf of a request, and no channel waits for another.
 //! **Invariant:** no error contains a URL, a password or the body of an HTTP response.
@@ -9,9 +9,11 @@
 mod access_requests;
 mod destination;
 mod error;
+mod guard;
 mod mailer;
 mod message;
 mod queue;
+mod receipts;
 mod smtp;
 mod status;
 mod webhook;
@@ -48,6 +50,7 @@ const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(20);
 pub(crate) struct Notifier {
     queue: Mutex<queue::Queue>,
     mail_queued: Notify,
+    receipts: receipts::Receipts,
     heartbeat_due: Notify,
     statuses: Mutex<status::Statuses>,
 }
@@ -57,12 +60,18 @@ pub async fn run(context: Arc<Context>, stop: CancellationToken) {
     status::describe_metrics();
     let own = context.clone();
     let work = async move {
-        tokio::join!(mailer::run(&own), mailer::probe(&own), access_requests::run(&own), send_heartbeats(&own));
+        tokio::join!(
+            mailer::run(&own),
+            mailer::probe(&own),
+            receipts::run(&own),
+            access_requests::run(&own),
+            send_heartbeats(&own)
+        );
     };
     stop.run_until_cancelled(background::run(work)).await;
     let unsent = context.notifier.queue.lock().waiting();
     if unsent > 0 {
-        tracing::warn!(unsent, "stopping with unsent mail; resend invitations with `selvedge user resend`");
+        tracing::warn!(unsent, "stopping with unsent mail; resend invitations with `selvedge user resend --unsent`");
     }
 }
 
@@ -97,6 +106,7 @@ pub(crate) async fn test(context: &Context, channel: Channel, broker: &str) -> R
         lines: vec![format!("Broker {broker} can send to the channel {}. No action is needed.", channel.spec.name)],
         link: Some(Link { label: "Open the console", url: format!("{}/notifications", console_url(context)) }),
         details: json!({ "test": true }),
+        invitation: None,
     };
     let settings = Settings::new(&context.cluster.state(), channel);
     if let Some(refusal) = send(context, &settings, &message).await?.pop() {
@@ -136,13 +146,15 @@ async fn send_heartbeats(context: &Context) {
 async fn send(context: &Context, settings: &Settings, message: &Message) -> Result<Vec<Error>, Error> {
     let outcome = match settings.open(context) {
         Ok(Destination::Mail(server)) => server.send_once(&context.login.public_url, message).await,
-        Ok(Destination::Webhook(webhook)) => in_time(webhook.send(message)).await.map(|()| Vec::new()),
+        Ok(Destination::Webhook(webhook)) => {
+            in_time(webhook.send(message, context.login.providers.proxy_names())).await.map(|()| Vec::new())
+        }
         Err(error) => Err(error),
     };
     match &outcome {
         Ok(refusals) => {
             status::note_sent(context, settings);
-            refusals.iter().for_each(|refusal| status::note_dropped(context, settings, 1, refusal));
+            refusals.iter().for_each(|refusal| status::note_refused(context, settings, refusal));
         }
         Err(error) => status::note_failure(context, settings, error),
     }

@@ -23,7 +23,7 @@ use selvedge_proto::cause;
 use tokio::time::timeout;
 
 use super::destination::is_loopback;
-use super::{Error, Message, in_time};
+use super::{Error, Message, guard, in_time};
 
 /// Addresses in a channel's `to`.
 const RECIPIENTS_MAX: usize = 20;
@@ -52,6 +52,7 @@ impl MailServer {
     pub(super) fn new(channel: &Channel, password: Option<&str>) -> Result<Self, Error> {
         let (host, port) = host_and_port(&channel.server)
             .ok_or_else(|| Error::setting("server", "must be a host and a port, such as smtp.example.com:587"))?;
+        guard::check_host("server", host)?;
         let from = channel.from.parse::<Mailbox>().ok().filter(|_| !channel.from.contains(printable::is_control));
         let from = from.ok_or_else(|| Error::setting("from", "must be one address, such as IT <it@example.com>"))?;
         if channel.to.len() > RECIPIENTS_MAX {
@@ -104,18 +105,22 @@ impl MailServer {
         let hello = domain.map(ClientId::Domain).unwrap_or_default();
         let (implicit, starttls) =
             if self.is_tls_implicit { (self.tls.clone(), None) } else { (None, self.tls.clone()) };
-        let address = (self.host.clone(), self.port);
+        let failed = |error: SmtpError| Error::Connect(describe(&error));
         let attempt = async {
+            let found = guard::resolve(&self.host, self.port).await;
+            let found = found.map_err(|error| Error::Connect(cause::describe(&error)))?;
             let mut smtp =
-                AsyncSmtpConnection::connect_tokio1(address, Some(ADDRESS_TIMEOUT), &hello, implicit, None).await?;
+                AsyncSmtpConnection::connect_tokio1(found.as_slice(), Some(ADDRESS_TIMEOUT), &hello, implicit, None)
+                    .await
+                    .map_err(failed)?;
             if let Some(tls) = starttls {
-                smtp.starttls(tls, &hello).await?;
+                smtp.starttls(tls, &hello).await.map_err(failed)?;
             }
-            Ok::<_, SmtpError>(smtp)
+            Ok::<_, Error>(smtp)
         };
         match timeout(CONNECT_TIMEOUT, Box::pin(attempt)).await {
             Ok(Ok(smtp)) => Ok(Connection { smtp: Box::new(smtp), from: self.from.clone(), is_in_transaction: false }),
-            Ok(Err(error)) => Err(Error::Connect(describe(&error))),
+            Ok(Err(error)) => Err(error),
             Err(_) => Err(Error::Connect("timed out; check the port, the TLS mode and firewalls".to_owned())),
         }
     }

@@ -1,6 +1,6 @@
 //! What this broker knows about its deliveries to each channel. Changing a channel resets that.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use selvedge_api::channels::ChannelView;
 use selvedge_api::health::Finding;
@@ -15,7 +15,9 @@ pub(super) const MAIL_PENDING: &str = "selvedge_mail_pending";
 
 /// A failure is forgotten if it is not repeated, because a former leader never tries again.
 const FAILURE_REPORTED_MS: u64 = 15 * 60_000;
-const DROP_REPORTED_MS: u64 = 24 * 3_600_000;
+const REFUSAL_SHOWN_MS: u64 = 24 * 3_600_000;
+/// If this many different recipients are refused in a row, the server is at fault: it may refuse to relay.
+const REFUSED_RECIPIENTS_MAX: usize = 3;
 
 pub(super) type Statuses = BTreeMap<Id, (Settings, Status)>;
 
@@ -26,6 +28,10 @@ pub(super) struct Status {
     /// The last failure was one to connect, so a successful probe ends it.
     is_unreachable: bool,
     dropped: Option<Streak>,
+    /// Refusals of single recipients, which are shown with the channel but are no finding.
+    refused: Option<Streak>,
+    /// Those since the last accepted mail.
+    refused_recipients: BTreeSet<String>,
 }
 
 /// Repeated errors.
@@ -59,14 +65,18 @@ pub(crate) fn findings(context: &Context, broker: &str) -> Vec<Finding> {
 /// Sorted by name.
 pub(crate) fn views(context: &Context, broker: &str) -> Vec<ChannelView> {
     let waiting = context.notifier.queue.lock().waiting() as u64;
-    let view = |(Channel { spec, .. }, Status { sent, failing, dropped, .. }): (Channel, Status)| ChannelView {
-        channel_type: spec.channel_type().into(),
-        waiting: if spec.is_mail() { waiting } else { 0 },
-        name: spec.name,
-        broker: broker.to_owned(),
-        sent,
-        error: failing.map(|failing| failing.last_error).or(dropped.as_ref().map(Streak::as_dropped_mail)),
-    };
+    let view =
+        |(Channel { spec, .. }, Status { sent, failing, dropped, refused, .. }): (Channel, Status)| ChannelView {
+            channel_type: spec.channel_type().into(),
+            waiting: if spec.is_mail() { waiting } else { 0 },
+            name: spec.name,
+            broker: broker.to_owned(),
+            sent,
+            error: failing
+                .map(|failing| failing.last_error)
+                .or(dropped.as_ref().map(Streak::as_dropped_mail))
+                .or(refused.map(|refused| refused.last_error)),
+        };
     let mut views: Vec<ChannelView> = all(context).into_iter().map(view).collect();
     views.sort_by(|one, other| one.name.cmp(&other.name));
     views
@@ -82,10 +92,13 @@ pub(super) fn describe_metrics() {
 
 pub(super) fn note_sent(context: &Context, settings: &Settings) {
     count("sent", 1);
-    with_status(context, settings, |status| {
-        status.sent += 1;
-        status.failing = None;
-    });
+    with_status(context, settings, Status::accept);
+}
+
+/// The server has rejected or deferred one recipient.
+pub(super) fn note_refused(context: &Context, settings: &Settings, error: &Error) {
+    count(if matches!(error, Error::Rejected { .. }) { "dropped" } else { "failed" }, 1);
+    with_status(context, settings, |status| status.refuse(error, context.cluster.now_ms()));
 }
 
 pub(super) fn note_failure(context: &Context, settings: &Settings, error: &Error) {
@@ -109,7 +122,10 @@ pub(super) fn note_dropped(context: &Context, settings: &Settings, mails: usize,
 }
 
 pub(super) fn note_test_passed(context: &Context, settings: &Settings) {
-    with_status(context, settings, |status| status.dropped = None);
+    with_status(context, settings, |status| {
+        status.dropped = None;
+        status.refused = None;
+    });
 }
 
 pub(super) fn note_reachable(context: &Context, settings: &Settings) {
@@ -146,12 +162,37 @@ fn with_status<T>(context: &Context, settings: &Settings, change: impl FnOnce(&m
     let mut statuses = context.notifier.statuses.lock();
     let known = statuses.remove(&id).filter(|(known, _)| *known == current);
     let mut status = known.map(|(_, status)| status).unwrap_or_default();
-    let now_ms = context.cluster.now_ms();
-    status.failing.take_if(|failing| now_ms.abs_diff(failing.last_ms) > FAILURE_REPORTED_MS);
-    status.dropped.take_if(|dropped| now_ms.abs_diff(dropped.last_ms) > DROP_REPORTED_MS);
+    status.expire(context.cluster.now_ms());
     let result = change(&mut status);
     statuses.insert(id, (current, status));
     Some(result)
+}
+
+impl Status {
+    fn accept(&mut self) {
+        self.sent += 1;
+        self.failing = None;
+        self.refused_recipients.clear();
+    }
+
+    fn refuse(&mut self, error: &Error, now_ms: u64) {
+        self.refused = Some(Streak::after(self.refused.take(), 1, error, now_ms));
+        if let Error::Rejected { to, .. } | Error::Deferred { to, .. } = error
+            && self.refused_recipients.len() < REFUSED_RECIPIENTS_MAX
+        {
+            self.refused_recipients.insert(to.clone());
+        }
+        if self.refused_recipients.len() == REFUSED_RECIPIENTS_MAX {
+            self.is_unreachable = false;
+            self.failing = Some(Streak::after(self.failing.take(), 1, error, now_ms));
+        }
+    }
+
+    fn expire(&mut self, now_ms: u64) {
+        self.failing.take_if(|failing| now_ms.abs_diff(failing.last_ms) > FAILURE_REPORTED_MS);
+        self.dropped.take_if(|dropped| now_ms.abs_diff(dropped.last_ms) > FAILURE_REPORTED_MS);
+        self.refused.take_if(|refused| now_ms.abs_diff(refused.last_ms) > REFUSAL_SHOWN_MS);
+    }
 }
 
 impl Streak {
@@ -165,5 +206,25 @@ impl Streak {
             1 => format!("dropped 1 mail: {}", self.last_error),
             count => format!("dropped {count} mails, most recently: {}", self.last_error),
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn one_bad_recipient_is_no_finding_but_a_server_that_refuses_everybody_is() {
+        let rejected = |to: &str| Error::Rejected { to: to.to_owned(), reply: "550".to_owned() };
+        let mut status = Status::default();
+        for to in ["a", "a", "a", "b"] {
+            status.refuse(&rejected(to), 0);
+        }
+        assert!(status.refused.is_some() && status.failing.is_none() && status.dropped.is_none());
+        status.refuse(&rejected("c"), 0);
+        assert!(status.failing.is_some());
+        status.accept();
+        status.refuse(&rejected("d"), 0);
+        assert!(status.failing.is_none());
     }
 }

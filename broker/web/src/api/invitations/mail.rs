@@ -1,30 +1,56 @@
 //! Sends invitations by mail.
 
+use selvedge_api::health::Finding;
 use selvedge_api::invitations::Invitee;
 use selvedge_api::review::time;
 use selvedge_domain::State;
-use selvedge_domain::rows::{AdminRole, User};
+use selvedge_domain::rows::{Account, AdminRole, MailStatus, User};
+use selvedge_domain::state::IndexKey;
 
-use crate::Context;
 use crate::notify::{self, Address, Link, Message};
+use crate::{Context, sha256};
 
-/// Where the invitation of a user who is joining `groups` is mailed. An administrator's never is: a directory can change
-/// the address, and an `admin` or a former administrator's token the mail server, and none may gain a role that way.
+/// How long an invitation may wait for the mail server before that is a finding.
+pub(super) const UNSENT_MS_MAX: u64 = 15 * 60_000;
+
+/// Where the invitation of a user who is joining `groups` would be mailed: never to an address from SCIM.
 pub(crate) fn recipient(state: &State, user: &User, groups: &[String]) -> Option<String> {
-    let joined = groups.iter().flat_map(|name| state.editable_groups(name)).map(|group| group.role());
-    let has_role = state.roles_of(user).chain(joined).any(|role| role != AdminRole::Unspecified);
-    if has_role || !notify::has_mail(state) {
-        return None;
-    }
-    notify::address_of(user).map(|address| address.to_string())
+    let mut joined = groups.iter().flat_map(|name| state.editable_groups(name));
+    let is_mailed = notify::has_mail(state)
+        && state.may_mail_invitation(user)
+        && !joined.any(|group| group.role() != AdminRole::Unspecified || state.is_lead_group(&group));
+    (is_mailed && user.user_name.parse::<Address>().is_ok()).then(|| user.user_name.clone())
 }
 
-/// Queues the links of users with a `mail_to`. If that fails, clears `mail_to` and returns a note that says why.
-pub(crate) fn send(context: &Context, users: &mut [Invitee], expires_ms: u64) -> Option<String> {
+/// Reports valid invitations whose mail is overdue. It reads only the state, so it also covers a broker that is gone.
+pub(crate) fn finding(state: &State, now_ms: u64) -> Option<Finding> {
+    let invitations = state.rows::<Account>().filter_map(|account| account.invitation);
+    let count = invitations
+        .filter(|it| it.mail() == MailStatus::Unsent && now_ms.abs_diff(it.queued_ms) > UNSENT_MS_MAX)
+        .filter(|it| state.invited(&it.secret_sha256, now_ms).is_ok())
+        .count();
+    let message = format!("invitations have not been mailed ({count}): they are delayed, or were lost in a restart");
+    let next = "unless `selvedge channel list` shows waiting mail, run `selvedge user resend --unsent`";
+    (count > 0).then(|| Finding::new("invitations_unsent", "invitations", message, next))
+}
+
+/// Queues the links that `state` has marked for mail, and sets `mail_to` for exactly those. Each user has one of the
+/// `secrets`. Returns a note if queueing fails.
+pub(crate) fn send(
+    context: &Context,
+    state: &State,
+    users: &mut [Invitee],
+    secrets: &[String],
+    expires_ms: u64,
+) -> Option<String> {
+    for (user, secret) in users.iter_mut().zip(secrets) {
+        let account = state.find::<Account>(IndexKey::secret(&sha256(secret)));
+        user.mail_to = account.and_then(|it| (it.invitation?.mail() == MailStatus::Unsent).then_some(it.invited_as));
+    }
     let (organisation, help) =
-        context.cluster.state().organisation().map_or(("Selvedge".to_owned(), String::new()), |it| (it.name, it.help));
+        state.organisation().map_or(("Selvedge".to_owned(), String::new()), |it| (it.name, it.help));
     let until = time(expires_ms).replace('T', " ");
-    let mail = |user: &Invitee| -> Option<(Address, Message)> {
+    let mail = |(user, secret): (&Invitee, &String)| -> Option<(Address, Message)> {
         let address = user.mail_to.as_ref()?.parse().ok()?;
         let mut lines = vec![
             format!("You have been invited to {organisation}. Your user name is {}.", user.user_name),
@@ -33,12 +59,10 @@ pub(crate) fn send(context: &Context, users: &mut [Invitee], expires_ms: u64) ->
         ];
         lines.extend((!help.is_empty()).then(|| format!("For help: {help}")));
         let link = Some(Link { label: "Accept the invitation", url: user.invitation.clone()? });
-        Some((
-            address,
-            Message { title: format!("Your invitation to {organisation}"), lines, link, ..Message::default() },
-        ))
+        let title = format!("Your invitation to {organisation}");
+        Some((address, Message { title, lines, link, invitation: Some(sha256(secret)), ..Message::default() }))
     };
-    let mails: Vec<_> = users.iter().filter_map(mail).collect();
+    let mails: Vec<_> = users.iter().zip(secrets).filter_map(mail).collect();
     if mails.is_empty() {
         return None;
     }

@@ -90,13 +90,14 @@ async fn commit(
     let target = if secrets.len() == 1 { "1 user".to_owned() } else { format!("{} users", secrets.len()) };
     let changed = context.change(&caller, &wanted, action, &target, Body::InviteUsers(command)).await?;
     let delivered = tokio::task::spawn_blocking(move || -> Result<Response, Problem> {
-        let (_, expires_ms) = stored_invitation(&*changed.state(&context)?, &secrets)?;
+        let state = changed.state(&context)?;
+        let (_, expires_ms) = stored_invitation(&state, &secrets)?;
         answer.expires_ms = Some(expires_ms);
         answer.position = Some(changed.done.position);
         for (user, secret) in answer.users.iter_mut().zip(&secrets) {
             user.invitation = Some(invitation_link(&context, secret));
         }
-        answer.notes.extend(mail::send(&context, &mut answer.users, expires_ms));
+        answer.notes.extend(mail::send(&context, &state, &mut answer.users, &secrets, expires_ms));
         answer.users.iter_mut().filter(|user| user.mail_to.is_some()).for_each(|user| user.invitation = None);
         Ok(changed.answer(StatusCode::OK, answer))
     });

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use selvedge_api::invitations::{Invitations, Invitee, UserImport, UserResend};
 use selvedge_domain::command::{AddUser, InviteUsers, Resend};
 use selvedge_domain::limits::{INVITATIONS_MAX, INVITED_GROUPS_MAX};
-use selvedge_domain::rows::{Account, User};
+use selvedge_domain::rows::{Account, Invitation, MailStatus, User};
 use selvedge_domain::state::Table;
 use selvedge_domain::{Actor, Body, Command, Id, Permission, Rejected, State};
 
@@ -63,9 +63,11 @@ impl Planner {
                 plan.answer.skipped.push(format!("{about} already exists, and keeps their groups and invitation"));
                 continue;
             }
-            let (secret, invite) = invitation(request.life_s, Some(false))?;
+            let (secret, mut invite) = invitation(request.life_s, Some(false))?;
             let Person { user_name, display_name, groups: own } = person;
             let user = User { user_name: user_name.clone(), display_name: display_name.clone(), ..User::default() };
+            let invitee = self.invitee(user, own.clone(), request.no_mail);
+            invite.by_mail = invitee.mail_to.is_some();
             let add = AddUser { user_name, display_name, groups: Vec::new(), invite };
             if plan.secrets.is_empty() {
                 // What prevents every import must not be blamed on a row.
@@ -80,7 +82,7 @@ impl Planner {
                     }
                 }
             }
-            plan.answer.users.push(self.invitee(user, own.clone(), request.no_mail));
+            plan.answer.users.push(invitee);
             plan.command.new.push(AddUser { groups: own, ..add });
             plan.secrets.push(secret);
         }
@@ -88,19 +90,21 @@ impl Planner {
     }
 
     pub fn resend(&self, request: &UserResend) -> Result<Plan, Problem> {
-        if request.all != request.users.is_empty() {
-            return Err(Problem::invalid("specify either `users` or `all`"));
+        if u8::from(!request.users.is_empty()) + u8::from(request.all) + u8::from(request.unsent) != 1 {
+            return Err(Problem::invalid("specify one of `users`, `all` and `unsent`"));
         }
         let state = &*self.state;
         let mut plan = Plan::default();
         let named: BTreeSet<Id> =
             request.users.iter().map(|name| local_user_id(state, name)).collect::<Result<_, _>>()?;
-        let ids = if request.all { self.pending(&mut plan.answer) } else { Vec::from_iter(named) };
+        let ids = if named.is_empty() { self.pending(request.unsent, &mut plan.answer) } else { Vec::from_iter(named) };
         for id in ids {
             let user = state.by_id::<User>(id).ok_or_else(|| Problem::not_found(format!("user `{id}` not found")))?;
-            let (secret, invite) = invitation(request.life_s, None)?;
+            let (secret, mut invite) = invitation(request.life_s, None)?;
             let groups = state.groups_of(&user).map(|group| group.display_name).collect();
-            plan.answer.users.push(self.invitee(user, groups, request.no_mail));
+            let invitee = self.invitee(user, groups, request.no_mail);
+            invite.by_mail = invitee.mail_to.is_some();
+            plan.answer.users.push(invitee);
             plan.command.resent.push(Resend { user: id, invite });
             plan.secrets.push(secret);
         }
@@ -119,10 +123,14 @@ impl Planner {
     }
 
     /// Those whose invitations expire first, so that repeated requests reach everybody.
-    fn pending(&self, answer: &mut Invitations) -> Vec<Id> {
+    fn pending(&self, only_unsent: bool, answer: &mut Invitations) -> Vec<Id> {
         let state = &*self.state;
         let mut found = Vec::new();
         for account in state.rows::<Account>() {
+            let mail = account.invitation.as_ref().map(Invitation::mail);
+            if only_unsent && !matches!(mail, Some(MailStatus::Unsent | MailStatus::Undeliverable)) {
+                continue;
+            }
             let Some(user) = state.by_id::<User>(account.id()).filter(|user| state.is_pending(user)) else { continue };
             if let Err(rejected) = state.check_resend(&user) {
                 answer.skipped.push(rejected.message);

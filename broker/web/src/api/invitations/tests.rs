@@ -1,6 +1,7 @@
+use selvedge_domain::testing::{apply, objects};
 use serde_json::{Value, json};
 
-use super::list;
+use super::{list, mail};
 use crate::testing::{OWNER, Server};
 
 fn read(text: &str) -> String {
@@ -71,4 +72,43 @@ async fn resending_leaves_out_disabled_users_and_gives_no_admin_an_owners_link()
     post(&server, &admin, "resend", json!({ "users": ["olga"] }), 403).await;
     let done = post(&server, &admin, "resend", json!({ "all": true }), 200).await;
     assert!(done["users"][0]["user_name"] == "b@x.test" && done["users"][1].is_null(), "{done}");
+}
+
+/// No mailer runs in these tests, so mail stays in the queue.
+async fn server_with_mail() -> Server {
+    let server = Server::new().await;
+    server.as_owner(apply(objects("{kind: Channel, name: mail, type: mail}"))).await;
+    server
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_scim_token_cannot_redirect_an_invitation_or_a_reset() {
+    let server = server_with_mail().await;
+    let added = post(&server, OWNER, "add", json!({ "user_name": "a@x.test" }), 201).await;
+    let id = added["id"].as_str().unwrap();
+    let token = server.directory("local").await;
+    for (name, expected) in [("a@x.test", json!("a@x.test")), ("other@x.test", Value::Null)] {
+        let user = json!({
+            "schemas": ["urn:ietf:params:scim:schemas:core:2.0:User"], "userName": name, "active": true,
+            "emails": [{ "value": "other@x.test", "primary": true }],
+        });
+        server.call("PUT", &format!("/scim/v2/Users/{id}"), &token, user).await.expect(200);
+        assert_eq!(post(&server, OWNER, "reset", json!({ "user": id }), 201).await["mail_to"], expected);
+        assert_eq!(post(&server, OWNER, "resend", json!({ "all": true }), 200).await["users"][0]["mail_to"], expected);
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn an_unsent_invitation_is_listed_reported_and_resent_alone() {
+    let server = server_with_mail().await;
+    post(&server, OWNER, "add", json!({ "user_name": "a@x.test" }), 201).await;
+    post(&server, OWNER, "add", json!({ "user_name": "b@x.test", "no_mail": true }), 201).await;
+    let listed = server.call("GET", "/api/v1/users", OWNER, None).await.expect(200);
+    assert!(listed["users"][0]["account"] == "unsent" && listed["users"][1]["account"] == "invited", "{listed}");
+    let cluster = &server.context.cluster;
+    let is_reported = |after_ms: u64| mail::finding(&cluster.state(), cluster.now_ms() + after_ms).is_some();
+    assert!(!is_reported(0) && is_reported(2 * mail::UNSENT_MS_MAX));
+    let done = post(&server, OWNER, "resend", json!({ "unsent": true, "no_mail": true }), 200).await;
+    assert!(done["users"][0]["user_name"] == "a@x.test" && done["users"][1].is_null(), "{done}");
+    assert!(!is_reported(2 * mail::UNSENT_MS_MAX));
 }

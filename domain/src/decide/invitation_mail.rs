@@ -1,0 +1,109 @@
+//! Which invitations may be mailed, and what became of their mail.
+//!
+//! **Invariant:** a link is mailed only to the name under which its user was first invited, so no directory redirects it.
+//! **Invariant:** a mailed link never opens an account that has a role, because any `admin` can replace the mail server.
+
+use super::Draft;
+use crate::command::RecordMail;
+use crate::rows::{Account, AdminRole, MailStatus, User};
+use crate::state::IndexKey;
+use crate::{Rejected, State};
+
+impl State {
+    /// Returns true if an invitation may be mailed to the user's name. The user need not exist yet.
+    pub fn may_mail_invitation(&self, user: &User) -> bool {
+        self.invited_as(user) == user.user_name && self.roles_of(user).all(|role| role == AdminRole::Unspecified)
+    }
+
+    /// The value that [`Account::invited_as`] has, or will get.
+    pub fn invited_as(&self, user: &User) -> String {
+        match self.by_id::<Account>(user.id()) {
+            Some(account) => account.invited_as,
+            None if self.has_version_4() && is_as_created(user) => user.user_name.clone(),
+            None => String::new(),
+        }
+    }
+}
+
+/// Skips invitations that were accepted or replaced in the meantime.
+pub(super) fn record(draft: &mut Draft, RecordMail { sent, undeliverable }: &RecordMail) -> Result<(), Rejected> {
+    draft.need_broker()?;
+    for (hashes, status) in [(sent, MailStatus::Sent), (undeliverable, MailStatus::Undeliverable)] {
+        for hash in hashes {
+            let Some(mut account) = draft.state.find::<Account>(IndexKey::secret(hash)) else { continue };
+            if let Some(invitation) = account.invitation.as_mut().filter(|it| it.mail() == MailStatus::Unsent) {
+                invitation.set_mail(status);
+                draft.put_quiet(&account);
+            }
+        }
+    }
+    Ok(())
+}
+
+/// Sets [`Account::invited_as`] for accounts from before rules version 4.
+pub(super) fn pin_names(draft: &mut Draft) {
+    for account in Vec::from_iter(draft.state.rows::<Account>()) {
+        if let Some(user) = draft.state.by_id::<User>(account.id()).filter(is_as_created) {
+            draft.put_quiet(&Account { invited_as: user.user_name, ..account });
+        }
+    }
+}
+
+fn is_as_created(user: &User) -> bool {
+    user.version <= 1
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::command::{AddUser, ChangeUser, Invite, InviteUsers, SetGroupRole, UserChange};
+    use crate::testing::Replica;
+    use crate::{Actor, Body};
+
+    fn invite(secret: u8) -> Invite {
+        Invite { secret_sha256: vec![secret; 32], life_ms: 60_000, by_mail: true, ..Invite::default() }
+    }
+
+    fn add(name: &str, secret: u8) -> AddUser {
+        let groups = vec!["team".to_owned()];
+        AddUser { user_name: name.to_owned(), groups, invite: invite(secret), ..AddUser::default() }
+    }
+
+    fn reset(replica: &mut Replica, name: &str, secret: u8) {
+        let user = replica.state.user_named(name).unwrap().id();
+        let body = Body::ChangeUser(ChangeUser { user, change: Some(UserChange::Reset(invite(secret))) });
+        assert_eq!(body.since_version(), 4);
+        replica.done(replica.owner(), body);
+    }
+
+    /// `None` if the invitation is void.
+    fn status(replica: &Replica, secret: u8) -> Option<MailStatus> {
+        let (_, account) = replica.state.invited(&[secret; 32], replica.state.time_ms()).ok()?;
+        Some(account.invitation?.mail())
+    }
+
+    #[test]
+    fn a_role_voids_a_mailed_invitation_and_later_ones_are_not_mailed() {
+        let mut replica = Replica::new();
+        replica.done(replica.owner(), Body::AddUser(add("ann", 1)));
+        assert_eq!(status(&replica, 1), Some(MailStatus::Unsent));
+        let group = replica.state.group_named("team").unwrap().id();
+        replica.done(replica.owner(), Body::SetGroupRole(SetGroupRole { group, role: AdminRole::Admin as i32 }));
+        assert_eq!(status(&replica, 1), None);
+        reset(&mut replica, "ann", 2);
+        replica.done(replica.owner(), Body::InviteUsers(InviteUsers { new: vec![add("bob", 3)], resent: Vec::new() }));
+        assert_eq!([2, 3].map(|secret| status(&replica, secret)), [Some(MailStatus::NotMailed); 2]);
+    }
+
+    #[test]
+    fn an_invitation_is_unsent_until_its_own_mail_is_accepted() {
+        let mut replica = Replica::new();
+        replica.done(replica.owner(), Body::AddUser(add("ann", 1)));
+        reset(&mut replica, "ann", 2);
+        for (secret, expected) in [(1, MailStatus::Unsent), (2, MailStatus::Sent)] {
+            let mail = RecordMail { sent: vec![vec![secret; 32]], undeliverable: Vec::new() };
+            replica.done(Actor::BROKER, Body::RecordMail(mail));
+            assert_eq!(status(&replica, 2), Some(expected));
+        }
+    }
+}
