@@ -1,23 +1,62 @@
 // An administrator sets the branding; a user accepts an invitation on a phone, and manages their account.
 const assert = require('node:assert/strict');
+const { createHmac } = require('node:crypto');
 const { run } = require('./script');
 
 const IPHONE = 'Mozilla/5.0 (iPhone; CPU iPhone OS 18_1 like Mac OS X) AppleWebKit/605.1.15 Mobile/15E148';
+const CONFIRM = 'Confirm with an existing passkey';
 const NAME = 'Müller & <Söhne>';
 
 const text = (page) => page.locator('main').innerText();
 const press = (page, role, name) => Promise.all([page.waitForNavigation(), page.getByRole(role, { name, exact: true }).click()]);
 
-/** Returns a function that replaces the page's authenticator with an empty one. */
+/** Returns a function that replaces the page's authenticator with one that has these passkeys, and returns the old one's. */
 async function authenticators(page) {
   const devtools = await page.context().newCDPSession(page);
   await devtools.send('WebAuthn.enable');
   const options = { protocol: 'ctap2', transport: 'internal', hasResidentKey: true, hasUserVerification: true, isUserVerified: true };
   let current = await devtools.send('WebAuthn.addVirtualAuthenticator', { options });
-  return async () => {
+  return async (passkeys = []) => {
+    const { credentials } = await devtools.send('WebAuthn.getCredentials', current);
     await devtools.send('WebAuthn.removeVirtualAuthenticator', current);
     current = await devtools.send('WebAuthn.addVirtualAuthenticator', { options });
+    for (const credential of passkeys) await devtools.send('WebAuthn.addCredential', { ...current, credential });
+    return credentials;
   };
+}
+
+/** An authenticator app's code, `ahead` time steps from now. */
+function code(seed, ahead) {
+  const bits = [...seed].map((letter) => 'ABCDEFGHIJKLMNOPQRSTUVWXYZ234567'.indexOf(letter).toString(2).padStart(5, '0')).join('');
+  const step = Buffer.alloc(8);
+  step.writeUInt32BE(Math.floor(Date.now() / 30_000) + ahead, 4);
+  const tag = createHmac('sha1', Buffer.from(bits.match(/.{8}/g).map((byte) => parseInt(byte, 2)))).update(step).digest();
+  return String((tag.readUInt32BE(tag[19] & 15) & 0x7fffffff) % 1e6).padStart(6, '0');
+}
+
+async function assertCookieIsNotEnough(page) {
+  await Promise.all([page.waitForNavigation(), page.locator('form[data-passkey]').evaluate((form) => form.submit())]);
+  assert.match(await text(page), /Confirmation failed/);
+}
+
+async function addPasskeyWithPassword(page, check) {
+  const submit = async (otp, button) => {
+    await page.locator('#password').fill('correct horse battery');
+    await page.locator('#code').fill(otp);
+    await press(page, 'button', button);
+  };
+  await page.locator('details').evaluate((details) => details.setAttribute('open', ''));
+  const seed = await page.locator('#seed').innerText();
+  const used = code(seed, 0);
+  await submit(used, 'Create the account');
+  await press(page, 'link', 'your account page');
+  await page.getByLabel('Name of the new passkey').fill('Laptop');
+  await press(page, 'button', 'Add a passkey');
+  await submit(used, 'Confirm with your password');
+  assert.match(await text(page), /Confirmation failed/);
+  await check('account-confirm-password', page);
+  await submit(code(seed, 1), 'Confirm with your password');
+  await page.getByRole('button', { name: 'Remove Laptop' }).waitFor();
 }
 
 async function setBranding({ page, args, open, menu, go, field, check }) {
@@ -38,7 +77,7 @@ async function setBranding({ page, args, open, menu, go, field, check }) {
 run(async (script) => {
   const { check, outside, newPage } = script;
   await setBranding(script);
-  const invitation = await outside('invite ann');
+  const invitation = await outside('invite ann@test.example');
   await outside('add applications and a device');
 
   const phone = await newPage({ userAgent: IPHONE });
@@ -57,8 +96,21 @@ run(async (script) => {
   await phone.getByLabel('Name of the new passkey').fill('Spare <key>');
   await phone.getByRole('button', { name: 'Add a passkey' }).click();
   await phone.getByText('already has a passkey').waitFor();
-  await replaceAuthenticator();
+  const first = await replaceAuthenticator();
   await press(phone, 'button', 'Add a passkey');
+  await check('account-confirm', phone);
+  const otherState = await phone.locator('[name=state]').inputValue();
+  await assertCookieIsNotEnough(phone);
+  // The new passkey cannot confirm itself, and a signature confirms only the change on its own page.
+  await phone.locator('form[data-passkey]').evaluate((form) => form.removeAttribute('data-allow'));
+  await press(phone, 'button', CONFIRM);
+  assert.match(await text(phone), /does not belong/);
+  const spare = await replaceAuthenticator(first);
+  await phone.locator('[name=state]').evaluate((input, state) => input.setAttribute('value', state), otherState);
+  await press(phone, 'button', CONFIRM);
+  assert.match(await text(phone), /challenge or origin mismatch/);
+  await press(phone, 'button', CONFIRM);
+  await replaceAuthenticator(spare);
   await check('account', phone);
 
   // Somebody else can neither see nor end her sign-ins.
@@ -66,8 +118,7 @@ run(async (script) => {
   const bob = await newPage();
   await authenticators(bob);
   await bob.goto(await outside('invite bob'));
-  await press(bob, 'button', 'Create a passkey');
-  await press(bob, 'link', 'your account page');
+  await addPasskeyWithPassword(bob, check);
   await bob.locator('button[name=login]').evaluate((button, id) => button.setAttribute('value', id), await onLaptop.getAttribute('value'));
   await press(bob, 'button', 'Sign out: This page');
   await phone.reload();
@@ -76,6 +127,10 @@ run(async (script) => {
 
   for (const button of ['Sign out: This page', 'Remove First passkey']) {
     await press(phone, 'button', button);
+    if (button.startsWith('Remove')) {
+      await assertCookieIsNotEnough(phone);
+      await press(phone, 'button', CONFIRM);
+    }
     await press(phone, 'link', 'Sign in again');
     await press(phone, 'button', 'Sign in with a passkey');
     assert.match(await text(phone), /Spare <key>/);

@@ -8,6 +8,7 @@ mod invitation;
 mod otp;
 pub(super) mod own_passkeys;
 mod passkey;
+pub(super) mod passkey_change;
 mod password;
 mod sign_in;
 
@@ -52,7 +53,7 @@ pub(super) fn is_offered(state: &State, purpose: Purpose, has_providers: bool) -
 /// Either form of a page.
 #[derive(Default, Deserialize)]
 #[serde(default)]
-struct Entered {
+pub(super) struct Entered {
     /// What the page was given, sealed. Its hash is the passkey's challenge.
     state: String,
     passkey: String,

@@ -1,22 +1,22 @@
-//! The passkeys on the account page. `decide` checks that the sign-in may change them.
+//! The passkeys on the account page. A change takes effect only after `passkey_change` has confirmed it.
 
 use std::sync::Arc;
 
 use askama::Template;
 use axum::extract::{Form, State};
-use axum::response::{Redirect, Response};
+use axum::response::Response;
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
-use selvedge_domain::command::{ChangePasskeys, PasskeyChange};
+use selvedge_domain::Id;
+use selvedge_domain::command::PasskeyChange;
 use selvedge_domain::limits::PASSKEYS_MAX;
 use selvedge_domain::rows::Passkey;
-use selvedge_domain::{Actor, Asker, Body, Id};
 use serde::{Deserialize, Serialize};
 
 use super::local_user;
 use super::passkey::{Answer, Expected};
-use crate::change::By;
-use crate::login::account::{PATH, SignedIn, failed, signed_out};
+use super::passkey_change::begin;
+use crate::login::account::{SignedIn, failed};
 use crate::login::sealed::{Step, from_text, to_text};
 use crate::{Context, Problem, sha256};
 
@@ -84,7 +84,7 @@ pub(in crate::login) async fn add(
     State(context): State<Arc<Context>>,
     own: SignedIn,
     Form(new): Form<NewPasskey>,
-) -> Result<Redirect, Response> {
+) -> Result<Response, Response> {
     if from_text::<Registration>(&context, &new.state).is_none_or(|Registration(login)| login != own.login.id()) {
         return Err(failed(Problem::forbidden("this form belongs to an earlier sign-in: add the passkey again")));
     }
@@ -92,8 +92,7 @@ pub(in crate::login) async fn add(
     let passkey = Answer::parse(&new.passkey).and_then(|answer| answer.created(expected));
     let passkey = passkey.map_err(|error| failed(Problem::invalid(error.to_string())))?;
     let change = PasskeyChange::Add(Passkey { name: new.name.trim().to_owned(), ..passkey });
-    commit(context, own, "passkey.add", change).await.map_err(failed)?;
-    Ok(Redirect::to(PATH))
+    begin(&context, &own, change).map_err(failed)
 }
 
 #[derive(Deserialize)]
@@ -107,25 +106,5 @@ pub(in crate::login) async fn remove(
     Form(chosen): Form<Chosen>,
 ) -> Result<Response, Response> {
     let key = hex::decode(chosen.key).map_err(|_| failed(Problem::not_found("passkey not found")))?;
-    commit(context, own, "passkey.remove", PasskeyChange::Remove(key)).await.map_err(failed)?;
-    Ok(signed_out("The passkey is removed, and you are signed out everywhere"))
-}
-
-async fn commit(
-    context: Arc<Context>,
-    own: SignedIn,
-    action: &'static str,
-    change: PasskeyChange,
-) -> Result<(), Problem> {
-    // The change must get its audit record even if the browser disconnects.
-    let task = tokio::spawn(async move {
-        let asker = Asker::holder(Actor::login(own.login.id()), own.credential);
-        let result =
-            context.propose_checked(asker, Body::ChangePasskeys(ChangePasskeys { change: Some(change) }), None).await;
-        let actor = format!("user/{}", own.user.id());
-        let by = By { actor: &actor, name: &own.user.user_name, source: &own.source.0.to_string() };
-        context.record(by, action, &actor, &own.state, &result).await;
-        result.map(drop).map_err(Problem::from)
-    });
-    task.await.map_err(|error| Problem::internal(&error))?
+    begin(&context, &own, PasskeyChange::Remove(key)).map_err(failed)
 }

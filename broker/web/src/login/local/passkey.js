@@ -9,6 +9,8 @@
   const encoded = (bytes) => btoa(String.fromCharCode(...new Uint8Array(bytes ?? new ArrayBuffer(0))));
   /** @param {string} text */
   const decoded = (text) => Uint8Array.from(atob(text), (c) => c.charCodeAt(0));
+  /** @returns {PublicKeyCredentialDescriptor[]} */
+  const credentials = (ids = '') => ids.split(' ').filter(Boolean).map((id) => ({ type: 'public-key', id: decoded(id) }));
   const challenge = decoded(form.dataset.challenge ?? '');
 
   async function create() {
@@ -17,7 +19,7 @@
       publicKey: {
         challenge,
         rp: { name: document.querySelector('.name')?.textContent || 'Selvedge' },
-        excludeCredentials: (form.dataset.exclude ?? '').split(' ').filter(Boolean).map((id) => ({ type: 'public-key', id: decoded(id) })),
+        excludeCredentials: credentials(form.dataset.exclude),
         user: { id: new TextEncoder().encode(form.dataset.user), name, displayName: name },
         pubKeyCredParams: [-7, -8, -257].map((alg) => ({ type: 'public-key', alg })),
         authenticatorSelection: { residentKey: 'required', requireResidentKey: true, userVerification: 'required' },
@@ -39,7 +41,8 @@
   }
 
   async function get() {
-    const credential = await navigator.credentials.get({ publicKey: { challenge, userVerification: 'required' } });
+    const allowCredentials = credentials(form.dataset.allow);
+    const credential = await navigator.credentials.get({ publicKey: { challenge, allowCredentials, userVerification: 'required' } });
     const response = /** @type {AuthenticatorAssertionResponse} */ (/** @type {PublicKeyCredential} */ (credential).response);
     return {
       client_data: encoded(response.clientDataJSON),

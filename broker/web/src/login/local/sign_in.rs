@@ -27,6 +27,7 @@ use super::{Entered, check_own_page, local_user, verified};
 use crate::enrol::take;
 use crate::limit::Who;
 use crate::listener::Source;
+use crate::login::account::SignedIn;
 use crate::login::browser::{Asked, Stop, instead_of_asking, proceed, stopped};
 use crate::login::page::render;
 use crate::login::restart::{expired, outdated, remember};
@@ -39,6 +40,7 @@ use crate::{Context, Problem, sha256, spelling};
 const REFUSAL_DELAY: Duration = Duration::from_millis(1_500);
 const WRONG: &str = "The user name, password or code is wrong. Each code works once. After five failed attempts, \
      password sign-in is locked for at least 15 minutes.";
+const NOT_CONFIRMED: &str = "the password or code is wrong, or the password is locked after five failed attempts";
 
 #[derive(Template)]
 #[template(path = "local.html")]
@@ -56,7 +58,7 @@ pub(super) struct Link {
 }
 
 /// Why a user is not signed in.
-enum Refusal {
+pub(super) enum Refusal {
     /// They can try again.
     Denied(String),
     Broker(Problem),
@@ -145,6 +147,19 @@ pub(super) async fn submit(
     Ok(form_with(&context, &request, &entered.user, WRONG))
 }
 
+/// Checks a passkey, or the password and code, of a user who is already signed in. Lock-outs apply as for a sign-in.
+pub(super) async fn reauthenticate(context: &Context, own: &SignedIn, entered: &Entered) -> Result<(), Refusal> {
+    if entered.passkey.is_empty() {
+        return match check_password(context, own.source, own.user.clone(), entered).await {
+            Err(Refusal::Denied(_)) => Err(Refusal::Denied(NOT_CONFIRMED.to_owned())),
+            outcome => outcome.map(drop),
+        };
+    }
+    let account = own.state.by_id::<Account>(own.user.id()).ok_or(passkey::Error::Unknown)?;
+    let (index, counter) = Answer::parse(&entered.passkey)?.signer(&account.passkeys, entered.expected(context))?;
+    record_use(context, &own.user, AccountUse::Passkey(counter), index).await
+}
+
 async fn with_passkey(context: &Context, request: &Request, entered: &Entered) -> Result<User, Refusal> {
     let (answer, state) = (Answer::parse(&entered.passkey)?, context.newest().await?);
     let found = answer.user().and_then(|id| Some((state.by_id::<User>(id)?, state.by_id::<Account>(id)?.passkeys)));
@@ -163,7 +178,11 @@ async fn with_password(context: &Context, source: Source, entered: &Entered) -> 
     let directory = state.local_directory().ok_or_else(unknown)?.id();
     let find = |name: &str| state.find::<User>(IndexKey::scoped(directory, name));
     let user = find(&spelling::known(entered.user.trim(), |name| find(name).is_some())).ok_or_else(unknown)?;
-    let stored = Stored::of(context, user.id())?.ok_or_else(unknown)?;
+    check_password(context, source, user, entered).await
+}
+
+async fn check_password(context: &Context, source: Source, user: User, entered: &Entered) -> Result<User, Refusal> {
+    let stored = Stored::of(context, user.id())?.ok_or_else(|| Refusal::Denied("no password".to_owned()))?;
     record_use(context, &user, AccountUse::Attempt(()), 0).await?;
     let is_right = stored.has(context, &entered.password).await?;
     let outcome = match stored.seed.step_of(&entered.code, context.cluster.now_ms()) {
