@@ -28,7 +28,8 @@ fn add_all(draft: &mut Draft, directory: &Directory, new: &[AddUser]) -> Result<
     let mut users = Vec::new();
     for add in new {
         let fields = local::fields(draft.state, directory, add)?;
-        users.push(user::insert_unbound(draft, directory.id(), &fields)?);
+        let user = user::insert_unbound(draft, directory.id(), &fields)?;
+        users.push(user);
     }
     let mut members: BTreeMap<&str, Vec<&User>> = BTreeMap::new();
     for (user, add) in users.iter().zip(new) {
