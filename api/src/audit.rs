@@ -53,6 +53,9 @@ pub struct FoundList {
     /// With `more`: the value of `before` that continues the search at the same broker. Older brokers omit it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub next: Option<String>,
+    /// Where damage on disk (SE0202) hides records that may match, as `stream/seq`. Older brokers omit it.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub damaged: Vec<String>,
 }
 
 list!(FoundList, records, AuditLine);

@@ -22,6 +22,7 @@ pub struct Export {
     brokers: Vec<Broker>,
     records_left: usize,
     gaps: Vec<String>,
+    notes: Vec<String>,
 }
 
 #[derive(Default)]
@@ -36,7 +37,12 @@ impl Export {
     /// Starts an export of at most `records_max` records from the named brokers.
     pub fn new(brokers: impl IntoIterator<Item = String>, records_max: usize) -> Self {
         let brokers = brokers.into_iter().map(|name| Broker { name, ..Broker::default() }).collect();
-        Self { brokers, records_left: records_max, gaps: Vec::new() }
+        Self { brokers, records_left: records_max, gaps: Vec::new(), notes: Vec::new() }
+    }
+
+    /// Names the removed brokers. They are not gaps, because no later export could be complete.
+    pub fn with_removed(self, brokers: impl IntoIterator<Item = String>) -> Self {
+        Self { notes: brokers.into_iter().map(|name| removed_broker_note(&name)).collect(), ..self }
     }
 
     /// The start of the file.
@@ -53,6 +59,12 @@ impl Export {
                 if page.more && page.next.is_none() {
                     self.gaps.push(format!("{}: upgrade this broker to export its older records", broker.name));
                 }
+                for place in &page.damaged {
+                    let gap = format!("{}: its audit log is damaged at record {place} (SE0202)", broker.name);
+                    if !self.gaps.contains(&gap) {
+                        self.gaps.push(gap);
+                    }
+                }
                 broker.records = page.records.into();
                 broker.before = page.next;
             }
@@ -62,6 +74,9 @@ impl Export {
         let mut rows = String::new();
         while self.wanted().is_none() {
             let Some(line) = self.pop_newest() else {
+                for note in &self.notes {
+                    rows.push_str(&csv::line(["", "note", note.as_str(), "", "", "", "", ""]));
+                }
                 for gap in &self.gaps {
                     let note = format!("Records are missing from broker {gap}");
                     rows.push_str(&csv::line(["", "incomplete", note.as_str(), "", "", "", "", ""]));
@@ -84,6 +99,11 @@ impl Export {
         &self.gaps
     }
 
+    /// A sentence about each removed broker.
+    pub fn notes(&self) -> &[String] {
+        &self.notes
+    }
+
     fn pop_newest(&mut self) -> Option<AuditLine> {
         self.records_left = self.records_left.checked_sub(1)?;
         self.brokers
@@ -92,6 +112,11 @@ impl Export {
             .records
             .pop_front()
     }
+}
+
+/// What exports and reviews say about a removed broker.
+pub fn removed_broker_note(name: &str) -> String {
+    format!("Records of the removed broker {name} are not included.")
 }
 
 fn row(line: &AuditLine) -> String {
@@ -141,5 +166,15 @@ mod tests {
         let expected = ["s/9", "s/8", "s/7", "s/5", "s/2", "s/1", "old: upgrade", "dead: timed out"];
         assert_eq!(file.lines().count(), expected.len(), "{file}");
         assert!(file.lines().zip(expected).all(|(row, text)| row.contains(text)), "{file}");
+    }
+
+    #[test]
+    fn removed_brokers_and_damage_are_named_once() {
+        let mut export = Export::new(["b1".to_owned()], usize::MAX).with_removed(["gone".to_owned()]);
+        let damaged = |page| Ok::<_, &str>(FoundList { damaged: vec!["s/8".to_owned()], ..page });
+        export.accept(0, damaged(page(&[9], true, Some("s/9"))));
+        let end = export.accept(0, damaged(page(&[], false, None)));
+        assert!(end.contains("removed broker gone") && end.contains("damaged at record s/8"), "{end}");
+        assert_eq!((end.lines().count(), export.gaps().len()), (2, 1));
     }
 }

@@ -72,6 +72,17 @@ pub struct Invitee {
     pub invitation: Option<String>,
 }
 
+/// How far the caller's running import or resend is.
+#[derive(Clone, Debug, Default, Serialize, Deserialize, ToSchema)]
+pub struct ImportProgress {
+    /// The current step in words; empty if nothing is running at this broker.
+    pub step: String,
+    /// Rows that this step has finished.
+    pub done: usize,
+    /// Rows of this step; 0 if it handles all at once.
+    pub total: usize,
+}
+
 impl Invitations {
     /// Number of invitations that are mailed.
     pub fn mailed(&self) -> usize {

@@ -10,6 +10,7 @@ use selvedge_storage::audit::{
 };
 use selvedge_types::denial;
 use serde_json::Value;
+use tokio_util::sync::CancellationToken;
 
 use super::encode::{is_verdict, matches};
 
@@ -41,6 +42,8 @@ pub struct Query {
     pub before: Option<(StreamId, u64)>,
     /// Most records to return.
     pub limit: usize,
+    /// Ends the search early, as if its time were up.
+    pub cancel: CancellationToken,
 }
 
 /// The verdict of attempts that policy allowed, but that did not reach the application.
@@ -82,6 +85,16 @@ pub struct Found {
     pub more: bool,
     /// With `more`: the stream and sequence number of the oldest record that the search has covered.
     pub next: Option<(StreamId, u64)>,
+    /// The first of each run of unreadable records that may have matched, as `stream/seq`.
+    pub damaged: Vec<String>,
+}
+
+/// Unreadable records from `seq` on, and the period that they may be from.
+struct Damage {
+    stream: StreamId,
+    seq: u64,
+    first_ms: u64,
+    last_ms: u64,
 }
 
 impl Query {
@@ -147,17 +160,19 @@ impl Query {
         };
         let place = |record: &Record| (record.stream, record.seq);
         let mut covered = self.before;
-        each_block_before(journal, self.before, may_match, |records| {
+        let damage = each_block_before(journal, self.before, may_match, |records| {
             covered = records.first().map(place).or(covered);
             let room = (self.limit - found.records.len()).saturating_add(1);
             found.records.extend(records.into_iter().rev().filter(|record| self.matches(record)).take(room));
-            found.more = found.records.len() > self.limit || begun.elapsed() > TIME_MAX;
+            found.more = found.records.len() > self.limit || begun.elapsed() > TIME_MAX || self.cancel.is_cancelled();
             if found.more { ControlFlow::Break(()) } else { ControlFlow::Continue(()) }
         })?;
         if found.records.len() > self.limit {
             found.records.truncate(self.limit);
             covered = found.records.last().map(place);
         }
+        let in_period = damage.iter().filter(|it| it.last_ms >= self.since_ms && it.first_ms <= self.until_ms);
+        found.damaged = in_period.map(|it| format!("{}/{}", it.stream, it.seq)).collect();
         found.next = covered.filter(|_| found.more);
         Ok(found)
     }
@@ -171,7 +186,7 @@ pub fn each_block(
     is_wanted: impl Fn(&Block) -> bool,
     take: impl FnMut(Vec<Record>) -> ControlFlow<()>,
 ) -> Result<(), selvedge_storage::Error> {
-    each_block_before(journal, None, is_wanted, take)
+    each_block_before(journal, None, is_wanted, take).map(drop)
 }
 
 fn each_block_before(
@@ -179,29 +194,52 @@ fn each_block_before(
     before: Option<(StreamId, u64)>,
     is_wanted: impl Fn(&Block) -> bool,
     mut take: impl FnMut(Vec<Record>) -> ControlFlow<()>,
-) -> Result<(), selvedge_storage::Error> {
+) -> Result<Vec<Damage>, selvedge_storage::Error> {
     let root = journal.root();
     let mut all = streams(root)?;
     let rank = |stream: &StreamId| (*stream != journal.stream(), std::cmp::Reverse(stream.boot), stream.broker);
     all.sort_by_key(rank);
     all.retain(|stream| before.is_none_or(|(first, _)| rank(stream) >= rank(&first)));
+    let (ends, broken) = (journal.ends(), journal.broken_streams());
+    let mut damage = Vec::new();
+    // The time of the oldest record so far, which damaged records precede.
+    let mut newer_ms = u64::MAX;
     for stream in all {
+        if stream.broker != journal.stream().broker {
+            newer_ms = u64::MAX;
+        }
         let end_seq = before.filter(|(first, _)| *first == stream).map_or(u64::MAX, |(_, seq)| seq);
-        for segment in segment_starts(root, stream)?.into_iter().rev().filter(|first_seq| *first_seq < end_seq) {
+        let is_broken = broken.iter().any(|place| place.stream == stream.to_string());
+        let stream_end = ends.get(&stream).map(|last| last + 1).or(is_broken.then_some(u64::MAX));
+        let starts = segment_starts(root, stream)?;
+        for (at, segment) in starts.iter().copied().enumerate().rev().filter(|(_, first_seq)| *first_seq < end_seq) {
             let index = index(journal, stream, segment)?;
+            // An index ends before the first record that was broken when it was built.
+            let (seq, first_ms) =
+                index.blocks.last().map_or((segment, 0), |it| (it.first_seq + it.records, it.last_ms));
+            if starts.get(at + 1).copied().or(stream_end).is_some_and(|end| seq < end.min(end_seq)) {
+                damage.push(Damage { stream, seq, first_ms, last_ms: newer_ms.max(first_ms) });
+            }
+            newer_ms = index.blocks.first().map_or(newer_ms, |block| block.first_ms);
             for block in index.blocks.iter().rev().filter(|block| block.first_seq < end_seq && is_wanted(block)) {
                 let mut reader = Reader::at(root, stream, segment, block)?;
-                // What follows a broken record cannot be read.
-                let records = (0..block.records.min(end_seq - block.first_seq))
-                    .map_while(|_| reader.read_next().ok().flatten())
-                    .collect();
+                let count = block.records.min(end_seq - block.first_seq);
+                let records = (0..count).map_while(|_| reader.read_next().ok().flatten()).collect();
+                if reader.position() < block.first_seq + count {
+                    damage.push(Damage {
+                        stream,
+                        seq: reader.position(),
+                        first_ms: block.first_ms,
+                        last_ms: block.last_ms,
+                    });
+                }
                 if take(records).is_break() {
-                    return Ok(());
+                    return Ok(damage);
                 }
             }
         }
     }
-    Ok(())
+    Ok(damage)
 }
 
 /// Indexes the segments that are no longer written, so that searches do not have to, and forgets deleted ones. Blocks.
@@ -291,6 +329,39 @@ mod tests {
             (json!({ "kind": "admin.change", "why": "app_refused" }), false),
         ] {
             assert_eq!(has_failed(&body), failed, "{body}");
+        }
+    }
+
+    #[test]
+    fn a_search_says_that_it_was_cancelled_or_that_records_of_its_period_are_damaged() {
+        for is_indexed in [false, true] {
+            let dir = tempfile::tempdir().unwrap();
+            let stream = StreamId { broker: 1, boot: 1 };
+            let journal = Journal::open(dir.path(), stream, Default::default()).unwrap();
+            for time_ms in [10, 20, 30] {
+                journal
+                    .append(time_ms, json!({ "kind": format!("kind{time_ms}") }).to_string().as_bytes())
+                    .unwrap()
+                    .wait()
+                    .unwrap();
+            }
+            let query = |until_ms| Query { until_ms, limit: 10, ..Query::default() };
+            if is_indexed {
+                let cancelled = query(99);
+                cancelled.cancel.cancel();
+                let found = cancelled.run(&journal).unwrap();
+                assert!(found.more && found.damaged.is_empty());
+            }
+            for file in std::fs::read_dir(dir.path().join(stream.to_string())).unwrap() {
+                let path = file.unwrap().path();
+                let mut bytes = std::fs::read(&path).unwrap();
+                let Some(at) = bytes.windows(6).position(|text| text == b"kind20") else { continue };
+                bytes[at] = b'x';
+                std::fs::write(path, bytes).unwrap();
+            }
+            let found = query(99).run(&journal).unwrap();
+            assert_eq!((found.records.len(), found.damaged), (1, vec![format!("{stream}/2")]));
+            assert!(query(5).run(&journal).unwrap().damaged.is_empty());
         }
     }
 }

@@ -1,11 +1,11 @@
-//! Who cannot work, who was denied by mistake, and what was done: groups of audit records.
+//! Who cannot work, and who was denied by mistake: groups of audit records.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use futures::future::join_all;
 use selvedge_api::audit::{AuditLine, FoundList};
 use selvedge_api::explain::Explained;
-use selvedge_api::record::{About, AdminChange, Denied, Initiator, Party, Record};
+use selvedge_api::record::{About, Denied, Initiator, Party, Record};
 use selvedge_broker_web::ask::Answers;
 use selvedge_domain::name::Host;
 use selvedge_domain::policy::Reason;
@@ -13,8 +13,7 @@ use selvedge_domain::rows::{Broker, Transport, User};
 use selvedge_domain::segment::Endpoint;
 use selvedge_domain::words;
 
-use super::audit::admin_changes;
-use super::frame::{When, count, link, plain, sentence};
+use super::frame::{When, count, link, sentence};
 use super::outages::{Failure, Outage};
 use super::visitor::Visitor;
 
@@ -29,7 +28,6 @@ const MISTAKES_SHOWN: usize = 5;
 const PEOPLE_COMPARED: usize = 10;
 /// So many refusals of one person look like a mistake.
 const ATTEMPTS_OF_ONE: usize = 3;
-const DONE_SHOWN: usize = 5;
 /// Failures for which the audit log is searched for a later success, most people first.
 const SEARCHES_MAX: usize = 10;
 
@@ -86,7 +84,7 @@ impl Attempt {
             ("kind", "session.open"),
             ("since_ms", &since),
         ];
-        let Ok(found) = visitor.ask.all::<FoundList>(&link("/api/v1/audit/search", &query)).await else { return false };
+        let Ok(found) = visitor.ask.search(&|_| link("/api/v1/audit/search", &query)).await else { return false };
         found.rows().any(|(_, line)| {
             line.time_ms > self.at_ms
                 && matches!(line.typed(), Some(Record::SessionOpen(open)) if open.about.port == self.port)
@@ -150,10 +148,11 @@ pub(super) async fn unreachable(visitor: &Visitor, failed: &Answers<FoundList>, 
     let usual = usual(visitor, now_ms).await;
     let mut needs = Vec::new();
     for (application, region, attempts, why) in ongoing {
-        let before = usual.get(&(application.clone(), region.clone())).copied().unwrap_or_default();
-        let usually = match before.div_ceil(DAYS_COMPARED) {
-            0 => "none at this hour in the last week".to_owned(),
-            often => format!("usually {often} at this hour"),
+        let key = (application.clone(), region.clone());
+        let usually = match usual.as_ref().map(|usual| usual.get(&key).map_or(0, |all| all.div_ceil(DAYS_COMPARED))) {
+            None => "earlier days could not be searched".to_owned(),
+            Some(0) => "none at this hour in the last week".to_owned(),
+            Some(often) => format!("usually {often} at this hour"),
         };
         let need = Need {
             title: format!("{application} is unreachable from {region}"),
@@ -183,21 +182,21 @@ fn by_region(visitor: &Visitor, failed: &Answers<FoundList>) -> BTreeMap<(String
     groups
 }
 
-/// How many attempts failed at this hour of the previous days, all together.
-async fn usual(visitor: &Visitor, now_ms: u64) -> BTreeMap<(String, String), u64> {
+/// How many attempts failed at this hour of the previous days, all together; `None` if a search failed.
+async fn usual(visitor: &Visitor, now_ms: u64) -> Option<BTreeMap<(String, String), u64>> {
     let days = (1..=DAYS_COMPARED).map(|day| async move {
         let until_ms = now_ms.saturating_sub(day * DAY_MS);
         let (since, until) = (until_ms.saturating_sub(HOUR_MS).to_string(), until_ms.to_string());
         let parameters = [("verdict", "failed"), ("since_ms", &since), ("until_ms", &until), ("limit", "1000")];
-        visitor.ask.all::<FoundList>(&link("/api/v1/audit/search", &parameters)).await.unwrap_or_default()
+        visitor.ask.search(&|_| link("/api/v1/audit/search", &parameters)).await.ok()
     });
     let mut counts = BTreeMap::new();
     for day in join_all(days).await {
-        for (key, attempts) in by_region(visitor, &day) {
+        for (key, attempts) in by_region(visitor, &day?) {
             *counts.entry(key).or_default() += attempts.lines.len() as u64;
         }
     }
-    counts
+    Some(counts)
 }
 
 /// Refusals that look like mistakes, because several people or one persistent person met them, and that would happen
@@ -293,76 +292,4 @@ fn may_depend_on_circumstances(answer: &Explained) -> bool {
     let why = &answer.explanation;
     let mut unmet = why.policies.iter().filter_map(|policy| policy.unmet.as_ref());
     !why.allowed && (matches!(why.reason, Reason::Forbidden { .. }) || unmet.any(|it| it.text.contains("context")))
-}
-
-/// What somebody did, other than changing the configuration.
-pub(super) struct Done {
-    pub what: String,
-    pub who: String,
-    pub at_ms: u64,
-}
-
-/// What administrators and directories did, by who and what, latest first.
-pub(super) fn done(records: &Answers<FoundList>) -> Vec<Done> {
-    let mut groups = BTreeMap::<(String, &str), (usize, u64, String)>::new();
-    for (line, record) in admin_changes(records) {
-        let Some(what) = deed(&record) else { continue };
-        let group = groups.entry((record.actor_name.clone(), what)).or_default();
-        group.0 += 1;
-        if line.time_ms >= group.1 {
-            group.1 = line.time_ms;
-            group.2 = name_in(line, &record);
-        }
-    }
-    let mut done: Vec<_> = groups.into_iter().collect();
-    done.sort_by_key(|(_, (_, at_ms, _))| std::cmp::Reverse(*at_ms));
-    let view = |((who, what), (times, at_ms, name)): ((String, &str), (usize, u64, String))| Done {
-        what: match times {
-            1 => format!("{name} {what}"),
-            _ => format!("{name} and {} more {what}", times - 1),
-        },
-        who,
-        at_ms,
-    };
-    done.into_iter().take(DONE_SHOWN).map(view).collect()
-}
-
-/// In words, what was done to its target.
-fn deed(record: &AdminChange) -> Option<&'static str> {
-    if record.outcome != "done" || record.part > Some(1) {
-        return None;
-    }
-    let turned = |active: bool| record.changes.iter().any(|change| change.active() == Some(active));
-    let creates = |kind: &str| record.changes.iter().any(|change| change.kind == kind && change.change == "created");
-    Some(match record.action.as_str() {
-        "user.create" => "added",
-        "user.delete" => "deleted",
-        "user.patch" | "user.replace" if turned(false) => "disabled",
-        "user.patch" | "user.replace" if turned(true) => "enabled",
-        "user.disable" | "device.disable" => "disabled",
-        "user.enable" | "device.enable" => "enabled",
-        "revoke" => "revoked",
-        "user.sign_out" => "signed out everywhere",
-        "broker.remove" => "removed",
-        "broker.drain" => "drained",
-        "broker.undrain" => "returned to service",
-        "broker.promote" => "promoted to voter",
-        "cluster.raise_version" => "upgrade finalised",
-        "enrol" if creates("broker") => "joined",
-        "connector.delete" | "gateway.delete" | "agent.delete" | "portal.delete" => "deleted",
-        "connector.move" => "moved",
-        _ => return None,
-    })
-}
-
-/// The last object that changed, or else the target.
-fn name_in(line: &AuditLine, record: &AdminChange) -> String {
-    let changed = record
-        .changes
-        .iter()
-        .find(|it| it.kind == "user")
-        .or(record.changes.iter().rfind(|it| it.kind != "secret key"))
-        .map(|change| change.name.clone());
-    let target = || words::cell(Some(&words::with_names(&record.target.as_str().into(), &line.names)));
-    plain(&changed.filter(|name| !name.is_empty()).unwrap_or_else(target))
 }

@@ -2,6 +2,7 @@
 
 /** Form encoding enlarges it, and the broker accepts 8 MiB. */
 const FILE_BYTES_MAX = 4 << 20;
+const PROGRESS_INTERVAL_MS = 500;
 
 /**
  * Decodes a file as spreadsheets save it.
@@ -17,6 +18,26 @@ async function read(file) {
     return new TextDecoder("utf-8", { fatal: true }).decode(bytes);
   } catch {
     return new TextDecoder("windows-1252").decode(bytes);
+  }
+}
+
+/**
+ * Shows the broker's progress until the form's response replaces the page.
+ * @param {HTMLElement} place
+ * @param {string} title
+ */
+async function follow(place, title) {
+  const bar = Object.assign(document.createElement("progress"), { ariaLabel: title });
+  const detail = new Text();
+  place.replaceChildren(bar, ` ${title}`, detail);
+  while (bar.isConnected) {
+    await new Promise((resolve) => setTimeout(resolve, PROGRESS_INTERVAL_MS));
+    // The form's response reports errors.
+    const now = await fetch("/console/people/invite/progress").then((response) => response.json()).catch(() => null);
+    const text = now?.total ? ` (${now.step}: ${now.done} of ${now.total})` : ` (${now?.step || "waiting for the broker"})`;
+    if (detail.data !== text) detail.data = text;
+    if (now?.total) bar.value = now.done / now.total;
+    else bar.removeAttribute("value");
   }
 }
 
@@ -43,7 +64,7 @@ progress?.closest("form")?.addEventListener("submit", (event) => {
   // A second request would replace the response that has the links.
   if (progress.hasChildNodes()) event.preventDefault();
   const text = event.submitter?.dataset.progress;
-  if (text) progress.replaceChildren(Object.assign(document.createElement("progress"), { ariaLabel: text }), ` ${text}`);
+  if (text) follow(progress, text);
 });
 addEventListener("pageshow", () => progress?.replaceChildren());
 

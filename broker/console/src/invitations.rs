@@ -1,10 +1,11 @@
 //! Importing users and resending invitations: the form, the preview and the result.
 
 use askama::Template;
+use axum::Json;
 use axum::extract::{FromRequest as _, Request};
 use axum::http::StatusCode;
 use axum::response::Response;
-use selvedge_api::invitations::{Invitations, UserImport, UserResend};
+use selvedge_api::invitations::{ImportProgress, Invitations, UserImport, UserResend};
 use selvedge_broker_web::ask::Refused;
 use selvedge_broker_web::login::console_page;
 use selvedge_domain::Permission;
@@ -85,6 +86,10 @@ pub(super) async fn send(visitor: Visitor, request: Request) -> Result<Response,
     admit(&visitor).await.map_err(Refused::page)?;
     let Form(entered) = Form::<Entered>::from_request(request, &()).await?;
     Ok(page(&visitor, entered).await)
+}
+
+pub(super) async fn progress(visitor: Visitor) -> Result<Json<ImportProgress>, StatusCode> {
+    visitor.ask.own("/api/v1/users/import/progress").await.map(Json).map_err(|refused| refused.status)
 }
 
 pub(super) async fn page(visitor: &Visitor, mut entered: Entered) -> Response {

@@ -1,6 +1,5 @@
 //! Whether an application that somebody failed to reach is still unreachable.
 
-use selvedge_api::audit::FoundList;
 use selvedge_broker_web::api::steps::{FAILURE_COUNTS_MS, LastConnection, PathSteps, is_server_failure};
 use selvedge_broker_web::ask::Ask;
 use selvedge_domain::rows::{Broker, Segment};
@@ -42,7 +41,7 @@ impl Failure<'_> {
     /// Returns true if a later connection is known to have succeeded.
     pub async fn is_followed_by_success(&self, ask: &Ask, now_ms: u64) -> bool {
         let path = LastConnection::search_path(&self.endpoint, self.at_ms);
-        let Ok(found) = ask.all::<FoundList>(&path).await else { return false };
+        let Ok(found) = ask.search(&|_| path.clone()).await else { return false };
         // A success in another region says nothing about the network in this one.
         let counts = |broker: &Broker| is_server_failure(self.reason) || broker.region == self.region;
         let state = ask.context.cluster.state();

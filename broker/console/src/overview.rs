@@ -29,16 +29,14 @@ use super::attention::{self, DAY_MS, Need};
 use super::audit::admin_changes;
 use super::chart::Charts;
 use super::frame::{Frame, When, count, link, sentence, show};
-use super::history::{Change, changes};
 use super::live::{Refresh, pause_after};
 use super::map::Map;
 use super::recent::Recent;
+use super::recent_changes::{self, CHANGES_SHOWN, RecentChange};
 use super::visitor::{RefusalPage as _, Visitor};
 
 /// Secrets and tokens that expire earlier than this are shown.
 const EXPIRES_MS: u64 = 30 * DAY_MS;
-/// Changes of the configuration that are shown.
-const CHANGES_SHOWN: usize = 5;
 /// After this long, searches start over: names change, and nobody may be watching any more.
 const SEARCHES_LIFE: Duration = Duration::from_secs(300);
 
@@ -59,7 +57,7 @@ struct Common {
     troubles: Vec<Need>,
     mistakes: Vec<Need>,
     /// Changes of the configuration, and what directories and administrators did besides.
-    changes: Vec<Change>,
+    changes: Vec<RecentChange>,
     sessions: String,
     people: String,
     directories: Vec<Pushing>,
@@ -116,6 +114,7 @@ struct Expiring {
 struct Pushing {
     name: String,
     last: Option<When>,
+    is_searched: bool,
 }
 
 pub(super) async fn page(
@@ -156,12 +155,19 @@ async fn common(visitor: &Visitor, [denied, failed, done]: &mut Searches) -> Res
     let (begun, now_ms) = (Instant::now(), visitor.ask.context.cluster.now_ms());
     let ask = &visitor.ask;
     let revisions = format!("/api/v1/revisions?limit={CHANGES_SHOWN}");
-    let (health, sessions, (), (), (), receivers, revisions, directories, charts) = tokio::try_join!(
+    let searches = async {
+        let searched = tokio::try_join!(
+            denied.update(ask, ("kind", "session.denied"), DAY_MS),
+            failed.update(ask, ("verdict", "failed"), attention::HOUR_MS),
+            done.update(ask, ("kind", "admin.change"), DAY_MS),
+        );
+        // The findings matter most when the audit log cannot be searched.
+        Ok::<_, Refused>(searched.err())
+    };
+    let (health, sessions, unsearched, receivers, revisions, directories, charts) = tokio::try_join!(
         ask.all::<Health>("/api/v1/health"),
         ask.all::<SessionList>("/api/v1/sessions"),
-        denied.update(ask, ("kind", "session.denied"), DAY_MS),
-        failed.update(ask, ("verdict", "failed"), attention::HOUR_MS),
-        done.update(ask, ("kind", "admin.change"), DAY_MS),
+        searches,
         ask.all::<ReceiverList>("/api/v1/receivers"),
         ask.own::<RevisionList>(&revisions),
         ask.own::<DirectoryList>("/api/v1/directories"),
@@ -172,13 +178,19 @@ async fn common(visitor: &Visitor, [denied, failed, done]: &mut Searches) -> Res
     let askers = if background::is_crowded() { health.given.len() as u32 } else { 1 };
     let mut troubles = attention::unreachable(visitor, failed, now_ms).await;
     troubles.extend(findings(&health));
+    troubles.extend(unsearched.map(|refused| Need {
+        title: "Recent denials, failures and changes may be missing".to_owned(),
+        detail: format!("The audit log was not searched: {}.", refused.why),
+        link: "/console".to_owned(),
+        action: "Retry",
+    }));
     let people: std::collections::BTreeSet<_> =
         sessions.rows().map(|(_, view)| view.session.principal.as_str()).collect();
     Ok(Arc::new(Common {
         troubles,
         charts,
         mistakes: attention::mistakes(visitor, denied, now_ms).await,
-        changes: lately(changes(&revisions, now_ms), attention::done(done), now_ms),
+        changes: recent_changes::list(&revisions, done, now_ms),
         sessions: count(sessions.rows().count(), "session"),
         people: count(people.len(), "user"),
         directories: pushing(visitor, &directories, done, now_ms).await,
@@ -197,20 +209,6 @@ async fn common(visitor: &Visitor, [denied, failed, done]: &mut Searches) -> Res
         begun,
         keys: OnceCell::new(),
     }))
-}
-
-/// Everything that was done, latest first.
-fn lately(mut changes: Vec<Change>, done: Vec<attention::Done>, now_ms: u64) -> Vec<Change> {
-    changes.extend(done.into_iter().map(|attention::Done { what, who, at_ms }| Change {
-        when: When::new(at_ms, now_ms),
-        reason: String::new(),
-        link: String::new(),
-        what,
-        who,
-        at_ms,
-    }));
-    changes.sort_by_key(|change| std::cmp::Reverse(change.at_ms));
-    changes
 }
 
 /// Requests for access that the visitor can answer.
@@ -294,12 +292,16 @@ async fn pushing(
         async move {
             let last = match known {
                 None => {
-                    let found = visitor.ask.all::<FoundList>(&path).await.unwrap_or_default();
-                    found.rows().map(|(_, line)| line.time_ms).max()
+                    let found = visitor.ask.search(&|_| path.clone()).await;
+                    found.map(|found| found.rows().map(|(_, line)| line.time_ms).max())
                 }
-                known => known,
+                known => Ok(known),
             };
-            Pushing { name: directory.name.clone(), last: last.map(|at_ms| When::new(at_ms, now_ms)) }
+            Pushing {
+                name: directory.name.clone(),
+                is_searched: last.is_ok(),
+                last: last.ok().flatten().map(|at_ms| When::new(at_ms, now_ms)),
+            }
         }
     });
     join_all(views).await

@@ -26,7 +26,7 @@ impl Recent {
             let (since, limit) = (self.since_ms(broker, oldest_ms).to_string(), RECORDS_MAX.to_string());
             link("/api/v1/audit/search", &[filter, ("since_ms", &since), ("limit", &limit)])
         };
-        let new = ask.all_by_name(&path).await?;
+        let new = ask.search(&path).await?;
         self.add(new, oldest_ms);
         Ok(())
     }
@@ -64,7 +64,10 @@ mod tests {
         let mut times = (since_ms..=last_ms).rev().filter(|ms| ms % 10 == 0);
         let records = times.by_ref().take(RECORDS_MAX).map(|ms| serde_json::from_value(line(ms)).unwrap()).collect();
         Answers {
-            given: vec![("b1".into(), FoundList { records, more: times.next().is_some(), next: None })],
+            given: vec![(
+                "b1".into(),
+                FoundList { records, more: times.next().is_some(), next: None, damaged: Vec::new() },
+            )],
             missing: vec!["b2".into()],
         }
     }

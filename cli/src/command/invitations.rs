@@ -8,16 +8,16 @@ use std::time::{Duration, Instant};
 use anyhow::{Context as _, bail, ensure};
 use reqwest::Method;
 use selvedge_api::Verbatim;
-use selvedge_api::invitations::{Invitations, Invitee, UserImport, UserResend};
+use selvedge_api::invitations::{ImportProgress, Invitations, Invitee, UserImport, UserResend};
 use selvedge_proto::{os, text_file};
 use serde::Serialize;
 
 use super::warn;
-use crate::api::Wait;
+use crate::api::{Client, Wait};
 use crate::args::Global;
 use crate::{NO, duration, output};
 
-const PROGRESS_INTERVAL: Duration = Duration::from_secs(2);
+const PROGRESS_INTERVAL: Duration = Duration::from_secs(1);
 /// Bad or skipped rows that are printed.
 const SHOWN_MAX: usize = 50;
 
@@ -120,7 +120,7 @@ async fn invite<T: Serialize>(
     global: &Global,
 ) -> anyhow::Result<ExitCode> {
     let client = super::client(global)?;
-    let preview: Verbatim<Invitations> = with_progress("checking users", client.ask(route, &dry_run)).await?;
+    let preview: Verbatim<Invitations> = with_progress(&client, "checking users", client.ask(route, &dry_run)).await?;
     if delivery.dry_run || !preview.problems.is_empty() || preview.users.is_empty() {
         return print_preview(&preview, delivery.json);
     }
@@ -133,7 +133,7 @@ async fn invite<T: Serialize>(
     }
     let step = format!("inviting {}", users(preview.users.len()));
     let done: Verbatim<Invitations> =
-        with_progress(&step, client.change(Method::POST, route, &change, Wait::Committed)).await?;
+        with_progress(&client, &step, client.change(Method::POST, route, &change, Wait::Committed)).await?;
     if done.users.is_empty() {
         bail!("another request has invited these users meanwhile: get new links with `selvedge user resend`");
     }
@@ -147,15 +147,27 @@ async fn invite<T: Serialize>(
     Ok(ExitCode::SUCCESS)
 }
 
-async fn with_progress<T>(step: &str, work: impl Future<Output = T>) -> T {
+async fn with_progress<T>(client: &Client, title: &str, work: impl Future<Output = T>) -> T {
     let begun = Instant::now();
     let mut work = std::pin::pin!(work);
-    warn(format_args!("{step} ..."));
+    warn(format_args!("{title} ..."));
     loop {
-        match tokio::time::timeout(PROGRESS_INTERVAL, &mut work).await {
-            Ok(result) => return result,
-            Err(_) => warn(format_args!("{step} ... {} s", begun.elapsed().as_secs())),
+        tokio::select! {
+            result = &mut work => return result,
+            step = next_progress(client) => warn(format_args!("{title} ... {} ({} s)", output::clean(&step), begun.elapsed().as_secs())),
         }
+    }
+}
+
+async fn next_progress(client: &Client) -> String {
+    tokio::time::sleep(PROGRESS_INTERVAL).await;
+    match tokio::time::timeout(PROGRESS_INTERVAL, client.read::<ImportProgress>("/api/v1/users/import/progress", &[]))
+        .await
+    {
+        Ok(Ok(ImportProgress { step, done, total })) if total > 0 => format!("{step}: {done} of {total}"),
+        Ok(Ok(ImportProgress { step, .. })) if !step.is_empty() => step,
+        // Another broker may have answered. The import reports its own errors.
+        _ => "waiting for the broker".to_owned(),
     }
 }
 

@@ -10,6 +10,9 @@ use crate::api::Wait;
 use crate::args::Global;
 use crate::output;
 
+/// Invitations that are printed, so that those of an import do not hide the tokens.
+const INVITATIONS_SHOWN: usize = 50;
+
 pub(super) async fn list(maker: &str, as_json: bool, global: &Global) -> anyhow::Result<ExitCode> {
     let answer: Verbatim<MadeList> =
         super::client(global)?.read("/api/v1/made", &[("maker", maker.to_owned())]).await?;
@@ -55,6 +58,10 @@ pub(super) fn changed(answer: Verbatim<ChangedMaker>, what: &str, as_json: bool)
 fn show(made: &MadeList) -> anyhow::Result<()> {
     let columns = ["id", "kind", "name"];
     let row = |credential: &MadeView| output::cells![credential.id, credential.kind, credential.name];
-    output::table(&columns, made.credentials.iter().map(row))?;
+    let (invitations, others): (Vec<_>, Vec<_>) = made.credentials.iter().partition(|it| it.kind == "invitation");
+    output::table(&columns, others.into_iter().chain(invitations.iter().copied().take(INVITATIONS_SHOWN)).map(row))?;
+    if invitations.len() > INVITATIONS_SHOWN {
+        output::line(format_args!("... {} invitations in total, which `--json` lists", invitations.len()))?;
+    }
     Ok(())
 }

@@ -5,6 +5,7 @@ use std::process::ExitCode;
 use selvedge_api::Verbatim;
 use selvedge_api::audit::FoundList;
 use selvedge_api::audit_export::{Export, PAGE_RECORDS};
+use selvedge_api::cluster::ClusterView;
 
 use super::audit::{order, say};
 use crate::api::Client;
@@ -58,11 +59,11 @@ pub async fn run(client: &Client, query: Query) -> anyhow::Result<ExitCode> {
         ("verdict", query.verdict),
     ];
     parameters.extend(given.into_iter().filter_map(|(name, value)| Some((name, value?))));
-    let brokers = client.brokers().await?;
     if query.output.as_deref() == Some("csv") {
         anyhow::ensure!(!query.json, "`--json` cannot be combined with `-o csv`");
-        return export(&brokers, &parameters, query.limit.unwrap_or(usize::MAX)).await;
+        return export(client, &parameters, query.limit.unwrap_or(usize::MAX)).await;
     }
+    let brokers = client.brokers().await?;
     let limit = query.limit.unwrap_or(RECORDS_DEFAULT);
     parameters.push(("limit", limit.to_string()));
     let search = |one: Client| {
@@ -74,6 +75,11 @@ pub async fn run(client: &Client, query: Query) -> anyhow::Result<ExitCode> {
         match found {
             Ok(mut found) => {
                 more |= found.more;
+                for place in &found.damaged {
+                    super::warn(output::clean(&format!(
+                        "warning: the audit log of {name} is damaged at record {place} (SE0202)"
+                    )));
+                }
                 records.extend(found.take_rows());
             }
             Err(error) => silent.push(format!("  {name}: {}", output::chain(&error.into()))),
@@ -97,15 +103,27 @@ pub async fn run(client: &Client, query: Query) -> anyhow::Result<ExitCode> {
     Ok(ExitCode::SUCCESS)
 }
 
-async fn export(brokers: &[Client], filter: &[(&'static str, String)], records_max: usize) -> anyhow::Result<ExitCode> {
-    let mut export = Export::new(brokers.iter().map(Client::name), records_max);
+async fn export(client: &Client, filter: &[(&'static str, String)], records_max: usize) -> anyhow::Result<ExitCode> {
+    let view: ClusterView = client.read("/api/v1/cluster", &[]).await?;
+    let (removed, brokers): (Vec<_>, Vec<_>) = view.brokers.iter().partition(|row| row.removed);
+    let mut export = Export::new(brokers.iter().map(|row| row.name.clone()), records_max)
+        .with_removed(removed.iter().map(|row| row.name.clone()));
     output::print(&Export::header())?;
     while let Some((index, before)) = export.wanted() {
         let mut parameters = filter.to_vec();
         parameters.push(("limit", PAGE_RECORDS.to_string()));
         parameters.extend(before.map(|before| ("before", before)));
-        let page = brokers[index].read::<FoundList>("/api/v1/audit/search", &parameters).await;
-        output::print(&export.accept(index, page.map_err(|error| output::chain(&error.into()))))?;
+        let page = match client.at(&brokers[index].web) {
+            Some(broker) => broker
+                .read::<FoundList>("/api/v1/audit/search", &parameters)
+                .await
+                .map_err(|error| output::chain(&error.into())),
+            None => Err("this broker has no web listener".to_owned()),
+        };
+        output::print(&export.accept(index, page))?;
+    }
+    for note in export.notes() {
+        super::warn(output::clean(note));
     }
     anyhow::ensure!(export.gaps().is_empty(), "the export is incomplete\n  {}", export.gaps().join("\n  "));
     Ok(ExitCode::SUCCESS)

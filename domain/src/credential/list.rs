@@ -74,6 +74,17 @@ pub struct Issued {
 impl State {
     /// The credentials of one kind, oldest first. With a user, only those that act as that user.
     pub fn credentials(&self, kind: CredentialKind, user: Option<Id>, now_ms: u64) -> Vec<Issued> {
+        self.select_credentials(kind, user, now_ms, &|_| true)
+    }
+
+    /// Skips invitations by unwanted makers without reading their users: after imports, every user may have one.
+    fn select_credentials(
+        &self,
+        kind: CredentialKind,
+        user: Option<Id>,
+        now_ms: u64,
+        is_wanted: &dyn Fn(&Maker) -> bool,
+    ) -> Vec<Issued> {
         let new = |id, label: &str, name, maker| Issued {
             kind,
             id,
@@ -110,10 +121,18 @@ impl State {
                 }
             }
             CredentialKind::Invitation => {
-                let rows =
-                    user.map_or_else(|| self.rows().collect(), |user| Vec::from_iter(self.by_id::<Account>(user)));
-                let invited = rows.into_iter().filter_map(|row| Some((row.invitation?, self.by_id::<User>(row.id?)?)));
-                for (invitation, user) in invited.filter(|(invitation, _)| invitation.expires_ms > now_ms) {
+                let own = user.and_then(|user| self.by_id::<Account>(user));
+                let rows = self.rows::<Account>().take_while(|_| user.is_none()).chain(own);
+                // Consecutive invitations mostly have the same maker.
+                let mut last: (Option<Maker>, bool) = (None, true);
+                for (id, invitation) in rows.filter_map(|row| row.id.zip(row.invitation)) {
+                    if last.0 != invitation.maker {
+                        last = (invitation.maker.clone(), invitation.maker.as_ref().is_none_or(is_wanted));
+                    }
+                    if !last.1 || invitation.expires_ms <= now_ms {
+                        continue;
+                    }
+                    let Some(user) = self.by_id::<User>(id) else { continue };
                     found.push(Issued {
                         user: user.id,
                         generation: invitation.generation,
@@ -164,14 +183,30 @@ impl State {
 
     /// The credentials that name the administrator who created them.
     pub fn credentials_with_makers(&self, now_ms: u64) -> Vec<Issued> {
+        self.with_makers(now_ms, &|_| true)
+    }
+
+    /// The credentials that have a [`Self::departed_maker`].
+    pub fn credentials_of_departed(&self, now_ms: u64) -> Vec<Issued> {
+        let mut found = self.with_makers(now_ms, &|maker| {
+            self.departed_maker(CredentialKind::Invitation, Some(maker.clone())).is_some()
+        });
+        found.retain(|it| self.departed_maker(it.kind, it.maker.clone()).is_some());
+        found
+    }
+
+    fn with_makers(&self, now_ms: u64, is_wanted_inviter: &dyn Fn(&Maker) -> bool) -> Vec<Issued> {
         let kinds = CredentialKind::ALL.into_iter().filter(|kind| kind.permission().is_some());
-        kinds.flat_map(|kind| self.credentials(kind, None, now_ms)).filter(|it| it.maker.is_some()).collect()
+        kinds
+            .flat_map(|kind| self.select_credentials(kind, None, now_ms, is_wanted_inviter))
+            .filter(|it| it.maker.is_some())
+            .collect()
     }
 
     /// What a token or user created, and what those tokens created in turn. Leaves out the token of whoever is `asking`,
     /// and what that created: it may be the successor.
     pub fn made_by(&self, maker: Id, asking: Option<Id>, now_ms: u64) -> Vec<Issued> {
-        let mut made = self.credentials_with_makers(now_ms);
+        let mut made = self.with_makers(now_ms, &|first| self.makers(Some(first.clone())).any(|one| one.id == maker));
         made.retain(|it| {
             let nearest =
                 self.makers(it.maker.clone()).map(|one| one.id).find(|id| *id == maker || Some(*id) == asking);

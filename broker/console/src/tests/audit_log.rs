@@ -43,3 +43,31 @@ async fn sections_unfold_once_they_are_used_and_main_actions_need_a_role() {
     let page = see(&server, "/console/policies", &cookie(&server.token("auditor").await)).await.text;
     assert!(is_in_view(&page) && !page.contains("New policy"), "{page}");
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn exports_are_refused_while_too_many_are_running() {
+    let server = server().await;
+    let running = Vec::from_iter(std::iter::from_fn(|| server.context.admit_export().ok()));
+    for path in ["/console/audit/export", "/console/people/export"] {
+        let page = see(&server, path, &cookie(OWNER)).await.text;
+        assert!(page.contains("exports are running"), "{page}");
+    }
+    drop(running);
+    assert_eq!(see(&server, "/console/audit/export", &cookie(OWNER)).await.status, StatusCode::OK);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_overview_uses_the_audit_pages_sentences_and_says_when_its_searches_are_shed() {
+    let server = server().await;
+    for objects in [objects(), json!([{ "SegmentGroup": { "name": "web" } }])] {
+        server.call("POST", "/api/v1/apply", OWNER, json!({ "objects": objects })).await.expect(200);
+    }
+    server.call("POST", "/api/v1/users/add", OWNER, json!({ "user_name": "ann" })).await.expect(201);
+    for path in ["/console", "/console/audit"] {
+        let page = see(&server, path, &cookie(OWNER)).await.text;
+        assert!(page.contains("owner invited ann") && page.contains("owner created application group web"), "{page}");
+    }
+    server.make_busy();
+    let page = see(&server, "/console", &cookie(OWNER)).await.text;
+    assert!(page.contains("not searched: the broker is overloaded") && !page.contains("invited ann"), "{page}");
+}

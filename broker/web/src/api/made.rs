@@ -14,6 +14,8 @@ use selvedge_domain::credential::{CredentialKind, Issued};
 use selvedge_domain::rows::{EnrolKey, Token};
 use selvedge_domain::state::IndexKey;
 use selvedge_domain::{Id, Permission, State as Applied};
+use serde::Deserialize;
+use utoipa::IntoParams;
 
 use crate::auth::Caller;
 use crate::change::Wanted;
@@ -26,16 +28,34 @@ pub(super) fn changed_maker(context: &Context, caller: &Caller, maker: Id, chang
     ChangedMaker { made: Some(made(context, &context.cluster.state(), caller, maker)), changed }
 }
 
+/// Which credentials to list.
+#[derive(Deserialize, IntoParams)]
+#[into_params(parameter_in = Query)]
+#[serde(deny_unknown_fields)]
+pub(super) struct MadeParams {
+    /// `user/NAME`, `token/NAME`, or the ID of either.
+    maker: String,
+    /// Maximum number of invitations among them; all if omitted.
+    invitations_max: Option<usize>,
+}
+
 /// Lists the credentials that an administrator created. Only owners see tokens.
-#[utoipa::path(get, operation_id = "list_made", path = "/api/v1/made", tag = "access", params(MadeBy),
+#[utoipa::path(get, operation_id = "list_made", path = "/api/v1/made", tag = "access", params(MadeParams),
     responses((status = 200, body = MadeList), (status = 404, body = Problem)))]
 pub(super) async fn list(
     State(context): State<Arc<Context>>,
     Seen(state): Seen,
     caller: Caller,
-    Params(which): Params<MadeBy>,
+    Params(which): Params<MadeParams>,
 ) -> Result<Json<MadeList>, Problem> {
-    Ok(Json(made(&context, &state, &caller, find(&state, &which.maker)?)))
+    // Reads every account.
+    let listed = tokio::task::spawn_blocking(move || -> Result<Json<MadeList>, Problem> {
+        let mut list = made(&context, &state, &caller, find(&state, &which.maker)?);
+        let mut room = 0..which.invitations_max.unwrap_or(usize::MAX);
+        list.credentials.retain(|it| it.kind != "invitation" || room.next().is_some());
+        Ok(Json(list))
+    });
+    listed.await.map_err(|error| Problem::internal(&error))?
 }
 
 /// Revokes the credentials that an administrator created, except the caller's own token. Anything already enrolled
@@ -89,6 +109,9 @@ fn made(context: &Context, state: &Applied, caller: &Caller, maker: Id) -> MadeL
 
 /// Finds a maker. The name on a credential comes first: its maker may be gone, and a namesake be there.
 fn find(state: &Applied, maker: &str) -> Result<Id, Problem> {
+    if let Ok(id) = maker.parse::<Id>() {
+        return Ok(id);
+    }
     let (kind, name) = maker.split_once('/').unwrap_or(("", maker));
     // Includes expired credentials, whose maker is found with an empty list.
     let makers = state.credentials_with_makers(0).into_iter().flat_map(|it| state.makers(it.maker));
@@ -113,4 +136,28 @@ fn find(state: &Applied, maker: &str) -> Result<Id, Problem> {
     found.ok_or_else(|| {
         Problem::not_found(format!("`{}` not found: write `user/NAME`, `token/NAME` or an ID", clipped(maker)))
     })
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use crate::testing::{OWNER, Server};
+
+    #[tokio::test(flavor = "multi_thread")]
+    async fn invitations_are_listed_by_creator_and_their_limit_hides_no_token() {
+        let server = Server::new().await;
+        let admin = server.token("admin").await;
+        for (token, list) in [(OWNER, "a@x.test"), (admin.as_str(), "b@x.test c@x.test"), (OWNER, "d@x.test")] {
+            server.call("POST", "/api/v1/users/import", token, json!({ "list": list })).await.expect(200);
+        }
+        for (query, expected) in
+            [("admin", ["b@x.test", "c@x.test"]), ("owner&invitations_max=1", ["admin", "a@x.test"])]
+        {
+            let made = server.call("GET", &format!("/api/v1/made?maker=token/{query}"), OWNER, None).await.expect(200);
+            let names: Vec<_> =
+                made["credentials"].as_array().unwrap().iter().map(|it| it["name"].as_str().unwrap()).collect();
+            assert_eq!(names, expected);
+        }
+    }
 }

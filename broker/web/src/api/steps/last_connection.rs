@@ -4,12 +4,14 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures::future::join_all;
 use selvedge_api::audit::{AuditLine, FoundList};
 use selvedge_api::explain::{AccessStep, StepKind};
 use selvedge_api::record::{About, Record};
 use selvedge_broker_audit::Query;
 use selvedge_broker_core::background;
-use selvedge_domain::rows::Transport;
+use selvedge_broker_core::overload::Work;
+use selvedge_domain::rows::{Broker, BrokerRole, Transport};
 use selvedge_domain::segment::{Endpoint, transport_name};
 use selvedge_domain::words::duration;
 use selvedge_proto::frame::SessionCode;
@@ -18,7 +20,7 @@ use tokio::time::timeout;
 use super::path::{CHECK_SERVER, WIDEN_ALLOW};
 use crate::ask::Ask;
 use crate::auth::Caller;
-use crate::{Context, Problem};
+use crate::{Context, overload};
 
 /// How long a failed connection counts as a current problem, unless a later one succeeds.
 pub const FAILURE_COUNTS_MS: u64 = 5 * 60_000;
@@ -83,12 +85,32 @@ impl LastConnection {
         found.into_iter().max_by_key(|connection| connection.at_ms)
     }
 
-    /// Searches the last hour on every `web` broker that responds.
-    pub(crate) async fn find(
+    /// Completes the step of a server without health checks from the last hour's records, and says which were not searched.
+    pub(crate) async fn check(
         context: &Arc<Context>,
         caller: &Caller,
         endpoint: &Endpoint,
-    ) -> Result<Option<Self>, Problem> {
+        server: AccessStep,
+    ) -> AccessStep {
+        let (last, unsearched) = match overload::admit(context, Work::Scan, caller.source.ip().to_canonical()) {
+            Ok(()) => Self::find(context, caller, endpoint).await,
+            Err(problem) => (None, vec![problem.detail]),
+        };
+        Self::conclude(last, &unsearched, server, context.cluster.now_ms())
+    }
+
+    fn conclude(last: Option<Self>, unsearched: &[String], server: AccessStep, now_ms: u64) -> AccessStep {
+        let step = last.map_or(server, |last| last.step(now_ms));
+        if unsearched.is_empty() {
+            return step;
+        }
+        let text = format!("{}; not all connections were searched ({})", step.text, unsearched.join(", "));
+        // A later failure may be among them.
+        if step.has_passed() { AccessStep::unknown(StepKind::Server, text) } else { AccessStep { text, ..step } }
+    }
+
+    /// Also returns each broker that could not be searched, with the reason.
+    async fn find(context: &Arc<Context>, caller: &Caller, endpoint: &Endpoint) -> (Option<Self>, Vec<String>) {
         let now_ms = context.cluster.now_ms();
         let since_ms = now_ms.saturating_sub(SEARCHED_MS);
         let query = Query {
@@ -99,29 +121,29 @@ impl LastConnection {
             limit: RECORDS_MAX,
             ..Query::default()
         };
-        let journal = context.audit.journal().clone();
+        let _cancel = query.cancel.clone().drop_guard();
         let credential = caller.credential.reveal().to_owned();
         // Only other brokers are asked, which needs no router.
         let ask = Ask { context: context.clone(), api: axum::Router::new(), credential, source: caller.source };
         let path = Self::search_path(endpoint, since_ms);
-        let (own, others) = tokio::join!(
-            timeout(SEARCH_TIMEOUT, background::scan(move || query.run(&journal))),
-            timeout(SEARCH_TIMEOUT, ask.others::<FoundList>(&path))
-        );
-        let own = match own.ok().transpose().map_err(|error| Problem::internal(&error))? {
-            Some(Ok(found)) => found.records,
-            Some(Err(error)) => {
-                tracing::warn!(%error, "cannot search the audit log for an application's last connection");
-                Vec::new()
-            }
-            None => Vec::new(),
-        };
-        let own = Vec::from_iter(own.iter().map(|record| crate::api::audit::line(record, false)));
-        let others = others.unwrap_or_default();
-        Ok(Self::among(own.iter().chain(others.iter().flat_map(|list| &list.records)), endpoint, now_ms))
+        let (ask, path, query) = (&ask, &path, &query);
+        let brokers: Vec<Broker> =
+            context.cluster.state().rows::<Broker>().filter(|row| !row.removed && row.has(BrokerRole::Web)).collect();
+        let searches = brokers.into_iter().map(|broker| async move {
+            let found = if broker.node == context.cluster.node() {
+                search_own(context, query.clone()).await
+            } else {
+                let found = ask.broker::<FoundList>(&broker, path, SEARCH_TIMEOUT).await;
+                found.map(|list| list.records).map_err(|refused| refused.why)
+            };
+            found.map_err(|why| format!("broker `{}`: {why}", broker.name))
+        });
+        let found = join_all(searches).await;
+        let last = Self::among(found.iter().flatten().flatten(), endpoint, now_ms);
+        (last, found.into_iter().filter_map(Result::err).collect())
     }
 
-    pub(crate) fn step(&self, now_ms: u64) -> AccessStep {
+    fn step(&self, now_ms: u64) -> AccessStep {
         let age_ms = now_ms.saturating_sub(self.at_ms);
         let Some(why) = &self.failure else {
             return AccessStep::ok(StepKind::Server, format!("the last connection succeeded {} ago", duration(age_ms)));
@@ -135,6 +157,16 @@ impl LastConnection {
     }
 }
 
+async fn search_own(context: &Context, query: Query) -> Result<Vec<AuditLine>, String> {
+    let journal = context.audit.journal().clone();
+    match timeout(SEARCH_TIMEOUT, background::scan(move || query.run(&journal))).await {
+        Ok(Ok(Ok(found))) => Ok(found.records.iter().map(|record| crate::api::audit::line(record, false)).collect()),
+        Ok(Ok(Err(error))) => Err(error.to_string()),
+        Ok(Err(error)) => Err(error.to_string()),
+        Err(_) => Err("timed out".to_owned()),
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -144,5 +176,14 @@ mod tests {
         let refused = LastConnection { at_ms: 0, failure: Some("app_refused".to_owned()) };
         let statuses = [1_000, FAILURE_COUNTS_MS + 1].map(|now_ms| refused.step(now_ms).status.to_string());
         assert_eq!(statuses, ["failed", "unknown"]);
+    }
+
+    #[test]
+    fn an_incomplete_search_is_reported_and_does_not_pass_the_server() {
+        for last in [None, Some(LastConnection { at_ms: 0, failure: None })] {
+            let server = AccessStep::unknown(StepKind::Server, "no health checks");
+            let step = LastConnection::conclude(last, &["timed out".to_owned()], server, 1_000);
+            assert!(!step.has_passed() && step.text.ends_with("searched (timed out)"), "{}", step.text);
+        }
     }
 }
