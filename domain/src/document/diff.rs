@@ -1,6 +1,8 @@
 //! Line-by-line differences between two texts.
 
-/// Limit on the pairs of lines to compare. Larger texts are shown in full, as removed and added.
+use std::collections::BTreeSet;
+
+/// Limit on the pairs of lines to compare. Larger texts are compared in one pass, in which a moved line lengthens the result.
 const PAIRS_MAX: usize = 4_000_000;
 /// Unchanged lines to show before and after a change in texts longer than [`SHORT_LINES_MAX`].
 const AROUND: usize = 2;
@@ -48,8 +50,8 @@ pub fn lines(old: &str, new: &str) -> String {
 /// Marks each line as unchanged, removed or added, using the longest common subsequence.
 fn mark<'a>(old: &[&'a str], new: &[&'a str]) -> Vec<(Sign, &'a str)> {
     if old.len().saturating_mul(new.len()) > PAIRS_MAX {
-        let gone = old.iter().map(|line| (Sign::Gone, *line));
-        return gone.chain(new.iter().map(|line| (Sign::New, *line))).collect();
+        let known: BTreeSet<&str> = old.iter().copied().collect();
+        return merge(old, new, |_, j| known.contains(new[j]));
     }
     let width = new.len() + 1;
     let mut common = vec![0_u32; (old.len() + 1) * width];
@@ -62,12 +64,17 @@ fn mark<'a>(old: &[&'a str], new: &[&'a str]) -> Vec<(Sign, &'a str)> {
             };
         }
     }
+    merge(old, new, |i, j| common[(i + 1) * width + j] >= common[i * width + j + 1])
+}
+
+/// Where `old[i]` and `new[j]` differ, `is_gone(i, j)` chooses between removing the former and adding the latter.
+fn merge<'a>(old: &[&'a str], new: &[&'a str], is_gone: impl Fn(usize, usize) -> bool) -> Vec<(Sign, &'a str)> {
     let (mut i, mut j, mut marked) = (0, 0, Vec::new());
     while i < old.len() || j < new.len() {
         if i < old.len() && j < new.len() && old[i] == new[j] {
             marked.push((Sign::Same, old[i]));
             (i, j) = (i + 1, j + 1);
-        } else if j == new.len() || (i < old.len() && common[(i + 1) * width + j] >= common[i * width + j + 1]) {
+        } else if j == new.len() || (i < old.len() && is_gone(i, j)) {
             marked.push((Sign::Gone, old[i]));
             i += 1;
         } else {
@@ -96,5 +103,12 @@ mod tests {
         let text = lines(&old, &new);
         assert_eq!(text.matches("  ...\n").count(), 1);
         assert!(text.contains("- 1\n+ one\n") && text.contains("- 58\n+ last but one\n"), "{text}");
+    }
+
+    #[test]
+    fn changing_two_members_of_a_large_group_shows_only_those() {
+        let old: String = (0..10_000).map(|n| format!("{n}\n")).collect();
+        let text = lines(&old, &(old.replace("\n7\n", "\n") + "ann\n"));
+        assert_eq!(Vec::from_iter(text.lines().filter(|line| !line.starts_with(' '))), ["- 7", "+ ann"]);
     }
 }
