@@ -128,10 +128,11 @@ impl Filter {
         Ok(())
     }
 
-    fn notice_rollback(&self) {
+    fn notice_rollback(&mut self) {
         let (guard, current) = (&self.guard, self.guard.current.load_full());
         if current.until_ms <= now_ms() {
             guard.current.store(Current::new(current.judge.clone()));
+            self.sweeps_again |= current.judge.has_expiry(current.until_ms..=now_ms());
             if current.judge.enforced(current.until_ms - 1) != current.judge.enforced(now_ms()) {
                 guard.alert(AlertKind::RolledBack, "enforcement was not confirmed in time and was rolled back");
             }

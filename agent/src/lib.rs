@@ -230,6 +230,9 @@ impl Agent {
         for mode in rules.site.modes.iter_mut().filter(|mode| mode.until_ms != 0) {
             mode.until_ms = if mode.until_ms <= sent_ms { 1 } else { now_ms + (mode.until_ms - sent_ms) };
         }
+        for policy in rules.site.policies.iter_mut().filter(|policy| policy.expires_ms != 0) {
+            policy.expires_ms = now_ms + policy.expires_ms.saturating_sub(sent_ms);
+        }
         // They are enforced, and confirmed, even if the disk is full.
         retrying(self.stored.save_rules(&rules));
         self.filter.set_rules(rules, is_new_policy)

@@ -2,7 +2,7 @@
 
 // `utoipa` takes any type called `Object` for an arbitrary JSON object, so schemas need another name.
 use selvedge_domain::spec::Object as ConfigObject;
-use selvedge_domain::spec::{Key, Kind};
+use selvedge_domain::spec::{Edit, Key, Kind};
 use selvedge_domain::{Id, policy};
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
@@ -27,6 +27,23 @@ pub struct ObjectList {
     /// The objects that are managed by a repository.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub managed: Vec<ManagedView>,
+    /// The objects that are disabled. `objects` omits that field, because older programs would refuse it.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub disabled: Vec<Key>,
+    /// The objects that the caller's `prune` keeps because of a delegation.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub delegated: Vec<Key>,
+}
+
+impl ObjectList {
+    /// Writes `disabled: true` into the objects that are disabled.
+    #[must_use]
+    pub fn with_disabled(mut self) -> Self {
+        for object in self.objects.iter_mut().filter(|object| self.disabled.contains(&object.key())) {
+            object.set_disabled(Some(true));
+        }
+        self
+    }
 }
 
 /// An object that a repository manages.
@@ -48,6 +65,13 @@ pub struct ApplyRequest {
     /// Objects to delete.
     #[serde(default)]
     pub deletes: Vec<Key>,
+    /// With one group, application or application group in `deletes`: also remove it from the objects that name it, and
+    /// delete those that serve only it. Needs `confirm_deletes` if a wider application would take over its hosts.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub with_dependents: bool,
+    /// Objects to rename, disable or enable.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub edits: Vec<Edit>,
     /// Reject the request (412) unless this is still the current policy revision.
     #[serde(default)]
     pub expect_revision: Option<u64>,
@@ -136,14 +160,32 @@ pub struct ObjectChange {
     pub kind: Open<Kind>,
     /// Name of the object.
     pub name: String,
-    /// `created`, `changed` or `deleted`.
+    /// `created`, `changed`, `deleted`, `renamed`, `disabled` or `enabled`.
     pub change: String,
+    /// The name before the change, if that renamed the object.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub former_name: Option<String>,
 }
 
 impl ObjectChange {
     /// Describes a change.
     pub fn new(kind: Kind, name: String, change: &str) -> Self {
-        Self { kind: kind.into(), name, change: change.to_owned() }
+        Self { kind: kind.into(), name, change: change.to_owned(), former_name: None }
+    }
+
+    /// The change as a phrase, with `auxiliary` (such as `would be `) before the verb.
+    pub fn in_words(&self, auxiliary: &str) -> String {
+        let Self { kind, name, change, former_name } = self;
+        match former_name {
+            None => format!("{kind} `{name}` {auxiliary}{change}"),
+            Some(former) if change == "renamed" => format!("{kind} `{former}` {auxiliary}renamed to `{name}`"),
+            Some(former) => format!("{kind} `{former}` {auxiliary}renamed to `{name}` and {change}"),
+        }
+    }
+
+    /// The object's key before it was renamed.
+    pub fn former_key(&self) -> Option<Key> {
+        Some(Key { kind: *self.kind.known()?, name: self.former_name.clone()? })
     }
 
     /// The object's key; `None` if this build does not know its kind.

@@ -31,6 +31,8 @@ pub struct UserResend {
     pub users: Vec<String>,
     /// Instead of `users`: all who have not accepted, up to the 10,000 whose invitations expire first.
     pub all: bool,
+    /// Instead of `users`: all whose invitation mail is waiting, was lost or was rejected.
+    pub unsent: bool,
     /// How long the invitations are valid, in seconds; three days by default.
     pub life_s: Option<u64>,
     /// Return all links, even if mail is configured.

@@ -21,6 +21,7 @@ pub mod channels;
 pub mod cluster;
 pub mod config;
 pub mod csv;
+pub mod end_dates;
 pub mod enrolment;
 pub mod events;
 pub mod explain;

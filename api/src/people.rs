@@ -1,5 +1,7 @@
 //! Users, groups and local accounts.
 
+use std::collections::BTreeMap;
+
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
@@ -36,7 +38,8 @@ pub struct UserView {
     pub logins: usize,
     /// Increases when the user is disabled, deleted or revoked.
     pub generation: u64,
-    /// For local users: `invited`, `expired` (needs a new invitation), `passkey`, `password` or `locked`.
+    /// For local users: `invited`, `unsent` or `undeliverable` (the invitation's mail),
+    /// `expired` (needs a new invitation), `passkey`, `password` or `locked`.
     pub account: Option<String>,
     /// True if the user's account has the role `owner`.
     #[serde(default)]
@@ -46,6 +49,15 @@ pub struct UserView {
     #[serde(default)]
     #[schema(required = true)]
     pub pending: bool,
+    /// End date: cluster time in milliseconds.
+    pub expires_ms: Option<u64>,
+    /// True once the end date has passed.
+    #[serde(default)]
+    #[schema(required = true)]
+    pub expired: bool,
+    /// End dates of memberships, by the name of the group: cluster time in milliseconds.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub membership_ends: BTreeMap<String, u64>,
 }
 
 impl UserView {
@@ -53,6 +65,8 @@ impl UserView {
     pub fn blocked(&self) -> Option<&'static str> {
         if self.disabled {
             Some("disabled by an administrator")
+        } else if self.expired {
+            Some("expired")
         } else if !self.active {
             Some("disabled by the directory")
         } else {
@@ -64,6 +78,8 @@ impl UserView {
     pub fn status(&self) -> &'static str {
         self.blocked().unwrap_or(match self.account.as_deref() {
             Some("invited") => "invited",
+            Some("unsent") => "invitation not sent yet",
+            Some("undeliverable") => "invitation undeliverable",
             Some("locked") => "locked",
             _ if self.pending => "invitation expired",
             _ => "active",
@@ -95,7 +111,7 @@ pub struct GroupView {
     pub display_name: String,
     /// Number of members.
     pub members: usize,
-    /// The administrator's role of its members, or `none`.
+    /// The administrator's role of its members, or `none`. Team leads get `hidden`.
     #[serde(default = "no_role")]
     #[schema(required = true)]
     pub role: String,
@@ -103,6 +119,10 @@ pub struct GroupView {
     #[serde(default)]
     #[schema(required = true)]
     pub created_here: bool,
+    /// True if it is disabled, and so grants no access.
+    #[serde(default)]
+    #[schema(required = true)]
+    pub disabled: bool,
     /// Its name, as `directory/name` if another group has the same one.
     #[serde(default)]
     #[schema(required = true)]
@@ -144,6 +164,9 @@ pub struct NewUser {
     /// Local groups, which are created if they are missing.
     #[serde(default)]
     pub groups: Vec<String>,
+    /// The user's end date: a time in RFC 3339, or the last day in UTC.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub expires: Option<String>,
     /// Gives the account the role `owner`.
     #[serde(default)]
     pub owner: bool,

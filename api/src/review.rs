@@ -68,6 +68,9 @@ pub struct Entitled {
     pub limited_by: Vec<String>,
     /// When they last had a session: cluster time in milliseconds.
     pub last_used_ms: Option<u64>,
+    /// When an end date takes this access away: cluster time in milliseconds.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub expires_ms: Option<u64>,
 }
 
 /// A user's offboarding status.
@@ -168,7 +171,7 @@ impl Review {
                 it.name.clone(),
                 it.directory.clone().unwrap_or_default(),
                 it.id.clone(),
-                if it.conditional { "conditional" } else { "always" }.to_owned(),
+                format!("{}{}", if it.conditional { "conditional" } else { "always" }, it.until()),
                 it.policies.join(", "),
                 it.limited_by.join(", "),
                 it.last_used_ms.map(time).unwrap_or_default(),
@@ -194,6 +197,13 @@ impl Review {
             text += &crate::csv::line(row.into_iter().chain([std::mem::take(&mut notes)]));
         }
         text
+    }
+}
+
+impl Entitled {
+    /// `, until TIME` if the access has an end date.
+    pub fn until(&self) -> String {
+        self.expires_ms.map_or_else(String::new, |at_ms| format!(", until {}", selvedge_domain::end_date::text(at_ms)))
     }
 }
 

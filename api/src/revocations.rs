@@ -3,6 +3,7 @@
 //! These types require only what a restore needs, because a log receiver may have dropped or hashed any other field.
 
 use selvedge_domain::audit::lost;
+use selvedge_domain::end_date::{self, Saved};
 use selvedge_domain::rows::EnrolKind;
 use selvedge_domain::{Id, State};
 use serde::Deserialize;
@@ -19,9 +20,22 @@ pub struct SavedEvent {
 }
 
 impl SavedEvent {
+    /// The end dates in which it differs from an earlier state.
+    pub fn end_dates(&self, state: &State) -> Vec<Saved> {
+        let id =
+            Id::deserialize(&self.row["id"]).ok().filter(|_| matches!(self.event.as_str(), "user.put" | "policy.put"));
+        id.map_or_else(Vec::new, |id| end_date::in_fields(state, id, &self.row))
+    }
+
     /// Describes what an administrator has to repeat after restoring an earlier state.
     pub fn lost(&self, state: &State) -> Vec<String> {
         lost::of_event(state, &self.event, &self.row)
+    }
+
+    /// The group or application that it shows to be disabled.
+    pub fn disabled_object(&self) -> Option<Id> {
+        let is_disabled = ["group.put", "segment.put"].contains(&self.event.as_str()) && self.row["disabled"] == true;
+        self.row["id"].as_str().filter(|_| is_disabled)?.parse().ok()
     }
 
     /// Reads the row; `None` for kinds of events that a restore does not look at.
@@ -124,6 +138,15 @@ impl SavedRecord {
     }
 }
 
+/// The groups and applications that the change in a line disabled.
+pub fn disabled_objects(line: &Value) -> Vec<Id> {
+    let record = line.get("record").filter(|record| record.is_object()).unwrap_or(line);
+    let changes = record["changes"].as_array().into_iter().flatten();
+    let disabled =
+        changes.filter(|it| (it["kind"] == "group" || it["kind"] == "Segment") && it["new"]["disabled"] == true);
+    disabled.filter_map(|change| change["id"].as_str()?.parse().ok()).collect()
+}
+
 /// A saved [`crate::record::AdminChange`].
 #[derive(Debug, Deserialize)]
 pub struct SavedChange {
@@ -143,6 +166,12 @@ pub struct SavedChange {
 }
 
 impl SavedChange {
+    /// The end dates in which it differs from an earlier state.
+    pub fn end_dates(&self, state: &State) -> Vec<Saved> {
+        let of = |it: &ChangedObject| Some(end_date::in_fields(state, it.id.as_ref()?.parse().ok()?, &it.new));
+        self.changes.iter().filter_map(of).flatten().collect()
+    }
+
     /// For a deletion, the ID of what was deleted.
     pub fn deleted(&self) -> Option<Id> {
         self.changes.first()?.old.as_ref()?.id.as_ref()?.parse().ok()
@@ -166,6 +195,8 @@ impl SavedChange {
 struct ChangedObject {
     id: Option<String>,
     old: Option<OldValues>,
+    #[serde(default)]
+    new: Value,
     user: Option<String>,
 }
 

@@ -25,6 +25,9 @@ pub struct UserExport {
     pub users: Vec<ExportedUser>,
     /// Brokers whose records are missing or not up to date, so that users may have been active later.
     pub missing: Vec<String>,
+    /// Other limits of the last activity, such as removed brokers.
+    #[serde(default)]
+    pub caveats: Vec<String>,
 }
 
 /// An exported user.
@@ -46,6 +49,8 @@ pub struct ExportedUser {
     pub created_ms: u64,
     /// The last sign-in or session within 400 days: cluster time in milliseconds.
     pub last_activity_ms: Option<u64>,
+    /// End date: cluster time in milliseconds.
+    pub expires_ms: Option<u64>,
 }
 
 impl UserExport {
@@ -57,8 +62,19 @@ impl UserExport {
 
     /// The users as a table. The first row has the warning.
     pub fn csv(&self) -> String {
-        let head = ["User name", "Name", "Groups", "Directory", "Status", "Created", "Last activity", "ID", "Notes"];
-        let mut warning = self.warning();
+        let head = [
+            "User name",
+            "Name",
+            "Groups",
+            "Directory",
+            "Status",
+            "Created",
+            "Last activity",
+            "End date",
+            "ID",
+            "Notes",
+        ];
+        let mut warning = Some(Vec::from_iter(self.warning().into_iter().chain(self.caveats.clone())).join(" "));
         let rows = self.users.iter().map(|it| {
             csv::line([
                 &it.user_name,
@@ -68,6 +84,7 @@ impl UserExport {
                 &it.status,
                 &time(it.created_ms),
                 &it.last_activity_ms.map(time).unwrap_or_default(),
+                &it.expires_ms.map(time).unwrap_or_default(),
                 &format!("user/{}", it.id),
                 &warning.take().unwrap_or_default(),
             ])

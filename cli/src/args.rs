@@ -173,6 +173,9 @@ pub enum Command {
     /// Manage rules that enrol pods and CI jobs without a secret
     #[command(subcommand, alias = "join-rules")]
     JoinRule(join_rule::Command),
+    /// Let team leads manage their own applications
+    #[command(subcommand, alias = "delegate")]
+    Delegation(crate::command::delegation::Command),
     /// Set the name, logo and help contact that users see
     #[command(subcommand, aliases = ["organization", "org"])]
     Organisation(crate::command::organisation::Command),
@@ -200,6 +203,8 @@ pub enum Command {
     Diff(apply::Diff),
     /// Delete a configuration object
     Delete(apply::Delete),
+    /// Rename a group, application or application group
+    Rename(crate::command::lifecycle::RenameObject),
     /// Show the configuration history, or roll back a change
     #[command(subcommand, alias = "revisions")]
     Revision(revision::Revision),

@@ -568,5 +568,6 @@ fn spawn(
     tasks.spawn(housekeeping::keep_log_short(core.clone()));
     tasks.spawn(housekeeping::forget(core.clone()));
     tasks.spawn(housekeeping::remove_ended(core.clone()));
+    tasks.spawn(housekeeping::expire(core.clone()));
     tasks.spawn(membership::keep(core.clone()));
 }

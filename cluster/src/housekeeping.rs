@@ -5,7 +5,8 @@ use std::time::Duration;
 
 use openraft::async_runtime::WatchReceiver as _;
 
-use selvedge_domain::command::{Forget, RemoveEnded};
+use selvedge_domain::command::{Expire, Forget, RemoveEnded};
+use selvedge_domain::end_date::Schedule;
 use selvedge_domain::{Asker, Body};
 use selvedge_proto::peer as wire;
 
@@ -161,6 +162,27 @@ pub(crate) async fn remove_ended(core: Arc<Core>) {
             let body = Body::RemoveEnded(RemoveEnded { ids: ids.to_vec() });
             if let Err(error) = core.propose(Asker::BROKER, body, None).await {
                 tracing::warn!(%error, "expired ephemeral identities were not removed");
+                break;
+            }
+        }
+    }
+}
+
+/// While this broker leads, proposes to apply the end dates that have passed: one command, and so one record, for each.
+pub(crate) async fn expire(core: Arc<Core>) {
+    let mut schedule = Schedule::default();
+    while core.pause(Duration::from_secs(1)).await.is_ok() {
+        let mut taken = std::mem::take(&mut schedule);
+        if !core.leads() {
+            continue;
+        }
+        let (state, now_ms) = (core.published.state(), core.published.now_ms());
+        let Ok((due, kept)) = core.blocking.call(move || (taken.due(&state, now_ms), taken)).await else { return };
+        schedule = kept;
+        for id in due {
+            if let Err(error) = core.propose(Asker::BROKER, Body::Expire(Expire { id }), None).await {
+                tracing::warn!(%error, "an expiry is enforced but not recorded yet; retrying");
+                let _ = core.pause(ENDED_INTERVAL).await;
                 break;
             }
         }

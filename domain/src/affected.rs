@@ -145,6 +145,7 @@ impl Affected {
             | Event::RegionPut(_)
             | Event::ReceiverPut(_)
             | Event::ChannelPut(_)
+            | Event::DelegationPut(_)
             | Event::TokenPut(_)
             | Event::DirectoryPut(_)
             | Event::AccountPut(_)

@@ -31,7 +31,7 @@ pub struct Envelope {
     /// What happened.
     #[prost(
         oneof = "Event",
-        tags = "16, 17, 18, 19, 20, 21, 22, 23, 24, 25, 26, 27, 28, 29, 30, 31, 32, 33, 34, 35, 36, 37, 38, 39, 40, 41, 42, 43, 44, 45, 46, 47, 48, 49, 50, 51, 52, 53, 54, 55, 56, 57, 58, 59, 60, 61, 62, 63, 64, 70"
+        tags = "80, 16, 17, 18, 19, 20, 21, 22, 23, 24, 25, 26, 27, 28, 29, 30, 31, 32, 33, 34, 35, 36, 37, 38, 39, 40, 41, 42, 43, 44, 45, 46, 47, 48, 49, 50, 51, 52, 53, 54, 55, 56, 57, 58, 59, 60, 61, 62, 63, 64, 70"
     )]
     pub event: Option<Event>,
 }
@@ -196,6 +196,9 @@ pub enum Event {
     /// A notification channel.
     #[prost(message, tag = "64")]
     ChannelPut(rows::Channel),
+    /// A delegation was created or changed.
+    #[prost(message, tag = "80")]
+    DelegationPut(rows::Delegation),
 }
 
 /// An object was deleted.
@@ -321,6 +324,7 @@ impl Event {
             Self::JoinRulePut(_) => "join_rule.put",
             Self::EphemeralPut(_) => "ephemeral.put",
             Self::ChannelPut(_) => "channel.put",
+            Self::DelegationPut(_) => "delegation.put",
         }
     }
 }

@@ -3,6 +3,11 @@
 
 pub use selvedge_types::limits::{ADDRESSES, LEASE_MS_MAX, NAME_CHARS_MAX, PUBLISHED_MAX};
 
+/// Entries in each list of a delegation.
+pub const DELEGATION_ENTRIES_MAX: usize = 256;
+/// Applications and policies of one delegation, so that its leads cannot use up the limits of the cluster.
+pub const DELEGATED_OBJECTS_MAX: usize = 1_000;
+
 use serde::{Deserialize, Serialize};
 
 /// A limit stored in the state.

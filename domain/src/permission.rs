@@ -116,6 +116,7 @@ impl State {
         let user = self.by_id::<User>(login.user.unwrap_or_default())?;
         let is_valid = login.expires_ms > self.time_ms()
             && user.is_enabled()
+            && !crate::end_date::has_passed(user.expires_ms, self.time_ms())
             && user.generation == login.user_generation
             && login.id().epoch == self.position().epoch
             && !self.is_held(user.id(), user.vouched_epoch);

@@ -27,6 +27,14 @@ pub fn for_scope(state: &State, scope: Option<&Scope>, mut keys: Vec<Key>) -> Ve
     keys
 }
 
+/// The keys that a transaction keeps: those of its objects, and of the existing objects that it renames.
+pub fn kept(there: &[Key], objects: &[Object]) -> Vec<Key> {
+    let exists =
+        |key: Key| there.iter().any(|it| it.kind == key.kind && it.name.to_lowercase() == key.name.to_lowercase());
+    let renamed = objects.iter().filter_map(|object| object.renamed_from().filter(|_| !exists(object.key())));
+    objects.iter().map(Object::key).chain(renamed).collect()
+}
+
 /// Existing objects that are not among those given.
 pub fn missing(there: &[Key], given: &[Key]) -> Vec<Key> {
     let folded = |key: &Key| (key.kind, key.name.to_lowercase());

@@ -67,6 +67,8 @@ pub struct Matched {
     pub connector_groups: Vec<Id>,
     /// It is on the internet, so the action is `egress`.
     pub internet: bool,
+    /// The networks that its names must resolve to; any if empty.
+    pub confined_to: Vec<IpNet>,
     /// An administrator has disabled it.
     pub disabled: bool,
 }
@@ -124,6 +126,7 @@ struct Entry {
     id: Id,
     name: String,
     ports: Vec<rows::PortRange>,
+    confined_to: Vec<IpNet>,
     inclusive: bool,
     groups: Vec<Id>,
     connector_groups: Vec<Id>,
@@ -140,6 +143,7 @@ impl Entry {
             groups: self.groups.clone(),
             connector_groups: self.connector_groups.clone(),
             internet: self.internet,
+            confined_to: self.confined_to.clone(),
             disabled: self.disabled,
         }
     }
@@ -171,6 +175,7 @@ impl Lookup {
             id: segment.id(),
             name: segment.name,
             ports: segment.ports,
+            confined_to: segment.confined_to.iter().filter_map(|network| parse_network(network)).collect(),
             inclusive: segment.inclusive,
             groups: segment.groups,
             connector_groups: segment.connector_groups,

@@ -4,7 +4,9 @@
 //! unchanged, so field numbers are permanent.
 
 mod channel;
+mod delegation;
 mod directory;
+mod edit;
 mod join_rule;
 mod organisation;
 mod portal;
@@ -14,6 +16,7 @@ mod rule;
 mod site;
 mod software;
 
+use std::collections::BTreeMap;
 use std::marker::PhantomData;
 
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
@@ -22,7 +25,9 @@ use utoipa::ToSchema;
 use crate::name::Pattern;
 
 pub use channel::{Channel, ChannelType, MailTls};
+pub use delegation::Delegation;
 pub use directory::{Codes, Directory, Enrolling, LOGIN_LIFE_S_DEFAULT, UserAttribute};
+pub use edit::Edit;
 pub use join_rule::{JoinRule, Publishing};
 pub use organisation::Organisation;
 pub use portal::{IdentityHeaders, OpenPath, PortalGroup, WebApplication};
@@ -90,6 +95,9 @@ pub enum Object {
     /// A notification channel.
     #[prost(message, boxed, tag = "19")]
     Channel(Box<Channel>),
+    /// A delegation of an application group to team leads.
+    #[prost(message, tag = "21")]
+    Delegation(Delegation),
 }
 
 impl Object {
@@ -125,6 +133,7 @@ impl Object {
             Self::WebApplication(o) => (Kind::WebApplication, &o.name),
             Self::JoinRule(o) => (Kind::JoinRule, &o.name),
             Self::Channel(o) => (Kind::Channel, &o.name),
+            Self::Delegation(o) => (Kind::Delegation, &o.name),
         };
         Key { kind, name: name.clone() }
     }
@@ -143,6 +152,7 @@ impl Object {
         };
         match self {
             Self::Zone(zone) => fold(&mut zone.name),
+            Self::Delegation(delegation) => delegation.hosts.iter_mut().for_each(fold),
             Self::Segment(segment) => segment.hosts.iter_mut().for_each(fold),
             Self::Directory(directory) => directory.domains.iter_mut().for_each(fold),
             Self::JoinRule(rule) => rule.publish.iter_mut().for_each(|publish| fold(&mut publish.domain)),
@@ -197,6 +207,8 @@ pub enum Kind {
     Channel = 17,
     /// The organisation's name, logo and help contact.
     Organisation = 18,
+    /// A delegation of an application group to team leads.
+    Delegation = 19,
 }
 
 /// Identifies an object.
@@ -259,6 +271,10 @@ pub struct SegmentGroup {
     /// Unique name.
     #[prost(string, tag = "1")]
     pub name: String,
+    /// A former name. The object of that name is renamed, unless the new name exists.
+    #[serde(default, skip_serializing_if = "is_default")]
+    #[prost(string, tag = "20")]
+    pub renamed_from: String,
 }
 
 /// A local group of users, managed in Selvedge instead of an identity provider.
@@ -268,10 +284,22 @@ pub struct Group {
     /// Unique name; no directory may have a group of this name already.
     #[prost(string, tag = "1")]
     pub name: String,
+    /// A former name. The object of that name is renamed, unless the new name exists.
+    #[serde(default, skip_serializing_if = "is_default")]
+    #[prost(string, tag = "20")]
+    pub renamed_from: String,
+    /// A disabled group grants no access, but deny rules still apply. If omitted, it stays as it is.
+    #[serde(default, skip_serializing_if = "is_default")]
+    #[prost(bool, optional, tag = "21")]
+    pub disabled: Option<bool>,
     /// Its members, as `userName` or `directory/userName`.
     #[serde(default)]
     #[prost(string, repeated, tag = "2")]
     pub users: Vec<String>,
+    /// End dates of members, by their names in `users`: the last day in UTC, or a time in RFC 3339.
+    #[serde(default, skip_serializing_if = "is_default")]
+    #[prost(btree_map = "string, string", tag = "40")]
+    pub expires: BTreeMap<String, String>,
 }
 
 /// An application: the hosts, networks and ports that policies grant access to.
@@ -281,6 +309,14 @@ pub struct Segment {
     /// Unique name.
     #[prost(string, tag = "1")]
     pub name: String,
+    /// A former name. The object of that name is renamed, unless the new name exists.
+    #[serde(default, skip_serializing_if = "is_default")]
+    #[prost(string, tag = "20")]
+    pub renamed_from: String,
+    /// A disabled application denies every connection. If omitted, it stays as it is.
+    #[serde(default, skip_serializing_if = "is_default")]
+    #[prost(bool, optional, tag = "21")]
+    pub disabled: Option<bool>,
     /// Host names or patterns (`*.domain`).
     #[serde(default)]
     #[prost(string, repeated, tag = "2")]
@@ -413,4 +449,8 @@ pub struct Policy {
     #[serde(default, skip_serializing_if = "is_default")]
     #[prost(message, repeated, tag = "6")]
     pub tests: Vec<Expected>,
+    /// End date: the last day in UTC, such as `2030-03-31`, or a time in RFC 3339.
+    #[serde(default, deserialize_with = "rule::date", skip_serializing_if = "is_default")]
+    #[prost(string, tag = "40")]
+    pub expires: String,
 }

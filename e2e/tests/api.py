@@ -120,8 +120,11 @@ def succeed():
     call("POST /users/groups", {**eve, "add": ["staff"]})
     call("GET /users/logins", **eve)
     call("POST /users/import", {"list": "fay@local.example"})
+    call("GET /users/import/progress")
     call("POST /users/resend", {"all": True})
     call("POST /users/export", {})
+    call("POST /users/end-date", {**eve, "expires": "2090-01-01"})
+    call("GET /end-dates")
     for route in ("/users/sign-out", "/users/reset", "/users/unlock", "/users/delete"):
         call(f"POST {route}", eve)
     call("POST /groups/role", {"group": sales, "role": "auditor"})

@@ -47,6 +47,9 @@ EXAMPLES = """
 {kind: Posture, name: p, facts: {firewall: true, kernel: [">=6"]}, max_age_s: 600}
 {kind: Posture, name: p, files: [/etc/a, {path: /etc/b}]}
 {kind: Posture, name: p, source: mdm, facts: {compliant: true}}
+{kind: Channel, name: c, type: mail, server: "127.0.0.1:9", tls: starttls, from: it@a.test, to: [ops@a.test]}
+{kind: Channel, name: c, type: slack, url: {env: HOOK}}
+{kind: Organisation, name: o, display_name: Acme, help: help@a.test}
 {kind: Site, name: other, resolvers: [10.0.0.2]}
 {kind: Workload, name: w, site: hq, addresses: [10.0.0.0/24]}
 {kind: Software, name: s, paths: [/bin/*], users: [root], sites: [hq]}
@@ -61,7 +64,7 @@ VALUES = [None, "", "a b!", "600", 0, -1, 600, 70_000, 2**32, 1.5, True, [], ["a
 # Refusals that need other objects, or more than a schema can express.
 BEYOND_SCHEMAS = re.compile("|".join([
     "not found", "does not exist", "is not a time zone", "no kind of record", "`token` is required", "test `",
-    "environment variable",
+    "environment variable", "`url` is required",
 ]))
 
 
@@ -92,7 +95,7 @@ def variants(document):
 
 def run(*words, text=None):
     done = subprocess.run([sys.argv[1], *words], input=text, capture_output=True, text=True, check=False,
-                          env={**os.environ, "SECRET": "x"})
+                          env={**os.environ, "SECRET": "x", "HOOK": "https://127.0.0.1:9/x"})
     return done.returncode == 0, done.stdout + done.stderr
 
 

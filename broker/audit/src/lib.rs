@@ -12,6 +12,7 @@ mod flows;
 mod journal;
 mod metrics;
 mod query;
+mod scope;
 pub mod simulation;
 #[cfg(test)]
 mod tests;
@@ -30,3 +31,4 @@ pub use journal::{
     retention,
 };
 pub use query::{FAILED, Found, Query, each_block, index_all};
+pub use scope::RecordFilter;

@@ -28,6 +28,8 @@ pub struct Query {
     pub user_ids: Vec<String>,
     /// Name of a segment, or a host.
     pub application: Option<String>,
+    /// Earlier names of that segment.
+    pub former_names: Vec<String>,
     /// ID of a session, denial, trace or portal token.
     pub id: Option<String>,
     /// A kind such as `session.denied`, or several: `session.*`.
@@ -40,6 +42,8 @@ pub struct Query {
     pub until_ms: u64,
     /// Continues an earlier search from its [`Found::next`].
     pub before: Option<(StreamId, u64)>,
+    /// Searches only what a team lead may read. Records are returned whole: apply the filter to them before showing them.
+    pub filter: Option<crate::RecordFilter>,
     /// Most records to return.
     pub limit: usize,
     /// Ends the search early, as if its time were up.
@@ -101,7 +105,7 @@ impl Query {
     /// The words that every match contains.
     fn words(&self) -> Vec<String> {
         let id = self.short_id().or_else(|| self.id.clone());
-        let given = [&self.application, &id].into_iter().flatten().map(|word| word.to_lowercase());
+        let given = id.iter().map(|word| word.to_lowercase());
         let kind = self.kind.as_ref().filter(|kind| !kind.contains('*')).map(|kind| kind_word(kind));
         let failed = self.verdict.as_ref().filter(|verdict| *verdict == FAILED).map(|_| kind_word(FAILED));
         given.chain(kind).chain(failed).collect()
@@ -126,6 +130,11 @@ impl Query {
             return false;
         }
         let Ok(body) = serde_json::from_str::<Value>(&body) else { return false };
+        let visible = match &self.filter {
+            Some(filter) => filter.visible(body),
+            None => Some(body),
+        };
+        let Some(body) = visible else { return false };
         let kind = body["kind"].as_str().unwrap_or_default();
         let is_kind = match &self.kind {
             Some(wanted) => matches(wanted, kind),
@@ -142,7 +151,8 @@ impl Query {
                 verdict => is_verdict(verdict, kind),
             })
             && (self.user.is_none() || users_in(&body).any(|text| self.user_words().contains(&text.to_lowercase())))
-            && is(&self.application, &APPLICATION)
+            && (is(&self.application, &APPLICATION)
+                || self.former_names.iter().any(|name| is(&Some(name.clone()), &["/segment_name"])))
             && self.short_id().map_or_else(|| is(&self.id, &ID), |short| short_id_in(&body) == Some(short))
     }
 
@@ -152,10 +162,13 @@ impl Query {
     pub fn run(&self, journal: &Journal) -> Result<Found, selvedge_storage::Error> {
         let (begun, wanted, mut found) = (Instant::now(), self.words(), Found::default());
         let users = self.user_words();
+        let applications =
+            Vec::from_iter(self.application.iter().chain(&self.former_names).map(|it| it.to_lowercase()));
         let may_match = |block: &Block| {
             block.last_ms >= self.since_ms
                 && block.first_ms <= self.until_ms
                 && wanted.iter().all(|word| block.may_have(word))
+                && (applications.is_empty() || applications.iter().any(|word| block.may_have(word)))
                 && (users.is_empty() || users.iter().any(|word| block.may_have(word)))
         };
         let place = |record: &Record| (record.stream, record.seq);

@@ -207,8 +207,7 @@ pub(super) async fn mistakes(visitor: &Visitor, denied: &Answers<FoundList>, now
     for attempt in denied.rows().filter_map(|(_, line)| Attempt::of(line)) {
         let person = attempt.party.principal.strip_prefix("user/").and_then(|id| id.parse().ok());
         // Whoever has left is denied on purpose.
-        let has_left =
-            person.is_some_and(|id| !state.by_id::<User>(id).is_some_and(|user| user.active && !user.disabled));
+        let has_left = person.is_some_and(|id| !state.by_id::<User>(id).is_some_and(|user| user.is_enabled()));
         // Counted as unreachable.
         if attempt.reason != "unavailable" && !has_left {
             groups.entry((attempt.application(), attempt.reason.clone())).or_default().add(attempt);

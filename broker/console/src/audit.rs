@@ -66,6 +66,7 @@ pub(super) struct Lines {
     pub older_ms: Option<u64>,
     /// Brokers that did not answer.
     pub missing: Vec<String>,
+    is_damaged: bool,
 }
 
 /// Searches the records of all brokers.
@@ -94,7 +95,8 @@ pub(super) async fn lines(
     let unread = unfinished.map(|(_, answer)| answer.records.last().map_or(0, |line| line.time_ms));
     let older_ms = unread.chain(lines.get(shown_max).map(|line| line.at_ms)).max();
     lines.truncate(shown_max);
-    Ok(Lines { lines, older_ms, missing: found.missing })
+    let is_damaged = found.given.iter().any(|(_, answer)| !answer.damaged.is_empty());
+    Ok(Lines { lines, older_ms, missing: found.missing, is_damaged })
 }
 
 /// The changes among the records that a search found.
@@ -180,6 +182,8 @@ pub(super) async fn page(
         found.older_ms.filter(|ms| *ms > 0).map(|ms| format!("{}&until_ms={}", asked.link(PATH), ms.min(latest_ms)));
     let problem = if found.older_ms == Some(0) {
         "Not all records were searched. Choose fewer days, or export them."
+    } else if found.is_damaged {
+        "Some records are damaged on disk (SE0202), and are not shown. An export says where."
     } else {
         ""
     };

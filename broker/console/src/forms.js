@@ -1,6 +1,6 @@
 // Lets lists grow, suggests names, and keeps a form's preview up to date.
 
-import { localise } from "./times.js";
+import { localise, localiseEndDates } from "./times.js";
 
 const PAUSE_MS = 150;
 
@@ -82,8 +82,9 @@ function readImage({ target }) {
 
 document.addEventListener("change", readImage);
 
-const form = document.querySelector("form.fields");
+const form = document.querySelector("form.fields, form:has(datalist[data-url])");
 if (form instanceof HTMLFormElement) {
+  localiseEndDates(form);
   form.addEventListener("focusin", suggest);
   form.addEventListener("input", suggest);
   form.addEventListener("input", grow);

@@ -28,9 +28,7 @@ pub(super) struct Change {
     pub who: String,
     pub reason: String,
     pub when: When,
-    /// Empty if there is no page about it.
     pub link: String,
-    pub at_ms: u64,
 }
 
 /// The changes that `/api/v1/revisions` returned.
@@ -51,7 +49,6 @@ fn change(row: &RevisionView, now_ms: u64) -> Change {
         who: row.actor_name.clone(),
         reason: row.reason.clone(),
         when: When::new(row.time_ms, now_ms),
-        at_ms: row.time_ms,
         link: link("/console/policies/change", &[("revision", &row.revision.to_string())]),
     }
 }

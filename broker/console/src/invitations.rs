@@ -21,6 +21,8 @@ const SECTION: &str = "/console/people";
 const SHOWN_MAX: usize = 50;
 /// In place of a user: all who have not accepted.
 const ALL: &str = "all";
+/// In place of a user: all whose invitation the mail server has not accepted.
+const UNSENT: &str = "unsent";
 
 #[derive(Default, Deserialize)]
 #[serde(default)]
@@ -111,6 +113,7 @@ pub(super) async fn page(visitor: &Visitor, mut entered: Entered) -> Response {
     let command = match entered.resend.as_str() {
         "" => "selvedge user import FILE".to_owned(),
         ALL => "selvedge user resend --all".to_owned(),
+        UNSENT => "selvedge user resend --unsent".to_owned(),
         user => format!("selvedge user resend {}", quoted(user)),
     };
     show(StatusCode::OK, &Page { frame: Frame::new(visitor, SECTION, title, command), entered, answer })
@@ -134,8 +137,9 @@ async fn ask(visitor: &Visitor, entered: &Entered) -> Result<Invitations, Refuse
         visitor.ask.change("POST", "/api/v1/users/import", &import).await
     } else {
         let all = entered.resend == ALL;
-        let users = if all { Vec::new() } else { vec![entered.resend.clone()] };
-        let resend = UserResend { users, all, life_s: None, no_mail, dry_run };
+        let unsent = entered.resend == UNSENT;
+        let users = if all || unsent { Vec::new() } else { vec![entered.resend.clone()] };
+        let resend = UserResend { users, all, unsent, life_s: None, no_mail, dry_run };
         visitor.ask.change("POST", "/api/v1/users/resend", &resend).await
     }
 }

@@ -22,19 +22,24 @@ mod devices;
 mod directories;
 mod discover;
 mod editor;
+mod end_dates;
 mod find;
 mod flow_map;
 mod flows;
 mod form;
 mod frame;
+mod group;
 mod guides;
 mod history;
 mod input;
 mod invitations;
 mod joining;
 mod keys;
+mod lead;
+mod lifecycle;
 mod listing;
 mod live;
+mod made;
 mod map;
 mod map_labels;
 mod meaning;
@@ -46,6 +51,8 @@ mod people;
 mod policies;
 mod receivers;
 mod recent;
+mod recent_changes;
+mod related_policies;
 mod requests;
 mod review;
 mod session_path;
@@ -54,6 +61,7 @@ mod shown_once;
 mod start;
 mod target;
 mod tasks;
+mod team;
 #[cfg(test)]
 mod tests;
 mod trials;
@@ -94,6 +102,8 @@ fn routes() -> Vec<Route> {
         route("/console/flows", get(flows::page)),
         route("/console/forms.js", get(assets::forms)),
         route("/console/groups", get(objects::groups)),
+        route(group::PATH, get(group::open).post(group::send)),
+        route(lifecycle::PATH, get(lifecycle::open).post(lifecycle::send)),
         route("/console/icon.svg", get(assets::icon)),
         route("/console/invitations.js", get(assets::invitations)),
         route("/console/keys", post(keys::create)),
@@ -109,6 +119,7 @@ fn routes() -> Vec<Route> {
                 .post(invitations::send)
                 .layer(DefaultBodyLimit::max(selvedge_broker_web::ADMIN_BODY_BYTES_MAX)),
         ),
+        route("/console/people/invite/progress", get(invitations::progress)),
         route("/console/people/user", get(people::user)),
         route("/console/people/workload", get(people::workload)),
         route("/console/policies", get(policies::page)),
@@ -128,6 +139,7 @@ fn routes() -> Vec<Route> {
         route("/console/style.css", get(assets::style)),
         route("/console/tables.js", get(assets::tables)),
         route("/console/task", get(tasks::open).post(tasks::send)),
+        route(team::PATH, get(team::page)),
         route("/console/times.js", get(assets::times)),
         route("/console/why", get(why::page)),
     ]);

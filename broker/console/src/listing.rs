@@ -8,7 +8,7 @@ use crate::act::Act;
 use crate::frame::{Frame, show};
 
 /// Rows of one table; a search finds the others.
-const SHOWN_MAX: usize = 500;
+pub(super) const SHOWN_MAX: usize = 500;
 
 #[derive(Template)]
 #[template(path = "console/listing.html")]

@@ -7,11 +7,13 @@ use selvedge_domain::words::some_of;
 pub(super) fn of(policy: &Policy) -> Option<String> {
     let rule = policy.allow.as_deref().or(policy.deny.as_deref())?;
     let allows = policy.allow.is_some();
-    Some(if rule.is_about_talk() { talk(rule, allows) } else { access(rule, allows) })
+    let says = if rule.is_about_talk() { talk(rule, allows) } else { access(rule, allows) };
+    Some(if policy.expires.is_empty() { says } else { format!("{says}, until {}", policy.expires) })
 }
 
 fn access(rule: &Rule, allows: bool) -> String {
-    let who = [&rule.groups[..], &rule.users, &rule.workloads].concat();
+    let directories = Vec::from_iter(rule.directories.iter().map(|name| format!("all users of {name}")));
+    let who = [&rule.groups[..], &directories, &rule.users, &rule.workloads].concat();
     let who = match (or(&who, if rule.anonymous { "Anonymous visitors" } else { "Everyone" }), allows) {
         (_, false) if who.is_empty() && !rule.anonymous => "Nobody may".to_owned(),
         (who, false) => format!("{who} may not"),

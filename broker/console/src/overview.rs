@@ -13,6 +13,7 @@ use futures::future::join_all;
 use selvedge_api::access::{DirectoryList, TokenList};
 use selvedge_api::audit::FoundList;
 use selvedge_api::config::RevisionList;
+use selvedge_api::end_dates::EndDateList;
 use selvedge_api::enrolment::KeyList;
 use selvedge_api::health::Health;
 use selvedge_api::receivers::ReceiverList;
@@ -37,6 +38,7 @@ use super::visitor::{RefusalPage as _, Visitor};
 
 /// Secrets and tokens that expire earlier than this are shown.
 const EXPIRES_MS: u64 = 30 * DAY_MS;
+const END_DATES_SHOWN: usize = 20;
 /// After this long, searches start over: names change, and nobody may be watching any more.
 const SEARCHES_LIFE: Duration = Duration::from_secs(300);
 
@@ -68,6 +70,7 @@ struct Common {
     missing: Vec<String>,
     /// Reusable enrolment keys, once a visitor who may list them has asked.
     keys: OnceCell<KeyList>,
+    end_dates: EndDateList,
 }
 
 /// Makes any number of open overviews cost as much as one.
@@ -104,8 +107,9 @@ impl Shared {
     }
 }
 
-/// A secret that expires soon.
+/// A secret, user, membership or policy that expires soon.
 struct Expiring {
+    link: Option<String>,
     what: String,
     left: String,
 }
@@ -154,6 +158,8 @@ pub(super) async fn page(
 async fn common(visitor: &Visitor, [denied, failed, done]: &mut Searches) -> Result<Arc<Common>, Refused> {
     let (begun, now_ms) = (Instant::now(), visitor.ask.context.cluster.now_ms());
     let ask = &visitor.ask;
+    let soon = format!("/api/v1/end-dates?within_s={}&limit={END_DATES_SHOWN}", EXPIRES_MS / 1_000);
+    let end_dates: EndDateList = ask.own(&soon).await?;
     let revisions = format!("/api/v1/revisions?limit={CHANGES_SHOWN}");
     let searches = async {
         let searched = tokio::try_join!(
@@ -208,6 +214,7 @@ async fn common(visitor: &Visitor, [denied, failed, done]: &mut Searches) -> Res
         until: Instant::now() + pause_after(begun.elapsed() * askers),
         begun,
         keys: OnceCell::new(),
+        end_dates,
     }))
 }
 
@@ -269,8 +276,13 @@ async fn expiring(visitor: &Visitor, common: &Common, now_ms: u64) -> Vec<Expiri
         found.extend(usable.map(|key| (key.expires_ms, format!("Join token {}", key.name))));
     }
     found.retain(|(expires_ms, _)| (now_ms..now_ms + EXPIRES_MS).contains(expires_ms));
+    let mut found = Vec::from_iter(found.into_iter().map(|(expires_ms, what)| (expires_ms, what, None)));
+    for it in common.end_dates.end_dates.iter().filter(|it| it.expires_ms > now_ms) {
+        let (what, link) = crate::end_dates::describe(it);
+        found.push((it.expires_ms, what, Some(link)));
+    }
     found.sort_unstable();
-    let view = |(expires_ms, what): (u64, String)| Expiring { what, left: super::frame::span(expires_ms - now_ms) };
+    let view = |(at_ms, what, link): (u64, _, _)| Expiring { link, what, left: super::frame::span(at_ms - now_ms) };
     found.into_iter().map(view).collect()
 }
 

@@ -6,7 +6,7 @@ use askama::Template;
 use axum::extract::State;
 use axum::http::{StatusCode, header};
 use axum::response::{IntoResponse as _, Response};
-use selvedge_api::access::{LoginList, MadeList, MadeView};
+use selvedge_api::access::{LoginList, MadeView};
 use selvedge_api::activity::ActivityQuery;
 use selvedge_api::explain::{ReachableView, WhatCan};
 use selvedge_api::machines::{DeviceList, DeviceView, WorkloadList, WorkloadView};
@@ -192,7 +192,7 @@ impl UserRow {
 impl GroupRow {
     fn new(group: &GroupView) -> Self {
         Self {
-            link: link("/console/people", &[("group", &group.id)]),
+            link: crate::group::link_to(&group.unique_name),
             name: group.unique_name.clone(),
             directory: if group.created_here { String::new() } else { group.directory.clone() },
             members: count(group.members, "member"),
@@ -224,6 +224,8 @@ struct Person {
     /// A local user, whom the visitor may change.
     is_editable: bool,
     is_pending: bool,
+    /// Each end date in words, with the address of its form.
+    end_dates: Vec<(String, String)>,
     /// Name, directory and groups.
     about: Vec<String>,
     /// Name of the user or workload.
@@ -291,12 +293,7 @@ pub(super) async fn user(
             ),
         });
     }
-    let made = ask.own::<MadeList>(&link("/api/v1/made", &[("maker", &id)])).await;
-    let all_made = made.map(|list| list.credentials).unwrap_or_default();
-    // An import creates thousands of invitations, which must not hide the tokens.
-    let (invitations, others): (Vec<_>, Vec<_>) = all_made.iter().partition(|one| one.kind == "invitation");
-    let mut made: Vec<String> = others.iter().map(|one| format!("{} ({})", one.name, one.kind)).collect();
-    made.extend((!invitations.is_empty()).then(|| count(invitations.len(), "invitation")));
+    let made = crate::made::lines(&visitor, &id).await;
     if !made.is_empty() && visitor.may(Permission::Enrol) {
         acts.push(act(
             "revoke-made",
@@ -344,28 +341,7 @@ pub(super) async fn user(
         ));
     }
     let device = |device: &DeviceView| {
-        let subject = format!("device/{}", device.id);
-        let mut acts = Vec::new();
-        if visitor.may(Permission::Disable) {
-            acts.push(match device.disabled {
-                true => act("enable", subject.clone(), "Enable", ""),
-                false => act(
-                    "disable",
-                    subject.clone(),
-                    "Disable",
-                    "Terminates the device's sessions and blocks it until re-enabled.",
-                ),
-            });
-        }
-        if visitor.may(Permission::Manage) {
-            acts.push(act(
-                "revoke",
-                subject,
-                "Revoke",
-                "This cannot be undone: the device must be enrolled again. If it is lost, also sign the user out \
-                 everywhere, because its browser stays signed in.",
-            ));
-        }
+        let acts = super::devices::acts(&visitor, device, &back);
         let login = device.login.as_deref().map_or("signed out".to_owned(), |who| format!("signed in as {who}"));
         let enrolled = When::new(device.enrolled_ms, now_ms);
         let state = if device.disabled { "disabled, " } else { "" };
@@ -407,6 +383,7 @@ pub(super) async fn user(
     let page = Person {
         is_editable,
         is_pending: user.pending,
+        end_dates: crate::end_dates::of_user(user),
         frame,
         about: about.into_iter().filter(|part| !part.is_empty()).collect(),
         made,
@@ -465,6 +442,7 @@ pub(super) async fn workload(
     let page = Person {
         is_editable: false,
         is_pending: false,
+        end_dates: Vec::new(),
         frame: Frame::new(&visitor, "/console/people", title, "selvedge workload list").without(records.missing),
         name: name.clone(),
         made: Vec::new(),

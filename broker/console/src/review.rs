@@ -182,7 +182,7 @@ pub(super) async fn edit(visitor: Visitor, Query(which): Query<Which>) -> Respon
         draft.text = written(object);
     }
     let frame = Frame::new(&visitor, "/console/policies", title, command).about(&visitor, existing.as_ref());
-    let may_change = visitor.may(Permission::Manage);
+    let may_change = existing.as_ref().map_or_else(|| visitor.may(Permission::Lead), |key| visitor.manages(key));
     if let Err(refused) = visitor.ask.own::<ObjectList>("/api/v1/objects?kind=Zone").await {
         return refused.page();
     }
@@ -218,13 +218,13 @@ pub(super) async fn review(visitor: Visitor, Form(draft): Form<Draft>) -> Respon
 
 /// The same for a change that was not written here, with warnings about it.
 pub(super) async fn reviewed(visitor: Visitor, draft: Draft, warnings: Vec<String>) -> Response {
-    let outcome = examined(&visitor.ask, &draft).await;
+    let outcome = examined(&visitor, &draft).await;
     shown(&visitor, draft, warnings, outcome).await
 }
 
 /// The same for a form, which shows a refusal itself.
 pub(super) async fn of_form(visitor: &Visitor, draft: Draft, warnings: Vec<String>) -> Result<Response, Refused> {
-    let outcome = examined(&visitor.ask, &draft).await?;
+    let outcome = examined(visitor, &draft).await?;
     Ok(shown(visitor, draft, warnings, Ok(outcome)).await)
 }
 
@@ -241,7 +241,7 @@ async fn shown(
             (String::new(), Some(review))
         }
         Err(refused) if refused.status == StatusCode::UNAUTHORIZED => (SIGNED_OUT.to_owned(), None),
-        Err(refused) if refused.status == StatusCode::FORBIDDEN && !visitor.may(Permission::Manage) => {
+        Err(refused) if refused.status == StatusCode::FORBIDDEN && !visitor.may(Permission::Lead) => {
             return refused.page();
         }
         Err(refused) => (refused.why, None),
@@ -251,7 +251,11 @@ async fn shown(
         Some(review) if review.differences.is_empty() => "No changes to apply".to_owned(),
         Some(review) => review.finding(),
     };
-    let frame = Frame::new(visitor, "/console/policies", title, "selvedge policy simulate -f FILE --since 7d");
+    let command = match visitor.scope {
+        Some(_) => "selvedge apply -f FILE --dry-run",
+        None => "selvedge policy simulate -f FILE --since 7d",
+    };
+    let frame = Frame::new(visitor, "/console/policies", title, command);
     let frame = frame.without(review.as_ref().map(|review| review.missing.clone()).unwrap_or_default());
     let names = names(&visitor.ask).await;
     let page = Page { frame, draft, may_change: true, existing: None, problem, review, names };
@@ -367,7 +371,8 @@ fn with_secrets(mut object: Object, values: &Values) -> Object {
 }
 
 /// The revision on which a change was tried, and what it would do.
-async fn examined(ask: &Ask, draft: &Draft) -> Result<(u64, Review), Refused> {
+async fn examined(visitor: &Visitor, draft: &Draft) -> Result<(u64, Review), Refused> {
+    let ask = &visitor.ask;
     // Checks the credential, before any work is done for the visitor.
     let now = ask.own::<ObjectList>("/api/v1/objects?kind=Zone").await?;
     let invalid = |why| Refused { status: StatusCode::UNPROCESSABLE_ENTITY, why };
@@ -413,6 +418,10 @@ async fn examined(ask: &Ask, draft: &Draft) -> Result<(u64, Review), Refused> {
     };
     review.missing = rehearsed.missing.clone();
     review.ends = rehearsed.given.iter().map(|(_, answer)| answer.ends_sessions).sum();
+    if visitor.scope.is_some() {
+        review.untried = "only administrators can run simulations".to_owned();
+        return Ok((now.revision, review));
+    }
     let since_ms = ask.context.cluster.now_ms().saturating_sub(TRIED_MS);
     let trial = SimulateRequest { change, since_ms, raise_version: false };
     match ask.send::<Simulated>("POST", "/api/v1/simulate", &trial, TRIAL_TIMEOUT).await {

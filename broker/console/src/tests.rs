@@ -3,6 +3,7 @@
 mod audit_log;
 mod forms;
 mod input;
+mod leads;
 mod reviews;
 
 use axum::http::{StatusCode, header};

@@ -57,6 +57,37 @@ export function localise(page) {
   page.querySelectorAll("[data-span-ms]").forEach(placeTicks);
 }
 
+/**
+ * Lets the viewer read and enter a form's end dates in their own time zone, and sends them in UTC.
+ * @param {HTMLFormElement} form
+ */
+export function localiseEndDates(form) {
+  /** What the broker wrote, so that an untouched date keeps its seconds and its side of a clock change. */
+  const written = new Map();
+  for (const input of form.querySelectorAll("input")) {
+    if (input.name !== "expires") continue;
+    const isSingle = !input.closest("[data-grows]");
+    const local = input.value.replace(UTC_TIME, (time) => inZone(time).slice(0, 16).replace(" ", isSingle ? "T" : " "));
+    if (local !== input.value) written.set(local, input.value);
+    // A picker would drop text that it cannot show.
+    if (isSingle && (!local || written.has(local))) input.type = "datetime-local";
+    input.value = local;
+  }
+  form.querySelector("#h-expires")?.append(`. Time zone: ${zone}`);
+  /** @param {string} text */
+  const inUtc = (text) => text.trim().replace(/(\d{4}-\d\d-\d\d)(?:[ T](\d\d:\d\d))?$/, (whole, day, time) => {
+    const at = new Date(`${day}T${time ?? "24:00"}`);
+    // Browsers read 30 February as a day in March.
+    const exists = !Number.isNaN(at.getTime()) && new Date(day).toISOString().startsWith(day);
+    return exists ? at.toISOString().replace(".000", "") : whole;
+  });
+  form.addEventListener("formdata", ({ formData }) => {
+    const typed = formData.getAll("expires").map(String);
+    formData.delete("expires");
+    for (const text of typed) formData.append("expires", written.get(text) ?? inUtc(text));
+  });
+}
+
 // A search has either a period or dates.
 document.addEventListener("change", ({ target }) => {
   if (!(target instanceof HTMLInputElement || target instanceof HTMLSelectElement)) return;

@@ -58,7 +58,7 @@ use crate::splice::Relay;
 use names::query;
 use peers::{availability, exchange};
 use registry::{ends, owed, sessions, tickets};
-use roles::{agents, posture};
+use roles::{agents, branding, posture, sightings};
 use server::{control, listener, strangers};
 use session::{checks, closed, dial, drain, lease};
 use verdict::{denials, inputs};
@@ -150,6 +150,8 @@ pub struct Edge {
     checkpoint: watch::Sender<server::checkpoint::Newest>,
     renewals: pace::Pace,
     reports: pace::Pace,
+    logos: pace::Pace,
+    sightings: sightings::Pending,
     strangers: strangers::Counted,
     denials: denials::Recent,
     recorded: inputs::Recorded,
@@ -224,6 +226,8 @@ impl Edge {
             checkpoint: watch::Sender::new(None),
             renewals: pace::Pace::new(control::RENEWAL_INTERVAL_MIN),
             reports: pace::Pace::new(posture::REPORT_INTERVAL_MIN),
+            logos: pace::Pace::new(branding::LOGO_INTERVAL_MIN),
+            sightings: sightings::Pending::default(),
             strangers: strangers::Counted::default(),
             denials: denials::Recent::default(),
             closing: Default::default(),
@@ -258,6 +262,7 @@ impl Edge {
     /// lease.
     pub fn background(self: &Arc<Self>, stop: &CancellationToken) {
         tokio::spawn(stop.clone().run_until_cancelled_owned(self.clone().probe_load()));
+        tokio::spawn(stop.clone().run_until_cancelled_owned(sightings::record(self.clone())));
         tokio::spawn(exchange::run(self.clone(), stop.clone()));
         tokio::spawn(availability::run(self.routing.clone(), self.ground.clone(), stop.clone()));
         tokio::spawn(push::keep_list(self.clone(), stop.clone()));

@@ -329,7 +329,7 @@ async fn look_up(context: &Context, credential: &Credential) -> Option<Known> {
         ActorKind::Token => state.by_id(id).map(Known::Token),
         ActorKind::Login => {
             let login = state.by_id::<Login>(id)?;
-            let user = state.user_in(&login)?;
+            let user = state.user_in(&login).filter(|user| !state.is_overdue(user, context.cluster.now_ms()))?;
             Some(Known::Login(Box::new((login, user))))
         }
         ActorKind::Directory => state.by_id(id).map(Known::Directory),

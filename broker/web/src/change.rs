@@ -390,6 +390,7 @@ mod tests {
             name: String::new(),
             id: Id::new(1, seq),
             directory: None,
+            scope: None,
             source: ([127, 0, 0, 1], 1).into(),
             _place: Arc::new(Places::default().take(Who::Token(Id::new(1, seq)), 1).unwrap()),
         };

@@ -104,6 +104,8 @@ pub struct Context {
     pub totals: Arc<audit::totals::Totals>,
     /// Access reviews that are computed at a time.
     reviews: Arc<Semaphore>,
+    exports: Arc<Semaphore>,
+    imports: api::import_progress::Imports,
     public: Arc<server::acme::Public>,
     downloads: download::Slots,
     /// Password hashes that are computed at a time.
@@ -192,6 +194,8 @@ impl Context {
             public: server::acme::Public::new(cluster.clone(), &login.public_url),
             totals: audit::totals::Totals::new(audit.clone()),
             reviews: Arc::new(Semaphore::new(1)),
+            exports: Arc::new(Semaphore::new(overload::EXPORTS_MAX)),
+            imports: Default::default(),
             downloads: download::Slots::default(),
             hashers: Arc::new(Semaphore::new(login::HASHERS_MAX)),
             overload: edge.as_ref().map_or_else(Arc::default, |edge| edge.overload().clone()),

@@ -145,6 +145,11 @@ impl Server {
         made["secret"].as_str().unwrap().to_owned()
     }
 
+    /// Makes the broker shed scans.
+    pub fn make_busy(&self) {
+        self.context.overload.force(selvedge_broker_core::overload::Level::Busy);
+    }
+
     pub fn records(&self) -> Vec<Value> {
         let mut reader = self.broker.journal.reader(self.broker.journal.stream(), 1).unwrap();
         let records = reader.next_batch(10_000, 64 << 20).unwrap();

@@ -29,6 +29,9 @@ pub enum Command {
         /// Full name
         #[arg(long, value_name = "NAME", default_value = "", hide_default_value = true)]
         display_name: String,
+        /// End date: the last day in UTC (2030-03-31), or a time (2030-03-31T18:00:00+02:00)
+        #[arg(long, value_name = "DATE")]
+        expires: Option<String>,
         #[command(flatten)]
         invitation: Invitation,
     },
@@ -77,15 +80,27 @@ pub struct Invitation {
 
 pub async fn run(command: Command, global: &Global) -> anyhow::Result<ExitCode> {
     match command {
-        Command::Create { name, group, display_name, invitation } => {
+        Command::Create { name, group, display_name, expires, invitation } => {
             let Invitation { owner, life, no_mail, json } = invitation;
             let user_name = name.join(" ");
             if name.len() > 1 || is_list(&user_name) {
                 anyhow::ensure!(!owner && display_name.is_empty(), "`--owner` and `--display-name` need a single user");
+                anyhow::ensure!(
+                    expires.is_none(),
+                    "`--expires` needs a single user: import a table with the column `End date`"
+                );
                 let delivery = Delivery { dry_run: false, links: None, no_mail, life, json };
                 return invitations::import(user_name, group, delivery, global).await;
             }
-            let body = NewUser { user_name, display_name, groups: group, owner, life_s: Some(life.as_secs()), no_mail };
+            let body = NewUser {
+                user_name,
+                display_name,
+                expires,
+                groups: group,
+                owner,
+                life_s: Some(life.as_secs()),
+                no_mail,
+            };
             invite("add", body, invitation, global).await
         }
         Command::Reset { name, no_owner, invitation } => {

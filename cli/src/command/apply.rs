@@ -7,7 +7,7 @@ use anyhow::Context as _;
 use reqwest::Method;
 use selvedge_api::Verbatim;
 use selvedge_api::change::ChangedInfo;
-use selvedge_api::config::{ApplyAnswer, ApplyRequest, ObjectChange, ObjectList, Unresolved};
+use selvedge_api::config::{ApplyAnswer, ApplyRequest, ObjectList, Unresolved};
 use selvedge_domain::document::diff;
 use selvedge_domain::spec::{Key, Kind, Object, Protocol};
 use serde_json::json;
@@ -71,7 +71,7 @@ enum Form {
 #[derive(Debug, clap::Args)]
 pub struct Get {
     /// App (or Segment), Policy, Group, Region, Zone, ConnectorGroup, SegmentGroup, Receiver, Directory, Posture, Site,
-    /// Workload, Channel, JoinRule, Software, Organisation, PortalGroup or WebApplication (default: all)
+    /// Workload, Channel, JoinRule, Software, Organisation, Delegation, PortalGroup or WebApplication (default: all)
     #[arg(value_parser = kind)]
     kind: Option<Kind>,
     /// Name of one object of that kind
@@ -105,15 +105,15 @@ pub struct Diff {
 #[derive(Debug, clap::Args)]
 pub struct Delete {
     /// App (or Segment), Policy, Group, Region, Zone, ConnectorGroup, SegmentGroup, Receiver, Directory, Posture, Site,
-    /// Workload, Channel, JoinRule, Software, Organisation, PortalGroup or WebApplication
+    /// Workload, Channel, JoinRule, Software, Organisation, Delegation, PortalGroup or WebApplication
     #[arg(value_parser = kind)]
     pub kind: Kind,
     #[command(flatten)]
-    pub object: super::object::Delete,
+    pub object: super::lifecycle::Delete,
 }
 
 /// Parses a kind; applications are `Segment` in files.
-fn kind(text: &str) -> Result<Kind, String> {
+pub(super) fn kind(text: &str) -> Result<Kind, String> {
     match text.to_lowercase().trim_end_matches('s') {
         "app" | "application" => Ok(Kind::Segment),
         "app-group" | "application-group" => Ok(Kind::SegmentGroup),
@@ -190,6 +190,8 @@ pub async fn apply(args: Apply, global: &Global) -> anyhow::Result<ExitCode> {
     let body = ApplyRequest {
         objects: objects.clone(),
         deletes: Vec::new(),
+        with_dependents: false,
+        edits: Vec::new(),
         expect_revision: args.expect_revision,
         dry_run: args.dry_run,
         prune: args.prune,
@@ -214,8 +216,11 @@ async fn apply_parts(client: &Client, contents: &Contents, args: &Apply) -> anyh
     if let Some(revision) = args.expect_revision.filter(|revision| *revision != before.revision) {
         anyhow::bail!("the policy revision is {}, not {revision}", before.revision);
     }
-    let deletes =
-        if args.prune { bulk::pruned(&before.objects, &contents.objects, args.confirm_deletes)? } else { Vec::new() };
+    let deletes = if args.prune {
+        bulk::pruned(&bulk::prunable(&before), &contents.objects, args.confirm_deletes)?
+    } else {
+        Vec::new()
+    };
     if let Some(by) = &args.managed_by {
         // An object with another mark counts as changed.
         let marks: BTreeMap<&Key, &str> = before.managed.iter().map(|it| (&it.object, it.by.as_str())).collect();
@@ -255,9 +260,9 @@ pub(super) fn explained(mut error: Error, contents: &Contents) -> anyhow::Error 
 pub(super) fn tell(answer: Verbatim<ApplyAnswer>, dry_run: bool, as_json: bool) -> anyhow::Result<ExitCode> {
     if !as_json {
         warn_about(&answer);
-        for ObjectChange { kind, name, change } in &answer.changed {
+        for change in &answer.changed {
             let would = if dry_run { "would be " } else { "" };
-            output::line(format_args!("{kind} `{name}` {would}{change}"))?;
+            output::line(change.in_words(would))?;
         }
         if answer.changed.is_empty() {
             output::line("no changes")?;
@@ -282,13 +287,13 @@ pub(super) async fn all(client: &Client, query: &[(&str, String)]) -> anyhow::Re
     if query.iter().all(|(name, _)| *name != "kind") {
         let mut with_new_kinds = query.to_vec();
         with_new_kinds.push(("all_kinds", true.to_string()));
-        match client.read("/api/v1/objects", &with_new_kinds).await {
+        match client.read::<ObjectList>("/api/v1/objects", &with_new_kinds).await {
             // Older brokers know neither the parameter nor those kinds.
             Err(Error::Refused { status: 400 | 422, .. }) => {}
-            answer => return Ok(answer?),
+            answer => return Ok(answer?.with_disabled()),
         }
     }
-    Ok(client.read("/api/v1/objects", query).await?)
+    Ok(client.read::<ObjectList>("/api/v1/objects", query).await?.with_disabled())
 }
 
 pub async fn get(mut args: Get, global: &Global) -> anyhow::Result<ExitCode> {
@@ -319,7 +324,10 @@ pub async fn get(mut args: Get, global: &Global) -> anyhow::Result<ExitCode> {
             output::print(&documents.join("---\n"))?;
         }
         Form::Table => {
-            let row = |object: &Object| vec![format!("{:?}", object.key().kind), object.key().name, summary(object)];
+            let row = |object: &Object| {
+                let status = if object.disabled() == Some(true) { "(disabled) " } else { "" };
+                vec![format!("{:?}", object.key().kind), object.key().name, format!("{status}{}", summary(object))]
+            };
             output::table(&["kind", "name", "summary"], list.objects.iter().map(row))?;
             if args.kind == Some(Kind::Group) {
                 warn("for groups that directories push, run `selvedge group list`");
@@ -379,6 +387,9 @@ fn summary(object: &Object) -> String {
             let facts = fields.as_object().into_iter().flatten().filter(|(field, _)| *field != "name");
             facts.map(|(field, values)| format!("{field} {}", output::cell(values))).collect::<Vec<_>>().join("; ")
         }
+        Object::Delegation(it) => {
+            format!("{} to {}", it.segment_group, output::some_of(&[&it.users[..], &it.groups].concat()))
+        }
         Object::Organisation(organisation) => organisation.title().to_owned(),
         Object::PortalGroup(group) => group.origin(&group.hostname),
         Object::WebApplication(web) => format!("{} to {}, at {}", web.hostname, web.segment, web.portal_group),
@@ -404,7 +415,7 @@ pub async fn diff(args: Diff, global: &Global) -> anyhow::Result<ExitCode> {
     let mut body =
         ApplyRequest { objects: objects.clone(), dry_run: true, prune: args.prune, ..ApplyRequest::default() };
     if !bulk::fits(objects)? {
-        let deletes = if args.prune { bulk::pruned(&before.objects, objects, true)? } else { Vec::new() };
+        let deletes = if args.prune { bulk::pruned(&bulk::prunable(&before), objects, true)? } else { Vec::new() };
         let parts = bulk::parts(&before.objects, objects, deletes)?;
         anyhow::ensure!(parts.len() == 1, "{}: `diff` is limited to one transaction", bulk::SEVERAL);
         body = parts[0].request(true);
@@ -432,6 +443,8 @@ pub async fn diff(args: Diff, global: &Global) -> anyhow::Result<ExitCode> {
         let mut old =
             all(&client, &[("kind", "Group".to_owned())]).await.map_or_else(|_| Vec::new(), |groups| groups.objects);
         old.extend(before.objects);
+        // Omitting the field changes nothing.
+        old.iter_mut().for_each(|object| object.set_disabled(None));
         show(&old, objects, &changes)?;
         if ended > 0 {
             let sessions = if ended == 1 { "session" } else { "sessions" };
@@ -493,6 +506,7 @@ pub(super) fn show(before: &[Object], objects: &[Object], changes: &[(Key, Strin
         let text = |of: &BTreeMap<_, String>| of.get(&which).cloned().unwrap_or_default();
         let (old, new) = match change.as_str() {
             "deleted" => (text(&old), String::new()),
+            _ if !new.contains_key(&which) => (String::new(), String::new()),
             _ => (text(&old), text(&new)),
         };
         output::line(format_args!("{:?} `{}` {change}", key.kind, key.name))?;

@@ -67,11 +67,14 @@ pub fn changes(before: &[Object], objects: &[Object], prune: bool) -> Vec<(Key, 
 }
 
 fn missing(before: &[Object], objects: &[Object]) -> Vec<Key> {
-    prune::missing(&prune::keys(before), &keys(objects))
+    let there = prune::keys(before);
+    prune::missing(&there, &prune::kept(&there, objects))
 }
 
-fn keys(objects: &[Object]) -> Vec<Key> {
-    objects.iter().map(Object::key).collect()
+/// The listed objects, without those that belong to team leads.
+pub fn prunable(list: &selvedge_api::config::ObjectList) -> Vec<Object> {
+    let delegated = std::collections::BTreeSet::from_iter(&list.delegated);
+    list.objects.iter().filter(|object| !delegated.contains(&object.key())).cloned().collect()
 }
 
 /// Returns the objects that `--prune` deletes.

@@ -95,7 +95,7 @@ pub async fn run(command: Command, global: &Global) -> anyhow::Result<ExitCode> 
             ensure!(!name.contains([',', ';']), "`{name}` looks like several groups: create one at a time");
             ensure!(!name.contains(is_invisible), "the name has an invisible character: type it instead of pasting it");
             ensure!(lookup::groups(&client, &name).await?.is_empty(), "group `{name}` already exists");
-            object::create(&client, Object::Group(Group { name, users: user }), change).await
+            object::create(&client, Object::Group(Group { name, users: user, ..Default::default() }), change).await
         }
         Command::Rename(args) => args.run(Kind::Group, global).await,
         Command::Disable(args) => args.run(Kind::Group, true, global).await,

@@ -37,11 +37,14 @@ pub enum Command {
     #[command(alias = "reinvite")]
     Resend {
         /// Names or IDs
-        #[arg(required_unless_present = "all", value_name = "NAME")]
+        #[arg(required_unless_present_any = ["all", "unsent"], value_name = "NAME")]
         names: Vec<String>,
         /// Everybody in `user list --pending`
         #[arg(long, alias = "pending", conflicts_with = "names")]
         all: bool,
+        /// Everybody whose invitation mail is waiting, was lost or was rejected
+        #[arg(long, conflicts_with_all = ["names", "all"])]
+        unsent: bool,
         #[command(flatten)]
         delivery: Delivery,
     },
@@ -72,9 +75,9 @@ pub async fn run(command: Command, global: &Global) -> anyhow::Result<ExitCode> 
             let list = read(&file).with_context(|| format!("cannot read `{}`", file.display()))?;
             import(list, group, delivery, global).await
         }
-        Command::Resend { names, all, delivery } => {
+        Command::Resend { names, all, unsent, delivery } => {
             let life_s = Some(delivery.life.as_secs());
-            let body = UserResend { users: names, all, life_s, no_mail: delivery.no_mail, dry_run: false };
+            let body = UserResend { users: names, all, unsent, life_s, no_mail: delivery.no_mail, dry_run: false };
             invite("/api/v1/users/resend", UserResend { dry_run: true, ..body.clone() }, body, delivery, global).await
         }
     }

@@ -19,11 +19,13 @@ pub mod cluster;
 pub mod config;
 pub mod connector;
 pub mod context;
+pub mod delegation;
 pub mod device;
 pub mod directory;
 pub mod discover;
 #[cfg(feature = "broker")]
 pub mod doctor;
+mod end_date;
 pub mod events;
 pub mod explain;
 pub mod flows;
@@ -38,6 +40,7 @@ pub mod invitations;
 pub mod join_rule;
 pub mod keys;
 pub mod kubernetes;
+pub mod lifecycle;
 pub mod lines;
 pub mod login;
 pub mod machine;
@@ -142,6 +145,7 @@ pub async fn run(args: Args) -> anyhow::Result<ExitCode> {
         Command::Apply(args) => apply::apply(args, &global).await,
         Command::Get(args) => apply::get(args, &global).await,
         Command::Diff(args) => apply::diff(args, &global).await,
+        Command::Rename(args) => args.object.run(args.kind, &global).await,
         Command::Delete(args) => args.object.run(args.kind, &global).await,
         Command::Revision(command) => revision::run(command, &global).await,
         Command::Status(args) => status::status(args, &global).await,
@@ -166,6 +170,7 @@ pub async fn run(args: Args) -> anyhow::Result<ExitCode> {
         Command::Token(command) => keys::token(command, &global).await,
         Command::Directory(command) => directory::run(command, &global).await,
         Command::Key(command) => keys::key(command, &global).await,
+        Command::Delegation(command) => delegation::run(command, &global).await,
         Command::Organisation(command) => organisation::run(command, &global).await,
         Command::JoinRule(command) => join_rule::run(command, &global).await,
         Command::Code(command) => keys::code(command, &global).await,

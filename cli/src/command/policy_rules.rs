@@ -2,6 +2,7 @@
 
 use std::process::ExitCode;
 
+use selvedge_domain::end_date;
 use selvedge_domain::spec::{Kind, Object, Policy, Rule};
 use serde_json::json;
 
@@ -30,6 +31,12 @@ pub struct Create {
     /// Deny this user, whatever other policies allow; may be repeated
     #[arg(long, value_name = "USER", group = "who", conflicts_with_all = ["allow", "user"])]
     deny_user: Vec<String>,
+    /// Allow all users of this directory; may be repeated
+    #[arg(long, group = "who", conflicts_with_all = ["deny", "deny_user"])]
+    directory: Vec<String>,
+    /// End date: the last day in UTC (2030-03-31), or a time (2030-03-31T18:00:00+02:00)
+    #[arg(long, value_name = "DATE", value_parser = end_date::parse)]
+    expires: Option<u64>,
     #[command(flatten)]
     change: object::Change,
 }
@@ -39,11 +46,12 @@ pub async fn create(args: Create, global: &Global) -> anyhow::Result<ExitCode> {
     let apps = object::list(&client, Kind::Segment).await?.objects;
     let segments = args.app.iter().map(|app| anyhow::Ok(target::find(&apps, app)?.name.clone()));
     let rule = Rule { segments: segments.collect::<Result<_, _>>()?, ..Rule::default() };
-    let mut policy = Policy { name: args.name, ..Policy::default() };
-    if args.allow.is_empty() && args.user.is_empty() {
+    let mut policy =
+        Policy { name: args.name, expires: args.expires.map_or_else(String::new, end_date::text), ..Policy::default() };
+    if args.allow.is_empty() && args.user.is_empty() && args.directory.is_empty() {
         policy.deny = Some(Rule { groups: args.deny, users: args.deny_user, ..rule }.into());
     } else {
-        policy.allow = Some(Rule { groups: args.allow, users: args.user, ..rule }.into());
+        policy.allow = Some(Rule { groups: args.allow, users: args.user, directories: args.directory, ..rule }.into());
     }
     object::create(&client, Object::Policy(policy), args.change).await
 }
@@ -69,16 +77,18 @@ pub fn table<'a>(policies: impl IntoIterator<Item = &'a Policy>) -> anyhow::Resu
 
 fn row(policy: &Policy) -> Vec<String> {
     let simulated = if policy.simulate { " (simulated)" } else { "" };
+    let until = if policy.expires.is_empty() { String::new() } else { format!(" until {}", policy.expires) };
     let (effect, rule) = match (&policy.allow, &policy.deny) {
         (Some(rule), _) => ("allow", rule),
         (_, Some(rule)) => ("deny", rule),
-        _ => return output::cells![policy.name, format!("Cedar{simulated}"), "", "", "see `policy show`"],
+        _ => return output::cells![policy.name, format!("Cedar{simulated}{until}"), "", "", "see `policy show`"],
     };
     let or = |names: Vec<String>, all: &str| if names.is_empty() { all.to_owned() } else { output::some_of(&names) };
-    let who = [&rule.groups[..], &rule.users, &rule.workloads, &rule.software].concat();
+    let directories = Vec::from_iter(rule.directories.iter().map(|name| format!("{name}/*")));
+    let who = [&rule.groups[..], &directories, &rule.users, &rule.workloads, &rule.software].concat();
     output::cells![
         policy.name,
-        format!("{effect}{simulated}"),
+        format!("{effect}{simulated}{until}"),
         or(who, if rule.anonymous { "(anonymous)" } else { "(everyone)" }),
         or([&rule.segments[..], &rule.segment_groups, &rule.to].concat(), "(all)"),
         rule.when.is_some() || rule.unless.is_some()

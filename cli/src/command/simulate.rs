@@ -28,7 +28,7 @@ pub async fn run(
     let mut change = ApplyRequest { objects: contents.objects.clone(), prune, ..ApplyRequest::default() };
     if !bulk::fits(&contents.objects)? {
         let before = all(&client, &[]).await?;
-        let deletes = if prune { bulk::pruned(&before.objects, &contents.objects, true)? } else { Vec::new() };
+        let deletes = if prune { bulk::pruned(&bulk::prunable(&before), &contents.objects, true)? } else { Vec::new() };
         let parts = bulk::parts(&before.objects, &contents.objects, deletes)?;
         anyhow::ensure!(parts.len() == 1, "{}: `simulate` is limited to one transaction", bulk::SEVERAL);
         change = parts[0].request(true);

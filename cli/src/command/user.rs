@@ -25,6 +25,8 @@ pub enum Command {
     Local(super::account::Command),
     #[command(flatten)]
     Invitations(super::invitations::Command),
+    #[command(flatten)]
+    EndDates(super::end_date::Command),
     /// Disable a user and close their sessions, even if their directory lists them as active
     #[command(aliases = ["suspend", "lock"])]
     Disable(Which),
@@ -58,6 +60,7 @@ pub async fn run(command: Command, global: &Global) -> anyhow::Result<ExitCode> 
             output::details(&lookup::user(&super::client(global)?, &name).await?, json)?;
             Ok(ExitCode::SUCCESS)
         }
+        Command::EndDates(command) => super::end_date::run(command, global).await,
         Command::Local(command) => super::account::run(command, global).await,
         Command::Disable(which) => set("user", "disable", which, global).await,
         Command::Enable(which) => set("user", "enable", which, global).await,
@@ -91,6 +94,7 @@ async fn list(selection: Selection, global: &Global) -> anyhow::Result<ExitCode>
         "devices",
         "account",
         "owner",
+        "expires",
     ];
     let row = |it: &UserView| {
         output::cells![
@@ -104,7 +108,8 @@ async fn list(selection: Selection, global: &Global) -> anyhow::Result<ExitCode>
             it.groups,
             it.devices,
             it.account,
-            it.owner
+            it.owner,
+            it.expires_ms.map(output::moment)
         ]
     };
     output::list(&answer, &headers, row, json)?;

@@ -13,14 +13,14 @@ use crate::command::runbook;
 /// The headings of `selvedge --help`, everyday commands first.
 const GROUPS: [(&str, &str); 7] = [
     ("GET STARTED", "setup join leave login logout status whoami"),
-    ("APPLICATIONS AND ACCESS", "app policy explain request session client run"),
+    ("APPLICATIONS AND ACCESS", "app policy delegation explain request session client run"),
     ("USERS AND DEVICES", "user group device directory code token organisation"),
     ("MONITORING AND AUDIT", "health channel audit receiver events path discover flows"),
     (
         "INFRASTRUCTURE",
         "connector broker cluster backup config gateway agent portal workload key join-rule kubernetes revoke",
     ),
-    ("CONFIGURATION AS CODE", "apply diff get delete revision import suggest"),
+    ("CONFIGURATION AS CODE", "apply diff get rename delete revision import suggest"),
     ("OTHER", "context version completions manual demo tour chaos"),
 ];
 /// Released spellings of commands that were renamed: the noun, the old verb and the new one.

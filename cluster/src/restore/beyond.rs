@@ -68,6 +68,7 @@ fn between(earlier: &State, later: &State) -> Beyond {
         beyond.disabled_objects.extend(later.disabled_in(table).into_iter().filter(|id| !known.contains(id)));
     }
     beyond.left = left.into_iter().collect();
+    beyond.end_dates = selvedge_domain::end_date::between(earlier, later);
     beyond.lost = lost::between(earlier, later).into_iter().map(|text| (later.position(), text)).collect();
     let unknown = |row: &Certificate| earlier.row::<Certificate>(row.serial.as_bytes()).is_none();
     beyond.certificates = later.rows::<Certificate>().filter(unknown).collect();

@@ -92,9 +92,19 @@ impl Judge {
         !self.rules.site.peers.is_empty()
     }
 
-    /// When the next enforcement rolls back.
+    /// When the next enforcement rolls back, or the next policy expires.
     pub fn next_change_ms(&self, now_ms: u64) -> Option<u64> {
-        self.modes.values().map(|row| row.until_ms).filter(|until_ms| *until_ms > now_ms).min()
+        self.modes
+            .values()
+            .map(|row| row.until_ms)
+            .chain(self.policies.end_dates())
+            .filter(|until_ms| *until_ms > now_ms)
+            .min()
+    }
+
+    /// Returns true if a policy has its end date within this period.
+    pub fn has_expiry(&self, period_ms: std::ops::RangeInclusive<u64>) -> bool {
+        self.policies.end_dates().any(|at_ms| period_ms.contains(&at_ms))
     }
 
     /// Returns true if an address is that of another host with an agent.
@@ -113,7 +123,7 @@ impl Judge {
         let mut all = Vec::new();
         for (to, destination) in self.destinations(to, transport, port) {
             for (from, source, peer) in self.sources(from) {
-                let ask = |source: &[Id]| self.policies.decide(source, &destination, transport, port);
+                let ask = |source: &[Id]| self.policies.decide_at(source, &destination, transport, port, now_ms);
                 let mut talk = ask(&source);
                 if let Some(peer) = peer {
                     // A simulation shows what would happen if both hosts enforced.

@@ -136,7 +136,7 @@ impl SiteRules {
             peers.push(Peer { id, name, up: is_up(id), addresses, listeners, clients, essentials });
         }
         let bare = |row| rows::Policy { source: String::new(), allow: None, deny: None, tests: Vec::new(), ..row };
-        let policies: Vec<rows::Policy> = talk.map(bare).collect();
+        let policies: Vec<rows::Policy> = talk.map(bare).map(without_effect_if_expired).collect();
         let ids = policies.iter().map(rows::Policy::id).chain(peers.iter().map(|peer| peer.id));
         let ids: BTreeSet<Id> = ids.chain([site]).collect();
         Self {
@@ -149,6 +149,18 @@ impl SiteRules {
             programs,
         }
     }
+}
+
+/// Agents of earlier releases ignore end dates. Leaving the policy out would stop its destination from being enforced.
+fn without_effect_if_expired(mut policy: rows::Policy) -> rows::Policy {
+    if policy.expired
+        && let Ok(mut template) = serde_json::from_str::<serde_json::Value>(&policy.template)
+        && let Some(conditions) = template.get_mut("conditions").and_then(serde_json::Value::as_array_mut)
+    {
+        conditions.push(serde_json::json!({ "kind": "when", "body": { "Value": false } }));
+        policy.template = template.to_string();
+    }
+    policy
 }
 
 impl SiteRules {

@@ -57,16 +57,18 @@ pub fn row(event: &Event) -> Value {
             })).collect::<Vec<_>>(),
             "inclusive": r.inclusive, "connector_groups": ids(&r.connector_groups), "groups": ids(&r.groups),
             "idle_ms": r.idle_ms, "absolute_ms": r.absolute_ms, "health_checks": r.health_checks(),
-            "hold_ms": r.hold_ms(), "regions": r.regions, "preferred_regions": r.preferred_regions,
+            "confined_to": r.confined_to, "disabled_by_lead": r.disabled_by_lead,
+            "disabled": r.disabled, "hold_ms": r.hold_ms(), "regions": r.regions, "preferred_regions": r.preferred_regions,
             "owners": r.owners.iter().map(|owner| &owner.name).collect::<Vec<_>>(), "published_by": r.published_by,
         }),
         Event::PolicyPut(r) => json!({
-            "id": id(r.id), "name": r.name, "cedar": r.source,
+            "id": id(r.id), "name": r.name, "cedar": r.source, "scope": id(r.scope),
             "references": r.references.iter().map(|reference| json!({
                 "kind": reference.kind, "id": id(reference.id), "name": reference.name,
                 "namesakes": ids(&reference.namesakes),
             })).collect::<Vec<_>>(),
             "mode": if r.mode() == PolicyMode::Simulate { "simulate" } else { "enforce" }, "tests": r.tests,
+            "expires_ms": crate::end_date::given(r.expires_ms), "expired": r.expired.then_some(true),
         }),
         Event::ReceiverPut(r) => {
             let mut fields = serde_json::to_value(r.spec()).unwrap_or_default();
@@ -89,11 +91,18 @@ pub fn row(event: &Event) -> Value {
             "external_id": r.external_id, "display_name": r.display_name, "active": r.active, "groups": r.groups,
             "generation": r.generation, "version": r.version, "created_ms": r.created_ms, "modified_ms": r.modified_ms,
             "vouched_epoch": r.vouched_epoch, "disabled": r.disabled, "sign_outs": r.sign_outs,
+            "expires_ms": crate::end_date::given(r.expires_ms), "expired": r.expired.then_some(true),
+            "membership_ends": Vec::from_iter(r.membership_ends.iter().map(|end| json!({
+                "group": end.group, "expires_ms": end.expires_ms,
+            }))),
         }),
         Event::GroupPut(r) => json!({
             "id": id(r.id), "number": r.number, "directory": id(r.directory), "display_name": r.display_name,
             "external_id": r.external_id, "version": r.version, "created_ms": r.created_ms, "modified_ms": r.modified_ms,
-            "role": r.role().name(), "pushed": r.is_pushed(), "users": r.users.iter().map(|user| &user.name).collect::<Vec<_>>(),
+            "role": r.role().name(), "pushed": r.is_pushed(), "disabled": r.disabled, "users": r.users.iter().map(|user| &user.name).collect::<Vec<_>>(),
+            "expires": BTreeMap::from_iter(
+                r.users.iter().filter(|it| it.expires_ms != 0).map(|it| (&it.name, crate::end_date::text(it.expires_ms)))
+            ),
         }),
         Event::MembersChanged(r) => json!({ "group": id(r.group), "added": r.added, "removed": r.removed }),
         Event::EnrolKeyPut(r) => json!({
@@ -155,6 +164,13 @@ pub fn row(event: &Event) -> Value {
             "vouched_epoch": r.vouched_epoch,
         }),
         Event::SoftwarePut(r) => with_id(json!(r.spec), id(r.id)),
+        Event::DelegationPut(r) => json!({
+            "id": id(r.id), "name": r.name, "segment_group": id(Some(r.segment_group)),
+            "leads": r.leads.iter().map(|lead| json!({
+                "kind": lead.kind, "id": id(lead.id), "name": lead.name,
+            })).collect::<Vec<_>>(),
+            "hosts": r.hosts, "networks": r.networks, "connector_groups": ids(&r.connector_groups),
+        }),
         Event::ChannelPut(r) => with_id(json!(r.spec), id(r.id)),
         Event::JoinRulePut(r) => {
             let mut fields = with_id(json!(r.spec), id(r.id));
@@ -235,6 +251,7 @@ fn table(number: u32) -> &'static str {
         Some(Table::Policy) => "policy",
         Some(Table::Receiver) => "receiver",
         Some(Table::Channel) => "channel",
+        Some(Table::Delegation) => "delegation",
         Some(Table::User) => "user",
         Some(Table::Group) => "group",
         Some(Table::Directory) => "directory",

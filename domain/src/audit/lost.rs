@@ -13,11 +13,12 @@ use crate::state::{IndexKey, Table};
 use crate::{Id, State};
 
 /// The tables that decide access, their kinds in audit records, and the fields that matter; all, if none is named.
-const KINDS: [(Table, &str, &[&str]); 16] = [
+const KINDS: [(Table, &str, &[&str]); 17] = [
     (Table::Policy, "Policy", &[]),
     (Table::Segment, "Segment", &[]),
     (Table::SegmentGroup, "SegmentGroup", &[]),
     (Table::ConnectorGroup, "ConnectorGroup", &[]),
+    (Table::Delegation, "Delegation", &[]),
     (Table::Posture, "Posture", &[]),
     (Table::Site, "Site", &[]),
     (Table::Placement, "Workload", &[]),
@@ -27,8 +28,8 @@ const KINDS: [(Table, &str, &[&str]); 16] = [
     (Table::WebApplication, "WebApplication", &[]),
     (Table::AccessRequest, "access request", &[]),
     (Table::Directory, "directory", &["login"]),
-    (Table::Group, "group", &["display_name", "external_id", "users"]),
-    (Table::User, "user", &["user_name", "attributes"]),
+    (Table::Group, "group", &["display_name", "external_id", "users", "expires"]),
+    (Table::User, "user", &["user_name", "attributes", "expires_ms", "membership_ends"]),
     (Table::Connector, "connector", &["group"]),
 ];
 

@@ -186,6 +186,7 @@ listed! {
     Account AccountPut "account", PortalToken PortalTokenPut "portal token", JoinRule JoinRulePut "JoinRule",
     Ephemeral EphemeralPut "ephemeral identity",
     Channel ChannelPut "Channel",
+    Delegation DelegationPut "Delegation",
     Organisation OrganisationPut "Organisation",
     Posture PosturePut "Posture",
     DeviceFacts DeviceFactsPut "device facts",

@@ -18,6 +18,9 @@ pub struct AddUser {
     /// The user's invitation.
     #[prost(message, required, tag = "4")]
     pub invite: Invite,
+    /// End date; 0 for none. Since version 4.
+    #[prost(uint64, tag = "40")]
+    pub expires_ms: u64,
 }
 
 /// See [`Body::InviteUsers`].
@@ -54,6 +57,20 @@ pub struct Invite {
     /// Whether the user is an owner from now on; unchanged if none.
     #[prost(bool, optional, tag = "3")]
     pub is_owner: Option<bool>,
+    /// The proposer wants to mail the link. It may only if the stored invitation says so.
+    #[prost(bool, tag = "4")]
+    pub by_mail: bool,
+}
+
+/// See [`Body::RecordMail`]. Invitations are named by the SHA-256 of their secrets.
+#[derive(Clone, PartialEq, prost::Message)]
+pub struct RecordMail {
+    /// Invitations that the mail server has accepted.
+    #[prost(bytes = "vec", repeated, tag = "1")]
+    pub sent: Vec<Vec<u8>>,
+    /// Invitations whose mail was rejected.
+    #[prost(bytes = "vec", repeated, tag = "2")]
+    pub undeliverable: Vec<Vec<u8>>,
 }
 
 /// See [`Body::ChangeUser`].

@@ -194,6 +194,9 @@ pub enum Body {
     /// Counts an attempt to sign in, or uses up a one-time password. Changes only the state: no journal row.
     #[prost(message, tag = "74")]
     UseAccount(UseAccount),
+    /// Records what became of mailed invitations. Changes only the state: no journal row.
+    #[prost(message, tag = "120")]
+    RecordMail(RecordMail),
     /// Records a step of an ACME order.
     #[prost(message, tag = "75")]
     OrderCertificate(OrderCertificate),
@@ -252,9 +255,18 @@ pub enum Body {
     /// Records which problems a destination has been told about. Changes only the state: no journal row.
     #[prost(message, tag = "100")]
     RecordAlerts(RecordAlerts),
+    /// Records when devices were last connected. Changes only the state: no journal row.
+    #[prost(message, tag = "130")]
+    RecordSightings(RecordSightings),
     /// Adds or removes a passkey of the user who is signed in.
     #[prost(message, tag = "110")]
     ChangePasskeys(ChangePasskeys),
+    /// Sets or removes the end date of a user or membership.
+    #[prost(message, tag = "140")]
+    SetEndDate(SetEndDate),
+    /// Applies the end dates of a user or policy that have passed.
+    #[prost(message, tag = "141")]
+    Expire(Expire),
     /// Renames an administrator token.
     #[cfg(feature = "next")]
     #[prost(message, tag = "1000")]
@@ -284,6 +296,9 @@ impl Body {
             Self::RenameToken(_) => 5,
             Self::SignOutUser(_)
             | Self::AdoptMade(_)
+            | Self::SetEndDate(_)
+            | Self::Expire(_)
+            | Self::AddUser(AddUser { expires_ms: 1.., .. })
             | Self::InviteUsers(_)
             | Self::RecoverOwner(_)
             | Self::RewindTime(_)
@@ -291,6 +306,7 @@ impl Body {
             | Self::ReportRollback(_)
             | Self::RequestReadmission(_)
             | Self::Readmit(_)
+            | Self::RecordSightings(_)
             | Self::RecordAlerts(_)
             | Self::Retire(_)
             | Self::DeleteRevoked(DeleteRevoked { subject: Some(Subject::Device(_)) })
@@ -298,7 +314,9 @@ impl Body {
             | Self::LogOutBrowser(LogOut { refused: true, .. })
             | Self::Publish(Publish { expect_revision: Some(_), .. }) => 4,
             Self::Apply(apply) if apply.puts.iter().any(ApplyPut::needs_version_4) => 4,
+            Self::Apply(apply) if !apply.edits.is_empty() => 4,
             Self::Apply(apply) if apply.deletes.iter().any(|delete| delete.kind == Kind::Channel as i32) => 4,
+            Self::Apply(apply) if apply.deletes.iter().any(|delete| delete.kind == Kind::Delegation as i32) => 4,
             Self::Apply(apply)
                 if apply.puts.iter().any(|put| matches!(put.object, Some(crate::spec::Object::Organisation(_)))) =>
             {
@@ -307,6 +325,13 @@ impl Body {
             Self::Apply(apply) if apply.deletes.iter().any(|delete| delete.kind == Kind::Organisation as i32) => 4,
             Self::ChangePasskeys(_) | Self::UseAccount(UseAccount { passkey: 1.., .. }) => 4,
             Self::AcceptInvitation(AcceptInvitation { passkey: Some(key), .. }) if key.has_details() => 4,
+            Self::RecordMail(_) => 4,
+            Self::AddUser(AddUser { invite, .. })
+            | Self::ChangeUser(ChangeUser { change: Some(UserChange::Reset(invite)), .. })
+                if invite.by_mail =>
+            {
+                4
+            }
             Self::DeleteRevoked(_)
             | Self::RevokeMade(_)
             | Self::AddUser(_)
@@ -348,6 +373,7 @@ impl Body {
             Self::Availability(_) | Self::ReportInventory(_) | Self::PublishSigningKey(_) | Self::LogOutBrowser(_) => Some(BrokerRole::Edge),
             Self::ShareChallenge(_)
             | Self::ReportRollback(_)
+            | Self::RecordSightings(_)
             | Self::CreatePortalToken(CreatePortalToken { login: Some(_), .. })
             | Self::RevokePortalToken(RevokePortalToken { login: Some(_), .. }) => Some(BrokerRole::Edge),
             Self::RecoverOwner(_) | Self::RewindTime(_) => Some(BrokerRole::Voter),
@@ -361,6 +387,7 @@ impl Body {
             | Self::DrainBroker(_)
             | Self::MoveCursors(_)
             | Self::Forget(_)
+            | Self::Expire(_)
             | Self::RemoveEnded(_)
             | Self::PutSealingKey(_)
             | Self::PutCheckpointKey(_)

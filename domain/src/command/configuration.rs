@@ -24,13 +24,16 @@ pub struct Apply {
     /// Marks the objects as managed there; empty text removes their marks. Since version 3.
     #[prost(string, optional, tag = "6")]
     pub managed_by: Option<String>,
+    /// Objects to rename, disable or enable. Since version 4.
+    #[prost(message, repeated, tag = "20")]
+    pub edits: Vec<spec::Edit>,
 }
 
 /// An object to create or replace, with what the proposer prepared for it.
 #[derive(Clone, PartialEq, prost::Message)]
 pub struct ApplyPut {
     /// The object.
-    #[prost(oneof = "spec::Object", tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 18, 19, 20")]
+    #[prost(oneof = "spec::Object", tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 18, 19, 20, 21")]
     pub object: Option<spec::Object>,
     /// Compiled form of a policy; none for other objects.
     #[prost(message, optional, tag = "16")]
@@ -48,7 +51,16 @@ impl ApplyPut {
 
     /// Returns true if it has a kind, protocol or condition that rules version 4 added.
     pub(super) fn needs_version_4(&self) -> bool {
-        if matches!(&self.object, Some(spec::Object::Channel(_))) {
+        if self.object.as_ref().is_some_and(|it| it.renamed_from().is_some() || it.disabled().is_some()) {
+            return true;
+        }
+        if matches!(&self.object, Some(spec::Object::Policy(it)) if !it.expires.is_empty())
+            || matches!(&self.object, Some(spec::Object::Group(it)) if !it.expires.is_empty())
+            || self.compiled.as_ref().is_some_and(|compiled| compiled.template.contains(r#""attr":"directory""#))
+        {
+            return true;
+        }
+        if matches!(&self.object, Some(spec::Object::Channel(_) | spec::Object::Delegation(_))) {
             return true;
         }
         if matches!(&self.object, Some(spec::Object::Receiver(it)) if it.protocol == spec::Protocol::S3 as i32) {

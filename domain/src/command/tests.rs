@@ -28,7 +28,7 @@ fn samples() -> Vec<Body> {
         Object::Region(spec::Region { name: text("eu"), latitude: 50.1, longitude: -8.6 }),
         Object::Zone(spec::Zone { name: text("corp.test"), pass: false, search: false }),
         Object::ConnectorGroup(spec::ConnectorGroup { name: text("eu"), region: text("eu") }),
-        Object::SegmentGroup(spec::SegmentGroup { name: text("sales") }),
+        Object::SegmentGroup(spec::SegmentGroup { name: text("sales"), ..Default::default() }),
         Object::Segment(segment),
         Object::Receiver(Box::new(spec::Receiver {
             name: text("siem"),

@@ -450,7 +450,7 @@ structs! {
     }
     RemoveBroker { node: u64 }
     DrainBroker { node: u64, draining: bool, within_ms: u64 }
-    Apply { puts: Vec<ApplyPut>, deletes: Vec<ApplyDelete>, expect_revision: Option<u64> } + { reason, restores, managed_by }
+    Apply { puts: Vec<ApplyPut>, deletes: Vec<ApplyDelete>, expect_revision: Option<u64> } + { reason, restores, managed_by, edits }
     ApplyPut { object: Always<Object>, compiled: Option<CompiledPolicy> } + { secrets }
     ApplyDelete { kind: Place<7>, name: String }
     CompiledPolicy { template: String, references: Vec<PolicyReference> }
@@ -505,7 +505,7 @@ structs! {
     Region { name: String, latitude: f64, longitude: f64 }
     Zone { name: String } + { pass, search }
     ConnectorGroup { name: String, region: String }
-    SegmentGroup { name: String }
+    SegmentGroup { name: String } + { renamed_from }
     Segment {
         name: String,
         hosts: Vec<String>,
@@ -517,8 +517,8 @@ structs! {
         groups: Vec<String>,
         idle_timeout_s: u32,
         absolute_timeout_s: u32,
-    } + { health_checks, owners, internet, hold_s, regions, preferred_regions, published_by }
-    Policy { name: String, cedar: String, simulate: bool } + { allow, deny, tests }
+    } + { health_checks, owners, internet, hold_s, regions, preferred_regions, published_by, renamed_from, disabled }
+    Policy { name: String, cedar: String, simulate: bool } + { allow, deny, tests, expires }
     Receiver { name: String, address: String, tls_ca: String, tls_name: String } + {
         protocol, format, tls, tls_certificate, tls_key, framing, token, path, hec, topic, user, password, sasl, lss,
         filter, drop, hash

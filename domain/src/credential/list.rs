@@ -229,7 +229,7 @@ impl State {
         let took_owner = tokens_between > 0 || (kind == CredentialKind::ScimToken && last.is_owner);
         let needed = if took_owner { Permission::Own } else { kind.permission()? };
         let may = |user: User| user.is_enabled() && self.roles_of(&user).any(|role| role.permits(needed));
-        (!self.by_id(last.id).is_some_and(may)).then_some(last)
+        (!self.by_id::<User>(last.id).map(|user| user.at(self.time_ms())).is_some_and(may)).then_some(last)
     }
 
     /// The label and name of a login; none if its device is revoked.

@@ -16,7 +16,7 @@ pub(super) fn create_token(draft: &mut Draft, create: &CreateToken) -> Result<()
     check_name(name)?;
     #[cfg(feature = "next")]
     let name = &if draft.state.version() >= 5 { name.to_ascii_lowercase() } else { name.to_owned() };
-    let role = AdminRole::try_from(*role).ok().filter(|role| *role != AdminRole::Unspecified);
+    let role = AdminRole::try_from(*role).ok().filter(|role| AdminRole::ALL.contains(role));
     // Brokers of version 1 do not know the later ones.
     let role = role.filter(|role| draft.state.version() >= 2 || (*role as i32) <= AdminRole::Owner as i32);
     let role = role.ok_or_else(|| invalid("unknown role"))?;

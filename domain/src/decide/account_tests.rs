@@ -16,13 +16,13 @@ use crate::{sha256, spec};
 const HOUR_MS: u64 = 3_600_000;
 
 fn invite(secret: &str, is_owner: Option<bool>) -> Invite {
-    Invite { secret_sha256: sha256(&[secret.as_bytes()]).to_vec(), life_ms: HOUR_MS, is_owner }
+    Invite { secret_sha256: sha256(&[secret.as_bytes()]).to_vec(), life_ms: HOUR_MS, is_owner, by_mail: false }
 }
 
 fn add(name: &str, groups: &[&str], is_owner: bool) -> Body {
     let groups = groups.iter().map(|&group| group.to_owned()).collect();
     let invite = invite(name, Some(is_owner));
-    Body::AddUser(AddUser { user_name: name.to_owned(), display_name: String::new(), groups, invite })
+    Body::AddUser(AddUser { user_name: name.to_owned(), display_name: String::new(), groups, invite, expires_ms: 0 })
 }
 
 fn accept(secret: &str) -> Body {

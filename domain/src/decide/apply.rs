@@ -7,11 +7,11 @@ use crate::event::{Deleted, Event};
 use crate::id::Id;
 use crate::limits::{APPLY_OBJECTS_MAX, Limit, REASON_CHARS_MAX};
 use crate::name::{Host, Pattern};
-use crate::permission::Permission;
 use crate::rows::{self, Reference, Row, Transport};
 use crate::spec::{self, HealthChecks, Key, Kind, Object};
 use crate::state::{IndexKey, State, Table, TableSnapshot};
 
+use super::delegation::{self, lead};
 use super::rollback::Rollback;
 use super::{
     Draft, agent, channel, check_name, directory, invalid, join_rule, lifetime, local_group, not_found, portal,
@@ -19,8 +19,8 @@ use super::{
 };
 
 pub(super) fn apply(draft: &mut Draft, change: &Apply) -> Result<(), Rejected> {
-    draft.need(Permission::Manage)?;
-    if change.puts.len() + change.deletes.len() > APPLY_OBJECTS_MAX {
+    let by_lead = lead::Transaction::begin(draft, change)?;
+    if change.puts.len() + change.deletes.len() + change.edits.len() > APPLY_OBJECTS_MAX {
         return Err(Rejected::new(
             RejectedCode::Limit,
             format!("a transaction can have at most {APPLY_OBJECTS_MAX} objects"),
@@ -59,10 +59,17 @@ pub(super) fn apply(draft: &mut Draft, change: &Apply) -> Result<(), Rejected> {
     let rollback = change.restores.map(|number| Rollback::to(draft.state, number)).transpose()?;
     let before = draft.state.position();
     let policies_before = draft.state.snapshot_of(Table::Policy);
+    let then = rollback.as_ref().map(|rollback| &rollback.then);
+    let reversed = match then {
+        Some(then) => super::rename::reversed(draft.state, then, change, &mut deletes)?,
+        None => Vec::new(),
+    };
+    super::disabling::check_no_copies(draft.state, change)?;
     deletes.sort_by_key(|key| std::cmp::Reverse(rank(key.kind)));
     for key in &deletes {
         delete(draft, key)?;
     }
+    super::rename::all(draft, change, &reversed)?;
     puts.sort_by_key(|(object, _)| rank(object.key().kind));
     if rollback.is_some() && draft.state.has_version_4() {
         puts.iter().for_each(|(object, _)| publish::hand_back(draft, object));
@@ -72,6 +79,7 @@ pub(super) fn apply(draft: &mut Draft, change: &Apply) -> Result<(), Rejected> {
         put(draft, object, one.compiled.as_ref(), rollback.as_ref())?;
         secret::put_fields(draft, table_of(object.key().kind), &one.secrets)?;
     }
+    super::disabling::all(draft, change, then)?;
     if draft.state.has_version_4() && draft.state.position() != before {
         if seen.iter().any(|key| key.kind == Kind::Segment) {
             publish::displace(draft)?;
@@ -80,6 +88,10 @@ pub(super) fn apply(draft: &mut Draft, change: &Apply) -> Result<(), Rejected> {
             lifetime::shorten_logins(draft);
         }
     }
+    if let Some(transaction) = by_lead {
+        transaction.check(draft.state)?;
+    }
+    delegation::settle(draft, rollback.as_ref())?;
     publish::tidy(draft);
     publish::check_denies(draft.state)?;
     join_rule::check_all(draft.state)?;
@@ -111,8 +123,9 @@ fn rank(kind: Kind) -> u8 {
         Kind::Zone | Kind::Receiver | Kind::Directory | Kind::Posture | Kind::Site | Kind::PortalGroup => 1,
         Kind::ConnectorGroup | Kind::Workload | Kind::Software => 2,
         Kind::SegmentGroup | Kind::Group => 3,
-        Kind::Segment | Kind::JoinRule => 4,
-        Kind::Policy | Kind::WebApplication => 5,
+        Kind::Delegation => 4,
+        Kind::Segment | Kind::JoinRule => 5,
+        Kind::Policy | Kind::WebApplication => 6,
     }
 }
 
@@ -136,6 +149,7 @@ fn table_of(kind: Kind) -> Table {
         Kind::WebApplication => Table::WebApplication,
         Kind::JoinRule => Table::JoinRule,
         Kind::Channel => Table::Channel,
+        Kind::Delegation => Table::Delegation,
     }
 }
 
@@ -153,6 +167,7 @@ fn delete(draft: &mut Draft, key: &spec::Key) -> Result<(), Rejected> {
         }
         Kind::Policy => state.find::<rows::Policy>(name).map(|row| row.id()),
         Kind::Receiver => state.find::<rows::Receiver>(name).map(|row| row.id()),
+        Kind::Delegation => state.find_id(Table::Delegation, &name),
         Kind::Channel => state.find::<rows::Channel>(name).map(|row| row.id()),
         Kind::Posture => state.find::<rows::Posture>(name).map(|row| row.id()),
         Kind::Site => state.find::<rows::Site>(name).map(|row| row.id()),
@@ -265,12 +280,14 @@ fn put(
                 publish::check_is_not_published(draft.state, &name)?;
             }
             let row = segment_row(draft, segment)?;
+            let row = delegation::mark_segment(draft, row);
             let row = |id| rows::Segment { id: Some(id), ..row };
             put_row(draft, &name, row, Event::SegmentPut, rows::Segment::id);
         }
         Object::Policy(policy) => {
             let restored = rollback.and_then(|rollback| rollback.policy(draft.state, &name));
-            reference::put_policy(draft, policy, compiled, restored)?;
+            let scope = lead::policy_scope(draft, policy, compiled, rollback)?;
+            reference::put_policy(draft, policy, compiled, restored, scope)?;
         }
         Object::Receiver(receiver) => {
             if receiver
@@ -302,6 +319,7 @@ fn put(
         Object::WebApplication(application) => portal::put_application(draft, application)?,
         Object::JoinRule(rule) => join_rule::put(draft, rule)?,
         Object::Channel(written) => channel::put(draft, written)?,
+        Object::Delegation(written) => delegation::put(draft, written, rollback)?,
     }
     Ok(())
 }
@@ -398,7 +416,10 @@ fn segment_row(draft: &Draft, segment: &spec::Segment) -> Result<rows::Segment, 
     for region in segment.regions.iter().chain(&segment.preferred_regions) {
         state.find::<rows::Region>(IndexKey::name(region)).ok_or_else(|| not_found("region", region))?;
     }
+    let stored = state.find::<rows::Segment>(IndexKey::name(name));
     Ok(rows::Segment {
+        disabled: stored.as_ref().is_some_and(|row| row.disabled),
+        former_names: stored.map(|row| row.former_names).unwrap_or_default(),
         id: None,
         name: name.clone(),
         hosts,
@@ -415,6 +436,8 @@ fn segment_row(draft: &Draft, segment: &spec::Segment) -> Result<rows::Segment, 
         hold_s: segment.hold_s,
         regions: segment.regions.clone(),
         preferred_regions: segment.preferred_regions.clone(),
+        confined_to: Vec::new(),
+        disabled_by_lead: false,
         published_by: String::new(),
     })
 }

@@ -180,7 +180,7 @@ fn check_text(what: &str, text: &str) -> Result<(), Rejected> {
 impl State {
     /// Returns true if a user may answer requests for access to a segment.
     pub fn owns(&self, user: &User, segment: &Segment) -> bool {
-        let mut groups = segment.owners.iter().filter_map(|owner| self.owner(owner));
+        let mut groups = segment.owners.iter().filter_map(|owner| self.owner(owner)).filter(|group| !group.disabled);
         groups.any(|group| user.groups.contains(&group.number))
     }
 

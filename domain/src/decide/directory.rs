@@ -97,6 +97,10 @@ pub(super) fn need_owner_if_it_has_roles(
         draft.need_role(AdminRole::Owner, || format!("{}, {which},", what()))?;
         leaver::need_maker(draft, "change a directory that can have administrators")
     };
+    let is_lead = |user: User| draft.state.scope_of_user(&user).is_some();
+    if draft.departed_maker.is_some() && draft.state.rows_of::<User>(directory, 0).any(is_lead) {
+        leaver::need_maker(draft, "change a directory that has team leads")?;
+    }
     let has_role = |group: Group| group.role() != AdminRole::Unspecified;
     if draft.is_cautious() && draft.state.rows_of::<Group>(directory, 0).any(has_role) {
         need_owner("whose groups have roles")?;

@@ -84,9 +84,11 @@ fn set(draft: &mut Draft, key: &Key, disabled: bool) -> Result<(), Rejected> {
 }
 
 fn store(draft: &mut Draft, id: Id, disabled: bool) {
-    if let Some(row) = draft.state.by_id::<Segment>(id).filter(|row| row.disabled != disabled) {
+    let disabled_by_lead = disabled && draft.scope.is_some();
+    let changes = |row: &Segment| row.disabled != disabled || (row.disabled_by_lead && !disabled_by_lead);
+    if let Some(row) = draft.state.by_id::<Segment>(id).filter(changes) {
         // Only a restore finds a publisher here, from whom an administrator has taken the application over since.
-        draft.emit(Event::SegmentPut(Segment { disabled, published_by: String::new(), ..row }));
+        draft.emit(Event::SegmentPut(Segment { disabled, disabled_by_lead, published_by: String::new(), ..row }));
     }
     if let Some(row) = draft.state.by_id::<Group>(id).filter(|row| row.disabled != disabled) {
         draft.emit(Event::GroupPut(Group { disabled, version: row.version + 1, modified_ms: draft.now_ms(), ..row }));

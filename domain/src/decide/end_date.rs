@@ -78,7 +78,9 @@ pub(super) fn put_local(draft: &mut Draft, id: Id, dates: &BTreeMap<Id, u64>) ->
     let before = draft.state.position();
     for (&user, &expires_ms) in dates {
         let user = draft.state.by_id::<User>(user).ok_or_else(|| not_found("user", user))?;
-        if group.role() != AdminRole::Unspecified && is_later(expires_ms, user.member_until_ms(group.number)) {
+        if (group.role() != AdminRole::Unspecified || draft.state.is_lead_group(&group))
+            && is_later(expires_ms, user.member_until_ms(group.number))
+        {
             leaver::need_maker(draft, "extend an administrator's role")?;
         }
         put_membership(draft, user, &group, expires_ms);

@@ -46,10 +46,14 @@ pub struct Beyond {
     pub disabled: Vec<Id>,
     /// Users and devices that an administrator disabled.
     pub barred: Vec<Disabled>,
+    /// Groups and applications that an administrator disabled.
+    pub disabled_objects: Vec<Id>,
     /// Local users whose passkey or password was reset.
     pub reset: Vec<Id>,
     /// Groups, each with the users who left it.
     pub left: Vec<(Id, Vec<Id>)>,
+    /// End dates that were set, changed or removed.
+    pub end_dates: Vec<crate::end_date::Saved>,
     /// Certificates issued to identities that are not held, so that they need not enrol again.
     pub certificates: Vec<Certificate>,
     /// Descriptions of the changes that are not replayed, each with its position: see [`crate::audit::lost`].
@@ -77,6 +81,7 @@ pub(crate) fn begin_epoch(draft: &mut Draft, begin: &BeginEpoch) -> Result<(), R
     }
     draft.emit(Event::ClusterPut(row));
     void_tokens(draft);
+    super::delegation::remove_leads(draft);
     account::void_grants(draft);
     let earlier = secret::node_with(draft.state, &begin.sealing_key);
     forget_brokers(draft);
@@ -207,6 +212,10 @@ fn apply_beyond(draft: &mut Draft, beyond: &Beyond) {
             }
         }
     }
+    if draft.state.has_version_4() {
+        super::end_date::restore(draft, &beyond.end_dates);
+    }
+    super::disabling::repeat(draft, &beyond.disabled_objects);
     for certificate in &beyond.certificates {
         if draft.state.row::<Certificate>(certificate.serial.as_bytes()).is_none() {
             draft.emit(Event::CertificatePut(certificate.clone()));

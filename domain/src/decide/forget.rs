@@ -4,8 +4,9 @@ use crate::command::{Rejected, RowKey};
 use crate::limits::{ADDRESS_MS, REQUEST_MS, SEGMENT_HOLD_S_MAX};
 use crate::rows::{
     AccessRequest, Address, Certificate, CutSession, Device, DeviceFacts, EnrolKey, Enrolment, Idempotency, Login,
-    LoginCode, PortalToken, Readmission, Row, Secret,
+    LoginCode, PortalToken, Readmission, Row, Secret, Sighting,
 };
+use crate::spec::CLIENT;
 use crate::state::{State, Table};
 
 use super::Draft;
@@ -75,7 +76,15 @@ impl Ends for LoginCode {
 
 impl Ends for DeviceFacts {
     fn is_over(&self, state: &State, _: u64) -> bool {
-        state.by_id::<Device>(self.device).is_none_or(|device| device.revoked)
+        // The serial number of a stolen device is needed after its revocation. Sightings exist only from version 4.
+        let is_shown = || self.source == CLIENT && state.by_id::<Sighting>(self.device).is_some();
+        state.by_id::<Device>(self.device).is_none_or(|device| device.revoked && !is_shown())
+    }
+}
+
+impl Ends for Sighting {
+    fn is_over(&self, state: &State, _: u64) -> bool {
+        state.by_id::<Device>(self.device).is_none()
     }
 }
 
@@ -118,6 +127,7 @@ impl State {
         self.find_over::<Secret>(now_ms, &mut over);
         self.find_over::<DeviceFacts>(now_ms, &mut over);
         self.find_over::<AccessRequest>(now_ms, &mut over);
+        self.find_over::<Sighting>(now_ms, &mut over);
         self.find_over::<Address>(now_ms, &mut over);
         self.find_over::<CutSession>(now_ms, &mut over);
         self.find_over::<PortalToken>(now_ms, &mut over);
@@ -148,6 +158,7 @@ pub(super) fn forget(draft: &mut Draft, rows: &[RowKey]) -> Result<(), Rejected>
             Some(Table::Secret) => forget_row::<Secret>(draft, key),
             Some(Table::DeviceFacts) => forget_row::<DeviceFacts>(draft, key),
             Some(Table::AccessRequest) => forget_row::<AccessRequest>(draft, key),
+            Some(Table::Sighting) => forget_row::<Sighting>(draft, key),
             Some(Table::Address) => forget_row::<Address>(draft, key),
             Some(Table::CutSession) => forget_row::<CutSession>(draft, key),
             Some(Table::PortalToken) => forget_row::<PortalToken>(draft, key),

@@ -35,6 +35,8 @@ pub(super) fn create_in(draft: &mut Draft, directory: Id, fields: &GroupFields) 
         version: 1,
         role: AdminRole::Unspecified as i32,
         users: Vec::new(),
+        former_names: Vec::new(),
+        disabled: false,
         is_local: draft.actor.kind != ActorKind::Directory && draft.state.has_version_4(),
     }));
     draft.ids.push(id);
@@ -63,13 +65,14 @@ pub(super) fn change_in(draft: &mut Draft, directory: Id, change: &ChangeGroup) 
     check_external_id(change.external_id.as_deref().unwrap_or_default())?;
     let (mut added, removed) = members_after(draft, directory, group.number, change)?;
     if draft.departed_maker.is_some()
-        && group.role() != AdminRole::Unspecified
+        && (group.role() != AdminRole::Unspecified || draft.state.is_lead_group(&group))
         && !removed.is_empty()
         && draft.actor.kind == ActorKind::Directory
     {
         // Refusing the whole change would leave the role with those who are to lose it.
         added.clear();
     }
+    super::end_date::members_change(draft, &group, &mut added, &removed);
     let mut changed = Group {
         display_name: change.display_name.clone().unwrap_or_else(|| group.display_name.clone()),
         external_id: change.external_id.clone().unwrap_or_else(|| group.external_id.clone()),

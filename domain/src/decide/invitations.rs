@@ -44,6 +44,7 @@ fn add_all(draft: &mut Draft, directory: &Directory, new: &[AddUser]) -> Result<
     // After the groups, whose roles decide whether a link may be mailed.
     for (user, add) in users.iter().zip(new) {
         local::invite(draft, directory, user.id(), user.generation, &add.invite)?;
+        super::end_date::set_on_new(draft, user.id(), add.expires_ms)?;
     }
     if !members.is_empty() {
         revision::next(draft, "added imported users to their groups");
@@ -106,6 +107,7 @@ mod tests {
         let add = |name: &String| AddUser {
             user_name: name.clone(),
             display_name: String::new(),
+            expires_ms: 0,
             groups: groups.iter().map(|&group| group.to_owned()).collect(),
             invite: secret(name),
         };
@@ -116,7 +118,9 @@ mod tests {
     fn an_import_applies_whole_or_not_at_all_and_writes_each_group_once() {
         let mut replica = Replica::new();
         let names: Vec<String> = (0..100).map(|number| format!("user{number}")).collect();
-        let list = |name: &str, users| put(spec::Object::Group(spec::Group { name: name.to_owned(), users }));
+        let list = |name: &str, users| {
+            put(spec::Object::Group(spec::Group { name: name.to_owned(), users, ..Default::default() }))
+        };
         replica.done(replica.owner(), apply(vec![list("waiting", names.clone()), list("empty", Vec::new())]));
         assert_eq!(replica.refused(replica.owner(), import(&names, &["new", "x/y"])), RejectedCode::Invalid);
         let before = replica.state.position().seq;

@@ -97,6 +97,7 @@ fn gives_role(state: &State, envelope: &Envelope) -> bool {
     let before = envelope.before.as_deref().unwrap_or(&[]);
     match &envelope.event {
         Some(Event::TokenPut(_)) => before.is_empty(),
+        Some(Event::DelegationPut(new)) => super::delegation::may_empower(&decoded(before), new),
         Some(Event::EnrolKeyPut(key)) if before.is_empty() => {
             key.kind() == EnrolKind::Broker || key.target.is_some_and(|user| has_role(state, user))
         }
@@ -111,7 +112,7 @@ fn gives_role(state: &State, envelope: &Envelope) -> bool {
         Some(Event::MembersChanged(change)) if !change.added.is_empty() => change
             .group
             .and_then(|id| state.by_id::<Group>(id))
-            .is_some_and(|group| group.role() != AdminRole::Unspecified),
+            .is_some_and(|group| group.role() != AdminRole::Unspecified || state.is_lead_group(&group)),
         Some(Event::UserPut(user)) if user.is_enabled() => {
             // With another name or ID, somebody else signs in as this user.
             let old = decoded::<User>(before);

@@ -7,7 +7,7 @@ use crate::event::Event;
 use crate::id::Id;
 use crate::limits::CODE_DAYS_MAX;
 use crate::permission::Permission;
-use crate::rows::{Account, AdminRole, Directory, Invitation, User};
+use crate::rows::{Account, AdminRole, Directory, Invitation, MailStatus, User};
 use crate::state::{IndexKey, State};
 
 use super::{Draft, check_sha256, invalid, local_group, maker, not_found, user};
@@ -21,6 +21,7 @@ pub(super) fn add(draft: &mut Draft, add: &AddUser) -> Result<(), Rejected> {
     let user = user::insert(draft, directory.id(), &fields)?;
     local_group::regroup(draft, &user, &GroupChanges { add: add.groups.clone(), remove: Vec::new() })?;
     invite(draft, &directory, user.id(), user.generation, &add.invite)?;
+    super::end_date::set_on_new(draft, user.id(), add.expires_ms)?;
     draft.ids = vec![user.id()];
     Ok(())
 }
@@ -126,13 +127,18 @@ pub(super) fn invite(
         let name = &directory.name;
         return Err(conflict(format!("users of directory `{name}` sign in with SSO; only owners can be invited")));
     }
+    let row = draft.state.by_id::<User>(user).ok_or_else(|| not_found("user", user))?;
+    let is_mailed = invite.by_mail && !is_owner && draft.state.may_mail_invitation(&row);
     let invitation = Invitation {
+        mail: i32::from(if is_mailed { MailStatus::Unsent } else { MailStatus::NotMailed }),
+        queued_ms: if is_mailed { draft.now_ms() } else { 0 },
         secret_sha256: invite.secret_sha256.clone(),
         expires_ms: draft.now_ms() + invite.life_ms,
         maker: maker::actor(draft),
         generation: if draft.state.has_version_4() { generation } else { 0 },
     };
-    let account = Account { id: Some(user), is_owner, invitation: Some(invitation), ..Account::default() };
+    let invited_as = draft.state.invited_as(&row);
+    let account = Account { id: Some(user), is_owner, invited_as, invitation: Some(invitation), ..Account::default() };
     draft.emit(Event::AccountPut(account));
     Ok(())
 }

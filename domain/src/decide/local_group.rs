@@ -4,12 +4,13 @@
 //! belongs to the local directory, and only it can have a role, so that neither a rollback nor another directory decides who
 //! is an administrator. A group moves from one to the other when it has to, and keeps its ID.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use super::local::{self, conflict};
 use super::rollback::Rollback;
 use super::{Draft, check_name, group, invalid, not_found, revision, user_list};
 use crate::command::{ChangeGroup, GroupChanges, GroupFields, GroupMembers};
+use crate::end_date::{has_passed, is_later};
 use crate::limits::{GROUP_CHANGES_MAX, LISTED_USERS_MAX};
 use crate::rows::{AdminRole, Group, Reference, User};
 use crate::state::{IndexKey, Unnamed};
@@ -65,17 +66,28 @@ pub(super) fn put(draft: &mut Draft, old: Group, new: &spec::Group) -> Result<()
     let directory = local::directory(draft).id();
     let local_user =
         |name: &String| draft.state.user_named(name).ok().filter(|user| user.directory == old.directory)?.id;
-    let Some(ids) = new.users.iter().map(local_user).collect() else {
+    let Some(ids) = new.users.iter().map(local_user).collect::<Option<Vec<crate::Id>>>() else {
         let name = into_list(draft, old)?.display_name;
         return user_list::put(draft, &spec::Group { name, ..new.clone() }, None);
     };
     draft.need_role(old.role(), || format!("changing the members of `{}`", old.display_name))?;
     draft.ids.push(old.id());
+    let written = super::end_date::of_members(new)?;
+    let mut dates = BTreeMap::new();
+    for (id, name) in ids.into_iter().zip(&new.users) {
+        // A user may be listed under two spellings.
+        let date = dates.entry(id).or_insert(0);
+        if is_later(*date, written[name.as_str()]) {
+            *date = written[name.as_str()];
+        }
+    }
+    let ids = dates.iter().filter(|(_, date)| !has_passed(**date, draft.now_ms())).map(|(id, _)| *id).collect();
     group::change_in(
         draft,
         directory,
         &ChangeGroup { id: old.id(), members: Some(GroupMembers { ids }), ..Default::default() },
-    )
+    )?;
+    super::end_date::put_local(draft, old.id(), &dates)
 }
 
 /// Returns to a list whose name a local group has now.
@@ -118,7 +130,8 @@ fn into_list(draft: &mut Draft, group: Group) -> Result<Group, Rejected> {
     }
     check_has_no_twin(draft.state, &group)?;
     check_name(&group.display_name)?;
-    let users = draft.state.members_of(&group).iter().map(listed).collect();
+    let dated = |user: &User| Reference { expires_ms: user.member_until_ms(group.number), ..listed(user) };
+    let users = draft.state.members_of(&group).iter().map(dated).collect();
     let list = Group { directory: None, is_local: false, users, ..group };
     draft.emit(Event::GroupPut(list.clone()));
     Ok(list)
@@ -139,6 +152,9 @@ fn set_member(draft: &mut Draft, group: Group, user: &User, joins: bool) -> Resu
         return Ok(());
     }
     let mut list = if group.directory.is_some() { into_list(draft, group)? } else { group };
+    if joins {
+        list.users.retain(|listed| listed.id != user.id || !has_passed(listed.expires_ms, draft.now_ms()));
+    }
     if list.users.iter().any(|listed| listed.id == user.id) == joins {
         return Ok(());
     }
@@ -185,7 +201,7 @@ fn create(draft: &mut Draft, written: &str, user: &User) -> Result<(), Rejected>
         return group::create_in(draft, local.id(), &fields);
     }
     check_name(name)?;
-    let list = spec::Group { name: name.to_owned(), users: vec![user.user_name.clone()] };
+    let list = spec::Group { name: name.to_owned(), users: vec![user.user_name.clone()], ..Default::default() };
     user_list::put(draft, &list, Some(vec![listed(user)]))?;
     revision::next(draft, &format!("changed the groups of `{}`", user.user_name));
     Ok(())

@@ -44,7 +44,7 @@ pub(super) fn log_in(draft: &mut Draft, login: &LogIn) -> Result<(), Rejected> {
             None => create_user(draft, login, settings)?,
         },
     };
-    if !user.is_enabled() {
+    if !user.is_enabled() || crate::end_date::has_passed(user.expires_ms, draft.now_ms()) {
         return Err(denied(format!("the user `{}` is disabled", user.user_name)));
     }
     enrol::not_held(draft, user.id(), user.vouched_epoch)?;
@@ -306,13 +306,17 @@ pub(super) fn answer_code(draft: &mut Draft, given: &AnswerLoginCode) -> Result<
 
 pub(super) fn set_group_role(draft: &mut Draft, set: &SetGroupRole) -> Result<(), Rejected> {
     draft.need(Permission::Own)?;
-    let role = AdminRole::try_from(set.role).map_err(|_| invalid("unknown role"))?;
+    let role = AdminRole::try_from(set.role).ok().filter(|role| *role != AdminRole::Lead);
+    let role = role.ok_or_else(|| invalid("unknown role"))?;
     if role == AdminRole::Owner {
         return Err(invalid(
             "the role `owner` cannot be given to a group: anyone who controls the directory would own the cluster",
         ));
     }
     let mut group = draft.state.by_id::<Group>(set.group).ok_or_else(|| not_found("group", set.group))?;
+    if group.disabled && role != AdminRole::Unspecified {
+        return Err(invalid("a disabled group cannot have a role: enable it first"));
+    }
     if group.directory.is_none() && draft.state.has_version_4() {
         if role == AdminRole::Unspecified {
             return Ok(());

@@ -19,7 +19,7 @@ pub(super) fn mark(draft: &mut Draft, change: &Apply, deleted: &[Key]) -> Result
     Ok(())
 }
 
-fn set(draft: &mut Draft, object: &Key, by: &str) {
+pub(super) fn set(draft: &mut Draft, object: &Key, by: &str) {
     if draft.state.managed_by(object).unwrap_or_default() == by {
         return;
     }

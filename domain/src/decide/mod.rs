@@ -19,10 +19,13 @@ mod channel;
 mod checkpoint;
 mod claims;
 mod cluster;
+mod delegation;
 mod delete;
 #[cfg(test)]
 mod delete_tests;
 mod directory;
+mod disabling;
+mod end_date;
 mod enrol;
 #[cfg(test)]
 mod enrol_tests;
@@ -30,11 +33,14 @@ mod ephemeral;
 mod epoch;
 mod forget;
 mod group;
+mod invitation_mail;
 mod invitations;
 mod join_rule;
 #[cfg(test)]
 mod join_tests;
 mod leaver;
+#[cfg(test)]
+mod lifecycle_tests;
 mod lifetime;
 mod local;
 mod local_group;
@@ -59,6 +65,7 @@ mod reference;
 mod remember;
 #[cfg(test)]
 mod remember_tests;
+mod rename;
 #[cfg(test)]
 mod rescue_tests;
 #[cfg(test)]
@@ -73,6 +80,7 @@ mod role_tests;
 mod rollback;
 mod secret;
 mod session;
+mod sighting;
 mod sign_out;
 mod site;
 #[cfg(test)]
@@ -125,6 +133,8 @@ pub(crate) struct Draft<'a> {
     limits: OnceCell<rows::Cluster>,
     /// Set if the actor is a token, and the administrator who created it has left.
     departed_maker: Option<rows::Maker>,
+    /// Set while a lead changes the configuration.
+    scope: Option<crate::scope::Scope>,
 }
 
 /// What to restore if the command is rejected.
@@ -153,7 +163,18 @@ impl<'a> Draft<'a> {
             counters: state.meta.counters(),
         };
         let (ids, limits) = (Vec::new(), OnceCell::new());
-        Self { time_ms: state.meta.time_ms, state, ids, proposer, actor, changes, begun, limits, departed_maker: None }
+        Self {
+            time_ms: state.meta.time_ms,
+            state,
+            ids,
+            proposer,
+            actor,
+            changes,
+            begun,
+            limits,
+            departed_maker: None,
+            scope: None,
+        }
     }
 
     /// Rolls back everything that the command changed, except that cluster time has advanced.
@@ -334,6 +355,7 @@ impl<'a> Draft<'a> {
             Event::AgentPut(row) => self.put(row),
             Event::EnforcementPut(row) => self.put(row),
             Event::OrganisationPut(row) => self.put(row),
+            Event::DelegationPut(row) => self.put(row),
             Event::PortalGroupPut(row) => self.put(row),
             Event::WebApplicationPut(row) => self.put(row),
             Event::PortalPut(row) => self.put(row),
@@ -616,6 +638,8 @@ fn dispatch(draft: &mut Draft, body: &Body) -> Result<(), Rejected> {
         Body::LogIn(log_in) => login::log_in(draft, log_in),
         Body::LogOut(log_out) => login::log_out(draft, log_out),
         Body::SignOutUser(sign_out) => sign_out::everywhere(draft, sign_out.user),
+        Body::SetEndDate(set) => end_date::set(draft, set),
+        Body::Expire(expire) => end_date::expire(draft, expire.id),
         Body::AdoptMade(adopt) => maker::adopt_made(draft, adopt.maker),
         Body::ConfirmLogins(confirm) => login::confirm(draft, confirm),
         Body::AskLoginCode(ask) => login::ask_code(draft, ask),
@@ -628,9 +652,11 @@ fn dispatch(draft: &mut Draft, body: &Body) -> Result<(), Rejected> {
         Body::ChangeUser(change) => local::change(draft, change),
         Body::AcceptInvitation(accept) => account::accept(draft, accept),
         Body::RecordAlerts(alerts) => alert::record(draft, alerts),
+        Body::RecordSightings(seen) => sighting::record(draft, seen),
         Body::CutSessions(cut) => session::cut(draft, cut),
         Body::ChangePasskeys(change) => passkey::change(draft, change),
         Body::UseAccount(used) => account::record_use(draft, used),
+        Body::RecordMail(mail) => invitation_mail::record(draft, mail),
         Body::OrderCertificate(order) => web_certificate::order(draft, order),
         Body::ReportFacts(report) => posture::report(draft, report),
         Body::RequestAccess(ask) => approval::request(draft, ask),

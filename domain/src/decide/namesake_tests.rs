@@ -17,7 +17,7 @@ fn twins(version: u32, policies: &[&str]) -> Replica {
     let segment = vec![testing::segment("crm", "crm.test", "443")];
     replica
         .done(replica.owner(), apply([testing::group_objects(), segment, objects(&policies.join("\n---\n"))].concat()));
-    let invite = Invite { secret_sha256: vec![1; 32], life_ms: 1_000, is_owner: None };
+    let invite = Invite { secret_sha256: vec![1; 32], life_ms: 1_000, is_owner: None, by_mail: false };
     let carl = AddUser { user_name: "carl".into(), groups: vec!["temps".into()], invite, ..Default::default() };
     replica.done(replica.owner(), Body::AddUser(carl));
     let pushed = GroupFields { display_name: "temps".into(), members: vec![replica.user("pia")], ..Default::default() };

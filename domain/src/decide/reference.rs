@@ -26,6 +26,7 @@ pub(super) fn put_policy(
     policy: &spec::Policy,
     compiled: Option<&CompiledPolicy>,
     restored: Option<Vec<Reference>>,
+    scope: Option<Id>,
 ) -> Result<(), Rejected> {
     let name = &policy.name;
     let compiled = compiled.ok_or_else(|| invalid(format!("policy `{name}` was not compiled")))?;
@@ -49,6 +50,13 @@ pub(super) fn put_policy(
     for (at, (PolicyReference { kind, name: written }, before)) in
         compiled.references.iter().zip(before.clone()).enumerate()
     {
+        // In a rollback, a name means the object that had it then.
+        if let Some(then) =
+            before.filter(|it| restored.is_some() && super::rename::is_renamed(draft.state, it, written))
+        {
+            references.push(Reference { name: written.clone(), ..then.clone() });
+            continue;
+        }
         let reference = match draft.state.version() {
             ..WAITING_SINCE => resolve(draft.state, kind, written).map(|id| bound(kind, written, id)),
             _ => refer(draft.state, before, kind, written, || excludes(&compiled.template, at)),
@@ -62,6 +70,14 @@ pub(super) fn put_policy(
             })
         })?);
     }
+    let expires_ms = super::end_date::of_policy(policy)?;
+    // The local directory is created for its first user.
+    let mut directories = policy.allow.iter().chain(&policy.deny).flat_map(|rule| &rule.directories);
+    if let Some(unknown) =
+        directories.find(|it| *it != "local" && draft.state.find::<Directory>(IndexKey::name(it)).is_none())
+    {
+        return Err(super::not_found("directory", unknown));
+    }
     let mode = if policy.simulate { rows::PolicyMode::Simulate } else { rows::PolicyMode::Enforce };
     let mut row = Policy {
         id: Some(old.as_ref().map_or(draft.next_id(), Policy::id)),
@@ -73,6 +89,9 @@ pub(super) fn put_policy(
         allow: policy.allow.clone(),
         deny: policy.deny.clone(),
         tests: policy.tests.clone(),
+        expires_ms,
+        expired: crate::end_date::has_passed(expires_ms, draft.now_ms()),
+        scope,
     };
     if draft.state.has_version_4() {
         // These differ from `before` in a rollback.
@@ -179,6 +198,7 @@ fn is_same(state: &State, old: &Policy, new: &Policy) -> bool {
     let is_short = |policy: &Policy| policy.allow.is_some() || policy.deny.is_some();
     is_short(old) == is_short(new)
         && old.tests == new.tests
+        && old.expires_ms == new.expires_ms
         && (old.mode, &old.template, old.references.len()) == (new.mode, &new.template, new.references.len())
         && old.references.iter().zip(&new.references).all(same_object)
         && (old.source == new.source || without_names(&old.source) == without_names(&new.source))

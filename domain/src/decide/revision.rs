@@ -52,10 +52,26 @@ fn replaced(draft: &mut Draft) -> Vec<Replaced> {
             continue;
         }
         let after = draft.state.stored(table, &change.key);
-        let Some((id, name)) = before.as_ref().or(after).and_then(|row| named(table, row)) else { continue };
+        let versions = before.as_ref().zip(after);
+        let transition = versions.and_then(|(before, after)| rows::Transition::between(table, before, after));
+        // Of a local group, only these changes are kept.
+        let local_group = || {
+            let row = decoded::<rows::Group>(before.as_ref().filter(|_| transition.is_some())?);
+            Some((row.id(), row.display_name))
+        };
+        let Some((id, name)) = before.as_ref().or(after).and_then(|row| named(table, row)).or_else(local_group) else {
+            continue;
+        };
         if before.as_ref() != after {
             let row = before.as_ref().map(|row| row.to_vec()).unwrap_or_default();
-            replaced.push(Replaced { table: table as u32, id: Some(id), name, row, deleted: after.is_none() });
+            replaced.push(Replaced {
+                table: table as u32,
+                id: Some(id),
+                name,
+                row,
+                deleted: after.is_none(),
+                transition,
+            });
         }
     }
     draft.mark_revision();
@@ -80,6 +96,7 @@ fn named(table: Table, row: &[u8]) -> Option<(Id, String)> {
         Table::Receiver => named!(rows::Receiver, name),
         Table::Channel => named!(rows::Channel, spec.name),
         Table::Directory => named!(rows::Directory, name),
+        Table::Delegation => named!(rows::Delegation, name),
         Table::Site => named!(rows::Site, name),
         Table::Placement => named!(rows::Placement, name),
         Table::Software => named!(rows::Software, spec.name),

@@ -10,7 +10,7 @@ use crate::command::{Rejected, RewindTime};
 use crate::event::{Event, TimeSet};
 use crate::rows::{
     AccessRequest, Account, Availability, Broker, Certificate, DeviceFacts, Enforcement, EnrolKey, Ephemeral, Login,
-    LoginCode, Portal, PortalToken, Readmission, Row, SecretKey, Token, WebCertificate,
+    LoginCode, Portal, PortalToken, Readmission, Row, SecretKey, Sighting, Token, WebCertificate,
 };
 
 /// The time step of authenticator codes (RFC 6238).
@@ -64,6 +64,7 @@ pub(super) fn rewind(draft: &mut Draft, rewind: &RewindTime) -> Result<(), Rejec
             shift(&mut challenge.until_ms);
         }
     });
+    update(draft, |row: &mut Sighting| clamp(&mut row.at_ms));
     update(draft, |row: &mut Readmission| clamp(&mut row.asked_ms));
     update(draft, |row: &mut Availability| clamp(&mut row.since_ms));
     // A web certificate is ordered again for as long as it is older than the newest key.
@@ -74,6 +75,7 @@ pub(super) fn rewind(draft: &mut Draft, rewind: &RewindTime) -> Result<(), Rejec
     });
     draft.set_time(to_ms);
     draft.emit(Event::TimeSet(TimeSet { from_ms, to_ms }));
+    super::end_date::rewind(draft, from_ms);
     Ok(())
 }
 

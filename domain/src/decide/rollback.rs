@@ -11,7 +11,7 @@ use crate::state::{IndexKey, State, Table, decoded};
 
 /// The revision that a transaction returns to.
 pub(super) struct Rollback {
-    then: State,
+    pub then: State,
     later: Vec<Revision>,
 }
 
@@ -22,6 +22,11 @@ impl Rollback {
             Rejected::new(RejectedCode::NotFound, format!("revision {number} is not in the retained history"))
         })?;
         Ok(Self { then, later: state.rows::<Revision>().filter(|revision| revision.number > number).collect() })
+    }
+
+    /// The state with the configuration of that revision.
+    pub fn state(&self) -> &State {
+        &self.then
     }
 
     /// The references of a policy; none if it did not exist then.

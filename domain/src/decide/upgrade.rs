@@ -16,6 +16,7 @@ pub(super) fn raise(draft: &mut Draft, cluster: Cluster, version: u32) {
         record_origins(draft);
         cover_namesakes(draft);
         bind_invitations(draft);
+        super::invitation_mail::pin_names(draft);
         end_tokens_without_provider(draft);
         lifetime::shorten_logins(draft);
     }

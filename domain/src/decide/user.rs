@@ -48,6 +48,9 @@ pub(super) fn insert_unbound(draft: &mut Draft, directory: Id, fields: &UserFiel
         disabled: false,
         disabled_by: 0,
         sign_outs: 0,
+        expires_ms: 0,
+        expired: false,
+        membership_ends: Vec::new(),
     };
     bar::inherit(draft.state, &mut user);
     draft.emit(Event::UserPut(user.clone()));

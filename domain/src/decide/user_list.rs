@@ -85,6 +85,7 @@ fn listed(draft: &Draft, group: &spec::Group, old: &[Reference]) -> Result<Vec<R
     let written: Vec<PolicyReference> =
         group.users.iter().map(|name| PolicyReference { kind: "User".to_owned(), name: name.clone() }).collect();
     let before = reference::matched(draft.state, old, &written);
+    let dates = super::end_date::of_members(group)?;
     let (mut users, mut seen) = (Vec::new(), BTreeSet::new());
     for (PolicyReference { kind, name }, before) in written.iter().zip(before) {
         let user = reference::refer(draft.state, before, kind, name, || false).map_err(|error| {
@@ -97,7 +98,9 @@ fn listed(draft: &Draft, group: &spec::Group, old: &[Reference]) -> Result<Vec<R
             })
         })?;
         if seen.insert(user.id.map_or_else(|| Err(name.to_lowercase()), Ok)) {
-            users.push(user);
+            users.push(Reference { expires_ms: dates[name.as_str()], ..user });
+        } else if dates[name.as_str()] != 0 {
+            return Err(invalid(format!("group `{}`: `{name}` has an end date, and is listed twice", group.name)));
         }
     }
     Ok(users)
@@ -105,8 +108,14 @@ fn listed(draft: &Draft, group: &spec::Group, old: &[Reference]) -> Result<Vec<R
 
 /// Makes the members of a group those of its list.
 fn update_members(draft: &mut Draft, group: &Group) {
-    let number = |user: &Reference| draft.state.by_id::<User>(user.id?).map(|user| user.number);
-    let will: BTreeSet<u32> = group.users.iter().filter_map(number).collect();
+    let mut will = BTreeSet::new();
+    for listed in &group.users {
+        let Some(user) = listed.id.and_then(|id| draft.state.by_id::<User>(id)) else { continue };
+        if !crate::end_date::has_passed(listed.expires_ms, draft.now_ms()) {
+            will.insert(user.number);
+        }
+        super::end_date::put_membership(draft, user, group, listed.expires_ms);
+    }
     let is: BTreeSet<u32> =
         draft.state.rows_under::<Members>(&group.number.to_be_bytes()).flat_map(|chunk| chunk.users).collect();
     let (added, removed): (Vec<u32>, Vec<u32>) =
@@ -186,7 +195,7 @@ mod tests {
 
     fn group(name: &str, users: &[&str]) -> Body {
         let users = users.iter().map(|&user| user.to_owned()).collect();
-        let group = spec::Object::Group(spec::Group { name: name.to_owned(), users });
+        let group = spec::Object::Group(spec::Group { name: name.to_owned(), users, ..Default::default() });
         apply(vec![crate::command::ApplyPut::new(group, None)])
     }
 

@@ -20,7 +20,7 @@ use crate::spec::{Kind, Object};
 pub use places::{known_region, known_region_names};
 
 /// Every kind that `kind:` accepts.
-pub const KINDS: [Kind; 18] = [
+pub const KINDS: [Kind; 19] = [
     Kind::Region,
     Kind::Zone,
     Kind::ConnectorGroup,
@@ -39,6 +39,7 @@ pub const KINDS: [Kind; 18] = [
     Kind::JoinRule,
     Kind::Channel,
     Kind::Organisation,
+    Kind::Delegation,
 ];
 
 /// What has its own `list` command, and is sometimes mistaken for a kind.
@@ -158,6 +159,7 @@ impl Document<'_> {
             Kind::Site => Object::Site(self.fields(kind, kind_line, fields)?),
             Kind::Workload => Object::Workload(self.fields(kind, kind_line, fields)?),
             Kind::Software => Object::Software(Box::new(self.fields(kind, kind_line, fields)?)),
+            Kind::Delegation => Object::Delegation(self.fields(kind, kind_line, fields)?),
             Kind::Channel => Object::Channel(Box::new(self.fields(kind, kind_line, fields)?)),
             Kind::JoinRule => Object::JoinRule(Box::new(self.fields(kind, kind_line, fields)?)),
             Kind::Organisation => Object::Organisation(self.fields(kind, kind_line, fields)?),
@@ -271,6 +273,7 @@ pub fn yaml(object: &Object) -> Result<String, serde_yaml_ng::Error> {
         Object::Site(object) => serde_yaml_ng::to_value(object),
         Object::Workload(object) => serde_yaml_ng::to_value(object),
         Object::Software(object) => serde_yaml_ng::to_value(object),
+        Object::Delegation(object) => serde_yaml_ng::to_value(object),
         Object::Channel(object) => serde_yaml_ng::to_value(object),
         Object::JoinRule(object) => serde_yaml_ng::to_value(object),
         Object::Organisation(object) => serde_yaml_ng::to_value(object),
@@ -290,7 +293,8 @@ fn is_default(name: &str, value: &Value) -> bool {
     match value {
         // `connector_groups` has no default: a segment without any must say so.
         Value::Sequence(items) => items.is_empty() && name != "connector_groups",
-        Value::Bool(set) => !set,
+        // Only an explicit `disabled: false` enables an object.
+        Value::Bool(set) => !set && name != "disabled",
         Value::Number(number) => name.ends_with("_timeout_s") && number.as_u64() == Some(0),
         Value::String(text) => text.is_empty(),
         _ => false,

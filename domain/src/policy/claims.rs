@@ -63,7 +63,8 @@ fn pushed_names(attributes: &Value) -> impl Iterator<Item = &String> {
 /// The names of a user's groups, for applications: those in the state and, if the directory pushes none, those that the
 /// provider named at the login. `None` if those are unknown.
 pub fn group_names(state: &State, user: &User, login: Option<&Login>) -> Option<Vec<String>> {
-    let mut names: Vec<String> = state.groups_of(user).map(|group| group.display_name).collect();
+    let mut names: Vec<String> =
+        state.groups_of(user).filter(|group| !group.disabled).map(|group| group.display_name).collect();
     let directory = user.directory.unwrap_or_default();
     let provider = state.by_id::<Directory>(directory).and_then(|directory| directory.login);
     if state.first_pushed_group(directory).is_none() && provider.is_some_and(|it| it.claims.contains_key(GROUPS)) {

@@ -34,6 +34,8 @@ pub struct Entitlements<'a> {
     state: &'a State,
     segments: &'a SegmentIndex,
     endpoints: Vec<Endpoint>,
+    /// By the name of the policy.
+    end_dates: BTreeMap<String, u64>,
     /// At best and at worst.
     for_users: [PolicyIndex; 2],
     /// The same; a workload's claims differ from one instance to the next.
@@ -51,7 +53,9 @@ impl<'a> Entitlements<'a> {
             [true, false]
                 .map(|at_best| policies.with_only(relevant.iter().map(|it| settled(it, at_best, for_workloads))))
         });
-        Self { state, segments, endpoints, for_users, for_workloads }
+        let dated = relevant.iter().filter(|it| it.row.expires_ms != 0);
+        let end_dates = dated.map(|it| (it.row.name.clone(), it.row.expires_ms)).collect();
+        Self { state, segments, endpoints, end_dates, for_users, for_workloads }
     }
 
     /// Returns true if narrower segments took every host and port that was tried.
@@ -76,11 +80,23 @@ impl<'a> Entitlements<'a> {
 
     /// `None` if the principal cannot reach the segment. Of each login, only the claims count.
     pub fn of(&self, principal: Principal, logins: &[Context]) -> Option<Entitlement> {
+        self.at(principal, logins, self.state.time_ms())
+    }
+
+    /// The first end date at which the principal can no longer reach the segment.
+    pub fn end_ms(&self, principal: Principal, logins: &[Context], now: &Entitlement) -> Option<u64> {
+        let user = self.state.by_id::<crate::rows::User>(principal.id());
+        let permits = now.permits.iter().filter_map(|name| self.end_dates.get(name).copied());
+        let dates: BTreeSet<u64> = user.iter().flat_map(|user| user.end_dates(self.state)).chain(permits).collect();
+        dates.into_iter().find(|at_ms| self.at(principal, logins, *at_ms).is_none())
+    }
+
+    fn at(&self, principal: Principal, logins: &[Context], now_ms: u64) -> Option<Entitlement> {
         let indexes = if matches!(principal, Principal::Workload(_)) { &self.for_workloads } else { &self.for_users };
         let mut found =
             Entitlement { is_conditional: matches!(principal, Principal::Anonymous(_)), ..Default::default() };
         for (endpoint, login) in self.endpoints.iter().flat_map(|it| logins.iter().map(move |login| (it, login))) {
-            let context = Context { claims: login.claims.clone(), ..Context::default() };
+            let context = Context { claims: login.claims.clone(), now_ms, ..Context::default() };
             let mut request = Request { principal, endpoint: endpoint.clone(), context };
             let best = decide(self.state, self.segments, &indexes[0], &request);
             request

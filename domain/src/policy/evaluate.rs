@@ -70,6 +70,8 @@ pub enum Reason {
     NoSegment,
     /// An application matches the host, but none includes the port.
     WrongPort,
+    /// The application is disabled. Explanations report this as `no_permit`.
+    ApplicationDisabled,
     /// No allow rule applies.
     NoPermit,
     /// A deny rule applies.
@@ -110,6 +112,7 @@ impl Reason {
             Self::Allowed => "allowed",
             Self::NoSegment => "no_segment",
             Self::WrongPort => "wrong_port",
+            Self::ApplicationDisabled => "application_disabled",
             Self::NoPermit => "no_permit",
             Self::Forbidden { .. } => "forbidden",
             Self::PolicyError { .. } => "policy_error",
@@ -130,6 +133,7 @@ impl std::fmt::Display for Reason {
             Self::Allowed => f.write_str("a policy allows it"),
             Self::NoSegment => f.write_str("no application matches this host"),
             Self::WrongPort => f.write_str("no application for this host includes this port"),
+            Self::ApplicationDisabled => f.write_str("the application is disabled"),
             Self::NoPermit => f.write_str("no policy allows it"),
             Self::Forbidden { policy } => write!(f, "policy `{}` denies it", policy.name),
             Self::PolicyError { policy, message } => write!(f, "policy `{}` failed: {message}", policy.name),
@@ -225,7 +229,7 @@ impl Verdict {
     /// A denial, before anything is evaluated.
     pub(super) fn denial(segments: &SegmentIndex, policies: &PolicyIndex, request: &Request) -> Self {
         let Request { endpoint, context, .. } = request;
-        let matched = segments.matched(endpoint);
+        let mut matched = segments.matched(endpoint);
         let mut covering = Vec::new();
         if policies.is_cautious() {
             covering = segments.covering(endpoint, &endpoint.host, &matched);
@@ -234,6 +238,10 @@ impl Verdict {
             } else if context.unknown.contains(&Fact::Address) {
                 covering.extend(segments.covering_any_address(endpoint, &matched));
             }
+        }
+        // A wider application that is disabled counts only where it takes access away.
+        if !matched.is_empty() {
+            covering.extend(matched.extract_if(1.., |segment| segment.disabled));
         }
         Self {
             allowed: false,
@@ -259,10 +267,14 @@ fn prepare<'a>(
     request: &'a Request,
     verdict: &Verdict,
 ) -> Result<Asked<'a>, Reason> {
+    if verdict.matched.first().is_some_and(|segment| segment.disabled) {
+        return Err(Reason::ApplicationDisabled);
+    }
     if verdict.matched.is_empty() {
         let host_known = !segments.considered(&request.endpoint).is_empty();
         return Err(if host_known { Reason::WrongPort } else { Reason::NoSegment });
     }
+    super::delegated::check_address(request, &verdict.matched)?;
     Asked::new(subject, request, tags, verdict, policies.is_cautious())
 }
 
@@ -280,6 +292,9 @@ pub(super) struct Subject {
     /// Lists of users that had a deleted user of the same name. They count where a policy takes access away.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub former_groups: Vec<Id>,
+    /// IDs and names of the user's disabled groups. They are among `former_groups` instead of `groups`.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub disabled_groups: Vec<(Id, String)>,
     /// The attributes of a person, or the claims that a workload has joined with.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub tags: BTreeMap<String, Vec<String>>,
@@ -311,6 +326,7 @@ impl Subject {
             name,
             groups,
             former_groups: Vec::new(),
+            disabled_groups: Vec::new(),
             tags: BTreeMap::new(),
             directory: String::new(),
             until_ms: None,
@@ -326,10 +342,10 @@ impl Subject {
                 let former_groups = state.lists_of_namesakes(&user, &groups);
                 let barred =
                     (!user.is_enabled()).then_some(Reason::PrincipalInactive).or_else(|| held(id, user.vouched_epoch));
-                Some((
-                    Self { former_groups, directory, until_ms, ..subject("User", id, user.user_name, groups) },
-                    barred,
-                ))
+                let mut found =
+                    Self { former_groups, directory, until_ms, ..subject("User", id, user.user_name, groups) };
+                found.set_aside_disabled(state);
+                Some((found, barred))
             }
             Principal::Workload(id) => {
                 let workload: rows::Workload = state.by_id(id)?;
@@ -393,6 +409,7 @@ impl Subject {
             found.sort_by_key(|loaded| loaded.row.id());
             found.dedup_by_key(|loaded| loaded.row.id());
         }
+        found.retain(|loaded| super::delegated::is_in_scope(loaded, &verdict.matched));
         found
     }
 
@@ -431,6 +448,7 @@ pub(super) enum Outcome {
 }
 
 /// A request in Cedar's terms.
+#[derive(Clone)]
 pub(super) struct Asked<'a> {
     pub subject: Subject,
     /// One for each of [`Reads`], once a policy has needed it.
@@ -524,6 +542,17 @@ impl<'a> Asked<'a> {
         }
         verdict.deciding = deciding.iter().map(|loaded| loaded.policy_ref()).collect();
         verdict.reason = reason;
+        // Cedar can ask for the absence of a group in more ways than `cautious` recognises.
+        if verdict.allowed && !self.subject.disabled_groups.is_empty() {
+            let mut enabled = self.clone();
+            enabled.subject.enable_groups();
+            let mut other = Verdict { allowed: false, segment: None, ..verdict.clone() };
+            enabled.judge(policies, &mut other, &[]);
+            verdict.good_until_ms = verdict.good_until_ms.min(other.good_until_ms);
+            if !other.allowed {
+                *verdict = other;
+            }
+        }
         outcomes
     }
 
@@ -605,7 +634,10 @@ impl<'a> Asked<'a> {
         let name = ("name".to_owned(), RestrictedExpression::new_string(subject.name.clone()));
         let directory = (subject.kind == "User")
             .then(|| ("directory".to_owned(), RestrictedExpression::new_string(subject.directory.clone())));
-        let tags = subject.tags.iter().map(|(name, values)| (name.clone(), texts(values)));
+        let tags = subject
+            .tags
+            .iter()
+            .map(|(name, values)| (name.clone(), texts(values.iter().filter(|value| subject.can_grant(name, value)))));
         let mut entities = vec![
             Entity::new_with_tags(uid(subject.kind, subject.id), directory.into_iter().chain([name]), groups, tags)
                 .map_err(|error| failed(error.to_string()))?,

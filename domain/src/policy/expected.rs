@@ -56,7 +56,9 @@ pub fn check_denials(before: &State, after: &State, now_ms: u64) -> Checked {
 fn check_tests_of(state: &State, tested: impl Iterator<Item = rows::Policy>, now_ms: u64) -> Checked {
     let mut checked = Checked::default();
     let (mut indexes, talk) = (None, std::cell::LazyCell::new(|| TalkPolicies::new(state.rows())));
-    for policy in tested.filter(|policy| !policy.tests.is_empty()) {
+    for policy in
+        tested.filter(|policy| !policy.tests.is_empty() && !crate::end_date::has_passed(policy.expires_ms, now_ms))
+    {
         let (segments, policies) =
             indexes.get_or_insert_with(|| (SegmentIndex::build(state), PolicyIndex::build(state)));
         for expected in &policy.tests {
@@ -140,6 +142,14 @@ fn verdict(
     for (state, principal) in subjects(state, expected)? {
         let request = Request { principal, endpoint: endpoint.clone(), context: context.clone() };
         let verdict = decide(&state, segments, policies, &request);
+        let has_disabled_group = |user: rows::User| state.groups_of(&user).any(|group| group.disabled);
+        if expected.allowed
+            && !verdict.allowed
+            && (segments.matched(&endpoint).iter().any(|segment| segment.disabled)
+                || state.by_id(principal.id()).is_some_and(has_disabled_group))
+        {
+            return Err(Problem::Unclear("the application or one of the groups is disabled".into()));
+        }
         outcome = outcome.max((verdict.allowed, verdict.reason.to_string()));
     }
     Ok(outcome)

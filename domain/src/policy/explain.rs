@@ -147,7 +147,7 @@ pub struct Unmet {
 /// Explains the verdict of [`decide`] on the same request.
 pub fn explain(state: &State, segments: &SegmentIndex, policies: &PolicyIndex, request: &Request) -> Explanation {
     let verdict = decide(state, segments, policies, request);
-    let found = Subject::find(state, request.principal)
+    let found = Subject::find_at(state, request.principal, request.context.now_ms)
         .map(|(subject, _)| subject.with_tags(state, &request.context, Some(&policies.tags().attributes)));
     explained(state, segments, policies, request, found, verdict)
 }
@@ -192,6 +192,7 @@ pub(super) fn explained(
     if let Some(asked) = asked.filter(|_| !verdict.matched.is_empty() && verdict.reason != Reason::Stale) {
         let mut about = policies.about(&resource_scopes(&verdict.matched));
         about.extend(policies.about(&resource_scopes(&verdict.covering)).into_iter().filter(|loaded| loaded.forbids()));
+        about.retain(|loaded| super::delegated::is_in_scope(loaded, &verdict.matched));
         about.sort_by_key(|loaded| loaded.row.id());
         about.dedup_by_key(|loaded| loaded.row.id());
         explanation.policies_left_out = about.len().saturating_sub(EXPLAINED_POLICIES_MAX);
@@ -204,6 +205,17 @@ pub(super) fn explained(
     }
     explanation.posture = profile_traces(state, request, &traced);
     explanation.change = change(&explanation, found.as_ref(), &traced);
+    if let Some(user) = state.by_id::<rows::User>(request.principal.id())
+        && verdict.reason == Reason::PrincipalInactive
+        && crate::end_date::has_passed(user.expires_ms, request.context.now_ms)
+    {
+        explanation.message = format!("the user expired at {}", crate::end_date::text(user.expires_ms));
+        explanation.change = Some(format!("extend or remove the end date of `{}`", user.user_name));
+    }
+    if explanation.reason == Reason::ApplicationDisabled {
+        // Released programs cannot read the new code.
+        explanation.reason = Reason::NoPermit;
+    }
     explanation.policies = traced.into_iter().map(|traced| traced.trace).collect();
     explanation
 }
@@ -329,10 +341,15 @@ fn trace(state: &State, asked: &Asked<'_>, loaded: &Loaded, entities: &Entities,
     let outcome = asked.ask(loaded, entities);
     let unmet = match outcome {
         Outcome::Satisfied => Vec::new(),
+        _ if asked.has_expired(loaded) => Vec::new(),
         _ => unmet_parts(state, asked, loaded, entities).unwrap_or_default(),
     };
     let failure = |message: &String| Unmet { part: "policy".into(), text: String::new(), error: Some(message.clone()) };
     let first = match &outcome {
+        _ if asked.has_expired(loaded) => {
+            let text = format!("before its end date, {}", crate::end_date::text(loaded.row.expires_ms));
+            Some(Unmet { part: "when".into(), text, error: None })
+        }
         Outcome::Failed(message) => {
             let failed = unmet.iter().find(|(_, _, unmet)| unmet.error.is_some()).map(|(_, _, unmet)| unmet.clone());
             Some(failed.unwrap_or_else(|| failure(message)))
@@ -475,6 +492,10 @@ fn change(explanation: &Explanation, subject: Option<&Subject>, traced: &[Traced
     match &explanation.reason {
         Reason::Allowed | Reason::Stale | Reason::PrincipalUnknown | Reason::Unanswerable { .. } => None,
         Reason::NoSegment => Some(format!("add `{host}` to an application")),
+        Reason::ApplicationDisabled => {
+            let first = explanation.segments.iter().find(|segment| segment.fate == Fate::Matched)?;
+            Some(format!("enable application `{}`", first.name))
+        }
         Reason::WrongPort => {
             let first = explanation.segments.first()?;
             Some(format!("add {transport} port {port} to application `{}`", first.name))
@@ -541,6 +562,9 @@ fn permit_change(explanation: &Explanation, subject: &Subject, traced: &[Traced]
     };
     let into_group = one_short().find_map(|(_, of, named, _)| {
         let group = missing_group(of, named).filter(|group| subject.kind == "User" && !is_denied(group))?;
+        if subject.has_disabled_group(group) {
+            return Some(format!("enable group `{group}`"));
+        }
         Some(format!("add `{}` to group `{group}`", subject.name))
     });
     let enforce = || {

@@ -79,7 +79,9 @@ pub fn surely_reached(
         let request = Request { principal, endpoint: endpoint.clone(), context: context.clone() };
         let verdict = Verdict::denial(segments, policies, &request);
         let candidates = user.candidates(policies, &verdict);
-        verdict.matched.first().is_some_and(|segment| !segment.internet)
+        verdict.matched.first().is_some_and(|segment| !segment.internet && !segment.disabled)
+            && user.until_ms.is_none()
+            && candidates.iter().all(|loaded| loaded.row.expires_ms == 0)
             && candidates.iter().any(|loaded| !loaded.is_simulated())
             && candidates.iter().all(|loaded| loaded.body().is_ok_and(|body| body.is_unconditional))
     }

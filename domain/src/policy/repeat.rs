@@ -126,6 +126,10 @@ impl Inputs {
             let is_own = |group: &Group| group.directory.is_none() || group.directory == local;
             subject.groups.retain(|id| state.by_id::<Group>(*id).is_some_and(|group| !is_own(&group)));
             let user = state.by_id::<User>(subject.id);
+            // Records of earlier releases lack it.
+            if let Some(user) = &user {
+                subject.directory = super::evaluate::directory_name(state, user);
+            }
             let own = user.iter().flat_map(|user| state.groups_of(user)).filter(is_own);
             subject.groups.extend(own.map(|group| group.id()));
             let pushes = |directory: Id| Some(directory) != local && state.first_pushed_group(directory).is_some();
@@ -137,6 +141,7 @@ impl Inputs {
             }
             subject.former_groups =
                 user.map(|user| state.lists_of_namesakes(&user, &subject.groups)).unwrap_or_default();
+            subject.set_aside_disabled(state);
         }
         if let Some(device) = inputs.context.device.filter(|_| !profiles.is_empty()) {
             inputs.context.posture.retain(|name| !profiles.contains(name));

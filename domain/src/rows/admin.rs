@@ -23,6 +23,8 @@ pub enum AdminRole {
     Helpdesk = 5,
     /// Reports facts about devices, and nothing else.
     Reporter = 6,
+    /// Manages an application group. Only a delegation gives this role.
+    Lead = 7,
 }
 
 /// The administrator who made a token or an enrolment secret.

@@ -43,6 +43,15 @@ pub(crate) struct DirectoryStanding {
     pub(crate) generation: u64,
 }
 
+/// The name and kind of a [`Directory`], decoded without its provider's settings.
+#[derive(Clone, PartialEq, prost::Message)]
+pub(crate) struct DirectoryLabel {
+    #[prost(string, tag = "2")]
+    pub(crate) name: String,
+    #[prost(bool, tag = "7")]
+    pub(crate) is_local: bool,
+}
+
 by_id!(Directory, Table::Directory, |r| {
     let mut keys = vec![IndexKey::name(&r.name)];
     if !r.token_sha256.is_empty() {
@@ -105,6 +114,29 @@ pub struct User {
     /// How often `generation` was raised only to sign the user out everywhere.
     #[prost(uint64, tag = "17")]
     pub sign_outs: u64,
+    /// End date; 0 for none. Since version 4.
+    #[prost(uint64, tag = "40")]
+    pub expires_ms: u64,
+    /// The log has recorded that the end date has passed. Decisions use [`User::at`].
+    #[prost(bool, tag = "41")]
+    pub expired: bool,
+    /// End dates of memberships, including past ones.
+    #[prost(message, repeated, tag = "42")]
+    pub membership_ends: Vec<MembershipEnd>,
+}
+
+/// When a user leaves a group.
+#[derive(Clone, Copy, PartialEq, prost::Message)]
+pub struct MembershipEnd {
+    /// The group.
+    #[prost(message, required, tag = "1")]
+    pub group: Id,
+    /// Number of the group.
+    #[prost(uint32, tag = "2")]
+    pub number: u32,
+    /// End date.
+    #[prost(uint64, tag = "3")]
+    pub expires_ms: u64,
 }
 
 impl User {
@@ -113,9 +145,9 @@ impl User {
         self.id.unwrap_or_default()
     }
 
-    /// Returns true unless the directory or an administrator has disabled the user.
+    /// Returns true unless the directory or an administrator has disabled the user, or they have expired.
     pub fn is_enabled(&self) -> bool {
-        self.active && !self.disabled
+        self.active && !self.disabled && !self.expired
     }
 
     /// Like `generation`, without sign-outs: a restore ends every login anyway, and must not take one for a disabling.
@@ -144,7 +176,7 @@ impl Row for User {
 }
 
 /// A user whom an administrator had disabled when the directory deleted them. Whoever comes with the same name or
-/// `externalId` is disabled too.
+/// `externalId` is disabled too. An end date is passed on in the same way.
 #[derive(Clone, PartialEq, prost::Message)]
 pub struct Bar {
     /// ID that the user had.
@@ -162,6 +194,12 @@ pub struct Bar {
     /// As in [`User`].
     #[prost(enumeration = "AdminRole", tag = "5")]
     pub disabled_by: i32,
+    /// End date; 0 for none. Since version 4.
+    #[prost(uint64, tag = "6")]
+    pub expires_ms: u64,
+    /// The user was not disabled, so only the end date is passed on.
+    #[prost(bool, tag = "7")]
+    pub is_only_date: bool,
 }
 
 by_id!(Bar, Table::Bar, |r| {
@@ -200,6 +238,12 @@ pub struct Group {
     /// The administrator's role that its members have.
     #[prost(enumeration = "AdminRole", tag = "9")]
     pub role: i32,
+    /// Names that administrators have replaced, the latest first. Since version 4.
+    #[prost(string, repeated, tag = "20")]
+    pub former_names: Vec<String>,
+    /// It counts only where a policy takes access away. Since version 4.
+    #[prost(bool, tag = "21")]
+    pub disabled: bool,
     /// The users whom administrators have listed.
     #[prost(message, repeated, tag = "10")]
     pub users: Vec<Reference>,
@@ -222,6 +266,7 @@ by_id!(Group, Table::Group, |r| {
     let mut keys =
         vec![IndexKey::scoped(directory, &r.display_name), IndexKey::Number(r.number), IndexKey::Listed(directory)];
     keys.extend(r.is_pushed().then(|| IndexKey::Shared(Shared::Owner(directory), r.id())));
+    keys.extend(super::transition::disabled_keys(r.id(), r.disabled, &r.former_names));
     let awaited = r.users.iter().filter(|user| user.id.is_none());
     keys.extend(awaited.map(|user| IndexKey::Shared(Shared::awaited(&user.kind, user.awaited()), r.id())));
     let bound = r.users.iter().filter(|user| user.id.is_some());

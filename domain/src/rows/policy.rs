@@ -45,6 +45,15 @@ pub struct Policy {
     /// Expected verdicts.
     #[prost(message, repeated, tag = "9")]
     pub tests: Vec<Expected>,
+    /// End date; 0 for none. Since version 4.
+    #[prost(uint64, tag = "40")]
+    pub expires_ms: u64,
+    /// The log has recorded that the end date has passed.
+    #[prost(bool, tag = "41")]
+    pub expired: bool,
+    /// If a lead wrote it: the segment group outside which it never applies. Since version 4.
+    #[prost(message, optional, tag = "30")]
+    pub scope: Option<Id>,
 }
 by_id!(Policy, Table::Policy, |r| {
     let mut keys = vec![IndexKey::name(&r.name)];
@@ -85,6 +94,9 @@ pub struct Reference {
     /// The other users or groups that have had the name since it was written. They lose access too, but gain none.
     #[prost(message, repeated, tag = "7")]
     pub namesakes: Vec<Id>,
+    /// In a list of users: the end date of the membership; 0 for none. Since version 4.
+    #[prost(uint64, tag = "40")]
+    pub expires_ms: u64,
 }
 
 impl Reference {

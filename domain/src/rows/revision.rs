@@ -48,6 +48,9 @@ pub struct Replaced {
     /// True if the change deleted it.
     #[prost(bool, tag = "5")]
     pub deleted: bool,
+    /// Set if the change renamed, disabled or enabled it.
+    #[prost(message, optional, tag = "6")]
+    pub transition: Option<super::Transition>,
 }
 
 impl Row for Revision {

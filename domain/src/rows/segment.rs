@@ -108,6 +108,12 @@ pub struct Segment {
     /// Name of the join rule that publishes it; empty if an administrator wrote it.
     #[prost(string, tag = "17")]
     pub published_by: String,
+    /// If it is or was delegated: the networks that its names must resolve to. Since version 4.
+    #[prost(string, repeated, tag = "30")]
+    pub confined_to: Vec<String>,
+    /// Only a lead has disabled it, so a lead may enable it.
+    #[prost(bool, tag = "31")]
+    pub disabled_by_lead: bool,
 }
 by_id!(Segment, Table::Segment, |r| {
     let mut keys = vec![IndexKey::name(&r.name)];

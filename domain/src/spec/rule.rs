@@ -67,6 +67,10 @@ pub struct Rule {
     #[serde(default, skip_serializing_if = "is_default")]
     #[prost(bool, tag = "13")]
     pub anonymous: bool,
+    /// Names of directories: the rule applies to all their users.
+    #[serde(default, deserialize_with = "some", skip_serializing_if = "is_default")]
+    #[prost(string, repeated, tag = "40")]
+    pub directories: Vec<String>,
 }
 
 impl Rule {
@@ -254,6 +258,12 @@ pub(super) fn some<'de, D: Deserializer<'de>, T: Deserialize<'de>>(deserializer:
 fn duration<'de, D: Deserializer<'de>>(deserializer: D) -> Result<String, D::Error> {
     let text = Some(String::deserialize(deserializer)?).filter(|text| !text.is_empty());
     text.ok_or_else(|| D::Error::custom("the duration is empty: write one such as `12h`, or omit the field"))
+}
+
+/// Refuses an empty end date, such as a template leaves behind: the policy would never end.
+pub(super) fn date<'de, D: Deserializer<'de>>(deserializer: D) -> Result<String, D::Error> {
+    let text = Some(String::deserialize(deserializer)?).filter(|text| !text.is_empty());
+    text.ok_or_else(|| D::Error::custom("the end date is empty: write one such as `2030-03-31`, or omit the field"))
 }
 
 /// Refuses `false`, which would drop the condition instead of negating it.

@@ -60,7 +60,9 @@ impl State {
 
     /// Groups that a user is in; numbers of deleted groups are skipped.
     pub fn groups_of<'a>(&'a self, user: &'a User) -> impl Iterator<Item = Group> + 'a {
-        user.groups.iter().filter_map(|number| self.find::<Group>(IndexKey::Number(*number)))
+        let is_current =
+            move |number: &&u32| !crate::end_date::has_passed(user.member_until_ms(**number), self.time_ms());
+        user.groups.iter().filter(is_current).filter_map(|number| self.find::<Group>(IndexKey::Number(*number)))
     }
 
     /// Returns true if a user, device, workload or connector is held: the state was restored from an earlier one, and
@@ -82,6 +84,11 @@ impl State {
         let stored = self.stored(Table::Directory, self.index.get(&place)?.as_bytes())?;
         let standing = super::decoded::<DirectoryStanding>(stored);
         Some((standing.id?, standing.generation))
+    }
+
+    /// The name and kind of a directory.
+    pub(crate) fn directory_label(&self, directory: Id) -> Option<crate::rows::DirectoryLabel> {
+        self.stored(Table::Directory, &directory.key()).map(|row| super::decoded(row))
     }
 
     /// The generation of a directory's token.

@@ -164,6 +164,10 @@ tables! {
     OpenAlert = 55: rows::OpenAlert,
     /// The organisation.
     Organisation = 56: rows::Organisation,
+    /// Delegations.
+    Delegation = 57: rows::Delegation,
+    /// When devices were last connected.
+    Sighting = 58: rows::Sighting,
 }
 
 /// A secondary index key of a row.

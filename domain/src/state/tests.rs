@@ -383,11 +383,11 @@ fn objects(a: usize, b: usize, c: usize, flag: bool) -> Apply {
     let region = |name: &str| spec::Region { name: name.to_owned(), latitude: b as f64, longitude: c as f64 };
     let connector_group = spec::ConnectorGroup { name: group.clone(), region: "eu".into() };
     let object = match c % 8 {
-        7 => Object::Group(spec::Group { name: name.clone(), users: vec![NAMES[b].to_owned()] }),
+        7 => Object::Group(spec::Group { name: name.clone(), users: vec![NAMES[b].to_owned()], ..Default::default() }),
         0 => Object::Region(region(&name)),
         6 => Object::Policy(policy(a, b, flag)),
         1 => Object::Zone(spec::Zone { name: format!("z{a}.internal"), pass: false, search: false }),
-        2 => Object::SegmentGroup(spec::SegmentGroup { name: name.clone() }),
+        2 => Object::SegmentGroup(spec::SegmentGroup { name: name.clone(), ..Default::default() }),
         3 => Object::Segment(spec::Segment {
             name: name.clone(),
             hosts: vec![format!("h{b}.internal")],

@@ -115,7 +115,7 @@ impl Survey<'_> {
         let replaced: BTreeSet<Id> = enforced.map(|permit| permit.policy).collect();
         let group = |(name, users): &(String, BTreeSet<Id>)| {
             let names = users.iter().filter_map(|id| self.name_of(Principal::User(*id)));
-            spec::Group { name: name.clone(), users: names.collect() }
+            spec::Group { name: name.clone(), users: names.collect(), ..Default::default() }
         };
         let groups = plan.groups.iter().map(group).collect();
         let segment = |place| if let Place::New(segment) = place { Some(*segment) } else { None };
@@ -130,8 +130,11 @@ impl Survey<'_> {
         let mut conditions = BTreeMap::new();
         for row in rows.filter(|row| self.is_broad_permit(row.id())) {
             let is_wanted = keep.iter().any(|name| name.eq_ignore_ascii_case(&row.name));
+            let mut groups = row.references.iter().filter_map(|it| self.state.by_id::<rows::Group>(it.id?));
             let why = match &row.allow {
                 _ if is_wanted => "you chose to keep it",
+                _ if row.expires_ms != 0 => "it has an end date",
+                _ if groups.any(|it| !self.state.member_end_dates(&it).is_empty()) => "its members have end dates",
                 None if has_conditions(&row) => "its conditions are written in Cedar",
                 None if row.template.contains("\"egress\"") => "its actions are written in Cedar",
                 _ if self.is_entangled(row.id()) => "its application is nested in another that has `inclusive: true`",

@@ -22,6 +22,7 @@ const HOSTS: [&str; 3] = ["crm.test", "hr.test", "db.k8s.test"];
 pub enum Property {
     DeniedByName,
     DeniedByClaim,
+    RenamingAndDisablingGrantNothing,
     SessionsAreJudgedAgain,
     VoidCredentialsStayVoid,
     LifetimesHold,
@@ -81,6 +82,10 @@ impl Checks {
         std::mem::take(&mut self.found)
     }
 
+    pub fn allowed(&self) -> crate::lifecycle::Allowed {
+        self.sessions.keys().copied().collect()
+    }
+
     fn credentials(&mut self, state: &State, model: &Model) {
         let property = |end_ms| if end_ms == 0 { Property::VoidCredentialsStayVoid } else { Property::LifetimesHold };
         for it in model.credentials.iter().filter(|it| works(state, it)) {
@@ -128,6 +133,10 @@ impl Checks {
                 let request = Request { principal, endpoint, context: context.clone() };
                 let verdict = policy::decide(state, segments, &self.policies, &request);
                 requests.push((request.clone(), verdict.clone()));
+                let dated = state.by_id::<rows::User>(principal.id()).filter(|user| user.expires_ms != 0);
+                if verdict.allowed && dated.is_some_and(|user| verdict.good_until_ms > user.expires_ms) {
+                    self.found.push((Property::LifetimesHold, format!("{principal} outlasts their end date")));
+                }
                 if verdict.allowed {
                     sessions
                         .insert((id, host), Session { request, until_ms: verdict.good_until_ms.min(end_ms), verdict });

@@ -28,7 +28,7 @@ commands! {
     about_access:
         Tick SetTime SetLimit Forget Apply Publish
         CreateUser ReplaceUser DeleteUser CreateGroup ChangeGroup DeleteGroup SetGroupRole InviteUsers
-        AddUser ChangeUser AcceptInvitation Disable
+        AddUser ChangeUser AcceptInvitation Disable SetEndDate Expire
         CreateToken RevokeToken PutDirectory CreateEnrolKey RevokeEnrolKey Enrol Revoke DeleteRevoked RevokeMade
         LogIn LogOut LogOutBrowser CreatePortalToken RevokePortalToken Join Leave RemoveEnded
         ReportFacts RequestAccess AnswerAccess SignOutUser AdoptMade RaiseMinVersion;
@@ -37,6 +37,6 @@ commands! {
         Availability MoveCursors CompactJournal KeepJournal PutSealingKey AddSecretKey ShareSecretKey ResealSecrets
         RequestReadmission Readmit Retire
         CertificateIssued MoveConnector DeleteConnector AssignAddress ReportInventory SetMode ConfirmMode CutSessions
-        PutCheckpointKey ReportRollback RecordAlerts
+        PutCheckpointKey ReportRollback RecordAlerts RecordMail RecordSightings
         ConfirmLogins AskLoginCode AnswerLoginCode ChangePasskeys UseAccount OrderCertificate PublishSigningKey ShareChallenge;
 }

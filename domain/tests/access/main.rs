@@ -7,7 +7,9 @@
 mod cases;
 mod checks;
 mod commands;
+mod lifecycle;
 mod model;
+mod scopes;
 mod steps;
 mod world;
 

@@ -118,7 +118,9 @@ impl Model {
 
     /// Notes who has a denied name now, and voids the credentials of users who are disabled or deleted.
     pub fn observe(&mut self, before: &State, state: &State) {
-        let is_enabled = |state: &State, id| state.by_id::<User>(id).is_some_and(|user| user.active && !user.disabled);
+        let is_enabled = |state: &State, id| {
+            state.by_id::<User>(id).is_some_and(|user| user.active && !user.disabled && !user.expired)
+        };
         self.void(|it| it.user.is_some_and(|user| is_enabled(before, user) && !is_enabled(state, user)));
         let is_called = |written: &str, directory: Option<Id>, name: &str| {
             let qualified = format!("{}/{name}", directory_name(state, directory));
@@ -144,7 +146,8 @@ impl Model {
 
     /// A deny that names a user, who may have a claim from the provider.
     pub fn deny_of(&self, state: &State, user: &User, claim: Option<Name>) -> Option<Object> {
-        let groups = groups_of(state, user);
+        let mut groups = groups_of(state, user);
+        groups.retain(|group| !(1..=state.time_ms()).contains(&user.member_until_ms(group.number)));
         let is_pushing =
             state.rows::<Group>().any(|it| it.directory == user.directory && self.pushed.contains(&it.id()));
         let names = groups.iter().map(|group| group.display_name.as_str()).chain(claim.filter(|_| !is_pushing));

@@ -44,6 +44,8 @@ pub enum Step {
     Role(Name, AdminRole),
     Apply(Object),
     Delete(Kind, Name),
+    Rename(Kind, Name, Name),
+    DisableObject(Kind, Name, bool),
     /// By this many changes.
     Rollback(usize),
     Publish(bool),
@@ -66,6 +68,8 @@ pub enum Step {
     RevokeMade(usize),
     Adopt(usize),
     SignOut(Name),
+    /// Ends a user, or adds them to a group until then, in so many seconds; 0 for never.
+    EndDate(Name, Option<Name>, u32),
     /// The steps before this one are taken under the rules of the last release.
     Finalise,
     RevokeDevice(usize, bool),
@@ -177,6 +181,7 @@ fn one_of_each(random: &mut StdRng) -> Vec<Step> {
         Accept(number),
         Disable(user, !mostly),
         Disable(user, false),
+        EndDate(user, any!([None, Some(written_group)]), any!([300, 300, 0])),
         Role(written_group, any!([AdminRole::Admin, AdminRole::Admin, AdminRole::Unspecified])),
         Apply(Object::Deny(policy, Target::Group(written_group))),
         Apply(Object::Deny(policy, Target::GroupInList(written_group))),
@@ -190,6 +195,14 @@ fn one_of_each(random: &mut StdRng) -> Vec<Step> {
         Apply(Object::Segment(any!(["own", "db.k8s.test"]))),
         any!([Delete(Kind::Policy, policy), Delete(Kind::Group, bare_group), Delete(Kind::Segment, "own")]),
         Delete(Kind::Directory, directory),
+        Rename(Kind::Group, written_group, any!(["sales", "temps", "staff"])),
+        any!([
+            Rename(Kind::Segment, "own", "mine"),
+            Rename(Kind::Segment, "hr", "HR"),
+            Rename(Kind::SegmentGroup, "open", "all")
+        ]),
+        DisableObject(Kind::Group, written_group, mostly),
+        DisableObject(Kind::Segment, any!(["hr", "own"]), mostly),
         Rollback(number),
         Publish(mostly),
         SignIn(user, Place::Laptop, bare_group),

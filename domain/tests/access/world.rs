@@ -8,7 +8,7 @@ use selvedge_domain::credential::CredentialKind;
 use selvedge_domain::decide::VERSION;
 use selvedge_domain::limits::Limit;
 use selvedge_domain::rows::{self, ClaimValues, EnrolKind, Proof};
-use selvedge_domain::spec::{Key, Kind};
+use selvedge_domain::spec::{Edit, Key, Kind};
 use selvedge_domain::state::IndexKey;
 use selvedge_domain::testing::{self, NODE, Replica};
 use selvedge_domain::{Id, State, policy, sha256};
@@ -83,6 +83,7 @@ impl World {
         if before.meta() == self.state().meta() {
             return;
         }
+        let allowed = self.checks.allowed();
         self.model.observe(&before, &self.replica.state);
         let sender = known.iter().find(|it| it.actor.as_ref() == Some(&self.sender));
         let created = &self.model.credentials[known.len()..];
@@ -90,6 +91,12 @@ impl World {
             if self.state().version() == VERSION || property.holds_in_released_rules() {
                 self.violations.entry(property).or_insert_with(|| format!("after {step:?}, {message}"));
             }
+        }
+        if let Some(message) =
+            crate::lifecycle::violation(step, [&before, self.state()], [&allowed, &self.checks.allowed()])
+        {
+            let property = Property::RenamingAndDisablingGrantNothing;
+            self.violations.entry(property).or_insert_with(|| format!("after {step:?}, {message}"));
         }
     }
 
@@ -100,8 +107,12 @@ impl World {
         let bare = |name: Name| name.split_once('/').unwrap().1;
         let directory = |name: Name| name.split_once('/').unwrap().0;
         let secret_sha256 = self.secret.clone();
-        let invite =
-            |is_owner| Invite { secret_sha256: secret_sha256.clone(), life_ms: HOUR_MS, is_owner: Some(is_owner) };
+        let invite = |is_owner| Invite {
+            secret_sha256: secret_sha256.clone(),
+            life_ms: HOUR_MS,
+            is_owner: Some(is_owner),
+            by_mail: false,
+        };
         let change =
             |name: Name, change| Some(Body::ChangeUser(ChangeUser { user: user(name)?, change: Some(change) }));
         let rule = |name: &str| state.find::<rows::JoinRule>(IndexKey::name(name)).map(|rule| rule.id());
@@ -181,6 +192,13 @@ impl World {
             }
             Step::Apply(object) => self.apply(&[object], Vec::new(), None)?,
             Step::Delete(kind, name) => self.apply(&[], vec![(kind, name.to_owned())], None)?,
+            Step::Rename(kind, name, new) => {
+                self.admin(Body::Apply(Apply { edits: vec![Edit::rename(kind, name, new)], ..Default::default() }))?;
+            }
+            Step::DisableObject(kind, name, disabled) => {
+                let edits = vec![Edit::disable(kind, name, disabled)];
+                self.admin(Body::Apply(Apply { edits, ..Default::default() }))?;
+            }
             Step::Rollback(number) => {
                 let (revision, then) = self.revisions.iter().nth_back(number + 1)?.clone();
                 let deletes = self.model.objects.keys().filter(|key| !then.contains_key(key)).cloned().collect();
@@ -272,6 +290,17 @@ impl World {
                     it.responsible = responsible;
                 }
             }
+            Step::EndDate(name, group, seconds) => {
+                state.has_version_4().then_some(())?;
+                let expires_ms = if seconds == 0 { 0 } else { state.time_ms() + u64::from(seconds) * 1_000 };
+                let group = group.map(str::to_owned);
+                self.admin(Body::SetEndDate(SetEndDate {
+                    user: user(name)?,
+                    add: group.is_some(),
+                    group,
+                    expires_ms,
+                }))?;
+            }
             Step::SignOut(name) => {
                 self.admin(Body::SignOutUser(SignOutUser { user: user(name)? }))?;
                 self.model.void(|it| it.user == user(name));
@@ -320,6 +349,9 @@ impl World {
             Step::Wait(seconds) => {
                 self.replica.now_ms += u64::from(seconds) * 1_000;
                 self.broker(Body::Tick(()))?;
+                for id in selvedge_domain::end_date::Schedule::default().due(&state, self.replica.now_ms) {
+                    self.broker(Body::Expire(Expire { id }))?;
+                }
                 self.broker(Body::Forget(Forget { rows: state.over(state.time_ms()) }))?;
                 self.broker(Body::RemoveEnded(RemoveEnded { ids: state.ended_identities(state.time_ms()) }))?;
             }
@@ -511,7 +543,7 @@ fn portal_token(login: Option<Id>, secret_sha256: Vec<u8>) -> Body {
 }
 
 /// Compiling a policy takes longer than a step.
-fn compiled(yaml: String) -> Vec<ApplyPut> {
+pub fn compiled(yaml: String) -> Vec<ApplyPut> {
     static COMPILED: Mutex<BTreeMap<String, Vec<ApplyPut>>> = Mutex::new(BTreeMap::new());
     COMPILED.lock().unwrap().entry(yaml).or_insert_with_key(|yaml| testing::objects(yaml)).clone()
 }

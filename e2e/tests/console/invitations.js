@@ -32,6 +32,13 @@ run(async ({ page, origin, menu, go, field, check, outside, newPage }) => {
   await check('invite-mistake');
   await upload(Buffer.from(table, 'latin1'));
   await check('invite-preview');
+  // So few rows are saved before the page asks for their progress, so the first attempt is held back.
+  await page.route('**/invite/progress', (route) => route.fulfill({ json: { step: 'checking rows', done: 30, total: 60 } }));
+  await page.locator('form.fields').evaluate((form) => form.addEventListener('submit', (event) => event.preventDefault(), { once: true }));
+  await page.getByRole('button', { name: 'Invite 60 users' }).click();
+  await page.getByText('checking rows: 30 of 60').waitFor();
+  await check('invite-progress');
+  await page.locator('#progress').evaluate((place) => place.replaceChildren());
   await go('button', 'Invite 60 users');
   await go('link', 'See who has not accepted');
   await go('link', 'Next page');

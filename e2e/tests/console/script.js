@@ -61,4 +61,4 @@ async function run(steps, options = {}) {
   }
 }
 
-module.exports = { run };
+module.exports = { actionsOn, run };

@@ -31,7 +31,8 @@ run(async ({ page, origin, open, menu, go, field, check, outside, newPage }) => 
   await page.waitForEvent('load', PATIENT);
   const visitor = await newPage({});
   await visitor.goto(`${origin}/console/sign-in`);
-  await visitor.getByRole('link', { name: 'b3', exact: true }).waitFor();
+  await visitor.getByText('may lead to another broker').waitFor();
+  assert.equal(await visitor.getByRole('link', { name: 'b3', exact: true }).count(), 0);
   await check('why-no-quorum-sign-in', visitor);
   await outside('restore quorum');
   await page.getByRole('heading', { name: 'Needs attention', exact: true }).waitFor(PATIENT);

@@ -114,7 +114,6 @@ fn an_access_request_waits_for_a_dead_mail_server_and_reaches_each_owner_once() 
     server.restart();
     let mail = server.wait_for("zoe@test.example", "ann@test.example requests access");
     assert!(mail.body.contains("Reason: Zürich Bcc: x@") && mail.body.contains("/console/requests"), "{mail:?}");
-    deployment.wait_for_finding("mail to unknown@test.example was rejected: 550");
 
     deployment.ok(&["request", "approve", "ann@test.example", "--for", "1h"]);
     server.wait_for("ann@test.example", "approved your access");

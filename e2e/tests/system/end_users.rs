@@ -2,6 +2,8 @@
 
 use selvedge_e2e::{Deployment, binary, said, text, wait};
 
+use crate::mail_server::MailServer;
+
 const LOGO: &str = "<svg xmlns='http://www.w3.org/2000/svg' viewBox='0 0 2 2'><circle cx='1' cy='1' r='1'/></svg>";
 
 #[test]
@@ -40,6 +42,7 @@ fn an_invited_user_finds_their_applications_and_manages_passkeys_in_a_browser() 
     deployment.env.push(("SELVEDGE_BROKER_LOGIN_PUBLIC_URL".to_owned(), url));
     let token = deployment.start_first();
     deployment.go_on(&pin, &token);
+    let mail = MailServer::start();
     let script = deployment.browser_script("end_users.js", &[LOGO]);
     script.run(|request: &str| match request.strip_prefix("invite ") {
         Some(user) => {
@@ -49,8 +52,11 @@ fn an_invited_user_finds_their_applications_and_manages_passkeys_in_a_browser() 
         None => {
             deployment.apply_segments(&[("wiki", "wiki.internal", 80), ("payroll", "payroll.internal", 80)]);
             deployment.apply_lines("{kind: Policy, name: wiki, allow: {groups: [sales], segments: [wiki]}}");
-            deployment.client("laptop", "ann");
+            deployment.apply_lines(&mail.channel_yaml());
+            deployment.client("laptop", "ann@test.example");
             String::new()
         }
     });
+    mail.wait_for("ann@test.example", "\"Spare <key>\" was added");
+    mail.wait_for("ann@test.example", "\"First passkey\" was removed");
 }

@@ -185,6 +185,7 @@ fn an_export_of_intune_is_matched_by_the_serial_number_that_a_client_reports() {
     shop.deployment.keep("listener", on_machine(&machine, &client));
     let known = || shop.deployment.ok(&["device", "posture", DEVICE]);
     wait("the serial number", || exchange(address).is_err() && known().contains("serial: PF3ABC12"));
+    assert_eq!(shop.deployment.get("devices?find=pf3abc")["devices"][0]["serial"], "PF3ABC12");
 
     let token = shop.deployment.json(&["token", "create", "intune", "--role", "reporter", "--json"]);
     let token = format!("\u{feff}{}\r", token["token"].as_str().expect("a token"));

@@ -110,6 +110,12 @@ fn pages_without_a_quorum_say_so_and_link_to_the_other_brokers() {
         let page = pages.get(path);
         assert!(page.contains(&format!("href=\"https://{}{path}\"", deployment.brokers[2].web)), "{page}");
     }
+    let stranger = Pages { origin: pages.origin.clone(), cookie: "__Host-selvedge-console=wrong".to_owned() };
+    for path in ["/console/sign-in", "/login/code"] {
+        let page = stranger.get(path);
+        assert!(page.contains("This broker has no quorum"), "{page}");
+        assert!(!page.contains(&deployment.brokers[2].web.to_string()), "{page}");
+    }
     deployment.start_broker(1);
     wait("the notice to go", || !pages.get("/console/people").contains("no quorum"));
 }

@@ -182,7 +182,9 @@ fn internal_reason(record: &Value) -> &'static str {
         ("session.open" | "session.move" | "session.traffic", _) => "OPEN_OR_ACTIVE_CONNECTION",
         ("session.lost", _) | (_, "peer_gone") => "MT_CLOSED_TLS_CONN_GONE",
         ("session.denials", _) => "BRK_MT_SETUP_FAIL_TOO_MANY_FAILED_ATTEMPTS",
-        ("name.unknown", _) | (_, "no_segment" | "wrong_port") => "BRK_MT_SETUP_FAIL_APP_NOT_FOUND",
+        ("name.unknown", _) | (_, "no_segment" | "wrong_port" | "application_disabled") => {
+            "BRK_MT_SETUP_FAIL_APP_NOT_FOUND"
+        }
         (_, "no_permit") => "BRK_MT_SETUP_FAIL_NO_POLICY_FOUND",
         (_, "reauthenticate") => "BRK_MT_SETUP_FAIL_SAML_EXPIRED",
         (_, "principal_inactive") => "BRK_MT_SETUP_FAIL_SCIM_INACTIVE",

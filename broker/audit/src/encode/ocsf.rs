@@ -240,7 +240,9 @@ fn access(kind: &str, reason: &str) -> (Code<'static>, Code<'static>, Control) {
         }
         ("session.close", _) => (RESET, FAILURE, ALLOWED),
         ("session.denied", "unavailable") => (FAIL, FAILURE, ERROR),
-        ("session.denied", "no_permit" | "forbidden" | "reauthenticate") => (REFUSE, FAILURE, UNAUTHORIZED),
+        ("session.denied", "application_disabled" | "no_permit" | "forbidden" | "reauthenticate") => {
+            (REFUSE, FAILURE, UNAUTHORIZED)
+        }
         _ => (REFUSE, FAILURE, BLOCKED),
     }
 }

@@ -167,7 +167,8 @@ impl Tally {
             {
                 return;
             }
-            "user.disable" => "disabled",
+            "user.disable" | "user.expire" => "disabled",
+            "user.end_date" if user.is_some_and(|it| it.old.contains_key("expired")) => "enabled",
             "user.delete" => "deleted",
             "user.enable" => "enabled",
             _ if user.is_some_and(|it| it.active() == Some(true) && !it.old.is_empty()) => "enabled",

@@ -164,8 +164,15 @@ impl Witness {
         let Some(&Envelope { proposer, time_ms, .. }) = command.first() else { return };
         self.read_ms = time_ms;
         let is_own = proposer == self.cluster.node();
-        if (is_own || position > self.checked.after) && record::of(command, &self.cluster.state()).is_some() {
-            let due = Instant::now() + if is_own && position <= self.started { Duration::ZERO } else { GRACE };
+        if (is_own || position > self.checked.after)
+            && let Some(change) = record::of(command, &self.cluster.state())
+        {
+            let due = Instant::now()
+                + if is_own && (position <= self.started || record::is_expiry(&change)) {
+                    Duration::ZERO
+                } else {
+                    GRACE
+                };
             let objects = command.iter().map(objects_in).sum();
             self.pending.insert(position.seq, Pending { first_seq, objects, proposer, time_ms, due, original: None });
         }
@@ -274,7 +281,7 @@ impl Witness {
         Ok(())
     }
 
-    /// Records a pending change, which then waits for a copy like any other. Returns false if it must be retried.
+    /// Records a pending change, which then waits for a copy like any other. Returns true if a lost record was recovered.
     async fn write(&self, position: Id, command: Result<Vec<Envelope>, Error>) -> Result<bool, Error> {
         // Sessions share this thread.
         tokio::task::coop::consume_budget().await;
@@ -289,7 +296,8 @@ impl Witness {
             }
         };
         let broker_name = state.row::<Broker>(&pending.proposer.to_be_bytes()).map(|row| row.name).unwrap_or_default();
-        let recovered = Some(Recovered { broker_name, made_ms: pending.time_ms });
+        let is_recovered = !record::is_expiry(&change);
+        let recovered = is_recovered.then_some(Recovered { broker_name, made_ms: pending.time_ms });
         let change = AdminChange { position: Some(position), recovered, ..change };
         let records: Vec<Record> = change.into_parts().into_iter().map(Record::AdminChange).collect();
         // Whoever holds an old state has to free everything that has changed since.
@@ -298,7 +306,7 @@ impl Witness {
         if is_written {
             self.log.shared.changes.lock().written(position);
         }
-        Ok(is_written)
+        Ok(is_written && is_recovered)
     }
 
     /// Notes up to where every change has a record.

@@ -12,6 +12,17 @@ use crate::AdminChange;
 /// Describes a command, unless it is a broker's own business.
 pub(super) fn of(command: &[Envelope], state: &State) -> Option<AdminChange> {
     let first = command.first()?;
+    if let Some((action, target)) = selvedge_domain::end_date::expiry_in(state, first) {
+        return Some(AdminChange {
+            actor: format!("broker/{}", first.proposer),
+            actor_name: state.broker(first.proposer).map(|broker| broker.name).unwrap_or_default(),
+            action: action.to_owned(),
+            target,
+            outcome: "done".to_owned(),
+            position: command.last()?.id,
+            ..AdminChange::default()
+        });
+    }
     let local_action = match &first.event {
         Some(Event::TokenPut(token)) if token.id == first.id => Some("cluster.recover-owner"),
         Some(Event::TimeSet(_)) => Some("cluster.rewind-time"),
@@ -54,6 +65,11 @@ pub(super) fn of(command: &[Envelope], state: &State) -> Option<AdminChange> {
 
         ..AdminChange::default()
     })
+}
+
+/// Returns true for an expiry. No request causes one, so the record that is made here is the original.
+pub(super) fn is_expiry(change: &AdminChange) -> bool {
+    change.action.ends_with(".expire")
 }
 
 /// The action and its target. Revocations are named as in the API, because a restore reads these records; anything else

@@ -41,6 +41,9 @@ impl ObjectForm {
         if self.kind == Kind::Policy {
             let rule: Option<Rule> = serde_json::from_value(json["rule"].take()).map_err(blame)?;
             json = policy(&rule.unwrap_or_default(), values)?;
+            if !values.one("expires").is_empty() {
+                json["expires"] = values.one("expires").into();
+            }
         }
         serde_json::from_value(json!({ format!("{:?}", self.kind): json })).map_err(blame)
     }
@@ -50,12 +53,16 @@ fn policy(rule: &Rule, values: &Values) -> Result<Value, Vec<Mistake>> {
     let is_ticked = |key| values.one(key) == "true";
     let mut mistakes = Vec::new();
     if values.one("effect") == "allow" && (is_for_everybody(rule) || is_ticked("everybody")) {
-        mistakes
-            .extend(Mistake::at("rule.groups", "Enter groups, users or workloads: only deny rules apply to everyone"));
+        mistakes.extend(Mistake::at(
+            "rule.groups",
+            "Enter groups, users, directories or workloads: only deny rules apply to everyone",
+        ));
     } else if is_for_everybody(rule) != is_ticked("everybody") {
         mistakes.extend(Mistake::at("rule.groups", "Either enter groups, users or workloads, or select “Everyone”"));
     }
-    if is_for_everything(rule) != is_ticked("everything") {
+    if is_for_everything(rule) && !is_ticked("everything") {
+        mistakes.extend(Mistake::at("rule.segments", "Enter applications or application groups"));
+    } else if is_for_everything(rule) != is_ticked("everything") {
         mistakes.extend(Mistake::at("rule.segments", "Either enter applications, or select “All applications”"));
     }
     if !mistakes.is_empty() {
@@ -65,7 +72,7 @@ fn policy(rule: &Rule, values: &Values) -> Result<Value, Vec<Mistake>> {
 }
 
 fn is_for_everybody(rule: &Rule) -> bool {
-    rule.groups.is_empty() && rule.users.is_empty() && rule.workloads.is_empty()
+    rule.groups.is_empty() && rule.users.is_empty() && rule.workloads.is_empty() && rule.directories.is_empty()
 }
 
 fn is_for_everything(rule: &Rule) -> bool {

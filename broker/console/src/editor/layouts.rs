@@ -16,7 +16,7 @@ pub(crate) struct ObjectForm {
     pub(super) layout: Layout,
 }
 
-pub(super) const ALL: [ObjectForm; 16] = [
+pub(super) const ALL: [ObjectForm; 17] = [
     form(Kind::Segment, "application", "/console/applications", SEGMENT),
     form(Kind::SegmentGroup, "application group", "/console/groups", &[section("", &[NAME])]),
     form(Kind::WebApplication, "web application", "/console/browser-access", WEB_APPLICATION),
@@ -31,6 +31,7 @@ pub(super) const ALL: [ObjectForm; 16] = [
     form(Kind::Region, "region", "/console/sites", REGION),
     form(Kind::Zone, "DNS zone", "/console/sites", ZONE),
     form(Kind::Directory, "identity provider", "/console/directories", DIRECTORY),
+    form(Kind::Delegation, "delegation", "/console/administrators", DELEGATION),
     form(Kind::Receiver, "receiver", "/console/receivers", RECEIVER),
     form(Kind::Channel, "channel", crate::channels::PATH, CHANNEL),
 ];
@@ -196,6 +197,7 @@ const POLICY: Layout = &[
         &[
             optional("rule.groups", "Groups", Names(Groups), ""),
             optional("rule.users", "Users", Names(Users), ""),
+            optional("rule.directories", "All users of directories", Names(Source::Directories), ""),
             optional("rule.workloads", "Workloads", Names(Workloads), ""),
             optional("everybody", "Everyone", Flag, "Deny rules only"),
         ],
@@ -208,6 +210,7 @@ const POLICY: Layout = &[
             optional("everything", "All applications", Flag, ""),
         ],
     ),
+    section("Duration", &[optional("expires", "End date", Text, "Default: none")]),
     folded("Conditions: apply the rule only if all match", "rule.when.", CONDITIONS),
     folded("Exception: skip the rule if all match", "rule.unless.", CONDITIONS),
     folded(
@@ -277,8 +280,49 @@ const CONDITIONS: &[Field] = &[
     ),
 ];
 
-const GROUP: Layout =
-    &[section("", &[NAME, optional("users", "Members", Names(Users), "One user per box, from any directory")])];
+const GROUP: Layout = &[section(
+    "",
+    &[
+        NAME,
+        optional("users", "Members", Names(Users), "One user per box, from any directory"),
+        optional("expires", "End dates", Pairs(Source::None), "For example, ann@example.com = 2030-03-31 18:00"),
+    ],
+)];
+
+const DELEGATION: Layout = &[
+    section(
+        "",
+        &[
+            NAME,
+            required(
+                "segment_group",
+                "Application group",
+                Name(Objects(Kind::SegmentGroup)),
+                "Leads manage this group's applications. A missing group is created",
+            ),
+        ],
+    ),
+    section(
+        "Team leads",
+        &[
+            optional("users", "Users", Names(Users), "Invite them first, under Users"),
+            optional("groups", "Groups", Names(Groups), "Every member is a lead"),
+        ],
+    ),
+    section(
+        "Limits of their applications",
+        &[
+            optional("hosts", "Host names", Words, "For example, *.pay.internal"),
+            required(
+                "networks",
+                "Networks",
+                Words,
+                "For example, 10.1.0.0/24. Leads can grant access to every address in these, and to no other",
+            ),
+            required("connector_groups", "Connector groups", Names(Objects(Kind::ConnectorGroup)), ""),
+        ],
+    ),
+];
 
 const POSTURE: Layout = &[
     section(

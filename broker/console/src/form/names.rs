@@ -36,6 +36,8 @@ pub(crate) enum Source {
     ModeSubjects,
     Facts,
     TimeZones,
+    /// Including those without an identity provider.
+    Directories,
     #[serde(untagged)]
     Objects(Kind),
 }
@@ -92,6 +94,10 @@ impl Source {
                 let found: AgentList = ask.own("/api/v1/agents").await?;
                 let agents = found.agents.iter().filter(|it| !it.machine.revoked);
                 agents.flat_map(|it| [format!("site/{}", it.site), format!("host/{}", it.machine.name)]).collect()
+            }
+            Self::Directories => {
+                let found: selvedge_api::access::DirectoryList = ask.own("/api/v1/directories").await?;
+                found.directories.into_iter().map(|it| it.name).collect()
             }
             Self::Facts => FACTS.map(str::to_owned).into(),
             Self::TimeZones => jiff::tz::db().available().map(|name| name.to_string()).collect(),

@@ -56,7 +56,10 @@ impl Values {
 
     /// Refuses a large form from a stranger.
     pub fn admit(&self, visitor: &Visitor) -> Result<(), Refused> {
-        match self.0.len() <= SIGNED_OUT_BOXES_MAX || visitor.may(selvedge_domain::Permission::Read) {
+        match self.0.len() <= SIGNED_OUT_BOXES_MAX
+            || visitor.is_only_lead
+            || visitor.may(selvedge_domain::Permission::Read)
+        {
             true => Ok(()),
             false => Err(Refused { status: StatusCode::UNAUTHORIZED, why: SIGNED_OUT.to_owned() }),
         }

@@ -37,7 +37,7 @@ const fn machine(name: &'static str, title: &'static str, section: &'static str,
     }
 }
 
-pub(super) static ALL: [Task; 13] = [
+pub(super) static ALL: [Task; 14] = [
     Task {
         name: "invite",
         title: "Invite a user",
@@ -51,6 +51,7 @@ pub(super) static ALL: [Task; 13] = [
                 required("user_name", "User name", Text, "An email address, or several separated by commas"),
                 FULL_NAME,
                 optional("groups", "Groups", Names(Groups), "One group per box. Missing groups are created"),
+                optional("expires", "End date", Text, "When the user loses all access. Default: never"),
             ],
         )],
     },
@@ -78,6 +79,31 @@ pub(super) static ALL: [Task; 13] = [
                 optional("remove", "Remove from", Names(Groups), ""),
             ],
         )],
+    },
+    Task {
+        name: "end-date",
+        title: "Set an end date",
+        button: "Save",
+        section: "/console/people",
+        permission: Manage,
+        command: "selvedge user expire NAME --at DATE",
+        layout: &[
+            section(
+                "",
+                &[
+                    required("user", "User", Name(Users), ""),
+                    optional("expires", "End date", Text, "Leave this empty to remove the end date"),
+                    optional(
+                        "group",
+                        "Group",
+                        Name(Groups),
+                        "Ends only this membership. Default: all of the user's access",
+                    ),
+                    optional("add", "Also add the user to this group", Flag, ""),
+                ],
+            ),
+            crate::form::folded("Warnings", "", &[optional("confirm", "Save despite the warning", Flag, "")]),
+        ],
     },
     Task {
         name: "reset",

@@ -7,6 +7,7 @@ use axum::http::StatusCode;
 use axum::response::{IntoResponse as _, Redirect, Response};
 use selvedge_api::access::{DirectoryList, DirectoryMade, NewDirectory, NewToken, TokenMade};
 use selvedge_api::agents::NewMode;
+use selvedge_api::end_dates::{EndDateSet, NEVER, NewEndDate};
 use selvedge_api::invitations::is_list;
 use selvedge_api::people::{GroupList, GroupRole, Invited, NewUser, Regrouped, UserGroups, UserReset};
 use selvedge_broker_web::ask::Refused;
@@ -92,6 +93,9 @@ impl Request {
     async fn carry_out(&self) -> Outcome {
         let shown = match self.task.name {
             "invite" if is_list(self.values.one("user_name")) => {
+                if !self.values.one("expires").is_empty() {
+                    return Err(Mistake::at("expires", "For several users, import a table with the column “End date”"));
+                }
                 let NewUser { user_name: list, groups, .. } = self.parse()?;
                 let next = self.values.one("next").to_owned();
                 let entered = Entered { list, groups: groups.join(", "), next, ..Entered::default() };
@@ -101,6 +105,7 @@ impl Request {
                 let user = NewUser { owner: self.task.name == "owner", ..self.parse()? };
                 self.invitation(&user.user_name, self.post("users/add", &user).await?)
             }
+            "end-date" => return self.end_date().await,
             "reset" => {
                 let reset: UserReset = self.parse()?;
                 self.invitation(&reset.user, self.post("users/reset", &reset).await?)
@@ -139,6 +144,23 @@ impl Request {
         });
         let texts = vec![("Invitation link to set a passkey or password", invited.invitation)];
         ShownOnce { notes: invited.notes, ..ShownOnce::new(frame, texts) }
+    }
+
+    async fn end_date(&self) -> Outcome {
+        self.parse::<IgnoredAny>()?;
+        let given = |key: &str| Some(self.values.one(key).to_owned()).filter(|text| !text.is_empty());
+        let new = NewEndDate {
+            user: self.values.one("user").to_owned(),
+            expires: given("expires").unwrap_or_else(|| NEVER.to_owned()),
+            group: given("group"),
+            add: self.values.one("add") == "true",
+            dry_run: true,
+        };
+        let EndDateSet { warnings, .. } = self.post("users/end-date", &new).await?;
+        if !warnings.is_empty() && self.values.one("confirm") != "true" {
+            return Err(Mistake::at("confirm", crate::frame::sentence(&warnings.join("; "))));
+        }
+        self.change("users/end-date", &NewEndDate { dry_run: false, ..new }).await
     }
 
     async fn group_id(&self, name: &str) -> Outcome<String> {

@@ -37,7 +37,7 @@ impl Browser {
     }
 }
 
-fn value_of(page: &str, name: &str) -> String {
+pub(super) fn value_of(page: &str, name: &str) -> String {
     let (_, rest) = page.split_once(&format!("name=\"{name}\" value=\"")).expect(page);
     rest.split('"').next().unwrap().replace("&#34;", "\"").replace("&#39;", "'")
 }

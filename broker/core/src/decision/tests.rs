@@ -51,7 +51,7 @@ impl Organisation {
         let mut objects = vec![
             spec::Object::Region(spec::Region { name: "eu".into(), latitude: 50.0, longitude: 8.0 }),
             spec::Object::ConnectorGroup(spec::ConnectorGroup { name: "dc".into(), region: "eu".into() }),
-            spec::Object::SegmentGroup(spec::SegmentGroup { name: "office".into() }),
+            spec::Object::SegmentGroup(spec::SegmentGroup { name: "office".into(), ..Default::default() }),
         ];
         objects.extend((0..APPLICATIONS).map(application));
         let puts = objects.into_iter().map(|object| ApplyPut::new(object, None)).collect();

@@ -209,7 +209,7 @@ impl Login {
 
     /// Checks that the login is still valid.
     fn check(&self, state: &State, now_ms: u64) -> Result<(), SessionCode> {
-        let user: User = state.by_id(self.user).ok_or(SessionCode::Revoked)?;
+        let user = state.by_id::<User>(self.user).ok_or(SessionCode::Revoked)?.at(now_ms);
         if !user.is_enabled() || user.generation != self.generation {
             return Err(SessionCode::Revoked);
         }

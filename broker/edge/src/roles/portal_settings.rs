@@ -12,6 +12,7 @@ use selvedge_proto::control::from_broker::Message as Out;
 use selvedge_proto::control::{Challenge, IdentityHeaders, OpenPath, PortalSettings, WebApplication};
 use selvedge_proto::feature::WEB_APPLICATIONS_3;
 
+use super::branding;
 use crate::names::resolve;
 use crate::registry::ends::End;
 use crate::{Edge, told};
@@ -79,6 +80,8 @@ pub(crate) fn tell(edge: &Edge, end: &End, sent: &mut Option<Sent>) {
         shares_challenges: now.shares_challenges,
         hostname: group.spec.hostname,
         port: group.spec.port,
+        branding: Some(branding::told(&state)),
+        logo: branding::logo_url(&state),
     }));
     *sent = Some(now);
 }

@@ -146,6 +146,7 @@ fn targets(state: &State, connector: Id) -> Targets {
         let targets = match segment.health_checks() {
             // Other people's servers are not ours to probe.
             _ if segment.internet => continue,
+            _ if segment.disabled => continue,
             HealthChecks::Always => &mut all.targets,
             HealthChecks::OnAccess => &mut all.on_access,
             HealthChecks::Never => continue,

@@ -7,6 +7,7 @@ mod changes;
 mod checkpoints;
 mod drain;
 mod early_hello;
+mod end_dates;
 mod fixture;
 mod lease;
 mod lists;

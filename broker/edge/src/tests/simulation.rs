@@ -65,7 +65,8 @@ async fn recorded_sessions_and_denials_are_judged_by_a_draft() {
         .map(|live| simulation.run(broker.edge.audit.journal(), live, later).unwrap().unchanged);
     assert_eq!((none, open), (0, 1), "a session that began earlier is still used");
     let name = broker.ground.state().rows::<selvedge_domain::rows::User>().next().unwrap().user_name;
-    let group = spec::Object::Group(spec::Group { name: "new".into(), users: vec![name.clone()] });
+    let group =
+        spec::Object::Group(spec::Group { name: "new".into(), users: vec![name.clone()], ..Default::default() });
     let forbid = policy("crm", "forbid(principal, action, resource in Segment::\"crm\");");
     let permit = policy("hr", "permit(principal in Group::\"new\", action, resource in Segment::\"hr\");");
     let other = broker.simulate(vec![forbid, permit, group]);

@@ -32,6 +32,7 @@ pub(super) fn merge(path: &Path, state: &State, beyond: &mut Beyond) -> Result<(
         beyond.disabled_objects.extend(found.disabled_objects);
         beyond.reset.extend(found.reset);
         beyond.left.extend(found.left);
+        beyond.end_dates.extend(found.end_dates);
         beyond.lost.extend(found.lost);
         beyond.certificates.extend(found.certificates);
         return Ok(());
@@ -73,6 +74,7 @@ fn take(line: &Value, state: &State, beyond: &mut Beyond) -> serde_json::Result<
         if event.id > state.complete_upto() {
             beyond.lost.extend(event.lost(state).into_iter().map(|text| (event.id, text)));
             beyond.disabled_objects.extend(event.disabled_object());
+            beyond.end_dates.extend(event.end_dates(state));
             if let Some(row) = event.row()? {
                 take_row(row, state, beyond);
             }
@@ -139,6 +141,7 @@ fn take_row(row: SavedRow, state: &State, beyond: &mut Beyond) {
 
 fn take_change(change: &SavedChange, state: &State, beyond: &mut Beyond) {
     beyond.left.extend(change.removed_members().map(|(group, user)| (group, vec![user])));
+    beyond.end_dates.extend(change.end_dates(state));
     let by_directory = change.actor.as_ref().is_some_and(|actor| actor.starts_with("directory/"));
     match (change.action.as_str(), change.target.split_once('/')) {
         ("revoke", Some((kind, which))) => {
@@ -326,6 +329,18 @@ mod tests {
             "`apply` of `rules`; the record has no details",
         ];
         assert_eq!(lost, expected);
+    }
+
+    #[test]
+    fn end_dates_are_read_from_events_and_records() {
+        let beyond = merged(
+            r#"{"id":"1-101","event":"user.put","row":{"id":"1-14","active":true,"generation":1,"expires_ms":5}}
+{"kind":"admin.change","action":"apply","target":"","outcome":"done","position":"1-102","changes":[{"kind":"user","id":"1-15","new":{"membership_ends":[{"group":"1-13","expires_ms":6}]}}]}
+"#,
+        );
+        let dates =
+            Vec::from_iter(beyond.unwrap().end_dates.into_iter().map(|it| (it.id.seq, it.group, it.expires_ms)));
+        assert_eq!(dates, [(14, None, 5), (15, Some(Id::new(1, 13)), 6)]);
     }
 
     #[test]

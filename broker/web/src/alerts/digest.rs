@@ -27,6 +27,7 @@ pub(super) fn digest(changes: &[Change], cluster: &str, console_url: String) -> 
         lines,
         link: Some(Link { label: "Open the console", url: console_url }),
         details: json!({ "cluster": cluster, "raised": raised, "resolved": resolved, "omitted": omitted }),
+        invitation: None,
     }
 }
 

@@ -33,6 +33,7 @@ pub(super) fn findings(context: &Context, state: &State, status: &Status) -> Vec
     findings.extend(machines(context, state, &policy::denies_of_networks(state, &indexes.policies)));
     findings.extend(leavers(state, status.now_ms));
     findings.extend(twins(state));
+    findings.extend(super::invitations::mail::finding(state, status.now_ms));
     if indexes.policies.has_tests() {
         findings.extend(failing_tests(state, status.now_ms));
     }
@@ -80,7 +81,7 @@ fn machines(context: &Context, state: &State, denies: &[String]) -> Vec<Finding>
 /// Administrators who have left, and whose automation still works.
 fn leavers(state: &State, now_ms: u64) -> Vec<Finding> {
     let mut counts: BTreeMap<Id, (String, usize)> = BTreeMap::new();
-    for credential in state.credentials_with_makers(now_ms) {
+    for credential in state.credentials_of_departed(now_ms) {
         // Their own codes and invitations are void, but not those of their tokens.
         let is_void = |departed: &Maker| credential.user.is_some() && credential.maker.as_ref() == Some(departed);
         if let Some(maker) = state.departed_maker(credential.kind, credential.maker.clone()).filter(|it| !is_void(it)) {

@@ -44,8 +44,9 @@ pub(super) async fn add(
     let notes = group_names::check(&*context.newest().await?, &groups, &[])?;
     let user = User { user_name: user_name.clone(), ..User::default() };
     invite.by_mail = !new.no_mail && mail::recipient(&context.cluster.state(), &user, &groups).is_some();
+    let expires_ms = new.expires.as_deref().map_or(Ok(0), super::end_dates::parse)?;
     let target = format!("user:{user_name}");
-    let body = Body::AddUser(AddUser { user_name, display_name: new.display_name, groups, invite });
+    let body = Body::AddUser(AddUser { user_name, display_name: new.display_name, expires_ms, groups, invite });
     invited(&context, &context.change(&caller, &wanted, "user.add", &target, body).await?, secret, notes)
 }
 

@@ -230,6 +230,7 @@ pub(super) async fn search(
         user_ids: search.user.iter().flat_map(named).map(|id| format!("user/{id}")).collect(),
         filter: leads::record_filter(&state, &caller),
         user: search.user,
+        former_names: search.application.iter().flat_map(|name| state.former_names(name)).collect(),
         application: search.application,
         id: search.id,
         kind: search.kind,
@@ -237,8 +238,11 @@ pub(super) async fn search(
         since_ms: search.since_ms.unwrap_or_default(),
         until_ms: search.until_ms.unwrap_or(u64::MAX),
         before: search.before.as_deref().map(cursor).transpose()?,
+        cancel: Default::default(),
         limit: search.limit.unwrap_or(100).min(super::ROWS_MAX),
     };
+    // Stops the search if the caller gives up.
+    let _cancel = query.cancel.clone().drop_guard();
     let listed = selvedge_broker_core::background::scan(move || {
         let found = query.run(context.audit.journal()).map_err(|error| Problem::internal(&error))?;
         let records = found
@@ -247,7 +251,7 @@ pub(super) async fn search(
             .filter_map(|record| shown(&state, query.filter.as_ref(), line(record, false)))
             .collect();
         let next = found.next.map(|(stream, seq)| format!("{stream}/{seq}"));
-        Ok(Json(FoundList { records, more: found.more, next }))
+        Ok(Json(FoundList { records, more: found.more, next, damaged: found.damaged }))
     });
     listed.await.map_err(|error| Problem::internal(&error))?
 }
@@ -289,6 +293,7 @@ pub(super) async fn decision(context: &Context, caller: &Caller, id: String) -> 
         ..Default::default()
     };
     let journal = context.audit.journal().clone();
+    let _cancel = query.cancel.clone().drop_guard();
     let found = blocking(move || query.run(&journal)).await?.map_err(|error| Problem::internal(&error))?;
     let more = found.more;
     match found.records.into_iter().find(|record| Decision::of(record).is_some()) {

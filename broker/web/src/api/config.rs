@@ -89,6 +89,7 @@ fn matching(state: Arc<Applied>, scope: Option<&Scope>, which: Which) -> Result<
     let prunable = BTreeSet::from_iter(prune::for_scope(&state, scope, keys.clone()));
     Ok(ObjectList {
         delegated: keys.into_iter().filter(|key| !prunable.contains(key)).collect(),
+        disabled: objects.iter().map(Object::key).filter(|key| state.is_disabled(key)).collect(),
         managed: objects.iter().map(Object::key).filter_map(managed).collect(),
         revision: policy::revision(&state),
         position: state.position().to_string(),
@@ -279,16 +280,17 @@ fn build(
     scope: Option<&Scope>,
     mut request: ApplyRequest,
 ) -> Result<Apply, Problem> {
+    super::lifecycle::add_dependents(state, &mut request)?;
     // Host names are folded here and never in the log: other builds may have different Unicode tables.
     request.objects.iter_mut().for_each(Object::fold_hosts);
     sealing::check_keys(state, &mut request.objects)?;
     let mut deletes = request.deletes;
     let (expect_revision, reason) = (request.expect_revision, request.reason);
     let managed_by = request.managed_by.map(super::managed::without_credentials);
-    let mut apply = Apply { expect_revision, reason, managed_by, ..Apply::default() };
+    let mut apply = Apply { expect_revision, reason, managed_by, edits: request.edits, ..Apply::default() };
     if request.prune {
         let there = prune::for_scope(state, scope, prune::keys(&all(state)));
-        let given: Vec<Key> = request.objects.iter().map(Object::key).collect();
+        let given = prune::kept(&there, &request.objects);
         let missing = prune::missing(&there, &given);
         if let Some(doubt) = prune::doubt(&there, &missing).filter(|_| !request.dry_run && !request.confirm_deletes) {
             let (code, title) = ("unconfirmed", "the deletion must be confirmed with `confirm_deletes`");
@@ -322,6 +324,7 @@ fn build(
             Some(Object::Group(group)) => {
                 let known = |name: &String| spelling::known(name, |form| state.user_named(form).is_ok());
                 group.users = group.users.iter().map(known).collect();
+                group.expires = group.expires.iter().map(|(name, date)| (known(name), date.clone())).collect();
                 Ok(())
             }
             _ => Ok(()),
@@ -354,7 +357,8 @@ fn target(apply: &Apply) -> String {
     let puts = apply.puts.iter().filter_map(|put| put.object.as_ref()).map(|object| object.key());
     let puts = puts.map(|key| (key.kind, key.name));
     let deletes = apply.deletes.iter().map(|delete| (delete.kind(), delete.name.clone()));
-    let names = puts.chain(deletes).map(|(kind, name)| format!("{kind:?}/{name}"));
+    let edits = apply.edits.iter().map(|edit| (edit.kind(), edit.name.clone()));
+    let names = puts.chain(deletes).chain(edits).map(|(kind, name)| format!("{kind:?}/{name}"));
     names.collect::<Vec<_>>().join(" ")
 }
 

@@ -27,6 +27,7 @@ pub(super) fn add(
     let begun = Instant::now();
     let indexes = context.decider.indexes(state);
     let entitlements = Entitlements::new(state, &indexes.segments, &indexes.policies, segment);
+    review.caveats.extend(super::leads::review_notes(state, segment));
     if entitlements.is_shadowed() {
         review.caveats.push("More specific applications cover all its hosts and ports: review those.".to_owned());
     }
@@ -66,6 +67,7 @@ pub(super) fn add(
         review.entitled.push(Entitled {
             last_used_ms: uses.get(&id).map(|last| last.at_ms),
             conditional: found.is_conditional,
+            expires_ms: entitlements.end_ms(principal, &logins, &found),
             policies: found.permits.into_iter().collect(),
             limited_by: found.denies.into_iter().collect(),
             id,

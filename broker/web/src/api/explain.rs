@@ -211,8 +211,8 @@ async fn path_steps(
             format!("the name does not exist: the connectors of application `{}` cannot resolve it", segment.name);
         server =
             AccessStep::failed(StepKind::Server, text).with_next("check the name, and the connectors' DNS servers");
-    } else if let Some(last) = LastConnection::find(context, caller, endpoint).await? {
-        server = last.step(context.cluster.now_ms());
+    } else {
+        server = LastConnection::check(context, caller, endpoint, server).await;
     }
     Ok(vec![route, server])
 }

@@ -52,6 +52,8 @@ pub(super) fn check_imported(state: &State, name: &str, finds_typos: bool) -> Re
     if let Some(group) = state.editable_groups(name).first() {
         let has_role = group.role() != AdminRole::Unspecified;
         let role = has_role.then(|| format!("members of `{name}` get the role `{}`", group.role().name()));
+        let role =
+            role.or_else(|| state.is_lead_group(group).then(|| format!("members of `{name}` become team leads")));
         return Ok(role.or_else(|| overwritten(state, group)));
     }
     check_new(name)?;

@@ -308,7 +308,7 @@ impl<'a> Fleet<'a> {
         let mut members: BTreeMap<Option<Id>, Vec<&Member>> = BTreeMap::new();
         self.connectors.iter().for_each(|one| members.entry(one.row.group).or_default().push(one));
         let mut serves: BTreeMap<Id, Vec<String>> = BTreeMap::new();
-        for segment in self.state.rows::<Segment>() {
+        for segment in self.state.rows::<Segment>().filter(|segment| !segment.disabled) {
             for group in &segment.connector_groups {
                 serves.entry(*group).or_default().push(segment.name.clone());
             }

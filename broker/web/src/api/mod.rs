@@ -15,6 +15,7 @@ mod config;
 mod deleting;
 mod directories;
 mod disabling;
+mod end_dates;
 mod ends;
 mod entitled;
 mod events;
@@ -24,11 +25,13 @@ mod gateways;
 mod group_names;
 pub mod health;
 mod identity_health;
+pub(crate) mod import_progress;
 mod invitations;
 mod join_rules;
 mod keys;
 pub(crate) mod leads;
 mod leavers;
+mod lifecycle;
 mod logins;
 mod machines;
 mod made;
@@ -126,8 +129,11 @@ pub(super) fn routes() -> Vec<Described> {
         entry(Read, routes!(people::users)),
         entry(Manage, routes!(accounts::add)),
         entry(Manage, routes!(invitations::import)),
+        local(entry(Manage, routes!(import_progress::show))),
         entry(Manage, routes!(invitations::resend)),
         entry(Read, routes!(user_export::export)),
+        entry(Read, routes!(end_dates::list)),
+        entry(Manage, routes!(end_dates::set)),
         entry(Manage, routes!(accounts::reset)),
         entry(Manage, routes!(accounts::regroup)),
         entry(Disable, routes!(accounts::unlock)),

@@ -12,6 +12,7 @@ use crate::spelling;
 /// The objects changed by the events of one command.
 pub(super) fn changed_by(events: Vec<Envelope>) -> Vec<ObjectChange> {
     let changed = events.into_iter().filter_map(|envelope| {
+        let transition = rows::Transition::of(&envelope);
         let (kind, name, id) = match envelope.event? {
             Event::RegionPut(row) => (Kind::Region, row.name, row.id),
             Event::ZonePut(row) => (Kind::Zone, row.name, row.id),
@@ -24,6 +25,7 @@ pub(super) fn changed_by(events: Vec<Envelope>) -> Vec<ObjectChange> {
                 return Some(ObjectChange::new(Kind::Directory, row.name, "deleted"));
             }
             Event::DirectoryPut(row) => (Kind::Directory, row.name, row.id),
+            Event::DelegationPut(row) => (Kind::Delegation, row.name, row.id),
             Event::SitePut(row) => (Kind::Site, row.name, row.id),
             Event::PlacementPut(row) => (Kind::Workload, row.name, row.id),
             Event::SoftwarePut(row) => (Kind::Software, row.spec.name, row.id),
@@ -41,7 +43,7 @@ pub(super) fn changed_by(events: Vec<Envelope>) -> Vec<ObjectChange> {
         };
         // An object's ID is the ID of the event that created it.
         let change = if id == envelope.id { "created" } else { "changed" };
-        Some(ObjectChange::new(kind, name, change))
+        Some(super::lifecycle::described(ObjectChange::new(kind, name, change), transition))
     });
     changed.collect()
 }
@@ -56,6 +58,7 @@ pub(super) fn kind_of_table(number: u32) -> Option<Kind> {
         Table::Policy => Some(Kind::Policy),
         Table::Receiver => Some(Kind::Receiver),
         Table::Directory => Some(Kind::Directory),
+        Table::Delegation => Some(Kind::Delegation),
         Table::Site => Some(Kind::Site),
         Table::Placement => Some(Kind::Workload),
         Table::Software => Some(Kind::Software),
@@ -93,7 +96,8 @@ pub(super) fn of_kind(state: &State, kind: Option<Kind>) -> Vec<Object> {
             .rows::<rows::ConnectorGroup>()
             .map(|row| Object::ConnectorGroup(spec::ConnectorGroup { name: row.name, region: row.region })),
     );
-    let group = |row: rows::SegmentGroup| Object::SegmentGroup(spec::SegmentGroup { name: row.name });
+    let group =
+        |row: rows::SegmentGroup| Object::SegmentGroup(spec::SegmentGroup { name: row.name, ..Default::default() });
     objects.extend(state.rows::<rows::SegmentGroup>().map(group));
     let segments = state.rows::<rows::Segment>().filter(|row| !row.is_withdrawn());
     objects.extend(segments.map(|row| Object::Segment(row.spec(state))));
@@ -108,6 +112,7 @@ pub(super) fn of_kind(state: &State, kind: Option<Kind>) -> Vec<Object> {
             allow: row.allow.as_deref().map(now),
             deny: row.deny.as_deref().map(now),
             tests: row.tests.clone(),
+            expires: selvedge_domain::end_date::text(row.expires_ms),
             name: row.name,
             simulate,
         })
@@ -117,9 +122,16 @@ pub(super) fn of_kind(state: &State, kind: Option<Kind>) -> Vec<Object> {
         state.rows::<rows::Directory>().filter_map(|row| directories::shown(state, &row)).map(Object::Directory),
     );
     objects.extend(state.rows::<rows::Posture>().map(|row| Object::Posture(row.profile.into())));
-    objects.extend(state.rows_of::<rows::Group>(Id::default(), 0).map(|row| {
+    // So does finding the names of members.
+    let has_groups = kind.is_none_or(|kind| kind == Kind::Group);
+    objects.extend(state.rows_of::<rows::Group>(Id::default(), 0).take_while(|_| has_groups).map(|row| {
         let users = row.users.iter().map(|user| policy::name_now(state, user)).collect();
-        Object::Group(spec::Group { name: row.display_name, users })
+        Object::Group(spec::Group {
+            expires: state.member_end_dates(&row),
+            name: row.display_name,
+            users,
+            ..Default::default()
+        })
     }));
     // Only when asked for by kind: pruning and rollbacks work on the full list, and must leave these alone.
     if let Some(local) = state.local_directory().filter(|_| kind == Some(Kind::Group)) {
@@ -130,10 +142,13 @@ pub(super) fn of_kind(state: &State, kind: Option<Kind>) -> Vec<Object> {
             };
             Object::Group(spec::Group {
                 name: state.unique_name(&row),
+                expires: state.member_end_dates(&row),
                 users: state.members_of(&row).into_iter().map(name).collect(),
+                ..Default::default()
             })
         }));
     }
+    objects.extend(state.rows::<rows::Delegation>().map(|row| Object::Delegation(row.spec(state))));
     let site = |row: rows::Site| Object::Site(spec::Site { name: row.name, resolvers: row.resolvers });
     objects.extend(state.rows::<rows::Site>().map(site));
     objects.extend(state.rows::<rows::Placement>().map(|row| Object::Workload(row.spec(state))));

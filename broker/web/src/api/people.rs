@@ -152,6 +152,9 @@ pub(super) fn view(state: &selvedge_domain::State, user: User) -> UserView {
         devices: state.devices_of(user.id()).filter(|device| !device.revoked).count(),
         active: user.active,
         disabled: user.disabled,
+        expires_ms: selvedge_domain::end_date::given(user.expires_ms),
+        expired: user.expired,
+        membership_ends: super::end_dates::of_memberships(state, &user),
         held: state.is_held(user.id(), user.vouched_epoch),
         generation: user.generation,
         account: super::accounts::status(state, user.id()).map(str::to_owned),
@@ -173,13 +176,24 @@ fn is_owner(state: &selvedge_domain::State, user: &User) -> bool {
 
 /// Lists groups of users.
 #[utoipa::path(get, path = "/api/v1/groups", tag = "identity", params(Which), responses((status = 200, body = GroupList)))]
-pub(super) async fn groups(Seen(state): Seen, Params(which): Params<Which>) -> Result<Json<GroupList>, Problem> {
+pub(super) async fn groups(
+    Seen(state): Seen,
+    caller: Caller,
+    Params(which): Params<Which>,
+) -> Result<Json<GroupList>, Problem> {
+    super::leads::refuse(caller.scope.as_ref(), which.with_role, "list administrators")?;
+    let role = |group: &Group| match group.role() {
+        _ if caller.scope.is_some() => "hidden",
+        AdminRole::Unspecified if state.is_lead_group(group) => AdminRole::Lead.name(),
+        role => role.name(),
+    };
     let view = |group: Group| GroupView {
         id: group.id().to_string(),
         directory: directory_name(&state, group.directory),
         members: state.rows_under::<Members>(&group.number.to_be_bytes()).map(|chunk| chunk.users.len()).sum(),
-        role: group.role().name().to_owned(),
+        role: role(&group).to_owned(),
         created_here: !group.is_pushed(),
+        disabled: group.disabled,
         unique_name: state.unique_name(&group),
         display_name: group.display_name,
     };

@@ -54,7 +54,7 @@ pub async fn of(ask: &Ask, subject: ReviewSubject) -> Result<Review, Problem> {
         revision: policy::revision(&state),
         records_since_ms: BTreeMap::new(),
         missing: Vec::new(),
-        caveats: removed.map(|row| format!("Records of the removed broker {} are not included.", row.name)).collect(),
+        caveats: removed.map(|row| selvedge_api::audit_export::removed_broker_note(&row.name)).collect(),
         entitled: Vec::new(),
         leavers: Vec::new(),
     };

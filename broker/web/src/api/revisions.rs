@@ -44,7 +44,8 @@ fn view(state: &State, row: Revision) -> RevisionView {
             (_, true) => "deleted",
             _ => "changed",
         };
-        Some(ObjectChange::new(kind_of_table(replaced.table)?, replaced.name, change))
+        let change = ObjectChange::new(kind_of_table(replaced.table)?, replaced.name, change);
+        Some(super::lifecycle::described(change, replaced.transition))
     };
     let mut changed: Vec<ObjectChange> = row.replaced.into_iter().filter_map(change).collect();
     changed.sort_by_cached_key(ObjectChange::key);

@@ -46,8 +46,9 @@ pub(super) fn surprises(
     let unknown = applied.iter().filter_map(|object| unknown_attribute(after, object));
     let unlimited = applied.iter().filter_map(|object| unlimited(object));
     let futile = applied.iter().filter_map(|object| wrong_action(after, object));
-    gaps(before, indexes, after, applied)
+    selvedge_domain::end_date::warnings(before, after)
         .into_iter()
+        .chain(gaps(before, indexes, after, applied))
         .chain(taken)
         .chain(super::software::surprises(before, after, applied))
         .chain(hidden(after, applied))

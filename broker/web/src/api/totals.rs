@@ -97,9 +97,19 @@ fn read(
         view.last_activity_ms.extend(open.into_iter().map(|principal| (principal, now_ms)));
         return Ok(view);
     }
+    // Totals are kept by name.
+    let state = context.cluster.state();
+    let former_names = subject.strip_prefix("Segment/").into_iter().flat_map(|name| state.former_names(name));
+    let former_subjects = Vec::from_iter(former_names.map(|name| application(&name)));
     let Some(Span { period, from_ms }) = span else {
         view.changes = store.status_changes(subject)?;
         view.uses = store.uses(subject)?;
+        for former in &former_subjects {
+            for (principal, last) in store.uses(former)? {
+                let known = view.uses.entry(principal).or_default();
+                *known = last.max(known.clone());
+            }
+        }
         view.uses.extend(open.into_iter().map(|key| (key, LastUse { at_ms: now_ms, end: "open".to_owned() })));
         return Ok(view);
     };
@@ -107,7 +117,11 @@ fn read(
     let concerns = super::activity::concerns(context, subject);
     for step in 0..steps {
         let span_ms = from_ms.saturating_add(step * step_ms)..from_ms.saturating_add((step + 1) * step_ms);
-        view.counts.push(store.counts(subject, span_ms.clone())?);
+        let mut counts = store.counts(subject, span_ms.clone())?;
+        for former in &former_subjects {
+            counts.add(&store.counts(former, span_ms.clone())?);
+        }
+        view.counts.push(counts);
         view.marks.extend(store.marks(span_ms, &concerns)?);
     }
     Ok(view)

@@ -5,10 +5,11 @@ use std::time::Duration;
 
 use axum::extract::State;
 use axum::{Extension, Json};
+use selvedge_api::audit_export::removed_broker_note;
 use selvedge_api::user_export::{ExportedUser, UserExport, UserFilter};
 use selvedge_broker_audit::totals::CLUSTER;
 use selvedge_broker_core::background;
-use selvedge_domain::rows::User;
+use selvedge_domain::rows::{Broker, User};
 
 use super::people;
 use super::totals::{TotalsRequest, collect};
@@ -36,7 +37,10 @@ pub async fn of(ask: &Ask, filter: UserFilter) -> Result<UserExport, Problem> {
     let request = TotalsRequest { subject: CLUSTER.to_owned(), span: None, last_activity: true };
     let Answers { given, missing } = collect(ask, &request, ANSWER_TIMEOUT).await?;
     let state = ask.context.newest().await?;
+    let caveats = state.rows::<Broker>().filter(|row| row.removed).map(|row| removed_broker_note(&row.name)).collect();
+    let place = ask.context.admit_export()?;
     let listed = background::scan(move || -> Result<Vec<ExportedUser>, Problem> {
+        let _place = place;
         let row = |user: User| {
             let principal = format!("user/{}", user.id());
             let recorded = given.iter().filter_map(|(_, totals)| totals.last_activity_ms.get(&principal).copied());
@@ -51,11 +55,12 @@ pub async fn of(ask: &Ask, filter: UserFilter) -> Result<UserExport, Problem> {
                 display_name: view.display_name,
                 directory: view.directory,
                 groups: view.groups,
+                expires_ms: view.expires_ms,
                 created_ms,
                 last_activity_ms,
             }
         };
         Ok(people::filtered(&state, &filter, None)?.map(row).collect())
     });
-    Ok(UserExport { users: listed.await.map_err(|error| Problem::internal(&error))??, missing })
+    Ok(UserExport { users: listed.await.map_err(|error| Problem::internal(&error))??, missing, caveats })
 }

@@ -21,6 +21,7 @@ use super::applications::Applications;
 use super::browser::{Stop, console_request};
 use super::console_cookie::{COOKIE, with_cookie};
 use super::local::own_passkeys::{self, Passkeys};
+use super::local::passkey_change;
 use super::page::{Link, problem, render};
 use super::sealed::to_text;
 use super::terminal::end_login;
@@ -42,6 +43,7 @@ pub(super) fn routes() -> Vec<Route> {
         route("/account/sign-out", post(sign_out)),
         route("/account/passkeys", post(own_passkeys::add)),
         route("/account/passkeys/remove", post(own_passkeys::remove)),
+        route("/account/passkeys/confirm", post(passkey_change::confirm)),
     ]
 }
 
@@ -111,10 +113,7 @@ async fn show(State(context): State<Arc<Context>>, own: SignedIn, headers: Heade
     let applications = Applications::of(&context, Some(own.login.clone()), own.source, &headers).await?;
     let SignedIn { state, user, login, .. } = &own;
     let now_ms = context.cluster.now_ms();
-    let device = |row: Device| {
-        let status = if row.disabled { "; disabled by an administrator" } else { "" };
-        Item { id: row.id(), detail: format!("Enrolled {}{status}", ago(row.enrolled_ms, now_ms)), name: row.name }
-    };
+    let device = |row: Device| Item { id: row.id(), detail: about(state, &row, now_ms), name: row.name };
     let item = |row: Login| Item {
         id: row.id(),
         name: place(&own, &row),
@@ -176,6 +175,24 @@ fn is_own_form(headers: &HeaderMap, public_url: &str) -> bool {
         Some(site) => site == "same-origin",
         None => headers.get(header::ORIGIN).is_some_and(|origin| origin == public_url.trim_end_matches(":443")),
     }
+}
+
+/// The details by which users recognise a device.
+fn about(state: &Applied, device: &Device, now_ms: u64) -> String {
+    let details = state.device_details(device.id());
+    let last_seen = details.last_seen_ms.map(|at_ms| match selvedge_domain::device::is_recent(at_ms, now_ms) {
+        true => "Seen within the last hour".to_owned(),
+        false => format!("Last seen {}", ago(at_ms, now_ms)),
+    });
+    let parts = [
+        details.system,
+        details.client_version.map(|version| format!("Client {version}")),
+        details.serial.map(|serial| format!("Serial number {serial}")),
+        Some(format!("Enrolled {}", ago(device.enrolled_ms, now_ms))),
+        last_seen,
+        device.disabled.then(|| "Disabled by an administrator".to_owned()),
+    ];
+    parts.into_iter().flatten().collect::<Vec<_>>().join(" · ")
 }
 
 /// Where a sign-in is used.

@@ -89,7 +89,7 @@ fn announcement(state: &State, request: &AccessRequest, url: &str) -> Option<(Ve
 
 /// The application's other owners, or the mail channel's own recipients if none of them has an address.
 fn approvers(state: &State, segment: &Segment, requester: &User) -> Vec<Address> {
-    let groups = segment.owners.iter().filter_map(|owner| state.owner(owner));
+    let groups = segment.owners.iter().filter_map(|owner| state.owner(owner)).filter(|group| !group.disabled);
     let owners = groups.flat_map(|group| state.members_of(&group));
     let others = owners.filter(|owner| owner.is_enabled() && owner.id != requester.id);
     let mut addresses: BTreeSet<Address> = others.filter_map(|owner| address_of(&owner)).take(APPROVERS_MAX).collect();

@@ -26,6 +26,7 @@ use serde::Deserialize;
 use refusal::Refusal;
 use token::{Expected, Invalid};
 
+pub(crate) use address::may_connect;
 pub(crate) use http::{Http, check_url};
 pub(crate) use request::{GROUPS, Start};
 pub(crate) use token::{Claims, Said};
@@ -146,6 +147,11 @@ impl Providers {
             known: Mutex::default(),
             issuers: issuer_keys::Fetched::default(),
         }
+    }
+
+    /// The names that go to the proxy unchecked.
+    pub(crate) fn proxy_names(&self) -> &[String] {
+        &self.proxy_names
     }
 
     /// Lets these names go to the proxy although this broker cannot resolve them.

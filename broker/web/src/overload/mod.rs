@@ -2,9 +2,10 @@
 //!
 //! **Invariant:** a request that may take access away is never shed, nor is the connection that it may arrive on.
 //! **Invariant:** a request is shed before it has any effect. The requests that it makes in turn are not shed, so that no
-//! page or report silently lacks a part.
+//! page or report silently lacks a part. The exceptions are in `scans`, and their callers say what is missing.
 
 mod classify;
+mod scans;
 mod summary;
 
 use std::net::IpAddr;
@@ -22,6 +23,7 @@ use crate::metrics::REQUESTS_REFUSED_TOTAL;
 use crate::{Context, Problem, REQUESTS_MAX};
 
 pub(crate) use classify::classify;
+pub(crate) use scans::EXPORTS_MAX;
 pub(crate) use summary::Summary;
 pub use summary::record_overload;
 

@@ -220,6 +220,7 @@ async fn every_request(State(context): State<Arc<Context>>, request: Request, ne
         request.headers().get(header::ACCEPT).is_some_and(|kinds| kinds.as_bytes().starts_with(b"text/html"));
     let is_for_programs = ["api", "scim", "enrol"].contains(&surface) || request.uri().path().starts_with("/login/v1/");
     let (method, uri) = (request.method().clone(), request.uri().clone());
+    let viewer = no_quorum::Viewer::of(&request);
     let mut response = if context.cluster.state().cluster().is_none() {
         shape(Problem::unavailable(
             "not_initialised",
@@ -244,7 +245,7 @@ async fn every_request(State(context): State<Arc<Context>>, request: Request, ne
         response = login::as_page(response, surface == "console").await;
     }
     response = login::page::branded(&context, response);
-    response = no_quorum::explain(&context, &method, &uri, response).await;
+    response = no_quorum::explain(&context, &viewer, &method, &uri, response).await;
     // That may have replaced the page.
     response = login::page::branded(&context, response);
     let headers = response.headers_mut();

@@ -4,6 +4,7 @@ mod directory;
 mod follow;
 mod groups;
 mod history;
+mod leads;
 mod listener;
 mod names;
 mod overload;
@@ -73,6 +74,7 @@ async fn every_route_requires_its_credential() {
         let methods = [(&item.get, "GET"), (&item.post, "POST"), (&item.put, "PUT"), (&item.delete, "DELETE")];
         let needed = match described.route.need {
             Need::Permission(needed) | Need::PermissionWhenCutOff(needed) => Some(needed),
+            Need::PermissionOrLead(needed) | Need::PermissionOrLeadWhenCutOff(needed) => Some(needed),
             Need::Anybody => None,
             _ => panic!("every API route requires a credential"),
         };

@@ -55,7 +55,7 @@ impl<'a> Segments<'a> {
         for group in catalog.of(Class::SegmentGroup) {
             let name = catalog.name(group).to_owned();
             imported.report.exact("segment group", &name);
-            imported.add(Object::SegmentGroup(SegmentGroup { name }), Some(group));
+            imported.add(Object::SegmentGroup(SegmentGroup { name, ..Default::default() }), Some(group));
             for member in group.ids("applications").filter_map(|id| catalog.find(Class::Segment, id)) {
                 members.entry(&member.address).or_default().push(group);
             }

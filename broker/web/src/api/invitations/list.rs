@@ -1,6 +1,7 @@
 //! Reads users from pasted addresses, or from a table as spreadsheets save or copy it.
 
 use selvedge_broker_audit::clipped;
+use selvedge_domain::end_date;
 use selvedge_domain::limits::{GROUP_CHANGES_MAX, INVITATIONS_MAX, NAME_CHARS_MAX};
 use selvedge_domain::name::is_invisible;
 use selvedge_domain::words::some_of;
@@ -25,6 +26,8 @@ pub(super) struct Person {
     pub user_name: String,
     pub display_name: String,
     pub groups: Vec<String>,
+    /// 0 for no end date.
+    pub expires_ms: u64,
 }
 
 /// What is wrong with a row, or with the whole list.
@@ -52,6 +55,8 @@ pub(super) enum Error {
     TooWide(char),
     #[error("cannot read the table: {0}")]
     Csv(#[from] csv::Error),
+    #[error(transparent)]
+    EndDate(#[from] end_date::Invalid),
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -61,6 +66,7 @@ enum Column {
     Name,
     FirstName,
     LastName,
+    EndDate,
     Groups,
 }
 
@@ -103,6 +109,7 @@ impl Column {
             "firstname" | "givenname" => Self::FirstName,
             "lastname" | "surname" | "familyname" => Self::LastName,
             "group" | "groups" => Self::Groups,
+            "enddate" | "expires" | "expiry" | "expirydate" | "expirationdate" | "validuntil" => Self::EndDate,
             _ => return None,
         })
     }
@@ -163,11 +170,16 @@ impl Header {
             name = format!("{} {}", cell(Column::FirstName), cell(Column::LastName));
         }
         let groups = add_groups(common.to_vec(), &cell(Column::Groups))?;
-        match cell(Column::Email) {
+        let expires_ms = match cell(Column::EndDate).as_str() {
+            "" | selvedge_api::end_dates::NEVER => 0,
+            date => end_date::parse(date)?,
+        };
+        let named = match cell(Column::Email) {
             email if email.is_empty() => person(&cell(Column::UserName), &name, groups),
             email if email.contains('@') => person(&email, &name, groups),
             email => Err(Error::Address(clipped(&email))),
-        }
+        };
+        Ok(Person { expires_ms, ..named? })
     }
 }
 
@@ -213,7 +225,7 @@ fn person(user_name: &str, display_name: &str, groups: Vec<String>) -> Result<Pe
             return Err(Error::Address(user_name));
         }
     }
-    Ok(Person { user_name, display_name, groups })
+    Ok(Person { user_name, display_name, groups, expires_ms: 0 })
 }
 
 fn add_groups(mut groups: Vec<String>, cell: &str) -> Result<Vec<String>, Error> {

@@ -59,11 +59,18 @@ async fn run(
     make_plan: impl FnOnce(&Planner) -> Result<Plan, Problem> + Send + 'static,
 ) -> Result<Response, Problem> {
     let state = context.newest().await?;
-    let planner =
-        Planner { state, actor: caller.actor.clone(), node: context.cluster.node(), now_ms: context.cluster.now_ms() };
+    let progress = context.imports.begin(caller.id);
+    let planner = Planner {
+        state,
+        actor: caller.actor.clone(),
+        progress: progress.clone(),
+        node: context.cluster.node(),
+        now_ms: context.cluster.now_ms(),
+    };
     let planned = background::scan(move || -> Result<Plan, Problem> {
         let plan = make_plan(&planner)?;
         if is_dry_run && plan.answer.problems.is_empty() {
+            planner.progress.step("checking the list as a whole", 0);
             planner.check(plan.command.clone())?;
         }
         Ok(plan)
@@ -76,6 +83,7 @@ async fn run(
     if is_dry_run || plan.secrets.is_empty() {
         return Ok(Json(plan.answer).into_response());
     }
+    progress.step("saving all users in one transaction", 0);
     // The mail must be sent even if the caller disconnects.
     tokio::spawn(commit(context, caller, wanted, action, plan)).await.map_err(|error| Problem::internal(&error))?
 }

@@ -14,6 +14,7 @@ use super::list::{self, Person};
 use super::mail;
 use crate::api::accounts::{invitation, local_user_id};
 use crate::api::group_names;
+use crate::api::import_progress::Progress;
 use crate::{Problem, spelling};
 
 /// New groups that are compared with every existing one, to find typos.
@@ -31,6 +32,7 @@ pub(super) struct Planner {
     pub state: Arc<State>,
     pub actor: Actor,
     pub node: u64,
+    pub progress: Arc<Progress>,
     pub now_ms: u64,
 }
 
@@ -41,7 +43,7 @@ impl Planner {
         plan.answer.notes = list.notes;
         let mut seen: BTreeMap<String, (usize, Person)> = BTreeMap::new();
         let mut groups = BTreeSet::new();
-        for (line, person) in list.rows {
+        for (line, person) in self.progress.count("checking rows", list.rows) {
             let person = match person {
                 Ok(person) => person,
                 Err(error) => {
@@ -51,7 +53,9 @@ impl Planner {
             };
             let about = format!("line {line}: `{}`", person.user_name);
             if let Some((first, other)) = seen.get(&person.user_name.to_lowercase()) {
-                if (&other.display_name, &other.groups) == (&person.display_name, &person.groups) {
+                if (&other.display_name, &other.groups) == (&person.display_name, &person.groups)
+                    && other.expires_ms == person.expires_ms
+                {
                     plan.answer.skipped.push(format!("{about} is also on line {first}"));
                 } else {
                     plan.answer.problems.push(format!("{about} is also on line {first}, with other details: keep one"));
@@ -60,15 +64,21 @@ impl Planner {
             }
             seen.insert(person.user_name.to_lowercase(), (line, person.clone()));
             if spelling::forms(&person.user_name).any(|name| !self.state.all_named(Table::User, &name).is_empty()) {
-                plan.answer.skipped.push(format!("{about} already exists, and keeps their groups and invitation"));
+                plan.answer
+                    .skipped
+                    .push(format!("{about} already exists, and keeps their groups, end date and invitation"));
                 continue;
             }
             let (secret, mut invite) = invitation(request.life_s, Some(false))?;
-            let Person { user_name, display_name, groups: own } = person;
+            let Person { user_name, display_name, groups: own, expires_ms } = person;
+            if selvedge_domain::end_date::has_passed(expires_ms, self.now_ms) {
+                plan.answer.problems.push(format!("{about}: the end date has passed"));
+                continue;
+            }
             let user = User { user_name: user_name.clone(), display_name: display_name.clone(), ..User::default() };
             let invitee = self.invitee(user, own.clone(), request.no_mail);
             invite.by_mail = invitee.mail_to.is_some();
-            let add = AddUser { user_name, display_name, groups: Vec::new(), invite };
+            let add = AddUser { user_name, display_name, expires_ms, groups: Vec::new(), invite };
             if plan.secrets.is_empty() {
                 // What prevents every import must not be blamed on a row.
                 self.check(InviteUsers { new: vec![add.clone()], resent: Vec::new() })?;
@@ -86,6 +96,8 @@ impl Planner {
             plan.command.new.push(AddUser { groups: own, ..add });
             plan.secrets.push(secret);
         }
+        let dated = plan.command.new.iter().filter(|add| add.expires_ms != 0).count();
+        plan.answer.notes.extend((dated > 0).then(|| format!("users with an end date: {dated}")));
         Ok(plan)
     }
 
@@ -98,7 +110,7 @@ impl Planner {
         let named: BTreeSet<Id> =
             request.users.iter().map(|name| local_user_id(state, name)).collect::<Result<_, _>>()?;
         let ids = if named.is_empty() { self.pending(request.unsent, &mut plan.answer) } else { Vec::from_iter(named) };
-        for id in ids {
+        for id in self.progress.count("checking users", ids) {
             let user = state.by_id::<User>(id).ok_or_else(|| Problem::not_found(format!("user `{id}` not found")))?;
             let (secret, mut invite) = invitation(request.life_s, None)?;
             let groups = state.groups_of(&user).map(|group| group.display_name).collect();
