@@ -6,6 +6,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
+use ipnet::IpNet;
 use selvedge_link::copy::{Counts, Ended, Limits};
 use selvedge_link::end::Fenced;
 use selvedge_link::seldom::seldom;
@@ -195,6 +196,8 @@ pub(super) struct Request {
     ready: Duration,
     pub(super) idle: Option<Duration>,
     is_on_internet: bool,
+    /// The networks that the host must resolve to; any if empty.
+    confined_to: Vec<IpNet>,
     /// The address of the user or workload; released brokers send none.
     source: Option<IpAddr>,
     pub(super) leg: Option<Leg>,
@@ -223,6 +226,12 @@ impl Request {
             ready: if deadline.is_zero() { READY_MAX } else { deadline.min(READY_MAX) },
             idle: (dial.idle_ms > 0).then(|| Duration::from_millis(dial.idle_ms)),
             is_on_internet: dial.internet,
+            confined_to: dial
+                .confined_to
+                .iter()
+                .map(|text| text.parse::<IpNet>())
+                .collect::<Result<_, _>>()
+                .map_err(|_| "confined_to")?,
             source: dial.source.parse().ok(),
             leg: dial.leg,
         })
@@ -303,6 +312,9 @@ async fn open(role: &Role, request: &Request) -> Result<(App, Hop, u64), Session
     let mut addresses = role.permitted(&request.host, request.port).await?;
     // Whoever owns a public name decides which addresses it has.
     addresses.retain(|address| !(request.is_on_internet && selvedge_types::name::is_private(address.ip())));
+    addresses.retain(|address| {
+        request.confined_to.is_empty() || request.confined_to.iter().any(|it| it.contains(&address.ip().to_canonical()))
+    });
     if addresses.is_empty() {
         return Err(SessionCode::NotAllowed);
     }
@@ -390,6 +402,23 @@ mod tests {
         assert!(!request.agrees_with(&Start { port: 8081, ..start() }));
         assert!(!request.agrees_with(&Start { host: "erp.internal".into(), ..start() }));
         assert!(!request.agrees_with(&Start { transport: Transport::Udp, ..start() }));
+    }
+
+    #[tokio::test]
+    async fn an_address_outside_the_allotment_is_refused_before_it_is_dialled() {
+        let dir = tempfile::tempdir().unwrap();
+        let app = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
+        app.set_nonblocking(true).unwrap();
+        let config = "allow = ['127.0.0.1']\n[hosts]\n'crm.internal' = '127.0.0.1'\n";
+        let role = crate::tests::connector_of(&selvedge_link::testing::Cluster::new(), dir.path(), config);
+        let port = u32::from(app.local_addr().unwrap().port());
+        let within = |network: &str| {
+            Request::parse(Dial { port, parked: true, confined_to: vec![network.into()], ..dial() }).unwrap()
+        };
+        assert_eq!(open(&role, &within("127.0.1.0/24")).await.err(), Some(SessionCode::NotAllowed));
+        assert!(app.accept().is_err());
+        // This gets as far as the hop, which does not exist.
+        assert_eq!(open(&role, &within("127.0.0.0/24")).await.err(), Some(SessionCode::HopTimeout));
     }
 
     #[test]

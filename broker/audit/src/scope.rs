@@ -98,6 +98,8 @@ impl RecordFilter {
         record["target"] = keys.join(" ").into();
         if !is_own {
             record["source"] = "".into();
+            // The reason may describe the other objects too.
+            record["reason"] = "".into();
         }
         (!keys.is_empty()).then_some(record)
     }
