@@ -13,17 +13,25 @@ use crate::state::{Shared, Table};
 use crate::{Event, Id, Rejected, State};
 
 /// Rejects a file from before a disabled object was renamed: it would create an enabled copy.
-pub(super) fn check_no_copies(state: &State, change: &Apply) -> Result<(), Rejected> {
+pub(super) fn check_no_copies(draft: &Draft, change: &Apply) -> Result<(), Rejected> {
+    let state = &*draft.state;
     let objects = change.puts.iter().filter_map(|put| put.object.as_ref());
-    let unstated = objects.filter(|it| it.disabled().is_none() && it.renamed_from().is_none() && !it.is_published());
-    for key in unstated.map(|object| object.key()).filter(|_| change.restores.is_none()) {
+    let unstated = objects.filter(|it| it.disabled().is_none() && !it.is_published());
+    // `renamed_from` stays in files, so either name may be out of date.
+    let names = unstated.map(|object| Vec::from_iter([object.key()].into_iter().chain(object.renamed_from())));
+    let created = names.filter(|keys| keys.iter().all(|key| state.id_of(key).is_none()));
+    for key in created.flatten().filter(|_| change.restores.is_none()) {
         let former = Shared::awaited(DISABLED, &key.name);
         let renamed = match key.kind {
             Kind::Segment => state.sharing::<Segment>(&former).pop().map(|row| row.name),
             Kind::Group => state.sharing::<Group>(&former).pop().map(|row| row.display_name),
             _ => None,
         };
-        if let Some(name) = renamed.filter(|_| !key.name.is_empty() && state.id_of(&key).is_none()) {
+        if let Some(name) = renamed.filter(|_| !key.name.is_empty()) {
+            let current = Key { kind: key.kind, name: name.clone() };
+            if draft.scope.as_ref().is_some_and(|scope| !scope.manages(state, &current)) {
+                return Err(conflict(format!("the name `{}` is not available: choose another", key.name)));
+            }
             return Err(conflict(format!(
                 "`{}` was renamed to `{name}`, which is disabled: use that name, or add `disabled: false` to create \
                  another object",

@@ -184,6 +184,34 @@ fn older_files_and_programs_enable_nothing_and_a_rollback_renames_back() {
 }
 
 #[test]
+fn a_file_with_an_earlier_rename_does_not_replace_a_disabled_application() {
+    let mut replica = company(false);
+    edit(&mut replica, Edit::rename(Kind::Segment, "crm", "shop"));
+    edit(&mut replica, Edit { disabled: Some(true), ..Edit::rename(Kind::Segment, "shop", "closed") });
+    for names in ["name: shop, renamed_from: crm", "name: store, renamed_from: shop"] {
+        let puts = objects(&CRM.replace("name: crm", names));
+        let pruned = Apply { puts, deletes: vec![key(Kind::Segment, "closed").into()], ..Apply::default() };
+        assert_eq!(replica.refused(replica.owner(), Body::Apply(pruned)), RejectedCode::Conflict, "{names}");
+    }
+    write(&mut replica, &CRM.replace("name: crm", "name: shop, renamed_from: closed"));
+    assert_eq!(verdict(&replica), "application_disabled");
+}
+
+#[test]
+fn a_receivers_filter_keeps_only_the_names_that_an_application_remembers() {
+    let mut replica = company(false);
+    write(&mut replica, "{kind: Receiver, name: siem, address: 'siem.test:514', filter: {segments: [other, crm]}}");
+    let mut name = "crm".to_owned();
+    for number in 0..20 {
+        let new = format!("crm-{number}");
+        edit(&mut replica, Edit::rename(Kind::Segment, &name, &new));
+        name = new;
+    }
+    let listed = replica.state.rows::<rows::Receiver>().next().unwrap().spec().filter.unwrap().segments;
+    assert_eq!((listed.len(), listed[0].as_str(), listed.last()), (12, "other", Some(&name)));
+}
+
+#[test]
 fn a_restore_disables_again() {
     let mut replica = company(true);
     let keys = [key(Kind::Segment, "crm"), key(Kind::Group, "sales")];

@@ -113,7 +113,9 @@ fn segment(draft: &mut Draft, old: &str, new: &str) -> Result<(), Rejected> {
     if draft.state.is_taken::<Segment>(IndexKey::name(new), row.id) {
         return Err(taken("application", new));
     }
+    let mut forgotten = draft.state.former_names(old);
     replace_name(&mut row.name, &mut row.former_names, new);
+    forgotten.retain(|name| !row.former_names.contains(name));
     draft.emit(Event::SegmentPut(row));
     for mut application in Vec::from_iter(draft.state.rows::<WebApplication>().filter(|it| it.segment == id)) {
         new.clone_into(&mut application.spec.segment);
@@ -124,6 +126,8 @@ fn segment(draft: &mut Draft, old: &str, new: &str) -> Result<(), Rejected> {
         let has = |name: &str| filter.segments.iter().any(|listed| is_same(listed, name));
         // The old name stays, for undelivered records and the ends of open sessions.
         if has(old) && !has(new) {
+            // Otherwise repeated renames would grow the filter without limit.
+            filter.segments.retain(|listed| !forgotten.contains(listed));
             filter.segments.push(new.to_owned());
             draft.emit(Event::ReceiverPut(receiver));
         }
