@@ -64,8 +64,19 @@ pub async fn run(command: Command, global: &Global) -> anyhow::Result<ExitCode> 
 async fn list(client: &Client, user: Option<String>, app: Option<String>, as_json: bool) -> anyhow::Result<ExitCode> {
     let (mut sessions, failed) = fetch(client).await?;
     if let Some(user) = user {
-        let principal = format!("user/{}", lookup::user(client, &user).await?.id);
-        sessions.retain(|it| it.view.session.principal == principal);
+        match lookup::user(client, &user).await {
+            Ok(found) => sessions.retain(|it| it.view.session.principal == format!("user/{}", found.id)),
+            // Team leads cannot look up users, and sessions do not name directories.
+            Err(error)
+                if !user.contains('/') && error.downcast_ref::<Error>().is_some_and(|it| it.has_code("forbidden")) =>
+            {
+                sessions.retain(|it| {
+                    let has_name = it.view.principal_name.as_ref().is_some_and(|name| is_same(name, &user));
+                    it.view.session.principal.strip_prefix("user/").is_some_and(|id| has_name || id == user)
+                });
+            }
+            Err(error) => return Err(error),
+        }
     }
     if let Some(app) = app.map(super::app::target::host) {
         sessions

@@ -1,9 +1,12 @@
-//! Delegation in the console.
+//! Delegation in the console and the CLI.
 
-use std::process::Stdio;
+use std::io::{BufRead as _, BufReader};
+use std::process::{Command, Stdio};
 
-use selvedge_e2e::shop::upper_case_server;
-use selvedge_e2e::{Deployment, Process, binary, text};
+use selvedge_e2e::shop::{is_cut, session, talk, upper_case_server};
+use selvedge_e2e::{Deployment, Process, binary, free_ports, released_build, said, text};
+
+use crate::portal::visitor::Visitor;
 
 #[test]
 #[ignore = "interop"]
@@ -38,4 +41,92 @@ fn a_team_lead_is_appointed_and_manages_an_application_in_a_browser() {
         String::new()
     });
     drop(sessions);
+}
+
+#[test]
+#[ignore = "interop"]
+fn released_build_d7d5ee2_keeps_what_a_team_lead_manages_with_the_cli() {
+    let (mut shop, _) = crate::provider::shop(3, "");
+    shop.deployment.connector("connector", &["shop.internal", "ledger.pay.internal"]);
+    let laptop = shop.deployment.client("laptop", "ann@test.example");
+    let mut other = session(shop.listener(&laptop));
+    let target = format!("ledger.pay.internal:{}", shop.app.port());
+    let deployment = &mut shop.deployment;
+    deployment.ok(&words("delegation create pay --lead bob@test.example --host *.pay.internal --network 127.0.0.1/32"));
+    sign_in(deployment);
+    lead(deployment, &format!("app add ledger {target} --allow sales"));
+    let [listen] = free_ports();
+    deployment.spawn("ledger", &words(&format!("client connect {target} --listen {listen} --state {}", text(&laptop))));
+    let mut own = session(listen);
+    for line in [
+        "get",
+        "session list --user ann@test.example",
+        "audit tail",
+        "audit query -o csv",
+        "explain --user ann@test.example ledger",
+    ] {
+        assert!(lead(deployment, line).contains("ledger.pay.internal"), "{line}");
+    }
+    lead(deployment, "status");
+    lead(deployment, "session close --user ann@test.example");
+    assert!(is_cut(&mut own));
+    talk(&mut other);
+    lead(deployment, "app rename ledger books");
+    lead(deployment, "app disable books");
+
+    let old = released_build("d7d5ee2");
+    let released = |line: &str| succeeds(deployment.command_of(&old, &words(line)));
+    let [export, dated] = ["export.yaml", "dated.yaml"].map(|name| deployment.path(name));
+    std::fs::write(&export, released("get -o yaml")).unwrap();
+    let policy =
+        "{kind: Policy, name: visit, expires: '2099-01-01', allow: {users: [bob@test.example], segments: [books]}}";
+    std::fs::write(&dated, policy).unwrap();
+    lead(deployment, &format!("apply -f {}", text(&dated)));
+    let before = deployment.ok(&words("get -o yaml"));
+    assert!(["kind: Delegation", "disabled: true", "expires:"].iter().all(|it| before.contains(it)), "{before}");
+    // The first export lacks the dated policy, and the second has it.
+    for _ in 0..2 {
+        released(&format!("apply --prune -f {}", text(&export)));
+        assert_eq!(deployment.ok(&words("get -o yaml")), before);
+        std::fs::write(&export, released("get -o yaml")).unwrap();
+    }
+
+    lead(deployment, "app delete books");
+    deployment.ok(&words("delegation delete pay --wait enforced"));
+    assert!(said(&as_lead(deployment, "get").output().unwrap()).contains("forbidden"));
+}
+
+fn sign_in(deployment: &Deployment) {
+    let contexts = deployment.json(&words("context list --json"));
+    let pin = contexts["contexts"][0]["pin"].as_str().unwrap();
+    let mut command = as_lead(deployment, &format!("login https://{} --pin {pin}", deployment.brokers[0].web));
+    let mut login = Process::spawn(command.stderr(Stdio::piped()));
+    let mut lines = BufReader::new(login.stderr.take().unwrap()).lines().map(Result::unwrap);
+    let url = lines.find(|line| line.contains("?request=")).expect("a sign-in URL");
+    let page = Visitor::new("bob").open(url.trim());
+    assert_eq!(page.status, 200, "{}", page.text);
+    assert!(login.wait_ended().success());
+}
+
+/// Runs a command as the lead, and checks that its output does not name the administrators' application.
+fn lead(deployment: &Deployment, line: &str) -> String {
+    let output = succeeds(as_lead(deployment, line));
+    assert!(!output.contains("shop"), "{line}: {output}");
+    output
+}
+
+fn as_lead(deployment: &Deployment, line: &str) -> Command {
+    let mut command = deployment.command(&words(line));
+    command.env("SELVEDGE_HOME", deployment.path("lead-home"));
+    command
+}
+
+fn succeeds(mut command: Command) -> String {
+    let output = command.output().unwrap();
+    assert!(output.status.success(), "{:?}: {}", command.get_args(), said(&output));
+    String::from_utf8(output.stdout).unwrap()
+}
+
+fn words(line: &str) -> Vec<&str> {
+    line.split(' ').collect()
 }
