@@ -3,16 +3,16 @@
 //! **Invariant:** a link is mailed only to the name under which its user was first invited, so no directory redirects it.
 //! **Invariant:** a mailed link never opens an account that has a role, because any `admin` can replace the mail server.
 
-use super::Draft;
+use super::{Draft, leaver};
 use crate::command::RecordMail;
-use crate::rows::{Account, AdminRole, MailStatus, User};
+use crate::rows::{Account, MailStatus, User};
 use crate::state::IndexKey;
 use crate::{Rejected, State};
 
 impl State {
     /// Returns true if an invitation may be mailed to the user's name. The user need not exist yet.
     pub fn may_mail_invitation(&self, user: &User) -> bool {
-        self.invited_as(user) == user.user_name && self.roles_of(user).all(|role| role == AdminRole::Unspecified)
+        self.invited_as(user) == user.user_name && !leaver::has_role(self, user.id())
     }
 
     /// The value that [`Account::invited_as`] has, or will get.
@@ -56,8 +56,10 @@ fn is_as_created(user: &User) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::command::{AddUser, ChangeUser, Invite, InviteUsers, SetGroupRole, UserChange};
-    use crate::testing::Replica;
+    use crate::command::{AddUser, Apply, ChangeUser, Invite, InviteUsers, SetGroupRole, UserChange};
+    use crate::rows::AdminRole;
+    use crate::spec::{Edit, Kind};
+    use crate::testing::{Replica, apply, group_objects, objects};
     use crate::{Actor, Body};
 
     fn invite(secret: u8) -> Invite {
@@ -93,6 +95,23 @@ mod tests {
         reset(&mut replica, "ann", 2);
         replica.done(replica.owner(), Body::InviteUsers(InviteUsers { new: vec![add("bob", 3)], resent: Vec::new() }));
         assert_eq!([2, 3].map(|secret| status(&replica, secret)), [Some(MailStatus::NotMailed); 2]);
+    }
+
+    #[test]
+    fn no_mailed_link_opens_a_leads_account_even_while_their_group_is_disabled() {
+        let mut replica = Replica::new();
+        replica.done(replica.owner(), Body::AddUser(add("ann", 1)));
+        replica.done(replica.owner(), apply(group_objects()));
+        let delegation = "{kind: SegmentGroup, name: pay}\n---\n\
+            {kind: Delegation, name: pay, segment_group: pay, groups: [team], networks: [10.1.0.0/24], \
+            connector_groups: [g]}";
+        replica.done(replica.owner(), apply(objects(delegation)));
+        assert_eq!(status(&replica, 1), None);
+        let edits = vec![Edit::disable(Kind::Group, "team", true)];
+        replica.done(replica.owner(), Body::Apply(Apply { edits, ..Apply::default() }));
+        assert_eq!(status(&replica, 1), None);
+        reset(&mut replica, "ann", 2);
+        assert_eq!(status(&replica, 2), Some(MailStatus::NotMailed));
     }
 
     #[test]

@@ -69,8 +69,12 @@ pub(super) fn check_has_owner(state: &State) -> Result<(), Rejected> {
     if has_owner(state) { Ok(()) } else { Err(Rejected::new(RejectedCode::Conflict, message)) }
 }
 
+/// A disabled group of leads counts: whoever obtains a member's account meanwhile is a lead once it is enabled.
 pub(super) fn has_role(state: &State, user: Id) -> bool {
-    state.by_id::<User>(user).is_some_and(|user| state.roles_of(&user).any(|role| role != AdminRole::Unspecified))
+    state.by_id::<User>(user).is_some_and(|user| {
+        state.roles_of(&user).any(|role| role != AdminRole::Unspecified)
+            || state.groups_of(&user).any(|group| group.disabled && state.is_lead_group(&group))
+    })
 }
 
 fn departed_maker(draft: &Draft) -> Option<Maker> {
