@@ -1,0 +1,136 @@
+//! Objects for the CLIs of releases up to cluster version 3, which reject a whole list if one field is unknown.
+//!
+//! **Invariant:** nothing is left out. End dates travel inside text that those CLIs pass on, so a file that one has saved
+//! keeps its dates in any cluster of this release.
+
+use std::cell::LazyCell;
+use std::collections::BTreeSet;
+
+use axum::http::{HeaderMap, header};
+use selvedge_domain::State;
+use selvedge_domain::spec::{Key, Kind, Object};
+
+use super::objects::of_kind;
+
+/// Precedes the date in the first line of a policy's Cedar text, and after the name of a member.
+const MARK: &str = "// selvedge-expires: ";
+
+/// Later CLIs have a comment after their version.
+pub(super) fn is_caller(headers: &HeaderMap) -> bool {
+    let agent = headers.get(header::USER_AGENT).and_then(|value| value.to_str().ok());
+    agent.is_some_and(|agent| agent.starts_with("selvedge/") && !agent.contains('('))
+}
+
+/// Rewrites an object without the fields `expires` and `directories`.
+pub(super) fn encode(object: &mut Object) {
+    match object {
+        Object::Policy(policy) => {
+            let date = std::mem::take(&mut policy.expires);
+            if !date.is_empty() {
+                policy.cedar = format!("{MARK}{date}\n{}", policy.cedar);
+            }
+            if !date.is_empty() || policy.allow.iter().chain(&policy.deny).any(|rule| !rule.directories.is_empty()) {
+                policy.allow = None;
+                policy.deny = None;
+            }
+        }
+        Object::Group(group) => {
+            let dates = std::mem::take(&mut group.expires);
+            for name in &mut group.users {
+                if let Some(date) = dates.get(name.as_str()) {
+                    *name = format!("{name} {MARK}{date}");
+                }
+            }
+        }
+        _ => {}
+    }
+}
+
+/// Reverses [`encode`], whoever applies the file. A policy gets its short form back if its text is unchanged.
+pub(super) fn decode(state: &State, objects: &mut [Object]) {
+    let stored = LazyCell::new(|| of_kind(state, Some(Kind::Policy)));
+    for object in objects {
+        match object {
+            Object::Policy(policy) if policy.allow.is_none() && policy.deny.is_none() => {
+                let marked = policy.cedar.split_once(MARK).and_then(|(before, rest)| {
+                    let (date, after) = rest.split_once('\n').unwrap_or((rest, ""));
+                    (!date.trim().is_empty()).then(|| (date.trim().to_owned(), format!("{before}{after}")))
+                });
+                if let Some((date, cedar)) = marked {
+                    policy.cedar = cedar;
+                    if policy.expires.is_empty() {
+                        policy.expires = date;
+                    }
+                } else if !policy.cedar.contains("principal.directory") {
+                    continue;
+                }
+                let key = Key { kind: Kind::Policy, name: policy.name.clone() };
+                if let Ok(at) = stored.binary_search_by_key(&key, Object::key)
+                    && let Object::Policy(old) = &stored[at]
+                    && old.cedar.trim() == policy.cedar.trim()
+                {
+                    policy.allow.clone_from(&old.allow);
+                    policy.deny.clone_from(&old.deny);
+                }
+            }
+            Object::Group(group) => {
+                // A directory can give a member any name, including one that looks like somebody else's with a date.
+                let members = LazyCell::new(|| member_names(state, &group.name));
+                for entry in
+                    group.users.iter_mut().filter(|entry| entry.contains(MARK) && !members.contains(entry.as_str()))
+                {
+                    if let Some((name, date)) = entry.clone().rsplit_once(MARK) {
+                        name.trim_end().clone_into(entry);
+                        group.expires.entry(entry.clone()).or_insert_with(|| date.to_owned());
+                    }
+                }
+            }
+            _ => {}
+        }
+    }
+}
+
+/// The names under which a group's members are listed now.
+fn member_names(state: &State, group: &str) -> BTreeSet<String> {
+    let own = of_kind(state, Some(Kind::Group)).into_iter().filter_map(|object| match object {
+        Object::Group(it) if it.name.eq_ignore_ascii_case(group) => Some(it.users),
+        _ => None,
+    });
+    own.flatten().collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use crate::testing::{OWNER, Server};
+
+    #[tokio::test(flavor = "multi_thread")]
+    async fn a_released_cli_gets_no_new_field_and_loses_no_end_date() {
+        let server = Server::new().await;
+        let apply = async |body: serde_json::Value| server.call("POST", "/api/v1/apply", OWNER, body).await.expect(200);
+        let get = async |agent: &str| {
+            let headers = [("user-agent", agent)];
+            server.call_with("GET", "/api/v1/objects", OWNER, None, &headers).await.expect(200)["objects"].take()
+        };
+        let date = "2090-01-01T00:00:00Z";
+        let objects = json!([
+            { "Group": { "name": "temps", "users": ["ann", "bob"], "expires": { "ann": date } } },
+            { "Policy": { "name": "dated", "allow": { "groups": ["temps"] }, "expires": date } },
+            { "Policy": { "name": "all", "deny": { "directories": ["local"] } } },
+        ]);
+        apply(json!({ "objects": objects })).await;
+        let saved = get("selvedge/0.3.0").await;
+        assert!(["\"expires\"", "\"directories\""].iter().all(|field| !saved.to_string().contains(field)), "{saved}");
+        assert_eq!(apply(json!({ "objects": saved, "prune": true })).await["changed"], json!([]));
+
+        apply(json!({ "deletes": [{ "kind": "Policy", "name": "dated" }, { "kind": "Group", "name": "temps" }] }))
+            .await;
+        apply(json!({ "objects": saved })).await;
+        let again = get("selvedge/0.3.0 (cluster version 4)").await.to_string();
+        assert!(
+            again.contains(&format!(r#""expires":"{date}""#)) && again.contains(&format!(r#""ann":"{date}""#)),
+            "{again}"
+        );
+    }
+}
