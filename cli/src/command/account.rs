@@ -1,4 +1,4 @@
-//! `selvedge user create`, `reset`, `groups`, `unlock` and `delete`: the local directory.
+//! `selvedge user create`, `reset`, `rename`, `groups`, `unlock` and `delete`: the local directory.
 
 use std::process::ExitCode;
 use std::time::Duration;
@@ -6,7 +6,7 @@ use std::time::Duration;
 use reqwest::Method;
 use selvedge_api::Verbatim;
 use selvedge_api::invitations::is_list;
-use selvedge_api::people::{Invited, NewUser, Regrouped, UserGroups, UserReset, WhichLocalUser};
+use selvedge_api::people::{Invited, NewUser, Regrouped, UserGroups, UserRename, UserReset, WhichLocalUser};
 use serde::Serialize;
 
 use super::identity::Which;
@@ -44,6 +44,17 @@ pub enum Command {
         no_owner: bool,
         #[command(flatten)]
         invitation: Invitation,
+    },
+    /// Change a local user's name or e-mail address; they keep their access, but a pending invitation must be resent
+    Rename {
+        #[command(flatten)]
+        which: Which,
+        /// New user name, usually the e-mail address
+        #[arg(required_unless_present = "display_name")]
+        new_name: Option<String>,
+        /// New full name
+        #[arg(long, value_name = "NAME")]
+        display_name: Option<String>,
     },
     /// Add a user to local groups, or remove them
     Groups {
@@ -115,6 +126,10 @@ pub async fn run(command: Command, global: &Global) -> anyhow::Result<ExitCode> 
                 super::client(global)?.change(Method::POST, "/api/v1/users/groups", &body, which.wait).await?;
             say_notes(&answer.notes);
             super::changed(&answer.map(|answer| answer.changed), "groups changed", which.json)
+        }
+        Command::Rename { which, new_name, display_name } => {
+            let body = UserRename { user: which.name.clone(), user_name: new_name, display_name };
+            change("rename", body, "renamed", which, global).await
         }
         Command::Unlock(which) => {
             change("unlock", WhichLocalUser { user: which.name.clone() }, "unlocked", which, global).await

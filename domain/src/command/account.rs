@@ -80,7 +80,7 @@ pub struct ChangeUser {
     #[prost(message, required, tag = "1")]
     pub user: Id,
     /// What to change.
-    #[prost(oneof = "UserChange", tags = "2, 3, 4, 5")]
+    #[prost(oneof = "UserChange", tags = "2, 3, 4, 5, 6")]
     pub change: Option<UserChange>,
 }
 
@@ -99,6 +99,20 @@ pub enum UserChange {
     /// Deletes the user.
     #[prost(message, tag = "5")]
     Delete(()),
+    /// Changes the user's names. A new user name voids a pending invitation, which went to the old one.
+    #[prost(message, tag = "6")]
+    Rename(UserNames),
+}
+
+/// New names of a local user. Those that are missing stay as they are.
+#[derive(Clone, PartialEq, Eq, prost::Message)]
+pub struct UserNames {
+    /// The name to sign in with, and the address for invitations.
+    #[prost(string, optional, tag = "1")]
+    pub user_name: Option<String>,
+    /// Full name.
+    #[prost(string, optional, tag = "2")]
+    pub display_name: Option<String>,
 }
 
 /// Groups of the local directory, by name.

@@ -1,8 +1,10 @@
 //! What administrators do to the users of the local directory.
 //!
-//! **Invariant:** inviting, resetting, regrouping or deleting a user needs every permission that the user has or would get.
+//! **Invariant:** inviting, resetting, renaming, regrouping or deleting a user needs every permission that the user has or would get.
 
-use crate::command::{AddUser, ChangeUser, GroupChanges, Invite, Rejected, RejectedCode, UserChange, UserFields};
+use crate::command::{
+    AddUser, ChangeUser, GroupChanges, Invite, Rejected, RejectedCode, UserChange, UserFields, UserNames,
+};
 use crate::event::Event;
 use crate::id::Id;
 use crate::limits::CODE_DAYS_MAX;
@@ -28,12 +30,7 @@ pub(super) fn add(draft: &mut Draft, add: &AddUser) -> Result<(), Rejected> {
 
 /// Checks the name of a new local user, and returns the fields to store.
 pub(super) fn fields(state: &State, directory: &Directory, add: &AddUser) -> Result<UserFields, Rejected> {
-    if add.user_name.trim() != add.user_name || add.user_name.contains('/') {
-        return Err(invalid("a user's name must not contain `/`, or begin or end with a space"));
-    }
-    if state.user_named(&add.user_name).is_ok_and(|other| other.directory != directory.id) {
-        return Err(conflict(format!("another directory has the user `{}`: choose another name", add.user_name)));
-    }
+    check_name(state, directory, &add.user_name)?;
     Ok(UserFields {
         user_name: add.user_name.clone(),
         display_name: add.display_name.clone(),
@@ -80,7 +77,37 @@ pub(super) fn change(draft: &mut Draft, ChangeUser { user, change }: &ChangeUser
                 draft.emit(Event::AccountPut(Account { attempts: 0, locked_until_ms: 0, ..account }));
             }
         }
+        UserChange::Rename(names) => rename(draft, &directory, user, names)?,
         UserChange::Delete(()) => user::remove(draft, user),
+    }
+    Ok(())
+}
+
+fn rename(draft: &mut Draft, directory: &Directory, user: User, names: &UserNames) -> Result<(), Rejected> {
+    let account = draft.state.by_id::<Account>(user.id()).filter(|it| it.is_owner || directory.login.is_none());
+    let account = account.ok_or_else(|| {
+        conflict(format!("`{}` has no local account: rename the user in their identity provider", user.user_name))
+    })?;
+    let fields = UserFields {
+        user_name: names.user_name.as_ref().unwrap_or(&user.user_name).clone(),
+        display_name: names.display_name.as_ref().unwrap_or(&user.display_name).clone(),
+        external_id: user.external_id.clone(),
+        attributes: user.attributes.clone(),
+        active: user.active,
+    };
+    if fields.user_name != user.user_name {
+        check_name(draft.state, directory, &fields.user_name)?;
+        draft.emit(Event::AccountPut(Account { invited_as: fields.user_name.clone(), invitation: None, ..account }));
+    }
+    user::update(draft, directory.id(), user, &fields, false)
+}
+
+fn check_name(state: &State, directory: &Directory, name: &str) -> Result<(), Rejected> {
+    if name.trim() != name || name.contains('/') {
+        return Err(invalid("a user's name must not contain `/`, or begin or end with a space"));
+    }
+    if state.user_named(name).is_ok_and(|other| other.directory != directory.id) {
+        return Err(conflict(format!("another directory has the user `{name}`: choose another name")));
     }
     Ok(())
 }

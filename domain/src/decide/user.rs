@@ -60,20 +60,31 @@ pub(super) fn insert_unbound(draft: &mut Draft, directory: Id, fields: &UserFiel
 pub(super) fn replace(draft: &mut Draft, replace: &ReplaceUser) -> Result<(), Rejected> {
     let ReplaceUser { id, version, fields } = replace;
     let directory = draft.need_directory()?;
-    let mut user = owned(draft, directory, *id)?;
+    let user = owned(draft, directory, *id)?;
     check_version(*version, user.version)?;
+    // A push from the directory vouches for the user, even if it changes nothing.
+    let releases = draft.state.is_held(*id, user.vouched_epoch);
+    update(draft, directory, user, fields, releases)
+}
+
+/// Replaces a user's fields. `releases` ends their quarantine after a restore.
+pub(super) fn update(
+    draft: &mut Draft,
+    directory: Id,
+    mut user: User,
+    fields: &UserFields,
+    releases: bool,
+) -> Result<(), Rejected> {
     check(draft, directory, fields, Some(&user))?;
     let before = draft.is_cautious().then(|| user.clone());
-    let held = draft.state.is_held(*id, user.vouched_epoch);
-    if held {
-        // A push from the directory vouches for the user, even if it changes nothing.
+    if releases {
         user.vouched_epoch = draft.state.position().epoch;
     }
     if user.active && !fields.active {
         user.generation += 1;
     }
     let is_renamed = user.user_name != fields.user_name;
-    let mut changed = held || user.active != fields.active;
+    let mut changed = releases || user.active != fields.active;
     user.active = fields.active;
     for (is, should) in [
         (&mut user.user_name, &fields.user_name),
@@ -94,7 +105,7 @@ pub(super) fn replace(draft: &mut Draft, replace: &ReplaceUser) -> Result<(), Re
                 bar::inherit(draft.state, &mut user);
             }
             if before.is_enabled() != user.is_enabled() {
-                approval::end_all(draft, *id, "the user was disabled");
+                approval::end_all(draft, user.id(), "the user was disabled");
             }
             claims::user_changed(draft, &before, &user);
         }

@@ -37,7 +37,7 @@ const fn machine(name: &'static str, title: &'static str, section: &'static str,
     }
 }
 
-pub(super) static ALL: [Task; 14] = [
+pub(super) static ALL: [Task; 15] = [
     Task {
         name: "invite",
         title: "Invite a user",
@@ -106,6 +106,27 @@ pub(super) static ALL: [Task; 14] = [
         ],
     },
     Task {
+        name: "rename",
+        title: "Rename a user",
+        button: "Rename",
+        section: "/console/people",
+        permission: Manage,
+        command: "selvedge user rename NAME NEW_NAME",
+        layout: &[section(
+            "",
+            &[
+                required("user", "User", Name(Users), "They keep their access, passkeys, password and devices"),
+                optional(
+                    "user_name",
+                    "New user name",
+                    Text,
+                    "Also their email address. A pending invitation must then be resent. Default: unchanged",
+                ),
+                optional("display_name", "New full name", Text, "Default: unchanged"),
+            ],
+        )],
+    },
+    Task {
         name: "reset",
         title: "Reset a local account",
         button: "Reset",
@@ -114,12 +135,15 @@ pub(super) static ALL: [Task; 14] = [
         command: "selvedge user reset NAME",
         layout: &[section(
             "",
-            &[required(
-                "user",
-                "User",
-                Name(Users),
-                "Revokes the user's passkey or password, and creates a new invitation link",
-            )],
+            &[
+                required(
+                    "user",
+                    "User",
+                    Name(Users),
+                    "Signs the user out, revokes their passkeys and password, and creates a new invitation link",
+                ),
+                optional("no_owner", "Also remove the owner role", Flag, ""),
+            ],
         )],
     },
     Task {
@@ -134,6 +158,7 @@ pub(super) static ALL: [Task; 14] = [
             &[
                 required("group", "Group", Name(Groups), "Anyone who can add members to the group can grant this role"),
                 required("role", "Role", Choice(&[AUDITOR, HELPDESK, ENROLLER, ADMIN]), ""),
+                optional("user", "Add a member", Name(Users), "Creates the group if needed. All members get the role"),
             ],
         )],
     },

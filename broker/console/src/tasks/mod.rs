@@ -5,11 +5,11 @@ mod all;
 use askama::Template;
 use axum::http::StatusCode;
 use axum::response::{IntoResponse as _, Redirect, Response};
-use selvedge_api::access::{DirectoryList, DirectoryMade, NewDirectory, NewToken, TokenMade};
+use selvedge_api::access::{DirectoryList, DirectoryMade, NewDirectory, NewToken, Role, TokenMade};
 use selvedge_api::agents::NewMode;
 use selvedge_api::end_dates::{EndDateSet, NEVER, NewEndDate};
 use selvedge_api::invitations::is_list;
-use selvedge_api::people::{GroupList, GroupRole, Invited, NewUser, Regrouped, UserGroups, UserReset};
+use selvedge_api::people::{GroupList, GroupRole, Invited, NewUser, Regrouped, UserGroups, UserRename, UserReset};
 use selvedge_broker_web::ask::Refused;
 use selvedge_domain::spec::Kind;
 use serde::de::{DeserializeOwned, IgnoredAny};
@@ -77,6 +77,14 @@ struct Request {
 
 type Outcome<T = Response> = Result<T, Vec<Mistake>>;
 
+#[derive(Deserialize)]
+struct RoleAssignment {
+    group: String,
+    role: Option<Role>,
+    /// Joins the group first.
+    user: Option<String>,
+}
+
 /// Options of `selvedge join`.
 #[derive(Deserialize)]
 struct JoinOptions {
@@ -106,8 +114,11 @@ impl Request {
                 self.invitation(&user.user_name, self.post("users/add", &user).await?)
             }
             "end-date" => return self.end_date().await,
+            "rename" => return self.change("users/rename", &self.parse::<UserRename>()?).await,
             "reset" => {
-                let reset: UserReset = self.parse()?;
+                self.parse::<IgnoredAny>()?;
+                let owner = (self.values.one("no_owner") == "true").then_some(false);
+                let reset = UserReset { user: self.values.one("user").to_owned(), owner, life_s: None, no_mail: false };
                 self.invitation(&reset.user, self.post("users/reset", &reset).await?)
             }
             "groups" => {
@@ -119,7 +130,11 @@ impl Request {
             }
             "mode" => return self.change("agents/mode", &self.parse::<NewMode>()?).await,
             "role" => {
-                let GroupRole { group, role } = self.parse()?;
+                let RoleAssignment { group, role, user } = self.parse()?;
+                if let Some(user) = user {
+                    let joins = UserGroups { user, add: vec![group.clone()], remove: Vec::new() };
+                    self.post::<IgnoredAny>("users/groups", &joins).await?;
+                }
                 return self.change("groups/role", &GroupRole { group: self.group_id(&group).await?, role }).await;
             }
             "token" => {
@@ -177,7 +192,7 @@ impl Request {
             .retain(|it| it.display_name.eq_ignore_ascii_case(name) || is_qualified(&it.directory, &it.display_name));
         match &found.groups[..] {
             [group] => Ok(group.id.clone()),
-            [] => Err(Mistake::at("group", "Group not found")),
+            [] => Err(Mistake::at("group", "Group not found. To create it, add a member below")),
             _ => Err(Mistake::at("group", "This group exists in several directories: use directory/name")),
         }
     }

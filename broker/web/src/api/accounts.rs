@@ -7,8 +7,8 @@ use axum::http::StatusCode;
 use axum::response::Response;
 use selvedge_api::change::ChangedInfo;
 use selvedge_api::invitations::{Invitee, is_list};
-use selvedge_api::people::{Invited, NewUser, Regrouped, UserGroups, UserReset, WhichLocalUser};
-use selvedge_domain::command::{AddUser, Body, ChangeUser, GroupChanges, Invite, UserChange};
+use selvedge_api::people::{Invited, NewUser, Regrouped, UserGroups, UserRename, UserReset, WhichLocalUser};
+use selvedge_domain::command::{AddUser, Body, ChangeUser, GroupChanges, Invite, UserChange, UserNames};
 use selvedge_domain::rows::{Account, MailStatus, User};
 use selvedge_domain::state::IndexKey;
 use selvedge_domain::{Id, State as Applied};
@@ -82,6 +82,24 @@ pub(super) async fn regroup(
     Ok(changed.answer(StatusCode::OK, Regrouped { notes, changed: changed.info(&context) }))
 }
 
+/// Renames a local user. A new user name voids a pending invitation.
+#[utoipa::path(post, operation_id = "rename_user", path = "/api/v1/users/rename", tag = "identity", request_body = UserRename,
+    responses((status = 200, body = ChangedInfo), (status = 404, body = Problem), (status = 409, body = Problem),
+        (status = 422, body = Problem)))]
+pub(super) async fn rename(
+    State(context): State<Arc<Context>>,
+    caller: Caller,
+    wanted: Wanted,
+    Input(new): Input<UserRename>,
+) -> Result<Response, Problem> {
+    if new.user_name.as_deref().is_some_and(is_list) {
+        return Err(Problem::invalid("`user_name` looks like a list: give one address"));
+    }
+    let names = UserNames { user_name: new.user_name.map(|name| name.nfc().collect()), display_name: new.display_name };
+    let (_, changed) = change(&context, &caller, &wanted, &new.user, UserChange::Rename(names)).await?;
+    Ok(changed.answer(StatusCode::OK, changed.info(&context)))
+}
+
 /// Unlocks a local user's account.
 #[utoipa::path(post, operation_id = "unlock_user", path = "/api/v1/users/unlock", tag = "identity", request_body = WhichLocalUser,
     responses((status = 200, body = ChangedInfo), (status = 404, body = Problem)))]
@@ -137,6 +155,7 @@ async fn change(
     let action = match change {
         UserChange::Reset(_) => "user.reset",
         UserChange::Groups(_) => "user.groups",
+        UserChange::Rename(_) => "user.rename",
         UserChange::Unlock(()) => "user.unlock",
         UserChange::Delete(()) => "user.delete",
     };
