@@ -10,7 +10,7 @@ use crate::command::{Apply, CompiledPolicy, PolicyReference};
 use crate::decide::Draft;
 use crate::decide::rollback::Rollback;
 use crate::limits::DELEGATED_OBJECTS_MAX;
-use crate::rows::{Delegation, Policy, Segment, WebApplication};
+use crate::rows::{Delegation, Policy, Segment, SegmentGroup, WebApplication};
 use crate::scope::Scope;
 use crate::spec::{self, Action, Key, Kind, Object};
 use crate::state::{IndexKey, Shared, Table};
@@ -123,7 +123,13 @@ pub(in crate::decide) fn policy_scope(
     };
     if let Some(rollback) = rollback {
         let then = rollback.state().find::<Policy>(IndexKey::name(name));
-        return Ok(then.and_then(|then| then.scope).and_then(|_| group_in(&Scope::all(state))));
+        // The limit outlives the delegation. The rollback may have recreated the group with another ID.
+        let group_now = |id: Id| {
+            let deleted =
+                rollback.state().by_id::<SegmentGroup>(id).filter(|_| state.by_id::<SegmentGroup>(id).is_none());
+            deleted.and_then(|group| state.find_id(Table::SegmentGroup, &IndexKey::name(&group.name))).unwrap_or(id)
+        };
+        return Ok(then.and_then(|then| then.scope).map(group_now));
     }
     let Some(scope) = &draft.scope else { return Ok(None) };
     let is_plain = |rule: &spec::Rule| !rule.anonymous && !rule.is_about_talk() && rule.action() != Action::Egress;

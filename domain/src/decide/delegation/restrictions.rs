@@ -20,6 +20,8 @@ pub(super) struct Restrictions {
     locked: BTreeSet<Id>,
     /// The locked segments and those outside the group, each with whether it is on the internet.
     reserved: Vec<(Destinations, bool)>,
+    /// Their former names, in lower case.
+    former_names: BTreeSet<String>,
     denied_ports: Vec<PortRange>,
     denies_host: bool,
     denies_group: bool,
@@ -52,15 +54,18 @@ impl Restrictions {
         for segment in state.rows::<Segment>() {
             let is_in = |ids: &BTreeSet<Id>| segment.groups.iter().chain(&segment.id).any(|id| ids.contains(id));
             let is_own = segment.groups.contains(&delegation.segment_group);
-            let is_denied = is_in(&denied) || (segment.disabled && !segment.disabled_by_lead);
-            // A denied network outside the group covers its aliases anyway.
-            if is_denied && (is_own || Destinations::new(&segment.hosts, &[]).first_shared(&allotted).is_some()) {
+            let is_disabled = segment.disabled && !segment.disabled_by_lead;
+            let is_denied = is_in(&denied) || is_disabled;
+            // A denied network outside the group covers its aliases anyway; a disabled one does not.
+            let networks: &[String] = if is_disabled && !segment.internet { &segment.networks } else { &[] };
+            if is_denied && (is_own || Destinations::new(&segment.hosts, networks).first_shared(&allotted).is_some()) {
                 found.denied_ports.extend(&segment.ports);
             }
             let is_locked = is_denied || is_in(&excepted);
             found.locked.extend(segment.id.filter(|_| is_locked));
             if is_locked || !is_own {
                 found.reserved.push((Destinations::of(&segment), segment.internet));
+                found.former_names.extend(segment.former_names.iter().map(|name| name.to_lowercase()));
             }
         }
         found
@@ -73,6 +78,11 @@ impl Restrictions {
         if old.is_some_and(|old| self.locked.contains(&old.id())) && kept.is_none_or(|(old, new)| old.name != new.name)
         {
             return Some("an administrator has disabled it, or has a deny rule that depends on it".to_owned());
+        }
+        // A file from before a rename would move its deny to the lead's segment.
+        let named = new.filter(|new| old.is_none_or(|old| old.name != new.name));
+        if named.is_some_and(|new| self.former_names.contains(&new.name.to_lowercase())) {
+            return Some("administrators' files may still use this name for a renamed application".to_owned());
         }
         if kept.is_some() {
             return None;
@@ -119,7 +129,8 @@ impl Restrictions {
 fn is_same_route(old: &Segment, new: &Segment) -> bool {
     // A disabled segment still matches, but an inclusive one no longer lends its permits to narrower ones.
     let may_toggle = !old.inclusive && (!old.disabled || old.disabled_by_lead);
-    (old.disabled == new.disabled || may_toggle)
+    // Enabling and disabling in one transaction would make an administrator's block the lead's own.
+    ((old.disabled, old.disabled_by_lead) == (new.disabled, new.disabled_by_lead) || may_toggle)
         && (&old.hosts, &old.networks, &old.ports, &old.connector_groups, old.inclusive)
             == (&new.hosts, &new.networks, &new.ports, &new.connector_groups, new.inclusive)
 }
