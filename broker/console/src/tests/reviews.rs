@@ -117,3 +117,17 @@ async fn a_deny_on_claims_makes_a_workload_conditional() {
     let text = csv(&server, "crm").await;
     assert!(text.contains(r#""conditional","permit","deny""#) && text.contains("Policies read env"), "{text}");
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_users_access_can_be_handed_to_an_auditor_and_offered_to_a_colleague() {
+    let server = company().await;
+    let cookie = format!("{COOKIE}={OWNER}");
+    apply(&server, json!([{ "Policy": { "name": "p", "allow": { "groups": ["sales"], "segments": ["crm"] } } }])).await;
+    for (user, count) in [("ann", 1), ("bob", 0), ("gone", 0)] {
+        let file = see(&server, &format!("/console/access-review?user={user}&download=csv"), &cookie).await.text;
+        assert_eq!(file.matches("crm: always; allowed by p").count(), count, "{file}");
+    }
+    let page = see(&server, "/console/people/user?id=ann", &cookie).await.text;
+    assert!(page.contains("task=invite&amp;groups=sales"), "{page}");
+    assert!(see(&server, "/console/task?task=invite&groups=sales", &cookie).await.text.contains("value=\"sales\""));
+}

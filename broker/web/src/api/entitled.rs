@@ -1,4 +1,4 @@
-//! The review of an application: everybody who can reach it.
+//! Access in reviews: everybody who can reach an application, and every application that a user can reach.
 
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
@@ -6,6 +6,7 @@ use std::time::{Duration, Instant};
 use selvedge_api::explain::PrincipalView;
 use selvedge_api::review::{Entitled, LastUse, Review};
 use selvedge_domain::policy::{self, Entitlements, Principal};
+use selvedge_domain::rows::Segment;
 use selvedge_domain::{Id, State};
 
 use super::explain::logged_in;
@@ -15,6 +16,8 @@ use crate::{Context, Problem};
 const ENTITLED_MAX: usize = 200_000;
 /// Less than a request may take.
 const TIME_MAX: Duration = Duration::from_secs(120);
+/// For one user's applications.
+const USER_TIME_MAX: Duration = Duration::from_secs(10);
 
 /// `uses` has the last session of each principal. Blocks.
 pub(super) fn add(
@@ -53,28 +56,65 @@ pub(super) fn add(
                 "a review is limited to {ENTITLED_MAX} users and workloads, and to {seconds} s"
             )));
         }
-        let mut logins = Vec::new();
-        if let (Principal::User(user), false) = (principal, attributes.is_empty()) {
-            logins.extend(
-                state.logins_of(user).into_iter().map(|login| logged_in(context, state, principal, Some(login))),
-            );
-        }
-        if logins.is_empty() {
-            logins.push(policy::Context::default());
-        }
-        let Some(found) = entitlements.of(principal, &logins) else { continue };
-        let PrincipalView { id, name, directory } = super::reach::view(state, principal);
-        review.entitled.push(Entitled {
-            last_used_ms: uses.get(&id).map(|last| last.at_ms),
-            conditional: found.is_conditional,
-            expires_ms: entitlements.end_ms(principal, &logins, &found),
-            policies: found.permits.into_iter().collect(),
-            limited_by: found.denies.into_iter().collect(),
-            id,
-            name,
-            directory,
-        });
+        review.entitled.extend(row(context, state, &entitlements, principal, |id| uses.get(id).map(|last| last.at_ms)));
     }
     review.entitled.sort_by_cached_key(|it| it.name.to_lowercase());
     Ok(review)
+}
+
+/// Adds the applications of each active user in the review. Blocks.
+pub(super) fn add_applications(context: &Context, state: &State, mut review: Review) -> Review {
+    let begun = Instant::now();
+    let indexes = context.decider.indexes(state);
+    for user in review.leavers.iter_mut().filter(|user| user.status == "active") {
+        let Some(id) = user.id.strip_prefix("user/").and_then(|id| id.parse::<Id>().ok()) else { continue };
+        for segment in state.rows::<Segment>() {
+            if begun.elapsed() > USER_TIME_MAX {
+                review
+                    .caveats
+                    .push("Not all applications were checked in time: see `selvedge policy what-can`.".to_owned());
+                break;
+            }
+            let entitlements = Entitlements::new(state, &indexes.segments, &indexes.policies, segment.id());
+            if !entitlements.attributes().is_empty() && state.logins_of(id).is_empty() {
+                review.caveats.push(
+                    "Access through an identity provider's claims is known only for users who are signed in."
+                        .to_owned(),
+                );
+            }
+            let last_used_ms = user.uses.get(&segment.name).map(|last| last.at_ms);
+            if let Some(found) = row(context, state, &entitlements, Principal::User(id), |_| last_used_ms) {
+                user.applications.insert(segment.name, found);
+            }
+        }
+    }
+    review
+}
+
+fn row(
+    context: &Context,
+    state: &State,
+    entitlements: &Entitlements<'_>,
+    principal: Principal,
+    last_used_ms: impl FnOnce(&str) -> Option<u64>,
+) -> Option<Entitled> {
+    let mut logins = Vec::new();
+    if let (Principal::User(user), false) = (principal, entitlements.attributes().is_empty()) {
+        logins.extend(state.logins_of(user).into_iter().map(|login| logged_in(context, state, principal, Some(login))));
+    }
+    if logins.is_empty() {
+        logins.push(policy::Context::default());
+    }
+    let found = entitlements.of(principal, &logins)?;
+    let PrincipalView { id, name, directory } = super::reach::view(state, principal);
+    Some(Entitled {
+        last_used_ms: last_used_ms(&id),
+        conditional: found.is_conditional,
+        expires_ms: entitlements.end_ms(principal, &logins, &found),
+        policies: found.permits.into_iter().collect(),
+        limited_by: found.denies.into_iter().collect(),
+        id,
+        name,
+        directory,
+    })
 }
