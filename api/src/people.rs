@@ -192,6 +192,18 @@ pub struct UserReset {
     pub no_mail: bool,
 }
 
+/// New names for a local user.
+#[derive(Clone, Debug, Serialize, Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+pub struct UserRename {
+    /// Current `userName`, or ID.
+    pub user: String,
+    /// The name to sign in with, usually an e-mail address; unchanged if omitted.
+    pub user_name: Option<String>,
+    /// Display name; unchanged if omitted.
+    pub display_name: Option<String>,
+}
+
 /// Changes to the groups of a local user.
 #[derive(Clone, Debug, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]

@@ -90,6 +90,9 @@ pub struct Leaver {
     pub changes: Vec<StatusChange>,
     /// By name of the application.
     pub uses: BTreeMap<String, LastUse>,
+    /// The applications that an active user can reach, by name.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub applications: BTreeMap<String, Entitled>,
 }
 
 /// A directory or an administrator has disabled, enabled or deleted a user.
@@ -180,7 +183,11 @@ impl Review {
         let leavers = self.leavers.iter().flat_map(|it| {
             let now = (self.time_ms, "status".to_owned(), it.status.clone());
             let row = |(at_ms, event, detail)| vec![time(at_ms), it.name.clone(), it.id.clone(), event, detail];
-            it.events().into_iter().chain([now]).map(row)
+            let access = it
+                .applications
+                .iter()
+                .map(|(name, access)| (self.time_ms, "can reach".to_owned(), format!("{name}: {}", access.summary())));
+            it.events().into_iter().chain([now]).chain(access).map(row)
         });
         entitled.chain(leavers).collect()
     }
@@ -201,6 +208,18 @@ impl Review {
 }
 
 impl Entitled {
+    /// The kind of access and its policies in one line.
+    pub fn summary(&self) -> String {
+        let access = if self.conditional { "conditional" } else { "always" };
+        let limited = if self.limited_by.is_empty() { "" } else { "; limited by " };
+        format!(
+            "{access}{}; allowed by {}{limited}{}",
+            self.until(),
+            self.policies.join(", "),
+            self.limited_by.join(", ")
+        )
+    }
+
     /// `, until TIME` if the access has an end date.
     pub fn until(&self) -> String {
         self.expires_ms.map_or_else(String::new, |at_ms| format!(", until {}", selvedge_domain::end_date::text(at_ms)))

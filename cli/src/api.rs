@@ -401,7 +401,14 @@ enum Attempt {
 
 fn http(pin: Pin) -> Result<reqwest::ClientBuilder, Error> {
     let tls = tls::pinned_web_client(pin, &tls::system_time())?;
-    Ok(http_client::through_proxies(tls).https_only(true).connect_timeout(CONNECT_TIMEOUT).tcp_keepalive(KEEPALIVE))
+    // Without the comment, brokers leave out the fields that earlier releases cannot read.
+    let agent =
+        format!("selvedge/{} (cluster version {})", env!("CARGO_PKG_VERSION"), selvedge_domain::decide::VERSION);
+    Ok(http_client::through_proxies(tls)
+        .user_agent(agent)
+        .https_only(true)
+        .connect_timeout(CONNECT_TIMEOUT)
+        .tcp_keepalive(KEEPALIVE))
 }
 
 fn shown(endpoint: &Url) -> String {

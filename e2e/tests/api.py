@@ -118,6 +118,7 @@ def succeed():
     eve = {"user": "eve@local.example"}
     call("POST /users/add", {"user_name": eve["user"]})
     call("POST /users/groups", {**eve, "add": ["staff"]})
+    call("POST /users/rename", {**eve, "display_name": "Eve"})
     call("GET /users/logins", **eve)
     call("POST /users/import", {"list": "fay@local.example"})
     call("GET /users/import/progress")

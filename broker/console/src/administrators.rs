@@ -47,14 +47,16 @@ pub(super) async fn page(visitor: Visitor) -> Result<Response, Response> {
     let tables = vec![
         Table {
             title: "Owners".to_owned(),
-            about: "Owners are local accounts with full access. For the roles of API tokens, see Tokens.".to_owned(),
+            about: "Owners are local accounts with full access. To remove the role, reset the account. \
+                For the roles of API tokens, see Tokens."
+                .to_owned(),
             links: tasks::links(&visitor, &["owner"]),
             columns: &["User", "Account"],
             rows: owners.collect(),
         },
         Table {
             title: "Groups with a role".to_owned(),
-            about: "Members get their group's role when they sign in.".to_owned(),
+            about: "Members have their group's role. To take it from one user, remove them from the group.".to_owned(),
             links: tasks::links(&visitor, &["role"]),
             columns: &["Group", "Directory", "Members", "Role"],
             rows: groups.collect(),

@@ -194,6 +194,10 @@ pub(super) fn acts(kind: &str, connector: &MachineView, back: &str) -> Vec<Act> 
         (_, true) => Act { action: "release", subject: format!("{kind}/{id}"), label: "Release", warning: "", back },
         _ => {
             let warning = match kind {
+                "connector" => {
+                    "This cannot be undone, and terminates the connector's sessions. To let them finish, first stop \
+                     its service. Its applications need another connector in the group."
+                }
                 "agent" => "This cannot be undone. The host is unmanaged until you enrol it again.",
                 _ => "This cannot be undone. The machine's sessions are terminated, and it must be enrolled again.",
             };

@@ -36,7 +36,14 @@ async fn admin_tokens(visitor: &Visitor) -> Result<Table, Refused> {
         ..Row::default()
     });
     let columns = &["Name", "Role", "Expires in", "Created by"];
-    Ok(Table { title, links: tasks::links(visitor, &["token"]), columns, rows: rows.collect(), ..Table::default() })
+    let about = "Scripts send a token in the header Authorization: Bearer. To replace one, create another, then revoke the old one.";
+    Ok(Table {
+        title,
+        about: about.to_owned(),
+        links: tasks::links(visitor, &["token"]),
+        columns,
+        rows: rows.collect(),
+    })
 }
 
 async fn keys(visitor: &Visitor) -> Result<Table, Refused> {

@@ -27,6 +27,8 @@ const PAUSE_MIN: Duration = Duration::from_secs(2);
 const PAUSE_MAX: Duration = Duration::from_secs(20);
 /// The pause is this many times as long as it takes to render the page, so that viewers cost little.
 const PAUSE_FACTOR: u32 = 10;
+/// Places for live pages that team leads cannot take.
+const PLACES_RESERVED: usize = 64;
 const PAGE_BYTES_MAX: usize = 4 << 20;
 
 #[derive(Deserialize)]
@@ -49,6 +51,9 @@ pub(super) async fn follow(
     let may_read = visitor.may(Permission::Read) || visitor.is_only_lead;
     if !may_read || !context.admits_administrators_from(source.0.ip()) {
         return StatusCode::FORBIDDEN.into_response();
+    }
+    if visitor.is_only_lead && context.viewers.available_permits() <= PLACES_RESERVED {
+        return StatusCode::SERVICE_UNAVAILABLE.into_response();
     }
     let Ok(place) = context.viewers.clone().try_acquire_owned() else {
         return StatusCode::SERVICE_UNAVAILABLE.into_response();

@@ -224,6 +224,7 @@ struct Person {
     /// A local user, whom the visitor may change.
     is_editable: bool,
     is_pending: bool,
+    groups: Vec<String>,
     /// Each end date in words, with the address of its form.
     end_dates: Vec<(String, String)>,
     /// Name, directory and groups.
@@ -383,6 +384,12 @@ pub(super) async fn user(
     let page = Person {
         is_editable,
         is_pending: user.pending,
+        groups: user
+            .groups
+            .iter()
+            .filter(|name| context.cluster.state().editable_groups(name).iter().any(|group| !group.is_pushed()))
+            .cloned()
+            .collect(),
         end_dates: crate::end_dates::of_user(user),
         frame,
         about: about.into_iter().filter(|part| !part.is_empty()).collect(),
@@ -442,6 +449,7 @@ pub(super) async fn workload(
     let page = Person {
         is_editable: false,
         is_pending: false,
+        groups: Vec::new(),
         end_dates: Vec::new(),
         frame: Frame::new(&visitor, "/console/people", title, "selvedge workload list").without(records.missing),
         name: name.clone(),

@@ -50,6 +50,7 @@ fn is_notable(record: &AdminChange) -> bool {
         "user.patch" | "user.replace" => made_active(record).is_some(),
         "enrol" => record.changes.iter().any(|change| change.kind == "broker" && change.change == "created"),
         "user.add" | "user.import" | "user.create" | "user.delete" | "user.sign_out" | "revoke" => true,
+        "user.end_date" | "user.expire" | "membership.expire" => true,
         "user.disable" | "user.enable" | "device.disable" | "device.enable" => true,
         "broker.remove" | "broker.drain" | "broker.undrain" | "broker.promote" | "cluster.raise_version" => true,
         "connector.delete" | "connector.move" | "gateway.delete" | "agent.delete" | "portal.delete" => true,

@@ -59,11 +59,14 @@ pub enum Command {
     /// Add a user to local groups, or remove them
     Groups {
         /// A group to join, which is created if it is missing; may be repeated
-        #[arg(long, value_delimiter = ',', value_name = "GROUP", required_unless_present = "remove")]
+        #[arg(long, value_delimiter = ',', value_name = "GROUP", required_unless_present_any = ["remove", "like"])]
         add: Vec<String>,
         /// A group to leave; may be repeated
         #[arg(long, value_delimiter = ',', value_name = "GROUP")]
         remove: Vec<String>,
+        /// Join all groups of this colleague
+        #[arg(long, value_name = "USER")]
+        like: Option<String>,
         #[command(flatten)]
         which: Which,
     },
@@ -120,7 +123,10 @@ pub async fn run(command: Command, global: &Global) -> anyhow::Result<ExitCode> 
             invite("reset", UserReset { user: name, owner, life_s, no_mail: invitation.no_mail }, invitation, global)
                 .await
         }
-        Command::Groups { add, remove, which } => {
+        Command::Groups { mut add, remove, like, which } => {
+            if let Some(colleague) = like {
+                add.extend(groups_to_copy(&colleague, global).await?);
+            }
             let body = UserGroups { user: which.name, add, remove };
             let answer: Verbatim<Regrouped> =
                 super::client(global)?.change(Method::POST, "/api/v1/users/groups", &body, which.wait).await?;
@@ -138,6 +144,29 @@ pub async fn run(command: Command, global: &Global) -> anyhow::Result<ExitCode> 
             change("delete", WhichLocalUser { user: which.name.clone() }, "deleted", which, global).await
         }
     }
+}
+
+/// Fails instead of leaving a group out, because a deny rule may depend on it.
+async fn groups_to_copy(colleague: &str, global: &Global) -> anyhow::Result<Vec<String>> {
+    let client = super::client(global)?;
+    let user = crate::lookup::user(&client, colleague).await?;
+    let all = output::clean(&user.groups.join(","));
+    anyhow::ensure!(
+        !all.is_empty(),
+        "`{colleague}` is not in any group: see `selvedge audit review --user {colleague}`"
+    );
+    for name in &user.groups {
+        let groups = crate::lookup::groups(&client, name).await?;
+        let why = match groups.iter().find(|group| group.unique_name == *name) {
+            _ if user.membership_ends.contains_key(name) => "has an end date",
+            Some(group) if group.role != "none" => "gives an administrator's role",
+            Some(group) if group.created_here => continue,
+            _ => "is managed by a directory",
+        };
+        anyhow::bail!("the membership of `{}` {why}: choose with `--add` from {all}", output::clean(name));
+    }
+    say_notes(&[format!("joining {all}; policies that name `{colleague}` are not copied")]);
+    Ok(user.groups.clone())
 }
 
 async fn invite(

@@ -106,11 +106,11 @@ pub async fn run(command: Command, global: &Global) -> anyhow::Result<ExitCode> 
         }
         Command::AddMember(Member { group, user }) => {
             let add = vec![local_name(&client, &group).await?];
-            account::run(account::Command::Groups { add, remove: Vec::new(), which: user }, global).await
+            account::run(account::Command::Groups { add, like: None, remove: Vec::new(), which: user }, global).await
         }
         Command::RemoveMember(Member { group, user }) => {
             let remove = vec![local_name(&client, &group).await?];
-            account::run(account::Command::Groups { add: Vec::new(), remove, which: user }, global).await
+            account::run(account::Command::Groups { add: Vec::new(), like: None, remove, which: user }, global).await
         }
         Command::Role { group, role, json } => {
             let role = match role {

@@ -30,7 +30,7 @@ pub struct Args {
     /// Show who can reach this application, under which policy, and their last access
     #[arg(long, group = "subject")]
     app: Option<String>,
-    /// Show when this user was disabled or deleted, and when they last had access
+    /// Show what this user can reach, when they were disabled or deleted, and when they last had access
     #[arg(long, group = "subject")]
     user: Option<String>,
     /// `table`, `csv`, or `signed`: JSON that `audit verify` checks offline

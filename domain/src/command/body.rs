@@ -326,6 +326,7 @@ impl Body {
             Self::ChangePasskeys(_) | Self::UseAccount(UseAccount { passkey: 1.., .. }) => 4,
             Self::AcceptInvitation(AcceptInvitation { passkey: Some(key), .. }) if key.has_details() => 4,
             Self::RecordMail(_) => 4,
+            Self::ChangeUser(ChangeUser { change: Some(UserChange::Rename(_)), .. }) => 4,
             Self::AddUser(AddUser { invite, .. })
             | Self::ChangeUser(ChangeUser { change: Some(UserChange::Reset(invite)), .. })
                 if invite.by_mail =>

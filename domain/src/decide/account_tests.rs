@@ -2,7 +2,7 @@ use crate::command::{
     AcceptInvitation, AccountUse, Actor, AddUser, Apply, ApplyDelete, ApplyPut, Body, ChangePasskeys, ChangeUser,
     CreateToken, Disable, Disabled, GroupChanges, GroupFields, Invite, LocalUser, LogIn, LogInOn, OrderCertificate,
     OrderStep, Outcome, PasskeyChange, PutDirectory, RecoverOwner, RejectedCode, RevokeMade, RevokeToken, SetGroupRole,
-    UseAccount, UserChange, UserFields,
+    UseAccount, UserChange, UserFields, UserNames,
 };
 use crate::decide::{BeginEpoch, Beyond};
 use crate::id::Id;
@@ -66,6 +66,28 @@ fn administrator(replica: &mut Replica) -> (Id, Actor) {
     let group = replica.state.group_named("admins").unwrap().id();
     replica.done(replica.owner(), Body::SetGroupRole(SetGroupRole { group, role: AdminRole::Admin as i32 }));
     (user.id, log_in(replica, user))
+}
+
+#[test]
+fn renaming_keeps_the_account_but_voids_an_invitation_and_needs_the_users_roles() {
+    let rename = |user, name: &str| {
+        change(user, UserChange::Rename(UserNames { user_name: Some(name.to_owned()), display_name: None }))
+    };
+    let mut replica = Replica::new();
+    let (_, admin) = administrator(&mut replica);
+    let ann = member(&mut replica, "ann", &["sales"], false);
+    let olga = member(&mut replica, "olga", &[], true);
+    assert_eq!(rename(ann, "lee").since_version(), 4);
+    assert_eq!(replica.refused(admin.clone(), rename(olga, "lee")), RejectedCode::Forbidden);
+    assert_eq!(replica.refused(admin.clone(), rename(ann, "Olga")), RejectedCode::Conflict);
+    replica.done(admin.clone(), rename(ann, "lee"));
+    let lee = replica.state.user_named("lee").unwrap();
+    assert!(lee.id() == ann.id && lee.groups.len() == 1 && replica.state.may_mail_invitation(&lee));
+    log_in(&mut replica, ann);
+
+    let id = replica.done(admin.clone(), add("bbo", &[], false))[0];
+    replica.done(admin, rename(LocalUser { id, generation: 1 }, "bob"));
+    assert_eq!(replica.refused(Actor::BROKER, accept("bbo")), RejectedCode::KeyVoid);
 }
 
 #[test]

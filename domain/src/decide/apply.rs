@@ -64,7 +64,7 @@ pub(super) fn apply(draft: &mut Draft, change: &Apply) -> Result<(), Rejected> {
         Some(then) => super::rename::reversed(draft.state, then, change, &mut deletes)?,
         None => Vec::new(),
     };
-    super::disabling::check_no_copies(draft.state, change)?;
+    super::disabling::check_no_copies(draft, change)?;
     deletes.sort_by_key(|key| std::cmp::Reverse(rank(key.kind)));
     for key in &deletes {
         delete(draft, key)?;

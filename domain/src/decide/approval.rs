@@ -181,7 +181,8 @@ impl State {
     /// Returns true if a user may answer requests for access to a segment.
     pub fn owns(&self, user: &User, segment: &Segment) -> bool {
         let mut groups = segment.owners.iter().filter_map(|owner| self.owner(owner)).filter(|group| !group.disabled);
-        groups.any(|group| user.groups.contains(&group.number))
+        let current = user.clone().at(self.time_ms()).groups;
+        groups.any(|group| current.contains(&group.number))
     }
 
     /// The group whose members own a segment, if it exists.

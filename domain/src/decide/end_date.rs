@@ -78,11 +78,6 @@ pub(super) fn put_local(draft: &mut Draft, id: Id, dates: &BTreeMap<Id, u64>) ->
     let before = draft.state.position();
     for (&user, &expires_ms) in dates {
         let user = draft.state.by_id::<User>(user).ok_or_else(|| not_found("user", user))?;
-        if (group.role() != AdminRole::Unspecified || draft.state.is_lead_group(&group))
-            && is_later(expires_ms, user.member_until_ms(group.number))
-        {
-            leaver::need_maker(draft, "extend an administrator's role")?;
-        }
         put_membership(draft, user, &group, expires_ms);
     }
     let is_written =
@@ -104,6 +99,23 @@ pub(super) fn put_membership(draft: &mut Draft, mut user: User, group: &Group, e
         user.membership_ends.push(MembershipEnd { group: group.id(), number: group.number, expires_ms });
     }
     draft.emit(Event::UserPut(user));
+}
+
+/// Drops the dates of users who are no longer members: taking cluster time back would otherwise add them again.
+pub(super) fn forget_members(draft: &mut Draft, group: &Group, users: &[Id]) {
+    for id in users {
+        if let Some(user) = draft.state.by_id::<User>(*id) {
+            put_membership(draft, user, group, 0);
+        }
+    }
+}
+
+/// After restoring a state that cannot store end dates: disables the users whose date has passed.
+pub(super) fn disable_expired(draft: &mut Draft, dates: &[Saved]) {
+    let now_ms = draft.now_ms();
+    for saved in dates.iter().filter(|it| it.group.is_none() && has_passed(it.expires_ms, now_ms)) {
+        bar::set(draft, crate::command::Disabled::User(saved.id), true);
+    }
 }
 
 /// An administrator who adds or removes a member drops the old date. A directory that has taken the group over is bound by it.
@@ -134,7 +146,9 @@ pub(super) fn restore(draft: &mut Draft, dates: &[Saved]) {
         }
         let Some(user) = draft.state.by_id::<User>(id) else { continue };
         if let Some(group) = group.and_then(|id| draft.state.by_id::<Group>(id)) {
-            if restricts(user.member_until_ms(group.number), draft.state.denying(group.id()).is_some()) {
+            if user.groups.contains(&group.number)
+                && restricts(user.member_until_ms(group.number), draft.state.denying(group.id()).is_some())
+            {
                 put_membership(draft, user, &group, expires_ms);
                 put_listed(draft, group, id, expires_ms);
                 is_revised = true;

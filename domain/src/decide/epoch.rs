@@ -202,6 +202,7 @@ fn apply_beyond(draft: &mut Draft, beyond: &Beyond) {
             if row.users.extract_if(.., |listed| listed.id.is_some_and(|id| users.contains(&id))).count() > 0 {
                 draft.emit(Event::GroupPut(row.clone()));
             }
+            super::end_date::forget_members(draft, &row, users);
             let users = users.iter().filter_map(|id| draft.state.by_id::<User>(*id));
             let mut removed: Vec<u32> =
                 users.filter(|user| user.groups.contains(&row.number)).map(|user| user.number).collect();
@@ -214,6 +215,8 @@ fn apply_beyond(draft: &mut Draft, beyond: &Beyond) {
     }
     if draft.state.has_version_4() {
         super::end_date::restore(draft, &beyond.end_dates);
+    } else {
+        super::end_date::disable_expired(draft, &beyond.end_dates);
     }
     super::disabling::repeat(draft, &beyond.disabled_objects);
     for certificate in &beyond.certificates {

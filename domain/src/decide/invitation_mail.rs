@@ -1,6 +1,6 @@
 //! Which invitations may be mailed, and what became of their mail.
 //!
-//! **Invariant:** a link is mailed only to the name under which its user was first invited, so no directory redirects it.
+//! **Invariant:** a link is mailed only to the name that an administrator gave its user, so no directory redirects it.
 //! **Invariant:** a mailed link never opens an account that has a role, because any `admin` can replace the mail server.
 
 use super::{Draft, leaver};

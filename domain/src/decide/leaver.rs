@@ -6,6 +6,7 @@
 use super::Draft;
 use crate::command::{Disable, Disabled};
 use crate::credential::CredentialKind;
+use crate::end_date::is_later;
 use crate::rows::{Account, AdminRole, EnrolKind, Group, Maker, Token, User};
 use crate::state::{Table, decoded};
 use crate::{Actor, ActorKind, Body, Envelope, Event, Id, Permission, Rejected, RejectedCode, State};
@@ -117,6 +118,7 @@ fn gives_role(state: &State, envelope: &Envelope) -> bool {
             .group
             .and_then(|id| state.by_id::<Group>(id))
             .is_some_and(|group| group.role() != AdminRole::Unspecified || state.is_lead_group(&group)),
+        Some(Event::UserPut(user)) if extends_role(state, &decoded(before), user) => true,
         Some(Event::UserPut(user)) if user.is_enabled() => {
             // With another name or ID, somebody else signs in as this user.
             let old = decoded::<User>(before);
@@ -126,6 +128,16 @@ fn gives_role(state: &State, envelope: &Envelope) -> bool {
         }
         _ => false,
     }
+}
+
+/// Returns true if a user stays longer in a group of administrators or leads.
+fn extends_role(state: &State, old: &User, new: &User) -> bool {
+    let extended = old.membership_ends.iter().filter(|end| is_later(new.member_until_ms(end.number), end.expires_ms));
+    extended.filter_map(|end| state.by_id::<Group>(end.group)).any(|group| {
+        // Leaving a group drops the date too.
+        let stays = state.by_id::<User>(new.id()).is_some_and(|user| user.groups.contains(&group.number));
+        stays && (group.role() != AdminRole::Unspecified || state.is_lead_group(&group))
+    })
 }
 
 fn has_owner(state: &State) -> bool {

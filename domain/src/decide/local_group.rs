@@ -114,6 +114,9 @@ pub(super) fn into_local(draft: &mut Draft, list: Group) -> Result<Group, Reject
     if let Some(other) = list.users.iter().find(|listed| !is_local(listed)) {
         return Err(only_local_users(&list, &format!("`{}` is not a local user", other.name)));
     }
+    let dated = draft.state.rows::<User>().filter(|user| user.member_until_ms(list.number) != 0).map(|user| user.id());
+    let removed = Vec::from_iter(dated.filter(|id| list.users.iter().all(|listed| listed.id != Some(*id))));
+    super::end_date::forget_members(draft, &list, &removed);
     let group = Group { directory, is_local: true, users: Vec::new(), ..list };
     draft.emit(Event::GroupPut(group.clone()));
     revision::next(draft, "the group was given a role");
@@ -145,6 +148,10 @@ fn set_member(draft: &mut Draft, group: Group, user: &User, joins: bool) -> Resu
         let (add, remove) = if joins { (vec![user.id()], Vec::new()) } else { (Vec::new(), vec![user.id()]) };
         let before = draft.state.position();
         group::change_in(draft, directory, &ChangeGroup { id: group.id(), add, remove, ..Default::default() })?;
+        // Around an expiry, the member list may already be as requested.
+        if has_passed(user.member_until_ms(group.number), draft.now_ms()) {
+            super::end_date::forget_members(draft, &group, &[user.id()]);
+        }
         // Otherwise an edit of the group that was reviewed earlier would undo this.
         if group.is_local && draft.state.position() != before {
             revision::next(draft, &format!("changed the groups of `{}`", user.user_name));

@@ -128,7 +128,10 @@ impl State {
 
     /// Returns true if an end date has taken a user's access or one of their roles since the log was last written.
     pub fn is_overdue(&self, user: &User, now_ms: u64) -> bool {
-        let roles = |user: &User| self.roles_of(user).filter(|role| !role.permissions().is_empty()).count();
+        let roles = |user: &User| {
+            self.roles_of(user).filter(|role| !role.permissions().is_empty()).count()
+                + self.scope_of_user(user).map_or(0, |scope| scope.delegations.len())
+        };
         has_passed(user.expires_ms, now_ms)
             || (!user.membership_ends.is_empty() && roles(user) != roles(&user.clone().at(now_ms)))
     }

@@ -98,6 +98,86 @@ fn access_ends_without_a_write_is_recorded_once_and_returns_with_the_clock() {
     }
 }
 
+fn regroup(replica: &mut Replica, user: Id, group: &str, joins: bool) {
+    let (add, remove) = if joins { (vec![group.into()], Vec::new()) } else { (Vec::new(), vec![group.into()]) };
+    let change = Some(crate::command::UserChange::Groups(crate::command::GroupChanges { add, remove }));
+    replica.done(replica.owner(), Body::ChangeUser(crate::command::ChangeUser { user, change }));
+}
+
+fn restore(replica: &mut Replica, beyond: Beyond) {
+    let begin = BeginEpoch {
+        cluster_id: CLUSTER_ID,
+        epoch: 2,
+        broker: broker_fields(8),
+        owner_sha256: [10; 32],
+        holds: false,
+        beyond,
+        sealing_key: Vec::new(),
+    };
+    replica.state.begin_epoch(replica.now_ms, &begin, &mut replica.changes).unwrap();
+}
+
+#[test]
+fn a_removed_member_does_not_return_with_the_clock() {
+    let (mut replica, ann) = company(true);
+    put(&mut replica, GROUP);
+    put(&mut replica, &GROUP.replace("temps", "admins"));
+    regroup(&mut replica, ann, "admins", false);
+    let group = replica.state.group_named("admins").unwrap().id();
+    let role = crate::command::SetGroupRole { group, role: AdminRole::Admin as i32 };
+    replica.done(replica.owner(), Body::SetGroupRole(role));
+    replica.now_ms = END_MS;
+    replica.done(Actor::BROKER, Body::Expire(Expire { id: ann }));
+    regroup(&mut replica, ann, "temps", false);
+    replica.done(Actor::BROKER, Body::RewindTime(RewindTime { seen_ms: END_MS, from_ms: END_MS, to_ms: 5_000 }));
+    assert!(replica.state.by_id::<User>(ann).unwrap().groups.is_empty());
+
+    let (mut replica, ann) = company(true);
+    put(&mut replica, GROUP);
+    let group = replica.state.group_named("temps").unwrap().id();
+    let end_dates = vec![Saved { id: ann, group: Some(group), expires_ms: END_MS - 1 }];
+    restore(&mut replica, Beyond { left: vec![(group, vec![ann])], end_dates, ..Beyond::default() });
+    assert!(replica.state.by_id::<User>(ann).unwrap().membership_ends.is_empty());
+}
+
+#[test]
+fn a_member_who_is_added_before_their_expiry_is_recorded_stays() {
+    let (mut replica, ann) = company(true);
+    put(&mut replica, GROUP);
+    replica.now_ms = END_MS;
+    regroup(&mut replica, ann, "temps", true);
+    assert!(verdict(&replica.state, ann, END_MS).allowed);
+}
+
+#[test]
+fn an_expired_user_does_not_return_with_a_backup_of_the_last_release() {
+    let mut replica = Replica::of_version(3);
+    let ann = replica.user("ann");
+    replica.now_ms = END_MS;
+    let end_dates = vec![Saved { id: ann, group: None, expires_ms: END_MS }];
+    restore(&mut replica, Beyond { end_dates, ..Beyond::default() });
+    assert!(!replica.state.by_id::<User>(ann).unwrap().is_enabled());
+}
+
+#[test]
+fn a_leavers_token_removes_a_lead_but_does_not_extend_them() {
+    for is_local in [false, true] {
+        let (mut replica, _) = company(is_local);
+        put(&mut replica, GROUP);
+        put(&mut replica, "{kind: SegmentGroup, name: team}");
+        put(
+            &mut replica,
+            "{kind: Delegation, name: d, segment_group: team, groups: [temps], networks: [10.1.0.0/24], connector_groups: [g]}",
+        );
+        let mut token = replica.state.rows::<crate::rows::Token>().next().unwrap();
+        token.maker = Some(crate::rows::Maker { id: Id::new(1, 9_999), name: "user/gone".into(), is_owner: true });
+        replica.state.put(&token);
+        let extension = apply(objects(&GROUP.replace("1970", "1971")));
+        assert_eq!(replica.refused(replica.owner(), extension), RejectedCode::Forbidden);
+        put(&mut replica, "{kind: Group, name: temps}");
+    }
+}
+
 #[test]
 fn applying_a_file_again_brings_nothing_back() {
     for (is_local, file) in [(false, GROUP), (true, GROUP), (false, PERMIT)] {

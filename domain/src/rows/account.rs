@@ -31,7 +31,7 @@ pub struct Account {
     /// True if the user has a password; its secret is deleted otherwise.
     #[prost(bool, tag = "8")]
     pub has_password: bool,
-    /// The user name at the first invitation, which no directory can change. Empty if a directory had already changed the
+    /// The user name that an administrator gave, which no directory can change. Empty if a directory had already changed the
     /// user, and before rules version 4.
     #[prost(string, tag = "9")]
     pub invited_as: String,

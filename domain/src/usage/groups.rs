@@ -25,7 +25,7 @@ impl<'a> Groups<'a> {
         let people: BTreeSet<Id> = uses.iter().filter_map(|one| user_of(one.principal)).collect();
         let mut active: BTreeMap<u32, BTreeSet<Id>> = BTreeMap::new();
         for user in people.into_iter().filter_map(|id| state.by_id::<User>(id)) {
-            for group in state.groups_of(&user) {
+            for group in state.groups_of(&user).filter(|group| !group.disabled) {
                 active.entry(group.number).or_default().insert(user.id());
             }
         }

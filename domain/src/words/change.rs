@@ -138,6 +138,7 @@ fn phrase(action: &str, target: &str) -> Option<&'static str> {
         "user.resend" => "resend invitations to {}",
         "user.reset" => "reset the account of {}",
         "user.sign_out" => "sign {} out everywhere",
+        "user.rename" => "rename {}",
         "user.unlock" => "unlock the account of {}",
         _ if action.contains(' ') => return None,
         _ => match action.rsplit('.').next()? {

@@ -16,12 +16,13 @@ use serde_json::json;
 use crate::model::{self, Credential, Model};
 use crate::world::{enrolment, joining};
 
-const HOSTS: [&str; 3] = ["crm.test", "hr.test", "db.k8s.test"];
+const HOSTS: [&str; 4] = ["crm.test", "hr.test", "db.k8s.test", crate::leads::HOST];
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Property {
     DeniedByName,
     DeniedByClaim,
+    LeadsStayInScope,
     RenamingAndDisablingGrantNothing,
     SessionsAreJudgedAgain,
     VoidCredentialsStayVoid,

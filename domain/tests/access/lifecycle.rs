@@ -22,7 +22,7 @@ pub fn violation(step: Step, [before, after]: [&State; 2], [then, now]: [&Allowe
     let closed = Vec::from_iter(after.rows::<Segment>().filter(|it| it.disabled).flat_map(|it| it.hosts));
     match step {
         _ if now.iter().any(|(_, host)| closed.iter().any(|it| it == host)) => Some("a disabled application is open"),
-        Step::DisableObject(Kind::Group | Kind::Segment, _, false) => None,
+        Step::DisableObject(Kind::Group | Kind::Segment, _, false) | Step::AsLead(_) => None,
         Step::DisableObject(..) if !now.is_subset(then) => Some("somebody has gained access"),
         Step::Rename(..) if now != then => Some("a verdict has changed"),
         _ => enables.then_some("an object was enabled"),

@@ -169,6 +169,43 @@ fn lesser_roles_and_namesakes_do_not_get_the_powers_of_a_lead() {
 }
 
 #[test]
+fn a_lead_cannot_take_over_a_block_by_enabling_and_disabling_at_once() {
+    let mut team = Team::new();
+    team.admin(disable("db", true));
+    let set = |to| Edit { kind: Kind::Segment as i32, name: "db".into(), new_name: None, disabled: Some(to) };
+    assert!(!team.lead_can(Body::Apply(Apply { edits: vec![set(false), set(true)], ..Apply::default() })));
+}
+
+#[test]
+fn a_lead_cannot_take_the_former_name_of_an_administrators_application() {
+    let mut team = Team::new();
+    team.admin(edit("hr", Some("people".to_owned()), None));
+    assert!(!team.lead_can(put(&segment("hr", "hosts: [new.pay.test]", 443))));
+    assert!(!team.lead_can(edit("db", Some("HR".to_owned()), None)));
+}
+
+#[test]
+fn a_lead_cannot_add_a_name_for_a_disabled_address() {
+    let mut team = Team::new();
+    team.admin(put(
+        "{kind: Segment, name: old, networks: [10.1.0.9], tcp: ['22'], connector_groups: [g], disabled: true}",
+    ));
+    assert!(!team.lead_can(put(&segment("new", "hosts: [new.pay.test]", 22))));
+    assert!(team.lead_can(put(&segment("new", "hosts: [new.pay.test]", 80))));
+}
+
+#[test]
+fn a_rollback_keeps_a_former_leads_policy_within_its_group() {
+    let mut team = Team::new();
+    team.admin(delete(Kind::Delegation, "pay"));
+    let restores = Some(policy::revision(&team.replica.state));
+    team.admin(delete(Kind::Policy, "team"));
+    team.admin(Body::Apply(Apply { puts: compiled(ALLOW.to_owned()), restores, ..Apply::default() }));
+    let restored = team.replica.state.rows::<selvedge_domain::rows::Policy>().find(|it| it.name == "team");
+    assert!(restored.unwrap().scope.is_some() && team.allows(team.bob, "db.pay.test", SERVER));
+}
+
+#[test]
 fn a_restore_removes_all_leads() {
     let mut team = Team::new();
     assert!(team.ann_leads());
@@ -244,7 +281,7 @@ impl Team {
 }
 
 /// A change that a lead might try, and the number of its kind.
-fn any_change(random: &mut StdRng) -> (usize, Body) {
+pub fn any_change(random: &mut StdRng) -> (usize, Body) {
     let mut any = |choices: &[&'static str]| *choices.choose(&mut *random).unwrap();
     let name = any(&["db", "db", "new", "new", "hr"]);
     let policy = any(&["one", "one", "stop", "hr"]);

@@ -46,6 +46,10 @@ pub enum Step {
     Delete(Kind, Name),
     Rename(Kind, Name, Name),
     DisableObject(Kind, Name, bool),
+    /// The field that names the leads.
+    Delegate(Name),
+    /// The seed of a change, sent with the newest console login that has no other role.
+    AsLead(u64),
     /// By this many changes.
     Rollback(usize),
     Publish(bool),

@@ -92,6 +92,9 @@ impl World {
                 self.violations.entry(property).or_insert_with(|| format!("after {step:?}, {message}"));
             }
         }
+        if crate::leads::leaves_scope(step, &allowed, &self.checks.allowed()) {
+            self.violations.entry(Property::LeadsStayInScope).or_insert_with(|| format!("after {step:?}"));
+        }
         if let Some(message) =
             crate::lifecycle::violation(step, [&before, self.state()], [&allowed, &self.checks.allowed()])
         {
@@ -198,6 +201,13 @@ impl World {
             Step::DisableObject(kind, name, disabled) => {
                 let edits = vec![Edit::disable(kind, name, disabled)];
                 self.admin(Body::Apply(Apply { edits, ..Default::default() }))?;
+            }
+            Step::Delegate(leads) => _ = self.admin(crate::leads::delegation(leads))?,
+            Step::AsLead(seed) => {
+                let administrators = crate::model::administrators(&state);
+                let has_no_role = |it: &Credential| administrators.iter().all(|(user, _)| it.user != Some(*user));
+                let login = self.pick(0, |it| it.place == Some(Place::Console) && has_no_role(it))?;
+                self.send(login.actor?, crate::leads::change(seed))?;
             }
             Step::Rollback(number) => {
                 let (revision, then) = self.revisions.iter().nth_back(number + 1)?.clone();

@@ -44,7 +44,11 @@ fn invitations_are_mailed_and_resent_except_to_administrators() {
     wait("the second mail", || server.mails().iter().filter(|mail| mail.to.contains("b@example.com")).count() == 2);
     assert!(deployment.ok(&["user", "resend", "a@example.com", "--no-mail"]).contains("code=svi_"));
     deployment.ok(&["user", "groups", "a@example.com", "--add", "admins"]);
+    deployment.ok(&["user", "groups", "b@example.com", "--like", "a@example.com"]);
+    assert!(deployment.ok(&["user", "list", "--group", "admins"]).contains("b@example.com"));
     deployment.ok(&["group", "role", "admins", "admin"]);
+    let copied = said(&deployment.run(&["user", "groups", "c@example.com", "--like", "a@example.com"]));
+    assert!(copied.contains("gives an administrator's role"), "{copied}");
     assert!(deployment.json(&["user", "reset", "a@example.com", "--json"])["mail_to"].is_null());
     let imported = deployment.json(&["user", "create", "d@example.com e@example.com", "--group", "admins", "--json"]);
     assert!(imported["users"][0]["invitation"].is_string(), "{imported}");

@@ -186,7 +186,12 @@ pub(super) static ALL: [Task; 15] = [
                     ]),
                     "",
                 ),
-                optional("life_s", "Lifetime", Whole, "In seconds. Default: 1 year"),
+                optional(
+                    "life_s",
+                    "Lifetime",
+                    Whole,
+                    "In seconds: 86400 is a day, 7776000 is 90 days. Default: 1 year",
+                ),
             ],
         )],
     },

@@ -119,6 +119,18 @@ async fn a_form_does_not_undo_a_later_change_and_survives_a_sign_out() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn a_user_is_renamed_and_goes_from_owner_to_auditor() {
+    let browser = Browser::new().await;
+    browser.post("task", "task=owner&user_name=olga").await;
+    browser.post("task", "task=rename&user=olga&user_name=olga.lee&display_name=Olga+Lee").await;
+    assert!(browser.see("administrators").await.contains("olga.lee"));
+    browser.post("task", "task=reset&user=olga.lee&no_owner=true").await;
+    browser.post("task", "task=role&group=auditors&role=auditor&user=olga.lee").await;
+    let page = browser.see("administrators").await;
+    assert!(page.contains("0 owners and 1 group"), "{page}");
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn roles_and_tokens_are_given_listed_and_taken_away_only_by_owners() {
     let mut browser = Browser::new().await;
     browser.post("task", "task=invite&user_name=ann&groups=%3Ci%3Eops&groups=sales+team").await;

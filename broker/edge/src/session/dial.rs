@@ -283,6 +283,7 @@ pub(super) fn message(
         deadline_ms: if parked { APPLICATION_TIMEOUT } else { READY_TIMEOUT }.as_millis() as u64,
         idle_ms: segment.idle_ms,
         internet: segment.internet,
+        confined_to: segment.confined_to.clone(),
         source: session
             .caller
             .behind

@@ -62,7 +62,12 @@ pub(super) async fn create_token(
         life_ms: if expires { new.life_s * 1_000 } else { 0 },
         sources: new.sources,
     });
-    let changed = context.change(&caller, &wanted, "token.create", &new.name, body).await?;
+    let changed = context.change(&caller, &wanted, "token.create", &new.name, body).await.map_err(|mut problem| {
+        if problem.detail.ends_with("already exists") {
+            problem.detail.push_str(": to replace it, create a token with another name, then revoke the old one");
+        }
+        problem
+    })?;
     let id = changed.done.ids.last().copied().unwrap_or_default();
     let row = changed.state(&context)?.by_id::<Token>(id);
     if row.as_ref().is_some_and(|row| row.secret_sha256 != sha256(&token)) {

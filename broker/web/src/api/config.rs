@@ -53,11 +53,16 @@ pub(super) struct Which {
 pub(super) async fn list(
     Seen(state): Seen,
     caller: Caller,
+    headers: axum::http::HeaderMap,
     Params(which): Params<Which>,
 ) -> Result<Json<ObjectList>, Problem> {
     // Reads whole tables, and earlier revisions one by one.
     let listed = tokio::task::spawn_blocking(move || matching(state, caller.scope.as_ref(), which)).await;
-    listed.map_err(|error| Problem::internal(&error))?.map(Json)
+    let mut list = listed.map_err(|error| Problem::internal(&error))??;
+    if super::released_cli::is_caller(&headers) {
+        list.objects.iter_mut().for_each(super::released_cli::encode);
+    }
+    Ok(Json(list))
 }
 
 fn matching(state: Arc<Applied>, scope: Option<&Scope>, which: Which) -> Result<ObjectList, Problem> {
@@ -281,6 +286,7 @@ fn build(
     mut request: ApplyRequest,
 ) -> Result<Apply, Problem> {
     super::lifecycle::add_dependents(state, &mut request)?;
+    super::released_cli::decode(state, &mut request.objects);
     // Host names are folded here and never in the log: other builds may have different Unicode tables.
     request.objects.iter_mut().for_each(Object::fold_hosts);
     sealing::check_keys(state, &mut request.objects)?;

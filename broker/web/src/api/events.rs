@@ -201,6 +201,10 @@ where
     P: FnOnce(Lines) -> F,
     F: Future<Output = Option<StreamEnd>> + Send + 'static,
 {
+    // Leads must not crowd out the streams that save revocations for a restore.
+    if caller.scope.is_some() && context.followers.available_permits() <= crate::FOLLOWERS_MAX / 2 {
+        return Err(Problem::too_many(5));
+    }
     let place = context.followers.clone().try_acquire_owned().map_err(|_| Problem::too_many(5))?;
     let (sender, receiver) = mpsc::channel(LINES_QUEUED_MAX);
     // Separate from the queue, which is full if the client is too slow.

@@ -47,7 +47,16 @@ pub(super) async fn add(ask: &Ask, state: &State, name: &str, review: &mut Revie
         };
         let left_ms = left_ms(&changes).filter(|_| status != "active");
         let last_byte_ms = uses.values().map(|last| last.at_ms).max();
-        review.leavers.push(Leaver { id, name, status: status.to_owned(), left_ms, last_byte_ms, changes, uses });
+        review.leavers.push(Leaver {
+            id,
+            name,
+            status: status.to_owned(),
+            left_ms,
+            last_byte_ms,
+            changes,
+            uses,
+            applications: BTreeMap::new(),
+        });
     }
     match (review.leavers.is_empty(), review.missing.first()) {
         (false, _) => Ok(()),

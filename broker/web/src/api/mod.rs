@@ -48,6 +48,7 @@ mod preview;
 mod reach;
 mod readmissions;
 mod receivers;
+mod released_cli;
 mod requests;
 pub mod review;
 mod revisions;
@@ -136,6 +137,7 @@ pub(super) fn routes() -> Vec<Described> {
         entry(Manage, routes!(end_dates::set)),
         entry(Manage, routes!(accounts::reset)),
         entry(Manage, routes!(accounts::regroup)),
+        entry(Manage, routes!(accounts::rename)),
         entry(Disable, routes!(accounts::unlock)),
         entry(Manage, routes!(accounts::delete)),
         for_leads(entry(Read, routes!(people::groups))),

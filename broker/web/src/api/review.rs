@@ -70,7 +70,13 @@ pub async fn of(ask: &Ask, subject: ReviewSubject) -> Result<Review, Problem> {
             });
             review = listed.await.map_err(|error| Problem::internal(&error))??;
         }
-        ReviewSubject::User(name) => leavers::add(ask, &state, &name, &mut review).await?,
+        ReviewSubject::User(name) => {
+            leavers::add(ask, &state, &name, &mut review).await?;
+            let context = context.clone();
+            let listed =
+                selvedge_broker_core::background::scan(move || entitled::add_applications(&context, &state, review));
+            review = listed.await.map_err(|error| Problem::internal(&error))?;
+        }
     }
     for list in [&mut review.missing, &mut review.caveats] {
         list.sort();

@@ -170,6 +170,17 @@ async fn a_lead_reads_only_their_records_and_their_part_of_a_change() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn a_lead_reads_no_administrators_reason_and_leaves_streams_for_them() {
+    let server = delegated().await;
+    let body = json!({ "objects": [ledger("8443"), allow("crm-too", "crm")], "reason": "incident in crm" });
+    server.call("POST", "/api/v1/apply", OWNER, body).await.expect(200);
+    assert!(read(&server, "audit/search").await.text.contains("8443"));
+    let _taken = server.context.followers.try_acquire_many(crate::FOLLOWERS_MAX as u32 / 2).unwrap();
+    read(&server, "audit").await.expect(429);
+    assert!(server.call("GET", "/api/v1/audit", OWNER, None).await.status.is_success());
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn deleting_a_delegation_ends_its_leads_requests_and_streams() {
     let server = delegated().await;
     let mut records = Follower::open(&server, "/api/v1/audit?follow=true", LEAD).await;

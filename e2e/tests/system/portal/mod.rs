@@ -10,7 +10,7 @@ mod protocols;
 mod real;
 mod sessions;
 mod signing_in;
-mod visitor;
+pub mod visitor;
 
 use std::net::SocketAddr;
 use std::path::PathBuf;

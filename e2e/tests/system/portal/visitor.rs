@@ -185,7 +185,7 @@ impl Visitor {
 
     /// Sends bytes to the application's host name, with `COOKIE` replaced by a header with this visitor's cookies and `HOST`
     /// by a `Host` header.
-    pub fn raw(&self, front: &Front, request: &str) -> Tls {
+    pub(super) fn raw(&self, front: &Front, request: &str) -> Tls {
         let mut stream = connect(front.listen, APP, &front.shop.deployment.path("public.crt")).expect("a connection");
         let request = request.replace("HOST", &format!("Host: {APP}"));
         stream

@@ -152,7 +152,8 @@ impl LastConnection {
         if age_ms > FAILURE_COUNTS_MS {
             return AccessStep::unknown(StepKind::Server, text);
         }
-        let next = if why == SessionCode::NotAllowed.as_str() { WIDEN_ALLOW } else { CHECK_SERVER };
+        let widen = format!("{WIDEN_ALLOW}, and to the `networks` of its delegation if it has one");
+        let next = if why == SessionCode::NotAllowed.as_str() { widen.as_str() } else { CHECK_SERVER };
         AccessStep::failed(StepKind::Server, text).with_next(next)
     }
 }
