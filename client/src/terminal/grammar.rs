@@ -51,9 +51,10 @@ pub fn apply(parent: Command, is_needed: &dyn Fn(&Command) -> bool) -> Command {
         if !is_needed(&command) {
             return command;
         }
+        let options: Vec<String> = command.get_arguments().filter_map(Arg::get_long).map(str::to_owned).collect();
         let command = command.mut_args(|arg| {
             let aliases = synonyms(&OPTIONS, arg.get_long().unwrap_or_default());
-            arg.aliases(aliases)
+            arg.aliases(aliases.iter().filter(|it| !options.iter().any(|option| option == *it)))
         });
         if is_without_result {
             command
