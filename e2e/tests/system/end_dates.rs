@@ -24,5 +24,7 @@ fn each_end_date_leaves_an_ordinary_audit_record() {
 #[ignore = "interop"]
 fn end_dates_are_set_and_take_effect_in_a_browser() {
     let deployment = Deployment::start(binary(), 1);
+    // Without an application, the first-run guide replaces the overview.
+    deployment.ok(&["app", "create", "wiki", "wiki.internal:443"]);
     deployment.browser_script("end_dates.js", &[]).run(|_: &str| String::new());
 }
