@@ -138,6 +138,26 @@ fn a_policy_is_the_leads_until_an_administrator_changes_it() {
 }
 
 #[test]
+fn a_deny_that_an_administrator_applies_is_theirs_even_if_a_lead_wrote_the_same() {
+    let mut team = Team::new();
+    assert!(team.lead_can(put(DENIES[0])));
+    team.admin(put(DENIES[0]));
+    assert!(!team.lead_can(delete(Kind::Policy, "stop")));
+}
+
+#[test]
+fn an_expired_deny_no_longer_limits_leads() {
+    let mut team = Team::new();
+    let deny = put(&DENIES[0].replace("stop,", "stop, expires: '1970-01-01T00:20:00Z',"));
+    let id = team.replica.done(team.replica.owner(), deny)[0];
+    let alias = put(&segment("new", "hosts: [alias.pay.test]", 443));
+    assert!(!team.lead_can(alias.clone()));
+    team.replica.now_ms = 20 * 60_000;
+    team.replica.done(Actor::BROKER, Body::Expire(Expire { id }));
+    assert!(team.lead_can(alias));
+}
+
+#[test]
 fn lesser_roles_and_namesakes_do_not_get_the_powers_of_a_lead() {
     let mut team = Team::new();
     let owner = team.replica.owner();

@@ -33,7 +33,8 @@ pub(crate) async fn download(visitor: Visitor, Query(filter): Query<Filter>) -> 
         .search(now_ms)
         .map_err(|error| stopped(StatusCode::BAD_REQUEST, "Invalid date range", error.advice()))?;
     let path = format!("{}&limit={PAGE_RECORDS}", link("/api/v1/audit/search", &search.query()));
-    let _place = ask.context.admit_export().map_err(|problem| Refused::from(problem).page())?;
+    let admitted = if visitor.is_only_lead { ask.context.admit_lead_export() } else { ask.context.admit_export() };
+    let _place = admitted.map_err(|problem| Refused::from(problem).page())?;
     let (removed, brokers): (Vec<_>, Vec<_>) =
         ask.context.cluster.state().rows::<Broker>().partition(|broker| broker.removed);
     let export = Export::new(brokers.iter().map(|broker| broker.name.clone()), usize::MAX)

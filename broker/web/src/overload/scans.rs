@@ -17,6 +17,15 @@ pub(crate) const EXPORTS_MAX: usize = 4;
 const EXPORT_PAUSE: Duration = Duration::from_secs(5);
 
 impl Context {
+    /// Like [`Self::admit_export`], but leaves half of the places to administrators.
+    pub fn admit_lead_export(&self) -> Result<OwnedSemaphorePermit, Problem> {
+        let place = self.admit_export()?;
+        if self.exports.available_permits() < EXPORTS_MAX / 2 {
+            return Err(Problem::unavailable("busy", "other exports are running: try again when they have finished"));
+        }
+        Ok(place)
+    }
+
     /// Reserves a place for an export, until the permit is dropped.
     pub fn admit_export(&self) -> Result<OwnedSemaphorePermit, Problem> {
         self.exports.clone().try_acquire_owned().map_err(|_| {

@@ -33,7 +33,9 @@ impl Restrictions {
         let mut found = Self::default();
         let mut denied = BTreeSet::new();
         let mut excepted = BTreeSet::new();
-        for policy in state.rows::<Policy>().filter(|it| it.scope.is_none() && it.mode() == PolicyMode::Enforce) {
+        for policy in
+            state.rows::<Policy>().filter(|it| it.scope.is_none() && !it.expired && it.mode() == PolicyMode::Enforce)
+        {
             let Ok(template) = serde_json::from_str::<Value>(&policy.template) else {
                 found.denies_host = true;
                 continue;
