@@ -72,6 +72,7 @@ fn released_build_d7d5ee2_keeps_what_a_team_lead_manages_with_the_cli() {
     assert!(is_cut(&mut own));
     talk(&mut other);
     lead(deployment, "app rename ledger books");
+    lead(deployment, "app set books --host books.pay.internal --port 8443");
     lead(deployment, "app disable books");
 
     let old = released_build("d7d5ee2");

@@ -33,7 +33,7 @@ const AHEAD_MS_MAX: u64 = 60_000;
 
 /// Shows the cluster: members, roles, leader and replication lag.
 #[utoipa::path(get, path = "/api/v1/cluster", tag = "cluster", responses((status = 200, body = ClusterView)))]
-pub(super) async fn show(State(context): State<Arc<Context>>, Seen(state): Seen) -> Json<ClusterView> {
+pub(super) async fn show(State(context): State<Arc<Context>>, caller: Caller, Seen(state): Seen) -> Json<ClusterView> {
     let status = context.cluster.status();
     let cluster = state.cluster().unwrap_or_default();
     let newest = status.members.iter().filter_map(|member| member.version).max();
@@ -69,7 +69,7 @@ pub(super) async fn show(State(context): State<Arc<Context>>, Seen(state): Seen)
             joined_ms: row.joined_ms,
         }
     };
-    Json(ClusterView {
+    let mut view = ClusterView {
         journal_keep_ms: cluster.journal_keep_ms(),
         limits: limits(&cluster),
         cluster_id: hex::encode(&cluster.cluster_id),
@@ -94,7 +94,11 @@ pub(super) async fn show(State(context): State<Arc<Context>>, Seen(state): Seen)
         lease_left_ms: status.lease_left_ms,
         lease_open: context.cluster.lease().open(),
         brokers: state.rows::<Broker>().map(broker).collect(),
-    })
+    };
+    if caller.scope.is_some() {
+        super::leads::limit_cluster(&mut view);
+    }
+    Json(view)
 }
 
 /// Changes cluster settings: either the lease and reconnect grace period, or event retention.

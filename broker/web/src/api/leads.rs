@@ -1,5 +1,6 @@
 //! Limits responses to what a team lead may see. `decide` limits what a lead may change.
 
+use selvedge_api::cluster::ClusterView;
 use selvedge_api::config::{ApplyRequest, ObjectChange};
 use selvedge_api::sessions::SessionInfo;
 use selvedge_broker_audit::RecordFilter;
@@ -89,6 +90,20 @@ pub(super) fn limit_explanation(state: &State, scope: &Scope, why: &mut Explanat
     why.policies.retain(|it| it.deciding || is_own(it.policy.id));
     why.policies_left_out += count - why.policies.len();
     why.policies.iter_mut().filter(|it| !is_own(it.policy.id)).for_each(|it| it.unmet = None);
+}
+
+/// Leaves out brokers' internal addresses, builds and load. Leads need the list to ask each broker for their sessions.
+pub(super) fn limit_cluster(view: &mut ClusterView) {
+    view.limits.clear();
+    view.state_hash.clear();
+    for broker in &mut view.brokers {
+        broker.peer.clear();
+        broker.build = None;
+        broker.sessions = None;
+        broker.sessions_cut = None;
+        broker.lag_entries = None;
+        broker.last_contact_ms = None;
+    }
 }
 
 /// Tells the reviewer of an application which leads can give access to it.

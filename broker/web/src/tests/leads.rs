@@ -92,6 +92,9 @@ async fn only_the_listed_routes_are_open_to_a_lead() {
         read(&server, path).await.expect(403);
     }
     server.call("POST", "/api/v1/apply?restores=1", LEAD, json!({})).await.expect(403);
+    let cluster = read(&server, "cluster").await.expect(200);
+    let broker = &cluster["brokers"][0];
+    assert_eq!(json!([cluster["limits"], broker["peer"], broker["build"]]), json!([{}, "", null]));
     let caller = read(&server, "whoami").await.expect(200);
     assert_eq!([&caller["roles"], &caller["scopes"]], [&json!(["lead"]), &json!(["pay"])]);
 }

@@ -107,15 +107,8 @@ pub async fn run(args: Create, global: &Global) -> anyhow::Result<ExitCode> {
     listed.extend(ports);
     let listed = if matches!(host, Host::Name(_)) { &mut segment.hosts } else { &mut segment.networks };
     listed.push(host.to_string());
-    // Only the name itself: a zone takes every name below it away from public DNS.
-    if let Host::Name(host) = &host
-        && led.is_none()
-        && !names(&existing.objects, Kind::Zone).iter().any(|zone| is_in_zone(host, zone))
-    {
-        warn(format_args!(
-            "`{host}` becomes a private DNS zone: clients resolve it and its subdomains only through Selvedge"
-        ));
-        objects.push(Object::Zone(Zone { name: host.to_string(), ..Zone::default() }));
+    if led.is_none() {
+        objects.extend(missing_zone(&existing.objects, &host));
     }
     let allow =
         Rule { segments: vec![name.clone()], groups: args.allow.clone(), users: args.user.clone(), ..Rule::default() };
@@ -132,7 +125,7 @@ pub async fn run(args: Create, global: &Global) -> anyhow::Result<ExitCode> {
     if let Some(taken) = answer.changed.iter().find(|one| one.change != "created") {
         let kind = output::cell(&taken.kind).replace("Segment", "Application");
         bail!(
-            "{kind} `{name}` exists with other settings: choose another `--name`, or change it with `selvedge get` and `apply`"
+            "{kind} `{name}` exists with other settings: choose another `--name`, or change it with `selvedge app set` or `apply`"
         );
     }
     if !args.dry_run {
@@ -147,6 +140,19 @@ pub async fn run(args: Create, global: &Global) -> anyhow::Result<ExitCode> {
         offer_connector(&client, group, global).await?;
     }
     Ok(exit)
+}
+
+/// Announces and returns a zone for a host name that is in none.
+pub(super) fn missing_zone(existing: &[Object], host: &Host) -> Option<Object> {
+    let Host::Name(host) = host else { return None };
+    if names(existing, Kind::Zone).iter().any(|zone| is_in_zone(host, zone)) {
+        return None;
+    }
+    warn(format_args!(
+        "`{host}` becomes a private DNS zone: clients resolve it and its subdomains only through Selvedge"
+    ));
+    // Only the name itself: a zone takes every name below it away from public DNS.
+    Some(Object::Zone(Zone { name: host.clone(), ..Zone::default() }))
 }
 
 /// Prints the line for a group's first connector, unless it has one.
@@ -181,7 +187,7 @@ fn target(text: &str) -> anyhow::Result<(Host, Vec<String>)> {
 }
 
 /// The name of a segment with a wildcard or a network that contains the host.
-fn wider_segment<'a>(objects: &'a [Object], host: &Host) -> Option<&'a str> {
+pub(super) fn wider_segment<'a>(objects: &'a [Object], host: &Host) -> Option<&'a str> {
     let text = host.to_string();
     let has_name =
         |pattern: &String| pattern.strip_prefix('*').is_some_and(|domain| text.ends_with(&domain.to_ascii_lowercase()));

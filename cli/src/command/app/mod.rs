@@ -2,6 +2,7 @@
 
 pub mod create;
 mod delete;
+mod set;
 pub mod target;
 
 use std::process::ExitCode;
@@ -32,6 +33,9 @@ pub enum Command {
     /// group if they are missing. Overwrites nothing, and refuses a host that a wildcard or network already covers. If
     /// you keep the configuration in files, add the output of `get -o yaml` to them before the next `apply --prune`.
     Create(create::Create),
+    /// Change an application's hosts, ports or connector groups; each option replaces its list
+    #[command(aliases = ["update", "edit"])]
+    Set(set::Set),
     /// Rename an application; policies follow, and sessions stay open
     Rename(lifecycle::Rename),
     /// Deny all connections to an application, and end its sessions
@@ -58,6 +62,7 @@ pub async fn run(command: Command, global: &Global) -> anyhow::Result<ExitCode> 
         Command::List { json: false } => output::table(&COLUMNS, segments(&all().await?).map(row))?,
         Command::Show(Show { name, json }) => show(&all().await?, &name, json)?,
         Command::Create(args) => return create::run(args, global).await,
+        Command::Set(args) => return set::run(args, global).await,
         Command::Rename(args) => return args.run(Kind::Segment, global).await,
         Command::Disable(args) => return args.run(Kind::Segment, true, global).await,
         Command::Enable(args) => return args.run(Kind::Segment, false, global).await,
