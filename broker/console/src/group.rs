@@ -112,11 +112,17 @@ async fn page(visitor: &Visitor, request: Request, problem: String) -> Result<Re
     let policies = RelatedPolicies::of_group(&visitor.ask, &group.id).await?;
     let member = |user: &UserView| {
         let qualified = format!("{}/{}", user.directory, user.user_name);
+        let end = user.membership_ends.get(name).map(|end_ms| moment(*end_ms));
+        // Saving the form without a date would remove it.
+        let date = end.as_deref().unwrap_or("");
         Member {
             id: user.id.clone(),
             name: user.user_name.clone(),
-            end: user.membership_ends.get(name).map(|end_ms| moment(*end_ms)),
-            end_form: link("/console/task", &[("task", "end-date"), ("user", &qualified), ("group", name)]),
+            end_form: link(
+                "/console/task",
+                &[("task", "end-date"), ("user", &qualified), ("group", name), ("expires", date)],
+            ),
+            end,
         }
     };
     let title = match group.disabled {

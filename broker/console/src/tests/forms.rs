@@ -154,6 +154,15 @@ async fn roles_and_tokens_are_given_listed_and_taken_away_only_by_owners() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn a_groups_page_opens_the_end_date_form_with_the_current_date() {
+    let browser = Browser::new().await;
+    browser.post("task", "task=invite&user_name=ann&groups=temps").await;
+    browser.post("task", "task=end-date&user=ann&group=temps&expires=2090-01-31T08:00:00Z").await;
+    let page = browser.see("groups/group?name=temps").await;
+    assert!(page.contains("expires=2090-01-31T08%3A00%3A00Z"), "{page}");
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn an_enforcement_waits_for_its_confirmation() {
     let browser = Browser::new().await;
     browser.apply("kind=Site&name=dc").await;
