@@ -228,3 +228,59 @@ fn a_restore_disables_again() {
     replica.state.begin_epoch(replica.now_ms, &begin, &mut replica.changes).unwrap();
     assert!(keys.iter().all(|key| replica.state.is_disabled(key)));
 }
+
+#[test]
+fn an_old_file_keeps_a_renamed_application_in_a_receivers_filter() {
+    let file = "{kind: Receiver, name: siem, address: 'siem.test:514', filter: {segments: [crm]}}";
+    let mut replica = company(false);
+    write(&mut replica, file);
+    edit(&mut replica, Edit::rename(Kind::Segment, "crm", "shop"));
+    edit(&mut replica, Edit::rename(Kind::Segment, "shop", "store"));
+    write(&mut replica, &CRM.replace("crm.a", "other.a"));
+    for (listed, expected) in [("crm", "crm shop store"), ("store", "store"), ("hr", "hr"), ("crm", "crm")] {
+        write(&mut replica, &file.replace("crm", listed));
+        let filter = replica.state.rows::<rows::Receiver>().next().unwrap().spec().filter.unwrap();
+        assert_eq!(filter.segments.join(" "), expected);
+    }
+}
+
+#[test]
+fn an_old_file_lifts_no_deny_from_a_renamed_object() {
+    for (kind, field, old, successor) in [
+        (Kind::Group, "groups", "sales", "{kind: Group, name: sales}".to_owned()),
+        (Kind::Segment, "segments", "crm", CRM.replace("crm.a", "other.a")),
+        (Kind::SegmentGroup, "segment_groups", "office", "{kind: SegmentGroup, name: office}".to_owned()),
+    ] {
+        let deny = |names: &str| format!("{{kind: Policy, name: d, deny: {{{field}: [{names}]}}}}");
+        let mut replica = company(false);
+        write(&mut replica, "{kind: SegmentGroup, name: office}");
+        write(&mut replica, &CRM.replace("inclusive: true", "groups: [office]"));
+        edit(&mut replica, Edit::rename(kind, old, "new"));
+        write(&mut replica, &deny("new"));
+        write(&mut replica, &deny(old));
+        assert_eq!(verdict(&replica), "forbidden", "{old}");
+        write(&mut replica, &successor);
+        replica.propose(replica.owner(), apply(objects(&deny(old))));
+        assert_eq!(verdict(&replica), "forbidden", "{old}");
+        write(&mut replica, &deny(&format!("new, {old}")));
+        write(&mut replica, &deny(old));
+        assert!(kind == Kind::Group || verdict(&replica) == "no_permit", "{old}");
+    }
+}
+
+#[test]
+fn an_earlier_change_is_undone_after_its_application_group_was_renamed() {
+    let group = "{kind: SegmentGroup, name: office}";
+    let file = CRM.replace("inclusive: true", "groups: [office]")
+        + "\n---\n{kind: Policy, name: p, allow: {groups: [sales], segment_groups: [office]}}";
+    let mut replica = company(false);
+    write(&mut replica, group);
+    write(&mut replica, &file);
+    let restores = Some(policy::revision(&replica.state));
+    write(&mut replica, &file.replace("443", "80").replace("sales", "others"));
+    edit(&mut replica, Edit::rename(Kind::SegmentGroup, "office", "hq"));
+    write(&mut replica, group);
+    replica.done(replica.owner(), Body::Apply(Apply { puts: objects(&file), restores, ..Apply::default() }));
+    assert_eq!(verdict(&replica), "allowed");
+    assert_eq!(replica.state.rows::<rows::Segment>().next().unwrap().spec(&replica.state).groups, ["hq"]);
+}

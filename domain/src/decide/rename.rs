@@ -113,6 +113,10 @@ fn segment(draft: &mut Draft, old: &str, new: &str) -> Result<(), Rejected> {
     if draft.state.is_taken::<Segment>(IndexKey::name(new), row.id) {
         return Err(taken("application", new));
     }
+    // An administrator's files may still have the name that would be forgotten.
+    if draft.scope.is_some() && row.former_names.len() == FORMER_NAMES_MAX {
+        return Err(conflict(format!("`{old}` was renamed {FORMER_NAMES_MAX} times: ask an administrator")));
+    }
     let mut forgotten = draft.state.former_names(old);
     replace_name(&mut row.name, &mut row.former_names, new);
     forgotten.retain(|name| !row.former_names.contains(name));
@@ -145,7 +149,7 @@ fn segment_group(draft: &mut Draft, old: &str, new: &str) -> Result<(), Rejected
     if draft.state.is_taken::<SegmentGroup>(IndexKey::name(new), row.id) {
         return Err(taken("application group", new));
     }
-    new.clone_into(&mut row.name);
+    replace_name(&mut row.name, &mut row.former_names, new);
     draft.emit(Event::SegmentGroupPut(row));
     for mut rule in Vec::from_iter(draft.state.rows::<JoinRule>().filter(|it| it.segment_groups.contains(&id))) {
         let names = rule.spec.publish.iter_mut().flat_map(|publish| &mut publish.segment_groups);
@@ -255,13 +259,13 @@ fn replace_name(name: &mut String, former_names: &mut Vec<String>, new: &str) {
     former_names.truncate(FORMER_NAMES_MAX);
 }
 
-fn name_of(state: &State, id: Id) -> Option<String> {
+pub(super) fn name_of(state: &State, id: Id) -> Option<String> {
     let segment = state.by_id::<Segment>(id).map(|row| row.name);
     let group = || state.by_id::<Group>(id).filter(|row| !row.is_pushed()).map(|row| state.unique_name(&row));
     segment.or_else(|| state.by_id::<SegmentGroup>(id).map(|row| row.name)).or_else(group)
 }
 
-fn is_same(one: &str, other: &str) -> bool {
+pub(super) fn is_same(one: &str, other: &str) -> bool {
     IndexKey::name(one) == IndexKey::name(other)
 }
 
