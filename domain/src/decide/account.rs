@@ -64,8 +64,8 @@ pub(super) fn record_use(draft: &mut Draft, UseAccount { user, how, passkey }: &
 
 /// Deletes a user's passkey, password and invitation, and ends the logins that were made with them.
 pub(super) fn void(draft: &mut Draft, user: Id) {
-    if let Some(Account { id, is_owner, invited_as, .. }) = draft.state.by_id(user) {
-        draft.emit(Event::AccountPut(Account { id, is_owner, invited_as, ..Account::default() }));
+    if let Some(Account { id, is_owner, invited_as, had_role, .. }) = draft.state.by_id(user) {
+        draft.emit(Event::AccountPut(Account { id, is_owner, invited_as, had_role, ..Account::default() }));
         draft.state.logins_of(user).iter().filter(|row| row.is_local()).for_each(|row| login::end(draft, row));
     }
 }

@@ -12,7 +12,10 @@ use crate::{Rejected, State};
 impl State {
     /// Returns true if an invitation may be mailed to the user's name. The user need not exist yet.
     pub fn may_mail_invitation(&self, user: &User) -> bool {
-        self.invited_as(user) == user.user_name && !leaver::has_role(self, user.id())
+        // Their address or roles may have changed after the backup was made.
+        let is_quarantined = user.id.is_some_and(|id| self.is_held(id, user.vouched_epoch));
+        let had_role = self.by_id::<Account>(user.id()).is_some_and(|account| account.had_role);
+        !is_quarantined && !had_role && self.invited_as(user) == user.user_name && !leaver::has_role(self, user.id())
     }
 
     /// The value that [`Account::invited_as`] has, or will get.
@@ -49,6 +52,15 @@ pub(super) fn pin_names(draft: &mut Draft) {
     }
 }
 
+/// Sets [`Account::had_role`], before a restore removes all roles.
+pub(super) fn remember_roles(draft: &mut Draft) {
+    for account in Vec::from_iter(draft.state.rows::<Account>()) {
+        if draft.state.has_version_4() && leaver::has_role(draft.state, account.id()) {
+            draft.put_quiet(&Account { had_role: true, ..account });
+        }
+    }
+}
+
 fn is_as_created(user: &User) -> bool {
     user.version <= 1
 }
@@ -57,9 +69,10 @@ fn is_as_created(user: &User) -> bool {
 mod tests {
     use super::*;
     use crate::command::{AddUser, Apply, ChangeUser, Invite, InviteUsers, SetGroupRole, UserChange};
+    use crate::decide::{BeginEpoch, Beyond};
     use crate::rows::AdminRole;
     use crate::spec::{Edit, Kind};
-    use crate::testing::{Replica, apply, group_objects, objects};
+    use crate::testing::{self, Replica, apply, group_objects, objects};
     use crate::{Actor, Body};
 
     fn invite(secret: u8) -> Invite {
@@ -112,6 +125,31 @@ mod tests {
         assert_eq!(status(&replica, 1), None);
         reset(&mut replica, "ann", 2);
         assert_eq!(status(&replica, 2), Some(MailStatus::NotMailed));
+    }
+
+    #[test]
+    fn after_a_restore_no_link_is_mailed_to_a_former_administrator_or_a_quarantined_user() {
+        for holds in [false, true] {
+            let mut replica = Replica::new();
+            replica.done(replica.owner(), Body::AddUser(add("ann", 1)));
+            replica.done(replica.owner(), Body::AddUser(AddUser { groups: Vec::new(), ..add("bob", 2) }));
+            let group = replica.state.group_named("team").unwrap().id();
+            replica.done(replica.owner(), Body::SetGroupRole(SetGroupRole { group, role: AdminRole::Admin as i32 }));
+            let begin = BeginEpoch {
+                cluster_id: testing::CLUSTER_ID,
+                epoch: 2,
+                broker: testing::broker_fields(testing::NODE + 1),
+                owner_sha256: [10; 32],
+                holds,
+                beyond: Beyond { reset: vec![replica.state.user_named("ann").unwrap().id()], ..Beyond::default() },
+                sealing_key: Vec::new(),
+            };
+            replica.state.begin_epoch(replica.now_ms, &begin, &mut replica.changes).unwrap();
+            let state = &replica.state;
+            let mailed = ["ann", "bob"].map(|name| state.may_mail_invitation(&state.user_named(name).unwrap()));
+            assert_eq!(mailed, [false, !holds]);
+            assert!(state.may_mail_invitation(&User { user_name: "new".to_owned(), ..User::default() }));
+        }
     }
 
     #[test]

@@ -96,6 +96,14 @@ fn rename(draft: &mut Draft, directory: &Directory, user: User, names: &UserName
         active: user.active,
     };
     if fields.user_name != user.user_name {
+        // A directory would create the old name again, as a user without this one's restrictions.
+        let name = &user.user_name;
+        if !user.is_enabled() {
+            return Err(conflict(format!("`{name}` is disabled or has expired: enable the user before renaming them")));
+        }
+        if !user.external_id.is_empty() {
+            return Err(conflict(format!("`{name}` is linked to an identity provider: rename the user there")));
+        }
         check_name(draft.state, directory, &fields.user_name)?;
         draft.emit(Event::AccountPut(Account { invited_as: fields.user_name.clone(), invitation: None, ..account }));
     }
@@ -164,8 +172,10 @@ pub(super) fn invite(
         maker: maker::actor(draft),
         generation: if draft.state.has_version_4() { generation } else { 0 },
     };
+    let had_role = draft.state.by_id::<Account>(user).is_some_and(|account| account.had_role);
     let invited_as = draft.state.invited_as(&row);
-    let account = Account { id: Some(user), is_owner, invited_as, invitation: Some(invitation), ..Account::default() };
+    let account =
+        Account { id: Some(user), is_owner, invited_as, had_role, invitation: Some(invitation), ..Account::default() };
     draft.emit(Event::AccountPut(account));
     Ok(())
 }

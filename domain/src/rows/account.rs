@@ -35,6 +35,9 @@ pub struct Account {
     /// user, and before rules version 4.
     #[prost(string, tag = "9")]
     pub invited_as: String,
+    /// A restore has removed a role of the user, which they are likely to get back.
+    #[prost(bool, tag = "10")]
+    pub had_role: bool,
 }
 
 by_id!(Account, Table::Account, |r| {

@@ -154,7 +154,7 @@ async fn send(context: &Context, settings: &Settings, message: &Message) -> Resu
     match &outcome {
         Ok(refusals) => {
             status::note_sent(context, settings);
-            refusals.iter().for_each(|refusal| status::note_refused(context, settings, refusal));
+            status::note_missed(context, settings, refusals);
         }
         Err(error) => status::note_failure(context, settings, error),
     }

@@ -32,6 +32,8 @@ pub(super) struct Status {
     refused: Option<Streak>,
     /// Those since the last accepted mail.
     refused_recipients: BTreeSet<String>,
+    /// The channel's own recipients who did not get its last alert or test. Neither time nor other mail clears this.
+    missed: Option<String>,
 }
 
 /// Repeated errors.
@@ -65,8 +67,8 @@ pub(crate) fn findings(context: &Context, broker: &str) -> Vec<Finding> {
 /// Sorted by name.
 pub(crate) fn views(context: &Context, broker: &str) -> Vec<ChannelView> {
     let waiting = context.notifier.queue.lock().waiting() as u64;
-    let view =
-        |(Channel { spec, .. }, Status { sent, failing, dropped, refused, .. }): (Channel, Status)| ChannelView {
+    let view = |(Channel { spec, .. }, Status { sent, failing, dropped, refused, missed, .. }): (Channel, Status)| {
+        ChannelView {
             channel_type: spec.channel_type().into(),
             waiting: if spec.is_mail() { waiting } else { 0 },
             name: spec.name,
@@ -75,8 +77,10 @@ pub(crate) fn views(context: &Context, broker: &str) -> Vec<ChannelView> {
             error: failing
                 .map(|failing| failing.last_error)
                 .or(dropped.as_ref().map(Streak::as_dropped_mail))
+                .or(missed)
                 .or(refused.map(|refused| refused.last_error)),
-        };
+        }
+    };
     let mut views: Vec<ChannelView> = all(context).into_iter().map(view).collect();
     views.sort_by(|one, other| one.name.cmp(&other.name));
     views
@@ -93,6 +97,15 @@ pub(super) fn describe_metrics() {
 pub(super) fn note_sent(context: &Context, settings: &Settings) {
     count("sent", 1);
     with_status(context, settings, Status::accept);
+}
+
+/// An alert or test has reached all of the channel's own recipients but these.
+pub(super) fn note_missed(context: &Context, settings: &Settings, refusals: &[Error]) {
+    count("dropped", refusals.len());
+    if !refusals.is_empty() {
+        tracing::warn!(channel = settings.row.spec.name, refused = refusals.len(), "alert recipients were refused");
+    }
+    with_status(context, settings, |status| status.miss(refusals));
 }
 
 /// The server has rejected or deferred one recipient.
@@ -188,6 +201,11 @@ impl Status {
         }
     }
 
+    fn miss(&mut self, refusals: &[Error]) {
+        let reasons: Vec<String> = refusals.iter().map(Error::to_string).collect();
+        self.missed = (!reasons.is_empty()).then(|| format!("some recipients get no alerts: {}", reasons.join("; ")));
+    }
+
     fn expire(&mut self, now_ms: u64) {
         self.failing.take_if(|failing| now_ms.abs_diff(failing.last_ms) > FAILURE_REPORTED_MS);
         self.dropped.take_if(|dropped| now_ms.abs_diff(dropped.last_ms) > FAILURE_REPORTED_MS);
@@ -212,6 +230,17 @@ impl Streak {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_refused_alert_recipient_is_shown_until_an_alert_reaches_everybody() {
+        let mut status = Status::default();
+        status.miss(&[Error::Rejected { to: "ops".to_owned(), reply: "550".to_owned() }]);
+        status.accept();
+        status.expire(2 * REFUSAL_SHOWN_MS);
+        assert!(status.failing.is_none() && status.missed.as_ref().is_some_and(|text| text.contains("ops")));
+        status.miss(&[]);
+        assert!(status.missed.is_none());
+    }
 
     #[test]
     fn one_bad_recipient_is_no_finding_but_a_server_that_refuses_everybody_is() {

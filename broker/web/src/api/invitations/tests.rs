@@ -99,6 +99,21 @@ async fn a_scim_token_cannot_redirect_an_invitation_or_a_reset() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn a_renamed_user_gets_mail_at_the_new_address_and_a_directorys_user_is_not_renamed() {
+    let server = server_with_mail().await;
+    let added = post(&server, OWNER, "add", json!({ "user_name": "a@x.test" }), 201).await;
+    let id = added["id"].as_str().unwrap();
+    post(&server, OWNER, "rename", json!({ "user": id, "user_name": "b@x.test" }), 200).await;
+    assert_eq!(post(&server, OWNER, "reset", json!({ "user": id }), 201).await["mail_to"], "b@x.test");
+    let user = json!({
+        "schemas": ["urn:ietf:params:scim:schemas:core:2.0:User"], "userName": "b@x.test", "externalId": "7",
+        "active": true,
+    });
+    server.call("PUT", &format!("/scim/v2/Users/{id}"), &server.directory("local").await, user).await.expect(200);
+    post(&server, OWNER, "rename", json!({ "user": id, "user_name": "c@x.test" }), 409).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn an_unsent_invitation_is_listed_reported_and_resent_alone() {
     let server = server_with_mail().await;
     post(&server, OWNER, "add", json!({ "user_name": "a@x.test" }), 201).await;
