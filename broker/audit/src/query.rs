@@ -156,6 +156,43 @@ impl Query {
             && self.short_id().map_or_else(|| is(&self.id, &ID), |short| short_id_in(&body) == Some(short))
     }
 
+    /// If no user has the name now, adds the IDs of those who had it, which find records under their other names. Blocks.
+    ///
+    /// **Errors:** if the journal cannot be read.
+    pub fn with_former_users(mut self, journal: &Journal) -> Result<Self, selvedge_storage::Error> {
+        /// A deletion or rename is among the last changes that mention a name.
+        const CHANGES_MAX: usize = 1000;
+        let Some(name) = self.user.as_deref().map(str::to_lowercase) else { return Ok(self) };
+        // Team leads may not read changes to users.
+        if !self.user_ids.is_empty()
+            || self.filter.is_some()
+            || name.starts_with("user/")
+            || name.starts_with("workload/")
+        {
+            return Ok(self);
+        }
+        let changes = Self {
+            user: self.user.clone(),
+            kind: Some("admin.change".to_owned()),
+            since_ms: self.since_ms,
+            until_ms: u64::MAX,
+            limit: CHANGES_MAX,
+            cancel: self.cancel.clone(),
+            ..Self::default()
+        };
+        for record in changes.run(journal)?.records {
+            let Ok(body) = serde_json::from_slice::<Value>(record.body()) else { continue };
+            for change in body["changes"].as_array().into_iter().flatten().filter(|change| change["kind"] == "user") {
+                if texts(change, &["/name", "/old/user_name"]).any(|text| text.to_lowercase() == name) {
+                    self.user_ids.extend(texts(change, &["/user"]).map(str::to_owned));
+                }
+            }
+        }
+        self.user_ids.sort_unstable();
+        self.user_ids.dedup();
+        Ok(self)
+    }
+
     /// Searches the journal. Blocks.
     ///
     /// **Errors:** if the journal cannot be read.
@@ -343,6 +380,21 @@ mod tests {
         ] {
             assert_eq!(has_failed(&body), failed, "{body}");
         }
+    }
+
+    #[test]
+    fn a_deleted_users_name_finds_records_from_before_a_rename() {
+        let dir = tempfile::tempdir().unwrap();
+        let journal = Journal::open(dir.path(), StreamId { broker: 1, boot: 1 }, Default::default()).unwrap();
+        let session = |id: &str| json!({ "kind": "session.open", "party": { "name": "ann", "principal": id } });
+        let deleted = json!({ "kind": "admin.change", "changes": [
+            { "kind": "user", "name": "Lee", "user": "user/1-2" }, { "kind": "user", "name": "bob", "user": "user/1-3" }] });
+        for (time_ms, body) in [(10, session("user/1-2")), (20, session("user/1-3")), (30, deleted)] {
+            journal.append(time_ms, body.to_string().as_bytes()).unwrap().wait().unwrap();
+        }
+        let query = Query { user: Some("lee".to_owned()), until_ms: 25, limit: 10, ..Query::default() };
+        let found = query.with_former_users(&journal).unwrap().run(&journal).unwrap();
+        assert_eq!(Vec::from_iter(found.records.iter().map(|record| record.time_ms)), [10]);
     }
 
     #[test]

@@ -163,6 +163,10 @@ fn irregular(action: &str, actor: &str, target: &str, changes: &[Value]) -> Opti
             let who = cell(joined["new"]["claims"].get("sub"));
             format!("{who} ({}) joined by rule {actor}", cell(joined.get("name")))
         }
+        "user.rename" => {
+            let former = changes.iter().find_map(|change| change["old"]["user_name"].as_str())?;
+            format!("{actor} renamed {former} to {target}")
+        }
         "logout.refused" => format!("{actor} was signed out because their identity provider refused them"),
         "mode.put" => format!("{actor} set {target} to {}", changes.first()?["new"]["mode"].as_str()?),
         _ => return None,
@@ -248,10 +252,12 @@ mod tests {
         let member = json!([{ "kind": "membership", "name": "bob", "change": "created",
             "new": { "group": "Ops", "role": "admin" } }]);
         let group = json!([{ "kind": "SegmentGroup", "name": "web", "change": "created" }]);
+        let renamed = json!([{ "kind": "user", "id": "1-18", "name": "rob", "old": { "user_name": "bob" } }]);
         let none = json!([]);
         for (action, target, outcome, changes, expected) in [
             ("user.accept", "user/1-18", "done", &account, "accepted their invitation"),
             ("user.reset", "user/1-18", "done", &account, "reset the account of bob"),
+            ("user.rename", "user/1-18", "done", &renamed, "renamed bob to rob"),
             ("user.add", "user:bob", "done", &member, "invited bob; added bob to group Ops (role admin)"),
             ("apply", "SegmentGroup/web", "done", &group, "created application group web"),
             ("revoke", "device/1-7", "done", &none, "revoked device laptop"),
