@@ -187,11 +187,13 @@ pub struct Secret {
 }
 
 impl Secret {
-    /// Parses a secret; surrounding white space is ignored.
+    /// Parses a secret, alone or in a join token; surrounding white space is ignored.
     ///
     /// **Errors**: [`Error::Secret`].
     pub fn parse(text: &str) -> Result<Self, Error> {
         let text = text.trim();
+        let in_token = text.split_once("/svj1.").map(|(_, rest)| Zeroizing::new(format!("sv1.{rest}")));
+        let text = in_token.as_deref().map_or(text, String::as_str);
         if text.len() > SECRET_CHARS_MAX {
             return Err(Error::Secret("too long"));
         }
@@ -574,6 +576,8 @@ mod tests {
         let parsed = Secret::parse(&format!(" {text}\n")).unwrap();
         assert_eq!(parsed.pin().as_bytes(), &[7; 32]);
         assert_eq!(parsed.text(), text);
+        let token = text.replacen("sv1.", "connector@a.example:443/svj1.", 1);
+        assert_eq!(Secret::parse(&token).unwrap().text(), text);
         assert_eq!(format!("{parsed:?}"), "***");
     }
 

@@ -44,6 +44,16 @@ pub struct Create {
 pub async fn create(args: Create, global: &Global) -> anyhow::Result<ExitCode> {
     let client = super::client(global)?;
     let apps = object::list(&client, Kind::Segment).await?.objects;
+    for (names, option) in [(&args.allow, "--user"), (&args.deny, "--deny-user")] {
+        for name in names {
+            // Only a hint, so a failed lookup does not stop the command.
+            if crate::lookup::user(&client, name).await.is_ok()
+                && crate::lookup::groups(&client, name).await.is_ok_and(|groups| groups.is_empty())
+            {
+                super::warn(format_args!("`{name}` is a user, not a group: to name a user, use `{option}`"));
+            }
+        }
+    }
     let segments = args.app.iter().map(|app| anyhow::Ok(target::find(&apps, app)?.name.clone()));
     let rule = Rule { segments: segments.collect::<Result<_, _>>()?, ..Rule::default() };
     let mut policy =
