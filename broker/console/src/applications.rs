@@ -15,7 +15,7 @@ use selvedge_api::record::Record;
 use selvedge_api::sessions::SessionList;
 use selvedge_broker_web::Context;
 use selvedge_broker_web::api::health::segment_of;
-use selvedge_domain::rows::{PortalGroup, WebApplication};
+use selvedge_domain::rows::{PortalGroup, User, WebApplication};
 use selvedge_domain::segment::SegmentIndex;
 use selvedge_domain::spec::{Key, Kind, Object, Segment};
 use selvedge_domain::words;
@@ -240,8 +240,11 @@ async fn one(
         Ok(policies) => policies,
         Err(refused) => return refused.page(),
     };
+    let state = context.cluster.state();
+    let current_name =
+        |principal: &str| Some(state.by_id::<User>(principal.strip_prefix("user/")?.parse().ok()?)?.user_name);
     let lately = opened.rows().filter_map(|(_, line)| match line.typed()? {
-        Record::SessionOpen(open) => Some(open.about.party.name),
+        Record::SessionOpen(open) => Some(current_name(&open.about.party.principal).unwrap_or(open.about.party.name)),
         _ => None,
     });
     let lately: BTreeSet<String> = lately.filter(|name| !now.contains(name)).collect();
@@ -256,7 +259,6 @@ async fn one(
     };
     let command = format!("selvedge audit activity --app {}", quoted(&segment.name));
     let key = Key { kind: Kind::Segment, name: segment.name.clone() };
-    let state = context.cluster.state();
     let published = state.rows::<WebApplication>().filter(|row| row.spec.segment.eq_ignore_ascii_case(&segment.name));
     let url = |row: WebApplication| Some(state.by_id::<PortalGroup>(row.group)?.spec.origin(&row.spec.hostname));
     let page = Application {

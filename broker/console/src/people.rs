@@ -225,6 +225,8 @@ struct Person {
     is_editable: bool,
     is_pending: bool,
     groups: Vec<String>,
+    /// Each administrator role, with the group that gives it.
+    roles: Vec<String>,
     /// Each end date in words, with the address of its form.
     end_dates: Vec<(String, String)>,
     /// Name, directory and groups.
@@ -373,7 +375,8 @@ pub(super) async fn user(
     let groups = &user.groups;
     let groups =
         if groups.is_empty() { "not in any group".to_owned() } else { format!("member of {}", groups.join(", ")) };
-    let about = [user.display_name.clone(), format!("from {}", user.directory), groups];
+    let owner = if user.owner { "owner" } else { "" };
+    let about = [user.display_name.clone(), owner.to_owned(), format!("from {}", user.directory), groups];
     let command = format!("selvedge policy what-can {}", quoted(&name));
     let mut frame = Frame::new(&visitor, "/console/people", title, command).without(records.missing);
     if frame.may_manage && user.pending {
@@ -384,9 +387,11 @@ pub(super) async fn user(
     let page = Person {
         is_editable,
         is_pending: user.pending,
+        roles: user.group_roles.iter().map(|(group, role)| format!("{role} through {group}")).collect(),
         groups: user
             .groups
             .iter()
+            .filter(|name| !user.group_roles.contains_key(*name))
             .filter(|name| context.cluster.state().editable_groups(name).iter().any(|group| !group.is_pushed()))
             .cloned()
             .collect(),
@@ -450,6 +455,7 @@ pub(super) async fn workload(
         is_editable: false,
         is_pending: false,
         groups: Vec::new(),
+        roles: Vec::new(),
         end_dates: Vec::new(),
         frame: Frame::new(&visitor, "/console/people", title, "selvedge workload list").without(records.missing),
         name: name.clone(),

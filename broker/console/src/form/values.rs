@@ -169,6 +169,12 @@ impl Values {
     }
 }
 
+/// Parses a number of seconds, or a duration with a unit as on the command line.
+fn seconds(text: &str) -> Option<u32> {
+    let units = [("s", 1), ("m", 60), ("h", 3_600), ("d", 86_400), ("", 1)];
+    units.into_iter().find_map(|(unit, unit_s)| text.strip_suffix(unit)?.parse::<u32>().ok()?.checked_mul(unit_s))
+}
+
 impl Field {
     /// `texts` is not empty.
     fn value(&self, texts: &[&str]) -> Result<Value, &'static str> {
@@ -188,6 +194,9 @@ impl Field {
             Input::Secret if text.contains(STORED) => return Err("Clear this field before you enter a new secret"),
             Input::Text | Input::Image | Input::Lines | Input::Secret | Input::Choice(_) | Input::Name(_) => {
                 text.into()
+            }
+            Input::Whole if self.path.ends_with("_s") => {
+                seconds(text).ok_or("Enter a whole number of seconds, or a duration such as 30m, 12h or 90d")?.into()
             }
             Input::Whole => text.parse::<u32>().map_err(|_| "Enter a whole number, such as 3600")?.into(),
             Input::Decimal => {
@@ -266,4 +275,15 @@ fn map_of(texts: &[&str]) -> Option<Map<String, Value>> {
         map.entry(name).and_modify(more).or_insert(value.into());
     }
     Some(map)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn durations_may_have_a_unit() {
+        assert_eq!(["90", "2m", "90d"].map(seconds), [Some(90), Some(120), Some(7_776_000)]);
+        assert_eq!(["d", "5ms", "-1h", "99999d"].map(seconds), [None; 4]);
+    }
 }

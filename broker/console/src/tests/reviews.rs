@@ -131,3 +131,17 @@ async fn a_users_access_can_be_handed_to_an_auditor_and_offered_to_a_colleague()
     assert!(page.contains("task=invite&amp;groups=sales"), "{page}");
     assert!(see(&server, "/console/task?task=invite&groups=sales", &cookie).await.text.contains("value=\"sales\""));
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn an_administrators_role_is_shown_and_not_offered_to_a_colleague() {
+    let server = server().await;
+    let cookie = format!("{COOKIE}={OWNER}");
+    let ann = json!({ "list": "User name,Groups\nann,staff" });
+    server.call("POST", "/api/v1/users/import", OWNER, ann).await.expect(200);
+    send(&server, "POST", "/console/task", &cookie, "task=role&group=ops&role=admin&user=ann", "same-origin").await;
+    let page = see(&server, "/console/people/user?id=ann", &cookie).await.text;
+    assert!(page.contains("Administrator role: admin through ops"), "{page}");
+    assert!(page.contains("groups=staff") && !page.contains("groups=ops") && !page.contains("add=ops"), "{page}");
+    let page = see(&server, "/console/administrators", &cookie).await.text;
+    assert!(page.contains("/console/groups/group?name=ops"), "{page}");
+}
