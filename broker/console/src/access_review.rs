@@ -82,6 +82,7 @@ pub(super) async fn page(visitor: Visitor, Query(asked): Query<Asked>) -> Result
 
 async fn file(visitor: &Visitor, review: Review, format: Format) -> Result<Response, Refused> {
     let (ReviewSubject::Application(name) | ReviewSubject::User(name)) = &review.subject;
+    let name = review.leavers.first().map_or(name, |user| &user.name);
     let name = name.replace(|c: char| !c.is_ascii_alphanumeric(), "-");
     let name = format!("review-{name:.60}-{:.10}", time(review.time_ms));
     let attached =

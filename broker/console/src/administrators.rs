@@ -38,7 +38,7 @@ pub(super) async fn page(visitor: Visitor) -> Result<Response, Response> {
         let act =
             Act { action: "remove-role", subject: group.id.clone(), label: "Remove", warning, back: PATH.to_owned() };
         Row {
-            link: Some(link("/console/people", &[("group", &group.id)])),
+            link: Some(crate::group::link_to(&group.unique_name)),
             cells: vec![group.display_name, group.directory, group.members.to_string(), sentence(&group.role)],
             acts: may_own.then_some(act).into_iter().collect(),
             is_alarm: false,

@@ -153,7 +153,8 @@ async fn put(settings: Settings, is_new: bool, global: &Global) -> anyhow::Resul
     settings.change.apply(&client, request).await
 }
 
-fn replaced(old: Vec<String>, given: &[String]) -> Vec<String> {
+/// A list after an option that replaces it, if it was given.
+pub fn replaced(old: Vec<String>, given: &[String]) -> Vec<String> {
     if given.is_empty() { old } else { given.iter().filter(|it| !it.is_empty()).cloned().collect() }
 }
 

@@ -245,6 +245,19 @@ fn command(body: Body) -> Command {
     Command::new(Actor::directory(Id::new(1, 3), 2), 300, Some(dedupe), body)
 }
 
+/// A variant whose tag is not listed is encoded, but never decoded. The source is read, to cover the lists of all features.
+#[test]
+fn every_kind_of_command_is_in_both_lists_of_tags() {
+    let values = |source: &'static str, key: &'static str| {
+        Vec::from_iter(source.split(key).skip(1).map(|rest| rest.split('"').next().unwrap()))
+    };
+    let tags = values(include_str!("body.rs"), "tag = \"");
+    let lists = values(include_str!("mod.rs"), "tags = \"");
+    let missing = |list: &str| Vec::from_iter(tags.iter().copied().filter(|tag| list.split(", ").all(|it| it != *tag)));
+    assert_eq!(missing(lists[0]), ["1000"], "only the command of the feature `next`");
+    assert_eq!(missing(lists[1]), Vec::<&str>::new());
+}
+
 #[test]
 fn version_1_commands_match_the_bytes_that_released_brokers_write_and_read() {
     check_golden(1, samples(), include_str!("../../tests/golden/commands-version-1.txt"));

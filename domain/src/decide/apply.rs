@@ -75,6 +75,7 @@ pub(super) fn apply(draft: &mut Draft, change: &Apply) -> Result<(), Rejected> {
         puts.iter().for_each(|(object, _)| publish::hand_back(draft, object));
     }
     for (object, one) in puts.into_iter().filter(|(object, _)| !object.is_published()) {
+        let object = &super::former_names::updated(draft.state, then, object);
         check_secrets_stay(draft, object, &one.secrets)?;
         put(draft, object, one.compiled.as_ref(), rollback.as_ref())?;
         secret::put_fields(draft, table_of(object.key().kind), &one.secrets)?;
@@ -272,7 +273,8 @@ fn put(
             put_row(draft, &name, row, Event::ConnectorGroupPut, rows::ConnectorGroup::id);
         }
         Object::SegmentGroup(_) => {
-            let row = |id| rows::SegmentGroup { id: Some(id), name: name.clone() };
+            let old = draft.state.find::<rows::SegmentGroup>(IndexKey::name(&name));
+            let row = |id| rows::SegmentGroup { id: Some(id), name: name.clone(), ..old.unwrap_or_default() };
             put_row(draft, &name, row, Event::SegmentGroupPut, rows::SegmentGroup::id);
         }
         Object::Segment(segment) => {

@@ -146,9 +146,11 @@ pub(super) fn restore(draft: &mut Draft, dates: &[Saved]) {
         }
         let Some(user) = draft.state.by_id::<User>(id) else { continue };
         if let Some(group) = group.and_then(|id| draft.state.by_id::<Group>(id)) {
-            if user.groups.contains(&group.number)
-                && restricts(user.member_until_ms(group.number), draft.state.denying(group.id()).is_some())
-            {
+            let is_denied = draft.state.denying(group.id()).is_some();
+            // If the group also grants access, neither date allows less, so the administrator's later choice counts.
+            let counts = restricts(user.member_until_ms(group.number), is_denied)
+                || (is_denied && may_grant(draft.state, &group));
+            if counts && user.groups.contains(&group.number) {
                 put_membership(draft, user, &group, expires_ms);
                 put_listed(draft, group, id, expires_ms);
                 is_revised = true;
@@ -183,6 +185,16 @@ pub(super) fn rewind(draft: &mut Draft, from_ms: u64) {
         policies.into_iter().for_each(|policy| draft.emit(Event::PolicyPut(Policy { expired: false, ..policy })));
         revision::next(draft, "cluster time was taken back");
     }
+}
+
+/// Returns true if a policy may give access to a group's members, by the group or by the attribute `groups`.
+fn may_grant(state: &crate::State, group: &Group) -> bool {
+    let name = serde_json::Value::from(group.display_name.as_str()).to_string();
+    state.rows::<Policy>().filter(|policy| !policy.expired).any(|policy| {
+        let mut references = policy.references.iter().enumerate();
+        references.any(|(at, it)| it.id == group.id && !crate::policy::excludes(&policy.template, at))
+            || (policy.template.contains(&name) && !policy.is_deny())
+    })
 }
 
 fn check_is_ahead(draft: &Draft, expires_ms: u64) -> Result<(), Rejected> {

@@ -80,6 +80,7 @@ pub(crate) fn begin_epoch(draft: &mut Draft, begin: &BeginEpoch) -> Result<(), R
         row.held_before_epoch = epoch;
     }
     draft.emit(Event::ClusterPut(row));
+    super::invitation_mail::remember_roles(draft);
     void_tokens(draft);
     super::delegation::remove_leads(draft);
     account::void_grants(draft);

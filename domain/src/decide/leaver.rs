@@ -31,10 +31,16 @@ pub(super) fn guarded(
     // Disabling is never refused: it is the response to a stolen account.
     let must_keep_owner =
         matches!(body, Body::ChangeUser(_) | Body::RevokeToken(_) | Body::RevokeMade(_)) && has_owner(draft.state);
+    let is_temporary = is_temporary_admin(draft);
     decide(draft, body)?;
     let events = &draft.changes.events[draft.begun.events..];
     if draft.departed_maker.is_some() && events.iter().any(|envelope| gives_role(draft.state, envelope)) {
         need_maker(draft, "grant administrator roles or add brokers")?;
+    }
+    if is_temporary && events.iter().any(|envelope| gives_role(draft.state, envelope)) {
+        let message =
+            "your own role has an end date, so you cannot grant or extend administrators' access: ask an owner";
+        return Err(Rejected::new(RejectedCode::Forbidden, message));
     }
     if must_keep_owner { check_has_owner(draft.state) } else { Ok(()) }
 }
@@ -76,6 +82,15 @@ pub(super) fn has_role(state: &State, user: Id) -> bool {
         state.roles_of(&user).any(|role| role != AdminRole::Unspecified)
             || state.groups_of(&user).any(|group| group.disabled && state.is_lead_group(&group))
     })
+}
+
+/// An admin whose role ends could otherwise keep it, in their own account or another. An owner may have to appoint a successor.
+fn is_temporary_admin(draft: &Draft) -> bool {
+    let ("user", Some(id)) = draft.author() else { return false };
+    let Some(user) = draft.state.by_id::<User>(id) else { return false };
+    let manages = |user: &User| draft.state.roles_of(user).any(|role| role.permits(Permission::Manage));
+    let last = user.clone().at(u64::MAX);
+    manages(&user) && (last.expired || !manages(&last)) && draft.need(Permission::Own).is_err()
 }
 
 fn departed_maker(draft: &Draft) -> Option<Maker> {

@@ -32,6 +32,7 @@ mod enrol_tests;
 mod ephemeral;
 mod epoch;
 mod forget;
+mod former_names;
 mod group;
 mod invitation_mail;
 mod invitations;

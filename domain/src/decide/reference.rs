@@ -42,17 +42,18 @@ pub(super) fn put_policy(
     }
     let old = draft.state.find::<Policy>(IndexKey::name(name));
     let known = restored.as_ref().or(old.as_ref().map(|old| &old.references)).map_or(&[][..], Vec::as_slice);
-    let before = match draft.state.version() {
+    let mut before = match draft.state.version() {
         ..WAITING_SINCE => vec![None; compiled.references.len()],
         _ => matched(draft.state, known, &compiled.references),
     };
+    super::former_names::match_denied(draft.state, known, compiled, &mut before);
     let mut references = Vec::new();
     for (at, (PolicyReference { kind, name: written }, before)) in
         compiled.references.iter().zip(before.clone()).enumerate()
     {
         // In a rollback, a name means the object that had it then.
-        if let Some(then) =
-            before.filter(|it| restored.is_some() && super::rename::is_renamed(draft.state, it, written))
+        if let Some(then) = before.filter(|it| super::rename::is_renamed(draft.state, it, written))
+            && (restored.is_some() || super::former_names::still_means(draft.state, name, compiled, at, then)?)
         {
             references.push(Reference { name: written.clone(), ..then.clone() });
             continue;
@@ -197,6 +198,8 @@ fn is_same(state: &State, old: &Policy, new: &Policy) -> bool {
     };
     let is_short = |policy: &Policy| policy.allow.is_some() || policy.deny.is_some();
     is_short(old) == is_short(new)
+        // An administrator who applies a deny relies on it, so its lead must lose it.
+        && (new.deny.is_none() || old.scope == new.scope)
         && old.tests == new.tests
         && old.expires_ms == new.expires_ms
         && (old.mode, &old.template, old.references.len()) == (new.mode, &new.template, new.references.len())

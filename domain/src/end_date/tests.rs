@@ -179,6 +179,49 @@ fn a_leavers_token_removes_a_lead_but_does_not_extend_them() {
 }
 
 #[test]
+fn a_restore_shortens_a_denied_membership_only_if_it_also_grants() {
+    for (subject, expected_ms) in [("groups: [temps]", END_MS), ("users: [ann]", 0)] {
+        let (mut replica, ann) = company(false);
+        put(&mut replica, &format!("{{kind: Policy, name: p, allow: {{{subject}}}}}"));
+        put(&mut replica, "{kind: Policy, name: d, deny: {groups: [temps], segments: [crm]}}");
+        let group = replica.state.group_named("temps").unwrap();
+        let end_dates = vec![Saved { id: ann, group: group.id, expires_ms: END_MS }];
+        restore(&mut replica, Beyond { end_dates, ..Beyond::default() });
+        assert_eq!(replica.state.by_id::<User>(ann).unwrap().member_until_ms(group.number), expected_ms);
+    }
+}
+
+#[test]
+fn a_temporary_admin_neither_extends_their_role_nor_passes_it_on() {
+    for group in [None, Some("temps".to_owned())] {
+        let (mut replica, ann) = company(true);
+        let temps = replica.state.group_named("temps").unwrap().id();
+        let role = crate::command::SetGroupRole { group: temps, role: AdminRole::Admin as i32 };
+        replica.done(replica.owner(), Body::SetGroupRole(role));
+        let until =
+            |expires_ms| Body::SetEndDate(SetEndDate { user: ann, group: group.clone(), expires_ms, add: false });
+        replica.done(replica.owner(), until(END_MS));
+        let id = Id::new(1, 9_999);
+        let login = crate::rows::Login {
+            id: Some(id),
+            user: Some(ann),
+            user_generation: 1,
+            expires_ms: END_MS,
+            ..Default::default()
+        };
+        replica.state.put(&login);
+        let add = |group: &str| {
+            let invite = Invite { secret_sha256: vec![4; 32], life_ms: 1_000, ..Invite::default() };
+            Body::AddUser(AddUser { user_name: "bob".into(), groups: vec![group.into()], invite, ..AddUser::default() })
+        };
+        for body in [until(0), until(2 * END_MS), add("temps")] {
+            assert_eq!(replica.refused(Actor::login(id), body), RejectedCode::Forbidden);
+        }
+        replica.done(Actor::login(id), add("sales"));
+    }
+}
+
+#[test]
 fn applying_a_file_again_brings_nothing_back() {
     for (is_local, file) in [(false, GROUP), (true, GROUP), (false, PERMIT)] {
         let (mut replica, ann) = company(is_local);

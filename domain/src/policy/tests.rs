@@ -48,7 +48,7 @@ impl Company {
         company.put(&user(BOB, 2, "bob", vec![]));
         company.put(&rows::Workload { id: Some(BILLING), name: "billing".into(), ..Default::default() });
         company.put(&rows::Device { id: Some(LAPTOP), user: Some(ALICE), name: "laptop".into(), ..Default::default() });
-        company.put(&rows::SegmentGroup { id: Some(OFFICE), name: "office".into() });
+        company.put(&rows::SegmentGroup { id: Some(OFFICE), name: "office".into(), former_names: Vec::new() });
         company.put(&rows::Zone { id: Some(id(9)), name: "internal".into(), pass: false, search: false });
         company.put(&segment(CRM, "crm", "crm.internal", true, vec![OFFICE]));
         company.put(&segment(WILD, "wild", "*.internal", true, vec![]));

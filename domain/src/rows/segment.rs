@@ -187,6 +187,9 @@ pub struct SegmentGroup {
     /// Unique name.
     #[prost(string, tag = "2")]
     pub name: String,
+    /// Earlier names, the latest first. Since version 4.
+    #[prost(string, repeated, tag = "20")]
+    pub former_names: Vec<String>,
 }
 by_id!(SegmentGroup, Table::SegmentGroup, |r| vec![IndexKey::name(&r.name)]);
 

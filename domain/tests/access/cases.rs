@@ -18,6 +18,31 @@ fn holds(refused: usize, steps: &[Step]) {
 }
 
 #[test]
+fn a_deny_covers_a_renamed_user_and_whoever_takes_the_name() {
+    holds(
+        0,
+        &[
+            AddUser("ann", "", false),
+            AddUser("bob", "", false),
+            Apply(Deny("one", User("ann"))),
+            RenameUser("local/ann", "lee"),
+            RenameUser("local/bob", "ann"),
+            Apply(Deny("one", User("ann"))),
+            RenameUser("local/ann", "bob"),
+            Apply(Provider("local", "one", true, 3_600)),
+            SignIn("local/ann", Laptop, "sales"),
+        ],
+    );
+}
+
+#[test]
+fn a_user_who_is_disabled_or_signs_in_with_sso_is_not_renamed() {
+    for obstacle in [Disable("local/ann", true), Apply(Provider("local", "one", true, 3_600))] {
+        holds(1, &[AddUser("ann", "", false), obstacle, RenameUser("local/ann", "lee")]);
+    }
+}
+
+#[test]
 fn a_local_group_does_not_replace_the_providers_claim() {
     holds(
         0,

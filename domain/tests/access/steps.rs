@@ -34,6 +34,8 @@ pub enum Step {
     /// The user, and a group.
     Import(Name, Name),
     Resend(Name),
+    /// The user, and the new name.
+    RenameUser(Name, Name),
     /// The user, the group, and whether the user joins.
     Regroup(Name, Name, bool),
     /// The user, and whether the user is an owner afterwards.
@@ -179,7 +181,7 @@ fn one_of_each(random: &mut StdRng) -> Vec<Step> {
         Regroup(user, written_group, mostly),
         Regroup(user, bare_group, true),
         Import(bare_user, written_group),
-        Resend(user),
+        if mostly { Resend(user) } else { RenameUser(user, bare_user) },
         Reset(user, mostly),
         DeleteLocalUser(user),
         Accept(number),

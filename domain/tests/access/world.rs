@@ -163,6 +163,13 @@ impl World {
                 let id = self.state().find::<rows::Account>(IndexKey::secret(&self.secret))?.id();
                 self.issued(CredentialKind::Invitation, id, Some(id));
             }
+            Step::RenameUser(name, new) => {
+                let names = UserNames { user_name: Some(new.into()), display_name: None };
+                self.admin(change(name, UserChange::Rename(names))?)?;
+                if state.user_named(name).ok()?.user_name != new {
+                    self.model.void(|it| it.user == user(name) && it.kind == CredentialKind::Invitation);
+                }
+            }
             Step::Resend(name) => {
                 let resend = Resend { user: user(name)?, invite: Invite { is_owner: None, ..invite(false) } };
                 self.admin(Body::InviteUsers(InviteUsers { new: Vec::new(), resent: vec![resend] }))?;

@@ -190,7 +190,7 @@ pub(super) static ALL: [Task; 15] = [
                     "life_s",
                     "Lifetime",
                     Whole,
-                    "In seconds: 86400 is a day, 7776000 is 90 days. Default: 1 year",
+                    "In seconds, or with a unit, such as 12h or 90d. Default: 1 year",
                 ),
             ],
         )],

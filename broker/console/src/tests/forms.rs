@@ -58,7 +58,7 @@ async fn a_mistake_is_marked_at_its_field_and_what_was_typed_stays() {
         (SEGMENT, "hosts=a.test&tcp=1&udp=2,+99999", "udp"),
         (SEGMENT, "networks=10.0.0.0/33&tcp=1", "networks"),
         (SEGMENT, "hosts=a.test&tcp=1&connector_groups=nowhere", "connector_groups"),
-        (SEGMENT, "hosts=a.test&tcp=1&hold_s=2m", "hold_s"),
+        (SEGMENT, "hosts=a.test&tcp=1&hold_s=2x", "hold_s"),
         (SEGMENT, "hosts=a.test&tcp=1&hold_s=99999999", "hold_s"),
         ("kind=Segment&name=CRM", "hosts=kept&tcp=1", "name"),
         ("kind=Policy&name=kept&effect=allow", "rule.groups=+&rule.segments=crm", "rule.groups"),

@@ -70,6 +70,15 @@ async fn every_route_is_closed_to_a_lead_or_shows_nothing_of_other_teams() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn a_lead_leaves_half_of_the_exports_to_administrators() {
+    let server = delegated().await;
+    let _running = [(); 2].map(|()| server.context.admit_lead_export().unwrap());
+    let page = see(&server, "/console/audit/export", LEAD).await.text;
+    assert!(page.contains("exports are running"), "{page}");
+    assert!(server.context.admit_export().is_ok());
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn another_teams_application_looks_like_one_that_does_not_exist() {
     let server = delegated().await;
     for path in [

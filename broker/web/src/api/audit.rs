@@ -244,6 +244,7 @@ pub(super) async fn search(
     // Stops the search if the caller gives up.
     let _cancel = query.cancel.clone().drop_guard();
     let listed = selvedge_broker_core::background::scan(move || {
+        let query = query.with_former_users(context.audit.journal()).map_err(|error| Problem::internal(&error))?;
         let found = query.run(context.audit.journal()).map_err(|error| Problem::internal(&error))?;
         let records = found
             .records

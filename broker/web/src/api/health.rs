@@ -444,7 +444,7 @@ fn policies(state: &Applied) -> Vec<Finding> {
     }
     let finding = |(policy, names): (String, Vec<String>)| {
         let message = format!("policy `{policy}` refers to {}, which cannot be found", some_of(&names, "names"));
-        let next = format!("`selvedge get policy \"{policy}\"` explains each name");
+        let next = format!("run `selvedge get policy \"{policy}\"`, which explains each name");
         Finding::new("policy_unresolved", policy, message, next)
     };
     names.into_iter().map(finding).collect()

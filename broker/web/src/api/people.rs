@@ -159,6 +159,11 @@ pub(super) fn view(state: &selvedge_domain::State, user: User) -> UserView {
         generation: user.generation,
         account: super::accounts::status(state, user.id()).map(str::to_owned),
         owner: is_owner(state, &user),
+        group_roles: state
+            .groups_of(&user)
+            .filter(|group| group.role().name() != "none")
+            .map(|group| (state.unique_name(&group), group.role().name().to_owned()))
+            .collect(),
         pending: state.is_pending(&user),
         user_name: user.user_name,
         display_name: user.display_name,

@@ -128,8 +128,14 @@ fn exists(state: &State, kind: Kind, name: &str) -> bool {
     match kind {
         Kind::Region => state.find::<rows::Region>(name).is_some(),
         Kind::ConnectorGroup => state.find::<rows::ConnectorGroup>(name).is_some(),
-        Kind::SegmentGroup => state.find::<rows::SegmentGroup>(name).is_some(),
-        // A rollback may use a former name.
+        // A rollback or an older file may use a former name.
+        Kind::SegmentGroup => {
+            state.find::<rows::SegmentGroup>(name.clone()).is_some()
+                || state
+                    .rows::<rows::SegmentGroup>()
+                    .flat_map(|row| row.former_names)
+                    .any(|it| IndexKey::name(&it) == name)
+        }
         Kind::Segment => {
             state.find::<rows::Segment>(name.clone()).is_some()
                 || state.rows::<rows::Segment>().flat_map(|row| row.former_names).any(|it| IndexKey::name(&it) == name)

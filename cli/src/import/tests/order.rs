@@ -243,7 +243,11 @@ fn state(objects: Vec<Object>) -> State {
     for object in objects {
         match object {
             Object::SegmentGroup(group) => {
-                stored.push(row(&rows::SegmentGroup { id: Some(id("SegmentGroup", &group.name)), name: group.name }));
+                stored.push(row(&rows::SegmentGroup {
+                    id: Some(id("SegmentGroup", &group.name)),
+                    name: group.name,
+                    former_names: Vec::new(),
+                }));
             }
             Object::Segment(segment) => {
                 let ports = vec![rows::PortRange { transport: Transport::Tcp as i32, first: 443, last: 443 }];
