@@ -2,7 +2,7 @@
 
 use super::{ConnectorGroup, Reference, Row, SegmentGroup, by_id};
 use crate::id::Id;
-use crate::policy::name_now;
+use crate::policy::{is_there, name_now};
 use crate::spec;
 use crate::state::{IndexKey, State, Table};
 
@@ -18,7 +18,7 @@ pub struct Delegation {
     /// The segment group.
     #[prost(message, required, tag = "3")]
     pub segment_group: Id,
-    /// Users and groups. A namesake never replaces one that was deleted.
+    /// Users and groups. Deleted ones stay, so that an old file cannot appoint a namesake from a directory.
     #[prost(message, repeated, tag = "4")]
     pub leads: Vec<Reference>,
     /// Allotted host patterns, in canonical form.
@@ -34,10 +34,14 @@ pub struct Delegation {
 by_id!(Delegation, Table::Delegation, |r| vec![IndexKey::name(&r.name)]);
 
 impl Delegation {
-    /// The delegation as users write it.
+    /// The delegation as users write it, without deleted leads.
     pub fn spec(&self, state: &State) -> spec::Delegation {
         let leads = |kind: &str| -> Vec<String> {
-            self.leads.iter().filter(|lead| lead.kind == kind).map(|lead| name_now(state, lead)).collect()
+            self.leads
+                .iter()
+                .filter(|lead| lead.kind == kind && is_there(state, lead))
+                .map(|lead| name_now(state, lead))
+                .collect()
         };
         let connector_group = |id: &Id| state.by_id::<ConnectorGroup>(*id).map(|row| row.name);
         let group = state.by_id::<SegmentGroup>(self.segment_group);

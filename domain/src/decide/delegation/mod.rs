@@ -14,7 +14,7 @@ use super::{Draft, invalid, not_found, reference};
 use crate::command::PolicyReference;
 use crate::limits::DELEGATION_ENTRIES_MAX;
 use crate::name::Pattern;
-use crate::policy::resolve;
+use crate::policy::{is_there, resolve};
 use crate::rows::{ConnectorGroup, Delegation, Group, JoinRule, Policy, Reference, Segment, SegmentGroup};
 use crate::scope::Scope;
 use crate::segment::parse_network;
@@ -112,6 +112,9 @@ fn leads(earlier: &State, state: &State, new: &spec::Delegation) -> Result<Vec<R
     let before = reference::matched(earlier, &old, &written);
     let mut leads = Vec::new();
     for (PolicyReference { kind, name }, before) in written.into_iter().zip(before) {
+        // Only administrators create such a group, so it may replace a deleted one, as it does in a rollback.
+        let is_created_here = kind == "Group" && state.group_named(&name).is_ok_and(|group| !group.is_pushed());
+        let before = before.filter(|before| !is_created_here || is_there(state, before));
         let id = match before.and_then(|before| before.id).map_or_else(|| resolve(state, &kind, &name), Ok) {
             Ok(id) => id,
             Err(Unnamed::Unknown) => return Err(not_found(&kind.to_lowercase(), &name)),
