@@ -5,11 +5,11 @@
 
 use std::collections::BTreeSet;
 
-use selvedge_domain::State;
 use selvedge_domain::name::{Host, Pattern};
-use selvedge_domain::rows::{Policy, SegmentGroup};
+use selvedge_domain::rows::{Policy, Segment, SegmentGroup};
 use selvedge_domain::scope::Scope;
 use selvedge_domain::segment::parse_network;
+use selvedge_domain::{Id, State};
 use serde_json::Value;
 
 /// Selects the records about one lead's applications.
@@ -20,6 +20,8 @@ pub struct RecordFilter {
     lead: String,
     /// IDs of their applications, policies and delegations.
     ids: BTreeSet<String>,
+    /// IDs of everybody's applications and policies.
+    existing: BTreeSet<Id>,
     /// Names of their application groups.
     groups: BTreeSet<String>,
     /// The name of each application and of its first group, which is the only group that records name.
@@ -38,6 +40,11 @@ impl RecordFilter {
             scope: scope.clone(),
             lead,
             ids: ids.map(|id| id.to_string()).collect(),
+            existing: state
+                .rows::<Segment>()
+                .map(|row| row.id())
+                .chain(state.rows::<Policy>().map(|row| row.id()))
+                .collect(),
             groups: scope.delegations.iter().filter_map(|row| group_name(row.segment_group)).collect(),
             first_groups: segments
                 .iter()
@@ -62,6 +69,10 @@ impl RecordFilter {
 
     fn has_id(&self, id: &Value) -> bool {
         id.as_str().is_some_and(|id| self.ids.contains(id))
+    }
+
+    fn is_deleted(&self, id: &Value) -> bool {
+        id.as_str().and_then(|id| id.parse::<Id>().ok()).is_some_and(|id| !self.existing.contains(&id))
     }
 
     /// Denials name no application ID, and deleted applications are no longer in the state.
@@ -91,7 +102,8 @@ impl RecordFilter {
         let changes = record.get_mut("changes")?.as_array_mut()?;
         changes.retain(|change| {
             matches!(change["kind"].as_str(), Some("Segment" | "Policy" | "Delegation"))
-                && (self.has_id(&change["id"]) || (is_own && change["change"] == "deleted"))
+                && (self.has_id(&change["id"])
+                    || (is_own && change["kind"] != "Delegation" && self.is_deleted(&change["id"])))
         });
         let key = |change: &Value| Some(format!("{}/{}", change["kind"].as_str()?, change["name"].as_str()?));
         let keys: Vec<String> = changes.iter().filter_map(key).collect();

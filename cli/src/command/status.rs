@@ -2,7 +2,9 @@
 
 use std::process::ExitCode;
 
+use futures::future::OptionFuture;
 use selvedge_api::access::CallerView;
+use selvedge_api::cluster::ClusterView;
 use selvedge_api::machines::ConnectorList;
 use selvedge_client::command::{Seat, current_status};
 use selvedge_domain::spec::Kind;
@@ -97,21 +99,18 @@ pub async fn whoami(args: Args, global: &Global) -> anyhow::Result<ExitCode> {
 }
 
 async fn cluster_status(client: &Client) -> anyhow::Result<ClusterStatus> {
+    // A lead's refused requests would be audited. Unlike `whoami`, this route answers without a quorum.
+    let is_lead = client.read::<ClusterView>("/api/v1/cluster", &[]).await?.state_hash.is_empty();
     let (view, health, connectors, applications) = tokio::join!(
         cluster::view(client),
-        health::collect(client),
-        client.read::<ConnectorList>("/api/v1/connectors", &[]),
+        OptionFuture::from((!is_lead).then(|| health::collect(client))),
+        OptionFuture::from((!is_lead).then(|| client.read::<ConnectorList>("/api/v1/connectors", &[]))),
         object::list(client, Kind::Segment)
     );
     let view = view?;
-    let problems = match health {
-        Ok((findings, _)) => Some(findings.iter().map(|finding| finding.message.clone()).collect()),
-        Err(error) => match super::delegation::led_groups(client).await {
-            Ok(groups) if !groups.is_empty() => None,
-            _ => return Err(error),
-        },
-    };
-    let connectors = connectors.ok().map(|list| list.connectors);
+    let problems =
+        health.transpose()?.map(|(findings, _)| findings.iter().map(|finding| finding.message.clone()).collect());
+    let connectors = connectors.and_then(Result::ok).map(|list| list.connectors);
     Ok(ClusterStatus {
         name: view.trust_domain.clone(),
         endpoint: client.name(),
@@ -142,6 +141,7 @@ impl ClusterStatus {
             ),
             ("applications", output::cell(&self.applications)),
         ];
-        lines.iter().map(|(label, value)| format!("{label:<14}{}\n", output::clean(value))).collect()
+        let shown = lines.iter().filter(|(label, _)| self.problems.is_some() || *label != "connectors");
+        shown.map(|(label, value)| format!("{label:<14}{}\n", output::clean(value))).collect()
     }
 }

@@ -67,7 +67,7 @@ fn released_build_d7d5ee2_keeps_what_a_team_lead_manages_with_the_cli() {
     ] {
         assert!(lead(deployment, line).contains("ledger.pay.internal"), "{line}");
     }
-    lead(deployment, "status");
+    assert!(!lead(deployment, "status").contains("connectors"));
     lead(deployment, "session close --user ann@test.example");
     assert!(is_cut(&mut own));
     talk(&mut other);

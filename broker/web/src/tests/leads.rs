@@ -184,6 +184,26 @@ async fn a_lead_reads_no_administrators_reason_and_leaves_streams_for_them() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn a_lead_keeps_the_records_of_their_changes_to_a_deleted_application() {
+    let server = delegated().await;
+    server.call("POST", "/api/v1/apply", LEAD, json!({ "prune": true, "confirm_deletes": true })).await.expect(200);
+    assert_eq!(read(&server, "audit/search").await.text.matches("Segment/ledger").count(), 2);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn an_exported_policy_is_accepted_with_an_edited_rule_but_not_with_edited_cedar() {
+    let server = delegated().await;
+    for (token, group) in [(LEAD, "sales"), (OWNER, "support")] {
+        let mut exported = read(&server, "objects?kind=Policy").await.expect(200)["objects"].take();
+        let mut conflicting = exported.clone();
+        conflicting[0]["Policy"]["cedar"] = "forbid(principal, action, resource);".into();
+        put(&server, token, conflicting).await.expect(422);
+        exported[0]["Policy"]["allow"]["groups"] = json!([group]);
+        assert_eq!(put(&server, token, exported).await.expect(200)["changed"][0]["change"], "changed");
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn deleting_a_delegation_ends_its_leads_requests_and_streams() {
     let server = delegated().await;
     let mut records = Follower::open(&server, "/api/v1/audit?follow=true", LEAD).await;
