@@ -25,8 +25,11 @@ pub(super) async fn page(visitor: Visitor) -> Result<Response, Response> {
         of_kind(ask, Kind::Delegation)
     );
     let (owners, groups, delegations) = answers.map_err(Refused::page)?;
-    let title =
+    let mut title =
         format!("{} and {} with a role", count(owners.users.len(), "owner"), count(groups.groups.len(), "group"));
+    if !delegations.is_empty() {
+        title = format!("{title}, and {}", count(delegations.len(), "delegation"));
+    }
     let owners = owners.users.into_iter().map(|user| Row {
         link: Some(link("/console/people/user", &[("id", &user.id)])),
         cells: vec![user.user_name, sentence(user.account.as_deref().filter(|_| !user.disabled).unwrap_or("disabled"))],

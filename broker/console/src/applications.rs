@@ -269,6 +269,7 @@ async fn one(
             )
             .without(opened.missing)
             .live()
+            .or_enable(&key, segment.disabled())
             .about(visitor, Some(&key)),
         urls: published.filter_map(url).collect(),
         edit: link("/console/edit", &[("kind", "Segment"), ("existing", &segment.name)]),

@@ -132,6 +132,7 @@ async fn page(visitor: &Visitor, request: Request, problem: String) -> Result<Re
     let key = Key { kind: Kind::Group, name: name.to_owned() };
     let frame = Frame::new(visitor, "/console/groups", title, format!("selvedge group show {}", quoted(name)))
         .managing_action(link("/console/edit", &[("kind", "Policy"), ("rule.groups", name)]), "Grant access")
+        .or_enable(&key, group.disabled)
         .about(visitor, Some(&key));
     let next_page = |after: &str| link(PATH, &[("name", name), ("find", &request.find), ("after", after)]);
     let page = Page {

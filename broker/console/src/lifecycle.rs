@@ -39,6 +39,15 @@ impl Links {
     }
 }
 
+impl Frame {
+    /// Makes enabling the main action of a disabled object's page: granting access would have no effect.
+    pub fn or_enable(self, key: &Key, disabled: bool) -> Self {
+        let kind = format!("{:?}", key.kind);
+        let query = [("kind", kind.as_str()), ("name", key.name.as_str()), ("step", "enable")];
+        if disabled { self.managing_action(link(PATH, &query), "Enable") } else { self }
+    }
+}
+
 #[derive(Clone, Copy, Debug, PartialEq, Deserialize)]
 #[serde(rename_all = "lowercase")]
 enum Step {

@@ -11,10 +11,12 @@ use selvedge_domain::words;
 use serde_json::{Value, json};
 
 use crate::audit::admin_changes;
-use crate::frame::{When, link};
+use crate::frame::{When, link, plain};
 
 /// Lines about revisions, and as many about other changes.
 pub(super) const CHANGES_SHOWN: usize = 5;
+/// Revisions have no position, so they are matched with audit records by time.
+const RECORD_DELAY_MS_MAX: u64 = 1_000;
 
 pub(super) struct RecentChange {
     pub sentence: String,
@@ -29,15 +31,24 @@ pub(super) struct RecentChange {
 pub(super) fn list(revisions: &RevisionList, records: &Answers<FoundList>, now_ms: u64) -> Vec<RecentChange> {
     let mut found = admin_changes(records);
     found.sort_by_key(|(line, _)| Reverse(line.time_ms));
+    found.retain(|(_, record)| is_notable(record));
+    // A revision without objects is a side effect, and the record of its cause says more.
+    let is_repeated = |row: &RevisionView| {
+        row.changed.is_empty()
+            && found.iter().any(|(line, record)| {
+                record.actor_name == row.actor_name && line.time_ms.abs_diff(row.time_ms) < RECORD_DELAY_MS_MAX
+            })
+    };
+    let revisions = Vec::from_iter(revisions.revisions.iter().filter(|row| !is_repeated(row)));
     let mut groups = BTreeMap::<_, RecentChange>::new();
-    for (line, record) in found.into_iter().filter(|(_, record)| is_notable(record)) {
+    for (line, record) in found {
         let key = (made_active(&record), record.actor, record.action);
         groups.entry(key).and_modify(|latest| latest.more += 1).or_insert_with(|| of_record(line, now_ms));
     }
     let mut changes = Vec::from_iter(groups.into_values());
     changes.sort_by_key(|change| Reverse(change.at_ms));
     changes.truncate(CHANGES_SHOWN);
-    changes.extend(revisions.revisions.iter().map(|row| of_revision(row, now_ms)));
+    changes.extend(revisions.into_iter().map(|row| of_revision(row, now_ms)));
     changes.sort_by_key(|change| Reverse(change.at_ms));
     changes
 }
@@ -80,7 +91,7 @@ fn of_revision(row: &RevisionView, now_ms: u64) -> RecentChange {
         "actor_name": row.actor_name, "reason": row.reason, "changes": first,
     });
     RecentChange {
-        sentence: words::sentence(&record, &Value::Null),
+        sentence: plain(&words::sentence(&record, &Value::Null)),
         more: row.changed.len().saturating_sub(1),
         link: link("/console/policies/change", &[("revision", &row.revision.to_string())]),
         when: When::new(row.time_ms, now_ms),

@@ -72,7 +72,7 @@ pub(super) async fn page(visitor: Visitor, Query(selection): Query<Selection>) -
         all => format!("You manage {}", count(all, "application")),
     };
     let search = (!segments.is_empty()).then_some(Search { find: selection.find });
-    let frame = Frame::new(&visitor, PATH, title, "selvedge get Segment");
+    let frame = Frame::new(&visitor, PATH, title, "selvedge app list");
     Ok(listing::page(frame, search, delegations.iter().map(table).collect()))
 }
 
@@ -106,7 +106,7 @@ async fn application(visitor: &Visitor, segment: &Segment, is_disabled: bool) ->
     }
     let (policies, users) = tokio::try_join!(policies(visitor, segment), users(visitor, segment))?;
     let title = if is_disabled { format!("{name} is disabled") } else { format!("Application {name}") };
-    let frame = Frame::new(visitor, PATH, title, format!("selvedge get Segment {}", quoted(name)))
+    let frame = Frame::new(visitor, PATH, title, format!("selvedge app show {}", quoted(name)))
         .action(link("/console/edit", &[("kind", "Policy"), ("rule.segments", name)]), "Grant access")
         .about(visitor, Some(&key_of(segment)));
     Ok(listing::page(frame, None, vec![settings, policies, users]))
