@@ -284,3 +284,20 @@ fn an_earlier_change_is_undone_after_its_application_group_was_renamed() {
     assert_eq!(verdict(&replica), "allowed");
     assert_eq!(replica.state.rows::<rows::Segment>().next().unwrap().spec(&replica.state).groups, ["hq"]);
 }
+
+#[test]
+fn a_rollback_brings_back_a_deleted_local_group_with_its_members() {
+    let mut replica = company(true);
+    write(&mut replica, SALES);
+    let number = policy::revision(&replica.state);
+    edit(&mut replica, Edit::rename(Kind::Group, "sales", "revenue"));
+    let deletes = vec![key(Kind::Group, "revenue").into()];
+    replica.done(replica.owner(), Body::Apply(Apply { deletes, ..Apply::default() }));
+    for (number, name) in [(number, "sales"), (number + 1, "revenue")] {
+        let list = replica.state.at_revision(number).unwrap().group_named(name).unwrap();
+        assert_eq!((list.directory, list.users[0].name.as_str()), (None, "ann"));
+    }
+    let puts = objects("{kind: Group, name: revenue, users: [ann]}");
+    replica.done(replica.owner(), Body::Apply(Apply { puts, restores: Some(number + 1), ..Apply::default() }));
+    assert_eq!(verdict(&replica), "allowed");
+}

@@ -2,11 +2,13 @@
 
 use std::collections::BTreeSet;
 
+use prost::Message as _;
+
 use crate::event::Event;
 use crate::id::Id;
-use crate::limits::{REVISIONS_BYTES_MAX, REVISIONS_MAX};
+use crate::limits::{LISTED_USERS_MAX, REVISIONS_BYTES_MAX, REVISIONS_MAX};
 use crate::rows::{self, Replaced, Revision};
-use crate::state::{State, Table, decoded};
+use crate::state::{IndexKey, State, Table, decoded};
 
 use super::Draft;
 
@@ -52,9 +54,12 @@ fn replaced(draft: &mut Draft) -> Vec<Replaced> {
             continue;
         }
         let after = draft.state.stored(table, &change.key);
+        if let (Table::Group, Some(before), None) = (table, before, after) {
+            replaced.extend(deleted_local_group(draft.state, decoded(before)));
+        }
         let versions = before.as_ref().zip(after);
         let transition = versions.and_then(|(before, after)| rows::Transition::between(table, before, after));
-        // Of a local group, only these changes are kept.
+        // Of a local group, only these changes and its deletion are kept.
         let local_group = || {
             let row = decoded::<rows::Group>(before.as_ref().filter(|_| transition.is_some())?);
             Some((row.id(), row.display_name))
@@ -76,6 +81,35 @@ fn replaced(draft: &mut Draft) -> Vec<Replaced> {
     }
     draft.mark_revision();
     replaced
+}
+
+/// A deleted local group with its members, if a rollback can bring it back as a list.
+fn deleted_local_group(state: &State, mut group: rows::Group) -> Option<Replaced> {
+    let name = group.display_name.clone();
+    if !group.is_local
+        || super::check_name(&name).is_err()
+        || state.is_taken::<rows::Group>(IndexKey::name(&name), None)
+    {
+        return None;
+    }
+    // Users keep the numbers of deleted groups.
+    let members = state.rows::<rows::User>().filter(|user| user.groups.contains(&group.number));
+    let listed = |user: rows::User| rows::Reference {
+        kind: "User".to_owned(),
+        id: user.id,
+        expires_ms: user.member_until_ms(group.number),
+        name: user.user_name,
+        ..rows::Reference::default()
+    };
+    group.users = members.take(LISTED_USERS_MAX + 1).map(listed).collect();
+    (group.users.len() <= LISTED_USERS_MAX).then(|| Replaced {
+        table: Table::Group as u32,
+        id: group.id,
+        name,
+        row: group.encode_to_vec(),
+        deleted: true,
+        transition: None,
+    })
 }
 
 /// ID and name of a configuration object; none for all other rows.
@@ -125,6 +159,20 @@ impl State {
         let mut state = self.clone();
         for replaced in later.iter().rev().flat_map(|revision| revision.replaced.iter().rev()) {
             let (table, id) = (Table::from_number(u8::try_from(replaced.table).ok()?)?, replaced.id?);
+            // A deleted local group appears as a list, back to its creation, of which there is no revision.
+            if table == Table::Group && self.stored(table, &id.key()).is_none() {
+                let mut group: rows::Group = decoded(&replaced.row);
+                if group.is_local {
+                    let users = match replaced.deleted {
+                        true => (group.created_ms <= later[0].time_ms).then(|| std::mem::take(&mut group.users)),
+                        false => state.by_id::<rows::Group>(id).map(|list| list.users),
+                    };
+                    if let Some(users) = users {
+                        state.put(&rows::Group { directory: None, is_local: false, role: 0, users, ..group });
+                    }
+                    continue;
+                }
+            }
             let row = (!replaced.row.is_empty()).then(|| replaced.row.as_slice().into());
             state.put_stored(table, &id.key(), row);
         }

@@ -3,8 +3,9 @@
 use axum::http::StatusCode;
 use selvedge_api::config::{ApplyRequest, ObjectChange};
 use selvedge_domain::dependents::Deletion;
-use selvedge_domain::rows::Transition;
-use selvedge_domain::spec::Kind;
+use selvedge_domain::rows::{AdminRole, Group, Revision, Transition};
+use selvedge_domain::spec::{self, Key, Kind, Object};
+use selvedge_domain::state::Table;
 use selvedge_domain::{State, policy};
 
 use super::objects::{all, of_kind};
@@ -52,4 +53,45 @@ pub(super) fn described(change: ObjectChange, transition: Option<Transition>) ->
         None => "renamed",
     };
     ObjectChange { name, former_name, change: verb.to_owned(), ..change }
+}
+
+/// Warns of deletions that a rollback cannot reverse, and of allow rules that name a disabled object.
+pub(super) fn warnings(before: &State, after: &State, applied: &[&Object]) -> Vec<String> {
+    let mut warnings = Vec::new();
+    let replaced = before.snapshot_of(Table::Group).rows_not_in::<Group>(&after.snapshot_of(Table::Group));
+    for group in replaced.iter().filter(|it| it.is_local && after.by_id::<Group>(it.id()).is_none()) {
+        let name = &group.display_name;
+        if !after.rows::<Revision>().flat_map(|it| it.replaced).any(|it| it.deleted && it.id == group.id) {
+            warnings.push(format!("deleting the group `{name}` cannot be undone"));
+        } else if group.role() != AdminRole::Unspecified {
+            warnings.push(format!("a rollback can bring back the group `{name}`, but not its role"));
+        }
+    }
+    for object in applied {
+        let Object::Policy(spec::Policy { name: policy, allow: Some(rule), .. }) = object else { continue };
+        for (kind, noun, names) in
+            [(Kind::Group, "group", &rule.groups), (Kind::Segment, "application", &rule.segments)]
+        {
+            let disabled = names.iter().filter(|name| after.is_disabled(&Key { kind, name: (*name).clone() }));
+            warnings
+                .extend(disabled.map(|name| format!("policy `{policy}` names the {noun} `{name}`, which is disabled")));
+        }
+    }
+    warnings
+}
+
+#[cfg(test)]
+mod tests {
+    use selvedge_domain::testing::{Replica, apply, objects};
+
+    #[test]
+    fn allowing_a_disabled_group_is_warned_about() {
+        let mut replica = Replica::new();
+        let puts =
+            objects("{kind: Group, name: a, disabled: true}\n---\n{kind: Policy, name: p, allow: {groups: [a, b]}}");
+        replica.done(replica.owner(), apply(puts.clone()));
+        let applied = Vec::from_iter(puts.iter().filter_map(|put| put.object.as_ref()));
+        let warnings = super::warnings(&replica.state, &replica.state, &applied);
+        assert_eq!(warnings, ["policy `p` names the group `a`, which is disabled"]);
+    }
 }
