@@ -1,0 +1,14 @@
+//! Reads the status columns of other systems' exports. An unknown value counts as inactive, because an invitation grants
+//! access.
+
+/// Returns true if a column such as `Status` or `Enabled` permits an invitation.
+pub(super) fn is_active(value: &str) -> bool {
+    let value = value.to_lowercase();
+    let is_waiting = value.starts_with("invitation ") || ["invited", "pending", "provisioned"].contains(&value.as_str());
+    is_waiting || ["", "active", "enabled", "true", "yes", "y", "1"].contains(&value.as_str())
+}
+
+/// Returns true if a column such as `Suspended` does.
+pub(super) fn is_no(value: &str) -> bool {
+    ["", "false", "no", "n", "0"].contains(&value.to_lowercase().as_str())
+}
