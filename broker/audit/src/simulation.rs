@@ -10,9 +10,10 @@ use selvedge_api::config::{Simulated, VerdictChange};
 use selvedge_domain::State;
 use selvedge_domain::agent::{self, Flow, review};
 use selvedge_domain::credential::CredentialKind;
+use selvedge_domain::name::Host;
 use selvedge_domain::policy::{Inputs, PolicyIndex, Verdict, changed_profiles};
-use selvedge_domain::rows::User;
-use selvedge_domain::segment::{Endpoint, SegmentIndex};
+use selvedge_domain::rows::{Segment, User};
+use selvedge_domain::segment::{Endpoint, SegmentIndex, parse_network};
 use selvedge_domain::state::Table;
 use selvedge_storage::audit::Journal;
 
@@ -106,7 +107,15 @@ impl Simulation {
             let total = if talk.allowed { &mut simulated.newly_allowed } else { &mut simulated.newly_denied };
             *total = total.saturating_add(count);
             let (allowed, why) = (talk.allowed, talk.why());
-            simulated.changes.push(VerdictChange { user: from, application: to, allowed, why, count, last_ms });
+            simulated.changes.push(VerdictChange {
+                user: from,
+                application: to,
+                allowed,
+                moved_to: None,
+                why,
+                count,
+                last_ms,
+            });
         }
     }
 
@@ -134,6 +143,11 @@ impl Simulation {
                 match changes.get_mut(&key) {
                     Some(known) => {
                         known.count += change.count;
+                        // A real loss must not hide behind a move.
+                        if known.moved_to.is_some() && change.moved_to.is_none() {
+                            known.moved_to = None;
+                            known.why = change.why;
+                        }
                         known.last_ms = known.last_ms.max(change.last_ms);
                     }
                     None => drop(changes.insert(key, change)),
@@ -166,10 +180,40 @@ impl Simulation {
                         after.decide(sides[1].0, sides[1].1, endpoint, at_ms),
                     ],
                 });
-                tally.add(&after, endpoint, at_ms, &old, &new);
+                let moved_to = self
+                    .new_endpoint(endpoint, &old, &new)
+                    .filter(|to| after.decide(sides[1].0, sides[1].1, to, at_ms).allowed);
+                tally.add(&after, endpoint, at_ms, &old, &new, moved_to.as_ref().map(name_of));
                 verdicts = Some([old, new]);
             }
         }
+    }
+
+    /// The endpoint that replaces one which an application has given up. Only removing a host or port is not a move.
+    fn new_endpoint(&self, endpoint: &Endpoint, old: &Verdict, new: &Verdict) -> Option<Endpoint> {
+        let id =
+            old.segment.filter(|id| old.allowed && !new.allowed && new.matched.iter().all(|it| it.segment != *id))?;
+        let before = self.before.state.by_id::<Segment>(id)?;
+        let after = self.after.state.by_id::<Segment>(id)?;
+        let mut moved = endpoint.clone();
+        if !self.after.segments.having(&endpoint.host).contains(&id) {
+            let names = after.hosts.iter().filter_map(|host| Host::parse(host).ok());
+            let single =
+                after.networks.iter().filter_map(|it| parse_network(it)).filter(|it| it.network() == it.broadcast());
+            let mut hosts = names.chain(single.map(|it| Host::Address(it.network())));
+            moved.host = hosts.find(|host| !self.before.segments.having(host).contains(&id))?;
+        }
+        let has_port = |segment: &Segment, port: u32| {
+            segment
+                .ports
+                .iter()
+                .any(|it| it.transport == endpoint.transport as i32 && (it.first..=it.last).contains(&port))
+        };
+        if !has_port(&after, endpoint.port.into()) {
+            let added = after.ports.iter().find(|it| has_port(&after, it.first) && !has_port(&before, it.first))?;
+            moved.port = added.first.try_into().ok()?;
+        }
+        Some(moved)
     }
 }
 
@@ -180,26 +224,38 @@ struct Tally {
 }
 
 impl Tally {
-    fn add(&mut self, inputs: &Inputs, endpoint: &Endpoint, at_ms: u64, old: &Verdict, new: &Verdict) {
+    fn add(
+        &mut self,
+        inputs: &Inputs,
+        endpoint: &Endpoint,
+        at_ms: u64,
+        old: &Verdict,
+        new: &Verdict,
+        moved_to: Option<String>,
+    ) {
         if old.allowed == new.allowed {
             self.unchanged += 1;
             return;
         }
         let application = name_of(endpoint);
         let is_same = |last: &&mut VerdictChange| {
-            last.application == application && last.allowed == new.allowed && last.user == inputs.name()
+            last.application == application
+                && last.allowed == new.allowed
+                && last.user == inputs.name()
+                && last.moved_to == moved_to
         };
         if let Some(last) = self.changes.last_mut().filter(is_same) {
             last.count += 1;
             last.last_ms = at_ms;
             return;
         }
-        let why = match new.deciding.first() {
-            Some(policy) if new.allowed => format!("policy `{}` allows it", policy.name),
+        let why = match (&moved_to, new.deciding.first()) {
+            (Some(to), _) => format!("the application moves to `{to}`, where policy allows it"),
+            (None, Some(policy)) if new.allowed => format!("policy `{}` allows it", policy.name),
             _ => new.reason.to_string(),
         };
         let (user, allowed) = (inputs.name().to_owned(), new.allowed);
-        self.changes.push(VerdictChange { user, application, allowed, why, count: 1, last_ms: at_ms });
+        self.changes.push(VerdictChange { user, application, allowed, moved_to, why, count: 1, last_ms: at_ms });
     }
 }
 

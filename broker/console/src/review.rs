@@ -135,6 +135,8 @@ struct Review {
     unchanged: u64,
     verdicts: Vec<VerdictChange>,
     verdicts_left_out: usize,
+    /// The old and new address of each application that moves.
+    moves: BTreeSet<(String, String)>,
     /// Why it could not be tried on recorded sessions.
     untried: String,
     /// Recorded sessions about which too little is known.
@@ -442,6 +444,10 @@ impl Review {
             self.unknown += answer.unknown;
             self.is_partial |= answer.more;
             for change in &answer.changes {
+                if let Some(to) = &change.moved_to {
+                    self.moves.insert((change.application.clone(), to.clone()));
+                    continue;
+                }
                 let key = (change.allowed, change.user.clone(), change.application.clone());
                 *changes.entry(key).or_default() += change.count;
             }
@@ -488,6 +494,7 @@ impl Review {
             return "This change refers to names that do not exist".to_owned();
         }
         match (people(false), people(true)) {
+            (0, 0) if !self.moves.is_empty() => "Users would need a new address".to_owned(),
             (0, 0) if self.untried.is_empty() && self.missing.is_empty() && !self.is_partial => {
                 format!("No impact on access recorded in the last {TRIED_DAYS} days")
             }

@@ -76,6 +76,18 @@ async fn recorded_sessions_and_denials_are_judged_by_a_draft() {
     let changes: Vec<_> = other.changes.iter().map(change).collect();
     assert_eq!(changes, [(name.clone(), "hr.internal:80".into(), true, 2), (name, "crm.internal:80".into(), false, 1)]);
 
+    let connectors = broker.ground.state().rows::<selvedge_domain::rows::ConnectorGroup>().next().unwrap().name;
+    let moved = spec::Object::Segment(spec::Segment {
+        name: "crm".into(),
+        hosts: vec!["new.internal".into()],
+        tcp: vec!["8002".into()],
+        connector_groups: vec![connectors],
+        ..Default::default()
+    });
+    assert_eq!(broker.simulate(vec![moved.clone()]).changes[0].moved_to.as_deref(), Some("new.internal:8002"));
+    let denied = broker.simulate(vec![moved, policy("none", "forbid(principal, action, resource);")]);
+    assert_eq!(denied.changes[0].moved_to, None);
+
     apply(&broker.ground, &broker.owner, "forbid(principal, action, resource);");
     let mut decisions = Vec::new();
     each_block(
