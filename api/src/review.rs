@@ -93,6 +93,9 @@ pub struct Leaver {
     /// The applications that an active user can reach, by name.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub applications: BTreeMap<String, Entitled>,
+    /// Assigned administrator roles, such as `owner` or `admin through ops`. They apply only while the user is active.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub roles: Vec<String>,
 }
 
 /// A directory or an administrator has disabled, enabled or deleted a user.
@@ -187,7 +190,8 @@ impl Review {
                 .applications
                 .iter()
                 .map(|(name, access)| (self.time_ms, "can reach".to_owned(), format!("{name}: {}", access.summary())));
-            it.events().into_iter().chain([now]).chain(access).map(row)
+            let roles = it.roles.iter().map(|role| (self.time_ms, "role".to_owned(), role.clone()));
+            it.events().into_iter().chain([now]).chain(roles).chain(access).map(row)
         });
         entitled.chain(leavers).collect()
     }

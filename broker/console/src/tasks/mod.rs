@@ -114,7 +114,10 @@ impl Request {
                 self.invitation(&user.user_name, self.post("users/add", &user).await?)
             }
             "end-date" => return self.end_date().await,
-            "rename" => return self.change("users/rename", &self.parse::<UserRename>()?).await,
+            "rename" => {
+                self.post::<IgnoredAny>("users/rename", &self.parse::<UserRename>()?).await?;
+                ShownOnce::new(self.frame("User renamed"), Vec::new())
+            }
             "reset" => {
                 self.parse::<IgnoredAny>()?;
                 let owner = (self.values.one("no_owner") == "true").then_some(false);
@@ -123,9 +126,6 @@ impl Request {
             }
             "groups" => {
                 let Regrouped { notes, .. } = self.post("users/groups", &self.parse::<UserGroups>()?).await?;
-                if notes.is_empty() {
-                    return Ok(Redirect::to(self.task.section).into_response());
-                }
                 ShownOnce { notes, ..ShownOnce::new(self.frame("Groups updated"), Vec::new()) }
             }
             "mode" => return self.change("agents/mode", &self.parse::<NewMode>()?).await,

@@ -145,3 +145,24 @@ async fn an_administrators_role_is_shown_and_not_offered_to_a_colleague() {
     let page = see(&server, "/console/administrators", &cookie).await.text;
     assert!(page.contains("/console/groups/group?name=ops"), "{page}");
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_lead_group_is_in_the_review_and_not_offered_to_a_colleague() {
+    let server = server().await;
+    let cookie = format!("{COOKIE}={OWNER}");
+    let task = async |form: &str| send(&server, "POST", "/console/task", &cookie, form, "same-origin").await.text;
+    task("task=invite&user_name=lee&groups=staff").await;
+    assert!(task("task=rename&user=lee&user_name=lea").await.contains("User renamed"));
+    assert!(task("task=groups&user=lea&add=leads").await.contains("Groups updated"));
+    let all = json!([
+        { "Region": { "name": "eu", "latitude": 50.0, "longitude": 8.0 } },
+        { "ConnectorGroup": { "name": "dc", "region": "eu" } }, { "SegmentGroup": { "name": "pay" } },
+        { "Delegation": { "name": "pay", "segment_group": "pay", "groups": ["leads"],
+            "networks": ["10.1.0.0/24"], "connector_groups": ["dc"] } },
+    ]);
+    apply(&server, all).await;
+    for path in ["people/user?id=lea", "access-review?user=lea", "access-review?user=lea&download=csv"] {
+        let text = see(&server, &format!("/console/{path}"), &cookie).await.text;
+        assert!(text.contains("team lead of pay through leads") && !text.contains("groups=leads"), "{text}");
+    }
+}

@@ -40,6 +40,7 @@ pub(super) async fn add(ask: &Ask, state: &State, name: &str, review: &mut Revie
         review.caveats.extend((created > 0).then(|| format!("Leaves out the use of credentials that they created, which still work ({created}): see `selvedge key list --made-by {id}`.")));
         let id = format!("user/{id}");
         let Recorded { uses, changes } = recorded(ask, id.clone(), review).await?;
+        let roles = user.as_ref().map_or_else(Vec::new, |user| super::people::roles(state, user));
         let (status, name) = match user {
             Some(user) => (if user.is_enabled() { "active" } else { "disabled" }, user.user_name),
             None if changes.is_empty() && uses.is_empty() => continue,
@@ -56,6 +57,7 @@ pub(super) async fn add(ask: &Ask, state: &State, name: &str, review: &mut Revie
             changes,
             uses,
             applications: BTreeMap::new(),
+            roles,
         });
     }
     match (review.leavers.is_empty(), review.missing.first()) {

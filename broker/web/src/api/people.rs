@@ -11,7 +11,7 @@ use selvedge_api::people::{GroupList, GroupRole, GroupView, UserList, UserView};
 use selvedge_api::user_export::UserFilter;
 use selvedge_domain::Id;
 use selvedge_domain::command::{Body, SetGroupRole};
-use selvedge_domain::rows::{Account, AdminRole, Directory, Group, Members, User};
+use selvedge_domain::rows::{Account, AdminRole, Delegation, Directory, Group, Members, User};
 use selvedge_domain::state::IndexKey;
 use serde::Deserialize;
 use utoipa::IntoParams;
@@ -159,15 +159,35 @@ pub(super) fn view(state: &selvedge_domain::State, user: User) -> UserView {
         generation: user.generation,
         account: super::accounts::status(state, user.id()).map(str::to_owned),
         owner: is_owner(state, &user),
-        group_roles: state
-            .groups_of(&user)
-            .filter(|group| group.role().name() != "none")
-            .map(|group| (state.unique_name(&group), group.role().name().to_owned()))
-            .collect(),
+        group_roles: group_roles(state, &user),
         pending: state.is_pending(&user),
         user_name: user.user_name,
         display_name: user.display_name,
     }
+}
+
+/// Every administrator role that is assigned to a user, in words.
+pub(super) fn roles(state: &selvedge_domain::State, user: &User) -> Vec<String> {
+    let owner = is_owner(state, user).then(|| "owner".to_owned());
+    let delegations = Vec::from_iter(state.rows::<Delegation>());
+    let through = group_roles(state, user).into_iter().map(|(group, role)| format!("{role} through {group}"));
+    owner.into_iter().chain(lead_roles(&delegations, user.id())).chain(through).collect()
+}
+
+/// The name and roles of each of the user's groups that has any.
+fn group_roles(state: &selvedge_domain::State, user: &User) -> std::collections::BTreeMap<String, String> {
+    let delegations = Vec::from_iter(state.rows::<Delegation>());
+    let of_group = |group: Group| {
+        let own = (group.role() != AdminRole::Unspecified).then(|| group.role().name().to_owned());
+        let all = Vec::from_iter(own.into_iter().chain(lead_roles(&delegations, group.id())));
+        (!all.is_empty()).then(|| (state.unique_name(&group), all.join(" and ")))
+    };
+    state.groups_of(user).filter_map(of_group).collect()
+}
+
+fn lead_roles(delegations: &[Delegation], lead: Id) -> Vec<String> {
+    let led = delegations.iter().filter(|row| row.leads.iter().any(|it| it.id == Some(lead)));
+    led.map(|row| format!("team lead of {}", row.name)).collect()
 }
 
 fn is_match(state: &selvedge_domain::State, filter: &UserFilter, user: &User) -> bool {
