@@ -26,7 +26,7 @@ pub struct ClusterView {
     pub held_before_epoch: u32,
     /// Log position of this broker's state.
     pub position: String,
-    /// Hash of this broker's state, hex.
+    /// Hash of this broker's state, hex. Empty for a team lead.
     pub state_hash: String,
     /// Policy revision.
     pub revision: u64,

@@ -286,6 +286,9 @@ pub struct VerdictChange {
     pub application: String,
     /// True if access would be allowed.
     pub allowed: bool,
+    /// If the application has left this address: a new address of it, at which policy would allow the user.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub moved_to: Option<String>,
     /// Reason for the verdict under the new policies.
     pub why: String,
     /// Number of sessions and denials.

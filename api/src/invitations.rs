@@ -11,7 +11,7 @@ use crate::review::time;
 #[derive(Clone, Debug, Default, Serialize, Deserialize, ToSchema)]
 #[serde(default, deny_unknown_fields)]
 pub struct UserImport {
-    /// E-mail addresses, or CSV with the column `Email` or `User name`, and optionally `Name` and `Groups`.
+    /// E-mail addresses, or CSV with the column `Email` or `User name`, and optionally `Name`, `Groups` and `End date`.
     pub list: String,
     /// Groups that all of them join, which are created if they are missing.
     pub groups: Vec<String>,
@@ -66,6 +66,8 @@ pub struct Invitee {
     pub user_name: String,
     /// Display name.
     pub display_name: String,
+    /// The user's end date, in RFC 3339.
+    pub end_date: Option<String>,
     /// Names of the user's groups.
     pub groups: Vec<String>,
     /// The address to which the invitation is mailed.

@@ -45,7 +45,7 @@ pub struct UserView {
     #[serde(default)]
     #[schema(required = true)]
     pub owner: bool,
-    /// Administrator roles of the user's groups, by the name of the group.
+    /// Administrator roles of the user's groups, such as `admin` or `team lead of payments`, by the name of the group.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub group_roles: BTreeMap<String, String>,
     /// True if the user is enabled, and has yet to accept an invitation.

@@ -190,7 +190,7 @@ fn about(kind: Kind, step: Step) -> &'static str {
         (Step::Disable, _) => "Nobody can connect, and open sessions end. Its settings and policies are kept.",
         (Step::Enable, _) => "Its policies grant access again.",
         (Step::Delete, Kind::Group) => {
-            "Its members keep their accounts. Undo may not bring the group back: if unsure, disable it instead."
+            "Its members keep their accounts. To suspend its access only for a while, disable it instead."
         }
         (Step::Delete, Kind::SegmentGroup) => "Its applications are kept.",
         (Step::Delete, _) => "Open sessions end. To close it only for a while, disable it instead.",

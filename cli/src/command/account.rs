@@ -159,11 +159,16 @@ async fn groups_to_copy(colleague: &str, global: &Global) -> anyhow::Result<Vec<
         let groups = crate::lookup::groups(&client, name).await?;
         let why = match groups.iter().find(|group| group.unique_name == *name) {
             _ if user.membership_ends.contains_key(name) => "has an end date",
-            Some(group) if group.role != "none" => "gives an administrator's role",
+            Some(group) if group.role != "none" || user.group_roles.contains_key(name) => {
+                "gives an administrator's role"
+            }
             Some(group) if group.created_here => continue,
             _ => "is managed by a directory",
         };
-        anyhow::bail!("the membership of `{}` {why}: choose with `--add` from {all}", output::clean(name));
+        anyhow::bail!(
+            "nothing was copied, because the membership of `{}` {why}: name the groups with `--add` (`{colleague}` is in {all})",
+            output::clean(name)
+        );
     }
     say_notes(&[format!("joining {all}; policies that name `{colleague}` are not copied")]);
     Ok(user.groups.clone())

@@ -7,7 +7,7 @@ use selvedge_api::audit::AuditLine;
 use selvedge_api::explain::{AccessStep, CandidateView, Explained, PathView, TalkExplained};
 use selvedge_api::machines::DeviceView;
 use selvedge_api::record::Record;
-use selvedge_domain::policy::PolicyOutcome;
+use selvedge_domain::policy::{PolicyOutcome, Reason};
 use selvedge_domain::segment::Fate;
 
 use super::app::target;
@@ -275,10 +275,24 @@ fn say(explained: &Explained) -> anyhow::Result<()> {
         };
         put("", &format!("{} (`{}`): {fate}", segment.name, segment.by));
     }
+    let is_barred = matches!(
+        why.reason,
+        Reason::PrincipalUnknown
+            | Reason::PrincipalInactive
+            | Reason::PrincipalRevoked
+            | Reason::DeviceRevoked
+            | Reason::Restored
+    );
     let deciding: Vec<String> = why.deciding.iter().map(|policy| format!("{} ({})", policy.name, policy.id)).collect();
     put(
         "decided by",
-        &if deciding.is_empty() { "no policy: access is denied by default".to_owned() } else { deciding.join(", ") },
+        &if is_barred {
+            "the caller's identity, before any policy".to_owned()
+        } else if deciding.is_empty() {
+            "no policy: access is denied by default".to_owned()
+        } else {
+            deciding.join(", ")
+        },
     );
     if !why.policies.is_empty() {
         put("policies", "");
@@ -286,6 +300,7 @@ fn say(explained: &Explained) -> anyhow::Result<()> {
     for policy in &why.policies {
         let outcome = match (policy.outcome, &policy.unmet) {
             (PolicyOutcome::Applies, _) if policy.deciding => "applies and decides".to_owned(),
+            (PolicyOutcome::Applies, _) if is_barred => "would apply".to_owned(),
             (PolicyOutcome::Applies, _) => "applies".to_owned(),
             (PolicyOutcome::DoesNotApply, None) => "does not apply".to_owned(),
             (PolicyOutcome::DoesNotApply, Some(unmet)) => format!("not met: {} `{}`", unmet.part, unmet.text),

@@ -88,7 +88,11 @@ pub async fn run(command: Command, global: &Global) -> anyhow::Result<ExitCode> 
             let group = lookup::group(&client, &name).await?;
             let query = [("group", group.id.clone())];
             let members = super::pages(&client, "/api/v1/users", &query, |page: &UserList| page.next.clone()).await?;
-            output::details(&group.with("users", Vec::from_iter(members.users.iter().map(|it| &it.user_name))), json)?;
+            let names = members.users.iter().map(|it| match it.membership_ends.get(&group.unique_name) {
+                Some(at_ms) if !json => format!("{} (until {})", it.user_name, output::moment(*at_ms)),
+                _ => it.user_name.clone(),
+            });
+            output::details(&group.with("users", Vec::from_iter(names)), json)?;
             Ok(ExitCode::SUCCESS)
         }
         Command::Create { name, user, change } => {

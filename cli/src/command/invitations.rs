@@ -25,7 +25,7 @@ const SHOWN_MAX: usize = 50;
 pub enum Command {
     /// Invite up to 10,000 local users from a file: all of them, or none if a row is bad
     Import {
-        /// E-mail addresses, or CSV with the column `Email` or `User name`, and optionally `Name` and `Groups`; `-` reads standard input
+        /// E-mail addresses, or CSV with the column `Email` or `User name`, and optionally `Name`, `Groups` and `End date`; `-` reads standard input
         file: PathBuf,
         /// A group for all of them, which is created if it is missing; may be repeated
         #[arg(long, alias = "groups", value_delimiter = ',')]
@@ -183,8 +183,8 @@ fn print_preview(preview: &Verbatim<Invitations>, as_json: bool) -> anyhow::Resu
     } else if preview.users.is_empty() {
         output::line("Nobody to invite.")?;
     } else {
-        let row = |it: &Invitee| output::cells![it.user_name, it.display_name, it.groups, it.mail_to];
-        output::table(&["user", "name", "groups", "mail to"], preview.users.iter().map(row))?;
+        let row = |it: &Invitee| output::cells![it.user_name, it.display_name, it.groups, it.mail_to, it.end_date];
+        output::table(&["user", "name", "groups", "mail to", "end date"], preview.users.iter().map(row))?;
         output::line(format_args!("Would invite {}.", users(preview.users.len())))?;
     }
     Ok(if preview.problems.is_empty() { ExitCode::SUCCESS } else { ExitCode::from(NO) })

@@ -87,7 +87,11 @@ pub fn table<'a>(policies: impl IntoIterator<Item = &'a Policy>) -> anyhow::Resu
 
 fn row(policy: &Policy) -> Vec<String> {
     let simulated = if policy.simulate { " (simulated)" } else { "" };
-    let until = if policy.expires.is_empty() { String::new() } else { format!(" until {}", policy.expires) };
+    let until = match policy.expires.parse::<jiff::Timestamp>() {
+        _ if policy.expires.is_empty() => String::new(),
+        Ok(at) if at <= jiff::Timestamp::now() => format!(" (expired {at})"),
+        _ => format!(" until {}", policy.expires),
+    };
     let (effect, rule) = match (&policy.allow, &policy.deny) {
         (Some(rule), _) => ("allow", rule),
         (_, Some(rule)) => ("deny", rule),

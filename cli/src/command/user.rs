@@ -57,7 +57,13 @@ pub async fn run(command: Command, global: &Global) -> anyhow::Result<ExitCode> 
         Command::Export(selection) => export(selection, global).await,
         Command::Invitations(command) => super::invitations::run(command, global).await,
         Command::Show(Show { name, json }) => {
-            output::details(&lookup::user(&super::client(global)?, &name).await?, json)?;
+            let user = lookup::user(&super::client(global)?, &name).await?;
+            if json || user.membership_ends.is_empty() {
+                output::details(&user, json)?;
+            } else {
+                let ends = user.membership_ends.iter().map(|(group, ms)| format!("{group} at {}", output::moment(*ms)));
+                output::details(&user.with("membership_ends", Vec::from_iter(ends)), false)?;
+            }
             Ok(ExitCode::SUCCESS)
         }
         Command::EndDates(command) => super::end_date::run(command, global).await,
@@ -102,12 +108,12 @@ async fn list(selection: Selection, global: &Global) -> anyhow::Result<ExitCode>
             it.user_name,
             it.display_name,
             it.directory,
-            it.active,
+            it.active && !it.expired,
             it.disabled,
             it.held,
             it.groups,
             it.devices,
-            it.account,
+            it.account.as_ref().map(|state| state.replace("expired", "invitation expired")),
             it.owner,
             it.expires_ms.map(output::moment)
         ]

@@ -222,6 +222,20 @@ fn a_temporary_admin_neither_extends_their_role_nor_passes_it_on() {
 }
 
 #[test]
+fn an_explanation_names_what_has_expired() {
+    let advice =
+        ["extend or remove the end date", "the membership expired", "the membership expired", "extend policy `p`"];
+    for ((_, Replica { state, .. }, ann, _), advice) in cases().into_iter().zip(advice) {
+        let endpoint = Endpoint { host: Host::parse("crm.test").unwrap(), port: 443, transport: Transport::Tcp };
+        let context = Context { now_ms: END_MS, ..Context::default() };
+        let request = Request { principal: Principal::User(ann), endpoint, context };
+        let change =
+            policy::explain(&state, &SegmentIndex::build(&state), &PolicyIndex::build(&state), &request).change;
+        assert!(change.as_ref().is_some_and(|it| it.contains(advice)), "{change:?}");
+    }
+}
+
+#[test]
 fn applying_a_file_again_brings_nothing_back() {
     for (is_local, file) in [(false, GROUP), (true, GROUP), (false, PERMIT)] {
         let (mut replica, ann) = company(is_local);

@@ -93,7 +93,10 @@ pub fn expand(policy: &mut spec::Policy) -> Result<(), Error> {
     // What `get` prints has both.
     let is_same = |text: &str| text.split_whitespace().eq(cedar.split_whitespace());
     if !policy.cedar.trim().is_empty() && !is_same(&policy.cedar) {
-        return Err(wrong("`cedar` differs from `allow` or `deny`: write only one of them".into()));
+        return Err(wrong(
+            "`cedar` differs from `allow` or `deny`: write only one of them; if you edited the rule, delete `cedar`"
+                .into(),
+        ));
     }
     policy.cedar = cedar;
     Ok(())

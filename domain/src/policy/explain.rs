@@ -205,12 +205,27 @@ pub(super) fn explained(
     }
     explanation.posture = profile_traces(state, request, &traced);
     explanation.change = change(&explanation, found.as_ref(), &traced);
+    if let Some(subject) = found.as_ref().filter(|_| verdict.reason == Reason::NoPermit)
+        && let Some(remedy) = super::expired::remedy(state, segments, policies, request, subject, &verdict)
+    {
+        explanation.change = Some(remedy);
+    }
     if let Some(user) = state.by_id::<rows::User>(request.principal.id())
         && verdict.reason == Reason::PrincipalInactive
         && crate::end_date::has_passed(user.expires_ms, request.context.now_ms)
     {
         explanation.message = format!("the user expired at {}", crate::end_date::text(user.expires_ms));
         explanation.change = Some(format!("extend or remove the end date of `{}`", user.user_name));
+    }
+    if let Some(device) = request.context.device.and_then(|id| state.by_id::<rows::Device>(id))
+        && verdict.reason == Reason::DeviceRevoked
+    {
+        let name = &device.name;
+        explanation.message = format!("device `{name}` is {}", if device.revoked { "revoked" } else { "disabled" });
+        explanation.change = Some(match device.revoked {
+            true => format!("use another device, or enrol `{name}` again"),
+            false => format!("enable device `{name}`"),
+        });
     }
     if explanation.reason == Reason::ApplicationDisabled {
         // Released programs cannot read the new code.

@@ -28,6 +28,7 @@ mod disabled;
 mod entitlement;
 mod evaluate;
 mod expected;
+mod expired;
 mod explain;
 mod fact;
 mod gaps;

@@ -311,6 +311,7 @@ fn inactive_deleted_and_revoked_principals_are_denied_before_any_policy() {
     let mut with_laptop = bob();
     with_laptop.context.device = Some(LAPTOP);
     assert_eq!(company.decide(&with_laptop).reason, Reason::DeviceRevoked);
+    assert!(company.explain(&with_laptop).message.ends_with("` is revoked"));
 }
 
 #[test]

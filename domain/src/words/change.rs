@@ -35,6 +35,7 @@ pub(super) fn sentence(record: &Value, names: &Value) -> String {
     // An apply has a list of targets.
     let target = if action == "apply" { text("target").to_owned() } else { subject(text("target"), changes, names) };
     let reason = if text("reason").is_empty() { String::new() } else { format!(" ({})", text("reason")) };
+    let dated = if action == "user.end_date" { end_date(changes, names) } else { None };
     let known = phrase(action, text("target"));
     let deed = match known {
         Some(phrase) => phrase.replace("{}", &target),
@@ -61,7 +62,7 @@ pub(super) fn sentence(record: &Value, names: &Value) -> String {
     } else {
         // Memberships can confer a role, so they are named even as a side effect. An import has too many.
         let memberships = changes.iter().filter(|change| change["kind"] == "membership" && action != "user.import");
-        std::iter::once(past(&deed)).chain(memberships.map(describe)).collect()
+        std::iter::once(dated.unwrap_or_else(|| past(&deed))).chain(memberships.map(describe)).collect()
     };
     let unchanged = if record["unchanged"] == true { ", which changed nothing" } else { "" };
     format!("{actor} {}{unchanged}{reason}", clauses.join("; "))
@@ -173,6 +174,29 @@ fn irregular(action: &str, actor: &str, target: &str, changes: &[Value]) -> Opti
     })
 }
 
+/// Says which end date was set or removed. The last change counts: an earlier one may drop a date that has passed.
+fn end_date(changes: &[Value], names: &Value) -> Option<String> {
+    let change = changes.iter().rfind(|change| change["kind"] == "user")?;
+    let user = change["name"].as_str()?;
+    let (whose, date) = match change["new"].get("expires_ms") {
+        Some(date) => (user.to_owned(), date.as_u64()),
+        None => {
+            let [old, new] =
+                ["old", "new"].map(|side| change[side]["membership_ends"].as_array().cloned().unwrap_or_default());
+            let set = new.iter().find(|end| !old.contains(end));
+            let group = set.or_else(|| old.iter().find(|end| !new.contains(end)))?["group"].as_str()?;
+            (
+                format!("{user} in group {}", names[group].as_str().unwrap_or(group)),
+                set.and_then(|end| end["expires_ms"].as_u64()),
+            )
+        }
+    };
+    Some(match date {
+        Some(at_ms) => format!("set the end date of {whose} to {}", crate::end_date::text(at_ms)),
+        None => format!("removed the end date of {whose}"),
+    })
+}
+
 fn past(phrase: &str) -> String {
     let (verb, rest) = phrase.split_once(' ').unwrap_or((phrase, ""));
     let verb = match verb {
@@ -225,9 +249,15 @@ fn clause(change: &Value, has_only_differences: bool, names: &Value) -> String {
         return format!("{verb} {} {direction} group {group}{}", text("name"), role.unwrap_or_default());
     }
     let object = format!("{} {} {}", text("change"), noun(text("kind")), text("name")).trim_end().to_owned();
+    let name_field = if text("kind") == "group" { "display_name" } else { "name" };
+    let former = change["old"][name_field].as_str().filter(|old| text("change") == "changed" && *old != text("name"));
+    let object = former.map_or(object, |old| format!("renamed {} {old} to {}", noun(text("kind")), text("name")));
     let new = super::with_names(&change["new"], names);
     let mut fields = Vec::new();
     for (name, value) in new.as_object().into_iter().flatten().filter(|(name, _)| name.as_str() != "generation") {
+        if former.is_some() && name == name_field {
+            continue;
+        }
         let value = field(name, value);
         let is_short = (1..=VALUE_BYTES_MAX).contains(&value.len());
         fields.push(if is_short { format!("{}: {value}", label(name)) } else { label(name) });
@@ -253,13 +283,26 @@ mod tests {
             "new": { "group": "Ops", "role": "admin" } }]);
         let group = json!([{ "kind": "SegmentGroup", "name": "web", "change": "created" }]);
         let renamed = json!([{ "kind": "user", "id": "1-18", "name": "rob", "old": { "user_name": "bob" } }]);
+        let moved = json!([{ "kind": "Segment", "name": "b", "change": "changed", "old": { "name": "a" }, "new": { "name": "b" } }]);
         let none = json!([]);
+        let undated = json!([{ "kind": "user", "name": "bob", "new": { "expires_ms": null } }]);
+        let dated = json!([{ "kind": "user", "name": "bob",
+            "new": { "membership_ends": [{ "group": "1-7", "expires_ms": 1_000 }] } }]);
         for (action, target, outcome, changes, expected) in [
             ("user.accept", "user/1-18", "done", &account, "accepted their invitation"),
             ("user.reset", "user/1-18", "done", &account, "reset the account of bob"),
             ("user.rename", "user/1-18", "done", &renamed, "renamed bob to rob"),
+            ("user.end_date", "user/1-18", "done", &undated, "removed the end date of bob"),
+            (
+                "user.end_date",
+                "user/1-18",
+                "done",
+                &dated,
+                "set the end date of bob in group laptop to 1970-01-01T00:00:01Z",
+            ),
             ("user.add", "user:bob", "done", &member, "invited bob; added bob to group Ops (role admin)"),
             ("apply", "SegmentGroup/web", "done", &group, "created application group web"),
+            ("apply", "Segment/a", "done", &moved, "renamed application a to b"),
             ("revoke", "device/1-7", "done", &none, "revoked device laptop"),
             ("revoke", "device/1-8", "not_found", &none, "tried to revoke device 1-8: not found"),
             ("login", "password", "wrong_code", &none, "tried to sign in with a password: wrong code"),

@@ -33,6 +33,7 @@ pub(super) fn findings(context: &Context, state: &State, status: &Status) -> Vec
     findings.extend(machines(context, state, &policy::denies_of_networks(state, &indexes.policies)));
     findings.extend(leavers(state, status.now_ms));
     findings.extend(twins(state));
+    findings.extend(super::delegation_health::findings(state));
     findings.extend(super::invitations::mail::finding(state, status.now_ms));
     if indexes.policies.has_tests() {
         findings.extend(failing_tests(state, status.now_ms));

@@ -77,7 +77,9 @@ pub(super) async fn regroup(
     Input(groups): Input<UserGroups>,
 ) -> Result<Response, Problem> {
     let changes = GroupChanges { add: tidied(&groups.add), remove: tidied(&groups.remove) };
-    let notes = group_names::check(&*context.newest().await?, &changes.add, &changes.remove)?;
+    let state = context.newest().await?;
+    let mut notes = group_names::check(&state, &changes.add, &changes.remove)?;
+    notes.extend(super::end_dates::kept(&state, local_user_id(&state, &groups.user)?, &changes.add));
     let (_, changed) = change(&context, &caller, &wanted, &groups.user, UserChange::Groups(changes)).await?;
     Ok(changed.answer(StatusCode::OK, Regrouped { notes, changed: changed.info(&context) }))
 }

@@ -11,8 +11,10 @@ use selvedge_api::Verbatim;
 use selvedge_api::change::ChangedInfo;
 use selvedge_api::config::{ApplyAnswer, ApplyRequest, ManagedView, ObjectChange, ObjectList, Tests, Unresolved};
 use selvedge_domain::command::{Apply, ApplyDelete, ApplyPut, Body, CompiledPolicy};
+use selvedge_domain::rows::Policy;
 use selvedge_domain::scope::Scope;
 use selvedge_domain::spec::{self, Key, Kind, Object};
+use selvedge_domain::state::IndexKey;
 use selvedge_domain::{State as Applied, mistakes, policy, prune};
 use serde::Deserialize;
 use utoipa::IntoParams;
@@ -251,6 +253,7 @@ async fn remarks(
             warnings: [
                 overridden,
                 lifted,
+                super::delegation_health::warnings(&before, &after, &objects),
                 surprises(&before, &decider.indexes(&before), &after, &objects, has_countries),
             ]
             .concat(),
@@ -311,7 +314,7 @@ fn build(
     for object in request.objects {
         let mut put = ApplyPut::new(object, None);
         let prepared = match put.object.as_mut() {
-            Some(Object::Policy(written)) => policy::expand(written)
+            Some(Object::Policy(written)) => expand(state, scope, written)
                 .and_then(|()| compile(state, written))
                 .map(|compiled| put.compiled = Some(compiled))
                 .map_err(|error| error.to_string()),
@@ -343,6 +346,22 @@ fn build(
         wrong.extend(misspelt(state, &apply.puts));
     }
     if wrong.is_empty() { Ok(apply) } else { Err(Problem::invalid(wrong.join("\n"))) }
+}
+
+/// Translates the short form. In an export whose rule was edited, `cedar` is still the stored rule's translation.
+fn expand(state: &Applied, scope: Option<&Scope>, written: &mut spec::Policy) -> Result<(), policy::Error> {
+    let Err(error) = policy::expand(written) else { return Ok(()) };
+    let is_same = |one: &str, other: &str| spelling::composed(one) == spelling::composed(other);
+    let is_left_over = state.find::<Policy>(IndexKey::name(&written.name)).is_some_and(|row| {
+        (row.allow.is_some() || row.deny.is_some())
+            && scope.is_none_or(|scope| scope.has_policy(&row))
+            && policy::text_now(state, &row, is_same).split_whitespace().eq(written.cedar.split_whitespace())
+    });
+    if !is_left_over {
+        return Err(error);
+    }
+    written.cedar.clear();
+    policy::expand(written)
 }
 
 /// Compiles a policy, spelling the names of users and groups as they are stored.

@@ -95,6 +95,19 @@ pub(super) fn of_memberships(state: &Applied, user: &User) -> BTreeMap<String, u
     current.filter_map(|end| Some((state.unique_name(&state.by_id::<Group>(end.group)?), end.expires_ms))).collect()
 }
 
+/// Notes for the groups that a user is added to, but is in already until a date.
+pub(super) fn kept(state: &Applied, user: Id, groups: &[String]) -> Vec<String> {
+    let mut dates = state.by_id::<User>(user).map_or_else(BTreeMap::new, |user| of_memberships(state, &user));
+    dates.retain(|name, at_ms| *at_ms > state.time_ms() && groups.iter().any(|it| it.eq_ignore_ascii_case(name)));
+    let note = |(name, at_ms): (String, u64)| {
+        format!(
+            "already a member of `{name}` until {}: change that with `selvedge user expire --group`",
+            end_date::text(at_ms)
+        )
+    };
+    dates.into_iter().map(note).collect()
+}
+
 fn upcoming(state: &Applied, which: &Which) -> EndDateList {
     let within_ms = which.within_s.map_or(u64::MAX, |seconds| seconds.saturating_mul(1_000));
     let period = state.time_ms() + 1..=state.time_ms().saturating_add(within_ms);
@@ -158,6 +171,8 @@ mod tests {
         post(&server, "users/end-date", bob.clone(), 409).await;
         bob["add"] = true.into();
         post(&server, "users/end-date", bob, 200).await;
+        let again = post(&server, "users/groups", json!({ "user": "bob", "add": ["temps"] }), 200).await;
+        assert!(again["notes"].to_string().contains("until 2090-01-01"), "{again}");
         let objects = get(&server, "objects?kind=Group").await["objects"].take();
         assert_eq!(objects[0]["Group"]["expires"], json!({ "bob": "2090-01-01T00:00:00Z" }));
         assert_eq!(post(&server, "apply", json!({ "objects": objects }), 200).await["changed"], json!([]));

@@ -64,7 +64,7 @@ pub(super) async fn devices(
 fn list_devices(state: &Applied, query: WhoseDevices) -> Result<DeviceList, Problem> {
     let WhoseDevices { user, name, find, id, limit } = query;
     let view = |device: Device| {
-        let login = state.login_on(device.id());
+        let login = state.login_on(device.id()).filter(|_| !device.revoked);
         let user = login.as_ref().and_then(|login| state.user_in(login));
         let owner = device.user.and_then(|id| state.by_id::<User>(id));
         let details = state.device_details(device.id());
@@ -265,6 +265,10 @@ pub(super) fn subject(state: &Applied, text: &str) -> Result<Subject, Problem> {
     let id = which.parse().or_else(|_| {
         // A revoked workload keeps its name to itself; the names of others are free again.
         let named = state.enrolled_named(kind, which).into_iter();
+        if kind != EnrolKind::Workload && !named.as_slice().is_empty() && named.as_slice().iter().all(|row| row.revoked)
+        {
+            return Err(Problem::not_found(format!("`{text}` was revoked, which is permanent: it must enrol again")));
+        }
         only(&text, named.filter(|row| !row.revoked || kind == EnrolKind::Workload).map(|row| row.id))
     })?;
     kind.subject(id).ok_or_else(wrong)
@@ -294,6 +298,14 @@ mod tests {
 
     fn stored<R: Row>(row: &R) -> RowChange {
         RowChange { table: R::TABLE as u8, key: row.key(), value: Some(row.encode_to_vec().into()) }
+    }
+
+    #[test]
+    fn a_revoked_device_is_reported_as_revoked_instead_of_unknown() {
+        let id = Some(selvedge_domain::Id::new(1, 1));
+        let device = Device { id, name: "laptop".into(), revoked: true, ..Device::default() };
+        let state = Applied::load(Meta::default(), [stored(&device)]).unwrap();
+        assert!(subject(&state, "device/laptop").is_err_and(|problem| problem.detail.contains("was revoked")));
     }
 
     #[test]

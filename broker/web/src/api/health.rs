@@ -167,7 +167,7 @@ fn members(state: &Applied, status: &Status, routing: Option<&Routing>) -> Vec<F
 
 fn gateways(context: &Context, state: &Applied) -> Vec<Finding> {
     let finding = |Gateway { name, .. }| {
-        let next = "start it and check its log; if it was decommissioned, run `selvedge revoke gateway`";
+        let next = start_or_revoke("gateway", &name);
         Finding::new("gateway_offline", &name, format!("gateway `{name}` is offline"), next)
     };
     // Only brokers with an edge hear which gateways are attached.
@@ -191,7 +191,7 @@ fn portals(context: &Context, state: &Applied) -> Vec<Finding> {
         }
         let is_missed = |row: &&Portal| context.routing.is_some() && !state.is_held(row.id(), row.vouched_epoch);
         for Portal { name, .. } in offline_portals(context, state, group.id()).iter().filter(is_missed) {
-            let next = "start it and check its log; if it was decommissioned, run `selvedge revoke portal`";
+            let next = start_or_revoke("portal", name);
             findings.push(Finding::new(
                 "portal_offline",
                 name,
@@ -339,7 +339,8 @@ impl<'a> Fleet<'a> {
                 let connectors = some_of(&names, "connectors");
                 let message = format!("no connector of group `{name}` is online ({connectors}); it serves {served}");
                 let since_ms = members.iter().map(|one| one.since_ms).collect::<Option<Vec<_>>>();
-                let finding = Finding::new("connector_group_down", name, message, START_CONNECTOR);
+                let next = start_or_revoke("connector", if members.len() == 1 { &members[0].row.name } else { "NAME" });
+                let finding = Finding::new("connector_group_down", name, message, next);
                 findings.push(finding.since(since_ms.and_then(|since_ms| since_ms.into_iter().max())));
             } else {
                 findings.extend(members.iter().filter_map(|one| one.offline()));
@@ -383,7 +384,12 @@ impl<'a> Fleet<'a> {
     }
 }
 
-const START_CONNECTOR: &str = "start it and check its log; if it was decommissioned, run `selvedge revoke connector`";
+/// Machines choose their own names, so only one that is safe to paste into a shell is part of the command.
+fn start_or_revoke(kind: &str, name: &str) -> String {
+    let is_plain = !name.starts_with('-') && name.chars().all(|c| c.is_ascii_alphanumeric() || "-_.".contains(c));
+    let name = if is_plain { name } else { "NAME" };
+    format!("start it and check its log; if it was decommissioned, run `selvedge revoke {kind} {name}`")
+}
 
 impl Member {
     fn offline(&self) -> Option<Finding> {
@@ -394,7 +400,10 @@ impl Member {
         let message = format!("connector `{name}` is offline");
         // Names need not be unique.
         let subject = format!("{name} ({})", self.row.id());
-        Some(Finding::new("connector_offline", subject, message, START_CONNECTOR).since(self.since_ms))
+        Some(
+            Finding::new("connector_offline", subject, message, start_or_revoke("connector", name))
+                .since(self.since_ms),
+        )
     }
 }
 

@@ -12,6 +12,7 @@ mod builds;
 mod certificate;
 mod channels;
 mod config;
+mod delegation_health;
 mod deleting;
 mod directories;
 mod disabling;

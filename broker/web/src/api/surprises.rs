@@ -48,6 +48,7 @@ pub(super) fn surprises(
     let futile = applied.iter().filter_map(|object| wrong_action(after, object));
     selvedge_domain::end_date::warnings(before, after)
         .into_iter()
+        .chain(super::lifecycle::warnings(before, after, applied))
         .chain(gaps(before, indexes, after, applied))
         .chain(taken)
         .chain(super::software::surprises(before, after, applied))

@@ -7,6 +7,7 @@ use selvedge_domain::name::is_invisible;
 use selvedge_domain::words::some_of;
 use selvedge_proto::text_file::with_unix_lines;
 
+use super::status;
 use crate::spelling::composed;
 
 /// Lines that are searched for the header row: a title may precede it.
@@ -49,6 +50,9 @@ pub(super) enum Error {
     TooLong,
     #[error("`{0}` must not contain the character {1:?}")]
     Character(String, char),
+    /// The row is skipped, and the others are imported.
+    #[error("`{user}` is not invited, because `{column}` is `{value}`: empty that cell to invite them")]
+    Inactive { user: String, column: String, value: String },
     #[error("a quotation mark is not closed")]
     Quote,
     #[error("more cells than the header row has: put quotation marks around a cell that contains `{0}`")]
@@ -57,6 +61,8 @@ pub(super) enum Error {
     Csv(#[from] csv::Error),
     #[error(transparent)]
     EndDate(#[from] end_date::Invalid),
+    #[error("`{0}` could have the day or the month first: format the column as YYYY-MM-DD")]
+    AmbiguousDate(String),
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -65,6 +71,8 @@ enum Column {
     UserName,
     Name,
     FirstName,
+    Status,
+    Disabled,
     LastName,
     EndDate,
     Groups,
@@ -108,6 +116,9 @@ impl Column {
             "name" | "fullname" | "displayname" => Self::Name,
             "firstname" | "givenname" => Self::FirstName,
             "lastname" | "surname" | "familyname" => Self::LastName,
+            "status" | "accountstatus" | "userstatus" | "employmentstatus" => Self::Status,
+            "active" | "isactive" | "enabled" | "accountenabled" => Self::Status,
+            "disabled" | "inactive" | "suspended" | "blocked" | "blockcredential" | "archived" => Self::Disabled,
             "group" | "groups" => Self::Groups,
             "enddate" | "expires" | "expiry" | "expirydate" | "expirationdate" | "validuntil" => Self::EndDate,
             _ => return None,
@@ -124,7 +135,7 @@ impl Header {
         let mut taken = if key == Column::Email { vec![Column::UserName] } else { Vec::new() };
         let first_of_its_kind = |column: Option<Column>| {
             let column = column.filter(|column| !taken.contains(column))?;
-            taken.extend((column != Column::Groups).then_some(column));
+            taken.extend((!matches!(column, Column::Groups | Column::Status | Column::Disabled)).then_some(column));
             Some(column)
         };
         let columns = found.into_iter().map(first_of_its_kind).collect();
@@ -165,6 +176,17 @@ impl Header {
             let cells = record.iter().zip(&self.columns).filter(|(_, column)| **column == Some(wanted));
             cells.map(|(cell, _)| unquoted(cell)).collect::<Vec<_>>().join(",")
         };
+        for ((value, title), column) in record.iter().map(unquoted).zip(&self.titles).zip(&self.columns) {
+            let is_active = match column {
+                Some(Column::Status) => status::is_active(value),
+                Some(Column::Disabled) => status::is_no(value),
+                _ => true,
+            };
+            if !is_active {
+                let user = clipped(&[cell(Column::Email), cell(Column::UserName)].concat());
+                return Err(Error::Inactive { user, column: clipped(title), value: clipped(value) });
+            }
+        }
         let mut name = cell(Column::Name);
         if name.is_empty() {
             name = format!("{} {}", cell(Column::FirstName), cell(Column::LastName));
@@ -172,7 +194,7 @@ impl Header {
         let groups = add_groups(common.to_vec(), &cell(Column::Groups))?;
         let expires_ms = match cell(Column::EndDate).as_str() {
             "" | selvedge_api::end_dates::NEVER => 0,
-            date => end_date::parse(date)?,
+            date => super::date::parse(date)?,
         };
         let named = match cell(Column::Email) {
             email if email.is_empty() => person(&cell(Column::UserName), &name, groups),

@@ -3,9 +3,11 @@
 //! **Invariant:** a request is one log command, so it is never half applied.
 //! **Invariant:** each link is either queued for mail or returned.
 
+mod date;
 mod list;
 pub(super) mod mail;
 mod plan;
+mod status;
 #[cfg(test)]
 mod tests;
 

@@ -46,6 +46,10 @@ impl Planner {
         for (line, person) in self.progress.count("checking rows", list.rows) {
             let person = match person {
                 Ok(person) => person,
+                Err(inactive @ list::Error::Inactive { .. }) => {
+                    plan.answer.skipped.push(format!("line {line}: {inactive}"));
+                    continue;
+                }
                 Err(error) => {
                     plan.answer.problems.push(format!("line {line}: {error}"));
                     continue;
@@ -76,7 +80,7 @@ impl Planner {
                 continue;
             }
             let user = User { user_name: user_name.clone(), display_name: display_name.clone(), ..User::default() };
-            let invitee = self.invitee(user, own.clone(), request.no_mail);
+            let invitee = self.invitee(User { expires_ms, ..user }, own.clone(), request.no_mail);
             invite.by_mail = invitee.mail_to.is_some();
             let add = AddUser { user_name, display_name, expires_ms, groups: Vec::new(), invite };
             if plan.secrets.is_empty() {
@@ -162,6 +166,14 @@ impl Planner {
 
     fn invitee(&self, user: User, groups: Vec<String>, no_mail: bool) -> Invitee {
         let mail_to = mail::recipient(&self.state, &user, &groups).filter(|_| !no_mail);
-        Invitee { user_name: user.user_name, display_name: user.display_name, groups, mail_to, invitation: None }
+        let end_date = (user.expires_ms != 0).then(|| selvedge_domain::end_date::text(user.expires_ms));
+        Invitee {
+            user_name: user.user_name,
+            end_date,
+            display_name: user.display_name,
+            groups,
+            mail_to,
+            invitation: None,
+        }
     }
 }

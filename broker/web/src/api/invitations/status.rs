@@ -4,7 +4,8 @@
 /// Returns true if a column such as `Status` or `Enabled` permits an invitation.
 pub(super) fn is_active(value: &str) -> bool {
     let value = value.to_lowercase();
-    let is_waiting = value.starts_with("invitation ") || ["invited", "pending", "provisioned"].contains(&value.as_str());
+    let is_waiting =
+        value.starts_with("invitation ") || ["invited", "pending", "provisioned"].contains(&value.as_str());
     is_waiting || ["", "active", "enabled", "true", "yes", "y", "1"].contains(&value.as_str())
 }
 

@@ -114,6 +114,15 @@ async fn a_renamed_user_gets_mail_at_the_new_address_and_a_directorys_user_is_no
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn rows_that_are_not_active_are_skipped() {
+    let server = Server::new().await;
+    let list = "Email,Status,accountEnabled,Suspended\na@x.test,Active,TRUE,no\nb@x.test,invitation expired\n\
+        c@x.test,disabled by an administrator\nd@x.test,gesperrt\ne@x.test,,False\nf@x.test,,,yes";
+    let done = post(&server, OWNER, "import", json!({ "list": list }), 200).await;
+    assert_eq!(["users", "skipped"].map(|key| done[key].as_array().unwrap().len()), [2, 4], "{done}");
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn an_unsent_invitation_is_listed_reported_and_resent_alone() {
     let server = server_with_mail().await;
     post(&server, OWNER, "add", json!({ "user_name": "a@x.test" }), 201).await;

@@ -42,6 +42,9 @@ impl CallerSteps<'_> {
                 vec![self.sign_in("at the portal", is_there), self.portal(&published)]
             }
             (Principal::User(_), _) => match self.circumstances.device.and_then(|id| self.state.by_id::<Device>(id)) {
+                Some(device) if device.revoked => {
+                    vec![AccessStep::failed(StepKind::SignIn, format!("not signed in on `{}`", device.name))]
+                }
                 Some(device) => vec![
                     self.sign_in(&format!("on `{}`", device.name), |login| login.device == device.id),
                     self.client("client", device.id()),

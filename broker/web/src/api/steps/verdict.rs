@@ -29,7 +29,7 @@ pub fn of_verdict(why: &Explanation) -> Vec<AccessStep> {
     let policy = if why.allowed {
         AccessStep::ok(StepKind::Policy, &why.message)
     } else if identity.has_failed() {
-        AccessStep::unknown(StepKind::Policy, "not evaluated")
+        AccessStep::unknown(StepKind::Policy, "policies count only once the identity is valid")
     } else {
         AccessStep::failed(StepKind::Policy, &why.message)
     };
