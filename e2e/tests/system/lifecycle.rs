@@ -26,7 +26,7 @@ fn commands_rename_disable_roll_back_and_delete() {
     run("app disable handbook");
     assert!(run("get app handbook -o yaml").contains("disabled: true"));
     // Released programs refuse unknown fields in objects.
-    let listed = deployment.get("/api/v1/objects");
+    let listed = deployment.get("objects");
     assert!(!listed["objects"].to_string().contains("disabled") && listed["disabled"][0]["name"] == "handbook");
 
     let rolled_back = run(&format!("revision rollback {}", before["revision"]));
