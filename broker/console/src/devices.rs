@@ -42,13 +42,13 @@ pub(super) async fn page(visitor: Visitor, Query(search): Query<Search>) -> Resu
         columns: &[
             "Device",
             "User",
-            "Status",
             "System",
             "Client",
             "Serial number",
             "Last seen",
             "Posture passed",
             "Posture failed",
+            "Status",
         ],
         rows,
         ..Table::default()
@@ -149,10 +149,11 @@ async fn row(ask: &Ask, device: DeviceView) -> Result<Row, Refused> {
         true => "Within the last hour".to_owned(),
         false => format!("{} ago", span(now_ms.saturating_sub(at_ms))),
     });
-    let status = status(&device).to_owned();
-    let mut cells = vec![device.name, device.user, status];
+    // Phones show only the name and this.
+    let status = format!("{}{}", status(&device), if lacking.is_empty() { "" } else { ", fails a posture check" });
+    let mut cells = vec![device.name, device.user];
     cells.extend([device.system, device.client_version, device.serial, last_seen].map(Option::unwrap_or_default));
-    cells.extend([satisfied, some_of(&lacking)]);
+    cells.extend([satisfied, some_of(&lacking), status]);
     Ok(Row { link: Some(link(DEVICE_PATH, &[("id", &device.id)])), cells, ..Row::default() })
 }
 
