@@ -120,13 +120,18 @@ impl Query {
         denial::parse_short(self.id.as_ref()?)
     }
 
-    fn matches(&self, record: &Record) -> bool {
+    fn matches(&self, record: &Record, users: &[String]) -> bool {
         if record.time_ms < self.since_ms || record.time_ms > self.until_ms {
             return false;
         }
         let body = String::from_utf8_lossy(record.body());
         // Much cheaper than parsing, and kinds need no escapes.
         if self.kind.as_ref().is_some_and(|kind| !kind.split('*').all(|part| body.contains(part))) {
+            return false;
+        }
+        // Nor do IDs. An import names so many users that the index rules out fewer of its blocks.
+        let is_absent = |user: &String| id_suffix(user).is_some_and(|id| !body.contains(&format!("/{id}\"")));
+        if self.user.is_some() && users.iter().all(is_absent) {
             return false;
         }
         let Ok(body) = serde_json::from_str::<Value>(&body) else { return false };
@@ -150,7 +155,7 @@ impl Query {
                 FAILED => has_failed(&body),
                 verdict => is_verdict(verdict, kind),
             })
-            && (self.user.is_none() || users_in(&body).any(|text| self.user_words().contains(&text.to_lowercase())))
+            && (self.user.is_none() || users_in(&body).any(|text| users.contains(&text.to_lowercase())))
             && (is(&self.application, &APPLICATION)
                 || self.former_names.iter().any(|name| is(&Some(name.clone()), &["/segment_name"])))
             && self.short_id().map_or_else(|| is(&self.id, &ID), |short| short_id_in(&body) == Some(short))
@@ -164,11 +169,7 @@ impl Query {
         const CHANGES_MAX: usize = 1000;
         let Some(name) = self.user.as_deref().map(str::to_lowercase) else { return Ok(self) };
         // Team leads may not read changes to users.
-        if !self.user_ids.is_empty()
-            || self.filter.is_some()
-            || name.starts_with("user/")
-            || name.starts_with("workload/")
-        {
+        if !self.user_ids.is_empty() || self.filter.is_some() || id_suffix(&name).is_some() {
             return Ok(self);
         }
         let changes = Self {
@@ -213,7 +214,7 @@ impl Query {
         let damage = each_block_before(journal, self.before, may_match, |records| {
             covered = records.first().map(place).or(covered);
             let room = (self.limit - found.records.len()).saturating_add(1);
-            found.records.extend(records.into_iter().rev().filter(|record| self.matches(record)).take(room));
+            found.records.extend(records.into_iter().rev().filter(|record| self.matches(record, &users)).take(room));
             found.more = found.records.len() > self.limit || begun.elapsed() > TIME_MAX || self.cancel.is_cancelled();
             if found.more { ControlFlow::Break(()) } else { ControlFlow::Continue(()) }
         })?;
@@ -332,12 +333,19 @@ fn words(record: &Record) -> Vec<String> {
     let Ok(body) = serde_json::from_slice::<Value>(record.body()) else { return Vec::new() };
     let all = [&APPLICATION[..], &ID].concat();
     let kinds = body["kind"].as_str().into_iter().chain(has_failed(&body).then_some(FAILED));
-    texts(&body, &all)
+    // Indexing hashes each word, and a change names its user several times.
+    let distinct: std::collections::BTreeSet<String> = texts(&body, &all)
         .chain(users_in(&body))
         .map(str::to_lowercase)
         .chain(kinds.map(kind_word))
         .chain(short_id_in(&body))
-        .collect()
+        .collect();
+    Vec::from_iter(distinct)
+}
+
+/// The `1-42` of `user/1-42` or `directory/1-42`.
+fn id_suffix(word: &str) -> Option<&str> {
+    word.rsplit_once('/').map(|(_, id)| id).filter(|id| id.parse::<selvedge_domain::Id>().is_ok())
 }
 
 /// Who acted, and the users whom a change was made to.
@@ -395,6 +403,10 @@ mod tests {
         let query = Query { user: Some("lee".to_owned()), until_ms: 25, limit: 10, ..Query::default() };
         let found = query.with_former_users(&journal).unwrap().run(&journal).unwrap();
         assert_eq!(Vec::from_iter(found.records.iter().map(|record| record.time_ms)), [10]);
+        for (id, count) in [("User/1-2", 2), ("user/1-22", 0)] {
+            let query = Query { user: Some(id.to_owned()), until_ms: 99, limit: 10, ..Query::default() };
+            assert_eq!(query.run(&journal).unwrap().records.len(), count, "{id}");
+        }
     }
 
     #[test]
