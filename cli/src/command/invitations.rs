@@ -1,6 +1,6 @@
 //! `selvedge user import` and `resend`: many invitations at once.
 
-use std::io::{Read as _, Write as _};
+use std::io::{IsTerminal as _, Read as _, Write as _};
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 use std::time::{Duration, Instant};
@@ -18,6 +18,8 @@ use crate::args::Global;
 use crate::{NO, duration, output};
 
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(1);
+/// If standard error is not a terminal.
+const LOGGED_PROGRESS_INTERVAL: Duration = Duration::from_secs(10);
 /// Bad or skipped rows that are printed.
 const SHOWN_MAX: usize = 50;
 
@@ -163,7 +165,8 @@ async fn with_progress<T>(client: &Client, title: &str, work: impl Future<Output
 }
 
 async fn next_progress(client: &Client) -> String {
-    tokio::time::sleep(PROGRESS_INTERVAL).await;
+    let interval = if std::io::stderr().is_terminal() { PROGRESS_INTERVAL } else { LOGGED_PROGRESS_INTERVAL };
+    tokio::time::sleep(interval).await;
     match tokio::time::timeout(PROGRESS_INTERVAL, client.read::<ImportProgress>("/api/v1/users/import/progress", &[]))
         .await
     {

@@ -58,7 +58,7 @@ pub(super) fn check_imported(state: &State, name: &str, finds_typos: bool) -> Re
     }
     check_new(name)?;
     let known = if finds_typos { unresolved::names(state, "Group") } else { Vec::new() };
-    Ok(Some(match unresolved::similar(name, &known) {
+    Ok(Some(match probably_meant(name, &known) {
         Some(other) => format!("new group: `{name}`, although `{other}` exists"),
         None => format!("new group: `{name}`"),
     }))
@@ -80,12 +80,21 @@ fn check_new(name: &str) -> Result<(), Problem> {
 fn created(state: &State, name: &str) -> Result<String, Problem> {
     let name = clipped(name);
     check_new(&name)?;
-    let similar = unresolved::similar(&name, &unresolved::names(state, "Group"));
+    let similar = probably_meant(&name, &unresolved::names(state, "Group"));
     Ok(match similar {
         Some(other) => format!(
             "created the group `{name}`, although `{other}` exists; if that was a typo, run `selvedge group delete NAME`"
         ),
         None => format!("created the group `{name}`"),
+    })
+}
+
+/// Names that differ only in their numbers are a series, not a typo.
+fn probably_meant(name: &str, known: &[String]) -> Option<String> {
+    let stem = |name: &str| name.to_lowercase().replace(|c: char| c.is_ascii_digit(), "");
+    let is_numbered = |name: &str| name.contains(|c: char| c.is_ascii_digit());
+    unresolved::similar(name, known).filter(|other| {
+        other.eq_ignore_ascii_case(name) || !is_numbered(name) || !is_numbered(other) || stem(other) != stem(name)
     })
 }
 
@@ -97,4 +106,16 @@ fn overwritten(state: &State, group: &Group) -> Option<String> {
 
 fn is_invisible(c: char) -> bool {
     selvedge_domain::name::is_invisible(c) || (c.is_whitespace() && c != ' ') || matches!(c, '\u{200c}' | '\u{200d}')
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_numbered_series_is_not_a_typo() {
+        let known = ["team1".to_owned()];
+        let is_typo = |name| probably_meant(name, &known).is_some();
+        assert_eq!(["team2", "Team10", "taem1", "team"].map(is_typo), [false, false, true, true]);
+    }
 }
