@@ -203,6 +203,7 @@ async fn the_membership_changes_while_leaders_die_and_are_cut_off_and_nothing_ac
     let dead = hosts.pop().expect("four are left");
     writer.remove(dead.broker.node);
     dead.broker.cluster.stop().await;
+    crash::leader_of(&hosts).await;
     let new = Host::new(&setup, &links, &hosts).await;
     crash::join(&hosts[0].broker, &new.broker).await;
     hosts[0].broker.cluster.promote(&hosts[0].broker.owner(), new.broker.node).await.unwrap();
