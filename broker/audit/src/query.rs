@@ -19,6 +19,9 @@ const DIR: &str = "audit-index";
 /// Longest time to search.
 const TIME_MAX: Duration = Duration::from_secs(20);
 
+/// Locks by segment. One page starts several searches, which would each build a missing index.
+static INDEXING: [parking_lot::Mutex<()>; 61] = [const { parking_lot::Mutex::new(()) }; 61];
+
 /// What to look for; everything given must match.
 #[derive(Clone, Debug, Default)]
 pub struct Query {
@@ -44,6 +47,8 @@ pub struct Query {
     pub before: Option<(StreamId, u64)>,
     /// Searches only what a team lead may read. Records are returned whole: apply the filter to them before showing them.
     pub filter: Option<crate::RecordFilter>,
+    /// Returns only the first record of a change that has several.
+    pub first_parts: bool,
     /// Most records to return.
     pub limit: usize,
     /// Ends the search early, as if its time were up.
@@ -125,6 +130,9 @@ impl Query {
             return false;
         }
         let body = String::from_utf8_lossy(record.body());
+        if self.first_parts && part_of(&body).is_some_and(|part| part > 1) {
+            return false;
+        }
         // Much cheaper than parsing, and kinds need no escapes.
         if self.kind.as_ref().is_some_and(|kind| !kind.split('*').all(|part| body.contains(part))) {
             return false;
@@ -308,7 +316,11 @@ pub fn index_all(journal: &Journal) -> Result<(), selvedge_storage::Error> {
 fn index(journal: &Journal, stream: StreamId, segment: u64) -> Result<Index, selvedge_storage::Error> {
     let root = journal.root();
     let is_written = stream == journal.stream() && journal.segment_behind(stream, segment)?.is_none();
-    if is_written { journal.open_index(segment, words) } else { Index::of(&dir(root), root, stream, segment, words) }
+    if is_written {
+        return journal.open_index(segment, words);
+    }
+    let _turn = INDEXING[(segment % INDEXING.len() as u64) as usize].lock();
+    Index::of(&dir(root), root, stream, segment, words)
 }
 
 fn dir(root: &Path) -> PathBuf {
@@ -341,6 +353,12 @@ fn words(record: &Record) -> Vec<String> {
         .chain(short_id_in(&body))
         .collect();
     Vec::from_iter(distinct)
+}
+
+/// The `part` of a change, without parsing: an import has over a thousand. Texts cannot match, as their quotes are escaped.
+fn part_of(body: &str) -> Option<u32> {
+    let rest = body.strip_suffix('}')?.trim_end_matches(|c: char| c.is_ascii_digit()).strip_suffix(",\"parts\":")?;
+    rest.rsplit_once(",\"part\":")?.1.parse().ok()
 }
 
 /// The `1-42` of `user/1-42` or `directory/1-42`.
@@ -440,5 +458,16 @@ mod tests {
             assert_eq!((found.records.len(), found.damaged), (1, vec![format!("{stream}/2")]));
             assert!(query(5).run(&journal).unwrap().damaged.is_empty());
         }
+    }
+
+    #[test]
+    fn later_parts_of_a_change_can_be_left_out() {
+        let dir = tempfile::tempdir().unwrap();
+        let journal = Journal::open(dir.path(), StreamId { broker: 1, boot: 1 }, Default::default()).unwrap();
+        for end in [r#""reason":",\"part\":2,\"parts\":2""#, r#""part":1,"parts":12"#, r#""part":12,"parts":12"#] {
+            journal.append(1, format!(r#"{{"kind":"admin.change",{end}}}"#).as_bytes()).unwrap().wait().unwrap();
+        }
+        let found = Query { first_parts: true, until_ms: 9, limit: 9, ..Query::default() }.run(&journal).unwrap();
+        assert_eq!(Vec::from_iter(found.records.iter().map(|record| record.seq)), [2, 1]);
     }
 }

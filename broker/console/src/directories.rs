@@ -38,6 +38,7 @@ struct Directory {
     /// How its users sign in.
     signs_in: String,
     is_local: bool,
+    is_searched: bool,
     last: Option<When>,
     rejected: Vec<Rejected>,
     leavers: Vec<Leaver>,
@@ -84,6 +85,7 @@ pub(super) async fn page(State(context): State<Arc<Context>>, visitor: Visitor) 
     let rejected: usize = directories.iter().map(|directory| directory.rejected.len()).sum();
     let title = match (&directories[..], rejected) {
         ([], _) => "No directories connected".to_owned(),
+        (all, 0) if all.iter().any(|it| !it.is_searched) => "Recent SCIM updates could not be checked".to_owned(),
         (_, 0) => "Directories are up to date".to_owned(),
         _ => "Some SCIM updates were rejected".to_owned(),
     };
@@ -100,7 +102,10 @@ async fn directory(visitor: &Visitor, row: &DirectoryView, now_ms: u64) -> Resul
     let since = now_ms.saturating_sub(DAYS * DAY_MS).to_string();
     let actor = format!("directory/{}", row.id);
     let query = [("user", actor.as_str()), ("kind", "admin.change"), ("since_ms", &since), ("limit", "1000")];
-    let done = visitor.ask.all::<FoundList>(&link("/api/v1/audit/search", &query)).await?;
+    let path = link("/api/v1/audit/search", &query);
+    let found = tokio::time::timeout(crate::overview::SEARCH_WAIT, visitor.ask.all::<FoundList>(&path)).await;
+    let is_searched = found.is_ok();
+    let done = found.ok().transpose()?.unwrap_or_default();
     let mut own = admin_changes(&done);
     own.retain(|(_, record)| record.actor == actor);
     own.sort_by_key(|(line, _)| std::cmp::Reverse(line.time_ms));
@@ -120,6 +125,7 @@ async fn directory(visitor: &Visitor, row: &DirectoryView, now_ms: u64) -> Resul
         holds: holds.map(|(number, what)| count(number, what)).join(", "),
         signs_in: row.issuer.clone().unwrap_or_default(),
         is_local: row.local,
+        is_searched,
         last: own.first().map(|(line, _)| when(line)),
         rejected: rejected.collect(),
         leavers: join_all(leavers).await,

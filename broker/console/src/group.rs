@@ -19,6 +19,8 @@ use crate::visitor::{RefusalPage as _, Visitor};
 
 pub(super) const PATH: &str = "/console/groups/group";
 const MEMBERS_SHOWN: &str = "50";
+/// The form for all members has a box for each.
+const MEMBERS_EDITED_MAX: usize = 1_000;
 
 #[derive(Deserialize)]
 pub(super) struct Request {

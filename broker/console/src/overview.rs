@@ -21,7 +21,7 @@ use selvedge_api::requests::{RequestList, RequestView};
 use selvedge_api::sessions::SessionList;
 use selvedge_broker_core::background;
 use selvedge_broker_web::Context;
-use selvedge_broker_web::ask::{Answers, Refused};
+use selvedge_broker_web::ask::{ANSWER_TIMEOUT, Answers, Refused};
 use selvedge_domain::Permission;
 use selvedge_domain::rows::Segment;
 use tokio::sync::{Mutex, OnceCell};
@@ -39,6 +39,8 @@ use super::visitor::{RefusalPage as _, Visitor};
 /// Secrets and tokens that expire earlier than this are shown.
 const EXPIRES_MS: u64 = 30 * DAY_MS;
 const END_DATES_SHOWN: usize = 20;
+/// How long a page waits for the audit log: just long enough to name a broker that does not answer.
+pub(super) const SEARCH_WAIT: Duration = ANSWER_TIMEOUT.saturating_add(Duration::from_secs(2));
 /// After this long, searches start over: names change, and nobody may be watching any more.
 const SEARCHES_LIFE: Duration = Duration::from_secs(300);
 
@@ -162,11 +164,14 @@ async fn common(visitor: &Visitor, [denied, failed, done]: &mut Searches) -> Res
     let end_dates: EndDateList = ask.own(&soon).await?;
     let revisions = format!("/api/v1/revisions?limit={CHANGES_SHOWN}");
     let searches = async {
-        let searched = tokio::try_join!(
+        let all = futures::future::try_join3(
             denied.update(ask, ("kind", "session.denied"), DAY_MS),
             failed.update(ask, ("verdict", "failed"), attention::HOUR_MS),
             done.update(ask, ("kind", "admin.change"), DAY_MS),
         );
+        let searched = tokio::time::timeout(SEARCH_WAIT, all).await.unwrap_or_else(|_| {
+            Err(Refused { status: StatusCode::GATEWAY_TIMEOUT, why: "the search timed out".to_owned() })
+        });
         // The findings matter most when the audit log cannot be searched.
         Ok::<_, Refused>(searched.err())
     };
@@ -184,6 +189,7 @@ async fn common(visitor: &Visitor, [denied, failed, done]: &mut Searches) -> Res
     let askers = if background::is_crowded() { health.given.len() as u32 } else { 1 };
     let mut troubles = attention::unreachable(visitor, failed, now_ms).await;
     troubles.extend(findings(&health));
+    let may_search = unsearched.is_none();
     troubles.extend(unsearched.map(|refused| Need {
         title: "Recent denials, failures and changes may be missing".to_owned(),
         detail: format!("The audit log was not searched: {}.", refused.why),
@@ -199,7 +205,7 @@ async fn common(visitor: &Visitor, [denied, failed, done]: &mut Searches) -> Res
         changes: recent_changes::list(&revisions, done, now_ms),
         sessions: count(sessions.rows().count(), "session"),
         people: count(people.len(), "user"),
-        directories: pushing(visitor, &directories, done, now_ms).await,
+        directories: pushing(visitor, &directories, done, may_search, now_ms).await,
         receivers: delivery(&receivers),
         map: Map::new(visitor, &sessions).await,
         missing: [
@@ -291,6 +297,7 @@ async fn pushing(
     visitor: &Visitor,
     directories: &DirectoryList,
     done: &Answers<FoundList>,
+    may_search: bool,
     now_ms: u64,
 ) -> Vec<Pushing> {
     let since = now_ms.saturating_sub(DAY_MS).to_string();
@@ -303,16 +310,16 @@ async fn pushing(
         let known = own.map(|(line, _)| line.time_ms).max();
         async move {
             let last = match known {
-                None => {
-                    let found = visitor.ask.search(&|_| path.clone()).await;
-                    found.map(|found| found.rows().map(|(_, line)| line.time_ms).max())
+                None if may_search => {
+                    let found = tokio::time::timeout(SEARCH_WAIT, visitor.ask.search(&|_| path.clone())).await;
+                    found.ok().and_then(Result::ok).map(|found| found.rows().map(|(_, line)| line.time_ms).max())
                 }
-                known => Ok(known),
+                known => known.map(Some),
             };
             Pushing {
                 name: directory.name.clone(),
-                is_searched: last.is_ok(),
-                last: last.ok().flatten().map(|at_ms| When::new(at_ms, now_ms)),
+                is_searched: last.is_some(),
+                last: last.flatten().map(|at_ms| When::new(at_ms, now_ms)),
             }
         }
     });

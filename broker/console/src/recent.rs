@@ -24,7 +24,10 @@ impl Recent {
         let oldest_ms = ask.context.cluster.now_ms().saturating_sub(span_ms);
         let path = |broker: &str| {
             let (since, limit) = (self.since_ms(broker, oldest_ms).to_string(), RECORDS_MAX.to_string());
-            link("/api/v1/audit/search", &[filter, ("since_ms", &since), ("limit", &limit)])
+            let mut query = vec![filter, ("since_ms", since.as_str()), ("limit", limit.as_str())];
+            // One import would displace every other change. Earlier builds refuse the parameter.
+            query.extend(ask.context.cluster.state().has_version_4().then_some(("first_parts", "true")));
+            link("/api/v1/audit/search", &query)
         };
         let new = ask.search(&path).await?;
         self.add(new, oldest_ms);

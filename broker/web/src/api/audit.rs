@@ -186,6 +186,9 @@ pub(super) struct SearchParams {
     since_ms: Option<u64>,
     /// Latest time: cluster time in milliseconds.
     until_ms: Option<u64>,
+    /// Return only the first record of a change that has several, such as an import.
+    #[serde(default)]
+    first_parts: bool,
     /// Continues a search: the `next` of this broker's previous response.
     before: Option<String>,
     /// Maximum number of records; 100 by default, at most 1,000.
@@ -234,6 +237,7 @@ pub(super) async fn search(
         application: search.application,
         id: search.id,
         kind: search.kind,
+        first_parts: search.first_parts,
         verdict,
         since_ms: search.since_ms.unwrap_or_default(),
         until_ms: search.until_ms.unwrap_or(u64::MAX),

@@ -11,7 +11,7 @@ use selvedge_domain::limits::CURSORS_MAX;
 use selvedge_domain::rows::Cursor;
 use selvedge_domain::{Asker, Body, State};
 use selvedge_storage::Error;
-use selvedge_storage::audit::{Journal, QUOTA_BYTES, Stored, StreamId, streams};
+use selvedge_storage::audit::{Journal, QUOTA_BYTES, Stored, StreamId, segment_starts, streams};
 use selvedge_storage::room::Usage;
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
@@ -31,6 +31,8 @@ const LOOK_INTERVAL: Duration = Duration::from_millis(250);
 const STUCK_INTERVAL: Duration = Duration::from_secs(2);
 /// How often old segments are deleted, and new ones indexed.
 const TIDY_INTERVAL: Duration = Duration::from_secs(600);
+/// How soon a full segment is indexed. Until then, a search has to do that itself.
+const SEALED_INTERVAL: Duration = Duration::from_secs(5);
 
 /// How much a broker keeps.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -120,6 +122,7 @@ async fn keep_room(log: &Log, cluster: &Cluster) {
 
 async fn keep_tidy(log: &Log, cluster: &Cluster) {
     loop {
+        let segment = open_segment(log).await;
         let (state, journal) = (cluster.state(), log.journal().clone());
         match tokio::task::spawn_blocking(move || (gone(&state, &journal), index_all(&journal))).await {
             Ok((gone, indexed)) => {
@@ -135,8 +138,20 @@ async fn keep_tidy(log: &Log, cluster: &Cluster) {
             }
             Err(error) => tracing::error!(%error, "the task that indexes audit segments panicked"),
         }
-        tokio::time::sleep(TIDY_INTERVAL).await;
+        let due = Instant::now() + TIDY_INTERVAL;
+        loop {
+            tokio::time::sleep(SEALED_INTERVAL).await;
+            if Instant::now() >= due || open_segment(log).await != segment {
+                break;
+            }
+        }
     }
+}
+
+/// The segment that is being written. Indexing reports a journal that cannot be listed.
+async fn open_segment(log: &Log) -> Option<u64> {
+    let journal = log.journal().clone();
+    tokio::task::spawn_blocking(move || segment_starts(journal.root(), journal.stream())).await.ok()?.ok()?.pop()
 }
 
 /// Deletes the segments that are too old; returns the number of bytes freed.
