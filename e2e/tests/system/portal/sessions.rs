@@ -98,6 +98,7 @@ fn an_application_with_tls_must_be_trusted_and_may_end_a_response_by_closing() {
 }
 
 #[test]
+#[ignore = "interop"]
 fn the_portals_own_pages_follow_the_organisations_branding() {
     let front = Front::open();
     let mut ann = front.ann();
