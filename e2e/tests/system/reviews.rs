@@ -21,10 +21,15 @@ fn sessions_are_counted_once_and_a_deleted_leaver_is_reviewed() {
     assert_eq!(shop.nc(&state, "none.internal", 1).2, Some(1));
     let opened = shop.deployment.ok(&["audit", "query", "--kind", "session.open", "--json"]).lines().count();
     let check_totals = |shop: &Shop| {
+        // A client may see its hop close before it hears why. It then tries to resume, which is denied too.
+        let query = || shop.deployment.run(&["audit", "query", "--kind", "session.denied", "--json"]);
+        let denied = wait_for("all brokers' records", || Some(query()).filter(|ran| ran.status.success()));
+        let denied = String::from_utf8_lossy(&denied.stdout);
+        assert_eq!(denied.matches("none.internal").count(), 1, "{denied}");
         for (args, denials) in [
-            (["--period", "month"], 1),
-            (["--user", ANN], 1),
-            (["--app", "SHOP"], 0),
+            (["--period", "month"], denied.lines().count()),
+            (["--user", ANN], denied.lines().count()),
+            (["--app", "SHOP"], denied.matches(r#""segment_name":"shop""#).count()),
             (["--connector", "connector"], 0),
         ] {
             let total = &audit(shop, &[&["activity"], &args[..]].concat())["total"];
