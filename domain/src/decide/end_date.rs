@@ -110,10 +110,9 @@ pub(super) fn forget_members(draft: &mut Draft, group: &Group, users: &[Id]) {
     }
 }
 
-/// After restoring a state that cannot store end dates: disables the users whose date has passed.
-pub(super) fn disable_expired(draft: &mut Draft, dates: &[Saved]) {
-    let now_ms = draft.now_ms();
-    for saved in dates.iter().filter(|it| it.group.is_none() && has_passed(it.expires_ms, now_ms)) {
+/// After restoring a state that cannot store end dates: disables the users who have one, since nothing would end their access.
+pub(super) fn disable_dated(draft: &mut Draft, dates: &[Saved]) {
+    for saved in dates.iter().filter(|it| it.group.is_none() && it.expires_ms != 0) {
         bar::set(draft, crate::command::Disabled::User(saved.id), true);
     }
 }

@@ -217,7 +217,7 @@ fn apply_beyond(draft: &mut Draft, beyond: &Beyond) {
     if draft.state.has_version_4() {
         super::end_date::restore(draft, &beyond.end_dates);
     } else {
-        super::end_date::disable_expired(draft, &beyond.end_dates);
+        super::end_date::disable_dated(draft, &beyond.end_dates);
     }
     super::disabling::repeat(draft, &beyond.disabled_objects);
     for certificate in &beyond.certificates {

@@ -47,7 +47,9 @@ pub(super) fn record(draft: &mut Draft, RecordMail { sent, undeliverable }: &Rec
 pub(super) fn pin_names(draft: &mut Draft) {
     for account in Vec::from_iter(draft.state.rows::<Account>()) {
         if let Some(user) = draft.state.by_id::<User>(account.id()).filter(is_as_created) {
-            draft.put_quiet(&Account { invited_as: user.user_name, ..account });
+            // A restore under earlier rules removed roles without a trace.
+            let had_role = user.id().epoch < draft.state.position().epoch;
+            draft.put_quiet(&Account { invited_as: user.user_name, had_role, ..account });
         }
     }
 }
@@ -129,8 +131,10 @@ mod tests {
 
     #[test]
     fn after_a_restore_no_link_is_mailed_to_a_former_administrator_or_a_quarantined_user() {
-        for holds in [false, true] {
-            let mut replica = Replica::new();
+        for (version, holds) in [(4, false), (4, true), (3, false)] {
+            let mut replica = Replica::of_version(version);
+            let add =
+                |name, secret| AddUser { invite: Invite { by_mail: false, ..invite(secret) }, ..add(name, secret) };
             replica.done(replica.owner(), Body::AddUser(add("ann", 1)));
             replica.done(replica.owner(), Body::AddUser(AddUser { groups: Vec::new(), ..add("bob", 2) }));
             let group = replica.state.group_named("team").unwrap().id();
@@ -145,9 +149,9 @@ mod tests {
                 sealing_key: Vec::new(),
             };
             replica.state.begin_epoch(replica.now_ms, &begin, &mut replica.changes).unwrap();
-            let state = &replica.state;
+            let state = replica.state.under_newest_rules();
             let mailed = ["ann", "bob"].map(|name| state.may_mail_invitation(&state.user_named(name).unwrap()));
-            assert_eq!(mailed, [false, !holds]);
+            assert_eq!(mailed, [false, !holds && version == 4]);
             assert!(state.may_mail_invitation(&User { user_name: "new".to_owned(), ..User::default() }));
         }
     }
