@@ -129,8 +129,12 @@ pub(super) async fn apply(
     caller: Caller,
     wanted: Wanted,
     Params(rollback): Params<Rollback>,
+    headers: axum::http::HeaderMap,
     Input(request): Input<ApplyRequest>,
 ) -> Result<Response, Problem> {
+    if super::released_cli::is_caller(&headers) && caller.scope.is_none() {
+        super::released_cli::check_deletes(&context.cluster.state(), &request.deletes)?;
+    }
     let dry_run = request.dry_run;
     let restores = rollback.restores.filter(|_| context.cluster.state().version() >= policy::CAUTIOUS_SINCE);
     let applied =

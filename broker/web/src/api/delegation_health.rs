@@ -1,11 +1,12 @@
-//! Reports team leads who were deleted, or whose invitation no longer works.
+//! Reports team leads who were deleted or whose invitation no longer works, and denies that a lead may evade.
 
 use selvedge_api::health::Finding;
 use selvedge_domain::State;
 use selvedge_domain::policy::{is_there, name_now};
-use selvedge_domain::rows::{Account, Delegation, Reference, User};
+use selvedge_domain::rows::{Account, Delegation, Policy, Reference, Segment, User};
+use selvedge_domain::scope::Scope;
 use selvedge_domain::spec::Object;
-use selvedge_domain::state::Table;
+use selvedge_domain::state::{IndexKey, Table};
 
 pub(super) fn findings(state: &State) -> Vec<Finding> {
     let finding = |row: Delegation| {
@@ -17,7 +18,7 @@ pub(super) fn findings(state: &State) -> Vec<Finding> {
 
 /// Warnings for a transaction that has written `objects`.
 pub(super) fn warnings(before: &State, after: &State, objects: &[&Object]) -> Vec<String> {
-    let mut warnings = Vec::new();
+    let mut warnings = Vec::from_iter(objects.iter().filter_map(|object| deny_on_delegated(after, object)));
     for row in after.rows::<Delegation>() {
         let is_written = objects.iter().any(|object| matches!(object, Object::Delegation(it) if it.name == row.name));
         let gone = row.leads.iter().filter(|lead| !is_there(after, lead) && (is_written || is_there(before, lead)));
@@ -51,6 +52,20 @@ fn voided_invitation(before: &State, after: &State, account: &Account) -> Option
     })
 }
 
+/// A deny on one delegated application. Only connectors know whether the lead has another name for the same server.
+fn deny_on_delegated(state: &State, object: &Object) -> Option<String> {
+    let Object::Policy(written) = object else { return None };
+    let row = state.find::<Policy>(IndexKey::name(&written.name)).filter(Policy::is_deny)?;
+    let delegated = Scope::all(state);
+    let mut segments = row.references.iter().filter_map(|it| state.by_id::<Segment>(it.id?));
+    let name = segments.find(|segment| !segment.hosts.is_empty() && delegated.has_segment(segment))?.name;
+    Some(format!(
+        "policy `{}` names the delegated application `{name}`, whose lead may have another name for the same server: \
+         to be sure, deny its application group or its address",
+        written.name
+    ))
+}
+
 #[cfg(test)]
 mod tests {
     use selvedge_domain::Body;
@@ -68,6 +83,22 @@ mod tests {
         replica.done(replica.owner(), Body::Apply(change.clone()));
         let written = Vec::from_iter(change.puts.iter().filter_map(|put| put.object.as_ref()));
         warnings(&before, &replica.state, &written).concat()
+    }
+
+    #[test]
+    fn a_deny_on_one_delegated_name_is_reported() {
+        let mut replica = Replica::new();
+        replica.done(replica.owner(), apply(group_objects()));
+        let delegation = DELEGATION.replace("networks", "hosts: [a.pay.test], networks");
+        let yaml = format!(
+            "{{kind: Group, name: leads}}\n---\n{{kind: Zone, name: pay.test}}\n---\n{delegation}\n---\n\
+             {{kind: Segment, name: a, groups: [pay], hosts: [a.pay.test], tcp: [443], connector_groups: [g]}}"
+        );
+        replica.done(replica.owner(), apply(objects(&yaml)));
+        for (target, is_reported) in [("segments: [a]", true), ("segment_groups: [pay]", false)] {
+            let puts = objects(&format!("{{kind: Policy, name: p, deny: {{groups: [leads], {target}}}}}"));
+            assert_eq!(warned(&mut replica, Apply { puts, ..Apply::default() }).contains("another name"), is_reported);
+        }
     }
 
     #[test]

@@ -11,6 +11,7 @@ use selvedge_domain::State;
 use selvedge_domain::spec::{Key, Kind, Object};
 
 use super::objects::of_kind;
+use crate::Problem;
 
 /// Precedes the date in the first line of a policy's Cedar text, and after the name of a member.
 const MARK: &str = "// selvedge-expires: ";
@@ -19,6 +20,18 @@ const MARK: &str = "// selvedge-expires: ";
 pub(super) fn is_caller(headers: &HeaderMap) -> bool {
     let agent = headers.get(header::USER_AGENT).and_then(|value| value.to_str().ok());
     agent.is_some_and(|agent| agent.starts_with("selvedge/") && !agent.contains('('))
+}
+
+/// Those CLIs turn a large `--prune` into explicit deletions, and do not know what is delegated.
+pub(super) fn check_deletes(state: &State, deletes: &[Key]) -> Result<(), Problem> {
+    let allowed = BTreeSet::from_iter(selvedge_domain::prune::for_scope(state, None, deletes.to_vec()));
+    match deletes.iter().find(|key| !allowed.contains(key)) {
+        Some(key) => Err(Problem::conflict(format!(
+            "`{}` is delegated to a team lead: upgrade this CLI to delete it, or to prune without it",
+            key.name
+        ))),
+        None => Ok(()),
+    }
 }
 
 /// Rewrites an object without the fields `expires` and `directories`.
@@ -104,6 +117,24 @@ mod tests {
     use serde_json::json;
 
     use crate::testing::{OWNER, Server};
+
+    #[tokio::test(flavor = "multi_thread")]
+    async fn a_released_cli_deletes_nothing_that_is_delegated() {
+        let server = Server::new().await;
+        let mut puts = selvedge_domain::testing::group_objects();
+        puts.extend(selvedge_domain::testing::objects(
+            "{kind: SegmentGroup, name: pay}\n---\n{kind: Group, name: team}\n---\n\
+             {kind: Delegation, name: pay, segment_group: pay, groups: [team], networks: [10.1.0.0/24], \
+             connector_groups: [g]}\n---\n\
+             {kind: Segment, name: ledger, groups: [pay], networks: [10.1.0.1/32], tcp: [443], connector_groups: [g]}",
+        ));
+        let objects = Vec::from_iter(puts.into_iter().filter_map(|put| put.object));
+        server.call("POST", "/api/v1/apply", OWNER, json!({ "objects": objects })).await.expect(200);
+        for (agent, status) in [("selvedge/0.3.0", 409), ("selvedge/0.3.0 (cluster version 4)", 200)] {
+            let body = json!({ "deletes": [{ "kind": "Segment", "name": "ledger" }] });
+            server.call_with("POST", "/api/v1/apply", OWNER, Some(body), &[("user-agent", agent)]).await.expect(status);
+        }
+    }
 
     #[tokio::test(flavor = "multi_thread")]
     async fn a_released_cli_gets_no_new_field_and_loses_no_end_date() {
