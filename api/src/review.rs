@@ -49,6 +49,10 @@ pub struct Review {
     pub entitled: Vec<Entitled>,
     /// For a user: everybody who has or had that name.
     pub leavers: Vec<Leaver>,
+    /// After a planned CA rotation: the certificates that lead to older cluster fingerprints, each DER in base64.
+    // Not beside the signature, where older CLIs refuse unknown fields.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub ca_chain: Vec<String>,
 }
 
 /// A user or workload with access to an application.

@@ -3,13 +3,11 @@
 //! An issuer signs the list, whichever broker forwards it. Otherwise a single compromised broker could announce the
 //! highest possible epoch, after which ends would reject every honest list, or an address of its own choice.
 
-use aws_lc_rs::signature::{ECDSA_P256_SHA256_ASN1, UnparsedPublicKey};
 use prost::Message as _;
 use rustls_pki_types::CertificateDer;
-use x509_parser::prelude::{FromDer as _, X509Certificate};
 
 use crate::control::{BrokerList, Brokers, Position};
-use crate::identity::{self, Anchors, Kind, Role};
+use crate::identity::{self, Anchors, Kind, Role, Standing, is_signed_by};
 
 /// Maximum number of brokers in a list.
 pub const BROKERS_MAX: usize = 128;
@@ -30,7 +28,17 @@ pub enum Error {
 
 /// Verifies a list and decodes it.
 pub fn verify(anchors: &Anchors, brokers: &Brokers, now_ms: u64) -> Result<BrokerList, Error> {
-    verify_signature(anchors, brokers, now_ms)?;
+    verify_signature(anchors, &[Standing::Trusted], brokers, now_ms)?;
+    decode(brokers)
+}
+
+/// Like [`verify`], for the list on this machine's disk, which may predate a planned rotation.
+pub fn verify_saved(anchors: &Anchors, brokers: &Brokers, now_ms: u64) -> Result<BrokerList, Error> {
+    verify_signature(anchors, &[Standing::Trusted, Standing::Retired], brokers, now_ms)?;
+    decode(brokers)
+}
+
+fn decode(brokers: &Brokers) -> Result<BrokerList, Error> {
     let list = BrokerList::decode(&brokers.list[..]).map_err(|_| Error::Malformed)?;
     if list.brokers.is_empty() || list.brokers.len() > BROKERS_MAX {
         return Err(Error::Malformed);
@@ -44,17 +52,16 @@ pub fn order(position: Option<&Position>, time_ms: u64) -> (u32, u64, u64) {
 }
 
 /// The signer is either the brokers' intermediate itself or an issuer's leaf certificate under it.
-fn verify_signature(anchors: &Anchors, brokers: &Brokers, now_ms: u64) -> Result<(), Error> {
-    let signer = CertificateDer::from(brokers.signer.as_slice());
-    let anchor = anchors.certificate(Role::Brokers);
-    if !brokers.signer.is_empty() && signer != *anchor {
-        identity::peer(std::slice::from_ref(&signer), anchors, &[Kind::Issuer], now_ms)?;
+fn verify_signature(anchors: &Anchors, accepted: &[Standing], brokers: &Brokers, now_ms: u64) -> Result<(), Error> {
+    if anchors.has_signed(Role::Brokers, accepted, &brokers.list, &brokers.signature) {
+        return Ok(());
     }
-    let certificate = if brokers.signer.is_empty() { anchor } else { &signer };
-    let (_, parsed) = X509Certificate::from_der(certificate).map_err(|_| Error::Signature)?;
-    UnparsedPublicKey::new(&ECDSA_P256_SHA256_ASN1, &parsed.public_key().subject_public_key.data)
-        .verify(&brokers.list, &brokers.signature)
-        .map_err(|_| Error::Signature)
+    let signer = CertificateDer::from(brokers.signer.as_slice());
+    if !is_signed_by(&signer, &brokers.list, &brokers.signature) {
+        return Err(Error::Signature);
+    }
+    identity::peer(&[signer], anchors, &[Kind::Issuer], now_ms)?;
+    Ok(())
 }
 
 #[cfg(test)]

@@ -15,3 +15,5 @@ pub const KEEPS_DIRECT: &str = "keeps-direct";
 pub const WEB_APPLICATIONS_3: &str = "web-applications-3";
 /// An end understands `Ping.rest_ms`.
 pub const RESTS: &str = "rests";
+/// An end follows rotations of the certificate authority.
+pub const AUTHORITIES: &str = "authorities";

@@ -1,11 +1,9 @@
 //! Login grants: the cluster's signed statement of who is logged in on a device, bound to the device's key.
 
-use aws_lc_rs::signature::{ECDSA_P256_SHA256_ASN1, UnparsedPublicKey};
 use prost::Message as _;
-use rustls_pki_types::CertificateDer;
-use x509_parser::prelude::{FromDer as _, X509Certificate};
 
 use crate::control::{LoginGrant, SignedGrant};
+use crate::identity::{Anchors, Role, Standing};
 
 /// Version of the grants that this build issues and accepts.
 pub const GRANT_VERSION: u32 = 1;
@@ -36,19 +34,18 @@ pub fn sign<E>(grant: &LoginGrant, sign: impl FnOnce(&[u8]) -> Result<Vec<u8>, E
     Ok(SignedGrant { grant, signature }.encode_to_vec())
 }
 
-/// Verifies that a grant was signed with `anchor`'s key and has not expired at `now_ms` (cluster time), and decodes it.
+/// Verifies that a grant was signed by the cluster and has not expired at `now_ms` (cluster time), and decodes it.
+/// Grants outlast a planned rotation, but not an emergency rotation.
 ///
 /// The caller must still check the device key, epoch and generations against the state.
-pub fn verify(bytes: &[u8], anchor: &CertificateDer<'_>, now_ms: u64) -> Result<LoginGrant, Error> {
+pub fn verify(bytes: &[u8], anchors: &Anchors, now_ms: u64) -> Result<LoginGrant, Error> {
     if bytes.len() > GRANT_BYTES_MAX {
         return Err(Error::Malformed);
     }
     let signed = SignedGrant::decode(bytes).map_err(|_| Error::Malformed)?;
-    let (_, certificate) = X509Certificate::from_der(anchor).map_err(|_| Error::Malformed)?;
-    let key = &certificate.public_key().subject_public_key.data;
-    UnparsedPublicKey::new(&ECDSA_P256_SHA256_ASN1, key)
-        .verify(&signed.grant, &signed.signature)
-        .map_err(|_| Error::Signature)?;
+    if !anchors.has_signed(Role::Clients, &[Standing::Trusted, Standing::Retired], &signed.grant, &signed.signature) {
+        return Err(Error::Signature);
+    }
     let grant = LoginGrant::decode(&signed.grant[..]).map_err(|_| Error::Malformed)?;
     if grant.version != GRANT_VERSION {
         return Err(Error::Version(grant.version));

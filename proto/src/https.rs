@@ -16,7 +16,7 @@ use tokio_rustls::TlsConnector;
 
 use crate::cause::{describe, tls_error};
 use crate::http_client;
-use crate::identity::Pin;
+use crate::identity::{AUTHORITIES_PATH, Authorities, Pin};
 use crate::outbound::{self, Failure, Proxy, Target};
 use crate::tls::{self, TimeSource};
 use crate::websocket::Listener;
@@ -113,6 +113,19 @@ pub async fn post_trusting(web: &str, config: ClientConfig, path: &str, json: &s
         if is_untrusted(&source) { Error::Untrusted { address, source } } else { Error::Handshake { address, source } }
     };
     exchange(web, config, failed, path, json).await
+}
+
+/// Fetches the cluster's authorities; `None` if the broker has none to announce. The listener is not authenticated,
+/// because the caller may not know its CA yet: check the result with [`crate::identity::Anchors::update`].
+///
+/// **Errors**: if there is no response, or it is not a consistent history.
+pub async fn authorities(web: &str) -> Result<Option<Authorities>, Error> {
+    let failed = |reason: String| Error::Exchange { address: web.to_owned(), reason };
+    match post_trusting(web, tls::unverified_web_client()?, AUTHORITIES_PATH, "{}").await? {
+        (200, body) => Authorities::from_bytes(&body).map(Some).map_err(|error| failed(error.to_string())),
+        (404 | 405, _) => Ok(None),
+        (status, _) => Err(failed(format!("status {status}"))),
+    }
 }
 
 async fn exchange(

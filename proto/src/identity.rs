@@ -3,16 +3,19 @@
 //!
 //! **Invariant:** an ID is read only from the first certificate (whose key the handshake has proven), only after
 //! verifying it, and only from its single URI name.
-//! **Invariant:** each kind has exactly one anchor; a leaf signed by one intermediate is never accepted in another's
-//! role, and nothing above the three intermediates is trusted.
+//! **Invariant:** each kind has one anchor per trusted authority; a leaf signed by one intermediate is never accepted in
+//! another's role, and nothing above the intermediates is an anchor.
 //! This module does not check revocation: after a handshake, the caller looks up ID and serial number in the state.
 
 mod anchors;
+mod authority;
+mod history;
 mod peer;
 #[cfg(test)]
 pub(crate) mod testing;
 #[cfg(test)]
 mod tests;
+mod trust;
 
 use std::fmt;
 use std::str::FromStr;
@@ -21,8 +24,14 @@ use serde::{Deserialize, Deserializer, Serialize, Serializer, de};
 
 pub(crate) use anchors::certificate_pem;
 pub use anchors::{Anchors, Pin, Role, chain_pem};
+pub(crate) use authority::is_signed_by;
+pub use authority::{Authority, Succession, authority_name, authority_of, leads_to};
+pub use history::{
+    AUTHORITIES_BYTES_MAX, AUTHORITIES_FILE, AUTHORITIES_MAX, AUTHORITIES_PATH, Authorities, History, Phase, Standing,
+};
 pub use peer::{BACKDATE_MS, PEER_CHAIN_MAX, Peer, leaf_validity_ms, peer, peer_under, sha256, spki_sha256};
-pub(crate) use peer::{Check, Usage, refused, verify};
+pub(crate) use peer::{Check, Issuers, Usage, refused, verify};
+pub use trust::Update;
 
 /// Maximum length of a SPIFFE ID in bytes.
 pub const SPIFFE_ID_BYTES_MAX: usize = 255;
@@ -88,6 +97,18 @@ pub enum Error {
     /// The trust anchors are invalid.
     #[error("invalid trust anchors: {0}")]
     Anchors(&'static str),
+    /// The history of authorities is inconsistent, or does not fit what this machine trusts.
+    #[error("invalid certificate authority (CA) history: {0}")]
+    Authorities(&'static str),
+    /// No trusted root key has named this successor. The message omits its pin, which anybody could have sent.
+    #[error("the new certificate authority (CA) was not signed with a root key that this machine trusts")]
+    Unendorsed(Pin),
+    /// The leaf's authority was dropped.
+    #[error("certificate is from a certificate authority (CA) that has been replaced")]
+    Retired,
+    /// The leaf's authority has expired.
+    #[error("the cluster's certificate authority (CA) has expired; an administrator must run `selvedge ca renew`")]
+    AuthorityExpired,
     /// The pin is not 64 hexadecimal digits.
     #[error("invalid cluster fingerprint: expected 64 hexadecimal digits")]
     Pin,

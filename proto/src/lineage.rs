@@ -66,10 +66,10 @@ pub fn endorse(old: &Identity, new: &Peer) -> Result<Renewal, tls::Error> {
     Renewal::new(old, successor(&new.spki_sha256))
 }
 
-/// Like [`Renewal::verify`], however long ago the certificate expired.
+/// Like [`Renewal::verify_for_exchange`], however long ago the certificate expired.
 pub fn verify_at_any_age(request: &Renewal, anchors: &Anchors, now_ms: u64) -> Result<Peer, Error> {
     let (_, end_ms) = leaf_validity_ms(&CertificateDer::from(request.certificate.as_slice()))?;
-    request.verify(anchors, now_ms.min(end_ms))
+    request.verify_for_exchange(anchors, now_ms.min(end_ms))
 }
 
 fn successor(key_sha256: &[u8]) -> Vec<u8> {

@@ -119,7 +119,7 @@ mod tests {
     fn a_certificate_needs_its_authority_and_its_key() {
         let (company, stranger) = (Cluster::new(), Cluster::new());
         let authority = |cluster: &Cluster| {
-            crate::identity::certificate_pem(cluster.anchors.certificate(crate::identity::Role::Clients))
+            crate::identity::certificate_pem(&cluster.anchors.certificate(crate::identity::Role::Clients))
         };
         let machine = company.member(Kind::Client, "laptop");
         let proof = prove("certificate /etc/machine.pem", &machine, "1-5", 7).unwrap();

@@ -10,7 +10,7 @@ use std::time::Duration;
 use rustls::pki_types::{CertificateDer, UnixTime};
 use serde::{Deserialize, Serialize};
 
-use crate::identity::{self, Anchors, Check, Kind, Peer, Usage, leaf_validity_ms, sha256};
+use crate::identity::{self, Anchors, Check, Issuers, Kind, Peer, Usage, leaf_validity_ms, sha256};
 use crate::tls::{self, Identity};
 
 /// Path of renewal requests on the web listener.
@@ -93,6 +93,16 @@ impl Renewal {
     ///
     /// **Errors**: see [`Error`]. Cheap checks come first.
     pub fn verify(&self, anchors: &Anchors, now_ms: u64) -> Result<Peer, Error> {
+        self.verify_under(Issuers::Trusted, anchors, now_ms)
+    }
+
+    /// Like [`Renewal::verify`], but also accepts dropped authorities. Their keys may be stolen, so the caller must find
+    /// the serial number and the key of such a certificate in the state.
+    pub fn verify_for_exchange(&self, anchors: &Anchors, now_ms: u64) -> Result<Peer, Error> {
+        self.verify_under(Issuers::Known, anchors, now_ms)
+    }
+
+    fn verify_under(&self, issuers: Issuers, anchors: &Anchors, now_ms: u64) -> Result<Peer, Error> {
         let leaf = CertificateDer::from(self.certificate.as_slice());
         let (_, end_ms) = leaf_validity_ms(&leaf)?;
         if now_ms > end_ms.saturating_add(LATE_MS_MAX) {
@@ -100,7 +110,7 @@ impl Renewal {
         }
         let now = UnixTime::since_unix_epoch(Duration::from_millis(now_ms.min(end_ms)));
         // A certificate that was issued while cluster time was ahead is exchanged here, too.
-        let check = Check { allowed: KINDS, usage: Usage::Any, now, judge_not_before: false };
+        let check = Check { allowed: KINDS, issuers, usage: Usage::Any, now, judge_not_before: false };
         let peer = identity::verify(&leaf, 1, anchors, &check)?;
         if tls::has_signed(&leaf, &signed_bytes(&self.certificate, &self.csr), &self.signature) {
             Ok(peer)

@@ -1,15 +1,13 @@
 //! Seals: what a broker signs about the lines that it sent to a log receiver. Whoever has the lines and the cluster's pin
 //! can tell whether any were changed, removed or added since.
 
-use aws_lc_rs::signature::{ECDSA_P256_SHA256_ASN1, UnparsedPublicKey};
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD as BASE64;
 use rustls_pki_types::CertificateDer;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
-use x509_parser::prelude::{FromDer as _, X509Certificate};
 
-use crate::identity::{self, Anchors, Kind, Pin, Role, sha256};
+use crate::identity::{self, Anchors, Kind, Pin, Role, is_signed_by, leads_to, sha256};
 use crate::tls::{self, Identity};
 
 /// Signed before the text, so that nothing else that the broker's key signs can pass as a seal.
@@ -80,6 +78,9 @@ pub struct Signed {
     pub authority: String,
     /// ECDSA P-256 with SHA-256: DER in base64.
     pub signature: String,
+    /// See [`ca_chain`].
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub ca_chain: Vec<String>,
 }
 
 /// The reason why a seal was rejected.
@@ -107,16 +108,17 @@ impl Signed {
         let seal = serde_json::json!(seal).to_string();
         let Signature { signer, authority, signature } =
             Signature::new(&[PURPOSE, seal.as_bytes()].concat(), identity, anchors)?;
-        Ok(Self { seal, signer, authority, signature })
+        Ok(Self { seal, signer, authority, signature, ca_chain: ca_chain(identity, anchors) })
     }
 
     /// Verifies that a broker of the cluster signed this, and returns what it says. Also returns true if that broker wrote
     /// the stream: the end of a lost broker's stream is delivered, and signed, by another one.
     pub fn verify(&self, pin: Pin) -> Result<(Seal, bool), Error> {
-        let Self { seal: text, signer, authority, signature } = self.clone();
+        let Self { seal: text, signer, authority, signature, ca_chain } = self.clone();
         let seal: Seal = serde_json::from_str(&text).map_err(|_| Error::Malformed)?;
         let by = Signature { signer, authority, signature }.verify(
             &[PURPOSE, text.as_bytes()].concat(),
+            &ca_chain,
             pin,
             seal.time_ms,
         )?;
@@ -143,33 +145,48 @@ impl Signature {
     }
 
     /// Verifies that a broker of the cluster signed an access review, with a certificate that was valid at that time.
-    pub fn verify_review(&self, review: &Value, pin: Pin, time_ms: u64) -> Result<(), Error> {
-        self.verify(&[REVIEW_PURPOSE, &digest(review)].concat(), pin, time_ms).map(drop)
+    pub fn verify_review(&self, review: &Value, ca_chain: &[String], pin: Pin, time_ms: u64) -> Result<(), Error> {
+        self.verify(&[REVIEW_PURPOSE, &digest(review)].concat(), ca_chain, pin, time_ms).map(drop)
     }
 
     fn new(message: &[u8], identity: &Identity, anchors: &Anchors) -> Result<Self, tls::Error> {
+        // During a rotation, the broker's certificate may not be from the signing authority.
+        let own = anchors
+            .authorities()
+            .zip(identity.peer().ok())
+            .and_then(|(history, peer)| Some(history.find(peer.authority)?.certificate(Role::Brokers).clone()));
         Ok(Self {
             signer: BASE64.encode(identity.chain().first().map(|leaf| leaf.to_vec()).unwrap_or_default()),
-            authority: BASE64.encode(anchors.certificate(Role::Brokers)),
+            authority: BASE64.encode(own.unwrap_or_else(|| anchors.certificate(Role::Brokers))),
             signature: BASE64.encode(identity.sign(message)?),
         })
     }
 
     /// Returns the node ID of the broker.
-    fn verify(&self, message: &[u8], pin: Pin, time_ms: u64) -> Result<String, Error> {
+    fn verify(&self, message: &[u8], ca_chain: &[String], pin: Pin, time_ms: u64) -> Result<String, Error> {
         let decoded = |text: &str| BASE64.decode(text).map_err(|_| Error::Malformed);
         let (authority, signer) = (decoded(&self.authority)?, decoded(&self.signer)?);
         let (authority, signer) = (CertificateDer::from(authority), CertificateDer::from(signer));
-        if Pin::of(&authority)? != pin {
+        let chain =
+            ca_chain.iter().map(|text| decoded(text).map(CertificateDer::from)).collect::<Result<Vec<_>, _>>()?;
+        let own = Pin::of(&authority)?;
+        let is_linked = chain.first().map(Pin::of).transpose()? == Some(own) && leads_to(&chain, pin);
+        if own != pin && !is_linked {
             return Err(Error::OtherCluster);
         }
         let peer = identity::peer_under(&signer, &authority, Kind::Broker, time_ms)?;
-        let (_, parsed) = X509Certificate::from_der(&signer).map_err(|_| Error::Malformed)?;
-        UnparsedPublicKey::new(&ECDSA_P256_SHA256_ASN1, &parsed.public_key().subject_public_key.data)
-            .verify(message, &decoded(&self.signature)?)
-            .map_err(|_| Error::Signature)?;
+        if !is_signed_by(&signer, message, &decoded(&self.signature)?) {
+            return Err(Error::Signature);
+        }
         Ok(peer.id.id().to_owned())
     }
+}
+
+/// The certificates that lead from a broker's authority to the cluster's older pins, each DER in base64. Empty unless a
+/// planned rotation created that authority.
+pub fn ca_chain(identity: &Identity, anchors: &Anchors) -> Vec<String> {
+    let chain = identity.peer().ok().map(|peer| anchors.pin_chain(peer.authority)).filter(|chain| chain.len() > 1);
+    chain.iter().flatten().map(|certificate| BASE64.encode(certificate)).collect()
 }
 
 /// SHA-256 of a line's JSON in a form that does not depend on spaces or on the order of fields, which receivers may
@@ -231,6 +248,22 @@ mod tests {
         assert!(matches!(signed.verify(other.anchors.pin()), Err(Error::OtherCluster)));
         assert_eq!(by(Kind::Broker, "13", 12).verify(pin).unwrap(), (seal(12), false));
         assert!(matches!(by(Kind::Connector, "12", 12).verify(pin), Err(Error::Signer(_))));
+    }
+
+    #[test]
+    fn an_old_pin_verifies_new_seals_except_after_an_emergency() {
+        for since_ms in [None, Some(5)] {
+            let old = Cluster::new();
+            let new = old.successor(since_ms);
+            new.anchors.set(&new.done()).unwrap();
+            let by =
+                |cluster: &Cluster| Signed::new(&seal(1), &cluster.member(Kind::Broker, "1"), &new.anchors).unwrap();
+            by(&old).verify(old.anchors.pin()).unwrap();
+            by(&new).verify(new.anchors.pin()).unwrap();
+            assert_eq!(by(&new).verify(old.anchors.pin()).is_ok(), since_ms.is_none());
+            let borrowed = Signed { ca_chain: by(&new).ca_chain, ..by(&old) };
+            assert!(matches!(borrowed.verify(new.anchors.pin()), Err(Error::OtherCluster)));
+        }
     }
 
     #[test]

@@ -26,9 +26,11 @@ use rustls::time_provider::TimeProvider;
 use rustls::{ClientConfig, CommonState, ServerConfig};
 
 use own::NamedOrPinned;
-pub use own::{Identity, Renewable, Shown, csr, new_key_and_csr};
+pub use own::{
+    Identity, Renewable, Shown, csr, csr_knowing, known_authority, new_key_and_csr, new_key_and_csr_knowing,
+};
 pub(crate) use verifier::is_about_time;
-use verifier::{KindVerifier, PinVerifier};
+use verifier::{KindVerifier, PinVerifier, Port};
 
 use crate::identity::{self, Anchors, Kind, Peer, Pin, SpiffeId};
 use crate::os::Exposure;
@@ -147,7 +149,7 @@ pub fn edge_server(
     alpn: Vec<Vec<u8>>,
     time: &TimeSource,
 ) -> Result<ServerConfig, Error> {
-    mutual_server(identity, anchors, EDGE_CALLERS, NotBefore::judged(), alpn, time)
+    mutual_server(identity, anchors, EDGE_CALLERS, Port::Edge, alpn, time)
 }
 
 /// Connects to an edge listener; accepts any broker, or only `expected`.
@@ -160,7 +162,7 @@ pub fn edge_client(
     expected: Option<SpiffeId>,
     time: &TimeSource,
 ) -> Result<ClientConfig, Error> {
-    mutual_client(identity, anchors, BROKERS, NotBefore::judged(), alpn, expected, time)
+    mutual_client(identity, anchors, BROKERS, Port::Edge, alpn, expected, time)
 }
 
 /// The opening side of an end-to-end session through the broker; accepts any connector, or only `expected`. `alpn`
@@ -174,7 +176,7 @@ pub fn hop_client(
     expected: Option<SpiffeId>,
     time: &TimeSource,
 ) -> Result<ClientConfig, Error> {
-    mutual_client(identity, anchors, HOP_ANSWERERS, NotBefore::judged(), alpn, expected, time)
+    mutual_client(identity, anchors, HOP_ANSWERERS, Port::Edge, alpn, expected, time)
 }
 
 /// The accepting side of an end-to-end session, in a connector. The caller must then compare the peer, from
@@ -183,7 +185,7 @@ pub fn hop_client(
 /// **Errors**: [`Error::Tls`].
 pub fn hop_server(identity: &impl Shown, anchors: &Arc<Anchors>, time: &TimeSource) -> Result<ServerConfig, Error> {
     let alpn = vec![HOP_ALPN.to_vec()];
-    mutual_server(identity, anchors, HOP_CALLERS, NotBefore::judged(), alpn, time)
+    mutual_server(identity, anchors, HOP_CALLERS, Port::Edge, alpn, time)
 }
 
 /// The peer listener: accepts only brokers.
@@ -195,7 +197,7 @@ pub fn peer_server(
     not_before: NotBefore,
     time: &TimeSource,
 ) -> Result<ServerConfig, Error> {
-    mutual_server(identity, anchors, BROKERS, not_before, vec![b"h2".to_vec()], time)
+    mutual_server(identity, anchors, BROKERS, Port::Peer(not_before), vec![b"h2".to_vec()], time)
 }
 
 /// Connects to another broker's peer listener; accepts any broker, or only `expected`.
@@ -209,7 +211,7 @@ pub fn peer_client(
     time: &TimeSource,
 ) -> Result<ClientConfig, Error> {
     let alpn = vec![b"h2".to_vec(), PEER_ALPN.to_vec()];
-    mutual_client(identity, anchors, BROKERS, not_before, alpn, expected, time)
+    mutual_client(identity, anchors, BROKERS, Port::Peer(not_before), alpn, expected, time)
 }
 
 /// The name to verify in the certificate of `host:port`.
@@ -222,6 +224,8 @@ pub(crate) fn server_name_of(address: &str) -> std::io::Result<rustls_pki_types:
 pub const PEER_ALPN: &[u8] = b"selvedge-peer/1";
 /// Extra ALPN entry sent by callers that identify the web listener by a pin instead of its name.
 pub const PINNED_ALPN: &[u8] = b"selvedge-pinned/1";
+/// Extra ALPN entry of pinned callers that accept more than [`identity::PEER_CHAIN_MAX`] certificates.
+const LONG_CHAIN_ALPN: &[u8] = b"selvedge-long-chain/1";
 
 /// The web listener: does not request client certificates; HTTP/2 and HTTP/1.1. Callers that identify it by name get
 /// the certificate `named`, which may be the operator's own; callers that identify it by a pin get `pinned`, signed by
@@ -241,17 +245,26 @@ pub fn web_server(named: &impl Shown, pinned: &impl Shown, tls12: bool) -> Resul
 
 /// Connects to a web listener that is identified by a pin instead of its name. Accepts a chain in which the leaf, or a
 /// CA that the leaf verifies against, has the pinned key. Uses HTTP/1.1; to add protocols, extend `alpn_protocols` but
-/// keep its last entry, from which the listener knows which certificate to present.
+/// keep its last two entries, from which the listener knows which certificate to present.
 ///
 /// **Errors**: [`Error::Tls`].
 pub fn pinned_web_client(pin: Pin, time: &TimeSource) -> Result<ClientConfig, Error> {
+    web_client(PinVerifier::new(pin), time)
+}
+
+/// Connects to a web listener without authenticating it: only for public documents that carry their own proof.
+pub(crate) fn unverified_web_client() -> Result<ClientConfig, Error> {
+    web_client(PinVerifier::accepting_anyone(), &system_time())
+}
+
+fn web_client(verifier: PinVerifier, time: &TimeSource) -> Result<ClientConfig, Error> {
     let mut config = ClientConfig::builder_with_details(provider().clone(), clock(time))
         .with_protocol_versions(&[&rustls::version::TLS13])?
         .dangerous()
-        .with_custom_certificate_verifier(Arc::new(PinVerifier::new(pin)))
+        .with_custom_certificate_verifier(Arc::new(verifier))
         .with_no_client_auth();
     config.resumption = Resumption::disabled();
-    config.alpn_protocols = vec![b"http/1.1".to_vec(), PINNED_ALPN.to_vec()];
+    config.alpn_protocols = vec![b"http/1.1".to_vec(), LONG_CHAIN_ALPN.to_vec(), PINNED_ALPN.to_vec()];
     Ok(config)
 }
 
@@ -271,11 +284,11 @@ fn mutual_server(
     identity: &impl Shown,
     anchors: &Arc<Anchors>,
     allowed: &'static [Kind],
-    not_before: NotBefore,
+    port: Port,
     alpn: Vec<Vec<u8>>,
     time: &TimeSource,
 ) -> Result<ServerConfig, Error> {
-    let verifier = KindVerifier::new(anchors.clone(), allowed, None, not_before);
+    let verifier = KindVerifier::new(anchors.clone(), allowed, None, port);
     let mut config = ServerConfig::builder_with_details(provider().clone(), clock(time))
         .with_protocol_versions(&[&rustls::version::TLS13])?
         .with_client_cert_verifier(Arc::new(verifier))
@@ -295,12 +308,12 @@ fn mutual_client(
     identity: &impl Shown,
     anchors: &Arc<Anchors>,
     allowed: &'static [Kind],
-    not_before: NotBefore,
+    port: Port,
     alpn: Vec<Vec<u8>>,
     expected: Option<SpiffeId>,
     time: &TimeSource,
 ) -> Result<ClientConfig, Error> {
-    let verifier = KindVerifier::new(anchors.clone(), allowed, expected, not_before);
+    let verifier = KindVerifier::new(anchors.clone(), allowed, expected, port);
     let mut config = ClientConfig::builder_with_details(provider().clone(), clock(time))
         .with_protocol_versions(&[&rustls::version::TLS13])?
         .dangerous()

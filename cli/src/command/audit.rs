@@ -11,6 +11,7 @@ use selvedge_proto::identity::Pin;
 use serde_json::json;
 use tokio::sync::mpsc;
 
+use super::signers::Signers;
 use crate::api::{Client, Error, Lines};
 use crate::args::Global;
 use crate::{output, shutdown};
@@ -64,14 +65,15 @@ pub async fn run(command: Command, global: &Global) -> anyhow::Result<ExitCode> 
         Command::Show { streams: true, json, .. } => streams(&super::client(global)?, json).await,
         Command::Show { stream, from, json, .. } => show(&super::client(global)?, stream, from, json).await,
         Command::Query(query) => super::query::run(&super::client(global)?, query).await,
-        Command::Verify(Verify { lines: Some(file), pin, in_order, json, .. }) => {
-            let pin = pin.map_or_else(|| global.context().map(|context| context.pin), Ok)?;
-            super::lines::run(&file, pin, in_order, json)
+        Command::Verify(Verify { lines: Some(file), pin, authorities, in_order, json, .. }) => {
+            super::lines::run(&file, &Signers::new(pin, authorities.as_deref(), global)?, in_order, json)
         }
         Command::Activity(args) => super::activity::run(&super::client(global)?, args).await,
         Command::Review(args) => super::review::run(&super::client(global)?, args).await,
-        Command::Verify(Verify { dir: Some(file), pin, json, .. }) if file.is_file() || pin.is_some() => {
-            super::review::verify(&file, pin, global, json)
+        Command::Verify(Verify { dir: Some(file), pin, authorities, json, .. })
+            if file.is_file() || pin.is_some() || authorities.is_some() =>
+        {
+            super::review::verify(&file, pin, authorities.as_deref(), global, json)
         }
         #[cfg(feature = "broker")]
         Command::Verify(Verify { dir: Some(dir), json, .. }) => super::verify::run(dir, json).await,
@@ -96,6 +98,9 @@ pub struct Verify {
     /// Fingerprint of the cluster that sent the lines or signed the review (default: that of the current context)
     #[arg(long)]
     pin: Option<Pin>,
+    /// Output of `selvedge ca export --history`, for signatures from before a CA rotation (default: ask the cluster)
+    #[arg(long, value_name = "FILE", requires = "what")]
+    authorities: Option<PathBuf>,
     /// Also report records that are out of order, for a file in order of arrival
     #[arg(long, requires = "lines")]
     in_order: bool,

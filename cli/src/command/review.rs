@@ -12,6 +12,7 @@ use selvedge_proto::seal::Signature;
 use selvedge_proto::text_file;
 use serde_json::{Value, json};
 
+use super::signers::Signers;
 use super::warn;
 use crate::api::Client;
 use crate::args::Global;
@@ -66,20 +67,33 @@ pub async fn run(client: &Client, args: Args) -> anyhow::Result<ExitCode> {
     Ok(if review.missing.is_empty() { ExitCode::SUCCESS } else { ExitCode::from(NO) })
 }
 
-pub fn verify(file: &Path, pin: Option<Pin>, global: &Global, as_json: bool) -> anyhow::Result<ExitCode> {
+pub fn verify(
+    file: &Path,
+    pin: Option<Pin>,
+    authorities: Option<&Path>,
+    global: &Global,
+    as_json: bool,
+) -> anyhow::Result<ExitCode> {
     let text = read(file).with_context(|| format!("cannot read `{}`", file.display()))?;
     // From the text, which also rejects a field that appears twice.
     let SignedReview { review, signer, authority, signature } = serde_json::from_str(&text).with_context(|| {
         format!("`{}` is not a directory or a signed review (`audit review -o signed`); for a receiver's records, use `--lines`", file.display())
     })?;
-    let pin =
-        pin.map_or_else(|| global.context().map(|context| context.pin).context("specify the cluster's `--pin`"), Ok)?;
+    let signers = Signers::new(pin, authorities, global)?;
+    let pin = signers.pin;
     let signed = serde_json::from_str::<Value>(&text)?["review"].take();
-    let verified = Signature { signer, authority, signature }.verify_review(&signed, pin, review.time_ms);
+    let signature = Signature { signer, authority, signature };
+    let verified = signers.verify(|pin| signature.verify_review(&signed, &review.ca_chain, pin, review.time_ms));
+    let verified = verified.map(|((), warning)| warning);
     match (&verified, as_json) {
-        (Ok(()), true) => output::json(&json!({ "ok": true, "review": signed }))?,
+        (Ok(None), true) => output::json(&json!({ "ok": true, "review": signed }))?,
+        (Ok(Some(warning)), true) => output::json(&json!({ "ok": false, "why": warning, "review": signed }))?,
         (Err(error), true) => output::json(&json!({ "ok": false, "why": error.to_string() }))?,
-        (Ok(()), false) => {
+        (Ok(Some(warning)), false) => {
+            print(&review)?;
+            output::line(format_args!("\n{warning}"))?;
+        }
+        (Ok(None), false) => {
             print(&review)?;
             output::line(format_args!(
                 "\nthe review is intact, and signed by a broker of the cluster with the fingerprint {pin}"
@@ -87,7 +101,7 @@ pub fn verify(file: &Path, pin: Option<Pin>, global: &Global, as_json: bool) -> 
         }
         (Err(error), false) => output::line(output::clean(&format!("the review cannot be trusted: {error}")))?,
     }
-    Ok(if verified.is_ok() { ExitCode::SUCCESS } else { ExitCode::from(NO) })
+    Ok(if matches!(verified, Ok(None)) { ExitCode::SUCCESS } else { ExitCode::from(NO) })
 }
 
 fn read(file: &Path) -> anyhow::Result<String> {

@@ -7,7 +7,8 @@ use x509_parser::extensions::{GeneralName, ParsedExtension};
 use x509_parser::oid_registry::OID_X509_EXT_SUBJECT_ALT_NAME;
 use x509_parser::prelude::{FromDer, X509Certificate};
 
-use super::{Anchors, Error, Kind, SpiffeId};
+use super::authority::serial_in;
+use super::{Anchors, Error, Kind, SpiffeId, authority_of};
 use crate::tls;
 
 /// Maximum number of certificates that a peer may present; an honest peer sends one or two.
@@ -29,6 +30,9 @@ pub struct Peer {
     pub issued_ms: u64,
     /// When the leaf expires, in milliseconds of Unix time.
     pub not_after_ms: u64,
+    /// Serial of the authority that signed the leaf.
+    #[serde(default)]
+    pub authority: u64,
 }
 
 /// The validity of leaves starts this long before they are signed, to allow for ends whose clocks are slow.
@@ -44,6 +48,7 @@ pub const BACKDATE_MS: u64 = 3_600_000;
 pub fn peer(certs: &[CertificateDer<'_>], anchors: &Anchors, allowed: &[Kind], now_ms: u64) -> Result<Peer, Error> {
     let check = Check {
         allowed,
+        issuers: Issuers::Trusted,
         usage: Usage::Any,
         now: UnixTime::since_unix_epoch(Duration::from_millis(now_ms)),
         judge_not_before: true,
@@ -92,6 +97,7 @@ impl Peer {
             spki_sha256: sha256(certificate.public_key().raw),
             issued_ms: unix_ms(certificate.validity().not_before.timestamp()) + BACKDATE_MS,
             not_after_ms: unix_ms(certificate.validity().not_after.timestamp()),
+            authority: serial_in(certificate.issuer()),
         })
     }
 }
@@ -107,9 +113,35 @@ pub(crate) enum Usage {
     Any,
 }
 
+/// The authorities whose leaves are accepted.
+#[derive(Clone, Copy, Debug)]
+pub(crate) enum Issuers {
+    /// Trusted ones that have not expired: for control streams and sessions.
+    Unexpired,
+    /// Trusted ones.
+    Trusted,
+    /// As [`Anchors::accepts_broker`]. Expiry does not count, because renewing the authority needs a quorum.
+    OfBrokers,
+    /// All in the history. The caller must find the certificate in the state.
+    Known,
+}
+
+impl Issuers {
+    fn check(self, peer: &Peer, anchors: &Anchors, now: UnixTime) -> Result<(), Error> {
+        let has_expired = || anchors.not_after_ms(peer.authority).is_none_or(|end_ms| now.as_secs() > end_ms / 1000);
+        match self {
+            Issuers::Unexpired | Issuers::Trusted if !anchors.trusts(peer.authority) => Err(Error::Retired),
+            Issuers::Unexpired if has_expired() => Err(Error::AuthorityExpired),
+            Issuers::OfBrokers if !anchors.accepts_broker(peer) => Err(Error::Retired),
+            _ => Ok(()),
+        }
+    }
+}
+
 /// The requirements for a leaf.
 pub(crate) struct Check<'a> {
     pub(crate) allowed: &'a [Kind],
+    pub(crate) issuers: Issuers,
     pub(crate) usage: Usage,
     pub(crate) now: UnixTime,
     /// False while this machine's clock is not reliable enough to check when a certificate becomes valid.
@@ -137,8 +169,10 @@ pub(crate) fn verify(
     roles.dedup();
 
     let mut refusal = webpki::Error::UnknownIssuer;
+    let trust = anchors.current();
+    let Some(intermediates) = trust.intermediates_of(authority_of(leaf)?) else { return Err(refused(refusal)) };
     for role in roles {
-        match verify_to(leaf, anchors.certificate(role), check.usage, now) {
+        match verify_to(leaf, &intermediates[role as usize], check.usage, now) {
             Ok(()) => {
                 let peer = Peer::of_verified_leaf(leaf)?;
                 if peer.id.trust_domain() != anchors.trust_domain() {
@@ -148,6 +182,7 @@ pub(crate) fn verify(
                 if kind.role() != role || !check.allowed.contains(&kind) {
                     return Err(Error::WrongKind(kind));
                 }
+                check.issuers.check(&peer, anchors, now)?;
                 return Ok(peer);
             }
             Err(webpki::Error::UnknownIssuer) => {}
@@ -212,7 +247,7 @@ impl ExtendedKeyUsageValidator for Usage {
     }
 }
 
-fn parse<'a>(certificate: &'a CertificateDer<'_>) -> Result<X509Certificate<'a>, Error> {
+pub(super) fn parse<'a>(certificate: &'a CertificateDer<'_>) -> Result<X509Certificate<'a>, Error> {
     let (rest, parsed) = X509Certificate::from_der(certificate).map_err(|_| Error::Malformed("cannot be parsed"))?;
     if !rest.is_empty() {
         return Err(Error::Malformed("trailing bytes"));

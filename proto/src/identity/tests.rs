@@ -146,7 +146,7 @@ fn invalid_certificates_are_refused() {
     assert!(matches!(error, Error::NotTrusted(_)), "{error}");
 
     for role in Role::ALL {
-        let intermediate = [cluster.anchors.certificate(role).clone()];
+        let intermediate = [cluster.anchors.certificate(role)];
         let error = peer(&intermediate, &cluster.anchors, &Kind::ALL, NOW_MS).unwrap_err();
         assert!(matches!(error, Error::NotTrusted(_)), "{error}");
     }
@@ -189,7 +189,7 @@ fn anchors_round_trip_as_json_and_must_be_distinct_authorities() {
     assert_eq!(read.to_pem().matches("BEGIN CERTIFICATE").count(), 3);
 
     let leaf = cluster.member(Kind::Broker, "b1").chain()[0].clone();
-    let of = |role| cluster.anchors.certificate(role).clone();
+    let of = |role| cluster.anchors.certificate(role);
     let connectors = of(Role::Connectors);
     let with_leaf = [leaf, connectors.clone(), of(Role::Clients)];
     assert!(Anchors::new([0; 16], TRUST_DOMAIN, with_leaf).is_err());

@@ -5,21 +5,25 @@ use std::path::Path;
 use std::sync::Arc;
 
 use arc_swap::ArcSwap;
-use rcgen::{CertificateParams, DistinguishedName, KeyPair};
+use rcgen::{CertificateParams, DistinguishedName, DnType, KeyPair};
 use rustls::SignatureScheme;
 use rustls::client::ResolvesClientCert;
 use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 use rustls::server::{ClientHello, ResolvesServerCert};
 use rustls::sign::CertifiedKey;
+use x509_parser::certification_request::X509CertificationRequest;
+use x509_parser::prelude::FromDer as _;
 use zeroize::Zeroizing;
 
-use super::{Error, PINNED_ALPN, provider};
-use crate::identity::{self, Peer};
+use super::{Error, LONG_CHAIN_ALPN, PINNED_ALPN, provider};
+use crate::identity::{self, PEER_CHAIN_MAX, Peer};
 use crate::{os, private_file, text_file};
 
 /// Maximum size of an identity file in bytes.
 const IDENTITY_FILE_BYTES_MAX: u64 = 256 * 1024;
+/// Precedes a serial in the common name of a request. Issuers never copy that name.
+const KNOWS: &str = "knows authority ";
 
 /// A certificate chain and the private key of its leaf. Cheap to clone; its key is formatted as `***`.
 #[derive(Clone)]
@@ -211,9 +215,15 @@ pub(super) struct NamedOrPinned {
 
 impl ResolvesServerCert for NamedOrPinned {
     fn resolve(&self, hello: ClientHello<'_>) -> Option<Arc<CertifiedKey>> {
-        let is_pinned = hello.alpn().is_some_and(|mut offered| offered.any(|protocol| protocol == PINNED_ALPN));
-        let shown = if is_pinned { &self.pinned } else { &self.named };
-        ResolvesServerCert::resolve(shown, hello)
+        let offers = |wanted: &[u8]| hello.alpn().into_iter().flatten().any(|protocol| protocol == wanted);
+        if !offers(PINNED_ALPN) {
+            return Some(self.named.now().certified_key());
+        }
+        let mut shown = self.pinned.now().certified_key();
+        if shown.cert.len() > PEER_CHAIN_MAX && !offers(LONG_CHAIN_ALPN) {
+            Arc::make_mut(&mut shown).cert.truncate(PEER_CHAIN_MAX);
+        }
+        Some(shown)
     }
 }
 
@@ -234,13 +244,18 @@ impl fmt::Debug for Identity {
 }
 
 /// Creates a new P-256 key and a certificate signing request for it. The key never leaves the machine; the request
-/// contains no names, because the issuer determines the subject.
+/// asks for no identity, because the issuer determines the subject.
 ///
 /// **Shape**: the key as PKCS #8 PEM, the request in DER.
 /// **Errors**: [`Error::Request`].
 pub fn new_key_and_csr() -> Result<(Zeroizing<String>, Vec<u8>), Error> {
+    new_key_and_csr_knowing(0)
+}
+
+/// Like [`new_key_and_csr`], and confirms that this machine has saved the authority with this serial.
+pub fn new_key_and_csr_knowing(serial: u64) -> Result<(Zeroizing<String>, Vec<u8>), Error> {
     let key = KeyPair::generate()?;
-    let request = request(&key)?;
+    let request = request(&key, serial)?;
     Ok((Zeroizing::new(key.serialize_pem()), request))
 }
 
@@ -248,12 +263,25 @@ pub fn new_key_and_csr() -> Result<(Zeroizing<String>, Vec<u8>), Error> {
 ///
 /// **Errors**: [`Error::Request`].
 pub fn csr(key_pem: &str) -> Result<Vec<u8>, Error> {
-    request(&KeyPair::from_pem(key_pem)?)
+    csr_knowing(key_pem, 0)
 }
 
-fn request(key: &KeyPair) -> Result<Vec<u8>, Error> {
+/// Like [`csr`], and confirms that this machine has saved the authority with this serial.
+pub fn csr_knowing(key_pem: &str, serial: u64) -> Result<Vec<u8>, Error> {
+    request(&KeyPair::from_pem(key_pem)?, serial)
+}
+
+/// The serial that a request confirms; `None` if it is from a build that cannot follow rotations.
+pub fn known_authority(csr_der: &[u8]) -> Option<u64> {
+    let (_, request) = X509CertificationRequest::from_der(csr_der).ok()?;
+    let name = request.certification_request_info.subject.iter_common_name().next()?;
+    name.as_str().ok()?.strip_prefix(KNOWS)?.parse().ok()
+}
+
+fn request(key: &KeyPair, serial: u64) -> Result<Vec<u8>, Error> {
     let mut params = CertificateParams::default();
     params.distinguished_name = DistinguishedName::new();
+    params.distinguished_name.push(DnType::CommonName, format!("{KNOWS}{serial}"));
     Ok(params.serialize_request(key)?.der().to_vec())
 }
 

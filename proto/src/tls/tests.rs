@@ -217,7 +217,7 @@ fn checking_the_start_of_a_peers_certificate_can_be_deferred_but_not_its_expiry(
 #[test]
 fn a_pinned_web_listener_is_identified_by_its_issuers_key() {
     let handshakes = Handshakes::new();
-    let anchor = handshakes.anchors.certificate(Role::Brokers).clone();
+    let anchor = handshakes.anchors.certificate(Role::Brokers);
     let mut leaf = Leaf::of(Kind::Broker, "web");
     leaf.uris.clear();
     let signed = handshakes.cluster.sign(&leaf);
@@ -314,7 +314,7 @@ fn a_web_listener_never_resumes_a_session() {
         handshake(client.clone(), server.clone()).unwrap();
         handshake(client.clone(), server.clone()).unwrap().1.handshake_kind()
     };
-    let shown = followed_by(&identity, handshakes.anchors.certificate(Role::Brokers));
+    let shown = followed_by(&identity, &handshakes.anchors.certificate(Role::Brokers));
     let ours = web_server(&shown, &shown, true).unwrap();
     assert_eq!(second(&ours), Some(HandshakeKind::Full));
     // The same client resumes a session if the server allows it.
@@ -328,7 +328,7 @@ fn a_web_listener_never_resumes_a_session() {
 fn a_web_listener_accepts_tls_1_2_only_if_configured() {
     let handshakes = Handshakes::new();
     let identity = handshakes.member(Kind::Broker);
-    let shown = followed_by(&identity, handshakes.anchors.certificate(Role::Brokers));
+    let shown = followed_by(&identity, &handshakes.anchors.certificate(Role::Brokers));
     let mut old = ClientConfig::builder_with_details(provider().clone(), clock(&now()))
         .with_protocol_versions(&[&rustls::version::TLS12])
         .unwrap()
@@ -362,12 +362,12 @@ async fn client_error(client: ClientConfig, server: ServerConfig) -> String {
 async fn a_rejected_server_certificate_is_explained() {
     let handshakes = Handshakes::new();
     let (pin, anchor) = (handshakes.anchors.pin(), handshakes.anchors.certificate(Role::Brokers));
-    let web = followed_by(&handshakes.member(Kind::Broker), anchor);
+    let web = followed_by(&handshakes.member(Kind::Broker), &anchor);
     let pinned = |pin: Pin, now_ms: u64| pinned_web_client(pin, &at(now_ms)).unwrap();
     let member = |now_ms: u64| edge_client(&web, &handshakes.anchors, Vec::new(), None, &at(now_ms)).unwrap();
     let trusting = |role: Role, now_ms: u64| {
         let mut roots = rustls::RootCertStore::empty();
-        roots.add(handshakes.anchors.certificate(role).clone()).unwrap();
+        roots.add(handshakes.anchors.certificate(role)).unwrap();
         let builder = ClientConfig::builder_with_details(provider().clone(), clock(&at(now_ms)));
         builder.with_safe_default_protocol_versions().unwrap().with_root_certificates(roots).with_no_client_auth()
     };
@@ -408,4 +408,65 @@ fn a_server_that_does_not_speak_tls_is_explained() {
     client.read_tls(&mut &b"HTTP/1.1 400 Bad Request\r\n\r\n"[..]).unwrap();
     let error = client.process_new_packets().unwrap_err();
     assert_eq!(describe(&error), "the peer does not speak TLS: check the address and port");
+}
+
+#[test]
+fn old_pins_work_after_planned_rotations() {
+    let mut cluster = Cluster::new();
+    let mut pins = vec![cluster.anchors.pin()];
+    for _ in 0..8 {
+        cluster = cluster.successor(None);
+        pins.insert(0, cluster.anchors.pin());
+    }
+    let chain = identity::chain_pem(&cluster.done().pin_chain(8));
+    let web = |by: &Cluster| {
+        let shown = Identity::from_pem(&format!("{}{chain}", *by.member(Kind::Broker, "1").to_pem())).unwrap();
+        web_server(&shown, &shown, false).unwrap()
+    };
+    for (age, pin) in pins.into_iter().enumerate() {
+        let mut client = pinned_web_client(pin, &now()).unwrap();
+        handshake(client.clone(), web(&cluster)).unwrap();
+        assert!(handshake(client.clone(), web(&Cluster::new())).is_err());
+        client.alpn_protocols.retain(|entry| entry != LONG_CHAIN_ALPN);
+        assert_eq!(handshake(client, web(&cluster)).is_ok(), age < 3, "an older build, {age} rotations behind");
+    }
+}
+
+#[test]
+fn only_the_peer_port_accepts_listed_brokers_of_a_dropped_authority() {
+    let handshakes = Handshakes::new();
+    let next = handshakes.cluster.successor(Some(5));
+    let (old, new) = (handshakes.member(Kind::Broker), next.member(Kind::Broker, "m2"));
+    let running = peer_server(&new, &handshakes.anchors, NotBefore::judged(), &now()).unwrap();
+    handshakes.anchors.update(&next.done()).unwrap();
+    let accepts = |caller: &Identity| {
+        let client = peer_client(caller, &handshakes.anchors, None, NotBefore::judged(), &now()).unwrap();
+        handshake(client, running.clone()).is_ok()
+    };
+    assert!(accepts(&new) && !accepts(&old));
+    handshakes.anchors.accept_retired_brokers([("m1".to_owned(), old.peer().unwrap().spki_sha256)].into());
+    assert!(accepts(&old) && !accepts(&handshakes.member(Kind::Broker)));
+    assert!(handshakes.edge(&next.member(Kind::Client, "c1"), &old).is_err());
+}
+
+#[test]
+fn an_expired_authority_serves_only_the_peer_port_until_it_is_renewed() {
+    let handshakes = Handshakes::new();
+    let cluster = &handshakes.cluster;
+    let [broker, connector, client] = [Kind::Broker, Kind::Connector, Kind::Client].map(|kind| handshakes.member(kind));
+    for (year, is_valid) in [(2027, false), (2037, true)] {
+        let history = cluster.done().renewed(0, cluster.certified_until(year), NOW_MS).unwrap();
+        handshakes.anchors.update(&cluster.announce(history)).unwrap();
+        assert_eq!(handshakes.edge(&client, &broker).is_ok(), is_valid);
+        assert_eq!(handshakes.hop(&client, &connector).is_ok(), is_valid);
+        handshakes.peers(&broker, &broker, &NotBefore::judged()).unwrap();
+    }
+    assert!(cluster.done().renewed(0, Cluster::new().certified_until(2037), NOW_MS).is_err());
+}
+
+#[test]
+fn a_request_says_which_authority_its_machine_knows() {
+    assert_eq!(known_authority(&new_key_and_csr_knowing(NOW_MS).unwrap().1), Some(NOW_MS));
+    let unmarked = rcgen::CertificateParams::default().serialize_request(&rcgen::KeyPair::generate().unwrap());
+    assert_eq!(known_authority(unmarked.unwrap().der()), None);
 }

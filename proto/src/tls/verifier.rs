@@ -9,10 +9,20 @@ use webpki::{EndEntityCert, KeyUsage};
 
 use super::{NotBefore, provider};
 use crate::identity::{
-    Anchors, Check, Error, Kind, PEER_CHAIN_MAX, Pin, SpiffeId, Usage, leaf_validity_ms, refused, spki_sha256, verify,
+    AUTHORITIES_MAX, Anchors, Check, Error, Issuers, Kind, PEER_CHAIN_MAX, Pin, SpiffeId, Usage, leads_to,
+    leaf_validity_ms, refused, spki_sha256, verify,
 };
 
 const SERVER_AUTH: KeyUsage = KeyUsage::required(&[0x2b, 6, 1, 5, 5, 7, 3, 1]);
+
+/// What a connection is for.
+#[derive(Debug)]
+pub(super) enum Port {
+    /// A control stream or a session.
+    Edge,
+    /// Calls between brokers.
+    Peer(NotBefore),
+}
 
 /// Accepts leaf certificates of the allowed kinds, each signed by the anchor of its role.
 #[derive(Debug)]
@@ -20,17 +30,12 @@ pub(super) struct KindVerifier {
     anchors: Arc<Anchors>,
     allowed: &'static [Kind],
     expected: Option<SpiffeId>,
-    not_before: NotBefore,
+    port: Port,
 }
 
 impl KindVerifier {
-    pub(super) fn new(
-        anchors: Arc<Anchors>,
-        allowed: &'static [Kind],
-        expected: Option<SpiffeId>,
-        not_before: NotBefore,
-    ) -> Self {
-        KindVerifier { anchors, allowed, expected, not_before }
+    pub(super) fn new(anchors: Arc<Anchors>, allowed: &'static [Kind], expected: Option<SpiffeId>, port: Port) -> Self {
+        KindVerifier { anchors, allowed, expected, port }
     }
 
     fn judge(
@@ -40,7 +45,11 @@ impl KindVerifier {
         usage: Usage,
         now: UnixTime,
     ) -> Result<(), Error> {
-        let check = Check { allowed: self.allowed, usage, now, judge_not_before: self.not_before.is_judged() };
+        let (issuers, judge_not_before) = match &self.port {
+            Port::Edge => (Issuers::Unexpired, true),
+            Port::Peer(not_before) => (Issuers::OfBrokers, not_before.is_judged()),
+        };
+        let check = Check { allowed: self.allowed, issuers, usage, now, judge_not_before };
         let peer = verify(leaf, 1 + others.len(), &self.anchors, &check)?;
         match &self.expected {
             Some(expected) if *expected != peer.id => {
@@ -131,25 +140,38 @@ impl ServerCertVerifier for KindVerifier {
 /// Accepts a chain by the hash of one of its keys, regardless of names.
 #[derive(Debug)]
 pub(super) struct PinVerifier {
-    pin: Pin,
+    /// `None` accepts every server.
+    pin: Option<Pin>,
 }
 
 impl PinVerifier {
     pub(super) fn new(pin: Pin) -> Self {
-        PinVerifier { pin }
+        PinVerifier { pin: Some(pin) }
+    }
+
+    pub(super) fn accepting_anyone() -> Self {
+        PinVerifier { pin: None }
     }
 
     fn judge(&self, leaf: &CertificateDer<'_>, others: &[CertificateDer<'_>], now: UnixTime) -> Result<(), Error> {
+        let Some(pin) = self.pin else { return Ok(()) };
         let count = 1 + others.len();
-        if count > PEER_CHAIN_MAX {
+        if others.len() > AUTHORITIES_MAX {
             return Err(Error::ChainTooLong { count });
         }
-        if spki_sha256(leaf)? == *self.pin.as_bytes() {
+        if spki_sha256(leaf)? == *pin.as_bytes() {
             return check_validity(leaf, now);
+        }
+        // Only many rotations make a chain this long, and webpki limits the depth of a path.
+        if count > PEER_CHAIN_MAX {
+            if !leads_to(others, pin) {
+                return Err(Error::PinMismatch);
+            }
+            return verify_under(leaf, &others[0], &[], now).map_err(refused);
         }
         let mut refusal = Error::PinMismatch;
         for authority in others {
-            if spki_sha256(authority)? != *self.pin.as_bytes() {
+            if spki_sha256(authority)? != *pin.as_bytes() {
                 continue;
             }
             match verify_under(leaf, authority, others, now) {
@@ -257,7 +279,9 @@ fn reject_server(error: Error) -> rustls::Error {
         Error::Expired { .. } => {
             format!("the server's {error}; this machine's may be at least that far ahead of the cluster's. {CURE}")
         }
-        Error::NotTrusted(_) | Error::PinMismatch | Error::ForeignTrustDomain => format!("the server's {error}"),
+        Error::NotTrusted(_) | Error::Retired | Error::PinMismatch | Error::ForeignTrustDomain => {
+            format!("the server's {error}")
+        }
         _ => format!("the server's certificate was rejected: {error}"),
     };
     rustls::Error::Other(OtherError(Arc::new(RejectedServer { text, is_about_time })))
@@ -266,10 +290,10 @@ fn reject_server(error: Error) -> rustls::Error {
 /// The variant selects the TLS alert, which is all that the client learns.
 fn reject_client(error: Error) -> rustls::Error {
     rustls::Error::InvalidCertificate(match error {
-        Error::Expired { .. } => CertificateError::Expired,
+        Error::Expired { .. } | Error::AuthorityExpired => CertificateError::Expired,
         Error::NotYetValid { .. } => CertificateError::NotValidYet,
         Error::Malformed(_) | Error::NotTrusted(webpki::Error::BadDer) => CertificateError::BadEncoding,
-        Error::NotTrusted(webpki::Error::UnknownIssuer) => CertificateError::UnknownIssuer,
+        Error::NotTrusted(webpki::Error::UnknownIssuer) | Error::Retired => CertificateError::UnknownIssuer,
         other => CertificateError::Other(OtherError(Arc::new(other))),
     })
 }

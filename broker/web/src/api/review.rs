@@ -10,7 +10,7 @@ use selvedge_api::review::{LastUse, Review, ReviewSubject, SignedReview, StatusC
 use selvedge_broker_audit::totals::application;
 use selvedge_domain::policy;
 use selvedge_domain::rows::Broker;
-use selvedge_proto::seal::Signature;
+use selvedge_proto::seal::{Signature, ca_chain};
 
 use super::totals::{TotalsRequest, collect};
 use super::{entitled, leavers};
@@ -57,6 +57,7 @@ pub async fn of(ask: &Ask, subject: ReviewSubject) -> Result<Review, Problem> {
         caveats: removed.map(|row| selvedge_api::audit_export::removed_broker_note(&row.name)).collect(),
         entitled: Vec::new(),
         leavers: Vec::new(),
+        ca_chain: Vec::new(),
     };
     match subject {
         ReviewSubject::Application(name) => {
@@ -92,7 +93,9 @@ pub async fn signed(context: &Context, review: Review) -> Result<SignedReview, P
             Problem::unavailable("no_key", "this broker cannot sign access reviews; try another broker")
         })?;
     let task = tokio::task::spawn_blocking(move || {
-        let made = Signature::of_review(&serde_json::json!(review), &sealer.own.now(), &sealer.anchors);
+        let own = sealer.own.now();
+        let review = Review { ca_chain: ca_chain(&own, &sealer.anchors), ..review };
+        let made = Signature::of_review(&serde_json::json!(review), &own, &sealer.anchors);
         let Signature { signer, authority, signature } = made.map_err(|error| Problem::internal(&error))?;
         Ok(SignedReview { review, signer, authority, signature })
     });

@@ -16,12 +16,12 @@ use std::io::Read;
 use std::path::Path;
 use std::process::ExitCode;
 
-use selvedge_proto::identity::Pin;
 use selvedge_proto::seal::{self, MARK_BYTES, Seal, Signed, digest};
 use serde::Serialize;
 use serde_json::json;
 
 use self::search::Found;
+use super::signers::Signers;
 use crate::{NO, output};
 
 /// Problems printed; more are only counted.
@@ -33,13 +33,13 @@ const TEST_STREAM: &str = "test";
 /// Names of added fields that are reported.
 const ADDED_MAX: usize = 20;
 
-/// Returns what a seal says, and whether the broker that wrote its stream signed it.
-type OpenSeal<'a> = &'a dyn Fn(&Signed) -> Result<(Seal, bool), seal::Error>;
+/// Returns what a seal says, whether the broker that wrote its stream signed it, and a warning if its CA is compromised.
+type OpenSeal<'a> = &'a dyn Fn(&Signed) -> Result<((Seal, bool), Option<String>), seal::Error>;
 
 /// Something wrong with the lines.
 #[derive(Debug, PartialEq, Eq, Serialize)]
 struct Problem {
-    /// `changed`, `missing`, `foreign`, `reordered`, `unsealed` or `forged_seal`.
+    /// `changed`, `missing`, `foreign`, `reordered`, `unsealed`, `forged_seal` or `compromised_ca`.
     what: &'static str,
     /// The record concerned, or the last one before it.
     id: String,
@@ -63,6 +63,8 @@ struct Stream {
     seals: Vec<Seal>,
     /// Signed by another one.
     others: Vec<Seal>,
+    /// The last record that was sealed under a compromised CA, and the warning.
+    compromised: Option<(u64, String)>,
 }
 
 #[derive(Default)]
@@ -84,11 +86,12 @@ struct Report {
     added: BTreeSet<String>,
 }
 
-pub fn run(file: &Path, pin: Pin, in_order: bool, as_json: bool) -> anyhow::Result<ExitCode> {
+pub fn run(file: &Path, signers: &Signers, in_order: bool, as_json: bool) -> anyhow::Result<ExitCode> {
     use anyhow::Context as _;
     let unreadable = || format!("cannot read `{}`", file.display());
     let opened = File::open(file).with_context(unreadable)?;
-    let report = verify(opened, &|signed| signed.verify(pin), in_order).with_context(unreadable)?;
+    let report =
+        verify(opened, &|signed| signers.verify(|pin| signed.verify(pin)), in_order).with_context(unreadable)?;
     anyhow::ensure!(
         report.lines > 0,
         "`{}` contains no audit records in the format `json` or `ocsf`: export text, JSON or CSV with each record's \
@@ -149,8 +152,9 @@ impl Report {
         }
         let Ok(seq) = seq.parse::<u64>() else {
             match record.seal().map(|signed| open(&signed)) {
-                Some(Ok((seal, is_writer))) => {
+                Some(Ok(((seal, is_writer), warning))) => {
                     let stream = self.streams.entry(seal.stream.clone()).or_default();
+                    stream.compromised = stream.compromised.take().max(warning.map(|why| (seal.upto, why)));
                     if is_writer { &mut stream.seals } else { &mut stream.others }.push(seal);
                 }
                 Some(Err(error)) => self.add("forged_seal", id, Some(number), error.to_string()),
@@ -188,6 +192,9 @@ impl Report {
     fn check(&mut self) {
         let mut streams = std::mem::take(&mut self.streams);
         for (name, stream) in &mut streams {
+            if let Some((upto, why)) = &stream.compromised {
+                self.add("compromised_ca", format!("{name}/{upto}"), None, format!("for seals up to here, {why}"));
+            }
             // Another broker signs only what a lost one could not deliver itself.
             let reached = stream.seals.iter().map(|seal| seal.upto).max().unwrap_or_default();
             stream.others.retain(|seal| seal.upto > reached);

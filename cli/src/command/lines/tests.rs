@@ -35,7 +35,7 @@ fn sent(is_ocsf: bool) -> Vec<Value> {
 }
 
 fn try_verify(export: impl AsRef<[u8]>) -> anyhow::Result<Report> {
-    verify(export.as_ref(), &|signed| Ok((serde_json::from_str(&signed.seal).unwrap(), true)), false)
+    verify(export.as_ref(), &|signed| Ok(((serde_json::from_str(&signed.seal).unwrap(), true), None)), false)
 }
 
 fn problems(export: impl AsRef<[u8]>) -> Vec<(&'static str, Option<usize>)> {
