@@ -138,6 +138,8 @@ impl Affected {
             Event::Deleted(deleted) => self.deleted(deleted),
             // Logins, certificates and verdicts may have expired with the new time, and identities ended with a narrower rule.
             Event::TimeSet(_) | Event::JoinRulePut(_) => (self.all, self.revokes) = (true, true),
+            // An authority may have been dropped, or expire at another time.
+            Event::CaPut(_) => (self.all, self.revokes) = (true, true),
             // The removed broker must lose all its sessions; on the others, re-evaluating changes nothing.
             Event::BrokerPut(broker) if broker.removed => self.all = true,
             Event::BrokerPut(_)

@@ -31,7 +31,7 @@ pub struct Envelope {
     /// What happened.
     #[prost(
         oneof = "Event",
-        tags = "80, 16, 17, 18, 19, 20, 21, 22, 23, 24, 25, 26, 27, 28, 29, 30, 31, 32, 33, 34, 35, 36, 37, 38, 39, 40, 41, 42, 43, 44, 45, 46, 47, 48, 49, 50, 51, 52, 53, 54, 55, 56, 57, 58, 59, 60, 61, 62, 63, 64, 70"
+        tags = "80, 16, 17, 18, 19, 20, 21, 22, 23, 24, 25, 26, 27, 28, 29, 30, 31, 32, 33, 34, 35, 36, 37, 38, 39, 40, 41, 42, 43, 44, 45, 46, 47, 48, 49, 50, 51, 52, 53, 54, 55, 56, 57, 58, 59, 60, 61, 62, 63, 64, 70, 81"
     )]
     pub event: Option<Event>,
 }
@@ -199,6 +199,9 @@ pub enum Event {
     /// A delegation was created or changed.
     #[prost(message, tag = "80")]
     DelegationPut(rows::Delegation),
+    /// The certificate authority (CA).
+    #[prost(message, tag = "81")]
+    CaPut(rows::Ca),
 }
 
 /// An object was deleted.
@@ -325,6 +328,7 @@ impl Event {
             Self::EphemeralPut(_) => "ephemeral.put",
             Self::ChannelPut(_) => "channel.put",
             Self::DelegationPut(_) => "delegation.put",
+            Self::CaPut(_) => "ca.put",
         }
     }
 }

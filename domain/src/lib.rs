@@ -9,6 +9,7 @@
 pub mod affected;
 pub mod agent;
 pub mod audit;
+pub mod ca;
 pub mod command;
 pub mod credential;
 pub mod decide;

@@ -4,8 +4,8 @@
 #![allow(missing_docs, reason = "only tests use this")]
 
 use crate::command::{
-    Actor, Apply, ApplyPut, Body, Command, CreateEnrolKey, Dedupe, Enrol, InitCluster, Outcome, PutBroker,
-    PutDirectory, RejectedCode, UserFields,
+    Actor, Apply, ApplyPut, Body, CaStep, ChangeCa, Command, CreateEnrolKey, Dedupe, Enrol, InitCluster, Outcome,
+    PutBroker, PutDirectory, RejectedCode, UserFields,
 };
 use crate::id::Id;
 use crate::limits::LEASE_MS_DEFAULT;
@@ -177,6 +177,19 @@ pub fn enrol(kind: EnrolKind, key: u8) -> Body {
         name: "x".into(),
         node: 0,
     })
+}
+
+/// The sealing key of [`NODE`] that [`authority`] expects.
+pub const SEALING_KEY: [u8; 32] = [3; 32];
+
+/// An authority that never expires, with a share for [`NODE`].
+pub fn authority(serial: u64) -> rows::CaAuthority {
+    let shares = vec![rows::KeyShare { node: NODE, sealed: vec![1], sealing_key: SEALING_KEY.to_vec() }];
+    rows::CaAuthority { serial, fingerprint: format!("pin{serial}"), own_expires_ms: u64::MAX, imported: None, shares }
+}
+
+pub fn change_ca(state: &State, step: CaStep) -> ChangeCa {
+    ChangeCa { expect_revision: state.ca_revision(), document: vec![1], force: false, step: Some(step) }
 }
 
 pub fn segment(name: &str, host: &str, port: &str) -> ApplyPut {

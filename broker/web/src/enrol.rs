@@ -23,12 +23,12 @@ use selvedge_broker_core::issuer::{Csr, Issued, Issuer};
 use selvedge_broker_edge::{knock, push};
 use selvedge_domain::command::{Enrol, Subject};
 use selvedge_domain::limits::CODE_LOGIN_MS;
-use selvedge_domain::rows::{Broker, BrokerRole, Device, EnrolKey, EnrolKind, User};
+use selvedge_domain::rows::{AuthorityStanding, Broker, BrokerRole, Device, EnrolKey, EnrolKind, User};
 use selvedge_domain::state::IndexKey;
 use selvedge_domain::{ActorKind, Asker, Body, Credential, Id, Rejected, RejectedCode, State as Applied};
 use selvedge_proto::control::{BrokerList, Brokers, LoginGrant};
 use selvedge_proto::grant::{self, GRANT_VERSION};
-use selvedge_proto::identity::{Anchors, chain_pem};
+use selvedge_proto::identity::{AUTHORITIES_PATH, Anchors, Authorities, chain_pem};
 use selvedge_proto::places::prefix;
 use serde::{Deserialize, Serialize};
 
@@ -47,7 +47,18 @@ pub const GRANT_REPEAT_MS: u64 = 600_000;
 
 pub(super) fn routes() -> Vec<Route> {
     let route = |path: &str, handlers| Route { path: path.to_owned(), need: Need::Nothing, read: None, handlers };
-    vec![route("/enrol/v1", post(enrol)), route("/enrol/v1/site", post(site))]
+    vec![
+        route("/enrol/v1", post(enrol)),
+        route("/enrol/v1/site", post(site)),
+        route(AUTHORITIES_PATH, post(authorities)),
+    ]
+}
+
+/// The signed history of the CA, for machines that have missed a rotation. It is public, and callers verify it themselves.
+async fn authorities(State(context): State<Arc<Context>>, request: Request) -> Result<Json<Authorities>, Problem> {
+    // After an emergency rotation, a whole office asks at once.
+    limit_login(&context, &request)?;
+    context.anchors.authorities().map(Json).ok_or_else(|| Problem::not_found("the CA has no published history yet"))
 }
 
 /// The settings that a new broker must share with the others. They are public anyway.
@@ -79,6 +90,8 @@ pub(super) struct Enrolled {
     spiffe: String,
     chain: Vec<String>,
     anchors: Anchors,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    authorities: Option<Authorities>,
     trust_domain: String,
     cluster_id: String,
     not_after_ms: u64,
@@ -159,6 +172,9 @@ async fn whole(context: &Context, request: EnrolRequest, source: SocketAddr) -> 
     proven.check_asks_nothing().map_err(|error| Problem::invalid(error.to_string()))?;
     let issuer = context.issuer.clone().ok_or_else(|| elsewhere(&context.cluster.state()))?;
 
+    if kind != EnrolKind::Broker {
+        check_ca_not_expired(context)?;
+    }
     let credential = Credential::new(request.secret.as_str());
     let secret_sha256 = credential.sha256();
     // Unknown secrets are never proposed, so that strangers cannot fill the log.
@@ -210,8 +226,18 @@ async fn certify(
         _ => issuer.issue(kind, &made.id_text(), csr, now_ms),
     };
     let issued = issued.map_err(refused_request)?;
-    context.cluster.propose(Asker::BROKER, issued.command(*made), None).await?;
+    context.cluster.propose(Asker::BROKER, issued.command(*made, None, &context.cluster.state()), None).await?;
     Ok(issued)
+}
+
+/// Keeps a join token from being used up, and an identity from being created, if no certificate can follow.
+pub(super) fn check_ca_not_expired(context: &Context) -> Result<(), Problem> {
+    match context.cluster.state().authority_standing(context.anchors.signing_serial()) {
+        AuthorityStanding::Trusted { expires_ms } if expires_ms <= context.cluster.now_ms() => {
+            Err(refused_request(selvedge_broker_core::issuer::Error::Expired))
+        }
+        _ => Ok(()),
+    }
 }
 
 /// Converts the issuer's error to a problem.
@@ -219,6 +245,9 @@ pub(super) fn refused_request(error: selvedge_broker_core::issuer::Error) -> Pro
     use selvedge_broker_core::issuer::Error;
     match error {
         Error::Request(_) | Error::Host(_) | Error::Hosts(_) => Problem::invalid(error.to_string()),
+        // Not a refusal, after which a machine would stop trying.
+        Error::Expired => Problem::unavailable("ca_expired", error.to_string()),
+        Error::NoKeys => Problem::unavailable("no_issuer", error.to_string()),
         other => Problem::internal(&other),
     }
 }
@@ -250,11 +279,13 @@ pub(super) async fn answer(
         false => None,
     };
     let brokers = brokers(context, issuer, &state, now_ms)?;
+    let anchors = (*context.anchors).clone();
     Ok(Enrolled {
         id: made.id_text(),
         spiffe: issued.id.to_string(),
         chain: issued.chain.iter().map(|certificate| chain_pem(std::slice::from_ref(certificate))).collect(),
-        anchors: (*context.anchors).clone(),
+        authorities: anchors.authorities(),
+        anchors,
         trust_domain: cluster.trust_domain,
         cluster_id: hex::encode(&cluster.cluster_id),
         not_after_ms: issued.not_after_ms,

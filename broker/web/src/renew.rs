@@ -7,6 +7,9 @@
 //! That state includes everything committed before, except when a voter with an expired certificate asks: the quorum
 //! needed for such a state may depend on that voter. If the voter has since been removed, the others know and reject it
 //! regardless of its certificate.
+//!
+//! **Invariant:** a certificate of an authority that is no longer trusted is exchanged only if the state has its serial
+//! number and its key. Whoever has that authority's keys can forge everything else.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -21,7 +24,7 @@ use selvedge_broker_audit::AdminChange;
 use selvedge_broker_edge::knock;
 use selvedge_broker_edge::standing::{self, Unfit};
 use selvedge_domain::command::Subject;
-use selvedge_domain::rows::{Broker, BrokerRole, Certificate};
+use selvedge_domain::rows::{AuthorityStanding, Broker, BrokerRole, Certificate};
 use selvedge_domain::{Asker, State as Applied};
 use selvedge_proto::control::Brokers;
 use selvedge_proto::identity::{Kind, Peer};
@@ -103,7 +106,9 @@ async fn whole(context: &Context, renewal: &Renewal, source: SocketAddr) -> Resu
         return Err(Problem::forbidden("an ephemeral identity is renewed only with a fresh token"));
     }
     if let Some(id) = of.id() {
-        take(context, Who::Renewals(id))?;
+        if !state.is_renewal_prompted(&peer.serial) {
+            take(context, Who::Renewals(id))?;
+        }
         context.limiter.refund(Who::Enrolments(selvedge_proto::places::prefix(source.ip())), std::time::Instant::now());
     }
     let now_ms = context.cluster.now_ms();
@@ -119,7 +124,7 @@ async fn whole(context: &Context, renewal: &Renewal, source: SocketAddr) -> Resu
     let issued = issued.map_err(refused_request)?;
     let (actor, source, target) = (peer.id.to_string(), source.to_string(), format!("{kind}/{id}"));
     if is_fresh {
-        let result = context.cluster.propose(Asker::BROKER, issued.command(of), None).await;
+        let result = context.cluster.propose(Asker::BROKER, issued.command(of, Some(&peer.serial), &state), None).await;
         let by = By { actor: &actor, name: "", source: &source };
         context.record(by, "renew", &target, &state, &result).await;
         result?;
@@ -144,10 +149,26 @@ fn is_shut_out(context: &Context, peer: &Peer) -> bool {
 
 /// Verifies that the caller holds a certified key, and returns its identity.
 pub(super) fn proven(context: &Context, renewal: &Renewal) -> Result<Peer, Problem> {
-    renewal.verify(&context.anchors, context.cluster.now_ms()).map_err(unproven)
+    let peer = renewal.verify_for_exchange(&context.anchors, context.cluster.now_ms()).map_err(unproven)?;
+    let state = context.cluster.state();
+    let is_same = |row: Certificate| row.subject == peer.id.to_string() && row.key_sha256 == peer.spki_sha256;
+    if has_trusted_authority(context, &state, &peer)
+        || state.row(peer.serial.as_bytes()).is_some_and(is_same)
+        || standing::ephemeral(&state, &peer).is_some()
+    {
+        return Ok(peer);
+    }
+    Err(Problem::forbidden("the certificate is unknown, and its certificate authority (CA) was replaced"))
 }
 
-/// The same, however long ago the certificate expired.
+/// Either the anchors or the state can be the first to learn of a rotation.
+fn has_trusted_authority(context: &Context, state: &Applied, peer: &Peer) -> bool {
+    let standing = state.authority_standing(peer.authority);
+    context.anchors.trusts(peer.authority)
+        && !matches!(standing, AuthorityStanding::Retired | AuthorityStanding::Compromised)
+}
+
+/// Accepts a certificate of any age, from any authority that the cluster has had. The caller must find it in the state.
 pub(super) fn proven_at_any_age(context: &Context, renewal: &Renewal) -> Result<Peer, Problem> {
     verify_at_any_age(renewal, &context.anchors, context.cluster.now_ms()).map_err(unproven)
 }
@@ -180,7 +201,7 @@ pub(super) fn stands(context: &Context, state: &Applied, peer: &Peer) -> Result<
             )),
         });
     }
-    subject(state, peer, context.cluster.now_ms()).map_err(|unfit| match unfit {
+    subject(context, state, peer).map_err(|unfit| match unfit {
         Unfit::RolledBack => {
             use selvedge_domain::rolled_back::{CAUSE, CURE};
             // Not 403, after which a machine would give up its identity.
@@ -203,15 +224,15 @@ pub(super) fn stands(context: &Context, state: &Applied, peer: &Peer) -> Result<
     })
 }
 
-fn subject(state: &Applied, peer: &Peer, now_ms: u64) -> Result<Subject, Unfit> {
-    let before_its_end_ms = now_ms.min(peer.not_after_ms.saturating_sub(1));
+fn subject(context: &Context, state: &Applied, peer: &Peer) -> Result<Subject, Unfit> {
+    let before_its_end_ms = context.cluster.now_ms().min(peer.not_after_ms.saturating_sub(1));
     if peer.id.kind() == Kind::Broker {
         let node = selvedge_cluster::node_of(peer).ok_or(Unfit::Unknown)?;
         let row = state.row::<Broker>(&node.to_be_bytes()).map(|row| (row.removed, row.generation));
         let is_logged = state.row::<Certificate>(peer.serial.as_bytes()).is_some();
         match standing::check_certificate(state, peer, row, before_its_end_ms) {
             // Signed without a quorum, and therefore never committed.
-            Err(Unfit::CertificateUnknown) if !is_logged => {}
+            Err(Unfit::CertificateUnknown) if !is_logged && has_trusted_authority(context, state, peer) => {}
             judged => judged?,
         }
         return Ok(Subject::Broker(node));

@@ -7,7 +7,7 @@ use std::time::Duration;
 use axum::extract::{Request, State};
 use axum::http::StatusCode;
 use selvedge_domain::command::{Retire, Subject};
-use selvedge_domain::rows::Certificate;
+use selvedge_domain::rows::{AuthorityStanding, Certificate};
 use selvedge_domain::{Asker, Body, Id};
 use selvedge_proto::lineage::{Claim, RETIRE};
 use tokio::time::{Instant, sleep};
@@ -45,7 +45,8 @@ async fn remove(context: &Context, claim: &Claim, source: SocketAddr) -> Result<
     // The certificates of a machine that was off for long are forgotten, and then nobody is using its entry.
     // A leaked backup can forge such a certificate, so a machine of the same name must have joined since.
     let is_abandoned = || {
-        renew::is_too_late(&state, &peer, context.cluster.now_ms())
+        state.authority_standing(peer.authority) != AuthorityStanding::Compromised
+            && renew::is_too_late(&state, &peer, context.cluster.now_ms())
             && state.enrolled_named(row.subject.kind(), &row.name).iter().any(|it| it.id > row.id && !it.revoked)
             && state.rows::<Certificate>().all(|it| it.subject != actor)
     };

@@ -198,6 +198,16 @@ pub fn row(event: &Event) -> Value {
             "passkey": !r.passkeys.is_empty(), "attempts": r.attempts, "locked_until_ms": r.locked_until_ms,
             "password": r.has_password, "passkeys": r.passkeys.iter().map(rows::Passkey::label).collect::<Vec<_>>(),
         }),
+        Event::CaPut(r) => {
+            let signed_by = |it: &rows::CaAuthority| it.imported.as_ref().map(|imported| imported.signed_by.clone());
+            let next = r.next.as_ref();
+            json!({
+                "fingerprint": r.current.fingerprint, "phase": r.phase().name(), "expires_ms": r.current.expires_ms(),
+                "signed_by": signed_by(&r.current), "next": next.map(|it| &it.fingerprint),
+                "next_expires_ms": next.map(rows::CaAuthority::expires_ms), "next_signed_by": next.and_then(signed_by),
+                "emergency": r.compromised_below != 0 && r.compromised_below == r.current.serial,
+            })
+        }
         Event::WebCertificatePut(r) => json!({
             "id": id(r.id), "name": r.name, "authority": r.authority, "broker": r.broker.to_string(), "error": r.error,
         }),

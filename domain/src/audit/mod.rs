@@ -196,6 +196,7 @@ listed! {
     SecretKey SecretKeyPut "secret key",
     Broker BrokerPut "broker",
     Cluster ClusterPut "cluster",
+    Ca CaPut "certificate authority",
 }
 
 struct States<'a> {
@@ -225,7 +226,7 @@ impl States<'_> {
         let text =
             |field: &str| [&new, &old].into_iter().find_map(|fields| fields.get(field)?.as_str().map(str::to_owned));
         let user = self.user_of(old_put.as_ref().unwrap_or(event));
-        let name = ["name", "user_name", "display_name", "field"].into_iter().find_map(text);
+        let name = ["name", "user_name", "display_name", "field", "fingerprint"].into_iter().find_map(text);
         let name = name.or_else(|| Some(self.find(|state| state.by_id::<rows::User>(user?))?.user_name));
         let id = ["id", "node", "object", "device"].into_iter().find_map(text).unwrap_or_default();
         let mut change = Change {

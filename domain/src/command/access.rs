@@ -131,6 +131,22 @@ pub struct CertificateIssued {
     /// Whom it was issued to.
     #[prost(oneof = "Subject", tags = "5, 6, 7, 8, 9, 10, 11")]
     pub of: Option<Subject>,
+    /// Serial of the authority that signs the certificate. Since version 4.
+    #[prost(uint64, tag = "20")]
+    pub authority: u64,
+    /// Serial of the newest authority that the holder has stored; none if its build does not say. Since version 4.
+    #[prost(uint64, optional, tag = "21")]
+    pub knows: Option<u64>,
+    /// For a renewal, the serial number of the old certificate. Since version 4.
+    #[prost(string, tag = "22")]
+    pub replaces: String,
+}
+
+impl CertificateIssued {
+    /// Omits the fields that the rules version in force does not have.
+    pub fn in_force(self, state: &crate::State) -> Self {
+        if state.has_version_4() { self } else { Self { authority: 0, knows: None, replaces: String::new(), ..self } }
+    }
 }
 
 /// See [`Body::Revoke`].

@@ -267,6 +267,9 @@ pub enum Body {
     /// Applies the end dates of a user or policy that have passed.
     #[prost(message, tag = "141")]
     Expire(Expire),
+    /// Rotates, renews or imports the certificate authority (CA).
+    #[prost(message, tag = "150")]
+    ChangeCa(ChangeCa),
     /// Renames an administrator token.
     #[cfg(feature = "next")]
     #[prost(message, tag = "1000")]
@@ -326,6 +329,9 @@ impl Body {
             Self::ChangePasskeys(_) | Self::UseAccount(UseAccount { passkey: 1.., .. }) => 4,
             Self::AcceptInvitation(AcceptInvitation { passkey: Some(key), .. }) if key.has_details() => 4,
             Self::RecordMail(_) => 4,
+            Self::ChangeCa(_) => 4,
+            Self::CertificateIssued(it) if it.authority != 0 || it.knows.is_some() || !it.replaces.is_empty() => 4,
+            Self::Join(join) if join.authority != 0 || join.knows.is_some() => 4,
             Self::ChangeUser(ChangeUser { change: Some(UserChange::Rename(_)), .. }) => 4,
             Self::AddUser(AddUser { invite, .. })
             | Self::ChangeUser(ChangeUser { change: Some(UserChange::Reset(invite)), .. })
@@ -371,6 +377,7 @@ impl Body {
     pub fn proposer_role(&self) -> Option<BrokerRole> {
         match self {
             Self::Enrol(_) | Self::CertificateIssued(_) | Self::Join(_) | Self::Leave(_) | Self::Publish(_) => Some(BrokerRole::Issuer),
+            Self::ChangeCa(_) => Some(BrokerRole::Issuer),
             Self::Availability(_) | Self::ReportInventory(_) | Self::PublishSigningKey(_) | Self::LogOutBrowser(_) => Some(BrokerRole::Edge),
             Self::ShareChallenge(_)
             | Self::ReportRollback(_)

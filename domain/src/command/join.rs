@@ -18,6 +18,12 @@ pub struct Join {
     /// Name chosen by the caller.
     #[prost(string, tag = "4")]
     pub name: String,
+    /// Serial of the authority that signs the certificate. Since version 4.
+    #[prost(uint64, tag = "5")]
+    pub authority: u64,
+    /// Serial of the newest authority that the holder has stored; none if its build does not say. Since version 4.
+    #[prost(uint64, optional, tag = "6")]
+    pub knows: Option<u64>,
 }
 
 /// See [`super::Body::Leave`].

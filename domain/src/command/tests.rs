@@ -136,6 +136,7 @@ fn samples() -> Vec<Body> {
             key_sha256: vec![6; 32],
             not_after_ms: 1_800_000_000_000,
             of: Some(Subject::Device(id(12))),
+            ..CertificateIssued::default()
         }),
         Body::Revoke(Revoke { subject: Some(Subject::Broker(300)) }),
         Body::Availability(AvailabilityChanges {

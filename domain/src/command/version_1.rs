@@ -490,7 +490,7 @@ structs! {
         key_sha256: [u8; 32],
         not_after_ms: u64,
         of: Always<Subject>,
-    }
+    } + { authority, knows, replaces }
     Revoke { subject: Always<Subject> }
     AvailabilityChanges { changes: Vec<AvailabilityChange> }
     AvailabilityChange { connector: Id, stream: u64, up: bool, down: Vec<String> }

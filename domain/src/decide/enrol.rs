@@ -8,8 +8,8 @@ use crate::id::Id;
 use crate::limits::{CODE_DAYS_MAX, CODE_USES_MAX, Limit};
 use crate::permission::Permission;
 use crate::rows::{
-    AdminRole, Agent, Broker, BrokerRole, Certificate, Connector, Device, EnrolKey, EnrolKind, Enrolment, Gateway,
-    Portal, User, Workload,
+    AdminRole, Agent, AuthorityStanding, Broker, BrokerRole, Certificate, Connector, Device, EnrolKey, EnrolKind,
+    Enrolment, Gateway, Portal, User, Workload,
 };
 use crate::state::{IndexKey, Table};
 
@@ -314,15 +314,45 @@ pub(super) fn certificate_issued(draft: &mut Draft, issued: &CertificateIssued) 
     if draft.state.stored(Table::Readmission, &issued.key_sha256).is_some() {
         draft.delete_quiet(Table::Readmission, issued.key_sha256.clone());
     }
+    mark_renewed(draft, issued)?;
+    put_certificate(draft, issued.clone(), generation);
+    Ok(())
+}
+
+/// Marks the certificate that a renewal replaces. A revocation or an emergency rotation may have overtaken the request.
+fn mark_renewed(draft: &mut Draft, issued: &CertificateIssued) -> Result<(), Rejected> {
+    let is_renewal = !issued.replaces.is_empty();
+    let old = draft.state.row::<Certificate>(issued.replaces.as_bytes());
+    let is_overtaken = match (old.filter(|old| is_renewal && old.subject == issued.subject), issued.of) {
+        (Some(old), _) if !old.revoked => {
+            draft.put_quiet(&Certificate { renewed: true, ..old });
+            false
+        }
+        // A broker's old certificate may have been signed without a quorum, and then has no row.
+        (_, Some(Subject::Broker(_))) => {
+            draft.state.authority_standing(issued.authority) == AuthorityStanding::Compromised
+        }
+        _ => is_renewal,
+    };
+    let message = "the certificate or its authority was withdrawn during the renewal: try again";
+    if is_overtaken { Err(Rejected::new(RejectedCode::Conflict, message)) } else { Ok(()) }
+}
+
+pub(super) fn put_certificate(draft: &mut Draft, issued: CertificateIssued, generation: u64) {
+    let CertificateIssued { serial, subject, key_sha256, not_after_ms, authority, knows, .. } = issued;
+    let issued_ms = if draft.state.has_version_4() { draft.now_ms() } else { 0 };
     draft.emit(Event::CertificatePut(Certificate {
-        serial: issued.serial.clone(),
-        subject: issued.subject.clone(),
-        key_sha256: issued.key_sha256.clone(),
-        not_after_ms: issued.not_after_ms,
+        serial,
+        subject,
+        key_sha256,
+        not_after_ms,
         revoked: false,
         generation,
+        authority,
+        knows,
+        issued_ms,
+        renewed: false,
     }));
-    Ok(())
 }
 
 pub(super) fn not_held(draft: &Draft, id: Id, vouched_epoch: u32) -> Result<(), Rejected> {

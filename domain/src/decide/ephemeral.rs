@@ -18,6 +18,7 @@ pub(super) fn join(draft: &mut Draft, join: &Join) -> Result<(), Rejected> {
     check_sha256(&join.key_sha256)?;
     check_name(&join.name)?;
     let (proof, expires_ms) = (join.proof.clone(), draft.now_ms() + rule.spec.life_ms());
+    let Join { authority, knows, .. } = *join;
     match draft.state.ephemeral(&join.key_sha256) {
         Some(known) if known.id().epoch < draft.state.position().epoch => end(draft, &known),
         Some(known) if known.rule != rule.id() || known.proof.values("sub") != proof.values("sub") => {
@@ -30,8 +31,8 @@ pub(super) fn join(draft: &mut Draft, join: &Join) -> Result<(), Rejected> {
             generation_of(draft, known.subject)?;
             draft.ids.push(known.id());
             match known.proof.claims == proof.claims {
-                true => draft.put_quiet(&Ephemeral { proof, expires_ms, ..known }),
-                false => draft.emit(Event::EphemeralPut(Ephemeral { proof, expires_ms, ..known })),
+                true => draft.put_quiet(&Ephemeral { proof, expires_ms, authority, knows, ..known }),
+                false => draft.emit(Event::EphemeralPut(Ephemeral { proof, expires_ms, authority, knows, ..known })),
             }
             return Ok(());
         }
@@ -53,6 +54,8 @@ pub(super) fn join(draft: &mut Draft, join: &Join) -> Result<(), Rejected> {
         proof,
         joined_ms: draft.now_ms(),
         expires_ms,
+        authority,
+        knows,
     }));
     draft.ids.push(id);
     Ok(())

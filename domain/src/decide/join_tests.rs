@@ -46,7 +46,13 @@ fn proof(namespace: &str) -> Proof {
 
 fn join(replica: &Replica, namespace: &str, key: u32) -> Body {
     let key_sha256 = key.to_be_bytes().repeat(8);
-    Body::Join(Join { rule: rule(replica).id(), proof: proof(namespace), key_sha256, name: "pod".into() })
+    Body::Join(Join {
+        rule: rule(replica).id(),
+        proof: proof(namespace),
+        key_sha256,
+        name: "pod".into(),
+        ..Join::default()
+    })
 }
 
 fn joined(replica: &mut Replica, namespace: &str, key: u32) -> Ephemeral {

@@ -15,6 +15,9 @@ mod apply;
 mod approval;
 mod availability;
 mod bar;
+mod ca;
+#[cfg(test)]
+mod ca_tests;
 mod channel;
 mod checkpoint;
 mod claims;
@@ -376,6 +379,7 @@ impl<'a> Draft<'a> {
                 }
             }
             Event::EphemeralPut(row) => self.put(row),
+            Event::CaPut(row) => self.put(row),
             Event::JournalCompacted(_) | Event::EpochBegan(_) | Event::TimeSet(_) => {}
             Event::Deleted(gone) => self.evolve_deleted(gone),
         }
@@ -658,6 +662,7 @@ fn dispatch(draft: &mut Draft, body: &Body) -> Result<(), Rejected> {
         Body::ChangePasskeys(change) => passkey::change(draft, change),
         Body::UseAccount(used) => account::record_use(draft, used),
         Body::RecordMail(mail) => invitation_mail::record(draft, mail),
+        Body::ChangeCa(change) => ca::change(draft, change),
         Body::OrderCertificate(order) => web_certificate::order(draft, order),
         Body::ReportFacts(report) => posture::report(draft, report),
         Body::RequestAccess(ask) => approval::request(draft, ask),

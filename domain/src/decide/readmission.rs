@@ -102,12 +102,11 @@ pub(super) fn readmit(draft: &mut Draft, readmit: &Readmit) -> Result<(), Reject
         let vouched_epoch = draft.state.position().epoch;
         access::update(draft, Enrolled { vouched_epoch, ..enrolled })?;
     }
-    let CertificateIssued { serial, subject, key_sha256, not_after_ms, .. } = row.request.certificate;
+    let certificate = row.request.certificate;
     // An expired certificate stays expired, but its time for renewal starts again.
-    let not_after_ms = not_after_ms.max(draft.now_ms());
-    draft.delete_quiet(Table::Readmission, key_sha256.clone());
-    let certificate = Certificate { serial, subject, key_sha256, not_after_ms, revoked: false, generation };
-    draft.emit(Event::CertificatePut(certificate));
+    let not_after_ms = certificate.not_after_ms.max(draft.now_ms());
+    draft.delete_quiet(Table::Readmission, certificate.key_sha256.clone());
+    enrol::put_certificate(draft, CertificateIssued { not_after_ms, ..certificate }, generation);
     Ok(())
 }
 

@@ -93,6 +93,7 @@ fn only_rows_that_are_no_longer_needed_are_deleted() {
             key_sha256: vec![1; 32],
             not_after_ms: replica.now_ms + 7 * DAY_MS,
             of: Some(Subject::Connector(connector)),
+            ..CertificateIssued::default()
         }),
     );
     let tables = [Table::Idempotency, Table::Certificate, Table::EnrolKey, Table::Enrolment, Table::Connector];

@@ -141,6 +141,7 @@ fn identities_that_nobody_vouches_for_are_held_until_they_are_released() {
         key_sha256: vec![2; 32],
         not_after_ms: u64::MAX,
         of: Some(Subject::Connector(connector)),
+        ..CertificateIssued::default()
     });
     assert_eq!(code(replica.now(Actor::BROKER, issued.clone())), RejectedCode::Forbidden);
     let Body::CreateEnrolKey(code_for_ann) = key(EnrolKind::Device, "ann", 1) else { panic!("a key") };

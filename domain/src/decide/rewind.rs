@@ -9,8 +9,8 @@ use super::{Draft, invalid};
 use crate::command::{Rejected, RewindTime};
 use crate::event::{Event, TimeSet};
 use crate::rows::{
-    AccessRequest, Account, Availability, Broker, Certificate, DeviceFacts, Enforcement, EnrolKey, Ephemeral, Login,
-    LoginCode, Portal, PortalToken, Readmission, Row, SecretKey, Sighting, Token, WebCertificate,
+    AccessRequest, Account, Availability, Broker, Ca, Certificate, DeviceFacts, Enforcement, EnrolKey, Ephemeral,
+    Login, LoginCode, Portal, PortalToken, Readmission, Row, SecretKey, Sighting, Token, WebCertificate,
 };
 
 /// The time step of authenticator codes (RFC 6238).
@@ -58,7 +58,15 @@ pub(super) fn rewind(draft: &mut Draft, rewind: &RewindTime) -> Result<(), Rejec
             shift(&mut invitation.expires_ms);
         }
     });
-    update(draft, |row: &mut Certificate| row.not_after_ms = row.not_after_ms.min(to_ms.saturating_add(EXCHANGE_MS)));
+    update(draft, |row: &mut Certificate| {
+        row.not_after_ms = row.not_after_ms.min(to_ms.saturating_add(EXCHANGE_MS));
+        clamp(&mut row.issued_ms);
+    });
+    // An authority's expiry is written in its certificates, so it cannot move.
+    update(draft, |row: &mut Ca| {
+        clamp(&mut row.changed_ms);
+        clamp(&mut row.phase_since_ms);
+    });
     update(draft, |row: &mut Portal| {
         if let Some(challenge) = &mut row.challenge {
             shift(&mut challenge.until_ms);

@@ -390,6 +390,7 @@ fn a_broker_proposes_only_what_its_roles_allow() {
         key_sha256: vec![1; 32],
         not_after_ms: 1,
         of: Some(Subject::Broker(NODE)),
+        ..CertificateIssued::default()
     };
     for (needed, body) in [
         (Web, apply(group_objects())),

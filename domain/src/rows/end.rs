@@ -217,6 +217,18 @@ pub struct Certificate {
     /// Generation of its subject when it was issued.
     #[prost(uint64, tag = "6")]
     pub generation: u64,
+    /// Serial of the authority that signs the certificate. Since version 4.
+    #[prost(uint64, tag = "7")]
+    pub authority: u64,
+    /// Serial of the newest authority that the holder has stored; none if its build does not say. Since version 4.
+    #[prost(uint64, optional, tag = "8")]
+    pub knows: Option<u64>,
+    /// When it entered the log; 0 before version 4.
+    #[prost(uint64, tag = "9")]
+    pub issued_ms: u64,
+    /// Its holder has been issued a newer certificate. Since version 4.
+    #[prost(bool, tag = "10")]
+    pub renewed: bool,
 }
 
 impl Row for Certificate {

@@ -9,6 +9,7 @@ mod admin;
 mod agent;
 mod alert;
 mod approval;
+mod ca;
 mod channel;
 mod cluster;
 mod delegation;
@@ -38,6 +39,8 @@ pub use admin::{AdminRole, Cursor, Maker, Receiver, Token};
 pub use agent::{Agent, Enforcement, Inventory, Listener, Mode, Overhead, Software};
 pub use alert::OpenAlert;
 pub use approval::{AccessRequest, Answer};
+pub(crate) use ca::CaStanding;
+pub use ca::{AuthorityStanding, Ca, CaAuthority, CaImported, CaPhase};
 pub use channel::Channel;
 pub(crate) use cluster::ClusterStanding;
 pub use cluster::{

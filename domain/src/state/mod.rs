@@ -109,6 +109,8 @@ pub struct State {
     known: Known,
     /// Derived from the cluster's row, because each command and session reads it several times.
     pub(crate) standing: rows::ClusterStanding,
+    /// Derived from the CA's row, for the same reason.
+    pub(crate) ca_standing: rows::CaStanding,
     pub(crate) meta: Meta,
 }
 
@@ -118,7 +120,8 @@ impl Default for State {
         let tables = std::array::from_fn(|_| OrdMap::default());
         let (index, lists, hash) = (OrdMap::default(), OrdMap::default(), StateHash::default());
         let standing = rows::ClusterStanding::default();
-        Self { tables, index, lists, hash, known: Known::default(), standing, meta: Meta::default() }
+        let ca_standing = rows::CaStanding::default();
+        Self { tables, index, lists, hash, known: Known::default(), standing, ca_standing, meta: Meta::default() }
     }
 }
 
@@ -156,6 +159,7 @@ impl State {
             }
         }
         state.derive_standing();
+        state.derive_ca_standing();
         state.hash = if state.meta.state_hash.is_empty() {
             state.rows_hash()
         } else {
@@ -408,6 +412,7 @@ impl State {
             && self.index == other.index
             && self.lists == other.lists
             && self.standing == other.standing
+            && self.ca_standing == other.ca_standing
     }
 
     /// Writes a row; also returns its previous value.
@@ -456,12 +461,18 @@ impl State {
         }
         if table == Table::Cluster {
             self.derive_standing();
+        } else if table == Table::Ca {
+            self.derive_ca_standing();
         }
         old
     }
 
     fn derive_standing(&mut self) {
         self.standing = self.stored(Table::Cluster, &[]).map(|row| decoded(row)).unwrap_or_default();
+    }
+
+    fn derive_ca_standing(&mut self) {
+        self.ca_standing = self.ca().map(rows::CaStanding::from).unwrap_or_default();
     }
 
     /// Updates the index entries of a row.

@@ -168,6 +168,8 @@ tables! {
     Delegation = 57: rows::Delegation,
     /// When devices were last connected.
     Sighting = 58: rows::Sighting,
+    /// The certificate authority (CA).
+    Ca = 59: rows::Ca,
 }
 
 /// A secondary index key of a row.

@@ -273,6 +273,7 @@ impl StoredReplica {
                     key_sha256: [c as u8; 32].to_vec(),
                     not_after_ms: 1,
                     of: Some(of),
+                    ..CertificateIssued::default()
                 };
                 (Actor::BROKER, Body::CertificateIssued(issued))
             }

@@ -37,6 +37,6 @@ commands! {
         Availability MoveCursors CompactJournal KeepJournal PutSealingKey AddSecretKey ShareSecretKey ResealSecrets
         RequestReadmission Readmit Retire
         CertificateIssued MoveConnector DeleteConnector AssignAddress ReportInventory SetMode ConfirmMode CutSessions
-        PutCheckpointKey ReportRollback RecordAlerts RecordMail RecordSightings
+        ChangeCa PutCheckpointKey ReportRollback RecordAlerts RecordMail RecordSightings
         ConfirmLogins AskLoginCode AnswerLoginCode ChangePasskeys UseAccount OrderCertificate PublishSigningKey ShareChallenge;
 }

@@ -540,7 +540,7 @@ pub fn enrolment(state: &State, key: &Credential, key_sha256: Vec<u8>) -> Option
 }
 
 pub fn joining(rule: Id, key_sha256: Vec<u8>) -> Body {
-    Body::Join(Join { rule, proof: proof(), key_sha256, name: "job".into() })
+    Body::Join(Join { rule, proof: proof(), key_sha256, name: "job".into(), ..Join::default() })
 }
 
 pub fn proof() -> Proof {

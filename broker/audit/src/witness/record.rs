@@ -23,9 +23,12 @@ pub(super) fn of(command: &[Envelope], state: &State) -> Option<AdminChange> {
             ..AdminChange::default()
         });
     }
+    // The first revision only publishes what the cluster was created with.
+    let changes_ca = |it: &Envelope| matches!(&it.event, Some(Event::CaPut(ca)) if ca.revision > 1);
     let local_action = match &first.event {
         Some(Event::TokenPut(token)) if token.id == first.id => Some("cluster.recover-owner"),
         Some(Event::TimeSet(_)) => Some("cluster.rewind-time"),
+        _ if command.iter().any(changes_ca) => Some("ca.change"),
         _ => None,
     };
     if let Some(action) = local_action.filter(|_| first.actor == "broker") {

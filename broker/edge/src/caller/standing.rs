@@ -9,15 +9,15 @@ use selvedge_broker_audit::{Initiator, Party};
 use selvedge_domain::command::Subject;
 use selvedge_domain::policy::{Claimed, Context, Principal};
 use selvedge_domain::rows::{
-    self, Certificate, Device, EnrolKind, Ephemeral, Gateway, JoinRule, PortalToken, Site, User, WebApplication,
-    Workload,
+    self, AuthorityStanding, Certificate, Device, EnrolKind, Ephemeral, Gateway, JoinRule, PortalToken, Site, User,
+    WebApplication, Workload,
 };
 use selvedge_domain::state::Table;
 use selvedge_domain::{Id, State};
 use selvedge_proto::control::{LoginGrant, LoginStatus};
 use selvedge_proto::frame::SessionCode;
 use selvedge_proto::grant;
-use selvedge_proto::identity::{Anchors, Kind, Peer, Role};
+use selvedge_proto::identity::{Anchors, Kind, Peer};
 use serde::{Deserialize, Serialize};
 
 /// Why an end is refused. A closed set, for metrics.
@@ -41,6 +41,10 @@ pub enum Unfit {
     WrongKind,
     /// The cluster has lost history, and admits nobody.
     RolledBack,
+    /// The authority that signed the certificate was replaced. The machine can exchange the certificate.
+    AuthorityRetired,
+    /// The authority that signed the certificate has expired, until an administrator renews it.
+    AuthorityExpired,
 }
 
 impl Unfit {
@@ -56,6 +60,8 @@ impl Unfit {
             Self::Expired => "expired",
             Self::WrongKind => "wrong_kind",
             Self::RolledBack => "rolled_back",
+            Self::AuthorityRetired => "authority_retired",
+            Self::AuthorityExpired => "authority_expired",
         }
     }
 
@@ -84,7 +90,31 @@ pub fn subject_of(kind: Kind, id: Id) -> Option<Subject> {
     EnrolKind::WITH_ID.into_iter().find(|enrolled| certificate_kind(*enrolled) == Some(kind))?.subject(id)
 }
 
-/// Checks an end's ID, generation and certificate.
+/// Checks that an end may have a control stream.
+pub(crate) fn check_stream(state: &State, peer: &Peer, now_ms: u64) -> Result<Id, Unfit> {
+    // First, because an emergency rotation also deletes certificates, whose holders must keep their identities.
+    check_authority(state, peer, now_ms)?;
+    check(state, peer, now_ms)
+}
+
+/// Checks the authority that signed an end's certificate.
+pub(crate) fn check_authority(state: &State, peer: &Peer, now_ms: u64) -> Result<(), Unfit> {
+    match authority_standing(state, peer) {
+        AuthorityStanding::Trusted { expires_ms } if expires_ms <= now_ms => Err(Unfit::AuthorityExpired),
+        AuthorityStanding::Trusted { .. } => Ok(()),
+        AuthorityStanding::Retired | AuthorityStanding::Compromised => Err(Unfit::AuthorityRetired),
+        AuthorityStanding::Unknown => Err(Unfit::CertificateUnknown),
+    }
+}
+
+fn authority_standing(state: &State, peer: &Peer) -> AuthorityStanding {
+    let standing = state.authority_standing(peer.authority);
+    // An ephemeral identity keeps its streams when it gets a certificate from the successor.
+    let renewed = (standing == AuthorityStanding::Retired).then(|| ephemeral(state, peer)).flatten();
+    renewed.filter(|it| it.knows.is_some()).map_or(standing, |it| state.authority_standing(it.authority))
+}
+
+/// Checks an end's ID, generation and certificate, whichever authority signed it.
 pub fn check(state: &State, peer: &Peer, now_ms: u64) -> Result<Id, Unfit> {
     if state.rolled_back_ms().is_some() {
         return Err(Unfit::RolledBack);
@@ -177,9 +207,15 @@ pub(crate) struct Login {
 
 impl Login {
     /// The first grant that belongs to this cluster, this device and this key.
-    pub(crate) fn of(grants: &[Vec<u8>], peer: &Peer, anchors: &Anchors, now_ms: u64) -> Option<(Self, LoginGrant)> {
+    pub(crate) fn of(
+        state: &State,
+        grants: &[Vec<u8>],
+        peer: &Peer,
+        anchors: &Anchors,
+        now_ms: u64,
+    ) -> Option<(Self, LoginGrant)> {
         grants.iter().take(GRANTS_MAX).find_map(|bytes| {
-            let grant = grant::verify(bytes, anchors.certificate(Role::Clients), now_ms)
+            let grant = grant::verify(bytes, anchors, now_ms)
                 .inspect_err(|error| tracing::debug!(%error, "rejected a login grant"))
                 .ok()?;
             let ours = grant.device == peer.id.id() && grant.device_key_sha256 == peer.spki_sha256;
@@ -191,7 +227,10 @@ impl Login {
                 expires_ms: grant.expires_ms,
                 id: if grant.login.is_empty() { None } else { Some(grant.login.parse().ok()?) },
             };
-            ours.then_some((login, grant))
+            // The keys of a retired authority survive in old backups, so its signature alone proves nothing.
+            let row = login.id.and_then(|id| state.by_id::<rows::Login>(id));
+            let is_in_state = row.and_then(|row| row.device).is_some_and(|device| device.to_string() == grant.device);
+            (ours && (is_in_state || grant::has_trusted_signer(bytes, anchors))).then_some((login, grant))
         })
     }
 
@@ -315,7 +354,7 @@ impl Caller {
             Err(Unfit::Expired) => return Err(SessionCode::Reauthenticate),
             Err(_) => return Err(SessionCode::Revoked),
         }
-        match self.token_until_ms(state) {
+        match self.token_until_ms(state).min(self.authority_until_ms(state)) {
             0 => Err(SessionCode::Revoked),
             until_ms if until_ms <= now_ms => Err(SessionCode::Reauthenticate),
             _ => self.login.as_ref().map_or(Ok(()), |login| login.check(state, now_ms)),
@@ -334,6 +373,15 @@ impl Caller {
     fn token_until_ms(&self, state: &State) -> u64 {
         let until_ms = |id| state.by_id::<PortalToken>(id).map_or(0, |token| token.valid_until_ms(state));
         self.token().map_or(u64::MAX, until_ms)
+    }
+
+    /// 0 if the authority of the caller's certificate is compromised. A session outlives a planned rotation.
+    fn authority_until_ms(&self, state: &State) -> u64 {
+        match authority_standing(state, &self.peer) {
+            AuthorityStanding::Trusted { expires_ms } => expires_ms,
+            AuthorityStanding::Retired => u64::MAX,
+            AuthorityStanding::Compromised | AuthorityStanding::Unknown => 0,
+        }
     }
 
     /// A hash of what must stay the same for a session that began at this time to be resumed.
@@ -356,6 +404,7 @@ impl Caller {
     pub(crate) fn good_until_ms(&self, state: &State) -> u64 {
         let login_ms = |login: &Login| login.times(state).map_or(0, |times| times.expires_ms);
         let identity_ms = ephemeral(state, &self.peer).map_or(self.peer.not_after_ms, |identity| identity.expires_ms);
+        let identity_ms = identity_ms.min(self.authority_until_ms(state));
         self.login.as_ref().map_or(u64::MAX, login_ms).min(identity_ms).min(self.token_until_ms(state))
     }
 

@@ -243,7 +243,7 @@ async fn fit(edge: &Edge, peer: &selvedge_proto::identity::Peer) -> Result<selve
     let deadline = tokio::time::Instant::now() + ENROLMENT_WAIT;
     loop {
         let state = states.borrow_and_update().clone();
-        match standing::check(&state, peer, edge.ground.now_ms()) {
+        match standing::check_stream(&state, peer, edge.ground.now_ms()) {
             Err(unfit) if unfit.may_pass() => match tokio::time::timeout_at(deadline, states.changed()).await {
                 Ok(Ok(())) => {}
                 _ => return Err(unfit),

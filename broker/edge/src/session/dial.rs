@@ -70,7 +70,7 @@ impl Dials {
 pub(crate) async fn ask_here(edge: &Edge, end: &End, dial: Dial) -> Result<DialAnswer, SessionCode> {
     let session = session_id(&dial.session).ok_or(SessionCode::ProtocolError)?;
     // The connector's certificate may have expired since it attached.
-    if let Err(unfit) = standing::check(&edge.ground.state(), &end.peer, edge.ground.now_ms()) {
+    if let Err(unfit) = standing::check_stream(&edge.ground.state(), &end.peer, edge.ground.now_ms()) {
         edge.expel(end, unfit);
         return Err(SessionCode::Unavailable);
     }

@@ -177,7 +177,7 @@ impl Edge {
     fn check_ends(&self, state: &State, touched: &Touched) {
         let now_ms = self.ground.now_ms();
         for end in if touched.all { self.ends.all() } else { self.ends_named(touched) } {
-            if let Err(unfit) = standing::check(state, &end.peer, now_ms) {
+            if let Err(unfit) = standing::check_stream(state, &end.peer, now_ms) {
                 self.expel(&end, unfit);
             }
         }
@@ -189,7 +189,7 @@ impl Edge {
         let workloads = touched.principals.iter().filter(|principal| matches!(principal, Principal::Workload(_)));
         let spiffe = |id: Id| SpiffeId::new(self.anchors.trust_domain(), Kind::Workload, &id.to_string()).ok();
         for end in workloads.filter_map(|workload| spiffe(workload.id())).flat_map(|id| self.ends.of(&id)) {
-            if let Err(unfit) = standing::check(&state, &end.peer, now_ms) {
+            if let Err(unfit) = standing::check_stream(&state, &end.peer, now_ms) {
                 self.expel(&end, unfit);
             }
         }

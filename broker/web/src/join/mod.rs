@@ -79,7 +79,10 @@ async fn certify(context: &Context, request: &JoinRequest, source: SocketAddr) -
     // A flood of joins must not keep the others from renewing.
     enrol::take(context, if known.is_some() { Who::Ephemeral(proven.spki_sha256()) } else { Who::Joins(rule.id()) })?;
     let known = known.filter(|identity| identity.proof.claims == proof.claims).map(|identity| identity.id());
-    let body = Body::Join(Join { rule: rule.id(), proof, key_sha256, name: request.name.clone() });
+    enrol::check_ca_not_expired(context)?;
+    let authority = context.anchors.signing_serial();
+    let knows = selvedge_proto::tls::known_authority(&csr).filter(|_| before.has_version_4());
+    let body = Body::Join(Join { rule: rule.id(), proof, key_sha256, name: request.name.clone(), authority, knows });
     let result = context.propose_checked(Asker::BROKER, body, None).await;
     let id = result.as_ref().ok().and_then(|done| done.ids.last().copied());
     let is_renewal = id.is_some() && id == known;
@@ -102,7 +105,12 @@ async fn certify(context: &Context, request: &JoinRequest, source: SocketAddr) -
         .ok_or_else(|| Problem::conflict("the join rule was changed in the meantime"))?;
     let kind = standing::certificate_kind(subject.kind()).expect("every subject has a kind");
     let issued = issuer.issue_until(kind, &subject.id_text(), &csr, context.cluster.now_ms(), expires_ms);
-    let enrolled = enrol::answer(context, &issuer, &subject, &issued.map_err(refused_request)?, "").await?;
+    let issued = issued.map_err(refused_request)?;
+    // A rotation relies on the authority in the identity's row.
+    if issued.authority != authority {
+        return Err(Problem::unavailable("no_issuer", "the certificate authority (CA) has just changed: try again"));
+    }
+    let enrolled = enrol::answer(context, &issuer, &subject, &issued, "").await?;
     Ok(Joined { enrolled, life_ms: rule.spec.life_ms() })
 }
 

@@ -21,7 +21,7 @@ use selvedge_domain::rows::{
 };
 use selvedge_domain::state::{IndexKey, Table};
 use selvedge_domain::{Asker, Body, Id, State as Applied};
-use selvedge_proto::identity::{Anchors, Peer};
+use selvedge_proto::identity::{Anchors, Authorities, Peer};
 use selvedge_proto::renewal::Renewal;
 use selvedge_proto::tls::system_time;
 use serde::{Deserialize, Serialize};
@@ -224,6 +224,8 @@ struct Admin {
     token: String,
     roles: Vec<&'static str>,
     anchors: Anchors,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    authorities: Option<Authorities>,
     trust_domain: String,
     /// `host:port` of all web listeners.
     webs: Vec<String>,
@@ -294,6 +296,7 @@ async fn client(context: &Context, verified: Verified, finish: Finish) -> Result
             let csr = STANDARD.decode(csr).map_err(|_| Problem::invalid("`csr` is not valid base64"))?;
             let proven = Csr::parse(&csr).map_err(|error| Problem::invalid(error.to_string()))?;
             proven.check_asks_nothing().map_err(|error| Problem::invalid(error.to_string()))?;
+            enrol::check_ca_not_expired(context)?;
             let new = NewDevice {
                 name: verified.request.machine.clone(),
                 key_sha256: proven.spki_sha256().to_vec(),
@@ -340,10 +343,12 @@ async fn admin(context: &Context, verified: Verified, in_browser: bool) -> Resul
     roles.sort_unstable();
     roles.dedup();
     let brokers = state.rows::<Broker>().filter(|broker| !broker.removed && !broker.web.is_empty());
+    let anchors = (*context.anchors).clone();
     let admin = Admin {
         token,
         roles,
-        anchors: (*context.anchors).clone(),
+        authorities: anchors.authorities(),
+        anchors,
         trust_domain: state.cluster().unwrap_or_default().trust_domain,
         webs: brokers.map(|broker| broker.web).collect(),
     };

@@ -1,9 +1,11 @@
 //! Renewal of expired certificates by the holder of the old key.
 
 use selvedge_broker_core::issuer::{BROKER_LIFETIME_MS, DEVICE_LIFETIME_MS};
-use selvedge_domain::command::RemoveBroker;
+use selvedge_broker_core::testing::member;
+use selvedge_domain::command::{CaStep, RemoveBroker};
 use selvedge_domain::rows::{Certificate, Workload};
 use selvedge_domain::state::IndexKey;
+use selvedge_domain::testing::{authority, change_ca};
 use selvedge_proto::identity::{self, Kind};
 use selvedge_proto::renewal::{PATH, Renewal};
 use selvedge_proto::tls::{self, Identity};
@@ -126,4 +128,24 @@ async fn a_broker_can_renew_its_certificate_until_it_is_removed() {
         let refused = server.call("POST", PATH, "", request(identity).1).await.expect(403);
         assert!(refused["detail"].as_str().unwrap().contains("revoked"), "{refused}");
     }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_dropped_authoritys_certificate_is_exchanged_only_if_the_log_has_it() {
+    let server = Server::new().await;
+    let honest = workload(&server).await;
+    let peer = honest.peer().unwrap();
+    let node = server.context.cluster.node().to_string();
+    let now_ms = server.context.cluster.now_ms();
+    let forge = |(kind, id): (Kind, &str)| member(&server.broker.issuer, kind, id, now_ms).0;
+    let forged = [(Kind::Workload, peer.id.id()), (Kind::Broker, node.as_str())].map(forge);
+    // The state drops the first authority before the anchors do.
+    let dropped = change_ca(&server.context.cluster.state(), CaStep::Publish(authority(5)));
+    server.as_owner(selvedge_domain::Body::ChangeCa(dropped)).await;
+    for identity in &forged {
+        server.call("POST", PATH, "", request(identity).1).await.expect(403);
+        server.call("POST", "/login/v1/logout", "", json!({ "device": request(identity).1 })).await.expect(403);
+    }
+    renewed(&server, &honest).await;
+    assert!(server.context.cluster.state().row::<Certificate>(peer.serial.as_bytes()).unwrap().renewed);
 }

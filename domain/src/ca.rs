@@ -1,0 +1,135 @@
+//! Who depends on which certificate authority (CA), and who blocks the next step of a rotation.
+//!
+//! A machine acknowledges a new authority by renewing its certificate, so certificate rows answer both questions.
+
+use std::cmp::Reverse;
+use std::collections::BTreeMap;
+
+use crate::State;
+use crate::command::Subject;
+use crate::rows::{Broker, Ca, CaPhase, Certificate, EnrolKind, Ephemeral, Workload};
+
+/// The kind in the SPIFFE ID of a broker.
+const BROKER: &str = "broker";
+
+/// A broker, machine, device or instance of a workload, with its newest certificate.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Holder {
+    /// Kind and ID; the instances of a workload share them.
+    pub subject: Subject,
+    /// Name.
+    pub name: String,
+    /// SHA-256 of its public key (SPKI).
+    pub key_sha256: Vec<u8>,
+    /// Serial of the authority that signed the certificate.
+    pub authority: u64,
+    /// Serial of the newest authority that it has acknowledged.
+    pub knows: Option<u64>,
+    /// Expiry time of the certificate.
+    pub not_after_ms: u64,
+}
+
+impl Holder {
+    fn new(subject: Subject, name: String, certificate: Certificate) -> Self {
+        let Certificate { key_sha256, authority, knows, not_after_ms, .. } = certificate;
+        Self { subject, name, key_sha256, authority, knows, not_after_ms }
+    }
+
+    /// Returns true if it has not shown that its build can learn a new authority. Brokers at rules version 4 all can.
+    pub fn needs_upgrade(&self) -> bool {
+        self.knows.is_none() && self.subject.kind() != EnrolKind::Broker
+    }
+}
+
+impl Ca {
+    /// Returns true if the rotation's next step must wait for a holder. An offline machine catches up when it returns,
+    /// unless it needs an upgrade.
+    pub fn is_blocked_by(&self, holder: &Holder, is_connected: bool) -> bool {
+        let Some(next) = &self.next else { return false };
+        let is_behind = match self.phase() {
+            CaPhase::Idle => false,
+            CaPhase::TrustBoth => holder.knows < Some(next.serial),
+            CaPhase::SignNew => holder.authority != next.serial || holder.needs_upgrade(),
+            CaPhase::RollingBack => holder.authority == next.serial,
+        };
+        is_behind && (is_connected || holder.needs_upgrade() || holder.subject.kind() == EnrolKind::Broker)
+    }
+}
+
+impl State {
+    /// Everything that has a certificate which it can use or renew, brokers first. Slow: scans whole tables.
+    pub fn certificate_holders(&self, now_ms: u64) -> Vec<Holder> {
+        let mut holders: Vec<Holder> = self.broker_holders().into_iter().map(|(_, holder)| holder).collect();
+        for (id, mut rows) in self.certificates_by_id(|kind| kind != BROKER) {
+            let Ok(id) = id.parse() else { continue };
+            let enrolled = EnrolKind::WITH_ID.into_iter().find_map(|kind| self.enrolled(kind.subject(id)?));
+            let Some(enrolled) = enrolled.filter(|enrolled| !enrolled.revoked) else { continue };
+            rows.retain(|row| row.generation == enrolled.generation);
+            match self.by_id::<Workload>(id) {
+                // Instances disappear without notice, and renewals from before rules version 4 are not marked.
+                Some(workload) => {
+                    rows.retain(|row| !row.renewed && now_ms < row.not_after_ms);
+                    rows.truncate(usize::try_from(workload.instances.max(1)).unwrap_or(usize::MAX));
+                }
+                None => rows.truncate(1),
+            }
+            holders.extend(rows.into_iter().map(|row| Holder::new(enrolled.subject, enrolled.name.clone(), row)));
+        }
+        holders.extend(self.rows::<Ephemeral>().filter(|row| !row.has_ended(self, now_ms)).filter_map(|row| {
+            let subject = self.enrolled(row.subject?).filter(|enrolled| !enrolled.revoked)?.subject;
+            let Ephemeral { name, key_sha256, authority, knows, expires_ms, .. } = row;
+            Some(Holder { subject, name, key_sha256, authority, knows, not_after_ms: expires_ms })
+        }));
+        holders
+    }
+
+    /// Node ID and key hash of each unrevoked certificate of a member. Slow: scans their table.
+    pub fn broker_keys(&self) -> Vec<(u64, Vec<u8>)> {
+        let members = self.broker_certificates().into_iter();
+        members.flat_map(|(broker, rows)| rows.into_iter().map(move |row| (broker.node, row.key_sha256))).collect()
+    }
+
+    /// Returns true if the CA has changed since a certificate was issued, and the certificate has not been renewed yet.
+    /// Such a renewal is not rate limited, because all instances of a workload need one at the same time.
+    pub fn is_renewal_prompted(&self, serial: &str) -> bool {
+        let row = self.row::<Certificate>(serial.as_bytes());
+        row.is_some_and(|row| !row.renewed && row.issued_ms < self.ca_standing.changed_ms)
+    }
+
+    /// Every member. One without a certificate in the log counts as having acknowledged nothing.
+    pub(crate) fn broker_holders(&self) -> Vec<(Broker, Holder)> {
+        let with_holder = |(broker, rows): (Broker, Vec<Certificate>)| {
+            let newest = rows.into_iter().next().unwrap_or_default();
+            let holder = Holder::new(Subject::Broker(broker.node), broker.name.clone(), newest);
+            (broker, holder)
+        };
+        self.broker_certificates().into_iter().map(with_holder).collect()
+    }
+
+    fn broker_certificates(&self) -> Vec<(Broker, Vec<Certificate>)> {
+        let mut by_node = self.certificates_by_id(|kind| kind == BROKER);
+        let with_rows = |broker: Broker| {
+            let mut rows = by_node.remove(&broker.node.to_string()).unwrap_or_default();
+            rows.retain(|row| row.generation == broker.generation);
+            (broker, rows)
+        };
+        self.rows::<Broker>().filter(|broker| !broker.removed).map(with_rows).collect()
+    }
+
+    /// Unrevoked certificates, newest first, by the last part of their SPIFFE ID.
+    fn certificates_by_id(&self, is_wanted_kind: impl Fn(&str) -> bool) -> BTreeMap<String, Vec<Certificate>> {
+        let mut by_id = BTreeMap::<String, Vec<Certificate>>::new();
+        for row in self.rows::<Certificate>().filter(|row| !row.revoked) {
+            let mut parts = row.subject.rsplit('/');
+            let (Some(id), Some(kind)) = (parts.next(), parts.next()) else { continue };
+            if is_wanted_kind(kind) {
+                let id = id.to_owned();
+                by_id.entry(id).or_default().push(row);
+            }
+        }
+        for rows in by_id.values_mut() {
+            rows.sort_by_key(|row| Reverse((row.issued_ms, !row.renewed, row.not_after_ms)));
+        }
+        by_id
+    }
+}
