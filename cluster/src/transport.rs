@@ -8,7 +8,7 @@ use futures::future::BoxFuture;
 use parking_lot::Mutex;
 use rustls_pki_types::ServerName;
 use selvedge_proto::http2::Collected;
-use selvedge_proto::identity::Peer as PeerIdentity;
+use selvedge_proto::identity::{Anchors, Peer as PeerIdentity};
 use selvedge_proto::incoming::Incoming;
 use selvedge_proto::outbound::race;
 use selvedge_proto::places::Places;
@@ -19,6 +19,7 @@ use tokio_rustls::{TlsAcceptor, TlsConnector};
 
 use crate::listen::HANDSHAKES_MAX;
 use crate::metrics::PEER_REFUSED_TOTAL;
+use crate::trusted::while_trusted;
 
 /// Connections from one host that have not proven an identity; further ones are closed at once, so that other hosts can
 /// still connect.
@@ -84,17 +85,19 @@ pub struct Tls {
     listener: Mutex<Option<Incoming>>,
     server: Arc<rustls::ServerConfig>,
     client: Arc<rustls::ClientConfig>,
+    anchors: Arc<Anchors>,
 }
 
 impl Tls {
     /// Accepts from `listener`, with `selvedge_proto::tls::peer_server` and `peer_client`. The latter accepts any broker;
-    /// which one it is gets checked after each handshake.
+    /// which one it is gets checked after each handshake. Open connections follow changes of `anchors`.
     pub fn shared(
         listener: Incoming,
         server: Arc<rustls::ServerConfig>,
         client: Arc<rustls::ClientConfig>,
+        anchors: Arc<Anchors>,
     ) -> Arc<dyn Transport> {
-        Arc::new(Self { listener: Mutex::new(Some(listener)), server, client })
+        Arc::new(Self { listener: Mutex::new(Some(listener)), server, client, anchors })
     }
 }
 
@@ -104,11 +107,11 @@ impl Transport for Tls {
         let listener = self.listener.lock().take();
         let tcp = listener.ok_or_else(|| io::Error::other("the peer listener is already in use"))?;
         let acceptor = TlsAcceptor::from(self.server.clone());
-        Ok(Box::new(TlsListener { tcp, acceptor, unproven: Places::default() }))
+        Ok(Box::new(TlsListener { tcp, acceptor, anchors: self.anchors.clone(), unproven: Places::default() }))
     }
 
     async fn connect(&self, address: &str) -> io::Result<Link> {
-        connect(&self.client, address).await
+        Ok(while_trusted(connect(&self.client, address).await?, self.anchors.clone()))
     }
 
     fn steps(&self) -> Option<&dyn Steps> {
@@ -123,7 +126,7 @@ impl Steps for Tls {
     }
 
     async fn secure(&self, stream: Box<dyn Stream>, address: &str) -> io::Result<Link> {
-        secure(&self.client, stream, address).await
+        Ok(while_trusted(secure(&self.client, stream, address).await?, self.anchors.clone()))
     }
 }
 
@@ -164,6 +167,7 @@ async fn secure(client: &Arc<rustls::ClientConfig>, tcp: impl Stream + 'static, 
 struct TlsListener {
     tcp: Incoming,
     acceptor: TlsAcceptor,
+    anchors: Arc<Anchors>,
     unproven: Places<IpAddr>,
 }
 
@@ -178,12 +182,14 @@ impl Listener for TlsListener {
             }
         };
         let acceptor = self.acceptor.clone();
+        let anchors = self.anchors.clone();
         Ok(Box::pin(async move {
             let _place = place;
             tcp.set_nodelay(true)?;
             let stream = acceptor.accept(BufReader::with_capacity(READ_BYTES, tcp)).await?;
             let peer = tls::peer_of(stream.get_ref().1).map_err(io::Error::other)?;
-            Ok(Link { stream: Box::new(Collected(BufWriter::with_capacity(WRITE_BYTES, stream))), peer })
+            let stream = Box::new(Collected(BufWriter::with_capacity(WRITE_BYTES, stream)));
+            Ok(while_trusted(Link { stream, peer }, anchors))
         }))
     }
 }

@@ -53,7 +53,7 @@ impl SingleBroker {
         let data = Arc::new(DataDir::open(&dir.path().join("data")).unwrap());
         let now_ms = (tls::system_time())();
         let issuer = issuer_in(dir.path(), now_ms);
-        let anchors = Arc::new(issuer.anchors().clone());
+        let anchors = issuer.shared_anchors();
         let (identity, issued) = member(&issuer, Kind::Broker, &data.node_id().to_string(), now_ms);
         let journal = journal(dir.path(), &data);
         let time = tls::system_time();
@@ -66,6 +66,7 @@ impl SingleBroker {
                 Incoming::own(TcpListener::bind("127.0.0.1:0").unwrap()).unwrap(),
                 Arc::new(tls::peer_server(&identity, &anchors, NotBefore::judged(), &time).unwrap()),
                 Arc::new(tls::peer_client(&identity, &anchors, None, NotBefore::judged(), &time).unwrap()),
+                anchors.clone(),
             ),
             clock: clock.clone(),
             seed: None,
@@ -130,6 +131,9 @@ pub fn certificate(issued: &Issued, of: Subject) -> CertificateIssued {
         key_sha256: issued.spki_sha256.to_vec(),
         not_after_ms: issued.not_after_ms,
         of: Some(of),
+        authority: issued.authority,
+        knows: issued.knows,
+        replaces: String::new(),
     }
 }
 

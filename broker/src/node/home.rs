@@ -1,9 +1,9 @@
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
 use selvedge_domain::command::InitCluster;
 use selvedge_domain::limits::{HOLD_MS_DEFAULT, LEASE_MS_DEFAULT, LEASE_MS_MAX};
 use selvedge_domain::rows::BrokerRole;
-use selvedge_proto::identity::{Anchors, Kind, Pin, SpiffeId};
+use selvedge_proto::identity::{AUTHORITIES_FILE, Anchors, Authorities, Kind, Pin, SpiffeId};
 use selvedge_proto::private_file;
 use selvedge_proto::tls::{self, Identity};
 use selvedge_storage::DataDir;
@@ -19,7 +19,7 @@ use super::Error;
 #[serde(deny_unknown_fields)]
 pub(crate) struct Home {
     pub version: u32,
-    /// Trust anchors, with cluster ID and trust domain.
+    /// Trust anchors, with cluster ID and trust domain. Their history is in a file of its own.
     pub anchors: Anchors,
     /// Node ID and peer address of the brokers that existed when this one joined.
     pub seeds: Vec<Seed>,
@@ -85,11 +85,16 @@ impl Home {
         })?;
         let home: Self =
             serde_json::from_str(&text).map_err(|error| Error::Damaged(path.clone(), error.to_string()))?;
-        if home.version == VERSION {
-            Ok(home)
-        } else {
-            Err(Error::Damaged(path, format!("unsupported version {}", home.version)))
+        if home.version != VERSION {
+            return Err(Error::Damaged(path, format!("unsupported version {}", home.version)));
         }
+        let dir = config.node_dir();
+        if let Some(history) =
+            Authorities::load(&dir).map_err(|source| Error::file(&dir.join(AUTHORITIES_FILE), source))?
+        {
+            home.anchors.set(&history)?;
+        }
+        Ok(home)
     }
 
     /// The home of a broker that is alone in its cluster.
@@ -99,10 +104,20 @@ impl Home {
 
     pub fn store(&self, config: &Config) -> Result<(), Error> {
         let path = path(config);
+        // Afterwards the running broker keeps the history up to date, and this copy may be older.
+        if !path.exists() {
+            save_authorities(&self.anchors, &config.node_dir())?;
+        }
         let text =
             serde_json::to_string_pretty(self).map_err(|error| Error::Damaged(path.clone(), error.to_string()))?;
         private_file::replace(&path, text.as_bytes()).map_err(|source| Error::file(&path, source))
     }
+}
+
+/// Writes the anchors' history, if they have one.
+pub(super) fn save_authorities(anchors: &Anchors, node_dir: &Path) -> Result<(), Error> {
+    let Some(history) = anchors.authorities() else { return Ok(()) };
+    history.save(node_dir).map_err(|source| Error::file(&node_dir.join(AUTHORITIES_FILE), source))
 }
 
 /// How a cluster is created.

@@ -1,5 +1,6 @@
 //! A whole broker: starts cluster, edge, web, audit and ops, and stops them in order.
 
+mod authorities;
 mod home;
 mod listeners;
 pub mod local;
@@ -42,6 +43,7 @@ use crate::routing::Routing;
 use crate::secrets::{self, SealingKey, Secrets};
 use crate::splice::{RELAY_PIPES_MAX, Relay};
 use crate::web::{self, login};
+use authorities::Follower;
 use home::new_owner_token;
 pub(crate) use home::{Home, identity_path};
 pub use home::{
@@ -223,7 +225,13 @@ impl Broker {
             Err(crate::issuer::Error::Missing(_)) => None,
             Err(error) => return Err(error.into()),
         };
-        let anchors = Arc::new(home.anchors.clone());
+        let anchors = issuer.as_ref().map_or_else(|| Arc::new(home.anchors.clone()), |issuer| issuer.shared_anchors());
+        if anchors.cluster_id() != home.anchors.cluster_id() {
+            return Err(Error::OtherIssuer(hex::encode(anchors.cluster_id()), hex::encode(home.anchors.cluster_id())));
+        }
+        if let Some(history) = home.anchors.authorities() {
+            authorities::set_unless_older(&anchors, &history)?;
+        }
         let time = ClusterTime { cluster: Arc::default(), clock: clock.clone() };
         let (stop, tasks) = (CancellationToken::new(), TaskTracker::new());
         let end_with_this = stop.clone().drop_guard();
@@ -255,6 +263,7 @@ impl Broker {
                 listeners.peer,
                 Arc::new(tls::peer_server(&own, &anchors, not_before.clone(), &time.source())?),
                 Arc::new(tls::peer_client(&own, &anchors, None, not_before.clone(), &time.source())?),
+                anchors.clone(),
             ),
             clock,
             seed: None,
@@ -274,11 +283,24 @@ impl Broker {
         })
         .await?;
         let _ = time.cluster.set(cluster.clone());
+        let follower = Arc::new(Follower {
+            cluster: cluster.clone(),
+            anchors: anchors.clone(),
+            issuer: issuer.clone(),
+            node_dir: config.node_dir(),
+            seal: config.issuer_seal(),
+            applied: parking_lot::Mutex::default(),
+        });
+        // Before anything is signed or served: the state may be ahead of the files.
+        follower.catch_up().await;
+        tasks.spawn(stop.clone().run_until_cancelled_owned(follower.run()));
+        let pinned = Renewable::new(crate::issuer::pinned(&own.now(), &anchors)?);
         let renewal = Renewal {
             cluster: cluster.clone(),
             issuer: issuer.clone(),
             anchors: anchors.clone(),
             own: own.clone(),
+            pinned: pinned.clone(),
             path: home::identity_path(&config),
             host: config.host.clone(),
             time: time.source(),
@@ -290,6 +312,8 @@ impl Broker {
             anchors: anchors.clone(),
             audit: log.clone(),
             name: config.name.clone(),
+            hook: admin_hook.clone(),
+            own: own.clone(),
         };
         tasks.spawn(stop.clone().run_until_cancelled_owned(local.run(config.data_dir.clone())));
         tasks.spawn(stop.clone().run_until_cancelled_owned(skew::watch(cluster.clone(), config.name.clone())));
@@ -330,10 +354,11 @@ impl Broker {
             edge.background(&stop);
         }
         let certificates = match home.roles.contains(&BrokerRole::Web) {
-            true => Some(web_certificates(&config, issuer.clone(), &own, &time)?),
+            true => Some(web_certificates(&config, issuer.clone(), &pinned, &time)?),
             false => None,
         };
-        let secrets = Arc::new(Secrets::new(cluster.node(), sealing_key(&config)));
+        let secrets = Secrets::new(cluster.node(), sealing_key(&config));
+        let secrets = Arc::new(secrets.stored_in(config.node_dir(), config.issuer_seal()));
         tasks.spawn(secrets::keep(secrets.clone(), cluster.clone(), stop.clone()));
 
         let lost_after = Duration::from_secs(config.lost_after_s.into());
@@ -380,6 +405,7 @@ impl Broker {
         let is_test = matches!(config.preset, Preset::Test | Preset::TestSlow);
         let alerts = web::alerts::watch(context.clone(), config.node_dir(), is_test);
         tasks.spawn(stop.clone().run_until_cancelled_owned(alerts));
+        tasks.spawn(stop.clone().run_until_cancelled_owned(web::ca::drive(context.clone())));
         tasks.spawn(stop.clone().run_until_cancelled_owned(web::alerts::record_availability(context.clone())));
         if home.roles.contains(&BrokerRole::Web) {
             let interval = if is_test { TEST_CHECK_INTERVAL } else { login::CHECK_INTERVAL };

@@ -5,6 +5,8 @@
 //! certificate has expired. A broker that was down for longer than its certificate lasts renews it before anything
 //! else: until then, no other broker accepts what it presents.
 //!
+//! A change of the certificate authority is also a reason to renew: the request tells the cluster what this broker knows.
+//!
 //! **Invariant:** the file is replaced before the new certificate is presented.
 
 use std::path::PathBuf;
@@ -58,6 +60,8 @@ pub(super) struct Renewal {
     pub anchors: Arc<Anchors>,
     /// The identity that this broker presents.
     pub own: Renewable,
+    /// The same with the chain for callers that identify the web listener by a pin.
+    pub pinned: Renewable,
     /// Where it is stored.
     pub path: PathBuf,
     /// Host name in the certificate.
@@ -70,6 +74,7 @@ impl Renewal {
     pub async fn run(self, stop: CancellationToken) {
         describe_gauge!(CERTIFICATE_LEFT_SECONDS, "seconds until this broker's certificate expires");
         describe_counter!(CERTIFICATE_RENEWALS_TOTAL, "renewals of this broker's certificate, by outcome");
+        let mut changes = self.anchors.changes();
         loop {
             let wait = match self.step().await {
                 Ok(()) => CHECK_INTERVAL,
@@ -81,6 +86,7 @@ impl Renewal {
             tokio::select! {
                 () = stop.cancelled() => return,
                 () = tokio::time::sleep(wait) => {}
+                Ok(()) = changes.changed() => {}
             }
         }
     }
@@ -109,12 +115,17 @@ impl Renewal {
         gauge!(CERTIFICATE_LEFT_SECONDS).set(left_ms as f64 / 1_000.0);
         let (begin_ms, _) = self.own.now().validity_ms()?;
         // A certificate that is not valid yet was issued while this machine's clock was wrong, at its start.
-        if (begin_ms..self.own.now().renewal_due_ms()?).contains(&(self.time)()) && !self.is_unlogged().await? {
+        let is_fresh = (begin_ms..self.own.now().renewal_due_ms()?).contains(&(self.time)());
+        if is_fresh && !self.is_outdated()? && !self.is_unlogged().await? {
             return self.record().await;
         }
-        let (key, csr) = tls::new_key_and_csr()?;
-        let chain_pem = match &self.issuer {
-            Some(issuer) => self.sign(issuer, &csr, left_ms > 0 && begin_ms <= (self.time)()).await?,
+        let issuer = self.issuer.as_ref().filter(|issuer| issuer.holds(self.anchors.signing_serial()));
+        let is_valid = left_ms > 0 && begin_ms <= (self.time)();
+        // If this broker has missed a rotation, the others accept only a key that the log has recorded.
+        let key = if issuer.is_some() && !is_valid { self.own.now().key_pem() } else { tls::new_key_and_csr()?.0 };
+        let csr = tls::csr_knowing(&key, self.known_authority())?;
+        let chain_pem = match issuer {
+            Some(issuer) => self.sign(issuer, &csr, is_valid).await?,
             None => self.ask(csr).await?,
         };
         let new = Identity::from_pem(&format!("{chain_pem}{}", *key))?;
@@ -124,10 +135,32 @@ impl Renewal {
         let (path, file) = (self.path.clone(), new.clone());
         let saved = tokio::task::spawn_blocking(move || file.save(&path)).await;
         saved.map_err(|error| Error::Asked(error.to_string()))??;
+        self.pinned.replace(issuer::pinned(&new, &self.anchors)?);
         self.own.replace(new);
         counter!(CERTIFICATE_RENEWALS_TOTAL, "outcome" => "done").increment(1);
         tracing::info!("renewed this broker's certificate");
         self.record().await
+    }
+
+    /// Returns true if the authorities have changed since the certificate was issued.
+    fn is_outdated(&self) -> Result<bool, Error> {
+        let Some(history) = self.anchors.authorities() else { return Ok(false) };
+        let peer = self.own.now().peer()?;
+        let state = self.cluster.state();
+        let is_behind = |row: Certificate| {
+            // After a rewind of cluster time, no new certificate would be later than the revision.
+            let is_revised = row.issued_ms < history.revision_ms && history.revision_ms <= (self.time)();
+            is_revised || row.knows.unwrap_or(0) < self.known_authority()
+        };
+        let row = state.row::<Certificate>(peer.serial.as_bytes()).filter(|_| state.ca_revision() > 0);
+        Ok(peer.authority != history.signing().serial || row.is_some_and(is_behind))
+    }
+
+    /// The newest authority that this broker is ready for. An issuer is not ready without the keys.
+    fn known_authority(&self) -> u64 {
+        let newest = self.anchors.newest_serial();
+        let lacks_keys = self.anchors.trusts(newest) && self.issuer.as_ref().is_some_and(|it| !it.holds(newest));
+        if lacks_keys { 0 } else { newest }
     }
 
     /// Signs a certificate. The log records it first, unless no other broker would accept this broker's current
@@ -137,7 +170,9 @@ impl Renewal {
         let hosts = std::slice::from_ref(&self.host);
         let issued = issuer.issue_broker(&node.to_string(), hosts, csr, (self.time)())?;
         if log_first {
-            self.cluster.propose(Asker::BROKER, issued.command(Subject::Broker(node)), None).await?;
+            let replaces = self.own.now().peer()?.serial;
+            let command = issued.command(Subject::Broker(node), Some(&replaces), &self.cluster.state());
+            self.cluster.propose(Asker::BROKER, command, None).await?;
         }
         Ok(issued.chain_pem)
     }
@@ -191,8 +226,11 @@ impl Renewal {
             key_sha256: peer.spki_sha256.to_vec(),
             not_after_ms: peer.not_after_ms,
             of: Some(Subject::Broker(node)),
+            authority: peer.authority,
+            knows: Some(self.known_authority()),
+            replaces: String::new(),
         };
-        match self.cluster.propose(Asker::BROKER, Body::CertificateIssued(issued), None).await {
+        match self.cluster.propose(Asker::BROKER, Body::CertificateIssued(issued.in_force(&state)), None).await {
             // It is already recorded, and this broker was behind.
             Err(ProposeError::Refused(refused)) if refused.code == RejectedCode::Conflict => Ok(()),
             other => Ok(other.map(drop)?),

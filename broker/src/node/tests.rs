@@ -1,5 +1,7 @@
 //! Whole brokers in one process, on clocks that the tests control.
 
+mod rotation;
+
 use std::net::{SocketAddr, TcpListener};
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -25,7 +27,7 @@ use tokio_rustls::TlsConnector;
 use super::*;
 use crate::audit::{AdminChange, Record};
 use crate::config::{Config, Sources};
-use crate::issuer::BROKER_LIFETIME_MS;
+use crate::issuer::{BROKER_LIFETIME_MS, RootKey};
 use crate::web::{EnrolSecret, sha256};
 
 const HOUR_MS: u64 = 3_600_000;
@@ -178,6 +180,7 @@ fn copy(from: &Path, to: &Path) {
 struct Brokers {
     clock: Arc<ShiftedClock>,
     owner: String,
+    root: RootKey,
     pin: selvedge_proto::identity::Pin,
     machines: Vec<Machine>,
 }
@@ -186,10 +189,13 @@ impl Brokers {
     async fn new() -> Self {
         let clock = Arc::new(ShiftedClock::default());
         let mut first = Machine::new("b1", &clock);
-        init(&first.configured().loaded.config, &InitOptions::new("demo.test")).unwrap();
+        let created = init(&first.configured().loaded.config, &InitOptions::new("demo.test")).unwrap();
+        let root_path = first.dir.path().join("root.key");
+        std::fs::write(&root_path, created.root_key.reveal()).unwrap();
+        let root = RootKey::read(&root_path).unwrap();
         let pin = Home::load(&first.configured().loaded.config).unwrap().anchors.pin();
         let owner = first.start().await.expect("the first start creates the cluster");
-        Self { clock, owner, pin, machines: vec![first] }
+        Self { clock, owner, root, pin, machines: vec![first] }
     }
 
     async fn of(count: usize) -> Self {
@@ -239,6 +245,9 @@ impl Brokers {
             )
             .unwrap(),
         };
+        if let Some(history) = answer.get("authorities").filter(|history| !history.is_null()) {
+            reply.anchors.set(&serde_json::from_value(history.clone()).unwrap()).unwrap();
+        }
         join_complete(&machine.configured().loaded.config, &request, &reply, secret).unwrap();
         machine.start().await;
         self.machines.push(machine);

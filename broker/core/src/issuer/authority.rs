@@ -2,11 +2,13 @@ use std::time::Duration;
 
 use aws_lc_rs::rand;
 use rcgen::{
-    BasicConstraints, CertificateParams, CertifiedIssuer, DistinguishedName, DnType, ExtendedKeyUsagePurpose, IsCa,
-    Issuer, KeyPair, KeyUsagePurpose, PublicKeyData, SanType, SerialNumber, SigningKey as _, date_time_ymd,
+    BasicConstraints, CertificateParams, DistinguishedName, DnType, DnValue, ExtendedKeyUsagePurpose, IsCa, Issuer,
+    KeyIdMethod, KeyPair, KeyUsagePurpose, PublicKeyData, SanType, SerialNumber, SigningKey as _, SubjectPublicKeyInfo,
+    date_time_ymd,
 };
 use rustls::pki_types::CertificateDer;
-use selvedge_proto::identity::{BACKDATE_MS, Role};
+use selvedge_proto::identity::BACKDATE_MS;
+use x509_parser::asn1_rs::Tag;
 
 use super::{DAY_MS, Error};
 
@@ -17,7 +19,7 @@ const LAST_SECOND: u64 = 253_402_300_799;
 const DER_SEQUENCE: u8 = 0x30;
 
 /// An intermediate and its key.
-pub(super) struct Authority {
+pub(super) struct Intermediate {
     issuer: Issuer<'static, KeyPair>,
 }
 
@@ -29,9 +31,21 @@ pub(super) struct Leaf {
     pub(super) lifetime_ms: u64,
 }
 
-impl Authority {
-    pub(super) fn new(certificate: CertificateDer<'static>, key: KeyPair) -> Result<Self, Error> {
-        Ok(Authority { issuer: Issuer::from_ca_cert_der(&certificate, key)? })
+impl Intermediate {
+    /// `key_id` is the identifier that another CA gave this key; verifiers look for it in the leaves.
+    pub(super) fn new(certificate: &CertificateDer<'_>, key: KeyPair, key_id: Option<Vec<u8>>) -> Result<Self, Error> {
+        let Some(key_id) = key_id else { return Ok(Self { issuer: Issuer::from_ca_cert_der(certificate, key)? }) };
+        let mut params = CertificateParams::default();
+        params.distinguished_name = subject_of(certificate)?.0;
+        params.key_identifier_method = KeyIdMethod::PreSpecified(key_id);
+        Ok(Self { issuer: Issuer::new(params, key) })
+    }
+
+    /// Cross-signs a successor's intermediate, so that this one's pin leads to it. Pins do not expire, so nor does this.
+    pub(super) fn link(&self, successor: &CertificateDer<'_>) -> Result<CertificateDer<'static>, Error> {
+        let (subject, key) = subject_of(successor)?;
+        let params = authority_params(subject, BasicConstraints::Unconstrained, 0, LAST_SECOND * 1000)?;
+        Ok(params.signed_by(&key, &self.issuer)?.der().clone())
     }
 
     /// Signs bytes that are not a certificate: ECDSA P-256 with SHA-256 (DER).
@@ -65,42 +79,73 @@ impl Authority {
     }
 }
 
-/// The root, kept only for as long as it takes to sign the three intermediates.
-pub(super) struct Root(CertifiedIssuer<'static, KeyPair>);
-
-pub(super) fn make_root(name: &str, now_ms: u64) -> Result<Root, Error> {
-    let params = authority_params(&format!("{name} root"), 1, now_ms, ROOT_LIFETIME_MS)?;
-    Ok(Root(CertifiedIssuer::self_signed(params, KeyPair::generate()?)?))
+pub(super) fn make_root(name: &str, key: &KeyPair, now_ms: u64) -> Result<CertificateDer<'static>, Error> {
+    let params =
+        authority_params(common_name(name, true)?, BasicConstraints::Constrained(1), now_ms, ROOT_LIFETIME_MS)?;
+    Ok(params.self_signed(key)?.der().clone())
 }
 
-impl Root {
-    pub(super) fn make_intermediate(
-        &self,
-        name: &str,
-        role: Role,
-        now_ms: u64,
-    ) -> Result<(CertificateDer<'static>, KeyPair), Error> {
-        let name = format!("{name} {}", role.as_str());
-        let mut params = authority_params(&name, 0, now_ms, INTERMEDIATE_LIFETIME_MS)?;
-        params.use_authority_key_identifier_extension = true;
-        let key = KeyPair::generate()?;
-        Ok((params.signed_by(&key, &self.0)?.der().clone(), key))
-    }
-
-    pub(super) fn certificate_pem(&self) -> String {
-        self.0.pem()
-    }
-
-    pub(super) fn key_pem(&self) -> String {
-        self.0.key().serialize_pem()
-    }
+pub(super) fn make_intermediate(
+    root: &CertificateDer<'_>,
+    root_key: &KeyPair,
+    name: &str,
+    key: &KeyPair,
+    now_ms: u64,
+) -> Result<CertificateDer<'static>, Error> {
+    // Other CAs encode names as printable strings, and many verifiers compare the bytes.
+    certify(root, root_key, common_name(name, true)?, key, now_ms)
 }
 
-fn authority_params(name: &str, path_length: u8, now_ms: u64, lifetime_ms: u64) -> Result<CertificateParams, Error> {
+/// Certifies the name and key of an intermediate for another lifetime.
+pub(super) fn certify_again(
+    root: &CertificateDer<'_>,
+    root_key: &KeyPair,
+    intermediate: &CertificateDer<'_>,
+    now_ms: u64,
+) -> Result<CertificateDer<'static>, Error> {
+    let (subject, key) = subject_of(intermediate)?;
+    certify(root, root_key, subject, &key, now_ms)
+}
+
+pub(super) fn certify(
+    root: &CertificateDer<'_>,
+    root_key: &KeyPair,
+    subject: DistinguishedName,
+    key: &impl PublicKeyData,
+    now_ms: u64,
+) -> Result<CertificateDer<'static>, Error> {
+    let mut params = authority_params(subject, BasicConstraints::Constrained(0), now_ms, INTERMEDIATE_LIFETIME_MS)?;
+    params.use_authority_key_identifier_extension = true;
+    Ok(params.signed_by(key, &Issuer::from_ca_cert_der(root, root_key)?)?.der().clone())
+}
+
+/// The name, in its original encoding, and the key of one of our intermediates.
+fn subject_of(certificate: &CertificateDer<'_>) -> Result<(DistinguishedName, SubjectPublicKeyInfo), Error> {
+    let malformed = || Error::Certificate(rcgen::Error::CouldNotParseCertificate);
+    let (_, parsed) = x509_parser::parse_x509_certificate(certificate).map_err(|_| malformed())?;
+    let name = parsed.subject().iter_common_name().next().ok_or_else(malformed)?;
+    let subject =
+        common_name(name.as_str().map_err(|_| malformed())?, name.attr_value().tag() == Tag::PrintableString)?;
+    Ok((subject, SubjectPublicKeyInfo::from_der(parsed.public_key().raw)?))
+}
+
+pub(super) fn common_name(name: &str, is_printable: bool) -> Result<DistinguishedName, Error> {
+    let value =
+        if is_printable { DnValue::PrintableString(name.try_into()?) } else { DnValue::Utf8String(name.into()) };
+    let mut subject = DistinguishedName::new();
+    subject.push(DnType::CommonName, value);
+    Ok(subject)
+}
+
+fn authority_params(
+    subject: DistinguishedName,
+    constraints: BasicConstraints,
+    now_ms: u64,
+    lifetime_ms: u64,
+) -> Result<CertificateParams, Error> {
     let mut params = dated(now_ms, lifetime_ms)?;
-    params.distinguished_name = DistinguishedName::new();
-    params.distinguished_name.push(DnType::CommonName, name);
-    params.is_ca = IsCa::Ca(BasicConstraints::Constrained(path_length));
+    params.distinguished_name = subject;
+    params.is_ca = IsCa::Ca(constraints);
     params.key_usages = vec![KeyUsagePurpose::KeyCertSign, KeyUsagePurpose::CrlSign];
     Ok(params)
 }

@@ -1,7 +1,7 @@
 //! The cluster's issuer: three intermediates whose keys are sealed on this machine's disk.
 //!
 //! `cluster init` creates a root, which signs the three intermediates; its key is then handed out once and not stored.
-//! Everything else is in one sealed file, replaced atomically.
+//! Everything else is in one sealed file, replaced atomically. During a rotation it holds the keys of two authorities.
 //!
 //! **Invariant:** no key is written in plain text, and none is printed.
 //! **Invariant:** the contents of a certificate come from the caller's committed enrolment, never from the request:
@@ -10,27 +10,38 @@
 //! It does not know who may enrol, what was issued before, or what is revoked: that is in the log.
 
 mod authority;
+mod bundle;
 mod csr;
+pub mod external;
+mod keys;
+mod root;
+mod rotation;
 pub mod seal;
 #[cfg(test)]
 mod tests;
 
+use std::collections::BTreeMap;
 use std::fmt;
 use std::io;
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::sync::atomic::AtomicU64;
 
-use rcgen::{KeyPair, PublicKeyData, SanType};
-use rustls::pki_types::pem::PemObject;
+use parking_lot::{Mutex, RwLock};
+use rcgen::{KeyPair, SanType};
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
-use selvedge_domain::Body;
 use selvedge_domain::command::{CertificateIssued, Subject};
+use selvedge_domain::{Body, State};
 use selvedge_proto::identity::{self, Anchors, Kind, Role, SpiffeId};
 use selvedge_proto::{private_file, tls};
-use serde::{Deserialize, Serialize};
-use zeroize::{Zeroize, Zeroizing};
+use zeroize::Zeroizing;
 
-use authority::{Authority, Leaf};
+use authority::Leaf;
 pub use csr::{CSR_BYTES_MAX, Csr};
+pub use keys::Keys;
+use keys::Signer;
+pub use root::{RootKey, RootKeyPem, Successor};
+pub use rotation::history;
 pub use seal::Seal;
 
 /// Lifetime of certificates of connectors, clients, workloads, gateways, agents and portals.
@@ -42,7 +53,6 @@ pub const HOSTS_MAX: usize = 32;
 
 const DAY_MS: u64 = 24 * 60 * 60 * 1000;
 const FILE_NAME: &str = "issuer.sealed";
-const BUNDLE_VERSION: u32 = 1;
 const ON_DISK: &[u8] = b"selvedge issuer on disk";
 const IN_TRANSIT: &[u8] = b"selvedge issuer in transit";
 
@@ -83,6 +93,29 @@ pub enum Error {
     /// The unsealed data is not an issuer that this version supports.
     #[error("the encrypted CA keys are malformed: {0}")]
     Bundle(&'static str),
+    /// The file is not the key of a root.
+    #[error("cannot use `{path}` as the root key: {reason}")]
+    RootKey {
+        /// The file's path.
+        path: String,
+        /// What is wrong.
+        reason: &'static str,
+    },
+    /// The key does not belong to the root of a trusted authority.
+    #[error("this is not the cluster's root key: {0}")]
+    WrongRoot(&'static str),
+    /// A new or renewed authority was refused.
+    #[error("cannot use the new certificate authority (CA): {0}")]
+    Successor(&'static str),
+    /// The change does not fit the history of authorities.
+    #[error(transparent)]
+    History(identity::Error),
+    /// The log has not brought this broker the keys that it needs.
+    #[error("this broker has not received the keys of the certificate authority (CA) yet")]
+    NoKeys,
+    /// The signing authority has expired.
+    #[error("the certificate authority (CA) has expired: an administrator must run `selvedge ca renew`")]
+    Expired,
     /// The certificate request was refused.
     #[error("certificate request refused: {0}")]
     Request(&'static str),
@@ -112,22 +145,6 @@ pub enum Error {
     Certificate(#[from] rcgen::Error),
 }
 
-/// The root's private key as PKCS #8 PEM: shown once, to be kept in a safe. Prints as `***`.
-pub struct RootKeyPem(Zeroizing<String>);
-
-impl RootKeyPem {
-    /// The PEM text.
-    pub fn reveal(&self) -> &str {
-        &self.0
-    }
-}
-
-impl fmt::Debug for RootKeyPem {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("RootKeyPem(***)")
-    }
-}
-
 /// A newly issued certificate.
 #[derive(Clone, Debug)]
 pub struct Issued {
@@ -143,30 +160,40 @@ pub struct Issued {
     pub spki_sha256: [u8; 32],
     /// Expiry, in milliseconds of Unix time.
     pub not_after_ms: u64,
+    /// Serial of the authority that signed it.
+    pub authority: u64,
+    /// The newest authority that the holder has stored; `None` for a build that cannot follow a rotation.
+    pub knows: Option<u64>,
 }
 
 impl Issued {
-    /// The command that records the certificate in the log.
-    pub fn command(&self, of: Subject) -> Body {
-        Body::CertificateIssued(CertificateIssued {
+    /// The command that records the certificate in the log. `replaces` is the serial of the one that it renews.
+    pub fn command(&self, of: Subject, replaces: Option<&str>, state: &State) -> Body {
+        let issued = CertificateIssued {
             serial: self.serial.clone(),
             subject: self.id.to_string(),
             key_sha256: self.spki_sha256.to_vec(),
             not_after_ms: self.not_after_ms,
             of: Some(of),
-        })
+            authority: self.authority,
+            knows: self.knows,
+            replaces: replaces.unwrap_or_default().to_owned(),
+        };
+        Body::CertificateIssued(issued.in_force(state))
     }
 }
 
-/// The three intermediates and their keys.
+/// The intermediates of the trusted authorities, and their keys. The anchors determine which authority signs.
 pub struct Issuer {
-    anchors: Anchors,
-    root: CertificateDer<'static>,
-    brokers: Authority,
-    connectors: Authority,
-    clients: Authority,
-    bundle: Bundle,
+    anchors: Arc<Anchors>,
+    signers: RwLock<Signers>,
+    revision: AtomicU64,
+    /// Locked for the whole of a change.
+    file: Mutex<SealedFile>,
 }
+
+/// By the authority's serial.
+type Signers = BTreeMap<u64, Arc<Signer>>;
 
 impl Issuer {
     /// Creates a new cluster's root and intermediates, and seals the intermediates' keys in `dir`. Creates the sealing
@@ -182,28 +209,12 @@ impl Issuer {
         now_ms: u64,
     ) -> Result<(Issuer, RootKeyPem), Error> {
         refuse_existing(dir)?;
-        let name = format!("{trust_domain} {}", hex::encode(cluster_id));
-        identity::check_trust_domain(trust_domain)?;
-        let root = authority::make_root(&name, now_ms)?;
-        let mut keys = Keys::default();
-        let mut certificates = Vec::with_capacity(Role::ALL.len());
-        for role in Role::ALL {
-            let (certificate, key) = root.make_intermediate(&name, role, now_ms)?;
-            certificates.push(certificate);
-            *keys.of_mut(role) = key.serialize_pem();
-        }
-        let intermediates =
-            <[_; 3]>::try_from(certificates).map_err(|_| Error::Bundle("expected three intermediate certificates"))?;
-        let bundle = Bundle {
-            version: BUNDLE_VERSION,
-            anchors: Anchors::new(cluster_id, trust_domain, intermediates)?,
-            root_pem: root.certificate_pem(),
-            keys,
-        };
-        let root_key = RootKeyPem(Zeroizing::new(root.key_pem()));
-        let issuer = Issuer::from_bundle(bundle)?;
+        let root_key = RootKey::generate()?;
+        let (first, keys) = root_key.certify(None, cluster_id, 0, now_ms)?;
+        let anchors = Anchors::new(cluster_id, trust_domain, first.intermediates.clone())?;
+        let issuer = Issuer::new(anchors, vec![Signer::new(first, keys, None)?], dir, seal)?;
         issuer.write(dir, seal)?;
-        Ok((issuer, root_key))
+        Ok((issuer, root_key.to_pem()))
     }
 
     /// Opens the issuer sealed in `dir`.
@@ -218,8 +229,8 @@ impl Issuer {
             other => other,
         })?;
         let key = seal.key()?;
-        let clear = seal::open(&key, ON_DISK, &sealed)?;
-        Issuer::from_bundle(Bundle::parse(&clear)?)
+        let (anchors, signers) = bundle::decode(&seal::open(&key, ON_DISK, &sealed)?)?;
+        Issuer::new(anchors, signers, dir, seal)
     }
 
     /// Imports an issuer that another broker exported with [`Issuer::seal_for`] under `key`, and seals it in `dir`.
@@ -227,8 +238,8 @@ impl Issuer {
     /// **Errors**: as [`Issuer::open`]; [`Error::Exists`] if `dir` has an issuer.
     pub fn from_sealed(bytes: &[u8], key: &[u8; 32], dir: &Path, seal: &Seal) -> Result<Issuer, Error> {
         refuse_existing(dir)?;
-        let clear = seal::open(key, IN_TRANSIT, bytes)?;
-        let issuer = Issuer::from_bundle(Bundle::parse(&clear)?)?;
+        let (anchors, signers) = bundle::decode(&seal::open(key, IN_TRANSIT, bytes)?)?;
+        let issuer = Issuer::new(anchors, signers, dir, seal)?;
         issuer.write(dir, seal)?;
         Ok(issuer)
     }
@@ -237,7 +248,7 @@ impl Issuer {
     ///
     /// **Errors**: [`Error::Random`].
     pub fn seal_for(&self, key: &[u8; 32]) -> Result<Vec<u8>, Error> {
-        seal::seal(key, IN_TRANSIT, &self.bundle.serialize()?)
+        seal::seal(key, IN_TRANSIT, &self.encode()?)
     }
 
     /// What this cluster trusts.
@@ -245,15 +256,15 @@ impl Issuer {
         &self.anchors
     }
 
-    /// The root's certificate. It is not a trust anchor; it shows which root the intermediates came from.
-    pub fn root(&self) -> &CertificateDer<'static> {
-        &self.root
+    /// The anchors themselves, which change with this issuer.
+    pub fn shared_anchors(&self) -> Arc<Anchors> {
+        self.anchors.clone()
     }
 
     /// Certifies the key of `csr_der` as `kind`/`id`, for a committed enrolment.
     ///
     /// **Errors**: [`Error::Request`] if the request is invalid ([`Csr::parse`]), or asks for a CA certificate or
-    /// another ID; [`Error::KindNotIssued`] for an issuer.
+    /// another ID; [`Error::KindNotIssued`] for an issuer; [`Error::Expired`]; [`Error::NoKeys`].
     pub fn issue(&self, kind: Kind, id: &str, csr_der: &[u8], now_ms: u64) -> Result<Issued, Error> {
         let lifetime_ms = if kind == Kind::Broker { BROKER_LIFETIME_MS } else { DEVICE_LIFETIME_MS };
         self.certify(kind, id, Vec::new(), csr_der, now_ms, lifetime_ms)
@@ -275,15 +286,21 @@ impl Issuer {
 
     /// Creates a key and a certificate for the web listener, used until the operator provides one. It is signed by the
     /// brokers' intermediate, so that [`Anchors::pin`] finds it, and contains no ID, so that it identifies nobody on
-    /// the other listeners.
+    /// the other listeners. The chain is for browsers; callers with a pin need [`pinned`].
     ///
     /// **Errors**: [`Error::Host`], [`Error::Hosts`], [`Error::Time`].
     pub fn issue_web(&self, hosts: &[String], now_ms: u64) -> Result<tls::Identity, Error> {
         let key = KeyPair::generate()?;
-        let leaf = Leaf { names: host_names(hosts)?, server: true, client: false, lifetime_ms: BROKER_LIFETIME_MS };
-        let certificate = self.brokers.sign(&leaf, &key, now_ms)?;
+        let signer = self.signing()?;
+        // One name outside an imported name constraint, such as the bind address, would invalidate the others.
+        let others = hosts.iter().skip(1).filter(|host| external::permits_host(&signer.web_chain, host));
+        let hosts: Vec<String> = hosts.iter().take(1).chain(others).cloned().collect();
+        let leaf = Leaf { names: host_names(&hosts)?, server: true, client: false, lifetime_ms: BROKER_LIFETIME_MS };
+        let mut chain = vec![signer.intermediate(Role::Brokers).sign(&leaf, &key, now_ms)?];
+        chain.extend_from_slice(&signer.web_chain);
+        // Browsers already have the root.
+        chain.pop();
         let key = PrivateKeyDer::try_from(key.serialize_der()).map_err(|_| Error::Bundle("cannot read the new key"))?;
-        let chain = vec![certificate, self.anchors.certificate(Role::Brokers).clone()];
         Ok(tls::Identity::new(chain, key)?)
     }
 
@@ -291,7 +308,7 @@ impl Issuer {
     ///
     /// **Shape** ECDSA P-256 with SHA-256, DER.
     pub fn sign_grant(&self, bytes: &[u8]) -> Result<Vec<u8>, Error> {
-        self.clients.sign_bytes(bytes)
+        self.signing()?.intermediate(Role::Clients).sign_bytes(bytes)
     }
 
     /// Signs a list of brokers with the brokers' intermediate; returns the signature and the signer's certificate
@@ -299,7 +316,11 @@ impl Issuer {
     ///
     /// **Shape** ECDSA P-256 with SHA-256, DER.
     pub fn sign_list(&self, bytes: &[u8]) -> Result<(Vec<u8>, Vec<u8>), Error> {
-        Ok((self.brokers.sign_bytes(bytes)?, self.anchors.certificate(Role::Brokers).to_vec()))
+        let signer = self.signing()?;
+        Ok((
+            signer.intermediate(Role::Brokers).sign_bytes(bytes)?,
+            signer.authority.certificate(Role::Brokers).to_vec(),
+        ))
     }
 
     fn certify(
@@ -320,12 +341,19 @@ impl Issuer {
         let uri = id.to_string().try_into().map_err(|_| identity::Error::SpiffeId("invalid character"))?;
         let mut names = vec![SanType::URI(uri)];
         names.extend(hosts);
+        let signer = self.signing()?;
+        let lifetime_ms = match signer.expires_ms.saturating_sub(now_ms) {
+            // Brokers must still reach each other, or an expired authority could not be renewed.
+            _ if kind == Kind::Broker => lifetime_ms,
+            0 => return Err(Error::Expired),
+            left_ms => lifetime_ms.min(left_ms),
+        };
         let leaf =
             Leaf { names, server: matches!(kind.role(), Role::Brokers | Role::Connectors), client: true, lifetime_ms };
-        let certificate = self.authority(kind.role()).sign(&leaf, request.public_key(), now_ms)?;
+        let certificate = signer.intermediate(kind.role()).sign(&leaf, request.public_key(), now_ms)?;
         let mut chain = vec![certificate];
         if kind == Kind::Broker {
-            chain.push(self.anchors.certificate(Role::Brokers).clone());
+            chain.push(signer.authority.certificate(Role::Brokers).clone());
         }
         // Everything issued must pass our own verifier.
         let peer = identity::peer(&chain, &self.anchors, &[kind], now_ms)?;
@@ -336,45 +364,34 @@ impl Issuer {
             serial: peer.serial,
             spki_sha256: peer.spki_sha256,
             not_after_ms: peer.not_after_ms,
+            authority: signer.authority.serial,
+            knows: tls::known_authority(csr_der),
         })
     }
 
-    fn authority(&self, role: Role) -> &Authority {
-        match role {
-            Role::Brokers => &self.brokers,
-            Role::Connectors => &self.connectors,
-            Role::Clients => &self.clients,
-        }
+    fn signing(&self) -> Result<Arc<Signer>, Error> {
+        self.signer(self.anchors.signing_serial())
     }
 
-    fn from_bundle(bundle: Bundle) -> Result<Issuer, Error> {
-        if bundle.version != BUNDLE_VERSION {
-            return Err(Error::Bundle("created by another version"));
-        }
-        let authority = |role| {
-            let key = KeyPair::from_pem(bundle.keys.of(role))?;
-            let certificate = bundle.anchors.certificate(role);
-            let certified = identity::spki_sha256(certificate)?;
-            if identity::sha256(&key.subject_public_key_info()) != certified {
-                return Err(Error::Bundle("a key does not match its certificate"));
-            }
-            Authority::new(certificate.clone(), key)
-        };
-        Ok(Issuer {
-            brokers: authority(Role::Brokers)?,
-            connectors: authority(Role::Connectors)?,
-            clients: authority(Role::Clients)?,
-            anchors: bundle.anchors.clone(),
-            root: CertificateDer::from_pem_slice(bundle.root_pem.as_bytes())
-                .map_err(|_| Error::Bundle("cannot read the root certificate"))?,
-            bundle,
-        })
+    fn signer(&self, serial: u64) -> Result<Arc<Signer>, Error> {
+        self.signers.read().get(&serial).cloned().ok_or(Error::NoKeys)
+    }
+
+    fn new(anchors: Anchors, signers: Vec<Signer>, dir: &Path, seal: &Seal) -> Result<Issuer, Error> {
+        let signers: Signers = signers.into_iter().map(|signer| (signer.authority.serial, Arc::new(signer))).collect();
+        let sha256 = identity::sha256(&bundle::encode(&anchors, &signers)?);
+        let file = Mutex::new(SealedFile { path: dir.join(FILE_NAME), seal: seal.clone(), sha256 });
+        Ok(Issuer { anchors: Arc::new(anchors), signers: RwLock::new(signers), revision: AtomicU64::new(0), file })
+    }
+
+    fn encode(&self) -> Result<Zeroizing<Vec<u8>>, Error> {
+        bundle::encode(&self.anchors, &self.signers.read())
     }
 
     fn write(&self, dir: &Path, seal: &Seal) -> Result<(), Error> {
         seal::make_private_dir(dir)?;
         let key = seal.key_or_new()?;
-        let sealed = seal::seal(&key, ON_DISK, &self.bundle.serialize()?)?;
+        let sealed = seal::seal(&key, ON_DISK, &self.encode()?)?;
         let path = dir.join(FILE_NAME);
         private_file::create(&path, &sealed).map_err(|source| seal::file_error(&path, source))
     }
@@ -390,58 +407,33 @@ impl fmt::Debug for Issuer {
     }
 }
 
-/// The sealed content, as JSON.
-#[derive(Serialize, Deserialize)]
-#[serde(deny_unknown_fields)]
-struct Bundle {
-    version: u32,
-    anchors: Anchors,
-    root_pem: String,
-    keys: Keys,
+/// The issuer's file.
+struct SealedFile {
+    path: PathBuf,
+    seal: Seal,
+    /// Hash of its contents in plain text.
+    sha256: [u8; 32],
 }
 
-impl Bundle {
-    fn parse(clear: &[u8]) -> Result<Self, Error> {
-        serde_json::from_slice(clear).map_err(|_| Error::Bundle("cannot decode it"))
-    }
-
-    fn serialize(&self) -> Result<Zeroizing<Vec<u8>>, Error> {
-        serde_json::to_vec(self).map(Zeroizing::new).map_err(|_| Error::Bundle("cannot encode it"))
-    }
-}
-
-#[derive(Default, Serialize, Deserialize)]
-#[serde(deny_unknown_fields)]
-struct Keys {
-    brokers: String,
-    connectors: String,
-    clients: String,
-}
-
-impl Keys {
-    fn of(&self, role: Role) -> &str {
-        match role {
-            Role::Brokers => &self.brokers,
-            Role::Connectors => &self.connectors,
-            Role::Clients => &self.clients,
+impl SealedFile {
+    fn replace(&mut self, clear: &[u8]) -> Result<(), Error> {
+        let sha256 = identity::sha256(clear);
+        if sha256 != self.sha256 {
+            let key = self.seal.key()?;
+            let sealed = seal::seal(&key, ON_DISK, clear)?;
+            private_file::replace(&self.path, &sealed).map_err(|source| seal::file_error(&self.path, source))?;
+            self.sha256 = sha256;
         }
-    }
-
-    fn of_mut(&mut self, role: Role) -> &mut String {
-        match role {
-            Role::Brokers => &mut self.brokers,
-            Role::Connectors => &mut self.connectors,
-            Role::Clients => &mut self.clients,
-        }
+        Ok(())
     }
 }
 
-impl Drop for Keys {
-    fn drop(&mut self) {
-        for role in Role::ALL {
-            self.of_mut(role).zeroize();
-        }
-    }
+/// The same leaf with the chain that leads to it from the cluster's current and earlier pins.
+pub fn pinned(own: &tls::Identity, anchors: &Anchors) -> Result<tls::Identity, Error> {
+    let leaf = own.chain().first().ok_or(identity::Error::NoCertificate)?;
+    let mut chain = vec![leaf.clone()];
+    chain.extend(anchors.pin_chain(identity::authority_of(leaf)?));
+    Ok(own.with_chain(chain)?)
 }
 
 /// Removes the sealed issuer, if it exists.

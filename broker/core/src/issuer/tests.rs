@@ -1,3 +1,5 @@
+mod rotation;
+
 use std::fs;
 use std::os::unix::fs::PermissionsExt;
 use std::sync::Arc;
@@ -20,6 +22,7 @@ struct Created {
     dir: TempDir,
     seal: Seal,
     issuer: Issuer,
+    root: RootKey,
 }
 
 fn create() -> Created {
@@ -29,7 +32,7 @@ fn create() -> Created {
     let (issuer, root_key) = Issuer::create(&at, &seal, TRUST_DOMAIN, [9; 16], NOW_MS).unwrap();
     assert!(root_key.reveal().contains("PRIVATE KEY"));
     assert_eq!(format!("{root_key:?}"), "RootKeyPem(***)");
-    Created { dir, seal, issuer }
+    Created { dir, seal, issuer, root: RootKey::parse(root_key.reveal()).unwrap() }
 }
 
 fn member(issuer: &Issuer, kind: Kind) -> tls::Identity {
@@ -161,7 +164,7 @@ fn ids_and_hosts_that_are_not_valid_in_a_certificate_are_refused() {
         assert!(matches!(result, Err(Error::Host(_))), "{host}");
     }
     assert!(matches!(created.issuer.issue_web(&[], NOW_MS), Err(Error::Hosts(0))));
-    assert!(matches!(created.issuer.issue(Kind::Client, "c", &csr, u64::MAX), Err(Error::Time(_))));
+    assert!(matches!(created.issuer.issue(Kind::Broker, "b", &csr, u64::MAX), Err(Error::Time(_))));
 }
 
 #[test]
@@ -243,7 +246,9 @@ fn issued_certificates_complete_handshakes() {
 
     let hosts = ["broker.example".to_owned(), "127.0.0.1".to_owned()];
     let web = created.issuer.issue_web(&hosts, NOW_MS).unwrap();
-    for (pin, accepted) in [(anchors.pin(), true), (Pin::of(created.issuer.root()).unwrap(), false)] {
+    for (pin, accepted) in
+        [(anchors.pin(), true), (Pin::of(&created.issuer.signing().unwrap().authority.root).unwrap(), false)]
+    {
         let dial = tls::pinned_web_client(pin, &time).unwrap();
         let (client, _) = exchange(dial, tls::web_server(&web, &web, true).unwrap());
         assert_eq!(client.is_ok(), accepted);
@@ -301,13 +306,13 @@ fn grants_are_signed_by_the_clients_intermediate_and_certificates_cannot_pass_as
         ..Default::default()
     };
     let signed = selvedge_proto::grant::sign(&grant, |bytes| created.issuer.sign_grant(bytes)).unwrap();
-    let anchor = |role| created.issuer.anchors().certificate(role);
-    assert_eq!(selvedge_proto::grant::verify(&signed, anchor(Role::Clients), NOW_MS), Ok(grant));
+    let anchors = created.issuer.anchors();
+    assert_eq!(selvedge_proto::grant::verify(&signed, anchors, NOW_MS), Ok(grant));
     assert_eq!(
-        selvedge_proto::grant::verify(&signed, anchor(Role::Brokers), NOW_MS),
+        selvedge_proto::grant::verify(&signed, create().issuer.anchors(), NOW_MS),
         Err(selvedge_proto::grant::Error::Signature)
     );
     assert!(created.issuer.sign_grant(&[0x30, 0x82, 0, 0]).is_err());
     let (_, signer) = created.issuer.sign_list(&[10, 0]).unwrap();
-    assert_eq!(signer, anchor(Role::Brokers).to_vec());
+    assert_eq!(signer, anchors.certificate(Role::Brokers).to_vec());
 }

@@ -132,6 +132,11 @@ fn certificate(config: &Valid<Config>, home: &Home, node: u64, now_ms: u64, repo
     let within_ms = now_ms.clamp(begin_ms, end_ms.saturating_sub(1));
     let peer = match identity::peer(identity.chain(), &home.anchors, tls::BROKERS, within_ms) {
         Ok(peer) => peer,
+        Err(identity::Error::Retired) => {
+            let next = "start the broker: it exchanges the certificate once it reaches the others";
+            report.warn(CERTIFICATE, "certificate", "issued by a CA that has since been replaced", next);
+            return Some(identity);
+        }
         Err(error) => {
             let message = format!("`{}` does not chain to this cluster's CA: {}", path.display(), describe(&error));
             report.error(CERTIFICATE, "certificate", message, again);
@@ -193,6 +198,11 @@ enum Keys {
 
 fn issuer(config: &Valid<Config>, report: &mut Report) -> Keys {
     match Issuer::open(&config.issuer_dir(), &config.issuer_seal()) {
+        Ok(issuer) if !issuer.holds(issuer.anchors().signing_serial()) => {
+            let next = "start this broker and another issuer, which passes the keys on";
+            report.warn(ISSUER, "issuer", issuer::Error::NoKeys.to_string(), next);
+            Keys::Usable
+        }
         Ok(_) => {
             report.fine(ISSUER, "issuer", "this broker holds the CA keys and can decrypt them");
             Keys::Usable

@@ -5,6 +5,7 @@
 
 use std::path::PathBuf;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use arc_swap::ArcSwap;
@@ -56,6 +57,14 @@ struct Signer {
     issuer: Arc<Issuer>,
     hosts: Vec<String>,
     time: TimeSource,
+    /// The issuer's revision when it last signed.
+    revision: AtomicU64,
+}
+
+impl Signer {
+    fn is_outdated(&self) -> bool {
+        self.revision.load(Ordering::Relaxed) != self.issuer.revision()
+    }
 }
 
 /// The current TLS configuration, renewed when the files change or the issuer's certificate is due for renewal.
@@ -98,7 +107,7 @@ impl Certificates {
         time: TimeSource,
         tls12: bool,
     ) -> Result<Self, Error> {
-        let signer = issuer.map(|issuer| Signer { issuer, hosts, time });
+        let signer = issuer.map(|issuer| Signer { issuer, hosts, time, revision: AtomicU64::new(0) });
         let Prepared { source, config, shown } = load(files, signer.as_ref(), &own, tls12)?;
         let current = ArcSwap::from_pointee(config);
         Ok(Self { current, source: Mutex::new(source), signer, own, tls12, shown: Mutex::new(shown) })
@@ -147,6 +156,10 @@ impl Certificates {
 
     /// TLS configuration for the next connection: also with what the log has for the public name.
     pub(crate) fn with(&self, public: Arc<Public>) -> Arc<ServerConfig> {
+        // Callers that have a new pin cannot wait for the next periodic check.
+        if self.signer.as_ref().is_some_and(Signer::is_outdated) && !self.has_files() {
+            self.refresh(public.end_ms());
+        }
         let mut config = ServerConfig::clone(&self.current());
         config.cert_resolver =
             Arc::new(Resolver { public, shows_issued: !self.has_valid_files(), usual: config.cert_resolver });
@@ -189,7 +202,7 @@ impl Certificates {
                 let signer = self.signer.as_ref()?;
                 // Also once cluster time has gone back to more than a minute before the certificate was issued.
                 let since_ms = renew_at_ms.saturating_sub(issuer::BROKER_LIFETIME_MS / 3 + 60_000);
-                (!(since_ms..*renew_at_ms).contains(&(signer.time)())).then_some(None)
+                (signer.is_outdated() || !(since_ms..*renew_at_ms).contains(&(signer.time)())).then_some(None)
             }
         }
     }
@@ -202,10 +215,15 @@ fn load(files: Option<Files>, signer: Option<&Signer>, own: &Renewable, tls12: b
             let identity = Identity::load_files(&files.certificate, &files.key)?;
             (Source::Files { files, seen }, identity, own.clone())
         }
-        (None, Some(Signer { issuer, hosts, time })) => {
+        (None, Some(Signer { issuer, hosts, time, revision })) => {
             let now_ms = time();
-            let identity = issuer.issue_web(hosts, now_ms)?;
-            let pinned = Renewable::new(identity.clone());
+            revision.store(issuer.revision(), Ordering::Relaxed);
+            let (identity, pinned) = match issuer.issue_web(hosts, now_ms) {
+                Ok(identity) => (identity.clone(), Renewable::new(issuer::pinned(&identity, issuer.anchors())?)),
+                // A broker that missed a rotation must start before the log can bring it the new keys.
+                Err(issuer::Error::NoKeys) => (Identity::clone(&own.now()), own.clone()),
+                Err(error) => return Err(error.into()),
+            };
             (Source::Issuer { renew_at_ms: now_ms + issuer::BROKER_LIFETIME_MS / 3 }, identity, pinned)
         }
         (None, None) => return Err(Error::None),
